@@ -26,7 +26,7 @@ var mayImport = map[string][]string{
 
 // leaves may import nothing of the module but transport itself and what is internal to
 // it, although their folder may.
-var leaves = []string{"transport", "transport/zmq", "transport/tcp", "transport/memory"}
+var leaves = []string{"transport", "transport/zmq", "transport/zmtp", "transport/memory"}
 
 type pkg struct {
 	ImportPath   string

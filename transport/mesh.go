@@ -43,7 +43,7 @@ type Mesh interface {
 	Close() error
 }
 
-// MeshNetwork makes meshes. Packages tcp and memory have one each.
+// MeshNetwork makes meshes. Packages zmtp and memory have one each.
 type MeshNetwork interface {
 	// NewMesh binds and starts to receive before it returns.
 	NewMesh(cfg MeshConfig) (Mesh, error)

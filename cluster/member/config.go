@@ -21,7 +21,7 @@ import (
 
 // Protocol is the version of everything that nodes say to each other: gossip, log
 // entries, links, calls. Nodes of different ones do not work together.
-const Protocol = 5
+const Protocol = 6
 
 // Config of a Member. Zero durations mean the defaults of the packages.
 type Config struct {

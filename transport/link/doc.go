@@ -112,7 +112,7 @@
 //
 // cluster is the low half of xxh3 of the cluster's name. Stamps are milliseconds of the
 // receiver's clock, rounded down. Frames are packed, up to 64 KiB and 1,024 of them in one
-// message: a frame costs 2 bytes and its share of about 34, next to the 4 of the mesh.
+// message: a frame costs 2 bytes and its share of about 34, next to the 2 or 9 of the mesh.
 //
 // A message of another cluster or version is answered with Refuse, counted, and
 // logged once on both sides.

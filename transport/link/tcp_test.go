@@ -11,12 +11,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/transport/tcp"
+	"github.com/kvcluster/kvcluster/transport/zmtp"
 )
 
 // TestOverSockets: the same judge over real sockets, with a restart of each side.
 func TestOverSockets(t *testing.T) {
-	net := tcp.Network{}
+	net := zmtp.Network{}
 	j := newJudge(t)
 	var boots uint64
 	endpoints := map[string]string{}
@@ -148,7 +148,7 @@ func (u *benchUser) OnAck(_ Session, n uint64) {
 
 // benchPair are two hubs on real sockets of the loopback.
 func benchPair(b *testing.B) (from, to *benchUser, s Session) {
-	net := tcp.Network{}
+	net := zmtp.Network{}
 	users := make([]*benchUser, 2)
 	endpoints := map[string]string{}
 	for i, name := range []string{"a", "b"} {

@@ -1,4 +1,4 @@
-// Package memory is the twin of transport/zmq and transport/tcp without sockets: the same
+// Package memory is the twin of transport/zmq and transport/zmtp without sockets: the same
 // interfaces and the same promises, inside one process and in whatever time the process lives
 // in. It waits on channels and timers only, so it runs in a testing/synctest
 // bubble, where a heartbeat time-out of 15 s costs nothing.

@@ -123,7 +123,7 @@ func TestPartsOfStacks(t *testing.T) {
 		{[]string{m + "cluster/ingest/translate.(*Translator).Store", m + "cluster/ingest.(*loop).run"}, partTranslate},
 		{[]string{m + "transport/engine.Decode", m + "cluster/ingest.(*loop).run"}, partDecode},
 		{[]string{"runtime.cgocall", "github.com/pebbe/zmq4.(*Socket).x", m + "transport/zmq.(*socket).receive", m + "cluster/ingest.(*loop).run"}, partReceive},
-		{[]string{"syscall.RawSyscall", m + "transport/tcp.(*peer).send", m + "transport/link.(*Hub).Flush", m + "cluster/ingest.(*loop).sendGathered"}, partForward},
+		{[]string{"syscall.RawSyscall", m + "transport/zmtp.(*peer).send", m + "transport/link.(*Hub).Flush", m + "cluster/ingest.(*loop).sendGathered"}, partForward},
 		{[]string{m + "indexer/tree.(*Lane).Apply", m + "cluster/owner.(*worker).run"}, partApply},
 		{[]string{m + "indexer/tree.(*Reader).Match", m + "cluster/search.(*Search).serve", m + "transport/link.(*Hub).serve"}, partQuery},
 		{[]string{"syscall.write", "net/http.(*conn).serve"}, partQuery},

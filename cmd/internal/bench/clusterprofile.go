@@ -47,7 +47,7 @@ var innermost = []struct{ prefix, part string }{
 	{modulePath + "cluster/fanout", partForward},
 	{modulePath + "cluster/copywire", partForward},
 	{modulePath + "transport/link", partForward},
-	{modulePath + "transport/tcp", partForward},
+	{modulePath + "transport/zmtp", partForward},
 	{modulePath + "transport", partReceive},
 	{modulePath + "cluster/owner", partApply},
 	{modulePath + "indexer/blockhash", partTranslate},

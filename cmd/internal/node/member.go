@@ -25,7 +25,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/tcp"
+	"github.com/kvcluster/kvcluster/transport/zmtp"
 )
 
 // raftConnections to each server are kept, and raftTimeout bounds one message of raft.
@@ -135,7 +135,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logger,
 		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, Bounded: cfg.Index.MemoryLimit > 0,
 	}, member.Deps{
-		Links: tcp.Network{}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: folder.LowSpace,
+		Links: zmtp.Network{}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: folder.LowSpace,
 		Snapshots: snapshot.Dir(folder.Dir()),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			taken = true

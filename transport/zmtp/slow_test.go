@@ -1,4 +1,4 @@
-package tcp
+package zmtp
 
 import (
 	"encoding/binary"

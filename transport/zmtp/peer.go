@@ -1,9 +1,11 @@
-package tcp
+package zmtp
 
 import (
+	"bufio"
 	"context"
-	"encoding/binary"
 	"errors"
+	"fmt"
+	"io"
 	"net"
 	"slices"
 	"sync"
@@ -18,7 +20,7 @@ const (
 	retryMin = 100 * time.Millisecond
 	retryMax = 5 * time.Second
 	dialFor  = 5 * time.Second
-	// stood is how long a connection lasts that was none to another node, which ends it at once.
+	// stood is how long a connection must have lasted for the next one to be tried soon.
 	stood = time.Second
 )
 
@@ -50,53 +52,59 @@ func (p *peer) run() {
 			return
 		case <-time.After(wait):
 		}
-		if c, err := p.connect(); err == nil {
-			began := time.Now()
-			p.await(c)
-			if time.Since(began) > stood {
-				wait = 0
-			}
+		lasted, err := p.connect()
+		if lasted > stood {
+			wait = 0
 		}
+		// It is tried again until the log says where that node is, or that it was removed.
+		p.mesh.log.Debug("no connection to a peer", "peer", p.name, "address", p.address, "error", err)
 	}
 }
 
-func (p *peer) connect() (*net.TCPConn, error) {
-	ctx, cancel := context.WithTimeout(p.ctx, dialFor)
-	defer cancel()
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "tcp", p.address)
+// connect makes a connection and returns when that is over, or the peer forgotten: for how long it
+// could be sent on, and why no longer.
+func (p *peer) connect() (lasted time.Duration, err error) {
+	d := net.Dialer{Timeout: dialFor}
+	conn, err := d.DialContext(p.ctx, "tcp", p.address)
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
 	c := conn.(*net.TCPConn)
-	hello := []byte(magic)
-	for _, name := range [...]string{p.mesh.cfg.Name, p.name} {
-		hello = append(append(hello, byte(len(name))), name...)
-	}
-	raw, err := c.SyscallConn()
-	if err == nil {
-		_, err = c.Write(hello) // a new socket has room for it
-	}
-	if err = errors.Join(err, keepAlive(c)); err != nil {
-		c.Close()
-		return nil, err
-	}
-	p.mu.Lock()
-	p.mu.conn, p.mu.raw = c, raw
-	p.mu.Unlock()
-	return c, nil
-}
-
-// await returns when a connection is over, or the peer forgotten. Nothing is ever received.
-func (p *peer) await(c *net.TCPConn) {
+	defer c.Close()
 	stop := context.AfterFunc(p.ctx, func() { c.Close() })
 	defer stop()
-	var b [1]byte
-	_, _ = c.Read(b[:])
-	c.Close()
+	raw, err := c.SyscallConn()
+	if err = errors.Join(err, keepAlive(c)); err != nil {
+		return 0, err
+	}
+	if err := p.greet(c); err != nil {
+		return 0, err
+	}
+	began := time.Now()
+	p.use(c, raw)
+	defer p.use(nil, nil)
+	_, err = io.Copy(io.Discard, c) // nothing comes but the end
+	return time.Since(began), err
+}
+
+// greet makes sure that the node that is meant listens. It has no deadline: one that stands still is
+// to be reached as soon as it goes on, and the system notices one that is gone.
+func (p *peer) greet(c *net.TCPConn) error {
+	if _, err := c.Write(appendHandshake(nil, dealer, p.mesh.cfg.Name)); err != nil {
+		return err
+	}
+	name, err := readHandshake(bufio.NewReader(c), router)
+	if err == nil && name != p.name {
+		return fmt.Errorf("node %s has this address", name)
+	}
+	return err
+}
+
+// use has messages go over a connection, or over none, and drops what waited for the one before.
+func (p *peer) use(c *net.TCPConn, raw syscall.RawConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.conn, p.mu.raw, p.mu.queue, p.mu.bytes = nil, nil, nil, 0
+	p.mu.conn, p.mu.raw, p.mu.queue, p.mu.bytes = c, raw, nil, 0
 }
 
 // send writes a message to the socket as far as that takes it, and queues the rest.
@@ -117,7 +125,7 @@ func (p *peer) send(parts [][]byte) bool {
 	if p.mu.conn == nil || p.ctx.Err() != nil || full {
 		return false
 	}
-	out := binary.LittleEndian.AppendUint32(p.mu.out[:0], uint32(size))
+	out := appendHead(p.mu.out[:0], 0, size)
 	for _, b := range parts {
 		out = append(out, b...)
 	}
@@ -127,7 +135,7 @@ func (p *peer) send(parts [][]byte) bool {
 	if waits == 0 {
 		n, err := write(p.mu.raw, out)
 		if err != nil {
-			p.mu.conn.Close() // await sees to the rest
+			p.mu.conn.Close() // connect sees to the rest
 			return false
 		}
 		if out = out[n:]; len(out) == 0 {

@@ -1,0 +1,81 @@
+package zmtp
+
+import (
+	"bufio"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"math"
+)
+
+// Flags of a frame. The lowest bit, for a message with more parts, is never set between nodes.
+const (
+	flagLong    = 0x02 // its size has eight bytes, not one
+	flagCommand = 0x04
+)
+
+// trusted is how much of a message has memory before it comes.
+const trusted = 1 << 20
+
+// appendHead appends what stands before a body of so many bytes.
+func appendHead(dst []byte, flags byte, size int) []byte {
+	if size <= math.MaxUint8 {
+		return append(dst, flags, byte(size))
+	}
+	return binary.BigEndian.AppendUint64(append(dst, flags|flagLong), uint64(size))
+}
+
+// readFrame returns the next frame, whose body has limit bytes at most and is valid until r is
+// read again.
+func readFrame(r *bufio.Reader, limit int64) (flags byte, body []byte, err error) {
+	if flags, err = r.ReadByte(); err != nil {
+		return 0, nil, err
+	}
+	if flags&^(flagLong|flagCommand) != 0 {
+		return 0, nil, fmt.Errorf("%w: a frame with flags %#x; messages have one part", errNonsense, flags)
+	}
+	width := 1
+	if flags&flagLong != 0 {
+		width = 8
+	}
+	digits, err := take(r, width)
+	if err != nil {
+		return 0, nil, err
+	}
+	size := uint64(0)
+	for _, d := range digits {
+		size = size<<8 | uint64(d)
+	}
+	if size > uint64(limit) {
+		return 0, nil, fmt.Errorf("%w: a frame of %d bytes, at most %d", errNonsense, size, limit)
+	}
+	body, err = take(r, int(size))
+	return flags, body, err
+}
+
+// take reads n bytes, without a copy if the buffer of r holds as many.
+func take(r *bufio.Reader, n int) ([]byte, error) {
+	if n > r.Size() {
+		return readLong(r, n)
+	}
+	b, err := r.Peek(n)
+	_, _ = r.Discard(len(b)) // they are there
+	return b, err
+}
+
+// readLong reads a message of a known size. Its memory follows what has come: anybody who
+// reaches the port can announce any number of long messages.
+func readLong(r io.Reader, size int) ([]byte, error) {
+	b := make([]byte, min(size, trusted))
+	for n := 0; ; {
+		if _, err := io.ReadFull(r, b[n:]); err != nil {
+			return nil, err
+		}
+		if n = len(b); n == size {
+			return b, nil
+		}
+		next := make([]byte, min(size, 4*n))
+		copy(next, b)
+		b = next
+	}
+}

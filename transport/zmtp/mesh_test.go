@@ -1,0 +1,182 @@
+package zmtp
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"net"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+func freePort(t testing.TB) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	return scheme + l.Addr().String()
+}
+
+func TestMeshContract(t *testing.T) {
+	transporttest.RunMesh(t, transporttest.MeshHarness{
+		New:          func(testing.TB) transport.MeshNetwork { return Network{} },
+		Fixed:        freePort,
+		BadEndpoints: []string{"", "tcp://", "127.0.0.1:1", "udp://127.0.0.1:1", "tcp://127.0.0.1:65536"},
+		Run:          func(t *testing.T, name string, f func(t *testing.T)) { t.Run(name, f) },
+	})
+}
+
+// TestStranger: whoever talks to the port without being a node is not heard and harms nobody.
+func TestStranger(t *testing.T) {
+	got := make(chan string, 100)
+	a, err := Network{}.NewMesh(transport.MeshConfig{Name: "a", Bind: "tcp://127.0.0.1:*", MaxMessage: 100, Handler: func(from string, message []byte) {
+		got <- from + ":" + string(message)
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer a.Close()
+	const message = "\x00\x03one"
+	as := func(socketType, name string) string { return string(appendHandshake(nil, socketType, name)) }
+	bad := as(dealer, "bad")
+	for _, says := range []string{
+		"", "GET / HTTP/1.1\r\n\r\n", signature, bad[:greetingSize] + message,
+		as(dealer, "") + message, as(dealer, "b l") + message, as("PUB", "engine") + message,
+		strings.Replace(bad, mechanism+"\x00", "PLAIN", 1) + message, strings.Replace(bad, "\x7f\x03", "\x7f\x01", 1) + message,
+		strings.Replace(bad, "\x03bad", "\x04bad", 1) + message,
+		bad + "\x01\x04part" + message, bad + "\x02" + strings.Repeat("\xff", 8) + message, bad + "\x00\x65" + strings.Repeat("x", 101),
+		as(dealer, "good") + "\x04\x07\x04PING\x00\x00" + message,
+	} {
+		c, err := net.Dial("tcp", a.Endpoint()[len(scheme):])
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		fmt.Fprint(c, says)
+	}
+	expect(t, got, "good:one")
+	time.Sleep(50 * time.Millisecond)
+	if len(got) > 0 {
+		t.Errorf("a stranger was heard: %q", <-got)
+	}
+}
+
+// A long message takes memory as it comes, not as it is announced.
+func TestAnnouncedLength(t *testing.T) {
+	const size = 64 << 20
+	allocated := func(f func()) uint64 {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		f()
+		runtime.ReadMemStats(&after)
+		return after.TotalAlloc - before.TotalAlloc
+	}
+	if n := allocated(func() {
+		if b, err := readLong(strings.NewReader("little"), size); err == nil {
+			t.Errorf("%d bytes of a message that was cut off", len(b))
+		}
+	}); n > 4<<20 {
+		t.Errorf("6 bytes of a long message took %d", n)
+	}
+	for _, n := range []int{1, trusted - 1, trusted, trusted + 1, 4 * trusted, 4*trusted + 1, 17_000_000} {
+		sent := make([]byte, n+1)
+		for i := range sent {
+			sent[i] = byte(i * i >> 8)
+		}
+		r := bytes.NewReader(sent)
+		if got, err := readLong(r, n); err != nil || !bytes.Equal(got, sent[:n]) || r.Len() != 1 {
+			t.Errorf("a message of %d bytes came as %d, %d are left: %v", n, len(got), r.Len(), err)
+		}
+	}
+}
+
+// Nothing is sent to a node that has the address of the one that is meant.
+func TestAddressOfAnother(t *testing.T) {
+	a, _ := listen(t, "a")
+	b, got := listen(t, "b")
+	for _, name := range []string{"before", "b"} {
+		if err := a.SetPeer(name, b.Endpoint()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	send(t, a, "b", "meant")
+	for range 100 {
+		if a.Send("before", []byte("astray")) {
+			t.Fatal("a message went to another node")
+		}
+		time.Sleep(time.Millisecond)
+	}
+	expect(t, got, "a:meant")
+}
+
+// Whatever comes: a name that is taken is a node's, and a frame is within the limit and read
+// the same when it is written again.
+func FuzzRead(f *testing.F) {
+	const limit = 1000
+	f.Add(append(appendHandshake(nil, dealer, "a"), "\x00\x03one"...))
+	f.Add(append(appendHead(appendHandshake(nil, dealer, "b"), 0, 300), make([]byte, 300)...))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		r := bufio.NewReaderSize(bytes.NewReader(data), 64)
+		if name, err := readHandshake(r, dealer); err == nil && transport.CheckNodeName(name) != nil {
+			t.Fatalf("name %q", name)
+		}
+		for {
+			_, body, err := readFrame(r, limit)
+			if err != nil {
+				return
+			}
+			written := append(appendHead(nil, 0, len(body)), body...)
+			if _, again, err := readFrame(bufio.NewReader(bytes.NewReader(written)), limit); err != nil || !bytes.Equal(again, body) {
+				t.Fatalf("%x came back as %x: %v", body, again, err)
+			}
+		}
+	})
+}
+
+// patience is how long a test waits for what must happen.
+const patience = 20 * time.Second
+
+// listen returns a mesh, and what it receives as "sender:message".
+func listen(t *testing.T, name string) (transport.Mesh, <-chan string) {
+	got := make(chan string, 100)
+	m, err := Network{}.NewMesh(transport.MeshConfig{Name: name, Bind: "tcp://127.0.0.1:*", Handler: func(from string, message []byte) {
+		got <- from + ":" + string(message)
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { m.Close() })
+	return m, got
+}
+
+// send sends as soon as there is a connection.
+func send(t *testing.T, m transport.Mesh, to, message string) {
+	t.Helper()
+	for until := time.Now().Add(patience); !m.Send(to, []byte(message)); time.Sleep(time.Millisecond) {
+		if time.Now().After(until) {
+			t.Fatalf("no connection to %s", to)
+		}
+	}
+}
+
+func expect(t *testing.T, got <-chan string, want string) {
+	t.Helper()
+	select {
+	case g := <-got:
+		if g != want {
+			t.Errorf("got %.40q (%d bytes), want %.40q (%d)", g, len(g), want, len(want))
+		}
+	case <-time.After(patience):
+		t.Fatalf("%.40q did not come", want)
+	}
+}
