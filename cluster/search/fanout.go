@@ -42,7 +42,8 @@ var errEnded = errors.New("this node is shutting down")
 //     hedged early, any may after half of the deadline.
 //   - Failure. An error, or an answer that cannot be used, leads to the next owner at once.
 //   - Stale plans (rule Q2). An owner that says it is none, at a later map index than ours,
-//     makes this node catch up and choose again.
+//     makes this node catch up and choose again. When no other owner has answered, this node
+//     looks whether it has become one itself.
 //   - Slots (rule Q7). The first answer gives the pin. What it could not read is asked of
 //     the next owner, at or above the pin, until no slot or no owner is left.
 //   - Time. Everything ends with the deadline of the request or its context, whichever is
@@ -58,7 +59,7 @@ func (x *Searcher) askOthers() {
 	defer f.end()
 	x.asked = x.asked[:0]
 	if !f.launch() {
-		f.missing()
+		f.giveUp()
 		return
 	}
 	hedge := time.NewTimer(s.pacer.delay())
@@ -80,11 +81,11 @@ func (x *Searcher) askOthers() {
 			}
 		case <-ctx.Done():
 			f.timeout()
-			f.missing()
+			f.giveUp()
 			return
 		}
 		if more && !f.launch() && len(f.flying) == 0 {
-			f.missing()
+			f.giveUp()
 			return
 		}
 	}
@@ -295,9 +296,13 @@ func (f *fan) timeout() {
 	}
 }
 
-// missing says what the question's answer lacks.
-func (f *fan) missing() {
+// giveUp ends a question for which no other owner is left: with this node's own answer, if the
+// partition has come here meanwhile, or by saying what is missing.
+func (f *fan) giveUp() {
 	x := f.x
+	if !x.started && x.readHere() {
+		return
+	}
 	if !x.started {
 		x.pin = x.s.deps.View().Index
 		x.lacks.partition(x.question.query.Partition, x.failures)

@@ -31,6 +31,7 @@ var scenarios = map[string]scenario{
 	"owner restarted":              ownerRestarted,
 	"restart not yet known":        restartUnknown,
 	"partition moved":              partitionMoved,
+	"partition moved to the asker": partitionMovedHere,
 	"slot reused":                  slotReused,
 }
 
@@ -350,6 +351,21 @@ func partitionMoved(t *testing.T, m mutant) *rig {
 	if got := r.query("c", 1); !got.Partial {
 		r.fail("an asker that cannot learn the layout: %+v", got)
 	}
+	return r
+}
+
+// The asker hears from the former owner that it is the only one itself.
+func partitionMovedHere(t *testing.T, m mutant) *rig {
+	r := newRigBroken(t, nil, m, []string{"a", "b"}, []string{"a"}, []string{"a"}, []string{"a"}, []string{"a"})
+	r.register("0")
+	r.store("0", 1, 4)
+	r.lag(true, "b")
+	p := r.partition(1, 1)
+	r.move(uint32(p), "b", "a")
+	g, slot := r.slot("0")
+	r.nodes["b"].write(g, p, slot, 1, 4)
+	time.AfterFunc(20*time.Millisecond, func() { r.lag(false, "b") })
+	r.check("moved here", 1, r.query("b", 1))
 	return r
 }
 

@@ -112,21 +112,26 @@ func (x *Searcher) ask() {
 }
 
 func (x *Searcher) collect() {
-	s := x.s
 	x.started, x.pin, x.failures = false, 0, x.failures[:0]
 	x.open.reset()
 	x.question.index = 0
-	s.read(x.reader, x.scratch, &x.question, &x.local)
-	if x.local.status == statusOK {
-		s.count.local.Add(1)
-		x.first(s.cfg.Name, &x.local)
-		if len(x.open.list) == 0 {
-			return
-		}
-	} else {
-		x.local.empty()
+	if !x.readHere() {
+		x.askOthers()
 	}
-	x.askOthers()
+}
+
+// readHere takes the first answer from the trees of this node, if it is a ready owner, and
+// reports whether nothing is left to ask.
+func (x *Searcher) readHere() bool {
+	s := x.s
+	s.read(x.reader, x.scratch, &x.question, &x.local)
+	if x.local.status != statusOK {
+		x.local.empty()
+		return false
+	}
+	s.count.local.Add(1)
+	x.first(s.cfg.Name, &x.local)
+	return len(x.open.list) == 0
 }
 
 // empty leaves nothing of an answer.
