@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
@@ -36,6 +37,13 @@ type outcome struct {
 // maxBundle bounds the commands of one entry: they have some 100 bytes each, and the log
 // writes and sends entries whole.
 const maxBundle = 1024
+
+// An entry with a crowd of commands is followed by a rest, in which more of that crowd arrive: else the
+// faster the log is, the more entries and views the same crowd costs.
+const (
+	crowd     = 4
+	crowdRest = 25 * time.Millisecond
+)
 
 // ask proposes a command that may be part of a batch. When ctx is done its outcome is not
 // known.
@@ -70,6 +78,9 @@ func (b *bundle) carry(ctx context.Context) {
 			return
 		}
 		b.together(ctx, all)
+		if n >= crowd {
+			time.Sleep(crowdRest)
+		}
 	}
 }
 

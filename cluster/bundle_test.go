@@ -74,3 +74,40 @@ func TestRemovalOfManyWorkers(t *testing.T) {
 		}
 	})
 }
+
+// A crowd that arrives over some time costs few entries also where the log is fast, and one command
+// after the other waits for nothing but the log.
+func TestCrowdOverTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var entries atomic.Int64
+		var all sync.WaitGroup
+		b := bundle{
+			run: func(fn func(context.Context)) { all.Go(func() { fn(t.Context()) }) },
+			propose: func(_ context.Context, c state.Command) (state.Result, error) {
+				entries.Add(1)
+				time.Sleep(time.Millisecond)
+				return state.Result{Parts: make([]state.Result, len(c.Batch))}, nil
+			},
+		}
+		ask := func() {
+			if _, err := b.ask(t.Context(), state.Command{}); err != nil {
+				t.Error(err)
+			}
+		}
+		for range 1000 {
+			all.Go(ask)
+			time.Sleep(100 * time.Microsecond)
+		}
+		all.Wait()
+		if n := entries.Load(); n > 10 {
+			t.Errorf("%d entries in 100 ms", n)
+		}
+		began := time.Now()
+		for range 10 {
+			ask()
+		}
+		if took := time.Since(began); took != 10*time.Millisecond {
+			t.Errorf("ten commands in turn took %v", took)
+		}
+	})
+}
