@@ -94,6 +94,8 @@ func (h *history) bounds(from, prompt int) (least, most [2]int, moving bool) {
 }
 
 type envelopeCheck struct {
+	away sync.Mutex // held while a worker is not registered: without any, the model is unknown and queries are refused
+
 	tb      testing.TB
 	url     string          // where engines register
 	nodes   func() []string // that are asked
@@ -323,6 +325,8 @@ func (e *envelopeEngine) orderlyStep(i int) {
 // registerAnew takes the worker out; when that returns nothing of it may be credited.
 // Then a new engine comes under the same name.
 func (e *envelopeEngine) registerAnew() {
+	e.v.away.Lock()
+	defer e.v.away.Unlock()
 	// Sockets send when they come to it: what is still under way when others listen would be heard as
 	// something that the new engine says.
 	endpoint, replay := e.die()
