@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Simulated clusters under random faults (chaos/sim), a process for each core, since one
-# schedule keeps one core busy. Of three schedules one is of members that come and go.
+# schedule keeps one core busy. Half of them draw from all faults, the others from a few.
 # A failure is printed with the command that repeats it.
 #
 # usage: deploy/sim.sh SCHEDULES [FIRST_SEED]
@@ -12,10 +12,10 @@ work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null; rm -rf "$work"' EXIT
 go test -c -o "$work/sim.test" ./chaos/sim || exit 1
 cores=$(nproc)
-each=$(((total * 2 / 3 + cores - 1) / cores)) # TestChurn adds half as many
-echo "simulation: $cores times $((each + each / 2)) schedules, seeds from $first on"
+each=$(((total + 24 * cores - 1) / (24 * cores) * 12)) # of TestSchedules; the others share as many, in twelfths
+echo "simulation: $cores times $((2 * each)) schedules, seeds from $first on"
 for ((i = 0; i < cores; i++)); do
-	(cd chaos/sim && GOMAXPROCS=1 GOGC=400 exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^(TestSchedules|TestChurn)$' \
+	(cd chaos/sim && GOMAXPROCS=1 GOGC=400 exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Takeovers|Pauses)$' \
 		-sim.schedules="$each" -sim.first=$((first + i * each)) >"$work/$i.log" 2> >(sed -u "s/^/process $i: /" >&2)) &
 	pids[i]=$!
 done

@@ -18,14 +18,18 @@
 // log, the snapshots and the replay of the engines are all that there is, and engines may
 // have restarted unheard. Engines publish and clients ask at random nodes all the time.
 // Steps name their subjects by number and take whoever has it then, so any part of a
-// schedule is a schedule. In a Churn members come and go all the time, voters are cut off
-// from each other, and little else happens.
+// schedule is a schedule. Half of the schedules draw from all steps; the others from a few, so that
+// rare meetings are frequent: Churn, Moves, Rebalance, Takeovers and Pauses (schedule.go).
 //
 // # What is judged
 //
 //   - Envelope: every answer lies, claim by claim, between what its engine held at all
 //     times from the last acknowledged state on, and what it held at any (promises 1, 2).
 //     An answer that says partial may be lower, one that says stale is under no promise.
+//   - Frames: every index gets the batches of a copy once, in order and in one frame each, none of
+//     a reader whose successor has written, and refuses none (watched.go).
+//   - Nobody waits: where nodes only stand still, all others have a batch within 150 ms (reader.go).
+//     Where copies only move, no answer is partial.
 //   - One map: the shard map is linearizable. The log gives the order, so reads, commands and the
 //     maps of all nodes are compared with it one by one (ledger.go). Reads are the log indexes that
 //     nodes ask the leader for, and the age that a node vouches for when it answers by its own map.
@@ -59,6 +63,9 @@
 // old need not show what it gets no frames of any more. So a node that keeps on
 // answering after it was cut off is found out. That a copy cannot be read does not count
 // alone: what opens it may be under way, and then what comes behind that is waited for.
+//
+// From the first such state of a life on, a reader is also taken at its word: what it calls
+// acknowledged counts as that, whatever the markers show.
 //
 // Nothing is acknowledged in a life whose reader says that it began late because the
 // replay failed: what older batches brought is unknown then, and said to be.

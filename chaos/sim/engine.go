@@ -5,10 +5,8 @@ import (
 	"math/bits"
 	"math/rand/v2"
 	"strings"
-	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/envelope"
 	"github.com/kvcluster/kvcluster/chaos/model"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -42,6 +40,8 @@ type engine struct {
 	said    *model.Model[string]
 	pending []encode.Event
 
+	after []int // by number of a batch of this run: the state that it brings about
+
 	markers []*prompt // by partition; held now
 	number0 uint32    // of the last marker
 	mark    *mark     // the latest, until it is acknowledged
@@ -54,6 +54,7 @@ type engine struct {
 // mark is a state that waits to be seen everywhere.
 type mark struct {
 	state   int
+	sent    time.Time
 	markers []*prompt // by partition
 }
 
@@ -63,84 +64,6 @@ type life struct {
 	slot  uint32
 	id    uint64
 	sound bool // see world.sound
-}
-
-// history is what one engine held, state by state. A state is appended before that is
-// published which brings it about.
-type history struct {
-	mu struct {
-		sync.Mutex
-		states []held
-		begins []int  // states in which the engine began with nothing to replay
-		acked  int    // last state that is surely applied
-		life   uint64 // in which it was
-	}
-}
-
-func (h *history) begin(s held) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.mu.states = append(h.mu.states, s)
-}
-
-// beginAnew appends the empty state, before which nobody can look back.
-func (h *history) beginAnew() {
-	h.begin(held{})
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.mu.begins = append(h.mu.begins, len(h.mu.states)-1)
-}
-
-// origin returns the last state at or before one from which a replay can begin.
-func (h *history) origin(state int) (at int) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, b := range h.mu.begins {
-		if b <= state {
-			at = b
-		}
-	}
-	return at
-}
-
-func (h *history) last() int {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return len(h.mu.states) - 1
-}
-
-// ack says that everything up to state n has been seen to be applied.
-func (h *history) ack(n int, life uint64) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.mu.acked, h.mu.life = n, life
-}
-
-// since is where a query begins.
-type since struct {
-	state int
-	life  uint64
-}
-
-func (h *history) acked() since {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return since{h.mu.acked, h.mu.life}
-}
-
-// bounds returns the tier walk (device, then host) of a prompt at least and at most for
-// a query that began when from was acknowledged and has ended.
-func (h *history) bounds(from, prompt int) (least, most [2]int, moving bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	least, most = envelope.Bounds(func(yield func(envelope.Moment) bool) {
-		for _, s := range h.mu.states[from:] {
-			if !yield(s[prompt]) {
-				return
-			}
-		}
-	})
-	return least, most, len(h.mu.states)-from > 1
 }
 
 var formats = []encode.Format{encode.VLLMMap, encode.SGLangMap, encode.VLLMArray, encode.SGLangArray}
@@ -227,6 +150,10 @@ func (e *engine) random(rng *rand.Rand) {
 	if rng.IntN(4) == 0 {
 		tier = indexer.Host
 	}
+	if rng.IntN(10) == 0 {
+		e.toggle(p.alias(), tier)
+		return
+	}
 	if rng.IntN(100) < 60 {
 		from := 0
 		// Below a block that it has told of: what waits for its parent does not outlive a
@@ -265,6 +192,16 @@ func (e *engine) random(rng *rand.Rand) {
 	}
 }
 
+// toggle stores a prompt of one block, or removes it from all tiers if it is held.
+func (e *engine) toggle(p *prompt, tier indexer.Tier) {
+	if e.said.Lookup(e.id, p.engines[0]) != model.Held {
+		e.store(p, 0, 1, tier)
+		return
+	}
+	e.remove(indexer.Device, p.engines...)
+	e.remove(indexer.Host, p.engines...)
+}
+
 // deepest returns the place of the last block of a prompt that the engine has told of; -1
 // = there is none.
 func (e *engine) deepest(p *prompt) int {
@@ -301,8 +238,9 @@ func (e *engine) payload() []byte {
 	out := encode.Append(nil, e.format, &encode.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Events: e.pending})
 	e.pending = nil
 	if e.mark != nil && e.mark.state == 0 {
-		e.mark.state = e.last()
+		e.mark.state, e.mark.sent = e.last(), time.Now()
 	}
+	e.after = append(e.after, e.last())
 	return out
 }
 
@@ -346,7 +284,7 @@ func (e *engine) lose() {
 // forget makes the engine a new one: nothing held, nothing to replay.
 func (e *engine) forget() {
 	e.markers, e.mark, e.pending = nil, nil, nil
-	e.seq = 0
+	e.seq, e.after = 0, nil
 	e.said.Remove(e.id)
 	e.beginAnew()
 }

@@ -17,6 +17,18 @@ func (w *world) engineRestartsInPlace(s *Step) { w.engine(s).restartInPlace() }
 func (w *world) engineRestarts(s *Step)        { w.engine(s).restart() }
 func (w *world) engineDisconnects(s *Step)     { w.net.mem.Disconnect(w.engine(s).endpoint) }
 
+// engineRestartsAhead has an engine restart and come as far as it was before anybody hears of it:
+// only the content of its batches shows that it is another one.
+func (w *world) engineRestartsAhead(s *Step) {
+	e := w.engine(s)
+	before := e.seq
+	e.restart()
+	for e.seq < before+uint64(s.B%3) {
+		e.random(w.rng)
+		e.withhold()
+	}
+}
+
 func (w *world) engineFreezes(s *Step) {
 	e := w.engine(s)
 	e.frozen = true

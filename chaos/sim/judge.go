@@ -56,14 +56,8 @@ func (w *world) everywhere(v *state.View, e *engine) bool {
 	}
 	l := e.lives[len(e.lives)-1]
 	// A node may count on an earlier reader until its map is too old for reads.
-	var reader string
-	handedOver := true
-	for _, s := range v.Catalog.Sources() {
-		if s.Instance == e.id {
-			reader = v.Assignments[s.ID].Node
-			handedOver = time.Since(w.handed[s.ID]) > tServe+slack
-		}
-	}
+	reader, handed := w.readerOf(v, e)
+	handedOver := time.Since(handed) > tServe+slack
 	shown := make([]bool, w.cfg.Partitions)
 	for _, n := range w.nodes {
 		if !n.answers() {
@@ -219,6 +213,9 @@ func (w *world) judge(a answer, latest *state.View, i int, from []since, began t
 		t.partial.Add(1)
 		if !slices.ContainsFunc(from, func(s since) bool { return s.life == 0 }) {
 			t.late.Add(1)
+			if w.cfg.Whole && began.Sub(w.began) > recovers {
+				w.fail("%s answered after %v: partial without a fault: %v", a.at, time.Since(began), a.Missing)
+			}
 		}
 	}
 	if a.Stale {

@@ -8,18 +8,84 @@ import (
 	"testing"
 )
 
-// mutants are rules that the simulation finds missing when they are switched off. Most are
-// found in the first ten schedules; the rarest, noHold and noLease, in one of fifty. Others
-// of the packages need moments that are rarer still: packages fanout, owner and search have
-// scenarios for those.
-var mutants = []string{
-	"fanout.noHold", "fanout.noClear", "fanout.keepOpen", "fanout.sendClosed", "link.ignoreBoot", "link.noResend", "search.unreadable",
-	"search.whole", "search.noLease", "raftlog.ownRead", otherEntry, noPreVote,
+// mutant is a cluster that lacks a rule: by switches (Config.Broken), by edits of its source, or both.
+type mutant struct {
+	name     string
+	switches []string
+	edits    []edit
+	in       family // where it is looked for
+	says     string // what the failure must say, where one judge in particular has to find it
 }
 
-// foundBy is what a failure must say when one judge in particular has to find a mutant.
-var foundBy = map[string]string{
-	"search.noLease": "vouches that its map", "raftlog.ownRead": "order: a read", otherEntry: "is another one at", noPreVote: "to term",
+// edit replaces a text that stands once in a file. In the new one, OLD is that text, and MUTANT a
+// condition that holds in this mutant alone: so one build has them all.
+type edit struct{ file, old, new string }
+
+// wrongScore is what the envelope says.
+const wrongScore = "justified are"
+
+// switched is a mutant of one switch.
+func switched(name string, in family, says string) mutant {
+	return mutant{name: name, switches: []string{name}, in: in, says: says}
+}
+
+// onTree is Schedule with the index of production.
+func onTree(seed uint64, steps int) (Config, []Step) {
+	cfg, list := Schedule(seed, steps)
+	cfg.Tree, cfg.Slow = true, false
+	return cfg, list
+}
+
+// replayAll has a reader that takes over translate again what partitions have already.
+var replayAll = edit{"cluster/ingest/translate/inherit.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
+
+var mutants = []mutant{
+	switched("fanout.noHold", Moves, ""),
+	switched("fanout.noClear", Schedule, ""),
+	switched("fanout.keepOpen", Schedule, ""),
+	switched("fanout.sendClosed", Schedule, ""),
+	switched("fanout.localLate", Moves, wrongScore),
+	switched("fanout.earlyDump", Moves, ""),
+	switched("fanout.openFirst", Moves, ""),
+	switched("fanout.early", Rebalance, "partial without"),
+	switched("link.ignoreBoot", Churn, ""),
+	switched("link.noResend", Schedule, ""),
+	switched("link.duplicates", Takeovers, ""),
+	switched("owner.earlyAck", Moves, wrongScore),
+	switched("owner.lateDump", Moves, ""),
+	switched("search.unreadable", Schedule, ""),
+	switched("search.whole", Schedule, ""),
+	switched("search.behind", Rebalance, "partial without"),
+	switched("search.noLease", Schedule, "vouches that its map"),
+	switched("raftlog.ownRead", Schedule, "order: a read"),
+	switched(otherEntry, Schedule, "is another one at"),
+	switched(noPreVote, Schedule, "to term"),
+	{name: "catalog.sameSlot", in: Schedule, edits: []edit{{"shard/catalog/catalog.go", "s, err := w.group.acquire(h)",
+		"if MUTANT { w.group.slots[r.Slot].holder, r.Life = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
+	{name: "owner.noFence", in: Takeovers, edits: []edit{{"cluster/owner/table.go", "if tenure <= before {",
+		"if MUTANT { sl.tenure.Store(tenure); return tenure, true }; OLD"}}},
+	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "f.replan(r.peer, a) ||", "!MUTANT && OLD"}}},
+	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"cluster/ingest/stream.go", "seq == st.cur.seq+1", "OLD || MUTANT && seq > st.cur.seq"}}},
+	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"cluster/ingest/stream.go", "if c.inherited {", "if MUTANT { return true }; OLD"}}},
+	{name: "translate.replayAll", in: Takeovers, says: " batch, {", edits: []edit{replayAll}},
+	{name: "translate.copiesSkip", in: Takeovers, edits: []edit{replayAll,
+		{"cluster/fanout/slot.go", "s.label[p] = h.Sequence", "if MUTANT && h.Sequence <= s.label[p] { return nil }; OLD"}}},
+	{name: "translate.noTrim", in: Schedule, edits: []edit{{"cluster/ingest/translate/store.go", "t.blocks.tiers(id).Has(tier)", "OLD && !MUTANT"}}},
+	{name: "fanout.stopAtCommit", in: Moves, says: wrongScore, edits: []edit{{"cluster/fanout/table.go", "old.want(pe).has(p)", "OLD && !MUTANT"}}},
+	{name: "fanout.twoParts", in: Schedule, says: "the same batch", edits: []edit{
+		{"cluster/fanout/slot.go", "n, bytes, known, err := c.sess.sendFrame(w, fr)", `if MUTANT && fr.NumOps() > 1 {
+			at := fr.Next(0, new(indexer.Op))
+			first, rest := append(indexer.Frame{}, fr[:at]...), append(fr[:frameHeader:frameHeader], fr[at:]...)
+			first[0], rest[0] = uint64(len(first))|1<<32, uint64(len(rest))|uint64(fr.NumOps()-1)<<32
+			s.sendFrame(w, pe, c, p, first, 0)
+			fr = rest
+		}; OLD`}}},
+	{name: "fanout.waitsForAll", in: Pauses, says: "late:", edits: []edit{{"cluster/fanout/writer.go", "n := w.written.Add(1)",
+		"OLD; for i := 0; MUTANT && w.Applied()+32 < n && i < 500; i++ { w.f.cfg.Links.Flush(); time.Sleep(time.Millisecond) }"}}},
+	{name: "index.byPosition", in: Moves, edits: []edit{
+		{"indexer/reference/dump.go", "Tiers: r.tiers[from],", "Tiers: map[bool]indexer.TierMask{false: r.tiers[from], true: r.nodes[from].tiers(k.slot)}[MUTANT && to == from+1],"}}},
+	{name: "index.equalSizes", in: onTree, says: wrongScore, edits: []edit{{"indexer/tree/match.go", "stay := set & r.next[w]",
+		"OLD; if MUTANT && bits.OnesCount64(set) == bits.OnesCount64(r.next[w]) { stay = set }"}}},
 }
 
 // Every test that MUTANTS.md names exists where it says, and every switch of the
@@ -59,8 +125,8 @@ func TestMutantList(t *testing.T) {
 		t.Errorf("%d rows", rows)
 	}
 	for _, m := range mutants {
-		if _, rule, _ := strings.Cut(m, "."); !strings.Contains(string(text), rule) {
-			t.Errorf("%s is not in the list", m)
+		if _, rule, _ := strings.Cut(m.name, "."); !strings.Contains(string(text), rule) {
+			t.Errorf("%s is not in the list", m.name)
 		}
 	}
 }

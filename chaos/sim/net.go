@@ -165,10 +165,23 @@ func (n *network) setCut(from, to string, on plane) {
 	n.mu.cut[pair{from, to}] = on
 }
 
+// isolate cuts one node off from all on some planes, and ends all other cuts of these.
+func (n *network) isolate(name string, on plane) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for p := range n.mu.known {
+		if n.mu.cut[p] &^= on; p.from == name || p.to == name {
+			n.mu.cut[p] |= on
+		}
+	}
+}
+
 func (n *network) pause(name string, until time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.mu.paused[name] = until
+	if until.After(n.mu.paused[name]) { // what waits for the end of a longer one cannot be called back
+		n.mu.paused[name] = until
+	}
 }
 
 // still is for how long a node will stand still.

@@ -59,10 +59,14 @@ type process struct {
 	err     error         // after ended
 	killed  atomic.Bool   // by the driver
 	leads   atomic.Bool   // as raft has said last
+	stalled atomic.Int64  // until when its index applies nothing, in Unix nanoseconds
 	told    bool          // to stop
 	gone    bool          // it has ended and the driver knows
 	log     raft.LogStore // its copy of the log
 }
+
+// stall is for how long its index will apply nothing; less than 0 = for how long it has gone on.
+func (p *process) stall() time.Duration { return time.Until(time.Unix(0, p.stalled.Load())) }
 
 // up reports whether queries may be sent to it.
 func (p *process) up() bool { return p.running() && p.serving.Load() }
@@ -118,8 +122,13 @@ func (n *node) start(found bool) error {
 	}, member.Deps{
 		Links: w.net.mem, Network: w.net.mem, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: folder.LowSpace, Snapshots: folder.Files(),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
+			wrong := func(problem string) {
+				if !p.killed.Load() {
+					w.fail("the index of %s: %s", n.name, problem)
+				}
+			}
 			x, err := w.openIndex(func(h indexer.Header, err error) {
-				w.faults.Add(1)
+				wrong(fmt.Sprint("refused (rule N7): ", err))
 				onFault(h, err)
 			})
 			if err != nil {
@@ -128,12 +137,12 @@ func (n *node) start(found bool) error {
 			if w.bounded(p) {
 				x = limited{x, &w.room}
 			}
-			watched := newWatched(x)
+			watched := newWatched(x, wrong)
 			p.index.Store(watched)
 			if !w.cfg.Slow {
 				return watched, nil
 			}
-			return newSlow(watched, w.cfg.Seed+p.boot, func() time.Duration { return w.net.still(n.name) }), nil
+			return newSlow(watched, w.cfg.Seed+p.boot, func() time.Duration { return w.net.still(n.name) }, p.stall), nil
 		},
 	})
 	if err != nil {
@@ -238,37 +247,4 @@ func (c *clients) wait() {
 		defer c.mu.Unlock()
 	}()
 	c.Wait()
-}
-
-// watched is an index into which the driver looks.
-type watched struct {
-	indexer.Index
-	mu struct {
-		sync.Mutex
-		reader indexer.Reader // nil once the index is closed
-	}
-}
-
-func newWatched(x indexer.Index) *watched {
-	w := &watched{Index: x}
-	w.mu.reader = x.NewReader()
-	return w
-}
-
-// match asks the index; one that is closed has no answer.
-func (x *watched) match(q indexer.Query, out *indexer.Scores) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.mu.reader != nil {
-		x.mu.reader.Match(q, out)
-	}
-}
-
-// Close implements indexer.Index.
-func (x *watched) Close() error {
-	x.mu.Lock()
-	x.mu.reader.Close()
-	x.mu.reader = nil
-	x.mu.Unlock()
-	return x.Index.Close()
 }

@@ -21,9 +21,6 @@ const quietFor = 90 * time.Second
 // finish ends all faults and checks that everything comes to rest, and how.
 func (w *world) finish() {
 	w.logf("all faults end")
-	for _, n := range w.nodes {
-		w.net.pause(n.name, time.Time{})
-	}
 	w.healAll()
 	w.revive()
 	if w.cfg.Room > 0 {
@@ -157,18 +154,13 @@ func (w *world) unread(v *state.View, e *engine) string {
 	if !ok {
 		return fmt.Sprintf("engine %s has no slot", e.id)
 	}
-	for _, s := range v.Catalog.Sources() {
-		if s.Instance != e.id {
-			continue
-		}
-		at := v.Assignments[s.ID].Node
-		i := slices.IndexFunc(w.nodes, func(n *node) bool { return n.name == at && n.up() })
-		if i < 0 {
-			return fmt.Sprintf("engine %s is read by %q, which is not up", e.id, at)
-		}
-		if text := e.readBy(w.nodes[i]); text != "" {
-			return fmt.Sprintf("engine %s, read by %s: %s", e.id, at, text)
-		}
+	at, _ := w.readerOf(v, e)
+	reader := w.named(at)
+	if reader == nil {
+		return fmt.Sprintf("engine %s is read by %q, which is not up", e.id, at)
+	}
+	if text := e.readBy(reader); text != "" {
+		return fmt.Sprintf("engine %s, read by %s: %s", e.id, at, text)
 	}
 	for p, owners := range v.Owners {
 		for _, o := range owners {
@@ -220,21 +212,17 @@ func (w *world) disparity(v *state.View) string {
 	for _, e := range w.engines {
 		l, _ := lifeIn(v, e.id)
 		want := make([]map[uint64]model.Claim, w.cfg.Partitions)
-		covered := make([]uint64, w.cfg.Partitions)
 		for p := range want {
 			want[p] = map[uint64]model.Claim{}
 		}
 		for _, c := range e.said.Claims(e.id) {
 			p := w.layout.Partition(l.group, c.Path[0], l.slot)
 			want[p][c.Engine] = c
-			for t := c.Tiers; t > 0; t &= t - 1 {
-				covered[p]++
-			}
 		}
 		for p, owners := range v.Owners {
 			for _, o := range owners {
-				n := w.up()[slices.IndexFunc(w.up(), func(n *node) bool { return n.name == o.Name })]
-				total[o.Name] += covered[p]
+				n := w.named(o.Name)
+				total[o.Name] += covered(want[p])
 				got, err := n.copyOf(l.group, l.slot, uint32(p))
 				if err != nil {
 					return fmt.Sprintf("dump at %s: %v", n.name, err)
@@ -261,6 +249,17 @@ func (w *world) disparity(v *state.View) string {
 	return ""
 }
 
+// covered counts positions in all tiers, as an index does: once, however many names they have.
+func covered(claims map[uint64]model.Claim) (n uint64) {
+	tiers := map[uint64]uint8{} // no two blocks of the prompts have the same tokens
+	for _, c := range claims {
+		at := c.Path[len(c.Path)-1]
+		n += uint64(bits.OnesCount8(c.Tiers &^ tiers[at]))
+		tiers[at] |= c.Tiers
+	}
+	return n
+}
+
 // leftovers says what a node holds of partitions that it does not own, and how many blocks
 // of it are of slots whose reader changed in the middle of a life: the new one does not
 // know what the old one was about to have freed, so that stays until the life ends.
@@ -278,10 +277,8 @@ func (w *world) leftovers(v *state.View, n *node) (excused uint64, text string) 
 				continue
 			}
 			fmt.Fprintf(&b, "; %d blocks of engine %s in partition %d, owned by %v", len(got), e.id, p, v.Owners[p])
-			for _, c := range got {
-				if inherited {
-					excused += uint64(bits.OnesCount8(c.Tiers))
-				}
+			if inherited {
+				excused += covered(got)
 			}
 		}
 	}

@@ -34,6 +34,12 @@ func newPrompt(tokens []uint32) *prompt {
 	return p
 }
 
+// alias is the first block of p under another engine hash, as with a salt that queries do not see:
+// two names for one position (rule N6).
+func (p *prompt) alias() *prompt {
+	return &prompt{tokens: p.tokens[:blockTokens], locals: p.locals[:1], engines: []uint64{^p.engines[0]}}
+}
+
 // prompts makes the prompts. Those of a family share their first blocks.
 func prompts() []*prompt {
 	var out []*prompt

@@ -9,6 +9,7 @@ import (
 type Counts struct {
 	Steps                 map[string]int
 	Batches, Acknowledged int
+	Believed, Timely      int // states that a reader called acknowledged before they were seen to be; looks at owners that must not be late
 	Lives                 int // new ones of engines that had one
 	Asked, None           int64
 	Partial, Stale        int64
@@ -33,6 +34,8 @@ func (c *Counts) Add(o Counts) {
 	}
 	c.Batches += o.Batches
 	c.Acknowledged += o.Acknowledged
+	c.Believed += o.Believed
+	c.Timely += o.Timely
 	c.Lives += o.Lives
 	c.Jobs += o.Jobs
 	c.Takeovers += o.Takeovers

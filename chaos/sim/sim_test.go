@@ -20,6 +20,9 @@ var (
 	flagShrink    = flag.Int("sim.shrink", 60, "how many runs may be spent on a shorter schedule that fails")
 )
 
+// family makes the schedule of a seed; 0 steps = as many as the seed says.
+type family func(seed uint64, steps int) (Config, []Step)
+
 // run carries a schedule out in a bubble of its own.
 func run(t *testing.T, cfg Config, steps []Step) (r Report) {
 	synctest.Test(t, func(*testing.T) { r = Run(cfg, steps) })
@@ -55,8 +58,18 @@ func TestChurn(t *testing.T) {
 	schedules(t, Churn, *flagSchedules/2)
 }
 
+func TestMoves(t *testing.T)     { schedules(t, Moves, *flagSchedules/6) }
+func TestRebalance(t *testing.T) { schedules(t, Rebalance, *flagSchedules/12) }
+func TestTakeovers(t *testing.T) { schedules(t, Takeovers, *flagSchedules/6) }
+
+func TestPauses(t *testing.T) {
+	if total, n := schedules(t, Pauses, *flagSchedules/12); n > 0 && total.Timely == 0 {
+		t.Errorf("nobody could have been late: %+v", total)
+	}
+}
+
 // schedules carries out what seeds decide, and returns what happened in how many.
-func schedules(t *testing.T, schedule func(seed uint64, steps int) (Config, []Step), n int) (total Counts, _ int) {
+func schedules(t *testing.T, schedule family, n int) (total Counts, _ int) {
 	first := *flagFirst
 	if *flagSeed != 0 {
 		first, n = *flagSeed, 1
@@ -93,6 +106,7 @@ func vacuous(t *testing.T, c *Counts) {
 		"answers judged": c.Judged / 2000, "answers under way": c.Moving / 1000, "scores under way": c.Rows / 500,
 		"scores with a lower bound": c.Full / 1000, "commands of clients": int64(c.Decided) / 200,
 		"commands without an answer": int64(c.Undecided) / 5, "reads of the log": int64(c.Reads) / 200, "old maps that were vouched for": int64(c.Vouched) / 20,
+		"acknowledgements that were taken at their word": int64(c.Believed),
 		"partial answers": c.Partial / 100, "stale answers": c.Stale / 20,
 	} {
 		if n == 0 {

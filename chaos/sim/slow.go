@@ -17,14 +17,15 @@ import (
 type slow struct {
 	indexer.Index
 	still func() time.Duration // for how long the node will stand still
+	stall func() time.Duration // for how long nothing is applied, whatever else goes on
 	mu    struct {
 		sync.Mutex
 		rng *rand.Rand
 	}
 }
 
-func newSlow(x indexer.Index, seed uint64, still func() time.Duration) *slow {
-	s := &slow{Index: x, still: still}
+func newSlow(x indexer.Index, seed uint64, still, stall func() time.Duration) *slow {
+	s := &slow{Index: x, still: still, stall: stall}
 	s.mu.rng = rand.New(rand.NewPCG(seed, 6))
 	return s
 }
@@ -71,7 +72,7 @@ func (w *slowWriter) Write(f indexer.Frame) error {
 	w.mu.written++
 	if w.mu.empty == nil {
 		w.mu.empty = make(chan struct{})
-		time.AfterFunc(w.x.takes(), w.apply)
+		time.AfterFunc(max(w.x.takes(), w.x.stall()), w.apply)
 	}
 	return nil
 }

@@ -46,6 +46,8 @@ var kinds = []struct {
 	{"return", 8, (*world).giveBack, false},
 	{"replace", 3, (*world).replace, false},
 	{"pause", 4, (*world).pause, false},
+	{"stall index", 3, (*world).stallIndex, true},
+	{"depose", 2, (*world).depose, false},
 	{"cut one way", 3, (*world).cutOneWay, false},
 	{"cut", 3, (*world).cut, false},
 	{"cut links", 3, (*world).cutLinks, true},
@@ -59,91 +61,13 @@ var kinds = []struct {
 	{"slow disk", 1, (*world).slowDisk, true},
 	{"restart in place", 2, (*world).engineRestartsInPlace, true},
 	{"restart", 2, (*world).engineRestarts, true},
+	{"restart ahead", 1, (*world).engineRestartsAhead, true},
 	{"disconnect", 3, (*world).engineDisconnects, true},
 	{"freeze", 2, (*world).engineFreezes, true},
 	{"withhold", 4, (*world).engineWithholds, true},
 	{"lose", 2, (*world).engineLoses, true},
 	{"clear", 2, (*world).engineClears, true},
 	{"register anew", 2, (*world).engineRegistersAnew, false}, // another one may move, for balance
-}
-
-// Schedule returns what a seed decides.
-func Schedule(seed uint64, steps int) (Config, []Step) {
-	rng := rand.New(rand.NewPCG(seed, 0))
-	cfg := Config{
-		Seed: seed, Nodes: 2 + rng.IntN(3), Engines: 2 + rng.IntN(2), Partitions: uint32(4 << rng.IntN(2)), Replicas: 2, Tree: rng.IntN(8) == 0,
-	}
-	cfg.Slow = !cfg.Tree && seed%2 == 0
-	cfg.SnapshotEvery = snapshotEvery(rng)
-	cfg.Holes = rng.IntN(6) == 0
-	if !cfg.Holes && rng.IntN(8) == 0 {
-		cfg.Room = 20 + rng.Uint64N(60)
-	}
-	if rng.IntN(6) == 0 {
-		cfg.Replicas = 1 + 2*rng.IntN(2)
-	}
-	weights := make([]int, len(kinds))
-	for i, k := range kinds {
-		if k.gentle || !cfg.Holes {
-			weights[i] = k.weight
-		}
-	}
-	if steps == 0 {
-		steps = 10 + rng.IntN(16)
-	}
-	return cfg, draw(rng, weights, steps)
-}
-
-// churn are the steps that change who is there and who votes, with how often they come in
-// a Churn.
-var churn = map[string]int{
-	"join": 8, "leave": 8, "kill": 8, "stop": 4, "kill all": 1, "stop all": 1, "return": 12, "replace": 6, "pause": 4, "cut one way": 3, "cut": 3, "cut raft": 4, "split": 3,
-	"block port": 3, "full disk": 2, "heal": 6, "weather": 2, "move": 2, "slow disk": 2, "calm": 2,
-}
-
-// Churn returns a schedule in which members come and go all the time and little else
-// happens.
-func Churn(seed uint64, steps int) (Config, []Step) {
-	rng := rand.New(rand.NewPCG(seed, 4))
-	cfg := Config{Seed: seed, Nodes: 2 + rng.IntN(4), Engines: 1, Partitions: 4, Replicas: 2, Slow: seed%2 == 0, SnapshotEvery: snapshotEvery(rng)}
-	weights := make([]int, len(kinds))
-	for i, k := range kinds {
-		weights[i] = churn[k.name]
-	}
-	if steps == 0 {
-		steps = 15 + rng.IntN(16)
-	}
-	return cfg, draw(rng, weights, steps)
-}
-
-// draw returns steps, each kind as often as its weight says.
-func draw(rng *rand.Rand, weights []int, steps int) (out []Step) {
-	total := 0
-	for _, w := range weights {
-		total += w
-	}
-	for range steps {
-		at := rng.IntN(total)
-		for i, k := range kinds {
-			if at -= weights[i]; at < 0 {
-				out = append(out, Step{Kind: k.name, A: rng.IntN(1000), B: rng.IntN(1000), For: pauseOf(rng), Seed: rng.Uint64()})
-				break
-			}
-		}
-	}
-	return out
-}
-
-// pauseOf is often shorter than anything takes, and sometimes longer than most.
-func pauseOf(rng *rand.Rand) time.Duration {
-	switch n := rng.IntN(10); {
-	case n < 4:
-		return time.Duration(rng.IntN(100)) * time.Millisecond
-	case n < 8:
-		return time.Duration(100+rng.IntN(900)) * time.Millisecond
-	default:
-		return time.Duration(1000+rng.IntN(3000)) * time.Millisecond
-	}
 }
 
 // do carries out a step.
@@ -260,6 +184,27 @@ func (w *world) pause(s *Step) {
 	w.net.pause(n.name, time.Now().Add(d))
 	w.changed()
 	time.AfterFunc(d, w.changedLater)
+}
+
+// stallIndex keeps a slow index from applying anything, while its node talks and answers.
+func (w *world) stallIndex(s *Step) {
+	if n := pick(w.up(), s.A); n != nil && w.cfg.Slow {
+		d := time.Duration(200+s.B) * time.Millisecond
+		w.logf("the index of %s applies nothing for %v", n.name, d)
+		n.stalled.Store(max(n.stalled.Load(), time.Now().Add(d).UnixNano()))
+	}
+}
+
+// depose leaves a node its links alone. Its sources go to others, and it does not hear of that:
+// two readers write at once.
+func (w *world) depose(s *Step) {
+	n := pick(w.up(), s.A)
+	if n == nil {
+		return
+	}
+	w.logf("%s is cut off from gossip and raft, and nobody else is", n.name)
+	w.net.isolate(n.name, planeRaft|planeGossip)
+	w.changed()
 }
 
 // changedLater is changed for other goroutines than the driver.

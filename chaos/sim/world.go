@@ -38,6 +38,10 @@ type Config struct {
 	// Holes lets engines drop blocks that others lie below. Takeovers lose some of those
 	// (docs/decisions/0007), so such a schedule must not have any.
 	Holes bool
+	// Timely: nothing happens but that some stand still, so the others must not be late.
+	Timely bool
+	// Whole: nothing fails, so no answer may be partial once the engines have their readers.
+	Whole bool
 	// Broken are rules to switch off, see member.Config.
 	Broken []string
 	// Log, if set, gets what the nodes say.
@@ -68,7 +72,6 @@ type world struct {
 	asks    sync.WaitGroup       // queries and operators' commands
 	orders  atomic.Int64         // commands under way
 	given   atomic.Int64         // commands that the ledger judges
-	faults  atomic.Int64         // frames that an index refused
 	room    room
 	full    time.Duration // for how long a disk was full, until fullAt
 	fullAt  time.Time     // since when one is; zero = none
@@ -256,6 +259,10 @@ func (w *world) observe() {
 			e.cold = 0
 			e.mark = nil
 			w.counts.Acknowledged++
+		}
+		w.believe(v, e)
+		if w.cfg.Timely {
+			w.check(w.late(v, e))
 		}
 	}
 }

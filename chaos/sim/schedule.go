@@ -1,0 +1,118 @@
+package sim
+
+import (
+	"math/rand/v2"
+	"time"
+)
+
+// Schedule returns what a seed decides.
+func Schedule(seed uint64, steps int) (Config, []Step) {
+	rng := rand.New(rand.NewPCG(seed, 0))
+	cfg := Config{
+		Seed: seed, Nodes: 2 + rng.IntN(3), Engines: 2 + rng.IntN(2), Partitions: uint32(4 << rng.IntN(2)), Replicas: 2, Tree: rng.IntN(8) == 0,
+	}
+	cfg.Slow = !cfg.Tree && seed%2 == 0
+	cfg.SnapshotEvery = snapshotEvery(rng)
+	cfg.Holes = rng.IntN(6) == 0
+	if !cfg.Holes && rng.IntN(8) == 0 {
+		cfg.Room = 20 + rng.Uint64N(60)
+	}
+	if rng.IntN(6) == 0 {
+		cfg.Replicas = 1 + 2*rng.IntN(2)
+	}
+	weights := make([]int, len(kinds))
+	for i, k := range kinds {
+		if k.gentle || !cfg.Holes {
+			weights[i] = k.weight
+		}
+	}
+	if steps == 0 {
+		steps = 10 + rng.IntN(16)
+	}
+	return cfg, draw(rng, weights, steps)
+}
+
+// Churn returns a schedule in which members come and go all the time and little else
+// happens.
+func Churn(seed uint64, steps int) (Config, []Step) {
+	rng := rand.New(rand.NewPCG(seed, 4))
+	cfg := Config{Seed: seed, Nodes: 2 + rng.IntN(4), Engines: 1, Partitions: 4, Replicas: 2, Slow: seed%2 == 0, SnapshotEvery: snapshotEvery(rng)}
+	return cfg, mix{
+		"join": 8, "leave": 8, "kill": 8, "stop": 4, "kill all": 1, "stop all": 1, "return": 12, "replace": 6, "pause": 4, "cut one way": 3, "cut": 3, "cut raft": 4, "split": 3,
+		"block port": 3, "full disk": 2, "heal": 6, "weather": 2, "move": 2, "slow disk": 2, "calm": 2,
+	}.draw(rng, steps)
+}
+
+// Moves returns a schedule in which copies move while indexes and logs are behind.
+func Moves(seed uint64, steps int) (Config, []Step) {
+	rng := rand.New(rand.NewPCG(seed, 7))
+	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: true}
+	return cfg, mix{"move": 10, "stall index": 5, "cut raft": 4, "heal": 2, "weather": 1}.draw(rng, steps)
+}
+
+// Rebalance returns a schedule in which copies move and nothing fails: clients must not notice.
+func Rebalance(seed uint64, steps int) (Config, []Step) {
+	rng := rand.New(rand.NewPCG(seed, 10))
+	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: true, Whole: true}
+	return cfg, mix{"move": 10, "stall index": 4, "slow disk": 2}.draw(rng, steps)
+}
+
+// Takeovers returns a schedule in which sources get other readers while the owners are not equally
+// far, and while the earlier reader goes on.
+func Takeovers(seed uint64, steps int) (Config, []Step) {
+	rng := rand.New(rand.NewPCG(seed, 8))
+	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: seed%2 == 0}
+	return cfg, mix{"depose": 6, "cut links": 3, "weather": 3, "heal": 3, "kill": 1, "return": 2, "stall index": 1, "restart ahead": 1}.draw(rng, steps)
+}
+
+// Pauses returns a schedule in which nodes and indexes stand still, and nobody else may be late for it.
+func Pauses(seed uint64, steps int) (Config, []Step) {
+	rng := rand.New(rand.NewPCG(seed, 9))
+	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 2, Slow: true, Timely: true}
+	return cfg, mix{"pause": 2, "stall index": 2, "calm": 3}.draw(rng, steps)
+}
+
+// mix is how often steps come, by their names.
+type mix map[string]int
+
+// draw returns so many steps; 0 = 15 to 30.
+func (m mix) draw(rng *rand.Rand, steps int) []Step {
+	weights := make([]int, len(kinds))
+	for i, k := range kinds {
+		weights[i] = m[k.name]
+	}
+	if steps == 0 {
+		steps = 15 + rng.IntN(16)
+	}
+	return draw(rng, weights, steps)
+}
+
+// draw returns steps, each kind as often as its weight says.
+func draw(rng *rand.Rand, weights []int, steps int) (out []Step) {
+	total := 0
+	for _, w := range weights {
+		total += w
+	}
+	for range steps {
+		at := rng.IntN(total)
+		for i, k := range kinds {
+			if at -= weights[i]; at < 0 {
+				out = append(out, Step{Kind: k.name, A: rng.IntN(1000), B: rng.IntN(1000), For: pauseOf(rng), Seed: rng.Uint64()})
+				break
+			}
+		}
+	}
+	return out
+}
+
+// pauseOf is often shorter than anything takes, and sometimes longer than most.
+func pauseOf(rng *rand.Rand) time.Duration {
+	switch n := rng.IntN(10); {
+	case n < 4:
+		return time.Duration(rng.IntN(100)) * time.Millisecond
+	case n < 8:
+		return time.Duration(100+rng.IntN(900)) * time.Millisecond
+	default:
+		return time.Duration(1000+rng.IntN(3000)) * time.Millisecond
+	}
+}
