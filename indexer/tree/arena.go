@@ -31,6 +31,7 @@ type arena struct {
 	hints    [spanPages + 1]uint32 // no free stretch of so many pages begins below
 	free     uint32                // free pages below top
 	resident uint32                // free pages that the system may still back
+	busy     bool                  // its lane had frames lately: see busyPages
 	partial  [numClasses]uint32
 
 	live [numPurposes]uint64 // bytes, rounded to size classes

@@ -75,7 +75,7 @@ func (x *Index) Start() error {
 		if i < len(cpus) {
 			cpu = cpus[i]
 		}
-		t := newThread(l, cpu)
+		t := newThread(l, cpu, x.cfg.MemoryLimit > 0)
 		ready := make(chan error, 1)
 		x.lanes, x.threads = append(x.lanes, l), append(x.threads, t)
 		go t.run(ready)

@@ -10,8 +10,12 @@ import (
 // does not fit closes its copy, as one with unknown names does.
 var ErrMemory = errors.New("lane memory exhausted")
 
-// keepPages is the least number of free pages that stay with the process.
-const keepPages = 64
+// The least number of free pages that stay with the process: at rest, and while a lane has work. One
+// long prompt frees more than the first, and the next one would fault them in again.
+const (
+	keepPages = 64
+	busyPages = 4 << 20 / pageBytes
+)
 
 func (a *arena) open(reserve uint64) error {
 	reserve = min(reserve, maxUnits*unitBytes)
@@ -176,6 +180,9 @@ func (a *arena) reserved() uint64 { return uint64(a.top-a.free+a.resident) * pag
 // likely to be used again soon; at most budget stretches in one call.
 func (a *arena) shrink(budget int) {
 	keep := max(keepPages, (a.top-a.free)/32)
+	if a.busy {
+		keep = max(keep, busyPages)
+	}
 	if a.resident <= keep+keep/2 {
 		return
 	}

@@ -2,6 +2,7 @@ package tree
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -50,5 +51,44 @@ func TestLaneTimes(t *testing.T) {
 			t.Fatalf("busy for %v, then for %v, of %v", last.Busy, now.Busy, wall)
 		}
 		last = now
+	}
+}
+
+// A lane keeps the pages of what it has dropped until it rests, and not at all under a memory limit.
+func TestPagesAreKeptWhileBusy(t *testing.T) {
+	for _, limit := range []uint64{0, 1 << 30} {
+		synctest.Test(t, func(t *testing.T) {
+			x, err := Open(Config{Lanes: 1, MemoryLimit: limit})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer x.Close()
+			w := x.NewWriter()
+			defer w.Close()
+			var b indexer.FrameBuilder
+			write := func(fill func()) {
+				b.Reset(indexer.Header{Life: 1, Tenure: 1})
+				fill()
+				if err := w.Write(b.Frame()); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(restsAfter / 10)
+			}
+			for run := range indexer.Run(20) {
+				write(func() {
+					locals, _ := b.Store(indexer.Device, run, 0, indexer.Parent{}, 10_000)
+					locals[0] = uint64(run) + 1
+				})
+			}
+			full := x.Stats().Reserved
+			write(func() { b.Clear(indexer.AllTiers) })
+			if busy := x.Stats().Reserved; (busy > full/2) != (limit == 0) {
+				t.Errorf("limit %d: %d of %d bytes are kept while busy", limit, busy, full)
+			}
+			time.Sleep(2 * restsAfter)
+			if rest := x.Stats().Reserved; rest > full/2 {
+				t.Errorf("limit %d: %d of %d bytes are kept at rest", limit, rest, full)
+			}
+		})
 	}
 }

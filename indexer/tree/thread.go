@@ -11,8 +11,9 @@ import (
 // from the rings of all writers in turn, serves requests between batches, and parks
 // on a channel when there is nothing to do.
 type thread struct {
-	lane *Lane
-	cpu  int // core to run on, -1 = any
+	lane   *Lane
+	cpu    int  // core to run on, -1 = any
+	frugal bool // there is a memory limit, against which pages that are kept would count
 
 	rings atomic.Pointer[[]*ring]
 	mu    struct {
@@ -42,10 +43,12 @@ const (
 	// and never where only one goroutine can run: nobody could give it anything meanwhile.
 	spinRounds    = 500
 	worthSpinning = 20 * time.Microsecond
+	// restsAfter is after how long without a frame a lane gives back the pages that it kept for more.
+	restsAfter = time.Second
 )
 
-func newThread(l *Lane, cpu int) *thread {
-	t := &thread{lane: l, cpu: cpu, wake: make(chan struct{}, 1), done: make(chan struct{})}
+func newThread(l *Lane, cpu int, frugal bool) *thread {
+	t := &thread{lane: l, cpu: cpu, frugal: frugal, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	t.rings.Store(new([]*ring))
 	return t
 }
@@ -69,8 +72,10 @@ func (t *thread) run(ready chan<- error) {
 		most = 1
 	}
 	spins, patience := 0, most
+	fed, fedAt := false, time.Time{} // frames came since it parked last, and when it parked after some
 	for {
 		worked := t.batch()
+		fed = fed || worked
 		if t.asked.Load() {
 			t.serve()
 			worked = true
@@ -95,6 +100,10 @@ func (t *thread) run(ready chan<- error) {
 			for i := 0; i < 64 && t.lane.limbo.pieces > 0; i++ {
 				t.lane.reclaim(reclaimBudget)
 			}
+			if fed {
+				fed, fedAt = false, t.idleAt
+			}
+			t.lane.arena.busy = !t.frugal && time.Since(fedAt) < restsAfter
 			t.lane.arena.shrink(1 << 10)
 			t.park()
 		}
@@ -156,7 +165,7 @@ func parkTime(l *Lane) time.Duration {
 	if l.limbo.pieces > 0 {
 		return time.Millisecond
 	}
-	return time.Second
+	return restsAfter
 }
 
 func (t *thread) pending() bool {
