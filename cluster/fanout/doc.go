@@ -100,7 +100,7 @@
 // # Cost of a frame
 //
 // One map lookup by number, one lock that nobody else wants, one atomic addition; and for
-// each peer the lock of its session, a packed copy of the words (cut from a 64 KiB piece that
-// the frames of the session share), another one in its window, and a Send. No allocation but
-// that of pieces. The windows of outgoing sessions have about 4 MiB together.
+// each peer the lock of its session, a packed copy of the words (which the link copies to memory
+// that it uses again), another one in its window, and a Send. No allocation. The window of a
+// session is 4 MiB over the number of peers that there were when it began.
 package fanout

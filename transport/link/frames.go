@@ -5,8 +5,9 @@ import (
 	"sync"
 )
 
-// blockBytes is the memory that frames are copied to at a time.
-const blockBytes = 64 << 10
+// blockBytes is the memory that frames are copied to at a time: enough for a prompt of 16,000 new
+// blocks. Longer ones have memory of their own, which costs page faults each time.
+const blockBytes = 256 << 10
 
 // blocks is memory for the frames of all links of a hub. What is acknowledged soon goes round in
 // few of them.

@@ -60,7 +60,7 @@ func TestFrameQueueGoesRound(t *testing.T) {
 	payload := make([]byte, 200)
 	var parts [][]byte
 	turn := func() {
-		for range 600 { // two blocks
+		for range 3 * blockBytes / 2 / len(payload) { // two blocks
 			q.push(payload, 0)
 		}
 		parts = q.appendRuns(parts[:0], 0, q.len())

@@ -180,3 +180,22 @@ func expect(t *testing.T, got <-chan string, want string) {
 		t.Fatalf("%.40q did not come", want)
 	}
 }
+
+// A message is whole however many parts it has, also empty ones and more than the system takes at once.
+func TestManyParts(t *testing.T) {
+	a, _ := listen(t, "a")
+	b, got := listen(t, "b")
+	if err := a.SetPeer("b", b.Endpoint()); err != nil {
+		t.Fatal(err)
+	}
+	send(t, a, "b", "first")
+	expect(t, got, "a:first")
+	for _, n := range []int{0, maxVectors - 1, maxVectors, 3 * maxVectors} {
+		parts := make([][]byte, n)
+		for i := range parts {
+			parts[i] = []byte(text(i % 5))
+		}
+		a.Send("b", parts...)
+		expect(t, got, "a:"+string(bytes.Join(parts, nil)))
+	}
+}

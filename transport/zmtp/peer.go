@@ -2,6 +2,7 @@ package zmtp
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -35,7 +36,7 @@ type peer struct {
 		sync.Mutex
 		conn *net.TCPConn // nil = there is none
 		raw  syscall.RawConn
-		out  []byte // the latest message, to be used again
+		out  gather
 		// queue is what the socket has not taken, the first perhaps in part. While there is
 		// something, a goroutine writes it.
 		queue [][]byte
@@ -125,25 +126,20 @@ func (p *peer) send(parts [][]byte) bool {
 	if p.mu.conn == nil || p.ctx.Err() != nil || full {
 		return false
 	}
-	out := appendHead(p.mu.out[:0], 0, size)
-	for _, b := range parts {
-		out = append(out, b...)
-	}
-	if cap(out) <= readBuffer {
-		p.mu.out = out
-	}
+	head, written := p.mu.out.head(size), 0
 	if waits == 0 {
-		n, err := write(p.mu.raw, out)
-		if err != nil {
+		var err error
+		if written, err = p.mu.out.write(p.mu.raw, head, parts); err != nil {
 			p.mu.conn.Close() // connect sees to the rest
 			return false
 		}
-		if out = out[n:]; len(out) == 0 {
+		if written == len(head)+size {
 			return true
 		}
 	}
-	p.mu.queue = append(p.mu.queue, slices.Clone(out))
-	p.mu.bytes += int64(len(out))
+	rest := bytes.Join(append([][]byte{head}, parts...), nil)[written:]
+	p.mu.queue = append(p.mu.queue, rest)
+	p.mu.bytes += int64(len(rest))
 	if c := p.mu.conn; waits == 0 && !p.mesh.begin(func() { p.drain(c) }) {
 		return false
 	}
@@ -172,13 +168,30 @@ func (p *peer) drain(c *net.TCPConn) {
 	}
 }
 
+// maxVectors is how many parts Linux takes in one call (UIO_MAXIOV).
+const maxVectors = 1024
+
+// gather is the memory to write messages from where their parts lie.
+type gather struct {
+	first   [9]byte
+	vectors []syscall.Iovec
+}
+
+// head returns what stands before a message, valid until the next call.
+func (g *gather) head(size int) []byte { return appendHead(g.first[:0], 0, size) }
+
 // write writes what the socket takes at once.
-func write(raw syscall.RawConn, b []byte) (n int, err error) {
+func (g *gather) write(raw syscall.RawConn, head []byte, parts [][]byte) (n int, err error) {
+	g.vectors = append(g.vectors[:0], vector(head))
+	for _, b := range parts[:min(len(parts), maxVectors-1)] {
+		g.vectors = append(g.vectors, vector(b))
+	}
+	defer clear(g.vectors) // the parts are the caller's
 	var errno syscall.Errno
 	err = raw.Write(func(fd uintptr) bool {
 		for {
 			var put uintptr
-			put, _, errno = syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)))
+			put, _, errno = syscall.RawSyscall(syscall.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&g.vectors[0])), uintptr(len(g.vectors)))
 			if errno != syscall.EINTR {
 				n = int(put)
 				return true
@@ -194,4 +207,10 @@ func write(raw syscall.RawConn, b []byte) (n int, err error) {
 		return 0, errno
 	}
 	return n, nil
+}
+
+func vector(b []byte) syscall.Iovec {
+	v := syscall.Iovec{Base: unsafe.SliceData(b)}
+	v.SetLen(len(b))
+	return v
 }

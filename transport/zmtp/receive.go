@@ -13,8 +13,9 @@ import (
 const (
 	// handshakeFor is how long a connection may take to say whose it is.
 	handshakeFor = 5 * time.Second
-	// readBuffer holds a message as links pack them; longer ones have memory of their own.
-	readBuffer = 72 << 10
+	// readBuffer holds a message as links pack them, and the frame of a prompt of 16,000 new blocks;
+	// longer ones have memory of their own.
+	readBuffer = 256 << 10
 )
 
 // receive passes on what comes on one connection until that ends.
