@@ -47,3 +47,17 @@ func TestDecisionsBesideADeadMember(t *testing.T) {
 		})
 	}
 }
+
+// A reader that is cut off answers from its own copies until its lease ends. Its successor must
+// acknowledge nothing until then, although the link to it lapses sooner.
+func TestNothingIsAcknowledgedPastAReaderThatIsCutOff(t *testing.T) {
+	for seed := range uint64(60) {
+		r := run(t, Config{Seed: seed, Nodes: 2, Engines: 4, Partitions: 4, Replicas: 2, Slow: true}, []Step{
+			{"calm", 0, 0, 2*time.Second + time.Duration(seed)*10*time.Millisecond, seed}, {"cut", 0, 0, 900 * time.Millisecond, seed + 100},
+			{"stall index", 1, 999, 1500 * time.Millisecond, seed + 200},
+		})
+		for _, f := range r.Failures {
+			t.Errorf("seed %d: %s", seed, f)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package fanout
 import (
 	"errors"
 	"fmt"
+	"sync"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -66,16 +67,17 @@ func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]cop
 	}
 	copy(s.label, at)
 	s.fresh = true
-	f.voidOthers(t, s)
-	f.heedUnfenced(t, have)
+	told := f.voidOthers(t, s)
+	f.heedUnfenced(t, have, told)
 	f.wakeUp()
 	return nil
 }
 
 // voidOthers closes the copies that do not go on: those who have them may still count on
 // the earlier reader and answer from them, and nothing may be acknowledged without them
-// as long as they do. The caller holds the slot's lock.
-func (f *Fanout) voidOthers(t *table, s *slot) {
+// as long as they do. It returns by what peers acknowledge that. The caller holds the slot's lock.
+func (f *Fanout) voidOthers(t *table, s *slot) (told map[*peer]wait) {
+	told = map[*peer]wait{}
 	for _, pe := range f.peers.all() {
 		rest := t.routed(pe).clone()
 		if rest.empty() || !pe.up() {
@@ -85,25 +87,60 @@ func (f *Fanout) voidOthers(t *table, s *slot) {
 		rest.andNot(c.open)
 		c.had.or(rest)
 		if !pe.self() {
-			s.void(c, rest)
+			if c.sess != nil && s.void(c, rest) {
+				told[pe] = wait{c.sess, c.sess.last.Load()}
+			}
 			continue
 		}
 		for _, p := range rest.list() {
 			f.cfg.Owner.BeginLocal(s.name, s.tenure, p)
 		}
 	}
+	return told
 }
 
-// heedUnfenced has nothing acknowledged for a while if some owner could not be fenced off
-// and cannot be told now: it may count on the earlier reader, which may be itself, and
-// answer from what that sent until its map is too old for reads.
-func (f *Fanout) heedUnfenced(t *table, fenced map[string][]copywire.Label) {
+// heedUnfenced notes the owners that could not be fenced off.
+func (f *Fanout) heedUnfenced(t *table, fenced map[string][]copywire.Label, told map[*peer]wait) {
 	for _, pe := range f.peers.all() {
-		if _, ok := fenced[pe.name]; !ok && !pe.up() && !t.routed(pe).empty() {
-			f.unfenced.Store(f.clock() + int64(f.cfg.Linger))
-			return
+		if _, ok := fenced[pe.name]; !ok && !pe.self() && !t.routed(pe).empty() {
+			f.unfenced.add(unfencedOwner{told[pe], f.clock() + int64(f.cfg.Linger)})
 		}
 	}
+}
+
+// unfenced are owners that may count on an earlier reader, which may be the owner itself, and answer
+// from what that sent. Nothing is acknowledged while there is one. That its session lapses is not
+// enough: that ends only the answers from what this node has sent.
+type unfenced struct {
+	mu struct {
+		sync.Mutex
+		owners []unfencedOwner
+	}
+}
+
+// unfencedOwner is one until it has applied what closes its copies, or its map is too old for reads.
+type unfencedOwner struct {
+	told  wait  // zero = it could not be
+	until int64 // by Fanout.clock
+}
+
+func (u *unfenced) add(o unfencedOwner) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.mu.owners = append(u.mu.owners, o)
+}
+
+// left reports whether there is one.
+func (u *unfenced) left(clock func() int64) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for ; len(u.mu.owners) > 0; u.mu.owners = u.mu.owners[1:] {
+		if o := u.mu.owners[0]; clock() < o.until && (o.told.s == nil || o.told.s.acked.Load() < o.told.n) {
+			return true
+		}
+	}
+	u.mu.owners = nil // and the windows of their sessions
+	return false
 }
 
 // addAll adds partitions.

@@ -89,10 +89,10 @@ func TestAdopt(t *testing.T) {
 
 // An owner that was not fenced off and cannot be told may answer from what the earlier
 // reader sent: until its map is too old for that, nothing is acknowledged without it. One
-// that was told is waited for. What concerns only those who have the slot from this reader
-// waits for neither.
+// that was told is waited for, as long when its session lapses. What concerns only those who have the
+// slot from this reader waits for neither.
 func TestAdoptWithoutAnOwner(t *testing.T) {
-	for _, b := range []string{"fenced off", "cut off", "told"} {
+	for _, b := range []string{"fenced off", "cut off", "told", "lapsed", "lapsed and lost"} {
 		synctest.Test(t, func(t *testing.T) {
 			p := newPaper(t, nil)
 			c := sessionTo("c", 2)
@@ -101,7 +101,7 @@ func TestAdoptWithoutAnOwner(t *testing.T) {
 			switch b {
 			case "fenced off":
 				have["b"] = nil
-			case "told":
+			case "told", "lapsed", "lapsed and lost":
 				p.fan.OnPeer(sessionTo("b", 1), true)
 			}
 			p.fan.OnPeer(c, true)
@@ -119,6 +119,12 @@ func TestAdoptWithoutAnOwner(t *testing.T) {
 				t.Error("a frame is not at all who have the slot")
 			}
 			switch b {
+			case "lapsed and lost":
+				p.fan.OnPeer(sessionTo("b", 1), false)
+				fallthrough
+			case "lapsed":
+				p.fan.OnLapse(sessionTo("b", 1), true)
+				fallthrough
 			case "cut off":
 				applied(t, w, 0)
 				time.Sleep(p.fan.cfg.Linger)

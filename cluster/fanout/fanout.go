@@ -33,7 +33,7 @@ type Fanout struct {
 	began time.Time
 
 	heldBytes atomic.Int64 // of all queues
-	unfenced  atomic.Int64 // until then (by clock) nothing is acknowledged: see heedUnfenced
+	unfenced  unfenced
 	reporting atomic.Bool  // somebody waits for acknowledgements to report
 	backlog   atomic.Int64 // fills that wait for a worker
 
