@@ -61,6 +61,9 @@ func (w *world) late(v *state.View, e *engine) string {
 	if e.mark == nil || time.Since(e.mark.sent) < timely || e.acked().life != l.id || time.Since(handed) < recovers || !w.named(name).undisturbed() {
 		return ""
 	}
+	if worker, ok := v.Catalog.Worker(e.id); ok && worker.Ranks[0].Filling {
+		return "" // a takeover needs owners and a leader
+	}
 	for p, marker := range e.mark.markers {
 		for _, o := range v.Owners[p] {
 			if n := w.named(o.Name); n.undisturbed() && !n.unreadable(v, l, uint32(p)) {

@@ -89,7 +89,8 @@ func (l labels) follow(f indexer.Frame) string {
 		return ""
 	case now.sequence < before.sequence:
 		what = "an earlier batch"
-	case before.fill:
+	case before.fill, now.sequence&indexer.MaxSince == indexer.MaxSince: // the count of frames between two batches ends there
+		l[h] = label{now.tenure, now.sequence, before.fill}
 		return ""
 	default:
 		what = "the same batch"
