@@ -49,8 +49,8 @@
 // read need it: one for the ownership, the other for the names of the slots. DumpSlot does
 // not look at it: a dump is for people.
 //
-// A process that stood still for more than half of TServe has no lease either, until ingest has had
-// a moment to read what engines said meanwhile: a node that alone votes proves the map at once.
+// A process that stood still for more than 0.6 TServe has no lease either, until ingest has had
+// a twentieth of it to read what engines said meanwhile: a node that alone votes proves the map at once.
 //
 // # Wire
 //

@@ -42,7 +42,7 @@ var errEnded = errors.New("this node is shutting down")
 //     hedged early, any may after half of the deadline.
 //   - Failure. An error, or an answer that cannot be used, leads to the next owner at once.
 //   - Stale plans (rule Q2). An owner that says it is none, at a later map index than ours,
-//     makes this node catch up and choose again. When no other owner has answered, this node
+//     makes this node catch up and choose again. When no other owner is left, this node
 //     looks whether it has become one itself.
 //   - Slots (rule Q7). The first answer gives the pin. What it could not read is asked of
 //     the next owner, at or above the pin, until no slot or no owner is left.
@@ -300,7 +300,7 @@ func (f *fan) timeout() {
 // partition has come here meanwhile, or by saying what is missing.
 func (f *fan) giveUp() {
 	x := f.x
-	if !x.started && x.readHere() {
+	if !x.answeredHere && x.readHere() {
 		return
 	}
 	if !x.started {

@@ -32,6 +32,7 @@ var scenarios = map[string]scenario{
 	"restart not yet known":        restartUnknown,
 	"partition moved":              partitionMoved,
 	"partition moved to the asker": partitionMovedHere,
+	"only the asker can read it":   movedHereAndUnreadableThere,
 	"slot reused":                  slotReused,
 }
 
@@ -355,10 +356,16 @@ func partitionMoved(t *testing.T, m mutant) *rig {
 }
 
 // The asker hears from the former owner that it is the only one itself.
-func partitionMovedHere(t *testing.T, m mutant) *rig {
-	r := newRigBroken(t, nil, m, []string{"a", "b"}, []string{"a"}, []string{"a"}, []string{"a"}, []string{"a"})
+func partitionMovedHere(t *testing.T, m mutant) *rig { return movedHere(t, m, "a") }
+
+// The other owner that is left answers, but not for all slots.
+func movedHereAndUnreadableThere(t *testing.T, m mutant) *rig { return movedHere(t, m, "a", "c") }
+
+func movedHere(t *testing.T, m mutant, owners ...string) *rig {
+	r := newRigBroken(t, nil, m, []string{"a", "b", "c"}, owners, owners, owners, owners)
 	r.register("0")
 	r.store("0", 1, 4)
+	r.close(true, "0", 1, "c")
 	r.lag(true, "b")
 	p := r.partition(1, 1)
 	r.move(uint32(p), "b", "a")

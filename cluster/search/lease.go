@@ -65,8 +65,11 @@ func (l *lease) held(index uint64) bool {
 // stood reports whether this process stood still for more than a moment until now. What engines said
 // meanwhile is still in its sockets, and the log, where this node alone votes, has nothing to say about it.
 func (l *lease) stood(now time.Duration) bool {
-	return now-time.Duration(l.turned.Load()) > l.tserve*6/10
+	return l.isPause(now - time.Duration(l.turned.Load()))
 }
+
+// isPause reports whether so long a time between two turns means that this process stood still.
+func (l *lease) isPause(d time.Duration) bool { return d > l.tserve*6/10 }
 
 // age is how old the map with an index may be; without any proof, the time since the start.
 func (l *lease) age(index uint64) time.Duration { return l.now() - l.proved(index) }
@@ -79,7 +82,8 @@ const catchUp = 20
 // which it is not yet when a node has just started, and says when it is proved again.
 func (s *Search) keepLease(ctx context.Context) {
 	l := s.lease
-	warned, stood := false, true // nobody has been answered yet
+	warned := false
+	woke := l.now() // last; later than lease.turned while ingest catches up
 	// The first questions are short: until the leader has a link to a node that has just come,
 	// its answers are lost, and nobody should wait long for that.
 	within := l.tserve / 50
@@ -91,13 +95,12 @@ func (s *Search) keepLease(ctx context.Context) {
 			return
 		case <-timer.C:
 		}
-		if !stood && l.stood(l.now()) {
-			stood = true
+		sent := l.now()
+		stood := l.isPause(sent - woke)
+		if woke = sent; stood {
 			timer.Reset(l.tserve / catchUp)
 			continue
 		}
-		sent := l.now()
-		stood = false
 		l.turned.Store(int64(sent))
 		err := s.proveLease(ctx, sent, within)
 		if within = min(2*within, l.tserve/4); err == nil {

@@ -26,14 +26,15 @@ type Searcher struct {
 	lacks    lacks
 
 	// The question under way.
-	question question
-	started  bool    // an owner has answered
-	pin      uint64  // map index of the first answer
-	open     slotSet // after the first answer: slots that nobody could read yet
-	next     slotSet // memory
-	seen     bitSet  // memory
-	asked    []*peer
-	failures []failure
+	question     question
+	started      bool    // an owner has answered
+	answeredHere bool    // this node has
+	pin          uint64  // map index of the first answer
+	open         slotSet // after the first answer: slots that nobody could read yet
+	next         slotSet // memory
+	seen         bitSet  // memory
+	asked        []*peer
+	failures     []failure
 }
 
 // NewSearcher returns a handle; Close gives it back.
@@ -112,7 +113,7 @@ func (x *Searcher) ask() {
 }
 
 func (x *Searcher) collect() {
-	x.started, x.pin, x.failures = false, 0, x.failures[:0]
+	x.started, x.answeredHere, x.pin, x.failures = false, false, 0, x.failures[:0]
 	x.open.reset()
 	x.question.index = 0
 	if !x.readHere() {
@@ -120,17 +121,22 @@ func (x *Searcher) collect() {
 	}
 }
 
-// readHere takes the first answer from the trees of this node, if it is a ready owner, and
-// reports whether nothing is left to ask.
+// readHere takes an answer from the trees of this node, if it is a ready owner, and reports
+// whether nothing is left to ask. This node's map is at or above the pin: see fan.take.
 func (x *Searcher) readHere() bool {
 	s := x.s
-	s.read(x.reader, x.scratch, &x.question, &x.local)
-	if x.local.status != statusOK {
-		x.local.empty()
+	a, take := &x.local, (*Searcher).first
+	if x.started {
+		a, take = &x.remote, (*Searcher).further
+	}
+	s.read(x.reader, x.scratch, &x.question, a)
+	if a.status != statusOK {
+		a.empty()
 		return false
 	}
 	s.count.local.Add(1)
-	x.first(s.cfg.Name, &x.local)
+	x.answeredHere = true
+	take(x, s.cfg.Name, a)
 	return len(x.open.list) == 0
 }
 
