@@ -6,7 +6,7 @@
 // It does not know what messages mean, resends nothing and makes no sessions (that is
 // transport/link), and does not say who a peer is beyond the name that it gives itself.
 // Of ZMTP it has what links need: no security mechanism, messages of one part, and commands behind
-// the handshake are skipped. Engines have transport/zmq.
+// the handshake are skipped, so there are no heartbeats. Engines have transport/zmq.
 //
 // # Connections
 //

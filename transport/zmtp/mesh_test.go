@@ -199,3 +199,26 @@ func TestManyParts(t *testing.T) {
 		expect(t, got, "a:"+string(bytes.Join(parts, nil)))
 	}
 }
+
+// Who takes a connection and says nothing does not keep out the node that has the address after it.
+func TestSilentListener(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	a, _ := listen(t, "a")
+	if err := a.SetPeer("b", scheme+l.Addr().String()); err != nil {
+		t.Fatal(err)
+	}
+	l.(*net.TCPListener).SetDeadline(time.Now().Add(patience))
+	for _, says := range [][]byte{nil, appendHandshake(nil, router, "b")} {
+		c, err := l.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		c.Write(says)
+	}
+	send(t, a, "b", "reached")
+}

@@ -62,8 +62,8 @@ func (p *peer) run() {
 	}
 }
 
-// connect makes a connection and returns when that is over, or the peer forgotten: for how long it
-// could be sent on, and why no longer.
+// connect makes a connection and returns when that is over, or the peer forgotten: how long it
+// lasted, and why no longer.
 func (p *peer) connect() (lasted time.Duration, err error) {
 	d := net.Dialer{Timeout: dialFor}
 	conn, err := d.DialContext(p.ctx, "tcp", p.address)
@@ -78,19 +78,22 @@ func (p *peer) connect() (lasted time.Duration, err error) {
 	if err = errors.Join(err, keepAlive(c)); err != nil {
 		return 0, err
 	}
-	if err := p.greet(c); err != nil {
-		return 0, err
-	}
 	began := time.Now()
+	if err := p.greet(c); err != nil {
+		return time.Since(began), err
+	}
 	p.use(c, raw)
 	defer p.use(nil, nil)
 	_, err = io.Copy(io.Discard, c) // nothing comes but the end
 	return time.Since(began), err
 }
 
-// greet makes sure that the node that is meant listens. It has no deadline: one that stands still is
-// to be reached as soon as it goes on, and the system notices one that is gone.
+// greet makes sure that the node that is meant listens. A connection on which nobody says so has
+// lasted when it is given up, so a node that stood still is reached soon after it goes on.
 func (p *peer) greet(c *net.TCPConn) error {
+	if err := c.SetReadDeadline(time.Now().Add(handshakeFor)); err != nil {
+		return err
+	}
 	if _, err := c.Write(appendHandshake(nil, dealer, p.mesh.cfg.Name)); err != nil {
 		return err
 	}
@@ -98,7 +101,7 @@ func (p *peer) greet(c *net.TCPConn) error {
 	if err == nil && name != p.name {
 		return fmt.Errorf("node %s has this address", name)
 	}
-	return err
+	return errors.Join(err, c.SetReadDeadline(time.Time{}))
 }
 
 // use has messages go over a connection, or over none, and drops what waited for the one before.

@@ -45,13 +45,14 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 	if _, err := c.Write(appendHandshake(nil, router, m.cfg.Name)); err != nil { // a new socket has room for it
 		return "", err
 	}
-	r := bufio.NewReaderSize(reader{raw}, readBuffer)
+	r := bufio.NewReaderSize(reader{raw}, maxReady) // all the memory that a stranger gets
 	if name, err = readHandshake(r, dealer); err != nil {
 		return "", err
 	}
 	if err := c.SetReadDeadline(time.Time{}); err != nil {
 		return name, err
 	}
+	r = bufio.NewReaderSize(r, readBuffer)
 	for {
 		flags, message, err := readFrame(r, m.cfg.MaxMessage)
 		if err != nil {
