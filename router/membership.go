@@ -109,7 +109,7 @@ type ClusterStatus struct {
 	Members   int
 	Alive     int
 	Replicas  int
-	// Balance is the largest number of partitions of a member over its share, which follows
+	// Balance is what the partitions of the fullest member weigh over its share, which follows
 	// its weight: 1 = even, 0 = not known.
 	Balance float64
 	// LogLag is how many log entries are known and not applied here.

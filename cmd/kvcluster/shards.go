@@ -125,7 +125,7 @@ func (s *shardsBody) print(w io.Writer) error {
 			unread++
 		}
 	}
-	fmt.Fprintf(w, "%d partitions: %d with all their owners ready, %d that nobody may be asked for\n", len(s.Partitions), complete, unread)
+	fmt.Fprintf(w, "%d partitions: %d with all their owners ready, %d unavailable\n", len(s.Partitions), complete, unread)
 	if all > 0 {
 		fmt.Fprintf(w, "%s blocks held; the largest partition, %d, has %.0f %% of them\n", live.Count(float64(all)), heaviest, 100*float64(largest)/float64(all))
 	}

@@ -149,7 +149,7 @@ func (c *workersCmd) Run(a *app) error {
 			l := w.Listeners[rank]
 			remark := l.LastError
 			if remark == "" && len(l.Warnings) == 0 && l.Status == "pending" {
-				remark = "not connected yet: does a publisher listen there?"
+				remark = "not connected: no publisher listens there, or the node that reads it does not answer (kvcluster status)"
 			}
 			if l.Replay == "" {
 				l.Warnings = append(l.Warnings, "no replay endpoint")

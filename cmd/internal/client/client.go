@@ -175,7 +175,7 @@ func noServer(base string, err error, timeout time.Duration) error {
 	case errors.As(err, &late) && late.Timeout():
 		return fmt.Errorf("%w at %s within %v: what listens there is stuck or is no node, or nothing gets through (--timeout waits longer)", ErrNoServer, base, timeout)
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return fmt.Errorf("%w at %s: %w (start one with: kvcluster serve; one that is starting answers soon)", ErrNoServer, base, err)
+		return fmt.Errorf("%w at %s: %w (ask another member with --server, or start one with: kvcluster serve; one that is starting answers soon)", ErrNoServer, base, err)
 	}
 	return fmt.Errorf("%w at %s: %w (is that the HTTP address of a node?)", ErrNoServer, base, err)
 }
