@@ -46,7 +46,7 @@
 //   - Linger: an owner that the log has replaced is open for a while longer, since
 //     others may still ask it. Then, and whenever it turns up with content of a partition
 //     that is not its own, it is told to free that: the beginning of a fill (which
-//     clears) that is then closed.
+//     clears) that is then closed; again in the next session, if it was not acknowledged.
 //
 // # Fill (protocol: Resync)
 //

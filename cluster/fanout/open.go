@@ -86,6 +86,8 @@ func (s *slot) forget(t *table, pe *peer) bool {
 	}
 	c.open.andNot(parts)
 	c.had.andNot(parts)
+	c.freed.or(parts)
+	c.freedBy = c.sess.last.Load()
 	return false
 }
 

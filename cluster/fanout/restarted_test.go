@@ -2,6 +2,7 @@ package fanout
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -55,6 +56,32 @@ func replacedOwner(t *testing.T, unreached bool) {
 		}
 		w.end(10 * time.Second)
 	})
+}
+
+// A former owner is told to free its copies in one session after another, until it has acknowledged that.
+func TestFreeingOutlivesSessions(t *testing.T) {
+	p := newPaper(t, nil)
+	l, tenure := p.takenOver()
+	p.do(state.Command{Introduce: &state.Member{Name: "d", ServerID: "d", Boot: 4}})
+	d := sessionTo("d", 4)
+	p.fan.OnPeer(d, true)
+	p.fan.OnPeer(sessionTo("c", 2), true)
+	all := []copywire.Label{{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}}
+	must(t, p.fan.Adopt(l, tenure, map[string][]copywire.Label{"c": all, "d": all}, []uint64{7, 9}))
+	const acknowledges = 2
+	for i := range acknowledges + 2 {
+		p.fan.scan(p.fan.table.Load(), time.Now(), nil)
+		got := p.kinds(d)
+		if slices.Contains(got, "close") != (i <= acknowledges) {
+			t.Errorf("session %d of a node that owns nothing got %v", i, got)
+		}
+		if i == acknowledges {
+			p.fan.OnAck(d, uint64(len(got)))
+		}
+		p.fan.OnPeer(d, false)
+		d.Number++
+		p.fan.OnPeer(d, true)
+	}
 }
 
 // contentOf returns what writes the copies of a node into an empty index.

@@ -60,6 +60,9 @@ type copies struct {
 	// boot.
 	had  set
 	boot uint64
+	// freed: taken out of had by the frames of sess up to freedBy, which may be lost with it.
+	freed   set
+	freedBy uint64
 
 	retryAt time.Time
 	backoff time.Duration
@@ -75,12 +78,16 @@ func (s *slot) copiesOf(p *peer) *copies {
 	cur := p.cur.Load()
 	if c.open == nil {
 		n := 64 * len(s.touched)
-		c.open, c.held, c.had = newSet(n), newSet(n), newSet(n)
+		c.open, c.held, c.had, c.freed = newSet(n), newSet(n), newSet(n), newSet(n)
 	} else if c.sess != cur {
 		if !s.f.cfg.broken.keepOpen {
 			clear(c.open)
 		}
 		clear(c.held)
+		if c.sess != nil && c.sess.acked.Load() < c.freedBy {
+			c.had.or(c.freed)
+		}
+		clear(c.freed)
 		c.retryAt, c.backoff = time.Time{}, 0
 	}
 	c.sess = cur
