@@ -63,7 +63,7 @@ var mutants = []mutant{
 	{name: "catalog.sameSlot", in: Schedule, edits: []edit{{"shard/catalog/catalog.go", "s, err := w.group.acquire(h)",
 		"if MUTANT { w.group.slots[r.Slot].holder, r.Life = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
 	{name: "owner.noFence", in: Takeovers, edits: []edit{{"cluster/owner/table.go", "if tenure <= before {",
-		"if MUTANT { sl.tenure.Store(tenure); return tenure, true }; OLD"}}},
+		"if MUTANT { sl.tenure.Store(tenure); return true }; OLD"}}},
 	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "f.replan(r.peer, a) ||", "!MUTANT && OLD"}}},
 	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"cluster/ingest/stream.go", "seq == st.cur.seq+1", "OLD || MUTANT && seq > st.cur.seq"}}},
 	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"cluster/ingest/stream.go", "if c.inherited {", "if MUTANT { return true }; OLD"}}},

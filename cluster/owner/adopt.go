@@ -26,7 +26,7 @@ func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, tenure uint64) (
 	if !sl.begin(g, l.Slot, l.Life) {
 		return fail(ErrLife)
 	}
-	if _, ok := sl.raise(tenure); !ok {
+	if !sl.raise(tenure) {
 		return fail(ErrTenure)
 	}
 	if !o.cfg.broken.adoptNoWait {
@@ -34,6 +34,7 @@ func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, tenure uint64) (
 			return fail(err)
 		}
 	}
+	sl.alone.Store(tenure)
 	labels := o.Labels(l)
 	if sl.tenure.Load() != tenure {
 		return fail(ErrTenure)

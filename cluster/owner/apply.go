@@ -52,21 +52,31 @@ func (w *worker) write(r *record, h indexer.Header, f indexer.Frame) error {
 	return err
 }
 
-// raise makes the tenure of h the highest of its slot. If it was not, it waits until
-// nothing of older ones is on its way to the index. It reports whether h may be
-// applied.
+// raise makes the tenure of h the highest of its slot, and sees to it that nothing of
+// older ones is on its way to the index: whoever raised it first need not have waited
+// for that. It reports whether h may be applied.
 func (w *worker) raise(ctx context.Context, sl *slot, h indexer.Header) (bool, error) {
-	before, ok := sl.raise(h.Tenure)
-	if !ok && !w.o.cfg.broken.oldTenure {
+	if !sl.raise(h.Tenure) && !w.o.cfg.broken.oldTenure {
 		w.o.count.ignored[ignoredTenure].Add(1)
 		return false, nil
 	}
-	if before == 0 || before >= h.Tenure {
+	if sl.alone.Load() == h.Tenure {
 		return true, nil
 	}
+	return w.awaitTurn(ctx, sl, h)
+}
+
+// awaitTurn waits for the other writers of a slot. Nobody waits for w meanwhile, so it
+// reports whether h is still of the slot's life and tenure.
+func (w *worker) awaitTurn(ctx context.Context, sl *slot, h indexer.Header) (bool, error) {
 	if err := w.quiesce(ctx, h.Group, h.Slot); err != nil {
 		return false, fmt.Errorf("tenure %d of slot %d of group %d: %w", h.Tenure, h.Slot, h.Group, err)
 	}
+	if sl.life.Load() != h.Life || sl.tenure.Load() != h.Tenure {
+		w.o.count.ignored[ignoredTenure].Add(1)
+		return false, nil
+	}
+	sl.alone.Store(h.Tenure)
 	return true, nil
 }
 
@@ -148,7 +158,7 @@ func (w *worker) beginFill(ctx context.Context, sl *slot, r *record, h indexer.H
 		// Another writer of the same tenure. There is none, unless this node took over
 		// from itself.
 		r.close(carrierOf(s))
-		if err := w.quiesce(ctx, h.Group, h.Slot); err != nil {
+		if ok, err := w.awaitTurn(ctx, sl, h); !ok {
 			return false, err
 		}
 	}

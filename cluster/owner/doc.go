@@ -75,8 +75,9 @@
 // # Who waits for whom
 //
 // Frames of one slot go through one writer at a time. A new session's goroutine begins
-// when the old one's is gone. When a slot gets a newer tenure (Adopt, Open, Fill), older
-// frames are refused from then on, and those on their way to the index are waited for:
+// when the old one's is gone. When a slot gets a newer tenure (Fence, Adopt, Open, Fill),
+// older frames are refused from then on, and those on their way to the index are waited
+// for before the newer one gets a copy, whoever told of it first:
 // each goroutine has a number that is odd while it may have something unapplied
 // (settling). A goroutine that waits for the others has applied its own first, so no
 // two of them wait for each other.

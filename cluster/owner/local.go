@@ -30,7 +30,7 @@ func (o *Owner) local(l copywire.SlotLife, tenure uint64, p indexer.PartitionID)
 		o.count.ignored[ignoredLife].Add(1)
 		return nil
 	}
-	if _, ok := sl.raise(tenure); !ok {
+	if !sl.raise(tenure) {
 		o.count.ignored[ignoredTenure].Add(1)
 		return nil
 	}

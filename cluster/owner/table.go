@@ -45,6 +45,7 @@ type slot struct {
 	life    atomic.Uint64 // 0 = none
 	retired atomic.Uint64 // lives up to it are over
 	tenure  atomic.Uint64 // highest seen in this life
+	alone   atomic.Uint64 // a tenure whose predecessors have nothing on its way to the index
 	keeps   atomic.Bool   // some copy may be whole and not its reader's, see record.give
 	mu      struct {
 		sync.Mutex // also: changes of life
@@ -343,6 +344,7 @@ func (sl *slot) forget(g *group, s indexer.Slot) {
 		r.sequence.Store(0)
 	}
 	sl.tenure.Store(0)
+	sl.alone.Store(0)
 	sl.mu.cursor = copywire.Cursor{}
 }
 
@@ -362,18 +364,20 @@ func (sl *slot) end(g *group, s indexer.Slot, life uint64) bool {
 }
 
 // raise lets the tenure rise. It reports whether it is allowed to write (none above it
-// is known), and the highest one before.
-func (sl *slot) raise(tenure uint64) (before uint64, ok bool) {
+// is known).
+func (sl *slot) raise(tenure uint64) bool {
 	for {
-		before = sl.tenure.Load()
+		before := sl.tenure.Load()
 		if tenure <= before {
-			return before, tenure == before
+			return tenure == before
 		}
 		if sl.tenure.CompareAndSwap(before, tenure) {
-			if before != 0 {
+			if before == 0 {
+				sl.alone.Store(tenure)
+			} else {
 				sl.keeps.Store(true)
 			}
-			return before, true
+			return true
 		}
 	}
 }

@@ -95,26 +95,13 @@ func takeoverByFill(w *world) error {
 		return err
 	}
 	c := w.start("c")
-	w.index.slowTenure.Store(4)
-	w.index.shut()
-	lost := *s
-	for range 5 {
-		a.send(copywire.AppendFrame(nil, lost.frame(0, 1)))
-	}
-	time.Sleep(50 * time.Millisecond)
-	// The frames above are also in s, whose copies c knows; of their own it has one more.
-	next := newStream(3, 10, 6)
-	next.seq = 100
-	next.frame(0, 4)
-	for _, p := range next.fill(0) {
-		c.send(p)
-	}
-	time.Sleep(50 * time.Millisecond)
+	w.underWay(a, s)
+	next := c.takeOver(s, 6)
 	w.index.open()
 	if err := errors.Join(a.settled(), c.settled(), w.is("taken over", next, 0)); err != nil {
 		return err
 	}
-	a.send(copywire.AppendFrame(nil, lost.frame(0, 1)))
+	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
 	c.send(copywire.AppendFrame(nil, next.frame(0, 1)))
 	return errors.Join(a.settled(), c.settled(), w.is("the old one ignored", next, 0))
 }
