@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Format is the version of the folder's layout. A folder of another one is refused.
+// Format is the oldest data directory format that Open accepts. Open migrates it to the
+// current format.
 const Format = 1
 
 // Kinds of errors. Every error of this package that an operator can do something about

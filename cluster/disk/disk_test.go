@@ -273,7 +273,7 @@ func TestDamagedIdentity(t *testing.T) {
 			f.Node = []byte(`{"name":"n1"}`)
 			f.Check = checksum(f.Node)
 		}), ErrCorrupt, []string{"no server id"}},
-		"newer": {edit(func(f *identityOnDisk) { f.Format = 2 }), ErrFormat, []string{"newer version", "format 2"}},
+		"newer": {edit(func(f *identityOnDisk) { f.Format = currentFormat + 1 }), ErrFormat, []string{"newer version", "format 3"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := small(t.TempDir())

@@ -72,6 +72,13 @@ func OpenConfig(cfg Config) (*Folder, error) {
 }
 
 func (f *Folder) open() error {
+	// Taking the lock writes to the directory, so a newer format is refused first.
+	// readIdentity repeats the check under the lock and reports read errors.
+	if raw, err := os.ReadFile(f.path(identityFile)); err == nil {
+		if err := f.refuseNewer(raw); err != nil {
+			return err
+		}
+	}
 	if err := os.MkdirAll(f.cfg.Dir, 0o700); err != nil {
 		return f.explain(err, "be made")
 	}

@@ -95,7 +95,7 @@ func (f *Folder) writeIdentity(id Identity) error {
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
-	raw, err := json.MarshalIndent(identityOnDisk{Format: Format, Node: node, Check: checksum(node)}, "", "  ")
+	raw, err := json.MarshalIndent(identityOnDisk{Format: currentFormat, Node: node, Check: checksum(node)}, "", "  ")
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
@@ -123,19 +123,18 @@ func (f *Folder) readIdentity() error {
 	if err != nil {
 		return f.explain(err, "be read")
 	}
+	if err := f.refuseNewer(raw); err != nil {
+		return err
+	}
 	var file identityOnDisk
 	if err := json.Unmarshal(raw, &file); err != nil {
 		return f.damaged(identityFile, err, "is damaged (%v)", err)
-	}
-	if file.Format > Format {
-		return newFault(ErrFormat, nil, "The data folder %s was written by a newer version of this program (format %d, this one knows %d). Start that version, or move the folder away and join again.",
-			f.cfg.Dir, file.Format, Format)
 	}
 	var node bytes.Buffer
 	if err := json.Compact(&node, file.Node); err != nil {
 		return f.damaged(identityFile, err, "is damaged (%v)", err)
 	}
-	if file.Format < 1 || checksum(node.Bytes()) != file.Check {
+	if file.Format < Format || checksum(node.Bytes()) != file.Check {
 		return f.damaged(identityFile, nil, "is damaged or was edited (its checksum is wrong)")
 	}
 	var id Identity
@@ -144,6 +143,12 @@ func (f *Folder) readIdentity() error {
 	}
 	if raw, err := hex.DecodeString(id.ServerID); err != nil || len(raw) != 16 {
 		return f.damaged(identityFile, err, "is damaged (it has no server id)")
+	}
+	if file.Format < currentFormat {
+		if err := f.writeIdentity(id); err != nil {
+			return err
+		}
+		f.log.Info("migrated the data directory; older versions can no longer open it", "from_format", file.Format, "to_format", currentFormat)
 	}
 	f.setIdentity(id)
 	return nil
