@@ -1,7 +1,9 @@
 package router
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"mime"
 	"net/http"
@@ -53,17 +55,38 @@ func (c *call) parse(b body, msgpack bool) (*request, error) {
 	q.reset()
 	q.msgpack = format == formatMsgpack
 	c.req = q
-	var v wire.Value
-	if q.msgpack {
-		v = wire.NewMsgpack(c.raw)
-	} else {
-		v = wire.NewJSON(c.raw)
-	}
-	if err := b.parse(v, q); err != nil {
+	if err := b.parse(c.bodyValue(), q); err != nil {
 		return nil, err
 	}
 	c.model = q.model()
 	return q, q.resolve()
+}
+
+// maxIgnoredFields bounds the field names in one warning.
+const maxIgnoredFields = 8
+
+// warnIgnoredFields reports the fields of a parsed body that b does not accept. Dynamo's
+// contract fixes the response body, so the warning goes to a header and the log.
+func (c *call) warnIgnoredFields(b body) {
+	var names []string
+	v := c.bodyValue()
+	_ = v.Object(func(key []byte) error { // parse has validated the body
+		if f, known := fieldByName[string(key)]; (!known || !b.accept.has(f)) && len(names) < maxIgnoredFields {
+			names = append(names, fmt.Sprintf("%+.64q", key))
+		}
+		return v.Skip()
+	})
+	if list := strings.Join(names, ", "); list != "" {
+		c.w.Header().Set("X-Kvcluster-Warning", "unknown fields ignored: "+list)
+		c.router.log.Warn("unknown fields ignored; check their spelling", "route", c.route.path, "instance", fmt.Sprintf("%.64s", c.req.instance), "fields", list)
+	}
+}
+
+func (c *call) bodyValue() wire.Value {
+	if c.req.msgpack {
+		return wire.NewMsgpack(c.raw)
+	}
+	return wire.NewJSON(bytes.TrimPrefix(c.raw, []byte("\ufeff"))) // curl sends a file's byte-order mark
 }
 
 // largeBody is the size in bytes from which bodies are counted and bounded in number.
@@ -120,17 +143,19 @@ func (c *call) tooLarge() error {
 	c.readUntil(time.Now().Add(passTime))
 	_, _ = io.CopyN(io.Discard, c.r.Body, passBytes) // what matters is the answer
 	c.w.Header().Set("Connection", "close")
-	return errTooLarge
+	return c.sizeError()
 }
 
-var errTooLarge = &plainError{http.StatusRequestEntityTooLarge, "request body is larger than the limit of this route"}
+func (c *call) sizeError() error {
+	return &plainError{http.StatusRequestEntityTooLarge, fmt.Sprintf("request body is larger than the limit of this route (%d MiB)", c.route.maxBody>>20)}
+}
 
 // readBody reads the whole body into c.raw.
 func (c *call) readBody() error {
 	limit := c.route.maxBody
 	if c.r.ContentLength > limit {
 		if c.r.Header.Get("Expect") != "" {
-			return errTooLarge // the client waits for leave to send
+			return c.sizeError() // the client waits for leave to send
 		}
 		return c.tooLarge()
 	}

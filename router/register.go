@@ -17,6 +17,7 @@ func (c *call) register() error {
 	if err != nil {
 		return err
 	}
+	c.warnIgnoredFields(registerBody)
 	required := []field{fInstance, fEndpoint, fModelName, fBlockSize}
 	if q.dialect.mooncake() {
 		required = []field{fEndpoint, fType, fModelname, fInstance, fBlockSize, fRank}
@@ -149,6 +150,7 @@ func (c *call) unregister() error {
 	if err != nil {
 		return err
 	}
+	c.warnIgnoredFields(unregisterBody)
 	if !q.dialect.mooncake() && q.present&modelFields == 0 && q.present&set(fType, fLora, fBlockSize) != 0 {
 		q.dialect = mooncakeB // fields that only Mooncake's clients send
 	}

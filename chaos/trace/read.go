@@ -10,7 +10,11 @@ import (
 	"math"
 	"os"
 	"strconv"
+	"strings"
 	"time"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // ErrFormat is wrapped by every error about a row that cannot be used.
@@ -25,7 +29,7 @@ type row struct {
 	Delay     *float64        `json:"delay"`
 	Input     *float64        `json:"input_length"`
 	Output    float64         `json:"output_length"`
-	IDs       []uint64        `json:"hash_ids"`
+	IDs       []float64       `json:"hash_ids"`
 	Session   json.RawMessage `json:"session_id"`
 }
 
@@ -47,7 +51,7 @@ func ReadFile(path string) (*Trace, error) {
 // cannot be used ends it with an error that wraps ErrFormat or ErrRange and names
 // the line: a trace that silently lacks rows would give wrong figures.
 func Read(r io.Reader) (*Trace, error) {
-	s := bufio.NewScanner(r)
+	s := bufio.NewScanner(transform.NewReader(r, unicode.BOMOverride(transform.Nop)))
 	s.Buffer(make([]byte, 64<<10), maxLine)
 	b := reader{
 		trace:    &Trace{TokensPerID: DefaultTokensPerID},
@@ -69,7 +73,9 @@ func Read(r io.Reader) (*Trace, error) {
 			return nil, fmt.Errorf("line %d: %w", line, err)
 		}
 	}
-	if err := s.Err(); err != nil {
+	if err := s.Err(); errors.Is(err, bufio.ErrTooLong) {
+		return nil, fmt.Errorf("line %d exceeds the limit of %d MiB; write one JSON object per line: %w", line+1, maxLine>>20, err)
+	} else if err != nil {
 		return nil, fmt.Errorf("line %d: %w", line+1, err)
 	}
 	if len(b.trace.Requests) == 0 {
@@ -101,8 +107,11 @@ func (b *reader) add(w *row) error {
 	}
 	r.IDs = make([]uint32, len(w.IDs))
 	for i, id := range w.IDs {
+		if id < 0 || id != math.Trunc(id) {
+			return fmt.Errorf("hash_ids[%d] = %g: %w: not a whole number", i, id, ErrFormat)
+		}
 		if id > math.MaxUint32 {
-			return fmt.Errorf("hash_ids[%d] = %d: %w: ids have 32 bits", i, id, ErrRange)
+			return fmt.Errorf("hash_ids[%d] = %.0f: %w: ids have 32 bits", i, id, ErrRange)
 		}
 		r.IDs[i] = uint32(id)
 	}
@@ -138,6 +147,8 @@ func (b *reader) session(w *row, r *Request) (named, known bool, err error) {
 		}
 	} else if _, err := strconv.ParseFloat(key, 64); err != nil {
 		return false, false, fmt.Errorf("session_id %s: %w: neither a number nor a text", key, ErrFormat)
+	} else if whole, fraction, _ := strings.Cut(key, "."); strings.Trim(fraction, "0") == "" {
+		key = whole // 3.0 and 3 are one session
 	}
 	n, ok := b.sessions[key]
 	if !ok {

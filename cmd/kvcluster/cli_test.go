@@ -150,7 +150,7 @@ func TestExitCodes(t *testing.T) {
 		{"a rate that is none", []string{"serve", "--data", t.TempDir(), "--copy-rate", "fast"}, exitUsage, `--copy-rate: "fast" is not a size`},
 		{"a memory limit below zero", []string{"serve", "--memory-limit=-5"}, exitUsage, `"-5" is not a size`},
 		{"a memory limit beyond 64 bits", []string{"serve", "--memory-limit", "99999999999T"}, exitUsage, "is not a size"},
-		{"a memory limit of a fraction", []string{"serve", "--memory-limit", "1.5G"}, exitUsage, "is not a size"},
+		{"a memory limit with a decimal comma", []string{"serve", "--memory-limit", "1,5G"}, exitUsage, "is not a size"},
 		{"pprof for everybody", []string{"serve", "--pprof", "0.0.0.0:9999"}, exitUsage, "loopback"},
 		{"no partitions", []string{"serve", "--partitions", "0"}, exitUsage, "partitions is 0"},
 		{"too many lanes", []string{"serve", "--lanes", "1000"}, exitUsage, "lanes is 1000"},

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math"
 	"net"
-	"os"
 	"strings"
 	"time"
 
@@ -81,12 +80,12 @@ func readKey(path string) ([]byte, error) {
 	if path == "" {
 		return nil, nil
 	}
-	raw, err := os.ReadFile(path)
+	raw, err := readLimited(path, maxSettingsMiB)
 	if err != nil {
 		return nil, fmt.Errorf("--key-file: %w", err)
 	}
 	fits := func(b []byte) bool { return len(b) == 16 || len(b) == 24 || len(b) == 32 }
-	text := strings.TrimSpace(string(raw))
+	text := strings.TrimSpace(decodeText(raw))
 	if b, err := hex.DecodeString(text); err == nil && fits(b) {
 		return b, nil
 	}

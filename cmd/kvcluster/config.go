@@ -1,11 +1,15 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
+	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/alecthomas/kong"
@@ -32,20 +36,31 @@ func configFile(args []string) string {
 // without dashes in front; a key that is no flag of any command is an error.
 type fileResolver struct {
 	path   string
-	values map[string]any
+	values map[string]yaml.Node
+	// moreDocuments is set if content follows the first YAML document.
+	moreDocuments bool
 }
 
 func newFileResolver(path string) (*fileResolver, error) {
-	raw, err := os.ReadFile(path)
+	raw, err := readLimited(path, maxSettingsMiB)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("configuration file %s does not exist", path)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read configuration: %w", err)
 	}
-	r := &fileResolver{path: path, values: map[string]any{}}
-	if err := yaml.Unmarshal(raw, &r.values); err != nil {
+	r := &fileResolver{path: path}
+	decoder := yaml.NewDecoder(strings.NewReader(decodeText(raw)))
+	if err := decoder.Decode(&r.values); err != nil && !errors.Is(err, io.EOF) {
 		return nil, fmt.Errorf("configuration file %s is not a YAML map of flag names to values: %w", path, err)
+	}
+	for !r.moreDocuments {
+		var next any
+		err := decoder.Decode(&next)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		r.moreDocuments = err != nil || next != nil
 	}
 	return r, nil
 }
@@ -57,12 +72,12 @@ func (r *fileResolver) Validate(app *kong.Application) error {
 	var unknown []string
 	for k := range r.values {
 		if !known[k] {
-			unknown = append(unknown, k)
+			unknown = append(unknown, strconv.Quote(k))
 		}
 	}
 	if len(unknown) > 0 {
 		slices.Sort(unknown)
-		return fmt.Errorf("configuration file %s has keys that are no flags: %s (see kvcluster serve --help)", r.path, strings.Join(unknown, ", "))
+		return fmt.Errorf("configuration file %s has unknown keys: %s (see kvcluster serve --help)", r.path, strings.Join(unknown, ", "))
 	}
 	return nil
 }
@@ -87,15 +102,30 @@ func (r *fileResolver) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (
 	if !ok {
 		return nil, nil
 	}
-	switch v := v.(type) {
-	case []any:
-		parts := make([]string, len(v))
-		for i, p := range v {
-			parts[i] = fmt.Sprint(p)
-		}
-		return strings.Join(parts, ","), nil
-	case map[string]any:
-		return nil, fmt.Errorf("configuration file %s: %s must be a plain value, not a map", r.path, flag.Name)
+	items := []*yaml.Node{&v}
+	if list := cmp.Or(v.Alias, &v); list.Kind == yaml.SequenceNode {
+		items = list.Content
 	}
-	return fmt.Sprint(v), nil
+	var parts []string
+	for _, item := range items {
+		item = cmp.Or(item.Alias, item)
+		var value any
+		if item.Kind != yaml.ScalarNode || item.Decode(&value) != nil {
+			return nil, fmt.Errorf("configuration file %s, line %d: %s must be a plain value or a list of them", r.path, item.Line, flag.Name)
+		}
+		number, isFloat := value.(float64)
+		switch {
+		case value == nil:
+		case flag.Target.Kind() == reflect.String || flag.IsSlice():
+			parts = append(parts, item.Value) // as written: YAML would read 010 as 8
+		case isFloat:
+			parts = append(parts, strconv.FormatFloat(number, 'f', -1, 64))
+		case value != "":
+			parts = append(parts, fmt.Sprint(value))
+		}
+	}
+	if len(parts) == 0 {
+		return nil, nil
+	}
+	return strings.Join(parts, ","), nil
 }

@@ -2,12 +2,23 @@ package main
 
 import (
 	"fmt"
+	"net"
 	"strconv"
 	"strings"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/client"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
+
+// engineEndpoint expands host:port to tcp://host:port. POST /register requires the
+// scheme, as Dynamo's does.
+func engineEndpoint(address string) string {
+	address = strings.TrimSpace(address)
+	if _, _, err := net.SplitHostPort(address); err == nil && !strings.Contains(address, "/") {
+		return "tcp://" + address
+	}
+	return address
+}
 
 // checkDialled refuses port 0 of an engine, to which no node can connect. POST /register takes
 // it, as Dynamo's does, and says in /workers why the stream has failed.
@@ -16,5 +27,5 @@ func checkDialled(endpoint string) error {
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n != 0 || !strings.HasPrefix(endpoint, "tcp://") || catalog.Binds(endpoint) {
 		return nil
 	}
-	return fmt.Errorf("%s: nobody can connect to port 0, give the port on which the engine listens", client.Printable(endpoint))
+	return fmt.Errorf("%s: cannot connect to port 0; use the port that the engine listens on", client.Printable(endpoint))
 }

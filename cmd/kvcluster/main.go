@@ -12,6 +12,7 @@ import (
 	"reflect"
 	"regexp"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -111,6 +112,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	switch {
 	case len(args) == 0:
 		args = []string{"--help"}
+	case args[0] == "help":
+		args = slices.Concat(args[1:], []string{"--help"})
 	case args[0] == "--version":
 		args = []string{"version"}
 	}
@@ -130,9 +133,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		kong.NamedMapper("path", kong.MapperFunc(decodePath)),
 		kong.NamedMapper("existingfile", kong.MapperFunc(decodeExistingFile)),
 	}
+	var resolver *fileResolver
 	if file := configFile(args); file != "" {
-		resolver, err := newFileResolver(file)
-		if err != nil {
+		var err error
+		if resolver, err = newFileResolver(file); err != nil {
 			fmt.Fprintln(stderr, "kvcluster:", err)
 			return exitUsage
 		}
@@ -153,6 +157,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return exitUsage
 	}
 	a := &app{ctx: ctx, stdout: stdout, stderr: stderr, log: newLogger(stderr, c.Verbose, c.LogJSON)}
+	warnIgnored(a.log, kctx, &c, resolver)
 	err = kctx.Run(a)
 	if err == nil || errors.Is(err, context.Canceled) && ctx.Err() != nil {
 		return exitOK

@@ -6,22 +6,19 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"text/tabwriter"
-	"unicode"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/client"
 )
 
 type queryCmd struct {
 	serverFlags
-	Model    string `help:"Model name." required:"" short:"m"`
-	Group    string `help:"Routing group." default:"default" short:"g"`
+	Model    string `help:"Model name. Required unless --file contains it." short:"m"`
+	Group    string `help:"Routing group. Default: the group in --file, or 'default'." short:"g"`
 	Tokens   string `help:"Token ids, separated by commas or spaces." short:"t"`
-	File     string `help:"File with token ids (JSON array or separated by commas or white space); - reads standard input." short:"f"`
+	File     string `help:"File with one prompt: a JSON array, a list of token IDs or a /query body. Use - for standard input." short:"f"`
 	Hashes   bool   `help:"The numbers are local block hashes, not token ids."`
 	Lora     string `help:"LoRA adapter of the request."`
 	Salt     string `help:"Cache salt of the request."`
@@ -64,23 +61,13 @@ func (c *queryCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	numbers, err := c.numbers()
+	p, err := c.prompt()
 	if err != nil {
-		return err
+		return fmt.Errorf("%w: %w", errUsage, err)
 	}
-	body := map[string]any{"model_name": c.Model, "routing_group": c.Group}
-	path := "/query"
-	if c.Hashes {
+	body, path := p.body, "/query"
+	if p.hashes {
 		path = "/query_by_hash"
-		body["block_hashes"] = numbers
-	} else {
-		body["token_ids"] = numbers
-		if c.Salt != "" {
-			body["cache_salt"] = c.Salt
-		}
-	}
-	if c.Lora != "" {
-		body["lora_name"] = c.Lora
 	}
 	if c.Explain {
 		return c.explain(a, cl, body)
@@ -103,7 +90,7 @@ func (c *queryCmd) Run(a *app) error {
 	if err := json.Unmarshal(raw, &ans); err != nil {
 		return fmt.Errorf("the answer of %s is not what was expected: %w", path, err)
 	}
-	return printScores(a.stdout, ans, len(numbers))
+	return printScores(a.stdout, ans, p.length)
 }
 
 // known says which models have workers.
@@ -151,47 +138,34 @@ func (c *queryCmd) explain(a *app, cl *client.Client, body map[string]any) error
 	return err
 }
 
-func (c *queryCmd) numbers() ([]json.Number, error) {
+// prompt builds the request. Flags override the fields of a body in --file.
+func (c *queryCmd) prompt() (prompt, error) {
 	if (c.Tokens == "") == (c.File == "") {
-		return nil, fmt.Errorf("%w: give the prompt with either --tokens or --file", errUsage)
+		return prompt{}, errors.New("give the prompt with either --tokens or --file")
 	}
-	s := c.Tokens
+	raw := []byte(c.Tokens)
 	if c.File != "" {
-		raw, err := readFileOrStdin(c.File)
-		if err != nil {
-			return nil, err
+		var err error
+		if raw, err = readLimited(c.File, maxPromptMiB); err != nil {
+			return prompt{}, err
 		}
-		s = string(raw)
 	}
-	if strings.TrimSpace(s) == "" {
-		return nil, fmt.Errorf("%w: the prompt is empty", errUsage)
-	}
-	fields := strings.FieldsFunc(s, func(r rune) bool { return r == ',' || r == '[' || r == ']' || unicode.IsSpace(r) })
-	out := make([]json.Number, len(fields))
-	for i, f := range fields {
-		if _, err := strconv.ParseUint(f, 10, 64); err != nil {
-			if _, err := strconv.ParseInt(f, 10, 64); err != nil || !c.Hashes {
-				return nil, fmt.Errorf("%w: number %d of the prompt, %q, is not a whole number", errUsage, i+1, f)
-			}
-		}
-		out[i] = json.Number(f)
-	}
-	return out, nil
-}
-
-func readFileOrStdin(path string) ([]byte, error) {
-	if path == "-" {
-		raw, err := io.ReadAll(os.Stdin)
-		if err != nil {
-			return nil, fmt.Errorf("read standard input: %w", err)
-		}
-		return raw, nil
-	}
-	raw, err := os.ReadFile(path)
+	p, err := parsePrompt(decodeText(raw), c.Hashes)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", errUsage, err)
+		return p, err
 	}
-	return raw, nil
+	for field, value := range map[string]string{"model_name": c.Model, "routing_group": c.Group, "lora_name": c.Lora} {
+		if value != "" {
+			p.body[field] = value
+		}
+	}
+	if c.Salt != "" && !p.hashes { // hashes already include the salt
+		p.body["cache_salt"] = c.Salt
+	}
+	if p.body["model_name"] == nil {
+		return p, errors.New("missing model name: set --model")
+	}
+	return p, nil
 }
 
 // maxMissing is how many missing parts a table names; --json has more.

@@ -43,6 +43,7 @@ Examples:
 
 // Run records or publishes until the end or until interrupted.
 func (c *replayCmd) Run(a *app) error {
+	c.Record, c.Endpoint, c.Replay = engineEndpoint(c.Record), engineEndpoint(c.Endpoint), engineEndpoint(c.Replay)
 	network, err := zmq.New(zmq.Config{Logger: a.log})
 	if err != nil {
 		return err

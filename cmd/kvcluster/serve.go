@@ -161,7 +161,7 @@ func (c *serveCmd) worker(s string) (catalog.Registration, error) {
 	}
 	id, rank, ranked := strings.Cut(strings.TrimSpace(id), ":")
 	r := catalog.Registration{
-		Instance: id, Group: catalog.GroupKey{Model: c.ModelName, RoutingGroup: c.RoutingGroup}, BlockSize: c.BlockSize, Endpoint: strings.TrimSpace(addr),
+		Instance: id, Group: catalog.GroupKey{Model: c.ModelName, RoutingGroup: c.RoutingGroup}, BlockSize: c.BlockSize, Endpoint: engineEndpoint(addr),
 	}
 	if ranked {
 		n, err := strconv.ParseUint(rank, 10, 32)
@@ -177,25 +177,6 @@ func (c *serveCmd) worker(s string) (catalog.Registration, error) {
 		return r, fmt.Errorf("--workers: %w", err)
 	}
 	return r, nil
-}
-
-// parseSize reads a number of bytes with an optional K, M, G or T (powers of 1024).
-func parseSize(s string) (uint64, error) {
-	if s == "" {
-		return 0, nil
-	}
-	shift := 0
-	digits := strings.TrimSuffix(strings.TrimSuffix(strings.ToUpper(strings.TrimSpace(s)), "B"), "I")
-	if n := len(digits); n > 0 {
-		if i := strings.IndexByte("KMGT", digits[n-1]); i >= 0 {
-			shift, digits = 10*(i+1), digits[:n-1]
-		}
-	}
-	v, err := strconv.ParseUint(digits, 10, 64)
-	if err != nil || v > 1<<63>>shift {
-		return 0, fmt.Errorf("%q is not a size like 512M or 24G", s)
-	}
-	return v << shift, nil
 }
 
 // writeFileAtomic makes the whole text appear at once, so that a waiting script never

@@ -1,0 +1,131 @@
+package main
+
+import (
+	"encoding/json"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/alecthomas/kong"
+)
+
+func inputFile(t *testing.T, text string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "input")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestInputPrompts(t *testing.T) {
+	const plain = `{"model_name":"m","token_ids":[1,20]}`
+	for text, want := range map[string]string{
+		"\ufeff[1, 20]\r\n":            plain,
+		"\xff\xfe1\x00,\x002\x000\x00": plain,
+		"[[1.0, 2e1]]":                 plain,
+		`"01";"20"`:                    plain,
+		`{"model_name":"other","token_ids":[1.0,20]}`:                    plain,
+		`{"model":"x","tenant_id":"g","cache_salt":"s","token_ids":[1]}`: `{"cache_salt":"s","model_name":"m","routing_group":"g","token_ids":[1]}`,
+		`{"block_hashes":[18446744073709551615,-1]}`:                     `"block_hashes":[18446744073709551615,-1]`,
+		`{"block_hashes":[1.8e19]}`:                                      "was rounded",
+		"[[1],[2]]":                                                      "more than one prompt",
+		"[1]\n[2]":                                                       "more than one prompt",
+		plain + "\n" + plain:                                             "more than one prompt",
+		"[1, 2":                                                          "truncated",
+		"1.5":                                                            "not a whole number",
+		`{"prompt":"hello"}`:                                             "no token_ids",
+	} {
+		p, err := (&queryCmd{Model: "m", File: inputFile(t, text)}).prompt()
+		got, _ := json.Marshal(p.body)
+		if err != nil {
+			got = []byte(err.Error())
+		}
+		if !strings.Contains(string(got), want) {
+			t.Errorf("%q: got %s, want %s", text, got, want)
+		}
+	}
+}
+
+func FuzzInput(f *testing.F) {
+	for _, seed := range []string{"[1,2.0]", `{"model":"m","token_ids":[1]}`, "1.5G"} {
+		f.Add([]byte(seed), false)
+	}
+	f.Fuzz(func(t *testing.T, raw []byte, hashes bool) {
+		if size, _ := parseSize(string(raw)); size > 1<<63 {
+			t.Errorf("size %d", size)
+		}
+		if p, err := parsePrompt(decodeText(raw), hashes); err == nil {
+			body, _ := json.Marshal(p.body)
+			if again, err := parsePrompt(string(body), false); err != nil || again.length != p.length || again.hashes != p.hashes {
+				t.Errorf("%s does not round-trip: %v", body, err)
+			}
+		}
+	})
+}
+
+func TestInputConfiguration(t *testing.T) {
+	cleanEnvironment(t)
+	r, err := newFileResolver(inputFile(t, "\ufeffdata:\nlisten: ~\nloops: ''\nname: &n 010\nzone: *n\npeers: [1.10, null, b]\n"+
+		"max-message: 67108864.0\nmemory-limit: 1.5G\nblock-size: 16.0\nworkers: ['1=[::1]:5557']\n---\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var c commands
+	if _, err := kong.Must(&c, kong.Resolvers(r)).Parse([]string{"serve"}); err != nil {
+		t.Fatal(err)
+	}
+	s := c.Serve
+	if s.Data != "" || s.Listen != "127.0.0.1:8090" || s.Name != "010" || s.Zone != "010" || s.MaxMessage != 64<<20 || !slices.Equal(s.Peers, []string{"1.10", "b"}) || r.moreDocuments {
+		t.Errorf("%+v", s)
+	}
+	if cfg, err := s.config(""); err != nil || cfg.Index.MemoryLimit != 3<<29 || cfg.Workers[0].Endpoint != "tcp://[::1]:5557" {
+		t.Errorf("%+v, %v", cfg, err)
+	}
+	if key, err := readKey(inputFile(t, "\ufeff"+strings.Repeat("61", 16)+"\r\n")); err != nil || string(key) != strings.Repeat("a", 16) {
+		t.Errorf("key %q, %v", key, err)
+	}
+}
+
+func TestInputWarningsAndLimits(t *testing.T) {
+	cleanEnvironment(t)
+	t.Setenv("KVCLUSTER_LISEN", "x")
+	t.Setenv("KVCLUSTER_WEIGHT", "2")
+	// The invalid lane count ends the command after the warnings.
+	_, _, errs := kvcluster(t, "serve", "--lanes=1000", "--replicas=2", "-c", inputFile(t, "zone: a\n---\nname: b\n"))
+	want := []string{"first YAML document", "KVCLUSTER_LISEN", "--weight", "--replicas", "--zone"}
+	for _, w := range want {
+		if !strings.Contains(errs, w) || strings.Count(errs, "level=WARN") != len(want) {
+			t.Errorf("want %d warnings, one about %s:\n%s", len(want), w, errs)
+		}
+	}
+	large := inputFile(t, "")
+	if err := os.Truncate(large, 100<<20); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range [][]string{{"query", "-f", large}, {"version", "-c", large}, {"version", "-c", "/dev/zero"}, {"serve", "--data", t.TempDir(), "--key-file", large}} {
+		if code, _, errs := kvcluster(t, args...); code != exitUsage || !strings.Contains(errs, "size limit of") {
+			t.Errorf("%v: exit code %d: %s", args, code, errs)
+		}
+	}
+	if code, out, _ := kvcluster(t, "help", "query"); code != exitOK || !strings.HasPrefix(out, "Usage: kvcluster query") {
+		t.Errorf("help query: exit code %d: %s", code, out)
+	}
+}
+
+func TestInputRegistration(t *testing.T) {
+	cleanEnvironment(t)
+	url := serve(t)
+	resp, err := http.Post(url+"/register", "application/json", strings.NewReader("\ufeff"+
+		`{"instance_id":"a\u001b[31m\nFAKE","model_name":"m\nFAKE","block_size":1,"endpoint":"inproc://engine","replay\n":1}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	resp.Body.Close()
+	if got := resp.Header.Get("X-Kvcluster-Warning"); resp.StatusCode != http.StatusCreated || got != `unknown fields ignored: "replay\n"` {
+		t.Errorf("HTTP %d, warning %q", resp.StatusCode, got)
+	}
+}
