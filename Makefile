@@ -7,6 +7,13 @@ VERSION   := $(shell git describe --tags --always --dirty 2>/dev/null || echo de
 LDFLAGS   := -s -w -X main.version=$(VERSION)
 # Packages with goroutines or threads; the others gain nothing from the race detector.
 RACE_PKGS := ./cluster/... ./indexer/... ./transport/... ./router/... ./shard/... ./chaos/sim
+# Mutant searches are selected by name, so that test-unit and test-mutants together run every test.
+MUTANTS   := Mutant
+# End-to-end tests whose nodes run inside the test process.
+BAD_INPUT := BadRequests|UnknownFields|AbsurdSizes|UnreachableEndpoint|BoundPortInUse|BlockSizeMismatch|PublisherOf|NoiseOn
+E2E       := ./cmd/internal/e2e -timeout 30m -skip '^TestPromise/^mutant'
+# Builds and tests share compiled packages only if they agree on -trimpath.
+export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 SOAK      ?= 5m
 SCHEDULES ?= 20000
 SEED      ?= 1
@@ -14,10 +21,10 @@ FUZZTIME  ?= 5s
 TRACES    ?= ../shared/traces
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build install run test test-unit test-race fuzz smoke conformance test-sim parity soak survive oplist protocol sim bench verify fix clean
+.PHONY: help setup build install run test test-long test-unit test-invariants test-mutants test-cluster test-race test-race-cmd fuzz smoke conformance test-sim parity soak survive oplist protocol sim bench verify fix clean
 
 help: ## list the targets
-	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 setup: ## install system packages that are missing (libzmq3-dev, pkg-config, a C compiler)
 	@deploy/setup.sh
@@ -33,18 +40,34 @@ install: build ## copy bin/kvcluster to PREFIX/bin (default /usr/local)
 run: build ## a running cluster of three nodes with eight mock workers feeding it, watched live (Ctrl-C ends it)
 	@$(BIN) demo
 
-test: setup verify test-unit test-sim test-race fuzz smoke ## everything CI runs: lint, unit, simulation, race, short fuzz, smoke
-	@echo "make test: all passed"
+test: setup ## lint, unit, end-to-end and smoke tests, with stage times
+	@deploy/stages.sh verify test-unit test-invariants smoke
 
-test-unit: setup ## unit, property, differential and end-to-end tests, and the index again in the audited build
-	$(GO) test -timeout 30m ./...
-	$(GO) test -short -tags invariants ./indexer/... ./chaos/differential
+test-long: setup ## the rest of CI: cluster runs, race detector, mutants, simulation, fuzzing
+	@deploy/stages.sh --background test-sim test-cluster test-race test-race-cmd test-mutants fuzz
+
+test-unit: setup ## unit, property, differential, compatibility and end-to-end tests
+	$(GO) test -timeout 30m -skip $(MUTANTS) ./...
+
+test-invariants: setup ## the index with its internal checks compiled in
+	$(GO) test -short -tags invariants -skip $(MUTANTS) ./indexer/... ./chaos/differential
+
+test-mutants: setup ## check that the tests detect deliberately broken code
+	$(GO) test -timeout 30m -run $(MUTANTS) $$(grep -rl --include='*_test.go' '^func Test.*$(MUTANTS)' . | xargs dirname | sort -u)
+
+test-cluster: setup ## the promise, parity and bad-input tests on three nodes
+	KVCLUSTER_TEST_NODES=3 $(GO) test $(E2E) -run '^Test(Promise|Parity|$(BAD_INPUT))'
 
 test-sim: setup ## two thousand clusters in virtual time under random faults
 	@deploy/sim.sh 2000
 
 test-race: setup ## the concurrent packages under the race detector
-	$(GO) test -race -short -timeout 30m $(RACE_PKGS)
+	$(GO) test -race -short -timeout 30m -skip $(MUTANTS) $(RACE_PKGS)
+
+# The other end-to-end tests start uninstrumented processes, measure time or memory, or repeat these paths.
+test-race-cmd: setup ## the commands and in-process nodes under the race detector
+	$(GO) test -race -short -timeout 30m -skip InItsShortForm $$($(GO) list ./cmd/... | grep -vE '/(e2e|compat)$$')
+	$(GO) test -race $(E2E) -run '^Test(Contract|Promise[16]|BadRequests|MetricsAfterTraffic)'
 
 fuzz: setup ## every fuzz target for FUZZTIME each
 	@deploy/fuzz.sh $(FUZZTIME)
@@ -78,7 +101,7 @@ bench: build ## the index on known work: op list, replay windows, shapes; JSON a
 	@mkdir -p bench-out
 	$(BIN) bench index --traces $(TRACES) --out bench-out
 
-verify: setup ## checks that change nothing: vet, format, staticcheck where it can be had, tidy, import direction
+verify: setup ## gofmt, vet, staticcheck, go.mod, apidiff, ruff and mypy
 	@deploy/verify.sh
 
 fix: ## apply formatting and go fix

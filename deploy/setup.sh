@@ -7,6 +7,9 @@ missing=()
 command -v pkg-config >/dev/null || missing+=(pkg-config)
 command -v cc >/dev/null || command -v gcc >/dev/null || missing+=(gcc libc6-dev)
 pkg-config --exists libzmq 2>/dev/null || missing+=(libzmq3-dev)
+if [ "${1:-}" = python ]; then
+	python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
+fi
 
 if ! command -v go >/dev/null; then
 	echo "kvcluster needs Go 1.26 or newer: https://go.dev/doc/install" >&2

@@ -9,16 +9,32 @@ if [ -n "$unformatted" ]; then
 fi
 go vet ./... || bad=1
 go mod tidy -diff >/dev/null || { echo "go.mod is not tidy (go mod tidy)" >&2; bad=1; }
-# The version is pinned; where the module proxy cannot be reached the check is
-# left out and said.
-staticcheck=honnef.co/go/tools/cmd/staticcheck@v0.8.2
-if go build -o /dev/null honnef.co/go/tools/cmd/staticcheck 2>/dev/null || go install "$staticcheck" 2>/dev/null; then
-	"$(go env GOPATH)/bin/staticcheck" ./... || bad=1
+
+# A missing linter is tolerated only outside CI, so that offline work stays possible.
+unavailable() {
+	echo "cannot install $1, so its checks did not run; check access to the package registry" >&2
+	[ -z "${KVCLUSTER_CI:-}" ] || bad=1
+}
+if GOBIN=$PWD/bin go install honnef.co/go/tools/cmd/staticcheck@v0.8.2; then
+	bin/staticcheck ./... || bad=1
 else
-	echo "staticcheck could not be installed here; left out" >&2
+	unavailable staticcheck
 fi
-# Images, units, settings and alert rules against the binary.
-go test ./deploy || bad=1
+deploy/apidiff.sh || bad=1
+
+# chaos/conformance predates the Python checks. The dot hides the environment from ./...
+mapfile -t python < <(git ls-files '*.py' ':!chaos/conformance')
+venv=bin/.lint
+if [ ${#python[@]} -gt 0 ]; then
+	if { [ -x $venv/bin/pip ] || { deploy/setup.sh python && python3 -m venv $venv; }; } &&
+		$venv/bin/pip install -q --disable-pip-version-check ruff==0.17.8 mypy==2.5.0; then
+		$venv/bin/ruff check -q --no-cache "${python[@]}" || bad=1
+		printf '%s\n' "${python[@]}" | sed -E '/(^|\/)test_|_test\.py$/d' |
+			xargs -r $venv/bin/mypy --cache-dir $venv/cache --disallow-untyped-defs --ignore-missing-imports || bad=1
+	else
+		unavailable "ruff and mypy"
+	fi
+fi
 for script in deploy/*.sh .ci/run; do
 	bash -n "$script" || bad=1
 done

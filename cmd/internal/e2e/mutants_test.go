@@ -16,7 +16,7 @@ import (
 // mustFail runs a check against something that breaks a promise; the check has to
 // notice. A check that cannot fail proves nothing.
 func mustFail(t *testing.T, broken string, edit func(*node.Config), check func(testing.TB, func(*node.Config))) {
-	t.Run(broken, func(t *testing.T) {
+	t.Run("mutant: "+broken, func(t *testing.T) {
 		a := &attempt{TB: t}
 		done := make(chan struct{})
 		go func() {
