@@ -104,6 +104,12 @@ bench: build ## the index on known work: op list, replay windows, shapes; JSON a
 verify: setup ## gofmt, vet, staticcheck, go.mod, apidiff, ruff and mypy
 	@deploy/verify.sh
 
+FIXTURE_BIN ?= $(BIN)
+.PHONY: fixture
+fixture: build ## record data directories and golden responses as compatibility fixture NAME (five minutes)
+	$(GO) test ./cmd/internal/compat -count=1 -v -timeout 20m -run '^TestWriteFixture$$' \
+		-fixture.name=$(or $(NAME),$(error usage: make fixture NAME=format-3)) -fixture.bin=$(abspath $(FIXTURE_BIN)) $(FIXTURE_ARGS)
+
 fix: ## apply formatting and go fix
 	gofmt -w $$(git ls-files '*.go')
 	$(GO) fix ./...

@@ -1,0 +1,76 @@
+package compat
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/process"
+	"github.com/kvcluster/kvcluster/transport/engine"
+	"github.com/kvcluster/kvcluster/transport/engine/encode"
+)
+
+func TestCompatibility(t *testing.T) {
+	bin := filepath.Join(t.TempDir(), "kvcluster")
+	command(t, "go", "build", "-o", bin, "../../kvcluster")
+	flags := flagsOf(t, bin)
+	fixtures, err := os.ReadDir("testdata")
+	must(t, err)
+	for _, f := range fixtures {
+		dir := filepath.Join("testdata", f.Name())
+		t.Run(f.Name()+"/flags", func(t *testing.T) {
+			must(t, missing(readJSON[[]string](t, filepath.Join(dir, "flags.json")), flags))
+		})
+		for _, top := range topologies {
+			t.Run(f.Name()+"/"+top.name, func(t *testing.T) { checkUpgrade(t, newCluster(t, bin, top), dir) })
+		}
+	}
+	t.Run("newer format", func(t *testing.T) { checkNewerFormat(t, newCluster(t, bin, topologies[0])) })
+}
+
+func checkUpgrade(t *testing.T, c *cluster, fixture string) {
+	engines := c.restore(fixture)
+	c.checkGolden(readJSON[golden](t, filepath.Join(fixture, c.name+".json")))
+
+	// An eviction takes effect only if the engine hashes were restored too.
+	eviction := encode.Event{Kind: engine.Removed, Medium: "GPU", Group: -1}
+	for p := range prompts {
+		eviction.Hashes = append(eviction.Hashes, engineHash(p, 1))
+	}
+	for _, e := range engines {
+		must(t, e.Publish("", lastSequence+1, c.payload(eviction)))
+	}
+	evicted := func(int) [3]int { return [3]int{1, 1, 1} }
+	c.awaitScores(evicted)
+
+	process.StopAll(c.processes)
+	for i := range c.nodes {
+		if id := readJSON[struct{ Format int }](t, filepath.Join(c.data(i), "identity.json")); id.Format < 2 {
+			t.Errorf("node %d has format %d, which 99f2702 would open", i+1, id.Format)
+		}
+	}
+	c.start()
+	c.awaitScores(evicted)
+}
+
+func checkNewerFormat(t *testing.T, c *cluster) {
+	c.extract("testdata/99f2702")
+	// A newer format may change the type of every other field.
+	writeJSON(t, filepath.Join(c.data(0), "identity.json"), map[string]any{"format": 99, "check": []int{1}})
+	archive := func() []byte { return command(t, "tar", "-cf", "-", "--sort=name", "-C", c.dir, ".") }
+	before := archive()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, c.bin, c.serveArgs(0)[1:]...).CombinedOutput()
+	if err == nil || !strings.Contains(string(out), "newer version") || !strings.Contains(string(out), "format 99") {
+		t.Errorf("serve: %v\n%s", err, out)
+	}
+	if !bytes.Equal(before, archive()) {
+		t.Error("the refused directory was modified")
+	}
+}

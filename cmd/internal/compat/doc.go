@@ -1,0 +1,13 @@
+// Package compat tests the current binary against the output of earlier versions.
+// It contains only tests.
+//
+// Each directory in testdata is one version's fixture:
+//
+//	one.tar.gz, three.tar.gz  data directories of a one-node and a three-node cluster
+//	one.json, three.json      HTTP responses, --json output and metrics after a restart
+//	flags.json                flags and environment variables, by command
+//
+// To add a fixture, run: make fixture NAME=format-3 [FIXTURE_BIN=path].
+// Existing files are never overwritten. Writing takes up to five minutes, because Raft
+// checks its snapshot threshold only every two to four minutes.
+package compat

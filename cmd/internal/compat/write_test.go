@@ -1,0 +1,94 @@
+package compat
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/process"
+	"github.com/kvcluster/kvcluster/transport/engine/encode"
+)
+
+var (
+	fixtureName   = flag.String("fixture.name", "", "write this fixture into testdata")
+	fixtureBin    = flag.String("fixture.bin", "", "absolute path of the binary that writes the fixture")
+	fixtureFlags  = flag.String("fixture.flags", "", "additional serve flags while writing")
+	fixtureBlocks = flag.Int("fixture.blocks", 0, "additional blocks per worker in one partition, to make it hot")
+)
+
+func TestWriteFixture(t *testing.T) {
+	if *fixtureName == "" {
+		t.Skip("generator; run make fixture")
+	}
+	dir := filepath.Join("testdata", *fixtureName)
+	must(t, os.MkdirAll(dir, 0o755))
+	create := func(t *testing.T, name string, write func(t *testing.T, path string)) {
+		path := filepath.Join(dir, name)
+		if _, err := os.Stat(path); err != nil && !t.Failed() {
+			t.Run(name, func(t *testing.T) { write(t, path) })
+		}
+	}
+	create(t, "flags.json", func(t *testing.T, path string) { writeJSON(t, path, flagsOf(t, *fixtureBin)) })
+	for _, top := range topologies {
+		create(t, top.name+".tar.gz", func(t *testing.T, path string) { newCluster(t, *fixtureBin, top).writeArchive(path) })
+		create(t, top.name+".json", func(t *testing.T, path string) {
+			c := newCluster(t, *fixtureBin, top)
+			c.restore(dir)
+			time.Sleep(5 * time.Second) // fields that exist only during startup must not be recorded
+			writeJSON(t, path, c.recordGolden())
+		})
+	}
+}
+
+func (c *cluster) writeArchive(path string) {
+	engines := c.openEngines()
+	c.start(strings.Fields(*fixtureFlags)...)
+	last := c.payload()
+	for i, e := range engines {
+		if i == len(engines)-1 && c.nodes > 1 {
+			c.forceRaftSnapshot() // the last worker is then only in the log
+		}
+		var device, lower []encode.Event
+		for p := range prompts {
+			device = append(device, stored(p, 0, i+2, "GPU"))
+			lower = append(lower, stored(p, i+2, i+3, "CPU"), stored(p, i+3, i+4, "STORAGE"))
+		}
+		const branchBlocks = 1000
+		for b := range *fixtureBlocks / branchBlocks {
+			branch := stored(prompts+b, 1, 1+branchBlocks, "GPU")
+			branch.Parent = engineHash(0, 0)
+			device = append(device, branch)
+		}
+		for seq, payload := range [][]byte{c.payload(device...), c.payload(lower...), last} {
+			must(c.t, e.Record("", uint64(seq), payload))
+		}
+		c.ok(0, fmt.Sprintf("kvcluster register %s %s --replay %s -m m -b %d", workers[i], e.Endpoint(), e.ReplayEndpoint(), blockSize))
+	}
+	c.awaitScores(storedDepths)
+	time.Sleep(2 * time.Second) // no score shows that the empty batch has arrived
+	c.t.Log(c.ok(0, "kvcluster shards"))
+	process.StopAll(c.processes)
+	writeJSON(c.t, filepath.Join(c.dir, "last-batch.json"), last)
+	// The ballast is 16 MiB of padding that a node recreates.
+	command(c.t, "tar", "-czf", path, "--exclude=ballast", "--owner=0", "--group=0", "--numeric-owner", "-C", c.dir, ".")
+}
+
+// forceRaftSnapshot commits more entries than the snapshot threshold of 1,024.
+func (c *cluster) forceRaftSnapshot() {
+	for range 520 {
+		c.ok(0, `POST /register {"instance_id":9,"model_name":"other","block_size":2,"endpoint":"tcp://`+c.address(40)+`"}`)
+		c.ok(0, `POST /unregister {"instance_id":9,"model_name":"other"}`)
+	}
+	eventually(c.t, 10*time.Minute, func() error {
+		for i := range c.nodes {
+			if found, _ := filepath.Glob(filepath.Join(c.data(i), "snapshots", "*[0-9]", "state.bin")); len(found) == 0 {
+				return fmt.Errorf("node %d has no Raft snapshot", i+1)
+			}
+		}
+		return nil
+	})
+}
