@@ -67,7 +67,7 @@ func Read(r io.Reader) (*Trace, error) {
 		}
 		var w row
 		if err := json.Unmarshal(text, &w); err != nil {
-			return nil, fmt.Errorf("line %d: %w: %w", line, ErrFormat, err)
+			return nil, fmt.Errorf("line %d: %w: %w (expected one JSON object per line)", line, ErrFormat, err)
 		}
 		if err := b.add(&w); err != nil {
 			return nil, fmt.Errorf("line %d: %w", line, err)

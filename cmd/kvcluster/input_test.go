@@ -35,6 +35,8 @@ func TestInputPrompts(t *testing.T) {
 		"[[1],[2]]":                                                      "more than one prompt",
 		"[1]\n[2]":                                                       "more than one prompt",
 		plain + "\n" + plain:                                             "more than one prompt",
+		"1,,2":                                                           "empty entry",
+		`"12,345"`:                                                       "not a whole number",
 		"[1, 2":                                                          "truncated",
 		"1.5":                                                            "not a whole number",
 		`{"prompt":"hello"}`:                                             "no token_ids",

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -14,6 +15,9 @@ import (
 )
 
 var errSeveralPrompts = errors.New("the input contains more than one prompt; query one prompt at a time")
+
+// emptyEntry matches a missing number, which would shift all later tokens.
+var emptyEntry = regexp.MustCompile(`(^|[\[,;])\s*[,;]\s*["0-9-]`)
 
 // prompt is the content of --tokens or --file as a request body.
 type prompt struct {
@@ -90,12 +94,18 @@ func parseNumbers(text string, hashes bool) (array json.RawMessage, n int, err e
 	if strings.Count(text, "[") != strings.Count(text, "]") {
 		return nil, 0, errors.New("the prompt has unbalanced brackets; check whether the file is truncated")
 	}
+	if at := emptyEntry.FindStringIndex(text); at != nil {
+		return nil, 0, fmt.Errorf("the prompt has an empty entry near byte %d; add the number or remove the separator", at[0]+1)
+	}
 	array = append(array, '[')
 	for word := range strings.FieldsFuncSeq(text, func(r rune) bool { return strings.ContainsRune(",;[]", r) || unicode.IsSpace(r) }) {
 		if n++; n > 1 {
 			array = append(array, ',')
 		}
-		digits := strings.Trim(word, `"`)
+		digits := word
+		if len(word) > 2 && word[0] == '"' && word[len(word)-1] == '"' {
+			digits = word[1 : len(word)-1]
+		}
 		if v, err := strconv.ParseUint(digits, 10, 64); err == nil {
 			array = strconv.AppendUint(array, v, 10)
 		} else if v, err := strconv.ParseInt(digits, 10, 64); err == nil && hashes {
