@@ -82,7 +82,7 @@ func (f *Forwarder) Serve(log *raftlog.Log) {
 func (f *Forwarder) Forward(ctx context.Context, leader raft.ServerID, command []byte) (state.Result, error) {
 	name, ok := f.name(string(leader))
 	if !ok {
-		return state.Result{}, fmt.Errorf("%w: nobody knows the address of server %s", raftlog.ErrNoLeader, leader)
+		return state.Result{}, fmt.Errorf("%w: unknown address for server %s", raftlog.ErrNoLeader, leader)
 	}
 	body, err := f.calls.Call(ctx, name, methodPropose, command)
 	if err != nil {
@@ -168,7 +168,7 @@ func (c *Control) leaderName() (string, error) {
 			return p.Name, nil
 		}
 	}
-	return "", fmt.Errorf("%w: nobody knows the address of server %s", raftlog.ErrNoLeader, id)
+	return "", fmt.Errorf("%w: unknown address for server %s", raftlog.ErrNoLeader, id)
 }
 
 // ask calls a method that wants to know who asks.

@@ -82,14 +82,14 @@ func (c *Control) logPlanned(cmd state.Command, r state.Result) {
 	case cmd.Begin != nil && r.Code == state.OK:
 		c.log.Info("copies begin", "change", r.Job, "copies", len(cmd.Begin.Moves), "to", cmd.Begin.Moves[0].To)
 	case cmd.Abort != nil:
-		c.log.Info("change ends without effect: its target is gone or leaves", "change", *cmd.Abort)
+		c.log.Info("move aborted: its target is dead or leaving", "change", *cmd.Abort)
 	case cmd.Assign != nil:
-		c.log.Info("source gets a reader", "source", cmd.Assign.Source, "node", cmd.Assign.Node)
+		c.log.Info("stream assigned to an ingest node", "source", cmd.Assign.Source, "node", cmd.Assign.Node)
 	case cmd.Stuck != nil && cmd.Stuck.Why != "":
-		c.log.Warn("a member takes no part although gossip hears it: it counts as dead", "member", cmd.Stuck.Member, "why", cmd.Stuck.Why)
+		c.log.Warn("member is stuck and treated as dead, although it responds to gossip", "member", cmd.Stuck.Member, "why", cmd.Stuck.Why)
 	case cmd.Stuck != nil:
-		c.log.Info("a member takes part again", "member", cmd.Stuck.Member)
+		c.log.Info("member is no longer stuck", "member", cmd.Stuck.Member)
 	case cmd.Remove != nil:
-		c.log.Info("member has given everything away and goes", "member", *cmd.Remove)
+		c.log.Info("member is drained and leaves the cluster", "member", *cmd.Remove)
 	}
 }

@@ -67,7 +67,7 @@ func (c *Control) follow(ctx context.Context, peers map[string]gossip.Peer) {
 }
 
 // errNotAsked: this node has not met anybody whom it could ask about itself.
-var errNotAsked = errors.New("no node of it has been met yet")
+var errNotAsked = errors.New("no member has been discovered yet")
 
 // noteHeard notes why nobody could say whether this node is taken in; nil = somebody could.
 func (c *Control) noteHeard(err error) {
@@ -91,7 +91,7 @@ func (c *Control) noteAnswer(text string) {
 		return
 	}
 	if text != "" {
-		c.log.Warn("the cluster does not take this node in", "reason", text)
+		c.log.Warn("the cluster has not admitted this node", "reason", text)
 	}
 	c.changed.Notify()
 }

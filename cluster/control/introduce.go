@@ -63,7 +63,7 @@ func (c *Control) unfit(p gossip.Peer) string {
 	v := c.View()
 	switch {
 	case p.ClusterID != "" && p.ClusterID != v.Cluster.ClusterID:
-		return fmt.Sprintf("its data folder belongs to cluster %s, this is cluster %s: start it on another folder, or move that folder away", p.ClusterID, v.Cluster.ClusterID)
+		return fmt.Sprintf("its data directory belongs to cluster %s, this is cluster %s: start it on another directory, or move that directory away", p.ClusterID, v.Cluster.ClusterID)
 	case p.Protocol != c.cfg.Protocol:
 		return fmt.Sprintf("it speaks protocol %d, this cluster %d: use the same version", p.Protocol, c.cfg.Protocol)
 	case p.ServerID == "" || p.Boot == 0 || p.Raft == "":
@@ -75,7 +75,7 @@ func (c *Control) unfit(p gossip.Peer) string {
 		return fmt.Sprintf("the name %s belongs to another node: if this is the same machine after a lost disk, kvcluster remove %s at another node; else give this one another --name", p.Name, p.Name)
 	}
 	if i := slices.IndexFunc(v.Members, func(m state.Member) bool { return m.ServerID == p.ServerID && m.Name != p.Name }); i >= 0 {
-		return fmt.Sprintf("its data folder belongs to member %s", v.Members[i].Name)
+		return fmt.Sprintf("its data directory belongs to member %s", v.Members[i].Name)
 	}
 	return ""
 }

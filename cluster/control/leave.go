@@ -23,7 +23,7 @@ func (c *Control) BeginLeave(ctx context.Context, name string) error {
 		return fmt.Errorf("leave: %w: %s", ErrNotMember, name)
 	}
 	if !c.seemsAlive(m) {
-		return fmt.Errorf("leave %s: %w and can give nothing away: start it again first, or have it forgotten: kvcluster remove %s", name, ErrDead, name)
+		return fmt.Errorf("leave %s: %w and cannot be drained: restart it first, or run kvcluster remove %s", name, ErrDead, name)
 	}
 	if err := c.propose(ctx, state.Command{Leave: &name, Boots: c.processes(m)}); err != nil {
 		return fmt.Errorf("leave: %w", err)

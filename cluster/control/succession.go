@@ -98,7 +98,7 @@ func (c *Control) succeed(ctx context.Context, peers map[string]gossip.Peer, hea
 		return
 	}
 	if err != nil {
-		c.log.Info("the leader seems dead, and no other is made yet", "leader", dead.Name, "voter", to.name, "error", err)
+		c.log.Info("the leader appears dead and no election has started", "leader", dead.Name, "voter", to.name, "error", err)
 		return
 	}
 	c.log.Info("the leader is dead: another voter was asked to lead", "leader", dead.Name, "voter", to.name)

@@ -37,7 +37,7 @@ func (g *Gossip) answer(conn net.Conn) {
 		}
 	} else {
 		g.stats.refused.Add(1)
-		g.log.tell(slog.LevelWarn, "refused "+reply.verdict.String(), "a node that wanted to join was turned away",
+		g.log.tell(slog.LevelWarn, "refused "+reply.verdict.String(), "join request rejected",
 			"from", conn.RemoteAddr().String(), "reason", reply.verdict.String(), "its_label", ask.label)
 	}
 	if raw, err := reply.append(g.cfg.Key); err == nil {

@@ -188,7 +188,7 @@ func (g *Gossip) tellMeta(ctx context.Context) {
 		}
 		// The time-out is only about how long this waits: the change is queued in any case.
 		if err := list.UpdateNode(g.cfg.DialTimeout); err != nil {
-			g.log.tell(slog.LevelDebug, "update", "a change of this node's own data goes round slowly", "err", err)
+			g.log.tell(slog.LevelDebug, "update", "gossip is slow to propagate this node's metadata", "err", err)
 		}
 	}
 }

@@ -331,7 +331,7 @@ func TestLogIsThrottled(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 		}
 		log := n.log.String()
-		lines := strings.Count(log, "turned away")
+		lines := strings.Count(log, "join request rejected")
 		if lines < 3 || lines > 6 {
 			t.Errorf("50 s of refusals are %d lines:\n%s", lines, log)
 		}

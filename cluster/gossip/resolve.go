@@ -24,12 +24,12 @@ func splitAddress(addr string) (host string, port uint16, err error) {
 	if err != nil {
 		host, text = strings.Trim(addr, "[]"), strconv.Itoa(DefaultPort)
 		if strings.Contains(host, ":") && net.ParseIP(host) == nil {
-			return "", 0, fault(ErrUnresolved, "%q is no address. Write host:port.", addr)
+			return "", 0, fault(ErrUnresolved, "Invalid address %q: expected host:port.", addr)
 		}
 	}
 	n, err := strconv.ParseUint(text, 10, 16)
 	if err != nil || host == "" {
-		return "", 0, fault(ErrUnresolved, "%q is no address. Write host:port with a port up to 65535.", addr)
+		return "", 0, fault(ErrUnresolved, "Invalid address %q: expected host:port with a port up to 65535.", addr)
 	}
 	return host, uint16(n), nil
 }

@@ -77,7 +77,7 @@ func (m *Member) askForRoom(ctx context.Context) error {
 					_, err = m.hub.Call(cctx, name, methodShed, req)
 				}
 				if err != nil {
-					m.log.Debug("a reader was not asked for room; it will be again", "reader", name, "error", err)
+					m.log.Debug("cannot ask an ingest node to drop blocks; retrying", "reader", name, "error", err)
 				}
 			})
 		}
@@ -100,7 +100,7 @@ func (m *Member) serveShed(_ context.Context, peer string, req []byte) ([]byte, 
 	if in == nil {
 		return nil, nil
 	}
-	m.log.Debug("an owner asks for room", "owner", peer, "share", share)
+	m.log.Debug("an owner is over its memory limit and requests dropping blocks", "owner", peer, "share", share)
 	m.node.Ingest().Shed(share, func(p indexer.PartitionID) bool { return int(p) < len(in) && in[p] })
 	return nil, nil
 }

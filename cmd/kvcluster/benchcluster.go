@@ -15,7 +15,7 @@ type benchClusterCmd struct {
 	Repeat   int     `help:"Repetitions of each size, with fresh processes." default:"3" short:"n"`
 	Blocks   int     `help:"Blocks that the mock engines store, about." default:"12000000"`
 	Workers  int     `help:"Mock engines." default:"32"`
-	MaxRate  float64 `help:"Blocks stored and removed a second by all engines together; 0 = all at once: nodes read as fast as they can." name:"max-block-rate" default:"0"`
+	MaxRate  float64 `help:"Limit on blocks stored and removed per second, over all workers; 0 = unlimited." name:"max-block-rate" default:"0"`
 	Trace    string  `help:"Trace of requests (Mooncake JSON lines); without it one with many system prompts is generated." type:"existingfile" short:"t"`
 	NoParts  bool    `help:"Leave the profiled pass out that divides the CPU by part." name:"no-parts"`
 	Profiles string  `help:"Write the profiles of that pass into this directory, NODES-nodes-NAME.pprof (go tool pprof)." name:"cpuprofile" type:"path" placeholder:"DIR"`

@@ -166,7 +166,7 @@ func TestExitCodes(t *testing.T) {
 		{"a worker without a model", []string{"serve", "--workers", "1=tcp://h:1", "--block-size", "16", "--model-name", ""}, exitUsage, "a model name"},
 		{"a worker that is given twice", []string{"serve", "--workers", "1=tcp://h:1,1=tcp://h:2", "--block-size", "16"}, exitUsage, "given twice"},
 		{"cores that are none", []string{"serve", "--cpus", "5-2"}, exitUsage, "5-2"},
-		{"a seed without a host", []string{"join", ""}, exitUsage, "no address of a member"},
+		{"a seed without a host", []string{"join", ""}, exitUsage, "invalid seed address"},
 		{"a seed with a port that is none", []string{"join", "h:70000"}, exitUsage, "70000"},
 		{"a seed with a port that is a word", []string{"join", "h:gossip"}, exitUsage, "gossip"},
 		{"seeds without a folder", []string{"serve", "--seeds", "h1,h2"}, exitUsage, "--data"},
@@ -178,7 +178,7 @@ func TestExitCodes(t *testing.T) {
 		{"a key that is none", []string{"join", "h", "--key-file", file("key", "short")}, exitUsage, "5 bytes"},
 		{"a key file that is a folder", []string{"join", "h", "--key-file", dir}, exitUsage, "directory"},
 		{"a seed that resolves to nothing", []string{"join", "no-such-host.invalid", "--data", filepath.Join(dir, "lost"), "--listen", "127.0.0.1:0"}, exitFailed, "no-such-host.invalid"},
-		{"a join where nobody takes members", []string{"join", "127.0.0.1:1", "--data", filepath.Join(dir, "lonely"), "--listen", "127.0.0.1:0"}, exitFailed, "without --data takes no members"},
+		{"a join where nobody takes members", []string{"join", "127.0.0.1:1", "--data", filepath.Join(dir, "lonely"), "--listen", "127.0.0.1:0"}, exitFailed, "needs --data to accept members"},
 		{"members of nobody", []string{"members", "--server", nobody}, exitNoServer, nobody},
 		{"shards of nobody", []string{"shards", "--server", nobody}, exitNoServer, nobody},
 		{"a leave at nobody", []string{"leave", "n1", "--server", nobody}, exitNoServer, nobody},
@@ -213,7 +213,7 @@ func TestExitCodes(t *testing.T) {
 		{"mock workers with an unknown fault", []string{"mock", "--fault", "explode@3"}, exitUsage, "explode"},
 		{"no mock workers", []string{"mock", "--workers=-1"}, exitUsage, "workers"},
 		{"a recording that is not there", []string{"replay", filepath.Join(dir, "none.rec")}, exitUsage, "no such file"},
-		{"an engine that is not there", []string{"replay", "--record", "tcp://127.0.0.1:1", "--timeout", "200ms", filepath.Join(dir, "new.rec")}, exitFailed, "nobody publishes at tcp://127.0.0.1:1 within 200ms"},
+		{"an engine that is not there", []string{"replay", "--record", "tcp://127.0.0.1:1", "--timeout", "200ms", filepath.Join(dir, "new.rec")}, exitFailed, "no publisher found at tcp://127.0.0.1:1 within 200ms"},
 		{"a recording that is none", []string{"replay", "--settle", "1ms", file("text.rec", "hello\n")}, exitFailed, "text.rec"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

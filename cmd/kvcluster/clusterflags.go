@@ -15,24 +15,24 @@ import (
 
 // clusterFlags make a node a member of a cluster; without a data folder it is alone.
 type clusterFlags struct {
-	Data          string        `help:"Folder for the cluster's log; with it the node goes on with the cluster that the folder belongs to. An empty one is a new cluster, unless --seeds or join say where there is one. join without it: kvcluster-data/NAME below the working directory." type:"path" group:"cluster"`
-	Cluster       string        `help:"Name of the cluster; nodes with another one are refused." default:"kvcluster" group:"cluster"`
-	Seeds         []string      `help:"Membership addresses of the nodes that the cluster begins with, the same list on all of them, each host:port (port 7946 if none is given). A node with an empty folder joins the cluster that one of them has. When all have answered and none has any, the first by name founds it. For join: more nodes to ask." placeholder:"ADDRESS" group:"cluster"`
-	Host          string        `help:"Address at which other nodes reach this one; empty = loopback, or for join the address on the way to the seed." default:"" group:"cluster"`
-	Gossip        string        `help:"Membership address host:port; empty = --host with the port of last time, else 7946 (for join a free one if that is taken)." default:"" group:"cluster"`
-	Raft          string        `help:"Address of the replicated log, host:port; empty = as above, 7947." default:"" group:"cluster"`
-	Link          string        `help:"Address of the links between nodes, host:port; empty = as above, 7948." default:"" group:"cluster"`
-	KeyFile       string        `help:"File with the cluster's key (16, 24 or 32 bytes, raw, hex or base64): membership is encrypted and strangers are refused." type:"existingfile" group:"cluster"`
-	Zone          string        `help:"Failure zone; copies of a partition lie in different ones." default:"" group:"cluster"`
-	Weight        float64       `help:"Share of partitions and sources relative to other nodes." default:"1" group:"cluster"`
-	Replicas      int           `help:"Owners of every partition, for a cluster that is founded." default:"2" group:"cluster"`
-	QueryDeadline time.Duration `help:"How long a query waits for other nodes, all of them together; what has not come by then is missing from the answer, which says so." default:"100ms" group:"cluster"`
-	StaleReads    string        `help:"What to do with a query when this node cannot prove that its map is current: answer and mark it, or refuse." enum:"mark,refuse" default:"mark" group:"cluster"`
-	Detection     time.Duration `help:"After what time a node that does not answer is usually taken for dead, so that others read its workers; the end of a process is seen at once. Shorter than nodes may stand still, it takes living ones for dead. The same for all nodes." default:"1.7s" group:"cluster"`
-	Grace         time.Duration `help:"After being dead for so long, a node's copies are made elsewhere." default:"60s" group:"cluster"`
+	Data          string        `help:"Data directory for Raft state and index snapshots. With an empty directory and no --seeds, serve bootstraps a new cluster. Default for join: kvcluster-data/NAME." type:"path" group:"cluster"`
+	Cluster       string        `help:"Cluster name. Must be the same on all nodes." default:"kvcluster" group:"cluster"`
+	Seeds         []string      `help:"Gossip addresses of the initial nodes, host or host:port (default port 7946). Use the same list on every node. Bootstrap waits for all of them. For join: additional nodes to contact." placeholder:"ADDRESS" group:"cluster"`
+	Host          string        `help:"Address that other nodes use to reach this node. Default: the local address on the route to the seeds, or loopback without seeds." default:"" group:"cluster"`
+	Gossip        string        `help:"Gossip address, host:port. Default: --host with port 7946; without --host, the previous address. join picks a free port if needed." default:"" group:"cluster"`
+	Raft          string        `help:"Raft address, host:port. Default: as for --gossip, with port 7947." default:"" group:"cluster"`
+	Link          string        `help:"Address for replication and queries between nodes, host:port. Default: as for --gossip, with port 7948." default:"" group:"cluster"`
+	KeyFile       string        `help:"File with the gossip encryption key (16, 24 or 32 bytes; raw, hex or base64). Nodes without the key cannot join." type:"existingfile" group:"cluster"`
+	Zone          string        `help:"Failure zone. Replicas are placed in different zones where possible." default:"" group:"cluster"`
+	Weight        float64       `help:"Share of partitions and streams relative to other nodes." default:"1" group:"cluster"`
+	Replicas      int           `help:"Replication factor. Fixed at bootstrap." default:"2" group:"cluster"`
+	QueryDeadline time.Duration `help:"Total time that a query waits for other nodes. The response is marked partial if data is still missing." default:"100ms" group:"cluster"`
+	StaleReads    string        `help:"Action when this node cannot confirm that its shard map is current: mark the response stale, or refuse with HTTP 503." enum:"mark,refuse" default:"mark" group:"cluster"`
+	Detection     time.Duration `help:"Typical time to detect an unresponsive node and start failover. A process exit is detected immediately. Keep it above the longest expected pause, and equal on all nodes." default:"1.7s" group:"cluster"`
+	Grace         time.Duration `help:"Delay before a dead node's replicas are rebuilt on other nodes." default:"60s" group:"cluster"`
 
-	CopyRate      string        `help:"Bound for what this node sends to fill copies at other nodes, a second (200M); empty = none. For networks that are not faster than the queries need." default:"" group:"cluster"`
-	SnapshotEvery time.Duration `help:"How often this node's copies are written to --data, so that they outlive a restart of all nodes; 0 = never (still at the end of the process, and by kvcluster snapshot)." default:"5m" group:"cluster"`
+	CopyRate      string        `help:"Limit outgoing replica resync traffic, in bytes per second (for example 200M). Default: unlimited." default:"" group:"cluster"`
+	SnapshotEvery time.Duration `help:"Interval between index snapshots, which preserve blocks across a full restart; 0 = only at shutdown and on request." default:"5m" group:"cluster"`
 }
 
 // apply fills the node's configuration; join is a member to join, "" = none was named.
@@ -100,16 +100,15 @@ func readKey(path string) ([]byte, error) {
 
 // joinCmd is serve with a seed.
 type joinCmd struct {
-	Seed string `arg:"" help:"Membership address of any member, host:port (port 7946 if none is given)."`
+	Seed string `arg:"" help:"Gossip address of any member, host or host:port (default port 7946)."`
 	serveCmd
 }
 
 // Help shows the common starts.
 func (joinCmd) Help() string {
-	return `Runs a node as a member of an existing cluster: it takes its share of partitions and
-worker streams, and answers for the whole index. All flags are those of serve.
-Ctrl-C before it has its share takes the joining back. Later it stops a member that may
-start again, with the same --data.
+	return `The cluster rebalances partitions and streams onto the new node. The flags are those of serve.
+Ctrl-C during the first rebalance rolls the join back. After that, a stopped node remains a
+member and resumes when restarted with the same --data.
 
 Examples:
   kvcluster join 10.0.0.1

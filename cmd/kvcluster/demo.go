@@ -29,7 +29,7 @@ type demoCmd struct {
 	Trace    string        `help:"Trace to play (Mooncake JSON lines); without it one is generated." type:"existingfile"`
 	Speedup  float64       `help:"Seconds of the trace played in one second." default:"20"`
 	Duration time.Duration `help:"Stop after this time; 0 = go on until interrupted." default:"0"`
-	Period   time.Duration `help:"Time between two looks." default:"1s"`
+	Period   time.Duration `help:"Refresh interval." default:"1s"`
 }
 
 // Help says what will be seen.

@@ -8,7 +8,7 @@ import (
 )
 
 // errUsage marks faults of the command line that only the command can see.
-var errUsage = errors.New("wrong use")
+var errUsage = errors.New("invalid usage")
 
 func exitCode(err error) int {
 	switch {

@@ -33,27 +33,27 @@ const (
 
 // commands is the whole command line.
 type commands struct {
-	Config  string `help:"YAML file with flag names as keys; flags and environment win over it." type:"existingfile" placeholder:"FILE" short:"c"`
+	Config  string `help:"YAML file with flag names as keys. Flags and environment variables override it." type:"existingfile" placeholder:"FILE" short:"c"`
 	Verbose bool   `help:"Log debug messages." short:"v"`
 	LogJSON bool   `help:"Log as JSON lines instead of text." name:"log-json"`
 
 	Serve      serveCmd      `cmd:"" help:"Run a node: ingest engine events, index them, answer queries."`
-	Join       joinCmd       `cmd:"" help:"Run a node as a member of a cluster: one address of a member is enough."`
-	Status     statusCmd     `cmd:"" help:"Show on one page what is wrong, the leader, balance, lag and streams."`
-	Top        topCmd        `cmd:"" help:"Watch the page of status: events, blocks, lag, busiest workers."`
+	Join       joinCmd       `cmd:"" help:"Run a node and join an existing cluster through any member."`
+	Status     statusCmd     `cmd:"" help:"Show problems, leader, balance, lag and streams."`
+	Top        topCmd        `cmd:"" help:"Watch status live: events, blocks, lag, busiest workers."`
 	Members    membersCmd    `cmd:"" help:"List the nodes of the cluster."`
-	Shards     shardsCmd     `cmd:"" help:"Show which node has which partitions, and changes under way."`
-	Leave      leaveCmd      `cmd:"" help:"Have a node give away what it has and go."`
-	Remove     removeCmd     `cmd:"" help:"Declare a dead node gone for good."`
-	Snapshot   snapshotCmd   `cmd:"" help:"Have a node write its copies to disk."`
-	Register   registerCmd   `cmd:"" help:"Tell a node about a worker's event stream."`
-	Unregister unregisterCmd `cmd:"" help:"Forget a worker or one of its ranks."`
+	Shards     shardsCmd     `cmd:"" help:"Show the shard map and moves in progress."`
+	Leave      leaveCmd      `cmd:"" help:"Move a live node's partitions and streams to other nodes, then remove it."`
+	Remove     removeCmd     `cmd:"" help:"Remove a dead node from the cluster."`
+	Snapshot   snapshotCmd   `cmd:"" help:"Write a node's index snapshot to disk."`
+	Register   registerCmd   `cmd:"" help:"Register a worker's event stream."`
+	Unregister unregisterCmd `cmd:"" help:"Unregister a worker or one of its ranks."`
 	Workers    workersCmd    `cmd:"" help:"List workers and the state of their streams."`
 	Query      queryCmd      `cmd:"" help:"Ask how many leading tokens of a prompt every worker holds."`
 	Mock       mockCmd       `cmd:"" help:"Run mock inference workers that publish real event streams."`
 	Replay     replayCmd     `cmd:"" help:"Publish a recorded stream of event batches, or record one."`
 	Demo       demoCmd       `cmd:"" help:"Run a cluster and mock workers feeding it, and watch them."`
-	Bench      benchCmd      `cmd:"" help:"Measure the index on known work, answers checked."`
+	Bench      benchCmd      `cmd:"" help:"Run benchmarks with checked results."`
 	Version    versionCmd    `cmd:"" help:"Print the version."`
 }
 
@@ -123,7 +123,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		kong.Name("kvcluster"),
 		kong.Description("A sharded index of LLM KV caches: which worker already holds how much of a prompt.\n\n" +
 			"Start with: kvcluster demo\n\nWith engines of your own: serve, then register, query and status\n\n" +
-			"Exit codes: 0 done, 1 failed, 2 wrong use, 3 not found, 4 no node answers"),
+			"Exit codes: 0 done, 1 failed, 2 invalid usage, 3 not found, 4 no node answers"),
 		kong.UsageOnError(),
 		kong.Writers(stdout, stderr),
 		kong.Exit(func(n int) { code = n }),

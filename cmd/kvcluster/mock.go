@@ -20,13 +20,13 @@ type mockCmd struct {
 	Generate  bool     `help:"Generate a trace of the public shape (shared system prompts, multi-turn, long tails); it is what happens without --trace." xor:"trace"`
 	Requests  int      `help:"Requests of the generated trace, or how many of a trace to play; 0 = 1000, or all." default:"0"`
 	Seed      uint64   `help:"Seed of the generated trace." default:"42"`
-	Repeat    int      `help:"Play the trace so many times; -1 = until interrupted." default:"1"`
+	Repeat    int      `help:"Number of times to play the trace; -1 = until interrupted." default:"1"`
 	BlockSize int      `help:"Tokens per block (page); 1 is allowed." default:"16" short:"b"`
 	Capacity  int      `help:"Blocks in the cache of one worker." default:"16384"`
 	Host      int      `help:"Blocks in the host tier of one worker; 0 = none." name:"host-capacity" default:"0"`
 	Buffer    int      `help:"Batches that a worker keeps for replay, as buffer_steps of the engines; 10,000 take some 200 MB." default:"10000"`
 	Speedup   float64  `help:"Seconds of the trace played in one second; 0 = as fast as the pacing allows." default:"10"`
-	MaxRate   float64  `help:"Blocks stored and removed a second by all workers together; 0 = no bound." name:"max-block-rate" default:"0"`
+	MaxRate   float64  `help:"Limit on blocks stored and removed per second, over all workers; 0 = unlimited." name:"max-block-rate" default:"0"`
 	Register  string   `help:"Register the workers at this node." placeholder:"URL" short:"s"`
 	Keep      bool     `help:"Leave the workers registered when the command ends." default:"false"`
 	Stay      bool     `help:"Keep the workers up and registered after the trace has ended, until interrupted."`

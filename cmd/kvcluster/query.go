@@ -22,17 +22,17 @@ type queryCmd struct {
 	Hashes   bool   `help:"The numbers are local block hashes, not token ids."`
 	Lora     string `help:"LoRA adapter of the request."`
 	Salt     string `help:"Cache salt of the request."`
-	Explain  bool   `help:"Say block by block what one worker holds and why its score stops."`
+	Explain  bool   `help:"Explain one worker's score block by block."`
 	Instance string `help:"With --explain: the worker." short:"i"`
 	Rank     uint32 `help:"With --explain: its rank." short:"r"`
-	JSON     bool   `help:"Print the node's answer as JSON." name:"json"`
+	JSON     bool   `help:"Print the response as JSON." name:"json"`
 }
 
 // Help shows the ways to give a prompt.
 func (queryCmd) Help() string {
-	return `Whole blocks count: fewer tokens than --block-size of the workers find nothing. All numbers
-of the answer are tokens from the beginning of the prompt: GPU in the device's memory, +CPU
-and +DISK how far host memory and disk carry on from there, LONGEST the best of a worker.
+	return `Scores count leading tokens, in whole blocks. GPU is the prefix in device memory. +CPU and
++DISK extend it through host memory and disk. LONGEST is the worker's best score.
+Flags override the fields of a /query body given with --file.
 
 Examples:
   kvcluster query --model llama-3 --tokens 1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16
@@ -193,7 +193,7 @@ func printScores(w io.Writer, ans scoreAnswer, given int) error {
 		printMissing(w, ans.Missing)
 	}
 	if ans.Stale {
-		fmt.Fprintln(w, "STALE: the node cannot prove that its map is current")
+		fmt.Fprintln(w, "STALE: the node cannot confirm that its shard map is current")
 	}
 	if len(ans.Instances) == 0 {
 		_, err := fmt.Fprintf(w, "no worker holds the beginning of these %d tokens, or they are less than one block (kvcluster query --explain --instance ID says why for one worker)\n", given)

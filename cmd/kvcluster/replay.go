@@ -19,11 +19,11 @@ type replayCmd struct {
 	serverFlags
 	File     string        `arg:"" help:"Recording to publish, or to write with --record." type:"path"`
 	Record   string        `help:"Record this publisher (tcp://host:port) into the file instead." placeholder:"ENDPOINT"`
-	Batches  uint64        `help:"With --record: stop after so many batches; 0 = until interrupted." default:"0"`
+	Batches  uint64        `help:"With --record: stop after this many batches; 0 = until interrupted." default:"0"`
 	Endpoint string        `help:"Address to publish on; port 0 lets the system choose." default:"tcp://127.0.0.1:0"`
 	Replay   string        `help:"Address of a replay socket; empty = none." default:"tcp://127.0.0.1:0"`
-	Speedup  float64       `help:"Play the recorded times so many times faster (1 unless --rate is given)." xor:"pace"`
-	Rate     float64       `help:"Batches a second instead of the recorded times." xor:"pace"`
+	Speedup  float64       `help:"Playback speed factor (1 unless --rate is given)." xor:"pace"`
+	Rate     float64       `help:"Publish this many batches per second, ignoring the recorded times." xor:"pace"`
 	Stay     bool          `help:"Keep the sockets open at the end, answering replays."`
 	Register string        `help:"Register the publisher as this instance at --server." placeholder:"INSTANCE"`
 	Model    string        `help:"With --register: model name." default:"replay" short:"m"`
@@ -59,7 +59,7 @@ func (c *replayCmd) Run(a *app) error {
 	return errors.Join(err, network.Close())
 }
 
-var errNobodyPublishes = errors.New("nobody publishes")
+var errNobodyPublishes = errors.New("no publisher found")
 
 func (c *replayCmd) record(a *app, network transport.Network) (err error) {
 	f, err := os.Create(c.File)

@@ -17,54 +17,55 @@ import (
 )
 
 type serveCmd struct {
-	Listen      string `help:"HTTP address for gateways and operators; port 0 lets the system choose. There is no TLS and no authentication: 0.0.0.0 serves everybody." default:"127.0.0.1:8090" group:"http"`
+	Listen      string `help:"HTTP listen address; port 0 picks a free port. There is no TLS or authentication, so use 0.0.0.0 only on a private network." default:"127.0.0.1:8090" group:"http"`
 	AddressFile string `help:"Write the HTTP address here once the node serves." type:"path" group:"http"`
 	Pprof       string `help:"Loopback address for pprof; empty = none." default:"" group:"http"`
-	AccessLog   string `help:"JSON access log, one line a request." type:"path" group:"http"`
+	AccessLog   string `help:"File for the JSON access log, one line per request." type:"path" group:"http"`
 	TraceHeader string `help:"Request header that is copied into the access log." name:"trace-id-header" default:"x-trace-id" group:"http"`
 	LocalTime   bool   `help:"Local time instead of UTC in the access log." name:"access-log-local-time" group:"http"`
 	TestRoutes  bool   `help:"Mount /test/pause_listener and /test/resume_listener." env:"KVCLUSTER_TEST_ROUTES,DYN_KV_INDEXER_TEST_ENDPOINTS" group:"http"`
-	MaxQueries  int    `help:"Queries worked on at the same time; 0 = by the machine." default:"0" group:"http"`
-	StreamStats bool   `help:"Metrics for every stream; turn off for many thousands." negatable:"" default:"true" name:"stream-metrics" group:"http"`
+	MaxQueries  int    `help:"Maximum concurrent queries; 0 = automatic." default:"0" group:"http"`
+	StreamStats bool   `help:"Export per-stream metrics. Disable this with many thousands of streams." negatable:"" default:"true" name:"stream-metrics" group:"http"`
 
 	Name         string   `help:"Name of this node, unique in the cluster; empty = the host name." default:"" group:"node"`
 	Workers      []string `help:"Workers to register at the start: id[:rank]=address, comma separated." placeholder:"ID=ADDRESS" group:"node"`
 	ModelName    string   `help:"Model of --workers." default:"default" group:"node"`
 	RoutingGroup string   `help:"Routing group of --workers." default:"default" group:"node"`
 	BlockSize    uint32   `help:"Tokens per block of --workers." group:"node"`
-	MinWorkers   int      `help:"Not ready before so many workers are registered." env:"KVCLUSTER_MIN_WORKERS,DYN_ROUTER_MIN_INITIAL_WORKERS" default:"0" group:"node"`
-	Partitions   uint32   `help:"Pieces of the key space; fixed for the life of a cluster." default:"256" group:"node"`
+	MinWorkers   int      `help:"Report not ready until this many workers are registered." env:"KVCLUSTER_MIN_WORKERS,DYN_ROUTER_MIN_INITIAL_WORKERS" default:"0" group:"node"`
+	Partitions   uint32   `help:"Number of partitions. Fixed at bootstrap." default:"256" group:"node"`
 	Peers        []string `help:"Peers to list under /peers." group:"node"`
 
 	Loops         int           `help:"Threads that read engine sockets; 0 = a quarter of the cores." default:"0" group:"ingest"`
-	IOThreads     int           `help:"libzmq I/O threads; 0 = by the machine." name:"io-threads" default:"0" group:"ingest"`
+	IOThreads     int           `help:"libzmq I/O threads; 0 = automatic." name:"io-threads" default:"0" group:"ingest"`
 	HighWater     int           `help:"Receive high-water mark of a stream, in batches." name:"rcvhwm" default:"200000" group:"ingest"`
 	MaxMessage    int64         `help:"Largest message part, in bytes." default:"67108864" group:"ingest"`
-	OnLoss        string        `help:"When batches are lost for good: clear the worker's blocks, or keep them and call the worker degraded." enum:"clear,keep" default:"clear" group:"ingest"`
-	ProbeAfter    time.Duration `help:"Ask a silent source's replay socket after this time; negative = never." default:"5s" group:"ingest"`
-	ReplayTimeout time.Duration `help:"A replay without a reply for so long is over." default:"3s" group:"ingest"`
-	RestartGap    time.Duration `help:"Pause before a worker whose engine restarts again starts over; doubles up to --restart-gap-max while that goes on." default:"1s" group:"ingest"`
-	RestartGapMax time.Duration `help:"Longest such pause; so long without a restart ends it." default:"60s" group:"ingest"`
-	SilentAfter   time.Duration `help:"Call out a worker that sends nothing for so long." default:"60s" group:"ingest"`
+	OnLoss        string        `help:"Action when replay cannot recover lost batches: clear the worker's blocks, or keep them (scores may then be too high or too low)." enum:"clear,keep" default:"clear" group:"ingest"`
+	ProbeAfter    time.Duration `help:"Probe an idle stream's replay socket after this delay; negative = never." default:"5s" group:"ingest"`
+	ReplayTimeout time.Duration `help:"Abandon a replay attempt after this time without progress." default:"3s" group:"ingest"`
+	RestartGap    time.Duration `help:"Initial backoff before reindexing an engine that restarts repeatedly. Doubles up to --restart-gap-max." default:"1s" group:"ingest"`
+	RestartGapMax time.Duration `help:"Maximum restart backoff. The backoff resets after this time without a restart." default:"60s" group:"ingest"`
+	SilentAfter   time.Duration `help:"Warn about a worker that sends no events for this long." default:"60s" group:"ingest"`
 
-	Index       string `help:"Kind of index: tree, or reference (the plain model that judges it)." enum:"tree,reference" default:"tree" group:"index"`
-	Lanes       int    `help:"Threads that write the index; 0 = by the machine." default:"0" group:"index"`
+	Index       string `help:"Index implementation: tree, or reference (the slow test oracle)." enum:"tree,reference" default:"tree" group:"index"`
+	Lanes       int    `help:"Index writer threads (lanes); 0 = automatic." default:"0" group:"index"`
 	CPUs        string `help:"Pin the lanes to these cores, as in taskset: 2-5,8." name:"cpus" default:"" group:"index"`
-	NUMANode    int    `help:"Pin the lanes to cores of this NUMA node, for a node that has them for itself; -1 = do not pin." name:"numa-node" default:"-1" group:"index"`
-	MemoryLimit string `help:"Bound for the index's memory (512M, 24G); beyond it the oldest blocks are dropped and no longer credited." default:"" group:"index"`
+	NUMANode    int    `help:"Pin the lanes to this NUMA node; -1 = do not pin. Use only with dedicated cores." name:"numa-node" default:"-1" group:"index"`
+	MemoryLimit string `help:"Index memory limit (512M, 1.5G). Above it the oldest blocks are dropped, which lowers scores. Default: unlimited." default:"" group:"index"`
 
 	clusterFlags
 }
 
 // Help shows the common starts.
 func (serveCmd) Help() string {
-	return `Without --data the node is alone and keeps nothing, not even its workers. With it others can
-join: those of other machines only if --host says where they reach this one.
-Nodes that are to stay get --seeds, the same on all: with an empty folder they join the cluster
-that is there, and begin one together when there is none. Without --seeds an empty folder
-is a new cluster, also when the folder was lost.
-Every flag can also be set by an environment variable (KVCLUSTER_LISTEN for --listen)
-or in a YAML file (kvcluster --config node.yaml serve, keys without the dashes).
+	return `Without --data, the node is standalone and persists nothing. With --data, it is a cluster
+member; set --host so that nodes on other machines can reach it.
+
+In production, give every node the same --seeds. A node with an empty data directory then
+joins the existing cluster, or bootstraps one with the other seeds. Without --seeds, an empty
+directory always bootstraps a new cluster, even after a disk loss.
+
+Every flag is also an environment variable (KVCLUSTER_LISTEN) and a key in the --config file.
 
 Examples:
   kvcluster serve

@@ -16,8 +16,8 @@ type statusCmd struct {
 
 // Help shows the use in scripts.
 func (statusCmd) Help() string {
-	return `Says what is wrong first, and whose death the others could not make good. A node that
-waits for others says for whom.
+	return `Lists problems first and reports whether the cluster can tolerate a node failure.
+A starting node reports what it is waiting for.
 
 Examples:
   kvcluster status

@@ -10,14 +10,14 @@ import (
 
 type topCmd struct {
 	serverFlags
-	Period time.Duration `help:"Time between two looks." default:"1s"`
-	Count  int           `help:"Stop after so many looks; 0 = go on until interrupted." default:"0"`
-	JSON   bool          `help:"Print one JSON object a look." name:"json"`
+	Period time.Duration `help:"Refresh interval." default:"1s"`
+	Count  int           `help:"Stop after this many refreshes; 0 = until interrupted." default:"0"`
+	JSON   bool          `help:"Print one JSON object per refresh." name:"json"`
 }
 
 // Help shows the plain form.
 func (topCmd) Help() string {
-	return `On a terminal a table that redraws itself, elsewhere one line a period.
+	return `Redraws a table on a terminal. Otherwise prints one line per refresh.
 
 Examples:
   kvcluster top

@@ -56,7 +56,7 @@ func lastAddresses(data string) (a addresses, err error) {
 func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, waits func(string)) (addresses, error) {
 	last, err := lastAddresses(cfg.Data)
 	if err != nil && (cfg.Gossip == "" || cfg.Raft == "" || cfg.Link == "") {
-		return addresses{}, fmt.Errorf("addresses of last time: %w (delete %s to choose new ones)", err, filepath.Join(cfg.Data, addressesFile))
+		return addresses{}, fmt.Errorf("read saved addresses: %w (delete %s to choose new ones)", err, filepath.Join(cfg.Data, addressesFile))
 	}
 	if !member {
 		last = addresses{}
@@ -78,7 +78,7 @@ func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, waits
 			*a.to, err = usable(a.given, a.alsoDatagram)
 		case a.last != "" && cfg.Host == "":
 			if *a.to, err = usable(a.last, a.alsoDatagram); err != nil {
-				err = fmt.Errorf("%w. The node of this data folder had that address last time: if it still runs, or a copy of its folder is in use, stop that one; else give another address", err)
+				err = fmt.Errorf("%w. This address is saved in the data directory; stop the process that uses it, or set another address", err)
 			}
 		default:
 			if host == "" {
@@ -166,7 +166,7 @@ func ownHost(ctx context.Context, cfg *ClusterConfig, waits func(string)) (strin
 		case !cfg.Founders:
 			return "", fmt.Errorf("%w. Check the addresses; --host says how others reach this node", err)
 		}
-		waits(fmt.Sprintf("a way to the nodes of --seeds (--host=ADDRESS saves that): %v", err))
+		waits(fmt.Sprintf("a network route to the nodes in --seeds (set --host to skip this check): %v", err))
 		select {
 		case <-ctx.Done():
 			return "", ctx.Err()
@@ -183,7 +183,7 @@ func hostTowards(ctx context.Context, seeds []string) (host string, err error) {
 	for _, seed := range seeds {
 		c, failed := dialer.DialContext(ctx, "udp", seed)
 		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("no way to %s: %w", seed, failed))
+			err = errors.Join(err, fmt.Errorf("no route to %s: %w", seed, failed))
 			continue
 		}
 		from := c.LocalAddr().(*net.UDPAddr).IP

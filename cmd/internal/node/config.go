@@ -96,9 +96,9 @@ func (c *ClusterConfig) validate() error {
 	}
 	for _, seed := range c.Seeds {
 		if host, port, err := net.SplitHostPort(seed); err != nil || host == "" {
-			errs = append(errs, fmt.Errorf("%q is no address of a member: write host or host:port", seed))
+			errs = append(errs, fmt.Errorf("invalid seed address %q: expected host or host:port", seed))
 		} else if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
-			errs = append(errs, fmt.Errorf("%q is no address of a member: the port %q is no number from 1 to 65535", seed, port))
+			errs = append(errs, fmt.Errorf("invalid seed address %q: port %q must be 1 to 65535", seed, port))
 		}
 	}
 	if c.Weight <= 0 || c.Weight > 1000 {
@@ -114,7 +114,7 @@ func (c *ClusterConfig) validate() error {
 		errs = append(errs, fmt.Errorf("query deadline is %v, must be at least 1ms", c.QueryDeadline))
 	}
 	if c.Detection != 0 && c.Detection < minDetection {
-		errs = append(errs, fmt.Errorf("detection of dead nodes in %v, must be at least %v: a busy machine stands still for as long", c.Detection, minDetection))
+		errs = append(errs, fmt.Errorf("--detection is %v, must be at least %v to tolerate scheduling pauses", c.Detection, minDetection))
 	}
 	if c.Grace < 0 {
 		errs = append(errs, fmt.Errorf("grace period is %v", c.Grace))
@@ -126,7 +126,7 @@ func (c *ClusterConfig) validate() error {
 		if _, port, err := net.SplitHostPort(addr); err != nil {
 			errs = append(errs, fmt.Errorf("--%s: %q is not host:port", flag, addr))
 		} else if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-			errs = append(errs, fmt.Errorf("--%s: the port %q is no number up to 65535", flag, port))
+			errs = append(errs, fmt.Errorf("--%s: invalid port %q: expected 0 to 65535", flag, port))
 		}
 	}
 	return errors.Join(errs...)
@@ -159,10 +159,10 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("partitions is %d, must be 1 to 65536", c.Partitions))
 	}
 	if c.Index.Lanes < 0 || c.Index.Lanes > 256 {
-		errs = append(errs, fmt.Errorf("lanes is %d, must be 1 to 256, or 0 to choose by the machine", c.Index.Lanes))
+		errs = append(errs, fmt.Errorf("lanes is %d, must be 1 to 256, or 0 for automatic", c.Index.Lanes))
 	}
 	if m := c.Index.MemoryLimit; m > 0 && m < leastMemory {
-		errs = append(errs, fmt.Errorf("a memory limit of %d bytes leaves room for nothing: give a unit, as in 24G", m))
+		errs = append(errs, fmt.Errorf("a memory limit of %d bytes is too small: add a unit, as in 24G", m))
 	}
 	if c.MinWorkers < 0 {
 		errs = append(errs, fmt.Errorf("minimum of workers is %d", c.MinWorkers))
@@ -170,7 +170,7 @@ func (c Config) Validate() error {
 	if c.Cluster != nil {
 		errs = append(errs, c.Cluster.validate(), transport.CheckNodeName(c.Name))
 		if strings.Contains(c.Name, "/") {
-			errs = append(errs, fmt.Errorf("node name %q has a slash: the others could not name it in requests, as those to remove it", c.Name))
+			errs = append(errs, fmt.Errorf("invalid node name %q: remove the slash", c.Name))
 		}
 	}
 	seen := map[string]bool{}

@@ -24,11 +24,11 @@ func frail(q control.Quorum, members []control.MemberInfo, copies int) string {
 	case nodes == 1:
 		return alone
 	case q.Voters == 1 && q.Alive == 1:
-		return fmt.Sprintf("%s: of %d nodes it alone votes", votes, nodes)
+		return fmt.Sprintf("%s: it is the only voter among %d nodes", votes, nodes)
 	case q.Voters > 0 && q.Alive == q.Needed:
 		return fmt.Sprintf("another voter: %d of %d are left, and %d are needed", q.Alive, q.Voters, q.Needed)
 	case copies == 1:
-		return "a node: there is one copy of everything (founded with --replicas 1)"
+		return "a node: each partition has one replica (bootstrapped with --replicas 1)"
 	}
 	return ""
 }

@@ -26,11 +26,11 @@ func TestFrail(t *testing.T) {
 	}{
 		{"one", control.Quorum{Voters: 1, Alive: 1, Needed: 1}, nodes(control.RoleLeader), 1, "this node"},
 		{"one, and one that joins", control.Quorum{Voters: 1, Alive: 1, Needed: 1}, append(nodes(control.RoleLeader), joining), 1, "this node"},
-		{"two", control.Quorum{Voters: 1, Alive: 1, Needed: 1}, nodes(control.RoleFollower, control.RoleLeader), 2, "n2: of 2 nodes"},
+		{"two", control.Quorum{Voters: 1, Alive: 1, Needed: 1}, nodes(control.RoleFollower, control.RoleLeader), 2, "n2: it is the only voter among 2 nodes"},
 		{"three", control.Quorum{Voters: 3, Alive: 3, Needed: 2}, three, 2, ""},
 		{"three, one dead", control.Quorum{Voters: 3, Alive: 2, Needed: 2}, three, 2, "another voter: 2 of 3"},
 		{"three, two dead", control.Quorum{Voters: 3, Alive: 1, Needed: 2}, three, 2, ""}, // said elsewhere
-		{"three without copies", control.Quorum{Voters: 3, Alive: 3, Needed: 2}, three, 1, "one copy"},
+		{"three without copies", control.Quorum{Voters: 3, Alive: 3, Needed: 2}, three, 1, "one replica"},
 	} {
 		got := frail(c.q, c.members, c.copies)
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {

@@ -49,9 +49,9 @@ func goOn(ctx context.Context, seeds []string, folder *disk.Folder, g *gossip.Go
 		if len(folder.Peers()) == 0 {
 			return err // it is its whole cluster, and was told to leave it for another one
 		}
-		logger.Warn("a seed belongs to another cluster, and is not joined; going on with the nodes that this one knows. Was the seed's data folder lost, and it founded a cluster when it was started again?", "error", err)
+		logger.Warn("a seed belongs to another cluster and is ignored; check whether it bootstrapped again after losing its data directory", "error", err)
 	case errors.Is(err, gossip.ErrNobody), errors.Is(err, gossip.ErrUnresolved):
-		logger.Warn("the seed does not answer; going on with what this node knows, and trying again", "error", err)
+		logger.Warn("the seed does not answer; using known peers and retrying", "error", err)
 	default:
 		return err
 	}
@@ -65,12 +65,12 @@ func join(ctx context.Context, seeds []string, g *gossip.Gossip, logger *slog.Lo
 	defer cancel()
 	if err := g.Join(ctx, seeds); err != nil {
 		if errors.Is(err, gossip.ErrNobody) { // what the other side lacks is seen on this one only
-			err = fmt.Errorf("%w A node that was started without --data takes no members, and one without --host only those of its own machine", err)
+			err = fmt.Errorf("%w A node needs --data to accept members, and --host to accept them from other machines", err)
 		}
 		return "", err
 	}
 	if id, err = meetCluster(ctx, g); err != nil {
-		return "", fmt.Errorf("nobody at %v belongs to a cluster: start one node with `kvcluster serve --data DIR`, then join it", seeds)
+		return "", fmt.Errorf("no node at %v belongs to a cluster: start one node with `kvcluster serve --data DIR`, then join it", seeds)
 	}
 	return id, nil
 }

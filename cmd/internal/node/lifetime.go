@@ -60,7 +60,7 @@ func (s *startup) noteLabel(c *ClusterConfig, member bool, logger *slog.Logger) 
 		return
 	}
 	s.label = fmt.Sprintf("; --cluster is %q now and was %q last time: all nodes need the same", c.Label, was.Label)
-	logger.Warn("--cluster has changed: nodes that have another one do not hear this one", "now", c.Label, "last_time", was.Label)
+	logger.Warn("--cluster has changed: nodes with a different cluster name ignore this node", "now", c.Label, "last_time", was.Label)
 }
 
 // waitsFor notes for what the node waits, and logs it when it is news.
