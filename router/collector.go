@@ -10,6 +10,9 @@ import (
 
 // collector turns the cluster's snapshots into metrics at scrape time. Names that
 // Dynamo's indexer has are kept exactly; what it lacks is called kvcluster_.
+//
+// It covers what the Cluster interface reports. A component adds a metric in its own
+// CollectMetrics method instead (package indexer/metric).
 type collector struct{ router *Router }
 
 func desc(name, help string, labels ...string) *prometheus.Desc {

@@ -67,9 +67,7 @@ func (c *call) explain(q *request, p prompt) error {
 		c.send(http.StatusOK, "text/plain; charset=utf-8", c.out)
 		return nil
 	}
-	c.out = e.appendJSON(c.out[:0])
-	c.json(http.StatusOK, c.out)
-	return nil
+	return c.respond(http.StatusOK, e.response())
 }
 
 // findRank returns the rank that is asked about, the first of its worker when none is named.

@@ -6,64 +6,46 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
-func tierList(m indexer.TierMask) string {
-	var names []string
+func tierList(m indexer.TierMask) string { return strings.Join(namesOfTiers(m), "+") }
+
+func namesOfTiers(m indexer.TierMask) []string {
+	names := []string{}
 	for t, name := range tierNames {
 		if m.Has(indexer.Tier(t)) {
 			names = append(names, name)
 		}
 	}
-	return strings.Join(names, "+")
+	return names
 }
 
-// appendJSON appends the explanation as one object. Numbers named tokens and the scores
-// are tokens, blocks count from 0.
-func (e *explanation) appendJSON(b []byte) []byte {
-	b = append(b, `{"instance_id":`...)
-	b = appendID(b, e.instance)
-	b = appendUintField(b, "dp_rank", uint64(e.rank))
-	b = appendStringField(b, "model_name", e.group.Key.Model)
-	b = appendStringField(b, "routing_group", e.group.Key.RoutingGroup)
-	b = appendUintField(b, "block_size", uint64(e.group.BlockSize))
-	if e.tokens > 0 {
-		b = appendUintField(b, "tokens", uint64(e.tokens))
-	}
-	b = appendUintField(b, "blocks", uint64(len(e.states)))
+func (e *explanation) response() api.Explanation {
 	size := uint64(e.group.BlockSize)
-	b = appendUintField(b, "gpu", uint64(e.walk[indexer.Device])*size)
-	b = appendUintField(b, "cpu", uint64(e.walk[indexer.Host])*size)
-	b = appendUintField(b, "disk", uint64(e.walk[indexer.External])*size)
-	b = append(appendKey(b, "stops"), '[')
+	out := api.Explanation{
+		Instance: api.ID(e.instance), Rank: e.rank, Model: e.group.Key.Model, Group: e.group.Key.RoutingGroup,
+		BlockSize: e.group.BlockSize, Tokens: e.tokens, Blocks: len(e.states),
+		GPU: uint64(e.walk[indexer.Device]) * size, CPU: uint64(e.walk[indexer.Host]) * size, Disk: uint64(e.walk[indexer.External]) * size,
+		Stops: []api.Stop{}, Path: make([]api.Block, len(e.states)), Partial: e.complete.Partial, Stale: e.complete.Stale,
+	}
 	for _, s := range e.stops {
-		b = append(comma(b), '{')
-		b = appendStringField(b, "count", s.count)
-		b = appendUintField(b, "block", uint64(s.block))
-		b = appendStringField(b, "reason", s.causes[0].reason)
-		b = append(appendKey(b, "causes"), '[')
+		stop := api.Stop{Count: s.count, Block: s.block, Reason: s.causes[0].reason}
 		for _, c := range s.causes {
-			b = append(comma(b), '{')
-			b = appendStringField(b, "reason", c.reason)
-			b = append(appendStringField(b, "text", c.text), '}')
+			stop.Causes = append(stop.Causes, api.Cause{Reason: c.reason, Text: c.text})
 		}
-		b = append(b, ']', '}')
+		out.Stops = append(out.Stops, stop)
 	}
-	b = append(b, ']')
-	b = append(appendKey(b, "path"), '[')
 	for i, s := range e.states {
-		b = appendUint(append(comma(b), `{"block":`...), uint64(i))
-		b = appendUint(append(b, `,"tokens_hash":`...), e.locals[i])
-		b = append(b, `,"tiers":[`...)
-		for t, name := range tierNames {
-			if s.Tiers.Has(indexer.Tier(t)) {
-				b = appendString(comma(b), name)
-			}
-		}
-		b = fmt.Appendf(b, `],"known":%t,"evicted":%t}`, s.Known, s.Evicted)
+		out.Path[i] = api.Block{Block: i, Hash: e.locals[i], Tiers: namesOfTiers(s.Tiers), Known: s.Known, Evicted: s.Evicted}
 	}
-	b = append(b, ']')
-	return append(appendCompleteness(b, e.complete), '}')
+	if out.Partial {
+		out.Missing = listOrEmpty(e.complete.Missing)
+	}
+	if out.Stale && e.complete.MapAge > 0 {
+		out.MapAgeMs = new(uint64(e.complete.MapAge.Milliseconds()))
+	}
+	return out
 }
 
 // appendText appends the explanation for a person; blocks in the same state share a line.

@@ -6,75 +6,45 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // members serves GET /members.
-func (c *call) members() error {
-	b := append(c.out[:0], '[')
-	for _, m := range c.router.cluster.Members() {
-		b = append(comma(b), '{')
-		b = appendStringField(b, "name", m.Name)
-		b = appendStringField(b, "address", m.Address)
-		b = appendStringField(b, "http", m.HTTP)
-		b = appendStringField(b, "role", m.Role)
-		b = appendStringField(b, "phase", m.Phase)
-		b = appendStringField(b, "reason", m.Reason)
-		b = appendBoolField(b, "alive", m.Alive)
-		b = appendUintField(b, "since_seconds", uint64(m.Since.Seconds()))
-		b = appendStringField(b, "boot", strconv.FormatUint(m.Boot, 16)) // above what JSON numbers hold exactly
-		b = appendStringField(b, "zone", m.Zone)
-		b = appendFloatField(b, "weight", m.Weight)
-		b = appendStringField(b, "version", m.Version)
-		b = appendUintField(b, "partitions", uint64(m.Partitions))
-		b = appendUintField(b, "ready_partitions", uint64(m.Ready))
-		b = append(appendUintField(b, "sources", uint64(m.Sources)), '}')
+func (c *call) members() error { return c.respond(http.StatusOK, c.router.describeMembers()) }
+
+func (r *Router) describeMembers() []api.Member {
+	out := []api.Member{}
+	for _, m := range r.cluster.Members() {
+		out = append(out, api.Member{
+			Name: m.Name, Address: m.Address, HTTP: m.HTTP, Role: m.Role, Phase: m.Phase, Reason: m.Reason,
+			Alive: m.Alive, Since: uint64(m.Since.Seconds()), Boot: strconv.FormatUint(m.Boot, 16),
+			Zone: m.Zone, Weight: fourDigits(m.Weight), Version: m.Version,
+			Partitions: m.Partitions, Ready: m.Ready, Sources: m.Sources,
+		})
 	}
-	c.out = append(b, ']')
-	c.json(http.StatusOK, c.out)
-	return nil
+	return out
 }
 
 // shards serves GET /shards.
 func (c *call) shards() error {
 	s := c.router.cluster.Shards(c.r.Context())
-	b := append(c.out[:0], `{"partitions":[`...)
+	out := api.Shards{Partitions: []api.Partition{}, Changes: []api.Change{}}
 	for i, p := range s.Partitions {
-		b = appendUint(append(comma(b), `{"partition":`...), uint64(i))
-		b = append(appendKey(b, "owners"), '[')
+		partition := api.Partition{Partition: i, Owners: []api.Owner{}, Receivers: listOrEmpty(p.Receivers)}
 		for _, o := range p.Owners {
-			b = appendStringField(append(comma(b), '{'), "name", o.Name)
-			b = appendBoolField(b, "alive", o.Alive)
-			b = appendBoolField(b, "ready", o.Ready)
-			if o.Blocks >= 0 {
-				b = appendUintField(b, "blocks", uint64(o.Blocks))
-			}
-			b = append(b, '}')
+			partition.Owners = append(partition.Owners, api.Owner{Name: o.Name, Alive: o.Alive, Ready: o.Ready, Blocks: ifKnown(o.Blocks)})
 		}
-		b = append(appendStrings(append(b, ']'), "receivers", p.Receivers), '}')
+		out.Partitions = append(out.Partitions, partition)
 	}
-	b = append(b, `],"changes":[`...)
 	for _, j := range s.Changes {
-		b = appendUint(append(comma(b), `{"id":`...), j.ID)
-		b = append(appendKey(b, "moves"), '[')
+		change := api.Change{ID: j.ID, Moves: []api.Move{}, Waiting: listOrEmpty(j.Waiting), Done: j.Done, Total: j.Total, Bytes: j.Bytes, Rate: uint64(j.Rate)}
 		for _, m := range j.Moves {
-			b = appendUint(append(comma(b), `{"partition":`...), uint64(m.Partition))
-			if m.To != "" {
-				b = appendStringField(b, "to", m.To)
-			}
-			if m.Drop != "" {
-				b = appendStringField(b, "drop", m.Drop)
-			}
-			b = append(b, '}')
+			change.Moves = append(change.Moves, api.Move(m))
 		}
-		b = appendStrings(append(b, ']'), "waiting_for", j.Waiting)
-		b = appendUintField(b, "copies_done", uint64(j.Done))
-		b = appendUintField(b, "copies", uint64(j.Total))
-		b = appendUintField(b, "bytes", j.Bytes)
-		b = append(appendUintField(b, "bytes_per_second", uint64(j.Rate)), '}')
+		out.Changes = append(out.Changes, change)
 	}
-	c.out = append(b, "]}"...)
-	c.json(http.StatusOK, c.out)
-	return nil
+	return c.respond(http.StatusOK, out)
 }
 
 // leaveMember serves POST /members/{name}/leave: accepted, not done.
@@ -110,14 +80,9 @@ func (c *call) snapshot() error {
 	}
 	// It may have taken longer than an answer may.
 	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.router.cfg.WriteTimeout))
-	b := appendStringField(append(c.out[:0], '{'), "path", res.Path)
-	b = appendUintField(b, "bytes", uint64(res.Bytes))
-	b = appendUintField(b, "slots", uint64(res.Slots))
-	b = appendUintField(b, "copies", uint64(res.Copies))
-	b = appendUintField(b, "held_blocks", res.Blocks)
-	c.out = append(appendFloatField(b, "seconds", res.Took.Seconds()), '}')
-	c.json(http.StatusOK, c.out)
-	return nil
+	return c.respond(http.StatusOK, api.Snapshot{
+		Path: res.Path, Bytes: res.Bytes, Slots: res.Slots, Copies: res.Copies, Blocks: res.Blocks, Seconds: fourDigits(res.Took.Seconds()),
+	})
 }
 
 // params returns the query parameters. net/http leaves out those that it cannot decode: a salt or a
@@ -159,12 +124,4 @@ func (r *Router) memberRoute(path string) (rt *route, member string) {
 		return nil, ""
 	}
 	return r.routes[template], rest
-}
-
-func appendStrings(b []byte, key string, list []string) []byte {
-	b = append(appendKey(b, key), '[')
-	for _, s := range list {
-		b = appendString(comma(b), s)
-	}
-	return append(b, ']')
 }

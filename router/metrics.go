@@ -4,9 +4,11 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	dto "github.com/prometheus/client_model/go"
 )
 
 // metrics is what the router counts itself. Everything about streams and the index is
@@ -32,12 +34,14 @@ type routeStats struct {
 	server   prometheus.Counter     // 5xx
 }
 
+var durationBounds = prometheus.ExponentialBuckets(0.0001, 2, 20)
+
 func newMetrics(r *Router) *metrics {
 	m := &metrics{
 		registry: prometheus.NewRegistry(),
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "dynamo_kvindexer_request_duration_seconds", Help: "Time from the request's head to its answer.",
-			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 20),
+			Buckets: durationBounds,
 		}, []string{"endpoint"}),
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "dynamo_kvindexer_requests_total", Help: "Requests by route and method.",
@@ -118,6 +122,20 @@ func (s *routeStats) observe(method string, status int, took time.Duration) {
 	case status >= 400:
 		s.client.Inc()
 	}
+}
+
+// latency merges the duration histograms of some routes.
+func (m *metrics) latency(paths ...string) api.Latency {
+	out := api.Latency{Bounds: durationBounds, Cumulative: make([]uint64, len(durationBounds))}
+	for _, path := range paths {
+		var sample dto.Metric
+		_ = m.duration.WithLabelValues(path).(prometheus.Metric).Write(&sample) // a histogram's Write cannot fail
+		out.Count += sample.GetHistogram().GetSampleCount()
+		for i, bucket := range sample.GetHistogram().GetBucket() {
+			out.Cumulative[i] += bucket.GetCumulativeCount()
+		}
+	}
+	return out
 }
 
 // serveMetrics serves GET /metrics.

@@ -86,11 +86,5 @@ func (c *call) peerURL() (string, error) {
 
 // listPeers serves GET /peers.
 func (c *call) listPeers() error {
-	b := append(c.out[:0], '[')
-	for _, u := range c.router.peers.list() {
-		b = appendString(comma(b), u)
-	}
-	c.out = append(b, ']')
-	c.json(http.StatusOK, c.out)
-	return nil
+	return c.respond(http.StatusOK, listOrEmpty(c.router.peers.list()))
 }

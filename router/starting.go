@@ -2,9 +2,12 @@ package router
 
 import (
 	"cmp"
+	"encoding/json"
 	"io"
 	"net/http"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // Wait says what a node waits for before it answers for its part of the index.
@@ -22,18 +25,6 @@ type Starting struct {
 	Wait
 }
 
-// append appends the fields of an answer.
-func (w Wait) append(b []byte) []byte {
-	b = appendStringField(b, "reason", w.Reason)
-	if w.For != "" {
-		b = appendStringField(b, "waiting_for", w.For)
-	}
-	if len(w.Unreachable) > 0 {
-		b = appendStrings(b, "unreachable", w.Unreachable)
-	}
-	return b
-}
-
 // startingHeader marks the answers of a node that has no Router yet, whatever their status.
 const startingHeader = "X-Kvcluster-Starting"
 
@@ -42,11 +33,7 @@ const startingHeader = "X-Kvcluster-Starting"
 func startingHandler(now func() Starting) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		s := now()
-		b := appendBoolField([]byte{'{'}, "ready", false)
-		b = s.Wait.append(b)
-		b = appendStringField(b, "node", s.Node)
-		b = appendStringField(b, "version", s.Version)
-		b = append(appendUintField(b, "waiting_seconds", uint64(time.Since(s.Since)/time.Second)), '}')
+		out := api.Starting{Readiness: readiness(false, s.Wait), Node: s.Node, Version: s.Version, WaitingSeconds: uint64(time.Since(s.Since) / time.Second)}
 		status := http.StatusOK
 		switch r.URL.Path {
 		case "/health", "/status":
@@ -57,11 +44,12 @@ func startingHandler(now func() Starting) http.HandlerFunc {
 		default:
 			status = http.StatusServiceUnavailable
 			w.Header().Set("Retry-After", "1")
-			b = append(appendStringField(b[:len(b)-1], "error", "the node is starting: "+cmp.Or(s.For, s.Reason)), '}')
+			out.Error = "the node is starting: " + cmp.Or(s.For, s.Reason)
 		}
 		w.Header().Set(startingHeader, "true")
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(status)
-		_, _ = w.Write(b) // who has gone needs no answer
+		b, _ := json.Marshal(out) // strings and integers always encode
+		_, _ = w.Write(b)         // who has gone needs no answer
 	}
 }

@@ -3,6 +3,8 @@ package router
 import (
 	"net/http"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // health serves GET /health: the process answers, nothing more.
@@ -13,127 +15,85 @@ func (c *call) health() error {
 
 // ready serves GET /ready.
 func (c *call) ready() error {
-	if ok, wait := c.router.cluster.Ready(); !ok {
-		c.out = append(wait.append(append(c.out[:0], `{"ready":false`...)), '}')
-		c.json(http.StatusServiceUnavailable, c.out)
-		return nil
+	state := readiness(c.router.cluster.Ready())
+	if !state.Ready {
+		return c.respond(http.StatusServiceUnavailable, state)
 	}
-	c.json(http.StatusOK, []byte(`{"ready":true}`))
-	return nil
+	return c.respond(http.StatusOK, state)
+}
+
+func readiness(ready bool, w Wait) api.Readiness {
+	if ready {
+		return api.Readiness{Ready: true}
+	}
+	return api.Readiness{Reason: w.Reason, WaitingFor: w.For, Unreachable: w.Unreachable}
 }
 
 // status serves GET /status: the node at a glance. The ranks are in /workers.
 func (c *call) status() error {
 	r := c.router
-	view, node := r.cluster.View(), r.cluster.Status()
-	ok, wait := r.cluster.Ready()
-	b := append(c.out[:0], `{"ready":`...)
-	if ok {
-		b = append(b, "true"...)
-	} else {
-		b = wait.append(append(b, "false"...))
+	workers, node := r.describeWorkers(), r.cluster.Status()
+	out := api.Status{
+		Readiness:     readiness(r.cluster.Ready()),
+		Node:          node.Node,
+		Version:       node.Version,
+		CannotLose:    node.CannotLose,
+		UptimeSeconds: uint64(time.Since(r.started) / time.Second),
+		WorkerGate:    api.WorkerGate{Min: max(0, node.MinWorkers), Workers: len(workers)},
+		Models:        len(r.cluster.View().Groups()),
+		Index:         describeIndex(&node),
+		Cluster:       describeCluster(&node.Cluster),
+		Queries:       r.metrics.latency("/query", "/query_by_hash"),
 	}
-	b = appendStringField(b, "node", node.Node)
-	b = appendStringField(b, "version", node.Version)
-	b = appendStringField(b, "cannot_lose", node.CannotLose)
-	b = appendUintField(b, "uptime_seconds", uint64(time.Since(r.started)/time.Second))
-	b = append(appendKey(b, "worker_gate"), '{')
-	b = appendUintField(b, "min_initial_workers", uint64(max(0, node.MinWorkers)))
-	b = appendUintField(b, "workers", uint64(len(view.Workers())))
-	b = append(b, '}')
-	b = appendUintField(b, "models", uint64(len(view.Groups())))
-	b = append(appendKey(b, "listeners"), '{')
-	counts, degraded, warned := r.countStreams()
-	for _, s := range streamStates {
-		b = appendUintField(b, string(s), counts[s])
-	}
-	b = append(b, '}')
-	b = appendUintField(b, "degraded_streams", degraded)
-	b = appendUintField(b, "streams_with_warnings", warned)
-	b = append(appendKey(b, "index"), '{')
-	b = append(appendKey(b, "held_blocks"), '{')
-	for t, n := range node.Index.Held {
-		b = appendUintField(b, tierNames[t], n)
-	}
-	b = append(b, '}')
-	b = appendUintField(b, "distinct_blocks", node.Index.Distinct)
-	b = appendUintField(b, "chains", node.Index.Chains)
-	b = appendUintField(b, "frames", node.Index.Frames)
-	b = appendUintField(b, "faults", node.Index.Faults)
-	b = append(appendKey(b, "bytes"), '{')
-	for _, purpose := range sortedKeys(node.Index.Bytes) {
-		b = appendUintField(b, purpose, node.Index.Bytes[purpose])
-	}
-	b = append(b, '}')
-	b = appendUintField(b, "reserved_bytes", node.Index.Reserved)
-	b = appendUintField(b, "translators_bytes", node.Translators)
-	b = appendUintField(b, "limbo_bytes", node.Index.Limbo)
-	b = append(appendKey(b, "lanes"), '[')
-	for _, l := range node.Index.Lanes {
-		b = append(comma(b), '{')
-		b = appendUintField(b, "queued", l.Queued)
-		b = appendUintField(b, "busy_ms", uint64(l.Busy.Milliseconds()))
-		b = append(appendUintField(b, "frames", l.Frames), '}')
-	}
-	b = append(b, "]}"...)
-	if node.Cluster.ID != "" {
-		b = appendCluster(b, &node.Cluster)
-	}
-	c.out = append(b, '}')
-	c.json(http.StatusOK, c.out)
-	return nil
+	countStreams(&out, workers)
+	out.Problems = api.Diagnose(&out, r.describeMembers(), workers)
+	return c.respond(http.StatusOK, out)
 }
 
-// appendCluster appends the state of the cluster as one field.
-func appendCluster(b []byte, s *ClusterStatus) []byte {
-	b = append(appendKey(b, "cluster"), '{')
-	b = appendStringField(b, "id", s.ID)
-	b = appendStringField(b, "leader", s.Leader)
-	b = appendUintField(b, "map_index", s.MapIndex)
-	b = appendBoolField(b, "lease_held", s.LeaseHeld)
-	b = appendUintField(b, "map_age_ms", uint64(s.MapAge.Milliseconds()))
-	b = appendUintField(b, "members", uint64(s.Members))
-	b = appendUintField(b, "alive", uint64(s.Alive))
-	b = appendUintField(b, "replicas", uint64(s.Replicas))
-	if s.Balance > 0 {
-		b = appendFloatField(b, "balance", s.Balance)
+func describeIndex(node *NodeStatus) api.Index {
+	x := &node.Index
+	out := api.Index{
+		Held: blocksByTier(x.Held), Distinct: x.Distinct, Chains: x.Chains, Frames: x.Frames, Faults: x.Faults,
+		Bytes: countsOrEmpty(x.Bytes), Reserved: x.Reserved, Translators: node.Translators, Limbo: x.Limbo, Lanes: []api.Lane{},
 	}
-	b = appendUintField(b, "log_lag", s.LogLag)
-	b = appendUintField(b, "unready_partitions", uint64(s.Unready))
-	b = appendUintField(b, "unowned_partitions", uint64(s.Unowned))
-	b = appendUintField(b, "degraded_slots", uint64(s.DegradedSlots))
-	b = appendUintField(b, "unreadable_slots", uint64(s.UnreadableSlots))
-	b = appendUintField(b, "changes", uint64(s.Changes))
-	b = appendUintField(b, "grace_seconds", uint64(s.Grace.Seconds()))
-	if len(s.Strangers) > 0 {
-		b = appendStrings(b, "strangers", s.Strangers)
+	for _, l := range x.Lanes {
+		out.Lanes = append(out.Lanes, api.Lane{Queued: l.Queued, Busy: uint64(l.Busy.Milliseconds()), Frames: l.Frames})
+	}
+	return out
+}
+
+// describeCluster returns nil for a standalone node.
+func describeCluster(s *ClusterStatus) *api.Cluster {
+	if s.ID == "" {
+		return nil
+	}
+	out := &api.Cluster{
+		ID: s.ID, Leader: s.Leader, MapIndex: s.MapIndex, LeaseHeld: s.LeaseHeld, MapAgeMs: uint64(s.MapAge.Milliseconds()),
+		Members: s.Members, Alive: s.Alive, Replicas: s.Replicas, Balance: fourDigits(s.Balance), LogLag: s.LogLag,
+		Unready: s.Unready, Unowned: s.Unowned, Degraded: s.DegradedSlots, Unreadable: s.UnreadableSlots,
+		Changes: s.Changes, Grace: uint64(s.Grace.Seconds()), Strangers: s.Strangers,
 	}
 	if s.Disk.Known {
-		b = append(appendKey(b, "disk"), '{')
-		b = appendUintField(b, "free_bytes", uint64(max(0, s.Disk.Free)))
-		b = append(appendBoolField(b, "low", s.Disk.Low), '}')
+		out.Disk = &api.Disk{Free: uint64(max(0, s.Disk.Free)), Low: s.Disk.Low}
 	}
-	return append(b, '}')
+	return out
 }
 
-// countStreams counts the ranks by the state of their stream.
-func (r *Router) countStreams() (counts map[StreamState]uint64, degraded, warned uint64) {
-	counts = map[StreamState]uint64{}
-	streams := r.streamsByRank()
-	for _, w := range r.cluster.View().Workers() {
-		for _, rank := range w.Ranks {
-			counts[stateOf(streams, rank, w)]++
-			s := streams[streamKey{w.Instance, rank.Rank}]
-			if s == nil {
-				continue
+// countStreams fills in the counts of ranks. Every stream state is present, even at zero.
+func countStreams(out *api.Status, workers []api.Worker) {
+	out.Listeners = map[string]int{}
+	for _, state := range streamStates {
+		out.Listeners[string(state)] = 0
+	}
+	for _, w := range workers {
+		for _, l := range w.Listeners {
+			out.Listeners[l.Status]++
+			if l.Degraded != "" {
+				out.Degraded++
 			}
-			if s.Degraded != "" {
-				degraded++
-			}
-			if len(r.warnings(w, rank, s)) > 0 {
-				warned++
+			if len(l.Warnings) > 0 {
+				out.Warned++
 			}
 		}
 	}
-	return counts, degraded, warned
 }

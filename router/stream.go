@@ -84,8 +84,11 @@ type StreamStatus struct {
 
 	Held [indexer.NumTiers]uint64 // blocks held now, per tier
 	// Degraded says why the content is known to be incomplete, "" when it is sound. Scores
-	// may be too low until the stream is rebuilt.
+	// may be too high or too low until the stream is rebuilt.
 	Degraded string
+	// SinceCleared is the time since lost events cleared the rank, and SinceShed since a memory
+	// limit dropped some of its blocks; 0 = never.
+	SinceCleared, SinceShed time.Duration
 	// Refused: the engine's hashes do not name prefixes, nothing of it is credited.
 	Refused bool
 	Lag     time.Duration // of the last batch, from the engine's clock to applied; 0 = not known

@@ -2,8 +2,6 @@ package router
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 	"strconv"
 	"time"
 
@@ -16,14 +14,12 @@ var tierNames = [indexer.NumTiers]string{"device", "host_pinned", "disk", "exter
 
 func rankKey(rank uint32) string { return strconv.FormatUint(uint64(rank), 10) }
 
-func sortedKeys(m map[string]uint64) []string { return slices.Sorted(maps.Keys(m)) }
-
 // warning is something about a stream that an operator should look at, although
 // nothing has failed.
 type warning struct{ kind, text string }
 
 // The kinds of warning, for the metric.
-var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "refused", "shared_endpoint", "memory_limit", "stream"}
+var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "memory_limit", "stream"}
 
 // orphansAfter is how long a stream is read before blocks that wait for their parent are
 // called out: what a replay brings may come in any order.
@@ -32,6 +28,12 @@ const orphansAfter = 10 * time.Second
 // queriesBeforeNeverMatched is how many queries of its group a rank with blocks may miss
 // before it is called out: enough that a rank with traffic of its own is among the hits.
 const queriesBeforeNeverMatched = 1000
+
+// lossReportedFor is how long dropped blocks count as a problem. The index cannot tell when
+// the engine has evicted them too; the alert rules use the same window.
+const lossReportedFor = 10 * time.Minute
+
+func recent(age time.Duration) bool { return age > 0 && age < lossReportedFor }
 
 // warnings returns what is odd about a stream.
 func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) (out []warning) {
@@ -56,7 +58,10 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		add("block_size", "%d stores with blocks of %d tokens, registered with %d: they are not indexed", s.BlockSizeMismatches, s.SeenBlockSize, rank.BlockSize)
 	}
 	if s.Degraded != "" {
-		add("degraded", "scores may be too low until the stream is rebuilt: %s", s.Degraded)
+		add("degraded", "events were lost and --on-loss=keep retained this rank's blocks; scores may be too high or too low: %s", s.Degraded)
+	}
+	if recent(s.SinceCleared) {
+		add("events_lost", "events were lost %s ago and this rank's blocks were cleared; scores may be too low until the engine stores them again", round(s.SinceCleared))
 	}
 	if s.Refused {
 		add("refused", "the engine's hashes do not name prefixes: nothing of it is credited")

@@ -3,8 +3,9 @@ package router
 import (
 	"fmt"
 	"net/http"
-	"time"
+	"slices"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -53,66 +54,45 @@ func (c *call) workers() error {
 		return err
 	}
 	keep := func(name, value string) bool { return !params.Has(name) || params.Get(name) == value }
-	streams := c.router.streamsByRank()
-	b := append(c.out[:0], '[')
-	for _, w := range c.router.cluster.View().Workers() {
-		if keep("model_name", w.Group.Key.Model) && keep("routing_group", w.Group.Key.RoutingGroup) {
-			b = c.router.appendWorker(comma(b), w, streams)
-		}
-	}
-	c.out = append(b, ']')
-	c.json(http.StatusOK, c.out)
-	return nil
+	return c.respond(http.StatusOK, slices.DeleteFunc(c.router.describeWorkers(), func(w api.Worker) bool {
+		return !keep("model_name", w.Model) || !keep("routing_group", w.Group)
+	}))
 }
 
-func (r *Router) appendWorker(b []byte, w catalog.Worker, streams map[streamKey]*StreamStatus) []byte {
-	states := make([]StreamState, 0, len(w.Ranks))
-	for _, rank := range w.Ranks {
-		states = append(states, stateOf(streams, rank, w))
-	}
-	b = append(b, `{"instance_id":`...)
-	b = appendID(b, w.Instance)
-	b = appendStringField(b, "source", "zmq")
-	b = appendStringField(b, "status", string(aggregate(states)))
-	b = appendStringField(b, "model_name", w.Group.Key.Model)
-	b = appendStringField(b, "routing_group", w.Group.Key.RoutingGroup)
-	b = appendUintField(b, "block_size", uint64(w.Group.BlockSize))
-	b = append(appendKey(b, "endpoints"), '{')
-	for _, rank := range w.Ranks {
-		b = appendStringField(b, rankKey(rank.Rank), rank.Endpoint)
-	}
-	b = append(b, '}')
-	b = append(appendKey(b, "listeners"), '{')
-	for i, rank := range w.Ranks {
-		b = append(appendKey(b, rankKey(rank.Rank)), '{')
-		b = appendStringField(b, "endpoint", rank.Endpoint)
-		b = appendRegistration(b, &rank.Registration)
-		b = appendStringField(b, "status", string(states[i]))
-		if s := streams[streamKey{w.Instance, rank.Rank}]; s != nil {
-			if s.Reader != "" {
-				b = appendStringField(b, "reader", s.Reader)
-			}
-			if s.LastError != "" {
-				b = appendStringField(b, "last_error", s.LastError)
-			}
-			b = r.appendStream(b, w, rank, s)
+func (r *Router) describeWorkers() []api.Worker {
+	streams, workers := r.streamsByRank(), r.cluster.View().Workers()
+	out := make([]api.Worker, 0, len(workers))
+	for _, w := range workers {
+		worker := api.Worker{
+			Instance: api.ID(w.Instance), Source: "zmq", Model: w.Group.Key.Model, Group: w.Group.Key.RoutingGroup,
+			BlockSize: w.Group.BlockSize, Endpoints: map[string]string{}, Listeners: map[string]api.Listener{},
 		}
-		b = append(b, '}')
+		var states []StreamState
+		for _, rank := range w.Ranks {
+			states = append(states, stateOf(streams, rank, w))
+			worker.Endpoints[rankKey(rank.Rank)] = rank.Endpoint
+			worker.Listeners[rankKey(rank.Rank)] = r.describeListener(w, rank, streams[streamKey{w.Instance, rank.Rank}])
+		}
+		worker.Status = string(aggregate(states))
+		out = append(out, worker)
 	}
-	return append(b, '}', '}')
+	return out
 }
 
-// appendRegistration appends what a rank was registered with besides its endpoint.
-func appendRegistration(b []byte, r *catalog.Registration) []byte {
-	for _, x := range [][2]string{{"replay_endpoint", r.ReplayEndpoint}, {"topic", r.Topic}, {"lora_name", r.Lora}, {"cache_salt", r.Salt}} {
-		if x[1] != "" {
-			b = appendStringField(b, x[0], x[1])
-		}
+// describeListener describes one rank; s is nil while no ingest node reports it.
+func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *StreamStatus) api.Listener {
+	l := api.Listener{Status: string(StreamPending), Registration: api.Registration{
+		Endpoint: rank.Endpoint, Replay: rank.ReplayEndpoint, Topic: rank.Topic, Lora: rank.Lora, Salt: rank.Salt, CountCopies: rank.CountCopies,
+	}}
+	if s == nil {
+		return l
 	}
-	if r.CountCopies {
-		b = appendBoolField(b, "count_copies", true)
+	l.Status, l.Reader, l.LastError = string(s.State), s.Reader, s.LastError
+	l.Stream, l.Degraded, l.Discovered = describeStream(rank, s), s.Degraded, rank.Discovered
+	for _, x := range r.warnings(w, rank, s) {
+		l.Warnings, l.WarningKinds = append(l.Warnings, x.text), append(l.WarningKinds, x.kind)
 	}
-	return b
+	return l
 }
 
 // stateOf returns the state of a rank; one that no ingest has taken up yet is pending.
@@ -123,55 +103,18 @@ func stateOf(streams map[streamKey]*StreamStatus, rank catalog.Rank, w catalog.W
 	return StreamPending
 }
 
-// appendStream appends what we know of a stream and Dynamo does not tell.
-func (r *Router) appendStream(b []byte, w catalog.Worker, rank catalog.Rank, s *StreamStatus) []byte {
+func describeStream(rank catalog.Rank, s *StreamStatus) *api.Stream {
+	out := &api.Stream{
+		Batches: s.Batches, Events: s.Events, Gaps: s.Gaps, Losses: s.Losses, Replays: s.Replays, Lives: s.Lives,
+		Orphans: s.Orphans, OrphanBytes: s.OrphanBytes, Mismatches: s.BlockSizeMismatches,
+		Held: blocksByTier(s.Held), Rejected: countsOrEmpty(s.Rejected), LagUs: uint64(max(0, s.Lag.Microseconds())),
+		RecentlyShed: recent(s.SinceShed),
+	}
 	if s.LastEvent >= 0 {
-		b = appendUintField(b, "last_event_age_ms", uint64(s.LastEvent/time.Millisecond))
+		out.LastEventAgeMs = new(uint64(s.LastEvent.Milliseconds()))
 	}
-	if s.Life == rank.Life && s.Sequence >= 0 { // else it is of a life that has ended
-		b = appendUintField(b, "sequence", uint64(s.Sequence))
+	if s.Life == rank.Life { // otherwise the sequences belong to an earlier incarnation
+		out.Sequence, out.Acknowledged = ifKnown(s.Sequence), ifKnown(s.Acknowledged)
 	}
-	if s.Life == rank.Life && s.Acknowledged >= 0 {
-		b = appendUintField(b, "acknowledged_sequence", uint64(s.Acknowledged))
-	}
-	b = appendUintField(b, "batches", s.Batches)
-	b = appendUintField(b, "events", s.Events)
-	b = appendUintField(b, "gaps", s.Gaps)
-	b = appendUintField(b, "losses", s.Losses)
-	b = appendUintField(b, "replays", s.Replays)
-	b = appendUintField(b, "lives", s.Lives)
-	b = appendUintField(b, "orphan_blocks", s.Orphans)
-	b = appendUintField(b, "orphan_bytes", s.OrphanBytes)
-	b = appendUintField(b, "block_size_mismatches", s.BlockSizeMismatches)
-	b = append(appendKey(b, "held"), '{')
-	for t, n := range s.Held {
-		b = appendUintField(b, tierNames[t], n)
-	}
-	b = append(b, '}')
-	b = append(appendKey(b, "rejected"), '{')
-	for _, reason := range sortedKeys(s.Rejected) {
-		b = appendUintField(b, reason, s.Rejected[reason])
-	}
-	b = append(b, '}')
-	if s.Lag > 0 {
-		b = appendUintField(b, "lag_us", uint64(s.Lag/time.Microsecond))
-	}
-	if s.Degraded != "" {
-		b = appendStringField(b, "degraded", s.Degraded)
-	}
-	if rank.Discovered {
-		b = append(appendKey(b, "discovered"), "true"...)
-	}
-	if warnings := r.warnings(w, rank, s); len(warnings) > 0 {
-		b = append(appendKey(b, "warnings"), '[')
-		for _, x := range warnings {
-			b = appendString(comma(b), x.text)
-		}
-		b = append(appendKey(append(b, ']'), "warning_kinds"), '[')
-		for _, x := range warnings {
-			b = appendString(comma(b), x.kind)
-		}
-		b = append(b, ']')
-	}
-	return b
+	return out
 }

@@ -23,6 +23,7 @@ type Manager struct {
 	bigrams sync.Map // indexer.GroupID -> struct{}
 	memory  *translate.Memory
 	orphans *translate.Room
+	totals  totals
 
 	mu struct {
 		sync.Mutex
@@ -185,9 +186,11 @@ func (m *Manager) add(spec catalog.Source, foreign []uint32, tenure uint64) {
 
 // begin opens the source on its loop.
 func (e *entry) begin(spec catalog.Source, foreign []uint32, tenure uint64) {
+	previous := e.source
 	e.source = newSource(e.loop, e, spec, tenure)
 	e.loop.sources[spec.ID] = e.source
 	e.source.update(spec, set(foreign))
+	e.source.continueCounters(previous)
 	e.source.open()
 	e.source.publish(e.loop.tl.Now())
 }

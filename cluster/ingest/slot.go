@@ -47,6 +47,7 @@ type slot struct {
 	renewGap time.Duration
 
 	n         RankCounters
+	history   rankHistory
 	degraded  string
 	lastError string
 	badSize   uint32 // latest block size that is not the group's
@@ -383,6 +384,7 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 		State: s.state(sl), LastError: sl.lastError, Degraded: sl.degraded,
 		HasSequence: sl.hasSeq, Sequence: sl.seq, HasAcknowledged: sl.acked.has, Acknowledged: sl.acked.seq, LastBatch: sl.lastBatch, LastEvent: sl.lastEvent, Lag: sl.lag,
 		Waiting: sl.queue.len(), Counters: sl.n, WrongBlockSize: sl.badSize,
+		LastCleared: sl.history.clearedAt, LastShed: sl.history.shedAt,
 	}
 	if st.LastError == "" {
 		st.LastError = s.lastError

@@ -38,6 +38,7 @@ type source struct {
 
 	topicLock  topicLock
 	n          SourceCounters
+	accounted  SourceCounters // the part of n that is in the totals
 	lastError  string
 	over       takeover
 	opened     time.Time
@@ -93,6 +94,7 @@ func (s *source) close(ended func(catalog.Rank) bool) {
 	for _, sl := range s.sorted() {
 		sl.leave(ended(sl.reg))
 	}
+	s.account()
 }
 
 // shut closes the socket.
@@ -133,6 +135,7 @@ func (s *source) update(spec catalog.Source, foreign map[uint32]bool) {
 		default:
 			s.removed[sl.rank] = !foreign[sl.rank]
 			sl.remove()
+			s.account()
 			delete(s.slots, sl.rank)
 		}
 	}
@@ -358,6 +361,7 @@ func (s *source) tick(now time.Time) {
 const publishEvery = 250 * time.Millisecond
 
 func (s *source) publish(now time.Time) {
+	s.account()
 	s.dirty = false
 	s.publishAt = now.Add(publishEvery)
 	st := &SourceStatus{

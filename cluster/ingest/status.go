@@ -137,6 +137,9 @@ type RankStatus struct {
 	Waiting         int           // batches held back for the slot
 	// WrongBlockSize is the latest block size in an event that is not the group's; 0 = none.
 	WrongBlockSize uint32
+	// LastCleared is when lost events last cleared the rank, and LastShed when a memory limit
+	// last dropped some of its blocks; zero if never.
+	LastCleared, LastShed time.Time
 
 	Counters   RankCounters
 	Translator translate.Stats

@@ -54,6 +54,7 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	rc.LeaderLeaseTimeout = cfg.Heartbeat / 2
 	rc.CommitTimeout = cfg.Heartbeat / 4 // how soon a lost connection is found; for the rest see spread
 	rc.SnapshotThreshold, rc.TrailingLogs = cfg.SnapshotEvery, cfg.KeepLogs
+	rc.NoLegacyTelemetry = true // peer IDs belong in labels, not in metric names
 	rc.ShutdownOnRemove = false // a process ends as a whole, when it hears of its removal
 	rc.Logger = HCLog(l.log)
 	patience := newPatience()

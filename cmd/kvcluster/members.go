@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/client"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 type membersCmd struct {
@@ -28,24 +29,6 @@ Examples:
   kvcluster members --json | jq -r '.[] | select(.alive | not) | .name'`
 }
 
-// memberEntry is the part of GET /members that commands use.
-type memberEntry struct {
-	Name       string  `json:"name"`
-	Address    string  `json:"address"`
-	HTTP       string  `json:"http"`
-	Role       string  `json:"role"`
-	Phase      string  `json:"phase"`
-	Reason     string  `json:"reason"`
-	Boot       string  `json:"boot"`
-	Alive      bool    `json:"alive"`
-	Since      float64 `json:"since_seconds"`
-	Zone       string  `json:"zone"`
-	Version    string  `json:"version"`
-	Partitions int     `json:"partitions"`
-	Ready      int     `json:"ready_partitions"`
-	Sources    int     `json:"sources"`
-}
-
 // Run prints one line a member.
 func (c *membersCmd) Run(a *app) error {
 	cl, err := c.client()
@@ -60,7 +43,7 @@ func (c *membersCmd) Run(a *app) error {
 		_, err = a.stdout.Write(append(raw, '\n'))
 		return err
 	}
-	var ms []memberEntry
+	var ms []api.Member
 	if err := json.Unmarshal(raw, &ms); err != nil {
 		return fmt.Errorf("the answer of /members is not what was expected: %w", err)
 	}
@@ -175,7 +158,7 @@ func (c *leaveCmd) Run(a *app) error {
 // outliving returns a client that goes on with the other members when the node that is asked
 // is the one that leaves.
 func (c *leaveCmd) outliving(a *app, cl *client.Client) (*client.Client, error) {
-	var ms []memberEntry
+	var ms []api.Member
 	if err := cl.Get(a.ctx, "/members", nil, &ms); err != nil {
 		return nil, err
 	}
@@ -211,8 +194,8 @@ func about(what string, err error) error {
 }
 
 // findMember returns a member, or nil when the cluster has none of that name.
-func findMember(a *app, cl *client.Client, name string) (*memberEntry, error) {
-	var ms []memberEntry
+func findMember(a *app, cl *client.Client, name string) (*api.Member, error) {
+	var ms []api.Member
 	if err := cl.Get(a.ctx, "/members", nil, &ms); err != nil {
 		return nil, err
 	}

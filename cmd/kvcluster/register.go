@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/client"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 type registerCmd struct {
@@ -40,16 +41,6 @@ Examples:
   kvcluster register pod-a 'tcp://*:5557' --topic kv@pod-a@llama-3 -m llama-3 -b 16`
 }
 
-// registration is what a rank is registered with, in /register and in /workers.
-type registration struct {
-	Endpoint    string `json:"endpoint"`
-	Replay      string `json:"replay_endpoint,omitempty"`
-	Topic       string `json:"topic,omitempty"`
-	Lora        string `json:"lora_name,omitempty"`
-	Salt        string `json:"cache_salt,omitempty"`
-	CountCopies bool   `json:"count_copies,omitempty"`
-}
-
 // Run registers one rank.
 func (c *registerCmd) Run(a *app) error {
 	cl, err := c.client()
@@ -61,14 +52,14 @@ func (c *registerCmd) Run(a *app) error {
 			return fmt.Errorf("%w: %w", errUsage, err)
 		}
 	}
-	same := registration{Endpoint: c.Endpoint, Replay: c.Replay, Topic: c.Topic, Lora: c.Lora, Salt: c.Salt, CountCopies: c.CountCopies}
+	same := api.Registration{Endpoint: c.Endpoint, Replay: c.Replay, Topic: c.Topic, Lora: c.Lora, Salt: c.Salt, CountCopies: c.CountCopies}
 	body := struct {
 		Instance  any    `json:"instance_id"`
 		Model     string `json:"model_name"`
 		BlockSize uint32 `json:"block_size"`
 		Group     string `json:"routing_group"`
 		Rank      uint32 `json:"dp_rank"`
-		registration
+		api.Registration
 	}{instanceID(c.Instance), c.Model, c.BlockSize, c.Group, c.Rank, same}
 	var raw []byte
 	err = whenStarted(a, c.Timeout, func() error { return cl.Post(a.ctx, "/register", body, &raw) })
@@ -92,8 +83,8 @@ func (c *registerCmd) Run(a *app) error {
 
 // conflict looks at what is registered instead: nil when it is the same, so that a script may
 // register again; else the refusal with what to do about it.
-func (c *registerCmd) conflict(a *app, cl *client.Client, same registration, refusal error) error {
-	var ws []workerEntry
+func (c *registerCmd) conflict(a *app, cl *client.Client, same api.Registration, refusal error) error {
+	var ws []api.Worker
 	if err := cl.Get(a.ctx, "/workers", nil, &ws); err != nil {
 		return refusal
 	}
@@ -102,7 +93,7 @@ func (c *registerCmd) conflict(a *app, cl *client.Client, same registration, ref
 			continue
 		}
 		l, ok := w.Listeners[strconv.FormatUint(uint64(c.Rank), 10)]
-		if ok && l.registration == same && w.Model == c.Model && w.Group == c.Group && w.BlockSize == c.BlockSize {
+		if ok && l.Registration == same && w.Model == c.Model && w.Group == c.Group && w.BlockSize == c.BlockSize {
 			return nil
 		}
 		at, rank := "", ""

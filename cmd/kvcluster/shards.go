@@ -10,6 +10,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/live"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 type shardsCmd struct {
@@ -29,32 +30,8 @@ Examples:
   kvcluster shards --json | jq '.changes'`
 }
 
-// shardsBody is GET /shards.
-type shardsBody struct {
-	Partitions []struct {
-		Partition int `json:"partition"`
-		Owners    []struct {
-			Name   string  `json:"name"`
-			Alive  bool    `json:"alive"`
-			Ready  bool    `json:"ready"`
-			Blocks *uint64 `json:"blocks"` // nil = not known
-		} `json:"owners"`
-		Receivers []string `json:"receivers"`
-	} `json:"partitions"`
-	Changes []struct {
-		ID    uint64 `json:"id"`
-		Moves []struct {
-			Partition int    `json:"partition"`
-			To        string `json:"to"`
-			Drop      string `json:"drop"`
-		} `json:"moves"`
-		Waiting []string `json:"waiting_for"`
-		Done    int      `json:"copies_done"`
-		Total   int      `json:"copies"`
-		Bytes   uint64   `json:"bytes"`
-		Rate    uint64   `json:"bytes_per_second"`
-	} `json:"changes"`
-}
+// shardsBody prints the response of GET /shards.
+type shardsBody api.Shards
 
 // Run prints the map.
 func (c *shardsCmd) Run(a *app) error {

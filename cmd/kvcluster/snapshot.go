@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/live"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 type snapshotCmd struct {
@@ -38,14 +39,7 @@ func (c *snapshotCmd) Run(a *app) error {
 		_, err = a.stdout.Write(append(raw, '\n'))
 		return err
 	}
-	var s struct {
-		Path    string  `json:"path"`
-		Bytes   uint64  `json:"bytes"`
-		Slots   uint64  `json:"slots"`
-		Copies  uint64  `json:"copies"`
-		Blocks  uint64  `json:"held_blocks"`
-		Seconds float64 `json:"seconds"`
-	}
+	var s api.Snapshot
 	if err := json.Unmarshal(raw, &s); err != nil {
 		return fmt.Errorf("the answer of /snapshot is not what was expected: %w", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/client"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // serverFlags are the flags of every command that talks to a node.
@@ -100,20 +101,7 @@ Examples:
   kvcluster workers --model llama-3 --json | jq '.[].listeners'`
 }
 
-// workerEntry is the part of GET /workers that the table shows.
-type workerEntry struct {
-	Instance  client.ID `json:"instance_id"`
-	Status    string    `json:"status"`
-	Model     string    `json:"model_name"`
-	Group     string    `json:"routing_group"`
-	BlockSize uint32    `json:"block_size"`
-	Listeners map[string]struct {
-		registration
-		Status    string   `json:"status"`
-		LastError string   `json:"last_error"`
-		Warnings  []string `json:"warnings"`
-	} `json:"listeners"`
-}
+type workerEntry = api.Worker
 
 // Run prints one line a rank.
 func (c *workersCmd) Run(a *app) error {
@@ -130,7 +118,7 @@ func (c *workersCmd) Run(a *app) error {
 		_, err = a.stdout.Write(append(raw, '\n'))
 		return err
 	}
-	var ws []workerEntry
+	var ws []api.Worker
 	if err := json.Unmarshal(raw, &ws); err != nil {
 		return fmt.Errorf("the answer of /workers is not what was expected: %w", err)
 	}

@@ -16,6 +16,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // Errors that commands turn into exit codes.
@@ -183,17 +185,14 @@ func noServer(base string, err error, timeout time.Duration) error {
 // Starting is the error of a node that does not serve yet, whatever it was asked. It is an
 // ErrNoServer.
 type Starting struct {
-	Base        string   `json:"-"`
-	Node        string   `json:"node"`
-	For         string   `json:"waiting_for"`
-	Seconds     uint64   `json:"waiting_seconds"`
-	Unreachable []string `json:"unreachable"`
-	Body        []byte   `json:"-"` // as the node sent it
+	Base string `json:"-"`
+	api.Starting
+	Body []byte `json:"-"` // as the node sent it
 }
 
 // Waits says for what, since when, and whom it misses.
 func (s *Starting) Waits() string {
-	text := fmt.Sprintf("node %s has been starting for %v and waits for: %s", s.Node, time.Duration(s.Seconds)*time.Second, s.For)
+	text := fmt.Sprintf("node %s has been starting for %v and waits for: %s", s.Node, time.Duration(s.WaitingSeconds)*time.Second, s.WaitingFor)
 	if len(s.Unreachable) > 0 {
 		text += "; not reached: " + strings.Join(s.Unreachable, ", ")
 	}

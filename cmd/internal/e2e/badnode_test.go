@@ -512,7 +512,7 @@ func TestClusterDeadMember(t *testing.T) {
 	})
 	server := []string{"--server", c.nodes["n1"].url} // n2 will leave
 	for what, wants := range map[string][]string{
-		"shards": {"n3    DEAD", "0 unavailable"}, "status": {"n3 is dead", "partitions lack a copy", "DEAD"}, "members": {"dead"}, "shards --all": {"n3 (dead)"},
+		"shards": {"n3    DEAD", "0 unavailable"}, "status": {"n3 is dead", "partitions under-replicated", "DEAD"}, "members": {"dead"}, "shards --all": {"n3 (dead)"},
 	} {
 		code, said := c.runs(append(strings.Fields(what), server...)...)
 		for _, want := range wants {

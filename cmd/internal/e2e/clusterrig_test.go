@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // buildOnce builds the command once for all tests that need processes.
@@ -270,14 +272,7 @@ func lastLines(path string, n int) string {
 }
 
 // memberView is a member as /members shows it.
-type memberView struct {
-	Name, Role, Phase string
-	HTTP              string
-	Alive             bool
-	Partitions        int
-	Ready             int `json:"ready_partitions"`
-	Sources           int
-}
+type memberView = api.Member
 
 // members asks any node.
 func (c *processes) members() map[string]memberView {

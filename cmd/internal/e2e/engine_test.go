@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/model"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -152,37 +153,19 @@ func (e *handDriven) awaitStatus(want string) {
 	})
 }
 
-// listener is a rank's stream as /workers shows it.
-type listener struct {
-	Endpoint     string
-	Status       string
-	LastError    string `json:"last_error"`
-	Batches      uint64
-	Events       uint64
-	Gaps         uint64
-	Lives        uint64
-	Mismatches   uint64  `json:"block_size_mismatches"`
-	Acknowledged *uint64 `json:"acknowledged_sequence"`
-	Held         map[string]uint64
-	Rejected     map[string]uint64
-	Degraded     string
-	Warnings     []string
-}
-
-// listenerOf returns rank 0 of a worker.
-func listenerOf(tb testing.TB, url, id string) (l listener) {
+// listenerOf returns rank 0 of a worker. Its Stream is never nil.
+func listenerOf(tb testing.TB, url, id string) api.Listener {
 	tb.Helper()
-	var ws []struct {
-		Instance  any `json:"instance_id"`
-		Listeners map[string]listener
-	}
+	var ws []api.Worker
 	call(tb, "GET", url+"/workers", nil, &ws)
+	l := api.Listener{Status: "not there"}
 	for _, w := range ws {
-		if f, ok := w.Instance.(float64); ok && strconv.FormatFloat(f, 'f', -1, 64) == id || w.Instance == id {
-			return w.Listeners["0"]
+		if string(w.Instance) == id {
+			l = w.Listeners["0"]
 		}
 	}
-	return listener{Status: "not there"}
+	l.Stream = new(l.Stats())
+	return l
 }
 
 // store adds a store of blocks [from, to) of a prompt to the batch.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // seedsOf returns the addresses of the founders. Each node has them in another order, so that
@@ -70,13 +71,11 @@ func clusterOf(t *testing.T, url string) (id, strangers string) {
 func (c *processes) awaitSpare() {
 	c.tb.Helper()
 	await(c.tb, 30*time.Second, func() string {
-		var s struct {
-			Frail string `json:"cannot_lose"`
-		}
+		var s api.Status
 		if status, body := call(c.tb, "GET", c.anyURL()+"/status", nil, &s); status != 200 {
 			return body
 		}
-		return s.Frail
+		return s.CannotLose
 	})
 }
 
@@ -207,7 +206,7 @@ func TestClusterSecondFounder(t *testing.T) {
 			}
 			return ""
 		})
-		if code, said := c.runs("status", "--server", c.nodes[name].url); code != 0 || !strings.Contains(said, "another cluster has the name of this one: n1 (") {
+		if code, said := c.runs("status", "--server", c.nodes[name].url); code != 0 || !strings.Contains(said, "another cluster uses this cluster's name: n1 (") {
 			t.Errorf("status: exit code %d\n%s", code, said)
 		}
 		// The log decides there: it has a majority.

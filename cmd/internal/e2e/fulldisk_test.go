@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // withMounts runs fn where file systems can be mounted: here, when this process may, else
@@ -99,15 +101,7 @@ func (d *tinyDisk) remount(flags uintptr, options string) {
 // diskOf is what a node says of its disk.
 func diskOf(t *testing.T, url string) (low bool, leader string) {
 	t.Helper()
-	var s struct {
-		Cluster struct {
-			Leader string
-			Disk   struct {
-				Free uint64 `json:"free_bytes"`
-				Low  bool
-			}
-		}
-	}
+	var s api.Status
 	if status, body := call(t, "GET", url+"/status", nil, &s); status != 200 {
 		t.Fatalf("/status: HTTP %d %s", status, body)
 	}

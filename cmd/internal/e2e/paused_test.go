@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // An owner that stands still for ten seconds costs no stream a gap, at any time, and is
@@ -44,7 +46,7 @@ func (c *processes) watchGaps() (end func() []string) {
 				return
 			case <-time.After(100 * time.Millisecond):
 			}
-			var ws []struct{ Listeners map[string]listener }
+			var ws []api.Worker
 			resp, err := http.Get(urls[i%len(urls)] + "/workers")
 			if err == nil {
 				err = json.NewDecoder(resp.Body).Decode(&ws)
@@ -56,8 +58,8 @@ func (c *processes) watchGaps() (end func() []string) {
 			for _, w := range ws {
 				for rank, l := range w.Listeners {
 					answered++
-					if l.Gaps > 0 {
-						seen[fmt.Sprintf("rank %s at %s has %d gaps", rank, l.Endpoint, l.Gaps)] = true
+					if l.Stats().Gaps > 0 {
+						seen[fmt.Sprintf("rank %s at %s has %d gaps", rank, l.Endpoint, l.Stats().Gaps)] = true
 					}
 				}
 			}

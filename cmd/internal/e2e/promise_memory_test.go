@@ -11,19 +11,11 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // nodeStatus is what /status says about the index.
-type nodeStatus struct {
-	Index struct {
-		Held     map[string]uint64 `json:"held_blocks"`
-		Distinct uint64            `json:"distinct_blocks"`
-		Faults   uint64            `json:"faults"`
-		Bytes    map[string]uint64 `json:"bytes"`
-		Reserved uint64            `json:"reserved_bytes"`
-		Limbo    uint64            `json:"limbo_bytes"`
-	} `json:"index"`
-}
+type nodeStatus api.Status
 
 // statusAt is what one node says of its own index.
 func statusAt(tb testing.TB, url string) (st nodeStatus) {

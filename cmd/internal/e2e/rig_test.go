@@ -21,6 +21,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
@@ -120,15 +121,7 @@ func startNodes(t testing.TB, n int, edit func(*node.Config)) (urls []string) {
 // unbalanced says what is missing until so many members have every partition with all its
 // owners ready, as a node sees it.
 func unbalanced(t testing.TB, url string, members, replicas int) string {
-	var shards struct {
-		Partitions []struct {
-			Owners []struct {
-				Name  string
-				Ready bool
-			}
-		}
-		Changes []json.RawMessage
-	}
+	var shards api.Shards
 	if status, body := call(t, "GET", url+"/shards", nil, &shards); status != 200 {
 		return fmt.Sprintf("%s: HTTP %d %s", url, status, body)
 	}
@@ -147,7 +140,7 @@ func unbalanced(t testing.TB, url string, members, replicas int) string {
 	if len(have) != members || len(shards.Changes) > 0 {
 		return fmt.Sprintf("%s: partitions %v, %d changes under way", url, have, len(shards.Changes))
 	}
-	var st struct{ Ready bool }
+	var st api.Status
 	if status, body := call(t, "GET", url+"/status", nil, &st); status != 200 || !st.Ready {
 		return fmt.Sprintf("%s is not ready: %s", url, body)
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // endAll ends all nodes in order and waits until they are gone.
@@ -67,22 +68,15 @@ func (c *processes) launchAll(flags []string, names ...string) {
 func (c *processes) workerLives(want int) (lives map[string]uint64, held uint64) {
 	c.tb.Helper()
 	await(c.tb, 60*time.Second, func() string {
-		var ws []struct {
-			InstanceID any `json:"instance_id"`
-			Listeners  map[string]struct {
-				Status string
-				Lives  uint64
-				Held   map[string]uint64
-			}
-		}
+		var ws []api.Worker
 		_, body := call(c.tb, "GET", c.anyURL()+"/workers", nil, &ws)
 		lives, held = map[string]uint64{}, 0
 		for _, w := range ws {
 			for rank, l := range w.Listeners {
 				if l.Status != "active" || l.Lives == 0 {
-					return fmt.Sprintf("worker %v is not read: %s", w.InstanceID, body)
+					return fmt.Sprintf("worker %v is not read: %s", w.Instance, body)
 				}
-				lives[fmt.Sprint(w.InstanceID, "/", rank)] = l.Lives
+				lives[fmt.Sprint(w.Instance, "/", rank)] = l.Lives
 				for _, n := range l.Held {
 					held += n
 				}
@@ -143,18 +137,13 @@ func TestSnapshotRestartOfAllNodes(t *testing.T) {
 	// One that has many of the blocks: most prompts lie in one partition.
 	largest, most := "", uint64(0)
 	for name, p := range c.nodes {
-		var res struct {
-			Bytes      int64
-			Copies     int
-			HeldBlocks uint64 `json:"held_blocks"`
-			Seconds    float64
-		}
+		var res api.Snapshot
 		if status, body := call(t, "POST", p.url+"/snapshot", nil, &res); status != 200 || res.Copies == 0 {
 			t.Fatalf("POST /snapshot: HTTP %d %s", status, body)
 		}
-		if res.HeldBlocks > most {
-			largest, most = name, res.HeldBlocks
-			t.Logf("a snapshot of %d blocks has %d bytes, %.1f a block, and took %.3f s", res.HeldBlocks, res.Bytes, float64(res.Bytes)/float64(res.HeldBlocks), res.Seconds)
+		if res.Blocks > most {
+			largest, most = name, res.Blocks
+			t.Logf("a snapshot of %d blocks has %d bytes, %.1f a block, and took %.3f s", res.Blocks, res.Bytes, float64(res.Bytes)/float64(res.Blocks), res.Seconds)
 		}
 	}
 	if most == 0 {

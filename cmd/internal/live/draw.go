@@ -8,10 +8,11 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/client"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// text says what a node is and has.
-func (n Node) text() string {
+// memberText says what a node is and has.
+func memberText(n api.Member) string {
 	state := n.Role
 	switch {
 	case !n.Alive:
@@ -25,74 +26,10 @@ func (n Node) text() string {
 // problems are what is wrong, the worst first; none when all is well.
 func (s *Snapshot) problems() []string {
 	out := []string{}
-	add := func(n int, one, many string) {
-		switch {
-		case n == 1:
-			out = append(out, "1 "+one)
-		case n > 1:
-			out = append(out, fmt.Sprintf("%d %s", n, many))
-		}
+	for _, p := range s.Problems {
+		out = append(out, client.Printable(p.Text))
 	}
-	if !s.Ready {
-		out = append(out, "this node waits: "+s.Waits)
-	}
-	if c := s.Cluster; c != nil {
-		add(c.Unowned, "partition cannot be read: answers are partial", "partitions cannot be read: answers are partial")
-		if c.Leader == "" {
-			out = append(out, "no leader: nothing can be registered or repaired")
-		}
-		if !c.LeaseHeld {
-			out = append(out, "the map of this node may be old: answers are stale")
-		}
-	}
-	for _, n := range s.Nodes {
-		switch {
-		case !n.Alive:
-			out = append(out, n.Name+" is dead")
-		case n.Reason != "": // stuck, or refused
-			out = append(out, n.Name+" is "+n.Phase+": "+client.Printable(n.Reason))
-		}
-	}
-	if c := s.Cluster; c != nil {
-		for _, x := range c.Strangers {
-			out = append(out, "another cluster has the name of this one: "+client.Printable(x))
-		}
-	}
-	if c := s.Cluster; c != nil {
-		when := s.repair()
-		add(c.Unready, "partition lacks a copy"+when, "partitions lack a copy"+when)
-		add(c.Unreadable, "slot cannot be read here", "slots cannot be read here")
-		if c.Disk.Low {
-			out = append(out, fmt.Sprintf("the disk is nearly full: %s are free", size(c.Disk.Free)))
-		}
-	}
-	add(s.Degraded, "degraded slot: events were lost", "degraded slots: events were lost")
-	add(s.Streams["failed"], "stream has failed", "streams have failed")
-	add(s.Gone, "worker has no publisher: kvcluster workers", "workers have no publisher: kvcluster workers")
-	add(s.Late, "worker scores too low, registered late: kvcluster workers", "workers score too low, registered late: kvcluster workers")
 	return out
-}
-
-// repair says when the copies of dead nodes are made elsewhere; "" = that is not known, or
-// no matter of time.
-func (s *Snapshot) repair() string {
-	c := s.Cluster
-	if c.Changes > 0 {
-		return ": copies are being made"
-	}
-	left, name, alive := uint64(0), "", 0
-	for _, n := range s.Nodes {
-		switch {
-		case n.Alive:
-			alive++
-		case n.Since < c.Grace && c.Grace-n.Since > left:
-			left, name = c.Grace-n.Since, n.Name
-		}
-	}
-	if name == "" || alive < 2 || c.Leader == "" { // nobody to give them to, or to decide it
-		return ""
-	}
-	return fmt.Sprintf(": made elsewhere in %d s if %s is not back", left, name)
 }
 
 // rate returns the growth a second between two snapshots.
@@ -176,7 +113,7 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 			fmt.Fprintf(w, "            and %d more: kvcluster members\n", len(now.Nodes)-i)
 			break
 		}
-		fmt.Fprintf(w, "  node %-4s %s\n", n.Name, n.text())
+		fmt.Fprintf(w, "  node %-4s %s\n", n.Name, memberText(n))
 	}
 	if top == 0 {
 		return nil

@@ -5,16 +5,19 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 func snapshots() (prev, now *Snapshot) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	prev = &Snapshot{At: at, Ready: true, Events: 1000, Lanes: []Lane{{Busy: 60_000}}, Workers: []Worker{{Instance: "7", Rank: "0", Events: 1000}}}
+	prev = &Snapshot{At: at, Ready: true, Events: 1000, Lanes: []api.Lane{{Busy: 60_000}}, Workers: []Worker{{Instance: "7", Rank: "0", Events: 1000}}}
 	now = &Snapshot{
-		At: at.Add(2 * time.Second), Ready: true, Cluster: &Cluster{Leader: "n1", MapIndex: 9, LeaseHeld: true, Balance: 1.25, Unready: 3}, Nodes: []Node{{Name: "n1", Role: "leader", Alive: true, Phase: "active", Partitions: 7, Ready: 6}, {Name: "n2", Role: "voter"}}, Events: 5000, Streams: map[string]int{"active": 1}, Held: [4]uint64{1_500_000, 20, 0, 0},
-		Distinct: 900_000, Reserved: 64 << 20, Lanes: []Lane{{Queued: 3, Busy: 61_000}}, Lag: 1500 * time.Microsecond,
+		At: at.Add(2 * time.Second), Ready: true, Cluster: &api.Cluster{Leader: "n1", MapIndex: 9, LeaseHeld: true, Balance: 1.25, Unready: 3}, Nodes: []api.Member{{Name: "n1", Role: "leader", Alive: true, Phase: "active", Partitions: 7, Ready: 6}, {Name: "n2", Role: "voter"}}, Events: 5000, Streams: map[string]int{"active": 1}, Held: [4]uint64{1_500_000, 20, 0, 0},
+		Distinct: 900_000, Reserved: 64 << 20, Lanes: []api.Lane{{Queued: 3, Busy: 61_000}}, Lag: 1500 * time.Microsecond,
 		Workers: []Worker{{Instance: "7", Rank: "0", State: "active", Held: 1_500_020, Events: 5000, Lag: 1500 * time.Microsecond, Remark: "look at me"}},
 	}
+	now.Problems = api.Diagnose(&api.Status{Readiness: api.Readiness{Ready: true}, Cluster: now.Cluster}, now.Nodes, nil)
 	return prev, now
 }
 
@@ -36,7 +39,7 @@ func TestTable(t *testing.T) {
 	if err := Table(&b, "http://node", prev, now, 10); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"http://node", "2k/s", "1.5M blocks", "host 20", "active 1", "look at me", "50 %   queued 3", "6 of 7 partitions ready", "leader n1   map index 9   log lag 0   balance 1.25", "3 partitions lack a copy", "n2 is dead", "DEAD", strings.Repeat("█", 16)} {
+	for _, want := range []string{"http://node", "2k/s", "1.5M blocks", "host 20", "active 1", "look at me", "50 %   queued 3", "6 of 7 partitions ready", "leader n1   map index 9   log lag 0   balance 1.25", "3 partitions under-replicated", "n2 is dead", "DEAD", strings.Repeat("█", 16)} {
 		if !strings.Contains(b.String(), want) {
 			t.Errorf("no %q in\n%s", want, b.String())
 		}
@@ -80,8 +83,8 @@ func TestLag(t *testing.T) {
 func TestOnePage(t *testing.T) {
 	prev, now := snapshots()
 	for i := range 200 {
-		now.Nodes = append(now.Nodes, Node{Name: fmt.Sprint("m", i), Alive: true, Phase: "active", Role: "follower"})
-		now.Lanes = append(now.Lanes, Lane{})
+		now.Nodes = append(now.Nodes, api.Member{Name: fmt.Sprint("m", i), Alive: true, Phase: "active", Role: "follower"})
+		now.Lanes = append(now.Lanes, api.Lane{})
 		now.Workers = append(now.Workers, Worker{Instance: fmt.Sprint(i), Rank: "0"})
 	}
 	var b strings.Builder
@@ -94,7 +97,7 @@ func TestOnePage(t *testing.T) {
 	if _, health, _ := strings.Cut(b.String(), "\n\n"); !strings.HasPrefix(health, "  health    n2 is dead\n") {
 		t.Errorf("it begins with\n%s", health[:200])
 	}
-	*now = Snapshot{At: now.At, Ready: true, Cluster: &Cluster{Leader: "n1", LeaseHeld: true}}
+	*now = Snapshot{At: now.At, Ready: true, Cluster: &api.Cluster{Leader: "n1", LeaseHeld: true}}
 	b.Reset()
 	if err := Table(&b, "x", prev, now, 10); err != nil || !strings.Contains(b.String(), "health    good") || !strings.Contains(b.String(), "no workers are registered") {
 		t.Errorf("%v\n%s", err, &b)
@@ -137,63 +140,11 @@ func TestFrail(t *testing.T) {
 	for want, s := range map[string]*Snapshot{
 		"  health    good\n": {Ready: true},
 		"  health    good; cannot lose n1: it alone votes\n":              {Ready: true, Frail: "n1: it alone votes"},
-		"  health    n3 is dead\n            cannot lose another voter\n": {Ready: true, Frail: "another voter", Nodes: []Node{{Name: "n3"}}},
+		"  health    n3 is dead\n            cannot lose another voter\n": {Ready: true, Frail: "another voter", Problems: []api.Problem{{Text: "n3 is dead"}}},
 	} {
 		var b strings.Builder
 		if err := Table(&b, "x", nil, s, 10); err != nil || !strings.Contains(b.String(), want) {
 			t.Errorf("%v, want %q in\n%s", err, want, &b)
 		}
-	}
-}
-
-// A partition that lacks a copy is explained: by a death that may be a restart, or by copies
-// that are under way. Where nobody can take or decide anything, nothing is promised.
-func TestRepair(t *testing.T) {
-	three := func() *Snapshot {
-		return &Snapshot{
-			Cluster: &Cluster{Leader: "n1", Unready: 179, Grace: 60},
-			Nodes:   []Node{{Name: "n1", Alive: true, Since: 900}, {Name: "n2", Since: 17}, {Name: "n3", Alive: true, Since: 900}},
-		}
-	}
-	for _, c := range []struct {
-		want   string
-		change func(*Snapshot)
-	}{
-		{": made elsewhere in 43 s if n2 is not back", func(*Snapshot) {}},
-		{": copies are being made", func(s *Snapshot) { s.Cluster.Changes = 1 }},
-		{"", func(s *Snapshot) { s.Cluster.Leader = "" }},
-		{"", func(s *Snapshot) { s.Nodes = s.Nodes[:2] }},
-		{"", func(s *Snapshot) { s.Nodes[1].Since = 61 }},
-	} {
-		s := three()
-		c.change(s)
-		if got := strings.Join(s.problems(), "\n") + "\n"; !strings.Contains(got, "179 partitions lack a copy"+c.want+"\n") {
-			t.Errorf("want %q in\n%s", c.want, got)
-		}
-	}
-}
-
-func TestProblems(t *testing.T) {
-	all := Snapshot{
-		Waits: "a majority", Cluster: &Cluster{Unowned: 1, Unready: 2, Unreadable: 1}, Nodes: []Node{{Name: "n3"}, {Name: "n1", Alive: true}, {Name: "n4", Alive: true, Phase: "stuck", Reason: "its disk is full"}},
-		Degraded: 2, Streams: map[string]int{"failed": 1}, Gone: 5, Late: 1,
-	}
-	all.Cluster.Disk.Low, all.Cluster.Disk.Free = true, 5<<20
-	got := strings.Join(all.problems(), "\n")
-	want := `this node waits: a majority
-1 partition cannot be read: answers are partial
-no leader: nothing can be registered or repaired
-the map of this node may be old: answers are stale
-n3 is dead
-n4 is stuck: its disk is full
-2 partitions lack a copy
-1 slot cannot be read here
-the disk is nearly full: 5.0 MiB are free
-2 degraded slots: events were lost
-1 stream has failed
-5 workers have no publisher: kvcluster workers
-1 worker scores too low, registered late: kvcluster workers`
-	if got != want {
-		t.Errorf("got\n%s", got)
 	}
 }

@@ -1,6 +1,10 @@
 package live
 
-import "time"
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
 
 // Report is a snapshot as one JSON object, with what has changed since an earlier one.
 type Report struct {
@@ -20,7 +24,7 @@ type Report struct {
 	Orphans   uint64         `json:"orphan_blocks"`
 	Degraded  int            `json:"degraded_streams"`
 	IndexSize uint64         `json:"index_bytes"` // of the node that was asked
-	Cluster   *Cluster       `json:"cluster,omitempty"`
+	Cluster   *api.Cluster   `json:"cluster,omitempty"`
 }
 
 // Report returns a snapshot for programs; prev is an earlier one.

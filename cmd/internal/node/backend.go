@@ -149,6 +149,7 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 		Lives: 1 + r.Counters.Lives, Inherited: r.Counters.Inherited, Loose: r.Counters.InheritedLoose, Orphans: r.Translator.Orphans, OrphanBytes: r.Translator.OrphanBytes, OrphansLost: r.Counters.OrphansLost, Held: r.Translator.Held,
 		Degraded: r.Degraded, Refused: r.Translator.Refused, Lag: r.Lag, Warnings: r.Warnings, Losses: s.Counters.Losses,
 		Rejected: map[string]uint64{}, RejectedBlocks: map[string]uint64{},
+		SinceCleared: age(now, r.LastCleared), SinceShed: age(now, r.LastShed),
 	}
 	if out.LastError == "" {
 		out.LastError = s.LastError
@@ -196,20 +197,23 @@ func (b *backend) Status() router.NodeStatus {
 	}
 	out.Translators, _ = b.node.Ingest().Memory()
 	kinds := map[engine.Kind]string{engine.Stored: "stored", engine.Removed: "removed", engine.Cleared: "cleared"}
-	for _, s := range b.node.Ingest().Status() {
-		for i := range s.Ranks {
-			c := &s.Ranks[i].Counters
-			for kind, name := range kinds {
-				for result, n := range c.Events[kind] {
-					if n > 0 {
-						out.Events.Applied[router.EventResult{Type: name, Status: ingest.Result(result).String()}] += n
-					}
-				}
+	_, c := b.node.Ingest().Totals()
+	for kind, name := range kinds {
+		for result, n := range c.Events[kind] {
+			if n > 0 {
+				out.Events.Applied[router.EventResult{Type: name, Status: ingest.Result(result).String()}] = n
 			}
-			out.Events.UnknownRemoves += c.Unknown - c.UnknownLower
-			out.Events.UnknownLowerRemoves += c.UnknownLower
-			out.Events.DuplicateStores += c.DuplicateStores
 		}
 	}
+	out.Events.UnknownRemoves, out.Events.UnknownLowerRemoves = c.Unknown-c.UnknownLower, c.UnknownLower
+	out.Events.DuplicateStores = c.DuplicateStores
 	return out
+}
+
+// age returns the time since t. It is 0 only for the zero time.
+func age(now, t time.Time) time.Duration {
+	if t.IsZero() {
+		return 0
+	}
+	return max(1, now.Sub(t))
 }

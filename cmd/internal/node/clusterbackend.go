@@ -230,6 +230,10 @@ func (b *clusterBackend) Status() router.NodeStatus {
 		Local: s.Local, Calls: s.Calls, Served: s.Served, Hedges: s.Hedges, HedgesWon: s.HedgesWon, Replans: s.Replans, Failed: s.Failed,
 		ServedFailed: s.ServedFailed, Partial: s.Partial, Unreadable: s.Unreadable, Stale: s.Stale, Refused: s.Refused, LeaseFailed: s.LeaseFailed, HedgeDelay: s.HedgeDelay,
 	}
+	if b.cfg.Cluster.RefuseStale {
+		// The two counters rise one after the other, and their difference is exported as a counter.
+		out.Search.Stale = s.Refused
+	}
 	v := b.node.View()
 	c := router.ClusterStatus{
 		ID: v.Cluster.ClusterID, MapIndex: v.Index, LeaseHeld: s.LeaseHeld, MapAge: s.MapAge, Members: len(v.Members),
@@ -266,7 +270,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 		}
 	}
 	c.Balance = b.m.Balance(balanceAge)
-	for _, st := range b.streams.recent() {
+	for _, st := range b.streams.all() {
 		if st.Degraded != "" {
 			c.DegradedSlots++
 		}

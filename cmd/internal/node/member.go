@@ -21,6 +21,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -41,6 +42,10 @@ const joinTimeout = 30 * time.Second
 // here, the rest is package member's.
 func runMember(ctx context.Context, cfg Config, sockets transport.Network, logger *slog.Logger) (err error) {
 	c := cfg.Cluster
+	libraries, err := libraryMetrics()
+	if err != nil {
+		return fmt.Errorf("set up Raft and gossip metrics: %w", err)
+	}
 	folder, err := disk.Open(c.Data, logger)
 	if err != nil {
 		return err
@@ -155,7 +160,9 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		if err := registerWorkers(ctx, b, cfg.Workers, logger); err != nil {
 			return err
 		}
-		return router.New(cfg.Router, b, logger).Serve(ctx, server)
+		r := router.New(cfg.Router, b, logger)
+		r.Registry().MustRegister(metric.Collector(m, g, folder), libraries)
+		return r.Serve(ctx, server)
 	})
 	switch {
 	case withdrawn.Load() && (err == nil || errors.Is(err, control.ErrRemoved)):

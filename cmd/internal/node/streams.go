@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -95,20 +96,17 @@ func (s *streams) control(ctx context.Context, instance string, rank uint32, pau
 	return err
 }
 
-// recent returns what was last collected.
-func (s *streams) recent() []router.StreamStatus {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.mu.last
-}
+// all returns the streams of every node. Local ones are never cached: they feed counters, and
+// a slow refresh could replace newer values with older ones.
+func (s *streams) all() []router.StreamStatus { return slices.Concat(s.remote(), s.mine()) }
 
-// all asks every node that reads anything. One that does not answer in time has no
-// streams in the answer: its ranks are shown as pending.
-func (s *streams) all() []router.StreamStatus {
+// remote asks the other ingest nodes; the result must not be modified. The ranks of a node
+// that does not respond in time are missing, and are shown as pending.
+func (s *streams) remote() []router.StreamStatus {
 	s.mu.Lock()
 	if time.Since(s.mu.at) < streamsFor {
 		defer s.mu.Unlock()
-		return append([]router.StreamStatus(nil), s.mu.last...)
+		return s.mu.last
 	}
 	s.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), streamsTimeout)
@@ -119,7 +117,7 @@ func (s *streams) all() []router.StreamStatus {
 	}
 	delete(readers, s.name)
 	var mu sync.Mutex
-	out := s.mine()
+	var out []router.StreamStatus
 	var wg sync.WaitGroup
 	for name := range readers {
 		if !s.m.Alive(name) {
@@ -140,5 +138,5 @@ func (s *streams) all() []router.StreamStatus {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.last, s.mu.at = out, time.Now()
-	return append([]router.StreamStatus(nil), out...)
+	return out
 }

@@ -1,0 +1,34 @@
+package ingest
+
+import "github.com/kvcluster/kvcluster/indexer/metric"
+
+// CollectMetrics implements metric.Source.
+func (m *Manager) CollectMetrics(out metric.Sink) {
+	s, r := m.Totals()
+	out.Counter("kvcluster_ingest_messages_total", "Live messages received from engines.", s.Messages)
+	out.Counter("kvcluster_ingest_bytes_total", "Payload bytes received from engines.", s.Bytes)
+	for reason, n := range map[string]uint64{
+		"malformed": s.Malformed, "undecodable": s.Undecodable, "duplicate": s.Duplicates, "no_rank": s.NoRank,
+		"other_topic": s.OtherTopic, "conflict": s.Conflicts, "backlog_full": s.Overflow, "no_slot": r.DroppedWait,
+	} {
+		out.Counter("kvcluster_ingest_dropped_messages_total", "Engine messages that were not applied.", n, "reason", reason)
+	}
+	out.Counter("kvcluster_ingest_trailing_data_total", "Batches followed by extra bytes.", s.Trailing)
+	out.Counter("kvcluster_ingest_gaps_total", "Sequence gaps.", s.Gaps)
+	out.Counter("kvcluster_ingest_replays_total", "Replay requests, probes included.", s.Replays)
+	out.Counter("kvcluster_ingest_replayed_batches_total", "Batches applied from replays.", s.ReplayedBatches)
+	for reason, n := range s.ReplayFailed {
+		out.Counter("kvcluster_ingest_replay_failures_total", "Replays that did not recover the requested batches.", n, "reason", ReplayEnd(reason).String())
+	}
+	out.Counter("kvcluster_ingest_probes_total", "Replay requests sent to idle engines or for older batches.", s.Probes)
+	out.Counter("kvcluster_ingest_probe_timeouts_total", "Probes without a response.", s.ProbesSilent)
+	out.Counter("kvcluster_ingest_connects_total", "Connections to engines established.", s.Connects)
+	out.Counter("kvcluster_ingest_disconnects_total", "Connections to engines lost.", s.Disconnects)
+	for reason, n := range map[string]uint64{"restart": s.Restarts, "loss": s.Losses, "backfill": s.Refills} {
+		out.Counter("kvcluster_ingest_stream_resets_total", "Times a stream lost its continuity.", n, "reason", reason)
+	}
+	out.Counter("kvcluster_ingest_rank_losses_total", "Times a rank was cleared or marked degraded because events were lost.", r.Degraded)
+	out.Counter("kvcluster_ingest_stored_blocks_total", "Blocks added to the index.", r.Stored)
+	out.Counter("kvcluster_ingest_shed_blocks_total", "Blocks dropped to stay within a memory limit.", r.Shed)
+	out.Counter("kvcluster_ingest_clock_skew_batches_total", "Batches with a timestamp ahead of this node's clock.", m.Lag().Skewed)
+}

@@ -1,0 +1,88 @@
+package ingest
+
+import (
+	"reflect"
+	"sync"
+	"time"
+)
+
+// totals accumulates the counters of every source and rank this node has ingested. Sources
+// add their growth, so the sums do not fall when a worker is unregistered or reassigned.
+type totals struct {
+	sync.Mutex
+	sources SourceCounters
+	ranks   RankCounters
+}
+
+// rankHistory is what a slot remembers between two calls of account.
+type rankHistory struct {
+	accounted         RankCounters
+	clearedAt, shedAt time.Time
+}
+
+// Totals returns the counters summed over all past and present sources. They never decrease.
+func (m *Manager) Totals() (SourceCounters, RankCounters) {
+	m.totals.Lock()
+	defer m.totals.Unlock()
+	return m.totals.sources, m.totals.ranks
+}
+
+// account adds the source's growth since the last call to the totals. It must run before
+// the source or one of its slots is discarded.
+func (s *source) account() {
+	t, now := &s.loop.m.totals, s.loop.tl.Now()
+	t.Lock()
+	defer t.Unlock()
+	addGrowth(&t.sources, &s.accounted, &s.n)
+	s.accounted = s.n
+	for _, sl := range s.slots {
+		h := &sl.history
+		if sl.n.Degraded > h.accounted.Degraded && s.loop.cfg.OnLoss != KeepOnLoss {
+			h.clearedAt = now
+		}
+		if sl.n.Shed > h.accounted.Shed {
+			h.shedAt = now
+		}
+		addGrowth(&t.ranks, &h.accounted, &sl.n)
+		h.accounted = sl.n
+	}
+}
+
+// continueCounters carries over the counters of the closed source that s replaces under a
+// new assignment epoch. Both export the same series, which must not decrease.
+func (s *source) continueCounters(closed *source) {
+	if closed == nil {
+		return
+	}
+	addGrowth(&s.n, &SourceCounters{}, &closed.accounted)
+	s.accounted = closed.accounted
+	for rank, sl := range s.slots {
+		if old := closed.slots[rank]; old != nil {
+			addGrowth(&sl.n, &RankCounters{}, &old.history.accounted)
+			sl.history = old.history
+		}
+	}
+}
+
+// addGrowth adds now minus before to sum, field by field. It runs a few times per second and
+// source; reflection ensures that a new counter cannot be left out.
+func addGrowth[T SourceCounters | RankCounters](sum, before, now *T) {
+	if *before != *now {
+		addValues(reflect.ValueOf(sum).Elem(), reflect.ValueOf(before).Elem(), reflect.ValueOf(now).Elem())
+	}
+}
+
+func addValues(sum, before, now reflect.Value) {
+	switch sum.Kind() {
+	case reflect.Struct:
+		for i := range sum.NumField() {
+			addValues(sum.Field(i), before.Field(i), now.Field(i))
+		}
+	case reflect.Array:
+		for i := range sum.Len() {
+			addValues(sum.Index(i), before.Index(i), now.Index(i))
+		}
+	default:
+		sum.SetUint(sum.Uint() + now.Uint() - before.Uint())
+	}
+}

@@ -1,0 +1,8 @@
+package member
+
+import "github.com/kvcluster/kvcluster/indexer/metric"
+
+// CollectMetrics implements metric.Source.
+func (m *Member) CollectMetrics(out metric.Sink) {
+	out.Include(m.node, m.hub, m.fanout, m.owner, m.search, m.control, m.raft)
+}

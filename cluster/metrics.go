@@ -1,0 +1,8 @@
+package cluster
+
+import "github.com/kvcluster/kvcluster/indexer/metric"
+
+// CollectMetrics implements metric.Source.
+func (n *Node) CollectMetrics(out metric.Sink) {
+	out.Include(n.ingest, n.deps.Index, n.deps.Network)
+}

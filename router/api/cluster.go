@@ -1,0 +1,70 @@
+package api
+
+// Member is one element of the response of GET /members.
+type Member struct {
+	Name       string  `json:"name"`
+	Address    string  `json:"address"`
+	HTTP       string  `json:"http"`
+	Role       string  `json:"role"`   // leader, voter, follower (a non-voter) or unknown
+	Phase      string  `json:"phase"`  // active, leaving, joining, refused or stuck
+	Reason     string  `json:"reason"` // why it is refused or stuck
+	Alive      bool    `json:"alive"`
+	Since      uint64  `json:"since_seconds"` // since Alive last changed; 0 if unknown
+	Boot       string  `json:"boot"`          // hexadecimal, because JSON numbers lose bits
+	Zone       string  `json:"zone"`
+	Weight     float64 `json:"weight"`
+	Version    string  `json:"version"`
+	Partitions int     `json:"partitions"`
+	Ready      int     `json:"ready_partitions"`
+	Sources    int     `json:"sources"`
+}
+
+// Shards is the response of GET /shards.
+type Shards struct {
+	Partitions []Partition `json:"partitions"`
+	Changes    []Change    `json:"changes"`
+}
+
+// Partition lists the replicas of one partition.
+type Partition struct {
+	Partition int      `json:"partition"`
+	Owners    []Owner  `json:"owners"`
+	Receivers []string `json:"receivers"` // nodes that are resyncing it
+}
+
+// Owner is a node that holds a replica of a partition.
+type Owner struct {
+	Name   string  `json:"name"`
+	Alive  bool    `json:"alive"`
+	Ready  bool    `json:"ready"`
+	Blocks *uint64 `json:"blocks,omitempty"` // nil if the node did not report
+}
+
+// Change is a shard map change in progress. Its progress counts only the streams that the
+// responding node ingests.
+type Change struct {
+	ID      uint64   `json:"id"`
+	Moves   []Move   `json:"moves"`
+	Waiting []string `json:"waiting_for"`
+	Done    int      `json:"copies_done"`
+	Total   int      `json:"copies"`
+	Bytes   uint64   `json:"bytes"`
+	Rate    uint64   `json:"bytes_per_second"`
+}
+
+// Move adds a replica, drops one, or both.
+type Move struct {
+	Partition uint32 `json:"partition"`
+	To        string `json:"to,omitempty"`
+	Drop      string `json:"drop,omitempty"`
+}
+
+// Snapshot is the response of POST /snapshot.
+type Snapshot struct {
+	Path    string  `json:"path"`
+	Bytes   int64   `json:"bytes"`
+	Slots   int     `json:"slots"`
+	Copies  int     `json:"copies"`
+	Blocks  uint64  `json:"held_blocks"`
+	Seconds float64 `json:"seconds"`
+}

@@ -1,0 +1,138 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+)
+
+// Problem is a condition that needs an operator's attention.
+type Problem struct {
+	Kind     string `json:"kind"`     // stable identifier
+	Severity string `json:"severity"` // Critical or Warning
+	Text     string `json:"text"`     // may contain user-supplied names
+}
+
+// The severities of a Problem.
+const (
+	Critical = "critical" // scores are wrong, incomplete or unavailable
+	Warning  = "warning"  // redundancy or capacity is reduced
+)
+
+// Diagnose derives Status.Problems from the other fields of /status, /members and /workers.
+// The result is never nil and lists critical problems first.
+func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
+	d := diagnosis{}
+	if !s.Ready {
+		d.add("not_ready", Critical, "this node is not ready: %s", cmp.Or(s.WaitingFor, s.Reason))
+	}
+	for _, m := range members {
+		switch {
+		case !m.Alive:
+			d.add("node_dead", Warning, "%s is dead", m.Name)
+		case m.Reason != "":
+			d.add("node_"+m.Phase, Warning, "%s is %s: %s", m.Name, m.Phase, m.Reason)
+		}
+	}
+	if s.Cluster != nil {
+		d.cluster(s.Cluster, members)
+	}
+	d.workers(workers)
+	slices.SortStableFunc(d, func(a, b Problem) int { return cmp.Compare(a.Severity, b.Severity) })
+	return d
+}
+
+type diagnosis []Problem
+
+func (d *diagnosis) add(kind, severity, format string, args ...any) {
+	*d = append(*d, Problem{kind, severity, fmt.Sprintf(format, args...)})
+}
+
+func (d *diagnosis) cluster(c *Cluster, members []Member) {
+	if c.Unowned > 0 {
+		d.add("partitions_unavailable", Critical, "%s unavailable: responses are partial", count(c.Unowned, "partition"))
+	}
+	if c.Leader == "" {
+		d.add("no_leader", Critical, "no leader: registrations and repairs need a quorum of voters")
+	}
+	if !c.LeaseHeld {
+		d.add("stale_map", Critical, "this node's shard map may be outdated: responses are stale")
+	}
+	for _, node := range c.Strangers {
+		d.add("foreign_node", Critical, "another cluster uses this cluster's name: %s", node)
+	}
+	if c.Unready > 0 {
+		d.add("under_replicated", Warning, "%s under-replicated%s", count(c.Unready, "partition"), repairOutlook(c, members))
+	}
+	if c.Unreadable > 0 {
+		d.add("out_of_sync", Warning, "%s out of sync on this node", count(c.Unreadable, "rank"))
+	}
+	if c.Disk != nil && c.Disk.Low {
+		d.add("disk_low", Warning, "the disk is nearly full: %.1f MiB free", float64(c.Disk.Free)/(1<<20))
+	}
+}
+
+// repairOutlook says when missing replicas are rebuilt. It promises nothing without a
+// leader and a second live node.
+func repairOutlook(c *Cluster, members []Member) string {
+	if c.Changes > 0 {
+		return ": resync in progress"
+	}
+	left, name, alive := uint64(0), "", 0
+	for _, m := range members {
+		switch {
+		case m.Alive:
+			alive++
+		case m.Since < c.Grace && c.Grace-m.Since > left:
+			left, name = c.Grace-m.Since, m.Name
+		}
+	}
+	if name == "" || alive < 2 || c.Leader == "" {
+		return ""
+	}
+	return fmt.Sprintf(": resync starts in %d s unless %s returns", left, name)
+}
+
+// workerChecks are the per-rank conditions that make a worker's scores wrong.
+var workerChecks = []struct {
+	kind, text string
+	applies    func(Listener) bool
+}{
+	{"degraded", "lost events and kept old blocks: scores may be too high or too low", warns("degraded")},
+	{"events_lost", "cleared after lost events: scores may be too low", warns("events_lost")},
+	{"memory_limit", "lost blocks to the memory limit: scores may be too low", func(l Listener) bool { return l.Stats().RecentlyShed }},
+	{"failed", "with a failed stream", func(l Listener) bool { return l.Status == "failed" }},
+	{"paused", "with a paused stream", func(l Listener) bool { return l.Status == "paused" }},
+	{"no_publisher", "with no publisher", func(l Listener) bool { return l.Status == "pending" && l.LastError != "" }},
+	{"orphans", "registered late: scores are too low", warns("orphans")},
+	{"refused", "not indexed: the engine's hashes do not identify prefixes", warns("refused")},
+	{"block_size", "not indexed: the registered block size is wrong", func(l Listener) bool { return l.Stats().Mismatches > 0 && l.Held.Total() == 0 }},
+}
+
+func warns(kind string) func(Listener) bool {
+	return func(l Listener) bool { return slices.Contains(l.WarningKinds, kind) }
+}
+
+func (d *diagnosis) workers(workers []Worker) {
+	for _, check := range workerChecks {
+		affected := 0
+		for _, w := range workers {
+			for _, l := range w.Listeners {
+				if check.applies(l) {
+					affected++
+					break
+				}
+			}
+		}
+		if affected > 0 {
+			d.add(check.kind, Critical, "%s %s (see kvcluster workers)", count(affected, "worker"), check.text)
+		}
+	}
+}
+
+func count(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}

@@ -1,0 +1,112 @@
+package api
+
+// Readiness is the response of GET /ready.
+type Readiness struct {
+	Ready       bool     `json:"ready"`
+	Reason      string   `json:"reason,omitempty"`      // stable identifier for probes
+	WaitingFor  string   `json:"waiting_for,omitempty"` // the reason as a sentence
+	Unreachable []string `json:"unreachable,omitempty"` // members, with their addresses
+}
+
+// Starting is the response of every JSON route until the node has joined its cluster.
+type Starting struct {
+	Readiness
+	Node           string `json:"node"`
+	Version        string `json:"version"`
+	WaitingSeconds uint64 `json:"waiting_seconds"`
+	Error          string `json:"error,omitempty"` // set with HTTP 503
+}
+
+// Status is the response of GET /status. Index and Queries describe the responding node;
+// the worker and stream counts cover the whole cluster.
+type Status struct {
+	Readiness
+	Node    string `json:"node"`
+	Version string `json:"version"`
+	// CannotLose names a node failure the cluster would not tolerate; empty if there is none.
+	CannotLose    string         `json:"cannot_lose"`
+	UptimeSeconds uint64         `json:"uptime_seconds"`
+	WorkerGate    WorkerGate     `json:"worker_gate"`
+	Models        int            `json:"models"`
+	Listeners     map[string]int `json:"listeners"` // ranks by stream state
+	Degraded      int            `json:"degraded_streams"`
+	Warned        int            `json:"streams_with_warnings"`
+	Index         Index          `json:"index"`
+	Cluster       *Cluster       `json:"cluster,omitempty"` // nil on a standalone node
+	Problems      []Problem      `json:"problems"`          // most severe first
+	Queries       Latency        `json:"query_latency"`     // of /query and /query_by_hash
+}
+
+// WorkerGate compares the registered workers with the number required for readiness.
+type WorkerGate struct {
+	Min     int `json:"min_initial_workers"`
+	Workers int `json:"workers"`
+}
+
+// Index describes the part of the index that one node holds.
+type Index struct {
+	Held        Blocks            `json:"held_blocks"`
+	Distinct    uint64            `json:"distinct_blocks"`
+	Chains      uint64            `json:"chains"`
+	Frames      uint64            `json:"frames"`
+	Faults      uint64            `json:"faults"`
+	Bytes       map[string]uint64 `json:"bytes"` // by purpose
+	Reserved    uint64            `json:"reserved_bytes"`
+	Translators uint64            `json:"translators_bytes"`
+	Limbo       uint64            `json:"limbo_bytes"`
+	Lanes       []Lane            `json:"lanes"`
+}
+
+// Blocks counts blocks by tier name.
+type Blocks map[string]uint64
+
+// Total returns the sum over all tiers.
+func (b Blocks) Total() (sum uint64) {
+	for _, n := range b {
+		sum += n
+	}
+	return sum
+}
+
+// Lane describes one writer goroutine of the index.
+type Lane struct {
+	Queued uint64 `json:"queued"`
+	Busy   uint64 `json:"busy_ms"` // since the node started
+	Frames uint64 `json:"frames"`
+}
+
+// Latency is a histogram of request durations since the node started.
+type Latency struct {
+	Count      uint64    `json:"count"`
+	Bounds     []float64 `json:"bounds_seconds"`
+	Cumulative []uint64  `json:"cumulative_counts"` // requests that took at most Bounds[i]
+}
+
+// Cluster summarizes the cluster as one node sees it.
+type Cluster struct {
+	ID        string `json:"id"`
+	Leader    string `json:"leader"` // empty if unknown
+	MapIndex  uint64 `json:"map_index"`
+	LeaseHeld bool   `json:"lease_held"`
+	MapAgeMs  uint64 `json:"map_age_ms"`
+	Members   int    `json:"members"`
+	Alive     int    `json:"alive"`
+	Replicas  int    `json:"replicas"`
+	// Balance is the fullest node's held blocks over its weighted share; 1 is even.
+	Balance    float64  `json:"balance,omitempty"`
+	LogLag     uint64   `json:"log_lag"`
+	Unready    int      `json:"unready_partitions"` // with too few in-sync replicas
+	Unowned    int      `json:"unowned_partitions"` // with none
+	Degraded   int      `json:"degraded_slots"`
+	Unreadable int      `json:"unreadable_slots"` // with an out-of-sync replica on this node
+	Changes    int      `json:"changes"`
+	Grace      uint64   `json:"grace_seconds"`       // delay before a dead node's replicas are rebuilt
+	Strangers  []string `json:"strangers,omitempty"` // foreign nodes that use this cluster's name
+	Disk       *Disk    `json:"disk,omitempty"`
+}
+
+// Disk describes the file system of the data directory.
+type Disk struct {
+	Free uint64 `json:"free_bytes"`
+	Low  bool   `json:"low"`
+}

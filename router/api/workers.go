@@ -1,0 +1,90 @@
+package api
+
+import (
+	"encoding/json"
+	"strconv"
+)
+
+// ID identifies a worker. It is a JSON number if it is a canonical unsigned 64-bit decimal,
+// as Dynamo's clients expect, and a JSON string otherwise.
+type ID string
+
+// MarshalJSON implements json.Marshaler.
+func (id ID) MarshalJSON() ([]byte, error) {
+	if n, err := strconv.ParseUint(string(id), 10, 64); err == nil && strconv.FormatUint(n, 10) == string(id) {
+		return []byte(id), nil
+	}
+	return json.Marshal(string(id))
+}
+
+// UnmarshalJSON implements json.Unmarshaler. A number keeps all its digits.
+func (id *ID) UnmarshalJSON(raw []byte) error {
+	if len(raw) > 0 && raw[0] != '"' {
+		return json.Unmarshal(raw, (*json.Number)(id))
+	}
+	return json.Unmarshal(raw, (*string)(id))
+}
+
+// Worker is one element of the response of GET /workers. The maps are keyed by rank.
+type Worker struct {
+	Instance  ID                  `json:"instance_id"`
+	Source    string              `json:"source"`
+	Status    string              `json:"status"`
+	Model     string              `json:"model_name"`
+	Group     string              `json:"routing_group"`
+	BlockSize uint32              `json:"block_size"`
+	Endpoints map[string]string   `json:"endpoints"`
+	Listeners map[string]Listener `json:"listeners"`
+}
+
+// Registration holds the per-rank settings, as sent to /register and shown by /workers.
+type Registration struct {
+	Endpoint    string `json:"endpoint"`
+	Replay      string `json:"replay_endpoint,omitempty"`
+	Topic       string `json:"topic,omitempty"`
+	Lora        string `json:"lora_name,omitempty"`
+	Salt        string `json:"cache_salt,omitempty"`
+	CountCopies bool   `json:"count_copies,omitempty"`
+}
+
+// Listener describes one rank of a worker.
+type Listener struct {
+	Registration
+	Status       string   `json:"status"`
+	Reader       string   `json:"reader,omitempty"` // the ingest node
+	LastError    string   `json:"last_error,omitempty"`
+	*Stream               // nil while no ingest node reports the rank; see Stats
+	Degraded     string   `json:"degraded,omitempty"`
+	Discovered   bool     `json:"discovered,omitempty"`
+	Warnings     []string `json:"warnings,omitempty"`
+	WarningKinds []string `json:"warning_kinds,omitempty"` // one per warning
+}
+
+// Stats returns the stream's counters, or zeros while no ingest node reports the rank.
+func (l Listener) Stats() Stream {
+	if l.Stream == nil {
+		return Stream{}
+	}
+	return *l.Stream
+}
+
+// Stream holds a rank's counters since its current ingest node opened the stream.
+type Stream struct {
+	LastEventAgeMs *uint64           `json:"last_event_age_ms,omitempty"`
+	Sequence       *uint64           `json:"sequence,omitempty"`
+	Acknowledged   *uint64           `json:"acknowledged_sequence,omitempty"`
+	Batches        uint64            `json:"batches"`
+	Events         uint64            `json:"events"`
+	Gaps           uint64            `json:"gaps"`
+	Losses         uint64            `json:"losses"`
+	Replays        uint64            `json:"replays"`
+	Lives          uint64            `json:"lives"`
+	Orphans        uint64            `json:"orphan_blocks"`
+	OrphanBytes    uint64            `json:"orphan_bytes"`
+	Mismatches     uint64            `json:"block_size_mismatches"`
+	Held           Blocks            `json:"held"`
+	Rejected       map[string]uint64 `json:"rejected"` // events by reason
+	LagUs          uint64            `json:"lag_us,omitempty"`
+	// RecentlyShed is set for ten minutes after blocks were dropped for a memory limit.
+	RecentlyShed bool `json:"recently_shed,omitempty"`
+}

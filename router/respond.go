@@ -1,0 +1,61 @@
+package router
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"strconv"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// respond sends a value of package api as JSON.
+func (c *call) respond(status int, v any) error {
+	buf := bytes.NewBuffer(c.out[:0])
+	enc := json.NewEncoder(buf)
+	enc.SetEscapeHTML(false)
+	if err := enc.Encode(v); err != nil {
+		return fmt.Errorf("encode response: %w", err)
+	}
+	c.out = bytes.TrimSuffix(buf.Bytes(), []byte("\n"))
+	c.json(status, c.out)
+	return nil
+}
+
+// listOrEmpty and countsOrEmpty keep nil from being encoded as null.
+func listOrEmpty[T any](list []T) []T {
+	if list == nil {
+		return []T{}
+	}
+	return list
+}
+
+func countsOrEmpty(counts map[string]uint64) map[string]uint64 {
+	if counts == nil {
+		return map[string]uint64{}
+	}
+	return counts
+}
+
+// ifKnown maps the negative value that stands for "unknown" to an omitted field.
+func ifKnown(n int64) *uint64 {
+	if n < 0 {
+		return nil
+	}
+	return new(uint64(n))
+}
+
+// fourDigits rounds to four significant digits.
+func fourDigits(v float64) float64 {
+	rounded, _ := strconv.ParseFloat(strconv.FormatFloat(v, 'g', 4, 64), 64)
+	return rounded
+}
+
+func blocksByTier(held [indexer.NumTiers]uint64) api.Blocks {
+	out := make(api.Blocks, len(held))
+	for tier, n := range held {
+		out[tierNames[tier]] = n
+	}
+	return out
+}
