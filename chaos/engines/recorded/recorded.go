@@ -1,0 +1,88 @@
+// Package recorded provides event streams recorded from vLLM and SGLang, with the hit
+// length that the engine reported for each request. `make engines-record` regenerates them.
+package recorded
+
+import (
+	"compress/gzip"
+	"embed"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"strings"
+)
+
+// BlockSize is the number of tokens per block in every recording.
+const BlockSize = 16
+
+const suffix = ".json.gz"
+
+//go:embed testdata/*.json.gz
+var files embed.FS
+
+// Step is one request: the batches published before it, its prompt and its hit length.
+type Step struct {
+	Batches    []Payload `json:"batches"` // numbered consecutively from 0 over the recording
+	Tokens     Tokens    `json:"token_ids"`
+	Salt       string    `json:"cache_salt"`
+	Lora       string    `json:"lora_name"`
+	Multimodal []Item    `json:"multimodal"`
+	Tier       string    `json:"tier"`  // the field of a /query response to compare: "gpu" or "cpu"
+	Truth      int       `json:"truth"` // tokens
+}
+
+// Item is a multimodal item as /query takes it.
+type Item struct {
+	Identifier string `json:"identifier"`
+	Offset     int    `json:"offset"`
+	Length     int    `json:"length"`
+}
+
+// Payload is one batch as the engine's publisher encoded it.
+type Payload []byte
+
+// UnmarshalText decodes hexadecimal text.
+func (p *Payload) UnmarshalText(text []byte) (err error) {
+	*p, err = hex.AppendDecode(nil, text)
+	return err
+}
+
+// Tokens is a prompt.
+type Tokens []uint32
+
+// UnmarshalJSON expands [first, count] pairs.
+func (t *Tokens) UnmarshalJSON(text []byte) error {
+	var ranges [][2]uint32
+	err := json.Unmarshal(text, &ranges)
+	for _, r := range ranges {
+		for i := range r[1] {
+			*t = append(*t, r[0]+i)
+		}
+	}
+	return err
+}
+
+// Names lists the recordings, such as "vllm-chat".
+func Names() (names []string) {
+	entries, _ := files.ReadDir("testdata") // embedded, so it exists
+	for _, e := range entries {
+		names = append(names, strings.TrimSuffix(e.Name(), suffix))
+	}
+	return names
+}
+
+// Load reads a recording.
+func Load(name string) (steps []Step, err error) {
+	f, err := files.Open("testdata/" + name + suffix)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	r, err := gzip.NewReader(f)
+	if err == nil {
+		err = json.NewDecoder(r).Decode(&steps)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read recording %s: %w", name, err)
+	}
+	return steps, nil
+}

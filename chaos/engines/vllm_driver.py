@@ -1,0 +1,169 @@
+"""Scenarios for vLLM's EngineCore, run in this process. The truth is get_computed_blocks."""
+
+import itertools
+import os
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from vllm import SamplingParams
+from vllm.config import KVEventsConfig, KVTransferConfig
+from vllm.engine.arg_utils import EngineArgs
+from vllm.lora.request import LoRARequest
+from vllm.multimodal.inputs import MultiModalFeatureSpec, PlaceholderRange
+from vllm.v1.engine.core import EngineCore
+from vllm.v1.executor.uniproc_executor import UniProcExecutor
+from vllm.v1.request import Request
+
+from scenario import BLOCK, Chats, Check, Prompt, Scenario, events_config, span
+
+MAX_STEPS = 20000
+
+
+class Engine:
+    def __init__(self, port: int, layers: str = "full", blocks: int = 500, lookahead: int = 0, buffer: int = 10000, **args: Any) -> None:
+        os.environ["NOMODEL_LAYERS"] = layers
+        config = EngineArgs(
+            model=str(Path(__file__).parent / "model"), block_size=BLOCK, num_gpu_blocks_override=blocks, max_model_len=2048,
+            enable_prefix_caching=True, enforce_eager=True, skip_tokenizer_init=True, async_scheduling=False,
+            kv_events_config=KVEventsConfig(**events_config("vllm", port, buffer_steps=buffer)), **args,
+        ).create_engine_config()
+        config.num_hash_lookahead_tokens = lookahead  # normally set by an EAGLE or MTP drafter
+        self.core = EngineCore(config, UniProcExecutor, False)
+        self.cache = self.core.scheduler.kv_cache_manager
+        self.publisher = self.core.scheduler.kv_event_publisher
+        self.lookahead, self.ids = lookahead, itertools.count()
+
+    def request(self, p: Prompt) -> Any:
+        extra = {"kv_cache_report_mode": "full"} if p.full_report else None
+        params = SamplingParams(max_tokens=p.output, temperature=0, ignore_eos=True, prompt_logprobs=p.logprobs, extra_args=extra)
+        images = p.image and [MultiModalFeatureSpec(data=None, modality="image", identifier=p.image[0], mm_position=PlaceholderRange(*p.image[1:]))]
+        return Request(
+            request_id=f"r{next(self.ids)}", prompt_token_ids=p.tokens, sampling_params=params, pooling_params=None, cache_salt=p.salt,
+            mm_features=images, lora_request=p.lora and LoRARequest(p.lora, 1, "v1"), block_hasher=self.core.request_block_hasher,
+        )
+
+    def run(self, *prompts: Prompt) -> list[int]:
+        """Serve the prompts concurrently and return the last one's output."""
+        requests = [self.request(p) for p in prompts]
+        for request in requests:
+            if request.mm_features:  # a text model schedules no encoder, so call the cache manager directly
+                blocks, hit, _ = self.cache.get_computed_blocks(request)
+                self.cache.allocate_slots(request, request.num_tokens - hit, hit, blocks)
+                self.cache.free(request)
+                request = self.request(Prompt([1], output=1))  # only a step publishes
+            self.core.scheduler.add_request(request)
+        for _ in range(MAX_STEPS):
+            if not self.core.scheduler.has_requests():
+                return list(requests[-1].output_token_ids)
+            self.core.step()
+        raise TimeoutError(f"requests did not finish in {MAX_STEPS} steps")
+
+    def check(self, p: Prompt) -> Check:
+        truth = self.cache.get_computed_blocks(self.request(replace(p, full_report=False, logprobs=None)))[1]
+        # vLLM always recomputes the last token. With look-ahead that token is part of a block hash.
+        return Check(p if self.lookahead else replace(p, tokens=p.tokens[:-1]), truth)
+
+
+Steps = Callable[[Engine], Iterator[Check]]
+
+
+def chat(requests: int = 200, copies: int = 1, **load: Any) -> Steps:
+    def steps(engine: Engine) -> Iterator[Check]:
+        chats = Chats(**load)
+        for _ in range(requests):
+            prompt = chats.ask()
+            yield engine.check(prompt)
+            chats.answered(engine.run(*[prompt] * copies))
+
+    return steps
+
+
+def offload(**load: Any) -> Steps:
+    """The truth is the number of tokens that the scheduler did not compute."""
+
+    def steps(engine: Engine) -> Iterator[Check]:
+        chats = Chats(**load)
+        for _ in range(200):
+            prompt = chats.ask()
+            check = replace(engine.check(prompt), tier="cpu")
+            yield check
+            chats.answered(engine.run(prompt))
+            check.truth = engine.core.model_executor.driver_worker.worker.reused
+
+    return steps
+
+
+def host(**extra: Any) -> dict[str, Any]:
+    extra["cpu_bytes_to_use"] = 2 << 20
+    config = KVTransferConfig(kv_connector="OffloadingConnector", kv_role="kv_both", kv_connector_extra_config=extra)
+    return {"blocks": 200, "kv_transfer_config": config}
+
+
+def hot_duplicate(engine: Engine) -> Iterator[Check]:
+    hot = Prompt(span(1, 1001), output=1)
+    for _ in range(2):
+        engine.run(Prompt(span(1, 32), output=1))
+    for i in range(40):
+        engine.run(hot)
+        engine.run(Prompt(span(2000 + 400 * i, 400), output=1))
+        yield engine.check(hot)
+
+
+def branch(engine: Engine) -> Iterator[Check]:
+    engine.run(Prompt(span(1, 1000), output=1))
+    yield engine.check(Prompt(span(1, 1000)))
+    yield engine.check(Prompt(span(1, 800) + span(5000, 50)))
+
+
+def salted_offload(engine: Engine) -> Iterator[Check]:
+    for length, reset in (129, False), (513, False), (513, True):
+        if reset:
+            engine.core.reset_prefix_cache()
+        prompt = Prompt(span(1, length), salt="s", output=2)
+        engine.run(prompt)
+        yield engine.check(prompt)
+        yield replace(engine.check(replace(prompt, salt=None)), tier="cpu")
+
+
+def one_image(engine: Engine) -> Iterator[Check]:
+    for first, offset in (1, 20), (3000, 0):
+        prompt = Prompt(span(first, 1001), image=("ab" * 32, offset, 64))
+        engine.run(prompt)
+        for image in prompt.image, ("cd" * 32, offset, 64), None:
+            yield engine.check(replace(prompt, image=image))
+
+
+PLAIN, REPORT = Prompt(), Prompt(full_report=True)
+SALTS = (PLAIN, Prompt(salt="s"))
+IMAGES = (Prompt(image=("ab" * 32, 96, 64)), Prompt(image=("cat.png", 100, 64)))
+WINDOW = {"layers": "swa:128,full", "blocks": 800}
+MAMBA = {"layers": "mamba,full", "blocks": 600}
+SCENARIOS = {
+    "chat": Scenario(chat(500)),
+    "salt-lora": Scenario(chat(edit=0.2, kinds=(*SALTS, Prompt(lora="a"), Prompt(lora="a", salt="a"))), recorded=False),
+    "concurrent": Scenario(chat(copies=2, again=0.1, edit=0.2)),
+    "logprobs": Scenario(chat(kinds=(PLAIN,) * 5 + (Prompt(logprobs=1),))),
+    "full-report": Scenario(chat(again=0.1, kinds=(REPORT, REPORT, PLAIN))),
+    "images": Scenario(chat(100, kinds=IMAGES), recorded=False),
+    "eagle": Scenario(chat(100, system=192, edit=0.2, kinds=(PLAIN, *IMAGES)), {"lookahead": 1}),
+    "window": Scenario(chat(again=0.1, edit=0.2), WINDOW),
+    "window-dense": Scenario(chat(edit=0.2), WINDOW | {"prefix_cache_retention_interval": 16}),
+    "window-report": Scenario(chat(again=0.1, edit=0.2, kinds=(REPORT, PLAIN)), WINDOW),
+    "mamba": Scenario(chat(again=0.1, edit=0.2), MAMBA),
+    "three-groups": Scenario(chat(edit=0.2, kinds=SALTS), {"layers": "full,swa:64,swa:256", "blocks": 1000}),
+    "window-only": Scenario(chat(longest=850), {"layers": "swa:1024"}),
+    "window-only-long": Scenario(chat(), {"layers": "swa:256"}),
+    "offload": Scenario(offload(kinds=SALTS), host()),
+    "offload-described": Scenario(offload(kinds=SALTS), host(self_describing_kv_events=True)),
+    "offload-chunks": Scenario(offload(kinds=SALTS, edit=0.2), host(block_size=64, self_describing_kv_events=True)),
+    "offload-window": Scenario(offload(), host() | {"layers": "swa:128,full", "blocks": 300}),
+    "min-duplicate": Scenario(hot_duplicate),
+    "min-offload": Scenario(salted_offload, host(self_describing_kv_events=True)),
+    "min-window": Scenario(branch, WINDOW),
+    "min-mamba": Scenario(branch, MAMBA),
+    "min-window-only": Scenario(branch, {"layers": "swa:1024"}),
+    "min-eagle": Scenario(branch, {"lookahead": 1}),
+    "min-image": Scenario(one_image),
+}
