@@ -306,7 +306,7 @@ func (e *mockEngine) answer(start uint64, reply func(...[]byte)) {
 			continue
 		}
 		if e.threeFrames {
-			reply(nil, seqFrame(b.seq), b.payload)
+			reply(seqFrame(b.seq), b.payload)
 		} else {
 			reply(nil, []byte(e.topic), seqFrame(b.seq), b.payload)
 		}

@@ -181,7 +181,7 @@ func (r *replay) OnReply(frames [][]byte) {
 	if st.rep != r {
 		return
 	}
-	_, seq, payload, end, err := engine.ParseReplay(frames)
+	topic, seq, payload, end, err := engine.ParseReplay(frames)
 	if err != nil {
 		st.src.n.Malformed++
 		st.src.fail("%v", err)
@@ -192,6 +192,8 @@ func (r *replay) OnReply(frames [][]byte) {
 	r.ended = end
 	began, verified, pos := r.began, r.verified, r.pos
 	switch {
+	case !end && len(frames) > 2 && !st.src.acceptsTopic(topic): // older engines send no topic
+		r.otherTopic(topic)
 	case r.purpose == refill:
 		r.older(end, seq)
 	case end:
@@ -221,8 +223,14 @@ func (r *replay) older(end bool, seq uint64) {
 func (r *replay) batch(seq uint64, payload []byte) {
 	st := r.st
 	digest := xxh3.Hash(payload)
+	st.replayAnswered = true
 	if !r.began {
 		switch {
+		case !r.verify && st.held.len() > 0 && st.held.front().seq < seq:
+			// The engine's buffer has rolled past the held batches, so the stream starts with them.
+			st.rejoined = true
+			st.finish()
+			return
 		case !r.verify:
 			r.began, r.pos = true, seq-1 // a late start is normal: the buffer has an end
 		case seq < st.cur.seq:
@@ -275,7 +283,11 @@ func (r *replay) startedLate(seq uint64) {
 	st := r.st
 	st.failed(ReplayStartedLate)
 	why := fmt.Sprintf("replay begins at %d, after batch %d", seq, st.cur.seq)
-	st.otherRun(r.withoutProof(), why)
+	kind := r.withoutProof()
+	if r.purpose == join && st.unbroken() && st.held.len() > 0 {
+		kind = lost // the buffer rolled over mid-replay; reconnecting would drop the held batches
+	}
+	st.otherRun(kind, why)
 }
 
 // otherRun begins again because a replay has shown that the engine run is another one.

@@ -91,6 +91,9 @@ type stream struct {
 	hurried  bool      // noReplay because of repeated restarts alone
 	rebased  time.Time // latest rebase
 	conflict *conflict
+	// replayAnswered: the replay endpoint has sent a batch of the registered topic.
+	// otherEngine: it has sent another topic during this connection.
+	replayAnswered, otherEngine bool
 
 	// short: the stream began at batch base because the replay failed, so older batches
 	// may be had later. The engine is asked again at refillAt.
@@ -151,6 +154,9 @@ func (st *stream) onDisconnect() {
 	st.dropReplay()
 	st.held.clear()
 	st.state = idle
+	if st.otherEngine { // the next connection may reach the registered engine
+		st.otherEngine, st.noReplay = false, false
+	}
 	st.arrived.set, st.rejoined, st.placed = false, false, false
 	st.broken = st.cur.set || st.used()
 }

@@ -1,0 +1,51 @@
+package ingest
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestReplayOfAnotherTopicIsNotCredited(t *testing.T) {
+	for _, topic := range []string{"kv@new", ""} {
+		run(t, nil, func(w *world) {
+			e := w.engine("e1", true)
+			replace := func(topic, path string) {
+				e.disconnect()
+				e.topic, e.next, e.buffer = topic, 0, nil
+				e.record(batch(store("", path)))
+				e.connect()
+				w.wait(5 * time.Second)
+			}
+			e.topic = "kv@old"
+			e.record(batch(store("", "ab")))
+			w.register("w1", e)
+			w.want("ab", 2)
+			replace(topic, "xy")
+			w.want("ab", 0, "xy", 0)
+			if got := w.source("w1").LastError; !strings.Contains(got, "sends topic") {
+				w.t.Errorf("last error %q does not name the topic", got)
+			}
+			replace("kv@old", "cd")
+			w.want("cd", 2)
+		})
+	}
+}
+
+func TestHeldBatchesSurviveBufferRollover(t *testing.T) {
+	for _, midReplay := range []bool{false, true} {
+		run(t, nil, func(w *world) {
+			e := w.engine("e1", true)
+			e.size, e.stopAfter, e.hang = 2, 1, !midReplay
+			e.record(batch(store("", "x")))
+			e.record(batch(remove("x")))
+			w.register("w1", e)
+			for i := range 6 {
+				e.publish(batch(store(letters(i), letters(6)[i:i+1])))
+			}
+			e.stopAfter, e.hang = 0, false
+			w.wait(5 * time.Second)
+			w.want(letters(6), 6, "x", 0)
+		})
+	}
+}
