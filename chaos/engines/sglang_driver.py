@@ -13,7 +13,11 @@ from scenario import BLOCK, Chats, Check, Prompt, Scenario, events_config
 
 # isort: split
 from sglang.srt.disaggregation.kv_events import EventPublisherFactory, KVEventBatch
-from sglang.srt.mem_cache.base_prefix_cache import EvictParams, InsertParams, MatchPrefixParams
+from sglang.srt.mem_cache.base_prefix_cache import (
+    EvictParams,
+    InsertParams,
+    MatchPrefixParams,
+)
 from sglang.srt.mem_cache.events import KvEventLoraNames
 from sglang.srt.mem_cache.radix_cache import RadixCache, RadixKey
 from sglang.test.kits.unified_radix_cache.config import CacheConfig

@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from scenario import BLOCK, Chats, Check, Prompt, Scenario, events_config, span
 from vllm import SamplingParams
 from vllm.config import KVEventsConfig, KVTransferConfig
 from vllm.engine.arg_utils import EngineArgs
@@ -15,8 +16,6 @@ from vllm.multimodal.inputs import MultiModalFeatureSpec, PlaceholderRange
 from vllm.v1.engine.core import EngineCore
 from vllm.v1.executor.uniproc_executor import UniProcExecutor
 from vllm.v1.request import Request
-
-from scenario import BLOCK, Chats, Check, Prompt, Scenario, events_config, span
 
 MAX_STEPS = 20000
 

@@ -56,7 +56,9 @@ class Worker(WorkerBase):
             sampled.append(more)
         self.output = ModelRunnerOutput(req_ids=list(step.num_scheduled_tokens), sampled_token_ids=sampled)
         if jobs := step.kv_connector_metadata:  # the OffloadingConnector's copies are done at once
-            from vllm.distributed.kv_transfer.kv_connector.v1.offloading.common import OffloadingWorkerMetadata
+            from vllm.distributed.kv_transfer.kv_connector.v1.offloading.common import (
+                OffloadingWorkerMetadata,
+            )
             self.output.kv_connector_output = KVConnectorOutput(
                 finished_recving={job.req_id for job in jobs.load_jobs.values() if not job.sync},
                 kv_connector_worker_meta=OffloadingWorkerMetadata(completed_jobs=dict.fromkeys([*jobs.load_jobs, *jobs.store_jobs], 1)))
