@@ -112,7 +112,8 @@ def main() -> int:
     if args.record:
         for run in runs:
             run.save(args.record)
-    if not all([run.report() for run in runs]):
+    passed = [run.report() for run in runs]  # every run prints its report
+    if not all(passed):
         return 1
     shutil.rmtree(directory)
     return 0
