@@ -38,6 +38,7 @@ const (
 	fHashProfile
 	fTopic
 	fCountCopies
+	fServingURL
 	numFields
 )
 
@@ -45,6 +46,7 @@ var fieldNames = [numFields]string{
 	"model_name", "modelname", "model", "routing_group", "tenant_id", "instance_id", "dp_rank", "block_size",
 	"endpoint", "replay_endpoint", "lora_name", "lora_id", "cache_salt", "additional_salt", "additionalsalt", "type",
 	"token_ids", "block_hashes", "seq_hashes", "block_hash", "url", "cache_group", "hash_profile", "topic", "count_copies",
+	"serving_url",
 }
 
 var fieldByName = func() map[string]field {
@@ -84,8 +86,8 @@ var (
 
 	registerBody = body{
 		accept: modelFields | set(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
-			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies),
-		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile, fTopic, fCountCopies),
+			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL),
+		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL),
 		mooncake: set(fType, fCacheGroup, fHashProfile),
 	}
 	unregisterBody = body{
@@ -196,6 +198,8 @@ func (q *request) read(f field, v wire.Value) (err error) {
 		q.cacheGroup, err = v.Int()
 	case fHashProfile:
 		q.profile, err = readProfile(v)
+	case fServingURL:
+		q.servingURL, err = v.String()
 	case fTopic:
 		q.topic, err = v.String()
 	case fCountCopies:

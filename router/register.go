@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -80,6 +81,7 @@ func checkNames(r *catalog.Registration) error {
 	for _, x := range []struct{ field, text string }{
 		{"instance_id", r.Instance}, {"model_name", r.Group.Model}, {"routing_group", r.Group.RoutingGroup}, {"endpoint", r.Endpoint},
 		{"replay_endpoint", r.ReplayEndpoint}, {"topic", r.Topic}, {"lora_name", r.Lora}, {"salt", r.Salt}, {"type", r.EngineType},
+		{"serving_url", r.ServingURL},
 	} {
 		if len(x.text) > maxName {
 			return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("%s has %d bytes, at most %d", x.field, len(x.text), maxName), field: x.field}
@@ -92,6 +94,11 @@ func checkNames(r *catalog.Registration) error {
 func (q *request) checkRegistration() error {
 	if q.blockSize == 0 {
 		return &apiError{status: http.StatusBadRequest, text: "block_size must be above 0", field: "block_size"}
+	}
+	if q.servingURL != "" {
+		if _, err := api.ParseServingURL(q.servingURL); err != nil {
+			return &apiError{status: http.StatusBadRequest, text: err.Error(), field: "serving_url"}
+		}
 	}
 	if !q.dialect.mooncake() {
 		return nil
@@ -127,7 +134,7 @@ func (q *request) registration() catalog.Registration {
 	reg := catalog.Registration{
 		Instance: q.instance, Rank: q.rank, Group: q.group(), BlockSize: q.blockSize,
 		Endpoint: q.endpoint, ReplayEndpoint: q.replay, Topic: q.topic,
-		Lora: q.lora, EngineType: q.engineType, CountCopies: q.countCopies,
+		Lora: q.lora, EngineType: q.engineType, CountCopies: q.countCopies, ServingURL: q.servingURL,
 	}
 	if q.profile != nil {
 		reg.HashSeed = q.profile.seed

@@ -43,6 +43,7 @@ type request struct {
 	engineType   string
 	topic        string
 	url          string
+	servingURL   string
 	cacheGroup   int64
 	countCopies  bool
 	profile      *hashProfile

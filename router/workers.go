@@ -83,6 +83,7 @@ func (r *Router) describeWorkers() []api.Worker {
 func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *StreamStatus) api.Listener {
 	l := api.Listener{Status: string(StreamPending), Registration: api.Registration{
 		Endpoint: rank.Endpoint, Replay: rank.ReplayEndpoint, Topic: rank.Topic, Lora: rank.Lora, Salt: rank.Salt, CountCopies: rank.CountCopies,
+		ServingURL: rank.ServingURL,
 	}}
 	if s == nil {
 		return l

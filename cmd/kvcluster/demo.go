@@ -15,11 +15,11 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
 	"github.com/kvcluster/kvcluster/cmd/internal/live"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/cmd/internal/process"
 	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 type demoCmd struct {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // sampleCommand is the query as one can paste it, in lines that a terminal does not break. It
@@ -72,15 +72,14 @@ func (s *sample) run(ctx context.Context, cl *client.Client, period time.Duratio
 				s.answer.Store(&sampleAnswer{len(prompt), err.Error() + "\n"})
 			}
 		}
-		var ans scoreAnswer
-		err := cl.Post(ctx, "/query", map[string]any{"model_name": "demo", "token_ids": prompt}, &ans)
+		ans, err := cl.Query(ctx, client.Query{Model: "demo", Tokens: prompt})
 		if ctx.Err() != nil {
 			return
 		}
 		var b strings.Builder
 		if err != nil {
 			fmt.Fprintf(&b, "%v (workers are being registered)\n", err)
-		} else if err := printScores(&b, ans, len(prompt)); err != nil {
+		} else if err := printScores(&b, *ans, len(prompt)); err != nil {
 			return
 		}
 		s.answer.Store(&sampleAnswer{len(prompt), b.String()})

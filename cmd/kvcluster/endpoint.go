@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
+	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 

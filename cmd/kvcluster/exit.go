@@ -3,8 +3,8 @@ package main
 import (
 	"errors"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // errUsage marks faults of the command line that only the command can see.

@@ -163,6 +163,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return exitOK
 	}
 	fmt.Fprintln(stderr, "kvcluster:", err)
+	if exitCode(err) == exitNoServer {
+		fmt.Fprintln(stderr, "Select other nodes with --server, or wait longer with --timeout.")
+	}
 	return exitCode(err)
 }
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
+	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 

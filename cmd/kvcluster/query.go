@@ -10,7 +10,8 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 type queryCmd struct {
@@ -38,21 +39,6 @@ Examples:
   kvcluster query --model llama-3 --tokens 1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16
   tokenize prompt.txt | kvcluster query -m llama-3 --file - --json
   kvcluster query -m llama-3 -f prompt.json --explain --instance 7`
-}
-
-// scoreAnswer is the part of the score response that the table shows; all numbers
-// are tokens.
-type scoreAnswer struct {
-	Instances map[string]struct {
-		Longest uint64            `json:"longest_matched"`
-		GPU     uint64            `json:"gpu"`
-		CPU     uint64            `json:"cpu"`
-		Disk    uint64            `json:"disk"`
-		DP      map[string]uint64 `json:"dp"`
-	} `json:"instances"`
-	Partial bool     `json:"partial"`
-	Missing []string `json:"missing"` // what and why; the last may be "and 7 more"
-	Stale   bool     `json:"stale"`
 }
 
 // Run asks and prints a table, best worker first.
@@ -86,7 +72,7 @@ func (c *queryCmd) Run(a *app) error {
 		_, err = a.stdout.Write(append(raw, '\n'))
 		return err
 	}
-	var ans scoreAnswer
+	var ans api.Scores
 	if err := json.Unmarshal(raw, &ans); err != nil {
 		return fmt.Errorf("the answer of %s is not what was expected: %w", path, err)
 	}
@@ -187,7 +173,7 @@ func printMissing(w io.Writer, missing []string) {
 	}
 }
 
-func printScores(w io.Writer, ans scoreAnswer, given int) error {
+func printScores(w io.Writer, ans api.Scores, given int) error {
 	if ans.Partial {
 		fmt.Fprintln(w, "PARTIAL: this is missing")
 		printMissing(w, ans.Missing)

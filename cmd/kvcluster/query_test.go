@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // An answer that lacks something says what and why: a few by name, the others as a number.
@@ -25,7 +27,7 @@ func TestPartialNamesWhatIsMissing(t *testing.T) {
 		{lacks(16, "and 9 more"), 5, "and 20 more"},
 	} {
 		var b strings.Builder
-		if err := printScores(&b, scoreAnswer{Partial: true, Missing: c.missing}, 16); err != nil {
+		if err := printScores(&b, api.Scores{Partial: true, Missing: c.missing}, 16); err != nil {
 			t.Fatal(err)
 		}
 		lines := strings.Split(strings.TrimSpace(b.String()), "\n")

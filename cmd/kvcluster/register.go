@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 type registerCmd struct {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/recording"
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
+	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
 	"github.com/kvcluster/kvcluster/cmd/internal/live"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 type statusCmd struct {

@@ -45,6 +45,7 @@ type Registration struct {
 	Lora        string `json:"lora_name,omitempty"`
 	Salt        string `json:"cache_salt,omitempty"`
 	CountCopies bool   `json:"count_copies,omitempty"`
+	ServingURL  string `json:"serving_url,omitempty"` // base URL of the engine's OpenAI-compatible API
 }
 
 // Listener describes one rank of a worker.

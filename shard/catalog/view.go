@@ -26,6 +26,11 @@ type Registration struct {
 	EngineType     string // as given ("vLLM", "SGLang", ...); the decoder does not depend on it
 	HashSeed       string // PYTHONHASHSEED of an engine whose hash profile was registered, "" = none; shown, not used
 	CountCopies    bool   // count physical copies of a block instead of one claim per hash
+	// ServingURL is the base URL of the engine's OpenAI-compatible API; "" = not routable by the proxy.
+	ServingURL string `msgpack:",omitempty"`
+	// HashStrategy and HashAlgorithm complete the hash profile; "" = vllm_v1 and sha256_cbor.
+	HashStrategy  string `msgpack:",omitempty"`
+	HashAlgorithm string `msgpack:",omitempty"`
 }
 
 // Group is one index group in a View.

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/cmd/internal/process"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // benchNode is a node process.

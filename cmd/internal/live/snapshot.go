@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // Snapshot is a node at one moment.

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/client"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // patience is how long a cluster may go without an answer while it is watched.

@@ -1,5 +1,10 @@
-// Package client talks to a node over HTTP. It is what the command line uses; it
-// knows the routes of the HTTP contract and turns failures into sentences.
+// Package client is the Go client of kvcluster's HTTP API. It needs no cgo.
+//
+// A Client holds the addresses of several nodes of one cluster. It uses one node until that
+// node fails, then retries on the next and stays there. The timeout given to New limits each
+// attempt; the context limits the whole call.
+//
+// Query, Workers, Register and Unregister are typed. Get, Post and Delete reach every other route.
 package client
 
 import (
@@ -20,20 +25,19 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// Errors that commands turn into exit codes.
+// Every failure except an ended context or an undecodable response wraps one of these.
 var (
-	// ErrNoServer: nothing answers at the address, or a node that is still starting.
+	// ErrNoServer means that no node responded, or that every node is still starting.
 	ErrNoServer = errors.New("no node answers")
-	// ErrNotFound: the node answered 404.
+	// ErrNotFound is HTTP 404. For a query, no worker is registered for the model and routing group.
 	ErrNotFound = errors.New("not found")
-	// ErrBadRequest: the node answered 400 or 422: what was asked can never be right.
+	// ErrBadRequest is HTTP 400 or 422. Retrying cannot help.
 	ErrBadRequest = errors.New("bad request")
-	// ErrRefused: the node answered with another error status.
+	// ErrRefused is any other error status, or a truncated response.
 	ErrRefused = errors.New("the node refused")
 )
 
-// Client calls a node; given several of one cluster it goes on to the next when one does
-// not answer, and stays there. Safe for concurrent use.
+// Client calls the nodes of one cluster. It is safe for concurrent use.
 type Client struct {
 	bases []string
 	at    atomic.Uint32 // the one in use
@@ -43,11 +47,13 @@ type Client struct {
 // defaultPort is where a node serves unless it is told otherwise.
 const defaultPort = "8090"
 
-// New returns a client for a base URL such as http://127.0.0.1:8090, or for several with
-// commas between them. Without a scheme it is http, and port 8090 if there is none.
+// New returns a client for comma-separated node addresses, such as "n1,n2:8091,https://n3".
+// An address without a scheme defaults to HTTP and port 8090. The timeout limits each
+// attempt on one node; zero means no limit.
 func New(server string, timeout time.Duration) (*Client, error) {
 	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.MaxIdleConnsPerHost = 16 // who asks some queries at a time does so over the same connections
+	t.MaxIdleConnsPerHost = 256 // a gateway queries once per concurrent request
+	t.MaxIdleConns = 0
 	c := &Client{http: &http.Client{Timeout: timeout, Transport: t}}
 	for _, s := range strings.Split(server, ",") {
 		s = strings.TrimSpace(s)
@@ -68,7 +74,10 @@ func New(server string, timeout time.Duration) (*Client, error) {
 }
 
 // Base returns the URL of the node in use.
-func (c *Client) Base() string { return c.bases[int(c.at.Load())%len(c.bases)] }
+func (c *Client) Base() string { return c.bases[c.at.Load()] }
+
+// Close releases idle connections. The client remains usable.
+func (c *Client) Close() { c.http.CloseIdleConnections() }
 
 // Get fetches path with query parameters; empty values are left out.
 func (c *Client) Get(ctx context.Context, path string, query url.Values, out any) error {
@@ -83,7 +92,7 @@ func (c *Client) Get(ctx context.Context, path string, query url.Values, out any
 	if len(q) > 0 {
 		path += "?" + q.Encode()
 	}
-	return c.do(ctx, http.MethodGet, path, "", nil, out)
+	return c.do(ctx, call{method: http.MethodGet, path: path}, out)
 }
 
 // Post sends body as JSON.
@@ -101,53 +110,75 @@ func (c *Client) PostAccept(ctx context.Context, path, accept string, body, out 
 			return err
 		}
 	}
-	return c.do(ctx, http.MethodPost, path, accept, raw, out)
+	return c.do(ctx, call{method: http.MethodPost, path: path, accept: accept, body: raw}, out)
 }
 
-// Delete asks for something to go.
+// Delete sends a DELETE request.
 func (c *Client) Delete(ctx context.Context, path string, out any) error {
-	return c.do(ctx, http.MethodDelete, path, "", nil, out)
+	return c.do(ctx, call{method: http.MethodDelete, path: path}, out)
 }
 
-// do sends the request to the node in use and, when nothing answers there, to the
-// others. A request that was answered is never sent again. out may be nil, a *[]byte
+// call is one request, which may be sent to several nodes.
+type call struct {
+	method, path, accept string
+	body                 []byte
+	// readOnly calls are also retried after a 5xx status or a truncated response.
+	readOnly bool
+}
+
+// errTruncated marks a response that ended early. The node may have executed the request.
+var errTruncated = errors.New("truncated response")
+
+func (r call) retriable(err error) bool {
+	var status *Error
+	return errors.Is(err, ErrNoServer) || r.readOnly && (errors.Is(err, errTruncated) || errors.As(err, &status) && status.Status >= 500)
+}
+
+// do tries each node at most once, starting with the one in use. out may be nil, a *[]byte
 // for the raw body, or anything that encoding/json can fill.
-func (c *Client) do(ctx context.Context, method, path, accept string, body []byte, out any) error {
+func (c *Client) do(ctx context.Context, r call, out any) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	var failed []error
-	for range c.bases {
-		at := c.at.Load()
-		err := c.once(ctx, c.Base(), method, path, accept, body, out)
-		if !errors.Is(err, ErrNoServer) {
+	first, n := c.at.Load(), uint32(len(c.bases))
+	for i := range n {
+		at := (first + i) % n
+		err := c.once(ctx, c.bases[at], r, out)
+		if err != nil && ctx.Err() != nil {
+			if errors.Is(ctx.Err(), context.DeadlineExceeded) { // a stalled node must not use up the next deadline too
+				c.at.CompareAndSwap(at, (at+1)%n)
+			}
+			return ctx.Err()
+		}
+		if !r.retriable(err) {
 			return err
 		}
 		failed = append(failed, err)
-		c.at.CompareAndSwap(at, at+1)
+		c.at.CompareAndSwap(at, (at+1)%n)
 	}
 	return errors.Join(failed...)
 }
 
-func (c *Client) once(ctx context.Context, base, method, path, accept string, body []byte, out any) error {
-	req, err := http.NewRequestWithContext(ctx, method, base+path, bytes.NewReader(body))
+func (c *Client) once(ctx context.Context, base string, r call, out any) error {
+	req, err := http.NewRequestWithContext(ctx, r.method, base+r.path, bytes.NewReader(r.body))
 	if err != nil {
 		return err
 	}
-	if body != nil {
+	if r.body != nil {
 		req.Header.Set("Content-Type", "application/json")
 	}
-	if accept != "" {
-		req.Header.Set("Accept", accept)
+	if r.accept != "" {
+		req.Header.Set("Accept", r.accept)
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		if ctxErr := req.Context().Err(); ctxErr != nil {
-			return ctxErr
-		}
 		return noServer(base, errors.Unwrap(err), c.http.Timeout)
 	}
 	defer resp.Body.Close()
 	raw, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return fmt.Errorf("read the answer of %s: %w", req.URL.Path, err)
+		return fmt.Errorf("%w: %w from %s: %w", ErrRefused, errTruncated, req.URL, err)
 	}
 	if resp.Header.Get("X-Kvcluster-Starting") != "" {
 		s := &Starting{Base: base, Body: raw}
@@ -175,9 +206,9 @@ func noServer(base string, err error, timeout time.Duration) error {
 	var late net.Error
 	switch {
 	case errors.As(err, &late) && late.Timeout():
-		return fmt.Errorf("%w at %s within %v: what listens there is stuck or is no node, or nothing gets through (--timeout waits longer)", ErrNoServer, base, timeout)
+		return fmt.Errorf("%w at %s within %v: what listens there is stuck or is no node, or nothing gets through", ErrNoServer, base, timeout)
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return fmt.Errorf("%w at %s: %w (ask another member with --server, or start one with: kvcluster serve; one that is starting answers soon)", ErrNoServer, base, err)
+		return fmt.Errorf("%w at %s: %w (use another member, or start one with: kvcluster serve)", ErrNoServer, base, err)
 	}
 	return fmt.Errorf("%w at %s: %w (is that the HTTP address of a node?)", ErrNoServer, base, err)
 }

@@ -1,0 +1,31 @@
+package api
+
+import "strconv"
+
+// Scores is the response of POST /query and /query_by_hash to a request with model_name.
+type Scores struct {
+	// Instances omits workers that hold no block of the prompt's prefix.
+	Instances map[string]Score `json:"instances"`
+	// Partial means that part of the index was unavailable, so scores may be too low.
+	Partial bool     `json:"partial,omitempty"`
+	Missing []string `json:"missing,omitempty"` // what is unavailable; the last may be "and 7 more"
+	// Stale means that the node could not confirm its shard map, so scores may be too high or too low.
+	Stale    bool   `json:"stale,omitempty"`
+	MapAgeMs uint64 `json:"map_age_ms,omitempty"` // 0 = unknown
+}
+
+// Complete reports whether the response is neither partial nor stale.
+func (s *Scores) Complete() bool { return !s.Partial && !s.Stale }
+
+// Score counts the leading prompt tokens that one worker holds. GPU, CPU and Disk are
+// cumulative, and each is the maximum over the worker's ranks.
+type Score struct {
+	Longest uint64            `json:"longest_matched"`
+	GPU     uint64            `json:"gpu"`
+	CPU     uint64            `json:"cpu"`
+	Disk    uint64            `json:"disk"`
+	DP      map[string]uint64 `json:"dp"` // device tokens by rank
+}
+
+// Rank returns the device tokens of one data-parallel rank.
+func (s Score) Rank(rank uint32) uint64 { return s.DP[strconv.FormatUint(uint64(rank), 10)] }
