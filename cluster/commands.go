@@ -38,10 +38,19 @@ const tellAgain = time.Second
 // takes: queries at other nodes find none of their blocks before.
 func (n *Node) tellBigram(group indexer.GroupID) {
 	id := uint32(group)
+	n.proposeUntilCommitted(state.Command{Bigram: &id})
+}
+
+func (n *Node) tellTraits(group indexer.GroupID, t catalog.Traits) {
+	n.proposeUntilCommitted(state.Command{Learn: &state.Learn{Group: uint32(group), Traits: t}})
+}
+
+// proposeUntilCommitted retries a command about a group in the background.
+func (n *Node) proposeUntilCommitted(cmd state.Command) {
 	commands{n}.run(func(ctx context.Context) {
 		for {
 			pctx, cancel := context.WithTimeout(ctx, commandTimeout)
-			_, err := n.propose(pctx, state.Command{Bigram: &id})
+			_, err := n.propose(pctx, cmd)
 			cancel()
 			if err == nil || errors.Is(err, catalog.ErrNotFound) { // its last worker has gone
 				return

@@ -131,7 +131,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	if deps.Spread != nil {
 		newWriter = deps.Spread.Fanout.NewWriter
 	}
-	in := ingest.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.tellBigram, Logger: deps.Logger}
+	in := ingest.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.tellBigram, Traits: n.tellTraits, Logger: deps.Logger}
 	if deps.Spread != nil {
 		in.Takeover, in.Cursor = deps.Spread.Takeover, deps.Spread.Cursor
 	}

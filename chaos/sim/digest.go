@@ -31,6 +31,7 @@ func (l *ledger) digest(v *state.View) uint64 {
 		one(&d, g.Key)
 		one(&d, g.BlockSize)
 		one(&d, g.Bigram)
+		one(&d, g.Traits)
 		for slot := range uint32(g.NumSlots()) {
 			holder, _ := g.Holder(slot)
 			one(&d, holder)

@@ -98,6 +98,9 @@ type Deps struct {
 	// Bigram, if set, is told on a loop that engines of a group have announced EAGLE pages,
 	// once for each group: whoever hashes prompts of it has to know. It must not block.
 	Bigram func(indexer.GroupID)
+	// Traits, if set, is called on a loop when events show traits that the group lacks in the
+	// catalog. It must not block.
+	Traits func(indexer.GroupID, catalog.Traits)
 	Logger *slog.Logger // nil = discard
 }
 

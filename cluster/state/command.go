@@ -24,6 +24,7 @@ type Command struct {
 	Unregister *Unregister   `msgpack:",omitempty"`
 	Discover   *Discover     `msgpack:",omitempty"`
 	Bigram     *uint32       `msgpack:",omitempty"` // a group whose engines send EAGLE pages
+	Learn      *Learn        `msgpack:",omitempty"`
 	NewLife    *NewLife      `msgpack:",omitempty"`
 	Filled     *Filled       `msgpack:",omitempty"`
 	Purged     *Purged       `msgpack:",omitempty"`
@@ -268,6 +269,8 @@ func (s *State) apply(c Command, r *Result) error {
 		s.retire(retired...)
 		s.moved = true
 		return nil
+	case c.Learn != nil:
+		return s.catalog.Learn(s.index, c.Learn.Group, c.Learn.Traits)
 	case c.Bigram != nil:
 		return s.catalog.Bigram(s.index, *c.Bigram)
 	case c.Discover != nil:

@@ -42,6 +42,7 @@ type group struct {
 	key       GroupKey
 	blockSize uint32
 	bigram    bool
+	traits    Traits
 	workers   int
 	slots     []slot
 	retired   int // slots that wait for Purged
@@ -391,7 +392,7 @@ func (c *Catalog) View() *View {
 	}
 	v := &View{Index: c.index, groups: map[GroupKey]*Group{}, byID: map[uint32]*Group{}}
 	for k, g := range c.groups {
-		out := &Group{ID: g.id, Key: k, BlockSize: g.blockSize, Bigram: g.bigram, holders: make([]Holder, len(g.slots))}
+		out := &Group{ID: g.id, Key: k, BlockSize: g.blockSize, Bigram: g.bigram, Traits: g.traits, holders: make([]Holder, len(g.slots))}
 		for i, s := range g.slots {
 			if s.state == slotLive {
 				out.holders[i] = s.holder

@@ -41,6 +41,7 @@ type Group struct {
 	// Bigram: engines of the group have sent EAGLE pages, whose blocks are hashed over one
 	// token more than they have. Once true it stays so.
 	Bigram  bool
+	Traits  Traits
 	holders []Holder // by slot; Life 0 = nobody
 	whole   uint64   // the highest Whole of holders
 }
