@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/http/httptrace"
 	"os"
@@ -29,8 +28,7 @@ func (c *processes) runs(args ...string) (code int, said string) {
 	var out bytes.Buffer
 	cmd := exec.CommandContext(ctx, c.bin, args...)
 	cmd.Stdout, cmd.Stderr = &out, &out
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	err := cmd.Run()
+	err := runChild(cmd)
 	var exit *exec.ExitError
 	switch {
 	case ctx.Err() != nil:
@@ -122,18 +120,18 @@ func outsider(t *testing.T, edit func(*gossip.Config)) *gossip.Gossip {
 
 // closedPort is an address where nobody listens.
 func closedPort(t *testing.T) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	free, err := freeAddresses(1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer l.Close()
-	return l.Addr().String()
+	return free[0]
 }
 
 // What an operator can do wrong costs nobody anything and is answered in words: three
 // nodes hold what a fleet has told them, and after each attempt they are the members that
 // they were, nobody else is, and every answer is complete and exact.
 func TestClusterBadDays(t *testing.T) {
+	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	x := startTraffic(t, c, requests(60), 60)
 	x.settle()
@@ -249,6 +247,7 @@ func TestClusterBadDays(t *testing.T) {
 // do, and the others answer all the while. After what it says has been done, it is back
 // and has its share.
 func TestClusterDamagedFolder(t *testing.T) {
+	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	x := startTraffic(t, c, requests(60), 60)
 	x.settle()
@@ -342,6 +341,7 @@ func TestClusterDamagedFolder(t *testing.T) {
 // told what is missing, the last node ends when it is told to although somebody waits, and
 // one that starts alone says what it waits for and ends too. Then all come back.
 func TestClusterWithoutQuorum(t *testing.T) {
+	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	x := startTraffic(t, c, requests(60), 60)
 	x.settle()
@@ -445,6 +445,7 @@ func (c *processes) endWith(name string, s os.Signal, limit time.Duration) {
 // A founder that dies while it founds its cluster, in whatever moment, does so when it is
 // started again.
 func TestClusterFoundingCutShort(t *testing.T) {
+	overlap(t, mostlyIdle)
 	bin, err := buildOnce()
 	if err != nil {
 		t.Fatal(err)
@@ -466,6 +467,7 @@ func TestClusterFoundingCutShort(t *testing.T) {
 // Whoever gives up a first join, in whatever moment, leaves no member behind; a node that
 // has its share and is stopped is one that may come back.
 func TestClusterInterruptedJoin(t *testing.T) {
+	overlap(t, mostlyIdle)
 	c := startCluster(t, 2)
 	for i, after := range []time.Duration{0, 20 * time.Millisecond, 150 * time.Millisecond, time.Second} {
 		name := fmt.Sprint("s", i)
@@ -502,6 +504,7 @@ func TestClusterInterruptedJoin(t *testing.T) {
 // A member that has died is shown as such wherever one looks, cannot leave, and is removed;
 // one that is alive leaves. Programs are told in JSON what has become of both.
 func TestClusterDeadMember(t *testing.T) {
+	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	c.kill("n3")
 	await(t, 20*time.Second, func() string {

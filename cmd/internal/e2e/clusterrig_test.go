@@ -143,8 +143,7 @@ func (c *processes) begin(name string, flags ...string) (*nodeProcess, error) {
 	defer out.Close()
 	p.cmd = exec.Command(c.bin, args...)
 	p.cmd.Stdout, p.cmd.Stderr = out, out
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := p.cmd.Start(); err != nil {
+	if err := startChild(p.cmd); err != nil {
 		return nil, err
 	}
 	go func() { p.ended <- p.cmd.Wait() }()
@@ -239,11 +238,17 @@ func (c *processes) stop() {
 // meanwhile, and not those that other nodes take by default.
 func freeAddresses(n int) (out []string, err error) {
 	const lowest, number = 12_000, 18_000 // below net.ipv4.ip_local_port_range
+	// A child forked now would hold the probing sockets open until its exec.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	for try := 0; len(out) < n; try++ {
 		address := fmt.Sprintf("127.0.0.1:%d", lowest+rand.IntN(number))
+		if _, given := givenAddresses.LoadOrStore(address, true); given {
+			continue
+		}
 		stream, err := net.Listen("tcp", address)
 		if err == nil {
-			defer stream.Close() // not chosen twice
+			stream.Close()
 			var packets net.PacketConn
 			if packets, err = net.ListenPacket("udp", address); err == nil {
 				packets.Close()
@@ -256,6 +261,9 @@ func freeAddresses(n int) (out []string, err error) {
 	}
 	return out, nil
 }
+
+// givenAddresses keeps a test from taking the port of another test's stopped node.
+var givenAddresses sync.Map
 
 func fileExists(path string) bool {
 	_, err := os.Stat(path)

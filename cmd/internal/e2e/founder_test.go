@@ -94,6 +94,7 @@ func (c *processes) says(p *nodeProcess, what string) {
 // disks: they are one cluster. Whichever of them then comes back with an empty disk, be it
 // the founder, and whoever runs beside it, never founds a second one.
 func TestClusterFoundersTogether(t *testing.T) {
+	overlap(t, mostlyIdle)
 	c := newFounders(t, 3)
 	c.startAll(nil, "n3", "n1", "n2")
 	cluster, _ := clusterOf(t, c.nodes["n1"].url)
@@ -151,6 +152,7 @@ func TestClusterFoundersTogether(t *testing.T) {
 // The founder dies while nodes begin a cluster together, in whatever moment: it is begun when it
 // is started again, and there is one.
 func TestClusterFoundersCutShort(t *testing.T) {
+	overlap(t, mostlyIdle)
 	for _, after := range []time.Duration{50 * time.Millisecond, 300 * time.Millisecond, 500 * time.Millisecond, 800 * time.Millisecond} {
 		c := newFounders(t, 2)
 		p, err := c.begin("n1")
@@ -183,6 +185,7 @@ func TestClusterFoundersCutShort(t *testing.T) {
 // cluster when it is started again: nothing tells it of the first. The members of the first
 // one go on without it, also when they are started again and told to join at it.
 func TestClusterSecondFounder(t *testing.T) {
+	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	cluster, _ := clusterOf(t, c.nodes["n2"].url)
 	founder := c.seed
@@ -225,5 +228,6 @@ func TestClusterSecondFounder(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.refused("a node between two clusters", 1, []string{cluster, second, "Stop the nodes"},
-		"join", founder, "--seeds", of3, "--name", "n4", "--data", filepath.Join(c.dir, "n4"), "--listen", "127.0.0.1:0")
+		"join", founder, "--seeds", of3, "--name", "n4", "--data", filepath.Join(c.dir, "n4"), "--listen", "127.0.0.1:0",
+		"--gossip", closedPort(t), "--raft", closedPort(t), "--link", closedPort(t))
 }

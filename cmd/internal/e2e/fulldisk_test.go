@@ -41,11 +41,14 @@ func withMounts(t *testing.T, fn func()) {
 	cmd := exec.Command(self, "-test.run=^"+t.Name()+"$", "-test.v")
 	cmd.Env = append(os.Environ(), inside+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{
-		Pdeathsig: syscall.SIGKILL, Cloneflags: syscall.CLONE_NEWUSER | syscall.CLONE_NEWNS,
+		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNS,
 		UidMappings: []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getuid(), Size: 1}},
 		GidMappings: []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}},
 	}
-	out, err := cmd.CombinedOutput()
+	var output bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &output, &output
+	err = runChild(cmd)
+	out := output.Bytes()
 	switch {
 	case err == nil && !bytes.Contains(out, []byte("--- PASS: "+t.Name())):
 		t.Fatalf("it did not run in a namespace of its own:\n%s", out)
@@ -112,6 +115,7 @@ func diskOf(t *testing.T, url string) (low bool, leader string) {
 // everywhere; when nothing can be written any more, the others decide without it and
 // answer completely; when there is room again, it goes on by itself.
 func TestClusterFullDisk(t *testing.T) {
+	overlap(t, mostlyIdle)
 	withMounts(t, func() {
 		c := &processes{tb: t, dir: t.TempDir(), nodes: map[string]*nodeProcess{}}
 		bin, err := buildOnce()
@@ -186,7 +190,8 @@ func TestClusterFullDisk(t *testing.T) {
 		}
 		// One that is started on it says what is wrong.
 		c.refused("a node on a full disk", 1, []string{"No space is left", filepath.Join(c.dir, "n1", "other"), "Make room"},
-			"join", c.seed, "--name", "other", "--data", filepath.Join(c.dir, "n1", "other"), "--listen", "127.0.0.1:0")
+			"join", c.seed, "--name", "other", "--data", filepath.Join(c.dir, "n1", "other"), "--listen", "127.0.0.1:0",
+			"--gossip", closedPort(t), "--raft", closedPort(t), "--link", closedPort(t))
 
 		disk.leave(800 << 20)
 		await(t, 30*time.Second, func() string {

@@ -15,6 +15,7 @@ import (
 // An owner that stands still for ten seconds costs no stream a gap, at any time, and is
 // caught up afterwards without an operator.
 func TestClusterPausedOwner(t *testing.T) {
+	overlap(t, mostlyIdle)
 	n := *surviveNodes
 	c := startCluster(t, n)
 	x := startTraffic(t, c, requests(300), 6)

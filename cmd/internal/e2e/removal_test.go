@@ -59,6 +59,7 @@ func (c *processes) calm(number func() float64) float64 {
 // A leave that is asked for at the node that leaves, whoever that is, is followed to its end at
 // the others.
 func TestClusterLeaveAskedThere(t *testing.T) {
+	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	leader := c.holder(func(m memberView) bool { return m.Role == "leader" })
 	other := c.holder(func(m memberView) bool { return m.Role != "leader" })

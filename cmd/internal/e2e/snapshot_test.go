@@ -94,6 +94,7 @@ func (c *processes) workerLives(want int) (lives map[string]uint64, held uint64)
 // batches, so what they hold is known from nowhere but the nodes' disks: every answer is
 // exact, and no worker has begun a new life. The same with a file that was damaged.
 func TestSnapshotRestartOfAllNodes(t *testing.T) {
+	overlap(t, mostlyIdle)
 	const workers, buffer = 8, 24
 	c := startCluster(t, 3)
 	x := feed(t, c, mockengine.Config{
@@ -185,6 +186,7 @@ func TestSnapshotRestartOfAllNodes(t *testing.T) {
 // or so before, is the beginning; the engines' replay has what came since: every answer is
 // exact, and no worker has begun a new life.
 func TestSnapshotPowerCut(t *testing.T) {
+	overlap(t, mostlyIdle)
 	const workers = 8
 	flags := []string{"--snapshot-every", "1s"}
 	c := startCluster(t, 3, flags...)
