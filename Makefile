@@ -21,7 +21,7 @@ FUZZTIME  ?= 5s
 TRACES    ?= ../shared/traces
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build install run test test-long test-unit test-invariants test-mutants test-cluster test-race test-race-cmd fuzz smoke conformance test-sim parity soak survive oplist protocol sim bench verify fix clean
+.PHONY: help setup build install run test test-long test-unit test-invariants test-mutants test-cluster test-race test-race-cmd test-ui screenshot fuzz smoke conformance test-sim parity soak survive oplist protocol sim bench verify fix clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -41,13 +41,14 @@ run: build ## a running cluster of three nodes with eight mock workers feeding i
 	@$(BIN) demo
 
 test: setup ## lint, unit, end-to-end and smoke tests, with stage times
-	@deploy/stages.sh verify test-unit test-invariants smoke
+	@deploy/stages.sh --background verify test-unit test-invariants smoke
 
-test-long: setup ## the rest of CI: cluster runs, race detector, mutants, simulation, fuzzing
-	@deploy/stages.sh --background test-sim test-cluster test-race test-race-cmd test-mutants fuzz
+test-long: setup ## the rest of CI: cluster runs, race detector, browser, alert rules, mutants, simulation, fuzzing
+	@deploy/stages.sh --background test-sim test-cluster test-race test-race-cmd test-ui test-mutants fuzz
 
+# The end-to-end package takes longest, so it starts first.
 test-unit: setup ## unit, property, differential, compatibility and end-to-end tests
-	$(GO) test -timeout 30m -skip $(MUTANTS) ./...
+	$(GO) test -timeout 30m -skip $(MUTANTS) ./cmd/internal/e2e ./...
 
 test-invariants: setup ## the index with its internal checks compiled in
 	$(GO) test -short -tags invariants -skip $(MUTANTS) ./indexer/... ./chaos/differential
@@ -68,6 +69,14 @@ test-race: setup ## the concurrent packages under the race detector
 test-race-cmd: setup ## the commands and in-process nodes under the race detector
 	$(GO) test -race -short -timeout 30m -skip InItsShortForm $$($(GO) list ./cmd/... | grep -vE '/(e2e|compat)$$')
 	$(GO) test -race $(E2E) -run '^Test(Contract|Promise[16]|BadRequests|MetricsAfterTraffic)'
+
+test-ui: build ## the dashboard in headless Chromium; installs Chromium and Playwright
+	@deploy/setup.sh chromium && deploy/venv.sh bin/.ui playwright==1.66.1
+	bin/.ui/bin/python deploy/browser/test_dashboard.py $(BIN) $(UI_ARGS)
+
+screenshot: UI_ARGS = --screenshots bin/screenshots
+screenshot: test-ui ## test-ui with screenshots in bin/screenshots; updates docs/dashboard.png
+	cp bin/screenshots/overview.png docs/dashboard.png
 
 fuzz: setup ## every fuzz target for FUZZTIME each
 	@deploy/fuzz.sh $(FUZZTIME)

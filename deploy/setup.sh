@@ -10,6 +10,9 @@ pkg-config --exists libzmq 2>/dev/null || missing+=(libzmq3-dev)
 if [ "${1:-}" = python ]; then
 	python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
 fi
+if [ "${1:-}" = chromium ]; then
+	command -v chromium >/dev/null || missing+=(chromium fonts-dejavu-core)
+fi
 
 if ! command -v go >/dev/null; then
 	echo "kvcluster needs Go 1.26 or newer: https://go.dev/doc/install" >&2

@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/internal/ui"
 )
 
 // call is one request being served. Calls are pooled with their buffers.
@@ -39,6 +41,9 @@ func (r *Router) serve(w http.ResponseWriter, req *http.Request) {
 	c.route = r.routes[req.URL.Path]
 	if c.route == nil {
 		c.route, c.member = r.memberRoute(req.URL.Path)
+	}
+	if c.route == nil && ui.Owns(req.URL.Path) {
+		c.route = r.routes[ui.Path]
 	}
 	if c.route == nil {
 		c.route = &r.metrics.unknown

@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"sync"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/internal/ui"
 )
 
 // Router serves the HTTP API of one node.
@@ -65,6 +67,7 @@ func (r *Router) mount() {
 	add(route{path: "/ready", get: (*call).ready})
 	add(route{path: "/status", get: (*call).status})
 	add(route{path: "/metrics", get: (*call).serveMetrics, uncounted: true})
+	add(route{path: ui.Path, get: (*call).dashboard})
 	add(route{path: "/register", post: (*call).register})
 	add(route{path: "/unregister", post: (*call).unregister})
 	add(route{path: "/workers", get: (*call).workers})

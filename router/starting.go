@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/internal/ui"
 )
 
 // Wait says what a node waits for before it answers for its part of the index.
@@ -32,6 +33,10 @@ const startingHeader = "X-Kvcluster-Starting"
 // is refused with the same. The process is healthy, so that nobody ends it for waiting.
 func startingHandler(now func() Starting) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet && ui.Owns(r.URL.Path) {
+			ui.Serve(w, r)
+			return
+		}
 		s := now()
 		out := api.Starting{Readiness: readiness(false, s.Wait), Node: s.Node, Version: s.Version, WaitingSeconds: uint64(time.Since(s.Since) / time.Second)}
 		status := http.StatusOK

@@ -1,0 +1,164 @@
+"""Tests /ui in headless Chromium against real nodes. Run it with make test-ui."""
+
+import argparse
+import json
+import re
+import shutil
+import socket
+import tempfile
+import unittest
+from pathlib import Path
+
+from nodes import Cluster, call, wait_for
+from playwright.sync_api import Page, expect, sync_playwright
+
+WIDTHS = (1280, 390)
+HTML = '<img src=x onerror="document.title=1"><b>'
+PROMPT = [0] * 16 + [123456] * 32  # every prompt of the generated trace begins with the zero block
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("binary")
+parser.add_argument("--screenshots", type=Path, help="directory for screenshots")
+options, unittest_args = parser.parse_known_args()
+expect.set_options(timeout=60_000)
+
+
+class DashboardTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.cluster = Cluster(options.binary, Path(self.enterContext(tempfile.TemporaryDirectory())))
+        self.addCleanup(self.cluster.close)
+        self.browser = self.enterContext(sync_playwright()).chromium.launch(executable_path=shutil.which("chromium"))
+        self.addCleanup(self.browser.close)
+        self.errors: list[str] = []
+
+    def tearDown(self) -> None:
+        self.assertEqual(self.errors, [])
+
+    def open(self, url: str) -> Page:
+        """Opens the dashboard. Script errors, policy violations and other origins fail the test."""
+        page = self.browser.new_page(viewport={"width": WIDTHS[0], "height": 900})
+        page.on("pageerror", lambda error: self.errors.append(str(error)))
+        page.on("console", lambda m: "Security Policy" in m.text and self.errors.append(m.text))
+        page.on("request", lambda r: r.url.startswith(url + "/") or self.errors.append(f"request to {r.url}"))
+        page.on("request", lambda r: r.method == "GET" or r.url in (f"{url}/query", f"{url}/explain") or self.errors.append(r.url))
+        page.goto(url + "/ui/")
+        return page
+
+    def check_layout(self, page: Page, name: str) -> None:
+        for width in reversed(WIDTHS):
+            page.set_viewport_size({"width": width, "height": 900})
+            overflowing = page.evaluate(
+                "[...document.querySelectorAll('html, section, .scroll')].filter(e => e.scrollWidth > e.clientWidth + 1).map(e => e.outerHTML.slice(0, 80))"
+            )
+            self.assertEqual(overflowing, [], f"at {width} pixels")
+            self.screenshot(page, f"{name}-{width}", full_page=True)
+
+    def screenshot(self, page: Page, name: str, full_page: bool) -> None:
+        if options.screenshots:
+            page.screenshot(path=options.screenshots / f"{name}.png", full_page=full_page)
+
+    def explain(self, page: Page, prompt: str) -> None:
+        page.fill("[name=prompt]", prompt)
+        page.get_by_role("button", name="Explain").click()
+
+    def test_cluster(self) -> None:
+        url = self.cluster.start("n1", "--copy-rate", "20K")
+        self.cluster.start("n2", "--copy-rate", "20K")
+        self.cluster.start("n3", "--copy-rate", "20K")
+        page = self.open(url)
+        problems = page.locator("#problems")
+        expect(page.locator("#nodes tbody tr")).to_have_count(3)
+        expect(problems).to_have_text("Healthyno problems")
+        expect(page.locator("#moves")).to_contain_text("No partitions")
+        self.cluster.run("mock", "mock", "--register", url, "--model", "demo", "--repeat", "-1", "--speedup", "3", "--quiet")
+        expect(page.locator("#workers tbody tr")).to_have_count(8)
+
+        def query_and_look() -> bool:
+            for _ in range(10):
+                call(url + "/query", {"model_name": "demo", "token_ids": PROMPT})
+            legends = " ".join(page.locator(".plots .legend").all_inner_texts())
+            return bool(re.search(r"(?s)events/s [1-9].*max [1-9].*p99 [1-9]", legends))
+
+        wait_for("values in every plot", query_and_look)
+        expect(page.locator(".plots path")).to_have_count(5)
+
+        self.explain(page, json.dumps(PROMPT))
+        result = page.locator("#explanation")
+        expect(result).to_contain_text("Of 48 tokens: 16 on the device")
+        expect(result).to_contain_text("stops at block 1 (token 16)")
+        expect(result.locator(".strip div")).to_have_count(2)
+        self.check_layout(page, "healthy")
+        for prompt, want in [
+            ("1,,2", 'Token 2 is ""'),
+            ("hello world", "Tokenize the prompt first"),
+            (json.dumps({"model_name": "other", "token_ids": PROMPT}), "HTTP 404"),
+            ("7 " * 16, "No worker holds the first block"),
+        ]:
+            self.explain(page, prompt)
+            expect(result).to_contain_text(want)
+
+        def keep_querying_for_screenshot() -> None:
+            for _ in range(100 if options.screenshots else 0):
+                query_and_look()
+                page.wait_for_timeout(200)
+
+        keep_querying_for_screenshot()
+        self.cluster.kill("n3")
+        expect(problems).to_contain_text("n3 is dead")
+        expect(page.locator("#nodes tbody tr").last).to_contain_text("dead")
+        keep_querying_for_screenshot()
+        page.evaluate("document.activeElement.blur(); scrollTo(0, 0)")
+        self.screenshot(page, "overview", full_page=False)
+
+        self.cluster.start("n4")  # the copy rate keeps its moves visible
+        expect(page.locator("#moves")).to_contain_text(re.compile(r"\d+ partitions? to n"))
+        self.check_layout(page, "moving")
+        self.cluster.kill("n1")
+        expect(problems).to_contain_text("cannot reach this node")
+
+    def test_many_workers_and_html_in_names(self) -> None:
+        url = self.cluster.start("solo", member=False)
+        silent = self.enterContext(socket.create_server(("127.0.0.1", 0), backlog=4096))  # a closed port would cause 2,000 retry loops
+        endpoint = f"tcp://127.0.0.1:{silent.getsockname()[1]}"
+        largest = 2**64 - 1
+        workers = [(HTML, HTML), (largest, "m"), ("x" * 200, "m")] + [(f"pod-{i}", "m") for i in range(1997)]
+        for worker, model in workers:
+            call(url + "/register", {"instance_id": worker, "model_name": model, "routing_group": model, "block_size": 16, "endpoint": endpoint})
+        page = self.open(url)
+        rows = page.locator("#workers tbody tr")
+        expect(page.locator("#worker-count")).to_have_text("2,000 ranks")
+        expect(rows).to_have_count(25)
+        page.click("#next")
+        expect(page.locator("#page")).to_have_text("Page 2 of 80")
+        page.click("[data-sort=id]")
+        page.click("[data-sort=id]")
+        expect(rows.first).to_contain_text("x" * 200)
+        expect(rows.nth(1)).to_contain_text("pod-1996")
+        self.check_layout(page, "many")
+
+        for search, worker in [(str(largest), largest), ("ONERROR img", HTML)]:
+            page.fill("#search", search)
+            expect(page.locator("#worker-count")).to_have_text("1 of 2,000 ranks")
+            rows.get_by_role("button", name=str(worker)).click()
+            self.explain(page, "1, 2, 3")
+            expect(page.locator("#explanation h3")).to_have_text(f"Worker {worker}, rank 0")
+        self.check_layout(page, "html")
+        expect(page.locator("main img, main b")).to_have_count(0)
+        expect(page).to_have_title("kvcluster")
+
+    def test_starting_node(self) -> None:
+        absent = self.cluster.addresses.pop()
+        url = self.cluster.start("n1", "--seeds", absent, wait=False)
+
+        def listens() -> bool:
+            try:
+                return absent in call(url + "/status").get("waiting_for", "")
+            except OSError:
+                return False
+
+        wait_for("a status that names the missing seed", listens)
+        expect(self.open(url).locator("#problems")).to_contain_text(re.compile(f"node n1 is starting: .*{absent}"))
+
+
+if __name__ == "__main__":
+    unittest.main(argv=[parser.prog, *unittest_args], verbosity=2)

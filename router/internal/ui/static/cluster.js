@@ -1,0 +1,66 @@
+// Problems, totals, nodes and moves.
+import { $, bar, bytes, cell, compact, duration, el, plural, sum, update, whole } from "./dom.js";
+
+const severityLabels = { critical: "Critical", warning: "Warning", good: "Healthy", muted: "Note" };
+
+export function showProblems(problems) {
+  update($("#problems"), problems.map(({ severity, text }) =>
+    el("li", { className: severity }, el("strong", {}, severityLabels[severity]), el("span", {}, text))));
+}
+
+export function showCluster(status, members, shards, ranks) {
+  const problems = status.problems.length ? [...status.problems] : [{ severity: "good", text: "no problems" }];
+  if (status.cannot_lose) problems.push({ severity: "muted", text: `the cluster cannot tolerate losing ${status.cannot_lose}` });
+  showProblems(problems);
+  $("#identity").textContent = `node ${status.node} · ${status.version} · up ${duration(status.uptime_seconds)}`;
+  showTotals(status, members, ranks);
+  showNodes(status, members, shards);
+  showMoves(shards.changes);
+}
+
+function showTotals(status, members, ranks) {
+  const totals = {
+    "Nodes alive": `${members.filter((m) => m.alive).length} of ${members.length}`,
+    "Leader": status.cluster ? status.cluster.leader || "none" : "standalone",
+    "Workers": whole(status.worker_gate.workers),
+    "Streams active": `${whole(status.listeners.active)} of ${whole(ranks.length)}`,
+    "Blocks held": compact(sum(ranks.map((r) => r.blocks))),
+    "Memory, this node": bytes(status.index.reserved_bytes + status.index.translators_bytes),
+  };
+  update($("#totals"), Object.entries(totals).map(([name, value]) => el("div", {}, el("dt", {}, name), el("dd", {}, value))));
+}
+
+function showNodes(status, members, shards) {
+  const blocks = new Map();
+  for (const owner of shards.partitions.flatMap((p) => p.owners)) {
+    if (owner.alive && owner.blocks !== undefined) blocks.set(owner.name, (blocks.get(owner.name) ?? 0) + owner.blocks);
+  }
+  if (!status.cluster) blocks.set(status.node, sum(Object.values(status.index.held_blocks)));
+  const fullest = Math.max(...blocks.values());
+  $("#balance").textContent = status.cluster?.balance ? `balance ${status.cluster.balance.toFixed(2)} (1.00 is even)` : "";
+  update($("#nodes tbody"), members.map((m) => {
+    const [state, color] = m.alive ? [m.phase, m.phase === "active" ? "good" : "warning"] : ["dead", "critical"];
+    const held = blocks.get(m.name);
+    return el("tr", {},
+      cell("", m.name, m.zone && el("span", { className: "muted" }, ` ${m.zone}`)),
+      cell(`state ${color}`, state),
+      cell("wide", m.role === "follower" ? "non-voter" : m.role),
+      cell("number", `${m.ready_partitions} / ${m.partitions}`),
+      cell("number wide", whole(m.sources)),
+      cell("", bar(held ?? 0, fullest, held === undefined ? "–" : compact(held))));
+  }));
+}
+
+function showMoves(changes) {
+  const rows = changes.map((change) => {
+    const targets = [...new Set(change.moves.map((m) => m.to).filter(Boolean))];
+    const action = targets.length ? `to ${targets.join(", ")}` : "dropping a replica";
+    const details = [`${bytes(change.bytes_per_second)}/s from this node`];
+    if (change.waiting_for.length) details.push(`waiting for ${change.waiting_for.join(", ")}`);
+    return el("div", {},
+      el("p", {}, `${plural(change.moves.length, "partition")} ${action}`),
+      bar(change.copies_done, change.copies, `${whole(change.copies_done)} / ${whole(change.copies)}`),
+      el("p", { className: "muted" }, details.join(" · ")));
+  });
+  update($("#moves"), rows.length ? rows : [el("p", { className: "muted" }, "No partitions are moving.")]);
+}

@@ -1,0 +1,44 @@
+// DOM construction and number formatting.
+
+export const $ = (selector) => document.querySelector(selector);
+
+// el creates an element. String children become text nodes, so names are never parsed as HTML.
+export function el(tag, properties, ...children) {
+  const node = Object.assign(document.createElement(tag), properties);
+  node.append(...children);
+  return node;
+}
+
+export const cell = (className, ...children) => el("td", { className }, ...children);
+
+// update replaces the children only if they differ, which preserves focus and text selection.
+export function update(parent, children) {
+  children.forEach((child, i) => {
+    const old = parent.children[i];
+    if (!old) parent.append(child);
+    else if (old.isEqualNode(child)) return;
+    else if (old.tagName === "TR" && child.tagName === "TR") update(old, [...child.children]);
+    else old.replaceWith(child);
+  });
+  while (parent.children.length > children.length) parent.lastElementChild.remove();
+}
+
+export function bar(value, max, label) {
+  const fill = el("div");
+  fill.style.width = `${max > 0 ? (100 * value) / max : 0}%`;
+  return el("div", { className: "bar" }, el("div", { className: "track" }, fill), el("span", {}, label));
+}
+
+export const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 }).format;
+export const whole = new Intl.NumberFormat("en").format;
+export const plural = (n, noun) => `${whole(n)} ${noun}${n === 1 ? "" : "s"}`;
+export const sum = (values) => values.reduce((a, b) => a + b, 0);
+
+function scaled(value, units) {
+  const [size, unit] = units.findLast(([size]) => value >= size) ?? units[0];
+  return `${Number((value / size).toPrecision(3))} ${unit}`;
+}
+
+export const duration = (seconds) =>
+  seconds === 0 ? "0" : scaled(seconds, [[1e-6, "µs"], [1e-3, "ms"], [1, "s"], [120, "min"], [7200, "h"], [172800, "d"]]);
+export const bytes = (n) => scaled(n, [[1, "B"], [2 ** 10, "KiB"], [2 ** 20, "MiB"], [2 ** 30, "GiB"]]);
