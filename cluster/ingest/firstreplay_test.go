@@ -49,3 +49,23 @@ func TestHeldBatchesSurviveBufferRollover(t *testing.T) {
 		})
 	}
 }
+
+// The replay of a new run can end just before a held batch of the old run. The first live
+// batch of the new run must expose that without waiting for a probe.
+func TestOldRunMergedIntoReplayIsCleared(t *testing.T) {
+	run(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter = -1 }}, func(w *world) {
+		e := w.engine("e1", true)
+		e.hang = true
+		w.register("w1", e)
+		e.send(2, batch(store("", "old")))
+		e.record(batch(store("", "x")))
+		e.record(batch(store("x", "y")))
+		e.hang = false
+		w.wait(5 * time.Second)
+		e.send(0, e.buffer[0].payload)
+		w.want("old", 0)
+		e.send(1, e.buffer[1].payload)
+		w.settle()
+		w.want("old", 0, "xy", 2)
+	})
+}

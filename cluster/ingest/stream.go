@@ -57,6 +57,7 @@ type stream struct {
 	arrived struct {
 		set                   bool
 		seq                   uint64
+		first                 uint64 // number of the first live batch of this engine run
 		connects, disconnects uint64 // as those of the stream, when it came
 	}
 
@@ -184,6 +185,9 @@ func (st *stream) onLive(seq uint64, payload []byte, b *engine.Batch) {
 	st.probeWait = 0
 	st.forgetOldRun()
 	back := st.arrived.set && seq <= st.arrived.seq
+	if !st.arrived.set {
+		st.arrived.first = seq
+	}
 	st.arrived.set, st.arrived.seq = true, seq
 	if b := s.bound; b != nil {
 		st.arrived.connects, st.arrived.disconnects = b.connects, b.disconnects
@@ -277,6 +281,9 @@ func (st *stream) handle(seq uint64, back bool, payload []byte, b *engine.Batch)
 	}
 	known, ok := st.seen.get(seq)
 	switch {
+	case back && seq < st.arrived.first && s.bound == nil:
+		// This connection never delivered it, so it is no duplicate. A replay of the new run
+		// may have been merged with held batches of the old one.
 	case ok && known == digest:
 		s.n.Duplicates++
 		return true
@@ -313,6 +320,7 @@ func (st *stream) gap(seq uint64) bool {
 func (st *stream) wentBack(seq uint64) bool {
 	b := st.src.bound
 	if b == nil || b.connects > st.connects {
+		st.arrived.first = min(st.arrived.first, seq)
 		st.rebase(restarted, fmt.Sprintf("sequence went back from %d to %d", st.cur.seq, seq), 0)
 		return false
 	}
