@@ -18,12 +18,18 @@ func (p *Prefix) Raise(o Prefix) {
 
 // ReadPrefix counts the prefix of a slot. depth is how far its tier walk gets, as far
 // as that is known: the prefix may reach further, so what is looked at grows as long as
-// it is full. buf is memory that may be used; it comes back, perhaps larger.
+// it is full. Below HybridAnchor it returns Resumable. buf is memory that may be used; it comes back, perhaps larger.
 func ReadPrefix(r Reader, q Query, s Slot, depth uint32, buf []BlockState) (Prefix, []BlockState) {
 	locals := q.Locals
 	for n := min(int(depth)+32, len(locals)); ; n = min(2*n, len(locals)) {
 		q.Locals = locals[:n]
 		buf = r.Explain(q, s, buf[:0])
+		if q.Anchor == HybridAnchor {
+			if n == len(locals) || buf[len(buf)-1].Tiers == 0 {
+				return Resumable(buf), buf
+			}
+			continue
+		}
 		var p Prefix
 		for _, b := range buf {
 			if b.Tiers == 0 {

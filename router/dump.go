@@ -157,8 +157,8 @@ func (d *dumper) pass(t indexer.Tier) (seen indexer.TierMask, err error) {
 func (d *dumper) slot(ctx context.Context, t indexer.Tier, instance string, r catalog.Rank) (seen indexer.TierMask, err error) {
 	d.event = 0
 	err = d.c.router.cluster.DumpSlot(ctx, indexer.GroupID(d.group.ID), indexer.Slot(r.Slot), r.Life, func(s indexer.Stretch) error {
-		seen |= s.Tiers
-		if !s.Tiers.Has(t) {
+		seen |= s.BlockTiers()
+		if !s.BlockTiers().Has(t) {
 			return nil
 		}
 		return d.stored(t, instance, r.Rank, s)

@@ -19,6 +19,7 @@ type explanation struct {
 	locals   []uint64
 	states   []indexer.BlockState
 	walk     depths
+	limit    *cause // why the walk ends at a block that is held, if it does
 	stops    []stop
 	complete Completeness
 }
@@ -101,10 +102,9 @@ func (r *Router) explanation(s *searcher, g *catalog.Group, w catalog.Worker, ra
 		if len(locals) == 0 {
 			continue
 		}
-		states := r.explainRank(s, r.query(g, locals), rank)
-		walk := tierWalk(states)
+		states, walk, limit := r.explainPath(s, g, locals, rank)
 		if e.states == nil || walk[len(walk)-1] > e.walk[len(walk)-1] {
-			e.locals, e.states, e.walk = locals, states, walk
+			e.locals, e.states, e.walk, e.limit = locals, states, walk, limit
 		}
 	}
 	if p.kind == promptSequence && len(e.states) < blocks { // nobody stored what follows
@@ -156,6 +156,10 @@ func (r *Router) explainStops(s *searcher, e *explanation, w catalog.Worker, ran
 			"the block is held in " + tierList(e.states[device].Tiers) + ", not on the device"}}})
 	}
 	if all == len(e.states) {
+		return
+	}
+	if e.limit != nil {
+		e.stops = append(e.stops, stop{"all tiers", all, []cause{*e.limit}})
 		return
 	}
 	if e.states[all].Tiers != 0 {

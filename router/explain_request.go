@@ -71,7 +71,7 @@ func (c *call) explainRequest(q *request) error {
 	if hashes {
 		p, err = q.hashPrompt()
 	} else if err = q.require(fTokens); err == nil {
-		p = prompt{kind: promptTokens, tokens: q.tokens}
+		p = prompt{kind: promptTokens, tokens: q.tokens, spans: q.multimodal()}
 		p.seed, err = q.seed()
 	}
 	if err != nil {

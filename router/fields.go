@@ -39,6 +39,7 @@ const (
 	fTopic
 	fCountCopies
 	fServingURL
+	fMultimodal
 	numFields
 )
 
@@ -47,6 +48,7 @@ var fieldNames = [numFields]string{
 	"endpoint", "replay_endpoint", "lora_name", "lora_id", "cache_salt", "additional_salt", "additionalsalt", "type",
 	"token_ids", "block_hashes", "seq_hashes", "block_hash", "url", "cache_group", "hash_profile", "topic", "count_copies",
 	"serving_url",
+	"multimodal",
 }
 
 var fieldByName = func() map[string]field {
@@ -96,8 +98,8 @@ var (
 		mooncake: set(fTenant, fType, fLora, fBlockSize),
 	}
 	queryBody = body{
-		accept:   modelFields | set(fTokens, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID, fInstance, fBlockSize),
-		nullable: set(fLora, fCacheSalt, fLoraID, fInstance),
+		accept:   modelFields | set(fTokens, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID, fInstance, fBlockSize, fMultimodal),
+		nullable: set(fLora, fCacheSalt, fLoraID, fInstance, fMultimodal),
 		mooncake: set(fLoraID, fInstance, fBlockSize),
 	}
 	queryByHashBody = body{
@@ -108,8 +110,8 @@ var (
 	}
 	explainBody = body{
 		accept: modelFields | set(fTokens, fBlockHashes, fSeqHashes, fBlockHash, fRoutingGroup, fTenant, fLora, fCacheSalt,
-			fInstance, fRank),
-		nullable: set(fLora, fCacheSalt, fRank),
+			fInstance, fRank, fMultimodal),
+		nullable: set(fLora, fCacheSalt, fRank, fMultimodal),
 	}
 	listenerBody = body{accept: set(fInstance, fRank), nullable: set(fRank)}
 	peerBody     = body{accept: set(fURL)}
@@ -192,6 +194,8 @@ func (q *request) read(f field, v wire.Value) (err error) {
 	case fBlockHashes, fSeqHashes, fBlockHash:
 		i := f - fBlockHashes
 		q.hashes[i], err = v.Hashes(q.hashes[i][:0])
+	case fMultimodal:
+		q.spans, err = readMultimodal(v)
 	case fURL:
 		q.url, err = v.String()
 	case fCacheGroup:

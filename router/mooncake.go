@@ -120,13 +120,15 @@ func (r *Router) countHits(s *searcher, found *scores, q *request) []instanceHit
 	}
 	for _, locals := range found.paths {
 		if len(locals) > 0 {
-			s.prefixes = s.Prefixes(r.query(found.names.group, locals), s.rows, s.prefixes)
+			for _, query := range r.queries(found.names.group, locals) {
+				s.prefixes = s.Prefixes(query, s.rows, s.prefixes)
+			}
 		}
 	}
 	still := r.holders(found.names)
 	var out []instanceHits
 	i := -1
-	for p := range found.board.all {
+	for p, d := range found.board.all {
 		if !wanted(p) {
 			continue
 		}
@@ -139,6 +141,7 @@ func (r *Router) countHits(s *searcher, found *scores, q *request) []instanceHit
 		for k := i; k < len(s.prefixes); k += len(s.rows) {
 			h.Raise(s.prefixes[k])
 		}
+		h = wholeChunkPrefix(h, d[indexer.Device], found.names.group.Traits.Chunk)
 		if n := len(out); n == 0 || out[n-1].name != name.instance {
 			out = append(out, instanceHits{name: name.instance})
 		}

@@ -23,7 +23,7 @@ func (c *call) query() error {
 	if err != nil {
 		return err
 	}
-	return c.answerScores(prompt{kind: promptTokens, tokens: q.tokens, seed: seed})
+	return c.answerScores(prompt{kind: promptTokens, tokens: q.tokens, spans: q.multimodal(), seed: seed})
 }
 
 // queryByHash serves POST /query_by_hash: scores of a prompt given as hashes.

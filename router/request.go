@@ -48,6 +48,7 @@ type request struct {
 	countCopies  bool
 	profile      *hashProfile
 
+	spans  []blockhash.Span
 	tokens []uint32
 	hashes [3][]uint64 // block_hashes (local), seq_hashes, block_hash (both sequence)
 }

@@ -9,6 +9,7 @@ import (
 // prompt is what a query asks about, in the form in which it came.
 type prompt struct {
 	tokens   []uint32
+	spans    []blockhash.Span // multimodal items among the tokens
 	locals   []uint64
 	sequence []uint64
 	kind     promptKind
@@ -50,6 +51,9 @@ func (r *Router) search(s *searcher, g *catalog.Group, p prompt) scores {
 		if len(locals) > 0 {
 			s.Match(r.query(g, locals), &s.scores[i])
 			s.pins[i] = s.Pin()
+			if g.Traits != (catalog.Traits{}) {
+				s.applyTraits(g.Traits, r.query(g, locals), &s.scores[i])
+			}
 		}
 	}
 	view := r.cluster.View()
@@ -92,11 +96,12 @@ func (r *Router) hashings(s *searcher, g *catalog.Group, p prompt, blocks *int) 
 		paths[0] = r.follow(s, g, p.sequence)
 	case promptTokens:
 		*blocks = len(p.tokens) / size
-		s.locals = blockhash.AppendTokens(s.locals[:0], p.tokens, size, p.seed)
+		content := blockhash.Content{Tokens: p.tokens, BlockSize: size, Window: size}
+		s.locals = content.WithSpans(p.spans).AppendLocals(s.locals[:0], p.seed)
 		n := len(s.locals)
 		if r.cluster.Bigram(g.ID) {
-			pages := blockhash.Content{Tokens: p.tokens, BlockSize: size, Window: size + 1}
-			s.locals = pages.AppendLocals(s.locals, p.seed)
+			content.Window += max(1, int(g.Traits.Lookahead))
+			s.locals = content.WithSpans(p.spans).AppendLocals(s.locals, p.seed)
 			paths[1] = s.locals[n:]
 		}
 		paths[0] = s.locals[:n:n]

@@ -12,6 +12,8 @@ type Value interface {
 	// Object calls field for every key, positioned at its value, which field must
 	// consume. The key is valid during the call. Keys are compared by bytes.
 	Object(field func(key []byte) error) error
+	// Array calls element for every element, which element must consume.
+	Array(element func() error) error
 	// Null consumes a null and reports whether there was one.
 	Null() bool
 	// String returns a text. It must be UTF-8.

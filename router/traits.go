@@ -1,0 +1,98 @@
+package router
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// applyTraits corrects the scores of a path for offload chunks and adds those of hybrid
+// ranks. The pin of the preceding Match stays valid, because pins only rise.
+func (s *searcher) applyTraits(t catalog.Traits, q indexer.Query, out *indexer.Scores) {
+	if t.Chunk > 1 {
+		for i := range out.Tiers {
+			out.Tiers[i].Depth = wholeChunks(out.Tiers[i].Depth, t.Chunk)
+		}
+		out.Tiers = slices.DeleteFunc(out.Tiers, func(r indexer.TierRow) bool { return r.Depth == depths{} })
+	}
+	if !t.Hybrid {
+		return
+	}
+	// Match finds the candidates. Only the checkpoints on their paths tell how much is reusable.
+	q.Anchor = indexer.HybridAnchor
+	var held indexer.Scores
+	s.Match(q, &held)
+	rows := held.Rows
+	for _, r := range held.Tiers {
+		if r.Depth[indexer.Device] == 0 {
+			rows = append(rows, indexer.Row{Slot: r.Slot, Depth: r.Depth[indexer.Host]})
+		}
+	}
+	if len(rows) == 0 {
+		return
+	}
+	s.prefixes = s.Prefixes(q, rows, s.prefixes[:0])
+	for i, p := range s.prefixes {
+		if p.Length > 0 {
+			out.Tiers = append(out.Tiers, indexer.TierRow{Slot: rows[i].Slot, Depth: resumableDepths(p)})
+		}
+	}
+}
+
+func resumableDepths(p indexer.Prefix) depths { return depths{p.Device, p.Length, p.Length, p.Length} }
+
+// wholeChunks rounds the depths of lower tiers down: an engine cannot load part of a chunk.
+func wholeChunks(d depths, chunk uint32) depths {
+	for t := indexer.Host; t < indexer.NumTiers && chunk > 1; t++ {
+		d[t] = max(d[t-1], d[t]/chunk*chunk)
+	}
+	return d
+}
+
+// wholeChunkPrefix is wholeChunks for a prefix whose first device blocks are on the device.
+func wholeChunkPrefix(p indexer.Prefix, device, chunk uint32) indexer.Prefix {
+	if chunk <= 1 {
+		return p
+	}
+	p.Length = min(p.Length, max(device, p.Length/chunk*chunk))
+	p.Device, p.Host, p.Lower = min(p.Device, p.Length), min(p.Host, p.Length), min(p.Lower, p.Length)
+	return p
+}
+
+// queries returns the queries for a path: one for each tree that the group uses.
+func (r *Router) queries(g *catalog.Group, locals []uint64) []indexer.Query {
+	plain := r.query(g, locals)
+	if !g.Traits.Hybrid {
+		return []indexer.Query{plain}
+	}
+	hybrid := plain
+	hybrid.Anchor = indexer.HybridAnchor
+	return []indexer.Query{plain, hybrid}
+}
+
+// explainPath returns the states of a path and the score that /query gives it. If the score
+// ends before the held blocks do, limit says why.
+func (r *Router) explainPath(s *searcher, g *catalog.Group, locals []uint64, rank catalog.Rank) (states []indexer.BlockState, walk depths, limit *cause) {
+	for _, q := range r.queries(g, locals) {
+		found := r.explainRank(s, q, rank)
+		if q.Anchor == 0 {
+			states, walk = found, wholeChunks(tierWalk(found), g.Traits.Chunk)
+			if walk != tierWalk(found) {
+				limit = &cause{"partial_chunk", "the block is held in a lower tier, but the engine loads only whole chunks and the prompt does not match this one to its end"}
+			}
+			continue
+		}
+		if !slices.ContainsFunc(found, func(b indexer.BlockState) bool { return b.Tiers != 0 || b.Evicted }) {
+			continue
+		}
+		states, walk = found, resumableDepths(indexer.Resumable(found))
+		for i := range states {
+			states[i].Tiers &= indexer.Device.Mask() | indexer.Host.Mask()
+		}
+		if end := int(walk[indexer.Host]); end < len(states) && states[end].Tiers != 0 {
+			limit = &cause{"no_checkpoint", "the block is held, but a sliding-window or Mamba cache group has no state from which the engine could resume at or after it"}
+		}
+	}
+	return states, walk, limit
+}
