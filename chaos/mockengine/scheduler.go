@@ -17,7 +17,7 @@ import (
 type scheduler struct {
 	cfg      *Config
 	prof     profile
-	plan     *driver.Plan
+	plan     prompts
 	requests []uint32 // of this publisher, by time
 	hasher   Hasher
 

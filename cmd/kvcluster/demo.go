@@ -35,7 +35,8 @@ type demoCmd struct {
 // Help says what will be seen.
 func (demoCmd) Help() string {
 	return `Starts a cluster of nodes and mock workers in mixed formats as processes of their own,
-shows what they see and the answer to a sample query. Kill a node's process (its number is
+shows what they see, the answer to a sample query, and a curl command that chats through the
+proxy with two more mock engines. Kill a node's process (its number is
 shown) and watch: the others go on. Ctrl-C ends everything.
 
 Examples:
@@ -93,7 +94,16 @@ func (c *demoCmd) Run(a *app) error {
 	defer mock.Stop()
 	s := &sample{trace: played, speedup: c.Speedup, began: time.Now(), file: filepath.Join(dir, "prompt.json")}
 	s.command = sampleCommand(os.Args[0], s.file, urls)
-	return c.watch(ctx, a, urls, s, nodes, mock)
+	chat, err := startDemoChat(ctx, urls, c.proxyAddress())
+	if err != nil {
+		if ctx.Err() != nil {
+			return nil
+		}
+		return fmt.Errorf("demo: start the proxy: %w", err)
+	}
+	defer chat.stop()
+	fmt.Fprint(a.stdout, chat.text())
+	return c.watch(ctx, a, urls, s, chat, nodes, mock)
 }
 
 // startNodes starts the cluster: the first node founds it, the others join.
@@ -146,7 +156,7 @@ func (c *demoCmd) startNodes(ctx context.Context, a *app, dir string) (nodes []*
 
 // watch draws until ctx is done. A node that ends is the point of a demo of several; when
 // all have, or the workers have, that is the error.
-func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, nodes []*demoNode, mock *process.Process) error {
+func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, chat *demoChat, nodes []*demoNode, mock *process.Process) error {
 	cl, err := client.New(strings.Join(urls, ","), 10*time.Second)
 	if err != nil {
 		return err
@@ -170,7 +180,8 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, n
 	fmt.Fprintf(a.stdout, "%d mock workers; Ctrl-C ends all\n", c.Workers)
 	go s.run(ctx, cl, c.Period)
 	err = live.Watch(ctx, cl, c.Period, 0, live.Screen(a.stdout, cl, func(lines int) string {
-		return processLines(nodes) + s.text(lines-len(nodes)-1)
+		head := processLines(nodes) + chat.text()
+		return head + s.text(lines-strings.Count(head, "\n"))
 	}))
 	if err == nil || ctx.Err() != nil {
 		fmt.Fprintln(a.stdout)

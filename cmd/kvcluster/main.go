@@ -50,6 +50,7 @@ type commands struct {
 	Unregister unregisterCmd `cmd:"" help:"Unregister a worker or one of its ranks."`
 	Workers    workersCmd    `cmd:"" help:"List workers and the state of their streams."`
 	Query      queryCmd      `cmd:"" help:"Ask how many leading tokens of a prompt every worker holds."`
+	Proxy      proxyCmd      `cmd:"" help:"Route OpenAI API requests to the workers that cache their prompts."`
 	Mock       mockCmd       `cmd:"" help:"Run mock inference workers that publish real event streams."`
 	Replay     replayCmd     `cmd:"" help:"Publish a recorded stream of event batches, or record one."`
 	Demo       demoCmd       `cmd:"" help:"Run a cluster and mock workers feeding it, and watch them."`

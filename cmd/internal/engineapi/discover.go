@@ -1,0 +1,123 @@
+package engineapi
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// maxRanks bounds the ranks that one engine may report.
+const maxRanks = 1024
+
+// Description is what an engine reports about itself. Model and BlockSize are zero if unreported.
+type Description struct {
+	Model     string
+	BlockSize uint32
+	Sources   []Source // by rank; at least one
+}
+
+// Source is the event publisher of one data-parallel rank.
+type Source struct {
+	Rank                    uint32
+	Endpoint, Replay, Topic string
+}
+
+// Describe asks a vLLM or SGLang server for its model, block size and publishers.
+func (e Engine) Describe(ctx context.Context) (Description, error) {
+	d, err := e.describeVLLM(ctx)
+	if errors.Is(err, errNoRoute) {
+		d, err = e.describeSGLang(ctx)
+	}
+	switch {
+	case errors.Is(err, errNoRoute):
+		return d, fmt.Errorf("%s serves neither /kv_event_sources (vLLM) nor /server_info (SGLang); register it by ID and event endpoint", e.URL)
+	case err != nil:
+		return d, err
+	case len(d.Sources) == 0:
+		return d, fmt.Errorf("%s reports no KV event publisher; start the engine with --kv-events-config", e.URL)
+	}
+	models, err := e.Models(ctx)
+	if err != nil && !errors.Is(err, errNoRoute) {
+		return d, err
+	}
+	if i := slices.IndexFunc(models, func(m Model) bool { return m.Parent == "" }); i >= 0 {
+		d.Model = models[i].ID
+	}
+	return d, nil
+}
+
+// vLLM reports its block size only as a metric label.
+var blockSizeLabel = regexp.MustCompile(`(?m)^vllm:cache_config_info\{(?:.*,)?block_size="([0-9]{1,9})"`)
+
+func (e Engine) describeVLLM(ctx context.Context) (d Description, err error) {
+	var sources map[uint32]struct {
+		Endpoint string `json:"endpoint"`
+		Replay   string `json:"replay_endpoint"`
+		Topic    string `json:"topic"`
+	}
+	if err := e.call(ctx, "/kv_event_sources", nil, &sources); err != nil {
+		return d, err
+	}
+	if len(sources) > maxRanks {
+		return d, fmt.Errorf("%s reports %d ranks; the limit is %d", e.URL, len(sources), maxRanks)
+	}
+	for rank, s := range sources {
+		d.Sources = append(d.Sources, Source{rank, e.reachable(s.Endpoint), e.reachable(s.Replay), s.Topic})
+	}
+	slices.SortFunc(d.Sources, func(a, b Source) int { return cmp.Compare(a.Rank, b.Rank) })
+	var metrics []byte
+	if e.call(ctx, "/metrics", nil, &metrics) == nil { // metrics may be disabled
+		if m := blockSizeLabel.FindSubmatch(metrics); m != nil {
+			size, _ := strconv.Atoi(string(m[1])) // nine digits always fit
+			d.BlockSize = uint32(size)
+		}
+	}
+	return d, nil
+}
+
+func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
+	var info struct {
+		Events *struct {
+			Host       string `json:"endpoint_host"`
+			Port       uint16 `json:"endpoint_port_base"`
+			ReplayPort uint16 `json:"replay_endpoint_port_base"`
+			Topic      string `json:"topic"`
+			BlockSize  uint32 `json:"block_size"`
+			Ranks      uint32 `json:"dp_size"`
+		} `json:"kv_events"`
+	}
+	if err := e.call(ctx, "/server_info", nil, &info); err != nil || info.Events == nil {
+		return d, err
+	}
+	v := info.Events
+	if v.Ranks > maxRanks {
+		return d, fmt.Errorf("%s reports %d ranks; the limit is %d", e.URL, v.Ranks, maxRanks)
+	}
+	d.BlockSize = v.BlockSize
+	for rank := range max(v.Ranks, 1) {
+		at := func(base uint16) string {
+			if base == 0 {
+				return ""
+			}
+			return e.reachable("tcp://" + net.JoinHostPort(strings.Trim(v.Host, "[]"), fmt.Sprint(uint32(base)+rank)))
+		}
+		d.Sources = append(d.Sources, Source{rank, at(v.Port), at(v.ReplayPort), v.Topic})
+	}
+	return d, nil
+}
+
+// reachable replaces a wildcard host by the host of the engine's URL.
+func (e Engine) reachable(endpoint string) string {
+	address, tcp := strings.CutPrefix(endpoint, "tcp://")
+	host, port, err := net.SplitHostPort(address)
+	if !tcp || err != nil || host != "*" && host != "" && !net.ParseIP(host).IsUnspecified() {
+		return endpoint
+	}
+	return "tcp://" + net.JoinHostPort(e.URL.Hostname(), port)
+}

@@ -1,0 +1,73 @@
+package engineapi
+
+import (
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+// canned responds from memory, by path.
+type canned map[string]string
+
+func (c canned) RoundTrip(r *http.Request) (*http.Response, error) {
+	body, ok := c[r.URL.Path]
+	status := http.StatusOK
+	if !ok {
+		status = http.StatusNotFound
+	}
+	return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(body))}, nil
+}
+
+func (c canned) at(host string) Engine {
+	return Engine{URL: &url.URL{Scheme: "http", Host: host}, Transport: c}
+}
+
+const models = `{"data":[{"id":"sql","parent":"llama"},{"id":"llama","parent":null}]}`
+
+func TestDescribe(t *testing.T) {
+	for name, c := range map[string]struct {
+		engine Engine
+		want   Description
+	}{
+		"vLLM": {canned{
+			"/v1/models":        models,
+			"/metrics":          "# HELP\n" + `vllm:cache_config_info{_block_size_resolved="True",block_size="32",mamba_block_size="64"} 1.0`,
+			"/kv_event_sources": `{"1":{"endpoint":"tcp://other:5558","replay_endpoint":null},"0":{"endpoint":"tcp://*:5557","replay_endpoint":"tcp://0.0.0.0:6557","topic":"kv"}}`,
+		}.at("pod:8000"), Description{"llama", 32, []Source{{0, "tcp://pod:5557", "tcp://pod:6557", "kv"}, {1, "tcp://other:5558", "", ""}}}},
+		"vLLM without metrics": {
+			canned{"/kv_event_sources": `{"0":{"endpoint":"ipc:///run/kv"}}`}.at("pod"), Description{Sources: []Source{{Endpoint: "ipc:///run/kv"}}},
+		},
+		"SGLang": {canned{
+			"/v1/models":   models,
+			"/server_info": `{"kv_events":{"endpoint_host":"::","endpoint_port_base":5557,"replay_endpoint_port_base":6557,"topic":"","block_size":64,"dp_size":2}}`,
+		}.at("[fd00::1]:30000"), Description{"llama", 64, []Source{
+			{0, "tcp://[fd00::1]:5557", "tcp://[fd00::1]:6557", ""}, {1, "tcp://[fd00::1]:5558", "tcp://[fd00::1]:6558", ""},
+		}}},
+	} {
+		got, err := c.engine.Describe(t.Context())
+		if diff := cmp.Diff(c.want, got); err != nil || diff != "" {
+			t.Errorf("%s: %v\n%s", name, err, diff)
+		}
+	}
+}
+
+func TestDescribeErrors(t *testing.T) {
+	for _, c := range []struct {
+		engine canned
+		want   string
+	}{
+		{canned{}, "serves neither"},
+		{canned{"/kv_event_sources": `{}`}, "--kv-events-config"},
+		{canned{"/server_info": `{"kv_events":null}`}, "--kv-events-config"},
+		{canned{"/server_info": `{"kv_events":{"dp_size":4000000000}}`}, "the limit is 1024"},
+		{canned{"/kv_event_sources": `<html>`}, "GET http://pod/kv_event_sources"},
+	} {
+		if _, err := c.engine.at("pod").Describe(t.Context()); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%v: %v, want %q", c.engine, err, c.want)
+		}
+	}
+}

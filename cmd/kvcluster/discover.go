@@ -1,0 +1,76 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+func isHTTP(address string) bool {
+	return strings.HasPrefix(address, "http://") || strings.HasPrefix(address, "https://")
+}
+
+// registrations returns the ranks that the command line describes.
+func (c *registerCmd) registrations(a *app) ([]client.Registration, error) {
+	r := client.Registration{Instance: api.ID(c.Instance), Model: c.Model, Group: c.Group, BlockSize: c.BlockSize, Rank: c.Rank, Registration: api.Registration{
+		Endpoint: c.Endpoint, Replay: c.Replay, Topic: c.Topic, Lora: c.Lora, Salt: c.Salt, CountCopies: c.CountCopies, ServingURL: c.ServingURL,
+	}}
+	switch {
+	case isHTTP(c.Endpoint):
+		return c.discover(a, r, c.Endpoint)
+	case c.Endpoint == "" && isHTTP(c.Instance):
+		r.Instance = ""
+		return c.discover(a, r, c.Instance)
+	case c.Endpoint == "":
+		return nil, fmt.Errorf("%w: expected an engine URL such as http://host:8000, or a worker ID and its event endpoint", errUsage)
+	case c.Model == "" || c.BlockSize == 0:
+		return nil, fmt.Errorf("%w: an event endpoint needs --model and a --block-size above 0", errUsage)
+	}
+	for _, e := range []string{c.Endpoint, c.Replay} {
+		if err := checkDialled(e); err != nil {
+			return nil, fmt.Errorf("%w: %w", errUsage, err)
+		}
+	}
+	return []client.Registration{r}, nil
+}
+
+// discover completes r with what the engine reports. Flags take precedence.
+func (c *registerCmd) discover(a *app, r client.Registration, address string) ([]client.Registration, error) {
+	u, err := api.ParseServingURL(address)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errUsage, err)
+	}
+	if c.Rank != 0 || c.Replay != "" || c.Topic != "" {
+		return nil, fmt.Errorf("%w: the engine reports its ranks, replay endpoints and topics; omit --rank, --replay and --topic with a URL", errUsage)
+	}
+	key, err := c.engineKey()
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
+	defer cancel()
+	d, err := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(key), Transport: &http.Transport{DisableKeepAlives: true}}.Describe(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("discover engine: %w", err)
+	}
+	r.Instance, r.ServingURL = cmp.Or(r.Instance, api.ID(u.Host)), cmp.Or(r.ServingURL, u.String())
+	if r.Model = cmp.Or(r.Model, d.Model); r.Model == "" {
+		return nil, fmt.Errorf("%w: %s does not report its model; set --model", errUsage, u)
+	}
+	if r.BlockSize = cmp.Or(r.BlockSize, d.BlockSize); r.BlockSize == 0 {
+		return nil, fmt.Errorf("%w: %s does not report its block size; set --block-size", errUsage, u)
+	}
+	fmt.Fprintf(a.stderr, "%s: model %s, block size %d, ranks %d\n", u, client.Printable(r.Model), r.BlockSize, len(d.Sources))
+	var ranks []client.Registration
+	for _, s := range d.Sources {
+		r.Rank, r.Endpoint, r.Replay, r.Topic = s.Rank, s.Endpoint, s.Replay, s.Topic
+		ranks = append(ranks, r)
+	}
+	return ranks, nil
+}
