@@ -9,9 +9,10 @@ LDFLAGS   := -s -w -X main.version=$(VERSION)
 RACE_PKGS := ./cluster/... ./indexer/... ./transport/... ./router/... ./shard/... ./chaos/sim
 # Mutant searches are selected by name, so that test-unit and test-mutants together run every test.
 MUTANTS   := Mutant
+PROMISE_MUTANTS := ^TestPromise/^mutant
 # End-to-end tests whose nodes run inside the test process.
 BAD_INPUT := BadRequests|UnknownFields|AbsurdSizes|UnreachableEndpoint|BoundPortInUse|BlockSizeMismatch|PublisherOf|NoiseOn
-E2E       := ./cmd/internal/e2e -timeout 30m -skip '^TestPromise/^mutant'
+E2E       := ./cmd/internal/e2e -timeout 30m -skip '$(PROMISE_MUTANTS)'
 # Builds and tests share compiled packages only if they agree on -trimpath.
 export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 SOAK      ?= 5m
@@ -48,13 +49,13 @@ test-long: setup ## the rest of CI: cluster runs, race detector, browser, alert 
 
 # The end-to-end package takes longest, so it starts first.
 test-unit: setup ## unit, property, differential, compatibility and end-to-end tests
-	$(GO) test -timeout 30m -skip $(MUTANTS) ./cmd/internal/e2e ./...
+	$(GO) test -timeout 30m -skip '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/e2e ./...
 
 test-invariants: setup ## the index with its internal checks compiled in
 	$(GO) test -short -tags invariants -skip $(MUTANTS) ./indexer/... ./chaos/differential
 
 test-mutants: setup ## check that the tests detect deliberately broken code
-	$(GO) test -timeout 30m -run $(MUTANTS) $$(grep -rl --include='*_test.go' '^func Test.*$(MUTANTS)' . | xargs dirname | sort -u)
+	$(GO) test -timeout 30m -run '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/e2e $$(grep -rl --include='*_test.go' '^func Test.*$(MUTANTS)' . | xargs dirname | sort -u)
 
 test-cluster: setup ## the promise, parity and bad-input tests on three nodes
 	KVCLUSTER_TEST_NODES=3 $(GO) test $(E2E) -run '^Test(Promise|Parity|$(BAD_INPUT))'

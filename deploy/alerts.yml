@@ -1,4 +1,5 @@
-# Page: somebody gets wrong, missing or no answers, or soon will. Warn: look today.
+# page: scores are wrong, incomplete or unavailable. warn: redundancy or capacity is reduced.
+# alerts_test.yml tests every rule.
 groups:
   - name: kvcluster-cluster
     rules:
@@ -7,87 +8,96 @@ groups:
         for: 30s
         labels: {severity: warn}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "With two copies of everything no score is lost. After --grace its copies are made elsewhere; if it will not come back: kvcluster remove NAME."
+          summary: "{{ $labels.instance }} is unreachable"
+          description: "Other replicas serve its partitions, and its replicas are rebuilt after --grace. If the node will not return, run kvcluster remove NAME."
       - alert: KVClusterNotReady
         expr: kvcluster_ready == 0
         for: 2m
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "GET /ready says what it waits for. Gateways should ask another node meanwhile."
+          description: "GET /ready reports what the node is waiting for. Gateways should use another node."
       - alert: KVClusterNoLeader
         expr: max by (job) (kvcluster_has_leader) == 0
         for: 15s
         labels: {severity: page}
         annotations:
-          summary: "no node knows a leader"
-          description: "Queries and events go on; registrations and repairs wait. A majority of the voters must be alive: kvcluster members."
+          summary: "the cluster has no Raft leader"
+          description: "Queries and ingest continue. Registrations, failover and repairs need a quorum of voters. Check kvcluster members."
       - alert: KVClusterCannotProveItsMap
         expr: kvcluster_lease_held == 0
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} answers, but marks it as stale or refuses"
-          description: "It is cut off from the leader. The age of its map is kvcluster_map_age_seconds."
+          summary: "{{ $labels.instance }} marks responses as stale or refuses queries"
+          description: "The node cannot reach a leader to confirm its shard map. Check the quorum and the network."
       - alert: KVClusterPartitionsUnowned
         expr: max by (job) (kvcluster_partitions{state="unowned"}) > 0
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} partitions have no owner: answers are partial"
-          description: "More nodes are gone than there are copies. kvcluster shards shows which partitions, and what is being rebuilt."
+          summary: "{{ $value }} partitions have no live replica: responses are partial"
+          description: "Restart the dead nodes. kvcluster shards lists the partitions and the resyncs in progress."
       - alert: KVClusterCopiesMissing
         expr: max by (job) (kvcluster_partitions{state="unready"}) > 0
         for: 10m
         labels: {severity: warn}
         annotations:
-          summary: "{{ $value }} partitions have fewer ready copies than wanted"
-          description: "kvcluster shards shows the copies under way and how far they are. If nothing moves: is there a second node to hold them?"
+          summary: "{{ $value }} partitions are under-replicated"
+          description: "kvcluster shards shows resync progress. If nothing moves, check that enough nodes are alive to hold the replicas."
       - alert: KVClusterOutOfBalance
-        expr: max by (job) (kvcluster_balance_ratio) > 1.5
+        # Rebalancing starts at 1.2. Three equal nodes with two replicas cannot exceed 1.5.
+        expr: max by (job) (kvcluster_balance_ratio) > 1.3
         for: 30m
         labels: {severity: warn}
         annotations:
-          summary: "one node has {{ $value | humanize }} times its share of what is held"
-          description: "Shares follow --weight. kvcluster shards shows changes under way and the largest partition: one that has more than a node's share by itself cannot be evened out. A node that was just added or removed explains it for a while."
+          summary: "the fullest node holds {{ $value | humanize }} times its share"
+          description: "Shares follow --weight. kvcluster shards shows moves and the largest partition. Rebalancing cannot even out a partition that exceeds a node's share."
       - alert: KVClusterPartialAnswers
         expr: sum by (instance) (rate(kvcluster_partial_reads_total[1m])) > 0
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} gives partial answers"
-          description: "Scores miss a part of the cluster, and say so. The answer's missing list names it."
+          summary: "{{ $labels.instance }} returns partial responses"
+          description: "Scores may be too low. The missing field of a response lists the unavailable partitions and workers."
       - alert: KVClusterTwoClusters
         expr: kvcluster_strangers > 0
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} meets {{ $value }} nodes of another cluster under the same name"
-          description: "A node was started with an empty folder and without --seeds, and has founded a cluster of its own. kvcluster status names it: stop it, and start it with seeds."
+          summary: "{{ $labels.instance }} sees {{ $value }} nodes of another cluster with the same name"
+          description: "A node with an empty data directory and no --seeds bootstrapped a second cluster. kvcluster status names it. Stop it, empty its directory and start it with seeds."
       - alert: KVClusterLogLags
-        expr: kvcluster_log_lag_entries > 100
+        # A node that receives no entries cannot know that it lags, so compare it with the others.
+        expr: max by (job) (kvcluster_raft_commit_index offset 1m) - on (job) group_right kvcluster_raft_applied_index > 0
         for: 1m
         labels: {severity: warn}
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value }} log entries behind"
+          summary: "{{ $labels.instance }} has not applied {{ $value }} Raft entries committed over a minute ago"
+          description: "Check the node's disk and its Raft port. kvcluster members shows why a node is stuck."
       - alert: KVClusterDiskNearlyFull
         expr: kvcluster_disk_low == 1
         for: 1m
         labels: {severity: warn}
         annotations:
-          summary: "the disk of {{ $labels.instance }}'s data folder is nearly full"
-          description: "The node does not lead any more, and takes no part in the log when the rest is gone. Make room; it goes on by itself."
+          summary: "the data directory of {{ $labels.instance }} is nearly full"
+          description: "The node gives up leadership, and stops following Raft when the disk is full. Free disk space; the node recovers automatically."
 
   - name: kvcluster-streams
     rules:
+      - alert: KVClusterEventsLost
+        expr: increase(kvcluster_ingest_rank_losses_total[10m]) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} lost engine events that replay could not recover"
+          description: "With the default --on-loss, the affected ranks were cleared and score too low. kvcluster workers lists them. Register a replay endpoint, or enlarge the engine's replay buffer."
       - alert: KVClusterStreamDegraded
         expr: kvcluster_degraded_streams > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} streams lost events that did not come back"
-          description: "Their scores may be too low until they are rebuilt. kvcluster workers names them. A replay endpoint prevents it."
+          summary: "{{ $value }} ranks lost events and kept their blocks"
+          description: "Under --on-loss=keep their scores may be too high or too low. kvcluster workers lists them. Reset the engine's prefix cache or restart it."
       - alert: KVClusterStreamFailed
         expr: sum by (instance) (dynamo_kvindexer_listeners{status="failed"}) > 0
         for: 1m
@@ -100,22 +110,22 @@ groups:
         for: 10m
         labels: {severity: warn}
         annotations:
-          summary: "{{ $value }} streams with the warning {{ $labels.kind }}"
-          description: "Silent while registered, registered too late, another block size than the engine's, never matched by a query, refused hashes: kvcluster workers says which and what to do."
+          summary: "{{ $value }} streams have the warning {{ $labels.kind }}"
+          description: "kvcluster workers shows each warning and its remedy."
       - alert: KVClusterSequenceGaps
         expr: sum by (instance, instance_id, dp_rank) (rate(kvcluster_stream_sequence_gaps_total[5m])) > 0
         for: 15m
         labels: {severity: warn}
         annotations:
-          summary: "worker {{ $labels.instance_id }} rank {{ $labels.dp_rank }} keeps losing batches"
-          description: "They are replayed, but something is too slow: raise the engine's hwm, or give the node more CPU."
+          summary: "worker {{ $labels.instance_id }} rank {{ $labels.dp_rank }} keeps dropping batches"
+          description: "The stream depends on replay. Raise the engine's hwm, or give the node more CPU."
       - alert: KVClusterLag
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(kvcluster_lag_seconds_bucket[5m]))) > 1
         for: 5m
         labels: {severity: warn}
         annotations:
           summary: "events take {{ $value | humanizeDuration }} from the engine to the index (p99)"
-          description: "Scores are late by that, never too high. A worker's clock that is off shows here too."
+          description: "Scores reflect stores and evictions that much later. Clock skew on a worker also shows here."
 
   - name: kvcluster-index
     rules:
@@ -123,24 +133,25 @@ groups:
         expr: increase(kvcluster_index_faults_total[10m]) > 0
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} refused {{ $value | humanize }} frames of its own streams"
-          description: "A broken rule, and what to report: the node's log names slot, partition and sequence. The copy is closed and fetched again."
+          summary: "the index of {{ $labels.instance }} rejected {{ $value | humanize }} frames"
+          description: "The affected replicas are resynced. This is a bug or memory exhaustion: report the log line with the slot, partition and sequence."
       - alert: KVClusterMemoryLimit
-        expr: kvcluster_index_want_shed_blocks > 0
-        for: 5m
-        labels: {severity: warn}
+        expr: increase(kvcluster_ingest_shed_blocks_total[10m]) > 0
+        labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} drops its oldest blocks to stay within --memory-limit"
+          summary: "workers ingested by {{ $labels.instance }} lost blocks to a memory limit"
+          description: "Scores are too low. Raise --memory-limit or add nodes."
       - alert: KVClusterReaderStalls
         expr: kvcluster_index_oldest_pin_seconds > 5
         for: 1m
         labels: {severity: warn}
         annotations:
-          summary: "a query has been in the index of {{ $labels.instance }} for {{ $value | humanizeDuration }}"
-          description: "Usually a machine that stands still: CPU quota, swapping, a paused virtual machine."
+          summary: "a query has been reading the index of {{ $labels.instance }} for {{ $value | humanizeDuration }}"
+          description: "It delays memory reuse. Check for CPU throttling, swapping or a paused virtual machine."
       - alert: KVClusterServerErrors
         expr: sum by (instance, endpoint) (rate(dynamo_kvindexer_errors_total{status_class="5xx"}[5m])) > 0
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} answers {{ $labels.endpoint }} with errors"
+          summary: "{{ $labels.instance }} responds to {{ $labels.endpoint }} with server errors"
+          description: "The response body gives the cause. Check kvcluster status and the node's log."

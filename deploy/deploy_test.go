@@ -53,6 +53,8 @@ func damage(t *testing.T, f files, b *binary) {
 		{"alerts.yml", "kvcluster remove NAME", "kvcluster forget NAME", "forget"},
 		{"alerts.yml", "--weight", "--share", "--share"},
 		{"alerts.yml", "        for: 30s\n", "        within: 30s\n", "within"},
+		{"grafana.json", "kvcluster_answers_total", "kvcluster_responses_total", "kvcluster_responses_total"},
+		{"grafana.json", "by (completeness)", "by (outcome)", "outcome"},
 		{"kvcluster.service", "RestartPreventExitStatus=2", "RestartPreventExitStatus=3", "RestartPreventExitStatus"},
 		{"kvcluster.service", "NoNewPrivileges=yes", "NoNewPrivileges=no", "NoNewPrivileges"},
 		{"kvcluster.service", "KVCLUSTER_CPUS", "KVCLUSTER_CORES", "KVCLUSTER_CORES"},
@@ -93,12 +95,6 @@ func tools(t *testing.T, f files, b *binary) {
 		if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
 			t.Errorf("%s %q: %v\n%s", name, args, err, out)
 		}
-	}
-	if _, err := exec.LookPath("promtool"); err == nil {
-		run("promtool", "check", "config", "prometheus.yml")
-		run("promtool", "check", "rules", "alerts.yml")
-	} else {
-		t.Log("promtool is not installed")
 	}
 	if exec.Command("docker", "compose", "version").Run() == nil {
 		run("docker", "compose", "-f", "compose.yaml", "config", "--quiet")

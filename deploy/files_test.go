@@ -18,7 +18,7 @@ type files map[string]string
 
 func load() (files, error) {
 	f := files{}
-	for _, name := range []string{"Dockerfile", "Dockerfile.dockerignore", "compose.yaml", "prometheus.yml", "alerts.yml",
+	for _, name := range []string{"Dockerfile", "Dockerfile.dockerignore", "compose.yaml", "prometheus.yml", "alerts.yml", "alerts_test.yml", "grafana.json",
 		"kvcluster.service", "node.env", "engines/vllm.json", "engines/sglang.json", "README.md", "../go.mod", "../README.md", "../docs/operating.md"} {
 		b, err := os.ReadFile(name)
 		if err != nil {
@@ -32,7 +32,7 @@ func load() (files, error) {
 // problems holds the files against the binary and each other.
 func problems(f files, b *binary) (all []error) {
 	for name, check := range map[string]func(files, *binary) []error{
-		"Dockerfile": checkImage, "compose.yaml": checkCompose, "alerts.yml": checkAlerts,
+		"Dockerfile": checkImage, "compose.yaml": checkCompose, "alerts.yml": checkAlerts, "grafana.json": checkGrafana,
 		"kvcluster.service": checkUnit, "node.env": checkEnv, "engines": checkEngines, "README.md": checkReadme,
 	} {
 		for _, err := range check(f, b) {

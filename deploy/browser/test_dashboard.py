@@ -122,8 +122,9 @@ class DashboardTest(unittest.TestCase):
         endpoint = f"tcp://127.0.0.1:{silent.getsockname()[1]}"
         largest = 2**64 - 1
         workers = [(HTML, HTML), (largest, "m"), ("x" * 200, "m")] + [(f"pod-{i}", "m") for i in range(1997)]
-        for worker, model in workers:
-            call(url + "/register", {"instance_id": worker, "model_name": model, "routing_group": model, "block_size": 16, "endpoint": endpoint})
+        for i, (worker, model) in enumerate(workers):
+            names = {"instance_id": worker, "model_name": model, "routing_group": model, "topic": f"{i}@"}
+            call(url + "/register", names | {"block_size": 16, "endpoint": endpoint})
         page = self.open(url)
         rows = page.locator("#workers tbody tr")
         expect(page.locator("#worker-count")).to_have_text("2,000 ranks")

@@ -238,6 +238,7 @@ func TestAbsurdSizes(t *testing.T) {
 
 // A stream that cannot be had says so, and others go on.
 func TestUnreachableEndpoint(t *testing.T) {
+	overlap(t, mostlyIdle)
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
 	unreachable := []string{"tcp://127.0.0.1:1", "tcp://nowhere.invalid:5557", "tcp://" + listenDeaf(t), "ipc:///nonexistent/socket"}

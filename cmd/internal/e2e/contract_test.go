@@ -19,6 +19,7 @@ import (
 // The HTTP contract, the same table as package router runs over plain maps: on a node
 // alone, and at every node of a cluster of five.
 func TestContract(t *testing.T) {
+	overlap(t, mostlyIdle)
 	for _, nodes := range []int{1, 5} {
 		t.Run(fmt.Sprintf("%d nodes", nodes), func(t *testing.T) {
 			urls := startNodes(t, nodes, func(c *node.Config) { c.Router.TestEndpoints = true })

@@ -1,0 +1,224 @@
+# promtool test rules alerts_test.yml
+# Samples are 30 s apart, and each fault begins with sample 11, at 5m30s. A rule must be quiet
+# until the fault has lasted for its `for` period, and then fire.
+rule_files: [alerts.yml]
+evaluation_interval: 30s
+tests:
+  - name: KVClusterNodeDown
+    interval: 30s
+    input_series:
+      - {series: 'up{instance="n1", job="kvcluster"}', values: 1x10 0x80}
+    promql_expr_test:
+      - {expr: &KVClusterNodeDown 'ALERTS{alertname="KVClusterNodeDown", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterNodeDown
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterNodeDown", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterNotReady
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ready{instance="n1", job="kvcluster"}', values: 1x10 0x80}
+    promql_expr_test:
+      - {expr: &KVClusterNotReady 'ALERTS{alertname="KVClusterNotReady", alertstate="firing"}', eval_time: 7m}
+      - expr: *KVClusterNotReady
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterNotReady", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterNoLeader
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_has_leader{instance="n1", job="kvcluster"}', values: 0x90}
+      - {series: 'kvcluster_has_leader{instance="n2", job="kvcluster"}', values: 1x10 0x80}
+    promql_expr_test:
+      - {expr: &KVClusterNoLeader 'ALERTS{alertname="KVClusterNoLeader", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterNoLeader
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterNoLeader", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterCannotProveItsMap
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_lease_held{instance="n1", job="kvcluster"}', values: 1x10 0x80}
+    promql_expr_test:
+      - {expr: &KVClusterCannotProveItsMap 'ALERTS{alertname="KVClusterCannotProveItsMap", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterCannotProveItsMap
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterCannotProveItsMap", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterPartitionsUnowned
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_partitions{instance="n1", job="kvcluster", state="unowned"}', values: 0x10 1x80}
+      - {series: 'kvcluster_partitions{instance="n1", job="kvcluster", state="unready"}', values: 5x90}
+    promql_expr_test:
+      - {expr: &KVClusterPartitionsUnowned 'ALERTS{alertname="KVClusterPartitionsUnowned", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterPartitionsUnowned
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterPartitionsUnowned", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterCopiesMissing
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_partitions{instance="n1", job="kvcluster", state="unready"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterCopiesMissing 'ALERTS{alertname="KVClusterCopiesMissing", alertstate="firing"}', eval_time: 15m}
+      - expr: *KVClusterCopiesMissing
+        eval_time: 17m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterCopiesMissing", alertstate="firing", severity="warn", job="kvcluster"}', value: 1}
+  - name: KVClusterOutOfBalance
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_balance_ratio{instance="n1", job="kvcluster"}', values: 1.2x10 1.4x80}
+    promql_expr_test:
+      - {expr: &KVClusterOutOfBalance 'ALERTS{alertname="KVClusterOutOfBalance", alertstate="firing"}', eval_time: 35m}
+      - expr: *KVClusterOutOfBalance
+        eval_time: 37m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterOutOfBalance", alertstate="firing", severity="warn", job="kvcluster"}', value: 1}
+  - name: KVClusterPartialAnswers
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_partial_reads_total{instance="n1", job="kvcluster", reason="partition"}', values: 0x10 1+1x80}
+    promql_expr_test:
+      - {expr: &KVClusterPartialAnswers 'ALERTS{alertname="KVClusterPartialAnswers", alertstate="firing"}', eval_time: 7m}
+      - expr: *KVClusterPartialAnswers
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterPartialAnswers", alertstate="firing", severity="page", instance="n1"}', value: 1}
+  - name: KVClusterTwoClusters
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_strangers{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterTwoClusters 'ALERTS{alertname="KVClusterTwoClusters", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterTwoClusters
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterTwoClusters", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterLogLags
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_raft_commit_index{instance="n2", job="kvcluster"}', values: 0+500x90}
+      - {series: 'kvcluster_raft_applied_index{instance="n2", job="kvcluster"}', values: 0+500x90}
+      - {series: 'kvcluster_raft_applied_index{instance="n1", job="kvcluster"}', values: 0+500x10 5000x80}
+    promql_expr_test:
+      - {expr: &KVClusterLogLags 'ALERTS{alertname="KVClusterLogLags", alertstate="firing"}', eval_time: 6m}
+      - expr: *KVClusterLogLags
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterLogLags", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterDiskNearlyFull
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_disk_low{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterDiskNearlyFull 'ALERTS{alertname="KVClusterDiskNearlyFull", alertstate="firing"}', eval_time: 6m}
+      - expr: *KVClusterDiskNearlyFull
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterDiskNearlyFull", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterEventsLost
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ingest_rank_losses_total{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterEventsLost 'ALERTS{alertname="KVClusterEventsLost", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterEventsLost
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterEventsLost", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterStreamDegraded
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_degraded_streams{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterStreamDegraded 'ALERTS{alertname="KVClusterStreamDegraded", alertstate="firing"}', eval_time: 6m}
+      - expr: *KVClusterStreamDegraded
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterStreamDegraded", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterStreamFailed
+    interval: 30s
+    input_series:
+      - {series: 'dynamo_kvindexer_listeners{instance="n1", job="kvcluster", status="failed"}', values: 0x10 1x80}
+      - {series: 'dynamo_kvindexer_listeners{instance="n1", job="kvcluster", status="active"}', values: 8x90}
+    promql_expr_test:
+      - {expr: &KVClusterStreamFailed 'ALERTS{alertname="KVClusterStreamFailed", alertstate="firing"}', eval_time: 6m}
+      - expr: *KVClusterStreamFailed
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterStreamFailed", alertstate="firing", severity="page", instance="n1"}', value: 1}
+  - name: KVClusterStreamWarning
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_stream_warnings{instance="n1", job="kvcluster", kind="silent"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterStreamWarning 'ALERTS{alertname="KVClusterStreamWarning", alertstate="firing"}', eval_time: 15m}
+      - expr: *KVClusterStreamWarning
+        eval_time: 17m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterStreamWarning", alertstate="firing", severity="warn", instance="n1", kind="silent"}', value: 1}
+  - name: KVClusterSequenceGaps
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_stream_sequence_gaps_total{instance="n1", job="kvcluster", instance_id="7", dp_rank="0"}', values: 0x10 1+1x80}
+    promql_expr_test:
+      - {expr: &KVClusterSequenceGaps 'ALERTS{alertname="KVClusterSequenceGaps", alertstate="firing"}', eval_time: 20m}
+      - expr: *KVClusterSequenceGaps
+        eval_time: 22m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterSequenceGaps", alertstate="firing", severity="warn", instance="n1", instance_id="7", dp_rank="0"}', value: 1}
+  - name: KVClusterLag
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_lag_seconds_bucket{instance="n1", job="kvcluster", le="1"}', values: 0+10x10 100x80}
+      - {series: 'kvcluster_lag_seconds_bucket{instance="n1", job="kvcluster", le="5"}', values: 0+10x90}
+      - {series: 'kvcluster_lag_seconds_bucket{instance="n1", job="kvcluster", le="+Inf"}', values: 0+10x90}
+    promql_expr_test:
+      - {expr: &KVClusterLag 'ALERTS{alertname="KVClusterLag", alertstate="firing"}', eval_time: 10m}
+      - expr: *KVClusterLag
+        eval_time: 12m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterLag", alertstate="firing", severity="warn", instance="n1"}', value: 1}
+  - name: KVClusterIndexFaults
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_index_faults_total{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterIndexFaults 'ALERTS{alertname="KVClusterIndexFaults", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterIndexFaults
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterIndexFaults", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterMemoryLimit
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ingest_shed_blocks_total{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterMemoryLimit 'ALERTS{alertname="KVClusterMemoryLimit", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterMemoryLimit
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterMemoryLimit", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterReaderStalls
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_index_oldest_pin_seconds{instance="n1", job="kvcluster"}', values: 0x10 60+60x80}
+    promql_expr_test:
+      - {expr: &KVClusterReaderStalls 'ALERTS{alertname="KVClusterReaderStalls", alertstate="firing"}', eval_time: 6m}
+      - expr: *KVClusterReaderStalls
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterReaderStalls", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterServerErrors
+    interval: 30s
+    input_series:
+      - {series: 'dynamo_kvindexer_errors_total{instance="n1", job="kvcluster", endpoint="/query", status_class="5xx"}', values: 0x10 1+1x80}
+      - {series: 'dynamo_kvindexer_errors_total{instance="n1", job="kvcluster", endpoint="/query", status_class="4xx"}', values: 0+9x90}
+    promql_expr_test:
+      - {expr: &KVClusterServerErrors 'ALERTS{alertname="KVClusterServerErrors", alertstate="firing"}', eval_time: 7m}
+      - expr: *KVClusterServerErrors
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterServerErrors", alertstate="firing", severity="page", instance="n1", endpoint="/query"}', value: 1}
