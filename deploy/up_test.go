@@ -71,7 +71,7 @@ func composeUp(t *testing.T, f files, binary string) {
 	}
 	p.start("n1")
 	p.await("n1, alone and without its volume, founds nothing and says for whom it waits", func() string {
-		if out := p.run("n1", p.health[1:]...); !strings.Contains(out, "may have a cluster") {
+		if out := p.run("n1", p.health[1:]...); !strings.Contains(out, "may already have a cluster") {
 			return out
 		}
 		return ""

@@ -73,16 +73,16 @@ func (e *explanation) appendText(b []byte) []byte {
 		b = append(b, "the whole prompt is held\n"...)
 	}
 	for _, s := range e.stops {
-		b = fmt.Appendf(b, "the count of %s ends at block %d:\n", s.count, s.block)
+		b = fmt.Appendf(b, "the score (%s) stops at block %d:\n", s.count, s.block)
 		for _, c := range s.causes {
 			b = fmt.Appendf(b, "  - %s: %s\n", c.reason, c.text)
 		}
 	}
 	if e.complete.Partial {
-		b = fmt.Appendf(b, "a part of the cluster did not answer: %s\n", strings.Join(e.complete.Missing, ", "))
+		b = fmt.Appendf(b, "partial response, missing: %s\n", strings.Join(e.complete.Missing, ", "))
 	}
 	if e.complete.Stale {
-		b = append(b, "the answering node cannot prove that its map is current"...)
+		b = append(b, "stale response: this node cannot confirm that its shard map is current"...)
 		if e.complete.MapAge > 0 {
 			b = fmt.Appendf(b, ": it may be %v old", e.complete.MapAge.Round(time.Millisecond))
 		}
@@ -103,11 +103,11 @@ func describe(s indexer.BlockState) string {
 	case s.Tiers != 0:
 		return "held: " + tierList(s.Tiers)
 	case s.Evicted && s.Known:
-		return "evicted here, known elsewhere"
+		return "evicted, known from another rank"
 	case s.Evicted:
 		return "evicted"
 	case s.Known:
-		return "not held, known elsewhere"
+		return "not held, known from another rank"
 	}
-	return "not held by anyone"
+	return "not held by any rank"
 }

@@ -81,7 +81,7 @@ func explainEvicted(t *testing.T, x indexer.Index) {
 			t.Errorf("text lacks %q:\n%s", part, a.body)
 		}
 	}
-	for _, part := range []string{"never_announced", "not held by anyone"} {
+	for _, part := range []string{"never_announced", "not held by any rank"} {
 		if strings.Contains(a.body, part) {
 			t.Errorf("text has %q:\n%s", part, a.body)
 		}

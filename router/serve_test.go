@@ -451,7 +451,7 @@ func TestStarting(t *testing.T) {
 			t.Errorf("%s: HTTP %d, %v", path, status, header)
 		}
 		if body["ready"] != false || body["reason"] != said.Reason || body["waiting_for"] != said.For || body["node"] != "n1" || body["waiting_seconds"] != 60.0 ||
-			fmt.Sprint(body["unreachable"]) != fmt.Sprint(said.Unreachable) || (want == 503) != (body["error"] == "the node is starting: "+said.For) {
+			fmt.Sprint(body["unreachable"]) != fmt.Sprint(said.Unreachable) || (want == 503) != (body["error"] == "the node is starting and waits for: "+said.For) {
 			t.Errorf("%s: %v", path, body)
 		}
 	}

@@ -49,7 +49,7 @@ func startingHandler(now func() Starting) http.HandlerFunc {
 		default:
 			status = http.StatusServiceUnavailable
 			w.Header().Set("Retry-After", "1")
-			out.Error = "the node is starting: " + cmp.Or(s.For, s.Reason)
+			out.Error = "the node is starting and waits for: " + cmp.Or(s.For, s.Reason)
 		}
 		w.Header().Set(startingHeader, "true")
 		w.Header().Set("Content-Type", "application/json")

@@ -167,7 +167,7 @@ func (c *Control) farewell() error {
 	if c.leaving.Load() {
 		return ErrLeft
 	}
-	return fmt.Errorf("node %s: %w; started again it joins with an empty index", c.cfg.Self.Name, ErrRemoved)
+	return fmt.Errorf("node %s: %w; if restarted, it rejoins with an empty index", c.cfg.Self.Name, ErrRemoved)
 }
 
 // peers returns the other nodes by server id. Names may be taken twice, server ids are

@@ -28,7 +28,7 @@ type Founding struct {
 // was cut short is completed.
 func Found(ctx context.Context, log *raftlog.Log, gossip Gossip, f Founding) (string, error) {
 	if f.Join {
-		return "", fmt.Errorf("%w: this node was told to join one", ErrMayNotFound)
+		return "", fmt.Errorf("%w: this node was started with join", ErrMayNotFound)
 	}
 	for _, p := range gossip.Peers() {
 		// A folder that has been used is judged by what is in it, whoever is around.

@@ -67,12 +67,12 @@ func (c *Control) unfit(p gossip.Peer) string {
 	case p.Protocol != c.cfg.Protocol:
 		return fmt.Sprintf("it speaks protocol %d, this cluster %d: use the same version", p.Protocol, c.cfg.Protocol)
 	case p.ServerID == "" || p.Boot == 0 || p.Raft == "":
-		return "it does not say its server id, boot id or raft address"
+		return "it did not report its server ID, boot ID or Raft address"
 	case v.WasRemoved(p.ServerID, p.Boot):
 		return "this process was removed from the cluster: start it again to join with an empty index"
 	}
 	if m, ok := v.Member(p.Name); ok && m.ServerID != p.ServerID {
-		return fmt.Sprintf("the name %s belongs to another node: if this is the same machine after a lost disk, kvcluster remove %s at another node; else give this one another --name", p.Name, p.Name)
+		return fmt.Sprintf("the name %s belongs to another node: after a disk loss, run kvcluster remove %s at another node; otherwise choose another --name", p.Name, p.Name)
 	}
 	if i := slices.IndexFunc(v.Members, func(m state.Member) bool { return m.ServerID == p.ServerID && m.Name != p.Name }); i >= 0 {
 		return fmt.Sprintf("its data directory belongs to member %s", v.Members[i].Name)

@@ -67,7 +67,7 @@ func (c *Control) Leave(ctx context.Context, name string, progress func(Progress
 			return fmt.Errorf("leave of %s: %w", name, ErrRemoved)
 		case <-ctx.Done():
 			p := progressOf(v, name)
-			return fmt.Errorf("leave of %s goes on, %d partitions and %d sources are left: %w", name, p.Partitions, p.Sources, ctx.Err())
+			return fmt.Errorf("%s is still leaving, with %d partitions and %d streams left: %w", name, p.Partitions, p.Sources, ctx.Err())
 		}
 	}
 }
@@ -97,7 +97,7 @@ func (c *Control) Remove(ctx context.Context, name string, force bool) error {
 		return fmt.Errorf("remove: %w: %s", ErrNotMember, name)
 	}
 	if !force && c.seemsAlive(m) {
-		return fmt.Errorf("remove %s: %w: let it leave, or use --force (over HTTP ?force=true); one that was killed is found dead in seconds", name, ErrAlive)
+		return fmt.Errorf("remove %s: %w: use leave, or --force (?force=true over HTTP); a killed node is detected as dead within seconds", name, ErrAlive)
 	}
 	if len(c.View().Members) == 1 {
 		return fmt.Errorf("remove %s: %w: it is the only member; end its process instead", name, ErrMajority)

@@ -70,9 +70,9 @@ func (q Quorum) Lack() string {
 		if n := q.Needed - q.Alive; n < len(names) {
 			start = fmt.Sprintf("%d of %s", n, start)
 		}
-		return fmt.Sprintf("%d of %d voters can be reached and %d are needed: start %s again", q.Alive, q.Voters, q.Needed, start)
+		return fmt.Sprintf("no quorum (%d of %d voters are reachable, %d are needed): restart %s", q.Alive, q.Voters, q.Needed, start)
 	case !q.Led:
-		return "the log has no leader at the moment"
+		return "no Raft leader is elected"
 	}
 	return ""
 }
@@ -96,14 +96,14 @@ func (c *Control) Waiting() (reason, text string, missing []state.Member) {
 	case q.Voters > 0 && !q.Led:
 		return WaitingForLeader, "the voters to elect a leader", nil
 	case q.Voters > 0:
-		return WaitingForLeader, "the leader to take note of this process", nil
+		return WaitingForLeader, "the leader to acknowledge this node's restart", nil
 	case errors.Is(heard, raftlog.ErrNoLeader):
-		return WaitingForLeader, "a leader: the cluster has none at the moment. kvcluster status at one of its nodes says why; " +
-			"where all wait for this, the node that founded the cluster is gone: stop them all and start them again", nil
+		return WaitingForLeader, "a Raft leader to be elected (run kvcluster status on a member for the cause; " +
+			"if every node reports this, the bootstrap node is gone: restart all nodes)", nil
 	case heard != nil:
-		return WaitingForLeader, "an answer of the cluster: " + heard.Error(), nil
+		return WaitingForLeader, "a response from the cluster: " + heard.Error(), nil
 	case c.View().Index == 0:
-		return WaitingForLog, fmt.Sprintf("the cluster's log, which does not come through: can the others reach %s? (--host, --raft)", c.cfg.Self.Raft), nil
+		return WaitingForLog, fmt.Sprintf("the Raft log; check that other nodes can reach %s (--host, --raft)", c.cfg.Self.Raft), nil
 	}
-	return WaitingForLeader, "the leader to take this node in", nil
+	return WaitingForLeader, "the leader to admit this node", nil
 }

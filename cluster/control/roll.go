@@ -147,11 +147,11 @@ func (a *reply) busy() bool { return errors.Is(a.err, link.ErrBusy) }
 func (a *reply) lack(goal uint64) string {
 	switch {
 	case a.err != nil || a.status.ServerID != a.member.ServerID:
-		return fmt.Sprintf("nothing comes back from its link port, %s: is it blocked?", a.member.Link)
+		return fmt.Sprintf("its link port %s does not respond: check the firewall", a.member.Link)
 	case a.status.Applied >= goal:
 		return ""
 	case a.status.LowSpace:
-		return "it does not follow the log: its disk is full"
+		return "it does not apply the Raft log: its disk is full"
 	}
-	return "it does not follow the log"
+	return "it does not apply the Raft log"
 }

@@ -15,17 +15,17 @@ const Format = 1
 // is one of them, and its text says in a sentence or two what is wrong and what to do.
 var (
 	// ErrInUse: another process holds the folder.
-	ErrInUse = errors.New("data folder in use")
+	ErrInUse = errors.New("data directory in use")
 	// ErrReadOnly: the folder cannot be written.
-	ErrReadOnly = errors.New("data folder is read-only")
+	ErrReadOnly = errors.New("data directory is read-only")
 	// ErrNoSpace: the disk is full.
-	ErrNoSpace = errors.New("no space left for the data folder")
+	ErrNoSpace = errors.New("no space left for the data directory")
 	// ErrCorrupt: a file of the folder is damaged or missing.
 	ErrCorrupt = errors.New("data folder damaged")
 	// ErrFormat: another version of the program wrote the folder.
-	ErrFormat = errors.New("data folder of another version")
+	ErrFormat = errors.New("data directory of another version")
 	// ErrOtherNode: the folder belongs to another node or another cluster.
-	ErrOtherNode = errors.New("data folder of another node")
+	ErrOtherNode = errors.New("data directory of another node")
 	// ErrPath: there is no folder at the path, and none can be made.
 	ErrPath = errors.New("no data folder")
 	// ErrClosed: the folder has been closed.
@@ -109,7 +109,7 @@ func (c *Config) applyDefaults() {
 func (c Config) Validate() error {
 	var errs []error
 	if c.Dir == "" {
-		errs = append(errs, errors.New("disk: no data folder given"))
+		errs = append(errs, errors.New("disk: no data directory given"))
 	}
 	if c.LowAbove > 0 && c.LowAbove < c.LowBelow {
 		errs = append(errs, fmt.Errorf("disk: low space ends at %d bytes, below %d where it begins", c.LowAbove, c.LowBelow))

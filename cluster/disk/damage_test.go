@@ -78,7 +78,7 @@ func TestDamagedLog(t *testing.T) {
 				t.Fatal(err)
 			}
 			err = openUsed(t, cfg)
-			wantFault(t, err, ErrCorrupt, path, "Move the folder")
+			wantFault(t, err, ErrCorrupt, path, "Move the directory")
 			if after, err := os.ReadFile(path); err != nil || !bytes.Equal(before, after) {
 				t.Errorf("the damaged file was written to (%v)", err)
 			}
@@ -361,7 +361,7 @@ func TestDamagedSnapshots(t *testing.T) {
 				t.Fatal(err)
 			}
 			if !c.ok {
-				wantFault(t, err, ErrCorrupt, cfg.Dir, "Move the folder")
+				wantFault(t, err, ErrCorrupt, cfg.Dir, "Move the directory")
 			}
 		})
 	}
@@ -408,7 +408,7 @@ func TestValueThatChangesLater(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := g.GetUint64([]byte("LastVoteTerm"))
-		wantFault(t, err, ErrCorrupt, "LastVoteTerm", "Move the folder")
+		wantFault(t, err, ErrCorrupt, "LastVoteTerm", "Move the directory")
 	}
 }
 

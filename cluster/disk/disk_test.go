@@ -263,7 +263,7 @@ func TestDamagedIdentity(t *testing.T) {
 		kind   error
 		words  []string
 	}{
-		"empty":      {write(""), ErrCorrupt, []string{"identity.json", "is damaged", "Move the folder"}},
+		"empty":      {write(""), ErrCorrupt, []string{"identity.json", "is damaged", "Move the directory"}},
 		"zeros":      {write(strings.Repeat("\x00", 300)), ErrCorrupt, []string{"identity.json"}},
 		"half":       {func(raw []byte) []byte { return raw[:len(raw)/2] }, ErrCorrupt, []string{"identity.json"}},
 		"no node":    {write(`{"format":1}`), ErrCorrupt, []string{"identity.json"}},

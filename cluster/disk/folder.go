@@ -60,7 +60,7 @@ func OpenConfig(cfg Config) (*Folder, error) {
 	cfg.applyDefaults()
 	dir, err := filepath.Abs(cfg.Dir)
 	if err != nil {
-		return nil, fmt.Errorf("data folder %s: %w", cfg.Dir, err)
+		return nil, fmt.Errorf("data directory %s: %w", cfg.Dir, err)
 	}
 	cfg.Dir = dir
 	f := &Folder{cfg: cfg, log: cfg.Logger.With("component", "disk", "dir", dir)}
@@ -106,7 +106,7 @@ func (f *Folder) takeLock() error {
 	f.lock = lock
 	err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return newFault(ErrInUse, err, "The data folder %s is in use by another process%s. Stop that one, or give this node a folder of its own.",
+		return newFault(ErrInUse, err, "The data directory %s is in use by another process%s. Stop that process, or choose another --data.",
 			f.cfg.Dir, holder(lock))
 	}
 	if err != nil {
@@ -148,19 +148,19 @@ func (f *Folder) probe() error {
 func (f *Folder) explain(err error, what string) error {
 	switch {
 	case noSpace(err):
-		return newFault(ErrNoSpace, err, "No space is left on the disk of the data folder %s. Make room there and start the node again.", f.cfg.Dir)
+		return newFault(ErrNoSpace, err, "No space is left on the disk of the data directory %s. Free disk space and restart the node.", f.cfg.Dir)
 	case errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS):
-		return newFault(ErrReadOnly, err, "The data folder %s cannot %s (%v). Give the user of this process the right to write there, or name another folder.",
+		return newFault(ErrReadOnly, err, "The data directory %s cannot %s (%v). Grant this user write permission, or choose another --data.",
 			f.cfg.Dir, what, reason(err))
 	case errors.Is(err, syscall.ENOTDIR) || errors.Is(err, syscall.EEXIST):
-		return newFault(ErrPath, err, "%s is no folder, or something in its path is none. Name another data folder.", f.cfg.Dir)
+		return newFault(ErrPath, err, "%s or one of its parents is not a directory. Choose another --data.", f.cfg.Dir)
 	}
-	return fmt.Errorf("data folder %s cannot %s: %w", f.cfg.Dir, what, err)
+	return fmt.Errorf("data directory %s cannot %s: %w", f.cfg.Dir, what, err)
 }
 
 // damaged is the error of a file that cannot be trusted.
 func (f *Folder) damaged(file string, cause error, how string, args ...any) error {
-	return newFault(ErrCorrupt, cause, "%s %s. Move the folder %s away, have the cluster forget this node (kvcluster remove %s), and join it again with an empty folder.",
+	return newFault(ErrCorrupt, cause, "%s %s. Move the directory %s away, run kvcluster remove %s on another node, and rejoin with an empty directory.",
 		f.path(file), fmt.Sprintf(how, args...), f.cfg.Dir, f.nameOr("NAME"))
 }
 
@@ -207,7 +207,7 @@ func (f *Folder) Close() error {
 		err = errors.Join(err, f.lock.Close())
 	}
 	if err != nil {
-		return fmt.Errorf("close data folder %s: %w", f.cfg.Dir, err)
+		return fmt.Errorf("close data directory %s: %w", f.cfg.Dir, err)
 	}
 	return nil
 }

@@ -51,7 +51,7 @@ func (g *guard) StoreLog(log *raft.Log) error { return g.StoreLogs([]*raft.Log{l
 // as soon as only the reserve is left; a leader steps down then.
 func (g *guard) StoreLogs(logs []*raft.Log) error {
 	if g.folder.reserved() {
-		return newFault(ErrNoSpace, nil, "No space is left on the disk of the data folder %s: the rest is kept for raft's term and vote. Make room there.", g.folder.cfg.Dir)
+		return newFault(ErrNoSpace, nil, "No space is left on the disk of the data directory %s: the remainder is reserved for the Raft term and vote. Free disk space.", g.folder.cfg.Dir)
 	}
 	sealed := make([]*raft.Log, len(logs))
 	copies := make([]raft.Log, len(logs))

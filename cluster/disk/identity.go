@@ -45,7 +45,7 @@ func (f *Folder) Identity() Identity {
 func (f *Folder) SetName(name string) error {
 	return f.change(func(id *Identity) error {
 		if id.Name != "" && id.Name != name {
-			return newFault(ErrOtherNode, nil, "The data folder %s belongs to the node %q, and this node is called %q. Start it under its own name, or give %q a folder of its own.",
+			return newFault(ErrOtherNode, nil, "The data directory %s belongs to the node %q, but this node is named %q. Use the original --name, or give %q its own directory.",
 				f.cfg.Dir, id.Name, name, name)
 		}
 		id.Name = name
@@ -58,7 +58,7 @@ func (f *Folder) SetName(name string) error {
 func (f *Folder) SetClusterID(cluster string) error {
 	return f.change(func(id *Identity) error {
 		if id.ClusterID != "" && id.ClusterID != cluster {
-			return newFault(ErrOtherNode, nil, "The data folder %s belongs to the cluster %s, not to %s. Use an empty folder to join another cluster.",
+			return newFault(ErrOtherNode, nil, "The data directory %s belongs to the cluster %s, not to %s. Use an empty data directory to join another cluster.",
 				f.cfg.Dir, id.ClusterID, cluster)
 		}
 		id.ClusterID = cluster
@@ -74,7 +74,7 @@ func (f *Folder) change(fn func(*Identity) error) error {
 
 func (f *Folder) changeLocked(fn func(*Identity) error) error {
 	if f.mu.closed {
-		return fmt.Errorf("data folder %s: %w", f.cfg.Dir, ErrClosed)
+		return fmt.Errorf("data directory %s: %w", f.cfg.Dir, ErrClosed)
 	}
 	id := f.mu.id
 	if err := fn(&id); err != nil {

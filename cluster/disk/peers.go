@@ -23,7 +23,7 @@ func (f *Folder) Peers() []string {
 		err = json.Unmarshal(raw, &addrs)
 	}
 	if err != nil {
-		f.log.Warn("remembered peers cannot be read; the seeds must do", "file", f.path(peersFile), "err", err)
+		f.log.Warn("cannot read the saved peers; using only the seeds", "file", f.path(peersFile), "err", err)
 		return nil
 	}
 	return addrs[:min(len(addrs), maxPeers)]

@@ -61,10 +61,10 @@ func (f *Folder) checkSpace() {
 	switch low := f.space.low.Load(); {
 	case !low && free < f.cfg.LowBelow:
 		f.space.low.Store(true)
-		f.log.Warn("little space is left on the disk; this node gives leadership up until there is more", "free", free, "want", f.cfg.LowAbove)
+		f.log.Warn("disk space is low; this node avoids leadership until space is freed", "free", free, "want", f.cfg.LowAbove)
 	case low && free >= f.cfg.LowAbove:
 		f.space.low.Store(false)
-		f.log.Info("there is space on the disk again", "free", free)
+		f.log.Info("disk space has recovered", "free", free)
 	}
 }
 
@@ -125,6 +125,6 @@ func (f *Folder) giveUpBallast() bool {
 		return false
 	}
 	f.space.ballast.gone = true
-	f.log.Error("the disk is full; the ballast was given up so that raft can write its term", "bytes", f.cfg.Ballast)
+	f.log.Error("the disk is full; deleted the ballast file so that Raft can write its term", "bytes", f.cfg.Ballast)
 	return true
 }

@@ -102,7 +102,7 @@ func TestFullDiskSparesTheTerm(t *testing.T) {
 				t.Fatalf("ballast of %d bytes", got)
 			}
 			s.fail(syscall.ENOSPC)
-			wantFault(t, g.StoreLogs(entries(1, 2)), ErrNoSpace, f.Dir(), "Make room")
+			wantFault(t, g.StoreLogs(entries(1, 2)), ErrNoSpace, f.Dir(), "Free disk space")
 			if ballastSize(t, f) == 0 {
 				t.Fatal("the ballast was given up for an entry")
 			}
@@ -181,7 +181,7 @@ func TestLowSpaceAndReserve(t *testing.T) {
 		at(320*mib, false)
 		at(300*mib, false)
 		at(10*mib, true)
-		wantFault(t, s.Log.StoreLogs(entries(1, 1)), ErrNoSpace, "kept for raft's term")
+		wantFault(t, s.Log.StoreLogs(entries(1, 1)), ErrNoSpace, "reserved for the Raft term")
 		if err := s.Stable.SetUint64([]byte("CurrentTerm"), 3); err != nil {
 			t.Errorf("term: %v", err)
 		}
@@ -265,7 +265,7 @@ func TestRealFullDisk(t *testing.T) {
 	last := uint64(100) // bbolt has some free pages for more
 	for ; last < 10000; last++ {
 		if err := s.Log.StoreLogs(entries(last+1, last+1)); err != nil {
-			wantFault(t, err, ErrNoSpace, cfg.Dir, "Make room")
+			wantFault(t, err, ErrNoSpace, cfg.Dir, "Free disk space")
 			break
 		}
 	}
@@ -363,7 +363,7 @@ func TestReadOnlyFolder(t *testing.T) {
 // wantReadOnly does not end the test: it may run on a goroutine of its own.
 func wantReadOnly(t *testing.T, err error, dir string) {
 	t.Helper()
-	if !errors.Is(err, ErrReadOnly) || !strings.Contains(err.Error(), dir) || !strings.HasSuffix(err.Error(), "or name another folder.") {
+	if !errors.Is(err, ErrReadOnly) || !strings.Contains(err.Error(), dir) || !strings.HasSuffix(err.Error(), "or choose another --data.") {
 		t.Errorf("error is %v", err)
 	}
 }

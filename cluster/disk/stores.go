@@ -38,7 +38,7 @@ func (f *Folder) Stores() (raftlog.Stores, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.mu.closed {
-		return raftlog.Stores{}, fmt.Errorf("data folder %s: %w", f.cfg.Dir, ErrClosed)
+		return raftlog.Stores{}, fmt.Errorf("data directory %s: %w", f.cfg.Dir, ErrClosed)
 	}
 	if f.mu.stores == nil {
 		s, err := f.openStores()
@@ -111,7 +111,7 @@ func (f *Folder) explainBolt(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, berrors.ErrTimeout):
-		return newFault(ErrInUse, err, "%s is held by another program, perhaps a tool that looks into it. Stop that one and start the node again.", f.path(logFile))
+		return newFault(ErrInUse, err, "%s is locked by another program. Stop that program and restart the node.", f.path(logFile))
 	case noSpace(err) || os.IsPermission(err):
 		return f.explain(err, "be written")
 	}

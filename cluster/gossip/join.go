@@ -55,9 +55,9 @@ func (g *Gossip) join(ctx context.Context, addrs []string, strict bool) (int, er
 	if len(found) == 0 {
 		switch {
 		case len(errs) == 0 && self:
-			errs = append(errs, fault(ErrNobody, "Only this node itself answers at %s. Give the address of another node.", strings.Join(addrs, ", ")))
+			errs = append(errs, fault(ErrNobody, "Only this node responds at %s. Give the address of another node.", strings.Join(addrs, ", ")))
 		case len(errs) == 0:
-			errs = append(errs, fault(ErrNobody, "There is no address to join at. Give the address of a node of the cluster."))
+			errs = append(errs, fault(ErrNobody, "No address to join. Give the gossip address of a cluster member."))
 		}
 		return 0, errors.Join(errs...)
 	}
@@ -200,7 +200,7 @@ func (g *Gossip) examine(t target, strict bool) (Meta, error) {
 	other := reply.self
 	if otherCluster(cluster, other) { // where a name that is taken is no matter of this one
 		g.noteStranger(other)
-		return other, fault(ErrOtherCluster, "The node %q at %s belongs to the cluster %s, and this node to %s. Join with an empty data folder, or at a node of this node's cluster.",
+		return other, fault(ErrOtherCluster, "The node %q at %s belongs to the cluster %s, and this node to %s. Use an empty data directory, or join a member of this node's cluster.",
 			other.Name, t, other.ClusterID, cluster)
 	}
 	if err := rivalry(own, other, t.String()); err != nil {
@@ -250,7 +250,7 @@ func rivalry(own, other Meta, at string) error {
 	case other.ServerID == own.ServerID && other.Boot == own.Boot:
 		return errSelf
 	case other.ServerID == own.ServerID:
-		return fault(ErrIdentityInUse, "Another process with the identity of this node (server id %s) runs at %s: its data folder was copied. Stop one of the two and give it an empty data folder.",
+		return fault(ErrIdentityInUse, "Another process with the identity of this node (server id %s) runs at %s: its data directory was copied. Stop one of the two and give it an empty data directory.",
 			own.ServerID, at)
 	case other.Name == own.Name:
 		return fault(ErrNameInUse, "The name %q is in use by the node at %s, which is alive. Give this node another name, or stop that one.", own.Name, at)
@@ -298,9 +298,9 @@ func (g *Gossip) greet(t target) (greeting, error) {
 	}
 	var timeout net.Error
 	if errors.As(err, &timeout) && timeout.Timeout() {
-		return greeting{}, fault(ErrNobody, "What listens at %s does not answer within %v. Check that it is a node's gossip port and that the node is well.", t, g.cfg.DialTimeout)
+		return greeting{}, fault(ErrNobody, "The listener at %s did not respond within %v. Check that it is the gossip port of a healthy node.", t, g.cfg.DialTimeout)
 	}
-	return greeting{}, fault(ErrNotGossip, "What listens at %s is no gossip port of kvcluster. Check the port: HTTP, link and Raft have others.", t)
+	return greeting{}, fault(ErrNotGossip, "%s is not a kvcluster gossip port. Use the node's --gossip port (default 7946), not its HTTP, link or Raft port.", t)
 }
 
 func unreachable(t target, err error, waited time.Duration) error {
@@ -308,7 +308,7 @@ func unreachable(t target, err error, waited time.Duration) error {
 	if errors.As(err, &timeout) && timeout.Timeout() {
 		return fault(ErrNobody, "%s does not answer within %v. Check the address and the firewall.", t, waited)
 	}
-	return fault(ErrNobody, "Nobody listens at %s (%v). Check that the node runs and that this is its gossip port.", t, reason(err))
+	return fault(ErrNobody, "Cannot connect to %s (%v). Check that the node is running and that this is its gossip port.", t, reason(err))
 }
 
 // judge turns an answer that is no welcome into an error.
@@ -317,7 +317,7 @@ func (g *Gossip) judge(t target, reply *greeting) error {
 		return fault(ErrOtherProtocol, "The node at %s speaks version %d of the gossip, and this node %d. Run the same release on all nodes.", t, reply.version, greetingVersion)
 	}
 	if !reply.answer {
-		return fault(ErrNotGossip, "What listens at %s is no gossip port of kvcluster. Check the port: HTTP, link and Raft have others.", t)
+		return fault(ErrNotGossip, "%s is not a kvcluster gossip port. Use the node's --gossip port (default 7946), not its HTTP, link or Raft port.", t)
 	}
 	v := reply.verdict
 	if v == welcome && reply.label != g.cfg.Label {
@@ -333,7 +333,7 @@ func (g *Gossip) judge(t target, reply *greeting) error {
 	case welcome:
 		return nil
 	case otherLabel:
-		return fault(ErrOtherLabel, "The node at %s has the cluster label %q, and this node %q. Use the same label, or another address.", t, reply.label, g.cfg.Label)
+		return fault(ErrOtherLabel, "The node at %s has the cluster label %q, but this node has %q. Use the same --cluster, or another address.", t, reply.label, g.cfg.Label)
 	case needsKey:
 		return fault(ErrWrongKey, "The gossip at %s is encrypted, and this node has no key. Give it the key of the cluster.", t)
 	case hasNoKey:
@@ -341,7 +341,7 @@ func (g *Gossip) judge(t target, reply *greeting) error {
 	case wrongKey:
 		return fault(ErrWrongKey, "The node at %s has another gossip key than this node. Use the same key on all nodes.", t)
 	}
-	return fault(ErrOtherProtocol, "The node at %s and this node do not understand each other. Run the same release on all nodes.", t)
+	return fault(ErrOtherProtocol, "The gossip handshake with %s failed. Run the same release on all nodes.", t)
 }
 
 // dial opens a stream without memberlist's label.

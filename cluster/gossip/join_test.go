@@ -137,9 +137,9 @@ func TestJoinNobody(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		n := w.start(1)
 		join := func(addrs ...string) error { return n.Join(t.Context(), addrs) }
-		wantTold(t, join(addrOf(9)), ErrNobody, addrOf(9), "Nobody listens", "refused")
-		wantTold(t, join(), ErrNobody, "no address")
-		wantTold(t, join(addrOf(1)), ErrNobody, "Only this node itself", addrOf(1))
+		wantTold(t, join(addrOf(9)), ErrNobody, addrOf(9), "Cannot connect", "refused")
+		wantTold(t, join(), ErrNobody, "No address")
+		wantTold(t, join(addrOf(1)), ErrNobody, "Only this node", addrOf(1))
 		w.net.Cut(addrOf(1), addrOf(8))
 		begin := time.Now()
 		wantTold(t, join(addrOf(8)), ErrNobody, addrOf(8), "does not answer within 2s", "firewall")
@@ -212,7 +212,7 @@ func TestJoinNoGossipPort(t *testing.T) {
 					_, _ = conn.Write([]byte(serve))
 					conn.Close()
 				}()
-				wantTold(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNotGossip, addrOf(5), "Check the port")
+				wantTold(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNotGossip, addrOf(5), "not its HTTP")
 				go func() { // takes the stream and says nothing
 					conn := <-other.StreamCh()
 					buf := make([]byte, 1024)
@@ -220,7 +220,7 @@ func TestJoinNoGossipPort(t *testing.T) {
 						_, err = conn.Read(buf)
 					}
 				}()
-				wantTold(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNobody, addrOf(5), "does not answer")
+				wantTold(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNobody, addrOf(5), "did not respond")
 			})
 		})
 	}

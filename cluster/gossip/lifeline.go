@@ -108,7 +108,7 @@ func (g *Gossip) revive() {
 	_, limit := g.Detection()
 	for _, n := range list.Members() {
 		if g.table.deadFor(n.Name) > 2*limit {
-			g.log.tell(slog.LevelWarn, "revived "+n.Name, "a node refuses connections, and is alive: does a firewall let its gossip port through?", "at", n.Address())
+			g.log.tell(slog.LevelWarn, "revived "+n.Name, "a live node refuses connections; check that the firewall allows its gossip port", "at", n.Address())
 			(&delegate{g}).NotifyUpdate(n)
 		}
 	}

@@ -87,7 +87,7 @@ func (m Meta) tooLong(size int) error {
 			longest, what = len(c.s), c.what
 		}
 	}
-	return fault(ErrTooLong, "What the node %s says about itself takes %d bytes, and %d fit into one packet. Shorten its %s (%d bytes).",
+	return fault(ErrTooLong, "The metadata of node %s takes %d bytes, but a gossip packet allows %d. Shorten its %s (%d bytes).",
 		shorten(m.Name), size, MetaMaxSize, what, longest)
 }
 

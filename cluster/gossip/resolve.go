@@ -89,7 +89,7 @@ func (c Config) listen(logger *log.Logger) (t memberlist.NodeAwareTransport, ip 
 		return nil, "", 0, err
 	}
 	if bind.Addr() == netip.IPv6Unspecified() && ip == "" {
-		return nil, "", 0, fault(ErrBind, "The gossip is bound to all addresses, and which one others reach is not known. Give an advertise address.")
+		return nil, "", 0, fault(ErrBind, "Gossip is bound to all interfaces, so its advertise address is unknown. Set --host.")
 	}
 	nt, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
 		BindAddrs: []string{bind.Addr().String()}, BindPort: int(bind.Port()), Logger: logger,
@@ -139,7 +139,7 @@ func (c Config) advertise() (ip string, port int, err error) {
 		return "", 0, err
 	}
 	if a.Addr().IsUnspecified() {
-		return "", 0, fault(ErrBind, "The advertise address %s is no address that others can reach. Give the one of this machine.", c.Advertise)
+		return "", 0, fault(ErrBind, "Other nodes cannot reach the advertise address %s. Set --host to an address of this machine.", c.Advertise)
 	}
 	return a.Addr().String(), int(a.Port()), nil
 }

@@ -28,7 +28,7 @@ func (g *Gossip) noteStranger(m Meta) {
 		return
 	}
 	_, cluster := g.table.own()
-	g.log.tell(slog.LevelWarn, "stranger "+m.ServerID, "another cluster runs under the label of this one; its nodes are not joined",
+	g.log.tell(slog.LevelWarn, "stranger "+m.ServerID, "another cluster uses this cluster's name; ignoring its nodes",
 		"label", g.cfg.Label, "its_node", m.Name, "its_http", m.HTTP, "its_cluster", m.ClusterID, "cluster", cluster)
 }
 

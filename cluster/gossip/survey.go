@@ -25,7 +25,7 @@ func (g *Gossip) Survey(ctx context.Context, addrs []string) (found []Meta, err 
 		default:
 			at = sameFamily(at)
 			if len(at) > 1 {
-				errs = append(errs, fault(ErrUnresolved, "%s stands for several addresses (%s). Name every node by itself.", addr, strings.Join(at, ", ")))
+				errs = append(errs, fault(ErrUnresolved, "%s resolves to several addresses (%s). List each node separately.", addr, strings.Join(at, ", ")))
 			}
 			for _, a := range at {
 				if !g.isOwn(a) && !slices.ContainsFunc(targets, func(t target) bool { return t.address == a }) {

@@ -45,7 +45,7 @@ func (m *Member) awaitMembership(ctx context.Context) error {
 			for _, x := range missing {
 				args = append(args, x.Name, x.Raft)
 			}
-			m.log.Warn("this node does not serve yet: it waits", args...)
+			m.log.Warn("this node does not serve yet", args...)
 		}
 		select {
 		case err := <-done:
@@ -127,9 +127,9 @@ func (m *Member) Withdraw(ctx context.Context) bool {
 	if m.entry.CompareAndSwap(outside, ended) || m.entry.Load() != joining {
 		return false
 	}
-	m.log.Info("this node was joining for the first time: that is taken back")
+	m.log.Info("cancelling this node's interrupted first join")
 	if err := m.control.Withdraw(ctx); err != nil {
-		m.log.Warn("the joining of this node cannot be taken back", "error", err)
+		m.log.Warn("cannot cancel this node's join", "error", err)
 		return false
 	}
 	return true

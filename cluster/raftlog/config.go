@@ -23,7 +23,7 @@ var (
 	// the same id.
 	ErrUnknownOutcome = errors.New("outcome not known")
 	// ErrFounded: a node with data cannot found a cluster.
-	ErrFounded = errors.New("this data folder already belongs to a cluster")
+	ErrFounded = errors.New("this data directory already belongs to a cluster")
 )
 
 // Stores are where raft keeps its things. Package cluster/disk opens them in a folder;

@@ -15,14 +15,14 @@ import (
 
 type membersCmd struct {
 	serverFlags
-	JSON bool `help:"Print JSON, as GET /members answers." name:"json"`
+	JSON bool `help:"Print the response of GET /members." name:"json"`
 }
 
 // Help shows the use in scripts.
 func (membersCmd) Help() string {
-	return `A node has PARTITIONS of the index and answers for those that are READY. SOURCES are the
-workers' streams that it reads for all. Most of the voters, the leader among them, have to
-be alive for anything to be decided; a follower has no vote.
+	return `PARTITIONS counts a node's replicas, READY those in sync, and SOURCES the engine streams that
+it ingests. Registrations and failover need a quorum of voters. The role follower is a
+Raft non-voter.
 
 Examples:
   kvcluster members
@@ -45,7 +45,7 @@ func (c *membersCmd) Run(a *app) error {
 	}
 	var ms []api.Member
 	if err := json.Unmarshal(raw, &ms); err != nil {
-		return fmt.Errorf("the answer of /members is not what was expected: %w", err)
+		return fmt.Errorf("unexpected response from /members: %w", err)
 	}
 	t := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "NAME\tSTATE\tROLE\tPARTITIONS\tREADY\tSOURCES\tZONE\tHTTP\tVERSION")
@@ -79,18 +79,16 @@ func orDash(s string) string {
 
 type leaveCmd struct {
 	serverFlags
-	Name   string        `arg:"" help:"Member that is to give away what it has and go."`
-	Wait   time.Duration `help:"Wait for so long until it is gone; the leave goes on afterwards." default:"10m"`
-	NoWait bool          `help:"Return as soon as the cluster knows."`
-	JSON   bool          `help:"Print the outcome as JSON, and how far it is to standard error." name:"json"`
+	Name   string        `arg:"" help:"Live member to drain and remove."`
+	Wait   time.Duration `help:"Maximum time to wait. The leave continues after a timeout." default:"10m"`
+	NoWait bool          `help:"Return as soon as the leave is committed."`
+	JSON   bool          `help:"Print the outcome as JSON. Progress goes to standard error." name:"json"`
 }
 
 // Help says what happens.
 func (leaveCmd) Help() string {
-	return `The member's partitions are copied to others and its worker streams are read elsewhere;
-then it is no member any more and its process ends by itself. Nothing is lost by it: in the
-moment in which others take over, answers may say that they are partial. A dead member can
-give nothing away: use remove.
+	return `The node's process exits once it is drained. No data is lost, but responses may be partial
+while its streams are reassigned. For a dead node, use remove.
 
 Examples:
   kvcluster leave n3
@@ -118,7 +116,7 @@ func (c *leaveCmd) Run(a *app) error {
 		return about("leave of "+c.Name, err)
 	}
 	if c.NoWait {
-		return c.outcome(a, "leaving", c.Name+" leaves. See how far it is: kvcluster members")
+		return c.outcome(a, "leaving", c.Name+" is leaving; kvcluster members shows the progress")
 	}
 	steps := a.stdout
 	if c.JSON {
@@ -133,7 +131,7 @@ func (c *leaveCmd) Run(a *app) error {
 		case err == nil:
 			line := fmt.Sprintf("%s still has %d partitions and %d sources", c.Name, m.Partitions, m.Sources)
 			if !m.Alive && m.Partitions+m.Sources > 0 {
-				line += ", and has died: others make its copies from what they have"
+				line += ", and has died: its replicas are rebuilt from the other nodes"
 			}
 			if line != last {
 				fmt.Fprintln(steps, line)
@@ -142,10 +140,10 @@ func (c *leaveCmd) Run(a *app) error {
 		case !errors.Is(err, client.ErrNoServer) || a.ctx.Err() != nil:
 			return err
 		default:
-			return fmt.Errorf("leave of %s goes on, but no member answers here any more (give --server another address): %w", c.Name, err)
+			return fmt.Errorf("%s is still leaving, but no member responds (set --server to another node): %w", c.Name, err)
 		}
 		if time.Now().After(end) {
-			return fmt.Errorf("leave of %s goes on; after %v %s", c.Name, c.Wait, last)
+			return fmt.Errorf("%s is still leaving after %v: %s", c.Name, c.Wait, last)
 		}
 		select {
 		case <-a.ctx.Done():
@@ -217,18 +215,17 @@ func memberPath(name string) (string, error) {
 
 type removeCmd struct {
 	serverFlags
-	Name  string `arg:"" help:"Member that is gone for good."`
-	Force bool   `help:"Also when it seems to be alive: what only it holds is lost."`
+	Name  string `arg:"" help:"Dead member to remove."`
+	Force bool   `help:"Remove a member that appears alive. Data without another replica is lost."`
 	JSON  bool   `help:"Print the outcome as JSON." name:"json"`
 }
 
 // Help says when to use it.
 func (removeCmd) Help() string {
-	return `Declares a dead member gone: others make its copies and read its streams at once, without
-waiting for the grace period. For a member that is alive use leave.
+	return `Rebuilds a dead node's replicas on other nodes without waiting for the grace period. For a
+live node, use leave.
 
-This keeps nobody out: a node that is started again with its old folder, by hand or by what
-watches over the process, joins again and starts empty. Stop it for good first.
+Removal is not a ban: a restarted node rejoins with an empty index. Disable its service first.
 
 Examples:
   kvcluster remove n3`
@@ -250,5 +247,5 @@ func (c *removeCmd) Run(a *app) error {
 	if err := cl.Delete(a.ctx, path, nil); err != nil {
 		return about("remove "+c.Name, err)
 	}
-	return memberOutcome(a, c.JSON, c.Name, "removed", c.Name+" is no member any more; what it had is being copied elsewhere (kvcluster shards)")
+	return memberOutcome(a, c.JSON, c.Name, "removed", c.Name+" was removed; its replicas are being rebuilt on other nodes (see kvcluster shards)")
 }

@@ -59,7 +59,7 @@ func (c *queryCmd) Run(a *app) error {
 		return c.explain(a, cl, body)
 	}
 	if c.Instance != "" {
-		return fmt.Errorf("%w: --instance goes with --explain", errUsage)
+		return fmt.Errorf("%w: --instance requires --explain", errUsage)
 	}
 	var raw json.RawMessage
 	if err := cl.Post(a.ctx, path, body, &raw); err != nil {
@@ -74,7 +74,7 @@ func (c *queryCmd) Run(a *app) error {
 	}
 	var ans api.Scores
 	if err := json.Unmarshal(raw, &ans); err != nil {
-		return fmt.Errorf("the answer of %s is not what was expected: %w", path, err)
+		return fmt.Errorf("unexpected response from %s: %w", path, err)
 	}
 	return printScores(a.stdout, ans, p.length)
 }
@@ -100,7 +100,7 @@ func known(a *app, cl *client.Client) string {
 	if more := len(names) - maxMissing; more > 0 {
 		names = append(names[:maxMissing], fmt.Sprintf("and %d more", more))
 	}
-	return "there are workers of: " + strings.Join(names, ", ")
+	return "registered models: " + strings.Join(names, ", ")
 }
 
 func (c *queryCmd) explain(a *app, cl *client.Client, body map[string]any) error {
@@ -175,14 +175,14 @@ func printMissing(w io.Writer, missing []string) {
 
 func printScores(w io.Writer, ans api.Scores, given int) error {
 	if ans.Partial {
-		fmt.Fprintln(w, "PARTIAL: this is missing")
+		fmt.Fprintln(w, "PARTIAL: scores may be too low; missing:")
 		printMissing(w, ans.Missing)
 	}
 	if ans.Stale {
 		fmt.Fprintln(w, "STALE: the node cannot confirm that its shard map is current")
 	}
 	if len(ans.Instances) == 0 {
-		_, err := fmt.Fprintf(w, "no worker holds the beginning of these %d tokens, or they are less than one block (kvcluster query --explain --instance ID says why for one worker)\n", given)
+		_, err := fmt.Fprintf(w, "no worker holds the beginning of these %d tokens, or they are less than one block (add --explain --instance ID to see why)\n", given)
 		return err
 	}
 	names := make([]string, 0, len(ans.Instances))

@@ -10,14 +10,13 @@ import (
 
 type snapshotCmd struct {
 	serverFlags
-	JSON bool `help:"Print JSON, as POST /snapshot answers." name:"json"`
+	JSON bool `help:"Print the response of POST /snapshot." name:"json"`
 }
 
 // Help says what a snapshot is for.
 func (snapshotCmd) Help() string {
-	return `Writes what the node holds to its data folder. It does so by itself too, every
---snapshot-every and when it is stopped. A cluster whose nodes are all started again
-goes on with what they have written, as far as engines can replay what came since.
+	return `Nodes also write a snapshot every --snapshot-every and at shutdown. After a full restart,
+the cluster loads its snapshots and replays newer events from the engines.
 
 Examples:
   kvcluster snapshot
@@ -41,7 +40,7 @@ func (c *snapshotCmd) Run(a *app) error {
 	}
 	var s api.Snapshot
 	if err := json.Unmarshal(raw, &s); err != nil {
-		return fmt.Errorf("the answer of /snapshot is not what was expected: %w", err)
+		return fmt.Errorf("unexpected response from /snapshot: %w", err)
 	}
 	fmt.Fprintf(a.stdout, "%s: %s bytes in %.2f s: %d slots, %d copies, %s held blocks",
 		s.Path, live.Count(float64(s.Bytes)), s.Seconds, s.Slots, s.Copies, live.Count(float64(s.Blocks)))

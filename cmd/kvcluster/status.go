@@ -11,7 +11,7 @@ import (
 
 type statusCmd struct {
 	serverFlags
-	JSON bool `help:"Print JSON, as GET /status answers." name:"json"`
+	JSON bool `help:"Print the response of GET /status." name:"json"`
 }
 
 // Help shows the use in scripts.

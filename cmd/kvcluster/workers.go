@@ -15,7 +15,7 @@ import (
 
 // serverFlags are the flags of every command that talks to a node.
 type serverFlags struct {
-	Server  string        `help:"Address of a node, or of several with commas: the next one is asked when one does not answer." default:"http://127.0.0.1:8090" short:"s"`
+	Server  string        `help:"HTTP address of a node, or a comma-separated list to try in order." default:"http://127.0.0.1:8090" short:"s"`
 	Timeout time.Duration `help:"Give up after this time." default:"30s"`
 }
 
@@ -43,13 +43,13 @@ type unregisterCmd struct {
 	Instance string  `arg:"" help:"Worker id."`
 	Model    string  `help:"Model name." required:"" short:"m"`
 	Group    string  `help:"Routing group; needed with --rank." short:"g"`
-	Rank     *uint32 `help:"Only this rank; the last rank takes the worker with it." short:"r"`
-	JSON     bool    `help:"Print the node's answer as JSON." name:"json"`
+	Rank     *uint32 `help:"Unregister only this rank. Removing the last rank removes the worker." short:"r"`
+	JSON     bool    `help:"Print the response as JSON." name:"json"`
 }
 
 // Help shows the two uses.
 func (unregisterCmd) Help() string {
-	return `Without --rank the whole worker goes.
+	return `Without --rank, all ranks of the worker are unregistered.
 
 Examples:
   kvcluster unregister 7 --model llama-3
@@ -63,7 +63,7 @@ func (c *unregisterCmd) Run(a *app) error {
 		return err
 	}
 	if c.Rank != nil && c.Group == "" {
-		return fmt.Errorf("%w: --rank needs --group (without a group the whole worker would go)", errUsage)
+		return fmt.Errorf("%w: --rank needs --group (otherwise all ranks would be unregistered)", errUsage)
 	}
 	body := map[string]any{"instance_id": instanceID(c.Instance), "model_name": c.Model}
 	if c.Group != "" {
@@ -88,13 +88,13 @@ type workersCmd struct {
 	serverFlags
 	Model string `help:"Only this model." short:"m"`
 	Group string `help:"Only this routing group." short:"g"`
-	JSON  bool   `help:"Print JSON, as GET /workers answers." name:"json"`
+	JSON  bool   `help:"Print the response of GET /workers." name:"json"`
 }
 
 // Help shows the filters.
 func (workersCmd) Help() string {
-	return `One line a rank. STATUS is active when all is well, pending until the stream is connected,
-buffering or catching_up while lost batches are fetched again, paused, or failed.
+	return `Prints one line per rank. STATUS is pending (not connected), catching_up (replaying missed
+batches), active, paused or failed.
 
 Examples:
   kvcluster workers
@@ -120,7 +120,7 @@ func (c *workersCmd) Run(a *app) error {
 	}
 	var ws []api.Worker
 	if err := json.Unmarshal(raw, &ws); err != nil {
-		return fmt.Errorf("the answer of /workers is not what was expected: %w", err)
+		return fmt.Errorf("unexpected response from /workers: %w", err)
 	}
 	if len(ws) == 0 && (c.Model != "" || c.Group != "") {
 		_, err := fmt.Fprintln(a.stdout, "no worker of that model and group is registered")
@@ -137,7 +137,7 @@ func (c *workersCmd) Run(a *app) error {
 			l := w.Listeners[rank]
 			remark := l.LastError
 			if remark == "" && len(l.Warnings) == 0 && l.Status == "pending" {
-				remark = "not connected: no publisher listens there, or the node that reads it does not answer (kvcluster status)"
+				remark = "not connected: the publisher is down, or the ingest node is unreachable (see kvcluster status)"
 			}
 			if l.Replay == "" {
 				l.Warnings = append(l.Warnings, "no replay endpoint")

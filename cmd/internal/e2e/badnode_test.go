@@ -182,8 +182,8 @@ func TestClusterBadDays(t *testing.T) {
 		{"the name of a member", 1, []string{`"n2"`, "another name"}, join(c.seed, "s3", "--name", "n2")},
 		{"the folder of that attempt, under a name that is free, and another mistake", 1, []string{"label", `"other"`}, join(c.seed, "s3", "--cluster", "other")},
 		{"an address that resolves to nothing", 1, []string{"no-such-host.invalid"}, join("no-such-host.invalid:7946", "s4")},
-		{"an address where nobody is", 1, []string{nobody, "Nobody listens"}, join(nobody, "s5")},
-		{"the HTTP port instead of that of the membership", 1, []string{"no gossip port"}, join(serves, "s6")},
+		{"an address where nobody is", 1, []string{nobody, "Cannot connect"}, join(nobody, "s5")},
+		{"the HTTP port instead of that of the membership", 1, []string{"not a kvcluster gossip port"}, join(serves, "s6")},
 		{"nodes of another version", 1, []string{fmt.Sprint("protocol version ", member.Protocol+1), "v9.9.9", "same release"}, join(later, "s7")},
 		{"nodes whose clock is an hour ahead", 1, []string{"clock", "behind", "NTP"}, join(ahead, "s8")},
 		{"the HTTP port of another node", 1, []string{serves, "port in use"}, join(c.seed, "s9", "--listen", serves)},
@@ -193,9 +193,9 @@ func TestClusterBadDays(t *testing.T) {
 		{"the folder of a member that runs", 1, []string{"in use by another process"}, join(c.seed, "n2")},
 		{"the folder of another member", 1, []string{`the node "n2"`, `"s13"`}, join(c.seed, "s13", "--data", in("copy"))},
 		{"a copy of a member's folder", 1, []string{"identity of this node", "copied"}, join(c.seed, "n2", "--data", in("copy"))},
-		{"the folder of another cluster", 1, []string{"belongs to the cluster", "empty data folder"}, join(c.seed, "m1", "--data", foreign)},
-		{"a file instead of a folder", 1, []string{"is no folder", "Name another"}, join(c.seed, "s14", "--data", write("file", "x"))},
-		{"a folder below a file", 1, []string{"is no folder", "Name another"}, join(c.seed, "s15", "--data", write("file", "x")+"/data")},
+		{"the folder of another cluster", 1, []string{"belongs to the cluster", "empty data directory"}, join(c.seed, "m1", "--data", foreign)},
+		{"a file instead of a folder", 1, []string{"is not a directory", "Choose another"}, join(c.seed, "s14", "--data", write("file", "x"))},
+		{"a folder below a file", 1, []string{"is not a directory", "Choose another"}, join(c.seed, "s15", "--data", write("file", "x")+"/data")},
 		{"the last address is damaged", 1, []string{"addresses.json", "delete"}, func() []string {
 			if err := os.Mkdir(in("s16"), 0o700); err != nil {
 				t.Fatal(err)
@@ -310,7 +310,7 @@ func TestClusterDamagedFolder(t *testing.T) {
 		{"no identity", "identity.json", gone},
 	} {
 		damage(bad.file, bad.change)
-		wants := []string{filepath.Join(folder, bad.file), "Move the folder", "kvcluster remove", "join"}
+		wants := []string{filepath.Join(folder, bad.file), "Move the directory", "kvcluster remove", "join"}
 		c.refused(bad.what, 1, wants, args...)
 		x.answersAll(bad.what)
 	}
@@ -348,7 +348,7 @@ func TestClusterWithoutQuorum(t *testing.T) {
 	c.kill("n2")
 	c.kill("n3")
 	n1 := c.nodes["n1"]
-	lacks := []string{"nothing can be decided", "1 of 3 voters", "2 are needed", "n2, n3"}
+	lacks := []string{"cannot confirm Raft commit", "1 of 3 voters", "2 are needed", "n2, n3"}
 	// No leave and no removal here: what is refused now may still be done when the others are back.
 	c.refused("a registration", 1, lacks, "register", "77", "tcp://127.0.0.1:9", "--model", "m", "--block-size", "16", "--server", n1.url)
 	for _, look := range []string{"members", "shards", "status"} {

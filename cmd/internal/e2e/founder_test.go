@@ -131,7 +131,7 @@ func TestClusterFoundersTogether(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.says(lone, "one that does not answer may have a cluster")
+	c.says(lone, "an unreachable seed may already have a cluster")
 	c.nodes["n1"] = lone
 	c.kill("n1")
 	c.launchAll(nil, "n2", "n3")
@@ -145,7 +145,7 @@ func TestClusterFoundersTogether(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.refused("seeds that name nobody else", 2, []string{"nobody but this node"},
+	c.refused("seeds that name nobody else", 2, []string{"lists only this node"},
 		"serve", "--seeds", own[0], "--gossip", own[0], "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--name", "s1", "--data", filepath.Join(c.dir, "s1"), "--listen", "127.0.0.1:0")
 }
 
@@ -190,6 +190,7 @@ func TestClusterSecondFounder(t *testing.T) {
 	cluster, _ := clusterOf(t, c.nodes["n2"].url)
 	founder := c.seed
 	c.awaitSpare()
+	fired := expectAlerts(t, []string{c.nodes["n3"].url}, "KVClusterTwoClusters")
 	c.kill("n1")
 	c.wipe("n1")
 	c.seed = ""
@@ -218,6 +219,7 @@ func TestClusterSecondFounder(t *testing.T) {
 			t.Errorf("register at %s: HTTP %d %s", name, status, ans)
 		}
 	}
+	fired()
 	if !strings.Contains(lastLines(c.nodes["n2"].log, 1000), "a seed belongs to another cluster") {
 		t.Error("n2 does not warn of its seed")
 	}

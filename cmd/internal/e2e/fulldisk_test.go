@@ -136,6 +136,7 @@ func TestClusterFullDisk(t *testing.T) {
 			t.Fatalf("at the beginning: low %v, leader %s", low, leader)
 		}
 
+		fired := expectAlerts(t, []string{n1.url}, "KVClusterDiskNearlyFull")
 		disk.leave(100 << 20)
 		await(t, 20*time.Second, func() string {
 			low, leader := diskOf(t, n1.url)
@@ -144,10 +145,8 @@ func TestClusterFullDisk(t *testing.T) {
 			}
 			return ""
 		})
-		if _, body := call(t, "GET", n1.url+"/metrics", nil, nil); !strings.Contains(body, "kvcluster_disk_low 1") {
-			t.Error("/metrics does not say that the disk is low")
-		}
-		if raw, _ := os.ReadFile(n1.log); !bytes.Contains(raw, []byte("little space is left on the disk")) {
+		fired()
+		if raw, _ := os.ReadFile(n1.log); !bytes.Contains(raw, []byte("disk space is low")) {
 			t.Error("the log does not say that the disk is low")
 		}
 		if code, said := c.runs("status", "--server", n1.url); code != 0 || !strings.Contains(said, "disk is nearly full") {
@@ -163,11 +162,14 @@ func TestClusterFullDisk(t *testing.T) {
 			}
 		}
 		await(t, 30*time.Second, func() string {
-			if code, said := c.runs("members", "--server", n2.url); code != 0 || !strings.Contains(said, "n1 is stuck: it does not follow the log: its disk is full") {
+			if code, said := c.runs("members", "--server", n2.url); code != 0 || !strings.Contains(said, "n1 is stuck: it does not apply the Raft log: its disk is full") {
 				return fmt.Sprintf("members: exit code %d, %s", code, said)
 			}
 			return ""
 		})
+		if committed, applied := metricAt(t, n2.url, "kvcluster_raft_commit_index"), metricAt(t, n1.url, "kvcluster_raft_applied_index"); applied >= committed {
+			t.Errorf("%s cannot fire: n1 applied entry %v, n2 committed %v", "KVClusterLogLags", applied, committed)
+		}
 		c.refused("a snapshot on a full disk", 1, []string{"no space"}, "snapshot", "--server", n1.url)
 		select {
 		case err := <-n1.ended:
@@ -189,7 +191,7 @@ func TestClusterFullDisk(t *testing.T) {
 			}
 		}
 		// One that is started on it says what is wrong.
-		c.refused("a node on a full disk", 1, []string{"No space is left", filepath.Join(c.dir, "n1", "other"), "Make room"},
+		c.refused("a node on a full disk", 1, []string{"No space is left", filepath.Join(c.dir, "n1", "other"), "Free disk space"},
 			"join", c.seed, "--name", "other", "--data", filepath.Join(c.dir, "n1", "other"), "--listen", "127.0.0.1:0",
 			"--gossip", closedPort(t), "--raft", closedPort(t), "--link", closedPort(t))
 
@@ -215,7 +217,7 @@ func TestClusterFullDisk(t *testing.T) {
 		// A disk that the system has made read-only.
 		c.kill("n1")
 		disk.remount(unix.MS_RDONLY, "")
-		c.refused("a read-only disk", 1, []string{"read-only", filepath.Join(c.dir, "n1"), "right to write"},
+		c.refused("a read-only disk", 1, []string{"read-only", filepath.Join(c.dir, "n1"), "write permission"},
 			"serve", "--name", "n1", "--data", filepath.Join(c.dir, "n1"), "--listen", "127.0.0.1:0")
 		x.answersAll("read-only disk at n1")
 		disk.remount(0, "")

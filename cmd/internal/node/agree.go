@@ -14,7 +14,7 @@ import (
 )
 
 // ErrOnlySelf is a fault of the configuration that shows when the node looks for the others.
-var ErrOnlySelf = errors.New("--seeds names nobody but this node")
+var ErrOnlySelf = errors.New("--seeds lists only this node")
 
 // surveyEvery is how often a node that waits for the others of a new cluster looks at them
 // when it hears nothing.
@@ -43,18 +43,18 @@ func agree(ctx context.Context, seeds []string, g *gossip.Gossip, waits func(str
 		case errors.Is(err, gossip.ErrNameInUse), errors.Is(err, gossip.ErrIdentityInUse):
 			return "", false, err
 		case clustered:
-			waits(fmt.Sprintf("the cluster of the others to take it in: %v", err))
+			waits(fmt.Sprintf("admission to the existing cluster: %v", err))
 		case err != nil:
-			waits(fmt.Sprintf("an answer of every node of --seeds, since one that does not answer may have a cluster: %v", err))
+			waits(fmt.Sprintf("all of --seeds to respond before bootstrap, because an unreachable seed may already have a cluster: %v", err))
 		case len(others) == 0:
-			return "", false, fmt.Errorf("%w: name the others too, or nobody to found a cluster of one", ErrOnlySelf)
+			return "", false, fmt.Errorf("%w: add the other nodes, or omit --seeds to bootstrap a one-node cluster", ErrOnlySelf)
 		default:
 			first := slices.MinFunc(others, func(a, b gossip.Meta) int { return cmp.Compare(a.Name, b.Name) })
 			if g.Meta().Name < first.Name {
-				logger.Info("founding a cluster: every node of --seeds has answered, and none has one", "others", len(others))
+				logger.Info("bootstrapping a cluster: all seeds responded, and none belongs to one", "others", len(others))
 				return rand.Text(), true, nil
 			}
-			waits(first.Name + " to found the cluster")
+			waits(first.Name + " to bootstrap the cluster")
 		}
 		select {
 		case <-ctx.Done():

@@ -42,7 +42,7 @@ func decide(ctx context.Context, quorum func() control.Quorum, do func(context.C
 		return err
 	}
 	if lack := quorum().Lack(); lack != "" {
-		return fmt.Errorf("%w: nothing can be decided, %s. When they are back, look whether it took effect, and ask again if not", router.ErrUnavailable, lack)
+		return fmt.Errorf("%w: cannot confirm Raft commit: %s; once the cluster recovers, check whether the change was applied before retrying", router.ErrUnavailable, lack)
 	}
 	return err
 }

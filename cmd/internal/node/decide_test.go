@@ -33,7 +33,7 @@ func TestDecideWithoutMajority(t *testing.T) {
 		{"lost, and not seen at once", good, lost, 5 * time.Second, 0, "n2, n3", 6 * time.Second},
 		{"back in time", lost, good, time.Second, 3 * time.Second, "", 3 * time.Second},
 		{"an election", voting, good, 4 * time.Second, 4 * time.Second, "", 4 * time.Second},
-		{"nobody is elected", voting, voting, 0, 0, "no leader", decideTimeout},
+		{"nobody is elected", voting, voting, 0, 0, "no Raft leader", decideTimeout},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 // frame that was refused.
 func openIndex(c Config, logger *slog.Logger, closed indexer.FaultHandler) (indexer.Index, error) {
 	idx, err := newIndex(c.Index, func(h indexer.Header, err error) {
-		logger.Error("frame refused; the copy is closed until it is filled again", "group", h.Group, "partition", h.Partition, "slot", h.Slot, "batch", indexer.LastBatch(h.Sequence), "error", err)
+		logger.Error("frame rejected; the replica is out of sync until it is resynced", "group", h.Group, "partition", h.Partition, "slot", h.Slot, "batch", indexer.LastBatch(h.Sequence), "error", err)
 		if closed != nil {
 			closed(h, err)
 		}

@@ -67,13 +67,13 @@ func (s *startup) noteLabel(c *ClusterConfig, member bool, logger *slog.Logger) 
 func (s *startup) waitsFor(logger *slog.Logger) func(string) {
 	return func(text string) {
 		if was := s.others.Swap(&text); was == nil || *was != text {
-			logger.Info("this node does not serve yet: it waits", "for", text)
+			logger.Info("this node does not serve yet", "for", text)
 		}
 	}
 }
 
 func (s *startup) waits() router.Starting {
-	out := router.Starting{Node: s.cfg.Name, Version: s.cfg.Version, Since: s.began, Wait: router.Wait{Reason: search.NotReadyJoining, For: "the other nodes to answer"}}
+	out := router.Starting{Node: s.cfg.Name, Version: s.cfg.Version, Since: s.began, Wait: router.Wait{Reason: search.NotReadyJoining, For: "the other nodes to respond"}}
 	if text := s.others.Load(); text != nil {
 		out.Wait.For = *text
 	}
