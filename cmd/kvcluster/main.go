@@ -163,10 +163,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if err == nil || errors.Is(err, context.Canceled) && ctx.Err() != nil {
 		return exitOK
 	}
-	fmt.Fprintln(stderr, "kvcluster:", err)
 	if exitCode(err) == exitNoServer {
-		fmt.Fprintln(stderr, "Select other nodes with --server, or wait longer with --timeout.")
+		err = fmt.Errorf("%w; select other nodes with --server, or wait longer with --timeout", err)
 	}
+	fmt.Fprintln(stderr, "kvcluster:", err)
 	return exitCode(err)
 }
 
