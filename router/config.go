@@ -56,6 +56,9 @@ type Config struct {
 	// thousand streams.
 	NoStreamMetrics bool
 
+	// OnPrompt, when set, is called with the prompt of every query by tokens, up to its first
+	// multimodal item. It must not block or keep tokens.
+	OnPrompt func(group uint32, tokens []uint32, lora, salt string)
 	// OnListen, when set, is called with the real address once the port is open.
 	OnListen func(net.Addr)
 }

@@ -100,6 +100,9 @@ func (c *call) answerScores(p prompt) error {
 	} else if !ok {
 		return noIndexer(q.group())
 	}
+	if p.kind == promptTokens && r.cfg.OnPrompt != nil {
+		r.cfg.OnPrompt(g.ID, p.leadingText(), q.lora, q.cacheSalt)
+	}
 	s, err := r.pool.acquire(c.r.Context())
 	if err != nil {
 		return err
@@ -116,6 +119,15 @@ func (c *call) answerScores(p prompt) error {
 	c.out = appendDynamoScores(c.out[:0], &found)
 	c.json(http.StatusOK, c.out)
 	return nil
+}
+
+// leadingText returns the tokens before the first multimodal item.
+func (p *prompt) leadingText() []uint32 {
+	end := len(p.tokens)
+	for _, s := range p.spans {
+		end = min(end, int(s.Offset))
+	}
+	return p.tokens[:end]
 }
 
 // complete ends the searcher's request and announces what its answers lack.

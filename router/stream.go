@@ -77,6 +77,13 @@ type StreamStatus struct {
 	Orphans        uint64 // blocks that wait for their parent, now
 	OrphanBytes    uint64 // memory that they take
 	OrphansLost    uint64 // blocks that fell out of the full pool
+	Healed         uint64 // blocks claimed from proof instead of their own store
+	Unresolved     uint64 // hashes of a pool whose tokens are not known
+	Unhealed       string // why orphans or such hashes remain, and what helps
+	// CanReplay: a replay endpoint is registered. ReplayDepth is the number of batches that
+	// it was seen to keep; 0 = not known.
+	CanReplay   bool
+	ReplayDepth uint64
 	// BlockSizeMismatches counts stores whose blocks have another size than registered;
 	// SeenBlockSize is the last such size.
 	BlockSizeMismatches uint64

@@ -22,8 +22,8 @@ type warning struct{ kind, text string }
 var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "memory_limit", "stream"}
 
 // orphansAfter is how long a stream is read before blocks that wait for their parent are
-// called out: what a replay brings may come in any order.
-const orphansAfter = 10 * time.Second
+// called out: healing needs a few queries or a dump of another worker.
+const orphansAfter = 5 * time.Second
 
 // queriesBeforeNeverMatched is how many queries of its group a rank with blocks may miss
 // before it is called out: enough that a rank with traffic of its own is among the hits.
@@ -67,8 +67,10 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		add("refused", "the engine's hashes do not name prefixes: nothing of it is credited")
 	}
 	if s.Orphans > held && s.Registered > orphansAfter {
-		add("orphans", "score too low: %d blocks wait for the beginning of their prompts, which the engine announced before this stream was read and does not repeat. "+
-			"Clear its prefix cache or restart it, and register engines when they start", s.Orphans)
+		add("orphans", "score too low: %d blocks wait for the beginning of their prompts, whose announcement was missed: %s", s.Orphans, s.Unhealed)
+	}
+	if s.Unresolved > 0 && held == 0 && s.Registered > orphansAfter {
+		add("orphans", "no score: the pool announces %d hashes without tokens: %s", s.Unresolved, s.Unhealed)
 	}
 	if held > 0 {
 		if n := r.names.missed(w.Group.ID, rank.Life); n >= queriesBeforeNeverMatched {

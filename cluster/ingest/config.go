@@ -71,6 +71,14 @@ type Config struct {
 	// incomplete at most, if its engine does not say what it holds; default 10 s.
 	FillPatience time.Duration
 
+	// DeadAfter is how long a disconnected worker is still credited; default 30 s, negative =
+	// for ever.
+	DeadAfter time.Duration
+
+	// HashSeed is the PYTHONHASHSEED that healing tries besides vLLM's default seed, for
+	// workers registered without one; default "0".
+	HashSeed string
+
 	Tick time.Duration // resolution of all time-outs; default 200 ms
 
 	// Limits of each translator; 0 = its defaults.
@@ -112,7 +120,11 @@ func (c *Config) applyDefaults() {
 	orDefault(&c.AdoptTimeout, 30*time.Second)
 	orDefault(&c.CursorEvery, time.Second)
 	orDefault(&c.FillPatience, 10*time.Second)
+	orDefault(&c.DeadAfter, 30*time.Second)
 	orDefault(&c.Tick, 200*time.Millisecond)
+	if c.HashSeed == "" {
+		c.HashSeed = "0"
+	}
 	if c.Tenure == nil {
 		c.Tenure = func(s catalog.Source) uint64 { return s.ID }
 	}

@@ -202,14 +202,22 @@ func (sl *slot) shed(share float64, in func(indexer.PartitionID) bool) {
 	if sl.tr == nil || inherits && h.Inheriting() {
 		return // what it says while it catches up has no place of its own in the stream
 	}
+	sl.beginBetween()
+	sl.n.Shed += uint64(sl.tr.Shed(share, in).Shed)
+	sl.endBetween()
+}
+
+// beginBetween opens a batch for changes that no batch of the engine caused.
+func (sl *slot) beginBetween() {
 	if sl.since < indexer.MaxSince {
 		sl.since++
 	} else {
 		sl.void(sl.between()) // two copies may look the same now that are not
 	}
 	sl.tr.Begin(sl.between())
-	out := sl.tr.Shed(share, in)
-	sl.n.Shed += uint64(out.Shed)
+}
+
+func (sl *slot) endBetween() {
 	sl.src.loop.wrote(sl.tr.End(sl.src.loop.emitFn))
 	sl.src.dirty = true
 }

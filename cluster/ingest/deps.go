@@ -95,6 +95,9 @@ type Deps struct {
 	// the frames in question. It must reach every owner in the order of the frames. What
 	// it never said cannot be inherited.
 	Cursor func(Cursor)
+	// SetStanding, if set, records in the catalog whether a rank's stream is behind its engine.
+	// It works like the methods of Log.
+	SetStanding func(instance string, rank uint32, life, tenure uint64, s catalog.Standing, done func(error))
 	// Bigram, if set, is told on a loop that engines of a group have announced EAGLE pages,
 	// once for each group: whoever hashes prompts of it has to know. It must not block.
 	Bigram func(indexer.GroupID)

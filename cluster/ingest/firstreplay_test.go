@@ -69,3 +69,17 @@ func TestOldRunMergedIntoReplayIsCleared(t *testing.T) {
 		w.want("old", 0, "xy", 2)
 	})
 }
+
+func TestReplayDepthIsMeasured(t *testing.T) {
+	for published, want := range map[int]uint64{3: 0, 20: 5} {
+		run(t, nil, func(w *world) {
+			e := w.engine("e1", true)
+			e.size = 5
+			for range published {
+				e.record(batch(store("", "a")))
+			}
+			w.register("w1", e)
+			equal(t, "depth", w.source("w1").Ranks[0].ReplayDepth, want)
+		})
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -44,6 +45,7 @@ type loop struct {
 	sendNext bool      // it has been posted
 	trimmed  time.Time // latest Trim of the translators' memory, by loop 0
 	scratch  scratch
+	chain    ancestry.Chain     // scratch of healing
 	decoding *slot              // that the payload in the decoder is for, as far as that is known before
 	told     int                // blocks of that payload that the slot's translator has been told of
 	shared   *translate.Scratch // of the loop's translators: batches of one loop never overlap

@@ -24,6 +24,7 @@ type Manager struct {
 	memory  *translate.Memory
 	orphans *translate.Room
 	totals  totals
+	healer  *healer
 
 	mu struct {
 		sync.Mutex
@@ -74,7 +75,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		return nil, errors.New("ingest: Deps needs Network, Log and NewWriter")
 	}
 	deps.applyDefaults()
-	m := &Manager{cfg: cfg, deps: deps, memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
+	m := &Manager{cfg: cfg, deps: deps, healer: newHealer(), memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
 	m.mu.entries = map[uint64]*entry{}
 	m.mu.byInstance = map[string][]*entry{}
 	m.mu.bound = map[string]*boundUse{}

@@ -17,6 +17,9 @@ const (
 // which the content is known again.
 func (st *stream) rebase(kind lossKind, why string, next uint64) {
 	s := st.src
+	// Nothing has shown another engine run: the stream only cannot be continued.
+	unproved := kind == restarted && (st.broken && !st.canReplay() || st.rolledOver)
+	st.rolledOver = false
 	st.dropReplay()
 	keep := kind == lost && s.loop.cfg.OnLoss == KeepOnLoss
 	switch kind {
@@ -33,15 +36,18 @@ func (st *stream) rebase(kind lossKind, why string, next uint64) {
 		s.fail("%s", why)
 	}
 	for _, sl := range s.sorted() {
+		if st.feeds(sl) && kind != lost {
+			sl.missed = false
+		}
 		switch {
 		case !st.feeds(sl):
 		case keep:
 			sl.degrade(why)
 		case kind == lost:
 			sl.n.Degraded++
-			fallthrough
+			sl.endLife(why, true)
 		default:
-			sl.renew(why)
+			sl.endLife(why, unproved)
 		}
 	}
 	switch kind {
@@ -59,7 +65,7 @@ func (st *stream) rebase(kind lossKind, why string, next uint64) {
 	for next > 0 && st.held.len() > 0 && st.held.front().seq < next && !st.held.front().back {
 		st.held.pop()
 	}
-	st.cur = cursor{}
+	st.cur, st.late = cursor{}, false
 	st.seen.reset()
 	st.holeAt.set, st.need.set, st.short, st.rejoined, st.placed = false, false, false, false, false
 	st.attempts = 0

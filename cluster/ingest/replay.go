@@ -69,6 +69,9 @@ func (st *stream) begin(p purpose) {
 		s.n.Probes++
 	}
 	st.rep = r
+	if p == join {
+		st.updateStanding()
+	}
 	if !p.aside() {
 		st.state = replaying
 	}
@@ -150,6 +153,8 @@ func (st *stream) finish() {
 	st.src.dirty = true
 	st.state = live
 	st.attempts = 0
+	st.updateStanding()
+	st.depth.ended(st.cur.seq)
 	st.renewUnproved()
 	st.src.over.replayed(st.src.n.ReplayedBatches)
 	st.holeAt.set, st.need.set = false, false
@@ -190,6 +195,7 @@ func (r *replay) OnReply(frames [][]byte) {
 	st.src.dirty = true
 	r.bytes += int64(len(payload))
 	r.ended = end
+	st.replaySilent = false
 	began, verified, pos := r.began, r.verified, r.pos
 	switch {
 	case !end && len(frames) > 2 && !st.src.acceptsTopic(topic): // older engines send no topic
@@ -214,7 +220,7 @@ func (r *replay) OnReply(frames [][]byte) {
 func (r *replay) older(end bool, seq uint64) {
 	st := r.st
 	st.dropReplay()
-	st.short = false
+	st.short, st.late = false, true
 	if !end && seq < st.base {
 		st.rebase(refilled, fmt.Sprintf("batches before %d can be replayed now", st.base), 0)
 	}
@@ -233,6 +239,7 @@ func (r *replay) batch(seq uint64, payload []byte) {
 			return
 		case !r.verify:
 			r.began, r.pos = true, seq-1 // a late start is normal: the buffer has an end
+			st.depth.began(r.start, seq)
 		case seq < st.cur.seq:
 			return // older than asked for
 		case seq > st.cur.seq:
@@ -282,6 +289,7 @@ func (r *replay) batch(seq uint64, payload []byte) {
 func (r *replay) startedLate(seq uint64) {
 	st := r.st
 	st.failed(ReplayStartedLate)
+	st.rolledOver = true
 	why := fmt.Sprintf("replay begins at %d, after batch %d", seq, st.cur.seq)
 	kind := r.withoutProof()
 	if r.purpose == join && st.unbroken() && st.held.len() > 0 {
@@ -354,10 +362,12 @@ func (r *replay) end() {
 // when the reader is slow, so a stop is not yet the end.
 func (r *replay) timeout() {
 	st := r.st
+	st.replaySilent, st.src.dirty = r.bytes == 0, true
 	switch {
 	case r.unusable:
 		st.giveUp(ReplayUnreachable)
 	case r.purpose.aside():
+		st.late = st.late || r.purpose == refill
 		if !r.verified {
 			st.src.n.ProbesSilent++
 		}
@@ -393,6 +403,7 @@ func (st *stream) giveUp(end ReplayEnd) {
 	st.failed(end)
 	st.dropReplay()
 	st.state, st.attempts = live, 0
+	st.updateStanding()
 	if r.purpose.aside() {
 		return
 	}

@@ -33,15 +33,21 @@ type slot struct {
 	groups groupFilter
 	bigram bool
 
-	own     bool // this life is ours to write, and to report when it ends
-	heir    inherited
-	over    bool // this life began because the source was taken over
-	taking  bool // waits for a new life because another ingest wrote the present one
-	waiting bool
-	queue   backlog
-	ask     command // for a life or for the discovery
-	fill    filling
-	acked   acknowledged
+	own      bool // this life is ours to write, and to report when it ends
+	heir     inherited
+	over     bool // this life began because the source was taken over
+	taking   bool // waits for a new life because another ingest wrote the present one
+	waiting  bool
+	queue    backlog
+	ask      command // for a life or for the discovery
+	fill     filling
+	acked    acknowledged
+	heal     healState
+	missed   bool // batches were lost to this slot alone, or before it was taken over
+	pool     pooled
+	standing standingReport
+	// salvaging: the life has ended, and its blocks are cleared once they have been dumped.
+	salvaging bool
 
 	renewed  time.Time // latest renewal, and the delay of the next one
 	renewGap time.Duration
@@ -108,6 +114,12 @@ func (sl *slot) adopt(r catalog.Rank) {
 	sl.heir = inherited{token: sl.heir.token + 1, why: sl.heir.why}
 	sl.fill.again()
 	sl.acked = acknowledged{}
+	sl.standing.reached = nil
+	healing := sl.heal.active()
+	sl.heal, sl.pool = healState{scheme: sl.heal.scheme}, pooled{}
+	if healing {
+		sl.startHealing(s.loop.tl.Now())
+	}
 	sl.tr = sl.newTranslator()
 	sl.drain()
 	for _, st := range s.streams {
@@ -151,7 +163,9 @@ func (sl *slot) deliver(seq uint64, payload []byte, b *engine.Batch) {
 		sl.apply(seq, b)
 		return
 	}
-	sl.n.DroppedWait += uint64(sl.queue.push(raw{seq: seq, payload: bytes.Clone(payload)}))
+	dropped := sl.queue.push(raw{seq: seq, payload: bytes.Clone(payload)})
+	sl.n.DroppedWait += uint64(dropped)
+	sl.missed = sl.missed || dropped > 0
 }
 
 // await holds batches back until the catalog has a slot for the rank.
@@ -163,7 +177,11 @@ func (sl *slot) await() {
 
 // renew ends the present life: what it holds is cleared at once and a fresh slot is
 // asked for (rule G1). A life that has seen nothing goes on.
-func (sl *slot) renew(why string) {
+func (sl *slot) renew(why string) { sl.endLife(why, false) }
+
+// endLife is renew. With sameRun the engine may still hold the slot's blocks, so their
+// chains are salvaged for healing first.
+func (sl *slot) endLife(why string, sameRun bool) {
 	if sl.waiting {
 		sl.queue.clear()
 		return
@@ -178,7 +196,15 @@ func (sl *slot) renew(why string) {
 	l := sl.src.loop
 	now := l.tl.Now()
 	sl.lastError, sl.over = why, sl.taking
-	sl.wipe()
+	sl.salvaging = sameRun && sl.salvageThen(func() {
+		sl.wipe()
+		sl.tick(l.tl.Now())
+	})
+	if sl.salvaging {
+		sl.startHealing(now)
+	} else {
+		sl.wipe()
+	}
 	sl.src.note("life ended", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "why", why)
 	delay := time.Duration(0)
 	if !sl.renewed.IsZero() && now.Sub(sl.renewed) < l.cfg.RestartBackoffMax {
@@ -197,16 +223,18 @@ func (sl *slot) renew(why string) {
 
 // lose handles content of this slot alone that is lost for good.
 func (sl *slot) lose(why string) {
+	sl.missed = true
 	if sl.src.loop.cfg.OnLoss == KeepOnLoss {
 		sl.degrade(why)
 		return
 	}
 	sl.n.Degraded++
-	sl.renew(why)
+	sl.endLife(why, true)
 }
 
 // degrade flags the slot: what it holds may no longer be what the engine holds.
 func (sl *slot) degrade(why string) {
+	sl.heal.proofs, sl.heal.cleared = nil, false // removals may have been lost
 	if sl.used && sl.degraded == "" {
 		sl.n.Degraded++
 		sl.degraded = why
@@ -236,7 +264,7 @@ func (sl *slot) release() {
 	if c, ok := sl.tr.(interface{ Close() }); ok {
 		c.Close()
 	}
-	sl.tr = nil
+	sl.tr, sl.salvaging = nil, false
 }
 
 // between is the sequence of the next frames that no batch caused.
@@ -279,8 +307,10 @@ func (sl *slot) leave(ended bool) {
 func (sl *slot) tick(now time.Time) {
 	sl.tickHeir(now)
 	sl.tickAcknowledged()
+	sl.tickHealing(now)
+	sl.tickStanding(now)
 	a := &sl.ask
-	if !a.want || now.Before(a.at) {
+	if !a.want || sl.salvaging || now.Before(a.at) {
 		return
 	}
 	l := sl.src.loop
@@ -340,7 +370,9 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 		before := l.w.Written()
 		sl.tr.Begin(indexer.Sequence(seq, 0))
 		for i := range b.Events {
+			counts := sl.blockCounts()
 			sl.event(&b.Events[i])
+			sl.healEvent(&b.Events[i], counts)
 		}
 		sl.tellUnsound(seq)
 		l.wrote(sl.tr.End(l.emitFn))
@@ -403,6 +435,15 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 	if sl.tr != nil {
 		st.Translator = sl.tr.Stats()
 	}
+	if st.Unresolved = uint64(len(sl.pool.unresolved)); st.Unresolved+st.Translator.Orphans > 0 {
+		st.Unhealed = sl.unhealed(now)
+	}
+	st.CanReplay = sl.canBeFilled()
+	for _, x := range s.streams {
+		if x.feeds(sl) {
+			st.ReplayDepth = x.depth.batches
+		}
+	}
 	st.Warnings = sl.warnings(now, &st)
 	return st
 }
@@ -412,8 +453,13 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 func (sl *slot) warnings(now time.Time, st *RankStatus) (w []string) {
 	s := sl.src
 	warn := func(format string, args ...any) { w = append(w, fmt.Sprintf(format, args...)) }
+	w = sl.diagnose(st)
 	if !s.connected && !s.lastConn.IsZero() && st.State == Pending {
-		warn("connection lost, last batch %v ago; what it held still counts: unregister it if it is gone", now.Sub(sl.lastBatch).Round(time.Second))
+		blocks := "what it held still counts"
+		if sl.reg.Standing == catalog.Dead {
+			blocks = "its blocks are not credited until it reconnects"
+		}
+		warn("connection lost, last batch %v ago; %s: unregister it if it is gone", now.Sub(sl.lastBatch).Round(time.Second), blocks)
 	}
 	if st.Discovered {
 		warn("rank is not registered")

@@ -124,6 +124,7 @@ func (s *source) update(spec catalog.Source, foreign map[uint32]bool) {
 			sl = newSlot(s, r.Rank)
 		}
 		sl.adopt(r)
+		s.loop.tl.Post(func() { sl.tickStanding(s.loop.tl.Now()) })
 		if r.Filling {
 			s.loop.watchFilling(sl)
 		}
@@ -326,6 +327,7 @@ func (s *source) pause() {
 	s.shut()
 	for _, st := range s.streams {
 		st.onDisconnect()
+		st.updateStanding()
 	}
 }
 

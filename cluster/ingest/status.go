@@ -105,6 +105,8 @@ type RankCounters struct {
 
 	Inherited, InheritedLoose uint64 // blocks taken over; those of them below a block that is gone
 
+	Healed uint64 // blocks claimed from proof instead of their own store
+
 	Lives       uint64 // new lives that began here
 	Degraded    uint64 // times the slot was flagged or cleared because of a loss
 	LostRemoval uint64 // events skipped that may have been removals
@@ -124,6 +126,10 @@ type RankStatus struct {
 	// Short: the stream began late because the replay failed, so the content of older batches
 	// is unknown until the engine is asked again (also among Warnings).
 	Short bool
+	// Unresolved counts the hashes of a pool whose tokens are not known. Unhealed says why
+	// they, or the translator's orphans, have not been resolved, and what helps.
+	Unresolved uint64
+	Unhealed   string
 
 	HasSequence bool
 	Sequence    uint64 // of the latest batch of this rank
@@ -135,6 +141,10 @@ type RankStatus struct {
 	LastEvent       time.Time     // latest batch with events
 	Lag             time.Duration // of the latest batch: engine's clock, or the connection if that is later, to the start of its translation
 	Waiting         int           // batches held back for the slot
+	// CanReplay: a replay endpoint is registered. ReplayDepth is the number of batches that
+	// it was seen to keep; 0 = not known.
+	CanReplay   bool
+	ReplayDepth uint64
 	// WrongBlockSize is the latest block size in an event that is not the group's; 0 = none.
 	WrongBlockSize uint32
 	// LastCleared is when lost events last cleared the rank, and LastShed when a memory limit

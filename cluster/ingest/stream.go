@@ -65,6 +65,7 @@ type stream struct {
 	overlap time.Time
 
 	held     backlog
+	depth    replayDepth
 	rep      *replay
 	attempts int
 	joinFrom uint64 // a replay without a cursor asks from here on
@@ -92,9 +93,15 @@ type stream struct {
 	hurried  bool      // noReplay because of repeated restarts alone
 	rebased  time.Time // latest rebase
 	conflict *conflict
+	// late: the stream began after the engine's first batch, and cannot get the earlier ones.
+	late bool
+	// rolledOver: the engine's buffer no longer has the cursor's batch. Valid until the rebase.
+	rolledOver bool
 	// replayAnswered: the replay endpoint has sent a batch of the registered topic.
-	// otherEngine: it has sent another topic during this connection.
-	replayAnswered, otherEngine bool
+	// replaySilent: the latest request timed out without any response.
+	replayAnswered, replaySilent bool
+	// otherTopic describes the other topic that the replay endpoint sent during this connection.
+	otherTopic string
 
 	// short: the stream began at batch base because the replay failed, so older batches
 	// may be had later. The engine is asked again at refillAt.
@@ -155,8 +162,8 @@ func (st *stream) onDisconnect() {
 	st.dropReplay()
 	st.held.clear()
 	st.state = idle
-	if st.otherEngine { // the next connection may reach the registered engine
-		st.otherEngine, st.noReplay = false, false
+	if st.otherTopic != "" { // the next connection may reach the registered engine
+		st.otherTopic, st.noReplay = "", false
 	}
 	st.arrived.set, st.rejoined, st.placed = false, false, false
 	st.broken = st.cur.set || st.used()
@@ -427,6 +434,9 @@ func (st *stream) caughtUp() bool {
 
 // advance moves the cursor.
 func (st *stream) advance(seq, digest uint64) {
+	if !st.cur.set {
+		st.late = seq > 0 && !(st.hurried && st.short) // a hurried stream is refilled soon
+	}
 	st.cur = cursor{set: true, seq: seq, digest: digest}
 	st.seen.add(seq, digest)
 	st.noReplay, st.hurried, st.rejoined = false, false, false

@@ -194,7 +194,8 @@ func (sl *slot) inherit(in Inheritance) error {
 	}
 	sl.n.Inherited += uint64(kept)
 	sl.n.InheritedLoose += uint64(loose)
-	sl.groups = groupOf(noteOf(low.Digest))
+	sl.groups = groupOf(noteOf(low.Digest) &^ missedNote)
+	sl.missed = noteOf(low.Digest)&missedNote != 0
 	return nil
 }
 
@@ -278,6 +279,8 @@ func (sl *slot) tickHeir(now time.Time) {
 const (
 	noGroup = 0
 	unsound = 0xffff // otherwise the number of the group plus 1
+	// missedNote is added to the group if the slot has missed batches, so that an heir heals too.
+	missedNote = 0x8000
 )
 
 func noteOf(digest uint64) uint16          { return uint16(digest) }
@@ -291,14 +294,17 @@ func groupOf(note uint16) (g groupFilter) {
 	return g
 }
 
-func (sl *slot) cursorNote(sound bool) uint16 {
+func (sl *slot) cursorNote(sound bool) (note uint16) {
+	if sl.missedBatches() {
+		note = missedNote
+	}
 	switch {
-	case !sound || sl.heir.voided || sl.degraded != "" || sl.short() || sl.groups.has && sl.groups.chosen >= unsound-1:
+	case !sound || sl.heir.voided || sl.degraded != "" || sl.short() || sl.groups.has && sl.groups.chosen >= missedNote-2:
 		return unsound
 	case sl.groups.has:
-		return uint16(sl.groups.chosen) + 1
+		return note | (uint16(sl.groups.chosen) + 1)
 	}
-	return noGroup
+	return note | noGroup
 }
 
 // short says whether a stream that feeds the slot began late: what it lacks may be had

@@ -29,6 +29,6 @@ func (r *replay) otherTopic(topic []byte) {
 	} else {
 		st.giveUp(ReplayOtherContent)
 	}
-	st.replayAnswered, st.otherEngine = false, true
-	s.fail("%s", s.topicProblem(s.replayEndpoint(st.rank), topic))
+	st.replayAnswered, st.otherTopic = false, s.topicProblem(s.replayEndpoint(st.rank), topic)
+	s.fail("%s", st.otherTopic)
 }

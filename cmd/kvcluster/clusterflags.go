@@ -32,7 +32,7 @@ type clusterFlags struct {
 	Grace         time.Duration `help:"Delay before a dead node's replicas are rebuilt on other nodes." default:"60s" group:"cluster"`
 
 	CopyRate      string        `help:"Limit outgoing replica resync traffic, in bytes per second (for example 200M). Default: unlimited." default:"" group:"cluster"`
-	SnapshotEvery time.Duration `help:"Interval between index snapshots, which preserve blocks across a full restart; 0 = only at shutdown and on request." default:"5m" group:"cluster"`
+	SnapshotEvery time.Duration `help:"Longest interval between index snapshots, which preserve blocks across a full restart. Fast streams shorten it; 0 = only at shutdown and on request." default:"5m" group:"cluster"`
 }
 
 // apply fills the node's configuration; join is a member to join, "" = none was named.

@@ -45,6 +45,7 @@ type serveCmd struct {
 	ReplayTimeout time.Duration `help:"Abandon a replay attempt after this time without progress." default:"3s" group:"ingest"`
 	RestartGap    time.Duration `help:"Initial backoff before reindexing an engine that restarts repeatedly. Doubles up to --restart-gap-max." default:"1s" group:"ingest"`
 	RestartGapMax time.Duration `help:"Maximum restart backoff. The backoff resets after this time without a restart." default:"60s" group:"ingest"`
+	HashSeed      string        `help:"PYTHONHASHSEED of the vLLM engines, for recomputing missed blocks. vLLM's default seed is always tried too." name:"engine-hash-seed" default:"0" group:"ingest"`
 	SilentAfter   time.Duration `help:"Warn about a worker that sends no events for this long." default:"60s" group:"ingest"`
 
 	Index       string `help:"Index implementation: tree, or reference (the slow test oracle)." enum:"tree,reference" default:"tree" group:"index"`
@@ -116,7 +117,7 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 	cfg.Router.SilentAfter, cfg.Router.NoStreamMetrics = c.SilentAfter, !c.StreamStats
 	cfg.Ingest = ingest.Config{
 		Loops: c.Loops, HighWater: c.HighWater, MaxMessage: c.MaxMessage, ProbeAfter: c.ProbeAfter,
-		ReplayTimeout: c.ReplayTimeout, RestartBackoff: c.RestartGap, RestartBackoffMax: c.RestartGapMax,
+		ReplayTimeout: c.ReplayTimeout, RestartBackoff: c.RestartGap, RestartBackoffMax: c.RestartGapMax, HashSeed: c.HashSeed,
 	}
 	if cfg.Ingest.Loops == 0 {
 		cfg.Ingest.Loops = max(1, runtime.GOMAXPROCS(0)/4)

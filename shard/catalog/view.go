@@ -94,6 +94,9 @@ type Rank struct {
 	Life       uint64
 	Discovered bool // seen in a stream, not registered
 	Filling    bool // its holder's Whole is NotYet
+	// Standing is that of its stream, from log index StandingSince on.
+	Standing      Standing `msgpack:",omitempty"`
+	StandingSince uint64   `msgpack:",omitempty"`
 }
 
 // Worker is one instance in a View. Ranks are ordered by number.

@@ -149,6 +149,7 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 		Lives: 1 + r.Counters.Lives, Inherited: r.Counters.Inherited, Loose: r.Counters.InheritedLoose, Orphans: r.Translator.Orphans, OrphanBytes: r.Translator.OrphanBytes, OrphansLost: r.Counters.OrphansLost, Held: r.Translator.Held,
 		Degraded: r.Degraded, Refused: r.Translator.Refused, Lag: r.Lag, Warnings: r.Warnings, Losses: s.Counters.Losses,
 		Rejected: map[string]uint64{}, RejectedBlocks: map[string]uint64{},
+		Healed: r.Counters.Healed, Unresolved: r.Unresolved, Unhealed: r.Unhealed, CanReplay: r.CanReplay, ReplayDepth: r.ReplayDepth,
 		SinceCleared: age(now, r.LastCleared), SinceShed: age(now, r.LastShed),
 	}
 	if out.LastError == "" {

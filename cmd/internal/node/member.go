@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/disk"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/search"
@@ -157,6 +158,13 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	err = m.Run(running, func(ctx context.Context) error {
 		warnOfFounding(cfg, m.Node().View(), logger)
 		b := newClusterBackend(cfg, m, folder, g)
+		var prompts sampler
+		cfg.Router.OnPrompt = prompts.offer
+		heal := ingest.HealDeps{Prompts: prompts.shared(m, cfg.Name), DumpSlot: b.DumpSlot}
+		defer background(ctx,
+			func(ctx context.Context) { m.Node().Ingest().Heal(ctx, heal) },
+			func(ctx context.Context) { b.paceSnapshots(ctx, logger) },
+		)()
 		if err := registerWorkers(ctx, b, cfg.Workers, logger); err != nil {
 			return err
 		}

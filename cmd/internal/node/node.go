@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router"
@@ -62,6 +63,11 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		}
 	}
 	b := &backend{node: n, cfg: cfg}
+	var prompts sampler
+	cfg.Router.OnPrompt = prompts.offer
+	defer background(ctx, func(ctx context.Context) {
+		n.Ingest().Heal(ctx, ingest.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
+	})()
 	r := router.New(cfg.Router, b, logger)
 	r.Registry().MustRegister(metric.Collector(n))
 

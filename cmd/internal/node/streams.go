@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -116,25 +117,11 @@ func (s *streams) remote() []router.StreamStatus {
 		readers[a.Node] = true
 	}
 	delete(readers, s.name)
-	var mu sync.Mutex
+	alive := slices.DeleteFunc(slices.Collect(maps.Keys(readers)), func(name string) bool { return !s.m.Alive(name) })
 	var out []router.StreamStatus
-	var wg sync.WaitGroup
-	for name := range readers {
-		if !s.m.Alive(name) {
-			continue
-		}
-		wg.Go(func() {
-			raw, err := s.m.Call(ctx, name, methodStreams, nil)
-			var theirs []router.StreamStatus
-			if err != nil || msgpack.Unmarshal(raw, &theirs) != nil {
-				return
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			out = append(out, theirs...)
-		})
+	for _, theirs := range callAll[[]router.StreamStatus](ctx, s.m, alive, methodStreams, nil) {
+		out = append(out, theirs...)
 	}
-	wg.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.last, s.mu.at = out, time.Now()

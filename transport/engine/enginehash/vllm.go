@@ -18,7 +18,11 @@ type Key struct {
 	Bytes     []byte // a byte string instead of Text
 	HasOffset bool   // the pair [Text, Offset]: a multimodal item
 	Offset    int64
+	Tag       string // the pair [Tag, Text], as vLLM 0.35 hashes a salt
 }
+
+// SaltKey is the key of a cache salt in vLLM 0.35.
+func SaltKey(salt string) Key { return Key{Tag: saltTag, Text: salt} }
 
 // VLLM computes the hashes of a vLLM engine that runs with sha256_cbor. It keeps a
 // buffer: one goroutine at a time.
@@ -50,6 +54,8 @@ func (v *VLLM) Block(parent *Digest, tokens []uint32, keys []Key) Digest {
 		for _, k := range keys {
 			if k.HasOffset {
 				b = append(b, cborArray|2)
+			} else if k.Tag != "" {
+				b = appendText(append(b, cborArray|2), k.Tag)
 			}
 			if k.Bytes != nil {
 				b = appendBytes(b, k.Bytes)

@@ -1,0 +1,62 @@
+package ingest
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/transport/engine"
+)
+
+// diagnose says why a stream that looks healthy cannot score or cannot recover.
+func (sl *slot) diagnose(status *RankStatus) (causes []string) {
+	s := sl.src
+	for _, st := range s.streams {
+		switch {
+		case !st.feeds(sl):
+		case st.otherTopic != "":
+			causes = append(causes, st.otherTopic)
+		case st.replaySilent && s.connected:
+			causes = append(causes, fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; check the engine's replay_endpoint and the registration", s.replayEndpoint(st.rank)))
+		}
+	}
+	if t := &status.Translator; t.Mapped+t.Orphans+status.Unresolved == 0 && sl.n.Stored+sl.n.Healed+sl.n.Inherited == 0 {
+		if cause := sl.whyNothingStored(); cause != "" {
+			causes = append(causes, "no score: "+cause)
+		}
+	}
+	return causes
+}
+
+// skipCauses says what skipped events mean for a stream that has only such events.
+var skipCauses = map[engine.SkipReason]string{
+	engine.SkipMalformed:  "its events are malformed; check that the endpoint publishes KV events of a supported engine version",
+	engine.SkipUnknownTag: "its event types are unknown; check that the endpoint publishes KV events of a supported engine version",
+	engine.SkipTokenCount: "the token count of its stores is not the number of hashes times the block size; upgrade the engine or its connector",
+	engine.SkipMedium:     "its events name an unknown storage medium; register the engine's own publisher",
+	engine.SkipNotLocal:   "its events describe blocks of other workers; register each engine's own publisher",
+	engine.SkipForeign:    "its events belong to an unknown storage backend; register the engine's own publisher",
+}
+
+// whyNothingStored is empty if nothing is wrong, or if another warning has the cause.
+func (sl *slot) whyNothingStored() string {
+	source, stores := &sl.src.n, &sl.n.Events[engine.Stored]
+	switch most := slices.Max(sl.n.Skipped[:]); {
+	case stores[WrongBlockSize] > 0:
+		return ""
+	case stores[OtherGroup] > 0:
+		return "all stores belong to cache groups that cannot be indexed"
+	case stores[Applied] > 0 && sl.n.Unknown > 0 && !sl.heal.active():
+		return `its stores have hashes and no tokens; register a Mooncake master with type "Mooncake", and otherwise the engine's own publisher`
+	case most > 0:
+		return skipCauses[engine.SkipReason(slices.Index(sl.n.Skipped[:], most))]
+	case sl.n.Batches > 0:
+		return ""
+	case source.Malformed+source.Undecodable > 0:
+		return "its messages are not KV event batches; check the endpoint's port"
+	case source.NoRank > 0:
+		return "its batches name no rank and several ranks share the endpoint; register one endpoint for each rank"
+	case source.OtherTopic > 0 && sl.src.bindsHere():
+		return fmt.Sprintf("messages arrive, but none with topic %q; register the topic that the engine sends", sl.src.spec.Topic)
+	}
+	return ""
+}

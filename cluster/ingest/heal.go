@@ -1,0 +1,274 @@
+package ingest
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/transport/engine"
+)
+
+// An engine announces a hot block once, so a slot that missed it would never learn it. But a
+// device store of a full-attention group proves that all its ancestors are resident. A slot
+// that has missed batches and sees an orphan therefore starts healing: it looks each store's
+// parent up in the manager's directory, which the healer fills, and claims the missing ancestors.
+
+const (
+	// healFor is how long a slot heals after the latest sign of missed blocks.
+	healFor = 5 * time.Minute
+	// maxProofs bounds the unresolved proofs of a slot, and maxRemovals the hashes removed
+	// since the oldest of them. Older proofs are dropped; the next store brings a new one.
+	maxProofs   = 256
+	maxRemovals = 1 << 13
+	// healAfterShed keeps healing from undoing what a memory limit dropped.
+	healAfterShed = time.Minute
+)
+
+// restorer is a translator that can heal.
+type restorer interface {
+	Restore(translate.Chain, func(uint64) indexer.TierMask) translate.Outcome
+}
+
+// healState belongs to one incarnation.
+type healState struct {
+	until    time.Time // zero = not healing
+	proofs   []proof   // oldest first
+	removals []uint64  // device removals since the oldest proof
+	version  uint64    // of the directory when proofs were last tried
+	scheme   ancestry.Schemes
+	prompts  uint64 // healer.prompts of the group when healing began
+	lora     bool   // the latest orphan has an adapter
+	cleared  bool   // the device was cleared after the missed batches
+	noPrefix bool   // hashes do not identify chains
+}
+
+// proof says that the chain ending in parent was on the device, before removals[since:].
+type proof struct {
+	parent     uint64
+	lora, salt uint64 // salt 0 = the event names none
+	since      int
+}
+
+func (h *healState) active() bool { return !h.until.IsZero() }
+
+// missedBatches reports whether the engine may hold blocks whose stores this incarnation
+// never saw. Otherwise its events alone decide the scores.
+func (sl *slot) missedBatches() bool {
+	late := slices.ContainsFunc(sl.src.streams, func(st *stream) bool { return st.late && st.feeds(sl) })
+	return (late || sl.missed) && !sl.heal.cleared
+}
+
+// startHealing starts or prolongs healing.
+func (sl *slot) startHealing(now time.Time) {
+	h := &sl.heal
+	began := !h.active()
+	h.until = now.Add(healFor)
+	if began {
+		h.prompts = sl.src.loop.m.healer.promptsOf(sl.src.group())
+		sl.requestChains(now)
+	}
+}
+
+// healEvent looks at an event that was just translated; before has the earlier counters.
+func (sl *slot) healEvent(ev *engine.Event, before blockCounts) {
+	h, after, now := &sl.heal, sl.blockCounts(), sl.lastBatch
+	if sl.src.mooncake || ev.Backend != "" {
+		sl.poolEvent(ev, now)
+	}
+	switch {
+	case ev.Kind == engine.Cleared && ev.Tier.Mask().Has(indexer.Device):
+		h.proofs, h.removals, h.cleared = nil, nil, true
+	case !h.active() && after.orphaned == before.orphaned || !sl.missedBatches():
+	case ev.Tier != indexer.Device:
+	case ev.Kind == engine.Removed:
+		if after.unknown > before.unknown {
+			sl.startHealing(now)
+		}
+		h.noteRemoval(ev.Hashes)
+	case after.stored > before.stored && provesAncestors(ev):
+		sl.healStore(ev, after.orphaned > before.orphaned, now)
+	}
+}
+
+// blockCounts are the counters that show what an event did.
+type blockCounts struct{ stored, orphaned, unknown uint64 }
+
+func (sl *slot) blockCounts() blockCounts {
+	n := &sl.n
+	return blockCounts{n.Stored + n.Claimed + n.Orphaned, n.Orphaned, n.Unknown}
+}
+
+// provesAncestors excludes window and state-space groups, which free blocks of running requests.
+func provesAncestors(ev *engine.Event) bool {
+	full, known := ev.SpecKind.PrefixIndexable()
+	return ev.HasParent && !ev.Placeholder && (full || !known)
+}
+
+func (sl *slot) healStore(ev *engine.Event, orphaned bool, now time.Time) {
+	h := &sl.heal
+	p := proof{parent: ev.Parent, since: len(h.removals)}
+	lora := cmp.Or(ev.LoraName, sl.reg.Lora)
+	if lora == "" && ev.LoraID != 0 {
+		lora = unnamedLora(ev.LoraID)
+	}
+	p.lora, p.salt = blockhash.Namespace(lora, ev.Salt)
+	if orphaned {
+		h.lora = ev.LoraName != "" || ev.LoraID != 0
+		h.noPrefix = h.noPrefix || ancestry.IgnoresPrefix(ev.Hashes[0], ev.Tokens[:ev.BlockSize])
+	}
+	if !sl.restore(p, now) && orphaned && sl.tr.Lookup(p.parent) == translate.HashUnknown {
+		h.proofs = slices.DeleteFunc(h.proofs, func(o proof) bool { return o.parent == p.parent })
+		if len(h.proofs) == maxProofs {
+			h.proofs = slices.Delete(h.proofs, 0, 1)
+		}
+		h.proofs = append(h.proofs, p)
+	}
+	if orphaned {
+		sl.startHealing(now)
+	}
+}
+
+func (h *healState) noteRemoval(hashes []uint64) {
+	if len(h.proofs) == 0 || len(hashes) > maxRemovals/2 {
+		h.proofs, h.removals = h.proofs[:0], h.removals[:0]
+		return
+	}
+	h.removals = append(h.removals, hashes...)
+	if len(h.removals) <= maxRemovals {
+		return
+	}
+	const drop = maxRemovals / 2
+	h.removals = slices.Delete(h.removals, 0, drop)
+	h.proofs = slices.DeleteFunc(h.proofs, func(p proof) bool { return p.since < drop })
+	for i := range h.proofs {
+		h.proofs[i].since -= drop
+	}
+}
+
+func (sl *slot) scope(lora uint64) ancestry.Scope {
+	_, salt := blockhash.Namespace("", sl.reg.Salt)
+	return ancestry.NewScope(sl.src.group(), lora, salt)
+}
+
+func (sl *slot) mayRestore(now time.Time) bool {
+	_, ok := sl.tr.(restorer)
+	heir, inherits := sl.tr.(translate.Heir)
+	return ok && !(inherits && heir.Inheriting()) && !sl.waiting && !sl.heir.unproved && !sl.heal.noPrefix &&
+		now.Sub(sl.history.shedAt) > healAfterShed
+}
+
+// restore claims what a proof covers, inside a batch. It reports whether the chain is known.
+func (sl *slot) restore(p proof, now time.Time) bool {
+	l := sl.src.loop
+	if !sl.mayRestore(now) || !l.m.healer.chains.Resolve(ancestry.Key{Scope: sl.scope(p.lora), Hash: p.parent}, &l.chain) {
+		return false
+	}
+	if p.salt != 0 && p.salt != l.chain.Salt {
+		return false
+	}
+	removed := make(map[uint64]bool)
+	for _, h := range sl.heal.removals[p.since:] {
+		removed[h] = true
+	}
+	sl.restoreChain(p.lora, func(h uint64) indexer.TierMask {
+		if removed[h] {
+			return 0
+		}
+		return indexer.Device.Mask()
+	})
+	return true
+}
+
+// restoreChain claims the proved blocks of the loop's chain.
+func (sl *slot) restoreChain(lora uint64, proved func(uint64) indexer.TierMask) {
+	c := &sl.src.loop.chain
+	out := sl.tr.(restorer).Restore(translate.Chain{Engines: c.Engines, Locals: c.Locals, Lora: lora, Salt: c.Salt}, proved)
+	sl.heal.scheme |= c.Scheme
+	sl.n.Healed += uint64(out.Stored + out.Claimed)
+	sl.n.Attached += uint64(out.Attached)
+	sl.n.Uncredited += uint64(out.Uncredited)
+	sl.n.Shed += uint64(out.Shed)
+	sl.src.dirty = true
+}
+
+// tickHealing applies proofs whose chains have become known.
+func (sl *slot) tickHealing(now time.Time) {
+	h, l := &sl.heal, sl.src.loop
+	if !h.active() {
+		return
+	}
+	if now.After(h.until) && len(sl.pool.unresolved) == 0 {
+		h.until, h.proofs, h.removals = time.Time{}, nil, nil
+		return
+	}
+	sl.requestChains(now)
+	if !sl.mayRestore(now) {
+		return
+	}
+	sl.tickPool()
+	version := l.m.healer.chains.Version()
+	if version == h.version || sl.since == indexer.MaxSince {
+		return
+	}
+	h.version = version
+	known := func(p proof) bool {
+		return l.m.healer.chains.Has(ancestry.Key{Scope: sl.scope(p.lora), Hash: p.parent})
+	}
+	if slices.ContainsFunc(h.proofs, known) {
+		sl.beginBetween()
+		h.proofs = slices.DeleteFunc(h.proofs, func(p proof) bool { return sl.restore(p, now) })
+		sl.endBetween()
+	}
+}
+
+// requestChains tells the healer what the slot lacks. A request expires unless repeated.
+func (sl *slot) requestChains(now time.Time) {
+	s, h := sl.src, &sl.heal
+	if h.noPrefix {
+		return
+	}
+	r := chainRequest{
+		at: now, life: sl.reg.Life, slot: sl.reg.Slot, schemes: cmp.Or(h.scheme, ancestry.AllSchemes),
+		profile: ancestry.Profile{
+			Group: s.group(), BlockSize: int(s.spec.Group.BlockSize), Salt: sl.reg.Salt,
+			Seed: cmp.Or(sl.reg.HashSeed, s.loop.cfg.HashSeed),
+		},
+		wanted: sl.wantedByPool(),
+	}
+	if !sl.bigram {
+		r.schemes &^= ancestry.SGLangBigram
+	}
+	for _, p := range h.proofs {
+		r.wanted = append(r.wanted, ancestry.Key{Scope: sl.scope(p.lora), Hash: p.parent})
+	}
+	s.loop.m.healer.request(sl, r)
+}
+
+// unhealed says why the slot's orphans or pooled hashes have not been resolved, and what helps.
+func (sl *slot) unhealed(now time.Time) string {
+	const fullReport = `send each system prompt to a vLLM worker once with "vllm_xargs":{"kv_cache_report_mode":"full"}`
+	h := &sl.heal
+	remedy := ", or " + fullReport
+	if len(sl.pool.unresolved) > 0 {
+		remedy = ""
+	}
+	switch {
+	case len(sl.pool.unresolved) == 0 && !sl.missedBatches():
+		return "no batch is known to be missing, so nothing is healed; " + fullReport + ", or clear the engine's prefix cache"
+	case h.noPrefix:
+		return "the engine's hashes do not cover the prefix; upgrade the engine or clear its prefix cache"
+	case now.Sub(sl.history.shedAt) <= healAfterShed:
+		return "healing is suspended while blocks are dropped for --memory-limit; raise the limit"
+	case h.lora:
+		return "the hashes of LoRA blocks cannot be recomputed and no other worker holds them; " + fullReport
+	case h.scheme != 0:
+		return "no query has contained these prefixes yet; they heal with the next one"
+	case sl.src.loop.m.healer.promptsOf(sl.src.group()) == h.prompts:
+		return "no other worker holds these hashes and no query with token_ids has arrived; query such a prompt by its tokens" + remedy
+	}
+	return "no other worker holds these hashes and hashing the queried tokens does not reproduce them; if the engine sets PYTHONHASHSEED, pass its value as --engine-hash-seed" + remedy
+}

@@ -1,0 +1,288 @@
+package ingest
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+const (
+	// healEvery is the length of a round, in which at most hashesPerRound hashes are computed,
+	// plus those of one prompt.
+	healEvery      = 50 * time.Millisecond
+	hashesPerRound = 1 << 13
+	// requestLifetime is how long a chainRequest counts.
+	requestLifetime = 2 * time.Second
+	// Dumps of other workers pause for minDumpDelay, doubling to maxDumpDelay while they
+	// resolve nothing, and take at most one part in dumpDuty of the time.
+	minDumpDelay, maxDumpDelay = 250 * time.Millisecond, 30 * time.Second
+	dumpDuty                   = 20
+	dumpTimeout                = 5 * time.Second
+	// salvageTimeout bounds how long the clearing of a slot waits for its dump.
+	salvageTimeout = 500 * time.Millisecond
+)
+
+// Prompt is the tokens of a query.
+type Prompt struct {
+	Group      indexer.GroupID
+	Tokens     []uint32
+	Lora, Salt string
+}
+
+// HealDeps are the sources from which a Manager learns what engine hashes mean.
+type HealDeps struct {
+	// Prompts returns a bounded sample of the prompts queried in the groups since its last call.
+	Prompts func(ctx context.Context, groups []indexer.GroupID) []Prompt
+	// DumpSlot visits what an incarnation holds, on whichever nodes it is.
+	DumpSlot func(ctx context.Context, g indexer.GroupID, s indexer.Slot, life uint64, visit func(indexer.Stretch) error) error
+}
+
+// healer fills the directory for slots that heal. It runs beside the loops.
+type healer struct {
+	chains  ancestry.Directory
+	running atomic.Bool
+	salvage chan salvage
+	wake    [2]chan struct{} // for prompts and for dumps
+
+	mu struct {
+		sync.Mutex
+		requests map[*slot]chainRequest
+		prompts  map[indexer.GroupID]uint64 // hashed so far
+	}
+}
+
+type chainRequest struct {
+	at      time.Time
+	slot    uint32
+	life    uint64
+	profile ancestry.Profile
+	schemes ancestry.Schemes
+	wanted  []ancestry.Key
+}
+
+// salvage asks for the chains of a slot that is about to be cleared.
+type salvage struct {
+	group    indexer.GroupID
+	rank     catalog.Rank
+	deadline time.Time
+	done     func()
+}
+
+func newHealer() *healer {
+	h := &healer{salvage: make(chan salvage, 64), wake: [2]chan struct{}{make(chan struct{}, 1), make(chan struct{}, 1)}}
+	h.mu.requests, h.mu.prompts = map[*slot]chainRequest{}, map[indexer.GroupID]uint64{}
+	return h
+}
+
+func (h *healer) request(sl *slot, r chainRequest) {
+	if !h.running.Load() {
+		return
+	}
+	h.mu.Lock()
+	h.mu.requests[sl] = r
+	h.mu.Unlock()
+	for _, wake := range h.wake {
+		select {
+		case wake <- struct{}{}:
+		default:
+		}
+	}
+}
+
+func (h *healer) promptsOf(g indexer.GroupID) uint64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.mu.prompts[g]
+}
+
+// next waits for the next round that has requests. It returns nil when ctx is done.
+func (h *healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest {
+	for delay := healEvery; ; delay = healFor {
+		var woken <-chan struct{}
+		if delay == healFor {
+			woken = wake
+		}
+		idle := false
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-woken:
+		case <-time.After(delay):
+			idle = delay == healFor
+		}
+		h.mu.Lock()
+		maps.DeleteFunc(h.mu.requests, func(_ *slot, r chainRequest) bool { return time.Since(r.at) > requestLifetime })
+		requests := slices.Collect(maps.Values(h.mu.requests))
+		h.mu.Unlock()
+		if len(requests) > 0 {
+			return requests
+		}
+		if idle {
+			h.chains.Reset()
+		}
+	}
+}
+
+// Heal lets slots recover blocks whose announcements they missed, until ctx is done. Without
+// it, such blocks count only when the engine announces them again. Call it at most once.
+func (m *Manager) Heal(ctx context.Context, deps HealDeps) {
+	h := m.healer
+	h.running.Store(true)
+	defer h.running.Store(false)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { h.hashPrompts(ctx, deps) })
+	wg.Go(func() { m.dumpPeers(ctx, deps) })
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case s := <-h.salvage:
+			ctx, cancel := context.WithDeadline(ctx, s.deadline)
+			dump := readDump(ctx, deps, s.group, s.rank)
+			cancel()
+			s.done()
+			h.chains.LearnDump(dump, nil)
+		}
+	}
+}
+
+func readDump(ctx context.Context, deps HealDeps, g indexer.GroupID, r catalog.Rank) *ancestry.Dump {
+	dump := &ancestry.Dump{Group: g}
+	_, dump.RegisteredSalt = blockhash.Namespace("", r.Salt)
+	_ = deps.DumpSlot(ctx, g, indexer.Slot(r.Slot), r.Life, dump.Visit) // a partial dump is useful too
+	return dump
+}
+
+func (h *healer) hashPrompts(ctx context.Context, deps HealDeps) {
+	for requests := h.next(ctx, h.wake[0]); requests != nil; requests = h.next(ctx, h.wake[0]) {
+		profiles := map[indexer.GroupID]map[ancestry.Profile]ancestry.Schemes{}
+		for _, r := range requests {
+			if profiles[r.profile.Group] == nil {
+				profiles[r.profile.Group] = map[ancestry.Profile]ancestry.Schemes{}
+			}
+			profiles[r.profile.Group][r.profile] |= r.schemes
+		}
+		hashed := 0
+		for _, p := range deps.Prompts(ctx, slices.Collect(maps.Keys(profiles))) {
+			if hashed >= hashesPerRound {
+				break
+			}
+			for profile, schemes := range profiles[p.Group] {
+				hashed += h.chains.LearnPrompt(profile, schemes, p.Tokens, p.Lora, p.Salt)
+			}
+			h.mu.Lock()
+			h.mu.prompts[p.Group]++
+			h.mu.Unlock()
+		}
+		if hashed > hashesPerRound { // a long prompt uses the budget of later rounds
+			sleep(ctx, healEvery*time.Duration(hashed/hashesPerRound-1))
+		}
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}
+
+// dumpSchedule paces the dumps for one incarnation.
+type dumpSchedule struct {
+	at    time.Time
+	delay time.Duration
+}
+
+// dumpPeers looks for wanted hashes in the other slots of their group, one slot at a time.
+func (m *Manager) dumpPeers(ctx context.Context, deps HealDeps) {
+	h := m.healer
+	schedules, turns := map[uint64]dumpSchedule{}, map[indexer.GroupID]int{}
+	for requests := h.next(ctx, h.wake[1]); requests != nil; requests = h.next(ctx, h.wake[1]) {
+		maps.DeleteFunc(schedules, func(_ uint64, s dumpSchedule) bool { return time.Since(s.at) > 2*maxDumpDelay })
+		i := slices.IndexFunc(requests, func(r chainRequest) bool {
+			return !time.Now().Before(schedules[r.life].at) && h.unknown(r.wanted) > 0
+		})
+		if i < 0 {
+			continue
+		}
+		group := requests[i].profile.Group
+		peers := m.peersOf(group, requests[i].slot)
+		requests = slices.DeleteFunc(requests, func(r chainRequest) bool { return r.profile.Group != group })
+		var wanted []ancestry.Key
+		for _, r := range requests {
+			wanted = append(wanted, r.wanted...)
+		}
+		began, unknown := time.Now(), h.unknown(wanted)
+		if len(peers) > 0 {
+			turns[group]++
+			dumping, cancel := context.WithTimeout(ctx, dumpTimeout)
+			h.chains.LearnDump(readDump(dumping, deps, group, peers[turns[group]%len(peers)]), wanted)
+			cancel()
+		}
+		resolved := h.unknown(wanted) < unknown
+		for _, r := range requests {
+			delay := min(max(2*schedules[r.life].delay, minDumpDelay), maxDumpDelay)
+			if resolved {
+				delay = minDumpDelay
+			}
+			schedules[r.life] = dumpSchedule{time.Now().Add(delay), delay}
+		}
+		sleep(ctx, min((dumpDuty-1)*time.Since(began), maxDumpDelay))
+	}
+}
+
+func (h *healer) unknown(keys []ancestry.Key) (n int) {
+	for _, k := range keys {
+		if !h.chains.Has(k) {
+			n++
+		}
+	}
+	return n
+}
+
+// peersOf returns the ranks of a group, except one slot.
+func (m *Manager) peersOf(g indexer.GroupID, except uint32) (peers []catalog.Rank) {
+	m.mu.Lock()
+	view := m.mu.view
+	m.mu.Unlock()
+	for _, w := range view.Workers() {
+		for _, r := range w.Ranks {
+			if w.Group.ID == uint32(g) && r.Slot != except {
+				peers = append(peers, r)
+			}
+		}
+	}
+	return peers
+}
+
+// salvageThen has the slot's chains read into the directory, because the engine still holds
+// most of them, and then calls clear on the loop. It reports false if it will do neither.
+func (sl *slot) salvageThen(clear func()) bool {
+	l := sl.src.loop
+	if !l.m.healer.running.Load() {
+		return false
+	}
+	life, called := sl.reg.Life, false
+	once := func() {
+		if !called && sl.reg.Life == life && sl.tr != nil {
+			clear()
+		}
+		called = true
+	}
+	select {
+	case l.m.healer.salvage <- salvage{sl.src.group(), sl.reg, time.Now().Add(salvageTimeout), func() { l.tl.Post(once) }}:
+		l.tl.AfterFunc(salvageTimeout, once)
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,163 @@
+// Package ancestry maps an engine hash to the chain of blocks that ends in it. It learns
+// chains by hashing prompts as engines do, and from dumps of slots.
+//
+// A chain says what a hash means, never who holds it.
+package ancestry
+
+import (
+	"slices"
+	"sync"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+)
+
+const (
+	// generation is the number of blocks after which the older half of a table is dropped.
+	generation = 1 << 18
+	// maxDepth bounds a walk, also over hashes that form a cycle.
+	maxDepth = 1 << 16
+	// keptTips is the number of prompts that Tips remembers.
+	keptTips = 1 << 10
+)
+
+// Scope separates hashes that may be equal and name different blocks: not every engine
+// hashes the model, the LoRA adapter or the salt that its worker was registered with.
+type Scope uint64
+
+// NewScope takes the two names as blockhash.Namespace returns them.
+func NewScope(group indexer.GroupID, lora, registeredSalt uint64) Scope {
+	return Scope(blockhash.NextSequence(lora+uint64(group), registeredSalt, false))
+}
+
+// Key is an engine hash in its scope.
+type Key struct {
+	Scope Scope
+	Hash  uint64
+}
+
+func (k Key) folded() uint64 { return k.Hash ^ uint64(k.Scope) }
+
+// Chain is the blocks from a root to some hash.
+type Chain struct {
+	Engines, Locals []uint64
+	Salt            uint64  // as blockhash.Namespace returns it
+	Scheme          Schemes // that computed the last hash; 0 if a dump had it
+}
+
+type block struct {
+	parent, local, salt uint64
+	scheme              Schemes
+	root                bool
+}
+
+// table keeps the latest one to two generations of blocks.
+type table struct{ young, old map[uint64]block }
+
+func (t *table) get(k Key) (block, bool) {
+	b, ok := t.young[k.folded()]
+	if !ok {
+		b, ok = t.old[k.folded()]
+	}
+	return b, ok
+}
+
+func (t *table) put(k Key, b block) {
+	if t.young == nil || len(t.young) >= generation {
+		t.young, t.old = map[uint64]block{}, t.young
+	}
+	t.young[k.folded()] = b
+}
+
+// Directory is bounded and safe for concurrent use. The zero value is empty.
+type Directory struct {
+	mu sync.RWMutex
+	// Hashes under the wrong scheme must not displace blocks that an engine announced.
+	computed, announced table
+	version             uint64
+	tips                [keptTips]Key
+	tipCount            uint64
+}
+
+// Version changes whenever the directory learns something. It is 0 until then.
+func (d *Directory) Version() uint64 {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	return d.version
+}
+
+// Reset frees all blocks.
+func (d *Directory) Reset() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.computed, d.announced = table{}, table{}
+}
+
+func (d *Directory) get(k Key) (block, bool) {
+	if b, ok := d.computed.get(k); ok {
+		return b, true
+	}
+	return d.announced.get(k)
+}
+
+// Has reports whether the block itself is known. Its ancestors may have been dropped.
+func (d *Directory) Has(k Key) bool {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	_, ok := d.get(k)
+	return ok
+}
+
+// Resolve writes the chain that ends in k to c, reusing its slices, and reports whether
+// the chain is known up to its root.
+func (d *Directory) Resolve(k Key, c *Chain) bool {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	c.Engines, c.Locals = c.Engines[:0], c.Locals[:0]
+	for len(c.Engines) < maxDepth {
+		b, ok := d.get(k)
+		if len(c.Engines) == 0 {
+			c.Salt, c.Scheme = b.salt, b.scheme
+		}
+		if !ok || b.salt != c.Salt {
+			return false
+		}
+		c.Engines, c.Locals = append(c.Engines, k.Hash), append(c.Locals, b.local)
+		if b.root {
+			slices.Reverse(c.Engines)
+			slices.Reverse(c.Locals)
+			return true
+		}
+		k.Hash = b.parent
+	}
+	return false
+}
+
+// Tips appends the last hashes of the scope's prompts that were learned since cursor, and
+// returns the next cursor.
+func (d *Directory) Tips(dst []uint64, scope Scope, cursor uint64) ([]uint64, uint64) {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	for i := max(cursor, d.tipCount-min(d.tipCount, keptTips)); i < d.tipCount; i++ {
+		if k := d.tips[i%keptTips]; k.Scope == scope {
+			dst = append(dst, k.Hash)
+		}
+	}
+	return dst, d.tipCount
+}
+
+func (d *Directory) addComputed(scope Scope, c *Chain) {
+	if len(c.Engines) == 0 {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	var parent uint64
+	for i, h := range c.Engines {
+		d.computed.put(Key{scope, h}, block{parent: parent, local: c.Locals[i], salt: c.Salt, scheme: c.Scheme, root: i == 0})
+		parent = h
+	}
+	d.tips[d.tipCount%keptTips] = Key{scope, parent}
+	d.tipCount++
+	d.version++
+}

@@ -1,0 +1,175 @@
+package ingest
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// A slot reports to the catalog when its stream is behind its engine, so that every node marks
+// the responses that credit it.
+
+// standingGrace keeps gaps and reconnections that last less than a tick out of the Raft log.
+const standingGrace = 100 * time.Millisecond
+
+// standingReport is a slot's progress in bringing the catalog up to date.
+type standingReport struct {
+	seen     catalog.Standing // by the stream
+	behind   time.Time        // since when seen has not been Current
+	cutOff   time.Time        // since when it has been Disconnected
+	reached  func() bool      // what the stream had when it became current is applied
+	polling  bool
+	asked    bool
+	notUntil time.Time
+}
+
+// observedStanding derives the standing from the streams. ok is false while they prove nothing.
+func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
+	s := sl.src
+	i := slices.IndexFunc(s.streams, func(st *stream) bool { return st.feeds(sl) })
+	switch {
+	case sl.salvaging && !sl.reg.Filling:
+		return catalog.Gap, true
+	case sl.waiting || sl.reg.Filling: // nothing is credited
+		return 0, false
+	case !sl.used && (sl.reg.Standing != catalog.Current || !sl.canBeFilled()) && (!s.connected || i < 0):
+		return 0, false // nothing to credit, and no history would come unmarked
+	case s.paused:
+		return catalog.Paused, true
+	case !s.connected:
+		return catalog.Disconnected, true
+	case i < 0:
+		return 0, false
+	}
+	switch st := s.streams[i]; {
+	case st.state == replaying && st.rep != nil && st.rep.purpose == join:
+		return catalog.Replaying, true
+	case st.state == replaying:
+		return catalog.Gap, true
+	default:
+		return catalog.Current, st.state == live && st.unbroken()
+	}
+}
+
+// wantedStanding is the standing that the catalog should have now.
+func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
+	r, have := &sl.standing, sl.reg.Standing
+	seen, ok := sl.observedStanding()
+	if !ok {
+		r.reached = nil
+		return have
+	}
+	if r.seen == catalog.Current {
+		r.behind = now
+	}
+	if r.seen != catalog.Disconnected {
+		r.cutOff = now
+	}
+	if r.seen = seen; seen != catalog.Current || have == catalog.Current {
+		r.reached = nil
+	}
+	deadAfter := sl.src.loop.cfg.DeadAfter
+	switch {
+	case seen == catalog.Current && have != catalog.Current:
+		return sl.currentOnceApplied()
+	case have == catalog.Dead: // until the engine run is proved and caught up with
+		return have
+	case seen == catalog.Disconnected && deadAfter > 0 && now.Sub(r.cutOff) >= deadAfter:
+		return catalog.Dead
+	case seen == catalog.Replaying || seen == catalog.Paused || sl.salvaging || now.Sub(r.behind) >= standingGrace:
+		return seen
+	}
+	return have
+}
+
+// currentOnceApplied keeps the mark until all owners have what the stream caught up with.
+func (sl *slot) currentOnceApplied() catalog.Standing {
+	r, l := &sl.standing, sl.src.loop
+	if r.reached == nil {
+		r.reached = sl.reach()
+	}
+	if r.reached() {
+		return catalog.Current
+	}
+	if !r.polling {
+		r.polling = true
+		l.tl.AfterFunc(fillLook, func() {
+			r.polling = false
+			sl.tickStanding(l.tl.Now())
+		})
+	}
+	return sl.reg.Standing
+}
+
+// tickStanding sends the wanted standing to the log, one command at a time.
+func (sl *slot) tickStanding(now time.Time) {
+	r, s, l := &sl.standing, sl.src, sl.src.loop
+	if l.m.deps.SetStanding == nil {
+		return
+	}
+	want := sl.wantedStanding(now)
+	if want == sl.reg.Standing || r.asked || now.Before(r.notUntil) {
+		return
+	}
+	r.asked = true
+	l.m.deps.SetStanding(s.spec.Instance, sl.rank, sl.reg.Life, s.tenure, want, func(err error) {
+		l.tl.Post(func() {
+			if r.asked = false; err != nil {
+				r.notUntil = l.tl.Now().Add(l.cfg.RetryMin)
+			}
+		})
+	})
+}
+
+// updateStanding reports a change of the stream's state without waiting for the next tick.
+func (st *stream) updateStanding() {
+	l := st.src.loop
+	if l.m.deps.SetStanding == nil {
+		return
+	}
+	l.tl.Post(func() {
+		for _, sl := range st.src.slots {
+			if st.feeds(sl) {
+				sl.tickStanding(l.tl.Now())
+			}
+		}
+	})
+}
+
+// probeTopic is a subscription that no publisher serves.
+const probeTopic = "\x00kvcluster-probe"
+
+// CanReach reports whether a publisher completes a handshake at the endpoint before ctx is done.
+func (m *Manager) CanReach(ctx context.Context, endpoint string) bool {
+	l, probe := m.loops[0], reachProbe(make(chan struct{}, 1))
+	var sock transport.Socket
+	l.tl.Post(func() {
+		sock, _ = l.tl.Subscribe(transport.SubscribeConfig{Endpoint: endpoint, Topic: probeTopic}, probe)
+	})
+	defer l.tl.Post(func() {
+		if sock != nil {
+			sock.Close()
+		}
+	})
+	select {
+	case <-probe:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+type reachProbe chan struct{}
+
+func (reachProbe) OnMessage([][]byte) {}
+func (reachProbe) OnDisconnect()      {}
+
+func (p reachProbe) OnConnect() {
+	select {
+	case p <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,63 @@
+package translate
+
+import (
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+)
+
+// Chain is consecutive blocks from a root.
+type Chain struct {
+	Engines, Locals []uint64
+	Lora, Salt      uint64 // as blockhash.Namespace returns them
+}
+
+// Restore claims blocks that the engine provably holds although their stores were missed.
+// proved returns the tiers in which a block is held. Existing claims are left as they are,
+// and orphans below restored blocks attach. It stops at the first block that is neither
+// mapped nor proved, or that contradicts what is known.
+func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask) (out Outcome) {
+	t.mustBeOpen()
+	if t.heir != nil || !t.Sound() {
+		return out
+	}
+	space := spaceKey{c.Lora, c.Salt}
+	for i, h := range c.Engines {
+		tiers, id := proved(h), t.blocks.find(h)
+		if id != 0 && tiers != 0 && t.isLoose(h) { // nothing can be stored below it
+			tiers |= t.blocks.tiers(id)
+			t.dropLoose(h, id)
+			t.flushRanges()
+			id = 0
+		}
+		if id == 0 {
+			if tiers == 0 || t.pool.has(h) || i > 0 && t.isLoose(c.Engines[i-1]) {
+				break
+			}
+			t.restoreBlock(&c, i, lowest(tiers), &out)
+			id = t.blocks.find(h)
+		}
+		if id == 0 || t.spaces.list[t.runs.at(t.blocks.run(id)).ns].spaceKey != space {
+			break
+		}
+		if tiers&^t.blocks.tiers(id) != 0 {
+			t.claimRest(id, h, tiers, &out)
+			t.flushRanges()
+		}
+	}
+	t.keepBound(&out)
+	t.count(&out)
+	return out
+}
+
+// restoreBlock maps block i, whose parent is mapped.
+func (t *Translator) restoreBlock(c *Chain, i int, tier indexer.Tier, out *Outcome) {
+	at := place{kind: atRoot, ns: t.spaces.hold(t.spaces.internKey(spaceKey{c.Lora, c.Salt}))}
+	defer t.spaces.release(at.ns)
+	if i > 0 {
+		at.kind, at.id = atBlock, t.blocks.find(c.Engines[i-1])
+	}
+	t.scratch.fresh = t.scratch.fresh[:0]
+	t.storeStretch(at, tier, c.Engines[i:i+1], blockhash.Content{Locals: c.Locals}, i, false)
+	out.Stored++
+	t.attach(out)
+}

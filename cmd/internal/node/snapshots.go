@@ -1,0 +1,88 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/router"
+)
+
+const (
+	// defaultReplayDepth is the replay buffer of vLLM and SGLang, in batches.
+	defaultReplayDepth = 10_000
+	// snapshotPoll is the shortest interval between paced snapshots. They also take at most
+	// one part in snapshotDuty of the time.
+	snapshotPoll = 5 * time.Second
+	snapshotDuty = 10
+)
+
+// snapshotPacer decides when a snapshot is due. A snapshot is only of use while every engine
+// can still replay the batch at which it was taken.
+type snapshotPacer struct {
+	streams map[streamLife]streamProgress
+}
+
+type streamLife struct {
+	instance string
+	rank     uint32
+	life     uint64
+}
+
+// streamProgress has a stream's sequence at the latest snapshot and at the latest poll.
+type streamProgress struct{ saved, seen int64 }
+
+// due reports whether, at its present rate, a stream will have used half of its engine's
+// replay buffer by the next poll. The other half is for the time that a node is down.
+func (p *snapshotPacer) due(streams []router.StreamStatus) (due bool) {
+	next := make(map[streamLife]streamProgress, len(streams))
+	for _, s := range streams {
+		if !s.CanReplay || s.Sequence < 0 {
+			continue
+		}
+		key, depth := streamLife{s.Instance, s.Rank, s.Life}, int64(cmp.Or(s.ReplayDepth, defaultReplayDepth))
+		was, known := p.streams[key]
+		if !known { // no snapshot has this incarnation, so it needs the engine's whole history
+			was.seen = s.Sequence
+		}
+		due = due || s.Sequence-was.saved+(s.Sequence-was.seen) >= depth/2 && s.Sequence > was.saved
+		next[key] = streamProgress{was.saved, s.Sequence}
+	}
+	p.streams = next
+	return due
+}
+
+// saved records a snapshot taken after the latest call of due.
+func (p *snapshotPacer) saved() {
+	for key, s := range p.streams {
+		p.streams[key] = streamProgress{s.seen, s.seen}
+	}
+}
+
+// paceSnapshots writes snapshots between the periodic ones when streams are too fast for those.
+func (b *clusterBackend) paceSnapshots(ctx context.Context, logger *slog.Logger) {
+	var pacer snapshotPacer
+	for delay := snapshotPoll; b.cfg.Cluster.SnapshotEvery > 0; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(delay):
+		}
+		if delay = snapshotPoll; !pacer.due(b.Streams()) {
+			continue
+		}
+		began := time.Now()
+		_, err := b.m.Snapshot(ctx)
+		switch {
+		case err == nil:
+			pacer.saved()
+		case !errors.Is(err, member.ErrSaving) && ctx.Err() == nil:
+			logger.Warn("snapshot failed; the previous one may soon be older than an engine's replay buffer", "error", err)
+			delay = time.Minute
+		}
+		delay = max(delay, (snapshotDuty-1)*time.Since(began))
+	}
+}

@@ -1,0 +1,60 @@
+package catalog
+
+import "fmt"
+
+// Standing says whether the stream of a rank is known to be behind its engine.
+type Standing uint8
+
+// The standings. Their numbers are stored in the Raft log.
+const (
+	Current      Standing = iota
+	Replaying             // history is being replayed, or will be
+	Gap                   // missed batches are being fetched
+	Disconnected          // the connection to the engine is lost
+	Paused                // by an operator
+	Dead                  // disconnected for too long: its blocks are kept and not credited
+)
+
+// String describes the standing for a response.
+func (s Standing) String() string {
+	switch s {
+	case Current:
+		return "its stream is current"
+	case Replaying:
+		return "its engine's history is being replayed"
+	case Gap:
+		return "missed batches are being fetched from its engine"
+	case Disconnected:
+		return "the connection to its engine is lost"
+	case Paused:
+		return "its stream is paused"
+	case Dead:
+		return "its engine is unreachable, so its blocks are not credited"
+	}
+	return fmt.Sprintf("standing %d", uint8(s))
+}
+
+// SetStanding records the standing of an incarnation. It does nothing for another one.
+func (c *Catalog) SetStanding(index uint64, instance string, rank uint32, life uint64, s Standing) error {
+	w := c.workers[instance]
+	if w == nil || w.ranks[rank] == nil {
+		return fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, instance, rank)
+	}
+	if r := w.ranks[rank]; r.Life == life && r.Standing != s {
+		c.changed(index)
+		r.Standing, r.StandingSince = s, index
+	}
+	return nil
+}
+
+// ExpectReplay marks an incarnation that began at index as Replaying if its engine can replay.
+// Every view that has the incarnation then has the mark before any of its history.
+func (c *Catalog) ExpectReplay(index uint64, instance string, rank uint32) {
+	if w := c.workers[instance]; w != nil && w.ranks[rank] != nil && w.ranks[rank].Life == index {
+		r := w.ranks[rank]
+		if r.Standing, r.StandingSince = Current, 0; r.ReplayEndpoint != "" {
+			r.Standing, r.StandingSince = Replaying, index
+		}
+		c.changed(index)
+	}
+}
