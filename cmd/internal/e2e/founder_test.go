@@ -149,6 +149,23 @@ func TestClusterFoundersTogether(t *testing.T) {
 		"serve", "--seeds", own[0], "--gossip", own[0], "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--name", "s1", "--data", filepath.Join(c.dir, "s1"), "--listen", "127.0.0.1:0")
 }
 
+// A node may be started with join before its seed listens.
+func TestClusterJoinBeforeTheSeed(t *testing.T) {
+	overlap(t, mostlyIdle)
+	c := newFounders(t, 0)
+	seed := closedPort(t)
+	c.seed = seed
+	early, err := c.begin("n2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.nodes["n2"] = early
+	c.says(early, "msg=joining")
+	c.seed = ""
+	c.start("n1", "--gossip", seed)
+	c.says(early, "msg=serving")
+}
+
 // The founder dies while nodes begin a cluster together, in whatever moment: it is begun when it
 // is started again, and there is one.
 func TestClusterFoundersCutShort(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/disk"
@@ -86,7 +87,11 @@ func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, waits
 					return addresses{}, err
 				}
 			}
-			if *a.to, err = usable(net.JoinHostPort(host, a.port), a.alsoDatagram); err != nil && len(cfg.Seeds) > 0 && !cfg.Founders {
+			joining, port := len(cfg.Seeds) > 0 && !cfg.Founders, a.port
+			if joining && seedOwnsDefaults(cfg.Seeds, host) {
+				port = "0"
+			}
+			if *a.to, err = usable(net.JoinHostPort(host, port), a.alsoDatagram); err != nil && joining {
 				*a.to, err = usable(net.JoinHostPort(host, "0"), a.alsoDatagram)
 			}
 		}
@@ -95,6 +100,13 @@ func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, waits
 		}
 	}
 	return out, nil
+}
+
+// seedOwnsDefaults reports whether a seed is at this host's default gossip address. The seed
+// may still be starting, so the default ports can be free and yet not available.
+func seedOwnsDefaults(seeds []string, host string) bool {
+	return slices.Contains(seeds, net.JoinHostPort(host, DefaultGossipPort)) ||
+		slices.Contains(seeds, net.JoinHostPort("localhost", DefaultGossipPort))
 }
 
 // save writes them if they are others than last time: a node starts again on a full disk, too.

@@ -44,6 +44,17 @@ func TestAddressesOfAMember(t *testing.T) {
 	}
 }
 
+// Nodes that start together on one machine must not race for the seed's ports.
+func TestJoinLeavesDefaultPortsToALocalSeed(t *testing.T) {
+	for _, seed := range []string{"127.0.0.1:7946", "localhost:7946"} {
+		cfg := ClusterConfig{Data: t.TempDir(), Host: "127.0.0.1", Seeds: []string{seed}}
+		got, err := chooseAddresses(t.Context(), &cfg, false, nil)
+		if err != nil || got.Gossip == "127.0.0.1:7946" || got.Raft == "127.0.0.1:7947" || got.Link == "127.0.0.1:7948" {
+			t.Errorf("seed %s: %+v, %v", seed, got, err)
+		}
+	}
+}
+
 // A damaged file of addresses is in the way only of who needs it, and says how to go on.
 func TestDamagedAddresses(t *testing.T) {
 	cfg := ClusterConfig{Data: t.TempDir(), Gossip: free(t), Raft: free(t), Link: free(t)}

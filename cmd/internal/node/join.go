@@ -63,7 +63,7 @@ func join(ctx context.Context, seeds []string, g *gossip.Gossip, logger *slog.Lo
 	logger.Info("joining", "seeds", seeds)
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	if err := g.Join(ctx, seeds); err != nil {
+	if err := joinStarting(ctx, seeds, g); err != nil {
 		if errors.Is(err, gossip.ErrNobody) { // what the other side lacks is seen on this one only
 			err = fmt.Errorf("%w A node needs --data to accept members, and --host to accept them from other machines", err)
 		}
@@ -73,6 +73,23 @@ func join(ctx context.Context, seeds []string, g *gossip.Gossip, logger *slog.Lo
 		return "", fmt.Errorf("no node at %v belongs to a cluster: start one node with `kvcluster serve --data DIR`, then join it", seeds)
 	}
 	return id, nil
+}
+
+// joinStarting retries for foundingTime while no seed listens: a script may start the seed
+// and this node at the same moment.
+func joinStarting(ctx context.Context, seeds []string, g *gossip.Gossip) error {
+	deadline := time.Now().Add(foundingTime)
+	for {
+		err := g.Join(ctx, seeds)
+		if !errors.Is(err, gossip.ErrNobody) || time.Now().After(deadline) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(200 * time.Millisecond):
+		}
+	}
 }
 
 // foundingTime is how long a node that joins waits for the seed to found its cluster, if that
