@@ -70,7 +70,7 @@ func damage(t *testing.T, f files, b *binary) {
 		{"README.md", "--replay tcp://10.0.0.8", "--replay-endpoint tcp://10.0.0.8", "--replay-endpoint"},
 		{"README.md", "`COMMAND=serve`", "`COMMAND=join`", "arguments"},
 		{"../README.md", "kvcluster status", "kvcluster state", "no command"},
-		{"../docs/operating.md", "--explain", "--why", "--why"},
+		{"../docs/troubleshooting.md", "--explain", "--why", "--why"},
 		{"README.md", "`alerts.yml`", "alerts", "alerts.yml"},
 	} {
 		broken := maps.Clone(f)

@@ -19,7 +19,8 @@ type files map[string]string
 func load() (files, error) {
 	f := files{}
 	for _, name := range []string{"Dockerfile", "Dockerfile.dockerignore", "compose.yaml", "prometheus.yml", "alerts.yml", "alerts_test.yml", "grafana.json",
-		"kvcluster.service", "node.env", "engines/vllm.json", "engines/sglang.json", "README.md", "../go.mod", "../README.md", "../docs/operating.md"} {
+		"kvcluster.service", "node.env", "engines/vllm.json", "engines/sglang.json", "README.md", "../go.mod", "../README.md", "../docs/operating.md",
+		"../docs/getting-started.md", "../docs/troubleshooting.md"} {
 		b, err := os.ReadFile(name)
 		if err != nil {
 			return nil, err
@@ -193,7 +194,7 @@ func checkReadme(f files, b *binary) (errs []error) {
 			errs = append(errs, fmt.Errorf("%s is not mentioned", name))
 		}
 	}
-	for _, name := range []string{"README.md", "../README.md", "../docs/operating.md"} {
+	for _, name := range []string{"README.md", "../README.md", "../docs/operating.md", "../docs/getting-started.md", "../docs/troubleshooting.md"} {
 		for _, err := range checkCommands(f[name], b) {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
 		}
@@ -201,12 +202,19 @@ func checkReadme(f files, b *binary) (errs []error) {
 	return errs
 }
 
+var background = regexp.MustCompile(`( 2>\S+)? &$`)
+
 // checkCommands checks the commands of a text, those in code blocks and those in passing.
 func checkCommands(text string, b *binary) (errs []error) {
 	lines := 0
+	parts := strings.Split(text, "```")
+	for i := 0; i < len(parts); i += 2 { // a sentence may begin with the product's name
+		parts[i] = strings.ReplaceAll(parts[i], "\nkvcluster ", "\n")
+	}
+	text = strings.Join(parts, "\n")
 	for _, m := range regexp.MustCompile("(?m)^(?:bin/)?kvcluster (.*)$|`kvcluster ([^`]*)`").FindAllStringSubmatch(text, -1) {
 		lines++
-		words := shellWords(strings.TrimSuffix(m[1], " &") + m[2])
+		words := shellWords(background.ReplaceAllString(m[1]+m[2], ""))
 		if _, ok := b.commands[m[2]]; ok {
 			continue // spoken of, not called
 		}

@@ -18,7 +18,9 @@ func TestContract(t *testing.T) {
 		Nodes: 1,
 		Do: func(t testing.TB, _ int, r contract.Request) contract.Answer {
 			a := f.do(r.Method, r.Path, r.ContentType, r.Body, r.Header[:]...)
-			return contract.Answer{Status: a.status, Header: a.header, Body: a.body}
+			response := contract.Answer{Status: a.status, Header: a.header, Body: a.body}
+			checkAgainstSpec(t, r, response)
+			return response
 		},
 		Endpoint: func(_ testing.TB, instance string, rank uint32) (string, string) {
 			k := streamKey{instance, rank}

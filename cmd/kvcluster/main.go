@@ -164,7 +164,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return exitOK
 	}
 	if exitCode(err) == exitNoServer {
-		err = fmt.Errorf("%w; select other nodes with --server, or wait longer with --timeout", err)
+		err = fmt.Errorf("%w; see --server and --timeout", err)
 	}
 	fmt.Fprintln(stderr, "kvcluster:", err)
 	return exitCode(err)

@@ -1,0 +1,690 @@
+openapi: 3.0.3
+info:
+  title: kvcluster
+  version: "1"
+  description: >-
+    The routes of a node and the JSON fields of the Dynamo dialect. api.md describes the Mooncake dialects.
+    Later versions may add response fields.
+  license: {name: Apache-2.0}
+servers:
+  - url: http://127.0.0.1:8090
+paths:
+  /query:
+    post:
+      operationId: query
+      summary: Score a prompt given as tokens
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Query"}}}
+      responses:
+        "200":
+          description: Scores in tokens
+          content: {application/json: {schema: {$ref: "#/components/schemas/Scores"}}}
+          headers:
+            X-Kvcluster-Partial: {schema: {type: boolean}}
+            X-Kvcluster-Stale: {schema: {type: boolean}}
+        "404": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /query_by_hash:
+    post:
+      operationId: queryByHash
+      summary: Score a prompt given as block hashes
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/HashQuery"}}}
+      responses:
+        "200":
+          description: Scores in tokens
+          content: {application/json: {schema: {$ref: "#/components/schemas/Scores"}}}
+          headers:
+            X-Kvcluster-Partial: {schema: {type: boolean}}
+            X-Kvcluster-Stale: {schema: {type: boolean}}
+        "404": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /explain:
+    get:
+      operationId: explainByParameters
+      summary: "Explain one rank's score; takes the scalar and integer array fields of ExplainRequest"
+      parameters:
+        - {name: model_name, in: query, required: true, schema: {type: string}}
+        - {name: instance_id, in: query, required: true, schema: {type: string}}
+        - {name: token_ids, in: query, explode: false, schema: {type: array, items: {type: integer}}}
+        - {name: dp_rank, in: query, schema: {type: integer}}
+        - {name: routing_group, in: query, schema: {type: string}}
+        - {name: lora_name, in: query, schema: {type: string}}
+        - {name: cache_salt, in: query, schema: {type: string}}
+        - {name: format, in: query, schema: {type: string, enum: [json, text]}}
+      responses:
+        "200":
+          description: The explanation
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Explanation"}}
+            text/plain: {schema: {type: string}}
+        "400": {$ref: "#/components/responses/Error"}
+        "404": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+    post:
+      operationId: explain
+      summary: "Explain one rank's score"
+      parameters:
+        - {name: format, in: query, schema: {type: string, enum: [json, text]}}
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/ExplainRequest"}}}
+      responses:
+        "200":
+          description: The explanation
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Explanation"}}
+            text/plain: {schema: {type: string}}
+        "400": {$ref: "#/components/responses/Error"}
+        "404": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /register:
+    post:
+      operationId: register
+      summary: Register one rank of a worker
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Registration"}}}
+      responses:
+        "201":
+          description: Done
+          content: {application/json: {schema: {$ref: "#/components/schemas/Done"}}}
+        "409": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /unregister:
+    post:
+      operationId: unregister
+      summary: Unregister a worker or one rank
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Unregistration"}}}
+      responses:
+        "200":
+          description: Done
+          content: {application/json: {schema: {$ref: "#/components/schemas/Done"}}}
+        "404": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /workers:
+    get:
+      operationId: listWorkers
+      summary: List workers and their streams
+      parameters:
+        - {name: model_name, in: query, schema: {type: string}}
+        - {name: routing_group, in: query, schema: {type: string}}
+      responses:
+        "200":
+          description: The workers
+          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Worker"}}}}
+        default: {$ref: "#/components/responses/Error"}
+  /health:
+    get:
+      operationId: health
+      summary: Liveness probe
+      responses:
+        "200":
+          description: The process is running
+        default: {$ref: "#/components/responses/Error"}
+  /ready:
+    get:
+      operationId: ready
+      summary: Readiness probe
+      responses:
+        "200":
+          description: Ready
+          content: {application/json: {schema: {$ref: "#/components/schemas/Readiness"}}}
+        "503":
+          description: Not ready
+          content: {application/json: {schema: {$ref: "#/components/schemas/Readiness"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /status:
+    get:
+      operationId: status
+      summary: Problems and summary of this node
+      responses:
+        "200":
+          description: Starting is returned until the node has joined its cluster
+          content: {application/json: {schema: {anyOf: [{$ref: "#/components/schemas/Status"}, {$ref: "#/components/schemas/Starting"}]}}}
+        default: {$ref: "#/components/responses/Error"}
+  /metrics:
+    get:
+      operationId: metrics
+      summary: Prometheus metrics
+      responses:
+        "200":
+          description: Text exposition format
+          content:
+            text/plain: {schema: {type: string}}
+        default: {$ref: "#/components/responses/Error"}
+  /ui:
+    get:
+      operationId: dashboard
+      summary: The dashboard
+      responses:
+        "200":
+          description: The page
+          content:
+            text/html: {schema: {type: string}}
+        default: {$ref: "#/components/responses/Error"}
+  /members:
+    get:
+      operationId: listMembers
+      summary: List the nodes
+      responses:
+        "200":
+          description: The nodes
+          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Member"}}}}
+        default: {$ref: "#/components/responses/Error"}
+  /members/{name}:
+    delete:
+      operationId: removeMember
+      summary: Remove a dead node
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}}
+        - {name: force, in: query, schema: {type: boolean}, description: Remove a node that appears alive}
+      responses:
+        "200":
+          description: Done
+          content: {application/json: {schema: {$ref: "#/components/schemas/Done"}}}
+        "404": {$ref: "#/components/responses/Error"}
+        "409": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /members/{name}/leave:
+    post:
+      operationId: leaveMember
+      summary: Drain a live node and remove it
+      parameters:
+        - {name: name, in: path, required: true, schema: {type: string}}
+      responses:
+        "202":
+          description: The leave is committed; /members shows its progress
+          content: {application/json: {schema: {$ref: "#/components/schemas/Done"}}}
+        "404": {$ref: "#/components/responses/Error"}
+        "409": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /shards:
+    get:
+      operationId: shards
+      summary: The shard map and moves in progress
+      responses:
+        "200":
+          description: The shard map
+          content: {application/json: {schema: {$ref: "#/components/schemas/Shards"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /snapshot:
+    post:
+      operationId: snapshot
+      summary: "Write this node's index snapshot"
+      responses:
+        "200":
+          description: The snapshot is on disk
+          content: {application/json: {schema: {$ref: "#/components/schemas/Snapshot"}}}
+        "409": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /dump:
+    get:
+      operationId: dump
+      summary: "Stream the index as Dynamo's router events"
+      parameters:
+        - {name: model_name, in: query, schema: {type: string}}
+        - {name: routing_group, in: query, schema: {type: string}}
+        - {name: format, in: query, schema: {type: string, enum: [ndjson]}}
+      responses:
+        "200":
+          description: Events by group, or one event per line
+          content:
+            application/json: {schema: {type: object}}
+            application/x-ndjson: {schema: {type: string}}
+        default: {$ref: "#/components/responses/Error"}
+  /services:
+    get:
+      operationId: services
+      summary: "Mooncake's list of subscriptions"
+      parameters:
+        - {name: format, in: query, schema: {type: string, enum: [json]}}
+      responses:
+        "200":
+          description: msgpack unless JSON is requested
+          content:
+            application/json: {schema: {type: object}}
+            application/msgpack: {schema: {type: object}}
+        default: {$ref: "#/components/responses/Error"}
+  /global_view:
+    get:
+      operationId: globalView
+      summary: "Mooncake's list of index groups"
+      parameters:
+        - {name: format, in: query, schema: {type: string, enum: [json]}}
+      responses:
+        "200":
+          description: msgpack unless JSON is requested
+          content:
+            application/json: {schema: {type: object}}
+            application/msgpack: {schema: {type: object}}
+        default: {$ref: "#/components/responses/Error"}
+  /peers:
+    get:
+      operationId: listPeers
+      summary: "Dynamo's peer list, which is stored but never used"
+      responses:
+        "200":
+          description: The URLs
+          content: {application/json: {schema: {type: array, items: {type: string}}}}
+        default: {$ref: "#/components/responses/Error"}
+  /register_peer:
+    post:
+      operationId: registerPeer
+      summary: Add a peer
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Peer"}}}
+      responses:
+        "201":
+          description: Done
+          content: {application/json: {schema: {$ref: "#/components/schemas/Done"}}}
+        "409": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /deregister_peer:
+    post:
+      operationId: deregisterPeer
+      summary: Remove a peer
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Peer"}}}
+      responses:
+        "200":
+          description: Done
+          content: {application/json: {schema: {$ref: "#/components/schemas/Done"}}}
+        "404": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /reopen_logs:
+    post:
+      operationId: reopenLogs
+      summary: Reopen the access log after rotation
+      responses:
+        "200":
+          description: Done
+          content: {application/json: {schema: {$ref: "#/components/schemas/Done"}}}
+        default: {$ref: "#/components/responses/Error"}
+components:
+  responses:
+    Error:
+      description: >-
+        A malformed (400), oversized (413), mistyped (415) or incomplete (422) body gets plain text.
+        Other errors are JSON. A 503 has a Retry-After header.
+      content:
+        application/json:
+          schema: {type: object, required: [error], properties: {error: {type: string}}}
+        text/plain: {schema: {type: string}}
+  schemas:
+    ID:
+      description: A worker ID. 7 and "7" are the same worker.
+      oneOf: [{type: integer, minimum: 0}, {type: string}]
+    Tokens: {type: array, items: {type: integer, minimum: 0, maximum: 4294967295}}
+    Hashes: {type: array, items: {type: integer}, description: 64-bit hashes as signed or unsigned integers}
+    Blocks: {type: object, additionalProperties: {type: integer}, description: Blocks by tier}
+    Done: {type: object, required: [status], properties: {status: {type: string}}}
+
+    # Requests
+    Query:
+      type: object
+      required: [model_name, token_ids]
+      properties:
+        model_name: {type: string}
+        token_ids: {$ref: "#/components/schemas/Tokens"}
+        routing_group: {type: string, default: default}
+        lora_name: {type: string, nullable: true}
+        cache_salt: {type: string, nullable: true}
+        multimodal: {type: array, nullable: true, items: {$ref: "#/components/schemas/MultimodalItem"}}
+    HashQuery:
+      type: object
+      description: Send either local hashes (block_hashes) or rolling sequence hashes (seq_hashes).
+      required: [model_name]
+      properties:
+        model_name: {type: string}
+        routing_group: {type: string, default: default}
+        block_hashes: {$ref: "#/components/schemas/Hashes"}
+        seq_hashes: {$ref: "#/components/schemas/Hashes"}
+    ExplainRequest:
+      type: object
+      description: Send either tokens or hashes.
+      required: [model_name, instance_id]
+      properties:
+        model_name: {type: string}
+        instance_id: {$ref: "#/components/schemas/ID"}
+        routing_group: {type: string, default: default}
+        dp_rank: {type: integer, minimum: 0, nullable: true}
+        token_ids: {$ref: "#/components/schemas/Tokens"}
+        block_hashes: {$ref: "#/components/schemas/Hashes"}
+        seq_hashes: {$ref: "#/components/schemas/Hashes"}
+        lora_name: {type: string, nullable: true}
+        cache_salt: {type: string, nullable: true}
+        multimodal: {type: array, nullable: true, items: {$ref: "#/components/schemas/MultimodalItem"}}
+    Registration:
+      type: object
+      required: [instance_id, model_name, block_size, endpoint]
+      properties:
+        instance_id: {$ref: "#/components/schemas/ID"}
+        model_name: {type: string}
+        block_size: {type: integer, minimum: 1, description: Tokens per block}
+        endpoint: {type: string, example: "tcp://10.0.0.7:5557", description: "The publisher; tcp://*:PORT binds"}
+        routing_group: {type: string, default: default}
+        dp_rank: {type: integer, minimum: 0, nullable: true}
+        replay_endpoint: {type: string, nullable: true}
+        topic: {type: string, nullable: true}
+        lora_name: {type: string, nullable: true}
+        cache_salt: {type: string, nullable: true}
+        count_copies: {type: boolean, nullable: true, description: Count repeated stores of a block as separate copies}
+        serving_url: {type: string, nullable: true, description: Base URL of the engine's OpenAI API}
+    Unregistration:
+      type: object
+      description: dp_rank applies only together with routing_group.
+      required: [instance_id, model_name]
+      properties:
+        instance_id: {$ref: "#/components/schemas/ID"}
+        model_name: {type: string}
+        routing_group: {type: string, nullable: true}
+        dp_rank: {type: integer, minimum: 0, nullable: true}
+    Peer:
+      type: object
+      required: [url]
+      properties:
+        url: {type: string}
+    MultimodalItem:
+      type: object
+      description: A placeholder range of the prompt. List items in prompt order, without overlap.
+      required: [identifier, offset, length]
+      properties:
+        identifier: {type: string, description: "The engine's hash of the item"}
+        offset: {type: integer, minimum: 0}
+        length: {type: integer, minimum: 1}
+
+    # Responses
+    Block:
+      type: object
+      required: [block, tokens_hash, tiers, known, evicted]
+      properties:
+        block: {type: integer}
+        tokens_hash: {type: integer}
+        tiers: {type: array, items: {type: string}, description: In which this rank holds it}
+        known: {type: boolean, description: "To the index, from any rank"}
+        evicted: {type: boolean}
+    Cause:
+      type: object
+      required: [reason, text]
+      properties:
+        reason: {type: string}
+        text: {type: string}
+    Change:
+      type: object
+      required: [id, moves, waiting_for, copies_done, copies, bytes, bytes_per_second]
+      properties:
+        id: {type: integer}
+        moves: {type: array, items: {$ref: "#/components/schemas/Move"}}
+        waiting_for: {type: array, items: {type: string}}
+        copies_done: {type: integer}
+        copies: {type: integer, description: Replicas to resync}
+        bytes: {type: integer}
+        bytes_per_second: {type: integer}
+    Cluster:
+      type: object
+      required: [id, leader, map_index, lease_held, map_age_ms, members, alive, replicas, log_lag, unready_partitions, unowned_partitions, degraded_slots, unreadable_slots, changes, grace_seconds]
+      properties:
+        id: {type: string}
+        leader: {type: string, description: Empty if unknown}
+        map_index: {type: integer}
+        lease_held: {type: boolean}
+        map_age_ms: {type: integer}
+        members: {type: integer}
+        alive: {type: integer}
+        replicas: {type: integer}
+        balance: {type: number, description: Blocks of the fullest node divided by its share; 1 is even}
+        log_lag: {type: integer}
+        unready_partitions: {type: integer, description: With too few in-sync replicas}
+        unowned_partitions: {type: integer, description: With none}
+        degraded_slots: {type: integer}
+        unreadable_slots: {type: integer, description: With an out-of-sync replica on this node}
+        changes: {type: integer}
+        grace_seconds: {type: integer, description: "Delay before a dead node's replicas are rebuilt"}
+        strangers: {type: array, items: {type: string}, description: "Foreign nodes that use this cluster's name"}
+        disk: {$ref: "#/components/schemas/Disk"}
+    Disk:
+      type: object
+      required: [free_bytes, low]
+      properties:
+        free_bytes: {type: integer}
+        low: {type: boolean}
+    Explanation:
+      type: object
+      required: [instance_id, dp_rank, model_name, routing_group, block_size, blocks, gpu, cpu, disk, stops, path]
+      properties:
+        instance_id: {$ref: "#/components/schemas/ID"}
+        dp_rank: {type: integer}
+        model_name: {type: string}
+        routing_group: {type: string}
+        block_size: {type: integer}
+        tokens: {type: integer, description: Omitted for a prompt given as hashes}
+        blocks: {type: integer}
+        gpu: {type: integer}
+        cpu: {type: integer}
+        disk: {type: integer}
+        stops: {type: array, items: {$ref: "#/components/schemas/Stop"}}
+        path: {type: array, items: {$ref: "#/components/schemas/Block"}}
+        partial: {type: boolean}
+        missing: {type: array, items: {type: string}}
+        stale: {type: boolean}
+        map_age_ms: {type: integer}
+    Index:
+      type: object
+      required: [held_blocks, distinct_blocks, chains, frames, faults, bytes, reserved_bytes, translators_bytes, limbo_bytes, lanes]
+      properties:
+        held_blocks: {$ref: "#/components/schemas/Blocks"}
+        distinct_blocks: {type: integer}
+        chains: {type: integer}
+        frames: {type: integer}
+        faults: {type: integer}
+        bytes: {type: object, additionalProperties: {type: integer}, description: By purpose}
+        reserved_bytes: {type: integer}
+        translators_bytes: {type: integer}
+        limbo_bytes: {type: integer}
+        lanes: {type: array, items: {$ref: "#/components/schemas/Lane"}}
+    Lane:
+      type: object
+      required: [queued, busy_ms, frames]
+      properties:
+        queued: {type: integer}
+        busy_ms: {type: integer, description: Since the node started}
+        frames: {type: integer}
+    Latency:
+      type: object
+      required: [count, bounds_seconds, cumulative_counts]
+      properties:
+        count: {type: integer}
+        bounds_seconds: {type: array, items: {type: number}}
+        cumulative_counts: {type: array, items: {type: integer}, description: "Requests that took at most bounds_seconds[i]"}
+    Listener:
+      type: object
+      required: [endpoint, status]
+      properties:
+        endpoint: {type: string}
+        replay_endpoint: {type: string}
+        topic: {type: string}
+        lora_name: {type: string}
+        cache_salt: {type: string}
+        count_copies: {type: boolean}
+        serving_url: {type: string, description: "Base URL of the engine's OpenAI-compatible API"}
+        status: {type: string, description: "pending, catching_up, active, paused or failed"}
+        reader: {type: string, description: The ingest node}
+        last_error: {type: string}
+        last_event_age_ms: {type: integer}
+        sequence: {type: integer, description: The latest batch}
+        acknowledged_sequence: {type: integer, description: The latest batch that all owners have applied}
+        batches: {type: integer}
+        events: {type: integer}
+        gaps: {type: integer}
+        losses: {type: integer}
+        replays: {type: integer}
+        lives: {type: integer, description: Incarnations}
+        orphan_blocks: {type: integer}
+        orphan_bytes: {type: integer}
+        block_size_mismatches: {type: integer}
+        held: {$ref: "#/components/schemas/Blocks"}
+        rejected: {type: object, additionalProperties: {type: integer}, description: Events by reason}
+        lag_us: {type: integer}
+        recently_shed: {type: boolean, description: Blocks were dropped for a memory limit in the last ten minutes}
+        degraded: {type: string}
+        discovered: {type: boolean}
+        warnings: {type: array, items: {type: string}}
+        warning_kinds: {type: array, items: {type: string}, description: One per warning}
+    Member:
+      type: object
+      required: [name, address, http, role, phase, reason, alive, since_seconds, boot, zone, weight, version, partitions, ready_partitions, sources]
+      properties:
+        name: {type: string}
+        address: {type: string}
+        http: {type: string}
+        role: {type: string, description: "leader, voter, follower (a non-voter) or unknown"}
+        phase: {type: string, description: "active, leaving, joining, refused or stuck"}
+        reason: {type: string, description: Why it is refused or stuck}
+        alive: {type: boolean}
+        since_seconds: {type: integer, description: Since alive last changed; 0 if unknown}
+        boot: {type: string, description: "Hexadecimal, because JSON numbers lose bits"}
+        zone: {type: string}
+        weight: {type: number}
+        version: {type: string}
+        partitions: {type: integer}
+        ready_partitions: {type: integer}
+        sources: {type: integer}
+    Move:
+      type: object
+      required: [partition]
+      properties:
+        partition: {type: integer}
+        to: {type: string}
+        drop: {type: string}
+    Owner:
+      type: object
+      required: [name, alive, ready]
+      properties:
+        name: {type: string}
+        alive: {type: boolean}
+        ready: {type: boolean}
+        blocks: {type: integer, description: Absent if the node did not report}
+    Partition:
+      type: object
+      required: [partition, owners, receivers]
+      properties:
+        partition: {type: integer}
+        owners: {type: array, items: {$ref: "#/components/schemas/Owner"}}
+        receivers: {type: array, items: {type: string}, description: Nodes that are resyncing it}
+    Problem:
+      type: object
+      required: [kind, severity, text]
+      properties:
+        kind: {type: string, description: Stable identifier}
+        severity: {type: string, description: critical or warning}
+        text: {type: string, description: May contain user-supplied names}
+    Readiness:
+      type: object
+      required: [ready]
+      properties:
+        ready: {type: boolean}
+        reason: {type: string, description: Stable identifier for probes}
+        waiting_for: {type: string, description: The reason as a sentence}
+        unreachable: {type: array, items: {type: string}, description: "Members, with their addresses"}
+    Score:
+      type: object
+      required: [longest_matched, gpu, cpu, disk, dp]
+      properties:
+        longest_matched: {type: integer, description: "The largest of gpu, cpu and disk"}
+        gpu: {type: integer, description: Leading tokens in device memory}
+        cpu: {type: integer, description: Extended through host memory}
+        disk: {type: integer, description: Extended through disk and external storage}
+        dp: {type: object, additionalProperties: {type: integer}, description: Device tokens by rank}
+    Scores:
+      type: object
+      required: [scores, frequencies, instances]
+      properties:
+        scores: {type: object, additionalProperties: {type: object, additionalProperties: {type: integer}}, description: Device tokens by worker ID and rank}
+        frequencies: {type: array, items: {type: integer}, description: Always empty}
+        instances: {type: object, additionalProperties: {$ref: "#/components/schemas/Score"}, description: By worker ID; workers without a match are omitted}
+        partial: {type: boolean, description: "Part of the index was unavailable, so scores may be too low"}
+        missing: {type: array, items: {type: string}, description: "What is unavailable; the last may be \"and 7 more\""}
+        stale: {type: boolean, description: "The shard map is unconfirmed, so scores may be too high or too low"}
+        map_age_ms: {type: integer, description: 0 = unknown}
+    Shards:
+      type: object
+      required: [partitions, changes]
+      properties:
+        partitions: {type: array, items: {$ref: "#/components/schemas/Partition"}}
+        changes: {type: array, items: {$ref: "#/components/schemas/Change"}}
+    Snapshot:
+      type: object
+      required: [path, bytes, slots, copies, held_blocks, seconds]
+      properties:
+        path: {type: string}
+        bytes: {type: integer}
+        slots: {type: integer}
+        copies: {type: integer}
+        held_blocks: {type: integer}
+        seconds: {type: number}
+    Starting:
+      type: object
+      required: [ready, node, version, waiting_seconds]
+      properties:
+        ready: {type: boolean}
+        reason: {type: string, description: Stable identifier for probes}
+        waiting_for: {type: string, description: The reason as a sentence}
+        unreachable: {type: array, items: {type: string}, description: "Members, with their addresses"}
+        node: {type: string}
+        version: {type: string}
+        waiting_seconds: {type: integer}
+        error: {type: string, description: Set with HTTP 503}
+    Status:
+      type: object
+      required: [ready, node, version, cannot_lose, uptime_seconds, worker_gate, models, listeners, degraded_streams, streams_with_warnings, index, problems, query_latency]
+      properties:
+        ready: {type: boolean}
+        reason: {type: string, description: Stable identifier for probes}
+        waiting_for: {type: string, description: The reason as a sentence}
+        unreachable: {type: array, items: {type: string}, description: "Members, with their addresses"}
+        node: {type: string}
+        version: {type: string}
+        cannot_lose: {type: string, description: A node failure that the cluster would not tolerate; empty if there is none}
+        uptime_seconds: {type: integer}
+        worker_gate: {$ref: "#/components/schemas/WorkerGate"}
+        models: {type: integer}
+        listeners: {type: object, additionalProperties: {type: integer}, description: Ranks by stream state}
+        degraded_streams: {type: integer}
+        streams_with_warnings: {type: integer}
+        index: {$ref: "#/components/schemas/Index"}
+        cluster: {$ref: "#/components/schemas/Cluster"}
+        problems: {type: array, items: {$ref: "#/components/schemas/Problem"}, description: Most severe first}
+        query_latency: {$ref: "#/components/schemas/Latency"}
+    Stop:
+      type: object
+      required: [count, block, reason, causes]
+      properties:
+        count: {type: string, description: "\"device\" or \"all tiers\""}
+        block: {type: integer}
+        reason: {type: string, description: Of the first cause}
+        causes: {type: array, items: {$ref: "#/components/schemas/Cause"}, description: Most certain first}
+    Worker:
+      type: object
+      required: [instance_id, source, status, model_name, routing_group, block_size, endpoints, listeners]
+      properties:
+        instance_id: {$ref: "#/components/schemas/ID"}
+        source: {type: string}
+        status: {type: string}
+        model_name: {type: string}
+        routing_group: {type: string}
+        block_size: {type: integer}
+        endpoints: {type: object, additionalProperties: {type: string}}
+        listeners: {type: object, additionalProperties: {$ref: "#/components/schemas/Listener"}}
+    WorkerGate:
+      type: object
+      required: [min_initial_workers, workers]
+      properties:
+        min_initial_workers: {type: integer}
+        workers: {type: integer}
