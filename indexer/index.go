@@ -41,6 +41,21 @@ type Index interface {
 	Close() error
 }
 
+// ReplicaCounter is implemented by indexes that count blocks per slot and partition. Without
+// it, placement assumes that the slots in a partition are equally large.
+type ReplicaCounter interface {
+	// ReplicaBlocks returns the sizes of all replicas that hold blocks, in no order.
+	ReplicaBlocks(ctx context.Context) ([]ReplicaSize, error)
+}
+
+// ReplicaSize is the number of blocks that a slot holds in a partition, over all tiers.
+type ReplicaSize struct {
+	Group     GroupID
+	Partition PartitionID
+	Slot      Slot
+	Blocks    uint32
+}
+
 // Writer is the way in for the frames of one thread. Not safe for concurrent use.
 type Writer interface {
 	// Write takes over one frame: its contents are copied or applied before it
@@ -178,7 +193,7 @@ type Stretch struct {
 // Stats counts what an index holds and has done.
 type Stats struct {
 	Held     [NumTiers]uint64  // (slot, position) pairs covered, per tier
-	Distinct uint64            // positions stored and covered by at least one slot
+	Distinct uint64            // positions covered by at least one slot, summed over lanes
 	Stored   uint64            // positions that have storage, covered or not
 	Chains   uint64            // chains (or whatever unit of storage the implementation has)
 	Slots    uint64            // (slot, partition) copies that hold anything
@@ -197,6 +212,12 @@ type Stats struct {
 	// below the configured memory limit (rule N8); the index itself drops nothing.
 	WantShed uint64
 	Lanes    []LaneStats
+}
+
+// CountsDistinct reports whether Distinct is right for n different positions. Each lane counts
+// the positions of its own slots, so only an index with one lane counts exactly n.
+func (s *Stats) CountsDistinct(n uint64) bool {
+	return n <= s.Distinct && s.Distinct <= n*uint64(max(1, len(s.Lanes)))
 }
 
 // ShedShare is WantShed as a share of what is held, 0 to 1.

@@ -35,7 +35,7 @@ var (
 	descLostLog  = desc("kvcluster_access_log_lost_total", "Access log records that could not be written.")
 
 	descHeld        = desc("kvcluster_index_held_blocks", "Blocks held, each counted for every rank that holds it.", "tier")
-	descDistinct    = desc("kvcluster_index_distinct_blocks", "Blocks stored and held by at least one rank.")
+	descDistinct    = desc("kvcluster_index_distinct_blocks", "Blocks stored and held by at least one rank, summed over lanes.")
 	descStored      = desc("kvcluster_index_stored_blocks", "Blocks that have storage, held or not.")
 	descChains      = desc("kvcluster_index_chains", "Units of storage.")
 	descFrames      = desc("kvcluster_index_frames_total", "Frames applied.")

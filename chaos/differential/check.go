@@ -151,7 +151,7 @@ func (j *judge) checkAll(p *pipeline, prompts [][]uint64) error {
 			return fmt.Errorf("the index counts %d held in tier %d, want %d", s.Held[t], t, n)
 		}
 	}
-	if s.Distinct != uint64(c.Distinct) {
+	if !s.CountsDistinct(uint64(c.Distinct)) {
 		return fmt.Errorf("the index counts %d distinct blocks, want %d", s.Distinct, c.Distinct)
 	}
 	var mapped, orphans uint64

@@ -63,7 +63,7 @@ func OpList(setup Setup, l *oplist.List, judged bool) (oplist.Answers, error) {
 		return a, err
 	}
 	t, s := l.Totals(), p.x.Stats()
-	if s.Held[model.Device] != uint64(t.Held) || s.Distinct != uint64(t.Distinct) || s.Faults != 0 {
+	if s.Held[model.Device] != uint64(t.Held) || !s.CountsDistinct(uint64(t.Distinct)) || s.Faults != 0 {
 		return a, fmt.Errorf("at the end %d held, %d distinct, %d faults; want %d, %d, 0",
 			s.Held[model.Device], s.Distinct, s.Faults, t.Held, t.Distinct)
 	}

@@ -363,7 +363,7 @@ func (s *soak) quiet() error {
 		}
 	}
 	st := s.p.x.Stats()
-	if st.Faults != 0 || st.Distinct != uint64(len(distinct)) {
+	if st.Faults != 0 || !st.CountsDistinct(uint64(len(distinct))) {
 		return fmt.Errorf("%d faults; %d distinct blocks counted, want %d", st.Faults, st.Distinct, len(distinct))
 	}
 	for t, n := range counts.Held {

@@ -156,7 +156,7 @@ func lifeStats(b *bench) {
 	held := func(name string, want [indexer.NumTiers]uint64, distinct, copies uint64) {
 		b.Helper()
 		s := b.x.Stats()
-		if s.Held != want || s.Distinct != distinct || s.Slots != copies || s.Stored < distinct || s.Faults != 0 {
+		if s.Held != want || !s.CountsDistinct(distinct) || s.Slots != copies || s.Stored < distinct || s.Faults != 0 {
 			b.Errorf("%s: %+v, want held %v, distinct %d, slots %d", name, s, want, distinct, copies)
 		}
 	}
@@ -261,7 +261,7 @@ func lifeMemory(b *bench) {
 		},
 	} {
 		fill()
-		if s := b.x.Stats(); s.Held[device] != slots*chains*n || s.Distinct != chains*n/2*(slots+1) {
+		if s := b.x.Stats(); s.Held[device] != slots*chains*n || !s.CountsDistinct(chains*n/2*(slots+1)) {
 			b.Fatalf("%s: filled to %+v", name, s)
 		}
 		peak = max(peak, total())

@@ -375,7 +375,7 @@ func checkStats(b *bench, m *model) error {
 			}
 		}
 	}
-	if s.Held != held || s.Distinct != distinct || s.Slots != copies {
+	if s.Held != held || !s.CountsDistinct(distinct) || s.Slots != copies {
 		return fmt.Errorf("statistics say held %v, distinct %d, slots %d; want %v, %d, %d", s.Held, s.Distinct, s.Slots, held, distinct, copies)
 	}
 	return nil

@@ -187,7 +187,7 @@ func sizeHolders(b *bench, n int) {
 		b.want(name, path, want)
 	}
 	check("stored")
-	if s := b.x.Stats(); s.Distinct != uint64(len(path)) || s.Slots != uint64(n) {
+	if s := b.x.Stats(); !s.CountsDistinct(uint64(len(path))) || s.Slots != uint64(n) {
 		b.Errorf("distinct %d and %d slots, want %d and %d", s.Distinct, s.Slots, len(path), n)
 	}
 	for s := range n {

@@ -13,13 +13,28 @@ func (r *Reader) Explain(q indexer.Query, s indexer.Slot, dst []indexer.BlockSta
 	at := len(dst)
 	dst = append(dst, make([]indexer.BlockState, len(q.Locals))...)
 	out := dst[at:]
-	l := r.lane(q.Group, q.Partition)
+	own := r.lanes[laneOf(q.Group, q.Partition, s, len(r.lanes))]
+	r.explainLane(own, q, s, out)
+	for _, l := range r.lanes {
+		if l == own {
+			continue
+		}
+		r.states = append(r.states[:0], out...)
+		r.explainLane(l, q, s, r.states)
+		for i, state := range r.states {
+			out[i].Known = out[i].Known || state.Known
+		}
+	}
+	return dst
+}
+
+func (r *Reader) explainLane(l *Lane, q indexer.Query, s indexer.Slot, out []indexer.BlockState) {
 	for {
 		clear(out)
 		r.enter(l)
 		r.explain(l, q, uint32(s), out)
 		if r.leave() {
-			return dst
+			return
 		}
 	}
 }
@@ -182,14 +197,16 @@ func (r *Reader) explainIslands(l *Lane, value uint32, set func(from, to uint32,
 // AppendPath implements indexer.SequenceReader.
 func (r *Reader) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
 	at := len(dst)
-	l := r.lane(q.Group, q.Partition)
-	for {
-		r.enter(l)
-		out := r.appendPath(l, dst[:at], q)
-		if r.leave() {
-			return out
+	for _, l := range r.lanes {
+		for done := false; !done; done = r.leave() {
+			r.enter(l)
+			r.path = r.appendPath(l, r.path[:0], q)
+		}
+		if len(r.path) > len(dst)-at {
+			dst = append(dst[:at], r.path...)
 		}
 	}
+	return dst
 }
 
 // appendPath ends early when the pin is lost.

@@ -184,7 +184,7 @@ func (x *Index) Dump(ctx context.Context, g indexer.GroupID, p indexer.Partition
 		return wrap(err)
 	}
 	var stretches []indexer.Stretch
-	if err := x.do(ctx, laneOf(g, p, len(x.lanes)), func(l *Lane) { stretches = l.Dump(g, p, s) }); err != nil {
+	if err := x.do(ctx, laneOf(g, p, s, len(x.lanes)), func(l *Lane) { stretches = l.Dump(g, p, s) }); err != nil {
 		return wrap(err)
 	}
 	for _, st := range stretches {

@@ -80,9 +80,16 @@ type treeKey struct{ group, partition uint32 }
 type tree struct {
 	key    treeKey
 	number uint32
-	copies []ref  // by slot
-	live   int    // of them
-	held   uint64 // blocks, of all copies in all tiers
+	copies []ref    // by slot
+	heldBy []uint32 // by slot: blocks in all tiers
+	live   int      // of them
+	held   uint64   // blocks, of all copies in all tiers
+}
+
+// count adds to the blocks that a slot holds; a decrease wraps around.
+func (t *tree) count(slot uint32, change uint64) {
+	t.held += change
+	t.heldBy[slot] += uint32(change)
 }
 
 // OpenLane reserves the memory of a lane. Close gives it back.
@@ -150,6 +157,7 @@ func (l *Lane) copyOf(t *tree, s uint32) *copyRecord {
 		next := make([]ref, max(int(s)+1, len(t.copies)*3/2))
 		copy(next, t.copies)
 		t.copies = next
+		t.heldBy = append(t.heldBy, make([]uint32, len(next)-len(t.heldBy))...)
 	}
 	r := t.copies[s]
 	if r == 0 {
@@ -182,13 +190,13 @@ func (l *Lane) Apply(f indexer.Frame) {
 		}
 		if err := l.applyOp(t, c, &op); err != nil {
 			l.clearCopy(t, c, indexer.AllTiers.Mask())
-			t.held += l.heldBlocks() - before
+			t.count(c.slot(), l.heldBlocks()-before)
 			c[2] |= copyClosed
 			l.fault(f, err)
 			return
 		}
 	}
-	t.held += l.heldBlocks() - before
+	t.count(lo(f[2]), l.heldBlocks()-before)
 	l.frames++
 	l.audited()
 }
@@ -261,7 +269,7 @@ func (l *Lane) Purge(g indexer.GroupID, s indexer.Slot) {
 		if t != nil && t.key.group == uint32(g) && int(s) < len(t.copies) && t.copies[s] != 0 {
 			c, before := l.copyOf(t, uint32(s)), l.heldBlocks()
 			l.clearCopy(t, c, indexer.AllTiers.Mask())
-			t.held += l.heldBlocks() - before
+			t.count(uint32(s), l.heldBlocks()-before)
 			l.arena.release(t.copies[s], copyUnits, forRuns)
 			t.copies[s] = 0
 			if t.live--; t.live == 0 {

@@ -38,10 +38,10 @@ func TestMark(t *testing.T) {
 	w := x.NewWriter().(*writer)
 	defer w.Close()
 	var parts [2]indexer.PartitionID // one in each lane
-	for laneOf(0, parts[0], 2) != 0 {
+	for laneOf(0, parts[0], 0, 2) != 0 {
 		parts[0]++
 	}
-	for laneOf(0, parts[1], 2) != 1 {
+	for laneOf(0, parts[1], 0, 2) != 1 {
 		parts[1]++
 	}
 	var b indexer.FrameBuilder

@@ -14,11 +14,18 @@ const maxAttempts = 8
 
 // Match implements indexer.Reader.
 func (r *Reader) Match(q indexer.Query, out *indexer.Scores) {
+	r.matchLane(r.lanes[0], q, out)
+	for _, l := range r.lanes[1:] { // a slot's replica is in one lane, so rows are disjoint
+		r.matchLane(l, q, &r.scores)
+		out.Rows, out.Tiers = append(out.Rows, r.scores.Rows...), append(out.Tiers, r.scores.Tiers...)
+	}
+}
+
+func (r *Reader) matchLane(l *Lane, q indexer.Query, out *indexer.Scores) {
 	out.Rows, out.Tiers = out.Rows[:0], out.Tiers[:0]
 	if len(q.Locals) == 0 {
 		return
 	}
-	l := r.lane(q.Group, q.Partition)
 	for attempt := 1; ; attempt++ {
 		r.enter(l)
 		from := l.drops.now.Load()

@@ -17,6 +17,11 @@ type Reader struct {
 	next   []uint64
 	part   []uint64 // cuts that end within the extent of a chain
 	tiers  tierWalk
+
+	// Results of a further lane, before they are merged.
+	scores indexer.Scores
+	states []indexer.BlockState
+	path   []uint64
 }
 
 // hop is one chain on the path of a query.
@@ -46,16 +51,13 @@ func (r *Reader) Close() {
 	}
 }
 
-func (r *Reader) lane(g indexer.GroupID, p indexer.PartitionID) *Lane {
-	if len(r.lanes) == 1 {
-		return r.lanes[0]
-	}
-	return r.lanes[laneOf(g, p, len(r.lanes))]
-}
-
-// laneOf spreads the partitions of every group evenly over the lanes.
-func laneOf(g indexer.GroupID, p indexer.PartitionID, lanes int) int {
-	return int((uint32(p) + uint32(g)*0x9e3779b1) % uint32(lanes))
+// laneOf returns the lane of a replica. The slot spreads a hot partition over all lanes, and the
+// partition spreads a busy slot. Multiples of an irrational number stay even when a node holds
+// only every n-th slot, as it does in a striped partition.
+func laneOf(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, lanes int) int {
+	const sqrt2 = 0x6a09e667 // its fraction, in 32 bits
+	bySlot := uint64(uint32(s)*sqrt2) * uint64(lanes) >> 32
+	return int((bySlot + uint64(p) + uint64(uint32(g)*0x9e3779b1)) % uint64(lanes))
 }
 
 // enter pins the lane's epoch: nothing that can be reached from now on is used for

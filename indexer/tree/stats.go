@@ -86,3 +86,28 @@ func (x *Index) PartitionBlocks(ctx context.Context, blocks []uint64) error {
 	}
 	return nil
 }
+
+// ReplicaBlocks implements indexer.ReplicaCounter.
+func (x *Index) ReplicaBlocks(ctx context.Context) ([]indexer.ReplicaSize, error) {
+	if err := x.running(); err != nil {
+		return nil, fmt.Errorf("count blocks by replica: %w", err)
+	}
+	var out []indexer.ReplicaSize
+	for i := range x.lanes {
+		if err := x.do(ctx, i, func(l *Lane) { out = l.appendSizes(out) }); err != nil {
+			return nil, fmt.Errorf("count blocks by replica: %w", err)
+		}
+	}
+	return out, nil
+}
+
+func (l *Lane) appendSizes(dst []indexer.ReplicaSize) []indexer.ReplicaSize {
+	for k, t := range l.trees {
+		for s, blocks := range t.heldBy {
+			if blocks > 0 {
+				dst = append(dst, indexer.ReplicaSize{Group: indexer.GroupID(k.group), Partition: indexer.PartitionID(k.partition), Slot: indexer.Slot(s), Blocks: blocks})
+			}
+		}
+	}
+	return dst
+}

@@ -34,7 +34,7 @@ func (w *writer) Write(f indexer.Frame) error {
 		return fmt.Errorf("write frame: %w", err)
 	}
 	h := f.Header()
-	i := laneOf(h.Group, h.Partition, len(w.rings))
+	i := laneOf(h.Group, h.Partition, h.Slot, len(w.rings))
 	r, t := w.rings[i], w.index.threads[i]
 	// Counted first: a frame that is applied but not yet counted could stand for one
 	// that is counted but not yet applied, in another ring.

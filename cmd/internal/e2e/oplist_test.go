@@ -153,7 +153,8 @@ func play(t *testing.T, l *oplist.List, nodes int, want oplist.Answers, held, di
 	}
 	await(t, 20*time.Second, func() string {
 		st := statusOf(t, urls[0])
-		if h, d := st.Index.Held["device"], st.Index.Distinct; h != held || d != distinct || st.Index.Faults != 0 {
+		counted := indexer.Stats{Distinct: st.Index.Distinct, Lanes: make([]indexer.LaneStats, len(st.Index.Lanes))}
+		if h, d := st.Index.Held["device"], st.Index.Distinct; h != held || !counted.CountsDistinct(distinct) || st.Index.Faults != 0 {
 			return fmt.Sprintf("%d blocks held, %d distinct, %d faults; want %d, %d, 0", h, d, st.Index.Faults, held, distinct)
 		}
 		return ""
