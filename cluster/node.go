@@ -287,7 +287,7 @@ func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
 	if n.deps.Spread != nil && !catalog.Binds(r.Endpoint) {
 		reader = ""
 	}
-	_, err := n.propose(ctx, state.Command{Register: &state.Registration{Registration: r, Node: reader}})
+	_, err := n.propose(ctx, state.Command{Register: &state.Registration{Registration: r, Node: reader, EvenStripes: true}})
 	return err
 }
 

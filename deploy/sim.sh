@@ -12,10 +12,10 @@ work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null; rm -rf "$work"' EXIT
 go test -c -o "$work/sim.test" ./chaos/sim || exit 1
 cores=$(nproc)
-each=$(((total + 24 * cores - 1) / (24 * cores) * 12)) # of TestSchedules; the others share as many, in twelfths
-echo "simulation: $cores times $((2 * each)) schedules, seeds from $first on"
+each=$(((total + 26 * cores - 1) / (26 * cores) * 12)) # of TestSchedules; the others share 14 twelfths of that
+echo "simulation: $cores times $((each * 26 / 12)) schedules, seeds from $first on"
 for ((i = 0; i < cores; i++)); do
-	(cd chaos/sim && GOMAXPROCS=1 GOGC=400 exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Takeovers|Pauses)$' \
+	(cd chaos/sim && GOMAXPROCS=1 GOGC=400 exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Striping|Takeovers|Pauses)$' \
 		-sim.schedules="$each" -sim.first=$((first + i * each)) >"$work/$i.log" 2> >(sed -u "s/^/process $i: /" >&2)) &
 	pids[i]=$!
 done

@@ -7,7 +7,7 @@ var (
 	descLease      = desc("kvcluster_lease_held", "1 when the map is proved to be current.")
 	descMapAge     = desc("kvcluster_map_age_seconds", "How old the map may be.")
 	descLeaseFail  = desc("kvcluster_lease_failures_total", "Renewals of the lease that failed.")
-	descBalance    = desc("kvcluster_balance_ratio", "What the fullest member has over its share, by the blocks in its partitions; shares follow --weight.")
+	descBalance    = desc("kvcluster_balance_ratio", "Held blocks of the fullest member over its share; shares follow --weight.")
 	descLogLag     = desc("kvcluster_log_lag_entries", "Log entries that are known and not applied.")
 	descPartitions = desc("kvcluster_partitions", "Partitions that lack owners: fewer ready ones than wanted, or none.", "state")
 	descSlots      = desc("kvcluster_slots", "Slots that lost events, or whose copy on this node may not be read.", "state")

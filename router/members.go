@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // members serves GET /members.
@@ -31,20 +32,31 @@ func (c *call) shards() error {
 	s := c.router.cluster.Shards(c.r.Context())
 	out := api.Shards{Partitions: []api.Partition{}, Changes: []api.Change{}}
 	for i, p := range s.Partitions {
-		partition := api.Partition{Partition: i, Owners: []api.Owner{}, Receivers: listOrEmpty(p.Receivers)}
+		partition := api.Partition{Partition: i, Owners: []api.Owner{}, Blocks: p.Blocks, Receivers: listOrEmpty(p.Receivers)}
 		for _, o := range p.Owners {
-			partition.Owners = append(partition.Owners, api.Owner{Name: o.Name, Alive: o.Alive, Ready: o.Ready, Blocks: ifKnown(o.Blocks)})
+			partition.Owners = append(partition.Owners, api.Owner{Name: o.Name, Alive: o.Alive, Ready: o.Ready, Blocks: ifKnown(o.Blocks), Stripes: stripeList(o.Except)})
 		}
 		out.Partitions = append(out.Partitions, partition)
 	}
 	for _, j := range s.Changes {
 		change := api.Change{ID: j.ID, Moves: []api.Move{}, Waiting: listOrEmpty(j.Waiting), Done: j.Done, Total: j.Total, Bytes: j.Bytes, Rate: uint64(j.Rate)}
 		for _, m := range j.Moves {
-			change.Moves = append(change.Moves, api.Move(m))
+			change.Moves = append(change.Moves, api.Move{Partition: m.Partition, To: m.To, Drop: m.Drop, Stripes: stripeList(m.Except)})
 		}
 		out.Changes = append(out.Changes, change)
 	}
 	return c.respond(http.StatusOK, out)
+}
+
+// stripeList lists the stripes outside except; nil stands for the whole partition.
+func stripeList(except shard.StripeSet) (out []int) {
+	if except == 0 {
+		return nil
+	}
+	for s := range (^except).All() {
+		out = append(out, int(s))
+	}
+	return out
 }
 
 // leaveMember serves POST /members/{name}/leave: accepted, not done.

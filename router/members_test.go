@@ -21,10 +21,10 @@ func TestMembersAndShards(t *testing.T) {
 	}
 	f.fake.shards = ShardsStatus{
 		Partitions: []PartitionStatus{
-			{Owners: []OwnerStatus{{"a", true, true, 1 << 40}, {"b", false, false, -1}}, Receivers: []string{"c"}},
+			{Owners: []OwnerStatus{{"a", true, true, 1 << 40, 0}, {"b", false, false, -1, 1<<64 - 7}}, Blocks: 5, Receivers: []string{"c"}},
 			{},
 		},
-		Changes: []ChangeStatus{{ID: 77, Moves: []MoveStatus{{0, "c", "b"}, {1, "a", ""}, {2, "", "a"}}, Waiting: []string{"a"}, Done: 3, Total: 9, Bytes: 1 << 20, Rate: 1000.7}},
+		Changes: []ChangeStatus{{ID: 77, Moves: []MoveStatus{{0, "c", "b", 1<<64 - 3}, {1, "a", "", 0}, {2, "", "a", 0}}, Waiting: []string{"a"}, Done: 3, Total: 9, Bytes: 1 << 20, Rate: 1000.7}},
 	}
 	f.get("/members").want(t, 200, `[
 	  {"name":"a","address":"10.0.0.1:7701","http":"10.0.0.1:8090","role":"leader","phase":"active","reason":"","alive":true,"since_seconds":90,
@@ -32,9 +32,9 @@ func TestMembersAndShards(t *testing.T) {
 	  {"name":"b","address":"","http":"","role":"unknown","phase":"refused","reason":"why","alive":false,"since_seconds":0,"boot":"0","zone":"","weight":0,
 	   "version":"","partitions":0,"ready_partitions":0,"sources":0}]`)
 	f.get("/shards").want(t, 200, `{"partitions":[
-	  {"partition":0,"owners":[{"name":"a","alive":true,"ready":true,"blocks":1099511627776},{"name":"b","alive":false,"ready":false}],"receivers":["c"]},
-	  {"partition":1,"owners":[],"receivers":[]}],
-	 "changes":[{"id":77,"moves":[{"partition":0,"to":"c","drop":"b"},{"partition":1,"to":"a"},{"partition":2,"drop":"a"}],
+	  {"partition":0,"owners":[{"name":"a","alive":true,"ready":true,"blocks":1099511627776},{"name":"b","alive":false,"ready":false,"stripes":[1,2]}],"blocks":5,"receivers":["c"]},
+	  {"partition":1,"owners":[],"blocks":0,"receivers":[]}],
+	 "changes":[{"id":77,"moves":[{"partition":0,"to":"c","drop":"b","stripes":[1]},{"partition":1,"to":"a"},{"partition":2,"drop":"a"}],
 	  "waiting_for":["a"],"copies_done":3,"copies":9,"bytes":1048576,"bytes_per_second":1000}]}`)
 }
 
@@ -107,7 +107,7 @@ func TestClusterStatus(t *testing.T) {
 	}
 	f.fake.status.Cluster = ClusterStatus{
 		ID: "id", Leader: "a", MapIndex: 99, LeaseHeld: true, MapAge: 1250 * time.Millisecond, Members: 4, Alive: 3, Replicas: 2,
-		Balance: 1.0625, LogLag: 5, Unready: 7, Unowned: 1, DegradedSlots: 2, UnreadableSlots: 3, Changes: 1, Grace: time.Minute,
+		Balance: 1.0625, Striped: 2, OwnersPerQuery: 3.5, LogLag: 5, Unready: 7, Unowned: 1, DegradedSlots: 2, UnreadableSlots: 3, Changes: 1, Grace: time.Minute,
 		Disk: DiskStatus{Free: 4096, Low: true, Known: true}, Strangers: []string{"x (h:1) of cluster id2"},
 	}
 	f.fake.status.Search = SearchStatus{
@@ -116,7 +116,7 @@ func TestClusterStatus(t *testing.T) {
 	}
 	f.fake.status.Peers = []PeerTraffic{{Peer: "b", Up: true, BytesOut: 21, BytesIn: 22, Known: 29, WireOut: 27, CallsOut: 28, Frames: 23, Blocks: 24, Bytes: 25, FillBytes: 26}, {Peer: "c"}}
 	status := decode(t, f.get("/status").body).(map[string]any)["cluster"]
-	want := decode(t, `{"id":"id","leader":"a","map_index":99,"lease_held":true,"map_age_ms":1250,"members":4,"alive":3,"replicas":2,"balance":1.062,
+	want := decode(t, `{"id":"id","leader":"a","map_index":99,"lease_held":true,"map_age_ms":1250,"members":4,"alive":3,"replicas":2,"balance":1.062,"striped_partitions":2,"owners_per_query":3.5,
 	  "log_lag":5,"unready_partitions":7,"unowned_partitions":1,"degraded_slots":2,"unreadable_slots":3,"changes":1,"grace_seconds":60,"strangers":["x (h:1) of cluster id2"],"disk":{"free_bytes":4096,"low":true}}`)
 	if fmt.Sprint(status) != fmt.Sprint(want) {
 		t.Errorf("%v, want %v", status, want)

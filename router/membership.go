@@ -2,6 +2,8 @@ package router
 
 import (
 	"time"
+
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // MemberStatus is one member of the cluster as this node sees it.
@@ -37,6 +39,7 @@ type ShardsStatus struct {
 
 // PartitionStatus is one partition.
 type PartitionStatus struct {
+	Blocks    uint64 // held, counted at one replica of each stripe
 	Owners    []OwnerStatus
 	Receivers []string // that are being filled
 }
@@ -48,6 +51,8 @@ type OwnerStatus struct {
 	Ready bool // may be read for it; never one that is dead
 	// Blocks that its copy holds, one for each slot and tier that has it; -1 = it did not say.
 	Blocks int64
+	// Except are the stripes of the partition that it does not own.
+	Except shard.StripeSet
 }
 
 // ChangeStatus is a layout change under way.
@@ -66,8 +71,9 @@ type ChangeStatus struct {
 // MoveStatus is one new copy of a change.
 type MoveStatus struct {
 	Partition uint32
-	To        string // "" = no new copy
-	Drop      string // "" = nobody goes
+	To        string          // "" = no new copy
+	Drop      string          // "" = nobody goes
+	Except    shard.StripeSet // stripes that stay where they are
 }
 
 // PeerTraffic counts what goes between this node and another since this one began. Bytes
@@ -109,9 +115,13 @@ type ClusterStatus struct {
 	Members   int
 	Alive     int
 	Replicas  int
-	// Balance is what the partitions of the fullest member weigh over its share, which follows
+	// Balance is the held blocks of the fullest member over its share, which follows
 	// its weight: 1 = even, 0 = not known.
 	Balance float64
+	// Striped counts the partitions whose stripes have different owners.
+	Striped int
+	// OwnersPerQuery is the mean number of owners that this node has asked for a query.
+	OwnersPerQuery float64
 	// LogLag is how many log entries are known and not applied here.
 	LogLag uint64
 	// Unready are partitions with fewer ready owners than the cluster wants, Unowned those

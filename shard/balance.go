@@ -14,6 +14,7 @@ import (
 // members of load^2/weight, by more than rounding can hide.
 func (p *placer) step(room int) bool {
 	b := balancer{placer: p, room: room, moved: make([]bool, len(p.owners))}
+	copy(b.moved, p.cfg.Pinned)
 	b.spread()
 	b.level()
 	return b.room < room
@@ -22,7 +23,7 @@ func (p *placer) step(room int) bool {
 type balancer struct {
 	*placer
 	room  int
-	moved []bool // partitions
+	moved []bool // partitions that may not move in this step
 	// held are the copies of each member, heaviest first, and seen[from][to] is how many of
 	// them have been tried for a move between two. What did not fit is not tried again: gaps
 	// between members get smaller with nearly every move, and the next step looks anew.
@@ -53,7 +54,7 @@ func (b *balancer) spread() {
 				from = o
 			}
 		}
-		if from < 0 || distinct == zones || b.room == 0 {
+		if from < 0 || distinct == zones || b.room == 0 || b.moved[part] {
 			continue
 		}
 		if to := b.further(part); to >= 0 && !b.clashes(part, to, to) {

@@ -9,4 +9,6 @@
 // members that carry too much or too little for their weight (both balance.go). Whoever makes
 // the copies asks for steps (PlaceConfig.MaxMoves) and carries each out whole before the next.
 // Decision 16 says why that comes to rest.
+//
+// Spread (spread.go) gives the stripes of hot partitions their owners; docs/scaling.md explains it.
 package shard

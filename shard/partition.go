@@ -11,8 +11,8 @@ type Layout struct {
 }
 
 // Partition returns the partition of a chain: a function of the group, the chain's
-// first local hash and the slot. The slot has no influence today; it is in the
-// signature so that a hot partition can also be divided by slot.
+// first local hash and the slot. The slot has no influence: a hot partition is divided
+// by stripes, which change its owners and not its number.
 func (l Layout) Partition(group uint32, first uint64, slot uint32) uint32 {
 	h := mix(first ^ mix(uint64(group)))
 	// Multiply-high maps the hash evenly to any number of partitions.

@@ -49,6 +49,9 @@ type PlaceConfig struct {
 	// Fixed keeps copies where they are: only missing ones are placed, and only those
 	// that are too many go.
 	Fixed bool
+	// Pinned partitions get missing copies and lose surplus ones, but do not move for zones or
+	// balance. nil pins none.
+	Pinned []bool
 	// MaxMoves asks for the next step instead of the end: either copies that are missing
 	// or too many, or else at most so many moves for zones and balance, one for each
 	// partition at most. 0 = the end. Steps that are carried out whole come to rest.

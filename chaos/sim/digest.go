@@ -15,6 +15,7 @@ func (l *ledger) digest(v *state.View) uint64 {
 		list(&d, owners)
 	}
 	table(&d, v.Assignments)
+	table(&d, v.Stripes)
 	table(&d, v.Versions)
 	for _, j := range v.Jobs {
 		one(&d, j.ID)

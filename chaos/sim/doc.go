@@ -13,19 +13,20 @@
 //	                        has a memory limit (room.go)
 //
 // A schedule is a list of steps that a seed decides: joins, leaves, kills, pauses, cuts,
-// bad weather on the links, layout changes, restarts and losses of engines. Now and then
+// bad weather on the links, layout changes, stripes, restarts and losses of engines. Now and then
 // all nodes are killed or stopped at once and come back in any order (cold.go): then the
 // log, the snapshots and the replay of the engines are all that there is, and engines may
 // have restarted unheard. Engines publish and clients ask at random nodes all the time.
 // Steps name their subjects by number and take whoever has it then, so any part of a
 // schedule is a schedule. Half of the schedules draw from all steps; the others from a few, so that
-// rare meetings are frequent: Churn, Moves, Rebalance, Takeovers and Pauses (schedule.go).
+// rare meetings are frequent: Churn, Moves, Rebalance, Striping, Takeovers and Pauses (schedule.go).
 //
 // # What is judged
 //
 //   - Envelope: every answer lies, claim by claim, between what its engine held at all
 //     times from the last acknowledged state on, and what it held at any (promises 1, 2).
-//     An answer that says partial may be lower, one that says stale is under no promise.
+//     An answer that says partial may be lower (a missing stripe excuses only the workers that it
+//     names), one that says stale is under no promise.
 //   - Frames: every index gets the batches of a copy once, in order and in one frame each, none of
 //     a reader whose successor has written, and refuses none (watched.go).
 //   - Nobody waits: where nodes only stand still, all others have a batch within 150 ms (reader.go).

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/model"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 	eventengine "github.com/kvcluster/kvcluster/transport/engine"
@@ -60,10 +61,11 @@ type mark struct {
 
 // life of an engine's slot.
 type life struct {
-	group uint32
-	slot  uint32
-	id    uint64
-	sound bool // see world.sound
+	group  uint32
+	slot   uint32
+	id     uint64
+	stripe shard.Stripe
+	sound  bool // see world.sound
 }
 
 var formats = []encode.Format{encode.VLLMMap, encode.SGLangMap, encode.VLLMArray, encode.SGLangArray}

@@ -24,7 +24,7 @@ const sessionOver = linkTimeout + linkTimeout/10 + slack
 
 // tally counts answers.
 type tally struct {
-	asked, none, partial, late, stale, moving, rows, judged, full atomic.Int64
+	asked, none, partial, late, stale, moving, rows, judged, full, striped atomic.Int64
 }
 
 // sound reports whether the reader of e says that it began with all that can be had of the
@@ -76,8 +76,8 @@ func (w *world) everywhere(v *state.View, e *engine) bool {
 		}
 		for p := range w.cfg.Partitions {
 			switch {
-			case outdated && !slices.Contains(v.Receivers(p), n.name):
-			case !own.Ready(p, n.name) && !slices.Contains(own.Receivers(p), n.name) && !slices.Contains(v.Receivers(p), n.name):
+			case outdated && !n.receives(v, l, p):
+			case !n.receives(own, l, p) && !n.receives(v, l, p):
 			case n.shows(l, p, e.mark.markers[p]):
 				shown[p] = true
 			case handedOver && w.net.silence(reader, n.name) > sessionOver:
@@ -103,7 +103,7 @@ func (n *node) isFed(v *state.View, l life, m *mark, reader string) bool {
 		return true
 	}
 	for p, marker := range m.markers {
-		if slices.Contains(v.Receivers(uint32(p)), n.name) && !n.shows(l, uint32(p), marker) && n.w.net.silence(reader, n.name) <= sessionOver {
+		if n.receives(v, l, uint32(p)) && !n.shows(l, uint32(p), marker) && n.w.net.silence(reader, n.name) <= sessionOver {
 			return false
 		}
 	}
@@ -223,12 +223,15 @@ func (w *world) judge(a answer, latest *state.View, i int, from []since, began t
 		return
 	}
 	t.judged.Add(1)
+	if a.view.Striped(a.partition) {
+		t.striped.Add(1)
+	}
 	anyMoving, anyRow := false, false
 	for k, e := range w.engines {
 		least, most, moving := e.bounds(from[k].state, i)
 		// A life ends for everybody with its entry in the log, also for who is behind.
 		l, ok := lifeIn(latest, e.id)
-		if !ok || l.id != from[k].life || a.Partial || w.room.asked.Load() > 0 {
+		if !ok || l.id != from[k].life || a.Partial && a.excuses(e.id) || w.room.asked.Load() > 0 {
 			least = [2]int{}
 		}
 		if !ok || l.id != from[k].life {

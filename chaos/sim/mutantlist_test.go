@@ -39,6 +39,16 @@ func onTree(seed uint64, steps int) (Config, []Step) {
 // replayAll has a reader that takes over translate again what partitions have already.
 var replayAll = edit{"cluster/ingest/translate/inherit.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
 
+// trustUnowned skips the check of replicas (rule Q5) in stripes that a node does not own. That
+// check would otherwise hide a wrong ownership behind partial answers.
+var trustUnowned = edit{"cluster/search/search.go", "scratch.lives)\n", `OLD
+	if owned := before.view.Owned(uint32(q.query.Partition), s.cfg.Name); MUTANT {
+		all := a.unreadable
+		a.unreadable = all[:0]
+		for _, slot := range all { if before.stripeOf(q.query.Group, slot)&owned != 0 { a.unreadable = append(a.unreadable, slot) } }
+	}
+`}
+
 var mutants = []mutant{
 	switched("fanout.noHold", Moves, ""),
 	switched("fanout.noClear", Schedule, ""),
@@ -64,14 +74,21 @@ var mutants = []mutant{
 		"if MUTANT { w.group.slots[r.Slot].holder, r.Life = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
 	{name: "owner.noFence", in: Takeovers, edits: []edit{{"cluster/owner/table.go", "if tenure <= before {",
 		"if MUTANT { sl.tenure.Store(tenure); return true }; OLD"}}},
-	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "f.replan(r.peer, a) ||", "!MUTANT && OLD"}}},
+	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "a.index <= c.index", "OLD || MUTANT"}}},
+	{name: "search.stripeEarly", in: Striping, says: wrongScore, edits: []edit{trustUnowned,
+		{"cluster/search/plan.go", "if s.cfg.broken.anyOwner {", "if r := v.Received(uint32(i), s.cfg.Name); MUTANT && r != shard.AllStripes { g.here |= r }; OLD"}}},
+	{name: "search.stripeLeftOut", in: Striping, says: wrongScore, edits: []edit{{"cluster/search/lacks.go", "x.pending == 0", "OLD || MUTANT"}}},
+	{name: "search.formerOwner", in: Striping, says: wrongScore, edits: []edit{trustUnowned,
+		{"cluster/search/plan.go", "s.current.Store(p)", `for i := range p.segments {
+			if old := s.current.Load(); MUTANT && old != nil && p.segments[i].striped { p.segments[i].here |= old.segment(indexer.PartitionID(i)).here }
+		}; OLD`}}},
 	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"cluster/ingest/stream.go", "seq == st.cur.seq+1", "OLD || MUTANT && seq > st.cur.seq"}}},
 	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"cluster/ingest/stream.go", "if c.inherited {", "if MUTANT { return true }; OLD"}}},
 	{name: "translate.replayAll", in: Takeovers, says: " batch, {", edits: []edit{replayAll}},
 	{name: "translate.copiesSkip", in: Takeovers, edits: []edit{replayAll,
 		{"cluster/fanout/slot.go", "s.label[p] = h.Sequence", "if MUTANT && h.Sequence <= s.label[p] { return nil }; OLD"}}},
 	{name: "translate.noTrim", in: Schedule, edits: []edit{{"cluster/ingest/translate/store.go", "t.blocks.tiers(id).Has(tier)", "OLD && !MUTANT"}}},
-	{name: "fanout.stopAtCommit", in: Moves, says: wrongScore, edits: []edit{{"cluster/fanout/table.go", "old.want(pe).has(p)", "OLD && !MUTANT"}}},
+	{name: "fanout.stopAtCommit", in: Moves, says: wrongScore, edits: []edit{{"cluster/fanout/routing.go", "l.stripes != 0", "OLD && !MUTANT"}}},
 	{name: "fanout.twoParts", in: Schedule, says: "the same batch", edits: []edit{
 		{"cluster/fanout/slot.go", "n, bytes, known, err := c.sess.sendFrame(w, fr)", `if MUTANT && fr.NumOps() > 1 {
 			at := fr.Next(0, new(indexer.Op))

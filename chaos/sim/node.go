@@ -118,6 +118,7 @@ func (n *node) start(found bool) error {
 			AdoptTimeout: 3 * time.Second,
 		},
 		Deadline: deadline, TServe: tServe, LinkTimeout: linkTimeout, Heartbeat: heartbeat, Grace: grace, Settle: settle,
+		StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
 		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: w.bounded(p), Logger: logger, Broken: w.cfg.Broken,
 	}, member.Deps{
 		Links: w.net.mem, Network: w.net.mem, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: folder.LowSpace, Snapshots: folder.Files(),

@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // quietFor is how long a cluster without faults may take until all is in order: a grace
@@ -128,8 +129,13 @@ func (w *world) unsettled(v *state.View) string {
 		return fmt.Sprintf("layout changes go on: %+v", v.Jobs)
 	}
 	for p, owners := range v.Owners {
-		if want := min(w.cfg.Replicas, len(names)); len(owners) != want {
-			return fmt.Sprintf("partition %d has owners %v, want %d", p, owners, want)
+		for s := range shard.AllStripes.All() {
+			if got, want := ownersOf(v, life{stripe: s}, uint32(p)), min(w.cfg.Replicas, len(names)); len(got) != want {
+				return fmt.Sprintf("stripe %d of partition %d has owners %v, want %d", s, p, got, want)
+			}
+		}
+		if v.Striped(uint32(p)) && !w.cfg.Stripes {
+			return fmt.Sprintf("partition %d is not hot and still striped: %v", p, owners)
 		}
 		for _, o := range owners {
 			if !v.Ready(uint32(p), o.Name) {
@@ -137,7 +143,7 @@ func (w *world) unsettled(v *state.View) string {
 			}
 		}
 	}
-	if s := uneven(v); s != "" {
+	if s := uneven(v); s != "" && !w.cfg.Stripes { // hot partitions are placed by load, not by number
 		return s
 	}
 	for name, list := range v.ToPurge {
@@ -162,8 +168,8 @@ func (w *world) unread(v *state.View, e *engine) string {
 	if text := e.readBy(reader); text != "" {
 		return fmt.Sprintf("engine %s, read by %s: %s", e.id, at, text)
 	}
-	for p, owners := range v.Owners {
-		for _, o := range owners {
+	for p := range v.Owners {
+		for _, o := range ownersOf(v, l, uint32(p)) {
 			for _, n := range w.up() {
 				if n.name == o.Name && n.unreadable(v, l, uint32(p)) {
 					return fmt.Sprintf("%s cannot read %v (engine %s) in partition %d", n.name, l, e.id, p)
@@ -219,7 +225,8 @@ func (w *world) disparity(v *state.View) string {
 			p := w.layout.Partition(l.group, c.Path[0], l.slot)
 			want[p][c.Engine] = c
 		}
-		for p, owners := range v.Owners {
+		for p := range v.Owners {
+			owners := ownersOf(v, l, uint32(p))
 			for _, o := range owners {
 				n := w.named(o.Name)
 				total[o.Name] += covered(want[p])
@@ -273,7 +280,7 @@ func (w *world) leftovers(v *state.View, n *node) (excused uint64, text string) 
 		}
 		for p := range w.cfg.Partitions {
 			got, err := n.copyOf(l.group, l.slot, p)
-			if err != nil || len(got) == 0 || v.Ready(p, n.name) {
+			if err != nil || len(got) == 0 || v.Ready(p, n.name) && v.Owned(p, n.name).Has(l.stripe) {
 				continue
 			}
 			fmt.Fprintf(&b, "; %d blocks of engine %s in partition %d, owned by %v", len(got), e.id, p, v.Owners[p])

@@ -65,7 +65,7 @@ func (w *world) late(v *state.View, e *engine) string {
 		return "" // a takeover needs owners and a leader
 	}
 	for p, marker := range e.mark.markers {
-		for _, o := range v.Owners[p] {
+		for _, o := range ownersOf(v, l, uint32(p)) {
 			if n := w.named(o.Name); n.undisturbed() && !n.unreadable(v, l, uint32(p)) {
 				w.counts.Timely++
 				if !n.shows(l, uint32(p), marker) {

@@ -84,7 +84,8 @@ func (w *world) shedOf(e *engine) (missing int) {
 		return 0
 	}
 	missing = len(e.said.Claims(e.id))
-	for p, owners := range v.Owners {
+	for p := range v.Owners {
+		owners := ownersOf(v, l, uint32(p))
 		for _, n := range w.up() {
 			if len(owners) > 0 && n.name == owners[0].Name {
 				held, _ := n.copyOf(l.group, l.slot, uint32(p))
@@ -103,7 +104,8 @@ func (w *world) disagreement(v *state.View) string {
 		for _, c := range e.said.Claims(e.id) {
 			said[c.Engine] = c
 		}
-		for p, owners := range v.Owners {
+		for p := range v.Owners {
+			owners := ownersOf(v, l, uint32(p))
 			var first map[uint64]model.Claim
 			for i, o := range owners {
 				n := w.up()[slices.IndexFunc(w.up(), func(n *node) bool { return n.name == o.Name })]

@@ -16,6 +16,7 @@ type Counts struct {
 	PartialLate           int64 // of Partial: asked when something of every engine was acknowledged
 	Judged, Moving, Rows  int64
 	Full                  int64 // scores with a lower bound above 0
+	Striped               int64 // answers judged on striped partitions
 	Jobs, Takeovers       int   // layout changes, and readers that changed
 	Survived, Refused     int   // lives that went on after all nodes were down, and snapshots that were damaged
 	Shed                  int   // blocks that were missing in the end, for want of room
@@ -51,6 +52,7 @@ func (c *Counts) Add(o Counts) {
 	c.Moving += o.Moving
 	c.Rows += o.Rows
 	c.Full += o.Full
+	c.Striped += o.Striped
 	c.Decided += o.Decided
 	c.Undecided += o.Undecided
 	c.Reads += o.Reads
@@ -85,6 +87,7 @@ func Run(cfg Config, steps []Step) Report {
 	t := &w.tally
 	w.counts.Asked, w.counts.None, w.counts.Partial, w.counts.PartialLate, w.counts.Stale = t.asked.Load(), t.none.Load(), t.partial.Load(), t.late.Load(), t.stale.Load()
 	w.counts.Judged, w.counts.Moving, w.counts.Rows, w.counts.Full = t.judged.Load(), t.moving.Load(), t.rows.Load(), t.full.Load()
+	w.counts.Striped = t.striped.Load()
 	w.ledger.count(&w.counts)
 	w.counts.Virtual = time.Since(w.began)
 	w.counts.Refused += len(w.which((*node).refused))

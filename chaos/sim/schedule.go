@@ -12,6 +12,7 @@ func Schedule(seed uint64, steps int) (Config, []Step) {
 		Seed: seed, Nodes: 2 + rng.IntN(3), Engines: 2 + rng.IntN(2), Partitions: uint32(4 << rng.IntN(2)), Replicas: 2, Tree: rng.IntN(8) == 0,
 	}
 	cfg.Slow = !cfg.Tree && seed%2 == 0
+	cfg.Stripes = seed%3 == 0
 	cfg.SnapshotEvery = snapshotEvery(rng)
 	cfg.Holes = rng.IntN(6) == 0
 	if !cfg.Holes && rng.IntN(8) == 0 {
@@ -39,7 +40,7 @@ func Churn(seed uint64, steps int) (Config, []Step) {
 	cfg := Config{Seed: seed, Nodes: 2 + rng.IntN(4), Engines: 1, Partitions: 4, Replicas: 2, Slow: seed%2 == 0, SnapshotEvery: snapshotEvery(rng)}
 	return cfg, mix{
 		"join": 8, "leave": 8, "kill": 8, "stop": 4, "kill all": 1, "stop all": 1, "return": 12, "replace": 6, "pause": 4, "cut one way": 3, "cut": 3, "cut raft": 4, "split": 3,
-		"block port": 3, "full disk": 2, "heal": 6, "weather": 2, "move": 2, "slow disk": 2, "calm": 2,
+		"block port": 3, "full disk": 2, "heal": 6, "weather": 2, "move": 2, "widen": 2, "slow disk": 2, "calm": 2,
 	}.draw(rng, steps)
 }
 
@@ -54,7 +55,15 @@ func Moves(seed uint64, steps int) (Config, []Step) {
 func Rebalance(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 10))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: true, Whole: true}
-	return cfg, mix{"move": 10, "stall index": 4, "slow disk": 2}.draw(rng, steps)
+	return cfg, mix{"move": 10, "widen": 4, "narrow": 2, "stall index": 4, "slow disk": 2}.draw(rng, steps)
+}
+
+// Striping returns a schedule in which partitions widen and narrow while owners, ingest nodes and
+// leaders fail.
+func Striping(seed uint64, steps int) (Config, []Step) {
+	rng := rand.New(rand.NewPCG(seed, 11))
+	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(3), Engines: 4, Partitions: 2, Replicas: 1 + rng.IntN(2), Slow: seed%2 == 0, Stripes: true}
+	return cfg, mix{"widen": 10, "narrow": 3, "kill": 3, "return": 4, "cut raft": 2, "cut links": 2, "stall index": 2, "heal": 3, "leave": 1, "join": 1}.draw(rng, steps)
 }
 
 // Takeovers returns a schedule in which sources get other readers while the owners are not equally

@@ -62,6 +62,12 @@ func TestMoves(t *testing.T)     { schedules(t, Moves, *flagSchedules/6) }
 func TestRebalance(t *testing.T) { schedules(t, Rebalance, *flagSchedules/12) }
 func TestTakeovers(t *testing.T) { schedules(t, Takeovers, *flagSchedules/6) }
 
+func TestStriping(t *testing.T) {
+	if total, n := schedules(t, Striping, *flagSchedules/6); n > 1 && total.Striped == 0 {
+		t.Errorf("no answer came from a striped partition: %+v", total)
+	}
+}
+
 func TestPauses(t *testing.T) {
 	if total, n := schedules(t, Pauses, *flagSchedules/12); n > 0 && total.Timely == 0 {
 		t.Errorf("nobody could have been late: %+v", total)
@@ -103,7 +109,7 @@ func vacuous(t *testing.T, c *Counts) {
 		"batches": int64(c.Batches) / 1000, "acknowledged states": int64(c.Acknowledged) / 100, "new lives": int64(c.Lives) / 10,
 		"layout changes": int64(c.Jobs) / 50, "readers that changed": int64(c.Takeovers) / 20,
 		"lives that went on after all nodes were down": int64(c.Survived), "damaged snapshots that were refused": int64(c.Refused), "blocks without room": int64(c.Shed),
-		"answers judged": c.Judged / 2000, "answers under way": c.Moving / 1000, "scores under way": c.Rows / 500,
+		"answers judged": c.Judged / 2000, "answers from stripes": c.Striped / 100, "answers under way": c.Moving / 1000, "scores under way": c.Rows / 500,
 		"scores with a lower bound": c.Full / 1000, "commands of clients": int64(c.Decided) / 200,
 		"commands without an answer": int64(c.Undecided) / 5, "reads of the log": int64(c.Reads) / 200, "old maps that were vouched for": int64(c.Vouched) / 20,
 		"acknowledgements that were taken at their word": int64(c.Believed),

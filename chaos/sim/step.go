@@ -58,6 +58,8 @@ var kinds = []struct {
 	{"heal", 8, (*world).heal, true},
 	{"weather", 4, (*world).badWeather, true},
 	{"move", 6, (*world).move, true},
+	{"widen", 5, (*world).widen, true},
+	{"narrow", 2, (*world).narrow, true},
 	{"slow disk", 1, (*world).slowDisk, true},
 	{"restart in place", 2, (*world).engineRestartsInPlace, true},
 	{"restart", 2, (*world).engineRestarts, true},
@@ -333,7 +335,8 @@ func (w *world) move(s *Step) {
 	p := uint32(s.B) % w.cfg.Partitions
 	m := state.Move{Partition: p, To: v.Members[w.rng.IntN(len(v.Members))].Name}
 	if owners := v.Owners[p]; len(owners) > 0 && w.rng.IntN(4) > 0 {
-		m.Drop = owners[w.rng.IntN(len(owners))].Name
+		o := owners[w.rng.IntN(len(owners))]
+		m.Drop, m.Except = o.Name, o.Except
 	}
 	w.logf("a move, asked at %s: %+v", at.name, m)
 	w.background(5*time.Second, at, func(ctx context.Context, p *process) error {

@@ -38,6 +38,8 @@ type Config struct {
 	// Holes lets engines drop blocks that others lie below. Takeovers lose some of those
 	// (docs/decisions/0007), so such a schedule must not have any.
 	Holes bool
+	// Stripes lets the planner stripe partitions of a few blocks, and keep those that steps widen.
+	Stripes bool
 	// Timely: nothing happens but that some stand still, so the others must not be late.
 	Timely bool
 	// Whole: nothing fails, so no answer may be partial once the engines have their readers.
@@ -272,7 +274,13 @@ func lifeIn(v *state.View, instance string) (l life, ok bool) {
 	if !ok || len(worker.Ranks) == 0 {
 		return l, false
 	}
-	return life{group: worker.Group.ID, slot: worker.Ranks[0].Slot, id: worker.Ranks[0].Life}, true
+	l = life{group: worker.Group.ID, slot: worker.Ranks[0].Slot, id: worker.Ranks[0].Life}
+	for _, s := range v.Catalog.Sources() {
+		if s.Instance == instance {
+			l.stripe = v.SourceStripe(s.ID)
+		}
+	}
+	return l, true
 }
 
 // awaitAll ticks until problem returns "" or the time is over, and returns what is left.

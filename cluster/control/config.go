@@ -68,6 +68,8 @@ type Config struct {
 	Settle time.Duration
 	// Tick is how often the duties are looked at when nothing wakes them. Default 200 ms.
 	Tick time.Duration
+	// WeighEvery is how often the leader compares measured weights with the layout. Default 3 s.
+	WeighEvery time.Duration
 	// MaxMoves bounds the copies being made at the same time. Default plan.DefaultMaxMoves.
 	MaxMoves int
 	Logger   *slog.Logger
@@ -76,6 +78,7 @@ type Config struct {
 func (c *Config) applyDefaults() {
 	for d, v := range map[*time.Duration]time.Duration{
 		&c.Grace: time.Minute, &c.StartGrace: 10 * time.Second, &c.StuckAfter: 5 * time.Second, &c.Settle: 2 * time.Second, &c.Tick: 200 * time.Millisecond,
+		&c.WeighEvery: weighEvery,
 	} {
 		if *d == 0 {
 			*d = v
@@ -132,4 +135,6 @@ type Deps struct {
 	// Weights returns the measured weight of every partition, nil as long as it is not known:
 	// no copy moves for balance meanwhile. It does not block. Without it all weigh the same.
 	Weights func() []float64
+	// Loads returns the load of every stripe, measured with Weights. Without it nothing is striped.
+	Loads func() *plan.Loads
 }

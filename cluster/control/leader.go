@@ -269,10 +269,11 @@ type planInput struct {
 	hold      bool
 	rebalance bool
 	weights   []float64
+	loads     *plan.Loads
 }
 
 func (p *planInput) equal(o *planInput) bool {
-	return p != nil && p.index == o.index && p.hold == o.hold && p.rebalance == o.rebalance &&
+	return p != nil && p.index == o.index && p.hold == o.hold && p.rebalance == o.rebalance && p.loads == o.loads &&
 		maps.Equal(p.health, o.health) && slices.Equal(p.weights, o.weights)
 }
 
@@ -289,14 +290,14 @@ func (c *Control) plan(ctx context.Context, health map[string]plan.Health) error
 	input := plan.Input{View: c.View(), Health: health, MaxMoves: c.cfg.MaxMoves}
 	input.Hold = now.Sub(c.leader.arrival) < c.cfg.Settle
 	if c.deps.Weights != nil {
-		c.leader.weights.look(now, c.deps.Weights, input)
-		input.Weights = c.leader.weights.used
+		c.leader.weights.look(now, c.cfg.WeighEvery, &c.deps, input)
+		input.Weights, input.Loads = c.leader.weights.used, c.leader.weights.loads
 		// The leader before may have planned by weights, which is not to be undone.
 		input.Hold = input.Hold || input.Weights == nil
 	}
 	in := &planInput{
 		index: input.View.Index, health: health, hold: input.Hold,
-		rebalance: now.Sub(c.leader.rebalanced) >= rebalanceEvery, weights: input.Weights,
+		rebalance: now.Sub(c.leader.rebalanced) >= rebalanceEvery, weights: input.Weights, loads: input.Loads,
 	}
 	if now.Before(c.leader.planAgain) || c.leader.planned.equal(in) {
 		return nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -67,16 +66,17 @@ func (c *Control) serveWithdraw(ctx context.Context, _ string, req []byte) ([]by
 	return nil, nil
 }
 
-// alone returns a partition that can be read at one member and nowhere else.
+// alone returns a partition with a stripe that can be read at one member and nowhere else.
 func (c *Control) alone(name string) (partition uint32, alone bool) {
 	v := c.View()
 	for p, owners := range v.Owners {
-		has := func(o state.Owner) bool { return o.Name == name }
-		serves := func(o state.Owner) bool {
-			m, ok := v.Member(o.Name)
-			return ok && o.Name != name && o.Boot == m.Boot && c.seemsAlive(m)
+		unique := v.Owned(uint32(p), name)
+		for _, o := range owners {
+			if m, ok := v.Member(o.Name); ok && o.Name != name && o.Boot == m.Boot && c.seemsAlive(m) {
+				unique &= o.Except
+			}
 		}
-		if slices.ContainsFunc(owners, has) && !slices.ContainsFunc(owners, serves) {
+		if unique != 0 {
 			return uint32(p), true
 		}
 	}

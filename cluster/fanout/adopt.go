@@ -68,7 +68,7 @@ func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]cop
 	copy(s.label, at)
 	s.fresh = true
 	told := f.voidOthers(t, s)
-	f.heedUnfenced(t, have, told)
+	f.heedUnfenced(t, s, have, told)
 	f.wakeUp()
 	return nil
 }
@@ -79,7 +79,7 @@ func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]cop
 func (f *Fanout) voidOthers(t *table, s *slot) (told map[*peer]wait) {
 	told = map[*peer]wait{}
 	for _, pe := range f.peers.all() {
-		rest := t.routed(pe).clone()
+		rest := t.routed(s, pe).clone()
 		if rest.empty() || !pe.up() {
 			continue
 		}
@@ -100,9 +100,9 @@ func (f *Fanout) voidOthers(t *table, s *slot) (told map[*peer]wait) {
 }
 
 // heedUnfenced notes the owners that could not be fenced off.
-func (f *Fanout) heedUnfenced(t *table, fenced map[string][]copywire.Label, told map[*peer]wait) {
+func (f *Fanout) heedUnfenced(t *table, s *slot, fenced map[string][]copywire.Label, told map[*peer]wait) {
 	for _, pe := range f.peers.all() {
-		if _, ok := fenced[pe.name]; !ok && !pe.self() && !t.routed(pe).empty() {
+		if _, ok := fenced[pe.name]; !ok && !pe.self() && !t.routed(s, pe).empty() {
 			f.unfenced.add(unfencedOwner{told[pe], f.clock() + int64(f.cfg.Linger)})
 		}
 	}

@@ -2,7 +2,7 @@
 // content moves.
 //
 // Each ingest loop gets a writer from it, which gives every frame to all receivers of
-// its partition: the owners that the log names and the targets of layout changes, this
+// its partition and stripe: the owners that the log names and the targets of layout changes, this
 // node among them or not. Beside the frames it fills copies: after a lost session, a
 // restart, a fault, and for every layout change; always from a copy that has all, never
 // from one owner to another without the ingest node of the slot.

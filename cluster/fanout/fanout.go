@@ -39,7 +39,7 @@ type Fanout struct {
 
 	build struct {
 		sync.Mutex
-		linger map[lingering]time.Time
+		linger []lingering
 	}
 	refills struct {
 		mu   sync.Mutex
@@ -79,7 +79,6 @@ func New(cfg Config) (*Fanout, error) {
 	}
 	f.peers.init(cfg.Name)
 	f.table.Store(&table{})
-	f.build.linger = map[lingering]time.Time{}
 	f.reports.init()
 	f.selfFills.all = map[uint64]*fill{}
 	f.pacer.rate = cfg.Throttle
@@ -255,7 +254,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []need) (_ []need, calm boo
 		}
 		reachable := false
 		for _, pe := range all {
-			want := t.want(pe)
+			want := t.want(s, pe)
 			if !want.empty() && pe.up() {
 				s.openEmpty(t, pe)
 			}

@@ -94,13 +94,13 @@ func (s *slot) beginFill(t *table, pe *peer, now time.Time) *fill {
 	if pe.self() && s.forget(t, pe) {
 		fl.from = forgotten
 		fl.parts.or(c.had)
-		fl.parts.andNot(t.routed(pe))
+		fl.parts.andNot(t.routed(s, pe))
 		fl.list = fl.parts.list()
 		c.open.andNot(fl.parts)
 		c.fill = fl
 		return fl
 	}
-	missing := t.want(pe).clone()
+	missing := t.want(s, pe).clone()
 	missing.and(s.touched)
 	missing.andNot(c.open)
 	for _, p := range missing.list() {
@@ -144,7 +144,7 @@ func (s *slot) sourceOf(p indexer.PartitionID, target *peer) (from source, at *p
 	if s.pend.parts != nil && s.pend.parts.has(int(p)) {
 		return fromNothing, nil, !s.pend.busy
 	}
-	best := 0
+	best, v := 0, s.f.table.Load().view
 	for _, pe := range s.f.peers.all() {
 		c := s.live(pe)
 		if c == nil || pe == target || !c.open.has(int(p)) {
@@ -155,7 +155,7 @@ func (s *slot) sourceOf(p indexer.PartitionID, target *peer) (from source, at *p
 		case pe.self():
 			return fromSelf, pe, true
 		case c.sess.lapsed.Load() || s.f.clock() < pe.avoid.Load() || !s.f.cfg.Alive(pe.name):
-		case s.f.table.Load().view.Ready(uint32(p), pe.name):
+		case v.Ready(uint32(p), pe.name) && v.Owned(uint32(p), pe.name).Has(s.stripe):
 			rank = 3
 		default:
 			rank = 2

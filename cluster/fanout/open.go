@@ -9,7 +9,7 @@ import (
 // empty, so those of a fresh life can be opened wherever they are wanted.
 func (s *slot) firstTouch(t *table, p int) {
 	if s.fresh {
-		for _, pe := range t.routes[p] {
+		for _, pe := range t.routes(s, p) {
 			s.openEmpty(t, pe)
 		}
 		if !s.openAnywhere(t, p) {
@@ -21,7 +21,7 @@ func (s *slot) firstTouch(t *table, p int) {
 
 // openAnywhere reports whether some copy of the partition is open.
 func (s *slot) openAnywhere(t *table, p int) bool {
-	for _, pe := range t.routes[p] {
+	for _, pe := range t.routes(s, p) {
 		if c := s.live(pe); c != nil && c.open.has(p) {
 			return true
 		}
@@ -36,7 +36,7 @@ func (s *slot) openEmpty(t *table, pe *peer) {
 	if !s.fresh || s.gone || s.retired || !pe.up() || t.filling[s] && !pe.self() && !s.f.cfg.Alive(pe.name) {
 		return
 	}
-	c, want, some := s.copiesOf(pe), t.want(pe), false
+	c, want, some := s.copiesOf(pe), t.want(s, pe), false
 	if c.fill != nil && c.fill.from == forgotten {
 		return
 	}
@@ -67,7 +67,7 @@ func (s *slot) forget(t *table, pe *peer) bool {
 	if !pe.up() || pe.index >= len(s.copies) {
 		return false
 	}
-	c, routed, some := s.copiesOf(pe), t.routed(pe), false
+	c, routed, some := s.copiesOf(pe), t.routed(s, pe), false
 	if c.fill != nil {
 		return false
 	}

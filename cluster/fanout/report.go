@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // reports are the jobs that wait for this node.
@@ -131,7 +132,7 @@ func (f *Fanout) boots(v *state.View, j *state.Job) (boots map[string]uint64, ok
 func (f *Fanout) openAt(t *table, j *state.Job) bool {
 	targets := f.targetsOf(t, j)
 	for _, s := range t.own {
-		if _, open := s.openAt(targets); !open {
+		if _, open := s.openAt(targets(s.stripe)); !open {
 			return false
 		}
 	}
@@ -146,14 +147,17 @@ func (f *Fanout) kept(t *table, j *state.Job) bool {
 		if m.To != "" {
 			continue
 		}
-		var keepers []*peer
+		var keepers [shard.Stripes][]*peer
 		for _, o := range t.view.Owners[m.Partition] {
 			if o.Name != m.Drop && t.view.Ready(m.Partition, o.Name) {
-				keepers = append(keepers, f.peers.get(o.Name))
+				pe := f.peers.get(o.Name)
+				for stripe := range o.Stripes().All() {
+					keepers[stripe] = append(keepers[stripe], pe)
+				}
 			}
 		}
 		for _, s := range t.own {
-			if !s.keptBy(keepers, int(m.Partition)) {
+			if m.Stripes().Has(s.stripe) && !s.keptBy(keepers[s.stripe], int(m.Partition)) {
 				return false
 			}
 		}
@@ -176,18 +180,24 @@ type target struct {
 	parts set
 }
 
-func (f *Fanout) targetsOf(t *table, j *state.Job) (out []target) {
-	for name := range j.Boots {
-		out = append(out, target{f.peers.get(name), newSet(t.partitions)})
-	}
-	for _, m := range j.Moves {
-		for i := range out {
-			if out[i].peer.name == m.To {
-				out[i].parts.add(int(m.Partition))
-			}
+// targetsOf returns a lookup of a job's targets for the slots of one stripe.
+func (f *Fanout) targetsOf(t *table, j *state.Job) func(shard.Stripe) []target {
+	var known [shard.Stripes][]target
+	return func(stripe shard.Stripe) []target {
+		if known[stripe] != nil {
+			return known[stripe]
 		}
+		for name := range j.Boots {
+			to := target{f.peers.get(name), newSet(t.partitions)}
+			for _, m := range j.Moves {
+				if m.To == name && m.Stripes().Has(stripe) {
+					to.parts.add(int(m.Partition))
+				}
+			}
+			known[stripe] = append(known[stripe], to)
+		}
+		return known[stripe]
 	}
-	return out
 }
 
 // openAt counts which of the slot's copies are open at targets, and reports whether all

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -18,6 +19,7 @@ type slot struct {
 	f      *Fanout
 	name   copywire.SlotLife
 	tenure uint64
+	stripe shard.Stripe
 	since  time.Time // it is this node's to write
 
 	mu      sync.Mutex
@@ -27,6 +29,7 @@ type slot struct {
 	fresh   bool
 	touched set      // partitions that have had a frame, or had content before
 	label   []uint64 // by partition: sequence of the latest frame
+	written []uint32 // by partition: words of frames since TakeWritten
 	copies  []copies // by number of the peer
 	// pend are frames of partitions that are open nowhere, since their first one: the
 	// first receiver that comes gets them.
@@ -125,9 +128,10 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 		s.firstTouch(t, p)
 	}
 	s.label[p] = h.Sequence
+	s.written[p] += uint32(len(fr))
 	var kept []byte // the frame as a part of a fill
 	var blocks uint64
-	for _, pe := range t.routes[p] {
+	for _, pe := range t.routes(s, p) {
 		c := s.live(pe)
 		if c == nil {
 			continue

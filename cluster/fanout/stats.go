@@ -2,6 +2,8 @@ package fanout
 
 import (
 	"time"
+
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // PeerStats is what has been sent to one peer since the start. The peer that has this
@@ -72,7 +74,7 @@ func (f *Fanout) Stats() Stats {
 	for _, s := range t.own {
 		s.mu.Lock()
 		for _, p := range f.peers.all() {
-			want := t.want(p)
+			want := t.want(s, p)
 			if want.empty() {
 				continue
 			}
@@ -88,6 +90,21 @@ func (f *Fanout) Stats() Stats {
 		s.mu.Unlock()
 	}
 	return st
+}
+
+// TakeWritten visits the words of frames that this node's ingest has written since the last
+// call, by partition and stripe. A pair may be visited several times. Resyncs do not count.
+func (f *Fanout) TakeWritten(visit func(partition uint32, stripe shard.Stripe, words uint64)) {
+	for _, s := range f.table.Load().own {
+		s.mu.Lock()
+		for p, words := range s.written {
+			if words > 0 {
+				visit(uint32(p), s.stripe, uint64(words))
+			}
+		}
+		clear(s.written)
+		s.mu.Unlock()
+	}
 }
 
 // Progress is how far this node is with the copies of one layout change.
@@ -138,10 +155,10 @@ func (f *Fanout) Progress() (out []Progress) {
 			if !s.fresh {
 				continue
 			}
-			for _, to := range targets {
+			for _, to := range targets(s.stripe) {
 				p.Copies += to.parts.count()
 			}
-			n, _ := s.openAt(targets)
+			n, _ := s.openAt(targets(s.stripe))
 			p.Open += n
 		}
 		bytes := f.filledFor(j.Boots)

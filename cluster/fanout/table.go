@@ -1,13 +1,13 @@
 package fanout
 
 import (
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // table is where frames go, at one log index. It is immutable.
@@ -17,25 +17,10 @@ type table struct {
 	slots      map[uint64]*slot // all that frames may come for
 	own        []*slot          // of them, the lives that go on, in the order of the catalog
 	filling    map[*slot]bool   // of them, those that were taken over and are not whole
-	routes     [][]*peer        // by partition: who gets its frames
-	wants      []set            // by number of the peer: of what it is an owner or a target
-	routeds    []set            // by number of the peer: of what it gets frames
-	evers      []set            // by number of the peer: of what it has got any in some view
+	receivers  [][]receiver     // by partition: owners and targets
+	routings   [shard.Stripes]*routing
+	evers      []set // by number of the peer: partitions of which it has got frames in some view
 	none       set
-}
-
-func (t *table) want(p *peer) set {
-	if p.index < len(t.wants) && t.wants[p.index] != nil {
-		return t.wants[p.index]
-	}
-	return t.none
-}
-
-func (t *table) routed(p *peer) set {
-	if p.index < len(t.routeds) && t.routeds[p.index] != nil {
-		return t.routeds[p.index]
-	}
-	return t.none
 }
 
 // ever is what a peer may have on disk: an owner that restarts still has what it held then.
@@ -48,26 +33,20 @@ func (t *table) ever(p *peer) set {
 
 // remember notes what peers get now, besides what they got before.
 func (t *table) remember(old *table) {
-	for i, now := range t.routeds {
-		all := newSet(t.partitions)
-		all.or(now)
-		if i < len(old.evers) {
-			all.or(old.evers[i])
-		}
-		t.evers = append(t.evers, all)
+	for _, before := range old.evers {
+		t.evers = append(t.evers, before.clone())
 	}
-	if len(old.evers) > len(t.evers) {
-		t.evers = append(t.evers, old.evers[len(t.evers):]...)
+	for p, receivers := range t.receivers {
+		for _, r := range receivers {
+			for len(t.evers) <= r.peer.index {
+				t.evers = append(t.evers, newSet(t.partitions))
+			}
+			t.evers[r.peer.index].add(p)
+		}
 	}
 }
 
 func keyOf(g indexer.GroupID, s indexer.Slot) uint64 { return uint64(g)<<32 | uint64(s) }
-
-// lingering is an owner that the log has replaced and that may not know it yet.
-type lingering struct {
-	p    indexer.PartitionID
-	peer *peer
-}
 
 // SetView takes a new view. From when it returns, frames go where the view says. It
 // must be called before ingest acts on the view; views come one at a time, older ones
@@ -79,8 +58,8 @@ func (f *Fanout) SetView(v *state.View) {
 		f.build.Unlock()
 		return
 	}
-	t := &table{view: v, partitions: len(v.Owners), none: newSet(len(v.Owners))}
-	f.linger(old, v, time.Now())
+	t := &table{view: v, partitions: len(v.Owners), none: newSet(len(v.Owners)), receivers: f.receiversIn(v)}
+	f.linger(old, t, time.Now())
 	f.route(t)
 	t.remember(old)
 	fresh, gone := f.slotsOf(t, old)
@@ -97,57 +76,6 @@ func (f *Fanout) SetView(v *state.View) {
 		s.mu.Unlock()
 	}
 	f.wakeUp()
-}
-
-// linger notes who is no receiver any more.
-func (f *Fanout) linger(old *table, v *state.View, now time.Time) {
-	for p, r := range old.routes {
-		for _, pe := range r {
-			if old.want(pe).has(p) {
-				f.build.linger[lingering{indexer.PartitionID(p), pe}] = now.Add(f.cfg.Linger)
-			}
-		}
-	}
-	for p := range v.Owners {
-		for _, name := range v.Receivers(uint32(p)) {
-			delete(f.build.linger, lingering{indexer.PartitionID(p), f.peers.get(name)})
-		}
-	}
-}
-
-// route fills in who gets what, from the view and from those who linger.
-func (f *Fanout) route(t *table) {
-	late := map[indexer.PartitionID][]*peer{}
-	for l := range f.build.linger {
-		late[l.p] = append(late[l.p], l.peer)
-	}
-	t.routes = make([][]*peer, t.partitions)
-	for p := range t.routes {
-		var to []*peer
-		for _, name := range t.view.Receivers(uint32(p)) {
-			pe := f.peers.get(name)
-			to = append(to, pe)
-			t.wants = t.mark(t.wants, pe, p)
-		}
-		to = append(to, late[indexer.PartitionID(p)]...)
-		for _, pe := range to {
-			t.routeds = t.mark(t.routeds, pe, p)
-		}
-		slices.SortFunc(to, func(a, b *peer) int { return a.index - b.index })
-		t.routes[p] = to
-	}
-}
-
-// mark adds a partition to the set of a peer.
-func (t *table) mark(sets []set, pe *peer, p int) []set {
-	for len(sets) <= pe.index {
-		sets = append(sets, nil)
-	}
-	if sets[pe.index] == nil {
-		sets[pe.index] = newSet(t.partitions)
-	}
-	sets[pe.index].add(p)
-	return sets
 }
 
 // slotsOf fills in the slots whose sources the view gives to this node, and those whose
@@ -169,8 +97,9 @@ func (f *Fanout) slotsOf(t, old *table) (fresh, gone []*slot) {
 			s := old.slots[key]
 			if s == nil || s.name != name || s.tenure != a.Tenure {
 				s = &slot{
-					f: f, name: name, tenure: a.Tenure, since: time.Now(), fresh: f.cfg.Fresh(a, r),
+					f: f, name: name, tenure: a.Tenure, stripe: t.view.SourceStripe(src.ID), since: time.Now(), fresh: f.cfg.Fresh(a, r),
 					touched: newSet(t.partitions), label: make([]uint64, t.partitions),
+					written: make([]uint32, t.partitions),
 				}
 				fresh = append(fresh, s)
 			}
@@ -197,44 +126,6 @@ func (f *Fanout) slotsOf(t, old *table) (fresh, gone []*slot) {
 		}
 	}
 	return fresh, gone
-}
-
-// expire ends what lingers: those copies are closed first, so that a peer that becomes
-// a receiver again has none that missed something. It returns when the next is due.
-func (f *Fanout) expire(now time.Time) (next time.Time) {
-	f.build.Lock()
-	defer f.build.Unlock()
-	over := map[*peer]set{}
-	old := f.table.Load()
-	for l, until := range f.build.linger {
-		if now.Before(until) {
-			if next.IsZero() || until.Before(next) {
-				next = until
-			}
-			continue
-		}
-		delete(f.build.linger, l)
-		if over[l.peer] == nil {
-			over[l.peer] = newSet(old.partitions)
-		}
-		over[l.peer].add(int(l.p))
-	}
-	if len(over) == 0 {
-		return next
-	}
-	for s := range maps.Values(old.slots) {
-		s.mu.Lock()
-		for pe, parts := range over {
-			s.close(pe, parts)
-			s.cancel(pe, parts)
-		}
-		s.mu.Unlock()
-	}
-	t := *old
-	t.wants, t.routeds = nil, nil
-	f.route(&t)
-	f.table.Store(&t)
-	return next
 }
 
 // ownsAnything reports whether the log calls a node an owner.

@@ -118,7 +118,7 @@ func TestBindErrors(t *testing.T) {
 	}{
 		"port in use":       {func(c *Config) { c.Bind = taken.Address() }, ErrBind, []string{taken.Address(), "address already in use"}},
 		"not of this host":  {func(c *Config) { c.Bind = "192.0.2.1:0" }, ErrBind, []string{"192.0.2.1:0"}},
-		"Invalid address":        {func(c *Config) { c.Bind = "what:ever:1" }, ErrUnresolved, nil},
+		"Invalid address":   {func(c *Config) { c.Bind = "what:ever:1" }, ErrUnresolved, nil},
 		"all, advertised":   {func(c *Config) { c.Bind, c.Advertise = "127.0.0.1:0", "0.0.0.0" }, ErrBind, []string{"advertise"}},
 		"all v6, not told":  {func(c *Config) { c.Bind = "[::]:0" }, ErrBind, []string{"advertise"}},
 		"advertise unknown": {func(c *Config) { c.Advertise = "nobody.invalid" }, ErrUnresolved, []string{"nobody.invalid"}},

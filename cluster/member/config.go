@@ -21,7 +21,7 @@ import (
 
 // Protocol is the version of everything that nodes say to each other: gossip, log
 // entries, links, calls. Nodes of different ones do not work together.
-const Protocol = 6
+const Protocol = 7
 
 // Config of a Member. Zero durations mean the defaults of the packages.
 type Config struct {
@@ -44,6 +44,9 @@ type Config struct {
 	Grace       time.Duration // from dead to gone
 	Settle      time.Duration // after an arrival, until copies for balance begin
 	StuckAfter  time.Duration // without taking part, until a member that gossip hears counts as dead
+	WeighEvery  time.Duration // between the leader's comparisons of load and layout
+	// StripeFrom is the load, in blocks, below which a partition is never striped; 0 = plan.DefaultStripeFrom.
+	StripeFrom uint64
 	// CopyRate bounds what this node sends to fill copies elsewhere, in bytes a second; 0 =
 	// no bound.
 	CopyRate int64

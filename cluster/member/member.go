@@ -117,8 +117,8 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	forwarder.Serve(m.raft)
 	m.control, err = control.New(control.Config{
 		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
-		StuckAfter: m.cfg.StuckAfter, Logger: m.cfg.Logger,
-	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, LowSpace: m.deps.LowSpace, Weights: m.weights})
+		StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, Logger: m.cfg.Logger,
+	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, LowSpace: m.deps.LowSpace, Weights: m.weights, Loads: m.loads})
 	if err != nil {
 		return err
 	}

@@ -5,4 +5,5 @@ import "github.com/kvcluster/kvcluster/indexer/metric"
 // CollectMetrics implements metric.Source.
 func (m *Member) CollectMetrics(out metric.Sink) {
 	out.Include(m.node, m.hub, m.fanout, m.owner, m.search, m.control, m.raft)
+	out.Gauge("kvcluster_striped_partitions", "Partitions whose stripes have different owners.", float64(m.control.View().StripedPartitions()))
 }

@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // Memory bound (rule N8). The index of a node only asks for room; what it lacks is asked of
@@ -55,20 +55,20 @@ func (m *Member) askForRoom(ctx context.Context) error {
 			continue
 		}
 		v := m.control.View()
-		req := make([]byte, 8+(len(v.Owners)+7)/8)
-		binary.LittleEndian.PutUint64(req, math.Float64bits(share))
-		for p := range v.Owners {
-			if slices.Contains(v.Receivers(uint32(p)), m.cfg.Self.Name) {
-				req[8+p/8] |= 1 << (p % 8)
-			}
-		}
-		readers := map[string]bool{}
-		for _, a := range v.Assignments {
-			readers[a.Node] = true
+		readers := map[string]shard.StripeSet{}
+		for source, a := range v.Assignments {
+			readers[a.Node] |= v.SourceStripe(source).Set()
 		}
 		cctx, cancel := context.WithTimeout(ctx, ShedPeriod)
 		var asked sync.WaitGroup
-		for name := range readers {
+		for name, stripes := range readers {
+			req := make([]byte, 8+(len(v.Owners)+7)/8)
+			binary.LittleEndian.PutUint64(req, math.Float64bits(share))
+			for p := range v.Owners {
+				if v.Received(uint32(p), m.cfg.Self.Name)&stripes != 0 {
+					req[8+p/8] |= 1 << (p % 8)
+				}
+			}
 			asked.Go(func() {
 				var err error
 				if name == m.cfg.Self.Name {

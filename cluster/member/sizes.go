@@ -2,10 +2,7 @@ package member
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
-	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -13,8 +10,7 @@ import (
 )
 
 // What partitions hold, for placement and for people. Every node counts its own copies; who
-// wants to know asks all members and keeps what they said for a while. An answer is
-// a uvarint for each partition.
+// wants to know asks all members and keeps what they said for a while.
 
 const (
 	methodSizes = "index.sizes"
@@ -22,17 +18,18 @@ const (
 	sizesTimeout = 2 * time.Second
 )
 
-var errSizes = errors.New("malformed sizes of partitions")
-
 // Sizes is what partitions held at some moment, in blocks: each block counts once for
 // every slot and tier. It is not changed any more.
 type Sizes struct {
 	At time.Time
 	// Members has what each member that answered holds of every partition.
 	Members map[string][]uint64
-	// Partitions has the largest of its copies. Of one whose owners did not answer it has what
-	// was known before.
+	// Partitions has the sum over its stripes of their largest replica. Of a stripe whose owners
+	// did not answer it has what was known before.
 	Partitions []uint64
+
+	held  plan.ByStripe
+	loads *plan.Loads
 }
 
 // Of returns the blocks of an owner's copy of a partition, -1 if it did not say. s may be nil.
@@ -43,30 +40,44 @@ func (s *Sizes) Of(partition int, owner string) int64 {
 	return int64(s.Members[owner][partition])
 }
 
-// Balance is how much the fullest member has over its share by what partitions weigh (see
-// plan.Balance). It does not wait for sizes that are older than maxAge.
+// Balance is the held blocks of the fullest member over its weighted share; 1 is even. An
+// empty index is judged by its number of partitions. It does not wait for sizes that are
+// older than maxAge.
 func (m *Member) Balance(maxAge time.Duration) float64 {
-	var weights []float64
-	if s := m.Sizes(maxAge); s != nil {
-		weights = plan.PartitionWeights(s.Partitions)
+	v, s := m.control.View(), m.Sizes(maxAge)
+	if s == nil || len(s.held) == 0 {
+		return plan.Balance(v, nil)
 	}
-	return plan.Balance(m.control.View(), weights)
+	return plan.HeldBalance(v, s.held)
 }
 
-// weighedEvery is the age from which control asks for newer ones, which it does far less often.
-const weighedEvery = 5 * time.Second
+// weighed returns the sizes for the planner, nil at first.
+func (m *Member) weighed() *Sizes {
+	if m.cfg.WeighEvery > 0 {
+		return m.Sizes(m.cfg.WeighEvery / 2)
+	}
+	return m.Sizes(time.Second)
+}
 
 // weights are the measured ones of all partitions, nil at first.
 func (m *Member) weights() []float64 {
-	s := m.Sizes(weighedEvery)
-	if s == nil {
-		return nil
+	if s := m.weighed(); s != nil {
+		return s.loads.Weights()
 	}
-	return plan.PartitionWeights(s.Partitions)
+	return nil
+}
+
+// loads are the measured ones of all stripes, nil at first.
+func (m *Member) loads() *plan.Loads {
+	if s := m.weighed(); s != nil {
+		return s.loads
+	}
+	return nil
 }
 
 type sizing struct {
-	mu struct {
+	writes writeRates
+	mu     struct {
 		sync.Mutex
 		last  *Sizes
 		asked chan struct{} // closed when the members have been asked; nil = nobody asks now
@@ -123,7 +134,7 @@ func (m *Member) collectSizes(before *Sizes) *Sizes {
 	ctx, cancel := context.WithTimeout(m.life, sizesTimeout)
 	defer cancel()
 	v := m.control.View()
-	out := &Sizes{At: time.Now(), Members: map[string][]uint64{}, Partitions: make([]uint64, len(v.Owners))}
+	reports := map[string][]stripeUsage{}
 	var mu sync.Mutex
 	var asked sync.WaitGroup
 	for _, x := range v.Members {
@@ -137,55 +148,16 @@ func (m *Member) collectSizes(before *Sizes) *Sizes {
 			} else {
 				answer, err = m.hub.Call(ctx, x.Name, methodSizes, nil)
 			}
-			blocks, derr := decodeSizes(answer, len(v.Owners))
+			usage, derr := decodeUsage(answer, len(v.Owners))
 			if err = errors.Join(err, derr); err != nil {
 				m.log.Debug("a member does not say what its partitions hold", "member", x.Name, "error", err)
 				return
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			out.Members[x.Name] = blocks
+			reports[x.Name] = usage
 		})
 	}
 	asked.Wait()
-	for p, owners := range v.Owners {
-		known := false
-		for _, o := range owners {
-			if blocks := out.Members[o.Name]; blocks != nil {
-				out.Partitions[p], known = max(out.Partitions[p], blocks[p]), true
-			}
-		}
-		if !known && before != nil && p < len(before.Partitions) {
-			out.Partitions[p] = before.Partitions[p]
-		}
-	}
-	return out
-}
-
-// serveSizes says what this node holds.
-func (m *Member) serveSizes(ctx context.Context, _ string, _ []byte) ([]byte, error) {
-	blocks := make([]uint64, len(m.control.View().Owners))
-	if err := m.index.PartitionBlocks(ctx, blocks); err != nil {
-		return nil, err
-	}
-	out := make([]byte, 0, 3*len(blocks))
-	for _, n := range blocks {
-		out = binary.AppendUvarint(out, n)
-	}
-	return out, nil
-}
-
-func decodeSizes(b []byte, partitions int) ([]uint64, error) {
-	out := slices.Grow([]uint64(nil), partitions)
-	for len(b) > 0 {
-		n, size := binary.Uvarint(b)
-		if size <= 0 {
-			return nil, fmt.Errorf("%w: number %d", errSizes, len(out))
-		}
-		out, b = append(out, n), b[size:]
-	}
-	if len(out) != partitions {
-		return nil, fmt.Errorf("%w: %d of %d partitions", errSizes, len(out), partitions)
-	}
-	return out, nil
+	return sumUsage(v, reports, before, m.cfg.StripeFrom)
 }

@@ -83,7 +83,7 @@ func (m *Member) load(ctx context.Context) (err error) {
 // has taken note of this process, so every life that ends from now on is purged here.
 func (m *Member) keep(ctx context.Context) error {
 	s, v := &m.saving, m.control.View()
-	lives := livesOf(v)
+	lives, stripes := livesOf(v), v.SlotStripes()
 	m.owner.Enter(v.Index, maps.Keys(lives))
 	if at := s.loaded.Header; at.Partitions != v.Cluster.Partitions && len(s.loaded.Slots) > 0 {
 		m.log.Error("the snapshot of this node's copies is not used", "partitions", at.Partitions, "of_cluster", v.Cluster.Partitions)
@@ -92,7 +92,7 @@ func (m *Member) keep(ctx context.Context) error {
 	slots, blocks, bytes, took := s.loaded.Result.Slots, s.loaded.Result.Blocks, s.loaded.Result.Bytes, s.loaded.Result.Took
 	n, err := s.loaded.Keep(ctx, func(l copywire.SlotLife) (bool, func(indexer.PartitionID) bool) {
 		return lives[l], func(p indexer.PartitionID) bool {
-			return ownerIn(v, p, m.cfg.Self.Name)
+			return ownerIn(v, p, stripes.Of(uint32(l.Group), uint32(l.Slot)), m.cfg.Self.Name)
 		}
 	}, func(k snapshot.Kept) bool {
 		s.mu.Lock()
@@ -189,12 +189,14 @@ func (m *Member) Snapshot(ctx context.Context) (snapshot.Result, error) {
 	h := m.header()
 	h.Partitions, h.Index, h.Time = v.Cluster.Partitions, v.Index, time.Now().UnixNano()
 	var dump []byte
-	held := func(p indexer.PartitionID) bool { return ownerIn(m.control.View(), p, m.cfg.Self.Name) }
+	stripes := v.SlotStripes()
 	res, err := snapshot.Save(ctx, m.deps.Snapshots, h, func(emit func(snapshot.Slot) error) error {
 		for l := range m.owner.Lives {
 			if !lives[l] {
 				continue
 			}
+			stripe := stripes.Of(uint32(l.Group), uint32(l.Slot))
+			held := func(p indexer.PartitionID) bool { return ownerIn(m.control.View(), p, stripe, m.cfg.Self.Name) }
 			out, err := m.owner.Save(ctx, dump[:0], l, snapshot.MaxSlotBytes, held)
 			switch {
 			case errors.Is(err, owner.ErrLife):

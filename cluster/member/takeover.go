@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 const (
@@ -89,11 +90,12 @@ func (t *takeover) once(ctx context.Context, l copywire.SlotLife, tenure uint64)
 }
 
 func (t *takeover) adopt(ctx context.Context, l copywire.SlotLife, tenure uint64) (in ingest.Inheritance, err error) {
-	found, err := t.fence(ctx, l, tenure)
+	stripe := t.m.control.View().SlotStripes().Of(uint32(l.Group), uint32(l.Slot))
+	found, err := t.fence(ctx, l, tenure, stripe)
 	if err != nil {
 		return in, err
 	}
-	best, err := t.choose(found)
+	best, err := t.choose(found, stripe)
 	if err != nil {
 		return in, err
 	}
@@ -162,7 +164,7 @@ type labels struct {
 
 // fence asks every node that may have something of the slot, and is alive, to take
 // nothing of older tenures any more, and what it has.
-func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64) (map[string]labels, error) {
+func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64, stripe shard.StripeSet) (map[string]labels, error) {
 	m := t.m
 	found := map[string]labels{}
 	var mu sync.Mutex
@@ -203,7 +205,7 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 				for _, c := range got.Copies {
 					// What is left at a former owner has nothing of the batches since, although its
 					// node's cursor says so.
-					if ownerIn(v, c.Partition, x.Name) {
+					if ownerIn(v, c.Partition, stripe, x.Name) {
 						f.copies[c.Partition] = c
 					}
 				}
@@ -234,10 +236,10 @@ func (m *Member) untilDead(ctx context.Context, name string, cancel func()) {
 	})
 }
 
-// ownerIn reports whether the log calls a node an owner of a partition, whatever process it
+// ownerIn reports whether the log calls a node an owner of a stripe, whatever process it
 // is. Targets of changes are none: they may have something left from before.
-func ownerIn(v *state.View, p indexer.PartitionID, name string) bool {
-	return int(p) < len(v.Owners) && slices.ContainsFunc(v.Owners[p], func(o state.Owner) bool { return o.Name == name })
+func ownerIn(v *state.View, p indexer.PartitionID, stripe shard.StripeSet, name string) bool {
+	return v.Owned(uint32(p), name)&stripe != 0
 }
 
 // best is the copy that a partition is continued from.
@@ -249,13 +251,13 @@ type best struct {
 // choose takes, for every partition, the copy with the highest label. Whether the log
 // calls its owner ready does not matter: a label is only given to a copy that is whole up
 // to it, and after a restart of all nodes nobody is ready.
-func (t *takeover) choose(found map[string]labels) ([]best, error) {
+func (t *takeover) choose(found map[string]labels, stripe shard.StripeSet) ([]best, error) {
 	v := t.m.control.View()
 	out := make([]best, len(v.Owners))
 	young := time.Since(t.m.began)
 	for _, owners := range v.Owners {
 		for _, o := range owners {
-			if _, ok := found[o.Name]; !ok && young < absentWait {
+			if _, ok := found[o.Name]; !ok && o.Stripes()&stripe != 0 && young < absentWait {
 				return nil, fmt.Errorf("%w: %s", errAbsent, o.Name)
 			}
 		}
@@ -285,7 +287,7 @@ func (t *takeover) choose(found map[string]labels) ([]best, error) {
 				*b = best{name, x}
 			}
 		}
-		if out[p].node == "" && young < lostWait && missing(v.Owners[p], found) {
+		if out[p].node == "" && young < lostWait && missing(v.Owners[p], stripe, found) {
 			return nil, fmt.Errorf("%w: partition %d", errAbsent, p)
 		}
 		if out[p].node == "" {
@@ -295,11 +297,11 @@ func (t *takeover) choose(found map[string]labels) ([]best, error) {
 	return out, nil
 }
 
-// missing reports that some owner has not said what it has.
-func missing(owners []state.Owner, found map[string]labels) bool {
+// missing reports that some owner of the stripe has not said what it has.
+func missing(owners []state.Owner, stripe shard.StripeSet, found map[string]labels) bool {
 	return slices.ContainsFunc(owners, func(o state.Owner) bool {
 		_, ok := found[o.Name]
-		return !ok
+		return !ok && o.Stripes()&stripe != 0
 	})
 }
 

@@ -64,18 +64,18 @@ func (p *planner) excuses() (out []state.Command) {
 
 // moves plans copies, the most urgent first: owners that restarted are filled again
 // where they are, then partitions with too few complete owners alive get new copies,
-// then copies move for zones and balance. There is one job for each target,
+// then hot partitions are striped, then copies move for zones and balance. There is one job for each target,
 // so that the death of one costs the others nothing, and one for its copies that replace
 // others, so that an abort of those costs the rest nothing.
 func (p *planner) moves() (out []state.Command) {
 	p.keep = slices.ContainsFunc(p.View.Members, func(m state.Member) bool { return p.awaited(m.Name) })
-	m := moveList{room: p.MaxMoves, busy: map[uint32]bool{}, jobs: map[jobKey][]state.Move{}}
+	m := moveList{room: p.MaxMoves, busy: map[uint32]shard.StripeSet{}, jobs: map[jobKey][]state.Move{}}
 	for _, j := range p.View.Jobs {
 		if !p.hopeless(j) { // those have been aborted when the moves of this plan begin
 			m.room -= len(j.Moves)
 		}
 		for _, move := range j.Moves {
-			m.busy[move.Partition] = true
+			m.busy[move.Partition] |= move.Stripes()
 		}
 	}
 	p.refills(&m)
@@ -83,6 +83,11 @@ func (p *planner) moves() (out []state.Command) {
 	// belong to one step begin together. So each step starts from what the one before has led
 	// to: by that, planning comes to rest.
 	fixed := p.Hold || p.keep || len(p.View.Jobs) > 0 || len(m.jobs) > 0
+	if !fixed {
+		if out = p.restripe(); len(out) > 0 {
+			return out
+		}
+	}
 	if wanted, err := p.placement(fixed, p.MaxMoves); err == nil {
 		p.approachAll(&m, wanted)
 	}
@@ -97,7 +102,7 @@ func (p *planner) moves() (out []state.Command) {
 
 type moveList struct {
 	room int
-	busy map[uint32]bool // partitions that are part of a change already
+	busy map[uint32]shard.StripeSet // by partition: stripes that are part of a change already
 	jobs map[jobKey][]state.Move
 }
 
@@ -107,16 +112,30 @@ type jobKey struct {
 }
 
 func (l *moveList) add(m state.Move) {
-	if l.room <= 0 || l.busy[m.Partition] {
+	if l.busy[m.Partition]&m.Stripes() != 0 {
 		return
 	}
 	k := jobKey{to: m.To}
 	if m.Drop != "" {
 		k.drops = 1
 	}
-	l.jobs[k] = append(l.jobs[k], m)
-	l.busy[m.Partition] = true
-	l.room--
+	if !joinMove(l.jobs[k], m) {
+		if l.room <= 0 {
+			return
+		}
+		l.jobs[k] = append(l.jobs[k], m)
+		l.room--
+	}
+	l.busy[m.Partition] |= m.Stripes()
+}
+
+// joinMove adds m's stripes to a move that is otherwise equal, and reports whether there is one.
+func joinMove(moves []state.Move, m state.Move) bool {
+	i := slices.IndexFunc(moves, func(o state.Move) bool { return o.Partition == m.Partition && o.To == m.To && o.Drop == m.Drop })
+	if i >= 0 {
+		moves[i].Except &= m.Except
+	}
+	return i >= 0
 }
 
 func (p *planner) refills(l *moveList) {
@@ -124,21 +143,21 @@ func (p *planner) refills(l *moveList) {
 		for _, o := range owners {
 			m, ok := p.View.Member(o.Name)
 			if ok && o.Boot != m.Boot && m.Phase == state.Active && p.health(o.Name) == Alive {
-				l.add(state.Move{Partition: uint32(part), To: o.Name})
+				l.add(state.Move{Partition: uint32(part), To: o.Name, Except: o.Except})
 			}
 		}
 	}
 }
 
-// approachAll goes through the partitions, those with the fewest complete owners alive
+// approachAll goes through the units, those with the fewest complete owners alive
 // first. On hold, and while nothing may be dropped, it leaves out those that have enough.
 func (p *planner) approachAll(l *moveList, wanted shard.Placement) {
 	order := make([]uint32, len(wanted.Owners))
 	ready := make([]int, len(wanted.Owners))
 	for part := range order {
 		order[part] = uint32(part)
-		for _, o := range p.View.Owners[part] {
-			if p.serves(uint32(part), o.Name) {
+		for _, name := range p.units[part].owners {
+			if p.serves(p.units[part].partition, name) {
 				ready[part]++
 			}
 		}
@@ -148,7 +167,7 @@ func (p *planner) approachAll(l *moveList, wanted shard.Placement) {
 		if (p.Hold || p.keep) && ready[part] > 0 && ready[part] >= len(wanted.Owners[part]) {
 			continue
 		}
-		p.approach(part, wanted.Owners[part], l)
+		p.approach(p.units[part], wanted.Owners[part], l)
 	}
 }
 
@@ -167,45 +186,42 @@ func (p *planner) placement(fixed bool, maxMoves int) (shard.Placement, error) {
 			continue
 		}
 		for _, m := range j.Moves {
-			owners := slices.DeleteFunc(now.Owners[m.Partition], func(o string) bool { return o == m.Drop || o == m.To })
-			if m.To != "" {
-				owners = append(owners, m.To)
+			for i, u := range p.units {
+				if u.partition != m.Partition || u.stripes&m.Stripes() == 0 {
+					continue
+				}
+				now.Owners[i] = slices.DeleteFunc(now.Owners[i], func(o string) bool { return o == m.Drop || o == m.To })
+				if m.To != "" {
+					now.Owners[i] = append(now.Owners[i], m.To)
+				}
 			}
-			now.Owners[m.Partition] = owners
 		}
 	}
 	return shard.Place(shard.PlaceConfig{
-		Partitions: p.View.Cluster.Partitions, Replicas: p.View.Cluster.Replicas, Weights: p.Weights,
+		Partitions: uint32(len(p.units)), Replicas: p.View.Cluster.Replicas, Weights: p.unitWeights(), Pinned: p.pinned(),
 		Fixed: fixed, MaxMoves: maxMoves,
 	}, p.members(), &now)
 }
 
-// approach plans the next copy of a partition: a wanted owner that is missing replaces
+// approach plans the next copy of a unit: a wanted owner that is missing replaces
 // one that is not wanted, one that cannot be read first. Once all wanted owners are
 // alive and complete, the others are dropped.
-func (p *planner) approach(part uint32, wanted []string, l *moveList) {
-	owners := p.View.Owners[part]
-	has := func(name string) bool {
-		return slices.ContainsFunc(owners, func(o state.Owner) bool { return o.Name == name })
-	}
-	var surplus []string
-	for _, o := range owners {
-		if !slices.Contains(wanted, o.Name) {
-			surplus = append(surplus, o.Name)
-		}
-	}
+func (p *planner) approach(u unit, wanted []string, l *moveList) {
+	part := u.partition
+	surplus := slices.DeleteFunc(slices.Clone(u.owners), func(name string) bool { return slices.Contains(wanted, name) })
 	slices.SortStableFunc(surplus, func(a, b string) int { return cmp.Compare(p.worth(part, a), p.worth(part, b)) })
 	complete := true
 	for _, w := range wanted {
-		if has(w) {
+		if slices.Contains(u.owners, w) {
 			complete = complete && p.serves(part, w)
 			continue
 		}
 		complete = false
-		if p.health(w) != Alive {
+		restarted := p.View.Owned(part, w) != 0 && !p.View.Ready(part, w) // its own stripes come first
+		if p.health(w) != Alive || restarted {
 			continue
 		}
-		m := state.Move{Partition: part, To: w}
+		m := state.Move{Partition: part, To: w, Except: ^u.stripes}
 		if len(surplus) > 0 && !p.keep {
 			m.Drop = surplus[0]
 		}
@@ -213,7 +229,7 @@ func (p *planner) approach(part uint32, wanted []string, l *moveList) {
 		return
 	}
 	if complete && len(surplus) > 0 && !p.keep {
-		l.add(state.Move{Partition: part, Drop: surplus[0]})
+		l.add(state.Move{Partition: part, Drop: surplus[0], Except: ^u.stripes})
 	}
 }
 

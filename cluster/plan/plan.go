@@ -31,6 +31,9 @@ type Input struct {
 	Health map[string]Health // members that are missing count as Dead
 	// Weights is the measured weight of each partition; nil = all the same.
 	Weights []float64
+	// Loads is the measured load of each stripe, from which hot partitions are striped; nil
+	// leaves stripes where they are.
+	Loads *Loads
 	// MaxMoves bounds the copies that are being made at the same time; 0 = 32. Without
 	// sources there is nothing to copy: then a plan has up to 1,024 moves.
 	MaxMoves int
@@ -63,7 +66,7 @@ func Next(in Input) []state.Command {
 	if len(in.View.Catalog.Sources()) == 0 {
 		in.MaxMoves = max(in.MaxMoves, emptyMoves)
 	}
-	p := planner{Input: in}
+	p := newPlanner(in)
 	out := append(p.aborts(), p.excuses()...)
 	out = append(out, p.assignments()...)
 	out = append(out, p.moves()...)
@@ -72,7 +75,12 @@ func Next(in Input) []state.Command {
 
 type planner struct {
 	Input
-	keep bool // nothing may be dropped now, see awaited
+	keep  bool // nothing may be dropped now, see awaited
+	units []unit
+}
+
+func newPlanner(in Input) *planner {
+	return &planner{Input: in, units: unitsOf(in.View)}
 }
 
 func (p *planner) health(name string) Health {

@@ -25,8 +25,8 @@ func (p *planner) readers() (out []shard.Member) {
 	return out
 }
 
-// assignments gives every source that nobody alive reads to a member: the first in the
-// source's rendezvous order that is not above its share. A source that is read stays
+// assignments gives every source that nobody alive reads to a member: one that reads its
+// stripe and is not above its share, or else the least loaded. A source that is read stays
 // where it is, unless its reader has far more than its share, the engine can replay
 // what was missed (without that a takeover may cost the slot's content) and nothing
 // else is going on. A source whose engines connect to its reader stays with it, dead
@@ -43,9 +43,9 @@ func (p *planner) assignments() (out []state.Command) {
 		m, member := p.View.Member(a.Node)
 		switch {
 		case assigned && member && catalog.Binds(s.Endpoint):
-			b.load[a.Node]++
+			b.add(s, a.Node, 1)
 		case assigned && member && m.Phase == state.Active && p.health(a.Node) == Alive:
-			b.load[a.Node]++
+			b.add(s, a.Node, 1)
 			if s.ReplayEndpoint != "" {
 				movable = append(movable, s)
 			}
@@ -54,7 +54,7 @@ func (p *planner) assignments() (out []state.Command) {
 		}
 	}
 	give := func(s catalog.Source, to string) {
-		b.load[to]++
+		b.add(s, to, 1)
 		out = append(out, state.Command{Assign: &state.Assign{Source: s.ID, Node: to}})
 	}
 	for _, s := range homeless {
@@ -63,11 +63,13 @@ func (p *planner) assignments() (out []state.Command) {
 	if len(homeless) > 0 || len(p.View.Jobs) > 0 || p.Hold {
 		return out
 	}
+	// In order of stripes, so that the sources of a stripe move together.
+	slices.SortStableFunc(movable, func(x, y catalog.Source) int { return cmp.Compare(b.stripe(x.ID), b.stripe(y.ID)) })
 	for _, s := range movable {
 		from := p.View.Assignments[s.ID].Node
 		if len(out) < p.MaxRebalanced && b.load[from] > b.limit(from) {
 			if to := b.place(s.ID); b.load[to] < b.limit(to) {
-				b.load[from]--
+				b.add(s, from, -1)
 				give(s, to)
 			}
 		}
@@ -77,14 +79,25 @@ func (p *planner) assignments() (out []state.Command) {
 
 // balance is the bounded load of sources over readers.
 type balance struct {
-	readers []shard.Member
-	sources []catalog.Source
-	weights float64
-	load    map[string]float64
+	readers  []shard.Member
+	sources  []catalog.Source
+	weights  float64
+	load     map[string]float64
+	stripe   func(source uint64) shard.Stripe
+	byStripe [shard.Stripes]map[string]float64 // load
+}
+
+func (b *balance) add(s catalog.Source, node string, n float64) {
+	stripe := b.stripe(s.ID)
+	if b.byStripe[stripe] == nil {
+		b.byStripe[stripe] = map[string]float64{}
+	}
+	b.load[node] += n
+	b.byStripe[stripe][node] += n
 }
 
 func (p *planner) newBalance(readers []shard.Member) balance {
-	b := balance{readers: readers, sources: p.View.Catalog.Sources(), load: map[string]float64{}}
+	b := balance{readers: readers, sources: p.View.Catalog.Sources(), load: map[string]float64{}, stripe: p.View.SourceStripe}
 	for _, r := range readers {
 		b.weights += weightOf(r)
 	}
@@ -97,18 +110,14 @@ func (b *balance) limit(name string) float64 {
 	return math.Ceil(float64(len(b.sources)) * weightOf(b.readers[i]) / b.weights * sourceLoad)
 }
 
-// place returns the first reader in a source's order that is below its limit.
+// place returns the reader for a source. Sources of a stripe share a reader, so that this node
+// can be an owner of the stripe and their frames cross the network once less.
 func (b *balance) place(id uint64) string {
-	order := slices.Clone(b.readers)
-	slices.SortFunc(order, func(x, y shard.Member) int {
-		return cmp.Or(-cmp.Compare(score(x, id), score(y, id)), cmp.Compare(x.Name, y.Name))
-	})
-	for _, r := range order {
-		if b.load[r.Name]+1 <= b.limit(r.Name) {
-			return r.Name
-		}
+	rank := func(r shard.Member) []float64 { // the lowest wins
+		over := max(0, b.load[r.Name]+1-b.limit(r.Name))
+		return []float64{over, -b.byStripe[b.stripe(id)][r.Name], (b.load[r.Name] + 0.5) / weightOf(r), -score(r, id)}
 	}
-	return order[0].Name
+	return slices.MinFunc(b.readers, func(x, y shard.Member) int { return slices.Compare(rank(x), rank(y)) }).Name
 }
 
 // score is the weighted rendezvous score of a member for a source.

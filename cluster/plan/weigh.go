@@ -12,8 +12,7 @@ const (
 	// unevenFrom is how full the fullest member must be, over its share, before copies move
 	// for what they weigh: a move costs as much as it brings soon after.
 	unevenFrom = 1.2
-	// worthMoving is by how much of that the moves must lower it. One partition that is
-	// heavier than a member's share stays where it is, whatever else changes.
+	// worthMoving is by how much of that the moves must lower it.
 	worthMoving = 0.1
 )
 
@@ -27,15 +26,20 @@ func PartitionWeights(blocks []uint64) []float64 {
 }
 
 // Reweigh reports whether weights that have been measured should take the place of
-// in.Weights: the owners are uneven by them, and moving copies would mend enough of it.
+// in.Weights: the owners are uneven by them, and moving copies would mend enough of it,
+// or in.Loads, which were measured with them, call for other stripes.
 // Otherwise planning goes on by the old ones, which what comes and goes every second does
 // not change. Without old ones the new ones are taken.
 func Reweigh(in Input, measured []float64) bool {
 	if in.Weights == nil {
 		return true
 	}
-	p := planner{Input: in}
-	p.Weights = measured
+	in.Weights = measured
+	p := newPlanner(in)
+	if len(p.restripe()) > 0 {
+		return true
+	}
+	measured = p.unitWeights()
 	members, now := p.members(), p.owners()
 	uneven := now.Balance(measured, members)
 	if uneven < unevenFrom {
@@ -48,12 +52,15 @@ func Reweigh(in Input, measured []float64) bool {
 // Balance is how much the fullest member has over its share of all copies, which follows its
 // weight: 1 is even, 0 without copies. Weights are those of partitions, nil = all the same.
 func Balance(v *state.View, weights []float64) float64 {
-	p := planner{Input: Input{View: v}}
-	var members []shard.Member
+	p := newPlanner(Input{View: v, Weights: weights})
+	return p.owners().Balance(p.unitWeights(), allMembers(v))
+}
+
+func allMembers(v *state.View) (out []shard.Member) {
 	for _, m := range v.Members {
-		members = append(members, shard.Member{Name: m.Name, Weight: m.Weight})
+		out = append(out, shard.Member{Name: m.Name, Weight: m.Weight})
 	}
-	return p.owners().Balance(weights, members)
+	return out
 }
 
 // members are those that may own something: they stay and are not gone.
@@ -64,16 +71,4 @@ func (p *planner) members() (out []shard.Member) {
 		}
 	}
 	return out
-}
-
-// owners is the placement as it is.
-func (p *planner) owners() shard.Placement {
-	now := shard.Placement{Owners: make([][]string, len(p.View.Owners))}
-	for part, owners := range p.View.Owners {
-		now.Owners[part] = make([]string, 0, len(owners))
-		for _, o := range owners {
-			now.Owners[part] = append(now.Owners[part], o.Name)
-		}
-	}
-	return now
 }

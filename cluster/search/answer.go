@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -22,9 +23,10 @@ const (
 // answer is what one owner says to a question. Its memory is used again.
 type answer struct {
 	status  status
-	current bool          // the owner proved its map after it had read
-	age     time.Duration // of the owner's map, in ms
-	index   uint64        // map index under which it was read
+	current bool            // the owner proved its map after it had read
+	age     time.Duration   // of the owner's map, in ms
+	index   uint64          // map index under which it was read
+	except  shard.StripeSet // stripes that the answer does not cover
 	// unreadable are live slots of which the owner has no readable copy. Nothing that the
 	// answer says about them counts.
 	unreadable []indexer.Slot
@@ -47,7 +49,7 @@ func appendAnswer(b []byte, k kind, a *answer) []byte {
 	if a.status != statusOK {
 		return b
 	}
-	b = appendSet(b, a.unreadable)
+	b = appendSet(appendWords(b, uint64(a.except)), a.unreadable)
 	switch k {
 	case kindMatch:
 		return appendScores(b, &a.scores)
@@ -139,6 +141,8 @@ func decodeAnswer(b []byte, q *question, a *answer, seen *bitSet) error {
 		return fmt.Errorf("%w: answer head %#x to a question of kind %d", errWire, head, q.kind)
 	}
 	if a.status == statusOK {
+		a.except = shard.StripeSet(r.word())
+		r.bad = r.bad || a.except == shard.AllStripes
 		seen.reset()
 		a.unreadable = r.set(a.unreadable, seen)
 		switch q.kind {

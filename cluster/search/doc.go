@@ -7,8 +7,9 @@
 //
 // # A read
 //
-// A question is about one (group, partition). It is answered by the trees of this node
-// when that is a ready owner, else by one call to another. Both ends do the same:
+// A question is about one (group, partition). The trees of this node answer for the stripes of
+// which it is a ready owner. The rest is scattered to a small set of owners that covers it: one
+// owner, unless the partition is striped. Both ends do the same:
 //
 //	mark           of what is readable here
 //	view before    an owner that the log calls ready, under this process's boot id? (Q4)
@@ -29,7 +30,7 @@
 //
 // # Slots and lives
 //
-// An answer is pinned to the map index of its view before. It may be read with a view at
+// An answer is pinned to the map index of its view before; of several, to the lowest. It may be read with a view at
 // or above that index: of the lives that this view has, those that began at or before the
 // pin had their slot then too, because a slot has one life at a time and a life's id is
 // the log index at which it began. A life that began later is not credited. So neither a
@@ -62,10 +63,12 @@
 //	           | anchor |
 //	           | sequence hash before the first, or slot |
 //	           | rows 32 | 0 32 |
+//	           | stripes not asked for |
 //	           hashes ... | slot 32, depth 32 ...
 //
 //	answer     | version 8 | kind 8 | status 8 | current 8 | age of the map in ms 32 |
 //	           | map index |
+//	           | stripes not answered for |
 //	           set of unreadable slots
 //	  match    | common depth 32 | others 32 | tier rows 32 | 0 32 |
 //	           set of the slots that have the common depth

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // ErrUnreadable is wrapped by the errors of DumpSlot: a part of the slot cannot be read at
@@ -27,9 +28,11 @@ const (
 // read; the stretches of one partition are one consistent state. What was visited before an
 // error stays visited. Once the slot has another life nothing is visited.
 func (s *Search) DumpSlot(ctx context.Context, g indexer.GroupID, slot indexer.Slot, life uint64, visit func(indexer.Stretch) error) error {
-	v := s.deps.View()
+	plan := s.plan()
 	d := slotDump{s: s, ctx: ctx, group: g, slot: slot, life: life, visit: visit, scratch: newScratch()}
-	for p := range indexer.PartitionID(len(v.Owners)) {
+	// A slot that is not live has no stripe; nothing of it is shown.
+	d.stripe = plan.stripeOf(g, slot)
+	for p := range indexer.PartitionID(len(plan.segments)) {
 		if err := d.here(p); err != nil {
 			return err
 		}
@@ -49,6 +52,7 @@ type slotDump struct {
 	group   indexer.GroupID
 	slot    indexer.Slot
 	life    uint64
+	stripe  shard.StripeSet // of the slot
 	visit   func(indexer.Stretch) error
 	scratch *scratch
 	wanted  []wanted
@@ -66,7 +70,7 @@ type wanted struct {
 // here dumps a partition from the trees of this node; what cannot be read here is wanted
 // of others.
 func (d *slotDump) here(p indexer.PartitionID) error {
-	if !d.s.plan().segment(p).here {
+	if d.s.plan().segment(p).here&d.stripe == 0 {
 		d.wanted = append(d.wanted, wanted{partition: p})
 		return nil
 	}
@@ -78,7 +82,7 @@ func (d *slotDump) here(p indexer.PartitionID) error {
 	plan := d.s.plan() // after the trees were read
 	d.scratch.plan, d.scratch.group = plan, d.group
 	closed := d.s.deps.Owner.Unreadable(nil, mark, plan.view.Index, d.group, p, d.scratch.lives)
-	if !plan.segment(p).here || slices.Contains(closed, d.slot) {
+	if plan.segment(p).here&d.stripe == 0 || slices.Contains(closed, d.slot) {
 		d.wanted = append(d.wanted, wanted{partition: p, why: []string{d.s.cfg.Name + ": no complete copy that may be read"}})
 		return nil
 	}
@@ -103,7 +107,7 @@ func (d *slotDump) round() error {
 		if w == first {
 			return true
 		}
-		return !first.single && !w.single && !slices.Contains(w.failed, owner) && slices.Contains(plan.segment(w.partition).others, owner)
+		return !first.single && !w.single && !slices.Contains(w.failed, owner) && slices.Contains(d.owners(plan, w), owner)
 	}
 	for i := range d.wanted {
 		if w := &d.wanted[i]; len(parts) < dumpBatch && asks(w) {
@@ -134,9 +138,19 @@ func (d *slotDump) round() error {
 	return nil
 }
 
+// owners returns the other ready owners of the slot's stripe.
+func (d *slotDump) owners(plan *plan, w *wanted) (out []*peer) {
+	for _, o := range plan.segment(w.partition).others {
+		if o.stripes&d.stripe != 0 {
+			out = append(out, o.peer)
+		}
+	}
+	return out
+}
+
 // choose returns an owner that was not asked yet, one that is alive if possible.
 func (d *slotDump) choose(plan *plan, w *wanted) (best *peer) {
-	for _, o := range plan.segment(w.partition).others {
+	for _, o := range d.owners(plan, w) {
 		if !slices.Contains(w.failed, o) && (best == nil || d.s.deps.Alive(o.name)) {
 			best = o
 		}

@@ -66,7 +66,7 @@ func TestGarbage(t *testing.T) {
 		good := appendQuestion(nil, &question{kind: kindMatch, query: r.question(1)})
 		other := append([]byte(nil), good...)
 		other[0] = 9
-		for text, req := range map[string][]byte{"request of 0 bytes": nil, "request of 7 bytes": make([]byte, 7), "version 0": make([]byte, 64), "version 9, this node speaks 1": other, "bytes for": good[:64]} {
+		for text, req := range map[string][]byte{"request of 0 bytes": nil, "request of 7 bytes": make([]byte, 7), "version 0": make([]byte, 64), "version 9, this node speaks 2": other, "bytes for": good[:64]} {
 			_, err := r.nodes["c"].hub.Call(t.Context(), "a", Method, req)
 			if err == nil || !strings.Contains(err.Error(), text) {
 				t.Errorf("%s: %v", text, err)

@@ -6,46 +6,71 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
-// maxCalls bounds the calls for one question.
-const maxCalls = 8
+const (
+	// maxCalls bounds the calls for one question, beyond callsPerMember for each member: a
+	// striped partition needs a call per owner, and then hedges and full prompts.
+	maxCalls, callsPerMember = 8, 3
+	// headHashes bounds the first request to each owner of a striped partition (16 KiB). Only
+	// owners that match all of it are sent the rest.
+	headHashes = 2048
+	// maxWhy bounds what is repeated of an error.
+	maxWhy = 200
+)
 
-// maxWhy bounds what is repeated of an error.
-const maxWhy = 200
+// call is one request to an owner for some stripes.
+type call struct {
+	peer    *peer
+	stripes shard.StripeSet
+	index   uint64 // map index in the request
+	head    bool   // only headHashes of the prompt were sent
+	hedge   bool
+	flying  bool
+	// spent are the stripes that this owner is not asked for again.
+	spent  shard.StripeSet
+	cancel func(error)
+}
 
 // reply is the outcome of one call.
 type reply struct {
-	peer *peer
+	call int
 	body []byte
 	err  error
 }
 
-// failure is why an owner's answer is missing.
+// failure is why an owner's answer for some stripes is missing.
 type failure struct {
-	owner string
-	why   string
+	owner   string
+	stripes shard.StripeSet
+	why     string
 }
 
-// errEnded: the search has been stopped.
-var errEnded = errors.New("this node is shutting down")
+var (
+	errEnded    = errors.New("this node is shutting down")
+	errNotAlive = errors.New("not alive")
+)
 
 // askOthers answers what is left of x.question by calls to other owners. Its contract:
 //
-//   - Selection. Only owners that the log calls ready in the present view are asked, those
-//     first that are alive and whose calls cost least (recent latency times calls under
-//     way). An owner is asked once under one view. One that seems dead is asked only when no
-//     other is left, and at most once a second.
-//   - Number. One call at a time, and at most maxCalls in all.
-//   - Hedging. A call without an answer for the pacer's delay is left running and the next
-//     owner is asked too; the first usable answer counts. About every tenth call may be
-//     hedged early, any may after half of the deadline.
+//   - Selection. Only owners that the log calls ready in the present view are asked. Those
+//     that are alive come first, then those that cover the most stripes, then those whose calls
+//     cost least (recent latency times calls under way). An owner is asked once for a stripe
+//     under one view. One that seems dead is asked only when no other is left, and at most
+//     once a second.
+//   - Scatter. Calls for different stripes run in parallel, one at a time for each stripe.
+//   - Hedging. After the pacer's delay, calls are left running and their stripes are requested
+//     from other owners too; the first usable answer for a stripe counts. About every tenth
+//     call may be hedged early, any may after half of the deadline.
 //   - Failure. An error, or an answer that cannot be used, leads to the next owner at once.
 //   - Stale plans (rule Q2). An owner that says it is none, at a later map index than ours,
 //     makes this node catch up and choose again. When no other owner is left, this node
 //     looks whether it has become one itself.
-//   - Slots (rule Q7). The first answer gives the pin. What it could not read is asked of
-//     the next owner, at or above the pin, until no slot or no owner is left.
+//   - Slots (rule Q7). What the first answer for a stripe could not read is asked of the
+//     next owner, at or above the pin, until no slot or no owner is left.
 //   - Time. Everything ends with the deadline of the request or its context, whichever is
 //     first. An answer counts only once this node's view has reached its map index.
 //   - Clean-up. On return every call that is still running is cancelled. Its answer goes
@@ -55,28 +80,18 @@ func (x *Searcher) askOthers() {
 	s := x.s
 	ctx, cancel := x.context()
 	defer cancel()
-	f := fan{x: x, ctx: ctx, replies: make(chan reply, maxCalls)}
+	f := fan{x: x, ctx: ctx, calls: x.calls[:0], replies: make(chan reply, maxCalls+callsPerMember*len(s.deps.View().Members))}
 	defer f.end()
-	x.asked = x.asked[:0]
-	if !f.launch() {
-		f.giveUp()
-		return
-	}
+	f.scatter(x.wanted(), false)
 	hedge := time.NewTimer(s.pacer.delay())
 	defer hedge.Stop()
-	for {
-		more := false // another owner is to be asked at once
+	for x.wanted()&f.flying() != 0 {
 		select {
 		case r := <-f.replies:
-			f.landed(r.peer)
-			var done bool
-			if done, more = f.take(r); done {
-				return
-			}
+			f.take(r)
+			f.scatter(x.wanted()&^f.flying(), false)
 		case <-hedge.C:
-			if f.launch() {
-				s.count.hedges.Add(1)
-				s.pacer.spend()
+			if f.scatter(x.wanted(), true) {
 				hedge.Reset(s.pacer.delay())
 			}
 		case <-ctx.Done():
@@ -84,10 +99,9 @@ func (x *Searcher) askOthers() {
 			f.giveUp()
 			return
 		}
-		if more && !f.launch() && len(f.flying) == 0 {
-			f.giveUp()
-			return
-		}
+	}
+	if x.wanted() != 0 {
+		f.giveUp()
 	}
 }
 
@@ -96,12 +110,8 @@ type fan struct {
 	x       *Searcher
 	ctx     context.Context
 	replies chan reply
-	request []byte  // encoded; shared by running calls, so never changed
-	index   uint64  // the map index in request
-	flying  []*peer // calls under way
-	calls   int
-	cancel  []func(error) // by call
-	first   *peer
+	calls   []call
+	deep    shard.StripeSet // stripes that need the whole prompt
 }
 
 // end cancels what still is under way.
@@ -110,9 +120,13 @@ func (f *fan) end() {
 	if f.ctx.Err() != nil {
 		err = f.ctx.Err()
 	}
-	for _, cancel := range f.cancel {
-		cancel(err)
+	for _, c := range f.calls {
+		if c.flying {
+			c.cancel(err)
+		}
 	}
+	clear(f.calls)
+	f.x.calls = f.calls
 }
 
 // context returns the context of the request with its deadline.
@@ -127,37 +141,91 @@ func (x *Searcher) context() (context.Context, context.CancelFunc) {
 	return context.WithDeadline(ctx, x.deadline)
 }
 
-// launch asks the best owner that was not asked yet; false when there is none.
-func (f *fan) launch() bool {
-	x, s := f.x, f.x.s
-	if f.calls == maxCalls || f.ctx.Err() != nil {
-		return false
+// flying returns the stripes of calls under way.
+func (f *fan) flying() (stripes shard.StripeSet) {
+	for i := range f.calls {
+		if f.calls[i].flying {
+			stripes |= f.calls[i].stripes
+		}
 	}
-	plan := s.plan()
-	p := x.choose(plan.segment(x.question.query.Partition).others)
-	if p == nil {
-		return false
+	return stripes
+}
+
+// scatter covers stripes with calls, greedily, and reports whether it made any.
+func (f *fan) scatter(stripes shard.StripeSet, hedge bool) (launched bool) {
+	s := f.x.s
+	for stripes != 0 && len(f.calls) < cap(f.replies) && f.ctx.Err() == nil {
+		plan := s.plan()
+		segment := plan.segment(f.x.question.query.Partition)
+		o := f.choose(segment.others, stripes)
+		if o.peer == nil {
+			break
+		}
+		c := call{peer: o.peer, stripes: o.stripes, spent: o.stripes, index: max(plan.view.Index, f.x.pin), hedge: hedge}
+		switch {
+		case !s.deps.Alive(o.name) && !o.probe(time.Now()):
+			f.fail(&c, errNotAlive)
+		case !s.begin():
+			f.fail(&c, errEnded)
+		default:
+			q := &f.x.question
+			c.head = segment.striped && q.kind == kindMatch && len(q.query.Locals) > headHashes && c.stripes&f.deep == 0
+			f.launch(&c)
+			stripes, launched = stripes&^c.stripes, true
+		}
+		f.calls = append(f.calls, c)
 	}
-	if !s.begin() {
-		x.fail(p.name, errEnded)
-		return false
+	return launched
+}
+
+// choose returns the best owner for some of the stripes, with those that it can still be asked for.
+func (f *fan) choose(owners []remoteOwner, stripes shard.StripeSet) (best remoteOwner) {
+	now := time.Now()
+	var bestRank [3]float64
+	from := int(f.x.s.turn.Add(1)) // so that equal ones take turns
+	for i := range owners {
+		o := owners[(from+i)%len(owners)]
+		o.stripes &= stripes
+		for k := range f.calls {
+			if f.calls[k].peer == o.peer {
+				o.stripes &^= f.calls[k].spent
+			}
+		}
+		if o.stripes == 0 {
+			continue
+		}
+		rank := [3]float64{1, -float64(o.stripes.Len()), o.price(now)} // the lowest wins
+		if f.x.s.deps.Alive(o.name) {
+			rank[0] = 0
+		}
+		if best.peer == nil || slices.Compare(rank[:], bestRank[:]) < 0 {
+			best, bestRank = o, rank
+		}
 	}
-	x.asked = append(x.asked, p)
-	if index := max(plan.view.Index, x.pin); f.request == nil || f.index < index {
-		x.question.index, f.index = index, index
-		f.request = appendQuestion(make([]byte, 0, requestHead+8*len(x.question.query.Locals)+8*len(x.question.rows)), &x.question)
+	return best
+}
+
+// launch sends the call that is about to be appended to f.calls.
+func (f *fan) launch(c *call) {
+	s, p, q := f.x.s, c.peer, f.x.question
+	q.index, q.except = c.index, ^c.stripes
+	if c.head {
+		q.query.Locals = q.query.Locals[:headHashes]
 	}
-	if f.calls == 0 {
-		f.first = p
+	request := appendQuestion(make([]byte, 0, requestHead+8*len(q.query.Locals)+8*len(q.rows)), &q)
+	if c.hedge {
+		s.count.hedges.Add(1)
+		s.pacer.spend()
+	} else {
 		s.pacer.earn()
 	}
-	f.calls++
-	f.flying = append(f.flying, p)
 	s.count.calls.Add(1)
+	f.x.owners++
 	p.flying.Add(1)
-	start, replies := time.Now(), f.replies
+	start, replies, number := time.Now(), f.replies, len(f.calls)
 	deadline, _ := f.ctx.Deadline()
-	f.cancel = append(f.cancel, s.deps.Ask(p.name, Method, deadline.Sub(start), f.request, func(body []byte, err error) {
+	c.flying = true
+	c.cancel = s.deps.Ask(p.name, Method, deadline.Sub(start), request, func(body []byte, err error) {
 		defer s.end()
 		end := time.Now()
 		p.flying.Add(-1)
@@ -171,153 +239,120 @@ func (f *fan) launch() bool {
 		default:
 			p.note(s.cfg.Deadline, end)
 		}
-		replies <- reply{peer: p, body: body, err: err}
-	}))
-	return true
+		replies <- reply{call: number, body: body, err: err}
+	})
 }
 
-// choose returns the best owner that was not asked yet, or nil.
-func (x *Searcher) choose(owners []*peer) (best *peer) {
-	now := time.Now()
-	var price float64
-	from := int(x.s.turn.Add(1)) // so that equal ones take turns
-	for i := range owners {
-		p := owners[(from+i)%len(owners)]
-		if slices.Contains(x.asked, p) || !x.s.deps.Alive(p.name) {
-			continue
-		}
-		if c := p.price(now); best == nil || c < price {
-			best, price = p, c
-		}
-	}
-	if best != nil {
-		return best
-	}
-	for _, p := range owners { // they only seem dead, perhaps
-		if slices.Contains(x.asked, p) {
-			continue
-		}
-		if p.probe(now) {
-			return p
-		}
-		x.fail(p.name, errNotAlive)
-		x.asked = append(x.asked, p)
-	}
-	return nil
-}
-
-var errNotAlive = errors.New("not alive")
-
-// take takes a reply: done when nothing is left to ask, more when another owner is to be
-// asked at once.
-func (f *fan) take(r reply) (done, more bool) {
-	x, s := f.x, f.x.s
+// take merges a reply, or records why it cannot be used.
+func (f *fan) take(r reply) {
+	x, s, c := f.x, f.x.s, &f.calls[r.call]
+	c.flying = false
 	if r.err != nil {
 		s.count.failed(r.err)
-		x.fail(r.peer.name, r.err)
-		return false, len(f.flying) == 0
+		f.fail(c, r.err)
+		return
 	}
 	a := &x.remote
 	if err := decodeAnswer(r.body, &x.question, a, &x.seen); err != nil {
 		s.count.bad.Add(1)
-		x.fail(r.peer.name, err)
-		return false, len(f.flying) == 0
+		f.fail(c, err)
+		return
 	}
 	if a.status != statusOK {
 		s.count.notOwner.Add(1)
-		return false, f.replan(r.peer, a) || len(f.flying) == 0
+		f.replan(c, c.stripes, a)
+		return
 	}
 	if !s.cfg.broken.oldView {
 		if err := s.catchUp(f.ctx, a.index); err != nil {
 			s.count.behind.Add(1)
-			x.failures = append(x.failures, failure{r.peer.name, err.Error()})
-			return false, len(f.flying) == 0
+			x.failures = append(x.failures, failure{c.peer.name, c.stripes, err.Error()})
+			return
 		}
 	}
-	switch {
-	case !x.started:
-		x.local, x.remote = *a, x.local
-		x.first(r.peer.name, &x.local)
-	case a.index < x.pin: // of a call from before the first answer
-		x.fail(r.peer.name, fmt.Errorf("answered at map index %d, below %d", a.index, x.pin))
-		x.asked = slices.DeleteFunc(x.asked, func(p *peer) bool { return p == r.peer })
-		return false, len(f.flying) == 0
-	default:
-		x.further(r.peer.name, a)
+	if refused := c.stripes & a.except; refused != 0 {
+		f.replan(c, refused, a)
 	}
+	switch {
+	case c.head && reaches(&a.scores, headHashes):
+		f.deep, c.spent = f.deep|c.stripes, 0
+		return
+	case a.index < x.pin && x.pending&^a.except == 0: // of a call from before the first answer
+		f.fail(c, fmt.Errorf("answered at map index %d, below %d", a.index, x.pin))
+		c.spent = 0
+		return
+	}
+	if c.hedge && c.stripes&f.flying() != 0 {
+		s.count.hedgesWon.Add(1)
+	}
+	x.merge(c.peer.name, a)
 	if !s.lease.held(x.pin) {
 		x.lacks.stale(s.cfg.Name, s.lease.age(x.pin))
 	}
-	if r.peer != f.first && slices.Contains(f.flying, f.first) {
-		s.count.hedgesWon.Add(1)
-	}
-	return len(x.open.list) == 0, len(f.flying) == 0
 }
 
-// landed takes a peer out of those whose calls are under way.
-func (f *fan) landed(p *peer) {
-	f.flying = slices.DeleteFunc(f.flying, func(o *peer) bool { return o == p })
+// reaches reports whether any slot holds depth blocks, in any tier.
+func reaches(s *indexer.Scores, depth uint32) bool {
+	return slices.ContainsFunc(s.Rows, func(r indexer.Row) bool { return r.Depth >= depth }) ||
+		slices.ContainsFunc(s.Tiers, func(r indexer.TierRow) bool { return r.Depth[indexer.NumTiers-1] >= depth })
 }
 
-// replan takes note that an owner calls itself none. If it knows a later map, this node
-// catches up with it, and all owners of that may be asked: true.
-func (f *fan) replan(p *peer, a *answer) bool {
+// replan takes note that an owner has refused stripes. If it knows a later map, this node
+// catches up with it, and all owners of that map may be asked for them.
+func (f *fan) replan(c *call, refused shard.StripeSet, a *answer) {
 	x, s := f.x, f.x.s
 	why := "is no owner"
 	if a.status == statusNotReady {
 		why = "has not filled the partition yet"
 	}
-	x.failures = append(x.failures, failure{p.name, fmt.Sprintf("%s (map index %d)", why, a.index)})
-	if a.index <= f.index {
-		return false
+	x.failures = append(x.failures, failure{c.peer.name, refused, fmt.Sprintf("%s (map index %d)", why, a.index)})
+	if a.index <= c.index {
+		return
 	}
 	s.count.replans.Add(1)
 	if err := s.catchUp(f.ctx, a.index); err != nil {
-		x.failures = append(x.failures, failure{s.cfg.Name, err.Error()})
-		return false
+		x.failures = append(x.failures, failure{s.cfg.Name, refused, err.Error()})
+		return
 	}
-	x.asked = append(x.asked[:0], f.flying...)
-	return true
+	for i := range f.calls {
+		if !f.calls[i].flying {
+			f.calls[i].spent &^= refused
+		}
+	}
 }
 
 // timeout notes the calls that did not come back in time.
 func (f *fan) timeout() {
-	x := f.x
-	why := f.ctx.Err()
-	for _, p := range x.asked {
-		answered := false
-		for _, w := range x.failures {
-			answered = answered || w.owner == p.name
-		}
-		if !answered {
-			x.s.count.failed(why)
-			x.fail(p.name, why)
+	for i := range f.calls {
+		if c := &f.calls[i]; c.flying {
+			f.x.s.count.failed(f.ctx.Err())
+			f.fail(c, f.ctx.Err())
 		}
 	}
 }
 
 // giveUp ends a question for which no other owner is left: with this node's own answer, if the
-// partition has come here meanwhile, or by saying what is missing.
+// stripes have come here meanwhile, or by saying what is missing.
 func (f *fan) giveUp() {
 	x := f.x
-	if !x.answeredHere && x.readHere() {
+	if x.readHere(); x.wanted() == 0 {
 		return
 	}
-	if !x.started {
-		x.pin = x.s.deps.View().Index
-		x.lacks.partition(x.question.query.Partition, x.failures)
-		return
+	plan := x.s.plan()
+	if x.pending == shard.AllStripes {
+		x.pin = plan.view.Index
 	}
-	x.lacks.slots(x, x.s.deps.View())
+	x.lacks.stripes(x, plan)
+	x.lacks.slots(x, plan.view)
 }
 
-func (x *Searcher) fail(owner string, err error) {
+func (f *fan) fail(c *call, err error) {
 	why := err.Error()
 	if errors.Is(err, context.DeadlineExceeded) {
-		why = fmt.Sprintf("no answer within %v", x.s.cfg.Deadline)
+		why = fmt.Sprintf("no answer within %v", f.x.s.cfg.Deadline)
 	}
 	if len(why) > maxWhy { // another node's words
 		why = why[:maxWhy] + "..."
 	}
-	x.failures = append(x.failures, failure{owner, why})
+	f.x.failures = append(f.x.failures, failure{c.peer.name, c.stripes, why})
 }

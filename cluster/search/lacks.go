@@ -8,10 +8,14 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // maxMissing bounds the parts that are named; more are counted.
 const maxMissing = 16
+
+// maxNamed bounds the workers that are named for one stripe.
+const maxNamed = 64
 
 // Completeness says what the answers to a request may lack (promise 3). The zero value
 // says that they are complete and current.
@@ -47,20 +51,52 @@ func (l *lacks) add(text string) {
 	}
 }
 
-// partition notes a segment that nobody answered for.
-func (l *lacks) partition(p indexer.PartitionID, failures []failure) {
-	l.noOwner = true
-	if len(failures) == 0 {
-		l.add(fmt.Sprintf("partition %d: no ready owner", p))
+// stripes notes the stripes that no owner answered for, with their workers.
+func (l *lacks) stripes(x *Searcher, plan *plan) {
+	q := x.question.query
+	if x.pending == shard.AllStripes && !plan.segment(q.Partition).striped {
+		l.noOwner = true
+		l.add(fmt.Sprintf("partition %d: %s", q.Partition, reasons(x.failures, x.pending)))
 		return
 	}
+	if x.pending == 0 {
+		return
+	}
+	var workers [shard.Stripes][]string
+	for _, src := range plan.view.Catalog.Sources() {
+		stripe := plan.view.SourceStripe(src.ID)
+		if src.Group.ID == uint32(q.Group) && x.pending.Has(stripe) && !slices.Contains(workers[stripe], src.Instance) {
+			workers[stripe] = append(workers[stripe], src.Instance)
+		}
+	}
+	for stripe, names := range workers {
+		if len(names) == 0 {
+			continue
+		}
+		if len(names) > maxNamed {
+			names = append(names[:maxNamed], fmt.Sprintf("and %d more", len(names)-maxNamed))
+		}
+		l.noOwner = true
+		// Not bounded by maxMissing: clients need the workers, and there are few stripes.
+		text := fmt.Sprintf("partition %d stripe %d (instances %s): %s", q.Partition, stripe, strings.Join(names, ", "), reasons(x.failures, shard.Stripe(stripe).Set()))
+		if !slices.Contains(l.missing, text) && len(l.missing) < maxMissing+shard.Stripes {
+			l.missing = append(l.missing, text)
+		}
+	}
+}
+
+// reasons says why the owners of some stripes did not answer.
+func reasons(failures []failure, stripes shard.StripeSet) string {
 	var why []string
 	for _, f := range failures {
-		if text := f.owner + ": " + f.why; !slices.Contains(why, text) {
+		if text := f.owner + ": " + f.why; f.stripes&stripes != 0 && !slices.Contains(why, text) {
 			why = append(why, text)
 		}
 	}
-	l.add(fmt.Sprintf("partition %d: %s", p, strings.Join(why, "; ")))
+	if len(why) == 0 {
+		return "no ready owner"
+	}
+	return strings.Join(why, "; ")
 }
 
 // slots notes the slots of a segment that no owner asked could read.
@@ -118,7 +154,7 @@ func (x *Searcher) Completeness() (Completeness, error) {
 			c.Missing = append(c.Missing, fmt.Sprintf("and %d more", l.more))
 		}
 	}
-	s.count.answered(l, c)
+	s.count.answered(l, c, x.mostOwners)
 	if c.Stale && s.cfg.StaleReads == StaleRefuse {
 		s.count.refused.Add(1)
 		return c, fmt.Errorf("%w: node %s cannot prove that its map is current; it may be %v old", ErrStale, l.by, l.age.Round(time.Millisecond))

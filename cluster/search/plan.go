@@ -2,21 +2,36 @@ package search
 
 import (
 	"fmt"
+	"sync"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // plan is what reads need of one view.
 type plan struct {
 	view     *state.View
-	segments []segment // by partition
+	segments []segment                // by partition
+	stripes  func() state.SlotStripes // built on first use: only striped partitions need it
 }
 
 // segment is who may answer for a partition.
 type segment struct {
-	here   bool    // this process is a ready owner (rule Q4)
-	others []*peer // the other ready owners
+	here    shard.StripeSet // of which this process is a ready owner (rule Q4)
+	others  []remoteOwner   // the other ready owners
+	striped bool
+}
+
+// remoteOwner is another node and the stripes that it can answer for.
+type remoteOwner struct {
+	*peer
+	stripes shard.StripeSet
+}
+
+// stripeOf returns the set of a slot's stripe; it is empty unless the slot is live.
+func (p *plan) stripeOf(g indexer.GroupID, s indexer.Slot) shard.StripeSet {
+	return p.stripes().Of(uint32(g), uint32(s))
 }
 
 // plan returns the plan of the present view; the same pointer while the view is the same.
@@ -25,7 +40,7 @@ func (s *Search) plan() *plan {
 	if p := s.current.Load(); p != nil && p.view == v {
 		return p
 	}
-	p := &plan{view: v, segments: make([]segment, len(v.Owners))}
+	p := &plan{view: v, segments: make([]segment, len(v.Owners)), stripes: sync.OnceValue(v.SlotStripes)}
 	self, known := v.Member(s.cfg.Name)
 	present := known && (self.Boot == s.cfg.Boot || s.cfg.broken.otherBoot)
 	boots := make(map[string]uint64, len(v.Members))
@@ -36,15 +51,18 @@ func (s *Search) plan() *plan {
 	}
 	for i, owners := range v.Owners {
 		g := &p.segments[i]
+		g.striped = v.Striped(uint32(i))
 		for _, o := range owners {
 			switch ready := boots[o.Name] == o.Boot && o.Boot != 0; {
-			case o.Name == s.cfg.Name:
-				g.here = (ready || s.cfg.broken.anyOwner) && present
-			case ready:
-				g.others = append(g.others, peers[o.Name])
+			case ready && o.Name != s.cfg.Name:
+				g.others = append(g.others, remoteOwner{peers[o.Name], o.Stripes()})
+			case ready && present:
+				g.here = o.Stripes()
 			}
 		}
-		g.here = g.here || s.cfg.broken.anyOwner
+		if s.cfg.broken.anyOwner {
+			g.here = shard.AllStripes
+		}
 	}
 	// Racing goroutines build the same; an older view that comes late is replaced by the
 	// next call.

@@ -87,7 +87,11 @@ func (r *rig) introduce(name string, boot uint64) {
 
 // move changes the owners of a partition, reports of all ingest nodes included.
 func (r *rig) move(p uint32, to, drop string) {
-	job := r.apply(state.Command{Begin: &state.Begin{Moves: []state.Move{{Partition: p, To: to, Drop: drop}}}}).Job
+	r.moveAll(state.Move{Partition: p, To: to, Drop: drop})
+}
+
+func (r *rig) moveAll(moves ...state.Move) {
+	job := r.apply(state.Command{Begin: &state.Begin{Moves: moves}}).Job
 	for {
 		v := r.state.View()
 		i := slices.IndexFunc(v.Jobs, func(j state.Job) bool { return j.ID == job })

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // viewPause is how long to wait for a view whose log entry is applied.
@@ -127,7 +128,8 @@ func (s *Search) catchUp(ctx context.Context, index uint64) error {
 func (s *Search) read(r indexer.Reader, scratch *scratch, q *question, a *answer) {
 	before := s.plan()
 	a.index, a.unreadable, a.current, a.age = before.view.Index, a.unreadable[:0], false, 0
-	if a.status = s.ownership(before, q.query.Partition); a.status != statusOK {
+	a.except = q.except
+	if !s.owns(before, q.query.Partition, a) {
 		return
 	}
 	early := s.cfg.broken.leaseFirst && s.lease.held(a.index)
@@ -153,14 +155,22 @@ func (s *Search) read(r indexer.Reader, scratch *scratch, q *question, a *answer
 		mark = s.deps.Owner.Mark()
 	}
 	if !s.cfg.broken.unreadable {
-		scratch.plan, scratch.group = before, q.query.Group
+		scratch.plan, scratch.group, scratch.except = before, q.query.Group, a.except
 		a.unreadable = s.deps.Owner.Unreadable(a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.lives)
 	}
-	if after := s.plan(); after != before {
-		if a.status = s.ownership(after, q.query.Partition); a.status != statusOK {
+	if after, except := s.plan(), a.except; after != before {
+		if !s.owns(after, q.query.Partition, a) {
 			a.index = after.view.Index
 			return
 		}
+		if a.except != except { // the requester must learn of the map that took stripes away
+			s.read(r, scratch, q, a)
+			return
+		}
+	}
+	if a.except != 0 { // the trees may hold other stripes, in any state
+		stripes := before.stripes()[uint32(q.query.Group)]
+		a.restrict(q, func(slot indexer.Slot) bool { return int(slot) < len(stripes) && stripes[slot]&^a.except != 0 })
 	}
 	proved := a.index
 	if s.cfg.broken.anyProof {
@@ -171,19 +181,20 @@ func (s *Search) read(r indexer.Reader, scratch *scratch, q *question, a *answer
 	}
 }
 
-// ownership says whether this process may answer for a partition (rule Q4).
-func (s *Search) ownership(p *plan, id indexer.PartitionID) status {
-	if p.segment(id).here {
-		return statusOK
+// owns narrows an answer to the stripes that this process may answer for (rule Q4), sets its
+// status, and reports whether any stripe is left.
+func (s *Search) owns(p *plan, id indexer.PartitionID, a *answer) bool {
+	asked := ^a.except
+	a.except |= ^p.segment(id).here
+	switch {
+	case a.except != shard.AllStripes:
+		a.status = statusOK
+	case p.view.Owned(uint32(id), s.cfg.Name)&asked != 0:
+		a.status = statusNotReady
+	default:
+		a.status = statusNotOwner
 	}
-	if int(id) < len(p.view.Owners) {
-		for _, o := range p.view.Owners[id] {
-			if o.Name == s.cfg.Name {
-				return statusNotReady
-			}
-		}
-	}
-	return statusNotOwner
+	return a.status == statusOK
 }
 
 // scratch is memory for read.
@@ -191,7 +202,8 @@ type scratch struct {
 	states []indexer.BlockState
 	plan   *plan
 	group  indexer.GroupID
-	lives  func(yield func(indexer.Slot, uint64) bool) // the live slots of group in plan
+	except shard.StripeSet
+	lives  func(yield func(indexer.Slot, uint64) bool) // the live slots of group in plan, outside except
 }
 
 func newScratch() *scratch {
@@ -206,6 +218,9 @@ func (s *scratch) yieldLives(yield func(indexer.Slot, uint64) bool) {
 		return
 	}
 	for slot := range uint32(g.NumSlots()) {
+		if s.except != 0 && s.plan.stripeOf(s.group, indexer.Slot(slot))&s.except != 0 {
+			continue
+		}
 		if h, live := g.Holder(slot); live && !yield(indexer.Slot(slot), h.Life) {
 			return
 		}

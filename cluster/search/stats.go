@@ -3,6 +3,7 @@ package search
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"time"
 )
@@ -17,6 +18,8 @@ type counters struct {
 	partialPartition, partialSlots          atomic.Uint64
 	stale, refused, answers                 atomic.Uint64
 	leaseAsked, leaseFailed                 atomic.Uint64
+	owners                                  atomic.Uint64
+	byOwners                                [len(ownerBounds) + 1]atomic.Uint64 // requests, by bucket
 }
 
 // failed counts a call without an answer.
@@ -31,8 +34,13 @@ func (c *counters) failed(err error) {
 	}
 }
 
-func (c *counters) answered(l *lacks, a Completeness) {
+func (c *counters) answered(l *lacks, a Completeness, owners int) {
 	c.answers.Add(1)
+	if owners > 0 {
+		bucket, _ := slices.BinarySearch(ownerBounds[:], owners)
+		c.byOwners[bucket].Add(1)
+		c.owners.Add(uint64(owners))
+	}
 	if l.noOwner {
 		c.partialPartition.Add(1)
 	}
@@ -70,13 +78,19 @@ type Stats struct {
 	MapAge      time.Duration
 	LeaseFailed uint64        // renewals that failed
 	HedgeDelay  time.Duration // at the moment
+	// OwnersPerQuery is the mean number of owners asked, including this node.
+	OwnersPerQuery float64
 }
 
 // Stats returns counters. Safe to call at any time.
 func (s *Search) Stats() Stats {
-	c := &s.count
+	c, requests := &s.count, uint64(0)
+	for i := range c.byOwners {
+		requests += c.byOwners[i].Load()
+	}
 	return Stats{
-		Requests: c.answers.Load(), Local: c.local.Load(), Calls: c.calls.Load(), Served: c.served.Load(),
+		OwnersPerQuery: float64(c.owners.Load()) / float64(max(requests, 1)),
+		Requests:       c.answers.Load(), Local: c.local.Load(), Calls: c.calls.Load(), Served: c.served.Load(),
 		Hedges: c.hedges.Load(), HedgesWon: c.hedgesWon.Load(), Replans: c.replans.Load(),
 		Failed: map[string]uint64{
 			"timeout": c.timeouts.Load(), "cancelled": c.cancelled.Load(), "error": c.down.Load(), "not_owner": c.notOwner.Load(),

@@ -8,11 +8,12 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // wireVersion of both messages.
-const wireVersion = 1
+const wireVersion = 2
 
 // errWire wraps what is wrong with a message.
 var errWire = errors.New("malformed message")
@@ -32,12 +33,13 @@ type question struct {
 	kind   kind
 	index  uint64 // map index of the asker: the answer comes from a view at or above it
 	query  indexer.Query
-	before uint64        // kindPath: the sequence hash before the first
-	slot   indexer.Slot  // kindExplain
-	rows   []indexer.Row // kindPrefix: the slots, and how far their tier walk gets
+	except shard.StripeSet // stripes that are not asked for
+	before uint64          // kindPath: the sequence hash before the first
+	slot   indexer.Slot    // kindExplain
+	rows   []indexer.Row   // kindPrefix: the slots, and how far their tier walk gets
 }
 
-const requestHead = 6 * 8
+const requestHead = 7 * 8
 
 // appendQuestion appends a request.
 func appendQuestion(b []byte, q *question) []byte {
@@ -48,7 +50,7 @@ func appendQuestion(b []byte, q *question) []byte {
 	b = appendWords(b,
 		wireVersion|uint64(q.kind)<<8|uint64(q.query.Group)<<32,
 		uint64(q.query.Partition)|uint64(len(q.query.Locals))<<32,
-		q.index, q.query.Anchor, arg, uint64(len(q.rows)))
+		q.index, q.query.Anchor, arg, uint64(len(q.rows)), uint64(q.except))
 	b = appendWords(b, q.query.Locals...)
 	for _, r := range q.rows {
 		b = appendWords(b, uint64(r.Slot)|uint64(r.Depth)<<32)
@@ -71,7 +73,7 @@ func decodeQuestion(b []byte, q *question) error {
 	case rows > catalog.MaxSlots || len(b) != requestHead+8*(hashes+int(rows)):
 		return fmt.Errorf("%w: %d bytes for %d hashes and %d rows", errWire, len(b), hashes, rows)
 	}
-	q.kind, q.index = kind(head>>8), word(b, 2)
+	q.kind, q.index, q.except = kind(head>>8), word(b, 2), shard.StripeSet(word(b, 6))
 	q.query.Group, q.query.Partition, q.query.Anchor = indexer.GroupID(head>>32), indexer.PartitionID(part), word(b, 3)
 	q.before, q.slot = 0, 0
 	switch arg := word(b, 4); {

@@ -69,6 +69,9 @@ type Stuck struct {
 type Registration struct {
 	catalog.Registration
 	Node string
+	// EvenStripes puts a new source into the emptiest stripe. Entries from before striping
+	// lack it, and their sources get shard.HashStripe.
+	EvenStripes bool `msgpack:",omitempty"`
 }
 
 // Unregister removes a worker or a rank.
@@ -324,6 +327,9 @@ func (s *State) register(c Registration) error {
 	for _, src := range s.catalog.View().Sources() {
 		if src.Instance != c.Instance || src.Endpoint != c.Endpoint || src.Topic != c.Topic {
 			continue
+		}
+		if c.EvenStripes && src.ID == s.index {
+			s.assignStripe(src.ID)
 		}
 		if a, ok := s.assign[src.ID]; ok {
 			s.version[a.Node] = s.index

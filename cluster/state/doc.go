@@ -28,5 +28,7 @@
 //     be removed. The process of a removed member never comes in again. What tells
 //     a member to leave, or removes it, names the processes that it is about, and does nothing
 //     to a member that has started again.
-//   - Copy jobs that run together touch disjoint partitions (rule M1).
+//   - Copy jobs that run together touch disjoint stripes of any partition (rule M1).
+//   - A node has one entry in the owners of a partition, so all its stripes there are ready or none is.
+//   - The stripe of a source never changes.
 package state

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // Job is a layout change in progress: copies of partitions are being filled at new
@@ -22,6 +24,8 @@ type Move struct {
 	Partition uint32
 	To        string // "" = no new copy: Drop alone goes, others hold the partition
 	Drop      string // "" = a further copy, or a restarted owner that is filled again
+	// Except are the stripes that the move leaves alone; none moves the whole partition.
+	Except shard.StripeSet `msgpack:",omitempty"`
 }
 
 // begin starts a job. Without sources in the cluster it commits at once: there is
@@ -51,6 +55,9 @@ func (s *State) checkMove(m Move) error {
 	if int(m.Partition) >= len(s.owners) {
 		return fmt.Errorf("%w: partition %d of %d", ErrUnknown, m.Partition, len(s.owners))
 	}
+	if m.Stripes() == 0 {
+		return fmt.Errorf("%w: a move of partition %d without stripes", ErrRefused, m.Partition)
+	}
 	owners := s.owners[m.Partition]
 	if m.To == "" {
 		if err := s.checkDrop(m); err != nil {
@@ -60,26 +67,32 @@ func (s *State) checkMove(m Move) error {
 		return fmt.Errorf("%w: member %s", ErrUnknown, m.To)
 	} else if to.Phase != Active {
 		return fmt.Errorf("%w: %s is leaving", ErrRefused, m.To)
-	} else if i := slices.IndexFunc(owners, func(o Owner) bool { return o.Name == m.To }); i >= 0 && owners[i].Boot == to.Boot {
+	} else if o := ownerNamed(owners, m.To); o.Boot == to.Boot && o.Stripes()&m.Stripes() != 0 {
 		return fmt.Errorf("%w: %s owns partition %d already", ErrRefused, m.To, m.Partition)
+	} else if o.Boot != to.Boot && o.Stripes()&m.Except != 0 {
+		return fmt.Errorf("%w: %s has restarted and must resync all its stripes of partition %d in one move", ErrRefused, m.To, m.Partition)
 	}
-	if m.Drop != "" && !slices.ContainsFunc(owners, func(o Owner) bool { return o.Name == m.Drop }) {
+	if m.Drop != "" && ownerNamed(owners, m.Drop).Except&m.Stripes() != 0 {
 		return fmt.Errorf("%w: %s does not own partition %d", ErrRefused, m.Drop, m.Partition)
 	}
 	for _, j := range s.jobs {
-		if slices.ContainsFunc(j.Moves, func(o Move) bool { return o.Partition == m.Partition }) {
+		if slices.ContainsFunc(j.Moves, func(o Move) bool { return o.Partition == m.Partition && o.Stripes()&m.Stripes() != 0 }) {
 			return fmt.Errorf("%w: partition %d is part of change %d already", ErrRefused, m.Partition, j.ID)
 		}
 	}
 	return nil
 }
 
-// checkDrop refuses to drop the last owner that may be read.
+// checkDrop refuses to drop the last owner of a stripe that may be read.
 func (s *State) checkDrop(m Move) error {
+	orphaned := m.Stripes()
 	for _, o := range s.owners[m.Partition] {
 		if other := s.members[o.Name]; o.Name != m.Drop && other != nil && other.Boot == o.Boot {
-			return nil
+			orphaned &= o.Except
 		}
+	}
+	if orphaned == 0 {
+		return nil
 	}
 	return fmt.Errorf("%w: %s is the last complete owner of partition %d", ErrRefused, m.Drop, m.Partition)
 }
@@ -132,7 +145,7 @@ func (s *State) settleJobs() {
 		readers[a.Node] = true
 		homeless = homeless || !ok
 	}
-	for _, j := range s.jobs { // they touch disjoint partitions: the order does not matter
+	for _, j := range s.jobs { // they touch disjoint stripes: the order does not matter
 		for node := range j.Waiting {
 			if !readers[node] {
 				delete(j.Waiting, node)
@@ -146,11 +159,13 @@ func (s *State) settleJobs() {
 
 func (s *State) commit(j *Job) {
 	for _, m := range j.Moves {
-		owners := slices.DeleteFunc(slices.Clone(s.owners[m.Partition]), func(o Owner) bool { return o.Name == m.To || o.Name == m.Drop })
+		dropped := ownerNamed(s.owners[m.Partition], m.Drop)
+		dropped.Except |= m.Stripes()
+		owners := withOwner(s.owners[m.Partition], dropped)
 		if m.To != "" {
-			owners = append(owners, Owner{Name: m.To, Boot: j.Boots[m.To]})
+			owners = withOwner(owners, Owner{Name: m.To, Boot: j.Boots[m.To], Except: ownerNamed(owners, m.To).Except & m.Except})
 		}
-		s.owners[m.Partition] = sortedOwners(owners)
+		s.owners[m.Partition] = owners
 	}
 	delete(s.jobs, j.ID)
 }

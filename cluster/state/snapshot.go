@@ -6,6 +6,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -18,6 +19,7 @@ type image struct {
 	Catalog catalog.Image
 	Owners  [][]Owner
 	Assign  map[uint64]Assignment
+	Stripes map[uint64]shard.Stripe
 	Begun   map[uint64]bool
 	Version map[string]uint64
 	Jobs    []Job
@@ -31,15 +33,16 @@ type purgeImage struct {
 	Members []string
 }
 
-// imageFormat changes when an older version could misread an image.
-const imageFormat = 1
+// imageFormat changes when an older version could misread an image. Format 2 adds stripes;
+// an image of format 1 reads as one without any.
+const imageFormat = 2
 
 // Snapshot returns the state as bytes. The caller must not apply entries meanwhile; a
 // state of 2,000 workers takes a few milliseconds.
 func (s *State) Snapshot() ([]byte, error) {
 	im := image{
 		Format: imageFormat, Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(),
-		Owners: s.owners, Assign: s.assign, Begun: s.begun, Version: s.version, Jobs: s.View().Jobs, Removed: s.removed, Done: s.done,
+		Owners: s.owners, Assign: s.assign, Stripes: s.stripes, Begun: s.begun, Version: s.version, Jobs: s.View().Jobs, Removed: s.removed, Done: s.done,
 	}
 	for n, m := range s.members {
 		im.Members[n] = *m
@@ -66,8 +69,8 @@ func Restore(b []byte) (*State, error) {
 	if err := msgpack.Unmarshal(b, &im); err != nil {
 		return nil, fmt.Errorf("decode state: %w", err)
 	}
-	if im.Format != imageFormat {
-		return nil, fmt.Errorf("decode state: format %d, this version reads %d", im.Format, imageFormat)
+	if im.Format < 1 || im.Format > imageFormat {
+		return nil, fmt.Errorf("decode state: format %d, this version reads 1 to %d", im.Format, imageFormat)
 	}
 	s := New()
 	s.index, s.cluster, s.owners, s.removed, s.done = im.Index, im.Cluster, im.Owners, im.Removed, im.Done
@@ -77,6 +80,9 @@ func Restore(b []byte) (*State, error) {
 	}
 	if im.Assign != nil {
 		s.assign = im.Assign
+	}
+	if im.Stripes != nil {
+		s.stripes = im.Stripes
 	}
 	if im.Begun != nil {
 		s.begun = im.Begun

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -27,6 +28,7 @@ type State struct {
 	catalog *catalog.Catalog
 	owners  [][]Owner // by partition, ordered by name
 	assign  map[uint64]Assignment
+	stripes map[uint64]shard.Stripe // by source
 	// begun are the sources that somebody has read, or could have.
 	begun map[uint64]bool
 	// version counts the changes of each member's assignments (rule M3).
@@ -90,6 +92,8 @@ type Owner struct {
 	// Boot is the boot id under which this copy is complete; it may be read only while
 	// it is the member's present one.
 	Boot uint64
+	// Except are the stripes that the node does not hold; none unless the partition is striped.
+	Except shard.StripeSet `msgpack:",omitempty"`
 }
 
 // Assignment says which node reads a source.
@@ -105,6 +109,7 @@ func New() *State {
 	return &State{
 		members: map[string]*Member{}, catalog: catalog.New(), assign: map[uint64]Assignment{}, begun: map[uint64]bool{},
 		version: map[string]uint64{}, jobs: map[uint64]*Job{}, toPurge: map[string][]catalog.Retired{},
+		stripes: map[uint64]shard.Stripe{},
 	}
 }
 
@@ -327,6 +332,7 @@ func (s *State) dropStaleAssignments() {
 	}
 	s.settleJobs()
 	maps.DeleteFunc(s.begun, func(id uint64, _ bool) bool { return !live[id] })
+	maps.DeleteFunc(s.stripes, func(id uint64, _ shard.Stripe) bool { return !live[id] })
 }
 
 func sortedOwners(owners []Owner) []Owner {

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -18,6 +19,8 @@ type View struct {
 	Owners [][]Owner
 	// Assignments by source.
 	Assignments map[uint64]Assignment
+	// Stripes by source; see SourceStripe.
+	Stripes map[uint64]shard.Stripe
 	// Versions by member: of its assignments.
 	Versions map[string]uint64
 	Jobs     []Job // ordered by id
@@ -49,17 +52,18 @@ func (v *View) Member(name string) (Member, bool) {
 	return v.Members[i], true
 }
 
-// Ready reports whether the log calls name a complete owner of the partition under its
-// present boot id (rule Q4).
+// Ready reports whether the log calls name a complete owner of its stripes of the partition
+// under its present boot id (rule Q4).
 func (v *View) Ready(partition uint32, name string) bool {
 	m, ok := v.Member(name)
 	if !ok || int(partition) >= len(v.Owners) {
 		return false
 	}
-	return slices.Contains(v.Owners[partition], Owner{Name: name, Boot: m.Boot})
+	o := ownerNamed(v.Owners[partition], name)
+	return o.Stripes() != 0 && o.Boot == m.Boot
 }
 
-// Receivers returns who gets the frames of a partition: its owners, and the targets of
+// Receivers returns who gets frames of a partition: its owners, and the targets of
 // jobs that are filling new copies. Ordered by name, each once.
 func (v *View) Receivers(partition uint32) []string {
 	var out []string
@@ -85,7 +89,7 @@ func (s *State) View() *View {
 	v := &View{
 		Index: s.index, Cluster: s.cluster, Catalog: s.catalog.View(),
 		Owners: make([][]Owner, len(s.owners)), Assignments: maps.Clone(s.assign), Versions: maps.Clone(s.version),
-		ToPurge: maps.Clone(s.toPurge), Removed: slices.Clone(s.removed),
+		ToPurge: maps.Clone(s.toPurge), Removed: slices.Clone(s.removed), Stripes: maps.Clone(s.stripes),
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.members)) {
 		v.Members = append(v.Members, *s.members[name])

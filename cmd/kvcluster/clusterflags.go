@@ -33,6 +33,7 @@ type clusterFlags struct {
 
 	CopyRate      string        `help:"Limit outgoing replica resync traffic, in bytes per second (for example 200M). Default: unlimited." default:"" group:"cluster"`
 	SnapshotEvery time.Duration `help:"Longest interval between index snapshots, which preserve blocks across a full restart. Fast streams shorten it; 0 = only at shutdown and on request." default:"5m" group:"cluster"`
+	StripeFrom    uint64        `help:"Held blocks below which a hot partition is not striped over more nodes. Keep it equal on all nodes." default:"50000" placeholder:"BLOCKS" group:"cluster"`
 }
 
 // apply fills the node's configuration; join is a member to join, "" = none was named.
@@ -56,7 +57,7 @@ func (f *clusterFlags) apply(cfg *node.Config, join string) error {
 	c := &node.ClusterConfig{
 		Data: f.Data, Label: f.Cluster, Host: f.Host, Gossip: f.Gossip, Raft: f.Raft, Link: f.Link, Key: key,
 		Zone: f.Zone, Weight: f.Weight, Replicas: f.Replicas, RefuseStale: f.StaleReads == "refuse", QueryDeadline: f.QueryDeadline, Grace: f.Grace,
-		Seeds: seeds, Founders: join == "" && len(seeds) > 0, SnapshotEvery: f.SnapshotEvery, Detection: f.Detection,
+		Seeds: seeds, Founders: join == "" && len(seeds) > 0, SnapshotEvery: f.SnapshotEvery, Detection: f.Detection, StripeFrom: f.StripeFrom,
 	}
 	rate, err := parseSize(f.CopyRate)
 	if err != nil {

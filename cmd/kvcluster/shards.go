@@ -21,8 +21,8 @@ type shardsCmd struct {
 
 // Help shows the views.
 func (shardsCmd) Help() string {
-	return `A partition is a piece of the index; every one has its copies on different nodes. A change
-makes copies at other nodes, or gives some up.
+	return `A partition is a piece of the index; its replicas are on different nodes. A hot partition is
+striped: each owner holds the blocks of some of the workers. A change moves replicas.
 
 Examples:
   kvcluster shards
@@ -74,8 +74,8 @@ func (s *shardsBody) print(w io.Writer) error {
 	complete, unread := 0, 0
 	var all, largest uint64 // blocks, each counted at one owner
 	heaviest := 0
-	for i, p := range s.Partitions {
-		ready, blocks := 0, s.blocks(i)
+	for _, p := range s.Partitions {
+		ready, blocks := 0, blocksOf(p)
 		all += blocks
 		if blocks > largest {
 			heaviest, largest = p.Partition, blocks
@@ -98,13 +98,18 @@ func (s *shardsBody) print(w io.Writer) error {
 		if ready == len(p.Owners) && ready > 0 {
 			complete++
 		}
-		if ready == 0 {
+		if p.Replicas(func(o api.Owner) bool { return o.Ready }) == 0 {
 			unread++
 		}
 	}
 	fmt.Fprintf(w, "%d partitions: %d with all their owners ready, %d unavailable\n", len(s.Partitions), complete, unread)
 	if all > 0 {
 		fmt.Fprintf(w, "%s blocks held; the largest partition, %d, has %.0f %% of them\n", live.Count(float64(all)), heaviest, 100*float64(largest)/float64(all))
+	}
+	for _, p := range s.Partitions {
+		if p.Striped() {
+			fmt.Fprintf(w, "partition %d is striped over %d nodes: %s\n", p.Partition, len(p.Owners), ownerList(p))
+		}
 	}
 	fmt.Fprintln(w)
 	most := uint64(1)
@@ -146,34 +151,41 @@ func (s *shardsBody) print(w io.Writer) error {
 	return nil
 }
 
-// blocks are those that the fullest owner of a partition holds: the others have the same, or
-// are being filled.
-func (s *shardsBody) blocks(partition int) (most uint64) {
-	for _, o := range s.Partitions[partition].Owners {
-		if o.Blocks != nil {
-			most = max(most, *o.Blocks)
+// blocksOf falls back to the fullest owner: servers without stripes do not report the total.
+func blocksOf(p api.Partition) uint64 {
+	blocks := p.Blocks
+	for _, o := range p.Owners {
+		if o.Blocks != nil && !p.Striped() {
+			blocks = max(blocks, *o.Blocks)
 		}
 	}
-	return most
+	return blocks
 }
 
 // printAll writes one line a partition.
 func (s *shardsBody) printAll(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "PARTITION\tBLOCKS\tOWNERS\tBEING FILLED")
-	for i, p := range s.Partitions {
-		var owners []string
-		for _, o := range p.Owners {
-			name := o.Name
-			switch {
-			case !o.Alive:
-				name += " (dead)"
-			case !o.Ready:
-				name += " (not ready)"
-			}
-			owners = append(owners, name)
-		}
-		fmt.Fprintf(t, "%d\t%d\t%s\t%s\n", p.Partition, s.blocks(i), orDash(strings.Join(owners, ", ")), orDash(strings.Join(p.Receivers, ", ")))
+	for _, p := range s.Partitions {
+		fmt.Fprintf(t, "%d\t%d\t%s\t%s\n", p.Partition, blocksOf(p), orDash(ownerList(p)), orDash(strings.Join(p.Receivers, ", ")))
 	}
 	return t.Flush()
+}
+
+func ownerList(p api.Partition) string {
+	var owners []string
+	for _, o := range p.Owners {
+		name := o.Name
+		if len(o.Stripes) > 0 {
+			name += fmt.Sprintf(" %d/%d", len(o.Stripes), api.Stripes)
+		}
+		switch {
+		case !o.Alive:
+			name += " (dead)"
+		case !o.Ready:
+			name += " (not ready)"
+		}
+		owners = append(owners, name)
+	}
+	return strings.Join(owners, ", ")
 }

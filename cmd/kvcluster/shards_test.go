@@ -35,3 +35,20 @@ func TestShardsShowSizes(t *testing.T) {
 		}
 	}
 }
+
+func TestShardsShowStripes(t *testing.T) {
+	var s shardsBody
+	if err := json.Unmarshal([]byte(`{"partitions":[{"partition":0,"blocks":3000,"owners":[
+		{"name":"a","alive":true,"ready":true,"blocks":2000,"stripes":[0,1]},{"name":"b","alive":false,"ready":false,"stripes":[2]}]}]}`), &s); err != nil {
+		t.Fatal(err)
+	}
+	var out strings.Builder
+	if err := s.print(&out); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"1 unavailable", "3000 blocks held", "partition 0 is striped over 2 nodes: a 2/64, b 1/64 (dead)"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("%q is not in\n%s", want, out.String())
+		}
+	}
+}

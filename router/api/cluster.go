@@ -1,5 +1,10 @@
 package api
 
+import "slices"
+
+// Stripes is the number of stripes of every partition.
+const Stripes = 64
+
 // Member is one element of the response of GET /members.
 type Member struct {
 	Name       string  `json:"name"`
@@ -29,15 +34,41 @@ type Shards struct {
 type Partition struct {
 	Partition int      `json:"partition"`
 	Owners    []Owner  `json:"owners"`
+	Blocks    uint64   `json:"blocks"`    // held, counted at one replica of each stripe
 	Receivers []string `json:"receivers"` // nodes that are resyncing it
+}
+
+// Striped reports whether the stripes of the partition have different owners.
+func (p Partition) Striped() bool {
+	return slices.ContainsFunc(p.Owners, func(o Owner) bool { return len(o.Stripes) > 0 })
+}
+
+// Replicas returns the lowest number of owners that accept approves, over the stripes.
+func (p Partition) Replicas(accept func(Owner) bool) int {
+	whole, byStripe := 0, make([]int, Stripes)
+	for _, o := range p.Owners {
+		if !accept(o) {
+			continue
+		}
+		if len(o.Stripes) == 0 {
+			whole++
+		}
+		for _, s := range o.Stripes {
+			if s >= 0 && s < Stripes {
+				byStripe[s]++
+			}
+		}
+	}
+	return whole + slices.Min(byStripe)
 }
 
 // Owner is a node that holds a replica of a partition.
 type Owner struct {
-	Name   string  `json:"name"`
-	Alive  bool    `json:"alive"`
-	Ready  bool    `json:"ready"`
-	Blocks *uint64 `json:"blocks,omitempty"` // nil if the node did not report
+	Name    string  `json:"name"`
+	Alive   bool    `json:"alive"`
+	Ready   bool    `json:"ready"`
+	Blocks  *uint64 `json:"blocks,omitempty"`  // nil if the node did not report
+	Stripes []int   `json:"stripes,omitempty"` // that it owns; absent if it owns the whole partition
 }
 
 // Change is a shard map change in progress. Its progress counts only the streams that the
@@ -57,6 +88,7 @@ type Move struct {
 	Partition uint32 `json:"partition"`
 	To        string `json:"to,omitempty"`
 	Drop      string `json:"drop,omitempty"`
+	Stripes   []int  `json:"stripes,omitempty"` // absent if the whole partition moves
 }
 
 // Snapshot is the response of POST /snapshot.

@@ -93,16 +93,18 @@ type Cluster struct {
 	Alive     int    `json:"alive"`
 	Replicas  int    `json:"replicas"`
 	// Balance is the fullest node's held blocks over its weighted share; 1 is even.
-	Balance    float64  `json:"balance,omitempty"`
-	LogLag     uint64   `json:"log_lag"`
-	Unready    int      `json:"unready_partitions"` // with too few in-sync replicas
-	Unowned    int      `json:"unowned_partitions"` // with none
-	Degraded   int      `json:"degraded_slots"`
-	Unreadable int      `json:"unreadable_slots"` // with an out-of-sync replica on this node
-	Changes    int      `json:"changes"`
-	Grace      uint64   `json:"grace_seconds"`       // delay before a dead node's replicas are rebuilt
-	Strangers  []string `json:"strangers,omitempty"` // foreign nodes that use this cluster's name
-	Disk       *Disk    `json:"disk,omitempty"`
+	Balance        float64  `json:"balance,omitempty"`
+	Striped        int      `json:"striped_partitions"`
+	OwnersPerQuery float64  `json:"owners_per_query"` // mean over this node's queries
+	LogLag         uint64   `json:"log_lag"`
+	Unready        int      `json:"unready_partitions"` // with too few in-sync replicas
+	Unowned        int      `json:"unowned_partitions"` // with none
+	Degraded       int      `json:"degraded_slots"`
+	Unreadable     int      `json:"unreadable_slots"` // with an out-of-sync replica on this node
+	Changes        int      `json:"changes"`
+	Grace          uint64   `json:"grace_seconds"`       // delay before a dead node's replicas are rebuilt
+	Strangers      []string `json:"strangers,omitempty"` // foreign nodes that use this cluster's name
+	Disk           *Disk    `json:"disk,omitempty"`
 }
 
 // Disk describes the file system of the data directory.

@@ -127,7 +127,7 @@ func unbalanced(t testing.TB, url string, members, replicas int) string {
 	}
 	have := map[string]int{}
 	for i, x := range shards.Partitions {
-		if len(x.Owners) != min(replicas, members) {
+		if n := x.Replicas(func(api.Owner) bool { return true }); n != min(replicas, members) || !x.Striped() && len(x.Owners) != n {
 			return fmt.Sprintf("%s: partition %d has %d owners", url, i, len(x.Owners))
 		}
 		for _, o := range x.Owners {

@@ -93,6 +93,7 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 			leader = "-"
 		}
 		fmt.Fprintf(w, "  cluster   leader %s   map index %d   log lag %d   balance %.2f   changes %d\n", leader, c.MapIndex, c.LogLag, c.Balance, c.Changes)
+		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f\n", c.Striped, c.OwnersPerQuery)
 	}
 	fmt.Fprintf(w, "  streams   %s   degraded %d   gaps %d   orphans %d\n", states(now.Streams), now.Degraded, now.Gaps, now.Orphans)
 	fmt.Fprintf(w, "  events    %s/s   batches %s/s   lag %s\n", Count(rate(prev, now, (*Snapshot).events)),

@@ -108,7 +108,8 @@ func shards(v *state.View, held func(partition int, owner string) int64) router.
 	for p, owners := range v.Owners {
 		x := &out.Partitions[p]
 		for _, o := range owners {
-			x.Owners = append(x.Owners, router.OwnerStatus{Name: o.Name, Alive: true, Ready: v.Ready(uint32(p), o.Name), Blocks: held(p, o.Name)})
+			x.Owners = append(x.Owners, router.OwnerStatus{Name: o.Name, Alive: true, Ready: v.Ready(uint32(p), o.Name), Blocks: held(p, o.Name), Except: o.Except})
+			x.Blocks = max(x.Blocks, uint64(max(0, held(p, o.Name))))
 		}
 	}
 	return out

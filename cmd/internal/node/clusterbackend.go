@@ -157,6 +157,9 @@ func (b *clusterBackend) Shards(ctx context.Context) router.ShardsStatus {
 	out := shards(v, sizes.Of)
 	alive := living(b.m.Control().Members())
 	for p := range out.Partitions {
+		if sizes != nil && p < len(sizes.Partitions) {
+			out.Partitions[p].Blocks = sizes.Partitions[p]
+		}
 		for i := range out.Partitions[p].Owners {
 			o := &out.Partitions[p].Owners[i]
 			o.Alive = alive[o.Name]
@@ -166,9 +169,8 @@ func (b *clusterBackend) Shards(ctx context.Context) router.ShardsStatus {
 	for _, j := range v.Jobs {
 		c := router.ChangeStatus{ID: j.ID}
 		for _, m := range j.Moves {
-			c.Moves = append(c.Moves, router.MoveStatus{Partition: m.Partition, To: m.To, Drop: m.Drop})
-			if m.To != "" {
-				p := &out.Partitions[m.Partition]
+			c.Moves = append(c.Moves, router.MoveStatus{Partition: m.Partition, To: m.To, Drop: m.Drop, Except: m.Except})
+			if p := &out.Partitions[m.Partition]; m.To != "" && !slices.Contains(p.Receivers, m.To) {
 				p.Receivers = append(p.Receivers, m.To)
 			}
 		}
@@ -255,13 +257,8 @@ func (b *clusterBackend) Status() router.NodeStatus {
 			c.Alive++
 		}
 	}
-	for p, owners := range v.Owners {
-		ready := 0
-		for _, o := range owners {
-			if alive[o.Name] && v.Ready(uint32(p), o.Name) {
-				ready++
-			}
-		}
+	for p := range v.Owners {
+		ready := v.ReadyReplicas(uint32(p), func(name string) bool { return alive[name] })
 		if ready < c.Replicas {
 			c.Unready++
 		}
@@ -269,7 +266,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 			c.Unowned++
 		}
 	}
-	c.Balance = b.m.Balance(balanceAge)
+	c.Balance, c.Striped, c.OwnersPerQuery = b.m.Balance(balanceAge), v.StripedPartitions(), s.OwnersPerQuery
 	for _, st := range b.streams.all() {
 		if st.Degraded != "" {
 			c.DegradedSlots++

@@ -68,6 +68,7 @@ type ClusterConfig struct {
 	RefuseStale        bool
 	QueryDeadline      time.Duration // for what other nodes are asked; 0 = the default of search
 	Grace              time.Duration // from dead to gone
+	StripeFrom         uint64        // blocks; see member.Config
 	CopyRate           int64         // bytes a second for filling copies elsewhere; 0 = no bound
 	SnapshotEvery      time.Duration // 0 = only at the end and when asked for
 	Detection          time.Duration // usual, of a death; 0 = the default of gossip

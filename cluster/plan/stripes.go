@@ -1,0 +1,127 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard"
+)
+
+// hotShare is the part of a node's share above which a partition is hot. A striped partition
+// stays hot down to half of this and of Loads.stripeFrom.
+const hotShare = 0.25
+
+// hot reports whether shard.Spread places a partition instead of shard.Place.
+func (p *planner) hot(partition uint32) bool {
+	if p.Loads == nil {
+		return false
+	}
+	nodes := max(1, len(p.View.Members))
+	share := p.Loads.total * float64(min(p.View.Cluster.Replicas, nodes)) / float64(nodes)
+	threshold := max(hotShare*share, p.Loads.stripeFrom)
+	if p.View.Striped(partition) {
+		threshold /= 2
+	}
+	return p.Loads.partitions[partition] >= threshold
+}
+
+// restripe widens, narrows or rearranges striped partitions. Each partition changes in one job,
+// so queries never see a half-finished layout with more owners than either end has.
+func (p *planner) restripe() (out []state.Command) {
+	members := p.members()
+	if p.Loads == nil || !p.complete(members) {
+		return nil
+	}
+	cfg := shard.SpreadConfig{Replicas: p.View.Cluster.Replicas, Total: p.Loads.total, Ingest: p.ingestNodes()}
+	var hot []uint32
+	for part := range uint32(len(p.View.Owners)) {
+		if p.hot(part) {
+			hot = append(hot, part)
+			cfg.Hot = append(cfg.Hot, shard.HotPartition{Loads: *p.Loads.stripes[part], Owners: p.stripeOwners(part)})
+		} else if p.View.Striped(part) {
+			out = p.appendJob(out, part, p.narrowed(part))
+		}
+	}
+	for i, wanted := range shard.Spread(cfg, members) {
+		out = p.appendJob(out, hot[i], wanted)
+	}
+	return out
+}
+
+// complete reports whether all members are alive and every unit has its replicas ready on them.
+// Repairs come first otherwise.
+func (p *planner) complete(members []shard.Member) bool {
+	staying := map[string]bool{}
+	for _, m := range members {
+		if m.Away {
+			return false
+		}
+		staying[m.Name] = true
+	}
+	return len(members) > 0 && !slices.ContainsFunc(p.units, func(u unit) bool {
+		return len(u.owners) != min(p.View.Cluster.Replicas, len(members)) ||
+			slices.ContainsFunc(u.owners, func(name string) bool { return !staying[name] || !p.View.Ready(u.partition, name) })
+	})
+}
+
+// ingestNodes returns the node that reads most sources of each stripe.
+func (p *planner) ingestNodes() (nodes [shard.Stripes]string) {
+	type reader struct {
+		stripe shard.Stripe
+		node   string
+	}
+	sources := map[reader]int{}
+	for _, src := range p.View.Catalog.Sources() {
+		r := reader{p.View.SourceStripe(src.ID), p.View.Assignments[src.ID].Node}
+		if sources[r]++; sources[r] > sources[reader{r.stripe, nodes[r.stripe]}] {
+			nodes[r.stripe] = r.node
+		}
+	}
+	return nodes
+}
+
+func (p *planner) stripeOwners(partition uint32) (owners shard.StripeOwners) {
+	for s := range shard.AllStripes.All() {
+		owners[s] = newUnit(p.View, partition, s.Set()).owners
+	}
+	return owners
+}
+
+// narrowed gives all stripes of a partition to the replica set that holds the most of it.
+func (p *planner) narrowed(partition uint32) shard.StripeOwners {
+	owners := p.stripeOwners(partition)
+	held := func(set []string) (sum float64) {
+		for _, name := range set {
+			stripes := p.View.Owned(partition, name)
+			sum += p.Loads.of(partition, stripes) + float64(stripes.Len())/shard.Stripes
+		}
+		return sum
+	}
+	best := slices.MaxFunc(owners[:], func(a, b []string) int { return cmp.Compare(held(a), held(b)) })
+	for s := range owners {
+		owners[s] = best
+	}
+	return owners
+}
+
+// appendJob appends the job that gives a partition the wanted owners, unless it has them.
+func (p *planner) appendJob(out []state.Command, partition uint32, wanted shard.StripeOwners) []state.Command {
+	without := func(a, b []string) []string {
+		return slices.DeleteFunc(slices.Clone(a), func(name string) bool { return slices.Contains(b, name) })
+	}
+	var moves []state.Move
+	for s, now := range p.stripeOwners(partition) {
+		drops := without(now, wanted[s]) // as many as there are new owners: the unit is complete
+		for i, to := range without(wanted[s], now) {
+			m := state.Move{Partition: partition, To: to, Drop: drops[i], Except: ^shard.Stripe(s).Set()}
+			if !joinMove(moves, m) {
+				moves = append(moves, m)
+			}
+		}
+	}
+	if len(moves) == 0 {
+		return out
+	}
+	return append(out, state.Command{Begin: &state.Begin{Moves: moves}})
+}

@@ -1,0 +1,84 @@
+package plan
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard"
+)
+
+// unit is what shard.Place places as one: a whole partition, or one stripe of a striped one.
+type unit struct {
+	partition uint32
+	stripes   shard.StripeSet
+	owners    []string
+}
+
+// unitsOf lists the units. Unit p belongs to partition p, so that placement by number does not
+// depend on which partitions are striped; further stripes follow at the end.
+func unitsOf(v *state.View) []unit {
+	units := make([]unit, len(v.Owners))
+	for p := range uint32(len(v.Owners)) {
+		if !v.Striped(p) {
+			units[p] = newUnit(v, p, shard.AllStripes)
+			continue
+		}
+		units[p] = newUnit(v, p, shard.Stripe(0).Set())
+		for s := shard.Stripe(1); s < shard.Stripes; s++ {
+			units = append(units, newUnit(v, p, s.Set()))
+		}
+	}
+	return units
+}
+
+func newUnit(v *state.View, partition uint32, stripes shard.StripeSet) unit {
+	u := unit{partition, stripes, make([]string, 0, len(v.Owners[partition]))}
+	for _, o := range v.Owners[partition] {
+		if o.Stripes()&stripes != 0 {
+			u.owners = append(u.owners, o.Name)
+		}
+	}
+	return u
+}
+
+// owners is the placement of the units as it is.
+func (p *planner) owners() shard.Placement {
+	now := shard.Placement{Owners: make([][]string, len(p.units))}
+	for i, u := range p.units {
+		now.Owners[i] = slices.Clone(u.owners)
+	}
+	return now
+}
+
+// pinned marks the units that only restripe may move for balance.
+func (p *planner) pinned() []bool {
+	out := make([]bool, len(p.units))
+	for i, u := range p.units {
+		out[i] = u.stripes != shard.AllStripes || p.hot(u.partition)
+	}
+	return out
+}
+
+// unitWeights returns the weights for shard.Place. Beside a hot partition they are the true
+// loads: emptyWeight would move cold partitions onto nodes that its stripes have filled.
+func (p *planner) unitWeights() []float64 {
+	if slices.ContainsFunc(p.units, func(u unit) bool { return p.hot(u.partition) }) {
+		return p.unitLoads()
+	}
+	out := make([]float64, len(p.units))
+	for i, u := range p.units {
+		out[i] = float64(u.stripes.Len()) / shard.Stripes
+		if int(u.partition) < len(p.Weights) {
+			out[i] *= p.Weights[u.partition]
+		}
+	}
+	return out
+}
+
+func (p *planner) unitLoads() []float64 {
+	out := make([]float64, len(p.units))
+	for i, u := range p.units {
+		out[i] = p.Loads.of(u.partition, u.stripes)
+	}
+	return out
+}

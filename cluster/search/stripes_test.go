@@ -1,0 +1,168 @@
+package search
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+const oddStripes = shard.StripeSet(0xaaaa_aaaa_aaaa_aaaa)
+
+// striped has four workers in stripes 0 to 3. In partition 0, a and b own the even stripes and
+// c and d the odd ones. It returns a path there, of which worker i holds 2i+2 blocks.
+func striped(t testing.TB) (*rig, int) {
+	both := []string{"a", "b"}
+	r := newRig(t, nil, []string{"a", "b", "c", "d"}, both, both, both, both)
+	for i := range 4 {
+		r.apply(state.Command{Register: &state.Registration{Node: "a", EvenStripes: true, Registration: catalog.Registration{
+			Instance: fmt.Sprint(i), Group: testGroup, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://%d:1", i),
+		}}})
+	}
+	r.moveAll(state.Move{To: "c", Drop: "a", Except: ^oddStripes}, state.Move{To: "d", Drop: "b", Except: ^oddStripes})
+	n := r.pathIn(0, 0)
+	for i := range 4 {
+		g, slot := r.slot(fmt.Sprint(i))
+		for name, node := range r.nodes {
+			depth := 1 // what a former owner has left must never count
+			if r.state.View().Owned(0, name).Has(shard.Stripe(i)) {
+				depth = 2*i + 2
+			}
+			node.write(g, 0, slot, n, depth)
+		}
+		r.held[heldKey{fmt.Sprint(i), n}] = uint32(2*i + 2)
+	}
+	time.Sleep(2 * time.Second) // leases for this map
+	return r, n
+}
+
+func TestScatterGatherAnswersEveryKindOfRead(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r, n := striped(t)
+		for name, node := range r.nodes {
+			r.check(name, n, r.query(name, n))
+			if s := node.s.Stats(); s.Calls != 1 || s.OwnersPerQuery != 2 {
+				t.Errorf("%s: %d calls, %v owners per query, want 1 and 2", name, s.Calls, s.OwnersPerQuery)
+			}
+			x, q := node.s.NewSearcher(), r.question(n)
+			x.Begin(t.Context())
+			if got := x.AppendPath(nil, indexer.SequenceQuery{Group: 1, Sequence: sequence(n)}); !slices.Equal(got, path(n)) {
+				t.Errorf("%s: path %v, want %v", name, got, path(n))
+			}
+			rows := []indexer.Row{{Slot: 0, Depth: 2}, {Slot: 1, Depth: 4}, {Slot: 2, Depth: 6}, {Slot: 3, Depth: 8}}
+			for i, p := range x.Prefixes(q, rows, nil) {
+				if p.Device != rows[i].Depth {
+					t.Errorf("%s: prefix of slot %d is %+v", name, i, p)
+				}
+			}
+			for _, row := range rows {
+				for i, b := range x.Explain(q, row.Slot, nil) {
+					if !b.Known || b.Tiers.Has(indexer.Device) != (i < int(row.Depth)) {
+						t.Errorf("%s: block %d of slot %d is %+v", name, i, row.Slot, b)
+					}
+				}
+				blocks := 0
+				err := node.s.DumpSlot(t.Context(), 1, row.Slot, r.life(fmt.Sprint(row.Slot)), func(s indexer.Stretch) error {
+					blocks += len(s.Locals)
+					return nil
+				})
+				if err != nil || blocks != int(row.Depth) {
+					t.Errorf("%s: dump of slot %d has %d blocks, %v", name, row.Slot, blocks, err)
+				}
+			}
+			if c, err := x.Completeness(); c.Partial || c.Stale || err != nil {
+				t.Errorf("%s: %+v, %v", name, c, err)
+			}
+			x.Close()
+		}
+		return r
+	})
+}
+
+func TestMissingStripesNameTheirWorkers(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r, n := striped(t)
+		r.kill("c")
+		r.check("one owner is dead", n, r.query("a", n))
+		r.kill("d")
+		got := r.query("a", n)
+		if !maps.Equal(got.depth, map[string]uint32{"0": 2, "2": 6}) || !got.Partial || len(got.Missing) != 2 ||
+			!strings.HasPrefix(got.Missing[0], "partition 0 stripe 1 (instances 1): ") || !strings.HasPrefix(got.Missing[1], "partition 0 stripe 3 (instances 3): ") {
+			t.Errorf("%+v", got)
+		}
+		return r
+	})
+}
+
+func TestUnreadableSlotIsAskedOfItsStripesOtherOwner(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r, n := striped(t)
+		r.close(true, "0", n, "a")
+		r.close(true, "1", n, "c")
+		r.close(true, "3", n, "d")
+		for name := range r.nodes {
+			r.check(name, n, r.query(name, n))
+		}
+		r.close(true, "1", n, "d")
+		if got := r.query("a", n); len(got.depth) != 3 || len(got.Missing) != 1 || !strings.HasPrefix(got.Missing[0], "instance 1 ") {
+			t.Errorf("%+v", got)
+		}
+		return r
+	})
+}
+
+func TestSlowStripeIsHedged(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r, n := striped(t)
+		r.nodes["c"].index.pause.Store(int64(time.Second))
+		r.nodes["a"].s.peer("d").note(time.Millisecond, time.Now()) // c seems faster
+		r.check("a", n, r.query("a", n))
+		if s := r.nodes["a"].s.Stats(); s.Calls != 2 || s.HedgesWon != 1 || r.nodes["b"].served.Load() != 0 {
+			t.Errorf("%+v; b served %d", s, r.nodes["b"].served.Load())
+		}
+		time.Sleep(2 * time.Second)
+		return r
+	})
+}
+
+func TestOnlyDeepMatchesGetTheWholePrompt(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r, _ := striped(t)
+		long := make([]uint64, 2*headHashes)
+		for i := range long {
+			long[i] = uint64(i + 1)
+		}
+		for run, depth := range []int{headHashes - 1, headHashes + 5} {
+			var b indexer.FrameBuilder
+			long[0] = uint64(run)
+			b.Reset(indexer.Header{Group: 1, Slot: 1})
+			locals, engines := b.Store(indexer.Device, indexer.Run(100+run), 0, indexer.Parent{}, depth)
+			copy(locals, long)
+			copy(engines, long)
+			for _, name := range []string{"c", "d"} {
+				w := r.nodes[name].index.NewWriter()
+				if err := w.Write(b.Frame()); err != nil {
+					t.Fatal(err)
+				}
+				w.Close()
+			}
+			s := r.nodes["a"].s
+			x, before := s.NewSearcher(), s.Stats().Calls
+			var got indexer.Scores
+			x.Begin(t.Context())
+			x.Match(indexer.Query{Group: 1, Locals: long}, &got)
+			x.Close()
+			if calls := s.Stats().Calls - before; !slices.Equal(got.Rows, []indexer.Row{{Slot: 1, Depth: uint32(depth)}}) || calls != uint64(run+1) {
+				t.Errorf("depth %d: %v in %d calls", depth, got.Rows, calls)
+			}
+		}
+		return r
+	})
+}
