@@ -7,8 +7,6 @@ import (
 	"maps"
 	"slices"
 	"time"
-
-	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
 // ErrCluster: nodes did not do what they should: no figure is made of it.
@@ -17,19 +15,28 @@ var ErrCluster = errors.New("cluster benchmark")
 // ClusterConfig says what MeasureCluster measures. SetDefaults fills in what is zero.
 type ClusterConfig struct {
 	// Command starts the program of a node: its path, and words before "serve" and "join".
-	Command  []string
-	Nodes    []int  // sizes to measure; default 1, 2, 4, 8
-	Replicas int    // owners of a partition; default 1
-	Repeat   int    // repetitions of each size; default 3
-	Trace    string // file of requests; empty = generated
-	Blocks   int    // stored blocks to aim at; default 12 million
-	Workers  int    // mock engines; default 32
+	Command   []string
+	Nodes     []int  // sizes to measure; default 1, 2, 4, 8
+	Replicas  int    // owners of a partition; default 1
+	Repeat    int    // repetitions of each size; default 3
+	Trace     string // file of requests; empty = generated
+	Blocks    int    // stored blocks to aim at; default 12 million
+	Workers   int    // mock engines; default 32
+	BlockSize int    // tokens; default 16
+	Capacity  int    // blocks in the cache of each engine; default 16,384
+	Lanes     int    // of each node; default 1
+	// Prompts, if set, replaces the first 512 tokens of all requests with system prompts that have
+	// these shares. ChangePrompts replaces those with others after the warm-up.
+	Prompts       []int
+	ChangePrompts bool
+	// NoApart leaves out the runs with as many nodes that are no cluster.
+	NoApart bool
 	// Rate bounds the blocks stored and removed a second by all engines; 0 = all at
 	// once: the sockets queue what nodes have not read yet.
 	Rate float64
 	// Settle is for how long the layout must not have changed before anything is measured;
-	// default 7 s. Until 6 s after a layout change (fanout.Config.Linger) frames go to the
-	// replaced owners as well.
+	// default 14 s: the leader takes up to 12 s to react to a hot partition, and replaced owners
+	// get frames for 6 s (fanout.Config.Linger).
 	Settle time.Duration
 	// NoParts leaves the further, profiled pass of each size out. ProfileDir, if set, gets
 	// the profiles of that pass, one of each node.
@@ -43,13 +50,13 @@ func (c *ClusterConfig) SetDefaults() {
 	if len(c.Nodes) == 0 {
 		c.Nodes = []int{1, 2, 4, 8}
 	}
-	for v, d := range map[*int]int{&c.Replicas: 1, &c.Repeat: 3, &c.Blocks: 12_000_000, &c.Workers: 32} {
+	for v, d := range map[*int]int{&c.Replicas: 1, &c.Repeat: 3, &c.Blocks: 12_000_000, &c.Workers: 32, &c.BlockSize: 16, &c.Capacity: 16384, &c.Lanes: 1} {
 		if *v == 0 {
 			*v = d
 		}
 	}
 	if c.Settle == 0 {
-		c.Settle = 7 * time.Second
+		c.Settle = 14 * time.Second
 	}
 }
 
@@ -69,6 +76,14 @@ func (c *ClusterConfig) Validate() error {
 		return fmt.Errorf("%w: %d blocks, want 1 to 100 million", ErrJob, c.Blocks)
 	case c.Workers < 1 || c.Workers > 4096:
 		return fmt.Errorf("%w: %d workers, want 1 to 4096", ErrJob, c.Workers)
+	case c.BlockSize < 1 || c.BlockSize > 512:
+		return fmt.Errorf("%w: block size %d, want 1 to 512", ErrJob, c.BlockSize)
+	case c.Capacity < 1 || c.Lanes < 1:
+		return fmt.Errorf("%w: cache of %d blocks and %d lanes, want at least 1 of each", ErrJob, c.Capacity, c.Lanes)
+	case slices.ContainsFunc(c.Prompts, func(share int) bool { return share < 1 || share > 100 }):
+		return fmt.Errorf("%w: shares of system prompts %v, want 1 to 100 each", ErrJob, c.Prompts)
+	case c.ChangePrompts && len(c.Prompts) == 0:
+		return fmt.Errorf("%w: --change-prompts needs --prompts", ErrJob)
 	case !(c.Rate >= 0):
 		return fmt.Errorf("%w: rate %g, want at least 0", ErrJob, c.Rate)
 	}
@@ -86,9 +101,8 @@ type ClusterReport struct {
 	BlockSize int       `json:"block_size"`
 	Rate      float64   `json:"blocks_per_second"`
 	Repeat    int       `json:"repeat"`
-	// Requests of the trace, and the ids with which they begin. Without splitting of trunks
-	// all requests with one first block lie in one partition: their number bounds how even
-	// a cluster can be.
+	// Requests of the trace, and the ids with which they begin. All requests with one first
+	// block lie in one partition, which is striped if it is hot.
 	Requests   int `json:"requests"`
 	FirstIDs   int `json:"first_ids"`
 	LargestIDs int `json:"requests_of_largest_first_id"`
@@ -142,9 +156,22 @@ const (
 	FigureFrames    = "frames.forwarded" // frames sent to other nodes
 )
 
+// Figures of the busiest node. Capacity is the CPU of a single node over that of the busiest.
+const (
+	FigureBusiestWrite  = "busiest.write" // CPU seconds for a million blocks of the whole cluster
+	FigureBusiestMixed  = "busiest.mixed" // the same with one query per blocksPerQuery blocks
+	FigureBusiestBytes  = "busiest.bytes" // event and replica bytes received per block of the whole cluster
+	FigureCapacityWrite = "capacity.write"
+	FigureCapacityMixed = "capacity.mixed"
+	FigureBytesShare    = "received.share" // FigureBusiestBytes over that of a single node
+	FigureOwners        = "queries.owners" // asked per query, hedges included
+	FigureLaneFrames    = "lanes.frames"   // of the busiest lane over the mean of its node
+	FigureLaneTime      = "lanes.time"     // the same for time at work
+)
+
 // MeasureCluster measures clusters of node processes on loopback: fresh ones for every
 // repetition, sizes in turn. All of them are given the same work; every block must
-// arrive and every query have the same answer at every size, or it is an error.
+// arrive and every answer equal that of the reference model, or it is an error.
 func MeasureCluster(ctx context.Context, c ClusterConfig) (*ClusterReport, error) {
 	c.SetDefaults()
 	if err := c.Validate(); err != nil {
@@ -156,7 +183,7 @@ func MeasureCluster(ctx context.Context, c ClusterConfig) (*ClusterReport, error
 	}
 	r := &ClusterReport{
 		Time: time.Now().UTC().Truncate(time.Second), Host: thisHost(), Trace: c.Trace, Generated: c.Trace == "",
-		Workers: c.Workers, Replicas: c.Replicas, BlockSize: clusterBlockSize, Rate: c.Rate, Repeat: c.Repeat,
+		Workers: c.Workers, Replicas: c.Replicas, BlockSize: c.BlockSize, Rate: c.Rate, Repeat: c.Repeat,
 		Requests: len(work.trace.Requests), Queries: len(work.queries),
 	}
 	r.FirstIDs, r.LargestIDs = work.firstIDs()
@@ -176,7 +203,7 @@ func MeasureCluster(ctx context.Context, c ClusterConfig) (*ClusterReport, error
 				return nil, fmt.Errorf("%d nodes, repetition %d: %w", c.Nodes[i], rep+1, err)
 			}
 			figures := run.figures()
-			if n := c.Nodes[i]; n > 1 {
+			if n := c.Nodes[i]; n > 1 && !c.NoApart {
 				c.progress("%d nodes that are no cluster: repetition %d of %d", n, rep+1, c.Repeat)
 				apart, err := measureCluster(ctx, &c, work, n, true, 0)
 				if err != nil {
@@ -190,6 +217,7 @@ func MeasureCluster(ctx context.Context, c ClusterConfig) (*ClusterReport, error
 			}
 		}
 	}
+	addCapacities(c.Nodes, runs)
 	for i, n := range c.Nodes {
 		s := ClusterSize{Nodes: n, Figures: map[string]Spread{}, Ratios: map[string]float64{}}
 		for k, v := range runs[i] {
@@ -265,40 +293,4 @@ func (s *ClusterSize) partsSum() (sum float64) {
 		sum += s.Parts[name]
 	}
 	return sum
-}
-
-// clusterTrace returns the requests: those of a file, or generated ones with many first
-// blocks.
-func clusterTrace(c ClusterConfig) (*trace.Trace, error) {
-	if c.Trace != "" {
-		t, err := trace.ReadFile(c.Trace)
-		if err != nil {
-			return nil, err
-		}
-		return cutTrace(t, c.Blocks), nil
-	}
-	// A request of the generated kind brings some 300 blocks; too many are cut.
-	g := trace.DefaultGenerate(c.Blocks/100 + 100)
-	g.Common, g.SystemPrompts, g.SystemSkew = 0, 1000, 0.5
-	g.SystemTokens = trace.LogNormal{Median: 1500, Sigma: 0.5}
-	t, err := trace.Generate(g)
-	if err != nil {
-		return nil, err
-	}
-	return cutTrace(t, c.Blocks), nil
-}
-
-// cutTrace keeps the first requests that bring about so many blocks, each id counted
-// once.
-func cutTrace(t *trace.Trace, blocks int) *trace.Trace {
-	seen := map[uint32]bool{}
-	for i := range t.Requests {
-		for _, id := range t.Requests[i].IDs {
-			seen[id] = true
-		}
-		if len(seen)*t.TokensPerID/clusterBlockSize >= blocks {
-			return t.Head(i + 1)
-		}
-	}
-	return t
 }

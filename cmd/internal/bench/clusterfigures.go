@@ -49,6 +49,9 @@ func trafficOf(ctx context.Context, nodes []*benchNode) (t traffic, err error) {
 
 // metrics calls fn for every sample of the node's metrics.
 func (b *benchNode) metrics(ctx context.Context, fn func(name, labels string, v float64)) error {
+	if err := b.alive(); err != nil {
+		return final{err}
+	}
 	var raw []byte
 	if err := b.http.Get(ctx, "/metrics", nil, &raw); err != nil {
 		return err
@@ -84,7 +87,7 @@ func (r *clusterRun) figures() map[string]float64 {
 	for i := range r.each {
 		cpu[i] = r.each[i].process.Seconds()
 	}
-	return map[string]float64{
+	f := map[string]float64{
 		// The queries are those of all blocks, also of the warm-up.
 		FigureTotal:     perMillion(r.write.process.Seconds()) + r.query.Seconds()/float64(r.stored+r.removed)*1e6,
 		FigureWrite:     perMillion(r.write.process.Seconds()),
@@ -105,6 +108,8 @@ func (r *clusterRun) figures() map[string]float64 {
 		FigureStale:     float64(r.stale),
 		FigureGaps:      r.gaps,
 	}
+	r.addCapacityFigures(f)
+	return f
 }
 
 // mostOverMean is 1 when all values are equal.

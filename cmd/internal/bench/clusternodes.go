@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/cmd/internal/process"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
@@ -46,7 +47,7 @@ func startCluster(ctx context.Context, c *ClusterConfig, dir string, n int, apar
 		// One thread of each kind, and one at a time, whatever the machine has: the same program
 		// at every size.
 		args = append(args, "--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--listen", "127.0.0.1:0",
-			"--name", name, "--cluster", "bench", "--lanes", "1", "--loops", "1", "--io-threads", "1", "--rcvhwm", "256",
+			"--name", name, "--cluster", "bench", "--lanes", fmt.Sprint(c.Lanes), "--loops", "1", "--io-threads", "1", "--rcvhwm", "256",
 			"--data", filepath.Join(dir, name), "--address-file", filepath.Join(dir, name+".address"))
 		b := &benchNode{}
 		if profile {
@@ -120,10 +121,7 @@ func balanced(ctx context.Context, nodes []*benchNode, replicas int) error {
 		if err := b.alive(); err != nil {
 			return final{err}
 		}
-		var shards struct {
-			Partitions []struct{ Owners []struct{ Ready bool } }
-			Changes    []struct{ ID uint64 }
-		}
+		var shards api.Shards
 		var members []struct {
 			Alive      bool
 			Partitions int
@@ -140,13 +138,8 @@ func balanced(ctx context.Context, nodes []*benchNode, replicas int) error {
 			}
 		}
 		for i, p := range shards.Partitions {
-			ready := 0
-			for _, o := range p.Owners {
-				if o.Ready {
-					ready++
-				}
-			}
-			if ready != replicas || len(p.Owners) != replicas {
+			ready := p.Replicas(func(o api.Owner) bool { return o.Ready })
+			if ready != replicas || !p.Striped() && len(p.Owners) != replicas {
 				return fmt.Errorf("%w: %s sees %d ready owners of partition %d, want %d", ErrCluster, b.Name, ready, i, replicas)
 			}
 		}
@@ -156,7 +149,7 @@ func balanced(ctx context.Context, nodes []*benchNode, replicas int) error {
 
 // settled waits until the log has said nothing new for a time d.
 func settled(ctx context.Context, nodes []*benchNode, replicas int, d time.Duration) error {
-	return await(ctx, clusterReady, func() error {
+	return await(ctx, drain, func() error {
 		first, err := mapIndex(ctx, nodes)
 		if err != nil {
 			return err
@@ -177,6 +170,9 @@ func settled(ctx context.Context, nodes []*benchNode, replicas int, d time.Durat
 // mapIndex returns the latest layout that a node works with.
 func mapIndex(ctx context.Context, nodes []*benchNode) (index uint64, err error) {
 	for _, b := range nodes {
+		if err := b.alive(); err != nil {
+			return 0, final{err}
+		}
 		var st struct {
 			Cluster struct {
 				MapIndex uint64 `json:"map_index"`

@@ -8,6 +8,12 @@ import (
 
 // figureRows are the lines of the table.
 var figureRows = []struct{ key, title, unit, format string }{
+	{FigureCapacityWrite, "write capacity: CPU of one node over the busiest", "", "%.2f"},
+	{FigureCapacityMixed, "capacity with a query per 1,800 blocks", "", "%.2f"},
+	{FigureBytesShare, "bytes received, busiest node over one node", "", "%.3f"},
+	{FigureOwners, "owners asked per query", "", "%.2f"},
+	{FigureBusiestWrite, "busiest node: CPU for a million blocks", "s", "%.3f"},
+	{FigureBusiestBytes, "busiest node: bytes received per block", "B", "%.1f"},
 	{FigureTotal, "CPU for a million blocks, queries included", "s", "%.3f"},
 	{FigureWrite, "  written and applied everywhere", "s", "%.3f"},
 	{FigureWriteNet, "  the same without what an idle cluster uses", "s", "%.3f"},
@@ -22,6 +28,8 @@ var figureRows = []struct{ key, title, unit, format string }{
 	{FigureKnown, "blocks of them that were named, not sent", "%", "%.1f"},
 	{FigureCPUMost, "balance: CPU, largest over mean", "", "%.2f"},
 	{FigureHeldMost, "balance: held blocks, largest over mean", "", "%.2f"},
+	{FigureLaneFrames, "balance: frames, busiest lane over mean", "", "%.2f"},
+	{FigureLaneTime, "balance: time, busiest lane over mean", "", "%.2f"},
 	{FigureSeconds, "write phase, wall time", "s", "%.1f"},
 	{FigureGaps, "gaps closed by replay", "", "%.0f"},
 	{FigureAgain, "queries asked again (partial answers)", "", "%.0f"},
@@ -32,11 +40,10 @@ var figureRows = []struct{ key, title, unit, format string }{
 func (r *ClusterReport) Print(w io.Writer) error {
 	source := r.Trace
 	if r.Generated {
-		source = "generated, many system prompts"
+		source = "generated"
 	}
 	fmt.Fprintf(w, "%s, %d cores, Linux %s, %s, load %.1f\n", r.Host.CPU, r.Host.Cores, r.Host.Kernel, r.Host.Go, r.Host.Load)
 	fmt.Fprintf(w, "trace %s: %d requests, %d first ids, the most frequent with %d requests\n", source, r.Requests, r.FirstIDs, r.LargestIDs)
-	fmt.Fprintf(w, "  requests with one first block lie in one partition: a trace with few of them cannot be spread evenly\n")
 	rate := "read as fast as nodes can"
 	if r.Rate > 0 {
 		rate = fmt.Sprintf("at most %.0f blocks a second", r.Rate)
@@ -44,7 +51,7 @@ func (r *ClusterReport) Print(w io.Writer) error {
 	fmt.Fprintf(w, "%d mock engines, %d tokens a block, %s; %d batches, %d blocks stored, %d removed, %d held; %d queries\n",
 		r.Workers, r.BlockSize, rate, r.Batches, r.Stored, r.Removed, r.Held, r.Queries)
 	fmt.Fprintf(w, "%d owners of a partition (fewer with fewer nodes); %d repetitions of each size: median, lowest..highest, ratio to %d node(s)\n", r.Replicas, r.Repeat, r.Sizes[0].Nodes)
-	fmt.Fprintf(w, "every batch was read and every block applied; the answers (%#016x) are the same at every size\n\n", uint64(r.Answers))
+	fmt.Fprintf(w, "every batch was read and every block applied; the answers (%#016x) equal those of the reference model\n\n", uint64(r.Answers))
 
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprint(t, "nodes\tunit")

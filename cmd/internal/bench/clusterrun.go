@@ -34,6 +34,8 @@ type clusterRun struct {
 	heldBy                         []float64     // blocks in each index
 	wire                           traffic
 	gaps                           float64
+	queryEach                      []nodeCPU
+	began, ended                   []nodeCounters // before the write phase, and after the queries
 	samples                        map[string]int64
 }
 
@@ -70,17 +72,24 @@ func measureCluster(ctx context.Context, c *ClusterConfig, w *clusterWork, n int
 
 // play has the engines play, waits until every block is where it belongs and takes the
 // CPU and the traffic of that time.
-func (r *clusterRun) play(ctx context.Context, c *ClusterConfig, nodes []*benchNode, engines *engineSockets, profile time.Duration) error {
-	if !r.apart { // else there is no layout that could change
-		if err := settled(ctx, nodes, min(c.Replicas, len(nodes)), c.Settle); err != nil {
-			return err
+func (r *clusterRun) play(ctx context.Context, c *ClusterConfig, nodes []*benchNode, engines *engineSockets, profile time.Duration) (err error) {
+	settle := func() error {
+		if r.apart || len(nodes) <= c.Replicas { // every node owns everything
+			return nil
 		}
+		return settled(ctx, nodes, c.Replicas, c.Settle)
 	}
 	warm, rest := engines.tape.batches[:engines.tape.warm], engines.tape.batches[engines.tape.warm:]
 	if err := engines.play(ctx, c.Rate, warm); err != nil {
 		return err
 	}
 	if err := await(ctx, drain, func() error { return r.read(ctx, nodes, len(warm)) }); err != nil {
+		return err
+	}
+	if err := settle(); err != nil {
+		return err
+	}
+	if r.began, err = countersOf(ctx, nodes); err != nil {
 		return err
 	}
 	idle, err := cpuOf(nodes)
@@ -134,6 +143,14 @@ func (r *clusterRun) play(ctx context.Context, c *ClusterConfig, nodes []*benchN
 	r.wire = wireAfter.since(wireBefore)
 	if err := profiled(); err != nil {
 		return err
+	}
+	if c.ChangePrompts { // the balance is that after the cluster has adapted
+		if err := settle(); err != nil {
+			return err
+		}
+		if err := await(ctx, drain, func() error { return r.applied(ctx, nodes, want) }); err != nil {
+			return err
+		}
 	}
 	// What streams say of themselves is a snapshot of a moment ago.
 	return await(ctx, drain, func() error { return r.checkStreams(ctx, nodes) })
@@ -276,9 +293,10 @@ func (r *clusterRun) ask(ctx context.Context, w *clusterWork, nodes []*benchNode
 	if err != nil {
 		return err
 	}
-	_, used := cpuSince(after, before)
-	r.query, r.queries = used.process/queryRounds, len(w.queries)
-	return nil
+	each, used := cpuSince(after, before)
+	r.queryEach, r.query, r.queries = each, used.process/queryRounds, len(w.queries)
+	r.ended, err = countersOf(ctx, nodes)
+	return err
 }
 
 // askAll puts each query once, some at a time, to the nodes in turn, and again where an answer is
@@ -290,7 +308,7 @@ func (r *clusterRun) askAll(ctx context.Context, w *clusterWork, nodes []*benchN
 	for range clusterClients {
 		g.Go(func() error {
 			for i := next.Add(1) - 1; i < int64(len(answers)); i = next.Add(1) - 1 {
-				a, tried, err := askUntilWhole(ctx, nodes, int(i), w.queries[i])
+				a, tried, err := askUntilWhole(ctx, nodes, int(i), w.queries[i].body)
 				if err != nil {
 					return fmt.Errorf("query %d: %w", i, err)
 				}
@@ -309,7 +327,7 @@ func (r *clusterRun) askAll(ctx context.Context, w *clusterWork, nodes []*benchN
 	sum := fnv.New64a()
 	for i, a := range answers {
 		sorted, err := sortedJSON(a)
-		if err != nil {
+		if err = errors.Join(err, w.queries[i].check(a)); err != nil {
 			return 0, fmt.Errorf("query %d: %w", i, err)
 		}
 		sum.Write(sorted)

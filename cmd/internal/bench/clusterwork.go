@@ -2,7 +2,6 @@ package bench
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"time"
 
@@ -10,15 +9,9 @@ import (
 )
 
 const (
-	clusterModel     = "bench"
-	clusterBlockSize = 16
+	clusterModel = "bench"
 	// clusterQueries bounds the queries: prompts of requests, spread over the trace.
 	clusterQueries = 2000
-	// queryTokens bounds a prompt that is asked: the text of long ones would be most of the
-	// cost.
-	queryTokens = 4096
-	// clusterCapacity is the cache of one mock engine, small enough for evictions.
-	clusterCapacity = 16384
 	// idleLook is how long the idle cluster is watched.
 	idleLook = time.Second
 	// drain bounds the wait until all that was published is applied.
@@ -26,7 +19,7 @@ const (
 	// clusterClients is how many queries are under way at a time.
 	clusterClients = 64
 	// queryRounds is how often all queries are asked for their CPU.
-	queryRounds = 4
+	queryRounds = 2
 	// tries bounds how often a query is asked again while its answer is partial.
 	tries = 10
 )
@@ -34,7 +27,7 @@ const (
 // clusterWork is the same for all sizes and repetitions.
 type clusterWork struct {
 	trace   *trace.Trace
-	queries []json.RawMessage // bodies
+	queries []clusterQuery
 	engines *engineTape
 }
 
@@ -44,17 +37,19 @@ func newClusterWork(ctx context.Context, c ClusterConfig) (*clusterWork, error) 
 		return nil, err
 	}
 	w := &clusterWork{trace: t}
+	models := newEngineModels(c.Workers)
+	if w.engines, err = recordEngines(ctx, c, t, models); err != nil {
+		return nil, err
+	}
 	step := max(1, (len(t.Requests)+clusterQueries-1)/clusterQueries)
 	for i := 0; i < len(t.Requests); i += step {
-		tokens := t.AppendTokens(nil, i)
-		body, err := json.Marshal(map[string]any{"model_name": clusterModel, "token_ids": tokens[:min(len(tokens), queryTokens)]})
+		q, err := models.query(t.AppendTokens(nil, i), w.engines.engines)
 		if err != nil {
 			return nil, err
 		}
-		w.queries = append(w.queries, body)
+		w.queries = append(w.queries, q)
 	}
-	w.engines, err = recordEngines(ctx, c, w)
-	return w, err
+	return w, nil
 }
 
 // firstIDs counts the ids with which requests begin, and the requests of the most
@@ -82,6 +77,9 @@ func enter(ctx context.Context, nodes []*benchNode, engines *engineSockets, apar
 	}
 	return await(ctx, clusterReady, func() error {
 		for i, b := range nodes {
+			if err := b.alive(); err != nil {
+				return final{err}
+			}
 			want := uint64(len(engines.publishers))
 			if apart {
 				want = (want + uint64(len(nodes)-1-i)) / uint64(len(nodes))

@@ -21,10 +21,11 @@
 // and join), plays what mock engines published, recorded once, and reads the clocks of the
 // processes. The CPU of the benchmark itself is in none of its figures.
 //
-//	startCluster   n processes, all partitions owned, layout unchanged for a while
-//	play           the recording, its first part as a warm-up that is not measured, until the
-//	               indices hold what the engines hold
-//	ask            the prompts of the trace, some at a time, node by node in turn
+//	startCluster   n processes, all partitions owned
+//	play           the first half of the recording as a warm-up; once the layout has settled, the
+//	               rest, until the indices hold what the engines hold
+//	ask            the prompts of the trace, some at a time, node by node in turn, checked
+//	               against chaos/model
 //	divide         a further, profiled pass: samples by functions, see clusterprofile.go
 //
 // What the rows do not do: sockets, HTTP and several nodes are only in MeasureCluster's
