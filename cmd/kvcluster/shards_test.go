@@ -46,7 +46,7 @@ func TestShardsShowStripes(t *testing.T) {
 	if err := s.print(&out); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"1 unavailable", "3000 blocks held", "partition 0 is striped over 2 nodes: a 2/64, b 1/64 (dead)"} {
+	for _, want := range []string{"1 unavailable", "3k blocks held", "partition 0 is striped over 2 nodes: a 2/64, b 1/64 (dead)"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("%q is not in\n%s", want, out.String())
 		}
