@@ -88,6 +88,17 @@ smoke: build ## the built binary as a user starts it: demo, queries, clean end
 conformance: build ## publish vectors and a replay with the engines' own Python libraries, check the answers
 	@chaos/conformance/run.sh $(BIN)
 
+ENGINES_ENV ?= bin/.engines
+ENGINES     ?= vllm sglang
+.PHONY: engines engines-record
+engines: build ## compare scores with vLLM's and SGLang's own caches, on one node and on three with a kill (installs 7 GB)
+	@chaos/engines/install.sh $(ENGINES_ENV)
+	@failed=0; for engine in $(ENGINES); do chaos/engines/run.sh $(abspath $(ENGINES_ENV)) $$engine $(SCENARIOS) --binary $(BIN) || failed=1; done; exit $$failed
+
+engines-record: ## record the streams that make test replays from vLLM and SGLang again
+	@chaos/engines/install.sh $(ENGINES_ENV)
+	@for engine in $(ENGINES); do chaos/engines/run.sh $(abspath $(ENGINES_ENV)) $$engine $(SCENARIOS) --record chaos/engines/recorded/testdata || exit; done
+
 parity: setup ## the whole conversation trace through real sockets in every format, every answer compared (half an hour)
 	$(GO) test ./cmd/internal/e2e -run '^TestParity' -parity.requests=-1 -timeout 3h -v
 

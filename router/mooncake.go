@@ -141,7 +141,7 @@ func (r *Router) countHits(s *searcher, found *scores, q *request) []instanceHit
 		for k := i; k < len(s.prefixes); k += len(s.rows) {
 			h.Raise(s.prefixes[k])
 		}
-		h = wholeChunkPrefix(h, d[indexer.Device], found.names.group.Traits.Chunk)
+		h = wholeChunkPrefix(h, d[indexer.Device], found.names.group.Traits)
 		if n := len(out); n == 0 || out[n-1].name != name.instance {
 			out = append(out, instanceHits{name: name.instance})
 		}

@@ -12,7 +12,7 @@ import (
 func (s *searcher) applyTraits(t catalog.Traits, q indexer.Query, out *indexer.Scores) {
 	if t.Chunk > 1 {
 		for i := range out.Tiers {
-			out.Tiers[i].Depth = wholeChunks(out.Tiers[i].Depth, t.Chunk)
+			out.Tiers[i].Depth = wholeChunks(out.Tiers[i].Depth, t)
 		}
 		out.Tiers = slices.DeleteFunc(out.Tiers, func(r indexer.TierRow) bool { return r.Depth == depths{} })
 	}
@@ -42,20 +42,28 @@ func (s *searcher) applyTraits(t catalog.Traits, q indexer.Query, out *indexer.S
 
 func resumableDepths(p indexer.Prefix) depths { return depths{p.Device, p.Length, p.Length, p.Length} }
 
-// wholeChunks rounds the depths of lower tiers down: an engine cannot load part of a chunk.
-func wholeChunks(d depths, chunk uint32) depths {
-	for t := indexer.Host; t < indexer.NumTiers && chunk > 1; t++ {
-		d[t] = max(d[t-1], d[t]/chunk*chunk)
+// loadable returns how far a lower tier that holds the blocks up to end continues a device hit.
+func loadable(device, end uint32, t catalog.Traits) uint32 {
+	if t.Chunk > 1 {
+		end -= end % t.Chunk
+	}
+	if end < device+t.MinLoad {
+		return device
+	}
+	return end
+}
+
+// wholeChunks applies loadable to every lower tier.
+func wholeChunks(d depths, t catalog.Traits) depths {
+	for tier := indexer.Host; tier < indexer.NumTiers; tier++ {
+		d[tier] = loadable(d[indexer.Device], d[tier], t)
 	}
 	return d
 }
 
-// wholeChunkPrefix is wholeChunks for a prefix whose first device blocks are on the device.
-func wholeChunkPrefix(p indexer.Prefix, device, chunk uint32) indexer.Prefix {
-	if chunk <= 1 {
-		return p
-	}
-	p.Length = min(p.Length, max(device, p.Length/chunk*chunk))
+// wholeChunkPrefix applies loadable to a prefix whose first device blocks are on the device.
+func wholeChunkPrefix(p indexer.Prefix, device uint32, t catalog.Traits) indexer.Prefix {
+	p.Length = min(p.Length, loadable(device, p.Length, t))
 	p.Device, p.Host, p.Lower = min(p.Device, p.Length), min(p.Host, p.Length), min(p.Lower, p.Length)
 	return p
 }
@@ -77,9 +85,9 @@ func (r *Router) explainPath(s *searcher, g *catalog.Group, locals []uint64, ran
 	for _, q := range r.queries(g, locals) {
 		found := r.explainRank(s, q, rank)
 		if q.Anchor == 0 {
-			states, walk = found, wholeChunks(tierWalk(found), g.Traits.Chunk)
+			states, walk = found, wholeChunks(tierWalk(found), g.Traits)
 			if walk != tierWalk(found) {
-				limit = &cause{"partial_chunk", "the block is held in a lower tier, but the engine loads only whole chunks and the prompt does not match this one to its end"}
+				limit = &cause{"partial_chunk", "the block is held in a lower tier, but the engine loads only whole chunks and the prompt does not match one to its end"}
 			}
 			continue
 		}

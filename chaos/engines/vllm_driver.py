@@ -153,7 +153,9 @@ SCENARIOS = {
     "mamba": Scenario(chat(again=0.1, edit=0.2), MAMBA),
     "three-groups": Scenario(chat(edit=0.2, kinds=SALTS), {"layers": "full,swa:64,swa:256", "blocks": 1000}),
     "window-only": Scenario(chat(longest=850), {"layers": "swa:1024"}),
-    "window-only-long": Scenario(chat(), {"layers": "swa:256"}),
+    # Events of prompts longer than the window omit block positions unless retention is dense.
+    "window-only-long": Scenario(chat(), {"layers": "swa:256"}, exact=0.9),
+    "window-only-dense": Scenario(chat(), {"layers": "swa:256", "prefix_cache_retention_interval": BLOCK}, recorded=False),
     "offload": Scenario(offload(kinds=SALTS), host()),
     "offload-described": Scenario(offload(kinds=SALTS), host(self_describing_kv_events=True)),
     "offload-chunks": Scenario(offload(kinds=SALTS, edit=0.2), host(block_size=64, self_describing_kv_events=True)),

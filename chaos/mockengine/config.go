@@ -6,6 +6,7 @@ import (
 	"math"
 	"net"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/driver"
@@ -46,6 +47,11 @@ type Config struct {
 	// instead of only the first and the last: a store of what is stored already is
 	// then one more copy.
 	AnnounceCopies bool
+	// HashOnlyOffload announces host blocks without tokens, as vLLM's offloading does.
+	HashOnlyOffload bool
+	// Window adds a sliding-window cache group of that many tokens, as in a hybrid model.
+	// It needs vLLM formats and no host tier. The Sink gets no records of that group.
+	Window int
 	// SingleRemovals sends one removal event for each evicted block, as vLLM does,
 	// instead of one for all blocks that one admission evicts.
 	SingleRemovals bool
@@ -200,6 +206,10 @@ func (c *Config) Validate() error {
 		return bad("capacity", c.Capacity, "1 to 2^30 blocks")
 	case c.HostCapacity < 0 || c.HostCapacity > 1<<30:
 		return bad("host capacity", c.HostCapacity, "0 to 2^30 blocks")
+	case c.Window < 0 || c.Window > 1<<30:
+		return bad("window", c.Window, "0 to 2^30 tokens")
+	case c.Window > 0 && (c.HostCapacity > 0 || slices.ContainsFunc(c.Formats, func(f Format) bool { return f != VLLMMap && f != VLLMArray })):
+		return bad("window", c.Window, "0 unless all formats are vLLM's and there is no host tier")
 	case c.Hash != HashEngine && c.Hash != HashFast:
 		return bad("hash mode", c.Hash, string(HashEngine)+" or "+string(HashFast))
 	case !(c.Speedup >= 0) || math.IsInf(c.Speedup, 0):

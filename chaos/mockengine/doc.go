@@ -25,6 +25,8 @@
 //   - With a host tier every computed block is copied there while there is room; the
 //     device copy goes first, the host copy last; blocks found on the host are loaded
 //     back, which is a store on the device.
+//   - With Config.Window a second cache group keeps the last window of each prompt, and a
+//     hit ends where both groups can resume.
 //   - All events of one scheduler step are one batch.
 //
 // Two things are true of every run without faults: replaying the Sink's records gives

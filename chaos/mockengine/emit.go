@@ -25,9 +25,14 @@ func (s *scheduler) emitStored(t *task, from, to int, tier indexer.Tier, decode 
 	if from == 0 || !s.prof.saltOnce {
 		e.Salt = t.ns.Salt
 	}
-	s.emit(e, Record{
-		Kind: RecordStored, Tier: tier, HasParent: e.HasParent, Parent: e.Parent, Engines: e.Hashes, Locals: t.locals[from:to],
-	}, decode)
+	r := Record{Kind: RecordStored, Tier: tier, HasParent: e.HasParent, Parent: e.Parent, Engines: e.Hashes, Locals: t.locals[from:to]}
+	if tier != indexer.Device && s.cfg.HashOnlyOffload {
+		e = engine.Event{Kind: engine.Stored, Tier: tier, Hashes: e.Hashes, Group: e.Group, Placeholder: true}
+	}
+	s.emit(e, r, decode)
+	if s.window.need > 0 {
+		s.emitWindow(t, from, to, e)
+	}
 	s.stats.Stored.add(to - from)
 	s.stats.StoredBlocks[tier] += uint64(to - from)
 }

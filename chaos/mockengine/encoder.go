@@ -59,6 +59,9 @@ func (e *wireEncoder) AppendBatch(dst []byte, b *engine.Batch) ([]byte, error) {
 		}
 		if ev.Kind == engine.Stored {
 			out.SpecKind = e.spec
+			if ev.SlidingWindow > 0 {
+				out.SpecKind, out.SlidingWindow = "sliding_window", ev.SlidingWindow
+			}
 			if e.extra {
 				out.ExtraKeys = e.extraKeys(ev)
 			}

@@ -21,8 +21,9 @@ type scheduler struct {
 	requests []uint32 // of this publisher, by time
 	hasher   Hasher
 
-	pool *pool
-	host *hostPool
+	pool   *pool
+	host   *hostPool
+	window windowGroup
 
 	now     time.Duration
 	next    int           // next arrival in requests
@@ -70,7 +71,7 @@ type task struct {
 func newScheduler(cfg *Config, prof profile, plan *driver.Plan, publisher int, h Hasher) *scheduler {
 	return &scheduler{
 		cfg: cfg, prof: prof, plan: plan, requests: plan.Requests(publisher), hasher: h,
-		pool: newPool(cfg.Capacity), host: newHostPool(cfg.HostCapacity),
+		pool: newPool(cfg.Capacity), host: newHostPool(cfg.HostCapacity), window: newWindowGroup(cfg),
 	}
 }
 
@@ -172,6 +173,7 @@ func (s *scheduler) admit(t *task) bool {
 	// At least one token of the prompt is computed, so a prompt that ends with a
 	// block computes that block again: a second copy.
 	hit := s.pool.prefix(t.keys[:min(t.promptBlocks, max(t.prompt-1, 0)/size)])
+	hit = s.window.hit(t.keys[:hit])
 	var ok bool
 	t.held, s.gone, ok = s.pool.admit(t.keys, hit, t.blocks(size), t.held[:0], s.gone[:0], s.cfg.AnnounceCopies)
 	if !ok {
@@ -324,6 +326,7 @@ func (s *scheduler) reset(requeue bool) {
 	}
 	s.pool.reset(s.cfg.Capacity)
 	s.host.reset()
+	s.window = newWindowGroup(s.cfg)
 	s.busy, s.head = s.now, nil
 	if !requeue {
 		s.stats.Aborted += uint64(len(again) + len(s.waiting))

@@ -32,7 +32,7 @@ func resized(size uint32, ev encode.Event) encode.Event {
 
 // AMD-AGI/Infera#98: the same hash in a mamba group and in the group that is indexed.
 func TestHashInTwoGroups(t *testing.T) {
-	run(t, nil, func(w *world) {
+	runWith(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		mamba := store("", "abcde")
@@ -42,14 +42,19 @@ func TestHashInTwoGroups(t *testing.T) {
 			of(0, "mamba", mamba), of(1, "mamba", mamba), of(2, "mamba", mamba),
 			of(3, "mla_attention", store("", "abcde")),
 		))
-		w.want("abcde", 5)
+		reusable := func() int {
+			w.settle()
+			device, _ := w.reusable(w.locals("abcde"))
+			return device
+		}
+		equal(t, "all groups hold it", reusable(), 5)
 		e.publish(batch(of(0, "", remove("abcde")), of(1, "", remove("abcde"))))
-		w.want("abcde", 5)
+		equal(t, "two Mamba states are gone", reusable(), 0)
+		e.publish(batch(of(0, "mamba", mamba), of(1, "mamba", mamba)))
+		equal(t, "they are back", reusable(), 5)
 		e.publish(batch(of(3, "", remove("abcde"))))
-		w.want("abcde", 4)
+		equal(t, "the last attention block is gone", reusable(), 0)
 		n := w.source("w1").Ranks[0].Counters
-		equal(t, "stores of other groups", n.Events[engine.Stored][OtherGroup], 3)
-		equal(t, "removals of other groups", n.Events[engine.Removed][OtherGroup], 2)
 		equal(t, "blocks of another size", n.WrongSizeBlocks, 0)
 	})
 }
@@ -113,10 +118,11 @@ func TestBlockSizeMismatch(t *testing.T) {
 		equal(t, "blocks", r.Counters.WrongSizeBlocks, 6)
 		equal(t, "events", r.Counters.Events[engine.Stored][WrongBlockSize], 2)
 		equal(t, "size seen", r.WrongBlockSize, 2)
-		// llm-d-router#2889: one large host block is not four small hits.
+		// A larger host block is a chunk: it adds its blocks to the host tier alone.
 		e.publish(batch(store("", "ab"), on("CPU", resized(16, store("", "abcd")))))
 		w.want("ab", 2)
-		equal(t, "host", w.tier("abcd", indexer.Host), 2)
+		equal(t, "host", w.tier("abcd", indexer.Host), 4)
+		w.want("abcd", 2)
 	})
 }
 

@@ -2,44 +2,90 @@ package ingest
 
 import (
 	"errors"
+	"slices"
 	"strconv"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
 // scratch is memory of a loop that events reuse.
 type scratch struct {
 	items []blockhash.Item
+	names []uint64 // of the blocks of chunks
 }
 
-// event translates one event of a batch that has been begun.
-func (sl *slot) event(ev *engine.Event) {
-	switch ev.Kind {
-	case engine.Stored:
-		sl.store(ev)
-	case engine.Removed:
-		if !sl.groups.remove(ev) {
-			sl.n.OtherGroupBlocks += uint64(len(ev.Hashes))
-			sl.n.Events[engine.Removed][OtherGroup]++
-			return
+// batchState is what the events of one batch need to know about each other.
+type batchState struct {
+	report   bool                        // the event at hand may be a report (reports.go)
+	offloads map[uint64]indexer.TierMask // see findOffloads
+	early    map[uint64]bool             // see claimOffloads
+}
+
+// events translates the events of a batch that has been begun.
+func (sl *slot) events(events []engine.Event) {
+	sl.findGroups(events)
+	b := batchState{offloads: sl.findOffloads(events)}
+	roots := 0 // root stores that b.report still applies to
+	for i := range events {
+		ev := &events[i]
+		if roots == 0 {
+			b.report = false
+			if deviceStore(ev) && !ev.HasParent && ev.Group >= 0 {
+				roots, b.report = sl.rootStores(events[i:])
+			}
 		}
-		out := sl.tr.Remove(ev.Tier, ev.Hashes)
-		if ev.Tier != indexer.Device {
-			sl.n.UnknownLower += uint64(out.Unknown)
-		}
-		sl.count(engine.Removed, out)
-	case engine.Cleared:
+		roots = max(roots-1, 0)
+		counts := sl.blockCounts()
+		sl.event(ev, &b)
+		sl.healEvent(ev, counts)
+	}
+}
+
+func (sl *slot) event(ev *engine.Event, b *batchState) {
+	switch {
+	case ev.Kind == engine.Cleared:
 		sl.count(engine.Cleared, sl.tr.Clear(ev.Tier))
 		if ev.Tier == indexer.AllTiers {
 			sl.degraded = "" // what was doubtful is gone
 		}
+	case sl.stateGroup(ev):
+		sl.stateEvent(ev, sl.counting(ev, b))
+	case ev.Kind == engine.Stored:
+		sl.store(ev, b)
+	case !sl.groups.remove(ev):
+		sl.n.OtherGroupBlocks += uint64(len(ev.Hashes))
+		sl.n.Events[engine.Removed][OtherGroup]++
+	case ev.Tier == indexer.Device:
+		if b.offloads != nil {
+			sl.claimOffloads(ev.Hashes, b)
+		}
+		sl.count(engine.Removed, sl.tr.Remove(ev.Tier, ev.Hashes))
+	default:
+		out := sl.tr.Remove(ev.Tier, sl.withChunks(ev.Hashes))
+		sl.n.UnknownLower += uint64(out.Unknown)
+		sl.count(engine.Removed, out)
 	}
 }
 
-func (sl *slot) store(ev *engine.Event) {
+// counting says whether each block of a store has a removal of its own. Only vLLM names
+// cache groups.
+func (sl *slot) counting(ev *engine.Event, b *batchState) translate.Counting {
+	switch {
+	case b.report || ev.Tier != indexer.Device && slices.ContainsFunc(ev.Hashes, func(h uint64) bool { return b.early[h] }):
+		return translate.CountNever
+	case ev.Tier == indexer.Device && ev.Group >= 0, ev.Owned:
+		return translate.CountAlways
+	case ev.Keyless && len(ev.Hashes) > 1: // chunks that diverge share their first blocks
+		return translate.CountAlways
+	}
+	return translate.CountDefault
+}
+
+func (sl *slot) store(ev *engine.Event, b *batchState) {
 	v := sl.groups.store(ev, sl.src.spec.Group.BlockSize)
 	if v == disproved {
 		// What was indexed of the group names no prefixes.
@@ -57,29 +103,45 @@ func (sl *slot) store(ev *engine.Event) {
 		sl.n.Events[engine.Stored][WrongBlockSize]++
 		return
 	}
-	st := translate.Store{
-		Tier: ev.Tier, HasParent: ev.HasParent, Parent: ev.Parent, Engines: ev.Hashes,
-		Lora: ev.LoraName, Salt: ev.Salt, Placeholder: ev.Placeholder,
-	}
-	if !ev.Placeholder {
-		if ev.LoraName == "" && ev.LoraID != 0 && sl.reg.Lora == "" {
-			st.Lora = unnamedLora(ev.LoraID)
-		}
-		window := int(ev.BlockSize)
-		if ev.Bigram {
-			window++
-			sl.sawBigram()
-		}
-		st.Content = blockhash.Content{
-			Tokens: ev.Tokens, BlockSize: int(ev.BlockSize), Window: window,
-			Multimodal: sl.extraKeys(ev, &st),
-		}
+	st := sl.describe(ev, sl.counting(ev, b))
+	if blocks := chunkBlocks(ev, sl.src.spec.Group.BlockSize); blocks > 0 {
+		sl.splitChunks(&st, blocks)
+		sl.learn(catalog.Traits{Chunk: uint32(blocks)})
+	} else if ev.Keyless && len(ev.Hashes) > 1 { // vLLM's offloading sends one event for each chunk
+		sl.learn(catalog.Traits{Chunk: uint32(len(ev.Hashes)), MinLoad: uint32(len(ev.Hashes))})
 	}
 	out := sl.tr.Store(st)
 	if out.Trimmed > 0 && out.Stored+out.Claimed+out.Orphaned == 0 {
 		sl.n.DuplicateStores++
 	}
 	sl.count(engine.Stored, out)
+}
+
+// describe returns a store as the translator takes it, in blocks of the registered size.
+func (sl *slot) describe(ev *engine.Event, count translate.Counting) translate.Store {
+	st := translate.Store{
+		Tier: ev.Tier, HasParent: ev.HasParent, Parent: ev.Parent, Engines: ev.Hashes,
+		Lora: ev.LoraName, Salt: ev.Salt, Placeholder: ev.Placeholder, Count: count, Keyless: ev.Keyless,
+	}
+	if ev.Placeholder {
+		return st
+	}
+	if ev.LoraName == "" && ev.LoraID != 0 && sl.reg.Lora == "" {
+		st.Lora = unnamedLora(ev.LoraID)
+	}
+	size, lookahead := int(sl.src.spec.Group.BlockSize), ev.Lookahead
+	if ev.Bigram {
+		lookahead = 1
+	}
+	if lookahead > 0 {
+		sl.sawBigram()
+	}
+	if lookahead > 1 {
+		sl.learn(catalog.Traits{Lookahead: lookahead})
+	}
+	st.Content = blockhash.Content{Tokens: ev.Tokens, BlockSize: size, Window: size + int(lookahead)}
+	st.Content.Multimodal = sl.extraKeys(ev, &st)
+	return st
 }
 
 // unnamedLora is the namespace of an adapter of which only the engine's number is

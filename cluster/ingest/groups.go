@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
@@ -10,11 +11,14 @@ const maxCacheGroups = 256
 // groupFilter decides which cache group of an engine is indexed. A hash can occur in
 // several groups, with different fates, so exactly one is: the first prefix-indexable
 // one whose blocks have the registered size. Events without a group belong to it as
-// well (offload connectors do not name one).
+// well (some offload connectors name none). Sliding-window and Mamba groups are in hybrid.go.
 type groupFilter struct {
 	kinds  map[int64]bool // learned from stores: is the group prefix-indexable?
 	chosen int64
 	has    bool
+
+	traits  catalog.Traits // reported by this slot
+	warning string         // about a group that is not tracked
 }
 
 type verdict uint8
@@ -60,7 +64,7 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 }
 
 func sized(ev *engine.Event, blockSize uint32) verdict {
-	if !ev.Placeholder && len(ev.Hashes) > 0 && ev.BlockSize != blockSize {
+	if !ev.Placeholder && len(ev.Hashes) > 0 && ev.BlockSize != blockSize && chunkBlocks(ev, blockSize) == 0 {
 		return wrongSize
 	}
 	return admit

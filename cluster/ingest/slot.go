@@ -137,7 +137,7 @@ func (sl *slot) newTranslator() translate.Interface {
 		Partition: func(first uint64) indexer.PartitionID {
 			return indexer.PartitionID(l.cfg.Layout.Partition(s.spec.Group.ID, first, r.Slot))
 		},
-		Lora: r.Lora, Salt: r.Salt, CountCopies: r.CountCopies,
+		Lora: r.Lora, Salt: r.Salt, CountCopies: r.CountCopies, PersistCounts: true, TrustDevice: true,
 		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks, OrphanRoom: s.orphans, MaxTainted: l.cfg.MaxTainted, MaxBlocks: l.cfg.MaxBlocks,
 		Memory: l.m.memory, Scratch: l.shared,
 	})
@@ -369,11 +369,7 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 		sl.lastEvent = now
 		before := l.w.Written()
 		sl.tr.Begin(indexer.Sequence(seq, 0))
-		for i := range b.Events {
-			counts := sl.blockCounts()
-			sl.event(&b.Events[i])
-			sl.healEvent(&b.Events[i], counts)
-		}
+		sl.events(b.Events)
 		sl.tellUnsound(seq)
 		l.wrote(sl.tr.End(l.emitFn))
 		if from := sl.lagFrom(b); !from.IsZero() {
@@ -460,6 +456,9 @@ func (sl *slot) warnings(now time.Time, st *RankStatus) (w []string) {
 			blocks = "its blocks are not credited until it reconnects"
 		}
 		warn("connection lost, last batch %v ago; %s: unregister it if it is gone", now.Sub(sl.lastBatch).Round(time.Second), blocks)
+	}
+	if sl.groups.warning != "" {
+		warn("%s", sl.groups.warning)
 	}
 	if st.Discovered {
 		warn("rank is not registered")

@@ -24,6 +24,9 @@ type mockCmd struct {
 	BlockSize int      `help:"Tokens per block (page); 1 is allowed." default:"16" short:"b"`
 	Capacity  int      `help:"Blocks in the cache of one worker." default:"16384"`
 	Host      int      `help:"Blocks in the host tier of one worker; 0 = none." name:"host-capacity" default:"0"`
+	Copies    bool     `help:"Announce and remove every physical copy of a block, as vLLM does." name:"announce-copies"`
+	HashOnly  bool     `help:"Announce host blocks without tokens, as vLLM's offloading does." name:"hash-only-offload"`
+	Window    int      `help:"Tokens in the sliding window of a hybrid model (vLLM formats, no host tier); 0 = full attention only." default:"0"`
 	Buffer    int      `help:"Batches that a worker keeps for replay, as buffer_steps of the engines; 10,000 take some 200 MB." default:"10000"`
 	Speedup   float64  `help:"Seconds of the trace played in one second; 0 = as fast as the pacing allows." default:"10"`
 	MaxRate   float64  `help:"Limit on blocks stored and removed per second, over all workers; 0 = unlimited." name:"max-block-rate" default:"0"`
@@ -116,6 +119,7 @@ func (c *mockCmd) Run(a *app) error {
 func (c *mockCmd) config(a *app) (mockengine.Config, error) {
 	cfg := mockengine.Config{
 		Workers: c.Workers, Ranks: c.Ranks, Repeat: c.Repeat, BlockSize: c.BlockSize, Capacity: c.Capacity, HostCapacity: c.Host, Buffer: c.Buffer,
+		AnnounceCopies: c.Copies, HashOnlyOffload: c.HashOnly, Window: c.Window,
 		Speedup: c.Speedup, MaxBlockRate: c.MaxRate, Host: c.BindHost, BasePort: c.BasePort, Register: c.Register, Unregister: !c.Keep,
 		FirstInstance: c.First, Model: c.Model, RoutingGroup: c.Group, Stay: c.Stay, Logger: a.log,
 	}

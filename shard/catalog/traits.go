@@ -12,11 +12,16 @@ type Traits struct {
 	Lookahead uint32 `msgpack:",omitempty"`
 	// Chunk is the number of blocks that lower tiers store and load as a unit, if more than one.
 	Chunk uint32 `msgpack:",omitempty"`
+	// MinLoad is the least number of blocks that an engine loads from a lower tier.
+	MinLoad uint32 `msgpack:",omitempty"`
 }
 
 // Merge returns the larger value of each trait.
 func (t Traits) Merge(o Traits) Traits {
-	return Traits{Hybrid: t.Hybrid || o.Hybrid, Lookahead: max(t.Lookahead, o.Lookahead), Chunk: max(t.Chunk, o.Chunk)}
+	return Traits{
+		Hybrid: t.Hybrid || o.Hybrid, Lookahead: max(t.Lookahead, o.Lookahead),
+		Chunk: max(t.Chunk, o.Chunk), MinLoad: max(t.MinLoad, o.MinLoad),
+	}
 }
 
 // Learn merges traits into those of a group.

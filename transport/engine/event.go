@@ -36,6 +36,8 @@ type Batch struct {
 type Event struct {
 	Kind Kind
 	Tier indexer.Tier
+	// Owned: a storage backend (KVCR) holds this copy, beside any that the engine has.
+	Owned bool
 	// Hashes are engine hashes: integers bit-cast to u64, digests folded to their
 	// last 8 bytes, big-endian.
 	Hashes []uint64
@@ -43,6 +45,12 @@ type Event struct {
 	Group int64
 
 	// Stores only, below.
+
+	// Lookahead is the number of tokens after each block that its hash covers (vLLM with
+	// EAGLE or MTP). Tokens has that many more.
+	Lookahead uint32
+	// Keyless: a lower-tier store of a vLLM connector without the extra keys of its hashes.
+	Keyless bool
 
 	HasParent bool // nil means no parent; 0 is a hash like any other
 	Parent    uint64
@@ -67,8 +75,11 @@ type Event struct {
 	// LoRA name nor nil, ordered by block.
 	Extra []ExtraKey
 	// SpecKind is the cache group's kind; see PrefixIndexable.
-	SpecKind SpecKind
-	Session  string // the request that caused the store, "" = not said
+	SpecKind  SpecKind
+	Recurrent bool // the group holds Mamba state
+	// SlidingWindow is the group's window in tokens, 0 = none.
+	SlidingWindow uint32
+	Session       string // the request that caused the store, "" = not said
 	// Backend is Mooncake's owner of the pooled copy (also of removals), "" = none.
 	// It is not a routing target.
 	Backend string
@@ -115,7 +126,7 @@ const (
 	SkipTokenCount                   // len(token_ids) is not hashes x block_size
 	SkipMedium                       // a medium that is in no table
 	SkipNotLocal                     // locality REMOTE or unknown
-	SkipForeign                      // owned by something else than the engine
+	SkipForeign                      // owned by an unknown storage backend
 	SkipIgnored                      // announced as not for us (Dynamo's tag Ignored)
 	NumSkipReasons = iota
 )

@@ -16,6 +16,8 @@ const (
 	fieldExtra
 	fieldGroup
 	fieldSpecKind
+	fieldWindow
+	fieldLookahead
 	fieldSalt
 	fieldLocality
 	fieldOwner
@@ -56,6 +58,10 @@ func parseField(key []byte) field {
 		return fieldGroup
 	case "kv_cache_spec_kind":
 		return fieldSpecKind
+	case "kv_cache_spec_sliding_window":
+		return fieldWindow
+	case "lookahead_token_ids":
+		return fieldLookahead
 	case "cache_salt", "additional_salt":
 		return fieldSalt
 	case "locality":
@@ -101,8 +107,9 @@ type fields struct {
 	hasSeq    bool
 	objectKey []byte
 
-	// Offsets of extra_keys and block_mm_infos when they may say something, else 0.
-	extraAt, multimodalAt int
+	hasExtra bool // extra_keys is a list
+	// Offsets of the lists with an entry for each block when they may say something, else 0.
+	extraAt, multimodalAt, lookaheadAt int
 }
 
 // field reads the value of one field at i. errShape: it is not what the field
@@ -163,7 +170,16 @@ func (d *Decoder) field(b []byte, i int, id field, ev *Event, f *fields) (next i
 			ev.LoraName = d.names.get(text)
 		}
 	case fieldExtra:
+		f.hasExtra = true
 		return perBlock(b, i, &f.extraAt)
+	case fieldLookahead:
+		return perBlock(b, i, &f.lookaheadAt)
+	case fieldWindow:
+		var v uint64
+		var neg bool
+		v, neg, next, ok = readInt(b, i)
+		ok = ok && !neg && v <= maxWindow
+		ev.SlidingWindow = uint32(v)
 	case fieldMultimodal:
 		return perBlock(b, i, &f.multimodalAt)
 	case fieldGroup:
@@ -174,7 +190,7 @@ func (d *Decoder) field(b []byte, i int, id field, ev *Event, f *fields) (next i
 		ev.Group = int64(v)
 	case fieldSpecKind:
 		if text, next, ok = readStr(b, i); ok {
-			ev.SpecKind = parseSpecKind(text)
+			ev.SpecKind, ev.Recurrent = parseSpecKind(text), string(text) == "mamba"
 		}
 	case fieldSalt:
 		if text, next, ok = readStr(b, i); ok {
@@ -185,8 +201,8 @@ func (d *Decoder) field(b []byte, i int, id field, ev *Event, f *fields) (next i
 			f.locality = parseLocality(text)
 		}
 	case fieldOwner:
-		_, next, ok = readStr(b, i)
-		f.foreign = true
+		text, next, ok = readStr(b, i)
+		f.foreign, ev.Owned = string(text) != ownerKVCR, true
 	case fieldSession:
 		if text, next, ok = readStr(b, i); ok {
 			ev.Session = d.other.get(text)
@@ -212,6 +228,13 @@ func (d *Decoder) field(b []byte, i int, id field, ev *Event, f *fields) (next i
 
 // maxGroup is far beyond any model's number of cache groups.
 const maxGroup = 1 << 31
+
+// maxWindow is far beyond any model's sliding window, in tokens.
+const maxWindow = 1 << 31
+
+// ownerKVCR is the only storage backend that released engines name. It runs on the engine's
+// host and sends one removal for each store.
+const ownerKVCR = "kvcr"
 
 // read is field, with the value skipped and the event marked when it does not fit.
 func (d *Decoder) read(b []byte, i int, id field, ev *Event, f *fields) (int, error) {

@@ -101,12 +101,12 @@ func skipValues(b []byte, i, n int) (int, error) {
 // has group_idx, kv_cache_spec_kind, kv_cache_spec_sliding_window there; Dynamo has
 // multimodal infos before them, and locality and source_kind behind. Both are told
 // apart by type: the first integer is the group (unless it stands where only a
-// window can), the first text in reach of a kind is the kind, LOCAL and REMOTE are
-// localities wherever they are.
+// window can), the first text in reach of a kind is the kind, an integer right after it
+// is the window, and LOCAL and REMOTE are localities wherever they are.
 func (d *Decoder) tail(b []byte, i, slot, n int, ev *Event, f *fields) (int, error) {
 	base := slot
 	var err error
-	groupSeen, kindSeen := false, false
+	groupSeen, kindSeen, kindAt := false, false, -2
 	for ; slot < n; slot++ {
 		id := fieldUnknown
 		switch {
@@ -115,6 +115,8 @@ func (d *Decoder) tail(b []byte, i, slot, n int, ev *Event, f *fields) (int, err
 			id = fieldMultimodal
 		case isInteger(b[i]) && !groupSeen && !kindSeen && slot < base+2:
 			id, groupSeen = fieldGroup, true
+		case isInteger(b[i]) && slot == kindAt+1 && f.tag == tagStored:
+			id = fieldWindow
 		case isString(b[i]):
 			text, _, _ := readStr(b, i)
 			switch string(text) {
@@ -122,7 +124,7 @@ func (d *Decoder) tail(b []byte, i, slot, n int, ev *Event, f *fields) (int, err
 				id = fieldLocality
 			default:
 				if !kindSeen && slot <= base+2 {
-					id, kindSeen = fieldSpecKind, true
+					id, kindSeen, kindAt = fieldSpecKind, true, slot
 				}
 			}
 		}

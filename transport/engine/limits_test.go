@@ -74,7 +74,7 @@ func TestLengthBombs(t *testing.T) {
 // fieldNames are the keys that lead to a field.
 func fieldNames(id field) []string {
 	all := []string{"type", "block_hashes", "parent_block_hash", "token_ids", "block_size", "lora_id", "medium", "lora_name", "extra_keys", "group_idx",
-		"kv_cache_spec_kind", "cache_salt", "additional_salt", "locality", "ownership", "session_id", "event_type", "seq_hashes", "parent_hash",
+		"kv_cache_spec_kind", "kv_cache_spec_sliding_window", "lookahead_token_ids", "cache_salt", "additional_salt", "locality", "ownership", "session_id", "event_type", "seq_hashes", "parent_hash",
 		"object_key", "base_block_idx", "backend_id"}
 	return slices.DeleteFunc(all, func(s string) bool { return parseField([]byte(s)) != id })
 }

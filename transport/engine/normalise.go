@@ -15,7 +15,8 @@ func (d *Decoder) finish(b []byte, ev *Event, f *fields) (SkipReason, bool) {
 	case f.tag == tagNone || f.bad && f.tag != tagCleared:
 		// A clear is a clear whatever else it says: to drop it would overcount.
 		return SkipMalformed, false
-	case f.foreign:
+	case f.foreign || ev.Owned && (ev.Tier == indexer.Device || f.tag == tagCleared || f.tag == tagTierCleared):
+		// A backend neither holds device blocks nor clears the engine's own.
 		return SkipForeign, false
 	case f.locality == localityElsewhere:
 		return SkipNotLocal, false
@@ -38,9 +39,9 @@ func (d *Decoder) finish(b []byte, ev *Event, f *fields) (SkipReason, bool) {
 	}
 	if f.tag == tagRemoved {
 		ev.Kind = Removed
-		if ev.HasParent || ev.Tokens != nil || ev.LoraID|int64(len(ev.LoraName)+len(ev.Salt)+len(ev.Session)) != 0 {
+		if ev.HasParent || ev.Tokens != nil || ev.Recurrent || ev.SlidingWindow != 0 || ev.LoraID|int64(len(ev.LoraName)+len(ev.Salt)+len(ev.Session)) != 0 {
 			// What only stores have; no engine sends it.
-			*ev = Event{Kind: Removed, Tier: ev.Tier, Hashes: ev.Hashes, Group: ev.Group, SpecKind: ev.SpecKind, Backend: ev.Backend}
+			*ev = Event{Kind: Removed, Tier: ev.Tier, Hashes: ev.Hashes, Group: ev.Group, SpecKind: ev.SpecKind, Owned: ev.Owned, Backend: ev.Backend}
 		}
 		return 0, true
 	}
@@ -77,6 +78,8 @@ func (d *Decoder) finishStore(b []byte, ev *Event, f *fields) (SkipReason, bool)
 	case tokens == 0 && f.blockSize == 0:
 		ev.Placeholder = true
 	case fits:
+	case tokens == 0 && ev.Tier != indexer.Device:
+		ev.Placeholder = true // vLLM's simple offload names a block size without tokens
 	case ev.SpecKind == SpecOther:
 		ev.Tokens, ev.Bigram = nil, false
 	default:
@@ -90,5 +93,9 @@ func (d *Decoder) finishStore(b []byte, ev *Event, f *fields) (SkipReason, bool)
 	if f.extraAt|f.multimodalAt != 0 && !d.extras(b, ev, f) {
 		return SkipMalformed, false
 	}
+	if f.lookaheadAt != 0 && ev.Tokens != nil && !d.lookahead(b, f.lookaheadAt, ev) {
+		return SkipMalformed, false
+	}
+	ev.Keyless = ev.Tier != indexer.Device && ev.Group >= 0 && !ev.Placeholder && !f.hasExtra
 	return 0, true
 }

@@ -264,7 +264,7 @@ func referenceEvent(e any) verdict {
 			named = append(named, pair{names[i], e[i]})
 		}
 		if tag == "BlockStored" || tag == "BlockRemoved" {
-			group, kind := false, false
+			group, kind, kindAt := false, false, -2
 			for i := len(names); i < len(e); i++ {
 				if s, ok := e[i].(string); ok {
 					switch {
@@ -272,13 +272,15 @@ func referenceEvent(e any) verdict {
 						named = append(named, pair{"locality", s})
 					case !kind && i-len(names) <= 2:
 						named = append(named, pair{"kv_cache_spec_kind", s})
-						kind = true
+						kind, kindAt = true, i
 					}
 				} else if _, ok := e[i].([]any); ok && i == 9 && tag == "BlockStored" {
 					named = append(named, pair{"block_mm_infos", e[i]})
 				} else if _, _, ok := integer(e[i]); ok && !group && !kind && i-len(names) < 2 {
 					named = append(named, pair{"group_idx", e[i]})
 					group = true
+				} else if _, _, ok := integer(e[i]); ok && i == kindAt+1 && tag == "BlockStored" {
+					named = append(named, pair{"kv_cache_spec_sliding_window", e[i]})
 				}
 			}
 		}
@@ -292,9 +294,9 @@ func judge(named table) verdict {
 	ev := Event{Group: -1}
 	var typ, eventType, medium, objectKey, place string
 	var hashes, seq []uint64
-	var hasHashes, hasSeq, foreign, inside, bad bool
+	var hasHashes, hasSeq, hasExtra, foreign, inside, bad bool
 	var size uint64
-	var extra, infos []any
+	var extra, infos, lookahead []any
 	check := func(ok bool) bool { bad = bad || !ok; return ok }
 	text := func(v any, into *string) {
 		if s, ok := v.(string); check(ok) {
@@ -380,7 +382,14 @@ func judge(named table) verdict {
 				text(v, &ev.LoraName)
 			}
 		case "extra_keys":
+			hasExtra = true
 			perBlock(v, &extra)
+		case "lookahead_token_ids":
+			perBlock(v, &lookahead)
+		case "kv_cache_spec_sliding_window":
+			u, ok := natural(v, 1<<31)
+			check(ok)
+			ev.SlidingWindow = uint32(u)
 		case "block_mm_infos":
 			perBlock(v, &infos)
 		case "group_idx":
@@ -390,7 +399,7 @@ func judge(named table) verdict {
 		case "kv_cache_spec_kind":
 			var kind string
 			if text(v, &kind); kind != "" || !bad {
-				ev.SpecKind = SpecOther
+				ev.SpecKind, ev.Recurrent = SpecOther, kind == "mamba"
 				for i, k := range []string{"full_attention", "mla_attention", "sink_full_attention"} {
 					if k == kind {
 						ev.SpecKind = SpecFullAttention + SpecKind(i)
@@ -405,8 +414,8 @@ func judge(named table) verdict {
 				place = "?"
 			}
 		case "ownership":
-			_, ok := v.(string)
-			foreign = true
+			owner, ok := v.(string)
+			foreign, ev.Owned = owner != "kvcr", true
 			check(ok)
 		case "session_id":
 			text(v, &ev.Session)
@@ -434,7 +443,7 @@ func judge(named table) verdict {
 		return refuse(SkipUnknownTag)
 	case bad && typ != "AllBlocksCleared" || typ == "":
 		return refuse(SkipMalformed)
-	case foreign:
+	case foreign || ev.Owned && (tiers[strings.ToUpper(medium)] == indexer.Device || strings.HasSuffix(typ, "Cleared")):
 		return refuse(SkipForeign)
 	case place != "" && !strings.EqualFold(place, "local"):
 		return refuse(SkipNotLocal)
@@ -465,7 +474,7 @@ func judge(named table) verdict {
 		ev.Hashes = []uint64{h}
 	}
 	if typ == "BlockRemoved" {
-		return verdict{event: Event{Kind: Removed, Tier: tier, Hashes: ev.Hashes, Group: ev.Group, SpecKind: ev.SpecKind, Backend: ev.Backend}, use: true}
+		return verdict{event: Event{Kind: Removed, Tier: tier, Hashes: ev.Hashes, Group: ev.Group, SpecKind: ev.SpecKind, Owned: ev.Owned, Backend: ev.Backend}, use: true}
 	}
 	ev.Kind = Stored
 	units := len(ev.Tokens)
@@ -480,6 +489,8 @@ func judge(named table) verdict {
 	case units == 0 && size == 0:
 		ev.Placeholder = true
 	case empty || count():
+	case units == 0 && tier != indexer.Device:
+		ev.Placeholder = true
 	case ev.SpecKind == SpecOther:
 		ev.Tokens, ev.Bigram = nil, false
 	default:
@@ -488,6 +499,21 @@ func judge(named table) verdict {
 	ev.BlockSize = uint32(min(size, 1<<31))
 	if inside && !ev.HasParent {
 		ev.Placeholder, ev.Tokens, ev.Bigram, ev.BlockSize = true, nil, false, 0
+	}
+	ev.Keyless = tier != indexer.Device && ev.Group >= 0 && !ev.Placeholder && !hasExtra
+	if lookahead != nil && ev.Tokens != nil {
+		last, ok := lookahead[len(lookahead)-1].([]any)
+		if !ok || len(last) > 64 || len(lookahead) != len(ev.Hashes) || ev.Bigram {
+			return refuse(SkipMalformed)
+		}
+		for _, x := range last {
+			token, ok := natural(x, math.MaxUint32)
+			if !ok {
+				return refuse(SkipMalformed)
+			}
+			ev.Tokens = append(ev.Tokens, uint32(token))
+		}
+		ev.Lookahead = uint32(len(last))
 	}
 	for _, l := range []*[]any{&extra, &infos} {
 		if len(*l) != 0 && len(*l) != len(ev.Hashes) {
@@ -567,8 +593,8 @@ func memberOf(v any, name string) any {
 var tiers = map[string]indexer.Tier{
 	"": indexer.Device, "GPU": indexer.Device, "DEVICE": indexer.Device,
 	"CPU": indexer.Host, "CPU_PINNED": indexer.Host, "CPU_TIER1": indexer.Host,
-	"CPU_TIER2": indexer.Disk, "DISK": indexer.Disk, "NVME": indexer.Disk, "STORAGE": indexer.Disk,
-	"EXTERNAL": indexer.External, "NETWORK": indexer.External, "REMOTE": indexer.External, "SHARED": indexer.External,
+	"CPU_TIER2": indexer.Disk, "DISK": indexer.Disk, "NVME": indexer.Disk, "STORAGE": indexer.Disk, "FS": indexer.Disk,
+	"EXTERNAL": indexer.External, "NETWORK": indexer.External, "REMOTE": indexer.External, "SHARED": indexer.External, "OBJ": indexer.External,
 }
 
 func hashOf(v any) (uint64, bool) {

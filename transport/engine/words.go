@@ -27,9 +27,9 @@ func ParseMedium(name []byte) (tier indexer.Tier, ok bool) {
 		return indexer.Device, true
 	case "CPU", "CPU_PINNED", "CPU_TIER1":
 		return indexer.Host, true
-	case "CPU_TIER2", "DISK", "NVME", "STORAGE":
+	case "CPU_TIER2", "DISK", "NVME", "STORAGE", "FS":
 		return indexer.Disk, true
-	case "EXTERNAL", "NETWORK", "REMOTE", "SHARED":
+	case "EXTERNAL", "NETWORK", "REMOTE", "SHARED", "OBJ":
 		return indexer.External, true
 	}
 	return 0, false

@@ -91,6 +91,9 @@ func (t *Translator) Inherit(parts []Inherited) (blocks, loose int, err error) {
 			return 0, 0, fmt.Errorf("partition %d: %w", p.Partition, err)
 		}
 	}
+	if err := t.checkInherited(parts); err != nil {
+		return 0, 0, fmt.Errorf("%w: %w", ErrInherit, err)
+	}
 	t.heir = h
 	t.stats.Inherited = uint64(t.blocks.len())
 	return t.blocks.len(), len(t.loose), nil
@@ -139,12 +142,18 @@ func (t *Translator) inheritPart(p *Inherited) error {
 
 // inheritRun maps the names of one run.
 func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
+	if of[0].Anchor == indexer.LedgerAnchor {
+		return t.inheritRecords(part, of)
+	}
 	mark := of[0].Mark
 	first := indexer.NewPath(of[0].Path, of[0].Locals)
 	if first == nil || t.cfg.Partition(first.First()) != t.parts.list[part].id {
 		return errors.New("lies in another partition")
 	}
 	ns := t.spaces.hold(t.spaces.internKey(spaceKey{mark.Note[0], mark.Note[1]}))
+	if mark.Note[1] != t.spaces.note(0)[1] {
+		t.keyed.all |= keyedBySalt // a dump does not have the tokens of salted roots
+	}
 	b := inheritance{
 		run: t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: ns, extent: indexer.MaxRunLength}),
 		tag: mark.Tag, known: mark.Set,
@@ -167,6 +176,9 @@ func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 		end = int(st.Start) + n
 		if !t.inheritNames(&b, st) {
 			return errors.New("an engine hash has two names")
+		}
+		if st.Anchor == indexer.HybridAnchor {
+			t.inheritHybrid().link(st.Parent.Root, st.Parent.Engine, st.Engines)
 		}
 	}
 	return nil
@@ -230,6 +242,15 @@ func (t *Translator) settledBlock(id uint32) bool {
 	return t.settled(t.parts.list[t.runs.at(t.blocks.run(id)).part].id)
 }
 
+// settledHash says whether a hash is mapped in a partition that has the batch already.
+func (t *Translator) settledHash(h uint64) bool {
+	if t.heir == nil {
+		return false
+	}
+	id := t.blocks.find(h)
+	return id != 0 && t.settledBlock(id)
+}
+
 // settledStore says whether a store is of a partition that has it already.
 func (t *Translator) settledStore(s *Store, at place, ids []uint32) bool {
 	switch at.kind {
@@ -290,6 +311,7 @@ func (t *Translator) unsettled(engines []uint64) []uint64 {
 // clearUnsettled clears the partitions that do not have the clear yet, and the pool. It
 // returns the number of claims.
 func (t *Translator) clearUnsettled(tier indexer.Tier) (n int) {
+	t.voidLedger(tier, false)
 	for p := range t.parts.list {
 		if rec := &t.parts.list[p]; rec.runs > 0 && !t.settled(rec.id) {
 			t.builder(uint32(p)).Clear(tier)
@@ -317,7 +339,7 @@ func (t *Translator) clearUnsettled(tier indexer.Tier) (n int) {
 		}
 	})
 	t.pool.clear(tier)
-	t.copies.clear(tier)
+	t.clearCopies(tier)
 	m.fit()
 	return n
 }

@@ -46,6 +46,8 @@ func (t *Translator) letLooseGo(s *Store, ids []uint32) (were []looseBlock) {
 // dropLoose drops one block in all its tiers.
 func (t *Translator) dropLoose(h uint64, id uint32) {
 	delete(t.loose, h)
+	t.copies.forget(h)
+	t.hybrid.touch(h)
 	m := &t.blocks
 	run, pos, bit := m.run(id), m.pos(id), uint32(1)<<(id&3)
 	rec := t.runs.at(run)

@@ -300,7 +300,12 @@ func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	ns := t.runs.at(t.blocks.run(id)).ns
 	o, _ := t.pool.get(h)
 	if g := o.group; !t.spaces.agrees(ns, g.lora, g.salt) {
-		t.taintHash(h)
+		if t.cfg.TrustDevice && !o.tiers.Has(indexer.Device) {
+			t.pool.remove(h)
+			t.copies.forget(h)
+		} else {
+			t.taintHash(h)
+		}
 		out.Uncredited++
 		return
 	}
@@ -323,6 +328,7 @@ func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	t.storeStretch(place{kind: atBlock, id: id, ns: ns}, tier, sc.engines, blockhash.Content{Locals: sc.locals}, 0, false)
 	out.Attached += len(sc.engines)
 	for i, e := range sc.engines {
+		t.copies.mapped(e)
 		if m := sc.masks[i] &^ tier.Mask(); m != 0 {
 			t.claimRest(t.blocks.find(e), e, m, out)
 		}

@@ -18,7 +18,7 @@ const fewOf = 16
 func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	t.mustBeOpen()
 	var out Outcome
-	if tier >= indexer.NumTiers {
+	if tier >= indexer.NumTiers || t.isCheckpoint(tier) {
 		out.Unknown = len(engines)
 		t.count(&out)
 		return out
@@ -27,6 +27,11 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 		all := len(engines)
 		engines = t.unsettled(engines)
 		out.Settled = all - len(engines)
+	}
+	if t.hybrid != nil {
+		for _, h := range engines {
+			t.hybrid.touch(h)
+		}
 	}
 	for left := engines; len(left) > 0; {
 		n := min(len(left), removeBatch)
@@ -51,7 +56,13 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 		return
 	}
 	probes := t.scratch.probes(len(engines))
-	if tier == indexer.Device && m.lower == nil && !t.copies.on {
+	if tier == indexer.Device && m.lower == nil {
+		if len(t.copies.extra[tier]) > 0 {
+			if engines = t.takeCopies(engines, out); len(engines) == 0 {
+				return
+			}
+			probes = probes[:len(engines)]
+		}
 		m.take(engines, probes)
 		t.dropTaken(engines, probes, out)
 		return
@@ -192,6 +203,7 @@ func (t *Translator) Clear(tier indexer.Tier) Outcome {
 	t.mustBeOpen()
 	var out Outcome
 	switch {
+	case t.isCheckpoint(tier):
 	case t.heir != nil && (tier == indexer.AllTiers || tier < indexer.NumTiers):
 		out.Dropped = t.clearUnsettled(tier)
 	case tier == indexer.AllTiers:
@@ -199,6 +211,7 @@ func (t *Translator) Clear(tier indexer.Tier) Outcome {
 	case tier < indexer.NumTiers:
 		out.Dropped = t.clearTier(tier)
 	}
+	t.clearGroups(tier, out.Dropped > 0)
 	if out.Dropped > 0 {
 		t.sweepLoose()
 	}
@@ -211,9 +224,12 @@ func (t *Translator) clearAll() int {
 	if t.blocks.len() == 0 && t.pool.len() == 0 {
 		return 0
 	}
+	t.voidLedger(indexer.AllTiers, true)
 	n := t.sendClear(indexer.AllTiers)
 	for tier := range t.stats.Held {
-		n += int(t.stats.Held[tier])
+		if !t.isCheckpoint(indexer.Tier(tier)) {
+			n += int(t.stats.Held[tier])
+		}
 		t.stats.Held[tier] = 0
 	}
 	t.blocks.reset()
@@ -222,7 +238,8 @@ func (t *Translator) clearAll() int {
 		t.runs.retire(&t.parts, run)
 	})
 	t.pool.clear(indexer.AllTiers)
-	t.copies.clear(indexer.AllTiers)
+	t.clearCopies(indexer.AllTiers)
+	t.clearGroups(indexer.AllTiers, true)
 	return n
 }
 
@@ -237,6 +254,7 @@ func (t *Translator) clearTier(tier indexer.Tier) int {
 		// that is much more than goes.
 		few := n < t.blocks.len()/fewOf
 		if !few {
+			t.voidLedger(tier, true)
 			t.sendClear(tier)
 		}
 		t.blocks.eachHeld(tier, n, func(u, set uint32) {
@@ -255,7 +273,7 @@ func (t *Translator) clearTier(tier indexer.Tier) int {
 		t.blocks.fit()
 	}
 	t.pool.clear(tier)
-	t.copies.clear(tier)
+	t.clearCopies(tier)
 	return n
 }
 

@@ -94,7 +94,9 @@ func (t *Translator) shedUnit(u, run uint32, rec *runRecord) int {
 	base := unitPos(unit[0])
 	live := m.liveBits(u)
 	for l := live; l != 0; l &= l - 1 {
-		t.copies.forget(unit[1+bits.TrailingZeros32(l)])
+		h := unit[1+bits.TrailingZeros32(l)]
+		t.copies.forget(h)
+		t.hybrid.forget(h, indexer.AllTiers.Mask())
 	}
 	for tier := range indexer.Tier(indexer.NumTiers) {
 		set := m.tierBits(u, tier)

@@ -30,6 +30,7 @@ func (t *Translator) Store(s Store) Outcome {
 	t.mustBeOpen()
 	var out Outcome
 	n := len(s.Engines)
+	t.copies.on = s.Count == CountAlways || s.Count == CountDefault && t.cfg.CountCopies
 	switch {
 	case t.refused:
 		out.Uncredited = n
@@ -37,6 +38,8 @@ func (t *Translator) Store(s Store) Outcome {
 	case s.Tier >= indexer.NumTiers:
 		out.Err = fmt.Errorf("store of %d blocks: %w: tier %d", n, ErrRejected, s.Tier)
 	case n == 0:
+	case t.isCheckpoint(s.Tier):
+		out.Uncredited = n
 	case s.Placeholder:
 		t.placeholder(&s, &out)
 	case s.Content.Len() != n:
@@ -44,6 +47,7 @@ func (t *Translator) Store(s Store) Outcome {
 	default:
 		t.storeBlocks(&s, &out)
 	}
+	t.copies.on = false
 	t.count(&out)
 	return out
 }
@@ -62,6 +66,13 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	if at.kind == atRoot && at.ns != 0 {
 		t.spaces.hold(at.ns)
 		defer t.spaces.release(at.ns)
+	}
+	if t.cfg.TrustDevice && s.Tier != indexer.Device {
+		t.storeLower(s, at, out)
+		return
+	}
+	if t.cfg.TrustDevice && !s.HasParent {
+		t.keyed.add(s)
 	}
 	if why == "" && at.kind <= atBlock && t.plain() && n <= indexer.MaxRunLength/2 {
 		// Nearly always all hashes are new: one stretch, which only a hash that is
@@ -91,6 +102,15 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	}
 	if why == "" {
 		why = t.contradiction(s, at, ids)
+	}
+	if t.cfg.TrustDevice && (why != "" || s.Content.Multimodal != nil) {
+		were = append(were, t.yieldToDevice(s, ids)...)
+		if why != "" && t.yieldParent(s) {
+			at, _ = t.startPlace(s, 0)
+		}
+		if why != "" && (at.kind != atBlock || t.spaces.agrees(at.ns, s.Lora, s.Salt)) {
+			why = t.contradiction(s, at, ids)
+		}
 	}
 	if why != "" {
 		for _, h := range s.Engines {
@@ -209,6 +229,7 @@ func (t *Translator) apply(s *Store, at place, ids []uint32, out *Outcome) {
 func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome) {
 	rec := t.runs.at(t.blocks.run(id))
 	rec.touch()
+	t.hybrid.touch(h)
 	if t.blocks.tiers(id).Has(tier) {
 		t.copies.add(h, tier)
 		out.Trimmed++
@@ -245,6 +266,9 @@ func (t *Translator) storeStretch(at place, tier indexer.Tier, engines []uint64,
 		if !ok {
 			return at, false
 		}
+		if t.hybrid != nil {
+			t.placeHybrid(at, column, &parent)
+		}
 		locals, copied := t.builder(uint32(rec.part)).Store(tier, rec.name(), uint32(start), parent, m)
 		appendLocals(locals[:0], c, first+done, first+done+m, seed)
 		copy(copied, column)
@@ -269,6 +293,7 @@ func (t *Translator) adoptPooled(s *Store, i, j int, out *Outcome) {
 			t.pool.remove(h)
 			out.Stored--
 			out.Attached++
+			t.copies.mapped(h)
 			t.claimRest(t.blocks.find(h), h, o.tiers, out)
 			if o.tiers.Has(s.Tier) {
 				t.copies.add(h, s.Tier)

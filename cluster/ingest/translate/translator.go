@@ -25,6 +25,8 @@ type Translator struct {
 	pending [indexer.NumTiers]pendingRange
 	taint   map[uint64]struct{}
 	copies  copyCounts
+	ledger  *ledger // nil without Config.PersistCounts
+	hybrid  *hybrid // nil for full-attention models
 	stats   Stats
 
 	runs   runTable
@@ -38,6 +40,7 @@ type Translator struct {
 	cfg   Config
 	heir  *heir // until every partition has been caught up with
 	loose map[uint64]struct{}
+	keyed keyedRoots
 }
 
 var _ Interface = (*Translator)(nil)
@@ -68,7 +71,10 @@ func New(cfg Config) *Translator {
 	t.spaces.init(cfg.Lora, cfg.Salt)
 	t.pool = orphanPool{max: cfg.MaxOrphanBlocks, room: cfg.OrphanRoom}
 	t.pool.init()
-	t.copies.on = cfg.CountCopies
+	if cfg.PersistCounts {
+		t.ledger = newLedger()
+		t.copies.ledger = t.ledger
+	}
 	return t
 }
 
@@ -96,6 +102,12 @@ func (t *Translator) Begin(sequence uint64) {
 // that they are free.
 func (t *Translator) End(emit func(indexer.Frame) error) error {
 	t.mustBeOpen()
+	if t.hybrid != nil {
+		t.refreshCheckpoints()
+	}
+	if t.ledger != nil && len(t.ledger.dirty) > 0 {
+		t.writeLedger()
+	}
 	t.open = false
 	var errs []error
 	for _, p := range t.parts.active {
@@ -141,7 +153,11 @@ func (t *Translator) Stats() Stats {
 	s.Tainted = uint64(len(t.taint))
 	s.Loose = uint64(len(t.loose))
 	s.Refused = t.refused
-	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + 16*uint64(len(t.taint)+t.copies.len())
+	if t.hybrid != nil {
+		s.Held[indexer.DeviceCheckpoint], s.Held[indexer.HostCheckpoint] = 0, 0
+	}
+	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)) +
+		t.ledger.bytes() + t.hybrid.bytes()
 	return s
 }
 

@@ -21,6 +21,12 @@ type Config struct {
 	// CountCopies: count stores of one hash and end the claim with the last removal,
 	// instead of one claim per hash (the default, set semantics).
 	CountCopies bool
+	// PersistCounts stores copy counts and cache groups in the index, below
+	// indexer.LedgerAnchor, so that an heir has them.
+	PersistCounts bool
+	// TrustDevice lets device stores decide where a hash is when lower-tier stores disagree.
+	// Otherwise any disagreement taints the hashes (rule N2).
+	TrustDevice bool
 	// MaxOrphanBlocks bounds the pool of blocks whose parent is not known; 0 = 65,536.
 	MaxOrphanBlocks int
 	// OrphanRoom bounds the memory of that pool, and may be shared; nil = 64 MiB for this
@@ -54,6 +60,10 @@ type Store struct {
 	// Placeholder: hashes only. It claims a further tier of hashes that are mapped
 	// already; others are counted and dropped.
 	Placeholder bool
+	Count       Counting
+	// Keyless: the sender of this lower-tier store leaves out salts and may leave out LoRA
+	// names. It has an effect only with Config.TrustDevice.
+	Keyless bool
 }
 
 // Outcome says what became of one event, block by block.

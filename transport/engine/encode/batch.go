@@ -31,6 +31,9 @@ type Event struct {
 	BlockSize uint32
 	Bigram    bool // write tokens as pairs; see Format.Bigrams
 
+	// Lookahead has the tokens after each block that its hash covers; vLLM maps only.
+	Lookahead [][]uint32
+
 	LoraID   int64 // 0 = nil
 	LoraName string
 	Salt     string // SGLang's cache_salt, Mooncake's additional_salt

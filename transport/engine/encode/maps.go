@@ -89,6 +89,13 @@ func appendMapEvent(b []byte, s *spec, ev *Event) []byte {
 		if s.session {
 			p.optional("session_id", ev.Session)
 		}
+		if ev.Lookahead != nil {
+			p.key("lookahead_token_ids")
+			p.b = appendArray(p.b, len(ev.Lookahead))
+			for _, tokens := range ev.Lookahead {
+				p.b = appendTokens(p.b, &Event{Tokens: tokens})
+			}
+		}
 	case engine.Removed:
 		p.key("block_hashes")
 		p.b = appendHashes(p.b, s, ev)

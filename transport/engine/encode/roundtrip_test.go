@@ -103,7 +103,7 @@ func drawEvent(t *rapid.T, f Format) Event {
 		ev.Group = rapid.Int64Range(0, 300).Draw(t, "group index")
 	}
 	ev.Locality = rapid.SampledFrom([]string{"", "LOCAL", "LOCAL", "REMOTE"}).Draw(t, "locality")
-	ev.Ownership = rapid.SampledFrom([]string{"", "", "", "kvcr"}).Draw(t, "owner")
+	ev.Ownership = rapid.SampledFrom([]string{"", "", "", "kvcr", "other"}).Draw(t, "owner")
 	ev.Backend = word("backend")
 	if ev.Kind == engine.Removed {
 		return ev
@@ -178,7 +178,7 @@ func expectSkip(f Format, ev *Event) (engine.SkipReason, bool) {
 	if ev.Kind == engine.Cleared {
 		return 0, false
 	}
-	if s.ownership && ev.Ownership != "" {
+	if s.ownership && ev.Ownership != "" && (ev.Ownership != "kvcr" || expect(f, ev).Tier == indexer.Device) {
 		return engine.SkipForeign, true
 	}
 	if s.locality && ev.Locality == "REMOTE" {
@@ -212,6 +212,9 @@ func expect(f Format, ev *Event) engine.Event {
 	if inMap || slots >= 9 {
 		want.Group = ev.Group
 	}
+	if s.ownership {
+		want.Owned = ev.Ownership != ""
+	}
 	if s.mooncake {
 		want.Backend = ev.Backend
 	}
@@ -238,7 +241,9 @@ func expect(f Format, ev *Event) engine.Event {
 	if inMap || slots >= 11 {
 		want.SpecKind = map[string]engine.SpecKind{"full_attention": engine.SpecFullAttention, "mla_attention": engine.SpecMLAAttention,
 			"sink_full_attention": engine.SpecSinkFullAttention, "mamba": engine.SpecOther}[ev.SpecKind]
+		want.Recurrent, want.SlidingWindow = ev.SpecKind == "mamba", ev.SlidingWindow
 	}
+	want.Keyless = want.Tier != indexer.Device && want.Group >= 0 && !want.Placeholder && ev.ExtraKeys == nil
 	if inMap || slots >= 8 {
 		for block, keys := range ev.ExtraKeys {
 			for i, k := range keys {

@@ -1,0 +1,114 @@
+package ingest
+
+import (
+	"math/bits"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport/engine"
+)
+
+// maxChunk bounds the blocks of an offload chunk.
+const maxChunk = 1 << 14
+
+// chunkBlocks returns how many blocks each hash of a store covers if it has chunks larger
+// than the registered blocks, as LMCache's do, and otherwise 0.
+func chunkBlocks(ev *engine.Event, blockSize uint32) int {
+	n := ev.BlockSize / blockSize
+	if ev.Tier == indexer.Device || ev.Placeholder || len(ev.Tokens) == 0 || n < 2 || n > maxChunk || ev.BlockSize%blockSize != 0 {
+		return 0
+	}
+	return int(n)
+}
+
+// chunkName names a block of a chunk by its distance from the chunk's end. A chunk hash may
+// equal the engine's hash of the last block, so even that block gets another name.
+func chunkName(chunk uint64, fromEnd int) uint64 {
+	return (bits.RotateLeft64(chunk, 29) + uint64(fromEnd) + 1) * 0xd6e8feb86659fd93
+}
+
+// splitChunks turns a store of chunks into one of blocks.
+func (sl *slot) splitChunks(st *translate.Store, blocks int) {
+	sc := &sl.src.loop.scratch
+	sc.names = sc.names[:0]
+	for _, chunk := range st.Engines {
+		for i := blocks - 1; i >= 0; i-- {
+			sc.names = append(sc.names, chunkName(chunk, i))
+		}
+	}
+	st.Engines, st.Parent, st.Keyless = sc.names, chunkName(st.Parent, 0), true
+}
+
+// withChunks returns the hashes of a lower-tier removal with each chunk replaced by its blocks.
+func (sl *slot) withChunks(hashes []uint64) []uint64 {
+	sc := &sl.src.loop.scratch
+	sc.names = sc.names[:0]
+	var seen map[uint64]bool // a repeated chunk must not multiply the work
+	for _, h := range hashes {
+		n := 0
+		for ; n < maxChunk && !seen[h] && sl.tr.Lookup(chunkName(h, n)) != translate.HashUnknown; n++ {
+			sc.names = append(sc.names, chunkName(h, n))
+		}
+		if n == 0 {
+			sc.names = append(sc.names, h)
+			continue
+		}
+		if seen == nil {
+			seen = map[uint64]bool{}
+		}
+		seen[h] = true
+	}
+	return sc.names
+}
+
+// findOffloads notes the hashes that a batch stores in a lower tier after a device removal.
+// Connectors report last, and often without what is needed to place a block again.
+func (sl *slot) findOffloads(events []engine.Event) (offloads map[uint64]indexer.TierMask) {
+	removed := false
+	for i := range events {
+		ev := &events[i]
+		removed = removed || ev.Kind == engine.Removed && ev.Tier == indexer.Device
+		if !removed || ev.Kind != engine.Stored || ev.Tier == indexer.Device || !ev.Placeholder && !ev.Keyless ||
+			!sl.groups.remove(ev) || sl.stateGroup(ev) || chunkBlocks(ev, sl.src.spec.Group.BlockSize) > 0 {
+			continue
+		}
+		if offloads == nil {
+			offloads = map[uint64]indexer.TierMask{}
+		}
+		for _, h := range ev.Hashes {
+			offloads[h] |= ev.Tier.Mask()
+		}
+	}
+	return offloads
+}
+
+// claimOffloads claims the lower tiers of blocks before the device removes them. It marks
+// them in early, so that their stores are not counted as further copies.
+func (sl *slot) claimOffloads(hashes []uint64, b *batchState) {
+	for i, h := range hashes {
+		tiers := b.offloads[h]
+		if tiers == 0 || sl.tr.Lookup(h) == translate.HashUnknown {
+			continue
+		}
+		for tier := indexer.Host; tier < indexer.NumTiers; tier++ {
+			if tiers.Has(tier) {
+				out := sl.tr.Store(translate.Store{Tier: tier, Engines: hashes[i : i+1], Placeholder: true, Count: translate.CountNever})
+				sl.n.Claimed += uint64(out.Claimed)
+			}
+		}
+		if b.early == nil {
+			b.early = map[uint64]bool{}
+		}
+		b.early[h] = true
+	}
+}
+
+// learn reports traits that the catalog lacks, once for each slot.
+func (sl *slot) learn(t catalog.Traits) {
+	known := sl.groups.traits.Merge(sl.src.spec.Group.Traits)
+	if tell := sl.src.loop.m.deps.Traits; tell != nil && known.Merge(t) != known {
+		sl.groups.traits = known.Merge(t)
+		tell(sl.src.group(), t)
+	}
+}

@@ -1,0 +1,47 @@
+package ingest
+
+import (
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport/engine"
+)
+
+// vLLM announces and removes every physical copy of a block, so its stores are counted. A
+// request with kv_cache_report_mode=full also announces the blocks that it reuses, in the
+// same form but without a removal of their own. Such a report is a store from the root in
+// each cache group. It lists every position, also those that a window group does not hold.
+// A store mistaken for a report lowers a score; the opposite mistake raises one.
+
+func deviceStore(ev *engine.Event) bool {
+	return ev.Kind == engine.Stored && ev.Tier == indexer.Device
+}
+
+// rootStores takes the root stores that begin events, one for each cache group. It returns
+// their number and whether they may be a report.
+func (sl *slot) rootStores(events []engine.Event) (n int, report bool) {
+	var hashes []uint64
+	dense := true
+	for ; n < len(events); n++ {
+		ev := &events[n]
+		if !deviceStore(ev) || ev.HasParent || n > 0 && ev.Group <= events[n-1].Group {
+			break
+		}
+		if ev.BlockSize == sl.src.spec.Group.BlockSize {
+			hashes = ev.Hashes
+			dense = dense && len(ev.Tokens) > 0
+		}
+	}
+	t, ok := sl.tr.(fullTranslator)
+	if !ok || !dense || len(hashes) == 0 {
+		return n, false
+	}
+	if t.Inheriting() || t.Holds(indexer.Device, hashes) {
+		return n, true
+	}
+	// A report can name blocks that were missed here. The request's new blocks follow it.
+	for i := n; i < len(events); i++ {
+		if ev := &events[i]; deviceStore(ev) {
+			return n, ev.HasParent && ev.Parent == hashes[len(hashes)-1]
+		}
+	}
+	return n, false
+}

@@ -1,0 +1,392 @@
+package translate
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// Group is a sliding-window or Mamba cache group.
+type Group struct {
+	ID uint16
+	// Window is the number of consecutive blocks that the group must hold before a position
+	// from which the engine resumes: 1 for Mamba.
+	Window uint32
+}
+
+const (
+	// MaxGroups bounds the sliding-window and Mamba groups of one slot.
+	MaxGroups = 64
+	// maxUnplaced bounds the hashes that such groups hold and that are not mapped.
+	maxUnplaced = 1 << 18
+	// nodeBytes and stateBytes estimate the memory of a node and of its state in one group.
+	nodeBytes, stateBytes = 128, 16
+)
+
+// hybrid tracks which blocks the sliding-window and Mamba groups hold, and derives the
+// checkpoints that queries read (indexer.HybridAnchor). The groups share the hashes of the
+// full-attention group, whose stores give them their places.
+type hybrid struct {
+	groups []Group
+	// pathOnly: there is no full-attention group. The device tier then holds a block only
+	// as long as it leads to one that some group holds.
+	pathOnly bool
+	nodes    map[uint64]*node // every hash that is mapped, held by a group or has children
+	held     [2]int           // states with a count, on the device and the host
+	dirty    []*node
+}
+
+type node struct {
+	hash                      uint64
+	parent, child, prev, next *node
+	groups                    [][2]state // by group, on the device and the host; may be short
+	depth                     uint32     // orders the refresh; 0 = the node has no place
+	dirty                     bool
+}
+
+type state struct {
+	count uint8
+	// streak is the number of consecutive held blocks that end here, at most the window. A
+	// streak that reaches back to the root counts as a whole window.
+	streak uint32
+}
+
+var checkpointOf = [2]indexer.Tier{indexer.DeviceCheckpoint, indexer.HostCheckpoint}
+
+func (y *hybrid) bytes() uint64 {
+	if y == nil {
+		return 0
+	}
+	return uint64(len(y.nodes) * (nodeBytes + stateBytes*len(y.groups)))
+}
+
+func (y *hybrid) node(h uint64) *node {
+	n := y.nodes[h]
+	if n == nil {
+		n = &node{hash: h}
+		y.nodes[h] = n
+	}
+	return n
+}
+
+func (n *node) state(group int, tier indexer.Tier) state {
+	if group >= len(n.groups) {
+		return state{}
+	}
+	return n.groups[group][tier]
+}
+
+func (y *hybrid) setCount(n *node, group int, tier indexer.Tier, count uint8) {
+	if missing := group + 1 - len(n.groups); missing > 0 {
+		n.groups = append(n.groups, make([][2]state, missing)...)
+	}
+	s := &n.groups[group][tier]
+	y.held[tier] += int(min(count, 1)) - int(min(s.count, 1))
+	s.count = count
+	y.mark(n)
+}
+
+func (n *node) heldIn(tier indexer.Tier) bool {
+	return slices.ContainsFunc(n.groups, func(s [2]state) bool { return s[tier].count > 0 })
+}
+
+func (y *hybrid) mark(n *node) {
+	if !n.dirty {
+		n.dirty = true
+		y.dirty = append(y.dirty, n)
+	}
+}
+
+// touch notes that the tiers of a block have changed.
+func (y *hybrid) touch(h uint64) {
+	if y != nil && y.nodes[h] != nil {
+		y.mark(y.nodes[h])
+	}
+}
+
+// link places a chain of hashes at the root or below a parent.
+func (y *hybrid) link(root bool, parent uint64, engines []uint64) {
+	var above *node
+	if !root {
+		above = y.node(parent)
+	}
+	for _, h := range engines {
+		n := y.node(h)
+		y.unlink(n)
+		n.parent, n.depth = above, 1
+		if above != nil {
+			n.depth += above.depth
+			if n.next = above.child; n.next != nil {
+				n.next.prev = n
+			}
+			above.child = n
+		}
+		y.mark(n)
+		above = n
+	}
+}
+
+func (y *hybrid) unlink(n *node) {
+	if n.prev != nil {
+		n.prev.next = n.next
+	} else if n.parent != nil {
+		n.parent.child = n.next
+	}
+	if n.next != nil {
+		n.next.prev = n.prev
+	}
+	if n.parent != nil && n.parent.child == nil {
+		y.mark(n.parent)
+	}
+	n.parent, n.prev, n.next, n.depth = nil, nil, nil, 0
+}
+
+// forget empties one tier, or all, of a hash in every group.
+func (y *hybrid) forget(h uint64, tiers indexer.TierMask) {
+	if y == nil || y.nodes[h] == nil {
+		return
+	}
+	n := y.nodes[h]
+	for g := range n.groups {
+		for tier := range indexer.Tier(2) {
+			if tiers.Has(tier) {
+				y.setCount(n, g, tier, 0)
+			}
+		}
+	}
+	y.mark(n)
+}
+
+// markAll visits the nodes in a fixed order, so that frames do not depend on map order.
+func (y *hybrid) markAll() {
+	from := len(y.dirty)
+	for _, n := range y.nodes {
+		y.mark(n)
+	}
+	slices.SortFunc(y.dirty[from:], func(a, b *node) int { return cmp.Compare(a.hash, b.hash) })
+}
+
+// group returns the index of a group, or -1.
+func (y *hybrid) group(id uint16) int {
+	if y == nil {
+		return -1
+	}
+	return slices.IndexFunc(y.groups, func(g Group) bool { return g.ID == id })
+}
+
+// Hybrid reports whether the slot has sliding-window or Mamba groups, and whether it has no
+// full-attention group beside them.
+func (t *Translator) Hybrid() (hybrid, pathOnly bool) {
+	return t.hybrid != nil, t.hybrid != nil && t.hybrid.pathOnly
+}
+
+// Group returns a group that was added.
+func (t *Translator) Group(id uint16) (Group, bool) {
+	if i := t.hybrid.group(id); i >= 0 {
+		return t.hybrid.groups[i], true
+	}
+	return Group{}, false
+}
+
+// SetHybrid makes the slot hybrid, within a batch. With pathOnly it has no full-attention
+// group, and device stores only place blocks. A change of mode drops everything, because the
+// blocks belong below another root. The disk and external tiers are ignored from then on.
+func (t *Translator) SetHybrid(pathOnly bool) {
+	t.mustBeOpen()
+	if t.hybrid != nil && t.hybrid.pathOnly == pathOnly {
+		return
+	}
+	t.stats.Dropped += uint64(t.clearAll())
+	t.hybrid = &hybrid{pathOnly: pathOnly, nodes: map[uint64]*node{}}
+}
+
+// AddGroup adds a group to a hybrid slot. From then on a checkpoint needs that group too. It
+// reports false if the window is 0 or differs from before, or if there are MaxGroups.
+func (t *Translator) AddGroup(g Group) bool {
+	y := t.hybrid
+	if i := y.group(g.ID); i >= 0 {
+		return y.groups[i] == g
+	}
+	if y == nil || g.Window == 0 || len(y.groups) == MaxGroups {
+		return false
+	}
+	y.groups = append(y.groups, g)
+	y.markAll()
+	return true
+}
+
+// StoreGroup translates a store of a group that was added.
+func (t *Translator) StoreGroup(id uint16, tier indexer.Tier, engines []uint64, count Counting) Outcome {
+	return t.changeGroup(id, tier, engines, func(n uint8) uint8 {
+		if n == 0 || count == CountAlways && n < maxCopies {
+			n++
+		}
+		return n
+	})
+}
+
+// RemoveGroup translates a removal of a group that was added.
+func (t *Translator) RemoveGroup(id uint16, tier indexer.Tier, engines []uint64) Outcome {
+	return t.changeGroup(id, tier, engines, func(n uint8) uint8 { return max(n, 1) - 1 })
+}
+
+func (t *Translator) changeGroup(id uint16, tier indexer.Tier, engines []uint64, change func(uint8) uint8) (out Outcome) {
+	t.mustBeOpen()
+	y := t.hybrid
+	g := y.group(id)
+	if g < 0 || tier > indexer.Host || t.refused {
+		return out
+	}
+	for _, h := range engines {
+		n := y.nodes[h]
+		switch {
+		case t.settledHash(h):
+			out.Settled++
+		case n != nil:
+			y.setCount(n, g, tier, change(n.state(g, tier).count))
+		case change(0) == 0:
+		case len(y.nodes)-t.blocks.len() < maxUnplaced:
+			y.setCount(y.node(h), g, tier, change(0))
+		default:
+			out.Uncredited++
+		}
+	}
+	t.count(&out)
+	return out
+}
+
+// clearGroups applies a clear to the groups. dropped says that it has taken blocks.
+func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
+	y, mask := t.hybrid, tier.Mask()
+	if y == nil || !dropped && !(mask.Has(indexer.Device) && y.held[indexer.Device] > 0) && !(mask.Has(indexer.Host) && y.held[indexer.Host] > 0) {
+		return
+	}
+	y.markAll()
+	for h := range y.nodes {
+		if !t.settledHash(h) {
+			y.forget(h, mask)
+		}
+	}
+}
+
+// refreshCheckpoints recomputes the nodes that changed in this batch and what depends on them.
+func (t *Translator) refreshCheckpoints() {
+	y := t.hybrid
+	// Parents first, so that most nodes are computed once. The list grows during the loop.
+	slices.SortStableFunc(y.dirty, func(a, b *node) int { return cmp.Compare(a.depth, b.depth) })
+	for _, n := range y.dirty {
+		t.ledger.touch(n.hash)
+	}
+	slices.Reverse(y.dirty)
+	for len(y.dirty) > 0 {
+		last := len(y.dirty) - 1
+		n := y.dirty[last]
+		y.dirty[last], y.dirty, n.dirty = nil, y.dirty[:last], false
+		t.refresh(n)
+	}
+	y.dirty = reuse(y.dirty)
+	t.flushRanges()
+}
+
+func (t *Translator) refresh(n *node) {
+	y := t.hybrid
+	if y.pathOnly && n.child == nil && !n.heldIn(indexer.Device) {
+		t.setTier(n.hash, indexer.Device, false)
+		t.pool.remove(n.hash)
+	}
+	var tiers indexer.TierMask
+	if id := t.blocks.find(n.hash); id != 0 {
+		tiers = t.blocks.tiers(id)
+	}
+	if !tiers.Has(indexer.Device) && !tiers.Has(indexer.Host) {
+		y.unlink(n)
+		t.ledger.touch(n.hash)
+	}
+	changed := false
+	for tier := range indexer.Tier(2) {
+		complete := tiers.Has(tier) && len(y.groups) > 0
+		for g, group := range y.groups {
+			s, streak := n.state(g, tier), uint32(0)
+			switch {
+			case s.count == 0 || n.depth == 0:
+			case n.parent == nil:
+				streak = group.Window
+			default:
+				streak = min(group.Window-1, n.parent.state(g, tier).streak) + 1
+			}
+			if streak != s.streak {
+				n.groups[g][tier].streak, changed = streak, true
+			}
+			complete = complete && streak == group.Window
+		}
+		if complete != tiers.Has(checkpointOf[tier]) {
+			t.setTier(n.hash, checkpointOf[tier], complete)
+		}
+	}
+	for c := n.child; changed && c != nil; c = c.next {
+		y.mark(c)
+	}
+	if n.depth == 0 && n.child == nil && !n.heldIn(indexer.Device) && !n.heldIn(indexer.Host) {
+		delete(y.nodes, n.hash)
+	}
+}
+
+// setTier claims or drops one tier of a hash, if it is mapped. flushRanges must follow.
+func (t *Translator) setTier(h uint64, tier indexer.Tier, held bool) {
+	m := &t.blocks
+	id := m.find(h)
+	if id == 0 || m.tiers(id).Has(tier) == held {
+		return
+	}
+	run := m.run(id)
+	rec := t.runs.at(run)
+	if held {
+		m.setTier(id, tier)
+		t.stats.Held[tier]++
+		t.addRange(indexer.OpClaim, tier, run, rec, m.pos(id), 1)
+		return
+	}
+	if m.tiers(id) == tier.Mask() {
+		delete(t.loose, h)
+		t.flushRanges() // an owner must see earlier claims while the name is alive
+	}
+	t.stats.Held[tier]--
+	t.addRange(indexer.OpDrop, tier, run, rec, m.pos(id), 1)
+	if _, freed := m.dropTiers(id>>2, 1<<(id&3), tier); freed {
+		t.releaseUnit(run, rec)
+	}
+}
+
+// inheritState restores the count of a group from a ledger record.
+func (t *Translator) inheritState(h uint64, c tally) bool {
+	y := t.inheritHybrid()
+	if c.tier > indexer.Host || len(y.groups) > 0 && y.pathOnly != c.pathOnly || !t.AddGroup(c.group) {
+		return false
+	}
+	y.pathOnly = c.pathOnly
+	y.setCount(y.node(h), y.group(c.group.ID), c.tier, c.count)
+	return true
+}
+
+func (t *Translator) inheritHybrid() *hybrid {
+	if t.hybrid == nil {
+		t.hybrid = &hybrid{nodes: map[uint64]*node{}}
+	}
+	return t.hybrid
+}
+
+// isCheckpoint reports whether the tier marks checkpoints, which no event may change.
+func (t *Translator) isCheckpoint(tier indexer.Tier) bool {
+	return t.hybrid != nil && slices.Contains(checkpointOf[:], tier)
+}
+
+// placeHybrid links hashes that were just mapped, and moves a new root below the anchor.
+func (t *Translator) placeHybrid(at place, engines []uint64, parent *indexer.Parent) {
+	if at.kind == atRoot {
+		parent.Anchor = indexer.HybridAnchor
+		t.hybrid.link(true, 0, engines)
+	} else {
+		t.hybrid.link(false, t.blocks.key(at.id), engines)
+	}
+}

@@ -1,0 +1,190 @@
+package translate
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/zeebo/xxh3"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/indexer/reference"
+)
+
+// hybridEngine counts copies by path, cache group and tier. Group 0 has full attention.
+type hybridEngine struct {
+	groups   []Group
+	pathOnly bool
+	copies   map[hybridCopy]int
+}
+
+type hybridCopy struct {
+	path  string
+	group uint16
+	tier  indexer.Tier
+}
+
+// hit searches from the end of the path, as vLLM does.
+func (e *hybridEngine) hit(path string, from int, tier indexer.Tier) int {
+	holds := func(group uint16, from, to int) bool {
+		for i := from; i < to; i++ {
+			if e.copies[hybridCopy{path[:i+1], group, tier}] == 0 {
+				return false
+			}
+		}
+		return true
+	}
+	for n := len(path); n > from; n-- {
+		if (e.pathOnly || holds(0, from, n)) &&
+			!slices.ContainsFunc(e.groups, func(g Group) bool { return !holds(g.ID, max(0, n-int(g.Window)), n) }) {
+			return n
+		}
+	}
+	return from
+}
+
+func pathColumns(path string) (engines, locals []uint64) {
+	for i := range path {
+		engines, locals = append(engines, xxh3.HashString(path[:i+1])), append(locals, uint64(path[i]))
+	}
+	return engines, locals
+}
+
+// Random stores, removals, clears and failovers of full-attention, hybrid and window-only
+// models. Scores are exact as long as blocks leave in the engines' order, and never too high
+// with holes and shedding. The index must accept every frame and end up empty.
+func TestCountsAndCheckpoints(t *testing.T) {
+	for seed := range uint64(90) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(seed, 1))
+			e := &hybridEngine{copies: map[hybridCopy]int{}, pathOnly: seed%3 == 2}
+			if seed%3 > 0 {
+				e.groups = []Group{{1, 1}, {2, 3}}
+			}
+			exact := seed%2 == 0
+			index := reference.New(reference.Config{OnFault: func(_ indexer.Header, err error) { t.Fatal(err) }})
+			writer, reader := index.NewWriter(), index.NewReader()
+			cfg := Config{PersistCounts: true, TrustDevice: true, Partition: func(first uint64) indexer.PartitionID { return indexer.PartitionID(first % 2) }}
+			tr := New(cfg)
+			randomPath := func(n int) (path string) {
+				for range n {
+					path += string("aab"[rng.IntN(3)])
+				}
+				return path
+			}
+			store := func(tier indexer.Tier) {
+				path := randomPath(1 + rng.IntN(6))
+				engines, locals := pathColumns(path)
+				s := Store{Tier: tier, Engines: engines, Content: blockhash.Content{Locals: locals}, Count: CountAlways}
+				tr.Store(s)
+				for i := range path {
+					e.copies[hybridCopy{path[:i+1], 0, tier}]++
+				}
+				for _, g := range e.groups {
+					from := rng.IntN(len(path))
+					tr.StoreGroup(g.ID, tier, engines[from:], CountAlways)
+					for i := from; i < len(path); i++ {
+						e.copies[hybridCopy{path[:i+1], g.ID, tier}]++
+					}
+				}
+			}
+			remove := func() {
+				all := slices.SortedFunc(maps.Keys(e.copies), func(a, b hybridCopy) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
+				for i := 0; i < 12 && len(all) > 0; i++ {
+					c := all[rng.IntN(len(all))]
+					needed := c.group == 0 && e.copies[c] == 1 && slices.ContainsFunc(all, func(o hybridCopy) bool {
+						return o != c && o.tier == c.tier && strings.HasPrefix(o.path, c.path)
+					})
+					if e.copies[c] == 0 || exact && needed || e.pathOnly && c.group == 0 {
+						continue
+					}
+					if e.copies[c]--; e.copies[c] == 0 {
+						delete(e.copies, c)
+					}
+					if h := []uint64{xxh3.HashString(c.path)}; c.group == 0 {
+						tr.Remove(c.tier, h)
+					} else {
+						tr.RemoveGroup(c.group, c.tier, h)
+					}
+				}
+			}
+			clearTier := func(tier indexer.Tier) {
+				tr.Clear(tier)
+				maps.DeleteFunc(e.copies, func(c hybridCopy, _ int) bool { return tier.Mask().Has(c.tier) })
+			}
+			const batches = 40
+			for seq := uint64(1); seq <= batches; seq++ {
+				tr.Begin(seq)
+				if e.groups != nil {
+					tr.SetHybrid(e.pathOnly)
+					for _, g := range e.groups {
+						tr.AddGroup(g)
+					}
+				}
+				for range 1 + rng.IntN(3) {
+					switch n := rng.IntN(40); {
+					case n < 10:
+						store(indexer.Device)
+					case n < 14 && !e.pathOnly:
+						store(indexer.Host)
+					case n == 14:
+						clearTier([]indexer.Tier{indexer.Device, indexer.Host, indexer.AllTiers}[rng.IntN(3)])
+					case n == 15 && !exact:
+						tr.Shed(0.3, nil)
+					default:
+						remove()
+					}
+				}
+				if seq == batches {
+					clearTier(indexer.Device)
+					clearTier(indexer.Host)
+				}
+				if err := tr.End(writer.Write); err != nil {
+					t.Fatal(err)
+				}
+				for range 8 {
+					path := randomPath(6)
+					_, locals := pathColumns(path)
+					q := indexer.Query{Partition: cfg.Partition(locals[0]), Locals: locals}
+					if e.groups != nil {
+						q.Anchor = indexer.HybridAnchor
+					}
+					states := reader.Explain(q, 0, nil)
+					for i := range states {
+						if e.groups == nil { // every block is a checkpoint
+							states[i].Tiers |= indexer.DeviceCheckpoint.Mask() | indexer.HostCheckpoint.Mask()
+						}
+					}
+					got, device := indexer.Resumable(states), e.hit(path, 0, indexer.Device)
+					host := e.hit(path, int(got.Device), indexer.Host)
+					if int(got.Device) > device || int(got.Length) > host || exact && (int(got.Device) < device || int(got.Length) < host) {
+						t.Fatalf("batch %d, %s: %+v, want device %d and host %d", seq, path, got, device, host)
+					}
+				}
+				if rng.IntN(5) > 0 {
+					continue
+				}
+				parts := []Inherited{{Partition: 0, Cursor: seq}, {Partition: 1, Cursor: seq}}
+				for i := range parts {
+					if err := index.Dump(t.Context(), 0, parts[i].Partition, 0, func(s indexer.Stretch) error {
+						parts[i].Stretches = append(parts[i].Stretches, s)
+						return nil
+					}); err != nil {
+						t.Fatal(err)
+					}
+				}
+				tr = New(cfg)
+				if _, _, err := tr.Inherit(parts); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if held, s := index.Stats().Held, tr.Stats(); held != [indexer.NumTiers]uint64{} || s.Runs > 0 || tr.hybrid.bytes()+tr.ledger.bytes() > 0 {
+				t.Errorf("left after the last clear: %v in the index, %d runs, %d bytes of nodes, %d of records", held, s.Runs, tr.hybrid.bytes(), tr.ledger.bytes())
+			}
+		})
+	}
+}

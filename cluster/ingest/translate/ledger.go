@@ -1,0 +1,249 @@
+package translate
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// ledger stores the counts that a dump of blocks does not show, so that they survive
+// failover, moves and snapshots. Each count is one record: a block below
+// indexer.LedgerAnchor, in the partition and the frame of the block that it describes.
+//
+//	engine hash   that of the described block
+//	local hash    engine hash * tagMul, XOR:
+//	              count (8) | tier (7) | path only (1) | cache group (16) | window (32)
+//
+// Window 0 marks the extra copies of the block itself. Counts of hashes that are not
+// mapped have no partition and are not recorded; losing them only lowers scores.
+type ledger struct {
+	records map[uint64][]record // by described hash
+	live    map[uint32]int      // records by run
+	dirty   []uint64            // hashes whose counts may have changed in this batch
+	fresh   []record            // scratch
+}
+
+type record struct {
+	hash, word uint64
+	run        uint32
+	pos, part  uint16
+}
+
+const (
+	// ledgerRun bounds a run of records, whose storage stays until its last record goes.
+	ledgerRun = 64
+	// recordBytes estimates the memory for the records of one hash.
+	recordBytes = 96
+)
+
+// tally is the content of a record.
+type tally struct {
+	count    uint8
+	tier     indexer.Tier
+	pathOnly bool
+	group    Group
+}
+
+func (c tally) word() uint64 {
+	w := uint64(c.count) | uint64(c.tier)<<8 | uint64(c.group.ID)<<16 | uint64(c.group.Window)<<32
+	if c.pathOnly {
+		w |= 1 << 15
+	}
+	return w
+}
+
+func tallyOf(w uint64) tally {
+	return tally{uint8(w), indexer.Tier(w >> 8 & 0x7f), w&(1<<15) != 0, Group{uint16(w >> 16), uint32(w >> 32)}}
+}
+
+func newLedger() *ledger {
+	return &ledger{records: map[uint64][]record{}, live: map[uint32]int{}}
+}
+
+func (l *ledger) touch(h uint64) {
+	if l != nil {
+		l.dirty = append(l.dirty, h)
+	}
+}
+
+func (l *ledger) bytes() uint64 {
+	if l == nil {
+		return 0
+	}
+	return uint64(len(l.records)) * recordBytes
+}
+
+// wantedRecords appends the records that describe a hash now.
+func (t *Translator) wantedRecords(dst []record, h uint64) []record {
+	id := t.blocks.find(h)
+	if id == 0 {
+		return dst
+	}
+	add := func(c tally) {
+		if c.count > 0 {
+			dst = append(dst, record{hash: h, word: c.word(), part: t.runs.at(t.blocks.run(id)).part})
+		}
+	}
+	for tier, extra := range t.copies.extra {
+		add(tally{count: extra[h], tier: indexer.Tier(tier)})
+	}
+	if y := t.hybrid; y != nil && y.nodes[h] != nil {
+		for g, states := range y.nodes[h].groups {
+			for tier, s := range states {
+				add(tally{s.count, indexer.Tier(tier), y.pathOnly, y.groups[g]})
+			}
+		}
+	}
+	return dst
+}
+
+// writeLedger puts the changes of this batch into its frames.
+func (t *Translator) writeLedger() {
+	l := t.ledger
+	slices.Sort(l.dirty)
+	fresh := l.fresh[:0]
+	for _, h := range slices.Compact(l.dirty) {
+		from := len(fresh)
+		fresh = t.wantedRecords(fresh, h)
+		t.dropRecords(h, func(r record) bool {
+			i := slices.IndexFunc(fresh[from:], func(w record) bool { return w.word == r.word && w.part == r.part })
+			if i >= 0 {
+				fresh = slices.Delete(fresh, from+i, from+i+1)
+			}
+			return i < 0
+		})
+	}
+	t.flushRanges()
+	slices.SortStableFunc(fresh, func(a, b record) int { return cmp.Compare(a.part, b.part) })
+	for left := fresh; len(left) > 0; {
+		n := 1
+		for n < min(len(left), ledgerRun) && left[n].part == left[0].part {
+			n++
+		}
+		t.storeRecords(left[:n])
+		left = left[n:]
+	}
+	l.dirty, l.fresh = reuse(l.dirty), reuse(fresh)
+}
+
+// reuse empties a scratch slice, and frees it if one large batch has grown it.
+func reuse[T any](s []T) []T {
+	if cap(s) > 1024 {
+		return nil
+	}
+	clear(s)
+	return s[:0]
+}
+
+// storeRecords stores records of one partition as a new run.
+func (t *Translator) storeRecords(records []record) {
+	part := uint32(records[0].part)
+	run := t.runs.open(&t.parts, part, t.spaces.hold(0))
+	rec := t.runs.at(run)
+	rec.extent = uint32(len(records))
+	locals, engines := t.builder(part).Store(indexer.Device, rec.name(), 0, indexer.Parent{Anchor: indexer.LedgerAnchor}, len(records))
+	for i, r := range records {
+		locals[i], engines[i] = r.hash*tagMul^r.word, r.hash
+		r.run, r.pos = run, uint16(i)
+		t.ledger.add(r)
+	}
+}
+
+func (l *ledger) add(r record) {
+	l.records[r.hash] = append(l.records[r.hash], r)
+	l.live[r.run]++
+}
+
+// dropRecords drops the records of a hash that obsolete accepts. flushRanges must follow.
+func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
+	l := t.ledger
+	left := slices.DeleteFunc(l.records[h], func(r record) bool {
+		if !obsolete(r) {
+			return false
+		}
+		t.addRange(indexer.OpDrop, indexer.Device, r.run, t.runs.at(r.run), int(r.pos), 1)
+		if l.live[r.run]--; l.live[r.run] == 0 {
+			delete(l.live, r.run)
+			t.spaces.release(0)
+			t.runs.retire(&t.parts, r.run)
+		}
+		return true
+	})
+	if l.records[h] = left; len(left) == 0 {
+		delete(l.records, h)
+	}
+}
+
+// voidLedger drops the records that a clear of the tier would take from the owners. The end
+// of the batch stores those again that still apply. With all, settled partitions are included.
+func (t *Translator) voidLedger(tier indexer.Tier, all bool) {
+	l := t.ledger
+	if l == nil || len(l.records) == 0 || !tier.Mask().Has(indexer.Device) {
+		return
+	}
+	hashes := make([]uint64, 0, len(l.records))
+	for h := range l.records {
+		hashes = append(hashes, h)
+	}
+	slices.Sort(hashes) // frames must not depend on map order
+	for _, h := range hashes {
+		t.dropRecords(h, func(r record) bool { return all || !t.settled(t.parts.list[r.part].id) })
+	}
+	l.dirty = append(l.dirty, hashes...)
+	t.flushRanges()
+}
+
+// inheritRecords restores one run of records and the counts in it.
+func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
+	if t.ledger == nil {
+		return errors.New("holds counts, and Config.PersistCounts is off")
+	}
+	run := t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: t.spaces.hold(0), extent: ledgerRun})
+	t.parts.list[part].runs++
+	t.runs.live++
+	end := 0
+	for _, st := range of {
+		n := len(st.Engines)
+		if n == 0 || n != len(st.Locals) || int(st.Start) < end || int(st.Start)+n > ledgerRun || st.Tiers != indexer.Device.Mask() {
+			return errors.New("malformed stretch of records")
+		}
+		end = int(st.Start) + n
+		for i, h := range st.Engines {
+			word := st.Locals[i] ^ h*tagMul
+			t.ledger.add(record{h, word, run, uint16(int(st.Start) + i), uint16(part)})
+			switch c := tallyOf(word); {
+			case c.tier >= indexer.NumTiers || c.count == 0:
+				return errors.New("malformed record")
+			case c.group.Window == 0:
+				t.copies.set(h, c.tier, min(c.count, maxCopies-1))
+			case !t.inheritState(h, c):
+				return errors.New("malformed record of a cache group")
+			}
+		}
+	}
+	return nil
+}
+
+// checkInherited checks what no single run of a dump shows.
+func (t *Translator) checkInherited(parts []Inherited) error {
+	for _, p := range parts {
+		if t.hybrid != nil && slices.ContainsFunc(p.Stretches, func(s indexer.Stretch) bool { return s.Anchor == 0 }) {
+			return errors.New("it holds blocks of both a hybrid and a full-attention model")
+		}
+	}
+	if t.ledger == nil {
+		return nil
+	}
+	for h, records := range t.ledger.records {
+		id := t.blocks.find(h)
+		for _, r := range records {
+			if id == 0 || t.runs.at(t.blocks.run(id)).part != r.part {
+				return errors.New("a count describes a block that its partition does not hold")
+			}
+		}
+	}
+	t.ledger.dirty = nil
+	return nil
+}

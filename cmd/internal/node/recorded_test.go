@@ -1,0 +1,137 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/engines/recorded"
+	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/tree"
+	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/memory"
+)
+
+// engineRig is a node with default settings and one worker, in virtual time.
+type engineRig struct {
+	t         *testing.T
+	net       *memory.Network
+	node      *cluster.Node
+	router    *router.Router
+	publisher transport.Publisher
+	next      uint64
+}
+
+func runEngineRig(t *testing.T, test func(*engineRig)) {
+	synctest.Test(t, func(t *testing.T) {
+		must := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		const endpoint = "tcp://engine:5557"
+		net, logger := memory.New(memory.Config{}), slog.New(slog.DiscardHandler)
+		index, err := tree.Open(tree.Config{Lanes: 1, OnFault: func(_ indexer.Header, err error) { t.Error(err) }})
+		must(err)
+		defer index.Close()
+		log, err := cluster.NewSoloLog(state.Member{Name: "n", ServerID: "n", Boot: 1}, 8)
+		must(err)
+		r := &engineRig{t: t, net: net}
+		r.node, err = cluster.New(cluster.Config{Name: "n"}, cluster.Deps{Log: log, Index: index, Network: net, Logger: logger})
+		must(err)
+		r.publisher, err = net.NewPublisher(transport.PublisherConfig{Endpoint: endpoint})
+		must(err)
+		defer r.publisher.Close()
+		ctx, stop := context.WithCancel(t.Context())
+		ended := make(chan error, 1)
+		go func() { ended <- r.node.Run(ctx) }()
+		defer func() { stop(); must(<-ended) }()
+		r.router = router.New(router.Config{}, &backend{node: r.node}, logger)
+		defer r.router.Close()
+		must(r.node.Register(ctx, catalog.Registration{
+			Instance: "w", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: recorded.BlockSize, Endpoint: endpoint,
+		}))
+		time.Sleep(time.Second)
+		test(r)
+	})
+}
+
+func (r *engineRig) publish(batches ...recorded.Payload) {
+	for _, payload := range batches {
+		if err := r.publisher.Publish("", r.next, payload); err != nil {
+			r.t.Fatal(err)
+		}
+		r.next++
+	}
+	time.Sleep(10 * time.Millisecond)
+	if err := r.node.Ingest().Flush(r.t.Context()); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func (r *engineRig) post(path string, request map[string]any, response any) {
+	r.t.Helper()
+	body, _ := json.Marshal(request)
+	req, w := httptest.NewRequest("POST", path, bytes.NewReader(body)), httptest.NewRecorder()
+	req.Header.Set("Content-Type", "application/json")
+	r.router.Handler().ServeHTTP(w, req)
+	if err := json.Unmarshal(w.Body.Bytes(), response); err != nil || w.Code != 200 {
+		r.t.Fatalf("%s: %d %s", path, w.Code, w.Body)
+	}
+}
+
+func (r *engineRig) score(s recorded.Step) int {
+	r.t.Helper()
+	var response struct {
+		Instances map[string]struct{ GPU, CPU int }
+	}
+	r.post("/query", map[string]any{"model_name": "m", "token_ids": s.Tokens, "cache_salt": s.Salt, "lora_name": s.Lora, "multimodal": s.Multimodal}, &response)
+	if s.Tier == "cpu" {
+		return response.Instances["w"].CPU
+	}
+	return response.Instances["w"].GPU
+}
+
+// With default settings, /query gives the hit lengths that vLLM and SGLang reported: never
+// more, and exactly for at least 99 % of the requests.
+func TestRecordedStreams(t *testing.T) {
+	for _, name := range recorded.Names() {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			steps, err := recorded.Load(name)
+			if err != nil {
+				t.Fatal(err)
+			}
+			runEngineRig(t, func(r *engineRig) {
+				var low []string
+				for i, step := range steps {
+					r.publish(step.Batches...)
+					if got := r.score(step); got > step.Truth {
+						r.t.Errorf("request %d: score %d, the engine reuses %d", i, got, step.Truth)
+					} else if got < step.Truth {
+						low = append(low, fmt.Sprintf("request %d: %d of %d", i, got, step.Truth))
+					}
+				}
+				allowed := len(steps) / 100
+				if name == "vllm-window-only-long" {
+					allowed = 18 // its events omit block positions; see docs/engines.md
+				}
+				if len(low) > allowed {
+					r.t.Errorf("%d of %d scores are too low: %s", len(low), len(steps), strings.Join(low, ", "))
+				}
+			})
+		})
+	}
+}
