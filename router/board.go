@@ -45,6 +45,17 @@ func (b *board) raise(p place, d depths) {
 	}
 }
 
+// at returns the depths of a place, or zeros.
+func (b *board) at(p place) (d depths) {
+	if b.marks[p>>6]&(1<<(p&63)) != 0 {
+		d = b.depth[p]
+	}
+	return d
+}
+
+// remove drops the score of a place. It may be called while all yields.
+func (b *board) remove(p place) { b.marks[p>>6] &^= 1 << (p & 63) }
+
 // all yields the places that have a score, in order.
 func (b *board) all(yield func(place, *depths) bool) {
 	for w, word := range b.marks {

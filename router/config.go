@@ -50,8 +50,10 @@ type Config struct {
 
 	// TestEndpoints mounts the two /test/ routes.
 	TestEndpoints bool
-	// Peers are the peers listed from the start.
-	Peers []string
+	// Peers are base URLs of other indexers. Run and Serve load the first dump that one of them
+	// returns, and credit its blocks in stale responses for PeerHintTTL (default 10 min).
+	Peers       []string
+	PeerHintTTL time.Duration
 	// NoStreamMetrics leaves out the metrics labelled by instance and rank, for many
 	// thousand streams.
 	NoStreamMetrics bool
@@ -74,6 +76,7 @@ func (c *Config) applyDefaults() {
 	def(&c.WriteTimeout, 60*time.Second)
 	def(&c.IdleTimeout, 120*time.Second)
 	def(&c.QueueTimeout, time.Second)
+	def(&c.PeerHintTTL, 10*time.Minute)
 	def(&c.SilentAfter, time.Minute)
 	def(&c.ShutdownTimeout, 5*time.Second)
 	if c.Address == "" {
@@ -110,7 +113,7 @@ func (c Config) Validate() error {
 	for name, d := range map[string]time.Duration{
 		"read header timeout": c.ReadHeaderTimeout, "read timeout": c.ReadTimeout, "write timeout": c.WriteTimeout,
 		"idle timeout": c.IdleTimeout, "queue timeout": c.QueueTimeout, "silent after": c.SilentAfter,
-		"shutdown timeout": c.ShutdownTimeout,
+		"shutdown timeout": c.ShutdownTimeout, "peer hint TTL": c.PeerHintTTL,
 	} {
 		if d < 0 {
 			errs = append(errs, fmt.Errorf("%s is negative: %v", name, d))

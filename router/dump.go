@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -156,14 +157,16 @@ func (d *dumper) pass(t indexer.Tier) (seen indexer.TierMask, err error) {
 
 func (d *dumper) slot(ctx context.Context, t indexer.Tier, instance string, r catalog.Rank) (seen indexer.TierMask, err error) {
 	d.event = 0
+	var stretches []indexer.Stretch
 	err = d.c.router.cluster.DumpSlot(ctx, indexer.GroupID(d.group.ID), indexer.Slot(r.Slot), r.Life, func(s indexer.Stretch) error {
 		seen |= s.BlockTiers()
-		if !s.BlockTiers().Has(t) {
-			return nil
+		if s.BlockTiers().Has(t) {
+			s.Path, s.Locals, s.Engines = nil, slices.Clone(s.Locals), slices.Clone(s.Engines)
+			stretches = append(stretches, s)
 		}
-		return d.stored(t, instance, r.Rank, s)
+		return nil
 	})
-	return seen, err
+	return seen, errors.Join(err, parentsFirst(stretches, func(s indexer.Stretch) error { return d.stored(t, instance, r.Rank, s) }))
 }
 
 // stored writes a stretch as one stored event.

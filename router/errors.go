@@ -16,6 +16,29 @@ type apiError struct {
 	text   string
 	field  string // for Mooncake clients: the field at fault
 	index  int    // and the element of it plus one, 0 = none
+	reason string // code for msgpack clients; "" = derived from the status
+}
+
+// Reason codes of the msgpack conductor that no status implies.
+const (
+	reasonMissing     = "missing"
+	reasonUnsupported = "unsupported"
+)
+
+func (e *apiError) reasonCode() string {
+	switch {
+	case e.reason != "":
+		return e.reason
+	case e.status == http.StatusBadRequest:
+		return "invalid_value"
+	case e.status == http.StatusConflict:
+		return "invalid_registration"
+	case e.status == http.StatusNotFound:
+		return "not_found"
+	case e.status == http.StatusServiceUnavailable:
+		return "unavailable"
+	}
+	return "internal"
 }
 
 func (e *apiError) Error() string { return e.text }
@@ -25,6 +48,12 @@ func (e *apiError) Error() string { return e.text }
 type shapeError struct{ text string }
 
 func (e *shapeError) Error() string { return e.text }
+
+// missingError is the shapeError of an absent field.
+type missingError struct{ field string }
+
+func (e *missingError) Error() string { return "missing field `" + e.field + "`" }
+func (e *missingError) Unwrap() error { return &shapeError{e.Error()} }
 
 // plainError is any other answer that is plain text.
 type plainError struct {
@@ -85,7 +114,7 @@ func (c *call) writeAPIError(e *apiError) {
 	}
 	c.out = append(b, '}')
 	if c.req != nil && c.req.msgpack {
-		c.writeReason(e.status, e.text, e.field, e.index)
+		c.writeReason(e)
 		return
 	}
 	c.json(e.status, c.out)
@@ -98,13 +127,20 @@ func (c *call) writeMsgpackFault(err error, body *wire.Error) {
 		c.text(http.StatusBadRequest, "bad msgpack body: "+err.Error())
 		return
 	}
-	name, index := "", 0
-	var f *fieldError
-	if errors.As(err, &f) {
-		name = f.field
+	e := &apiError{status: http.StatusBadRequest, text: err.Error()}
+	if f, ok := errors.AsType[*fieldError](err); ok {
+		e.field = f.field
+	}
+	if m, ok := errors.AsType[*missingError](err); ok {
+		e.field, e.reason = m.field, reasonMissing
 	}
 	if body != nil {
-		index = body.Index + 1
+		e.index, e.reason = body.Index+1, "invalid_msgpack"
+		if body.Range {
+			e.reason = "out_of_range"
+		} else if body.Shape {
+			e.reason = "invalid_type"
+		}
 	}
-	c.writeReason(http.StatusBadRequest, err.Error(), name, index)
+	c.writeReason(e)
 }

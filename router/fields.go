@@ -40,6 +40,8 @@ const (
 	fCountCopies
 	fServingURL
 	fMultimodal
+	fTopK
+	fCandidates
 	numFields
 )
 
@@ -49,6 +51,7 @@ var fieldNames = [numFields]string{
 	"token_ids", "block_hashes", "seq_hashes", "block_hash", "url", "cache_group", "hash_profile", "topic", "count_copies",
 	"serving_url",
 	"multimodal",
+	"top_k", "candidates",
 }
 
 var fieldByName = func() map[string]field {
@@ -60,7 +63,7 @@ var fieldByName = func() map[string]field {
 }()
 
 // fieldSet is a set of fields.
-type fieldSet uint32
+type fieldSet uint64
 
 func set(fs ...field) (s fieldSet) {
 	for _, f := range fs {
@@ -85,6 +88,7 @@ type body struct {
 
 var (
 	modelFields = set(fModelName, fModelname, fModel)
+	limitFields = set(fTopK, fCandidates)
 
 	registerBody = body{
 		accept: modelFields | set(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
@@ -98,14 +102,14 @@ var (
 		mooncake: set(fTenant, fType, fLora, fBlockSize),
 	}
 	queryBody = body{
-		accept:   modelFields | set(fTokens, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID, fInstance, fBlockSize, fMultimodal),
-		nullable: set(fLora, fCacheSalt, fLoraID, fInstance, fMultimodal),
+		accept:   modelFields | set(fTokens, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID, fInstance, fBlockSize, fMultimodal) | limitFields,
+		nullable: set(fLora, fCacheSalt, fLoraID, fInstance, fMultimodal) | limitFields,
 		mooncake: set(fLoraID, fInstance, fBlockSize),
 	}
 	queryByHashBody = body{
 		accept: modelFields | set(fBlockHashes, fSeqHashes, fBlockHash, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID,
-			fInstance, fBlockSize),
-		nullable: set(fLora, fCacheSalt, fLoraID, fInstance),
+			fInstance, fBlockSize) | limitFields,
+		nullable: set(fLora, fCacheSalt, fLoraID, fInstance) | limitFields,
 		mooncake: set(fLoraID, fInstance, fBlockSize, fLora),
 	}
 	explainBody = body{
@@ -196,6 +200,10 @@ func (q *request) read(f field, v wire.Value) (err error) {
 		q.hashes[i], err = v.Hashes(q.hashes[i][:0])
 	case fMultimodal:
 		q.spans, err = readMultimodal(v)
+	case fTopK:
+		q.topK, err = uint32Value(v)
+	case fCandidates:
+		q.candidates, err = readCandidates(v)
 	case fURL:
 		q.url, err = v.String()
 	case fCacheGroup:

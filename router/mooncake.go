@@ -3,7 +3,6 @@ package router
 import (
 	"fmt"
 	"net/http"
-	"strconv"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -20,6 +19,7 @@ type instanceHits struct {
 type rankHits struct {
 	rank uint32
 	indexer.Prefix
+	walk depths
 }
 
 // draftOrCurrent tells the first draft from the current JSON dialect: the draft knows
@@ -60,8 +60,11 @@ func (c *call) outOfScope(g *catalog.Group, known bool) (done bool, err error) {
 }
 
 // answerMooncake answers in one of the three generations.
-func (c *call) answerMooncake(s *searcher, found *scores) (err error) {
-	list := c.router.countHits(s, found, c.req)
+func (c *call) answerMooncake(s *searcher, found *scores, l *limits) (err error) {
+	list := c.router.countHits(s, found)
+	if l.topK == 0 && c.req.dialect != mooncakeA {
+		list = withMisses(list, found.names, l, c.req.dialect == mooncakeC)
+	}
 	if found.Completeness, err = c.complete(s); err != nil {
 		return err
 	}
@@ -103,17 +106,11 @@ func appendInstanceHits(b []byte, h *instanceHits, s *scores) []byte {
 	return appendUintField(b, "DISK", s.tokens(h.total.Lower))
 }
 
-// countHits counts the hits of every rank on the board, or of the one instance that the
-// request asks for: one question for each path.
-func (r *Router) countHits(s *searcher, found *scores, q *request) []instanceHits {
+// countHits counts the hits of every rank on the board, with one RPC per path.
+func (r *Router) countHits(s *searcher, found *scores) []instanceHits {
 	s.rows, s.prefixes = s.rows[:0], s.prefixes[:0]
-	wanted := func(p place) bool {
-		return !q.has(fInstance) || found.names.ranks[p].instance == q.instance
-	}
 	for p, d := range found.board.all {
-		if wanted(p) {
-			s.rows = append(s.rows, indexer.Row{Slot: found.names.ranks[p].slot, Depth: d[len(d)-1]})
-		}
+		s.rows = append(s.rows, indexer.Row{Slot: found.names.ranks[p].slot, Depth: d[len(d)-1]})
 	}
 	if len(s.rows) == 0 {
 		return nil
@@ -129,9 +126,6 @@ func (r *Router) countHits(s *searcher, found *scores, q *request) []instanceHit
 	var out []instanceHits
 	i := -1
 	for p, d := range found.board.all {
-		if !wanted(p) {
-			continue
-		}
 		i++
 		name := &found.names.ranks[p]
 		if !still(name) {
@@ -147,53 +141,34 @@ func (r *Router) countHits(s *searcher, found *scores, q *request) []instanceHit
 		}
 		in := &out[len(out)-1]
 		in.total.Raise(h)
-		in.ranks = append(in.ranks, rankHits{name.rank, h})
+		in.ranks = append(in.ranks, rankHits{name.rank, h, *d})
 	}
 	return out
 }
 
-// answerInstances answers in the msgpack generation: registered ranks appear without a
-// hit too.
-func (c *call) answerInstances(list []instanceHits, found *scores) error {
-	instances := map[string]any{}
-	zero := instanceHits{}
-	for i, next := 0, 0; i < len(found.names.ranks); {
-		name := found.names.ranks[i].instance
-		h := &zero
-		if next < len(list) && list[next].name == name {
-			h = &list[next]
-			next++
+// withMisses adds zeros for the registered instances that have no hit, as the conductors do.
+// With allRanks it also adds the ranks that have none.
+func withMisses(list []instanceHits, names *groupNames, l *limits, allRanks bool) []instanceHits {
+	var out []instanceHits
+	ranks := make([]rankHits, 0, len(names.ranks))
+	for i := 0; i < len(names.ranks); {
+		h, first := instanceHits{name: names.ranks[i].instance}, len(ranks)
+		if len(list) > 0 && list[0].name == h.name {
+			h, list = list[0], list[1:]
 		}
-		dp := map[string]uint64{}
-		one := map[string]any{
-			"longest_matched": found.tokens(h.total.Length), "GPU": found.tokens(h.total.Device), "DP": dp,
-			"CPU": found.tokens(h.total.Host), "DISK": found.tokens(h.total.Lower),
-		}
-		for ; i < len(found.names.ranks) && found.names.ranks[i].instance == name; i++ {
-			rank := found.names.ranks[i].rank
-			var r indexer.Prefix
-			for _, have := range h.ranks {
-				if have.rank == rank {
-					r = have.Prefix
-				}
+		for hits := h.ranks; i < len(names.ranks) && names.ranks[i].instance == h.name; i++ {
+			r := rankHits{rank: names.ranks[i].rank}
+			if len(hits) > 0 && hits[0].rank == r.rank {
+				r, hits = hits[0], hits[1:]
 			}
-			key := strconv.FormatUint(uint64(rank), 10)
-			dp[key] = found.tokens(r.Device)
-			one[key] = map[string]uint64{"GPU": found.tokens(r.Device), "CPU": found.tokens(r.Host), "DISK": found.tokens(r.Lower)}
+			ranks = append(ranks, r)
 		}
-		if !c.req.has(fInstance) || name == c.req.instance {
-			instances[name] = one
+		if allRanks {
+			h.ranks = ranks[first:]
 		}
-	}
-	answer := map[string]any{"instances": instances}
-	if found.Partial {
-		answer["partial"], answer["missing"] = true, found.Missing
-	}
-	if found.Stale {
-		answer["stale"] = true
-		if found.MapAge > 0 {
-			answer["map_age_ms"] = found.MapAge.Milliseconds()
+		if l.allows(h.name) {
+			out = append(out, h)
 		}
 	}
-	return c.msgpack(http.StatusOK, answer)
+	return out
 }

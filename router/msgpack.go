@@ -20,16 +20,16 @@ func (c *call) msgpack(status int, v any) error {
 	return nil
 }
 
-// writeReason answers an error to a msgpack client. index is the element plus one.
-func (c *call) writeReason(status int, text, field string, index int) {
-	m := map[string]any{"error": text, "reason": text}
-	if field != "" {
-		m["field"] = field
+// writeReason responds to a msgpack client with an error.
+func (c *call) writeReason(e *apiError) {
+	m := map[string]any{"error": e.text, "reason": e.reasonCode()}
+	if e.field != "" {
+		m["field"] = e.field
 	}
-	if index > 0 {
-		m["index"] = index - 1
+	if e.index > 0 {
+		m["index"] = e.index - 1
 	}
-	if err := c.msgpack(status, m); err != nil {
-		c.text(status, text)
+	if err := c.msgpack(e.status, m); err != nil {
+		c.text(e.status, e.text)
 	}
 }

@@ -7,9 +7,7 @@ import (
 	"sync"
 )
 
-// peerSet is a list of base URLs. Like Dynamo's it is only kept and shown: nothing is
-// ever synchronised with a peer. (A cluster of kvcluster nodes needs no peers, and a
-// dump carries no cursor, so recovery from one could not be exact.)
+// peerSet is the list that /peers shows. As in Dynamo, a peer added at run time is only listed.
 type peerSet struct {
 	mu struct {
 		sync.Mutex

@@ -1,28 +1,38 @@
 package router
 
 import (
+	"cmp"
 	"crypto/sha256"
+	"encoding/binary"
 	"encoding/hex"
 	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 
 	"github.com/kvcluster/kvcluster/router/internal/wire"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// hashProfile is how a vLLM engine makes its block hashes, as Mooncake's msgpack clients
+// hashProfile is how an engine makes its block hashes, as Mooncake's msgpack clients
 // register it. The index does not need it (it hashes tokens itself); it is checked, kept
 // with the registration and shown, so that such clients find what they expect.
 type hashProfile struct {
 	strategy, algorithm, seed, projection string
 }
 
-// All that a profile may be, but for the seed.
-const (
-	onlyStrategy   = "vllm_v1"
-	onlyAlgorithm  = "sha256_cbor"
-	onlyProjection = "low64_be"
-)
+// A catalog.Registration leaves these two out.
+const defaultStrategy, defaultAlgorithm = "vllm_v1", "sha256_cbor"
+
+// strategies lists what each strategy allows. Only vLLM's has a seed.
+var strategies = map[string]struct {
+	algorithms []string
+	projection string
+}{
+	defaultStrategy: {[]string{"sha256", defaultAlgorithm}, "low64_be"},
+	"sglang":        {[]string{"sha256_raw"}, "first64_be"},
+	"sglang_bigram": {[]string{"sha256_raw"}, "first64_be"},
+}
 
 // readProfile reads a hash_profile. The seed must be a string: "0", "00" and 0 differ.
 func readProfile(v wire.Value) (*hashProfile, error) {
@@ -54,26 +64,43 @@ func (p *hashProfile) check() error {
 		return nil
 	}
 	bad := func(name, got, want string) error {
-		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("unsupported %s `%s`: want %s", name, got, want), field: "hash_profile." + name}
+		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("unsupported %s `%s`: want %s", name, got, want), field: "hash_profile." + name, reason: reasonUnsupported}
 	}
-	switch {
-	case p.strategy != onlyStrategy:
-		return bad("strategy", p.strategy, onlyStrategy)
-	case p.algorithm != onlyAlgorithm:
-		return bad("algorithm", p.algorithm, onlyAlgorithm)
-	case p.projection != onlyProjection:
-		return bad("index_projection", p.projection, onlyProjection)
-	case p.seed == "":
+	switch allowed, known := strategies[p.strategy]; {
+	case !known:
+		return bad("strategy", p.strategy, "vllm_v1, sglang or sglang_bigram")
+	case !slices.Contains(allowed.algorithms, p.algorithm):
+		return bad("algorithm", p.algorithm, strings.Join(allowed.algorithms, " or "))
+	case p.projection != allowed.projection:
+		return bad("index_projection", p.projection, allowed.projection)
+	case p.seed == "" && p.strategy == defaultStrategy:
 		return bad("python_hash_seed", p.seed, "the text of PYTHONHASHSEED of the engines")
 	}
 	return nil
 }
 
-// rootDigest returns the hash that every chain of the engine begins with: SHA-256 of the
-// seed as a canonical CBOR text, in hex.
+// rootDigest returns the hash that every chain of the engine begins with, in hex: SHA-256
+// of the serialized seed. SGLang's chains have no root hash.
 func (p *hashProfile) rootDigest() string {
-	sum := sha256.Sum256(append(cborTextHead(len(p.seed)), p.seed...))
+	if p.strategy != defaultStrategy {
+		return ""
+	}
+	serialized := append(cborTextHead(len(p.seed)), p.seed...)
+	if p.algorithm != defaultAlgorithm {
+		serialized = pickleText(p.seed)
+	}
+	sum := sha256.Sum256(serialized)
 	return hex.EncodeToString(sum[:])
+}
+
+// pickleText returns a string of less than 64 KiB in Python's pickle protocol 5.
+func pickleText(text string) []byte {
+	frame := []byte{0x8c, byte(len(text))} // SHORT_BINUNICODE
+	if len(text) > 255 {
+		frame = binary.LittleEndian.AppendUint32([]byte{'X'}, uint32(len(text))) // BINUNICODE
+	}
+	frame = append(append(frame, text...), 0x94, '.') // MEMOIZE, STOP
+	return append(binary.LittleEndian.AppendUint64([]byte{0x80, 5, 0x95}, uint64(len(frame))), frame...)
 }
 
 // cborTextHead returns the shortest head of a CBOR text of n bytes.
@@ -97,10 +124,22 @@ func (p *hashProfile) fields() map[string]any {
 	}
 }
 
+func (p *hashProfile) store(r *catalog.Registration) {
+	if p.strategy == defaultStrategy {
+		r.HashSeed = p.seed
+	} else {
+		r.HashStrategy = p.strategy
+	}
+	if p.algorithm != defaultAlgorithm {
+		r.HashAlgorithm = p.algorithm
+	}
+}
+
 // profileOf returns the profile that a rank was registered with, nil when it had none.
 func profileOf(r catalog.Registration) *hashProfile {
-	if r.HashSeed == "" {
+	if r.HashSeed == "" && r.HashStrategy == "" {
 		return nil
 	}
-	return &hashProfile{strategy: onlyStrategy, algorithm: onlyAlgorithm, seed: r.HashSeed, projection: onlyProjection}
+	strategy := cmp.Or(r.HashStrategy, defaultStrategy)
+	return &hashProfile{strategy, cmp.Or(r.HashAlgorithm, defaultAlgorithm), r.HashSeed, strategies[strategy].projection}
 }

@@ -90,6 +90,13 @@ func (c *call) answerScores(p prompt) error {
 			return err
 		}
 	}
+	var err error
+	if p.limits, err = q.limits(); err != nil {
+		return err
+	}
+	if hints := r.hints.Load(); hints != nil && q.dialect == dynamo {
+		p.hints = *hints
+	}
 	view := r.cluster.View()
 	g, ok := view.Group(q.group())
 	if q.dialect.mooncake() {
@@ -111,9 +118,9 @@ func (c *call) answerScores(p prompt) error {
 	s.Begin(c.r.Context())
 	found := r.search(s, g, p)
 	if q.dialect != dynamo {
-		return c.answerMooncake(s, &found)
+		return c.answerMooncake(s, &found, &p.limits)
 	}
-	if found.Completeness, err = c.complete(s); err != nil {
+	if found.Completeness, err = c.completeWith(s, found.hinted); err != nil {
 		return err
 	}
 	c.out = appendDynamoScores(c.out[:0], &found)
@@ -131,13 +138,17 @@ func (p *prompt) leadingText() []uint32 {
 }
 
 // complete ends the searcher's request and announces what its answers lack.
-func (c *call) complete(s *searcher) (Completeness, error) {
+func (c *call) complete(s *searcher) (Completeness, error) { return c.completeWith(s, false) }
+
+// completeWith is complete for a response that may use unconfirmed blocks of a peer's dump.
+func (c *call) completeWith(s *searcher, hinted bool) (Completeness, error) {
 	m, err := s.Completeness()
 	if err != nil {
 		c.router.metrics.refused.Inc()
 		return m, err
 	}
 	c.router.metrics.answered(m)
+	m.Stale = m.Stale || hinted // not in the metric, whose alert means an outdated shard map
 	c.announce(m)
 	return m, nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -46,13 +47,20 @@ func (c *call) register() error {
 	if err := checkNames(&reg); err != nil {
 		return err
 	}
-	if err := c.router.cluster.Register(c.r.Context(), reg); err != nil {
+	if err := c.router.cluster.Register(c.r.Context(), reg); err != nil && !(q.dialect.mooncake() && c.router.repeats(reg, err)) {
 		return err
 	}
 	if !q.dialect.mooncake() {
 		return c.ok(http.StatusCreated)
 	}
 	return c.reply(http.StatusOK, map[string]any{"status": "registered successfully", "instance_id": q.instance})
+}
+
+// repeats reports whether a registration failed only because an identical one exists.
+// Mooncake's clients register their workers at every start and expect success.
+func (r *Router) repeats(reg catalog.Registration, err error) bool {
+	w, _ := r.cluster.View().Worker(reg.Instance)
+	return errors.Is(err, catalog.ErrConflict) && slices.ContainsFunc(w.Ranks, func(have catalog.Rank) bool { return have.Registration == reg })
 }
 
 // requireRegistration is require, but any name of the model will do.
@@ -81,7 +89,7 @@ func checkNames(r *catalog.Registration) error {
 	for _, x := range []struct{ field, text string }{
 		{"instance_id", r.Instance}, {"model_name", r.Group.Model}, {"routing_group", r.Group.RoutingGroup}, {"endpoint", r.Endpoint},
 		{"replay_endpoint", r.ReplayEndpoint}, {"topic", r.Topic}, {"lora_name", r.Lora}, {"salt", r.Salt}, {"type", r.EngineType},
-		{"serving_url", r.ServingURL},
+		{"serving_url", r.ServingURL}, {"hash_profile.python_hash_seed", r.HashSeed},
 	} {
 		if len(x.text) > maxName {
 			return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("%s has %d bytes, at most %d", x.field, len(x.text), maxName), field: x.field}
@@ -108,10 +116,10 @@ func (q *request) checkRegistration() error {
 		known = known || strings.EqualFold(t, q.engineType)
 	}
 	if !known {
-		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("unsupported type `%s`: want vLLM, SGLang, Mooncake or TensorRT-LLM", q.engineType), field: "type"}
+		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("unsupported type `%s`: want vLLM, SGLang, Mooncake or TensorRT-LLM", q.engineType), field: "type", reason: reasonUnsupported}
 	}
 	if q.has(fCacheGroup) && q.cacheGroup != 0 {
-		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("unsupported cache_group %d: want 0", q.cacheGroup), field: "cache_group"}
+		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("unsupported cache_group %d: want 0", q.cacheGroup), field: "cache_group", reason: reasonUnsupported}
 	}
 	return q.profile.check()
 }
@@ -137,7 +145,7 @@ func (q *request) registration() catalog.Registration {
 		Lora: q.lora, EngineType: q.engineType, CountCopies: q.countCopies, ServingURL: q.servingURL,
 	}
 	if q.profile != nil {
-		reg.HashSeed = q.profile.seed
+		q.profile.store(&reg)
 	}
 	if q.dialect.mooncake() {
 		reg.Salt = q.salts[0]

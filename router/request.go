@@ -48,7 +48,10 @@ type request struct {
 	countCopies  bool
 	profile      *hashProfile
 
-	spans  []blockhash.Span
+	spans      []blockhash.Span
+	topK       uint32
+	candidates []string
+
 	tokens []uint32
 	hashes [3][]uint64 // block_hashes (local), seq_hashes, block_hash (both sequence)
 }
@@ -135,7 +138,7 @@ func (q *request) require(fs ...field) error {
 			continue
 		}
 		if !q.has(f) {
-			return &shapeError{"missing field `" + fieldNames[f] + "`"}
+			return &missingError{fieldNames[f]}
 		}
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/internal/ui"
@@ -23,6 +24,7 @@ type Router struct {
 	calls   sync.Pool     // *call
 	bodies  sync.Pool     // *request
 	peers   peerSet
+	hints   atomic.Pointer[peerHints]
 	started time.Time
 	running sync.WaitGroup // requests
 }
@@ -72,7 +74,7 @@ func (r *Router) mount() {
 	add(route{path: "/unregister", post: (*call).unregister})
 	add(route{path: "/workers", get: (*call).workers})
 	add(route{path: "/query", post: (*call).query, maxBody: MaxQueryBody})
-	add(route{path: "/query_by_hash", post: (*call).queryByHash})
+	add(route{path: "/query_by_hash", post: (*call).queryByHash, maxBody: MaxQueryBody})
 	add(route{path: "/explain", get: (*call).explainGet, post: (*call).explainPost, maxBody: MaxQueryBody})
 	add(route{path: "/dump", get: (*call).dump})
 	add(route{path: "/register_peer", post: (*call).registerPeer})

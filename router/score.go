@@ -1,6 +1,8 @@
 package router
 
 import (
+	"slices"
+
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -12,6 +14,8 @@ type prompt struct {
 	spans    []blockhash.Span // multimodal items among the tokens
 	locals   []uint64
 	sequence []uint64
+	limits   limits
+	hints    peerHints // nil = none
 	kind     promptKind
 	seed     uint64 // namespace, for tokens
 }
@@ -29,6 +33,7 @@ type scores struct {
 	names  *groupNames
 	board  *board
 	paths  [2][]uint64 // local hashes that were searched
+	hinted bool        // a score on the board comes from a peer's dump
 	blocks int         // complete blocks of the prompt
 	Completeness
 }
@@ -47,9 +52,14 @@ func (s *scores) tokens(depth uint32) uint64 {
 func (r *Router) search(s *searcher, g *catalog.Group, p prompt) scores {
 	out := scores{board: &s.board}
 	out.paths = r.hashings(s, g, p, &out.blocks)
+	r.prepareSelection(s, g, &p.limits, out.paths[0])
 	for i, locals := range out.paths {
 		if len(locals) > 0 {
-			s.Match(r.query(g, locals), &s.scores[i])
+			if g.Traits == (catalog.Traits{}) && p.hints == nil {
+				s.matchSelected(r.query(g, locals), &s.scores[i])
+			} else { // traits and hints change the order of the rows
+				s.Match(r.query(g, locals), &s.scores[i])
+			}
 			s.pins[i] = s.Pin()
 			if g.Traits != (catalog.Traits{}) {
 				s.applyTraits(g.Traits, r.query(g, locals), &s.scores[i])
@@ -64,13 +74,20 @@ func (r *Router) search(s *searcher, g *catalog.Group, p prompt) scores {
 		return out
 	}
 	out.names = r.names.of(view, now)
-	out.names.queries.Add(1)
+	if p.limits.none() { // a limited query says nothing about the ranks that it drops
+		out.names.queries.Add(1)
+	}
 	s.board.reset(len(out.names.ranks))
 	for i, locals := range out.paths {
 		if len(locals) > 0 {
 			s.collect(out.names, i)
 		}
 	}
+	if s.hinted = s.hinted[:0]; p.hints != nil {
+		p.hints.raise(s, out.names, &p, out.paths[0])
+	}
+	s.limitBoard(out.names, &p.limits)
+	out.hinted = slices.ContainsFunc(s.hinted, func(p place) bool { return s.board.at(p) != depths{} })
 	return out
 }
 

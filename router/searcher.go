@@ -17,6 +17,11 @@ type searcher struct {
 	locals   []uint64
 	rows     []indexer.Row
 	prefixes []indexer.Prefix
+
+	selection indexer.Selection
+	selector  indexer.Selector
+	keys      []uint64
+	hinted    []place
 }
 
 // searcherPool hands out searchers, a bounded number at a time: it is also what bounds

@@ -108,6 +108,9 @@ func (r *Router) Serve(ctx context.Context, s *Server) error {
 	if err := r.access.reopen(); err != nil {
 		return err
 	}
+	recovering, stopRecovery := context.WithCancel(ctx)
+	defer stopRecovery()
+	r.running.Go(func() { r.recoverFromPeers(recovering) })
 	s.handler.Store(http.HandlerFunc(r.serve))
 	r.log.Info("serving HTTP", "address", s.main.String())
 	if r.cfg.OnListen != nil {

@@ -51,6 +51,7 @@ func (c *call) globalView() error {
 				ranks = append(ranks, r.Rank)
 				if h := profileOf(r.Registration); h != nil {
 					one["python_hash_seed"], one["root_digest"] = h.seed, h.rootDigest()
+					one["hash_profile"] = h.fields()
 				}
 			}
 			instances[w.Instance] = ranks

@@ -255,6 +255,9 @@ func TestEveryFlagOfANodeHasItsVariable(t *testing.T) {
 			continue
 		}
 		for _, f := range c.Flags {
+			if f.Name == "port" { // see TestPortIgnoresTheKubernetesVariable
+				continue
+			}
 			if want := "KVCLUSTER_" + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_")); !slices.Contains(f.Envs, want) {
 				t.Errorf("%s --%s: no %s among %v", c.Name, f.Name, want, f.Envs)
 			}

@@ -179,7 +179,7 @@ func printScores(w io.Writer, ans api.Scores, given int) error {
 		printMissing(w, ans.Missing)
 	}
 	if ans.Stale {
-		fmt.Fprintln(w, "STALE: the node cannot confirm that its shard map is current")
+		fmt.Fprintln(w, "STALE: the node cannot confirm that its shard map is current, or it used a dump from --peers")
 	}
 	if len(ans.Instances) == 0 {
 		_, err := fmt.Fprintf(w, "no worker holds the beginning of these %d tokens, or they are less than one block (add --explain --instance ID to see why)\n", given)

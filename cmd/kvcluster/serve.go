@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -27,14 +28,16 @@ type serveCmd struct {
 	MaxQueries  int    `help:"Maximum concurrent queries; 0 = automatic." default:"0" group:"http"`
 	StreamStats bool   `help:"Export per-stream metrics. Disable this with many thousands of streams." negatable:"" default:"true" name:"stream-metrics" group:"http"`
 
-	Name         string   `help:"Name of this node, unique in the cluster; empty = the host name." default:"" group:"node"`
-	Workers      []string `help:"Workers to register at the start: id[:rank]=address, comma separated." placeholder:"ID=ADDRESS" group:"node"`
-	ModelName    string   `help:"Model of --workers." default:"default" group:"node"`
-	RoutingGroup string   `help:"Routing group of --workers." default:"default" group:"node"`
-	BlockSize    uint32   `help:"Tokens per block of --workers." group:"node"`
-	MinWorkers   int      `help:"Report not ready until this many workers are registered." env:"KVCLUSTER_MIN_WORKERS,DYN_ROUTER_MIN_INITIAL_WORKERS" default:"0" group:"node"`
-	Partitions   uint32   `help:"Number of partitions. Fixed at bootstrap." default:"256" group:"node"`
-	Peers        []string `help:"Peers to list under /peers." group:"node"`
+	Name         string        `help:"Name of this node, unique in the cluster; empty = the host name." default:"" group:"node"`
+	Workers      []string      `help:"Workers to register at the start: id[:rank]=address, comma separated." placeholder:"ID=ADDRESS" group:"node"`
+	Replays      []string      `help:"Replay endpoints of --workers: id[:rank]=address, comma separated." name:"replay-endpoints" placeholder:"ID=ADDRESS" group:"node"`
+	ModelName    string        `help:"Model of --workers." default:"default" group:"node"`
+	RoutingGroup string        `help:"Routing group of --workers." default:"default" group:"node"`
+	BlockSize    uint32        `help:"Tokens per block of --workers." group:"node"`
+	MinWorkers   int           `help:"Report not ready until this many workers are registered." env:"KVCLUSTER_MIN_WORKERS,DYN_ROUTER_MIN_INITIAL_WORKERS" default:"0" group:"node"`
+	Partitions   uint32        `help:"Number of partitions. Fixed at bootstrap." default:"256" group:"node"`
+	Peers        []string      `help:"Base URLs of running indexers. The first readable /dump is credited, in responses marked stale, until the streams confirm it or --peer-ttl passes." group:"node"`
+	PeerTTL      time.Duration `help:"How long to credit a dump loaded from --peers." name:"peer-ttl" default:"10m" group:"node"`
 
 	Loops         int           `help:"Threads that read engine sockets; 0 = a quarter of the cores." default:"0" group:"ingest"`
 	IOThreads     int           `help:"libzmq I/O threads; 0 = automatic." name:"io-threads" default:"0" group:"ingest"`
@@ -55,6 +58,7 @@ type serveCmd struct {
 	MemoryLimit string `help:"Index memory limit (512M, 1.5G). Above it the oldest blocks are dropped, which lowers scores. Default: unlimited." default:"" group:"index"`
 
 	clusterFlags
+	dynamoFlags
 }
 
 // Help shows the common starts.
@@ -66,7 +70,7 @@ In production, give every node the same --seeds. A node with an empty data direc
 joins the existing cluster, or bootstraps one with the other seeds. Without --seeds, an empty
 directory always bootstraps a new cluster, even after a disk loss.
 
-Every flag is also an environment variable (KVCLUSTER_LISTEN) and a key in the --config file.
+Every flag except --port is also an environment variable (KVCLUSTER_LISTEN) and a key in the --config file.
 
 Examples:
   kvcluster serve
@@ -114,6 +118,7 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 	cfg.Router.Address, cfg.Router.DebugAddress = c.Listen, c.Pprof
 	cfg.Router.AccessLog, cfg.Router.TraceIDHeader, cfg.Router.AccessLogLocalTime = c.AccessLog, c.TraceHeader, c.LocalTime
 	cfg.Router.TestEndpoints, cfg.Router.Peers, cfg.Router.MaxConcurrentQueries = c.TestRoutes, c.Peers, c.MaxQueries
+	cfg.Router.PeerHintTTL = c.PeerTTL
 	cfg.Router.SilentAfter, cfg.Router.NoStreamMetrics = c.SilentAfter, !c.StreamStats
 	cfg.Ingest = ingest.Config{
 		Loops: c.Loops, HighWater: c.HighWater, MaxMessage: c.MaxMessage, ProbeAfter: c.ProbeAfter,
@@ -132,13 +137,19 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 	}
 	cfg.Index = node.IndexConfig{Kind: c.Index, Lanes: c.Lanes, CPUs: c.CPUs, NUMANode: c.NUMANode, MemoryLimit: limit}
 	for _, w := range c.Workers {
-		r, err := c.worker(w)
+		r, err := c.worker("--workers", w)
 		if err != nil {
 			return cfg, err
 		}
 		if r.Instance != "" {
 			cfg.Workers = append(cfg.Workers, r)
 		}
+	}
+	if err := c.addReplays(cfg.Workers); err != nil {
+		return cfg, err
+	}
+	if err := c.dynamoFlags.apply(&cfg); err != nil {
+		return cfg, err
 	}
 	if c.Data == "" && join != "" {
 		c.Data = filepath.Join("kvcluster-data", cfg.Name)
@@ -149,14 +160,33 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 	return cfg, cfg.Validate()
 }
 
+// addReplays sets the replay endpoints of --replay-endpoints.
+func (c *serveCmd) addReplays(workers []catalog.Registration) error {
+	for _, entry := range c.Replays {
+		r, err := c.worker("--replay-endpoints", entry)
+		if err != nil {
+			return err
+		}
+		if r.Instance == "" {
+			continue
+		}
+		i := slices.IndexFunc(workers, func(w catalog.Registration) bool { return w.Instance == r.Instance && w.Rank == r.Rank })
+		if i < 0 {
+			return fmt.Errorf("--replay-endpoints: worker %q rank %d is not in --workers", r.Instance, r.Rank)
+		}
+		workers[i].ReplayEndpoint = r.Endpoint
+	}
+	return nil
+}
+
 // worker reads id[:rank]=address; blank entries are skipped, as Dynamo's indexer does.
-func (c *serveCmd) worker(s string) (catalog.Registration, error) {
+func (c *serveCmd) worker(flag, s string) (catalog.Registration, error) {
 	if strings.TrimSpace(s) == "" {
 		return catalog.Registration{}, nil
 	}
 	id, addr, ok := strings.Cut(s, "=")
 	if !ok {
-		return catalog.Registration{}, fmt.Errorf("--workers: %q is not id[:rank]=address", s)
+		return catalog.Registration{}, fmt.Errorf("%s: %q is not id[:rank]=address", flag, s)
 	}
 	if c.BlockSize == 0 {
 		return catalog.Registration{}, fmt.Errorf("--workers needs --block-size")
@@ -168,15 +198,15 @@ func (c *serveCmd) worker(s string) (catalog.Registration, error) {
 	if ranked {
 		n, err := strconv.ParseUint(rank, 10, 32)
 		if err != nil {
-			return r, fmt.Errorf("--workers: rank %q of worker %s is not a number", rank, id)
+			return r, fmt.Errorf("%s: rank %q of worker %s is not a number", flag, rank, id)
 		}
 		r.Rank = uint32(n)
 	}
 	if err := catalog.CheckEndpoint(r.Endpoint); err != nil {
-		return r, fmt.Errorf("--workers: %w", err)
+		return r, fmt.Errorf("%s: %w", flag, err)
 	}
 	if err := checkDialled(r.Endpoint); err != nil {
-		return r, fmt.Errorf("--workers: %w", err)
+		return r, fmt.Errorf("%s: %w", flag, err)
 	}
 	return r, nil
 }

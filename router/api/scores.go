@@ -9,7 +9,8 @@ type Scores struct {
 	// Partial means that part of the index was unavailable, so scores may be too low.
 	Partial bool     `json:"partial,omitempty"`
 	Missing []string `json:"missing,omitempty"` // what is unavailable; the last may be "and 7 more"
-	// Stale means that the node could not confirm its shard map, so scores may be too high or too low.
+	// Stale means that the node could not confirm its shard map, or credited unconfirmed blocks
+	// of a peer's dump. Scores may be too high or too low.
 	Stale    bool   `json:"stale,omitempty"`
 	MapAgeMs uint64 `json:"map_age_ms,omitempty"` // 0 = unknown
 }

@@ -20,6 +20,10 @@ type Query struct {
 	Hashes []uint64 `json:"block_hashes,omitzero"`
 	Lora   string   `json:"lora_name,omitempty"`
 	Salt   string   `json:"cache_salt,omitempty"`
+	// TopK limits the result to the best ranks; 0 = no limit.
+	TopK int `json:"top_k,omitempty"`
+	// Candidates limits the result to these workers; nil = all.
+	Candidates []api.ID `json:"candidates,omitzero"`
 }
 
 // Query returns the scores of a prompt. It retries on the next node after a connection

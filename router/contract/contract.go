@@ -15,6 +15,7 @@
 //	register.go    registering, unregistering, listing, pausing workers
 //	query.go       scores by tokens and by hashes, namespaces, bigram pages, ranks and tiers
 //	mooncake.go    the other dialect, in JSON and msgpack
+//	gateways.go    the request sequences of known gateways; top_k and candidates
 //	explain.go     explanations and dumps
 //
 // # What it does not do
@@ -107,6 +108,7 @@ func Run(t *testing.T, site Site) {
 		{"bigram pages", (*suite).bigram},
 		{"mooncake draft", (*suite).mooncakeDraft}, {"mooncake ranks", (*suite).mooncakeRanks}, {"mooncake long", (*suite).mooncakeLong},
 		{"mooncake JSON", (*suite).mooncakeJSON}, {"mooncake msgpack", (*suite).mooncakeMsgpack},
+		{"restarted conductor clients", (*suite).conductorClients}, {"conductor reasons", (*suite).conductorReasons}, {"limited queries", (*suite).limitedQueries},
 		{"explain", (*suite).explain}, {"explain forms", (*suite).explainForms}, {"dump", (*suite).dump},
 	} {
 		t.Run(part.name, func(t *testing.T) {

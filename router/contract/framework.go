@@ -103,8 +103,8 @@ func (s *suite) limits() {
 	}{
 		{"/query", query, maxQueryBody, 200},
 		{"/query", query, maxQueryBody + 1, 413},
-		{"/query_by_hash", byHash, maxBody, 200},
-		{"/query_by_hash", byHash, maxBody + 1, 413},
+		{"/query_by_hash", byHash, maxQueryBody, 200},
+		{"/query_by_hash", byHash, maxQueryBody + 1, 413},
 		{"/register_peer", peer, maxBody, 201},
 		{"/register_peer", peer, maxBody + 1, 413},
 	} {

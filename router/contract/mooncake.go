@@ -2,6 +2,7 @@ package contract
 
 import (
 	"fmt"
+	"maps"
 	"strings"
 
 	"github.com/google/go-cmp/cmp"
@@ -76,6 +77,7 @@ func (s *suite) mooncakeJSON() {
 	s.change(reg("node1", 0, `"type":"SGLang","instance_id":"node1","dp_rank":0,"tenant_id":"default","lora_name":""`), is(200, `{"status":"registered successfully","instance_id":"node1"}`))
 	s.change(reg("node2", 0, `"type":"SGLang","instance_id":"node2","dp_rank":0,"tenant_id":"default","lora_name":"sql","additionalsalt":"w8a8"`), is(200, `{"status":"registered successfully","instance_id":"node2"}`))
 	s.change(reg("507", 3, `"type":"Mooncake","instance_id":507,"dp_rank":3,"tenant_id":"tenant"`), is(200, `{"status":"registered successfully","instance_id":"507"}`))
+	s.ask(reg("node1", 0, `"type":"SGLang","instance_id":"node1","dp_rank":0`), status(200, "registered successfully"))
 	s.ask(reg("node1", 0, `"type":"vLLM","instance_id":"node1","dp_rank":0`), is(409, `{"error":"instance node1 dp_rank 0 already registered","reason":"instance node1 dp_rank 0 already registered"}`))
 	for _, c := range []struct {
 		fields string
@@ -105,12 +107,13 @@ func (s *suite) mooncakeJSON() {
 		return post("/query", `{"model":"deepseek","token_ids":[`+list(p)+`],`+fields+`}`)
 	}
 	const node1 = `"node1":{"longest_matched":12,"GPU":8,"DP":{"0":8},"CPU":12,"DISK":0}`
-	s.ask(query(`"block_size":4`), is(200, `{"default":{`+node1+`}}`))
-	s.ask(query(`"block_size":4,"instance_id":"node2"`), is(200, `{"default":{}}`))
+	const miss = `{"longest_matched":0,"GPU":0,"DP":{},"CPU":0,"DISK":0}`
+	s.ask(query(`"block_size":4`), is(200, `{"default":{`+node1+`,"node2":`+miss+`}}`))
+	s.ask(query(`"block_size":4,"instance_id":"node2"`), is(200, `{"default":{"node2":`+miss+`}}`))
 	s.ask(query(`"block_size":4,"instance_id":"node1","tenant_id":"default"`), is(200, `{"default":{`+node1+`}}`))
-	s.ask(query(`"block_size":4,"lora_name":"sql","cache_salt":"w8a8"`), is(200, `{"default":{"node2":{"longest_matched":12,"GPU":12,"DP":{"0":12},"CPU":0,"DISK":0}}}`))
+	s.ask(query(`"block_size":4,"lora_name":"sql","cache_salt":"w8a8"`), is(200, `{"default":{"node1":`+miss+`,"node2":{"longest_matched":12,"GPU":12,"DP":{"0":12},"CPU":0,"DISK":0}}}`))
 	s.ask(query(`"block_size":4,"tenant_id":"tenant"`), is(200, `{"tenant":{"507":{"longest_matched":4,"GPU":0,"DP":{"3":0},"CPU":0,"DISK":4}}}`))
-	s.ask(post("/query_by_hash", `{"model":"deepseek","block_size":4,"cache_salt":"any","seq_hashes":[`+list(blockhash.AppendSequence(nil, b.Locals()))+`,5]}`), is(200, `{"default":{`+node1+`}}`))
+	s.ask(post("/query_by_hash", `{"model":"deepseek","block_size":4,"cache_salt":"any","seq_hashes":[`+list(blockhash.AppendSequence(nil, b.Locals()))+`,5]}`), is(200, `{"default":{`+node1+`,"node2":`+miss+`}}`))
 	for _, c := range []struct {
 		fields string
 		status int
@@ -130,7 +133,7 @@ func (s *suite) mooncakeJSON() {
 
 	s.change(post("/unregister", `{"type":"vLLM","modelname":"deepseek","tenant_id":"default","instance_id":"node1","block_size":4,"dp_rank":0}`), is(200,
 		`{"status":"unregistered successfully","removed_instances":["node1|default|0"]}`))
-	s.ask(query(`"block_size":4`), is(200, `{"default":{}}`))
+	s.ask(query(`"block_size":4`), is(200, `{"default":{"node2":`+miss+`}}`))
 	s.ask(post("/unregister", `{"modelname":"deepseek","instance_id":"node1","dp_rank":0}`), status(404, ""))
 	s.ask(post("/unregister", `{"modelname":"deepseek","instance_id":"507","dp_rank":3}`), status(404, "")) // registered for another tenant
 	s.change(post("/unregister", `{"type":"Mooncake","tenant_id":"tenant","instance_id":507}`), is(200, `{"status":"unregistered successfully","removed_instances":["507|tenant|3"]}`))
@@ -219,7 +222,9 @@ func (s *suite) mooncakeMsgpack() {
 	want := object{"instances": object{"engine-a": object{
 		"longest_matched": int64(8), "GPU": int64(4), "CPU": int64(8), "DISK": int64(0), "DP": object{"0": int64(0), "1": int64(4)},
 		"0": n(0, 0), "1": n(4, 8),
+		"dp": object{"0": int64(0), "1": int64(4)}, "rank_matches": object{"0": cumulative(0, 0, 0, 0), "1": cumulative(4, 8, 8, 8)},
 	}}}
+	maps.Copy(want["instances"].(object)["engine-a"].(object), cumulative(4, 8, 8, 8))
 	var bin []byte
 	for _, id := range ids {
 		bin = append(bin, byte(id), byte(id>>8), byte(id>>16), byte(id>>24))

@@ -120,7 +120,7 @@ func (m *Msgpack) Uint(limit uint64) (uint64, error) {
 	}
 	v, ok := h.unsigned()
 	if !ok || v > limit {
-		return 0, m.mistyped(start, h, "an integer from 0 to "+strconv.FormatUint(limit, 10))
+		return 0, h.outOfRange(m.mistyped(start, h, "an integer from 0 to "+strconv.FormatUint(limit, 10)))
 	}
 	return v, nil
 }
@@ -194,7 +194,7 @@ func (m *Msgpack) Tokens(dst []uint32) ([]uint32, error) {
 	err = m.integers(start, h, func(i int, e head) error {
 		v, ok := e.unsigned()
 		if !ok || v > math.MaxUint32 {
-			return m.element(start, i, "invalid value: "+e.String()+", expected an integer from 0 to 4294967295")
+			return e.outOfRange(m.element(start, i, "invalid value: "+e.String()+", expected an integer from 0 to 4294967295"))
 		}
 		dst = append(dst, uint32(v))
 		return nil

@@ -151,3 +151,11 @@ func (m *Msgpack) shape(pos int, text string) *Error {
 	e.Shape = true
 	return e
 }
+
+// outOfRange marks the refusal of an integer.
+func (h head) outOfRange(err error) error {
+	if e, ok := err.(*Error); ok {
+		e.Range = h.kind == kindInt || h.kind == kindUint
+	}
+	return err
+}

@@ -45,6 +45,7 @@ type Mark struct{ pos, depth int }
 // Error says what is wrong with a body and where.
 type Error struct {
 	Shape bool   // well-formed, but another type or range than asked for
+	Range bool   // a Shape error of a msgpack integer that is out of range
 	Text  string // without the position
 	Index int    // element of the array, -1 = not in an array
 	At    string // position, for people

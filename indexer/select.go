@@ -1,0 +1,105 @@
+package indexer
+
+import "slices"
+
+// Selection limits the scores of a query. The zero value keeps every slot.
+type Selection struct {
+	// TopK keeps the best slots, by longest match and then by device match; 0 = all.
+	TopK int
+	// Seed orders slots with equal scores. Selections with one seed agree on every node.
+	Seed uint16
+	// Slots are the candidates; empty = all.
+	Slots []Slot
+}
+
+// Key orders scores for TopK: higher is better. Slots below 65,536 never share a key.
+func (s *Selection) Key(slot Slot, device, longest uint32) uint64 {
+	const maxDepth = 1<<24 - 1
+	tie := (uint16(slot) ^ s.Seed) * 40503 // odd, so the mapping is a bijection
+	return uint64(min(longest, maxDepth))<<40 | uint64(min(device, maxDepth))<<16 | uint64(tie)
+}
+
+// Selector applies selections and reuses its memory. The zero value is ready.
+type Selector struct {
+	marks []bool // by slot; all false between calls
+	keys  []uint64
+}
+
+// Apply removes the slots that sel does not keep.
+func (x *Selector) Apply(sel *Selection, s *Scores) {
+	if len(sel.Slots) > 0 {
+		for _, slot := range sel.Slots {
+			x.mark(slot)
+		}
+		x.keepMarked(s)
+	}
+	if sel.TopK == 0 || len(s.Rows)+len(s.Tiers) <= sel.TopK {
+		return
+	}
+	// A slot's tier row supersedes its device row.
+	x.keys = x.keys[:0]
+	for _, r := range s.Tiers {
+		x.mark(r.Slot)
+		x.keys = append(x.keys, sel.Key(r.Slot, r.Depth[Device], r.Depth[NumTiers-1]))
+	}
+	for _, r := range s.Rows {
+		if !x.marked(r.Slot) {
+			x.keys = append(x.keys, sel.Key(r.Slot, r.Depth, r.Depth))
+		}
+	}
+	clear(x.marks)
+	least := KthLargest(x.keys, sel.TopK)
+	for _, r := range s.Tiers {
+		if sel.Key(r.Slot, r.Depth[Device], r.Depth[NumTiers-1]) >= least {
+			x.mark(r.Slot)
+		}
+	}
+	for _, r := range s.Rows {
+		if sel.Key(r.Slot, r.Depth, r.Depth) >= least {
+			x.mark(r.Slot)
+		}
+	}
+	x.keepMarked(s)
+}
+
+func (x *Selector) mark(slot Slot) {
+	if n := int(slot) + 1 - len(x.marks); n > 0 {
+		x.marks = append(x.marks, make([]bool, n)...)
+	}
+	x.marks[slot] = true
+}
+
+func (x *Selector) marked(slot Slot) bool { return int(slot) < len(x.marks) && x.marks[slot] }
+
+func (x *Selector) keepMarked(s *Scores) {
+	s.Rows = slices.DeleteFunc(s.Rows, func(r Row) bool { return !x.marked(r.Slot) })
+	s.Tiers = slices.DeleteFunc(s.Tiers, func(r TierRow) bool { return !x.marked(r.Slot) })
+	clear(x.marks)
+}
+
+// KthLargest returns the k-th largest key for k ≥ 1, or 0 if there are at most k keys. It
+// overwrites keys.
+func KthLargest(keys []uint64, k int) uint64 {
+	if len(keys) <= k {
+		return 0
+	}
+	heap := keys[:k]
+	slices.Sort(heap) // a sorted slice is a min-heap
+	for _, key := range keys[k:] {
+		if key <= heap[0] {
+			continue
+		}
+		i := 0
+		for child := 1; child < k; i, child = child, 2*child+1 {
+			if child+1 < k && heap[child+1] < heap[child] {
+				child++
+			}
+			if key <= heap[child] {
+				break
+			}
+			heap[i] = heap[child]
+		}
+		heap[i] = key
+	}
+	return heap[0]
+}

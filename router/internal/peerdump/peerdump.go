@@ -1,0 +1,169 @@
+// Package peerdump reads the /dump of Dynamo's indexer or of another kvcluster node into a
+// lookup table. Events may come in any order.
+package peerdump
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// RankID identifies one rank of a worker.
+type RankID struct {
+	Instance string
+	Rank     uint32
+}
+
+// Rank is what one rank held when the dump was taken.
+type Rank struct {
+	Group     catalog.GroupKey
+	BlockSize uint32
+	Held      map[uint64]indexer.TierMask // by sequence hash
+
+	paths   map[uint64]uint64  // engine hash to sequence hash, while reading
+	waiting map[uint64][]store // by the engine hash of the missing parent, while reading
+}
+
+// Dump is a parsed dump.
+type Dump struct {
+	Ranks  map[RankID]*Rank
+	Blocks int      // including those without a parent, which are not in Held
+	Failed []string // groups that the peer could dump only in part
+}
+
+type store struct {
+	tier   indexer.Tier
+	Parent *uint64 `json:"parent_hash"`
+	Blocks []struct {
+		Engine uint64 `json:"block_hash"`
+		Local  uint64 `json:"tokens_hash"`
+	} `json:"blocks"`
+}
+
+type event struct {
+	Worker api.ID `json:"worker_id"`
+	Tier   string `json:"storage_tier"`
+	Event  struct {
+		Rank uint32 `json:"dp_rank"`
+		Data struct {
+			Stored *store `json:"stored"`
+		} `json:"data"`
+	} `json:"event"`
+}
+
+var tiers = map[string]indexer.Tier{"": indexer.Device, "device": indexer.Device, "host_pinned": indexer.Host, "disk": indexer.Disk, "external": indexer.External}
+
+// Read parses a dump of at most maxBlocks blocks, one event at a time.
+func Read(in io.Reader, maxBlocks int) (*Dump, error) {
+	d, dec := &Dump{Ranks: map[RankID]*Rank{}}, json.NewDecoder(in)
+	err := members(dec, func(key string) error { return d.readGroup(dec, key, maxBlocks) })
+	if err != nil {
+		return nil, fmt.Errorf("read dump at byte %d: %w", dec.InputOffset(), err)
+	}
+	return d, nil
+}
+
+func (d *Dump) readGroup(dec *json.Decoder, key string, maxBlocks int) error {
+	// Dynamo names the group only in the key. Model names contain colons more often than groups do.
+	var group catalog.GroupKey
+	if i := strings.LastIndexByte(key, ':'); i >= 0 {
+		group = catalog.GroupKey{Model: key[:i], RoutingGroup: key[i+1:]}
+	}
+	var blockSize uint32
+	ranks := map[RankID]*Rank{}
+	err := members(dec, func(name string) error {
+		switch name {
+		case "block_size":
+			return dec.Decode(&blockSize)
+		case "model_name":
+			return dec.Decode(&group.Model)
+		case "routing_group":
+			return dec.Decode(&group.RoutingGroup)
+		case "events":
+			return enclosed(dec, '[', func() error { return d.readEvent(dec, ranks, maxBlocks) })
+		case "error":
+			d.Failed = append(d.Failed, key)
+		}
+		return dec.Decode(new(json.RawMessage))
+	})
+	for id, r := range ranks {
+		d.Ranks[id] = &Rank{Group: group, BlockSize: blockSize, Held: r.Held}
+	}
+	return err
+}
+
+func (d *Dump) readEvent(dec *json.Decoder, ranks map[RankID]*Rank, maxBlocks int) error {
+	var e event
+	if err := dec.Decode(&e); err != nil {
+		return err
+	}
+	tier, known := tiers[e.Tier]
+	s := e.Event.Data.Stored
+	if !known || s == nil || len(s.Blocks) == 0 {
+		return nil
+	}
+	if d.Blocks += len(s.Blocks); d.Blocks > maxBlocks {
+		return fmt.Errorf("more than %d blocks", maxBlocks)
+	}
+	id := RankID{string(e.Worker), e.Event.Rank}
+	if ranks[id] == nil {
+		ranks[id] = &Rank{Held: map[uint64]indexer.TierMask{}, paths: map[uint64]uint64{}, waiting: map[uint64][]store{}}
+	}
+	s.tier = tier
+	ranks[id].add(*s)
+	return nil
+}
+
+// add places a store, and then the stores that waited for its blocks.
+func (r *Rank) add(first store) {
+	for ready := []store{first}; len(ready) > 0; {
+		s := ready[len(ready)-1]
+		ready = ready[:len(ready)-1]
+		var path uint64
+		if s.Parent != nil {
+			var found bool
+			if path, found = r.paths[*s.Parent]; !found {
+				r.waiting[*s.Parent] = append(r.waiting[*s.Parent], s)
+				continue
+			}
+		}
+		for i, b := range s.Blocks {
+			path = blockhash.NextSequence(path, b.Local, i == 0 && s.Parent == nil)
+			r.paths[b.Engine] = path
+			r.Held[path] |= s.tier.Mask()
+			ready = append(ready, r.waiting[b.Engine]...)
+			delete(r.waiting, b.Engine)
+		}
+	}
+}
+
+// members calls read for each key of an object, with the decoder before the value.
+func members(dec *json.Decoder, read func(key string) error) error {
+	return enclosed(dec, '{', func() error {
+		key, err := dec.Token()
+		if err != nil {
+			return err
+		}
+		return read(fmt.Sprint(key))
+	})
+}
+
+func enclosed(dec *json.Decoder, open json.Delim, element func() error) error {
+	token, err := dec.Token()
+	if err == nil && token != open {
+		err = fmt.Errorf("expected %v", open)
+	}
+	for err == nil && dec.More() {
+		err = element()
+	}
+	if err == nil {
+		_, err = dec.Token()
+	}
+	return err
+}
