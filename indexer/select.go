@@ -10,6 +10,8 @@ type Selection struct {
 	Seed uint16
 	// Slots are the candidates; empty = all.
 	Slots []Slot
+	// Except are slots that must not take a place in TopK, such as those of dead workers.
+	Except []Slot
 }
 
 // Key orders scores for TopK: higher is better. Slots below 65,536 never share a key.
@@ -31,7 +33,13 @@ func (x *Selector) Apply(sel *Selection, s *Scores) {
 		for _, slot := range sel.Slots {
 			x.mark(slot)
 		}
-		x.keepMarked(s)
+		x.drop(s, false)
+	}
+	if len(sel.Except) > 0 {
+		for _, slot := range sel.Except {
+			x.mark(slot)
+		}
+		x.drop(s, true)
 	}
 	if sel.TopK == 0 || len(s.Rows)+len(s.Tiers) <= sel.TopK {
 		return
@@ -59,7 +67,7 @@ func (x *Selector) Apply(sel *Selection, s *Scores) {
 			x.mark(r.Slot)
 		}
 	}
-	x.keepMarked(s)
+	x.drop(s, false)
 }
 
 func (x *Selector) mark(slot Slot) {
@@ -71,9 +79,10 @@ func (x *Selector) mark(slot Slot) {
 
 func (x *Selector) marked(slot Slot) bool { return int(slot) < len(x.marks) && x.marks[slot] }
 
-func (x *Selector) keepMarked(s *Scores) {
-	s.Rows = slices.DeleteFunc(s.Rows, func(r Row) bool { return !x.marked(r.Slot) })
-	s.Tiers = slices.DeleteFunc(s.Tiers, func(r TierRow) bool { return !x.marked(r.Slot) })
+// drop removes the marked or the unmarked slots, and clears the marks.
+func (x *Selector) drop(s *Scores, marked bool) {
+	s.Rows = slices.DeleteFunc(s.Rows, func(r Row) bool { return x.marked(r.Slot) == marked })
+	s.Tiers = slices.DeleteFunc(s.Tiers, func(r TierRow) bool { return x.marked(r.Slot) == marked })
 	clear(x.marks)
 }
 

@@ -30,7 +30,9 @@ func TestSelectorAgreesWithSorting(t *testing.T) {
 			if restrict {
 				sel.Slots = append(sel.Slots, slot)
 			}
-			if row.Depth[NumTiers-1] > 0 {
+			if r.IntN(10) == 0 {
+				sel.Except = append(sel.Except, slot)
+			} else if row.Depth[NumTiers-1] > 0 {
 				want = append(want, row)
 			}
 		}

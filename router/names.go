@@ -36,6 +36,7 @@ type groupNames struct {
 	group   *catalog.Group
 	places  []place // by slot, -1 = nobody's
 	ranks   []rankName
+	dead    []indexer.Slot
 	queries *atomic.Uint64 // of this group, since its number was given
 }
 
@@ -83,6 +84,9 @@ func (n *nameCache) build(v *catalog.View, g *catalog.Group) *groupNames {
 		key := append(appendString(nil, w.Instance), ':')
 		for i, r := range w.Ranks {
 			used, _ := n.lives.LoadOrStore(r.Life, new(usage))
+			if r.Standing == catalog.Dead {
+				out.dead = append(out.dead, indexer.Slot(r.Slot))
+			}
 			out.places[r.Slot] = place(len(out.ranks))
 			out.ranks = append(out.ranks, rankName{
 				instance: w.Instance, key: key, rank: r.Rank, slot: indexer.Slot(r.Slot), life: r.Life, first: i == 0,

@@ -6,6 +6,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -111,7 +112,7 @@ func (h peerHints) raise(s *searcher, names *groupNames, p *prompt, locals []uin
 	for i := range names.ranks {
 		name, at := &names.ranks[i], place(i)
 		rank := h[peerdump.RankID{Instance: name.instance, Rank: name.rank}]
-		if rank == nil || rank.Group != names.group.Key || rank.BlockSize != names.group.BlockSize {
+		if rank == nil || slices.Contains(names.dead, name.slot) || rank.Group != names.group.Key || rank.BlockSize != names.group.BlockSize {
 			continue
 		}
 		confirmed := s.board.at(at)

@@ -72,10 +72,13 @@ func (r *Router) prepareSelection(s *searcher, g *catalog.Group, l *limits, loca
 	if len(locals) > 0 {
 		s.selection.Seed = uint16(locals[len(locals)-1])
 	}
-	if !l.restricted {
+	if l.none() {
 		return
 	}
 	view := r.cluster.View()
+	if now, ok := view.GroupByID(g.ID); ok {
+		s.selection.Except = r.names.of(view, now).dead
+	}
 	for _, id := range l.candidates {
 		if w, ok := view.Worker(id); ok && w.Group.ID == g.ID {
 			for _, rank := range w.Ranks {
