@@ -107,7 +107,7 @@ groups:
           description: "kvcluster workers shows the last error of each."
       - alert: KVClusterStreamWarning
         expr: sum by (instance, kind) (kvcluster_stream_warnings) > 0
-        for: 10m
+        for: 15m # longer than the ten-minute note after a successful failover
         labels: {severity: warn}
         annotations:
           summary: "{{ $value }} streams have the warning {{ $labels.kind }}"

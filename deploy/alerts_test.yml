@@ -154,9 +154,9 @@ tests:
     input_series:
       - {series: 'kvcluster_stream_warnings{instance="n1", job="kvcluster", kind="silent"}', values: 0x10 1x80}
     promql_expr_test:
-      - {expr: &KVClusterStreamWarning 'ALERTS{alertname="KVClusterStreamWarning", alertstate="firing"}', eval_time: 15m}
+      - {expr: &KVClusterStreamWarning 'ALERTS{alertname="KVClusterStreamWarning", alertstate="firing"}', eval_time: 20m}
       - expr: *KVClusterStreamWarning
-        eval_time: 17m
+        eval_time: 22m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterStreamWarning", alertstate="firing", severity="warn", instance="n1", kind="silent"}', value: 1}
   - name: KVClusterSequenceGaps

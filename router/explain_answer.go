@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 func tierList(m indexer.TierMask) string { return strings.Join(namesOfTiers(m), "+") }
@@ -52,7 +53,7 @@ func (e *explanation) response() api.Explanation {
 func (e *explanation) appendText(b []byte) []byte {
 	size := int(e.group.BlockSize)
 	b = fmt.Appendf(b, "instance %s rank %d, model %s, routing group %s, blocks of %d tokens\n",
-		e.instance, e.rank, e.group.Key.Model, e.group.Key.RoutingGroup, size)
+		client.Printable(e.instance), e.rank, client.Printable(e.group.Key.Model), client.Printable(e.group.Key.RoutingGroup), size)
 	b = fmt.Appendf(b, "prompt: %d complete blocks", len(e.states))
 	if e.tokens > 0 {
 		b = fmt.Appendf(b, ", %d tokens (%d in an incomplete block do not count)", e.tokens, e.tokens-len(e.states)*size)
@@ -75,11 +76,11 @@ func (e *explanation) appendText(b []byte) []byte {
 	for _, s := range e.stops {
 		b = fmt.Appendf(b, "the score (%s) stops at block %d:\n", s.count, s.block)
 		for _, c := range s.causes {
-			b = fmt.Appendf(b, "  - %s: %s\n", c.reason, c.text)
+			b = fmt.Appendf(b, "  - %s: %s\n", c.reason, client.Printable(c.text))
 		}
 	}
 	if e.complete.Partial {
-		b = fmt.Appendf(b, "partial response, missing: %s\n", strings.Join(e.complete.Missing, ", "))
+		b = fmt.Appendf(b, "partial response, missing: %s\n", client.Printable(strings.Join(e.complete.Missing, ", ")))
 	}
 	if e.complete.Stale {
 		b = append(b, "stale response: this node cannot confirm that its shard map is current"...)

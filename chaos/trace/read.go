@@ -53,6 +53,7 @@ func ReadFile(path string) (*Trace, error) {
 func Read(r io.Reader) (*Trace, error) {
 	s := bufio.NewScanner(transform.NewReader(r, unicode.BOMOverride(transform.Nop)))
 	s.Buffer(make([]byte, 64<<10), maxLine)
+	s.Split(linesOnce())
 	b := reader{
 		trace:    &Trace{TokensPerID: DefaultTokensPerID},
 		sessions: make(map[string]uint32),
@@ -82,6 +83,20 @@ func Read(r io.Reader) (*Trace, error) {
 		return nil, fmt.Errorf("%w: no rows", ErrFormat)
 	}
 	return b.trace, nil
+}
+
+// linesOnce is bufio.ScanLines in linear time. ScanLines searches the whole incomplete line
+// again after every read, and the decoder reads only 4 KiB at a time.
+func linesOnce() bufio.SplitFunc {
+	searched := 0
+	return func(data []byte, atEOF bool) (int, []byte, error) {
+		if !atEOF && bytes.IndexByte(data[searched:], '\n') < 0 {
+			searched = len(data)
+			return 0, nil, nil
+		}
+		searched = 0
+		return bufio.ScanLines(data, atEOF)
+	}
 }
 
 // reader turns rows into requests.

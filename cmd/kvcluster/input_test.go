@@ -130,4 +130,15 @@ func TestInputRegistration(t *testing.T) {
 	if got := resp.Header.Get("X-Kvcluster-Warning"); resp.StatusCode != http.StatusCreated || got != `unknown fields ignored: "replay\n"` {
 		t.Errorf("HTTP %d, warning %q", resp.StatusCode, got)
 	}
+	out := ok(t, "query", "--server", url, "-m", "m\nFAKE", "--tokens", "1", "--explain", "--instance", "a\x1b[31m\nFAKE")
+	if want := `instance "a\x1b[31m\nFAKE" rank 0, model "m\nFAKE", `; !strings.HasPrefix(out, want) {
+		t.Errorf("the explanation does not begin with %s:\n%s", want, out)
+	}
+
+	endpoint, replay := "127.0.0.1:1", "127.0.0.1:2"
+	ok(t, "register", "2", endpoint, "--replay", replay, "-m", "plain", "-b", "1", "--server", url)
+	out = ok(t, "workers", "-m", "plain", "--json", "--server", url)
+	if !strings.Contains(out, `"tcp://`+endpoint+`"`) || !strings.Contains(out, `"tcp://`+replay+`"`) {
+		t.Errorf("host:port was not expanded: %s", out)
+	}
 }

@@ -53,6 +53,7 @@ func (c *registerCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	c.Endpoint, c.Replay = engineEndpoint(c.Endpoint), engineEndpoint(c.Replay)
 	ranks, err := c.registrations(a)
 	if err != nil {
 		return err
