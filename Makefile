@@ -122,6 +122,16 @@ bench: build ## the index on known work: op list, replay windows, shapes; JSON a
 	@mkdir -p bench-out
 	$(BIN) bench index --traces $(TRACES) --out bench-out
 
+.PHONY: bench-cluster
+CLUSTER = $(BIN) bench cluster --no-apart --no-parts --trace $(TRACES)/conversation_trace.jsonl
+bench-cluster: build ## capacity, balance and fan-out of 1 to 8 nodes on the public traces in TRACES (half an hour)
+	$(CLUSTER) --blocks 24000000
+	$(CLUSTER) --blocks 48000000 --nodes 1,8 --block-size 1 --capacity 65536
+	$(CLUSTER) --repeat 1 --nodes 1 --lanes 4
+	$(CLUSTER) --repeat 1 --nodes 8 --prompts 46,39,15
+	$(CLUSTER) --repeat 1 --nodes 8 --prompts 46,39,15 --change-prompts
+	$(CLUSTER) --repeat 1 --nodes 8 --trace $(TRACES)/synthetic_trace.jsonl
+
 verify: setup ## gofmt, vet, staticcheck, go.mod, apidiff, ruff and mypy
 	@deploy/verify.sh
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The built binary as a user starts it, on free ports, in about half a minute: the demo
+# The built binary as a user starts it, on free ports, in about a minute: the demo
 # survives a killed node, ends cleanly when interrupted and leaves nothing behind; a node, mock workers and
 # every command that asks work together. Needs nothing but bash and coreutils.
 #
@@ -66,6 +66,9 @@ say "held blocks grow"
 held() { sed -n 's/.* held=\([0-9.]*\)\([kMG]\{0,1\}\) .*/\1 \2/p' "$work/demo.out" | awk '{ n = $1 * ($2 == "k" ? 1e3 : $2 == "M" ? 1e6 : $2 == "G" ? 1e9 : 1); print int(n) }'; }
 grows() { held | awk 'NR == 1 || $1 < min { min = $1 } $1 > max { max = $1 } END { exit !(max > min && max >= 1000) }'; }
 until_true 15 grows || fail "held blocks do not grow: $(held | tr '\n' ' ')"
+
+say "the hot prefix is striped over the nodes"
+until_true 60 grep -qE ' striped=1 balance=1\.[012]' "$work/demo.out" || fail "no striped partition with a balance below 1.3"
 
 say "a node is killed, and the others go on"
 kill -9 "$(sed -n 's/^node n2 at .*, process \([0-9]*\)$/\1/p' "$work/demo.out")"

@@ -555,6 +555,7 @@ components:
         version: {type: string}
         partitions: {type: integer}
         ready_partitions: {type: integer}
+        held_blocks: {type: integer, description: "Absent if none, or if the node did not report"}
         sources: {type: integer}
     Move:
       type: object

@@ -28,7 +28,8 @@ type MemberStatus struct {
 	Version string
 	// Partitions that it owns, and those of them that it may be read for: none when it is dead.
 	Partitions, Ready int
-	Sources           int // that it reads
+	Sources           int    // that it reads
+	Blocks            uint64 // that it holds; 0 if it did not report
 }
 
 // ShardsStatus says who has what.

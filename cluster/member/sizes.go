@@ -40,6 +40,16 @@ func (s *Sizes) Of(partition int, owner string) int64 {
 	return int64(s.Members[owner][partition])
 }
 
+// Held returns the blocks of a member, 0 if it did not say. s may be nil.
+func (s *Sizes) Held(member string) (sum uint64) {
+	if s != nil {
+		for _, n := range s.Members[member] {
+			sum += n
+		}
+	}
+	return sum
+}
+
 // Balance is the held blocks of the fullest member over its weighted share; 1 is even. An
 // empty index is judged by its number of partitions. It does not wait for sizes that are
 // older than maxAge.

@@ -129,7 +129,7 @@ func (c *demoCmd) startNodes(ctx context.Context, a *app, dir string) (nodes []*
 			args = []string{"join", seed}
 		}
 		// Free ports, also for who joins: the usual ones are left to a real node beside the demo.
-		args = append(args, "--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--data", data, "--listen", listen, "--address-file", addressFile, "--name", name, "--cluster", "demo")
+		args = append(args, "--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--data", data, "--listen", listen, "--address-file", addressFile, "--name", name, "--cluster", "demo", "--stripe-from", "5000")
 		p, err := startSelf(dir, name, cores, args...)
 		if err != nil {
 			return nodes, err
@@ -215,14 +215,14 @@ func processLines(nodes []*demoNode) string {
 	return b.String() + "\n"
 }
 
-// load returns the trace to play. One that is generated has several long system prompts:
-// blocks of prompts that begin alike lie on the same nodes.
+// load returns the trace to play. All generated prompts begin alike, so the cluster has to
+// stripe their partition.
 func (c *demoCmd) load() (*trace.Trace, error) {
 	if c.Trace != "" {
 		return trace.ReadFile(c.Trace)
 	}
 	g := trace.DefaultGenerate(sampleRequests)
-	g.Common, g.SystemPrompts, g.SystemTokens = 0, 20, trace.LogNormal{Median: 2000, Sigma: 0.3}
+	g.Common, g.SystemPrompts, g.SystemTokens = 1, 20, trace.LogNormal{Median: 2000, Sigma: 0.3}
 	return trace.Generate(g)
 }
 

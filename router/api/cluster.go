@@ -22,6 +22,7 @@ type Member struct {
 	Partitions int     `json:"partitions"`
 	Ready      int     `json:"ready_partitions"`
 	Sources    int     `json:"sources"`
+	Blocks     uint64  `json:"held_blocks,omitempty"` // absent if none, or if the node did not report
 }
 
 // Shards is the response of GET /shards.

@@ -20,7 +20,11 @@ func memberText(n api.Member) string {
 	case n.Phase != "active":
 		state = n.Phase
 	}
-	return fmt.Sprintf("%-9s %d of %d partitions ready   %d sources", state, n.Ready, n.Partitions, n.Sources)
+	text := fmt.Sprintf("%-9s %d of %d partitions ready   %d sources", state, n.Ready, n.Partitions, n.Sources)
+	if n.Blocks > 0 {
+		text += fmt.Sprintf("   %s blocks", Count(float64(n.Blocks)))
+	}
+	return text
 }
 
 // problems are what is wrong, the worst first; none when all is well.
@@ -42,10 +46,17 @@ func rate(prev, now *Snapshot, get func(*Snapshot) uint64) float64 {
 
 // Line writes one plain line, for logs and pipes.
 func Line(w io.Writer, prev, now *Snapshot) error {
-	_, err := fmt.Fprintf(w, "%s nodes=%d/%d streams=%d/%d events/s=%s held=%s lag=%s gaps=%d orphans=%d degraded=%d memory=%s\n",
+	_, err := fmt.Fprintf(w, "%s nodes=%d/%d streams=%d/%d events/s=%s held=%s lag=%s gaps=%d orphans=%d degraded=%d memory=%s%s\n",
 		now.At.Format(time.TimeOnly), now.alive(), len(now.Nodes), now.Streams["active"], len(now.Workers), Count(rate(prev, now, (*Snapshot).events)),
-		Count(float64(now.held())), lag(now.Lag), now.Gaps, now.Orphans, now.Degraded, size(now.Reserved))
+		Count(float64(now.held())), lag(now.Lag), now.Gaps, now.Orphans, now.Degraded, size(now.Reserved), now.sharding())
 	return err
+}
+
+func (s *Snapshot) sharding() string {
+	if s.Cluster == nil {
+		return ""
+	}
+	return fmt.Sprintf(" striped=%d balance=%.2f", s.Cluster.Striped, s.Cluster.Balance)
 }
 
 func (s *Snapshot) events() uint64 { return s.Events }

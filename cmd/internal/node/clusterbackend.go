@@ -115,12 +115,12 @@ func living(members []control.MemberInfo) map[string]bool {
 func (b *clusterBackend) Members() []router.MemberStatus {
 	var out []router.MemberStatus
 	members := b.m.Control().Members()
-	alive := living(members)
+	alive, sizes := living(members), b.recentSizes()
 	for _, m := range members {
 		x := router.MemberStatus{
 			Name: m.Name, Address: m.Link, HTTP: m.HTTP, Role: string(m.Role), Phase: string(m.Phase), Boot: m.Boot,
 			Alive: alive[m.Name], Reason: m.Reason,
-			Zone: m.Zone, Weight: m.Weight, Version: m.Version, Partitions: m.Owned, Sources: m.Sources,
+			Zone: m.Zone, Weight: m.Weight, Version: m.Version, Partitions: m.Owned, Sources: m.Sources, Blocks: sizes.Held(m.Name),
 		}
 		if alive[m.Name] {
 			x.Ready = m.Ready
@@ -145,8 +145,17 @@ const (
 	// old that may be.
 	sizesWithin, sizesAge = 500 * time.Millisecond, time.Second
 	// balanceAge is how old the sizes may be from which the balance follows.
-	balanceAge = 10 * time.Second
+	balanceAge = 5 * time.Second
+	// balanceWithin bounds the wait for newer sizes, so that a hung member cannot delay a scrape.
+	balanceWithin = 100 * time.Millisecond
 )
+
+// recentSizes returns what the members hold, nil if that is not known yet.
+func (b *clusterBackend) recentSizes() *member.Sizes {
+	ctx, cancel := context.WithTimeout(context.Background(), balanceWithin)
+	defer cancel()
+	return b.m.FreshSizes(ctx, balanceAge)
+}
 
 // Shards implements router.Cluster.
 func (b *clusterBackend) Shards(ctx context.Context) router.ShardsStatus {
@@ -266,6 +275,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 			c.Unowned++
 		}
 	}
+	b.recentSizes() // otherwise the balance would be as old as the previous request
 	c.Balance, c.Striped, c.OwnersPerQuery = b.m.Balance(balanceAge), v.StripedPartitions(), s.OwnersPerQuery
 	for _, st := range b.streams.all() {
 		if st.Degraded != "" {

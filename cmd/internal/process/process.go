@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -43,14 +44,21 @@ func Start(name, log string, cores int, command ...string) (*Process, error) {
 	if cores > 0 {
 		p.cmd.Env = append(os.Environ(), fmt.Sprint("GOMAXPROCS=", cores))
 	}
-	if err := p.cmd.Start(); err != nil {
+	started := make(chan error)
+	go func() {
+		// Linux sends Pdeathsig when the starting thread ends, so no other goroutine may have it.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		err := p.cmd.Start()
+		if started <- err; err == nil {
+			p.err = p.cmd.Wait()
+			close(p.Ended)
+		}
+	}()
+	if err := <-started; err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
 	p.PID = p.cmd.Process.Pid
-	go func() {
-		p.err = p.cmd.Wait()
-		close(p.Ended)
-	}()
 	return p, nil
 }
 
