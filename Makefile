@@ -95,6 +95,14 @@ engines: build ## compare scores with vLLM's and SGLang's own caches, on one nod
 	@chaos/engines/install.sh $(ENGINES_ENV)
 	@failed=0; for engine in $(ENGINES); do chaos/engines/run.sh $(abspath $(ENGINES_ENV)) $$engine $(SCENARIOS) --binary $(BIN) || failed=1; done; exit $$failed
 
+.PHONY: engines-chat bench-routing
+engines-chat: build ## the openai client through the proxy to two vLLM servers, with a node and an engine killed (installs 7 GB)
+	@chaos/engines/install.sh $(ENGINES_ENV)
+	@chaos/engines/run.sh $(abspath $(ENGINES_ENV)) chat --binary $(BIN)
+
+bench-routing: build ## cache reuse and load balance of the proxy, on the conversation trace in TRACES or a generated one
+	$(BIN) bench routing $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl))
+
 engines-record: ## record the streams that make test replays from vLLM and SGLang again
 	@chaos/engines/install.sh $(ENGINES_ENV)
 	@for engine in $(ENGINES); do chaos/engines/run.sh $(abspath $(ENGINES_ENV)) $$engine $(SCENARIOS) --record chaos/engines/recorded/testdata || exit; done
