@@ -17,7 +17,7 @@ type localSearcher struct {
 	indexer.Reader
 	mapIndex func() uint64
 	pin      uint64
-	states   []indexer.BlockState
+	prefixes indexer.PrefixReader
 }
 
 func (*localSearcher) Begin(context.Context) {}
@@ -40,10 +40,5 @@ func (s *localSearcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexe
 
 func (s *localSearcher) Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.Prefix) []indexer.Prefix {
 	s.pin = s.mapIndex()
-	for _, row := range rows {
-		var p indexer.Prefix
-		p, s.states = indexer.ReadPrefix(s.Reader, q, row.Slot, row.Depth, s.states)
-		dst = append(dst, p)
-	}
-	return dst
+	return s.prefixes.Append(dst, s.Reader, q, rows)
 }

@@ -61,10 +61,10 @@
 //	           | partition 32 | hashes 32 |
 //	           | map index of the asker |
 //	           | anchor |
-//	           | sequence hash before the first, or slot |
+//	           | sequence hash before the first, or slot, or (match) top k 32, seed 16, 0 16 |
 //	           | rows 32 | 0 32 |
 //	           | stripes not asked for |
-//	           hashes ... | slot 32, depth 32 ...
+//	           hashes ... | slot 32, depth 32 ...; for a match, 0 = candidate or 1 = excepted as depth
 //
 //	answer     | version 8 | kind 8 | status 8 | current 8 | age of the map in ms 32 |
 //	           | map index |

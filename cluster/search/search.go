@@ -144,12 +144,7 @@ func (s *Search) read(r indexer.Reader, scratch *scratch, q *question, a *answer
 			Group: q.query.Group, Partition: q.query.Partition, Anchor: q.query.Anchor, Before: q.before, Sequence: q.query.Locals,
 		})
 	case kindPrefix:
-		a.prefixes = a.prefixes[:0]
-		for _, row := range q.rows {
-			var p indexer.Prefix
-			p, scratch.states = indexer.ReadPrefix(r, q.query, row.Slot, row.Depth, scratch.states)
-			a.prefixes = append(a.prefixes, p)
-		}
+		a.prefixes = scratch.prefixes.Append(a.prefixes[:0], r, q.query, q.rows)
 	}
 	if s.cfg.broken.lateMark {
 		mark = s.deps.Owner.Mark()
@@ -171,6 +166,9 @@ func (s *Search) read(r indexer.Reader, scratch *scratch, q *question, a *answer
 	if a.except != 0 { // the trees may hold other stripes, in any state
 		stripes := before.stripes()[uint32(q.query.Group)]
 		a.restrict(q, func(slot indexer.Slot) bool { return int(slot) < len(stripes) && stripes[slot]&^a.except != 0 })
+	}
+	if q.kind == kindMatch {
+		scratch.selectRows(&q.selection, a)
 	}
 	proved := a.index
 	if s.cfg.broken.anyProof {
@@ -199,11 +197,12 @@ func (s *Search) owns(p *plan, id indexer.PartitionID, a *answer) bool {
 
 // scratch is memory for read.
 type scratch struct {
-	states []indexer.BlockState
-	plan   *plan
-	group  indexer.GroupID
-	except shard.StripeSet
-	lives  func(yield func(indexer.Slot, uint64) bool) // the live slots of group in plan, outside except
+	prefixes indexer.PrefixReader
+	selector indexer.Selector
+	plan     *plan
+	group    indexer.GroupID
+	except   shard.StripeSet
+	lives    func(yield func(indexer.Slot, uint64) bool) // the live slots of group in plan, outside except
 }
 
 func newScratch() *scratch {

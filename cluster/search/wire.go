@@ -37,22 +37,27 @@ type question struct {
 	before uint64          // kindPath: the sequence hash before the first
 	slot   indexer.Slot    // kindExplain
 	rows   []indexer.Row   // kindPrefix: the slots, and how far their tier walk gets
+
+	selection indexer.Selection // kindMatch
 }
 
 const requestHead = 7 * 8
 
 // appendQuestion appends a request.
 func appendQuestion(b []byte, q *question) []byte {
-	arg := q.before
-	if q.kind == kindExplain {
+	arg, rows := q.before, q.rows
+	switch q.kind {
+	case kindExplain:
 		arg = uint64(q.slot)
+	case kindMatch:
+		arg, rows = uint64(q.selection.TopK)|uint64(q.selection.Seed)<<32, selectionRows(&q.selection)
 	}
 	b = appendWords(b,
 		wireVersion|uint64(q.kind)<<8|uint64(q.query.Group)<<32,
 		uint64(q.query.Partition)|uint64(len(q.query.Locals))<<32,
-		q.index, q.query.Anchor, arg, uint64(len(q.rows)), uint64(q.except))
+		q.index, q.query.Anchor, arg, uint64(len(rows)), uint64(q.except))
 	b = appendWords(b, q.query.Locals...)
-	for _, r := range q.rows {
+	for _, r := range rows {
 		b = appendWords(b, uint64(r.Slot)|uint64(r.Depth)<<32)
 	}
 	return b
@@ -76,7 +81,10 @@ func decodeQuestion(b []byte, q *question) error {
 	q.kind, q.index, q.except = kind(head>>8), word(b, 2), shard.StripeSet(word(b, 6))
 	q.query.Group, q.query.Partition, q.query.Anchor = indexer.GroupID(head>>32), indexer.PartitionID(part), word(b, 3)
 	q.before, q.slot = 0, 0
+	q.selection = indexer.Selection{Slots: q.selection.Slots[:0], Except: q.selection.Except[:0]}
 	switch arg := word(b, 4); {
+	case q.kind == kindMatch && arg>>48 == 0 && uint32(arg) <= catalog.MaxSlots:
+		q.selection.TopK, q.selection.Seed = int(uint32(arg)), uint16(arg>>32)
 	case q.kind == kindPath:
 		q.before = arg
 	case q.kind == kindExplain && arg < catalog.MaxSlots:
@@ -84,7 +92,7 @@ func decodeQuestion(b []byte, q *question) error {
 	case arg != 0:
 		return fmt.Errorf("%w: argument %d of kind %d", errWire, arg, q.kind)
 	}
-	if q.kind != kindPrefix && rows != 0 {
+	if q.kind != kindPrefix && q.kind != kindMatch && rows != 0 {
 		return fmt.Errorf("%w: rows in a request of kind %d", errWire, q.kind)
 	}
 	q.query.Locals, q.rows = q.query.Locals[:0], q.rows[:0]
@@ -99,6 +107,9 @@ func decodeQuestion(b []byte, q *question) error {
 			return fmt.Errorf("%w: slot %d", errWire, uint32(w))
 		}
 		q.rows = append(q.rows, indexer.Row{Slot: indexer.Slot(uint32(w)), Depth: uint32(w >> 32)})
+	}
+	if q.kind == kindMatch && !q.takeSelectionRows() {
+		return fmt.Errorf("%w: unknown role of a selected slot", errWire)
 	}
 	return nil
 }

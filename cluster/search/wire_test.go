@@ -21,6 +21,12 @@ func randomQuestion(rng *rand.Rand) *question {
 		q.query.Locals = append(q.query.Locals, rng.Uint64())
 	}
 	switch q.kind {
+	case kindMatch:
+		q.selection = indexer.Selection{TopK: rng.IntN(9), Seed: uint16(rng.Uint32())}
+		for range rng.IntN(3) {
+			q.selection.Slots = append(q.selection.Slots, indexer.Slot(rng.IntN(1<<16)))
+			q.selection.Except = append(q.selection.Except, indexer.Slot(rng.IntN(1<<16)))
+		}
 	case kindPath:
 		q.before = rng.Uint64()
 	case kindExplain:

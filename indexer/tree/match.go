@@ -101,6 +101,7 @@ func (r *Reader) walk(l *Lane, q indexer.Query, out *indexer.Scores) bool {
 		}
 	}
 	if lower {
+		r.sawLower = true
 		return r.walkTiers(l, out)
 	}
 	return true

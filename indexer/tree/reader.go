@@ -18,6 +18,8 @@ type Reader struct {
 	part   []uint64 // cuts that end within the extent of a chain
 	tiers  tierWalk
 
+	sawLower bool // a walk met a chain with lower-tier coverage
+
 	// Results of a further lane, before they are merged.
 	scores indexer.Scores
 	states []indexer.BlockState
