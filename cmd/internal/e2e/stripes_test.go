@@ -24,6 +24,11 @@ func TestStripingSurvivesKills(t *testing.T) {
 		t.Fatal(err)
 	}
 	x := feed(t, c, mockengine.Config{Workers: 16, BlockSize: 16, Capacity: 2048, Trace: requests, Speedup: 2})
+	status := func(url string) api.Status {
+		st := api.Status{Cluster: &api.Cluster{}}
+		call(t, "GET", url+"/status", nil, &st)
+		return st
+	}
 	restart := func(name string) {
 		c.kill(name)
 		await(t, 60*time.Second, func() string {
@@ -37,7 +42,7 @@ func TestStripingSurvivesKills(t *testing.T) {
 	awaitSpread := func() {
 		c.awaitBalanced(nodes)
 		await(t, 90*time.Second, func() string {
-			if st := statusOf(t, c.anyURL()).Cluster; st.Striped != 1 || st.Changes > 0 || st.Unready > 0 || st.Balance > 1.25 {
+			if st := status(c.anyURL()).Cluster; st.Striped != 1 || st.Changes > 0 || st.Unready > 0 || st.Balance > 1.25 {
 				return fmt.Sprintf("%+v", *st)
 			}
 			return ""
@@ -61,7 +66,7 @@ func TestStripingSurvivesKills(t *testing.T) {
 	x.settle()
 
 	for _, url := range c.urls() {
-		if st := statusOf(t, url); st.Index.Held.Total() == 0 || st.Cluster.OwnersPerQuery < 1.5 {
+		if st := status(url); st.Index.Held.Total() == 0 || st.Cluster.OwnersPerQuery < 1.5 {
 			t.Errorf("%s holds %v and asks %v owners per query", url, st.Index.Held, st.Cluster.OwnersPerQuery)
 		}
 	}
