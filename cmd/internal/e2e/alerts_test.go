@@ -265,14 +265,33 @@ func TestAlertsWithOtherPolicies(t *testing.T) {
 	fired()
 	awaitProblem(t, n1, "degraded")
 
-	fired = expectAlerts(t, []string{n1}, "KVClusterNotReady", "KVClusterServerErrors")
-	c.kill("n2")
-	c.kill("n3")
+	// The survivor has lost the stream's ingest node, and cannot replace it without a quorum.
+	ingest := listenerOf(t, n1, e.id).Reader
+	survivor := c.nodes[c.holder(func(m memberView) bool { return m.Name != ingest })]
+	unreadable := func(want float64) {
+		t.Helper()
+		await(t, 30*time.Second, func() string {
+			if n := metricAt(t, survivor.url, "kvcluster_slots", `state="unreadable"`); n != want {
+				return fmt.Sprintf("%v slots are unreadable, want %v", n, want)
+			}
+			return ""
+		})
+	}
+	unreadable(0)
+	fired = expectAlerts(t, []string{survivor.url}, "KVClusterNotReady", "KVClusterServerErrors")
+	for _, name := range sortedNames(c.nodes) {
+		if name != survivor.name && name != ingest {
+			c.kill(name)
+		}
+	}
+	c.kill(ingest)
 	fired(func() {
-		for family := range 20 { // one of them is in a partition of n1
-			call(t, "POST", n1+"/query", promptBody("m", makePrompt(family, 0, 1, 0)), nil)
+		for family := range 20 { // one of them is in a partition of the survivor
+			call(t, "POST", survivor.url+"/query", promptBody("m", makePrompt(family, 0, 1, 0)), nil)
 		}
 	})
+	unreadable(1)
+	awaitProblem(t, survivor.url, "out_of_sync")
 }
 
 // The alerts for faults inside the index, which only in-process nodes can be given.

@@ -282,6 +282,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 			c.DegradedSlots++
 		}
 	}
+	c.UnreadableSlots = b.m.Search().UnreadableSlots()
 	c.ID = cmp.Or(c.ID, "-")
 	out.CannotLose = frail(b.m.Control().Quorum(), members, c.Replicas)
 	out.Cluster, out.Peers = c, b.peers()

@@ -37,7 +37,12 @@ function showNodes(status, members, shards) {
   }
   if (!status.cluster) blocks.set(status.node, sum(Object.values(status.index.held_blocks)));
   const fullest = Math.max(...blocks.values());
-  $("#balance").textContent = status.cluster?.balance ? `balance ${status.cluster.balance.toFixed(2)} (1.00 is even)` : "";
+  const { balance, striped_partitions: striped, owners_per_query: owners } = status.cluster ?? {};
+  $("#balance").textContent = [
+    balance && `balance ${balance.toFixed(2)} (1.00 is even)`,
+    striped && plural(striped, "striped partition"),
+    owners && `${owners.toFixed(1)} owners per query`,
+  ].filter(Boolean).join(" · ");
   update($("#nodes tbody"), members.map((m) => {
     const [state, color] = m.alive ? [m.phase, m.phase === "active" ? "good" : "warning"] : ["dead", "critical"];
     const held = blocks.get(m.name);
@@ -58,7 +63,7 @@ function showMoves(changes) {
     const details = [`${bytes(change.bytes_per_second)}/s from this node`];
     if (change.waiting_for.length) details.push(`waiting for ${change.waiting_for.join(", ")}`);
     return el("div", {},
-      el("p", {}, `${plural(change.moves.length, "partition")} ${action}`),
+      el("p", {}, `${plural(new Set(change.moves.map((m) => m.partition)).size, "partition")} ${action}`),
       bar(change.copies_done, change.copies, `${whole(change.copies_done)} / ${whole(change.copies)}`),
       el("p", { className: "muted" }, details.join(" · ")));
   });
