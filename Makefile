@@ -38,14 +38,14 @@ PREFIX ?= /usr/local
 install: build ## copy bin/kvcluster to PREFIX/bin (default /usr/local)
 	install -D $(BIN) $(DESTDIR)$(PREFIX)/bin/kvcluster
 
-run: build ## a running cluster of three nodes with eight mock workers feeding it, watched live (Ctrl-C ends it)
+run: build ## three nodes and eight mock workers, with the dashboard at http://127.0.0.1:8090/ui (Ctrl-C stops them)
 	@$(BIN) demo
 
 test: setup ## lint, unit, end-to-end and smoke tests, with stage times
-	@deploy/stages.sh --background verify test-unit test-invariants smoke
+	@deploy/stages.sh --background verify test-unit smoke
 
-test-long: setup ## the rest of CI: cluster runs, race detector, browser, alert rules, mutants, simulation, fuzzing
-	@deploy/stages.sh --background test-sim test-cluster test-race test-race-cmd test-ui test-mutants fuzz
+test-long: setup ## the rest of CI: index invariants, cluster runs, race detector, browser, mutants, simulation, fuzzing
+	@deploy/stages.sh --background test-sim test-invariants test-cluster test-race test-race-cmd test-ui test-mutants fuzz
 
 # The end-to-end package takes longest, so it starts first.
 test-unit: setup ## unit, property, differential, compatibility and end-to-end tests
@@ -110,11 +110,11 @@ engines-record: ## record the streams that make test replays from vLLM and SGLan
 parity: setup ## the whole conversation trace through real sockets in every format, every answer compared (half an hour)
 	$(GO) test ./cmd/internal/e2e -run '^TestParity' -parity.requests=-1 -timeout 3h -v
 
-soak: setup ## answers under traffic, restarts and loss for SOAK, each within what is justified
+soak: setup ## check for SOAK that no score is too high under traffic, restarts and loss
 	$(GO) test ./cmd/internal/e2e -run '^TestPromise2NeverMore$$' -soak=$(SOAK) -timeout 24h -v
 
 NODES     ?= 5
-survive: setup ## NODES node processes under queries that are judged: join, leave, kill -9 of a reader, an owner, the leader, a pause; and where the time goes
+survive: setup ## check scores and failover times on NODES nodes during joins, leaves, kills and pauses
 	$(GO) test ./cmd/internal/e2e -run '^TestCluster(Survives|PausedOwner)$$' -survive.nodes=$(NODES) -timeout 1h -v
 
 oplist: setup ## the op lists with known answers through sockets: a node alone, and every node of a cluster of five (half an hour)
@@ -123,7 +123,7 @@ oplist: setup ## the op lists with known answers through sockets: a node alone, 
 protocol: setup ## the models of the protocol at their larger bounds (minutes, some GB)
 	$(GO) test ./chaos/protocol -deep -timeout 2h -v -run Deep
 
-sim: setup ## clusters in virtual time under random faults, SCHEDULES of them from seed SEED on; a failure says how to run it again
+sim: setup ## clusters in virtual time under random faults, SCHEDULES of them starting at SEED; a failure prints the command that repeats it
 	@deploy/sim.sh $(SCHEDULES) $(SEED)
 
 bench: build ## the index on known work: op list, replay windows, shapes; JSON and chart in bench-out/

@@ -22,11 +22,11 @@ COPY --from=build /kvcluster /usr/local/bin/kvcluster
 COPY LICENSE /usr/share/doc/kvcluster/LICENSE
 USER kvcluster
 VOLUME /var/lib/kvcluster
-# HTTP; membership (TCP and UDP), log, links between nodes.
+# HTTP; gossip (TCP and UDP), Raft, links between nodes.
 EXPOSE 8090 7946/tcp 7946/udp 7947 7948
 STOPSIGNAL SIGTERM
-# Alive, not ready: a node that is still fetching its part must not be killed for it. Ask
-# /ready before traffic is sent.
+# This checks liveness only, so that a resyncing node is not killed. Check /ready before
+# sending traffic.
 HEALTHCHECK --interval=5s --timeout=4s --start-period=20s --retries=6 CMD ["kvcluster", "status", "--timeout", "3s"]
 ENTRYPOINT ["kvcluster"]
 CMD ["serve", "--listen", "0.0.0.0:8090"]

@@ -52,7 +52,7 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "the fullest node holds {{ $value | humanize }} times its share"
-          description: "Shares follow --weight. kvcluster shards shows moves and the largest partition. Rebalancing cannot even out a partition that exceeds a node's share."
+          description: "Shares follow --weight. kvcluster shards shows moves and the largest partition. One stream's blocks in a partition cannot be split among nodes."
       - alert: KVClusterPartialAnswers
         expr: sum by (instance) (rate(kvcluster_partial_reads_total[1m])) > 0
         for: 2m

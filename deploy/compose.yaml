@@ -4,8 +4,8 @@
 #	docker compose -f deploy/compose.yaml up --build
 #	curl -s localhost:8090/status        # or 8091, 8092: every node answers for all
 #
-# Nodes have fixed addresses, so that all can name all: whichever loses its volume joins the
-# others again, and founds no second cluster.
+# Nodes have fixed addresses, so all share one seed list. A node that loses its volume then
+# rejoins instead of bootstrapping a second cluster.
 name: kvcluster
 
 x-node: &node
@@ -26,7 +26,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   ulimits:
     nofile: 65536
-  # Above --memory-limit: translators, buffers and the collector's room come on top.
+  # Above --memory-limit: translators, buffers and the Go heap need memory too.
   mem_limit: 3g
 
 services:
@@ -59,7 +59,7 @@ services:
     restart: unless-stopped
     command: [mock, --workers, "8", --bind-host, 10.77.0.21, --base-port, "5557", --register, "http://10.77.0.11:8090",
               --model, mock, --repeat, "-1", --stay, --quiet]
-    # The image's healthcheck asks a node, and here is none.
+    # The image's health check needs a node, and this container runs none.
     healthcheck: {disable: true}
     depends_on:
       n1: {condition: service_healthy}

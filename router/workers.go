@@ -26,9 +26,9 @@ func (r *Router) streamsByRank() map[streamKey]*StreamStatus {
 	for _, src := range r.cluster.View().Sources() {
 		at, shares := publisher{src.Endpoint, src.Topic}, ""
 		if other := publishers[at]; other != "" && other != src.Instance {
-			shares = fmt.Sprintf("worker %s is registered at the same endpoint: both are credited with what one holds", other)
+			shares = fmt.Sprintf("worker %s is registered at the same endpoint: both get the same engine's blocks", other)
 		} else if other, ok := replays[src.ReplayEndpoint]; ok && other.Instance != src.Instance && other.Endpoint != src.Endpoint {
-			shares = fmt.Sprintf("worker %s has another endpoint and the same replay endpoint %s: one of the two is credited with what the other holds", other.Instance, src.ReplayEndpoint)
+			shares = fmt.Sprintf("worker %s has another endpoint and the same replay endpoint %s: one of them gets the other's blocks", other.Instance, src.ReplayEndpoint)
 		}
 		publishers[at] = src.Instance
 		if src.ReplayEndpoint != "" {

@@ -57,7 +57,7 @@ var explained = []string{
 	// raft, about servers that cannot be reached or disks that are full
 	"failed to make requestVote RPC", "failed to appendEntries to", "failed to heartbeat to", "failed to append to logs", "failed to commit logs",
 	"peer has newer term, stopping replication",
-	"the snapshot of this node's copies cannot be used; they are filled from the other nodes",
+	"the index snapshot cannot be used; replicas will be resynced from other nodes",
 }
 
 // followers are errors of a server that led and does not any more: raft may try once more to send what the log had,

@@ -28,13 +28,13 @@ var (
 	// ErrDead: a member that is dead cannot leave, only be removed.
 	ErrDead = errors.New("the member is dead")
 	// ErrMajority: without that member less than a majority of the voters would be alive.
-	ErrMajority = errors.New("the others are no majority of the voters")
+	ErrMajority = errors.New("the remaining nodes would have no quorum")
 	// ErrNeeded: nobody else has what that member has.
 	ErrNeeded = errors.New("the member is needed")
 	// ErrNotMember: there is no such member.
 	ErrNotMember = errors.New("no such member")
 	// ErrMayNotFound: this node must not found a cluster.
-	ErrMayNotFound = errors.New("may not found a cluster")
+	ErrMayNotFound = errors.New("cannot bootstrap a cluster")
 )
 
 // CallErrors are the errors that calls of this package carry from node to node, for

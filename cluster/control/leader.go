@@ -117,12 +117,12 @@ func (c *Control) servers(ctx context.Context, peers map[string]gossip.Peer, hea
 	promote, demote := nextVoter(seats, staying)
 	switch {
 	case promote != nil:
-		c.log.Info("a member gets a vote", "member", promote.name)
+		c.log.Info("promoting a member to voter", "member", promote.name)
 		_, err := c.deps.Log.Promote(raft.ServerID(promote.id))
 		c.poke()
 		return err
 	case demote != nil:
-		c.log.Info("a member loses its vote", "member", demote.name, "alive", demote.alive)
+		c.log.Info("demoting a member to non-voter", "member", demote.name, "alive", demote.alive)
 		c.poke()
 		return c.deps.Log.Demote(raft.ServerID(demote.id))
 	}
@@ -154,7 +154,7 @@ func (c *Control) giveLead(ctx context.Context, peers map[string]gossip.Peer, he
 	if to == nil {
 		if low {
 			c.handedOver = time.Now()
-			c.log.Warn("the disk is nearly full and no other voter is alive, with room on its disk, that could lead")
+			c.log.Warn("the disk is nearly full, but no other live voter has enough disk space to take over leadership")
 		}
 		return nil
 	}
@@ -164,7 +164,7 @@ func (c *Control) giveLead(ctx context.Context, peers map[string]gossip.Peer, he
 			return nil
 		}
 	}
-	c.log.Info("giving the lead away", "to", to.name, "leaving", leaving, "ending", ending, "low_space", low, "unanswered", deaf)
+	c.log.Info("transferring leadership", "to", to.name, "leaving", leaving, "ending", ending, "low_space", low, "unanswered", deaf)
 	if err := c.deps.Log.TransferLeadership(servers[to.id]); err != nil {
 		return err
 	}
@@ -246,7 +246,7 @@ func (c *Control) removeOrphans(ctx context.Context, seats []seat, peers map[str
 		if time.Since(since) < wait {
 			continue
 		}
-		c.log.Info("taking a server out of the log", "server", s.id)
+		c.log.Info("removing a server from the Raft configuration", "server", s.id)
 		if err := c.deps.Log.RemoveServer(id); err != nil {
 			return err
 		}

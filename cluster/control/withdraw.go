@@ -36,7 +36,7 @@ func (c *Control) Withdraw(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("take back the joining of %s: %w", c.cfg.Self.Name, ctx.Err())
+			return fmt.Errorf("cancel the join of %s: %w", c.cfg.Self.Name, ctx.Err())
 		case <-c.removed:
 			return nil
 		case <-time.After(withdrawEvery):

@@ -62,7 +62,7 @@ func New(cfg Config, deps Deps) (*Member, error) {
 	m := &Member{cfg: cfg, deps: deps, log: cfg.Logger.With("component", "member", "node", cfg.Self.Name)}
 	m.saving.kept = make(chan struct{})
 	m.living.Store(&map[string]bool{})
-	m.waitFor(Waiting{Reason: "starting", For: "its parts to start"})
+	m.waitFor(Waiting{Reason: "starting", For: "its components to start"})
 	return m, nil
 }
 
@@ -92,7 +92,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	if err := m.makeParts(); err != nil {
 		return err
 	}
-	m.waitFor(Waiting{Reason: "loading", For: "what it held before to be read from disk"})
+	m.waitFor(Waiting{Reason: "loading", For: "the index snapshot to load"})
 	if err := m.load(ctx); err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 		return err
 	}
 	if m.cfg.Found {
-		m.waitFor(Waiting{Reason: "founding", For: "the log to begin"})
+		m.waitFor(Waiting{Reason: "founding", For: "the Raft log to start"})
 		_, err := control.Found(ctx, m.raft, peers{g: m.deps.Gossip}, control.Founding{
 			First: m.cfg.Self, ClusterID: m.cfg.ClusterID, Partitions: m.cfg.Partitions, Replicas: m.cfg.Replicas,
 		})

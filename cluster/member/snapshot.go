@@ -22,7 +22,7 @@ const lastSave = 10 * time.Second
 // Errors of Snapshot.
 var (
 	// ErrNoFolder: the node keeps nothing on disk.
-	ErrNoFolder = errors.New("this node has no data folder")
+	ErrNoFolder = errors.New("this node has no data directory")
 	// ErrSaving: another snapshot is being written.
 	ErrSaving = errors.New("a snapshot is being written already")
 )
@@ -86,7 +86,7 @@ func (m *Member) keep(ctx context.Context) error {
 	lives, stripes := livesOf(v), v.SlotStripes()
 	m.owner.Enter(v.Index, maps.Keys(lives))
 	if at := s.loaded.Header; at.Partitions != v.Cluster.Partitions && len(s.loaded.Slots) > 0 {
-		m.log.Error("the snapshot of this node's copies is not used", "partitions", at.Partitions, "of_cluster", v.Cluster.Partitions)
+		m.log.Error("ignoring the index snapshot", "partitions", at.Partitions, "of_cluster", v.Cluster.Partitions)
 		lives = nil
 	}
 	slots, blocks, bytes, took := s.loaded.Result.Slots, s.loaded.Result.Blocks, s.loaded.Result.Bytes, s.loaded.Result.Took
@@ -112,7 +112,7 @@ func (m *Member) keep(ctx context.Context) error {
 	s.mu.loading, s.mu.refused = false, nil
 	s.mu.Unlock()
 	if slots > 0 {
-		m.log.Info("copies from the snapshot; they are used once their engines have proved that they are still the same",
+		m.log.Info("loaded replicas from the index snapshot; they are served once replay confirms that their engines did not restart",
 			"slots", slots, "copies", n, "blocks", blocks, "bytes", bytes, "seconds", took.Seconds(), "log_index", s.loaded.Header.Index)
 	}
 	close(s.kept)
@@ -157,7 +157,7 @@ func (m *Member) saveEvery(ctx context.Context) error {
 		case <-t.C:
 		}
 		if _, err := m.Snapshot(ctx); err != nil && !errors.Is(err, ErrSaving) && ctx.Err() == nil {
-			m.log.Warn("no snapshot; the next one is tried in time", "error", err, "every", m.cfg.SnapshotEvery)
+			m.log.Warn("index snapshot failed; retrying at the next interval", "error", err, "every", m.cfg.SnapshotEvery)
 		}
 	}
 }
@@ -170,7 +170,7 @@ func (m *Member) saveLast() {
 	ctx, cancel := context.WithTimeout(context.Background(), lastSave)
 	defer cancel()
 	if _, err := m.Snapshot(ctx); err != nil {
-		m.log.Warn("no snapshot at the end; the earlier one stays", "error", err)
+		m.log.Warn("index snapshot at shutdown failed; keeping the previous one", "error", err)
 	}
 }
 

@@ -199,7 +199,7 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 				// this node writes from now on.
 				refused = fmt.Errorf("%w: this node itself: %w", errAbsent, err)
 			case err != nil:
-				m.log.Warn("an owner cannot be asked what it has of a slot", "owner", x.Name, "slot", l, "error", err)
+				m.log.Warn("cannot get a slot's state from an owner", "owner", x.Name, "slot", l, "error", err)
 			default:
 				f := labels{got.Cursor, map[indexer.PartitionID]copywire.Label{}}
 				for _, c := range got.Copies {
@@ -291,7 +291,7 @@ func (t *takeover) choose(found map[string]labels, stripe shard.StripeSet) ([]be
 			return nil, fmt.Errorf("%w: partition %d", errAbsent, p)
 		}
 		if out[p].node == "" {
-			return nil, fmt.Errorf("no complete copy of partition %d can be reached", p)
+			return nil, fmt.Errorf("no in-sync replica of partition %d is reachable", p)
 		}
 	}
 	return out, nil

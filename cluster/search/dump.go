@@ -83,7 +83,7 @@ func (d *slotDump) here(p indexer.PartitionID) error {
 	d.scratch.plan, d.scratch.group = plan, d.group
 	closed := d.s.deps.Owner.Unreadable(nil, mark, plan.view.Index, d.group, p, d.scratch.lives)
 	if plan.segment(p).here&d.stripe == 0 || slices.Contains(closed, d.slot) {
-		d.wanted = append(d.wanted, wanted{partition: p, why: []string{d.s.cfg.Name + ": no complete copy that may be read"}})
+		d.wanted = append(d.wanted, wanted{partition: p, why: []string{d.s.cfg.Name + ": no in-sync replica"}})
 		return nil
 	}
 	return d.show()

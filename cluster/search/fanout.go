@@ -303,7 +303,7 @@ func (f *fan) replan(c *call, refused shard.StripeSet, a *answer) {
 	x, s := f.x, f.x.s
 	why := "is no owner"
 	if a.status == statusNotReady {
-		why = "has not filled the partition yet"
+		why = "has not resynced the partition yet"
 	}
 	x.failures = append(x.failures, failure{c.peer.name, refused, fmt.Sprintf("%s (map index %d)", why, a.index)})
 	if a.index <= c.index {

@@ -111,7 +111,7 @@ func leaseLostAtOwner(t *testing.T, m mutant) *rig {
 	r.cut(true, "a", "b")
 	time.Sleep(7 * time.Second)
 	got := r.query("c", 1)
-	if !errors.Is(got.err, ErrStale) || !got.Stale || got.MapAge < 5*time.Second || !strings.Contains(got.err.Error(), "cannot prove that its map is current") {
+	if !errors.Is(got.err, ErrStale) || !got.Stale || got.MapAge < 5*time.Second || !strings.Contains(got.err.Error(), "cannot confirm that its shard map is current") {
 		r.fail("owners without a lease: %+v", got)
 	}
 	r.cut(false, "a", "b")

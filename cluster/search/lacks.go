@@ -111,7 +111,7 @@ func (l *lacks) slots(x *Searcher, v *state.View) {
 			continue // another life has it now
 		}
 		l.noSlot = true
-		l.add(fmt.Sprintf("instance %s rank %d in partition %d: no owner has a complete copy that it may read", h.Instance, h.Rank, x.question.query.Partition))
+		l.add(fmt.Sprintf("instance %s rank %d in partition %d: no in-sync replica", h.Instance, h.Rank, x.question.query.Partition))
 	}
 }
 
@@ -131,7 +131,7 @@ func (l *lacks) filling(x *Searcher, v *state.View, out *slotSet) {
 		if l.noSlot = true; len(l.missing) >= maxMissing {
 			l.more++ // not worded: there may be thousands
 		} else {
-			l.add(fmt.Sprintf("instance %s rank %d: it was taken over, and its engine is being asked what it holds", h.Instance, h.Rank))
+			l.add(fmt.Sprintf("instance %s rank %d: catching up after reassignment to another node", h.Instance, h.Rank))
 		}
 	}
 }
@@ -157,7 +157,7 @@ func (x *Searcher) Completeness() (Completeness, error) {
 	s.count.answered(l, c, x.mostOwners)
 	if c.Stale && s.cfg.StaleReads == StaleRefuse {
 		s.count.refused.Add(1)
-		return c, fmt.Errorf("%w: node %s cannot prove that its map is current; it may be %v old", ErrStale, l.by, l.age.Round(time.Millisecond))
+		return c, fmt.Errorf("%w: node %s cannot confirm that its shard map is current; it may be %v old", ErrStale, l.by, l.age.Round(time.Millisecond))
 	}
 	return c, nil
 }

@@ -108,10 +108,10 @@ func (s *Search) keepLease(ctx context.Context) {
 		}
 		switch {
 		case err == nil && warned:
-			s.log.Info("map is proved to be current again")
+			s.log.Info("shard map confirmed again")
 			warned = false
 		case err != nil && l.age(latest) > l.tserve && !warned && ctx.Err() == nil:
-			s.log.Warn("cannot prove that the map is current: answers are stale", "age", l.age(latest).Round(time.Millisecond), "error", err)
+			s.log.Warn("cannot confirm that the shard map is current: responses are stale", "age", l.age(latest).Round(time.Millisecond), "error", err)
 			warned = true
 		}
 		// The leader needs one proof for all who ask at the same time.

@@ -94,10 +94,10 @@ func (s *Search) Ready() (ok bool, reason, detail string) {
 	v := s.deps.View()
 	self, known := v.Member(s.cfg.Name)
 	if !known || self.Boot != s.cfg.Boot {
-		return false, NotReadyJoining, "the cluster does not know this process yet"
+		return false, NotReadyJoining, "the cluster has not admitted this node yet"
 	}
 	if s.cfg.StaleReads == StaleRefuse && !s.lease.held(v.Index) {
-		return false, NotReadyLease, "no leader has confirmed the map of this node"
+		return false, NotReadyLease, "no leader has confirmed this node's shard map"
 	}
 	owned, open := 0, 0
 	for _, owners := range v.Owners {
@@ -113,9 +113,9 @@ func (s *Search) Ready() (ok bool, reason, detail string) {
 	}
 	switch {
 	case open > 0:
-		return false, NotReadyFilling, fmt.Sprintf("%d of %d partitions are not complete yet", open, owned)
+		return false, NotReadyFilling, fmt.Sprintf("%d of %d partitions are not in sync yet", open, owned)
 	case owned == 0:
-		return false, NotReadyJoining, "no partition is complete here yet"
+		return false, NotReadyJoining, "no partition is in sync on this node yet"
 	}
 	return true, "", ""
 }

@@ -312,7 +312,7 @@ func TestFirstProof(t *testing.T) {
 		r.cut(true, "a")
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if !strings.Contains(log.String(), "cannot prove that the map is current") {
+		if !strings.Contains(log.String(), "cannot confirm that the shard map is current") {
 			t.Errorf("ten seconds without a leader: %q", &log)
 		}
 		return r

@@ -71,7 +71,7 @@ func Load(ctx context.Context, dir Folder, h Header, index indexer.Index, log *s
 	if rerr := dir.Rename(FileName, BadName); rerr != nil {
 		aside = "nowhere: " + rerr.Error()
 	}
-	log.Error("the snapshot of this node's copies cannot be used; they are filled from the other nodes", "file", path, "moved_to", aside, "error", err)
+	log.Error("the index snapshot cannot be used; replicas will be resynced from other nodes", "file", path, "moved_to", aside, "error", err)
 	return &Loaded{index: index}, nil
 }
 

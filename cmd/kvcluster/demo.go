@@ -177,7 +177,7 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, c
 		<-mock.Ended
 		cancel()
 	}()
-	fmt.Fprintf(a.stdout, "%d mock workers; Ctrl-C ends all\n", c.Workers)
+	fmt.Fprintf(a.stdout, "%d mock workers; dashboard at %s/ui; Ctrl-C stops everything\n", c.Workers, urls[0])
 	go s.run(ctx, cl, c.Period)
 	err = live.Watch(ctx, cl, c.Period, 0, live.Screen(a.stdout, cl, func(lines int) string {
 		head := processLines(nodes) + chat.text()
@@ -210,7 +210,7 @@ func processLines(nodes []*demoNode) string {
 			state = "ended"
 		default:
 		}
-		fmt.Fprintf(&b, "%s at %s   %s\n", n.Name, n.url, state)
+		fmt.Fprintf(&b, "%s dashboard at %s/ui   %s\n", n.Name, n.url, state)
 	}
 	return b.String() + "\n"
 }

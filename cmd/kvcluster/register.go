@@ -20,12 +20,12 @@ type registerCmd struct {
 	ServingURL  string `help:"Base URL of the engine's OpenAI-compatible API, for kvcluster proxy." name:"serving-url" placeholder:"URL"`
 	Group       string `help:"Routing group." default:"default" short:"g"`
 	Rank        uint32 `help:"Data-parallel rank." default:"0" short:"r"`
-	Replay      string `help:"Address of its replay socket; without it a lost batch costs the worker's cache."`
+	Replay      string `help:"The engine's replay endpoint. Without it, a lost batch clears the worker's blocks."`
 	Topic       string `help:"Only messages with this topic (needed when several engines push to one address)."`
 	Lora        string `help:"LoRA name of events that carry none."`
 	Salt        string `help:"Cache salt of events that carry none."`
 	CountCopies bool   `help:"Count physical copies: a block stored twice must be removed twice."`
-	JSON        bool   `help:"Print the node's answer as JSON." name:"json"`
+	JSON        bool   `help:"Print the response as JSON." name:"json"`
 	engineKeyFlag
 }
 
@@ -34,10 +34,10 @@ func (registerCmd) Help() string {
 	return `Given an HTTP URL, the command asks vLLM or SGLang for its model, block size, ranks and event
 endpoints, and registers every rank. The worker ID defaults to the URL's host:port.
 
-Any node can be told; the cluster decides which one reads the stream. Give --replay where
-the engine has it. Register each data-parallel rank that has a port of its own. What is
-registered already in the same way stays as it is, and is no error. An engine that pushes
-(tcp://*:PORT) is registered at the node that it pushes to: no other can read it.
+Register at any node; the cluster assigns the stream to an ingest node. Set --replay if the
+engine has a replay endpoint. Register each data-parallel rank that has its own port.
+Repeating a registration changes nothing. Register an engine that pushes (tcp://*:PORT) at
+the node that it pushes to; its stream cannot fail over.
 
 Examples:
   kvcluster register http://10.0.0.7:8000
@@ -85,7 +85,7 @@ func (c *registerCmd) register(a *app, cl *client.Client, r client.Registration)
 	if !created {
 		done = "already registered:"
 	}
-	_, err = fmt.Fprintf(a.stdout, "%s %s rank %d at %s. See how its stream does: kvcluster workers\n", done, client.Printable(string(r.Instance)), r.Rank, client.Printable(r.Endpoint))
+	_, err = fmt.Fprintf(a.stdout, "%s %s rank %d at %s; check its stream with kvcluster workers\n", done, client.Printable(string(r.Instance)), r.Rank, client.Printable(r.Endpoint))
 	return err
 }
 

@@ -15,8 +15,8 @@ import (
 
 type shardsCmd struct {
 	serverFlags
-	All  bool `help:"One line a partition." short:"a"`
-	JSON bool `help:"Print JSON, as GET /shards answers." name:"json"`
+	All  bool `help:"Print one line per partition." short:"a"`
+	JSON bool `help:"Print the response of GET /shards." name:"json"`
 }
 
 // Help shows the views.
@@ -49,7 +49,7 @@ func (c *shardsCmd) Run(a *app) error {
 	}
 	var s shardsBody
 	if err := json.Unmarshal(raw, &s); err != nil {
-		return fmt.Errorf("the answer of /shards is not what was expected: %w", err)
+		return fmt.Errorf("unexpected response from /shards: %w", err)
 	}
 	if c.All {
 		return s.printAll(a.stdout)
@@ -117,7 +117,7 @@ func (s *shardsBody) print(w io.Writer) error {
 		most = max(most, n.blocks)
 	}
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "NODE\tSTATE\tOWNS\tREADY\tBEING FILLED\tBLOCKS\t")
+	fmt.Fprintln(t, "NODE\tSTATE\tOWNS\tREADY\tRESYNCING\tBLOCKS\t")
 	for _, name := range slices.Sorted(maps.Keys(nodes)) {
 		n := nodes[name]
 		state, blocks := "alive", "-"
@@ -145,7 +145,7 @@ func (s *shardsBody) print(w io.Writer) error {
 				parts = append(parts, fmt.Sprintf("%d to %s", to[name], name))
 			}
 		}
-		fmt.Fprintf(w, "\nchange %d: %s; this node has filled %d of %d copies, %s bytes, %s/s; waiting for %s\n",
+		fmt.Fprintf(w, "\nchange %d: %s; this node has resynced %d of %d replicas, %s bytes, %s/s; waiting for %s\n",
 			j.ID, strings.Join(parts, ", "), j.Done, j.Total, live.Count(float64(j.Bytes)), live.Count(float64(j.Rate)), orDash(strings.Join(j.Waiting, ", ")))
 	}
 	return nil
@@ -165,7 +165,7 @@ func blocksOf(p api.Partition) uint64 {
 // printAll writes one line a partition.
 func (s *shardsBody) printAll(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "PARTITION\tBLOCKS\tOWNERS\tBEING FILLED")
+	fmt.Fprintln(t, "PARTITION\tBLOCKS\tOWNERS\tRESYNCING")
 	for _, p := range s.Partitions {
 		fmt.Fprintf(t, "%d\t%d\t%s\t%s\n", p.Partition, blocksOf(p), orDash(ownerList(p)), orDash(strings.Join(p.Receivers, ", ")))
 	}

@@ -65,7 +65,7 @@ func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slo
 
 func (b *backend) Ready() (bool, router.Wait) {
 	if n := len(b.View().Workers()); n < b.cfg.MinWorkers {
-		return false, router.Wait{Reason: router.ReasonInitialWorkers, For: fmt.Sprintf("%d workers to be registered, of which there are %d", b.cfg.MinWorkers, n)}
+		return false, router.Wait{Reason: router.ReasonInitialWorkers, For: fmt.Sprintf("%d workers to be registered (currently %d)", b.cfg.MinWorkers, n)}
 	}
 	return true, router.Wait{}
 }
@@ -128,7 +128,7 @@ func (b *backend) Remove(ctx context.Context, name string, _ bool) error { retur
 
 // Snapshot implements router.Cluster.
 func (b *backend) Snapshot(context.Context) (router.SnapshotResult, error) {
-	return router.SnapshotResult{}, fmt.Errorf("%w: this node has no data folder; start it with --data", catalog.ErrConflict)
+	return router.SnapshotResult{}, fmt.Errorf("%w: this node has no data directory; start it with --data", catalog.ErrConflict)
 }
 
 // Streams implements router.Cluster.
