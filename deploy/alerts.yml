@@ -59,7 +59,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} returns partial responses"
-          description: "Scores may be too low. The missing field of a response lists the unavailable partitions and workers."
+          description: "The missing field of a response lists the partitions and workers that are unavailable or behind."
       - alert: KVClusterTwoClusters
         expr: kvcluster_strangers > 0
         for: 30s

@@ -69,7 +69,7 @@ async function explain() {
 
 function incomplete(response) {
   const notes = [];
-  if (response.partial) notes.push(`Partial response; scores may be too low. Missing: ${response.missing.join(", ")}`);
+  if (response.partial) notes.push(`Partial response; unavailable or behind: ${response.missing.join(", ")}`);
   if (response.stale) notes.push("Stale response; this node cannot confirm that its shard map is current.");
   return notes.map((text) => el("p", { className: "warning" }, text));
 }
