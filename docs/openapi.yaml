@@ -266,7 +266,7 @@ paths:
   /peers:
     get:
       operationId: listPeers
-      summary: "Dynamo's peer list, which is stored but never used"
+      summary: "Dynamo's peer list"
       responses:
         "200":
           description: The URLs
@@ -337,6 +337,8 @@ components:
         lora_name: {type: string, nullable: true}
         cache_salt: {type: string, nullable: true}
         multimodal: {type: array, nullable: true, items: {$ref: "#/components/schemas/MultimodalItem"}}
+        top_k: {type: integer, minimum: 1, nullable: true, description: Return only the best workers}
+        candidates: {type: array, nullable: true, items: {$ref: "#/components/schemas/ID"}, description: Score only these workers}
     HashQuery:
       type: object
       description: Send either local hashes (block_hashes) or rolling sequence hashes (seq_hashes).
@@ -346,6 +348,8 @@ components:
         routing_group: {type: string, default: default}
         block_hashes: {$ref: "#/components/schemas/Hashes"}
         seq_hashes: {$ref: "#/components/schemas/Hashes"}
+        top_k: {type: integer, minimum: 1, nullable: true, description: Return only the best workers}
+        candidates: {type: array, nullable: true, items: {$ref: "#/components/schemas/ID"}, description: Score only these workers}
     ExplainRequest:
       type: object
       description: Send either tokens or hashes.
@@ -429,7 +433,7 @@ components:
         bytes_per_second: {type: integer}
     Cluster:
       type: object
-      required: [id, leader, map_index, lease_held, map_age_ms, members, alive, replicas, log_lag, unready_partitions, unowned_partitions, degraded_slots, unreadable_slots, changes, grace_seconds]
+      required: [id, leader, map_index, lease_held, map_age_ms, members, alive, replicas, striped_partitions, owners_per_query, log_lag, unready_partitions, unowned_partitions, degraded_slots, unreadable_slots, changes, grace_seconds]
       properties:
         id: {type: string}
         leader: {type: string, description: Empty if unknown}
@@ -440,6 +444,8 @@ components:
         alive: {type: integer}
         replicas: {type: integer}
         balance: {type: number, description: Blocks of the fullest node divided by its share; 1 is even}
+        striped_partitions: {type: integer}
+        owners_per_query: {type: number, description: "Mean over this node's queries"}
         log_lag: {type: integer}
         unready_partitions: {type: integer, description: With too few in-sync replicas}
         unowned_partitions: {type: integer, description: With none}
@@ -555,8 +561,8 @@ components:
         version: {type: string}
         partitions: {type: integer}
         ready_partitions: {type: integer}
-        held_blocks: {type: integer, description: "Absent if none, or if the node did not report"}
         sources: {type: integer}
+        held_blocks: {type: integer, description: "Absent if none, or if the node did not report"}
     Move:
       type: object
       required: [partition]
@@ -564,6 +570,7 @@ components:
         partition: {type: integer}
         to: {type: string}
         drop: {type: string}
+        stripes: {type: array, items: {type: integer}, description: Absent if the whole partition moves}
     Owner:
       type: object
       required: [name, alive, ready]
@@ -572,12 +579,14 @@ components:
         alive: {type: boolean}
         ready: {type: boolean}
         blocks: {type: integer, description: Absent if the node did not report}
+        stripes: {type: array, items: {type: integer}, description: That it owns; absent if it owns the whole partition}
     Partition:
       type: object
-      required: [partition, owners, receivers]
+      required: [partition, owners, blocks, receivers]
       properties:
         partition: {type: integer}
         owners: {type: array, items: {$ref: "#/components/schemas/Owner"}}
+        blocks: {type: integer, description: "Held, counted at one replica of each stripe"}
         receivers: {type: array, items: {type: string}, description: Nodes that are resyncing it}
     Problem:
       type: object
@@ -610,9 +619,9 @@ components:
         scores: {type: object, additionalProperties: {type: object, additionalProperties: {type: integer}}, description: Device tokens by worker ID and rank}
         frequencies: {type: array, items: {type: integer}, description: Always empty}
         instances: {type: object, additionalProperties: {$ref: "#/components/schemas/Score"}, description: By worker ID; workers without a match are omitted}
-        partial: {type: boolean, description: "Part of the index was unavailable, so scores may be too low"}
+        partial: {type: boolean, description: "Part of the index was unavailable, or a credited worker is behind"}
         missing: {type: array, items: {type: string}, description: "What is unavailable; the last may be \"and 7 more\""}
-        stale: {type: boolean, description: "The shard map is unconfirmed, so scores may be too high or too low"}
+        stale: {type: boolean, description: "The shard map is unconfirmed or hints from a peer were used, so scores may be too high or too low"}
         map_age_ms: {type: integer, description: 0 = unknown}
     Shards:
       type: object

@@ -59,7 +59,7 @@ async function explain() {
   const ranking = Object.entries(scores.instances).sort(([, a], [, b]) => b.longest_matched - a.longest_matched);
   const worker = fields.worker.value.trim() || ranking[0]?.[0];
   const summary = [...incomplete(scores), ...rankingTable(ranking, query.token_ids.length)];
-  if (worker === undefined) return summary;
+  if (worker === undefined) return [...summary, el("p", {}, "Enter a worker to see why.")];
 
   const bestRank = Object.entries(scores.instances[worker]?.dp ?? {}).sort(([, a], [, b]) => b - a)[0]?.[0];
   const rank = fields.rank.value || bestRank;
@@ -75,7 +75,7 @@ function incomplete(response) {
 }
 
 function rankingTable(ranking, tokens) {
-  if (ranking.length === 0) return [el("p", {}, "No worker holds the first block of this prompt. Enter a worker to see why.")];
+  if (ranking.length === 0) return [el("p", {}, "No worker holds the first block of this prompt.")];
   const rows = ranking.slice(0, rankingSize).map(([id, score]) => el("tr", {},
     cell("", el("button", { className: "link", onclick: () => explainWorker(id) }, id)),
     cell("", bar(score.longest_matched, tokens, whole(score.longest_matched)))));
