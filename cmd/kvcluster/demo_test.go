@@ -48,7 +48,7 @@ func TestSampleFits(t *testing.T) {
 	}
 }
 
-// The demo's blocks lie on all nodes: its prompts begin in many ways. The samples are prompts that
+// The demo's prompts share one beginning, which the cluster must stripe. The samples are prompts that
 // a worker was given just before, one after the other, also when the trace begins again.
 func TestDemoTrace(t *testing.T) {
 	tr, err := (&demoCmd{}).load()
@@ -59,12 +59,8 @@ func TestDemoTrace(t *testing.T) {
 	for _, r := range tr.Requests {
 		first[r.IDs[0]]++
 	}
-	most := 0
-	for _, n := range first {
-		most = max(most, n)
-	}
-	if len(first) < 10 || most > len(tr.Requests)/2 {
-		t.Errorf("%d beginnings, one of them in %d of %d prompts", len(first), most, len(tr.Requests))
+	if len(first) != 1 {
+		t.Errorf("the prompts have %d beginnings, want one", len(first))
 	}
 	s, seen := &sample{trace: tr, speedup: 20}, map[int]bool{}
 	for elapsed := time.Duration(0); elapsed < 5*time.Minute; elapsed += sampleFor {
