@@ -112,12 +112,16 @@ def run_vectors(ctx, vectors):
         workers.append((w, instance, name))
         register(instance, w, name, size)
         w.publish(bytes.fromhex(v["hex"]))
-        # A known block behind it shows that the vector has been dealt with.
-        publish_probe(w, size, v["expect"].get("rank") or 0)
-        check(f"{v['name']}: the batch behind the vector", name, instance, probe_of(size), size, workers=[w])
+        # A sliding window that is the stream's only cache group is a window-only model. Its own
+        # score shows that it has been applied; for other vectors, a known block behind them does.
+        window_only = any(e.get("sliding_window") for e in stores)
+        if not window_only:
+            publish_probe(w, size, v["expect"].get("rank") or 0)
+            check(f"{v['name']}: the batch behind the vector", name, instance, probe_of(size), size, workers=[w])
         for e in stores:
             namespace = {k: x for k, x in (("lora_name", e["lora_name"]), ("cache_salt", e["salt"])) if x}
-            creditable = e["parent"] is None and e["tier"] == "device" and e.get("indexable", True) and not any(e["extra_keys"] or [])
+            indexable = e.get("indexable", True) or window_only
+            creditable = e["parent"] is None and e["tier"] == "device" and indexable and not any(e["extra_keys"] or [])
             # A bigram page covers its own tokens and the one after: n pages have n*size+1.
             full = len(e["tokens"]) // size * size
             answers.append((f"{v['name']}: {v['description']}", name, instance, e["tokens"], full if creditable and not namespace else 0, {}, [w]))

@@ -87,6 +87,27 @@ func crafted() [][]byte {
 		r.str("LOCAL")
 	}
 	return [][]byte{
+		build(1, func(r *raw) { // an offloaded window with look-ahead tokens and an owner
+			r.mapN(9)
+			r.str("type")
+			r.str("BlockStored")
+			r.str("block_hashes")
+			r.b = append(r.b, 0x92, 1, 2)
+			r.str("token_ids")
+			r.b = append(r.b, 0x92, 3, 4)
+			r.str("block_size")
+			r.b = append(r.b, 1)
+			r.str("lookahead_token_ids")
+			r.b = append(r.b, 0x92, 0x92, 4, 5, 0x92, 5, 6)
+			r.str("kv_cache_spec_sliding_window")
+			r.b = append(r.b, 8)
+			r.str("group_idx")
+			r.b = append(r.b, 1)
+			r.str("medium")
+			r.str("CPU")
+			r.str("ownership")
+			r.str("kvcr")
+		}),
 		build(1, func(r *raw) { // a tagged salt beside the LoRA name, bare strings as entries
 			store(r, func() { r.b = append(r.b, 0x92); r.str("adp"); r.str("dynamo-cache-salt:s"); r.str("mm") })
 		}),

@@ -1,6 +1,7 @@
 package translate
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -10,9 +11,11 @@ import (
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/indexer/reference"
+	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
 // hybridEngine counts copies by path, cache group and tier. Group 0 has full attention.
@@ -54,7 +57,34 @@ func pathColumns(path string) (engines, locals []uint64) {
 	return engines, locals
 }
 
-// Random stores, removals, clears and failovers of full-attention, hybrid and window-only
+// moveSlot rebuilds slot 0 in another index from its encoded dump, as a resync and the
+// loading of a snapshot do, and returns what an heir gets from there.
+func moveSlot(t *testing.T, from, to indexer.Index, seq uint64) (parts []Inherited) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dump := func(x indexer.Index, p indexer.PartitionID) []indexer.Stretch {
+		e := copywire.NewEncoder(nil, p)
+		must(x.Dump(t.Context(), 0, p, 0, func(s indexer.Stretch) error { e.Add(&s); return nil }))
+		copies, err := copywire.DecodeCopies(e.Open(0, seq))
+		must(err)
+		return copies[0].Stretches
+	}
+	w := to.NewWriter()
+	defer w.Close()
+	for p := range indexer.PartitionID(2) {
+		must(copywire.Rebuild(new(indexer.FrameBuilder), indexer.Header{Partition: p, Sequence: seq}, dump(from, p), 256,
+			func(_, _ bool, f indexer.Frame) error { return w.Write(f) }))
+		must(w.Flush(t.Context()))
+		parts = append(parts, Inherited{Partition: p, Cursor: seq, Stretches: dump(to, p)})
+	}
+	return parts
+}
+
+// Random stores, removals, clears and moves of full-attention, hybrid and window-only
 // models. Scores are exact as long as blocks leave in the engines' order, and never too high
 // with holes and shedding. The index must accept every frame and end up empty.
 func TestCountsAndCheckpoints(t *testing.T) {
@@ -66,8 +96,20 @@ func TestCountsAndCheckpoints(t *testing.T) {
 				e.groups = []Group{{1, 1}, {2, 3}}
 			}
 			exact := seed%2 == 0
-			index := reference.New(reference.Config{OnFault: func(_ indexer.Header, err error) { t.Fatal(err) }})
+			openIndex := func() indexer.Index {
+				fault := func(_ indexer.Header, err error) { t.Error(err) }
+				if seed%5 > 0 {
+					return reference.New(reference.Config{OnFault: fault})
+				}
+				x, err := tree.Open(tree.Config{Lanes: 1, OnFault: fault})
+				if err != nil {
+					t.Fatal(err)
+				}
+				return x
+			}
+			index := openIndex()
 			writer, reader := index.NewWriter(), index.NewReader()
+			defer func() { reader.Close(); writer.Close(); index.Close() }()
 			cfg := Config{PersistCounts: true, TrustDevice: true, Partition: func(first uint64) indexer.PartitionID { return indexer.PartitionID(first % 2) }}
 			tr := New(cfg)
 			randomPath := func(n int) (path string) {
@@ -143,7 +185,7 @@ func TestCountsAndCheckpoints(t *testing.T) {
 					clearTier(indexer.Device)
 					clearTier(indexer.Host)
 				}
-				if err := tr.End(writer.Write); err != nil {
+				if err := errors.Join(tr.End(writer.Write), writer.Flush(t.Context())); err != nil {
 					t.Fatal(err)
 				}
 				for range 8 {
@@ -168,15 +210,12 @@ func TestCountsAndCheckpoints(t *testing.T) {
 				if rng.IntN(5) > 0 {
 					continue
 				}
-				parts := []Inherited{{Partition: 0, Cursor: seq}, {Partition: 1, Cursor: seq}}
-				for i := range parts {
-					if err := index.Dump(t.Context(), 0, parts[i].Partition, 0, func(s indexer.Stretch) error {
-						parts[i].Stretches = append(parts[i].Stretches, s)
-						return nil
-					}); err != nil {
-						t.Fatal(err)
-					}
-				}
+				moved := openIndex()
+				parts := moveSlot(t, index, moved, seq)
+				reader.Close()
+				writer.Close()
+				index.Close()
+				index, writer, reader = moved, moved.NewWriter(), moved.NewReader()
 				tr = New(cfg)
 				if _, _, err := tr.Inherit(parts); err != nil {
 					t.Fatal(err)
