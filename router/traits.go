@@ -34,13 +34,19 @@ func (s *searcher) applyTraits(t catalog.Traits, q indexer.Query, out *indexer.S
 	}
 	s.prefixes = s.Prefixes(q, rows, s.prefixes[:0])
 	for i, p := range s.prefixes {
-		if p.Length > 0 {
-			out.Tiers = append(out.Tiers, indexer.TierRow{Slot: rows[i].Slot, Depth: resumableDepths(p)})
+		if d := resumableDepths(p, t); d != (depths{}) {
+			out.Tiers = append(out.Tiers, indexer.TierRow{Slot: rows[i].Slot, Depth: d})
 		}
 	}
 }
 
-func resumableDepths(p indexer.Prefix) depths { return depths{p.Device, p.Length, p.Length, p.Length} }
+func resumableDepths(p indexer.Prefix, t catalog.Traits) depths {
+	end := p.Length
+	if end < p.Device+t.MinLoad { // rounding to chunks could leave the checkpoint
+		end = p.Device
+	}
+	return depths{p.Device, end, end, end}
+}
 
 // loadable returns how far a lower tier that holds the blocks up to end continues a device hit.
 func loadable(device, end uint32, t catalog.Traits) uint32 {
@@ -94,7 +100,7 @@ func (r *Router) explainPath(s *searcher, g *catalog.Group, locals []uint64, ran
 		if !slices.ContainsFunc(found, func(b indexer.BlockState) bool { return b.Tiers != 0 || b.Evicted }) {
 			continue
 		}
-		states, walk = found, resumableDepths(indexer.Resumable(found))
+		states, walk = found, resumableDepths(indexer.Resumable(found), g.Traits)
 		for i := range states {
 			states[i].Tiers &= indexer.Device.Mask() | indexer.Host.Mask()
 		}

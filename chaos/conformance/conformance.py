@@ -13,7 +13,6 @@ import urllib.error
 import urllib.request
 
 import zmq
-
 from engines import Codec, library
 from worker import Worker
 
@@ -68,14 +67,14 @@ def score_of(model_name, instance, tokens, extra):
     return ans["instances"].get(str(instance), {}).get("gpu", 0)
 
 
-def check(what, model_name, instance, tokens, want, extra={}, workers=()):
+def check(what, model_name, instance, tokens, want, extra=None, workers=()):
     """Waits until the answer is want: events are on their way for a moment."""
     global passed
     end, got = time.monotonic() + DEADLINE, None
     while time.monotonic() < end:
         for w in workers:
             w.serve_replay()
-        got = score_of(model_name, instance, tokens, extra)
+        got = score_of(model_name, instance, tokens, extra or {})
         if got == want:
             passed += 1
             return
@@ -216,7 +215,8 @@ def run_replay(ctx, fmt, seed):
 def main():
     ctx = zmq.Context()
     print(f"conformance with {library()}, pyzmq {zmq.pyzmq_version()} (libzmq {zmq.zmq_version()})")
-    vectors = json.load(open(VECTORS))
+    with open(VECTORS) as file:
+        vectors = json.load(file)
     run_vectors(ctx, vectors)
     print(f"vectors: {passed} answers as expected")
     before = passed

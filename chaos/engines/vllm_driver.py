@@ -160,6 +160,13 @@ SCENARIOS = {
     "offload-described": Scenario(offload(kinds=SALTS), host(self_describing_kv_events=True)),
     "offload-chunks": Scenario(offload(kinds=SALTS, edit=0.2), host(block_size=64, self_describing_kv_events=True)),
     "offload-window": Scenario(offload(), host() | {"layers": "swa:128,full", "blocks": 300}),
+    # Some of the engine's hits here do not end at a checkpoint of one tier, and those score too low.
+    "offload-mamba": Scenario(
+        offload(edit=0.2), host(block_size=64, self_describing_kv_events=True) | MAMBA | {"blocks": 300}, exact=0.89, recorded=False
+    ),
+    "offload-report": Scenario(offload(again=0.1, kinds=(REPORT, PLAIN)), host(), recorded=False),
+    "mtp": Scenario(chat(100, system=192, edit=0.2), {"lookahead": 3}),
+    "window-eagle": Scenario(chat(100, edit=0.2, copies=2), WINDOW | {"lookahead": 1}),
     "min-duplicate": Scenario(hot_duplicate),
     "min-offload": Scenario(salted_offload, host(self_describing_kv_events=True)),
     "min-window": Scenario(branch, WINDOW),

@@ -40,6 +40,7 @@ type engine struct {
 	// good. Its one holder is the engine.
 	said    *model.Model[string]
 	pending []encode.Event
+	spares  []spare // oldest first
 
 	after []int // by number of a batch of this run: the state that it brings about
 
@@ -99,6 +100,7 @@ func (e *engine) check(what string, err error) {
 func (e *engine) registration() catalog.Registration {
 	return catalog.Registration{
 		Instance: e.id, Group: groupKey, BlockSize: blockTokens, Endpoint: e.endpoint, ReplayEndpoint: e.replay,
+		CountCopies: e.countsCopies(),
 	}
 }
 
@@ -124,6 +126,7 @@ func (e *engine) store(p *prompt, from, to int, tier indexer.Tier) {
 		ev.HasParent, ev.Parent = true, p.engines[from-1]
 		said.HasParent, said.Parent = true, p.engines[from-1]
 	}
+	e.addSpares(p, from, to, tier)
 	e.add(ev, said)
 }
 
@@ -136,13 +139,14 @@ func (e *engine) add(ev encode.Event, said model.Event) {
 
 // remove adds a removal of blocks of a prompt to the batch.
 func (e *engine) remove(tier indexer.Tier, hashes ...uint64) {
+	e.removeSpares(tier, hashes)
 	e.add(encode.Event{Kind: eventengine.Removed, Hashes: hashes, Medium: e.format.Medium(tier), Group: -1},
 		model.Event{Kind: model.Removed, Tier: int(tier), Engines: hashes})
 }
 
 func (e *engine) clear() {
 	e.add(encode.Event{Kind: eventengine.Cleared, Group: -1}, model.Event{Kind: model.Cleared, Tier: model.AllTiers})
-	e.markers = nil
+	e.markers, e.spares = nil, nil
 }
 
 // random adds something that an engine could do to the batch.
@@ -279,13 +283,13 @@ func (e *engine) lose() {
 	e.payload()
 	e.seq++
 	e.said.Remove(e.id)
-	e.markers, e.mark = nil, nil
+	e.markers, e.mark, e.spares = nil, nil, nil
 	e.begin(held{})
 }
 
 // forget makes the engine a new one: nothing held, nothing to replay.
 func (e *engine) forget() {
-	e.markers, e.mark, e.pending = nil, nil, nil
+	e.markers, e.mark, e.pending, e.spares = nil, nil, nil, nil
 	e.seq, e.after = 0, nil
 	e.said.Remove(e.id)
 	e.beginAnew()

@@ -201,6 +201,9 @@ func (e *engine) readBy(n *node) string {
 func (n *node) copyOf(group, slot, p uint32) (map[uint64]model.Claim, error) {
 	out := map[uint64]model.Claim{}
 	err := n.index.Load().Dump(context.Background(), indexer.GroupID(group), indexer.PartitionID(p), indexer.Slot(slot), func(s indexer.Stretch) error {
+		if s.Anchor == indexer.LedgerAnchor {
+			return nil
+		}
 		path := s.Path.All()
 		for i, h := range s.Engines {
 			path = append(path, s.Locals[i])
@@ -247,6 +250,15 @@ func (w *world) disparity(v *state.View) string {
 		holds := uint64(0)
 		for _, h := range n.index.Load().Stats().Held {
 			holds += h
+		}
+		for _, e := range w.engines {
+			if l, _ := lifeIn(v, e.id); e.countsCopies() {
+				records, err := w.countRecords(n, l)
+				if err != nil {
+					return fmt.Sprintf("dump at %s: %v", n.name, err)
+				}
+				holds -= records
+			}
 		}
 		left, text := w.leftovers(v, n)
 		if holds != total[n.name]+left {

@@ -311,7 +311,7 @@ func (t *Translator) unsettled(engines []uint64) []uint64 {
 // clearUnsettled clears the partitions that do not have the clear yet, and the pool. It
 // returns the number of claims.
 func (t *Translator) clearUnsettled(tier indexer.Tier) (n int) {
-	t.voidLedger(tier, false)
+	t.voidLedger(tier)
 	for p := range t.parts.list {
 		if rec := &t.parts.list[p]; rec.runs > 0 && !t.settled(rec.id) {
 			t.builder(uint32(p)).Clear(tier)

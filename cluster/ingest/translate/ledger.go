@@ -68,6 +68,13 @@ func (l *ledger) touch(h uint64) {
 	}
 }
 
+// reset forgets all records. The caller retires their runs and clears the owners.
+func (l *ledger) reset() {
+	if l != nil {
+		*l = *newLedger()
+	}
+}
+
 func (l *ledger) bytes() uint64 {
 	if l == nil {
 		return 0
@@ -177,8 +184,8 @@ func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
 }
 
 // voidLedger drops the records that a clear of the tier would take from the owners. The end
-// of the batch stores those again that still apply. With all, settled partitions are included.
-func (t *Translator) voidLedger(tier indexer.Tier, all bool) {
+// of the batch stores those again that still apply.
+func (t *Translator) voidLedger(tier indexer.Tier) {
 	l := t.ledger
 	if l == nil || len(l.records) == 0 || !tier.Mask().Has(indexer.Device) {
 		return
@@ -189,7 +196,7 @@ func (t *Translator) voidLedger(tier indexer.Tier, all bool) {
 	}
 	slices.Sort(hashes) // frames must not depend on map order
 	for _, h := range hashes {
-		t.dropRecords(h, func(r record) bool { return all || !t.settled(t.parts.list[r.part].id) })
+		t.dropRecords(h, func(r record) bool { return !t.settled(t.parts.list[r.part].id) })
 	}
 	l.dirty = append(l.dirty, hashes...)
 	t.flushRanges()

@@ -224,7 +224,7 @@ func (t *Translator) clearAll() int {
 	if t.blocks.len() == 0 && t.pool.len() == 0 {
 		return 0
 	}
-	t.voidLedger(indexer.AllTiers, true)
+	t.ledger.reset()
 	n := t.sendClear(indexer.AllTiers)
 	for tier := range t.stats.Held {
 		if !t.isCheckpoint(indexer.Tier(tier)) {
@@ -254,7 +254,7 @@ func (t *Translator) clearTier(tier indexer.Tier) int {
 		// that is much more than goes.
 		few := n < t.blocks.len()/fewOf
 		if !few {
-			t.voidLedger(tier, true)
+			t.voidLedger(tier)
 			t.sendClear(tier)
 		}
 		t.blocks.eachHeld(tier, n, func(u, set uint32) {
