@@ -296,12 +296,13 @@ func TestStringsAreBounded(t *testing.T) {
 
 func TestObjectKeys(t *testing.T) {
 	for key, want := range map[string]uint64{"0": 0, "255": 255, "0xff": 255, "0XfF": 255, "18446744073709551615": 1<<64 - 1,
-		"0xffffffffffffffff": 1<<64 - 1, "007": 7} {
+		"0xffffffffffffffff": 1<<64 - 1, "007": 7, "m@tp_rank:0@ff00000000000001ff": 511} {
 		if h, ok := parseObjectKey([]byte(key)); !ok || h != want {
 			t.Errorf("%s: %d, %v", key, h, ok)
 		}
 	}
-	for _, key := range []string{"", "0x", "x", "ff", "-1", "+1", "1_0", " 1", "18446744073709551616", "0x10000000000000000", "99999999999999999999", "1a", "0x1g"} {
+	for _, key := range []string{"", "0x", "x", "ff", "-1", "+1", "1_0", " 1", "18446744073709551616", "0x10000000000000000", "99999999999999999999", "1a", "0x1g",
+		"m@", "m@12", "m@00000000000000001", "m@000000000000000g"} {
 		if h, ok := parseObjectKey([]byte(key)); ok {
 			t.Errorf("%q accepted as %d", key, h)
 		}

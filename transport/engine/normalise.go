@@ -34,7 +34,8 @@ func (d *Decoder) finish(b []byte, ev *Event, f *fields) (SkipReason, bool) {
 		*ev = Event{Kind: Cleared, Tier: ev.Tier, Group: ev.Group}
 		return 0, true
 	}
-	if !f.hasHashes && !d.pooledHashes(ev, f) {
+	// Mooncake sends empty lists when the object key is not a number.
+	if len(ev.Hashes) == 0 && !d.pooledHashes(ev, f) && !f.hasHashes {
 		return SkipMalformed, false
 	}
 	if f.tag == tagRemoved {
@@ -50,11 +51,11 @@ func (d *Decoder) finish(b []byte, ev *Event, f *fields) (SkipReason, bool) {
 
 // pooledHashes takes Mooncake's seq_hashes, or the hash that an object key spells.
 func (d *Decoder) pooledHashes(ev *Event, f *fields) bool {
-	if f.hasSeq {
+	h, ok := parseObjectKey(f.objectKey)
+	if f.hasSeq && (len(f.seqHashes) > 0 || !ok) {
 		ev.Hashes = f.seqHashes
 		return true
 	}
-	h, ok := parseObjectKey(f.objectKey)
 	if !ok {
 		return false
 	}

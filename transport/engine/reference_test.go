@@ -6,6 +6,7 @@ import (
 	"io"
 	"math"
 	"reflect"
+	"regexp"
 	"sort"
 	"strconv"
 	"strings"
@@ -458,20 +459,25 @@ func judge(named table) verdict {
 	case typ == "TierBlocksCleared":
 		return verdict{event: Event{Kind: Cleared, Tier: tier, Group: ev.Group}, use: true}
 	}
+	keyed, err := strconv.ParseUint(objectKey, 10, 64)
+	if m := digestKey.FindStringSubmatch(objectKey); m != nil {
+		keyed, err = strconv.ParseUint(m[1], 16, 64)
+	} else if len(objectKey) > 2 && strings.EqualFold(objectKey[:2], "0x") {
+		keyed, err = strconv.ParseUint(objectKey[2:], 16, 64)
+	}
 	switch {
-	case hasHashes:
+	case len(hashes) > 0:
 		ev.Hashes = hashes
+	case len(seq) > 0:
+		ev.Hashes = seq
+	case err == nil:
+		ev.Hashes = []uint64{keyed}
 	case hasSeq:
 		ev.Hashes = seq
+	case hasHashes:
+		ev.Hashes = hashes
 	default:
-		h, err := strconv.ParseUint(objectKey, 10, 64)
-		if len(objectKey) > 2 && strings.EqualFold(objectKey[:2], "0x") {
-			h, err = strconv.ParseUint(objectKey[2:], 16, 64)
-		}
-		if err != nil {
-			return refuse(SkipMalformed)
-		}
-		ev.Hashes = []uint64{h}
+		return refuse(SkipMalformed)
 	}
 	if typ == "BlockRemoved" {
 		return verdict{event: Event{Kind: Removed, Tier: tier, Hashes: ev.Hashes, Group: ev.Group, SpecKind: ev.SpecKind, Owned: ev.Owned, Backend: ev.Backend}, use: true}
@@ -646,3 +652,5 @@ func tokensOf(v any) (tokens []uint32, pairs, ok bool) {
 	}
 	return tokens, pairs, ok
 }
+
+var digestKey = regexp.MustCompile(`@(?:[[:xdigit:]]{2}){0,56}([[:xdigit:]]{16})$`)

@@ -1,7 +1,9 @@
 package engine
 
 import (
+	"bytes"
 	"encoding/binary"
+	"encoding/hex"
 	"fmt"
 	"math/bits"
 )
@@ -57,8 +59,18 @@ func (d *Decoder) hashList(b []byte, i int) ([]uint64, int, error) {
 	return dst, i, nil
 }
 
-// parseObjectKey reads the decimal or 0x number that names a block in a pool.
+// parseObjectKey reads the decimal or 0x number that names a block in a pool, or vLLM's
+// prefix@digest, whose hexadecimal digest is folded to its last 8 bytes.
 func parseObjectKey(key []byte) (h uint64, ok bool) {
+	if at := bytes.LastIndexByte(key, '@'); at >= 0 {
+		var digest [64]byte
+		text := key[at+1:]
+		if len(text) < 16 || len(text) > 2*len(digest) {
+			return 0, false
+		}
+		n, err := hex.Decode(digest[:], text)
+		return fold(digest[:n]), err == nil
+	}
 	base := uint64(10)
 	if len(key) > 2 && key[0] == '0' && key[1]|0x20 == 'x' {
 		key, base = key[2:], 16
