@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
+import recovery
 import sglang_stubs  # noqa: F401
 from scenario import BLOCK, Chats, Check, Prompt, Scenario, events_config
 
@@ -80,4 +81,5 @@ SCENARIOS = {
     "eagle": Scenario(chat(system=192), {"eagle": True}, recorded=False),
     "salt-lora": Scenario(chat(kinds=NAMESPACES)),
     "salt-lora-dynamo": Scenario(chat(kinds=NAMESPACES), {"form": "dynamo"}, recorded=False),
+    **recovery.scenarios(lambda requests: chat(requests, flush_at=None)),
 }

@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import recovery
 from scenario import BLOCK, Chats, Check, Prompt, Scenario, events_config, span
 from vllm import SamplingParams
 from vllm.config import KVEventsConfig, KVTransferConfig
@@ -167,6 +168,7 @@ SCENARIOS = {
     "offload-report": Scenario(offload(again=0.1, kinds=(REPORT, PLAIN)), host(), recorded=False),
     "mtp": Scenario(chat(100, system=192, edit=0.2), {"lookahead": 3}),
     "window-eagle": Scenario(chat(100, edit=0.2, copies=2), WINDOW | {"lookahead": 1}),
+    **recovery.scenarios(chat),
     "min-duplicate": Scenario(hot_duplicate),
     "min-offload": Scenario(salted_offload, host(self_describing_kv_events=True)),
     "min-window": Scenario(branch, WINDOW),

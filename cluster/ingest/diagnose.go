@@ -47,6 +47,8 @@ func (sl *slot) whyNothingStored() string {
 		return "all stores belong to cache groups that cannot be indexed"
 	case stores[Applied] > 0 && sl.n.Unknown > 0 && !sl.heal.active():
 		return `its stores have hashes and no tokens; register a Mooncake master with type "Mooncake", and otherwise the engine's own publisher`
+	case stores[Applied] > 0 && sl.n.Unknown+sl.n.Uncredited == 0 && sl.src.mooncake:
+		return "its stores name no block hash; object keys must be numbers or end in @ and a hexadecimal digest"
 	case most > 0:
 		return skipCauses[engine.SkipReason(slices.Index(sl.n.Skipped[:], most))]
 	case sl.n.Batches > 0:

@@ -17,37 +17,39 @@ import (
 // runHealing runs a test with the healer. query hands it a prompt and waits for its effect.
 func runHealing(t *testing.T, opts []option, test func(w *world, query func(Prompt))) {
 	t.Helper()
-	runWith(t, opts, func(w *world) {
-		prompts := make(chan Prompt, 1)
-		ctx, cancel := context.WithCancel(w.t.Context())
-		defer cancel()
-		go w.m.Heal(ctx, HealDeps{
-			Prompts: func(context.Context, []indexer.GroupID) []Prompt {
-				select {
-				case p := <-prompts:
-					return []Prompt{p}
-				default:
-					return nil
-				}
-			},
-			DumpSlot: func(ctx context.Context, g indexer.GroupID, s indexer.Slot, _ uint64, visit func(indexer.Stretch) error) error {
-				for p := range indexer.PartitionID(8) {
-					if err := w.index.Dump(ctx, g, p, s, visit); err != nil {
-						return err
-					}
-				}
-				return nil
-			},
-		})
-		test(w, func(p Prompt) {
-			p.Group = 1
-			prompts <- p
-			w.wait(500 * time.Millisecond)
+	runWith(t, opts, func(w *world) { withHealer(w, test) })
+}
+
+func withHealer(w *world, test func(w *world, query func(Prompt))) {
+	prompts := make(chan Prompt, 1)
+	ctx, cancel := context.WithCancel(w.t.Context())
+	defer cancel()
+	go w.m.Heal(ctx, HealDeps{
+		Prompts: func(context.Context, []indexer.GroupID) []Prompt {
 			select {
-			case <-prompts: // no stream is healing, so it was not sampled
+			case p := <-prompts:
+				return []Prompt{p}
 			default:
+				return nil
 			}
-		})
+		},
+		DumpSlot: func(ctx context.Context, g indexer.GroupID, s indexer.Slot, _ uint64, visit func(indexer.Stretch) error) error {
+			for p := range indexer.PartitionID(8) {
+				if err := w.index.Dump(ctx, g, p, s, visit); err != nil {
+					return err
+				}
+			}
+			return nil
+		},
+	})
+	test(w, func(p Prompt) {
+		p.Group = 1
+		prompts <- p
+		w.wait(500 * time.Millisecond)
+		select {
+		case <-prompts: // no stream is healing, so it was not sampled
+		default:
+		}
 	})
 }
 
@@ -172,6 +174,47 @@ func TestHealFromOwnBlocksAfterLoss(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestHealFromOwnBlocksAfterBufferRollover(t *testing.T) {
+	runHealing(t, nil, func(w *world, _ func(Prompt)) {
+		e := w.engine("e1", true)
+		e.size = 1
+		w.register("w1", e)
+		e.publish(batch(store("", "abc"), store("", "xy")))
+		e.disconnect()
+		e.record(batch(remove("x", "xy")))
+		e.record(batch(store("abc", "d")))
+		e.connect()
+		w.settle()
+		w.want("abcd", 4, "xy", 0)
+	})
+}
+
+func TestHealAcrossTakeovers(t *testing.T) {
+	runEstate(t, nil, func(w *world, x *estate) {
+		withHealer(w, func(w *world, query func(Prompt)) {
+			e := w.engine("e1", true)
+			e.size = 2
+			w.register("w1", e)
+			e.publish(batch(store("", "abc"), store("", "xy")))
+			w.wait(2 * time.Second)
+			x.move(func() { // the inherited blocks are older than the replay buffer
+				e.record(batch(remove("x", "xy")))
+				e.record(batch())
+				e.record(batch(store("abc", "d")))
+			})
+			w.want("abcd", 4, "xy", 0)
+
+			w.wait(2 * time.Second)
+			life := w.life("w1", 0)
+			x.move(func() {})
+			equal(t, "life", w.life("w1", 0), life)
+			e.publish(batch(vllmStore("mno", "0", "")))
+			query(Prompt{Tokens: tokens("mno")})
+			w.want("mno", 3)
+		})
+	})
 }
 
 func TestUnhealedNamesTheCause(t *testing.T) {

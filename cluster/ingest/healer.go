@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -70,10 +71,11 @@ type chainRequest struct {
 
 // salvage asks for the chains of a slot that is about to be cleared.
 type salvage struct {
-	group    indexer.GroupID
-	rank     catalog.Rank
-	deadline time.Time
-	done     func()
+	group     indexer.GroupID
+	rank      catalog.Rank
+	inherited []translate.Inherited // the slot's content, if a takeover has dumped it already
+	deadline  time.Time
+	done      func()
 }
 
 func newHealer() *healer {
@@ -146,13 +148,30 @@ func (m *Manager) Heal(ctx context.Context, deps HealDeps) {
 		case <-ctx.Done():
 			return
 		case s := <-h.salvage:
-			ctx, cancel := context.WithDeadline(ctx, s.deadline)
-			dump := readDump(ctx, deps, s.group, s.rank)
-			cancel()
-			s.done()
-			h.chains.LearnDump(dump, nil)
+			h.chains.LearnDump(s.read(ctx, deps), nil)
 		}
 	}
+}
+
+func (s *salvage) read(ctx context.Context, deps HealDeps) *ancestry.Dump {
+	defer s.done()
+	if s.inherited != nil {
+		deps.DumpSlot = s.visitInherited
+	}
+	ctx, cancel := context.WithDeadline(ctx, s.deadline)
+	defer cancel()
+	return readDump(ctx, deps, s.group, s.rank)
+}
+
+func (s *salvage) visitInherited(_ context.Context, _ indexer.GroupID, _ indexer.Slot, _ uint64, visit func(indexer.Stretch) error) error {
+	for _, part := range s.inherited {
+		for _, stretch := range part.Stretches {
+			if err := visit(stretch); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 func readDump(ctx context.Context, deps HealDeps, g indexer.GroupID, r catalog.Rank) *ancestry.Dump {
@@ -264,25 +283,26 @@ func (m *Manager) peersOf(g indexer.GroupID, except uint32) (peers []catalog.Ran
 	return peers
 }
 
-// salvageThen has the slot's chains read into the directory, because the engine still holds
-// most of them, and then calls clear on the loop. It reports false if it will do neither.
-func (sl *slot) salvageThen(clear func()) bool {
+// salvage has the chains of an ended life read into the directory, because the engine may
+// still hold most of them. If that needs a dump, it sets salvaging and clears the slot later.
+func (sl *slot) salvage() {
 	l := sl.src.loop
 	if !l.m.healer.running.Load() {
-		return false
+		return
 	}
-	life, called := sl.reg.Life, false
-	once := func() {
-		if !called && sl.reg.Life == life && sl.tr != nil {
-			clear()
+	life := sl.reg.Life
+	finish := func() {
+		if sl.salvaging && sl.reg.Life == life {
+			sl.wipe()
+			sl.tick(l.tl.Now())
 		}
-		called = true
 	}
+	s := salvage{sl.src.group(), sl.reg, sl.heir.dump, time.Now().Add(salvageTimeout), func() { l.tl.Post(finish) }}
 	select {
-	case l.m.healer.salvage <- salvage{sl.src.group(), sl.reg, time.Now().Add(salvageTimeout), func() { l.tl.Post(once) }}:
-		l.tl.AfterFunc(salvageTimeout, once)
-		return true
+	case l.m.healer.salvage <- s:
+		if sl.salvaging = s.inherited == nil; sl.salvaging {
+			l.tl.AfterFunc(salvageTimeout, finish)
+		}
 	default:
-		return false
 	}
 }

@@ -116,7 +116,7 @@ func (sl *slot) adopt(r catalog.Rank) {
 	sl.acked = acknowledged{}
 	sl.standing.reached = nil
 	healing := sl.heal.active()
-	sl.heal, sl.pool = healState{scheme: sl.heal.scheme}, pooled{}
+	sl.heal, sl.pool = healState{}, pooled{}
 	if healing {
 		sl.startHealing(s.loop.tl.Now())
 	}
@@ -196,13 +196,11 @@ func (sl *slot) endLife(why string, sameRun bool) {
 	l := sl.src.loop
 	now := l.tl.Now()
 	sl.lastError, sl.over = why, sl.taking
-	sl.salvaging = sameRun && sl.salvageThen(func() {
-		sl.wipe()
-		sl.tick(l.tl.Now())
-	})
-	if sl.salvaging {
+	if sameRun {
+		sl.salvage()
 		sl.startHealing(now)
-	} else {
+	}
+	if sl.heir.dump = nil; !sl.salvaging {
 		sl.wipe()
 	}
 	sl.src.note("life ended", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "why", why)

@@ -119,6 +119,8 @@ func (sl *slot) tickStanding(now time.Time) {
 		l.tl.Post(func() {
 			if r.asked = false; err != nil {
 				r.notUntil = l.tl.Now().Add(l.cfg.RetryMin)
+			} else if sl.reg.Standing == want { // the stream may have changed meanwhile
+				sl.tickStanding(l.tl.Now())
 			}
 		})
 	})

@@ -99,12 +99,17 @@ func TestStreamThatCannotWorkNamesTheCause(t *testing.T) {
 		"unknown storage medium": publish(on("TAPE", store("", "a"))),
 		"cache groups":           publish(otherGroup),
 		`type "Mooncake"`:        publish(encode.Event{Kind: engine.Stored, Medium: "cpu", Group: -1, Hashes: []uint64{1}}),
+		"no block hash":          publish(encode.Event{Kind: engine.Stored, Medium: "cpu", Group: -1}),
 		"not KV event batches":   func(e *mockEngine) { e.sendRaw([]byte("kv")) },
 	} {
 		runWith(t, nil, func(w *world) {
 			e := w.engine("e1", true)
 			e.topic = "kv"
-			w.register("w1", e)
+			r := catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, Topic: e.topic}
+			if want == "no block hash" {
+				r.EngineType = "Mooncake"
+			}
+			w.registerAs(r)
 			fault(e)
 			w.wait(4 * time.Second)
 			got := w.source("w1").Ranks[0].Warnings

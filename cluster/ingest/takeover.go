@@ -120,6 +120,8 @@ type inherited struct {
 	parts    int    // partitions; 0 = nothing was inherited
 	kept     int    // blocks
 	why      string // it was not
+	// dump is what the owners had. It is kept for healing until the engine run is proved.
+	dump []translate.Inherited
 
 	told   uint64 // sequence of the latest Cursor, plus 1
 	again  int    // times that it was not said again
@@ -189,7 +191,7 @@ func (sl *slot) inherit(in Inheritance) error {
 		return err
 	}
 	sl.heir = inherited{
-		token: sl.heir.token, unproved: true, parts: len(in.Parts), kept: kept,
+		token: sl.heir.token, unproved: true, parts: len(in.Parts), kept: kept, dump: in.Parts,
 		proof: cursor{set: true, seq: uint64(indexer.LastBatch(low.Sequence)), digest: low.Digest, inherited: true},
 	}
 	sl.n.Inherited += uint64(kept)
@@ -241,7 +243,7 @@ func (st *stream) verify(seq, digest uint64) {
 	for _, sl := range st.src.slots {
 		if h := &sl.heir; h.unproved && st.feeds(sl) && h.proof.seq == seq {
 			if h.proof.is(digest) {
-				h.unproved, sl.used = false, true
+				h.unproved, h.dump, sl.used = false, nil, true
 				sl.hasSeq, sl.seq, sl.since, sl.acked.behind = true, seq, 0, true
 			} else {
 				sl.renew(fmt.Sprintf("batch %d has other content than before: the engine restarted", seq))
