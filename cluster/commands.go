@@ -76,6 +76,11 @@ func (c commands) Filled(instance string, rank uint32, life, tenure uint64, done
 	c.propose(state.Command{Filled: &state.Filled{Instance: instance, Rank: rank, Life: life, Tenure: tenure}}, done)
 }
 
+// setStanding is ingest.Deps.SetStanding.
+func (c commands) setStanding(instance string, rank uint32, life, tenure uint64, s catalog.Standing, done func(error)) {
+	c.propose(state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: life, Tenure: tenure, Standing: s}}, done)
+}
+
 // Discover implements ingest.Log.
 func (c commands) Discover(source uint64, rank uint32, done func(error)) {
 	c.propose(state.Command{Discover: &state.Discover{Source: source, Rank: rank}}, done)

@@ -132,6 +132,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 		newWriter = deps.Spread.Fanout.NewWriter
 	}
 	in := ingest.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.tellBigram, Traits: n.tellTraits, Logger: deps.Logger}
+	in.SetStanding = commands{n}.setStanding
 	if deps.Spread != nil {
 		in.Takeover, in.Cursor = deps.Spread.Takeover, deps.Spread.Cursor
 	}

@@ -98,7 +98,8 @@ type Searcher interface {
 // Completeness says what is missing from an answer (promise 3: it never silently looks
 // complete).
 type Completeness struct {
-	// Partial: a part of the cluster did not answer; Missing names it.
+	// Partial: a part of the cluster did not answer, or a credited stream is behind; Missing
+	// names it.
 	Partial bool
 	Missing []string
 	// Stale: the node, or one that it asked, cannot prove that its map is current. MapAge

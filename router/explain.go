@@ -60,6 +60,9 @@ func (c *call) explain(q *request, p prompt) error {
 	c.search = s
 	s.Begin(c.r.Context())
 	e := r.explanation(s, g, w, rank, p)
+	if rank.Standing != catalog.Current && e.walk != (depths{}) {
+		s.behind.add(w.Instance, rank.Rank, rank.Standing)
+	}
 	if e.complete, err = c.complete(s); err != nil {
 		return err
 	}

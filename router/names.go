@@ -20,6 +20,9 @@ type rankName struct {
 	life     uint64
 	first    bool // first rank of its instance
 	usage    *usage
+
+	standing      catalog.Standing
+	standingSince uint64
 }
 
 // usage is what queries have made of one life.
@@ -90,7 +93,7 @@ func (n *nameCache) build(v *catalog.View, g *catalog.Group) *groupNames {
 			out.places[r.Slot] = place(len(out.ranks))
 			out.ranks = append(out.ranks, rankName{
 				instance: w.Instance, key: key, rank: r.Rank, slot: indexer.Slot(r.Slot), life: r.Life, first: i == 0,
-				usage: used.(*usage),
+				usage: used.(*usage), standing: r.Standing, standingSince: r.StandingSince,
 			})
 		}
 	}

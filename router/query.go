@@ -147,6 +147,7 @@ func (c *call) completeWith(s *searcher, hinted bool) (Completeness, error) {
 		c.router.metrics.refused.Inc()
 		return m, err
 	}
+	s.behind.mark(&m)
 	c.router.metrics.answered(m)
 	m.Stale = m.Stale || hinted // not in the metric, whose alert means an outdated shard map
 	c.announce(m)

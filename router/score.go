@@ -149,6 +149,11 @@ func (s *searcher) collect(names *groupNames, path int) {
 		if p < 0 || names.ranks[p].life > pin {
 			return
 		}
+		if n := &names.ranks[p]; n.standing == catalog.Dead {
+			return
+		} else if n.standing != catalog.Current || n.standingSince > pin {
+			s.behind.add(n.instance, n.rank, n.standing)
+		}
 		if m := &names.ranks[p].usage.matched; !m.Load() {
 			m.Store(true)
 		}

@@ -14,6 +14,7 @@ type searcher struct {
 	scores   [2]indexer.Scores // of each path
 	pins     [2]uint64
 	board    board
+	behind   behind
 	locals   []uint64
 	rows     []indexer.Row
 	prefixes []indexer.Prefix
@@ -74,7 +75,10 @@ func (p *searcherPool) made(s *searcher) *searcher {
 	return s
 }
 
-func (p *searcherPool) release(s *searcher) { p.idle <- s }
+func (p *searcherPool) release(s *searcher) {
+	s.behind.reset()
+	p.idle <- s
+}
 
 // close closes every searcher. None may be in use, and none can be acquired after.
 func (p *searcherPool) close() {

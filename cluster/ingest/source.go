@@ -123,8 +123,10 @@ func (s *source) update(spec catalog.Source, foreign map[uint32]bool) {
 		if sl == nil {
 			sl = newSlot(s, r.Rank)
 		}
+		if sl.reg.Life != r.Life || sl.reg.Filling != r.Filling {
+			s.loop.tl.Post(func() { sl.tickStanding(s.loop.tl.Now()) })
+		}
 		sl.adopt(r)
-		s.loop.tl.Post(func() { sl.tickStanding(s.loop.tl.Now()) })
 		if r.Filling {
 			s.loop.watchFilling(sl)
 		}

@@ -46,7 +46,7 @@ func (p *planner) assignments() (out []state.Command) {
 			b.add(s, a.Node, 1)
 		case assigned && member && m.Phase == state.Active && p.health(a.Node) == Alive:
 			b.add(s, a.Node, 1)
-			if s.ReplayEndpoint != "" {
+			if s.ReplayEndpoint != "" && !a.Rerouted {
 				movable = append(movable, s)
 			}
 		default:

@@ -34,6 +34,8 @@ type Command struct {
 	Abort      *uint64       `msgpack:",omitempty"`
 	Stuck      *Stuck        `msgpack:",omitempty"`
 	Excuse     *Excuse       `msgpack:",omitempty"`
+	Standing   *SetStanding  `msgpack:",omitempty"`
+	Reroute    *Reroute      `msgpack:",omitempty"`
 
 	// Batch are commands that are applied one after the other as one entry: what follows from
 	// all of them is worked out once, and views have all or none. Each has its own outcome and
@@ -44,7 +46,8 @@ type Command struct {
 
 // Joins reports whether a command may be part of a batch.
 func (c *Command) Joins() bool {
-	return c.Unregister != nil || c.NewLife != nil || c.Filled != nil || c.Purged != nil || c.Assign != nil
+	return c.Unregister != nil || c.NewLife != nil || c.Filled != nil || c.Purged != nil || c.Assign != nil ||
+		c.Standing != nil || c.Reroute != nil
 }
 
 // Excuse ends the waiting of a change for a node that is dead and still has sources,
@@ -289,6 +292,7 @@ func (s *State) apply(c Command, r *Result) error {
 		if old != (catalog.Retired{}) {
 			r.Retired = []catalog.Retired{old}
 			s.retire(old)
+			s.catalog.ExpectReplay(s.index, c.NewLife.Instance, c.NewLife.Rank)
 		}
 		return nil
 	case c.Filled != nil:
@@ -296,6 +300,10 @@ func (s *State) apply(c Command, r *Result) error {
 			return nil
 		}
 		return s.catalog.Filled(s.index, c.Filled.Instance, c.Filled.Rank, c.Filled.Life)
+	case c.Standing != nil:
+		return s.setStanding(*c.Standing)
+	case c.Reroute != nil:
+		return s.reroute(*c.Reroute)
 	case c.Purged != nil:
 		s.purged(*c.Purged)
 		return nil
@@ -324,6 +332,7 @@ func (s *State) register(c Registration) error {
 	if err := s.catalog.Register(s.index, c.Registration); err != nil {
 		return err
 	}
+	s.catalog.ExpectReplay(s.index, c.Instance, c.Rank)
 	for _, src := range s.catalog.View().Sources() {
 		if src.Instance != c.Instance || src.Endpoint != c.Endpoint || src.Topic != c.Topic {
 			continue

@@ -102,6 +102,8 @@ type Assignment struct {
 	// Tenure is the log index of the entry that made it; the first reader of a source has
 	// the index of the source itself.
 	Tenure uint64
+	// Rerouted: another node could not reach the engine, so rebalancing leaves the source here.
+	Rerouted bool `msgpack:",omitempty"`
 }
 
 // New returns the state before the first entry.

@@ -175,7 +175,7 @@ func printMissing(w io.Writer, missing []string) {
 
 func printScores(w io.Writer, ans api.Scores, given int) error {
 	if ans.Partial {
-		fmt.Fprintln(w, "PARTIAL: scores may be too low; missing:")
+		fmt.Fprintln(w, "PARTIAL: scores may be too low, or too high for a worker whose stream is behind:")
 		printMissing(w, ans.Missing)
 	}
 	if ans.Stale {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -48,6 +49,7 @@ type serveCmd struct {
 	ReplayTimeout time.Duration `help:"Abandon a replay attempt after this time without progress." default:"3s" group:"ingest"`
 	RestartGap    time.Duration `help:"Initial backoff before reindexing an engine that restarts repeatedly. Doubles up to --restart-gap-max." default:"1s" group:"ingest"`
 	RestartGapMax time.Duration `help:"Maximum restart backoff. The backoff resets after this time without a restart." default:"60s" group:"ingest"`
+	DeadAfter     time.Duration `help:"Stop crediting a worker that has been disconnected for this long. Its blocks are kept for a reconnection. 0 = never." name:"dead-worker-after" default:"30s" group:"ingest"`
 	HashSeed      string        `help:"PYTHONHASHSEED of the vLLM engines, for recomputing missed blocks. vLLM's default seed is always tried too." name:"engine-hash-seed" default:"0" group:"ingest"`
 	SilentAfter   time.Duration `help:"Warn about a worker that sends no events for this long." default:"60s" group:"ingest"`
 
@@ -124,6 +126,10 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 		Loops: c.Loops, HighWater: c.HighWater, MaxMessage: c.MaxMessage, ProbeAfter: c.ProbeAfter,
 		ReplayTimeout: c.ReplayTimeout, RestartBackoff: c.RestartGap, RestartBackoffMax: c.RestartGapMax, HashSeed: c.HashSeed,
 	}
+	if c.DeadAfter < 0 {
+		return cfg, fmt.Errorf("invalid --dead-worker-after %v: expected a positive duration, or 0 for never", c.DeadAfter)
+	}
+	cfg.Ingest.DeadAfter = cmp.Or(c.DeadAfter, -1)
 	if cfg.Ingest.Loops == 0 {
 		cfg.Ingest.Loops = max(1, runtime.GOMAXPROCS(0)/4)
 	}

@@ -6,7 +6,8 @@ import "strconv"
 type Scores struct {
 	// Instances omits workers that hold no block of the prompt's prefix.
 	Instances map[string]Score `json:"instances"`
-	// Partial means that part of the index was unavailable, so scores may be too low.
+	// Partial means that part of the index was unavailable, so scores may be too low, or that
+	// a credited worker's stream is behind, so its score may be too high or too low.
 	Partial bool     `json:"partial,omitempty"`
 	Missing []string `json:"missing,omitempty"` // what is unavailable; the last may be "and 7 more"
 	// Stale means that the node could not confirm its shard map, or credited unconfirmed blocks

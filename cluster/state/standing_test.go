@@ -1,0 +1,40 @@
+package state
+
+import (
+	"testing"
+
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+func TestStandingIsFencedAndStartsAsReplaying(t *testing.T) {
+	l := newLog("a", "b")
+	ok(t, l.do(Command{Register: &Registration{Node: "a", Registration: catalog.Registration{
+		Instance: "1", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1", ReplayEndpoint: "tcp://127.0.0.1:2",
+	}}}))
+	want := func(when string, s catalog.Standing) catalog.Rank {
+		t.Helper()
+		w, _ := l.View().Catalog.Worker("1")
+		if w.Ranks[0].Standing != s {
+			t.Errorf("%s: %v, want %v", when, w.Ranks[0].Standing, s)
+		}
+		return w.Ranks[0]
+	}
+	id := source(l, "1")
+	life, tenure := want("registered", catalog.Replaying).Life, l.View().Assignments[id].Tenure
+	set := func(life uint64, s catalog.Standing) {
+		ok(t, l.do(Command{Standing: &SetStanding{Instance: "1", Life: life, Tenure: tenure, Standing: s}}))
+	}
+	set(life, catalog.Current)
+	want("caught up", catalog.Current)
+	ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: life}}))
+	set(life, catalog.Current)
+	life = want("said of the earlier life", catalog.Replaying).Life
+
+	ok(t, l.do(Command{Reroute: &Reroute{Source: id, Tenure: tenure, Node: "b"}}))
+	ok(t, l.do(Command{Reroute: &Reroute{Source: id, Tenure: tenure, Node: "a"}}))
+	if a := l.View().Assignments[id]; a.Node != "b" || !a.Rerouted {
+		t.Errorf("assignment %+v", a)
+	}
+	set(life, catalog.Dead)
+	want("said by the earlier ingest node", catalog.Replaying)
+}

@@ -1,0 +1,49 @@
+package router
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// maxBehind bounds the ranks that a response names as behind; more are counted.
+const maxBehind = 16
+
+// behind collects the credited ranks whose streams are behind their engines.
+type behind struct {
+	named []laggard
+	more  bool
+}
+
+type laggard struct {
+	instance string
+	rank     uint32
+	standing catalog.Standing
+}
+
+func (b *behind) add(instance string, rank uint32, standing catalog.Standing) {
+	if standing == catalog.Current { // it caught up after the index was read
+		standing = catalog.Gap
+	}
+	switch l := (laggard{instance, rank, standing}); {
+	case slices.Contains(b.named, l):
+	case len(b.named) < maxBehind:
+		b.named = append(b.named, l)
+	default:
+		b.more = true
+	}
+}
+
+func (b *behind) reset() { b.named, b.more = b.named[:0], false }
+
+// mark makes a response partial and names the ranks.
+func (b *behind) mark(m *Completeness) {
+	for _, l := range b.named {
+		m.Partial = true
+		m.Missing = append(m.Missing, fmt.Sprintf("instance %s rank %d: %s", l.instance, l.rank, l.standing))
+	}
+	if b.more {
+		m.Missing = append(m.Missing, "and more ranks whose streams are behind")
+	}
+}
