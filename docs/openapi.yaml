@@ -337,7 +337,7 @@ components:
         lora_name: {type: string, nullable: true}
         cache_salt: {type: string, nullable: true}
         multimodal: {type: array, nullable: true, items: {$ref: "#/components/schemas/MultimodalItem"}}
-        top_k: {type: integer, minimum: 1, nullable: true, description: Return only the best workers}
+        top_k: {type: integer, minimum: 1, nullable: true, description: Return only the best ranks}
         candidates: {type: array, nullable: true, items: {$ref: "#/components/schemas/ID"}, description: Score only these workers}
     HashQuery:
       type: object
@@ -348,7 +348,7 @@ components:
         routing_group: {type: string, default: default}
         block_hashes: {$ref: "#/components/schemas/Hashes"}
         seq_hashes: {$ref: "#/components/schemas/Hashes"}
-        top_k: {type: integer, minimum: 1, nullable: true, description: Return only the best workers}
+        top_k: {type: integer, minimum: 1, nullable: true, description: Return only the best ranks}
         candidates: {type: array, nullable: true, items: {$ref: "#/components/schemas/ID"}, description: Score only these workers}
     ExplainRequest:
       type: object

@@ -167,7 +167,7 @@ func (r *Router) explainStops(s *searcher, e *explanation, w catalog.Worker, ran
 	}
 	if e.states[all].Tiers != 0 {
 		e.stops = append(e.stops, stop{"all tiers", all, []cause{{"tier_order",
-			"the block is held in " + tierList(e.states[all].Tiers) + ", but a block before it only in a lower tier: the count goes down the tiers and not back"}}})
+			"the block is held in " + tierList(e.states[all].Tiers) + ", but an earlier block is only in a lower tier: a score cannot return to a higher tier"}}})
 		return
 	}
 	causes := r.causes(s, e, w, rank, p, all)
@@ -183,10 +183,10 @@ func (r *Router) causes(s *searcher, e *explanation, w catalog.Worker, rank cata
 	}
 	if e.states[block].Evicted {
 		if n := st.RejectedBlocks[RejectedShed]; n > 0 {
-			add("evicted", "the engine stored the block, and removed it again, or it is one of %d blocks of this rank that were dropped to stay within --memory-limit", n)
+			add("evicted", "the engine evicted the block, or it is one of %d blocks of this rank that were dropped to stay within --memory-limit", n)
 			return out
 		}
-		add("evicted", "the engine stored the block and removed it again")
+		add("evicted", "the engine stored the block and later evicted it")
 		return out
 	}
 	if block == 0 && p.kind == promptTokens {
@@ -196,7 +196,7 @@ func (r *Router) causes(s *searcher, e *explanation, w catalog.Worker, rank cata
 		}
 	}
 	if st.Refused {
-		add("refused", "the engine's hashes do not name prefixes: nothing of it is credited")
+		add("refused", "the engine's hashes do not identify prefixes, so its blocks are not indexed")
 	}
 	if st.BlockSizeMismatches > 0 {
 		add("other_block_size", "the engine sends blocks of %d tokens and is registered with %d: %d stores were left out", st.SeenBlockSize, rank.BlockSize, st.BlockSizeMismatches)
@@ -220,9 +220,9 @@ func (r *Router) causes(s *searcher, e *explanation, w catalog.Worker, rank cata
 	}
 	others := "no other rank holds it now"
 	if e.states[block].Known {
-		others = "it is known of other ranks"
+		others = "another rank has stored it"
 	}
-	add("never_announced", "not held now: this rank has not announced the block, or it was cleared, or removed longer ago than the log of evictions reaches back; %s", others)
+	add("never_announced", "this rank never stored the block, or cleared it, or evicted it too long ago for the eviction log; %s", others)
 	return out
 }
 

@@ -76,7 +76,7 @@ func explainEvicted(t *testing.T, x indexer.Index) {
 	ask("gone", "1", "[all tiers@0 evicted]")
 	ask("gone", "2", "[all tiers@0 never_announced]")
 	a := f.get("/explain?format=text&model_name=m&instance_id=1&token_ids=" + list)
-	for _, part := range []string{"evicted", "stored the block and removed it again"} {
+	for _, part := range []string{"evicted", "stored the block and later evicted it"} {
 		if !strings.Contains(a.body, part) {
 			t.Errorf("text lacks %q:\n%s", part, a.body)
 		}

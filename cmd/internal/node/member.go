@@ -181,7 +181,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		logger.Info("this node has left the cluster", "data", folder.Dir())
 		return nil
 	case err == nil && len(m.Control().View().Members) > 1:
-		logger.Info("this node is still a member: start it again with the same folder, or have the cluster forget it with kvcluster remove", "name", cfg.Name, "data", folder.Dir())
+		logger.Info("this node is still a member: restart it with the same data directory, or run kvcluster remove", "name", cfg.Name, "data", folder.Dir())
 	}
 	return err
 }
@@ -237,10 +237,10 @@ func registerWorkers(ctx context.Context, b *clusterBackend, workers []catalog.R
 // fixed for its life. A flag that has its default was probably not given.
 func warnOfFounding(cfg Config, v *state.View, logger *slog.Logger) {
 	if cfg.Partitions != shard.DefaultPartitions && cfg.Partitions != v.Cluster.Partitions {
-		logger.Warn("--partitions is not used: it is fixed when a cluster is founded", "given", cfg.Partitions, "cluster_has", v.Cluster.Partitions)
+		logger.Warn("--partitions is ignored: it was fixed at bootstrap", "given", cfg.Partitions, "cluster_has", v.Cluster.Partitions)
 	}
 	if r := cfg.Cluster.Replicas; r != DefaultReplicas && r != v.Cluster.Replicas {
-		logger.Warn("--replicas is not used: it is fixed when a cluster is founded", "given", r, "cluster_has", v.Cluster.Replicas)
+		logger.Warn("--replicas is ignored: it was fixed at bootstrap", "given", r, "cluster_has", v.Cluster.Replicas)
 	}
 }
 
