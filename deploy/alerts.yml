@@ -47,7 +47,8 @@ groups:
           description: "kvcluster shards shows resync progress. If nothing moves, check that enough nodes are alive to hold the replicas."
       - alert: KVClusterOutOfBalance
         # Rebalancing starts at 1.2. Three equal nodes with two replicas cannot exceed 1.5.
-        expr: max by (job) (kvcluster_balance_ratio) > 1.3
+        # A small index is left uneven on purpose.
+        expr: max by (job) (kvcluster_balance_ratio and on (job) sum by (job) (kvcluster_index_held_blocks) > 1e6) > 1.3
         for: 30m
         labels: {severity: warn}
         annotations:

@@ -70,6 +70,9 @@ tests:
     interval: 30s
     input_series:
       - {series: 'kvcluster_balance_ratio{instance="n1", job="kvcluster"}', values: 1.2x10 1.4x80}
+      - {series: 'kvcluster_index_held_blocks{instance="n1", job="kvcluster"}', values: 2000000x90}
+      - {series: 'kvcluster_balance_ratio{instance="s1", job="small"}', values: 1.5x90}
+      - {series: 'kvcluster_index_held_blocks{instance="s1", job="small"}', values: 45000x90}
     promql_expr_test:
       - {expr: &KVClusterOutOfBalance 'ALERTS{alertname="KVClusterOutOfBalance", alertstate="firing"}', eval_time: 35m}
       - expr: *KVClusterOutOfBalance
