@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"runtime/debug"
 	"slices"
 	"time"
 )
@@ -181,6 +182,7 @@ func MeasureCluster(ctx context.Context, c ClusterConfig) (*ClusterReport, error
 	if err != nil {
 		return nil, err
 	}
+	debug.FreeOSMemory() // the recording's garbage must not be collected beside a measurement
 	r := &ClusterReport{
 		Time: time.Now().UTC().Truncate(time.Second), Host: thisHost(), Trace: c.Trace, Generated: c.Trace == "",
 		Workers: c.Workers, Replicas: c.Replicas, BlockSize: c.BlockSize, Rate: c.Rate, Repeat: c.Repeat,

@@ -180,3 +180,28 @@ func TestMostOverMean(t *testing.T) {
 		}
 	}
 }
+
+func TestClusterAnswersAreChecked(t *testing.T) {
+	q := clusterQuery{want: map[string]int{"1": 32}}
+	for answer, right := range map[string]bool{
+		`{"1":{"longest_matched":32},"2":{"longest_matched":0}}`: true, `{"1":{"longest_matched":16}}`: false,
+		`{"1":{"longest_matched":32},"2":{"longest_matched":16}}`: false, `{}`: false,
+	} {
+		if _, err := q.check([]byte(answer)); errors.Is(err, ErrWrongAnswers) == right {
+			t.Errorf("%s: %v", answer, err)
+		}
+	}
+}
+
+func TestClusterTraceHasTheGivenPrompts(t *testing.T) {
+	c := ClusterConfig{Blocks: 2_000_000, Prompts: []int{75, 25}, ChangePrompts: true}
+	c.SetDefaults()
+	requests, err := clusterTrace(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := clusterWork{trace: requests}
+	if first, largest := w.firstIDs(); first != 4 || math.Abs(float64(largest)/float64(len(requests.Requests))-0.375) > 0.06 {
+		t.Errorf("%d first ids, the most frequent in %d of %d requests", first, largest, len(requests.Requests))
+	}
+}

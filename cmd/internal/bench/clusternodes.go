@@ -49,6 +49,8 @@ func startCluster(ctx context.Context, c *ClusterConfig, dir string, n int, apar
 		args = append(args, "--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--listen", "127.0.0.1:0",
 			"--name", name, "--cluster", "bench", "--lanes", fmt.Sprint(c.Lanes), "--loops", "1", "--io-threads", "1", "--rcvhwm", "256",
 			"--data", filepath.Join(dir, name), "--address-file", filepath.Join(dir, name+".address"))
+		// Nodes share the cores with each other and with a burst of events; a late one is not dead.
+		args = append(args, "--detection", "10s", "--query-deadline", "5s")
 		b := &benchNode{}
 		if profile {
 			if b.pprof, err = freePort(); err != nil {

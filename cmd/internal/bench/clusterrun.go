@@ -1,12 +1,10 @@
 package bench
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"math"
 	"os"
 	"path/filepath"
@@ -324,17 +322,17 @@ func (r *clusterRun) askAll(ctx context.Context, w *clusterWork, nodes []*benchN
 	if err := g.Wait(); err != nil {
 		return 0, err
 	}
-	sum := fnv.New64a()
+	var sum uint64
 	for i, a := range answers {
-		sorted, err := sortedJSON(a)
-		if err = errors.Join(err, w.queries[i].check(a)); err != nil {
+		digest, err := w.queries[i].check(a)
+		if err != nil {
 			return 0, fmt.Errorf("query %d: %w", i, err)
 		}
-		sum.Write(sorted)
+		sum = 31*sum + digest
 	}
 	r.again += int(again.Load())
 	r.stale += int(stale.Load())
-	return sum.Sum64(), nil
+	return sum, nil
 }
 
 type clusterAnswer struct {
@@ -350,15 +348,4 @@ func askUntilWhole(ctx context.Context, nodes []*benchNode, i int, body json.Raw
 		}
 	}
 	return a, tries, fmt.Errorf("%w: the answer is partial at every attempt", ErrCluster)
-}
-
-// sortedJSON writes JSON with the keys of all objects in order.
-func sortedJSON(raw []byte) ([]byte, error) {
-	var v any
-	d := json.NewDecoder(bytes.NewReader(raw))
-	d.UseNumber()
-	if err := d.Decode(&v); err != nil {
-		return nil, err
-	}
-	return json.Marshal(v)
 }

@@ -37,19 +37,17 @@ func newClusterWork(ctx context.Context, c ClusterConfig) (*clusterWork, error) 
 		return nil, err
 	}
 	w := &clusterWork{trace: t}
-	models := newEngineModels(c.Workers)
-	if w.engines, err = recordEngines(ctx, c, t, models); err != nil {
+	events := make(engineEvents, c.Workers)
+	if w.engines, err = recordEngines(ctx, c, t, events); err != nil {
 		return nil, err
 	}
 	step := max(1, (len(t.Requests)+clusterQueries-1)/clusterQueries)
+	var prompts [][]uint32
 	for i := 0; i < len(t.Requests); i += step {
-		q, err := models.query(t.AppendTokens(nil, i), w.engines.engines)
-		if err != nil {
-			return nil, err
-		}
-		w.queries = append(w.queries, q)
+		prompts = append(prompts, t.AppendTokens(nil, i))
 	}
-	return w, nil
+	w.queries, err = events.queries(prompts, w.engines.engines)
+	return w, err
 }
 
 // firstIDs counts the ids with which requests begin, and the requests of the most
