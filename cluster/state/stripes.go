@@ -80,7 +80,7 @@ func (v *View) SlotStripes() SlotStripes {
 
 // Striped reports whether the stripes of a partition have different owners.
 func (v *View) Striped(partition uint32) bool {
-	return slices.ContainsFunc(v.Owners[partition], func(o Owner) bool { return o.Except != 0 })
+	return int(partition) < len(v.Owners) && slices.ContainsFunc(v.Owners[partition], func(o Owner) bool { return o.Except != 0 })
 }
 
 // StripedPartitions counts the striped partitions.
