@@ -7,7 +7,7 @@ VERSION   := $(shell git describe --tags --always --dirty 2>/dev/null || echo de
 LDFLAGS   := -s -w -X main.version=$(VERSION)
 # Packages with goroutines or threads; the others gain nothing from the race detector.
 RACE_PKGS := ./cluster/... ./indexer/... ./transport/... ./router/... ./shard/... ./chaos/sim
-# Mutant searches are selected by name, so that test-unit and test-mutants together run every test.
+# Mutant searches are selected by name, so that test-unit, test-models and test-mutants together run every test.
 MUTANTS   := Mutant
 PROMISE_MUTANTS := ^TestPromise/^mutant
 # End-to-end tests whose nodes run inside the test process.
@@ -22,7 +22,7 @@ FUZZTIME  ?= 5s
 TRACES    ?= ../shared/traces
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build install run test test-long test-unit test-invariants test-mutants test-cluster test-race test-race-cmd test-ui screenshot fuzz smoke conformance test-sim parity soak survive oplist protocol sim bench verify fix clean
+.PHONY: help setup build install run test test-long test-unit test-models test-invariants test-mutants test-cluster test-race test-race-cmd test-ui screenshot fuzz smoke conformance test-sim parity soak survive oplist protocol sim bench verify fix clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -44,12 +44,15 @@ run: build ## three nodes and eight mock workers, with the dashboard at http://1
 test: setup ## lint, unit, end-to-end and smoke tests, with stage times
 	@deploy/stages.sh --background verify test-unit smoke
 
-test-long: setup ## the rest of CI: index invariants, cluster runs, race detector, browser, mutants, simulation, fuzzing
-	@deploy/stages.sh --background test-sim test-invariants test-cluster test-race test-race-cmd test-ui test-mutants fuzz
+test-long: setup ## the rest of CI: models, index invariants, cluster runs, race detector, browser, mutants, simulation, fuzzing
+	@deploy/stages.sh --background test-sim test-models test-invariants test-cluster test-race test-race-cmd test-ui test-mutants fuzz
 
 # The end-to-end package takes longest, so it starts first.
-test-unit: setup ## unit, property, differential, compatibility and end-to-end tests
-	$(GO) test -timeout 30m -skip '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/e2e ./...
+test-unit: setup ## unit, property, compatibility and end-to-end tests
+	$(GO) test -timeout 30m -skip '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/e2e $$($(GO) list ./... | grep -vE '/chaos/(differential|protocol)$$')
+
+test-models: setup ## random streams against the reference model, and the exhaustive protocol models
+	$(GO) test -timeout 30m -skip $(MUTANTS) ./chaos/differential ./chaos/protocol
 
 test-invariants: setup ## the index with its internal checks compiled in
 	$(GO) test -short -tags invariants -skip $(MUTANTS) ./indexer/... ./chaos/differential

@@ -9,7 +9,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from nodes import Cluster, call, wait_for
+from local_cluster import Cluster, call, wait_for
 from playwright.sync_api import Page, expect, sync_playwright
 
 WIDTHS = (1280, 390)
