@@ -258,7 +258,7 @@ func TestUnreachableEndpoint(t *testing.T) {
 		})
 	}
 	h.unharmed("beside streams that cannot be had")
-	if n := metric(t, url, "dynamo_kvindexer_listeners", `status="pending"`) + metric(t, url, "dynamo_kvindexer_listeners", `status="failed"`); n != 4 {
+	if n := metricAt(t, url, "dynamo_kvindexer_listeners", `status="pending"`) + metricAt(t, url, "dynamo_kvindexer_listeners", `status="failed"`); n != 4 {
 		t.Errorf("%v streams are counted as pending or failed, want 4", n)
 	}
 }

@@ -118,7 +118,7 @@ func TestPublisherOfManyRanks(t *testing.T) {
 		return ""
 	})
 	h.unharmed("beside a worker of many ranks")
-	if n := metric(t, url, "dynamo_kvindexer_listeners"); n > 1026 {
+	if n := metricAt(t, url, "dynamo_kvindexer_listeners"); n > 1026 {
 		t.Errorf("%v streams, a source may have 1024 ranks", n)
 	}
 	if status, ans := call(t, "POST", url+"/unregister", map[string]any{"instance_id": 92, "model_name": "good"}, nil); status != 200 {
