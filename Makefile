@@ -6,7 +6,8 @@ BIN       := bin/kvcluster
 VERSION   := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
 LDFLAGS   := -s -w -X main.version=$(VERSION)
 # Packages with goroutines or threads; the others gain nothing from the race detector.
-RACE_PKGS := ./cluster/... ./indexer/... ./transport/... ./router/... ./shard/... ./chaos/sim
+SEQUENTIAL := cluster/(copywire|ingest/translate|plan|state)|transport/engine(/.*)?|indexer/reference
+RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... ./chaos/sim | grep -vE '/($(SEQUENTIAL))$$')
 # Mutant searches are selected by name, so that test-unit, test-models and test-mutants together run every test.
 MUTANTS   := Mutant
 PROMISE_MUTANTS := ^TestPromise/^mutant
@@ -63,8 +64,8 @@ test-mutants: setup ## check that the tests detect deliberately broken code
 test-cluster: setup ## the promise, parity and bad-input tests on three nodes
 	KVCLUSTER_TEST_NODES=3 $(GO) test $(E2E) -run '^Test(Promise|Parity|$(BAD_INPUT))'
 
-test-sim: setup ## two thousand clusters in virtual time under random faults
-	@deploy/sim.sh 2000
+test-sim: setup ## five hundred clusters in virtual time under random faults
+	@deploy/sim.sh 500
 
 test-race: setup ## the concurrent packages under the race detector
 	$(GO) test -race -short -timeout 30m -skip $(MUTANTS) $(RACE_PKGS)

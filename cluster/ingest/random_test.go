@@ -85,7 +85,7 @@ func (c *cacheModel) score(path string) int {
 
 // eachSeed runs f with every seed and every kind of replay; with every third seed the backlog is tiny.
 func eachSeed(t *testing.T, f func(w *world, seed uint64, kind string)) {
-	seeds := make([]uint64, *seedsFlag)
+	seeds := make([]uint64, seedCount())
 	for i := range seeds {
 		seeds[i] = uint64(i) + 1
 	}
@@ -116,7 +116,7 @@ func TestRandomFaults(t *testing.T) {
 // them: with an inheritance, without one, or with owners that do not answer.
 func TestRandomTakeovers(t *testing.T) {
 	inherited, kept := 0, 0
-	for seed := range uint64(*seedsFlag) {
+	for seed := range seedCount() {
 		for _, kind := range []string{"replay", "short replay"} {
 			t.Run(fmt.Sprintf("%s/%d", kind, seed), func(t *testing.T) {
 				runEstate(t, nil, func(w *world, x *estate) {
@@ -248,4 +248,12 @@ func randomFaults(w *world, x *estate, seed uint64, kind string) {
 			t.Fatalf("%+v", w.source("w1"))
 		}
 	}
+}
+
+// seedCount is lower with -short, which the race detector runs at a tenth of the speed.
+func seedCount() uint64 {
+	if testing.Short() {
+		return uint64(min(*seedsFlag, 12))
+	}
+	return uint64(*seedsFlag)
 }
