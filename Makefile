@@ -8,6 +8,8 @@ LDFLAGS   := -s -w -X main.version=$(VERSION)
 # Packages with goroutines or threads; the others gain nothing from the race detector.
 SEQUENTIAL := cluster/(copywire|ingest/translate|plan|state)|transport/engine(/.*)?|indexer/reference
 RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... ./chaos/sim | grep -vE '/($(SEQUENTIAL))$$')
+# Slow tests of indexer/tree that never read and write at the same time.
+SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel)$$|^TestContract/^random$$
 # Mutant searches are selected by name, so that test-unit, test-models and test-mutants together run every test.
 MUTANTS   := Mutant
 PROMISE_MUTANTS := ^TestPromise/^mutant
@@ -68,7 +70,7 @@ test-sim: setup ## five hundred clusters in virtual time under random faults
 	@deploy/sim.sh 500
 
 test-race: setup ## the concurrent packages under the race detector
-	$(GO) test -race -short -timeout 30m -skip $(MUTANTS) $(RACE_PKGS)
+	$(GO) test -race -short -timeout 30m -skip '$(MUTANTS)|$(SEQUENTIAL_TESTS)' $(RACE_PKGS)
 
 # The other end-to-end tests start uninstrumented processes, measure time or memory, or repeat these paths.
 test-race-cmd: setup ## the commands and in-process nodes under the race detector

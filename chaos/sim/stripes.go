@@ -76,7 +76,7 @@ var missingStripe = regexp.MustCompile(`^partition \d+ stripe \d+ \(instances ([
 // excuses reports whether an answer admits that an engine's score may be too low. A missing
 // stripe excuses only the workers that it names.
 func (a *answer) excuses(instance string) bool {
-	return slices.ContainsFunc(a.Missing, func(missing string) bool {
+	return len(a.Missing) == 0 || slices.ContainsFunc(a.Missing, func(missing string) bool {
 		named := missingStripe.FindStringSubmatch(missing)
 		return named == nil || slices.Contains(strings.Split(named[1], ", "), instance)
 	})

@@ -61,6 +61,7 @@ func New(cfg Config, deps Deps) (*Member, error) {
 	}
 	m := &Member{cfg: cfg, deps: deps, log: cfg.Logger.With("component", "member", "node", cfg.Self.Name)}
 	m.saving.kept = make(chan struct{})
+	m.sizes.writes.at, m.sizes.writes.rates = time.Now(), map[stripeKey]float64{}
 	m.living.Store(&map[string]bool{})
 	m.waitFor(Waiting{Reason: "starting", For: "its components to start"})
 	return m, nil

@@ -51,9 +51,6 @@ func (m *Member) sampleWrites(visit func(stripeKey, uint64)) {
 	w := &m.sizes.writes
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.rates == nil {
-		w.rates, w.at = map[stripeKey]float64{}, m.began
-	}
 	if elapsed := time.Since(w.at); elapsed > 0 {
 		w.at = w.at.Add(elapsed)
 		kept := math.Exp(-elapsed.Seconds() / rateWindow.Seconds())
