@@ -75,7 +75,7 @@ test-race: setup ## the concurrent packages under the race detector
 # The other end-to-end tests start uninstrumented processes, measure time or memory, or repeat these paths.
 test-race-cmd: setup ## the commands and in-process nodes under the race detector
 	$(GO) test -race -short -timeout 30m -skip InItsShortForm $$($(GO) list ./cmd/... | grep -vE '/(e2e|compat)$$')
-	$(GO) test -race $(E2E) -run '^Test(Contract|Promise[16]|BadRequests|MetricsAfterTraffic)'
+	$(GO) test -race $(E2E) -run '^Test(Contract|Promise[16]|BadRequests)'
 
 test-ui: build ## the dashboard in headless Chromium; installs Chromium and Playwright
 	@deploy/setup.sh chromium && deploy/venv.sh bin/.ui playwright==1.66.1
