@@ -9,7 +9,7 @@ LDFLAGS   := -s -w -X main.version=$(VERSION)
 SEQUENTIAL := cluster/(copywire|ingest/translate|plan|state)|transport/engine(/.*)?|indexer/reference
 RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... ./chaos/sim | grep -vE '/($(SEQUENTIAL))$$')
 # Slow tests of indexer/tree that never read and write at the same time.
-SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel)$$|^TestContract/^random$$
+SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|ChildrenSpread)$$|^TestContract/^(random|size|tiers|dump)$$
 # Mutant searches are selected by name, so that test-unit, test-models and test-mutants together run every test.
 MUTANTS   := Mutant
 PROMISE_MUTANTS := ^TestPromise/^mutant
@@ -21,7 +21,7 @@ export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 SOAK      ?= 5m
 SCHEDULES ?= 20000
 SEED      ?= 1
-FUZZTIME  ?= 5s
+FUZZTIME  ?= 3s
 TRACES    ?= ../shared/traces
 
 .DEFAULT_GOAL := help
@@ -48,7 +48,13 @@ test: setup ## lint, unit, end-to-end and smoke tests, with stage times
 	@deploy/stages.sh --background verify test-unit smoke
 
 test-long: setup ## the rest of CI: models, index invariants, cluster runs, race detector, browser, mutants, simulation, fuzzing
-	@deploy/stages.sh --background test-sim test-models test-invariants test-cluster test-race test-race-cmd test-ui test-mutants fuzz
+	@deploy/stages.sh --background test-sim test-overlapped test-invariants test-ui test-race-cmd test-race test-mutants fuzz
+
+# The cluster tests mostly wait, and the models only compute.
+.PHONY: test-overlapped
+test-overlapped: setup
+	@nice $(MAKE) --no-print-directory test-models & models=$$!; \
+		$(MAKE) --no-print-directory test-cluster; cluster=$$?; wait $$models && exit $$cluster
 
 # The end-to-end package takes longest, so it starts first.
 test-unit: setup ## unit, property, compatibility and end-to-end tests

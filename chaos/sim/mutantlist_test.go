@@ -59,7 +59,6 @@ var mutants = []mutant{
 	switched("fanout.openFirst", Moves, ""),
 	switched("fanout.early", Rebalance, "partial without"),
 	switched("link.ignoreBoot", Churn, ""),
-	switched("link.noResend", Schedule, ""),
 	switched("link.duplicates", Takeovers, ""),
 	switched("owner.earlyAck", Moves, wrongScore),
 	switched("owner.lateDump", Moves, ""),

@@ -165,7 +165,8 @@ const (
 	FigureCapacityWrite = "capacity.write"
 	FigureCapacityMixed = "capacity.mixed"
 	FigureBytesShare    = "received.share" // FigureBusiestBytes over that of a single node
-	FigureOwners        = "queries.owners" // asked per query, hedges included
+	FigureOwners        = "queries.owners" // asked per query, without hedges
+	FigureHedges        = "queries.hedges" // per query
 	FigureLaneFrames    = "lanes.frames"   // of the busiest lane over the mean of its node
 	FigureLaneTime      = "lanes.time"     // the same for time at work
 )

@@ -13,9 +13,9 @@ const blocksPerQuery = 1800
 
 // nodeCounters are cumulative counts of one node.
 type nodeCounters struct {
-	received        float64 // bytes of events and of replication
-	owners, queries float64
-	lanes           []api.Lane
+	received                float64 // bytes of events and of replication
+	owners, hedges, queries float64
+	lanes                   []api.Lane
 }
 
 func countersOf(ctx context.Context, nodes []*benchNode) ([]nodeCounters, error) {
@@ -28,6 +28,8 @@ func countersOf(ctx context.Context, nodes []*benchNode) ([]nodeCounters, error)
 				c.received += v
 			case name == "kvcluster_query_owners_sum":
 				c.owners = v
+			case name == "kvcluster_read_hedges_total" && strings.Contains(labels, `outcome="sent"`):
+				c.hedges = v
 			case name == "kvcluster_query_owners_count":
 				c.queries = v
 			}
@@ -47,7 +49,7 @@ func countersOf(ctx context.Context, nodes []*benchNode) ([]nodeCounters, error)
 // addCapacityFigures adds the figures of the busiest node.
 func (r *clusterRun) addCapacityFigures(f map[string]float64) {
 	millions := float64(r.written) / 1e6
-	var owners, queries float64
+	var owners, hedges, queries float64
 	for i, end := range r.ended {
 		start, write := r.began[i], r.each[i].process.Seconds()
 		perQuery := r.queryEach[i].process.Seconds() / queryRounds / float64(r.queries)
@@ -62,9 +64,9 @@ func (r *clusterRun) addCapacityFigures(f map[string]float64) {
 		} {
 			f[key] = max(f[key], v)
 		}
-		owners, queries = owners+end.owners, queries+end.queries
+		owners, hedges, queries = owners+end.owners, hedges+end.hedges, queries+end.queries
 	}
-	f[FigureOwners] = owners / max(queries, 1)
+	f[FigureOwners], f[FigureHedges] = (owners-hedges)/max(queries, 1), hedges/max(queries, 1)
 }
 
 // addCapacities compares each repetition with the same repetition on one node, if that was measured.

@@ -47,7 +47,7 @@ func startCluster(ctx context.Context, c *ClusterConfig, dir string, n int, apar
 		// One thread of each kind, and one at a time, whatever the machine has: the same program
 		// at every size.
 		args = append(args, "--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--listen", "127.0.0.1:0",
-			"--name", name, "--cluster", "bench", "--lanes", fmt.Sprint(c.Lanes), "--loops", "1", "--io-threads", "1", "--rcvhwm", "256",
+			"--name", name, "--cluster", "bench", "--lanes", fmt.Sprint(c.Lanes), "--loops", "1", "--io-threads", "1",
 			"--data", filepath.Join(dir, name), "--address-file", filepath.Join(dir, name+".address"))
 		// Nodes share the cores with each other and with a burst of events; a late one is not dead.
 		args = append(args, "--detection", "10s", "--query-deadline", "5s")

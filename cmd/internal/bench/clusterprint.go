@@ -12,6 +12,7 @@ var figureRows = []struct{ key, title, unit, format string }{
 	{FigureCapacityMixed, "capacity with a query per 1,800 blocks", "", "%.2f"},
 	{FigureBytesShare, "bytes received, busiest node over one node", "", "%.3f"},
 	{FigureOwners, "owners asked per query", "", "%.2f"},
+	{FigureHedges, "  further owners asked as hedges", "", "%.2f"},
 	{FigureBusiestWrite, "busiest node: CPU for a million blocks", "s", "%.3f"},
 	{FigureBusiestBytes, "busiest node: bytes received per block", "B", "%.1f"},
 	{FigureTotal, "CPU for a million blocks, queries included", "s", "%.3f"},
