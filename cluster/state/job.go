@@ -75,9 +75,9 @@ func (s *State) checkMove(m Move) error {
 	if m.Drop != "" && ownerNamed(owners, m.Drop).Except&m.Stripes() != 0 {
 		return fmt.Errorf("%w: %s does not own partition %d", ErrRefused, m.Drop, m.Partition)
 	}
-	for _, j := range s.jobs {
-		if slices.ContainsFunc(j.Moves, func(o Move) bool { return o.Partition == m.Partition && o.Stripes()&m.Stripes() != 0 }) {
-			return fmt.Errorf("%w: partition %d is part of change %d already", ErrRefused, m.Partition, j.ID)
+	for _, id := range slices.Sorted(maps.Keys(s.jobs)) { // every node must name the same job
+		if slices.ContainsFunc(s.jobs[id].Moves, func(o Move) bool { return o.Partition == m.Partition && o.Stripes()&m.Stripes() != 0 }) {
+			return fmt.Errorf("%w: partition %d is part of change %d already", ErrRefused, m.Partition, id)
 		}
 	}
 	return nil

@@ -66,6 +66,12 @@ func TestMovesOfStripes(t *testing.T) {
 	if err := apply(beginMove(Move{To: "c", Except: only(1)})); !errors.Is(err, ErrRefused) {
 		t.Errorf("a second job on a stripe: %v", err)
 	}
+	want := fmt.Sprintf("refused: partition 0 is part of change %d already", s.View().Jobs[0].ID)
+	for range 64 { // the text is replicated, so it must not depend on map order
+		if err := apply(beginMove(Move{To: "c", Except: only(3)})); fmt.Sprint(err) != want {
+			t.Fatalf("a job that overlaps two: %v", err)
+		}
+	}
 }
 
 func TestSourcesFillStripesEvenly(t *testing.T) {
