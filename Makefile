@@ -144,13 +144,12 @@ bench: build ## the index on known work: op list, replay windows, shapes; JSON a
 
 .PHONY: bench-cluster
 CLUSTER = $(BIN) bench cluster --no-apart --no-parts --trace $(TRACES)/conversation_trace.jsonl
-bench-cluster: build ## capacity, balance and fan-out of 1 to 8 nodes on the public traces in TRACES (half an hour)
-	$(CLUSTER) --blocks 24000000
-	$(CLUSTER) --blocks 48000000 --nodes 1,8 --block-size 1 --capacity 65536
-	$(CLUSTER) --repeat 1 --nodes 1 --lanes 4
-	$(CLUSTER) --repeat 1 --nodes 8 --prompts 46,39,15
-	$(CLUSTER) --repeat 1 --nodes 8 --prompts 46,39,15 --change-prompts
-	$(CLUSTER) --repeat 1 --nodes 8 --trace $(TRACES)/synthetic_trace.jsonl
+bench-cluster: build ## capacity, balance and fan-out of 1 and 8 nodes on the public traces in TRACES (15 minutes)
+	$(CLUSTER) --nodes 1,8 --blocks 8000000 --capacity 8192
+	$(CLUSTER) --nodes 1,8 --repeat 1 --blocks 16000000 --block-size 1
+	$(CLUSTER) --nodes 8 --repeat 1 --blocks 5000000 --capacity 4096 --prompts 46,39,15 --change-prompts
+	$(CLUSTER) --nodes 8 --repeat 1 --blocks 1400000 --capacity 4096 --trace $(TRACES)/synthetic_trace.jsonl
+	$(CLUSTER) --nodes 1 --repeat 1 --blocks 3000000 --capacity 4096 --lanes 4
 
 verify: setup ## gofmt, vet, staticcheck, go.mod, apidiff, ruff and mypy
 	@deploy/verify.sh
