@@ -51,8 +51,9 @@ type Config struct {
 	Self state.Member
 	// ClusterID is the cluster that this node belongs to; "" = not known yet (it joins).
 	ClusterID string
-	// Protocol must be the same on all nodes.
-	Protocol int
+	// Protocol and MaxProtocol are the range of versions that this node supports. MaxProtocol
+	// defaults to Protocol.
+	Protocol, MaxProtocol int
 	// Grace is how long a member is dead before its copies are made elsewhere. Default
 	// 60 s: longer than a restart, shorter than what a second death may wait for.
 	Grace time.Duration
@@ -84,6 +85,7 @@ func (c *Config) applyDefaults() {
 			*d = v
 		}
 	}
+	c.MaxProtocol = max(c.MaxProtocol, c.Protocol)
 	if c.MaxMoves == 0 {
 		c.MaxMoves = plan.DefaultMaxMoves
 	}

@@ -129,6 +129,9 @@ func (c *Control) Run(ctx context.Context) error {
 	defer timer.Stop()
 	for {
 		leads := c.step(ctx)
+		if err := c.checkOwnProtocol(leads); err != nil {
+			return err
+		}
 		removed := c.removed
 		select {
 		case <-removed:

@@ -17,6 +17,7 @@ type Founding struct {
 	ClusterID  string       // "" = a random one
 	Partitions uint32
 	Replicas   int
+	Protocol   int // the cluster's first protocol version
 	// Join: this node was told to join a cluster. It never founds one.
 	Join bool
 }
@@ -44,7 +45,7 @@ func Found(ctx context.Context, log *raftlog.Log, gossip Gossip, f Founding) (st
 		moves[p] = state.Move{Partition: uint32(p), To: f.First.Name}
 	}
 	err := log.Found(ctx, raft.ServerAddress(f.First.Raft),
-		state.Command{ID: newID(), Found: &state.Founding{ClusterID: f.ClusterID, Partitions: f.Partitions, Replicas: f.Replicas}},
+		state.Command{ID: newID(), Found: &state.Founding{ClusterID: f.ClusterID, Partitions: f.Partitions, Replicas: f.Replicas}, Protocol: f.Protocol},
 		state.Command{ID: newID(), Introduce: &f.First},
 		state.Command{ID: newID(), Begin: &state.Begin{Moves: moves}},
 	)

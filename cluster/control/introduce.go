@@ -25,7 +25,7 @@ type introduction struct {
 // introduce takes in peers that are alive and not, or not as they are now, members.
 // What one of them lacks keeps no other out.
 func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) error {
-	if err := c.take(ctx, c.cfg.Self); err != nil {
+	if err := c.take(ctx, c.cfg.Self, c.cfg.MaxProtocol); err != nil {
 		return err
 	}
 	refused := map[identity]string{}
@@ -44,7 +44,7 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 			refused[identity{p.ServerID, p.Boot}] = why
 			continue
 		}
-		err := c.take(ctx, memberOf(p))
+		err := c.take(ctx, memberOf(p), p.HighestProtocol())
 		var no *refusal
 		switch {
 		case errors.As(err, &no):
@@ -60,12 +60,12 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 
 // unfit says why a peer cannot become a member, or "".
 func (c *Control) unfit(p gossip.Peer) string {
-	v := c.View()
+	v, mismatch := c.View(), c.protocolMismatch(p.Protocol, p.HighestProtocol())
 	switch {
 	case p.ClusterID != "" && p.ClusterID != v.Cluster.ClusterID:
 		return fmt.Sprintf("its data directory belongs to cluster %s, this is cluster %s: start it on another directory, or move that directory away", p.ClusterID, v.Cluster.ClusterID)
-	case p.Protocol != c.cfg.Protocol:
-		return fmt.Sprintf("it speaks protocol %d, this cluster %d: use the same version", p.Protocol, c.cfg.Protocol)
+	case mismatch != "":
+		return mismatch
 	case p.ServerID == "" || p.Boot == 0 || p.Raft == "":
 		return "it did not report its server ID, boot ID or Raft address"
 	case v.WasRemoved(p.ServerID, p.Boot):
@@ -94,7 +94,7 @@ func (r *refusal) Error() string { return r.text }
 // take makes a node a server of the log and a member, or notes its new process or
 // addresses. The server comes first: the node has to read in the log that it is a
 // member.
-func (c *Control) take(ctx context.Context, m state.Member) error {
+func (c *Control) take(ctx context.Context, m state.Member, highestProtocol int) error {
 	v := c.View()
 	old, known := v.Member(m.Name)
 	m.Phase, m.Stuck = old.Phase, old.Stuck
@@ -113,7 +113,7 @@ func (c *Control) take(ctx context.Context, m state.Member) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	cmd := state.Command{Introduce: &m}
+	cmd := state.Command{Introduce: &m, Protocol: highestProtocol}
 	if err := identify(v.Index, &cmd); err != nil {
 		return err
 	}

@@ -49,11 +49,15 @@ func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health
 	if c.View().Cluster.ClusterID == "" {
 		return nil // the founding is under way
 	}
+	if c.checkOwnProtocol(true) != nil {
+		return nil // Run returns the error
+	}
 	c.tellRecovered()
 	// What one duty cannot do must not keep the others from being done.
 	var errs []error
 	for _, duty := range []func() error{
 		func() error { return c.introduce(ctx, peers) },
+		func() error { return c.raiseProtocol(ctx, peers) },
 		func() error { return c.callRoll(ctx, peers) },
 		func() error { return c.giveLead(ctx, peers, health) },
 		func() error { return c.plan(ctx, health) },

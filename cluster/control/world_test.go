@@ -61,6 +61,7 @@ type node struct {
 type process struct {
 	clusterID, zone string
 	protocol        int
+	maxProtocol     int
 	boot            uint64
 	low             bool // its disk is nearly full
 	deaf            bool // raft's packets do not come and go
@@ -157,7 +158,7 @@ func (n *node) start() {
 	}
 	fwd.Serve(p.log)
 	p.ctl, err = New(Config{
-		Self: n.member(), ClusterID: p.clusterID, Protocol: 1, Grace: testGrace, StartGrace: 5 * time.Second,
+		Self: n.member(), ClusterID: p.clusterID, Protocol: p.protocol, MaxProtocol: p.maxProtocol, Grace: testGrace, StartGrace: 5 * time.Second,
 		Settle: time.Second, MaxMoves: moveBound, Logger: n.logger(),
 	}, Deps{Log: p.log, Gossip: gossip, Calls: n, LowSpace: func() bool { return n.p().low }, Weights: n.weights})
 	if err != nil {
@@ -321,7 +322,7 @@ func (g *testGossip) Peers() (out []gossip.Peer) {
 		w.mu.Unlock()
 		alive = alive && !p.mute
 		out = append(out, gossip.Peer{Alive: alive, Address: name + ":7946", Meta: gossip.Meta{
-			Name: strings.TrimSuffix(name, "'"), ServerID: n.serverID, ClusterID: p.clusterID, Boot: p.boot, Raft: n.name, Link: n.name, Protocol: p.protocol, Zone: p.zone,
+			Name: strings.TrimSuffix(name, "'"), ServerID: n.serverID, ClusterID: p.clusterID, Boot: p.boot, Raft: n.name, Link: n.name, Protocol: p.protocol, MaxProtocol: p.maxProtocol, Zone: p.zone,
 			HasData: p.clusterID != "",
 		}})
 	}

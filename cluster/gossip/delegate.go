@@ -48,9 +48,9 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		d.g.stats.refused.Add(1)
 		return fmt.Errorf("%w: node %q at %s has cluster %s, not %s", errNotOurs, m.Name, n.Address(), m.ClusterID, cluster)
 	}
-	if m.Protocol != own.Protocol {
+	if !own.sharesProtocol(m) {
 		d.g.stats.refused.Add(1)
-		return fmt.Errorf("%w: node %q at %s speaks version %d, not %d", errNotOurs, m.Name, n.Address(), m.Protocol, own.Protocol)
+		return fmt.Errorf("%w: node %q at %s speaks version %s, not %s", errNotOurs, m.Name, n.Address(), m.protocols(), own.protocols())
 	}
 	return nil
 }

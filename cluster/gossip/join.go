@@ -206,9 +206,9 @@ func (g *Gossip) examine(t target, strict bool) (Meta, error) {
 	if err := rivalry(own, other, t.String()); err != nil {
 		return other, err
 	}
-	if own.Protocol != other.Protocol {
-		return other, fault(ErrOtherProtocol, "The node %q at %s speaks protocol version %d (software %s), and this node %d (software %s). Run the same release on all nodes.",
-			other.Name, t, other.Protocol, orUnknown(other.Version), own.Protocol, orUnknown(own.Version))
+	if !own.sharesProtocol(other) {
+		return other, fault(ErrOtherProtocol, "The node %q at %s speaks protocol version %s (software %s), and this node %s (software %s). Run the same release as the cluster or the next one, and check --max-protocol.",
+			other.Name, t, other.protocols(), orUnknown(other.Version), own.protocols(), orUnknown(own.Version))
 	}
 	for _, r := range reply.rivals {
 		if err := g.confirm(own, r); err != nil {

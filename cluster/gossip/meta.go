@@ -22,9 +22,9 @@ type Meta struct {
 	Zone    string
 	Weight  float64
 	Version string // of the software, for people
-	// Protocol is the version of everything nodes say to each other; nodes of different
-	// ones do not work together.
-	Protocol int
+	// Protocol and MaxProtocol are the range of protocol versions that the node accepts. Nodes
+	// whose ranges do not overlap refuse each other. MaxProtocol 0 means Protocol.
+	Protocol, MaxProtocol int
 	// Started is when the node started by its own clock, in Unix milliseconds. Of two
 	// runs with the same ServerID the later one counts. Default now.
 	Started int64
@@ -47,6 +47,7 @@ var ErrMeta = errors.New("gossip meta damaged")
 //
 //	| version u8 | flags u8 (bit 0: HasData) | Protocol uvarint | Boot u64 | Started u64 | Weight f64 |
 //	| Name | ServerID | ClusterID | Raft | Link | HTTP | Zone | Version |     each: length u8, bytes
+//	| MaxProtocol uvarint |                                                  absent in protocol 7
 //
 // all little-endian.
 func (m Meta) Pack() ([]byte, error) {
@@ -66,6 +67,7 @@ func (m Meta) Pack() ([]byte, error) {
 		b = append(b, byte(len(*s)))
 		b = append(b, *s...)
 	}
+	b = binary.AppendUvarint(b, uint64(max(m.MaxProtocol, 0)))
 	if len(b) > MetaMaxSize {
 		return nil, m.tooLong(len(b))
 	}
@@ -130,6 +132,13 @@ func UnpackMeta(b []byte) (Meta, error) {
 			return bad("a text is cut off")
 		}
 		*s, b = string(b[1:1+int(b[0])]), b[1+int(b[0]):]
+	}
+	if len(b) > 0 {
+		highest, n := binary.Uvarint(b)
+		if n <= 0 || highest > math.MaxInt32 {
+			return bad("highest protocol")
+		}
+		m.MaxProtocol = int(highest)
 	}
 	if m.ServerID == "" || m.Name == "" {
 		return bad("no name or no server id")

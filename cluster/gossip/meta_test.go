@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"math"
 	"strings"
@@ -12,7 +13,7 @@ import (
 
 func someMeta() Meta {
 	return Meta{Name: "node-1", ServerID: "0123456789abcdef0123456789abcdef", ClusterID: "9f1c", Boot: math.MaxUint64, Raft: "10.0.0.1:1",
-		Link: "[2001:db8::1]:2", HTTP: "node-1.example:3", Zone: "z", Weight: 1.5, Version: "v1.2.3", Protocol: 7, Started: -5, HasData: true}
+		Link: "[2001:db8::1]:2", HTTP: "node-1.example:3", Zone: "z", Weight: 1.5, Version: "v1.2.3", Protocol: 7, MaxProtocol: 8, Started: -5, HasData: true}
 }
 
 func TestMetaPack(t *testing.T) {
@@ -20,7 +21,7 @@ func TestMetaPack(t *testing.T) {
 		text := rapid.StringN(1, 20, 60)
 		m := Meta{Name: text.Draw(t, "name"), ServerID: text.Draw(t, "id"), ClusterID: rapid.StringN(0, 20, 60).Draw(t, "cluster"),
 			Boot: rapid.Uint64().Draw(t, "boot"), Raft: text.Draw(t, "raft"), Zone: rapid.StringN(0, 20, 60).Draw(t, "zone"),
-			Weight: rapid.Float64Range(0, 1e9).Draw(t, "weight"), Protocol: rapid.IntRange(0, 1<<30).Draw(t, "protocol"),
+			Weight: rapid.Float64Range(0, 1e9).Draw(t, "weight"), Protocol: rapid.IntRange(0, 1<<30).Draw(t, "protocol"), MaxProtocol: rapid.IntRange(0, 1<<30).Draw(t, "highest"),
 			Started: rapid.Int64().Draw(t, "started"), HasData: rapid.Bool().Draw(t, "data")}
 		raw, err := m.Pack()
 		if err != nil {
@@ -31,8 +32,12 @@ func TestMetaPack(t *testing.T) {
 				t.Fatalf("%+v became %+v (%v)", m, got, err)
 			}
 		}
+		protocol7 := len(raw) - len(binary.AppendUvarint(nil, uint64(m.MaxProtocol)))
+		if got, err := UnpackMeta(raw[:protocol7]); err != nil || got.HighestProtocol() != m.Protocol {
+			t.Fatalf("without MaxProtocol, %+v became %+v (%v)", m, got, err)
+		}
 		for n := range raw {
-			if _, err := UnpackMeta(raw[:n]); !errors.Is(err, ErrMeta) {
+			if _, err := UnpackMeta(raw[:n]); n != protocol7 && !errors.Is(err, ErrMeta) {
 				t.Fatalf("%d of %d bytes: %v", n, len(raw), err)
 			}
 		}

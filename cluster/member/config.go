@@ -19,10 +19,6 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Protocol is the version of everything that nodes say to each other: gossip, log
-// entries, links, calls. Nodes of different ones do not work together.
-const Protocol = 7
-
 // Config of a Member. Zero durations mean the defaults of the packages.
 type Config struct {
 	// Self is this node as it introduces itself. Boot is its present process. Link is
@@ -34,6 +30,8 @@ type Config struct {
 	Found      bool
 	Partitions uint32
 	Replicas   int
+	// MaxProtocol is the highest protocol version that this node announces; 0 = the constant MaxProtocol.
+	MaxProtocol int
 
 	Ingest      ingest.Config // Layout and Tenure are taken from the log
 	StaleReads  search.StaleReads
@@ -111,7 +109,7 @@ func (p peers) Peers() (out []control.Peer) {
 		out = append(out, control.Peer{
 			Meta: control.Meta{
 				Name: m.Name, ServerID: m.ServerID, ClusterID: m.ClusterID, Boot: m.Boot, Raft: m.Raft, Link: m.Link, HTTP: m.HTTP,
-				Zone: m.Zone, Weight: m.Weight, Version: m.Version, Protocol: m.Protocol, HasData: m.HasData,
+				Zone: m.Zone, Weight: m.Weight, Version: m.Version, Protocol: m.Protocol, MaxProtocol: m.MaxProtocol, HasData: m.HasData,
 			},
 			Address: x.Address, Alive: x.Alive, Since: x.Since,
 		})

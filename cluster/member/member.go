@@ -59,6 +59,12 @@ func New(cfg Config, deps Deps) (*Member, error) {
 	if deps.Links == nil || deps.Network == nil || deps.Raft == nil || deps.Gossip == nil || deps.OpenIndex == nil || deps.Stores.Log == nil {
 		return nil, errors.New("member: links, network, raft transport, stores, gossip and index are required")
 	}
+	if cfg.MaxProtocol == 0 {
+		cfg.MaxProtocol = MaxProtocol
+	}
+	if cfg.MaxProtocol < Protocol || cfg.MaxProtocol > MaxProtocol {
+		return nil, fmt.Errorf("member: invalid MaxProtocol %d: expected %d to %d", cfg.MaxProtocol, Protocol, MaxProtocol)
+	}
 	m := &Member{cfg: cfg, deps: deps, log: cfg.Logger.With("component", "member", "node", cfg.Self.Name)}
 	m.saving.kept = make(chan struct{})
 	m.sizes.writes.at, m.sizes.writes.rates = time.Now(), map[stripeKey]float64{}
@@ -117,7 +123,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	g.onStop("log", m.raft.Close)
 	forwarder.Serve(m.raft)
 	m.control, err = control.New(control.Config{
-		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
+		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, MaxProtocol: m.cfg.MaxProtocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
 		StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, Logger: m.cfg.Logger,
 	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, LowSpace: m.deps.LowSpace, Weights: m.weights, Loads: m.loads})
 	if err != nil {
@@ -133,7 +139,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	if m.cfg.Found {
 		m.waitFor(Waiting{Reason: "founding", For: "the Raft log to start"})
 		_, err := control.Found(ctx, m.raft, peers{g: m.deps.Gossip}, control.Founding{
-			First: m.cfg.Self, ClusterID: m.cfg.ClusterID, Partitions: m.cfg.Partitions, Replicas: m.cfg.Replicas,
+			First: m.cfg.Self, ClusterID: m.cfg.ClusterID, Partitions: m.cfg.Partitions, Replicas: m.cfg.Replicas, Protocol: m.cfg.MaxProtocol,
 		})
 		if err != nil && !errors.Is(err, raftlog.ErrFounded) {
 			return err
@@ -260,6 +266,7 @@ func (m *Member) makeNode() (err error) {
 func (m *Member) announce(cluster string) error {
 	meta := m.deps.Gossip.Meta()
 	meta.ClusterID, meta.Link, meta.Raft, meta.HTTP = cluster, m.cfg.Self.Link, m.cfg.Self.Raft, m.cfg.Self.HTTP
+	meta.MaxProtocol = m.cfg.MaxProtocol
 	return m.deps.Gossip.SetMeta(meta)
 }
 

@@ -21,6 +21,7 @@ func (m *Member) followPeers(ctx context.Context) error {
 	var last map[string]string
 	for {
 		m.noteLiving()
+		m.announceProtocols()
 		now := m.linkPeers()
 		if !maps.Equal(now, last) {
 			if err := m.hub.SetPeers(now); err != nil {

@@ -37,6 +37,11 @@ type Command struct {
 	Standing   *SetStanding  `msgpack:",omitempty"`
 	Reroute    *Reroute      `msgpack:",omitempty"`
 
+	// RaiseProtocol raises the cluster's protocol version. Boots lists every member's process.
+	RaiseProtocol *int `msgpack:",omitempty"`
+	// Protocol is the highest version that the node of a Found or Introduce supports; 0 = unknown.
+	Protocol int `msgpack:",omitempty"`
+
 	// Batch are commands that are applied one after the other as one entry: what follows from
 	// all of them is worked out once, and views have all or none. Each has its own outcome and
 	// its own ID; the batch needs none. What names something by the log index, and by that
@@ -252,14 +257,19 @@ func (s *State) failed(err error) Result {
 
 func (s *State) apply(c Command, r *Result) error {
 	if c.Found != nil {
-		return s.found(*c.Found)
+		return s.found(*c.Found, c.Protocol)
 	}
 	if err := s.founded(); err != nil {
 		return err
 	}
 	switch {
 	case c.Introduce != nil:
+		if err := s.checkProtocol(c.Introduce.Name, c.Protocol); err != nil {
+			return err
+		}
 		return s.introduce(*c.Introduce)
+	case c.RaiseProtocol != nil:
+		return s.raiseProtocol(*c.RaiseProtocol, c.Boots)
 	case c.Leave != nil:
 		return s.leave(*c.Leave, c.Boots)
 	case c.Remove != nil:

@@ -26,6 +26,8 @@ type image struct {
 	Purges  []purgeImage
 	Removed []Removal
 	Done    results
+
+	Protocol int `msgpack:",omitempty"`
 }
 
 type purgeImage struct {
@@ -41,7 +43,7 @@ const imageFormat = 2
 // state of 2,000 workers takes a few milliseconds.
 func (s *State) Snapshot() ([]byte, error) {
 	im := image{
-		Format: imageFormat, Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(),
+		Format: imageFormat, Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(), Protocol: s.protocol,
 		Owners: s.owners, Assign: s.assign, Stripes: s.stripes, Begun: s.begun, Version: s.version, Jobs: s.View().Jobs, Removed: s.removed, Done: s.done,
 	}
 	for n, m := range s.members {
@@ -74,7 +76,7 @@ func Restore(b []byte) (*State, error) {
 	}
 	s := New()
 	s.index, s.cluster, s.owners, s.removed, s.done = im.Index, im.Cluster, im.Owners, im.Removed, im.Done
-	s.catalog = catalog.FromImage(im.Catalog)
+	s.catalog, s.protocol = catalog.FromImage(im.Catalog), im.Protocol
 	for n, m := range im.Members {
 		s.members[n] = &m
 	}

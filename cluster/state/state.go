@@ -41,6 +41,8 @@ type State struct {
 	// moved: sources have other readers or are gone, and what follows from that is worked out
 	// at the end of the entry.
 	moved bool
+	// protocol is View.Protocol.
+	protocol int
 }
 
 // Founding is fixed by the first entry of a cluster.
@@ -126,7 +128,7 @@ func (s *State) founded() error {
 	return nil
 }
 
-func (s *State) found(f Founding) error {
+func (s *State) found(f Founding, protocol int) error {
 	if s.cluster.ClusterID != "" {
 		return fmt.Errorf("%w: the cluster %s exists already", ErrRefused, s.cluster.ClusterID)
 	}
@@ -134,6 +136,9 @@ func (s *State) found(f Founding) error {
 		return fmt.Errorf("%w: a cluster needs an id, at least one partition and one replica", ErrRefused)
 	}
 	s.cluster = f
+	if protocol > Protocol7 { // a protocol 7 node would not record it
+		s.protocol = protocol
+	}
 	s.owners = make([][]Owner, f.Partitions)
 	return nil
 }

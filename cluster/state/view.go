@@ -28,6 +28,8 @@ type View struct {
 	ToPurge map[string][]catalog.Retired
 	// Removed are the processes of members that were removed, the latest last.
 	Removed []Removal
+	// Protocol is the cluster's protocol version; 0 = Protocol7. See Supports.
+	Protocol int
 }
 
 // WasRemoved reports whether a process was a member and has been removed since.
@@ -87,7 +89,7 @@ func (s *State) View() *View {
 		return s.view
 	}
 	v := &View{
-		Index: s.index, Cluster: s.cluster, Catalog: s.catalog.View(),
+		Index: s.index, Cluster: s.cluster, Catalog: s.catalog.View(), Protocol: s.protocol,
 		Owners: make([][]Owner, len(s.owners)), Assignments: maps.Clone(s.assign), Versions: maps.Clone(s.version),
 		ToPurge: maps.Clone(s.toPurge), Removed: slices.Clone(s.removed), Stripes: maps.Clone(s.stripes),
 	}

@@ -102,7 +102,7 @@ func outsider(t *testing.T, edit func(*gossip.Config)) *gossip.Gossip {
 	cfg := gossip.Config{
 		Meta: gossip.Meta{
 			Name: "outsider", ServerID: strings.Repeat("0a", 16), Boot: 7, Raft: "127.0.0.1:9", Link: "tcp://127.0.0.1:9", Weight: 1,
-			Version: "v9.9.9", Protocol: member.Protocol, ClusterID: "OUTSIDERS",
+			Version: "v9.9.9", Protocol: member.Protocol, MaxProtocol: member.MaxProtocol, ClusterID: "OUTSIDERS",
 		},
 		Bind: "127.0.0.1:0", Advertise: "127.0.0.1", Label: "kvcluster",
 	}
@@ -168,7 +168,7 @@ func TestClusterBadDays(t *testing.T) {
 	}
 	serves := strings.TrimPrefix(c.nodes["n1"].url, "http://")
 	nobody := closedPort(t)
-	later := outsider(t, func(g *gossip.Config) { g.Meta.Protocol++ }).Address()
+	later := outsider(t, func(g *gossip.Config) { g.Meta.Protocol = member.MaxProtocol + 1 }).Address()
 	ahead := outsider(t, func(g *gossip.Config) { g.Clock = func() time.Time { return time.Now().Add(time.Hour) } }).Address()
 
 	for _, bad := range []struct {
@@ -184,7 +184,7 @@ func TestClusterBadDays(t *testing.T) {
 		{"an address that resolves to nothing", 1, []string{"no-such-host.invalid"}, join("no-such-host.invalid:7946", "s4")},
 		{"an address where nobody is", 1, []string{nobody, "Cannot connect"}, join(nobody, "s5")},
 		{"the HTTP port instead of that of the membership", 1, []string{"not a kvcluster gossip port"}, join(serves, "s6")},
-		{"nodes of another version", 1, []string{fmt.Sprint("protocol version ", member.Protocol+1), "v9.9.9", "same release"}, join(later, "s7")},
+		{"nodes of another version", 1, []string{fmt.Sprint("protocol version ", member.MaxProtocol+1), "v9.9.9", "same release"}, join(later, "s7")},
 		{"nodes whose clock is an hour ahead", 1, []string{"clock", "behind", "NTP"}, join(ahead, "s8")},
 		{"the HTTP port of another node", 1, []string{serves, "port in use"}, join(c.seed, "s9", "--listen", serves)},
 		{"the membership port of another node", 1, []string{c.seed, "--gossip"}, join(c.seed, "s10", "--gossip", c.seed)},
@@ -215,7 +215,7 @@ func TestClusterBadDays(t *testing.T) {
 		want error
 		edit func(*gossip.Config)
 	}{
-		{"a node of another version comes", gossip.ErrOtherProtocol, func(g *gossip.Config) { g.Meta.Protocol++; g.Meta.ClusterID = "" }},
+		{"a node of another version comes", gossip.ErrOtherProtocol, func(g *gossip.Config) { g.Meta.Protocol, g.Meta.ClusterID = member.MaxProtocol+1, "" }},
 		{"a node whose clock is an hour behind comes", gossip.ErrClock, func(g *gossip.Config) {
 			g.Meta.ClusterID, g.Clock = "", func() time.Time { return time.Now().Add(-time.Hour) }
 		}},

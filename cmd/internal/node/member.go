@@ -101,7 +101,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	g, err := gossip.New(gossip.Config{
 		Meta: gossip.Meta{
 			Name: self.Name, ServerID: self.ServerID, ClusterID: identity.ClusterID, Boot: self.Boot, Raft: self.Raft, HTTP: self.HTTP,
-			Zone: self.Zone, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, HasData: folder.HasData(),
+			Zone: self.Zone, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: member.MaxProtocol, HasData: folder.HasData(),
 		},
 		Bind: at.Gossip, Advertise: at.Gossip, Label: c.Label, Key: c.Key, Seeds: seeds,
 		Probe: gossip.BeatFor(c.Detection), Logger: logger,

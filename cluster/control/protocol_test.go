@@ -1,0 +1,81 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// install restarts a node with another protocol range.
+func (w *world) install(name string, lowest, highest int) {
+	if w.node(name).p().running {
+		w.kill(name)
+	}
+	w.node(name).set(func(p *process) { p.protocol, p.maxProtocol = lowest, highest })
+	w.node(name).start()
+}
+
+func (w *world) wantProtocol(when string, want int) {
+	w.t.Helper()
+	time.Sleep(10 * time.Second)
+	for _, n := range w.running() {
+		if got := n.p().ctl.Protocol(); got != want {
+			w.t.Fatalf("%s: %s is at protocol %d, want %d", when, n.name, got, want)
+		}
+	}
+}
+
+// protocol7Cluster returns three members that support only protocol 7.
+func protocol7Cluster(t *testing.T) *world {
+	w := newWorld(t)
+	w.cluster(3)
+	for _, name := range []string{"n0", "n1", "n2"} {
+		w.kill(name)
+	}
+	for _, name := range []string{"n0", "n1", "n2"} {
+		w.install(name, 7, 7)
+	}
+	w.settle()
+	return w
+}
+
+func TestProtocolRisesWithTheLastMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := protocol7Cluster(t)
+		defer w.close()
+		for _, name := range []string{"n0", "n1"} {
+			w.install(name, 7, 9)
+			w.settle()
+		}
+		w.wantProtocol("with an old member", 7)
+		w.kill("n2")
+		w.wantProtocol("with a dead old member", 7)
+		w.install("n2", 7, 8)
+		w.settle()
+		w.wantProtocol("with all members upgraded", 8)
+
+		w.install("n2", 7, 7)
+		w.await("the downgraded member stops", time.Minute, func() bool { return errors.Is(w.node("n2").p().err, ErrProtocol) })
+		w.install("n2", 8, 9)
+		w.settle()
+		w.wantProtocol("after the next upgrade", 9)
+	})
+}
+
+func TestNodeOutsideTheProtocolRangeIsRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := protocol7Cluster(t)
+		defer w.close()
+		w.join("x")
+		w.install("x", 8, 9)
+		ctx, cancel := context.WithTimeout(w.ctx, 20*time.Second)
+		defer cancel()
+		err := w.ctl("x").WaitMember(ctx)
+		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "it supports protocol 8 to 9, but the cluster runs protocol 7: first upgrade") {
+			t.Errorf("a node that skips a release: %v", err)
+		}
+	})
+}
