@@ -11,6 +11,13 @@ import (
 // version is set at link time from the tag; an untagged build says "devel".
 var version = "devel"
 
+// go install sets no link flags, but records the version of the module that it downloaded.
+func init() {
+	if info, ok := debug.ReadBuildInfo(); ok && version == "devel" && info.Main.Sum != "" {
+		version = info.Main.Version
+	}
+}
+
 type versionCmd struct {
 	JSON bool `help:"Print JSON." name:"json"`
 }
