@@ -44,7 +44,7 @@ type Config struct {
 	MaxSockets int
 	// PublisherLoops is the number of threads that serve all publishers; 0 = 1.
 	PublisherLoops int
-	// Resolve finds the IPv4 addresses of a host; nil = the system's name service. It
+	// Resolve finds the addresses of a host; nil = the system's name service. It
 	// is called from goroutines of its own and must return when ctx is done.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
 	// Logger; nil = slog.Default().
@@ -65,7 +65,7 @@ func (c Config) withDefaults() Config {
 		// The resolver of libc cannot be interrupted, so it would outlive its loop.
 		resolver := &net.Resolver{PreferGo: true}
 		c.Resolve = func(ctx context.Context, host string) ([]netip.Addr, error) {
-			return resolver.LookupNetIP(ctx, "ip4", host)
+			return resolver.LookupNetIP(ctx, "ip", host)
 		}
 	}
 	if c.Logger == nil {

@@ -132,6 +132,11 @@ func (e endpoint) bind(s *zmq4.Socket) error {
 
 // connect connects s to the target: the endpoint, or the address of its name.
 func (e endpoint) connect(s *zmq4.Socket, target string) error {
+	if e.name != "" && strings.HasPrefix(target, "tcp://[") {
+		if err := s.SetIpv6(true); err != nil {
+			return e.failed("connect", err)
+		}
+	}
 	if err := s.Connect(target); err != nil {
 		return e.failed("connect", err)
 	}

@@ -3,6 +3,7 @@ package zmq
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"time"
@@ -43,6 +44,9 @@ func (s *socket) reopen() {
 	s.check = nil
 	if s.zs != nil {
 		s.readMonitor()
+		if s.connected && s.name != nil {
+			s.name.tried = false
+		}
 		if s.closed || s.connected || s.check != nil {
 			return
 		}
@@ -78,6 +82,24 @@ type lookup struct {
 	host, port string
 	address    netip.Addr // the one in use
 	failed     bool       // the last time; it is logged once
+	tried      bool       // address has been tried since the previous lookup, without a connection
+}
+
+// choose returns the address to use. It starts with IPv4, and moves to the next address when
+// one has not connected between two lookups.
+func (n *lookup) choose(found []netip.Addr) netip.Addr {
+	addresses := make([]netip.Addr, len(found))
+	for i, a := range found {
+		addresses[i] = a.Unmap()
+	}
+	slices.SortFunc(addresses, netip.Addr.Compare) // name servers rotate their records
+	addresses = slices.Compact(addresses)
+	i := slices.Index(addresses, n.address)
+	if i < 0 || n.tried {
+		i = (i + 1) % len(addresses)
+	}
+	n.tried = true
+	return addresses[i]
 }
 
 // lookUp asks for the addresses of the socket's host; found comes with the answer.
@@ -92,7 +114,7 @@ func (s *socket) lookUp() {
 		defer cancel()
 		addresses, err := l.net.cfg.Resolve(ctx, host)
 		if err == nil && len(addresses) == 0 {
-			err = fmt.Errorf("look up %s: no IPv4 address", host)
+			err = fmt.Errorf("look up %s: no address", host)
 		}
 		l.Post(func() { s.found(addresses, err) }) // refused when nobody needs it any more
 	})
@@ -113,9 +135,9 @@ func (s *socket) found(addresses []netip.Addr, err error) {
 		n.failed = true
 	} else {
 		n.failed = false
-		if !slices.Contains(addresses, n.address) {
-			n.address = addresses[0]
-			s.target = "tcp://" + n.address.Unmap().String() + ":" + n.port
+		if address := n.choose(addresses); address != n.address {
+			n.address = address
+			s.target = "tcp://" + net.JoinHostPort(address.String(), n.port)
 			s.replace()
 			return
 		}
