@@ -69,8 +69,8 @@ type SubscribeConfig struct {
 	Endpoint string // scheme://address; connects to it, or binds with Bind
 	Bind     bool   // engines push: this side binds and any number of publishers connect
 	Topic    string // byte prefix that messages must have; empty = everything
-	// HighWater is the receive high-water mark in messages; 0 = 200,000 (libzmq's
-	// own default of 1,000 loses batches in bursts).
+	// HighWater is the receive high-water mark in messages; 0 = 200,000. Package zmq
+	// applies it in bytes, at 1 KiB per message.
 	HighWater int
 	// MaxMessage bounds one frame in bytes; larger ones end the connection, and so does a
 	// message that has grown larger and goes on. 0 = 64 MiB.

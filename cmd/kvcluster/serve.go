@@ -41,8 +41,8 @@ type serveCmd struct {
 	PeerTTL      time.Duration `help:"How long to credit a dump loaded from --peers." name:"peer-ttl" default:"10m" group:"node"`
 
 	Loops         int           `help:"Threads that read engine sockets; 0 = a quarter of the cores." default:"0" group:"ingest"`
-	IOThreads     int           `help:"libzmq I/O threads; 0 = automatic." name:"io-threads" default:"0" group:"ingest"`
-	HighWater     int           `help:"Receive high-water mark of a stream, in batches." name:"rcvhwm" default:"200000" group:"ingest"`
+	IOThreads     int           `help:"Ignored: nodes read engine streams without libzmq." name:"io-threads" default:"0" group:"ingest"`
+	HighWater     int           `help:"Read-ahead limit of one stream, in batches of 1 KiB. All streams share 256 MiB." name:"rcvhwm" default:"200000" group:"ingest"`
 	MaxMessage    int64         `help:"Largest message part, in bytes." default:"67108864" group:"ingest"`
 	OnLoss        string        `help:"Action when replay cannot recover lost batches: clear the worker's blocks, or keep them (scores may then be too high or too low)." enum:"clear,keep" default:"clear" group:"ingest"`
 	ProbeAfter    time.Duration `help:"Probe an idle stream's replay socket after this delay; negative = never." default:"5s" group:"ingest"`

@@ -256,8 +256,8 @@ func benchmarkReceive(b *testing.B, sockets, size int) {
 	b.ReportMetric(float64(l.Stats().Wakeups-wakeups)/float64(b.N), "wakeups/msg")
 }
 
-// BenchmarkFootprint measures what a standing subscription holds, its monitor
-// included: descriptors, resident memory, and threads (of all 2,000 together).
+// BenchmarkFootprint measures what a standing subscription holds:
+// descriptors, resident memory, and threads (of all 2,000 together).
 func BenchmarkFootprint(b *testing.B) {
 	const subscriptions = 2000
 	for b.Loop() {

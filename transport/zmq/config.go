@@ -20,9 +20,14 @@ const (
 	heartbeatTimeout  = 15 * time.Second
 	heartbeatTTL      = 15 * time.Second
 
-	// defaultReceiveHighWater holds a burst of the largest fleet; libzmq's 1,000
-	// loses batches.
+	// pingTTL is how long an engine keeps our connection without hearing from us. It is long so
+	// that a stalled node keeps its streams; libzmq overflows above 65 s.
+	pingTTL = 60 * time.Second
+
+	// nominalMessage converts a subscription's HighWater to bytes.
+	nominalMessage          = 1 << 10
 	defaultReceiveHighWater = 200_000
+	defaultReceiveBytes     = 256 << 20
 	defaultMaxMessage       = 64 << 20
 	// vLLM's own defaults.
 	defaultSendHighWater = 100_000
@@ -36,12 +41,15 @@ const maxSockets = 65_535
 
 // Config of a Network. The zero value is usable.
 type Config struct {
-	// IOThreads is the number of libzmq's I/O threads. One moves about a gigabyte a
-	// second; 0 = a quarter of GOMAXPROCS, at least 1 and at most 8.
+	// IOThreads is the number of libzmq's I/O threads, which serve publishers only.
+	// 0 = a quarter of GOMAXPROCS, at least 1 and at most 8.
 	IOThreads int
 	// MaxSockets bounds the sockets of the network; 0 = 65,535, which is also the
-	// largest value. A subscription with its monitor takes three.
+	// largest value.
 	MaxSockets int
+	// ReceiveBytes bounds the memory for input that loops have read but not yet handled. Streams
+	// and replays each get this much; 0 = 256 MiB.
+	ReceiveBytes int64
 	// PublisherLoops is the number of threads that serve all publishers; 0 = 1.
 	PublisherLoops int
 	// Resolve finds the addresses of a host; nil = the system's name service. It
@@ -57,6 +65,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.MaxSockets == 0 {
 		c.MaxSockets = maxSockets
+	}
+	if c.ReceiveBytes == 0 {
+		c.ReceiveBytes = defaultReceiveBytes
 	}
 	if c.PublisherLoops == 0 {
 		c.PublisherLoops = 1
@@ -85,5 +96,8 @@ func (c Config) Validate() error {
 	check("IOThreads", c.IOThreads, 1, 128)
 	check("MaxSockets", c.MaxSockets, 16, maxSockets)
 	check("PublisherLoops", c.PublisherLoops, 1, 128)
+	if c.ReceiveBytes < 0 {
+		errs = append(errs, fmt.Errorf("zmq config: ReceiveBytes is %d, must not be negative", c.ReceiveBytes))
+	}
 	return errors.Join(errs...)
 }

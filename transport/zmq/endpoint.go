@@ -11,6 +11,7 @@ import (
 	"time"
 
 	zmq4 "github.com/pebbe/zmq4"
+	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/transport"
 )
@@ -20,11 +21,12 @@ const maxIPCPath = 107
 
 // endpoint is a checked endpoint text.
 type endpoint struct {
-	text string // as given
-	ipc  string // path, when it is an ipc endpoint
-	ipv6 bool   // a bracketed address: only then IPv6 is switched on
-	name string // host to connect to, when it is a name and not an address
-	port string
+	text    string // as given
+	ipc     string // path, when it is an ipc endpoint
+	ipv6    bool   // a bracketed address: only then IPv6 is switched on
+	name    string // host to connect to or interface to bind, when it is not an address
+	address netip.Addr
+	port    int // 0 = chosen by the system
 }
 
 // parseEndpoint checks what libzmq would refuse with a bare "Invalid argument", or
@@ -61,25 +63,30 @@ func parseEndpoint(text string, bind bool) (endpoint, error) {
 		return bad("no port")
 	}
 	host, port := address[:colon], address[colon+1:]
+	e := endpoint{text: text}
 	switch {
 	case port == "*" || port == "0":
 		if !bind {
 			return bad("port %s can only be bound", port)
 		}
 	default:
-		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
+		n, err := strconv.ParseUint(port, 10, 16)
+		if err != nil || n == 0 {
 			return bad("port %q, want 1 to 65535", port)
 		}
+		e.port = int(n)
 	}
 	if h, bracketed := strings.CutPrefix(host, "["); bracketed {
 		h, closed := strings.CutSuffix(h, "]")
 		if !closed {
 			return bad("no closing bracket")
 		}
-		if a, err := netip.ParseAddr(h); err != nil || !a.Is6() {
+		a, err := netip.ParseAddr(h)
+		if err != nil || !a.Is6() {
 			return bad("%q in brackets is not an IPv6 address", h)
 		}
-		return endpoint{text: text, ipv6: true}, nil
+		e.ipv6, e.address = true, a
+		return e, nil
 	}
 	switch {
 	case host == "":
@@ -91,16 +98,18 @@ func parseEndpoint(text string, bind bool) (endpoint, error) {
 	case host != "*" && strings.ContainsAny(host, "*/;@?#[]"):
 		return bad("host %q", host)
 	}
-	if dottedDigits(host) {
-		if _, err := netip.ParseAddr(host); err != nil {
+	switch {
+	case host == "*":
+		e.address = netip.IPv4Unspecified()
+	case dottedDigits(host):
+		var err error
+		if e.address, err = netip.ParseAddr(host); err != nil {
 			return bad("%q is not an IPv4 address", host)
 		}
-		return endpoint{text: text}, nil
+	default:
+		e.name = host
 	}
-	if bind {
-		return endpoint{text: text}, nil // the name of an interface
-	}
-	return endpoint{text: text, name: host, port: port}, nil
+	return e, nil
 }
 
 // dottedDigits reports text that can only be meant as an IPv4 address; libzmq
@@ -109,35 +118,91 @@ func dottedDigits(s string) bool {
 	return strings.Trim(s, "0123456789.") == ""
 }
 
-// bind binds s and tells apart the reasons for which it cannot.
-func (e endpoint) bind(s *zmq4.Socket) error {
-	// libzmq removes an existing socket file and takes its place, so a second binder
-	// would silently cut off the first.
-	if e.ipc != "" && e.ipc != "*" && !strings.HasPrefix(e.ipc, "@") {
+// ipcFile reports whether the endpoint is a socket in the file system.
+func (e endpoint) ipcFile() bool {
+	return e.ipc != "" && e.ipc != "*" && !strings.HasPrefix(e.ipc, "@")
+}
+
+// checkUnused refuses a socket file that another socket serves. Binding replaces the file, which
+// would silently cut off the first binder.
+func (e endpoint) checkUnused() error {
+	if e.ipcFile() {
 		if c, err := net.DialTimeout("unix", e.ipc, time.Second); err == nil {
 			c.Close()
 			return fmt.Errorf("bind %s: %w", e.text, transport.ErrAddressInUse)
 		}
 	}
-	err := s.Bind(e.text)
-	switch errno := zmq4.AsErrno(err); {
-	case err == nil:
-		return nil
-	case errno == zmq4.Errno(syscall.EADDRINUSE):
-		return fmt.Errorf("bind %s: %w", e.text, transport.ErrAddressInUse)
-	default:
-		return e.failed("bind", err)
-	}
+	return nil
 }
 
-// connect connects s to the target: the endpoint, or the address of its name.
-func (e endpoint) connect(s *zmq4.Socket, target string) error {
-	if e.name != "" && strings.HasPrefix(target, "tcp://[") {
-		if err := s.SetIpv6(true); err != nil {
-			return e.failed("connect", err)
+// localAddress returns the address to bind. A name is that of a network interface.
+func (e endpoint) localAddress() (netip.Addr, error) {
+	if e.name == "" {
+		return e.address, nil
+	}
+	device, err := net.InterfaceByName(e.name)
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	addresses, err := device.Addrs()
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	for _, a := range addresses {
+		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().Is4() {
+			return p.Addr(), nil
 		}
 	}
-	if err := s.Connect(target); err != nil {
+	return netip.Addr{}, fmt.Errorf("interface %s has no IPv4 address", e.name)
+}
+
+// socket returns a non-blocking socket, and the endpoint's socket address at the given host.
+func (e endpoint) socket(host netip.Addr) (fd int, at unix.Sockaddr, err error) {
+	family := unix.AF_UNIX
+	switch {
+	case e.ipc == "*":
+		at = &unix.SockaddrUnix{} // the kernel chooses a name
+	case e.ipc != "":
+		at = &unix.SockaddrUnix{Name: e.ipc}
+	case host.Is4():
+		family, at = unix.AF_INET, &unix.SockaddrInet4{Addr: host.As4(), Port: e.port}
+	default:
+		family, at = unix.AF_INET6, &unix.SockaddrInet6{Addr: host.As16(), Port: e.port, ZoneId: zoneIndex(host.Zone())}
+	}
+	if fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0); err != nil {
+		return -1, nil, err
+	}
+	if family != unix.AF_UNIX {
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // affects only latency
+	}
+	return fd, at, nil
+}
+
+// zoneIndex returns the interface index of an IPv6 zone, or 0.
+func zoneIndex(zone string) uint32 {
+	if n, err := strconv.ParseUint(zone, 10, 32); err == nil || zone == "" {
+		return uint32(n)
+	}
+	if device, err := net.InterfaceByName(zone); err == nil {
+		return uint32(device.Index)
+	}
+	return 0
+}
+
+// bind binds a publisher's socket.
+func (e endpoint) bind(s *zmq4.Socket) error {
+	if err := e.checkUnused(); err != nil {
+		return err
+	}
+	if err := s.Bind(e.text); err != nil {
+		return e.failed("bind", err)
+	}
+	return nil
+}
+
+// connect connects a publisher's socket.
+func (e endpoint) connect(s *zmq4.Socket) error {
+	if err := s.Connect(e.text); err != nil {
 		return e.failed("connect", err)
 	}
 	return nil
@@ -145,6 +210,8 @@ func (e endpoint) connect(s *zmq4.Socket, target string) error {
 
 func (e endpoint) failed(op string, err error) error {
 	switch zmq4.AsErrno(err) {
+	case zmq4.Errno(syscall.EADDRINUSE):
+		return fmt.Errorf("%s %s: %w", op, e.text, transport.ErrAddressInUse)
 	case zmq4.EMTHREAD, zmq4.ETERM, zmq4.Errno(syscall.EMFILE), zmq4.Errno(syscall.ENFILE), zmq4.Errno(syscall.ENOMEM):
 		// A shortage here says nothing about the endpoint.
 		return fmt.Errorf("%s %s: %w", op, e.text, err)
@@ -152,7 +219,7 @@ func (e endpoint) failed(op string, err error) error {
 	return fmt.Errorf("%s: %w %q: %w", op, transport.ErrEndpoint, e.text, err)
 }
 
-// tune sets the options that all sockets of an endpoint have.
+// tune sets the options of a publisher's socket.
 func (e endpoint) tune(s *zmq4.Socket, linger time.Duration, maxMessage int64) error {
 	return errors.Join(
 		s.SetLinger(linger),

@@ -21,9 +21,9 @@ import (
 
 const (
 	// turnTime bounds how long sockets are drained before posts, timers and
-	// connection events get their turn. It is looked at after each receive call.
+	// connection events get their turn. It is looked at after each read.
 	turnTime = 5 * time.Millisecond
-	// socketCalls bounds how many receive calls (of 64 messages and 64 KiB each)
+	// socketCalls bounds how many reads (of 64 KiB each)
 	// one socket gets before the next ready one.
 	socketCalls = 4
 	// gather is how long a loop rests between turns that follow one another, that is, of
@@ -48,12 +48,13 @@ type loop struct {
 	waiting   syscall.RawConn
 	wakeFD    int
 	events    []unix.EpollEvent
-	sockets   map[*socket]struct{}
+	sockets   map[transport.Socket]struct{}
+	conns     map[*conn]struct{}
 	slots     []slot // what the epoll events name
 	freeSlots []int32
-	ready     queue // sockets to drain, each on one of the queues at most once
-	patient   queue // those that give way to the others
-	batch     batch
+	ready     queue  // sockets to drain, each on one of the queues at most once
+	patient   queue  // those that give way to the others
+	scratch   []byte // the read buffer
 	frames    [][]byte
 	timers    timers.Heap
 	running   []func() // posts taken by this turn
@@ -63,12 +64,14 @@ type loop struct {
 		cancel context.CancelFunc
 		wait   sync.WaitGroup
 	}
-	// fresh is a moment before the last look at all descriptors: whatever was
-	// signalled before it has been seen.
-	fresh   time.Time
-	until   time.Time // the deadline of waiter
-	turn    time.Time // when the last turn began that read something
-	looking bool      // a look at the connections is due: see lookAfter
+	// fresh is when the last poll began.
+	fresh    time.Time
+	until    time.Time // the deadline of waiter
+	turn     time.Time // when the last turn began that read something
+	sweeping bool      // a sweep is scheduled
+
+	delivering                     *conn // whose handler may be running
+	streamSegments, replaySegments segmentPool
 
 	count struct {
 		sockets                                         atomic.Int64
@@ -87,9 +90,27 @@ type loop struct {
 // slot is one descriptor in the epoll set. The generation tells a late event of a
 // closed socket from one of the socket that took its place.
 type slot struct {
-	s          *socket
-	monitor    bool
+	s          *watched
 	generation int32
+}
+
+// pollable is the owner of a descriptor in the epoll set.
+type pollable interface {
+	// signalled gets epoll events. It must not call handlers.
+	signalled(events uint32)
+	// drain handles input until there is none, its share is used up or the turn is over. It
+	// always makes some progress, and reports whether input remains.
+	drain(until time.Time) (more bool)
+}
+
+// watched is the loop's state of a pollable.
+type watched struct {
+	owner   pollable
+	fd      int
+	slot    int32
+	queued  bool // on a queue of the loop
+	patient bool // drained after the others
+	closed  bool
 }
 
 // wakeSlot is the event id of wakeFD.
@@ -98,9 +119,12 @@ const wakeSlot = -1
 func newLoop(n *Network, ctx *zmq4.Context, name string, ended func()) *loop {
 	l := &loop{
 		net: n, ctx: ctx, name: name, ended: ended,
-		log:     n.cfg.Logger.With("loop", name),
-		sockets: map[*socket]struct{}{},
-		epoll:   -1, wakeFD: -1,
+		log:            n.cfg.Logger.With("loop", name),
+		sockets:        map[transport.Socket]struct{}{},
+		conns:          map[*conn]struct{}{},
+		streamSegments: segmentPool{used: &n.streamBytes, limit: n.cfg.ReceiveBytes},
+		replaySegments: segmentPool{used: &n.replayBytes, limit: n.cfg.ReceiveBytes},
+		epoll:          -1, wakeFD: -1,
 	}
 	l.lookups.ctx, l.lookups.cancel = context.WithCancel(context.Background())
 	return l
@@ -202,9 +226,7 @@ func (l *loop) open() error {
 	if err := unix.EpollCtl(l.epoll, unix.EPOLL_CTL_ADD, l.wakeFD, &ev); err != nil {
 		return fmt.Errorf("epoll_ctl: %w", err)
 	}
-	if l.batch, err = newBatch(); err != nil {
-		return err
-	}
+	l.scratch = make([]byte, readSize)
 	l.events = make([]unix.EpollEvent, pollEvents)
 	return nil
 }
@@ -229,10 +251,8 @@ func (l *loop) end() {
 	if l.waiter != nil {
 		l.waiter.Close()
 	}
-	if l.batch.c != nil {
-		l.batch.free()
-		l.batch.c = nil
-	}
+	l.streamSegments.trim()
+	l.replaySegments.trim()
 	l.ended()
 }
 
@@ -316,15 +336,11 @@ func (l *loop) signalled(ev unix.EpollEvent) {
 	if sl.s == nil || sl.generation != ev.Pad {
 		return
 	}
-	if sl.monitor {
-		sl.s.readMonitor()
-		return
-	}
-	l.enqueue(sl.s)
+	sl.s.owner.signalled(ev.Events)
 }
 
 // enqueue has the socket drained in this turn or the next.
-func (l *loop) enqueue(s *socket) {
+func (l *loop) enqueue(s *watched) {
 	if s.queued || s.closed {
 		return
 	}
@@ -337,7 +353,7 @@ func (l *loop) enqueue(s *socket) {
 }
 
 // drainReady gives every ready socket its share, in order, until the time of the turn is
-// over. One of the patient gets a receive call even then: nothing waits for ever.
+// over. One of the patient gets a read even then: nothing waits for ever.
 func (l *loop) drainReady() {
 	until := time.Now().Add(turnTime)
 	l.drainQueue(&l.ready, until)
@@ -350,7 +366,7 @@ func (l *loop) drainQueue(q *queue, until time.Time) {
 	for n := q.len(); n > 0; n-- {
 		s := q.take()
 		s.queued = false
-		if !s.closed && s.drain(until) {
+		if !s.closed && s.owner.drain(until) {
 			l.enqueue(s)
 		}
 		if !time.Now().Before(until) {
@@ -359,10 +375,8 @@ func (l *loop) drainQueue(q *queue, until time.Time) {
 	}
 }
 
-// watch adds a descriptor of libzmq to the epoll set. It is edge-triggered: the
-// descriptor is readable whenever the socket has commands waiting, which says
-// little about messages.
-func (l *loop) watch(s *socket, fd int, monitor bool) (int32, error) {
+// watch adds a descriptor to the epoll set, edge-triggered.
+func (l *loop) watch(s *watched, owner pollable, fd int, events uint32) error {
 	var i int32
 	if n := len(l.freeSlots); n > 0 {
 		i = l.freeSlots[n-1]
@@ -373,23 +387,40 @@ func (l *loop) watch(s *socket, fd int, monitor bool) (int32, error) {
 	}
 	sl := &l.slots[i]
 	sl.generation++
-	ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLET, Fd: i, Pad: sl.generation}
+	ev := unix.EpollEvent{Events: events | unix.EPOLLET, Fd: i, Pad: sl.generation}
 	if err := unix.EpollCtl(l.epoll, unix.EPOLL_CTL_ADD, fd, &ev); err != nil {
 		l.freeSlots = append(l.freeSlots, i)
-		return -1, fmt.Errorf("epoll_ctl: %w", err)
+		return fmt.Errorf("epoll_ctl: %w", err)
 	}
-	sl.s, sl.monitor = s, monitor
-	return i, nil
+	sl.s, s.owner, s.fd, s.slot = s, owner, fd, i
+	return nil
 }
 
-func (l *loop) unwatch(i int32, fd int) {
-	if i < 0 {
-		return
+// unwatch removes a descriptor that is still open, and marks it closed.
+func (l *loop) unwatch(s *watched) {
+	s.closed = true
+	l.slots[s.slot].s = nil
+	l.freeSlots = append(l.freeSlots, s.slot)
+	_ = unix.EpollCtl(l.epoll, unix.EPOLL_CTL_DEL, s.fd, nil) // cannot fail for a watched descriptor
+}
+
+// add counts a socket against Config.MaxSockets and closes it when the loop ends.
+func (l *loop) add(s transport.Socket) error {
+	if l.net.sockets.Add(1) > int64(l.net.cfg.MaxSockets) {
+		l.net.sockets.Add(-1)
+		return fmt.Errorf("the limit of %d sockets is reached: %w", l.net.cfg.MaxSockets, unix.EMFILE)
 	}
-	l.slots[i].s = nil
-	l.freeSlots = append(l.freeSlots, i)
-	// The descriptor is still open here, so this cannot fail.
-	_ = unix.EpollCtl(l.epoll, unix.EPOLL_CTL_DEL, fd, nil)
+	l.sockets[s] = struct{}{}
+	l.count.sockets.Add(1)
+	return nil
+}
+
+func (l *loop) remove(s transport.Socket) {
+	if _, ok := l.sockets[s]; ok {
+		delete(l.sockets, s)
+		l.net.sockets.Add(-1)
+		l.count.sockets.Add(-1)
+	}
 }
 
 // AfterFunc implements transport.Loop.

@@ -15,12 +15,15 @@ import (
 // ErrOpen: the network cannot be closed, loops or publishers still use it.
 var ErrOpen = errors.New("still in use")
 
-// Network is one libzmq context: its I/O threads and the sockets on it. It
+// Network owns loops and publishers, and the libzmq context of the publishers. It
 // implements transport.Network. Safe for concurrent use.
 type Network struct {
 	cfg Config
 
 	monitors atomic.Uint64 // names of monitor endpoints given out
+	sockets  atomic.Int64
+	// streamBytes and replayBytes are the read-ahead memory in use.
+	streamBytes, replayBytes atomic.Int64
 
 	mu struct {
 		sync.Mutex

@@ -108,12 +108,12 @@ func (p *publisher) open(pe, re endpoint) (err error) {
 			p.pub.Close()
 		}
 	}()
-	p.pub, err = p.loop.newSocket(zmq4.PUB, "publish "+pe.text, pe, nil, socketOptions{sendOnly: true}, func(zs *zmq4.Socket, target string) error {
+	p.pub, err = p.loop.newSocket(zmq4.PUB, "publish "+pe.text, nil, func(zs *zmq4.Socket) error {
 		if err := errors.Join(pe.tune(zs, 0, -1), zs.SetSndhwm(p.cfg.HighWater)); err != nil {
 			return fmt.Errorf("publisher %s: %w", pe.text, err)
 		}
 		if p.cfg.Connect {
-			return pe.connect(zs, target)
+			return pe.connect(zs)
 		}
 		return pe.bind(zs)
 	})
@@ -127,7 +127,7 @@ func (p *publisher) open(pe, re endpoint) (err error) {
 		return nil
 	}
 	// Marks of the ROUTER are left at libzmq's 1,000, as engines leave them.
-	p.router, err = p.loop.newSocket(zmq4.ROUTER, "replay "+re.text, re, (*replayServer)(p), socketOptions{bound: true}, func(zs *zmq4.Socket, _ string) error {
+	p.router, err = p.loop.newSocket(zmq4.ROUTER, "replay "+re.text, (*replayServer)(p).deliver, func(zs *zmq4.Socket) error {
 		if err := re.tune(zs, 0, 1<<20); err != nil {
 			return fmt.Errorf("publisher replay %s: %w", re.text, err)
 		}
@@ -221,11 +221,11 @@ func (p *publisher) do(c *command) {
 	case commandPublish:
 		p.ring.add(c.rec)
 		seq := sequence(c.rec.seq)
-		err = sendAll(p.pub.raw, c.rec.topic, seq[:], c.rec.payload)
+		err = p.pub.send(c.rec.topic, seq[:], c.rec.payload)
 	case commandRecord:
 		p.ring.add(c.rec)
 	case commandRaw:
-		err = sendAll(p.pub.raw, c.frames...)
+		err = p.pub.send(c.frames...)
 	case commandForget:
 		p.ring.forget()
 	}
@@ -236,9 +236,6 @@ func (p *publisher) do(c *command) {
 
 // replayServer is the publisher as the receiver of its ROUTER.
 type replayServer publisher
-
-func (r *replayServer) OnConnect()    {}
-func (r *replayServer) OnDisconnect() {}
 
 // deliver answers one request: [identity][empty][start, 8 bytes]. Anything else is
 // dropped in silence, as engines do.
@@ -255,7 +252,7 @@ func (r *replayServer) deliver(frames [][]byte) {
 	r.reply(identity, nil, sequence(^uint64(0)), nil) // the end marker
 	// Sending has libzmq work off its commands, so a request may have been signalled
 	// for the last time.
-	r.loop.enqueue(r.router)
+	r.loop.enqueue(&r.router.watched)
 }
 
 // reply sends one reply. What does not fit below the high-water mark of that peer
@@ -263,9 +260,9 @@ func (r *replayServer) deliver(frames [][]byte) {
 func (r *replayServer) reply(identity, topic []byte, seq [8]byte, payload []byte) {
 	var err error
 	if r.cfg.FourFrames {
-		err = sendAll(r.router.raw, identity, nil, topic, seq[:], payload)
+		err = r.router.send(identity, nil, topic, seq[:], payload)
 	} else {
-		err = sendAll(r.router.raw, identity, nil, seq[:], payload)
+		err = r.router.send(identity, nil, seq[:], payload)
 	}
 	if err != nil {
 		r.loop.log.Error("reply failed", "socket", r.router.what, "error", err)

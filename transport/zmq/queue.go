@@ -2,13 +2,13 @@ package zmq
 
 // queue is sockets in the order in which they became ready. It keeps its memory.
 type queue struct {
-	sockets []*socket
+	sockets []*watched
 	first   int
 }
 
 func (q *queue) len() int { return len(q.sockets) - q.first }
 
-func (q *queue) add(s *socket) {
+func (q *queue) add(s *watched) {
 	if len(q.sockets) == cap(q.sockets) && q.first > len(q.sockets)/2 {
 		n := copy(q.sockets, q.sockets[q.first:])
 		clear(q.sockets[n:])
@@ -18,7 +18,7 @@ func (q *queue) add(s *socket) {
 }
 
 // take returns the socket that has waited longest. There must be one.
-func (q *queue) take() *socket {
+func (q *queue) take() *watched {
 	s := q.sockets[q.first]
 	q.sockets[q.first] = nil
 	if q.first++; q.first == len(q.sockets) {

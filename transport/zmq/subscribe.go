@@ -1,18 +1,36 @@
 package zmq
 
 import (
-	"errors"
+	"bytes"
 	"fmt"
-
-	zmq4 "github.com/pebbe/zmq4"
+	"math"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
-// subscription passes messages to the handler as they are.
-type subscription struct{ transport.SubscribeHandler }
+var (
+	subHandshake    = framing.AppendHandshake(nil, "SUB", "")
+	dealerHandshake = framing.AppendHandshake(nil, "DEALER", "")
+)
 
-func (s subscription) deliver(frames [][]byte) { s.OnMessage(frames) }
+// subscription is a SUB socket.
+type subscription struct {
+	transport.SubscribeHandler
+	topic []byte
+}
+
+func (s *subscription) connected(c *conn) {
+	c.send(framing.AppendFrame(nil, 0, append([]byte{1}, s.topic...))) // 1 = subscribe
+	s.OnConnect()
+}
+
+// deliver filters by topic, which ZeroMQ does not require of a publisher.
+func (s *subscription) deliver(frames [][]byte) {
+	if bytes.HasPrefix(frames[0], s.topic) {
+		s.OnMessage(frames)
+	}
+}
 
 // Subscribe implements transport.Loop.
 func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHandler) (transport.Socket, error) {
@@ -33,61 +51,28 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 	if cfg.MaxMessage == 0 {
 		cfg.MaxMessage = defaultMaxMessage
 	}
-	s, err := l.newSocket(zmq4.SUB, what, e, subscription{h}, socketOptions{monitored: true, bound: cfg.Bind, maxMessage: cfg.MaxMessage}, func(zs *zmq4.Socket, target string) error {
-		err := errors.Join(
-			e.tune(zs, 0, cfg.MaxMessage),
-			zs.SetRcvhwm(cfg.HighWater),
-			zs.SetSubscribe(cfg.Topic),
-		)
-		if err != nil {
-			return fmt.Errorf("%s: %w", what, err)
-		}
-		if cfg.Bind {
-			return e.bind(zs)
-		}
-		return e.connect(zs, target)
-	})
+	r := role{
+		handshake: subHandshake, peerTypes: []string{"PUB", "XPUB"},
+		maxMessage: cfg.MaxMessage, readAhead: int64(min(cfg.HighWater, math.MaxInt32)) * nominalMessage,
+	}
+	sub := &subscription{h, []byte(cfg.Topic)}
+	var s transport.Socket
+	if cfg.Bind {
+		s, err = l.listen(what, e, r, sub)
+	} else {
+		s, err = l.dial(what, e, r, sub)
+	}
 	if err != nil {
 		return nil, err
 	}
 	return s, nil
 }
 
-// replay is a DEALER to an engine's ROUTER.
+// replay is a DEALER socket to an engine's ROUTER.
 type replay struct {
-	*socket
 	transport.ReplayHandler
-	stands bool
-	// waiting are requests made while there was no connection. libzmq would keep them
-	// too, but would also give them to a stranger that listens on the port.
-	waiting []uint64
-}
-
-// OnConnect implements receiver.
-func (r *replay) OnConnect() {
-	r.stands = true
-	for _, start := range r.waiting {
-		if err := r.send(start); err != nil {
-			r.loop.log.Error("request lost", "socket", r.what, "error", err)
-		}
-	}
-	r.waiting = nil
-	r.ReplayHandler.OnConnect()
-}
-
-// OnDisconnect implements receiver.
-func (r *replay) OnDisconnect() {
-	r.stands = false
-	r.ReplayHandler.OnDisconnect()
-}
-
-// deliver takes off the empty delimiter. A reply without one is passed on whole:
-// only the reader of its frames can say what it is.
-func (r *replay) deliver(frames [][]byte) {
-	if len(frames) > 0 && len(frames[0]) == 0 {
-		frames = frames[1:]
-	}
-	r.OnReply(frames)
+	dialer  *dialer
+	waiting []byte // requests made before the handshake
 }
 
 // OpenReplay implements transport.Loop.
@@ -101,52 +86,52 @@ func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.Rep
 		return nil, fmt.Errorf("replay: %w", err)
 	}
 	r := &replay{ReplayHandler: h}
-	// Patient: what engines say live has removals, and each that waits leaves a score too high.
-	r.socket, err = l.newSocket(zmq4.DEALER, what, e, r, socketOptions{monitored: true, patient: true, maxMessage: defaultMaxMessage}, func(zs *zmq4.Socket, target string) error {
-		// No high-water mark: the other side drops what does not fit, end marker
-		// included, and says nothing. Who asks bounds how many answers are under way.
-		if err := errors.Join(e.tune(zs, 0, defaultMaxMessage), zs.SetRcvhwm(0)); err != nil {
-			return fmt.Errorf("%s: %w", what, err)
-		}
-		return e.connect(zs, target)
-	})
+	// Replays yield to live streams, where a delayed removal leaves a score too high. Only the
+	// network's budget limits their read-ahead: the engine silently drops what it cannot send.
+	r.dialer, err = l.dial(what, e, role{
+		handshake: dealerHandshake, peerTypes: []string{"ROUTER", "REP", "DEALER"},
+		maxMessage: defaultMaxMessage, readAhead: math.MaxInt64, patient: true,
+	}, r)
 	if err != nil {
 		return nil, err
 	}
 	return r, nil
 }
 
-// errNotOpen: the socket had to be replaced, and that has not worked yet.
-var errNotOpen = errors.New("socket is not open")
+func (r *replay) connected(c *conn) {
+	c.send(r.waiting)
+	r.waiting = nil
+	r.OnConnect()
+}
+
+// deliver removes the empty delimiter. A reply without one is passed on whole.
+func (r *replay) deliver(frames [][]byte) {
+	if len(frames[0]) == 0 {
+		frames = frames[1:]
+	}
+	r.OnReply(frames)
+}
 
 // Request implements transport.ReplaySocket.
 func (r *replay) Request(start uint64) error {
-	if r.closed {
-		return fmt.Errorf("%s: request: %w", r.what, transport.ErrClosed)
+	if r.dialer.closed {
+		return fmt.Errorf("%s: request: %w", r.dialer.what, transport.ErrClosed)
 	}
-	if !r.stands {
-		r.waiting = append(r.waiting, start)
-		return nil
-	}
-	if err := r.send(start); err != nil {
-		return fmt.Errorf("%s: request: %w", r.what, err)
+	seq := sequence(start)
+	request := framing.AppendFrame(framing.AppendFrame(nil, framing.More, nil), 0, seq[:])
+	if c := r.dialer.conn; c != nil && c.established {
+		c.send(request)
+	} else {
+		r.waiting = append(r.waiting, request...)
 	}
 	return nil
 }
 
 // Idle implements transport.ReplaySocket.
-func (r *replay) Idle() bool { return !r.queued }
-
-func (r *replay) send(start uint64) error {
-	if r.zs == nil {
-		return errNotOpen
-	}
-	seq := sequence(start)
-	if err := sendAll(r.raw, nil, seq[:]); err != nil {
-		return err
-	}
-	// Sending has libzmq work off its commands, so a message may have been signalled
-	// for the last time.
-	r.loop.enqueue(r.socket)
-	return nil
+func (r *replay) Idle() bool {
+	c := r.dialer.conn
+	return c == nil || !c.queued && c.unread() == 0
 }
+
+// Close implements transport.Socket.
+func (r *replay) Close() { r.dialer.Close() }

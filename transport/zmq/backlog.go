@@ -1,0 +1,126 @@
+package zmq
+
+import (
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// segmentSize is the unit of read-ahead memory. It holds at least one read.
+	segmentSize = 4 * readSize
+	// minReadAhead is how many bytes must wait in the kernel before they are moved to a backlog.
+	// It is far below a socket buffer, and spares a segment for each small batch.
+	minReadAhead = 16 << 10
+	// spareSegments bounds the unused segments that a pool keeps until the next sweep.
+	spareSegments = 32
+)
+
+// segmentPool hands out read-ahead memory within a budget. Segments are mapped outside the Go
+// heap, so a burst neither raises the garbage collector's target nor stays resident.
+type segmentPool struct {
+	used  *atomic.Int64 // bytes, shared by all loops of a network
+	limit int64
+	spare [][]byte
+}
+
+// get returns an empty segment, or nil if the budget is used up.
+func (p *segmentPool) get() []byte {
+	if p.used.Add(segmentSize) <= p.limit {
+		if n := len(p.spare); n > 0 {
+			s := p.spare[n-1]
+			p.spare = p.spare[:n-1]
+			return s
+		}
+		if s, err := unix.Mmap(-1, 0, segmentSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err == nil {
+			return s[:0]
+		}
+	}
+	p.used.Add(-segmentSize)
+	return nil
+}
+
+func (p *segmentPool) put(s []byte) {
+	p.used.Add(-segmentSize)
+	if len(p.spare) < spareSegments {
+		p.spare = append(p.spare, s[:0])
+		return
+	}
+	_ = unix.Munmap(s[:segmentSize]) // fails only for memory that get did not map
+}
+
+// trim returns the spare segments to the operating system.
+func (p *segmentPool) trim() {
+	for _, s := range p.spare {
+		_ = unix.Munmap(s[:segmentSize])
+	}
+	p.spare = nil
+}
+
+// backlog holds the bytes that a connection has read but not yet decoded. It absorbs bursts,
+// because a publisher drops messages at its high-water mark when TCP stops it. When the backlog
+// is full, the connection stops reading.
+type backlog struct {
+	pool     *segmentPool
+	segments [][]byte // none is empty, except between room and commit
+	offset   int      // consumed bytes of the first segment
+	bytes    int64
+}
+
+// room returns free space at the end, or nil if the budget is used up. commit must follow.
+func (b *backlog) room() []byte {
+	if n := len(b.segments); n == 0 || len(b.segments[n-1]) == segmentSize {
+		s := b.pool.get()
+		if s == nil {
+			return nil
+		}
+		b.segments = append(b.segments, s)
+	}
+	last := b.segments[len(b.segments)-1]
+	return last[len(last):segmentSize]
+}
+
+// commit appends the first n bytes of the space that room returned.
+func (b *backlog) commit(n int) {
+	i := len(b.segments) - 1
+	b.segments[i] = b.segments[i][:len(b.segments[i])+n]
+	b.bytes += int64(n)
+	if len(b.segments[i]) == 0 {
+		b.pool.put(b.segments[i])
+		b.segments = b.segments[:i]
+	}
+}
+
+// keep copies the remainder of one read into an empty backlog, if the budget allows.
+func (b *backlog) keep(rest []byte) bool {
+	room := b.room()
+	if room != nil {
+		b.commit(copy(room, rest))
+	}
+	return room != nil
+}
+
+// front returns up to limit of the oldest bytes.
+func (b *backlog) front(limit int) []byte {
+	if b.bytes == 0 {
+		return nil
+	}
+	s := b.segments[0][b.offset:]
+	return s[:min(len(s), limit)]
+}
+
+// discard drops n bytes that front returned.
+func (b *backlog) discard(n int) {
+	b.bytes -= int64(n)
+	if b.offset += n; b.offset == len(b.segments[0]) {
+		b.pool.put(b.segments[0])
+		b.segments, b.offset = b.segments[1:], 0
+	}
+}
+
+func (b *backlog) clear() {
+	for _, s := range b.segments {
+		b.pool.put(s)
+	}
+	b.segments, b.offset, b.bytes = nil, 0, 0
+}

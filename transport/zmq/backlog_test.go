@@ -1,0 +1,144 @@
+package zmq
+
+import (
+	"context"
+	"encoding/binary"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
+)
+
+// subscribed runs a loop with one subscription to a libzmq publisher. on runs a function on the loop.
+func subscribed(t *testing.T, cfg Config, r *transporttest.Recorder) (l *loop, p transport.Publisher, on func(func())) {
+	t.Helper()
+	cfg.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
+	n, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if p, err = n.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", Buffer: 1}); err != nil {
+		t.Fatal(err)
+	}
+	tl, err := n.NewLoop("test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error)
+	go func() { done <- tl.Run(ctx) }()
+	t.Cleanup(func() {
+		cancel()
+		for _, err := range []error{<-done, p.Close(), n.Close()} {
+			if err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	on = func(fn func()) {
+		ran := make(chan struct{})
+		tl.Post(func() { defer close(ran); fn() })
+		<-ran
+	}
+	on(func() { _, err = tl.Subscribe(transport.SubscribeConfig{Endpoint: p.Endpoint()}, r) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.AwaitStream(t, p, "")
+	return tl.(*loop), p, on
+}
+
+// TestFullQueueWithHeartbeats keeps the receive queue full for many heartbeat timeouts, which
+// aborts a libzmq subscriber. The queue stays within its budget, loses nothing and is freed.
+func TestFullQueueWithHeartbeats(t *testing.T) {
+	const budget, batches, size = 4 * segmentSize, 2000, 16 << 10
+	var slow atomic.Bool
+	var next uint64
+	r := transporttest.NewRecorder()
+	r.Do = func(m [][]byte) bool {
+		if len(m[2]) != size {
+			return true
+		}
+		if seq := binary.BigEndian.Uint64(m[1]); seq != next {
+			t.Errorf("got batch %d, want %d", seq, next)
+		}
+		if next++; slow.Load() {
+			time.Sleep(turnTime)
+		}
+		return next == batches
+	}
+	l, p, on := subscribed(t, Config{ReceiveBytes: budget}, r)
+	slow.Store(true)
+	on(func() { // the loop is blocked, so the burst waits in the kernel and the publisher
+		for seq := range uint64(batches) {
+			if err := p.Publish("", seq, make([]byte, size)); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	full := false
+	for deadline := time.Now().Add(time.Minute); !full && time.Now().Before(deadline); {
+		on(func() {
+			used := l.net.streamBytes.Load()
+			if used > budget {
+				t.Errorf("%d bytes are queued, the budget is %d", used, budget)
+			}
+			if full = used == budget; full {
+				for c := range l.conns {
+					for range 10 * timeoutSweeps {
+						c.sweep()
+					}
+				}
+			}
+		})
+	}
+	slow.Store(false)
+	if !full {
+		t.Fatal("the queue never filled")
+	}
+	seen := r.Await(t, "the last batch", func(s transporttest.Seen) bool { return len(s.Batches()) == 1 })
+	if seen.Connects != 1 || seen.Disconnects != 0 {
+		t.Errorf("%d connects and %d disconnects, want 1 and 0", seen.Connects, seen.Disconnects)
+	}
+	on(func() {
+		if used := l.net.streamBytes.Load(); used != 0 {
+			t.Errorf("%d bytes are still held after the burst", used)
+		}
+	})
+}
+
+// TestHeartbeat checks that libzmq answers our PING, and that a peer that does not is disconnected.
+func TestHeartbeat(t *testing.T) {
+	r := transporttest.NewRecorder()
+	l, _, on := subscribed(t, Config{}, r)
+	var c *conn
+	on(func() {
+		for c = range l.conns {
+			for range pingSweeps + 1 {
+				c.sweep()
+			}
+		}
+	})
+	answered := false
+	for deadline := time.Now().Add(10 * time.Second); !answered && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		on(func() { answered = c.unanswered == 0 && !c.closed })
+	}
+	if !answered {
+		t.Fatal("no PONG arrived")
+	}
+	on(func() { // no input is read in between, as if the peer were silent
+		c.drain(time.Now().Add(time.Second))
+		c.queued, c.unanswered = false, 0
+		sweeps := 0
+		for ; !c.closed && sweeps < 100; sweeps++ {
+			c.sweep()
+		}
+		if sweeps <= timeoutSweeps || sweeps > pingSweeps+timeoutSweeps {
+			t.Errorf("closed after %d sweeps, want %d to %d", sweeps, timeoutSweeps+1, pingSweeps+timeoutSweeps)
+		}
+	})
+	r.Await(t, "a new connection", func(s transporttest.Seen) bool { return s.Disconnects == 1 && s.Connects == 2 })
+}

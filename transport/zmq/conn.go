@@ -1,0 +1,347 @@
+package zmq
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/transport/internal/framing"
+)
+
+const (
+	// readSize bounds one read.
+	readSize = 64 << 10
+	// clockEvery is the number of messages after which a connection checks whether the turn is over.
+	clockEvery = 64
+	// maxHandshakeFrame bounds the peer's READY command.
+	maxHandshakeFrame = 8 << 10
+)
+
+var errProtocol = errors.New("ZMTP violation")
+
+// role describes our side of a connection.
+type role struct {
+	handshake  []byte   // sent when TCP connects
+	peerTypes  []string // acceptable ZeroMQ socket types
+	maxMessage int64
+	readAhead  int64 // bytes; see backlog
+	patient    bool
+}
+
+// connHandler receives the events of connections, in order.
+type connHandler interface {
+	// ready reports a completed handshake.
+	ready(c *conn)
+	// deliver gets the frames of one message, valid until it returns.
+	deliver(frames [][]byte)
+	// lost reports the end of a connection after its last message. The connection is closed.
+	lost(c *conn, err error)
+}
+
+// conn is one non-blocking TCP or Unix connection that speaks ZMTP. Only its loop touches it.
+type conn struct {
+	watched
+	loop    *loop
+	role    *role
+	handler connHandler
+
+	connecting  bool // connect(2) is in progress
+	established bool // the handshake is complete
+	greeting    []byte
+	decoder     framing.Decoder
+	unsent      []byte
+
+	readable bool  // the kernel may hold unread bytes
+	hungUp   bool  // the peer has closed, so a short read does not prove that there is no more
+	readErr  error // ends the connection once the backlog is consumed
+	backlog  backlog
+
+	// These count sweeps rather than time, so a stalled loop does not blame the peer.
+	age, unanswered int
+	pingPhase       int
+}
+
+// newConn adds a descriptor to the loop. It closes fd on failure.
+func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, error) {
+	c := &conn{loop: l, role: r, handler: h, connecting: connecting, pingPhase: rand.IntN(pingSweeps)}
+	c.decoder.MaxFrame = maxHandshakeFrame
+	c.patient, c.backlog.pool = r.patient, &l.streamSegments
+	if r.patient {
+		c.backlog.pool = &l.replaySegments
+	}
+	if err := l.watch(&c.watched, c, fd, unix.EPOLLIN|unix.EPOLLOUT|unix.EPOLLRDHUP); err != nil {
+		unix.Close(fd)
+		return nil, err
+	}
+	l.conns[c] = struct{}{}
+	l.scheduleSweep()
+	c.send(r.handshake)
+	return c, nil
+}
+
+// close ends the connection without telling its handler.
+func (c *conn) close() {
+	if c.closed {
+		return
+	}
+	c.loop.unwatch(&c.watched)
+	delete(c.loop.conns, c)
+	unix.Close(c.fd)
+	if c.loop.delivering != c { // otherwise a handler still uses frames in the backlog
+		c.backlog.clear()
+	}
+}
+
+func (c *conn) fail(err error) {
+	c.close()
+	c.handler.lost(c, err)
+}
+
+// send writes b, now or when the socket has room. Write errors surface as read errors.
+func (c *conn) send(b []byte) {
+	c.unsent = append(c.unsent, b...)
+	c.flush()
+}
+
+func (c *conn) flush() {
+	for len(c.unsent) > 0 && !c.connecting {
+		n, err := transfer(unix.SYS_SENDTO, c.fd, c.unsent, unix.MSG_NOSIGNAL)
+		if err == unix.EAGAIN {
+			return
+		}
+		if c.unsent = c.unsent[n:]; err != nil || len(c.unsent) == 0 {
+			c.unsent = nil
+		}
+	}
+}
+
+// transfer calls sendto or recvfrom without notifying the runtime: the socket never blocks.
+func transfer(call uintptr, fd int, b []byte, flags uintptr) (int, error) {
+	for {
+		n, _, errno := unix.RawSyscall6(call, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)), flags, 0, 0)
+		if errno == 0 {
+			return int(n), nil
+		}
+		if errno != unix.EINTR {
+			return 0, errno
+		}
+	}
+}
+
+// signalled implements pollable.
+func (c *conn) signalled(events uint32) {
+	if events&unix.EPOLLOUT != 0 {
+		c.connecting = false
+		c.flush()
+	}
+	if events&^unix.EPOLLOUT == 0 {
+		return
+	}
+	c.readable = true
+	c.hungUp = c.hungUp || events&(unix.EPOLLRDHUP|unix.EPOLLHUP|unix.EPOLLERR) != 0
+	if c.queued && c.unread() >= minReadAhead {
+		c.readAhead()
+	}
+	c.loop.enqueue(&c.watched)
+}
+
+// unread returns the number of bytes that wait in the kernel.
+func (c *conn) unread() int {
+	n, _ := unix.IoctlGetInt(c.fd, unix.SIOCINQ) // 0 on failure
+	return n
+}
+
+// read fills b from the kernel and returns the number of bytes.
+func (c *conn) read(b []byte) int {
+	if !c.readable || c.readErr != nil {
+		return 0
+	}
+	n, err := transfer(unix.SYS_RECVFROM, c.fd, b, 0)
+	switch {
+	case err == unix.EAGAIN:
+		c.readable = false
+	case err != nil:
+		c.readErr = err
+	case n == 0:
+		c.readErr = io.EOF
+	default:
+		c.readable, c.unanswered = n == len(b) || c.hungUp, 0
+	}
+	return n
+}
+
+// readAhead moves bytes from the kernel to the backlog, up to its limits.
+func (c *conn) readAhead() {
+	for c.established && c.readable && c.readErr == nil && c.backlog.bytes < c.role.readAhead {
+		room := c.backlog.room()
+		if room == nil {
+			return
+		}
+		c.backlog.commit(c.read(room))
+	}
+}
+
+// drain implements pollable.
+func (c *conn) drain(until time.Time) (more bool) {
+	l := c.loop
+	for call := range socketCalls {
+		if call > 0 && !time.Now().Before(until) {
+			break
+		}
+		in, buffered := c.backlog.front(readSize), true
+		if len(in) == 0 {
+			in, buffered = l.scratch[:c.read(l.scratch)], false
+		}
+		l.delivering = c
+		rest, err := c.consume(in, until)
+		if !buffered && len(rest) > 0 && err == nil && !c.closed && !c.backlog.keep(rest) {
+			rest, err = c.consume(rest, until.Add(time.Hour)) // no memory to postpone it
+		}
+		l.delivering = nil
+		if c.closed {
+			c.backlog.clear()
+			return false
+		}
+		if buffered {
+			c.backlog.discard(len(in) - len(rest))
+		}
+		switch {
+		case err != nil:
+			c.fail(fmt.Errorf("%w: %w", errProtocol, err))
+			return false
+		case c.backlog.bytes > 0:
+		case c.readErr != nil:
+			c.fail(c.readErr)
+			return false
+		case !c.readable:
+			return false
+		}
+	}
+	if c.readable && c.unread() >= minReadAhead {
+		c.readAhead()
+	}
+	return true
+}
+
+// consume handles the messages in b. It returns the remainder if the turn ends first.
+func (c *conn) consume(b []byte, until time.Time) (rest []byte, err error) {
+	l := c.loop
+	if n := min(framing.GreetingSize-len(c.greeting), len(b)); n > 0 {
+		c.greeting, b = append(c.greeting, b[:n]...), b[n:]
+		if err := framing.CheckGreeting(c.greeting); err != nil {
+			return nil, err
+		}
+	}
+	for count := 1; len(b) > 0 && !c.closed && err == nil; count++ {
+		if count%clockEvery == 0 && !time.Now().Before(until) {
+			break
+		}
+		var kind framing.Kind
+		var n int
+		l.frames, kind, n, err = c.decoder.Next(l.frames[:0], b)
+		b = b[n:]
+		switch {
+		case kind == framing.Incomplete:
+		case !c.established:
+			err = c.handshake(kind, l.frames[0])
+		case kind == framing.IsCommand:
+			c.command(l.frames[0])
+		default:
+			size := 0
+			for _, f := range l.frames {
+				size += len(f)
+			}
+			l.count.messages.Add(1)
+			l.count.bytes.Add(uint64(size))
+			c.handler.deliver(l.frames)
+		}
+	}
+	clear(l.frames[:cap(l.frames)])
+	c.decoder.Release()
+	return b, err
+}
+
+func (c *conn) handshake(kind framing.Kind, frame []byte) error {
+	if kind != framing.IsCommand {
+		return framing.ErrNotReady
+	}
+	properties, err := framing.ParseReady(frame)
+	if err != nil {
+		return err
+	}
+	if got := properties["socket-type"]; !slices.Contains(c.role.peerTypes, got) {
+		return fmt.Errorf("the peer is a ZeroMQ socket of type %.20q, expected %s; check that the event and replay endpoints are not swapped", got, c.role.peerTypes[0])
+	}
+	c.established, c.decoder.MaxFrame = true, c.role.maxMessage
+	c.loop.count.connects.Add(1)
+	c.handler.ready(c)
+	return nil
+}
+
+const (
+	sweepEvery = time.Second
+
+	pingSweeps      = int(heartbeatInterval / sweepEvery)
+	timeoutSweeps   = int(heartbeatTimeout / sweepEvery)
+	connectSweeps   = int(reconnectMax / sweepEvery)
+	handshakeSweeps = 30
+
+	pingName, pongName = "\x04PING", "\x04PONG"
+	// maxPingContext is how many bytes of a PING its PONG repeats at most.
+	maxPingContext = 16
+)
+
+// ping carries the time, in tenths of a second, after which the peer may give up on us.
+var ping = framing.AppendFrame(nil, framing.Command, binary.BigEndian.AppendUint16([]byte(pingName), uint16(pingTTL/(100*time.Millisecond))))
+
+// command answers a PING. Other commands need no response.
+func (c *conn) command(body []byte) {
+	if data, ok := bytes.CutPrefix(body, []byte(pingName)); ok && len(data) >= 2 && len(c.unsent) == 0 {
+		context := data[2:min(len(data), 2+maxPingContext)]
+		c.send(framing.AppendFrame(nil, framing.Command, append([]byte(pongName), context...)))
+	}
+}
+
+// sweep sends heartbeats and enforces timeouts. A connection with unprocessed input never times out.
+func (c *conn) sweep() {
+	if c.age++; c.queued {
+		c.unanswered = 0
+	} else if c.unanswered > 0 {
+		c.unanswered++
+	}
+	switch {
+	case c.connecting && c.age > connectSweeps, !c.established && c.age > handshakeSweeps, c.unanswered > timeoutSweeps:
+		c.fail(unix.ETIMEDOUT)
+	case c.established && c.age%pingSweeps == c.pingPhase:
+		c.unanswered = max(c.unanswered, 1)
+		if len(c.unsent) == 0 {
+			c.send(ping)
+		}
+	}
+}
+
+// scheduleSweep keeps one timer running for all connections of the loop.
+func (l *loop) scheduleSweep() {
+	if l.sweeping {
+		return
+	}
+	l.sweeping = true
+	l.AfterFunc(sweepEvery, func() {
+		for c := range l.conns {
+			c.sweep()
+		}
+		l.streamSegments.trim()
+		l.replaySegments.trim()
+		if l.sweeping = false; len(l.conns) > 0 {
+			l.scheduleSweep()
+		}
+	})
+}

@@ -1,0 +1,175 @@
+package zmq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// lookupTimeout bounds one name lookup.
+const lookupTimeout = 10 * time.Second
+
+// receiver is the socket-type-specific half of a dialer or listener.
+type receiver interface {
+	// connected reports a completed handshake.
+	connected(c *conn)
+	deliver(frames [][]byte)
+	OnDisconnect()
+}
+
+// dialer keeps one connection to an endpoint, and reconnects with back-off.
+type dialer struct {
+	receiver
+	loop     *loop
+	what     string // for errors and logs: "subscribe tcp://..."
+	endpoint endpoint
+	role     role
+
+	conn      *conn // nil between attempts
+	retry     transport.Timer
+	backoff   time.Duration
+	addresses []netip.Addr // of the endpoint's host name, as last resolved
+	failures  int          // failed attempts; selects among the addresses
+	warnAt    time.Time    // no warning is logged before
+	closed    bool
+}
+
+// dial begins to connect. It fails only if this process cannot open another socket.
+func (l *loop) dial(what string, e endpoint, r role, recv receiver) (*dialer, error) {
+	d := &dialer{receiver: recv, loop: l, what: what, endpoint: e, role: r, backoff: reconnectMin}
+	if err := l.add(d); err != nil {
+		return nil, fmt.Errorf("%s: %w", what, err)
+	}
+	if e.name != "" {
+		d.lookUp()
+	} else if err := d.connect(e.address); err != nil {
+		d.Close()
+		return nil, fmt.Errorf("%s: %w", what, err)
+	}
+	return d, nil
+}
+
+// connect makes one attempt. It returns an error, and schedules no retry, if the attempt
+// failed for a local reason.
+func (d *dialer) connect(address netip.Addr) error {
+	fd, to, err := d.endpoint.socket(address)
+	if err != nil {
+		return err
+	}
+	if err = unix.Connect(fd, to); err != nil && err != unix.EINPROGRESS {
+		unix.Close(fd)
+		d.retryLater()
+		return nil
+	}
+	d.conn, err = d.loop.newConn(fd, &d.role, d, err != nil)
+	return err
+}
+
+func (d *dialer) reconnect(address netip.Addr) {
+	if err := d.connect(address); err != nil {
+		d.warn("cannot open a socket; retrying", err)
+		d.retryLater()
+	}
+}
+
+func (d *dialer) retryLater() {
+	d.failures++
+	d.retry = d.loop.AfterFunc(d.backoff+rand.N(reconnectMin), func() {
+		if d.endpoint.name != "" {
+			d.lookUp()
+		} else {
+			d.reconnect(d.endpoint.address)
+		}
+	})
+	d.backoff = min(2*d.backoff, reconnectMax)
+}
+
+// lookUp resolves the host name off the loop, then connects. Every attempt resolves anew,
+// because a rescheduled engine keeps its name but not its address.
+func (d *dialer) lookUp() {
+	l := d.loop
+	l.lookups.wait.Go(func() {
+		ctx, cancel := context.WithTimeout(l.lookups.ctx, lookupTimeout)
+		defer cancel()
+		addresses, err := l.net.cfg.Resolve(ctx, d.endpoint.name)
+		if err == nil && len(addresses) == 0 {
+			err = fmt.Errorf("look up %s: no address", d.endpoint.name)
+		}
+		l.Post(func() { d.resolved(addresses, err) }) // refused once the loop has ended
+	})
+}
+
+func (d *dialer) resolved(addresses []netip.Addr, err error) {
+	if d.closed || d.loop.closing {
+		return
+	}
+	if err != nil {
+		d.warn("host is not known, it is tried again", err)
+	} else {
+		// Name servers rotate their records. Sorting keeps the choice stable, with IPv4 first.
+		d.addresses = d.addresses[:0]
+		for _, a := range addresses {
+			d.addresses = append(d.addresses, a.Unmap())
+		}
+		slices.SortFunc(d.addresses, netip.Addr.Compare)
+	}
+	if len(d.addresses) == 0 {
+		d.retryLater()
+		return
+	}
+	d.reconnect(d.addresses[d.failures%len(d.addresses)])
+}
+
+// warnEvery limits the warnings of one socket.
+const warnEvery = time.Minute
+
+func (d *dialer) warn(msg string, err error) {
+	if now := time.Now(); !now.Before(d.warnAt) {
+		d.warnAt = now.Add(warnEvery)
+		d.loop.log.Warn(msg, "socket", d.what, "error", err)
+	}
+}
+
+// ready implements connHandler.
+func (d *dialer) ready(c *conn) {
+	d.backoff = reconnectMin
+	d.connected(c)
+}
+
+// lost implements connHandler.
+func (d *dialer) lost(c *conn, err error) {
+	d.conn = nil
+	if errors.Is(err, errProtocol) {
+		d.warn("closed the connection to an engine; reconnecting", err)
+	}
+	d.retryLater()
+	if c.established {
+		d.failures-- // try the same address first
+		d.loop.count.disconnects.Add(1)
+		d.OnDisconnect()
+	}
+}
+
+// Close implements transport.Socket.
+func (d *dialer) Close() {
+	if d.closed {
+		return
+	}
+	d.closed = true
+	d.loop.remove(d)
+	if d.retry != nil {
+		d.retry.Stop()
+	}
+	if d.conn != nil {
+		d.conn.close()
+		d.conn = nil
+	}
+}

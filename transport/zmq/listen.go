@@ -1,0 +1,143 @@
+package zmq
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// acceptsPerTurn bounds the connections that a listener accepts before other sockets are served.
+const acceptsPerTurn = 64
+
+// listener accepts any number of peers on a bound endpoint.
+type listener struct {
+	watched
+	receiver
+	loop  *loop
+	what  string
+	role  role
+	conns map[*conn]struct{}
+
+	retrying bool      // accept failed, and a timer will try again
+	warnAt   time.Time // no warning is logged before
+}
+
+func (l *loop) listen(what string, e endpoint, r role, recv receiver) (*listener, error) {
+	if err := e.checkUnused(); err != nil {
+		return nil, err
+	}
+	fd, err := e.listen()
+	if err != nil {
+		return nil, e.failed("bind", err)
+	}
+	s := &listener{receiver: recv, loop: l, what: what, role: r, conns: map[*conn]struct{}{}}
+	if err := l.watch(&s.watched, s, fd, unix.EPOLLIN); err != nil {
+		unix.Close(fd)
+		return nil, fmt.Errorf("%s: %w", what, err)
+	}
+	if err := l.add(s); err != nil {
+		s.Close()
+		return nil, fmt.Errorf("%s: %w", what, err)
+	}
+	return s, nil
+}
+
+// listen returns a listening descriptor. Accepted connections inherit its options.
+func (e endpoint) listen() (int, error) {
+	address, err := e.localAddress()
+	if err != nil {
+		return -1, err
+	}
+	fd, at, err := e.socket(address)
+	if err != nil {
+		return -1, err
+	}
+	if e.ipcFile() {
+		if info, err := os.Lstat(e.ipc); err == nil && info.Mode()&os.ModeSocket != 0 {
+			_ = os.Remove(e.ipc) // left by a dead process; bind reports a failure
+		}
+	}
+	if err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err == nil {
+		err = unix.Bind(fd, at)
+	}
+	if err == nil {
+		err = unix.Listen(fd, unix.SOMAXCONN)
+	}
+	if err != nil {
+		unix.Close(fd)
+		return -1, err
+	}
+	return fd, nil
+}
+
+// signalled implements pollable.
+func (s *listener) signalled(uint32) { s.loop.enqueue(&s.watched) }
+
+// drain implements pollable.
+func (s *listener) drain(time.Time) (more bool) {
+	for range acceptsPerTurn {
+		fd, _, err := unix.Accept4(s.fd, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
+		if err == nil {
+			var c *conn
+			if c, err = s.loop.newConn(fd, &s.role, s, false); err == nil {
+				s.conns[c] = struct{}{}
+			}
+		}
+		switch err {
+		case nil, unix.EINTR, unix.ECONNABORTED:
+		case unix.EAGAIN:
+			return false
+		default:
+			s.warn("cannot accept a publisher; retrying", err)
+			if !s.retrying {
+				s.retrying = true
+				s.loop.AfterFunc(reconnectMin, func() {
+					s.retrying = false
+					s.loop.enqueue(&s.watched)
+				})
+			}
+			return false
+		}
+	}
+	return true
+}
+
+func (s *listener) warn(msg string, err error) {
+	if now := time.Now(); !now.Before(s.warnAt) {
+		s.warnAt = now.Add(warnEvery)
+		s.loop.log.Warn(msg, "socket", s.what, "error", err)
+	}
+}
+
+// ready implements connHandler.
+func (s *listener) ready(c *conn) { s.connected(c) }
+
+// lost implements connHandler. A peer without a handshake, such as a port check, is not reported.
+func (s *listener) lost(c *conn, err error) {
+	delete(s.conns, c)
+	if !c.established {
+		return
+	}
+	if errors.Is(err, errProtocol) {
+		s.warn("closed the connection of a publisher", err)
+	}
+	s.loop.count.disconnects.Add(1)
+	s.OnDisconnect()
+}
+
+// Close implements transport.Socket.
+func (s *listener) Close() {
+	if s.closed {
+		return
+	}
+	s.loop.unwatch(&s.watched)
+	s.loop.remove(s)
+	unix.Close(s.fd)
+	for c := range s.conns {
+		c.close()
+	}
+	s.conns = nil
+}
