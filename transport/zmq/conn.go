@@ -34,6 +34,7 @@ type role struct {
 	maxMessage int64
 	readAhead  int64 // bytes; see backlog
 	patient    bool
+	keepAlive  bool // see setKeepAlive
 }
 
 // connHandler receives the events of connections, in order.
@@ -81,10 +82,23 @@ func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, 
 		unix.Close(fd)
 		return nil, err
 	}
+	if r.keepAlive {
+		setKeepAlive(fd)
+	}
 	l.conns[c] = struct{}{}
 	l.scheduleSweep()
 	c.send(r.handshake)
 	return c, nil
+}
+
+// setKeepAlive makes the kernel detect a network partition: 4 s after the last packet, or after
+// a PING sent in that time. The peer's kernel responds, so a busy process cannot trigger it.
+func setKeepAlive(fd int) {
+	// These fail on a Unix socket, which needs none of them.
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, 1)
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, 1)
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 4000)
 }
 
 // close ends the connection without telling its handler.

@@ -31,5 +31,6 @@
 // back-off from 100 ms to 5 s, and resolves its host name off the loop before each attempt.
 //
 // Each connection sends a PING every 5 s and is closed after 15 s without any input. Time during
-// which the loop is stalled, or has unprocessed input from the peer, does not count.
+// which the loop is stalled, or has unprocessed input from the peer, does not count. TCP keepalive
+// ends a subscription's connection sooner, within 8 s, if the peer's host is unreachable.
 package zmq

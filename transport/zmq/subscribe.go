@@ -52,7 +52,7 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 		cfg.MaxMessage = defaultMaxMessage
 	}
 	r := role{
-		handshake: subHandshake, peerTypes: []string{"PUB", "XPUB"},
+		handshake: subHandshake, peerTypes: []string{"PUB", "XPUB"}, keepAlive: true,
 		maxMessage: cfg.MaxMessage, readAhead: int64(min(cfg.HighWater, math.MaxInt32)) * nominalMessage,
 	}
 	sub := &subscription{h, []byte(cfg.Topic)}

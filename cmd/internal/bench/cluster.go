@@ -140,7 +140,6 @@ const (
 	FigureWriteNet  = "cpu.write.net"    // without what the idle cluster uses in the same time
 	FigureApart     = "cpu.apart"        // the same of as many nodes that are no cluster and share the engines
 	FigureOverApart = "cpu.over.apart"   // what being a cluster costs: FigureWrite over FigureApart
-	FigureIO        = "cpu.io"           // of the write phase: libzmq's I/O threads, streams and links
 	FigureQuery     = "cpu.query"        // CPU microseconds of a query
 	FigureIdle      = "cpu.idle"         // CPU milliseconds a second, before anything happens
 	FigureFrame     = "wire.frame"       // bytes of frames for each stored block that went to another node
@@ -268,10 +267,9 @@ func (r *ClusterReport) agree(run *clusterRun) error {
 
 // divide fills the parts from a profiled run: its shares, the CPU of the others.
 func (s *ClusterSize) divide(run *clusterRun) {
-	write, total, io := s.Figures[FigureWrite].Median, s.Figures[FigureTotal].Median, s.Figures[FigureIO].Median
+	write, total := s.Figures[FigureWrite].Median, s.Figures[FigureTotal].Median
 	// Medians of different figures need not come from one run.
-	io = min(io, write)
-	s.Parts = map[string]float64{partIO: io, partQuery: total - min(total, write)}
+	s.Parts = map[string]float64{partQuery: total - min(total, write)}
 	var sum int64
 	for _, n := range run.samples {
 		sum += n
@@ -279,7 +277,7 @@ func (s *ClusterSize) divide(run *clusterRun) {
 	s.Samples = sum
 	for _, part := range clusterParts {
 		if n := run.samples[part]; sum > 0 {
-			s.Parts[part] += (min(write, total) - io) * float64(n) / float64(sum)
+			s.Parts[part] += min(write, total) * float64(n) / float64(sum)
 		}
 	}
 	if sum < 100 {

@@ -34,7 +34,7 @@ func TestClusterInItsShortForm(t *testing.T) {
 	}
 	for _, s := range r.Sizes {
 		f := func(key string) float64 { return s.Figures[key].Median }
-		if !(f(FigureWrite) > 0 && f(FigureQuery) > 0 && f(FigureSeconds) > 0 && f(FigureIO) > 0 && f(FigureIO) < f(FigureWrite)) {
+		if !(f(FigureWrite) > 0 && f(FigureQuery) > 0 && f(FigureSeconds) > 0) {
 			t.Errorf("%d nodes: %v", s.Nodes, s.Figures)
 		}
 		queries := f(FigureQuery) * float64(r.Queries) / float64(r.Stored+r.Removed)

@@ -92,7 +92,6 @@ func (r *clusterRun) figures() map[string]float64 {
 		FigureTotal:     perMillion(r.write.process.Seconds()) + r.query.Seconds()/float64(r.stored+r.removed)*1e6,
 		FigureWrite:     perMillion(r.write.process.Seconds()),
 		FigureWriteNet:  perMillion(max(0, r.write.process.Seconds()-idle*r.wall.Seconds())),
-		FigureIO:        perMillion(r.write.io.Seconds()),
 		FigureQuery:     over(r.query.Seconds()*1e6, float64(r.queries)),
 		FigureIdle:      idle * 1e3,
 		FigureFrame:     over(r.wire.bytes, r.wire.blocks),

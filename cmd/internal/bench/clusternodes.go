@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -47,7 +45,7 @@ func startCluster(ctx context.Context, c *ClusterConfig, dir string, n int, apar
 		// One thread of each kind, and one at a time, whatever the machine has: the same program
 		// at every size.
 		args = append(args, "--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--listen", "127.0.0.1:0",
-			"--name", name, "--cluster", "bench", "--lanes", fmt.Sprint(c.Lanes), "--loops", "1", "--io-threads", "1",
+			"--name", name, "--cluster", "bench", "--lanes", fmt.Sprint(c.Lanes), "--loops", "1",
 			"--data", filepath.Join(dir, name), "--address-file", filepath.Join(dir, name+".address"))
 		// Nodes share the cores with each other and with a burst of events; a late one is not dead.
 		args = append(args, "--detection", "10s", "--query-deadline", "5s")
@@ -217,10 +215,9 @@ func await(ctx context.Context, limit time.Duration, ok func() error) error {
 }
 
 // nodeCPU is what one process has used.
-type nodeCPU struct{ process, io time.Duration }
+type nodeCPU struct{ process time.Duration }
 
-// cpu reads the clock of the node's process, exact to the nanosecond, and the run time
-// of libzmq's I/O threads, which have names of their own.
+// cpu reads the clock of the node's process, exact to the nanosecond.
 func (b *benchNode) cpu() (nodeCPU, error) {
 	pid := b.PID
 	var ts unix.Timespec
@@ -228,27 +225,7 @@ func (b *benchNode) cpu() (nodeCPU, error) {
 	if err := unix.ClockGettime(int32(^pid<<3|2), &ts); err != nil {
 		return nodeCPU{}, fmt.Errorf("CPU clock of node %s: %w", b.Name, errors.Join(err, b.alive()))
 	}
-	out := nodeCPU{process: time.Duration(ts.Nano())}
-	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/comm", pid))
-	if err != nil {
-		return out, err
-	}
-	for _, comm := range tasks {
-		name, err := os.ReadFile(comm)
-		if err != nil || !strings.HasPrefix(string(name), "ZMQbg/IO") {
-			continue // a thread that has ended meanwhile is none of libzmq's
-		}
-		raw, err := os.ReadFile(filepath.Join(filepath.Dir(comm), "schedstat"))
-		if err != nil {
-			return out, fmt.Errorf("I/O thread of node %s: %w", b.Name, err)
-		}
-		var ns int64
-		if _, err := fmt.Sscan(string(raw), &ns); err != nil {
-			return out, fmt.Errorf("I/O thread of node %s: %q: %w", b.Name, raw, err)
-		}
-		out.io += time.Duration(ns)
-	}
-	return out, nil
+	return nodeCPU{time.Duration(ts.Nano())}, nil
 }
 
 // cpuOf returns the clocks of all nodes.
@@ -266,10 +243,9 @@ func cpuOf(nodes []*benchNode) ([]nodeCPU, error) {
 // cpuSince returns the differences to an earlier look, and their sum.
 func cpuSince(now, before []nodeCPU) (each []nodeCPU, sum nodeCPU) {
 	for i := range now {
-		d := nodeCPU{now[i].process - before[i].process, now[i].io - before[i].io}
+		d := nodeCPU{now[i].process - before[i].process}
 		each = append(each, d)
 		sum.process += d.process
-		sum.io += d.io
 	}
 	return each, sum
 }

@@ -14,7 +14,6 @@ import (
 
 // Parts of a node's work, in the order of a block's way.
 const (
-	partIO        = "io"        // libzmq's I/O threads: sockets of streams
 	partReceive   = "receive"   // messages of engines out of sockets, order and replay
 	partDecode    = "decode"    // engines' formats
 	partTranslate = "translate" // events to frames
@@ -25,7 +24,7 @@ const (
 	partRuntime   = "runtime"   // scheduler and collector of Go, where nothing above is on the stack
 )
 
-var clusterParts = []string{partIO, partReceive, partDecode, partTranslate, partForward, partApply, partQuery, partControl, partRuntime}
+var clusterParts = []string{partReceive, partDecode, partTranslate, partForward, partApply, partQuery, partControl, partRuntime}
 
 const modulePath = "github.com/kvcluster/kvcluster/"
 
