@@ -48,6 +48,7 @@ type commands struct {
 	Snapshot   snapshotCmd   `cmd:"" help:"Write a node's index snapshot to disk."`
 	Register   registerCmd   `cmd:"" help:"Register a worker's event stream."`
 	Unregister unregisterCmd `cmd:"" help:"Unregister a worker or one of its ranks."`
+	Discover   discoverCmd   `cmd:"" help:"Register Kubernetes engine pods by label, and unregister deleted ones."`
 	Workers    workersCmd    `cmd:"" help:"List workers and the state of their streams."`
 	Query      queryCmd      `cmd:"" help:"Ask how many leading tokens of a prompt every worker holds."`
 	Proxy      proxyCmd      `cmd:"" help:"Route OpenAI API requests to the workers that cache their prompts."`

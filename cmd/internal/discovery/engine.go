@@ -1,0 +1,120 @@
+package discovery
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"net/url"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+const describeTimeout = 10 * time.Second
+
+// engine is a pod that should be registered.
+type engine struct {
+	pod
+	ranks  []client.Registration // nil until they are known; guarded by Discoverer.mu
+	cancel context.CancelFunc    // stops resolve
+}
+
+func (d *Discoverer) dropLocked(id api.ID) {
+	if e := d.engines[id]; e != nil {
+		e.cancel()
+		delete(d.engines, id)
+		d.notify()
+	}
+}
+
+func (d *Discoverer) updateLocked(ctx context.Context, p pod) {
+	if old := d.engines[p.id]; old != nil && old.pod == p {
+		return
+	}
+	d.dropLocked(p.id)
+	if p.ended {
+		return
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	e := &engine{pod: p, cancel: cancel}
+	d.engines[p.id] = e
+	switch {
+	case p.invalid != "":
+		d.log.Warn("cannot register a pod; correct its "+annotationPrefix+" annotations or --default", "worker", p.id, "error", p.invalid)
+	case p.ip != "":
+		d.tasks.Go(func() { d.resolve(ctx, e) })
+	}
+}
+
+// resolve retries until the engine's ranks are known. It does not wait for readiness, because
+// an engine should be subscribed before it receives traffic.
+func (d *Discoverer) resolve(ctx context.Context, e *engine) {
+	var retry backoff
+	for logged := ""; ; {
+		ranks, err := d.registrations(ctx, e.pod)
+		if err == nil {
+			d.mu.Lock()
+			e.ranks = ranks
+			d.mu.Unlock()
+			d.notify()
+			return
+		}
+		if err.Error() != logged && ctx.Err() == nil {
+			logged = err.Error()
+			d.log.Info("waiting for an engine to report its settings; the events-port setting skips this", "worker", e.id, "error", err)
+		}
+		if !sleep(ctx, retry.next()) {
+			return
+		}
+	}
+}
+
+func (d *Discoverer) registrations(ctx context.Context, p pod) ([]client.Registration, error) {
+	s := p.settings
+	at := func(scheme string, port uint32) *url.URL {
+		return &url.URL{Scheme: scheme, Host: net.JoinHostPort(p.ip, fmt.Sprint(port))}
+	}
+	var reported engineapi.Description
+	if s.eventsPort == 0 {
+		var err error
+		if reported, err = d.describe(ctx, at("http", s.httpPort)); err != nil {
+			return nil, err
+		}
+	} else {
+		for rank := range s.ranks {
+			source := engineapi.Source{Rank: rank, Endpoint: at("tcp", s.eventsPort+rank).String(), Topic: s.topic}
+			if s.replayPort != 0 {
+				source.Replay = at("tcp", s.replayPort+rank).String()
+			}
+			reported.Sources = append(reported.Sources, source)
+		}
+	}
+	r := client.Registration{Instance: p.id, Group: s.group, Model: cmp.Or(s.model, reported.Model), BlockSize: cmp.Or(s.blockSize, reported.BlockSize)}
+	if r.Model == "" || r.BlockSize == 0 {
+		return nil, fmt.Errorf("the engine reports model %q and block size %d; supply the missing one as the model or block-size setting", r.Model, r.BlockSize)
+	}
+	if s.httpPort != 0 {
+		r.ServingURL = at("http", s.httpPort).String()
+	}
+	var ranks []client.Registration
+	for _, source := range reported.Sources {
+		r.Rank, r.Endpoint, r.Replay, r.Topic = source.Rank, source.Endpoint, source.Replay, source.Topic
+		ranks = append(ranks, r)
+	}
+	return ranks, nil
+}
+
+func (d *Discoverer) describe(ctx context.Context, u *url.URL) (engineapi.Description, error) {
+	select {
+	case d.describes <- struct{}{}:
+		defer func() { <-d.describes }()
+	case <-ctx.Done():
+		return engineapi.Description{}, ctx.Err()
+	}
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
+	return engineapi.Engine{URL: u, Authorization: engineapi.Bearer(d.cfg.EngineKey), Transport: d.transport}.Describe(ctx)
+}

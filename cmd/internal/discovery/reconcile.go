@@ -1,0 +1,136 @@
+package discovery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+type removal struct {
+	worker api.Worker
+	reason string
+}
+
+// reconcile applies the difference between the pods and the worker list. One refused worker
+// does not hold up the others.
+func (d *Discoverer) reconcile(ctx context.Context) error {
+	workers, err := d.index.Workers(ctx)
+	if err != nil {
+		return fmt.Errorf("list workers: %w", err)
+	}
+	removals, additions := d.plan(workers)
+	var first error
+	// Removals go first, because a new pod may have the IP of a deleted one.
+	for _, r := range removals {
+		err := d.index.Unregister(ctx, r.worker.Instance, r.worker.Model)
+		switch {
+		case err == nil:
+			d.log.Info("unregistered", "worker", r.worker.Instance, "reason", r.reason)
+		case !errors.Is(err, client.ErrNotFound):
+			return fmt.Errorf("unregister %s: %w", r.worker.Instance, err)
+		}
+	}
+	failed := 0
+	for _, r := range additions {
+		_, err := d.index.Register(ctx, r)
+		if err == nil {
+			d.log.Info("registered", "worker", r.Instance, "rank", r.Rank, "model", r.Model, "endpoint", r.Endpoint)
+			continue
+		}
+		failed++
+		first = cmp.Or(first, fmt.Errorf("register %s rank %d: %w", r.Instance, r.Rank, err))
+		if refused, ok := errors.AsType[*client.Error](err); !ok || refused.Status >= 500 {
+			break // the index is unavailable
+		}
+	}
+	if failed > 1 {
+		return fmt.Errorf("%w (and %d more ranks)", first, failed-1)
+	}
+	return first
+}
+
+func (d *Discoverer) plan(workers []api.Worker) (removals []removal, additions []client.Registration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	kept := map[api.ID]api.Worker{}
+	for _, w := range workers {
+		if reason := d.obsoleteLocked(w); reason != "" {
+			removals = append(removals, removal{w, reason})
+		} else {
+			kept[w.Instance] = w
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(d.engines)) {
+		for _, r := range d.engines[id].ranks {
+			if _, ok := kept[id].Listeners[fmt.Sprint(r.Rank)]; !ok {
+				additions = append(additions, r)
+			}
+		}
+	}
+	return removals, additions
+}
+
+// obsoleteLocked returns the reason to unregister a worker, or "" to keep it.
+func (d *Discoverer) obsoleteLocked(w api.Worker) string {
+	namespace, owned := d.namespaceOf(w.Instance)
+	if d.cfg.Namespaces[0] == AllNamespaces {
+		namespace = AllNamespaces
+	}
+	e := d.engines[w.Instance]
+	switch {
+	case !owned:
+		return ""
+	case !slices.Contains(d.cfg.Namespaces, namespace):
+		return "its namespace is no longer watched"
+	case !d.listed[namespace]:
+		return ""
+	case e == nil:
+		return "its pod was deleted, has ended or no longer matches the selector"
+	case e.ip != "" && !registeredAt(w, e.ip):
+		return "its pod has a new IP"
+	case e.ranks != nil && !matches(w, e.ranks):
+		return "its settings changed"
+	}
+	return ""
+}
+
+func registeredAt(w api.Worker, ip string) bool {
+	for _, l := range w.Listeners {
+		// An engine may report publishers on other hosts, but it always serves from its pod.
+		if u, err := url.Parse(cmp.Or(l.ServingURL, l.Endpoint)); err == nil && u.Hostname() == ip {
+			return true
+		}
+	}
+	return false
+}
+
+// matches reports whether every registered rank is wanted as it is.
+func matches(w api.Worker, ranks []client.Registration) bool {
+	if r := ranks[0]; w.Model != r.Model || w.Group != r.Group || w.BlockSize != r.BlockSize {
+		return false
+	}
+	wanted := map[string]api.Registration{}
+	for _, r := range ranks {
+		wanted[fmt.Sprint(r.Rank)] = r.Registration
+	}
+	for rank, l := range w.Listeners {
+		want, ok := wanted[rank]
+		if !ok {
+			// The index adds ranks that appear in the stream of a registered one. l.Discovered
+			// cannot tell, because it is unset during a failover.
+			ok = slices.ContainsFunc(ranks, func(r client.Registration) bool { return r.Endpoint == l.Endpoint })
+			want = l.Registration
+		}
+		if !ok || l.Registration != want {
+			return false
+		}
+	}
+	return true
+}

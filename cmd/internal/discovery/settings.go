@@ -1,0 +1,73 @@
+package discovery
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+)
+
+const maxRanks = 1024
+
+// settings say how to register one pod. A zero port means that the pod has none.
+type settings struct {
+	model, group, topic              string
+	blockSize, ranks                 uint32
+	httpPort, eventsPort, replayPort uint32
+}
+
+var builtinSettings = settings{group: "default", ranks: 1, httpPort: 8000}
+
+// with returns s with the given values, by setting name.
+func (s settings) with(values map[string]string) (settings, error) {
+	texts := map[string]*string{"model": &s.model, "group": &s.group, "topic": &s.topic}
+	numbers := map[string]struct {
+		to        *uint32
+		low, high uint64
+	}{
+		"block-size": {&s.blockSize, 1, math.MaxInt32}, "ranks": {&s.ranks, 1, maxRanks},
+		"http-port": {&s.httpPort, 0, math.MaxUint16}, "events-port": {&s.eventsPort, 0, math.MaxUint16}, "replay-port": {&s.replayPort, 0, math.MaxUint16},
+	}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		if to, ok := texts[name]; ok {
+			*to = values[name]
+			continue
+		}
+		field, ok := numbers[name]
+		if !ok {
+			known := slices.AppendSeq(slices.Collect(maps.Keys(texts)), maps.Keys(numbers))
+			slices.Sort(known)
+			return s, fmt.Errorf("unknown setting %.80q: expected one of %v", name, known)
+		}
+		n, err := strconv.ParseUint(values[name], 10, 32)
+		if err != nil || n < field.low || n > field.high {
+			return s, fmt.Errorf("invalid %s %.80q: expected %d to %d", name, values[name], field.low, field.high)
+		}
+		*field.to = uint32(n)
+	}
+	return s, nil
+}
+
+// validate checks the combination, once a pod's annotations are applied.
+func (s settings) validate() error {
+	last := s.ranks - 1
+	switch {
+	case s.group == "":
+		return fmt.Errorf("invalid group %q: expected a name, such as default", s.group)
+	case s.eventsPort == 0 && s.httpPort == 0:
+		return errors.New("events-port and http-port are both 0: set one of them")
+	case s.eventsPort == 0 && (s.replayPort != 0 || s.ranks > 1 || s.topic != ""):
+		return errors.New("replay-port, ranks and topic need events-port; without it, the engine reports them")
+	case s.eventsPort == 0:
+		return nil
+	case s.model == "" || s.blockSize == 0:
+		return fmt.Errorf("events-port %d needs model and block-size", s.eventsPort)
+	case max(s.eventsPort, s.replayPort)+last > math.MaxUint16:
+		return fmt.Errorf("the ports of %d ranks exceed 65535: lower events-port and replay-port", s.ranks)
+	case s.replayPort != 0 && s.replayPort <= s.eventsPort+last && s.eventsPort <= s.replayPort+last:
+		return fmt.Errorf("events-port %d and replay-port %d overlap: keep them at least %d apart", s.eventsPort, s.replayPort, s.ranks)
+	}
+	return nil
+}

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/clientcmd"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/discovery"
+)
+
+type discoverCmd struct {
+	serverFlags
+	Selector      string            `help:"Label selector of the engine pods, as in kubectl." required:"" short:"l"`
+	Namespace     []string          `help:"Namespaces to watch. Default: that of this pod or of the kubeconfig context." short:"n" xor:"namespace"`
+	AllNamespaces bool              `help:"Watch every namespace." short:"A" xor:"namespace"`
+	Default       map[string]string `help:"Setting for pods without the annotation kvcluster/NAME; repeatable." placeholder:"NAME=VALUE" mapsep:"none"`
+	IDPrefix      string            `help:"Prefix of worker IDs. Each discover process needs its own, because it unregisters unknown workers with this prefix." name:"id-prefix" default:"k8s"`
+	Resync        time.Duration     `help:"Interval between full pod lists." default:"1m"`
+	Kubeconfig    string            `help:"Kubeconfig file. Default: as in kubectl, or the pod's service account." type:"existingfile" placeholder:"FILE"`
+	engineKeyFlag
+}
+
+// Help lists the settings.
+func (discoverCmd) Help() string {
+	return `Each matching pod becomes the worker PREFIX/NAMESPACE/NAME/UID. A worker follows its pod's IP,
+and is unregistered when the pod is deleted, ends or loses the label. Workers stay registered
+when this command stops.
+
+vLLM and SGLang are asked for their settings on http-port (8000). For other engines, set
+events-port, model and block-size. The other settings are replay-port, ranks, topic and group.
+
+Examples:
+  kvcluster discover --selector app=vllm
+  kvcluster discover -l app=trtllm -n inference --default events-port=5557 --default model=llama-3 --default block-size=32`
+}
+
+// Run follows the pods until interrupted.
+func (c *discoverCmd) Run(a *app) error {
+	index, err := c.client()
+	if err != nil {
+		return err
+	}
+	defer index.Close()
+	key, err := c.engineKey()
+	if err != nil {
+		return err
+	}
+	kube, own, err := loadKubeconfig(c.Kubeconfig)
+	if err != nil {
+		return fmt.Errorf("%w: load the Kubernetes configuration: %w", errUsage, err)
+	}
+	kube.UserAgent = "kvcluster/" + version
+	cfg := discovery.Config{Namespaces: c.Namespace, Selector: c.Selector, Prefix: c.IDPrefix, Defaults: c.Default, EngineKey: key, Resync: c.Resync}
+	switch {
+	case c.AllNamespaces:
+		cfg.Namespaces = []string{discovery.AllNamespaces}
+	case len(c.Namespace) == 0:
+		cfg.Namespaces = []string{own}
+	}
+	d, err := discovery.New(cfg, kube, index, a.log)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
+	}
+	d.Run(a.ctx)
+	return nil
+}
+
+// loadKubeconfig never falls back from a named file to the pod's service account.
+func loadKubeconfig(path string) (kube *rest.Config, namespace string, err error) {
+	rules := clientcmd.NewDefaultClientConfigLoadingRules()
+	rules.ExplicitPath, rules.MigrationRules = path, nil
+	loader := clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, &clientcmd.ConfigOverrides{})
+	if path != "" {
+		file, err := rules.Load()
+		if err != nil {
+			return nil, "", err
+		}
+		loader = clientcmd.NewDefaultClientConfig(*file, &clientcmd.ConfigOverrides{})
+	}
+	if kube, err = loader.ClientConfig(); clientcmd.IsEmptyConfig(err) {
+		return nil, "", errors.New("no cluster is configured; run in a pod, or set --kubeconfig to a file with a current context")
+	} else if err != nil {
+		return nil, "", err
+	}
+	namespace, _, err = loader.Namespace()
+	return kube, namespace, err
+}
