@@ -69,12 +69,14 @@ class Engine:
 Steps = Callable[[Engine], Iterator[Check]]
 
 
-def chat(requests: int = 200, copies: int = 1, **load: Any) -> Steps:
+def chat(requests: int = 200, copies: int = 1, whole: bool = False, **load: Any) -> Steps:
+    """With whole, the query has every token of the prompt, as a gateway's does, and the truth is that of a longer prompt."""
+
     def steps(engine: Engine) -> Iterator[Check]:
         chats = Chats(**load)
         for _ in range(requests):
             prompt = chats.ask()
-            yield engine.check(prompt)
+            yield engine.check(replace(prompt, tokens=[*prompt.tokens, 0]) if whole else prompt)
             chats.answered(engine.run(*[prompt] * copies))
 
     return steps
@@ -154,17 +156,17 @@ SCENARIOS = {
     "mamba": Scenario(chat(again=0.1, edit=0.2), MAMBA),
     "three-groups": Scenario(chat(edit=0.2, kinds=SALTS), {"layers": "full,swa:64,swa:256", "blocks": 1000}),
     "window-only": Scenario(chat(longest=850), {"layers": "swa:1024"}),
-    # Events of prompts longer than the window omit block positions unless retention is dense.
-    "window-only-long": Scenario(chat(), {"layers": "swa:256"}, exact=0.9),
+    "window-only-long": Scenario(chat(), {"layers": "swa:256"}),
+    "window-only-steps": Scenario(chat(whole=True, system=600, edit=0.2), {"layers": "swa:64", "blocks": 150, "max_num_batched_tokens": 256}),
+    "local": Scenario(chat(again=0.1, edit=0.2, kinds=(REPORT, PLAIN)), {"layers": "local:2048,full", "blocks": 800}),
+    # vLLM does not publish the attention chunk size, so blocks before the last chunk are required too.
+    "local-long": Scenario(chat(again=0.1, edit=0.2, kinds=(REPORT, PLAIN)), {"layers": "local:256,full", "blocks": 800}, exact=0.5, recorded=False),
     "window-only-dense": Scenario(chat(), {"layers": "swa:256", "prefix_cache_retention_interval": BLOCK}, recorded=False),
     "offload": Scenario(offload(kinds=SALTS), host()),
     "offload-described": Scenario(offload(kinds=SALTS), host(self_describing_kv_events=True)),
     "offload-chunks": Scenario(offload(kinds=SALTS, edit=0.2), host(block_size=64, self_describing_kv_events=True)),
     "offload-window": Scenario(offload(), host() | {"layers": "swa:128,full", "blocks": 300}),
-    # Some of the engine's hits here do not end at a checkpoint of one tier, and those score too low.
-    "offload-mamba": Scenario(
-        offload(edit=0.2), host(block_size=64, self_describing_kv_events=True) | MAMBA | {"blocks": 300}, exact=0.89, recorded=False
-    ),
+    "offload-mamba": Scenario(offload(edit=0.2), host(block_size=64, self_describing_kv_events=True) | MAMBA | {"blocks": 300}),
     "offload-report": Scenario(offload(again=0.1, kinds=(REPORT, PLAIN)), host(), recorded=False),
     "mtp": Scenario(chat(100, system=192, edit=0.2), {"lookahead": 3}),
     "window-eagle": Scenario(chat(100, edit=0.2, copies=2), WINDOW | {"lookahead": 1}),

@@ -36,6 +36,7 @@ type leading struct {
 	orphans     map[raft.ServerID]time.Time
 	planned     *planInput // nothing was to do with it
 	rebalanced  time.Time
+	reroutes    reroutes
 	weights     weighing
 	planAgain   time.Time // not before
 	introducing map[string]introduction
@@ -301,7 +302,7 @@ func (c *Control) plan(ctx context.Context, health map[string]plan.Health) error
 	}
 	in := &planInput{
 		index: input.View.Index, health: health, hold: input.Hold,
-		rebalance: now.Sub(c.leader.rebalanced) >= rebalanceEvery, weights: input.Weights, loads: input.Loads,
+		rebalance: now.Sub(c.leader.rebalanced) >= rebalanceEvery && !c.leader.reroutes.recent(input.View, now), weights: input.Weights, loads: input.Loads,
 	}
 	if now.Before(c.leader.planAgain) || c.leader.planned.equal(in) {
 		return nil

@@ -66,8 +66,8 @@ func TestFiveGroups(t *testing.T) {
 		w.register("w1", e)
 		e.publish(batch(
 			of(0, "full_attention", store("", "abcd")),
-			of(1, "sliding_window", resized(2, store("", "ab"))), of(2, "sliding_window", store("", "xyz")),
-			of(3, "sliding_window_mla", store("", "xyz")), of(4, "chunked_local_attention", store("", "xyz")),
+			of(1, "sliding_window", resized(2, store("", "ab"))), of(2, "sliding_window", resized(2, store("", "xyz"))),
+			of(3, "sliding_window_mla", resized(1, store("", "xyz"))), of(4, "chunked_local_attention", resized(8, store("", "xyz"))),
 		))
 		w.want("abcd", 4, "xyz", 0)
 		e.publish(batch(of(2, "", remove("ab")), of(1, "", remove("a"))))

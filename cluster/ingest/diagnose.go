@@ -15,9 +15,18 @@ func (sl *slot) diagnose(status *RankStatus) (causes []string) {
 		case !st.feeds(sl):
 		case st.otherTopic != "":
 			causes = append(causes, st.otherTopic)
+		case s.topicCheck.problem != "":
+			causes = append(causes, s.topicCheck.problem)
 		case st.replaySilent && s.connected:
 			causes = append(causes, fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; check the engine's replay_endpoint and the registration", s.replayEndpoint(st.rank)))
 		}
+	}
+	if sl.groups.untracked != "" {
+		causes = append(causes, sl.groups.untracked)
+	}
+	if sl.windowOnly() && len(sl.heal.proofs) > 0 && sl.heal.scheme == 0 {
+		causes = append(causes, fmt.Sprintf("score too low: the model has only sliding-window layers, its events omit block positions, and no queried tokens have reproduced its hashes yet; "+
+			"check --engine-hash-seed, or start vLLM with --prefix-cache-retention-interval %d", s.spec.Group.BlockSize))
 	}
 	if t := &status.Translator; t.Mapped+t.Orphans+status.Unresolved == 0 && sl.n.Stored+sl.n.Healed+sl.n.Inherited == 0 {
 		if cause := sl.whyNothingStored(); cause != "" {

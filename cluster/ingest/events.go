@@ -35,7 +35,7 @@ func (sl *slot) events(events []engine.Event) {
 		if roots == 0 {
 			b.report = false
 			if deviceStore(ev) && !ev.HasParent && ev.Group >= 0 {
-				roots, b.report = sl.rootStores(events[i:])
+				roots, b.report = sl.rootStores(events[:i], events[i:])
 			}
 		}
 		roots = max(roots-1, 0)

@@ -17,8 +17,8 @@ type groupFilter struct {
 	chosen int64
 	has    bool
 
-	traits  catalog.Traits // reported by this slot
-	warning string         // about a group that is not tracked
+	traits    catalog.Traits // reported by this slot
+	untracked string         // the warning about a group that is not tracked
 }
 
 type verdict uint8

@@ -83,7 +83,7 @@ func (sl *slot) healEvent(ev *engine.Event, before blockCounts) {
 	case ev.Kind == engine.Cleared && ev.Tier.Mask().Has(indexer.Device):
 		h.proofs, h.removals, h.cleared = nil, nil, true
 	case !h.active() && after.orphaned == before.orphaned || !sl.missedBatches():
-	case ev.Tier != indexer.Device:
+	case ev.Tier != indexer.Device || sl.windowOnly(): // there a chain is only a path: see placeWindow
 	case ev.Kind == engine.Removed:
 		if after.unknown > before.unknown {
 			sl.startHealing(now)
@@ -108,24 +108,34 @@ func provesAncestors(ev *engine.Event) bool {
 	return ev.HasParent && !ev.Placeholder && (full || !known)
 }
 
-func (sl *slot) healStore(ev *engine.Event, orphaned bool, now time.Time) {
-	h := &sl.heal
-	p := proof{parent: ev.Parent, since: len(h.removals)}
+// newProof returns a proof, as of now, for a chain in the namespace of a store.
+func (sl *slot) newProof(last uint64, ev *engine.Event) proof {
+	p := proof{parent: last, since: len(sl.heal.removals)}
 	lora := cmp.Or(ev.LoraName, sl.reg.Lora)
 	if lora == "" && ev.LoraID != 0 {
 		lora = unnamedLora(ev.LoraID)
 	}
 	p.lora, p.salt = blockhash.Namespace(lora, ev.Salt)
+	return p
+}
+
+// keep holds a proof until its chain is known.
+func (h *healState) keep(p proof) {
+	h.proofs = slices.DeleteFunc(h.proofs, func(o proof) bool { return o.parent == p.parent })
+	if len(h.proofs) == maxProofs {
+		h.proofs = slices.Delete(h.proofs, 0, 1)
+	}
+	h.proofs = append(h.proofs, p)
+}
+
+func (sl *slot) healStore(ev *engine.Event, orphaned bool, now time.Time) {
+	h, p := &sl.heal, sl.newProof(ev.Parent, ev)
 	if orphaned {
 		h.lora = ev.LoraName != "" || ev.LoraID != 0
 		h.noPrefix = h.noPrefix || ancestry.IgnoresPrefix(ev.Hashes[0], ev.Tokens[:ev.BlockSize])
 	}
 	if !sl.restore(p, now) && orphaned && sl.tr.Lookup(p.parent) == translate.HashUnknown {
-		h.proofs = slices.DeleteFunc(h.proofs, func(o proof) bool { return o.parent == p.parent })
-		if len(h.proofs) == maxProofs {
-			h.proofs = slices.Delete(h.proofs, 0, 1)
-		}
-		h.proofs = append(h.proofs, p)
+		h.keep(p)
 	}
 	if orphaned {
 		sl.startHealing(now)
@@ -257,7 +267,7 @@ func (sl *slot) unhealed(now time.Time) string {
 		remedy = ""
 	}
 	switch {
-	case len(sl.pool.unresolved) == 0 && !sl.missedBatches():
+	case len(sl.pool.unresolved) == 0 && !sl.missedBatches() && !sl.windowOnly():
 		return "no batch is known to be missing, so nothing is healed; " + fullReport + ", or clear the engine's prefix cache"
 	case h.noPrefix:
 		return "the engine's hashes do not cover the prefix; upgrade the engine or clear its prefix cache"

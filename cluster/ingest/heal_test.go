@@ -217,6 +217,24 @@ func TestHealAcrossTakeovers(t *testing.T) {
 	})
 }
 
+// The first release did not record in its cursors that a stream began late.
+func TestHeirHealsWithoutANote(t *testing.T) {
+	runEstate(t, nil, func(w *world, x *estate) {
+		withHealer(w, func(w *world, query func(Prompt)) {
+			e := w.engine("e1", true)
+			w.register("w1", e)
+			e.publish(batch(store("", "xy")))
+			w.wait(2 * time.Second)
+			life := w.life("w1", 0)
+			x.move(func() {})
+			equal(t, "life", w.life("w1", 0), life)
+			e.publish(batch(vllmStore("mno", "0", "")))
+			query(Prompt{Tokens: tokens("mno")})
+			w.want("mno", 3, "xy", 2)
+		})
+	})
+}
+
 func TestUnhealedNamesTheCause(t *testing.T) {
 	for seed, want := range map[string]int{"": 0, "42": 3} {
 		runHealing(t, []option{func(c *Config, _ *Deps) { c.HashSeed = seed }}, func(w *world, query func(Prompt)) {

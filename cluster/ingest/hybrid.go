@@ -3,6 +3,7 @@ package ingest
 import (
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -26,15 +27,18 @@ type fullTranslator interface {
 var _ fullTranslator = (*translate.Translator)(nil)
 
 // windowOf returns how many consecutive blocks the group of a store needs for a hit, or 0 if
-// that cannot be expressed in registered blocks.
+// that cannot be expressed in registered blocks. vLLM publishes no window for chunked local
+// attention, and the whole prefix is enough for any chunk size.
 func windowOf(ev *engine.Event, blockSize uint32) uint32 {
 	switch {
 	case ev.Group > math.MaxUint16:
 		return 0
 	case ev.Recurrent:
 		return 1
-	case ev.SlidingWindow == 0 || ev.BlockSize != blockSize:
+	case ev.BlockSize != blockSize:
 		return 0
+	case ev.SlidingWindow == 0:
+		return translate.WholePrefix
 	}
 	return max(1, (ev.SlidingWindow-1+blockSize-1)/blockSize)
 }
@@ -68,9 +72,10 @@ func (sl *slot) findGroups(events []engine.Event) {
 			hybrid, pathOnly = true, !full
 			t.SetHybrid(pathOnly)
 		}
-		if group.Window == 0 || !t.AddGroup(group) {
-			sl.groups.warnOnce("cache group %d (block size %d, window %d) is ignored, so scores can be too high: only Mamba groups and sliding windows with the registered block size are tracked",
-				ev.Group, ev.BlockSize, ev.SlidingWindow)
+		if (group.Window == 0 || !t.AddGroup(group)) && sl.groups.untracked == "" {
+			sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, so scores can be too high and responses are partial; "+
+				"start vLLM with --disable-hybrid-kv-cache-manager for exact scores", ev.Group, ev.BlockSize, ev.SlidingWindow)
+			sl.src.loop.tl.Post(func() { sl.tickStanding(sl.src.loop.tl.Now()) })
 		}
 	}
 	if hybrid {
@@ -78,10 +83,13 @@ func (sl *slot) findGroups(events []engine.Event) {
 	}
 }
 
-func (g *groupFilter) warnOnce(format string, args ...any) {
-	if g.warning == "" {
-		g.warning = fmt.Sprintf(format, args...)
+// windowOnly reports whether the model has no full-attention group.
+func (sl *slot) windowOnly() bool {
+	t, ok := sl.tr.(fullTranslator)
+	if ok {
+		_, ok = t.Hybrid()
 	}
+	return ok
 }
 
 // stateGroup reports whether an event belongs to a tracked sliding-window or Mamba group.
@@ -102,16 +110,33 @@ func (sl *slot) stateEvent(ev *engine.Event, count translate.Counting) {
 		return
 	}
 	if ev.Tier == indexer.Device && count == translate.CountNever {
-		group, _ := t.Group(id)
-		hashes = hashes[max(0, len(hashes)-int(group.Window)):] // a report proves only the last window
-	}
-	out := t.StoreGroup(id, ev.Tier, hashes, count)
-	if _, pathOnly := t.Hybrid(); pathOnly && ev.Tier == indexer.Device && len(ev.Hashes) > 0 {
-		if len(ev.Tokens) > 0 && ev.BlockSize == sl.src.spec.Group.BlockSize {
-			out = sl.tr.Store(sl.describe(ev, translate.CountNever))
+		if group, _ := t.Group(id); group.Window == translate.WholePrefix {
+			hashes = nil // a report does not say where the last attention chunk begins
 		} else {
-			sl.groups.warnOnce("the model has no full-attention layers and its events omit block positions, so scores are too low: start vLLM with --prefix-cache-retention-interval %d", ev.BlockSize)
+			hashes = hashes[max(0, len(hashes)-int(group.Window)):] // a report proves only the last window
 		}
 	}
+	out := t.StoreGroup(id, ev.Tier, hashes, count)
+	if sl.windowOnly() && ev.Tier == indexer.Device && len(ev.Hashes) > 0 {
+		if len(ev.Tokens) > 0 && ev.BlockSize == sl.src.spec.Group.BlockSize {
+			out = sl.tr.Store(sl.describe(ev, translate.CountNever))
+		}
+		sl.placeWindow(ev)
+	}
 	sl.count(engine.Stored, out)
+}
+
+// placeWindow has the healer find the path to the blocks of a window-only model. A store that
+// is longer than the window lists only the hashes that vLLM retains, without their positions.
+func (sl *slot) placeWindow(ev *engine.Event) {
+	// A query that omits the prompt's last token may not contain the last block.
+	for _, h := range slices.Backward(ev.Hashes[max(0, len(ev.Hashes)-2):]) {
+		if sl.tr.Lookup(h) == translate.HashHeld {
+			return
+		}
+		if p := sl.newProof(h, ev); !sl.restore(p, sl.lastBatch) {
+			sl.heal.keep(p)
+		}
+		sl.startHealing(sl.lastBatch)
+	}
 }

@@ -136,6 +136,9 @@ func (l *scriptLoop) Subscribe(cfg transport.SubscribeConfig, h transport.Subscr
 		e = &mockEngine{net: n, endpoint: cfg.Endpoint, down: true}
 		n.engines[cfg.Endpoint] = e
 	}
+	if e.sub != nil && e.sub.cfg.Topic != "" && cfg.Topic == "" {
+		return s, nil // a topicCheck; this network does not filter topics
+	}
 	e.sub = s
 	if !e.down {
 		s.do(h.OnConnect)

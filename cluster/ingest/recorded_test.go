@@ -39,7 +39,7 @@ func (w *world) reusable(locals []uint64) (device, host int) {
 // streams recorded from vLLM stay those of the engine. Every other failover replays batches
 // that some partitions already have.
 func TestRecordedStreamsAcrossFailover(t *testing.T) {
-	for _, name := range []string{"min-duplicate", "concurrent", "logprobs", "full-report", "window-report", "mamba", "three-groups", "window-only", "offload-window"} {
+	for _, name := range []string{"min-duplicate", "concurrent", "logprobs", "full-report", "window-report", "mamba", "three-groups", "window-only", "offload-window", "local"} {
 		t.Run(name, func(t *testing.T) {
 			steps, err := recorded.Load("vllm-" + name)
 			if err != nil {

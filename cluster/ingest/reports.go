@@ -1,6 +1,8 @@
 package ingest
 
 import (
+	"slices"
+
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
@@ -16,8 +18,8 @@ func deviceStore(ev *engine.Event) bool {
 }
 
 // rootStores takes the root stores that begin events, one for each cache group. It returns
-// their number and whether they may be a report.
-func (sl *slot) rootStores(events []engine.Event) (n int, report bool) {
+// their number and whether they may be a report. before is the earlier part of the batch.
+func (sl *slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	var hashes []uint64
 	dense := true
 	for ; n < len(events); n++ {
@@ -32,6 +34,15 @@ func (sl *slot) rootStores(events []engine.Event) (n int, report bool) {
 	}
 	t, ok := sl.tr.(fullTranslator)
 	if !ok || !dense || len(hashes) == 0 {
+		return n, false
+	}
+	// A load from a lower tier stores the whole prefix again, and beside it at most the state at
+	// its end. A report would list that group from the root too.
+	loaded := func(ev *engine.Event) bool {
+		return deviceStore(ev) && ev.HasParent && (len(ev.Hashes) == 0 || ev.Hashes[len(ev.Hashes)-1] == hashes[len(hashes)-1]) &&
+			sl.stateGroup(ev) && !slices.ContainsFunc(events[:n], func(root engine.Event) bool { return root.Group == ev.Group })
+	}
+	if len(before) > 0 && loaded(&before[len(before)-1]) || n < len(events) && loaded(&events[n]) {
 		return n, false
 	}
 	if t.Inheriting() || t.Holds(indexer.Device, hashes) {

@@ -455,9 +455,6 @@ func (sl *slot) warnings(now time.Time, st *RankStatus) (w []string) {
 		}
 		warn("connection lost, last batch %v ago; %s: unregister it if it is gone", now.Sub(sl.lastBatch).Round(time.Second), blocks)
 	}
-	if sl.groups.warning != "" {
-		warn("%s", sl.groups.warning)
-	}
 	if st.Discovered {
 		warn("rank is not registered")
 	}

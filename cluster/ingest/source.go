@@ -37,6 +37,7 @@ type source struct {
 	openWait  time.Duration
 
 	topicLock  topicLock
+	topicCheck topicCheck
 	n          SourceCounters
 	accounted  SourceCounters // the part of n that is in the totals
 	lastError  string
@@ -103,6 +104,7 @@ func (s *source) shut() {
 		s.sock.Close()
 		s.sock = nil
 	}
+	s.topicCheck.reset()
 	if s.bound != nil {
 		s.bound.leave(s)
 		s.bound = nil
@@ -350,6 +352,7 @@ func (s *source) tick(now time.Time) {
 	if s.openErr != nil && !s.paused && !now.Before(s.openAt) {
 		s.open()
 	}
+	s.tickTopic(now)
 	for _, st := range s.streams {
 		st.tick(now)
 	}

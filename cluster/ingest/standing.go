@@ -56,7 +56,20 @@ func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
 
 // wantedStanding is the standing that the catalog should have now.
 func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
+	want := sl.streamStanding(now)
+	// An heir keeps the mark, because it sees the group only with the next store.
+	if want == catalog.Current && (sl.groups.untracked != "" || sl.reg.Standing == catalog.Untracked) {
+		return catalog.Untracked
+	}
+	return want
+}
+
+// streamStanding is wantedStanding without regard to cache groups.
+func (sl *slot) streamStanding(now time.Time) catalog.Standing {
 	r, have := &sl.standing, sl.reg.Standing
+	if have == catalog.Untracked {
+		have = catalog.Current
+	}
 	seen, ok := sl.observedStanding()
 	if !ok {
 		r.reached = nil

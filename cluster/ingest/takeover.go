@@ -197,7 +197,7 @@ func (sl *slot) inherit(in Inheritance) error {
 	sl.n.Inherited += uint64(kept)
 	sl.n.InheritedLoose += uint64(loose)
 	sl.groups = groupOf(noteOf(low.Digest) &^ missedNote)
-	sl.missed = noteOf(low.Digest)&missedNote != 0
+	sl.missed = true // older releases do not record whether batches were missed
 	return nil
 }
 
@@ -281,7 +281,8 @@ func (sl *slot) tickHeir(now time.Time) {
 const (
 	noGroup = 0
 	unsound = 0xffff // otherwise the number of the group plus 1
-	// missedNote is added to the group if the slot has missed batches, so that an heir heals too.
+	// missedNote is added to the group if the slot has missed batches. Heirs of protocol 7
+	// heal only with it.
 	missedNote = 0x8000
 )
 

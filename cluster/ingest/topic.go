@@ -3,6 +3,10 @@ package ingest
 import (
 	"fmt"
 	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
 // acceptsTopic applies the filter of live messages: a prefix where this node connects, the
@@ -31,4 +35,56 @@ func (r *replay) otherTopic(topic []byte) {
 	}
 	st.replayAnswered, st.otherTopic = false, s.topicProblem(s.replayEndpoint(st.rank), topic)
 	s.fail("%s", st.otherTopic)
+}
+
+// topicCheckAfter is how long a new connection may be silent before its topic is doubted.
+const topicCheckAfter = 2 * time.Second
+
+// topicCheck tells a wrong topic from an idle engine. The publisher filters messages, so it
+// takes a second subscription, to all topics. That one ends with the first message of any topic.
+type topicCheck struct {
+	sock    transport.Socket
+	problem string
+}
+
+func (c *topicCheck) reset() {
+	if c.sock != nil {
+		c.sock.Close()
+	}
+	*c = topicCheck{}
+}
+
+func (s *source) tickTopic(now time.Time) {
+	c := &s.topicCheck
+	silent := s.spec.Topic != "" && s.sock != nil && s.connected && s.lastMsg.Before(s.lastConn)
+	switch {
+	case !silent || now.Sub(s.lastConn) < topicCheckAfter:
+		s.dirty = s.dirty || c.problem != ""
+		c.reset()
+	case c.sock == nil && c.problem == "":
+		if sock, err := s.loop.tl.Subscribe(transport.SubscribeConfig{Endpoint: s.spec.Endpoint, HighWater: 1, MaxMessage: s.loop.cfg.MaxMessage}, anyTopic{s}); err == nil {
+			c.sock = sock
+		}
+	}
+}
+
+// anyTopic handles the subscription of a topicCheck.
+type anyTopic struct{ s *source }
+
+func (anyTopic) OnConnect()    {}
+func (anyTopic) OnDisconnect() {}
+
+func (a anyTopic) OnMessage(frames [][]byte) {
+	s := a.s
+	topic, _, _, err := engine.ParseLive(frames)
+	switch {
+	case err != nil:
+		s.topicCheck.reset()
+		s.topicCheck.problem = s.spec.Endpoint + " sends messages that are not KV event batches; check the endpoint's port"
+	case !s.acceptsTopic(topic):
+		problem := s.topicProblem(s.spec.Endpoint, topic)
+		s.topicCheck.reset()
+		s.topicCheck.problem = problem
+	}
+	s.dirty = true
 }

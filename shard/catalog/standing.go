@@ -13,6 +13,7 @@ const (
 	Disconnected          // the connection to the engine is lost
 	Paused                // by an operator
 	Dead                  // disconnected for too long: its blocks are kept and not credited
+	Untracked             // current, but a hit also depends on a cache group that is not indexed
 )
 
 // String describes the standing for a response.
@@ -30,6 +31,8 @@ func (s Standing) String() string {
 		return "its stream is paused"
 	case Dead:
 		return "its engine is unreachable, so its blocks are not credited"
+	case Untracked:
+		return "a cache group of its model is not tracked, so its score can be too high"
 	}
 	return fmt.Sprintf("standing %d", uint8(s))
 }

@@ -1,6 +1,6 @@
 """A worker that counts upwards instead of sampling, so equal prompts get equal answers.
 
-NOMODEL_LAYERS names the model's kinds of layers: "full", "swa:128,full", "mamba,full", ...
+NOMODEL_LAYERS names the model's kinds of layers: "full", "swa:128,full", "mamba,full", "local:256,full", ...
 """
 
 import os
@@ -33,6 +33,8 @@ class Worker(WorkerBase):
                 layer = managers.FullAttentionManager.layer_config(spec)
             elif kind == "swa":
                 layer = managers.SlidingWindowManager.layer_config(spec, sliding_window=int(window))
+            elif kind == "local":
+                layer = managers.ChunkedLocalAttentionManager.layer_config(spec, attention_chunk_size=int(window))
             else:
                 self.cache_config.mamba_block_size = size
                 state = MambaSpec(block_size=size, shapes=((spec.page_size_bytes // 2,),), dtypes=(torch.float16,))

@@ -2,6 +2,7 @@ package translate
 
 import (
 	"cmp"
+	"math"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -14,6 +15,9 @@ type Group struct {
 	// from which the engine resumes: 1 for Mamba.
 	Window uint32
 }
+
+// WholePrefix is the window of a group that must hold every block from the root on.
+const WholePrefix = math.MaxUint32
 
 const (
 	// MaxGroups bounds the sliding-window and Mamba groups of one slot.
@@ -312,6 +316,8 @@ func (t *Translator) refresh(n *node) {
 			case s.count == 0 || n.depth == 0:
 			case n.parent == nil:
 				streak = group.Window
+			case group.Window == WholePrefix:
+				streak = n.parent.state(g, tier).streak
 			default:
 				streak = min(group.Window-1, n.parent.state(g, tier).streak) + 1
 			}

@@ -94,6 +94,9 @@ func TestCountsAndCheckpoints(t *testing.T) {
 			e := &hybridEngine{copies: map[hybridCopy]int{}, pathOnly: seed%3 == 2}
 			if seed%3 > 0 {
 				e.groups = []Group{{1, 1}, {2, 3}}
+				if seed%7 < 2 {
+					e.groups[1].Window = WholePrefix
+				}
 			}
 			exact := seed%2 == 0
 			openIndex := func() indexer.Index {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/engines/recorded"
 	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/tree"
@@ -23,6 +24,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/memory"
 )
 
+const rigEndpoint = "tcp://engine:5557"
+
 // engineRig is a node with default settings and one worker, in virtual time.
 type engineRig struct {
 	t         *testing.T
@@ -30,6 +33,7 @@ type engineRig struct {
 	node      *cluster.Node
 	router    *router.Router
 	publisher transport.Publisher
+	topic     string
 	next      uint64
 }
 
@@ -41,7 +45,6 @@ func runEngineRig(t *testing.T, test func(*engineRig)) {
 				t.Fatal(err)
 			}
 		}
-		const endpoint = "tcp://engine:5557"
 		net, logger := memory.New(memory.Config{}), slog.New(slog.DiscardHandler)
 		index, err := tree.Open(tree.Config{Lanes: 1, OnFault: func(_ indexer.Header, err error) { t.Error(err) }})
 		must(err)
@@ -51,17 +54,22 @@ func runEngineRig(t *testing.T, test func(*engineRig)) {
 		r := &engineRig{t: t, net: net}
 		r.node, err = cluster.New(cluster.Config{Name: "n"}, cluster.Deps{Log: log, Index: index, Network: net, Logger: logger})
 		must(err)
-		r.publisher, err = net.NewPublisher(transport.PublisherConfig{Endpoint: endpoint})
+		r.publisher, err = net.NewPublisher(transport.PublisherConfig{Endpoint: rigEndpoint})
 		must(err)
 		defer r.publisher.Close()
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- r.node.Run(ctx) }()
 		defer func() { stop(); must(<-ended) }()
-		r.router = router.New(router.Config{}, &backend{node: r.node}, logger)
+		var prompts sampler
+		b := &backend{node: r.node}
+		defer background(ctx, func(ctx context.Context) {
+			r.node.Ingest().Heal(ctx, ingest.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
+		})()
+		r.router = router.New(router.Config{OnPrompt: prompts.offer}, b, logger)
 		defer r.router.Close()
 		must(r.node.Register(ctx, catalog.Registration{
-			Instance: "w", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: recorded.BlockSize, Endpoint: endpoint,
+			Instance: "w", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: recorded.BlockSize, Endpoint: rigEndpoint,
 		}))
 		time.Sleep(time.Second)
 		test(r)
@@ -70,12 +78,12 @@ func runEngineRig(t *testing.T, test func(*engineRig)) {
 
 func (r *engineRig) publish(batches ...recorded.Payload) {
 	for _, payload := range batches {
-		if err := r.publisher.Publish("", r.next, payload); err != nil {
+		if err := r.publisher.Publish(r.topic, r.next, payload); err != nil {
 			r.t.Fatal(err)
 		}
 		r.next++
 	}
-	time.Sleep(10 * time.Millisecond)
+	time.Sleep(100 * time.Millisecond)
 	if err := r.node.Ingest().Flush(r.t.Context()); err != nil {
 		r.t.Fatal(err)
 	}
@@ -125,9 +133,6 @@ func TestRecordedStreams(t *testing.T) {
 					}
 				}
 				allowed := len(steps) / 100
-				if name == "vllm-window-only-long" {
-					allowed = 18 // its events omit block positions; see docs/engines.md
-				}
 				if len(low) > allowed {
 					r.t.Errorf("%d of %d scores are too low: %s", len(low), len(steps), strings.Join(low, ", "))
 				}

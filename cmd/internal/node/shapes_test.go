@@ -1,11 +1,14 @@
 package node
 
 import (
+	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/engines/recorded"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
@@ -208,15 +211,89 @@ func TestEventShapes(t *testing.T) {
 				r.t.Errorf("/explain: %+v", explain)
 			}
 		},
-		"a group that cannot be tracked": func(r *engineRig) {
-			r.send(blocks("GPU", 1, 2), blocks("GPU", 1, 2, inGroup(1, "chunked_local_attention", 0)))
-			r.want(plain, 32, 32, 32)
-			time.Sleep(5 * time.Second) // for a new status
-			if status, _, _ := r.node.Ingest().RankStatus("w", 0); !strings.Contains(strings.Join(status.Warnings, ""), "cache group 1 (block size 16, window 0) is ignored") {
-				r.t.Errorf("warnings: %q", status.Warnings)
+		"a load from the host duplicates the prefix": func(r *engineRig) {
+			for _, mambaFirst := range []bool{true, false} {
+				state := blocks("GPU", 4, 4, inGroup(1, "mamba", 0))
+				load := []encode.Event{blocks("GPU", 1, 4), state}
+				if mambaFirst {
+					slices.Reverse(load)
+				}
+				r.send(clearAll, blocks("GPU", 1, 4), state, evict("GPU", 4, 4, inGroup(1, "", 0)))
+				r.send(load...)
+				r.send(evict("GPU", 1, 4))
+				r.want(plain, 64, 64, 64)
 			}
+		},
+		"chunked local attention": func(r *engineRig) {
+			local := inGroup(1, "chunked_local_attention", 0)
+			r.send(blocks("GPU", 1, 4), blocks("GPU", 1, 4, local))
+			r.want(plain, 64, 64, 64)
+			r.send(evict("GPU", 3, 3, local))
+			r.want(plain, 32, 32, 32)
+			r.send(blocks("GPU", 1, 4), blocks("GPU", 1, 4, local)) // a report
+			r.want(plain, 32, 32, 32)
+		},
+		"a window with another block size": func(r *engineRig) {
+			r.send(blocks("GPU", 1, 2))
+			r.wantMark(plain, "")
+			r.send(blocks("GPU", 3, 4), blocks("GPU", 1, 4, asChunk(0), inGroup(1, "sliding_window", 32)))
+			r.want(plain, 64, 64, 64)
+			r.wantMark(plain, "instance w rank 0: a cache group of its model is not tracked")
+			r.wantWarning("cache group 1 (block size 64, window 32) is not tracked")
+			r.wantMark(plain, "instance w rank 0: a cache group of its model is not tracked")
+		},
+		"window-only blocks whose hashes cannot be reproduced": func(r *engineRig) {
+			r.send(blocks("GPU", 1, 6, inGroup(0, "sliding_window", 33), func(ev *encode.Event) { ev.Hashes = ev.Hashes[4:] }))
+			r.want(plain, 0, 0, 0)
+			r.wantWarning("--prefix-cache-retention-interval 16")
 		},
 	} {
 		t.Run(name, func(t *testing.T) { runEngineRig(t, test) })
 	}
+}
+
+// wantMark checks why a response is partial; "" = it is complete.
+func (r *engineRig) wantMark(prompt recorded.Step, text string) {
+	r.t.Helper()
+	var response struct {
+		Partial bool
+		Missing []string
+	}
+	r.post("/query", map[string]any{"model_name": "m", "token_ids": prompt.Tokens}, &response)
+	if response.Partial != (text != "") || !strings.Contains(strings.Join(response.Missing, ""), text) {
+		r.t.Errorf("/query: %+v, want the mark %q", response, text)
+	}
+}
+
+// wantWarning checks the worker's warnings 5 s from now; "" = none.
+func (r *engineRig) wantWarning(text string) {
+	r.t.Helper()
+	time.Sleep(5 * time.Second)
+	status, _, _ := r.node.Ingest().RankStatus("w", 0)
+	if got := strings.Join(status.Warnings, "; "); (got != "") != (text != "") || !strings.Contains(got, text) {
+		r.t.Errorf("warnings %q, want %q", got, text)
+	}
+}
+
+func TestWrongTopicWithoutReplay(t *testing.T) {
+	runEngineRig(t, func(r *engineRig) {
+		ctx := r.t.Context()
+		err := errors.Join(
+			r.node.Unregister(ctx, catalog.Unregistration{Instance: "w", Model: "m"}),
+			r.node.Register(ctx, catalog.Registration{
+				Instance: "w", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: rigEndpoint, Topic: "kv@",
+			}))
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		r.wantWarning("") // an idle engine
+		r.topic = "events"
+		r.send(blocks("GPU", 1, 2))
+		r.wantWarning(`sends topic "events", but "kv@" is registered`)
+		r.want(recorded.Step{Tokens: firstTokens(32)}, 0, 0, 0)
+		r.topic = "kv@pod"
+		r.send(blocks("GPU", 1, 2))
+		r.wantWarning("")
+		r.want(recorded.Step{Tokens: firstTokens(32)}, 32, 32, 32)
+	})
 }
