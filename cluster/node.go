@@ -132,7 +132,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 		newWriter = deps.Spread.Fanout.NewWriter
 	}
 	in := ingest.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.tellBigram, Traits: n.tellTraits, Logger: deps.Logger}
-	in.SetStanding = commands{n}.setStanding
+	in.SetStanding, in.Handover = commands{n}.setStanding, commands{n}.advanceHandover
 	if deps.Spread != nil {
 		in.Takeover, in.Cursor = deps.Spread.Takeover, deps.Spread.Cursor
 	}
@@ -165,6 +165,7 @@ func (n *Node) follow(v *state.View) {
 		n.deps.Spread.Fanout.SetView(v)
 		n.owe(v)
 	}
+	n.ingest.SetHandovers(n.handovers(v))
 	n.ingest.Reconcile(mine)
 }
 

@@ -24,12 +24,13 @@ import (
 // What a cluster is configured with. Times are shorter than in production, and in the
 // same order: detection, session, lease, grace.
 const (
-	heartbeat   = 300 * time.Millisecond // raft's
-	linkTimeout = time.Second
-	tServe      = 2 * time.Second
-	grace       = 4 * time.Second
-	settle      = 300 * time.Millisecond
-	deadline    = 200 * time.Millisecond // of a query
+	heartbeat    = 300 * time.Millisecond // raft's
+	linkTimeout  = time.Second
+	tServe       = 2 * time.Second
+	grace        = 4 * time.Second
+	settle       = 300 * time.Millisecond
+	deadline     = 200 * time.Millisecond // of a query
+	drainTimeout = time.Second
 )
 
 // node is a name with a disk; its processes come and go. Everything but what says so is
@@ -118,7 +119,7 @@ func (n *node) start(found bool) error {
 			AdoptTimeout: 3 * time.Second,
 		},
 		Deadline: deadline, TServe: tServe, LinkTimeout: linkTimeout, Heartbeat: heartbeat, Grace: grace, Settle: settle,
-		StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
+		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
 		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: w.bounded(p), Logger: logger, Broken: w.cfg.Broken,
 	}, member.Deps{
 		Links: w.net.mem, Network: w.net.mem, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: folder.LowSpace, Snapshots: folder.Files(),

@@ -67,6 +67,8 @@ type Config struct {
 	// Settle is how long after the last arrival of a member copies for balance begin.
 	// Default 2 s.
 	Settle time.Duration
+	// DrainDelay is the least time between a member's leave and its removal. Default 0.
+	DrainDelay time.Duration
 	// Tick is how often the duties are looked at when nothing wakes them. Default 200 ms.
 	Tick time.Duration
 	// WeighEvery is how often the leader compares measured weights with the layout. Default 3 s.

@@ -97,7 +97,7 @@ func (r *refusal) Error() string { return r.text }
 func (c *Control) take(ctx context.Context, m state.Member, highestProtocol int) error {
 	v := c.View()
 	old, known := v.Member(m.Name)
-	m.Phase, m.Stuck = old.Phase, old.Stuck
+	m.Phase, m.Stuck, m.Draining = old.Phase, old.Stuck, old.Draining
 	if known && old == m {
 		return nil
 	}

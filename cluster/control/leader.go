@@ -42,6 +42,8 @@ type leading struct {
 	introducing map[string]introduction
 	recoveries  []*recovery
 	roll        roll
+	handovers   handoverClock
+	leaving     map[string]time.Time // by member: since when
 }
 
 // lead does the duties of the leader, the urgent ones first. Each returns early when
@@ -293,6 +295,10 @@ const (
 func (c *Control) plan(ctx context.Context, health map[string]plan.Health) error {
 	now := time.Now()
 	input := plan.Input{View: c.View(), Health: health, MaxMoves: c.cfg.MaxMoves}
+	c.leader.noteLeaving(input.View, now)
+	if cmds := c.leader.handovers.overdue(now, input.View, health); len(cmds) > 0 {
+		return c.carryOut(ctx, input.View.Index, cmds)
+	}
 	input.Hold = now.Sub(c.leader.arrival) < c.cfg.Settle
 	if c.deps.Weights != nil {
 		c.leader.weights.look(now, c.cfg.WeighEvery, &c.deps, input)
@@ -311,9 +317,9 @@ func (c *Control) plan(ctx context.Context, health map[string]plan.Health) error
 		c.leader.rebalanced, input.MaxRebalanced = now, rebalanceBatch
 		in.rebalance = false
 	}
-	cmds, later := plan.Next(input), false
+	cmds, later := offerInstead(input.View, health, plan.Next(input)), false
 	cmds = slices.DeleteFunc(cmds, func(cmd state.Command) bool {
-		wait := cmd.Remove != nil && c.votes(*cmd.Remove)
+		wait := cmd.Remove != nil && (c.votes(*cmd.Remove) || c.stillServes(*cmd.Remove, now))
 		later = later || wait
 		return wait
 	})

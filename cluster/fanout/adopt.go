@@ -69,6 +69,7 @@ func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]cop
 	s.fresh = true
 	told := f.voidOthers(t, s)
 	f.heedUnfenced(t, s, have, told)
+	f.heedHandover(t, s)
 	f.wakeUp()
 	return nil
 }
@@ -103,7 +104,7 @@ func (f *Fanout) voidOthers(t *table, s *slot) (told map[*peer]wait) {
 func (f *Fanout) heedUnfenced(t *table, s *slot, fenced map[string][]copywire.Label, told map[*peer]wait) {
 	for _, pe := range f.peers.all() {
 		if _, ok := fenced[pe.name]; !ok && !pe.self() && !t.routed(s, pe).empty() {
-			f.unfenced.add(unfencedOwner{told[pe], f.clock() + int64(f.cfg.Linger)})
+			f.unfenced.add(unfencedOwner{told: told[pe], until: f.clock() + int64(f.cfg.Linger)})
 		}
 	}
 }
@@ -122,6 +123,9 @@ type unfenced struct {
 type unfencedOwner struct {
 	told  wait  // zero = it could not be
 	until int64 // by Fanout.clock
+	// While pending reports true, until stays linger ahead of the clock.
+	pending func() bool
+	linger  int64
 }
 
 func (u *unfenced) add(o unfencedOwner) {
@@ -134,8 +138,11 @@ func (u *unfenced) add(o unfencedOwner) {
 func (u *unfenced) left(clock func() int64) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+	for i := range u.mu.owners {
+		u.mu.owners[i].extend(clock)
+	}
 	for ; len(u.mu.owners) > 0; u.mu.owners = u.mu.owners[1:] {
-		if o := u.mu.owners[0]; clock() < o.until && (o.told.s == nil || o.told.s.acked.Load() < o.told.n) {
+		if o := u.mu.owners[0]; clock() < o.until && !o.confirmed() {
 			return true
 		}
 	}

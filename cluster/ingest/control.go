@@ -190,7 +190,7 @@ func (m *Manager) Shed(share float64, in func(indexer.PartitionID) bool) {
 	m.mu.Unlock()
 	for _, h := range all {
 		h.e.loop.tl.Post(func() {
-			if sl := h.e.source.slots[h.rank]; sl != nil {
+			if sl := h.e.source.slots[h.rank]; sl != nil && !sl.src.hand.frozen {
 				sl.shed(min(1, share), in)
 			}
 		})

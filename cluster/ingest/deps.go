@@ -4,6 +4,7 @@ import (
 	"log/slog"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -98,6 +99,9 @@ type Deps struct {
 	// SetStanding, if set, records in the catalog whether a rank's stream is behind its engine.
 	// It works like the methods of Log.
 	SetStanding func(instance string, rank uint32, life, tenure uint64, s catalog.Standing, done func(error))
+	// Handover proposes a step of a handover, like the methods of Log. Manager.SetHandovers
+	// requires it, and Takeover and Cursor.
+	Handover func(step state.AdvanceHandover, done func(error))
 	// Bigram, if set, is told on a loop that engines of a group have announced EAGLE pages,
 	// once for each group: whoever hashes prompts of it has to know. It must not block.
 	Bigram func(indexer.GroupID)

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -34,6 +35,8 @@ type Manager struct {
 		byInstance map[string][]*entry
 		load       []int // sources of each loop
 		bound      map[string]*boundUse
+		handovers  map[uint64]Handover // by source
+		standby    map[uint64]*entry   // sources that are offered to this node
 		// lives are those that were this manager's to write and that it has not
 		// reported as purged.
 		lives map[catalog.Retired]*ownLife
@@ -54,12 +57,13 @@ type ownLife struct {
 
 // entry is what the manager keeps of a source. source is touched only by its loop.
 type entry struct {
-	loop    *loop
-	spec    catalog.Source
-	foreign []uint32
-	tenure  uint64
-	source  *source
-	status  atomic.Pointer[SourceStatus]
+	loop     *loop
+	spec     catalog.Source
+	foreign  []uint32
+	tenure   uint64
+	source   *source
+	handover state.Handover // as the source was last told
+	status   atomic.Pointer[SourceStatus]
 }
 
 type boundUse struct{ loop, sources int }
@@ -76,7 +80,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	}
 	deps.applyDefaults()
 	m := &Manager{cfg: cfg, deps: deps, healer: newHealer(), memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
-	m.mu.entries = map[uint64]*entry{}
+	m.mu.entries, m.mu.standby = map[uint64]*entry{}, map[uint64]*entry{}
 	m.mu.byInstance = map[string][]*entry{}
 	m.mu.bound = map[string]*boundUse{}
 	m.mu.lives = map[catalog.Retired]*ownLife{}
@@ -158,7 +162,9 @@ func (m *Manager) Reconcile(view *catalog.View) {
 		switch {
 		case tenure == 0: // a newer view will say who reads it
 		case e == nil:
-			m.add(spec, foreign, tenure)
+			if !m.addHandedOver(spec, foreign, tenure) {
+				m.add(spec, foreign, tenure)
+			}
 		case e.tenure != tenure:
 			m.reopen(e, spec, foreign, tenure)
 		case !sameSource(e.spec, spec) || !slices.Equal(e.foreign, foreign):
@@ -166,6 +172,9 @@ func (m *Manager) Reconcile(view *catalog.View) {
 			e.spec, e.foreign = spec, foreign
 			m.own(e, had)
 			e.loop.tl.Post(func() { e.source.update(spec, set(foreign)) })
+		}
+		if tenure != 0 {
+			m.mu.entries[spec.ID].tellHandover(m.mu.handovers[spec.ID])
 		}
 	}
 	for id, e := range m.mu.entries {

@@ -42,6 +42,7 @@ type source struct {
 	accounted  SourceCounters // the part of n that is in the totals
 	lastError  string
 	over       takeover
+	hand       handover
 	opened     time.Time
 	lastMsg    time.Time
 	lastConn   time.Time
@@ -88,6 +89,7 @@ func (s *source) open() {
 // close ends the source. Slots that ended with it are cleared; the others are left as
 // they are, for whoever writes them now. The manager sees to their reports.
 func (s *source) close(ended func(catalog.Rank) bool) {
+	s.hand = handover{}
 	s.shut()
 	for _, st := range s.streams {
 		st.stop()
@@ -273,8 +275,9 @@ func (c connecting) OnConnect() {
 	if s.connected || s.paused {
 		return
 	}
-	s.connected = true
-	s.streams[0].onConnect()
+	if s.connected = true; !s.hand.frozen {
+		s.streams[0].onConnect()
+	}
 }
 
 func (c connecting) OnDisconnect() {
@@ -349,6 +352,9 @@ func (s *source) resume() {
 }
 
 func (s *source) tick(now time.Time) {
+	if s.hand.frozen {
+		return
+	}
 	if s.openErr != nil && !s.paused && !now.Before(s.openAt) {
 		s.open()
 	}

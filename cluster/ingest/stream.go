@@ -171,6 +171,9 @@ func (st *stream) onDisconnect() {
 
 // join begins to follow the engine, from its oldest batch where it can be asked.
 func (st *stream) join() {
+	if st.joinHandover() {
+		return
+	}
 	st.settleHeirs()
 	switch {
 	case st.takingOver():

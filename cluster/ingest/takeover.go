@@ -84,7 +84,7 @@ func (sl *slot) takeOver(r catalog.Rank) {
 		return
 	}
 	sl.own = true
-	if !sl.canBeFilled() {
+	if !sl.canBeFilled() && !s.hand.adopting() {
 		sl.startOver("no replay endpoint")
 		return
 	}
@@ -143,7 +143,11 @@ func (sl *slot) adopted(token uint64, in Inheritance, err error) {
 		return
 	}
 	h.asked = false
-	if err == nil {
+	if sl.src.hand.adopting() {
+		if !sl.adoptedInHandover(in, err) {
+			return
+		}
+	} else if err == nil {
 		err = sl.inherit(in)
 	}
 	if err != nil {
@@ -152,8 +156,10 @@ func (sl *slot) adopted(token uint64, in Inheritance, err error) {
 	}
 	sl.taking, sl.waiting = false, false
 	sl.fill.took.owners = sl.src.loop.tl.Now()
-	sl.src.note("taken over: the life goes on", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "tenure", sl.src.tenure,
-		"blocks", h.kept, "batch", h.proof.seq)
+	if !sl.src.hand.adopting() {
+		sl.src.note("taken over: the life goes on", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "tenure", sl.src.tenure,
+			"blocks", h.kept, "batch", h.proof.seq)
+	}
 	sl.src.goOn()
 }
 
@@ -265,8 +271,7 @@ func (st *stream) renewUnproved() {
 func (sl *slot) tickHeir(now time.Time) {
 	h := &sl.heir
 	if h.asked && !now.Before(h.until) {
-		h.asked = false
-		sl.startOver("the owners did not answer")
+		sl.adopted(h.token, Inheritance{}, errors.New("the owners did not answer"))
 	}
 	if now.Before(h.tellAt) {
 		return

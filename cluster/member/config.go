@@ -43,6 +43,9 @@ type Config struct {
 	Settle      time.Duration // after an arrival, until copies for balance begin
 	StuckAfter  time.Duration // without taking part, until a member that gossip hears counts as dead
 	WeighEvery  time.Duration // between the leader's comparisons of load and layout
+	// DrainTimeout bounds the handover of streams at shutdown; 0 = they fail over instead.
+	// DrainDelay is the least time that a node keeps serving after it stopped being ready.
+	DrainTimeout, DrainDelay time.Duration
 	// StripeFrom is the load, in blocks, below which a partition is never striped; 0 = plan.DefaultStripeFrom.
 	StripeFrom uint64
 	// CopyRate bounds what this node sends to fill copies elsewhere, in bytes a second; 0 =

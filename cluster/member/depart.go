@@ -2,7 +2,10 @@ package member
 
 import (
 	"context"
+	"errors"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/control"
 )
 
 const (
@@ -13,7 +16,26 @@ const (
 	FarewellTimeout = time.Second
 )
 
-// handOver is the first thing that a process does when it ends, while it still answers: the others
+// drain fails readiness and hands this node's duties over while all its parts still run.
+func (m *Member) drain() {
+	m.draining.Store(true)
+	if m.cfg.DrainTimeout <= 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), m.cfg.DrainTimeout)
+	defer cancel()
+	start := time.Now()
+	switch err := m.control.Drain(ctx, start.Add(m.cfg.DrainDelay)); {
+	case err == nil:
+		m.log.Info("drained", "took", time.Since(start).Round(time.Millisecond))
+	case errors.Is(err, control.ErrNoSuccessor):
+		m.log.Info("shutting down without a drain", "reason", err)
+	default:
+		m.log.Warn("shutting down before the drain is complete; consider a longer --drain-timeout", "error", err)
+	}
+}
+
+// handOver follows the drain, while the process still answers: the others
 // need not elect anybody before they can take over what it does.
 func (m *Member) handOver() error {
 	ctx, cancel := context.WithTimeout(context.Background(), handOverTimeout)

@@ -14,7 +14,7 @@
 //	        then search and ingest: nothing is read from an engine and nothing answered
 //	        before the log calls this process a member; then keep of what was loaded what the
 //	        log still knows, closed
-//	end     the lead is given away; then in reverse: ingest, then the farewell in gossip and a last
+//	end     readiness fails, and the lead and the streams are handed over; then in reverse: ingest, then the farewell in gossip and a last
 //	        snapshot, fan-out, owner, search, control, log, links
 //
 // # Restarts (rule T7)

@@ -43,12 +43,15 @@ type Member struct {
 	entry   atomic.Int32 // see the constants
 
 	// life ends with Run; pending are the goroutines that end with it.
-	life    context.Context
-	pending sync.WaitGroup
-	saving  saving
-	shed    shedding
-	sizes   sizing
-	began   time.Time // this node's part in reading and owning
+	life      context.Context
+	pending   sync.WaitGroup
+	saving    saving
+	shed      shedding
+	sizes     sizing
+	handovers handovers
+	warmUp    warmUp
+	draining  atomic.Bool
+	began     time.Time // this node's part in reading and owning
 }
 
 // New returns a member that does nothing until Run.
@@ -124,7 +127,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	forwarder.Serve(m.raft)
 	m.control, err = control.New(control.Config{
 		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, MaxProtocol: m.cfg.MaxProtocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
-		StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, Logger: m.cfg.Logger,
+		StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, DrainDelay: m.cfg.DrainDelay, Logger: m.cfg.Logger,
 	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, LowSpace: m.deps.LowSpace, Weights: m.weights, Loads: m.loads})
 	if err != nil {
 		return err
@@ -167,6 +170,9 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	g.run("serve", serve)
 	g.onStop("lead", m.handOver)
 	<-g.ctx.Done()
+	if ctx.Err() != nil && g.cause() == nil {
+		m.drain()
+	}
 	return nil
 }
 
@@ -220,6 +226,7 @@ func (m *Member) makeParts() error {
 	for method, fn := range m.owner.Methods() {
 		m.hub.Handle(method, m.whenKept(fn))
 	}
+	m.hub.Handle(methodAdoptHandover, m.whenKept(m.serveAdoptHandover))
 	m.hub.Handle(copywire.MethodRefill, m.fanout.ServeRefill)
 	return nil
 }
@@ -233,6 +240,7 @@ func (m *Member) makeNode() (err error) {
 	if err := m.cfg.breakRules("search", reading.Break); err != nil {
 		return err
 	}
+	m.control.Subscribe(m.followHandovers)
 	m.control.Subscribe(m.fences())
 	m.search, err = search.New(reading, search.Deps{
 		View: m.control.View, Index: m.index, Owner: m.owner, Ask: m.hub.Ask,

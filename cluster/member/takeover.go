@@ -171,6 +171,10 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 	var wg sync.WaitGroup
 	var refused error
 	v := m.control.View()
+	method, handover := copywire.MethodAdopt, isHandover(v, l, tenure)
+	if handover {
+		method = methodAdoptHandover
+	}
 	for _, x := range v.Members {
 		if x.Name != m.cfg.Self.Name && !m.alive(x.Name) {
 			continue
@@ -185,7 +189,7 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 				got, err = m.owner.Adopt(cctx, l, tenure)
 			} else {
 				var raw []byte
-				if raw, err = m.hub.Call(cctx, x.Name, copywire.MethodAdopt, copywire.AdoptRequest{SlotLife: l, Tenure: tenure}.Append(nil)); err == nil {
+				if raw, err = m.hub.Call(cctx, x.Name, method, copywire.AdoptRequest{SlotLife: l, Tenure: tenure}.Append(nil)); err == nil {
 					got, err = copywire.DecodeLabels(raw)
 				}
 			}
@@ -201,6 +205,9 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 			case err != nil:
 				m.log.Warn("cannot get a slot's state from an owner", "owner", x.Name, "slot", l, "error", err)
 			default:
+				if handover {
+					got = onlyCurrent(got)
+				}
 				f := labels{got.Cursor, map[indexer.PartitionID]copywire.Label{}}
 				for _, c := range got.Copies {
 					// What is left at a former owner has nothing of the batches since, although its

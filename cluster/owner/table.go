@@ -47,7 +47,9 @@ type slot struct {
 	tenure  atomic.Uint64 // highest seen in this life
 	alone   atomic.Uint64 // a tenure whose predecessors have nothing on its way to the index
 	keeps   atomic.Bool   // some copy may be whole and not its reader's, see record.give
-	mu      struct {
+	// handover is set while replicas of the previous assignment epoch stay readable.
+	handover atomic.Pointer[handover]
+	mu       struct {
 		sync.Mutex // also: changes of life
 		cursor     copywire.Cursor
 	}

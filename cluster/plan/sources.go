@@ -18,7 +18,7 @@ const sourceLoad = 1.25
 // readers are the members that may read sources: those that stay and are alive.
 func (p *planner) readers() (out []shard.Member) {
 	for _, m := range p.View.Members {
-		if m.Phase == state.Active && p.health(m.Name) == Alive {
+		if m.TakesStreams() && p.health(m.Name) == Alive {
 			out = append(out, shard.Member{Name: m.Name, Zone: m.Zone, Weight: m.Weight})
 		}
 	}
@@ -44,7 +44,9 @@ func (p *planner) assignments() (out []state.Command) {
 		switch {
 		case assigned && member && catalog.Binds(s.Endpoint):
 			b.add(s, a.Node, 1)
-		case assigned && member && m.Phase == state.Active && p.health(a.Node) == Alive:
+		case a.Handover.ID != 0 && p.health(a.Node) == Alive:
+			b.add(s, a.Handover.To, 1)
+		case assigned && member && m.TakesStreams() && p.health(a.Node) == Alive:
 			b.add(s, a.Node, 1)
 			if s.ReplayEndpoint != "" && !a.Rerouted {
 				movable = append(movable, s)

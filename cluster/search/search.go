@@ -126,11 +126,24 @@ func (s *Search) catchUp(ctx context.Context, index uint64) error {
 // read answers a question from the trees of this node. Everything that justifies the
 // answer is checked after they were read.
 func (s *Search) read(r indexer.Reader, scratch *scratch, q *question, a *answer) {
+	for range maxReads {
+		if raced := s.readOnce(r, scratch, q, a); !raced {
+			return
+		}
+	}
+}
+
+// maxReads bounds the reads of one question that race with replicas changing their writer.
+const maxReads = 3
+
+// readOnce reports whether slots were unreadable while the map changed or a replica opened,
+// as happens in a handover. The answer is valid either way.
+func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *question, a *answer) (raced bool) {
 	before := s.plan()
 	a.index, a.unreadable, a.current, a.age = before.view.Index, a.unreadable[:0], false, 0
 	a.except = q.except
 	if !s.owns(before, q.query.Partition, a) {
-		return
+		return false
 	}
 	early := s.cfg.broken.leaseFirst && s.lease.held(a.index)
 	mark := s.deps.Owner.Mark()
@@ -156,11 +169,10 @@ func (s *Search) read(r indexer.Reader, scratch *scratch, q *question, a *answer
 	if after, except := s.plan(), a.except; after != before {
 		if !s.owns(after, q.query.Partition, a) {
 			a.index = after.view.Index
-			return
+			return false
 		}
 		if a.except != except { // the requester must learn of the map that took stripes away
-			s.read(r, scratch, q, a)
-			return
+			return s.readOnce(r, scratch, q, a)
 		}
 	}
 	if a.except != 0 { // the trees may hold other stripes, in any state
@@ -177,6 +189,7 @@ func (s *Search) read(r indexer.Reader, scratch *scratch, q *question, a *answer
 	if a.current = s.lease.held(proved) || early; !a.current {
 		a.age = s.lease.age(a.index)
 	}
+	return len(a.unreadable) > 0 && (s.deps.Owner.Mark() != mark || s.plan() != before)
 }
 
 // owns narrows an answer to the stripes that this process may answer for (rule Q4), sets its

@@ -37,6 +37,10 @@ type Command struct {
 	Standing   *SetStanding  `msgpack:",omitempty"`
 	Reroute    *Reroute      `msgpack:",omitempty"`
 
+	// These need Protocol8.
+	Drain    *Drain           `msgpack:",omitempty"`
+	Handover *AdvanceHandover `msgpack:",omitempty"`
+
 	// RaiseProtocol raises the cluster's protocol version. Boots lists every member's process.
 	RaiseProtocol *int `msgpack:",omitempty"`
 	// Protocol is the highest version that the node of a Found or Introduce supports; 0 = unknown.
@@ -52,7 +56,7 @@ type Command struct {
 // Joins reports whether a command may be part of a batch.
 func (c *Command) Joins() bool {
 	return c.Unregister != nil || c.NewLife != nil || c.Filled != nil || c.Purged != nil || c.Assign != nil ||
-		c.Standing != nil || c.Reroute != nil
+		c.Standing != nil || c.Reroute != nil || c.Handover != nil
 }
 
 // Excuse ends the waiting of a change for a node that is dead and still has sources,
@@ -314,6 +318,10 @@ func (s *State) apply(c Command, r *Result) error {
 		return s.setStanding(*c.Standing)
 	case c.Reroute != nil:
 		return s.reroute(*c.Reroute)
+	case c.Drain != nil:
+		return s.drain(*c.Drain)
+	case c.Handover != nil:
+		return s.advanceHandover(*c.Handover)
 	case c.Purged != nil:
 		s.purged(*c.Purged)
 		return nil

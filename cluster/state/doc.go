@@ -24,6 +24,7 @@
 //     elsewhere, and no longer.
 //   - A source whose engines connect to its reader (catalog.Binds) does not move while
 //     that member exists.
+//   - A source has at most one handover. Its steps name the offer, so a late one does nothing.
 //   - At least one member stays: the last one that is not leaving can neither leave nor
 //     be removed. The process of a removed member never comes in again. What tells
 //     a member to leave, or removes it, names the processes that it is about, and does nothing

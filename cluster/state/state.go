@@ -75,6 +75,8 @@ type Member struct {
 	Phase    Phase
 	// Stuck is why it takes no part although gossip hears it; "" = it does.
 	Stuck string `msgpack:",omitempty"`
+	// Draining: this process is shutting down and hands its sources over.
+	Draining bool `msgpack:",omitempty"`
 }
 
 // Removal remembers the process of a member that was removed: it does not come in
@@ -105,7 +107,8 @@ type Assignment struct {
 	// the index of the source itself.
 	Tenure uint64
 	// Rerouted: another node could not reach the engine, so rebalancing leaves the source here.
-	Rerouted bool `msgpack:",omitempty"`
+	Rerouted bool     `msgpack:",omitempty"`
+	Handover Handover `msgpack:",omitempty"`
 }
 
 // New returns the state before the first entry.
@@ -173,6 +176,7 @@ func (s *State) introduce(m Member) error {
 	}
 	m.Phase, m.Stuck = old.Phase, old.Stuck
 	rebooted := old.Boot != m.Boot
+	m.Draining = old.Draining && !rebooted
 	*old = m
 	if rebooted {
 		s.rebooted(m.Name)
@@ -191,6 +195,7 @@ func (s *State) rebooted(name string) {
 			s.catalog.TakenOver(s.index, id)
 		}
 	}
+	s.cancelOffersTo(name)
 	s.abortVoid(name)
 	s.reopenReports(name)
 }
@@ -219,6 +224,7 @@ func (s *State) leave(name string, boots []uint64) error {
 		return fmt.Errorf("%w: %s is the last member that stays; nobody could take over what it holds", ErrRefused, name)
 	}
 	m.Phase = Leaving
+	s.cancelOffersTo(name)
 	s.abortVoid(name) // it is not filled any more
 	return nil
 }
@@ -262,6 +268,7 @@ func (s *State) remove(name string, boots []uint64) error {
 			delete(s.assign, id)
 		}
 	}
+	s.cancelOffersTo(name)
 	delete(s.version, name)
 	s.settleJobs()
 	s.purgeNothing(name)

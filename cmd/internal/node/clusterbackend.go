@@ -58,7 +58,7 @@ func (b *clusterBackend) DumpSlot(ctx context.Context, g indexer.GroupID, s inde
 
 // Ready implements router.Cluster.
 func (b *clusterBackend) Ready() (bool, router.Wait) {
-	ok, reason, detail := b.m.Search().Ready()
+	ok, reason, detail := b.m.Ready()
 	if ok {
 		return b.backend.Ready()
 	}

@@ -55,23 +55,24 @@ const DefaultReplicas = 2
 // Host with the port of last time, or the default port when the cluster is founded
 // here, or any free port.
 type ClusterConfig struct {
-	Data               string // folder
-	Label              string // name of the cluster
-	Key                []byte // of gossip; nil = in the open
-	Host               string
-	Gossip, Raft, Link string
-	Seeds              []string // membership addresses of members; empty = found, or go on
-	Founders           bool     // Seeds are the nodes that the cluster begins with: see agree
-	Zone               string
-	Weight             float64
-	Replicas           int
-	RefuseStale        bool
-	QueryDeadline      time.Duration // for what other nodes are asked; 0 = the default of search
-	Grace              time.Duration // from dead to gone
-	StripeFrom         uint64        // blocks; see member.Config
-	CopyRate           int64         // bytes a second for filling copies elsewhere; 0 = no bound
-	SnapshotEvery      time.Duration // 0 = only at the end and when asked for
-	Detection          time.Duration // usual, of a death; 0 = the default of gossip
+	Data                     string // folder
+	Label                    string // name of the cluster
+	Key                      []byte // of gossip; nil = in the open
+	Host                     string
+	Gossip, Raft, Link       string
+	Seeds                    []string // membership addresses of members; empty = found, or go on
+	Founders                 bool     // Seeds are the nodes that the cluster begins with: see agree
+	Zone                     string
+	Weight                   float64
+	Replicas                 int
+	RefuseStale              bool
+	QueryDeadline            time.Duration // for what other nodes are asked; 0 = the default of search
+	Grace                    time.Duration // from dead to gone
+	StripeFrom               uint64        // blocks; see member.Config
+	CopyRate                 int64         // bytes a second for filling copies elsewhere; 0 = no bound
+	SnapshotEvery            time.Duration // 0 = only at the end and when asked for
+	Detection                time.Duration // usual, of a death; 0 = the default of gossip
+	DrainTimeout, DrainDelay time.Duration // see member.Config
 	// Lease and time-outs, for tests; 0 = the defaults of the packages.
 	TServe, LinkTimeout, Heartbeat time.Duration
 }
@@ -116,6 +117,9 @@ func (c *ClusterConfig) validate() error {
 	}
 	if c.Detection != 0 && c.Detection < minDetection {
 		errs = append(errs, fmt.Errorf("--detection is %v, must be at least %v to tolerate scheduling pauses", c.Detection, minDetection))
+	}
+	if c.DrainTimeout < 0 || c.DrainDelay < 0 || c.DrainTimeout > 0 && c.DrainDelay > c.DrainTimeout {
+		errs = append(errs, fmt.Errorf("--drain-delay is %v and --drain-timeout is %v: neither may be negative, and the delay must fit in the timeout", c.DrainDelay, c.DrainTimeout))
 	}
 	if c.Grace < 0 {
 		errs = append(errs, fmt.Errorf("grace period is %v", c.Grace))

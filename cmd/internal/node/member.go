@@ -139,6 +139,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	m, err := member.New(member.Config{
 		Self: self, ClusterID: id, Found: found, Partitions: cfg.Partitions, Replicas: c.Replicas,
 		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logger,
+		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay,
 		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: cfg.Index.MemoryLimit > 0,
 	}, member.Deps{
 		Links: zmtp.Network{}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: folder.LowSpace,

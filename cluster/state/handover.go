@@ -1,0 +1,124 @@
+package state
+
+import (
+	"fmt"
+
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// A handover moves a source between two live nodes without marking it as catching up (rules H1 to H4):
+//
+//	leader      Offer        the successor subscribes and buffers
+//	successor   Subscribed   names the first batch that it has
+//	ingest node Release      has stopped at or after that batch; the successor gets a new epoch
+//	successor   Finish       has carried the replicas into its epoch
+//
+// Cancel withdraws an offer. Force turns a handover into an ordinary failover.
+
+// HandoverStep is one transition of a handover.
+type HandoverStep uint8
+
+// The steps. Their numbers are stored in the Raft log.
+const (
+	HandoverOffer HandoverStep = iota + 1
+	HandoverSubscribed
+	HandoverRelease
+	HandoverFinish
+	HandoverCancel
+	HandoverForce
+)
+
+// Position names a batch of a stream. The zero value names none.
+type Position struct {
+	Set              bool
+	Sequence, Digest uint64
+}
+
+// Handover is the progress of a planned move. The zero value means that none is under way.
+type Handover struct {
+	ID       uint64       // Raft index of the offer
+	Step     HandoverStep // the latest: Offer, Subscribed or Release
+	From, To string
+	// Position is the successor's first batch after Subscribed, and the last batch that From
+	// applied after Release.
+	Position Position
+	// FromTenure is the assignment epoch of From.
+	FromTenure uint64
+}
+
+// Offered reports that From still ingests the source and To is to subscribe.
+func (h Handover) Offered() bool { return h.ID != 0 && !h.Released() }
+
+// Released reports that To has the source and the replicas of FromTenure are still readable.
+func (h Handover) Released() bool { return h.Step == HandoverRelease }
+
+// AdvanceHandover applies a step. It does nothing unless the source still has the assignment
+// epoch Tenure and the handover ID, which is 0 for an offer.
+type AdvanceHandover struct {
+	Source, Tenure, ID uint64
+	Step               HandoverStep
+	To                 string   `msgpack:",omitempty"`
+	Position           Position `msgpack:",omitempty"`
+}
+
+// Drain says that the process Boot of a member is shutting down.
+type Drain struct {
+	Member string
+	Boot   uint64
+}
+
+// TakesStreams reports whether sources may be assigned to the member.
+func (m Member) TakesStreams() bool { return m.Phase == Active && !m.Draining }
+
+func (s *State) drain(c Drain) error {
+	m, err := s.meant(c.Member, []uint64{c.Boot})
+	if err != nil {
+		return err
+	}
+	m.Draining = true
+	s.cancelOffersTo(m.Name)
+	return nil
+}
+
+func (s *State) advanceHandover(c AdvanceHandover) error {
+	a, ok := s.assign[c.Source]
+	h := a.Handover
+	if !ok || a.Tenure != c.Tenure || h.ID != c.ID {
+		return nil
+	}
+	switch {
+	case c.Step == HandoverOffer && h.ID == 0:
+		endpoint, _ := s.catalog.Feeds(c.Source)
+		if catalog.Binds(endpoint) {
+			return fmt.Errorf("%w: the engines of source %d connect to %s", ErrRefused, c.Source, a.Node)
+		}
+		if to := s.members[c.To]; to == nil || !to.TakesStreams() || c.To == a.Node {
+			return nil // planned from an older view
+		}
+		a.Handover = Handover{ID: s.index, Step: HandoverOffer, From: a.Node, To: c.To, FromTenure: a.Tenure}
+	case c.Step == HandoverSubscribed && h.Offered():
+		a.Handover.Step, a.Handover.Position = c.Step, c.Position
+	case c.Step == HandoverRelease && h.Offered():
+		h.Step, h.Position = c.Step, c.Position
+		a = Assignment{Node: h.To, Tenure: s.index, Handover: h}
+		s.version[h.From], s.version[h.To] = s.index, s.index
+		s.assign[c.Source], s.moved = a, true
+		s.reopenReports(h.To)
+	case c.Step == HandoverFinish && h.Released(), c.Step == HandoverCancel && h.Offered():
+		a.Handover = Handover{}
+	case c.Step == HandoverForce && h.ID != 0:
+		return s.assignSource(Assign{Source: c.Source, Node: h.To, Over: a.Tenure})
+	}
+	s.assign[c.Source] = a
+	return nil
+}
+
+// cancelOffersTo withdraws the offers to a member whose process will not take them.
+func (s *State) cancelOffersTo(name string) {
+	for id, a := range s.assign {
+		if a.Handover.Offered() && a.Handover.To == name {
+			a.Handover = Handover{}
+			s.assign[id] = a
+		}
+	}
+}

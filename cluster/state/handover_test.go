@@ -1,0 +1,112 @@
+package state
+
+import (
+	"testing"
+
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// handoverRig has the members a, b and c, and one source at a that is offered to b.
+type handoverRig struct {
+	*State
+	t      *testing.T
+	source uint64
+}
+
+func newHandoverRig(t *testing.T) *handoverRig {
+	r := &handoverRig{State: New(), t: t}
+	r.do(Command{Found: &Founding{ClusterID: "c", Partitions: 1, Replicas: 2}, Protocol: Protocol8})
+	for _, name := range []string{"a", "b", "c"} {
+		r.do(Command{Introduce: &Member{Name: name, ServerID: name, Boot: 1}})
+	}
+	r.do(Command{Register: &Registration{Node: "a", Registration: catalog.Registration{
+		Instance: "w", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
+	}}})
+	r.source = r.Index()
+	r.do(r.step(HandoverOffer))
+	return r
+}
+
+func (r *handoverRig) do(c Command) {
+	r.t.Helper()
+	if err := r.Apply(r.Index()+1, c).Err(); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func (r *handoverRig) assignment() Assignment { return r.View().Assignments[r.source] }
+func (r *handoverRig) filling() bool          { return r.View().Catalog.Sources()[0].Ranks[0].Filling }
+
+func (r *handoverRig) step(s HandoverStep) Command {
+	a := r.assignment()
+	return Command{Handover: &AdvanceHandover{Source: r.source, Tenure: a.Tenure, ID: a.Handover.ID, Step: s, To: "b"}}
+}
+
+func TestHandoverMovesWithoutMarking(t *testing.T) {
+	r := newHandoverRig(t)
+	r.do(r.step(HandoverSubscribed))
+	before := r.assignment()
+	r.do(r.step(HandoverRelease))
+	released := r.assignment()
+	if released.Node != "b" || released.Tenure != r.Index() || released.Handover.FromTenure != before.Tenure || r.filling() {
+		t.Fatalf("after the release: %+v, filling %t", released, r.filling())
+	}
+	image, err := r.Snapshot()
+	if err == nil {
+		r.State, err = Restore(image)
+	}
+	if err != nil || r.assignment() != released {
+		t.Fatalf("restored %+v: %v", r.assignment(), err)
+	}
+	r.do(r.step(HandoverCancel))
+	if r.assignment() != released {
+		t.Errorf("a released handover was cancelled: %+v", r.assignment())
+	}
+	r.do(r.step(HandoverFinish))
+	if got := r.assignment(); got != (Assignment{Node: "b", Tenure: released.Tenure}) || r.filling() {
+		t.Errorf("after the finish: %+v, filling %t", got, r.filling())
+	}
+}
+
+// The outgoing node resumes when its offer ends, so a release that is still in flight must fail.
+func TestLateReleaseDoesNothing(t *testing.T) {
+	b := "b"
+	for name, end := range map[string]func(*handoverRig) Command{
+		"cancel":  func(r *handoverRig) Command { return r.step(HandoverCancel) },
+		"drain":   func(*handoverRig) Command { return Command{Drain: &Drain{Member: b, Boot: 1}} },
+		"leave":   func(*handoverRig) Command { return Command{Leave: &b} },
+		"remove":  func(*handoverRig) Command { return Command{Remove: &b} },
+		"restart": func(*handoverRig) Command { return Command{Introduce: &Member{Name: b, ServerID: b, Boot: 2}} },
+	} {
+		r := newHandoverRig(t)
+		release := r.step(HandoverRelease)
+		r.do(end(r))
+		r.do(r.step(HandoverOffer))
+		r.do(release)
+		if a := r.assignment(); a.Node != "a" || a.Handover.Released() {
+			t.Errorf("%s: %+v", name, a)
+		}
+	}
+}
+
+func TestForcedHandoverIsAFailover(t *testing.T) {
+	for _, last := range []HandoverStep{HandoverSubscribed, HandoverRelease} {
+		r := newHandoverRig(t)
+		r.do(r.step(last))
+		r.do(r.step(HandoverForce))
+		if a := r.assignment(); a != (Assignment{Node: "b", Tenure: r.Index()}) || !r.filling() {
+			t.Errorf("after step %d: %+v, filling %t", last, a, r.filling())
+		}
+	}
+}
+
+func TestDrainEndsWithTheProcess(t *testing.T) {
+	r := newHandoverRig(t)
+	r.do(Command{Drain: &Drain{Member: "c", Boot: 1}})
+	for _, boot := range []uint64{1, 2} {
+		r.do(Command{Introduce: &Member{Name: "c", ServerID: "c", Boot: boot}})
+		if m, _ := r.View().Member("c"); m.Draining != (boot == 1) {
+			t.Errorf("boot %d: %+v", boot, m)
+		}
+	}
+}
