@@ -8,6 +8,7 @@ info:
   license: {name: Apache-2.0}
 servers:
   - url: http://127.0.0.1:8090
+security: [{}, {bearer: []}]
 paths:
   /query:
     post:
@@ -308,6 +309,11 @@ paths:
           content: {application/json: {schema: {$ref: "#/components/schemas/Done"}}}
         default: {$ref: "#/components/responses/Error"}
 components:
+  securitySchemes:
+    bearer:
+      type: http
+      scheme: bearer
+      description: Required if the node has token files. security.md lists the role of each route. Refusals are 401 or 403.
   responses:
     Error:
       description: >-
@@ -438,6 +444,7 @@ components:
         id: {type: string}
         leader: {type: string, description: Empty if unknown}
         map_index: {type: integer}
+        protocol: {type: integer, description: Node protocol version of the cluster}
         lease_held: {type: boolean}
         map_age_ms: {type: integer}
         members: {type: integer}
@@ -563,6 +570,7 @@ components:
         ready_partitions: {type: integer}
         sources: {type: integer}
         held_blocks: {type: integer, description: "Absent if none, or if the node did not report"}
+        max_protocol: {type: integer, description: Highest node protocol version that the member supports; absent if unknown}
     Move:
       type: object
       required: [partition]

@@ -84,9 +84,7 @@ func (c *call) dispatch() {
 		handle = c.route.delete
 	}
 	if handle != nil {
-		if err := handle(c); err != nil {
-			c.writeError(err)
-		}
+		c.serveGuarded(handle)
 		return
 	}
 	if c.route.get == nil && c.route.post == nil && c.route.delete == nil {

@@ -17,9 +17,10 @@ const (
 
 // Config is the configuration of a Router. The zero value of a field means its default.
 type Config struct {
-	// Address to serve on. Default 127.0.0.1:8090; 0.0.0.0:8090 serves everybody:
-	// there is neither TLS nor authentication.
+	// Address to serve on. Default 127.0.0.1:8090; 0.0.0.0:8090 serves everybody
+	// that Access admits.
 	Address string
+	Access  Access
 	// DebugAddress serves pprof, on a loopback address only. "" = not at all.
 	DebugAddress string
 	// Time limits of a connection. ReadTimeout is for a whole request, WriteTimeout for

@@ -26,6 +26,8 @@ type MemberStatus struct {
 	Zone    string
 	Weight  float64
 	Version string
+	// MaxProtocol is the highest protocol version that it announces; 0 = not known.
+	MaxProtocol int
 	// Partitions that it owns, and those of them that it may be read for: none when it is dead.
 	Partitions, Ready int
 	Sources           int    // that it reads
@@ -116,6 +118,7 @@ type ClusterStatus struct {
 	Members   int
 	Alive     int
 	Replicas  int
+	Protocol  int // the cluster's node protocol version
 	// Balance is the held blocks of the fullest member over its share, which follows
 	// its weight: 1 = even, 0 = not known.
 	Balance float64

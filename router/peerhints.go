@@ -2,6 +2,7 @@ package router
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -53,7 +54,7 @@ func (r *Router) recoverFromPeers(ctx context.Context) {
 
 func (r *Router) loadHints(ctx context.Context) peerHints {
 	for _, peer := range r.cfg.Peers {
-		dump, err := fetchDump(ctx, peer)
+		dump, err := fetchDump(ctx, peer, &r.cfg.Access)
 		if err == nil {
 			r.log.Info("loaded the peer's dump; it has no registrations, so register the workers here too",
 				"peer", peer, "ranks", len(dump.Ranks), "blocks", dump.Blocks, "incomplete_groups", dump.Failed, "ttl", r.cfg.PeerHintTTL)
@@ -67,18 +68,24 @@ func (r *Router) loadHints(ctx context.Context) peerHints {
 	return nil
 }
 
-func fetchDump(ctx context.Context, peer string) (*peerdump.Dump, error) {
+func fetchDump(ctx context.Context, peer string, access *Access) (*peerdump.Dump, error) {
 	ctx, cancel := context.WithTimeout(ctx, dumpTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimRight(strings.TrimSpace(peer), "/")+"/dump", nil)
 	if err != nil {
 		return nil, err
 	}
-	res, err := (&http.Transport{DisableKeepAlives: true, ResponseHeaderTimeout: dumpTimeout / 2}).RoundTrip(req)
+	if access.PeerToken != "" {
+		req.Header.Set("Authorization", "Bearer "+access.PeerToken)
+	}
+	res, err := (&http.Transport{DisableKeepAlives: true, TLSClientConfig: access.PeerTLS, ResponseHeaderTimeout: dumpTimeout / 2}).RoundTrip(req)
 	if err != nil {
 		return nil, err
 	}
 	defer res.Body.Close()
+	if res.StatusCode == http.StatusUnauthorized {
+		return nil, errors.New("GET /dump: HTTP 401; set --peer-token-file to a token of the peer")
+	}
 	if res.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("GET /dump: HTTP %d", res.StatusCode)
 	}

@@ -47,6 +47,9 @@ func (c *call) register() error {
 	if err := checkNames(&reg); err != nil {
 		return err
 	}
+	if err := c.router.cfg.Access.Engines.check(&reg); err != nil {
+		return err
+	}
 	if err := c.router.cluster.Register(c.r.Context(), reg); err != nil && !(q.dialect.mooncake() && c.router.repeats(reg, err)) {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/internal/ui"
 )
 
@@ -18,6 +19,7 @@ type Router struct {
 	routes  map[string]*route // by path
 	metrics *metrics
 	access  *accessLog
+	guard   *guard
 	names   nameCache
 	pool    searcherPool
 	large   chan struct{} // a token for every large body in memory
@@ -49,6 +51,8 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	r.large = make(chan struct{}, cfg.MaxLargeBodies)
 	r.access = newAccessLog(cfg)
 	r.metrics = newMetrics(r)
+	r.guard = &guard{access: cfg.Access, log: logger}
+	r.metrics.registry.MustRegister(metric.Collector(r.guard))
 	for _, p := range cfg.Peers {
 		r.peers.add(p)
 	}

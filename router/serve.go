@@ -2,6 +2,7 @@ package router
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -46,7 +47,12 @@ func Listen(ctx context.Context, cfg Config, waits func() Starting, logger *slog
 	}
 	requests, giveUp := context.WithCancel(context.WithoutCancel(ctx))
 	s := &Server{cfg: cfg, log: logger, main: main.Addr(), giveUp: giveUp}
-	s.handler.Store(startingHandler(waits))
+	g := &guard{access: cfg.Access, log: logger}
+	g.warnIfExposed(main.Addr())
+	s.handler.Store(g.protectStarting(startingHandler(waits)))
+	if cfg.Access.TLS != nil {
+		main = tls.NewListener(main, cfg.Access.TLS)
+	}
 	listeners := []net.Listener{main}
 	s.servers = []*http.Server{s.server(requests, http.HandlerFunc(s.serve))}
 	if cfg.DebugAddress != "" {
@@ -55,7 +61,7 @@ func Listen(ctx context.Context, cfg Config, waits func() Starting, logger *slog
 			main.Close()
 			return nil, fmt.Errorf("pprof: %w", err)
 		}
-		pprofServer := s.server(requests, pprofHandler())
+		pprofServer := s.server(requests, g.protect("/debug/pprof", roleAdmin, pprofHandler()))
 		pprofServer.WriteTimeout = 0 // a profile takes as long as it is asked to
 		s.servers, listeners = append(s.servers, pprofServer), append(listeners, debug)
 	}
@@ -112,7 +118,7 @@ func (r *Router) Serve(ctx context.Context, s *Server) error {
 	defer stopRecovery()
 	r.running.Go(func() { r.recoverFromPeers(recovering) })
 	s.handler.Store(http.HandlerFunc(r.serve))
-	r.log.Info("serving HTTP", "address", s.main.String())
+	r.log.Info("serving HTTP", "address", s.main.String(), "tls", s.cfg.Access.TLS != nil)
 	if r.cfg.OnListen != nil {
 		r.cfg.OnListen(s.main)
 	}

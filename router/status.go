@@ -69,7 +69,7 @@ func describeCluster(s *ClusterStatus) *api.Cluster {
 	}
 	out := &api.Cluster{
 		ID: s.ID, Leader: s.Leader, MapIndex: s.MapIndex, LeaseHeld: s.LeaseHeld, MapAgeMs: uint64(s.MapAge.Milliseconds()),
-		Members: s.Members, Alive: s.Alive, Replicas: s.Replicas, Balance: fourDigits(s.Balance), LogLag: s.LogLag,
+		Members: s.Members, Alive: s.Alive, Replicas: s.Replicas, Protocol: s.Protocol, Balance: fourDigits(s.Balance), LogLag: s.LogLag,
 		Unready: s.Unready, Unowned: s.Unowned, Degraded: s.DegradedSlots, Unreadable: s.UnreadableSlots,
 		Striped: s.Striped, OwnersPerQuery: fourDigits(s.OwnersPerQuery),
 		Changes: s.Changes, Grace: uint64(s.Grace.Seconds()), Strangers: s.Strangers,

@@ -1,6 +1,7 @@
 package mockengine
 
 import (
+	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"math"
@@ -100,6 +101,9 @@ type Config struct {
 	Settle time.Duration
 	// RegisterTimeout bounds the attempts to reach the node; default 30 s.
 	RegisterTimeout time.Duration
+	// RegisterToken returns the node's bearer token, and RegisterTLS configures HTTPS. Both may be nil.
+	RegisterToken func() string
+	RegisterTLS   *tls.Config
 
 	// Stay keeps the sockets open, answering replays, after the trace has ended.
 	Stay   bool

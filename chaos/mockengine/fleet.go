@@ -54,6 +54,9 @@ func New(cfg Config) (*Fleet, error) {
 		return nil, err
 	}
 	f := &Fleet{cfg: cfg, plan: plan, done: make(chan struct{}), http: &http.Client{Timeout: 10 * time.Second}}
+	if cfg.RegisterTLS != nil {
+		f.http.Transport = &http.Transport{TLSClientConfig: cfg.RegisterTLS, DisableKeepAlives: true}
+	}
 	for i := range cfg.Workers * cfg.Ranks {
 		p, err := f.newPublisher(i)
 		if err != nil {

@@ -70,7 +70,7 @@ func (f *Fleet) registered(ctx context.Context, r registration) bool {
 	if err != nil {
 		return false
 	}
-	res, err := f.http.Do(req)
+	res, err := f.send(req)
 	if err != nil {
 		return false
 	}
@@ -100,6 +100,13 @@ func (f *Fleet) unregister(ctx context.Context, instance uint64, rank *uint32) e
 	return nil
 }
 
+func (f *Fleet) send(req *http.Request) (*http.Response, error) {
+	if f.cfg.RegisterToken != nil {
+		req.Header.Set("Authorization", "Bearer "+f.cfg.RegisterToken())
+	}
+	return f.http.Do(req)
+}
+
 // post sends JSON; again says that the same call may succeed later.
 func (f *Fleet) post(ctx context.Context, path string, body any) (again bool, err error) {
 	text, err := json.Marshal(body)
@@ -112,7 +119,7 @@ func (f *Fleet) post(ctx context.Context, path string, body any) (again bool, er
 		return false, err
 	}
 	req.Header.Set("Content-Type", "application/json")
-	res, err := f.http.Do(req)
+	res, err := f.send(req)
 	if err != nil {
 		return true, err
 	}

@@ -23,7 +23,7 @@ func (g *Gossip) answer(conn net.Conn) {
 	case ask.label != g.cfg.Label:
 		reply.verdict = otherLabel
 	default:
-		reply.verdict = ask.open(g.cfg.Key)
+		reply.verdict = g.open(&ask)
 	}
 	if reply.verdict == welcome {
 		var cluster string
@@ -40,7 +40,7 @@ func (g *Gossip) answer(conn net.Conn) {
 		g.log.tell(slog.LevelWarn, "refused "+reply.verdict.String(), "join request rejected",
 			"from", conn.RemoteAddr().String(), "reason", reply.verdict.String(), "its_label", ask.label)
 	}
-	if raw, err := reply.append(g.cfg.Key); err == nil {
+	if raw, err := reply.append(g.keys.GetPrimaryKey()); err == nil {
 		_, _ = conn.Write(raw)
 	}
 }

@@ -27,7 +27,7 @@ type Config struct {
 	// are not heard. It is sent in clear. At most 64 bytes. Default "kvcluster".
 	Label string
 	// Key encrypts and authenticates everything (AES-GCM): 16, 24 or 32 bytes, the same
-	// on all nodes. Empty: in clear.
+	// on all nodes. Empty: in clear. Gossip.SetKeys rotates it.
 	Key []byte
 	// Seeds are addresses (host:port) to join, again and again while there is nobody
 	// alive at them. A name may stand for several addresses.
@@ -180,7 +180,7 @@ func BeatFor(d time.Duration) time.Duration {
 // Config keep their proportion to the beat.
 func (c Config) memberlist() *memberlist.Config {
 	m := memberlist.DefaultLANConfig()
-	m.Label, m.SecretKey = c.Label, c.Key
+	m.Label = c.Label
 	m.ProbeInterval, m.ProbeTimeout = c.Probe, c.ProbeTimeout
 	m.SuspicionMult, m.SuspicionMaxTimeoutMult = suspicionMult, 1
 	m.RetransmitMult = retransmitMult

@@ -19,7 +19,8 @@ type Gossip struct {
 	cfg   Config
 	log   *throttle
 	table *table
-	wake  chan struct{} // Meta is to be told; capacity 1
+	keys  *memberlist.Keyring // empty without Config.Key
+	wake  chan struct{}       // Meta is to be told; capacity 1
 	lines sync.WaitGroup
 
 	mu struct {
@@ -44,7 +45,11 @@ func New(cfg Config) (*Gossip, error) {
 		return nil, err
 	}
 	log := newThrottle(cfg.Logger.With("component", "gossip", "node", cfg.Meta.Name))
-	g := &Gossip{cfg: cfg, log: log, wake: make(chan struct{}, 1)}
+	keys, err := memberlist.NewKeyring(nil, cfg.Key)
+	if err != nil {
+		return nil, err
+	}
+	g := &Gossip{cfg: cfg, log: log, keys: keys, wake: make(chan struct{}, 1)}
 	g.table = newTable(g.nodeName())
 	g.mu.meta, g.mu.cluster, g.mu.seeds = cfg.Meta, cfg.Meta.ClusterID, append([]string(nil), cfg.Seeds...)
 	// Whoever waits at the port is answered as soon as it is open.
@@ -71,7 +76,7 @@ func (g *Gossip) Start() error {
 	}
 	m := newMux(transport, g.cfg.DialTimeout, g.answer)
 	mc := g.cfg.memberlist()
-	mc.Name, mc.Transport = g.nodeName(), m
+	mc.Name, mc.Transport, mc.Keyring = g.nodeName(), m, g.keys
 	mc.AdvertiseAddr, mc.AdvertisePort = ip, port
 	mc.Logger = log.New(g.log, "", 0)
 	d := &delegate{g}

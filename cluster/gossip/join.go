@@ -286,7 +286,7 @@ func (g *Gossip) greet(t target) (greeting, error) {
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(g.cfg.DialTimeout))
 	own, _ := g.table.own()
-	raw, err := greeting{label: g.cfg.Label, time: g.cfg.Clock(), self: own}.append(g.cfg.Key)
+	raw, err := greeting{label: g.cfg.Label, time: g.cfg.Clock(), self: own}.append(g.keys.GetPrimaryKey())
 	if err != nil {
 		return greeting{}, err
 	}
@@ -324,8 +324,8 @@ func (g *Gossip) judge(t target, reply *greeting) error {
 		v = otherLabel
 	}
 	if v == welcome {
-		// The other side has opened ours, so this is its fault and not that of a key.
-		if v = reply.open(g.cfg.Key); v != welcome {
+		// The other side has opened ours. It may still reply with a newer key that this node lacks.
+		if v = g.open(reply); v != welcome && v != wrongKey {
 			v = malformed
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // ErrStranger: what listens at a server's address is another server, perhaps of another
@@ -36,6 +38,8 @@ type WireConfig struct {
 	Pool     int    // connections kept to each server
 	Timeout  time.Duration
 	Logger   *slog.Logger
+	// Security, if set, secures every connection before its greeting.
+	Security transport.Security
 }
 
 // NewWire listens. Nobody is let in before SetCluster. Close must be called.
@@ -48,7 +52,7 @@ func NewWire(cfg WireConfig) (*Wire, error) {
 	if !ok || at.IP.IsUnspecified() {
 		return nil, errors.Join(fmt.Errorf("%s is no address that other servers reach", cfg.Bind), l.Close())
 	}
-	s := &streams{listener: l, self: cfg.ServerID, greeted: make(chan net.Conn), done: make(chan struct{}), places: make(chan struct{}, maxGreeting)}
+	s := &streams{listener: l, self: cfg.ServerID, security: cfg.Security, greeted: make(chan net.Conn), done: make(chan struct{}), places: make(chan struct{}, maxGreeting)}
 	s.cluster.Store(new(string))
 	go s.run()
 	return &Wire{streams: s, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
@@ -100,8 +104,7 @@ func (w *Wire) TimeoutNow(id raft.ServerID, at raft.ServerAddress, req *raft.Tim
 }
 
 const (
-	wireMagic   = "KVRAFT"
-	wireVersion = 1
+	wireMagic = "KVRAFT"
 	// greetTimeout bounds how long who connects may take to say whom he means, and
 	// maxGreeting how many may be at it.
 	greetTimeout = 5 * time.Second
@@ -128,7 +131,7 @@ func (v verdict) String() string {
 	case notReady:
 		return "it has not joined yet"
 	case otherVersion:
-		return "it speaks another version"
+		return "it accepts none of this node's protocol versions"
 	}
 	return fmt.Sprintf("it answers with %d", byte(v))
 }
@@ -143,6 +146,9 @@ type streams struct {
 	places   chan struct{}
 	done     chan struct{}
 	closed   atomic.Bool
+
+	security  transport.Security // nil = plain TCP
+	protocols atomic.Pointer[func() (lowest, highest int)]
 }
 
 // Dial implements raft.StreamLayer.
@@ -157,13 +163,27 @@ func (s *streams) Dial(address raft.ServerAddress, timeout time.Duration) (net.C
 			at = now
 		}
 	}
+	for lowest, protocol := s.acceptedProtocols(); ; protocol-- {
+		hello := append([]byte(wireMagic), versionByte(protocol), byte(len(cluster)), byte(len(server)))
+		conn, v, err := s.connect(at, append(append(hello, cluster...), server...), timeout)
+		if v != otherVersion || protocol <= lowest {
+			return conn, err
+		}
+	}
+}
+
+// connect dials and greets once. It returns a connection only with the verdict welcome.
+func (s *streams) connect(at string, hello []byte, timeout time.Duration) (net.Conn, verdict, error) {
 	conn, err := net.DialTimeout("tcp", at, timeout)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	_ = conn.SetDeadline(time.Now().Add(min(timeout, greetTimeout)))
-	hello := append([]byte(wireMagic), wireVersion, byte(len(cluster)), byte(len(server)))
-	hello = append(append(hello, cluster...), server...)
+	if s.security != nil {
+		if conn, err = s.security.Client(conn); err != nil {
+			return nil, 0, err
+		}
+	}
 	answer := [1]byte{}
 	if _, err = conn.Write(hello); err == nil {
 		_, err = io.ReadFull(conn, answer[:])
@@ -172,9 +192,9 @@ func (s *streams) Dial(address raft.ServerAddress, timeout time.Duration) (net.C
 		err = fmt.Errorf("%w (%s): %s", ErrStranger, at, verdict(answer[0]))
 	}
 	if err != nil {
-		return nil, errors.Join(err, conn.Close())
+		return nil, verdict(answer[0]), errors.Join(err, conn.Close())
 	}
-	return conn, conn.SetDeadline(time.Time{})
+	return conn, welcome, conn.SetDeadline(time.Time{})
 }
 
 // run greets who connects until Close.
@@ -195,23 +215,38 @@ func (s *streams) run() {
 			return
 		}
 		go func() {
-			ok := s.greet(conn)
+			conn := s.admit(conn)
 			<-s.places
-			if ok {
-				select {
-				case s.greeted <- conn:
-					return
-				case <-s.done:
-				}
+			if conn == nil {
+				return
 			}
-			conn.Close()
+			select {
+			case s.greeted <- conn:
+			case <-s.done:
+				conn.Close()
+			}
 		}()
 	}
 }
 
+// admit secures and greets an accepted connection. It closes a refused one and returns nil.
+func (s *streams) admit(conn net.Conn) net.Conn {
+	_ = conn.SetDeadline(time.Now().Add(greetTimeout))
+	if s.security != nil {
+		var err error
+		if conn, err = s.security.Server(conn); err != nil {
+			return nil
+		}
+	}
+	if !s.greet(conn) {
+		conn.Close()
+		return nil
+	}
+	return conn
+}
+
 // greet answers who connects and reports whether it may stay.
 func (s *streams) greet(conn net.Conn) bool {
-	_ = conn.SetDeadline(time.Now().Add(greetTimeout))
 	var head [len(wireMagic) + 3]byte
 	if _, err := io.ReadFull(conn, head[:]); err != nil || string(head[:len(wireMagic)]) != wireMagic {
 		return false
@@ -223,7 +258,7 @@ func (s *streams) greet(conn net.Conn) bool {
 	cluster, server, own := string(names[:head[7]]), string(names[head[7]:]), *s.cluster.Load()
 	v := welcome
 	switch {
-	case head[6] != wireVersion:
+	case !s.acceptsVersion(head[6]):
 		v = otherVersion
 	case own == "":
 		v = notReady

@@ -1,15 +1,15 @@
 package main
 
 import (
-	"encoding/base64"
-	"encoding/hex"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"net"
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/keyring"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 )
 
@@ -22,7 +22,7 @@ type clusterFlags struct {
 	Gossip        string        `help:"Gossip address, host:port. Default: --host with port 7946; without --host, the previous address. join picks a free port if needed." default:"" group:"cluster"`
 	Raft          string        `help:"Raft address, host:port. Default: as for --gossip, with port 7947." default:"" group:"cluster"`
 	Link          string        `help:"Address for replication and queries between nodes, host:port. Default: as for --gossip, with port 7948." default:"" group:"cluster"`
-	KeyFile       string        `help:"File with the gossip encryption key (16, 24 or 32 bytes; raw, hex or base64). Nodes without the key cannot join." type:"existingfile" group:"cluster"`
+	KeyFile       string        `help:"Shared keys that authenticate and encrypt all traffic between nodes, one per line (16, 24 or 32 bytes as hex or base64). The first is used and all are accepted." type:"existingfile" group:"cluster"`
 	Zone          string        `help:"Failure zone. Replicas are placed in different zones where possible." default:"" group:"cluster"`
 	Weight        float64       `help:"Share of partitions and streams relative to other nodes." default:"1" group:"cluster"`
 	Replicas      int           `help:"Replication factor. Fixed at bootstrap." default:"2" group:"cluster"`
@@ -36,6 +36,7 @@ type clusterFlags struct {
 	CopyRate      string        `help:"Limit outgoing replica resync traffic, in bytes per second (for example 200M). Default: unlimited." default:"" group:"cluster"`
 	SnapshotEvery time.Duration `help:"Longest interval between index snapshots, which preserve blocks across a full restart. Fast streams shorten it; 0 = only at shutdown and on request." default:"5m" group:"cluster"`
 	StripeFrom    uint64        `help:"Held blocks below which a hot partition is not striped over more nodes. Keep it equal on all nodes." default:"50000" placeholder:"BLOCKS" group:"cluster"`
+	MaxProtocol   int           `help:"Highest node protocol version to announce. Set it to the cluster's current version to keep a rollback possible; 0 = the latest." default:"0" placeholder:"VERSION" group:"cluster"`
 }
 
 // apply fills the node's configuration; join is a member to join, "" = none was named.
@@ -52,12 +53,8 @@ func (f *clusterFlags) apply(cfg *node.Config, join string) error {
 		}
 		return nil
 	}
-	key, err := readKey(f.KeyFile)
-	if err != nil {
-		return err
-	}
 	c := &node.ClusterConfig{
-		Data: f.Data, Label: f.Cluster, Host: f.Host, Gossip: f.Gossip, Raft: f.Raft, Link: f.Link, Key: key,
+		Data: f.Data, Label: f.Cluster, Host: f.Host, Gossip: f.Gossip, Raft: f.Raft, Link: f.Link, MaxProtocol: f.MaxProtocol,
 		Zone: f.Zone, Weight: f.Weight, Replicas: f.Replicas, RefuseStale: f.StaleReads == "refuse", QueryDeadline: f.QueryDeadline, Grace: f.Grace,
 		Seeds: seeds, Founders: join == "" && len(seeds) > 0, SnapshotEvery: f.SnapshotEvery, Detection: f.Detection, StripeFrom: f.StripeFrom,
 		DrainTimeout: f.DrainTimeout, DrainDelay: f.DrainDelay,
@@ -79,27 +76,23 @@ func withPort(addr string) string {
 	return addr
 }
 
-// readKey reads a key as raw bytes, hexadecimal digits or base64.
-func readKey(path string) ([]byte, error) {
-	if path == "" {
+// loadKeys returns nil without --key-file.
+func (f *clusterFlags) loadKeys(files *secrets, log *slog.Logger) (ring *keyring.Keyring, err error) {
+	if f.KeyFile == "" {
 		return nil, nil
 	}
-	raw, err := readLimited(path, maxSettingsMiB)
-	if err != nil {
-		return nil, fmt.Errorf("--key-file: %w", err)
-	}
-	fits := func(b []byte) bool { return len(b) == 16 || len(b) == 24 || len(b) == 32 }
-	text := strings.TrimSpace(decodeText(raw))
-	if b, err := hex.DecodeString(text); err == nil && fits(b) {
-		return b, nil
-	}
-	if b, err := base64.StdEncoding.DecodeString(text); err == nil && fits(b) {
-		return b, nil
-	}
-	if fits(raw) {
-		return raw, nil
-	}
-	return nil, fmt.Errorf("--key-file: %s has %d bytes; a key has 16, 24 or 32, raw, as hex or base64 (make one: openssl rand -hex 32)", path, len(raw))
+	err = files.load("--key-file", func(contents [][]byte) error {
+		keys, err := parseKeys(contents[0])
+		if err != nil {
+			return err
+		}
+		if ring != nil {
+			return ring.Replace(keys)
+		}
+		ring, err = keyring.New(keys, log)
+		return err
+	}, f.KeyFile)
+	return ring, err
 }
 
 // joinCmd is serve with a seed.

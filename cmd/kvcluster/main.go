@@ -180,7 +180,7 @@ func onlyNodesByEnvironment(k *kong.Kong) error {
 			continue
 		}
 		for _, f := range c.Flags {
-			if f.Name != "server" && f.Name != "timeout" {
+			if !slices.Contains([]string{"server", "timeout", "token-file", "ca-file"}, f.Name) {
 				f.Envs, f.Tag.Envs = nil, nil
 			}
 		}

@@ -161,12 +161,13 @@ func (c *leaveCmd) outliving(a *app, cl *client.Client) (*client.Client, error) 
 		return nil, err
 	}
 	servers := []string{cl.Base()}
+	scheme, _, _ := strings.Cut(cl.Base(), "://")
 	for _, m := range ms {
 		if m.Alive && m.HTTP != "" && m.Name != c.Name {
-			servers = append(servers, m.HTTP)
+			servers = append(servers, scheme+"://"+m.HTTP)
 		}
 	}
-	return client.New(strings.Join(servers, ","), c.Timeout)
+	return c.clientOf(strings.Join(servers, ","))
 }
 
 func (c *leaveCmd) outcome(a *app, status, text string) error {

@@ -40,6 +40,7 @@ type mockCmd struct {
 	BasePort  int      `help:"Port of the first publisher, the next ones follow, then the replay ports; 0 = the system chooses." default:"0"`
 	Fault     []string `help:"Faults, kind[:count]@batch[/publisher]: restart, restart-in-place, lose, drop, reset-sequence, garbage, clear, stop." placeholder:"FAULT"`
 	Quiet     bool     `help:"No progress, only the summary." short:"q"`
+	credentialFlags
 }
 
 // Help shows the common uses.
@@ -62,11 +63,15 @@ func (c *mockCmd) Run(a *app) error {
 		return err
 	}
 	if c.Register != "" { // say at once when nobody is there
-		cl, err := client.New(c.Register, 10*time.Second)
+		opts, err := c.clientOptions(10 * time.Second)
+		if err != nil {
+			return err
+		}
+		cl, err := client.NewWithOptions(c.Register, opts)
 		if err != nil {
 			return fmt.Errorf("%w: --register: %w", errUsage, err)
 		}
-		cfg.Register = cl.Base()
+		cfg.Register, cfg.RegisterToken, cfg.RegisterTLS = cl.Base(), opts.Token, opts.TLS
 		var starting *client.Starting
 		switch err := cl.Get(a.ctx, "/health", nil, nil); {
 		case errors.As(err, &starting):

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"crypto/tls"
 	"fmt"
 	"net"
 	"strings"
@@ -31,7 +32,7 @@ func (f engineKeyFlag) engineKey() (string, error) {
 
 type proxyCmd struct {
 	Server          string        `help:"Comma-separated addresses of index nodes." default:"http://127.0.0.1:8090" short:"s"`
-	Listen          string        `help:"HTTP listen address; port 0 picks a free port. The proxy has no TLS or authentication of its own." default:"127.0.0.1:8080"`
+	Listen          string        `help:"HTTP listen address; port 0 picks a free port. The proxy does not authenticate its clients." default:"127.0.0.1:8080"`
 	AddressFile     string        `help:"Write the HTTP address here once the port is open." type:"path"`
 	Group           string        `help:"Routing group whose workers receive requests." default:"default" short:"g"`
 	IndexTimeout    time.Duration `help:"Query the next node after this time. After twice this time, route by load." default:"250ms"`
@@ -39,6 +40,8 @@ type proxyCmd struct {
 	Refresh         time.Duration `help:"Interval between reads of the worker list." default:"2s"`
 	Drain           time.Duration `help:"Time for requests in flight to finish at shutdown." default:"30s"`
 	engineKeyFlag
+	credentialFlags
+	httpsFlags
 }
 
 // Help shows the usual setup.
@@ -65,7 +68,18 @@ func (c *proxyCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	index, err := c.clientOptions(0)
+	if err != nil {
+		return err
+	}
+	var files secrets
+	https, err := c.serverTLS(&files)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
+	}
+	defer files.watch(a.log)()
 	p, err := proxy.New(proxy.Config{
+		IndexToken: index.Token, IndexTLS: index.TLS,
 		Index: c.Server, Group: c.Group, EngineKey: key, IndexTimeout: c.IndexTimeout, TokenizeTimeout: c.TokenizeTimeout, Refresh: c.Refresh, Drain: c.Drain,
 	}, a.log)
 	if err != nil {
@@ -76,6 +90,11 @@ func (c *proxyCmd) Run(a *app) error {
 		return fmt.Errorf("%w; choose another address with --listen", err)
 	}
 	defer l.Close()
+	if https != nil {
+		l = tls.NewListener(l, https)
+	} else if !l.Addr().(*net.TCPAddr).IP.IsLoopback() {
+		a.log.Warn("prompts and API keys cross the network unencrypted; set --tls-cert-file and --tls-key-file", "address", l.Addr().String())
+	}
 	if c.AddressFile != "" {
 		if err := writeFileAtomic(c.AddressFile, l.Addr().String()); err != nil {
 			return fmt.Errorf("write --address-file: %w", err)

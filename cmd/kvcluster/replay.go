@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/recording"
-	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
@@ -142,9 +141,9 @@ func (c *replayCmd) publish(a *app, network transport.Network) error {
 
 // register tells the node of the publisher; leave takes that back.
 func (c *replayCmd) register(a *app, p *recording.Player) (leave func(), err error) {
-	cl, err := client.New(c.Server, c.Timeout)
+	cl, err := c.client()
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", errUsage, err)
+		return nil, err
 	}
 	body := map[string]any{"instance_id": instanceID(c.Register), "endpoint": p.Endpoint(), "model_name": c.Model, "block_size": c.Block}
 	if r := p.ReplayEndpoint(); r != "" {

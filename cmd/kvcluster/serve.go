@@ -19,7 +19,7 @@ import (
 )
 
 type serveCmd struct {
-	Listen      string `help:"HTTP listen address; port 0 picks a free port. There is no TLS or authentication, so use 0.0.0.0 only on a private network." default:"127.0.0.1:8090" group:"http"`
+	Listen      string `help:"HTTP listen address; port 0 picks a free port. Beyond loopback, set the security flags too." default:"127.0.0.1:8090" group:"http"`
 	AddressFile string `help:"Write the HTTP address here once the node serves." type:"path" group:"http"`
 	Pprof       string `help:"Loopback address for pprof; empty = none." default:"" group:"http"`
 	AccessLog   string `help:"File for the JSON access log, one line per request." type:"path" group:"http"`
@@ -60,6 +60,7 @@ type serveCmd struct {
 	MemoryLimit string `help:"Index memory limit (512M, 1.5G). Above it the oldest blocks are dropped, which lowers scores. Default: unlimited." default:"" group:"index"`
 
 	clusterFlags
+	accessFlags
 	dynamoFlags
 }
 
@@ -90,6 +91,15 @@ func (c *serveCmd) serve(a *app, join string) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
+	var files secrets
+	cfg.Router.Access, err = c.access(&files)
+	if err == nil && cfg.Cluster != nil {
+		cfg.Cluster.Keys, err = c.loadKeys(&files, a.log)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
+	}
+	defer files.watch(a.log)()
 	cfg.Router.OnListen = func(addr net.Addr) {
 		a.log.Info("serving", "listen", addr.String(), "node", cfg.Name, "version", version)
 		if c.AddressFile == "" {

@@ -17,13 +17,20 @@ import (
 type serverFlags struct {
 	Server  string        `help:"HTTP address of a node, or a comma-separated list to try in order." default:"http://127.0.0.1:8090" short:"s"`
 	Timeout time.Duration `help:"Give up after this time." default:"30s"`
+	credentialFlags
 }
 
-func (f *serverFlags) client() (*client.Client, error) {
+func (f *serverFlags) client() (*client.Client, error) { return f.clientOf(f.Server) }
+
+func (f *serverFlags) clientOf(servers string) (*client.Client, error) {
 	if f.Timeout <= 0 {
 		return nil, fmt.Errorf("%w: --timeout is %v, must be above 0", errUsage, f.Timeout)
 	}
-	c, err := client.New(f.Server, f.Timeout)
+	opts, err := f.clientOptions(f.Timeout)
+	if err != nil {
+		return nil, err
+	}
+	c, err := client.NewWithOptions(servers, opts)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errUsage, err)
 	}

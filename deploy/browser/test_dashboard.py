@@ -61,6 +61,20 @@ class DashboardTest(unittest.TestCase):
         page.fill("[name=prompt]", prompt)
         page.get_by_role("button", name="Explain").click()
 
+    def test_sign_in(self) -> None:
+        tokens = self.cluster.directory / "query.token"
+        tokens.write_text("a-token-for-the-dashboard\n")
+        page = self.open(self.cluster.start("guarded", "--query-token-file", str(tokens), member=False))
+        for token in ("an-unknown-token-of-some-length", " a-token-for-the-dashboard "):
+            expect(page.locator("#problems")).to_contain_text("requires a valid token")
+            self.check_layout(page, "sign-in")
+            page.get_by_label("Bearer token").fill(token)
+            with page.expect_response(lambda r: "authorization" in r.request.headers):
+                page.get_by_role("button", name="Sign in").click()
+        expect(page.locator("#sign-in")).to_be_hidden()
+        page.reload()
+        expect(page.locator("#identity")).to_contain_text("guarded")
+
     def test_cluster(self) -> None:
         url = self.cluster.start("n1", "--copy-rate", "20K")
         self.cluster.start("n2", "--copy-rate", "20K")

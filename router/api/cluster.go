@@ -23,6 +23,8 @@ type Member struct {
 	Ready      int     `json:"ready_partitions"`
 	Sources    int     `json:"sources"`
 	Blocks     uint64  `json:"held_blocks,omitempty"` // absent if none, or if the node did not report
+
+	MaxProtocol int `json:"max_protocol,omitempty"` // highest supported version; absent if unknown
 }
 
 // Shards is the response of GET /shards.

@@ -92,6 +92,7 @@ type Cluster struct {
 	Members   int    `json:"members"`
 	Alive     int    `json:"alive"`
 	Replicas  int    `json:"replicas"`
+	Protocol  int    `json:"protocol,omitempty"` // the cluster's node protocol version
 	// Balance is the fullest node's held blocks over its weighted share; 1 is even.
 	Balance        float64  `json:"balance,omitempty"`
 	Striped        int      `json:"striped_partitions"`

@@ -5,11 +5,13 @@
 // attempt; the context limits the whole call.
 //
 // Query, Workers, Register and Unregister are typed. Get, Post and Delete reach every other route.
+// NewWithOptions adds a bearer token and TLS settings.
 package client
 
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -42,24 +44,29 @@ type Client struct {
 	bases []string
 	at    atomic.Uint32 // the one in use
 	http  *http.Client
+	token func() string // nil = none
 }
 
 // defaultPort is where a node serves unless it is told otherwise.
 const defaultPort = "8090"
 
-// New returns a client for comma-separated node addresses, such as "n1,n2:8091,https://n3".
-// An address without a scheme defaults to HTTP and port 8090. The timeout limits each
-// attempt on one node; zero means no limit.
-func New(server string, timeout time.Duration) (*Client, error) {
+// NewWithOptions returns a client for comma-separated node addresses, such as
+// "n1,n2:8091,https://n3". An address without a scheme defaults to port 8090, and to HTTP unless
+// opts.TLS is set.
+func NewWithOptions(server string, opts Options) (*Client, error) {
 	t := http.DefaultTransport.(*http.Transport).Clone()
 	t.MaxIdleConnsPerHost = 256 // a gateway queries once per concurrent request
 	t.MaxIdleConns = 0
-	c := &Client{http: &http.Client{Timeout: timeout, Transport: t}}
+	scheme := "http://"
+	if opts.TLS != nil {
+		scheme, t.TLSClientConfig = "https://", opts.TLS.Clone()
+	}
+	c := &Client{http: &http.Client{Timeout: opts.Timeout, Transport: t}, token: opts.Token}
 	for _, s := range strings.Split(server, ",") {
 		s = strings.TrimSpace(s)
 		plain := !strings.Contains(s, "://")
 		if plain {
-			s = "http://" + s
+			s = scheme + s
 		}
 		u, err := url.Parse(s)
 		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
@@ -171,6 +178,9 @@ func (c *Client) once(ctx context.Context, base string, r call, out any) error {
 	if r.accept != "" {
 		req.Header.Set("Accept", r.accept)
 	}
+	if c.token != nil {
+		req.Header.Set("Authorization", "Bearer "+c.token())
+	}
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return noServer(base, errors.Unwrap(err), c.http.Timeout)
@@ -204,7 +214,10 @@ func (c *Client) once(ctx context.Context, base string, r call, out any) error {
 // noServer says what a connection without an answer means.
 func noServer(base string, err error, timeout time.Duration) error {
 	var late net.Error
+	var untrusted *tls.CertificateVerificationError
 	switch {
+	case errors.As(err, &untrusted):
+		return fmt.Errorf("%w at %s: %w (trust its issuer with --ca-file, and use a name that the certificate lists)", ErrNoServer, base, err)
 	case errors.As(err, &late) && late.Timeout():
 		return fmt.Errorf("%w at %s within %v: what listens there is stuck or is no node, or nothing gets through", ErrNoServer, base, timeout)
 	case errors.Is(err, syscall.ECONNREFUSED):
@@ -245,6 +258,9 @@ func statusError(code int, body []byte, at *url.URL) error {
 	}
 	if text == "" {
 		text = fmt.Sprintf("%s at %s: is that the HTTP address of a node?", http.StatusText(code), at)
+	}
+	if strings.Contains(text, "HTTP request to an HTTPS server") { // written by net/http
+		text = at.Host + " serves only HTTPS; use https://" + at.Host
 	}
 	kind := ErrRefused
 	switch code {

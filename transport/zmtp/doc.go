@@ -26,6 +26,9 @@
 // empty. Both ends make their system calls without telling the runtime, which would wake its
 // monitor for each message: they never block, and take a few microseconds.
 //
+// With Network.Security, ZMTP runs inside the secured connection. A TLS write can block, so
+// Send then always queues the message for that goroutine.
+//
 // # Addresses change hands
 //
 // A node may have the address that another one had, which is dead or has moved. So who connects

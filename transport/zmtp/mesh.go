@@ -16,13 +16,17 @@ import (
 )
 
 // Network makes meshes. The zero value is ready.
-type Network struct{}
+type Network struct {
+	// Security, if set, secures every connection before the ZMTP handshake.
+	Security transport.Security
+}
 
 var _ transport.MeshNetwork = Network{}
 
 // mesh implements transport.Mesh.
 type mesh struct {
 	cfg      transport.MeshConfig
+	security transport.Security // nil = plain TCP
 	log      *slog.Logger
 	listener *net.TCPListener
 	ctx      context.Context // of all goroutines
@@ -40,7 +44,7 @@ type mesh struct {
 }
 
 // NewMesh implements transport.MeshNetwork.
-func (Network) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
+func (n Network) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("new mesh: %w", err)
 	}
@@ -56,7 +60,7 @@ func (Network) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
 	if err != nil {
 		return nil, fmt.Errorf("new mesh %s: bind: %w %q: %w", cfg.Name, transport.ErrEndpoint, cfg.Bind, err)
 	}
-	m := &mesh{cfg: cfg, log: cfg.Logger.With("mesh", cfg.Name), listener: l.(*net.TCPListener)}
+	m := &mesh{cfg: cfg, security: n.Security, log: cfg.Logger.With("mesh", cfg.Name), listener: l.(*net.TCPListener)}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.peers.Store(&map[string]*peer{})
 	m.mu.incoming = map[net.Conn]bool{}

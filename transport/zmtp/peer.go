@@ -34,8 +34,8 @@ type peer struct {
 
 	mu struct {
 		sync.Mutex
-		conn *net.TCPConn // nil = there is none
-		raw  syscall.RawConn
+		conn net.Conn        // nil = there is none
+		raw  syscall.RawConn // nil on a secured connection, which only drain writes to
 		out  gather
 		// queue is what the socket has not taken, the first perhaps in part. While there is
 		// something, a goroutine writes it.
@@ -74,26 +74,30 @@ func (p *peer) connect() (lasted time.Duration, err error) {
 	defer c.Close()
 	stop := context.AfterFunc(p.ctx, func() { c.Close() })
 	defer stop()
+	began := time.Now()
 	raw, err := c.SyscallConn()
-	if err = errors.Join(err, keepAlive(c)); err != nil {
+	if err = errors.Join(err, keepAlive(c), c.SetReadDeadline(began.Add(handshakeFor))); err != nil {
 		return 0, err
 	}
-	began := time.Now()
-	if err := p.greet(c); err != nil {
+	if p.mesh.security != nil {
+		if conn, err = p.mesh.security.Client(c); err != nil {
+			return time.Since(began), err
+		}
+		defer conn.Close()
+		raw = nil
+	}
+	if err := p.greet(conn); err != nil {
 		return time.Since(began), err
 	}
-	p.use(c, raw)
+	p.use(conn, raw)
 	defer p.use(nil, nil)
-	_, err = io.Copy(io.Discard, c) // nothing comes but the end
+	_, err = io.Copy(io.Discard, conn) // nothing comes but the end
 	return time.Since(began), err
 }
 
 // greet makes sure that the node that is meant listens. A connection on which nobody says so has
 // lasted when it is given up, so a node that stood still is reached soon after it goes on.
-func (p *peer) greet(c *net.TCPConn) error {
-	if err := c.SetReadDeadline(time.Now().Add(handshakeFor)); err != nil {
-		return err
-	}
+func (p *peer) greet(c net.Conn) error {
 	if _, err := c.Write(appendHandshake(nil, dealer, p.mesh.cfg.Name)); err != nil {
 		return err
 	}
@@ -105,7 +109,7 @@ func (p *peer) greet(c *net.TCPConn) error {
 }
 
 // use has messages go over a connection, or over none, and drops what waited for the one before.
-func (p *peer) use(c *net.TCPConn, raw syscall.RawConn) {
+func (p *peer) use(c net.Conn, raw syscall.RawConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.conn, p.mu.raw, p.mu.queue, p.mu.bytes = c, raw, nil, 0
@@ -130,7 +134,7 @@ func (p *peer) send(parts [][]byte) bool {
 		return false
 	}
 	head, written := p.mu.out.head(size), 0
-	if waits == 0 {
+	if waits == 0 && p.mu.raw != nil {
 		var err error
 		if written, err = p.mu.out.write(p.mu.raw, head, parts); err != nil {
 			p.mu.conn.Close() // connect sees to the rest
@@ -152,7 +156,7 @@ func (p *peer) send(parts [][]byte) bool {
 // drain writes the queue until it is empty or the connection is lost. Whether it is empty and
 // whether this goroutine goes on is decided under one lock: send begins another one where
 // the queue is empty.
-func (p *peer) drain(c *net.TCPConn) {
+func (p *peer) drain(c net.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for p.mu.conn == c && len(p.mu.queue) > 0 {

@@ -42,10 +42,19 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 	if err != nil {
 		return "", err
 	}
-	if _, err := c.Write(appendHandshake(nil, router, m.cfg.Name)); err != nil { // a new socket has room for it
+	in, out := io.Reader(reader{raw}), io.Writer(c)
+	if m.security != nil {
+		secured, err := m.security.Server(c)
+		if err != nil {
+			return "", err
+		}
+		defer secured.Close()
+		in, out = secured, secured
+	}
+	if _, err := out.Write(appendHandshake(nil, router, m.cfg.Name)); err != nil { // a new socket has room for it
 		return "", err
 	}
-	r := bufio.NewReaderSize(reader{raw}, maxReady) // all the memory that a stranger gets
+	r := bufio.NewReaderSize(in, maxReady) // all the memory that a stranger gets
 	if name, err = readHandshake(r, dealer); err != nil {
 		return "", err
 	}

@@ -1,6 +1,7 @@
 package live
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -103,7 +104,7 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 		if leader == "" {
 			leader = "-"
 		}
-		fmt.Fprintf(w, "  cluster   leader %s   map index %d   log lag %d   balance %.2f   changes %d\n", leader, c.MapIndex, c.LogLag, c.Balance, c.Changes)
+		fmt.Fprintf(w, "  cluster   leader %s   map index %d   log lag %d   balance %.2f   changes %d   protocol %d\n", leader, c.MapIndex, c.LogLag, c.Balance, c.Changes, cmp.Or(c.Protocol, 7)) // protocol 7 does not report it
 		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f\n", c.Striped, c.OwnersPerQuery)
 	}
 	fmt.Fprintf(w, "  streams   %s   degraded %d   gaps %d   orphans %d\n", states(now.Streams), now.Degraded, now.Gaps, now.Orphans)

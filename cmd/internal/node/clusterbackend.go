@@ -116,10 +116,14 @@ func (b *clusterBackend) Members() []router.MemberStatus {
 	var out []router.MemberStatus
 	members := b.m.Control().Members()
 	alive, sizes := living(members), b.recentSizes()
+	protocols := map[string]int{}
+	for _, p := range b.gossip.Peers() {
+		protocols[p.ServerID] = p.HighestProtocol()
+	}
 	for _, m := range members {
 		x := router.MemberStatus{
 			Name: m.Name, Address: m.Link, HTTP: m.HTTP, Role: string(m.Role), Phase: string(m.Phase), Boot: m.Boot,
-			Alive: alive[m.Name], Reason: m.Reason,
+			Alive: alive[m.Name], Reason: m.Reason, MaxProtocol: protocols[m.ServerID],
 			Zone: m.Zone, Weight: m.Weight, Version: m.Version, Partitions: m.Owned, Sources: m.Sources, Blocks: sizes.Held(m.Name),
 		}
 		if alive[m.Name] {
@@ -247,7 +251,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 	}
 	v := b.node.View()
 	c := router.ClusterStatus{
-		ID: v.Cluster.ClusterID, MapIndex: v.Index, LeaseHeld: s.LeaseHeld, MapAge: s.MapAge, Members: len(v.Members),
+		ID: v.Cluster.ClusterID, MapIndex: v.Index, LeaseHeld: s.LeaseHeld, MapAge: s.MapAge, Members: len(v.Members), Protocol: b.m.Control().Protocol(),
 		Replicas: min(v.Cluster.Replicas, len(v.Members)), Changes: len(v.Jobs), LogLag: b.m.LogLag(), Grace: b.cfg.Cluster.Grace,
 		Disk: router.DiskStatus{Free: b.disk.FreeSpace(), Low: b.disk.LowSpace(), Known: true},
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/cmd/internal/keyring"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/shard"
@@ -57,7 +58,6 @@ const DefaultReplicas = 2
 type ClusterConfig struct {
 	Data                     string // folder
 	Label                    string // name of the cluster
-	Key                      []byte // of gossip; nil = in the open
 	Host                     string
 	Gossip, Raft, Link       string
 	Seeds                    []string // membership addresses of members; empty = found, or go on
@@ -73,6 +73,10 @@ type ClusterConfig struct {
 	SnapshotEvery            time.Duration // 0 = only at the end and when asked for
 	Detection                time.Duration // usual, of a death; 0 = the default of gossip
 	DrainTimeout, DrainDelay time.Duration // see member.Config
+	// Keys authenticate and encrypt all traffic between nodes; nil = none.
+	Keys *keyring.Keyring
+	// MaxProtocol caps the protocol version that this node announces; 0 = member.MaxProtocol.
+	MaxProtocol int
 	// Lease and time-outs, for tests; 0 = the defaults of the packages.
 	TServe, LinkTimeout, Heartbeat time.Duration
 }
@@ -120,6 +124,9 @@ func (c *ClusterConfig) validate() error {
 	}
 	if c.DrainTimeout < 0 || c.DrainDelay < 0 || c.DrainTimeout > 0 && c.DrainDelay > c.DrainTimeout {
 		errs = append(errs, fmt.Errorf("--drain-delay is %v and --drain-timeout is %v: neither may be negative, and the delay must fit in the timeout", c.DrainDelay, c.DrainTimeout))
+	}
+	if p := c.MaxProtocol; p != 0 && (p < member.Protocol || p > member.MaxProtocol) {
+		errs = append(errs, fmt.Errorf("invalid --max-protocol %d: this release supports %d to %d", p, member.Protocol, member.MaxProtocol))
 	}
 	if c.Grace < 0 {
 		errs = append(errs, fmt.Errorf("grace period is %v", c.Grace))

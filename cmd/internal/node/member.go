@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -84,11 +85,12 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if err := at.save(c.Data); err != nil {
 		return err
 	}
+	c.warnIfExposed(logger, at.Gossip, at.Raft, at.Link)
 	self := state.Member{
 		Name: cfg.Name, ServerID: folder.Identity().ServerID, Raft: at.Raft, Link: "tcp://" + at.Link, HTTP: reachable(server.Address(), at.Gossip),
 		Zone: c.Zone, Weight: c.Weight, Version: cfg.Version, Boot: newBoot(),
 	}
-	raftNet, err := raftlog.NewWire(raftlog.WireConfig{ServerID: self.ServerID, Bind: at.Raft, Pool: raftConnections, Timeout: raftTimeout, Logger: logger})
+	raftNet, err := raftlog.NewWire(raftlog.WireConfig{ServerID: self.ServerID, Bind: at.Raft, Pool: raftConnections, Timeout: raftTimeout, Logger: logger, Security: c.security()})
 	if err != nil {
 		return fmt.Errorf("--raft: cannot listen on %s: %w", at.Raft, err)
 	}
@@ -98,12 +100,12 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if folder.HasData() {
 		seeds = append(seeds, folder.Peers()...)
 	}
-	g, err := gossip.New(gossip.Config{
+	g, err := c.newGossip(gossip.Config{
 		Meta: gossip.Meta{
 			Name: self.Name, ServerID: self.ServerID, ClusterID: identity.ClusterID, Boot: self.Boot, Raft: self.Raft, HTTP: self.HTTP,
-			Zone: self.Zone, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: member.MaxProtocol, HasData: folder.HasData(),
+			Zone: self.Zone, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: folder.HasData(),
 		},
-		Bind: at.Gossip, Advertise: at.Gossip, Label: c.Label, Key: c.Key, Seeds: seeds,
+		Bind: at.Gossip, Advertise: at.Gossip, Label: c.Label, Seeds: seeds,
 		Probe: gossip.BeatFor(c.Detection), Logger: logger,
 	})
 	if err != nil {
@@ -113,6 +115,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		return err
 	}
 	raftNet.SetFinder(func(serverID string) string { return raftAddress(g.Peers(), serverID) })
+	raftNet.SetProtocols(func() (int, int) { own := g.Meta(); return own.Protocol, own.HighestProtocol() })
 	gossiping, stopGossip := context.WithCancel(context.WithoutCancel(ctx))
 	gossipEnded := make(chan error, 1)
 	go func() { gossipEnded <- g.Run(gossiping) }()
@@ -137,12 +140,12 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		staleReads = search.StaleRefuse
 	}
 	m, err := member.New(member.Config{
-		Self: self, ClusterID: id, Found: found, Partitions: cfg.Partitions, Replicas: c.Replicas,
+		Self: self, ClusterID: id, Found: found, Partitions: cfg.Partitions, Replicas: c.Replicas, MaxProtocol: c.MaxProtocol,
 		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logger,
 		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay,
 		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: cfg.Index.MemoryLimit > 0,
 	}, member.Deps{
-		Links: zmtp.Network{}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: folder.LowSpace,
+		Links: zmtp.Network{Security: c.security()}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: folder.LowSpace,
 		Snapshots: snapshot.Dir(folder.Dir()),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			taken = true

@@ -8,6 +8,7 @@ package proxy
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -26,6 +27,8 @@ import (
 // Config configures a Proxy. Every duration must be positive.
 type Config struct {
 	Index           string        // comma-separated node addresses
+	IndexToken      func() string // bearer token for the nodes; nil = none
+	IndexTLS        *tls.Config   // for HTTPS to the nodes; may be nil
 	Group           string        // routing group
 	EngineKey       string        // API key for listing the engines' models; "" = none
 	IndexTimeout    time.Duration // per node; a query tries for at most twice as long
@@ -68,11 +71,11 @@ type Proxy struct {
 
 // New returns a proxy. It does no I/O.
 func New(cfg Config, log *slog.Logger) (*Proxy, error) {
-	index, err := client.New(cfg.Index, cfg.IndexTimeout)
+	index, err := client.NewWithOptions(cfg.Index, client.Options{Timeout: cfg.IndexTimeout, Token: cfg.IndexToken, TLS: cfg.IndexTLS})
 	if err != nil {
 		return nil, err
 	}
-	registry, err := client.New(cfg.Index, listTimeout)
+	registry, err := client.NewWithOptions(cfg.Index, client.Options{Timeout: listTimeout, Token: cfg.IndexToken, TLS: cfg.IndexTLS})
 	if err != nil {
 		return nil, err
 	}

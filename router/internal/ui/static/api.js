@@ -1,13 +1,16 @@
 // Requests to the node that served the page.
+import { authorization, showSignIn } from "./signin.js";
 
 const timeoutMs = 10000;
 
 // request sends a GET, or a POST if there is a body, and returns the parsed response.
 export async function request(route, body) {
-  const post = body && { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
-  const response = await fetch(route, { ...post, cache: "no-store", signal: AbortSignal.timeout(timeoutMs) });
+  const post = body && { method: "POST", body: JSON.stringify(body) };
+  const headers = { ...authorization(), ...(body && { "Content-Type": "application/json" }) };
+  const response = await fetch(route, { ...post, headers, cache: "no-store", signal: AbortSignal.timeout(timeoutMs) });
+  showSignIn(response.status === 401);
   const text = await response.text();
-  if (!response.ok) throw new Error(`HTTP ${response.status}: ${errorText(text)}`);
+  if (!response.ok) throw new Error(`HTTP ${response.status}: ${errorText(text)}`, { cause: response.status });
   return parse(text);
 }
 

@@ -58,7 +58,10 @@ function interrupt(text) {
 
 async function poll() {
   if (!document.hidden) {
-    await refresh().catch((error) => interrupt(`cannot reach this node (${error.message}); retrying. Every node serves this page at /ui.`));
+    await refresh().catch((error) => {
+      if (error.cause === 401) interrupt("this node requires a valid token; enter one below");
+      else interrupt(`cannot reach this node (${error.message}); retrying. Every node serves this page at /ui.`);
+    });
   }
   setTimeout(poll, pollMs);
 }

@@ -1,0 +1,87 @@
+package main
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/kvcluster/kvcluster/router"
+)
+
+// httpsFlags are shared by the commands that serve HTTP.
+type httpsFlags struct {
+	TLSCertFile string `help:"PEM certificate chain. With --tls-key-file, --listen serves only HTTPS." name:"tls-cert-file" type:"existingfile" placeholder:"FILE" group:"security"`
+	TLSKeyFile  string `help:"PEM private key of --tls-cert-file." name:"tls-key-file" type:"existingfile" placeholder:"FILE" group:"security"`
+}
+
+// serverTLS returns nil without the flags.
+func (f *httpsFlags) serverTLS(files *secrets) (*tls.Config, error) {
+	if f.TLSCertFile == "" && f.TLSKeyFile == "" {
+		return nil, nil
+	}
+	if f.TLSCertFile == "" || f.TLSKeyFile == "" {
+		return nil, errors.New("HTTPS needs both --tls-cert-file and --tls-key-file")
+	}
+	var current atomic.Pointer[tls.Certificate]
+	err := files.load("--tls-cert-file", func(contents [][]byte) error {
+		cert, err := tls.X509KeyPair(cleanPEM(contents[0]), cleanPEM(contents[1]))
+		if err != nil {
+			return fmt.Errorf("%w; expected a PEM certificate and its unencrypted key in --tls-key-file", err)
+		}
+		current.Store(&cert)
+		return nil
+	}, f.TLSCertFile, f.TLSKeyFile)
+	return &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return current.Load(), nil }}, err
+}
+
+// accessFlags protect a node's HTTP API.
+type accessFlags struct {
+	httpsFlags
+	QueryTokenFile    string   `help:"Bearer tokens for queries, status and metrics, one per line. Every route except the probes then requires a token." type:"existingfile" placeholder:"FILE" group:"security"`
+	RegisterTokenFile string   `help:"Bearer tokens that may also register workers. Registration and admin routes then require a token." type:"existingfile" placeholder:"FILE" group:"security"`
+	AdminTokenFile    string   `help:"Bearer tokens that may use every route. Admin routes then require a token." type:"existingfile" placeholder:"FILE" group:"security"`
+	AllowEngines      []string `help:"Addresses that registrations may name: CIDR networks, IP addresses, host names, *.suffix, ipc or bind. Default: all." placeholder:"ADDRESS" group:"security"`
+	PeerTokenFile     string   `help:"File with the bearer token for --peers." type:"existingfile" placeholder:"FILE" group:"security"`
+	PeerCAFile        string   `help:"PEM certificates to trust for --peers. Default: the system's." name:"peer-ca-file" type:"existingfile" placeholder:"FILE" group:"security"`
+}
+
+func (f *accessFlags) access(files *secrets) (a router.Access, err error) {
+	var errs [6]error
+	a.TLS, errs[0] = f.serverTLS(files)
+	a.Query, errs[1] = loadTokenSet(files, "--query-token-file", f.QueryTokenFile)
+	a.Register, errs[2] = loadTokenSet(files, "--register-token-file", f.RegisterTokenFile)
+	a.Admin, errs[3] = loadTokenSet(files, "--admin-token-file", f.AdminTokenFile)
+	a.PeerTLS, errs[4] = clientTLS("--peer-ca-file", f.PeerCAFile)
+	var token func() string
+	if token, errs[5] = clientToken("--peer-token-file", f.PeerTokenFile); token != nil {
+		a.PeerToken = token()
+	}
+	if len(f.AllowEngines) > 0 {
+		if a.Engines, err = router.ParseAllowList(f.AllowEngines); err != nil {
+			return a, fmt.Errorf("--allow-engines: %w", err)
+		}
+	}
+	return a, errors.Join(errs[:]...)
+}
+
+// loadTokenSet returns nil without a path. An empty file is a mistake at startup; later it
+// revokes every token.
+func loadTokenSet(files *secrets, flag, path string) (*router.TokenSet, error) {
+	if path == "" {
+		return nil, nil
+	}
+	set, starting := &router.TokenSet{}, true
+	return set, files.load(flag, func(contents [][]byte) error {
+		tokens, err := parseTokens(contents[0])
+		if err != nil {
+			return err
+		}
+		if starting && len(tokens) == 0 {
+			return errNoToken
+		}
+		starting = false
+		set.Replace(tokens)
+		return nil
+	}, path)
+}

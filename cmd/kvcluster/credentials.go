@@ -1,0 +1,75 @@
+package main
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+// credentialFlags are shared by the commands that call a node.
+type credentialFlags struct {
+	TokenFile string `help:"File whose first token is sent to the nodes as the bearer token." type:"existingfile" placeholder:"FILE"`
+	CAFile    string `help:"PEM certificates to trust for HTTPS to the nodes. Addresses without a scheme then use HTTPS." name:"ca-file" type:"existingfile" placeholder:"FILE"`
+}
+
+func (f *credentialFlags) clientOptions(timeout time.Duration) (client.Options, error) {
+	token, tokenErr := clientToken("--token-file", f.TokenFile)
+	trust, trustErr := clientTLS("--ca-file", f.CAFile)
+	if err := errors.Join(tokenErr, trustErr); err != nil {
+		return client.Options{}, fmt.Errorf("%w: %w", errUsage, err)
+	}
+	return client.Options{Timeout: timeout, Token: token, TLS: trust}, nil
+}
+
+// clientToken returns a function that follows the first token of a file, or nil without a path.
+func clientToken(flag, path string) (func() string, error) {
+	if path == "" {
+		return nil, nil
+	}
+	var token string
+	file, err := loadSecret(flag, func(contents [][]byte) error {
+		tokens, err := parseTokens(contents[0])
+		if err != nil {
+			return err
+		}
+		if len(tokens) == 0 {
+			return errNoToken
+		}
+		token = tokens[0]
+		return nil
+	}, path)
+	if err != nil {
+		return nil, err
+	}
+	var mu sync.Mutex
+	polled := time.Now()
+	return func() string {
+		mu.Lock()
+		defer mu.Unlock()
+		if time.Since(polled) >= secretPoll {
+			// A change needs two reads, and an idle client must not send a retired token first.
+			// After an error the previous token stays, and the node reports if it is refused.
+			_, _ = file.poll()
+			_, _ = file.poll()
+			polled = time.Now()
+		}
+		return token
+	}, nil
+}
+
+// clientTLS trusts only the certificates of a file. It returns nil without a path.
+func clientTLS(flag, path string) (*tls.Config, error) {
+	if path == "" {
+		return nil, nil
+	}
+	cfg := &tls.Config{}
+	_, err := loadSecret(flag, func(contents [][]byte) (err error) {
+		cfg.RootCAs, err = parseCertificates(contents[0])
+		return err
+	}, path)
+	return cfg, err
+}

@@ -1,0 +1,97 @@
+package main
+
+import (
+	"encoding/base64"
+	"encoding/hex"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/text/encoding/unicode"
+)
+
+// asSaved returns the ways in which editors and shells save two lines.
+func asSaved(a, b string) []string {
+	utf16, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(a + "\r\n" + b + "\r\n")
+	return []string{
+		a + "\n" + b, a + "\r\n" + b + "\r\n", a + "\r" + b + "\r", "\ufeff" + a + "\n\ufeff" + b + "\n", utf16,
+		"# current\n\n  " + a + " \t\n\t# old\n" + b + "\u00a0\n\n",
+	}
+}
+
+func TestSecretFileFormats(t *testing.T) {
+	a, b := strings.Repeat("a", 32), strings.Repeat("b", 16)
+	for _, text := range asSaved(a, b+"==") {
+		if tokens, err := parseTokens([]byte(text)); err != nil || !slices.Equal(tokens, []string{a, b + "=="}) {
+			t.Errorf("tokens of %q: %q, %v", text, tokens, err)
+		}
+	}
+	for _, text := range asSaved(hex.EncodeToString([]byte(a)), base64.StdEncoding.EncodeToString([]byte(b))) {
+		if keys, err := parseKeys([]byte(text)); err != nil || len(keys) != 2 || string(keys[0]) != a || string(keys[1]) != b {
+			t.Errorf("keys of %q: %q, %v", text, keys, err)
+		}
+	}
+	for _, raw := range []string{"#\n\x00\xff56789 123456", "\r\n" + strings.Repeat("\x80", 30)} {
+		if keys, err := parseKeys([]byte(raw)); err != nil || len(keys) != 1 || string(keys[0]) != raw {
+			t.Errorf("raw key %q: %q, %v", raw, keys, err)
+		}
+	}
+	for text, want := range map[string]string{
+		a + "\nsecret": "line 2 has 6 characters", "Bearer secret" + a: "line 1 is not a token", `"secret` + a + `"`: "no quotes",
+		strings.Repeat("secret", 1000): "6000 characters", strings.Repeat("secret"+a+"\n", maxTokens+1): "more than 256",
+	} {
+		if _, err := parseTokens([]byte(text)); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
+			t.Errorf("want %q: %v", want, err)
+		}
+	}
+	if _, err := parseKeys([]byte(a + "\nsecret\n")); err == nil || !strings.Contains(err.Error(), "line 2") || strings.Contains(err.Error(), "secret") {
+		t.Errorf("a bad second key: %v", err)
+	}
+}
+
+func FuzzSecretFiles(f *testing.F) {
+	for _, text := range asSaved(strings.Repeat("a", 32), strings.Repeat("b", 64)) {
+		f.Add([]byte(text))
+	}
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		tokens, _ := parseTokens(raw)
+		if again, err := parseTokens([]byte(strings.Join(tokens, "\n"))); err != nil || !slices.Equal(again, tokens) {
+			t.Errorf("%q became %q: %v", tokens, again, err)
+		}
+		keys, err := parseKeys(raw)
+		if err == nil && (len(keys) == 0 || len(keys) > maxKeys || slices.ContainsFunc(keys, func(k []byte) bool { return !isKeySize(k) })) {
+			t.Errorf("keys %q", keys)
+		}
+	})
+}
+
+func TestSecretFileReload(t *testing.T) {
+	path, current := inputFile(t, "first"), ""
+	s, err := loadSecret("--flag", func(contents [][]byte) error {
+		if len(contents[0]) == 0 {
+			return errNoToken
+		}
+		current = string(contents[0])
+		return nil
+	}, path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const deleted = "-"
+	for i, step := range []struct {
+		file, want string
+		fails      bool
+	}{
+		{"first", "first", false}, {"sec", "first", false}, {"second", "first", false}, {"second", "second", false},
+		{"", "second", false}, {"", "second", true}, {"", "second", false},
+		{deleted, "second", true}, {deleted, "second", false}, {"third", "second", false}, {"third", "third", false},
+	} {
+		if err := os.RemoveAll(path); err == nil && step.file != deleted {
+			_ = os.WriteFile(path, []byte(step.file), 0o600) // a failure shows below
+		}
+		if _, err := s.poll(); current != step.want || (err != nil) != step.fails {
+			t.Errorf("step %d: content %q, error %v", i, current, err)
+		}
+	}
+}
