@@ -1,6 +1,8 @@
 package copywire
 
 import (
+	"slices"
+
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -30,8 +32,13 @@ func nextRun(stretches []indexer.Stretch) int {
 	return n
 }
 
-// pathIndex finds the runs that have the beginning of a path. With each path all its
-// beginnings are in it.
+// landmarkStride is the distance between landmarks, in blocks. A map entry for every block
+// would be most of the cost of a snapshot.
+const landmarkStride = 32
+
+// pathIndex finds, for each prefix of the added paths, the first path that had it. Only landmarks
+// are in the map: the first and the last new block of a path, and every landmarkStride-th depth.
+// Between them, a prefix belongs to the same path as the prefix before it.
 type pathIndex struct {
 	paths  []*indexer.Path
 	at     map[uint64]place // by fingerprint
@@ -68,6 +75,7 @@ func (x *pathIndex) prints(anchor uint64, p *indexer.Path) []uint64 {
 			upper := x.prints(anchor, above)
 			last = upper[len(upper)-1]
 		}
+		have = slices.Grow(have, len(blocks)-len(have))
 		for _, l := range blocks[len(have):] {
 			last = mix(last*0xd1342543de82ef95 + l + 1)
 			have = append(have, last)
@@ -99,40 +107,74 @@ func mix(z uint64) uint64 {
 	return z ^ z>>31
 }
 
-// longest returns the longest beginning of a path that is in the index. Fingerprints only
+// longest returns the longest prefix of a path that is in the index. Fingerprints only
 // say where to look; the blocks decide.
 func (x *pathIndex) longest(anchor uint64, p *indexer.Path) place {
-	for q := p; q != nil; {
-		above, _ := q.Piece()
-		prints := x.prints(anchor, q)
-		lo, hi := 0, len(prints) // the beginning of lo blocks of the piece is in the index, that of hi+1 is not
-		for lo < hi {
-			mid := (lo + hi + 1) / 2
-			if _, ok := x.at[prints[mid-1]]; ok {
-				lo = mid
-			} else {
-				hi = mid - 1
+	at := x.deepestLandmark(anchor, p)
+	from := int(at.depth)
+	// The next multiple of the stride is no landmark, so the prefix ends before it.
+	end := min(p.Len(), from-from%landmarkStride+landmarkStride)
+	head := p.Cut(end)
+	blocks, prints := head.Last(end-from), x.below(anchor, head, from)
+	for depth := from; depth < end; depth = int(at.depth) {
+		if depth > 0 {
+			known := x.paths[at.path]
+			known = known.Cut(min(end, known.Len()))
+			at.depth += uint32(commonPrefix(known.Last(known.Len()-depth), blocks[depth-from:]))
+		}
+		if int(at.depth) == end {
+			break
+		}
+		branch, ok := x.at[prints[int(at.depth)-from]]
+		if !ok || branch.depth != at.depth+1 {
+			break
+		}
+		at = branch
+	}
+	if depth := int(at.depth); depth > 0 && !x.paths[at.path].Cut(depth).Equal(p.Cut(depth)) {
+		return place{}
+	}
+	return at
+}
+
+// deepestLandmark looks at the multiples of the stride and at the ends of the pieces of a path.
+func (x *pathIndex) deepestLandmark(anchor uint64, p *indexer.Path) place {
+	for p != nil {
+		above, _ := p.Piece()
+		prints := x.prints(anchor, p)
+		for depth := p.Len(); depth > above.Len(); depth = (depth - 1) / landmarkStride * landmarkStride {
+			if at, ok := x.at[prints[depth-above.Len()-1]]; ok && int(at.depth) == depth {
+				return at
 			}
 		}
-		if lo > 0 {
-			at, depth := x.at[prints[lo-1]], above.Len()+lo
-			if int(at.depth) != depth || !x.paths[at.path].Cut(depth).Equal(p.Cut(depth)) {
-				return place{}
-			}
-			return at
-		}
-		q = above
+		p = above
 	}
 	return place{}
 }
 
-// add puts the beginnings of more than from blocks into the index.
-func (x *pathIndex) add(anchor uint64, p *indexer.Path, from int) {
-	n := uint32(len(x.paths))
+func commonPrefix(a, b []uint64) (n int) {
+	for n < len(a) && n < len(b) && a[n] == b[n] {
+		n++
+	}
+	return n
+}
+
+// add puts a path into the index. known is the length of its longest prefix that is there already.
+func (x *pathIndex) add(anchor uint64, p *indexer.Path, known int) {
+	n, end := uint32(len(x.paths)), p.Len()
 	x.paths = append(x.paths, p)
-	for i, print := range x.below(anchor, p, from) {
-		if _, ok := x.at[print]; !ok {
-			x.at[print] = place{n, uint32(from + i + 1)}
+	for p.Len() > known {
+		above, _ := p.Piece()
+		prints := x.prints(anchor, p)
+		for depth := max(known, above.Len()) + 1; depth <= p.Len(); depth++ {
+			if depth%landmarkStride != 0 && depth != known+1 && depth != end {
+				continue
+			}
+			print := prints[depth-above.Len()-1]
+			if _, ok := x.at[print]; !ok {
+				x.at[print] = place{n, uint32(depth)}
+			}
 		}
+		p = above
 	}
 }

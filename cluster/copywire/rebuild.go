@@ -147,7 +147,8 @@ func (r *rebuilder) restore(d *dumpedRun) error {
 	}
 	r.column(d)
 	above := d.path.above.Len()
-	r.index.add(d.path.anchor, d.path.all(), above)
+	all := d.path.all()
+	r.index.add(d.path.anchor, all, max(above, int(r.index.longest(d.path.anchor, all).depth)))
 	r.names = append(r.names, nameOf{d.run, above})
 
 	// A stretch is stored together with the dead names before it, in its lowest tier.
@@ -193,11 +194,12 @@ func lowest(m indexer.TierMask) indexer.Tier {
 // column fills in the engine hashes of a run, as far as they are known.
 func (r *rebuilder) column(d *dumpedRun) {
 	r.col = r.col[:0]
-	for _, print := range r.index.below(d.path.anchor, d.path.all(), d.path.above.Len()) {
-		r.col = append(r.col, r.engines[print])
-	}
+	prints := r.index.prints(d.path.anchor, d.path.all())
 	for i := range d.of {
-		copy(r.col[d.of[i].Start:], d.of[i].Engines)
+		for _, dead := range prints[len(r.col):d.of[i].Start] {
+			r.col = append(r.col, r.engines[dead])
+		}
+		r.col = append(r.col, d.of[i].Engines...)
 	}
 }
 
