@@ -63,20 +63,28 @@ func leadingDigits(text uint64) (value uint32, n int) {
 	if n == 0 || n == 8 {
 		return 0, n
 	}
-	x <<= (8 - n) * 8 // zeros in front of the first digit, and the rest of the text is gone
-	x = (x*10 + x>>8) & 0x00ff00ff00ff00ff
-	x = (x*100 + x>>16) & 0x0000ffff0000ffff
-	x = x*10000 + x>>32
-	return uint32(x), n
+	// The shift puts zeros in front of the first digit and drops the rest of the text.
+	return uint32(eightDigits(x << ((8 - n) * 8))), n
 }
 
-// Hashes implements Value.
+// Hashes implements Value. Whatever fullHash does not take goes to element.
 func (j *JSON) Hashes(dst []uint64) ([]uint64, error) {
 	if done, err := j.beginArray(); done || err != nil {
 		return dst, err
 	}
-	for i := 0; ; i++ {
-		v, err := j.element(math.MaxUint64, true, i)
+	base := len(dst)
+	for {
+		data, pos := j.data, j.pos
+		for pos+hashText <= len(data) {
+			v, n := fullHash((*[hashText]byte)(data[pos:]))
+			if n == 0 {
+				break
+			}
+			dst = append(dst, v)
+			pos += n
+		}
+		j.pos = pos
+		v, err := j.element(math.MaxUint64, true, len(dst)-base)
 		if err != nil {
 			return dst, err
 		}
@@ -85,6 +93,44 @@ func (j *JSON) Hashes(dst []uint64) ([]uint64, error) {
 			return dst, err
 		}
 	}
+}
+
+// hashText is how many bytes fullHash may read: a sign, three words and a space.
+const hashText = 26
+
+var powersOfTen = [8]uint64{1, 10, 100, 1000, 10000}
+
+// fullHash reads a number of 17 to 20 digits, which 99.9 % of hashes are, with its comma and an
+// optional space. It returns the length of all that, or 0 for any other text. Signs and lengths
+// are random, so they are handled without branches.
+func fullHash(text *[hashText]byte) (value uint64, length int) {
+	var negative uint64
+	if text[0] == '-' {
+		negative = 1
+	}
+	digits := text[negative&1:]
+	const zeros, sixes, tops = 0x3030303030303030, 0x7676767676767676, 0x8080808080808080
+	a, b, c := binary.LittleEndian.Uint64(digits)^zeros, binary.LittleEndian.Uint64(digits[8:])^zeros, binary.LittleEndian.Uint64(digits[16:])^zeros
+	n := bits.TrailingZeros64((c+sixes|c)&tops) / 8
+	if (a+sixes|a|(b+sixes)|b)&tops != 0 || byte(a) == 0 || uint(n-1) > 3 || digits[16+n] != ',' {
+		return 0, 0
+	}
+	over, value := bits.Mul64(eightDigits(a)*1e8+eightDigits(b), powersOfTen[n&7])
+	value, carry := bits.Add64(value, eightDigits(c<<((8-n)*8&63)), 0)
+	if over|carry|negative&((value-1)>>63) != 0 {
+		return 0, 0
+	}
+	if length = int(negative) + 17 + n; digits[17+n] == ' ' {
+		length++
+	}
+	return (value ^ -negative) + negative, length
+}
+
+// eightDigits is the value of eight bytes of 0 to 9, the most significant in the lowest byte.
+func eightDigits(x uint64) uint64 {
+	x = (x * (10<<8 + 1) >> 8) & 0x00ff00ff00ff00ff
+	x = (x * (100<<16 + 1) >> 16) & 0x0000ffff0000ffff
+	return x * (10000<<32 + 1) >> 32
 }
 
 // element reads element i of an integer array. signed allows negative values down to
@@ -99,10 +145,11 @@ func (j *JSON) element(limit uint64, signed bool, i int) (uint64, error) {
 		err.(*Error).Index = i
 		return 0, err
 	}
-	if integer {
+	if integer && text[0] != '-' {
 		if v, perr := strconv.ParseUint(string(text), 10, 64); perr == nil && v <= limit {
 			return v, nil
 		}
+	} else if integer {
 		if v, perr := strconv.ParseInt(string(text), 10, 64); perr == nil && signed && string(text) != "-0" {
 			return uint64(v), nil
 		}
