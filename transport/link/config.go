@@ -72,8 +72,8 @@ type Config struct {
 	// something that was sent: what comes less than that after the last waits, and goes together.
 	// 0 = 5 ms.
 	FlushDelay time.Duration
-	// GatherDelay is how often what was only queued goes, from all hubs at the same moments: so who
-	// has many peers is woken once for all. 0 = 20 ms, or FlushDelay if that is longer.
+	// GatherDelay is how often a busy hub transmits what was only queued. All hubs use the same
+	// moments, so a receiver wakes once for all peers. 0 = 20 ms, or FlushDelay if that is longer.
 	GatherDelay time.Duration
 	// MaxPayload bounds a frame, a request and an answer in bytes; 0 = 16 MiB.
 	MaxPayload int

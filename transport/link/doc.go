@@ -79,7 +79,7 @@
 // A message wakes several threads, whatever is in it. So frames that are sent within
 // FlushDelay of the last transmission wait for its end and go together, to all peers at
 // once; one after a pause goes at once. What nobody waits for, the frames of engines, is queued: it
-// goes once in GatherDelay, from all hubs at the same moments, or at once after a pause. Who
+// goes once in GatherDelay, from all hubs at the same moments, or at once at low rates. Who
 // queues calls Flush. An acknowledgement rides on the next Data to its peer, and goes alone
 // when there is none for AckDelay. Where nothing is under way, all
 // links of all hubs say so at the same time (as far as wall clocks agree), once in Idle: a

@@ -1,6 +1,7 @@
 package link
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/batching"
 )
 
 // Hub has the links of one node to all its peers. All methods may be called from
@@ -27,6 +29,8 @@ type Hub struct {
 	log     *slog.Logger
 	tag     uint32
 	start   time.Time
+	frames  atomic.Uint64 // queued so far
+	load    batching.Load
 	wake    chan struct{} // something is to be done: it can wait for the others, see GatherDelay
 	hurry   chan struct{} // it can wait for FlushDelay
 	ready   chan struct{} // closed when Run begins
@@ -200,7 +204,7 @@ func (h *Hub) Run(ctx context.Context) error {
 		case <-ctx.Done():
 		case <-timer.C:
 		case <-h.wake:
-			h.rest(ctx, timer, h.untilTogether(), h.hurry)
+			h.rest(ctx, timer, cmp.Or(h.untilTogether(), h.early(h.cfg.FlushDelay)), h.hurry)
 		case <-h.hurry:
 			h.rest(ctx, timer, h.early(h.cfg.FlushDelay), nil)
 		}
@@ -245,13 +249,15 @@ func (h *Hub) rest(ctx context.Context, timer *time.Timer, left time.Duration, h
 	}
 }
 
-// untilTogether is how long it is until all hubs transmit what was queued. What comes after a
-// pause does not wait for that.
+// untilTogether is how long it is until all hubs transmit what was queued. A hub with few
+// frames does not wait for that.
 func (h *Hub) untilTogether() time.Duration {
-	if h.early(2*h.cfg.GatherDelay) <= 0 {
+	now := time.Now()
+	every := h.load.Delay(now, h.frames.Load(), h.cfg.GatherDelay)
+	if every == 0 {
 		return 0
 	}
-	return transport.UntilTogether(time.Now(), h.cfg.GatherDelay)
+	return transport.UntilTogether(now, every)
 }
 
 // early is how long it is until the last transmission is so long ago.
@@ -311,7 +317,7 @@ func (h *Hub) Send(s Session, payload []byte) (uint64, error) {
 	return n, err
 }
 
-// Flush transmits what was queued, after a pause at once and on the goroutine of the caller. Else
+// Flush transmits what was queued, at low rates at once and on the goroutine of the caller. Else
 // it leaves that to Run, see Config.GatherDelay.
 func (h *Hub) Flush() {
 	switch {
@@ -341,6 +347,7 @@ func (h *Hub) Queue(s Session, payload []byte) (uint64, error) {
 		h.tickSoon() // there may be news for the handler
 		return 0, fmt.Errorf("send to %s: %w", s.Peer, err)
 	}
+	h.frames.Add(1)
 	if !p.dirty.Swap(true) {
 		h.queued.Store(true)
 	}

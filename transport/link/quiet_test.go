@@ -71,6 +71,14 @@ func TestFlushDelay(t *testing.T) {
 		if got := a.PeerStats()["b"].MessagesOut - before; got != 1 {
 			t.Errorf("a frame after a pause made %d messages at once, want 1", got)
 		}
+		for range 200 { // queued frames wait only once the hub is busy
+			if err := a.send(s, 10); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(a.cfg.FlushDelay)
+		synctest.Wait()
+		before = a.PeerStats()["b"].MessagesOut
 		const each, many = 50 * time.Microsecond, 1000
 		for range many {
 			if err := a.send(s, 10); err != nil {
@@ -129,10 +137,18 @@ func TestQueueAndFlush(t *testing.T) {
 			}
 			a.Flush()
 		}
+		for range 100 {
+			time.Sleep(5 * time.Millisecond)
+			before := a.PeerStats()["b"].Sent
+			if queue(); a.PeerStats()["b"].Sent == before {
+				t.Fatal("a frame waits at 200 frames per second")
+			}
+		}
 		for _, hurried := range []bool{false, true} {
-			time.Sleep(3*a.cfg.GatherDelay + time.Millisecond)
-			queue() // goes at once
-			queue()
+			time.Sleep(30*a.cfg.GatherDelay + time.Millisecond)
+			for range 200 { // the first go at once; then the hub is busy
+				queue()
+			}
 			time.Sleep(time.Microsecond)
 			want := a.cfg.GatherDelay - time.Duration(time.Now().UnixNano())%a.cfg.GatherDelay
 			if hurried { // and takes along what waits
@@ -142,11 +158,11 @@ func TestQueueAndFlush(t *testing.T) {
 				}
 			}
 			before, begun := a.PeerStats()["b"].Sent, time.Now()
-			for a.PeerStats()["b"].Sent == before {
+			for a.PeerStats()["b"].Sent == before && time.Since(begun) < time.Second {
 				time.Sleep(100 * time.Microsecond)
 			}
 			if took := time.Since(begun); took < want*9/10 || took > want*11/10 {
-				t.Errorf("what was queued soon after a flush went after %v, want %v (something was sent: %v)", took, want, hurried)
+				t.Errorf("what a busy hub queued went after %v, want %v (something was sent: %v)", took, want, hurried)
 			}
 		}
 	})

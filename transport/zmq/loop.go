@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/batching"
 	"github.com/kvcluster/kvcluster/transport/internal/timers"
 )
 
@@ -26,10 +27,8 @@ const (
 	// socketCalls bounds how many reads (of 64 KiB each)
 	// one socket gets before the next ready one.
 	socketCalls = 4
-	// gather is how long a loop rests between turns that follow one another, that is, of
-	// which one begins less than soon after the other; see rest.
+	// gather is how long a busy loop rests between turns; see rest.
 	gather = 5 * time.Millisecond
-	soon   = 50 * time.Millisecond
 	// pollEvents is how many events one epoll call can report.
 	pollEvents = 512
 )
@@ -67,8 +66,8 @@ type loop struct {
 	// fresh is when the last poll began.
 	fresh    time.Time
 	until    time.Time // the deadline of waiter
-	turn     time.Time // when the last turn began that read something
-	sweeping bool      // a sweep is scheduled
+	load     batching.Load
+	sweeping bool // a sweep is scheduled
 
 	delivering                     *conn // whose handler may be running
 	streamSegments, replaySegments segmentPool
@@ -189,14 +188,12 @@ func (l *loop) Run(ctx context.Context) error {
 	return nil
 }
 
-// rest lets messages gather for the next turn, if turns that read something follow one another:
-// with a turn for each batch of an engine, waking up costs more than the batch. What comes after
-// a pause does not wait.
+// rest lets messages gather for the next turn while they arrive so fast that waking up for each
+// would cost more than the messages.
 func (l *loop) rest() {
-	follows := l.fresh.Sub(l.turn) < soon
-	l.turn = l.fresh
-	if follows && l.ready.len()+l.patient.len() == 0 {
-		time.Sleep(gather)
+	delay := l.load.Delay(l.fresh, l.count.messages.Load(), gather)
+	if delay > 0 && l.ready.len()+l.patient.len() == 0 {
+		time.Sleep(delay)
 	}
 }
 

@@ -1,0 +1,45 @@
+// Package batching chooses how long messages wait for others. Waiting saves wake-ups, which only
+// matter at high rates, and adds lag, which matters at any rate.
+package batching
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// window is the period over which a rate is measured.
+	window = 100 * time.Millisecond
+	// freeRate is the rate, in messages per second, up to which nothing waits. A wake-up costs
+	// tens of microseconds, so this is a few percent of a core.
+	freeRate = 600
+)
+
+// Load measures the rate of a counter. The zero value is ready, and safe for concurrent use.
+type Load struct {
+	mu    sync.Mutex
+	start time.Time // of the current window
+	base  uint64    // the counter then
+	rate  float64   // of the previous window
+}
+
+// Delay takes the number of messages so far and returns 0, or a quarter, half or all of longest.
+// The steps divide each other, so that senders at different steps still share their moments.
+func (l *Load) Delay(now time.Time, total uint64, longest time.Duration) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	count := float64(max(total, l.base) - l.base)
+	if elapsed := now.Sub(l.start); elapsed >= window {
+		l.start, l.base, l.rate = now, total, count/elapsed.Seconds()
+		count = 0
+	}
+	switch rate := max(l.rate, count/window.Seconds()); {
+	case rate <= freeRate:
+		return 0
+	case rate <= 1.5*freeRate:
+		return longest / 4
+	case rate <= 2*freeRate:
+		return longest / 2
+	}
+	return longest
+}
