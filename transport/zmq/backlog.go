@@ -2,6 +2,7 @@ package zmq
 
 import (
 	"sync/atomic"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -12,8 +13,9 @@ const (
 	// minReadAhead is how many bytes must wait in the kernel before they are moved to a backlog.
 	// It is far below a socket buffer, and spares a segment for each small batch.
 	minReadAhead = 16 << 10
-	// spareSegments bounds the unused segments that a pool keeps until the next sweep.
-	spareSegments = 32
+	// hugePage is the unit in which segments are mapped. Faults on small pages would cost a
+	// saturated node a tenth of its CPU.
+	hugePage = 2 << 20
 )
 
 // segmentPool hands out read-ahead memory within a budget. Segments are mapped outside the Go
@@ -21,40 +23,54 @@ const (
 type segmentPool struct {
 	used  *atomic.Int64 // bytes, shared by all loops of a network
 	limit int64
-	spare [][]byte
+	spare [][]byte // until the next sweep
 }
 
 // get returns an empty segment, or nil if the budget is used up.
 func (p *segmentPool) get() []byte {
-	if p.used.Add(segmentSize) <= p.limit {
-		if n := len(p.spare); n > 0 {
-			s := p.spare[n-1]
-			p.spare = p.spare[:n-1]
-			return s
-		}
-		if s, err := unix.Mmap(-1, 0, segmentSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err == nil {
-			return s[:0]
-		}
+	if p.used.Add(segmentSize) > p.limit || len(p.spare) == 0 && !p.grow() {
+		p.used.Add(-segmentSize)
+		return nil
 	}
-	p.used.Add(-segmentSize)
-	return nil
+	s := p.spare[len(p.spare)-1]
+	p.spare = p.spare[:len(p.spare)-1]
+	return s
+}
+
+// grow adds the segments of one aligned huge page to the spare ones.
+func (p *segmentPool) grow() bool {
+	start, err := unix.MmapPtr(-1, 0, nil, 2*hugePage, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	if err != nil {
+		return false
+	}
+	mapped, skip := unsafe.Slice((*byte)(start), 2*hugePage), int(-uintptr(start)%hugePage)
+	unmap(mapped[:skip])
+	unmap(mapped[skip+hugePage:])
+	page := mapped[skip : skip+hugePage]
+	_ = unix.Madvise(page, unix.MADV_HUGEPAGE) // small pages work too
+	for at := 0; at < hugePage; at += segmentSize {
+		p.spare = append(p.spare, page[at:at:at+segmentSize])
+	}
+	return true
 }
 
 func (p *segmentPool) put(s []byte) {
 	p.used.Add(-segmentSize)
-	if len(p.spare) < spareSegments {
-		p.spare = append(p.spare, s[:0])
-		return
-	}
-	_ = unix.Munmap(s[:segmentSize]) // fails only for memory that get did not map
+	p.spare = append(p.spare, s[:0])
 }
 
 // trim returns the spare segments to the operating system.
 func (p *segmentPool) trim() {
 	for _, s := range p.spare {
-		_ = unix.Munmap(s[:segmentSize])
+		unmap(s[:segmentSize])
 	}
 	p.spare = nil
+}
+
+func unmap(b []byte) {
+	if len(b) > 0 {
+		_ = unix.MunmapPtr(unsafe.Pointer(&b[0]), uintptr(len(b))) // fails only for memory that grow did not map
+	}
 }
 
 // backlog holds the bytes that a connection has read but not yet decoded. It absorbs bursts,
