@@ -13,6 +13,19 @@ fi
 if [ "${1:-}" = chromium ]; then
 	command -v chromium >/dev/null || missing+=(chromium fonts-dejavu-core)
 fi
+if [ "${1:-}" = dist ]; then # $2 is the target's GNU triplet
+	command -v cmake >/dev/null || missing+=(cmake)
+	command -v dpkg-source >/dev/null || missing+=(dpkg-dev)
+	if [ "${2%%-*}" = "$(uname -m)" ]; then
+		command -v "$2-g++" >/dev/null || missing+=(g++)
+	else
+		command -v "$2-g++" >/dev/null || missing+=("g++-${2//_/-}")
+		command -v "qemu-${2%%-*}" >/dev/null || missing+=(qemu-user)
+	fi
+fi
+if [ "${1:-}" = kubernetes ]; then
+	PATH=$PATH:/usr/sbin:/sbin command -v ip >/dev/null || missing+=(iproute2)
+fi
 
 if ! command -v go >/dev/null; then
 	echo "kvcluster needs Go 1.26 or newer: https://go.dev/doc/install" >&2

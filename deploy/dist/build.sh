@@ -1,0 +1,67 @@
+#!/usr/bin/env bash
+# Builds an archive and a Debian package per architecture, and SHA256SUMS, in bin/dist.
+# The binary needs only glibc.
+#
+# usage: build.sh VERSION ARCH...
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+version=$1
+shift
+out=$PWD/bin/dist zmq=$PWD/bin/.libzmq
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+umask 022
+SOURCE_DATE_EPOCH=$(git log -1 --format=%ct 2>/dev/null || date +%s)
+export SOURCE_DATE_EPOCH
+
+# Debian versions start with a digit. Untagged builds sort by date, below every release.
+if [[ $version =~ ^v[0-9] ]]; then
+	deb_version=$(sed -E 's/^v//; s/-([0-9]+)-g([0-9a-f]+)/+\1.g\2/; s/-/~/g' <<<"$version")
+else
+	deb_version=0~$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d%H%M%S).${version//-/.}
+fi
+
+binary() {
+	local libzmq=$zmq/$triplet pkgconfig=$work/pkgconfig
+	deploy/dist/libzmq.sh "$zmq" "$triplet"
+	mkdir -p "$pkgconfig"
+	printf 'Name: libzmq\nDescription: static\nVersion: 4\nCflags: -I%s\nLibs: -lzmq\n' "$zmq/source/include" >"$pkgconfig/libzmq.pc"
+	echo "building kvcluster for $GOARCH"
+	[ "$triplet" = "$(cc -dumpmachine)" ] || local -x CC=$triplet-gcc
+	PKG_CONFIG_PATH=$pkgconfig go build -trimpath -o "$1" \
+		-ldflags "-s -w -X main.version=$version -extldflags '-L$libzmq -l:libstdc++.a -static-libgcc -lm'" ./cmd/kvcluster
+}
+
+package() {
+	local from=$1 root=$work/deb-$GOARCH glibc
+	glibc=$(readelf -V "$from/kvcluster" | grep -oE 'GLIBC_[0-9.]+' | cut -d_ -f2 | sort -V | tail -n 1)
+	install -D "$from/kvcluster" "$root/usr/bin/kvcluster"
+	install -D -m 0644 LICENSE "$root/usr/share/doc/kvcluster/copyright"
+	cp -r "$from/licenses" "$root/usr/share/doc/kvcluster/"
+	install -D -m 0644 deploy/node.env "$root/etc/kvcluster/node.env"
+	install -d "$root/lib/systemd/system" "$root/DEBIAN"
+	sed 's|/usr/local/bin/|/usr/bin/|' deploy/kvcluster.service >"$root/lib/systemd/system/kvcluster.service"
+	install deploy/dist/debian/{postinst,prerm,postrm} "$root/DEBIAN/"
+	echo /etc/kvcluster/node.env >"$root/DEBIAN/conffiles"
+	sed "s/@VERSION@/$deb_version/; s/@ARCH@/$GOARCH/; s/@GLIBC@/$glibc/; s/@SIZE@/$(du -sk "$root" | cut -f1)/" deploy/dist/debian/control >"$root/DEBIAN/control"
+	dpkg-deb --root-owner-group -Zgzip -z6 --build "$root" "$out/kvcluster_${deb_version}_$GOARCH.deb" >/dev/null
+}
+
+rm -rf "$out"
+mkdir -p "$out"
+export CGO_ENABLED=1 GOARCH
+for GOARCH in "$@"; do
+	case $GOARCH in
+	amd64) triplet=x86_64-linux-gnu ;;
+	arm64) triplet=aarch64-linux-gnu ;;
+	*) echo "unsupported architecture '$GOARCH': expected amd64 or arm64" >&2; exit 2 ;;
+	esac
+	deploy/setup.sh dist "$triplet"
+	name=kvcluster-$version-linux-$GOARCH
+	binary "$work/$name/kvcluster"
+	cp LICENSE deploy/{kvcluster.service,node.env} "$work/$name/"
+	deploy/dist/licenses.sh "$zmq/source" "$work/$name/licenses"
+	tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
+	package "$work/$name"
+done
+(cd "$out" && sha256sum -- *.tar.gz *.deb | tee SHA256SUMS)
