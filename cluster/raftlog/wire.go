@@ -40,6 +40,8 @@ type WireConfig struct {
 	Logger   *slog.Logger
 	// Security, if set, secures every connection before its greeting.
 	Security transport.Security
+	// Advertise is the host:port that other servers connect to, if it is not Bind.
+	Advertise string
 }
 
 // NewWire listens. Nobody is let in before SetCluster. Close must be called.
@@ -49,10 +51,15 @@ func NewWire(cfg WireConfig) (*Wire, error) {
 		return nil, err
 	}
 	at, ok := l.Addr().(*net.TCPAddr)
+	if cfg.Advertise != "" && cfg.Advertise != cfg.Bind {
+		if at, err = net.ResolveTCPAddr("tcp", cfg.Advertise); err != nil {
+			return nil, errors.Join(err, l.Close())
+		}
+	}
 	if !ok || at.IP.IsUnspecified() {
 		return nil, errors.Join(fmt.Errorf("%s is no address that other servers reach", cfg.Bind), l.Close())
 	}
-	s := &streams{listener: l, self: cfg.ServerID, security: cfg.Security, greeted: make(chan net.Conn), done: make(chan struct{}), places: make(chan struct{}, maxGreeting)}
+	s := &streams{listener: l, address: at, self: cfg.ServerID, security: cfg.Security, greeted: make(chan net.Conn), done: make(chan struct{}), places: make(chan struct{}, maxGreeting)}
 	s.cluster.Store(new(string))
 	go s.run()
 	return &Wire{streams: s, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
@@ -139,6 +146,7 @@ func (v verdict) String() string {
 // streams is a raft.StreamLayer.
 type streams struct {
 	listener net.Listener
+	address  net.Addr // as other servers reach it
 	self     string
 	cluster  atomic.Pointer[string] // "" = not known
 	find     atomic.Pointer[func(serverID string) string]
@@ -293,4 +301,4 @@ func (s *streams) Close() error {
 }
 
 // Addr implements net.Listener.
-func (s *streams) Addr() net.Addr { return s.listener.Addr() }
+func (s *streams) Addr() net.Addr { return s.address }

@@ -18,7 +18,8 @@ type clusterFlags struct {
 	Data          string        `help:"Data directory for Raft state and index snapshots. With an empty directory and no --seeds, serve bootstraps a new cluster. Default for join: kvcluster-data/NAME." type:"path" group:"cluster"`
 	Cluster       string        `help:"Cluster name. Must be the same on all nodes." default:"kvcluster" group:"cluster"`
 	Seeds         []string      `help:"Gossip addresses of the initial nodes, host or host:port (default port 7946). Use the same list on every node. Bootstrap waits for all of them. For join: additional nodes to contact." placeholder:"ADDRESS" group:"cluster"`
-	Host          string        `help:"Address that other nodes use to reach this node. Default: the local address on the route to the seeds, or loopback without seeds." default:"" group:"cluster"`
+	Host          string        `help:"Address to listen on for other nodes. Default: the local address on the route to the seeds, or loopback without seeds." default:"" group:"cluster"`
+	Advertise     string        `help:"IP address or host name that other nodes connect to, if it differs from --host (NAT, container ports). Ports stay the same. With it, --host defaults to all interfaces." default:"" group:"cluster"`
 	Gossip        string        `help:"Gossip address, host:port. Default: --host with port 7946; without --host, the previous address. join picks a free port if needed." default:"" group:"cluster"`
 	Raft          string        `help:"Raft address, host:port. Default: as for --gossip, with port 7947." default:"" group:"cluster"`
 	Link          string        `help:"Address for replication and queries between nodes, host:port. Default: as for --gossip, with port 7948." default:"" group:"cluster"`
@@ -54,7 +55,7 @@ func (f *clusterFlags) apply(cfg *node.Config, join string) error {
 		return nil
 	}
 	c := &node.ClusterConfig{
-		Data: f.Data, Label: f.Cluster, Host: f.Host, Gossip: f.Gossip, Raft: f.Raft, Link: f.Link, MaxProtocol: f.MaxProtocol,
+		Data: f.Data, Label: f.Cluster, Host: f.Host, Advertise: f.Advertise, Gossip: f.Gossip, Raft: f.Raft, Link: f.Link, MaxProtocol: f.MaxProtocol,
 		Zone: f.Zone, Weight: f.Weight, Replicas: f.Replicas, RefuseStale: f.StaleReads == "refuse", QueryDeadline: f.QueryDeadline, Grace: f.Grace,
 		Seeds: seeds, Founders: join == "" && len(seeds) > 0, SnapshotEvery: f.SnapshotEvery, Detection: f.Detection, StripeFrom: f.StripeFrom,
 		DrainTimeout: f.DrainTimeout, DrainDelay: f.DrainDelay,

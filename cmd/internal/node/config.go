@@ -59,6 +59,7 @@ type ClusterConfig struct {
 	Data                     string // folder
 	Label                    string // name of the cluster
 	Host                     string
+	Advertise                string // host that other nodes connect to; "" = the one listened on
 	Gossip, Raft, Link       string
 	Seeds                    []string // membership addresses of members; empty = found, or go on
 	Founders                 bool     // Seeds are the nodes that the cluster begins with: see agree

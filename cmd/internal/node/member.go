@@ -78,21 +78,26 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			err = errors.Join(err, idx.Close())
 		}
 	}()
-	at, err := chooseAddresses(ctx, c, folder.HasData(), start.waitsFor(logger))
+	advertise, err := c.resolveAdvertise(ctx)
 	if err != nil {
 		return err
 	}
-	if err := at.save(c.Data); err != nil {
+	bound, err := chooseAddresses(ctx, c, folder.HasData(), start.waitsFor(logger))
+	if err != nil {
 		return err
 	}
-	c.warnIfExposed(logger, at.Gossip, at.Raft, at.Link)
+	if err := bound.save(c.Data); err != nil {
+		return err
+	}
+	c.warnIfExposed(logger, bound.Gossip, bound.Raft, bound.Link)
+	at := bound.advertised(advertise)
 	self := state.Member{
 		Name: cfg.Name, ServerID: folder.Identity().ServerID, Raft: at.Raft, Link: "tcp://" + at.Link, HTTP: reachable(server.Address(), at.Gossip),
 		Zone: c.Zone, Weight: c.Weight, Version: cfg.Version, Boot: newBoot(),
 	}
-	raftNet, err := raftlog.NewWire(raftlog.WireConfig{ServerID: self.ServerID, Bind: at.Raft, Pool: raftConnections, Timeout: raftTimeout, Logger: logger, Security: c.security()})
+	raftNet, err := raftlog.NewWire(raftlog.WireConfig{ServerID: self.ServerID, Bind: bound.Raft, Advertise: at.Raft, Pool: raftConnections, Timeout: raftTimeout, Logger: logger, Security: c.security()})
 	if err != nil {
-		return fmt.Errorf("--raft: cannot listen on %s: %w", at.Raft, err)
+		return fmt.Errorf("--raft: cannot listen on %s: %w", bound.Raft, err)
 	}
 	defer func() { err = errors.Join(err, raftNet.Close()) }()
 
@@ -105,7 +110,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			Name: self.Name, ServerID: self.ServerID, ClusterID: identity.ClusterID, Boot: self.Boot, Raft: self.Raft, HTTP: self.HTTP,
 			Zone: self.Zone, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: folder.HasData(),
 		},
-		Bind: at.Gossip, Advertise: at.Gossip, Label: c.Label, Seeds: seeds,
+		Bind: bound.Gossip, Advertise: at.Gossip, Label: c.Label, Seeds: seeds,
 		Probe: gossip.BeatFor(c.Detection), Logger: logger,
 	})
 	if err != nil {
@@ -145,7 +150,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay,
 		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: cfg.Index.MemoryLimit > 0,
 	}, member.Deps{
-		Links: zmtp.Network{Security: c.security()}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: folder.LowSpace,
+		Links: translatedNetwork{zmtp.Network{Security: c.security()}, "tcp://" + bound.Link}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: folder.LowSpace,
 		Snapshots: snapshot.Dir(folder.Dir()),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			taken = true
