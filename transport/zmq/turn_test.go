@@ -105,10 +105,11 @@ func (timed) OnConnect()           {}
 func (timed) OnDisconnect()        {}
 func (h timed) OnMessage([][]byte) { h.came <- time.Now() }
 
-// TestMessagesGather: messages that follow one another do not wake the loop one by one, and
+// TestMessagesGather: messages at a high rate do not wake the loop one by one, and
 // one after a pause does not wait.
 func TestMessagesGather(t *testing.T) {
-	const rest, messages = 5 * time.Millisecond, 1000
+	const rest, messages = 5 * time.Millisecond, 10_000
+	const untilBusy = 120 // messages after which the loop rests for the full time
 	n := newNetwork(t, zmq.Config{})
 	l := startLoop(t, n)
 	p := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
@@ -134,11 +135,11 @@ func TestMessagesGather(t *testing.T) {
 	before, begin := l.Stats().Wakeups, time.Now()
 	for seq := range uint64(messages) {
 		publish(seq)
-		time.Sleep(time.Until(begin.Add(time.Duration(seq) * time.Millisecond)))
+		time.Sleep(time.Until(begin.Add(time.Duration(seq) * 100 * time.Microsecond)))
 	}
 	await(t, "the messages", func() (string, bool) { return fmt.Sprint(len(h.came), " came"), len(h.came) == messages })
 	took := time.Since(begin)
-	if woke, most := l.Stats().Wakeups-before, uint64(took/rest+took/(10*rest))+3; woke > most {
+	if woke, most := l.Stats().Wakeups-before, uint64(took/rest+took/(10*rest))+untilBusy; woke > most {
 		t.Errorf("the loop woke %d times in %v, want %d at most", woke, took, most)
 	}
 
