@@ -116,7 +116,7 @@ paths:
         - {name: routing_group, in: query, schema: {type: string}}
       responses:
         "200":
-          description: The workers
+          description: The workers. A node that starts without a quorum lists those in its own log and sets X-Kvcluster-Unconfirmed.
           content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Worker"}}}}
         default: {$ref: "#/components/responses/Error"}
   /health:
@@ -212,6 +212,26 @@ paths:
         "200":
           description: The shard map
           content: {application/json: {schema: {$ref: "#/components/schemas/Shards"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /replicas:
+    get:
+      operationId: replicas
+      summary: Show the replication factor
+      responses:
+        "200":
+          description: The replication factor
+          content: {application/json: {schema: {$ref: "#/components/schemas/Replicas"}}}
+        default: {$ref: "#/components/responses/Error"}
+    post:
+      operationId: setReplicas
+      summary: Change the replication factor
+      parameters:
+        - {name: count, in: query, required: true, schema: {type: integer, minimum: 1, maximum: 7}}
+      responses:
+        "200":
+          description: The change is committed, and replicas move in the background
+          content: {application/json: {schema: {$ref: "#/components/schemas/Replicas"}}}
+        "409": {$ref: "#/components/responses/Error"}
         default: {$ref: "#/components/responses/Error"}
   /snapshot:
     post:
@@ -516,6 +536,11 @@ components:
         count: {type: integer}
         bounds_seconds: {type: array, items: {type: number}}
         cumulative_counts: {type: array, items: {type: integer}, description: "Requests that took at most bounds_seconds[i]"}
+    Replicas:
+      type: object
+      required: [replicas]
+      properties:
+        replicas: {type: integer}
     Listener:
       type: object
       required: [endpoint, status]
@@ -548,6 +573,14 @@ components:
         recently_shed: {type: boolean, description: Blocks were dropped for a memory limit in the last ten minutes}
         degraded: {type: string}
         discovered: {type: boolean}
+        type: {type: string, description: "The engine type, if registered in Mooncake's dialect"}
+        hash_profile:
+          type: object
+          properties:
+            strategy: {type: string}
+            algorithm: {type: string}
+            python_hash_seed: {type: string}
+            index_projection: {type: string}
         warnings: {type: array, items: {type: string}}
         warning_kinds: {type: array, items: {type: string}, description: One per warning}
     Member:

@@ -38,6 +38,7 @@ var roles = map[operation]role{
 	{"GET", "/status"}:         roleQuery,
 	{"GET", "/members"}:        roleQuery,
 	{"GET", "/shards"}:         roleQuery,
+	{"GET", "/replicas"}:       roleQuery,
 	{"GET", "/metrics"}:        roleQuery,
 
 	{"POST", "/register"}:        roleRegister,
@@ -47,6 +48,7 @@ var roles = map[operation]role{
 
 	{"DELETE", "/members/{name}"}:     roleAdmin,
 	{"POST", "/members/{name}/leave"}: roleAdmin,
+	{"POST", "/replicas"}:             roleAdmin,
 	{"POST", "/snapshot"}:             roleAdmin,
 	{"POST", "/reopen_logs"}:          roleAdmin,
 	{"POST", "/test/pause_listener"}:  roleAdmin,

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/ui"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // Wait says what a node waits for before it answers for its part of the index.
@@ -24,6 +25,8 @@ type Starting struct {
 	Node, Version string
 	Since         time.Time
 	Wait
+	// StoredWorkers, if set, returns the catalog in the node's Raft log, or nil. GET /workers then serves it.
+	StoredWorkers func() *catalog.View
 }
 
 // startingHeader marks the answers of a node that has no Router yet, whatever their status.
@@ -38,6 +41,9 @@ func startingHandler(now func() Starting) http.HandlerFunc {
 			return
 		}
 		s := now()
+		if serveStoredWorkers(w, r, s.StoredWorkers) {
+			return
+		}
 		out := api.Starting{Readiness: readiness(false, s.Wait), Node: s.Node, Version: s.Version, WaitingSeconds: uint64(time.Since(s.Since) / time.Second)}
 		status := http.StatusOK
 		switch r.URL.Path {

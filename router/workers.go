@@ -3,6 +3,7 @@ package router
 import (
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -53,14 +54,23 @@ func (c *call) workers() error {
 	if err != nil {
 		return err
 	}
+	return c.respond(http.StatusOK, filterWorkers(c.router.describeWorkers(), params))
+}
+
+func filterWorkers(workers []api.Worker, params url.Values) []api.Worker {
 	keep := func(name, value string) bool { return !params.Has(name) || params.Get(name) == value }
-	return c.respond(http.StatusOK, slices.DeleteFunc(c.router.describeWorkers(), func(w api.Worker) bool {
+	return slices.DeleteFunc(workers, func(w api.Worker) bool {
 		return !keep("model_name", w.Model) || !keep("routing_group", w.Group)
-	}))
+	})
 }
 
 func (r *Router) describeWorkers() []api.Worker {
-	streams, workers := r.streamsByRank(), r.cluster.View().Workers()
+	streams := r.streamsByRank()
+	return r.describeCatalog(r.cluster.View(), streams)
+}
+
+func (r *Router) describeCatalog(view *catalog.View, streams map[streamKey]*StreamStatus) []api.Worker {
+	workers := view.Workers()
 	out := make([]api.Worker, 0, len(workers))
 	for _, w := range workers {
 		worker := api.Worker{
@@ -85,11 +95,12 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 		Endpoint: rank.Endpoint, Replay: rank.ReplayEndpoint, Topic: rank.Topic, Lora: rank.Lora, Salt: rank.Salt, CountCopies: rank.CountCopies,
 		ServingURL: rank.ServingURL,
 	}}
+	l.Type, l.HashProfile, l.Discovered = rank.EngineType, describeProfile(rank.Registration), rank.Discovered
 	if s == nil {
 		return l
 	}
 	l.Status, l.Reader, l.LastError = string(s.State), s.Reader, s.LastError
-	l.Stream, l.Degraded, l.Discovered = describeStream(rank, s), s.Degraded, rank.Discovered
+	l.Stream, l.Degraded = describeStream(rank, s), s.Degraded
 	for _, x := range r.warnings(w, rank, s) {
 		l.Warnings, l.WarningKinds = append(l.Warnings, x.text), append(l.WarningKinds, x.kind)
 	}

@@ -40,6 +40,9 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 		if !p.Alive || p.Link == "" {
 			continue // dead, or still starting: it says where its links are when it can be taken in
 		}
+		if c.awaitsReplacement(p, peers) {
+			continue
+		}
 		if why := c.unfit(p); why != "" {
 			refused[identity{p.ServerID, p.Boot}] = why
 			continue
@@ -58,8 +61,8 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 	return errors.Join(errs...)
 }
 
-// unfit says why a peer cannot become a member, or "".
-func (c *Control) unfit(p gossip.Peer) string {
+// incompatible says why a peer cannot become a member under any name, or "".
+func (c *Control) incompatible(p gossip.Peer) string {
 	v, mismatch := c.View(), c.protocolMismatch(p.Protocol, p.HighestProtocol())
 	switch {
 	case p.ClusterID != "" && p.ClusterID != v.Cluster.ClusterID:
@@ -71,8 +74,17 @@ func (c *Control) unfit(p gossip.Peer) string {
 	case v.WasRemoved(p.ServerID, p.Boot):
 		return "this process was removed from the cluster: start it again to join with an empty index"
 	}
+	return ""
+}
+
+// unfit says why a peer cannot become a member, or "".
+func (c *Control) unfit(p gossip.Peer) string {
+	if why := c.incompatible(p); why != "" {
+		return why
+	}
+	v := c.View()
 	if m, ok := v.Member(p.Name); ok && m.ServerID != p.ServerID {
-		return fmt.Sprintf("the name %s belongs to another node: after a disk loss, run kvcluster remove %s at another node; otherwise choose another --name", p.Name, p.Name)
+		return fmt.Sprintf("the name %s belongs to another node: to replace it, stop it and start this node with an empty data directory; otherwise choose another --name", p.Name)
 	}
 	if i := slices.IndexFunc(v.Members, func(m state.Member) bool { return m.ServerID == p.ServerID && m.Name != p.Name }); i >= 0 {
 		return fmt.Sprintf("its data directory belongs to member %s", v.Members[i].Name)

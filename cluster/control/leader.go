@@ -61,6 +61,7 @@ func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health
 	for _, duty := range []func() error{
 		func() error { return c.introduce(ctx, peers) },
 		func() error { return c.raiseProtocol(ctx, peers) },
+		func() error { return c.evict(ctx, peers, health) },
 		func() error { return c.callRoll(ctx, peers) },
 		func() error { return c.giveLead(ctx, peers, health) },
 		func() error { return c.plan(ctx, health) },

@@ -160,7 +160,7 @@ func (f *Folder) explain(err error, what string) error {
 
 // damaged is the error of a file that cannot be trusted.
 func (f *Folder) damaged(file string, cause error, how string, args ...any) error {
-	return newFault(ErrCorrupt, cause, "%s %s. Move the directory %s away, run kvcluster remove %s on another node, and rejoin with an empty directory.",
+	return newFault(ErrCorrupt, cause, "%s %s. Move the directory %s away and rejoin with an empty directory; under another name, also run kvcluster remove %s on another node.",
 		f.path(file), fmt.Sprintf(how, args...), f.cfg.Dir, f.nameOr("NAME"))
 }
 

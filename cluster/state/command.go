@@ -38,6 +38,7 @@ type Command struct {
 	Reroute    *Reroute      `msgpack:",omitempty"`
 
 	// These need Protocol8.
+	Replicas *int             `msgpack:",omitempty"` // the new replication factor
 	Drain    *Drain           `msgpack:",omitempty"`
 	Handover *AdvanceHandover `msgpack:",omitempty"`
 
@@ -318,6 +319,8 @@ func (s *State) apply(c Command, r *Result) error {
 		return s.setStanding(*c.Standing)
 	case c.Reroute != nil:
 		return s.reroute(*c.Reroute)
+	case c.Replicas != nil:
+		return s.setReplicas(*c.Replicas)
 	case c.Drain != nil:
 		return s.drain(*c.Drain)
 	case c.Handover != nil:

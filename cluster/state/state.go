@@ -45,7 +45,7 @@ type State struct {
 	protocol int
 }
 
-// Founding is fixed by the first entry of a cluster.
+// Founding is set by the first entry of a cluster. Only Replicas can change.
 type Founding struct {
 	ClusterID  string
 	Partitions uint32

@@ -26,7 +26,7 @@ type clusterFlags struct {
 	KeyFile       string        `help:"Shared keys that authenticate and encrypt all traffic between nodes, one per line (16, 24 or 32 bytes as hex or base64). The first is used and all are accepted." type:"existingfile" group:"cluster"`
 	Zone          string        `help:"Failure zone. Replicas are placed in different zones where possible." default:"" group:"cluster"`
 	Weight        float64       `help:"Share of partitions and streams relative to other nodes." default:"1" group:"cluster"`
-	Replicas      int           `help:"Replication factor. Fixed at bootstrap." default:"2" group:"cluster"`
+	Replicas      int           `help:"Replication factor at bootstrap. Change it later with kvcluster replicas." default:"2" group:"cluster"`
 	QueryDeadline time.Duration `help:"Total time that a query waits for other nodes. The response is marked partial if data is still missing." default:"100ms" group:"cluster"`
 	StaleReads    string        `help:"Action when this node cannot confirm that its shard map is current: mark the response stale, or refuse with HTTP 503." enum:"mark,refuse" default:"mark" group:"cluster"`
 	Detection     time.Duration `help:"Typical time to detect an unresponsive node and start failover. A process exit is detected immediately. Keep it above the longest expected pause, and equal on all nodes." default:"1.7s" group:"cluster"`

@@ -45,11 +45,15 @@ type commands struct {
 	Shards     shardsCmd     `cmd:"" help:"Show the shard map and moves in progress."`
 	Leave      leaveCmd      `cmd:"" help:"Move a live node's partitions and streams to other nodes, then remove it."`
 	Remove     removeCmd     `cmd:"" help:"Remove a dead node from the cluster."`
+	Replicas   replicasCmd   `cmd:"" help:"Show or change the replication factor."`
+	Recover    recoverCmd    `cmd:"" help:"Rebuild a cluster from one stopped node after a quorum of disks is lost."`
 	Snapshot   snapshotCmd   `cmd:"" help:"Write a node's index snapshot to disk."`
 	Register   registerCmd   `cmd:"" help:"Register a worker's event stream."`
 	Unregister unregisterCmd `cmd:"" help:"Unregister a worker or one of its ranks."`
 	Discover   discoverCmd   `cmd:"" help:"Register Kubernetes engine pods by label, and unregister deleted ones."`
 	Workers    workersCmd    `cmd:"" help:"List workers and the state of their streams."`
+	Export     exportCmd     `cmd:"" help:"Write the worker registrations to a file."`
+	Import     importCmd     `cmd:"" help:"Register the workers of an exported file."`
 	Query      queryCmd      `cmd:"" help:"Ask how many leading tokens of a prompt every worker holds."`
 	Proxy      proxyCmd      `cmd:"" help:"Route OpenAI API requests to the workers that cache their prompts."`
 	Mock       mockCmd       `cmd:"" help:"Run mock inference workers that publish real event streams."`

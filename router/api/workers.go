@@ -59,6 +59,17 @@ type Listener struct {
 	Discovered   bool     `json:"discovered,omitempty"`
 	Warnings     []string `json:"warnings,omitempty"`
 	WarningKinds []string `json:"warning_kinds,omitempty"` // one per warning
+	// Type and HashProfile are registered only in Mooncake's dialect.
+	Type        string      `json:"type,omitempty"`
+	HashProfile HashProfile `json:"hash_profile,omitzero"`
+}
+
+// HashProfile says how an engine computes its block hashes.
+type HashProfile struct {
+	Strategy   string `json:"strategy"`
+	Algorithm  string `json:"algorithm"`
+	Seed       string `json:"python_hash_seed"`
+	Projection string `json:"index_projection"`
 }
 
 // Stats returns the stream's counters, or zeros while no ingest node reports the rank.

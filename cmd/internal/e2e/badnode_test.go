@@ -401,7 +401,7 @@ func TestClusterWithoutQuorum(t *testing.T) {
 		}
 		return ""
 	})
-	for path, want := range map[string]int{"/health": 200, "/ready": 503, "/status": 200, "/workers": 503} {
+	for path, want := range map[string]int{"/health": 200, "/ready": 503, "/status": 200, "/members": 503} {
 		if status, body := call(t, "GET", "http://"+free[0]+path, nil, nil); status != want || lacking(body, append(missing, "waiting_for_majority")...) != "" {
 			t.Errorf("%s of a node that waits: HTTP %d %s", path, status, body)
 		}

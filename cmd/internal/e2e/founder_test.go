@@ -99,25 +99,10 @@ func TestClusterFoundersTogether(t *testing.T) {
 	c.startAll(nil, "n3", "n1", "n2")
 	cluster, _ := clusterOf(t, c.nodes["n1"].url)
 
-	// The founder loses its disk and is started again as it was.
+	// The founder loses its disk and is started again as it was. It replaces its dead self.
 	c.awaitSpare()
 	c.kill("n1")
 	c.wipe("n1")
-	wiped, err := c.begin("n1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	select {
-	case err := <-wiped.ended:
-		if said := lastLines(wiped.log, 3); err == nil || !strings.Contains(said, "kvcluster remove n1 at another node") {
-			t.Errorf("it ended with %v and does not say what to do: %s", err, said)
-		}
-	case <-time.After(30 * time.Second):
-		t.Errorf("the member that it was is still one, and it does not say so: %s", lastLines(wiped.log, 3))
-	}
-	if code, said := c.runs("remove", "n1", "--server", c.nodes["n2"].url); code != 0 {
-		t.Fatalf("remove: exit code %d, %s", code, said)
-	}
 	c.start("n1")
 	c.awaitBalanced(3)
 

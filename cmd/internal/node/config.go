@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cmd/internal/keyring"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router"
@@ -111,8 +112,8 @@ func (c *ClusterConfig) validate() error {
 	if c.Weight <= 0 || c.Weight > 1000 {
 		errs = append(errs, fmt.Errorf("weight is %g, must be above 0 and at most 1000", c.Weight))
 	}
-	if c.Replicas < 1 || c.Replicas > 7 {
-		errs = append(errs, fmt.Errorf("replicas is %d, must be 1 to 7", c.Replicas))
+	if c.Replicas < 1 || c.Replicas > state.MaxReplicas {
+		errs = append(errs, fmt.Errorf("replicas is %d, must be 1 to %d", c.Replicas, state.MaxReplicas))
 	}
 	if c.SnapshotEvery < 0 || c.SnapshotEvery > 0 && c.SnapshotEvery < time.Second {
 		errs = append(errs, fmt.Errorf("a snapshot every %v, must be 0 (never) or at least 1s", c.SnapshotEvery))

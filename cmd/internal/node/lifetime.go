@@ -8,10 +8,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // ErrInterrupted is the cause of the end of a node's context when somebody ends it by hand: a
@@ -50,6 +52,7 @@ type startup struct {
 	member atomic.Pointer[member.Member]
 	others atomic.Pointer[string] // what is waited for before there is a member
 	label  string                 // why it may be in vain; set before anybody asks
+	stored func() *catalog.View   // the workers in this node's Raft log
 }
 
 // noteLabel remarks that a member has another --cluster than last time: then it hears none of the others, who
@@ -80,6 +83,9 @@ func (s *startup) waits() router.Starting {
 	if m := s.member.Load(); m != nil {
 		w := m.Waiting()
 		out.Wait = router.Wait{Reason: w.Reason, For: w.For, Unreachable: named(w.Missing)}
+		if w.Reason == control.WaitingForMajority {
+			out.StoredWorkers = s.stored
+		}
 	}
 	out.Wait.For += s.label
 	return out

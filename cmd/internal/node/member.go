@@ -61,7 +61,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		return err
 	}
 	// Whoever joins gets partitions: what would end this process soon is found out before.
-	start := &startup{cfg: cfg, began: time.Now()}
+	start := &startup{cfg: cfg, began: time.Now(), stored: storedWorkers(stores, logger)}
 	start.noteLabel(c, folder.HasData(), logger)
 	server, err := router.Listen(ctx, cfg.Router, start.waits, logger)
 	if err != nil {
@@ -249,7 +249,7 @@ func warnOfFounding(cfg Config, v *state.View, logger *slog.Logger) {
 		logger.Warn("--partitions is ignored: it was fixed at bootstrap", "given", cfg.Partitions, "cluster_has", v.Cluster.Partitions)
 	}
 	if r := cfg.Cluster.Replicas; r != DefaultReplicas && r != v.Cluster.Replicas {
-		logger.Warn("--replicas is ignored: it was fixed at bootstrap", "given", r, "cluster_has", v.Cluster.Replicas)
+		logger.Warn("--replicas is ignored after bootstrap: use kvcluster replicas", "given", r, "cluster_has", v.Cluster.Replicas)
 	}
 }
 

@@ -1,0 +1,59 @@
+package control
+
+import (
+	"context"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/plan"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// The leader removes a dead member without an operator in two cases. Both are ordinary removals:
+// they need a quorum, and the removed process is never admitted again.
+
+// maxPurgeBacklog is how many retired slot IDs a dead member may keep from reuse (rule G2).
+const maxPurgeBacklog = catalog.MaxSlots / 4
+
+// replaces reports whether a peer with an empty data directory has the name of a member that
+// gossip does not hear. The peer has a new server ID, so it inherits no vote.
+func replaces(v *state.View, p gossip.Peer, peers map[string]gossip.Peer) bool {
+	m, ok := v.Member(p.Name)
+	return ok && m.ServerID != p.ServerID && p.Alive && p.Link != "" && !p.HasData && !peers[m.ServerID].Alive
+}
+
+// awaitsReplacement reports whether a peer is admitted once the member with its name is removed.
+func (c *Control) awaitsReplacement(p gossip.Peer, peers map[string]gossip.Peer) bool {
+	return p.Name != c.cfg.Self.Name && replaces(c.View(), p, peers) && c.incompatible(p) == ""
+}
+
+// evict removes at most one such member.
+func (c *Control) evict(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+	v, replaced := c.View(), map[string]bool{}
+	for _, p := range peers {
+		replaced[p.Name] = replaced[p.Name] || c.awaitsReplacement(p, peers)
+	}
+	for _, m := range v.Members {
+		var why string
+		switch h := health[m.Name]; {
+		case h == plan.Alive || m.Name == c.cfg.Self.Name:
+			continue
+		case replaced[m.Name] && time.Since(c.tracker.dead[m.Name]) >= c.cfg.StuckAfter:
+			why = "a node with its name and an empty data directory replaces it"
+		case h == plan.Gone && len(v.ToPurge[m.Name]) >= maxPurgeBacklog && c.mayRemove(m) == nil:
+			why = "it keeps too many slot IDs from being reused"
+		default:
+			continue
+		}
+		c.log.Warn("removing a dead member", "member", m.Name, "reason", why)
+		ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+		defer cancel()
+		r, err := c.deps.Log.Lead(ctx, state.Command{ID: newID(), Remove: &m.Name, Boots: c.processes(m)})
+		if err != nil {
+			return err
+		}
+		return r.Err()
+	}
+	return nil
+}

@@ -1,0 +1,29 @@
+package disk
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+)
+
+// OpenExisting is Open for tools. It refuses a directory that no node has used.
+func OpenExisting(dir string, logger *slog.Logger) (*Folder, error) {
+	if _, err := os.Stat(filepath.Join(dir, identityFile)); errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("%s is not the data directory of a node: it has no %s", dir, identityFile)
+	}
+	return Open(dir, logger)
+}
+
+// ReplaceClusterID moves the directory to a recovered cluster and forgets the old one's peers.
+func (f *Folder) ReplaceClusterID(cluster string) error {
+	if err := f.SavePeers([]string{}); err != nil {
+		return err
+	}
+	return f.change(func(id *Identity) error {
+		id.ClusterID = cluster
+		return nil
+	})
+}

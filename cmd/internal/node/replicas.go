@@ -1,0 +1,17 @@
+package node
+
+import (
+	"context"
+
+	"github.com/kvcluster/kvcluster/router"
+)
+
+var _ router.Replicator = (*clusterBackend)(nil)
+
+// Replicas implements router.Replicator.
+func (b *clusterBackend) Replicas() int { return b.node.View().Cluster.Replicas }
+
+// SetReplicas implements router.Replicator.
+func (b *clusterBackend) SetReplicas(ctx context.Context, n int) error {
+	return decide(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return memberError(b.m.Control().SetReplicas(ctx, n)) })
+}

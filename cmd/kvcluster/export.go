@@ -1,0 +1,152 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+
+	"github.com/kvcluster/kvcluster/cluster/disk"
+	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+type exportCmd struct {
+	serverFlags
+	File string `arg:"" optional:"" default:"-" help:"File to replace atomically. Default: standard output."`
+}
+
+// Help says what the file is for.
+func (exportCmd) Help() string {
+	return `Writes a JSON array with one entry per registered rank, for kvcluster import. It works without
+a quorum. The file contains cache salts, so protect it like a secret.
+
+Examples:
+  kvcluster export workers.json`
+}
+
+// Run writes the worker file.
+func (c *exportCmd) Run(a *app) error {
+	if info, err := os.Lstat(c.File); c.File != "-" && err == nil && !info.Mode().IsRegular() {
+		return fmt.Errorf("%w: %q is not a regular file; name one, or redirect standard output", errUsage, c.File)
+	}
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
+	workers, err := cl.Workers(a.ctx)
+	if err != nil {
+		return err
+	}
+	ranks, err := exportRanks(workers)
+	if err != nil {
+		return err
+	}
+	raw, err := json.MarshalIndent(ranks, "", "  ")
+	if err != nil {
+		return err
+	}
+	if raw = append(raw, '\n'); c.File == "-" {
+		_, err = a.stdout.Write(raw)
+		return err
+	}
+	if err := disk.ReplaceFile(c.File, raw); err != nil {
+		return fmt.Errorf("write %s: %w", c.File, err)
+	}
+	_, err = fmt.Fprintf(a.stdout, "exported %d ranks of %d workers\n", len(ranks), len(workers))
+	return err
+}
+
+type importCmd struct {
+	serverFlags
+	File   string `arg:"" help:"Output of the export command or of workers --json; - for standard input."`
+	DryRun bool   `help:"Check the file and print its registrations, without contacting a node."`
+}
+
+// Help says what happens to existing workers.
+func (importCmd) Help() string {
+	return `The whole file is checked first. Ranks that are already registered with the same settings are
+skipped, so an import can be repeated. It never changes or removes a registration. Engines that
+push (tcp://*:PORT) are bound at the node that --server names.
+
+Examples:
+  kvcluster import workers.json
+  kvcluster export -s old:8090 | kvcluster import -s new:8090 -`
+}
+
+// Run registers the ranks that the cluster lacks.
+func (c *importCmd) Run(a *app) error {
+	raw, err := readLimited(c.File, maxWorkerFileMiB)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
+	}
+	ranks, err := parseWorkerFile(raw)
+	if err != nil {
+		return fmt.Errorf("%w: %s: %s", errUsage, c.File, client.Printable(err.Error()))
+	}
+	if c.DryRun {
+		return json.NewEncoder(a.stdout).Encode(ranks)
+	}
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
+	existing, err := c.existing(a, cl)
+	if err != nil {
+		return err
+	}
+	var added, skipped, refused int
+	for _, r := range ranks {
+		if existing[r] {
+			skipped++
+			continue
+		}
+		name := fmt.Sprintf("worker %s rank %d", client.Printable(string(r.Instance)), r.Rank)
+		err := cl.Post(a.ctx, "/register", r.request(), nil)
+		switch status, _ := errors.AsType[*client.Error](err); {
+		case err == nil:
+			if added++; catalog.Binds(r.Endpoint) {
+				fmt.Fprintf(a.stderr, "%s must push to the host of %s\n", name, cl.Base())
+			}
+		case status != nil && (status.Status == http.StatusConflict || errors.Is(err, client.ErrBadRequest)):
+			refused++
+			fmt.Fprintf(a.stderr, "%s: %v\n", name, err)
+		default:
+			return fmt.Errorf("register %s: %w; %d ranks were imported, repeat the import for the rest", name, err, added)
+		}
+	}
+	fmt.Fprintf(a.stdout, "imported %d ranks; %d were already registered\n", added, skipped)
+	if refused > 0 {
+		return fmt.Errorf("%d ranks were refused; correct or unregister them and repeat the import", refused)
+	}
+	return nil
+}
+
+func (c *importCmd) existing(a *app, cl *client.Client) (map[exportedRank]bool, error) {
+	out := map[exportedRank]bool{}
+	return out, whenStarted(a, c.Timeout, func() error {
+		workers, err := cl.Workers(a.ctx)
+		if err != nil {
+			return err
+		}
+		ranks, err := exportRanks(workers)
+		for _, r := range ranks {
+			out[r] = true
+		}
+		return err
+	})
+}
+
+// request returns the body of POST /register. Only Mooncake's dialect has an engine type, and the
+// field for the model selects the dialect.
+func (r exportedRank) request() any {
+	if r.Type == "" {
+		return r
+	}
+	return struct {
+		exportedRank
+		Hidden    string `json:"model_name,omitempty"`
+		Modelname string `json:"modelname"`
+	}{exportedRank: r, Modelname: r.Model}
+}

@@ -1,0 +1,100 @@
+package main
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// workerFile has every field of both dialects, as export writes them.
+const workerFile = `[
+{"instance_id":7,"model_name":"m","routing_group":"eu","block_size":16,"dp_rank":1,"endpoint":"ipc:///nonexistent/a","replay_endpoint":"ipc:///nonexistent/b",
+ "topic":"t","lora_name":"l","cache_salt":"s","count_copies":true,"serving_url":"http://127.0.0.1:1"},
+{"instance_id":"pool","model_name":"m","routing_group":"tenant","block_size":32,"dp_rank":0,"endpoint":"ipc:///nonexistent/c","cache_salt":"x","type":"Mooncake",
+ "hash_profile":{"strategy":"vllm_v1","algorithm":"sha256","python_hash_seed":"00","index_projection":"low64_be"}}]`
+
+func TestExportRestoresEveryField(t *testing.T) {
+	cleanEnvironment(t)
+	url, file := serve(t), filepath.Join(t.TempDir(), "workers.json")
+	want, err := parseWorkerFile([]byte(workerFile))
+	if err != nil {
+		t.Fatal(err)
+	}
+	importText := func(text string) (int, string) {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		code, out, errs := kvcluster(t, "import", file, "-s", url)
+		return code, out + errs
+	}
+	if code, said := importText(workerFile); code != exitOK || !strings.Contains(said, "imported 2 ranks") {
+		t.Fatalf("exit code %d: %s", code, said)
+	}
+	for _, text := range []string{ok(t, "export", "-s", url), ok(t, "workers", "--json", "-s", url)} {
+		if got, err := parseWorkerFile([]byte(text)); err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s reads as %+v: %v", text, got, err)
+		}
+		if code, said := importText(text); code != exitOK || !strings.Contains(said, "2 were already registered") {
+			t.Errorf("exit code %d: %s", code, said)
+		}
+	}
+	changed := strings.NewReplacer(`"topic":"t"`, `"topic":"u"`, `"pool"`, `"other"`).Replace(workerFile)
+	if code, said := importText(changed); code != exitFailed || !strings.Contains(said, "worker 7 rank 1") || !strings.Contains(said, "imported 1 ranks") {
+		t.Errorf("a conflict must be named and not stop the rest; exit code %d: %s", code, said)
+	}
+	if code, _, errs := kvcluster(t, "export", t.TempDir(), "-s", url); code != exitUsage {
+		t.Errorf("export to a directory: exit code %d: %s", code, errs)
+	}
+	if code, _, errs := kvcluster(t, "replicas", "2", "-s", url); code != exitFailed || !strings.Contains(errs, "standalone") {
+		t.Errorf("replicas of a standalone node: exit code %d: %s", code, errs)
+	}
+}
+
+func TestBadWorkerFiles(t *testing.T) {
+	edit := func(old, new string) string { return strings.Replace(workerFile, old, new, 1) }
+	for text, want := range map[string]string{
+		"":                                      "empty or truncated",
+		workerFile[:100]:                        "empty or truncated",
+		"null":                                  "one JSON array",
+		"{}":                                    "one JSON array",
+		workerFile + workerFile:                 "one JSON array",
+		"[null]":                                "entry 1: instance_id",
+		edit(`"topic"`, "topic"):                "line 3",
+		edit("replay_", "relpay_"):              `entry 1: json: unknown field "relpay_endpoint"`,
+		edit(":32", `:"32"`):                    "entry 2: block_size cannot be a JSON string",
+		edit("ipc:///nonexistent/c", "nowhere"): "entry 2",
+		edit(`"type":"Mooncake",`, ""):          "requires type",
+		strings.Replace(edit(`"pool"`, `"7"`), `"dp_rank":0`, `"dp_rank":1`, 1): "listed twice",
+	} {
+		if _, err := parseWorkerFile([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s\ngot %v, want %q", text, err, want)
+		}
+	}
+}
+
+func TestRecoverRefusesOtherDirectories(t *testing.T) {
+	cleanEnvironment(t)
+	dir := t.TempDir()
+	code, _, errs := kvcluster(t, "recover", dir, "--write")
+	if files, _ := os.ReadDir(dir); code != exitFailed || !strings.Contains(errs, "not the data directory") || len(files) > 0 {
+		t.Errorf("exit code %d, %d files were created: %s", code, len(files), errs)
+	}
+}
+
+func FuzzWorkerFile(f *testing.F) {
+	f.Add([]byte(workerFile))
+	f.Add([]byte("\xef\xbb\xbf" + `[{"instance_id":1,"model_name":"m","block_size":4,"listeners":{"0":{"endpoint":"tcp://h:1"}}}]`))
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		ranks, err := parseWorkerFile(raw)
+		if err != nil || len(ranks) == 0 {
+			return
+		}
+		written, err := json.Marshal(ranks)
+		if again, rerr := parseWorkerFile(written); err != nil || rerr != nil || !slices.Equal(again, ranks) {
+			t.Errorf("%s reads back as %+v: %v, %v", written, again, err, rerr)
+		}
+	})
+}

@@ -1,0 +1,117 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// maxWorkerFileMiB is enough for 100,000 ranks.
+const maxWorkerFileMiB = 64
+
+// exportedRank is one entry of a worker file, which is a JSON array of them.
+type exportedRank struct {
+	client.Registration
+	Type        string          `json:"type,omitempty"`
+	HashProfile api.HashProfile `json:"hash_profile,omitzero"`
+}
+
+// exportRanks lists the registered ranks. Discovered ranks are discovered again.
+func exportRanks(workers []api.Worker) ([]exportedRank, error) {
+	out := []exportedRank{}
+	for _, w := range workers {
+		for _, key := range numericKeys(w.Listeners) {
+			rank, err := strconv.ParseUint(key, 10, 32)
+			if err != nil {
+				return nil, fmt.Errorf("worker %q has the invalid rank %q", w.Instance, key)
+			}
+			if l := w.Listeners[key]; !l.Discovered {
+				out = append(out, exportedRank{client.Registration{
+					Instance: w.Instance, Model: w.Model, Group: w.Group, BlockSize: w.BlockSize, Rank: uint32(rank), Registration: l.Registration,
+				}, l.Type, l.HashProfile})
+			}
+		}
+	}
+	return out, nil
+}
+
+// parseWorkerFile reads the output of export or of workers --json, and checks all entries.
+func parseWorkerFile(raw []byte) ([]exportedRank, error) {
+	text := decodeText(raw)
+	decoder := json.NewDecoder(strings.NewReader(text))
+	var entries []json.RawMessage
+	err := decoder.Decode(&entries)
+	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
+		return nil, fmt.Errorf("line %d: invalid JSON: %w", 1+strings.Count(text[:min(int(syntax.Offset), len(text))], "\n"), err)
+	}
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return nil, errors.New("the file is empty or truncated")
+	}
+	if _, rest := decoder.Token(); err != nil || entries == nil || rest != io.EOF {
+		return nil, errors.New("expected one JSON array, as kvcluster export writes")
+	}
+	type rankKey struct {
+		instance api.ID
+		rank     uint32
+	}
+	var out []exportedRank
+	seen := map[rankKey]exportedRank{}
+	for i, entry := range entries {
+		ranks, err := parseWorkerEntry(entry)
+		if err != nil {
+			return nil, fmt.Errorf("entry %d: %w", i+1, err)
+		}
+		for _, r := range ranks {
+			r.Group = cmp.Or(r.Group, "default")
+			if err := r.check(); err != nil {
+				return nil, fmt.Errorf("entry %d: %w", i+1, err)
+			}
+			key := rankKey{r.Instance, r.Rank}
+			if earlier, again := seen[key]; !again {
+				seen[key], out = r, append(out, r)
+			} else if earlier != r {
+				return nil, fmt.Errorf("entry %d: worker %q rank %d is listed twice with different settings", i+1, r.Instance, r.Rank)
+			}
+		}
+	}
+	return out, nil
+}
+
+func parseWorkerEntry(entry json.RawMessage) ([]exportedRank, error) {
+	var worker api.Worker
+	if json.Unmarshal(entry, &worker) == nil && len(worker.Listeners) > 0 {
+		return exportRanks([]api.Worker{worker})
+	}
+	decoder := json.NewDecoder(strings.NewReader(string(entry)))
+	decoder.DisallowUnknownFields() // a misspelled replay_endpoint would cost blocks later
+	var r exportedRank
+	err := decoder.Decode(&r)
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		field := wrong.Field[strings.LastIndex(wrong.Field, ".")+1:]
+		return nil, fmt.Errorf("%s cannot be a JSON %s", cmp.Or(field, "an entry"), wrong.Value)
+	}
+	return []exportedRank{r}, err
+}
+
+func (r exportedRank) check() error {
+	if r.Instance == "" || r.Model == "" || r.BlockSize == 0 || r.Endpoint == "" {
+		return errors.New("instance_id, model_name, block_size and endpoint are required")
+	}
+	if r.Type == "" && r.HashProfile != (api.HashProfile{}) {
+		return errors.New("hash_profile requires type")
+	}
+	if r.Replay != "" {
+		if err := catalog.CheckEndpoint(r.Replay); err != nil {
+			return fmt.Errorf("replay_endpoint: %w", err)
+		}
+	}
+	return catalog.CheckEndpoint(r.Endpoint)
+}
