@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"runtime"
+	"strings"
 	"time"
 )
 
@@ -119,6 +120,9 @@ func (c Config) Validate() error {
 		if d < 0 {
 			errs = append(errs, fmt.Errorf("%s is negative: %v", name, d))
 		}
+	}
+	if c.Access.protects(roleAdmin) && strings.EqualFold(c.TraceIDHeader, "Authorization") {
+		errs = append(errs, errors.New("the trace ID header Authorization would copy tokens into the access log; choose another header"))
 	}
 	if c.MaxConcurrentQueries < 0 || c.MaxLargeBodies < 0 {
 		errs = append(errs, fmt.Errorf("concurrent queries %d, large bodies %d: must not be negative", c.MaxConcurrentQueries, c.MaxLargeBodies))

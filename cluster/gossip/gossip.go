@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -36,6 +37,8 @@ type Gossip struct {
 		rivals  []Peer // confirmed, see Conflicts
 	}
 	stats stats
+
+	incompatible atomic.Pointer[incompatibility]
 }
 
 // New returns a Gossip that does nothing before Start. It fails where Validate does.

@@ -179,6 +179,7 @@ func (g *Gossip) greetAll(ctx context.Context, targets []target, strict bool) []
 			t := &targets[i]
 			if t.err = ctx.Err(); t.err == nil {
 				t.meta, t.err = g.examine(*t, strict)
+				g.noteIncompatibility(t.err)
 			}
 		})
 	}

@@ -1,8 +1,10 @@
 package gossip
 
 import (
+	"errors"
 	"fmt"
 	"strconv"
+	"time"
 )
 
 // HighestProtocol returns the upper end of the node's protocol range.
@@ -21,4 +23,25 @@ func FormatProtocols(lowest, highest int) string {
 		return strconv.Itoa(lowest)
 	}
 	return fmt.Sprintf("%d to %d", lowest, highest)
+}
+
+// incompatibility is a greeting that failed because of a protocol version or a key.
+type incompatibility struct {
+	err error
+	at  time.Time
+}
+
+func (g *Gossip) noteIncompatibility(err error) {
+	if errors.Is(err, ErrOtherProtocol) || errors.Is(err, ErrWrongKey) {
+		g.incompatible.Store(&incompatibility{err, time.Now()})
+	}
+}
+
+// Incompatibility returns the ErrOtherProtocol or ErrWrongKey of a recent greeting, or nil.
+// Such a peer looks dead, although restarting it would not help.
+func (g *Gossip) Incompatibility() error {
+	if last := g.incompatible.Load(); last != nil && time.Since(last.at) <= strangerRounds*g.cfg.Rejoin {
+		return last.err
+	}
+	return nil
 }

@@ -22,3 +22,13 @@ func (m *Member) announceProtocols() {
 		m.log.Warn("cannot announce the protocol version", "error", err)
 	}
 }
+
+// withIncompatibility adds to the text of Waiting why gossip refuses a peer, if it does.
+func (m *Member) withIncompatibility(text string) string {
+	if g, ok := m.deps.Gossip.(interface{ Incompatibility() error }); ok {
+		if err := g.Incompatibility(); err != nil {
+			return "compatible peers. " + err.Error() + " Otherwise: " + text
+		}
+	}
+	return text
+}

@@ -38,6 +38,7 @@ func (m *Member) awaitMembership(ctx context.Context) error {
 	next := start.Add(firstReport)
 	for {
 		reason, text, missing := m.control.Waiting()
+		text = m.withIncompatibility(text)
 		m.waitFor(Waiting{reason, text, missing})
 		if now := time.Now(); now.Sub(start) >= firstReport && (text != told || !now.Before(next)) {
 			told, next = text, now.Add(nextReport)

@@ -120,6 +120,7 @@ func TestSecurityFlagErrors(t *testing.T) {
 		"needs both":            {"serve", "--tls-cert-file", junk},
 		"unencrypted key":       {"serve", "--tls-cert-file", junk, "--tls-key-file", junk},
 		"has no token":          {"serve", "--admin-token-file", empty},
+		"would copy tokens":     {"serve", "--admin-token-file", inputFile(t, "secret-for-admin"), "--trace-id-header", "authorization"},
 		"without a port":        {"serve", "--allow-engines", "engine:5557"},
 		"this release supports": {"serve", "--data", t.TempDir(), "--max-protocol", "6"},
 		"no PEM certificate":    {"status", "--ca-file", junk},

@@ -26,8 +26,8 @@
 // empty. Both ends make their system calls without telling the runtime, which would wake its
 // monitor for each message: they never block, and take a few microseconds.
 //
-// With Network.Security, ZMTP runs inside the secured connection. A TLS write can block, so
-// Send then always queues the message for that goroutine.
+// With Network.Security, ZMTP runs inside the secured connection. Send encrypts into memory
+// and then writes in the same way (seal.go).
 //
 // # Addresses change hands
 //

@@ -34,9 +34,10 @@ type peer struct {
 
 	mu struct {
 		sync.Mutex
-		conn net.Conn        // nil = there is none
-		raw  syscall.RawConn // nil on a secured connection, which only drain writes to
-		out  gather
+		conn   *net.TCPConn // nil = there is none
+		raw    syscall.RawConn
+		sealer *sealer // nil without Network.Security
+		out    gather
 		// queue is what the socket has not taken, the first perhaps in part. While there is
 		// something, a goroutine writes it.
 		queue [][]byte
@@ -79,18 +80,22 @@ func (p *peer) connect() (lasted time.Duration, err error) {
 	if err = errors.Join(err, keepAlive(c), c.SetReadDeadline(began.Add(handshakeFor))); err != nil {
 		return 0, err
 	}
+	var s *sealer
 	if p.mesh.security != nil {
-		if conn, err = p.mesh.security.Client(c); err != nil {
+		s = &sealer{Conn: c}
+		if conn, err = p.mesh.security.Client(s); err != nil {
 			return time.Since(began), err
 		}
 		defer conn.Close()
-		raw = nil
 	}
 	if err := p.greet(conn); err != nil {
 		return time.Since(began), err
 	}
-	p.use(conn, raw)
-	defer p.use(nil, nil)
+	if s != nil {
+		s.capture(conn)
+	}
+	p.use(c, raw, s)
+	defer p.use(nil, nil, nil)
 	_, err = io.Copy(io.Discard, conn) // nothing comes but the end
 	return time.Since(began), err
 }
@@ -109,10 +114,10 @@ func (p *peer) greet(c net.Conn) error {
 }
 
 // use has messages go over a connection, or over none, and drops what waited for the one before.
-func (p *peer) use(c net.Conn, raw syscall.RawConn) {
+func (p *peer) use(c *net.TCPConn, raw syscall.RawConn, s *sealer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.conn, p.mu.raw, p.mu.queue, p.mu.bytes = c, raw, nil, 0
+	p.mu.conn, p.mu.raw, p.mu.sealer, p.mu.queue, p.mu.bytes = c, raw, s, nil, 0
 }
 
 // send writes a message to the socket as far as that takes it, and queues the rest.
@@ -134,7 +139,15 @@ func (p *peer) send(parts [][]byte) bool {
 		return false
 	}
 	head, written := p.mu.out.head(size), 0
-	if waits == 0 && p.mu.raw != nil {
+	if p.mu.sealer != nil {
+		var err error
+		if head, err = p.mu.sealer.seal(head, parts); err != nil {
+			p.mu.conn.Close()
+			return false
+		}
+		parts, size = nil, 0 // head is now the whole message
+	}
+	if waits == 0 {
 		var err error
 		if written, err = p.mu.out.write(p.mu.raw, head, parts); err != nil {
 			p.mu.conn.Close() // connect sees to the rest
@@ -156,7 +169,7 @@ func (p *peer) send(parts [][]byte) bool {
 // drain writes the queue until it is empty or the connection is lost. Whether it is empty and
 // whether this goroutine goes on is decided under one lock: send begins another one where
 // the queue is empty.
-func (p *peer) drain(c net.Conn) {
+func (p *peer) drain(c *net.TCPConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for p.mu.conn == c && len(p.mu.queue) > 0 {

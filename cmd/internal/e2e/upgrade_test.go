@@ -78,6 +78,21 @@ func TestClusterRollingUpgrade(t *testing.T) {
 	if err := startOld("n3"); err == nil || !strings.Contains(err.Error(), fmt.Sprint("protocol version ", member.MaxProtocol)) {
 		t.Fatalf("rollback after the raise: %v", err)
 	}
+	// Without seeds the node keeps waiting for its known peers, and must say why.
+	seed := c.seed
+	c.seed = ""
+	pinned, err := c.begin("n3", "--max-protocol", fmt.Sprint(member.Protocol))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.seed, c.nodes["n3"] = seed, pinned
+	await(t, time.Minute, func() string {
+		if log := lastLines(pinned.log, 100); !strings.Contains(log, `for="compatible peers. The node`) {
+			return log
+		}
+		return ""
+	})
+	c.kill("n3")
 	c.start("n3")
 	check(member.MaxProtocol)
 }
