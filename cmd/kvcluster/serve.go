@@ -96,7 +96,7 @@ func (c *serveCmd) serve(a *app, join string) error {
 	if err == nil && cfg.Cluster != nil {
 		cfg.Cluster.Keys, err = c.loadKeys(&files, a.log)
 	}
-	if err != nil {
+	if err = cmp.Or(err, cfg.Router.Validate()); err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	defer files.watch(a.log)()
