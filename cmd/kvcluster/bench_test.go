@@ -24,6 +24,7 @@ func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {
 		{"bench cluster --nodes 0", "nodes"},
 		{"bench cluster --replicas 9", "replicas"},
 		{"bench cluster --repeat=-1", "repetitions"},
+		{"bench fleet --workers 20,10", "ascending"},
 		{"bench", "oplist"},
 	} {
 		var out, errs strings.Builder
