@@ -35,6 +35,14 @@ type Catalog struct {
 	nextGroup uint32
 	groups    map[GroupKey]*group
 	workers   map[string]*worker
+	sources   map[uint64]sourceOwner
+	bound     map[sourceKey]*worker // the sources whose engines push
+	published published
+}
+
+type sourceOwner struct {
+	worker *worker
+	key    sourceKey
 }
 
 type group struct {
@@ -46,6 +54,7 @@ type group struct {
 	workers   int
 	slots     []slot
 	retired   int // slots that wait for Purged
+	firstFree int // no slot below it is free
 }
 
 type slot struct {
@@ -72,7 +81,7 @@ type sourceKey struct{ endpoint, topic string }
 
 // New returns an empty catalog.
 func New() *Catalog {
-	return &Catalog{groups: map[GroupKey]*group{}, workers: map[string]*worker{}}
+	return &Catalog{groups: map[GroupKey]*group{}, workers: map[string]*worker{}, sources: map[uint64]sourceOwner{}, bound: map[sourceKey]*worker{}}
 }
 
 // Retired names a slot whose content must be cleared and then reported by Purged.
@@ -106,7 +115,7 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 		if old.Endpoint != r.Endpoint || old.Topic != r.Topic {
 			return conflict("instance %s dp_rank %d is already fed by %s", r.Instance, r.Rank, old.Endpoint)
 		}
-		c.changed(index)
+		c.changedWorker(index, r.Instance)
 		old.Registration, old.Discovered = r, false
 		return nil
 	}
@@ -121,7 +130,7 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 	if err != nil {
 		return err
 	}
-	c.changed(index)
+	c.changedWorker(index, r.Instance)
 	c.groups[r.Group] = g
 	if w == nil {
 		w = &worker{instance: r.Instance, group: g, ranks: map[uint32]*Rank{}, sources: map[sourceKey]uint64{}}
@@ -131,24 +140,23 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 	w.ranks[r.Rank] = &Rank{Registration: r, Slot: s, Life: index}
 	k := sourceKey{r.Endpoint, r.Topic}
 	if w.sources[k] == 0 {
-		w.sources[k] = index
+		c.addSource(w, k, index)
 	}
 	return nil
+}
+
+func (c *Catalog) addSource(w *worker, k sourceKey, id uint64) {
+	w.sources[k], c.sources[id] = id, sourceOwner{w, k}
+	if Binds(k.endpoint) {
+		c.bound[k] = w
+	}
 }
 
 // checkBound refuses a second instance without a topic on one bound socket: their
 // messages could not be told apart.
 func (c *Catalog) checkBound(r Registration) error {
-	if !Binds(r.Endpoint) {
-		return nil
-	}
-	for _, w := range c.workers {
-		if w.instance == r.Instance {
-			continue
-		}
-		if _, ok := w.sources[sourceKey{r.Endpoint, r.Topic}]; ok {
-			return conflict("endpoint %s with topic %q already belongs to instance %s: give each pushing engine its own topic", r.Endpoint, r.Topic, w.instance)
-		}
+	if w := c.bound[sourceKey{r.Endpoint, r.Topic}]; w != nil && w.instance != r.Instance {
+		return conflict("endpoint %s with topic %q already belongs to instance %s: give each pushing engine its own topic", r.Endpoint, r.Topic, w.instance)
 	}
 	return nil
 }
@@ -175,7 +183,7 @@ func (c *Catalog) Discover(index uint64, source uint64, rank uint32) error {
 	if err != nil {
 		return err
 	}
-	c.changed(index)
+	c.changedWorker(index, w.instance)
 	w.ranks[rank] = &Rank{Registration: reg, Slot: s, Life: index, Discovered: true}
 	return nil
 }
@@ -216,7 +224,7 @@ func (c *Catalog) NewLife(index uint64, instance string, rank uint32, life uint6
 	if err != nil {
 		return Retired{}, err
 	}
-	c.changed(index)
+	c.changedWorker(index, instance)
 	out := w.group.retire(r.Slot)
 	r.Slot, r.Life = s, index
 	return out, nil
@@ -229,7 +237,7 @@ func (c *Catalog) TakenOver(index uint64, source uint64) {
 	if w == nil {
 		return
 	}
-	c.changed(index)
+	c.changedWorker(index, w.instance)
 	for _, r := range w.ranks {
 		if r.Endpoint == k.endpoint && r.Topic == k.topic {
 			r.Filling = true
@@ -249,7 +257,7 @@ func (c *Catalog) Filled(index uint64, instance string, rank uint32, life uint64
 	if r.Life != life || !r.Filling {
 		return nil
 	}
-	c.changed(index)
+	c.changedWorker(index, instance)
 	r.Filling = false
 	w.group.slots[r.Slot].holder.Whole = index
 	return nil
@@ -279,14 +287,14 @@ func (c *Catalog) Unregister(index uint64, u Unregistration) ([]Retired, error) 
 			return nil, notFound("instance %s dp_rank %d not found", u.Instance, *u.Rank)
 		}
 		if len(w.ranks) > 1 {
-			c.changed(index)
-			return []Retired{w.removeRank(*u.Rank)}, nil
+			c.changedWorker(index, w.instance)
+			return []Retired{c.removeRank(w, *u.Rank)}, nil
 		}
 	}
-	c.changed(index)
+	c.changedWorker(index, w.instance)
 	var out []Retired
 	for _, r := range w.sorted() {
-		out = append(out, w.removeRank(r.Rank))
+		out = append(out, c.removeRank(w, r.Rank))
 	}
 	delete(c.workers, w.instance)
 	w.group.workers--
@@ -300,8 +308,9 @@ func (c *Catalog) Unregister(index uint64, u Unregistration) ([]Retired, error) 
 func (c *Catalog) Purged(index uint64, r Retired) {
 	for _, g := range c.groups {
 		if g.id == r.Group && int(r.Slot) < len(g.slots) && g.slots[r.Slot].state == slotRetired && g.slots[r.Slot].holder.Life == r.Life {
-			c.changed(index)
+			c.index, c.view = index, nil // views do not show retired slots
 			g.slots[r.Slot] = slot{}
+			g.firstFree = min(g.firstFree, int(r.Slot))
 			g.retired--
 			return
 		}
@@ -334,17 +343,9 @@ func (c *Catalog) SourceOf(instance string, rank uint32) uint64 {
 }
 
 func (c *Catalog) findSource(id uint64) (*worker, sourceKey) {
-	for _, w := range c.workers {
-		for k, i := range w.sources {
-			if i == id {
-				return w, k
-			}
-		}
-	}
-	return nil, sourceKey{}
+	s := c.sources[id]
+	return s.worker, s.key
 }
-
-func (c *Catalog) changed(index uint64) { c.index, c.view = index, nil }
 
 func (w *worker) sorted() []*Rank {
 	out := make([]*Rank, 0, len(w.ranks))
@@ -355,19 +356,21 @@ func (w *worker) sorted() []*Rank {
 	return out
 }
 
-func (w *worker) removeRank(rank uint32) Retired {
+func (c *Catalog) removeRank(w *worker, rank uint32) Retired {
 	r := w.ranks[rank]
 	delete(w.ranks, rank)
 	k := sourceKey{r.Endpoint, r.Topic}
 	if !slices.ContainsFunc(w.sorted(), func(o *Rank) bool { return o.Endpoint == k.endpoint && o.Topic == k.topic }) {
+		delete(c.sources, w.sources[k])
+		delete(c.bound, k)
 		delete(w.sources, k)
 	}
 	return w.group.retire(r.Slot)
 }
 
 func (g *group) acquire(h Holder) (uint32, error) {
-	for i := range g.slots {
-		if g.slots[i].state == slotFree {
+	for ; g.firstFree < len(g.slots); g.firstFree++ {
+		if i := g.firstFree; g.slots[i].state == slotFree {
 			g.slots[i] = slot{holder: h, state: slotLive}
 			return uint32(i), nil
 		}
@@ -383,46 +386,6 @@ func (g *group) retire(s uint32) Retired {
 	g.slots[s].state = slotRetired
 	g.retired++
 	return Retired{Group: g.id, Slot: s, Life: g.slots[s].holder.Life}
-}
-
-// View returns the present state. Views of an unchanged catalog are the same pointer.
-func (c *Catalog) View() *View {
-	if c.view != nil {
-		return c.view
-	}
-	v := &View{Index: c.index, groups: map[GroupKey]*Group{}, byID: map[uint32]*Group{}}
-	for k, g := range c.groups {
-		out := &Group{ID: g.id, Key: k, BlockSize: g.blockSize, Bigram: g.bigram, Traits: g.traits, holders: make([]Holder, len(g.slots))}
-		for i, s := range g.slots {
-			if s.state == slotLive {
-				out.holders[i] = s.holder
-				out.whole = max(out.whole, s.holder.Whole)
-			}
-		}
-		v.groups[k], v.byID[g.id] = out, out
-	}
-	for _, w := range c.workers {
-		g := v.groups[w.group.key]
-		ww := Worker{Instance: w.instance, Group: g}
-		for _, r := range w.sorted() {
-			ww.Ranks = append(ww.Ranks, *r)
-		}
-		v.workers = append(v.workers, ww)
-		for k, id := range w.sources {
-			s := Source{ID: id, Instance: w.instance, Group: g, Endpoint: k.endpoint, Topic: k.topic}
-			for _, r := range ww.Ranks {
-				if r.Endpoint == k.endpoint && r.Topic == k.topic {
-					s.Ranks = append(s.Ranks, r)
-					s.ReplayEndpoint = cmp.Or(s.ReplayEndpoint, r.ReplayEndpoint)
-				}
-			}
-			v.sources = append(v.sources, s)
-		}
-	}
-	slices.SortFunc(v.workers, func(a, b Worker) int { return cmp.Compare(a.Instance, b.Instance) })
-	slices.SortFunc(v.sources, func(a, b Source) int { return cmp.Compare(a.ID, b.ID) })
-	c.view = v
-	return v
 }
 
 // commandError carries the exact text that the HTTP contract asks for, and the

@@ -246,7 +246,7 @@ func TestInvariants(t *testing.T) {
 					_ = c.Filled(index, inst, w.Ranks[0].Rank, w.Ranks[0].Life)
 				}
 			}
-			if restored := FromImage(c.Image()); !reflect.DeepEqual(restored.Image(), c.Image()) || !reflect.DeepEqual(restored.View(), c.View()) {
+			if restored := FromImage(c.Image()); !reflect.DeepEqual(restored.Image(), c.Image()) || !reflect.DeepEqual(contents(restored.View()), contents(c.View())) {
 				t.Fatal("a catalog restored from its image differs")
 			} else if rapid.Bool().Draw(t, "restore") {
 				c = restored

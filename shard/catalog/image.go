@@ -91,7 +91,7 @@ func FromImage(im Image) *Catalog {
 			w.ranks[r.Rank] = &r
 		}
 		for _, s := range wi.Sources {
-			w.sources[sourceKey{s.Endpoint, s.Topic}] = s.ID
+			c.addSource(w, sourceKey{s.Endpoint, s.Topic}, s.ID)
 		}
 		c.workers[wi.Instance] = w
 	}

@@ -44,7 +44,7 @@ func (c *Catalog) SetStanding(index uint64, instance string, rank uint32, life u
 		return fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, instance, rank)
 	}
 	if r := w.ranks[rank]; r.Life == life && r.Standing != s {
-		c.changed(index)
+		c.changedWorker(index, instance)
 		r.Standing, r.StandingSince = s, index
 	}
 	return nil
@@ -58,6 +58,6 @@ func (c *Catalog) ExpectReplay(index uint64, instance string, rank uint32) {
 		if r.Standing, r.StandingSince = Current, 0; r.ReplayEndpoint != "" {
 			r.Standing, r.StandingSince = Replaying, index
 		}
-		c.changed(index)
+		c.changedWorker(index, instance)
 	}
 }

@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"iter"
 	"slices"
+	"sync"
+
+	"github.com/google/btree"
 )
 
 // GroupKey names an index group.
@@ -42,8 +45,9 @@ type Group struct {
 	// token more than they have. Once true it stays so.
 	Bigram  bool
 	Traits  Traits
-	holders []Holder // by slot; Life 0 = nobody
-	whole   uint64   // the highest Whole of holders
+	slots   int
+	holders []*holders
+	whole   uint64 // the highest Whole of holders
 }
 
 // Holder is who a slot is.
@@ -62,10 +66,10 @@ const NotYet = ^uint64(0)
 
 // Holder returns who the slot is; ok is false for a slot that is not live.
 func (g *Group) Holder(slot uint32) (h Holder, ok bool) {
-	if int(slot) >= len(g.holders) {
+	if int(slot) >= g.slots {
 		return Holder{}, false
 	}
-	h = g.holders[slot]
+	h = g.holders[slot/holderChunk].slots[slot%holderChunk]
 	return h, h.Life != 0
 }
 
@@ -76,16 +80,18 @@ func (g *Group) Unwhole(index uint64) iter.Seq2[uint32, Holder] {
 		if g.whole <= index {
 			return
 		}
-		for i, h := range g.holders {
-			if h.Life != 0 && h.Whole > index && !yield(uint32(i), h) {
-				return
+		for i, chunk := range g.holders {
+			for j := 0; j < holderChunk && chunk.whole > index; j++ {
+				if h := chunk.slots[j]; h.Life != 0 && h.Whole > index && !yield(uint32(i*holderChunk+j), h) {
+					return
+				}
 			}
 		}
 	}
 }
 
 // NumSlots returns an upper bound for slot numbers in use.
-func (g *Group) NumSlots() int { return len(g.holders) }
+func (g *Group) NumSlots() int { return g.slots }
 
 // Rank is one rank of a worker in a View.
 type Rank struct {
@@ -122,8 +128,24 @@ type View struct {
 	Index   uint64
 	groups  map[GroupKey]*Group
 	byID    map[uint32]*Group
-	workers []Worker // ordered by instance
-	sources []Source // ordered by ID
+	workers *btree.BTreeG[*workerEntry] // nil in the zero View, as are sources and lists
+	sources *btree.BTreeG[sourceEntry]
+	lists   *lists
+	// only replaces sources in a result of WithSources.
+	only *[]Source
+
+	id, follows *viewID
+	changed     []uint64 // sources that differ from the view that it follows
+}
+
+// viewID identifies a view without keeping it alive.
+type viewID struct{ _ byte }
+
+// lists are built on first use, at a cost linear in the number of workers.
+type lists struct {
+	workersOnce, sourcesOnce sync.Once
+	workers                  []Worker
+	sources                  []Source
 }
 
 // Group returns the group of a key.
@@ -145,27 +167,118 @@ func (v *View) Groups() []*Group {
 }
 
 // Workers returns all workers ordered by instance. The slice belongs to the view.
-func (v *View) Workers() []Worker { return v.workers }
+func (v *View) Workers() []Worker {
+	if v.NumWorkers() == 0 {
+		return nil
+	}
+	l := v.lists
+	l.workersOnce.Do(func() {
+		l.workers = make([]Worker, 0, v.workers.Len())
+		v.workers.Ascend(func(e *workerEntry) bool {
+			l.workers = append(l.workers, v.worker(e))
+			return true
+		})
+	})
+	return l.workers
+}
+
+// NumWorkers is len(v.Workers()) in constant time.
+func (v *View) NumWorkers() int {
+	if v.workers == nil {
+		return 0
+	}
+	return v.workers.Len()
+}
 
 // Worker returns one worker.
 func (v *View) Worker(instance string) (Worker, bool) {
-	i, ok := slices.BinarySearchFunc(v.workers, instance, func(w Worker, s string) int { return cmp.Compare(w.Instance, s) })
-	if !ok {
-		return Worker{}, false
+	if v.workers != nil {
+		if e, ok := v.workers.Get(&workerEntry{instance: instance}); ok {
+			return v.worker(e), true
+		}
 	}
-	return v.workers[i], true
+	return Worker{}, false
+}
+
+func (v *View) worker(e *workerEntry) Worker {
+	return Worker{Instance: e.instance, Group: v.byID[e.group], Ranks: e.ranks}
 }
 
 // Sources returns all sources ordered by ID. The slice belongs to the view.
-func (v *View) Sources() []Source { return v.sources }
+func (v *View) Sources() []Source {
+	if v.only != nil {
+		return *v.only
+	}
+	if v.NumWorkers() == 0 {
+		return nil
+	}
+	l := v.lists
+	l.sourcesOnce.Do(func() {
+		l.sources = make([]Source, 0, v.sources.Len())
+		v.sources.Ascend(func(e sourceEntry) bool {
+			l.sources = append(l.sources, v.source(e))
+			return true
+		})
+	})
+	return l.sources
+}
+
+// Source returns one source.
+func (v *View) Source(id uint64) (Source, bool) {
+	if v.only != nil {
+		if i, ok := slices.BinarySearchFunc(*v.only, id, func(s Source, id uint64) int { return cmp.Compare(s.ID, id) }); ok {
+			return (*v.only)[i], true
+		}
+	} else if v.sources != nil {
+		if e, ok := v.sources.Get(sourceEntry{id: id}); ok {
+			return v.source(e), true
+		}
+	}
+	return Source{}, false
+}
+
+func (v *View) source(e sourceEntry) Source {
+	s := *e.source
+	s.Group = v.byID[e.group]
+	return s
+}
+
+// SlotSource returns the source that feeds a live slot.
+func (v *View) SlotSource(group, slot uint32) (Source, bool) {
+	g := v.byID[group]
+	if g == nil {
+		return Source{}, false
+	}
+	h, _ := g.Holder(slot)
+	if e, ok := v.workers.Get(&workerEntry{instance: h.Instance}); ok {
+		for _, s := range e.sources {
+			if slices.ContainsFunc(s.Ranks, func(r Rank) bool { return r.Slot == slot }) {
+				return v.Source(s.ID)
+			}
+		}
+	}
+	return Source{}, false
+}
+
+// ChangedSources returns the IDs, in order, of all sources of the workers that differ between an
+// earlier view and v. ok is false unless v is that view or directly follows it.
+func (v *View) ChangedSources(since *View) (ids []uint64, ok bool) {
+	if since == v {
+		return nil, true
+	}
+	if since == nil || v.follows == nil || v.follows != since.id {
+		return nil, false
+	}
+	return v.changed, true
+}
 
 // WithSources returns the view with only those sources that keep accepts.
 func (v *View) WithSources(keep func(Source) bool) *View {
 	out := *v
-	out.sources = nil
-	for _, s := range v.sources {
+	out.only, out.id, out.follows = new([]Source), nil, nil
+	for _, s := range v.Sources() {
 		if keep(s) {
-			out.sources = append(out.sources, s)
+			*out.only = append(*out.only, s)
 		}
 	}
 	return &out

@@ -1,0 +1,177 @@
+package catalog
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/google/btree"
+)
+
+// Successive views share everything that did not change: workers and sources are in
+// copy-on-write B-trees, and holders in immutable chunks. Publishing a change to one worker
+// therefore does not walk the others.
+
+const (
+	treeDegree  = 16
+	holderChunk = 64
+)
+
+// workerEntry is a worker as views share it. Its Group pointers are nil, because a Group
+// belongs to one view.
+type workerEntry struct {
+	instance string
+	group    uint32
+	ranks    []Rank
+	sources  []Source
+}
+
+// sourceEntry points into the sources of a workerEntry.
+type sourceEntry struct {
+	id     uint64
+	group  uint32
+	source *Source
+}
+
+// holders are consecutive slots of a group.
+type holders struct {
+	slots [holderChunk]Holder // Life 0 = nobody
+	whole uint64              // the highest Whole
+}
+
+// published is what the latest view was made from.
+type published struct {
+	view    *View // nil = the next view is built from scratch
+	workers *btree.BTreeG[*workerEntry]
+	sources *btree.BTreeG[sourceEntry]
+	dirty   map[string]bool // instances that have changed since
+}
+
+// changed records a change after which the next view is built from scratch.
+func (c *Catalog) changed(index uint64) { c.index, c.view, c.published = index, nil, published{} }
+
+// changedWorker records a change of one worker's ranks, sources or live slots.
+func (c *Catalog) changedWorker(index uint64, instance string) {
+	c.index, c.view = index, nil
+	if c.published.view != nil {
+		c.published.dirty[instance] = true
+	}
+}
+
+// View returns the present state. Views of an unchanged catalog are the same pointer.
+func (c *Catalog) View() *View {
+	if c.view != nil {
+		return c.view
+	}
+	p := &c.published
+	v := &View{Index: c.index, groups: map[GroupKey]*Group{}, byID: map[uint32]*Group{}, lists: new(lists), id: new(viewID)}
+	previous := p.view
+	if previous != nil {
+		v.follows = previous.id
+	} else {
+		previous = &View{}
+		p.workers = btree.NewG(treeDegree, func(a, b *workerEntry) bool { return a.instance < b.instance })
+		p.sources = btree.NewG(treeDegree, func(a, b sourceEntry) bool { return a.id < b.id })
+		p.dirty = map[string]bool{}
+		for instance := range c.workers {
+			p.dirty[instance] = true
+		}
+	}
+	stale := map[uint32][]uint32{} // by group: chunks of holders
+	note := func(e *workerEntry) {
+		for _, r := range e.ranks {
+			stale[e.group] = append(stale[e.group], r.Slot/holderChunk)
+		}
+		for _, s := range e.sources {
+			v.changed = append(v.changed, s.ID)
+		}
+	}
+	for instance := range p.dirty {
+		if old, ok := p.workers.Delete(&workerEntry{instance: instance}); ok {
+			note(old)
+			for _, s := range old.sources {
+				p.sources.Delete(sourceEntry{id: s.ID})
+			}
+		}
+		if w := c.workers[instance]; w != nil {
+			e := w.entry()
+			note(e)
+			p.workers.ReplaceOrInsert(e)
+			for i, s := range e.sources {
+				p.sources.ReplaceOrInsert(sourceEntry{s.ID, e.group, &e.sources[i]})
+			}
+		}
+	}
+	slices.Sort(v.changed)
+	v.changed = slices.Compact(v.changed)
+	for k, g := range c.groups {
+		out := g.publish(previous.byID[g.id], stale[g.id])
+		v.groups[k], v.byID[g.id] = out, out
+	}
+	v.workers, v.sources = p.workers.Clone(), p.sources.Clone()
+	c.view, p.view, p.dirty = v, v, map[string]bool{}
+	return v
+}
+
+func (w *worker) entry() *workerEntry {
+	e := &workerEntry{instance: w.instance, group: w.group.id, ranks: make([]Rank, 0, len(w.ranks))}
+	for _, r := range w.sorted() {
+		e.ranks = append(e.ranks, *r)
+	}
+	for k, id := range w.sources {
+		s := Source{ID: id, Instance: w.instance, Endpoint: k.endpoint, Topic: k.topic}
+		for _, r := range e.ranks {
+			if r.Endpoint == k.endpoint && r.Topic == k.topic {
+				s.Ranks = append(s.Ranks, r)
+				s.ReplayEndpoint = cmp.Or(s.ReplayEndpoint, r.ReplayEndpoint)
+			}
+		}
+		e.sources = append(e.sources, s)
+	}
+	return e
+}
+
+// publish returns the group for a view. old is its predecessor, or nil, and stale lists the
+// chunks of holders that differ from it.
+func (g *group) publish(old *Group, stale []uint32) *Group {
+	if old != nil && len(stale) == 0 && old.slots == len(g.slots) {
+		return old
+	}
+	out := &Group{
+		ID: g.id, Key: g.key, BlockSize: g.blockSize, Bigram: g.bigram, Traits: g.traits,
+		slots: len(g.slots), holders: make([]*holders, (len(g.slots)+holderChunk-1)/holderChunk),
+	}
+	if old != nil {
+		copy(out.holders, old.holders)
+	}
+	for _, i := range stale {
+		out.holders[i] = nil
+	}
+	for i, chunk := range out.holders {
+		if chunk == nil {
+			chunk = new(holders)
+			for j, s := range g.slots[i*holderChunk : min((i+1)*holderChunk, len(g.slots))] {
+				if s.state == slotLive {
+					chunk.slots[j], chunk.whole = s.holder, max(chunk.whole, s.holder.Whole)
+				}
+			}
+			out.holders[i] = chunk
+		}
+		out.whole = max(out.whole, chunk.whole)
+	}
+	return out
+}
+
+// SourceIDs returns the IDs of all sources, in no order.
+func (c *Catalog) SourceIDs() []uint64 { return slices.Collect(maps.Keys(c.sources)) }
+
+// SourcesOf returns the IDs of a worker's sources, in no order.
+func (c *Catalog) SourcesOf(instance string) []uint64 {
+	if w := c.workers[instance]; w != nil {
+		return slices.Collect(maps.Values(w.sources))
+	}
+	return nil
+}
+
+// HasSource reports whether a source exists.
+func (c *Catalog) HasSource(id uint64) bool { return c.sources[id].worker != nil }
