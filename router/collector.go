@@ -15,10 +15,6 @@ import (
 // CollectMetrics method instead (package indexer/metric).
 type collector struct{ router *Router }
 
-func desc(name, help string, labels ...string) *prometheus.Desc {
-	return prometheus.NewDesc(name, help, labels, nil)
-}
-
 var (
 	descModels    = desc("dynamo_kvindexer_models", "Index groups: pairs of model and routing group.")
 	descWorkers   = desc("dynamo_kvindexer_workers", "Registered workers.")
@@ -62,13 +58,14 @@ var (
 func (*collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
-func (c *collector) Collect(out chan<- prometheus.Metric) {
+func (c *collector) Collect(out chan<- prometheus.Metric) { c.collect(emitter{out: out}) }
+
+func (c *collector) collect(e emitter) {
 	r := c.router
 	view, node := r.cluster.View(), r.cluster.Status()
 	r.names.prune(view)
-	e := emitter{out}
 	e.gauge(descModels, float64(len(view.Groups())))
-	e.gauge(descWorkers, float64(len(view.Workers())))
+	e.gauge(descWorkers, float64(view.NumWorkers()))
 	ready, _ := r.cluster.Ready()
 	e.gauge(descReady, boolValue(ready))
 	e.counter(descLostLog, r.access.lost())
@@ -133,19 +130,33 @@ func (c *collector) index(e emitter, node NodeStatus) {
 	}
 }
 
-// emitter sends constant metrics.
-type emitter struct{ out chan<- prometheus.Metric }
+// emitter sends constant metrics to a registry, or writes them as text.
+type emitter struct {
+	out  chan<- prometheus.Metric
+	text exposition
+}
+
+func (e emitter) sample(d *prometheus.Desc, kind prometheus.ValueType, v float64, labels []string) {
+	switch {
+	case e.text == nil:
+		e.out <- prometheus.MustNewConstMetric(d, kind, v, labels...)
+	case kind == prometheus.GaugeValue:
+		e.text.add(d, "gauge", "", "", v, labels)
+	default:
+		e.text.add(d, "counter", "", "", v, labels)
+	}
+}
 
 func (e emitter) gauge(d *prometheus.Desc, v float64, labels ...string) {
-	e.out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+	e.sample(d, prometheus.GaugeValue, v, labels)
 }
 
 func (e emitter) counter(d *prometheus.Desc, v uint64, labels ...string) {
-	e.out <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(v), labels...)
+	e.sample(d, prometheus.CounterValue, float64(v), labels)
 }
 
 func (e emitter) seconds(d *prometheus.Desc, v time.Duration, labels ...string) {
-	e.out <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, v.Seconds(), labels...)
+	e.sample(d, prometheus.CounterValue, v.Seconds(), labels)
 }
 
 // histogram sends nothing for one that has no buckets.
@@ -159,7 +170,16 @@ func (e emitter) histogram(d *prometheus.Desc, h indexer.Histogram, labels ...st
 			buckets[h.Bounds[i].Seconds()] = count
 		}
 	}
-	e.out <- prometheus.MustNewConstHistogram(d, count, h.Sum.Seconds(), buckets, labels...)
+	if e.text == nil {
+		e.out <- prometheus.MustNewConstHistogram(d, count, h.Sum.Seconds(), buckets, labels...)
+		return
+	}
+	for _, bound := range h.Bounds {
+		e.text.add(d, "histogram", "_bucket", strconv.FormatFloat(bound.Seconds(), 'g', -1, 64), float64(buckets[bound.Seconds()]), labels)
+	}
+	e.text.add(d, "histogram", "_bucket", "+Inf", float64(count), labels)
+	e.text.add(d, "histogram", "_sum", "", h.Sum.Seconds(), labels)
+	e.text.add(d, "histogram", "_count", "", float64(count), labels)
 }
 
 func boolValue(b bool) float64 {

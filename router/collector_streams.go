@@ -1,6 +1,8 @@
 package router
 
 import (
+	"slices"
+
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -73,7 +75,8 @@ func (c *collector) streams(e emitter, self string) {
 
 func emitStream(e emitter, w catalog.Worker, rank catalog.Rank, s *StreamStatus) {
 	id := []string{w.Instance, rankKey(rank.Rank), w.Group.Key.Model, w.Group.Key.RoutingGroup}
-	with := func(more string) []string { return append(id[:len(id):len(id)], more) }
+	id = slices.Grow(id, 1)
+	with := func(more string) []string { return append(id, more) } // valid until the next call
 	age := s.LastEvent
 	if age < 0 {
 		age = s.Registered

@@ -2,6 +2,8 @@ package router
 
 import (
 	"net/http"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -14,8 +16,12 @@ import (
 // metrics is what the router counts itself. Everything about streams and the index is
 // read from the cluster at scrape time (see collector).
 type metrics struct {
-	registry *prometheus.Registry
-	handler  http.Handler
+	registry  *prometheus.Registry
+	collector *collector
+	// handler replaces serveText once Registry has put the collector into the registry.
+	handler atomic.Pointer[http.Handler]
+	export  sync.Once
+
 	duration *prometheus.HistogramVec
 	requests *prometheus.CounterVec
 	errors   *prometheus.CounterVec
@@ -38,7 +44,8 @@ var durationBounds = prometheus.ExponentialBuckets(0.0001, 2, 20)
 
 func newMetrics(r *Router) *metrics {
 	m := &metrics{
-		registry: prometheus.NewRegistry(),
+		registry:  prometheus.NewRegistry(),
+		collector: &collector{router: r},
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "dynamo_kvindexer_request_duration_seconds", Help: "Time from the request's head to its answer.",
 			Buckets: durationBounds,
@@ -56,9 +63,8 @@ func newMetrics(r *Router) *metrics {
 	m.complete, m.partial = answers.WithLabelValues("complete"), answers.WithLabelValues("partial")
 	m.stale, m.partialStale = answers.WithLabelValues("stale"), answers.WithLabelValues("partial_stale")
 	m.refused = answers.WithLabelValues("refused")
-	m.registry.MustRegister(m.duration, m.requests, m.errors, answers, &collector{router: r},
+	m.registry.MustRegister(m.duration, m.requests, m.errors, answers,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	m.handler = promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError})
 	m.unknown = unknownRoute
 	m.unknown.stats = m.forRoute(&m.unknown)
 	return m
@@ -141,9 +147,25 @@ func (m *metrics) latency(paths ...string) api.Latency {
 // serveMetrics serves GET /metrics.
 func (c *call) serveMetrics() error {
 	c.code = http.StatusOK
-	c.router.metrics.handler.ServeHTTP(c.w, c.r)
+	if h := c.router.metrics.handler.Load(); h != nil {
+		(*h).ServeHTTP(c.w, c.r)
+	} else {
+		c.router.metrics.serveText(c.w, c.r)
+	}
 	return nil
 }
 
-// Registry returns the registry behind /metrics, for a node's own collectors.
-func (r *Router) Registry() *prometheus.Registry { return r.metrics.registry }
+// RegisterMetrics adds collectors to /metrics. It panics if one is invalid.
+func (r *Router) RegisterMetrics(cs ...prometheus.Collector) { r.metrics.registry.MustRegister(cs...) }
+
+// Registry returns a registry with all of /metrics. Scrapes go through it from then on, which is
+// several times slower with many streams; to add collectors, prefer RegisterMetrics.
+func (r *Router) Registry() *prometheus.Registry {
+	m := r.metrics
+	m.export.Do(func() {
+		h := promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError})
+		m.handler.Store(&h)
+		m.registry.MustRegister(m.collector)
+	})
+	return m.registry
+}

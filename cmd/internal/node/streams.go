@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -48,7 +49,14 @@ const (
 
 func newStreams(name string, m *member.Member, own func() []router.StreamStatus) *streams {
 	s := &streams{name: name, m: m, own: own}
-	m.Handle(methodStreams, func(context.Context, string, []byte) ([]byte, error) { return msgpack.Marshal(s.mine()) })
+	m.Handle(methodStreams, func(context.Context, string, []byte) ([]byte, error) {
+		var out bytes.Buffer
+		e := msgpack.NewEncoder(&out)
+		e.SetOmitEmpty(true) // most counters are zero
+		e.UseCompactInts(true)
+		err := e.Encode(s.mine())
+		return out.Bytes(), err
+	})
 	m.Handle(methodControl, func(ctx context.Context, _ string, req []byte) ([]byte, error) {
 		var c streamControl
 		if err := msgpack.Unmarshal(req, &c); err != nil {

@@ -1,0 +1,130 @@
+package router
+
+import (
+	"bufio"
+	"compress/gzip"
+	"io"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/common/expfmt"
+)
+
+// A node with thousands of streams has tens of thousands of series. The collector writes them as
+// text directly, because the registry allocates, hashes and sorts each one.
+
+// definition is what a prometheus.Desc does not expose.
+type definition struct {
+	name, help string
+	labels     []string
+	order      []int // of the labels, by name
+}
+
+// definitions is filled by desc during package initialization.
+var definitions = map[*prometheus.Desc]*definition{}
+
+func desc(name, help string, labels ...string) *prometheus.Desc {
+	def := &definition{name: name, help: help, labels: labels}
+	for _, label := range slices.Sorted(slices.Values(labels)) {
+		def.order = append(def.order, slices.Index(labels, label))
+	}
+	d := prometheus.NewDesc(name, help, labels, nil)
+	definitions[d] = def
+	return d
+}
+
+// exposition collects series in Prometheus's text format, which keeps each family together.
+type exposition map[*definition][]byte
+
+var (
+	expositions = sync.Pool{New: func() any { return exposition{} }}
+	compressors = sync.Pool{New: func() any {
+		z, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // the level is valid
+		return z
+	}}
+
+	helpEscaper  = strings.NewReplacer(`\`, `\\`, "\n", `\n`)
+	labelEscaper = strings.NewReplacer(`\`, `\\`, "\n", `\n`, `"`, `\"`)
+)
+
+// add appends one sample. suffix and bound are for histograms, and otherwise empty.
+func (x exposition) add(d *prometheus.Desc, kind, suffix, bound string, v float64, values []string) {
+	def := definitions[d]
+	b := x[def]
+	if len(b) == 0 {
+		b = append(b, "# HELP "+def.name+" "+helpEscaper.Replace(def.help)+"\n# TYPE "+def.name+" "+kind+"\n"...)
+	}
+	b = append(append(b, def.name...), suffix...)
+	separator := byte('{')
+	for _, i := range def.order {
+		b, separator = appendLabel(append(b, separator), def.labels[i], values[i]), ','
+	}
+	if bound != "" {
+		b, separator = appendLabel(append(b, separator), "le", bound), ','
+	}
+	if separator == ',' {
+		b = append(b, '}')
+	}
+	if b = append(b, ' '); v == 0 {
+		b = append(b, '0')
+	} else {
+		b = strconv.AppendFloat(b, v, 'g', -1, 64)
+	}
+	x[def] = append(b, '\n')
+}
+
+func appendLabel(b []byte, name, value string) []byte {
+	for i := range len(value) {
+		if c := value[i]; c == '\\' || c == '"' || c == '\n' || c >= 0x80 {
+			value = labelEscaper.Replace(strings.ToValidUTF8(value, "\uFFFD"))
+			break
+		}
+	}
+	return append(append(append(append(b, name...), `="`...), value...), '"')
+}
+
+// serveText responds to a scrape. A collector that fails does not hide the others.
+func (m *metrics) serveText(w http.ResponseWriter, r *http.Request) {
+	families, _ := m.registry.Gather()
+	x := expositions.Get().(exposition)
+	for def, b := range x {
+		x[def] = b[:0]
+	}
+	defer expositions.Put(x)
+	m.collector.collect(emitter{text: x})
+
+	w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
+	var out io.Writer = w
+	if acceptsGzip(r.Header.Get("Accept-Encoding")) {
+		w.Header().Set("Content-Encoding", "gzip")
+		z := compressors.Get().(*gzip.Writer)
+		z.Reset(w)
+		defer compressors.Put(z)
+		defer z.Close()
+		out = z
+	}
+	// Writes fail only if the client is gone.
+	buffered := bufio.NewWriter(out)
+	defer buffered.Flush()
+	for _, f := range families {
+		_, _ = expfmt.MetricFamilyToText(buffered, f)
+	}
+	for _, def := range slices.SortedFunc(maps.Keys(x), func(a, b *definition) int { return strings.Compare(a.name, b.name) }) {
+		_, _ = buffered.Write(x[def])
+	}
+}
+
+func acceptsGzip(header string) bool {
+	for coding := range strings.SplitSeq(header, ",") {
+		if name, weight, weighted := strings.Cut(coding, ";"); strings.TrimSpace(name) == "gzip" {
+			q, _ := strconv.ParseFloat(strings.TrimPrefix(strings.TrimSpace(weight), "q="), 64)
+			return !weighted || q > 0
+		}
+	}
+	return false
+}
