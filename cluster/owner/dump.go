@@ -206,34 +206,47 @@ func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []inde
 	if room <= 0 {
 		return nil, fmt.Errorf("dump %v: %w", l, ErrBusy)
 	}
-	var out []byte
-	for _, p := range partitions {
-		c := copywire.NewEncoder(out, p)
-		sl, r := o.table.find(l.Group, p, l.Slot)
-		if r == nil || sl.life.Load() != l.Life {
-			out = c.Closed()
-			continue
-		}
-		before := r.state.Load()
-		tenure, sequence := r.tenure.Load(), r.sequence.Load()
-		if !whole(before) {
-			out = c.Closed()
-			continue
-		}
-		if err := o.cfg.Index.Dump(ctx, l.Group, p, l.Slot, func(s indexer.Stretch) error {
-			if c.Add(&s); int64(c.Len()) > room {
-				return ErrBusy
+	// Labels are read before content, so that a copy has at least what its label says.
+	type label struct {
+		slot                    *slot
+		record                  *record // nil = the copy is not open
+		state, tenure, sequence uint64
+	}
+	labels := make([]label, len(partitions))
+	for i, p := range partitions {
+		if sl, r := o.table.find(l.Group, p, l.Slot); r != nil && sl.life.Load() == l.Life {
+			if state := r.state.Load(); whole(state) {
+				labels[i] = label{sl, r, state, r.tenure.Load(), r.sequence.Load()}
 			}
-			return nil
-		}); err != nil {
-			return nil, fmt.Errorf("dump %v: %w", l, err)
+		}
+	}
+	occupied, err := indexer.Occupied(ctx, o.cfg.Index, l.Group, l.Slot, partitions)
+	if err != nil {
+		return nil, fmt.Errorf("dump %v: %w", l, err)
+	}
+	var out []byte
+	for i, p := range partitions {
+		c, before := copywire.NewEncoder(out, p), labels[i]
+		if before.record == nil {
+			out = c.Closed()
+			continue
+		}
+		if occupied[i] {
+			if err := o.cfg.Index.Dump(ctx, l.Group, p, l.Slot, func(s indexer.Stretch) error {
+				if c.Add(&s); int64(c.Len()) > room {
+					return ErrBusy
+				}
+				return nil
+			}); err != nil {
+				return nil, fmt.Errorf("dump %v: %w", l, err)
+			}
 		}
 		// Who writes the copy, or a fault, may have closed it meanwhile.
-		if sl.life.Load() != l.Life || r.state.Load()&^written != before&^written {
+		if before.slot.life.Load() != l.Life || before.record.state.Load()&^written != before.state&^written {
 			out = c.Closed()
 			continue
 		}
-		out = c.Open(tenure, sequence)
+		out = c.Open(before.tenure, before.sequence)
 	}
 	o.count.dumps.Add(1)
 	o.count.dumpBytes.Add(uint64(len(out)))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -29,11 +30,25 @@ const (
 // error stays visited. Once the slot has another life nothing is visited.
 func (s *Search) DumpSlot(ctx context.Context, g indexer.GroupID, slot indexer.Slot, life uint64, visit func(indexer.Stretch) error) error {
 	plan := s.plan()
-	d := slotDump{s: s, ctx: ctx, group: g, slot: slot, life: life, visit: visit, scratch: newScratch()}
+	d := slotDump{s: s, ctx: ctx, group: g, slot: slot, life: life, visit: visit}
 	// A slot that is not live has no stripe; nothing of it is shown.
 	d.stripe = plan.stripeOf(g, slot)
+	d.only = func(yield func(indexer.Slot, uint64) bool) { yield(slot, life) }
+	var local []indexer.PartitionID
 	for p := range indexer.PartitionID(len(plan.segments)) {
-		if err := d.here(p); err != nil {
+		if plan.segment(p).here&d.stripe == 0 {
+			d.wanted = append(d.wanted, wanted{partition: p})
+		} else {
+			local = append(local, p)
+		}
+	}
+	mark := s.deps.Owner.Mark()
+	occupied, err := indexer.Occupied(ctx, s.deps.Index, g, slot, local)
+	if err != nil {
+		return err
+	}
+	for i, p := range local {
+		if err := d.here(p, occupied[i], mark); err != nil {
 			return err
 		}
 	}
@@ -47,16 +62,16 @@ func (s *Search) DumpSlot(ctx context.Context, g indexer.GroupID, slot indexer.S
 
 // slotDump is one DumpSlot.
 type slotDump struct {
-	s       *Search
-	ctx     context.Context
-	group   indexer.GroupID
-	slot    indexer.Slot
-	life    uint64
-	stripe  shard.StripeSet // of the slot
-	visit   func(indexer.Stretch) error
-	scratch *scratch
-	wanted  []wanted
-	kept    []indexer.Stretch // shown once they are known to be good
+	s      *Search
+	ctx    context.Context
+	group  indexer.GroupID
+	slot   indexer.Slot
+	life   uint64
+	stripe shard.StripeSet // of the slot
+	visit  func(indexer.Stretch) error
+	only   iter.Seq2[indexer.Slot, uint64] // yields slot and life
+	wanted []wanted
+	kept   []indexer.Stretch // shown once they are known to be good
 }
 
 // wanted is a partition that another owner is to be asked for.
@@ -68,21 +83,18 @@ type wanted struct {
 }
 
 // here dumps a partition from the trees of this node; what cannot be read here is wanted
-// of others.
-func (d *slotDump) here(p indexer.PartitionID) error {
-	if d.s.plan().segment(p).here&d.stripe == 0 {
-		d.wanted = append(d.wanted, wanted{partition: p})
-		return nil
-	}
+// of others. mark is from before the partition was found to be occupied or not.
+func (d *slotDump) here(p indexer.PartitionID, occupied bool, mark uint64) error {
 	d.kept = d.kept[:0]
-	mark := d.s.deps.Owner.Mark()
-	if err := d.s.deps.Index.Dump(d.ctx, d.group, p, d.slot, d.keep); err != nil {
-		return fmt.Errorf("dump partition %d of slot %d: %w", p, d.slot, err)
+	if occupied {
+		mark = d.s.deps.Owner.Mark()
+		if err := d.s.deps.Index.Dump(d.ctx, d.group, p, d.slot, d.keep); err != nil {
+			return fmt.Errorf("dump partition %d of slot %d: %w", p, d.slot, err)
+		}
 	}
 	plan := d.s.plan() // after the trees were read
-	d.scratch.plan, d.scratch.group = plan, d.group
-	closed := d.s.deps.Owner.Unreadable(nil, mark, plan.view.Index, d.group, p, d.scratch.lives)
-	if plan.segment(p).here&d.stripe == 0 || slices.Contains(closed, d.slot) {
+	closed := d.s.deps.Owner.Unreadable(nil, mark, plan.view.Index, d.group, p, d.only)
+	if plan.segment(p).here&d.stripe == 0 || len(closed) > 0 && d.lives() {
 		d.wanted = append(d.wanted, wanted{partition: p, why: []string{d.s.cfg.Name + ": no in-sync replica"}})
 		return nil
 	}
@@ -177,7 +189,7 @@ func (d *slotDump) lives() bool {
 
 // show visits what was kept, if the life that it was asked for had the slot all the time.
 func (d *slotDump) show() error {
-	if !d.lives() {
+	if len(d.kept) == 0 || !d.lives() {
 		return nil
 	}
 	for _, x := range d.kept {

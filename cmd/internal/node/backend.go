@@ -55,8 +55,19 @@ func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slo
 		}
 		return nil
 	}
-	for p := range b.node.Layout().Partitions {
-		if err := b.node.Index().Dump(ctx, g, indexer.PartitionID(p), s, own); err != nil {
+	partitions := make([]indexer.PartitionID, b.node.Layout().Partitions)
+	for p := range partitions {
+		partitions[p] = indexer.PartitionID(p)
+	}
+	occupied, err := indexer.Occupied(ctx, b.node.Index(), g, s, partitions)
+	if err != nil {
+		return err
+	}
+	for _, p := range partitions {
+		if !occupied[p] {
+			continue
+		}
+		if err := b.node.Index().Dump(ctx, g, p, s, own); err != nil {
 			return err
 		}
 	}
@@ -64,7 +75,7 @@ func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slo
 }
 
 func (b *backend) Ready() (bool, router.Wait) {
-	if n := len(b.View().Workers()); n < b.cfg.MinWorkers {
+	if n := b.View().NumWorkers(); n < b.cfg.MinWorkers {
 		return false, router.Wait{Reason: router.ReasonInitialWorkers, For: fmt.Sprintf("%d workers to be registered (currently %d)", b.cfg.MinWorkers, n)}
 	}
 	return true, router.Wait{}
@@ -134,8 +145,9 @@ func (b *backend) Snapshot(context.Context) (router.SnapshotResult, error) {
 // Streams implements router.Cluster.
 func (b *backend) Streams() []router.StreamStatus {
 	now := time.Now()
-	var out []router.StreamStatus
-	for _, s := range b.node.Ingest().Status() {
+	sources := b.node.Ingest().Status()
+	out := make([]router.StreamStatus, 0, len(sources))
+	for _, s := range sources {
 		for i := range s.Ranks {
 			out = append(out, streamStatus(now, s, &s.Ranks[i]))
 		}
