@@ -41,7 +41,7 @@ const maxBundle = 1024
 // An entry with a crowd of commands is followed by a rest, in which more of that crowd arrive: else the
 // faster the log is, the more entries and views the same crowd costs.
 const (
-	crowd     = 4
+	crowd     = 10
 	crowdRest = 25 * time.Millisecond
 )
 

@@ -18,22 +18,26 @@ import (
 // loop is one goroutine with its sockets, its writer and its sources. Its fields and all
 // that hangs below them are touched only by functions that run on the loop.
 type loop struct {
-	m       *Manager
-	cfg     *Config
-	index   int
-	tl      transport.Loop
-	w       indexer.Writer
-	dec     Decoder
-	log     *slog.Logger
-	rnd     *rand.Rand
-	sources map[uint64]*source
-	filling map[*slot]bool // those that were taken over and are not whole
-	bound   map[string]*bound
-	purges  []*purge
-	buffers budget
-	turns   turns
-	lag     lagMeter
-	lagTick bool
+	m         *Manager
+	cfg       *Config
+	index     int
+	tl        transport.Loop
+	w         indexer.Writer
+	dec       Decoder
+	log       *slog.Logger
+	rnd       *rand.Rand
+	sources   map[uint64]*source
+	filling   map[*slot]bool // those that were taken over and are not whole
+	bound     map[string]*bound
+	purges    []*purge
+	buffers   budget
+	turns     turns
+	lag       lagMeter
+	lagTick   bool
+	tickDue   time.Time // of the next tick
+	probes    int       // begun in this tick
+	adopted   time.Time // when the latest takeover got its response
+	purgeTick bool      // pollPurges is scheduled
 	// fillTick: lookFilling is on its way.
 	fillTick bool
 	// writeErr is the writer's first error: the index is closed or broken.
@@ -78,6 +82,7 @@ func (l *loop) start() { l.tick() }
 // tick drives all time-outs. There is one timer for each loop, not for each source.
 func (l *loop) tick() {
 	now := l.tl.Now()
+	l.noteTick(now)
 	for _, s := range l.sources {
 		s.tick(now)
 	}
@@ -90,6 +95,7 @@ func (l *loop) tick() {
 		l.trimmed = now
 		l.m.memory.Trim(trimSlabs)
 	}
+	l.tickDue = l.tl.Now().Add(l.cfg.Tick)
 	l.tl.AfterFunc(l.cfg.Tick, l.tick)
 }
 
@@ -158,7 +164,20 @@ func (l *loop) settleLag() {
 // retire remembers a slot whose clear has been written: it is reported when applied.
 func (l *loop) retire(r catalog.Retired) {
 	l.purges = append(l.purges, &purge{slot: r, mark: l.w.Written(), backoff: l.cfg.RetryMin})
+	if !l.purgeTick {
+		l.purgeTick = true
+		l.tl.AfterFunc(0, func() { l.pollPurges(time.Millisecond) })
+	}
+}
+
+// pollPurges reports purges without waiting for the tick, because unregistration waits for them.
+// The delay doubles until the tick takes over.
+func (l *loop) pollPurges(delay time.Duration) {
 	l.settlePurges(l.tl.Now())
+	unreported := slices.ContainsFunc(l.purges, func(p *purge) bool { return !p.asked && p.at.IsZero() })
+	if l.purgeTick = unreported && delay < l.cfg.Tick; l.purgeTick {
+		l.tl.AfterFunc(delay, func() { l.pollPurges(2 * delay) })
+	}
 }
 
 func (l *loop) settlePurges(now time.Time) {

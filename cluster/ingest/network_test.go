@@ -174,6 +174,9 @@ func (l *scriptLoop) OpenReplay(endpoint string, h transport.ReplayHandler) (tra
 	if e == nil {
 		return nil, fmt.Errorf("replay %q: %w", endpoint, transport.ErrEndpoint)
 	}
+	if e.openErr != nil {
+		return nil, e.openErr
+	}
 	r := &scriptReplay{loop: l, h: h, e: e}
 	if !e.unreachable {
 		l.Post(func() {
@@ -203,6 +206,7 @@ type mockEngine struct {
 	hang        bool           // replay never answers
 	drip        []uint64       // replay answers with these batches again and again instead
 	unreachable bool           // nothing listens at the replay endpoint
+	openErr     error          // of opening a replay socket
 	noMarker    bool           // the end marker is lost
 	unread      bool           // the replay socket always has more to read
 	dropReplies map[int]bool   // replies lost on the way, by their number within a request

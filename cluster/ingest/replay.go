@@ -44,6 +44,8 @@ type replay struct {
 	began    bool
 	progress bool // it has moved the cursor, or waits for its turn
 	unusable bool // the endpoint
+	shortage bool // this node could not open a socket
+	stuck    bool // the latest reply did not advance it
 
 	// Of a pushing source: the socket's connection counters when it was asked for. The
 	// answer speaks of the run that there was then.
@@ -110,6 +112,10 @@ func (r *replay) ask() {
 func (r *replay) failed(err error) {
 	s := r.st.src
 	s.fail("replay from %s: %v", s.replayEndpoint(r.st.rank), err)
+	if r.shortage = isShortage(err); r.shortage {
+		r.deadline = s.loop.tl.Now().Add(s.loop.jitter(s.loop.cfg.RetryMin))
+		return
+	}
 	r.unusable, r.deadline = true, s.loop.tl.Now()
 }
 
@@ -118,7 +124,7 @@ func (r *replay) tick(now time.Time) {
 	timeout := r.st.src.loop.cfg.ReplayTimeout
 	switch {
 	case r.turn == waitsForTurn:
-	case !now.Before(r.deadline):
+	case !now.Before(r.deadline) && !r.awaitsUs(now):
 		r.timeout()
 		r.st.settle()
 	case r.turn == hasTurn && now.Sub(r.asked) > maxTurn:
@@ -187,7 +193,7 @@ func (r *replay) OnReply(frames [][]byte) {
 		return
 	}
 	topic, seq, payload, end, err := engine.ParseReplay(frames)
-	if err != nil {
+	if r.stuck = true; err != nil {
 		st.src.n.Malformed++
 		st.src.fail("%v", err)
 		return
@@ -210,6 +216,7 @@ func (r *replay) OnReply(frames [][]byte) {
 	// Only what brings the replay on buys it time: an answer that repeats itself for ever
 	// must not hold back what the engine says live.
 	if st.rep == r && (r.began != began || r.verified != verified || r.pos != pos) {
+		r.stuck = false
 		r.deadline = st.src.loop.tl.Now().Add(st.src.loop.cfg.ReplayTimeout)
 	}
 	st.settle()
@@ -362,6 +369,10 @@ func (r *replay) end() {
 // when the reader is slow, so a stop is not yet the end.
 func (r *replay) timeout() {
 	st := r.st
+	if r.shortage {
+		st.begin(r.purpose)
+		return
+	}
 	st.replaySilent, st.src.dirty = r.bytes == 0, true
 	switch {
 	case r.unusable:
@@ -447,9 +458,10 @@ func (st *stream) tickProbe(now time.Time) {
 		st.probeWait = cfg.ProbeAfter
 		st.probeDelay = s.loop.jitter(st.probeWait)
 	}
-	if now.Sub(st.heard) < st.probeDelay {
+	if now.Sub(st.heard) < st.probeDelay || s.loop.probes >= probesPerTick {
 		return
 	}
+	s.loop.probes++
 	st.probeWait = min(2*st.probeWait, cfg.ProbeMax)
 	st.probeDelay = s.loop.jitter(st.probeWait)
 	st.heard = now

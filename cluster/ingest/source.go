@@ -47,6 +47,8 @@ type source struct {
 	lastMsg    time.Time
 	lastConn   time.Time
 	dirty      bool
+	quietUntil time.Time // see planQuiet
+	changed    time.Time // the latest tick that found it dirty
 	publishAt  time.Time
 	warnAt     time.Time // next log line about this source
 	suppressed int
@@ -355,6 +357,11 @@ func (s *source) tick(now time.Time) {
 	if s.hand.frozen {
 		return
 	}
+	if s.dirty {
+		s.changed = now
+	} else if now.Before(s.quietUntil) {
+		return
+	}
 	if s.openErr != nil && !s.paused && !now.Before(s.openAt) {
 		s.open()
 	}
@@ -368,6 +375,7 @@ func (s *source) tick(now time.Time) {
 	if s.dirty && !now.Before(s.publishAt) || now.Sub(s.publishAt) > 4*time.Second {
 		s.publish(now)
 	}
+	s.planQuiet(now)
 }
 
 // publishEvery bounds how often a busy source's snapshot is made anew.
@@ -375,7 +383,9 @@ const publishEvery = 250 * time.Millisecond
 
 func (s *source) publish(now time.Time) {
 	s.account()
-	s.dirty = false
+	if s.dirty {
+		s.dirty, s.changed, s.quietUntil = false, now, time.Time{}
+	}
 	s.publishAt = now.Add(publishEvery)
 	st := &SourceStatus{
 		ID: s.spec.ID, Instance: s.spec.Instance, Endpoint: s.spec.Endpoint, ReplayEndpoint: s.spec.ReplayEndpoint,

@@ -93,7 +93,10 @@ func (sl *slot) takeOver(r catalog.Rank) {
 	h.asked, h.until = true, l.tl.Now().Add(l.cfg.AdoptTimeout)
 	token := h.token
 	l.m.deps.Takeover.Adopt(s.group(), indexer.Slot(r.Slot), r.Life, s.tenure, func(in Inheritance, err error) {
-		l.tl.Post(func() { sl.adopted(token, in, err) })
+		l.tl.Post(func() {
+			l.adopted = l.tl.Now()
+			sl.adopted(token, in, err)
+		})
 	})
 }
 
@@ -270,7 +273,8 @@ func (st *stream) renewUnproved() {
 // tickHeir gives up on owners that do not answer, and tells them how far the slot is.
 func (sl *slot) tickHeir(now time.Time) {
 	h := &sl.heir
-	if h.asked && !now.Before(h.until) {
+	// Takeovers queue, so the timeout runs only while none of them completes.
+	if l := sl.src.loop; h.asked && !now.Before(h.until) && now.Sub(l.adopted) >= l.cfg.AdoptTimeout {
 		sl.adopted(h.token, Inheritance{}, errors.New("the owners did not answer"))
 	}
 	if now.Before(h.tellAt) {

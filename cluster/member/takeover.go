@@ -40,12 +40,11 @@ type takeover struct {
 // Adopt implements ingest.Takeover.
 func (t *takeover) Adopt(group indexer.GroupID, slot indexer.Slot, life, tenure uint64, done func(ingest.Inheritance, error)) {
 	t.m.pending.Go(func() {
-		ctx, cancel := context.WithTimeout(t.m.life, adoptTimeout)
-		defer cancel()
 		l := copywire.SlotLife{Group: group, Slot: slot, Life: life}
+		var deadline time.Time
 		for {
-			in, err := t.once(ctx, l, tenure)
-			if !errors.Is(err, errAbsent) || !t.m.wait(ctx, askAgain) {
+			in, err := t.once(l, tenure, &deadline)
+			if !errors.Is(err, errAbsent) || time.Until(deadline) < askAgain || !t.m.wait(t.m.life, askAgain) {
 				done(in, err)
 				return
 			}
@@ -79,18 +78,27 @@ func (m *Member) wait(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-func (t *takeover) once(ctx context.Context, l copywire.SlotLife, tenure uint64) (ingest.Inheritance, error) {
+// once makes one attempt. The first sets the deadline, and waiting in the queue extends it: a
+// takeover that times out costs the slot's blocks.
+func (t *takeover) once(l copywire.SlotLife, tenure uint64, deadline *time.Time) (ingest.Inheritance, error) {
+	queued := time.Now()
+	if deadline.IsZero() {
+		*deadline = queued.Add(adoptTimeout)
+	}
 	select {
 	case t.room <- struct{}{}:
 		defer func() { <-t.room }()
-	case <-ctx.Done():
-		return ingest.Inheritance{}, ctx.Err()
+	case <-t.m.life.Done():
+		return ingest.Inheritance{}, t.m.life.Err()
 	}
+	*deadline = deadline.Add(time.Since(queued))
+	ctx, cancel := context.WithDeadline(t.m.life, *deadline)
+	defer cancel()
 	return t.adopt(ctx, l, tenure)
 }
 
 func (t *takeover) adopt(ctx context.Context, l copywire.SlotLife, tenure uint64) (in ingest.Inheritance, err error) {
-	stripe := t.m.control.View().SlotStripes().Of(uint32(l.Group), uint32(l.Slot))
+	stripe := t.m.control.View().SlotStripe(uint32(l.Group), uint32(l.Slot))
 	found, err := t.fence(ctx, l, tenure, stripe)
 	if err != nil {
 		return in, err

@@ -52,6 +52,14 @@ func stripeOf(assigned map[uint64]shard.Stripe, source uint64) shard.Stripe {
 // SourceStripe returns the stripe of a source and of all its slots. It never changes.
 func (v *View) SourceStripe(source uint64) shard.Stripe { return stripeOf(v.Stripes, source) }
 
+// SlotStripe returns the set of one slot's stripe; it is empty unless the slot is live.
+func (v *View) SlotStripe(group, slot uint32) shard.StripeSet {
+	if s, ok := v.Catalog.SlotSource(group, slot); ok {
+		return v.SourceStripe(s.ID).Set()
+	}
+	return 0
+}
+
 // SlotStripes has, by group and slot, the set of that slot's stripe; it is empty unless the
 // slot is live.
 type SlotStripes map[uint32][]shard.StripeSet

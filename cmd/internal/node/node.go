@@ -26,6 +26,9 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	if err := cfg.Validate(); err != nil {
 		return err
 	}
+	if err := checkDescriptors(logger); err != nil {
+		return err
+	}
 	closing := func(what string, close func() error) {
 		if cerr := close(); cerr != nil {
 			err = errors.Join(err, fmt.Errorf("close %s: %w", what, cerr))
@@ -69,7 +72,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		n.Ingest().Heal(ctx, ingest.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
 	})()
 	r := router.New(cfg.Router, b, logger)
-	r.Registry().MustRegister(metric.Collector(n))
+	r.RegisterMetrics(metric.Collector(n))
 
 	nodeCtx, stopNode := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopNode()

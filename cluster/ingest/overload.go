@@ -1,0 +1,84 @@
+package ingest
+
+import (
+	"errors"
+	"syscall"
+	"time"
+)
+
+// A timeout clears a worker's blocks, so it must measure the engine and not this node. Time in
+// which the loop did not run, replies that it has not read yet, and a lack of descriptors
+// therefore never count against a replay.
+
+const (
+	// probesPerTick paces the probes of one loop. Ticks of a busy loop are rarer, and so are its probes.
+	probesPerTick = 128
+	// quietTicks is how many ticks a source with nothing pending may skip.
+	quietTicks = 5
+	// maxUnread bounds the wait for input that never becomes a reply.
+	maxUnread = time.Minute
+)
+
+// noteTick begins a tick, and extends the timeouts by the time for which it is overdue.
+func (l *loop) noteTick(now time.Time) {
+	l.probes = 0
+	late := now.Sub(l.tickDue)
+	if l.tickDue.IsZero() || late < l.cfg.Tick {
+		return
+	}
+	for _, s := range l.sources {
+		for _, st := range s.streams {
+			if r := st.rep; r != nil {
+				r.deadline = extended(r.deadline, late, now.Add(l.cfg.ReplayTimeout))
+			}
+		}
+		for _, sl := range s.slots {
+			if sl.heir.asked {
+				sl.heir.until = extended(sl.heir.until, late, now.Add(l.cfg.AdoptTimeout))
+			}
+		}
+	}
+}
+
+// extended postpones a deadline, but not beyond that of a timeout which starts now.
+func extended(deadline time.Time, by time.Duration, limit time.Time) time.Time {
+	if deadline = deadline.Add(by); deadline.After(limit) {
+		return limit
+	}
+	return deadline
+}
+
+// isShortage reports an error of opening a socket that says nothing about the endpoint.
+func isShortage(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.ENOMEM)
+}
+
+// awaitsUs reports that an overdue replay has replies that the loop has not read yet.
+func (r *replay) awaitsUs(now time.Time) bool {
+	return r.sock != nil && !r.unusable && !r.stuck && now.Sub(r.deadline) < maxUnread && !r.sock.Idle()
+}
+
+// planQuiet lets a source skip ticks once it has been live and unchanged for a while. Any
+// change sets dirty, which ends that, and a probe is never delayed.
+func (s *source) planQuiet(now time.Time) {
+	span := quietTicks * s.loop.cfg.Tick
+	s.quietUntil = time.Time{}
+	if s.dirty || !s.connected || now.Sub(s.changed) < span {
+		return
+	}
+	for _, sl := range s.slots {
+		if sl.waiting || sl.ask.want || sl.acked.waits || sl.heal.active() || sl.reg.Standing != sl.standing.seen {
+			return
+		}
+	}
+	until := now.Add(span)
+	for _, st := range s.streams {
+		if st.state != live || st.rep != nil || st.short {
+			return
+		}
+		if due := st.heard.Add(st.probeDelay); st.probeWait > 0 && due.Before(until) {
+			until = due
+		}
+	}
+	s.quietUntil = until
+}

@@ -1,0 +1,71 @@
+package ingest
+
+import (
+	"fmt"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// In each case a worker reconnects, and this node is too slow for the replay that must prove
+// the engine run. The worker keeps its blocks.
+func TestOurDelaysCostNoBlocks(t *testing.T) {
+	for name, delay := range map[string]func(w *world, e *mockEngine){
+		"no descriptors": func(w *world, e *mockEngine) {
+			e.openErr = fmt.Errorf("replay: %w", syscall.EMFILE)
+			e.connect()
+			w.wait(time.Minute)
+		},
+		"unread replies": func(w *world, e *mockEngine) {
+			e.hang, e.unread = true, true
+			e.connect()
+			w.wait(30 * time.Second)
+		},
+		"stalled loop": func(w *world, e *mockEngine) {
+			e.hang = true
+			e.connect()
+			for range 5 {
+				w.m.loops[0].tl.Post(func() { time.Sleep(5 * time.Second) })
+				w.wait(5*time.Second + 10*time.Millisecond)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runWith(t, nil, func(w *world) {
+				e := w.engine("e", true)
+				w.register("w1", e)
+				grow(e, 0, 3)
+				w.settle()
+				life := w.life("w1", 0)
+				e.disconnect()
+				e.record(batch(store("abc", "d")))
+				delay(w, e)
+				e.openErr, e.hang, e.unread = nil, false, false
+				w.wait(5 * time.Second)
+				equal(t, "incarnation", w.life("w1", 0), life)
+				w.want("abcd", 4)
+			})
+		})
+	}
+}
+
+func TestProbesArePaced(t *testing.T) {
+	const engines = 3 * probesPerTick
+	// All probes fall due within one tick.
+	runWith(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter, c.Tick = time.Millisecond, time.Second }}, func(w *world) {
+		probes, probed := map[time.Time]int{}, map[int]bool{}
+		for i := range engines {
+			e := w.engine(fmt.Sprint("e", i), true)
+			e.record(batch(store("", "a")))
+			w.register(fmt.Sprint("w", i), e)
+			e.onRequest = func(uint64) { probes[time.Now()]++; probed[i] = true }
+		}
+		w.wait(2 * time.Minute)
+		for at, n := range probes {
+			if n > probesPerTick {
+				t.Errorf("%d probes at %v, want at most %d", n, at, probesPerTick)
+			}
+		}
+		equal(t, "engines probed", len(probed), engines)
+	})
+}
