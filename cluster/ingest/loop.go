@@ -38,6 +38,7 @@ type loop struct {
 	probes    int       // begun in this tick
 	adopted   time.Time // when the latest takeover got its response
 	purgeTick bool      // pollPurges is scheduled
+	slow      slowResponse
 	// fillTick: lookFilling is on its way.
 	fillTick bool
 	// writeErr is the writer's first error: the index is closed or broken.

@@ -157,8 +157,14 @@ func (r *scriptReplay) Close()     { r.closed = true }
 func (r *scriptReplay) Idle() bool { return !r.e.unread }
 
 func (r *scriptReplay) Request(start uint64) error {
+	delay := r.e.latency
 	r.e.answer(start, func(frames ...[]byte) {
-		r.loop.Post(func() {
+		post := func(fn func()) { r.loop.Post(fn) }
+		if delay > 0 {
+			delay += time.Microsecond // keeps the order
+			post = func(fn func()) { r.loop.AfterFunc(delay, fn) }
+		}
+		post(func() {
 			if !r.closed {
 				r.h.OnReply(frames)
 			}
@@ -207,6 +213,7 @@ type mockEngine struct {
 	drip        []uint64       // replay answers with these batches again and again instead
 	unreachable bool           // nothing listens at the replay endpoint
 	openErr     error          // of opening a replay socket
+	latency     time.Duration  // of a replay's first reply
 	noMarker    bool           // the end marker is lost
 	unread      bool           // the replay socket always has more to read
 	dropReplies map[int]bool   // replies lost on the way, by their number within a request

@@ -15,8 +15,8 @@ const (
 	probesPerTick = 128
 	// quietTicks is how many ticks a source with nothing pending may skip.
 	quietTicks = 5
-	// maxUnread bounds the wait for input that never becomes a reply.
-	maxUnread = time.Minute
+	// maxExcused bounds how long an overdue replay is waited for.
+	maxExcused = time.Minute
 )
 
 // noteTick begins a tick, and extends the timeouts by the time for which it is overdue.
@@ -53,9 +53,30 @@ func isShortage(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.ENOMEM)
 }
 
-// awaitsUs reports that an overdue replay has replies that the loop has not read yet.
-func (r *replay) awaitsUs(now time.Time) bool {
-	return r.sock != nil && !r.unusable && !r.stuck && now.Sub(r.deadline) < maxUnread && !r.sock.Idle()
+// excused reports that an overdue replay is not to blame: it has replies that the loop has not
+// read yet, or other engines respond slowly too, so the delay is on the shared path. Asking again
+// would only add load.
+func (r *replay) excused(now time.Time) bool {
+	if r.sock == nil || r.unusable || r.stuck || now.Sub(r.deadline) >= maxExcused {
+		return false
+	}
+	l := r.st.src.loop
+	congested := l.slow.source != r.st.src.spec.ID && now.Sub(l.slow.at) < 2*l.cfg.ReplayTimeout
+	return congested && !r.purpose.aside() || !r.sock.Idle()
+}
+
+// slowResponse is the latest response of a replay endpoint that came late.
+type slowResponse struct {
+	at     time.Time
+	source uint64
+}
+
+// responded notes the end of a wait for the engine that began at since.
+func (r *replay) responded(since time.Time) {
+	l := r.st.src.loop
+	if now := l.tl.Now(); now.Sub(since) > l.cfg.ReplayTimeout/4 {
+		l.slow = slowResponse{now, r.st.src.spec.ID}
+	}
 }
 
 // planQuiet lets a source skip ticks once it has been live and unchanged for a while. Any

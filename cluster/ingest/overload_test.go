@@ -69,3 +69,41 @@ func TestProbesArePaced(t *testing.T) {
 		equal(t, "engines probed", len(probed), engines)
 	})
 }
+
+// Replay endpoints that all respond after more than the timeout share a congested path.
+func TestCongestionCostsNoBlocks(t *testing.T) {
+	runWith(t, nil, func(w *world) {
+		var all []*mockEngine
+		for i := range 20 {
+			e := w.engine(fmt.Sprint("e", i), true)
+			w.register(fmt.Sprint("w", i), e)
+			grow(e, 0, 3)
+			all = append(all, e)
+		}
+		w.settle()
+		for i, e := range all {
+			e.disconnect()
+			e.latency, e.requests = time.Duration(i+1)*time.Second, nil
+			e.connect()
+		}
+		w.wait(21 * time.Second)
+		equal(t, "new incarnations", w.lives, 0)
+		equal(t, "requests to the slowest engine", len(all[19].requests), 1)
+	})
+}
+
+func TestIdleWorkerIsRefilledAfterItsReplayWasSilent(t *testing.T) {
+	runWith(t, nil, func(w *world) {
+		e := w.engine("e", true)
+		w.register("w1", e)
+		grow(e, 0, 3)
+		e.disconnect()
+		e.hang = true
+		e.connect()
+		w.wait(30 * time.Second)
+		w.want("abc", 0)
+		e.hang = false
+		w.wait(time.Minute)
+		w.want("abc", 3)
+	})
+}

@@ -2,6 +2,7 @@ package ingest
 
 import (
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/zeebo/xxh3"
@@ -32,6 +33,7 @@ type replay struct {
 	purpose  purpose
 	sock     transport.ReplaySocket
 	deadline time.Time
+	opened   time.Time
 	asked    time.Time
 	start    uint64 // what is asked for
 	turn     turn
@@ -61,7 +63,7 @@ func (st *stream) begin(p purpose) {
 	st.dropReplay()
 	s := st.src
 	l := s.loop
-	r := &replay{st: st, purpose: p, verify: st.cur.set && p != refill, deadline: l.tl.Now().Add(l.cfg.ReplayTimeout)}
+	r := &replay{st: st, purpose: p, verify: st.cur.set && p != refill, opened: l.tl.Now(), deadline: l.tl.Now().Add(l.cfg.ReplayTimeout)}
 	if b := s.bound; b != nil {
 		r.connects, r.disconnects = b.connects, b.disconnects
 	}
@@ -85,6 +87,8 @@ func (st *stream) begin(p purpose) {
 			r.start = st.base - 1
 		case r.verify:
 			r.start = st.cur.seq
+		case p == probe: // only the end marker, to see whether the endpoint responds
+			r.start = math.MaxInt64
 		default:
 			r.start = st.joinFrom
 		}
@@ -124,7 +128,7 @@ func (r *replay) tick(now time.Time) {
 	timeout := r.st.src.loop.cfg.ReplayTimeout
 	switch {
 	case r.turn == waitsForTurn:
-	case !now.Before(r.deadline) && !r.awaitsUs(now):
+	case !now.Before(r.deadline) && !r.excused(now):
 		r.timeout()
 		r.st.settle()
 	case r.turn == hasTurn && now.Sub(r.asked) > maxTurn:
@@ -173,6 +177,7 @@ func (st *stream) finish() {
 
 // OnConnect: only engines that are there take turns.
 func (r *replay) OnConnect() {
+	r.responded(r.opened)
 	if r.turn == needsTurn {
 		r.st.src.loop.turns.wait(r)
 	}
@@ -198,6 +203,9 @@ func (r *replay) OnReply(frames [][]byte) {
 		st.src.fail("%v", err)
 		return
 	}
+	if r.bytes == 0 {
+		r.responded(r.asked)
+	}
 	st.src.dirty = true
 	r.bytes += int64(len(payload))
 	r.ended = end
@@ -206,6 +214,9 @@ func (r *replay) OnReply(frames [][]byte) {
 	switch {
 	case !end && len(frames) > 2 && !st.src.acceptsTopic(topic): // older engines send no topic
 		r.otherTopic(topic)
+	case r.purpose == probe && !r.verify:
+		st.noReplay = false
+		st.begin(join)
 	case r.purpose == refill:
 		r.older(end, seq)
 	case end:
@@ -418,7 +429,7 @@ func (st *stream) giveUp(end ReplayEnd) {
 	if r.purpose.aside() {
 		return
 	}
-	st.noReplay = true
+	st.noReplay, st.probeWait = true, 0
 	why := fmt.Sprintf("replay failed (%v)", end)
 	switch {
 	case r.purpose == join && !st.cur.set: // the first live batch is the baseline
@@ -444,14 +455,15 @@ func (st *stream) tickRefill(now time.Time) {
 
 // tickProbe asks a silent stream whether it has lost something (rule T5). One that has no
 // batch yet, because its engine was not asked in the hurry of repeated restarts, is asked
-// for everything.
+// for everything. So is one whose replay endpoint was silent, once that responds again.
 func (st *stream) tickProbe(now time.Time) {
 	s := st.src
 	cfg := s.loop.cfg
 	if cfg.ProbeAfter < 0 || st.state != live || st.rep != nil || !s.mayBeThere() || st.conflict != nil || s.replayEndpoint(st.rank) == "" {
 		return
 	}
-	if !st.cur.set && (!st.hurried || st.rebasedLately()) {
+	unanswered := st.noReplay && st.replaySilent
+	if !st.cur.set && !unanswered && (!st.hurried || st.rebasedLately()) {
 		return
 	}
 	if st.probeWait == 0 {
@@ -465,7 +477,7 @@ func (st *stream) tickProbe(now time.Time) {
 	st.probeWait = min(2*st.probeWait, cfg.ProbeMax)
 	st.probeDelay = s.loop.jitter(st.probeWait)
 	st.heard = now
-	if !st.cur.set {
+	if !st.cur.set && !unanswered {
 		st.noReplay, st.hurried = false, false
 		st.begin(join)
 	} else {

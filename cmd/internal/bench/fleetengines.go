@@ -34,7 +34,8 @@ func fleetTokens(first uint32, blocks int) []uint32 {
 }
 
 func openFleetEngines(n int) (*fleetEngines, error) {
-	network, err := zmq.New(zmq.Config{})
+	// An I/O thread of libzmq scans all its timers whenever it cancels one.
+	network, err := zmq.New(zmq.Config{IOThreads: 16})
 	if err != nil {
 		return nil, err
 	}
