@@ -7,10 +7,11 @@ import (
 
 // handovers returns the planned moves in which this node's ingest has a part.
 func (n *Node) handovers(v *state.View) (out []ingest.Handover) {
-	for _, s := range v.Catalog.Sources() {
+	for _, id := range v.Handovers() {
+		s, _ := v.Catalog.Source(id)
 		a := v.Assignments[s.ID]
 		h := a.Handover
-		if incoming := h.To == n.cfg.Name; h.ID != 0 && (incoming || a.Node == n.cfg.Name) {
+		if incoming := h.To == n.cfg.Name; incoming || a.Node == n.cfg.Name {
 			out = append(out, ingest.Handover{Handover: h, Source: s, Tenure: a.Tenure, Incoming: incoming})
 		}
 	}

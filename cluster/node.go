@@ -76,6 +76,7 @@ type Node struct {
 	view   atomic.Pointer[state.View]
 	// following is held while a view is acted on: views may come while New is not done.
 	following sync.Mutex
+	followed  *state.View // the latest that was acted on
 	changed   watch.Watch
 	bundle    bundle
 	purged    purges
@@ -160,18 +161,13 @@ func (n *Node) onView(v *state.View) {
 
 // follow acts on a view: frames know their receivers before ingest makes any.
 func (n *Node) follow(v *state.View) {
-	mine := n.mine(v)
 	if n.deps.Spread != nil {
 		n.deps.Spread.Fanout.SetView(v)
 		n.owe(v)
 	}
 	n.ingest.SetHandovers(n.handovers(v))
-	n.ingest.Reconcile(mine)
-}
-
-// mine leaves the sources that the log gave to this node.
-func (n *Node) mine(v *state.View) *catalog.View {
-	return v.Catalog.WithSources(func(s catalog.Source) bool { return v.Assignments[s.ID].Node == n.cfg.Name })
+	n.ingest.ReconcileSources(v.Catalog, v.ChangedSources(n.followed), func(id uint64) bool { return v.Assignments[id].Node == n.cfg.Name })
+	n.followed = v
 }
 
 // View returns the replicated state as this node has applied it.

@@ -15,7 +15,6 @@ func (l *ledger) digest(v *state.View) uint64 {
 		list(&d, owners)
 	}
 	table(&d, v.Assignments)
-	table(&d, v.Stripes)
 	table(&d, v.Versions)
 	for _, j := range v.Jobs {
 		one(&d, j.ID)
@@ -40,6 +39,7 @@ func (l *ledger) digest(v *state.View) uint64 {
 	}
 	for _, s := range v.Catalog.Sources() {
 		one(&d, s.ID)
+		one(&d, v.SourceStripe(s.ID))
 		list(&d, s.Ranks)
 	}
 	return d.sum

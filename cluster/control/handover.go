@@ -23,12 +23,7 @@ func offerInstead(v *state.View, health map[string]plan.Health, cmds []state.Com
 	if !v.Supports(state.Protocol8) {
 		return cmds
 	}
-	room := maxHandovers
-	for _, a := range v.Assignments {
-		if a.Handover.ID != 0 {
-			room--
-		}
-	}
+	room := maxHandovers - len(v.Handovers())
 	for _, cmd := range cmds {
 		if cmd.Assign != nil {
 			if a, ok := v.Assignments[cmd.Assign.Source]; ok && isAlive(health, a.Node) {
@@ -57,9 +52,10 @@ type handoverClock map[uint64]time.Time
 // over those whose ingest node is dead.
 func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[string]plan.Health) (out []state.Command) {
 	seen, ending := handoverClock{}, map[uint64]state.HandoverStep{}
-	for source, a := range v.Assignments {
+	for _, source := range v.Handovers() {
+		a := v.Assignments[source]
 		h := a.Handover
-		if h.ID == 0 || !isAlive(health, a.Node) {
+		if !isAlive(health, a.Node) {
 			continue
 		}
 		since, known := (*clock)[h.ID]

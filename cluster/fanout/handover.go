@@ -24,8 +24,8 @@ func (f *Fanout) heedHandover(t *table, s *slot) {
 
 // releasedAt reports whether a handover that began an assignment epoch is unfinished.
 func releasedAt(v *state.View, tenure uint64) bool {
-	for _, a := range v.Assignments {
-		if a.Tenure == tenure && a.Handover.Released() {
+	for _, id := range v.Handovers() {
+		if a := v.Assignments[id]; a.Tenure == tenure && a.Handover.Released() {
 			return true
 		}
 	}

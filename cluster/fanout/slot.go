@@ -18,6 +18,7 @@ import (
 type slot struct {
 	f      *Fanout
 	name   copywire.SlotLife
+	source uint64
 	tenure uint64
 	stripe shard.Stripe
 	since  time.Time // it is this node's to write

@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -8,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // table is where frames go, at one log index. It is immutable.
@@ -58,11 +60,20 @@ func (f *Fanout) SetView(v *state.View) {
 		f.build.Unlock()
 		return
 	}
-	t := &table{view: v, partitions: len(v.Owners), none: newSet(len(v.Owners)), receivers: f.receiversIn(v)}
-	f.linger(old, t, time.Now())
-	f.route(t)
-	t.remember(old)
-	fresh, gone := f.slotsOf(t, old)
+	t, sameLayout := new(*old), old.view != nil && equalLayouts(old.view, v)
+	if t.view = v; !sameLayout {
+		t = &table{view: v, partitions: len(v.Owners), none: newSet(len(v.Owners)), receivers: f.receiversIn(v)}
+		f.linger(old, t, time.Now())
+		f.route(t)
+		t.remember(old)
+	}
+	changed := v.ChangedSources(old.view)
+	if sameLayout && f.sameSlots(old.view, v, changed) {
+		f.table.Store(t)
+		f.build.Unlock()
+		return
+	}
+	fresh, gone := f.slotsOf(t, old, changed)
 	f.table.Store(t)
 	f.build.Unlock()
 	for _, s := range gone {
@@ -78,16 +89,47 @@ func (f *Fanout) SetView(v *state.View) {
 	f.wakeUp()
 }
 
+// equalLayouts reports whether two views have the same members and receivers, and no jobs.
+func equalLayouts(a, b *state.View) bool {
+	return len(a.Jobs)+len(b.Jobs) == 0 && slices.Equal(a.Members, b.Members) && slices.EqualFunc(a.Owners, b.Owners, slices.Equal)
+}
+
+// sameSlots reports whether slotsOf would return the slots of view a again for view b.
+func (f *Fanout) sameSlots(a, b *state.View, changed []uint64) bool {
+	for _, id := range changed {
+		if a.Assignments[id].Node != f.cfg.Name && b.Assignments[id].Node != f.cfg.Name {
+			continue
+		}
+		before, _ := a.Catalog.Source(id)
+		after, _ := b.Catalog.Source(id)
+		if a.Assignments[id] != b.Assignments[id] || !slices.EqualFunc(before.Ranks, after.Ranks, func(x, y catalog.Rank) bool {
+			return x.Slot == y.Slot && x.Life == y.Life && x.Filling == y.Filling
+		}) {
+			return false
+		}
+	}
+	return slices.Equal(a.ToPurge[f.cfg.Name], b.ToPurge[f.cfg.Name])
+}
+
 // slotsOf fills in the slots whose sources the view gives to this node, and those whose
-// lives are over but whose last frames may still come. It returns the new ones and those
-// that are not there any more.
-func (f *Fanout) slotsOf(t, old *table) (fresh, gone []*slot) {
-	t.slots, t.filling = make(map[uint64]*slot, len(old.slots)), map[*slot]bool{}
-	for _, src := range t.view.Catalog.Sources() {
-		a := t.view.Assignments[src.ID]
+// lives are over but whose last frames may still come. Only the changed sources differ from
+// the old table. It returns the new slots and those that are not there any more.
+func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) {
+	t.slots, t.filling, t.own = make(map[uint64]*slot, len(old.slots)), map[*slot]bool{}, make([]*slot, 0, len(old.own))
+	for _, s := range old.own {
+		if _, differs := slices.BinarySearch(changed, s.source); !differs {
+			t.slots[keyOf(s.name.Group, s.name.Slot)], t.own = s, append(t.own, s)
+			if old.filling[s] {
+				t.filling[s] = true
+			}
+		}
+	}
+	for _, id := range changed {
+		a := t.view.Assignments[id]
 		if a.Node != f.cfg.Name {
 			continue
 		}
+		src, _ := t.view.Catalog.Source(id)
 		for _, r := range src.Ranks {
 			if r.Life == 0 {
 				continue
@@ -97,7 +139,7 @@ func (f *Fanout) slotsOf(t, old *table) (fresh, gone []*slot) {
 			s := old.slots[key]
 			if s == nil || s.name != name || s.tenure != a.Tenure {
 				s = &slot{
-					f: f, name: name, tenure: a.Tenure, stripe: t.view.SourceStripe(src.ID), since: time.Now(), fresh: f.cfg.Fresh(a, r),
+					f: f, name: name, source: id, tenure: a.Tenure, stripe: t.view.SourceStripe(src.ID), since: time.Now(), fresh: f.cfg.Fresh(a, r),
 					touched: newSet(t.partitions), label: make([]uint64, t.partitions),
 					written: make([]uint32, t.partitions),
 				}
@@ -110,6 +152,7 @@ func (f *Fanout) slotsOf(t, old *table) (fresh, gone []*slot) {
 			}
 		}
 	}
+	slices.SortStableFunc(t.own, func(a, b *slot) int { return cmp.Compare(a.source, b.source) })
 	for _, r := range t.view.ToPurge[f.cfg.Name] {
 		key := keyOf(indexer.GroupID(r.Group), indexer.Slot(r.Slot))
 		if s := old.slots[key]; s != nil && s.name.Life == r.Life && t.slots[key] == nil {

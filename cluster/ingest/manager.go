@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -40,6 +41,7 @@ type Manager struct {
 		// lives are those that were this manager's to write and that it has not
 		// reported as purged.
 		lives map[catalog.Retired]*ownLife
+		left  map[catalog.Retired]bool // includes all lives with left set
 	}
 }
 
@@ -83,7 +85,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	m.mu.entries, m.mu.standby = map[uint64]*entry{}, map[uint64]*entry{}
 	m.mu.byInstance = map[string][]*entry{}
 	m.mu.bound = map[string]*boundUse{}
-	m.mu.lives = map[catalog.Retired]*ownLife{}
+	m.mu.lives, m.mu.left = map[catalog.Retired]*ownLife{}, map[catalog.Retired]bool{}
 	m.mu.load = make([]int, cfg.Loops)
 	for i := range cfg.Loops {
 		tl, err := deps.Network.NewLoop(fmt.Sprintf("ingest-%d", i))
@@ -149,13 +151,34 @@ func (m *Manager) Run(ctx context.Context) error {
 func (m *Manager) Reconcile(view *catalog.View) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	ids := slices.Collect(maps.Keys(m.mu.entries))
+	for _, spec := range view.Sources() {
+		ids = append(ids, spec.ID)
+	}
+	slices.Sort(ids)
+	m.reconcile(view, slices.Compact(ids), func(uint64) bool { return true })
+}
+
+// ReconcileSources is Reconcile for a view in which only the sources ids differ from the previous
+// one. Of those, the manager runs the ones that mine accepts.
+func (m *Manager) ReconcileSources(view *catalog.View, ids []uint64, mine func(id uint64) bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.reconcile(view, ids, mine)
+}
+
+func (m *Manager) reconcile(view *catalog.View, ids []uint64, mine func(id uint64) bool) {
 	if view.Index < m.mu.index {
 		return
 	}
 	m.mu.index, m.mu.view = view.Index, view
-	seen := make(map[uint64]bool, len(view.Sources()))
-	for _, spec := range view.Sources() {
-		seen[spec.ID] = true
+	var gone []uint64
+	for _, id := range ids {
+		spec, ok := view.Source(id)
+		if !ok || !mine(id) {
+			gone = append(gone, id)
+			continue
+		}
 		foreign := foreignRanks(view, spec)
 		tenure := m.cfg.Tenure(spec)
 		e := m.mu.entries[spec.ID]
@@ -177,8 +200,8 @@ func (m *Manager) Reconcile(view *catalog.View) {
 			m.mu.entries[spec.ID].tellHandover(m.mu.handovers[spec.ID])
 		}
 	}
-	for id, e := range m.mu.entries {
-		if !seen[id] {
+	for _, id := range gone {
+		if e := m.mu.entries[id]; e != nil {
 			m.drop(view, id, e)
 		}
 	}
@@ -260,8 +283,9 @@ func (m *Manager) own(e *entry, had []catalog.Rank) {
 // leave notes that the entry's source writes no more. The caller holds the lock.
 func (m *Manager) leave(e *entry) {
 	for _, r := range e.spec.Ranks {
-		if l := m.mu.lives[catalog.Retired{Group: e.spec.Group.ID, Slot: r.Slot, Life: r.Life}]; l != nil {
-			l.left = true
+		k := catalog.Retired{Group: e.spec.Group.ID, Slot: r.Slot, Life: r.Life}
+		if l := m.mu.lives[k]; l != nil {
+			l.left, m.mu.left[k] = true, true
 		}
 	}
 }
@@ -269,8 +293,10 @@ func (m *Manager) leave(e *entry) {
 // retireLeft reports the lives that ended after their source had left. The caller holds
 // the lock.
 func (m *Manager) retireLeft(view *catalog.View) {
-	for r, l := range m.mu.lives {
-		if l.left && !lives(view, r) {
+	for r := range m.mu.left {
+		if l := m.mu.lives[r]; l == nil || !l.left {
+			delete(m.mu.left, r)
+		} else if !lives(view, r) {
 			l.left = false
 			l.loop.tl.Post(func() { l.loop.retire(r) })
 		}

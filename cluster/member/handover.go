@@ -29,7 +29,8 @@ type handoverKey struct {
 // followHandovers must see every view before the fences do.
 func (m *Member) followHandovers(v *state.View) {
 	h, ends := &m.handovers, map[handoverKey]func(){}
-	for _, s := range v.Catalog.Sources() {
+	for _, id := range v.Handovers() {
+		s, _ := v.Catalog.Source(id)
 		a := v.Assignments[s.ID]
 		if !a.Handover.Released() {
 			continue
@@ -70,7 +71,8 @@ func isHandover(v *state.View, l copywire.SlotLife, tenure uint64) bool {
 		return false
 	}
 	holder, _ := g.Holder(uint32(l.Slot))
-	for _, s := range v.Catalog.Sources() {
+	for _, id := range v.Handovers() {
+		s, _ := v.Catalog.Source(id)
 		if a := v.Assignments[s.ID]; s.Instance == holder.Instance && a.Tenure == tenure && a.Handover.Released() {
 			return true
 		}

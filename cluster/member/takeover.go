@@ -382,14 +382,15 @@ func (t *takeover) awaitSessions(ctx context.Context, have map[string][]copywire
 // reader in the middle of a life (rule L3: by the log too, not only by what the new reader
 // sends). That one may be cut off from this node, and then goes on without it.
 func (m *Member) fences() func(*state.View) {
-	tenures := map[uint64]uint64{}
+	var last *state.View
 	return func(v *state.View) {
-		for _, s := range v.Catalog.Sources() {
-			a := v.Assignments[s.ID]
-			if tenures[s.ID] == a.Tenure {
+		defer func() { last = v }()
+		for _, id := range v.ChangedSources(last) {
+			a := v.Assignments[id]
+			if last != nil && last.Assignments[id].Tenure == a.Tenure {
 				continue
 			}
-			tenures[s.ID] = a.Tenure
+			s, _ := v.Catalog.Source(id)
 			for _, r := range s.Ranks {
 				if r.Life < a.Tenure {
 					m.owner.Fence(copywire.SlotLife{Group: indexer.GroupID(s.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}, a.Tenure)

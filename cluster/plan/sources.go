@@ -48,7 +48,7 @@ func (p *planner) assignments() (out []state.Command) {
 			b.add(s, a.Handover.To, 1)
 		case assigned && member && m.TakesStreams() && p.health(a.Node) == Alive:
 			b.add(s, a.Node, 1)
-			if s.ReplayEndpoint != "" && !a.Rerouted {
+			if p.MaxRebalanced > 0 && s.ReplayEndpoint != "" && !a.Rerouted {
 				movable = append(movable, s)
 			}
 		default:

@@ -29,20 +29,35 @@ func newFSM(log *slog.Logger) *fsm {
 }
 
 // Apply implements raft.FSM; it returns a state.Result.
-func (f *fsm) Apply(l *raft.Log) any {
+func (f *fsm) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
+
+// ApplyBatch implements raft.BatchingFSM. Entries that commit together share one view.
+func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	results, applied := make([]any, len(entries)), false
+	for i, l := range entries {
+		if l.Type == raft.LogCommand {
+			results[i], applied = f.applyLocked(l), true
+		}
+	}
+	if applied {
+		f.publishLocked()
+	}
+	return results
+}
+
+func (f *fsm) applyLocked(l *raft.Log) state.Result {
 	c, err := state.DecodeCommand(l.Data)
 	if err != nil {
 		// Every node sees the same bytes, so all of them leave the entry out.
 		f.log.Error("log entry left out", "index", l.Index, "error", err)
 		c = state.Command{} // changes nothing but the index
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
 	r := f.mu.state.Apply(l.Index, c)
 	if err != nil {
 		r.Text = err.Error()
 	}
-	f.publishLocked()
 	return r
 }
 

@@ -3,6 +3,7 @@ package state
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -282,12 +283,14 @@ func (s *State) apply(c Command, r *Result) error {
 	case c.Register != nil:
 		return s.register(*c.Register)
 	case c.Unregister != nil:
+		sources := s.catalog.SourcesOf(c.Unregister.Instance)
 		retired, err := s.catalog.Unregister(s.index, c.Unregister.Unregistration)
 		if err != nil {
 			return err
 		}
 		r.Retired = retired
 		s.retire(retired...)
+		s.ended = append(s.ended, slices.DeleteFunc(sources, s.catalog.HasSource)...)
 		s.moved = true
 		return nil
 	case c.Learn != nil:
@@ -354,19 +357,15 @@ func (s *State) register(c Registration) error {
 		return err
 	}
 	s.catalog.ExpectReplay(s.index, c.Instance, c.Rank)
-	for _, src := range s.catalog.View().Sources() {
-		if src.Instance != c.Instance || src.Endpoint != c.Endpoint || src.Topic != c.Topic {
-			continue
-		}
-		if c.EvenStripes && src.ID == s.index {
-			s.assignStripe(src.ID)
-		}
-		if a, ok := s.assign[src.ID]; ok {
-			s.version[a.Node] = s.index
-			s.reopenReports(a.Node)
-		} else if s.members[c.Node] != nil {
-			return s.assignSource(Assign{Source: src.ID, Node: c.Node})
-		}
+	source := s.catalog.SourceOf(c.Instance, c.Rank)
+	if source == s.index {
+		s.addSource(source, c.EvenStripes)
+	}
+	if a, ok := s.assignments[source]; ok {
+		s.version[a.Node] = s.index
+		s.reopenReports(a.Node)
+	} else if s.members[c.Node] != nil {
+		return s.assignSource(Assign{Source: source, Node: c.Node})
 	}
 	return nil
 }

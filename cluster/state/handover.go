@@ -81,7 +81,7 @@ func (s *State) drain(c Drain) error {
 }
 
 func (s *State) advanceHandover(c AdvanceHandover) error {
-	a, ok := s.assign[c.Source]
+	a, ok := s.assignments[c.Source]
 	h := a.Handover
 	if !ok || a.Tenure != c.Tenure || h.ID != c.ID {
 		return nil
@@ -102,23 +102,24 @@ func (s *State) advanceHandover(c AdvanceHandover) error {
 		h.Step, h.Position = c.Step, c.Position
 		a = Assignment{Node: h.To, Tenure: s.index, Handover: h}
 		s.version[h.From], s.version[h.To] = s.index, s.index
-		s.assign[c.Source], s.moved = a, true
+		s.setAssignment(c.Source, a)
+		s.moved = true
 		s.reopenReports(h.To)
 	case c.Step == HandoverFinish && h.Released(), c.Step == HandoverCancel && h.Offered():
 		a.Handover = Handover{}
 	case c.Step == HandoverForce && h.ID != 0:
 		return s.assignSource(Assign{Source: c.Source, Node: h.To, Over: a.Tenure})
 	}
-	s.assign[c.Source] = a
+	s.setAssignment(c.Source, a)
 	return nil
 }
 
 // cancelOffersTo withdraws the offers to a member whose process will not take them.
 func (s *State) cancelOffersTo(name string) {
-	for id, a := range s.assign {
+	for id, a := range s.assignments {
 		if a.Handover.Offered() && a.Handover.To == name {
 			a.Handover = Handover{}
-			s.assign[id] = a
+			s.setAssignment(id, a)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func (s *State) begin(moves []Move) (*Job, error) {
 			j.Boots[m.To] = s.members[m.To].Boot
 		}
 	}
-	for _, a := range s.assign {
+	for _, a := range s.assignments {
 		j.Waiting[a.Node] = true
 	}
 	s.jobs[j.ID] = j
@@ -140,8 +140,8 @@ func (s *State) settleJobs() {
 		return
 	}
 	readers, homeless := map[string]bool{}, false
-	for _, src := range s.catalog.View().Sources() {
-		a, ok := s.assign[src.ID]
+	for _, id := range s.catalog.SourceIDs() {
+		a, ok := s.assignments[id]
 		readers[a.Node] = true
 		homeless = homeless || !ok
 	}
@@ -191,8 +191,11 @@ func (s *State) abortVoid(member string) {
 
 // reopenReports puts a node back among those that every job waits for (rule M3).
 func (s *State) reopenReports(node string) {
+	if len(s.jobs) == 0 {
+		return
+	}
 	reads := false
-	for _, a := range s.assign {
+	for _, a := range s.assignments {
 		reads = reads || a.Node == node
 	}
 	for _, j := range s.jobs {

@@ -44,7 +44,7 @@ const imageFormat = 2
 func (s *State) Snapshot() ([]byte, error) {
 	im := image{
 		Format: imageFormat, Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(), Protocol: s.protocol,
-		Owners: s.owners, Assign: s.assign, Stripes: s.stripes, Begun: s.begun, Version: s.version, Jobs: s.View().Jobs, Removed: s.removed, Done: s.done,
+		Owners: s.owners, Assign: s.assignments, Stripes: s.stripes.all(), Begun: s.begun, Version: s.version, Jobs: s.View().Jobs, Removed: s.removed, Done: s.done,
 	}
 	for n, m := range s.members {
 		im.Members[n] = *m
@@ -80,11 +80,14 @@ func Restore(b []byte) (*State, error) {
 	for n, m := range im.Members {
 		s.members[n] = &m
 	}
-	if im.Assign != nil {
-		s.assign = im.Assign
+	for id, a := range im.Assign {
+		s.setAssignment(id, a)
 	}
-	if im.Stripes != nil {
-		s.stripes = im.Stripes
+	for id, stripe := range im.Stripes {
+		s.stripes.set(id, stripe)
+	}
+	for _, id := range s.catalog.SourceIDs() {
+		s.addSource(id, false)
 	}
 	if im.Begun != nil {
 		s.begun = im.Begun

@@ -27,14 +27,14 @@ type Reroute struct {
 }
 
 func (s *State) reroute(c Reroute) error {
-	if old, ok := s.assign[c.Source]; !ok || old.Tenure != c.Tenure {
+	if old, ok := s.assignments[c.Source]; !ok || old.Tenure != c.Tenure {
 		return nil
 	}
 	if err := s.assignSource(Assign{Source: c.Source, Node: c.Node}); err != nil {
 		return err
 	}
-	a := s.assign[c.Source]
+	a := s.assignments[c.Source]
 	a.Rerouted = true
-	s.assign[c.Source] = a
+	s.setAssignment(c.Source, a)
 	return nil
 }

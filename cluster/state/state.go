@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/shard"
@@ -27,8 +26,11 @@ type State struct {
 	members map[string]*Member
 	catalog *catalog.Catalog
 	owners  [][]Owner // by partition, ordered by name
-	assign  map[uint64]Assignment
-	stripes map[uint64]shard.Stripe // by source
+	// assignments are by source. Views share the map: see setAssignment.
+	assignments   map[uint64]Assignment
+	handovers     map[uint64]bool // the sources that have one
+	stripes       stripeTable
+	stripeSources [shard.Stripes]int
 	// begun are the sources that somebody has read, or could have.
 	begun map[uint64]bool
 	// version counts the changes of each member's assignments (rule M3).
@@ -41,6 +43,11 @@ type State struct {
 	// moved: sources have other readers or are gone, and what follows from that is worked out
 	// at the end of the entry.
 	moved bool
+	// ended are the sources that this entry has removed from the catalog.
+	ended []uint64
+	// published is the latest view, and reassigned the sources whose assignment has changed since.
+	published  *View
+	reassigned []uint64
 	// protocol is View.Protocol.
 	protocol int
 }
@@ -114,9 +121,9 @@ type Assignment struct {
 // New returns the state before the first entry.
 func New() *State {
 	return &State{
-		members: map[string]*Member{}, catalog: catalog.New(), assign: map[uint64]Assignment{}, begun: map[uint64]bool{},
+		members: map[string]*Member{}, catalog: catalog.New(), assignments: map[uint64]Assignment{}, begun: map[uint64]bool{},
 		version: map[string]uint64{}, jobs: map[uint64]*Job{}, toPurge: map[string][]catalog.Retired{},
-		stripes: map[uint64]shard.Stripe{},
+		handovers: map[uint64]bool{},
 	}
 }
 
@@ -188,9 +195,9 @@ func (s *State) introduce(m Member) error {
 // that were filling the old process. What it owned stays with it, not ready, until a
 // job fills it.
 func (s *State) rebooted(name string) {
-	for id, a := range s.assign {
+	for id, a := range s.assignments {
 		if a.Node == name {
-			s.assign[id] = Assignment{Node: name, Tenure: s.index}
+			s.setAssignment(id, Assignment{Node: name, Tenure: s.index})
 			s.version[name] = s.index
 			s.catalog.TakenOver(s.index, id)
 		}
@@ -263,9 +270,9 @@ func (s *State) remove(name string, boots []uint64) error {
 		s.owners[p] = slices.DeleteFunc(s.owners[p], func(o Owner) bool { return o.Name == name })
 	}
 	s.abortVoid(name)
-	for id, a := range s.assign {
+	for id, a := range s.assignments {
 		if a.Node == name {
-			delete(s.assign, id)
+			s.dropAssignment(id)
 		}
 	}
 	s.cancelOffersTo(name)
@@ -290,7 +297,7 @@ func (s *State) stuck(c Stuck) error {
 // reads reports whether what a reader said under a tenure still counts: nobody has read the
 // rank since. Tenure 0 always does.
 func (s *State) reads(tenure uint64, instance string, rank uint32) bool {
-	return tenure == 0 || s.assign[s.catalog.SourceOf(instance, rank)].Tenure == tenure
+	return tenure == 0 || s.assignments[s.catalog.SourceOf(instance, rank)].Tenure == tenure
 }
 
 // assignSource gives a source to an ingest node; the entry's index is the tenure.
@@ -303,7 +310,7 @@ func (s *State) assignSource(a Assign) error {
 	if len(lives) == 0 {
 		return fmt.Errorf("%w: source %d", ErrUnknown, source)
 	}
-	old, assigned := s.assign[source]
+	old, assigned := s.assignments[source]
 	if assigned && old.Node == node && (a.Over == 0 || a.Over != old.Tenure) {
 		return nil
 	}
@@ -313,11 +320,11 @@ func (s *State) assignSource(a Assign) error {
 	if assigned && old.Node != node && catalog.Binds(endpoint) {
 		return fmt.Errorf("%w: the engines of source %d connect to %s; it stays there until that member is removed", ErrRefused, source, old.Node)
 	}
-	s.assign[source] = Assignment{Node: node, Tenure: s.index}
+	s.setAssignment(source, Assignment{Node: node, Tenure: s.index})
 	if !s.begun[source] {
 		// Nobody has written anything of its lives, so its first reader continues them: the
 		// tenure is as old as the source.
-		s.assign[source] = Assignment{Node: node, Tenure: source}
+		s.setAssignment(source, Assignment{Node: node, Tenure: source})
 		s.begun[source] = true
 	} else {
 		s.catalog.TakenOver(s.index, source)
@@ -329,24 +336,6 @@ func (s *State) assignSource(a Assign) error {
 	s.reopenReports(node) // the old node is let go at the end of the entry: the job waits for one of them
 	s.moved = true
 	return nil
-}
-
-// dropStaleAssignments forgets assignments of sources that the catalog no longer has, and
-// settles the jobs that waited for their readers.
-func (s *State) dropStaleAssignments() {
-	live := map[uint64]bool{}
-	for _, src := range s.catalog.View().Sources() {
-		live[src.ID] = true
-	}
-	for id, a := range s.assign {
-		if !live[id] {
-			delete(s.assign, id)
-			s.version[a.Node] = s.index
-		}
-	}
-	s.settleJobs()
-	maps.DeleteFunc(s.begun, func(id uint64, _ bool) bool { return !live[id] })
-	maps.DeleteFunc(s.stripes, func(id uint64, _ shard.Stripe) bool { return !live[id] })
 }
 
 func sortedOwners(owners []Owner) []Owner {

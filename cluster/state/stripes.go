@@ -29,28 +29,8 @@ func withOwner(owners []Owner, o Owner) []Owner {
 	return sortedOwners(owners)
 }
 
-// assignStripe puts a new source into the stripe with the fewest sources.
-func (s *State) assignStripe(source uint64) {
-	var sources [shard.Stripes]int
-	for _, src := range s.catalog.View().Sources() {
-		if src.ID != source {
-			sources[stripeOf(s.stripes, src.ID)]++
-		}
-	}
-	s.stripes[source] = shard.Stripe(slices.Index(sources[:], slices.Min(sources[:])))
-}
-
-// stripeOf falls back to a hash for sources from before striping. The hash does not depend on
-// history, so a node that replays their registrations agrees with one that restores an image.
-func stripeOf(assigned map[uint64]shard.Stripe, source uint64) shard.Stripe {
-	if s, ok := assigned[source]; ok {
-		return s
-	}
-	return shard.HashStripe(source)
-}
-
 // SourceStripe returns the stripe of a source and of all its slots. It never changes.
-func (v *View) SourceStripe(source uint64) shard.Stripe { return stripeOf(v.Stripes, source) }
+func (v *View) SourceStripe(source uint64) shard.Stripe { return v.stripes.of(source) }
 
 // SlotStripe returns the set of one slot's stripe; it is empty unless the slot is live.
 func (v *View) SlotStripe(group, slot uint32) shard.StripeSet {

@@ -4,7 +4,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -19,8 +18,6 @@ type View struct {
 	Owners [][]Owner
 	// Assignments by source.
 	Assignments map[uint64]Assignment
-	// Stripes by source; see SourceStripe.
-	Stripes map[uint64]shard.Stripe
 	// Versions by member: of its assignments.
 	Versions map[string]uint64
 	Jobs     []Job // ordered by id
@@ -30,6 +27,12 @@ type View struct {
 	Removed []Removal
 	// Protocol is the cluster's protocol version; 0 = Protocol7. See Supports.
 	Protocol int
+
+	stripes   stripeTable
+	handovers []uint64
+	// changed are the sources that differ from the view that this one follows.
+	changed     []uint64
+	id, follows *viewID
 }
 
 // WasRemoved reports whether a process was a member and has been removed since.
@@ -90,20 +93,26 @@ func (s *State) View() *View {
 	}
 	v := &View{
 		Index: s.index, Cluster: s.cluster, Catalog: s.catalog.View(), Protocol: s.protocol,
-		Owners: make([][]Owner, len(s.owners)), Assignments: maps.Clone(s.assign), Versions: maps.Clone(s.version),
-		ToPurge: maps.Clone(s.toPurge), Removed: slices.Clone(s.removed), Stripes: maps.Clone(s.stripes),
+		Owners: make([][]Owner, len(s.owners)), Assignments: s.assignments, Versions: maps.Clone(s.version),
+		ToPurge: maps.Clone(s.toPurge), Removed: slices.Clone(s.removed), stripes: s.stripes,
+		handovers: slices.Sorted(maps.Keys(s.handovers)),
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.members)) {
 		v.Members = append(v.Members, *s.members[name])
 	}
 	for p, o := range s.owners {
-		v.Owners[p] = slices.Clone(o)
+		if last := s.published; last != nil && p < len(last.Owners) && slices.Equal(last.Owners[p], o) {
+			v.Owners[p] = last.Owners[p]
+		} else {
+			v.Owners[p] = slices.Clone(o)
+		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.jobs)) {
 		j := *s.jobs[id]
 		j.Moves, j.Boots, j.Waiting = slices.Clone(j.Moves), maps.Clone(j.Boots), maps.Clone(j.Waiting)
 		v.Jobs = append(v.Jobs, j)
 	}
+	s.link(v)
 	s.view = v
 	return v
 }

@@ -1,0 +1,104 @@
+package state
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// fleet applies commands about numbered workers to a cluster of three members.
+type fleet struct {
+	*State
+	tb testing.TB
+}
+
+func newFleet(tb testing.TB) fleet {
+	f := fleet{New(), tb}
+	f.must(Command{Found: &Founding{ClusterID: "c", Partitions: 256, Replicas: 2}})
+	for _, name := range []string{"a", "b", "c"} {
+		f.must(Command{Introduce: &Member{Name: name, ServerID: name, Boot: 1}})
+	}
+	return f
+}
+
+func (f fleet) must(c Command) {
+	if err := f.Apply(f.Index()+1, c).Err(); err != nil {
+		f.tb.Fatal(err)
+	}
+}
+
+func fleetWorker(i int) Command {
+	return Command{Register: &Registration{EvenStripes: true, Registration: catalog.Registration{
+		Instance: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://e%d:1", i),
+	}}}
+}
+
+func TestChangedSourcesAreComplete(t *testing.T) {
+	f, r := newFleet(t), rand.New(rand.NewPCG(1, 1))
+	last := f.View()
+	assignments := maps.Clone(last.Assignments)
+	for range 3000 {
+		i, node := r.IntN(40), string(rune('a'+r.IntN(3)))
+		f.Apply(f.Index()+1, []Command{ // some are refused
+			fleetWorker(i),
+			{Unregister: &Unregister{catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}}},
+			{Assign: &Assign{Source: f.catalog.SourceOf(fmt.Sprint(i), 0), Node: node}},
+			{Introduce: &Member{Name: node, ServerID: node, Boot: f.Index()}},
+		}[r.IntN(4)])
+		if r.IntN(2) == 0 {
+			continue
+		}
+		v := f.View()
+		if !maps.Equal(last.Assignments, assignments) {
+			t.Fatalf("index %d: an earlier view has changed", v.Index)
+		}
+		for _, id := range v.ChangedSources(new(View{Catalog: last.Catalog})) { // all of both
+			before, _ := last.Catalog.Source(id)
+			after, _ := v.Catalog.Source(id)
+			if (last.Assignments[id] != v.Assignments[id] || !slices.Equal(before.Ranks, after.Ranks)) && !slices.Contains(v.ChangedSources(last), id) {
+				t.Fatalf("index %d: source %d has changed and is not listed", v.Index, id)
+			}
+		}
+		counts := f.stripeSources
+		for _, s := range v.Catalog.Sources() {
+			counts[v.SourceStripe(s.ID)]--
+		}
+		if slices.Min(counts[:]) != 0 || slices.Max(counts[:]) != 0 {
+			t.Fatalf("index %d: the sources per stripe are off by %v", v.Index, counts)
+		}
+		last, assignments = v, maps.Clone(v.Assignments)
+	}
+}
+
+// BenchmarkRegister registers and assigns a fleet. With views, it takes one after every
+// registration, and assigns a hundredth of the fleet per entry.
+func BenchmarkRegister(b *testing.B) {
+	for _, views := range []bool{false, true} {
+		for _, workers := range []int{200, 2000, 20_000} {
+			b.Run(fmt.Sprintf("views=%v/workers=%d", views, workers), func(b *testing.B) {
+				for b.Loop() {
+					f := newFleet(b)
+					var assign []Command
+					for i := range workers {
+						if f.must(fleetWorker(i)); views {
+							f.View()
+						}
+						assign = append(assign, Command{Assign: &Assign{Source: f.Index(), Node: "a"}})
+						if !views || len(assign) == workers/100 {
+							f.must(Command{Batch: assign})
+							assign = nil
+						}
+					}
+					if v := f.View(); len(v.Assignments) != workers {
+						b.Fatalf("%d of %d workers are assigned", len(v.Assignments), workers)
+					}
+				}
+				b.ReportMetric(float64(b.Elapsed().Microseconds())/float64(b.N*workers), "µs/worker")
+			})
+		}
+	}
+}
