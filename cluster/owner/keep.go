@@ -81,20 +81,30 @@ func (o *Owner) Save(ctx context.Context, dst []byte, l copywire.SlotLife, most 
 		if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
 			return fail(err)
 		}
+		partitions := make([]indexer.PartitionID, len(rest))
+		for i, x := range rest {
+			partitions[i] = x.partition
+		}
+		occupied, err := indexer.Occupied(ctx, o.cfg.Index, l.Group, l.Slot, partitions)
+		if err != nil {
+			return fail(err)
+		}
 		again := rest[:0]
-		for _, x := range rest {
+		for i, x := range rest {
 			if !whole(x.state) {
 				continue // filled or closed; if it is filled later, the next dump has it
 			}
 			e, begin, blocks := copywire.NewEncoder(out.Dump, x.partition), len(out.Dump), uint64(0)
-			if err := o.cfg.Index.Dump(ctx, l.Group, x.partition, l.Slot, func(s indexer.Stretch) error {
-				blocks += uint64(len(s.Locals))
-				if e.Add(&s); e.Len()-len(dst) > most {
-					return ErrLarge
+			if occupied[i] {
+				if err := o.cfg.Index.Dump(ctx, l.Group, x.partition, l.Slot, func(s indexer.Stretch) error {
+					blocks += uint64(len(s.Locals))
+					if e.Add(&s); e.Len()-len(dst) > most {
+						return ErrLarge
+					}
+					return nil
+				}); err != nil {
+					return fail(err)
 				}
-				return nil
-			}); err != nil {
-				return fail(err)
 			}
 			if x.changed() {
 				again = append(again, x)

@@ -71,7 +71,7 @@ func (b *clusterBackend) paceSnapshots(ctx context.Context, logger *slog.Logger)
 			return
 		case <-time.After(delay):
 		}
-		if delay = snapshotPoll; !pacer.due(b.Streams()) {
+		if delay = snapshotPoll; !pacer.due(b.streams.positions(ctx)) {
 			continue
 		}
 		began := time.Now()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/router"
 )
 
@@ -30,8 +32,9 @@ type streams struct {
 
 // The calls between nodes about streams, in msgpack.
 const (
-	methodStreams = "node.streams" // nothing -> []router.StreamStatus
-	methodControl = "node.stream"  // streamControl -> nothing
+	methodStreams   = "node.streams"   // nothing -> []router.StreamStatus
+	methodPositions = "node.positions" // nothing -> []streamPosition
+	methodControl   = "node.stream"    // streamControl -> nothing
 )
 
 type streamControl struct {
@@ -57,6 +60,7 @@ func newStreams(name string, m *member.Member, own func() []router.StreamStatus)
 		err := e.Encode(s.mine())
 		return out.Bytes(), err
 	})
+	m.Handle(methodPositions, func(context.Context, string, []byte) ([]byte, error) { return msgpack.Marshal(s.ownPositions()) })
 	m.Handle(methodControl, func(ctx context.Context, _ string, req []byte) ([]byte, error) {
 		var c streamControl
 		if err := msgpack.Unmarshal(req, &c); err != nil {
@@ -120,18 +124,62 @@ func (s *streams) remote() []router.StreamStatus {
 	s.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), streamsTimeout)
 	defer cancel()
-	readers := map[string]bool{}
-	for _, a := range s.m.Node().View().Assignments {
-		readers[a.Node] = true
-	}
-	delete(readers, s.name)
-	alive := slices.DeleteFunc(slices.Collect(maps.Keys(readers)), func(name string) bool { return !s.m.Alive(name) })
 	var out []router.StreamStatus
-	for _, theirs := range callAll[[]router.StreamStatus](ctx, s.m, alive, methodStreams, nil) {
+	for _, theirs := range callAll[[]router.StreamStatus](ctx, s.m, s.readers(), methodStreams, nil) {
 		out = append(out, theirs...)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.last, s.mu.at = out, time.Now()
+	return out
+}
+
+// readers returns the other live ingest nodes.
+func (s *streams) readers() []string {
+	readers := map[string]bool{}
+	for _, a := range s.m.Node().View().Assignments {
+		readers[a.Node] = true
+	}
+	delete(readers, s.name)
+	return slices.DeleteFunc(slices.Collect(maps.Keys(readers)), func(name string) bool { return !s.m.Alive(name) })
+}
+
+// streamPosition is how far a rank with a replay endpoint has been read.
+type streamPosition struct {
+	_msgpack                    struct{} `msgpack:",as_array"` //lint:ignore U1000 read by reflection
+	Instance                    string
+	Rank                        uint32
+	Life, Sequence, ReplayDepth uint64
+}
+
+func (s *streams) ownPositions() (out []streamPosition) {
+	for _, source := range s.m.Node().Ingest().Status() {
+		for i := range source.Ranks {
+			if r := &source.Ranks[i]; r.CanReplay && r.HasSequence {
+				out = append(out, streamPosition{Instance: source.Instance, Rank: r.Rank, Life: r.Life, Sequence: r.Sequence, ReplayDepth: r.ReplayDepth})
+			}
+		}
+	}
+	return out
+}
+
+// positions is all with only the fields that pace snapshots, and cheap enough to poll.
+func (s *streams) positions(ctx context.Context) []router.StreamStatus {
+	if !s.m.Node().View().Supports(state.Protocol8) {
+		return s.all()
+	}
+	ctx, cancel := context.WithTimeout(ctx, streamsTimeout)
+	defer cancel()
+	all := s.ownPositions()
+	for _, theirs := range callAll[[]streamPosition](ctx, s.m, s.readers(), methodPositions, nil) {
+		all = append(all, theirs...)
+	}
+	out := make([]router.StreamStatus, len(all))
+	for i, p := range all {
+		out[i] = router.StreamStatus{
+			Instance: p.Instance, Rank: p.Rank, Life: p.Life, CanReplay: true,
+			Sequence: int64(min(p.Sequence, math.MaxInt64)), ReplayDepth: p.ReplayDepth,
+		}
+	}
 	return out
 }
