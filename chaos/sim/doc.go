@@ -21,6 +21,9 @@
 // schedule is a schedule. Half of the schedules draw from all steps; the others from a few, so that
 // rare meetings are frequent: Churn, Moves, Rebalance, Striping, Takeovers and Pauses (schedule.go).
 //
+// One kind of engine holds several copies of a block (duplicates.go). In some schedules engines
+// offload to the host and the disk (offload.go), and one has a sliding window (hybrid.go).
+//
 // # What is judged
 //
 //   - Envelope: every answer lies, claim by claim, between what its engine held at all

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"math"
 	"math/bits"
 	"math/rand/v2"
 	"strings"
@@ -16,8 +17,9 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// held has, for every prompt, a bit for each block in the device and the host tier.
-type held [numPrompts][2]uint64
+// held has, for every prompt, a bit for each block in each tier. For a hybrid engine the last
+// two tiers are the checkpoints of the first two.
+type held [numPrompts]tierBits
 
 // engine is a worker that the driver moves. Everything but its history is the driver's.
 type engine struct {
@@ -40,7 +42,8 @@ type engine struct {
 	// good. Its one holder is the engine.
 	said    *model.Model[string]
 	pending []encode.Event
-	spares  []spare // oldest first
+	spares  []spare             // oldest first
+	window  map[windowBlock]int // copies
 
 	after []int // by number of a batch of this run: the state that it brings about
 
@@ -75,7 +78,7 @@ func (w *world) newEngine(number int) *engine {
 	e := &engine{
 		w: w, number: number, id: fmt.Sprint("e", number), format: formats[number%len(formats)],
 		endpoint: fmt.Sprint("engine-", number), replay: fmt.Sprint("engine-", number, "-replay"),
-		said: model.New[string](model.Config{}),
+		said: model.New[string](model.Config{}), window: map[windowBlock]int{},
 	}
 	e.begin(held{})
 	e.open()
@@ -108,8 +111,12 @@ func (e *engine) registration() catalog.Registration {
 func (e *engine) state() (s held) {
 	for i, p := range e.w.prompts {
 		for b, tiers := range e.said.Tiers(e.id, p.locals) {
-			s[i][0] |= uint64(tiers>>indexer.Device&1) << b
-			s[i][1] |= uint64(tiers>>indexer.Host&1) << b
+			if len(e.window) > 0 {
+				tiers |= e.checkpointBits(p, b)
+			}
+			for t := range s[i] {
+				s[i][t] |= uint64(tiers>>t&1) << b
+			}
 		}
 	}
 	return s
@@ -126,6 +133,9 @@ func (e *engine) store(p *prompt, from, to int, tier indexer.Tier) {
 		ev.HasParent, ev.Parent = true, p.engines[from-1]
 		said.HasParent, said.Parent = true, p.engines[from-1]
 	}
+	if e.hybrid() && tier == indexer.Device {
+		ev.Group = fullGroup
+	}
 	e.addSpares(p, from, to, tier)
 	e.add(ev, said)
 }
@@ -140,11 +150,13 @@ func (e *engine) add(ev encode.Event, said model.Event) {
 // remove adds a removal of blocks of a prompt to the batch.
 func (e *engine) remove(tier indexer.Tier, hashes ...uint64) {
 	e.removeSpares(tier, hashes)
+	e.removeWindow(tier, math.MaxInt, hashes...)
 	e.add(encode.Event{Kind: eventengine.Removed, Hashes: hashes, Medium: e.format.Medium(tier), Group: -1},
 		model.Event{Kind: model.Removed, Tier: int(tier), Engines: hashes})
 }
 
 func (e *engine) clear() {
+	clear(e.window)
 	e.add(encode.Event{Kind: eventengine.Cleared, Group: -1}, model.Event{Kind: model.Cleared, Tier: model.AllTiers})
 	e.markers, e.spares = nil, nil
 }
@@ -155,6 +167,14 @@ func (e *engine) random(rng *rand.Rand) {
 	tier := indexer.Device
 	if rng.IntN(4) == 0 {
 		tier = indexer.Host
+	}
+	if e.offloads() && rng.IntN(6) == 0 {
+		e.offload(rng, p)
+		return
+	}
+	if e.hybrid() && rng.IntN(8) == 0 {
+		e.removeWindow(tier, 1, p.engines[rng.IntN(promptBlocks)])
+		return
 	}
 	if rng.IntN(10) == 0 {
 		e.toggle(p.alias(), tier)
@@ -167,7 +187,11 @@ func (e *engine) random(rng *rand.Rand) {
 		if at := rng.IntN(promptBlocks); rng.IntN(3) == 0 && (at == 0 || e.said.Lookup(e.id, p.engines[at-1]) == model.Held) {
 			from = at
 		}
-		e.store(p, from, from+1+rng.IntN(promptBlocks-from), tier)
+		if to := from + 1 + rng.IntN(promptBlocks-from); e.hybrid() {
+			e.storeHybrid(rng, p, from, to, tier)
+		} else {
+			e.store(p, from, to, tier)
+		}
 		return
 	}
 	var gone []uint64
@@ -233,6 +257,7 @@ func (e *engine) addMarkers() {
 	}
 	for p := range e.w.cfg.Partitions {
 		m := marker(e.w.layout, e.w.group, e.number, p, &e.number0)
+		m.anchor = e.anchor()
 		e.markers = append(e.markers, m)
 		e.store(m, 0, 1, indexer.Device)
 	}
@@ -241,6 +266,9 @@ func (e *engine) addMarkers() {
 
 // payload ends the batch.
 func (e *engine) payload() []byte {
+	if e.hybrid() {
+		e.pending = append(e.groupStores(), e.pending...)
+	}
 	out := encode.Append(nil, e.format, &encode.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Events: e.pending})
 	e.pending = nil
 	if e.mark != nil && e.mark.state == 0 {
@@ -283,6 +311,7 @@ func (e *engine) lose() {
 	e.payload()
 	e.seq++
 	e.said.Remove(e.id)
+	clear(e.window)
 	e.markers, e.mark, e.spares = nil, nil, nil
 	e.begin(held{})
 }
@@ -292,6 +321,7 @@ func (e *engine) forget() {
 	e.markers, e.mark, e.pending, e.spares = nil, nil, nil, nil
 	e.seq, e.after = 0, nil
 	e.said.Remove(e.id)
+	clear(e.window)
 	e.beginAnew()
 }
 

@@ -1,10 +1,6 @@
 package sim
 
-import (
-	"sync"
-
-	"github.com/kvcluster/kvcluster/chaos/envelope"
-)
+import "sync"
 
 // history is what one engine held, state by state. A state is appended before that is
 // published which brings it about.
@@ -71,17 +67,37 @@ func (h *history) acked() since {
 	return since{h.mu.acked, h.mu.life}
 }
 
-// bounds returns the tier walk (device, then host) of a prompt at least and at most for
-// a query that began when from was acknowledged and has ended.
-func (h *history) bounds(from, prompt int) (least, most [2]int, moving bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	least, most = envelope.Bounds(func(yield func(envelope.Moment) bool) {
-		for _, s := range h.mu.states[from:] {
-			if !yield(s[prompt]) {
-				return
+// tierBits has a bit for each block of one prompt in each tier.
+type tierBits [4]uint64
+
+// walk is the score in blocks on the device, and how far the host and then the disk continue it.
+type walk [3]int
+
+// walk ends each tier of a hybrid engine at its last checkpoint.
+func (m tierBits) walk(hybrid bool) (w walk) {
+	end := 0
+	for t := range w {
+		for b := end; m[t]>>b&1 != 0 && (!hybrid || t < checkpoints); b++ {
+			if !hybrid || m[t+checkpoints]>>b&1 != 0 {
+				end = b + 1
 			}
 		}
-	})
-	return least, most, len(h.mu.states)-from > 1
+		w[t] = end
+	}
+	return w
+}
+
+// bounds returns what was held of a prompt all the time, and what at some time, during a query
+// that began when from was acknowledged and has ended. Their walks bound its scores.
+func (h *history) bounds(from, prompt int) (always, ever tierBits, moving bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	always = h.mu.states[from][prompt]
+	for _, s := range h.mu.states[from:] {
+		for t, bits := range s[prompt] {
+			always[t] &= bits
+			ever[t] |= bits
+		}
+	}
+	return always, ever, len(h.mu.states)-from > 1
 }

@@ -25,6 +25,7 @@ const sessionOver = linkTimeout + linkTimeout/10 + slack
 // tally counts answers.
 type tally struct {
 	asked, none, partial, late, stale, moving, rows, judged, full, striped atomic.Int64
+	host, disk, resumed, cut                                               atomic.Int64
 }
 
 // sound reports whether the reader of e says that it began with all that can be had of the
@@ -120,7 +121,7 @@ func (w *world) outdated(index uint64) bool {
 // shows reports whether a node's own trees have a marker of a partition.
 func (n *node) shows(l life, p uint32, m *prompt) bool {
 	var out indexer.Scores
-	n.index.Load().match(indexer.Query{Group: indexer.GroupID(l.group), Partition: indexer.PartitionID(p), Locals: m.locals}, &out)
+	n.index.Load().match(indexer.Query{Group: indexer.GroupID(l.group), Partition: indexer.PartitionID(p), Anchor: m.anchor, Locals: m.locals}, &out)
 	for _, r := range out.Rows {
 		if r.Slot == indexer.Slot(l.slot) {
 			return true
@@ -144,7 +145,7 @@ type answer struct {
 	at        string
 	partition uint32
 	view      *state.View
-	walks     map[string][2]int // by instance: device, then host
+	walks     map[string]walk // by instance
 }
 
 // errUnknownGroup: no worker of the group is registered.
@@ -161,23 +162,26 @@ func (p *process) ask(ctx context.Context, q *prompt) (a answer, err error) {
 	defer x.Close()
 	x.Begin(ctx)
 	var scores indexer.Scores
-	x.Match(indexer.Query{Group: indexer.GroupID(group.ID), Partition: indexer.PartitionID(a.partition), Locals: q.locals}, &scores)
+	query := indexer.Query{Group: indexer.GroupID(group.ID), Partition: indexer.PartitionID(a.partition), Locals: q.locals}
+	x.Match(query, &scores)
 	pin := x.Pin()
-	a.at, a.view, a.walks = p.node.name, p.member.Node().View(), map[string][2]int{}
-	put := func(slot indexer.Slot, device, host uint32) {
-		g, ok := a.view.Catalog.GroupByID(group.ID)
-		if !ok {
-			return
-		}
-		if h, live := g.Holder(uint32(slot)); live && h.Life <= pin {
-			a.walks[h.Instance] = [2]int{int(device), int(host)}
-		}
-	}
+	walks := map[indexer.Slot]walk{}
 	for _, r := range scores.Rows {
-		put(r.Slot, r.Depth, r.Depth)
+		walks[r.Slot] = walk{int(r.Depth), int(r.Depth), int(r.Depth)}
 	}
 	for _, r := range scores.Tiers {
-		put(r.Slot, r.Depth[indexer.Device], r.Depth[indexer.Host])
+		walks[r.Slot] = walk{int(r.Depth[indexer.Device]), int(r.Depth[indexer.Host]), int(r.Depth[indexer.Disk])}
+	}
+	if p.node.w.cfg.Hybrid {
+		matchHybrid(x, query, walks)
+	}
+	a.at, a.view, a.walks = p.node.name, p.member.Node().View(), map[string]walk{}
+	if g, ok := a.view.Catalog.GroupByID(group.ID); ok {
+		for slot, got := range walks {
+			if h, live := g.Holder(uint32(slot)); live && h.Life <= pin {
+				a.walks[h.Instance] = got
+			}
+		}
 	}
 	a.Completeness, err = x.Completeness()
 	return a, err
@@ -228,28 +232,33 @@ func (w *world) judge(a answer, latest *state.View, i int, from []since, began t
 	}
 	anyMoving, anyRow := false, false
 	for k, e := range w.engines {
-		least, most, moving := e.bounds(from[k].state, i)
+		always, ever, moving := e.bounds(from[k].state, i)
 		// A life ends for everybody with its entry in the log, also for who is behind.
 		l, ok := lifeIn(latest, e.id)
 		if !ok || l.id != from[k].life || a.Partial && a.excuses(e.id) || w.room.asked.Load() > 0 {
-			least = [2]int{}
+			always = tierBits{}
 		}
 		if !ok || l.id != from[k].life {
 			// A life that begins in the middle is filled by a replay, and goes once more through
 			// all that the engine has held.
-			_, most, _ = e.bounds(e.origin(from[k].state), i)
+			_, ever, _ = e.bounds(e.origin(from[k].state), i)
 		}
-		got := a.walks[e.id]
+		got, least, most := a.walks[e.id], always.walk(e.hybrid()), ever.walk(e.hybrid())
 		anyMoving = anyMoving || moving
 		anyRow = anyRow || got[1] > 0
-		for t, tier := range []string{"device", "host"} {
+		for t, tier := range []string{"device", "host", "disk"} {
 			if got[t] < least[t] || got[t] > most[t] {
 				w.fail("%s answered after %v: prompt %d (partition %d), engine %s: %s score is %d blocks, justified are %d to %d by its states %d to %d (life %d, acknowledged in life %d; partial %t %v, map index %d)",
 					a.at, time.Since(began), i, a.partition, e.id, tier, got[t], least[t], most[t], from[k].state, e.last(), l.id, from[k].life, a.Partial, a.Missing, a.view.Index)
 			}
 		}
-		if least[1] > 0 {
-			t.full.Add(1)
+		for counter, seen := range map[*atomic.Int64]bool{
+			&t.full: least[1] > 0, &t.host: least[1] > most[0], &t.disk: least[2] > most[1],
+			&t.resumed: e.hybrid() && least[0] > 0, &t.cut: e.hybrid() && most[0] < always.walk(false)[0],
+		} {
+			if seen {
+				counter.Add(1)
+			}
 		}
 	}
 	if anyMoving {

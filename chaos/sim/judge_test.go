@@ -30,25 +30,26 @@ func TestJudge(t *testing.T) {
 	for _, c := range []struct {
 		name         string
 		from         since
-		got          [2]int
+		got          walk
 		completeness search.Completeness
 		wrong        bool
 	}{
-		{"as it is", since{3, 7}, [2]int{2, 2}, search.Completeness{}, false},
-		{"too high", since{3, 7}, [2]int{3, 3}, search.Completeness{}, true},
-		{"too high in the host tier", since{3, 7}, [2]int{2, 3}, search.Completeness{}, true},
-		{"too high and partial", since{3, 7}, [2]int{3, 3}, search.Completeness{Partial: true}, true},
-		{"too high and stale", since{3, 7}, [2]int{3, 3}, search.Completeness{Stale: true}, false},
-		{"too low", since{3, 7}, [2]int{1, 1}, search.Completeness{}, true},
-		{"too low and partial", since{3, 7}, [2]int{1, 1}, search.Completeness{Partial: true}, false},
-		{"too low in another life", since{3, 6}, [2]int{0, 0}, search.Completeness{}, false},
-		{"the removal is under way", since{1, 7}, [2]int{3, 3}, search.Completeness{}, false},
-		{"between two tiers", since{2, 7}, [2]int{2, 3}, search.Completeness{}, false},
-		{"what it never held", since{0, 7}, [2]int{4, 4}, search.Completeness{}, true},
-		{"a new life shows the past", since{3, 6}, [2]int{3, 3}, search.Completeness{}, false},
+		{"as it is", since{3, 7}, walk{2, 2, 2}, search.Completeness{}, false},
+		{"too high", since{3, 7}, walk{3, 3, 3}, search.Completeness{}, true},
+		{"too high in the host tier", since{3, 7}, walk{2, 3, 3}, search.Completeness{}, true},
+		{"too high on the disk", since{3, 7}, walk{2, 2, 3}, search.Completeness{}, true},
+		{"too high and partial", since{3, 7}, walk{3, 3, 3}, search.Completeness{Partial: true}, true},
+		{"too high and stale", since{3, 7}, walk{3, 3, 3}, search.Completeness{Stale: true}, false},
+		{"too low", since{3, 7}, walk{1, 1, 1}, search.Completeness{}, true},
+		{"too low and partial", since{3, 7}, walk{1, 1, 1}, search.Completeness{Partial: true}, false},
+		{"too low in another life", since{3, 6}, walk{0, 0, 0}, search.Completeness{}, false},
+		{"the removal is under way", since{1, 7}, walk{3, 3, 3}, search.Completeness{}, false},
+		{"between two tiers", since{2, 7}, walk{2, 3, 3}, search.Completeness{}, false},
+		{"what it never held", since{0, 7}, walk{4, 4, 4}, search.Completeness{}, true},
+		{"a new life shows the past", since{3, 6}, walk{3, 3, 3}, search.Completeness{}, false},
 	} {
 		w, v := judged(t)
-		w.judge(answer{Completeness: c.completeness, at: "n0", view: v, walks: map[string][2]int{"e0": c.got}}, v, 0, []since{c.from}, w.began)
+		w.judge(answer{Completeness: c.completeness, at: "n0", view: v, walks: map[string]walk{"e0": c.got}}, v, 0, []since{c.from}, w.began)
 		if w.failed() != c.wrong {
 			t.Errorf("%s: %v", c.name, w.mu.failures)
 		}
@@ -70,4 +71,11 @@ func TestOrigin(t *testing.T) {
 		t.Errorf("after a restart a replay begins at state %d of %d", at, e.last())
 	}
 	e.check("close", e.pub.Close())
+}
+
+func TestHybridWalk(t *testing.T) {
+	m := tierBits{0b000111, 0b111100, 0b100010, 0b010000}
+	if got, want := m.walk(true), (walk{2, 5, 5}); got != want {
+		t.Errorf("%v, want %v", got, want)
+	}
 }

@@ -177,6 +177,9 @@ func (w *world) unread(v *state.View, e *engine) string {
 			}
 		}
 	}
+	if g, _ := v.Catalog.GroupByID(l.group); e.hybrid() && !g.Traits.Hybrid {
+		return fmt.Sprintf("the group of engine %s is not known to be hybrid", e.id)
+	}
 	if e.mark != nil {
 		return fmt.Sprintf("the last batch of engine %s, %d, is not seen everywhere", e.id, e.seq-1)
 	}
@@ -224,7 +227,7 @@ func (w *world) disparity(v *state.View) string {
 		for p := range want {
 			want[p] = map[uint64]model.Claim{}
 		}
-		for _, c := range e.said.Claims(e.id) {
+		for _, c := range e.claims() {
 			p := w.layout.Partition(l.group, c.Path[0], l.slot)
 			want[p][c.Engine] = c
 		}
@@ -252,7 +255,7 @@ func (w *world) disparity(v *state.View) string {
 			holds += h
 		}
 		for _, e := range w.engines {
-			if l, _ := lifeIn(v, e.id); e.countsCopies() {
+			if l, _ := lifeIn(v, e.id); e.countsCopies() || e.hybrid() {
 				records, err := w.countRecords(n, l)
 				if err != nil {
 					return fmt.Sprintf("dump at %s: %v", n.name, err)
@@ -343,6 +346,10 @@ func difference(want, got map[uint64]model.Claim) string {
 // lastAnswers has every node answer for every prompt: complete, current and exact. It says
 // what is not complete: a source may change its reader even now, for balance.
 func (w *world) lastAnswers() string {
+	var states []held
+	for _, e := range w.engines {
+		states = append(states, e.state())
+	}
 	for _, n := range w.up() {
 		for i, p := range w.prompts {
 			a, err := n.ask(context.Background(), p)
@@ -352,10 +359,9 @@ func (w *world) lastAnswers() string {
 			if a.Partial || a.Stale {
 				return fmt.Sprintf("an answer of %s is partial %t, stale %t: %v", n.name, a.Partial, a.Stale, a.Missing)
 			}
-			for _, e := range w.engines {
-				walk := e.said.Walk(e.id, p.locals)
-				if want, got := [2]int{walk[model.Device], walk[model.Host]}, a.walks[e.id]; got != want {
-					w.fail("in the end %s answers %v blocks (device, host) for prompt %d of engine %s, want %v", n.name, got, i, e.id, want)
+			for k, e := range w.engines {
+				if want, got := states[k][i].walk(e.hybrid()), a.walks[e.id]; got != want {
+					w.fail("in the end %s answers %v blocks (device, host, disk) for prompt %d of engine %s, want %v", n.name, got, i, e.id, want)
 				}
 			}
 		}

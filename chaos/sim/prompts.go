@@ -21,6 +21,7 @@ type prompt struct {
 	tokens  []uint32
 	locals  []uint64
 	engines []uint64 // hashes that an engine gives to its blocks
+	anchor  uint64   // of a marker
 }
 
 func newPrompt(tokens []uint32) *prompt {

@@ -101,7 +101,7 @@ func (w *world) disagreement(v *state.View) string {
 	for _, e := range w.engines {
 		l, _ := lifeIn(v, e.id)
 		said := map[uint64]model.Claim{}
-		for _, c := range e.said.Claims(e.id) {
+		for _, c := range e.claims() {
 			said[c.Engine] = c
 		}
 		for p := range v.Owners {

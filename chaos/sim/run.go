@@ -16,6 +16,8 @@ type Counts struct {
 	PartialLate           int64 // of Partial: asked when something of every engine was acknowledged
 	Judged, Moving, Rows  int64
 	Full                  int64 // scores with a lower bound above 0
+	Host, Disk            int64 // scores to which that tier had to add blocks
+	Resumed, Cut          int64 // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
 	Striped               int64 // answers judged on striped partitions
 	Jobs, Takeovers       int   // layout changes, and readers that changed
 	Survived, Refused     int   // lives that went on after all nodes were down, and snapshots that were damaged
@@ -52,6 +54,10 @@ func (c *Counts) Add(o Counts) {
 	c.Moving += o.Moving
 	c.Rows += o.Rows
 	c.Full += o.Full
+	c.Host += o.Host
+	c.Disk += o.Disk
+	c.Resumed += o.Resumed
+	c.Cut += o.Cut
 	c.Striped += o.Striped
 	c.Decided += o.Decided
 	c.Undecided += o.Undecided
@@ -87,6 +93,7 @@ func Run(cfg Config, steps []Step) Report {
 	t := &w.tally
 	w.counts.Asked, w.counts.None, w.counts.Partial, w.counts.PartialLate, w.counts.Stale = t.asked.Load(), t.none.Load(), t.partial.Load(), t.late.Load(), t.stale.Load()
 	w.counts.Judged, w.counts.Moving, w.counts.Rows, w.counts.Full = t.judged.Load(), t.moving.Load(), t.rows.Load(), t.full.Load()
+	w.counts.Host, w.counts.Disk, w.counts.Resumed, w.counts.Cut = t.host.Load(), t.disk.Load(), t.resumed.Load(), t.cut.Load()
 	w.counts.Striped = t.striped.Load()
 	w.ledger.count(&w.counts)
 	w.counts.Virtual = time.Since(w.began)

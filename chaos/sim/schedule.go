@@ -30,7 +30,13 @@ func Schedule(seed uint64, steps int) (Config, []Step) {
 	if steps == 0 {
 		steps = 10 + rng.IntN(16)
 	}
-	return cfg, draw(rng, weights, steps)
+	return cfg.withEngineKinds(), draw(rng, weights, steps)
+}
+
+// withEngineKinds gives two of five seeds offloading engines, and one of those a hybrid engine.
+func (c Config) withEngineKinds() Config {
+	c.Offload, c.Hybrid = c.Seed%5 < 2, c.Seed%5 == 1
+	return c
 }
 
 // Churn returns a schedule in which members come and go all the time and little else
@@ -48,7 +54,7 @@ func Churn(seed uint64, steps int) (Config, []Step) {
 func Moves(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 7))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: true}
-	return cfg, mix{"move": 10, "stall index": 5, "cut raft": 4, "heal": 2, "weather": 1}.draw(rng, steps)
+	return cfg.withEngineKinds(), mix{"move": 10, "stall index": 5, "cut raft": 4, "heal": 2, "weather": 1}.draw(rng, steps)
 }
 
 // Rebalance returns a schedule in which copies move and nothing fails: clients must not notice.
@@ -63,7 +69,7 @@ func Rebalance(seed uint64, steps int) (Config, []Step) {
 func Striping(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 11))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(3), Engines: 4, Partitions: 2, Replicas: 1 + rng.IntN(2), Slow: seed%2 == 0, Stripes: true}
-	return cfg, mix{"widen": 10, "narrow": 3, "kill": 3, "return": 4, "cut raft": 2, "cut links": 2, "stall index": 2, "heal": 3, "leave": 1, "join": 1}.draw(rng, steps)
+	return cfg.withEngineKinds(), mix{"widen": 10, "narrow": 3, "kill": 3, "return": 4, "cut raft": 2, "cut links": 2, "stall index": 2, "heal": 3, "leave": 1, "join": 1}.draw(rng, steps)
 }
 
 // Takeovers returns a schedule in which sources get other readers while the owners are not equally
@@ -71,7 +77,7 @@ func Striping(seed uint64, steps int) (Config, []Step) {
 func Takeovers(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 8))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: seed%2 == 0}
-	return cfg, mix{"depose": 6, "cut links": 3, "weather": 3, "heal": 3, "kill": 1, "return": 2, "stall index": 1, "restart ahead": 1}.draw(rng, steps)
+	return cfg.withEngineKinds(), mix{"depose": 6, "cut links": 3, "weather": 3, "heal": 3, "kill": 1, "return": 2, "stall index": 1, "restart ahead": 1}.draw(rng, steps)
 }
 
 // Pauses returns a schedule in which nodes and indexes stand still, and nobody else may be late for it.

@@ -43,6 +43,18 @@ func TestCalm(t *testing.T) {
 	}
 }
 
+// Every kind of score is judged exactly in a calm cluster, so short runs are not vacuous either.
+func TestCalmEngineKinds(t *testing.T) {
+	cfg := Config{Seed: 1, Nodes: 3, Engines: 2, Partitions: 2, Replicas: 2, Tree: true, Offload: true, Hybrid: true}
+	r := run(t, cfg, []Step{{Kind: "calm", For: 15 * time.Second, Seed: 1}})
+	for _, f := range r.Failures {
+		t.Error(f)
+	}
+	if c := r.Counts; min(c.Host, c.Disk, c.Resumed, c.Cut) == 0 {
+		t.Errorf("%+v", c)
+	}
+}
+
 // progressEvery is how often a long run says how far it is.
 const progressEvery = 500
 
@@ -111,6 +123,8 @@ func vacuous(t *testing.T, c *Counts) {
 		"lives that went on after all nodes were down": int64(c.Survived), "damaged snapshots that were refused": int64(c.Refused), "blocks without room": int64(c.Shed),
 		"answers judged": c.Judged / 2000, "answers from stripes": c.Striped / 100, "answers under way": c.Moving / 1000, "scores under way": c.Rows / 500,
 		"scores with a lower bound": c.Full / 1000, "commands of clients": int64(c.Decided) / 200,
+		"scores from the host": c.Host / 50, "scores from the disk": c.Disk / 10,
+		"hybrid scores with a lower bound": c.Resumed / 50, "hybrid scores that end at a checkpoint": c.Cut / 20,
 		"commands without an answer": int64(c.Undecided) / 5, "reads of the log": int64(c.Reads) / 200, "old maps that were vouched for": int64(c.Vouched) / 20,
 		"acknowledgements that were taken at their word": int64(c.Believed),
 		"partial answers": c.Partial / 100, "stale answers": c.Stale / 20,

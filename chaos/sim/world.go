@@ -40,6 +40,10 @@ type Config struct {
 	Holes bool
 	// Stripes lets the planner stripe partitions of a few blocks, and keep those that steps widen.
 	Stripes bool
+	// Offload gives engines a connector with a host and a disk tier (offload.go).
+	Offload bool
+	// Hybrid gives the first engine a sliding-window group (hybrid.go).
+	Hybrid bool
 	// Timely: nothing happens but that some stand still, so the others must not be late.
 	Timely bool
 	// Whole: nothing fails, so no answer may be partial once the engines have their readers.

@@ -36,9 +36,13 @@ type hybrid struct {
 	// pathOnly: there is no full-attention group. The device tier then holds a block only
 	// as long as it leads to one that some group holds.
 	pathOnly bool
+	// inherited: the groups come from ledger records, which omit a group that holds nothing.
+	// No checkpoint is claimed until a batch has named the groups again.
+	inherited bool
 	nodes    map[uint64]*node // every hash that is mapped, held by a group or has children
 	held     [2]int           // states with a count, on the device and the host
 	dirty    []*node
+	visited  []*node // scratch
 }
 
 type node struct {
@@ -208,7 +212,14 @@ func (t *Translator) SetHybrid(pathOnly bool) {
 // AddGroup adds a group to a hybrid slot. From then on a checkpoint needs that group too. It
 // reports false if the window is 0 or differs from before, or if there are MaxGroups.
 func (t *Translator) AddGroup(g Group) bool {
-	y := t.hybrid
+	if y := t.hybrid; y != nil && y.inherited {
+		y.inherited = false
+		y.markAll()
+	}
+	return t.hybrid.add(g)
+}
+
+func (y *hybrid) add(g Group) bool {
 	if i := y.group(g.ID); i >= 0 {
 		return y.groups[i] == g
 	}
@@ -288,8 +299,14 @@ func (t *Translator) refreshCheckpoints() {
 		n := y.dirty[last]
 		y.dirty[last], y.dirty, n.dirty = nil, y.dirty[:last], false
 		t.refresh(n)
+		y.visited = append(y.visited, n)
 	}
-	y.dirty = reuse(y.dirty)
+	// Depths can be outdated, so a streak may have changed twice. Only its last value counts:
+	// an heir must not write to a partition in which nothing changes.
+	for _, n := range y.visited {
+		t.setCheckpoints(n)
+	}
+	y.dirty, y.visited = reuse(y.dirty), reuse(y.visited)
 	t.flushRanges()
 }
 
@@ -299,17 +316,12 @@ func (t *Translator) refresh(n *node) {
 		t.setTier(n.hash, indexer.Device, false)
 		t.pool.remove(n.hash)
 	}
-	var tiers indexer.TierMask
-	if id := t.blocks.find(n.hash); id != 0 {
-		tiers = t.blocks.tiers(id)
-	}
-	if !tiers.Has(indexer.Device) && !tiers.Has(indexer.Host) {
+	if tiers := t.tiersOf(n.hash); !tiers.Has(indexer.Device) && !tiers.Has(indexer.Host) {
 		y.unlink(n)
 		t.ledger.touch(n.hash)
 	}
 	changed := false
 	for tier := range indexer.Tier(2) {
-		complete := tiers.Has(tier) && len(y.groups) > 0
 		for g, group := range y.groups {
 			s, streak := n.state(g, tier), uint32(0)
 			switch {
@@ -324,10 +336,6 @@ func (t *Translator) refresh(n *node) {
 			if streak != s.streak {
 				n.groups[g][tier].streak, changed = streak, true
 			}
-			complete = complete && streak == group.Window
-		}
-		if complete != tiers.Has(checkpointOf[tier]) {
-			t.setTier(n.hash, checkpointOf[tier], complete)
 		}
 	}
 	for c := n.child; changed && c != nil; c = c.next {
@@ -335,6 +343,27 @@ func (t *Translator) refresh(n *node) {
 	}
 	if n.depth == 0 && n.child == nil && !n.heldIn(indexer.Device) && !n.heldIn(indexer.Host) {
 		delete(y.nodes, n.hash)
+	}
+}
+
+func (t *Translator) tiersOf(h uint64) indexer.TierMask {
+	if id := t.blocks.find(h); id != 0 {
+		return t.blocks.tiers(id)
+	}
+	return 0
+}
+
+// setCheckpoints claims or drops the checkpoints of a node, by its streaks.
+func (t *Translator) setCheckpoints(n *node) {
+	y, tiers := t.hybrid, t.tiersOf(n.hash)
+	for tier := range indexer.Tier(2) {
+		complete := tiers.Has(tier) && len(y.groups) > 0
+		for g, group := range y.groups {
+			complete = complete && n.state(g, tier).streak == group.Window
+		}
+		if complete != tiers.Has(checkpointOf[tier]) && !(complete && y.inherited) {
+			t.setTier(n.hash, checkpointOf[tier], complete)
+		}
 	}
 }
 
@@ -367,7 +396,7 @@ func (t *Translator) setTier(h uint64, tier indexer.Tier, held bool) {
 // inheritState restores the count of a group from a ledger record.
 func (t *Translator) inheritState(h uint64, c tally) bool {
 	y := t.inheritHybrid()
-	if c.tier > indexer.Host || len(y.groups) > 0 && y.pathOnly != c.pathOnly || !t.AddGroup(c.group) {
+	if c.tier > indexer.Host || len(y.groups) > 0 && y.pathOnly != c.pathOnly || !y.add(c.group) {
 		return false
 	}
 	y.pathOnly = c.pathOnly
@@ -377,7 +406,7 @@ func (t *Translator) inheritState(h uint64, c tally) bool {
 
 func (t *Translator) inheritHybrid() *hybrid {
 	if t.hybrid == nil {
-		t.hybrid = &hybrid{nodes: map[uint64]*node{}}
+		t.hybrid = &hybrid{inherited: true, nodes: map[uint64]*node{}}
 	}
 	return t.hybrid
 }

@@ -223,6 +223,12 @@ func TestCountsAndCheckpoints(t *testing.T) {
 				if _, _, err := tr.Inherit(parts); err != nil {
 					t.Fatal(err)
 				}
+				if exact { // the partitions have this batch already
+					tr.Begin(seq)
+					if err := tr.End(func(indexer.Frame) error { return errors.New("the heir wrote it again") }); err != nil {
+						t.Fatal(err)
+					}
+				}
 			}
 			if held, s := index.Stats().Held, tr.Stats(); held != [indexer.NumTiers]uint64{} || s.Runs > 0 || tr.hybrid.bytes()+tr.ledger.bytes() > 0 {
 				t.Errorf("left after the last clear: %v in the index, %d runs, %d bytes of nodes, %d of records", held, s.Runs, tr.hybrid.bytes(), tr.ledger.bytes())
