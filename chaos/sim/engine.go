@@ -174,6 +174,7 @@ func (e *engine) random(rng *rand.Rand) {
 	}
 	if e.hybrid() && rng.IntN(8) == 0 {
 		e.removeWindow(tier, 1, p.engines[rng.IntN(promptBlocks)])
+		e.begin(e.state())
 		return
 	}
 	if rng.IntN(10) == 0 {

@@ -78,14 +78,14 @@ func (e *engine) storeHybrid(rng *rand.Rand, p *prompt, from, to int, tier index
 	}
 }
 
-// removeWindow removes up to so many copies of each block from the window group.
+// removeWindow removes up to so many copies of each block from the window group. The
+// caller records the new state.
 func (e *engine) removeWindow(tier indexer.Tier, copies int, hashes ...uint64) {
 	for _, h := range hashes {
 		b := windowBlock{h, tier}
 		for range min(copies, e.window[b]) {
 			e.window[b]--
 			e.pending = append(e.pending, e.windowEvent(eventengine.Removed, tier, []uint64{h}))
-			e.begin(e.state())
 		}
 	}
 }

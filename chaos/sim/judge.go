@@ -252,20 +252,23 @@ func (w *world) judge(a answer, latest *state.View, i int, from []since, began t
 					a.at, time.Since(began), i, a.partition, e.id, tier, got[t], least[t], most[t], from[k].state, e.last(), l.id, from[k].life, a.Partial, a.Missing, a.view.Index)
 			}
 		}
-		for counter, seen := range map[*atomic.Int64]bool{
-			&t.full: least[1] > 0, &t.host: least[1] > most[0], &t.disk: least[2] > most[1],
-			&t.resumed: e.hybrid() && least[0] > 0, &t.cut: e.hybrid() && most[0] < always.walk(false)[0],
-		} {
-			if seen {
-				counter.Add(1)
-			}
-		}
+		count(&t.full, least[1] > 0)
+		count(&t.host, least[1] > most[0])
+		count(&t.disk, least[2] > most[1])
+		count(&t.resumed, e.hybrid() && least[0] > 0)
+		count(&t.cut, e.hybrid() && most[0] < always.walk(false)[0])
 	}
 	if anyMoving {
 		t.moving.Add(1)
 		if anyRow {
 			t.rows.Add(1)
 		}
+	}
+}
+
+func count(n *atomic.Int64, seen bool) {
+	if seen {
+		n.Add(1)
 	}
 }
 
