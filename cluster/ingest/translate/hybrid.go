@@ -39,10 +39,10 @@ type hybrid struct {
 	// inherited: the groups come from ledger records, which omit a group that holds nothing.
 	// No checkpoint is claimed until a batch has named the groups again.
 	inherited bool
-	nodes    map[uint64]*node // every hash that is mapped, held by a group or has children
-	held     [2]int           // states with a count, on the device and the host
-	dirty    []*node
-	visited  []*node // scratch
+	nodes     map[uint64]*node // every hash that is mapped, held by a group or has children
+	held      [2]int           // states with a count, on the device and the host
+	dirty     []*node
+	visited   []*node // scratch
 }
 
 type node struct {

@@ -83,7 +83,7 @@ func (r *engineRig) publish(batches ...recorded.Payload) {
 		}
 		r.next++
 	}
-	time.Sleep(100 * time.Millisecond)
+	time.Sleep(10 * time.Millisecond)
 	if err := r.node.Ingest().Flush(r.t.Context()); err != nil {
 		r.t.Fatal(err)
 	}
@@ -125,6 +125,9 @@ func TestRecordedStreams(t *testing.T) {
 			runEngineRig(t, func(r *engineRig) {
 				var low []string
 				for i, step := range steps {
+					if strings.Contains(name, "window-only") {
+						time.Sleep(200 * time.Millisecond) // the prefill, during which the healer hashes the query
+					}
 					r.publish(step.Batches...)
 					if got := r.score(step); got > step.Truth {
 						r.t.Errorf("request %d: score %d, the engine reuses %d", i, got, step.Truth)
