@@ -41,6 +41,18 @@ PREFIX ?= /usr/local
 install: build ## copy bin/kvcluster to PREFIX/bin (default /usr/local)
 	install -D $(BIN) $(DESTDIR)$(PREFIX)/bin/kvcluster
 
+ARCHS ?= amd64 arm64
+.PHONY: dist test-install test-kubernetes
+dist: setup ## archives, Debian packages and checksums for ARCHS in bin/dist, checked natively or under qemu; installs cross compilers
+	@deploy/dist/build.sh $(VERSION) $(ARCHS)
+	@deploy/dist/check.sh $(ARCHS)
+
+test-install: setup ## go install the current commit from a local git URL, run its demo, and use it as a dependency
+	@deploy/dist/install_check.sh
+
+test-kubernetes: build ## the Helm chart and discovery against a real API server; installs Kubernetes, etcd and Helm from conda-forge
+	@deploy/kubernetes.sh $(BIN)
+
 run: build ## three nodes and eight mock workers, with the dashboard at http://127.0.0.1:8090/ui (Ctrl-C stops them)
 	@$(BIN) demo
 

@@ -22,6 +22,7 @@ func TestFiles(t *testing.T) {
 	}
 	t.Run("damage is seen", func(t *testing.T) { damage(t, f, b) })
 	t.Run("tools", func(t *testing.T) { tools(t, f, b) })
+	t.Run("chart flags", func(t *testing.T) { checkChartFlags(t, b) })
 	t.Run("compose up", func(t *testing.T) { composeUp(t, f, b.path) })
 }
 

@@ -29,7 +29,7 @@ binary() {
 	echo "building kvcluster for $GOARCH"
 	[ "$triplet" = "$(cc -dumpmachine)" ] || local -x CC=$triplet-gcc
 	PKG_CONFIG_PATH=$pkgconfig go build -trimpath -o "$1" \
-		-ldflags "-s -w -X main.version=$version -extldflags '-L$libzmq -l:libstdc++.a -static-libgcc -lm'" ./cmd/kvcluster
+		-ldflags "-s -w -X main.version=$version -extldflags '-L$libzmq -l:libstdc++.a -static-libgcc -lm -Wl,--gc-sections'" ./cmd/kvcluster
 }
 
 package() {

@@ -1,0 +1,76 @@
+{{- if .Values.discovery.selector }}
+{{- $d := .Values.discovery }}
+{{- $name := printf "%s-discovery" (include "kvcluster.name" .) }}
+{{- $labels := include "kvcluster.labels" (list . "discovery") }}
+{{- $namespaces := $d.namespaces | default (list .Release.Namespace) | uniq }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+{{- $kind := ternary "ClusterRole" "Role" $d.allNamespaces }}
+{{- range ternary (list "") $namespaces $d.allNamespaces }}
+{{- /* Releases in different namespaces may share a name and watch the same pods. */}}
+{{- $role := printf "%s.%s" $name $.Release.Namespace }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}
+metadata:
+  name: {{ $role }}
+  namespace: {{ quote . }}
+  labels: {{ $labels }}
+rules:
+  - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata:
+  name: {{ $role }}
+  namespace: {{ quote . }}
+  labels: {{ $labels }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ $role }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote $.Release.Namespace }}}
+{{- end }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  replicas: 1
+  # Two processes with different selectors would undo each other's registrations.
+  strategy: {type: Recreate}
+  selector: {matchLabels: {{ $labels }}}
+  template:
+    metadata:
+      labels: {{ $labels }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "kvcluster.pod" . | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      containers:
+        - name: discovery
+          {{- include "kvcluster.container" . | nindent 10 }}
+          args:
+            - discover
+            {{- include "kvcluster.clientArgs" (list . "register") | nindent 12 }}
+            - {{ printf "--selector=%s" $d.selector | quote }}
+            {{- if $d.allNamespaces }}
+            - --all-namespaces
+            {{- else }}
+            - --namespace={{ join "," $namespaces }}
+            {{- end }}
+            {{- range $setting, $value := $d.defaults }}
+            - {{ printf "--default=%s=%v" $setting $value | quote }}
+            {{- end }}
+            {{- range $d.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          resources: {{ toJson $d.resources }}
+          volumeMounts:
+            - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
+      volumes:
+        {{- include "kvcluster.clientVolume" (list . "register") | nindent 8 }}
+{{- end }}

@@ -1,0 +1,150 @@
+{{- $name := include "kvcluster.name" . }}
+{{- $labels := include "kvcluster.labels" (list . "node") }}
+{{- $roles := include "kvcluster.roles" . | splitList " " | compact }}
+{{- $scheme := include "kvcluster.scheme" . }}
+{{- $domain := printf "%s-nodes.%s.svc" $name .Release.Namespace }}
+{{- /* Bootstrap needs every seed to respond with an empty disk. Three seeds keep the pods unchanged when scaling further. */}}
+{{- $seeds := list }}
+{{- range until (min 3 .Values.nodes | int) }}
+{{- $seeds = append $seeds (printf "%s-%d.%s" $name . $domain) }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  replicas: {{ .Values.nodes }}
+  serviceName: {{ $name }}-nodes
+  # No node becomes ready without a quorum, so the pods must start together.
+  podManagementPolicy: Parallel
+  minReadySeconds: {{ .Values.minReadySeconds }}
+  selector: {matchLabels: {{ $labels }}}
+  template:
+    metadata:
+      labels: {{ $labels }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "kvcluster.pod" . | nindent 6 }}
+      {{- include "kvcluster.spread" (list . "node") | nindent 6 }}
+      affinity: {{ toJson .Values.affinity }}
+      automountServiceAccountToken: false
+      # Covers the drain (15 s), the HTTP shutdown and the final snapshot (10 s).
+      terminationGracePeriodSeconds: 45
+      containers:
+        - name: node
+          {{- include "kvcluster.container" . | nindent 10 }}
+          args:
+            - serve
+            - --log-json
+            - --name=$(POD_NAME)
+            - --host=$(POD_IP)
+            - --zone=$(POD_ZONE)
+            - --listen=:8090
+            - --data=/var/lib/kvcluster/data
+            - --cluster={{ printf "%s.%s" $name .Release.Namespace | trunc 64 }}
+            {{- if gt (len $seeds) 1 }}
+            - --seeds={{ join "," $seeds }}
+            {{- end }}
+            - --replicas={{ .Values.replicas }}
+            - --memory-limit={{ .Values.memoryLimit }}
+            - --drain-delay=5s
+            - --key-file=/etc/kvcluster/key
+            {{- range $roles }}
+            - --{{ . }}-token-file=/etc/kvcluster/{{ . }}-token
+            {{- end }}
+            {{- if .Values.tls.existingSecret }}
+            - --tls-cert-file=/etc/kvcluster/tls.crt
+            - --tls-key-file=/etc/kvcluster/tls.key
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: POD_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+            # The rest configures commands run with kubectl exec.
+            - {name: KVCLUSTER_SERVER, value: "{{ $scheme }}://$(POD_NAME).{{ $domain }}:8090"}
+            {{- if $roles }}
+            - {name: KVCLUSTER_TOKEN_FILE, value: /etc/kvcluster/admin-token}
+            {{- end }}
+            {{- if .Values.tls.existingSecret }}
+            - {name: KVCLUSTER_CA_FILE, value: /etc/kvcluster/ca.crt}
+            {{- end }}
+          ports:
+            - {name: http, containerPort: 8090}
+            - {name: gossip, containerPort: 7946}
+            - {name: gossip-udp, containerPort: 7946, protocol: UDP}
+            - {name: raft, containerPort: 7947}
+            - {name: link, containerPort: 7948}
+          startupProbe:
+            httpGet: {path: /health, port: http, scheme: {{ upper $scheme }}}
+            periodSeconds: 2
+            failureThreshold: 150
+          livenessProbe:
+            httpGet: {path: /health, port: http, scheme: {{ upper $scheme }}}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /ready, port: http, scheme: {{ upper $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/kvcluster}
+            - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
+      volumes:
+        - name: secrets
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret: {name: {{ include "kvcluster.secret" . | quote }}}
+              {{- with .Values.tls.existingSecret }}
+              - secret: {name: {{ quote . }}}
+              {{- end }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ quote .Values.storage.size }}}}
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-nodes
+  labels: {{ $labels }}
+spec:
+  clusterIP: None
+  # Nodes must find each other before they are ready.
+  publishNotReadyAddresses: true
+  selector: {{ $labels }}
+  ports:
+    - {name: http, port: 8090}
+    - {name: gossip, port: 7946}
+    - {name: gossip-udp, port: 7946, protocol: UDP}
+    - {name: raft, port: 7947}
+    - {name: link, port: 7948}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: {{ include "kvcluster.labels" (list . "api") }}
+spec:
+  selector: {{ $labels }}
+  ports:
+    - {name: http, port: 8090, appProtocol: {{ $scheme }}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {{ $labels }}}

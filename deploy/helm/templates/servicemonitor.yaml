@@ -1,0 +1,26 @@
+{{- if .Values.serviceMonitor.enabled }}
+{{- $name := include "kvcluster.name" . }}
+{{- $labels := include "kvcluster.labels" (list . "node") }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ $name }}
+  labels: {{ merge (fromJson $labels) .Values.serviceMonitor.labels | toJson }}
+spec:
+  selector: {matchLabels: {{ $labels }}}
+  # The alert rules expect job="kvcluster".
+  jobLabel: app.kubernetes.io/name
+  endpoints:
+    - port: http
+      scheme: {{ include "kvcluster.scheme" . }}
+      interval: {{ .Values.serviceMonitor.interval }}
+      {{- if eq .Values.auth.from "query" }}
+      authorization:
+        credentials: {name: {{ include "kvcluster.secret" . | quote }}, key: query-token}
+      {{- end }}
+      {{- with .Values.tls.existingSecret }}
+      tlsConfig:
+        serverName: {{ $name }}.{{ $.Release.Namespace }}.svc
+        ca: {secret: {name: {{ quote . }}, key: ca.crt}}
+      {{- end }}
+{{- end }}

@@ -1,0 +1,72 @@
+# No image is published. Build deploy/Dockerfile and push it to your registry.
+image:
+  repository: ""
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Tolerating a node failure requires at least three nodes.
+nodes: 3
+# Replicas of each partition at bootstrap.
+replicas: 2
+# Index memory limit. Keep the container's limit at about twice this.
+memoryLimit: 1G
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 2Gi}
+storage:
+  size: 10Gi
+  # Empty selects the default StorageClass.
+  className: ""
+# Use DoNotSchedule if every Kubernetes node has a zone label.
+zoneSpread: ScheduleAnyway
+# Time for a restarted node to stay ready before the next one restarts.
+minReadySeconds: 10
+# Further flags of kvcluster serve, such as --allow-engines=10.1.0.0/16.
+extraArgs: []
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+priorityClassName: ""
+
+auth:
+  # A Secret with the keys key, query-token, register-token and admin-token. Empty generates one.
+  # Set it with helm template or Argo CD, which would generate new values on every run.
+  existingSecret: ""
+  # The least privileged role that needs a token: query, register or admin. none disables tokens.
+  from: register
+
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt. Empty serves plain HTTP.
+  existingSecret: ""
+
+# A Secret whose entry "key" is the engines' API key, for discovery and the proxy.
+engineKeySecret: ""
+
+discovery:
+  # Label selector of the engine pods. Empty disables discovery.
+  selector: ""
+  # Default: the release's namespace.
+  namespaces: []
+  allNamespaces: false
+  # Settings for pods without a kvcluster/NAME annotation, such as {http-port: 30000}.
+  defaults: {}
+  extraArgs: []
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+    limits: {memory: 512Mi}
+
+proxy:
+  enabled: false
+  replicas: 2
+  extraArgs: []
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+    limits: {memory: 1Gi}
+
+# Requires the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}

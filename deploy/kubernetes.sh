@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Runs TestKubernetes in private network and mount namespaces. There it has only a loopback
+# interface, the chart's fixed ports are free, and a private /etc/hosts stands in for cluster DNS.
+#
+# usage: deploy/kubernetes.sh path/to/kvcluster
+set -euo pipefail
+bin=$(realpath "${1:?usage: kubernetes.sh path/to/kvcluster}")
+cd "$(dirname "$0")"
+./setup.sh kubernetes
+tools=$(realpath ../bin)/.kubernetes
+export PATH=$tools/bin:$PATH:/usr/sbin:/sbin
+
+for tool in kube-apiserver kube-controller-manager etcd helm; do
+	command -v $tool >/dev/null && continue
+	if ! conda=$(command -v micromamba || command -v mamba || command -v conda); then
+		echo "$tool is missing. Put kube-apiserver, kube-controller-manager, etcd and helm on PATH, or install micromamba, mamba or conda to get them from conda-forge." >&2
+		exit 1
+	fi
+	"$conda" create -y -q -p "$tools" --override-channels -c conda-forge kubernetes-server=1.34 etcd kubernetes-helm
+done
+
+isolate=(unshare --net --mount)
+[ "$(id -u)" -eq 0 ] || isolate+=(--map-root-user)
+"${isolate[@]}" true || { echo "cannot create namespaces; run as root or allow unprivileged user namespaces" >&2; exit 1; }
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+go test -c -o "$work/test" .
+touch "$work/hosts"
+"${isolate[@]}" sh -c 'ip link set lo up && mount --bind "$0" /etc/hosts && exec "$@"' "$work/hosts" \
+	"$work/test" -test.run '^TestKubernetes$' -test.v -test.timeout 30m -kubernetes.binary "$bin" -kubernetes.hosts "$work/hosts"
