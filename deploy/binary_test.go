@@ -34,7 +34,7 @@ type command struct {
 
 var (
 	commandLine = regexp.MustCompile(`(?m)^  ([a-z]+) {2,}\S`)
-	flagLine    = regexp.MustCompile(`(?m)^ +(?:-\w, +)?--(\[no-\])?([a-z][a-z0-9-]*)(=?)`)
+	flagLine    = regexp.MustCompile(`(?m)^ {2,6}(?:-\w, +)?--(\[no-\])?([a-z][a-z0-9-]*)(=?)`) // a wrapped description is indented further
 	variable    = regexp.MustCompile(`\$([A-Z][A-Z0-9_]+)`)
 	usageLine   = regexp.MustCompile(`(?m)^Usage: .*$`)
 )
