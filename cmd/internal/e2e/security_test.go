@@ -71,6 +71,14 @@ func TestClusterKeyRotation(t *testing.T) {
 		}
 	}
 
+	await(t, time.Minute, func() string {
+		url := c.nodes["n1"].url
+		if failures, position := metricAt(t, url, "kvcluster_node_tls_failures_total"), metricAt(t, url, "kvcluster_node_key_position"); failures != 2 || position != 1 {
+			return fmt.Sprintf("%v refused handshakes and key position %v, want 2 and 1", failures, position)
+		}
+		return ""
+	})
+
 	// The two files change at different times, as they do on separate machines.
 	for step, keys := range [][]string{{oldKey, newKey}, {newKey, oldKey}, {newKey}} {
 		for _, f := range []struct{ file, nodes string }{{"first", "n1 n2"}, {"second", "n3"}} {

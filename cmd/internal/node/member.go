@@ -179,7 +179,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			return err
 		}
 		r := router.New(cfg.Router, b, logger)
-		r.RegisterMetrics(metric.Collector(m, g, folder), libraries)
+		r.RegisterMetrics(metric.Collector(m, g, folder, c.Keys), libraries)
 		return r.Serve(ctx, server)
 	})
 	switch {
