@@ -74,7 +74,7 @@ func (c *benchIndexCmd) Run(a *app) error {
 		return err
 	}
 	if c.Out != "" {
-		if err := c.write(a, r); err != nil {
+		if err := writeReport(a, r, c.Out, "index"); err != nil {
 			return err
 		}
 	}
@@ -89,16 +89,16 @@ func (c *benchIndexCmd) Run(a *app) error {
 	return err
 }
 
-// write puts the report and the chart into --out.
-func (c *benchIndexCmd) write(a *app, r *bench.Report) error {
+// writeReport writes NAME.json and the chart NAME.svg into dir.
+func writeReport(a *app, r *bench.Report, dir, name string) error {
 	for _, f := range []struct {
 		name  string
 		write func(io.Writer) error
 	}{
-		{"index.json", func(w io.Writer) error { return writeJSON(w, r) }},
-		{"index.svg", r.WriteSVG},
+		{name + ".json", func(w io.Writer) error { return writeJSON(w, r) }},
+		{name + ".svg", r.WriteSVG},
 	} {
-		path := filepath.Join(c.Out, f.name)
+		path := filepath.Join(dir, f.name)
 		w, err := os.Create(path)
 		if err != nil {
 			return fmt.Errorf("write report: %w", err)

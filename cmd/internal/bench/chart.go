@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"fmt"
 	"html"
 	"io"
@@ -27,7 +28,7 @@ func (r *Report) WriteSVG(w io.Writer) error {
 	text := func(x, y int, class, s string) {
 		fmt.Fprintf(&body, `<text x="%d" y="%d" class="%s">%s</text>`+"\n", x, y, class, html.EscapeString(s))
 	}
-	text(chartMargin, chartMargin+8, "head", "kvcluster bench index")
+	text(chartMargin, chartMargin+8, "head", "kvcluster bench "+cmp.Or(r.Name, "index"))
 	note := fmt.Sprintf("%s, %d cores, load %.1f, %s; %s", r.Host.CPU, r.Host.Cores, r.Host.Load, r.Host.Go, r.Time.Format("2006-01-02 15:04 MST"))
 	if r.Quick {
 		note += "; short form, no figures to quote"

@@ -8,6 +8,8 @@ import (
 	"runtime/debug"
 	"slices"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/mockengine"
 )
 
 // ErrCluster: nodes did not do what they should: no figure is made of it.
@@ -178,7 +180,8 @@ func MeasureCluster(ctx context.Context, c ClusterConfig) (*ClusterReport, error
 	if err := c.Validate(); err != nil {
 		return nil, err
 	}
-	work, err := newClusterWork(ctx, c)
+	formats := []mockengine.Format{mockengine.VLLMMap, mockengine.VLLMArray, mockengine.SGLangMap, mockengine.SGLangArray}
+	work, err := newClusterWork(ctx, c, mockengine.Config{Formats: formats}, clusterQueries)
 	if err != nil {
 		return nil, err
 	}

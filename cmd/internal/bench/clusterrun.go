@@ -125,6 +125,10 @@ func (r *clusterRun) play(ctx context.Context, c *ClusterConfig, nodes []*benchN
 	if !r.apart {
 		want *= float64(min(c.Replicas, len(nodes)))
 	}
+	// Full caches hold the same number of blocks throughout, so the count alone does not show the end.
+	if err := awaitQuiet(ctx, nodes); err != nil {
+		return err
+	}
 	if err := await(ctx, drain, func() error { return r.applied(ctx, nodes, want) }); err != nil {
 		return err
 	}
@@ -152,6 +156,29 @@ func (r *clusterRun) play(ctx context.Context, c *ClusterConfig, nodes []*benchN
 	}
 	// What streams say of themselves is a snapshot of a moment ago.
 	return await(ctx, drain, func() error { return r.checkStreams(ctx, nodes) })
+}
+
+// awaitQuiet waits until the nodes together use less than a quarter of a core. Unlike a request,
+// reading their clocks costs them nothing. It gives up silently, since they may never be quiet.
+func awaitQuiet(ctx context.Context, nodes []*benchNode) error {
+	const look = 100 * time.Millisecond
+	for range drain / 4 / look {
+		before, err := cpuOf(nodes)
+		if err != nil {
+			return err
+		}
+		if err := sleepFor(ctx, look); err != nil {
+			return err
+		}
+		after, err := cpuOf(nodes)
+		if err != nil {
+			return err
+		}
+		if _, used := cpuSince(after, before); used.process < look/4 {
+			break
+		}
+	}
+	return nil
 }
 
 func sleepFor(ctx context.Context, d time.Duration) error {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
@@ -31,17 +32,19 @@ type clusterWork struct {
 	engines *engineTape
 }
 
-func newClusterWork(ctx context.Context, c ClusterConfig) (*clusterWork, error) {
+// newClusterWork records engines of the given kind on the trace of c, and models so many queries.
+func newClusterWork(ctx context.Context, c ClusterConfig, engines mockengine.Config, queries int) (*clusterWork, error) {
 	t, err := clusterTrace(c)
 	if err != nil {
 		return nil, err
 	}
 	w := &clusterWork{trace: t}
 	events := make(engineEvents, c.Workers)
-	if w.engines, err = recordEngines(ctx, c, t, events); err != nil {
+	engines.Workers, engines.BlockSize, engines.Capacity, engines.Trace, engines.Sink = c.Workers, c.BlockSize, c.Capacity, t, events
+	if w.engines, err = recordEngines(ctx, engines); err != nil {
 		return nil, err
 	}
-	step := max(1, (len(t.Requests)+clusterQueries-1)/clusterQueries)
+	step := max(1, (len(t.Requests)+queries-1)/queries)
 	var prompts [][]uint32
 	for i := 0; i < len(t.Requests); i += step {
 		prompts = append(prompts, t.AppendTokens(nil, i))
@@ -63,8 +66,8 @@ func (w *clusterWork) firstIDs() (distinct, largest int) {
 	return len(n), largest
 }
 
-// enter registers the engines and waits until every stream is read by somebody.
-func enter(ctx context.Context, nodes []*benchNode, engines *engineSockets, apart bool) error {
+// register registers the engines with the nodes in turn.
+func register(ctx context.Context, nodes []*benchNode, engines *engineSockets) error {
 	for i, e := range engines.tape.engines {
 		err := nodes[i%len(nodes)].http.Post(ctx, "/register", map[string]any{
 			"instance_id": e.Instance, "endpoint": engines.publishers[i].Endpoint(), "replay_endpoint": engines.publishers[i].ReplayEndpoint(), "model_name": clusterModel, "block_size": e.BlockSize,
@@ -72,6 +75,14 @@ func enter(ctx context.Context, nodes []*benchNode, engines *engineSockets, apar
 		if err != nil {
 			return fmt.Errorf("register engine %d: %w", e.Instance, err)
 		}
+	}
+	return nil
+}
+
+// enter registers the engines and waits until every stream is read by somebody.
+func enter(ctx context.Context, nodes []*benchNode, engines *engineSockets, apart bool) error {
+	if err := register(ctx, nodes, engines); err != nil {
+		return err
 	}
 	return await(ctx, clusterReady, func() error {
 		for i, b := range nodes {

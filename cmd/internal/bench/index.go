@@ -29,6 +29,7 @@ type IndexConfig struct {
 
 // Report is what MeasureIndex found.
 type Report struct {
+	Name      string      `json:"name,omitempty"` // of the benchmark; empty = index
 	Time      time.Time   `json:"time"`
 	Host      Host        `json:"host"`
 	Trace     string      `json:"trace"`

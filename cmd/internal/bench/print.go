@@ -37,7 +37,10 @@ func (r *Report) Print(w io.Writer) error {
 		source = "generated"
 	}
 	fmt.Fprintf(w, "%s, %d cores, %.0f GiB, Linux %s, %s, load %.1f\n", r.Host.CPU, r.Host.Cores, float64(r.Host.Memory)/(1<<30), r.Host.Kernel, r.Host.Go, r.Host.Load)
-	fmt.Fprintf(w, "trace %s; op list %s, checksum %#016x\n", source, r.List, uint64(r.Checksum))
+	if fmt.Fprintf(w, "trace %s", source); r.List != "" {
+		fmt.Fprintf(w, "; op list %s, checksum %#016x", r.List, uint64(r.Checksum))
+	}
+	fmt.Fprintln(w)
 	if r.Quick {
 		fmt.Fprintln(w, "short form: small inputs, no figures to quote")
 	}

@@ -1,0 +1,156 @@
+package bench
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+)
+
+// PeerConfig says what MeasurePeer compares.
+type PeerConfig struct {
+	Ours     []string // starts kvcluster: the words before "serve"
+	Python   string   // an interpreter that has Dynamo's indexer
+	Trace    string   // empty = generated
+	Only     []string // names of rows; empty = all
+	Repeat   int
+	Quick    bool // small inputs and short waits
+	Progress func(string)
+}
+
+// peerRow is one comparison. prepare makes its inputs and returns one repetition.
+type peerRow struct {
+	Row
+	prepare func(context.Context, *peerBench) (peerRepetition, error)
+}
+
+// peerRepetition measures the arms in the given order. It returns figures named "ARM.KEY".
+type peerRepetition func(ctx context.Context, arms []string) (map[string]float64, error)
+
+// Arms of the comparison.
+const (
+	armOne    = "kvcluster"
+	armThree  = "kvcluster3"
+	armDynamo = "dynamo"
+)
+
+// compared lists a figure of an arm, that of Dynamo, and their ratio, which has the target.
+func compared(arm, key, title, unit string, higherIsBetter bool, must, aim float64) []Measure {
+	return []Measure{
+		{Key: arm + "." + key, Title: title + ", " + arm, Unit: unit},
+		{Key: armDynamo + "." + key, Title: title + ", " + armDynamo, Unit: unit},
+		{Key: arm + "." + key + ".ratio", Title: title + ", " + arm + " over " + armDynamo, Unit: "x", HigherIsBetter: higherIsBetter, AtLeast: must, Aim: aim},
+	}
+}
+
+func peerRows() []peerRow {
+	two := []string{armOne, armDynamo}
+	rate := func(must, aim float64) []Measure {
+		return compared(armOne, "rate", "block operations", "M/CPU-s", true, must, aim)
+	}
+	lag := compared(armThree, "p50", "p50", "ms", false, 4, 2)
+	return []peerRow{
+		{Row{Name: "block16", Title: "saturated ingest, block size 16", Arms: two,
+			Measures: append(rate(7, 12), compared(armOne, "rss", "RSS per held block", "B", false, 0.25, 0.15)...)}, prepareBlock16},
+		{Row{Name: "page1", Title: "saturated ingest, page size 1", Arms: two, Measures: rate(6, 10)}, preparePage1},
+		{Row{Name: "decode", Title: "decode batches, 2,000 per second", Arms: two, Measures: rate(2, 4)}, prepareDecode},
+		{Row{Name: "hashes", Title: "a 128k-token query by hashes", Arms: two, Measures: compared(armOne, "cpu", "CPU", "us", false, 0.5, 0.25)}, prepareHashes},
+		{Row{Name: "lag", Title: "publish to visible at 400 batches per second", Arms: []string{armOne, armThree, armDynamo},
+			Measures: append(compared(armOne, "p50", "p50", "ms", false, 1.5, 1), lag[0], lag[2])}, prepareLag},
+	}
+}
+
+// peerBench is what the rows share.
+type peerBench struct {
+	PeerConfig
+	dir    string
+	inputs string // of the row that was prepared last
+}
+
+// size returns full, or quick in the short form.
+func (b *peerBench) size(full, quick int) int {
+	if b.Quick {
+		return quick
+	}
+	return full
+}
+
+// MeasurePeer gives kvcluster and Dynamo's indexer the same bytes in interleaved runs of fresh
+// processes. An answer of either that differs from the reference model is an error.
+func MeasurePeer(ctx context.Context, c PeerConfig) (*Report, error) {
+	if err := onlyLoopback(); err != nil {
+		return nil, err
+	}
+	rows, err := selectPeerRows(c.Only)
+	if err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp("", "kvcluster-peer-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	b := &peerBench{PeerConfig: c, dir: dir}
+	report := &Report{Name: "peer", Time: time.Now().UTC().Truncate(time.Second), Host: thisHost(), Trace: c.Trace, Generated: c.Trace == "", Quick: c.Quick, Repeat: c.Repeat}
+	for _, row := range rows {
+		c.Progress(row.Name + ": inputs")
+		repetition, err := row.prepare(ctx, b)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", row.Name, err)
+		}
+		s := rowState{row: row.Row, inputs: b.inputs, repeat: c.Repeat, figures: map[string][]float64{}}
+		for rep := range c.Repeat {
+			c.Progress(fmt.Sprintf("%s: repetition %d of %d", row.Name, rep+1, c.Repeat))
+			first := rep % len(row.Arms)
+			figures, err := repetition(ctx, slices.Concat(row.Arms[first:], row.Arms[:first]))
+			if err != nil {
+				return nil, fmt.Errorf("%s, repetition %d: %w", row.Name, rep+1, err)
+			}
+			s.addCompared(figures)
+		}
+		report.Rows = append(report.Rows, s.report())
+	}
+	return report, nil
+}
+
+// addCompared adds the figures of one repetition, and their ratios to Dynamo's in that repetition.
+func (s *rowState) addCompared(figures map[string]float64) {
+	for name, v := range figures {
+		s.figures[name] = append(s.figures[name], v)
+		if arm, key, _ := strings.Cut(name, "."); arm != armDynamo {
+			s.figures[name+".ratio"] = append(s.figures[name+".ratio"], v/figures[armDynamo+"."+key])
+		}
+	}
+}
+
+func selectPeerRows(only []string) ([]peerRow, error) {
+	rows := peerRows()
+	var names []string
+	for _, row := range rows {
+		names = append(names, row.Name)
+	}
+	for _, name := range only {
+		if !slices.Contains(names, name) {
+			return nil, fmt.Errorf("%w: unknown row %q; the rows are %s", ErrJob, name, strings.Join(names, ", "))
+		}
+	}
+	return slices.DeleteFunc(rows, func(r peerRow) bool { return len(only) > 0 && !slices.Contains(only, r.Name) }), nil
+}
+
+// onlyLoopback refuses a machine on which Dynamo's indexer, which always listens on all
+// addresses, could be reached from outside.
+func onlyLoopback() error {
+	interfaces, err := net.Interfaces()
+	if err != nil {
+		return err
+	}
+	for _, i := range interfaces {
+		if i.Flags&net.FlagUp != 0 && i.Flags&net.FlagLoopback == 0 {
+			return fmt.Errorf("%w: Dynamo's indexer would listen on %s; use `make bench-peer`, which creates a network namespace", ErrJob, i.Name)
+		}
+	}
+	return nil
+}

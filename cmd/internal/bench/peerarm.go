@@ -1,0 +1,212 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cmd/internal/process"
+	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport/engine"
+	"github.com/kvcluster/kvcluster/transport/engine/encode"
+)
+
+// dynamoMain starts Dynamo's indexer without telemetry and with the kernel's default timer slack
+// (prctl 29), instead of the one that it would inherit from this program.
+const dynamoMain = `import ctypes, os, runpy
+ctypes.CDLL(None).prctl(29, 50000, 0, 0, 0)
+os.environ.update(OTEL_EXPORT_ENABLED="0", OTEL_SDK_DISABLED="true", HF_HUB_OFFLINE="1")
+runpy.run_module("dynamo.indexer", run_name="__main__")`
+
+// peerArm is an indexer with default settings, and the engines that it subscribes to.
+type peerArm struct {
+	nodes   []*benchNode
+	engines *engineSockets
+	next    []uint64 // sequence number of each engine
+	marks   uint32   // marker blocks so far
+}
+
+// start starts an arm and registers the engines of a tape with it.
+func (b *peerBench) start(ctx context.Context, arm string, tape *engineTape) (a *peerArm, err error) {
+	a = &peerArm{next: make([]uint64, len(tape.engines))}
+	defer func(a *peerArm) {
+		if err != nil {
+			a.stop()
+		}
+	}(a)
+	dir, err := os.MkdirTemp(b.dir, arm)
+	if err != nil {
+		return nil, err
+	}
+	if arm == armDynamo {
+		err = a.launch(ctx, dir, arm, "/health", func(address string) []string {
+			_, port, _ := net.SplitHostPort(address)
+			return []string{b.Python, "-c", dynamoMain, "--port", port}
+		})
+	} else {
+		err = a.launchOurs(ctx, b.Ours, dir, map[string]int{armOne: 1, armThree: 3}[arm])
+	}
+	if err != nil {
+		return nil, err
+	}
+	if a.engines, err = tape.open(); err != nil {
+		return nil, err
+	}
+	if err := register(ctx, a.nodes, a.engines); err != nil {
+		return nil, err
+	}
+	// Dynamo does not say when it has connected, and a batch before that would be replayed.
+	return a, sleepFor(ctx, time.Second)
+}
+
+func (a *peerArm) launchOurs(ctx context.Context, command []string, dir string, n int) error {
+	role := []string{"serve"}
+	for i := range n {
+		name := fmt.Sprintf("n%d", i+1)
+		data := filepath.Join(dir, name)
+		err := a.launch(ctx, dir, name, "/ready", func(address string) []string {
+			return slices.Concat(command, role, []string{
+				"--listen", address, "--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--name", name, "--data", data,
+			})
+		})
+		if err != nil {
+			return err
+		}
+		seed, err := node.GossipAddress(data)
+		if err != nil {
+			return err
+		}
+		role = []string{"join", seed}
+	}
+	return await(ctx, clusterReady, func() error { return balanced(ctx, a.nodes, min(n, 2)) })
+}
+
+// launch adds a process that serves HTTP on a free port, and waits for its probe.
+func (a *peerArm) launch(ctx context.Context, dir, name, probe string, command func(address string) []string) error {
+	address, err := freePort()
+	if err != nil {
+		return err
+	}
+	b := &benchNode{url: "http://" + address}
+	if b.http, err = client.New(b.url, 30*time.Second); err != nil {
+		return err
+	}
+	if b.Process, err = process.Start(name, filepath.Join(dir, name+".log"), 0, command(address)...); err != nil {
+		return err
+	}
+	a.nodes = append(a.nodes, b)
+	return await(ctx, clusterReady, func() error {
+		if err := b.alive(); err != nil {
+			return final{err}
+		}
+		return b.http.Get(ctx, probe, nil, new([]byte))
+	})
+}
+
+func (a *peerArm) stop() {
+	stopCluster(a.nodes)
+	if a.engines != nil {
+		_ = a.engines.close() // the figures are taken
+	}
+}
+
+// play publishes the whole tape, at most rate block operations per second if that is not 0, and
+// waits until all of it is visible.
+func (a *peerArm) play(ctx context.Context, rate float64) error {
+	tape := a.engines.tape
+	if err := a.engines.play(ctx, rate, tape.batches); err != nil {
+		return err
+	}
+	for i := range tape.batches {
+		a.next[tape.batches[i].engine] = tape.batches[i].seq + 1
+	}
+	last := a.newMarker()
+	for i := range tape.engines {
+		if err := a.publish(i, last); err != nil {
+			return err
+		}
+	}
+	return await(ctx, clusterReady, func() error {
+		n, err := a.holders(ctx, 0, last)
+		if err == nil && n != len(tape.engines) {
+			err = fmt.Errorf("%w: %d of %d workers have their last block", ErrCluster, n, len(tape.engines))
+		}
+		return errors.Join(err, a.nodes[0].alive())
+	})
+}
+
+// newMarker returns the tokens of a block that no trace has.
+func (a *peerArm) newMarker() []uint32 {
+	a.marks++
+	return slices.Repeat([]uint32{1<<30 + a.marks}, a.engines.tape.engines[0].BlockSize)
+}
+
+// publish has an engine store a marker as a first block.
+func (a *peerArm) publish(worker int, marker []uint32) error {
+	stored := storedEvent([]uint64{uint64(marker[0])}, nil, marker)
+	a.next[worker]++
+	return a.engines.publishers[worker].Publish("", a.next[worker]-1, vllmBatch(stored))
+}
+
+// holders asks a node how many workers hold all of a prompt.
+func (a *peerArm) holders(ctx context.Context, node int, tokens []uint32) (n int, err error) {
+	var answer struct {
+		Instances map[string]struct {
+			Matched int `json:"longest_matched"`
+		}
+	}
+	err = a.nodes[node%len(a.nodes)].http.Post(ctx, "/query", map[string]any{"model_name": clusterModel, "token_ids": tokens}, &answer)
+	for _, score := range answer.Instances {
+		if score.Matched == len(tokens) {
+			n++
+		}
+	}
+	return n, err
+}
+
+// cpu returns the CPU time of all processes so far.
+func (a *peerArm) cpu() (time.Duration, error) {
+	each, err := cpuOf(a.nodes)
+	_, sum := cpuSince(each, make([]nodeCPU, len(each)))
+	return sum.process, err
+}
+
+// cpuOf returns the CPU time that the arm uses during fn.
+func (a *peerArm) cpuOf(fn func() error) (time.Duration, error) {
+	before, err := a.cpu()
+	if err != nil {
+		return 0, err
+	}
+	if err := fn(); err != nil {
+		return 0, err
+	}
+	after, err := a.cpu()
+	return after - before, err
+}
+
+// anonymousRSS returns the anonymous resident bytes of the first process.
+func (a *peerArm) anonymousRSS() (float64, error) {
+	kb, err := strconv.ParseFloat(strings.TrimSuffix(procField(fmt.Sprintf("/proc/%d/status", a.nodes[0].PID), "RssAnon"), " kB"), 64)
+	return kb * 1024, errors.Join(a.nodes[0].alive(), err)
+}
+
+// storedEvent stores blocks below the last of parents, or at the root.
+func storedEvent(hashes, parents []uint64, tokens []uint32) encode.Event {
+	e := encode.Event{Kind: engine.Stored, Hashes: hashes, Tokens: tokens, BlockSize: uint32(len(tokens) / len(hashes)), Medium: "GPU", Group: -1}
+	if len(parents) > 0 {
+		e.HasParent, e.Parent = true, parents[len(parents)-1]
+	}
+	return e
+}
+
+func vllmBatch(events ...encode.Event) []byte {
+	return encode.Append(nil, encode.VLLMMap, &encode.Batch{Events: events})
+}
