@@ -67,6 +67,7 @@ type conn struct {
 
 	// These count sweeps rather than time, so a stalled loop does not blame the peer.
 	age, unanswered int
+	behind          int // since the loop last emptied the connection
 	pingPhase       int
 }
 
@@ -161,10 +162,17 @@ func (c *conn) signalled(events uint32) {
 	}
 	c.readable = true
 	c.hungUp = c.hungUp || events&(unix.EPOLLRDHUP|unix.EPOLLHUP|unix.EPOLLERR) != 0
-	if c.queued && c.unread() >= minReadAhead {
+	if c.queued && c.needsReadAhead() {
 		c.readAhead()
 	}
 	c.loop.enqueue(&c.watched)
+}
+
+// needsReadAhead reports whether the peer's queue is at risk. An engine sends a whole replay at
+// once, but only one live batch per step, so a short live burst can wait in its queue. Buffering
+// that would cost a fifth of the CPU of a node that is already behind.
+func (c *conn) needsReadAhead() bool {
+	return (c.patient || c.behind >= readAheadSweeps) && c.unread() >= minReadAhead
 }
 
 // unread returns the number of bytes that wait in the kernel.
@@ -236,10 +244,11 @@ func (c *conn) drain(until time.Time) (more bool) {
 			c.fail(c.readErr)
 			return false
 		case !c.readable:
+			c.behind = 0
 			return false
 		}
 	}
-	if c.readable && c.unread() >= minReadAhead {
+	if c.readable && c.needsReadAhead() {
 		c.readAhead()
 	}
 	return true
@@ -302,6 +311,9 @@ func (c *conn) handshake(kind framing.Kind, frame []byte) error {
 
 const (
 	sweepEvery = time.Second
+	// readAheadSweeps is how long a live stream is behind before it gets a backlog. At 200 steps per
+	// second, an engine queues libzmq's default high-water mark of 1,000 batches in 5 s.
+	readAheadSweeps = 3
 
 	pingSweeps      = int(heartbeatInterval / sweepEvery)
 	timeoutSweeps   = int(heartbeatTimeout / sweepEvery)
@@ -328,6 +340,7 @@ func (c *conn) command(body []byte) {
 func (c *conn) sweep() {
 	if c.age++; c.queued {
 		c.unanswered = 0
+		c.behind++
 	} else if c.unanswered > 0 {
 		c.unanswered++
 	}

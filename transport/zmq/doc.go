@@ -20,7 +20,7 @@
 //
 // # Backpressure
 //
-// When the loop falls behind, it moves input from the kernel to a backlog per connection.
+// When the loop stays behind, it moves input from the kernel to a backlog per connection.
 // Config.ReceiveBytes bounds all backlogs together. Beyond that the loop stops reading, TCP
 // stops the publisher, and the publisher drops messages at its own high-water mark.
 //

@@ -8,8 +8,6 @@ import (
 	"runtime/debug"
 	"slices"
 	"time"
-
-	"github.com/kvcluster/kvcluster/chaos/mockengine"
 )
 
 // ErrCluster: nodes did not do what they should: no figure is made of it.
@@ -180,8 +178,7 @@ func MeasureCluster(ctx context.Context, c ClusterConfig) (*ClusterReport, error
 	if err := c.Validate(); err != nil {
 		return nil, err
 	}
-	formats := []mockengine.Format{mockengine.VLLMMap, mockengine.VLLMArray, mockengine.SGLangMap, mockengine.SGLangArray}
-	work, err := newClusterWork(ctx, c, mockengine.Config{Formats: formats}, clusterQueries)
+	work, err := newClusterWork(ctx, c)
 	if err != nil {
 		return nil, err
 	}

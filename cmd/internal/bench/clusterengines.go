@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine"
 	"github.com/kvcluster/kvcluster/transport/zmq"
@@ -61,9 +62,12 @@ func (b *tapedBatch) count(d *engine.Decoder) error {
 }
 
 // recordEngines has mock engines play the trace to nobody.
-func recordEngines(ctx context.Context, c mockengine.Config) (*engineTape, error) {
-	c.Hash, c.MaxBatchRate, c.Model = mockengine.HashFast, 1e9, clusterModel
-	f, err := mockengine.New(c)
+func recordEngines(ctx context.Context, c ClusterConfig, requests *trace.Trace, sink mockengine.Sink) (*engineTape, error) {
+	f, err := mockengine.New(mockengine.Config{
+		Workers: c.Workers, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.VLLMArray, mockengine.SGLangMap, mockengine.SGLangArray},
+		Trace: requests, Sink: sink, BlockSize: c.BlockSize, Capacity: c.Capacity, Hash: mockengine.HashFast,
+		MaxBatchRate: 1e9, Model: clusterModel,
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
@@ -32,19 +31,17 @@ type clusterWork struct {
 	engines *engineTape
 }
 
-// newClusterWork records engines of the given kind on the trace of c, and models so many queries.
-func newClusterWork(ctx context.Context, c ClusterConfig, engines mockengine.Config, queries int) (*clusterWork, error) {
+func newClusterWork(ctx context.Context, c ClusterConfig) (*clusterWork, error) {
 	t, err := clusterTrace(c)
 	if err != nil {
 		return nil, err
 	}
 	w := &clusterWork{trace: t}
 	events := make(engineEvents, c.Workers)
-	engines.Workers, engines.BlockSize, engines.Capacity, engines.Trace, engines.Sink = c.Workers, c.BlockSize, c.Capacity, t, events
-	if w.engines, err = recordEngines(ctx, engines); err != nil {
+	if w.engines, err = recordEngines(ctx, c, t, events); err != nil {
 		return nil, err
 	}
-	step := max(1, (len(t.Requests)+queries-1)/queries)
+	step := max(1, (len(t.Requests)+clusterQueries-1)/clusterQueries)
 	var prompts [][]uint32
 	for i := 0; i < len(t.Requests); i += step {
 		prompts = append(prompts, t.AppendTokens(nil, i))

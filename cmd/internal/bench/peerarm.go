@@ -15,8 +15,6 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/cmd/internal/process"
 	"github.com/kvcluster/kvcluster/router/client"
-	"github.com/kvcluster/kvcluster/transport/engine"
-	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
 // dynamoMain starts Dynamo's indexer without telemetry and with the kernel's default timer slack
@@ -196,17 +194,4 @@ func (a *peerArm) cpuOf(fn func() error) (time.Duration, error) {
 func (a *peerArm) anonymousRSS() (float64, error) {
 	kb, err := strconv.ParseFloat(strings.TrimSuffix(procField(fmt.Sprintf("/proc/%d/status", a.nodes[0].PID), "RssAnon"), " kB"), 64)
 	return kb * 1024, errors.Join(a.nodes[0].alive(), err)
-}
-
-// storedEvent stores blocks below the last of parents, or at the root.
-func storedEvent(hashes, parents []uint64, tokens []uint32) encode.Event {
-	e := encode.Event{Kind: engine.Stored, Hashes: hashes, Tokens: tokens, BlockSize: uint32(len(tokens) / len(hashes)), Medium: "GPU", Group: -1}
-	if len(parents) > 0 {
-		e.HasParent, e.Parent = true, parents[len(parents)-1]
-	}
-	return e
-}
-
-func vllmBatch(events ...encode.Event) []byte {
-	return encode.Append(nil, encode.VLLMMap, &encode.Batch{Events: events})
 }

@@ -8,32 +8,54 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/chaos/model"
-	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/engine"
+	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
 // peerQueries is how many answers are checked after each ingest run.
 const peerQueries = 300
 
-func prepareBlock16(ctx context.Context, b *peerBench) (peerRepetition, error) {
-	return b.prefill(ctx, ClusterConfig{BlockSize: 16, Blocks: b.size(1_750_000, 20_000), Capacity: 65_536}, time.Duration(b.size(30, 1))*time.Second)
+func prepareBlock16(_ context.Context, b *peerBench) (peerRepetition, error) {
+	return b.prefill(16, b.size(3000, 30), 65_536, time.Duration(b.size(30, 1))*time.Second)
 }
 
-func preparePage1(ctx context.Context, b *peerBench) (peerRepetition, error) {
-	return b.prefill(ctx, ClusterConfig{BlockSize: 1, Blocks: b.size(4_500_000, 100_000), Capacity: 131_072}, 0)
+func preparePage1(_ context.Context, b *peerBench) (peerRepetition, error) {
+	return b.prefill(1, b.size(350, 10), 131_072, 0)
 }
 
-// prefill has 16 workers serve the trace, each request in a step or two.
-func (b *peerBench) prefill(ctx context.Context, c ClusterConfig, rest time.Duration) (peerRepetition, error) {
-	c.Trace, c.Workers = b.Trace, 16
-	work, err := newClusterWork(ctx, c, mockengine.Config{PrefillRate: 1e9, DecodeRate: 1e9}, peerQueries)
+// prefill gives the first requests of the trace to random workers, one batch each. Token ids are
+// random, because the mock engines' ids all have one width, which flatters a decoder.
+func (b *peerBench) prefill(blockSize, requests, capacity int, rest time.Duration) (peerRepetition, error) {
+	const workers = 16
+	t, err := trace.Generate(trace.DefaultGenerate(requests))
+	if b.Trace != "" {
+		t, err = trace.ReadFile(b.Trace)
+	}
 	if err != nil {
 		return nil, err
 	}
-	return b.ingest(work, 0, rest), nil
+	r, tape, events := rand.New(rand.NewPCG(1, 2)), blankTape(workers, blockSize), make(engineEvents, workers)
+	var caches [workers]pieceCache
+	var sent [workers]uint64
+	var prompts [][]uint32
+	for i := range min(requests, len(t.Requests)) {
+		pieces, tokens := promptPieces(t, i, blockSize)
+		w := r.IntN(workers)
+		cached, evicted := caches[w].admit(pieces, capacity)
+		var batch []encode.Event
+		if len(evicted) > 0 {
+			batch = append(batch, removedEvent(evicted))
+		}
+		if held, fresh := slices.Concat(pieces[:cached]...), slices.Concat(pieces[cached:]...); len(fresh) > 0 {
+			tape.add(events, w, sent[w], append(batch, storedEvent(fresh, held, tokens[len(held)*blockSize:])))
+			sent[w]++
+		}
+		if i%max(1, requests/peerQueries) == 0 {
+			prompts = append(prompts, tokens)
+		}
+	}
+	queries, err := events.queries(prompts, tape.engines)
+	return b.ingest(&clusterWork{engines: tape, queries: queries}, 0, rest), err
 }
 
 // prepareDecode makes the steps of 64 workers. In each, four of 16 sequences grow by a block, and
@@ -46,7 +68,7 @@ func prepareDecode(_ context.Context, b *peerBench) (peerRepetition, error) {
 		grown  int
 	}
 	r := rand.New(rand.NewPCG(1, 2))
-	tape, events := blankTape(workers), make(engineEvents, workers)
+	tape, events := blankTape(workers, peerBlockSize), make(engineEvents, workers)
 	var live [workers][running]sequence
 	var evictable [workers][]uint64
 	var prompts [][]uint32
@@ -57,20 +79,18 @@ func prepareDecode(_ context.Context, b *peerBench) (peerRepetition, error) {
 				if block >= capacity {
 					gone := evictable[w][:1]
 					evictable[w] = evictable[w][1:]
-					batch = append(batch, encode.Event{Kind: engine.Removed, Hashes: gone, Medium: "GPU", Group: -1})
+					batch = append(batch, removedEvent(gone))
 				}
 				s := &live[w][block%running]
 				if s.grown%length == 0 {
-					s.hashes, s.tokens = randomBlocks(r, length)
+					s.hashes, s.tokens = randomBlocks(r, length, peerBlockSize)
 					if s.grown = 0; r.IntN(20) == 0 {
 						prompts = append(prompts, s.tokens)
 					}
 				}
 				batch = append(batch, storedEvent(s.hashes[s.grown:][:1], s.hashes[:s.grown], s.tokens[s.grown*peerBlockSize:][:peerBlockSize]))
 				if s.grown++; s.grown == length {
-					for _, hash := range slices.Backward(s.hashes) {
-						evictable[w] = append(evictable[w], hash)
-					}
+					evictable[w] = appendReversed(evictable[w], s.hashes)
 				}
 			}
 			tape.add(events, w, uint64(step), batch)
@@ -124,53 +144,4 @@ func (b *peerBench) ingest(work *clusterWork, rate float64, rest time.Duration) 
 		}
 		return figures, nil
 	}
-}
-
-// peerBlockSize is the block size of blankTape.
-const peerBlockSize = 16
-
-// blankTape has engines that have published nothing.
-func blankTape(workers int) *engineTape {
-	t := &engineTape{}
-	for i := range workers {
-		t.engines = append(t.engines, tapedEngine{
-			mockengine.Endpoint{Instance: uint64(i + 1), BlockSize: peerBlockSize},
-			transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", ReplayEndpoint: "tcp://127.0.0.1:*", FourFrames: true},
-		})
-	}
-	return t
-}
-
-// add appends a batch to the tape, and its events to those of the reference model.
-func (t *engineTape) add(events engineEvents, worker int, seq uint64, batch []encode.Event) {
-	taped := tapedBatch{engine: worker, seq: seq, payload: vllmBatch(batch...)}
-	for _, e := range batch {
-		m := model.Event{Kind: model.Removed, Engines: e.Hashes, HasParent: e.HasParent, Parent: e.Parent, Tokens: e.Tokens, BlockSize: int(e.BlockSize)}
-		if e.Kind == engine.Stored {
-			m.Kind = model.Stored
-			taped.stored += uint64(len(e.Hashes))
-		} else {
-			taped.removed += uint64(len(e.Hashes))
-		}
-		events[worker] = append(events[worker], m)
-	}
-	t.batches = append(t.batches, taped)
-}
-
-// operations counts the blocks that the tape stores and removes.
-func (t *engineTape) operations() (n uint64) {
-	for i := range t.batches {
-		n += t.batches[i].stored + t.batches[i].removed
-	}
-	return n
-}
-
-func randomBlocks(r *rand.Rand, n int) (hashes []uint64, tokens []uint32) {
-	for range n {
-		hashes = append(hashes, r.Uint64())
-		for range peerBlockSize {
-			tokens = append(tokens, r.Uint32N(128_000))
-		}
-	}
-	return hashes, tokens
 }

@@ -36,8 +36,8 @@ func (b *peerBench) eachArm(tape *engineTape, key string, measure func(context.C
 // prepareHashes has 16 workers hold a system prompt, and four of them the whole long prompt.
 func prepareHashes(_ context.Context, b *peerBench) (peerRepetition, error) {
 	const workers, blocks, system, clients = 16, 128 << 10 / peerBlockSize, 64, 4
-	hashes, tokens := randomBlocks(rand.New(rand.NewPCG(3, 4)), blocks)
-	tape, events := blankTape(workers), make(engineEvents, workers)
+	hashes, tokens := randomBlocks(rand.New(rand.NewPCG(3, 4)), blocks, peerBlockSize)
+	tape, events := blankTape(workers, peerBlockSize), make(engineEvents, workers)
 	for w := range workers {
 		n := system
 		if w < 4 {
@@ -82,7 +82,7 @@ func prepareLag(_ context.Context, b *peerBench) (peerRepetition, error) {
 	const workers, rate, probeEvery = 16, 400, 8
 	probes := b.size(250, 10)
 	b.inputs = fmt.Sprintf("%d workers, %d probes", workers, probes)
-	return b.eachArm(blankTape(workers), "p50", func(ctx context.Context, a *peerArm) (float64, error) {
+	return b.eachArm(blankTape(workers, peerBlockSize), "p50", func(ctx context.Context, a *peerArm) (float64, error) {
 		r, due := rand.New(rand.NewPCG(5, 6)), time.Now()
 		var lags []float64
 		for i := 0; len(lags) < probes; i++ {
