@@ -163,6 +163,16 @@ bench-cluster: build ## capacity, balance and fan-out of 1 and 8 nodes on the pu
 	$(CLUSTER) --nodes 8 --repeat 1 --blocks 1400000 --capacity 4096 --trace $(TRACES)/synthetic_trace.jsonl
 	$(CLUSTER) --nodes 1 --repeat 1 --blocks 3000000 --capacity 4096 --lanes 4
 
+.PHONY: bench-peer bench-size
+bench-peer: build ## kvcluster beside Dynamo's indexer in a network namespace; table, and chart in bench-out/ (installs Dynamo; 10 minutes)
+	@deploy/setup.sh namespaces
+	@deploy/venv.sh bin/.dynamo --no-warn-conflicts ai-dynamo-runtime==1.6.1 && deploy/venv.sh bin/.dynamo --no-deps ai-dynamo==1.6.1
+	unshare --map-root-user --net sh -c 'PATH=$$PATH:/usr/sbin:/sbin ip link set lo up && exec "$$@"' - \
+		$(BIN) bench peer --python bin/.dynamo/bin/python --out bench-out $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl)) $(PEER_ARGS)
+
+bench-size: build ## failover time, restart time and peak memory with 10 and 100 million held blocks (8 GiB, 15 minutes)
+	$(BIN) bench size
+
 verify: setup ## gofmt, vet, staticcheck, go.mod, apidiff, ruff and mypy
 	@deploy/verify.sh
 

@@ -23,7 +23,7 @@ if [ "${1:-}" = dist ]; then # $2 is the target's GNU triplet
 		command -v "qemu-${2%%-*}" >/dev/null || missing+=(qemu-user)
 	fi
 fi
-if [ "${1:-}" = kubernetes ]; then
+if [ "${1:-}" = kubernetes ] || [ "${1:-}" = namespaces ]; then
 	PATH=$PATH:/usr/sbin:/sbin command -v ip >/dev/null || missing+=(iproute2)
 fi
 

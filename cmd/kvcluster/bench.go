@@ -20,6 +20,7 @@ type benchCmd struct {
 	Fleet   benchFleetCmd   `cmd:"" help:"Registration, idle CPU, scrapes, dumps and failover on three nodes with thousands of workers."`
 	Routing benchRoutingCmd `cmd:"" help:"Cache reuse and load balance of the proxy, round robin and an exact picker on one trace."`
 	Peer    benchPeerCmd    `cmd:"" help:"Ingest rate, memory, query CPU and lag beside Dynamo's standalone indexer."`
+	Size    benchSizeCmd    `cmd:"" help:"Failover time, restart time and peak memory with 10 and 100 million held blocks."`
 	Child   benchChildCmd   `cmd:"" hidden:"" help:"One repetition, described on standard input."`
 }
 

@@ -74,6 +74,10 @@ func (c Content) AppendLocals(dst []uint64, seed uint64) []uint64 {
 	}
 	n := c.Len()
 	dst = slices.Grow(dst, n)
+	if c.Multimodal == nil && c.BlockSize == 1 && c.Window == 1 {
+		hashPages(dst[len(dst):len(dst)+n], c.Tokens, seed)
+		return dst[:len(dst)+n]
+	}
 	if c.Multimodal == nil {
 		for i := range n {
 			t := c.Tokens[i*c.BlockSize : i*c.BlockSize+c.Window]

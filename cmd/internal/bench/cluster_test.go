@@ -5,8 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"math"
-	"os/exec"
-	"path/filepath"
 	"runtime/pprof"
 	"slices"
 	"strings"
@@ -18,10 +16,7 @@ import (
 // with a profile: every block and batch arrived and the answers agreed, or there were no
 // report. What remains to be seen is that the figures fit together.
 func TestClusterInItsShortForm(t *testing.T) {
-	bin := filepath.Join(t.TempDir(), "kvcluster")
-	if msg, err := exec.Command("go", "build", "-o", bin, "../../kvcluster").CombinedOutput(); err != nil {
-		t.Fatalf("build the command: %v\n%s", err, msg)
-	}
+	bin := buildCommand(t)
 	r, err := MeasureCluster(t.Context(), ClusterConfig{Command: []string{bin}, Nodes: []int{2}, Repeat: 1, Blocks: 60_000, Workers: 8, Rate: 200_000, Settle: time.Millisecond})
 	if err != nil {
 		t.Fatal(err)

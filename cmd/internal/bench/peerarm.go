@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/cmd/internal/process"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
 // dynamoMain starts Dynamo's indexer without telemetry and with the kernel's default timer slack
@@ -29,7 +30,9 @@ type peerArm struct {
 	nodes   []*benchNode
 	engines *engineSockets
 	next    []uint64 // sequence number of each engine
-	marks   uint32   // marker blocks so far
+	// relaunch starts the last process again, after it was removed from nodes.
+	relaunch func(context.Context) error
+	marks    uint32 // marker blocks so far
 }
 
 // start starts an arm and registers the engines of a tape with it.
@@ -70,12 +73,11 @@ func (a *peerArm) launchOurs(ctx context.Context, command []string, dir string, 
 	for i := range n {
 		name := fmt.Sprintf("n%d", i+1)
 		data := filepath.Join(dir, name)
-		err := a.launch(ctx, dir, name, "/ready", func(address string) []string {
-			return slices.Concat(command, role, []string{
-				"--listen", address, "--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--name", name, "--data", data,
-			})
-		})
-		if err != nil {
+		args := slices.Concat(command, role, []string{"--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--name", name, "--data", data})
+		a.relaunch = func(ctx context.Context) error {
+			return a.launch(ctx, dir, name, "/ready", func(address string) []string { return append(args, "--listen", address) })
+		}
+		if err := a.relaunch(ctx); err != nil {
 			return err
 		}
 		seed, err := node.GossipAddress(data)
@@ -101,7 +103,7 @@ func (a *peerArm) launch(ctx context.Context, dir, name, probe string, command f
 		return err
 	}
 	a.nodes = append(a.nodes, b)
-	return await(ctx, clusterReady, func() error {
+	return await(ctx, drain, func() error {
 		if err := b.alive(); err != nil {
 			return final{err}
 		}
@@ -149,21 +151,25 @@ func (a *peerArm) newMarker() []uint32 {
 
 // publish has an engine store a marker as a first block.
 func (a *peerArm) publish(worker int, marker []uint32) error {
-	stored := storedEvent([]uint64{uint64(marker[0])}, nil, marker)
-	a.next[worker]++
-	return a.engines.publishers[worker].Publish("", a.next[worker]-1, vllmBatch(stored))
+	return a.send(worker, storedEvent([]uint64{uint64(marker[0])}, nil, marker))
 }
 
-// holders asks a node how many workers hold all of a prompt.
+func (a *peerArm) send(worker int, e encode.Event) error {
+	a.next[worker]++
+	return a.engines.publishers[worker].Publish("", a.next[worker]-1, vllmBatch(e))
+}
+
+// holders asks a node how many workers hold all of a prompt. A partial answer counts as none.
 func (a *peerArm) holders(ctx context.Context, node int, tokens []uint32) (n int, err error) {
 	var answer struct {
+		Partial   bool
 		Instances map[string]struct {
 			Matched int `json:"longest_matched"`
 		}
 	}
 	err = a.nodes[node%len(a.nodes)].http.Post(ctx, "/query", map[string]any{"model_name": clusterModel, "token_ids": tokens}, &answer)
 	for _, score := range answer.Instances {
-		if score.Matched == len(tokens) {
+		if score.Matched == len(tokens) && !answer.Partial {
 			n++
 		}
 	}
@@ -192,6 +198,19 @@ func (a *peerArm) cpuOf(fn func() error) (time.Duration, error) {
 
 // anonymousRSS returns the anonymous resident bytes of the first process.
 func (a *peerArm) anonymousRSS() (float64, error) {
-	kb, err := strconv.ParseFloat(strings.TrimSuffix(procField(fmt.Sprintf("/proc/%d/status", a.nodes[0].PID), "RssAnon"), " kB"), 64)
-	return kb * 1024, errors.Join(a.nodes[0].alive(), err)
+	return a.nodes[0].memory("RssAnon"), a.nodes[0].alive()
+}
+
+// peakRSS returns the most resident bytes that any of the processes has had.
+func (a *peerArm) peakRSS() (peak float64) {
+	for _, n := range a.nodes {
+		peak = max(peak, n.memory("VmHWM"))
+	}
+	return peak
+}
+
+// memory returns a field of the process's status in bytes, or 0 if it has ended.
+func (b *benchNode) memory(field string) float64 {
+	kb, _ := strconv.ParseFloat(strings.TrimSuffix(procField(fmt.Sprintf("/proc/%d/status", b.PID), field), " kB"), 64)
+	return kb * 1024
 }

@@ -1,0 +1,60 @@
+package bench
+
+import (
+	"errors"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+)
+
+func buildCommand(t *testing.T) string {
+	bin := filepath.Join(t.TempDir(), "kvcluster")
+	if msg, err := exec.Command("go", "build", "-o", bin, "../../kvcluster").CombinedOutput(); err != nil {
+		t.Fatalf("build the command: %v\n%s", err, msg)
+	}
+	return bin
+}
+
+// Dynamo is not installed here, so only kvcluster's arm runs. A wrong answer is an error.
+func TestPeerInItsShortForm(t *testing.T) {
+	bin := buildCommand(t)
+	for _, row := range peerRows() {
+		t.Run(row.Name, func(t *testing.T) {
+			t.Parallel()
+			repetition, err := row.prepare(t.Context(), &peerBench{PeerConfig: PeerConfig{Ours: []string{bin}, Quick: true}, dir: t.TempDir()})
+			if err != nil {
+				t.Fatal(err)
+			}
+			figures, err := repetition(t.Context(), []string{armOne})
+			if key := row.Measures[0].Key; err != nil || !(figures[key] > 0) {
+				t.Errorf("no %s in %v: %v", key, figures, err)
+			}
+		})
+	}
+}
+
+func TestSizeInItsShortForm(t *testing.T) {
+	r, err := MeasureSize(t.Context(), SizeConfig{
+		Command: []string{buildCommand(t)}, Blocks: []int{sizeWorkers * sizeRun}, Repeat: 1, Settle: time.Millisecond, Progress: func(string) {},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if measures := r.Rows[0].Measures; len(measures) != len(sizeMeasures) || slices.ContainsFunc(measures, func(m MeasureReport) bool { return !(m.Median > 0) }) {
+		t.Errorf("measures: %+v", measures)
+	}
+}
+
+func TestRatiosPairRunsOfOneRepetition(t *testing.T) {
+	s := rowState{row: Row{Measures: compared(armOne, "rate", "", "", true, 7, 12)}, figures: map[string][]float64{}}
+	s.addCompared(map[string]float64{"kvcluster.rate": 8, "dynamo.rate": 1})
+	s.addCompared(map[string]float64{"kvcluster.rate": 16, "dynamo.rate": 4})
+	if ratio := s.report().Measures[2]; !slices.Equal(ratio.Runs, []float64{8, 4}) || ratio.Verdict != VerdictMissed {
+		t.Errorf("ratio: %+v", ratio)
+	}
+	if _, err := selectPeerRows([]string{"lag", "lagg"}); !errors.Is(err, ErrJob) {
+		t.Errorf("an unknown row: %v", err)
+	}
+}

@@ -1,0 +1,45 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+)
+
+type benchSizeCmd struct {
+	Blocks []int `help:"Numbers of held blocks, ascending. 100 million take about 8 GiB." default:"10000000,100000000"`
+	Repeat int   `help:"Repetitions, with fresh processes." default:"3" short:"n"`
+	JSON   bool  `help:"Print all runs as JSON." name:"json"`
+}
+
+// Help explains the figures.
+func (benchSizeCmd) Help() string {
+	return `Fills three nodes on loopback, kills one and starts it again. A growth of 1 means that a
+figure grew as fast as the data.
+
+Examples:
+  kvcluster bench size --blocks 1000000,10000000 --repeat 1`
+}
+
+// Run measures and prints.
+func (c *benchSizeCmd) Run(a *app) error {
+	self, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("find this program: %w", err)
+	}
+	progress, stop := benchProgress(a.stderr)
+	r, err := bench.MeasureSize(a.ctx, bench.SizeConfig{Command: []string{self}, Blocks: c.Blocks, Repeat: c.Repeat, Settle: 14 * time.Second, Progress: progress})
+	stop()
+	switch {
+	case errors.Is(err, bench.ErrJob):
+		return fmt.Errorf("%w: %w", errUsage, err)
+	case err != nil:
+		return err
+	case c.JSON:
+		return writeJSON(a.stdout, r)
+	}
+	return r.Print(a.stdout)
+}
