@@ -136,7 +136,7 @@ func (c *processes) begin(name string, flags ...string) (*nodeProcess, error) {
 	}
 	args = append(args, "--data", data, "--name", name, "--listen", "127.0.0.1:0", "--address-file", addressFile, "--probe-after", "300ms", "--restart-gap", "5ms", "--restart-gap-max", "20ms", "--lanes", "1", "--io-threads", "1", "--query-deadline", "1s")
 	if c.bin != *oldBinary { // protocol 7 lacks the flag
-		args = append(args, "--drain-delay", "0")
+		args = append(args)
 	}
 	args = append(args, flags...)
 	out, err := os.OpenFile(p.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
@@ -145,6 +145,7 @@ func (c *processes) begin(name string, flags ...string) (*nodeProcess, error) {
 	}
 	defer out.Close()
 	p.cmd = exec.Command(c.bin, args...)
+	p.cmd.Env = append(os.Environ(), "KVCLUSTER_DRAIN_DELAY=0") // not a flag, which an older binary would refuse
 	p.cmd.Stdout, p.cmd.Stderr = out, out
 	if err := startChild(p.cmd); err != nil {
 		return nil, err

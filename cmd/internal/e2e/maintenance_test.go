@@ -80,6 +80,27 @@ func startChats(t *testing.T, c *processes) *chatTraffic {
 	return x
 }
 
+// addDeadWorker leaves a registration whose engine has gone. Its stream has to move like the others.
+func (x *chatTraffic) addDeadWorker() (id string) {
+	e := newHandDriven(x.t, newSockets(x.t), x.readyNode(), chatModel, len(x.engines), nil)
+	awaitScore := func(blocks int) {
+		for _, url := range *x.urls.Load() {
+			await(x.t, 30*time.Second, func() string {
+				if ans, err := tryAsk(url, chatModel, chat(0)); err != nil || ans.Partial || ans.Scores[e.id]["0"] != blocks*blockTokens {
+					return fmt.Sprintf("want %d blocks of worker %s: %+v, %v", blocks, e.id, ans, err)
+				}
+				return ""
+			})
+		}
+	}
+	e.store(chat(0), 0, chatBlocks, indexer.Device)
+	e.send()
+	awaitScore(chatBlocks)
+	e.close()
+	awaitScore(0)
+	return e.id
+}
+
 func (x *chatTraffic) follow(c *processes) { x.urls.Store(new(c.urls())) }
 
 func isReady(url string) bool {
@@ -202,12 +223,12 @@ func (c *processes) awaitReady(name string) {
 // Promise 9: a rolling restart that waits only for /ready, a join and a leave cause no failed,
 // marked or wrong response and lose no block. Then all nodes stop together and write snapshots.
 func TestPromise9Maintenance(t *testing.T) {
-	overlap(t, mostlyIdle)
-	// The detection time keeps a busy machine from adding failures of its own.
-	flags := []string{"--drain-delay", "1s", "--stripe-from", "1000", "--detection", "5s"}
+	// A starved node is a failure, not maintenance, so no other test runs meanwhile and detection is slow.
+	flags := []string{"--drain-delay", "1s", "--stripe-from", "1000", "--detection", "5s", "--dead-worker-after", "300ms"}
 	c := startCluster(t, 3, flags...)
 	x := startChats(t, c)
 	lives, _ := c.workerLives(len(x.engines))
+	dead := x.addDeadWorker()
 	stop := x.run()
 
 	for _, name := range []string{"n3", "n2", "n1"} {
@@ -231,6 +252,9 @@ func TestPromise9Maintenance(t *testing.T) {
 	x.awaitAcknowledged()
 	for k := range int(x.engines[0].sent.Load()) {
 		x.check(x.readyNode(), k)
+	}
+	if status, body := call(t, "POST", x.readyNode()+"/unregister", map[string]any{"instance_id": dead, "model_name": chatModel}, nil); status != http.StatusOK {
+		t.Fatalf("unregister: HTTP %d %s", status, body)
 	}
 	after, _ := c.workerLives(len(x.engines))
 	if fmt.Sprint(after) != fmt.Sprint(lives) {

@@ -1,0 +1,127 @@
+package ingest
+
+import (
+	"testing"
+	"time"
+
+	"github.com/zeebo/xxh3"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+)
+
+// handoverLog plays the Raft log and the other node for the source of w1.
+type handoverLog struct {
+	*estate
+	last state.AdvanceHandover // proposed
+}
+
+// runHandover starts with an engine without replay that has published "abc" as batch 0.
+func runHandover(t *testing.T, test func(w *world, h *handoverLog, e *mockEngine)) {
+	h := &handoverLog{}
+	propose := func(_ *Config, d *Deps) {
+		d.Handover = func(step state.AdvanceHandover, done func(error)) {
+			h.w.mu.Lock()
+			defer h.w.mu.Unlock()
+			h.last = step
+			done(nil)
+		}
+	}
+	runEstate(t, []option{propose}, func(w *world, x *estate) {
+		h.estate = x
+		e := w.engine("e1", false)
+		w.register("w1", e)
+		e.publish(batch(store("", "abc")))
+		test(w, h, e)
+	})
+}
+
+// commit applies a step, or ends the handover for step 0, and returns what the node proposes next.
+func (h *handoverLog) commit(incoming bool, step state.HandoverStep, at state.Position) state.AdvanceHandover {
+	w := h.w
+	w.mu.Lock()
+	w.at++
+	if h.last = (state.AdvanceHandover{}); step == state.HandoverRelease {
+		h.tenure, w.away = w.at, !incoming
+	}
+	var all []Handover
+	if step != 0 && (incoming || !w.away) {
+		all = []Handover{{state.Handover{ID: 1, Step: step, Position: at}, w.catalog.View().Sources()[0], h.tenure, incoming}}
+	}
+	w.m.SetHandovers(all)
+	w.m.Reconcile(w.view())
+	w.mu.Unlock()
+	return h.proposed()
+}
+
+func (h *handoverLog) proposed() state.AdvanceHandover {
+	h.w.wait(2 * time.Second)
+	h.w.mu.Lock()
+	defer h.w.mu.Unlock()
+	return h.last
+}
+
+func TestHandoverWaitsForTheOverlapAndResumesWhenCancelled(t *testing.T) {
+	runHandover(t, func(w *world, h *handoverLog, e *mockEngine) {
+		equal(t, "before the successor subscribes", h.commit(false, state.HandoverOffer, state.Position{}).Step, 0)
+		equal(t, "while batch 1 is on neither node", h.commit(false, state.HandoverSubscribed, state.Position{Set: true, Sequence: 2}).Step, 0)
+		second := batch(store("abc", "d"))
+		e.publish(second)
+		release := h.proposed()
+		equal(t, "step", release.Step, state.HandoverRelease)
+		equal(t, "position", release.Position, state.Position{Set: true, Sequence: 1, Digest: xxh3.Hash(second)})
+		e.publish(batch(store("abcd", "e")))
+		w.settle()
+		w.want("abcde", 4)
+		h.commit(false, 0, state.Position{})
+		w.want("abcde", 5)
+		equal(t, "new incarnations", w.lives, 0)
+	})
+}
+
+func TestHandoverContinuesOnlyTheSameRun(t *testing.T) {
+	second, other := batch(store("abc", "d")), batch(store("", "x"))
+	for name, c := range map[string]struct {
+		before, after func(e *mockEngine) // the release
+		want          int                 // of "abcd", which is batches 0 and 1
+	}{
+		"silent":       {want: 4},
+		"overlap":      {before: func(e *mockEngine) { e.send(0, other); e.send(1, second) }, want: 4},
+		"adjacent":     {before: func(e *mockEngine) { e.publish(batch(remove("abcd"))) }, want: 3},
+		"lagging":      {before: func(e *mockEngine) { e.send(0, other) }, after: func(e *mockEngine) { e.send(1, second) }, want: 4},
+		"gap":          {before: func(e *mockEngine) { e.send(3, other) }},
+		"other batch":  {before: func(e *mockEngine) { e.send(1, other) }},
+		"went back":    {before: func(e *mockEngine) { e.send(2, other); e.send(0, other) }},
+		"reconnection": {before: func(e *mockEngine) { e.restart(2); e.publish(other) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runHandover(t, func(w *world, h *handoverLog, e *mockEngine) {
+				e.publish(second)
+				at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
+				h.commit(false, state.HandoverRelease, at)
+				equal(t, "step of the successor", h.commit(true, state.HandoverOffer, state.Position{}).Step, state.HandoverSubscribed)
+				if c.before != nil {
+					c.before(e)
+				}
+				h.commit(true, state.HandoverRelease, at)
+				if c.after != nil {
+					c.after(e)
+				}
+				equal(t, "last step", h.proposed().Step, state.HandoverFinish)
+				w.want("abcd", c.want)
+				equal(t, "incarnation continues", w.lives == 0, c.want > 0)
+			})
+		})
+	}
+}
+
+// A slot that started over during a handover would score too low without a mark.
+func TestFailedAdoptionForcesAFailover(t *testing.T) {
+	runHandover(t, func(w *world, h *handoverLog, _ *mockEngine) {
+		at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
+		h.commit(false, state.HandoverRelease, at)
+		h.commit(true, state.HandoverOffer, state.Position{})
+		h.fail = errUnsound
+		equal(t, "step", h.commit(true, state.HandoverRelease, at).Step, state.HandoverForce)
+		equal(t, "new incarnations", w.lives, 0)
+	})
+}
