@@ -240,6 +240,9 @@ func (w *world) observe() {
 			w.counts.Takeovers++
 			w.handed[id] = now
 		}
+		if a.Handover.Released() { // the old replicas stay readable until it ends (rule H3)
+			w.handed[id] = now
+		}
 		w.tenures[id] = a.Tenure
 	}
 	if g, ok := v.Catalog.Group(groupKey); ok && g.ID != w.group {
