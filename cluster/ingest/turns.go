@@ -7,7 +7,7 @@ import (
 
 // turns bounds the memory of replays that ask for all that an engine has kept, as a start
 // over many engines does. An engine sends its whole buffer at once and silently drops what
-// is not taken, so answers queue in the sockets without a limit. What can be limited is how
+// is not taken, so answers must fit the read-ahead budget of the sockets. That limits how
 // many of them are under way: as many as fit by the size of the largest lately. Replays that
 // bring what was missed since a cursor never wait.
 type turns struct {
