@@ -2,28 +2,14 @@ package zmtp
 
 import (
 	"bufio"
-	"encoding/binary"
 	"fmt"
 	"io"
-	"math"
-)
 
-// Flags of a frame. The lowest bit, for a message with more parts, is never set between nodes.
-const (
-	flagLong    = 0x02 // its size has eight bytes, not one
-	flagCommand = 0x04
+	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
 // trusted is how much of a message has memory before it comes.
 const trusted = 1 << 20
-
-// appendHead appends what stands before a body of so many bytes.
-func appendHead(dst []byte, flags byte, size int) []byte {
-	if size <= math.MaxUint8 {
-		return append(dst, flags, byte(size))
-	}
-	return binary.BigEndian.AppendUint64(append(dst, flags|flagLong), uint64(size))
-}
 
 // readFrame returns the next frame, whose body has limit bytes at most and is valid until r is
 // read again.
@@ -31,11 +17,11 @@ func readFrame(r *bufio.Reader, limit int64) (flags byte, body []byte, err error
 	if flags, err = r.ReadByte(); err != nil {
 		return 0, nil, err
 	}
-	if flags&^(flagLong|flagCommand) != 0 {
+	if flags&^(framing.Long|framing.Command) != 0 {
 		return 0, nil, fmt.Errorf("%w: a frame with flags %#x; messages have one part", errNonsense, flags)
 	}
 	width := 1
-	if flags&flagLong != 0 {
+	if flags&framing.Long != 0 {
 		width = 8
 	}
 	digits, err := take(r, width)

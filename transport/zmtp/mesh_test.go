@@ -13,6 +13,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/framing"
 	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
@@ -47,12 +48,12 @@ func TestStranger(t *testing.T) {
 	}
 	defer a.Close()
 	const message = "\x00\x03one"
-	as := func(socketType, name string) string { return string(appendHandshake(nil, socketType, name)) }
+	as := func(socketType, name string) string { return string(framing.AppendHandshake(nil, socketType, name)) }
 	bad := as(dealer, "bad")
 	for _, says := range []string{
-		"", "GET / HTTP/1.1\r\n\r\n", signature, bad[:greetingSize] + message,
+		"", "GET / HTTP/1.1\r\n\r\n", bad[:framing.SignatureSize], bad[:framing.GreetingSize] + message,
 		as(dealer, "") + message, as(dealer, "b l") + message, as("PUB", "engine") + message,
-		strings.Replace(bad, mechanism+"\x00", "PLAIN", 1) + message, strings.Replace(bad, "\x7f\x03", "\x7f\x01", 1) + message,
+		strings.Replace(bad, "NULL"+"\x00", "PLAIN", 1) + message, strings.Replace(bad, "\x7f\x03", "\x7f\x01", 1) + message,
 		strings.Replace(bad, "\x03bad", "\x04bad", 1) + message,
 		bad + "\x01\x04part" + message, bad + "\x02" + strings.Repeat("\xff", 8) + message, bad + "\x00\x65" + strings.Repeat("x", 101),
 		as(dealer, "good") + "\x04\x07\x04PING\x00\x00" + message,
@@ -123,8 +124,8 @@ func TestAddressOfAnother(t *testing.T) {
 // the same when it is written again.
 func FuzzRead(f *testing.F) {
 	const limit = 1000
-	f.Add(append(appendHandshake(nil, dealer, "a"), "\x00\x03one"...))
-	f.Add(append(appendHead(appendHandshake(nil, dealer, "b"), 0, 300), make([]byte, 300)...))
+	f.Add(append(framing.AppendHandshake(nil, dealer, "a"), "\x00\x03one"...))
+	f.Add(append(framing.AppendHead(framing.AppendHandshake(nil, dealer, "b"), 0, 300), make([]byte, 300)...))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		r := bufio.NewReaderSize(bytes.NewReader(data), 64)
 		if name, err := readHandshake(r, dealer); err == nil && transport.CheckNodeName(name) != nil {
@@ -135,7 +136,7 @@ func FuzzRead(f *testing.F) {
 			if err != nil {
 				return
 			}
-			written := append(appendHead(nil, 0, len(body)), body...)
+			written := append(framing.AppendHead(nil, 0, len(body)), body...)
 			if _, again, err := readFrame(bufio.NewReader(bytes.NewReader(written)), limit); err != nil || !bytes.Equal(again, body) {
 				t.Fatalf("%x came back as %x: %v", body, again, err)
 			}
@@ -212,7 +213,7 @@ func TestSilentListener(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.(*net.TCPListener).SetDeadline(time.Now().Add(patience))
-	for _, says := range [][]byte{nil, appendHandshake(nil, router, "b")} {
+	for _, says := range [][]byte{nil, framing.AppendHandshake(nil, router, "b")} {
 		c, err := l.Accept()
 		if err != nil {
 			t.Fatal(err)

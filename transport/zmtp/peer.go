@@ -15,6 +15,7 @@ import (
 	"unsafe"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
 const (
@@ -103,7 +104,7 @@ func (p *peer) connect() (lasted time.Duration, err error) {
 // greet makes sure that the node that is meant listens. A connection on which nobody says so has
 // lasted when it is given up, so a node that stood still is reached soon after it goes on.
 func (p *peer) greet(c net.Conn) error {
-	if _, err := c.Write(appendHandshake(nil, dealer, p.mesh.cfg.Name)); err != nil {
+	if _, err := c.Write(framing.AppendHandshake(nil, dealer, p.mesh.cfg.Name)); err != nil {
 		return err
 	}
 	name, err := readHandshake(bufio.NewReader(c), router)
@@ -198,7 +199,7 @@ type gather struct {
 }
 
 // head returns what stands before a message, valid until the next call.
-func (g *gather) head(size int) []byte { return appendHead(g.first[:0], 0, size) }
+func (g *gather) head(size int) []byte { return framing.AppendHead(g.first[:0], 0, size) }
 
 // write writes what the socket takes at once.
 func (g *gather) write(raw syscall.RawConn, head []byte, parts [][]byte) (n int, err error) {

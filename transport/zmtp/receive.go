@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 	"unsafe"
+
+	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
 const (
@@ -51,7 +53,7 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 		defer secured.Close()
 		in, out = secured, secured
 	}
-	if _, err := out.Write(appendHandshake(nil, router, m.cfg.Name)); err != nil { // a new socket has room for it
+	if _, err := out.Write(framing.AppendHandshake(nil, router, m.cfg.Name)); err != nil { // a new socket has room for it
 		return "", err
 	}
 	r := bufio.NewReaderSize(in, maxReady) // all the memory that a stranger gets
@@ -67,7 +69,7 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 		if err != nil {
 			return name, err
 		}
-		if flags&flagCommand == 0 {
+		if flags&framing.Command == 0 {
 			m.handle(name, message)
 		}
 	}
