@@ -21,7 +21,7 @@ type benchFleetCmd struct {
 func (benchFleetCmd) Help() string {
 	return `Starts three nodes with default settings on loopback, and mock engines with replay that
 hold about 130 blocks each. It registers the engines, measures idle CPU, /metrics and /dump,
-kills a node, and unregisters as many workers as the smallest fleet has. CPU is the sum over
+unregisters as many workers as the smallest fleet has, and kills a node. CPU is the sum over
 the nodes. A wrong response is exit code 1. Each engine needs about 7 file descriptors.
 
 Examples:

@@ -53,7 +53,7 @@ func (r *fleetRun) measure(ctx context.Context) error {
 		name string
 		run  func(context.Context) error
 	}{
-		{"register", r.register}, {"idle", r.idle}, {"metrics", r.scrape}, {"dump", r.dump}, {"failover", r.failover}, {"unregister", r.unregister},
+		{"register", r.register}, {"idle", r.idle}, {"metrics", r.scrape}, {"dump", r.dump}, {"unregister", r.unregister}, {"failover", r.failover},
 	} {
 		if r.cfg.Progress != nil {
 			r.cfg.Progress(fmt.Sprintf("%s, %d workers: %s", filepath.Base(r.program), r.workers, phase.name))
@@ -163,20 +163,23 @@ func (r *fleetRun) awaitHolders(ctx context.Context, prompt []uint32, n int) err
 
 // register lasts until every worker's history has been replayed.
 func (r *fleetRun) register(ctx context.Context) (err error) {
-	r.figures[fleetRegister], r.figures[fleetRegisterCPU], err = r.timed(func() error {
-		err := r.each(r.workers, func(c *client.Client, i int) error {
-			p := r.engines.publishers[i]
-			return c.Post(ctx, "/register", map[string]any{
-				"instance_id": i, "model_name": clusterModel, "block_size": fleetBlockSize,
-				"endpoint": p.Endpoint(), "replay_endpoint": p.ReplayEndpoint(),
-			}, nil)
-		})
-		if err != nil {
-			return err
-		}
-		return r.awaitHolders(ctx, r.engines.prompt, r.workers)
-	})
+	r.figures[fleetRegister], r.figures[fleetRegisterCPU], err = r.timed(func() error { return r.registerFirst(ctx, r.workers) })
 	return err
+}
+
+// registerFirst registers the first n workers, and waits for the whole fleet.
+func (r *fleetRun) registerFirst(ctx context.Context, n int) error {
+	err := r.each(n, func(c *client.Client, i int) error {
+		p := r.engines.publishers[i]
+		return c.Post(ctx, "/register", map[string]any{
+			"instance_id": i, "model_name": clusterModel, "block_size": fleetBlockSize,
+			"endpoint": p.Endpoint(), "replay_endpoint": p.ReplayEndpoint(),
+		}, nil)
+	})
+	if err != nil {
+		return err
+	}
+	return r.awaitHolders(ctx, r.engines.prompt, r.workers)
 }
 
 func (r *fleetRun) idle(ctx context.Context) error {
@@ -275,7 +278,7 @@ func (r *fleetRun) failover(ctx context.Context) (err error) {
 	return err
 }
 
-// unregister removes as many workers as the smallest fleet has.
+// unregister removes as many workers as the smallest fleet has, and then registers them again.
 func (r *fleetRun) unregister(ctx context.Context) (err error) {
 	n := r.cfg.Workers[0]
 	r.figures[fleetUnregister], r.figures[fleetUnregisterCPU], err = r.timed(func() error {
@@ -283,8 +286,14 @@ func (r *fleetRun) unregister(ctx context.Context) (err error) {
 			return c.Post(ctx, "/unregister", map[string]any{"instance_id": i, "model_name": clusterModel}, nil)
 		})
 	})
-	if err != nil || n == r.workers { // without workers, the model is unknown
+	if err == nil && n < r.workers { // without workers, the model is unknown
+		err = r.awaitHolders(ctx, r.engines.prompt, r.workers-n)
+	}
+	if err != nil {
 		return err
 	}
-	return r.awaitHolders(ctx, r.engines.prompt, r.workers-n)
+	if err := r.registerFirst(ctx, n); err != nil {
+		return err
+	}
+	return settled(ctx, r.nodes, fleetReplicas, time.Second)
 }
