@@ -46,7 +46,7 @@ const tokenStretch = 64
 // the fastest when nearly all are alike (1.2-1.5 ns each) and the slowest when not
 // (3-5 ns), or to compute the next offset without a branch (2.6 ns always). Ids of
 // text are mixed: three bytes mostly, one and five every fourth time. So a stretch
-// is computed unless the one before was all of one width.
+// is computed unless the one before was all of one width. Long lists of mixed widths go to speculateTokens.
 func decodeTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
 	alike := false
 	for len(dst) > tokenStretch {
@@ -61,6 +61,13 @@ func decodeTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
 		}
 		alike = (i-from)%tokenStretch == 0
 		dst = dst[tokenStretch:]
+		for span := (i - from) * (chainTokens / tokenStretch); !alike; {
+			n, next := speculateTokens(dst, b, i, span)
+			if n == 0 {
+				break
+			}
+			dst, i, span = dst[n:], next, (next-i)*chainTokens/n
+		}
 	}
 	if alike {
 		return guessTokens(dst, b, i)
