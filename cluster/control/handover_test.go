@@ -6,6 +6,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 func TestOnlyLiveNodesHandOver(t *testing.T) {
@@ -37,14 +38,29 @@ func TestOnlyLiveNodesHandOver(t *testing.T) {
 
 func TestOverdueHandovers(t *testing.T) {
 	health := map[string]plan.Health{"a": plan.Alive, "b": plan.Alive, "c": plan.Dead}
-	v := &state.View{Assignments: map[uint64]state.Assignment{1: {Node: "a", Handover: state.Handover{ID: 7, To: "b"}}}}
+	s := state.New()
+	apply := func(c state.Command) {
+		if err := s.Apply(s.Index()+1, c).Err(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	apply(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 1, Replicas: 1}, Protocol: state.Protocol8})
+	for name := range health {
+		apply(state.Command{Introduce: &state.Member{Name: name, ServerID: name, Boot: 1}})
+	}
+	offer := func(to string) *state.View {
+		apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
+			Instance: to, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
+		}}})
+		apply(state.Command{Handover: &state.AdvanceHandover{Source: s.Index(), Tenure: s.Index(), Step: state.HandoverOffer, To: to}})
+		return s.View()
+	}
 	var clock handoverClock
 	start := time.Now()
-	if got := clock.overdue(start, v, health); len(got) > 0 {
+	if got := clock.overdue(start, offer("b"), health); len(got) > 0 {
 		t.Errorf("a new handover is ended: %+v", got[0].Handover)
 	}
-	v.Assignments[2] = state.Assignment{Node: "a", Handover: state.Handover{ID: 8, To: "c"}}
-	got := clock.overdue(start.Add(handoverTimeout), v, health)
+	got := clock.overdue(start.Add(handoverTimeout), offer("c"), health)
 	if len(got) != 2 || got[0].Handover.Step != state.HandoverForce || got[1].Handover.Step != state.HandoverCancel {
 		t.Errorf("want a forced and a cancelled handover, got %+v", got)
 	}
