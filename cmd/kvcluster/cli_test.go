@@ -63,7 +63,7 @@ func leaves(t *testing.T) (paths [][]string) {
 func TestHelpOfEveryCommandHasExamplesThatParse(t *testing.T) {
 	cleanEnvironment(t)
 	t.Chdir(t.TempDir())
-	for _, f := range []string{"conversation_trace.jsonl", "prompt.json", "prompt.txt", "node.yaml", "worker7.rec"} {
+	for _, f := range []string{"conversation_trace.jsonl", "prompt.json", "prompt.txt", "node.yaml", "worker7.rec", "kvcluster-old"} {
 		if err := os.WriteFile(f, []byte("{}"), 0o644); err != nil {
 			t.Fatal(err)
 		}
