@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -13,17 +14,39 @@ import (
 const (
 	// maxHandovers bounds concurrent handovers, because each pauses its stream for a moment.
 	maxHandovers = 32
-	// handoverTimeout is how long a handover may take before it becomes a failover.
+	// handoverBlocks bounds their blocks, so that none times out in the successor's queue.
+	handoverBlocks = 2_000_000
+	// handoverTimeout is how long a handover may take before it is cancelled or becomes a failover.
 	handoverTimeout = 10 * time.Second
+	// cancelledHold is how long no stream is rebalanced after a handover was cancelled.
+	cancelledHold = time.Minute
 )
 
+// handoverLimit returns how many handovers may run at once. loads may be nil.
+func handoverLimit(v *state.View, loads *plan.Loads) int {
+	if loads == nil {
+		return maxHandovers
+	}
+	each := loads.Total() / float64(max(1, len(v.Assignments)))
+	return int(min(max(2, handoverBlocks/max(1, each)), maxHandovers))
+}
+
+// anyStarting reports whether a member runs a process that the log does not know yet. It is alive
+// in gossip while it loads its snapshot, but cannot take a stream.
+func anyStarting(v *state.View, peers map[string]gossip.Peer) bool {
+	return slices.ContainsFunc(v.Members, func(m state.Member) bool {
+		p := peers[m.ServerID]
+		return p.Alive && p.Boot != m.Boot
+	})
+}
+
 // offerInstead replaces the planned assignments of sources whose ingest node is alive with
-// offers. Those beyond maxHandovers are dropped and planned again later.
-func offerInstead(v *state.View, health map[string]plan.Health, cmds []state.Command) (out []state.Command) {
+// offers. Those beyond the limit are dropped and planned again later.
+func offerInstead(v *state.View, health map[string]plan.Health, limit int, cmds []state.Command) (out []state.Command) {
 	if !v.Supports(state.Protocol8) {
 		return cmds
 	}
-	room := maxHandovers - len(v.Handovers())
+	room := limit - len(v.Handovers())
 	for _, cmd := range cmds {
 		if cmd.Assign != nil {
 			if a, ok := v.Assignments[cmd.Assign.Source]; ok && isAlive(health, a.Node) {
@@ -63,10 +86,12 @@ func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[str
 			since = now
 		}
 		seen[h.ID] = since
+		from, _ := v.Member(h.From)
+		late := now.Sub(since) >= handoverTimeout
 		switch {
-		case !isAlive(health, h.To):
+		case !isAlive(health, h.To), late && h.Offered() && from.TakesStreams(): // balance is not worth a failover
 			ending[source] = state.HandoverCancel
-		case now.Sub(since) >= handoverTimeout:
+		case late:
 			ending[source] = state.HandoverForce
 		}
 	}

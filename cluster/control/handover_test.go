@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -19,7 +20,7 @@ func TestOnlyLiveNodesHandOver(t *testing.T) {
 		}
 		cmds = append(cmds, state.Command{Assign: &state.Assign{Source: source, Node: "next"}})
 	}
-	got := offerInstead(v, health, cmds)
+	got := offerInstead(v, health, maxHandovers, cmds)
 	if len(got) != 2+maxHandovers {
 		t.Fatalf("%d commands, want two failovers and %d offers", len(got), maxHandovers)
 	}
@@ -29,7 +30,7 @@ func TestOnlyLiveNodesHandOver(t *testing.T) {
 		}
 	}
 	v.Protocol = state.Protocol7
-	for _, c := range offerInstead(v, health, cmds) {
+	for _, c := range offerInstead(v, health, maxHandovers, cmds) {
 		if c.Assign == nil {
 			t.Fatalf("protocol 7 does not have %+v", c)
 		}
@@ -60,8 +61,40 @@ func TestOverdueHandovers(t *testing.T) {
 	if got := clock.overdue(start, offer("b"), health); len(got) > 0 {
 		t.Errorf("a new handover is ended: %+v", got[0].Handover)
 	}
-	got := clock.overdue(start.Add(handoverTimeout), offer("c"), health)
+	got := clock.overdue(start.Add(handoverTimeout), s.View(), health)
+	if len(got) != 1 || got[0].Handover.Step != state.HandoverCancel {
+		t.Errorf("want the stream to stay at a node that is not stopping, got %+v", got)
+	}
+	offer("c")
+	apply(state.Command{Drain: &state.Drain{Member: "a", Boot: 1}})
+	got = clock.overdue(start.Add(handoverTimeout), s.View(), health)
 	if len(got) != 2 || got[0].Handover.Step != state.HandoverForce || got[1].Handover.Step != state.HandoverCancel {
 		t.Errorf("want a forced and a cancelled handover, got %+v", got)
+	}
+}
+
+func TestLargeStreamsAreHandedOverFewAtATime(t *testing.T) {
+	v := &state.View{Assignments: map[uint64]state.Assignment{1: {}, 2: {}}}
+	for each, want := range map[uint64]int{0: maxHandovers, 10_000: maxHandovers, 500_000: 4, 50_000_000: 2} {
+		held := plan.ByStripe{}
+		held.Of(0)[0] = 2 * each
+		if got := handoverLimit(v, plan.NewLoads(1, held, nil, 0)); got != want {
+			t.Errorf("%d streams of %d blocks at once, want %d", got, each, want)
+		}
+	}
+}
+
+func TestStartingMemberIsNoticed(t *testing.T) {
+	v := &state.View{Members: []state.Member{{Name: "a", ServerID: "id", Boot: 1}}}
+	for _, c := range []struct {
+		alive bool
+		boot  uint64
+		want  bool
+	}{{true, 1, false}, {true, 2, true}, {false, 2, false}} {
+		var p gossip.Peer
+		p.Alive, p.Boot = c.alive, c.boot
+		if got := anyStarting(v, map[string]gossip.Peer{"id": p}); got != c.want {
+			t.Errorf("%+v: %v", c, got)
+		}
 	}
 }

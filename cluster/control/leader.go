@@ -64,7 +64,7 @@ func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health
 		func() error { return c.evict(ctx, peers, health) },
 		func() error { return c.callRoll(ctx, peers) },
 		func() error { return c.giveLead(ctx, peers, health) },
-		func() error { return c.plan(ctx, health) },
+		func() error { return c.plan(ctx, peers, health) },
 		func() error { return c.servers(ctx, peers, health) },
 	} {
 		err := duty()
@@ -293,11 +293,14 @@ const (
 
 // plan proposes what the planner wants. When the planner wants nothing it is not asked
 // again before something changes.
-func (c *Control) plan(ctx context.Context, health map[string]plan.Health) error {
+func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	now := time.Now()
 	input := plan.Input{View: c.View(), Health: health, MaxMoves: c.cfg.MaxMoves}
 	c.leader.noteLeaving(input.View, now)
 	if cmds := c.leader.handovers.overdue(now, input.View, health); len(cmds) > 0 {
+		if slices.ContainsFunc(cmds, func(cmd state.Command) bool { return cmd.Handover.Step == state.HandoverCancel }) {
+			c.leader.rebalanced = now.Add(cancelledHold)
+		}
 		return c.carryOut(ctx, input.View.Index, cmds)
 	}
 	input.Hold = now.Sub(c.leader.arrival) < c.cfg.Settle
@@ -309,7 +312,8 @@ func (c *Control) plan(ctx context.Context, health map[string]plan.Health) error
 	}
 	in := &planInput{
 		index: input.View.Index, health: health, hold: input.Hold,
-		rebalance: now.Sub(c.leader.rebalanced) >= rebalanceEvery && !c.leader.reroutes.recent(input.View, now), weights: input.Weights, loads: input.Loads,
+		rebalance: now.Sub(c.leader.rebalanced) >= rebalanceEvery && !c.leader.reroutes.recent(input.View, now) && !anyStarting(input.View, peers),
+		weights:   input.Weights, loads: input.Loads,
 	}
 	if now.Before(c.leader.planAgain) || c.leader.planned.equal(in) {
 		return nil
@@ -318,7 +322,7 @@ func (c *Control) plan(ctx context.Context, health map[string]plan.Health) error
 		c.leader.rebalanced, input.MaxRebalanced = now, rebalanceBatch
 		in.rebalance = false
 	}
-	cmds, later := offerInstead(input.View, health, plan.Next(input)), false
+	cmds, later := offerInstead(input.View, health, handoverLimit(input.View, input.Loads), plan.Next(input)), false
 	cmds = slices.DeleteFunc(cmds, func(cmd state.Command) bool {
 		wait := cmd.Remove != nil && (c.votes(*cmd.Remove) || c.stillServes(*cmd.Remove, now))
 		later = later || wait

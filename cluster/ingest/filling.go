@@ -62,14 +62,19 @@ const fillLook = 5 * time.Millisecond
 func (l *loop) watchFilling(sl *slot) {
 	l.filling[sl] = true
 	if !l.fillTick {
-		l.fillTick = true
+		l.fillTick, l.fillDue = true, l.tl.Now()
 		l.tl.AfterFunc(0, l.lookFilling)
 	}
 }
 
 func (l *loop) lookFilling() {
 	now := l.tl.Now()
+	stalled := now.Sub(l.fillDue)
+	l.fillDue = now.Add(fillLook)
 	for sl := range l.filling {
+		if stalled >= l.cfg.Tick && !sl.fill.since.IsZero() { // the engine could not be reached meanwhile
+			sl.fill.since = extended(sl.fill.since, stalled, now)
+		}
 		if !sl.reg.Filling {
 			delete(l.filling, sl)
 			continue

@@ -41,6 +41,7 @@ type loop struct {
 	slow      slowResponse
 	// fillTick: lookFilling is on its way.
 	fillTick bool
+	fillDue  time.Time // of the next lookFilling
 	// writeErr is the writer's first error: the index is closed or broken.
 	writeErr error
 	emitFn   func(indexer.Frame) error // bound once: no closure per batch

@@ -107,3 +107,21 @@ func TestIdleWorkerIsRefilledAfterItsReplayWasSilent(t *testing.T) {
 		w.want("abc", 3)
 	})
 }
+
+// The new ingest node stalls before it has connected. That is no sign that the engine is gone.
+func TestStallDuringFailoverCostsNoBlocks(t *testing.T) {
+	runEstate(t, nil, func(w *world, x *estate) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		grow(e, 0, 3)
+		w.wait(3 * time.Second) // until the owners have the cursor
+		life := w.life("w1", 0)
+		x.move(e.disconnect)
+		w.m.loops[0].tl.Post(func() { time.Sleep(15 * time.Second) })
+		w.wait(16 * time.Second)
+		e.connect()
+		w.wait(time.Second)
+		equal(t, "incarnation", w.life("w1", 0), life)
+		w.want("abc", 3)
+	})
+}

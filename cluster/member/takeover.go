@@ -103,7 +103,7 @@ func (t *takeover) adopt(ctx context.Context, l copywire.SlotLife, tenure uint64
 	if err != nil {
 		return in, err
 	}
-	best, err := t.choose(found, stripe)
+	best, err := t.choose(t.m.control.View(), found, stripe)
 	if err != nil {
 		return in, err
 	}
@@ -266,8 +266,7 @@ type best struct {
 // choose takes, for every partition, the copy with the highest label. Whether the log
 // calls its owner ready does not matter: a label is only given to a copy that is whole up
 // to it, and after a restart of all nodes nobody is ready.
-func (t *takeover) choose(found map[string]labels, stripe shard.StripeSet) ([]best, error) {
-	v := t.m.control.View()
+func (t *takeover) choose(v *state.View, found map[string]labels, stripe shard.StripeSet) ([]best, error) {
 	out := make([]best, len(v.Owners))
 	young := time.Since(t.m.began)
 	for _, owners := range v.Owners {
@@ -292,6 +291,8 @@ func (t *takeover) choose(found map[string]labels, stripe shard.StripeSet) ([]be
 		}
 		return 1
 	})
+	// A live owner that has not responded may only be slow.
+	expected := func(name string) bool { return young < lostWait || t.m.seemsAlive(name) }
 	for p := range out {
 		for _, name := range names {
 			x, ok := found[name].copies[indexer.PartitionID(p)]
@@ -302,7 +303,7 @@ func (t *takeover) choose(found map[string]labels, stripe shard.StripeSet) ([]be
 				*b = best{name, x}
 			}
 		}
-		if out[p].node == "" && young < lostWait && missing(v.Owners[p], stripe, found) {
+		if out[p].node == "" && missing(v.Owners[p], stripe, found, expected) {
 			return nil, fmt.Errorf("%w: partition %d", errAbsent, p)
 		}
 		if out[p].node == "" {
@@ -312,11 +313,11 @@ func (t *takeover) choose(found map[string]labels, stripe shard.StripeSet) ([]be
 	return out, nil
 }
 
-// missing reports that some owner of the stripe has not said what it has.
-func missing(owners []state.Owner, stripe shard.StripeSet, found map[string]labels) bool {
+// missing reports that an owner of the stripe has not said what it has, and is expected to.
+func missing(owners []state.Owner, stripe shard.StripeSet, found map[string]labels, expected func(name string) bool) bool {
 	return slices.ContainsFunc(owners, func(o state.Owner) bool {
 		_, ok := found[o.Name]
-		return !ok && o.Stripes()&stripe != 0
+		return !ok && o.Stripes()&stripe != 0 && expected(o.Name)
 	})
 }
 

@@ -78,6 +78,9 @@ func (l *Loads) Weights() []float64 {
 	return PartitionWeights(blocks)
 }
 
+// Total returns the held blocks of the cluster, each replica set counted once.
+func (l *Loads) Total() float64 { return l.total }
+
 // of returns the load of some stripes of a partition.
 func (l *Loads) of(partition uint32, stripes shard.StripeSet) (sum float64) {
 	if loads := l.stripes[partition]; loads != nil {
