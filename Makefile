@@ -163,7 +163,10 @@ bench-cluster: build ## capacity, balance and fan-out of 1 and 8 nodes on the pu
 	$(CLUSTER) --nodes 8 --repeat 1 --blocks 1400000 --capacity 4096 --trace $(TRACES)/synthetic_trace.jsonl
 	$(CLUSTER) --nodes 1 --repeat 1 --blocks 3000000 --capacity 4096 --lanes 4
 
-.PHONY: bench-peer bench-size
+.PHONY: bench-peer bench-size bench-fleet
+bench-fleet: build ## registration, idle CPU, scrapes and failover with 200 and 2,000 workers, beside the binary BASELINE if set
+	$(BIN) bench fleet $(addprefix --baseline ,$(BASELINE))
+
 bench-peer: build ## kvcluster beside Dynamo's indexer in a network namespace; table, and chart in bench-out/ (installs Dynamo; 10 minutes)
 	@deploy/setup.sh namespaces
 	@deploy/venv.sh bin/.dynamo --no-warn-conflicts ai-dynamo-runtime==1.6.1 && deploy/venv.sh bin/.dynamo --no-deps ai-dynamo==1.6.1
