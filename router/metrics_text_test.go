@@ -17,6 +17,7 @@ func TestMetricsTextEqualsTheLibrarys(t *testing.T) {
 	f := setup(t, Config{})
 	f.register("1", 0)
 	f.mustPost("/register", `{"instance_id":"a\"b\\c\né","endpoint":"tcp://h:1","model_name":"other","block_size":4}`, 201)
+	f.fake.stream("a\"b\\c\né", 0)
 	s := f.fake.stream("1", 0)
 	s.Batches, s.LastEvent, s.Rejected = 123456789, 1500*time.Millisecond, map[string]uint64{"malformed": 4, "refused": 1}
 	h := indexer.Histogram{Bounds: []time.Duration{time.Microsecond, time.Second}, Counts: []uint64{5, 2, 1}, Sum: time.Second / 2}

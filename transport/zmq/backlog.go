@@ -2,6 +2,7 @@ package zmq
 
 import (
 	"sync/atomic"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -13,6 +14,9 @@ const (
 	// minReadAhead is how many bytes must wait in the kernel before they are moved to a backlog.
 	// It is far below a socket buffer, and spares a segment for each small batch.
 	minReadAhead = 16 << 10
+	// readAheadAfter is how long a loop is behind before live streams get a backlog. At 200 steps
+	// per second, an engine queues libzmq's default high-water mark of 1,000 batches in 5 s.
+	readAheadAfter = 3 * time.Second
 	// hugePage is the unit in which segments are mapped. Faults on small pages would cost a
 	// saturated node a tenth of its CPU.
 	hugePage = 2 << 20

@@ -82,6 +82,7 @@ func TestFullQueueWithHeartbeats(t *testing.T) {
 	full := false
 	for deadline := time.Now().Add(time.Minute); !full && time.Now().Before(deadline); {
 		on(func() {
+			l.caughtUp = time.Time{} // as if it had been behind for long
 			used := l.net.streamBytes.Load()
 			if used > budget {
 				t.Errorf("%d bytes are queued, the budget is %d", used, budget)

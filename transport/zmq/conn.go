@@ -67,7 +67,6 @@ type conn struct {
 
 	// These count sweeps rather than time, so a stalled loop does not blame the peer.
 	age, unanswered int
-	behind          int // since the loop last emptied the connection
 	pingPhase       int
 }
 
@@ -172,7 +171,7 @@ func (c *conn) signalled(events uint32) {
 // once, but only one live batch per step, so a short live burst can wait in its queue. Buffering
 // that would cost a fifth of the CPU of a node that is already behind.
 func (c *conn) needsReadAhead() bool {
-	return (c.patient || c.behind >= readAheadSweeps) && c.unread() >= minReadAhead
+	return (c.patient || c.loop.fresh.Sub(c.loop.caughtUp) >= readAheadAfter) && c.unread() >= minReadAhead
 }
 
 // unread returns the number of bytes that wait in the kernel.
@@ -244,7 +243,6 @@ func (c *conn) drain(until time.Time) (more bool) {
 			c.fail(c.readErr)
 			return false
 		case !c.readable:
-			c.behind = 0
 			return false
 		}
 	}
@@ -311,9 +309,6 @@ func (c *conn) handshake(kind framing.Kind, frame []byte) error {
 
 const (
 	sweepEvery = time.Second
-	// readAheadSweeps is how long a live stream is behind before it gets a backlog. At 200 steps per
-	// second, an engine queues libzmq's default high-water mark of 1,000 batches in 5 s.
-	readAheadSweeps = 3
 
 	pingSweeps      = int(heartbeatInterval / sweepEvery)
 	timeoutSweeps   = int(heartbeatTimeout / sweepEvery)
@@ -340,7 +335,6 @@ func (c *conn) command(body []byte) {
 func (c *conn) sweep() {
 	if c.age++; c.queued {
 		c.unanswered = 0
-		c.behind++
 	} else if c.unanswered > 0 {
 		c.unanswered++
 	}

@@ -67,7 +67,8 @@ type loop struct {
 	fresh    time.Time
 	until    time.Time // the deadline of waiter
 	load     batching.Load
-	sweeping bool // a sweep is scheduled
+	caughtUp time.Time // when the loop last had nothing to read
+	sweeping bool      // a sweep is scheduled
 
 	delivering                     *conn // whose handler may be running
 	streamSegments, replaySegments segmentPool
@@ -193,6 +194,7 @@ func (l *loop) Run(ctx context.Context) error {
 func (l *loop) rest() {
 	delay := l.load.Delay(l.fresh, l.count.messages.Load(), gather)
 	if delay > 0 && l.ready.len()+l.patient.len() == 0 {
+		l.caughtUp = l.fresh
 		time.Sleep(delay)
 	}
 }
@@ -296,6 +298,7 @@ func (l *loop) poll(ctx context.Context) {
 		if err != nil {
 			n = l.look() // the time is up
 		}
+		l.caughtUp = l.fresh
 	}
 	for {
 		for _, ev := range l.events[:n] {
