@@ -153,8 +153,13 @@ type scriptReplay struct {
 	closed bool
 }
 
-func (r *scriptReplay) Close()     { r.closed = true }
-func (r *scriptReplay) Idle() bool { return !r.e.unread }
+func (r *scriptReplay) Close() { r.closed = true }
+
+func (r *scriptReplay) Idle() bool {
+	r.e.net.mu.Lock()
+	defer r.e.net.mu.Unlock()
+	return !r.e.unread
+}
 
 func (r *scriptReplay) Request(start uint64) error {
 	delay := r.e.latency

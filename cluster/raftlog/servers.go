@@ -93,6 +93,10 @@ func (l *Log) Promote(id raft.ServerID) (bool, error) {
 	if target == nil || target.Voter || voters >= MaxVoters {
 		return false, nil
 	}
+	// Raft can discard the new voter's acknowledgement of this change if it arrives before the
+	// leader counts that vote. If the quorum needs it, only a further entry commits the change.
+	nudge := time.AfterFunc(serverTimeout/10, func() { l.raft.Barrier(serverTimeout) })
+	defer nudge.Stop()
 	return true, l.change("promote", id, func() raft.Future { return l.raft.AddVoter(id, target.Address, 0, serverTimeout) })
 }
 
