@@ -16,8 +16,9 @@ PROMISE_MUTANTS := ^TestPromise/^mutant
 # End-to-end tests whose nodes run inside the test process.
 BAD_INPUT := BadRequests|UnknownFields|AbsurdSizes|UnreachableEndpoint|BoundPortInUse|BlockSizeMismatch|PublisherOf|NoiseOn
 E2E       := ./cmd/internal/e2e -timeout 30m -skip '$(PROMISE_MUTANTS)'
-# Builds and tests share compiled packages only if they agree on -trimpath.
-export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
+# Builds and tests share compiled packages only if they agree on -trimpath. verify runs vet once,
+# instead of go test for each build mode.
+export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath -vet=off
 SOAK      ?= 5m
 SCHEDULES ?= 20000
 SEED      ?= 1

@@ -1,8 +1,6 @@
 package bench
 
 import (
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -10,10 +8,8 @@ import (
 
 // TestFleetInItsShortForm runs every phase, each of which checks the cluster's responses.
 func TestFleetInItsShortForm(t *testing.T) {
-	bin := filepath.Join(t.TempDir(), "kvcluster")
-	if msg, err := exec.Command("go", "build", "-o", bin, "../../kvcluster").CombinedOutput(); err != nil {
-		t.Fatalf("build the command: %v\n%s", err, msg)
-	}
+	t.Parallel()
+	bin := buildCommand(t)
 	r, err := MeasureFleet(t.Context(), FleetConfig{Program: bin, Workers: []int{12}, Repeat: 1, Idle: 300 * time.Millisecond})
 	if err != nil {
 		t.Fatal(err)

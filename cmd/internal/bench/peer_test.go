@@ -36,6 +36,7 @@ func TestPeerInItsShortForm(t *testing.T) {
 }
 
 func TestSizeInItsShortForm(t *testing.T) {
+	t.Parallel()
 	r, err := MeasureSize(t.Context(), SizeConfig{
 		Command: []string{buildCommand(t)}, Blocks: []int{sizeWorkers * sizeRun}, Repeat: 1, Settle: time.Millisecond, Progress: func(string) {},
 	})
