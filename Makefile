@@ -183,7 +183,7 @@ verify: setup ## gofmt, vet, staticcheck, go.mod, apidiff, ruff and mypy
 FIXTURE_BIN ?= $(BIN)
 .PHONY: fixture
 fixture: build ## record data directories and golden responses as compatibility fixture NAME (five minutes)
-	$(GO) test ./cmd/internal/compat -count=1 -v -timeout 20m -run '^TestWriteFixture$$' \
+	$(GO) test -tags ondemand ./cmd/internal/compat -count=1 -v -timeout 20m -run '^TestWriteFixture$$' \
 		-fixture.name=$(or $(NAME),$(error usage: make fixture NAME=format-3)) -fixture.bin=$(abspath $(FIXTURE_BIN)) $(FIXTURE_ARGS)
 
 fix: ## apply formatting and go fix

@@ -1,3 +1,5 @@
+//go:build ondemand
+
 package deploy
 
 import (

@@ -24,7 +24,7 @@ isolate=(unshare --net --mount)
 "${isolate[@]}" true || { echo "cannot create namespaces; run as root or allow unprivileged user namespaces" >&2; exit 1; }
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-go test -c -o "$work/test" .
+go test -tags ondemand -c -o "$work/test" .
 touch "$work/hosts"
 "${isolate[@]}" sh -c 'ip link set lo up && mount --bind "$0" /etc/hosts && exec "$@"' "$work/hosts" \
 	"$work/test" -test.run '^TestKubernetes$' -test.v -test.timeout 30m -kubernetes.binary "$bin" -kubernetes.hosts "$work/hosts"

@@ -1,3 +1,5 @@
+//go:build ondemand
+
 package deploy
 
 import (
@@ -48,7 +50,7 @@ func expect(ok bool, format string, args ...any) error {
 // controllers create as processes.
 func TestKubernetes(t *testing.T) {
 	if *kubernetesBinary == "" {
-		t.Skip("run make test-kubernetes")
+		t.Fatal("-kubernetes.binary is not set; run make test-kubernetes")
 	}
 	k := &fakeKubelet{
 		controlPlane: startControlPlane(t, "kvcluster.full.svc", "*.kvcluster-nodes.full.svc"),

@@ -7,7 +7,8 @@ if [ -n "$unformatted" ]; then
 	printf 'gofmt would change these (make fix):\n%s\n' "$unformatted" >&2
 	bad=1
 fi
-go vet ./... || bad=1
+# The tag adds the files of make test-kubernetes and make fixture.
+go vet -tags ondemand ./... || bad=1
 go mod tidy -diff >/dev/null || { echo "go.mod is not tidy (go mod tidy)" >&2; bad=1; }
 
 # A missing linter is tolerated only outside CI, so that offline work stays possible.
@@ -16,7 +17,7 @@ unavailable() {
 	[ -z "${KVCLUSTER_CI:-}" ] || bad=1
 }
 if GOBIN=$PWD/bin go install honnef.co/go/tools/cmd/staticcheck@v0.8.2; then
-	bin/staticcheck ./... || bad=1
+	bin/staticcheck -tags ondemand ./... || bad=1
 else
 	unavailable staticcheck
 fi

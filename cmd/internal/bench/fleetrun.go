@@ -203,16 +203,8 @@ func (r *fleetRun) idle(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		statm, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", b.PID))
-		if err != nil {
-			return err
-		}
-		var size, resident int
-		if _, err := fmt.Sscan(string(statm), &size, &resident); err != nil {
-			return fmt.Errorf("memory of node %s: %w", b.Name, err)
-		}
 		r.figures[fleetFiles] += float64(len(files))
-		r.figures[fleetRSS] += float64(resident*os.Getpagesize()) / (1 << 20)
+		r.figures[fleetRSS] += b.memory("VmRSS") / (1 << 20)
 	}
 	return nil
 }

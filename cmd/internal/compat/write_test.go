@@ -1,3 +1,5 @@
+//go:build ondemand
+
 package compat
 
 import (
@@ -22,7 +24,7 @@ var (
 
 func TestWriteFixture(t *testing.T) {
 	if *fixtureName == "" {
-		t.Skip("generator; run make fixture")
+		t.Fatal("-fixture.name is not set; run make fixture")
 	}
 	dir := filepath.Join("testdata", *fixtureName)
 	must(t, os.MkdirAll(dir, 0o755))
