@@ -3,7 +3,6 @@
 package sim
 
 import (
-	"encoding/json"
 	"flag"
 	"fmt"
 	"os"
@@ -12,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/internal/overlay"
 )
 
 // mutantSchedules is how many schedules each of them may take. The rarest are found in one of fifty.
@@ -66,42 +67,19 @@ func hunt(t *testing.T, m *mutant) {
 // buildEdited builds these tests with the edits of all mutants laid over the source, which stays
 // as it is, and returns the program.
 func buildEdited(t *testing.T) string {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	texts := map[string]string{}
+	var edits []overlay.Edit
 	for _, m := range mutants {
 		for _, e := range m.edits {
-			path, err := filepath.Abs(filepath.Join("..", "..", e.file))
-			must(err)
-			if texts[path] == "" {
-				source, err := os.ReadFile(path)
-				must(err)
-				texts[path] = string(source)
-			}
-			if n := strings.Count(texts[path], e.old); n != 1 {
-				t.Fatalf("%s: %q stands %d times in %s, want once; let the edit follow the code", m.name, e.old, n, e.file)
-			}
-			with := strings.NewReplacer("OLD", e.old, "MUTANT", fmt.Sprintf("(simMutant == %q)", m.name)).Replace(e.new)
-			texts[path] = strings.Replace(texts[path], e.old, with, 1)
-			folder := filepath.Dir(path)
-			texts[filepath.Join(folder, "simmutant.go")] = fmt.Sprintf("package %s; import \"os\"; var simMutant = os.Getenv(%q)", filepath.Base(folder), mutantVariable)
+			edits = append(edits, overlay.Edit{Mutant: m.name, File: e.file, Old: e.old, New: e.new})
 		}
 	}
-	dir, replace := t.TempDir(), map[string]string{}
-	for path, text := range texts {
-		name := filepath.Join(dir, fmt.Sprint(len(replace), ".go"))
-		replace[path] = name
-		must(os.WriteFile(name, []byte(text), 0o600))
+	dir := t.TempDir()
+	list, err := overlay.Write(dir, "../..", mutantVariable, edits)
+	if err != nil {
+		t.Fatal(err)
 	}
-	list, err := json.Marshal(map[string]any{"Replace": replace})
-	must(err)
-	overlay, program := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "edited.test")
-	must(os.WriteFile(overlay, list, 0o600))
-	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", overlay, "-o", program, ".").CombinedOutput(); err != nil {
+	program := filepath.Join(dir, "edited.test")
+	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", program, ".").CombinedOutput(); err != nil {
 		t.Fatalf("build with edits: %v\n%s", err, out)
 	}
 	return program

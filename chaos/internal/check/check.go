@@ -1,0 +1,158 @@
+// Package check judges the history of a chaos run against docs/guarantees.md. The truth is
+// the engines' caches; nothing that kvcluster acknowledges about events is trusted.
+package check
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/internal/history"
+)
+
+// Check names a requirement; docs/chaos-checks.md describes each.
+type Check string
+
+// The checks.
+const (
+	TooHigh          Check = "too-high"
+	TooLow           Check = "too-low"
+	NotHealed        Check = "not-healed"
+	SilentLoss       Check = "silent-loss"
+	NeedlessMark     Check = "needless-mark"
+	LostRegistration Check = "lost-registration"
+	NoRecovery       Check = "no-recovery"
+	Leak             Check = "leak"
+	Crash            Check = "crash"
+	SilentStatus     Check = "silent-status"
+	Vacuous          Check = "vacuous"
+)
+
+// Violation is the first failure of a check since a fault began.
+type Violation struct {
+	Check Check
+	At    time.Duration
+	Text  string
+	Fault string // the latest fault by then, such as "3 kill n2"; empty before the first
+	Count int    // failures of this check until the next fault
+}
+
+// FaultStats describes what clients saw from the start of a fault until its recovery.
+type FaultStats struct {
+	history.Fault
+	Responses int // of ready nodes
+	Marked    int // of those: partial, stale or failed
+	Changing  int // unmarked, non-zero and different from the prompt's previous response
+	Cleared   int // workers that lost blocks, as the fault permits
+	// Oldest is the highest age of an unmarked score.
+	Oldest time.Duration
+	// Exact is the time from End until the last marked, failed or outdated response of a ready node.
+	Exact time.Duration
+	// Whole is the time from End until all nodes were ready and all replicas in sync.
+	Whole time.Duration
+}
+
+// Verdict is the result for one cluster.
+type Verdict struct {
+	History    *history.History
+	Violations []Violation // ordered by time
+	Faults     []FaultStats
+	// Oldest is the highest age of an unmarked score outside faults.
+	Oldest time.Duration
+}
+
+// Passed reports whether every check held.
+func (v *Verdict) Passed() bool { return len(v.Violations) == 0 }
+
+type judge struct {
+	Verdict
+	h     *history.History
+	truth *Truth
+}
+
+// Judge runs all checks.
+func Judge(h *history.History) *Verdict {
+	j := &judge{Verdict: Verdict{History: h}, h: h, truth: NewTruth(h)}
+	j.measure()
+	j.scores()
+	j.marks()
+	j.faults()
+	j.registrations()
+	j.usage()
+	j.substance()
+	slices.SortStableFunc(j.Violations, func(a, b Violation) int { return cmp.Compare(a.At, b.At) })
+	return &j.Verdict
+}
+
+func (j *judge) fail(check Check, at time.Duration, format string, args ...any) {
+	fault := ""
+	for i, f := range slices.Backward(j.h.Faults) {
+		if f.Start <= at {
+			fault = fmt.Sprint(i+1, " ", f.Kind, " ", f.Targets)
+			break
+		}
+	}
+	for i := range j.Violations {
+		if v := &j.Violations[i]; v.Check == check && v.Fault == fault {
+			v.Count++
+			return
+		}
+	}
+	j.Violations = append(j.Violations, Violation{check, at, fmt.Sprintf(format, args...), fault, 1})
+}
+
+func (j *judge) stats(f *history.Fault) *FaultStats {
+	i, _ := slices.BinarySearchFunc(j.Faults, f.Start, func(s FaultStats, start time.Duration) int { return cmp.Compare(s.Start, start) })
+	return &j.Faults[i]
+}
+
+func (j *judge) noteAge(f *history.Fault, age time.Duration) {
+	highest := &j.Oldest
+	if f != nil {
+		highest = &j.stats(f).Oldest
+	}
+	*highest = max(*highest, age)
+}
+
+// measure fills in the counts and recovery times of the faults.
+func (j *judge) measure() {
+	for _, f := range j.h.Faults {
+		s := FaultStats{Fault: f}
+		for _, status := range j.h.Statuses {
+			if !status.Whole && status.At > f.End && status.At <= f.Settled {
+				s.Whole = status.At - f.End
+			}
+		}
+		j.Faults = append(j.Faults, s)
+	}
+	previous := make([][]int, len(j.h.Prompts))
+	for i := range j.h.Responses {
+		r := &j.h.Responses[i]
+		changed := false
+		if r.Unmarked() {
+			changed = slices.Max(r.Scores) > 0 && !slices.Equal(previous[r.Prompt], r.Scores)
+			previous[r.Prompt] = r.Scores
+		}
+		f := faultAt(j.h, r)
+		if f == nil {
+			continue
+		}
+		s := j.stats(f)
+		if r.Ready && !j.truth.Exact(r) {
+			s.Exact = max(s.Exact, r.Sent-f.End)
+		}
+		if r.Sent > max(f.End, f.Settled-Calm) {
+			continue
+		}
+		if changed {
+			s.Changing++
+		}
+		if r.Ready {
+			s.Responses++
+			if !r.Unmarked() {
+				s.Marked++
+			}
+		}
+	}
+}

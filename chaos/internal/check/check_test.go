@@ -1,0 +1,223 @@
+package check
+
+import (
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/kvcluster/kvcluster/chaos/internal/history"
+)
+
+const (
+	sec = time.Second
+	ms  = time.Millisecond
+	// The workers of good.
+	withReplay, noReplay = 0, 1
+	// The prompts of good. They share two blocks; steady is always held, and the third block
+	// of changing is held in even seconds. Only noReplay holds late, from 12 s on.
+	steady, changing, late = 0, 1, 2
+)
+
+// good returns a passing history of 60 s. A node is down from 10 s to 15 s, and the cluster
+// has recovered at 25 s.
+func good() *history.History {
+	h := &history.History{
+		Name: "c1", Duration: 60 * sec,
+		Workers: []history.Worker{{Name: "1", Capacity: 100, Buffer: 100}, {Name: "2", Capacity: 100}},
+		Prompts: [][]int{{0, 1, 2}, {0, 1, 3}, {4}},
+		Faults: []history.Fault{{
+			Kind: "kill", Effect: history.NodeExit, Targets: []string{"n2"}, Start: 10 * sec, End: 15 * sec, Settled: 25 * sec,
+			Evidence: "exited", Problems: []string{"node_dead"}, Loss: history.LossNoReplay,
+		}},
+		Statuses: []history.Status{
+			{At: 12 * sec, Problems: []string{"node_dead"}, Striped: true}, {At: 18 * sec, Problems: []string{"events_lost"}}, {At: 19 * sec, Whole: true},
+		},
+		Listings: []history.Listing{{Sent: 24 * sec, Done: 24 * sec, Audit: true, Workers: []string{"1", "2", "kept"}, Cleared: []string{"2"}}},
+		Registrations: []history.Registration{
+			{Sent: 1 * sec, Done: 1 * sec, Worker: "kept", Outcome: history.Acknowledged},
+			{Sent: 2 * sec, Done: 2 * sec, Worker: "removed", Outcome: history.Acknowledged},
+			{Sent: 11 * sec, Done: 11 * sec, Worker: "removed", Remove: true, Outcome: history.Acknowledged},
+		},
+	}
+	for i := range 2 {
+		h.Usage = append(h.Usage, history.Usage{AfterFaults: i, Nodes: []history.NodeUsage{{Node: "n1", Resident: 50 << 20, Descriptors: 50, Goroutines: 80, Blocks: 400}}})
+	}
+	for s := range 60 {
+		at, blocks := time.Duration(s)*sec, 3-s%2
+		for w := range h.Workers {
+			changes := []history.Change{{Prompt: steady, Held: 7}, {Prompt: changing, Held: 1<<blocks - 1}}
+			if w == noReplay && s == 12 {
+				changes = append(changes, history.Change{Prompt: late, Held: 1})
+			}
+			h.Batches = append(h.Batches, history.Batch{At: at, Worker: w, Served: changing, Changes: changes})
+		}
+		respond(h, at+500*ms, changing, blocks, blocks)
+	}
+	return h
+}
+
+func respond(h *history.History, at time.Duration, prompt int, scores ...int) *history.Response {
+	i, _ := slices.BinarySearchFunc(h.Responses, at, func(r history.Response, at time.Duration) int { return int(r.Sent - at) })
+	h.Responses = slices.Insert(h.Responses, i, history.Response{Sent: at, Done: at + ms, Node: "n1", Ready: true, Prompt: prompt, Scores: scores})
+	return &h.Responses[i]
+}
+
+// evict removes the last block of steady from withReplay for good.
+func evict(h *history.History, second int) {
+	for _, b := range h.Batches[2*second:] {
+		if b.Worker == withReplay {
+			b.Changes[0].Held = 3
+		}
+	}
+}
+
+func TestChecks(t *testing.T) {
+	type H = *history.History
+	call := func(h H, at time.Duration, worker string, remove bool, outcome history.Outcome) {
+		h.Registrations = append(h.Registrations, history.Registration{Sent: at, Done: at, Worker: worker, Remove: remove, Outcome: outcome})
+	}
+	const passes = Check("")
+	for _, c := range []struct {
+		name string
+		want Check
+		edit func(H)
+	}{
+		{"unchanged", passes, func(H) {}},
+
+		{"eviction in transit", passes, func(h H) { respond(h, 31200*ms, changing, 3, 3) }},
+		{"eviction overdue", TooHigh, func(h H) { respond(h, 31300*ms, changing, 3, 2) }},
+		{"eviction delayed by a stall", passes, func(h H) {
+			respond(h, 31700*ms, changing, 3, 2)
+			h.Stalls = []history.Stall{{From: 31100 * ms, To: 31600 * ms}}
+		}},
+		{"stall too short", TooHigh, func(h H) {
+			respond(h, 31700*ms, changing, 3, 2)
+			h.Stalls = []history.Stall{{From: 29 * sec, To: 30 * sec}, {From: 31100 * ms, To: 31400 * ms}}
+		}},
+		{"eviction within the fault's bound", passes, func(h H) { evict(h, 11); respond(h, 14200*ms, steady, 3, 3) }},
+		{"eviction past the fault's bound", TooHigh, func(h H) { evict(h, 11); respond(h, 14300*ms, steady, 3, 3) }},
+		{"eviction before the fault", TooHigh, func(h H) { evict(h, 9); respond(h, 10100*ms, steady, 3, 3) }},
+		{"too high but marked", passes, func(h H) { respond(h, 14*sec, late, 1, 1).Mark = "stale" }},
+		{"never held", TooHigh, func(h H) { respond(h, 14*sec, late, 1, 1) }},
+
+		{"store in transit", passes, func(h H) { respond(h, 30200*ms, changing, 2, 2) }},
+		{"store overdue", TooLow, func(h H) { respond(h, 30300*ms, changing, 3, 2) }},
+		{"loss without replay", passes, func(h H) { respond(h, 16*sec, steady, 3, 0) }},
+		{"loss despite replay", TooLow, func(h H) { respond(h, 16*sec, steady, 0, 3) }},
+		{"loss beyond the buffer", passes, func(h H) {
+			respond(h, 16*sec, steady, 0, 3)
+			h.Workers[withReplay].Buffer, h.Listings[0].Cleared = 10, []string{"1"}
+		}},
+		{"loss of all replicas", passes, func(h H) {
+			respond(h, 16*sec, steady, 0, 3)
+			h.Faults[0].Loss, h.Listings[0].Cleared = history.LossAll, []string{"1"}
+		}},
+		{"loss in maintenance", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Faults[0].Effect = history.Planned }},
+		{"loss in another engine's restart", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Faults[0].Effect = history.EngineRestart }},
+		{"loss before the fault", TooLow, func(h H) { respond(h, 5*sec, steady, 3, 0) }},
+		{"loss after recovery", TooLow, func(h H) { respond(h, 26*sec, steady, 3, 0) }},
+		{"old block without a request", passes, func(h H) { respond(h, 50*sec, steady, 3, 2) }},
+		{"uncredited stream that is behind", passes, func(h H) { respond(h, 20*sec, late, 0, 0); h.Faults[0].Loss = history.LossNone }},
+		{"uncredited after recovery", TooLow, func(h H) { respond(h, 26*sec, late, 0, 0); h.Faults[0].Loss = history.LossNone }},
+		{"not healed by a request", NotHealed, func(h H) { respond(h, 24*sec, steady, 3, 0) }},
+		{"loss missing from /workers", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Listings[0].Cleared = nil }},
+		{"loss missing from /status", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Statuses[1].Problems = nil }},
+
+		{"mark without a fault", NeedlessMark, func(h H) { respond(h, 40*sec, steady, 3, 3).Mark = "stale" }},
+		{"mark after a stall", passes, func(h H) {
+			respond(h, 40*sec, steady, 3, 3).Mark = "partial"
+			h.Stalls = []history.Stall{{From: 39 * sec, To: 40 * sec}}
+		}},
+		{"failure in maintenance", NeedlessMark, func(h H) { respond(h, 12*sec, steady).Error = "refused"; h.Faults[0].Effect = history.Planned }},
+		{"failure of a draining node", passes, func(h H) {
+			r := respond(h, 12*sec, steady)
+			r.Error, r.Ready, h.Faults[0].Effect = "refused", false, history.Planned
+		}},
+
+		{"engine not listed", LostRegistration, func(h H) { h.Listings[0].Workers = []string{"1", "kept"} }},
+		{"spare not listed", LostRegistration, func(h H) { h.Listings[0].Workers = []string{"1", "2"} }},
+		{"spare lost between audits", LostRegistration, func(h H) { call(h, 30*sec, "kept", true, history.NotFound) }},
+		{"removal undone", LostRegistration, func(h H) { h.Listings[0].Workers = []string{"1", "2", "kept", "removed"} }},
+		{"unknown outcomes", passes, func(h H) {
+			call(h, 12*sec, "kept", true, history.Unknown)
+			call(h, 30*sec, "kept", true, history.NotFound)
+			call(h, 12*sec, "delayed", false, history.Unknown)
+			call(h, 13*sec, "delayed", false, history.Acknowledged)
+			call(h, 14*sec, "delayed", true, history.Acknowledged)
+			h.Listings[0].Workers = []string{"1", "2", "delayed"}
+		}},
+
+		{"no recovery", NoRecovery, func(h H) { h.Faults[0].Error = "n2 is not ready" }},
+		{"memory", Leak, func(h H) { h.Usage[1].Nodes[0].Resident *= 3 }},
+		{"descriptors", Leak, func(h H) { h.Usage[1].Nodes[0].Descriptors *= 2 }},
+		{"goroutines", Leak, func(h H) { h.Usage[1].Nodes[0].Goroutines *= 2 }},
+		{"third replica", Leak, func(h H) { h.Usage[1].Nodes[0].Blocks *= 1.5 }},
+		{"panic", Crash, func(h H) { h.Crashes = []string{"panic: nil map"} }},
+		{"other problem", SilentStatus, func(h H) { h.Statuses[0].Problems = []string{"disk_low"} }},
+		{"problem only after the fault", SilentStatus, func(h H) { h.Statuses[0].At = 16 * sec }},
+
+		{"no evidence", Vacuous, func(h H) { h.Faults[0].Evidence = "" }},
+		{"no faults", Vacuous, func(h H) { h.Faults = nil }},
+		{"not striped", Vacuous, func(h H) { h.Statuses[0].Striped = false }},
+		{"no audit", Vacuous, func(h H) { h.Listings = nil }},
+		{"no usage", Vacuous, func(h H) { h.Usage = h.Usage[:1] }},
+		{"no registration", Vacuous, func(h H) { h.Registrations = nil }},
+		{"engine failure", Vacuous, func(h H) { h.Errors = []string{"address in use"} }},
+		{"always marked", Vacuous, func(h H) {
+			for i := 10; i < 25; i++ {
+				h.Responses[i].Mark = "stale"
+			}
+		}},
+		{"constant scores", Vacuous, func(h H) {
+			for i := range h.Responses {
+				h.Responses[i].Prompt, h.Responses[i].Scores = steady, []int{3, 3}
+			}
+		}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			h := good()
+			c.edit(h)
+			v := Judge(h)
+			if v.Passed() != (c.want == passes) || slices.ContainsFunc(v.Violations, func(x Violation) bool { return x.Check != c.want }) {
+				t.Errorf("violations are %+v, want only %q", v.Violations, c.want)
+			}
+		})
+	}
+}
+
+func TestRecoveryFigures(t *testing.T) {
+	h := good()
+	evict(h, 11)
+	respond(h, 13*sec, steady, 3, 3)
+	respond(h, 16*sec, steady, 2, 3).Mark = "stale"
+	respond(h, 17*sec, steady, 2, 0)
+	want := FaultStats{Fault: h.Faults[0], Responses: 16, Marked: 1, Changing: 15, Cleared: 1, Oldest: 2001 * ms, Exact: 2 * sec, Whole: 3 * sec}
+	if diff := cmp.Diff([]FaultStats{want}, Judge(h).Faults); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestSavedHistoryIsJudgedAlike(t *testing.T) {
+	h, path := good(), filepath.Join(t.TempDir(), "history.json.gz")
+	reload := func() (*history.History, error) {
+		if err := h.Save(path); err != nil {
+			t.Fatal(err)
+		}
+		return history.Load(path)
+	}
+	respond(h, 31300*ms, changing, 3, 2)
+	loaded, err := reload()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(Judge(h), Judge(loaded)); diff != "" {
+		t.Error(diff)
+	}
+	respond(h, 40*sec, 99, 3, 2)
+	if _, err := reload(); err == nil {
+		t.Error("a history with an unknown prompt was loaded")
+	}
+}

@@ -1,0 +1,160 @@
+package check
+
+import (
+	"slices"
+	"sort"
+	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/internal/history"
+)
+
+const (
+	// cursorLag is how far the replicas' replay cursor can trail a stream.
+	cursorLag = 2 * time.Second
+	// reconnect is how long after a fault a stream can take to request its replay.
+	reconnect = 10 * time.Second
+	// A stall of markedStall within markedStallWindow explains a missed query deadline.
+	markedStall       = 250 * time.Millisecond
+	markedStallWindow = 3 * time.Second
+)
+
+// loss is a worker that scored too low after a fault that may clear it.
+type loss struct {
+	fault  *history.Fault
+	worker int
+}
+
+// scores compares every unmarked score with the engine's cache.
+func (j *judge) scores() {
+	seen := map[loss]bool{}
+	for i := range j.h.Responses {
+		r := &j.h.Responses[i]
+		if !r.Unmarked() {
+			continue
+		}
+		f := faultAt(j.h, r)
+		from := oldest(j.h, r, f)
+		for w, score := range r.Scores {
+			least, most := j.truth.bounds(w, r.Prompt, from, r.Done)
+			switch {
+			case score > most:
+				j.wrongScore(TooHigh, r, w, "at most", most, from)
+			case score >= least:
+				j.noteAge(f, j.truth.age(r, w, r.Sent-from))
+			case score == 0 && j.behind(r, w, f):
+			default:
+				l := loss{j.lastLoss(r, w), w}
+				switch {
+				case l.fault == nil || !j.missedIn(l, r):
+					j.wrongScore(TooLow, r, w, "at least", least, from)
+				case j.mustHaveHealed(l, r):
+					j.wrongScore(NotHealed, r, w, "at least", least, from)
+				case !seen[l]:
+					seen[l] = true
+					j.lossReported(l, r)
+				}
+			}
+		}
+	}
+}
+
+func (j *judge) wrongScore(check Check, r *history.Response, worker int, limit string, blocks int, from time.Duration) {
+	j.fail(check, r.Sent, "%s credited worker %s with %d blocks of prompt %d, unmarked; the engine held %s %d in the preceding %v",
+		r.Node, j.h.Workers[worker].Name, r.Scores[worker], r.Prompt, limit, blocks, (r.Sent - from).Round(time.Millisecond))
+}
+
+// behind reports whether the worker stored the prompt's first block during a fault. A stream
+// that is behind marks only the responses that credit its worker.
+func (j *judge) behind(r *history.Response, worker int, f *history.Fault) bool {
+	if f == nil || f.Effect == history.Planned {
+		return false
+	}
+	least, _ := j.truth.bounds(worker, r.Prompt, before(j.h, f.Start, transit), r.Done)
+	return least == 0
+}
+
+// lastLoss returns the latest fault before a response that may have cleared the worker.
+func (j *judge) lastLoss(r *history.Response, worker int) *history.Fault {
+	for i := range slices.Backward(j.h.Faults) {
+		if f := &j.h.Faults[i]; f.Start <= r.Done && j.mayClear(f, worker) {
+			return f
+		}
+	}
+	return nil
+}
+
+func (j *judge) mayClear(f *history.Fault, worker int) bool {
+	w := j.h.Workers[worker]
+	switch {
+	case f.Effect == history.Planned || f.Loss == history.LossNone:
+		return false
+	case f.Effect == history.EngineRestart && !slices.Contains(f.Targets, w.Name):
+		return false
+	case f.Loss == history.LossAll:
+		return true
+	}
+	return len(j.truth.between(worker, f.Start-cursorLag, min(f.End+reconnect, f.Settled))) >= w.Buffer
+}
+
+// missedIn reports whether the first block that a response lacks can have been lost in a
+// fault: it was stored before the recovery, and was not credited again by then.
+func (j *judge) missedIn(l loss, r *history.Response) bool {
+	if r.Sent <= l.fault.Settled {
+		return true
+	}
+	block := r.Scores[l.worker]
+	if least, _ := j.truth.bounds(l.worker, r.Prompt, l.fault.Settled, r.Sent); least <= block {
+		return false
+	}
+	if j.copied(l.worker, r) {
+		return true
+	}
+	all := j.h.Responses
+	for i := sort.Search(len(all), func(i int) bool { return all[i].Done >= l.fault.Settled-Calm }); all[i].Done < r.Sent; i++ {
+		if q := &all[i]; q.Unmarked() && q.Scores[l.worker] > block && j.truth.shares(q.Prompt, r.Prompt, block) {
+			return false
+		}
+	}
+	return true
+}
+
+// copied reports whether the engine can hold several copies of the first block that a response
+// lacks. It recomputes the last block of a cached prompt. Healing restores one copy, so the
+// eviction of another ends the claim.
+func (j *judge) copied(worker int, r *history.Response) bool {
+	block := j.h.Prompts[r.Prompt][r.Scores[worker]]
+	return j.h.Workers[worker].Duplicates && slices.ContainsFunc(j.h.Prompts, func(p []int) bool { return p[len(p)-1] == block })
+}
+
+// mustHaveHealed reports whether a request after the fault proved the missing block long enough ago.
+func (j *judge) mustHaveHealed(l loss, r *history.Response) bool {
+	from := min(l.fault.End+staleness[l.fault.Effect], l.fault.Settled)
+	return !j.copied(l.worker, r) && slices.ContainsFunc(j.truth.between(l.worker, from, before(j.h, r.Sent, healing)), func(b history.Batch) bool {
+		return b.Served != history.NoPrompt && j.truth.shares(b.Served, r.Prompt, r.Scores[l.worker])
+	})
+}
+
+// lossReported requires /status and /workers to report a cleared worker.
+func (j *judge) lossReported(l loss, r *history.Response) {
+	name, from, to := j.h.Workers[l.worker].Name, l.fault.Start, max(l.fault.Settled, r.Done)
+	j.stats(l.fault).Cleared++
+	listed := slices.ContainsFunc(j.h.Listings, func(s history.Listing) bool {
+		return s.Done >= from && s.Sent <= to && slices.Contains(s.Cleared, name)
+	})
+	if !listed || !j.reported([]string{"events_lost"}, from, to) {
+		j.fail(SilentLoss, r.Sent, "worker %s lost blocks, but /status and /workers did not both report events_lost for it", name)
+	}
+}
+
+// marks requires complete responses from ready nodes, unless an unplanned fault is active.
+func (j *judge) marks() {
+	for i := range j.h.Responses {
+		r := &j.h.Responses[i]
+		if f := faultAt(j.h, r); r.Unmarked() || !r.Ready || f != nil && f.Effect != history.Planned {
+			continue
+		}
+		if stalled := r.Done - before(j.h, r.Done, markedStallWindow) - markedStallWindow; stalled < markedStall {
+			j.fail(NeedlessMark, r.Sent, "%s was ready and no unplanned fault was active, but it responded: %s%s", r.Node, r.Mark, r.Error)
+		}
+	}
+}

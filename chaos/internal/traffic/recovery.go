@@ -1,0 +1,147 @@
+package traffic
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/prometheus/common/expfmt"
+	prommodel "github.com/prometheus/common/model"
+
+	"github.com/kvcluster/kvcluster/chaos/internal/check"
+	"github.com/kvcluster/kvcluster/chaos/internal/history"
+)
+
+const pollEvery = 200 * time.Millisecond
+
+// AwaitRecovery records a fault that has ended. It waits until the cluster has been whole and
+// exact for check.Calm, then samples registrations and resource usage.
+func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
+	ctx, cancel := context.WithTimeout(ctx, check.RecoveryLimit)
+	defer cancel()
+	var usage history.Usage
+	err := poll(ctx, func() (err error) {
+		if err = t.calm(f.End); err != nil {
+			return err
+		}
+		if usage, err = t.audit(ctx); err != nil {
+			return err
+		}
+		if leaks := check.Leaks(t.h, usage); len(leaks) > 0 {
+			sleep(ctx, time.Second)
+			return errLeak
+		}
+		return nil
+	})
+	if errors.Is(err, errLeak) {
+		err = nil // check.Judge reports it
+	} else if err != nil {
+		err = fmt.Errorf("no recovery within %v: %w", check.RecoveryLimit, err)
+		if f.Error == "" {
+			f.Error = err.Error()
+		}
+	}
+	t.record(func() {
+		f.Settled = t.Now()
+		t.h.Faults = append(t.h.Faults, f)
+		usage.AfterFaults = len(t.h.Faults)
+		t.h.Usage = append(t.h.Usage, usage)
+	})
+	return err
+}
+
+var errLeak = errors.New("resource usage is above the baseline")
+
+// poll calls try until it succeeds. When ctx ends, it returns the last error that ctx did not cause.
+func poll(ctx context.Context, try func() error) error {
+	for last := error(nil); ; sleep(ctx, pollEvery) {
+		err := try()
+		switch {
+		case err == nil:
+			return nil
+		case ctx.Err() == nil:
+			last = err
+		case last != nil:
+			return last
+		default:
+			return err
+		}
+	}
+}
+
+// calm returns why the cluster was not whole and exact during the last check.Calm, which must
+// lie after a given time.
+func (t *Traffic) calm(after time.Duration) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	from := t.Now() - check.Calm
+	if from < after {
+		return errors.New("the fault has just ended")
+	}
+	responded, whole := map[string]bool{}, map[string]bool{}
+	for _, s := range slices.Backward(t.h.Statuses) {
+		if s.At < from {
+			break
+		}
+		if whole[s.Node] = s.Whole; !s.Whole {
+			return fmt.Errorf("%s is not ready or not fully replicated; its problems are %q", s.Node, s.Problems)
+		}
+	}
+	for _, r := range slices.Backward(t.h.Responses) {
+		if r.Done < from {
+			break
+		}
+		if responded[r.Node] = r.Ready; !t.truth.Exact(&r) {
+			return fmt.Errorf("%s is not exact for prompt %d: scores %v %s%s", r.Node, r.Prompt, r.Scores, r.Mark, r.Error)
+		}
+	}
+	for _, n := range t.members {
+		if !responded[n.Name] || !whole[n.Name] {
+			return fmt.Errorf("%s is not ready or does not respond", n.Name)
+		}
+	}
+	return nil
+}
+
+// audit lists the workers at every node and returns the nodes' resource usage.
+func (t *Traffic) audit(ctx context.Context) (u history.Usage, err error) {
+	for _, n := range t.running() {
+		if err := t.list(ctx, n, true); err != nil {
+			return u, err
+		}
+		used, err := readUsage(ctx, n)
+		if err != nil {
+			return u, fmt.Errorf("read the metrics of %s: %w", n.Name, err)
+		}
+		u.Nodes = append(u.Nodes, used)
+	}
+	return u, nil
+}
+
+func readUsage(ctx context.Context, n *target) (history.NodeUsage, error) {
+	u := history.NodeUsage{Node: n.Name}
+	var text []byte
+	if err := n.client.Get(ctx, "/metrics", nil, &text); err != nil {
+		return u, err
+	}
+	parser := expfmt.NewTextParser(prommodel.UTF8Validation)
+	families, err := parser.TextToMetricFamilies(bytes.NewReader(text))
+	if err != nil {
+		return u, err
+	}
+	for name, sum := range map[string]*float64{
+		"process_resident_memory_bytes": &u.Resident, "process_open_fds": &u.Descriptors,
+		"go_goroutines": &u.Goroutines, "kvcluster_index_held_blocks": &u.Blocks,
+	} {
+		if families[name] == nil {
+			return u, fmt.Errorf("%s is missing", name)
+		}
+		for _, m := range families[name].GetMetric() {
+			*sum += m.GetGauge().GetValue()
+		}
+	}
+	return u, nil
+}
