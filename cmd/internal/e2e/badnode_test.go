@@ -429,15 +429,8 @@ func (c *processes) endWith(name string, s os.Signal, limit time.Duration) {
 	c.tb.Helper()
 	p := c.nodes[name]
 	c.signal(name, s)
-	select {
-	case err := <-p.ended:
-		if err != nil {
-			c.tb.Errorf("%s ended with %v\n%s", name, err, lastLines(p.log, 5))
-		}
-	case <-time.After(limit):
-		_ = p.cmd.Process.Kill()
-		<-p.ended
-		c.tb.Errorf("%s did not end in %v\n%s", name, limit, lastLines(p.log, 10))
+	if err := p.Wait(limit); err != nil {
+		c.tb.Errorf("%s %v", name, err)
 	}
 	delete(c.nodes, name)
 }

@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -66,11 +66,12 @@ type processes struct {
 }
 
 type nodeProcess struct {
+	*rig.Process
 	name  string
 	url   string
 	cmd   *exec.Cmd
 	log   string
-	ended chan error
+	ended <-chan error
 	gone  bool // ended on purpose
 }
 
@@ -111,7 +112,7 @@ func (c *processes) tryStart(name string, flags ...string) (*nodeProcess, error)
 
 // begin starts a node's process.
 func (c *processes) begin(name string, flags ...string) (*nodeProcess, error) {
-	p := &nodeProcess{name: name, log: filepath.Join(c.dir, name+".log"), ended: make(chan error, 1)}
+	p := &nodeProcess{name: name, log: filepath.Join(c.dir, name+".log")}
 	data, addressFile := filepath.Join(c.dir, name), filepath.Join(c.dir, name+".address")
 	if err := os.Remove(addressFile); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
@@ -136,18 +137,13 @@ func (c *processes) begin(name string, flags ...string) (*nodeProcess, error) {
 	}
 	args = append(args, "--data", data, "--name", name, "--listen", "127.0.0.1:0", "--address-file", addressFile, "--probe-after", "300ms", "--restart-gap", "5ms", "--restart-gap-max", "20ms", "--lanes", "1", "--io-threads", "1", "--query-deadline", "1s")
 	args = append(args, flags...)
-	out, err := os.OpenFile(p.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		return nil, err
-	}
-	defer out.Close()
 	p.cmd = exec.Command(c.bin, args...)
 	p.cmd.Env = append(os.Environ(), "KVCLUSTER_DRAIN_DELAY=0") // not a flag, which an older binary would refuse
-	p.cmd.Stdout, p.cmd.Stderr = out, out
-	if err := startChild(p.cmd); err != nil {
+	var err error
+	if p.Process, err = rig.Start(p.cmd, p.log); err != nil {
 		return nil, err
 	}
-	go func() { p.ended <- p.cmd.Wait() }()
+	p.ended = p.Ended()
 	return p, nil
 }
 
@@ -191,8 +187,7 @@ func (c *processes) launch(name string, flags ...string) (*nodeProcess, error) {
 func (c *processes) kill(name string) {
 	p := c.nodes[name]
 	p.gone = true
-	_ = p.cmd.Process.Kill()
-	<-p.ended
+	p.Kill()
 	delete(c.nodes, name)
 }
 
@@ -216,14 +211,8 @@ func (c *processes) stop() {
 		_ = p.cmd.Process.Signal(syscall.SIGTERM)
 	}
 	for _, p := range c.nodes {
-		select {
-		case err := <-p.ended:
-			if err != nil && !p.gone {
-				c.tb.Errorf("node %s ended with %v\n%s", p.name, err, lastLines(p.log, 10))
-			}
-		case <-time.After(15 * time.Second):
-			_ = p.cmd.Process.Kill()
-			c.tb.Errorf("node %s did not end in 15 s\n%s", p.name, lastLines(p.log, 10))
+		if err := p.Wait(15 * time.Second); err != nil && !p.gone {
+			c.tb.Errorf("node %s %v", p.name, err)
 		}
 	}
 	if c.tb.Failed() {
@@ -271,14 +260,7 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
-func lastLines(path string, n int) string {
-	raw, err := os.ReadFile(path)
-	if err != nil {
-		return err.Error()
-	}
-	lines := strings.Split(string(bytes.TrimSpace(raw)), "\n")
-	return strings.Join(lines[max(0, len(lines)-n):], "\n")
-}
+var lastLines = rig.LastLines
 
 // memberView is a member as /members shows it.
 type memberView = api.Member

@@ -199,14 +199,8 @@ func (c *processes) terminate(name string) {
 	p := c.nodes[name]
 	c.signal(name, syscall.SIGTERM)
 	delete(c.nodes, name)
-	select {
-	case err := <-p.ended:
-		if err != nil {
-			c.tb.Fatalf("%s ended with %v\n%s", name, err, lastLines(p.log, 10))
-		}
-	case <-time.After(45 * time.Second):
-		_ = p.cmd.Process.Kill()
-		c.tb.Fatalf("%s did not end\n%s", name, lastLines(p.log, 20))
+	if err := p.Wait(45 * time.Second); err != nil {
+		c.tb.Fatalf("%s %v", name, err)
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/model"
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -125,20 +126,8 @@ func unbalanced(t testing.TB, url string, members, replicas int) string {
 	if status, body := call(t, "GET", url+"/shards", nil, &shards); status != 200 {
 		return fmt.Sprintf("%s: HTTP %d %s", url, status, body)
 	}
-	have := map[string]int{}
-	for i, x := range shards.Partitions {
-		if n := x.Replicas(func(api.Owner) bool { return true }); n != min(replicas, members) || !x.Striped() && len(x.Owners) != n {
-			return fmt.Sprintf("%s: partition %d has %d owners", url, i, len(x.Owners))
-		}
-		for _, o := range x.Owners {
-			if !o.Ready {
-				return fmt.Sprintf("%s: %s is not ready for partition %d", url, o.Name, i)
-			}
-			have[o.Name]++
-		}
-	}
-	if len(have) != members || len(shards.Changes) > 0 {
-		return fmt.Sprintf("%s: partitions %v, %d changes under way", url, have, len(shards.Changes))
+	if what := rig.Unbalanced(shards, members, replicas); what != "" {
+		return url + ": " + what
 	}
 	var st api.Status
 	if status, body := call(t, "GET", url+"/status", nil, &st); status != 200 || !st.Ready {

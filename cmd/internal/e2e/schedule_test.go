@@ -4,10 +4,9 @@ import (
 	"flag"
 	"os"
 	"os/exec"
-	"runtime"
-	"sync"
-	"syscall"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/rig"
 )
 
 // Tests that measure time, memory or threads run first, one at a time. The others then run
@@ -32,34 +31,10 @@ func overlap(t *testing.T, kind chan struct{}) {
 	t.Cleanup(func() { <-kind })
 }
 
-// startChild starts a process that is killed when the test process ends. Linux ties that
-// signal to the parent thread, and in-process nodes end the threads they lock, so one
-// permanent thread starts all children.
-func startChild(cmd *exec.Cmd) error {
-	if cmd.SysProcAttr == nil {
-		cmd.SysProcAttr = &syscall.SysProcAttr{}
-	}
-	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	result := make(chan error)
-	parentThread() <- func() { result <- cmd.Start() }
-	return <-result
-}
-
-// runChild is startChild followed by Wait.
+// runChild is rig.StartChild followed by Wait.
 func runChild(cmd *exec.Cmd) error {
-	if err := startChild(cmd); err != nil {
+	if err := rig.StartChild(cmd); err != nil {
 		return err
 	}
 	return cmd.Wait()
 }
-
-var parentThread = sync.OnceValue(func() chan<- func() {
-	jobs := make(chan func())
-	go func() {
-		runtime.LockOSThread()
-		for job := range jobs {
-			job()
-		}
-	}()
-	return jobs
-})

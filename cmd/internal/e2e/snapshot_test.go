@@ -22,13 +22,8 @@ func (c *processes) endAll() {
 		c.signal(name, syscall.SIGTERM)
 	}
 	for name, p := range c.nodes {
-		select {
-		case err := <-p.ended:
-			if err != nil {
-				c.tb.Errorf("node %s ended with %v\n%s", name, err, lastLines(p.log, 10))
-			}
-		case <-time.After(30 * time.Second):
-			c.tb.Fatalf("node %s did not end\n%s", name, lastLines(p.log, 20))
+		if err := p.Wait(30 * time.Second); err != nil {
+			c.tb.Errorf("node %s %v", name, err)
 		}
 		delete(c.nodes, name)
 	}
