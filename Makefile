@@ -142,6 +142,20 @@ NODES     ?= 5
 survive: setup ## check scores and failover times on NODES nodes during joins, leaves, kills and pauses
 	$(GO) test ./cmd/internal/e2e -run '^TestCluster(Survives|PausedOwner)$$' -survive.nodes=$(NODES) -timeout 1h -v
 
+BINARY   ?= $(BIN)
+FAULTS   ?= 0
+CLUSTERS ?= 1
+.PHONY: chaos chaos-short chaos-runner
+chaos: chaos-runner $(if $(filter $(BIN),$(BINARY)),build) ## FAULTS faults of KINDS on CLUSTERS real clusters in network namespaces, from SEED; report in chaos-out/
+	@bin/chaos -binary '$(BINARY)' -faults $(FAULTS) -seed $(SEED) -clusters $(CLUSTERS) -kinds '$(KINDS)'
+
+chaos-short: KINDS = kill-one,isolate-node,rolling-restart
+chaos-short: chaos ## the chaos run of CI: a kill, a network partition and a rolling restart
+
+chaos-runner: setup
+	@deploy/setup.sh chaos
+	@$(GO) build -o bin/chaos ./chaos/run
+
 oplist: setup ## the op lists with known answers through sockets: a node alone, and every node of a cluster of five (half an hour)
 	$(GO) test ./cmd/internal/e2e -run '^TestOpList$$' -oplist.full -timeout 2h -v
 
@@ -191,4 +205,4 @@ fix: ## apply formatting and go fix
 	$(GO) fix ./...
 
 clean: ## remove what was built
-	rm -rf bin bench-out
+	rm -rf bin bench-out chaos-out

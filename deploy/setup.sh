@@ -23,8 +23,12 @@ if [ "${1:-}" = dist ]; then # $2 is the target's GNU triplet
 		command -v "qemu-${2%%-*}" >/dev/null || missing+=(qemu-user)
 	fi
 fi
-if [ "${1:-}" = kubernetes ] || [ "${1:-}" = namespaces ]; then
+if [ "${1:-}" = kubernetes ] || [ "${1:-}" = namespaces ] || [ "${1:-}" = chaos ]; then
 	PATH=$PATH:/usr/sbin:/sbin command -v ip >/dev/null || missing+=(iproute2)
+fi
+if [ "${1:-}" = chaos ]; then
+	PATH=$PATH:/usr/sbin:/sbin command -v nft >/dev/null || missing+=(nftables)
+	command -v nsenter >/dev/null || missing+=(util-linux)
 fi
 
 if ! command -v go >/dev/null; then

@@ -1,0 +1,62 @@
+package runner
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/chaos/internal/history"
+)
+
+// kind is a kind of fault. run injects it, records evidence and undoes it.
+type kind struct {
+	name     string
+	run      func(*trial) error
+	effect   history.Effect
+	loss     history.Loss
+	problems []string // /status must name one of them; nil if nothing is promised
+}
+
+var (
+	dead  = []string{"node_dead"}
+	stuck = []string{"node_stuck"}
+)
+
+var kinds = []kind{
+	{"kill-one", killSome(1), history.NodeExit, history.LossNoReplay, dead},
+	{"kill-two", killSome(2), history.NodeExit, history.LossAll, dead},
+	{"kill-all", killAll, history.NodeExit, history.LossNoReplay, nil},
+	{"kill-old-snapshots", killWithOldSnapshots, history.NodeExit, history.LossAll, nil},
+	{"kill-during-join", killDuringJoin, history.NodeExit, history.LossNoReplay, dead},
+	{"kill-during-leave", killDuringLeave, history.NodeExit, history.LossNoReplay, dead},
+	{"pause", pause, history.NodeSilent, history.LossNoReplay, dead},
+	{"pause-brief", pauseBriefly, history.NodeSilent, history.LossNoReplay, nil},
+	{"isolate-node", isolate(1, 0), history.NodeSilent, history.LossNoReplay, dead},
+	{"isolate-minority", isolate(2, 0), history.NodeSilent, history.LossAll, dead},
+	{"cut-followers", cutFollowers, history.NodeSilent, history.LossNoReplay, []string{"link_cut"}},
+	{"cut-one-way", cutOneWay, history.NodeSilent, history.LossNoReplay, []string{"node_dead", "node_stuck"}},
+	{"cut-gossip", isolate(1, gossipPort), history.NodeImpaired, history.LossNoReplay, dead},
+	{"cut-raft", isolate(1, raftPort), history.NodeImpaired, history.LossNoReplay, []string{"node_stuck", "stale_map", "no_leader"}},
+	{"cut-links", isolate(1, linkPort), history.NodeImpaired, history.LossNoReplay, stuck},
+	{"cut-engines", cutEngines, history.EngineCut, history.LossNoReplay, []string{"no_publisher"}},
+	{"packet-loss", losePackets, history.NodeImpaired, history.LossNoReplay, nil},
+	{"disk-full", fillDisk, history.NodeImpaired, history.LossNoReplay, []string{"disk_full"}},
+	{"corrupt-snapshot", corruptSnapshot, history.NodeExit, history.LossNoReplay, []string{"snapshot_damaged"}},
+	{"cpu-starvation", starve, history.NodeImpaired, history.LossNoReplay, nil},
+	{"engine-restart", restartEngine, history.EngineRestart, history.LossNone, nil},
+	{"join", join, history.Planned, history.LossNone, nil},
+	{"leave", leave, history.Planned, history.LossNone, nil},
+	{"rolling-restart", restartInTurn, history.Planned, history.LossNone, nil},
+}
+
+// pairs change the number of members. They run one after the other, in either order, so
+// that every other fault meets five nodes.
+var pairs = [][]string{{"join", "leave"}, {"kill-during-join", "kill-during-leave"}}
+
+// Kinds returns the names of all kinds of fault.
+func Kinds() (names []string) {
+	for _, k := range kinds {
+		names = append(names, k.name)
+	}
+	return names
+}
+
+func kindNamed(name string) kind { return kinds[slices.Index(Kinds(), name)] }

@@ -1,0 +1,86 @@
+package runner
+
+import (
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func mustSchedule(t *testing.T, seed uint64, n int, selected ...string) []unit {
+	t.Helper()
+	units, err := schedule(seed, n, selected)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return units
+}
+
+func TestScheduleCoversKindsEvenly(t *testing.T) {
+	for seed := range uint64(20) {
+		counts, total := map[string]int{}, 0
+		for _, share := range deal(mustSchedule(t, seed, 300), 1+int(seed%7)) {
+			members := clusterSize
+			for _, s := range slices.Concat(share...) {
+				counts[s.Kind]++
+				total++
+				switch {
+				case strings.HasSuffix(s.Kind, "join"):
+					members++
+				case strings.HasSuffix(s.Kind, "leave"):
+					members--
+				case members != clusterSize:
+					t.Fatalf("seed %d: %s meets %d members", seed, s.Kind, members)
+				}
+				if members > hosts || members < clusterSize-1 {
+					t.Fatalf("seed %d: %d members after %s", seed, members, s.Kind)
+				}
+			}
+		}
+		for _, name := range Kinds() {
+			if least := 300 / len(kinds); counts[name] < max(10, least) || counts[name] > least+1 || total < 300 || total > 301 {
+				t.Errorf("seed %d: %s is %d of %d faults", seed, name, counts[name], total)
+			}
+		}
+	}
+}
+
+func TestScheduleFollowsSeedAndSelection(t *testing.T) {
+	if a := mustSchedule(t, 7, 50); !reflect.DeepEqual(a, mustSchedule(t, 7, 50)) || reflect.DeepEqual(a, mustSchedule(t, 8, 50)) {
+		t.Error("the seed does not determine the schedule")
+	}
+	var got []string
+	for _, s := range slices.Concat(mustSchedule(t, 1, 0, "pause", "leave", "pause")...) {
+		got = append(got, s.Kind)
+	}
+	if slices.Sort(got); !slices.Equal(got, []string{"join", "leave", "pause"}) {
+		t.Errorf("one round has %v", got)
+	}
+	if _, err := schedule(1, 1, []string{"flood"}); err == nil || !strings.Contains(err.Error(), `"flood": choose from kill-one`) {
+		t.Errorf("unknown kind: %v", err)
+	}
+}
+
+func TestReplacementClusterSkipsTheRestOfAPair(t *testing.T) {
+	units := []unit{{{Kind: "pause"}}, {{Kind: "join"}, {Kind: "leave"}}, {{Kind: "kill-one"}}}
+	for done, want := range []int{3, 2, 1, 1, 0, 0} {
+		if got := remaining(units, done); !reflect.DeepEqual(got, units[len(units)-want:]) {
+			t.Errorf("after %d steps: %v", done, got)
+		}
+	}
+}
+
+func TestManualListsEveryKindWithItsProblems(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/chaos.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, k := range kinds {
+		_, row, found := strings.Cut(string(page), "\n| `"+k.name+"` |")
+		row, _, _ = strings.Cut(row, "\n")
+		if !found || slices.ContainsFunc(k.problems, func(p string) bool { return !strings.Contains(row, "`"+p+"`") }) {
+			t.Errorf("docs/chaos.md needs a row for %s with the problems %v", k.name, k.problems)
+		}
+	}
+}
