@@ -46,8 +46,10 @@ func (st *stream) rebase(kind lossKind, why string, next uint64) {
 		case kind == lost:
 			sl.n.Degraded++
 			sl.endLife(why, true)
+		case kind == restarted:
+			sl.discard(why, unproved)
 		default:
-			sl.endLife(why, unproved)
+			sl.endLife(why, false)
 		}
 	}
 	switch kind {

@@ -177,7 +177,13 @@ func (sl *slot) await() {
 
 // renew ends the present life: what it holds is cleared at once and a fresh slot is
 // asked for (rule G1). A life that has seen nothing goes on.
-func (sl *slot) renew(why string) { sl.endLife(why, false) }
+func (sl *slot) renew(why string) { sl.discard(why, false) }
+
+// discard is endLife where no loss has been counted; see countUnrecovered.
+func (sl *slot) discard(why string, sameRun bool) {
+	sl.history.discarded = sl.history.discarded || sl.used || sl.heir.unproved
+	sl.endLife(why, sameRun)
+}
 
 // endLife is renew. With sameRun the engine may still hold the slot's blocks, so their
 // chains are salvaged for healing first.

@@ -108,6 +108,7 @@ func (sl *slot) startOver(why string) {
 		sl.own = false
 	}
 	sl.heir = inherited{token: sl.heir.token + 1, why: why}
+	sl.history.discarded = true
 	sl.fill.took.owners = s.loop.tl.Now()
 	sl.await()
 	s.note("taken over: the slot starts over", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "tenure", s.tenure, "why", why)

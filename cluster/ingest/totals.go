@@ -18,6 +18,9 @@ type totals struct {
 type rankHistory struct {
 	accounted         RankCounters
 	clearedAt, shedAt time.Time
+	// discarded: an incarnation ended unproved, and its successor has not yet shown whether
+	// the stream still brings everything that the engine holds.
+	discarded bool
 }
 
 // Totals returns the counters summed over all past and present sources. They never decrease.
@@ -40,11 +43,25 @@ func (s *source) account() {
 		if sl.n.Degraded > h.accounted.Degraded && s.loop.cfg.OnLoss != KeepOnLoss {
 			h.clearedAt = now
 		}
+		sl.countUnrecovered(now)
 		if sl.n.Shed > h.accounted.Shed {
 			h.shedAt = now
 		}
 		addGrowth(&t.ranks, &h.accounted, &sl.n)
 		h.accounted = sl.n
+	}
+}
+
+// countUnrecovered counts a loss if the slot's blocks were discarded in a failover, a
+// reconnection or a restart, and the stream then resumed after the engine's first batch.
+func (sl *slot) countUnrecovered(now time.Time) {
+	h := &sl.history
+	if !h.discarded || sl.waiting || !sl.used {
+		return
+	}
+	if h.discarded = sl.short(); sl.missedBatches() {
+		sl.n.Degraded++
+		h.discarded, h.clearedAt = false, now
 	}
 }
 
