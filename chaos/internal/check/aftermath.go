@@ -102,11 +102,11 @@ func expect(calls []history.Registration, from, to time.Duration) presence {
 }
 
 // Allowances above the highest node's baseline. They cover one node that ingests every
-// stream and is the leader, and memory that the Go runtime has not yet returned.
+// stream and is the leader, and buffers that were in use at the last garbage collection.
 const (
 	spareDescriptors = 40
 	spareGoroutines  = 60
-	spareResident    = 48 << 20
+	spareMemory      = 32 << 20
 	// blocksPerCapacity covers two replicas, and the records of duplicate blocks.
 	blocksPerCapacity = 2.25
 )
@@ -115,7 +115,7 @@ const (
 func Leaks(h *history.History, u history.Usage) (leaks []string) {
 	var base history.NodeUsage
 	for _, n := range h.Usage[0].Nodes {
-		base.Resident, base.Descriptors, base.Goroutines = max(base.Resident, n.Resident), max(base.Descriptors, n.Descriptors), max(base.Goroutines, n.Goroutines)
+		base.Memory, base.Descriptors, base.Goroutines = max(base.Memory, n.Memory), max(base.Descriptors, n.Descriptors), max(base.Goroutines, n.Goroutines)
 	}
 	limit := func(who, what string, value, most float64) {
 		if value > most {
@@ -124,7 +124,7 @@ func Leaks(h *history.History, u history.Usage) (leaks []string) {
 	}
 	var blocks, capacity float64
 	for _, n := range u.Nodes {
-		limit(n.Node, "resident bytes", n.Resident, base.Resident+spareResident)
+		limit(n.Node, "bytes of memory", n.Memory, base.Memory+spareMemory)
 		limit(n.Node, "descriptors", n.Descriptors, base.Descriptors+spareDescriptors)
 		limit(n.Node, "goroutines", n.Goroutines, base.Goroutines+spareGoroutines)
 		blocks += n.Blocks

@@ -43,7 +43,7 @@ func good() *history.History {
 		},
 	}
 	for i := range 2 {
-		h.Usage = append(h.Usage, history.Usage{AfterFaults: i, Nodes: []history.NodeUsage{{Node: "n1", Resident: 50 << 20, Descriptors: 50, Goroutines: 80, Blocks: 400}}})
+		h.Usage = append(h.Usage, history.Usage{AfterFaults: i, Nodes: []history.NodeUsage{{Node: "n1", Memory: 50 << 20, Descriptors: 50, Goroutines: 80, Blocks: 400}}})
 	}
 	for s := range 60 {
 		at, blocks := time.Duration(s)*sec, 3-s%2
@@ -151,7 +151,7 @@ func TestChecks(t *testing.T) {
 		}},
 
 		{"no recovery", NoRecovery, func(h H) { h.Faults[0].Error = "n2 is not ready" }},
-		{"memory", Leak, func(h H) { h.Usage[1].Nodes[0].Resident *= 3 }},
+		{"memory", Leak, func(h H) { h.Usage[1].Nodes[0].Memory *= 3 }},
 		{"descriptors", Leak, func(h H) { h.Usage[1].Nodes[0].Descriptors *= 2 }},
 		{"goroutines", Leak, func(h H) { h.Usage[1].Nodes[0].Goroutines *= 2 }},
 		{"third replica", Leak, func(h H) { h.Usage[1].Nodes[0].Blocks *= 1.5 }},

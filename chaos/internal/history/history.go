@@ -122,8 +122,10 @@ type Usage struct {
 
 // NodeUsage is read from one node's /metrics.
 type NodeUsage struct {
-	Node                                      string
-	Resident, Descriptors, Goroutines, Blocks float64
+	Node string
+	// Memory is the resident size in bytes, with only the live part of the Go heap.
+	Memory                          float64
+	Descriptors, Goroutines, Blocks float64
 }
 
 // Stall is a period in which the recording process did not run although it was due.

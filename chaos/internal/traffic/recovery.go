@@ -132,8 +132,10 @@ func readUsage(ctx context.Context, n *target) (history.NodeUsage, error) {
 	if err != nil {
 		return u, err
 	}
+	var resident, heap, released, goal, percent float64
 	for name, sum := range map[string]*float64{
-		"process_resident_memory_bytes": &u.Resident, "process_open_fds": &u.Descriptors,
+		"process_resident_memory_bytes": &resident, "go_memstats_heap_sys_bytes": &heap, "go_memstats_heap_released_bytes": &released,
+		"go_memstats_next_gc_bytes": &goal, "go_gc_gogc_percent": &percent, "process_open_fds": &u.Descriptors,
 		"go_goroutines": &u.Goroutines, "kvcluster_index_held_blocks": &u.Blocks,
 	} {
 		if families[name] == nil {
@@ -143,5 +145,7 @@ func readUsage(ctx context.Context, n *target) (history.NodeUsage, error) {
 			*sum += m.GetGauge().GetValue()
 		}
 	}
+	// The heap grows to several times its live size between collections, which would hide a leak.
+	u.Memory = resident - (heap - released) + goal/(1+percent/100)
 	return u, nil
 }
