@@ -31,6 +31,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} marks responses as stale or refuses queries"
           description: "The node cannot reach a leader to confirm its shard map. Check the quorum and the network."
+      - alert: KVClusterLinkCut
+        expr: kvcluster_link_relayed == 1
+        for: 1m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} reaches {{ $labels.peer }} only through another node"
+          description: "Responses are complete, but the relay carries extra traffic. Check the network and the link port between the two nodes."
       - alert: KVClusterPartitionsUnowned
         expr: max by (job) (kvcluster_partitions{state="unowned"}) > 0
         for: 30s

@@ -131,6 +131,11 @@ paths:
     get:
       operationId: ready
       summary: Readiness probe
+      parameters:
+        - name: check
+          in: query
+          description: "isolation also fails on a node that is cut off and knows of healthy nodes; quorum fails on any node that is stuck or cannot confirm its shard map"
+          schema: {type: string, enum: [isolation, quorum]}
       responses:
         "200":
           description: Ready
@@ -482,6 +487,17 @@ components:
         grace_seconds: {type: integer, description: "Delay before a dead node's replicas are rebuilt"}
         strangers: {type: array, items: {type: string}, description: "Foreign nodes that use this cluster's name"}
         disk: {$ref: "#/components/schemas/Disk"}
+        cut_links:
+          type: array
+          description: Live members without a direct link, as reported by this node and those that it reaches
+          items:
+            type: object
+            required: [from, to]
+            properties:
+              from: {type: string}
+              to: {type: string}
+              via: {type: string, description: "The node that relays; absent if none does"}
+        isolated: {type: string, description: "The cause, if this node is impaired while others are healthy"}
     Disk:
       type: object
       required: [free_bytes, low]

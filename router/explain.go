@@ -44,11 +44,11 @@ func (c *call) explain(q *request, p prompt) error {
 	view := r.cluster.View()
 	g, ok := view.Group(q.group())
 	if !ok {
-		return noIndexer(q.group())
+		return c.catalogError(noIndexer(q.group()))
 	}
 	w, rank, err := findRank(view, g, q)
 	if err != nil {
-		return err
+		return c.catalogError(err)
 	}
 	if n := max(len(p.tokens)/int(max(g.BlockSize, 1)), len(p.locals), len(p.sequence)); n > maxExplained {
 		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("the prompt has %d blocks, at most %d can be explained", n, maxExplained)}

@@ -48,8 +48,13 @@ func (c *call) outOfScope(g *catalog.Group, known bool) (done bool, err error) {
 		return false, &apiError{status: http.StatusBadRequest, text: "block_size must be above 0", field: "block_size"}
 	case known && (!q.has(fBlockSize) || q.blockSize == g.BlockSize):
 		return false, nil
+	}
+	marks, err := c.announceStaleness()
+	switch {
+	case err != nil:
+		return false, err
 	case q.dialect == mooncakeC:
-		return true, c.msgpack(http.StatusOK, map[string]any{"instances": map[string]any{}})
+		return true, c.answerInstances(nil, &scores{Completeness: marks})
 	case !known:
 		return false, &apiError{status: http.StatusNotFound, text: fmt.Sprintf("no indexer for model=%s tenant_id=%s", k.Model, k.RoutingGroup), field: "model"}
 	}

@@ -105,7 +105,7 @@ func (c *call) answerScores(p prompt) error {
 			return err
 		}
 	} else if !ok {
-		return noIndexer(q.group())
+		return c.catalogError(noIndexer(q.group()))
 	}
 	if p.kind == promptTokens && r.cfg.OnPrompt != nil {
 		r.cfg.OnPrompt(g.ID, p.leadingText(), q.lora, q.cacheSalt)
@@ -178,6 +178,10 @@ func headerText(s string) string {
 // announce says in a header that an answer is not complete: for the dialects whose
 // bodies have no room for it, and for proxies.
 func (c *call) announce(m Completeness) {
+	if (m.Partial || m.Stale) && c.router.isolated.Load() {
+		// A TCP load balancer that has dropped this node does not move open connections.
+		c.w.Header().Set("Connection", "close")
+	}
 	if m.Partial {
 		c.w.Header().Set("X-Kvcluster-Partial", cmp.Or(headerText(strings.Join(m.Missing, ", ")), "true"))
 	}

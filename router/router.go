@@ -27,8 +27,10 @@ type Router struct {
 	bodies  sync.Pool     // *request
 	peers   peerSet
 	hints   atomic.Pointer[peerHints]
-	started time.Time
-	running sync.WaitGroup // requests
+	// isolated is the result of the latest isolation check.
+	isolated atomic.Bool
+	started  time.Time
+	running  sync.WaitGroup // requests
 }
 
 // route is what is served under one path.
@@ -76,23 +78,23 @@ func (r *Router) mount() {
 	add(route{path: ui.Path, get: (*call).dashboard})
 	add(route{path: "/register", post: (*call).register})
 	add(route{path: "/unregister", post: (*call).unregister})
-	add(route{path: "/workers", get: (*call).workers})
+	add(route{path: "/workers", get: markStale((*call).workers)})
 	add(route{path: "/query", post: (*call).query, maxBody: MaxQueryBody})
 	add(route{path: "/query_by_hash", post: (*call).queryByHash, maxBody: MaxQueryBody})
 	add(route{path: "/explain", get: (*call).explainGet, post: (*call).explainPost, maxBody: MaxQueryBody})
-	add(route{path: "/dump", get: (*call).dump})
+	add(route{path: "/dump", get: markStale((*call).dump)})
 	add(route{path: "/register_peer", post: (*call).registerPeer})
 	add(route{path: "/deregister_peer", post: (*call).deregisterPeer})
 	add(route{path: "/peers", get: (*call).listPeers})
 	add(route{path: "/reopen_logs", post: (*call).reopenLogs})
-	add(route{path: "/members", get: (*call).members})
+	add(route{path: "/members", get: markStale((*call).members)})
 	add(route{path: "/members/{name}", delete: (*call).removeMember})
 	add(route{path: "/members/{name}/leave", post: (*call).leaveMember})
-	add(route{path: "/shards", get: (*call).shards})
-	add(route{path: "/replicas", get: (*call).replicas, post: (*call).setReplicas})
+	add(route{path: "/shards", get: markStale((*call).shards)})
+	add(route{path: "/replicas", get: markStale((*call).replicas), post: (*call).setReplicas})
 	add(route{path: "/snapshot", post: (*call).snapshot})
-	add(route{path: "/services", get: (*call).services})
-	add(route{path: "/global_view", get: (*call).globalView})
+	add(route{path: "/services", get: markStale((*call).services)})
+	add(route{path: "/global_view", get: markStale((*call).globalView)})
 	if r.cfg.TestEndpoints {
 		add(route{path: "/test/pause_listener", post: (*call).pauseListener})
 		add(route{path: "/test/resume_listener", post: (*call).resumeListener})

@@ -15,7 +15,10 @@ func (c *call) health() error {
 
 // ready serves GET /ready.
 func (c *call) ready() error {
-	state := readiness(c.router.cluster.Ready())
+	state, err := c.checkReady()
+	if err != nil {
+		return err
+	}
 	if !state.Ready {
 		return c.respond(http.StatusServiceUnavailable, state)
 	}
@@ -45,6 +48,7 @@ func (c *call) status() error {
 		Cluster:       describeCluster(&node.Cluster),
 		Queries:       r.metrics.latency("/query", "/query_by_hash"),
 	}
+	r.describeConnectivity(out.Cluster)
 	countStreams(&out, workers)
 	out.Problems = api.Diagnose(&out, r.describeMembers(), workers)
 	return c.respond(http.StatusOK, out)

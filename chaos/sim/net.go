@@ -1,7 +1,9 @@
 package sim
 
 import (
+	"bytes"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -31,8 +33,9 @@ var calm = weather{delay: 2 * time.Millisecond}
 
 // network decides what becomes of messages between nodes. Its lock is the innermost one.
 type network struct {
-	mem *memory.Network
-	mu  struct {
+	mem    *memory.Network
+	relays bool // see Config.Relays
+	mu     struct {
 		sync.Mutex
 		rng     *rand.Rand
 		dead    map[string]bool // reaches nobody, for good until it starts again
@@ -47,8 +50,8 @@ type network struct {
 	}
 }
 
-func newNetwork(seed uint64) *network {
-	n := &network{mem: memory.New(memory.Config{Reconnect: 50 * time.Millisecond, Heartbeat: 2 * time.Second})}
+func newNetwork(seed uint64, relays bool) *network {
+	n := &network{relays: relays, mem: memory.New(memory.Config{Reconnect: 50 * time.Millisecond, Heartbeat: 2 * time.Second})}
 	n.mu.rng = rand.New(rand.NewPCG(seed, 2))
 	n.mu.dead, n.mu.cut, n.mu.paused = map[string]bool{}, map[pair]plane{}, map[string]time.Time{}
 	n.mu.arrival, n.mu.unheard, n.mu.known = map[pair]time.Time{}, map[pair]time.Time{}, map[pair]bool{}
@@ -64,7 +67,12 @@ func (n *network) connect(a, b string) {
 		n.mu.known[p] = true
 		n.mu.Unlock()
 		if !known {
-			n.mem.SetMeshFault(p.from, p.to, func([]byte) []time.Duration { return n.onLink(p) })
+			n.mem.SetMeshFault(p.from, p.to, func(message []byte) []time.Duration {
+				if !n.relays && bytes.Contains(message[:min(len(message), 48)], []byte("link.relay")) {
+					return nil
+				}
+				return n.onLink(p)
+			})
 		}
 	}
 }
@@ -128,10 +136,13 @@ func (n *network) note(names []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	now := time.Now()
+	direct := func(a, b string) bool {
+		return n.openLocked(pair{a, b}, planeLinks) && !n.mu.paused[a].After(now) && !n.mu.paused[b].After(now)
+	}
 	for _, a := range names {
 		for _, b := range names {
 			p := pair{a, b}
-			carries := a == b || n.openLocked(p, planeLinks) && !n.mu.paused[a].After(now) && !n.mu.paused[b].After(now)
+			carries := a == b || direct(a, b) || n.relays && slices.ContainsFunc(names, func(c string) bool { return direct(a, c) && direct(c, b) })
 			switch _, since := n.mu.unheard[p]; {
 			case carries:
 				delete(n.mu.unheard, p)

@@ -44,6 +44,8 @@ type Config struct {
 	Offload bool
 	// Hybrid gives the first engine a sliding-window group (hybrid.go).
 	Hybrid bool
+	// Relays lets nodes forward link messages. Without them a cut pair stays cut, which reaches more of the repair code.
+	Relays bool
 	// Timely: nothing happens but that some stand still, so the others must not be late.
 	Timely bool
 	// Whole: nothing fails, so no answer may be partial once the engines have their readers.
@@ -93,7 +95,7 @@ type world struct {
 }
 
 func newWorld(cfg Config) *world {
-	w := &world{cfg: cfg, layout: shard.Layout{Partitions: cfg.Partitions}, began: time.Now(), ledger: newLedger(), net: newNetwork(cfg.Seed), tenures: map[uint64]uint64{}, handed: map[uint64]time.Time{}}
+	w := &world{cfg: cfg, layout: shard.Layout{Partitions: cfg.Partitions}, began: time.Now(), ledger: newLedger(), net: newNetwork(cfg.Seed, cfg.Relays), tenures: map[uint64]uint64{}, handed: map[uint64]time.Time{}}
 	w.raft, w.rumours = newRaftNet(w.net), newRumours(w.net)
 	w.rng = rand.New(rand.NewPCG(cfg.Seed, 1))
 	w.prompts = prompts()

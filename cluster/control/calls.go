@@ -42,14 +42,15 @@ type identity struct {
 
 // status is how far a node's log is.
 type status struct {
-	ServerID  string
-	Applied   uint64
-	Committed uint64 // the last log index that it knows to be committed
-	Last      uint64 // the last log index that it has
-	Follows   bool   // it neither leads nor stands for election
-	Removed   bool   // it knows that it was removed
-	LowSpace  bool   // its disk is nearly full, or full
-	Member    bool   // it knows that it is a member
+	ServerID   string
+	Applied    uint64
+	Committed  uint64 // the last log index that it knows to be committed
+	Last       uint64 // the last log index that it has
+	Follows    bool   // it neither leads nor stands for election
+	Removed    bool   // it knows that it was removed
+	LowSpace   bool   // its disk is nearly full, or full
+	Member     bool   // it knows that it is a member
+	Leaderless bool   // it receives nothing from a Raft leader
 }
 
 // Forwarder implements raftlog.Forwarder by calls. It exists before the log does, since
@@ -214,9 +215,10 @@ func (c *Control) serveStatus(context.Context, string, []byte) ([]byte, error) {
 
 func (c *Control) status() status {
 	l := c.deps.Log
+	_, led := l.Leader()
 	return status{
 		ServerID: c.cfg.Self.ServerID, Applied: l.AppliedIndex(), Committed: l.CommitIndex(), Last: l.LastIndex(), Follows: l.Follows(),
-		Removed: c.isRemoved(), LowSpace: c.deps.LowSpace(), Member: c.isMember(),
+		Removed: c.isRemoved(), LowSpace: c.deps.LowSpace(), Member: c.isMember(), Leaderless: !led,
 	}
 }
 

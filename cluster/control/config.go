@@ -134,6 +134,8 @@ type Deps struct {
 	Log    *raftlog.Log
 	Gossip Gossip
 	Calls  Calls
+	// Relay returns the node that forwards link messages to a member, or "". It may be nil.
+	Relay func(member string) string
 	// LowSpace reports that the disk of the log is nearly full.
 	LowSpace func() bool
 	// Weights returns the measured weight of every partition, nil as long as it is not known:

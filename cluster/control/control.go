@@ -33,6 +33,7 @@ type Control struct {
 	vacancy vacancy // likewise
 	// handedOver, likewise, is when this node last gave the lead away. It may have it again since.
 	handedOver time.Time
+	bypassed   time.Time      // likewise: see bypassCut
 	asked      time.Time      // likewise: when this node was last led, or asked why it is not
 	asking     sync.WaitGroup // rounds of the roll; Run ends after them
 	mu         struct {

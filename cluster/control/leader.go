@@ -64,6 +64,7 @@ func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health
 		func() error { return c.evict(ctx, peers, health) },
 		func() error { return c.callRoll(ctx, peers) },
 		func() error { return c.giveLead(ctx, peers, health) },
+		func() error { return c.bypassCut(ctx, peers, health) },
 		func() error { return c.plan(ctx, peers, health) },
 		func() error { return c.servers(ctx, peers, health) },
 	} {

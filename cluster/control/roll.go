@@ -39,6 +39,7 @@ type part struct {
 	goal uint64 // log index that it has to have applied by the next round: what was decided when it last had
 	// missed and took are rounds in a row, up to now, without and with its taking part.
 	missed, took int
+	leaderless   int // rounds in a row in which it responded without a leader
 }
 
 // reply is the answer of a member in a round.
@@ -120,6 +121,9 @@ func (r *roll) judge(answers []reply, v *state.View) (out []state.Command) {
 		if a.busy() {
 			continue
 		}
+		if p.leaderless++; !a.status.Leaderless {
+			p.leaderless = 0
+		}
 		why := a.lack(p.goal)
 		if why == "" {
 			p.goal, p.missed, p.took = r.decided, 0, p.took+1
@@ -148,6 +152,8 @@ func (a *reply) lack(goal uint64) string {
 	switch {
 	case a.err != nil || a.status.ServerID != a.member.ServerID:
 		return fmt.Sprintf("its link port %s does not respond: check the firewall", a.member.Link)
+	case a.status.Leaderless && !a.status.LowSpace:
+		return fmt.Sprintf("its Raft port %s receives nothing from the leader: check the firewall", a.member.Raft)
 	case a.status.Applied >= goal:
 		return ""
 	case a.status.LowSpace:

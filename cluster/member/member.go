@@ -50,6 +50,7 @@ type Member struct {
 	sizes     sizing
 	handovers handovers
 	warmUp    warmUp
+	survey    survey
 	draining  atomic.Bool
 	began     time.Time // this node's part in reading and owning
 }
@@ -128,7 +129,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	m.control, err = control.New(control.Config{
 		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, MaxProtocol: m.cfg.MaxProtocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
 		StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, DrainDelay: m.cfg.DrainDelay, Logger: m.cfg.Logger,
-	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, LowSpace: m.deps.LowSpace, Weights: m.weights, Loads: m.loads})
+	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Weights: m.weights, Loads: m.loads})
 	if err != nil {
 		return err
 	}
@@ -255,6 +256,7 @@ func (m *Member) makeNode() (err error) {
 		return err
 	}
 	m.hub.Handle(methodShed, m.serveShed)
+	m.hub.Handle(methodConnectivity, m.serveConnectivity)
 	m.hub.Handle(methodSizes, m.serveSizes)
 	m.node, err = cluster.New(cluster.Config{Name: name, Boot: m.cfg.Self.Boot, Ingest: m.cfg.Ingest}, cluster.Deps{
 		Log: m.control, Index: m.index, Network: m.deps.Network, Logger: m.cfg.Logger,

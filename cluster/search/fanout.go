@@ -286,9 +286,7 @@ func (f *fan) take(r reply) {
 		s.count.hedgesWon.Add(1)
 	}
 	x.merge(c.peer.name, a)
-	if !s.lease.held(x.pin) {
-		x.lacks.stale(s.cfg.Name, s.lease.age(x.pin))
-	}
+	x.checkLease(x.pin)
 }
 
 // reaches reports whether any slot holds depth blocks, in any tier.
@@ -342,6 +340,7 @@ func (f *fan) giveUp() {
 	if x.pending == shard.AllStripes {
 		x.pin = plan.view.Index
 	}
+	x.checkLease(x.pin)
 	x.lacks.stripes(x, plan)
 	x.lacks.slots(x, plan.view)
 }

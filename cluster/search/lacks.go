@@ -142,11 +142,21 @@ func (l *lacks) stale(by string, age time.Duration) {
 	}
 }
 
+// checkLease marks the request stale unless this node's lease confirms the map at index.
+func (x *Searcher) checkLease(index uint64) {
+	if s := x.s; !s.lease.held(index) {
+		x.lacks.stale(s.cfg.Name, s.lease.age(index))
+	}
+}
+
 // Completeness ends the request and says what its answers lack. The error wraps ErrStale:
 // the answers must not be given, because stale ones are to be refused.
 func (x *Searcher) Completeness() (Completeness, error) {
 	s, l := x.s, &x.lacks
 	x.ctx = nil
+	if x.mostOwners == 0 { // no read has checked the lease, as for a prompt shorter than a block
+		x.checkLease(latest)
+	}
 	c := Completeness{Partial: len(l.missing) > 0 && !s.cfg.broken.whole, Stale: l.by != "", MapAge: l.age}
 	if c.Partial {
 		c.Missing = slices.Clone(l.missing)

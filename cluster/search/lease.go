@@ -74,6 +74,11 @@ func (l *lease) isPause(d time.Duration) bool { return d > l.tserve*6/10 }
 // age is how old the map with an index may be; without any proof, the time since the start.
 func (l *lease) age(index uint64) time.Duration { return l.now() - l.proved(index) }
 
+// Lease reports whether this node's shard map is confirmed, and how old it may be.
+func (s *Search) Lease() (held bool, age time.Duration) {
+	return s.lease.held(latest), s.lease.age(latest)
+}
+
 // catchUp is the share of tserve that ingest has to itself after the process stood still. Answers
 // are stale until then.
 const catchUp = 20

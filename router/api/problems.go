@@ -58,6 +58,12 @@ func (d *diagnosis) cluster(c *Cluster, members []Member) {
 	if !c.LeaseHeld {
 		d.add("stale_map", Critical, "this node's shard map may be outdated: responses are stale")
 	}
+	if c.Isolated != "" {
+		d.add("isolated", Critical, "this node is isolated, so send queries to another: %s", c.Isolated)
+	}
+	if len(c.CutLinks) > 0 {
+		d.add("link_cut", Warning, "no direct link between %s: check the network and the link port", describeCuts(c.CutLinks))
+	}
 	for _, node := range c.Strangers {
 		d.add("foreign_node", Critical, "another cluster uses this cluster's name: %s", node)
 	}

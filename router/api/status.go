@@ -106,6 +106,9 @@ type Cluster struct {
 	Grace          uint64   `json:"grace_seconds"`       // delay before a dead node's replicas are rebuilt
 	Strangers      []string `json:"strangers,omitempty"` // foreign nodes that use this cluster's name
 	Disk           *Disk    `json:"disk,omitempty"`
+
+	CutLinks []CutLink `json:"cut_links,omitempty"` // reported by this node and those that it reaches
+	Isolated string    `json:"isolated,omitempty"`  // the cause, if this node is impaired while others are healthy
 }
 
 // Disk describes the file system of the data directory.

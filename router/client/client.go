@@ -2,7 +2,8 @@
 //
 // A Client holds the addresses of several nodes of one cluster. It uses one node until that
 // node fails, then retries on the next and stays there. The timeout given to New limits each
-// attempt; the context limits the whole call.
+// attempt; the context limits the whole call. After a partial or stale response, it also leaves
+// a node that is cut off from the cluster if another node is healthy.
 //
 // Query, Workers, Register and Unregister are typed. Get, Post and Delete reach every other route.
 // NewWithOptions adds a bearer token and TLS settings.
@@ -45,6 +46,8 @@ type Client struct {
 	at    atomic.Uint32 // the one in use
 	http  *http.Client
 	token func() string // nil = none
+
+	checking atomic.Bool // see avoidIsolated
 }
 
 // defaultPort is where a node serves unless it is told otherwise.
@@ -151,7 +154,7 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 	first, n := c.at.Load(), uint32(len(c.bases))
 	for i := range n {
 		at := (first + i) % n
-		err := c.once(ctx, c.bases[at], r, out)
+		err := c.once(ctx, at, r, out)
 		if err != nil && ctx.Err() != nil {
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) { // a stalled node must not use up the next deadline too
 				c.at.CompareAndSwap(at, (at+1)%n)
@@ -167,7 +170,8 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 	return errors.Join(failed...)
 }
 
-func (c *Client) once(ctx context.Context, base string, r call, out any) error {
+func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
+	base := c.bases[at]
 	req, err := http.NewRequestWithContext(ctx, r.method, base+r.path, bytes.NewReader(r.body))
 	if err != nil {
 		return err
@@ -186,6 +190,7 @@ func (c *Client) once(ctx context.Context, base string, r call, out any) error {
 		return noServer(base, errors.Unwrap(err), c.http.Timeout)
 	}
 	defer resp.Body.Close()
+	c.avoidIsolated(at, resp.Header)
 	raw, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return fmt.Errorf("%w: %w from %s: %w", ErrRefused, errTruncated, req.URL, err)

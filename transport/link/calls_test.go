@@ -177,6 +177,7 @@ func TestCallTimes(t *testing.T) {
 		}
 		cancel()
 		f.net.HealMesh("a", "b")
+		time.Sleep(time.Second) // to leave the relay
 		b.stop()
 		start = time.Now()
 		if _, err := a.Call(t.Context(), "b", "echo", nil); !errors.Is(err, ErrDown) || time.Since(start) != 0 {

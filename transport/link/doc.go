@@ -128,6 +128,13 @@
 // Nearly all that a call costs is for waking goroutines: the server's mesh, the
 // handler, and back. Calls at the same time share these (BenchmarkCall).
 //
+// # Relays
+//
+// When a peer misses a heartbeat, the hub probes it directly, and then through other peers.
+// The first relay that carries a probe and its reply carries all messages to that peer, until
+// a direct probe is answered again. A relay keeps no state. Sessions, stamps and calls remain
+// end to end, so a change of path is only loss and reordering to them (relay.go).
+//
 // # Goroutines
 //
 // One for each hub (Run: ticks, packing, acknowledgements) and the mesh's, on which

@@ -66,6 +66,7 @@ type Hub struct {
 
 	count struct {
 		strangers, refused, malformed atomic.Uint64
+		relayed                       atomic.Uint64 // bytes
 	}
 }
 
@@ -74,6 +75,7 @@ type peer struct {
 	name     string
 	endpoint string
 	tx       transmit
+	route    route
 	dirty    atomic.Bool // out has something to flush
 
 	in    *incoming               // under turn
@@ -285,17 +287,14 @@ func signal(ch chan<- struct{}) {
 	}
 }
 
-// transmitTo sends to a peer as far as there is a mesh, and counts what went.
+// transmitTo sends to a peer on its current route, and counts what went.
 func (h *Hub) transmitTo(p *peer) transmit {
 	return func(parts ...[]byte) bool {
-		h.mu.Lock()
-		mesh := h.mu.mesh
-		h.mu.Unlock()
 		size, k := 0, kind(parts[0][3])
 		for _, b := range parts {
 			size += len(b)
 		}
-		if mesh == nil || !mesh.Send(p.name, parts...) {
+		if !h.transmit(p, p.route.via.Load(), parts...) {
 			return false
 		}
 		if k == kindRequest || k == kindResponse || k == kindCancel {

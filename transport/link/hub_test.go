@@ -536,7 +536,9 @@ func TestSlowPeer(t *testing.T) {
 			sessions[n.name] = a.session(n.name, Session{})
 		}
 		f.net.PauseMesh("paused", true)
-		f.net.CutMesh("a", "cut")
+		for _, n := range f.nodes {
+			f.net.CutMesh(n.name, "cut")
+		}
 		f.nodes[5].stop()
 		var worst time.Duration
 		for i := range 1000 {

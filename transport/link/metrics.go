@@ -11,8 +11,14 @@ func (h *Hub) CollectMetrics(out metric.Sink) {
 	for kind, n := range map[string]uint64{"made": s.Calls, "served": s.Served, "late": s.Late, "busy": s.Busy} {
 		out.Counter("kvcluster_link_rpcs_total", "RPCs made, served, answered too late, or rejected as busy.", n, "kind", kind)
 	}
+	out.Counter("kvcluster_link_relayed_bytes_total", "Bytes forwarded between nodes that cannot reach each other.", s.Relayed)
 	for name, p := range h.PeerStats() {
 		peer := []string{"peer", name}
+		relayed := 0.0
+		if p.Relay != "" {
+			relayed = 1
+		}
+		out.Gauge("kvcluster_link_relayed", "1 if the peer is reachable only through another node.", relayed, peer...)
 		out.Counter("kvcluster_link_resent_frames_total", "Frames sent to the peer again.", p.Resent, peer...)
 		out.Counter("kvcluster_link_resend_requests_total", "Requests to the peer for missing frames.", p.Asks, peer...)
 		out.Counter("kvcluster_link_duplicate_frames_total", "Frames received more than once.", p.Duplicates, peer...)

@@ -66,6 +66,7 @@ func (h *Hub) SetPeers(peers map[string]string) error {
 func (h *Hub) newPeer(name string) *peer {
 	p := &peer{name: name}
 	p.tx = h.transmitTo(p)
+	p.route.heard.Store(int64(h.now()))
 	p.in = newIncoming(&h.cfg, name, &h.turn.granted, &inSink{h, p})
 	p.out.outgoing = newOutgoing(&h.cfg, name, &h.attempts, &h.memory)
 	p.out.rider = func(boot uint64) (ack, bool) { return p.dueAck(&h.cfg, h.now(), boot) }

@@ -12,9 +12,13 @@ const maxOdd = 1024
 // receive is the handler of the mesh.
 func (h *Hub) receive(from string, message []byte) {
 	<-h.ready
-	if !h.running.Load() {
-		return
+	if h.running.Load() {
+		h.deliver(from, nil, message)
 	}
+}
+
+// deliver handles a message that came through a relay, or directly if via is nil.
+func (h *Hub) deliver(from string, via *peer, message []byte) {
 	p := (*h.peers.Load())[from]
 	if p == nil {
 		if !h.lastWord(from, message) {
@@ -26,8 +30,12 @@ func (h *Hub) receive(from string, message []byte) {
 		h.malformed(from)
 		return
 	}
+	if via == nil {
+		p.route.heard.Store(int64(h.now()))
+	}
 	k, body := kind(message[3]), message[headerSize:]
 	if k == kindRefuse {
+		h.onProbeReply(p, via) // the path works
 		h.refused(p, string(body))
 		return
 	}
@@ -36,13 +44,17 @@ func (h *Hub) receive(from string, message []byte) {
 		return
 	}
 	var err error
-	switch k {
+	switch {
+	case k == kindRequest && isRouting(body):
+		err = h.onRouting(p, via, body)
+	case k == kindResponse && isRouting(body):
+		h.onProbeReply(p, via)
 	// Calls do not wait for the turn.
-	case kindRequest:
+	case k == kindRequest:
 		err = h.calls.onRequest(p, body)
-	case kindResponse:
+	case k == kindResponse:
 		err = h.calls.onResponse(p, body)
-	case kindCancel:
+	case k == kindCancel:
 		err = h.calls.onCancel(p, body)
 	default:
 		err = h.onSessionMessage(p, k, body)

@@ -7,6 +7,10 @@ import "time"
 type PeerStats struct {
 	Peer string
 
+	// Cut: the direct path does not work. Relay is the node that forwards instead, if there is one.
+	Cut   bool
+	Relay string
+
 	// Outgoing. Up: a session stands. Retained and InFlight are bytes of payload and
 	// overhead that wait for acknowledgement, and those of them that are sent.
 	Session            Session
@@ -50,6 +54,7 @@ type Stats struct {
 	Served    uint64
 	Late      uint64 // answers to calls that had ended
 	Busy      uint64 // calls that were turned away
+	Relayed   uint64 // bytes forwarded between other nodes
 }
 
 // Stats returns counters of the hub.
@@ -57,6 +62,7 @@ func (h *Hub) Stats() Stats {
 	return Stats{
 		Strangers: h.count.strangers.Load(), Refused: h.count.refused.Load(), Malformed: h.count.malformed.Load(),
 		Calls: h.calls.made.Load(), Served: h.calls.served.Load(), Late: h.calls.late.Load(), Busy: h.calls.busy.Load(),
+		Relayed: h.count.relayed.Load(),
 	}
 }
 
@@ -77,6 +83,7 @@ func (h *Hub) PeerStats() map[string]PeerStats {
 			Unknown: in.count.unknown, SessionsIn: in.count.sessions, Silences: in.count.silences,
 			Serving: p.serving.Load(),
 		}
+		st.Cut, st.Relay = p.route.state(&h.cfg, now)
 		p.acks.Lock()
 		st.Applied = p.acks.applied
 		p.acks.Unlock()

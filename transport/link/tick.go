@@ -17,12 +17,16 @@ func (h *Hub) tick() (next clock) {
 		p.out.Lock()
 		p.out.tick(now, p.tx)
 		next = min(next, p.out.due(now))
+		refused := p.out.refused != ""
 		h.tell(p)
 		p.in.tick(now)
 		if until := p.in.currentUntil(); until != 0 {
 			next = min(next, until)
 		}
 		p.publish()
+		if !refused { // the refusal of a probe would replace the more detailed one of Open
+			next = min(next, h.tickRoute(p, now))
+		}
 	}
 	for _, p := range removed {
 		p.out.Lock()

@@ -87,7 +87,8 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /ready, port: http, scheme: {{ upper $scheme }}}
+            # Also fails on a node that is cut off while it knows that others are healthy.
+            httpGet: {path: "/ready?check=isolation", port: http, scheme: {{ upper $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2

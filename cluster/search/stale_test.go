@@ -1,0 +1,29 @@
+package search
+
+import (
+	"testing"
+	"time"
+)
+
+// A response that no owner contributes to needs the lease like any other.
+func TestStaleWithoutAnOwner(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r := three(t, nil, mutant{})
+		r.kill("a")
+		r.kill("b")
+		x := r.nodes["c"].s.NewSearcher()
+		defer x.Close()
+		for _, stale := range []bool{false, true} {
+			r.cut(stale, "c")
+			time.Sleep(7 * time.Second)
+			if got := r.query("c", 1); !got.Partial || got.Stale != stale {
+				r.fail("without owners: %+v, want stale = %t", got, stale)
+			}
+			x.Begin(t.Context()) // a prompt shorter than a block reads nothing
+			if got, err := x.Completeness(); err != nil || got.Stale != stale {
+				r.fail("without a read: %+v, %v, want stale = %t", got, err, stale)
+			}
+		}
+		return r
+	})
+}

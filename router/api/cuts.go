@@ -1,0 +1,38 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+)
+
+// CutLink is a live member that another cannot reach directly on the link port.
+type CutLink struct {
+	From string `json:"from"`
+	To   string `json:"to"`
+	Via  string `json:"via,omitempty"` // the node that relays; absent if none does
+}
+
+// maxCutsNamed bounds the pairs in the text of a problem.
+const maxCutsNamed = 4
+
+// describeCuts names each pair once, although both ends report it.
+func describeCuts(cuts []CutLink) string {
+	var pairs []string
+	seen := map[[2]string]bool{}
+	for _, c := range cuts {
+		key := [2]string{min(c.From, c.To), max(c.From, c.To)}
+		if seen[key] {
+			continue
+		}
+		seen[key] = true
+		relay := "no relay"
+		if c.Via != "" {
+			relay = "relayed by " + c.Via
+		}
+		pairs = append(pairs, fmt.Sprintf("%s and %s (%s)", key[0], key[1], relay))
+	}
+	if more := len(pairs) - maxCutsNamed; more > 0 {
+		pairs = append(pairs[:maxCutsNamed], fmt.Sprintf("and %d more", more))
+	}
+	return strings.Join(pairs, ", ")
+}

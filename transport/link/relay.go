@@ -1,0 +1,185 @@
+package link
+
+import (
+	"encoding/binary"
+	"sync/atomic"
+)
+
+// Routing messages are requests and responses with the call ID 0, which no call has. A node
+// without relaying answers such a request with ErrMethod, which counts as a reply to a probe.
+const (
+	methodProbe   = "link.probe"   // no body
+	methodRelay   = "link.relay"   // destination | message
+	methodRelayed = "link.relayed" // origin | message
+)
+
+const (
+	// relayCandidates bounds the peers that one round of probes goes through.
+	relayCandidates = 3
+	// quickRounds follow each other after a Heartbeat, later rounds after Idle.
+	quickRounds = 4
+)
+
+// route is the path to one peer. Apart from the atomics, it is guarded by Hub.turn.
+type route struct {
+	via   atomic.Pointer[peer] // the relay; nil = direct
+	heard atomic.Int64         // clock: the last direct message
+
+	rounds    int   // of probes since the direct path became suspect; 0 = it is not
+	suspected clock // when that was
+	nextRound clock
+	direct    clock // the last direct reply; 0 = never
+	relayed   clock // the last reply through via
+}
+
+// isRouting reports whether the body of a request or response has the call ID 0.
+func isRouting(body []byte) bool {
+	return len(body) >= 16 && binary.LittleEndian.Uint64(body[8:]) == 0
+}
+
+// missedBeat is a silence that a healthy peer, which speaks once in Idle, does not cause.
+func (c *Config) missedBeat() clock { return c.Idle * 3 / 2 }
+
+// routing begins a routing request.
+func (h *Hub) routing(method string) []byte {
+	return request{boot: h.cfg.Boot, method: method}.append(make([]byte, 0, 96), h.tag)
+}
+
+// transmit sends a message to a peer through a relay, or directly if via is nil.
+func (h *Hub) transmit(to, via *peer, parts ...[]byte) bool {
+	h.mu.Lock()
+	mesh := h.mu.mesh
+	h.mu.Unlock()
+	switch {
+	case mesh == nil:
+		return false
+	case via == nil:
+		return mesh.Send(to.name, parts...)
+	}
+	return mesh.Send(via.name, append([][]byte{appendShort(h.routing(methodRelay), to.name)}, parts...)...)
+}
+
+// tickRoute probes a suspect path, and returns when the next round is due.
+func (h *Hub) tickRoute(p *peer, now clock) (due clock) {
+	r := &p.route
+	if r.rounds == 0 && now-clock(r.heard.Load()) <= h.cfg.missedBeat() {
+		return awake
+	}
+	if r.rounds == 0 || now >= r.nextRound {
+		h.probe(p, now)
+	}
+	return r.nextRound
+}
+
+// probe sends one round of probes. The first round is direct only, so a late heartbeat
+// involves no third node.
+func (h *Hub) probe(p *peer, now clock) {
+	r, probe := &p.route, h.routing(methodProbe)
+	r.rounds++
+	if r.nextRound = (now/h.cfg.Idle + 1) * h.cfg.Idle; r.rounds <= quickRounds {
+		r.nextRound = now + h.cfg.Heartbeat
+	}
+	h.transmit(p, nil, probe)
+	if r.rounds == 1 {
+		r.suspected = now
+		return
+	}
+	via := r.via.Load()
+	if via != nil {
+		h.transmit(p, via, probe)
+		switch age := now - r.relayed; {
+		case age <= h.cfg.missedBeat():
+			return
+		case age > h.cfg.Timeout:
+			h.log.Warn("peer is no longer reachable through a relay", "peer", p.name, "relay", via.name)
+			r.via.Store(nil)
+		}
+	}
+	left := relayCandidates
+	for _, other := range *h.peers.Load() { // in random order
+		if other != via && other.route.rounds == 0 && left > 0 {
+			h.transmit(p, other, probe)
+			left--
+		}
+	}
+}
+
+// onRouting handles a routing request that came through via, or directly if that is nil.
+func (h *Hub) onRouting(p, via *peer, body []byte) error {
+	m, err := parseRequest(body)
+	if err != nil {
+		return err
+	}
+	if m.method == methodProbe {
+		h.onProbe(p, via, m.boot)
+		return nil
+	}
+	r := reader{b: m.body}
+	name := string(r.short())
+	switch {
+	case r.bad || via != nil: // a message is relayed once at most
+		return errWire
+	case m.method == methodRelayed:
+		h.deliver(name, p, r.b)
+	case m.method == methodRelay:
+		if to := (*h.peers.Load())[name]; to != nil && h.transmit(to, nil, appendShort(h.routing(methodRelayed), p.name), r.b) {
+			h.count.relayed.Add(uint64(len(r.b)))
+		}
+	}
+	return nil
+}
+
+// onProbe replies on the path of the probe. A relayed probe means that the peer gets no direct
+// reply, which is the only sign of a cut in the direction from this node to the peer.
+func (h *Hub) onProbe(p, via *peer, boot uint64) {
+	h.transmit(p, via, response{boot: boot}.append(nil, h.tag))
+	if via == nil {
+		return
+	}
+	h.turn.Lock()
+	defer h.turn.Unlock()
+	// On a slow network, two nodes would otherwise restart each other's probing forever.
+	if r, now := &p.route, h.now(); r.rounds == 0 && (r.direct == 0 || now-r.direct > h.cfg.missedBeat()) {
+		h.probe(p, now)
+		h.tickSoon()
+	}
+}
+
+// onProbeReply adopts a path that has carried a round trip. The direct one always wins.
+func (h *Hub) onProbeReply(p, via *peer) {
+	h.turn.Lock()
+	defer h.turn.Unlock()
+	r, now := &p.route, h.now()
+	switch current := r.via.Load(); {
+	case via == nil:
+		if r.via.Swap(nil) != nil {
+			h.log.Info("peer is directly reachable again", "peer", p.name)
+		}
+		r.rounds, r.direct = 0, now
+	case r.rounds == 0:
+	case via == current:
+		r.relayed = now
+	case current == nil || now-r.relayed > h.cfg.missedBeat():
+		h.log.Warn("peer is not directly reachable: using a relay", "peer", p.name, "relay", via.name)
+		r.via.Store(via)
+		r.relayed = now
+	}
+}
+
+// Relay returns the node that forwards messages to a peer, or "" if they go directly.
+func (h *Hub) Relay(name string) string {
+	if p := (*h.peers.Load())[name]; p != nil {
+		if via := p.route.via.Load(); via != nil {
+			return via.name
+		}
+	}
+	return ""
+}
+
+// state reports whether the direct path has failed, and the name of the relay, if any.
+func (r *route) state(cfg *Config, now clock) (cut bool, relay string) {
+	if via := r.via.Load(); via != nil {
+		return true, via.name
+	}
+	return r.rounds > 0 && now-r.suspected > cfg.Timeout, ""
+}

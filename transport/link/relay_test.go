@@ -1,0 +1,61 @@
+package link
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// With production timing, a cut in one or both directions costs no session and no silence.
+func TestRelay(t *testing.T) {
+	for _, both := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFleet(t, 1, "a", "b", "c", "d")
+			f.cfg = func(c *Config) { c.Heartbeat, c.Timeout = 0, 0 }
+			f.startAll()
+			defer f.stopAll()
+			a, b := f.nodes[0], f.nodes[1]
+			s := a.session("b", Session{})
+			b.Handle("who", func(_ context.Context, peer string, _ []byte) ([]byte, error) { return []byte(peer), nil })
+			works := func(when string, relayed bool) {
+				t.Helper()
+				if err := a.send(s, 100); err != nil {
+					t.Fatalf("%s: %v", when, err)
+				}
+				time.Sleep(2500 * time.Millisecond)
+				if who, err := a.Call(t.Context(), "b", "who", nil); err != nil || string(who) != "a" {
+					t.Errorf("%s: the call came from %q: %v", when, who, err)
+				}
+				out, in := a.PeerStats()["b"], b.PeerStats()["a"]
+				if out.Acked != out.Last || in.Silences+out.Silences > 0 || out.Cut != relayed || (a.Relay("b") != "") != relayed {
+					t.Errorf("%s:\n%+v\n%+v", when, out, in)
+				}
+			}
+			works("before", false)
+			if n := f.nodes[2].Stats().Relayed + f.nodes[3].Stats().Relayed; n > 0 {
+				t.Errorf("%d bytes were relayed without a cut", n)
+			}
+			f.net.CutMesh("a", "b")
+			if both {
+				f.net.CutMesh("b", "a")
+			}
+			works("cut", true)
+			f.net.CutMesh(a.Relay("b"), "b")
+			works("relay cut", true)
+			f.heal()
+			works("healed", false)
+
+			for _, from := range []string{"a", "c", "d"} {
+				f.net.CutMesh(from, "b")
+			}
+			time.Sleep(10 * time.Second)
+			if st := b.PeerStats()["a"]; !st.Cut || st.Relay != "" || st.Current {
+				t.Errorf("without any path: %+v", st)
+			}
+			if bad := f.j.failures(); bad != nil {
+				t.Error(lines(bad))
+			}
+		})
+	}
+}
