@@ -90,6 +90,20 @@ groups:
         annotations:
           summary: "the data directory of {{ $labels.instance }} is nearly full"
           description: "The node gives up leadership, and stops following Raft when the disk is full. Free disk space; the node recovers automatically."
+      - alert: KVClusterDiskFull
+        expr: kvcluster_disk_full == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "the data directory of {{ $labels.instance }} is full"
+          description: "The node stays out of elections, stores no Raft entries and writes no snapshots. Free disk space; the node recovers automatically."
+      - alert: KVClusterIndexStalled
+        expr: kvcluster_index_stalled == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "a lane or event loop of {{ $labels.instance }} makes no progress"
+          description: "Other nodes take over its streams and replicas. Send SIGQUIT to log its goroutines and end it, then start it again."
 
   - name: kvcluster-streams
     rules:

@@ -131,6 +131,26 @@ tests:
         eval_time: 8m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterDiskNearlyFull", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterDiskFull
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_disk_full{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterDiskFull 'ALERTS{alertname="KVClusterDiskFull", alertstate="firing"}', eval_time: 6m}
+      - expr: *KVClusterDiskFull
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterDiskFull", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterIndexStalled
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_index_stalled{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterIndexStalled 'ALERTS{alertname="KVClusterIndexStalled", alertstate="firing"}', eval_time: 6m}
+      - expr: *KVClusterIndexStalled
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterIndexStalled", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterEventsLost
     interval: 30s
     input_series:

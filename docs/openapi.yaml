@@ -486,6 +486,7 @@ components:
         changes: {type: integer}
         grace_seconds: {type: integer, description: "Delay before a dead node's replicas are rebuilt"}
         strangers: {type: array, items: {type: string}, description: "Foreign nodes that use this cluster's name"}
+        stalled: {type: string, description: "This node's lane or event loop that makes no progress"}
         disk: {$ref: "#/components/schemas/Disk"}
         cut_links:
           type: array
@@ -504,6 +505,8 @@ components:
       properties:
         free_bytes: {type: integer}
         low: {type: boolean}
+        full: {type: boolean, description: Raft entries cannot be stored}
+        damaged_snapshot: {type: string, description: Path of a snapshot that was discarded at a start in the last 10 minutes}
     Explanation:
       type: object
       required: [instance_id, dp_rank, model_name, routing_group, block_size, blocks, gpu, cpu, disk, stops, path]

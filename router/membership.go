@@ -104,6 +104,9 @@ type DiskStatus struct {
 	// Low: so little that this node does not lead while another one can.
 	Low   bool
 	Known bool
+	Full  bool // Raft entries cannot be stored
+	// DamagedSnapshot is the path of a snapshot that was discarded at a recent start.
+	DamagedSnapshot string
 }
 
 // ClusterStatus is the state of the cluster in short, for /status and /metrics. The zero
@@ -138,6 +141,8 @@ type ClusterStatus struct {
 	// Grace is how long a member is dead before its copies are made elsewhere.
 	Grace time.Duration
 	Disk  DiskStatus
+	// Stalled names a lane or event loop of this node that makes no progress.
+	Stalled string
 	// Strangers are nodes of other clusters that run under this one's name, each with its
 	// address and cluster.
 	Strangers []string

@@ -122,6 +122,7 @@ type LoopStats struct {
 	Messages     uint64
 	Bytes        uint64
 	Wakeups      uint64
+	Tasks        uint64 // posted functions that have run
 	Connects     uint64
 	Disconnects  uint64
 	PendingPosts int

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	eventengine "github.com/kvcluster/kvcluster/transport/engine"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
@@ -54,8 +55,11 @@ func (e *engine) removeSpare(s spare) {
 }
 
 // countRecords returns how many records of copy counts a node holds of a slot.
-func (w *world) countRecords(n *node, l life) (records uint64, err error) {
+func (w *world) countRecords(v *state.View, n *node, l life) (records uint64, err error) {
 	for p := uint32(0); p < w.cfg.Partitions && err == nil; p++ {
+		if !v.Owned(p, n.name).Has(l.stripe) {
+			continue // records there are leftovers
+		}
 		err = n.index.Load().Dump(context.Background(), indexer.GroupID(l.group), indexer.PartitionID(p), indexer.Slot(l.slot), func(s indexer.Stretch) error {
 			if s.Anchor == indexer.LedgerAnchor {
 				records += uint64(len(s.Engines))

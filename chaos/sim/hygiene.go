@@ -7,7 +7,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
@@ -18,15 +17,12 @@ const firstTerms = 3
 
 // tooManyTerms says whether there were more elections than steps. A step may cost the leader, and
 // then one election: those who cannot win ask before they stand, so that neither a server that is cut
-// off one way nor one that was paused costs any more.
-//
-// A disk that is full is another matter. Its server can be elected, and then cannot lead; and it may
-// be the only one that has all that was decided. So elections may follow each other as long as full says.
-func (r *raftNet) tooManyTerms(steps int, full time.Duration) string {
+// off one way nor one that was paused costs any more. A server with a full disk does not stand.
+func (r *raftNet) tooManyTerms(steps int) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.term > uint64(firstTerms+steps+int(full/heartbeat)) {
-		return fmt.Sprintf("hygiene: %d steps have brought the log to term %d; a disk was full for %v", steps, r.mu.term, full)
+	if r.mu.term > uint64(firstTerms+steps) {
+		return fmt.Sprintf("hygiene: %d steps have brought the log to term %d", steps, r.mu.term)
 	}
 	return ""
 }

@@ -62,13 +62,10 @@ func TestUneven(t *testing.T) {
 func TestTerms(t *testing.T) {
 	r := newRaftNet(nil)
 	r.stands(firstTerms + 2)
-	if s := r.tooManyTerms(2, 0); s != "" {
+	if s := r.tooManyTerms(2); s != "" {
 		t.Error(s)
 	}
-	if s := r.tooManyTerms(1, heartbeat); s != "" {
-		t.Error(s)
-	}
-	if r.tooManyTerms(1, heartbeat-1) == "" {
+	if r.tooManyTerms(1) == "" {
 		t.Error("an election without a reason is not found")
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/tree"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // What a cluster is configured with. Times are shorter than in production, and in the
@@ -64,6 +65,21 @@ type process struct {
 	told    bool          // to stop
 	gone    bool          // it has ended and the driver knows
 	log     raft.LogStore // its copy of the log
+	stable  raft.StableStore
+	network loopRecorder
+}
+
+// loopRecorder lets the driver reach the event loops of a process.
+type loopRecorder struct {
+	transport.Network
+	loops []transport.Loop // complete when the process serves
+}
+
+// NewLoop implements transport.Network.
+func (r *loopRecorder) NewLoop(name string) (transport.Loop, error) {
+	l, err := r.Network.NewLoop(name)
+	r.loops = append(r.loops, l)
+	return l, err
 }
 
 // stall is for how long its index will apply nothing; less than 0 = for how long it has gone on.
@@ -103,7 +119,8 @@ func (n *node) start(found bool) error {
 	if err := errors.Join(folder.SetName(n.name), folder.SetClusterID(clusterID)); err != nil {
 		return err
 	}
-	p := &process{node: n, boot: w.boots, ended: make(chan struct{}), log: stores.Log}
+	p := &process{node: n, boot: w.boots, ended: make(chan struct{}), log: stores.Log, stable: stores.Stable}
+	p.network.Network = w.net.mem
 	w.net.setDead(n.name, false)
 	logger := w.logger(p)
 	trans := w.raft.listen(n.name, n.serverID)
@@ -122,7 +139,7 @@ func (n *node) start(found bool) error {
 		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
 		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: w.bounded(p), Logger: logger, Broken: w.cfg.Broken,
 	}, member.Deps{
-		Links: w.net.mem, Network: w.net.mem, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: folder.LowSpace, Snapshots: folder.Files(),
+		Links: w.net.mem, Network: &p.network, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: folder.LowSpace, Snapshots: folder.Files(),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			wrong := func(problem string) {
 				if !p.killed.Load() {
@@ -173,7 +190,7 @@ func (n *node) start(found bool) error {
 
 // stuckAfter is in the same order. Weather may make a member seem stuck, which costs it its sources.
 func (w *world) stuckAfter() time.Duration {
-	if w.cfg.Holes {
+	if w.cfg.Holes || w.neverStuck {
 		return time.Hour
 	}
 	return 1500 * time.Millisecond

@@ -256,15 +256,14 @@ func (w *world) disparity(v *state.View) string {
 		}
 		for _, e := range w.engines {
 			if l, _ := lifeIn(v, e.id); e.countsCopies() || e.hybrid() {
-				records, err := w.countRecords(n, l)
+				records, err := w.countRecords(v, n, l)
 				if err != nil {
 					return fmt.Sprintf("dump at %s: %v", n.name, err)
 				}
 				holds -= records
 			}
 		}
-		left, text := w.leftovers(v, n)
-		if holds != total[n.name]+left {
+		if text := w.leftovers(v, n); holds != total[n.name] || text != "" {
 			return fmt.Sprintf("%s holds %d blocks, of what it owns there are %d%s", n.name, holds, total[n.name], text)
 		}
 	}
@@ -282,26 +281,17 @@ func covered(claims map[uint64]model.Claim) (n uint64) {
 	return n
 }
 
-// leftovers says what a node holds of partitions that it does not own, and how many blocks
-// of it are of slots whose reader changed in the middle of a life: the new one does not
-// know what the old one was about to have freed, so that stays until the life ends.
-func (w *world) leftovers(v *state.View, n *node) (excused uint64, text string) {
+// leftovers says what a node holds of partitions that it does not own, and of lives that are over.
+func (w *world) leftovers(v *state.View, n *node) string {
 	var b strings.Builder
 	for _, e := range w.engines {
 		l, _ := lifeIn(v, e.id)
-		inherited := false
-		for _, s := range v.Catalog.Sources() {
-			inherited = inherited || s.Instance == e.id && v.Assignments[s.ID].Tenure > l.id
-		}
 		for p := range w.cfg.Partitions {
 			got, err := n.copyOf(l.group, l.slot, p)
 			if err != nil || len(got) == 0 || v.Ready(p, n.name) && v.Owned(p, n.name).Has(l.stripe) {
 				continue
 			}
 			fmt.Fprintf(&b, "; %d blocks of engine %s in partition %d, owned by %v", len(got), e.id, p, v.Owners[p])
-			if inherited {
-				excused += covered(got)
-			}
 		}
 	}
 	// Slots that no engine has: lives that are over.
@@ -315,7 +305,7 @@ func (w *world) leftovers(v *state.View, n *node) (excused uint64, text string) 
 			}
 		}
 	}
-	return excused, b.String()
+	return b.String()
 }
 
 // maxSlotSeen is up to which number slots are looked at that nobody has.

@@ -86,7 +86,7 @@ func Run(cfg Config, steps []Step) Report {
 	}
 	if !w.failed() {
 		w.finish()
-		w.check(w.raft.tooManyTerms(len(steps), w.full))
+		w.check(w.raft.tooManyTerms(len(steps)))
 	}
 	w.end()
 	synctest.Wait()

@@ -20,7 +20,9 @@ type slow struct {
 	stall func() time.Duration // for how long nothing is applied, whatever else goes on
 	mu    struct {
 		sync.Mutex
-		rng *rand.Rand
+		rng     *rand.Rand
+		steps   uint64
+		waiting int // writers with frames that are not applied
 	}
 }
 
@@ -43,6 +45,21 @@ func (x *slow) takes() time.Duration {
 		d = time.Duration(x.mu.rng.Int64N(int64(2 * time.Millisecond)))
 	}
 	return max(d, x.still())
+}
+
+// AppendProgress implements indexer.ProgressReporter: the index is one lane.
+func (x *slow) AppendProgress(dst []indexer.Progress) []indexer.Progress {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return append(dst, indexer.Progress{Steps: x.mu.steps, Idle: x.mu.waiting == 0})
+}
+
+// note counts writers that begin or cease to wait, and steps.
+func (x *slow) note(waiting int, steps uint64) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.mu.waiting += waiting
+	x.mu.steps += steps
 }
 
 // NewWriter implements indexer.Index.
@@ -72,6 +89,7 @@ func (w *slowWriter) Write(f indexer.Frame) error {
 	w.mu.written++
 	if w.mu.empty == nil {
 		w.mu.empty = make(chan struct{})
+		w.x.note(1, 0)
 		time.AfterFunc(max(w.x.takes(), w.x.stall()), w.apply)
 	}
 	return nil
@@ -86,6 +104,7 @@ func (w *slowWriter) apply() {
 	}
 	w.mu.applied += uint64(len(w.mu.queue))
 	w.mu.queue = nil
+	w.x.note(-1, 1)
 	close(w.mu.empty)
 	w.mu.empty = nil
 }

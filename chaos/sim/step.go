@@ -281,9 +281,6 @@ func (w *world) blockPort(s *Step) {
 func (w *world) fullDisk(s *Step) {
 	if n := pick(w.which((*node).running), s.A); n != nil {
 		w.logf("the disk of %s is full", n.name)
-		if w.fullAt.IsZero() {
-			w.fullAt = time.Now()
-		}
 		n.disk.SetFull(true)
 	}
 }
@@ -303,10 +300,6 @@ func (w *world) healAll() {
 		n.disk.SetSyncDelay(0)
 		n.disk.SetFileDelay(0)
 		n.disk.SetFull(false)
-	}
-	if !w.fullAt.IsZero() {
-		w.full += time.Since(w.fullAt)
-		w.fullAt = time.Time{}
 	}
 	w.changed()
 }

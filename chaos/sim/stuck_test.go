@@ -59,20 +59,10 @@ func stuck(t *testing.T, seed uint64, do func(*world, *Step), from func(*world) 
 	do(w, &Step{A: at})
 	w.engineRestarts(&Step{A: int(seed)}) // the log has something to decide, or nobody need follow it
 
-	within := func(limit time.Duration, problem func() string) {
-		t.Helper()
-		began := time.Now()
-		for problem() != "" && time.Since(began) < limit && !w.failed() {
-			w.traffic(10 * time.Millisecond)
-		}
-		if p := problem(); p != "" {
-			t.Errorf("seed %d: after %v: %s", seed, limit, p)
-		}
-	}
-	within(6*time.Second, func() string { return w.usesStuck(victim) })
-	within(grace+4*time.Second, func() string { return w.lacksCopies(victim) })
+	w.within(6*time.Second, func() string { return w.usesStuck(victim) })
+	w.within(grace+4*time.Second, func() string { return w.lacksCopies(victim) })
 	w.nodes[(at+1)%len(w.nodes)].kill()
-	within(detect+grace+4*time.Second, func() string { return w.lacksCopies(victim) + w.usesStuck(victim) })
+	w.within(detect+grace+4*time.Second, func() string { return w.lacksCopies(victim) + w.usesStuck(victim) })
 	w.finish()
 	w.end()
 	for _, f := range w.mu.failures {

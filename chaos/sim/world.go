@@ -59,33 +59,32 @@ type Config struct {
 // world is one cluster. Its driver is one goroutine, which acts only while nothing else
 // runs (see tick).
 type world struct {
-	cfg     Config
-	layout  shard.Layout
-	began   time.Time
-	net     *network
-	raft    *raftNet
-	rumours *rumours
-	rng     *rand.Rand // of the step under way
-	nodes   []*node    // in the order in which they came
-	engines []*engine
-	prompts []*prompt
-	group   uint32 // number of the engines' group: another one when all were taken out at once
-	servers int    // server ids given out
-	boots   uint64
-	names   int
-	ledger  *ledger
-	lastJob uint64               // the latest layout change that was seen
-	tenures map[uint64]uint64    // by source, as seen last
-	handed  map[uint64]time.Time // by source, when it was seen to be given to its present reader
-	asks    sync.WaitGroup       // queries and operators' commands
-	orders  atomic.Int64         // commands under way
-	given   atomic.Int64         // commands that the ledger judges
-	room    room
-	full    time.Duration // for how long a disk was full, until fullAt
-	fullAt  time.Time     // since when one is; zero = none
-	counts  Counts
-	tally   tally
-	latest  processes
+	cfg        Config
+	layout     shard.Layout
+	began      time.Time
+	net        *network
+	raft       *raftNet
+	rumours    *rumours
+	rng        *rand.Rand // of the step under way
+	nodes      []*node    // in the order in which they came
+	engines    []*engine
+	prompts    []*prompt
+	group      uint32 // number of the engines' group: another one when all were taken out at once
+	servers    int    // server ids given out
+	boots      uint64
+	names      int
+	ledger     *ledger
+	lastJob    uint64               // the latest layout change that was seen
+	tenures    map[uint64]uint64    // by source, as seen last
+	handed     map[uint64]time.Time // by source, when it was seen to be given to its present reader
+	asks       sync.WaitGroup       // queries and operators' commands
+	orders     atomic.Int64         // commands under way
+	given      atomic.Int64         // commands that the ledger judges
+	room       room
+	neverStuck bool // the leader takes no streams from members that gossip hears
+	counts     Counts
+	tally      tally
+	latest     processes
 
 	mu struct {
 		sync.Mutex

@@ -51,6 +51,8 @@ type status struct {
 	LowSpace   bool   // its disk is nearly full, or full
 	Member     bool   // it knows that it is a member
 	Leaderless bool   // it receives nothing from a Raft leader
+	Abstains   bool   // it does not stand for election
+	Stalled    string // the lane or event loop that makes no progress
 }
 
 // Forwarder implements raftlog.Forwarder by calls. It exists before the log does, since
@@ -219,6 +221,7 @@ func (c *Control) status() status {
 	return status{
 		ServerID: c.cfg.Self.ServerID, Applied: l.AppliedIndex(), Committed: l.CommitIndex(), Last: l.LastIndex(), Follows: l.Follows(),
 		Removed: c.isRemoved(), LowSpace: c.deps.LowSpace(), Member: c.isMember(), Leaderless: !led,
+		Abstains: l.Abstains(), Stalled: c.deps.Stalled(),
 	}
 }
 

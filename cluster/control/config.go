@@ -138,6 +138,8 @@ type Deps struct {
 	Relay func(member string) string
 	// LowSpace reports that the disk of the log is nearly full.
 	LowSpace func() bool
+	// Stalled names a lane or event loop of this node that makes no progress; nil = none ever does.
+	Stalled func() string
 	// Weights returns the measured weight of every partition, nil as long as it is not known:
 	// no copy moves for balance meanwhile. It does not block. Without it all weigh the same.
 	Weights func() []float64

@@ -57,6 +57,9 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	if deps.LowSpace == nil {
 		deps.LowSpace = func() bool { return false }
 	}
+	if deps.Stalled == nil {
+		deps.Stalled = func() string { return "" }
+	}
 	c := &Control{
 		cfg: cfg, deps: deps, log: cfg.Logger.With("component", "control"),
 		wake: make(chan struct{}, 1), removed: make(chan struct{}),
@@ -194,6 +197,9 @@ func (c *Control) step(ctx context.Context) (leads bool) {
 	c.mu.Lock()
 	c.mu.health = health
 	c.mu.Unlock()
+	if err := errors.Join(c.deps.Log.PaceElections(), c.resign(ctx, peers, health)); err != nil && !errors.Is(err, raftlog.ErrNoLeader) && ctx.Err() == nil {
+		c.log.Warn("cannot stay out of leadership", "error", err)
+	}
 	if !c.deps.Log.Leads(ctx) {
 		c.leader = leading{}
 		c.succeed(ctx, peers, health)

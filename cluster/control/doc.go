@@ -17,7 +17,7 @@
 //     its copies after the grace period (Dead -> Gone). A process that has just started
 //     holds nobody for dead whom it may simply not have met yet (Config.StartGrace).
 //   - A member that gossip hears and that takes no part counts as a dead one. The leader calls all
-//     of them over the links, and notes in the log who does not answer, or does not follow the
+//     of them over the links, and notes in the log who does not answer, is stalled, or does not follow the
 //     log, for Config.StuckAfter, and why; and who does again for as long. A leader that most do
 //     not answer is itself cut off: it judges nobody and gives the lead away.
 //   - A process is a member when the log says so under its boot id. Nodes of another
@@ -42,6 +42,7 @@
 //     of them have noticed. A leader that raft has heard of just now is left alone.
 //   - Who gives the lead away gives it to a voter with the last entry of the log, and takes no
 //     commands meanwhile. A node whose disk is nearly full gives it to one that has room, or keeps it.
+//   - A node that is stalled or cannot append transfers leadership and is never chosen to lead.
 //   - Copies for balance wait until no member has come in for Config.Settle. They follow what
 //     partitions weigh, in blocks. New weights are taken over only when the members are
 //     uneven by them for a while and moves would mend it (weigh.go, plan.Reweigh).

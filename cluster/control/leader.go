@@ -138,21 +138,31 @@ func (c *Control) servers(ctx context.Context, peers map[string]gossip.Peer, hea
 	return nil
 }
 
-// giveLead transfers the leadership when this node leaves, is no member any more, ends, has a
+// resign transfers the leadership of a node that is stalled or cannot append. It precedes the
+// other duties, because they wait for commands that such a node may be unable to apply.
+func (c *Control) resign(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+	if id, _ := c.deps.Log.Leader(); string(id) != c.cfg.Self.ServerID || !c.deps.Log.Abstains() {
+		return nil
+	}
+	return c.giveLead(ctx, peers, health)
+}
+
+// giveLead transfers the leadership when this node leaves, is no member any more, ends, abstains, has a
 // disk that is nearly full or is cut off but for raft: to a voter that has the whole log, or
 // nobody would elect it.
 func (c *Control) giveLead(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	m, member := c.View().Member(c.cfg.Self.Name)
 	leaving, low := !member || m.Phase == state.Leaving, c.deps.LowSpace()
 	deaf, ending := c.leader.roll.deaf >= patience, c.ending.Load()
-	if !leaving && !low && !deaf && !ending || time.Since(c.handedOver) < handOver {
+	unfit := c.deps.Log.Abstains()
+	if !leaving && !low && !deaf && !ending && !unfit || time.Since(c.handedOver) < handOver {
 		return nil
 	}
 	seats, servers, _, err := c.seats(peers, health)
 	if err != nil {
 		return err
 	}
-	orFull := leaving || ending || deaf // not from one full disk to the next
+	orFull := leaving || ending || deaf || unfit // not from one full disk to the next
 	if successor(seats, orFull) != nil {
 		c.handedOver = time.Now()
 		if !deaf { // nobody could tell: raft finds out
@@ -173,7 +183,7 @@ func (c *Control) giveLead(ctx context.Context, peers map[string]gossip.Peer, he
 			return nil
 		}
 	}
-	c.log.Info("transferring leadership", "to", to.name, "leaving", leaving, "ending", ending, "low_space", low, "unanswered", deaf)
+	c.log.Info("transferring leadership", "to", to.name, "leaving", leaving, "ending", ending, "low_space", low, "unanswered", deaf, "unfit", unfit)
 	if err := c.deps.Log.TransferLeadership(servers[to.id]); err != nil {
 		return err
 	}
@@ -202,7 +212,7 @@ func (c *Control) askFollowing(ctx context.Context, seats []seat) {
 		}
 		asking.Go(func() {
 			st, follows := c.awaitStatus(ctx, s, func(st *status) bool { return st.Committed >= all })
-			s.full = st.LowSpace
+			s.full, s.abstains = st.LowSpace, st.Abstains
 			s.ready = s.ready && follows
 			s.alive = s.alive && (follows || !s.voter)
 		})

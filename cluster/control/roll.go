@@ -152,6 +152,8 @@ func (a *reply) lack(goal uint64) string {
 	switch {
 	case a.err != nil || a.status.ServerID != a.member.ServerID:
 		return fmt.Sprintf("its link port %s does not respond: check the firewall", a.member.Link)
+	case a.status.Stalled != "":
+		return fmt.Sprintf("its index is stalled: %s makes no progress", a.status.Stalled)
 	case a.status.Leaderless && !a.status.LowSpace:
 		return fmt.Sprintf("its Raft port %s receives nothing from the leader: check the firewall", a.member.Raft)
 	case a.status.Applied >= goal:

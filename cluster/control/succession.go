@@ -123,7 +123,7 @@ func (c *Control) heir(ctx context.Context, living []seat) (best seat, ok bool) 
 	asking.Wait()
 	last := uint64(0)
 	for i, st := range states {
-		if st.Follows && st.Last > last {
+		if st.Follows && !st.Abstains && st.Last > last {
 			best, last, ok = living[i], st.Last, true
 		}
 	}

@@ -18,6 +18,7 @@ type seat struct {
 	fit            bool // stays and is not gone: it may vote
 	ready          bool // alive, fit and caught up: it may get a vote
 	full           bool // its disk is nearly full, as far as it was asked
+	abstains       bool // it does not stand for election, as far as it was asked
 }
 
 // wantedVoters is the largest odd number of voters for so many members that stay.
@@ -123,7 +124,7 @@ func worstVoter(seats []seat) *seat {
 // none of these one without room has to do, if it may.
 func successor(seats []seat, orFull bool) *seat {
 	may := func(full bool) *seat {
-		return pick(seats, func(s seat) bool { return s.voter && !s.self && s.alive && s.fit && s.full == full }, func(a, b seat) int { return cmp.Compare(a.name, b.name) })
+		return pick(seats, func(s seat) bool { return s.voter && !s.self && s.alive && s.fit && !s.abstains && s.full == full }, func(a, b seat) int { return cmp.Compare(a.name, b.name) })
 	}
 	if orFull {
 		return cmp.Or(may(false), may(true))

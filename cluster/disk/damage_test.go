@@ -362,6 +362,12 @@ func TestDamagedSnapshots(t *testing.T) {
 			}
 			if !c.ok {
 				wantFault(t, err, ErrCorrupt, cfg.Dir, "Move the directory")
+			} else if c.newest != nil {
+				f := mustOpen(t, cfg)
+				list, err := mustStores(t, f).Snapshots.List()
+				if err != nil || len(list) != 1 || list[0].Index != 100 || f.DamagedSnapshot() != newest {
+					t.Errorf("raft is offered %v, %v; reported as damaged: %q", list, err, f.DamagedSnapshot())
+				}
 			}
 		})
 	}

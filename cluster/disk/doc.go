@@ -36,8 +36,8 @@
 // # A full disk
 //
 // raft gives an append that fails back as an error, but panics when it cannot write its
-// term. So appends are refused while the space is below the reserve, and a write of the
-// term or the vote that finds no space gives up the ballast and tries again. Above that,
+// term. So appends and snapshots are refused while the space is below the reserve, and a write of the
+// term or the vote that finds no space gives up a slice of the ballast and tries again. Above that,
 // LowSpace tells the node to hand leadership over long before. The ballast comes back
 // when there is space again.
 //
@@ -45,6 +45,6 @@
 //	   |  normal
 //	   +-- LowSpace.Above (default 320 MiB): LowSpace turns false again
 //	   +-- LowSpace.Below (default 256 MiB): LowSpace turns true
-//	   +-- Reserve (default 32 MiB): appends are refused
+//	   +-- Reserve (default 32 MiB): appends are refused, and the node stays out of elections
 //	   |  ballast (default 16 MiB) is given up for a term or a vote
 package disk

@@ -36,10 +36,11 @@ type Folder struct {
 
 	mu struct {
 		sync.Mutex
-		id     Identity
-		stores *stores // nil before Stores and after Close
-		closed bool
-		peers  string // as written last
+		id      Identity
+		stores  *stores // nil before Stores and after Close
+		closed  bool
+		peers   string   // as written last
+		damaged []string // Raft snapshots that Stores skipped
 	}
 	space space
 	name  atomic.Value // string, of the node: as in mu.id, for who may hold the lock or not

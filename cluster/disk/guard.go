@@ -50,8 +50,8 @@ func (g *guard) StoreLog(log *raft.Log) error { return g.StoreLogs([]*raft.Log{l
 // StoreLogs stores entries and returns when they are on disk. It fails with ErrNoSpace
 // as soon as only the reserve is left; a leader steps down then.
 func (g *guard) StoreLogs(logs []*raft.Log) error {
-	if g.folder.reserved() {
-		return newFault(ErrNoSpace, nil, "No space is left on the disk of the data directory %s: the remainder is reserved for the Raft term and vote. Free disk space.", g.folder.cfg.Dir)
+	if err := g.checkReserve(); err != nil {
+		return err
 	}
 	sealed := make([]*raft.Log, len(logs))
 	copies := make([]raft.Log, len(logs))
@@ -62,6 +62,16 @@ func (g *guard) StoreLogs(logs []*raft.Log) error {
 	}
 	if err := g.bolt.StoreLogs(sealed); err != nil {
 		return g.explain(err)
+	}
+	return nil
+}
+
+// Full implements raftlog.SpaceReporter.
+func (g *guard) Full() bool { return g.folder.reserved() }
+
+func (g *guard) checkReserve() error {
+	if g.Full() {
+		return newFault(ErrNoSpace, nil, "No space is left on the disk of the data directory %s: the remainder is reserved for the Raft term and vote. Free disk space.", g.folder.cfg.Dir)
 	}
 	return nil
 }
@@ -112,7 +122,7 @@ func (g *guard) GetUint64(key []byte) (uint64, error) {
 // it. bbolt rolls a failed transaction back, so trying again is safe.
 func (g *guard) must(write func() error) error {
 	err := write()
-	if err != nil && noSpace(err) && g.folder.giveUpBallast() {
+	for err != nil && noSpace(err) && g.folder.giveUpBallast() {
 		err = write()
 	}
 	if err != nil {

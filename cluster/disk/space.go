@@ -117,14 +117,25 @@ func writeBallast(path string, size int64) error {
 	return errors.Join(err, file.Close())
 }
 
+// ballastSlice is how much of the ballast is given up at once. Whatever filled the disk may
+// take the freed space too, and later terms need some as well.
+const ballastSlice = 256 << 10
+
 // giveUpBallast makes room. It reports whether there was any to be made.
 func (f *Folder) giveUpBallast() bool {
 	f.space.ballast.Lock()
 	defer f.space.ballast.Unlock()
-	if err := os.Remove(f.path(ballastFile)); err != nil {
+	st, err := os.Stat(f.path(ballastFile))
+	if err != nil {
 		return false
 	}
+	left := st.Size() - ballastSlice
+	if left <= 0 || os.Truncate(f.path(ballastFile), left) != nil {
+		if left = 0; os.Remove(f.path(ballastFile)) != nil {
+			return false
+		}
+	}
 	f.space.ballast.gone = true
-	f.log.Error("the disk is full; deleted the ballast file so that Raft can write its term", "bytes", f.cfg.Ballast)
+	f.log.Error("the disk is full; shrank the ballast file so that Raft can write its term", "bytes_left", left)
 	return true
 }

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"golang.org/x/sys/unix"
 )
 
@@ -185,7 +187,16 @@ func TestLowSpaceAndReserve(t *testing.T) {
 		if err := s.Stable.SetUint64([]byte("CurrentTerm"), 3); err != nil {
 			t.Errorf("term: %v", err)
 		}
-		f.giveUpBallast()
+		if _, err := s.Snapshots.Create(raft.SnapshotVersionMax, 1, 1, raft.Configuration{}, 1, nil); !errors.Is(err, ErrNoSpace) || !s.Log.(raftlog.SpaceReporter).Full() {
+			t.Errorf("a snapshot on a full disk: %v", err)
+		}
+		terms := 0
+		for f.giveUpBallast() {
+			terms++
+		}
+		if terms != mib/ballastSlice {
+			t.Errorf("the ballast lasted for %d terms", terms)
+		}
 		at(33*mib, true)
 		if ballastSize(t, f) != 0 {
 			t.Error("the ballast took the last of the space")

@@ -93,7 +93,7 @@ func (f *Folder) openStores() (_ *stores, err error) {
 	}); err != nil {
 		return nil, err
 	}
-	return &stores{bolt: bolt, guard: g, Stores: raftlog.Stores{Log: newCache(g, f.cfg.CachedEntries), Stable: g, Snapshots: snaps}}, nil
+	return &stores{bolt: bolt, guard: g, Stores: raftlog.Stores{Log: newCache(g, f.cfg.CachedEntries), Stable: g, Snapshots: snapshotGuard{snaps, g, f.mu.damaged}}}, nil
 }
 
 // openBolt opens raft.db and says in words why it cannot.

@@ -192,6 +192,7 @@ func (f *Folder) checkSnapshots(snaps *raft.FileSnapshotStore, ext extent) error
 		if ext.first == 0 || ext.first > base+1 || ext.last < index {
 			return f.damaged(snapshotsDir+"/"+name, nil, "is damaged, and the raft log does not reach back behind it")
 		}
+		f.mu.damaged = append(f.mu.damaged, name)
 		f.log.Warn("snapshot is damaged; the one before it and the log are used", "snapshot", name, "index", base)
 	}
 	if ext.first > base+1 {

@@ -37,5 +37,11 @@
 // while (sizes.go): the leader plans copies by it, people see it. Nothing waits for a member
 // that does not answer; its partitions have what others say, or what was known before.
 //
+// # Stalls
+//
+// A watchdog polls step counters of the lanes and loops. While one has work and takes no step, the
+// node's replicas are unreadable, its link sessions are suspended and it stays out of elections
+// (stall.go). The leader then treats it like an unresponsive member.
+//
 // A member whose removal the log has decided ends with control.ErrRemoved.
 package member

@@ -40,7 +40,8 @@ type Member struct {
 
 	living  atomic.Pointer[map[string]bool] // nodes that gossip hears, by name
 	waiting atomic.Pointer[Waiting]
-	entry   atomic.Int32 // see the constants
+	stalled atomic.Pointer[string] // see Stalled
+	entry   atomic.Int32           // see the constants
 
 	// life ends with Run; pending are the goroutines that end with it.
 	life      context.Context
@@ -129,7 +130,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	m.control, err = control.New(control.Config{
 		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, MaxProtocol: m.cfg.MaxProtocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
 		StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, DrainDelay: m.cfg.DrainDelay, Logger: m.cfg.Logger,
-	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Weights: m.weights, Loads: m.loads})
+	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Weights: m.weights, Loads: m.loads})
 	if err != nil {
 		return err
 	}
@@ -164,6 +165,8 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	g.run("search", m.search.Run)
 	g.onStop("searchers", func() error { m.search.Close(); return nil })
 	g.run("node", m.node.Run)
+	g.run("watchdog", m.watchProgress)
+	g.run("leftovers", m.sweepLeftovers)
 	g.run("snapshots", m.saveEvery)
 	if m.cfg.Bounded {
 		g.run("memory bound", m.askForRoom)

@@ -4,7 +4,18 @@ import "github.com/kvcluster/kvcluster/indexer/metric"
 
 // CollectMetrics implements metric.Source.
 func (m *Member) CollectMetrics(out metric.Sink) {
-	out.Include(m.node, m.hub, m.fanout, m.owner, m.search, m.control, m.raft)
+	stalled, full := 0.0, 0.0
+	if m.Stalled() != "" {
+		stalled = 1
+	} else {
+		out.Include(m.fanout) // it takes locks that a stalled loop may hold
+	}
+	if m.DiskFull() {
+		full = 1
+	}
+	out.Include(m.node, m.hub, m.owner, m.search, m.control, m.raft)
+	out.Gauge("kvcluster_index_stalled", "1 while a lane or event loop of this node makes no progress.", stalled)
+	out.Gauge("kvcluster_disk_full", "1 while the disk is too full for this node to append to the Raft log.", full)
 	out.Gauge("kvcluster_protocol_version", "Node protocol version of the cluster.", float64(m.control.Protocol()))
 	out.Gauge("kvcluster_striped_partitions", "Partitions whose stripes have different owners.", float64(m.control.View().StripedPartitions()))
 }

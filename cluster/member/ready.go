@@ -36,6 +36,9 @@ func (m *Member) Ready() (ok bool, reason, detail string) {
 	case self.Phase == state.Leaving:
 		return false, NotReadyDraining, "this node is leaving the cluster"
 	}
+	if reason, detail = m.impaired(); reason != "" {
+		return false, reason, detail
+	}
 	if ok, reason, detail = m.search.Ready(); !ok {
 		return ok, reason, detail
 	}

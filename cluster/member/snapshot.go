@@ -25,6 +25,8 @@ var (
 	ErrNoFolder = errors.New("this node has no data directory")
 	// ErrSaving: another snapshot is being written.
 	ErrSaving = errors.New("a snapshot is being written already")
+
+	errDiskFull = errors.New("cannot write an index snapshot: no space left in the data directory; free disk space")
 )
 
 // saving is the snapshot of this node's copies (rule T7).
@@ -78,6 +80,9 @@ func (m *Member) load(ctx context.Context) (err error) {
 	}
 	return err
 }
+
+// DamagedSnapshot returns the path of an index snapshot that this process could not use, or "".
+func (m *Member) DamagedSnapshot() string { return m.saving.loaded.Rejected }
 
 // keep enters what was loaded into the owner's table, if the log still knows it. The log
 // has taken note of this process, so every life that ends from now on is purged here.
@@ -184,6 +189,9 @@ func (m *Member) Snapshot(ctx context.Context) (snapshot.Result, error) {
 		return snapshot.Result{}, ErrSaving
 	}
 	defer m.saving.one.Unlock()
+	if m.DiskFull() {
+		return snapshot.Result{}, errDiskFull
+	}
 	v := m.control.View()
 	lives, skipped, blocks := livesOf(v), 0, uint64(0)
 	h := m.header()
@@ -211,6 +219,9 @@ func (m *Member) Snapshot(ctx context.Context) (snapshot.Result, error) {
 			dump, blocks = out.Dump, blocks+out.Blocks
 			if out.Copies == 0 {
 				continue
+			}
+			if m.DiskFull() { // the rest of the disk is reserved for Raft
+				return errDiskFull
 			}
 			if err := emit(snapshot.Slot{SlotLife: l, Cursor: out.Cursor, Copies: out.Copies, Dump: out.Dump}); err != nil {
 				return err

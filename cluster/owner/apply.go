@@ -163,7 +163,11 @@ func (w *worker) beginFill(ctx context.Context, sl *slot, r *record, h indexer.H
 		}
 	}
 	sl.outdate(h.Tenure)
-	r.state.Store(makeState(filling, w.id, 0) | written)
+	for !w.o.beginResync(r, w.id, h.Tenure) {
+		if err := w.o.sweeping.await(ctx); err != nil {
+			return false, err
+		}
+	}
 	return true, nil
 }
 
@@ -209,7 +213,9 @@ func (w *worker) claim(ctx context.Context, m *copywire.Message) (*group, indexe
 func (o *Owner) openRecord(r *record, carrier uint32, tenure uint64) bool {
 	s := r.state.Load()
 	if s&written != 0 && !o.cfg.broken.reopen {
-		r.state.CompareAndSwap(s, written)
+		if s != freeing {
+			r.state.CompareAndSwap(s, written)
+		}
 		return false
 	}
 	r.tenure.Store(tenure)

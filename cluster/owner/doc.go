@@ -9,7 +9,7 @@
 // It does not know which partitions this node owns, who reads which source, or whether
 // the node's map is current: writes are checked for life, tenure and openness only
 // (rule L3), reads are guarded by cluster/search. It sends nothing to other owners and
-// drops nothing by itself. It writes no file: Save and Keep are its part of a snapshot
+// drops nothing by itself: the caller of Sweep supplies the shard map. It writes no file: Save and Keep are its part of a snapshot
 // (cluster/snapshot), and what a node had before it was started again is closed.
 //
 // # The life of a copy

@@ -46,8 +46,7 @@ func (o *Owner) BeginLocal(l copywire.SlotLife, tenure uint64, p indexer.Partiti
 	}
 	_, sl := o.table.slot(l.Group, l.Slot)
 	sl.outdate(tenure)
-	r.state.Store(makeState(filling, localCarrier, 0) | written)
-	return true
+	return o.beginResync(r, localCarrier, tenure)
 }
 
 // EndLocal says that the index has applied the whole content of the fill, up to

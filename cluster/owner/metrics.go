@@ -16,6 +16,7 @@ func (o *Owner) CollectMetrics(out metric.Sink) {
 	out.Counter("kvcluster_owner_dump_bytes_total", "Bytes of those dumps.", s.DumpBytes)
 	out.Gauge("kvcluster_owner_retained_dumps", "Dumps held in memory.", float64(s.DumpsKept))
 	out.Counter("kvcluster_owner_faults_total", "Frames that the index rejected.", s.Faults)
+	out.Counter("kvcluster_owner_leftovers_freed_total", "Replicas that this node freed itself because it no longer owns them.", s.Swept)
 	for reason, n := range s.Ignored {
 		out.Counter("kvcluster_owner_ignored_messages_total", "Replication messages that were not applied.", n, "reason", reason)
 	}

@@ -36,6 +36,11 @@ type Owner struct {
 	carriers atomic.Pointer[[]*carrier]
 	version  atomic.Uint64 // rises with every copy that becomes open
 
+	// suspended and resumedAt (a version) keep all replicas unreadable, see Suspend.
+	suspended atomic.Bool
+	resumedAt atomic.Uint64
+	sweeping  settling
+
 	wake chan struct{}
 
 	mu struct {

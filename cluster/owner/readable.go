@@ -9,6 +9,14 @@ import (
 // Mark is to be taken before a tree is read, for Unreadable.
 func (o *Owner) Mark() uint64 { return o.version.Load() }
 
+// Suspend makes all replicas unreadable while the index is stalled, or readable again.
+func (o *Owner) Suspend(on bool) {
+	if !on {
+		o.resumedAt.Store(o.version.Add(1))
+	}
+	o.suspended.Store(on)
+}
+
 // Unreadable appends the slots, of those that lives yields with their life, whose copy
 // of the partition could not be read here: it was not open all the time from the mark
 // since until now, a newer tenure of the slot is known than that of the copy, or who
@@ -21,7 +29,7 @@ func (o *Owner) Unreadable(dst []indexer.Slot, since, index uint64, g indexer.Gr
 	now := currency{o: o, carriers: *o.carriers.Load(), since: since, index: index}
 	var slots []*slot
 	var chunks []*[chunkSlots]record
-	if gr := at(&o.table.groups, int(g)); gr != nil {
+	if gr := at(&o.table.groups, int(g)); gr != nil && !o.suspended.Load() && o.resumedAt.Load() <= since {
 		if c := at(&gr.columns, int(p)); c != nil {
 			if k, sl := c.chunks.Load(), gr.slots.Load(); k != nil && sl != nil {
 				slots, chunks = *sl, *k

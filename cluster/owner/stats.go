@@ -16,6 +16,7 @@ var ignoredReasons = [numIgnored]string{"closed", "life", "tenure", "reopen", "m
 
 type counters struct {
 	frames, bytes, fills, dumps, dumpBytes, faults atomic.Uint64
+	swept, changes                                 atomic.Uint64
 	ignored                                        [numIgnored]atomic.Uint64
 }
 
@@ -33,6 +34,7 @@ type Stats struct {
 	DumpBytes uint64
 	DumpsKept int
 	Faults    uint64 // frames that the index refused
+	Swept     uint64 // leftover replicas that Sweep freed
 	// Ignored counts messages that were not carried out, by reason: "closed" and "life":
 	// the copy is not open here, or is of another life; "tenure": a newer one is known;
 	// "reopen": the copy has had content; "malformed".
@@ -43,7 +45,7 @@ type Stats struct {
 func (o *Owner) Stats() Stats {
 	s := Stats{
 		Bytes: o.count.bytes.Load(), Frames: o.count.frames.Load(), Fills: o.count.fills.Load(),
-		Dumps: o.count.dumps.Load(), DumpBytes: o.count.dumpBytes.Load(), Faults: o.count.faults.Load(),
+		Dumps: o.count.dumps.Load(), DumpBytes: o.count.dumpBytes.Load(), Faults: o.count.faults.Load(), Swept: o.count.swept.Load(),
 		Ignored: make(map[string]uint64, numIgnored),
 	}
 	for i, name := range ignoredReasons {

@@ -237,17 +237,26 @@ type key struct {
 
 // all yields all records.
 func (t *table) all() iter.Seq2[key, *record] {
+	return t.in(func(indexer.PartitionID) bool { return true })
+}
+
+// in yields the records of some partitions.
+func (t *table) in(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *record] {
 	return func(yield func(key, *record) bool) {
 		groups := t.groups.Load()
 		if groups == nil {
 			return
 		}
 		for _, g := range *groups {
-			if g == nil || g.columns.Load() == nil {
+			if g == nil {
 				continue
 			}
-			for p, c := range *g.columns.Load() {
-				if c == nil || c.chunks.Load() == nil {
+			columns := g.columns.Load() // once: drop may remove them
+			if columns == nil {
+				continue
+			}
+			for p, c := range *columns {
+				if c == nil || c.chunks.Load() == nil || !wanted(indexer.PartitionID(p)) {
 					continue
 				}
 				for k, chunk := range *c.chunks.Load() {

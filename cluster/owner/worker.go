@@ -94,6 +94,7 @@ func (w *worker) end() {
 			sl.keeps.Store(true)
 		}
 	}
+	w.o.count.changes.Add(1)
 	w.o.remove(w)
 }
 
@@ -259,7 +260,7 @@ func (s *settling) await(ctx context.Context) error {
 	}
 }
 
-// awaitAll waits for all sessions but one. What is decided before the call (a tenure,
+// awaitAll waits for Sweep's clears and all sessions but one. What is decided before the call (a tenure,
 // the end of a life) is seen by everything that they take up after it.
 func (o *Owner) awaitAll(ctx context.Context, but *worker) error {
 	o.mu.Lock()
@@ -272,5 +273,5 @@ func (o *Owner) awaitAll(ctx context.Context, but *worker) error {
 			}
 		}
 	}
-	return nil
+	return o.sweeping.await(ctx)
 }

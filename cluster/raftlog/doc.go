@@ -15,6 +15,7 @@
 //     one, a barrier (spread): raft alone would tell them after CommitTimeout.
 //   - Entries for a server that cannot be reached wait for a heartbeat that arrives (patience): raft
 //     alone would let up to ten seconds pass after it is back.
+//   - A server that cannot append, or is unfit to lead, votes but does not stand for election (candidacy).
 //   - What is asked of raft goes through await, so that a server that closes gets its answers first.
 //   - A server id belongs to a data folder and never changes; addresses may. So whoever
 //     connects says which cluster and which server he means, and is refused by others

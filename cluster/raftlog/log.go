@@ -21,6 +21,7 @@ type Log struct {
 	log       *slog.Logger
 	fsm       *fsm
 	entries   raft.LogStore
+	candidacy *candidacy
 	raft      *raft.Raft
 	trans     raft.Transport
 	fwd       Forwarder
@@ -43,8 +44,9 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	entries := &tail{LogStore: stores.Log}
-	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, lead: make(chan uint64, 1), entries: entries}
+	candidacy := &candidacy{LogStore: stores.Log, hold: failureHold * cfg.Heartbeat}
+	entries := &tail{LogStore: candidacy}
+	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, lead: make(chan uint64, 1), entries: entries, candidacy: candidacy}
 	l.lead <- 0
 	l.fsm = newFSM(l.log)
 	l.fsm.subscribe(func(*state.View) { l.applied.Notify() })
@@ -58,7 +60,7 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	rc.ShutdownOnRemove = false // a process ends as a whole, when it hears of its removal
 	rc.Logger = HCLog(l.log)
 	patience := newPatience()
-	r, err := raft.NewRaft(rc, l.fsm, entries, stores.Stable, stores.Snapshots, newPatient(transport, patience))
+	r, err := raft.NewRaft(rc, l.fsm, entries, stores.Stable, stores.Snapshots, newPatient(transport, patience, candidacy.abstains))
 	if err != nil {
 		return nil, fmt.Errorf("open raft log: %w", err)
 	}

@@ -26,6 +26,7 @@ type patience struct {
 type patient struct {
 	raft.Transport
 	*patience
+	abstains func() bool // see candidacy
 }
 
 // patientPreVote is patient for a transport that can ask before a vote.
@@ -34,11 +35,11 @@ type patientPreVote struct {
 	raft.WithPreVote
 }
 
-func newPatient(t raft.Transport, p *patience) raft.Transport {
+func newPatient(t raft.Transport, p *patience, abstains func() bool) raft.Transport {
 	if v, ok := t.(raft.WithPreVote); ok {
-		return patientPreVote{patient{t, p}, v}
+		return patientPreVote{patient{t, p, abstains}, v}
 	}
-	return patient{t, p}
+	return patient{t, p, abstains}
 }
 
 // Close implements raft.WithClose, for transports that do.

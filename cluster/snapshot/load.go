@@ -25,10 +25,12 @@ type Loaded struct {
 	Header Header
 	Slots  []Kept
 	Result Result
-	index  indexer.Index
-	writer indexer.Writer
-	broken error // of the index
-	b      indexer.FrameBuilder
+	// Rejected is the path of a file that could not be used.
+	Rejected string
+	index    indexer.Index
+	writer   indexer.Writer
+	broken   error // of the index
+	b        indexer.FrameBuilder
 }
 
 // Kept are the copies of one slot.
@@ -72,7 +74,7 @@ func Load(ctx context.Context, dir Folder, h Header, index indexer.Index, log *s
 		aside = "nowhere: " + rerr.Error()
 	}
 	log.Error("the index snapshot cannot be used; replicas will be resynced from other nodes", "file", path, "moved_to", aside, "error", err)
-	return &Loaded{index: index}, nil
+	return &Loaded{index: index, Rejected: path}, nil
 }
 
 // read reads the file twice: the first time it is only checked, so that nothing of a bad

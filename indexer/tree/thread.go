@@ -31,6 +31,11 @@ type thread struct {
 	idle    time.Duration // spent without work, up to idleAt
 	idleAt  time.Time     // when the present idle time began; zero = busy
 	took    applyTimes
+
+	// steps has a cache line for itself: writers read parked for every frame.
+	_     [64]byte
+	steps atomic.Uint64 // see indexer.Progress
+	_     [64]byte
 }
 
 const (
@@ -129,6 +134,7 @@ func (t *thread) busy() time.Duration {
 // batch applies some frames of every ring.
 func (t *thread) batch() (worked bool) {
 	for _, r := range *t.rings.Load() {
+		before := r.done
 		for range batchFrames {
 			f := r.take()
 			if f == nil {
@@ -136,6 +142,9 @@ func (t *thread) batch() (worked bool) {
 			}
 			worked = true
 			t.lane.Apply(f)
+		}
+		if r.done != before {
+			t.steps.Add(1)
 		}
 		if took := r.publish(); took > 0 {
 			t.took.add(took)
@@ -156,6 +165,7 @@ func (t *thread) park() {
 	case <-timer.C:
 	}
 	timer.Stop()
+	t.steps.Add(1)
 	t.parked.Store(false)
 }
 
@@ -207,6 +217,7 @@ func (t *thread) serve() {
 	t.mu.Unlock()
 	for _, f := range requests {
 		f(t.lane)
+		t.steps.Add(1)
 	}
 }
 

@@ -51,6 +51,17 @@ the disk is nearly full: 5.0 MiB free
 	}
 }
 
+func TestProblemsOfThisNode(t *testing.T) {
+	c := &Cluster{Leader: "n1", LeaseHeld: true, Stalled: "lane 2", Disk: &Disk{Low: true, Full: true, DamagedSnapshot: "d/copies.snap"}}
+	var got []string
+	for _, p := range Diagnose(&Status{Readiness: Readiness{Ready: true}, Cluster: c}, nil, nil) {
+		got = append(got, p.Kind+" "+p.Severity)
+	}
+	if s := strings.Join(got, ", "); s != "index_stalled critical, disk_full critical, snapshot_damaged warning" {
+		t.Error(s)
+	}
+}
+
 func TestRepairOutlook(t *testing.T) {
 	members := []Member{{Name: "n1", Alive: true}, {Name: "n2", Since: 17}, {Name: "n3", Alive: true}}
 	for _, c := range []struct {

@@ -73,8 +73,23 @@ func (d *diagnosis) cluster(c *Cluster, members []Member) {
 	if c.Unreadable > 0 {
 		d.add("out_of_sync", Warning, "%s out of sync on this node", count(c.Unreadable, "rank"))
 	}
-	if c.Disk != nil && c.Disk.Low {
-		d.add("disk_low", Warning, "the disk is nearly full: %.1f MiB free", float64(c.Disk.Free)/(1<<20))
+	if c.Stalled != "" {
+		d.add("index_stalled", Critical, "this node's index is stalled: %s makes no progress; restart the node if this lasts", c.Stalled)
+	}
+	if c.Disk != nil {
+		d.disk(c.Disk)
+	}
+}
+
+func (d *diagnosis) disk(disk *Disk) {
+	switch free := float64(disk.Free) / (1 << 20); {
+	case disk.Full:
+		d.add("disk_full", Critical, "the disk is full (%.1f MiB free): this node cannot lead or follow the Raft log; free disk space", free)
+	case disk.Low:
+		d.add("disk_low", Warning, "the disk is nearly full: %.1f MiB free", free)
+	}
+	if disk.DamagedSnapshot != "" {
+		d.add("snapshot_damaged", Warning, "the snapshot %s was unusable and was skipped at start-up; check the disk", disk.DamagedSnapshot)
 	}
 }
 

@@ -105,6 +105,7 @@ type Cluster struct {
 	Changes        int      `json:"changes"`
 	Grace          uint64   `json:"grace_seconds"`       // delay before a dead node's replicas are rebuilt
 	Strangers      []string `json:"strangers,omitempty"` // foreign nodes that use this cluster's name
+	Stalled        string   `json:"stalled,omitempty"`   // this node's lane or event loop that makes no progress
 	Disk           *Disk    `json:"disk,omitempty"`
 
 	CutLinks []CutLink `json:"cut_links,omitempty"` // reported by this node and those that it reaches
@@ -115,4 +116,7 @@ type Cluster struct {
 type Disk struct {
 	Free uint64 `json:"free_bytes"`
 	Low  bool   `json:"low"`
+	Full bool   `json:"full,omitempty"` // Raft entries cannot be stored
+	// DamagedSnapshot is the path of a snapshot that was discarded at a start in the last 10 minutes.
+	DamagedSnapshot string `json:"damaged_snapshot,omitempty"`
 }

@@ -44,6 +44,8 @@ type Hub struct {
 	peers   atomic.Pointer[map[string]*peer] // replaced under mu
 	calls   *calls
 
+	suspended atomic.Bool // see Suspend
+
 	attempts atomic.Uint64 // openings of sessions
 	memory   blocks
 
@@ -290,6 +292,9 @@ func signal(ch chan<- struct{}) {
 // transmitTo sends to a peer on its current route, and counts what went.
 func (h *Hub) transmitTo(p *peer) transmit {
 	return func(parts ...[]byte) bool {
+		if h.drops(kind(parts[0][3])) {
+			return false
+		}
 		size, k := 0, kind(parts[0][3])
 		for _, b := range parts {
 			size += len(b)

@@ -34,6 +34,9 @@ func (h *Hub) deliver(from string, via *peer, message []byte) {
 		p.route.heard.Store(int64(h.now()))
 	}
 	k, body := kind(message[3]), message[headerSize:]
+	if h.drops(k) {
+		return
+	}
 	if k == kindRefuse {
 		h.onProbeReply(p, via) // the path works
 		h.refused(p, string(body))

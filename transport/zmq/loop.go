@@ -73,8 +73,8 @@ type loop struct {
 	streamSegments, replaySegments segmentPool
 
 	count struct {
-		sockets                                         atomic.Int64
-		messages, bytes, wakeups, connects, disconnects atomic.Uint64
+		sockets                                                atomic.Int64
+		messages, bytes, wakeups, tasks, connects, disconnects atomic.Uint64
 	}
 
 	mu struct {
@@ -233,6 +233,7 @@ func (l *loop) runPosts() {
 	for i, fn := range l.running {
 		l.running[i] = nil
 		fn()
+		l.count.tasks.Add(1)
 	}
 }
 
@@ -277,6 +278,7 @@ func (l *loop) Stats() transport.LoopStats {
 		Messages:     l.count.messages.Load(),
 		Bytes:        l.count.bytes.Load(),
 		Wakeups:      l.count.wakeups.Load(),
+		Tasks:        l.count.tasks.Load(),
 		Connects:     l.count.connects.Load(),
 		Disconnects:  l.count.disconnects.Load(),
 		PendingPosts: pending,

@@ -12,6 +12,13 @@ import (
 
 type logStore struct{ f *Folder }
 
+// Full implements raftlog.SpaceReporter.
+func (s logStore) Full() bool {
+	s.f.disk.mu.Lock()
+	defer s.f.disk.mu.Unlock()
+	return s.f.disk.mu.full
+}
+
 // FirstIndex implements raft.LogStore.
 func (s logStore) FirstIndex() (i uint64, err error) {
 	err = s.f.read(func(c *content) error { i = c.low; return nil })

@@ -154,7 +154,12 @@ func TestClusterFullDisk(t *testing.T) {
 		}
 		x.answersAll("little space")
 
+		fired = expectAlerts(t, []string{n1.url}, "KVClusterDiskFull")
 		disk.leave(0)
+		fired()
+		if problem := lacksProblem(t, n1.url, "disk_full", "free disk space"); problem != "" {
+			t.Error(problem)
+		}
 		for i := range 20 { // more than n1's log has room for
 			id := fmt.Sprintf("late-%d", i)
 			if code, said := c.runs("register", id, "tcp://"+closedPort(t), "--model", "late"+strings.Repeat("x", 200), "--block-size", "16", "--server", n2.url); code != 0 {

@@ -160,6 +160,9 @@ func TestSnapshotRestartOfAllNodes(t *testing.T) {
 	if !fileExists(filepath.Join(c.dir, largest, "copies.bad")) {
 		t.Error("the damaged file was not moved aside")
 	}
+	if problem := lacksProblem(t, c.nodes[largest].url, "snapshot_damaged", "copies.snap"); problem != "" {
+		t.Error(problem)
+	}
 	if raw, err := os.ReadFile(filepath.Join(c.dir, largest+".log")); err != nil || !bytes.Contains(raw, []byte("cannot be used")) {
 		t.Errorf("the log says nothing of the damaged file: %v", err)
 	}

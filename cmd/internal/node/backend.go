@@ -203,9 +203,11 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 }
 
 // Status implements router.Cluster.
-func (b *backend) Status() router.NodeStatus {
+func (b *backend) Status() router.NodeStatus { return b.status(b.node.Index().Stats()) }
+
+func (b *backend) status(index indexer.Stats) router.NodeStatus {
 	out := router.NodeStatus{
-		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: b.node.Index().Stats(),
+		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: index,
 		Events: router.EventCounts{Applied: map[router.EventResult]uint64{}}, Lag: b.node.Ingest().Lag().Histogram,
 		CannotLose: alone,
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
@@ -23,14 +24,16 @@ import (
 // from the node, the rest from the others.
 type clusterBackend struct {
 	backend
-	m       *member.Member
-	disk    *disk.Folder
-	gossip  *gossip.Gossip
-	streams *streams
+	m        *member.Member
+	disk     *disk.Folder
+	gossip   *gossip.Gossip
+	streams  *streams
+	began    time.Time
+	counters atomic.Pointer[blockingCounters] // the latest ones
 }
 
 func newClusterBackend(cfg Config, m *member.Member, folder *disk.Folder, g *gossip.Gossip) *clusterBackend {
-	b := &clusterBackend{backend: backend{node: m.Node(), cfg: cfg}, m: m, disk: folder, gossip: g}
+	b := &clusterBackend{backend: backend{node: m.Node(), cfg: cfg}, m: m, disk: folder, gossip: g, began: time.Now()}
 	b.streams = newStreams(cfg.Name, m, b.backend.Streams)
 	return b
 }
@@ -239,7 +242,8 @@ func memberError(err error) error {
 
 // Status implements router.Cluster.
 func (b *clusterBackend) Status() router.NodeStatus {
-	out := b.backend.Status()
+	counters := b.readCounters()
+	out := b.backend.status(counters.index)
 	s := b.m.Search().Stats()
 	out.Search = router.SearchStatus{
 		Local: s.Local, Calls: s.Calls, Served: s.Served, Hedges: s.Hedges, HedgesWon: s.HedgesWon, Replans: s.Replans, Failed: s.Failed,
@@ -253,7 +257,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 	c := router.ClusterStatus{
 		ID: v.Cluster.ClusterID, MapIndex: v.Index, LeaseHeld: s.LeaseHeld, MapAge: s.MapAge, Members: len(v.Members), Protocol: b.m.Control().Protocol(),
 		Replicas: min(v.Cluster.Replicas, len(v.Members)), Changes: len(v.Jobs), LogLag: b.m.LogLag(), Grace: b.cfg.Cluster.Grace,
-		Disk: router.DiskStatus{Free: b.disk.FreeSpace(), Low: b.disk.LowSpace(), Known: true},
+		Disk: b.diskStatus(), Stalled: b.m.Stalled(),
 	}
 	for _, s := range b.gossip.Strangers() {
 		c.Strangers = append(c.Strangers, fmt.Sprintf("%s (%s) of cluster %s", s.Name, s.HTTP, s.ClusterID))
@@ -289,7 +293,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 	c.UnreadableSlots = b.m.Search().UnreadableSlots()
 	c.ID = cmp.Or(c.ID, "-")
 	out.CannotLose = frail(b.m.Control().Quorum(), members, c.Replicas)
-	out.Cluster, out.Peers = c, b.peers()
+	out.Cluster, out.Peers = c, counters.peers
 	return out
 }
 

@@ -1,0 +1,14 @@
+package ingest
+
+// AppendLoopSteps appends, for each loop, a number that changes whenever the loop does any work.
+// It never waits for a loop.
+func (m *Manager) AppendLoopSteps(dst []uint64) []uint64 {
+	for _, l := range m.loops {
+		s := l.tl.Stats()
+		dst = append(dst, s.Wakeups+s.Messages+s.Tasks)
+	}
+	return dst
+}
+
+// ProbeLoop gives a loop an empty task, so that its steps change unless it hangs.
+func (m *Manager) ProbeLoop(i int) { m.loops[i].tl.Post(func() {}) }

@@ -1,0 +1,70 @@
+package member
+
+import (
+	"context"
+	"time"
+
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// Reasons of Ready for a node that cannot keep its data current.
+const (
+	NotReadyStalled  = "stalled"
+	NotReadyDiskFull = "disk_full"
+)
+
+// Stalled names the lane or event loop that makes no progress, or returns "".
+func (m *Member) Stalled() string {
+	if part := m.stalled.Load(); part != nil {
+		return *part
+	}
+	return ""
+}
+
+// DiskFull reports whether this node cannot append to the Raft log for lack of disk space.
+func (m *Member) DiskFull() bool { return m.raft.Full() }
+
+// watchProgress makes a stalled node behave like an unresponsive one until it moves again.
+func (m *Member) watchProgress(ctx context.Context) error {
+	defer m.setStalled("")
+	w := newWatchdog(m.index, m.node.Ingest())
+	for last := time.Now(); m.wait(ctx, untilNextPoll()); last = time.Now() {
+		part := w.poll(time.Since(last))
+		switch was := m.Stalled(); {
+		case part == was:
+			continue
+		case part == "":
+			m.log.Info("the index makes progress again", "was_stalled", was)
+		default:
+			m.log.Warn("the index makes no progress; this node's replicas and streams are out of service until it does", "stalled", part)
+		}
+		m.setStalled(part)
+	}
+	return nil
+}
+
+// untilNextPoll aligns polls with the node's other periodic work, so that they add no wake-up.
+func untilNextPoll() time.Duration {
+	const least = watchEvery / 2
+	return least + transport.UntilTogether(time.Now().Add(least), watchEvery)
+}
+
+func (m *Member) setStalled(part string) {
+	stalled := part != ""
+	m.owner.Suspend(stalled)
+	m.hub.Suspend(stalled) // other owners stop trusting this node's streams, and stop waiting for it
+	m.raft.SetUnfit(stalled)
+	m.stalled.Store(&part)
+}
+
+// impaired says why other nodes would respond better than this one.
+func (m *Member) impaired() (reason, detail string) {
+	if part := m.Stalled(); part != "" {
+		return NotReadyStalled, part + " makes no progress"
+	}
+	// Without a leader the other nodes are stale too.
+	if _, led := m.raft.Leader(); led && m.DiskFull() && !m.search.Stats().LeaseHeld {
+		return NotReadyDiskFull, "the disk is full and this node's shard map is behind"
+	}
+	return "", ""
+}

@@ -1,0 +1,113 @@
+package raftlog
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+const (
+	// failureHold is for how many heartbeat timeouts a server abstains after an append failed
+	// although its store was not full: long enough for another server to win.
+	failureHold = 10
+	// pausedTimeout is the heartbeat timeout of a sole voter that abstains.
+	pausedTimeout = 24 * time.Hour
+)
+
+// SpaceReporter is an optional method of Stores.Log.
+type SpaceReporter interface {
+	// Full reports that an append would be refused for lack of disk space.
+	Full() bool
+}
+
+// candidacy decides whether this server stands for election. A server that cannot append would
+// win, fail to store the first entry of its term and step down, again and again. It still votes.
+type candidacy struct {
+	raft.LogStore
+	hold     time.Duration
+	failedAt atomic.Pointer[time.Time] // of the latest append, if it failed and the store was not full
+	unfit    atomic.Bool               // see Log.SetUnfit
+}
+
+// StoreLog implements raft.LogStore.
+func (c *candidacy) StoreLog(log *raft.Log) error { return c.StoreLogs([]*raft.Log{log}) }
+
+// StoreLogs implements raft.LogStore.
+func (c *candidacy) StoreLogs(logs []*raft.Log) error {
+	err := c.LogStore.StoreLogs(logs)
+	if err == nil {
+		c.failedAt.Store(nil)
+	} else if !c.full() {
+		c.failedAt.Store(new(time.Now()))
+	}
+	return err
+}
+
+func (c *candidacy) full() bool {
+	s, ok := c.LogStore.(SpaceReporter)
+	return ok && s.Full()
+}
+
+func (c *candidacy) unwritable() bool {
+	at := c.failedAt.Load()
+	return at != nil && time.Since(*at) < c.hold || c.full()
+}
+
+func (c *candidacy) abstains() bool { return c.unfit.Load() || c.unwritable() }
+
+// RequestVote implements raft.Transport. An abstaining server gets here only when a leadership
+// transfer made it skip the pre-vote.
+func (t patient) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if t.abstains() {
+		resp.Term, resp.Granted = args.Term, false
+		return nil
+	}
+	return t.Transport.RequestVote(id, target, args, resp)
+}
+
+// RequestPreVote implements raft.WithPreVote. A refused pre-vote leaves the term unchanged.
+func (t patientPreVote) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if t.abstains() {
+		resp.Term, resp.Granted = args.Term, false
+		return nil
+	}
+	return t.WithPreVote.RequestPreVote(id, target, args, resp)
+}
+
+// SetUnfit keeps this server out of elections for a reason other than its disk, or lets it back in.
+func (l *Log) SetUnfit(unfit bool) { l.candidacy.unfit.Store(unfit) }
+
+// Abstains reports whether this server stays out of elections.
+func (l *Log) Abstains() bool { return l.candidacy.abstains() }
+
+// Full reports whether the log's disk is too full for appends.
+func (l *Log) Full() bool { return l.candidacy.full() }
+
+// PaceElections stops the elections of a sole voter that cannot append, and resumes them when it
+// can. A sole voter requests no votes, so only its timeout can hold it back. One goroutine must
+// call it periodically and after a change of leadership.
+func (l *Log) PaceElections() error {
+	timeout := l.cfg.Heartbeat
+	if l.Follows() && l.soleVoter() && l.candidacy.unwritable() {
+		timeout = pausedTimeout
+	}
+	rc := l.raft.ReloadableConfig()
+	if rc.HeartbeatTimeout == timeout {
+		return nil
+	}
+	rc.HeartbeatTimeout, rc.ElectionTimeout = timeout, timeout
+	return l.raft.ReloadConfig(rc)
+}
+
+func (l *Log) soleVoter() bool {
+	servers, _ := l.Servers()
+	votes := false
+	for _, s := range servers {
+		if s.Voter && s.ID != raft.ServerID(l.cfg.ServerID) {
+			return false
+		}
+		votes = votes || s.Voter
+	}
+	return votes
+}
