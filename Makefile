@@ -152,6 +152,11 @@ chaos: chaos-runner $(if $(filter $(BIN),$(BINARY)),build) ## FAULTS faults of K
 chaos-short: KINDS = kill-one,isolate-node,rolling-restart
 chaos-short: chaos ## the chaos run of CI: a kill, a network partition and a rolling restart
 
+.PHONY: chaos-broken
+chaos-broken: setup ## prove that the chaos checks fail on builds with deliberate defects; DEFECTS selects some
+	@deploy/setup.sh chaos
+	@$(GO) run ./chaos/internal/broken $(DEFECTS)
+
 chaos-runner: setup
 	@deploy/setup.sh chaos
 	@$(GO) build -o bin/chaos ./chaos/run

@@ -107,12 +107,17 @@ func (j *judge) stats(f *history.Fault) *FaultStats {
 	return &j.Faults[i]
 }
 
-func (j *judge) noteAge(f *history.Fault, age time.Duration) {
+// noteAge records the age of a valid score, unless it may be low for a reason other than delay.
+func (j *judge) noteAge(r *history.Response, worker int, f *history.Fault, limit time.Duration) {
+	least, _ := j.truth.bounds(worker, r.Prompt, r.Sent, r.Done)
+	if score := r.Scores[worker]; score < least && (score == 0 && j.behind(r, worker, f) || f != nil && j.mayClear(f, worker)) {
+		return
+	}
 	highest := &j.Oldest
 	if f != nil {
 		highest = &j.stats(f).Oldest
 	}
-	*highest = max(*highest, age)
+	*highest = max(*highest, j.truth.age(r, worker, limit))
 }
 
 // measure fills in the counts and recovery times of the faults.

@@ -13,9 +13,8 @@ const (
 	cursorLag = 2 * time.Second
 	// reconnect is how long after a fault a stream can take to request its replay.
 	reconnect = 10 * time.Second
-	// A stall of markedStall within markedStallWindow explains a missed query deadline.
-	markedStall       = 250 * time.Millisecond
-	markedStallWindow = 3 * time.Second
+	// QueryDeadline is the nodes' --query-deadline.
+	QueryDeadline = 500 * time.Millisecond
 )
 
 // loss is a worker that scored too low after a fault that may clear it.
@@ -40,7 +39,7 @@ func (j *judge) scores() {
 			case score > most:
 				j.wrongScore(TooHigh, r, w, "at most", most, from)
 			case score >= least:
-				j.noteAge(f, j.truth.age(r, w, r.Sent-from))
+				j.noteAge(r, w, f, r.Sent-from)
 			case score == 0 && j.behind(r, w, f):
 			default:
 				l := loss{j.lastLoss(r, w), w}
@@ -153,7 +152,8 @@ func (j *judge) marks() {
 		if f := faultAt(j.h, r); r.Unmarked() || !r.Ready || f != nil && f.Effect != history.Planned {
 			continue
 		}
-		if stalled := r.Done - before(j.h, r.Done, markedStallWindow) - markedStallWindow; stalled < markedStall {
+		// Stalls explain a missed deadline if they took most of it.
+		if starved := before(j.h, r.Done, QueryDeadline/2) <= r.Done-QueryDeadline; !starved {
 			j.fail(NeedlessMark, r.Sent, "%s was ready and no unplanned fault was active, but it responded: %s%s", r.Node, r.Mark, r.Error)
 		}
 	}

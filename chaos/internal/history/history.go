@@ -128,7 +128,7 @@ type NodeUsage struct {
 	Descriptors, Goroutines, Blocks float64
 }
 
-// Stall is a period in which the recording process did not run although it was due.
+// Stall is a period in which a node or the recording process waited for a core. Stalls do not overlap.
 type Stall struct{ From, To time.Duration }
 
 // Save writes the history as gzip-compressed JSON.

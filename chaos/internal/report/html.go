@@ -104,5 +104,5 @@ func stalls(v *check.Verdict) string {
 	for _, s := range v.History.Stalls {
 		sum, longest = sum+s.To-s.From, max(longest, s.To-s.From)
 	}
-	return fmt.Sprintf("The runner stalled for %s s in total and for at most %d ms at a time.", seconds(sum), longest.Milliseconds())
+	return fmt.Sprintf("Stalls took %s of the run; the longest lasted %d ms.", share(int(sum), int(v.History.Duration)), longest.Milliseconds())
 }

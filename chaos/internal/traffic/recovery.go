@@ -2,6 +2,7 @@ package traffic
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,38 +23,34 @@ const pollEvery = 200 * time.Millisecond
 func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
 	ctx, cancel := context.WithTimeout(ctx, check.RecoveryLimit)
 	defer cancel()
+	t.settling.Store(true)
+	defer t.settling.Store(false)
 	var usage history.Usage
 	err := poll(ctx, func() (err error) {
-		if err = t.calm(f.End); err != nil {
-			return err
+		if err = t.calm(f.End); err == nil {
+			usage, err = t.audit(ctx)
 		}
-		if usage, err = t.audit(ctx); err != nil {
-			return err
-		}
-		if leaks := check.Leaks(t.h, usage); len(leaks) > 0 {
-			sleep(ctx, time.Second)
-			return errLeak
-		}
-		return nil
+		return err
 	})
-	if errors.Is(err, errLeak) {
-		err = nil // check.Judge reports it
-	} else if err != nil {
+	if err != nil {
 		err = fmt.Errorf("no recovery within %v: %w", check.RecoveryLimit, err)
-		if f.Error == "" {
-			f.Error = err.Error()
+		f.Error = cmp.Or(f.Error, err.Error())
+	}
+	f.Settled = t.Now()
+	// Resources may be released later than scores recover.
+	for ctx.Err() == nil && len(check.Leaks(t.h, usage)) > 0 {
+		sleep(ctx, time.Second)
+		if later, err := t.audit(ctx); err == nil {
+			usage = later
 		}
 	}
 	t.record(func() {
-		f.Settled = t.Now()
 		t.h.Faults = append(t.h.Faults, f)
 		usage.AfterFaults = len(t.h.Faults)
 		t.h.Usage = append(t.h.Usage, usage)
 	})
 	return err
 }
-
-var errLeak = errors.New("resource usage is above the baseline")
 
 // poll calls try until it succeeds. When ctx ends, it returns the last error that ctx did not cause.
 func poll(ctx context.Context, try func() error) error {

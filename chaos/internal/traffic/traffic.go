@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/internal/check"
@@ -22,7 +23,9 @@ import (
 
 // ServeFlags returns the flags that every node needs. The caches are small, and the nodes
 // share their cores with other clusters.
-func ServeFlags() []string { return []string{"--stripe-from=100", "--query-deadline=500ms"} }
+func ServeFlags() []string {
+	return []string{"--stripe-from=100", "--query-deadline=" + check.QueryDeadline.String()}
+}
 
 // Config describes the traffic of one cluster.
 type Config struct {
@@ -50,6 +53,8 @@ type Traffic struct {
 	network *zmq.Network
 	prompts []prompt
 	spare   *mockengine.Server
+	// settling suspends registrations, because a new rank is briefly out of sync.
+	settling atomic.Bool
 
 	mu         sync.Mutex
 	h          *history.History // Workers and Prompts are constant after Start
@@ -109,9 +114,15 @@ func (t *Traffic) start(nodes []Node) error {
 		churn(running[0])
 	}
 	t.tasks.Go(func() { t.serveRequests(t.ctx) })
-	t.repeat(t.ctx, registerEvery, t.anyNode(1, churn))
+	t.repeat(t.ctx, registerEvery, t.anyNode(1, func(n *target) {
+		if !t.settling.Load() {
+			churn(n)
+		}
+	}))
 	// Nodes fail during faults. A failed listing is simply not recorded.
 	t.repeat(t.ctx, listEvery, t.anyNode(2, func(n *target) { _ = t.list(t.ctx, n, false) }))
+	t.settling.Store(true)
+	defer t.settling.Store(false)
 	return poll(ctx, func() error { return t.takeBaseline(ctx) })
 }
 
@@ -192,21 +203,6 @@ func (t *Traffic) Stop() *history.History {
 		}
 	}
 	return t.h
-}
-
-// measureStalls records each time that a short sleep ends late.
-func (t *Traffic) measureStalls() {
-	const tick, late = 20 * time.Millisecond, 10 * time.Millisecond
-	for last := t.Now(); t.ctx.Err() == nil; {
-		time.Sleep(tick)
-		t.record(func() {
-			now := t.Now()
-			if now-last > tick+late {
-				t.h.Stalls = append(t.h.Stalls, history.Stall{From: last + tick, To: now})
-			}
-			last = now
-		})
-	}
 }
 
 // record runs fn under the lock that guards the history.

@@ -3,6 +3,7 @@ package traffic
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -45,6 +46,16 @@ func TestEnginesKeepTheSystemPromptAndEvictTheRest(t *testing.T) {
 	tr.OutrunReplay(t.Context())
 	if h := tr.Stop(); len(h.Errors) > 0 {
 		t.Error(h.Errors)
+	}
+}
+
+func TestStallsAreMerged(t *testing.T) {
+	var stalls []history.Stall
+	for _, s := range []history.Stall{{From: 1, To: 2}, {From: 4, To: 5}, {From: 6, To: 7}, {From: 5, To: 9}} {
+		stalls = addStall(stalls, s)
+	}
+	if want := []history.Stall{{From: 1, To: 2}, {From: 4, To: 9}}; !slices.Equal(stalls, want) {
+		t.Errorf("stalls are %v, want %v", stalls, want)
 	}
 }
 
