@@ -101,12 +101,13 @@ func (m *Model[H]) Tiers(h H, locals []uint64) []uint8 {
 	at := path(0)
 	for i, l := range locals {
 		next, known := m.paths.number[edge{at, l}]
-		if !known {
+		if !known || o == nil {
 			break
 		}
 		at = next
+		cover := o.cover[at]
 		for t := range NumTiers {
-			if o != nil && o.holds(at, t) {
+			if cover != nil && cover[t] > 0 {
 				out[i] |= 1 << t
 			}
 		}

@@ -51,7 +51,7 @@ func save(ctx context.Context, dir Folder, h Header, res *Result, each func(emit
 		return err
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	w := bufio.NewWriterSize(file, 1<<20)
+	w := bufio.NewWriterSize(file, 64<<10)
 	if err := write(ctx, w, h, res, each); err != nil {
 		return err
 	}
