@@ -91,6 +91,7 @@ func (t *Translator) Inherit(parts []Inherited) (blocks, loose int, err error) {
 			return 0, 0, fmt.Errorf("partition %d: %w", p.Partition, err)
 		}
 	}
+	t.linkInherited(parts)
 	if err := t.checkInherited(parts); err != nil {
 		return 0, 0, fmt.Errorf("%w: %w", ErrInherit, err)
 	}
@@ -176,9 +177,6 @@ func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 		end = int(st.Start) + n
 		if !t.inheritNames(&b, st) {
 			return errors.New("an engine hash has two names")
-		}
-		if st.Anchor == indexer.HybridAnchor {
-			t.inheritHybrid().link(st.Parent.Root, st.Parent.Engine, st.Engines)
 		}
 	}
 	return nil

@@ -1,0 +1,62 @@
+package translate
+
+import "github.com/kvcluster/kvcluster/indexer"
+
+// taggedPosition identifies a block among the engine hashes that share its position.
+type taggedPosition struct {
+	depth int
+	local uint64
+	tag   uint16
+}
+
+// linkInherited rebuilds the tree of a hybrid slot once all its blocks are mapped.
+//
+// A dump names a run's parent by any engine hash at that position (rule N6). Checkpoints depend
+// on what the groups hold of the real parent, so the run's path tag selects it.
+func (t *Translator) linkInherited(parts []Inherited) {
+	for _, p := range parts {
+		var byPosition map[taggedPosition]uint64 // built only when needed
+		for i := range p.Stretches {
+			st := &p.Stretches[i]
+			if st.Anchor != indexer.HybridAnchor {
+				continue
+			}
+			parent := st.Parent.Engine
+			if t.doubtsParent(st) {
+				if byPosition == nil {
+					byPosition = t.taggedPositions(p.Stretches)
+				}
+				// If the parent was evicted, a live hash at its position gives way to 0, which no group holds.
+				tagged, found := byPosition[taggedPosition{st.Path.Len(), st.Path.Last(1)[0], st.Mark.Tag}]
+				if found || t.blocks.find(parent) != 0 {
+					parent = tagged
+				}
+			}
+			t.inheritHybrid().link(st.Parent.Root, parent, st.Engines)
+		}
+	}
+}
+
+// doubtsParent reports whether the dump names a parent that is not mapped or has another tag.
+func (t *Translator) doubtsParent(st *indexer.Stretch) bool {
+	if st.Path == nil || st.Start > 0 || !st.Mark.Set || t.isLoose(st.Parent.Engine) {
+		return false
+	}
+	id := t.blocks.find(st.Parent.Engine)
+	return id == 0 || t.blocks.tag(id) != st.Mark.Tag
+}
+
+func (t *Translator) taggedPositions(stretches []indexer.Stretch) map[taggedPosition]uint64 {
+	out := map[taggedPosition]uint64{}
+	for _, st := range stretches {
+		if st.Anchor != indexer.HybridAnchor {
+			continue
+		}
+		for i, h := range st.Engines {
+			if !t.isLoose(h) {
+				out[taggedPosition{st.Path.Len() + i + 1, st.Locals[i], t.blocks.tag(t.blocks.find(h))}] = h
+			}
+		}
+	}
+	return out
+}

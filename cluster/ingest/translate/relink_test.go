@@ -1,0 +1,72 @@
+package translate
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/indexer/reference"
+)
+
+// Two engine hashes share the root's position, and a run lies below one of them. After a
+// failover, the run's checkpoint must still depend on that one.
+func TestCheckpointBelowSharedPosition(t *testing.T) {
+	const root, twin, sibling, child = 11, 12, 13, 14
+	for _, roots := range [][]uint64{{root, twin}, {twin, root}} {
+		for _, c := range []struct{ inWindow, evicted uint64 }{{root, 0}, {twin, 0}, {root, twin}, {twin, root}} {
+			t.Run(fmt.Sprint(roots, c), func(t *testing.T) {
+				open := func() indexer.Index {
+					x := reference.New(reference.Config{})
+					t.Cleanup(func() { x.Close() })
+					return x
+				}
+				batch := func(tr *Translator, x indexer.Index, seq uint64, events func()) {
+					w := x.NewWriter()
+					defer w.Close()
+					tr.Begin(seq)
+					tr.SetHybrid(false)
+					tr.AddGroup(Group{1, 2})
+					events()
+					if err := errors.Join(tr.End(w.Write), w.Flush(t.Context())); err != nil {
+						t.Fatal(err)
+					}
+				}
+				cfg := Config{PersistCounts: true, TrustDevice: true, Partition: func(uint64) indexer.PartitionID { return 0 }}
+				old, before, after := New(cfg), open(), open()
+				batch(old, before, 1, func() {
+					for _, h := range roots {
+						old.Store(Store{Engines: []uint64{h}, Content: blockhash.Content{Locals: []uint64{1}}})
+					}
+					for _, h := range []uint64{sibling, child} {
+						old.Store(Store{HasParent: true, Parent: root, Engines: []uint64{h}, Content: blockhash.Content{Locals: []uint64{h}}})
+					}
+					old.StoreGroup(1, indexer.Device, []uint64{c.inWindow, child}, CountAlways)
+				})
+				parts := moveSlot(t, before, after, 1)
+				batch(old, after, 2, func() { old.Remove(indexer.Device, []uint64{c.evicted}) })
+				parts[0].Stretches = nil
+				if err := after.Dump(t.Context(), 0, 0, 0, func(s indexer.Stretch) error {
+					s.Locals, s.Engines = slices.Clone(s.Locals), slices.Clone(s.Engines)
+					parts[0].Stretches = append(parts[0].Stretches, s)
+					return nil
+				}); err != nil {
+					t.Fatal(err)
+				}
+				heir := New(cfg)
+				if _, _, err := heir.Inherit(parts); err != nil {
+					t.Fatal(err)
+				}
+				batch(heir, after, 3, func() {})
+				reader := after.NewReader()
+				defer reader.Close()
+				states := reader.Explain(indexer.Query{Anchor: indexer.HybridAnchor, Locals: []uint64{1, child}}, 0, nil)
+				if got, want := states[1].Tiers.Has(indexer.DeviceCheckpoint), c.inWindow == root; got != want {
+					t.Errorf("checkpoint at the child: %t, want %t", got, want)
+				}
+			})
+		}
+	}
+}
