@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/member"
 )
 
@@ -155,6 +156,13 @@ func TestFullDiskCostsOneElection(t *testing.T) {
 			}
 			if _, reason, _ := victim.member.Ready(); nodes > 2 && reason != member.NotReadyDiskFull {
 				w.fail("the reason for not being ready is %q", reason)
+			}
+			victim.kill()
+			w.traffic(tServe)
+			w.restart(victim)
+			w.traffic(tServe)
+			if got := victim.member.Waiting(); got.Reason != control.WaitingForDisk {
+				w.fail("%d nodes: after a restart the node waits for %+v", nodes, got)
 			}
 		})
 	}

@@ -82,6 +82,7 @@ const (
 	WaitingForMajority = "waiting_for_majority"
 	WaitingForLeader   = "waiting_for_leader"
 	WaitingForLog      = "waiting_for_log"
+	WaitingForDisk     = "disk_full"
 )
 
 // Waiting says what this process waits for before the log calls it a member.
@@ -91,6 +92,8 @@ func (c *Control) Waiting() (reason, text string, missing []state.Member) {
 	heard := c.mu.heard
 	c.mu.Unlock()
 	switch {
+	case c.deps.Log.Full():
+		return WaitingForDisk, "free space on the disk of the data directory, which is too full for the Raft log", nil
 	case q.Voters > 0 && q.Alive < q.Needed:
 		return WaitingForMajority, q.Lack(), q.Missing
 	case q.Voters > 0 && !q.Led:

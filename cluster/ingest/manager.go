@@ -21,6 +21,8 @@ type Manager struct {
 	cfg   Config
 	deps  Deps
 	loops []*loop
+	// hasWriters is set once Run has given each loop its writer.
+	hasWriters atomic.Bool
 
 	bigrams sync.Map // indexer.GroupID -> struct{}
 	memory  *translate.Memory
@@ -116,6 +118,7 @@ func (m *Manager) Run(ctx context.Context) error {
 			l.send = g.Gather()
 		}
 	}
+	m.hasWriters.Store(true)
 	errs := make([]error, len(m.loops))
 	var wg sync.WaitGroup
 	for i, l := range m.loops {

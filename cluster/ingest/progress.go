@@ -1,11 +1,15 @@
 package ingest
 
 // AppendLoopSteps appends, for each loop, a number that changes whenever the loop does any work.
-// It never waits for a loop.
+// It never waits for a loop. The writers must allow Written from any goroutine.
 func (m *Manager) AppendLoopSteps(dst []uint64) []uint64 {
 	for _, l := range m.loops {
 		s := l.tl.Stats()
-		dst = append(dst, s.Wakeups+s.Messages+s.Tasks)
+		steps := s.Wakeups + s.Messages + s.Tasks
+		if m.hasWriters.Load() {
+			steps += l.w.Written() // one large batch may take long behind a slow lane
+		}
+		dst = append(dst, steps)
 	}
 	return dst
 }

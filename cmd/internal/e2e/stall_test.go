@@ -33,7 +33,7 @@ func TestClusterHungIndex(t *testing.T) {
 	defer release()
 	urls := startNodes(t, 3, func(c *node.Config) {
 		name := c.Name
-		c.Cluster.Replicas, c.Partitions = replicas, 8
+		c.Partitions = 8
 		c.WrapIndex = func(x indexer.Index) indexer.Index {
 			return &broken{Index: x, write: func(w indexer.Writer, f indexer.Frame) error {
 				if hung.Load() == name {
