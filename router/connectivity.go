@@ -3,6 +3,8 @@ package router
 import (
 	"net/http"
 	"strconv"
+	"sync/atomic"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -23,12 +25,31 @@ const (
 	ReasonNoQuorum = "no_quorum" // the others may be healthy or dead
 )
 
-// isolation also records the result for announce.
+// shedEvery bounds the reconnections, which gain nothing if every node is impaired.
+const shedEvery = 20 * time.Millisecond
+
+// shedder closes the client connections of an impaired node. A TCP load balancer never moves an
+// open connection, so clients reconnect until they reach a healthy node, and stay there.
+type shedder struct {
+	impaired atomic.Bool  // as of the latest isolation check
+	last     atomic.Int64 // Unix nanoseconds
+}
+
+// due reports whether a connection should be closed now.
+func (s *shedder) due() bool {
+	if !s.impaired.Load() {
+		return false
+	}
+	last, now := s.last.Load(), time.Now().UnixNano()
+	return time.Duration(now-last).Abs() >= shedEvery && s.last.CompareAndSwap(last, now)
+}
+
+// isolation also records the result for the shedder.
 func (r *Router) isolation() (w Wait) {
 	if c, ok := r.cluster.(Connectivity); ok {
 		w = c.Isolation()
 	}
-	r.isolated.Store(w.Reason == ReasonIsolated)
+	r.shed.impaired.Store(w.Reason != "")
 	return w
 }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
 
@@ -31,7 +33,6 @@ func setupDivided(t *testing.T) (*fixture, *dividedCluster) {
 
 func TestReadyChecks(t *testing.T) {
 	f, d := setupDivided(t)
-	f.fake.lacks.Stale = true
 	for reason, want := range map[string][3]int{"": {200, 200, 200}, ReasonNoQuorum: {200, 200, 503}, ReasonIsolated: {200, 503, 503}} {
 		d.isolation.Reason = reason
 		for i, path := range []string{"/ready", "/ready?check=isolation", "/ready?check=quorum"} {
@@ -41,14 +42,34 @@ func TestReadyChecks(t *testing.T) {
 			}
 			f.get(path).want(t, want[i], body)
 		}
-		a := f.post("/query", `{"model_name":"m","token_ids":[1,2,3,4]}`)
-		if closes := a.header.Get("Connection") == "close"; closes != (reason == ReasonIsolated) {
-			t.Errorf("reason %q: the connection closes: %t", reason, closes)
-		}
 	}
 	if a := f.get("/ready?check=all"); a.status != 400 {
 		t.Errorf("unknown check: %d %s", a.status, a.body)
 	}
+}
+
+func TestImpairedNodeShedsConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, d := setupDivided(t)
+		for _, c := range []struct {
+			reason string
+			stale  bool
+			want   int
+		}{{"", true, 0}, {ReasonIsolated, false, 0}, {ReasonIsolated, true, 50}, {ReasonNoQuorum, true, 50}} {
+			d.isolation.Reason, f.fake.lacks.Stale = c.reason, c.stale
+			f.get("/ready?check=isolation")
+			closed := 0
+			for range 100 {
+				time.Sleep(10 * time.Millisecond)
+				if f.post("/query", `{"model_name":"m","token_ids":[1,2,3,4]}`).header.Get("Connection") == "close" {
+					closed++
+				}
+			}
+			if closed != c.want {
+				t.Errorf("%+v: %d connections closed in a second", c, closed)
+			}
+		}
+	})
 }
 
 func TestStatusNamesCutsAndIsolation(t *testing.T) {

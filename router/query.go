@@ -178,8 +178,7 @@ func headerText(s string) string {
 // announce says in a header that an answer is not complete: for the dialects whose
 // bodies have no room for it, and for proxies.
 func (c *call) announce(m Completeness) {
-	if (m.Partial || m.Stale) && c.router.isolated.Load() {
-		// A TCP load balancer that has dropped this node does not move open connections.
+	if (m.Partial || m.Stale) && c.router.shed.due() {
 		c.w.Header().Set("Connection", "close")
 	}
 	if m.Partial {

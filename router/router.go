@@ -27,10 +27,9 @@ type Router struct {
 	bodies  sync.Pool     // *request
 	peers   peerSet
 	hints   atomic.Pointer[peerHints]
-	// isolated is the result of the latest isolation check.
-	isolated atomic.Bool
-	started  time.Time
-	running  sync.WaitGroup // requests
+	shed    shedder
+	started time.Time
+	running sync.WaitGroup // requests
 }
 
 // route is what is served under one path.
