@@ -60,8 +60,8 @@ run: build ## three nodes and eight mock workers, with the dashboard at http://1
 test: setup ## lint, unit, end-to-end and smoke tests, with stage times
 	@deploy/stages.sh --background verify test-unit smoke
 
-test-long: setup ## the rest of CI: models, index invariants, cluster runs, race detector, browser, mutants, simulation, fuzzing
-	@deploy/stages.sh --background test-sim test-overlapped test-invariants test-ui test-race-cmd test-race test-mutants fuzz
+test-long: setup ## the rest of CI: models, index invariants, cluster runs, chaos, race detector, browser, mutants, simulation, fuzzing
+	@deploy/stages.sh --background test-sim test-overlapped chaos-short test-invariants test-ui test-race-cmd test-race test-mutants fuzz
 
 # The cluster tests mostly wait, and the models only compute.
 .PHONY: test-overlapped

@@ -21,6 +21,8 @@ const (
 	clusterSize = 5
 	hosts       = clusterSize + 1 // one is spare, for joins
 	replicas    = 2
+	// partitions suits the small caches. Resync time grows with it even if partitions are empty.
+	partitions = 64
 
 	httpPort   = 8090
 	gossipPort = 7946
@@ -116,6 +118,7 @@ func (c *cluster) start(nodes ...*node) (err error) {
 		cmd := n.host.Command(c.binary, slices.Concat(args, c.secrets.flags, traffic.ServeFlags(), []string{
 			"--name", n.name, "--host", n.host.IP(), "--seeds", strings.Join(seeds, ","), "--data", string(n.disk),
 			"--listen", fmt.Sprint(n.host.IP(), ":", httpPort), "--allow-engines", netlab.Subnet, "--lanes", "1",
+			"--partitions", fmt.Sprint(partitions),
 		})...)
 		cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
 		n.api.Close()

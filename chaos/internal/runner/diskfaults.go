@@ -110,6 +110,23 @@ func corruptSnapshot(t *trial) error {
 	return t.hold(0, []*node{n})
 }
 
+// loseDisk restarts a node with an empty data directory, so that it must replace its own member.
+func loseDisk(t *trial) (err error) {
+	n := t.victims(1)[0]
+	if err := t.killAndHold(n); err != nil {
+		return err
+	}
+	if n.disk, err = t.net.NewDisk(n.name); err != nil {
+		return err
+	}
+	files, err := os.ReadDir(string(n.disk))
+	if err != nil || len(files) > 0 {
+		return errors.Join(fmt.Errorf("the new disk of %s is not empty", n.name), err)
+	}
+	t.observed("restarted on an empty disk")
+	return t.start(n)
+}
+
 func fillDisk(t *trial) (err error) {
 	n := t.victims(1)[0]
 	defer func() { err = errors.Join(err, n.disk.Free()) }()

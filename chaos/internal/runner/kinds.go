@@ -40,6 +40,7 @@ var kinds = []kind{
 	{"packet-loss", losePackets, history.NodeImpaired, history.LossNoReplay, nil},
 	{"disk-full", fillDisk, history.NodeImpaired, history.LossNoReplay, []string{"disk_full"}},
 	{"corrupt-snapshot", corruptSnapshot, history.NodeExit, history.LossNoReplay, []string{"snapshot_damaged"}},
+	{"disk-lost", loseDisk, history.NodeExit, history.LossNoReplay, dead},
 	{"cpu-starvation", starve, history.NodeImpaired, history.LossNoReplay, nil},
 	{"engine-restart", restartEngine, history.EngineRestart, history.LossNone, nil},
 	{"join", join, history.Planned, history.LossNone, nil},
