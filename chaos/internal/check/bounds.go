@@ -48,12 +48,12 @@ func faultAt(h *history.History, r *history.Response) *history.Fault {
 	return &h.Faults[i]
 }
 
-// oldest returns the earliest time whose cache contents a response may show. A fault does not
-// excuse contents from before its start.
+// oldest returns the earliest time whose cache contents a response may show. Stalls extend only
+// the transit time, because timeouts run on. A fault does not excuse contents from before its start.
 func oldest(h *history.History, r *history.Response, f *history.Fault) time.Duration {
-	from := r.Sent
+	from := before(h, r.Sent, transit)
 	if f != nil {
-		from = min(from, max(f.Start, before(h, r.Sent, staleness[f.Effect])))
+		from = min(from, max(before(h, f.Start, transit), from-staleness[f.Effect]))
 	}
-	return before(h, from, transit)
+	return from
 }

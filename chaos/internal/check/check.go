@@ -20,6 +20,7 @@ const (
 	TooLow           Check = "too-low"
 	NotHealed        Check = "not-healed"
 	SilentLoss       Check = "silent-loss"
+	NeedlessLoss     Check = "needless-loss"
 	NeedlessMark     Check = "needless-mark"
 	LostRegistration Check = "lost-registration"
 	NoRecovery       Check = "no-recovery"
@@ -76,6 +77,7 @@ func Judge(h *history.History) *Verdict {
 	j := &judge{Verdict: Verdict{History: h}, h: h, truth: NewTruth(h)}
 	j.measure()
 	j.scores()
+	j.admittedLosses()
 	j.marks()
 	j.faults()
 	j.registrations()

@@ -35,7 +35,7 @@ func good() *history.History {
 		Statuses: []history.Status{
 			{At: 12 * sec, Problems: []string{"node_dead"}, Striped: true}, {At: 18 * sec, Problems: []string{"events_lost"}}, {At: 19 * sec, Whole: true},
 		},
-		Listings: []history.Listing{{Sent: 24 * sec, Done: 24 * sec, Audit: true, Workers: []string{"1", "2", "kept"}, Cleared: []string{"2"}}},
+		Listings: []history.Listing{{Sent: 24 * sec, Done: 24 * sec, Audit: true, Workers: []string{"1", "2", "kept"}}, {Sent: 18 * sec, Done: 18 * sec, Cleared: []string{"2"}}},
 		Registrations: []history.Registration{
 			{Sent: 1 * sec, Done: 1 * sec, Worker: "kept", Outcome: history.Acknowledged},
 			{Sent: 2 * sec, Done: 2 * sec, Worker: "removed", Outcome: history.Acknowledged},
@@ -109,11 +109,11 @@ func TestChecks(t *testing.T) {
 		{"loss despite replay", TooLow, func(h H) { respond(h, 16*sec, steady, 0, 3) }},
 		{"loss beyond the buffer", passes, func(h H) {
 			respond(h, 16*sec, steady, 0, 3)
-			h.Workers[withReplay].Buffer, h.Listings[0].Cleared = 10, []string{"1"}
+			h.Workers[withReplay].Buffer, h.Listings[1].Cleared = 10, []string{"1"}
 		}},
 		{"loss of all replicas", passes, func(h H) {
 			respond(h, 16*sec, steady, 0, 3)
-			h.Faults[0].Loss, h.Listings[0].Cleared = history.LossAll, []string{"1"}
+			h.Faults[0].Loss, h.Listings[1].Cleared = history.LossAll, []string{"1"}
 		}},
 		{"loss in maintenance", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Faults[0].Effect = history.Planned }},
 		{"loss in another engine's restart", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Faults[0].Effect = history.EngineRestart }},
@@ -123,9 +123,24 @@ func TestChecks(t *testing.T) {
 		{"uncredited stream that is behind", passes, func(h H) { respond(h, 20*sec, late, 0, 0); h.Faults[0].Loss = history.LossNone }},
 		{"uncredited after recovery", TooLow, func(h H) { respond(h, 26*sec, late, 0, 0); h.Faults[0].Loss = history.LossNone }},
 		{"not healed by a request", NotHealed, func(h H) { respond(h, 24*sec, steady, 3, 0) }},
-		{"loss missing from /workers", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Listings[0].Cleared = nil }},
+		{"loss missing from /workers", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Listings[1].Cleared = nil }},
 		{"loss missing from /status", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Statuses[1].Problems = nil }},
 
+		{"reported loss without replay", passes, func(h H) { h.Listings[0].Cleared = []string{"2"} }},
+		{"reported loss despite replay", NeedlessLoss, func(h H) { h.Listings[0].Cleared = []string{"1"} }},
+		{"loss reported since before the fault", passes, func(h H) {
+			h.Listings[0].Cleared = []string{"1"}
+			h.Listings = append(h.Listings, history.Listing{Sent: sec, Done: sec, Audit: true, Workers: h.Listings[0].Workers, Cleared: []string{"1"}})
+		}},
+
+		{"deadline missed in a stall", passes, func(h H) {
+			r := respond(h, 39600*ms, steady, 3, 3)
+			r.Mark, r.Done, h.Stalls = "partial", 40100*ms, []history.Stall{{From: 39700 * ms, To: 40 * sec}}
+		}},
+		{"prompt mark after a short stall", NeedlessMark, func(h H) {
+			respond(h, 40*sec, steady, 3, 3).Mark = "partial"
+			h.Stalls = []history.Stall{{From: 39700 * ms, To: 40 * sec}}
+		}},
 		{"mark without a fault", NeedlessMark, func(h H) { respond(h, 40*sec, steady, 3, 3).Mark = "stale" }},
 		{"mark after a stall", passes, func(h H) {
 			respond(h, 40*sec, steady, 3, 3).Mark = "partial"

@@ -15,6 +15,8 @@ const (
 	reconnect = 10 * time.Second
 	// QueryDeadline is the nodes' --query-deadline.
 	QueryDeadline = 500 * time.Millisecond
+	// A stall of suspicion can start a failover, which marks responses for up to failover.
+	suspicion, failover = time.Second, 5 * time.Second
 )
 
 // loss is a worker that scored too low after a fault that may clear it.
@@ -87,8 +89,8 @@ func (j *judge) mayClear(f *history.Fault, worker int) bool {
 	switch {
 	case f.Effect == history.Planned || f.Loss == history.LossNone:
 		return false
-	case f.Effect == history.EngineRestart && !slices.Contains(f.Targets, w.Name):
-		return false
+	case f.Effect == history.EngineRestart: // its first batches can precede the reconnection
+		return w.Buffer == 0 && slices.Contains(f.Targets, w.Name)
 	case f.Loss == history.LossAll:
 		return true
 	}
@@ -152,9 +154,39 @@ func (j *judge) marks() {
 		if f := faultAt(j.h, r); r.Unmarked() || !r.Ready || f != nil && f.Effect != history.Planned {
 			continue
 		}
-		// Stalls explain a missed deadline if they took most of it.
-		if starved := before(j.h, r.Done, QueryDeadline/2) <= r.Done-QueryDeadline; !starved {
+		if !j.starved(r) {
 			j.fail(NeedlessMark, r.Sent, "%s was ready and no unplanned fault was active, but it responded: %s%s", r.Node, r.Mark, r.Error)
 		}
+	}
+}
+
+// starved reports whether stalls explain a mark: they took half of a missed query deadline, or one
+// was long enough for a node to be suspected.
+func (j *judge) starved(r *history.Response) bool {
+	if r.Done-r.Sent >= QueryDeadline && before(j.h, r.Done, QueryDeadline/2) <= r.Done-QueryDeadline {
+		return true
+	}
+	return slices.ContainsFunc(j.h.Stalls, func(s history.Stall) bool {
+		return s.To-s.From >= suspicion && s.From <= r.Done && r.Sent <= s.To+failover
+	})
+}
+
+// admittedLosses rejects a loss that a node reports although the fault does not permit it. Healing
+// can hide such a loss from the clients.
+func (j *judge) admittedLosses() {
+	cleared := func(worker string, from, to time.Duration) bool {
+		return slices.ContainsFunc(j.h.Listings, func(l history.Listing) bool {
+			return l.Audit && l.Sent >= from && l.Sent <= to && slices.Contains(l.Cleared, worker)
+		})
+	}
+	var previousEnd time.Duration
+	for i := range j.h.Faults {
+		f := &j.h.Faults[i]
+		for w, worker := range j.h.Workers {
+			if !j.mayClear(f, w) && cleared(worker.Name, f.End, f.Settled) && !cleared(worker.Name, previousEnd, f.Start) {
+				j.fail(NeedlessLoss, f.End, "/workers reports events_lost for worker %s, which this fault must not clear", worker.Name)
+			}
+		}
+		previousEnd = f.End
 	}
 }
