@@ -32,12 +32,12 @@ groups:
           summary: "{{ $labels.instance }} marks responses as stale or refuses queries"
           description: "The node cannot reach a leader to confirm its shard map. Check the quorum and the network."
       - alert: KVClusterLinkCut
-        expr: kvcluster_link_relayed == 1
+        expr: kvcluster_link_relayed_peers > 0
         for: 1m
         labels: {severity: warn}
         annotations:
-          summary: "{{ $labels.instance }} reaches {{ $labels.peer }} only through another node"
-          description: "Responses are complete, but the relay carries extra traffic. Check the network and the link port between the two nodes."
+          summary: "{{ $labels.instance }} reaches {{ $value }} peers only through another node"
+          description: "Responses are complete, but the relay carries extra traffic. kvcluster status names the pairs. Check the network and the link port between them."
       - alert: KVClusterPartitionsUnowned
         expr: max by (job) (kvcluster_partitions{state="unowned"}) > 0
         for: 30s

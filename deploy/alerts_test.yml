@@ -27,13 +27,13 @@ tests:
   - name: KVClusterLinkCut
     interval: 30s
     input_series:
-      - {series: 'kvcluster_link_relayed{instance="n1", job="kvcluster", peer="n2"}', values: 0x10 1x80}
+      - {series: 'kvcluster_link_relayed_peers{instance="n1", job="kvcluster"}', values: 0x10 1x80}
     promql_expr_test:
       - {expr: &KVClusterLinkCut 'ALERTS{alertname="KVClusterLinkCut", alertstate="firing"}', eval_time: 6m}
       - expr: *KVClusterLinkCut
         eval_time: 8m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterLinkCut", alertstate="firing", severity="warn", instance="n1", job="kvcluster", peer="n2"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterLinkCut", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterNoLeader
     interval: 30s
     input_series:

@@ -12,13 +12,12 @@ func (h *Hub) CollectMetrics(out metric.Sink) {
 		out.Counter("kvcluster_link_rpcs_total", "RPCs made, served, answered too late, or rejected as busy.", n, "kind", kind)
 	}
 	out.Counter("kvcluster_link_relayed_bytes_total", "Bytes forwarded between nodes that cannot reach each other.", s.Relayed)
+	relayed := 0.0
 	for name, p := range h.PeerStats() {
 		peer := []string{"peer", name}
-		relayed := 0.0
 		if p.Relay != "" {
-			relayed = 1
+			relayed++
 		}
-		out.Gauge("kvcluster_link_relayed", "1 if the peer is reachable only through another node.", relayed, peer...)
 		out.Counter("kvcluster_link_resent_frames_total", "Frames sent to the peer again.", p.Resent, peer...)
 		out.Counter("kvcluster_link_resend_requests_total", "Requests to the peer for missing frames.", p.Asks, peer...)
 		out.Counter("kvcluster_link_duplicate_frames_total", "Frames received more than once.", p.Duplicates, peer...)
@@ -28,4 +27,5 @@ func (h *Hub) CollectMetrics(out metric.Sink) {
 		out.Gauge("kvcluster_link_unacknowledged_bytes", "Bytes retained until the peer acknowledges them.", float64(p.Retained), peer...)
 		out.Gauge("kvcluster_link_oldest_unacknowledged_seconds", "Age of the oldest unacknowledged frame.", p.Oldest.Seconds(), peer...)
 	}
+	out.Gauge("kvcluster_link_relayed_peers", "Peers that are reachable only through another node.", relayed)
 }
