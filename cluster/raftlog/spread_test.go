@@ -9,27 +9,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// counted is a transport that counts the empty entries of its pipelines.
+// counted is a transport that counts requests without entries, except heartbeats.
 type counted struct {
 	raft.Transport
 	empty *atomic.Int64
 }
 
-type countedPipeline struct {
-	raft.AppendPipeline
-	empty *atomic.Int64
-}
-
-func (c counted) AppendEntriesPipeline(id raft.ServerID, to raft.ServerAddress) (raft.AppendPipeline, error) {
-	p, err := c.Transport.AppendEntriesPipeline(id, to)
-	return countedPipeline{p, c.empty}, err
-}
-
-func (c countedPipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if len(args.Entries) == 0 {
+func (c counted) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if len(args.Entries) == 0 && !isHeartbeat(args) {
 		c.empty.Add(1)
 	}
-	return c.AppendPipeline.AppendEntries(args, resp)
+	return c.Transport.AppendEntries(id, to, args, resp)
 }
 
 // TestSpread: all others apply what a leader commits at once, though an idle one says that
