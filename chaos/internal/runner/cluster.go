@@ -106,17 +106,18 @@ func (c *cluster) forget(n *node) {
 // start starts processes with the default timeouts. It does not wait for readiness.
 func (c *cluster) start(nodes ...*node) (err error) {
 	defer c.announce()
-	var seeds []string
-	for _, n := range c.nodes {
-		seeds = append(seeds, n.host.IP())
-	}
 	for _, n := range nodes {
-		args := []string{"serve"}
+		args, seeds := []string{"serve"}, c.nodes
 		if n.joins {
-			args = []string{"join", c.except(n)[0].host.IP()}
+			seeds = c.except(n) // join leaves the default ports to a seed on its own host
+			args = []string{"join", seeds[0].host.IP()}
+		}
+		var addresses []string
+		for _, seed := range seeds {
+			addresses = append(addresses, seed.host.IP())
 		}
 		cmd := n.host.Command(c.binary, slices.Concat(args, c.secrets.flags, traffic.ServeFlags(), []string{
-			"--name", n.name, "--host", n.host.IP(), "--seeds", strings.Join(seeds, ","), "--data", string(n.disk),
+			"--name", n.name, "--host", n.host.IP(), "--seeds", strings.Join(addresses, ","), "--data", string(n.disk),
 			"--listen", fmt.Sprint(n.host.IP(), ":", httpPort), "--allow-engines", netlab.Subnet, "--lanes", "1",
 			"--partitions", fmt.Sprint(partitions),
 		})...)

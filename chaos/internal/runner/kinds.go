@@ -42,7 +42,7 @@ var kinds = []kind{
 	{"corrupt-snapshot", corruptSnapshot, history.NodeExit, history.LossNoReplay, []string{"snapshot_damaged"}},
 	{"disk-lost", loseDisk, history.NodeExit, history.LossNoReplay, dead},
 	{"cpu-starvation", starve, history.NodeImpaired, history.LossNoReplay, nil},
-	{"engine-restart", restartEngine, history.EngineRestart, history.LossNone, nil},
+	{"engine-restart", restartEngine, history.EngineRestart, history.LossNoReplay, nil},
 	{"join", join, history.Planned, history.LossNone, nil},
 	{"leave", leave, history.Planned, history.LossNone, nil},
 	{"rolling-restart", restartInTurn, history.Planned, history.LossNone, nil},

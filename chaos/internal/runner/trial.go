@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/internal/history"
@@ -52,6 +53,9 @@ func (t *trial) survey() error {
 	return poll(t.ctx, 250*time.Millisecond, func() (err error) {
 		if t.members, err = get[[]api.Member](t.ctx, t.nodes[0], "/members"); err != nil {
 			return err
+		}
+		if moved := t.where(func(m api.Member) bool { return !strings.HasSuffix(m.Address, fmt.Sprint(":", linkPort)) }); len(moved) > 0 {
+			return final{fmt.Errorf("%s does not use the default ports, so a cut of one port would miss it", moved[0].name)}
 		}
 		leaders := t.where(func(m api.Member) bool { return m.Role == "leader" })
 		if len(leaders) != 1 {
