@@ -42,6 +42,7 @@ type leading struct {
 	introducing map[string]introduction
 	recoveries  []*recovery
 	roll        roll
+	unheard     unheard
 	handovers   handoverClock
 	leaving     map[string]time.Time // by member: since when
 }
@@ -65,6 +66,7 @@ func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health
 		func() error { return c.callRoll(ctx, peers) },
 		func() error { return c.giveLead(ctx, peers, health) },
 		func() error { return c.bypassCut(ctx, peers, health) },
+		func() error { return c.resignUnheard(ctx, peers, health) },
 		func() error { return c.plan(ctx, peers, health) },
 		func() error { return c.servers(ctx, peers, health) },
 	} {

@@ -66,6 +66,7 @@ type process struct {
 	low             bool // its disk is nearly full
 	deaf            bool // raft's packets do not come and go
 	mute            bool // gossip's do not
+	noGossip        bool // gossip is cut both ways, which also closes the links
 	weights         []float64
 	running         bool
 	trans           *raft.InmemTransport
@@ -320,7 +321,7 @@ func (g *testGossip) Peers() (out []gossip.Peer) {
 			alive = true
 		}
 		w.mu.Unlock()
-		alive = alive && !p.mute
+		alive = alive && !p.mute && !p.noGossip && !g.n.p().noGossip
 		out = append(out, gossip.Peer{Alive: alive, Address: name + ":7946", Meta: gossip.Meta{
 			Name: strings.TrimSuffix(name, "'"), ServerID: n.serverID, ClusterID: p.clusterID, Boot: p.boot, Raft: n.name, Link: n.name, Protocol: p.protocol, MaxProtocol: p.maxProtocol, Zone: p.zone,
 			HasData: p.clusterID != "",
@@ -339,7 +340,7 @@ func (n *node) Handle(method string, fn link.CallHandler) {
 
 func (n *node) Call(ctx context.Context, peer, method string, req []byte) ([]byte, error) {
 	to := n.w.node(peer)
-	if to == nil {
+	if to == nil || to.p().noGossip || n.p().noGossip {
 		return nil, link.ErrPeer
 	}
 	if !to.p().running {
