@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/zeebo/xxh3"
@@ -17,6 +18,9 @@ const (
 	// together bounds the commands of one entry: the sources of a dead reader get new ones
 	// in one write to the disks.
 	together = 1024
+	// restPerSource, times the number of sources, is the delay after a plan that assigns some.
+	// Such a plan and its entry cost time linear in the fleet.
+	restPerSource = 5 * time.Microsecond
 )
 
 // carryOut proposes the commands of a plan, one after the other; those that may be one entry
@@ -25,6 +29,9 @@ const (
 func (c *Control) carryOut(ctx context.Context, index uint64, cmds []state.Command) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
+	if slices.ContainsFunc(cmds, func(cmd state.Command) bool { return cmd.Assign != nil }) {
+		c.leader.planAgain = time.Now().Add(time.Duration(c.View().Catalog.NumSources()) * restPerSource)
+	}
 	for len(cmds) > 0 {
 		n := 1
 		for n < min(len(cmds), together) && cmds[0].Joins() && cmds[n].Joins() {

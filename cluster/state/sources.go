@@ -8,6 +8,8 @@ import (
 )
 
 // Views share the maps by source with the state, which copies a map before its next write.
+// An entry that assigns sources therefore costs time linear in the fleet. The leader spaces
+// such entries in proportion to the fleet, so that the cost per source is constant.
 
 // setAssignment and dropAssignment are the only writers of s.assignments.
 func (s *State) setAssignment(source uint64, a Assignment) {
@@ -34,34 +36,56 @@ func (s *State) reassigning(source uint64) {
 	s.reassigned = append(s.reassigned, source)
 }
 
-// stripeTable has the stripes that were assigned to sources. It is split by source ID, so that a
-// write copies only a small part. A copy of the array is an immutable snapshot.
-type stripeTable [256]map[uint64]shard.Stripe
+// stripeTable has the stripes that were assigned to sources. It is a two-level trie over the low
+// bits of the source ID, so that a write copies only a few entries. A copy of the array is an
+// immutable snapshot.
+type stripeTable [stripeFanout]*[stripeFanout][]sourceStripe
+
+const stripeFanout = 64
+
+type sourceStripe struct {
+	source uint64
+	stripe shard.Stripe
+}
 
 // of falls back to a hash for sources from before striping. The hash does not depend on
 // history, so a node that replays their registrations agrees with one that restores an image.
 func (t *stripeTable) of(source uint64) shard.Stripe {
-	if s, ok := t[uint8(source)][source]; ok {
-		return s
+	if node := t[source%stripeFanout]; node != nil {
+		for _, e := range node[source/stripeFanout%stripeFanout] {
+			if e.source == source {
+				return e.stripe
+			}
+		}
 	}
 	return shard.HashStripe(source)
 }
 
 func (t *stripeTable) set(source uint64, s shard.Stripe) {
-	part := map[uint64]shard.Stripe{source: s}
-	maps.Copy(part, t[uint8(source)])
-	t[uint8(source)] = part
+	leaf := t.remove(source)
+	*leaf = append(*leaf, sourceStripe{source, s})
 }
 
-func (t *stripeTable) remove(source uint64) {
-	t[uint8(source)] = maps.Clone(t[uint8(source)])
-	delete(t[uint8(source)], source)
+// remove returns the source's leaf, which no snapshot shares.
+func (t *stripeTable) remove(source uint64) *[]sourceStripe {
+	node := new([stripeFanout][]sourceStripe)
+	if old := t[source%stripeFanout]; old != nil {
+		*node = *old
+	}
+	t[source%stripeFanout] = node
+	leaf := &node[source/stripeFanout%stripeFanout]
+	*leaf = slices.DeleteFunc(slices.Clone(*leaf), func(e sourceStripe) bool { return e.source == source })
+	return leaf
 }
 
 func (t *stripeTable) all() map[uint64]shard.Stripe {
 	out := map[uint64]shard.Stripe{}
-	for _, part := range t {
-		maps.Copy(out, part)
+	for _, node := range t {
+		if node != nil {
+			for _, e := range slices.Concat(node[:]...) {
+				out[e.source] = e.stripe
+			}
+		}
 	}
 	return out
 }

@@ -88,7 +88,7 @@ func BenchmarkRegister(b *testing.B) {
 							f.View()
 						}
 						assign = append(assign, Command{Assign: &Assign{Source: f.Index(), Node: "a"}})
-						if !views || len(assign) == workers/100 {
+						if !views || len(assign) == workers/100 { // the leader's batches grow with the fleet
 							f.must(Command{Batch: assign})
 							assign = nil
 						}

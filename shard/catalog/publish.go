@@ -141,8 +141,14 @@ func (g *group) publish(old *Group, stale []uint32) *Group {
 		ID: g.id, Key: g.key, BlockSize: g.blockSize, Bigram: g.bigram, Traits: g.traits,
 		slots: len(g.slots), holders: make([]*holders, (len(g.slots)+holderChunk-1)/holderChunk),
 	}
+	// Unchanged chunks are read only if the highest Whole may have fallen.
+	recount := false
 	if old != nil {
 		copy(out.holders, old.holders)
+		recount = old.whole != 0 && slices.ContainsFunc(stale, func(i uint32) bool { return out.holders[i] != nil && out.holders[i].whole == old.whole })
+		if !recount {
+			out.whole = old.whole
+		}
 	}
 	for _, i := range stale {
 		out.holders[i] = nil
@@ -156,6 +162,8 @@ func (g *group) publish(old *Group, stale []uint32) *Group {
 				}
 			}
 			out.holders[i] = chunk
+		} else if !recount {
+			continue
 		}
 		out.whole = max(out.whole, chunk.whole)
 	}

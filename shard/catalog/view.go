@@ -223,6 +223,17 @@ func (v *View) Sources() []Source {
 	return l.sources
 }
 
+// NumSources is len(v.Sources()) in constant time.
+func (v *View) NumSources() int {
+	switch {
+	case v.only != nil:
+		return len(*v.only)
+	case v.sources == nil:
+		return 0
+	}
+	return v.sources.Len()
+}
+
 // Source returns one source.
 func (v *View) Source(id uint64) (Source, bool) {
 	if v.only != nil {
