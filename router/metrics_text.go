@@ -52,10 +52,16 @@ var (
 	labelEscaper = strings.NewReplacer(`\`, `\\`, "\n", `\n`, `"`, `\"`)
 )
 
+// usualSample is an upper bound for most lines, in bytes.
+const usualSample = 256
+
 // add appends one sample. suffix and bound are for histograms, and otherwise empty.
 func (x exposition) add(d *prometheus.Desc, kind, suffix, bound string, v float64, values []string) {
 	def := definitions[d]
 	b := x[def]
+	if cap(b)-len(b) < usualSample {
+		b = slices.Grow(b, max(usualSample, 2*len(b))) // append grows large slices by only a quarter
+	}
 	if len(b) == 0 {
 		b = append(b, "# HELP "+def.name+" "+helpEscaper.Replace(def.help)+"\n# TYPE "+def.name+" "+kind+"\n"...)
 	}

@@ -1,14 +1,11 @@
 package search
 
 import (
+	"iter"
+
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 )
-
-type slotLife struct {
-	slot indexer.Slot
-	life uint64
-}
 
 // UnreadableSlots counts the live slots that a read on this node would report as out of sync
 // in some partition that the node serves (rule Q5). It visits every replica on the node.
@@ -16,32 +13,18 @@ func (s *Search) UnreadableSlots() (n int) {
 	scan := newScratch()
 	scan.plan = s.plan()
 	view := scan.plan.view
-	var found []indexer.Slot
+	byStripes := map[shard.StripeSet][]indexer.PartitionID{}
+	for p, segment := range scan.plan.segments {
+		if segment.here != 0 {
+			byStripes[segment.here] = append(byStripes[segment.here], indexer.PartitionID(p))
+		}
+	}
 	for _, g := range view.Catalog.Groups() {
 		scan.group = indexer.GroupID(g.ID)
 		unreadable := make([]bool, g.NumSlots())
-		// The live slots are listed once for all partitions with the same stripes.
-		var lives []slotLife
-		var listed shard.StripeSet
-		each := func(yield func(indexer.Slot, uint64) bool) {
-			for _, l := range lives {
-				if !yield(l.slot, l.life) {
-					return
-				}
-			}
-		}
-		for p, segment := range scan.plan.segments {
-			if segment.here == 0 {
-				continue
-			}
-			if segment.here != listed {
-				listed, lives, scan.except = segment.here, lives[:0], ^segment.here
-				for slot, life := range scan.lives {
-					lives = append(lives, slotLife{slot, life})
-				}
-			}
-			found = s.deps.Owner.Unreadable(found[:0], s.deps.Owner.Mark(), view.Index, scan.group, indexer.PartitionID(p), each)
-			for _, slot := range found {
+		for stripes, partitions := range byStripes {
+			scan.except = ^stripes
+			for _, slot := range s.unreadableIn(view.Index, scan.group, partitions, scan.lives) {
 				if !unreadable[slot] {
 					unreadable[slot] = true
 					n++
@@ -50,4 +33,21 @@ func (s *Search) UnreadableSlots() (n int) {
 		}
 	}
 	return n
+}
+
+// bulkOwner is an Owner that can check many partitions at once.
+type bulkOwner interface {
+	UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, lives iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
+}
+
+// unreadableIn may return a slot several times.
+func (s *Search) unreadableIn(index uint64, g indexer.GroupID, partitions []indexer.PartitionID, lives iter.Seq2[indexer.Slot, uint64]) (found []indexer.Slot) {
+	o := s.deps.Owner
+	if bulk, ok := o.(bulkOwner); ok {
+		return bulk.UnreadableIn(nil, index, g, partitions, lives)
+	}
+	for _, p := range partitions {
+		found = o.Unreadable(found, o.Mark(), index, g, p, lives)
+	}
+	return found
 }

@@ -285,11 +285,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 	}
 	b.recentSizes() // otherwise the balance would be as old as the previous request
 	c.Balance, c.Striped, c.OwnersPerQuery = b.m.Balance(balanceAge), v.StripedPartitions(), s.OwnersPerQuery
-	for _, st := range b.streams.all() {
-		if st.Degraded != "" {
-			c.DegradedSlots++
-		}
-	}
+	c.DegradedSlots = b.streams.degraded()
 	c.UnreadableSlots = b.m.Search().UnreadableSlots()
 	c.ID = cmp.Or(c.ID, "-")
 	out.CannotLose = frail(b.m.Control().Quorum(), members, c.Replicas)

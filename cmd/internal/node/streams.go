@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -53,12 +52,7 @@ const (
 func newStreams(name string, m *member.Member, own func() []router.StreamStatus) *streams {
 	s := &streams{name: name, m: m, own: own}
 	m.Handle(methodStreams, func(context.Context, string, []byte) ([]byte, error) {
-		var out bytes.Buffer
-		e := msgpack.NewEncoder(&out)
-		e.SetOmitEmpty(true) // most counters are zero
-		e.UseCompactInts(true)
-		err := e.Encode(s.mine())
-		return out.Bytes(), err
+		return encodeStreams(s.mine())
 	})
 	m.Handle(methodPositions, func(context.Context, string, []byte) ([]byte, error) { return msgpack.Marshal(s.ownPositions()) })
 	m.Handle(methodControl, func(ctx context.Context, _ string, req []byte) ([]byte, error) {
@@ -113,6 +107,24 @@ func (s *streams) control(ctx context.Context, instance string, rank uint32, pau
 // a slow refresh could replace newer values with older ones.
 func (s *streams) all() []router.StreamStatus { return slices.Concat(s.remote(), s.mine()) }
 
+// degraded counts the ranks in all that lost events and kept their blocks.
+func (s *streams) degraded() (n int) {
+	remote := s.remote()
+	for i := range remote {
+		if remote[i].Degraded != "" {
+			n++
+		}
+	}
+	for _, source := range s.m.Node().Ingest().Status() {
+		for i := range source.Ranks {
+			if source.Ranks[i].Degraded != "" {
+				n++
+			}
+		}
+	}
+	return n
+}
+
 // remote asks the other ingest nodes; the result must not be modified. The ranks of a node
 // that does not respond in time are missing, and are shown as pending.
 func (s *streams) remote() []router.StreamStatus {
@@ -124,10 +136,7 @@ func (s *streams) remote() []router.StreamStatus {
 	s.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), streamsTimeout)
 	defer cancel()
-	var out []router.StreamStatus
-	for _, theirs := range callAll[[]router.StreamStatus](ctx, s.m, s.readers(), methodStreams, nil) {
-		out = append(out, theirs...)
-	}
+	out := slices.Concat(slices.Collect(maps.Values(callAll[[]router.StreamStatus](ctx, s.m, s.readers(), methodStreams, nil)))...)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.last, s.mu.at = out, time.Now()

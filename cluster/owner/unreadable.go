@@ -1,0 +1,60 @@
+package owner
+
+import (
+	"iter"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// UnreadableIn appends the slots that Unreadable would report now for at least one of the
+// partitions, each once. It loads a slot's state once rather than once per partition.
+func (o *Owner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, lives iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
+	if len(partitions) == 0 {
+		return dst
+	}
+	type candidate struct {
+		number indexer.Slot
+		slot   *slot
+		tenure uint64
+	}
+	var candidates []candidate
+	gr := at(&o.table.groups, int(g))
+	for s, life := range lives {
+		var sl *slot
+		if gr != nil && !o.suspended.Load() {
+			sl = at(&gr.slots, int(s))
+		}
+		if sl == nil || sl.life.Load() != life {
+			dst = append(dst, s)
+		} else {
+			candidates = append(candidates, candidate{s, sl, sl.tenure.Load()})
+		}
+	}
+	if len(candidates) == 0 {
+		return dst
+	}
+	now := currency{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: index}
+	for _, p := range partitions {
+		c, left := at(&gr.columns, int(p)), candidates[:0]
+		for _, x := range candidates {
+			var r *record
+			if c != nil {
+				r = c.record(x.number)
+			}
+			if r != nil && (r.tenure.Load() == x.tenure && x.tenure <= index && now.knownCurrent(r.state.Load()) || now.readable(x.slot, r)) {
+				left = append(left, x)
+			} else {
+				dst = append(dst, x.number)
+			}
+		}
+		candidates = left
+	}
+	return dst
+}
+
+// knownCurrent reports an open replica whose carrier has been found current before. Unlike
+// current it is inlined.
+func (n *currency) knownCurrent(s state) bool {
+	id := carrierOf(s)
+	return phase(s) == open && (id == localCarrier || int(id) < len(n.known) && n.known[id] == 2)
+}

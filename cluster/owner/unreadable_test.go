@@ -1,0 +1,59 @@
+package owner
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport/link"
+)
+
+// evenSessions calls the sessions with an even number current.
+type evenSessions struct{ Links }
+
+func (evenSessions) Current(s link.Session) bool { return s.Number%2 == 0 }
+
+func TestUnreadableInAgreesWithUnreadable(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	rarely := func(usual, n uint64) uint64 {
+		if r.IntN(30) == 0 {
+			return r.Uint64N(n)
+		}
+		return usual
+	}
+	for range 200 {
+		o := &Owner{cfg: Config{Links: evenSessions{}}}
+		o.carriers.Store(&[]*carrier{nil, {}, {session: link.Session{Number: 2}}, {session: link.Session{Number: 3}}})
+		o.Suspend(rarely(0, 2) == 1)
+		lives := map[indexer.Slot]uint64{500: 1} // unknown to the owner
+		for s := range indexer.Slot(100) {
+			g, sl := o.table.slot(0, s)
+			lives[s] = 1
+			sl.life.Store(rarely(1, 3))
+			sl.tenure.Store(5 + r.Uint64N(2))
+			if r.IntN(4) == 0 {
+				sl.handover.Store(&handover{4, sl.tenure.Load()})
+			}
+			for p := range indexer.PartitionID(4) {
+				rec := o.table.ensureRecord(g, p, s)
+				rec.tenure.Store(rarely(sl.tenure.Load(), 7))
+				rec.state.Store(makeState(rarely(open, 4), uint32(rarely(1+r.Uint64N(2), 5)), 0))
+			}
+		}
+		index, group := 5+r.Uint64N(2), indexer.GroupID(rarely(0, 2))
+		var partitions []indexer.PartitionID
+		var want []indexer.Slot
+		for p := range indexer.PartitionID(r.IntN(6)) {
+			partitions = append(partitions, p)
+			want = o.Unreadable(want, o.Mark(), index, group, p, maps.All(lives))
+		}
+		got := o.UnreadableIn(nil, index, group, partitions, maps.All(lives))
+		slices.Sort(got)
+		slices.Sort(want)
+		if want = slices.Compact(want); !slices.Equal(got, want) {
+			t.Fatalf("partitions %v, index %d: got %v, want %v", partitions, index, got, want)
+		}
+	}
+}
