@@ -50,13 +50,10 @@ func (c *Control) tellRecovered() {
 	if len(c.leader.recoveries) == 0 {
 		return
 	}
-	filling := map[uint64]bool{}
-	for _, s := range c.View().Catalog.Sources() {
-		filling[s.ID] = slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.Filling })
-	}
+	sources := c.View().Catalog
 	c.leader.recoveries = slices.DeleteFunc(c.leader.recoveries, func(r *recovery) bool {
-		for s := range r.sources {
-			if filling[s] {
+		for id := range r.sources {
+			if s, _ := sources.Source(id); slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.Filling }) {
 				return false
 			}
 		}

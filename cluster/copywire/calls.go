@@ -3,6 +3,7 @@ package copywire
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -132,7 +133,7 @@ type Labels struct {
 
 // Append appends the labels.
 func (l Labels) Append(dst []byte) []byte {
-	dst = appendLife(dst, l.Cursor.SlotLife)
+	dst = appendLife(slices.Grow(dst, (6+3*len(l.Copies))*word), l.Cursor.SlotLife)
 	for _, w := range []uint64{l.Cursor.Tenure, l.Cursor.Sequence, l.Cursor.Digest, uint64(len(l.Copies))} {
 		dst = le.AppendUint64(dst, w)
 	}
@@ -153,6 +154,7 @@ func DecodeLabels(b []byte) (Labels, error) {
 		return Labels{}, fmt.Errorf("%w: labels of %d bytes", ErrMessage, len(b))
 	}
 	l := Labels{Cursor: Cursor{lifeAt(b), le.Uint64(b[16:]), le.Uint64(b[24:]), le.Uint64(b[32:])}}
+	l.Copies = slices.Grow(l.Copies, (len(b)-head)/each)
 	for b = b[head:]; len(b) > 0; b = b[each:] {
 		w := le.Uint64(b)
 		if w>>33 != 0 {

@@ -3,6 +3,7 @@ package copywire
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -38,6 +39,7 @@ func AppendCopy(dst []byte, c Copy) []byte {
 // DecodeCopies reads what AppendCopy wrote, again and again. The result points into b.
 func DecodeCopies(b []byte) (out []Copy, err error) {
 	const head = 4 * word
+	out = slices.Grow(out, min(len(b)/head, 256)) // the default number of partitions
 	for len(b) > 0 {
 		if len(b) < head {
 			return nil, fmt.Errorf("%w: dump ends with %d bytes", ErrMessage, len(b))

@@ -31,8 +31,8 @@ const (
 //	          engine hashes
 type Encoder struct {
 	dst   []byte
-	at    int // where the copy begins
-	index *pathIndex
+	at    int        // where the copy begins
+	index *pathIndex // nil until the first run ends
 
 	// The present run; its own blocks grow with its stretches.
 	run       indexer.Run
@@ -44,9 +44,11 @@ type Encoder struct {
 
 // NewEncoder begins a copy behind dst. Open or Closed must be called last.
 func NewEncoder(dst []byte, p indexer.PartitionID) *Encoder {
-	e := &Encoder{at: len(dst), index: newPathIndex()}
-	e.dst = append(le.AppendUint64(dst, uint64(p)), make([]byte, copyHead-word)...)
-	return e
+	return &Encoder{at: len(dst), dst: appendCopyHead(dst, p)} // inlined: most copies are empty
+}
+
+func appendCopyHead(dst []byte, p indexer.PartitionID) []byte {
+	return append(le.AppendUint64(dst, uint64(p)), make([]byte, copyHead-word)...)
 }
 
 // Len is about how many bytes the dump has by now.
@@ -68,6 +70,9 @@ func (e *Encoder) Add(s *indexer.Stretch) {
 }
 
 func (e *Encoder) endRun() {
+	if e.index == nil {
+		e.index = newPathIndex()
+	}
 	x, anchor, all := e.index, e.path.anchor, e.path.all()
 	same, ref := x.longest(anchor, all), uint64(0)
 	if same.depth > 0 {

@@ -67,7 +67,7 @@ func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]cop
 	}
 	copy(s.label, at)
 	s.fresh = true
-	told := f.voidOthers(t, s)
+	told := f.voidOthers(t, s, have)
 	f.heedUnfenced(t, s, have, told)
 	f.heedHandover(t, s)
 	f.wakeUp()
@@ -76,8 +76,10 @@ func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]cop
 
 // voidOthers closes the copies that do not go on: those who have them may still count on
 // the earlier reader and answer from them, and nothing may be acknowledged without them
-// as long as they do. It returns by what peers acknowledge that. The caller holds the slot's lock.
-func (f *Fanout) voidOthers(t *table, s *slot) (told map[*peer]wait) {
+// as long as they do. It returns by what peers acknowledge that. An unfenced peer that
+// seems dead gets no frames, like one without a session: heedUnfenced waits out its lease.
+// The caller holds the slot's lock.
+func (f *Fanout) voidOthers(t *table, s *slot, fenced map[string][]copywire.Label) (told map[*peer]wait) {
 	told = map[*peer]wait{}
 	for _, pe := range f.peers.all() {
 		rest := t.routed(s, pe).clone()
@@ -88,7 +90,8 @@ func (f *Fanout) voidOthers(t *table, s *slot) (told map[*peer]wait) {
 		rest.andNot(c.open)
 		c.had.or(rest)
 		if !pe.self() {
-			if c.sess != nil && s.void(c, rest) {
+			_, responded := fenced[pe.name]
+			if c.sess != nil && (responded || f.cfg.Alive(pe.name)) && s.void(c, rest) {
 				told[pe] = wait{c.sess, c.sess.last.Load()}
 			}
 			continue

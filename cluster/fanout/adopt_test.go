@@ -194,6 +194,31 @@ func TestCopiedWhenWhole(t *testing.T) {
 	}
 }
 
+// Resyncs to the failed node would compete with the failover until its session lapses.
+func TestFailoverSendsNothingToTheDead(t *testing.T) {
+	p := newPaper(t, func(c *Config) { c.Alive = func(node string) bool { return node != "b" } })
+	l, tenure := p.takenOver()
+	b := sessionTo("b", 1)
+	p.fan.OnPeer(b, true)
+	p.fan.OnPeer(sessionTo("c", 2), true)
+	must(t, p.fan.Adopt(l, tenure, map[string][]copywire.Label{
+		"c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}},
+	}, []uint64{7, 9}))
+	p.do(state.Command{Filled: &state.Filled{Instance: "i0", Life: l.Life}})
+	if got := p.kinds(b); len(got) != 0 {
+		t.Errorf("b got %v", got)
+	}
+	if !p.fan.unfenced.left(p.fan.clock) {
+		t.Error("acknowledgements do not wait for b's lease")
+	}
+	for after, want := range map[time.Duration]bool{0: false, wholePatience: true} {
+		needs, _ := p.fan.scan(p.fan.table.Load(), time.Now().Add(after), nil)
+		if got := slices.ContainsFunc(needs, func(n need) bool { return n.to.name == "b" }); got != want {
+			t.Errorf("resync to b after %v: %v, want %v", after, got, want)
+		}
+	}
+}
+
 // A slot that was taken over and starts over opens its copies at those who seem alive: the
 // session of a node that died stands for a while, and answers would be incomplete until it has
 // lapsed. Who gets copies hears how far the slot has come, also when they are empty.

@@ -143,13 +143,13 @@ type need struct {
 
 const (
 	// rescan is how often everything is looked at without a reason: retries fall due. Where
-	// nothing is missing there are none, and it is restCalm.
-	rescan   = 200 * time.Millisecond
-	restCalm = time.Second
+	// nothing is missing there are none, and it is restCalm, doubling to maxRestCalm until a wake-up.
+	rescan                = 200 * time.Millisecond
+	restCalm, maxRestCalm = time.Second, 4 * time.Second
 	// restTime is the least time between two looks. It is also restShare times what a look
-	// takes, 4 ms for 2,000 slots and 8 nodes, so that they cost a fifth of a core at most.
+	// takes, 4 ms for 2,000 slots and 8 nodes, so that they cost a tenth of a core at most.
 	restTime  = 2 * time.Millisecond
-	restShare = 4
+	restShare = 9
 )
 
 // Run fills copies and reports until ctx is done; when it returns, its goroutines have
@@ -166,7 +166,7 @@ func (f *Fanout) Run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	var needs []need
-	last, rest := time.Time{}, restTime
+	last, rest, calmFor := time.Time{}, restTime, restCalm
 	for {
 		select {
 		case <-ctx.Done():
@@ -188,7 +188,7 @@ func (f *Fanout) Run(ctx context.Context) error {
 		f.report(ctx, &wg, t, now)
 		due := now.Add(rescan)
 		if calm && (t.view == nil || len(t.view.Jobs) == 0) {
-			due = now.Add(restCalm)
+			due, calmFor = now.Add(calmFor), min(2*calmFor, maxRestCalm)
 		}
 		if !next.IsZero() && next.Before(due) {
 			due = next
@@ -213,7 +213,7 @@ func (f *Fanout) Run(ctx context.Context) error {
 				needs = needs[1:]
 			case <-f.freed:
 			case <-f.wake:
-				waiting = false
+				waiting, calmFor = false, restCalm
 			case <-timer.C:
 				waiting = false
 			}
@@ -231,6 +231,7 @@ func (f *Fanout) next(needs []need) int {
 // wholePatience is how long a slot that was taken over is not copied, since it will be whole
 // in a moment (see table.filling). An engine may take minutes to tell what it has, or never
 // end; layout changes, and with them all workers' copies at a node, do not wait for that.
+// The same delay applies to a peer that seems dead, whose session lapses in that time.
 const wholePatience = 5 * time.Second
 
 // scan looks at every copy: it opens the empty ones, finds what is missing where, and
@@ -280,7 +281,8 @@ func (f *Fanout) scan(t *table, now time.Time, needs []need) (_ []need, calm boo
 			if !missing.empty() {
 				calm = false
 				reachable = true
-				if c.fill == nil && (!t.filling[s] || now.Sub(s.since) >= wholePatience) && !now.Before(c.retryAt) && !c.sess.lapsed.Load() {
+				deferred := now.Sub(s.since) < wholePatience && (t.filling[s] || !pe.self() && !f.cfg.Alive(pe.name))
+				if c.fill == nil && !deferred && !now.Before(c.retryAt) && !c.sess.lapsed.Load() {
 					needs = append(needs, need{s, pe})
 				}
 			}

@@ -112,16 +112,14 @@ func (t *takeover) adopt(ctx context.Context, l copywire.SlotLife, tenure uint64
 	}
 	have := map[string][]copywire.Label{}
 	at := make([]uint64, len(best))
-	for name := range found {
-		have[name] = nil // fenced off, whatever it has
-	}
 	for p, b := range best {
 		at[p] = b.label.Sequence
-		for name, f := range found {
-			if x, ok := f.copies[indexer.PartitionID(p)]; ok && x.Tenure == b.label.Tenure && x.Sequence == b.label.Sequence {
-				have[name] = append(have[name], x)
-			}
-		}
+	}
+	for name, f := range found { // each is fenced off, whatever it has
+		have[name] = slices.DeleteFunc(slices.Clone(f.copies), func(x copywire.Label) bool {
+			b := best[x.Partition].label
+			return x.Tenure != b.Tenure || x.Sequence != b.Sequence
+		})
 	}
 	t.awaitSessions(ctx, have)
 	if err := t.m.fanout.Adopt(l, tenure, have, at); err != nil {
@@ -167,7 +165,7 @@ func (t *takeover) retell(l copywire.SlotLife, tenure uint64, in ingest.Inherita
 // labels are what one node has of a slot.
 type labels struct {
 	cursor copywire.Cursor
-	copies map[indexer.PartitionID]copywire.Label
+	copies []copywire.Label // of partitions that the node owns
 }
 
 // fence asks every node that may have something of the slot, and is alive, to take
@@ -216,15 +214,11 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 				if handover {
 					got = onlyCurrent(got)
 				}
-				f := labels{got.Cursor, map[indexer.PartitionID]copywire.Label{}}
-				for _, c := range got.Copies {
-					// What is left at a former owner has nothing of the batches since, although its
-					// node's cursor says so.
-					if ownerIn(v, c.Partition, stripe, x.Name) {
-						f.copies[c.Partition] = c
-					}
-				}
-				found[x.Name] = f
+				// What is left at a former owner has nothing of the batches since, although its
+				// node's cursor says so.
+				found[x.Name] = labels{got.Cursor, slices.DeleteFunc(got.Copies, func(c copywire.Label) bool {
+					return int(c.Partition) >= len(v.Owners) || !ownerIn(v, c.Partition, stripe, x.Name)
+				})}
 			}
 		})
 	}
@@ -271,7 +265,10 @@ func (t *takeover) choose(v *state.View, found map[string]labels, stripe shard.S
 	young := time.Since(t.m.began)
 	for _, owners := range v.Owners {
 		for _, o := range owners {
-			if _, ok := found[o.Name]; !ok && o.Stripes()&stripe != 0 && young < absentWait {
+			if young >= absentWait {
+				break
+			}
+			if _, ok := found[o.Name]; !ok && o.Stripes()&stripe != 0 {
 				return nil, fmt.Errorf("%w: %s", errAbsent, o.Name)
 			}
 		}
@@ -293,16 +290,14 @@ func (t *takeover) choose(v *state.View, found map[string]labels, stripe shard.S
 	})
 	// A live owner that has not responded may only be slow.
 	expected := func(name string) bool { return young < lostWait || t.m.seemsAlive(name) }
-	for p := range out {
-		for _, name := range names {
-			x, ok := found[name].copies[indexer.PartitionID(p)]
-			if !ok {
-				continue
-			}
-			if b := &out[p]; b.node == "" || x.Tenure > b.label.Tenure || x.Tenure == b.label.Tenure && x.Sequence > b.label.Sequence {
+	for _, name := range names {
+		for _, x := range found[name].copies {
+			if b := &out[x.Partition]; b.node == "" || x.Tenure > b.label.Tenure || x.Tenure == b.label.Tenure && x.Sequence > b.label.Sequence {
 				*b = best{name, x}
 			}
 		}
+	}
+	for p := range out {
 		if out[p].node == "" && missing(v.Owners[p], stripe, found, expected) {
 			return nil, fmt.Errorf("%w: partition %d", errAbsent, p)
 		}

@@ -66,6 +66,9 @@ func (o *Owner) Labels(l copywire.SlotLife) copywire.Labels {
 		return out
 	}
 	now := currency{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: ^uint64(0)}
+	if columns := g.columns.Load(); columns != nil {
+		out.Copies = make([]copywire.Label, 0, len(*columns))
+	}
 	for p, r := range g.ofSlot(l.Slot) {
 		if s := r.state.Load(); whole(s) {
 			out.Copies = append(out.Copies, copywire.Label{

@@ -200,6 +200,9 @@ func (w *worker) foreign(m *copywire.Message) bool {
 	return false
 }
 
+// dumpBytesPerCopy is the initial capacity of a dump: twice the size of an empty copy.
+const dumpBytesPerCopy = 64
+
 // dump makes a dump of copies, as far as they are open.
 func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []indexer.PartitionID) ([]byte, error) {
 	room := o.dumps.room(o.cfg.MaxDumps, o.cfg.DumpBytes)
@@ -224,20 +227,22 @@ func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []inde
 	if err != nil {
 		return nil, fmt.Errorf("dump %v: %w", l, err)
 	}
-	var out []byte
+	out := make([]byte, 0, dumpBytesPerCopy*len(partitions))
+	var c copywire.Encoder // shared, so that an empty copy costs no allocation
+	add := func(s indexer.Stretch) error {
+		if c.Add(&s); int64(c.Len()) > room {
+			return ErrBusy
+		}
+		return nil
+	}
 	for i, p := range partitions {
-		c, before := copywire.NewEncoder(out, p), labels[i]
-		if before.record == nil {
+		before := &labels[i]
+		if c = *copywire.NewEncoder(out, p); before.record == nil {
 			out = c.Closed()
 			continue
 		}
 		if occupied[i] {
-			if err := o.cfg.Index.Dump(ctx, l.Group, p, l.Slot, func(s indexer.Stretch) error {
-				if c.Add(&s); int64(c.Len()) > room {
-					return ErrBusy
-				}
-				return nil
-			}); err != nil {
+			if err := o.cfg.Index.Dump(ctx, l.Group, p, l.Slot, add); err != nil {
 				return nil, fmt.Errorf("dump %v: %w", l, err)
 			}
 		}

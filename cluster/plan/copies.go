@@ -44,9 +44,18 @@ func drops(j state.Job) bool {
 // else can read. Nothing is dropped meanwhile: it may be the only copy from which that
 // node could continue them.
 func (p *planner) awaited(node string) bool {
-	return p.health(node) == Dead && slices.ContainsFunc(p.View.Catalog.Sources(), func(s catalog.Source) bool {
-		return p.View.Assignments[s.ID].Node == node && catalog.Binds(s.Endpoint)
-	})
+	if p.health(node) != Dead {
+		return false
+	}
+	for id, a := range p.View.Assignments {
+		if a.Node != node {
+			continue
+		}
+		if s, ok := p.View.Catalog.Source(id); ok && catalog.Binds(s.Endpoint) {
+			return true
+		}
+	}
+	return false
 }
 
 // excuses keeps jobs from waiting for a dead node that has only sources that nobody

@@ -63,7 +63,7 @@ func Next(in Input) []state.Command {
 	if in.MaxMoves == 0 {
 		in.MaxMoves = DefaultMaxMoves
 	}
-	if len(in.View.Catalog.Sources()) == 0 {
+	if in.View.Catalog.NumSources() == 0 {
 		in.MaxMoves = max(in.MaxMoves, emptyMoves)
 	}
 	p := newPlanner(in)

@@ -33,12 +33,12 @@ func (p *planner) readers() (out []shard.Member) {
 // or not, as long as that is a member.
 func (p *planner) assignments() (out []state.Command) {
 	readers := p.readers()
-	if len(readers) == 0 {
+	b := p.newBalance(readers)
+	if len(readers) == 0 || p.allPlaced(&b) {
 		return nil
 	}
-	b := p.newBalance(readers)
 	var homeless, movable []catalog.Source
-	for _, s := range b.sources {
+	for _, s := range p.View.Catalog.Sources() {
 		a, assigned := p.View.Assignments[s.ID]
 		m, member := p.View.Member(a.Node)
 		switch {
@@ -79,10 +79,32 @@ func (p *planner) assignments() (out []state.Command) {
 	return out
 }
 
+// allPlaced reports that assignments has nothing to do, as in most plans. It reads only the
+// assignments, which is far cheaper than listing the sources of a new view.
+func (p *planner) allPlaced(b *balance) bool {
+	if len(p.View.Assignments) != b.sources {
+		return false
+	}
+	loads := make([]float64, len(b.readers))
+	for _, a := range p.View.Assignments {
+		i := slices.IndexFunc(b.readers, func(r shard.Member) bool { return r.Name == a.Node })
+		if i < 0 || a.Handover.ID != 0 {
+			return false
+		}
+		loads[i]++
+	}
+	for i, r := range b.readers {
+		if p.MaxRebalanced > 0 && loads[i] > b.limit(r.Name) {
+			return false
+		}
+	}
+	return true
+}
+
 // balance is the bounded load of sources over readers.
 type balance struct {
 	readers  []shard.Member
-	sources  []catalog.Source
+	sources  int
 	weights  float64
 	load     map[string]float64
 	stripe   func(source uint64) shard.Stripe
@@ -99,7 +121,7 @@ func (b *balance) add(s catalog.Source, node string, n float64) {
 }
 
 func (p *planner) newBalance(readers []shard.Member) balance {
-	b := balance{readers: readers, sources: p.View.Catalog.Sources(), load: map[string]float64{}, stripe: p.View.SourceStripe}
+	b := balance{readers: readers, sources: p.View.Catalog.NumSources(), load: map[string]float64{}, stripe: p.View.SourceStripe}
 	for _, r := range readers {
 		b.weights += weightOf(r)
 	}
@@ -109,7 +131,7 @@ func (p *planner) newBalance(readers []shard.Member) balance {
 // limit is how many sources a reader may have.
 func (b *balance) limit(name string) float64 {
 	i := slices.IndexFunc(b.readers, func(r shard.Member) bool { return r.Name == name })
-	return math.Ceil(float64(len(b.sources)) * weightOf(b.readers[i]) / b.weights * sourceLoad)
+	return math.Ceil(float64(b.sources) * weightOf(b.readers[i]) / b.weights * sourceLoad)
 }
 
 // place returns the reader for a source. Sources of a stripe share a reader, so that this node

@@ -79,8 +79,9 @@ func (t *thread) run(ready chan<- error) {
 	spins, patience := 0, most
 	fed, fedAt := false, time.Time{} // frames came since it parked last, and when it parked after some
 	for {
-		worked := t.batch()
-		fed = fed || worked
+		framed := t.batch()
+		worked := framed
+		fed = fed || framed
 		if t.asked.Load() {
 			t.serve()
 			worked = true
@@ -92,6 +93,9 @@ func (t *thread) run(ready chan<- error) {
 				if t.leaveIdle() < worthSpinning {
 					patience = most
 				}
+			}
+			if !framed { // a request's caller is waiting for this processor
+				patience = 1
 			}
 		case t.stop.Load():
 			return
