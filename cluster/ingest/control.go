@@ -37,6 +37,10 @@ func (m *Manager) Status() []*SourceStatus {
 	return out
 }
 
+// UnconnectedVersion rises whenever Status gets a snapshot of a source that dials its engine and
+// has no connection. It is much cheaper to poll than Status.
+func (m *Manager) UnconnectedVersion() uint64 { return m.unconnected.Load() }
+
 // RankStatus returns the snapshot of one rank and of its source.
 func (m *Manager) RankStatus(instance string, rank uint32) (RankStatus, *SourceStatus, error) {
 	e, err := m.find(instance, rank)

@@ -30,6 +30,8 @@ type Manager struct {
 	totals  totals
 	healer  *healer
 
+	unconnected atomic.Uint64 // see UnconnectedVersion
+
 	mu struct {
 		sync.Mutex
 		index      uint64 // of the latest view

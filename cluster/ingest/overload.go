@@ -4,6 +4,8 @@ import (
 	"errors"
 	"syscall"
 	"time"
+
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // A timeout clears a worker's blocks, so it must measure the engine and not this node. Time in
@@ -13,8 +15,8 @@ import (
 const (
 	// probesPerTick paces the probes of one loop. Ticks of a busy loop are rarer, and so are its probes.
 	probesPerTick = 128
-	// quietTicks is how many ticks a source with nothing pending may skip.
-	quietTicks = 5
+	// A source with nothing pending is quiet within settleTicks, and then runs one tick in quietTicks.
+	settleTicks, quietTicks = 5, 25
 	// maxExcused bounds how long an overdue replay is waited for.
 	maxExcused = time.Minute
 )
@@ -79,12 +81,28 @@ func (r *replay) responded(since time.Time) {
 	}
 }
 
-// planQuiet lets a source skip ticks once it has been live and unchanged for a while. Any
-// change sets dirty, which ends that, and a probe is never delayed.
+// cursorsTold reports that the owners have the latest cursor of every slot, as after a probe
+// that brought nothing.
+func (s *source) cursorsTold() bool {
+	for _, st := range s.streams {
+		for _, sl := range s.slots {
+			if st.feeds(sl) && (!st.cur.set || sl.heir.told != st.cur.seq+1) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// planQuiet lets a live source with nothing pending skip ticks. Any change sets dirty, which
+// ends that, and a probe is never delayed.
 func (s *source) planQuiet(now time.Time) {
-	span := quietTicks * s.loop.cfg.Tick
+	cfg := s.loop.cfg
 	s.quietUntil = time.Time{}
-	if s.dirty || !s.connected || now.Sub(s.changed) < span {
+	if s.dirty || !s.connected || s.topicCheckDue() {
+		return
+	}
+	if now.Sub(s.changed) < max(settleTicks*cfg.Tick, cfg.CursorEvery) && !s.cursorsTold() {
 		return
 	}
 	for _, sl := range s.slots {
@@ -92,7 +110,8 @@ func (s *source) planQuiet(now time.Time) {
 			return
 		}
 	}
-	until := now.Add(span)
+	// Quiet sources run together, so that their cursors share packets.
+	until := now.Add(transport.UntilTogether(now, quietTicks*cfg.Tick))
 	for _, st := range s.streams {
 		if st.state != live || st.rep != nil || st.short {
 			return

@@ -16,6 +16,10 @@ import (
 // source is one publisher socket of one instance: its streams (one, or one for each
 // rank where engines push) and the slots that they feed.
 type source struct {
+	// These come first, so that a tick reads one cache line of a quiet source.
+	dirty      bool
+	quietUntil time.Time // see planQuiet
+
 	loop     *loop
 	entry    *entry
 	spec     catalog.Source
@@ -46,8 +50,6 @@ type source struct {
 	opened     time.Time
 	lastMsg    time.Time
 	lastConn   time.Time
-	dirty      bool
-	quietUntil time.Time // see planQuiet
 	changed    time.Time // the latest tick that found it dirty
 	publishAt  time.Time
 	warnAt     time.Time // next log line about this source
@@ -354,13 +356,11 @@ func (s *source) resume() {
 }
 
 func (s *source) tick(now time.Time) {
-	if s.hand.frozen {
+	if !s.dirty && now.Before(s.quietUntil) || s.hand.frozen {
 		return
 	}
 	if s.dirty {
 		s.changed = now
-	} else if now.Before(s.quietUntil) {
-		return
 	}
 	if s.openErr != nil && !s.paused && !now.Before(s.openAt) {
 		s.open()
@@ -403,6 +403,9 @@ func (s *source) publish(now time.Time) {
 	}
 	st.State = s.state(nil)
 	s.entry.status.Store(st)
+	if !st.Connected && !st.Binds {
+		s.loop.m.unconnected.Add(1)
+	}
 }
 
 // state derives what to show; sl narrows it to the stream of one slot.

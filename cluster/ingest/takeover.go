@@ -128,13 +128,13 @@ type inherited struct {
 	dump []translate.Inherited
 
 	told   uint64 // sequence of the latest Cursor, plus 1
-	again  int    // times that it was not said again
 	voided bool   // they know that nobody can go on with it
 	tellAt time.Time
+	toldAt time.Time
 }
 
-// retell is how often a cursor that stays as it is is said all the same: owners that came
-// later do not have it.
+// retell is the number of CursorEvery intervals after which an unchanged cursor is sent again:
+// owners that came later do not have it.
 const retell = 10
 
 // errUnsound: the content is known to be more than a dump tells.
@@ -355,11 +355,11 @@ func (sl *slot) tellCursor() {
 				}
 			}
 		}
-		if told := seq + 1; told != sl.heir.told {
-			sl.heir.told, sl.heir.again = told, 0
-		} else if sl.heir.again++; sl.heir.again%retell != 0 {
+		now := s.loop.tl.Now()
+		if seq+1 == sl.heir.told && now.Sub(sl.heir.toldAt) < retell*s.loop.cfg.CursorEvery {
 			return
 		}
+		sl.heir.told, sl.heir.toldAt = seq+1, now
 		tell(sl.cursor(indexer.Sequence(seq, 0), digest, sl.cursorNote(h.Sound())))
 	}
 }

@@ -54,11 +54,18 @@ func (c *topicCheck) reset() {
 	*c = topicCheck{}
 }
 
+// topicSilent reports a subscription to a topic that has brought nothing since it connected.
+func (s *source) topicSilent() bool {
+	return s.spec.Topic != "" && s.sock != nil && s.connected && s.lastMsg.Before(s.lastConn)
+}
+
+// topicCheckDue reports that tickTopic has yet to begin a check.
+func (s *source) topicCheckDue() bool { return s.topicSilent() && s.topicCheck == topicCheck{} }
+
 func (s *source) tickTopic(now time.Time) {
 	c := &s.topicCheck
-	silent := s.spec.Topic != "" && s.sock != nil && s.connected && s.lastMsg.Before(s.lastConn)
 	switch {
-	case !silent || now.Sub(s.lastConn) < topicCheckAfter:
+	case !s.topicSilent() || now.Sub(s.lastConn) < topicCheckAfter:
 		s.dirty = s.dirty || c.problem != ""
 		c.reset()
 	case c.sock == nil && c.problem == "":

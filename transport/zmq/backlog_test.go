@@ -111,6 +111,30 @@ func TestFullQueueWithHeartbeats(t *testing.T) {
 	})
 }
 
+// TestPeerHeartbeatReplacesOurs checks that a peer's PING saves one of ours, but does not delay the timeout.
+func TestPeerHeartbeatReplacesOurs(t *testing.T) {
+	l, _, on := subscribed(t, Config{}, transporttest.NewRecorder())
+	on(func() {
+		for c := range l.conns {
+			c.command([]byte(pingName + "\x00\x00"))
+			c.queued, c.unanswered = false, 0
+			c.connecting, c.age = true, -100 // keeps what is sent in unsent, without a connect timeout
+			c.pingPhase = 0
+			sweeps, firstPing := 0, 0
+			for ; !c.closed && sweeps < 50; sweeps++ {
+				if c.sweep(); firstPing == 0 && len(c.unsent) > 0 {
+					firstPing = sweeps + 1
+				}
+			}
+			if firstPing != 2*pingSweeps || sweeps > pingSweeps+timeoutSweeps {
+				t.Errorf("first PING after %d sweeps, closed after %d; want %d and at most %d", firstPing, sweeps, 2*pingSweeps, pingSweeps+timeoutSweeps)
+			}
+			return
+		}
+		t.Error("no connection")
+	})
+}
+
 // TestHeartbeat checks that libzmq answers our PING, and that a peer that does not is disconnected.
 func TestHeartbeat(t *testing.T) {
 	r := transporttest.NewRecorder()

@@ -68,6 +68,7 @@ type conn struct {
 	// These count sweeps rather than time, so a stalled loop does not blame the peer.
 	age, unanswered int
 	pingPhase       int
+	pinged          bool // by the peer, since our last turn to send a PING
 }
 
 // newConn adds a descriptor to the loop. It closes fd on failure.
@@ -326,6 +327,7 @@ var ping = framing.AppendFrame(nil, framing.Command, binary.BigEndian.AppendUint
 // command answers a PING. Other commands need no response.
 func (c *conn) command(body []byte) {
 	if data, ok := bytes.CutPrefix(body, []byte(pingName)); ok && len(data) >= 2 && len(c.unsent) == 0 {
+		c.pinged = true
 		context := data[2:min(len(data), 2+maxPingContext)]
 		c.send(framing.AppendFrame(nil, framing.Command, append([]byte(pongName), context...)))
 	}
@@ -342,10 +344,12 @@ func (c *conn) sweep() {
 	case c.connecting && c.age > connectSweeps, !c.established && c.age > handshakeSweeps, c.unanswered > timeoutSweeps:
 		c.fail(unix.ETIMEDOUT)
 	case c.established && c.age%pingSweeps == c.pingPhase:
+		// The timeout starts either way. A peer with its own heartbeat ends it with its next PING.
 		c.unanswered = max(c.unanswered, 1)
-		if len(c.unsent) == 0 {
+		if len(c.unsent) == 0 && !c.pinged {
 			c.send(ping)
 		}
+		c.pinged = false
 	}
 }
 

@@ -30,7 +30,8 @@
 // violates the protocol or the size limit is disconnected. A connecting socket retries with
 // back-off from 100 ms to 5 s, and resolves its host name off the loop before each attempt.
 //
-// Each connection sends a PING every 5 s and is closed after 15 s without any input. Time during
-// which the loop is stalled, or has unprocessed input from the peer, does not count. TCP keepalive
-// ends a subscription's connection sooner, within 8 s, if the peer's host is unreachable.
+// Each connection sends a PING every 5 s, unless the peer has sent one in that time, and is closed
+// if no input follows within 15 s. Time during which the loop is stalled, or has unprocessed input
+// from the peer, does not count. TCP keepalive ends a subscription's connection sooner, within 8 s,
+// if the peer's host is unreachable.
 package zmq

@@ -28,6 +28,8 @@ const (
 	socketCalls = 4
 	// gather is how long a busy loop rests between turns; see rest.
 	gather = 5 * time.Millisecond
+	// replayGather is the rest while at least replayCrowd replays await their first reply.
+	replayGather, replayCrowd = 2 * time.Millisecond, 4
 	// pollEvents is how many events one epoll call can report.
 	pollEvents = 512
 )
@@ -68,6 +70,8 @@ type loop struct {
 	load     batching.Load
 	caughtUp time.Time // when the loop last had nothing to read
 	sweeping bool      // a sweep is scheduled
+	// newReplays counts the open replay sockets without a reply.
+	newReplays int
 
 	delivering                     *conn // whose handler may be running
 	streamSegments, replaySegments segmentPool
@@ -150,9 +154,10 @@ func (l *loop) Run(ctx context.Context) error {
 		l.timers.Run(time.Now())
 		l.poll(ctx)
 		if l.ready.len()+l.patient.len() > 0 {
+			onlyReplays := l.ready.len() == 0
 			l.drainReady()
 			l.runPosts() // what was read may have led to some
-			l.rest()
+			l.rest(onlyReplays)
 		}
 	}
 	l.end()
@@ -160,9 +165,13 @@ func (l *loop) Run(ctx context.Context) error {
 }
 
 // rest lets messages gather for the next turn while they arrive so fast that waking up for each
-// would cost more than the messages.
-func (l *loop) rest() {
+// would cost more than the messages. It does the same for a crowd of new replays, such as the
+// probes of one tick, whose handshakes and replies arrive in many small pieces.
+func (l *loop) rest(onlyReplays bool) {
 	delay := l.load.Delay(l.fresh, l.count.messages.Load(), gather)
+	if onlyReplays && l.newReplays >= replayCrowd {
+		delay = max(delay, replayGather)
+	}
 	if delay > 0 && l.ready.len()+l.patient.len() == 0 {
 		l.caughtUp = l.fresh
 		time.Sleep(delay)

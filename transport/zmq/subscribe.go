@@ -73,6 +73,7 @@ type replay struct {
 	transport.ReplayHandler
 	dialer  *dialer
 	waiting []byte // requests made before the handshake
+	counted bool   // in loop.newReplays
 }
 
 // OpenReplay implements transport.Loop.
@@ -95,7 +96,16 @@ func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.Rep
 	if err != nil {
 		return nil, err
 	}
+	r.counted = true
+	l.newReplays++
 	return r, nil
+}
+
+func (r *replay) uncount() {
+	if r.counted {
+		r.counted = false
+		r.dialer.loop.newReplays--
+	}
 }
 
 func (r *replay) connected(c *conn) {
@@ -106,6 +116,7 @@ func (r *replay) connected(c *conn) {
 
 // deliver removes the empty delimiter. A reply without one is passed on whole.
 func (r *replay) deliver(frames [][]byte) {
+	r.uncount()
 	if len(frames[0]) == 0 {
 		frames = frames[1:]
 	}
@@ -134,4 +145,7 @@ func (r *replay) Idle() bool {
 }
 
 // Close implements transport.Socket.
-func (r *replay) Close() { r.dialer.Close() }
+func (r *replay) Close() {
+	r.uncount()
+	r.dialer.Close()
+}

@@ -68,13 +68,18 @@ type rerouteAttempt struct {
 // that no node reaches stays, because reassigning it would cost its blocks.
 func (b *clusterBackend) rerouteStreams(ctx context.Context, logger *slog.Logger) {
 	b.m.Handle(methodReach, b.serveReach)
-	attempts := map[uint64]rerouteAttempt{}
+	attempts, seen := map[uint64]rerouteAttempt{}, uint64(0)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(reroutePoll):
 		}
+		version := b.node.Ingest().UnconnectedVersion()
+		if version == seen && len(attempts) == 0 {
+			continue
+		}
+		seen = version
 		var due []uint64
 		now, next := time.Now(), map[uint64]rerouteAttempt{}
 		for _, s := range b.node.Ingest().Status() {

@@ -18,6 +18,9 @@ const (
 	// one part in snapshotDuty of the time.
 	snapshotPoll = 5 * time.Second
 	snapshotDuty = 10
+	// maxIdlePolls is how many polls in a row are skipped while the index gets no frames. Batches
+	// without frames for this node also use up a replay buffer, so polling does not stop.
+	maxIdlePolls = 3
 )
 
 // snapshotPacer decides when a snapshot is due. A snapshot is only of use while every engine
@@ -65,13 +68,20 @@ func (p *snapshotPacer) saved() {
 // paceSnapshots writes snapshots between the periodic ones when streams are too fast for those.
 func (b *clusterBackend) paceSnapshots(ctx context.Context, logger *slog.Logger) {
 	var pacer snapshotPacer
+	frames, skipped := uint64(0), maxIdlePolls
 	for delay := snapshotPoll; b.cfg.Cluster.SnapshotEvery > 0; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(delay):
 		}
-		if delay = snapshotPoll; !pacer.due(b.streams.positions(ctx)) {
+		delay = snapshotPoll
+		applied := b.node.Index().Stats().Frames
+		if applied == frames && skipped < maxIdlePolls {
+			skipped++
+			continue
+		}
+		if frames, skipped = applied, 0; !pacer.due(b.streams.positions(ctx)) {
 			continue
 		}
 		began := time.Now()
