@@ -93,13 +93,20 @@ func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, 
 }
 
 // setKeepAlive makes the kernel detect a network partition: 4 s after the last packet, or after
-// a PING sent in that time. The peer's kernel responds, so a busy process cannot trigger it.
+// a PING sent in the first 2 s. The peer's kernel responds, so a busy process cannot trigger it.
 func setKeepAlive(fd int) {
 	// These fail on a Unix socket, which needs none of them.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, 1)
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, 1)
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 4000)
+}
+
+// peerUnreachable reports whether a keepalive probe has been unanswered for a whole interval.
+// Sending data then would restart the kernel's timeout and almost double the detection time.
+func peerUnreachable(fd int) bool {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	return err == nil && info.Probes >= 2
 }
 
 // close ends the connection without telling its handler.
@@ -346,7 +353,7 @@ func (c *conn) sweep() {
 	case c.established && c.age%pingSweeps == c.pingPhase:
 		// The timeout starts either way. A peer with its own heartbeat ends it with its next PING.
 		c.unanswered = max(c.unanswered, 1)
-		if len(c.unsent) == 0 && !c.pinged {
+		if len(c.unsent) == 0 && !c.pinged && !peerUnreachable(c.fd) {
 			c.send(ping)
 		}
 		c.pinged = false
