@@ -31,6 +31,7 @@ require (
 )
 
 require (
+	github.com/klauspost/compress v1.20.1
 	k8s.io/apimachinery v0.37.4
 	k8s.io/client-go v0.37.4
 )

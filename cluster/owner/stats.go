@@ -1,6 +1,10 @@
 package owner
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
 
 // The reasons for which messages are ignored.
 const (
@@ -56,16 +60,18 @@ func (o *Owner) Stats() Stats {
 	o.mu.Unlock()
 	s.DumpsKept = o.dumps.len()
 	now := currency{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: ^uint64(0)}
-	for _, r := range o.table.all() {
-		switch st := r.state.Load(); phase(st) {
-		case open:
-			s.Open++
-			if now.current(carrierOf(st)) {
-				s.Readable++
+	for _, chunk := range o.table.chunks(func(indexer.PartitionID) bool { return true }) {
+		for i := range chunk {
+			switch st := chunk[i].state.Load(); phase(st) {
+			case open:
+				s.Open++
+				if now.knownCurrent(st) || now.current(carrierOf(st)) {
+					s.Readable++
+				}
+				fallthrough
+			case filling, filled:
+				s.Copies++
 			}
-			fallthrough
-		case filling, filled:
-			s.Copies++
 		}
 	}
 	return s

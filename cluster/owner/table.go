@@ -243,6 +243,19 @@ func (t *table) all() iter.Seq2[key, *record] {
 // in yields the records of some partitions.
 func (t *table) in(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *record] {
 	return func(yield func(key, *record) bool) {
+		for k, chunk := range t.chunks(wanted) {
+			for i := range chunk {
+				if !yield(key{k.group, k.partition, k.slot + indexer.Slot(i)}, &chunk[i]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// chunks yields those records a chunk at a time, with the key of its first.
+func (t *table) chunks(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *[chunkSlots]record] {
+	return func(yield func(key, *[chunkSlots]record) bool) {
 		groups := t.groups.Load()
 		if groups == nil {
 			return
@@ -260,13 +273,8 @@ func (t *table) in(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *record
 					continue
 				}
 				for k, chunk := range *c.chunks.Load() {
-					if chunk == nil {
-						continue
-					}
-					for i := range chunk {
-						if !yield(key{g.id, indexer.PartitionID(p), indexer.Slot(k*chunkSlots + i)}, &chunk[i]) {
-							return
-						}
+					if chunk != nil && !yield(key{g.id, indexer.PartitionID(p), indexer.Slot(k * chunkSlots)}, chunk) {
+						return
 					}
 				}
 			}
