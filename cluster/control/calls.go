@@ -53,6 +53,8 @@ type status struct {
 	Leaderless bool   // it receives nothing from a Raft leader
 	Abstains   bool   // it does not stand for election
 	Stalled    string // the lane or event loop that makes no progress
+
+	LeaderUnheard bool // see leaderUnheard
 }
 
 // Forwarder implements raftlog.Forwarder by calls. It exists before the log does, since
@@ -221,7 +223,7 @@ func (c *Control) status() status {
 	return status{
 		ServerID: c.cfg.Self.ServerID, Applied: l.AppliedIndex(), Committed: l.CommitIndex(), Last: l.LastIndex(), Follows: l.Follows(),
 		Removed: c.isRemoved(), LowSpace: c.deps.LowSpace(), Member: c.isMember(), Leaderless: !led,
-		Abstains: l.Abstains(), Stalled: c.deps.Stalled(),
+		Abstains: l.Abstains(), Stalled: c.deps.Stalled(), LeaderUnheard: c.leaderUnheard(),
 	}
 }
 

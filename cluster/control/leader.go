@@ -42,7 +42,6 @@ type leading struct {
 	introducing map[string]introduction
 	recoveries  []*recovery
 	roll        roll
-	unheard     unheard
 	handovers   handoverClock
 	leaving     map[string]time.Time // by member: since when
 }

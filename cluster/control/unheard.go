@@ -11,74 +11,72 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-// unheardFor exceeds Raft's leader lease, so a leader that lasts this long still has its quorum.
-const unheardFor = 1500 * time.Millisecond
-
-// unheard is the state of a leader that may be cut off from gossip.
-type unheard struct {
-	since    time.Time // zero = another voter responds
-	attempts int       // to transfer leadership
+// leaderUnheard reports whether gossip calls this node's Raft leader dead and a quorum of voters alive.
+func (c *Control) leaderUnheard() bool {
+	id, led := c.deps.Log.Leader()
+	if p, known := c.peers()[string(id)]; !led || !known || p.Alive {
+		return false
+	}
+	q := c.Quorum()
+	return q.Alive >= q.Needed
 }
 
-// resignUnheard stops a leader that only Raft connects to the others. Its gossip reports one
-// death after another, so it would assign every stream to itself and clear the workers, whose
-// replicas it cannot reach. One death cannot hide all replicas, so a single failover is not delayed.
+// resignUnheard stops a leader that is cut off from gossip. It sees one member after another
+// die, so it would assign every stream to itself and clear the workers, whose replicas it
+// considers dead. One death cannot hide two replicas, so a single failover is not delayed.
 func (c *Control) resignUnheard(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
-	u, dead := &c.leader.unheard, 0
+	dead := 0
 	for _, m := range c.View().Members {
 		if m.Name != c.cfg.Self.Name && !peers[m.ServerID].Alive && health[m.Name] != plan.Alive {
 			dead++
 		}
 	}
 	if dead < 2 {
-		*u = unheard{}
 		return nil
 	}
 	seats, servers, _, err := c.seats(peers, health)
 	if err != nil {
 		return err
 	}
-	voters := slices.DeleteFunc(seats, func(s seat) bool { return !s.voter || s.self })
-	if len(voters) == 0 || c.anyResponds(ctx, voters) {
-		*u = unheard{}
+	to, st := c.firstStatus(ctx, slices.DeleteFunc(seats, func(s seat) bool { return !s.voter || s.self }))
+	if !st.LeaderUnheard {
 		return nil
 	}
-	if u.since.IsZero() {
-		u.since = time.Now()
+	held := fmt.Errorf("%w: gossip does not connect the leader to %s", raftlog.ErrNoLeader, to.name)
+	if st.Abstains || time.Since(c.handedOver) < handOver {
+		return held
 	}
-	if time.Since(u.since) >= unheardFor && time.Since(c.handedOver) >= handOver {
-		// Gossip cannot tell which voters run, so they are tried in turn.
-		to := voters[u.attempts%len(voters)]
-		c.handedOver, u.attempts = time.Now(), u.attempts+1
-		c.log.Warn("transferring leadership because no voter responds except through Raft: check the gossip port", "to", to.name)
-		defer c.deps.Log.Hold()()
-		if err := c.deps.Log.TransferLeadership(servers[to.id]); err != nil {
-			c.log.Warn("cannot transfer leadership", "error", err)
-		}
+	defer c.deps.Log.Hold()()
+	if _, has := c.awaitStatus(ctx, &to, func(st *status) bool { return st.Last >= c.deps.Log.LastIndex() }); !has {
+		return held
 	}
-	return fmt.Errorf("%w: no other voter responds to the leader", raftlog.ErrNoLeader)
+	c.handedOver = time.Now()
+	c.log.Warn("transferring leadership because the other nodes consider this one dead: check the gossip port", "to", to.name)
+	if err := c.deps.Log.TransferLeadership(servers[to.id]); err != nil {
+		c.log.Warn("cannot transfer leadership", "error", err)
+	}
+	return held
 }
 
-// anyResponds reports whether a live server responds on its link. Nodes close their links to a
-// node that gossip reports dead.
-func (c *Control) anyResponds(ctx context.Context, seats []seat) bool {
+// firstStatus returns the first server that responds and its status, or zero values.
+func (c *Control) firstStatus(ctx context.Context, seats []seat) (seat, status) {
 	ctx, cancel := context.WithTimeout(ctx, followWithin)
 	defer cancel()
-	responded := make(chan bool, len(seats))
+	type response struct {
+		from   seat
+		status status
+	}
+	responses := make(chan response, len(seats))
 	for _, s := range seats {
 		c.asking.Go(func() {
-			ok := s.alive
-			if ok {
-				st, err := c.askStatus(ctx, s.name)
-				ok = err == nil && st.ServerID == s.id
-			}
-			responded <- ok
+			st, _ := c.askStatus(ctx, s.name) // a failure has no ServerID
+			responses <- response{s, st}
 		})
 	}
 	for range seats {
-		if <-responded {
-			return true
+		if r := <-responses; r.status.ServerID == r.from.id {
+			return r.from, r.status
 		}
 	}
-	return false
+	return seat{}, status{}
 }

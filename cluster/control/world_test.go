@@ -66,7 +66,7 @@ type process struct {
 	low             bool // its disk is nearly full
 	deaf            bool // raft's packets do not come and go
 	mute            bool // gossip's do not
-	noGossip        bool // gossip is cut both ways, which also closes the links
+	noGossip        bool // gossip is cut both ways
 	weights         []float64
 	running         bool
 	trans           *raft.InmemTransport
@@ -340,7 +340,7 @@ func (n *node) Handle(method string, fn link.CallHandler) {
 
 func (n *node) Call(ctx context.Context, peer, method string, req []byte) ([]byte, error) {
 	to := n.w.node(peer)
-	if to == nil || to.p().noGossip || n.p().noGossip {
+	if to == nil {
 		return nil, link.ErrPeer
 	}
 	if !to.p().running {

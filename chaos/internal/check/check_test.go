@@ -74,6 +74,13 @@ func evict(h *history.History, second int) {
 	}
 }
 
+// lossless turns the fault into one that clears no worker.
+func lossless(h *history.History, effect history.Effect) {
+	if h.Faults[0].Effect, h.Listings[1].Cleared = effect, nil; effect == history.NodeExit {
+		h.Faults[0].Loss = history.LossNone
+	}
+}
+
 func TestChecks(t *testing.T) {
 	type H = *history.History
 	call := func(h H, at time.Duration, worker string, remove bool, outcome history.Outcome) {
@@ -115,19 +122,19 @@ func TestChecks(t *testing.T) {
 			respond(h, 16*sec, steady, 0, 3)
 			h.Faults[0].Loss, h.Listings[1].Cleared = history.LossAll, []string{"1"}
 		}},
-		{"loss in maintenance", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Faults[0].Effect = history.Planned }},
-		{"loss in another engine's restart", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Faults[0].Effect = history.EngineRestart }},
+		{"loss in maintenance", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); lossless(h, history.Planned) }},
+		{"loss in another engine's restart", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); lossless(h, history.EngineRestart) }},
 		{"loss before the fault", TooLow, func(h H) { respond(h, 5*sec, steady, 3, 0) }},
 		{"loss after recovery", TooLow, func(h H) { respond(h, 26*sec, steady, 3, 0) }},
 		{"old block without a request", passes, func(h H) { respond(h, 50*sec, steady, 3, 2) }},
-		{"uncredited stream that is behind", passes, func(h H) { respond(h, 20*sec, late, 0, 0); h.Faults[0].Loss = history.LossNone }},
-		{"uncredited after recovery", TooLow, func(h H) { respond(h, 26*sec, late, 0, 0); h.Faults[0].Loss = history.LossNone }},
+		{"uncredited stream that is behind", passes, func(h H) { respond(h, 20*sec, late, 0, 0); lossless(h, history.NodeExit) }},
+		{"uncredited after recovery", TooLow, func(h H) { respond(h, 26*sec, late, 0, 0); lossless(h, history.NodeExit) }},
 		{"not healed by a request", NotHealed, func(h H) { respond(h, 24*sec, steady, 3, 0) }},
 		{"loss missing from /workers", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Listings[1].Cleared = nil }},
 		{"loss missing from /status", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Statuses[1].Problems = nil }},
 
 		{"reported loss without replay", passes, func(h H) { h.Listings[0].Cleared = []string{"2"} }},
-		{"reported loss despite replay", NeedlessLoss, func(h H) { h.Listings[0].Cleared = []string{"1"} }},
+		{"reported loss despite replay", NeedlessLoss, func(h H) { h.Listings[1].Cleared = []string{"1"} }},
 		{"loss reported since before the fault", passes, func(h H) {
 			h.Listings[0].Cleared = []string{"1"}
 			h.Listings = append(h.Listings, history.Listing{Sent: sec, Done: sec, Audit: true, Workers: h.Listings[0].Workers, Cleared: []string{"1"}})
@@ -146,10 +153,11 @@ func TestChecks(t *testing.T) {
 			respond(h, 40*sec, steady, 3, 3).Mark = "partial"
 			h.Stalls = []history.Stall{{From: 39 * sec, To: 40 * sec}}
 		}},
-		{"failure in maintenance", NeedlessMark, func(h H) { respond(h, 12*sec, steady).Error = "refused"; h.Faults[0].Effect = history.Planned }},
+		{"failure in maintenance", NeedlessMark, func(h H) { respond(h, 12*sec, steady).Error = "refused"; lossless(h, history.Planned) }},
 		{"failure of a draining node", passes, func(h H) {
 			r := respond(h, 12*sec, steady)
-			r.Error, r.Ready, h.Faults[0].Effect = "refused", false, history.Planned
+			r.Error, r.Ready = "refused", false
+			lossless(h, history.Planned)
 		}},
 
 		{"engine not listed", LostRegistration, func(h H) { h.Listings[0].Workers = []string{"1", "kept"} }},

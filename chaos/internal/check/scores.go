@@ -172,18 +172,18 @@ func (j *judge) starved(r *history.Response) bool {
 }
 
 // admittedLosses rejects a loss that a node reports although the fault does not permit it. Healing
-// can hide such a loss from the clients.
+// can hide such a loss from the clients, and a handover ends the report before the next audit.
 func (j *judge) admittedLosses() {
-	cleared := func(worker string, from, to time.Duration) bool {
+	cleared := func(worker string, from, to time.Duration, auditsOnly bool) bool {
 		return slices.ContainsFunc(j.h.Listings, func(l history.Listing) bool {
-			return l.Audit && l.Sent >= from && l.Sent <= to && slices.Contains(l.Cleared, worker)
+			return (l.Audit || !auditsOnly) && l.Sent >= from && l.Sent <= to && slices.Contains(l.Cleared, worker)
 		})
 	}
 	var previousEnd time.Duration
 	for i := range j.h.Faults {
 		f := &j.h.Faults[i]
 		for w, worker := range j.h.Workers {
-			if !j.mayClear(f, w) && cleared(worker.Name, f.End, f.Settled) && !cleared(worker.Name, previousEnd, f.Start) {
+			if !j.mayClear(f, w) && cleared(worker.Name, f.Start, f.Settled, false) && !cleared(worker.Name, previousEnd, f.Start, true) {
 				j.fail(NeedlessLoss, f.End, "/workers reports events_lost for worker %s, which this fault must not clear", worker.Name)
 			}
 		}

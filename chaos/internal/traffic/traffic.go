@@ -114,6 +114,11 @@ func (t *Traffic) start(nodes []Node) error {
 		churn(running[0])
 	}
 	t.tasks.Go(func() { t.serveRequests(t.ctx) })
+	// A replay from the first batch would hide a loss. That batch is dropped once all streams are live.
+	if err := poll(ctx, func() error { return t.calm(0) }); err != nil {
+		return err
+	}
+	t.OutrunReplay(ctx)
 	t.repeat(t.ctx, registerEvery, t.anyNode(1, func(n *target) {
 		if !t.settling.Load() {
 			churn(n)
