@@ -97,7 +97,7 @@ func conclude(dir, command string, histories []*history.History, incomplete erro
 		r.Verdicts = append(r.Verdicts, check.Judge(h))
 	}
 	if incomplete != nil {
-		r.Verdicts[0].Violations = append(r.Verdicts[0].Violations, check.Violation{Check: "run", Text: "the run is incomplete: " + incomplete.Error()})
+		r.Verdicts[0].Violations = append(r.Verdicts[0].Violations, check.Violation{Check: "run", Count: 1, Text: "the run is incomplete: " + incomplete.Error()})
 	}
 	var markdown, html bytes.Buffer
 	page := filepath.Join(dir, "report.html")
