@@ -8,7 +8,9 @@ if [ -n "$unformatted" ]; then
 	bad=1
 fi
 # The tag adds the files of make test-kubernetes and make fixture.
-go vet -tags ondemand ./... || bad=1
+go vet -tags ondemand -cgocall=false ./... || bad=1
+# With -trimpath, cached cgo output names the checkout that first built it, and cgocall fails if that is gone.
+git grep -lz '^import "C"' -- '*.go' | GOFLAGS='' xargs -0rn1 go vet -cgocall || bad=1
 go mod tidy -diff >/dev/null || { echo "go.mod is not tidy (go mod tidy)" >&2; bad=1; }
 
 # A missing linter is tolerated only outside CI, so that offline work stays possible.
