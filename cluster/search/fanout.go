@@ -66,6 +66,7 @@ var (
 //     from other owners too; the first usable answer for a stripe counts. About every tenth
 //     call may be hedged early, any may after half of the deadline.
 //   - Failure. An error, or an answer that cannot be used, leads to the next owner at once.
+//   - Stale owners. An answer without a lease is used only if no other owner supplies its stripes.
 //   - Stale plans (rule Q2). An owner that says it is none, at a later map index than ours,
 //     makes this node catch up and choose again. When no other owner is left, this node
 //     looks whether it has become one itself.
@@ -112,6 +113,8 @@ type fan struct {
 	replies chan reply
 	calls   []call
 	deep    shard.StripeSet // stripes that need the whole prompt
+	stale   []reply         // answers without a lease, kept as a last resort
+	ending  bool            // no further owner is asked
 }
 
 // end cancels what still is under way.
@@ -281,6 +284,9 @@ func (f *fan) take(r reply) {
 		f.fail(c, fmt.Errorf("answered at map index %d, below %d", a.index, x.pin))
 		c.spent = 0
 		return
+	case !a.current && !f.ending && s.lease.held(latest):
+		f.stale = append(f.stale, r)
+		return
 	}
 	if c.hedge && c.stripes&f.flying() != 0 {
 		s.count.hedgesWon.Add(1)
@@ -330,10 +336,17 @@ func (f *fan) timeout() {
 }
 
 // giveUp ends a question for which no other owner is left: with this node's own answer, if the
-// stripes have come here meanwhile, or by saying what is missing.
+// stripes have come here meanwhile, with stale answers, or by saying what is missing.
 func (f *fan) giveUp() {
 	x := f.x
-	if x.readHere(); x.wanted() == 0 {
+	x.readHere()
+	f.ending = true
+	for _, r := range f.stale {
+		if x.wanted()&f.calls[r.call].stripes != 0 {
+			f.take(r)
+		}
+	}
+	if x.wanted() == 0 {
 		return
 	}
 	plan := x.s.plan()

@@ -27,3 +27,22 @@ func TestStaleWithoutAnOwner(t *testing.T) {
 		return r
 	})
 }
+
+// An owner without a lease, such as one that has just restarted, marks only the responses that need it.
+func TestStaleOwnerIsTheLastResort(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r := three(t, nil, mutant{})
+		r.cut(true, "a")
+		time.Sleep(7 * time.Second)
+		for range 20 {
+			if got := r.query("c", 1); got.Partial || got.Stale {
+				r.fail("with a current owner: %+v", got)
+			}
+		}
+		r.kill("b")
+		if got := r.query("c", 1); got.Partial || !got.Stale {
+			r.fail("with only the stale owner: %+v", got)
+		}
+		return r
+	})
+}
