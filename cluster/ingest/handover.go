@@ -120,6 +120,7 @@ func (m *Manager) addHandedOver(spec catalog.Source, foreign []uint32, tenure ui
 		s.hand.overlap = overlap
 		e.loop.sources[spec.ID] = s
 		s.update(spec, set(foreign))
+		s.continueLoss(h.Loss)
 		s.publish(e.loop.tl.Now())
 	})
 	return true
@@ -184,7 +185,11 @@ func (s *source) advance(step state.HandoverStep, at state.Position) {
 	}
 	h.asked = true
 	sent := h.Handover.Handover
-	l.m.deps.Handover(state.AdvanceHandover{Source: s.spec.ID, Tenure: h.Tenure, ID: h.ID, Step: step, Position: at}, func(error) {
+	cmd := state.AdvanceHandover{Source: s.spec.ID, Tenure: h.Tenure, ID: h.ID, Step: step, Position: at}
+	if step == state.HandoverRelease {
+		cmd.Loss = s.loss()
+	}
+	l.m.deps.Handover(cmd, func(error) {
 		l.tl.Post(func() {
 			if h.asked = h.asked && h.ID != sent.ID; h.Handover.Handover == sent {
 				h.retryAt = l.tl.Now().Add(l.cfg.RetryMin)

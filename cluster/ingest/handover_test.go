@@ -13,6 +13,7 @@ import (
 type handoverLog struct {
 	*estate
 	last state.AdvanceHandover // proposed
+	loss state.Loss            // of the latest proposed release
 }
 
 // runHandover starts with an engine without replay that has published "abc" as batch 0.
@@ -22,7 +23,9 @@ func runHandover(t *testing.T, test func(w *world, h *handoverLog, e *mockEngine
 		d.Handover = func(step state.AdvanceHandover, done func(error)) {
 			h.w.mu.Lock()
 			defer h.w.mu.Unlock()
-			h.last = step
+			if h.last = step; step.Step == state.HandoverRelease {
+				h.loss = step.Loss
+			}
 			done(nil)
 		}
 	}
@@ -45,7 +48,7 @@ func (h *handoverLog) commit(incoming bool, step state.HandoverStep, at state.Po
 	}
 	var all []Handover
 	if step != 0 && (incoming || !w.away) {
-		all = []Handover{{state.Handover{ID: 1, Step: step, Position: at}, w.catalog.View().Sources()[0], h.tenure, incoming}}
+		all = []Handover{{state.Handover{ID: 1, Step: step, Position: at, Loss: h.loss}, w.catalog.View().Sources()[0], h.tenure, incoming}}
 	}
 	w.m.SetHandovers(all)
 	w.m.Reconcile(w.view())

@@ -4,6 +4,8 @@ import (
 	"reflect"
 	"sync"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // totals accumulates the counters of every source and rank this node has ingested. Sources
@@ -76,7 +78,41 @@ func (s *source) continueCounters(closed *source) {
 	for rank, sl := range s.slots {
 		if old := closed.slots[rank]; old != nil {
 			addGrowth(&sl.n, &RankCounters{}, &old.history.accounted)
+			discarded := sl.history.discarded // a slot without replay has started over already
 			sl.history = old.history
+			sl.history.discarded = sl.history.discarded || discarded
+		}
+	}
+}
+
+// loss returns what the successor in a handover needs to go on reporting cleared ranks.
+func (s *source) loss() (l state.Loss) {
+	s.account()
+	now := s.loop.tl.Now()
+	for rank, sl := range s.slots {
+		h := &sl.history
+		if !h.clearedAt.IsZero() {
+			if age := now.Sub(h.clearedAt); l.Cleared == 0 || age < l.Age {
+				l.Age = age
+			}
+			l.Cleared |= state.RankBit(rank)
+		}
+		// With a cursor the successor inherits, and would take that for missed batches.
+		if h.discarded && !sl.used && !s.streams[0].cur.set {
+			l.Discarded |= state.RankBit(rank)
+		}
+	}
+	return l
+}
+
+// continueLoss takes over the outgoing node's report. Losses that it counted are not counted again.
+func (s *source) continueLoss(l state.Loss) {
+	for rank, sl := range s.slots {
+		if l.Cleared&state.RankBit(rank) != 0 {
+			sl.history.clearedAt = s.loop.tl.Now().Add(-l.Age)
+		}
+		if l.Discarded&state.RankBit(rank) != 0 {
+			sl.history.discarded = true
 		}
 	}
 }

@@ -3,6 +3,8 @@ package ingest
 import (
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 func wantLosses(w *world, losses uint64) {
@@ -40,6 +42,62 @@ func TestReconnectionWithoutReplayIsALoss(t *testing.T) {
 			e.disconnect()
 			e.next = c.next
 			e.connect()
+			e.publish(batch(store("", "xy")))
+			wantLosses(w, c.losses)
+		})
+	}
+}
+
+// A node is assigned its own stream again when all replicas of a partition are lost.
+func TestReassignmentToTheSameNodeIsALoss(t *testing.T) {
+	runHandover(t, func(w *world, h *handoverLog, e *mockEngine) {
+		w.settle()
+		h.give(true)
+		w.wait(time.Second)
+		e.publish(batch(store("", "xy")))
+		wantLosses(w, 1)
+		w.want("abc", 0)
+	})
+}
+
+// handOver moves the stream of w1 to a successor that shares no memory with the outgoing source.
+func (h *handoverLog) handOver() {
+	at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
+	h.commit(false, state.HandoverRelease, at)
+	h.commit(true, state.HandoverOffer, state.Position{})
+	equal(h.w.t, "last step", h.commit(true, state.HandoverRelease, at).Step, state.HandoverFinish)
+	h.commit(true, 0, state.Position{})
+}
+
+func TestHandoverKeepsTheReportOfALoss(t *testing.T) {
+	runHandover(t, func(w *world, h *handoverLog, e *mockEngine) {
+		h.handOver()
+		e.publish(batch(store("abc", "d")))
+		wantLosses(w, 0)
+		e.next += 3
+		e.publish(batch(store("", "xy")))
+		wantLosses(w, 1)
+		cleared := w.source("w1").Ranks[0].LastCleared
+		w.wait(time.Minute)
+		h.handOver()
+		h.handOver()
+		// Each handover spends 4 s between the proposal and the successor's view.
+		if shift := w.source("w1").Ranks[0].LastCleared.Sub(cleared); shift < 0 || shift > 15*time.Second {
+			t.Errorf("the time of the loss moved by %s", shift)
+		}
+		_, ranks := w.m.Totals()
+		equal(t, "losses of all nodes", ranks.Degraded, 1)
+	})
+}
+
+func TestLossOfAnIdleWorkerIsReportedAfterAHandover(t *testing.T) {
+	for _, c := range []struct{ next, losses uint64 }{{1, 1}, {0, 0}} {
+		runHandover(t, func(w *world, h *handoverLog, e *mockEngine) {
+			w.settle()
+			h.give(true)
+			w.wait(time.Second)
+			h.handOver()
+			e.next = c.next
 			e.publish(batch(store("", "xy")))
 			wantLosses(w, c.losses)
 		})

@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -34,6 +35,22 @@ type Position struct {
 	Sequence, Digest uint64
 }
 
+// Loss carries the report of cleared ranks to the successor. It affects only status and metrics, so
+// a node that does not know the field may drop it.
+type Loss struct {
+	// Cleared has the RankBit of each rank that lost blocks, and Age is the time since the latest loss.
+	Cleared uint64
+	Age     time.Duration
+	// Discarded has the RankBit of each rank that started over and has had no batch since.
+	Discarded uint64
+}
+
+// IsZero lets the encoder omit an empty Loss.
+func (l Loss) IsZero() bool { return l == Loss{} }
+
+// RankBit returns a rank's bit in a Loss. Ranks of one source that are 64 apart share a report.
+func RankBit(rank uint32) uint64 { return 1 << (rank % 64) }
+
 // Handover is the progress of a planned move. The zero value means that none is under way.
 type Handover struct {
 	ID       uint64       // Raft index of the offer
@@ -44,6 +61,8 @@ type Handover struct {
 	Position Position
 	// FromTenure is the assignment epoch of From.
 	FromTenure uint64
+	// Loss is set by Release.
+	Loss Loss `msgpack:",omitempty"`
 }
 
 // Offered reports that From still ingests the source and To is to subscribe.
@@ -59,6 +78,7 @@ type AdvanceHandover struct {
 	Step               HandoverStep
 	To                 string   `msgpack:",omitempty"`
 	Position           Position `msgpack:",omitempty"`
+	Loss               Loss     `msgpack:",omitempty"`
 }
 
 // Drain says that the process Boot of a member is shutting down.
@@ -99,7 +119,7 @@ func (s *State) advanceHandover(c AdvanceHandover) error {
 	case c.Step == HandoverSubscribed && h.Offered():
 		a.Handover.Step, a.Handover.Position = c.Step, c.Position
 	case c.Step == HandoverRelease && h.Offered():
-		h.Step, h.Position = c.Step, c.Position
+		h.Step, h.Position, h.Loss = c.Step, c.Position, c.Loss
 		a = Assignment{Node: h.To, Tenure: s.index, Handover: h}
 		s.version[h.From], s.version[h.To] = s.index, s.index
 		s.setAssignment(c.Source, a)

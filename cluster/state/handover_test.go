@@ -1,7 +1,9 @@
 package state
 
 import (
+	"bytes"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -108,5 +110,26 @@ func TestDrainEndsWithTheProcess(t *testing.T) {
 		if m, _ := r.View().Member("c"); m.Draining != (boot == 1) {
 			t.Errorf("boot %d: %+v", boot, m)
 		}
+	}
+}
+
+func TestReleaseCarriesTheLoss(t *testing.T) {
+	r := newHandoverRig(t)
+	release := r.step(HandoverRelease)
+	if raw, err := release.Encode(); err != nil || bytes.Contains(raw, []byte("Loss")) {
+		t.Errorf("a release without a loss is encoded as %q: %v", raw, err)
+	}
+	want := Loss{Cleared: RankBit(1), Age: time.Minute, Discarded: RankBit(70)}
+	release.Handover.Loss = want
+	raw, err := release.Encode()
+	if err == nil {
+		release, err = DecodeCommand(raw)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.do(release)
+	if got := r.assignment().Handover.Loss; got != want {
+		t.Errorf("loss %+v, want %+v", got, want)
 	}
 }

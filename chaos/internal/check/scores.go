@@ -172,7 +172,7 @@ func (j *judge) starved(r *history.Response) bool {
 }
 
 // admittedLosses rejects a loss that a node reports although the fault does not permit it. Healing
-// can hide such a loss from the clients, and a handover ends the report before the next audit.
+// can hide such a loss from the clients, and a failover ends the report before the next audit.
 func (j *judge) admittedLosses() {
 	cleared := func(worker string, from, to time.Duration, auditsOnly bool) bool {
 		return slices.ContainsFunc(j.h.Listings, func(l history.Listing) bool {
