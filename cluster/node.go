@@ -48,6 +48,8 @@ type Spread struct {
 	// Quiet, if set, is called at the end, when ingest has written its last frame and the
 	// fan-out and the owner still work.
 	Quiet func()
+	// Sync, if set, returns once this node has applied all that Raft had committed at the call.
+	Sync func(ctx context.Context) error
 }
 
 // Fanout sends the frames of this node's ingest to every receiver (package fanout).

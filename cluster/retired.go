@@ -84,6 +84,12 @@ func (n *Node) owe(v *state.View) {
 // over before. Ingest may be about to begin a new life for reasons of its own: the log
 // lets only one of the two happen, or each would undo what the other began.
 func (n *Node) Renew(ctx context.Context, group, slot uint32, life uint64) error {
+	// With an outdated shard map, this node would take the stream back from its successor.
+	if s := n.deps.Spread; s != nil && s.Sync != nil {
+		if err := s.Sync(ctx); err != nil {
+			return err
+		}
+	}
 	v := n.View()
 	for _, src := range v.Catalog.Sources() {
 		a := v.Assignments[src.ID]

@@ -15,6 +15,12 @@ var ErrAdopt = errors.New("slot not adopted")
 // Up reports whether something may be sent to a node.
 func (f *Fanout) Up(peer string) bool { return f.peers.get(peer).up() }
 
+// Responds reports whether a node has acknowledged its session within the link timeout.
+func (f *Fanout) Responds(peer string) bool {
+	s := f.peers.get(peer).cur.Load()
+	return s != nil && !s.broken.Load() && !s.lapsed.Load()
+}
+
 // Adopt goes on with a life that another reader, or an earlier tenure of this one, wrote
 // (rule T2). have are the copies at each node that are equal to what is continued, with
 // the labels that were seen there after the older tenures had been fenced off; at is, by

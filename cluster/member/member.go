@@ -265,6 +265,7 @@ func (m *Member) makeNode() (err error) {
 		Log: m.control, Index: m.index, Network: m.deps.Network, Logger: m.cfg.Logger,
 		Spread: &cluster.Spread{
 			Fanout: m.fanout, Owner: m.owner, Takeover: &takeover{m: m, room: make(chan struct{}, adoptAtOnce)}, Quiet: m.depart,
+			Sync: m.syncLog,
 			Cursor: func(c ingest.Cursor) {
 				m.fanout.AppendCursor(copywire.Cursor{
 					SlotLife: copywire.SlotLife{Group: c.Group, Slot: c.Slot, Life: c.Life}, Tenure: c.Tenure, Sequence: c.Sequence, Digest: c.Digest,
@@ -291,6 +292,15 @@ func (m *Member) broken(ctx context.Context, peer string, h indexer.Header) erro
 	}
 	_, err := m.hub.Call(ctx, peer, copywire.MethodRefill, copywire.AppendRefill(nil, h))
 	return err
+}
+
+// syncLog implements cluster.Spread.Sync.
+func (m *Member) syncLog(ctx context.Context) error {
+	index, err := m.control.ReadIndex(ctx)
+	if err != nil {
+		return err
+	}
+	return m.raft.WaitApplied(ctx, index)
 }
 
 // renewTimeout bounds one attempt; the fan-out asks again.

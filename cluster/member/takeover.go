@@ -42,8 +42,9 @@ func (t *takeover) Adopt(group indexer.GroupID, slot indexer.Slot, life, tenure 
 	t.m.pending.Go(func() {
 		l := copywire.SlotLife{Group: group, Slot: slot, Life: life}
 		var deadline time.Time
-		for {
-			in, err := t.once(l, tenure, &deadline)
+		// The first attempt trusts gossip, so that a failover does not wait for the dead node.
+		for live := t.m.seemsAlive; ; live = t.m.reachable {
+			in, err := t.once(l, tenure, live, &deadline)
 			if !errors.Is(err, errAbsent) || time.Until(deadline) < askAgain || !t.m.wait(t.m.life, askAgain) {
 				done(in, err)
 				return
@@ -66,6 +67,14 @@ const (
 	askAgain   = 200 * time.Millisecond
 )
 
+// reachable reports whether gossip or the link shows a member alive. Gossip alone must not cost a
+// worker's blocks: this node may be cut off from it, and a node that returns from a network
+// partition announces the deaths of healthy nodes.
+func (m *Member) reachable(name string) bool {
+	x, _ := m.control.View().Member(name)
+	return m.seemsAlive(name) || x.Stuck == "" && m.fanout.Responds(name)
+}
+
 // wait reports that the time is over, and not ctx.
 func (m *Member) wait(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
@@ -80,7 +89,7 @@ func (m *Member) wait(ctx context.Context, d time.Duration) bool {
 
 // once makes one attempt. The first sets the deadline, and waiting in the queue extends it: a
 // takeover that times out costs the slot's blocks.
-func (t *takeover) once(l copywire.SlotLife, tenure uint64, deadline *time.Time) (ingest.Inheritance, error) {
+func (t *takeover) once(l copywire.SlotLife, tenure uint64, live func(name string) bool, deadline *time.Time) (ingest.Inheritance, error) {
 	queued := time.Now()
 	if deadline.IsZero() {
 		*deadline = queued.Add(adoptTimeout)
@@ -94,16 +103,16 @@ func (t *takeover) once(l copywire.SlotLife, tenure uint64, deadline *time.Time)
 	*deadline = deadline.Add(time.Since(queued))
 	ctx, cancel := context.WithDeadline(t.m.life, *deadline)
 	defer cancel()
-	return t.adopt(ctx, l, tenure)
+	return t.adopt(ctx, l, tenure, live)
 }
 
-func (t *takeover) adopt(ctx context.Context, l copywire.SlotLife, tenure uint64) (in ingest.Inheritance, err error) {
+func (t *takeover) adopt(ctx context.Context, l copywire.SlotLife, tenure uint64, live func(name string) bool) (in ingest.Inheritance, err error) {
 	stripe := t.m.control.View().SlotStripe(uint32(l.Group), uint32(l.Slot))
-	found, err := t.fence(ctx, l, tenure, stripe)
+	found, err := t.fence(ctx, l, tenure, stripe, live)
 	if err != nil {
 		return in, err
 	}
-	best, err := t.choose(t.m.control.View(), found, stripe)
+	best, err := t.choose(t.m.control.View(), found, stripe, t.m.reachable)
 	if err != nil {
 		return in, err
 	}
@@ -170,7 +179,7 @@ type labels struct {
 
 // fence asks every node that may have something of the slot, and is alive, to take
 // nothing of older tenures any more, and what it has.
-func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64, stripe shard.StripeSet) (map[string]labels, error) {
+func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64, stripe shard.StripeSet, live func(name string) bool) (map[string]labels, error) {
 	m := t.m
 	found := map[string]labels{}
 	var mu sync.Mutex
@@ -182,13 +191,13 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 		method = methodAdoptHandover
 	}
 	for _, x := range v.Members {
-		if x.Name != m.cfg.Self.Name && !m.alive(x.Name) {
+		if x.Name != m.cfg.Self.Name && !m.alive(x.Name) && !live(x.Name) {
 			continue
 		}
 		wg.Go(func() {
 			cctx, cancel := context.WithTimeout(ctx, askOwner)
 			defer cancel()
-			m.untilDead(cctx, x.Name, cancel)
+			m.untilDead(cctx, x.Name, live, cancel)
 			var got copywire.Labels
 			var err error
 			if x.Name == m.cfg.Self.Name {
@@ -231,13 +240,13 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 
 // untilDead calls cancel when a node is taken for dead, as long as ctx lasts: the leader may
 // have heard of the death before this node did, and who is dead is not worth askOwner.
-func (m *Member) untilDead(ctx context.Context, name string, cancel func()) {
+func (m *Member) untilDead(ctx context.Context, name string, live func(name string) bool, cancel func()) {
 	if name == m.cfg.Self.Name {
 		return
 	}
 	m.pending.Go(func() {
 		for m.wait(ctx, aliveLook) {
-			if !m.seemsAlive(name) {
+			if !live(name) {
 				cancel()
 				return
 			}
@@ -260,7 +269,7 @@ type best struct {
 // choose takes, for every partition, the copy with the highest label. Whether the log
 // calls its owner ready does not matter: a label is only given to a copy that is whole up
 // to it, and after a restart of all nodes nobody is ready.
-func (t *takeover) choose(v *state.View, found map[string]labels, stripe shard.StripeSet) ([]best, error) {
+func (t *takeover) choose(v *state.View, found map[string]labels, stripe shard.StripeSet, reachable func(name string) bool) ([]best, error) {
 	out := make([]best, len(v.Owners))
 	young := time.Since(t.m.began)
 	for _, owners := range v.Owners {
@@ -289,7 +298,7 @@ func (t *takeover) choose(v *state.View, found map[string]labels, stripe shard.S
 		return 1
 	})
 	// A live owner that has not responded may only be slow.
-	expected := func(name string) bool { return young < lostWait || t.m.seemsAlive(name) }
+	expected := func(name string) bool { return young < lostWait || reachable(name) }
 	for _, name := range names {
 		for _, x := range found[name].copies {
 			if b := &out[x.Partition]; b.node == "" || x.Tenure > b.label.Tenure || x.Tenure == b.label.Tenure && x.Sequence > b.label.Sequence {

@@ -14,8 +14,8 @@ func TestTakeoverWaitsForASlowOwner(t *testing.T) {
 	v := &state.View{Owners: [][]state.Owner{{{Name: "dead"}, {Name: "slow"}}}}
 	for _, alive := range []bool{true, false} {
 		m := &Member{began: time.Now().Add(-time.Hour)}
-		m.living.Store(&map[string]bool{"slow": alive})
-		_, err := (&takeover{m: m}).choose(v, map[string]labels{"self": {}}, shard.AllStripes)
+		reachable := func(name string) bool { return alive && name == "slow" }
+		_, err := (&takeover{m: m}).choose(v, map[string]labels{"self": {}}, shard.AllStripes, reachable)
 		if err == nil || errors.Is(err, errAbsent) != alive {
 			t.Errorf("the silent owner is alive: %v; error: %v", alive, err)
 		}
