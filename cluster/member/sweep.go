@@ -37,10 +37,7 @@ func (m *Member) sweepLeftovers(ctx context.Context) error {
 func (m *Member) confirmedPlacement(ctx context.Context) (owner.Placement, error) {
 	ctx, cancel := context.WithTimeout(ctx, sweepEvery)
 	defer cancel()
-	index, err := m.control.ReadIndex(ctx)
-	if err == nil {
-		err = m.raft.WaitApplied(ctx, index)
-	}
+	err := m.syncLog(ctx)
 	return viewPlacement{m.raft.View(), m.cfg.Self.Name}, err
 }
 
