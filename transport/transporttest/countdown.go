@@ -32,7 +32,9 @@ func (c *countdown) await(t testing.TB, what string, again func()) {
 	t.Helper()
 	deadline := time.NewTimer(patience)
 	defer deadline.Stop()
-	tick := time.NewTicker(50 * time.Millisecond)
+	// The interval grows, because probes to many peers can starve the handshakes that are awaited.
+	interval := 50 * time.Millisecond
+	tick := time.NewTimer(interval)
 	defer tick.Stop()
 	for {
 		select {
@@ -42,6 +44,8 @@ func (c *countdown) await(t testing.TB, what string, again func()) {
 			if again != nil {
 				again()
 			}
+			interval = min(2*interval, 2*time.Second)
+			tick.Reset(interval)
 		case <-deadline.C:
 			t.Fatalf("waited %v for %s: %d are missing", patience, what, c.left.Load())
 		}
