@@ -2,19 +2,24 @@ package sim
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // The ingest node dies while a former owner lingers, so nobody tells that owner to free its
 // replica. The final checks of every schedule accept no leftover.
 func TestFormerOwnerFreesItsReplicas(t *testing.T) {
-	inWorld(t, Config{Seed: 4, Nodes: 4, Engines: 4, Partitions: 2, Replicas: 2, Slow: true}, false, func(w *world) {
-		v, ingest := w.view(), w.named(reader(w))
-		l, _ := lifeIn(v, v.Catalog.Sources()[0].Instance)
+	inWorld(t, Config{Seed: 4, Nodes: 4, Engines: 4, Partitions: 2, Replicas: 2, Slow: true, Pinned: true}, false, func(w *world) {
+		// The leader must survive: its successor would undo the move for balance.
+		v, sources := w.view(), w.view().Catalog.Sources()
+		source := sources[slices.IndexFunc(sources, func(s catalog.Source) bool { return v.Assignments[s.ID].Node != leader(w) })]
+		ingest := w.named(v.Assignments[source.ID].Node)
+		l, _ := lifeIn(v, source.Instance)
 		var former *node
 		var move state.Move
 		for p, owners := range v.Owners {
@@ -25,7 +30,7 @@ func TestFormerOwnerFreesItsReplicas(t *testing.T) {
 			}
 		}
 		if former == nil {
-			w.fail("no other node holds blocks of the first stream")
+			w.fail("no other node holds blocks of the stream")
 			return
 		}
 		move.To = v.Members[slices.IndexFunc(v.Members, func(m state.Member) bool { return v.Owned(move.Partition, m.Name) == 0 && m.Name != ingest.name })].Name
@@ -41,7 +46,7 @@ func TestFormerOwnerFreesItsReplicas(t *testing.T) {
 		ingest.kill()
 		w.within(20*time.Second, func() string {
 			if held, _ := former.copyOf(l.group, l.slot, move.Partition); len(held) > 0 || former.member.Owner().Stats().Swept == 0 {
-				return former.name + " has not freed the replica"
+				return fmt.Sprintf("%s holds %d blocks of the replica and has freed %d replicas", former.name, len(held), former.member.Owner().Stats().Swept)
 			}
 			return ""
 		})

@@ -135,7 +135,7 @@ func (n *node) start(found bool) error {
 			ProbeAfter: 500 * time.Millisecond, ProbeMax: 2 * time.Second, ReplayTimeout: time.Second, CursorEvery: 200 * time.Millisecond,
 			AdoptTimeout: 3 * time.Second,
 		},
-		Deadline: deadline, TServe: tServe, LinkTimeout: linkTimeout, Heartbeat: heartbeat, Grace: grace, Settle: settle,
+		Deadline: deadline, TServe: tServe, LinkTimeout: linkTimeout, Heartbeat: heartbeat, Grace: w.unlessPinned(grace), Settle: w.unlessPinned(settle),
 		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
 		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: w.bounded(p), Logger: logger, Broken: w.cfg.Broken,
 	}, member.Deps{
@@ -266,4 +266,12 @@ func (c *clients) wait() {
 		defer c.mu.Unlock()
 	}()
 	c.Wait()
+}
+
+// unlessPinned returns a delay after which the leader moves replicas, or one that never ends.
+func (w *world) unlessPinned(delay time.Duration) time.Duration {
+	if w.cfg.Pinned {
+		return time.Hour
+	}
+	return delay
 }

@@ -143,7 +143,7 @@ func (w *world) unsettled(v *state.View) string {
 			}
 		}
 	}
-	if s := uneven(v); s != "" && !w.cfg.Stripes { // hot partitions are placed by load, not by number
+	if s := uneven(v); s != "" && !w.cfg.Stripes && !w.cfg.Pinned { // hot partitions are placed by load, not by number
 		return s
 	}
 	for name, list := range v.ToPurge {

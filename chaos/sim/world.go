@@ -38,6 +38,8 @@ type Config struct {
 	// Holes lets engines drop blocks that others lie below. Takeovers lose some of those
 	// (docs/decisions/0007), so such a schedule must not have any.
 	Holes bool
+	// Pinned keeps the leader from moving replicas for balance or away from dead members.
+	Pinned bool
 	// Stripes lets the planner stripe partitions of a few blocks, and keep those that steps widen.
 	Stripes bool
 	// Offload gives engines a connector with a host and a disk tier (offload.go).
