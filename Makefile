@@ -178,7 +178,7 @@ bench: build ## the index on known work: op list, replay windows, shapes; JSON a
 CLUSTER = $(BIN) bench cluster --no-apart --no-parts --trace $(TRACES)/conversation_trace.jsonl
 bench-cluster: build ## capacity, balance and fan-out of 1 and 8 nodes on the public traces in TRACES (15 minutes)
 	$(CLUSTER) --nodes 1,8 --blocks 8000000 --capacity 8192
-	$(CLUSTER) --nodes 1,8 --repeat 1 --blocks 16000000 --block-size 1
+	$(CLUSTER) --nodes 1,8 --repeat 1 --blocks 30000000 --block-size 1 --capacity 32768
 	$(CLUSTER) --nodes 8 --repeat 1 --blocks 5000000 --capacity 4096 --prompts 46,39,15 --change-prompts
 	$(CLUSTER) --nodes 8 --repeat 1 --blocks 1400000 --capacity 4096 --trace $(TRACES)/synthetic_trace.jsonl
 	$(CLUSTER) --nodes 1 --repeat 1 --blocks 3000000 --capacity 4096 --lanes 4
@@ -193,7 +193,7 @@ bench-peer: build ## kvcluster beside Dynamo's indexer in a network namespace; t
 	unshare --map-root-user --net sh -c 'PATH=$$PATH:/usr/sbin:/sbin ip link set lo up && exec "$$@"' - \
 		$(BIN) bench peer --python bin/.dynamo/bin/python --out bench-out $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl)) $(PEER_ARGS)
 
-bench-size: build ## failover time, restart time and peak memory with 10 and 100 million held blocks (8 GiB, 15 minutes)
+bench-size: build ## failover time, restart time and peak memory with 10 and 100 million held blocks (8 GiB, 8 minutes)
 	$(BIN) bench size
 
 verify: setup ## gofmt, vet, staticcheck, go.mod, apidiff, ruff and mypy
