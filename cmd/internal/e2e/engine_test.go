@@ -76,6 +76,8 @@ type handDriven struct {
 	events   []model.Event
 	markers  [][]uint32 // held only to see that batches were applied
 	marked   uint32
+	// replicated: every owner has acknowledged a batch of this engine run.
+	replicated bool
 	// before is called with each event that the judge takes in, before the batch of it is
 	// published: a reader may meet the node in the middle of a batch.
 	before func()
@@ -235,7 +237,7 @@ func (e *handDriven) withhold() {
 // forget makes the engine a new one: nothing held, nothing to replay.
 func (e *handDriven) forget() {
 	e.markers, e.pending, e.events = nil, nil, nil
-	e.seq = 0
+	e.seq, e.replicated = 0, false
 	if e.told != nil {
 		e.told.Remove(e.id)
 	}
@@ -296,8 +298,25 @@ func (e *handDriven) mark(prompts ...[]uint32) (missing func() string) {
 			}
 			markers = markers[1:]
 		}
+		// An owner whose replica is not open yet forwards the query, so a marker seen there
+		// does not show that it has applied the batch.
+		if !e.replicated && len(nodesOf(e.url)) > 1 {
+			if what := e.unacknowledged(); what != "" {
+				return what
+			}
+			e.replicated = true
+		}
 		return ""
 	}
+}
+
+// unacknowledged returns "" once every owner has confirmed the last batch.
+func (e *handDriven) unacknowledged() string {
+	l := listenerOf(e.tb, e.url, e.id)
+	if l.Acknowledged == nil || *l.Acknowledged != e.seq-1 {
+		return fmt.Sprintf("batch %d of engine %s is not acknowledged: %+v", e.seq-1, e.id, l)
+	}
+	return ""
 }
 
 func (e *handDriven) everywhere() []string {

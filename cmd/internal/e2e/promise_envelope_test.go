@@ -139,13 +139,20 @@ func neverMore(tb testing.TB, edit func(*node.Config)) {
 	v := &envelopeCheck{tb: tb}
 	v.url = startNode(tb, func(c *node.Config) {
 		c.Ingest.RestartBackoff, c.Ingest.RestartBackoffMax = 5*time.Millisecond, 20*time.Millisecond
+		if c.Cluster != nil {
+			c.Ingest.Tick = 20 * time.Millisecond // acknowledgements take two ticks
+		}
 		if edit != nil {
 			edit(c)
 		}
 	})
-	v.nodes = func() []string { return []string{v.url} }
+	// Any owner may answer a query, so a batch counts as applied only when all nodes show it.
+	v.nodes = func() []string { return nodesOf(v.url) }
 	deadline := time.Now().Add(*soakTime)
-	v.start(func() bool { return time.Now().Before(deadline) })()
+	v.start(func() bool { // a slow machine needs longer to cover every case
+		late := time.Since(deadline)
+		return late < 0 || late < 30*time.Second && len(v.tooFew()) > 0
+	})()
 }
 
 // start has engines publish and clients ask for as long as `on` says. The function that it
@@ -203,14 +210,23 @@ func (v *envelopeCheck) report() {
 	tb.Logf("%d answers were none, partial or stale and said so", c.marked.Load())
 	tb.Logf("%d batches, %d restarts, %d clears, %d lost batches, %d registered anew; %d answers, %d of them while batches were under way, %d scores of those above 0",
 		c.batches.Load(), c.restarts.Load(), c.clears.Load(), c.lost.Load(), c.anew.Load(), c.answers.Load(), c.moving.Load(), c.rows.Load())
+	for _, what := range v.tooFew() {
+		tb.Errorf("too few %s: the check saw nothing", what)
+	}
+}
+
+// tooFew returns the cases that have not occurred often enough.
+func (v *envelopeCheck) tooFew() (cases []string) {
+	c := &v.counts
 	for what, n := range map[string]int64{
 		"batches": c.batches.Load() / 20, "restarts": c.restarts.Load(), "clears": c.clears.Load(), "lost batches": c.lost.Load(),
 		"registrations": c.anew.Load(), "answers": c.answers.Load() / 50, "answers under way": c.moving.Load() / 10, "scores under way": c.rows.Load() / 10,
 	} {
 		if n == 0 {
-			tb.Errorf("too few %s: the check saw nothing", what)
+			cases = append(cases, what)
 		}
 	}
+	return cases
 }
 
 // state is what the engine has said that it holds.
@@ -277,7 +293,7 @@ func (e *envelopeEngine) burst() {
 	e.send()
 	last := e.last()
 	e.v.await(missing)
-	if e.v.rough {
+	if e.v.rough { // the owner that survives may not be one that showed the markers
 		e.v.await(e.unacknowledged)
 	}
 	if !e.v.tb.Failed() {
@@ -339,16 +355,6 @@ func (e *envelopeEngine) registerAnew() {
 	e.v.await(e.listedAnywhere) // the log is ahead of nodes that follow it (rule G3)
 	e.ack(last)
 	e.register()
-}
-
-// unacknowledged says what the last batch waits for: that one owner shows it does not mean
-// that another one has it, which may be the one that is left.
-func (e *envelopeEngine) unacknowledged() string {
-	l := listenerOf(e.v.tb, e.url, e.id)
-	if l.Acknowledged == nil || *l.Acknowledged != e.seq-1 {
-		return fmt.Sprintf("batch %d of engine %s is not acknowledged: %+v", e.seq-1, e.id, l)
-	}
-	return ""
 }
 
 // listedAnywhere says which living node still lists the worker.
