@@ -164,7 +164,7 @@ func (c *call) readBody() error {
 	buf := c.raw[:0]
 	if n := c.r.ContentLength; n > 0 && int64(cap(buf)) < n+1 {
 		// What a header claims is not trusted with more than a step of memory at a time.
-		buf = make([]byte, 0, min(n+1, largeBody))
+		buf = make([]byte, 0, min(max(n+1, 2*int64(cap(buf))), largeBody))
 	}
 	in := http.MaxBytesReader(c.w, c.r.Body, limit)
 	for {

@@ -73,7 +73,7 @@ type Deps struct {
 	// Owner knows which copies of this node may be read.
 	Owner Owner
 	// Ask asks a peer, which should answer within left. done is called once and does not
-	// wait; cancel ends a call that has not ended, with that error.
+	// wait; cancel ends a call that has not ended, with that error. The request is not retained.
 	Ask func(peer, method string, left time.Duration, request []byte, done func(answer []byte, err error)) (cancel func(error))
 	// Handle says who answers calls of a method. fn's request is its own.
 	Handle func(method string, fn func(ctx context.Context, peer string, request []byte) ([]byte, error))

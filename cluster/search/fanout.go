@@ -81,7 +81,10 @@ func (x *Searcher) askOthers() {
 	s := x.s
 	ctx, cancel := x.context()
 	defer cancel()
-	f := fan{x: x, ctx: ctx, calls: x.calls[:0], replies: make(chan reply, maxCalls+callsPerMember*len(s.deps.View().Members))}
+	if limit := maxCalls + callsPerMember*len(s.deps.View().Members); cap(x.replies) != limit {
+		x.replies = make(chan reply, limit)
+	}
+	f := fan{x: x, ctx: ctx, calls: x.calls[:0], replies: x.replies}
 	defer f.end()
 	f.scatter(x.wanted(), false)
 	hedge := time.NewTimer(s.pacer.delay())
@@ -126,6 +129,7 @@ func (f *fan) end() {
 	for _, c := range f.calls {
 		if c.flying {
 			c.cancel(err)
+			f.x.replies = nil
 		}
 	}
 	clear(f.calls)
@@ -215,7 +219,7 @@ func (f *fan) launch(c *call) {
 	if c.head {
 		q.query.Locals = q.query.Locals[:headHashes]
 	}
-	request := appendQuestion(make([]byte, 0, requestHead+8*len(q.query.Locals)+8*len(q.rows)), &q)
+	f.x.request = appendQuestion(f.x.request[:0], &q)
 	if c.hedge {
 		s.count.hedges.Add(1)
 		s.pacer.spend()
@@ -228,7 +232,7 @@ func (f *fan) launch(c *call) {
 	start, replies, number := time.Now(), f.replies, len(f.calls)
 	deadline, _ := f.ctx.Deadline()
 	c.flying = true
-	c.cancel = s.deps.Ask(p.name, Method, deadline.Sub(start), request, func(body []byte, err error) {
+	c.cancel = s.deps.Ask(p.name, Method, deadline.Sub(start), f.x.request, func(body []byte, err error) {
 		defer s.end()
 		end := time.Now()
 		p.flying.Add(-1)

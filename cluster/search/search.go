@@ -229,8 +229,12 @@ func (s *scratch) yieldLives(yield func(indexer.Slot, uint64) bool) {
 	if !ok {
 		return
 	}
+	var stripes []shard.StripeSet
+	if s.except != 0 {
+		stripes = s.plan.stripes()[uint32(s.group)]
+	}
 	for slot := range uint32(g.NumSlots()) {
-		if s.except != 0 && s.plan.stripeOf(s.group, indexer.Slot(slot))&s.except != 0 {
+		if int(slot) < len(stripes) && stripes[slot]&s.except != 0 {
 			continue
 		}
 		if h, live := g.Holder(slot); live && !yield(indexer.Slot(slot), h.Life) {

@@ -38,6 +38,8 @@ type Searcher struct {
 	next        slotSet         // memory
 	seen        bitSet          // memory
 	calls       []call          // memory
+	request     []byte          // memory
+	replies     chan reply      // memory; nil once a cancelled call may still send to it
 	failures    []failure
 }
 

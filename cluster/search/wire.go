@@ -95,10 +95,10 @@ func decodeQuestion(b []byte, q *question) error {
 	if q.kind != kindPrefix && q.kind != kindMatch && rows != 0 {
 		return fmt.Errorf("%w: rows in a request of kind %d", errWire, q.kind)
 	}
-	q.query.Locals, q.rows = q.query.Locals[:0], q.rows[:0]
+	q.query.Locals, q.rows = slices.Grow(q.query.Locals[:0], hashes)[:hashes], q.rows[:0]
 	b = b[requestHead:]
-	for i := range hashes {
-		q.query.Locals = append(q.query.Locals, word(b, i))
+	for i := range q.query.Locals {
+		q.query.Locals[i] = word(b, i)
 	}
 	b = b[8*hashes:]
 	for i := range int(rows) {
@@ -117,6 +117,7 @@ func decodeQuestion(b []byte, q *question) error {
 func word(b []byte, i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:]) }
 
 func appendWords(b []byte, ws ...uint64) []byte {
+	b = slices.Grow(b, 8*len(ws))
 	for _, w := range ws {
 		b = binary.LittleEndian.AppendUint64(b, w)
 	}

@@ -156,7 +156,8 @@ func (h *Hub) Call(ctx context.Context, peer, method string, req []byte) (res []
 // Ask is Call for those who wait for several things, or not at all. done gets the outcome,
 // once: on the goroutine that receives the messages of the hub, so it must not wait, or on
 // that of the caller. The call does not end by itself when left is over, that is only for
-// the peer to know: cancel ends it, with that error, if it has not ended yet.
+// the peer to know: cancel ends it, with that error, if it has not ended yet. The caller
+// may reuse req once Ask returns.
 func (h *Hub) Ask(peer, method string, left time.Duration, req []byte, done func(res []byte, err error)) (cancel func(error)) {
 	c, call := h.calls, &pendingCall{peer, method, done}
 	p := (*h.peers.Load())[peer]
