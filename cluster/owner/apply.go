@@ -21,9 +21,11 @@ func (w *worker) frame(ctx context.Context, m *copywire.Message) error {
 	if t := sl.tenure.Load(); h.Tenure != t && !w.o.cfg.broken.oldTenure {
 		if h.Tenure < t {
 			w.o.count.ignored[ignoredTenure].Add(1)
+			w.missed(sl, r, h.Tenure)
 			return nil
 		}
 		if ok, err := w.raise(ctx, sl, h); !ok {
+			w.missed(sl, r, h.Tenure)
 			return err
 		}
 	}
@@ -120,6 +122,7 @@ func (w *worker) fill(ctx context.Context, m *copywire.Message) error {
 	r := w.o.table.ensureRecord(g, h.Partition, h.Slot)
 	if m.First {
 		if ok, err := w.beginFill(ctx, sl, r, h); !ok {
+			w.missed(sl, r, h.Tenure)
 			return err
 		}
 	}
@@ -232,6 +235,7 @@ func (w *worker) close(m *copywire.Message) {
 			w.o.count.ignored[ignoredLife].Add(1)
 		case m.Tenure < sl.tenure.Load():
 			w.o.count.ignored[ignoredTenure].Add(1)
+			w.missed(sl, r, m.Tenure)
 		default:
 			r.close(w.id)
 		}

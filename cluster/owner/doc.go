@@ -22,8 +22,8 @@
 // Frames rely on earlier ones of their session. So a message that cannot be used ends it,
 // with all that it carries, and its sender begins another one and fills everything anew.
 //
-// A copy is whole if it is open, or if it was when the session that carried it ended or
-// when it was saved in a snapshot (Keep):
+// A copy is whole if it is open, or if it was when the session that carried it ended, when a fence
+// refused a message for it, or when it was saved in a snapshot (Keep):
 // it has all that its label says and nothing else. Whoever reads the slot next may dump
 // it or go on with it, but it is not read meanwhile. That ends with the first later cursor of
 // another session or reader: a cursor holds for all copies here that are whole, and a reader

@@ -22,3 +22,12 @@ func (sl *slot) handsOver(tenure uint64) bool {
 	h := sl.handover.Load()
 	return h != nil && h.from == tenure && h.to == sl.tenure.Load()
 }
+
+// missed takes a replica out of service because a message of its writer was refused by a fence.
+// That writer may have released the stream while this node was silent, so without this a handover
+// would read the replica as current. It stays whole up to its label, for a failover.
+func (w *worker) missed(sl *slot, r *record, tenure uint64) {
+	if phase(r.state.Load()) >= filled && r.tenure.Load() <= tenure && r.lapse(w.id) {
+		sl.keeps.Store(true)
+	}
+}
