@@ -28,7 +28,11 @@ func (w *world) snapshot(s *Step) {
 
 // damageSnapshot changes what a node has on disk, which it finds out when it starts.
 func (w *world) damageSnapshot(s *Step) {
-	n := pick(w.which(func(n *node) bool { return slices.Contains(n.disk.Names(), snapshot.FileName) }), s.A)
+	saved := func(n *node) bool { return slices.Contains(n.disk.Names(), snapshot.FileName) }
+	n := pick(w.which(func(n *node) bool { return saved(n) && !n.up() }), s.A)
+	if n == nil { // a running node mostly overwrites the file before it reads it
+		n = pick(w.which(saved), s.A)
+	}
 	if n != nil && n.disk.Damage(snapshot.FileName, w.rng.Uint64(), s.B%2 == 0) {
 		w.logf("the snapshot of %s is damaged", n.name)
 	}

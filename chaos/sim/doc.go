@@ -32,7 +32,8 @@
 //     names), one that says stale is under no promise.
 //   - Frames: every index gets the batches of a copy once, in order and in one frame each, none of
 //     a reader whose successor has written, and refuses none (watched.go).
-//   - Nobody waits: where nodes only stand still, all others have a batch within 150 ms (reader.go).
+//   - Nobody waits: where nodes only stand still, all others have a batch within 150 ms (reader.go),
+//     unless its stream is being handed over.
 //     Where copies only move, no answer is partial.
 //   - One map: the shard map is linearizable. The log gives the order, so reads, commands and the
 //     maps of all nodes are compared with it one by one (ledger.go). Reads are the log indexes that

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -64,6 +65,9 @@ func (w *world) late(v *state.View, e *engine) string {
 	if worker, ok := v.Catalog.Worker(e.id); ok && worker.Ranks[0].Filling {
 		return "" // a takeover needs owners and a leader
 	}
+	if w.handoverWaits(v, e) {
+		return ""
+	}
 	for p, marker := range e.mark.markers {
 		for _, o := range ownersOf(v, l, uint32(p)) {
 			if n := w.named(o.Name); n.undisturbed() && !n.unreadable(v, l, uint32(p)) {
@@ -75,6 +79,17 @@ func (w *world) late(v *state.View, e *engine) string {
 		}
 	}
 	return ""
+}
+
+// handoverWaits reports whether an engine's stream may be stopped for a release that a stalled
+// owner has yet to confirm (rule H2).
+func (w *world) handoverWaits(v *state.View, e *engine) bool {
+	for _, id := range v.Handovers() {
+		if s, _ := v.Catalog.Source(id); s.Instance == e.id && v.Assignments[id].Handover.Step == state.HandoverSubscribed {
+			return slices.ContainsFunc(w.nodes, func(n *node) bool { return !n.undisturbed() })
+		}
+	}
+	return false
 }
 
 // undisturbed reports whether there is such a node, and neither it nor its index stood still lately.
