@@ -86,7 +86,7 @@ test-cluster: setup ## the promise, parity and bad-input tests on three nodes
 	KVCLUSTER_TEST_NODES=3 $(GO) test $(E2E) -run '^Test(Promise|Parity|$(BAD_INPUT))'
 
 test-sim: setup ## five hundred clusters in virtual time under random faults
-	@deploy/sim.sh 500
+	@deploy/sim.sh 560
 
 test-race: setup ## the concurrent packages under the race detector
 	$(GO) test -race -short -timeout 30m -skip '$(MUTANTS)|$(SEQUENTIAL_TESTS)' $(RACE_PKGS)

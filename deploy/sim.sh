@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Simulated clusters under random faults (chaos/sim), a process for each core, since one
-# schedule keeps one core busy. Half of them draw from all faults, the others from a few.
+# schedule keeps one core busy. Three in seven draw from all faults, the others from a few.
 # A failure is printed with the command that repeats it.
 #
 # usage: deploy/sim.sh SCHEDULES [FIRST_SEED]
@@ -12,10 +12,10 @@ work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null; rm -rf "$work"' EXIT
 go test -c -o "$work/sim.test" ./chaos/sim || exit 1
 cores=$(nproc)
-each=$(((total + 26 * cores - 1) / (26 * cores) * 12)) # of TestSchedules; the others share 14 twelfths of that
-echo "simulation: $cores times $((each * 26 / 12)) schedules, seeds from $first on"
+each=$(((total + 28 * cores - 1) / (28 * cores) * 12)) # of TestSchedules; the others share 16 twelfths of that
+echo "simulation: $cores times $((each * 28 / 12)) schedules, seeds from $first on"
 for ((i = 0; i < cores; i++)); do
-	(cd chaos/sim && GOMAXPROCS=1 GOGC=400 exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Striping|Takeovers|Pauses)$' \
+	(cd chaos/sim && GOMAXPROCS=1 GOGC=400 exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Striping|Takeovers|Handovers|Pauses)$' \
 		-sim.schedules="$each" -sim.first=$((first + i * each)) >"$work/$i.log" 2> >(sed -u "s/^/process $i: /" >&2)) &
 	pids[i]=$!
 done

@@ -18,8 +18,8 @@
 // log, the snapshots and the replay of the engines are all that there is, and engines may
 // have restarted unheard. Engines publish and clients ask at random nodes all the time.
 // Steps name their subjects by number and take whoever has it then, so any part of a
-// schedule is a schedule. Half of the schedules draw from all steps; the others from a few, so that
-// rare meetings are frequent: Churn, Moves, Rebalance, Striping, Takeovers and Pauses (schedule.go).
+// schedule is a schedule. Some schedules draw from all steps; the others from a few, so that
+// rare meetings are frequent: Churn, Moves, Rebalance, Striping, Takeovers, Handovers and Pauses (schedule.go).
 //
 // One kind of engine holds several copies of a block (duplicates.go). In some schedules engines
 // offload to the host and the disk (offload.go), and one has a sliding window (hybrid.go).

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"time"
 )
@@ -80,6 +81,15 @@ func Takeovers(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 8))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: seed%2 == 0}
 	return cfg.withEngineKinds(), mix{"depose": 6, "cut links": 3, "weather": 3, "heal": 3, "kill": 1, "return": 2, "stall index": 1, "restart ahead": 1}.draw(rng, steps)
+}
+
+// Handovers returns a schedule in which streams move between live nodes while owners fall silent and return.
+func Handovers(seed uint64, steps int) (Config, []Step) {
+	rng := rand.New(rand.NewPCG(seed, 12))
+	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 2, Partitions: 4, Replicas: 2, Slow: seed%2 == 0}
+	return cfg.withEngineKinds(), mix{
+		"hand over": 10, "cut links": 6, "heal": 6, "pause": 2, "stall index": 1, "cut raft": 1, "weather": 1, "move": 1, "kill": 1, "return": 1,
+	}.draw(rng, cmp.Or(steps, 12))
 }
 
 // Pauses returns a schedule in which nodes and indexes stand still, and nobody else may be late for it.

@@ -74,6 +74,12 @@ func TestMoves(t *testing.T)     { schedules(t, Moves, *flagSchedules/6) }
 func TestRebalance(t *testing.T) { schedules(t, Rebalance, *flagSchedules/12) }
 func TestTakeovers(t *testing.T) { schedules(t, Takeovers, *flagSchedules/6) }
 
+func TestHandovers(t *testing.T) {
+	if total, n := schedules(t, Handovers, *flagSchedules/6); n > 1 && total.Takeovers == 0 {
+		t.Errorf("no stream moved: %+v", total)
+	}
+}
+
 func TestStriping(t *testing.T) {
 	if total, n := schedules(t, Striping, *flagSchedules/6); n > 1 && total.Striped == 0 {
 		t.Errorf("no answer came from a striped partition: %+v", total)

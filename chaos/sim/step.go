@@ -70,6 +70,7 @@ var kinds = []struct {
 	{"lose", 2, (*world).engineLoses, true},
 	{"clear", 2, (*world).engineClears, true},
 	{"register anew", 2, (*world).engineRegistersAnew, false}, // another one may move, for balance
+	{"hand over", 2, (*world).handOver, false},
 }
 
 // do carries out a step.
@@ -335,6 +336,34 @@ func (w *world) move(s *Step) {
 	w.background(5*time.Second, at, func(ctx context.Context, p *process) error {
 		return w.propose(ctx, p, state.Command{Begin: &state.Begin{Moves: []state.Move{m}}})
 	}, func(err error) { w.logf("move: %v", err) })
+}
+
+// handOver offers a stream to any member, as the leader does for balance or a drain. Half of the
+// time the two are cut off from each other until the handover is under way, so that the successor
+// receives the outgoing node's last frames late.
+func (w *world) handOver(s *Step) {
+	at, v := pick(w.up(), s.A), w.view()
+	if at == nil || v == nil || len(v.Catalog.Sources()) == 0 {
+		return
+	}
+	sources := v.Catalog.Sources()
+	src, to := sources[s.B%len(sources)], v.Members[w.rng.IntN(len(v.Members))].Name
+	offer := state.AdvanceHandover{Source: src.ID, Tenure: v.Assignments[src.ID].Tenure, Step: state.HandoverOffer, To: to}
+	if from := v.Assignments[src.ID].Node; s.A%2 == 0 && from != to {
+		w.logf("the links between %s and %s are cut", from, to)
+		w.net.setCut(from, to, planeLinks)
+		w.net.setCut(to, from, planeLinks)
+		w.changed()
+		w.traffic(2 * sessionOver)
+		defer func() {
+			w.traffic(pauseOf(w.rng) / 2)
+			w.heal(s)
+		}()
+	}
+	w.logf("engine %s is offered to %s, asked at %s", src.Instance, to, at.name)
+	w.background(5*time.Second, at, func(ctx context.Context, p *process) error {
+		return w.propose(ctx, p, state.Command{Handover: &offer})
+	}, func(err error) { w.logf("offer: %v", err) })
 }
 
 func (w *world) slowDisk(s *Step) {
