@@ -176,9 +176,9 @@ bench: build ## the index on known work: op list, replay windows, shapes; JSON a
 
 .PHONY: bench-cluster
 CLUSTER = $(BIN) bench cluster --no-apart --no-parts --trace $(TRACES)/conversation_trace.jsonl
-bench-cluster: build ## capacity, balance and fan-out of 1 and 8 nodes on the public traces in TRACES (15 minutes)
-	$(CLUSTER) --nodes 1,8 --blocks 8000000 --capacity 8192
-	$(CLUSTER) --nodes 1,8 --repeat 1 --blocks 30000000 --block-size 1 --capacity 32768
+bench-cluster: build ## capacity, balance and fan-out of 1 to 8 nodes on the public traces in TRACES (25 minutes)
+	$(CLUSTER) --nodes 1,2,4,8 --blocks 8000000 --capacity 8192
+	$(CLUSTER) --nodes 1,8 --blocks 30000000 --block-size 1 --capacity 32768
 	$(CLUSTER) --nodes 8 --repeat 1 --blocks 5000000 --capacity 4096 --prompts 46,39,15 --change-prompts
 	$(CLUSTER) --nodes 8 --repeat 1 --blocks 1400000 --capacity 4096 --trace $(TRACES)/synthetic_trace.jsonl
 	$(CLUSTER) --nodes 1 --repeat 1 --blocks 3000000 --capacity 4096 --lanes 4

@@ -49,6 +49,9 @@ func startCluster(ctx context.Context, c *ClusterConfig, dir string, n int, apar
 			"--data", filepath.Join(dir, name), "--address-file", filepath.Join(dir, name+".address"))
 		// Nodes share the cores with each other and with a burst of events; a late one is not dead.
 		args = append(args, "--detection", "10s", "--query-deadline", "5s")
+		// A phase of a few seconds would contain either a whole snapshot or none, although
+		// snapshots take at most a tenth of any node's time.
+		args = append(args, "--snapshot-every", "0")
 		b := &benchNode{}
 		if profile {
 			if b.pprof, err = freePort(); err != nil {

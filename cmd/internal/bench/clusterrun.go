@@ -298,7 +298,7 @@ func (r *clusterRun) checkStreams(ctx context.Context, nodes []*benchNode) error
 // ask puts all queries to the nodes and takes the CPU of that. The first round does not count: it
 // makes the connections, and touches memory for the first time in each node.
 func (r *clusterRun) ask(ctx context.Context, w *clusterWork, nodes []*benchNode) error {
-	warm, err := r.askAll(ctx, w, nodes)
+	warm, err := r.askAll(ctx, w, nodes, 0)
 	if err != nil {
 		return err
 	}
@@ -306,8 +306,8 @@ func (r *clusterRun) ask(ctx context.Context, w *clusterWork, nodes []*benchNode
 	if err != nil {
 		return err
 	}
-	for range queryRounds {
-		if r.answers, err = r.askAll(ctx, w, nodes); err != nil {
+	for round := range queryRounds {
+		if r.answers, err = r.askAll(ctx, w, nodes, round); err != nil {
 			return err
 		}
 		if r.answers != warm {
@@ -326,14 +326,14 @@ func (r *clusterRun) ask(ctx context.Context, w *clusterWork, nodes []*benchNode
 
 // askAll puts each query once, some at a time, to the nodes in turn, and again where an answer is
 // partial. It returns a digest of the answers.
-func (r *clusterRun) askAll(ctx context.Context, w *clusterWork, nodes []*benchNode) (uint64, error) {
+func (r *clusterRun) askAll(ctx context.Context, w *clusterWork, nodes []*benchNode, round int) (uint64, error) {
 	answers := make([]json.RawMessage, len(w.queries))
 	var next, again, stale atomic.Int64
 	g, ctx := errgroup.WithContext(ctx)
 	for range clusterClients {
 		g.Go(func() error {
 			for i := next.Add(1) - 1; i < int64(len(answers)); i = next.Add(1) - 1 {
-				a, tried, err := askUntilWhole(ctx, nodes, int(i), w.queries[i].body)
+				a, tried, err := askUntilWhole(ctx, nodes, int(i)+round, w.queries[i].body)
 				if err != nil {
 					return fmt.Errorf("query %d: %w", i, err)
 				}

@@ -18,8 +18,9 @@ const (
 	drain = 3 * time.Minute
 	// clusterClients is how many queries are under way at a time.
 	clusterClients = 64
-	// queryRounds is how often all queries are asked for their CPU.
-	queryRounds = 2
+	// queryRounds is how often all queries are asked for their CPU. Each round sends a query to the
+	// next node, so that 1, 2, 4 or 8 nodes all get the same mix of long and short prompts.
+	queryRounds = 8
 	// tries bounds how often a query is asked again while its answer is partial.
 	tries = 10
 )

@@ -136,7 +136,7 @@ func (b *peerBench) ingest(work *clusterWork, rate float64, rest time.Duration) 
 				figures[name+".rss"] = (full - empty[name]) / held
 			}
 			if err == nil {
-				_, err = new(clusterRun).askAll(ctx, work, a.nodes)
+				_, err = new(clusterRun).askAll(ctx, work, a.nodes, 0)
 			}
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", name, err)
