@@ -85,7 +85,7 @@ test-mutants: setup ## check that the tests detect deliberately broken code
 test-cluster: setup ## the promise, parity and bad-input tests on three nodes
 	KVCLUSTER_TEST_NODES=3 $(GO) test $(E2E) -run '^Test(Promise|Parity|$(BAD_INPUT))'
 
-test-sim: setup ## five hundred clusters in virtual time under random faults
+test-sim: setup ## 560 clusters in virtual time under random faults
 	@deploy/sim.sh 560
 
 test-race: setup ## the concurrent packages under the race detector

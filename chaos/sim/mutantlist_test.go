@@ -73,6 +73,7 @@ var mutants = []mutant{
 		"if MUTANT { w.group.slots[r.Slot].holder, r.Life = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
 	{name: "owner.noFence", in: Takeovers, edits: []edit{{"cluster/owner/table.go", "if tenure <= before {",
 		"if MUTANT { sl.tenure.Store(tenure); return true }; OLD"}}},
+	{name: "owner.missedFrame", in: Handovers, says: wrongScore, edits: []edit{{"cluster/owner/handover.go", "phase(r.state.Load()) >= filled", "!(MUTANT) && OLD"}}},
 	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "a.index <= c.index", "OLD || MUTANT"}}},
 	{name: "search.stripeEarly", in: Striping, says: wrongScore, edits: []edit{trustUnowned,
 		{"cluster/search/plan.go", "if s.cfg.broken.anyOwner {", "if r := v.Received(uint32(i), s.cfg.Name); MUTANT && r != shard.AllStripes { g.here |= r }; OLD"}}},
