@@ -283,6 +283,10 @@ func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
 			y.forget(h, mask)
 		}
 	}
+	for _, n := range y.dirty {
+		t.dropCheckpoint(n.hash, tier)
+	}
+	t.flushRanges()
 }
 
 // refreshCheckpoints recomputes the nodes that changed in this batch and what depends on them.
@@ -364,6 +368,14 @@ func (t *Translator) setCheckpoints(n *node) {
 		if complete != tiers.Has(checkpointOf[tier]) && !(complete && y.inherited) {
 			t.setTier(n.hash, checkpointOf[tier], complete)
 		}
+	}
+}
+
+// dropCheckpoint ends a checkpoint as soon as its block has left the tier. Until the end of the
+// batch it would keep the name alive behind dead ones, and a store would revive it there.
+func (t *Translator) dropCheckpoint(h uint64, tier indexer.Tier) {
+	if tier <= indexer.Host && !t.tiersOf(h).Has(tier) {
+		t.setTier(h, checkpointOf[tier], false)
 	}
 }
 

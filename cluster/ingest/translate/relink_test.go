@@ -70,3 +70,42 @@ func TestCheckpointBelowSharedPosition(t *testing.T) {
 		}
 	}
 }
+
+// One batch empties a tier and stores the chain again. A checkpoint must not keep the last block's
+// old name alive meanwhile: it would lie behind a hole, and an heir would lose it as a parent.
+func TestCheckpointKeepsNoNameAlive(t *testing.T) {
+	chain := []uint64{11, 12, 13}
+	for name, empty := range map[string]func(*Translator, indexer.Tier){
+		"remove": func(tr *Translator, tier indexer.Tier) { tr.Remove(tier, chain) },
+		"clear":  func(tr *Translator, tier indexer.Tier) { tr.Clear(tier) },
+	} {
+		for _, tier := range []indexer.Tier{indexer.Device, indexer.Host} {
+			t.Run(fmt.Sprint(name, tier), func(t *testing.T) {
+				before, after := reference.New(reference.Config{}), reference.New(reference.Config{})
+				defer before.Close()
+				defer after.Close()
+				w := before.NewWriter()
+				defer w.Close()
+				cfg := Config{PersistCounts: true, TrustDevice: true, Partition: func(uint64) indexer.PartitionID { return 0 }}
+				tr := New(cfg)
+				for seq := range uint64(2) {
+					tr.Begin(seq + 1)
+					tr.SetHybrid(false)
+					tr.AddGroup(Group{1, 1})
+					empty(tr, tier)
+					tr.Store(Store{Tier: tier, Engines: chain, Content: blockhash.Content{Locals: chain}})
+					tr.StoreGroup(1, tier, chain[2:], CountNever)
+					if err := errors.Join(tr.End(w.Write), w.Flush(t.Context())); err != nil {
+						t.Fatal(err)
+					}
+				}
+				if got, want := tr.tiersOf(chain[2]), tier.Mask()|checkpointOf[tier].Mask(); got != want {
+					t.Errorf("the last block has tiers %b, want %b", got, want)
+				}
+				if _, loose, err := New(cfg).Inherit(moveSlot(t, before, after, 2)); loose != 0 || err != nil {
+					t.Errorf("%d loose blocks, error %v", loose, err)
+				}
+			})
+		}
+	}
+}

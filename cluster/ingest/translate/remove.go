@@ -28,15 +28,16 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 		engines = t.unsettled(engines)
 		out.Settled = all - len(engines)
 	}
-	if t.hybrid != nil {
-		for _, h := range engines {
-			t.hybrid.touch(h)
-		}
-	}
 	for left := engines; len(left) > 0; {
 		n := min(len(left), removeBatch)
 		t.remove(tier, left[:n], &out)
 		left = left[n:]
+	}
+	if t.hybrid != nil {
+		for _, h := range engines {
+			t.hybrid.touch(h)
+			t.dropCheckpoint(h, tier)
+		}
 	}
 	t.flushRanges()
 	if len(t.loose) > 0 {
