@@ -81,6 +81,14 @@ func (st *stream) rebase(kind lossKind, why string, next uint64) {
 	}
 }
 
+// forgetFloor is called when the engine may have restarted. Without a cursor no rebase follows,
+// and the position of a loss in the old run would hide the first batches of the new one.
+func (st *stream) forgetFloor() {
+	if !st.cur.set && st.joinFrom > 0 {
+		st.joinFrom, st.floor, st.rejoined = 0, 0, false
+	}
+}
+
 func (st *stream) rebasedLately() bool {
 	return !st.rebased.IsZero() && st.src.loop.tl.Now().Sub(st.rebased) < st.src.loop.cfg.RestartBackoff
 }

@@ -336,3 +336,31 @@ func TestProbesBackOff(t *testing.T) {
 		w.want("abcd", 4)
 	})
 }
+
+// After a loss the stream has no cursor and replays only what follows the lost batch. That
+// position belongs to one engine run, and must not hide the first batches of the next.
+func TestRestartRightAfterALoss(t *testing.T) {
+	for _, reconnects := range []bool{true, false} {
+		run(t, nil, func(w *world) {
+			e := w.engine("e1", true)
+			w.register("w1", e)
+			grow(e, 0, 7)
+			e.publish([]byte("not msgpack"))
+			w.wait(40 * time.Second)
+			equal(t, "losses", w.source("w1").Counters.Losses, 1)
+			if reconnects {
+				e.disconnect()
+			}
+			e.next, e.buffer = 0, nil
+			e.record(batch(store("", "pq")))
+			if reconnects {
+				e.connect()
+			}
+			e.publish(batch(store("", "xy")))
+			w.wait(40 * time.Second)
+			if old, first, second := w.score("abc"), w.score("pq"), w.score("xy"); old != 0 || first != 2 || second != 2 {
+				t.Errorf("reconnects %t: scores %d, %d and %d, want 0, 2 and 2", reconnects, old, first, second)
+			}
+		})
+	}
+}

@@ -167,6 +167,7 @@ func (st *stream) onDisconnect() {
 	}
 	st.arrived.set, st.rejoined, st.placed = false, false, false
 	st.broken = st.cur.set || st.used()
+	st.forgetFloor()
 }
 
 // join begins to follow the engine, from its oldest batch where it can be asked.
@@ -259,6 +260,9 @@ func (st *stream) settle() {
 func (st *stream) handle(seq uint64, back bool, payload []byte, b *engine.Batch) bool {
 	s := st.src
 	digest := xxh3.Hash(payload)
+	if back {
+		st.forgetFloor()
+	}
 	if !st.unbroken() {
 		if st.cur.set && st.canReplay() {
 			st.begin(prove)
