@@ -98,7 +98,8 @@ func TestRun(t *testing.T) {
 }
 
 func TestPprofIsOnItsOwnPort(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	// On 127.0.0.1, any other socket could take the port before the router binds it.
+	l, err := net.Listen("tcp", "127.0.0.61:0")
 	if err != nil {
 		t.Fatal(err)
 	}
