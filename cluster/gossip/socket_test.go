@@ -96,7 +96,7 @@ func TestSocketsThatAreNone(t *testing.T) {
 	web := httptest.NewServer(http.NotFoundHandler())
 	defer web.Close()
 	wantTold(t, g.Join(t.Context(), []string{web.Listener.Addr().String()}), ErrNotGossip, web.Listener.Addr().String())
-	free, err := net.Listen("tcp", "127.0.0.1:0")
+	free, err := net.Listen("tcp", "127.0.0.64:0") // an address on which no other server takes the port
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 // The next node is asked when one does not answer, and asked first from then on; an
 // answer with an error status is an answer.
 func TestNextNode(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := net.Listen("tcp", "127.0.0.63:0") // an address on which no other server takes the port
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,7 +93,7 @@ func TestNoAnswer(t *testing.T) {
 			c.Close()
 		}
 	}()
-	gone, err := net.Listen("tcp", "127.0.0.1:0")
+	gone, err := net.Listen("tcp", "127.0.0.63:0")
 	if err != nil {
 		t.Fatal(err)
 	}

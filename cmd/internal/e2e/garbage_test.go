@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -131,12 +132,11 @@ func TestPublisherOfManyRanks(t *testing.T) {
 func TestNoiseOnABoundPort(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	free, err := freeAddresses(1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	port := l.Addr().(*net.TCPAddr).Port
-	l.Close()
+	port := netip.MustParseAddrPort(free[0]).Port()
 	if status, ans := call(t, "POST", url+"/register", map[string]any{
 		"instance_id": 93, "endpoint": fmt.Sprintf("tcp://*:%d", port), "topic": "kv@93@good", "model_name": "good", "block_size": blockTokens,
 	}, nil); status != 201 {

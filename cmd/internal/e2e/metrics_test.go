@@ -97,7 +97,7 @@ var expectedMetrics = []struct {
 // Every metric of the HTTP contract, and ours, is there after traffic and has counted
 // it. pprof answers on a port of its own, the access log has a line for each request.
 func TestMetricsAfterTraffic(t *testing.T) {
-	debug, err := net.Listen("tcp", "127.0.0.1:0")
+	debug, err := net.Listen("tcp", "127.0.0.65:0") // an address on which no other socket takes the port
 	if err != nil {
 		t.Fatal(err)
 	}
