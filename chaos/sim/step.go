@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/disk/memory"
@@ -340,7 +341,7 @@ func (w *world) move(s *Step) {
 
 // handOver offers a stream to any member, as the leader does for balance or a drain. Half of the
 // time the two are cut off from each other until the handover is under way, so that the successor
-// receives the outgoing node's last frames late.
+// receives the outgoing node's last frames late. A third of the time the engine restarts meanwhile.
 func (w *world) handOver(s *Step) {
 	at, v := pick(w.up(), s.A), w.view()
 	if at == nil || v == nil || len(v.Catalog.Sources()) == 0 {
@@ -364,6 +365,10 @@ func (w *world) handOver(s *Step) {
 	w.background(5*time.Second, at, func(ctx context.Context, p *process) error {
 		return w.propose(ctx, p, state.Command{Handover: &offer})
 	}, func(err error) { w.logf("offer: %v", err) })
+	if i := slices.IndexFunc(w.engines, func(e *engine) bool { return e.id == src.Instance }); i >= 0 && s.A%3 == 0 {
+		w.traffic(pauseOf(w.rng) / 4)
+		w.engineRestartsInPlace(&Step{A: i})
+	}
 }
 
 func (w *world) slowDisk(s *Step) {

@@ -336,11 +336,18 @@ func (st *stream) joinHandover() bool {
 		return false
 	}
 	at, held := h.Position, &st.held
+	// The outgoing node has handled every restart and reconnection that precedes its last batch.
+	buffered := held.skipTo(func(r raw) bool { return r.seq == at.Sequence && xxh3.Hash(r.payload) == at.Digest })
+	if held.len() > 0 && held.front().back && st.canReplay() {
+		// That batch may still be in flight. The replay shows on which side of it the restart lies.
+		held.front().back, h.overlap = false, false
+		return false
+	}
 	for held.len() > 0 && !held.front().back && held.front().seq < at.Sequence {
 		held.pop()
 		h.lagging = true
 	}
-	if h.overlap = st.ownersAreAt(at) && st.src.n.Disconnects == 0; !h.overlap {
+	if h.overlap = st.ownersAreAt(at) && (buffered || st.src.n.Disconnects == 0); !h.overlap {
 		return false
 	}
 	if h.lagging && held.len() == 0 {

@@ -18,6 +18,10 @@ type handoverLog struct {
 
 // runHandover starts with an engine without replay that has published "abc" as batch 0.
 func runHandover(t *testing.T, test func(w *world, h *handoverLog, e *mockEngine)) {
+	runHandoverWith(t, false, test)
+}
+
+func runHandoverWith(t *testing.T, replay bool, test func(w *world, h *handoverLog, e *mockEngine)) {
 	h := &handoverLog{}
 	propose := func(_ *Config, d *Deps) {
 		d.Handover = func(step state.AdvanceHandover, done func(error)) {
@@ -31,7 +35,7 @@ func runHandover(t *testing.T, test func(w *world, h *handoverLog, e *mockEngine
 	}
 	runEstate(t, []option{propose}, func(w *world, x *estate) {
 		h.estate = x
-		e := w.engine("e1", false)
+		e := w.engine("e1", replay)
 		w.register("w1", e)
 		e.publish(batch(store("", "abc")))
 		test(w, h, e)
@@ -115,6 +119,55 @@ func TestHandoverContinuesOnlyTheSameRun(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The successor may have buffered a restart that the outgoing node has already handled. Clearing
+// the worker for it again would lower its scores without a mark.
+func TestHandoverIgnoresARestartBeforeTheRelease(t *testing.T) {
+	first, second, old := batch(store("", "abc")), batch(store("abc", "d")), batch(store("", "x"))
+	for name, c := range map[string]struct {
+		replay        bool
+		before, after func(e *mockEngine) // the release
+	}{
+		"in place":     {before: func(e *mockEngine) { e.send(7, old); e.send(0, first); e.send(1, second) }},
+		"first lost":   {before: func(e *mockEngine) { e.send(7, old); e.send(1, second) }},
+		"reconnection": {before: func(e *mockEngine) { e.disconnect(); e.connect(); e.send(1, second) }},
+		"lagging": {
+			replay: true, before: func(e *mockEngine) { e.send(7, old); e.send(0, first) }, after: func(e *mockEngine) { e.send(1, second) },
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runHandoverWith(t, c.replay, func(w *world, h *handoverLog, e *mockEngine) {
+				e.publish(second)
+				at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
+				h.commit(false, state.HandoverRelease, at)
+				h.commit(true, state.HandoverOffer, state.Position{})
+				c.before(e)
+				h.commit(true, state.HandoverRelease, at)
+				if c.after != nil {
+					c.after(e)
+				}
+				e.publish(batch(store("abcd", "e")))
+				equal(t, "last step", h.proposed().Step, state.HandoverFinish)
+				w.want("abcde", 5)
+				equal(t, "new incarnations", w.lives, 0)
+			})
+		})
+	}
+}
+
+func TestHandoverWithReplayDetectsARestartAfterTheRelease(t *testing.T) {
+	runHandoverWith(t, true, func(w *world, h *handoverLog, e *mockEngine) {
+		at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
+		h.commit(false, state.HandoverRelease, at)
+		h.commit(true, state.HandoverOffer, state.Position{})
+		e.publish(batch(store("abc", "d")))
+		e.next, e.buffer = 0, nil
+		e.publish(batch(store("", "x")))
+		h.commit(true, state.HandoverRelease, at)
+		w.want("abcd", 0)
+		w.want("x", 1)
+	})
 }
 
 // A slot that started over during a handover would score too low without a mark.
