@@ -75,7 +75,7 @@ func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]cop
 	s.fresh = true
 	told := f.voidOthers(t, s, have)
 	f.heedUnfenced(t, s, have, told)
-	f.heedHandover(t, s)
+	f.heedHandover(t, s, told)
 	f.wakeUp()
 	return nil
 }

@@ -3,22 +3,18 @@ package fanout
 import "github.com/kvcluster/kvcluster/cluster/state"
 
 // heedHandover holds acknowledgements back for the owners of a slot that is being handed over.
-// A fence does not stop their reads (rule H3), so each counts until it has applied its carry, or
-// until its lease must have shown it the end of the handover. The caller holds the slot's lock.
-func (f *Fanout) heedHandover(t *table, s *slot) {
+// A fence does not stop their reads (rule H3), so each counts until it has applied what carries or
+// closes its replicas (told), or until its lease must have shown it the end of the handover. The
+// caller holds the slot's lock.
+func (f *Fanout) heedHandover(t *table, s *slot, told map[*peer]wait) {
 	if !releasedAt(t.view, s.tenure) {
 		return
 	}
 	pending := func() bool { return releasedAt(f.table.Load().view, s.tenure) }
 	for _, pe := range f.peers.all() {
-		if pe.self() || t.routed(s, pe).empty() {
-			continue
+		if !pe.self() && !t.routed(s, pe).empty() {
+			f.unfenced.add(unfencedOwner{told: told[pe], pending: pending, linger: int64(f.cfg.Linger)})
 		}
-		o := unfencedOwner{pending: pending, linger: int64(f.cfg.Linger)}
-		if c := s.live(pe); c != nil && pe.up() {
-			o.told = wait{c.sess, c.sess.last.Load()}
-		}
-		f.unfenced.add(o)
 	}
 }
 
