@@ -1,26 +1,29 @@
 package router
 
+// noWorker is no rankName.worker.
+const noWorker = -1
+
 // appendDynamoScores appends the score response of Dynamo's indexer. All numbers are
 // tokens. scores and dp look at the device tier only; cpu and disk add up along the tier
 // walk; the numbers of an instance are the maximum over its ranks.
 func appendDynamoScores(b []byte, s *scores) []byte {
 	b = append(b, `{"scores":{`...)
-	open := ""
+	open := noWorker
 	for p, d := range s.board.all {
 		name := &s.names.ranks[p]
 		if d[0] == 0 {
 			continue
 		}
-		if open != name.instance {
-			if open != "" {
+		if open != name.worker {
+			if open != noWorker {
 				b = append(b, '}')
 			}
-			open = name.instance
+			open = name.worker
 			b = append(append(comma(b), name.key...), '{')
 		}
 		b = appendRank(b, name.rank, s.tokens(d[0]))
 	}
-	if open != "" {
+	if open != noWorker {
 		b = append(b, '}')
 	}
 	b = append(b, `},"frequencies":[],"instances":{`...)
@@ -31,10 +34,10 @@ func appendDynamoScores(b []byte, s *scores) []byte {
 
 func appendDynamoInstances(b []byte, s *scores) []byte {
 	var best depths // of the open instance
-	open := ""
+	open := noWorker
 	dp := make([]byte, 0, 64)
 	flush := func() {
-		if open == "" {
+		if open == noWorker {
 			return
 		}
 		gpu, cpu, disk := s.tokens(best[0]), s.tokens(best[1]), s.tokens(best[len(best)-1])
@@ -47,9 +50,9 @@ func appendDynamoInstances(b []byte, s *scores) []byte {
 	}
 	for p, d := range s.board.all {
 		name := &s.names.ranks[p]
-		if name.instance != open {
+		if name.worker != open {
 			flush()
-			open, best, dp = name.instance, depths{}, dp[:0]
+			open, best, dp = name.worker, depths{}, dp[:0]
 			b = append(comma(b), name.key...)
 		}
 		for t := range best {

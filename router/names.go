@@ -1,6 +1,7 @@
 package router
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -18,7 +19,7 @@ type rankName struct {
 	rank     uint32
 	slot     indexer.Slot
 	life     uint64
-	first    bool // first rank of its instance
+	worker   int // equal for the ranks of one instance; cheaper to compare than the name
 	usage    *usage
 
 	standing      catalog.Standing
@@ -40,7 +41,17 @@ type groupNames struct {
 	places  []place // by slot, -1 = nobody's
 	ranks   []rankName
 	dead    []indexer.Slot
+	matched []atomic.Bool  // by place: usage.matched is known to be set
 	queries *atomic.Uint64 // of this group, since its number was given
+}
+
+// noteMatch records that a query found a block of a rank. Under a shared prefix every query does
+// so for every rank, and following each pointer would cost a cache miss.
+func (g *groupNames) noteMatch(p place) {
+	if !g.matched[p].Load() {
+		g.ranks[p].usage.matched.Store(true)
+		g.matched[p].Store(true)
+	}
 }
 
 // nameCache keeps the names of the latest view that was asked for, and what queries have
@@ -80,23 +91,27 @@ func (n *nameCache) build(v *catalog.View, g *catalog.Group) *groupNames {
 	for i := range out.places {
 		out.places[i] = -1
 	}
-	for _, w := range v.Workers() {
+	var keys []byte // adjacent, because responses copy them in order
+	for worker, w := range v.Workers() {
 		if w.Group.ID != g.ID {
 			continue
 		}
-		key := append(appendString(nil, w.Instance), ':')
-		for i, r := range w.Ranks {
+		start := len(keys)
+		keys = append(appendString(keys, w.Instance), ':')
+		key := slices.Clip(keys[start:])
+		for _, r := range w.Ranks {
 			used, _ := n.lives.LoadOrStore(r.Life, new(usage))
 			if r.Standing == catalog.Dead {
 				out.dead = append(out.dead, indexer.Slot(r.Slot))
 			}
 			out.places[r.Slot] = place(len(out.ranks))
 			out.ranks = append(out.ranks, rankName{
-				instance: w.Instance, key: key, rank: r.Rank, slot: indexer.Slot(r.Slot), life: r.Life, first: i == 0,
+				instance: w.Instance, key: key, rank: r.Rank, slot: indexer.Slot(r.Slot), life: r.Life, worker: worker,
 				usage: used.(*usage), standing: r.Standing, standingSince: r.StandingSince,
 			})
 		}
 	}
+	out.matched = make([]atomic.Bool, len(out.ranks))
 	return out
 }
 

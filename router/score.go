@@ -154,9 +154,7 @@ func (s *searcher) collect(names *groupNames, path int) {
 		} else if n.standing != catalog.Current || n.standingSince > pin {
 			s.behind.add(n.instance, n.rank, n.standing)
 		}
-		if m := &names.ranks[p].usage.matched; !m.Load() {
-			m.Store(true)
-		}
+		names.noteMatch(p)
 		s.board.raise(p, d)
 	}
 	for _, row := range s.scores[path].Rows {
