@@ -43,13 +43,20 @@ func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, tenure uint64) (
 }
 
 // Fence refuses all tenures of a slot below this one from now on, and what they wrote
-// cannot be read until it is carried on under a later one. It does not wait, and does
-// nothing about a slot that is not known here.
+// cannot be read until it is carried on under a later one. It does not wait. The fence
+// also holds if the incarnation's first message arrives later.
 func (o *Owner) Fence(l copywire.SlotLife, tenure uint64) {
-	if g := at(&o.table.groups, int(l.Group)); g != nil {
-		if sl := at(&g.slots, int(l.Slot)); sl != nil && sl.life.Load() == l.Life {
-			sl.raise(tenure)
-		}
+	if !inBounds(l.Group, l.Slot) {
+		return
+	}
+	_, sl := o.table.slot(l.Group, l.Slot)
+	sl.mu.Lock()
+	defer sl.mu.Unlock()
+	switch f := &sl.mu.fence; {
+	case sl.life.Load() == l.Life:
+		sl.raise(tenure)
+	case l.Life > f.life || l.Life == f.life && tenure > f.tenure:
+		f.life, f.tenure = l.Life, tenure
 	}
 }
 

@@ -67,6 +67,37 @@ func TestFillOvertakesNothing(t *testing.T) {
 	}
 }
 
+// The log may reassign a stream before the deposed ingest node's first message arrives.
+func TestFenceHoldsForAnIncarnationThatArrivesLater(t *testing.T) {
+	for name, arrive := range map[string]func(*world) (*stream, error){
+		"open": func(w *world) (*stream, error) {
+			_, s, err := opened(w)
+			return s, err
+		},
+		"resync": func(w *world) (*stream, error) {
+			a := w.start("a")
+			return a.takeOver(newStream(3, 10, 4), 4), a.settled()
+		},
+	} {
+		for life, fenced := range map[uint64]bool{10: true, 9: false} {
+			err := inWorld(t, mutant{}, func(w *world) error {
+				w.owner.Fence(newStream(3, life, 4).SlotLife, 6)
+				s, err := arrive(w)
+				if !fenced {
+					return errors.Join(err, w.is("another incarnation is fenced", s, 0))
+				}
+				err = errors.Join(err, w.isNot("old epoch", s, 0))
+				c := w.start("c")
+				next := c.takeOver(s, 6)
+				return errors.Join(err, c.settled(), w.is("new epoch", next, 0))
+			})
+			if err != nil {
+				t.Errorf("%s, fence for incarnation %d: %v", name, life, err)
+			}
+		}
+	}
+}
+
 // A reader that is replaced while it waits for its predecessor leaves the copy alone.
 func TestReplacedWhileWaiting(t *testing.T) {
 	err := inWorld(t, mutant{}, func(w *world) error {

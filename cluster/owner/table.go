@@ -52,6 +52,8 @@ type slot struct {
 	mu       struct {
 		sync.Mutex // also: changes of life
 		cursor     copywire.Cursor
+		// fence is the assignment epoch of an incarnation that has not begun here yet.
+		fence struct{ life, tenure uint64 }
 	}
 }
 
@@ -349,6 +351,9 @@ func (sl *slot) begin(g *group, s indexer.Slot, life uint64) bool {
 	}
 	if life > sl.life.Load() {
 		sl.forget(g, s)
+		if sl.mu.fence.life == life {
+			sl.raise(sl.mu.fence.tenure)
+		}
 		sl.life.Store(life)
 	}
 	return true
