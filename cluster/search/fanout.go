@@ -89,7 +89,7 @@ func (x *Searcher) askOthers() {
 	f.scatter(x.wanted(), false)
 	hedge := time.NewTimer(s.pacer.delay())
 	defer hedge.Stop()
-	for x.wanted()&f.flying() != 0 {
+	for x.wanted()&f.flying() != 0 || f.followMoves() {
 		select {
 		case r := <-f.replies:
 			f.take(r)
@@ -100,6 +100,7 @@ func (x *Searcher) askOthers() {
 			}
 		case <-ctx.Done():
 			f.timeout()
+			x.readHere()
 			f.giveUp()
 			return
 		}
@@ -107,6 +108,16 @@ func (x *Searcher) askOthers() {
 	if x.wanted() != 0 {
 		f.giveUp()
 	}
+}
+
+// followMoves reads the stripes that have moved to this node, and asks for those that moved on
+// during that read. It reports whether it made a call.
+func (f *fan) followMoves() bool {
+	if f.x.wanted() == 0 {
+		return false
+	}
+	f.x.readHere()
+	return f.scatter(f.x.wanted(), false)
 }
 
 // fan is one run of askOthers.
@@ -339,11 +350,10 @@ func (f *fan) timeout() {
 	}
 }
 
-// giveUp ends a question for which no other owner is left: with this node's own answer, if the
-// stripes have come here meanwhile, with stale answers, or by saying what is missing.
+// giveUp ends a question for which no other owner is left: with stale answers, or by saying
+// what is missing.
 func (f *fan) giveUp() {
 	x := f.x
-	x.readHere()
 	f.ending = true
 	for _, r := range f.stale {
 		if x.wanted()&f.calls[r.call].stripes != 0 {

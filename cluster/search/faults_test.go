@@ -33,6 +33,7 @@ var scenarios = map[string]scenario{
 	"partition moved":              partitionMoved,
 	"partition moved to the asker": partitionMovedHere,
 	"only the asker can read it":   movedHereAndUnreadableThere,
+	"moved to the asker and back":  movedHereAndBack,
 	"slot reused":                  slotReused,
 }
 
@@ -373,6 +374,22 @@ func movedHere(t *testing.T, m mutant, owners ...string) *rig {
 	r.nodes["b"].write(g, p, slot, 1, 4)
 	time.AfterFunc(20*time.Millisecond, func() { r.lag(false, "b") })
 	r.check("moved here", 1, r.query("b", 1))
+	return r
+}
+
+// The partition leaves the asker again while the asker reads it.
+func movedHereAndBack(t *testing.T, m mutant) *rig {
+	owner := []string{"a"}
+	r := newRigBroken(t, nil, m, []string{"a", "b"}, owner, owner, owner, owner)
+	r.register("0")
+	r.store("0", 1, 4)
+	r.lag(true, "b")
+	p := uint32(r.partition(1, 1))
+	r.move(p, "b", "a")
+	r.nodes["b"].index.pause.Store(int64(20 * time.Millisecond))
+	time.AfterFunc(20*time.Millisecond, func() { r.lag(false, "b") })
+	time.AfterFunc(30*time.Millisecond, func() { r.move(p, "a", "b") })
+	r.check("moved twice", 1, r.query("b", 1))
 	return r
 }
 
