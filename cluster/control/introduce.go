@@ -125,6 +125,8 @@ func (c *Control) take(ctx context.Context, m state.Member, highestProtocol int)
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
+	// The log keeps these for a known member. If a removal commits first, they must not carry over.
+	m.Stuck, m.Draining = "", false
 	cmd := state.Command{Introduce: &m, Protocol: highestProtocol}
 	if err := identify(v.Index, &cmd); err != nil {
 		return err
