@@ -2,6 +2,9 @@
 # first (see setup). Targets with ## are listed by `make help`.
 
 GO        ?= go
+# Builds use the patched toolchain that go.mod names; go fetches it from the module proxy, also
+# where its default is GOTOOLCHAIN=local. `make GOTOOLCHAIN=local` uses the installed one.
+export GOTOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
 BIN       := bin/kvcluster
 VERSION   := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
 LDFLAGS   := -s -w -X main.version=$(VERSION)
