@@ -752,6 +752,7 @@ components:
         block_size: {type: integer}
         endpoints: {type: object, additionalProperties: {type: string}}
         listeners: {type: object, additionalProperties: {$ref: "#/components/schemas/Listener"}}
+        draining: {type: boolean, description: Routers should send the worker no new requests. Its blocks and streams are kept.}
     WorkerGate:
       type: object
       required: [min_initial_workers, workers]

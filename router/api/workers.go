@@ -35,6 +35,8 @@ type Worker struct {
 	BlockSize uint32              `json:"block_size"`
 	Endpoints map[string]string   `json:"endpoints"`
 	Listeners map[string]Listener `json:"listeners"`
+	// Draining asks routers to send the worker no new requests. Its blocks and streams are kept.
+	Draining bool `json:"draining,omitempty"`
 }
 
 // Registration holds the per-rank settings, as sent to /register and shown by /workers.
