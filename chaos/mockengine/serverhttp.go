@@ -63,6 +63,8 @@ func wordToken(word string) uint32 { return crc32.ChecksumIEEE([]byte(word)) % (
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	cfg, at := s.engine.cfg, s.engine.at
 	switch r.Method + " " + r.URL.Path {
+	case "GET /health":
+		w.WriteHeader(http.StatusOK)
 	case "GET /v1/models":
 		respond(w, http.StatusOK, object{"object": "list", "data": []object{{"id": cfg.Model, "object": "model"}}})
 	case "GET /kv_event_sources":
