@@ -1,5 +1,5 @@
-// Package rig runs node processes for the end-to-end tests and the chaos run. It is a test
-// device, not a stable API.
+// Package rig runs node processes for the demo, the benchmarks, the tests and the chaos run.
+// It is not a stable API.
 package rig
 
 import (
@@ -11,16 +11,18 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
 
 // Process is a child process that writes to a log file and cannot outlive its parent.
 type Process struct {
-	cmd  *exec.Cmd
-	log  string
-	done chan struct{}
-	err  error // valid once done is closed
+	Name, Log string
+	stopping  atomic.Bool
+	cmd       *exec.Cmd
+	done      chan struct{}
+	err       error // valid once done is closed
 }
 
 // Start starts cmd and appends its output to the file log.
@@ -34,7 +36,7 @@ func Start(cmd *exec.Cmd, log string) (*Process, error) {
 	if err := StartChild(cmd); err != nil {
 		return nil, err
 	}
-	p := &Process{cmd: cmd, log: log, done: make(chan struct{})}
+	p := &Process{Name: cmd.Args[0], Log: log, cmd: cmd, done: make(chan struct{})}
 	go func() {
 		p.err = cmd.Wait()
 		close(p.done)
@@ -68,6 +70,34 @@ func (p *Process) Ended() <-chan error {
 	return ended
 }
 
+// Failure returns nil unless the process has exited without a call to Stop.
+func (p *Process) Failure() error {
+	if p.Running() || p.stopping.Load() {
+		return nil
+	}
+	return p.exitError()
+}
+
+func (p *Process) exitError() error {
+	return fmt.Errorf("%s ended (%v):\n%s", p.Name, p.cmd.ProcessState, LastLines(p.Log, 10))
+}
+
+// Stop interrupts the process, and kills it after ten seconds.
+func (p *Process) Stop() {
+	p.stopping.Store(true)
+	_ = p.Signal(os.Interrupt) // fails only if the process has exited
+	_ = p.Wait(10 * time.Second)
+}
+
+// StopAll stops processes concurrently.
+func StopAll[P interface{ Stop() }](processes []P) {
+	var wg sync.WaitGroup
+	for _, p := range processes {
+		wg.Go(p.Stop)
+	}
+	wg.Wait()
+}
+
 // Kill sends SIGKILL and waits for the exit. It reports whether the signal ended the process.
 func (p *Process) Kill() bool {
 	running := p.Running()
@@ -83,12 +113,12 @@ func (p *Process) Wait(limit time.Duration) error {
 	select {
 	case <-p.done:
 		if p.err != nil {
-			return fmt.Errorf("ended with %w\n%s", p.err, LastLines(p.log, 10))
+			return fmt.Errorf("ended with %w\n%s", p.err, LastLines(p.Log, 10))
 		}
 		return nil
 	case <-time.After(limit):
 		p.Kill()
-		return fmt.Errorf("did not end in %v\n%s", limit, LastLines(p.log, 20))
+		return fmt.Errorf("did not end in %v\n%s", limit, LastLines(p.Log, 20))
 	}
 }
 

@@ -14,10 +14,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/cmd/internal/live"
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/process"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/router/client"
 )
@@ -67,27 +66,26 @@ func (c *demoCmd) Run(a *app) error {
 		ctx, cancel = context.WithTimeout(ctx, c.Duration)
 		defer cancel()
 	}
-	nodes, err := c.startNodes(ctx, a, dir)
-	defer func() {
-		var all []*process.Process
-		for _, n := range nodes {
-			all = append(all, n.Process)
-		}
-		process.StopAll(all)
-	}()
+	self, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("demo: find this program: %w", err)
+	}
+	launcher := rig.Launcher{Command: []string{self}, Dir: dir}
+	nodes, err := c.startNodes(ctx, a, launcher)
+	defer rig.StopAll(nodes)
 	if err != nil {
 		return err
 	}
 	var urls []string
 	for _, n := range nodes {
-		urls = append(urls, n.url)
+		urls = append(urls, n.URL)
 	}
 	traceFile := filepath.Join(dir, "trace.jsonl")
 	if err := writeTrace(traceFile, played); err != nil {
 		return err
 	}
 	args := []string{"mock", "--quiet", "--trace", traceFile, "--register", urls[0], "--workers", strconv.Itoa(c.Workers), "--model", "demo", "--repeat=-1", "--buffer=500", "--speedup", strconv.FormatFloat(c.Speedup, 'g', -1, 64)}
-	mock, err := startSelf(dir, "mock", 0, args...)
+	mock, err := launcher.Run("mock", args...)
 	if err != nil {
 		return err
 	}
@@ -107,7 +105,7 @@ func (c *demoCmd) Run(a *app) error {
 }
 
 // startNodes starts the cluster: the first node founds it, the others join.
-func (c *demoCmd) startNodes(ctx context.Context, a *app, dir string) (nodes []*demoNode, err error) {
+func (c *demoCmd) startNodes(ctx context.Context, a *app, l rig.Launcher) (nodes []*rig.Node, err error) {
 	host, port, err := net.SplitHostPort(c.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("%w: --listen %q is not host:port", errUsage, c.Listen)
@@ -116,47 +114,30 @@ func (c *demoCmd) startNodes(ctx context.Context, a *app, dir string) (nodes []*
 	if err != nil {
 		return nil, fmt.Errorf("%w: --listen: port %q is not a number", errUsage, port)
 	}
-	seed, cores := "", max(1, runtime.NumCPU()/c.Nodes)
+	// The nodes share the machine, where more threads cost more than they give.
+	l.Env = []string{fmt.Sprint("GOMAXPROCS=", max(1, runtime.NumCPU()/c.Nodes))}
 	for i := range c.Nodes {
 		name := fmt.Sprintf("n%d", i+1)
 		listen := c.Listen
 		if first > 0 {
 			listen = net.JoinHostPort(host, strconv.Itoa(first+i))
 		}
-		data, addressFile := filepath.Join(dir, name), filepath.Join(dir, name+".address")
-		args := []string{"serve"}
-		if i > 0 {
-			args = []string{"join", seed}
-		}
-		// Free ports, also for who joins: the usual ones are left to a real node beside the demo.
-		args = append(args, "--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--data", data, "--listen", listen, "--address-file", addressFile, "--name", name, "--cluster", "demo", "--stripe-from", "5000")
-		p, err := startSelf(dir, name, cores, args...)
-		if err != nil {
-			return nodes, err
-		}
-		n := &demoNode{Process: p}
-		nodes = append(nodes, n)
-		address, err := p.AwaitFile(ctx, addressFile)
+		n, err := l.Start(ctx, name, "--listen", listen, "--cluster", "demo", "--stripe-from", "5000")
 		if err != nil {
 			if first > 0 && strings.Contains(err.Error(), router.ErrAddressInUse.Error()) {
 				err = fmt.Errorf("%w: %s demo --listen %s:0 takes free ones", err, os.Args[0], host)
 			}
 			return nodes, fmt.Errorf("demo: %w", err)
 		}
-		n.url = "http://" + address
-		fmt.Fprintf(a.stdout, "node %s at %s, process %d\n", name, n.url, n.PID)
-		if i == 0 {
-			if seed, err = node.GossipAddress(data); err != nil {
-				return nodes, err
-			}
-		}
+		nodes = append(nodes, n)
+		fmt.Fprintf(a.stdout, "node %s at %s, process %d\n", name, n.URL, n.PID())
 	}
 	return nodes, nil
 }
 
 // watch draws until ctx is done. A node that ends is the point of a demo of several; when
 // all have, or the workers have, that is the error.
-func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, chat *demoChat, nodes []*demoNode, mock *process.Process) error {
+func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, chat *demoChat, nodes []*rig.Node, mock *rig.Process) error {
 	cl, err := client.New(strings.Join(urls, ","), 10*time.Second)
 	if err != nil {
 		return err
@@ -167,14 +148,14 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, c
 	left.Store(int32(len(nodes)))
 	for _, p := range nodes {
 		go func() {
-			<-p.Ended
+			<-p.Ended()
 			if left.Add(-1) == 0 {
 				cancel()
 			}
 		}()
 	}
 	go func() {
-		<-mock.Ended
+		<-mock.Ended()
 		cancel()
 	}()
 	fmt.Fprintf(a.stdout, "%d mock workers; dashboard at %s/ui; Ctrl-C stops everything\n", c.Workers, urls[0])
@@ -201,16 +182,14 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, c
 }
 
 // processLines tells which process is which node.
-func processLines(nodes []*demoNode) string {
+func processLines(nodes []*rig.Node) string {
 	var b strings.Builder
 	for _, n := range nodes {
-		state := fmt.Sprintf("process %d   try: kill -9 %d", n.PID, n.PID)
-		select {
-		case <-n.Ended:
-			state = "ended"
-		default:
+		state := "ended"
+		if n.Running() {
+			state = fmt.Sprintf("process %d   try: kill -9 %[1]d", n.PID())
 		}
-		fmt.Fprintf(&b, "%s dashboard at %s/ui   %s\n", n.Name, n.url, state)
+		fmt.Fprintf(&b, "%s dashboard at %s/ui   %s\n", n.Name, n.URL, state)
 	}
 	return b.String() + "\n"
 }
@@ -237,23 +216,4 @@ func writeTrace(path string, t *trace.Trace) error {
 		return fmt.Errorf("demo: write the trace: %w", err)
 	}
 	return nil
-}
-
-// demoNode is a node's process.
-type demoNode struct {
-	*process.Process
-	url string
-}
-
-// startSelf runs this program with other arguments, on so many cores at a time; 0 = all.
-func startSelf(dir, name string, cores int, args ...string) (*process.Process, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, fmt.Errorf("demo: find my own program: %w", err)
-	}
-	p, err := process.Start(name, filepath.Join(dir, name+".log"), cores, append([]string{self}, args...)...)
-	if err != nil {
-		return nil, fmt.Errorf("demo: %w", err)
-	}
-	return p, nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -55,6 +54,7 @@ type cluster struct {
 
 // startCluster bootstraps a cluster and starts its traffic.
 func startCluster(ctx context.Context, s spec) (c *cluster, err error) {
+	rig.ClearSettings()
 	c = &cluster{binary: s.Binary, dir: s.Dir}
 	if c.net, err = netlab.Create(hosts); err != nil {
 		return nil, err
@@ -107,27 +107,26 @@ func (c *cluster) forget(n *node) {
 func (c *cluster) start(nodes ...*node) (err error) {
 	defer c.announce()
 	for _, n := range nodes {
-		args, seeds := []string{"serve"}, c.nodes
+		l := rig.Launcher{Command: n.host.Command(c.binary).Args, Dir: c.dir, Env: []string{"GOMAXPROCS=1"}}
+		seeds := c.nodes
 		if n.joins {
 			seeds = c.except(n) // join leaves the default ports to a seed on its own host
-			args = []string{"join", seeds[0].host.IP()}
+			l.Seed = seeds[0].host.IP()
 		}
 		var addresses []string
 		for _, seed := range seeds {
 			addresses = append(addresses, seed.host.IP())
 		}
-		cmd := n.host.Command(c.binary, slices.Concat(args, c.secrets.flags, traffic.ServeFlags(), []string{
-			"--name", n.name, "--host", n.host.IP(), "--seeds", strings.Join(addresses, ","), "--data", string(n.disk),
+		n.api.Close()
+		p, err := l.Begin(n.name, slices.Concat(c.secrets.flags, traffic.ServeFlags(), []string{
+			"--host", n.host.IP(), "--seeds", strings.Join(addresses, ","), "--data", string(n.disk),
 			"--listen", fmt.Sprint(n.host.IP(), ":", httpPort), "--allow-engines", netlab.Subnet, "--lanes", "1",
 			"--partitions", fmt.Sprint(partitions),
 		})...)
-		cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
-		n.api.Close()
-		p, err := rig.Start(cmd, n.log)
 		if err != nil {
-			return fmt.Errorf("start %s: %w", n.name, err)
+			return err
 		}
-		n.Process = p
+		n.Process = p.Process
 	}
 	return nil
 }

@@ -4,22 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/process"
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // benchNode is a node process.
 type benchNode struct {
-	*process.Process
+	*rig.Process
 	url, pprof string
 	http       *client.Client
 }
@@ -35,47 +32,33 @@ var lowly = []string{"nice", "-n", "10"}
 // apart, each is a cluster of its own. The nodes that it returns are to be stopped, also after
 // an error.
 func startCluster(ctx context.Context, c *ClusterConfig, dir string, n int, apart, profile bool) (nodes []*benchNode, err error) {
-	seed := ""
+	// One thread of each kind, and one at a time, whatever the machine has: the same program
+	// at every size.
+	l := &rig.Launcher{Command: slices.Concat(lowly, c.Command), Dir: dir, Env: []string{"GOMAXPROCS=1"}}
 	for i := range n {
-		name := fmt.Sprintf("n%d", i+1)
-		args := []string{"serve", "--replicas", fmt.Sprint(c.Replicas)}
-		if i > 0 && !apart {
-			args = []string{"join", seed}
+		flags := []string{"--lanes", fmt.Sprint(c.Lanes), "--loops", "1"}
+		if i == 0 || apart {
+			l.Seed, flags = "", append(flags, "--replicas", fmt.Sprint(c.Replicas))
 		}
-		// One thread of each kind, and one at a time, whatever the machine has: the same program
-		// at every size.
-		args = append(args, "--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--listen", "127.0.0.1:0",
-			"--name", name, "--cluster", "bench", "--lanes", fmt.Sprint(c.Lanes), "--loops", "1",
-			"--data", filepath.Join(dir, name), "--address-file", filepath.Join(dir, name+".address"))
 		// Nodes share the cores with each other and with a burst of events; a late one is not dead.
-		args = append(args, "--detection", "10s", "--query-deadline", "5s")
+		flags = append(flags, "--detection", "10s", "--query-deadline", "5s")
 		// A phase of a few seconds would contain either a whole snapshot or none, although
 		// snapshots take at most a tenth of any node's time.
-		args = append(args, "--snapshot-every", "0")
-		b := &benchNode{}
+		flags = append(flags, "--snapshot-every", "0")
+		pprof := ""
 		if profile {
-			if b.pprof, err = freePort(); err != nil {
+			at, err := rig.FreeAddresses(1)
+			if err != nil {
 				return nodes, err
 			}
-			args = append(args, "--pprof", b.pprof)
+			pprof, flags = at[0], append(flags, "--pprof", at[0])
 		}
-		if b.Process, err = process.Start(name, filepath.Join(dir, name+".log"), 1, slices.Concat(lowly, c.Command, args)...); err != nil {
-			return nodes, err
-		}
-		nodes = append(nodes, b)
-		address, err := b.AwaitFile(ctx, filepath.Join(dir, name+".address"))
+		b, err := startNode(ctx, l, i, 30*time.Second, flags...)
 		if err != nil {
 			return nodes, err
 		}
-		b.url = "http://" + address
-		if b.http, err = client.New(b.url, 30*time.Second); err != nil {
-			return nodes, err
-		}
-		if i == 0 {
-			if seed, err = node.GossipAddress(filepath.Join(dir, name)); err != nil {
-				return nodes, err
-			}
-		}
+		b.pprof = pprof
+		nodes = append(nodes, b)
 	}
 	return nodes, await(ctx, clusterReady, func() error {
 		if !apart {
@@ -90,14 +73,23 @@ func startCluster(ctx context.Context, c *ClusterConfig, dir string, n int, apar
 	})
 }
 
-// freePort returns a loopback address that was free a moment ago.
-func freePort() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+// startNode starts the node with index i. The timeout applies to HTTP requests.
+func startNode(ctx context.Context, l *rig.Launcher, i int, timeout time.Duration, flags ...string) (*benchNode, error) {
+	n, err := l.Start(ctx, fmt.Sprint("n", i+1), append([]string{"--cluster", "bench"}, flags...)...)
 	if err != nil {
-		return "", fmt.Errorf("port for profiles: %w", err)
+		return nil, err
 	}
-	defer l.Close()
-	return l.Addr().String(), nil
+	return newBenchNode(n.Process, n.URL, timeout)
+}
+
+// newBenchNode adds a client to a process, which it stops after an error.
+func newBenchNode(p *rig.Process, url string, timeout time.Duration) (*benchNode, error) {
+	c, err := client.New(url, timeout)
+	if err != nil {
+		p.Stop()
+		return nil, err
+	}
+	return &benchNode{Process: p, url: url, http: c}, nil
 }
 
 // alive returns an error with the end of the log when the process has ended.
@@ -108,15 +100,6 @@ func (b *benchNode) alive() error {
 	return nil
 }
 
-// stopCluster ends all nodes at the same time.
-func stopCluster(nodes []*benchNode) {
-	var all []*process.Process
-	for _, b := range nodes {
-		all = append(all, b.Process)
-	}
-	process.StopAll(all)
-}
-
 // balanced returns nil when every node sees all members, all partitions with so many
 // ready owners, and no change under way.
 func balanced(ctx context.Context, nodes []*benchNode, replicas int) error {
@@ -125,26 +108,15 @@ func balanced(ctx context.Context, nodes []*benchNode, replicas int) error {
 			return final{err}
 		}
 		var shards api.Shards
-		var members []struct {
-			Alive      bool
-			Partitions int
-		}
+		var members []api.Member
 		if err := errors.Join(b.http.Get(ctx, "/shards", nil, &shards), b.http.Get(ctx, "/members", nil, &members)); err != nil {
 			return err
 		}
-		if len(members) != len(nodes) || len(shards.Changes) > 0 || len(shards.Partitions) == 0 {
-			return fmt.Errorf("%w: %s sees %d members of %d and %d changes", ErrCluster, b.Name, len(members), len(nodes), len(shards.Changes))
+		if slices.ContainsFunc(members, func(m api.Member) bool { return !m.Alive }) {
+			return fmt.Errorf("%w: %s sees a dead member", ErrCluster, b.Name)
 		}
-		for _, m := range members {
-			if !m.Alive || m.Partitions == 0 {
-				return fmt.Errorf("%w: %s sees a member without partitions", ErrCluster, b.Name)
-			}
-		}
-		for i, p := range shards.Partitions {
-			ready := p.Replicas(func(o api.Owner) bool { return o.Ready })
-			if ready != replicas || !p.Striped() && len(p.Owners) != replicas {
-				return fmt.Errorf("%w: %s sees %d ready owners of partition %d, want %d", ErrCluster, b.Name, ready, i, replicas)
-			}
+		if what := rig.Unbalanced(shards, len(nodes), replicas); what != "" {
+			return fmt.Errorf("%w: %s: %s", ErrCluster, b.Name, what)
 		}
 	}
 	return nil
@@ -222,7 +194,7 @@ type nodeCPU struct{ process time.Duration }
 
 // cpu reads the clock of the node's process, exact to the nanosecond.
 func (b *benchNode) cpu() (nodeCPU, error) {
-	pid := b.PID
+	pid := b.PID()
 	var ts unix.Timespec
 	// The clock of another process: CPUCLOCK_SCHED of its id (see clock_getcpuclockid).
 	if err := unix.ClockGettime(int32(^pid<<3|2), &ts); err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -46,7 +47,7 @@ func measureCluster(ctx context.Context, c *ClusterConfig, w *clusterWork, n int
 	}
 	defer os.RemoveAll(dir)
 	nodes, err := startCluster(ctx, c, dir, n, apart, profile > 0)
-	defer func() { stopCluster(nodes) }()
+	defer func() { rig.StopAll(nodes) }()
 	if err != nil {
 		return nil, err
 	}

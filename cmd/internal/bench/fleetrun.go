@@ -7,13 +7,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/process"
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
@@ -44,7 +42,7 @@ func (r *fleetRun) measure(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	defer func() { stopCluster(r.nodes) }()
+	defer func() { rig.StopAll(r.nodes) }()
 	if err := r.start(ctx, dir); err != nil {
 		return err
 	}
@@ -67,33 +65,13 @@ func (r *fleetRun) measure(ctx context.Context) error {
 
 // start runs the nodes with default settings.
 func (r *fleetRun) start(ctx context.Context, dir string) error {
-	command := []string{r.program, "serve"}
+	l := &rig.Launcher{Command: []string{r.program}, Dir: dir}
 	for i := range fleetNodes {
-		name := fmt.Sprintf("n%d", i+1)
-		data := filepath.Join(dir, name)
-		p, err := process.Start(name, data+".log", 0, slices.Concat(command, []string{
-			"--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--listen", "127.0.0.1:0",
-			"--name", name, "--cluster", "bench", "--data", data, "--address-file", data + ".address",
-		})...)
+		b, err := startNode(ctx, l, i, fleetTimeout)
 		if err != nil {
 			return err
 		}
-		b := &benchNode{Process: p}
 		r.nodes = append(r.nodes, b)
-		address, err := b.AwaitFile(ctx, data+".address")
-		if err != nil {
-			return err
-		}
-		if b.http, err = client.New(address, fleetTimeout); err != nil {
-			return err
-		}
-		if i == 0 {
-			seed, err := node.GossipAddress(data)
-			if err != nil {
-				return err
-			}
-			command = []string{r.program, "join", seed}
-		}
 	}
 	return settled(ctx, r.nodes, fleetReplicas, time.Second)
 }
@@ -199,7 +177,7 @@ func (r *fleetRun) idle(ctx context.Context) error {
 	}
 	r.figures[fleetIdleCPU] = 1000 * cpu / wall
 	for _, b := range r.nodes {
-		files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", b.PID))
+		files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", b.PID()))
 		if err != nil {
 			return err
 		}
@@ -257,10 +235,9 @@ func (r *fleetRun) failover(ctx context.Context) (err error) {
 	r.nodes = slices.Delete(r.nodes, victim, victim+1)
 	defer dead.Stop()
 	r.figures[fleetFailover], r.figures[fleetFailoverCPU], err = r.timed(func() error {
-		if err := syscall.Kill(dead.PID, syscall.SIGKILL); err != nil {
-			return err
+		if !dead.Kill() {
+			return dead.alive()
 		}
-		<-dead.Ended
 		prompt, err := r.engines.mark(r.workers)
 		if err != nil {
 			return err

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
@@ -21,6 +22,7 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
+	rig.ClearSettings()
 	os.Exit(m.Run())
 }
 

@@ -6,15 +6,12 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/process"
-	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
@@ -48,10 +45,7 @@ func (b *peerBench) start(ctx context.Context, arm string, tape *engineTape) (a 
 		return nil, err
 	}
 	if arm == armDynamo {
-		err = a.launch(ctx, dir, arm, "/health", func(address string) []string {
-			_, port, _ := net.SplitHostPort(address)
-			return []string{b.Python, "-c", dynamoMain, "--port", port}
-		})
+		err = a.launchDynamo(ctx, b.Python, dir)
 	} else {
 		err = a.launchOurs(ctx, b.Ours, dir, map[string]int{armOne: 1, armThree: 3}[arm])
 	}
@@ -69,39 +63,41 @@ func (b *peerBench) start(ctx context.Context, arm string, tape *engineTape) (a 
 }
 
 func (a *peerArm) launchOurs(ctx context.Context, command []string, dir string, n int) error {
-	role := []string{"serve"}
+	l := &rig.Launcher{Command: command, Dir: dir}
 	for i := range n {
-		name := fmt.Sprintf("n%d", i+1)
-		data := filepath.Join(dir, name)
-		args := slices.Concat(command, role, []string{"--gossip", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--name", name, "--data", data})
 		a.relaunch = func(ctx context.Context) error {
-			return a.launch(ctx, dir, name, "/ready", func(address string) []string { return append(args, "--listen", address) })
+			b, err := startNode(ctx, l, i, 30*time.Second)
+			if err != nil {
+				return err
+			}
+			return a.add(ctx, b, "/ready")
 		}
 		if err := a.relaunch(ctx); err != nil {
 			return err
 		}
-		seed, err := node.GossipAddress(data)
-		if err != nil {
-			return err
-		}
-		role = []string{"join", seed}
 	}
 	return await(ctx, clusterReady, func() error { return balanced(ctx, a.nodes, min(n, 2)) })
 }
 
-// launch adds a process that serves HTTP on a free port, and waits for its probe.
-func (a *peerArm) launch(ctx context.Context, dir, name, probe string, command func(address string) []string) error {
-	address, err := freePort()
+func (a *peerArm) launchDynamo(ctx context.Context, python, dir string) error {
+	at, err := rig.FreeAddresses(1)
 	if err != nil {
 		return err
 	}
-	b := &benchNode{url: "http://" + address}
-	if b.http, err = client.New(b.url, 30*time.Second); err != nil {
+	_, port, _ := net.SplitHostPort(at[0])
+	p, err := (&rig.Launcher{Command: []string{python}, Dir: dir}).Run(armDynamo, "-c", dynamoMain, "--port", port)
+	if err != nil {
 		return err
 	}
-	if b.Process, err = process.Start(name, filepath.Join(dir, name+".log"), 0, command(address)...); err != nil {
+	b, err := newBenchNode(p, "http://"+at[0], 30*time.Second)
+	if err != nil {
 		return err
 	}
+	return a.add(ctx, b, "/health")
+}
+
+// add adds a process to the arm, and waits for its probe.
+func (a *peerArm) add(ctx context.Context, b *benchNode, probe string) error {
 	a.nodes = append(a.nodes, b)
 	return await(ctx, drain, func() error {
 		if err := b.alive(); err != nil {
@@ -112,7 +108,7 @@ func (a *peerArm) launch(ctx context.Context, dir, name, probe string, command f
 }
 
 func (a *peerArm) stop() {
-	stopCluster(a.nodes)
+	rig.StopAll(a.nodes)
 	if a.engines != nil {
 		_ = a.engines.close() // the figures are taken
 	}
@@ -211,6 +207,6 @@ func (a *peerArm) peakRSS() (peak float64) {
 
 // memory returns a field of the process's status in bytes, or 0 if it has ended.
 func (b *benchNode) memory(field string) float64 {
-	kb, _ := strconv.ParseFloat(strings.TrimSuffix(procField(fmt.Sprintf("/proc/%d/status", b.PID), field), " kB"), 64)
+	kb, _ := strconv.ParseFloat(strings.TrimSuffix(procField(fmt.Sprintf("/proc/%d/status", b.PID()), field), " kB"), 64)
 	return kb * 1024
 }

@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
-	"syscall"
 	"time"
 )
 
@@ -103,10 +102,9 @@ func (c *SizeConfig) measure(ctx context.Context, dir string, blocks int) (map[s
 	}
 	peak := a.peakRSS()
 	began := time.Now()
-	if err := syscall.Kill(victim.PID, syscall.SIGKILL); err != nil {
-		return nil, err
+	if !victim.Kill() {
+		return nil, victim.alive()
 	}
-	<-victim.Ended
 	a.nodes = a.nodes[:len(a.nodes)-1]
 	if err := s.awaitComplete(ctx); err != nil {
 		return nil, fmt.Errorf("failover: %w", err)

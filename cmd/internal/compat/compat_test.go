@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/process"
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/transport/engine"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
@@ -48,7 +48,7 @@ func checkUpgrade(t *testing.T, c *cluster, fixture string) {
 	evicted := func(int) [3]int { return [3]int{1, 1, 1} }
 	c.awaitScores(evicted)
 
-	process.StopAll(c.processes)
+	rig.StopAll(c.processes)
 	for i := range c.nodes {
 		if id := readJSON[struct{ Format int }](t, filepath.Join(c.data(i), "identity.json")); id.Format < 2 {
 			t.Errorf("node %d has format %d, which 99f2702 would open", i+1, id.Format)
@@ -66,7 +66,7 @@ func checkNewerFormat(t *testing.T, c *cluster) {
 	before := archive()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, c.bin, c.serveArgs(0)[1:]...).CombinedOutput()
+	out, err := exec.CommandContext(ctx, c.bin, append([]string{"serve"}, c.serveFlags(0)...)...).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "newer version") || !strings.Contains(string(out), "format 99") {
 		t.Errorf("serve: %v\n%s", err, out)
 	}

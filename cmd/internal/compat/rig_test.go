@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/process"
+	"github.com/kvcluster/kvcluster/chaos/rig"
 )
 
 // A topology has fixed ports, because the Raft state stores node and engine addresses.
@@ -30,7 +30,12 @@ type cluster struct {
 	topology
 	t         *testing.T
 	bin, dir  string
-	processes []*process.Process
+	processes []*rig.Node
+}
+
+func TestMain(m *testing.M) {
+	rig.ClearSettings()
+	m.Run()
 }
 
 func must(t *testing.T, err error) {
@@ -75,10 +80,10 @@ func newCluster(t *testing.T, bin string, top topology) *cluster {
 	t.Cleanup(func() {
 		for _, p := range c.processes {
 			if t.Failed() {
-				t.Logf("%s:\n%s", p.Name, process.Tail(p.Log))
+				t.Logf("%s:\n%s", p.Name, rig.LastLines(p.Log, 10))
 			}
 		}
-		process.StopAll(c.processes)
+		rig.StopAll(c.processes)
 	})
 	return c
 }
@@ -87,7 +92,7 @@ func (c *cluster) address(offset int) string { return fmt.Sprint("127.0.0.1:", c
 func (c *cluster) url(node int) string       { return "http://" + c.address(4*node) }
 func (c *cluster) data(node int) string      { return filepath.Join(c.dir, fmt.Sprint("n", node+1)) }
 
-func (c *cluster) serveArgs(node int) []string {
+func (c *cluster) serveFlags(node int) []string {
 	var seeds []string
 	for i := range c.nodes {
 		if c.nodes > 1 {
@@ -95,7 +100,7 @@ func (c *cluster) serveArgs(node int) []string {
 		}
 	}
 	return []string{
-		c.bin, "serve", "--name", filepath.Base(c.data(node)), "--data", c.data(node), "--seeds", strings.Join(seeds, ","),
+		"--name", filepath.Base(c.data(node)), "--data", c.data(node), "--seeds", strings.Join(seeds, ","),
 		"--listen", c.address(4 * node), "--gossip", c.address(4*node + 1), "--raft", c.address(4*node + 2), "--link", c.address(4*node + 3),
 		"--partitions", "8", "--lanes", "1", "--query-deadline", "2s", "--detection", "10s", "--probe-after", "300ms",
 	}
@@ -103,8 +108,9 @@ func (c *cluster) serveArgs(node int) []string {
 
 func (c *cluster) start(flags ...string) {
 	c.processes = nil
+	l := rig.Launcher{Command: []string{c.bin}, Dir: c.t.TempDir()}
 	for i := range c.nodes {
-		p, err := process.Start(filepath.Base(c.data(i)), filepath.Join(c.t.TempDir(), "log"), 0, append(c.serveArgs(i), flags...)...)
+		p, err := l.Begin(filepath.Base(c.data(i)), append(c.serveFlags(i), flags...)...)
 		must(c.t, err)
 		c.processes = append(c.processes, p)
 	}

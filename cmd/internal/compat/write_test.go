@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/process"
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
@@ -73,7 +73,7 @@ func (c *cluster) writeArchive(path string) {
 	c.awaitScores(storedDepths)
 	time.Sleep(2 * time.Second) // no score shows that the empty batch has arrived
 	c.t.Log(c.ok(0, "kvcluster shards"))
-	process.StopAll(c.processes)
+	rig.StopAll(c.processes)
 	writeJSON(c.t, filepath.Join(c.dir, "last-batch.json"), last)
 	// The ballast is 16 MiB of padding that a node recreates.
 	command(c.t, "tar", "-czf", path, "--exclude=ballast", "--owner=0", "--group=0", "--numeric-owner", "-C", c.dir, ".")

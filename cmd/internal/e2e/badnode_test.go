@@ -450,8 +450,7 @@ func TestClusterFoundingCutShort(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(after)
-		_ = p.cmd.Process.Kill()
-		<-p.ended
+		p.Kill()
 		c.start("n1")
 		c.end("n1", 15*time.Second)
 	}

@@ -1,11 +1,9 @@
 package e2e
 
 import (
-	"encoding/json"
+	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -66,13 +64,9 @@ type processes struct {
 }
 
 type nodeProcess struct {
-	*rig.Process
-	name  string
-	url   string
-	cmd   *exec.Cmd
-	log   string
-	ended <-chan error
-	gone  bool // ended on purpose
+	*rig.Node
+	name, url, log string
+	gone           bool // ended on purpose
 }
 
 // startCluster starts n nodes, the first of which founds the cluster, and waits until
@@ -112,39 +106,20 @@ func (c *processes) tryStart(name string, flags ...string) (*nodeProcess, error)
 
 // begin starts a node's process.
 func (c *processes) begin(name string, flags ...string) (*nodeProcess, error) {
-	p := &nodeProcess{name: name, log: filepath.Join(c.dir, name+".log")}
-	data, addressFile := filepath.Join(c.dir, name), filepath.Join(c.dir, name+".address")
-	if err := os.Remove(addressFile); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, err
+	l := rig.Launcher{Command: []string{c.bin}, Dir: c.dir, Seed: c.seed}
+	l.Env = []string{"KVCLUSTER_DRAIN_DELAY=0"} // not a flag, which an older binary would refuse
+	args := []string{"--probe-after", "300ms", "--restart-gap", "5ms", "--restart-gap-max", "20ms", "--lanes", "1", "--io-threads", "1", "--query-deadline", "1s"}
+	if len(c.founders) > 0 {
+		l.Seed, args = "", append(args, "--seeds", strings.Join(c.seedsOf(name), ","))
 	}
-	args := []string{"serve"}
-	switch {
-	case len(c.founders) > 0:
-		args = append(args, "--seeds", strings.Join(c.seedsOf(name), ","))
-	case c.seed != "":
-		args = []string{"join", c.seed}
-	}
-	a, founder := c.founders[name]
-	if !founder && !fileExists(filepath.Join(data, "addresses.json")) {
-		free, err := freeAddresses(len(a))
-		if err != nil {
-			return nil, err
-		}
-		a = [3]string(free)
-	}
-	if a[0] != "" {
+	if a, ok := c.founders[name]; ok {
 		args = append(args, "--gossip", a[0], "--raft", a[1], "--link", a[2])
 	}
-	args = append(args, "--data", data, "--name", name, "--listen", "127.0.0.1:0", "--address-file", addressFile, "--probe-after", "300ms", "--restart-gap", "5ms", "--restart-gap-max", "20ms", "--lanes", "1", "--io-threads", "1", "--query-deadline", "1s")
-	args = append(args, flags...)
-	p.cmd = exec.Command(c.bin, args...)
-	p.cmd.Env = append(os.Environ(), "KVCLUSTER_DRAIN_DELAY=0") // not a flag, which an older binary would refuse
-	var err error
-	if p.Process, err = rig.Start(p.cmd, p.log); err != nil {
+	n, err := l.Begin(name, append(args, flags...)...)
+	if err != nil {
 		return nil, err
 	}
-	p.ended = p.Ended()
-	return p, nil
+	return &nodeProcess{Node: n, name: name, log: n.Log}, nil
 }
 
 // launch starts a node's process and waits until it serves.
@@ -153,34 +128,15 @@ func (c *processes) launch(name string, flags ...string) (*nodeProcess, error) {
 	if err != nil {
 		return nil, err
 	}
-	data, addressFile := filepath.Join(c.dir, name), filepath.Join(c.dir, name+".address")
-	deadline := time.After(30 * time.Second)
-	for p.url == "" {
-		if raw, err := os.ReadFile(addressFile); err == nil {
-			p.url = "http://" + string(raw)
-			break
-		}
-		select {
-		case err := <-p.ended:
-			return nil, fmt.Errorf("node %s ended at once: %w\n%s", name, err, lastLines(p.log, 5))
-		case <-deadline:
-			_ = p.cmd.Process.Kill()
-			return nil, fmt.Errorf("node %s does not serve after 30 s\n%s", name, lastLines(p.log, 30))
-		case <-time.After(10 * time.Millisecond):
-		}
+	if err := p.AwaitListener(context.Background()); err != nil {
+		p.Kill()
+		return nil, err
 	}
+	p.url = p.URL
 	if c.seed == "" && len(c.founders) == 0 {
-		raw, err := os.ReadFile(filepath.Join(data, "addresses.json"))
-		if err != nil {
-			return nil, err
-		}
-		var at struct{ Gossip string }
-		if err := json.Unmarshal(raw, &at); err != nil {
-			return nil, err
-		}
-		c.seed = at.Gossip
+		c.seed, err = rig.GossipAddress(filepath.Join(c.dir, name))
 	}
-	return p, nil
+	return p, err
 }
 
 // kill ends a node without a word, as a power cut would.
@@ -192,7 +148,7 @@ func (c *processes) kill(name string) {
 }
 
 func (c *processes) signal(name string, s os.Signal) {
-	if err := c.nodes[name].cmd.Process.Signal(s); err != nil {
+	if err := c.nodes[name].Signal(s); err != nil {
 		c.tb.Errorf("signal %v to %s: %v", s, name, err)
 	}
 }
@@ -207,8 +163,8 @@ func (c *processes) urls() (out []string) {
 
 func (c *processes) stop() {
 	for _, p := range c.nodes {
-		_ = p.cmd.Process.Signal(syscall.SIGCONT)
-		_ = p.cmd.Process.Signal(syscall.SIGTERM)
+		_ = p.Signal(syscall.SIGCONT)
+		_ = p.Signal(syscall.SIGTERM)
 	}
 	for _, p := range c.nodes {
 		if err := p.Wait(15 * time.Second); err != nil && !p.gone {
@@ -223,44 +179,12 @@ func (c *processes) stop() {
 	}
 }
 
-// freeAddresses returns addresses on loopback that nobody uses. A node that is ended keeps
-// its ports for its next start, so they are none that the system gives out for connections
-// meanwhile, and not those that other nodes take by default.
-func freeAddresses(n int) (out []string, err error) {
-	const lowest, number = 12_000, 18_000 // below net.ipv4.ip_local_port_range
-	// A child forked now would hold the probing sockets open until its exec.
-	syscall.ForkLock.RLock()
-	defer syscall.ForkLock.RUnlock()
-	for try := 0; len(out) < n; try++ {
-		address := fmt.Sprintf("127.0.0.1:%d", lowest+rand.IntN(number))
-		if _, given := givenAddresses.LoadOrStore(address, true); given {
-			continue
-		}
-		stream, err := net.Listen("tcp", address)
-		if err == nil {
-			stream.Close()
-			var packets net.PacketConn
-			if packets, err = net.ListenPacket("udp", address); err == nil {
-				packets.Close()
-				out = append(out, address)
-			}
-		}
-		if err != nil && try > 1000 {
-			return nil, fmt.Errorf("no free ports: %w", err)
-		}
-	}
-	return out, nil
-}
-
-// givenAddresses keeps a test from taking the port of another test's stopped node.
-var givenAddresses sync.Map
-
 func fileExists(path string) bool {
 	_, err := os.Stat(path)
 	return err == nil
 }
 
-var lastLines = rig.LastLines
+var lastLines, freeAddresses = rig.LastLines, rig.FreeAddresses
 
 // memberView is a member as /members shows it.
 type memberView = api.Member

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -166,8 +166,7 @@ func TestClusterFoundersCutShort(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(after)
-		_ = p.cmd.Process.Kill()
-		<-p.ended
+		p.Kill()
 		c.nodes["n2"] = other
 		c.start("n1")
 		await(t, 30*time.Second, func() string {
@@ -227,7 +226,7 @@ func TestClusterSecondFounder(t *testing.T) {
 	}
 
 	// A new node that is told of both clusters joins neither.
-	of3, err := node.GossipAddress(filepath.Join(c.dir, "n3"))
+	of3, err := rig.GossipAddress(filepath.Join(c.dir, "n3"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -177,7 +177,7 @@ func TestClusterFullDisk(t *testing.T) {
 		}
 		c.refused("a snapshot on a full disk", 1, []string{"no space"}, "snapshot", "--server", n1.url)
 		select {
-		case err := <-n1.ended:
+		case err := <-n1.Ended():
 			t.Fatalf("n1 ended: %v\n%s", err, lastLines(n1.log, 20))
 		default:
 		}

@@ -24,9 +24,9 @@ func TestClusterPausedOwner(t *testing.T) {
 	paused := c.nodes[name]
 	delete(c.nodes, name) // it is not asked meanwhile
 	gaps := c.watchGaps()
-	_ = paused.cmd.Process.Signal(syscall.SIGSTOP)
+	_ = paused.Signal(syscall.SIGSTOP)
 	time.Sleep(10 * time.Second) // the fault itself
-	_ = paused.cmd.Process.Signal(syscall.SIGCONT)
+	_ = paused.Signal(syscall.SIGCONT)
 	c.nodes[name] = paused
 	c.awaitBalanced(n)
 	x.settle()

@@ -102,7 +102,7 @@ func startNodes(t testing.TB, n int, edit func(*node.Config)) (urls []string) {
 			}
 		}))
 		if seed == "" {
-			if seed, err = node.GossipAddress(data); err != nil {
+			if seed, err = rig.GossipAddress(data); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -21,6 +21,7 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "64"); err != nil {
 		panic(err)
 	}
+	rig.ClearSettings()
 	os.Exit(m.Run())
 }
 

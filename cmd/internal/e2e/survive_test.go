@@ -320,8 +320,7 @@ func (w *watcher) lose(what, name string, how func(name string)) {
 		t.Errorf("complete answers %v after a death that was seen after %v: promised is %v, %v are allowed because this machine is busy%s", took, seen, promised, room, c.explain(gone))
 	}
 	if p := w.halted; p != nil {
-		_ = p.cmd.Process.Kill()
-		<-p.ended
+		p.Kill()
 		w.halted = nil
 	}
 	w.start(name, members)

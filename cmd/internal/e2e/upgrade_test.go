@@ -29,7 +29,7 @@ func TestClusterRollingUpgrade(t *testing.T) {
 	}
 	stop := func(name string) {
 		c.signal(name, syscall.SIGTERM)
-		if err := <-c.nodes[name].ended; err != nil {
+		if err := <-c.nodes[name].Ended(); err != nil {
 			t.Fatal(err)
 		}
 		delete(c.nodes, name)

@@ -26,19 +26,6 @@ type addresses struct {
 
 const addressesFile = "addresses.json"
 
-// GossipAddress returns the membership address of the node with that data folder, which
-// is what others join.
-func GossipAddress(data string) (string, error) {
-	a, err := lastAddresses(data)
-	if err == nil && a.Gossip == "" {
-		err = errors.New("the node has not started yet")
-	}
-	if err != nil {
-		return "", fmt.Errorf("membership address of the node in %s: %w", data, err)
-	}
-	return a.Gossip, nil
-}
-
 func lastAddresses(data string) (a addresses, err error) {
 	raw, err := os.ReadFile(filepath.Join(data, addressesFile))
 	if errors.Is(err, os.ErrNotExist) {
