@@ -39,7 +39,23 @@ func (d *Decoder) tokenList(b []byte, i int) (tokens []uint32, pairs bool, next 
 // tokenStretch is the number of tokens after which the way of reading is chosen anew.
 const tokenStretch = 64
 
+// kernelTokens is the most tokens in one step of tokenKernel.
+const kernelTokens = 32
+
 // decodeTokens fills dst with the integers from i on.
+func decodeTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
+	for useKernel && len(dst) >= kernelTokens {
+		n, at := tokenKernel(dst, b, i)
+		end := min(n+tokenStretch, len(dst)) // passes whatever stopped the kernel
+		if i, ok = computeTokens(dst[n:end], b, at); !ok {
+			return i, false
+		}
+		dst = dst[end:]
+	}
+	return portableTokens(dst, b, i)
+}
+
+// portableTokens is decodeTokens without the vector kernel.
 //
 // Where each token begins depends on the width of the one before. There are two
 // ways through that chain: to let the branch predictor guess the width, which is
@@ -47,7 +63,7 @@ const tokenStretch = 64
 // (3-5 ns), or to compute the next offset without a branch (2.6 ns always). Ids of
 // text are mixed: three bytes mostly, one and five every fourth time. So a stretch
 // is computed unless the one before was all of one width. Long lists of mixed widths go to speculateTokens.
-func decodeTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
+func portableTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
 	alike := false
 	for len(dst) > tokenStretch {
 		from := i

@@ -8,7 +8,12 @@ import (
 	"strconv"
 )
 
-// Tokens implements Value. The fast path reads up to seven digits with one eight-byte
+// kernelPause is how many bytes the portable code reads before a vector kernel is tried, at the
+// start of an array and after the kernel has stopped. It is at least the 8 bytes that a kernel
+// may read before its position.
+const kernelPause = 128
+
+// Tokens implements Value. Beside the kernel, a fast path reads up to seven digits with one eight-byte
 // load; whatever it does not know (longer numbers, odd white space, the last bytes of
 // the text, anything wrong) goes to element, which knows the whole grammar.
 func (j *JSON) Tokens(dst []uint32) ([]uint32, error) {
@@ -17,7 +22,11 @@ func (j *JSON) Tokens(dst []uint32) ([]uint32, error) {
 	}
 	base := len(dst)
 	data, pos := j.data, j.pos
-	for {
+	for resume := pos + kernelPause; ; {
+		if pos >= resume && useKernels {
+			n, next := tokenKernel(dst[len(dst):cap(dst)], data, pos)
+			dst, pos, resume = dst[:len(dst)+n], next, next+kernelPause
+		}
 		if pos+9 <= len(data) {
 			v, n := leadingDigits(binary.LittleEndian.Uint64(data[pos:]))
 			// n is 1..7 and not a leading zero: one number of this length, if a
@@ -67,15 +76,20 @@ func leadingDigits(text uint64) (value uint32, n int) {
 	return uint32(eightDigits(x << ((8 - n) * 8))), n
 }
 
-// Hashes implements Value. Whatever fullHash does not take goes to element.
+// Hashes implements Value. Whatever the kernel and fullHash do not take goes to element.
 func (j *JSON) Hashes(dst []uint64) ([]uint64, error) {
 	if done, err := j.beginArray(); done || err != nil {
 		return dst, err
 	}
 	base := len(dst)
-	for {
+	for resume := j.pos + kernelPause; ; {
 		data, pos := j.data, j.pos
 		for pos+hashText <= len(data) {
+			if pos >= resume && useKernels {
+				n, next := hashKernel(dst[len(dst):cap(dst)], data, pos)
+				dst, pos, resume = dst[:len(dst)+n], next, next+kernelPause
+				continue
+			}
 			v, n := fullHash((*[hashText]byte)(data[pos:]))
 			if n == 0 {
 				break

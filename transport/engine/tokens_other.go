@@ -1,0 +1,7 @@
+//go:build !amd64 || purego
+
+package engine
+
+const useKernel = false
+
+func tokenKernel(_ []uint32, _ []byte, i int) (n, next int) { return 0, i }
