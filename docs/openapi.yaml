@@ -541,6 +541,14 @@ components:
         translators_bytes: {type: integer}
         limbo_bytes: {type: integer}
         lanes: {type: array, items: {$ref: "#/components/schemas/Lane"}}
+    Process:
+      type: object
+      required: [cpus]
+      properties:
+        resident_bytes: {type: integer, description: Includes the index}
+        memory_limit_bytes: {type: integer, description: "Of the container or service; absent if there is none"}
+        cpus: {type: integer, description: GOMAXPROCS}
+        pinned_cpus: {type: array, items: {type: integer}, description: "The core of each lane; absent if lanes are not pinned"}
     Lane:
       type: object
       required: [queued, busy_ms, frames]
@@ -729,6 +737,7 @@ components:
         degraded_streams: {type: integer}
         streams_with_warnings: {type: integer}
         index: {$ref: "#/components/schemas/Index"}
+        process: {$ref: "#/components/schemas/Process"}
         cluster: {$ref: "#/components/schemas/Cluster"}
         problems: {type: array, items: {$ref: "#/components/schemas/Problem"}, description: Most severe first}
         query_latency: {$ref: "#/components/schemas/Latency"}

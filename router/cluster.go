@@ -117,8 +117,12 @@ type NodeStatus struct {
 	// Translators are the bytes that engine hashes of the sources read here take from the
 	// operating system, beside the index.
 	Translators uint64
-	Events      EventCounts
-	Lag         indexer.Histogram // from the engine's clock at publishing to the batch applied
+	// Resident is the memory of the whole process in bytes, and MemoryLimit its cgroup's limit.
+	// Each is 0 if unknown.
+	Resident, MemoryLimit uint64
+
+	Events EventCounts
+	Lag    indexer.Histogram // from the engine's clock at publishing to the batch applied
 	// CannotLose says whose death could not be made good by the others, and why: "n1: of 2
 	// nodes it alone votes"; "" when any one node may die.
 	CannotLose string

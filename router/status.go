@@ -2,6 +2,7 @@ package router
 
 import (
 	"net/http"
+	"runtime"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -45,6 +46,7 @@ func (c *call) status() error {
 		WorkerGate:    api.WorkerGate{Min: max(0, node.MinWorkers), Workers: len(workers)},
 		Models:        len(r.cluster.View().Groups()),
 		Index:         describeIndex(&node),
+		Process:       describeProcess(&node),
 		Cluster:       describeCluster(&node.Cluster),
 		Queries:       r.metrics.latency("/query", "/query_by_hash"),
 	}
@@ -62,6 +64,16 @@ func describeIndex(node *NodeStatus) api.Index {
 	}
 	for _, l := range x.Lanes {
 		out.Lanes = append(out.Lanes, api.Lane{Queued: l.Queued, Busy: uint64(l.Busy.Milliseconds()), Frames: l.Frames})
+	}
+	return out
+}
+
+func describeProcess(node *NodeStatus) *api.Process {
+	out := &api.Process{Resident: node.Resident, MemoryLimit: node.MemoryLimit, CPUs: runtime.GOMAXPROCS(0)}
+	for _, l := range node.Index.Lanes {
+		if l.CPU >= 0 {
+			out.PinnedCPUs = append(out.PinnedCPUs, l.CPU)
+		}
 	}
 	return out
 }

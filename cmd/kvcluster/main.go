@@ -20,6 +20,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cmd/internal/resources"
 )
 
 // Exit codes, so that scripts can tell what happened.
@@ -107,6 +108,7 @@ func main() {
 		debug.SetGCPercent(gcPercent)
 	}
 	ctx := signals()
+	go resources.LimitHeap(ctx)
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
 

@@ -15,7 +15,7 @@ var ErrConfig = errors.New("invalid index configuration")
 // Config has the choices of an index; the zero value is good.
 type Config struct {
 	// Lanes is the number of lanes; 0 = one for each CPU that lanes may use, but
-	// one less for every four of them, and at least one.
+	// one less for every four of them, at least one and at most 16.
 	Lanes int
 	// CPUs are the cores for lanes, one each, in this order; empty = lanes are not
 	// pinned.
@@ -26,8 +26,8 @@ type Config struct {
 	// NUMANode restricts the choice to one node of the machine; -1 = the one that has
 	// most of the CPUs that the process may use, 0 and up = that one. Only with Pin.
 	NUMANode int
-	// RingWords is the room between one writer and one lane in words of 8 bytes; a
-	// power of two, 0 = 65,536.
+	// RingWords is the largest buffer between one writer and one lane, in words of 8 bytes; a
+	// power of two, 0 = 65,536. All buffers share 32 MiB, so many writers get smaller ones.
 	RingWords int
 	// MemoryLimit is the memory in bytes that the index should stay below; 0 = none.
 	// The index drops nothing by itself: beyond it Stats.WantShed asks for room, and
@@ -47,6 +47,9 @@ type Config struct {
 const (
 	defaultRingWords = 1 << 16
 	maxLanes         = 1 << 12
+	// maxAutoLanes bounds the default: every query walks every lane, and a lane applies frames
+	// about ten times as fast as an ingest loop produces them.
+	maxAutoLanes = 16
 )
 
 // Validate names the first value that cannot be used. Errors wrap ErrConfig.

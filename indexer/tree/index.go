@@ -17,6 +17,7 @@ type Index struct {
 	pins    *pinSet
 	lanes   []*Lane
 	threads []*thread
+	budget  ringBudget
 
 	mu struct {
 		sync.Mutex
@@ -32,7 +33,8 @@ func New(cfg Config) (*Index, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("new index: %w", err)
 	}
-	return &Index{cfg: cfg.withDefaults(), pins: newPinSet()}, nil
+	cfg = cfg.withDefaults()
+	return &Index{cfg: cfg, pins: newPinSet(), budget: ringBudget{most: cfg.RingWords}}, nil
 }
 
 // Open is New and Start.

@@ -7,7 +7,7 @@ func (x *Index) AppendProgress(dst []indexer.Progress) []indexer.Progress {
 	for _, t := range x.threads {
 		p := indexer.Progress{Steps: t.steps.Load(), Idle: t.parked.Load() && !t.asked.Load()}
 		for _, r := range *t.rings.Load() {
-			p.Idle = p.Idle && r.tail.Load() == r.head.Load()
+			p.Idle = p.Idle && r.empty()
 		}
 		dst = append(dst, p)
 	}

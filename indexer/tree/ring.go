@@ -53,11 +53,19 @@ const (
 )
 
 func newRing(words int) *ring {
-	return &ring{
-		words: make([]uint64, words), mask: uint64(words - 1), long: make(chan indexer.Frame, longQueue),
-		reached: make(chan struct{}, 1),
-		stamps:  make([]time.Duration, max(1, words/stampWords)), opened: time.Now(),
-	}
+	r := &ring{long: make(chan indexer.Frame, longQueue), reached: make(chan struct{}, 1), opened: time.Now()}
+	r.resize(words)
+	return r
+}
+
+// empty reports whether the lane has applied and published every frame.
+func (r *ring) empty() bool { return r.tail.Load() == r.head.Load() }
+
+// resize replaces the buffer. The writer may call it while the ring is empty: the lane does not
+// read the buffer or the stamps again until head moves.
+func (r *ring) resize(words int) {
+	r.words, r.mask = make([]uint64, words), uint64(words-1)
+	r.stamps = make([]time.Duration, max(1, words/stampWords))
 }
 
 // offer copies a frame in, or reports that there is no room.

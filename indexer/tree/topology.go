@@ -188,7 +188,7 @@ func (c *Config) place() (lanes int, cpus []int, err error) {
 	case len(c.CPUs) > 0:
 		lanes = len(c.CPUs)
 	default:
-		lanes = max(1, usable-(usable+3)/4)
+		lanes = min(max(1, usable-(usable+3)/4), maxAutoLanes)
 	}
 	if len(cpus) > 0 && lanes > len(cpus) {
 		return 0, nil, fmt.Errorf("%w: %d lanes on %d CPUs", ErrConfig, lanes, len(cpus))

@@ -20,8 +20,9 @@ type writer struct {
 // NewWriter implements indexer.Index.
 func (x *Index) NewWriter() indexer.Writer {
 	w := &writer{index: x, rings: make([]*ring, len(x.lanes))}
+	x.budget.rings.Add(int64(len(w.rings)))
 	for i, t := range x.threads {
-		w.rings[i] = newRing(x.cfg.RingWords)
+		w.rings[i] = newRing(0)
 		t.addRing(w.rings[i])
 	}
 	return w
@@ -36,6 +37,7 @@ func (w *writer) Write(f indexer.Frame) error {
 	h := f.Header()
 	i := laneOf(h.Group, h.Partition, h.Slot, len(w.rings))
 	r, t := w.rings[i], w.index.threads[i]
+	w.index.budget.fit(r)
 	// Counted first: a frame that is applied but not yet counted could stand for one
 	// that is counted but not yet applied, in another ring.
 	w.written.Add(1)
@@ -89,7 +91,9 @@ func (w *writer) Flush(ctx context.Context) error {
 func (w *writer) Close() {
 	_ = w.Flush(context.Background())
 	for i, r := range w.rings {
-		r.closed.Store(true)
+		if !r.closed.Swap(true) {
+			w.index.budget.release(r)
+		}
 		w.index.threads[i].removeRings()
 	}
 }

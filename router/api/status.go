@@ -32,6 +32,7 @@ type Status struct {
 	Degraded      int            `json:"degraded_streams"`
 	Warned        int            `json:"streams_with_warnings"`
 	Index         Index          `json:"index"`
+	Process       *Process       `json:"process,omitempty"` // nil before release 0.3
 	Cluster       *Cluster       `json:"cluster,omitempty"` // nil on a standalone node
 	Problems      []Problem      `json:"problems"`          // most severe first
 	Queries       Latency        `json:"query_latency"`     // of /query and /query_by_hash
@@ -41,6 +42,14 @@ type Status struct {
 type WorkerGate struct {
 	Min     int `json:"min_initial_workers"`
 	Workers int `json:"workers"`
+}
+
+// Process describes the resources of the responding node's process.
+type Process struct {
+	Resident    uint64 `json:"resident_bytes,omitempty"`     // includes the index; 0 if unknown
+	MemoryLimit uint64 `json:"memory_limit_bytes,omitempty"` // of the container or service; 0 if none
+	CPUs        int    `json:"cpus"`                         // GOMAXPROCS
+	PinnedCPUs  []int  `json:"pinned_cpus,omitempty"`        // the core of each lane, if lanes are pinned
 }
 
 // Index describes the part of the index that one node holds.

@@ -112,7 +112,8 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 		Count(rate(prev, now, func(s *Snapshot) uint64 { return s.Batches })), lag(now.Lag))
 	fmt.Fprintf(w, "  held      %s blocks   device %s  host %s  disk %s  external %s\n", Count(float64(now.held())),
 		Count(float64(now.Held[0])), Count(float64(now.Held[1])), Count(float64(now.Held[2])), Count(float64(now.Held[3])))
-	fmt.Fprintf(w, "  this node %s distinct blocks   memory %s\n", Count(float64(now.Distinct)), size(now.Reserved))
+	fmt.Fprintf(w, "  this node %s distinct blocks   index memory %s\n", Count(float64(now.Distinct)), size(now.Reserved))
+	fmt.Fprintf(w, "  process   %s\n", processText(now.Process))
 	for i, l := range now.Lanes {
 		if i == maxLanes {
 			fmt.Fprintf(w, "            and %d more lanes\n", len(now.Lanes)-i)

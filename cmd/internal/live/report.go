@@ -24,6 +24,7 @@ type Report struct {
 	Orphans   uint64         `json:"orphan_blocks"`
 	Degraded  int            `json:"degraded_streams"`
 	IndexSize uint64         `json:"index_bytes"` // of the node that was asked
+	Process   *api.Process   `json:"process,omitempty"`
 	Cluster   *api.Cluster   `json:"cluster,omitempty"`
 }
 
@@ -32,7 +33,7 @@ func (s *Snapshot) Report(prev *Snapshot) Report {
 	return Report{
 		Time: s.At, Node: s.Node, Ready: s.Ready, Problems: s.problems(), Frail: s.Frail, Members: len(s.Nodes), Alive: s.alive(), Streams: s.Streams,
 		Events: rate(prev, s, (*Snapshot).events), Batches: rate(prev, s, func(s *Snapshot) uint64 { return s.Batches }),
-		Held: s.held(), Lag: s.Lag.Seconds(), Gaps: s.Gaps, Orphans: s.Orphans, Degraded: s.Degraded, IndexSize: s.Reserved, Cluster: s.Cluster,
+		Held: s.held(), Lag: s.Lag.Seconds(), Gaps: s.Gaps, Orphans: s.Orphans, Degraded: s.Degraded, IndexSize: s.Reserved, Process: s.Process, Cluster: s.Cluster,
 	}
 }
 

@@ -25,6 +25,7 @@ type Snapshot struct {
 	Held     [4]uint64 // blocks by tier, in the order of Tiers
 	Distinct uint64
 	Reserved uint64
+	Process  *api.Process // nil if the node does not report it
 	Lanes    []api.Lane
 	Events   uint64 // since the node began
 	Batches  uint64
@@ -68,7 +69,7 @@ func Take(ctx context.Context, c *client.Client) (*Snapshot, error) {
 	s := &Snapshot{
 		Nodes: nodes, Cluster: st.Cluster,
 		At: time.Now(), Node: st.Node, Ready: st.Ready, Problems: st.Problems, Frail: st.CannotLose, Models: st.Models, Streams: st.Listeners, Degraded: st.Degraded,
-		Distinct: st.Index.Distinct, Reserved: st.Index.Reserved + st.Index.Translators, Lanes: st.Index.Lanes,
+		Distinct: st.Index.Distinct, Reserved: st.Index.Reserved + st.Index.Translators, Lanes: st.Index.Lanes, Process: st.Process,
 	}
 	if len(nodes) < 2 { // of several nodes each holds a part: the streams know the whole
 		for i, t := range Tiers {

@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cmd/internal/resources"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/shard"
@@ -209,7 +210,7 @@ func (b *backend) status(index indexer.Stats) router.NodeStatus {
 	out := router.NodeStatus{
 		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: index,
 		Events: router.EventCounts{Applied: map[router.EventResult]uint64{}}, Lag: b.node.Ingest().Lag().Histogram,
-		CannotLose: alone,
+		CannotLose: alone, Resident: resources.Resident(), MemoryLimit: resources.MemoryLimit(),
 	}
 	out.Translators, _ = b.node.Ingest().Memory()
 	kinds := map[engine.Kind]string{engine.Stored: "stored", engine.Removed: "removed", engine.Cleared: "cleared"}

@@ -25,7 +25,7 @@ function showTotals(status, members, ranks) {
     "Workers": whole(status.worker_gate.workers),
     "Streams active": `${whole(status.listeners.active)} of ${whole(ranks.length)}`,
     "Blocks held": compact(sum(ranks.map((r) => r.blocks))),
-    "Memory, this node": bytes(status.index.reserved_bytes + status.index.translators_bytes),
+    "Index memory, this node": bytes(status.index.reserved_bytes + status.index.translators_bytes),
   };
   update($("#totals"), Object.entries(totals).map(([name, value]) => el("div", {}, el("dt", {}, name), el("dd", {}, value))));
 }

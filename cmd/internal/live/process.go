@@ -1,0 +1,43 @@
+package live
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// processText describes a node's memory, CPUs and lane pinning.
+func processText(p *api.Process) string {
+	if p == nil {
+		return "unknown: this node's release does not report it"
+	}
+	memory, lanes := "unknown", "not pinned"
+	if p.Resident > 0 {
+		memory = size(p.Resident)
+	}
+	if p.MemoryLimit > 0 {
+		memory += " of " + size(p.MemoryLimit)
+	}
+	if len(p.PinnedCPUs) > 0 {
+		lanes = "pinned to CPUs " + cpuList(p.PinnedCPUs)
+	}
+	return fmt.Sprintf("memory %s   CPUs %d   lanes %s", memory, p.CPUs, lanes)
+}
+
+// cpuList formats CPUs as --cpus takes them: 2-5,8.
+func cpuList(cpus []int) string {
+	var parts []string
+	for len(cpus) > 0 {
+		n := 1
+		for n < len(cpus) && cpus[n] == cpus[0]+n {
+			n++
+		}
+		part := fmt.Sprint(cpus[0])
+		if n > 1 {
+			part += fmt.Sprint("-", cpus[n-1])
+		}
+		parts, cpus = append(parts, part), cpus[n:]
+	}
+	return strings.Join(parts, ",")
+}
