@@ -7,26 +7,22 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// mend gives every partition as many owners as it should have. The first owner is the one
-// that the ring says unless that has its share, further ones are chosen by rendezvous.
-func (p *placer) mend() (err error) {
-	var ring []int
-	for part := range p.owners {
+// mend gives every partition as many owners as it should have. The ring's owners are added
+// first, so that other replicas do not use up their shares.
+func (p *placer) mend() {
+	for _, part := range p.parts {
 		for len(p.owners[part]) > p.replicas {
 			p.drop(part, p.spare(part))
 			p.mended = true
 		}
-		if len(p.owners[part]) == 0 {
-			if ring == nil {
-				if ring, err = ringOwners(p.cfg.Partitions, p.members); err != nil {
-					return err
-				}
-			}
-			if first := ring[part]; first >= 0 && !p.members[first].Away && p.with(part, first) <= p.mean {
-				p.add(part, first)
+		if len(p.owners[part]) < p.replicas {
+			if next := p.further(part); next >= 0 && next == p.ring.owner(part) {
+				p.add(part, next)
 				p.mended = true
 			}
 		}
+	}
+	for _, part := range p.parts {
 		for len(p.owners[part]) < p.replicas {
 			next := p.further(part)
 			if next < 0 {
@@ -36,12 +32,11 @@ func (p *placer) mend() (err error) {
 			p.mended = true
 		}
 	}
-	return nil
 }
 
 // further picks one more owner for a partition, or -1: members of new zones first, then
-// those that it does not lift above their share. Among these the highest weighted random
-// score decides; when all have their share, the lightest is taken.
+// those that it does not lift above their share. Among these the ring's owner wins, or else
+// the highest rendezvous score; when all have their share, the lightest is taken.
 func (p *placer) further(part int) int {
 	best, bestRank := -1, [3]float64{}
 	for i, m := range p.members {
@@ -53,6 +48,9 @@ func (p *placer) further(part int) int {
 			h := xxh3.HashStringSeed(m.Name, uint64(part)+1)
 			u := (float64(h>>11) + 0.5) / (1 << 53)
 			rank[1], rank[2] = 0, m.weight()/math.Log(u)
+			if i == p.ring.owner(part) {
+				rank[1] = -1
+			}
 		}
 		if best < 0 || slices.Compare(rank[:], bestRank[:]) < 0 {
 			best, bestRank = i, rank
@@ -62,10 +60,10 @@ func (p *placer) further(part int) int {
 }
 
 // spare returns the owner that a partition can best do without: one that is away, one that
-// shares its zone with another, the heaviest.
+// shares its zone with another, one that is not the ring's, the heaviest.
 func (p *placer) spare(part int) int {
 	rank := func(o int) []float64 {
-		return []float64{number(p.members[o].Away), number(p.clashes(part, o, o)), p.ratio(o)}
+		return []float64{number(p.members[o].Away), number(p.clashes(part, o, o)), number(o != p.ring.owner(part)), p.ratio(o)}
 	}
 	return slices.MaxFunc(p.owners[part], func(a, b int) int { return slices.Compare(rank(a), rank(b)) })
 }

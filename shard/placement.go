@@ -52,6 +52,9 @@ type PlaceConfig struct {
 	// Pinned partitions get missing copies and lose surplus ones, but do not move for zones or
 	// balance. nil pins none.
 	Pinned []bool
+	// Light partitions weigh too little to matter. They are spread by number, apart from the
+	// others, so that an overloaded member does not lose them all for nothing. nil marks none.
+	Light []bool
 	// MaxMoves asks for the next step instead of the end: either copies that are missing
 	// or too many, or else at most so many moves for zones and balance, one for each
 	// partition at most. 0 = the end. Steps that are carried out whole come to rest.
@@ -65,7 +68,8 @@ type PlaceConfig struct {
 // is within the tolerance or no move helps. A placement that it returns as the end
 // stays as it is when it is placed again.
 //
-// Owners of one partition lie in different zones as far as there are zones.
+// Owners of one partition lie in different zones as far as there are zones. Every choice
+// prefers the partition's owner on the consistent hash ring, but that alone moves nothing.
 func Place(cfg PlaceConfig, members []Member, previous *Placement) (Placement, error) {
 	if cfg.Partitions == 0 || cfg.Replicas < 1 || len(members) == 0 {
 		return Placement{}, fmt.Errorf("%w: %d partitions, %d replicas, %d members", ErrPlacement, cfg.Partitions, cfg.Replicas, len(members))
@@ -80,26 +84,42 @@ func Place(cfg PlaceConfig, members []Member, previous *Placement) (Placement, e
 			return Placement{}, fmt.Errorf("%w: two members named %s", ErrPlacement, members[i].Name)
 		}
 	}
-	p := newPlacer(cfg, members)
-	p.keep(previous)
-	if err := p.mend(); err != nil {
-		return Placement{}, fmt.Errorf("%w: %w", ErrPlacement, err)
+	ring := &ring{partitions: cfg.Partitions, members: members}
+	classes := []*placer{newPlacer(cfg, members, ring, false)}
+	if slices.Contains(cfg.Light, true) {
+		classes = append(classes, newPlacer(cfg, members, ring, true))
 	}
-	switch {
-	case cfg.Fixed:
-	case cfg.MaxMoves == 0:
-		for p.step(math.MaxInt) {
+	mended := false
+	for _, p := range classes {
+		p.keep(previous)
+		p.mend()
+		mended = mended || p.mended
+	}
+	out, room := Placement{Owners: make([][]string, cfg.Partitions)}, cfg.MaxMoves
+	for _, p := range classes {
+		switch {
+		case cfg.Fixed:
+		case cfg.MaxMoves == 0:
+			for p.step(math.MaxInt) > 0 {
+			}
+		case !mended:
+			room -= p.step(room)
 		}
-	case !p.mended:
-		p.step(cfg.MaxMoves)
+		p.report(out)
 	}
-	return p.result(), nil
+	if ring.err != nil {
+		return Placement{}, fmt.Errorf("%w: %w", ErrPlacement, ring.err)
+	}
+	return out, nil
 }
 
+// placer places either the light partitions or the others.
 type placer struct {
 	cfg      PlaceConfig
 	members  []Member // in order of name
 	zones    []int    // of members; one without a zone has one of its own
+	ring     *ring
+	parts    []int // the partitions to place; the others have no weight and no owners here
 	replicas int
 	weights  []float64 // of partitions
 	owners   [][]int   // partition -> indices of members
@@ -108,13 +128,16 @@ type placer struct {
 	mended   bool      // copies are missing in the previous placement, or too many
 }
 
-func newPlacer(cfg PlaceConfig, members []Member) *placer {
+func newPlacer(cfg PlaceConfig, members []Member, ring *ring, light bool) *placer {
 	p := &placer{
-		cfg: cfg, members: members, replicas: min(cfg.Replicas, len(members)), weights: make([]float64, cfg.Partitions),
+		cfg: cfg, members: members, ring: ring, replicas: min(cfg.Replicas, len(members)), weights: make([]float64, cfg.Partitions),
 		owners: make([][]int, cfg.Partitions), load: make([]float64, len(members)),
 	}
 	if p.cfg.Tolerance == 0 {
 		p.cfg.Tolerance = 0.10
+	}
+	if light { // which partitions are light changes, and that alone should not move them
+		p.cfg.Tolerance *= 1.5
 	}
 	var shares, total float64
 	zones := map[string]int{}
@@ -134,9 +157,13 @@ func newPlacer(cfg PlaceConfig, members []Member) *placer {
 	all := make([]int, len(p.owners)*room)
 	least := total / float64(cfg.Partitions) / 100
 	for part := range p.weights {
+		if light != (part < len(cfg.Light) && cfg.Light[part]) {
+			continue
+		}
+		p.parts = append(p.parts, part)
 		p.owners[part] = all[part*room : part*room : (part+1)*room]
 		p.weights[part] = 1
-		if total > 0 {
+		if total > 0 && !light {
 			p.weights[part] = max(least, cfg.Weights[part])
 		}
 		p.mean += p.weights[part] * float64(p.replicas) / shares
@@ -153,7 +180,10 @@ func (p *placer) keep(previous *Placement) {
 	for i, m := range p.members {
 		index[m.Name] = i
 	}
-	for part := range min(len(p.owners), len(previous.Owners)) {
+	for _, part := range p.parts {
+		if part >= len(previous.Owners) {
+			return
+		}
 		for _, name := range previous.Owners[part] {
 			if i, ok := index[name]; ok {
 				p.add(part, i)
@@ -193,16 +223,16 @@ func (p *placer) with(part, member int) float64 {
 	return p.ratio(member) + p.weights[part]/p.members[member].weight()
 }
 
-func (p *placer) result() Placement {
-	out := Placement{Owners: make([][]string, len(p.owners))}
-	for part, owners := range p.owners {
+// report writes the owners of p's partitions to out.
+func (p *placer) report(out Placement) {
+	for _, part := range p.parts {
+		owners := p.owners[part]
 		slices.Sort(owners) // members are in order of name
 		out.Owners[part] = make([]string, len(owners))
 		for i, o := range owners {
 			out.Owners[part][i] = p.members[o].Name
 		}
 	}
-	return out
 }
 
 // Moves counts the copies that are in b but not in a.

@@ -7,12 +7,32 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// The ring only gives first owners to partitions that have none, so the number of virtual
-// nodes need not make joins cheap: twenty are even enough.
+// More virtual nodes make the ring's shares more even, so the balancer overrules it less often.
+// They also make the ring slower to build.
 const (
-	ringLoad         = 1.25
-	ringVirtualNodes = 20
+	ringLoad         = 1.1
+	ringVirtualNodes = 50
 )
+
+// ring is the consistent hash ring of the members. It is built on first use, because a balanced
+// placement needs none.
+type ring struct {
+	partitions uint32
+	members    []Member
+	owners     []int
+	err        error
+}
+
+// owner returns the index of a partition's preferred member, or -1.
+func (r *ring) owner(part int) int {
+	if r.owners == nil && r.err == nil {
+		r.owners, r.err = ringOwners(r.partitions, r.members)
+	}
+	if r.err != nil {
+		return -1
+	}
+	return r.owners[part]
+}
 
 // ringOwners gives every partition a preferred member with bounded load, as an index of
 // members; -1 if there are more members than the ring has room for. It wraps

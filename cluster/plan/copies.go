@@ -208,7 +208,7 @@ func (p *planner) placement(fixed bool, maxMoves int) (shard.Placement, error) {
 	}
 	return shard.Place(shard.PlaceConfig{
 		Partitions: uint32(len(p.units)), Replicas: p.View.Cluster.Replicas, Weights: p.unitWeights(), Pinned: p.pinned(),
-		Fixed: fixed, MaxMoves: maxMoves,
+		Light: p.light(), Fixed: fixed, MaxMoves: maxMoves,
 	}, p.members(), &now)
 }
 

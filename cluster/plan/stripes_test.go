@@ -136,3 +136,22 @@ func TestStripesSurviveMembershipChanges(t *testing.T) {
 		t.Errorf("%d members", n)
 	}
 }
+
+// Eight streams cannot be divided evenly among three nodes. Moving nearly empty partitions does
+// not relieve the fullest node, so it keeps its share of them.
+func TestEmptyPartitionsStaySpreadBesideAHotOne(t *testing.T) {
+	for _, c := range []struct{ perStream, cold uint64 }{{7000, 0}, {7000, 10}, {5_000_000, 0}, {5_000_000, 500}} {
+		w, held := stripedWorld(t, 3), perStripe(c.cold, 0)
+		for s := range 8 {
+			held[0][s] = c.perStream
+		}
+		w.measure(held, nil)
+		w.join("n1") // a restart
+		w.measure(held, nil)
+		for _, m := range w.s.View().Members {
+			if owned, _ := w.copiesAt(m.Name); owned < 18 || owned > 24 || !w.s.View().Striped(0) {
+				t.Errorf("%+v: %s owns %d of %d partitions", c, m.Name, owned, stripedPartitions)
+			}
+		}
+	}
+}

@@ -59,10 +59,31 @@ func (p *planner) pinned() []bool {
 	return out
 }
 
+// lightShare bounds the part of the load that light partitions have together.
+const lightShare = 0.05
+
+// light marks the nearly empty partitions beside a hot one. Their true loads would let a slight
+// excess of stripes drive them all off a member.
+func (p *planner) light() []bool {
+	if !p.anyHot() {
+		return nil
+	}
+	below := max(lightShare*p.Loads.total, p.Loads.stripeFrom) / float64(len(p.View.Owners))
+	out := make([]bool, len(p.units))
+	for i, u := range p.units {
+		out[i] = u.stripes == shard.AllStripes && p.Loads.partitions[u.partition] < below
+	}
+	return out
+}
+
+func (p *planner) anyHot() bool {
+	return slices.ContainsFunc(p.units, func(u unit) bool { return p.hot(u.partition) })
+}
+
 // unitWeights returns the weights for shard.Place. Beside a hot partition they are the true
 // loads: emptyWeight would move cold partitions onto nodes that its stripes have filled.
 func (p *planner) unitWeights() []float64 {
-	if slices.ContainsFunc(p.units, func(u unit) bool { return p.hot(u.partition) }) {
+	if p.anyHot() {
 		return p.unitLoads()
 	}
 	out := make([]float64, len(p.units))
