@@ -107,6 +107,34 @@ paths:
           content: {application/json: {schema: {$ref: "#/components/schemas/Done"}}}
         "404": {$ref: "#/components/responses/Error"}
         default: {$ref: "#/components/responses/Error"}
+  /drain:
+    post:
+      operationId: drain
+      summary: Make a worker unroutable, and keep its blocks and streams
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/DrainRequest"}}}
+      responses:
+        "200":
+          description: "The worker's state afterwards"
+          content: {application/json: {schema: {$ref: "#/components/schemas/Drain"}}}
+        "404": {$ref: "#/components/responses/Error"}
+        "409": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
+  /undrain:
+    post:
+      operationId: undrain
+      summary: Undo one party's drain of a worker
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/DrainRequest"}}}
+      responses:
+        "200":
+          description: "The worker's state afterwards"
+          content: {application/json: {schema: {$ref: "#/components/schemas/Drain"}}}
+        "404": {$ref: "#/components/responses/Error"}
+        "409": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
   /workers:
     get:
       operationId: listWorkers
@@ -762,6 +790,21 @@ components:
         endpoints: {type: object, additionalProperties: {type: string}}
         listeners: {type: object, additionalProperties: {$ref: "#/components/schemas/Listener"}}
         draining: {type: boolean, description: Routers should send the worker no new requests. Its blocks and streams are kept.}
+        drained_by: {type: array, items: {$ref: "#/components/schemas/Drainer"}}
+    Drainer: {type: string, enum: [operator, discovery], default: operator}
+    DrainRequest:
+      type: object
+      required: [instance_id]
+      properties:
+        instance_id: {$ref: "#/components/schemas/ID"}
+        by: {$ref: "#/components/schemas/Drainer"}
+    Drain:
+      type: object
+      required: [instance_id, draining]
+      properties:
+        instance_id: {$ref: "#/components/schemas/ID"}
+        draining: {type: boolean}
+        drained_by: {type: array, items: {$ref: "#/components/schemas/Drainer"}}
     WorkerGate:
       type: object
       required: [min_initial_workers, workers]

@@ -42,6 +42,7 @@ const (
 	fMultimodal
 	fTopK
 	fCandidates
+	fBy
 	numFields
 )
 
@@ -52,6 +53,7 @@ var fieldNames = [numFields]string{
 	"serving_url",
 	"multimodal",
 	"top_k", "candidates",
+	"by",
 }
 
 var fieldByName = func() map[string]field {
@@ -212,6 +214,8 @@ func (q *request) read(f field, v wire.Value) (err error) {
 		q.profile, err = readProfile(v)
 	case fServingURL:
 		q.servingURL, err = v.String()
+	case fBy:
+		q.by, err = v.String()
 	case fTopic:
 		q.topic, err = v.String()
 	case fCountCopies:

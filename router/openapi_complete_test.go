@@ -37,7 +37,7 @@ func TestOpenAPIListsEveryRequestField(t *testing.T) {
 	hashQuery.accept &^= set(fCacheSalt) // parsed only to be rejected
 	for name, b := range map[string]body{
 		"Query": queryBody, "HashQuery": hashQuery, "ExplainRequest": explainBody,
-		"Registration": registerBody, "Unregistration": unregisterBody, "Peer": peerBody,
+		"Registration": registerBody, "Unregistration": unregisterBody, "Peer": peerBody, "DrainRequest": drainBody,
 	} {
 		var accepted []string
 		for f, text := range fieldNames {
@@ -57,7 +57,7 @@ func TestOpenAPIListsEveryResponseField(t *testing.T) {
 	}
 	for name, value := range map[string]any{
 		"Status": api.Status{}, "Starting": api.Starting{}, "Readiness": api.Readiness{}, "Worker": api.Worker{}, "Member": api.Member{},
-		"Shards": api.Shards{}, "Snapshot": api.Snapshot{}, "Explanation": api.Explanation{}, "Scores": scores{},
+		"Shards": api.Shards{}, "Snapshot": api.Snapshot{}, "Explanation": api.Explanation{}, "Scores": scores{}, "Drain": api.Drain{},
 	} {
 		compareWithSchema(t, name, reflect.TypeOf(value), specOf(t).Components.Schemas[name].Value)
 	}

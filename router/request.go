@@ -44,6 +44,7 @@ type request struct {
 	topic        string
 	url          string
 	servingURL   string
+	by           string
 	cacheGroup   int64
 	countCopies  bool
 	profile      *hashProfile

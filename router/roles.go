@@ -43,6 +43,8 @@ var roles = map[operation]role{
 
 	{"POST", "/register"}:        roleRegister,
 	{"POST", "/unregister"}:      roleRegister,
+	{"POST", "/drain"}:           roleRegister,
+	{"POST", "/undrain"}:         roleRegister,
 	{"POST", "/register_peer"}:   roleRegister,
 	{"POST", "/deregister_peer"}: roleRegister,
 

@@ -77,6 +77,8 @@ func (r *Router) mount() {
 	add(route{path: ui.Path, get: (*call).dashboard})
 	add(route{path: "/register", post: (*call).register})
 	add(route{path: "/unregister", post: (*call).unregister})
+	add(route{path: "/drain", post: (*call).drain})
+	add(route{path: "/undrain", post: (*call).undrain})
 	add(route{path: "/workers", get: markStale((*call).workers)})
 	add(route{path: "/query", post: (*call).query, maxBody: MaxQueryBody})
 	add(route{path: "/query_by_hash", post: (*call).queryByHash, maxBody: MaxQueryBody})

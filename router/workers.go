@@ -76,6 +76,7 @@ func (r *Router) describeCatalog(view *catalog.View, streams map[streamKey]*Stre
 		worker := api.Worker{
 			Instance: api.ID(w.Instance), Source: "zmq", Model: w.Group.Key.Model, Group: w.Group.Key.RoutingGroup,
 			BlockSize: w.Group.BlockSize, Endpoints: map[string]string{}, Listeners: map[string]api.Listener{},
+			Draining: w.Drainers != 0, DrainedBy: drainerNames(w.Drainers),
 		}
 		var states []StreamState
 		for _, rank := range w.Ranks {

@@ -43,6 +43,9 @@ type Command struct {
 	Drain    *Drain           `msgpack:",omitempty"`
 	Handover *AdvanceHandover `msgpack:",omitempty"`
 
+	// This needs Protocol9.
+	DrainWorker *catalog.Drain `msgpack:",omitempty"`
+
 	// RaiseProtocol raises the cluster's protocol version. Boots lists every member's process.
 	RaiseProtocol *int `msgpack:",omitempty"`
 	// Protocol is the highest version that the node of a Found or Introduce supports; 0 = unknown.
@@ -326,6 +329,8 @@ func (s *State) apply(c Command, r *Result) error {
 		return s.setReplicas(*c.Replicas)
 	case c.Drain != nil:
 		return s.drain(*c.Drain)
+	case c.DrainWorker != nil && s.supports(Protocol9): // otherwise it is refused, as older members do
+		return s.catalog.Drain(s.index, *c.DrainWorker)
 	case c.Handover != nil:
 		return s.advanceHandover(*c.Handover)
 	case c.Purged != nil:

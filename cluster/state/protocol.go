@@ -16,8 +16,10 @@ const (
 	Protocol7 = 7
 	// Protocol8 records the cluster's version in Raft.
 	Protocol8 = 8
+	// Protocol9 adds the draining of workers.
+	Protocol9 = 9
 	// LatestProtocol is the highest version that this build can apply.
-	LatestProtocol = Protocol8
+	LatestProtocol = Protocol9
 )
 
 // Supports reports whether every member, present or future, supports a protocol version.

@@ -36,16 +36,26 @@ type purgeImage struct {
 }
 
 // imageFormat changes when an older version could misread an image. Format 2 adds stripes;
-// an image of format 1 reads as one without any.
-const imageFormat = 2
+// an image of format 1 reads as one without any. Format 3 adds drained workers.
+const imageFormat = 3
+
+// formatOf returns the oldest format that can hold a catalog, because a leader sends its image to
+// older members during an upgrade.
+func formatOf(c catalog.Image) int {
+	if slices.ContainsFunc(c.Workers, func(w catalog.WorkerImage) bool { return w.Drainers != 0 }) {
+		return 3
+	}
+	return 2
+}
 
 // Snapshot returns the state as bytes. The caller must not apply entries meanwhile; a
 // state of 2,000 workers takes a few milliseconds.
 func (s *State) Snapshot() ([]byte, error) {
 	im := image{
-		Format: imageFormat, Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(), Protocol: s.protocol,
+		Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(), Protocol: s.protocol,
 		Owners: s.owners, Assign: s.assignments, Stripes: s.stripes.all(), Begun: s.begun, Version: s.version, Jobs: s.View().Jobs, Removed: s.removed, Done: s.done,
 	}
+	im.Format = formatOf(im.Catalog)
 	for n, m := range s.members {
 		im.Members[n] = *m
 	}

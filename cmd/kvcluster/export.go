@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"github.com/kvcluster/kvcluster/cluster/disk"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -67,7 +68,8 @@ type importCmd struct {
 // Help says what happens to existing workers.
 func (importCmd) Help() string {
 	return `The whole file is checked first. Ranks that are already registered with the same settings are
-skipped, so an import can be repeated. It never changes or removes a registration. Engines that
+skipped, so an import can be repeated. It never changes or removes a registration. Workers that
+an operator had drained are drained again. Engines that
 push (tcp://*:PORT) are bound at the node that --server names.
 
 Examples:
@@ -98,13 +100,21 @@ func (c *importCmd) Run(a *app) error {
 	}
 	var added, skipped, refused int
 	for _, r := range ranks {
-		if existing[r] {
-			skipped++
-			continue
-		}
 		name := fmt.Sprintf("worker %s rank %d", client.Printable(string(r.Instance)), r.Rank)
-		err := cl.Post(a.ctx, "/register", r.request(), nil)
+		drain := r.Draining
+		r.Draining = false // no part of the registration
+		var err error
+		if !existing[r] {
+			err = cl.Post(a.ctx, "/register", r.request(), nil)
+		}
+		if err == nil && drain {
+			if _, err := cl.Drain(a.ctx, r.Instance, api.ByOperator); err != nil {
+				return fmt.Errorf("drain %s: %w; the worker is routable, repeat the import to drain it and register the rest", name, err)
+			}
+		}
 		switch status, _ := errors.AsType[*client.Error](err); {
+		case existing[r]:
+			skipped++
 		case err == nil:
 			if added++; catalog.Binds(r.Endpoint) {
 				fmt.Fprintf(a.stderr, "%s must push to the host of %s\n", name, cl.Base())
@@ -132,6 +142,7 @@ func (c *importCmd) existing(a *app, cl *client.Client) (map[exportedRank]bool, 
 		}
 		ranks, err := exportRanks(workers)
 		for _, r := range ranks {
+			r.Draining = false
 			out[r] = true
 		}
 		return err

@@ -51,6 +51,7 @@ type commands struct {
 	Snapshot   snapshotCmd   `cmd:"" help:"Write a node's index snapshot to disk."`
 	Register   registerCmd   `cmd:"" help:"Register a worker's event stream."`
 	Unregister unregisterCmd `cmd:"" help:"Unregister a worker or one of its ranks."`
+	Drain      drainCmd      `cmd:"" help:"Stop routing requests to a worker, and keep its blocks."`
 	Discover   discoverCmd   `cmd:"" help:"Register Kubernetes engine pods by label, and unregister deleted ones."`
 	Workers    workersCmd    `cmd:"" help:"List workers and the state of their streams."`
 	Export     exportCmd     `cmd:"" help:"Write the worker registrations to a file."`

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -22,6 +23,8 @@ type exportedRank struct {
 	client.Registration
 	Type        string          `json:"type,omitempty"`
 	HashProfile api.HashProfile `json:"hash_profile,omitzero"`
+	// Draining is an operator's drain of the rank's worker. Discovery restores its own drains.
+	Draining bool `json:"draining,omitempty"`
 }
 
 // exportRanks lists the registered ranks. Discovered ranks are discovered again.
@@ -36,7 +39,7 @@ func exportRanks(workers []api.Worker) ([]exportedRank, error) {
 			if l := w.Listeners[key]; !l.Discovered {
 				out = append(out, exportedRank{client.Registration{
 					Instance: w.Instance, Model: w.Model, Group: w.Group, BlockSize: w.BlockSize, Rank: uint32(rank), Registration: l.Registration,
-				}, l.Type, l.HashProfile})
+				}, l.Type, l.HashProfile, slices.Contains(w.DrainedBy, api.ByOperator)})
 			}
 		}
 	}

@@ -146,6 +146,9 @@ func (c *workersCmd) Run(a *app) error {
 			if remark == "" && len(l.Warnings) == 0 && l.Status == "pending" {
 				remark = "not connected: the publisher is down, or the ingest node is unreachable (see kvcluster status)"
 			}
+			if w.Draining {
+				l.Warnings = append([]string{drainRemark(w.DrainedBy)}, l.Warnings...)
+			}
 			if l.Replay == "" {
 				l.Warnings = append(l.Warnings, "no replay endpoint")
 			}

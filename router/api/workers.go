@@ -36,7 +36,8 @@ type Worker struct {
 	Endpoints map[string]string   `json:"endpoints"`
 	Listeners map[string]Listener `json:"listeners"`
 	// Draining asks routers to send the worker no new requests. Its blocks and streams are kept.
-	Draining bool `json:"draining,omitempty"`
+	Draining  bool     `json:"draining,omitempty"`
+	DrainedBy []string `json:"drained_by,omitempty"` // ByOperator, ByDiscovery or both
 }
 
 // Registration holds the per-rank settings, as sent to /register and shown by /workers.

@@ -5,7 +5,7 @@
 // attempt; the context limits the whole call. After a partial or stale response, it also leaves
 // a node that is cut off from the cluster if another node is healthy.
 //
-// Query, Workers, Register and Unregister are typed. Get, Post and Delete reach every other route.
+// Query, Workers, Register, Unregister, Drain and Undrain are typed. Get, Post and Delete reach every other route.
 // NewWithOptions adds a bearer token and TLS settings.
 package client
 

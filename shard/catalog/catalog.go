@@ -75,6 +75,7 @@ type worker struct {
 	group    *group
 	ranks    map[uint32]*Rank
 	sources  map[sourceKey]uint64 // to the ID
+	drainers Drainers
 }
 
 type sourceKey struct{ endpoint, topic string }

@@ -35,6 +35,7 @@ type WorkerImage struct {
 	Group    GroupKey
 	Ranks    []Rank // ordered by number
 	Sources  []SourceImage
+	Drainers Drainers `msgpack:",omitempty"`
 }
 
 // SourceImage is one source of an Image.
@@ -54,7 +55,7 @@ func (c *Catalog) Image() Image {
 		im.Groups = append(im.Groups, gi)
 	}
 	for _, w := range c.workers {
-		wi := WorkerImage{Instance: w.instance, Group: w.group.key}
+		wi := WorkerImage{Instance: w.instance, Group: w.group.key, Drainers: w.drainers}
 		for _, r := range w.sorted() {
 			wi.Ranks = append(wi.Ranks, *r)
 		}
@@ -86,7 +87,7 @@ func FromImage(im Image) *Catalog {
 	for _, wi := range im.Workers {
 		g := c.groups[wi.Group]
 		g.workers++
-		w := &worker{instance: wi.Instance, group: g, ranks: map[uint32]*Rank{}, sources: map[sourceKey]uint64{}}
+		w := &worker{instance: wi.Instance, group: g, ranks: map[uint32]*Rank{}, sources: map[sourceKey]uint64{}, drainers: wi.Drainers}
 		for _, r := range wi.Ranks {
 			w.ranks[r.Rank] = &r
 		}

@@ -24,6 +24,7 @@ type workerEntry struct {
 	group    uint32
 	ranks    []Rank
 	sources  []Source
+	drainers Drainers
 }
 
 // sourceEntry points into the sources of a workerEntry.
@@ -114,7 +115,7 @@ func (c *Catalog) View() *View {
 }
 
 func (w *worker) entry() *workerEntry {
-	e := &workerEntry{instance: w.instance, group: w.group.id, ranks: make([]Rank, 0, len(w.ranks))}
+	e := &workerEntry{instance: w.instance, group: w.group.id, ranks: make([]Rank, 0, len(w.ranks)), drainers: w.drainers}
 	for _, r := range w.sorted() {
 		e.ranks = append(e.ranks, *r)
 	}

@@ -110,6 +110,7 @@ type Worker struct {
 	Instance string
 	Group    *Group
 	Ranks    []Rank
+	Drainers Drainers // 0 = routable
 }
 
 // Source is one publisher socket of one instance.
@@ -201,7 +202,7 @@ func (v *View) Worker(instance string) (Worker, bool) {
 }
 
 func (v *View) worker(e *workerEntry) Worker {
-	return Worker{Instance: e.instance, Group: v.byID[e.group], Ranks: e.ranks}
+	return Worker{Instance: e.instance, Group: v.byID[e.group], Ranks: e.ranks, Drainers: e.drainers}
 }
 
 // Sources returns all sources ordered by ID. The slice belongs to the view.

@@ -1,0 +1,26 @@
+package node
+
+import (
+	"context"
+	"errors"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+var _ router.Drainer = (*backend)(nil)
+
+// DrainWorker implements router.Drainer.
+func (b *backend) DrainWorker(ctx context.Context, d catalog.Drain) error {
+	err := b.node.DrainWorker(ctx, d)
+	if errors.Is(err, state.ErrRefused) {
+		return kindOf{catalog.ErrConflict, err}
+	}
+	return err
+}
+
+// DrainWorker implements router.Drainer.
+func (b *clusterBackend) DrainWorker(ctx context.Context, d catalog.Drain) error {
+	return decide(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.DrainWorker(ctx, d)) })
+}

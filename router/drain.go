@@ -1,0 +1,64 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// Drainer is implemented by a Cluster whose workers can be drained.
+type Drainer interface {
+	// DrainWorker returns when View has the change. A refusal wraps catalog.ErrConflict.
+	DrainWorker(ctx context.Context, d catalog.Drain) error
+}
+
+var drainBody = body{accept: set(fInstance, fBy), nullable: set(fBy)}
+
+// drain serves POST /drain.
+func (c *call) drain() error { return c.changeDrain(false) }
+
+// undrain serves POST /undrain.
+func (c *call) undrain() error { return c.changeDrain(true) }
+
+func (c *call) changeDrain(undo bool) error {
+	q, err := c.parse(drainBody, false)
+	if err != nil {
+		return err
+	}
+	if err := q.require(fInstance); err != nil {
+		return err
+	}
+	if err := checkNames(&catalog.Registration{Instance: q.instance}); err != nil {
+		return err
+	}
+	d := catalog.Drain{Instance: q.instance, By: catalog.ByOperator, Undo: undo}
+	switch q.by {
+	case "", api.ByOperator:
+	case api.ByDiscovery:
+		d.By = catalog.ByDiscovery
+	default:
+		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("invalid by %.80q: expected %s or %s", q.by, api.ByOperator, api.ByDiscovery), field: "by"}
+	}
+	cluster, ok := c.router.cluster.(Drainer)
+	if !ok {
+		return &apiError{status: http.StatusConflict, text: "this server cannot drain workers; unregister the worker instead"}
+	}
+	if err := cluster.DrainWorker(c.r.Context(), d); err != nil {
+		return err
+	}
+	w, _ := c.router.cluster.View().Worker(d.Instance)
+	return c.respond(http.StatusOK, api.Drain{Instance: api.ID(d.Instance), Draining: w.Drainers != 0, DrainedBy: drainerNames(w.Drainers)})
+}
+
+func drainerNames(d catalog.Drainers) (names []string) {
+	if d&catalog.ByOperator != 0 {
+		names = append(names, api.ByOperator)
+	}
+	if d&catalog.ByDiscovery != 0 {
+		names = append(names, api.ByDiscovery)
+	}
+	return names
+}
