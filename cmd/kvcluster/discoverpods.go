@@ -26,8 +26,8 @@ type discoverCmd struct {
 // Help lists the settings.
 func (discoverCmd) Help() string {
 	return `Each matching pod becomes the worker PREFIX/NAMESPACE/NAME/UID. A worker follows its pod's IP,
-and is unregistered when the pod is deleted, ends or loses the label. Workers stay registered
-when this command stops.
+and is unregistered when the pod is deleted, ends or loses the label. It is drained while the pod
+is unready or terminating. Workers stay registered when this command stops.
 
 vLLM and SGLang are asked for their settings on http-port (8000). For other engines, set
 events-port, model and block-size. The other settings are replay-port, ranks, topic and group.

@@ -25,13 +25,21 @@ import (
 type fakePod struct {
 	namespace, name, uid, ip, phase string
 	annotations                     map[string]string
+	unready, terminating            bool
+	command                         string
 }
 
 func (p fakePod) MarshalJSON() ([]byte, error) {
+	var deleted *time.Time
+	if p.terminating {
+		deleted = new(time.Unix(1, 0))
+	}
+	ready := map[string]string{"type": "Ready", "status": map[bool]string{false: "True", true: "False"}[p.unready]}
 	return json.Marshal(map[string]any{
 		"apiVersion": "v1", "kind": "Pod",
-		"metadata": map[string]any{"namespace": p.namespace, "name": p.name, "uid": p.uid, "annotations": p.annotations},
-		"status":   map[string]any{"podIP": p.ip, "phase": p.phase},
+		"metadata": map[string]any{"namespace": p.namespace, "name": p.name, "uid": p.uid, "annotations": p.annotations, "deletionTimestamp": deleted},
+		"spec":     map[string]any{"containers": []any{map[string]any{"args": []string{p.command}}}},
+		"status":   map[string]any{"podIP": p.ip, "phase": p.phase, "conditions": []any{ready}},
 	})
 }
 
@@ -259,6 +267,42 @@ func TestDiscoverAsksTheEngine(t *testing.T) {
 	pod.ip = "127.0.0.12"
 	kube.apply("MODIFIED", pod)
 	awaitRanks(t, node)
+}
+
+func TestDiscoverDrainsPodsThatCannotServe(t *testing.T) {
+	cleanEnvironment(t)
+	node, kube := serve(t), newFakeAPIServer(t)
+	const id = "k8s/a/e/1"
+	pod := fakePod{namespace: "a", name: "e", uid: "1", ip: "127.0.0.11", unready: true}
+	kube.apply("ADDED", pod)
+	ok(t, "register", "manual", "ipc:///nonexistent/a", "-m", "m", "-b", "16", "-s", node)
+	ok(t, "drain", "manual", "--by", "discovery", "-s", node)
+	log := kube.discover(t, node, append(staticEngines, "--resync", "1h")...)
+	expect := func(parties string) {
+		t.Helper()
+		kube.apply("MODIFIED", pod)
+		awaitDrains(t, node, id+":"+parties+" manual:discovery")
+	}
+	expect("discovery")
+	pod.unready = false
+	expect("")
+	ok(t, "drain", id, "-s", node)
+	pod.unready = true
+	expect("operator+discovery")
+	pod.unready = false
+	expect("operator")
+	if text := log.String(); strings.Contains(text, "unregistered") {
+		t.Errorf("a change of readiness cost the worker its blocks:\n%s", text)
+	}
+
+	pod.ip = "127.0.0.12"
+	kube.apply("MODIFIED", pod)
+	awaitRanks(t, node, id+" 0 m 16 tcp://127.0.0.12:1", "manual 0 m 16 ipc:///nonexistent/a")
+	expect("operator")
+	ok(t, "drain", "--undo", id, "-s", node)
+	pod.terminating = true
+	expect("discovery")
+	awaitLog(t, log, "its pod is terminating")
 }
 
 func TestDiscoverUsage(t *testing.T) {

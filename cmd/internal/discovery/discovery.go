@@ -59,6 +59,10 @@ type Discoverer struct {
 	describes chan struct{} // semaphore
 	tasks     sync.WaitGroup
 
+	// carried are the workers whose drain by an operator must outlast a new registration.
+	// Only reconcile uses it.
+	carried map[api.ID]bool
+
 	mu      sync.Mutex
 	engines map[api.ID]*engine
 	listed  map[string]bool // entries of cfg.Namespaces that have had a full list
@@ -99,7 +103,7 @@ func New(cfg Config, kube *rest.Config, index *client.Client, log *slog.Logger) 
 		cfg: cfg, defaults: defaults, index: index, log: log, transport: &http.Transport{DisableKeepAlives: true},
 		pods:    kubernetes.Resource(schema.GroupVersionResource{Version: "v1", Resource: "pods"}),
 		changed: make(chan struct{}, 1), describes: make(chan struct{}, maxDescribes),
-		engines: map[api.ID]*engine{}, listed: map[string]bool{},
+		engines: map[api.ID]*engine{}, listed: map[string]bool{}, carried: map[api.ID]bool{},
 	}, nil
 }
 

@@ -17,7 +17,7 @@ const describeTimeout = 10 * time.Second
 
 // engine is a pod that should be registered.
 type engine struct {
-	pod
+	pod                          // unroutable is guarded by Discoverer.mu
 	ranks  []client.Registration // nil until they are known; guarded by Discoverer.mu
 	cancel context.CancelFunc    // stops resolve
 }
@@ -31,7 +31,11 @@ func (d *Discoverer) dropLocked(id api.ID) {
 }
 
 func (d *Discoverer) updateLocked(ctx context.Context, p pod) {
-	if old := d.engines[p.id]; old != nil && old.pod == p {
+	if old := d.engines[p.id]; old != nil && old.target == p.target {
+		if old.unroutable != p.unroutable {
+			old.unroutable = p.unroutable
+			d.notify()
+		}
 		return
 	}
 	d.dropLocked(p.id)
@@ -41,6 +45,7 @@ func (d *Discoverer) updateLocked(ctx context.Context, p pod) {
 	ctx, cancel := context.WithCancel(ctx)
 	e := &engine{pod: p, cancel: cancel}
 	d.engines[p.id] = e
+	d.notify() // its worker may be registered already, and need a drain
 	switch {
 	case p.invalid != "":
 		d.log.Warn("cannot register a pod; correct its "+annotationPrefix+" annotations or --default", "worker", p.id, "error", p.invalid)
@@ -54,7 +59,7 @@ func (d *Discoverer) updateLocked(ctx context.Context, p pod) {
 func (d *Discoverer) resolve(ctx context.Context, e *engine) {
 	var retry backoff
 	for logged := ""; ; {
-		ranks, err := d.registrations(ctx, e.pod)
+		ranks, err := d.registrations(ctx, e.target)
 		if err == nil {
 			d.mu.Lock()
 			e.ranks = ranks
@@ -72,7 +77,7 @@ func (d *Discoverer) resolve(ctx context.Context, e *engine) {
 	}
 }
 
-func (d *Discoverer) registrations(ctx context.Context, p pod) ([]client.Registration, error) {
+func (d *Discoverer) registrations(ctx context.Context, p target) ([]client.Registration, error) {
 	s := p.settings
 	at := func(scheme string, port uint32) *url.URL {
 		return &url.URL{Scheme: scheme, Host: net.JoinHostPort(p.ip, fmt.Sprint(port))}

@@ -20,9 +20,15 @@ const (
 	listTimeout      = time.Minute
 )
 
-// pod holds the fields that a registration depends on. A change to any of them makes
-// discovery ask the engine again.
+// pod is what discovery reads from a Kubernetes pod.
 type pod struct {
+	target
+	unroutable string // why it must get no new requests; "" = it is ready
+}
+
+// target holds the fields that a registration depends on. A change to any of them makes
+// discovery ask the engine again.
+type target struct {
 	id       api.ID
 	ip       string // "" = none at the moment
 	ended    bool   // all containers have stopped for good, so the IP may belong to another pod
@@ -32,7 +38,8 @@ type pod struct {
 }
 
 func (d *Discoverer) readPod(u *unstructured.Unstructured) pod {
-	p := pod{id: api.ID(strings.Join([]string{d.cfg.Prefix, u.GetNamespace(), u.GetName(), string(u.GetUID())}, "/"))}
+	p := pod{unroutable: whyUnroutable(u)}
+	p.id = api.ID(strings.Join([]string{d.cfg.Prefix, u.GetNamespace(), u.GetName(), string(u.GetUID())}, "/"))
 	p.ip, _, _ = unstructured.NestedString(u.Object, "status", "podIP")
 	phase, _, _ := unstructured.NestedString(u.Object, "status", "phase")
 	p.ended = phase == "Succeeded" || phase == "Failed"
@@ -56,6 +63,20 @@ func (d *Discoverer) readPod(u *unstructured.Unstructured) pod {
 		p.invalid = err.Error()
 	}
 	return p
+}
+
+// whyUnroutable follows the rule of a Service. A terminating pod stays ready during its preStop hook.
+func whyUnroutable(u *unstructured.Unstructured) string {
+	if u.GetDeletionTimestamp() != nil {
+		return "its pod is terminating"
+	}
+	conditions, _, _ := unstructured.NestedSlice(u.Object, "status", "conditions")
+	for _, c := range conditions {
+		if condition, _ := c.(map[string]any); condition["type"] == "Ready" && condition["status"] == "True" {
+			return ""
+		}
+	}
+	return "its pod is not ready"
 }
 
 // namespaceOf returns the namespace in a worker ID, and whether discovery owns the worker.

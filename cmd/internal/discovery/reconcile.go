@@ -25,10 +25,20 @@ func (d *Discoverer) reconcile(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("list workers: %w", err)
 	}
+	// Drains go first, because a terminating pod has little time. A cluster that refuses them
+	// during an upgrade must still get its registrations.
+	drains := d.updateDrains(ctx, workers)
+	return errors.Join(drains, d.updateRegistrations(ctx, workers))
+}
+
+func (d *Discoverer) updateRegistrations(ctx context.Context, workers []api.Worker) error {
 	removals, additions := d.plan(workers)
 	var first error
 	// Removals go first, because a new pod may have the IP of a deleted one.
 	for _, r := range removals {
+		if slices.Contains(r.worker.DrainedBy, api.ByOperator) {
+			d.carried[r.worker.Instance] = true
+		}
 		err := d.index.Unregister(ctx, r.worker.Instance, r.worker.Model)
 		switch {
 		case err == nil:
@@ -42,6 +52,9 @@ func (d *Discoverer) reconcile(ctx context.Context) error {
 		_, err := d.index.Register(ctx, r)
 		if err == nil {
 			d.log.Info("registered", "worker", r.Instance, "rank", r.Rank, "model", r.Model, "endpoint", r.Endpoint)
+			if d.updateDrain(ctx, api.Worker{Instance: r.Instance}) != nil {
+				d.notify() // the next round repeats it, and reports the error
+			}
 			continue
 		}
 		failed++
