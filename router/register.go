@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/internal/wire"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -20,32 +21,14 @@ func (c *call) register() error {
 		return err
 	}
 	c.warnIgnoredFields(registerBody)
-	required := []field{fInstance, fEndpoint, fModelName, fBlockSize}
-	if q.dialect.mooncake() {
-		required = []field{fEndpoint, fType, fModelname, fInstance, fBlockSize, fRank}
-	}
-	if err := q.requireRegistration(required); err != nil {
-		return err
-	}
-	if err := catalog.CheckEndpoint(q.endpoint); err != nil {
-		return err
-	}
-	if q.has(fReplay) && q.replay != "" {
-		if err := catalog.CheckEndpoint(q.replay); err != nil {
-			return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("invalid replay endpoint `%s`: %v", q.replay, err), field: "replay_endpoint"}
-		}
-	}
-	if err := q.checkRegistration(); err != nil {
+	reg, err := q.validRegistration()
+	if err != nil {
 		return err
 	}
 	if q.dialect == mooncakeC {
 		if err := c.router.checkService(q); err != nil {
 			return err
 		}
-	}
-	reg := q.registration()
-	if err := checkNames(&reg); err != nil {
-		return err
 	}
 	if err := c.router.cfg.Access.Engines.check(&reg); err != nil {
 		return err
@@ -57,6 +40,42 @@ func (c *call) register() error {
 		return c.ok(http.StatusCreated)
 	}
 	return c.reply(http.StatusOK, map[string]any{"status": "registered successfully", "instance_id": q.instance})
+}
+
+// ParseRegistration reads a JSON body of POST /register. It applies every check that does not
+// depend on a cluster's state or configuration.
+func ParseRegistration(body []byte) (catalog.Registration, error) {
+	q := &request{}
+	if err := registerBody.parse(wire.NewJSON(body), q); err != nil {
+		return catalog.Registration{}, err
+	}
+	if err := q.resolve(); err != nil {
+		return catalog.Registration{}, err
+	}
+	return q.validRegistration()
+}
+
+func (q *request) validRegistration() (reg catalog.Registration, err error) {
+	required := []field{fInstance, fEndpoint, fModelName, fBlockSize}
+	if q.dialect.mooncake() {
+		required = []field{fEndpoint, fType, fModelname, fInstance, fBlockSize, fRank}
+	}
+	if err := q.requireRegistration(required); err != nil {
+		return reg, err
+	}
+	if err := catalog.CheckEndpoint(q.endpoint); err != nil {
+		return reg, err
+	}
+	if q.has(fReplay) && q.replay != "" {
+		if err := catalog.CheckEndpoint(q.replay); err != nil {
+			return reg, &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("invalid replay endpoint `%s`: %v", q.replay, err), field: "replay_endpoint"}
+		}
+	}
+	if err := q.checkRegistration(); err != nil {
+		return reg, err
+	}
+	reg = q.registration()
+	return reg, checkNames(&reg)
 }
 
 // repeats reports whether a registration failed only because an identical one exists.

@@ -22,5 +22,6 @@
 //
 // timestamp and delay are milliseconds. A delay counts from the row before it, of
 // the same session when the row names one. session_id is a number or a text; rows
-// without one are sessions of a single turn.
+// without one are sessions of a single turn. A trace that begins later than one second
+// is shifted to begin at 0.
 package trace

@@ -3,12 +3,14 @@ package trace
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -82,7 +84,28 @@ func Read(r io.Reader) (*Trace, error) {
 	if len(b.trace.Requests) == 0 {
 		return nil, fmt.Errorf("%w: no rows", ErrFormat)
 	}
+	if 2*b.tooFewIDs > len(b.trace.Requests) {
+		return nil, fmt.Errorf("%w: hash_ids covers less than input_length in %d of %d rows; write one ID per %d tokens", ErrFormat, b.tooFewIDs, len(b.trace.Requests), DefaultTokensPerID)
+	}
+	if err := b.dropLeadIn(); err != nil {
+		return nil, err
+	}
 	return b.trace, nil
+}
+
+// dropLeadIn starts the trace at its first request, so that Unix times and excerpts play at once.
+func (b *reader) dropLeadIn() error {
+	requests := b.trace.Requests
+	first := slices.MinFunc(requests, func(a, b Request) int { return cmp.Compare(a.Time, b.Time) }).Time
+	if ms := first.Milliseconds(); ms >= 1e9 && ms < 4e9 {
+		return fmt.Errorf("%w: timestamp %d looks like Unix time in seconds; write milliseconds", ErrFormat, ms)
+	}
+	if first > time.Second {
+		for i := range requests {
+			requests[i].Time -= first
+		}
+	}
+	return nil
 }
 
 // linesOnce is bufio.ScanLines in linear time. ScanLines searches the whole incomplete line
@@ -101,11 +124,12 @@ func linesOnce() bufio.SplitFunc {
 
 // reader turns rows into requests.
 type reader struct {
-	trace    *Trace
-	sessions map[string]uint32        // text of session_id -> number
-	turns    []uint32                 // rows so far, per session
-	last     map[uint32]time.Duration // time of a named session's latest row
-	previous time.Duration            // time of the latest row
+	trace     *Trace
+	sessions  map[string]uint32        // text of session_id -> number
+	turns     []uint32                 // rows so far, per session
+	last      map[uint32]time.Duration // time of a named session's latest row
+	previous  time.Duration            // time of the latest row
+	tooFewIDs int                      // rows whose IDs do not cover their whole blocks
 }
 
 func (b *reader) add(w *row) error {
@@ -119,6 +143,15 @@ func (b *reader) add(w *row) error {
 	}
 	if r.Output, err = tokens("output_length", w.Output); err != nil {
 		return err
+	}
+	// Some traces also have IDs for the output, and some have none for a last partial block.
+	switch most := (int(r.Input) + int(r.Output) + DefaultTokensPerID - 1) / DefaultTokensPerID; {
+	case w.IDs == nil && r.Input > 0:
+		return fmt.Errorf("%w: hash_ids is missing", ErrFormat)
+	case len(w.IDs) > max(1, most):
+		return fmt.Errorf("%w: %d hash_ids for an input_length of %d; write one ID per %d tokens", ErrFormat, len(w.IDs), r.Input, DefaultTokensPerID)
+	case len(w.IDs) < int(r.Input)/DefaultTokensPerID:
+		b.tooFewIDs++
 	}
 	r.IDs = make([]uint32, len(w.IDs))
 	for i, id := range w.IDs {
@@ -189,9 +222,10 @@ func (b *reader) time(w *row, session uint32, continues bool) (time.Duration, er
 		return 0, fmt.Errorf("%w: neither timestamp nor delay", ErrFormat)
 	}
 	if ms < 0 || ms > float64(math.MaxInt64/2)/1e6 {
-		return 0, fmt.Errorf("time %g ms: %w", ms, ErrRange)
+		return 0, fmt.Errorf("time %g ms: %w; timestamp and delay are milliseconds", ms, ErrRange)
 	}
-	at := base + time.Duration(math.Round(ms*1e6))
+	whole, fraction := math.Modf(ms) // a Unix time in nanoseconds exceeds the precision of float64
+	at := base + time.Duration(whole)*time.Millisecond + time.Duration(math.Round(fraction*1e6))
 	if at < 0 {
 		return 0, fmt.Errorf("time %g ms after %s: %w", ms, base, ErrRange)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"reflect"
 	"slices"
@@ -102,30 +103,83 @@ func (r *fileResolver) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (
 	if !ok {
 		return nil, nil
 	}
-	items := []*yaml.Node{&v}
-	if list := cmp.Or(v.Alias, &v); list.Kind == yaml.SequenceNode {
-		items = list.Content
+	parts, err := flagValues(&v, flag)
+	if err != nil {
+		return nil, fmt.Errorf("configuration file %s, %w", r.path, err)
 	}
-	var parts []string
-	for _, item := range items {
-		item = cmp.Or(item.Alias, item)
-		var value any
-		if item.Kind != yaml.ScalarNode || item.Decode(&value) != nil {
-			return nil, fmt.Errorf("configuration file %s, line %d: %s must be a plain value or a list of them", r.path, item.Line, flag.Name)
-		}
-		number, isFloat := value.(float64)
-		switch {
-		case value == nil:
-		case flag.Target.Kind() == reflect.String || flag.IsSlice():
-			parts = append(parts, item.Value) // as written: YAML would read 010 as 8
-		case isFloat:
-			parts = append(parts, strconv.FormatFloat(number, 'f', -1, 64))
-		case value != "":
-			parts = append(parts, fmt.Sprint(value))
-		}
-	}
-	if len(parts) == 0 {
+	switch {
+	case len(parts) == 0:
 		return nil, nil
+	case flag.IsMap():
+		pairs := map[string]any{}
+		for _, part := range parts {
+			name, value, ok := strings.Cut(part, "=")
+			if !ok {
+				return nil, fmt.Errorf("configuration file %s, line %d: expected NAME=VALUE, got %q", r.path, v.Line, part)
+			}
+			pairs[name] = value
+		}
+		return pairs, nil
+	case flag.IsSlice() && flag.Tag.Sep == -1: // its values may contain commas
+		list := make([]any, len(parts))
+		for i, part := range parts {
+			list[i] = part
+		}
+		return list, nil
 	}
 	return strings.Join(parts, ","), nil
+}
+
+// flagValues returns a setting as the values of repeated flags. A flag that takes NAME=VALUE
+// also accepts a map, or a list of maps.
+func flagValues(n *yaml.Node, flag *kong.Flag) (parts []string, err error) {
+	items := []*yaml.Node{n}
+	if list := cmp.Or(n.Alias, n); list.Kind == yaml.SequenceNode {
+		items = list.Content
+	}
+	takesPairs := flag.IsMap() || flag.IsSlice() && strings.Contains(flag.PlaceHolder, "=")
+	for _, item := range items {
+		pairs := map[string]yaml.Node{"": *item}
+		isMap := takesPairs && cmp.Or(item.Alias, item).Kind == yaml.MappingNode
+		if isMap {
+			clear(pairs)
+			if err := item.Decode(&pairs); err != nil {
+				return nil, fmt.Errorf("line %d: %w", item.Line, err)
+			}
+		}
+		for _, name := range slices.Sorted(maps.Keys(pairs)) {
+			node := pairs[name]
+			text, err := scalarText(cmp.Or(node.Alias, &node), flag)
+			switch {
+			case err != nil:
+				return nil, err
+			case text != "" && isMap:
+				parts = append(parts, name+"="+text)
+			case text != "":
+				parts = append(parts, text)
+			}
+		}
+	}
+	return parts, nil
+}
+
+// scalarText returns a YAML scalar as it would be written on the command line.
+func scalarText(n *yaml.Node, flag *kong.Flag) (string, error) {
+	var value any
+	if n.Kind != yaml.ScalarNode || n.Decode(&value) != nil {
+		return "", fmt.Errorf("line %d: %s must be a plain value or a list of them", n.Line, flag.Name)
+	}
+	target := flag.Target.Type()
+	if flag.IsCumulative() {
+		target = target.Elem()
+	}
+	switch number, isFloat := value.(float64); {
+	case value == nil:
+		return "", nil
+	case target.Kind() == reflect.String:
+		return n.Value, nil // as written: YAML would read 010 as 8
+	case isFloat:
+		return strconv.FormatFloat(number, 'f', -1, 64), nil
+	}
+	return fmt.Sprint(value), nil
 }

@@ -66,12 +66,27 @@ func TestBadWorkerFiles(t *testing.T) {
 		edit("replay_", "relpay_"):              `entry 1: json: unknown field "relpay_endpoint"`,
 		edit(":32", `:"32"`):                    "entry 2: block_size cannot be a JSON string",
 		edit("ipc:///nonexistent/c", "nowhere"): "entry 2",
+		edit("http://", ""):                     "entry 1: invalid serving URL",
+		edit(`"tenant"`, `"eu"`):                "entry 2: block_size mismatch",
+		edit(`"pool"`, "7"):                     "entry 2: instance 7 is already registered",
+		edit("Mooncake", "other"):               "entry 2: unsupported type",
+		edit("sha256", "md5"):                   "entry 2: unsupported algorithm",
+		edit(":32", ":32.5"):                    "entry 2: block_size",
 		edit(`"type":"Mooncake",`, ""):          "requires type",
 		strings.Replace(edit(`"pool"`, `"7"`), `"dp_rank":0`, `"dp_rank":1`, 1): "listed twice",
 	} {
 		if _, err := parseWorkerFile([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s\ngot %v, want %q", text, err, want)
 		}
+	}
+}
+
+func TestWorkerFileWithWholeFloats(t *testing.T) {
+	plain := strings.Replace(workerFile, `"t"`, `"\"1.0 "`, 1)
+	want, _ := parseWorkerFile([]byte(plain))
+	got, err := parseWorkerFile([]byte(strings.NewReplacer(":7,", ":7.0,", ":16", ":16.00", ":0,", ":0.0,").Replace(plain)))
+	if err != nil || !slices.Equal(got, want) || got[0].Topic != `"1.0 ` {
+		t.Errorf("got %+v, %v", got, err)
 	}
 }
 

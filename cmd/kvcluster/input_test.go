@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -27,7 +28,8 @@ func TestInputPrompts(t *testing.T) {
 		"\ufeff[1, 20]\r\n":            plain,
 		"\xff\xfe1\x00,\x002\x000\x00": plain,
 		"[[1.0, 2e1]]":                 plain,
-		`"01";"20"`:                    plain,
+		`{"count":2,"max_model_len":9,"tokens":[1,20],"token_strs":null}`: plain,
+		`"01";"20"`: plain,
 		`{"model_name":"other","token_ids":[1.0,20]}`:                    plain,
 		`{"model":"x","tenant_id":"g","cache_salt":"s","token_ids":[1]}`: `{"cache_salt":"s","model_name":"m","routing_group":"g","token_ids":[1]}`,
 		`{"block_hashes":[18446744073709551615,-1]}`:                     `"block_hashes":[18446744073709551615,-1]`,
@@ -89,6 +91,38 @@ func TestInputConfiguration(t *testing.T) {
 	}
 	if key, err := parseKeys([]byte("\ufeff" + strings.Repeat("61", 16) + "\r\n")); err != nil || string(key[0]) != strings.Repeat("a", 16) {
 		t.Errorf("key %q, %v", key, err)
+	}
+}
+
+func TestRepeatableFlagsInConfiguration(t *testing.T) {
+	const defaults, workers = "map[group:010 model:a,b]", "[1=a:1 2:1=b:1]"
+	for text, want := range map[string]string{
+		"default: ['model=a,b', group=010]":         defaults,
+		"default: {model: 'a,b', group: 010, x: ~}": defaults,
+		"default:\n- model: a,b\n- group=010":       defaults,
+		"default: model=a,b":                        "map[model:a,b]",
+		"default: [model]":                          `line 1: expected NAME=VALUE, got "model"`,
+		"default: {model: [a]}":                     "line 1: default must be a plain value",
+		"default: {a: 1, a: 2}":                     "already defined",
+		"default: &d {a: *d}":                       "must be a plain value",
+		"workers: {1: 'a:1', '2:1': 'b:1'}":         workers,
+		"workers: 1=a:1,2:1=b:1":                    workers,
+		"peers: {a: b}":                             "peers must be a plain value",
+		"sizes: [1e3, 2_000]":                       "[1000 2000]",
+	} {
+		var c struct {
+			Default map[string]string `mapsep:"none"`
+			Workers []string          `placeholder:"ID=ADDRESS"`
+			Peers   []string
+			Sizes   []int
+		}
+		r, err := newFileResolver(inputFile(t, text))
+		if err == nil {
+			_, err = kong.Must(&c, kong.Resolvers(r)).Parse(nil)
+		}
+		if got := fmt.Sprint(c, err); !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, want %s", text, got, want)
+		}
 	}
 }
 

@@ -54,7 +54,7 @@ func parsePrompt(text string, hashes bool) (prompt, error) {
 			}
 		}
 		if field == "" {
-			return p, errors.New("the JSON object has no token_ids, block_hashes or seq_hashes; tokenize text prompts first")
+			return p, errors.New("the JSON object has no token_ids, tokens, block_hashes or seq_hashes; tokenize text prompts first")
 		}
 	}
 	p.hashes = field != "token_ids"
@@ -75,6 +75,12 @@ func parseQueryBody(text string) (fields map[string]json.RawMessage, err error) 
 		return nil, fmt.Errorf("unexpected text %.40q after the JSON object", rest)
 	}
 	maps.DeleteFunc(fields, func(_ string, v json.RawMessage) bool { return string(v) == "null" })
+	if tokens := fields["tokens"]; tokens != nil && fields["token_ids"] == nil { // an engine's /tokenize response
+		fields["token_ids"] = tokens
+		for _, name := range []string{"tokens", "count", "max_model_len", "token_strs"} {
+			delete(fields, name)
+		}
+	}
 	if fields["model_name"] == nil {
 		for _, names := range [][2]string{{"model", "model_name"}, {"modelname", "model_name"}, {"tenant_id", "routing_group"}} {
 			if v, ok := fields[names[0]]; ok {

@@ -19,7 +19,7 @@ type queryCmd struct {
 	Model    string `help:"Model name. Required unless --file contains it." short:"m"`
 	Group    string `help:"Routing group. Default: the group in --file, or 'default'." short:"g"`
 	Tokens   string `help:"Token ids, separated by commas or spaces." short:"t"`
-	File     string `help:"File with one prompt: a JSON array, a list of token IDs or a /query body. Use - for standard input." short:"f"`
+	File     string `help:"File with one prompt: a JSON array, a list of token IDs, a /query body or a /tokenize response. Use - for standard input." short:"f"`
 	Hashes   bool   `help:"The numbers are local block hashes, not token ids."`
 	Lora     string `help:"LoRA adapter of the request."`
 	Salt     string `help:"Cache salt of the request."`

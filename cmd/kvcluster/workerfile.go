@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -66,7 +68,7 @@ func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 		rank     uint32
 	}
 	var out []exportedRank
-	seen := map[rankKey]exportedRank{}
+	seen, trial := map[rankKey]exportedRank{}, catalog.New()
 	for i, entry := range entries {
 		ranks, err := parseWorkerEntry(entry)
 		if err != nil {
@@ -74,14 +76,15 @@ func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 		}
 		for _, r := range ranks {
 			r.Group = cmp.Or(r.Group, "default")
-			if err := r.check(); err != nil {
-				return nil, fmt.Errorf("entry %d: %w", i+1, err)
-			}
 			key := rankKey{r.Instance, r.Rank}
-			if earlier, again := seen[key]; !again {
-				seen[key], out = r, append(out, r)
-			} else if earlier != r {
+			if earlier, again := seen[key]; again && earlier == r {
+				continue
+			} else if again {
 				return nil, fmt.Errorf("entry %d: worker %q rank %d is listed twice with different settings", i+1, r.Instance, r.Rank)
+			}
+			seen[key], out = r, append(out, r)
+			if err := r.check(trial, uint64(len(out))); err != nil {
+				return nil, fmt.Errorf("entry %d: %w", i+1, err)
 			}
 		}
 	}
@@ -89,6 +92,7 @@ func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 }
 
 func parseWorkerEntry(entry json.RawMessage) ([]exportedRank, error) {
+	entry = plainIntegers(entry)
 	var worker api.Worker
 	if json.Unmarshal(entry, &worker) == nil && len(worker.Listeners) > 0 {
 		return exportRanks([]api.Worker{worker})
@@ -104,17 +108,29 @@ func parseWorkerEntry(entry json.RawMessage) ([]exportedRank, error) {
 	return []exportedRank{r}, err
 }
 
-func (r exportedRank) check() error {
+// stringOrZeroFraction matches a whole JSON string, so that its content is skipped, or a number like 16.0.
+var stringOrZeroFraction = regexp.MustCompile(`("(?:[^"\\]|\\.)*")|(\d)\.0+([\s,}\]])`)
+
+// plainIntegers rewrites 16.0 as 16 in valid JSON. Data frame libraries write integers that way.
+func plainIntegers(entry []byte) []byte {
+	return stringOrZeroFraction.ReplaceAll(entry, []byte("$1$2$3"))
+}
+
+// check applies a node's own checks, with trial as the catalog of the earlier entries.
+func (r exportedRank) check(trial *catalog.Catalog, index uint64) error {
 	if r.Instance == "" || r.Model == "" || r.BlockSize == 0 || r.Endpoint == "" {
 		return errors.New("instance_id, model_name, block_size and endpoint are required")
 	}
 	if r.Type == "" && r.HashProfile != (api.HashProfile{}) {
 		return errors.New("hash_profile requires type")
 	}
-	if r.Replay != "" {
-		if err := catalog.CheckEndpoint(r.Replay); err != nil {
-			return fmt.Errorf("replay_endpoint: %w", err)
-		}
+	body, err := json.Marshal(r.request())
+	if err != nil {
+		return err
 	}
-	return catalog.CheckEndpoint(r.Endpoint)
+	reg, err := router.ParseRegistration(body)
+	if err != nil {
+		return err
+	}
+	return trial.Register(index, reg)
 }
