@@ -66,7 +66,7 @@ func damage(t *testing.T, f files, b *binary) {
 		{"engines/vllm.json", `"enable_kv_cache_events": true`, `"enable_kv_cache_events": false`, "nothing"},
 		{"engines/vllm.json", "6557", "6558", "differ"},
 		{"engines/sglang.json", `"hwm"`, `"high_water_mark"`, "differ"},
-		{"README.md", "kvcluster leave n3", "kvcluster drain n3", "drain"},
+		{"README.md", "kvcluster leave n3", "kvcluster evacuate n3", "evacuate"},
 		{"README.md", "--replay tcp://10.0.0.7:6557", "--replay tcp://10.0.0.7:6558", "replay_endpoint"},
 		{"README.md", "--replay tcp://10.0.0.8", "--replay-endpoint tcp://10.0.0.8", "--replay-endpoint"},
 		{"README.md", "`COMMAND=serve`", "`COMMAND=join`", "arguments"},
