@@ -305,6 +305,54 @@ func TestDiscoverDrainsPodsThatCannotServe(t *testing.T) {
 	awaitLog(t, log, "its pod is terminating")
 }
 
+// listenOnConsecutivePorts returns two loopback listeners.
+func listenOnConsecutivePorts(t *testing.T) (pair []net.Listener, port int) {
+	for range 100 {
+		first, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { first.Close() })
+		port = first.Addr().(*net.TCPAddr).Port
+		if second, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port+1)); err == nil {
+			t.Cleanup(func() { second.Close() })
+			return []net.Listener{first, second}, port
+		}
+	}
+	t.Fatal("no two consecutive ports are free")
+	return nil, 0
+}
+
+func TestDiscoverRegistersEachServerOfAPod(t *testing.T) {
+	cleanEnvironment(t)
+	listeners, port := listenOnConsecutivePorts(t)
+	for i, l := range listeners {
+		mux := http.NewServeMux()
+		mux.HandleFunc("/kv_event_sources", func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprintf(w, `{"%d":{"endpoint":"ipc:///nonexistent/%[1]d"}}`, 2+i)
+		})
+		go http.Serve(l, mux)
+	}
+	node, kube := serve(t), newFakeAPIServer(t)
+	pod := fakePod{namespace: "a", name: "e", uid: "1", ip: "127.0.0.1", command: "vllm serve m -dpm -dpl $(RANKS)"}
+	kube.apply("ADDED", pod)
+	log := kube.discover(t, node, "--default", "model=m", "--default", "block-size=16", "--default", fmt.Sprint("http-port=", port))
+	awaitLog(t, log, "set servers to the value of --data-parallel-size-local")
+
+	pod.command, pod.unready = "vllm serve m --data-parallel-multi-port-external-lb --data-parallel-size-local=2", true
+	kube.apply("MODIFIED", pod)
+	first, second := "k8s/a/e/1", fmt.Sprint("k8s/a/e/1:", port+1)
+	awaitRanks(t, node, first+" 2 m 16 ipc:///nonexistent/2", second+" 3 m 16 ipc:///nonexistent/3")
+	awaitDrains(t, node, first+":discovery "+second+":discovery")
+	if out := ok(t, "workers", "--json", "-s", node); !strings.Contains(out, "http://"+listeners[1].Addr().String()) {
+		t.Errorf("the second server has no serving URL of its own: %s", out)
+	}
+
+	pod.annotations = map[string]string{"kvcluster/servers": "1"}
+	kube.apply("MODIFIED", pod)
+	awaitRanks(t, node, first+" 2 m 16 ipc:///nonexistent/2")
+}
+
 func TestDiscoverUsage(t *testing.T) {
 	cleanEnvironment(t)
 	kube := newFakeAPIServer(t)

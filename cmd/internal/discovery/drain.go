@@ -14,7 +14,7 @@ import (
 // updateDrains stops at the first error, because its cause is the index and not one worker.
 func (d *Discoverer) updateDrains(ctx context.Context, workers []api.Worker) error {
 	d.mu.Lock()
-	maps.DeleteFunc(d.carried, func(id api.ID, _ bool) bool { return d.engines[id] == nil })
+	maps.DeleteFunc(d.carried, func(id api.ID, _ bool) bool { return d.engines[podOf(id)] == nil })
 	d.mu.Unlock()
 	for _, w := range workers {
 		if err := d.updateDrain(ctx, w); err != nil && !errors.Is(err, client.ErrNotFound) {
@@ -54,7 +54,7 @@ func (d *Discoverer) updateDrain(ctx context.Context, w api.Worker) error {
 func (d *Discoverer) unroutable(id api.ID) (reason string, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if e := d.engines[id]; e != nil {
+	if e := d.engines[podOf(id)]; e != nil {
 		return e.unroutable, true
 	}
 	return "", false

@@ -3,6 +3,7 @@ package discovery
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/url"
@@ -69,7 +70,11 @@ func (d *Discoverer) resolve(ctx context.Context, e *engine) {
 		}
 		if err.Error() != logged && ctx.Err() == nil {
 			logged = err.Error()
-			d.log.Info("waiting for an engine to report its settings; the events-port setting skips this", "worker", e.id, "error", err)
+			if errors.Is(err, engineapi.ErrLayout) {
+				d.log.Warn("cannot register a pod", "worker", e.id, "error", err)
+			} else {
+				d.log.Info("waiting for an engine to report its settings; the events-port setting skips this", "worker", e.id, "error", err)
+			}
 		}
 		if !sleep(ctx, retry.next()) {
 			return
@@ -77,7 +82,20 @@ func (d *Discoverer) resolve(ctx context.Context, e *engine) {
 	}
 }
 
-func (d *Discoverer) registrations(ctx context.Context, p target) ([]client.Registration, error) {
+// registrations returns the ranks of all servers of a pod. Each server is a worker, because
+// requests address it by its own port.
+func (d *Discoverer) registrations(ctx context.Context, p target) (all []client.Registration, err error) {
+	for i := range max(p.settings.servers, 1) {
+		ranks, err := d.serverRanks(ctx, p, p.settings.httpPort+i)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, ranks...)
+	}
+	return all, nil
+}
+
+func (d *Discoverer) serverRanks(ctx context.Context, p target, httpPort uint32) ([]client.Registration, error) {
 	s := p.settings
 	at := func(scheme string, port uint32) *url.URL {
 		return &url.URL{Scheme: scheme, Host: net.JoinHostPort(p.ip, fmt.Sprint(port))}
@@ -85,7 +103,7 @@ func (d *Discoverer) registrations(ctx context.Context, p target) ([]client.Regi
 	var reported engineapi.Description
 	if s.eventsPort == 0 {
 		var err error
-		if reported, err = d.describe(ctx, at("http", s.httpPort)); err != nil {
+		if reported, err = d.describe(ctx, at("http", httpPort)); err != nil {
 			return nil, err
 		}
 	} else {
@@ -97,12 +115,12 @@ func (d *Discoverer) registrations(ctx context.Context, p target) ([]client.Regi
 			reported.Sources = append(reported.Sources, source)
 		}
 	}
-	r := client.Registration{Instance: p.id, Group: s.group, Model: cmp.Or(s.model, reported.Model), BlockSize: cmp.Or(s.blockSize, reported.BlockSize)}
+	r := client.Registration{Instance: p.workerID(httpPort), Group: s.group, Model: cmp.Or(s.model, reported.Model), BlockSize: cmp.Or(s.blockSize, reported.BlockSize)}
 	if r.Model == "" || r.BlockSize == 0 {
 		return nil, fmt.Errorf("the engine reports model %q and block size %d; supply the missing one as the model or block-size setting", r.Model, r.BlockSize)
 	}
-	if s.httpPort != 0 {
-		r.ServingURL = at("http", s.httpPort).String()
+	if httpPort != 0 {
+		r.ServingURL = at("http", httpPort).String()
 	}
 	var ranks []client.Registration
 	for _, source := range reported.Sources {

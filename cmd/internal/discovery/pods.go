@@ -57,6 +57,9 @@ func (d *Discoverer) readPod(u *unstructured.Unstructured) pod {
 	}
 	var err error
 	if p.settings, err = d.defaults.with(values); err == nil {
+		p.settings, err = p.settings.withServers(u)
+	}
+	if err == nil {
 		err = p.settings.validate()
 	}
 	if err != nil {

@@ -82,7 +82,7 @@ func (d *Discoverer) plan(workers []api.Worker) (removals []removal, additions [
 	}
 	for _, id := range slices.Sorted(maps.Keys(d.engines)) {
 		for _, r := range d.engines[id].ranks {
-			if _, ok := kept[id].Listeners[fmt.Sprint(r.Rank)]; !ok {
+			if _, ok := kept[r.Instance].Listeners[fmt.Sprint(r.Rank)]; !ok {
 				additions = append(additions, r)
 			}
 		}
@@ -96,7 +96,7 @@ func (d *Discoverer) obsoleteLocked(w api.Worker) string {
 	if d.cfg.Namespaces[0] == AllNamespaces {
 		namespace = AllNamespaces
 	}
-	e := d.engines[w.Instance]
+	e := d.engines[podOf(w.Instance)]
 	switch {
 	case !owned:
 		return ""
@@ -126,6 +126,10 @@ func registeredAt(w api.Worker, ip string) bool {
 
 // matches reports whether every registered rank is wanted as it is.
 func matches(w api.Worker, ranks []client.Registration) bool {
+	ranks = slices.DeleteFunc(slices.Clone(ranks), func(r client.Registration) bool { return r.Instance != w.Instance })
+	if len(ranks) == 0 {
+		return false
+	}
 	if r := ranks[0]; w.Model != r.Model || w.Group != r.Group || w.BlockSize != r.BlockSize {
 		return false
 	}

@@ -15,6 +15,7 @@ const maxRanks = 1024
 type settings struct {
 	model, group, topic              string
 	blockSize, ranks                 uint32
+	servers                          uint32 // on consecutive ports from httpPort; 0 = as the command line says, or one
 	httpPort, eventsPort, replayPort uint32
 }
 
@@ -27,7 +28,7 @@ func (s settings) with(values map[string]string) (settings, error) {
 		to        *uint32
 		low, high uint64
 	}{
-		"block-size": {&s.blockSize, 1, math.MaxInt32}, "ranks": {&s.ranks, 1, maxRanks},
+		"block-size": {&s.blockSize, 1, math.MaxInt32}, "ranks": {&s.ranks, 1, maxRanks}, "servers": {&s.servers, 1, maxRanks},
 		"http-port": {&s.httpPort, 0, math.MaxUint16}, "events-port": {&s.eventsPort, 0, math.MaxUint16}, "replay-port": {&s.replayPort, 0, math.MaxUint16},
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
@@ -60,6 +61,10 @@ func (s settings) validate() error {
 		return errors.New("events-port and http-port are both 0: set one of them")
 	case s.eventsPort == 0 && (s.replayPort != 0 || s.ranks > 1 || s.topic != ""):
 		return errors.New("replay-port, ranks and topic need events-port; without it, the engine reports them")
+	case s.servers > 1 && s.eventsPort != 0:
+		return fmt.Errorf("servers is %d, so each server must report its own publisher: remove events-port", s.servers)
+	case s.httpPort+s.servers > math.MaxUint16+1:
+		return fmt.Errorf("the ports of %d servers exceed 65535: lower http-port", s.servers)
 	case s.eventsPort == 0:
 		return nil
 	case s.model == "" || s.blockSize == 0:

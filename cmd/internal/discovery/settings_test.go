@@ -49,7 +49,7 @@ func FuzzSettings(f *testing.F) {
 		if err != nil || s.eventsPort == 0 {
 			return
 		}
-		ranks, err := new(Discoverer).registrations(t.Context(), pod{ip: "127.0.0.1", settings: s})
+		ranks, err := new(Discoverer).registrations(t.Context(), target{ip: "127.0.0.1", settings: s})
 		if err != nil || len(ranks) != int(s.ranks) {
 			t.Fatalf("%d ranks, error %v", len(ranks), err)
 		}

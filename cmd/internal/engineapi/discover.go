@@ -31,7 +31,8 @@ type Source struct {
 // Describe asks a vLLM or SGLang server for its model, block size and publishers.
 func (e Engine) Describe(ctx context.Context) (Description, error) {
 	d, err := e.describeVLLM(ctx)
-	if errors.Is(err, errNoRoute) {
+	vllm := !errors.Is(err, errNoRoute)
+	if !vllm {
 		d, err = e.describeSGLang(ctx)
 	}
 	switch {
@@ -41,6 +42,14 @@ func (e Engine) Describe(ctx context.Context) (Description, error) {
 		return d, err
 	case len(d.Sources) == 0:
 		return d, fmt.Errorf("%s reports no KV event publisher; start the engine with --kv-events-config", e.URL)
+	}
+	origins := map[uint32]origin{}
+	for i, s := range d.Sources {
+		origins[s.Rank] = originOf(s.Endpoint, vllm)
+		d.Sources[i].Endpoint, d.Sources[i].Replay = e.reachable(s.Endpoint), e.reachable(s.Replay)
+	}
+	if err := e.checkLayout(ctx, d.Sources, origins); err != nil {
+		return d, err
 	}
 	models, err := e.Models(ctx)
 	if err != nil && !errors.Is(err, errNoRoute) {
@@ -52,8 +61,13 @@ func (e Engine) Describe(ctx context.Context) (Description, error) {
 	return d, nil
 }
 
-// vLLM reports its block size only as a metric label.
-var blockSizeLabel = regexp.MustCompile(`(?m)^vllm:cache_config_info\{(?:.*,)?block_size="([0-9]{1,9})"`)
+// vLLM reports its block size only as a metric label. Events of full attention use the effective
+// size, which is larger beside smaller window blocks and with decode context parallelism. Older
+// versions, and models without full attention, have only block_size.
+var blockSizeLabels = []*regexp.Regexp{
+	regexp.MustCompile(`(?m)^vllm:cache_config_info\{(?:.*,)?effective_attention_block_size="([0-9]{1,9})"`),
+	regexp.MustCompile(`(?m)^vllm:cache_config_info\{(?:.*,)?block_size="([0-9]{1,9})"`),
+}
 
 func (e Engine) describeVLLM(ctx context.Context) (d Description, err error) {
 	var sources map[uint32]struct {
@@ -68,14 +82,16 @@ func (e Engine) describeVLLM(ctx context.Context) (d Description, err error) {
 		return d, fmt.Errorf("%s reports %d ranks; the limit is %d", e.URL, len(sources), maxRanks)
 	}
 	for rank, s := range sources {
-		d.Sources = append(d.Sources, Source{rank, e.reachable(s.Endpoint), e.reachable(s.Replay), s.Topic})
+		d.Sources = append(d.Sources, Source{rank, s.Endpoint, s.Replay, s.Topic})
 	}
 	slices.SortFunc(d.Sources, func(a, b Source) int { return cmp.Compare(a.Rank, b.Rank) })
 	var metrics []byte
 	if e.call(ctx, "/metrics", nil, &metrics) == nil { // metrics may be disabled
-		if m := blockSizeLabel.FindSubmatch(metrics); m != nil {
-			size, _ := strconv.Atoi(string(m[1])) // nine digits always fit
-			d.BlockSize = uint32(size)
+		for _, label := range blockSizeLabels {
+			if m := label.FindSubmatch(metrics); m != nil {
+				size, _ := strconv.Atoi(string(m[1])) // nine digits always fit
+				d.BlockSize = cmp.Or(d.BlockSize, uint32(size))
+			}
 		}
 	}
 	return d, nil
@@ -105,7 +121,7 @@ func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 			if base == 0 {
 				return ""
 			}
-			return e.reachable("tcp://" + net.JoinHostPort(strings.Trim(v.Host, "[]"), fmt.Sprint(uint32(base)+rank)))
+			return "tcp://" + net.JoinHostPort(strings.Trim(v.Host, "[]"), fmt.Sprint(uint32(base)+rank))
 		}
 		d.Sources = append(d.Sources, Source{rank, at(v.Port), at(v.ReplayPort), v.Topic})
 	}

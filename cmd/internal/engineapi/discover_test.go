@@ -35,9 +35,13 @@ func TestDescribe(t *testing.T) {
 	}{
 		"vLLM": {canned{
 			"/v1/models":        models,
-			"/metrics":          "# HELP\n" + `vllm:cache_config_info{_block_size_resolved="True",block_size="32",mamba_block_size="64"} 1.0`,
-			"/kv_event_sources": `{"1":{"endpoint":"tcp://other:5558","replay_endpoint":null},"0":{"endpoint":"tcp://*:5557","replay_endpoint":"tcp://0.0.0.0:6557","topic":"kv"}}`,
-		}.at("pod:8000"), Description{"llama", 32, []Source{{0, "tcp://pod:5557", "tcp://pod:6557", "kv"}, {1, "tcp://other:5558", "", ""}}}},
+			"/metrics":          "# HELP\n" + `vllm:cache_config_info{_block_size_resolved="True",block_size="32",effective_attention_block_size="None",mamba_block_size="64"} 1.0`,
+			"/kv_event_sources": `{"1":{"endpoint":"tcp://192.0.2.1:5558","replay_endpoint":null},"0":{"endpoint":"tcp://*:5557","replay_endpoint":"tcp://0.0.0.0:6557","topic":"kv"}}`,
+		}.at("pod:8000"), Description{"llama", 32, []Source{{0, "tcp://pod:5557", "tcp://pod:6557", "kv"}, {1, "tcp://192.0.2.1:5558", "", ""}}}},
+		"vLLM with window blocks of another size": {canned{
+			"/metrics":          `vllm:cache_config_info{block_size="16",effective_attention_block_size="32"} 1.0`,
+			"/kv_event_sources": `{"2":{"endpoint":"tcp://*:5559"}}`,
+		}.at("pod"), Description{BlockSize: 32, Sources: []Source{{Rank: 2, Endpoint: "tcp://pod:5559"}}}},
 		"vLLM without metrics": {
 			canned{"/kv_event_sources": `{"0":{"endpoint":"ipc:///run/kv"}}`}.at("pod"), Description{Sources: []Source{{Endpoint: "ipc:///run/kv"}}},
 		},

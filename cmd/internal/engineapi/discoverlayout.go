@@ -1,0 +1,130 @@
+package engineapi
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// ErrLayout is wrapped when an engine's publishers are not where it reports them.
+var ErrLayout = errors.New("unusable KV event endpoint")
+
+const probeTimeout = 3 * time.Second
+
+// origin says what an engine does with the endpoint that it reports.
+type origin uint8
+
+const (
+	wildcard origin = iota // it binds, on a host that it does not name
+	address                // it connects, or has bound vLLM's tcp://*:0
+	remote                 // it connects
+)
+
+// peer is what a probe found at an endpoint.
+type peer uint8
+
+const (
+	unknown peer = iota // a firewall, for example
+	closed
+	publisher
+	subscriber
+)
+
+// originOf classifies a reported endpoint. vLLM binds "*" and "::", and SGLang also "0.0.0.0".
+func originOf(endpoint string, vllm bool) origin {
+	host, _, err := net.SplitHostPort(strings.TrimPrefix(endpoint, "tcp://"))
+	ip := net.ParseIP(host)
+	switch {
+	case err != nil || !strings.HasPrefix(endpoint, "tcp://") || host == "*" || host == "":
+		return wildcard
+	case vllm && ip.Equal(net.IPv4zero):
+		return address
+	case ip.IsUnspecified():
+		return wildcard
+	case vllm && ip != nil || strings.Contains(host, "::"):
+		return address
+	}
+	return remote
+}
+
+// checkLayout refuses sources whose streams would never arrive. An engine binds its publishers
+// before it serves HTTP, so a closed port is evidence. No response is none, because the nodes may
+// reach what this process cannot.
+func (e Engine) checkLayout(ctx context.Context, sources []Source, origins map[uint32]origin) error {
+	ipv6 := strings.Contains(e.URL.Hostname(), ":")
+	if len(sources) == 1 && origins[sources[0].Rank] == wildcard && !ipv6 {
+		return nil
+	}
+	peers := make([]peer, len(sources))
+	var probes sync.WaitGroup
+	for i, s := range sources {
+		probes.Go(func() { peers[i] = e.probe(ctx, s.Endpoint) })
+	}
+	probes.Wait()
+	for i, s := range sources {
+		var why string
+		switch o, p := origins[s.Rank], peers[i]; {
+		case p == publisher:
+		case o == remote || o == address && p != unknown:
+			why = "the engine connects to that address instead of binding it. Set its endpoint to tcp://*:PORT, " +
+				"or point it at a node and register it there by ID, with tcp://*:PORT and its topic"
+		case p == closed && slices.Contains(peers, publisher):
+			why = "the port is closed, so the rank runs on another host. With vLLM, set endpoint and replay_endpoint to tcp://*:0, " +
+				"which reports each rank's own address; otherwise register each rank by ID and endpoint"
+		case p == closed && ipv6:
+			why = "the port is closed, because a wildcard binds only IPv4. With vLLM, set endpoint and replay_endpoint to tcp://*:0; " +
+				"otherwise use the engine's IPv4 address"
+		}
+		if why != "" {
+			return fmt.Errorf("%w %.200q for rank %d of %s: %s", ErrLayout, s.Endpoint, s.Rank, e.URL, why)
+		}
+	}
+	return nil
+}
+
+// probe reads the socket type from a ZMTP 3.0 handshake, which it does not complete.
+func (e Engine) probe(ctx context.Context, endpoint string) peer {
+	hostPort, tcp := strings.CutPrefix(endpoint, "tcp://")
+	if _, network := e.Transport.(*http.Transport); !tcp || !network {
+		return unknown
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", hostPort)
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		return closed
+	} else if err != nil {
+		return unknown
+	}
+	defer conn.Close()
+	context.AfterFunc(ctx, func() { conn.Close() })
+
+	var greeting [64]byte
+	copy(greeting[:], "\xff\x00\x00\x00\x00\x00\x00\x00\x00\x7f\x03\x00NULL")
+	if _, err := conn.Write(greeting[:]); err != nil {
+		return unknown
+	}
+	var head [len(greeting) + 2]byte // the peer's greeting, and the flags and size of its READY
+	if _, err := io.ReadFull(conn, head[:]); err != nil {
+		return unknown
+	}
+	ready := make([]byte, head[len(head)-1])
+	if _, err := io.ReadFull(conn, ready); err != nil {
+		return unknown
+	}
+	for name, p := range map[string]peer{"\x03PUB": publisher, "\x04XPUB": publisher, "\x03SUB": subscriber, "\x04XSUB": subscriber} {
+		if bytes.Contains(ready, []byte("Socket-Type\x00\x00\x00"+name)) {
+			return p
+		}
+	}
+	return unknown
+}
