@@ -186,15 +186,27 @@ bench-cluster: build ## capacity, balance and fan-out of 1 to 8 nodes on the pub
 	$(CLUSTER) --nodes 8 --repeat 1 --blocks 1400000 --capacity 4096 --trace $(TRACES)/synthetic_trace.jsonl
 	$(CLUSTER) --nodes 1 --repeat 1 --blocks 3000000 --capacity 4096 --lanes 4
 
-.PHONY: bench-peer bench-size bench-fleet
+.PHONY: bench-peer bench-chain chain-index bench-churn bench-size bench-fleet
 bench-fleet: build ## registration, idle CPU, scrapes and failover with 200 and 2,000 workers, beside the binary BASELINE if set
 	$(BIN) bench fleet $(addprefix --baseline ,$(BASELINE))
 
-bench-peer: build ## kvcluster beside Dynamo's indexer in a network namespace; table, and chart in bench-out/ (installs Dynamo; 10 minutes)
+CHAIN := bin/.chain/release/chain-oplist
+PEER   = $(BIN) bench peer --chain $(CHAIN) --out bench-out $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl))
+chain-index:
+	@deploy/setup.sh rust
+	@cargo build --locked --release --manifest-path chaos/oplist/chain/Cargo.toml --target-dir bin/.chain
+
+bench-chain: build chain-index ## the index beside smg's chain index on two op lists (installs Rust; 2 minutes)
+	$(PEER) --repeat 15 $(PEER_ARGS)
+
+bench-peer: build chain-index ## kvcluster beside Dynamo's indexer and smg's chain index; table, and chart in bench-out/ (installs both; 12 minutes)
 	@deploy/setup.sh namespaces
 	@deploy/venv.sh bin/.dynamo --no-warn-conflicts ai-dynamo-runtime==1.6.1 && deploy/venv.sh bin/.dynamo --no-deps ai-dynamo==1.6.1
 	unshare --map-root-user --net sh -c 'PATH=$$PATH:/usr/sbin:/sbin ip link set lo up && exec "$$@"' - \
-		$(BIN) bench peer --python bin/.dynamo/bin/python --out bench-out $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl)) $(PEER_ARGS)
+		$(PEER) --python bin/.dynamo/bin/python $(PEER_ARGS)
+
+bench-churn: build ## peak memory of a node with GOMAXPROCS=192 whose index stays empty (1 minute)
+	$(BIN) bench churn
 
 bench-size: build ## failover time, restart time and peak memory with 10 and 100 million held blocks (8 GiB, 8 minutes)
 	$(BIN) bench size

@@ -13,6 +13,10 @@ fi
 if [ "${1:-}" = chromium ]; then
 	command -v chromium >/dev/null || missing+=(chromium fonts-dejavu-core)
 fi
+if [ "${1:-}" = rust ] && ! command -v cargo >/dev/null; then
+	# Rust 1.85 is needed, which Debian 12 has only under another name.
+	if grep -qs '^12\.' /etc/debian_version; then missing+=(cargo-web); else missing+=(cargo); fi
+fi
 if [ "${1:-}" = dist ]; then # $2 is the target's GNU triplet
 	command -v cmake >/dev/null || missing+=(cmake)
 	command -v dpkg-source >/dev/null || missing+=(dpkg-dev)

@@ -9,9 +9,10 @@ import (
 )
 
 type benchPeerCmd struct {
-	Python string   `help:"Python interpreter that has the ai-dynamo package." required:"" placeholder:"FILE"`
+	Python string   `help:"Python interpreter that has the ai-dynamo package." placeholder:"FILE"`
+	Chain  string   `help:"Program that runs smg's chain index, built from chaos/oplist/chain." placeholder:"FILE"`
 	Trace  string   `help:"Trace of requests (Mooncake JSON lines); without it one is generated." type:"existingfile" short:"t"`
-	Only   []string `help:"Rows to measure: block16, page1, decode, hashes, lag. Default: all."`
+	Only   []string `help:"Rows to measure: block16, page1, decode, hashes, lag, chain, chain-small. Default: all whose peer is given."`
 	Repeat int      `help:"Repetitions, with fresh processes." default:"5" short:"n"`
 	Quick  bool     `help:"Small inputs, to check that it runs."`
 	Out    string   `help:"Write peer.json and the chart peer.svg into this directory." type:"path" placeholder:"DIR"`
@@ -22,6 +23,8 @@ func (benchPeerCmd) Help() string {
 	return `Gives kvcluster and Dynamo's standalone indexer the same bytes in interleaved runs, and
 checks the answers of both. Dynamo listens on all addresses, so this runs only where loopback is
 the only interface. "make bench-peer" installs Dynamo and creates such a network namespace.
+
+The chain rows run op lists on the index alone, beside smg's chain index ("make bench-chain").
 
 Examples:
   kvcluster bench peer --python bin/.dynamo/bin/python --only lag --repeat 3`
@@ -43,7 +46,7 @@ func (c *benchPeerCmd) Run(a *app) error {
 	}
 	progress, stop := benchProgress(a.stderr)
 	r, err := bench.MeasurePeer(a.ctx, bench.PeerConfig{
-		Ours: []string{self}, Python: c.Python, Trace: c.Trace, Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, Progress: progress,
+		Ours: []string{self}, Python: c.Python, Chain: c.Chain, Trace: c.Trace, Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, Progress: progress,
 	})
 	stop()
 	if errors.Is(err, bench.ErrJob) {

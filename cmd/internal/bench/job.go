@@ -50,11 +50,18 @@ func Self(args ...string) Spawner {
 		if err != nil {
 			return nil, fmt.Errorf("find this program: %w", err)
 		}
+		return command(append([]string{exe}, args...)...)(ctx, j)
+	}
+}
+
+// command returns a Spawner that runs a program with the job on its standard input.
+func command(words ...string) Spawner {
+	return func(ctx context.Context, j Job) ([]byte, error) {
 		in, err := json.Marshal(j)
 		if err != nil {
 			return nil, err
 		}
-		cmd := exec.CommandContext(ctx, exe, args...)
+		cmd := exec.CommandContext(ctx, words[0], words[1:]...)
 		var out, errs bytes.Buffer
 		cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(in), &out, &errs
 		if err := cmd.Run(); err != nil {

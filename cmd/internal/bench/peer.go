@@ -8,20 +8,23 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/oplist"
 )
 
 // PeerConfig says what MeasurePeer compares.
 type PeerConfig struct {
 	Ours     []string // starts kvcluster: the words before "serve"
 	Python   string   // an interpreter that has Dynamo's indexer
+	Chain    string   // the program built from chaos/oplist/chain
 	Trace    string   // empty = generated
-	Only     []string // names of rows; empty = all
+	Only     []string // names of rows; empty = all whose peer is given
 	Repeat   int
 	Quick    bool // small inputs and short waits
 	Progress func(string)
 }
 
-// peerRow is one comparison. prepare makes its inputs and returns one repetition.
+// peerRow is one comparison; its last arm is the peer. prepare makes its inputs and returns one repetition.
 type peerRow struct {
 	Row
 	prepare func(context.Context, *peerBench) (peerRepetition, error)
@@ -35,31 +38,34 @@ const (
 	armOne    = "kvcluster"
 	armThree  = "kvcluster3"
 	armDynamo = "dynamo"
+	armChain  = "chain"
 )
 
-// compared lists a figure of an arm, that of Dynamo, and their ratio, which has the target.
-func compared(arm, key, title, unit string, higherIsBetter bool, must, aim float64) []Measure {
+// compared lists a figure of an arm, that of the peer, and their ratio, which has the target.
+func compared(arm, peer, key, title, unit string, higherIsBetter bool, must, aim float64) []Measure {
 	return []Measure{
 		{Key: arm + "." + key, Title: title + ", " + arm, Unit: unit},
-		{Key: armDynamo + "." + key, Title: title + ", " + armDynamo, Unit: unit},
-		{Key: arm + "." + key + ".ratio", Title: title + ", " + arm + " over " + armDynamo, Unit: "x", HigherIsBetter: higherIsBetter, AtLeast: must, Aim: aim},
+		{Key: peer + "." + key, Title: title + ", " + peer, Unit: unit},
+		{Key: arm + "." + key + ".ratio", Title: title + ", " + arm + " over " + peer, Unit: "x", HigherIsBetter: higherIsBetter, AtLeast: must, Aim: aim},
 	}
 }
 
 func peerRows() []peerRow {
 	two := []string{armOne, armDynamo}
 	rate := func(must, aim float64) []Measure {
-		return compared(armOne, "rate", "block operations", "M/CPU-s", true, must, aim)
+		return compared(armOne, armDynamo, "rate", "block operations", "M/CPU-s", true, must, aim)
 	}
-	lag := compared(armThree, "p50", "p50", "ms", false, 4, 2)
+	lag := compared(armThree, armDynamo, "p50", "p50", "ms", false, 4, 2)
 	return []peerRow{
 		{Row{Name: "block16", Title: "saturated ingest, block size 16", Arms: two,
-			Measures: append(rate(7, 12), compared(armOne, "rss", "RSS per held block", "B", false, 0.25, 0.15)...)}, prepareBlock16},
+			Measures: append(rate(7, 12), compared(armOne, armDynamo, "rss", "RSS per held block", "B", false, 0.25, 0.15)...)}, prepareBlock16},
 		{Row{Name: "page1", Title: "saturated ingest, page size 1", Arms: two, Measures: rate(6, 10)}, preparePage1},
 		{Row{Name: "decode", Title: "decode batches, 2,000 per second", Arms: two, Measures: rate(2, 4)}, prepareDecode},
-		{Row{Name: "hashes", Title: "a 128k-token query by hashes", Arms: two, Measures: compared(armOne, "cpu", "CPU", "us", false, 0.5, 0.25)}, prepareHashes},
+		{Row{Name: "hashes", Title: "a 128k-token query by hashes", Arms: two, Measures: compared(armOne, armDynamo, "cpu", "CPU", "us", false, 0.5, 0.25)}, prepareHashes},
 		{Row{Name: "lag", Title: "publish to visible at 400 batches per second", Arms: []string{armOne, armThree, armDynamo},
-			Measures: append(compared(armOne, "p50", "p50", "ms", false, 1.5, 1), lag[0], lag[2])}, prepareLag},
+			Measures: append(compared(armOne, armDynamo, "p50", "p50", "ms", false, 1.5, 1), lag[0], lag[2])}, prepareLag},
+		chainRow("chain", oplist.Config{Copies: 4, Workers: 128, Capacity: 8192}),
+		chainRow("chain-small", oplist.Config{Copies: 1, Workers: 16, Capacity: 2048}),
 	}
 }
 
@@ -78,13 +84,13 @@ func (b *peerBench) size(full, quick int) int {
 	return full
 }
 
-// MeasurePeer gives kvcluster and Dynamo's indexer the same bytes in interleaved runs of fresh
+// MeasurePeer gives kvcluster and another indexer the same input in interleaved runs of fresh
 // processes. An answer of either that differs from the reference model is an error.
 func MeasurePeer(ctx context.Context, c PeerConfig) (*Report, error) {
-	if err := onlyLoopback(); err != nil {
-		return nil, err
+	rows, err := c.selectRows()
+	if err == nil && slices.ContainsFunc(rows, func(r peerRow) bool { return r.peer() == armDynamo }) {
+		err = onlyLoopback()
 	}
-	rows, err := selectPeerRows(c.Only)
 	if err != nil {
 		return nil, err
 	}
@@ -116,28 +122,41 @@ func MeasurePeer(ctx context.Context, c PeerConfig) (*Report, error) {
 	return report, nil
 }
 
-// addCompared adds the figures of one repetition, and their ratios to Dynamo's in that repetition.
+// addCompared adds the figures of one repetition, and their ratios to the peer's in that repetition.
 func (s *rowState) addCompared(figures map[string]float64) {
+	peer := s.row.peer()
 	for name, v := range figures {
 		s.figures[name] = append(s.figures[name], v)
-		if arm, key, _ := strings.Cut(name, "."); arm != armDynamo {
-			s.figures[name+".ratio"] = append(s.figures[name+".ratio"], v/figures[armDynamo+"."+key])
+		if arm, key, _ := strings.Cut(name, "."); arm != peer {
+			s.figures[name+".ratio"] = append(s.figures[name+".ratio"], v/figures[peer+"."+key])
 		}
 	}
 }
 
-func selectPeerRows(only []string) ([]peerRow, error) {
-	rows := peerRows()
+func (r *Row) peer() string { return r.Arms[len(r.Arms)-1] }
+
+func (c *PeerConfig) selectRows() (rows []peerRow, err error) {
+	programs := map[string]struct{ flag, path string }{armDynamo: {"--python", c.Python}, armChain: {"--chain", c.Chain}}
 	var names []string
-	for _, row := range rows {
+	for _, row := range peerRows() {
 		names = append(names, row.Name)
+		program, named := programs[row.peer()], slices.Contains(c.Only, row.Name)
+		if named && program.path == "" {
+			return nil, fmt.Errorf("%w: row %s needs %s", ErrJob, row.Name, program.flag)
+		}
+		if named || len(c.Only) == 0 && program.path != "" {
+			rows = append(rows, row)
+		}
 	}
-	for _, name := range only {
+	for _, name := range c.Only {
 		if !slices.Contains(names, name) {
 			return nil, fmt.Errorf("%w: unknown row %q; the rows are %s", ErrJob, name, strings.Join(names, ", "))
 		}
 	}
-	return slices.DeleteFunc(rows, func(r peerRow) bool { return len(only) > 0 && !slices.Contains(only, r.Name) }), nil
+	if len(rows) == 0 {
+		return nil, fmt.Errorf("%w: no peer to compare with; give --python, --chain or both", ErrJob)
+	}
+	return rows, nil
 }
 
 // onlyLoopback refuses a machine on which Dynamo's indexer, which always listens on all

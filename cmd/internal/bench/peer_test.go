@@ -17,7 +17,7 @@ func buildCommand(t *testing.T) string {
 	return bin
 }
 
-// Dynamo is not installed here, so only kvcluster's arm runs. A wrong answer is an error.
+// No peer is installed here, so only kvcluster's arm runs. A wrong answer is an error.
 func TestPeerInItsShortForm(t *testing.T) {
 	bin := buildCommand(t)
 	for _, row := range peerRows() {
@@ -49,13 +49,36 @@ func TestSizeInItsShortForm(t *testing.T) {
 }
 
 func TestRatiosPairRunsOfOneRepetition(t *testing.T) {
-	s := rowState{row: Row{Measures: compared(armOne, "rate", "", "", true, 7, 12)}, figures: map[string][]float64{}}
+	s := rowState{row: Row{Arms: []string{armOne, armDynamo}, Measures: compared(armOne, armDynamo, "rate", "", "", true, 7, 12)}, figures: map[string][]float64{}}
 	s.addCompared(map[string]float64{"kvcluster.rate": 8, "dynamo.rate": 1})
 	s.addCompared(map[string]float64{"kvcluster.rate": 16, "dynamo.rate": 4})
 	if ratio := s.report().Measures[2]; !slices.Equal(ratio.Runs, []float64{8, 4}) || ratio.Verdict != VerdictMissed {
 		t.Errorf("ratio: %+v", ratio)
 	}
-	if _, err := selectPeerRows([]string{"lag", "lagg"}); !errors.Is(err, ErrJob) {
-		t.Errorf("an unknown row: %v", err)
+}
+
+func TestRowsFollowTheGivenPeers(t *testing.T) {
+	for _, c := range []struct {
+		config PeerConfig
+		rows   int // 0 = a usage error
+	}{
+		{PeerConfig{Python: "p"}, 5},
+		{PeerConfig{Chain: "c"}, 2},
+		{PeerConfig{Python: "p", Chain: "c", Only: []string{"chain"}}, 1},
+		{PeerConfig{Python: "p", Only: []string{"chain"}}, 0},
+		{PeerConfig{Python: "p", Only: []string{"lag", "lagg"}}, 0},
+		{PeerConfig{}, 0},
+	} {
+		if rows, err := c.config.selectRows(); len(rows) != c.rows || errors.Is(err, ErrJob) != (c.rows == 0) {
+			t.Errorf("%+v: %d rows, error %v", c.config, len(rows), err)
+		}
+	}
+}
+
+func TestChurnInItsShortForm(t *testing.T) {
+	t.Parallel()
+	r, err := MeasureChurn(t.Context(), ChurnConfig{Command: []string{buildCommand(t)}, Cores: 8, Operations: 1, Progress: func(string) {}})
+	if err != nil || !(r.Rows[0].Measures[0].Median > 0) {
+		t.Errorf("report %+v, error %v", r, err)
 	}
 }

@@ -130,8 +130,14 @@ func (a *peerArm) play(ctx context.Context, rate float64) error {
 			return err
 		}
 	}
+	return a.awaitHolders(ctx, last)
+}
+
+// awaitHolders waits until every worker is credited for a marker.
+func (a *peerArm) awaitHolders(ctx context.Context, marker []uint32) error {
+	tape := a.engines.tape
 	return await(ctx, clusterReady, func() error {
-		n, err := a.holders(ctx, 0, last)
+		n, err := a.holders(ctx, 0, marker)
 		if err == nil && n != len(tape.engines) {
 			err = fmt.Errorf("%w: %d of %d workers have their last block", ErrCluster, n, len(tape.engines))
 		}

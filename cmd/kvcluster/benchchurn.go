@@ -1,0 +1,42 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+)
+
+type benchChurnCmd struct {
+	Cores      int    `help:"GOMAXPROCS of the node. This machine need not have that many cores." default:"192"`
+	Operations int    `help:"Blocks to store or remove." default:"100000000"`
+	Binary     string `help:"Another build of kvcluster to measure instead of this one." type:"existingfile" placeholder:"FILE"`
+}
+
+// Help explains the figure.
+func (benchChurnCmd) Help() string {
+	return `48 mock engines store prompts and evict them at once, so the node's memory is all overhead.
+
+Examples:
+  kvcluster bench churn --cores 64`
+}
+
+// Run measures and prints.
+func (c *benchChurnCmd) Run(a *app) (err error) {
+	if c.Binary == "" {
+		if c.Binary, err = os.Executable(); err != nil {
+			return fmt.Errorf("find this program: %w", err)
+		}
+	}
+	progress, stop := benchProgress(a.stderr)
+	r, err := bench.MeasureChurn(a.ctx, bench.ChurnConfig{Command: []string{c.Binary}, Cores: c.Cores, Operations: c.Operations, Progress: progress})
+	stop()
+	switch {
+	case errors.Is(err, bench.ErrJob):
+		return fmt.Errorf("%w: %w", errUsage, err)
+	case err != nil:
+		return err
+	}
+	return r.Print(a.stdout)
+}
