@@ -43,6 +43,17 @@ type Mesh interface {
 	Close() error
 }
 
+// BatchingMesh is a Mesh that can write several messages to a peer at once.
+type BatchingMesh interface {
+	Mesh
+	// Queue is Send, but the message may wait for Flush or the next Send to the peer. A reply that
+	// the Handler queues for the sender of its message needs no Flush: it leaves once the mesh has
+	// handled the messages that arrived together.
+	Queue(to string, parts ...[]byte) bool
+	// Flush writes what is queued, with one write per peer.
+	Flush()
+}
+
 // MeshNetwork makes meshes. Packages zmtp and memory have one each.
 type MeshNetwork interface {
 	// NewMesh binds and starts to receive before it returns.

@@ -247,7 +247,7 @@ func (m *Member) makeNode() (err error) {
 	m.control.Subscribe(m.followHandovers)
 	m.control.Subscribe(m.fences())
 	m.search, err = search.New(reading, search.Deps{
-		View: m.control.View, Index: m.index, Owner: m.owner, Ask: m.hub.Ask,
+		View: m.control.View, Index: m.index, Owner: m.owner, Ask: m.hub.Ask, AskBatched: m.hub.AskBatched, Flush: m.hub.FlushCalls,
 		Handle: func(method string, fn func(context.Context, string, []byte) ([]byte, error)) {
 			m.hub.Handle(method, fn)
 		},

@@ -75,6 +75,9 @@ type Deps struct {
 	// Ask asks a peer, which should answer within left. done is called once and does not
 	// wait; cancel ends a call that has not ended, with that error. The request is not retained.
 	Ask func(peer, method string, left time.Duration, request []byte, done func(answer []byte, err error)) (cancel func(error))
+	// AskBatched is Ask for a request that may wait for Flush. Both are nil, or neither.
+	AskBatched func(peer, method string, left time.Duration, request []byte, done func(answer []byte, err error)) (cancel func(error))
+	Flush      func()
 	// Handle says who answers calls of a method. fn's request is its own.
 	Handle func(method string, fn func(ctx context.Context, peer string, request []byte) ([]byte, error))
 	// HandleQuickly says who is tried first: fn never waits, and leaves what it cannot answer
@@ -139,7 +142,7 @@ func (c Config) Validate() error {
 
 func (d Deps) validate() error {
 	if d.View == nil || d.Index == nil || d.Owner == nil || d.Ask == nil || d.Handle == nil || d.Alive == nil ||
-		d.ReadIndex == nil || d.WaitApplied == nil || d.Peek == nil {
+		d.ReadIndex == nil || d.WaitApplied == nil || d.Peek == nil || (d.AskBatched == nil) != (d.Flush == nil) {
 		return errors.New("search: a dependency is missing")
 	}
 	return nil

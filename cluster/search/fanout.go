@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"time"
 
@@ -15,9 +16,6 @@ const (
 	// maxCalls bounds the calls for one question, beyond callsPerMember for each member: a
 	// striped partition needs a call per owner, and then hedges and full prompts.
 	maxCalls, callsPerMember = 8, 3
-	// headHashes bounds the first request to each owner of a striped partition (16 KiB). Only
-	// owners that match all of it are sent the rest.
-	headHashes = 2048
 	// maxWhy bounds what is repeated of an error.
 	maxWhy = 200
 )
@@ -27,7 +25,7 @@ type call struct {
 	peer    *peer
 	stripes shard.StripeSet
 	index   uint64 // map index in the request
-	head    bool   // only headHashes of the prompt were sent
+	head    uint32 // hashes sent, if not the whole prompt
 	hedge   bool
 	flying  bool
 	// spent are the stripes that this owner is not asked for again.
@@ -62,6 +60,8 @@ var (
 //     under one view. One that seems dead is asked only when no other is left, and at most
 //     once a second.
 //   - Scatter. Calls for different stripes run in parallel, one at a time for each stripe.
+//   - Batching. Beside other questions, calls wait until the runnable goroutines have added
+//     theirs, and leave in one write per peer. A lone question's calls leave at once.
 //   - Hedging. After the pacer's delay, calls are left running and their stripes are requested
 //     from other owners too; the first usable answer for a stripe counts. About every tenth
 //     call may be hedged early, any may after half of the deadline.
@@ -79,12 +79,17 @@ var (
 //   - Result. What is still missing is in x.lacks, with the reason of every owner asked.
 func (x *Searcher) askOthers() {
 	s := x.s
+	if x.onWait != nil {
+		x.onWait()
+	}
+	busy := s.asking.Add(1) > 1
+	defer s.asking.Add(-1)
 	ctx, cancel := x.context()
 	defer cancel()
 	if limit := maxCalls + callsPerMember*len(s.deps.View().Members); cap(x.replies) != limit {
 		x.replies = make(chan reply, limit)
 	}
-	f := fan{x: x, ctx: ctx, calls: x.calls[:0], replies: x.replies}
+	f := fan{x: x, ctx: ctx, calls: x.calls[:0], replies: x.replies, busy: busy}
 	defer f.end()
 	f.scatter(x.wanted(), false)
 	hedge := time.NewTimer(s.pacer.delay())
@@ -95,10 +100,12 @@ func (x *Searcher) askOthers() {
 			f.take(r)
 			f.scatter(x.wanted()&^f.flying(), false)
 		case <-hedge.C:
+			f.takeArrived()
 			if f.scatter(x.wanted(), true) {
 				hedge.Reset(s.pacer.delay())
 			}
 		case <-ctx.Done():
+			f.takeArrived()
 			f.timeout()
 			x.readHere()
 			f.giveUp()
@@ -128,6 +135,7 @@ type fan struct {
 	calls   []call
 	deep    shard.StripeSet // stripes that need the whole prompt
 	stale   []reply         // answers without a lease, kept as a last resort
+	busy    bool            // other questions were under way at the start
 	ending  bool            // no further owner is asked
 }
 
@@ -186,15 +194,22 @@ func (f *fan) scatter(stripes shard.StripeSet, hedge bool) (launched bool) {
 		case !s.begin():
 			f.fail(&c, errEnded)
 		default:
-			q := &f.x.question
-			c.head = segment.striped && q.kind == kindMatch && len(q.query.Locals) > headHashes && c.stripes&f.deep == 0
+			if q := &f.x.question; segment.striped && q.kind == kindMatch && c.stripes&f.deep == 0 {
+				c.head = s.heads.choose(&q.query, f.busy)
+			}
 			f.launch(&c)
 			stripes, launched = stripes&^c.stripes, true
 		}
 		f.calls = append(f.calls, c)
 	}
+	if launched && f.batched() {
+		runtime.Gosched()
+		s.deps.Flush()
+	}
 	return launched
 }
+
+func (f *fan) batched() bool { return f.busy && f.x.s.deps.AskBatched != nil }
 
 // choose returns the best owner for some of the stripes, with those that it can still be asked for.
 func (f *fan) choose(owners []remoteOwner, stripes shard.StripeSet) (best remoteOwner) {
@@ -227,8 +242,8 @@ func (f *fan) choose(owners []remoteOwner, stripes shard.StripeSet) (best remote
 func (f *fan) launch(c *call) {
 	s, p, q := f.x.s, c.peer, f.x.question
 	q.index, q.except = c.index, ^c.stripes
-	if c.head {
-		q.query.Locals = q.query.Locals[:headHashes]
+	if c.head > 0 {
+		q.query.Locals = q.query.Locals[:c.head]
 	}
 	f.x.request = appendQuestion(f.x.request[:0], &q)
 	if c.hedge {
@@ -243,7 +258,11 @@ func (f *fan) launch(c *call) {
 	start, replies, number := time.Now(), f.replies, len(f.calls)
 	deadline, _ := f.ctx.Deadline()
 	c.flying = true
-	c.cancel = s.deps.Ask(p.name, Method, deadline.Sub(start), f.x.request, func(body []byte, err error) {
+	ask := s.deps.Ask
+	if f.batched() {
+		ask = s.deps.AskBatched
+	}
+	c.cancel = ask(p.name, Method, deadline.Sub(start), f.x.request, func(body []byte, err error) {
 		defer s.end()
 		end := time.Now()
 		p.flying.Add(-1)
@@ -259,6 +278,13 @@ func (f *fan) launch(c *call) {
 		}
 		replies <- reply{call: number, body: body, err: err}
 	})
+}
+
+// takeArrived takes the replies that a busy node finds together with an expired timer.
+func (f *fan) takeArrived() {
+	for len(f.replies) > 0 {
+		f.take(<-f.replies)
+	}
 }
 
 // take merges a reply, or records why it cannot be used.
@@ -291,8 +317,15 @@ func (f *fan) take(r reply) {
 	if refused := c.stripes & a.except; refused != 0 {
 		f.replan(c, refused, a)
 	}
+	deep := c.head > 0 && reaches(&a.scores, c.head)
+	if c.head > 0 && f.busy {
+		s.heads.note(x.question.query.Partition, deep)
+	}
 	switch {
-	case c.head && reaches(&a.scores, headHashes):
+	case deep && f.ctx.Err() != nil:
+		f.fail(c, f.ctx.Err())
+		return
+	case deep:
 		f.deep, c.spent = f.deep|c.stripes, 0
 		return
 	case a.index < x.pin && x.pending&^a.except == 0: // of a call from before the first answer

@@ -123,7 +123,7 @@ func (r *rig) start(name string, boot uint64) *rigNode {
 	}
 	n.s, err = New(cfg, Deps{
 		View: n.view.Load, Index: n.index, Owner: n,
-		Ask: hub.Ask,
+		Ask: hub.Ask, AskBatched: hub.AskBatched, Flush: hub.FlushCalls,
 		Handle: func(method string, fn func(context.Context, string, []byte) ([]byte, error)) {
 			hub.Handle(method, func(ctx context.Context, peer string, req []byte) ([]byte, error) {
 				n.served.Add(1)

@@ -27,6 +27,8 @@ type Search struct {
 	peers   sync.Map // name to *peer
 	servers chan *server
 	turn    atomic.Uint32 // of owners that cost the same
+	asking  atomic.Int32  // questions that wait for other nodes
+	heads   headSizes
 	count   counters
 
 	calls struct { // goroutines of calls

@@ -20,6 +20,7 @@ type Searcher struct {
 	scratch *scratch
 	local   answer // of this node
 	remote  answer // of the last call
+	onWait  func() // nil = none
 
 	// The request.
 	ctx        context.Context
@@ -50,6 +51,9 @@ func (s *Search) NewSearcher() *Searcher {
 
 // Close gives the handle back.
 func (x *Searcher) Close() { x.reader.Close() }
+
+// OnWait sets a function that the querying goroutine calls before a question goes to other nodes.
+func (x *Searcher) OnWait(fn func()) { x.onWait = fn }
 
 // Begin starts a request. All questions until Completeness share its deadline.
 func (x *Searcher) Begin(ctx context.Context) {

@@ -133,13 +133,37 @@ func TestSlowStripeIsHedged(t *testing.T) {
 }
 
 func TestOnlyDeepMatchesGetTheWholePrompt(t *testing.T) {
+	t.Run("lone", func(t *testing.T) { testHeads(t, 0, headHashes) })
+	t.Run("busy", func(t *testing.T) { testHeads(t, 1, minHeadHashes) })
+}
+
+func TestHeadFollowsTheDepthOfMatches(t *testing.T) {
+	var h headSizes
+	q := &indexer.Query{Locals: make([]uint64, 3*headHashes)}
+	for _, depth := range []uint32{32, 700, 5000, 200} {
+		missed := 0
+		for i := range 2000 {
+			deep := depth >= h.choose(q, true)
+			if h.note(q.Partition, deep); deep && i >= 1000 {
+				missed++
+			}
+		}
+		head := h.choose(q, true)
+		if head < minHeadHashes || head > min(max(depth*9/8, minHeadHashes), headHashes) || depth < headHashes && missed > 150 {
+			t.Errorf("matches of %d blocks: a head of %d hashes, and %d of 1000 calls needed a second", depth, head, missed)
+		}
+	}
+}
+
+// testHeads queries beside a number of other questions.
+func testHeads(t *testing.T, others int32, head int) {
 	inBubble(t, func(t *testing.T) *rig {
 		r, _ := striped(t)
 		long := make([]uint64, 2*headHashes)
 		for i := range long {
 			long[i] = uint64(i + 1)
 		}
-		for run, depth := range []int{headHashes - 1, headHashes + 5} {
+		for run, depth := range []int{head - 1, head + 5} {
 			var b indexer.FrameBuilder
 			long[0] = uint64(run)
 			b.Reset(indexer.Header{Group: 1, Slot: 1})
@@ -156,9 +180,15 @@ func TestOnlyDeepMatchesGetTheWholePrompt(t *testing.T) {
 			s := r.nodes["a"].s
 			x, before := s.NewSearcher(), s.Stats().Calls
 			var got indexer.Scores
+			waits := 0
+			s.asking.Store(others)
+			x.OnWait(func() { waits++ })
 			x.Begin(t.Context())
 			x.Match(indexer.Query{Group: 1, Locals: long}, &got)
 			x.Close()
+			if waits != 1 {
+				t.Errorf("depth %d: %d waits announced, want 1", depth, waits)
+			}
 			if calls := s.Stats().Calls - before; !slices.Equal(got.Rows, []indexer.Row{{Slot: 1, Depth: uint32(depth)}}) || calls != uint64(run+1) {
 				t.Errorf("depth %d: %v in %d calls", depth, got.Rows, calls)
 			}

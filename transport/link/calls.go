@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -159,6 +161,44 @@ func (h *Hub) Call(ctx context.Context, peer, method string, req []byte) (res []
 // the peer to know: cancel ends it, with that error, if it has not ended yet. The caller
 // may reuse req once Ask returns.
 func (h *Hub) Ask(peer, method string, left time.Duration, req []byte, done func(res []byte, err error)) (cancel func(error)) {
+	return h.ask(peer, method, left, req, done, false)
+}
+
+// AskBatched is Ask, but the request may wait for FlushCalls, which the caller must call.
+func (h *Hub) AskBatched(peer, method string, left time.Duration, req []byte, done func(res []byte, err error)) (cancel func(error)) {
+	return h.ask(peer, method, left, req, done, true)
+}
+
+// FlushCalls sends the requests of AskBatched, with one write per peer.
+func (h *Hub) FlushCalls() {
+	if mesh := h.batchingMesh(); mesh != nil {
+		mesh.Flush()
+	}
+}
+
+// batchingMesh returns nil unless the hub listens on a mesh that batches.
+func (h *Hub) batchingMesh() transport.BatchingMesh {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	mesh, _ := h.mu.mesh.(transport.BatchingMesh)
+	return mesh
+}
+
+// send transmits a request or response. Only a direct path batches.
+func (c *calls) send(p *peer, head, body []byte, batched bool) bool {
+	if batched && p.route.via.Load() == nil && !c.h.drops(kind(head[3])) {
+		if mesh := c.h.batchingMesh(); mesh != nil {
+			ok := mesh.Queue(p.name, head, body)
+			if ok {
+				p.callBytes.Add(uint64(len(head) + len(body)))
+			}
+			return ok
+		}
+	}
+	return p.tx(head, body)
+}
+
+func (h *Hub) ask(peer, method string, left time.Duration, req []byte, done func(res []byte, err error), batched bool) (cancel func(error)) {
 	c, call := h.calls, &pendingCall{peer, method, done}
 	p := (*h.peers.Load())[peer]
 	switch {
@@ -169,12 +209,12 @@ func (h *Hub) Ask(peer, method string, left time.Duration, req []byte, done func
 	case left <= 0:
 		call.end(nil, context.DeadlineExceeded)
 	default:
-		return c.ask(p, call, left, req)
+		return c.ask(p, call, left, req, batched)
 	}
 	return func(error) {}
 }
 
-func (c *calls) ask(p *peer, call *pendingCall, left time.Duration, req []byte) (cancel func(error)) {
+func (c *calls) ask(p *peer, call *pendingCall, left time.Duration, req []byte, batched bool) (cancel func(error)) {
 	c.mu.Lock()
 	if c.mu.ended {
 		c.mu.Unlock()
@@ -187,7 +227,7 @@ func (c *calls) ask(p *peer, call *pendingCall, left time.Duration, req []byte) 
 	c.mu.Unlock()
 	c.made.Add(1)
 	head := request{boot: c.h.cfg.Boot, id: id, timeout: left, method: call.method}.append(make([]byte, 0, 64), c.h.tag)
-	if !p.tx(head, req) && c.take(id) != nil {
+	if !c.send(p, head, req, batched) && c.take(id) != nil {
 		call.end(nil, ErrDown)
 	}
 	return func(err error) {
@@ -246,8 +286,9 @@ func (c *calls) failAll(peer string, err error) {
 	}
 }
 
-// onRequest starts a call of a peer, as long as that has not too many.
-func (c *calls) onRequest(p *peer, body []byte) error {
+// onRequest starts a call of a peer, as long as that has not too many. The mesh flushes
+// quick responses to requests that came directly.
+func (c *calls) onRequest(p *peer, body []byte, direct bool) error {
 	m, err := parseRequest(body)
 	if err != nil {
 		return err
@@ -261,7 +302,7 @@ func (c *calls) onRequest(p *peer, body []byte) error {
 	if quick != nil {
 		if res, ok := quick(p.name, m.body); ok {
 			c.served.Add(1)
-			c.answer(p, m, res, nil)
+			c.answer(p, m, res, nil, direct)
 			return nil
 		}
 	}
@@ -274,11 +315,11 @@ func (c *calls) onRequest(p *peer, body []byte) error {
 	fn := c.mu.methods[m.method]
 	switch {
 	case fn == nil:
-		c.answer(p, m, nil, fmt.Errorf("%w %q", ErrMethod, m.method))
+		c.answer(p, m, nil, fmt.Errorf("%w %q", ErrMethod, m.method), false)
 		return nil
 	case p.serving.Load() >= int64(c.h.cfg.CallsPerPeer):
 		c.busy.Add(1)
-		c.answer(p, m, nil, ErrBusy)
+		c.answer(p, m, nil, ErrBusy, false)
 		return nil
 	}
 	p.serving.Add(1)
@@ -295,13 +336,13 @@ func (c *calls) onRequest(p *peer, body []byte) error {
 			c.mu.Unlock()
 		}()
 		res, err := fn(ctx, p.name, m.body)
-		c.answer(p, m, res, err)
+		c.answer(p, m, res, err, false)
 	})
 	return nil
 }
 
 // answer sends the outcome of a call.
-func (c *calls) answer(p *peer, m request, body []byte, err error) {
+func (c *calls) answer(p *peer, m request, body []byte, err error, batched bool) {
 	if err == nil && len(body) > c.h.cfg.MaxPayload {
 		err = fmt.Errorf("answer: %w: %d bytes", ErrTooLarge, len(body))
 	}
@@ -311,7 +352,7 @@ func (c *calls) answer(p *peer, m request, body []byte, err error) {
 		body = []byte(err.Error())
 		body = body[:min(len(body), 64<<10)]
 	}
-	p.tx(r.append(make([]byte, 0, 64), c.h.tag), body)
+	c.send(p, r.append(make([]byte, 0, 64), c.h.tag), body, batched)
 }
 
 func (c *calls) codeOf(err error) string {

@@ -54,7 +54,7 @@ func (h *Hub) deliver(from string, via *peer, message []byte) {
 		h.onProbeReply(p, via)
 	// Calls do not wait for the turn.
 	case k == kindRequest:
-		err = h.calls.onRequest(p, body)
+		err = h.calls.onRequest(p, body, via == nil)
 	case k == kindResponse:
 		err = h.calls.onResponse(p, body)
 	case k == kindCancel:

@@ -26,6 +26,9 @@
 // empty. Both ends make their system calls without telling the runtime, which would wake its
 // monitor for each message: they never block, and take a few microseconds.
 //
+// Queue collects messages for one write (transport.BatchingMesh). The bytes are those of separate
+// writes, so the receiver needs no support for it.
+//
 // With Network.Security, ZMTP runs inside the secured connection. Send encrypts into memory
 // and then writes in the same way (seal.go).
 //

@@ -2,6 +2,7 @@ package zmtp
 
 import (
 	"bufio"
+	"encoding/binary"
 	"fmt"
 	"io"
 
@@ -37,6 +38,15 @@ func readFrame(r *bufio.Reader, limit int64) (flags byte, body []byte, err error
 	}
 	body, err = take(r, int(size))
 	return flags, body, err
+}
+
+// frameBuffered reports whether readFrame would return without reading from the socket.
+func frameBuffered(r *bufio.Reader) bool {
+	b, _ := r.Peek(r.Buffered())
+	if len(b) >= 2 && b[0]&framing.Long == 0 {
+		return int(b[1]) <= len(b)-2
+	}
+	return len(b) >= 9 && binary.BigEndian.Uint64(b[1:]) <= uint64(len(b)-9)
 }
 
 // take reads n bytes, without a copy if the buffer of r holds as many.

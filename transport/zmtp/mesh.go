@@ -23,6 +23,8 @@ type Network struct {
 
 var _ transport.MeshNetwork = Network{}
 
+var _ transport.BatchingMesh = (*mesh)(nil)
+
 // mesh implements transport.Mesh.
 type mesh struct {
 	cfg      transport.MeshConfig
@@ -122,7 +124,20 @@ func (m *mesh) SetPeer(name, endpoint string) error {
 // Send implements transport.Mesh.
 func (m *mesh) Send(to string, parts ...[]byte) bool {
 	p := (*m.peers.Load())[to]
-	return p != nil && p.send(parts)
+	return p != nil && p.send(parts, false)
+}
+
+// Queue implements transport.BatchingMesh.
+func (m *mesh) Queue(to string, parts ...[]byte) bool {
+	p := (*m.peers.Load())[to]
+	return p != nil && p.send(parts, true)
+}
+
+// Flush implements transport.BatchingMesh.
+func (m *mesh) Flush() {
+	for _, p := range *m.peers.Load() {
+		p.flush()
+	}
 }
 
 // Close implements transport.Mesh.

@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 	"unsafe"
@@ -32,6 +33,7 @@ type peer struct {
 	name, address string
 	ctx           context.Context
 	cancel        context.CancelFunc
+	batched       atomic.Bool // mu.batch may have messages
 
 	mu struct {
 		sync.Mutex
@@ -39,6 +41,7 @@ type peer struct {
 		raw    syscall.RawConn
 		sealer *sealer // nil without Network.Security
 		out    gather
+		batch  []byte // framed messages that wait for a flush; empty without a connection
 		// queue is what the socket has not taken, the first perhaps in part. While there is
 		// something, a goroutine writes it.
 		queue [][]byte
@@ -119,10 +122,14 @@ func (p *peer) use(c *net.TCPConn, raw syscall.RawConn, s *sealer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.conn, p.mu.raw, p.mu.sealer, p.mu.queue, p.mu.bytes = c, raw, s, nil, 0
+	p.mu.batch = nil
 }
 
-// send writes a message to the socket as far as that takes it, and queues the rest.
-func (p *peer) send(parts [][]byte) bool {
+// maxBatch bounds the bytes of a batch. Beyond it, copying costs more than a write saves.
+const maxBatch = 64 << 10
+
+// send writes the batch and a message. With later, it adds the message to the batch if that has room.
+func (p *peer) send(parts [][]byte, later bool) bool {
 	size := 0
 	for _, b := range parts {
 		size += len(b)
@@ -135,11 +142,39 @@ func (p *peer) send(parts [][]byte) bool {
 	defer p.mu.Unlock()
 	waits := len(p.mu.queue)
 	// A message larger than the queue may go alone.
-	full := waits > 0 && p.mu.bytes+int64(size) > limits.QueueBytes || waits >= transport.MeshQueueMessages
+	full := waits > 0 && p.mu.bytes+int64(len(p.mu.batch)+size) > limits.QueueBytes || waits >= transport.MeshQueueMessages
 	if p.mu.conn == nil || p.ctx.Err() != nil || full {
 		return false
 	}
-	head, written := p.mu.out.head(size), 0
+	p.mu.batch = framing.AppendHead(p.mu.batch, 0, size)
+	if !later || len(p.mu.batch)+size > maxBatch {
+		return p.write(parts, size)
+	}
+	for _, b := range parts {
+		p.mu.batch = append(p.mu.batch, b...)
+	}
+	p.batched.Store(true)
+	return true
+}
+
+// flush writes the batch, if there is one. p may be nil.
+func (p *peer) flush() {
+	if p == nil || !p.batched.Load() {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.mu.batch) > 0 {
+		p.write(nil, 0)
+	}
+}
+
+// write writes the batch and then parts of size bytes as far as the socket takes them, and queues
+// the rest. The caller holds the lock.
+func (p *peer) write(parts [][]byte, size int) bool {
+	head, written, waits := p.mu.batch, 0, len(p.mu.queue)
+	p.mu.batch = head[:0]
+	p.batched.Store(false)
 	if p.mu.sealer != nil {
 		var err error
 		if head, err = p.mu.sealer.seal(head, parts); err != nil {
@@ -194,12 +229,8 @@ const maxVectors = 1024
 
 // gather is the memory to write messages from where their parts lie.
 type gather struct {
-	first   [9]byte
 	vectors []syscall.Iovec
 }
-
-// head returns what stands before a message, valid until the next call.
-func (g *gather) head(size int) []byte { return framing.AppendHead(g.first[:0], 0, size) }
 
 // write writes what the socket takes at once.
 func (g *gather) write(raw syscall.RawConn, head []byte, parts [][]byte) (n int, err error) {

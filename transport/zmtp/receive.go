@@ -64,7 +64,12 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 		return name, err
 	}
 	r = bufio.NewReaderSize(r, readBuffer)
+	flush := func() { (*m.peers.Load())[name].flush() }
+	defer flush()
 	for {
+		if !frameBuffered(r) { // the Handler's replies must not wait for the socket
+			flush()
+		}
 		flags, message, err := readFrame(r, m.cfg.MaxMessage)
 		if err != nil {
 			return name, err

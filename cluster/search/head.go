@@ -1,0 +1,46 @@
+package search
+
+import (
+	"sync/atomic"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// Most owners of a striped partition hold only the start of a prompt. So the first request to each
+// has only a head of the hashes, and owners that match all of it are sent the whole prompt.
+const (
+	// headHashes is the longest head (16 KiB). A lone question uses it, because a second round
+	// trip would cost more time than the bytes.
+	headHashes = 2048
+	// minHeadHashes is the shortest head. Fewer hashes save nothing beside the cost of a call.
+	minHeadHashes = 128
+)
+
+// headSizes learns, for a busy node, the head that about one owner in nine matches. Partitions have
+// different system prompts, so each has its own size, stored as the excess over minHeadHashes.
+// Racing updates may be lost.
+type headSizes [256]atomic.Uint32
+
+func (h *headSizes) of(p indexer.PartitionID) *atomic.Uint32 { return &h[int(p)%len(h)] }
+
+// choose returns how many hashes of a query to send first, or 0 for all.
+func (h *headSizes) choose(q *indexer.Query, busy bool) uint32 {
+	if head := minHeadHashes + h.of(q.Partition).Load(); busy && len(q.Locals) > 2*int(head) {
+		return head
+	}
+	if len(q.Locals) > headHashes {
+		return headHashes
+	}
+	return 0
+}
+
+// note records whether an owner matched all of a head.
+func (h *headSizes) note(p indexer.PartitionID, matched bool) {
+	head := minHeadHashes + h.of(p).Load()
+	if matched {
+		head += head / 16
+	} else {
+		head -= head / 128
+	}
+	h.of(p).Store(min(max(head, minHeadHashes), headHashes) - minHeadHashes)
+}
