@@ -11,17 +11,25 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/wire"
 )
 
 const (
 	formatJSON = iota
 	formatMsgpack
+	formatPacked
 	formatOther
 )
 
 // bodyFormat tells the format of a body from its content type.
 func bodyFormat(contentType string) int {
+	switch contentType { // ParseMediaType allocates
+	case "application/json":
+		return formatJSON
+	case api.PackedQuery:
+		return formatPacked
+	}
 	media, _, err := mime.ParseMediaType(contentType)
 	if err != nil {
 		return formatOther
@@ -34,6 +42,8 @@ func bodyFormat(contentType string) int {
 		return formatJSON
 	case sub == "msgpack" || sub == "x-msgpack" || sub == "vnd.msgpack":
 		return formatMsgpack
+	case media == api.PackedQuery:
+		return formatPacked
 	}
 	return formatOther
 }
@@ -42,7 +52,10 @@ func bodyFormat(contentType string) int {
 // decides the dialect. msgpack is taken where the Mooncake conductor takes it.
 func (c *call) parse(b body, msgpack bool) (*request, error) {
 	format := bodyFormat(c.r.Header.Get("Content-Type"))
-	if format == formatOther || format == formatMsgpack && !msgpack {
+	if b.packed != 0 {
+		c.w.Header()["Accept-Post"] = acceptPost
+	}
+	if format == formatOther || format == formatMsgpack && !msgpack || format == formatPacked && b.packed == 0 {
 		return nil, &plainError{http.StatusUnsupportedMediaType, "expected a request with `Content-Type: application/json`"}
 	}
 	if err := c.readBody(); err != nil {
@@ -54,8 +67,14 @@ func (c *call) parse(b body, msgpack bool) (*request, error) {
 	}
 	q.reset()
 	q.msgpack = format == formatMsgpack
-	c.req = q
-	if err := b.parse(c.bodyValue(), q); err != nil {
+	c.req, q.tokens = q, c.body.tokens[:0]
+	var err error
+	if format == formatPacked {
+		err = b.parsePacked(c.body.raw, q)
+	} else {
+		err = b.parse(c.bodyValue(), q)
+	}
+	if err != nil {
 		return nil, err
 	}
 	c.model = q.model()
@@ -84,9 +103,9 @@ func (c *call) warnIgnoredFields(b body) {
 
 func (c *call) bodyValue() wire.Value {
 	if c.req.msgpack {
-		return wire.NewMsgpack(c.raw)
+		return wire.NewMsgpack(c.body.raw)
 	}
-	return wire.NewJSON(bytes.TrimPrefix(c.raw, []byte("\ufeff"))) // curl sends a file's byte-order mark
+	return wire.NewJSON(bytes.TrimPrefix(c.body.raw, []byte("\ufeff"))) // curl sends a file's byte-order mark
 }
 
 // largeBody is the size in bytes from which bodies are counted and bounded in number.
@@ -150,7 +169,26 @@ func (c *call) sizeError() error {
 	return &plainError{http.StatusRequestEntityTooLarge, fmt.Sprintf("request body is larger than the limit of this route (%d MiB)", c.route.maxBody>>20)}
 }
 
-// readBody reads the whole body into c.raw.
+// bodyMemory holds the large parts of a request. It is pooled apart from calls, so that queries
+// that wait for other nodes do not each keep one, and the few in use stay in the CPU caches.
+type bodyMemory struct {
+	raw    []byte
+	tokens []uint32
+}
+
+// releaseBody invalidates the body's bytes and tokens. It may be called again.
+func (c *call) releaseBody() {
+	if c.body == nil {
+		return
+	}
+	if c.req != nil {
+		c.body.tokens, c.req.tokens = c.req.tokens, nil
+	}
+	c.router.memory.Put(c.body)
+	c.body = nil
+}
+
+// readBody reads the whole body into c.body.
 func (c *call) readBody() error {
 	limit := c.route.maxBody
 	if c.r.ContentLength > limit {
@@ -161,7 +199,10 @@ func (c *call) readBody() error {
 	}
 	end := time.Now().Add(c.router.cfg.ReadTimeout)
 	var due time.Time // of a large body: when the next bytes must be here
-	buf := c.raw[:0]
+	if c.body, _ = c.router.memory.Get().(*bodyMemory); c.body == nil {
+		c.body = &bodyMemory{}
+	}
+	buf := c.body.raw[:0]
 	if n := c.r.ContentLength; n > 0 && int64(cap(buf)) < n+1 {
 		// What a header claims is not trusted with more than a step of memory at a time.
 		buf = make([]byte, 0, min(max(n+1, 2*int64(cap(buf))), largeBody))
@@ -178,7 +219,7 @@ func (c *call) readBody() error {
 			c.readUntil(due)
 		}
 		if len(buf) == cap(buf) {
-			buf = append(buf, 0)[:len(buf)]
+			buf = append(make([]byte, 0, min(max(2*int64(len(buf)), 512), limit+1)), buf...)
 		}
 		n, err := in.Read(buf[len(buf):cap(buf)])
 		buf = buf[:len(buf)+n]
@@ -186,7 +227,7 @@ func (c *call) readBody() error {
 		if err == nil {
 			continue
 		}
-		c.raw = buf
+		c.body.raw = buf
 		var large *http.MaxBytesError
 		switch {
 		case err == io.EOF:

@@ -16,14 +16,14 @@ type call struct {
 	route  *route
 	w      http.ResponseWriter
 	r      *http.Request
-	req    *request  // parsed body, nil before and on routes without one
-	raw    []byte    // body bytes
-	out    []byte    // answer under construction
-	code   int       // answered with, 0 = nothing written yet
-	model  string    // for the access log
-	member string    // named in the path
-	large  bool      // holds a token of Router.large
-	search *searcher // in use, nil = none
+	req    *request    // parsed body, nil before and on routes without one
+	body   *bodyMemory // nil before the body is read and after releaseBody
+	out    []byte      // answer under construction
+	code   int         // answered with, 0 = nothing written yet
+	model  string      // for the access log
+	member string      // named in the path
+	large  bool        // holds a token of Router.large
+	search *searcher   // in use, nil = none
 }
 
 var unknownRoute = route{path: "unknown"}
@@ -125,6 +125,7 @@ func (c *call) account(start time.Time) {
 
 // release puts the memory of a call back for the next one.
 func (r *Router) release(c *call) {
+	c.releaseBody()
 	if c.req != nil {
 		r.bodies.Put(c.req)
 	}

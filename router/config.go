@@ -28,8 +28,9 @@ type Config struct {
 	// an answer (a dump renews it as long as the client reads), IdleTimeout between
 	// requests. Defaults 5 s, 30 s, 60 s, 120 s.
 	ReadHeaderTimeout, ReadTimeout, WriteTimeout, IdleTimeout time.Duration
-	// MaxConcurrentQueries bounds the queries that are worked on at the same time, and so
-	// the searchers kept; others wait up to QueueTimeout and are then refused with 503.
+	// MaxConcurrentQueries bounds the queries that are worked on at the same time; others
+	// wait up to QueueTimeout and are then refused with 503. Up to 512 queries that wait for
+	// other nodes do not count.
 	// Defaults 4 x GOMAXPROCS, 1 s.
 	MaxConcurrentQueries int
 	QueueTimeout         time.Duration

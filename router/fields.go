@@ -86,6 +86,8 @@ type body struct {
 	// name is an unknown one, so a wrong type of it counts only when the request turns out
 	// to be Mooncake's.
 	mooncake fieldSet
+	// packed is the field that a body of type api.PackedQuery has in binary; empty refuses the type.
+	packed fieldSet
 }
 
 var (
@@ -107,12 +109,14 @@ var (
 		accept:   modelFields | set(fTokens, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID, fInstance, fBlockSize, fMultimodal) | limitFields,
 		nullable: set(fLora, fCacheSalt, fLoraID, fInstance, fMultimodal) | limitFields,
 		mooncake: set(fLoraID, fInstance, fBlockSize),
+		packed:   set(fTokens),
 	}
 	queryByHashBody = body{
 		accept: modelFields | set(fBlockHashes, fSeqHashes, fBlockHash, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID,
 			fInstance, fBlockSize) | limitFields,
 		nullable: set(fLora, fCacheSalt, fLoraID, fInstance) | limitFields,
 		mooncake: set(fLoraID, fInstance, fBlockSize, fLora),
+		packed:   set(fBlockHashes),
 	}
 	explainBody = body{
 		accept: modelFields | set(fTokens, fBlockHashes, fSeqHashes, fBlockHash, fRoutingGroup, fTenant, fLora, fCacheSalt,

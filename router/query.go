@@ -114,7 +114,7 @@ func (c *call) answerScores(p prompt) error {
 	if err != nil {
 		return err
 	}
-	c.search = s
+	c.search, s.scoring = s, c
 	s.Begin(c.r.Context())
 	found := r.search(s, g, p)
 	if q.dialect != dynamo {

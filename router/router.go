@@ -25,6 +25,7 @@ type Router struct {
 	large   chan struct{} // a token for every large body in memory
 	calls   sync.Pool     // *call
 	bodies  sync.Pool     // *request
+	memory  sync.Pool     // *bodyMemory
 	peers   peerSet
 	hints   atomic.Pointer[peerHints]
 	shed    shedder

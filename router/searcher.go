@@ -2,6 +2,7 @@ package router
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -23,36 +24,55 @@ type searcher struct {
 	selector  indexer.Selector
 	keys      []uint64
 	hinted    []place
+
+	holds   chan struct{} // where the query has its token: searcherPool.slots or waiting
+	scoring *call         // a call that needs its body only until the prompt is hashed, or nil
 }
 
-// searcherPool hands out searchers, a bounded number at a time: it is also what bounds
-// the queries that are worked on concurrently.
+// waitingSearcher is a Searcher that may wait for other nodes.
+type waitingSearcher interface {
+	// OnWait sets a function that the querying goroutine calls before each such wait.
+	OnWait(func())
+}
+
+const (
+	// maxWaiting bounds the queries that wait for other nodes without a slot. Further ones keep
+	// their slots, so a slow peer cannot make this node hold any number of prompts.
+	maxWaiting = 512
+	// maxSpareHashes bounds the buffer of an idle searcher beyond one searcher per slot.
+	maxSpareHashes = 16 << 10
+)
+
+// searcherPool hands out searchers, and bounds the queries that use the CPU at the same time.
 type searcherPool struct {
 	cluster Cluster
 	wait    time.Duration
-	idle    chan *searcher // nil = may still be made
+	slots   chan struct{} // a token for each query at work
+	waiting chan struct{} // a token for each query that has given up its slot
+
+	mu struct {
+		sync.Mutex
+		idle []*searcher // the last is reused first, while its memory is in the CPU caches
+	}
 }
 
 func (p *searcherPool) init(c Cluster, n int, wait time.Duration) {
 	p.cluster, p.wait = c, wait
-	p.idle = make(chan *searcher, n)
-	for range n {
-		p.idle <- nil
-	}
+	p.slots, p.waiting = make(chan struct{}, n), make(chan struct{}, maxWaiting)
 }
 
-// acquire returns a searcher, waiting for one at most the queue time.
+// acquire returns a searcher, waiting for a slot at most the queue time.
 func (p *searcherPool) acquire(ctx context.Context) (*searcher, error) {
 	select {
-	case s := <-p.idle:
-		return p.made(s), nil
+	case p.slots <- struct{}{}:
+		return p.take(), nil
 	default:
 	}
 	timer := time.NewTimer(p.wait)
 	defer timer.Stop()
 	select {
-	case s := <-p.idle:
-		return p.made(s), nil
+	case p.slots <- struct{}{}:
+		return p.take(), nil
 	case <-ctx.Done():
 		return nil, &apiError{status: 503, text: "request ended while it waited for its turn"}
 	case <-timer.C:
@@ -60,31 +80,73 @@ func (p *searcherPool) acquire(ctx context.Context) (*searcher, error) {
 	}
 }
 
-func (p *searcherPool) made(s *searcher) *searcher {
-	if s != nil {
-		return s
+// take returns a searcher for a slot that the caller has taken.
+func (p *searcherPool) take() (s *searcher) {
+	p.mu.Lock()
+	if last := len(p.mu.idle) - 1; last >= 0 {
+		s, p.mu.idle[last], p.mu.idle = p.mu.idle[last], nil, p.mu.idle[:last]
 	}
-	made := false
-	defer func() {
-		if !made { // NewSearcher panicked: the place must not be lost, or close would wait for it
-			p.idle <- nil
-		}
-	}()
-	s = &searcher{Searcher: p.cluster.NewSearcher()}
-	made = true
+	p.mu.Unlock()
+	if s == nil {
+		defer func() {
+			if s == nil { // NewSearcher panicked: the slot must not be lost
+				<-p.slots
+			}
+		}()
+		s = p.newSearcher()
+	}
+	s.holds = p.slots
 	return s
+}
+
+func (p *searcherPool) newSearcher() *searcher {
+	s := &searcher{Searcher: p.cluster.NewSearcher()}
+	if w, ok := s.Searcher.(waitingSearcher); ok {
+		w.OnWait(func() { p.stepAside(s) })
+	}
+	return s
+}
+
+// stepAside frees the slot of a query that is about to wait for other nodes. The query does not
+// take a slot again: merging the responses is short, and must not fail for lack of one.
+func (p *searcherPool) stepAside(s *searcher) {
+	if s.scoring != nil {
+		s.scoring.releaseBody()
+	}
+	if s.holds == p.slots {
+		select {
+		case p.waiting <- struct{}{}:
+			<-p.slots
+			s.holds = p.waiting
+		default:
+		}
+	}
 }
 
 func (p *searcherPool) release(s *searcher) {
 	s.behind.reset()
-	p.idle <- s
+	s.scoring = nil
+	holds := s.holds
+	p.mu.Lock()
+	keep := len(p.mu.idle) < cap(p.slots) || cap(s.locals) <= maxSpareHashes
+	if keep {
+		p.mu.idle = append(p.mu.idle, s)
+	}
+	p.mu.Unlock()
+	if !keep {
+		s.Close()
+	}
+	<-holds
 }
 
-// close closes every searcher. None may be in use, and none can be acquired after.
+// close waits for the searchers in use and closes all. None can be acquired after.
 func (p *searcherPool) close() {
-	for range cap(p.idle) {
-		if s := <-p.idle; s != nil {
-			s.Close()
+	for _, tokens := range []chan struct{}{p.slots, p.waiting} {
+		for range cap(tokens) {
+			tokens <- struct{}{}
 		}
+	}
+	for _, s := range p.mu.idle {
+		s.Close()
 	}
 }

@@ -199,7 +199,7 @@ func TestTooManyQueries(t *testing.T) {
 	first := make(chan answer, 1)
 	go func() { first <- f.post("/query_by_hash", query) }()
 	for wait := time.Now(); ; { // until the first one has the only searcher
-		if len(f.router.pool.idle) == 0 {
+		if len(f.router.pool.slots) == 1 {
 			break
 		}
 		if time.Since(wait) > deadline {

@@ -11,6 +11,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -48,6 +49,7 @@ type Client struct {
 	token func() string // nil = none
 
 	checking atomic.Bool // see avoidIsolated
+	packing  []packing   // of each base
 }
 
 // defaultPort is where a node serves unless it is told otherwise.
@@ -80,6 +82,7 @@ func NewWithOptions(server string, opts Options) (*Client, error) {
 		}
 		c.bases = append(c.bases, strings.TrimRight(u.String(), "/"))
 	}
+	c.packing = make([]packing, len(c.bases))
 	return c, nil
 }
 
@@ -132,6 +135,8 @@ func (c *Client) Delete(ctx context.Context, path string, out any) error {
 type call struct {
 	method, path, accept string
 	body                 []byte
+	contentType          string // "" = JSON
+	query                *Query // replaces body
 	// readOnly calls are also retried after a 5xx status or a truncated response.
 	readOnly bool
 }
@@ -154,7 +159,7 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 	first, n := c.at.Load(), uint32(len(c.bases))
 	for i := range n {
 		at := (first + i) % n
-		err := c.once(ctx, at, r, out)
+		err := c.attempt(ctx, at, r, out)
 		if err != nil && ctx.Err() != nil {
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) { // a stalled node must not use up the next deadline too
 				c.at.CompareAndSwap(at, (at+1)%n)
@@ -177,7 +182,7 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 		return err
 	}
 	if r.body != nil {
-		req.Header.Set("Content-Type", "application/json")
+		req.Header.Set("Content-Type", cmp.Or(r.contentType, "application/json"))
 	}
 	if r.accept != "" {
 		req.Header.Set("Accept", r.accept)
@@ -191,6 +196,9 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 	}
 	defer resp.Body.Close()
 	c.avoidIsolated(at, resp.Header)
+	if r.query != nil {
+		c.packing[at].observe(resp.Header)
+	}
 	raw, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return fmt.Errorf("%w: %w from %s: %w", ErrRefused, errTruncated, req.URL, err)

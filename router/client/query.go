@@ -29,6 +29,8 @@ type Query struct {
 // Query returns the scores of a prompt. It retries on the next node after a connection
 // failure, a timeout or a 5xx status. A partial or stale result is not an error: check
 // Scores.Complete.
+//
+// The prompt is sent as api.PackedQuery to a node that has offered it, and otherwise as JSON.
 func (c *Client) Query(ctx context.Context, q Query) (*api.Scores, error) {
 	path := "/query"
 	switch {
@@ -39,16 +41,38 @@ func (c *Client) Query(ctx context.Context, q Query) (*api.Scores, error) {
 	case q.Tokens == nil:
 		q.Tokens = []uint32{}
 	}
-	body, err := json.Marshal(q)
-	if err != nil {
-		return nil, err
-	}
 	var scores api.Scores
-	if err := c.do(ctx, call{method: http.MethodPost, path: path, body: body, readOnly: true}, &scores); err != nil {
+	if err := c.do(ctx, call{method: http.MethodPost, path: path, query: &q, readOnly: true}, &scores); err != nil {
 		return nil, err
 	}
 	if scores.Instances == nil {
 		return nil, errors.New("query response has no instances field: check that the address belongs to a kvcluster node")
 	}
 	return &scores, nil
+}
+
+// attempt sends a call to one node, a query in the best encoding that the node accepts.
+func (c *Client) attempt(ctx context.Context, at uint32, r call, out any) (err error) {
+	if r.query == nil {
+		return c.once(ctx, at, r, out)
+	}
+	if p := &c.packing[at]; p.accepted.Load() {
+		packed := r
+		packed.contentType = api.PackedQuery
+		if packed.body, err = r.query.pack(); err != nil {
+			return err
+		}
+		err = c.once(ctx, at, packed, out)
+		if errors.Is(err, ErrNoServer) { // an old node may reset the connection instead of reading the body
+			p.accepted.Store(false)
+		}
+		if status, ok := errors.AsType[*Error](err); !ok || status.Status != http.StatusUnsupportedMediaType {
+			return err
+		}
+		p.refuse()
+	}
+	if r.body, err = json.Marshal(r.query); err != nil {
+		return err
+	}
+	return c.once(ctx, at, r, out)
 }
