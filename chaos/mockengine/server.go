@@ -24,8 +24,18 @@ type job struct {
 	ns     driver.Namespace
 	tokens []uint32 // prompt and output
 	prompt int
-	cached int // valid once done is closed
-	done   chan struct{}
+	queued time.Duration
+	cached int // valid once first is closed
+	// first is closed at the first output token, and done at the last.
+	first, done chan struct{}
+}
+
+// Progress reports the first or the last output token of a request.
+type Progress struct {
+	Request int           // counts the server's requests from 1, in order of arrival
+	Done    bool          // false for the first token
+	Cached  int           // prompt tokens that were not computed
+	Elapsed time.Duration // engine time since the request arrived
 }
 
 type jobs map[int]*job
@@ -48,6 +58,8 @@ type Server struct {
 	// OnRequest, if set before serving, is called once a request is queued, with the time
 	// at which its HTTP handler began.
 	OnRequest func(received time.Time)
+	// OnProgress, if set before serving, is called by Advance. It must not call the server.
+	OnProgress func(Progress)
 
 	mu      sync.Mutex
 	engine  *publisher
@@ -90,6 +102,7 @@ func (s *Server) submit(j *job) error {
 	if limit := s.sched.cfg.Capacity * s.sched.cfg.BlockSize; len(j.tokens) > limit {
 		return fmt.Errorf("prompt and output have %d tokens; the cache holds %d", len(j.tokens), limit)
 	}
+	j.queued, j.first, j.done = s.sched.now, make(chan struct{}), make(chan struct{})
 	s.next++
 	s.jobs[s.next] = j
 	s.waiting = append(s.waiting, s.sched.newTask(s.next))
@@ -97,8 +110,10 @@ func (s *Server) submit(j *job) error {
 	return nil
 }
 
+// admit starts one prefill at a time. As in vLLM, a request looks up the cache when its turn
+// comes, so it reuses the prompts that were queued before it.
 func (s *Server) admit() {
-	for len(s.waiting) > 0 && s.sched.admit(s.waiting[0]) {
+	for len(s.waiting) > 0 && s.sched.busy <= s.sched.now && s.sched.admit(s.waiting[0]) {
 		s.jobs[s.waiting[0].request].cached = s.waiting[0].computed
 		s.waiting = s.waiting[1:]
 	}
@@ -111,14 +126,24 @@ func (s *Server) Advance(to time.Duration) (finished int, err error) {
 	defer s.mu.Unlock()
 	sched := s.sched
 	for len(sched.running) > 0 && sched.running[0].at <= to {
-		request, before := sched.running[0].request, sched.stats.Finished
+		t, before := sched.running[0], sched.stats.Finished
+		j, decoding := s.jobs[t.request], t.prefilled
 		sched.step()
-		if sched.stats.Finished > before {
-			close(s.jobs[request].done)
-			delete(s.jobs, request)
+		done := sched.stats.Finished > before
+		switch {
+		case done:
+			close(j.done)
+			delete(s.jobs, t.request)
 			finished++
-			s.admit()
+		case t.prefilled && !decoding:
+			close(j.first)
+		default:
+			continue
 		}
+		if s.OnProgress != nil {
+			s.OnProgress(Progress{Request: t.request, Done: done, Cached: j.cached, Elapsed: sched.now - j.queued})
+		}
+		s.admit()
 	}
 	sched.now = max(sched.now, to)
 	if len(sched.out.events) > 0 {

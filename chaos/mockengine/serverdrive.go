@@ -9,10 +9,15 @@ import (
 // Endpoint returns the addresses of the event sockets.
 func (s *Server) Endpoint() Endpoint { return s.engine.at }
 
+// Submit queues a request without HTTP. It keeps prompt.
+func (s *Server) Submit(prompt []uint32, outputTokens int) error {
+	return s.submit(newJob(prompt, outputTokens))
+}
+
 // Serve runs one request to its end and publishes its events as one batch. It moves the
 // clock, so it must not be combined with Run.
 func (s *Server) Serve(prompt, output []uint32) error {
-	if err := s.submit(&job{prompt: len(prompt), tokens: slices.Concat(prompt, output), done: make(chan struct{})}); err != nil {
+	if err := s.submit(&job{prompt: len(prompt), tokens: slices.Concat(prompt, output)}); err != nil {
 		return err
 	}
 	s.mu.Lock()

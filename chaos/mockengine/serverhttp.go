@@ -1,16 +1,19 @@
 package mockengine
 
 import (
+	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/driver"
 	"github.com/kvcluster/kvcluster/router"
 )
 
@@ -47,7 +50,7 @@ func (c *completion) tokens() (tokens []uint32, err error) {
 	} else if tokens, err = router.ParseTokens(c.Prompt); err != nil {
 		tokens, err = nil, json.Unmarshal(c.Prompt, &text)
 	}
-	for word := range strings.FieldsSeq(text) {
+	for word := range bytes.FieldsSeq([]byte(text)) {
 		tokens = append(tokens, wordToken(word))
 	}
 	if err != nil || len(tokens) == 0 {
@@ -56,7 +59,7 @@ func (c *completion) tokens() (tokens []uint32, err error) {
 	return tokens, nil
 }
 
-func wordToken(word string) uint32 { return crc32.ChecksumIEEE([]byte(word)) % (1 << 17) }
+func wordToken(word []byte) uint32 { return crc32.ChecksumIEEE(word) % (1 << 17) }
 
 // ServeHTTP serves the part of vLLM's API that routing needs. Any model name other than the
 // configured one is a LoRA adapter.
@@ -70,7 +73,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "GET /kv_event_sources":
 		respond(w, http.StatusOK, object{"0": object{"endpoint": at.Publish, "replay_endpoint": at.Replay, "topic": s.engine.topic}})
 	case "GET /metrics":
-		fmt.Fprintf(w, "vllm:cache_config_info{block_size=\"%d\"} 1\n", cfg.BlockSize)
+		_, _ = io.WriteString(w, s.metrics()) // fails only if the client is gone
 	case "POST /tokenize", "POST /v1/completions", "POST /v1/chat/completions":
 		if err := s.complete(w, r); err != nil {
 			respond(w, http.StatusBadRequest, object{"error": object{"message": err.Error()}})
@@ -78,6 +81,18 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		http.NotFound(w, r)
 	}
+}
+
+// metrics returns the block size and the load gauges that routers poll.
+func (s *Server) metrics() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	pool := s.sched.pool
+	return fmt.Sprintf(`vllm:cache_config_info{block_size="%d"} 1
+vllm:num_requests_running %d
+vllm:num_requests_waiting %d
+vllm:kv_cache_usage_perc %g
+`, s.sched.cfg.BlockSize, len(s.sched.running), len(s.waiting), 1-float64(pool.numFree+pool.cached)/float64(pool.capacity()))
 }
 
 func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
@@ -98,12 +113,10 @@ func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
 	if output < 0 || output > maxOutputTokens {
 		return fmt.Errorf("max_tokens is %d; expected 1 to %d", output, maxOutputTokens)
 	}
-	j := &job{ns: driver.Namespace{Salt: c.Salt}, prompt: len(tokens), tokens: tokens, done: make(chan struct{})}
+	j := newJob(tokens, output)
+	j.ns.Salt = c.Salt
 	if c.Model != s.engine.cfg.Model {
 		j.ns.Lora = c.Model
-	}
-	for token := wordToken(outputWord); len(j.tokens) < j.prompt+output; {
-		j.tokens = append(j.tokens, token)
 	}
 	if err := s.submit(j); err != nil {
 		return err
@@ -111,19 +124,50 @@ func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
 	if s.OnRequest != nil {
 		s.OnRequest(received)
 	}
-	select {
-	case <-j.done:
-		c.answer(w, j)
-	case <-r.Context().Done():
-	}
+	c.answer(r.Context(), w, j)
 	return nil
 }
 
-// answer sends the whole output at once; a stream has one chunk.
-func (c *completion) answer(w http.ResponseWriter, j *job) {
-	output := len(j.tokens) - j.prompt
-	text := strings.TrimSpace(strings.Repeat(outputWord+" ", output))
-	kind, choice := "text_completion", object{"index": 0, "finish_reason": "length"}
+func newJob(prompt []uint32, output int) *job {
+	return &job{prompt: len(prompt), tokens: append(prompt, slices.Repeat([]uint32{wordToken([]byte(outputWord))}, output)...)}
+}
+
+// answer waits for the output. A stream sends its headers at once, as vLLM does, one chunk
+// with the first token, and one with the rest.
+func (c *completion) answer(ctx context.Context, w http.ResponseWriter, j *job) {
+	reached := func(step chan struct{}) bool {
+		select {
+		case <-step:
+			return true
+		case <-ctx.Done():
+			return false
+		}
+	}
+	rest := strings.Repeat(" "+outputWord, len(j.tokens)-j.prompt-1)
+	if !c.Stream {
+		if reached(j.done) {
+			respond(w, http.StatusOK, c.body(outputWord+rest, j))
+		}
+		return
+	}
+	send := func(body object, end string) {
+		chunk, _ := json.Marshal(body) // strings and numbers always encode
+		fmt.Fprintf(w, "data: %s\n\n%s", chunk, end)
+	}
+	flush := http.NewResponseController(w).Flush
+	w.Header().Set("Content-Type", "text/event-stream")
+	if flush() != nil || !reached(j.first) {
+		return
+	}
+	send(c.body(outputWord, nil), "")
+	if flush() == nil && reached(j.done) {
+		send(c.body(rest, j), "data: [DONE]\n\n")
+	}
+}
+
+// body is a response or a chunk. finished is nil if more chunks follow.
+func (c *completion) body(text string, finished *job) object {
+	kind, choice := "text_completion", object{"index": 0, "finish_reason": nil}
 	switch message := (object{"role": "assistant", "content": text}); {
 	case c.Messages == nil:
 		choice["text"] = text
@@ -132,17 +176,14 @@ func (c *completion) answer(w http.ResponseWriter, j *job) {
 	default:
 		kind, choice["message"] = "chat.completion", message
 	}
-	body := object{"id": "mock", "object": kind, "model": c.Model, "choices": []object{choice}, "usage": object{
-		"prompt_tokens": j.prompt, "completion_tokens": output, "total_tokens": len(j.tokens),
-		"prompt_tokens_details": object{"cached_tokens": j.cached},
-	}}
-	if !c.Stream {
-		respond(w, http.StatusOK, body)
-		return
+	body := object{"id": "mock", "object": kind, "model": c.Model, "choices": []object{choice}}
+	if j := finished; j != nil {
+		choice["finish_reason"], body["usage"] = "length", object{
+			"prompt_tokens": j.prompt, "completion_tokens": len(j.tokens) - j.prompt, "total_tokens": len(j.tokens),
+			"prompt_tokens_details": object{"cached_tokens": j.cached},
+		}
 	}
-	chunk, _ := json.Marshal(body) // strings and numbers always encode
-	w.Header().Set("Content-Type", "text/event-stream")
-	fmt.Fprintf(w, "data: %s\n\ndata: [DONE]\n\n", chunk)
+	return body
 }
 
 func respond(w http.ResponseWriter, status int, body object) {
