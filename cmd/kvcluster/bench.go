@@ -19,6 +19,7 @@ type benchCmd struct {
 	Cluster benchClusterCmd `cmd:"" help:"Clusters of 1, 2, 4 and 8 node processes on the same work: CPU by part, bytes on the wire, balance."`
 	Fleet   benchFleetCmd   `cmd:"" help:"Registration, idle CPU, scrapes, dumps and failover on three nodes with thousands of workers."`
 	Routing benchRoutingCmd `cmd:"" help:"Cache reuse and load balance of the proxy, round robin and an exact picker on one trace."`
+	Routers benchRoutersCmd `cmd:"" help:"Reuse, time to first token and CPU of the proxy and the picker beside smg and vllm-router."`
 	Peer    benchPeerCmd    `cmd:"" help:"Ingest rate, memory, query CPU and lag beside Dynamo's standalone indexer and smg's chain index."`
 	Size    benchSizeCmd    `cmd:"" help:"Failover time, restart time and peak memory with 10 and 100 million held blocks."`
 	Churn   benchChurnCmd   `cmd:"" help:"Peak memory of a node on a large host whose index stays empty."`

@@ -76,15 +76,8 @@ func (f *Fleet) Proxy(ctx context.Context, cfg proxy.Config, prefix string, l ne
 	f.closers = append(f.closers, func() error { _ = l.Close(); return nil }) // Serve may have closed it
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	index, err := client.New(cfg.Index, startTimeout)
-	if err != nil {
+	if err := f.Register(ctx, cfg.Index, prefix); err != nil {
 		return err
-	}
-	defer index.Close()
-	for i, address := range f.URLs {
-		if err := register(ctx, index, api.ID(fmt.Sprint(prefix, i+1)), address); err != nil {
-			return fmt.Errorf("register mock engine %s: %w", address, err)
-		}
 	}
 	p, err := proxy.New(cfg, f.log)
 	if err != nil {
@@ -100,6 +93,23 @@ func (f *Fleet) Proxy(ctx context.Context, cfg proxy.Config, prefix string, l ne
 	}
 	defer probe.Close()
 	return retry(ctx, func() error { return probe.Get(ctx, "/ready", nil, nil) })
+}
+
+// Register registers the engines with an index as prefix1, prefix2, ...
+func (f *Fleet) Register(ctx context.Context, nodes, prefix string) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	index, err := client.New(nodes, startTimeout)
+	if err != nil {
+		return err
+	}
+	defer index.Close()
+	for i, address := range f.URLs {
+		if err := register(ctx, index, api.ID(fmt.Sprint(prefix, i+1)), address); err != nil {
+			return fmt.Errorf("register mock engine %s: %w", address, err)
+		}
+	}
+	return nil
 }
 
 func register(ctx context.Context, index *client.Client, id api.ID, address string) error {

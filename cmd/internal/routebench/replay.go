@@ -1,17 +1,13 @@
 package routebench
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -19,15 +15,17 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/mockfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/cmd/internal/proxy"
-	"github.com/kvcluster/kvcluster/cmd/internal/proxy/picker"
-	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
 const (
 	model     = "bench"
 	blockSize = 16
+	// replayBuffer is vLLM's default number of batches kept for replay.
+	replayBuffer = 10000
 	// tick is the longest stretch of trace time whose events form one batch.
-	tick = 100 * time.Millisecond
+	tick = 500 * time.Millisecond
+	// stallTimeout bounds the wait for a router to pass on a request or a chunk.
+	stallTimeout = time.Minute
 )
 
 type arrival struct {
@@ -35,60 +33,80 @@ type arrival struct {
 	at     time.Time
 }
 
-type response struct {
-	request           int
-	cached, predicted int
-	basis             string
-	err               error
+// flight is a request that an engine has queued.
+type flight struct {
+	prompt   int
+	progress func(done bool) // tells an in-process policy; may be nil
 }
 
-// replayer plays one policy. Only the sending goroutines run beside it.
+// replayer plays one trace under one policy. Only the sending goroutines run beside it. It sends
+// one request at a time, and moves the engines' clocks only when the routers have passed on
+// every chunk that is due, so that each router sees the load of the trace.
 type replayer struct {
-	cfg       Config
-	result    *Result
-	fleet     *mockfleet.Fleet
-	proxyURL  string
-	http      *http.Client
-	arrivals  chan arrival
-	responses chan response
-	sending   sync.WaitGroup
+	cfg    Config
+	result *Result
+	setup  Setup
+	wire   wire
+	speed  float64   // upper bound; 0 = none
+	tools  *Programs // nil runs the proxy and its node in this process
 
-	now      time.Duration
-	open     map[int]int // request to engine
-	loads    []picker.Load
-	bookings map[int]picker.Booking
+	fleet    *mockfleet.Fleet
+	deciders []decider   // one per replica of an in-process policy
+	routers  *deployment // otherwise
+
+	http     *http.Client
+	arrivals chan arrival
+	chunks   chan chunk
+	sending  sync.WaitGroup
+
+	now     time.Duration
+	sent    int
+	flights [][]flight // by engine, in order of arrival
+	open    int        // flights that have not finished
+	due     int        // chunks that the engines have produced and the client has not received
 }
 
-func replay(ctx context.Context, cfg Config, result *Result) (err error) {
-	n := len(cfg.Trace.Requests)
-	r := &replayer{
-		cfg: cfg, result: result, http: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 256}},
-		arrivals: make(chan arrival, n), responses: make(chan response, n),
-		open: map[int]int{}, loads: make([]picker.Load, cfg.Engines), bookings: map[int]picker.Booking{},
-	}
+func replay(ctx context.Context, r *replayer) (err error) {
+	cfg, n := r.cfg, len(r.cfg.Trace.Requests)
+	r.http = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: 30 * time.Second, DisableCompression: true}}
 	defer r.http.CloseIdleConnections()
-	result.Requests, result.Computed = make([]int, cfg.Engines), make([]int, cfg.Engines)
+	r.arrivals, r.chunks, r.flights = make(chan arrival, n), make(chan chunk, 2*n), make([][]flight, cfg.Engines)
+	r.result.Requests, r.result.Computed = make([]int, cfg.Engines), make([]int, cfg.Engines)
+
 	index := ""
-	if result.Policy == Proxy {
+	if r.result.Policy == Proxy && r.tools == nil {
 		var stop func() error
 		if index, stop, err = startNode(ctx, cfg); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, stop()) }()
 	}
-	engines := mockengine.Config{Model: model, BlockSize: blockSize, Capacity: cfg.Capacity, Hash: mockengine.HashFast, Buffer: 1000}
+	engines := mockengine.Config{Model: model, BlockSize: blockSize, Capacity: cfg.Capacity, Hash: mockengine.HashFast, Buffer: replayBuffer, NoReplay: r.wire == direct}
 	r.fleet, err = mockfleet.Start(cfg.Engines, engines, func(engine int, at time.Time) { r.arrivals <- arrival{engine, at} }, cfg.Log)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.fleet.Close()) }()
-	if result.Policy == Proxy {
+	for i, engine := range r.fleet.Engines {
+		engine.OnProgress = func(p mockengine.Progress) { r.record(i, p) }
+	}
+
+	switch {
+	case r.result.Policy.inProcess():
+		r.deciders = newDeciders(r.result.Policy, r.setup.replicas(), r.fleet.Engines)
+	case r.tools == nil:
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			return err
 		}
-		r.proxyURL = "http://" + l.Addr().String()
+		r.routers = &deployment{current: &generation{urls: []string{"http://" + l.Addr().String()}}}
 		if err := r.fleet.Proxy(ctx, proxy.Defaults(index), "engine", l); err != nil {
+			return err
+		}
+	default:
+		r.routers = &deployment{Programs: *r.tools, policy: r.result.Policy, replicas: r.setup.replicas(), fleet: r.fleet}
+		defer func() { err = r.routers.close(err) }()
+		if err := r.routers.start(ctx); err != nil {
 			return err
 		}
 	}
@@ -113,137 +131,162 @@ func startNode(ctx context.Context, cfg Config) (address string, stop func() err
 	}
 }
 
-func (r *replayer) play(ctx context.Context) error {
+func (r *replayer) play(ctx context.Context) (err error) {
 	requests := r.cfg.Trace.Requests
 	order := make([]int, len(requests))
 	for i := range order {
 		order[i] = i
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(requests[a].Time, requests[b].Time) })
+	first, began := requests[order[0]].Time, time.Now()
 	for _, i := range order {
-		for r.now < requests[i].Time {
-			next := requests[i].Time
-			if len(r.open) > 0 {
-				next = min(next, r.now+tick)
+		if r.setup == Restart && r.sent == len(order)/2 {
+			paused := time.Now()
+			if err := r.restart(ctx); err != nil {
+				return fmt.Errorf("restart: %w", err)
 			}
-			if err := r.advance(ctx, next); err != nil {
+			began = began.Add(time.Since(paused))
+		}
+		for r.now < requests[i].Time {
+			from, to := r.now, requests[i].Time
+			if r.open > 0 {
+				to = min(to, from+tick)
+			}
+			stepped := time.Now()
+			if err := r.advance(ctx, to); err != nil {
 				return err
+			}
+			// Lost time is not made up, since that would exceed the speed.
+			if r.speed > 0 && r.wire != direct && r.sent > 0 {
+				sleep(ctx, time.Duration(float64(to-from)/r.speed)-time.Since(stepped))
 			}
 		}
 		if err := r.send(ctx, i); err != nil {
-			return err
+			return fmt.Errorf("request %d: %w", i, err)
 		}
 	}
-	for len(r.open) > 0 {
+	r.result.Speed = (r.now - first).Seconds() / time.Since(began).Seconds()
+	for r.open > 0 {
 		if err := r.advance(ctx, r.now+tick); err != nil {
 			return err
 		}
 	}
 	slices.Sort(r.result.Delivery)
+	slices.Sort(r.result.FirstToken)
+	if r.routers != nil {
+		r.result.CPU, err = r.routers.cpu()
+	}
+	return err
+}
+
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}
+
+func (r *replayer) restart(ctx context.Context) error {
+	if r.routers != nil {
+		return r.routers.replace(ctx)
+	}
+	r.deciders = newDeciders(r.result.Policy, len(r.deciders), r.fleet.Engines)
 	return nil
 }
 
-// advance moves every engine's clock and collects the responses of the finished requests.
+// advance moves every engine's clock and waits for the resulting chunks.
 func (r *replayer) advance(ctx context.Context, to time.Duration) error {
 	r.now = to
 	for _, engine := range r.fleet.Engines {
-		finished, err := engine.Advance(to)
-		for ; finished > 0 && err == nil; finished-- {
-			err = r.record(<-r.responses)
-		}
-		if err != nil {
+		if _, err := engine.Advance(to); err != nil {
 			return err
+		}
+	}
+	for ; r.due > 0; r.due-- {
+		select {
+		case c := <-r.chunks:
+			if err := r.received(c); err != nil {
+				return fmt.Errorf("request %d: %w", c.request, err)
+			}
+		case <-time.After(stallTimeout):
+			return fmt.Errorf("%d response chunks did not arrive in %v", r.due, stallTimeout)
 		}
 	}
 	return ctx.Err()
 }
 
-func (r *replayer) record(res response) error {
-	if res.err != nil {
-		return fmt.Errorf("request %d: %w", res.request, res.err)
+// record takes the measurements from the engine, where they are the same for every router.
+func (r *replayer) record(engine int, p mockengine.Progress) {
+	f, out := r.flights[engine][p.Request-1], r.result
+	if r.wire != direct {
+		r.due++
 	}
-	engine, prompt := r.open[res.request], r.cfg.Trace.PromptTokens(res.request)
-	delete(r.open, res.request)
-	if booking, ok := r.bookings[res.request]; ok {
-		booking.Release()
-		delete(r.bookings, res.request)
+	if f.progress != nil {
+		f.progress(p.Done)
 	}
-	out := r.result
-	out.Prompt, out.Reused, out.Predicted = out.Prompt+prompt, out.Reused+res.cached, out.Predicted+res.predicted
+	if p.Done {
+		r.open--
+		return
+	}
+	out.FirstToken = append(out.FirstToken, p.Elapsed)
+	out.Prompt, out.Reused = out.Prompt+f.prompt, out.Reused+p.Cached
 	out.Requests[engine]++
-	out.Computed[engine] += prompt - res.cached
-	if out.Policy == Proxy && res.basis != "cache" {
-		out.Fallbacks++
+	out.Computed[engine] += f.prompt - p.Cached
+}
+
+func (r *replayer) received(c chunk) error {
+	if c.err != nil || !c.last {
+		return c.err
+	}
+	r.result.Predicted += c.predicted
+	if r.result.Policy.ours() && c.basis != "cache" {
+		r.result.Fallbacks++
+	}
+	if c.via != nil {
+		return r.routers.finished(c.via)
 	}
 	return nil
 }
 
 // send returns when the request is queued at an engine.
-func (r *replayer) send(ctx context.Context, i int) error {
-	tokens := r.cfg.Trace.AppendTokens(nil, i)
-	body, err := json.Marshal(map[string]any{"model": model, "prompt": tokens, "max_tokens": max(r.cfg.Trace.Requests[i].Output, 1)})
-	if err != nil {
-		return err
+func (r *replayer) send(ctx context.Context, i int) (err error) {
+	tr := r.cfg.Trace
+	f, output := flight{prompt: tr.PromptTokens(i)}, max(int(tr.Requests[i].Output), 1)
+	var engine int
+	if r.routers != nil {
+		url, via := r.routers.route(r.sent, tr.Requests[i].Session)
+		engine, err = r.deliver(ctx, url, chunk{request: i, via: via}, output)
+	} else {
+		tokens := tr.AppendTokens(make([]uint32, 0, f.prompt+output), i)
+		engine, f.progress = r.deciders[r.sent%len(r.deciders)](r.now, tokens)
+		if r.wire == direct {
+			err = r.fleet.Engines[engine].Submit(tokens, output)
+		} else {
+			_, err = r.deliver(ctx, r.fleet.URLs[engine], chunk{request: i}, output)
+		}
 	}
-	base := r.choose(i, tokens)
+	r.flights[engine] = append(r.flights[engine], f)
+	r.sent++
+	r.open++
+	return err
+}
+
+// deliver posts a request and returns the engine at which it arrived.
+func (r *replayer) deliver(ctx context.Context, url string, c chunk, output int) (engine int, err error) {
+	body := requestBody(r.cfg.Trace, c.request, output, r.wire)
 	sent := time.Now()
 	r.sending.Go(func() {
-		res := response{request: i}
-		res.err = r.post(ctx, base, body, &res)
-		r.responses <- res
+		c.err = r.stream(ctx, url, body, &c)
+		c.last = true
+		r.chunks <- c
 	})
 	select {
 	case a := <-r.arrivals:
-		r.open[i] = a.engine
 		r.result.Delivery = append(r.result.Delivery, a.at.Sub(sent))
-		return nil
-	case res := <-r.responses: // the clocks stand still, so this is a failure
-		return fmt.Errorf("request %d: %w", res.request, cmp.Or(res.err, errors.New("unexpected response")))
+		return a.engine, nil
+	case failed := <-r.chunks: // the clocks stand still, so no chunk is due
+		return 0, cmp.Or(failed.err, errors.New("unexpected response"))
+	case <-time.After(stallTimeout):
+		return 0, fmt.Errorf("reached no engine in %v", stallTimeout)
 	}
-}
-
-func (r *replayer) choose(i int, tokens []uint32) (baseURL string) {
-	switch r.result.Policy {
-	case Proxy:
-		return r.proxyURL
-	case RoundRobin:
-		return r.fleet.URLs[len(r.result.Delivery)%r.cfg.Engines]
-	}
-	keys := blockhash.AppendSequence(nil, blockhash.AppendTokens(nil, tokens[:max(len(tokens)-1, 0)], blockSize, blockhash.Seed))
-	candidates := make([]picker.Candidate, r.cfg.Engines)
-	for e, engine := range r.fleet.Engines {
-		candidates[e] = picker.Candidate{Load: &r.loads[e], Cached: engine.Cached(keys)}
-	}
-	r.bookings[i] = picker.Pick(len(tokens), candidates)
-	return r.fleet.URLs[r.bookings[i].Index]
-}
-
-func (r *replayer) post(ctx context.Context, base string, body []byte, out *response) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, base+"/v1/completions", bytes.NewReader(body))
-	if err != nil {
-		return err
-	}
-	res, err := r.http.Do(req)
-	if err != nil {
-		return err
-	}
-	defer res.Body.Close()
-	raw, err := io.ReadAll(res.Body)
-	if err != nil {
-		return err
-	}
-	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %s", res.Status, bytes.TrimSpace(raw))
-	}
-	var completion struct {
-		Usage struct {
-			Details struct {
-				Cached int `json:"cached_tokens"`
-			} `json:"prompt_tokens_details"`
-		}
-	}
-	err = json.Unmarshal(raw, &completion)
-	out.cached, out.basis = completion.Usage.Details.Cached, res.Header.Get("X-Kvcluster-Basis")
-	out.predicted, _ = strconv.Atoi(res.Header.Get("X-Kvcluster-Predicted-Tokens")) // only the proxy sets it
-	return err
 }

@@ -1,9 +1,15 @@
-// Package routebench replays a trace over mock engines under three routing policies and
-// compares cache reuse, load balance and latency.
+// Package routebench replays traces over mock engines and compares routers by cache reuse,
+// balance, modelled time to first token and CPU. Run is "bench routing" and Compare is
+// "bench routers"; both use the replayer in replay.go.
 //
 // The engines run in virtual time, so the load at each arrival does not depend on the speed of
-// the machine. Requests, events and queries use real sockets. The replay never waits for the
-// index, and it runs faster than the trace, which magnifies the proxy's ingest lag.
+// the machine. The replay never waits for a router's view of the caches. Running faster than
+// the trace therefore magnifies every delay in that view, which Matrix.Speeds bounds.
+//
+// To tune the cost function, use the policy true-caches (decide.go). It calls the decision
+// directly, with no HTTP and no index, and is deterministic:
+//
+//	kvcluster bench routers --traces DIR --routers true-caches --parallel 2
 package routebench
 
 import (
@@ -24,9 +30,14 @@ type Policy string
 
 // The policies.
 const (
-	RoundRobin Policy = "round robin"
+	RoundRobin Policy = "round-robin"
+	TrueCaches Policy = "true-caches" // our decision function, reading the engines' caches
 	Proxy      Policy = "proxy"
-	TrueCaches Policy = "picker, true caches"
+	Envoy      Policy = "envoy" // with our picker
+	SMG        Policy = "smg"
+	SMGSticky  Policy = "smg-sticky" // each session always reaches the same replica
+	VLLMKV     Policy = "vllm-router-kv"
+	VLLMCache  Policy = "vllm-router-cache"
 )
 
 // The proxy's targets.
@@ -49,7 +60,10 @@ type Result struct {
 	Prompt, Reused, Predicted int             // tokens
 	Requests, Computed        []int           // by engine; Computed counts uncached prompt tokens
 	Delivery                  []time.Duration // from sending a request to its arrival at the engine; sorted
-	Fallbacks                 int             // requests that the proxy routed without complete scores
+	FirstToken                []time.Duration // from arrival at the engine, in engine time; sorted
+	Fallbacks                 int             // requests that kvcluster routed without complete scores
+	CPU                       time.Duration   // of the router processes and their index
+	Speed                     float64         // trace seconds replayed per second
 }
 
 // Report holds the result of each policy.
@@ -60,7 +74,7 @@ func Run(ctx context.Context, cfg Config) (r Report, err error) {
 	r.RoundRobin.Policy, r.Proxy.Policy, r.TrueCaches.Policy = RoundRobin, Proxy, TrueCaches
 	for _, result := range []*Result{&r.RoundRobin, &r.TrueCaches, &r.Proxy} {
 		cfg.Log.Info("replaying", "policy", result.Policy, "requests", len(cfg.Trace.Requests))
-		if err := replay(ctx, cfg, result); err != nil {
+		if err := replay(ctx, &replayer{cfg: cfg, result: result, setup: One, wire: tokenIDs}); err != nil {
 			return r, fmt.Errorf("replay with %s: %w", result.Policy, err)
 		}
 	}
@@ -76,9 +90,13 @@ func imbalance(byEngine []int) float64 {
 	return float64(slices.Max(byEngine)*len(byEngine)) / float64(max(sum, 1))
 }
 
-func (r Result) deliveryMs(percentile int) float64 {
-	return r.Delivery[(len(r.Delivery)-1)*percentile/100].Seconds() * 1000
+func percentileMs(sorted []time.Duration, percentile int) float64 {
+	return sorted[(len(sorted)-1)*percentile/100].Seconds() * 1000
 }
+
+func (r Result) deliveryMs(percentile int) float64   { return percentileMs(r.Delivery, percentile) }
+func (r Result) firstTokenMs(percentile int) float64 { return percentileMs(r.FirstToken, percentile) }
+func (r Result) reusePercent() float64               { return 100 * float64(r.Reused) / float64(max(r.Prompt, 1)) }
 
 // Check returns an error for each target that the proxy missed.
 func (r Report) Check() (err error) {
@@ -96,7 +114,7 @@ func (r Report) Print(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "POLICY\tREUSED TOKENS\tOF PROMPTS\tBUSIEST/MEAN: REQUESTS\tCOMPUTED TOKENS\tDELIVERY P50\tP99")
 	for _, x := range []Result{r.RoundRobin, r.Proxy, r.TrueCaches} {
-		fmt.Fprintf(t, "%s\t%d\t%.1f%%\t%.2f\t%.2f\t%.2f ms\t%.2f ms\n", x.Policy, x.Reused, 100*float64(x.Reused)/float64(x.Prompt),
+		fmt.Fprintf(t, "%s\t%d\t%.1f%%\t%.2f\t%.2f\t%.2f ms\t%.2f ms\n", x.Policy, x.Reused, x.reusePercent(),
 			imbalance(x.Requests), imbalance(x.Computed), x.deliveryMs(50), x.deliveryMs(99))
 	}
 	if err := t.Flush(); err != nil {

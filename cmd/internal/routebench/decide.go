@@ -1,0 +1,49 @@
+package routebench
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/cmd/internal/proxy/picker"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+)
+
+// A decider is one replica of an in-process policy. It chooses the engine at a trace time.
+// progress, unless nil, is called at the request's first token and, with done, at its last.
+type decider func(now time.Duration, tokens []uint32) (engine int, progress func(done bool))
+
+func newDeciders(policy Policy, replicas int, engines []*mockengine.Server) (deciders []decider) {
+	if policy == RoundRobin { // replicas in lockstep would send runs of requests to one engine
+		return []decider{roundRobin(len(engines))}
+	}
+	for range replicas {
+		deciders = append(deciders, trueCaches(engines))
+	}
+	return deciders
+}
+
+func roundRobin(engines int) decider {
+	next := -1
+	return func(time.Duration, []uint32) (int, func(bool)) {
+		next++
+		return next % engines, nil
+	}
+}
+
+// trueCaches knows every cache exactly, and only its own load.
+func trueCaches(engines []*mockengine.Server) decider {
+	loads := make([]picker.Load, len(engines))
+	return func(_ time.Duration, tokens []uint32) (int, func(bool)) {
+		keys := blockhash.AppendSequence(nil, blockhash.AppendTokens(nil, tokens[:max(len(tokens)-1, 0)], blockSize, blockhash.Seed))
+		candidates := make([]picker.Candidate, len(engines))
+		for e, engine := range engines {
+			candidates[e] = picker.Candidate{Load: &loads[e], Cached: engine.Cached(keys)}
+		}
+		booking := picker.Pick(len(tokens), candidates)
+		return booking.Index, func(done bool) {
+			if done {
+				booking.Release()
+			}
+		}
+	}
+}

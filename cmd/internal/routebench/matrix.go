@@ -1,0 +1,131 @@
+package routebench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// Setup is the number of router replicas and what happens to them.
+type Setup string
+
+// The set-ups.
+const (
+	One     Setup = "one"
+	Four    Setup = "four"
+	Restart Setup = "restart" // four, replaced after half of the requests
+)
+
+func (s Setup) replicas() int {
+	if s == One {
+		return 1
+	}
+	return 4
+}
+
+func (p Policy) inProcess() bool { return p == RoundRobin || p == TrueCaches }
+func (p Policy) ours() bool      { return p == Proxy || p == Envoy }
+func (p Policy) rival() bool     { return !p.inProcess() && !p.ours() }
+
+// Matrix describes a comparison: every policy on every workload, in every set-up, at every speed.
+type Matrix struct {
+	Programs
+	Workloads []Workload
+	Setups    []Setup
+	Policies  []Policy
+	Speeds    []float64 // upper bounds, in trace seconds per second; 0 = none
+	Parallel  int       // replays at a time
+	Engines   int
+	Capacity  int // blocks per engine
+	Log       *slog.Logger
+}
+
+// Row is one replay of a Matrix.
+type Row struct {
+	Workload string
+	Setup    Setup
+	MaxSpeed float64
+	Result
+}
+
+func (r Row) group() string {
+	if r.MaxSpeed == 0 {
+		return fmt.Sprintf("%s, %s", r.Workload, r.Setup)
+	}
+	return fmt.Sprintf("%s, %s, at most %gx", r.Workload, r.Setup, r.MaxSpeed)
+}
+
+// Compare runs the replays, each on new engines and routers. After a failure it returns the rows
+// that succeeded, and the errors of the others.
+func Compare(ctx context.Context, m Matrix) (Comparison, error) {
+	if slices.ContainsFunc(m.Policies, Policy.rival) {
+		if err := onlyLoopback(); err != nil {
+			return nil, err
+		}
+	}
+	rows := m.rows()
+	errs := make([]error, len(rows))
+	var replays errgroup.Group
+	replays.SetLimit(m.Parallel)
+	for i := range rows {
+		row := &rows[i]
+		w := m.Workloads[slices.IndexFunc(m.Workloads, func(w Workload) bool { return w.Name == row.Workload })]
+		r := &replayer{cfg: Config{w.Trace, m.Engines, m.Capacity, m.Log}, result: &row.Result, setup: row.Setup, speed: row.MaxSpeed, tools: &m.Programs}
+		if !row.Policy.inProcess() {
+			r.wire = text
+		}
+		replays.Go(func() error {
+			if errs[i] = ctx.Err(); errs[i] != nil {
+				return nil
+			}
+			m.Log.Info("replaying", "case", row.group(), "router", row.Policy, "number", i+1, "of", len(rows))
+			if err := replay(ctx, r); err != nil {
+				errs[i] = fmt.Errorf("%s, %s: %w", row.group(), row.Policy, err)
+			}
+			return nil
+		})
+	}
+	_ = replays.Wait() // errs has the errors
+	var done Comparison
+	for i, row := range rows {
+		if errs[i] == nil {
+			done = append(done, row)
+		}
+	}
+	if ctx.Err() != nil {
+		return done, ctx.Err()
+	}
+	return done, errors.Join(errs...)
+}
+
+func (m Matrix) rows() (rows []Row) {
+	for _, speed := range m.Speeds {
+		for _, w := range m.Workloads {
+			for _, setup := range m.Setups {
+				for _, policy := range m.Policies {
+					if policy == SMGSticky && setup == One && slices.Contains(m.Policies, SMG) {
+						continue // the same as SMG
+					}
+					rows = append(rows, Row{w.Name, setup, speed, Result{Policy: policy}})
+				}
+			}
+		}
+	}
+	return rows
+}
+
+// onlyLoopback keeps third-party routers away from any network.
+func onlyLoopback() error {
+	interfaces, err := net.Interfaces()
+	for _, i := range interfaces {
+		if i.Flags&net.FlagUp != 0 && i.Flags&net.FlagLoopback == 0 {
+			return fmt.Errorf("the other routers could reach the network through %s; use `make bench-routers`, which creates a network namespace", i.Name)
+		}
+	}
+	return err
+}

@@ -1,0 +1,73 @@
+package routebench
+
+import (
+	"bytes"
+	"encoding/xml"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+func smallConfig() Config {
+	return Config{Trace: agents(40), Engines: 4, Capacity: 8192, Log: slog.New(slog.DiscardHandler)}
+}
+
+// Policies that are replayed without HTTP are compared with routers that get text.
+func TestEveryWireGivesTheSameResult(t *testing.T) {
+	var results [text + 1]Result
+	for w := range results {
+		results[w].Policy = RoundRobin
+		if err := replay(t.Context(), &replayer{cfg: smallConfig(), result: &results[w], setup: Restart, wire: wire(w)}); err != nil {
+			t.Fatal(err)
+		}
+		got, want := results[w], results[direct]
+		if got.Reused == 0 || got.Reused != want.Reused || !slices.Equal(got.FirstToken, want.FirstToken) {
+			t.Errorf("wire %d reused %d tokens with first tokens at %v; direct %d at %v", w, got.Reused, got.FirstToken, want.Reused, want.FirstToken)
+		}
+	}
+}
+
+func TestReplayKeepsToItsSpeed(t *testing.T) {
+	result := Result{Policy: RoundRobin}
+	if err := replay(t.Context(), &replayer{cfg: smallConfig(), result: &result, setup: One, wire: text, speed: 50}); err != nil {
+		t.Fatal(err)
+	}
+	if result.Speed <= 0 || result.Speed > 50 {
+		t.Errorf("speed %.1f, want at most 50", result.Speed)
+	}
+}
+
+func row(speed float64, policy Policy, medianMs time.Duration, reused int) Row {
+	return Row{"a<b", Four, speed, Result{
+		Policy: policy, Prompt: 1000, Reused: reused, FirstToken: []time.Duration{medianMs * time.Millisecond},
+		Requests: []int{1}, Computed: []int{1}, Speed: speed,
+	}}
+}
+
+func TestComparisonChecksEachSpeedAgainstItsBestRival(t *testing.T) {
+	c := Comparison{row(10, RoundRobin, 50, 0), row(10, Proxy, 105, 300), row(10, Envoy, 90, 310), row(10, SMG, 200, 0), row(10, VLLMKV, 100, 0)}
+	if err := c.Check(); err != nil {
+		t.Errorf("at both limits: %v", err)
+	}
+	c = append(c, row(2, Proxy, 105, 300), row(2, Envoy, 90, 289), row(2, SMG, 99, 50))
+	if err := c.Check(); err == nil || !strings.Contains(err.Error(), "105 ms with proxy and 99 ms with smg") || !strings.Contains(err.Error(), "28.9% with envoy") {
+		t.Errorf("past both limits: %v", err)
+	}
+	var table, chart bytes.Buffer
+	if err := c.Print(&table); err != nil || !strings.Contains(table.String(), "smg: from 10.0x to 2.0x speed, reuse changes by +5.0 points and the median by -50.5%") {
+		t.Errorf("table, error %v:\n%s", err, &table)
+	}
+	var svg struct {
+		Bars []struct {
+			Width string `xml:"width,attr"`
+		} `xml:"rect"`
+	}
+	if err := c.WriteSVG(&chart); err != nil {
+		t.Fatal(err)
+	}
+	if err := xml.Unmarshal(chart.Bytes(), &svg); err != nil || len(svg.Bars) != 1+5 || svg.Bars[4].Width != "125.0" || svg.Bars[5].Width != "62.5" {
+		t.Errorf("background and bars of the first speed: %v, error %v", svg.Bars, err)
+	}
+}
