@@ -638,6 +638,7 @@ components:
             index_projection: {type: string}
         warnings: {type: array, items: {type: string}}
         warning_kinds: {type: array, items: {type: string}, description: One per warning}
+        notes: {type: array, items: {type: string}, description: Recent events that need no action}
     Member:
       type: object
       required: [name, address, http, role, phase, reason, alive, since_seconds, boot, zone, weight, version, partitions, ready_partitions, sources]

@@ -153,7 +153,10 @@ func TestWarnings(t *testing.T) {
 	check("block size", "block_size", "9 stores with blocks of 32 tokens, registered with 4", func() { s.BlockSizeMismatches, s.SeenBlockSize = 9, 32 })
 	check("degraded", "degraded", "batches lost", func() { s.Degraded = "batches lost" })
 	check("refused", "refused", "do not name prefixes", func() { s.Refused = true })
-	check("memory limit", "memory_limit", "7 blocks were dropped to stay within --memory-limit", func() { s.RejectedBlocks = map[string]uint64{"shed": 7} })
+	shed := map[string]uint64{RejectedShed: 9}
+	check("recently shed", "memory_limit", "9 blocks", func() { s.RejectedBlocks, s.SinceShed = shed, time.Second })
+	check("shed long ago", "", "", func() { s.RejectedBlocks, s.SinceShed = shed, lossReportedFor })
+	check("a note is no warning", "", "", func() { s.Notes = []string{"taken over"} })
 	check("remark of the stream", "stream", "two publishers", func() { s.Warnings = []string{"two publishers"} })
 
 	f.fake.hold("1", 0, indexer.Device, 0, 1, 2)

@@ -101,6 +101,8 @@ type StreamStatus struct {
 	Lag     time.Duration // of the last batch, from the engine's clock to applied; 0 = not known
 	// Warnings are further remarks of whoever reads the stream.
 	Warnings []string
+	// Notes are recent events that need no action, such as a completed failover.
+	Notes []string
 
 	shares string // a remark on another worker with the same endpoint or replay endpoint; "" = none
 }

@@ -101,7 +101,7 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 		return l
 	}
 	l.Status, l.Reader, l.LastError = string(s.State), s.Reader, s.LastError
-	l.Stream, l.Degraded = describeStream(rank, s), s.Degraded
+	l.Stream, l.Degraded, l.Notes = describeStream(rank, s), s.Degraded, s.Notes
 	for _, x := range r.warnings(w, rank, s) {
 		l.Warnings, l.WarningKinds = append(l.Warnings, x.text), append(l.WarningKinds, x.kind)
 	}

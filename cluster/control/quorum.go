@@ -70,7 +70,7 @@ func (q Quorum) Lack() string {
 		if n := q.Needed - q.Alive; n < len(names) {
 			start = fmt.Sprintf("%d of %s", n, start)
 		}
-		return fmt.Sprintf("no quorum (%d of %d voters are reachable, %d are needed): restart %s", q.Alive, q.Voters, q.Needed, start)
+		return fmt.Sprintf("no quorum (%d of %d voters are reachable, %d are needed): restart %s, or see kvcluster recover --help if their disks are lost", q.Alive, q.Voters, q.Needed, start)
 	case !q.Led:
 		return "no Raft leader is elected"
 	}

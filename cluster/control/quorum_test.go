@@ -23,7 +23,7 @@ func TestLack(t *testing.T) {
 	}{
 		{Quorum{Voters: 1, Alive: 1, Needed: 1, Led: true}, ""},
 		{Quorum{Voters: 3, Alive: 2, Needed: 2, Missing: of("c")}, "no Raft leader"},
-		{Quorum{Voters: 3, Alive: 1, Needed: 2, Missing: of("b", "c"), Led: true}, "no quorum (1 of 3 voters are reachable, 2 are needed): restart 1 of b, c"},
+		{Quorum{Voters: 3, Alive: 1, Needed: 2, Missing: of("b", "c"), Led: true}, "no quorum (1 of 3 voters are reachable, 2 are needed): restart 1 of b, c, or see kvcluster recover"},
 		{Quorum{Voters: 3, Needed: 2, Missing: of("b", "c")}, "restart b, c"},
 	} {
 		if got := c.q.Lack(); c.want == "" && got != "" || !strings.Contains(got, c.want) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -136,7 +137,8 @@ func (x *estate) move(meanwhile func()) {
 }
 
 func (w *world) note(rank int) string {
-	for _, n := range w.source("w1").Ranks[rank].Warnings {
+	st := w.source("w1").Ranks[rank]
+	for _, n := range slices.Concat(st.Warnings, st.Notes) {
 		if strings.HasPrefix(n, "taken over") {
 			return strings.TrimPrefix(n, "taken over from another node: ")
 		}

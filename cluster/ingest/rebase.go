@@ -30,10 +30,15 @@ func (st *stream) rebase(kind lossKind, why string, next uint64) {
 	default:
 		s.n.Restarts++
 	}
-	if kind == lost && !keep {
+	switch {
+	case kind == lost && !keep:
 		s.fail("%s: what the worker held before does not count any more", why)
-	} else {
+	case kind == lost || unproved:
 		s.fail("%s", why)
+	case kind == restarted: // earlier errors concern the previous engine run
+		s.lastError, s.lastNote = remark{}, s.remark("the stream started over, as after an engine restart (%s)", why)
+	default:
+		s.lastNote = s.remark("%s", why)
 	}
 	for _, sl := range s.sorted() {
 		if st.feeds(sl) && kind != lost {

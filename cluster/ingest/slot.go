@@ -2,6 +2,7 @@ package ingest
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -55,7 +56,7 @@ type slot struct {
 	n         RankCounters
 	history   rankHistory
 	degraded  string
-	lastError string
+	lastError remark
 	badSize   uint32 // latest block size that is not the group's
 	hasSeq    bool
 	seq       uint64 // of the latest batch
@@ -110,7 +111,7 @@ func (sl *slot) adopt(r catalog.Rank) {
 	sl.reg = r
 	sl.own, sl.taking, sl.waiting = true, false, false
 	sl.ask = command{token: sl.ask.token}
-	sl.used, sl.degraded, sl.groups, sl.bigram, sl.lastError = false, "", groupFilter{}, false, ""
+	sl.used, sl.degraded, sl.groups, sl.bigram, sl.lastError = false, "", groupFilter{}, false, remark{}
 	sl.heir = inherited{token: sl.heir.token + 1, why: sl.heir.why}
 	sl.fill.again()
 	sl.acked = acknowledged{}
@@ -201,7 +202,7 @@ func (sl *slot) endLife(why string, sameRun bool) {
 	}
 	l := sl.src.loop
 	now := l.tl.Now()
-	sl.lastError, sl.over = why, sl.taking
+	sl.lastError, sl.over = remark{why, now}, sl.taking
 	if sameRun {
 		sl.salvage()
 		sl.startHealing(now)
@@ -354,8 +355,7 @@ func (sl *slot) answered(token uint64, err error) {
 }
 
 func (sl *slot) fail(format string, args ...any) {
-	sl.lastError = fmt.Sprintf(format, args...)
-	sl.src.dirty = true
+	sl.lastError = sl.src.remark(format, args...)
 }
 
 // apply translates one batch.
@@ -413,17 +413,15 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 	s := sl.src
 	st := RankStatus{
 		Rank: sl.rank, Slot: indexer.Slot(sl.reg.Slot), Life: sl.reg.Life, Discovered: sl.reg.Discovered || sl.reg.Life == 0,
-		State: s.state(sl), LastError: sl.lastError, Degraded: sl.degraded,
+		State: s.state(sl), Degraded: sl.degraded,
 		HasSequence: sl.hasSeq, Sequence: sl.seq, HasAcknowledged: sl.acked.has, Acknowledged: sl.acked.seq, LastBatch: sl.lastBatch, LastEvent: sl.lastEvent, Lag: sl.lag,
 		Waiting: sl.queue.len(), Counters: sl.n, WrongBlockSize: sl.badSize,
 		LastCleared: sl.history.clearedAt, LastShed: sl.history.shedAt,
 	}
-	if st.LastError == "" {
-		st.LastError = s.lastError
-	}
 	if sl.waiting && (st.State == Active || st.State == CatchingUp) {
 		st.State = Buffering
 	}
+	st.LastError = cmp.Or(sl.lastError.shown(now, st.State), s.lastError.shown(now, st.State))
 	if st.LastError == "" && st.State == Pending && !s.bindsHere() {
 		switch {
 		case !s.lastConn.IsZero():
@@ -465,7 +463,14 @@ func (sl *slot) warnings(now time.Time, st *RankStatus) (w []string) {
 		warn("rank is not registered")
 	}
 	if text := s.over.text(now, sl); text != "" && (sl.taking || sl.over) {
-		warn("%s", text)
+		if s.over.done || st.State == Active {
+			st.Notes = append(st.Notes, text)
+		} else {
+			warn("%s", text)
+		}
+	}
+	if text := s.lastNote.shown(now, Active); text != "" {
+		st.Notes = append(st.Notes, text)
 	}
 	st.Short = sl.short()
 	for _, st := range s.streams {

@@ -2,7 +2,6 @@ package ingest
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -44,7 +43,8 @@ type source struct {
 	topicCheck topicCheck
 	n          SourceCounters
 	accounted  SourceCounters // the part of n that is in the totals
-	lastError  string
+	lastError  remark
+	lastNote   remark // an event that is no error
 	over       takeover
 	hand       handover
 	opened     time.Time
@@ -312,8 +312,7 @@ func (s *source) parse(frames [][]byte) (topic []byte, seq uint64, payload []byt
 
 // fail records what is wrong, for people.
 func (s *source) fail(format string, args ...any) {
-	s.lastError = fmt.Sprintf(format, args...)
-	s.dirty = true
+	s.lastError = s.remark(format, args...)
 }
 
 // note logs what happened to the source, at most once in ten seconds.
@@ -343,7 +342,7 @@ func (s *source) pause() {
 }
 
 func (s *source) resume() {
-	s.paused, s.dirty, s.lastError = false, true, ""
+	s.paused, s.dirty, s.lastError = false, true, remark{}
 	for _, st := range s.streams {
 		st.conflict = nil
 	}
@@ -390,7 +389,7 @@ func (s *source) publish(now time.Time) {
 	st := &SourceStatus{
 		ID: s.spec.ID, Instance: s.spec.Instance, Endpoint: s.spec.Endpoint, ReplayEndpoint: s.spec.ReplayEndpoint,
 		Topic: s.spec.Topic, Binds: catalog.Binds(s.spec.Endpoint), Loop: s.loop.index, Connected: s.connected,
-		LastError: s.lastError, Opened: s.opened, LastMessage: s.lastMsg, LastConnected: s.lastConn, Counters: s.n,
+		Opened: s.opened, LastMessage: s.lastMsg, LastConnected: s.lastConn, Counters: s.n,
 	}
 	if s.spec.Group != nil {
 		st.Group = s.group()
@@ -402,6 +401,7 @@ func (s *source) publish(now time.Time) {
 		st.Ranks = append(st.Ranks, sl.snapshot(now))
 	}
 	st.State = s.state(nil)
+	st.LastError = s.lastError.shown(now, st.State)
 	s.entry.status.Store(st)
 	if !st.Connected && !st.Binds {
 		s.loop.m.unconnected.Add(1)

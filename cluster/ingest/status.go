@@ -123,6 +123,7 @@ type RankStatus struct {
 	LastError  string
 	Degraded   string   // why the content is known to be incomplete or doubtful; "" = sound
 	Warnings   []string // what an operator should look at
+	Notes      []string // recent events that need no action
 	// Short: the stream began late because the replay failed, so the content of older batches
 	// is unknown until the engine is asked again (also among Warnings).
 	Short bool

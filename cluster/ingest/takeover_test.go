@@ -97,13 +97,13 @@ func TestTakeover(t *testing.T) {
 			t.Error("the life is the old one")
 		}
 		const note = "taken over from another node: started over, 3 batches replayed"
-		if !slices.Contains(st.Ranks[0].Warnings, note) {
-			t.Errorf("warnings %q", st.Ranks[0].Warnings)
+		if r := st.Ranks[0]; !slices.Contains(r.Notes, note) || len(r.Warnings) > 0 {
+			t.Errorf("notes %q, warnings %q", r.Notes, r.Warnings)
 		}
 		equal(t, "purged by ingest", len(w.purged), 0) // it wrote nothing of the old life
 		w.wait(takeoverNote)
-		if w := w.source("w1").Ranks[0].Warnings; len(w) > 0 {
-			t.Errorf("warnings %q", w)
+		if w := w.source("w1").Ranks[0].Notes; len(w) > 0 {
+			t.Errorf("notes %q", w)
 		}
 	})
 }
@@ -241,7 +241,7 @@ func TestLaterRankIsNoTakeover(t *testing.T) {
 		w.settle()
 		equal(t, "rank 1", w.score("xyz", 1), 3)
 		equal(t, "lives", w.lives, 1)
-		if w := w.source("w1").Ranks[1].Warnings; len(w) > 0 {
+		if w := slices.Concat(w.source("w1").Ranks[1].Warnings, w.source("w1").Ranks[1].Notes); len(w) > 0 {
 			t.Errorf("warnings %q", w)
 		}
 	})

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -56,6 +57,9 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
 	defer cancel()
 	d, err := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(key), Transport: &http.Transport{DisableKeepAlives: true}}.Describe(ctx)
+	if errors.Is(err, engineapi.ErrUnauthorized) {
+		return nil, fmt.Errorf("discover engine: %w; supply it with --engine-key-file", err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("discover engine: %w", err)
 	}

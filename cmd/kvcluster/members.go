@@ -9,6 +9,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/live"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
@@ -20,9 +21,8 @@ type membersCmd struct {
 
 // Help shows the use in scripts.
 func (membersCmd) Help() string {
-	return `PARTITIONS counts a node's replicas, READY those in sync, and SOURCES the engine streams that
-it ingests. Registrations and failover need a quorum of voters. The role follower is a
-Raft non-voter.
+	return `PARTITIONS counts a node's replicas, READY those in sync, and STREAMS the engine streams that
+it ingests. Registrations and failover need a quorum of voters. JSON calls a non-voter follower.
 
 Examples:
   kvcluster members
@@ -48,7 +48,7 @@ func (c *membersCmd) Run(a *app) error {
 		return fmt.Errorf("unexpected response from /members: %w", err)
 	}
 	t := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "NAME\tSTATE\tROLE\tPARTITIONS\tREADY\tSOURCES\tZONE\tHTTP\tVERSION")
+	fmt.Fprintln(t, "NAME\tSTATE\tROLE\tPARTITIONS\tREADY\tSTREAMS\tZONE\tHTTP\tVERSION")
 	for _, m := range ms {
 		state := m.Phase
 		if !m.Alive {
@@ -57,7 +57,7 @@ func (c *membersCmd) Run(a *app) error {
 				state += fmt.Sprintf(" %v", time.Duration(m.Since)*time.Second)
 			}
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%s\n", m.Name, state, m.Role, m.Partitions, m.Ready, m.Sources, orDash(m.Zone), orDash(m.HTTP), orDash(m.Version))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%s\n", m.Name, state, live.Role(m), m.Partitions, m.Ready, m.Sources, orDash(m.Zone), orDash(m.HTTP), orDash(m.Version))
 	}
 	if err := t.Flush(); err != nil {
 		return err
@@ -129,7 +129,7 @@ func (c *leaveCmd) Run(a *app) error {
 		case err == nil && (m == nil || before != nil && m.Boot != before.Boot && m.Phase == "active"): // then it has come back
 			return c.outcome(a, "left", c.Name+" has left")
 		case err == nil:
-			line := fmt.Sprintf("%s still has %d partitions and %d sources", c.Name, m.Partitions, m.Sources)
+			line := fmt.Sprintf("%s still has %d partitions and %d streams", c.Name, m.Partitions, m.Sources)
 			if !m.Alive && m.Partitions+m.Sources > 0 {
 				line += ", and has died: its replicas are rebuilt from the other nodes"
 			}

@@ -197,7 +197,7 @@ func printScores(w io.Writer, ans api.Scores, given int) error {
 		return strings.Compare(x, y)
 	})
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "INSTANCE\tLONGEST\tGPU\t+CPU\t+DISK\tBY RANK (GPU)")
+	fmt.Fprintln(t, "WORKER\tLONGEST\tGPU\t+CPU\t+DISK\tBY RANK (GPU)")
 	for _, n := range names {
 		i := ans.Instances[n]
 		ranks := ""

@@ -35,3 +35,11 @@ func TestRegisterAtStartingNode(t *testing.T) {
 		t.Errorf("one that never starts: exit code %d, %q", code, errs)
 	}
 }
+
+func TestRegisterNamesTheKeyFlag(t *testing.T) {
+	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) }))
+	defer engine.Close()
+	if code, _, errs := kvcluster(t, "register", engine.URL, "-s", engine.URL); code != exitFailed || !strings.Contains(errs, "--engine-key-file") {
+		t.Errorf("exit code %d: %s", code, errs)
+	}
+}

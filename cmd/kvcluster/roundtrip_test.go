@@ -136,7 +136,7 @@ func TestRoundTrip(t *testing.T) {
 	if len(w) != 2 || w[0].Listeners["0"].Endpoint == "" {
 		t.Fatalf("two workers were registered: %+v", w)
 	}
-	if table := ok(t, "workers", "--model", "trip"); strings.Count(table, "trip") != 2 || !strings.HasPrefix(table, "INSTANCE") {
+	if table := ok(t, "workers", "--model", "trip"); strings.Count(table, "trip") != 2 || !strings.HasPrefix(table, "WORKER") {
 		t.Errorf("table of workers:\n%s", table)
 	}
 	if other := parsed[workers](t, ok(t, "workers", "--model", "other", "--json")); len(other) != 0 {

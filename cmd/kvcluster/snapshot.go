@@ -42,11 +42,6 @@ func (c *snapshotCmd) Run(a *app) error {
 	if err := json.Unmarshal(raw, &s); err != nil {
 		return fmt.Errorf("unexpected response from /snapshot: %w", err)
 	}
-	fmt.Fprintf(a.stdout, "%s: %s bytes in %.2f s: %d slots, %d copies, %s held blocks",
-		s.Path, live.Count(float64(s.Bytes)), s.Seconds, s.Slots, s.Copies, live.Count(float64(s.Blocks)))
-	if s.Blocks > 0 {
-		fmt.Fprintf(a.stdout, " (%.1f bytes a block, %.2f s a million)", float64(s.Bytes)/float64(s.Blocks), s.Seconds*1e6/float64(s.Blocks))
-	}
-	_, err = fmt.Fprintln(a.stdout)
+	_, err = fmt.Fprintf(a.stdout, "wrote %s in %.2f s: %s blocks, %s\n", s.Path, s.Seconds, live.Count(float64(s.Blocks)), live.Size(uint64(s.Bytes)))
 	return err
 }

@@ -38,7 +38,7 @@ func TestSnapshot(t *testing.T) {
 	if info, err := os.Stat(r.Path); err != nil || info.Size() != r.Bytes || filepath.Dir(r.Path) != data {
 		t.Errorf("%+v, file %v, %v", r, info, err)
 	}
-	if out := ok(t, "snapshot"); !strings.Contains(out, "2 slots, 512 copies") || !strings.Contains(out, "bytes a block") {
+	if out := ok(t, "snapshot"); !strings.Contains(out, "wrote "+r.Path) || !strings.Contains(out, " blocks, ") {
 		t.Errorf("said: %s", out)
 	}
 }

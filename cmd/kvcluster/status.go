@@ -19,6 +19,19 @@ func (statusCmd) Help() string {
 	return `Lists problems first and reports whether the cluster can tolerate a node failure.
 A starting node reports what it is waiting for.
 
+Terms:
+  stream     the events of one worker rank; unknown if no ingest node reports it
+  degraded   streams that lost events and kept their blocks (--on-loss=keep)
+  gaps       skipped batch numbers; replay usually recovers them
+  orphans    blocks that cannot score yet, because the start of their prompt is missing
+  lag        time from an engine's publication until this cluster applied the batch
+  map index  version of the shard map, which assigns partitions to nodes
+  log lag    Raft entries that this node has not applied yet
+  balance    blocks of the fullest node over its weighted share; 1.00 is even
+  changes    partition moves in progress
+  striped    partitions that are spread over several nodes by worker
+  lane       an index writer thread, with its busy share and queue
+
 Examples:
   kvcluster status
   kvcluster status --json | jq .ready,.cannot_lose`
@@ -51,5 +64,9 @@ func (c *statusCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return live.Table(a.stdout, cl.Base(), before, now, 20)
+	if err := live.Table(a.stdout, cl.Base(), before, now, 20); err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(a.stdout, "\n  kvcluster status --help explains these terms")
+	return err
 }

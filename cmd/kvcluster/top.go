@@ -18,6 +18,7 @@ type topCmd struct {
 // Help shows the plain form.
 func (topCmd) Help() string {
 	return `Redraws a table on a terminal. Otherwise prints one line per refresh.
+kvcluster status --help explains the terms.
 
 Examples:
   kvcluster top

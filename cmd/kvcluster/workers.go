@@ -6,9 +6,11 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"text/tabwriter"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/live"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
@@ -100,8 +102,8 @@ type workersCmd struct {
 
 // Help shows the filters.
 func (workersCmd) Help() string {
-	return `Prints one line per rank. STATUS is pending (not connected), catching_up (replaying missed
-batches), active, paused or failed.
+	return `Prints one line per rank. STREAM is pending (not connected), catching_up (replaying missed
+batches), active, paused, failed, or unknown (no ingest node reports it; pending in JSON).
 
 Examples:
   kvcluster workers
@@ -138,28 +140,19 @@ func (c *workersCmd) Run(a *app) error {
 		return err
 	}
 	t := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "INSTANCE\tRANK\tSTATUS\tMODEL\tGROUP\tBLOCK\tENDPOINT\tREMARKS")
+	fmt.Fprintln(t, "WORKER\tRANK\tSTREAM\tMODEL\tGROUP\tBLOCK\tENDPOINT\tREMARKS")
 	for _, w := range ws {
 		for _, rank := range numericKeys(w.Listeners) {
 			l := w.Listeners[rank]
-			remark := l.LastError
-			if remark == "" && len(l.Warnings) == 0 && l.Status == "pending" {
-				remark = "not connected: the publisher is down, or the ingest node is unreachable (see kvcluster status)"
-			}
+			remarks := live.Remarks(l)
 			if w.Draining {
-				l.Warnings = append([]string{drainRemark(w.DrainedBy)}, l.Warnings...)
+				remarks = append([]string{drainRemark(w.DrainedBy)}, remarks...)
 			}
 			if l.Replay == "" {
-				l.Warnings = append(l.Warnings, "no replay endpoint")
+				remarks = append(remarks, "no replay endpoint")
 			}
-			for _, s := range l.Warnings {
-				if remark != "" {
-					remark += "; "
-				}
-				remark += s
-			}
-			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n", client.Printable(string(w.Instance)), rank, l.Status,
-				client.Printable(w.Model), client.Printable(w.Group), w.BlockSize, client.Printable(l.Endpoint), client.Printable(remark))
+			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n", client.Printable(string(w.Instance)), rank, live.StreamState(l),
+				client.Printable(w.Model), client.Printable(w.Group), w.BlockSize, client.Printable(l.Endpoint), client.Printable(strings.Join(remarks, "; ")))
 		}
 	}
 	return t.Flush()

@@ -120,6 +120,8 @@ class DashboardTest(unittest.TestCase):
         self.cluster.kill("n3")
         expect(problems).to_contain_text("n3 is dead")
         expect(page.locator("#nodes tbody tr").last).to_contain_text("dead")
+        expect(page.locator("#workers tbody .muted").first).to_contain_text("taken over")
+        expect(page.locator("#workers tbody td.state.good")).to_have_count(8)
         keep_querying_for_screenshot()
         page.evaluate("document.activeElement.blur(); scrollTo(0, 0)")
         self.screenshot(page, "overview", full_page=False)
@@ -160,6 +162,21 @@ class DashboardTest(unittest.TestCase):
         self.check_layout(page, "html")
         expect(page.locator("main img, main b")).to_have_count(0)
         expect(page).to_have_title("kvcluster")
+
+    def test_streams_of_dead_nodes_are_unknown(self) -> None:
+        url = self.cluster.start("n1")
+        self.cluster.start("n2")
+        self.cluster.start("n3")
+        page = self.open(url)
+        expect(page.locator("#problems")).to_have_text("Healthyno problems")
+        self.cluster.run("mock", "mock", "--register", url, "--requests", "20", "--stay", "--quiet")
+        expect(page.locator("#totals")).to_contain_text("8 of 8")
+        self.cluster.kill("n2")
+        self.cluster.kill("n3")
+        expect(page.locator("#problems")).to_contain_text("kvcluster recover")
+        page.fill("#search", "unknown")
+        expect(page.locator("#workers tbody tr").first).to_contain_text("unknown–––no ingest node")
+        self.check_layout(page, "no-quorum")
 
     def test_starting_node(self) -> None:
         absent = self.cluster.addresses.pop()

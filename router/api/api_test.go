@@ -35,7 +35,7 @@ this node's shard map may be outdated: responses are stale
 1 worker lost blocks to the memory limit: scores may be too low
 1 worker with a failed stream
 1 worker with no publisher
-1 worker registered late: scores are too low
+1 worker missing the start of cached prompts: scores are too low
 1 worker not indexed: the registered block size is wrong
 n3 is dead
 n4 is stuck: its disk is full

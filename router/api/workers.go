@@ -62,6 +62,7 @@ type Listener struct {
 	Discovered   bool     `json:"discovered,omitempty"`
 	Warnings     []string `json:"warnings,omitempty"`
 	WarningKinds []string `json:"warning_kinds,omitempty"` // one per warning
+	Notes        []string `json:"notes,omitempty"`         // recent events that need no action
 	// Type and HashProfile are registered only in Mooncake's dialect.
 	Type        string      `json:"type,omitempty"`
 	HashProfile HashProfile `json:"hash_profile,omitzero"`

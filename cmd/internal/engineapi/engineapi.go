@@ -18,7 +18,9 @@ import (
 var (
 	// ErrNoResponse is wrapped when an engine sent no HTTP response.
 	ErrNoResponse = errors.New("no response")
-	errNoRoute    = errors.New("HTTP 404")
+	// ErrUnauthorized is wrapped when an engine refused the API key, or the lack of one.
+	ErrUnauthorized = errors.New("HTTP 401: the engine requires a valid API key")
+	errNoRoute      = errors.New("HTTP 404")
 )
 
 // maxResponse fits the token IDs of a few million tokens.
@@ -97,7 +99,7 @@ func (e Engine) call(ctx context.Context, path string, body, out any) error {
 	case res.StatusCode == http.StatusNotFound:
 		err = errNoRoute
 	case res.StatusCode == http.StatusUnauthorized:
-		err = errors.New("HTTP 401: the engine requires a valid API key")
+		err = ErrUnauthorized
 	case res.StatusCode != http.StatusOK: // the body may quote a prompt, so it stays out of logs
 		err = fmt.Errorf("HTTP %d", res.StatusCode)
 	case wantsText:

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -14,14 +15,14 @@ import (
 
 // memberText says what a node is and has.
 func memberText(n api.Member) string {
-	state := n.Role
+	state := Role(n)
 	switch {
 	case !n.Alive:
 		state = "DEAD"
 	case n.Phase != "active":
 		state = n.Phase
 	}
-	text := fmt.Sprintf("%-9s %d of %d partitions ready   %d sources", state, n.Ready, n.Partitions, n.Sources)
+	text := fmt.Sprintf("%-9s %d of %d partitions ready   %d streams", state, n.Ready, n.Partitions, n.Sources)
 	if n.Blocks > 0 {
 		text += fmt.Sprintf("   %s blocks", Count(float64(n.Blocks)))
 	}
@@ -49,7 +50,7 @@ func rate(prev, now *Snapshot, get func(*Snapshot) uint64) float64 {
 func Line(w io.Writer, prev, now *Snapshot) error {
 	_, err := fmt.Fprintf(w, "%s nodes=%d/%d streams=%d/%d events/s=%s held=%s lag=%s gaps=%d orphans=%d degraded=%d memory=%s%s\n",
 		now.At.Format(time.TimeOnly), now.alive(), len(now.Nodes), now.Streams["active"], len(now.Workers), Count(rate(prev, now, (*Snapshot).events)),
-		Count(float64(now.held())), lag(now.Lag), now.Gaps, now.Orphans, now.Degraded, size(now.Reserved), now.sharding())
+		Count(float64(now.held())), lag(now.Lag), now.Gaps, now.Orphans, now.Degraded, Size(now.Reserved), now.sharding())
 	return err
 }
 
@@ -107,12 +108,16 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 		fmt.Fprintf(w, "  cluster   leader %s   map index %d   log lag %d   balance %.2f   changes %d   protocol %d\n", leader, c.MapIndex, c.LogLag, c.Balance, c.Changes, cmp.Or(c.Protocol, 7)) // protocol 7 does not report it
 		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f\n", c.Striped, c.OwnersPerQuery)
 	}
-	fmt.Fprintf(w, "  streams   %s   degraded %d   gaps %d   orphans %d\n", states(now.Streams), now.Degraded, now.Gaps, now.Orphans)
+	fmt.Fprintf(w, "  streams   %s   degraded %d   gaps %d   orphans %d\n", states(now.Workers), now.Degraded, now.Gaps, now.Orphans)
 	fmt.Fprintf(w, "  events    %s/s   batches %s/s   lag %s\n", Count(rate(prev, now, (*Snapshot).events)),
 		Count(rate(prev, now, func(s *Snapshot) uint64 { return s.Batches })), lag(now.Lag))
-	fmt.Fprintf(w, "  held      %s blocks   device %s  host %s  disk %s  external %s\n", Count(float64(now.held())),
+	held := Count(float64(now.held()))
+	if slices.ContainsFunc(now.Workers, func(w Worker) bool { return w.State == unknown }) {
+		held = "at least " + held
+	}
+	fmt.Fprintf(w, "  held      %s blocks   device %s  host %s  disk %s  external %s\n", held,
 		Count(float64(now.Held[0])), Count(float64(now.Held[1])), Count(float64(now.Held[2])), Count(float64(now.Held[3])))
-	fmt.Fprintf(w, "  this node %s distinct blocks   index memory %s\n", Count(float64(now.Distinct)), size(now.Reserved))
+	fmt.Fprintf(w, "  this node %s distinct blocks   index memory %s\n", Count(float64(now.Distinct)), Size(now.Reserved))
 	fmt.Fprintf(w, "  process   %s\n", processText(now.Process))
 	for i, l := range now.Lanes {
 		if i == maxLanes {
@@ -151,6 +156,10 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 			fmt.Fprintf(t, "  and %d more\t\t\t\t\t\t\t\n", len(now.Workers)-top)
 			break
 		}
+		if o.State == unknown {
+			fmt.Fprintf(t, "  %s\t%s\t%s\t-\t\t-\t-\t%s\n", o.Instance, o.Rank, o.State, o.Remark)
+			continue
+		}
 		perSecond := 0.0
 		if b, ok := before[o.Instance+"/"+o.Rank]; ok && o.Events >= b.Events {
 			perSecond = float64(o.Events-b.Events) / now.At.Sub(prev.At).Seconds()
@@ -160,9 +169,13 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 	return t.Flush()
 }
 
-func states(m map[string]int) string {
+func states(workers []Worker) string {
+	m := map[string]int{}
+	for _, w := range workers {
+		m[w.State]++
+	}
 	var parts []string
-	for _, s := range []string{"active", "pending", "buffering", "catching_up", "paused", "failed"} {
+	for _, s := range []string{"active", "pending", "buffering", "catching_up", "paused", "failed", unknown} {
 		if m[s] > 0 {
 			parts = append(parts, fmt.Sprintf("%s %d", s, m[s]))
 		}
@@ -191,7 +204,8 @@ func Count(v float64) string {
 	return fmt.Sprintf("%.0f", v)
 }
 
-func size(b uint64) string {
+// Size formats a number of bytes.
+func Size(b uint64) string {
 	switch {
 	case b >= 1<<30:
 		return fmt.Sprintf("%.2f GiB", float64(b)/(1<<30))

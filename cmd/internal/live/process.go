@@ -14,10 +14,10 @@ func processText(p *api.Process) string {
 	}
 	memory, lanes := "unknown", "not pinned"
 	if p.Resident > 0 {
-		memory = size(p.Resident)
+		memory = Size(p.Resident)
 	}
 	if p.MemoryLimit > 0 {
-		memory += " of " + size(p.MemoryLimit)
+		memory += " of " + Size(p.MemoryLimit)
 	}
 	if len(p.PinnedCPUs) > 0 {
 		lanes = "pinned to CPUs " + cpuList(p.PinnedCPUs)

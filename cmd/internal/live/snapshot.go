@@ -79,11 +79,10 @@ func Take(ctx context.Context, c *client.Client) (*Snapshot, error) {
 	for _, w := range ws {
 		for rank, l := range w.Listeners {
 			stats := l.Stats()
-			o := Worker{Instance: client.Printable(string(w.Instance)), Rank: rank, State: l.Status, Events: stats.Events, Lag: time.Duration(stats.LagUs) * time.Microsecond, Remark: l.LastError}
-			if o.Remark == "" && len(l.Warnings) > 0 {
-				o.Remark = l.Warnings[0]
+			o := Worker{Instance: client.Printable(string(w.Instance)), Rank: rank, State: StreamState(l), Events: stats.Events, Lag: time.Duration(stats.LagUs) * time.Microsecond}
+			if remarks := Remarks(l); len(remarks) > 0 {
+				o.Remark = client.Printable(remarks[0])
 			}
-			o.Remark = client.Printable(o.Remark)
 			for i, t := range Tiers {
 				o.Held += stats.Held[t]
 				if len(nodes) > 1 {

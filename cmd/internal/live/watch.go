@@ -71,8 +71,8 @@ type Footer func(lines int) string
 
 // Screen draws on out: on a terminal a table in place, elsewhere a line. footer may be nil.
 func Screen(out io.Writer, c *client.Client, footer Footer) Draw {
-	screen, rows := terminal(out)
 	return func(prev, now *Snapshot) error {
+		screen, rows := terminal(out) // the window may have been resized
 		if !screen {
 			return Line(out, prev, now)
 		}
@@ -126,7 +126,7 @@ func terminal(out io.Writer) (bool, int) {
 	}
 	_, rows, err := term.GetSize(int(f.Fd()))
 	if err != nil || rows <= 0 {
-		rows = 40
+		rows = 24
 	}
 	return true, rows
 }

@@ -19,12 +19,13 @@ export function showCluster(status, members, shards, ranks) {
 }
 
 function showTotals(status, members, ranks) {
+  const unknown = ranks.filter((r) => r.unknown).length;
   const totals = {
     "Nodes alive": `${members.filter((m) => m.alive).length} of ${members.length}`,
     "Leader": status.cluster ? status.cluster.leader || "none" : "standalone",
     "Workers": whole(status.worker_gate.workers),
-    "Streams active": `${whole(status.listeners.active)} of ${whole(ranks.length)}`,
-    "Blocks held": compact(sum(ranks.map((r) => r.blocks))),
+    "Streams active": `${whole(status.listeners.active)} of ${whole(ranks.length)}${unknown ? `, ${whole(unknown)} unknown` : ""}`,
+    "Blocks held": (unknown ? "≥ " : "") + compact(sum(ranks.map((r) => r.blocks))),
     "Index memory, this node": bytes(status.index.reserved_bytes + status.index.translators_bytes),
   };
   update($("#totals"), Object.entries(totals).map(([name, value]) => el("div", {}, el("dt", {}, name), el("dd", {}, value))));

@@ -3,7 +3,7 @@ import { $, cell, compact, duration, el, plural, sum, update, whole } from "./do
 
 const pageSize = 25;
 const collator = new Intl.Collator("en", { numeric: true });
-const statusColors = { active: "good", failed: "critical" };
+const statusColors = { active: "good", failed: "critical", unknown: "absent" };
 const view = { ranks: [], page: 0, column: "notes", descending: true };
 
 // flatten turns /workers into rows. Rates compare with the rows of the previous poll.
@@ -13,12 +13,14 @@ export function flatten(workers, previous, seconds) {
     // A stream's counters restart on another ingest node.
     const key = JSON.stringify([w.instance_id, rank, l.reader]);
     const events = Math.max(0, l.events - before.get(key)?.events) || 0;
+    const unknown = l.held === undefined; // no ingest node reports the stream
     return {
-      key, rank, id: w.instance_id, multiRank: Object.keys(w.listeners).length > 1,
-      model: w.model_name, group: w.routing_group, endpoint: l.endpoint, status: l.status, node: l.reader ?? "",
+      unknown, key, rank, id: w.instance_id, multiRank: Object.keys(w.listeners).length > 1,
+      model: w.model_name, group: w.routing_group, endpoint: l.endpoint, status: unknown ? "unknown" : l.status, node: l.reader ?? "",
       blocks: sum(Object.values(l.held ?? {})), events: l.events, rate: events && events / seconds,
       age: (l.last_event_age_ms ?? Infinity) / 1e3, lag: (l.lag_us ?? 0) / 1e6,
       notes: [l.last_error, ...(l.warnings ?? [])].filter(Boolean).join("; "),
+      info: [unknown && "no ingest node reports this stream", w.draining && "draining", ...(l.notes ?? [])].filter(Boolean).join("; "),
     };
   }));
 }
@@ -56,7 +58,7 @@ function compare(a, b) {
 function draw() {
   const terms = $("#search").value.toLowerCase().split(/\s+/);
   const matches = view.ranks.filter((r) => {
-    const text = [r.id, r.model, r.group, r.endpoint, r.status, r.node, r.notes].join(" ").toLowerCase();
+    const text = [r.id, r.model, r.group, r.endpoint, r.status, r.node, r.notes, r.info].join(" ").toLowerCase();
     return terms.every((term) => text.includes(term));
   }).sort(compare);
   const pages = Math.max(1, Math.ceil(matches.length / pageSize));
@@ -82,10 +84,10 @@ function row(r) {
     cell("wide", groupLabel(r)),
     cell(`state ${statusColors[r.status] ?? "warning"}`, r.status),
     cell("wide", r.node),
-    cell("number", whole(r.blocks)),
-    cell("number wide", compact(r.rate)),
-    cell("number wide", r.age === Infinity ? "never" : r.age < 1 ? "now" : `${duration(Math.round(r.age))} ago`),
-    el("td", { className: "warning", textContent: r.notes }));
+    cell("number", r.unknown ? "–" : whole(r.blocks)),
+    cell("number wide", r.unknown ? "–" : compact(r.rate)),
+    cell("number wide", r.age === Infinity ? "–" : r.age < 1 ? "now" : `${duration(Math.round(r.age))} ago`),
+    cell("warning", r.notes, r.info && el("div", { className: "muted" }, r.info)));
 }
 
 export const groupLabel = ({ model, group }) => (group === "default" ? model : `${model} (${group})`);

@@ -1,0 +1,39 @@
+package live
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// unknown is shown for a stream that no ingest node reports. The API calls it pending.
+const unknown = "unknown"
+
+// StreamState returns the state of a rank's stream for display.
+func StreamState(l api.Listener) string {
+	if l.Stream == nil && l.Status == "pending" {
+		return unknown
+	}
+	return l.Status
+}
+
+// Remarks returns what is known about a rank's stream, most urgent first.
+func Remarks(l api.Listener) []string {
+	switch state := StreamState(l); {
+	case state == unknown:
+		return []string{"no ingest node reports this stream"}
+	case l.LastError != "":
+		return slices.Concat([]string{l.LastError}, l.Warnings, l.Notes)
+	case state == "pending" && len(l.Warnings) == 0:
+		return slices.Concat([]string{"connecting"}, l.Notes)
+	}
+	return slices.Concat(l.Warnings, l.Notes)
+}
+
+// Role returns a member's Raft role for display.
+func Role(m api.Member) string {
+	if m.Role == "follower" {
+		return "non-voter"
+	}
+	return m.Role
+}

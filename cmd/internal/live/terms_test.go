@@ -1,0 +1,36 @@
+package live
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+func TestStreamStateAndRemarks(t *testing.T) {
+	reported := &api.Stream{}
+	for want, l := range map[string]api.Listener{
+		"unknown: no ingest node reports this stream": {Status: "pending"},
+		"pending: connecting":                         {Status: "pending", Stream: reported},
+		"pending: gone":                               {Status: "pending", Stream: reported, LastError: "gone"},
+		"active: warning; note":                       {Status: "active", Stream: reported, Warnings: []string{"warning"}, Notes: []string{"note"}},
+	} {
+		if got := StreamState(l) + ": " + strings.Join(Remarks(l), "; "); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestUnknownStreamsHaveNoFigures(t *testing.T) {
+	var b strings.Builder
+	prev, now := snapshots()
+	now.Workers = append(now.Workers, Worker{Instance: "8", Rank: "0", State: unknown})
+	if err := Table(&b, "x", prev, now, 10); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"active 1 unknown 1", "at least 1.5M blocks", "8 0 unknown - - -"} {
+		if !strings.Contains(strings.Join(strings.Fields(b.String()), " "), want) {
+			t.Errorf("no %q in\n%s", want, &b)
+		}
+	}
+}
