@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Format is the oldest data directory format that Open accepts. Open migrates it to the
-// current format.
+// Format is the oldest data directory format that Open accepts. It is migrated before the
+// first new Raft entry or snapshot is stored.
 const Format = 1
 
 // Kinds of errors. Every error of this package that an operator can do something about

@@ -42,8 +42,9 @@ type Folder struct {
 		peers   string   // as written last
 		damaged []string // Raft snapshots that Stores skipped
 	}
-	space space
-	name  atomic.Value // string, of the node: as in mu.id, for who may hold the lock or not
+	format atomic.Int64 // of identity.json; changes under mu
+	space  space
+	name   atomic.Value // string, of the node: as in mu.id, for who may hold the lock or not
 }
 
 // Open opens the folder with the default Config.

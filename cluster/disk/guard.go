@@ -53,6 +53,9 @@ func (g *guard) StoreLogs(logs []*raft.Log) error {
 	if err := g.checkReserve(); err != nil {
 		return err
 	}
+	if err := g.folder.migrate(); err != nil {
+		return err
+	}
 	sealed := make([]*raft.Log, len(logs))
 	copies := make([]raft.Log, len(logs))
 	for i, l := range logs {

@@ -83,25 +83,26 @@ func (f *Folder) changeLocked(fn func(*Identity) error) error {
 	if id == f.mu.id {
 		return nil
 	}
-	if err := f.writeIdentity(id); err != nil {
+	if err := f.writeIdentity(id, int(f.format.Load())); err != nil {
 		return err
 	}
 	f.setIdentity(id)
 	return nil
 }
 
-func (f *Folder) writeIdentity(id Identity) error {
+func (f *Folder) writeIdentity(id Identity, format int) error {
 	node, err := json.Marshal(id)
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
-	raw, err := json.MarshalIndent(identityOnDisk{Format: currentFormat, Node: node, Check: checksum(node)}, "", "  ")
+	raw, err := json.MarshalIndent(identityOnDisk{Format: format, Node: node, Check: checksum(node)}, "", "  ")
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
 	if err := ReplaceFile(f.path(identityFile), append(raw, '\n')); err != nil {
 		return f.explain(err, "be written")
 	}
+	f.format.Store(int64(format))
 	return nil
 }
 
@@ -144,12 +145,7 @@ func (f *Folder) readIdentity() error {
 	if raw, err := hex.DecodeString(id.ServerID); err != nil || len(raw) != 16 {
 		return f.damaged(identityFile, err, "is damaged (it has no server id)")
 	}
-	if file.Format < currentFormat {
-		if err := f.writeIdentity(id); err != nil {
-			return err
-		}
-		f.log.Info("migrated the data directory; older versions can no longer open it", "from_format", file.Format, "to_format", currentFormat)
-	}
+	f.format.Store(int64(file.Format))
 	f.setIdentity(id)
 	return nil
 }
@@ -164,7 +160,7 @@ func (f *Folder) newIdentity() error {
 		return fmt.Errorf("make server id: %w", err)
 	}
 	id := Identity{ServerID: hex.EncodeToString(random[:])}
-	if err := f.writeIdentity(id); err != nil {
+	if err := f.writeIdentity(id, currentFormat); err != nil {
 		return err
 	}
 	f.setIdentity(id)

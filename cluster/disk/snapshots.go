@@ -19,6 +19,9 @@ func (s snapshotGuard) Create(version raft.SnapshotVersion, index, term uint64, 
 	if err := s.guard.checkReserve(); err != nil {
 		return nil, err
 	}
+	if err := s.guard.folder.migrate(); err != nil {
+		return nil, err
+	}
 	return s.SnapshotStore.Create(version, index, term, conf, confIndex, trans)
 }
 
