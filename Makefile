@@ -6,7 +6,7 @@ GO        ?= go
 # where its default is GOTOOLCHAIN=local. `make GOTOOLCHAIN=local` uses the installed one.
 export GOTOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
 BIN       := bin/kvcluster
-VERSION   := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
+VERSION   := $(shell sed -n 's/^var version = "\(.*\)"/\1/p' cmd/kvcluster/version.go)
 LDFLAGS   := -s -w -X main.version=$(VERSION)
 # Packages with goroutines or threads; the others gain nothing from the race detector.
 SEQUENTIAL := cluster/(copywire|ingest/translate|plan|state)|transport/engine(/.*)?|indexer/reference

@@ -4,14 +4,14 @@
 #
 # The image has the binary and the ZeroMQ library that it is linked with, runs without
 # root, and keeps the cluster's log in /var/lib/kvcluster.
-FROM golang:1.26-trixie AS build
+FROM golang:1.27.3-trixie AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libzmq3-dev pkg-config && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
-ARG VERSION=devel
-RUN go build -trimpath -ldflags "-s -w -X main.version=${VERSION}" -o /kvcluster ./cmd/kvcluster
+ARG VERSION
+RUN go build -trimpath -ldflags "-s -w ${VERSION:+-X main.version=$VERSION}" -o /kvcluster ./cmd/kvcluster
 
 FROM debian:trixie-slim
 RUN apt-get update && apt-get install -y --no-install-recommends libzmq5 && rm -rf /var/lib/apt/lists/* \

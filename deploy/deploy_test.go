@@ -30,7 +30,7 @@ func TestFiles(t *testing.T) {
 func damage(t *testing.T, f files, b *binary) {
 	for _, d := range []struct{ file, old, new, want string }{
 		{"Dockerfile", "USER kvcluster", "USER root", "runs as"},
-		{"Dockerfile", "golang:1.26-", "golang:1.19-", "Go 1.19"},
+		{"Dockerfile", "golang:1.", "golang:1.1", "Go 1.1"},
 		{"Dockerfile", `"status"`, `"state"`, "no command"},
 		{"Dockerfile", "7946/udp", "7949/udp", "7946/udp"},
 		{"Dockerfile", `CMD ["serve", "--listen"`, `CMD ["serve", "--http"`, "--http"},

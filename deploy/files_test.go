@@ -58,8 +58,8 @@ func checkImage(f files, b *binary) (errs []error) {
 		if word, rest, _ := strings.Cut(strings.TrimSpace(line), " "); word != "" && !strings.HasPrefix(word, "#") {
 			last[word] = rest
 			if version := regexp.MustCompile(`^golang:([0-9.]+)-`).FindStringSubmatch(rest); word == "FROM" && version != nil &&
-				!strings.Contains(f["../go.mod"], "\ngo "+version[1]) {
-				errs = append(errs, fmt.Errorf("built with Go %s, which is not what go.mod asks for", version[1]))
+				!strings.Contains(f["../go.mod"], "\ntoolchain go"+version[1]+"\n") {
+				errs = append(errs, fmt.Errorf("built with Go %s, which is not the toolchain of go.mod", version[1]))
 			}
 		}
 	}

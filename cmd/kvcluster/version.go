@@ -8,15 +8,9 @@ import (
 	"strings"
 )
 
-// version is set at link time from the tag; an untagged build says "devel".
-var version = "devel"
-
-// go install sets no link flags, but records the version of the module that it downloaded.
-func init() {
-	if info, ok := debug.ReadBuildInfo(); ok && version == "devel" && info.Main.Sum != "" {
-		version = info.Main.Version
-	}
-}
+// version names the release without a Git tag. The Makefile reads it here, and a test compares
+// it with the chart's. -X main.version overrides it.
+var version = "0.3.0"
 
 type versionCmd struct {
 	JSON bool `help:"Print JSON." name:"json"`
@@ -34,10 +28,14 @@ func (c *versionCmd) Run(a *app) error {
 	v := struct {
 		Version string `json:"version"`
 		Commit  string `json:"commit,omitempty"`
+		Module  string `json:"module,omitempty"`
 		Go      string `json:"go"`
 		Target  string `json:"target"`
 	}{Version: version, Go: runtime.Version(), Target: runtime.GOOS + "/" + runtime.GOARCH}
 	if info, ok := debug.ReadBuildInfo(); ok {
+		if info.Main.Sum != "" { // go install knows the downloaded module instead of a commit
+			v.Module = info.Main.Version
+		}
 		for _, s := range info.Settings {
 			if s.Key == "vcs.revision" {
 				v.Commit = s.Value
@@ -47,10 +45,6 @@ func (c *versionCmd) Run(a *app) error {
 	if c.JSON {
 		return json.NewEncoder(a.stdout).Encode(v)
 	}
-	commit := v.Commit
-	if len(commit) >= 7 && strings.Contains(v.Version, commit[:7]) {
-		commit = "" // an untagged build's version is its commit
-	}
-	_, err := fmt.Fprintln(a.stdout, strings.Join(strings.Fields(fmt.Sprint("kvcluster ", v.Version, " ", commit, " ", v.Go, " ", v.Target)), " "))
+	_, err := fmt.Fprintln(a.stdout, strings.Join(strings.Fields(fmt.Sprint("kvcluster ", v.Version, " ", v.Module, " ", v.Commit, " ", v.Go, " ", v.Target)), " "))
 	return err
 }

@@ -14,12 +14,10 @@ umask 022
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct 2>/dev/null || date +%s)
 export SOURCE_DATE_EPOCH
 
-# Debian versions start with a digit. Untagged builds sort by date, below every release.
-if [[ $version =~ ^v[0-9] ]]; then
-	deb_version=$(sed -E 's/^v//; s/-([0-9]+)-g([0-9a-f]+)/+\1.g\2/; s/-/~/g' <<<"$version")
-else
-	deb_version=0~$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d%H%M%S).${version//-/.}
-fi
+# A Debian version starts with a digit, and ~ sorts a prerelease first.
+deb_version=$(sed 's/^v//; s/-/~/g' <<<"$version")
+# The packages ship the standard library, so they need the patched toolchain even without make.
+export GOTOOLCHAIN=${GOTOOLCHAIN:-$(sed -n 's/^toolchain //p' go.mod)}
 
 binary() {
 	local libzmq=$zmq/$triplet pkgconfig=$work/pkgconfig

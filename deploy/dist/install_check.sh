@@ -18,7 +18,7 @@ export GOPROXY GOMODCACHE=$work/modules GOBIN=$work/bin GOPRIVATE=$module GOSUMD
 mkdir "$work/user"
 cd "$work/user"
 go install "$module/cmd/kvcluster@$tag" 2>"$work/go.log" || fail "go install"
-"$GOBIN/kvcluster" version | grep "^kvcluster $tag " || fail "the binary does not report $tag"
+"$GOBIN/kvcluster" version | grep "^kvcluster [0-9.]* $tag " || fail "the binary does not report $tag"
 demo "$GOBIN/kvcluster"
 echo "go install: the demo runs"
 
