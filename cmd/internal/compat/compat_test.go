@@ -26,10 +26,14 @@ func TestCompatibility(t *testing.T) {
 		t.Run(f.Name()+"/flags", func(t *testing.T) {
 			must(t, missing(readJSON[[]string](t, filepath.Join(dir, "flags.json")), flags))
 		})
+		if export, _ := filepath.Glob(filepath.Join(dir, "export.json")); export != nil { // since 0.2
+			t.Run(f.Name()+"/export", func(t *testing.T) { checkImport(t, newCluster(t, bin, topologies[0]), export[0]) })
+		}
 		for _, top := range topologies {
 			t.Run(f.Name()+"/"+top.name, func(t *testing.T) { checkUpgrade(t, newCluster(t, bin, top), dir) })
 		}
 	}
+	t.Run("unadmitted node", func(t *testing.T) { checkUnadmittedNode(t, newCluster(t, bin, topologies[1])) })
 	t.Run("newer format", func(t *testing.T) { checkNewerFormat(t, newCluster(t, bin, topologies[0])) })
 }
 

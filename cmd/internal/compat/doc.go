@@ -6,6 +6,7 @@
 //	one.tar.gz, three.tar.gz  data directories of a one-node and a three-node cluster
 //	one.json, three.json      HTTP responses, --json output and metrics after a restart
 //	flags.json                flags and environment variables, by command
+//	export.json               the output of kvcluster export, with every field
 //
 // To add a fixture, run: make fixture NAME=format-3 [FIXTURE_BIN=path].
 // Existing files are never overwritten. Writing takes up to five minutes, because Raft

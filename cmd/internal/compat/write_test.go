@@ -35,6 +35,7 @@ func TestWriteFixture(t *testing.T) {
 		}
 	}
 	create(t, "flags.json", func(t *testing.T, path string) { writeJSON(t, path, flagsOf(t, *fixtureBin)) })
+	create(t, "export.json", func(t *testing.T, path string) { newCluster(t, *fixtureBin, topologies[0]).writeExport(path) })
 	for _, top := range topologies {
 		create(t, top.name+".tar.gz", func(t *testing.T, path string) { newCluster(t, *fixtureBin, top).writeArchive(path) })
 		create(t, top.name+".json", func(t *testing.T, path string) {
@@ -44,6 +45,21 @@ func TestWriteFixture(t *testing.T) {
 			writeJSON(t, path, c.recordGolden())
 		})
 	}
+}
+
+func (c *cluster) writeExport(path string) {
+	c.start()
+	for _, body := range []string{
+		`{"instance_id":7,"model_name":"m","routing_group":"eu","block_size":16,"endpoint":"ipc:///nonexistent/a"}`,
+		`{"instance_id":7,"model_name":"m","routing_group":"eu","block_size":16,"dp_rank":1,"endpoint":"ipc:///nonexistent/b","replay_endpoint":"ipc:///nonexistent/c",
+		"topic":"t","lora_name":"l","cache_salt":"s","count_copies":true,"serving_url":"http://` + c.address(41) + `"}`,
+		`{"instance_id":"pool","modelname":"m","tenant_id":"tenant","block_size":32,"dp_rank":0,"endpoint":"ipc:///nonexistent/d","type":"Mooncake",
+		"hash_profile":{"strategy":"vllm_v1","algorithm":"sha256","python_hash_seed":"00","index_projection":"low64_be"}}`,
+	} {
+		c.ok(0, "POST /register "+body)
+	}
+	c.ok(0, "kvcluster export "+path)
+	must(c.t, os.Chmod(path, 0o644))
 }
 
 func (c *cluster) writeArchive(path string) {

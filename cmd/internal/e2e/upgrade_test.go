@@ -1,7 +1,7 @@
 package e2e
 
 import (
-	"flag"
+	"errors"
 	"fmt"
 	"strings"
 	"syscall"
@@ -10,18 +10,20 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
-
-var oldBinary = flag.String("old-binary", "", "binary of the previous protocol for TestClusterRollingUpgrade; default: this build with --max-protocol")
 
 func TestClusterRollingUpgrade(t *testing.T) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 0)
-	current := c.bin
+	current, old := c.bin, previousRelease(t)
+	if old == "" {
+		t.Logf("this checkout lacks commit %s, so --max-protocol stands in for the previous release", previousCommit)
+	}
 	startOld := func(name string) error {
-		flags := []string{"--max-protocol", fmt.Sprint(member.Protocol)}
-		if *oldBinary != "" {
-			c.bin, flags = *oldBinary, nil
+		flags := []string{"--max-protocol", fmt.Sprint(previousProtocol)}
+		if old != "" {
+			c.bin, flags = old, nil
 			defer func() { c.bin = current }()
 		}
 		_, err := c.tryStart(name, flags...)
@@ -50,7 +52,7 @@ func TestClusterRollingUpgrade(t *testing.T) {
 			for name, p := range c.nodes {
 				var status api.Status
 				call(t, "GET", p.url+"/status", nil, &status)
-				if got := max(status.Cluster.Protocol, member.Protocol); got != protocol {
+				if got := status.Cluster.Protocol; got != protocol {
 					return fmt.Sprintf("%s reports protocol %d, want %d", name, got, protocol)
 				}
 			}
@@ -63,16 +65,33 @@ func TestClusterRollingUpgrade(t *testing.T) {
 		c.start(name)
 		check(protocol)
 	}
-	check(member.Protocol)
-	upgrade("n1", member.Protocol)
-	upgrade("n2", member.Protocol)
+	check(previousProtocol)
+	upgrade("n1", previousProtocol)
+	upgrade("n2", previousProtocol)
+	drain := func(name string) error {
+		index, err := client.NewWithOptions(c.nodes[name].url, client.Options{Timeout: time.Minute})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer index.Close()
+		_, err = index.Drain(t.Context(), "1", api.ByOperator)
+		return err
+	}
+	for _, name := range []string{"n1", "n3"} {
+		if err := drain(name); !errors.Is(err, client.ErrRefused) || !strings.Contains(err.Error(), "draining a worker requires") {
+			t.Fatalf("a drain at %s in a mixed cluster: %v", name, err)
+		}
+	}
 	stop("n2")
 	if err := startOld("n2"); err != nil {
 		t.Fatalf("rollback before the raise: %v", err)
 	}
-	check(member.Protocol)
-	upgrade("n3", member.Protocol)
+	check(previousProtocol)
+	upgrade("n3", previousProtocol)
 	upgrade("n2", member.MaxProtocol)
+	if err := drain("n3"); err != nil {
+		t.Fatal(err)
+	}
 
 	stop("n3")
 	if err := startOld("n3"); err == nil || !strings.Contains(err.Error(), fmt.Sprint("protocol version ", member.MaxProtocol)) {
@@ -81,7 +100,7 @@ func TestClusterRollingUpgrade(t *testing.T) {
 	// Without seeds the node keeps waiting for its known peers, and must say why.
 	seed := c.seed
 	c.seed = ""
-	pinned, err := c.begin("n3", "--max-protocol", fmt.Sprint(member.Protocol))
+	pinned, err := c.begin("n3", "--max-protocol", fmt.Sprint(previousProtocol))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,5 +113,11 @@ func TestClusterRollingUpgrade(t *testing.T) {
 	})
 	c.kill("n3")
 	c.start("n3")
-	check(member.MaxProtocol)
+	check(member.MaxProtocol) // so a drained worker has kept its blocks and its stream
+	for name, p := range c.nodes {
+		var workers []api.Worker
+		if call(t, "GET", p.url+"/workers", nil, &workers); len(workers) != 1 || !workers[0].Draining {
+			t.Errorf("%s has lost the drain: %+v", name, workers)
+		}
+	}
 }
