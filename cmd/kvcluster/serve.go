@@ -55,7 +55,7 @@ type serveCmd struct {
 
 	Index       string `help:"Index implementation: tree, or reference (the slow test oracle)." enum:"tree,reference" default:"tree" group:"index"`
 	Lanes       int    `help:"Index writer threads (lanes); 0 = automatic." default:"0" group:"index"`
-	CPUs        string `help:"Pin the lanes to these cores, as in taskset: 2-5,8." name:"cpus" default:"" group:"index"`
+	CPUs        string `help:"Pin the lanes to these cores, as in taskset: 2-5,8. auto chooses among the cores that the process may use." name:"cpus" default:"" group:"index"`
 	NUMANode    int    `help:"Pin the lanes to this NUMA node; -1 = do not pin. Use only with dedicated cores." name:"numa-node" default:"-1" group:"index"`
 	MemoryLimit string `help:"Index memory limit (512M, 1.5G). Above it the oldest blocks are dropped, which lowers scores. Default: unlimited." default:"" group:"index"`
 

@@ -41,15 +41,21 @@ func newIndex(cfg IndexConfig, onFault indexer.FaultHandler) (indexer.Index, err
 			return nil, err
 		}
 		return tree.Open(tree.Config{
-			Lanes: cfg.Lanes, CPUs: cpus, Pin: cfg.NUMANode >= 0, NUMANode: cfg.NUMANode,
+			Lanes: cfg.Lanes, CPUs: cpus, Pin: cfg.NUMANode >= 0 || cfg.CPUs == autoCPUs, NUMANode: cfg.NUMANode,
 			MemoryLimit: cfg.MemoryLimit, OnFault: onFault,
 		})
 	}
 	return nil, fmt.Errorf("unknown kind of index %q: tree or reference", cfg.Kind)
 }
 
+// autoCPUs lets the index choose among the cores of the affinity mask, which a pod cannot know beforehand.
+const autoCPUs = "auto"
+
 // parseCPUs reads a list of cores as taskset writes it: 2-5,8.
 func parseCPUs(s string) ([]int, error) {
+	if s == autoCPUs {
+		return nil, nil
+	}
 	var out []int
 	for _, part := range strings.Split(s, ",") {
 		part = strings.TrimSpace(part)

@@ -21,6 +21,9 @@ func TestLanesArePinnedWhenTold(t *testing.T) {
 	if cpu := lane(IndexConfig{NUMANode: -1}).CPU; cpu != -1 {
 		t.Errorf("not told: pinned to core %d", cpu)
 	}
+	if cpu := lane(IndexConfig{NUMANode: -1, CPUs: autoCPUs}).CPU; cpu < 0 {
+		t.Error("--cpus auto: not pinned")
+	}
 	cpu := lane(IndexConfig{NUMANode: 0}).CPU
 	if cpu < 0 {
 		t.Fatal("a NUMA node was given: not pinned")
