@@ -34,8 +34,9 @@ func (m engineEvents) Append(r mockengine.Record) {
 
 // clusterQuery is a request body and the right answer.
 type clusterQuery struct {
-	body json.RawMessage
-	want map[string]int // matched tokens by instance, if above 0
+	tokens []uint32
+	body   json.RawMessage
+	want   map[string]int // matched tokens by instance, if above 0
 }
 
 // queries returns the queries for prompts. Engines are modelled a few at a time, because the model
@@ -48,7 +49,7 @@ func (m engineEvents) queries(prompts [][]uint32, engines []tapedEngine) ([]clus
 		if err != nil {
 			return nil, err
 		}
-		out[i], locals[i] = clusterQuery{body, map[string]int{}}, model.LocalHashes(tokens, blockSize, "", "")
+		out[i], locals[i] = clusterQuery{tokens, body, map[string]int{}}, model.LocalHashes(tokens, blockSize, "", "")
 	}
 	var mu sync.Mutex
 	var group errgroup.Group
