@@ -22,8 +22,8 @@ for baseline in deploy/testdata/api/*.gz; do
 	gunzip <"$baseline" >"$work/api"
 	# apidiff exits with 0 when it finds changes, and lists skipped internal packages on stderr.
 	changes=$("$apidiff" -m -incompatible "$work/api" "$module" 2>"$work/log") || { cat "$work/log" >&2; exit 1; }
-	# The node protocol's number has to rise with the protocol; programs use the constant, not its value.
-	changes=$(sed '\|^- \./cluster/member\.Protocol: value changed |d' <<<"$changes")
+	# The ends of the protocol range have to rise with the protocol; programs use the constants, not their values.
+	changes=$(sed -E '\#^- \./cluster/(member\.(Max)?Protocol|state\.LatestProtocol): value changed #d' <<<"$changes")
 	if [ -n "$changes" ]; then
 		printf 'incompatible API changes since %s:\n%s\n' "$(basename "$baseline" .gz)" "$changes" >&2
 		exit 1
