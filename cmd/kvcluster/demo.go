@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -160,11 +161,13 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, c
 	}()
 	fmt.Fprintf(a.stdout, "%d mock workers; dashboard at %s/ui; Ctrl-C stops everything\n", c.Workers, urls[0])
 	go s.run(ctx, cl, c.Period)
+	onScreen := false
 	err = live.Watch(ctx, cl, c.Period, 0, live.Screen(a.stdout, cl, func(lines int) string {
-		head := processLines(nodes) + chat.text()
+		onScreen = true
+		head := processLines(nodes, lines < roomyFooter) + chat.text()
 		return head + s.text(lines-strings.Count(head, "\n"))
 	}))
-	if err == nil || ctx.Err() != nil {
+	if !onScreen && (err == nil || ctx.Err() != nil) { // on a screen it would push the health lines off
 		fmt.Fprintln(a.stdout)
 		fmt.Fprint(a.stdout, s.text(math.MaxInt))
 	}
@@ -181,8 +184,15 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, c
 	return err
 }
 
-// processLines tells which process is which node.
-func processLines(nodes []*rig.Node) string {
+// roomyFooter is the number of lines from which each node gets its own.
+const roomyFooter = 16
+
+// processLines tells which process is which node. The brief form names only the last live node.
+func processLines(nodes []*rig.Node, brief bool) string {
+	if up := slices.DeleteFunc(slices.Clone(nodes), func(n *rig.Node) bool { return !n.Running() }); brief && len(up) > 0 {
+		last := up[len(up)-1]
+		return fmt.Sprintf("dashboard at %s/ui   to kill %s: kill -9 %d\n", up[0].URL, last.Name, last.PID())
+	}
 	var b strings.Builder
 	for _, n := range nodes {
 		state := "ended"

@@ -2,9 +2,10 @@ package main
 
 // What has to be said before Go's runtime starts, whose threads inherit it.
 //
-// Timers of this program may be late by a millisecond, not by the usual 50 us. None of ours is
-// finer, and the monitor of Go's runtime need not be: it sleeps for 20 us at a time while anything
-// is awake, which took a sixth of the CPU of nodes that answered queries (docs/benchmarks.md).
+// Timers of this program may be late by a millisecond, not by the usual 50 us. The monitor of Go's
+// runtime sleeps for 20 us at a time while anything is awake, which took a sixth of the CPU of nodes
+// that answered queries. The short sleeps of the write path, which wait for room in a full queue, can
+// also last a millisecond longer.
 
 /*
 #include <sys/prctl.h>

@@ -1,5 +1,5 @@
 // Package traffic runs mock engines and clients against a real cluster and records a history.
-// docs/chaos-checks.md describes the workload.
+// docs/chaos.md describes the workload.
 package traffic
 
 import (
