@@ -7,6 +7,8 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -303,6 +305,31 @@ func TestDiscoverDrainsPodsThatCannotServe(t *testing.T) {
 	pod.terminating = true
 	expect("discovery")
 	awaitLog(t, log, "its pod is terminating")
+}
+
+func TestDiscoverRegistersWhileTheIndexCannotDrain(t *testing.T) {
+	cleanEnvironment(t)
+	node, kube := serve(t), newFakeAPIServer(t)
+	target, err := url.Parse(node)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var upgraded atomic.Bool
+	forward := httputil.NewSingleHostReverseProxy(target)
+	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/drain" && !upgraded.Load() {
+			w.WriteHeader(http.StatusNotFound)
+			return
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	t.Cleanup(old.Close)
+	kube.apply("ADDED", fakePod{namespace: "a", name: "e", uid: "1", ip: "127.0.0.11", unready: true})
+	awaitLog(t, kube.discover(t, old.URL, append(staticEngines, "--resync", "1h")...), "requires version 0.3")
+	kube.apply("ADDED", fakePod{namespace: "a", name: "e", uid: "2", ip: "127.0.0.12"})
+	awaitDrains(t, node, "k8s/a/e/1: k8s/a/e/2:")
+	upgraded.Store(true)
+	awaitDrains(t, node, "k8s/a/e/1:discovery k8s/a/e/2:")
 }
 
 // listenOnConsecutivePorts returns two loopback listeners.

@@ -74,6 +74,7 @@ func TestDescribeChecksTheLayout(t *testing.T) {
 		"a collector that does not listen": {vllm("127.0.0.1", shut), connects},
 		"a collector by name":              {vllm("localhost", silent), connects},
 		"vLLM connects to 0.0.0.0":         {vllm("0.0.0.0", shut), connects},
+		"IPv6 with a wildcard":             {vllm("*", shut), "only IPv4"},
 		"SGLang binds 0.0.0.0":             {sglang("0.0.0.0", shut), ""},
 		"SGLang with a collector":          {sglang("127.0.0.1", silent), connects},
 	} {
@@ -82,7 +83,11 @@ func TestDescribeChecksTheLayout(t *testing.T) {
 			w.WriteHeader(res.StatusCode)
 			_, _ = io.Copy(w, res.Body)
 		}))
-		_, err := Engine{URL: &url.URL{Scheme: "http", Host: server.Listener.Addr().String()}, Transport: server.Client().Transport}.Describe(t.Context())
+		host := server.Listener.Addr().String()
+		if strings.HasPrefix(name, "IPv6") { // a mapped address works on machines without IPv6
+			host = strings.Replace(host, "127.0.0.1", "[::ffff:127.0.0.1]", 1)
+		}
+		_, err := Engine{URL: &url.URL{Scheme: "http", Host: host}, Transport: server.Client().Transport}.Describe(t.Context())
 		server.Close()
 		if c.want == "" && err != nil || c.want != "" && (!errors.Is(err, ErrLayout) || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
