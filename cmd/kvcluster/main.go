@@ -57,7 +57,8 @@ type commands struct {
 	Export     exportCmd     `cmd:"" help:"Write the worker registrations to a file."`
 	Import     importCmd     `cmd:"" help:"Register the workers of an exported file."`
 	Query      queryCmd      `cmd:"" help:"Ask how many leading tokens of a prompt every worker holds."`
-	Proxy      proxyCmd      `cmd:"" help:"Route OpenAI API requests to the workers that cache their prompts."`
+	Proxy      proxyCmd      `cmd:"" help:"Route OpenAI and Anthropic API requests to the workers that cache their prompts."`
+	Picker     pickerCmd     `cmd:"" help:"Serve the same routing to a gateway, as an Envoy endpoint picker."`
 	Mock       mockCmd       `cmd:"" help:"Run mock inference workers that publish real event streams."`
 	Replay     replayCmd     `cmd:"" help:"Publish a recorded stream of event batches, or record one."`
 	Demo       demoCmd       `cmd:"" help:"Run a cluster and mock workers feeding it, and watch them."`

@@ -11,8 +11,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-
-	"github.com/kvcluster/kvcluster/router"
+	"strings"
 )
 
 var (
@@ -23,8 +22,11 @@ var (
 	errNoRoute      = errors.New("HTTP 404")
 )
 
-// maxResponse fits the token IDs of a few million tokens.
-const maxResponse = 32 << 20
+const (
+	// maxResponse fits the token IDs of a few million tokens.
+	maxResponse  = 32 << 20
+	maxErrorBody = 4 << 10
+)
 
 // Engine is the HTTP server of one engine. Redirects are not followed.
 type Engine struct {
@@ -41,10 +43,47 @@ func Bearer(key string) string {
 	return "Bearer " + key
 }
 
+// StatusError is an engine's error response.
+type StatusError struct {
+	Status int
+	Body   []byte // may quote a prompt, so it stays out of the message
+}
+
+func (e *StatusError) Error() string {
+	if e.Status == http.StatusUnauthorized {
+		return ErrUnauthorized.Error()
+	}
+	return fmt.Sprint("HTTP ", e.Status)
+}
+
+// Is matches errNoRoute and ErrUnauthorized by their status.
+func (e *StatusError) Is(target error) bool {
+	return target == errNoRoute && e.Status == http.StatusNotFound || target == ErrUnauthorized && e.Status == http.StatusUnauthorized
+}
+
+// StatusOf returns the status of the error response in err, or 0.
+func StatusOf(err error) int {
+	if e, ok := errors.AsType[*StatusError](err); ok {
+		return e.Status
+	}
+	return 0
+}
+
 // Model is an entry of /v1/models.
 type Model struct {
-	ID     string `json:"id"`
-	Parent string `json:"parent"` // set for a LoRA adapter
+	ID        string `json:"id"`
+	Parent    string `json:"parent"` // set for a LoRA adapter
+	Owner     string `json:"owned_by"`
+	MaxTokens int    `json:"max_model_len"`
+	// JSON is the whole entry.
+	JSON json.RawMessage `json:"-"`
+}
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (m *Model) UnmarshalJSON(raw []byte) error {
+	type plain Model
+	m.JSON = bytes.Clone(raw)
+	return json.Unmarshal(raw, (*plain)(m))
 }
 
 // Models lists the engine's model names and loaded adapters.
@@ -54,36 +93,51 @@ func (e Engine) Models(ctx context.Context) ([]Model, error) {
 	return list.Data, err
 }
 
-// Tokenize posts a body with prompt or messages to /tokenize. It returns at least one token.
-func (e Engine) Tokenize(ctx context.Context, body any) ([]uint32, error) {
-	var out struct{ Tokens json.RawMessage }
-	if err := e.call(ctx, "/tokenize", body, &out); err != nil {
-		return nil, err
-	}
-	tokens, err := router.ParseTokens(out.Tokens)
-	if err != nil || len(tokens) == 0 {
-		return nil, fmt.Errorf("POST %s/tokenize: no token IDs in the response", e.URL)
-	}
-	return tokens, nil
+// Check sends a GET, or a POST if there is a body, and returns nil for status 200.
+func (e Engine) Check(ctx context.Context, path string, body any) error {
+	return e.call(ctx, path, body, new([]byte))
 }
 
 // call sends a GET, or a POST if there is a body. out is a *[]byte or a JSON destination.
 func (e Engine) call(ctx context.Context, path string, body, out any) error {
-	method, address := http.MethodGet, e.URL.String()+path
-	var payload []byte
+	var parts []string
 	if body != nil {
-		var err error
-		if payload, err = json.Marshal(body); err != nil {
+		payload, err := json.Marshal(body)
+		if err != nil {
 			return err
 		}
+		parts = []string{string(payload)}
+	}
+	return e.exchange(ctx, path, parts, func(response io.Reader) error {
+		raw, err := io.ReadAll(response)
+		if err != nil {
+			return err
+		}
+		if text, wantsText := out.(*[]byte); wantsText {
+			*text = raw
+			return nil
+		}
+		return json.Unmarshal(raw, out)
+	})
+}
+
+// exchange sends a GET, or a POST of the concatenated parts, and reads a successful response.
+func (e Engine) exchange(ctx context.Context, path string, parts []string, read func(io.Reader) error) error {
+	method, address := http.MethodGet, e.URL.String()+path
+	if parts != nil {
 		method = http.MethodPost
 	}
-	req, err := http.NewRequestWithContext(ctx, method, address, bytes.NewReader(payload))
+	req, err := http.NewRequestWithContext(ctx, method, address, nil)
 	if err != nil {
 		return err
 	}
-	if body != nil {
+	if parts != nil {
 		req.Header.Set("Content-Type", "application/json")
+		req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(concatenate(parts)), nil }
+		req.Body = io.NopCloser(concatenate(parts))
+		for _, part := range parts {
+			req.ContentLength += int64(len(part))
+		}
 	}
 	if e.Authorization != "" {
 		req.Header.Set("Authorization", e.Authorization)
@@ -93,22 +147,22 @@ func (e Engine) call(ctx context.Context, path string, body, out any) error {
 		return fmt.Errorf("%s %s: %w: %w", method, address, ErrNoResponse, err)
 	}
 	defer res.Body.Close()
-	raw, err := io.ReadAll(io.LimitReader(res.Body, maxResponse))
-	switch text, wantsText := out.(*[]byte); {
-	case err != nil:
-	case res.StatusCode == http.StatusNotFound:
-		err = errNoRoute
-	case res.StatusCode == http.StatusUnauthorized:
-		err = ErrUnauthorized
-	case res.StatusCode != http.StatusOK: // the body may quote a prompt, so it stays out of logs
-		err = fmt.Errorf("HTTP %d", res.StatusCode)
-	case wantsText:
-		*text = raw
-	default:
-		err = json.Unmarshal(raw, out)
+	if res.StatusCode == http.StatusOK {
+		err = read(io.LimitReader(res.Body, maxResponse))
+	} else {
+		text, _ := io.ReadAll(io.LimitReader(res.Body, maxErrorBody)) // the status is the result
+		err = &StatusError{res.StatusCode, text}
 	}
 	if err != nil {
 		return fmt.Errorf("%s %s: %w", method, address, err)
 	}
 	return nil
+}
+
+func concatenate(parts []string) io.Reader {
+	readers := make([]io.Reader, len(parts))
+	for i, part := range parts {
+		readers[i] = strings.NewReader(part)
+	}
+	return io.MultiReader(readers...)
 }

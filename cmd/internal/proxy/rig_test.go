@@ -2,87 +2,67 @@ package proxy
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
-	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-const patientTimeout = time.Minute
+const chatPath, completionsPath = routing.ChatPath, routing.CompletionsPath
 
-// fake is a server whose handlers a test can replace. It records the last request per path.
-type fake struct {
-	*httptest.Server
-	mu       sync.Mutex
-	handlers map[string]http.HandlerFunc
-	bodies   map[string]string
-	headers  map[string]http.Header
-}
-
-func newFake(t *testing.T) *fake {
-	f := &fake{handlers: map[string]http.HandlerFunc{}, bodies: map[string]string{}, headers: map[string]http.Header{}}
-	f.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		f.mu.Lock()
-		h := f.handlers[r.URL.Path]
-		f.bodies[r.URL.Path], f.headers[r.URL.Path] = string(body), r.Header
-		f.mu.Unlock()
-		if h == nil {
-			h = http.NotFound
-		}
-		w.Header().Set("Connection", "close") // a closed fake then fails at dial time
-		h(w, r)
-	}))
-	t.Cleanup(f.Close)
-	return f
-}
-
-func (f *fake) handle(path string, h http.HandlerFunc) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.handlers[path] = h
-}
-
-func (f *fake) reply(path, body string) {
-	f.handle(path, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, body) })
-}
-
-func (f *fake) last(path string) (string, http.Header) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.bodies[path], f.headers[path]
-}
+var worker = routingtest.Worker
 
 // rig is a proxy for model m with an index and two engines. Worker a has one rank. Worker b
 // has two ranks and the adapter sql. The index credits rank 1 of b.
 type rig struct {
 	*testing.T
-	index, a, b *fake
+	index, a, b *routingtest.Fake
 	url         string
+	log         logBuffer
 }
 
-func newRig(t *testing.T) *rig {
-	r := &rig{T: t, index: newFake(t), a: newFake(t), b: newFake(t)}
-	for _, e := range []*fake{r.a, r.b} {
-		e.reply("/tokenize", `{"tokens":[1,2,3,4,5]}`)
-		e.reply(chatPath, `{"usage":{"prompt_tokens_details":{"cached_tokens":2}}}`)
+func newRig(t *testing.T, options ...func(*Config)) *rig {
+	r := &rig{T: t, index: routingtest.NewFake(t), a: routingtest.NewEngine(t), b: routingtest.NewEngine(t)}
+	r.b.Reply("/v1/models", `{"data":[{"id":"m","max_model_len":4096},{"id":"alias"},{"id":"sql","parent":"m","root":"/sql"}]}`)
+	r.index.Reply("/query", `{"instances":{"b":{"gpu":4,"cpu":4,"disk":4,"dp":{"1":4}}}}`)
+	r.index.List(worker("a", "default", r.a.URL), worker("b", "default", r.b.URL, r.b.URL+"/v1"), worker("unserved", "default", ""), worker("foreign", "other", r.a.URL))
+	r.start(options...)
+	r.await("/v1/models", `"sql"`)
+	return r
+}
+
+// newFleetRig returns a proxy for four engines, e0 to e3, and an index that credits none.
+func newFleetRig(t *testing.T, options ...func(*Config)) (*rig, []*routingtest.Fake, []api.Worker) {
+	r := &rig{T: t, index: routingtest.NewFake(t)}
+	var engines []*routingtest.Fake
+	var workers []api.Worker
+	for i := range 4 {
+		engines = append(engines, routingtest.NewEngine(t))
+		workers = append(workers, worker(fmt.Sprint("e", i), "default", engines[i].URL))
 	}
-	r.a.reply("/v1/models", `{"data":[{"id":"m"}]}`)
-	r.b.reply("/v1/models", `{"data":[{"id":"m"},{"id":"alias"},{"id":"sql","parent":"m"}]}`)
-	r.index.reply("/query", `{"instances":{"b":{"gpu":4,"cpu":4,"disk":4,"dp":{"1":4}}}}`)
-	r.list(worker("a", "default", r.a.URL), worker("b", "default", r.b.URL, r.b.URL+"/v1"), worker("unserved", "default", ""), worker("foreign", "other", r.a.URL))
-	cfg := Defaults(r.index.URL)
-	cfg.IndexTimeout, cfg.TokenizeTimeout, cfg.Refresh = patientTimeout, patientTimeout, 20*time.Millisecond
-	p, err := New(cfg, slog.New(slog.DiscardHandler))
+	r.index.Reply("/query", `{"instances":{}}`)
+	r.index.List(slices.Clone(workers)...)
+	r.start(options...)
+	r.await("/v1/models", "max_model_len")
+	return r, engines, workers
+}
+
+func (r *rig) start(options ...func(*Config)) {
+	t, cfg := r.T, Config{Config: routingtest.Config(r.index), Drain: time.Second}
+	for _, option := range options {
+		option(&cfg)
+	}
+	p, err := New(cfg, slog.New(slog.NewTextHandler(&r.log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,24 +80,23 @@ func newRig(t *testing.T) *rig {
 			t.Error(err)
 		}
 	})
-	r.await("/v1/models", `"sql"`)
-	return r
 }
 
-func worker(id, group string, urls ...string) api.Worker {
-	w := api.Worker{Instance: api.ID(id), Model: "m", Group: group, Listeners: map[string]api.Listener{}}
-	for rank, u := range urls {
-		w.Listeners[fmt.Sprint(rank)] = api.Listener{Registration: api.Registration{ServingURL: u}}
-	}
-	return w
+type logBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
 }
 
-func (r *rig) list(workers ...api.Worker) {
-	body, err := json.Marshal(workers)
-	if err != nil {
-		r.Fatal(err)
-	}
-	r.index.reply("/workers", string(body))
+func (l *logBuffer) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(p)
+}
+
+func (l *logBuffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
 }
 
 // open sends a request and leaves the response body unread.
@@ -127,7 +106,7 @@ func (r *rig) open(ctx context.Context, method, path, body string) *http.Respons
 	if err != nil {
 		r.Fatal(err)
 	}
-	req.Header = http.Header{"Authorization": {"Bearer key"}, rankHeader: {"9"}}
+	req.Header = http.Header{"Authorization": {"Bearer key"}, routing.RankHeader: {"9"}}
 	res, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
 	if err != nil {
 		r.Fatal(err)
@@ -158,11 +137,5 @@ func (r *rig) chat(body, want string) {
 
 func (r *rig) await(path, part string) {
 	r.Helper()
-	for deadline := time.Now().Add(patientTimeout); ; time.Sleep(5 * time.Millisecond) {
-		if _, text := r.do("GET", path, ""); strings.Contains(text, part) {
-			return
-		} else if time.Now().After(deadline) {
-			r.Fatalf("%s lacks %q:\n%s", path, part, text)
-		}
-	}
+	routingtest.Await(r.T, part, func() string { _, text := r.do("GET", path, ""); return text })
 }

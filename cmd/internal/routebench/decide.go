@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/proxy/picker"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
@@ -12,8 +12,8 @@ import (
 // progress, unless nil, is called at the request's first token and, with done, at its last.
 type decider func(now time.Duration, tokens []uint32) (engine int, progress func(done bool))
 
-func newDeciders(policy Policy, replicas int, engines []*mockengine.Server) (deciders []decider) {
-	if policy == RoundRobin { // replicas in lockstep would send runs of requests to one engine
+func newDeciders(p Policy, replicas int, engines []*mockengine.Server) (deciders []decider) {
+	if p == RoundRobin { // replicas in lockstep would send runs of requests to one engine
 		return []decider{roundRobin(len(engines))}
 	}
 	for range replicas {
@@ -32,17 +32,18 @@ func roundRobin(engines int) decider {
 
 // trueCaches knows every cache exactly, and only its own load.
 func trueCaches(engines []*mockengine.Server) decider {
-	loads := make([]picker.Load, len(engines))
-	return func(_ time.Duration, tokens []uint32) (int, func(bool)) {
+	var ledger policy.Ledger
+	loads := make([]policy.Load, len(engines))
+	return func(now time.Duration, tokens []uint32) (int, func(bool)) {
 		keys := blockhash.AppendSequence(nil, blockhash.AppendTokens(nil, tokens[:max(len(tokens)-1, 0)], blockSize, blockhash.Seed))
-		candidates := make([]picker.Candidate, len(engines))
+		candidates := make([]policy.Candidate, len(engines))
 		for e, engine := range engines {
-			candidates[e] = picker.Candidate{Load: &loads[e], Cached: engine.Cached(keys)}
+			candidates[e] = policy.Candidate{Load: &loads[e], Cached: engine.Cached(keys)}
 		}
-		booking := picker.Pick(len(tokens), candidates)
+		booking := ledger.Book(now, policy.NewPrompt(tokens, blockhash.Seed), candidates)
 		return booking.Index, func(done bool) {
 			if done {
-				booking.Release()
+				ledger.Finish(now, booking) // the caches are exact, so the credit need not outlast the request
 			}
 		}
 	}

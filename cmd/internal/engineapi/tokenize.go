@@ -1,0 +1,75 @@
+package engineapi
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"io"
+
+	"github.com/kvcluster/kvcluster/router"
+)
+
+var errNoTokens = errors.New("no token IDs in the response")
+
+// Tokenize posts the concatenated parts to /tokenize. It returns at least one token.
+func (e Engine) Tokenize(ctx context.Context, parts []string) ([]uint32, error) {
+	return e.tokens(ctx, "/tokenize", parts, `"tokens"`)
+}
+
+// Render posts an inference request to the render route of its path, which vLLM serves with
+// --enable-scale-out. It returns at least one token.
+func (e Engine) Render(ctx context.Context, path string, parts []string) ([]uint32, error) {
+	return e.tokens(ctx, path+"/render", parts, `"token_ids"`)
+}
+
+func (e Engine) tokens(ctx context.Context, path string, parts []string, key string) (tokens []uint32, err error) {
+	err = e.exchange(ctx, path, parts, func(response io.Reader) error {
+		tokens, err = readTokens(response, key)
+		return err
+	})
+	return tokens, err
+}
+
+// readTokens returns the first array under a quoted key. It stops there, because a render
+// response continues with image tensors many times the size of the request.
+func readTokens(response io.Reader, key string) ([]uint32, error) {
+	r := bufio.NewReaderSize(response, 32<<10)
+	for {
+		segment, err := r.ReadBytes(']')
+		if errors.Is(err, io.EOF) {
+			return nil, errNoTokens
+		} else if err != nil {
+			return nil, err
+		}
+		open := bytes.LastIndexByte(segment, '[')
+		name, isMember := bytes.CutSuffix(bytes.TrimSpace(segment[:max(open, 0)]), []byte(":"))
+		if !isMember || !bytes.HasSuffix(bytes.TrimSpace(name), []byte(key)) {
+			continue
+		}
+		tokens, err := router.ParseTokens(segment[open:])
+		if err != nil || len(tokens) == 0 {
+			return nil, errNoTokens
+		}
+		_, _ = r.Discard(64 << 10) // reaching the end keeps the connection reusable
+		return tokens, nil
+	}
+}
+
+// ExcludesUnusedTools reports whether vLLM leaves the tools out of a prompt with tool_choice
+// "none" (--exclude-tools-when-tool-choice-none). Its /tokenize ignores that setting, but its
+// token counter does not.
+func (e Engine) ExcludesUnusedTools(ctx context.Context, model string) (bool, error) {
+	type object = map[string]any
+	body := object{"model": model, "messages": []object{{"role": "user", "content": "a"}}}
+	var plain, withTools struct {
+		Tokens int `json:"input_tokens"`
+	}
+	const path = "/v1/messages/count_tokens"
+	if err := e.call(ctx, path, body, &plain); err != nil {
+		return false, err
+	}
+	body["tools"], body["tool_choice"] = []object{{"name": "a", "input_schema": object{"type": "object"}}}, object{"type": "none"}
+	err := e.call(ctx, path, body, &withTools)
+	return err == nil && plain == withTools, err
+}

@@ -1,0 +1,69 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+)
+
+const (
+	streamTimeout = 10 * time.Minute
+	// frozenTimeouts is the silence, in probe timeouts, that ends a request on an engine
+	// whose probes time out as well.
+	frozenTimeouts = 15
+)
+
+var errSilent = errors.New("the engine stopped responding")
+
+// watchdog cancels an attempt whose engine is silent for too long. Time spent waiting for a
+// slow client does not count.
+type watchdog struct {
+	mu    sync.Mutex
+	since time.Time   // zero while the proxy does not wait for the engine
+	timer *time.Timer // nil once stopped
+}
+
+func (p *Proxy) watch(route *routing.Route, attempt *routing.Attempt, cancel context.CancelCauseFunc) *watchdog {
+	limit, frozenLimit := p.cfg.ResponseTimeout, frozenTimeouts*p.cfg.ProbeTimeout
+	if limit == 0 && route.Streams() {
+		limit = streamTimeout
+	}
+	interval := p.cfg.ProbeTimeout
+	if limit > 0 {
+		interval = min(interval, limit/4)
+	}
+	w := &watchdog{since: time.Now()}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.timer = time.AfterFunc(interval, func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		silence := time.Since(w.since)
+		switch {
+		case w.timer == nil:
+		case !w.since.IsZero() && (limit > 0 && silence > limit || silence > frozenLimit && attempt.EngineFrozen()):
+			cancel(errSilent)
+		default:
+			w.timer.Reset(interval)
+		}
+	})
+	return w
+}
+
+func (w *watchdog) waiting(forEngine bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.since = (time.Time{}); forEngine {
+		w.since = time.Now()
+	}
+}
+
+func (w *watchdog) stop() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.timer.Stop()
+	w.timer = nil
+}

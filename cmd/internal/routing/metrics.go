@@ -1,0 +1,117 @@
+package routing
+
+import (
+	"cmp"
+	"net/http"
+	"strconv"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+)
+
+type metrics struct {
+	registry                       *prometheus.Registry
+	requests, decisions, predicted *prometheus.CounterVec
+	ejections                      *prometheus.CounterVec
+	prompt, actual, retries        prometheus.Counter
+	inFlight                       prometheus.Gauge
+	routing                        prometheus.Histogram
+}
+
+func newMetrics(c *Core) *metrics {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	prefixed := prometheus.WrapRegistererWithPrefix("kvcluster_proxy_", registry)
+	prefixed.MustRegister(fleetCollector{c})
+	f := promauto.With(prefixed)
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "body_bytes", Help: "Memory reserved for request bodies."}, func() float64 { return float64(c.bodies.bytes()) })
+	counters := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	}
+	m := &metrics{
+		registry:  registry,
+		requests:  counters("requests_total", "Attempts by worker and outcome: an HTTP status, error or canceled.", "worker", "status"),
+		decisions: counters("decisions_total", "Requests by the basis of their routing decision.", "basis"),
+		predicted: counters("predicted_cached_tokens_total", "Cached tokens predicted for successful requests, by whether the engine reported the actual number.", "reported"),
+		prompt:    counters("prompt_tokens_total", "Prompt tokens of successful requests; estimated where tokenization failed.").WithLabelValues(),
+		actual:    counters("actual_cached_tokens_total", "Cached tokens that the engines reported.").WithLabelValues(),
+		retries:   counters("retries_total", "Requests sent to another engine after a connection failure or a refusal.").WithLabelValues(),
+		ejections: counters("ejections_total", "Times that an engine was taken out of service, by reason.", "reason"),
+		inFlight:  f.NewGauge(prometheus.GaugeOpts{Name: "requests_in_flight", Help: "Requests that the engines are serving."}),
+		routing: f.NewHistogram(prometheus.HistogramOpts{
+			Name: "routing_seconds", Help: "Time to parse, tokenize and score a request.", Buckets: prometheus.ExponentialBuckets(0.00025, 2, 14),
+		}),
+	}
+	for _, basis := range []string{basisCache, basisPartial, basisStale, basisIndex, basisTokenizer, basisNoPrompt, basisResponse} {
+		m.decisions.WithLabelValues(basis)
+	}
+	for _, reason := range []string{reasonErrors, reasonUnreachable, reasonProbe} {
+		m.ejections.WithLabelValues(reason)
+	}
+	return m
+}
+
+// Monitoring returns a mux with /health, /ready and optionally /metrics.
+func (c *Core) Monitoring(withMetrics bool) *http.ServeMux {
+	mux := http.NewServeMux()
+	if withMetrics {
+		mux.Handle("GET /metrics", promhttp.HandlerFor(c.metrics.registry, promhttp.HandlerOpts{}))
+	}
+	mux.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})
+	mux.HandleFunc("GET /ready", func(w http.ResponseWriter, _ *http.Request) {
+		if err := c.Ready(); err != nil {
+			err.Write(w)
+		}
+	})
+	return mux
+}
+
+var (
+	ranksDesc = prometheus.NewDesc("ranks", "Ranks that have a serving URL.", nil, nil)
+	outDesc   = prometheus.NewDesc("rank_out", "1 for each rank that is out of service, with the reason.", []string{"worker", "rank", "reason"}, nil)
+)
+
+type fleetCollector struct{ *Core }
+
+func (fleetCollector) Describe(out chan<- *prometheus.Desc) {
+	out <- ranksDesc
+	out <- outDesc
+}
+
+func (c fleetCollector) Collect(out chan<- prometheus.Metric) {
+	var all []*target
+	if f := c.fleet.Load(); f != nil {
+		all = f.all
+	}
+	out <- prometheus.MustNewConstMetric(ranksDesc, prometheus.GaugeValue, float64(len(all)))
+	for _, t := range all {
+		c.mu.Lock()
+		h := t.engine.health
+		c.mu.Unlock()
+		reason := cmp.Or(h.out, t.listedReason())
+		if t.draining {
+			reason = reasonDraining
+		} else if reason == "" && h.refusals > 0 && h.standing(c.now()) == paced {
+			reason = reasonRefusing
+		}
+		if reason != "" {
+			out <- prometheus.MustNewConstMetric(outDesc, prometheus.GaugeValue, 1, t.worker, t.rankKey, reason)
+		}
+	}
+}
+
+func (m *metrics) finished(worker, status string, prompt, predicted int, usage *scanner) {
+	m.requests.WithLabelValues(worker, status).Inc()
+	if status == "200" {
+		m.prompt.Add(float64(prompt))
+		m.predicted.WithLabelValues(strconv.FormatBool(usage.hasCached)).Add(float64(predicted))
+		m.actual.Add(float64(usage.cached))
+	}
+}
+
+// forget drops the series of an unregistered worker.
+func (m *metrics) forget(worker string) {
+	m.requests.DeletePartialMatch(prometheus.Labels{"worker": worker})
+}

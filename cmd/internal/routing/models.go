@@ -1,0 +1,74 @@
+package routing
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+)
+
+// Models returns the entries of /v1/models for the whole fleet, with the engines' details.
+func (c *Core) Models(ctx context.Context, authorization string) ([]json.RawMessage, *Error) {
+	f, err := c.routable()
+	if err == nil {
+		err = c.authenticate(ctx, f, authorization)
+	}
+	if err != nil {
+		return nil, err
+	}
+	var cards []json.RawMessage
+	for _, name := range f.names() {
+		cards = append(cards, card(name, f.models[name].targets))
+	}
+	return cards, nil
+}
+
+func card(name string, targets []*target) json.RawMessage {
+	for _, t := range targets {
+		for _, m := range t.engine.models() {
+			if m.ID == name {
+				return m.JSON
+			}
+		}
+	}
+	return json.RawMessage(`{"id":` + quote(name) + `,"object":"model","created":0,"owned_by":"kvcluster"}`)
+}
+
+// unknownModel gives a client that the engines reject the same response as for a known model.
+func (c *Core) unknownModel(ctx context.Context, f *fleet, name, authorization string) *Error {
+	if err := c.authenticate(ctx, f, authorization); err != nil {
+		return err
+	}
+	return Errorf(http.StatusNotFound, "model_not_found", "no worker serves model %.200q; available models: %.1000s", name, strings.Join(f.names(), ", "))
+}
+
+// authenticate returns nil if an engine shows this client its models, and otherwise the
+// engine's rejection. Only the engines know which keys are valid.
+func (c *Core) authenticate(ctx context.Context, f *fleet, authorization string) *Error {
+	var tried []*engine
+	for range maxAttempts {
+		c.mu.Lock()
+		targets := bestStanding(filter(f.all, func(t *target) bool { return !slices.Contains(tried, t.engine) }), c.now())
+		c.mu.Unlock()
+		if len(targets) == 0 {
+			break
+		}
+		e := targets[c.turn.Add(1)%uint32(len(targets))].engine
+		tried = append(tried, e)
+		call, cancel := context.WithTimeout(ctx, c.cfg.ProbeTimeout)
+		err := c.api(e, authorization).Check(call, "/v1/models", nil)
+		cancel()
+		response, responded := errors.AsType[*engineapi.StatusError](err)
+		switch {
+		case err == nil || responded && response.Status == http.StatusNotFound: // a key is checked before the route
+			return nil
+		case responded && (response.Status == http.StatusUnauthorized || response.Status == http.StatusForbidden):
+			return &Error{response.Status, response.Body}
+		}
+	}
+	return Errorf(http.StatusServiceUnavailable, "engines_unreachable", "no engine responded to check the request's credentials; retry later")
+}

@@ -1,0 +1,106 @@
+// Package policy chooses the engine rank for a request from cache overlap and load. It does
+// no I/O, reads no clock and takes no locks: the caller serializes all calls on a Ledger.
+//
+// The cheapest candidate wins (Cheapest). Its cost, in tokens, is
+//
+//	prompt tokens it is charged for
+//	+ inFlightWeight × tokens charged for its requests in flight
+//	+ requestCost × its requests in flight
+//	+ recentWeight × tokens charged to it recently
+//
+// The last term spreads new conversations while the fleet is idle.
+//
+// A candidate is not charged for tokens that the index reports, for tokens of requests that
+// were just routed to it (credit.go), or for a popular prefix that too few candidates hold
+// (popularity.go).
+package policy
+
+import "time"
+
+const (
+	inFlightWeight = 0.125
+	requestCost    = 256
+	recentWeight   = 0.0625
+	// recentWindow is the decay constant of recent work, in requests per candidate.
+	recentWindow = 16
+)
+
+// Load is the work booked on one engine rank. The zero value is idle.
+type Load struct {
+	requests int
+	tokens   int
+	recent   float64
+}
+
+// Requests returns the number of requests in flight.
+func (l *Load) Requests() int { return l.requests }
+
+// Candidate is an engine rank that can serve a request.
+type Candidate struct {
+	Load   *Load
+	Cached int // leading prompt tokens that it is not charged for
+}
+
+// Cheapest returns the index of the cheapest of at least one candidate, the first among equals.
+func Cheapest(promptTokens int, candidates []Candidate) int {
+	best, lowest := 0, 0.0
+	for i, c := range candidates {
+		l := c.Load
+		cost := float64(max(promptTokens-c.Cached, 0)) + inFlightWeight*float64(l.tokens) + requestCost*float64(l.requests) + recentWeight*l.recent
+		if i == 0 || cost < lowest {
+			best, lowest = i, cost
+		}
+	}
+	return best
+}
+
+// Ledger records the requests of one router. The zero value is empty.
+type Ledger struct {
+	credits    credits
+	popularity popularity
+}
+
+// Booking is a request in flight. End it with exactly one call of Finish or Refund.
+type Booking struct {
+	Index    int // of the chosen candidate
+	load     *Load
+	tokens   int
+	credited []uint64 // checkpoints
+}
+
+// Book chooses among at least one candidate and books the request in the same step, so that
+// concurrent requests see each other. Cached is the index's score; Book overwrites it. Now
+// is any monotonic time.
+func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Booking {
+	indexed := make([]int, len(candidates))
+	decay := 1 - 1/float64(recentWindow*len(candidates))
+	for i, c := range candidates {
+		indexed[i] = c.Cached
+		c.Load.recent *= decay
+	}
+	l.credits.expire(now)
+	l.credits.apply(p, candidates)
+	l.popularity.apply(p, candidates)
+	i := Cheapest(p.Tokens, candidates)
+	b := Booking{Index: i, load: candidates[i].Load, tokens: max(p.Tokens-candidates[i].Cached, 0)}
+	b.credited = l.credits.grant(b.load, p.checkpoints[min(indexed[i]/stride, len(p.checkpoints)):])
+	b.load.requests++
+	b.load.tokens += b.tokens
+	b.load.recent += float64(b.tokens + 1) // a fully cached request still breaks ties
+	return b
+}
+
+// Finish ends a request that the engine may have computed.
+func (l *Ledger) Finish(now time.Duration, b Booking) {
+	b.load.requests--
+	b.load.tokens -= b.tokens
+	l.credits.revokeAt(now+eventDelay, b.load, b.credited)
+}
+
+// Refund ends a request that the engine did not compute. It leaves no load and no credit.
+func (l *Ledger) Refund(b Booking) {
+	b.load.requests--
+	b.load.tokens -= b.tokens
+	b.load.recent = max(b.load.recent-float64(b.tokens+1), 0)
+	l.credits.revoke(b.load, b.credited)
+}

@@ -1,0 +1,34 @@
+package policy
+
+import "github.com/kvcluster/kvcluster/indexer/blockhash"
+
+const (
+	// stride is the distance between two checkpoints, in tokens.
+	stride = 128
+	// templateTail is how many final tokens of a chat prompt may differ in the next turn's
+	// history, because templates render the generation prompt differently there.
+	templateTail = 8
+)
+
+// Prompt identifies a prompt's prefixes without keeping its tokens.
+type Prompt struct {
+	Tokens int
+
+	checkpoints []uint64 // element i names the first (i+1) × stride tokens
+	tokens      []uint32 // nil once counted in the popularity, which a retry must not raise
+}
+
+// NewPrompt describes tokens in a namespace: a hash of everything else that separates caches.
+func NewPrompt(tokens []uint32, namespace uint64) *Prompt {
+	locals := blockhash.AppendTokens(nil, tokens, stride, namespace)
+	return &Prompt{Tokens: len(tokens), checkpoints: blockhash.AppendSequence(nil, locals), tokens: tokens}
+}
+
+// hashAfter hashes n tokens after the first depth checkpoints.
+func (p *Prompt) hashAfter(depth, n int) uint64 {
+	if n <= 0 {
+		return 0
+	}
+	var one [1]uint64
+	return blockhash.AppendTokens(one[:0], p.tokens[depth*stride:][:n], n, blockhash.Seed)[0]
+}

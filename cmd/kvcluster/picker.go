@@ -1,0 +1,85 @@
+package main
+
+import (
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/extproc"
+)
+
+const maxFallbacks = 8
+
+type pickerCmd struct {
+	Listen       string        `help:"gRPC listen address for gateways; port 0 picks a free port. The picker does not authenticate them." default:"127.0.0.1:9002"`
+	Plaintext    bool          `help:"Serve --listen without TLS. Default: TLS, self-signed unless --tls-cert-file is given."`
+	HealthListen string        `help:"Also serve gRPC health at this address, without TLS." placeholder:"ADDRESS"`
+	Fallbacks    int           `help:"Endpoints to list after the chosen one. Lists need Envoy's override_host policy, which Istio uses."`
+	MaxStreams   int           `help:"Requests in progress beyond which new ones receive 429." default:"10000"`
+	DrainDelay   time.Duration `help:"Time at shutdown in which readiness fails but new requests are still served." default:"5s"`
+	routingFlags
+}
+
+// Help shows the usual setup.
+func (pickerCmd) Help() string {
+	return `Implements the endpoint picker protocol of the Gateway API Inference Extension over Envoy's
+ext_proc. It chooses engines as the proxy does. Any number of replicas may be active at once.
+
+Examples:
+  kvcluster register http://10.0.0.7:8000
+  kvcluster picker
+  kvcluster picker --listen 0.0.0.0:9002 --health-listen 0.0.0.0:9003 --server 10.0.0.1,10.0.0.2,10.0.0.3`
+}
+
+// Run serves until interrupted.
+func (c *pickerCmd) Run(a *app) (err error) {
+	cfg := extproc.Defaults(c.Server)
+	cfg.Fallbacks, cfg.MaxStreams, cfg.DrainDelay, cfg.Drain = c.Fallbacks, c.MaxStreams, c.DrainDelay, c.Drain
+	if cfg.Config, err = c.routingConfig(); err != nil {
+		return err
+	}
+	switch {
+	case c.Fallbacks < 0 || c.Fallbacks > maxFallbacks:
+		return fmt.Errorf("%w: invalid --fallbacks %d: expected 0 to %d", errUsage, c.Fallbacks, maxFallbacks)
+	case c.MaxStreams < 1 || c.DrainDelay < 0:
+		return fmt.Errorf("%w: --max-streams must be above 0, and --drain-delay at least 0", errUsage)
+	case c.Plaintext && c.TLSCertFile+c.TLSKeyFile != "":
+		return fmt.Errorf("%w: give either --plaintext or a certificate, not both", errUsage)
+	}
+	var files secrets
+	if cfg.TLS, err = c.serverTLS(&files); err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
+	}
+	defer files.watch(a.log)()
+	if cfg.TLS == nil && !c.Plaintext {
+		if cfg.TLS, err = extproc.SelfSigned(); err != nil {
+			return fmt.Errorf("create a self-signed certificate: %w", err)
+		}
+	}
+	server, err := extproc.New(cfg, a.log)
+	if err != nil {
+		return fmt.Errorf("%w: --server: %w", errUsage, err)
+	}
+	l, err := listenTCP("--listen", c.Listen)
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	if c.Plaintext && !isLoopback(l) {
+		a.log.Warn("prompts and API keys cross the network unencrypted; omit --plaintext", "address", l.Addr().String())
+	}
+	var health net.Listener
+	if c.HealthListen != "" {
+		if health, err = listenTCP("--health-listen", c.HealthListen); err != nil {
+			return err
+		}
+		defer health.Close()
+	}
+	stop, err := c.start(l, server.Monitoring())
+	if err != nil {
+		return err
+	}
+	defer stop()
+	a.log.Info("picker serving", "listen", l.Addr().String(), "tls", cfg.TLS != nil, "index", c.Server, "version", version)
+	return server.Serve(a.ctx, l, health)
+}

@@ -1,0 +1,118 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"net/http"
+	"os"
+	"runtime/debug"
+	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// engineKeyFlag is shared by the commands that call an engine's HTTP API.
+type engineKeyFlag struct {
+	EngineKeyFile string `help:"File with the engines' API key, used to read their model lists and settings." type:"existingfile" placeholder:"FILE"`
+}
+
+func (f engineKeyFlag) engineKey() (string, error) {
+	if f.EngineKeyFile == "" {
+		return "", nil
+	}
+	raw, err := readLimited(f.EngineKeyFile, 1)
+	if err != nil {
+		return "", fmt.Errorf("%w: --engine-key-file: %w", errUsage, err)
+	}
+	words := strings.Fields(string(decodeText(raw)))
+	if len(words) != 1 {
+		return "", fmt.Errorf("%w: --engine-key-file %s has %d words; expected only the key", errUsage, f.EngineKeyFile, len(words))
+	}
+	return words[0], nil
+}
+
+// routingFlags are shared by the proxy and the endpoint picker.
+type routingFlags struct {
+	Server          string        `help:"Comma-separated addresses of index nodes." default:"http://127.0.0.1:8090" short:"s"`
+	AddressFile     string        `help:"Write the address of --listen here once the port is open." type:"path"`
+	MetricsListen   string        `help:"Serve /metrics, /health and /ready at this HTTP address. The proxy's --listen then has no /metrics." placeholder:"ADDRESS"`
+	Group           string        `help:"Routing group whose workers receive requests." default:"default" short:"g"`
+	TokenizerURL    []string      `help:"Server that tokenizes in place of the engines, such as 'vllm launch render'. Repeatable." name:"tokenizer-url" placeholder:"URL"`
+	IndexTimeout    time.Duration `help:"Query the next node after this time. After twice this time, route by load." default:"250ms"`
+	TokenizeTimeout time.Duration `help:"Route by load if tokenization takes longer." default:"2s"`
+	Refresh         time.Duration `help:"Interval between reads of the worker list." default:"2s"`
+	ProbeInterval   time.Duration `help:"Interval between health probes of an engine." default:"2s"`
+	ProbeTimeout    time.Duration `help:"Take an engine out of service if a probe takes longer." default:"2s"`
+	BodyMemory      string        `help:"Memory for request bodies. A request that gets none within 10 s receives 503." default:"96M"`
+	Drain           time.Duration `help:"Time for requests in flight to finish at shutdown." default:"30s"`
+	engineKeyFlag
+	credentialFlags
+	httpsFlags
+}
+
+func (f *routingFlags) routingConfig() (routing.Config, error) {
+	cfg := routing.Config{
+		Index: f.Server, Group: f.Group, IndexTimeout: f.IndexTimeout, TokenizeTimeout: f.TokenizeTimeout,
+		Refresh: f.Refresh, ProbeInterval: f.ProbeInterval, ProbeTimeout: f.ProbeTimeout,
+	}
+	if min(f.IndexTimeout, f.TokenizeTimeout, f.Refresh, f.ProbeInterval, f.ProbeTimeout, f.Drain) <= 0 {
+		return cfg, fmt.Errorf("%w: --index-timeout, --tokenize-timeout, --refresh, --probe-interval, --probe-timeout and --drain must be above 0", errUsage)
+	}
+	memory, err := parseSize(f.BodyMemory)
+	if err != nil || memory < routing.MinBodyMemory {
+		return cfg, fmt.Errorf("%w: invalid --body-memory %q: expected a size of at least %dM", errUsage, f.BodyMemory, routing.MinBodyMemory>>20)
+	}
+	cfg.BodyMemory = int(min(memory, math.MaxInt/2))
+	for _, text := range f.TokenizerURL {
+		u, err := api.ParseServingURL(text)
+		if err != nil {
+			return cfg, fmt.Errorf("%w: --tokenizer-url: %w", errUsage, err)
+		}
+		cfg.Tokenizers = append(cfg.Tokenizers, u)
+	}
+	if cfg.EngineKey, err = f.engineKey(); err != nil {
+		return cfg, err
+	}
+	index, err := f.clientOptions(0)
+	cfg.IndexToken, cfg.IndexTLS = index.Token, index.TLS
+	return cfg, err
+}
+
+// start opens --metrics-listen and writes --address-file. Call stop when serving has ended.
+func (f *routingFlags) start(l net.Listener, monitoring http.Handler) (stop func(), err error) {
+	// Request bodies are on the heap, so the node's setting would hold five times their size.
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(100)
+	}
+	server := &http.Server{Handler: monitoring, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
+	if f.MetricsListen != "" {
+		metrics, err := listenTCP("--metrics-listen", f.MetricsListen)
+		if err != nil {
+			return nil, err
+		}
+		go func() { _ = server.Serve(metrics) }() // returns when closed
+	}
+	if f.AddressFile != "" {
+		if err := writeFileAtomic(f.AddressFile, l.Addr().String()); err != nil {
+			return nil, errors.Join(fmt.Errorf("write --address-file: %w", err), server.Close())
+		}
+	}
+	return func() { _ = server.Close() }, nil
+}
+
+func listenTCP(flag, address string) (net.Listener, error) {
+	if _, _, err := net.SplitHostPort(address); err != nil {
+		return nil, fmt.Errorf("%w: invalid %s %q: expected host:port", errUsage, flag, address)
+	}
+	l, err := net.Listen("tcp", address)
+	if err != nil {
+		return nil, fmt.Errorf("%w; choose another address with %s", err, flag)
+	}
+	return l, nil
+}
+
+func isLoopback(l net.Listener) bool { return l.Addr().(*net.TCPAddr).IP.IsLoopback() }
