@@ -20,7 +20,7 @@ func load() (files, error) {
 	f := files{}
 	for _, name := range []string{"Dockerfile", "Dockerfile.dockerignore", "compose.yaml", "prometheus.yml", "alerts.yml", "alerts_test.yml", "grafana.json",
 		"kvcluster.service", "node.env", "engines/vllm.json", "engines/sglang.json", "README.md", "../go.mod", "../README.md", "../docs/operating.md",
-		"../docs/getting-started.md", "../docs/troubleshooting.md"} {
+		"../docs/getting-started.md", "../docs/troubleshooting.md", "../docs/engines.md"} {
 		b, err := os.ReadFile(name)
 		if err != nil {
 			return nil, err
@@ -174,8 +174,8 @@ func checkEngines(f files, _ *binary) (errs []error) {
 	for key, flag := range map[string]string{"endpoint": "tcp://", "replay_endpoint": "--replay tcp://"} {
 		at, _ := vllm[key].(string)
 		port, ok := strings.CutPrefix(at, "tcp://*:")
-		if !ok || !regexp.MustCompile(regexp.QuoteMeta(flag)+`10\.0\.0\.7:`+port+`\b`).MatchString(f["README.md"]) {
-			errs = append(errs, fmt.Errorf("%s is %q, and README.md registers another port", key, at))
+		if !ok || !regexp.MustCompile(regexp.QuoteMeta(flag)+`10\.0\.0\.7:`+port+`\b`).MatchString(f["../docs/engines.md"]) {
+			errs = append(errs, fmt.Errorf("%s is %q, and docs/engines.md registers another port", key, at))
 		}
 	}
 	for _, key := range []string{"publisher", "buffer_steps", "hwm", "max_queue_size", "topic"} {
@@ -194,7 +194,7 @@ func checkReadme(f files, b *binary) (errs []error) {
 			errs = append(errs, fmt.Errorf("%s is not mentioned", name))
 		}
 	}
-	for _, name := range []string{"README.md", "../README.md", "../docs/operating.md", "../docs/getting-started.md", "../docs/troubleshooting.md"} {
+	for _, name := range []string{"README.md", "../README.md", "../docs/operating.md", "../docs/getting-started.md", "../docs/troubleshooting.md", "../docs/engines.md"} {
 		for _, err := range checkCommands(f[name], b) {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
 		}

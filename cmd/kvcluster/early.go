@@ -4,7 +4,7 @@ package main
 //
 // Timers of this program may be late by a millisecond, not by the usual 50 us. The monitor of Go's
 // runtime sleeps for 20 us at a time while anything is awake, which took a sixth of the CPU of nodes
-// that answered queries. The short sleeps of the write path, which wait for room in a full queue, can
+// that answered queries. The short sleeps of the write path, which wait for a lane, can
 // also last a millisecond longer.
 
 /*

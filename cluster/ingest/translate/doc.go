@@ -7,5 +7,5 @@
 // formats, and it does not know the tree: it decides which claims exist and what they
 // are called (rules N1-N4, N8, L1), and an owner applies its frames as they are.
 // DESIGN.md in this folder has the layouts, the rules with their exceptions, and
-// what was measured.
+// the trade-offs.
 package translate
