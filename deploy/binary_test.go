@@ -30,6 +30,7 @@ type command struct {
 	flags       map[string]bool // with a value?
 	variables   map[string]bool
 	positionals int
+	optional    int // of the positionals
 }
 
 var (
@@ -85,6 +86,7 @@ func parseHelp(help string) command {
 		c.variables[m[1]] = true
 	}
 	c.positionals = strings.Count(usageLine.FindString(help), "<")
+	c.optional = strings.Count(usageLine.FindString(help), "[<")
 	return c
 }
 
@@ -118,7 +120,7 @@ func (b *binary) check(args []string) error {
 			rest = rest[1:]
 		}
 	}
-	if positionals != c.positionals {
+	if positionals > c.positionals || positionals < c.positionals-c.optional {
 		return fmt.Errorf("kvcluster %s takes %d arguments, not %d: %q", args[0], c.positionals, positionals, args)
 	}
 	return nil
