@@ -225,6 +225,12 @@ bench-size: build ## failover time, restart time and peak memory with 10 and 100
 verify: setup ## gofmt, vet, staticcheck, go.mod, apidiff, ruff and mypy
 	@deploy/verify.sh
 
+VULNDB ?= https://vuln.go.dev
+.PHONY: vulncheck
+vulncheck: setup ## known vulnerabilities that the shipped code can reach; VULNDB names another database (file:///DIR)
+	GOBIN=$(CURDIR)/bin $(GO) install golang.org/x/vuln/cmd/govulncheck@v1.10.0
+	bin/govulncheck -db '$(VULNDB)' $(VULN_ARGS) ./...
+
 FIXTURE_BIN ?= $(BIN)
 .PHONY: fixture
 fixture: build ## record data directories and golden responses as compatibility fixture NAME (five minutes)

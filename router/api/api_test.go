@@ -62,6 +62,17 @@ func TestProblemsOfThisNode(t *testing.T) {
 	}
 }
 
+func TestQuorumRemedy(t *testing.T) {
+	members := []Member{{Role: "voter", Alive: true}, {Role: "follower", Alive: true}, {Role: "voter"}, {Role: "voter"}}
+	if got := quorumRemedy(members); !strings.Contains(got, "kvcluster recover") {
+		t.Errorf("one of three voters: %q", got)
+	}
+	members[2].Alive = true
+	if got := quorumRemedy(members); got != "" {
+		t.Errorf("two of three voters: %q", got)
+	}
+}
+
 func TestRepairOutlook(t *testing.T) {
 	members := []Member{{Name: "n1", Alive: true}, {Name: "n2", Since: 17}, {Name: "n3", Alive: true}}
 	for _, c := range []struct {

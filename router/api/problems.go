@@ -53,7 +53,7 @@ func (d *diagnosis) cluster(c *Cluster, members []Member) {
 		d.add("partitions_unavailable", Critical, "%s unavailable: responses are partial", count(c.Unowned, "partition"))
 	}
 	if c.Leader == "" {
-		d.add("no_leader", Critical, "no leader: registrations and repairs need a quorum of voters")
+		d.add("no_leader", Critical, "no leader: registrations and repairs need a quorum of voters%s", quorumRemedy(members))
 	}
 	if !c.LeaseHeld {
 		d.add("stale_map", Critical, "this node's shard map may be outdated: responses are stale")
@@ -91,6 +91,23 @@ func (d *diagnosis) disk(disk *Disk) {
 	if disk.DamagedSnapshot != "" {
 		d.add("snapshot_damaged", Warning, "the snapshot %s was unusable and was skipped at start-up; check the disk", disk.DamagedSnapshot)
 	}
+}
+
+// quorumRemedy is empty while enough voters are alive for an election.
+func quorumRemedy(members []Member) string {
+	voters, alive := 0, 0
+	for _, m := range members {
+		if m.Role == "voter" || m.Role == "leader" {
+			voters++
+			if m.Alive {
+				alive++
+			}
+		}
+	}
+	if voters == 0 || 2*alive > voters {
+		return ""
+	}
+	return "; restart the dead voters, or see kvcluster recover --help if their disks are lost"
 }
 
 // repairOutlook says when missing replicas are rebuilt. It promises nothing without a
