@@ -225,11 +225,12 @@ bench-size: build ## failover time, restart time and peak memory with 10 and 100
 verify: setup ## gofmt, vet, staticcheck, go.mod, apidiff, ruff and mypy
 	@deploy/verify.sh
 
+# govulncheck takes the language version from the first go on PATH, without a toolchain switch.
 VULNDB ?= https://vuln.go.dev
 .PHONY: vulncheck
 vulncheck: setup ## known vulnerabilities that the shipped code can reach; VULNDB names another database (file:///DIR)
 	GOBIN=$(CURDIR)/bin $(GO) install golang.org/x/vuln/cmd/govulncheck@v1.10.0
-	bin/govulncheck -db '$(VULNDB)' $(VULN_ARGS) ./...
+	PATH="$$($(GO) env GOROOT)/bin:$$PATH" bin/govulncheck -db '$(VULNDB)' $(VULN_ARGS) ./...
 
 FIXTURE_BIN ?= $(BIN)
 .PHONY: fixture

@@ -59,7 +59,7 @@ func holdersServer(b *testing.B, workers int, tokens []uint32) string {
 	return server.URL
 }
 
-func processCPU(b *testing.B) time.Duration {
+func processCPU(b testing.TB) time.Duration {
 	var usage syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
 		b.Fatal(err)

@@ -52,9 +52,9 @@ func TestManyFaultsInABody(t *testing.T) {
 	s.register("1", 0)
 	took := func(n int) time.Duration {
 		body := "{" + strings.Repeat(`"lora_id":[],`, n) + `"model_name":"m","token_ids":[1]}`
-		start := time.Now()
+		start := processCPU(t)
 		s.mustPost("/query", body, http.StatusOK)
-		return time.Since(start)
+		return processCPU(t) - start
 	}
 	took(1000)
 	if d := took(80_000); d > 2*time.Second { // 1 MiB; counted anew each time: a minute

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -40,10 +42,15 @@ func TestManyHolesInOneEvent(t *testing.T) {
 	}
 }
 
+// timeOf returns the CPU time of f, which does not depend on the machine's load.
 func timeOf(f func()) time.Duration {
-	start := time.Now()
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	var start, end unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &start) // this clock always exists
 	f()
-	return time.Since(start)
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &end)
+	return time.Duration(end.Nano() - start.Nano())
 }
 
 // A limit that is passed a little, with live blocks scattered over all pages, costs a little.

@@ -1,6 +1,7 @@
 package translate
 
 import (
+	"runtime"
 	"testing"
 	"time"
 
@@ -26,14 +27,14 @@ func TestManyOrphansOfOneParent(t *testing.T) {
 		hashes = append(hashes, below(i).Engines...)
 		tr.Store(below(i))
 	}
-	start := time.Now()
+	spent := stopwatch(t)
 	for i := range 5000 { // each pushes the oldest out
 		tr.Store(below(defaultMaxOrphanBlocks + i))
 	}
 	if out := tr.Remove(indexer.Device, hashes); out.Forgotten != defaultMaxOrphanBlocks-5000 {
 		t.Errorf("%+v", out)
 	}
-	if took := time.Since(start); took > 5*time.Second { // with a walk along all of them: minutes
+	if took := spent(); took > 5*time.Second { // with a walk along all of them: minutes
 		t.Errorf("%v", took)
 	}
 	must(t, tr)
@@ -50,11 +51,11 @@ func TestClearsOfNothing(t *testing.T) {
 	}
 	must(t, tr)
 	tr.Begin(16)
-	start := time.Now()
+	spent := stopwatch(t)
 	for range 100_000 {
 		tr.Clear(indexer.Host)
 	}
-	if took := time.Since(start); took > 5*time.Second { // with a look at each orphan: minutes
+	if took := spent(); took > 5*time.Second { // with a look at each orphan: minutes
 		t.Errorf("%v", took)
 	}
 	frames := 0
@@ -124,7 +125,7 @@ func TestClearsBetweenStores(t *testing.T) {
 			tr.Store(chain(0, uint64(i*1000+1), 1000))
 		}
 	}
-	start := time.Now()
+	spent := stopwatch(t)
 	s := chain(0, 1, 1)
 	s.Tier = indexer.Host
 	for range 20_000 {
@@ -133,11 +134,19 @@ func TestClearsBetweenStores(t *testing.T) {
 			t.Fatalf("%+v", out)
 		}
 	}
-	if took := time.Since(start); took > 5*time.Second { // with a look at each block or copy: a minute
+	if took := spent(); took > 5*time.Second { // with a look at each block or copy: a minute
 		t.Errorf("%v", took)
 	}
 	must(t, tr)
 	if n := tr.copies.len(); n != blocks || tr.Stats().Held[indexer.Device] != blocks {
 		t.Errorf("%d second copies are left, %+v", n, tr.Stats())
 	}
+}
+
+// stopwatch measures the CPU time of the calling goroutine, which does not depend on the machine's load.
+func stopwatch(t *testing.T) func() time.Duration {
+	runtime.LockOSThread()
+	t.Cleanup(runtime.UnlockOSThread)
+	start := cpuTime()
+	return func() time.Duration { return cpuTime() - start }
 }

@@ -85,11 +85,11 @@ func TestDuplicateIsQuick(t *testing.T) {
 	for i := range keys {
 		keys[i] = unfold(uint64(i)<<45 | 5)
 	}
-	start := time.Now()
+	spent := stopwatch(t)
 	if NewScratch().duplicate(keys, tagMul) {
 		t.Error("found one twice")
 	}
-	if took := time.Since(start); took > 5*time.Second { // each compared with each: a quarter of a minute and more
+	if took := spent(); took > 5*time.Second { // each compared with each: a quarter of a minute and more
 		t.Errorf("%v", took)
 	}
 }
