@@ -1,21 +1,35 @@
 package deploy
 
 import (
+	"fmt"
 	"os"
+	"os/exec"
 	"regexp"
+	"strings"
 	"testing"
 )
 
-// checkChartFlags catches a renamed flag without Helm. TestKubernetes runs the rendered arguments.
+var comments = regexp.MustCompile(`(?m)^ *#.*|/\*.*\*/`)
+
+// checkChartFlags catches another version or a renamed flag without Helm. TestKubernetes runs the rendered arguments.
 func checkChartFlags(t *testing.T, b *binary) {
+	chart, err := os.ReadFile("helm/Chart.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.Command(b.path, "version").Output()
+	if words := strings.Fields(string(out)); err != nil || !strings.Contains(string(chart), fmt.Sprintf("\nversion: %s\nappVersion: %[1]s\n", words[1])) {
+		t.Errorf("Chart.yaml does not have the version of %s: %v", out, err)
+	}
 	for file, commands := range map[string][]string{
-		"nodes.yaml": {"serve"}, "discovery.yaml": {"discover"}, "proxy.yaml": {"proxy"}, "_helpers.tpl": {"discover", "proxy"},
+		"nodes.yaml": {"serve"}, "discovery.yaml": {"discover"}, "proxy.yaml": {"proxy"}, "picker.yaml": {"picker"},
+		"_helpers.tpl": {"discover", "proxy", "picker"},
 	} {
 		text, err := os.ReadFile("helm/templates/" + file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		flags := regexp.MustCompile(`[ "]--([a-z][a-z-]+)`).FindAllStringSubmatch(string(text), -1)
+		flags := regexp.MustCompile(`[ "]--([a-z][a-z-]+)`).FindAllStringSubmatch(comments.ReplaceAllString(string(text), ""), -1)
 		if len(flags) == 0 {
 			t.Errorf("%s has no flags", file)
 		}

@@ -19,7 +19,9 @@ type podObject struct {
 		Name, Namespace, UID, DeletionTimestamp string
 		Labels                                  map[string]string
 	}
-	Spec struct {
+	Status struct{ QOSClass string }
+	Spec   struct {
+		TerminationGracePeriodSeconds           int
 		Hostname, Subdomain, ServiceAccountName string
 		Containers                              []struct {
 			Args []string
@@ -46,6 +48,10 @@ type podObject struct {
 
 type probe struct {
 	HTTPGet struct{ Path, Port, Scheme string }
+	GRPC    *struct {
+		Port    int
+		Service string
+	}
 }
 
 type secretSource struct {
@@ -134,7 +140,7 @@ func (k *fakeKubelet) start(pod podObject) {
 	k.api("GET", pod.path(), nil, &p.podObject) // binding adds the machine's zone label
 
 	container := p.Spec.Containers[0]
-	replacements := []string{"--listen=:", "--listen=" + p.ip + ":"}
+	replacements := []string{"-listen=:", "-listen=" + p.ip + ":"}
 	for _, mount := range container.VolumeMounts {
 		replacements = append(replacements, mount.MountPath, k.mount(p, mount.Name))
 	}
@@ -191,6 +197,9 @@ func (k *fakeKubelet) probe(p *runningPod, probe *probe) error {
 	if probe == nil {
 		return nil
 	}
+	if probe.GRPC != nil {
+		return k.probeGRPC(fmt.Sprint(p.ip, ":", probe.GRPC.Port), probe.GRPC.Service)
+	}
 	get := probe.HTTPGet
 	for _, port := range p.Spec.Containers[0].Ports {
 		if port.Name == get.Port {
@@ -202,8 +211,12 @@ func (k *fakeKubelet) probe(p *runningPod, probe *probe) error {
 }
 
 func (k *fakeKubelet) report(p *runningPod) {
-	ready := object{"type": "Ready", "status": map[bool]string{true: "True", false: "False"}[p.ready], "lastTransitionTime": time.Now().Format(time.RFC3339)}
-	k.api("PATCH", p.path()+"/status", object{"status": object{"phase": "Running", "podIP": p.ip, "podIPs": []object{{"ip": p.ip}}, "conditions": []object{ready}}}, nil)
+	k.api("PATCH", p.path()+"/status", runningStatus(p.ip, p.ready), nil)
+}
+
+func runningStatus(ip string, ready bool) object {
+	condition := object{"type": "Ready", "status": map[bool]string{true: "True", false: "False"}[ready], "lastTransitionTime": time.Now().Format(time.RFC3339)}
+	return object{"status": object{"phase": "Running", "podIP": ip, "podIPs": []object{{"ip": ip}}, "conditions": []object{condition}}}
 }
 
 // publishNames maps each Service to the pods that it selects.

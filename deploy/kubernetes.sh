@@ -25,6 +25,10 @@ isolate=(unshare --net --mount)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 go test -tags ondemand -c -o "$work/test" .
+# Outside this module, so that go.mod stays as it is.
+upstream=sigs.k8s.io/gateway-api-inference-extension@v1.6.2
+(cd "$work" && go mod download $upstream)
+pool=$(go env GOMODCACHE)/$upstream/config/crd/bases/inference.networking.k8s.io_inferencepools.yaml
 touch "$work/hosts"
 "${isolate[@]}" sh -c 'ip link set lo up && mount --bind "$0" /etc/hosts && exec "$@"' "$work/hosts" \
-	"$work/test" -test.run '^TestKubernetes$' -test.v -test.timeout 30m -kubernetes.binary "$bin" -kubernetes.hosts "$work/hosts"
+	"$work/test" -test.run '^TestKubernetes$' -test.v -test.timeout 30m -kubernetes.binary "$bin" -kubernetes.hosts "$work/hosts" -kubernetes.pool-definition "$pool"

@@ -53,11 +53,12 @@ func TestKubernetes(t *testing.T) {
 		t.Fatal("-kubernetes.binary is not set; run make test-kubernetes")
 	}
 	k := &fakeKubelet{
-		controlPlane: startControlPlane(t, "kvcluster.full.svc", "*.kvcluster-nodes.full.svc"),
+		controlPlane: startControlPlane(t, "kvcluster.full.svc", "*.kvcluster-nodes.full.svc", "p-kvcluster-picker.plain.svc"),
 		binary:       *kubernetesBinary, hosts: *kubernetesHosts, running: map[string]*runningPod{},
 	}
 	k.prepare()
 	k.testValues()
+	k.testPool()
 	k.testDefaults()
 
 	k.install("kvcluster", "full", "-f", k.write("values.yaml", []byte(allOptions)))
@@ -159,7 +160,10 @@ func (k *fakeKubelet) awaitRollout(old map[string]*runningPod, set string) {
 }
 
 func (k *fakeKubelet) testValues() {
-	for values, want := range map[string]string{"image.tag=": "image.repository", "nodes=0": "nodes", "auth.from=root": "from", "replicaCount=3": "replicaCount"} {
+	for values, want := range map[string]string{
+		"image.tag=": "image.repository", "nodes=0": "nodes", "auth.from=root": "from", "replicaCount=3": "replicaCount",
+		"inferencePool.servers=9": "servers", "inferencePool.matchLabels.a=b,discovery.selector=c": "unset discovery.selector",
+	} {
 		if out, err := k.helm("template", "helm", "--set", "image.repository=kvcluster,image.tag=test,"+values); err == nil || !strings.Contains(out, want) {
 			k.Errorf("%s: error %v, want one about %s", values, err, want)
 		}
@@ -236,7 +240,7 @@ func (k *fakeKubelet) testAccess() {
 
 // runEngine gives the engine pod an IP, and starts a mock engine there.
 func (k *fakeKubelet) runEngine(ip string) *process {
-	k.api("PATCH", enginePods+"/e/status", object{"status": object{"phase": "Running", "podIP": ip, "podIPs": []object{{"ip": ip}}}}, nil)
+	k.api("PATCH", enginePods+"/e/status", runningStatus(ip, true), nil)
 	return k.spawn("engine", nil, k.binary, "mock", "-n", "1", "--requests", "10", "--speedup", "0", "--bind-host", ip, "--base-port", "5557", "--stay", "--quiet")
 }
 
@@ -283,7 +287,10 @@ func (k *fakeKubelet) testDiscovery() (worker string) {
 	id := create()
 	engine := k.runEngine("127.0.2.1")
 	k.awaitWorkers("an engine pod is registered and scored", id+" tcp://127.0.2.1:5557")
-	k.await("the proxy has a worker", func() error { return expect(pod("proxy").ready, "not ready") })
+	k.await("the proxy has a worker", func() error {
+		_, err := k.send("GET", "http://"+pod("proxy").ip+":8080/ready", "", nil, nil)
+		return err
+	})
 	engine.kill()
 	engine = k.runEngine("127.0.2.2")
 	k.awaitWorkers("the worker follows a new IP", id+" tcp://127.0.2.2:5557")

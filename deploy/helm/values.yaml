@@ -11,9 +11,13 @@ nodes: 3
 replicas: 2
 # Index memory limit. Keep the container's limit at about twice this.
 memoryLimit: 1G
+# Without a CPU limit, a node uses up to twice its CPU request, and at least four cores.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}
+# Reserves this many cores per node and pins the lanes to them. It replaces the CPU request and
+# limit, and needs kubelets with cpuManagerPolicy: static. 0 pins nothing.
+dedicatedCores: 0
 storage:
   size: 10Gi
   # Empty selects the default StorageClass.
@@ -41,7 +45,7 @@ tls:
   # A Secret with tls.crt, tls.key and ca.crt. Empty serves plain HTTP.
   existingSecret: ""
 
-# A Secret whose entry "key" is the engines' API key, for discovery and the proxy.
+# A Secret whose entry "key" is the engines' API key, for discovery, the proxy and the pickers.
 engineKeySecret: ""
 
 discovery:
@@ -60,6 +64,28 @@ discovery:
 proxy:
   enabled: false
   replicas: 2
+  extraArgs: []
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+    limits: {memory: 1Gi}
+
+# Requires the Gateway API Inference Extension's definitions.
+inferencePool:
+  # Labels of the engine pods in the release's namespace, such as {app: vllm}. They enable the
+  # InferencePool, its pickers and the discovery of its pods, in place of discovery.selector.
+  matchLabels: {}
+  # Default: the name of the index's Service.
+  name: ""
+  # The engines' HTTP port, and the number of servers per pod on consecutive ports.
+  port: 8000
+  servers: 1
+  # With FailOpen, a client's own header can choose the pod while no picker responds.
+  failureMode: FailClose
+
+picker:
+  replicas: 2
+  # A Secret with tls.crt and tls.key. Empty serves a self-signed certificate.
+  tlsSecret: ""
   extraArgs: []
   resources:
     requests: {cpu: 500m, memory: 256Mi}

@@ -65,7 +65,10 @@ topologySpreadConstraints:
 {{- define "kvcluster.clientArgs" -}}
 {{- $ := first . -}}
 - --log-json
-- --server={{ include "kvcluster.scheme" $ }}://{{ include "kvcluster.name" $ }}.{{ $.Release.Namespace }}.svc:8090
+{{- /* A client retries at the next address, and the Service could return the same failed node. */}}
+{{- $scheme := include "kvcluster.scheme" $ }}
+- --server={{ $scheme }}://{{ include "kvcluster.name" $ }}.{{ $.Release.Namespace }}.svc:8090
+  {{- range include "kvcluster.firstNodes" $ | splitList "," }},{{ $scheme }}://{{ . }}:8090{{ end }}
 {{- if contains (last .) (include "kvcluster.roles" $) }}
 - --token-file=/etc/kvcluster/token
 {{- end }}
@@ -95,4 +98,24 @@ topologySpreadConstraints:
       {{- end }}
       # A projected volume needs at least one source.
       - downwardAPI: {items: [{path: pod, fieldRef: {fieldPath: metadata.name}}]}
+{{- end }}
+
+{{/* The DNS names of the first three nodes, comma-separated. More would restart pods when scaling. */}}
+{{- define "kvcluster.firstNodes" -}}
+{{- $name := include "kvcluster.name" . }}
+{{- range until (min 3 .Values.nodes | int) }}{{ if . }},{{ end }}{{ $name }}-{{ . }}.{{ $name }}-nodes.{{ $.Release.Namespace }}.svc{{ end }}
+{{- end }}
+
+{{- define "kvcluster.pool" -}}
+{{ .Values.inferencePool.name | default (include "kvcluster.name" .) }}
+{{- end }}
+
+{{/* A duration flag in whole seconds; the last occurrence counts. Takes (list ARGS FLAG DEFAULT). */}}
+{{- define "kvcluster.seconds" -}}
+{{- $given := regexFindAll (printf " --%s[= ][^ ]+" (index . 1)) (printf " %s" (join " " (first .))) -1 }}
+{{- $seconds := 0.0 }}
+{{- range regexFindAll "[0-9.]+[a-z]+" (last $given | default (last .)) -1 }}
+{{- $seconds = addf $seconds (mulf (regexFind "[0-9.]+" .) (get (dict "h" 3600 "m" 60 "s" 1 "ms" 0.001) (regexFind "[a-z]+" .))) }}
+{{- end }}
+{{- ceil $seconds | int }}
 {{- end }}

@@ -1,5 +1,16 @@
-{{- if .Values.discovery.selector }}
-{{- $d := .Values.discovery }}
+{{- $d := deepCopy .Values.discovery }}
+{{- with (.Values.inferencePool).matchLabels }}
+{{- if or $d.selector $d.namespaces $d.allNamespaces }}
+{{- fail "inferencePool.matchLabels selects the pods, and a picker may return no others: unset discovery.selector, discovery.namespaces and discovery.allNamespaces" }}
+{{- end }}
+{{- $terms := list }}
+{{- range $label, $value := . }}
+{{- $terms = append $terms (printf "%s=%v" $label $value) }}
+{{- end }}
+{{- $_ := set $d "selector" (join "," $terms) }}
+{{- $_ := set $d "defaults" (merge (dict "http-port" $.Values.inferencePool.port "servers" $.Values.inferencePool.servers) ($d.defaults | default dict)) }}
+{{- end }}
+{{- if $d.selector }}
 {{- $name := printf "%s-discovery" (include "kvcluster.name" .) }}
 {{- $labels := include "kvcluster.labels" (list . "discovery") }}
 {{- $namespaces := $d.namespaces | default (list .Release.Namespace) | uniq }}

@@ -3,10 +3,12 @@
 {{- $roles := include "kvcluster.roles" . | splitList " " | compact }}
 {{- $scheme := include "kvcluster.scheme" . }}
 {{- $domain := printf "%s-nodes.%s.svc" $name .Release.Namespace }}
-{{- /* Bootstrap needs every seed to respond with an empty disk. Three seeds keep the pods unchanged when scaling further. */}}
-{{- $seeds := list }}
-{{- range until (min 3 .Values.nodes | int) }}
-{{- $seeds = append $seeds (printf "%s-%d.%s" $name . $domain) }}
+{{- $resources := deepCopy (.Values.resources | default dict) }}
+{{- with .Values.dedicatedCores }}
+{{- /* The kubelet reserves cores only if requests equal limits. */}}
+{{- $memory := required "dedicatedCores needs resources.limits.memory" ($resources.limits).memory }}
+{{- $_ := set $resources "limits" (merge (dict "cpu" (toString .)) $resources.limits) }}
+{{- $_ := set $resources "requests" (merge (dict "cpu" (toString .) "memory" $memory) ($resources.requests | default dict)) }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -29,8 +31,8 @@ spec:
       {{- include "kvcluster.spread" (list . "node") | nindent 6 }}
       affinity: {{ toJson .Values.affinity }}
       automountServiceAccountToken: false
-      # Covers the drain (15 s), the HTTP shutdown and the final snapshot (10 s).
-      terminationGracePeriodSeconds: 45
+      # Covers the drain, the HTTP shutdown and the final snapshot (10 s).
+      terminationGracePeriodSeconds: {{ add 25 (include "kvcluster.seconds" (list .Values.extraArgs "drain-delay" "5s")) (include "kvcluster.seconds" (list .Values.extraArgs "drain-timeout" "15s")) }}
       containers:
         - name: node
           {{- include "kvcluster.container" . | nindent 10 }}
@@ -43,11 +45,15 @@ spec:
             - --listen=:8090
             - --data=/var/lib/kvcluster/data
             - --cluster={{ printf "%s.%s" $name .Release.Namespace | trunc 64 }}
-            {{- if gt (len $seeds) 1 }}
-            - --seeds={{ join "," $seeds }}
+            {{- if gt (int .Values.nodes) 1 }}
+            # Bootstrap needs every seed to respond with an empty disk.
+            - --seeds={{ include "kvcluster.firstNodes" . }}
             {{- end }}
             - --replicas={{ .Values.replicas }}
             - --memory-limit={{ .Values.memoryLimit }}
+            {{- if .Values.dedicatedCores }}
+            - --cpus=auto
+            {{- end }}
             - --drain-delay=5s
             - --key-file=/etc/kvcluster/key
             {{- range $roles }}
@@ -64,6 +70,12 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: POD_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+            {{- if not ($resources.limits).cpu }}
+            {{- $request := ($resources.requests).cpu | default 0 | toString }}
+            {{- $cores := divf (trimSuffix "m" $request) (ternary 1000 1 (hasSuffix "m" $request)) }}
+            # Without a CPU limit, the node would size itself for the whole machine.
+            - {name: GOMAXPROCS, value: "{{ max 4 (mulf 2 $cores | ceil) }}"}
+            {{- end }}
             # The rest configures commands run with kubectl exec.
             - {name: KVCLUSTER_SERVER, value: "{{ $scheme }}://$(POD_NAME).{{ $domain }}:8090"}
             {{- if $roles }}
@@ -92,7 +104,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
-          resources: {{ toJson .Values.resources }}
+          resources: {{ toJson $resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvcluster}
             - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}

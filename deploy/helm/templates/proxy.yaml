@@ -17,7 +17,8 @@ spec:
       {{- include "kvcluster.pod" . | nindent 6 }}
       {{- include "kvcluster.spread" (list . "proxy") | nindent 6 }}
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 45
+      # Covers the preStop pause, the drain and the exit.
+      terminationGracePeriodSeconds: {{ add 15 (include "kvcluster.seconds" (list .Values.proxy.extraArgs "drain" "30s")) }}
       containers:
         - name: proxy
           {{- include "kvcluster.container" . | nindent 10 }}
@@ -36,7 +37,10 @@ spec:
             httpGet: {path: /health, port: http}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /ready, port: http}
+            # /ready needs a worker, which would stall helm --wait and block evictions.
+            httpGet: {path: /health, port: http}
+            # Time for the first worker list.
+            initialDelaySeconds: 3
             periodSeconds: 2
           resources: {{ toJson .Values.proxy.resources }}
           volumeMounts:

@@ -23,4 +23,17 @@ spec:
         serverName: {{ $name }}.{{ $.Release.Namespace }}.svc
         ca: {secret: {name: {{ quote . }}, key: ca.crt}}
       {{- end }}
+{{- if (.Values.inferencePool).matchLabels }}
+{{- $labels := include "kvcluster.labels" (list . "picker") }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ $name }}-picker
+  labels: {{ merge (fromJson $labels) .Values.serviceMonitor.labels | toJson }}
+spec:
+  selector: {matchLabels: {{ $labels }}}
+  endpoints:
+    - {port: metrics, interval: {{ .Values.serviceMonitor.interval }}}
+{{- end }}
 {{- end }}

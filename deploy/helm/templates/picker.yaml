@@ -1,0 +1,98 @@
+{{- with (.Values.inferencePool).matchLabels }}
+{{- $pool := $.Values.inferencePool }}
+{{- $picker := $.Values.picker }}
+{{- $name := printf "%s-picker" (include "kvcluster.name" $) }}
+{{- $labels := include "kvcluster.labels" (list $ "picker") }}
+apiVersion: inference.networking.k8s.io/v1
+kind: InferencePool
+metadata:
+  name: {{ include "kvcluster.pool" $ | quote }}
+  labels: {{ $labels }}
+spec:
+  selector:
+    matchLabels:
+      {{- range $label, $value := . }}
+      {{ quote $label }}: {{ quote $value }}
+      {{- end }}
+  targetPorts:
+    {{- range until (int $pool.servers) }}
+    - number: {{ add $pool.port . }}
+    {{- end }}
+  endpointPickerRef:
+    name: {{ $name }}
+    port: {number: 9002}
+    failureMode: {{ $pool.failureMode }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  replicas: {{ $picker.replicas }}
+  selector: {matchLabels: {{ $labels }}}
+  template:
+    metadata:
+      labels: {{ $labels }}
+      annotations: {{ toJson $.Values.podAnnotations }}
+    spec:
+      {{- include "kvcluster.pod" $ | nindent 6 }}
+      {{- include "kvcluster.spread" (list $ "picker") | nindent 6 }}
+      automountServiceAccountToken: false
+      # The picker delays its own shutdown, so it needs no preStop pause.
+      terminationGracePeriodSeconds: {{ add 10 (include "kvcluster.seconds" (list $picker.extraArgs "drain-delay" "5s")) (include "kvcluster.seconds" (list $picker.extraArgs "drain" "30s")) }}
+      containers:
+        - name: picker
+          {{- include "kvcluster.container" $ | nindent 10 }}
+          args:
+            - picker
+            - --listen=:9002
+            - --health-listen=:9003
+            - --metrics-listen=:9090
+            {{- include "kvcluster.clientArgs" (list $ "query") | nindent 12 }}
+            {{- if $picker.tlsSecret }}
+            - --tls-cert-file=/etc/kvcluster/tls.crt
+            - --tls-key-file=/etc/kvcluster/tls.key
+            {{- end }}
+            {{- range $picker.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          ports:
+            - {name: grpc, containerPort: 9002}
+            - {name: grpc-health, containerPort: 9003}
+            - {name: metrics, containerPort: 9090}
+          livenessProbe:
+            grpc: {port: 9003, service: liveness}
+            timeoutSeconds: 5
+          readinessProbe:
+            grpc: {port: 9003, service: readiness}
+            periodSeconds: 2
+          resources: {{ toJson $picker.resources }}
+          volumeMounts:
+            - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
+      volumes:
+        {{- include "kvcluster.clientVolume" (list $ "query") | nindent 8 }}
+              {{- with $picker.tlsSecret }}
+              - secret: {name: {{ quote . }}, items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]}
+              {{- end }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  selector: {{ $labels }}
+  ports:
+    - {name: grpc, port: 9002, appProtocol: http2}
+    - {name: metrics, port: 9090}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {{ $labels }}}
+{{- end }}
