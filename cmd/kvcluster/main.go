@@ -75,9 +75,8 @@ type app struct {
 }
 
 // gcPercent replaces the runtime's default of 100. Blocks live outside the Go heap, so
-// the heap is tiny (14 MiB at 50 million blocks) and a collection is cheap but would
-// come with every few megabytes of garbage: 3 % of the CPU at full load with 100, 0.7 %
-// with 400 (docs/benchmarks.md). GOGC in the environment wins.
+// the heap is tiny and a collection would come with every few megabytes of garbage
+// (docs/benchmarks.md). GOGC in the environment wins.
 const gcPercent = 400
 
 // onceMore is after how long a second signal ends the process at once. Earlier ones are
