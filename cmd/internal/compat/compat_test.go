@@ -34,6 +34,7 @@ func TestCompatibility(t *testing.T) {
 		}
 	}
 	t.Run("unadmitted node", func(t *testing.T) { checkUnadmittedNode(t, newCluster(t, bin, topologies[1])) })
+	t.Run("warning fields", func(t *testing.T) { checkWarningFields(t, newCluster(t, bin, topologies[0])) })
 	t.Run("newer format", func(t *testing.T) { checkNewerFormat(t, newCluster(t, bin, topologies[0])) })
 }
 
