@@ -24,7 +24,7 @@ Ingest runs use fresh processes. Query runs share one loaded cluster per binary,
 prompts with top_k 8 over 256 connections. Targets refer to release 0.2 as the baseline.
 
 Examples:
-  kvcluster bench release --baseline ./kvcluster-0.2 --trace conversation_trace.jsonl`
+  kvcluster bench release --baseline ./kvcluster-old --trace conversation_trace.jsonl`
 }
 
 // Run measures and prints.
