@@ -45,6 +45,13 @@ func (l *Lane) rootHash(group, partition uint32, anchor uint64) uint32 {
 // filterBit is the bit of the child filter in the parent's header. No bit, no child.
 func filterBit(hash uint32) uint64 { return 1 << (32 + hash&31) }
 
+func (h *header) mayHaveChild(hash uint32) bool { return load(&h[hCoverage])&filterBit(hash) != 0 }
+
+func (l *Lane) prefetchBucket(hash uint32) {
+	table, _, b := l.children.home(hash)
+	prefetch(l.arena.at(table+ref(b*bucketUnits)), 1)
+}
+
 func partOf(hash uint32) uint32 { return hash >> (32 - partBits) }
 
 // home returns the buckets that a hash may be in, and which of them is the first to look at.

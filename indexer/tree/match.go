@@ -2,6 +2,7 @@ package tree
 
 import (
 	"math/bits"
+	"slices"
 	"unsafe"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -71,11 +72,7 @@ func (r *Reader) walk(l *Lane, q indexer.Query, out *indexer.Scores) bool {
 	}
 	locals, base, fork := q.Locals, uint32(0), uint32(0)
 	lower := false
-	for {
-		hash := l.childHash(c, fork, locals[0])
-		if load(&l.arena.header(c)[hCoverage])&filterBit(hash) == 0 {
-			break
-		}
+	for hash := l.childHash(c, 0, locals[0]); l.arena.header(c).mayHaveChild(hash); {
 		child, known, _, ok := r.child(l, c, fork, locals, hash)
 		if !ok {
 			return false
@@ -84,6 +81,12 @@ func (r *Reader) walk(l *Lane, q indexer.Query, out *indexer.Scores) bool {
 			break
 		}
 		h := l.arena.header(child)
+		if known < len(locals) {
+			// The next bucket loads while the coverage is read.
+			if hash = l.childHash(child, uint32(known), locals[known]); h.mayHaveChild(hash) {
+				l.prefetchBucket(hash)
+			}
+		}
 		n, left, ok := r.enterChain(l, h, base, uint32(known), out)
 		if !ok {
 			return false
@@ -94,17 +97,30 @@ func (r *Reader) walk(l *Lane, q indexer.Query, out *indexer.Scores) bool {
 		if len(locals) == 0 || !left && !lower {
 			break
 		}
+		if int(n) < known { // the tail was cut meanwhile
+			hash = l.childHash(c, fork, locals[0])
+		}
 	}
 	for w, set := range r.active {
-		for ; set != 0; set &= set - 1 {
-			out.Rows = append(out.Rows, indexer.Row{Slot: indexer.Slot(w*64 + bits.TrailingZeros64(set)), Depth: base})
-		}
+		out.Rows = appendRows(out.Rows, w, set, base)
 	}
 	if lower {
 		r.sawLower = true
 		return r.walkTiers(l, out)
 	}
 	return true
+}
+
+// appendRows scores the slots in one word of a slot set.
+func appendRows(rows []indexer.Row, word int, set uint64, depth uint32) []indexer.Row {
+	had, n := len(rows), bits.OnesCount64(set)
+	rows = slices.Grow(rows, n)[:had+n]
+	added := rows[had:]
+	for i := range added {
+		added[i] = indexer.Row{Slot: indexer.Slot(word*64 + bits.TrailingZeros64(set)), Depth: depth}
+		set &= set - 1
+	}
+	return rows
 }
 
 // enterChain takes the path through the first blocks of a chain, so many as extent says or are
@@ -141,9 +157,7 @@ func (r *Reader) enterChain(l *Lane, h *header, base, extent uint32, out *indexe
 			continue
 		}
 		stay := set & r.next[w]
-		for gone := set &^ stay; gone != 0; gone &= gone - 1 {
-			out.Rows = append(out.Rows, indexer.Row{Slot: indexer.Slot(w*64 + bits.TrailingZeros64(gone)), Depth: base})
-		}
+		out.Rows = appendRows(out.Rows, w, set&^stay, base)
 		r.active[w] = stay
 		any |= stay
 	}
@@ -206,9 +220,8 @@ func (r *Reader) coverBlock(l *Lane, h *header, c ref, extent uint32, first bool
 }
 
 func (r *Reader) cuts(cuts []uint64, extent uint32, first bool) {
-	for i := range cuts {
-		e := load(&cuts[i])
-		switch {
+	for cuts = markHolders(r.next, cuts, extent); len(cuts) > 0; cuts = markHolders(r.next, cuts[1:], extent) {
+		switch e := load(&cuts[0]); {
 		case lo(e) == 0:
 		case lo(e) < extent:
 			r.part = append(r.part, e)
@@ -226,6 +239,25 @@ func (r *Reader) cuts(cuts []uint64, extent uint32, first bool) {
 			r.next[w] |= 1 << (hi(e) % 64)
 		}
 	}
+}
+
+// markHolders is the common case of cuts, in a loop without calls: it adds slots that hold the
+// extent to set. It returns the cuts from the first one that needs more than that.
+//
+//go:noinline
+func markHolders(set, cuts []uint64, extent uint32) []uint64 {
+	for i := range cuts {
+		e := load(&cuts[i])
+		if lo(e) == 0 {
+			continue
+		}
+		w := int(hi(e) / 64)
+		if lo(e) < extent || w >= len(set) {
+			return cuts[i:]
+		}
+		set[w] |= 1 << (hi(e) % 64)
+	}
+	return nil
 }
 
 // widen makes next cover more slots. A query looks at no more words than the highest
