@@ -50,6 +50,6 @@
 //     their pin. Nothing is reclaimed within a frame.
 //   - No Go pointer is in a lane's memory, and no Go memory grows with blocks.
 //
-// The tag invariants audits all of this after frames. DESIGN.md in this folder tells
-// how readers and lanes go together, and what was measured.
+// The tag invariants audits all of this after frames. DESIGN.md describes the memory
+// layout and the read and write paths.
 package tree
