@@ -17,8 +17,11 @@ import (
 )
 
 const (
-	// readSize bounds one read.
+	// readSize bounds one read into the loop's buffer or a backlog.
 	readSize = 64 << 10
+	// minDirectRead and maxDirectRead bound reads into a message's own buffer. Below the minimum,
+	// the copy costs less than a further system call.
+	minDirectRead, maxDirectRead = 16 << 10, 1 << 20
 	// clockEvery is the number of messages after which a connection checks whether the turn is over.
 	clockEvery = 64
 	// maxHandshakeFrame bounds the peer's READY command.
@@ -207,6 +210,17 @@ func (c *conn) read(b []byte) int {
 	return n
 }
 
+// readNext reads into the loop's buffer, or the rest of a long frame directly to where it is
+// assembled. The last read of a share ends with the frame, so that the next connection can reuse
+// the assembly buffer.
+func (c *conn) readNext(last bool) []byte {
+	b := c.decoder.Room()
+	if len(b) == 0 || len(b) < minDirectRead && !last {
+		b = c.loop.scratch
+	}
+	return b[:c.read(b[:min(len(b), maxDirectRead)])]
+}
+
 // readAhead moves bytes from the kernel to the backlog, up to its limits.
 func (c *conn) readAhead() {
 	for c.established && c.readable && c.readErr == nil && c.backlog.bytes < c.role.readAhead {
@@ -227,7 +241,7 @@ func (c *conn) drain(until time.Time) (more bool) {
 		}
 		in, buffered := c.backlog.front(readSize), true
 		if len(in) == 0 {
-			in, buffered = l.scratch[:c.read(l.scratch)], false
+			in, buffered = c.readNext(call == socketCalls-1), false
 		}
 		l.delivering = c
 		rest, err := c.consume(in, until)

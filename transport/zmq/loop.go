@@ -23,7 +23,7 @@ const (
 	// turnTime bounds how long sockets are drained before posts, timers and
 	// connection events get their turn. It is looked at after each read.
 	turnTime = 5 * time.Millisecond
-	// socketCalls bounds how many reads (of 64 KiB each)
+	// socketCalls bounds how many reads
 	// one socket gets before the next ready one.
 	socketCalls = 4
 	// gather is how long a busy loop rests between turns; see rest.

@@ -3,7 +3,7 @@ package framing
 import (
 	"encoding/binary"
 	"fmt"
-	"slices"
+	"math/bits"
 	"sync"
 
 	"github.com/kvcluster/kvcluster/transport"
@@ -14,6 +14,8 @@ const (
 	envelope = 1 << 20
 	// maxPooled is the largest assembly buffer that is reused.
 	maxPooled = 4 << 20
+	// growth bounds an assembly buffer, as a multiple of the bytes that have arrived.
+	growth = 16
 )
 
 // Kind says what Decoder.Next found.
@@ -100,11 +102,7 @@ func (d *Decoder) assemble(dst [][]byte, in []byte) (frames [][]byte, kind Kind,
 		flags, take := p.head[0], min(p.missing, len(in)-n)
 		keep := flags&Command != 0 || len(p.ends) < transport.MaxFrames
 		if keep {
-			if take > cap(p.data)-len(p.data) {
-				// Memory follows the bytes received, not the size announced.
-				p.data = slices.Grow(p.data, min(p.missing, take+3*len(p.data)))
-			}
-			p.data = append(p.data, in[n:n+take]...)
+			p.add(in[n : n+take])
 		}
 		n += take
 		if p.missing -= take; p.missing > 0 {
@@ -129,6 +127,36 @@ func (d *Decoder) assemble(dst [][]byte, in []byte) (frames [][]byte, kind Kind,
 			return dst, IsMessage, n, nil
 		}
 	}
+}
+
+// add appends bytes of the current frame, which may already lie where Room said.
+func (p *partial) add(b []byte) {
+	at := len(p.data)
+	p.grow(len(b))
+	if p.data = p.data[:at+len(b)]; len(b) > 0 && &b[0] != &p.data[at] {
+		copy(p.data[at:], b)
+	}
+}
+
+// grow makes room for n more bytes. Memory follows the bytes received, not the size announced,
+// but in few steps: each new buffer is copied to and faulted in.
+func (p *partial) grow(n int) {
+	if have := len(p.data) + n; have > cap(p.data) {
+		whole := len(p.data) + p.missing
+		size := min(1<<bits.Len(uint(whole-1)), max(maxPooled, whole+whole/4), growth*have)
+		p.data = append(make([]byte, 0, size), p.data...)
+	}
+}
+
+// Room returns memory for the next bytes of an incomplete frame and no others, or nil between
+// frames. Next does not copy input that starts there.
+func (d *Decoder) Room() []byte {
+	p := d.part
+	if p == nil || !p.inBody || len(p.ends) >= transport.MaxFrames {
+		return nil
+	}
+	p.grow(1)
+	return p.data[len(p.data):min(cap(p.data), len(p.data)+p.missing)]
 }
 
 // checkHead validates the header as far as it has arrived, and enters the body after it.

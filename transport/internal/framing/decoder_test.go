@@ -10,11 +10,16 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// decode feeds in to a decoder in pieces and describes the results.
+// decode feeds in to a decoder in pieces, some through Room, and describes the results.
 func decode(in []byte, limit int64, piece func() int) (out []string) {
 	d := Decoder{MaxFrame: limit}
 	for len(in) > 0 {
 		b := bytes.Clone(in[:min(piece(), len(in))])
+		room := d.Room()
+		direct := len(room) > 0 && len(in)%2 == 0
+		if direct {
+			b = room[:copy(room, b)]
+		}
 		in = in[len(b):]
 		for rest := b; len(rest) > 0; {
 			frames, kind, n, err := d.Next(nil, rest)
@@ -25,8 +30,9 @@ func decode(in []byte, limit int64, piece func() int) (out []string) {
 				out = append(out, fmt.Sprintf("%d %q", kind, frames))
 			}
 		}
-		d.Release()
-		clear(b)
+		if d.Release(); !direct {
+			clear(b)
+		}
 	}
 	return out
 }
@@ -56,6 +62,24 @@ func TestDecoderReturnsWhatWasEncoded(t *testing.T) {
 		if got := decode(wire, 400, func() int { return 1 + r.IntN(most) }); !slices.Equal(got, want) {
 			t.Fatalf("in pieces of up to %d bytes:\n got %v\nwant %v", most, got, want)
 		}
+	}
+}
+
+func TestMemoryFollowsTheBytesReceived(t *testing.T) {
+	const size = 10 << 20
+	d := Decoder{MaxFrame: size, part: new(partial)}
+	in, received := AppendHead(nil, 0, size), 0
+	for reads := 0; received < size; reads++ {
+		if _, _, _, err := d.Next(nil, in); err != nil || reads > 8 {
+			t.Fatalf("read %d, after %d bytes: %v", reads, received, err)
+		}
+		if in = d.Room(); cap(d.part.data) > min(growth*(received+1), size*5/4) {
+			t.Fatalf("a buffer of %d bytes after %d", cap(d.part.data), received)
+		}
+		received += len(in)
+	}
+	if frames, kind, _, err := d.Next(nil, in); kind != IsMessage || len(frames[0]) != size || &frames[0][size-1] != &in[len(in)-1] {
+		t.Errorf("kind %d, %v: want the message where it was read to", kind, err)
 	}
 }
 
