@@ -78,6 +78,10 @@ func (c Content) AppendLocals(dst []uint64, seed uint64) []uint64 {
 		hashPages(dst[len(dst):len(dst)+n], c.Tokens, seed)
 		return dst[:len(dst)+n]
 	}
+	if c.Multimodal == nil && c.BlockSize == 16 && c.Window == 16 {
+		hashSixteens(dst[len(dst):len(dst)+n], c.Tokens, seed)
+		return dst[:len(dst)+n]
+	}
 	if c.Multimodal == nil {
 		for i := range n {
 			t := c.Tokens[i*c.BlockSize : i*c.BlockSize+c.Window]

@@ -2,6 +2,7 @@ package tree
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -17,7 +18,7 @@ import (
 type ring struct {
 	words []uint64
 	mask  uint64
-	long  chan indexer.Frame // frames that are too long
+	long  chan *indexer.Frame // frames that are too long
 
 	_       [64]byte
 	head    atomic.Uint64 // the writer's
@@ -39,9 +40,10 @@ type ring struct {
 	stamps []time.Duration
 	opened time.Time
 
-	cachedTail uint64 // the writer's, as it last saw it
-	next       uint64 // the lane's: tail, before it is published
-	done       uint64 // the lane's: applied, before it is published
+	cachedTail uint64           // the writer's, as it last saw it
+	next       uint64           // the lane's: tail, before it is published
+	done       uint64           // the lane's: applied, before it is published
+	taken      []*indexer.Frame // the lane's: long frames to recycle when it publishes
 }
 
 const (
@@ -53,7 +55,7 @@ const (
 )
 
 func newRing(words int) *ring {
-	r := &ring{long: make(chan indexer.Frame, longQueue), reached: make(chan struct{}, 1), opened: time.Now()}
+	r := &ring{long: make(chan *indexer.Frame, longQueue), reached: make(chan struct{}, 1), opened: time.Now()}
 	r.resize(words)
 	return r
 }
@@ -91,7 +93,7 @@ func (r *ring) offer(f indexer.Frame) bool {
 		if len(r.long) == cap(r.long) {
 			return false
 		}
-		r.long <- append(indexer.Frame(nil), f...) // nobody else puts anything in
+		r.long <- copyLong(f) // nobody else puts anything in
 	}
 	if skip > 0 {
 		r.words[at] = skipMark
@@ -109,6 +111,19 @@ func (r *ring) offer(f indexer.Frame) bool {
 	return true
 }
 
+// longFrames recycles the copies of long frames. Faulting in fresh ones was a twentieth of ingest
+// at page size 1.
+var longFrames = sync.Pool{New: func() any { return new(indexer.Frame) }}
+
+func copyLong(f indexer.Frame) *indexer.Frame {
+	long := longFrames.Get().(*indexer.Frame)
+	if cap(*long) < len(f) {
+		*long = make(indexer.Frame, 0, 2*len(f))
+	}
+	*long = append((*long)[:0], f...)
+	return long
+}
+
 // stamp is when the n-th frame was written, for every sampleFrames-th.
 func (r *ring) stamp(n uint64) *time.Duration {
 	return &r.stamps[n/sampleFrames%uint64(len(r.stamps))]
@@ -124,7 +139,8 @@ func (r *ring) take() indexer.Frame {
 		case longMark:
 			r.next++
 			r.done++
-			return <-r.long
+			r.taken = append(r.taken, <-r.long)
+			return *r.taken[len(r.taken)-1]
 		default:
 			n := uint64(lo(w))
 			r.next += n
@@ -138,6 +154,11 @@ func (r *ring) take() indexer.Frame {
 // publish gives the room of the frames taken back, and says that they are applied. It
 // returns how long the last of them that is timed took since it was written; 0 = none is.
 func (r *ring) publish() (took time.Duration) {
+	for i, f := range r.taken {
+		longFrames.Put(f)
+		r.taken[i] = nil
+	}
+	r.taken = r.taken[:0]
 	if before := r.applied.Load(); r.done != before {
 		r.applied.Store(r.done)
 		if r.done/sampleFrames != before/sampleFrames {

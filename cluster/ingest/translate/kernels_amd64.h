@@ -31,6 +31,17 @@
 	SHLQ $6, BX; \
 	ADDQ R11, BX
 
+// Prefetches the home bucket of the key 16 after key i, or of the last. locate has asked for it
+// before, but some CPUs drop prefetches that come faster than memory responds. It uses BX and DX.
+#define AHEAD(i) \
+	MOVQ n+16(FP), DX; \
+	DECQ DX; \
+	LEAQ 16(i), BX; \
+	CMPQ BX, DX; \
+	CMOVQGT DX, BX; \
+	HOME(BX); \
+	PREFETCHT0 (BX)
+
 // R10 is the number of the bit that the tag of DX has in the filter of a bucket.
 #define FILTER \
 	MOVL 4(DX), R10; \
@@ -62,6 +73,7 @@ TEXT PROBE, NOSPLIT, $0-72
 body:
 	CMPQ SI, n+16(FP)
 	JGE  out
+	AHEAD(SI)
 	HOME(SI)
 	INCQ SI
 	SCAN(0)
@@ -128,6 +140,7 @@ TEXT ENTER, NOSPLIT, $8-72
 body:
 	CMPQ SI, n+16(FP)
 	JGE  second
+	AHEAD(SI)
 	HOME(SI)
 	SCAN(0)
 	FILTER
@@ -259,6 +272,7 @@ TEXT TAKE, NOSPLIT, $16-72
 find:
 	CMPQ R12, R15
 	JGE  found
+	AHEAD(R12)
 	HOME(R12)
 	SCAN(0)
 	MOVL R12, (R13)(R14*4)

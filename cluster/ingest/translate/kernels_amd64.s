@@ -82,6 +82,7 @@ TEXT ·locate(SB), NOSPLIT, $0-52
 	MOVQ buckets+32(FP), R12
 	MOVL tagMask+48(FP), R10
 	MOVQ mul+40(FP), R13
+	MOVQ $32, DI // buckets to prefetch; see AHEAD for the rest
 
 key:
 	MOVQ (R8), AX
@@ -96,8 +97,12 @@ key:
 	MOVL DX, 0(R9)
 	MOVL AX, 4(R9)
 	ADDQ $16, R9
+	DECQ DI
+	JS   located
 	SHLQ $6, DX
 	PREFETCHT1 (R11)(DX*1)
+
+located:
 	DECQ SI
 	JNZ  key
 	RET

@@ -39,3 +39,30 @@ func TestRemovalRepeatsHashesOfFreedChunks(t *testing.T) {
 		tr.Close()
 	}
 }
+
+// Prompts that are a large part of the cache come and go without a new table each time.
+func TestLongPromptsKeepTheTable(t *testing.T) {
+	const held, prompt = 3, 1000
+	tr := New(Config{BlockSize: 1, Partition: one})
+	defer tr.Close()
+	var prompts [][]uint64
+	sizes := map[uint64]bool{}
+	for step := range 30 {
+		engines := make([]uint64, prompt)
+		for i := range engines {
+			engines[i] = uint64(step*prompt+i+1) * 0x9e3779b97f4a7c15
+		}
+		tr.Begin(uint64(step + 1))
+		if prompts = append(prompts, engines); step >= held {
+			tr.Remove(indexer.Device, prompts[step-held])
+		}
+		between := tr.blocks.buckets
+		tr.Store(Store{Engines: engines, Content: blockhash.Content{Locals: engines}})
+		if must(t, tr); step >= 10 {
+			sizes[between], sizes[tr.blocks.buckets] = true, true
+		}
+	}
+	if len(sizes) != 1 {
+		t.Errorf("the table had these numbers of buckets: %v", sizes)
+	}
+}

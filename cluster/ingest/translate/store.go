@@ -74,7 +74,7 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	if t.cfg.TrustDevice && !s.HasParent {
 		t.keyed.add(s)
 	}
-	if why == "" && at.kind <= atBlock && t.plain() && n <= indexer.MaxRunLength/2 {
+	if why == "" && at.kind <= atBlock && t.plain() && n <= indexer.MaxRunLength {
 		// Nearly always all hashes are new: one stretch, which only a hash that is
 		// mapped already or occurs twice can contradict. Entering them finds that.
 		if _, ok := t.storeStretch(at, s.Tier, s.Engines, s.Content, 0, true); ok {
@@ -242,8 +242,8 @@ func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome)
 }
 
 // storeStretch maps hashes, extending the run of the predecessor when it is that run's
-// tip, and returns the place after the last. With whole they go into one run, of which
-// they are half at most, and may turn out to be mapped or to occur twice: then nothing is
+// tip, and returns the place after the last. With whole they go into one run, which they
+// must fit, and may turn out to be mapped or to occur twice: then nothing is
 // changed and ok is false. Otherwise the caller has seen that they are new.
 func (t *Translator) storeStretch(at place, tier indexer.Tier, engines []uint64, c blockhash.Content, first int, whole bool) (after place, ok bool) {
 	seed := t.spaces.seed(at.ns)

@@ -56,6 +56,7 @@ type blockMap struct {
 	empty      []uint32 // chunks that may be empty
 
 	removed int  // entries removed since fit last looked
+	burst   int  // the most entries reserved at once since then
 	churned bool // more was removed once than half of what was held then
 	mem     allocator
 	scratch *Scratch
@@ -215,6 +216,7 @@ func (m *blockMap) reserve(n int) {
 		limit, load = peakLoad, fitLoad
 	}
 	need := m.count + n
+	m.burst = max(m.burst, n)
 	for float64(need) > limit*float64(m.buckets*bucketSlots) {
 		idBits := bits.TrailingZeros32(m.tagMask)
 		if m.churned || m.count < need/2 || idBits+1 > maxIDBits {
@@ -283,10 +285,12 @@ func (m *blockMap) fit() {
 		m.reset()
 		return
 	}
-	m.removed, m.churned = 0, true
+	// Room for the largest recent store stays, or long prompts would rebuild the table twice each.
+	load := min(fitLoad, peakLoad*float64(m.count)/float64(m.count+min(m.burst, m.count)))
+	m.removed, m.burst, m.churned = 0, 0, true
 	m.trimUnits()
-	if float64(m.count) < looseLoad*float64(m.buckets*bucketSlots) {
-		m.rebuild(m.count, fitLoad)
+	if float64(m.count) < load*(looseLoad/fitLoad)*float64(m.buckets*bucketSlots) {
+		m.rebuild(m.count, load)
 	}
 	m.compact()
 }
