@@ -19,7 +19,7 @@ static_resources:
               domains: ["*"]
               routes:
               # The engines' administrative routes stay unreachable.
-              - match: {safe_regex: {regex: "/v1/(chat/completions|completions|embeddings|responses|messages|models)"}}
+              - match: {safe_regex: {regex: '/v1/(chat/completions|completions|embeddings|messages|models|responses(/resp_[\w-]+(/cancel)?)?)'}}
                 route: {cluster: engines, timeout: 0s}
           http_filters:
           - name: picker
