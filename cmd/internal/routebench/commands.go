@@ -73,7 +73,7 @@ func (d *deployment) command(at []string) (command []string, ready string) {
 	case SMG, SMGSticky:
 		command = []string{
 			filepath.Join(d.Rivals, "smg"), "launch", "--policy", "cache_aware", "--disable-tokenizer-autoload", "--log-level", "warn",
-			"--load-monitor-interval", "1",
+			"--load-monitor-interval", "1", "--balance-abs-threshold", "4",
 		}
 		if d.policy == SMG && d.replicas > 1 {
 			command = append(command, "--enable-mesh", "--mesh-host", "127.0.0.1", "--mesh-port", port(at[2]))
@@ -82,10 +82,10 @@ func (d *deployment) command(at []string) (command []string, ready string) {
 			}
 		}
 	case VLLMCache:
-		command = []string{filepath.Join(d.Rivals, "vllm-router"), "--policy", "cache_aware", "--log-level", "warning"}
+		command = []string{filepath.Join(d.Rivals, "vllm-router"), "--policy", "cache_aware", "--log-level", "error"}
 	case VLLMKV:
 		command = []string{
-			filepath.Join(d.Rivals, "vllm-router"), "--policy", "kv_aware", "--log-level", "warning",
+			filepath.Join(d.Rivals, "vllm-router"), "--policy", "kv_aware", "--log-level", "error",
 			"--kv-event-model", model, "--kv-event-block-size", strconv.Itoa(blockSize),
 		}
 		for i, engine := range d.fleet.Engines {
