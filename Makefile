@@ -4,7 +4,11 @@
 GO        ?= go
 # Builds use the patched toolchain that go.mod names; go fetches it from the module proxy, also
 # where its default is GOTOOLCHAIN=local. `make GOTOOLCHAIN=local` uses the installed one.
-export GOTOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
+export GOTOOL.PHONY: bench-release
+bench-release: build ## ingest CPU, query CPU and query latency beside the binary BASELINE (5 minutes)
+	$(BIN) bench release $(addprefix --baseline ,$(BASELINE)) $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl))
+
+CHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
 BIN       := bin/kvcluster
 VERSION   := $(shell sed -n 's/^var version = "\(.*\)"/\1/p' cmd/kvcluster/version.go)
 LDFLAGS   := -s -w -X main.version=$(VERSION)

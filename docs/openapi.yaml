@@ -16,7 +16,9 @@ paths:
       summary: Score a prompt given as tokens
       requestBody:
         required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/Query"}}}
+        content:
+          application/json: {schema: {$ref: "#/components/schemas/Query"}}
+          application/vnd.kvcluster.packed: {schema: {type: string, format: binary, description: "See api.md, Packed queries"}}
       responses:
         "200":
           description: Scores in tokens
@@ -32,7 +34,9 @@ paths:
       summary: Score a prompt given as block hashes
       requestBody:
         required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/HashQuery"}}}
+        content:
+          application/json: {schema: {$ref: "#/components/schemas/HashQuery"}}
+          application/vnd.kvcluster.packed: {schema: {type: string, format: binary, description: "See api.md, Packed queries"}}
       responses:
         "200":
           description: Scores in tokens
