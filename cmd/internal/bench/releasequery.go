@@ -24,6 +24,9 @@ const (
 	releaseConnections = 256
 	// releaseRounds is how often a run for CPU asks every query.
 	releaseRounds = 3
+	// releaseLoadRate bounds the block operations per second that load a cluster. A burst starves
+	// 16 nodes on two cores until they fail over.
+	releaseLoadRate = 400_000
 )
 
 // queryTarget is a loaded cluster and a way to query it.
@@ -39,6 +42,9 @@ func queryCost(n int, measure func(context.Context, *queryTarget) (float64, erro
 	return func(ctx context.Context, b *releaseBench, repeat func(measureArm) error) (err error) {
 		c := ClusterConfig{Trace: b.Trace, Replicas: 2, Workers: b.size(192, 12), Blocks: b.size(4_000_000, 20_000), Settle: time.Duration(b.size(0, 1))}
 		c.SetDefaults()
+		if n > 1 {
+			c.Rate = releaseLoadRate
+		}
 		if b.work == nil {
 			if b.work, err = newClusterWork(ctx, c); err != nil {
 				return err
