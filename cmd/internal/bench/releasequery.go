@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
@@ -98,7 +99,20 @@ func (t *queryTarget) load(ctx context.Context, c *ClusterConfig, parent string,
 	if err := enter(ctx, t.nodes, engines, false); err != nil {
 		return err
 	}
-	return (&clusterRun{nodes: n}).play(ctx, c, t.nodes, engines, 0)
+	if err := engines.play(ctx, c.Rate, engines.tape.batches); err != nil {
+		return err
+	}
+	// The balancer may move streams, which resets their counters, so only the blocks are counted.
+	if n > 1 {
+		err = settled(ctx, t.nodes, c.Replicas, c.Settle)
+	} else {
+		err = await(ctx, drain, func() error { return new(clusterRun).read(ctx, t.nodes, len(engines.tape.batches)) })
+	}
+	if err != nil {
+		return err
+	}
+	want := float64(engines.tape.stats.Held[indexer.Device]) * float64(min(c.Replicas, n))
+	return await(ctx, clusterReady, func() error { return new(clusterRun).applied(ctx, t.nodes, want) })
 }
 
 // warmUp makes a run that does not count, and returns its reads per query without hedges. Programs
