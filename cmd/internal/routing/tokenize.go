@@ -163,7 +163,8 @@ func (c *Core) tokenizeAt(ctx context.Context, e *engine, job tokenization) ([]u
 	if absent, _ := e.traits.get(job.path); !absent {
 		tokens, err := server.Render(ctx, job.path, f.renderBody(name))
 		switch engineapi.StatusOf(err) {
-		case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusNotImplemented:
+		// vLLM 0.35 responds with 403 unless it has --enable-scale-out.
+		case http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusNotImplemented:
 			e.traits.set(job.path, true)
 		case http.StatusUnauthorized: // vLLM's key does not guard /tokenize
 		default:
