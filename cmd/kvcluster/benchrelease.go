@@ -44,10 +44,10 @@ func (c *benchReleaseCmd) Run(a *app) error {
 	switch {
 	case errors.Is(err, bench.ErrJob):
 		return fmt.Errorf("%w: %w", errUsage, err)
-	case err != nil:
+	case r == nil:
 		return err
 	case c.JSON:
-		return writeJSON(a.stdout, r)
+		return errors.Join(err, writeJSON(a.stdout, r))
 	}
-	return r.Print(a.stdout)
+	return errors.Join(err, r.Print(a.stdout))
 }

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -65,6 +66,7 @@ func releaseRows() []releaseRow {
 
 // MeasureRelease compares this program with another kvcluster binary in interleaved runs. Each
 // ratio pairs the runs of one repetition. An answer that differs from the reference model is an error.
+// If rows fail, the report has the others.
 func MeasureRelease(ctx context.Context, c ReleaseConfig) (*Report, error) {
 	rows := releaseRows()
 	var names []string
@@ -86,19 +88,21 @@ func MeasureRelease(ctx context.Context, c ReleaseConfig) (*Report, error) {
 		commands:  map[string][]string{armOne: c.Ours, armRelease: c.Baseline},
 	}
 	report := &Report{Name: "release", Time: time.Now().UTC().Truncate(time.Second), Host: thisHost(), Trace: c.Trace, Generated: c.Trace == "", Quick: c.Quick, Repeat: c.Repeat}
+	var failed []error
 	for _, row := range rows {
-		if len(c.Only) > 0 && !slices.Contains(c.Only, row.Name) {
+		if len(c.Only) > 0 && !slices.Contains(c.Only, row.Name) || ctx.Err() != nil {
 			continue
 		}
 		c.Progress(row.Name + ": inputs")
 		s := rowState{row: row.Row, repeat: c.Repeat, figures: map[string][]float64{}}
 		if err := row.prepare(ctx, b, func(measure measureArm) error { return s.interleave(measure, c.Progress) }); err != nil {
-			return nil, fmt.Errorf("%s: %w", row.Name, err)
+			failed = append(failed, fmt.Errorf("%s: %w", row.Name, err))
+			continue
 		}
 		s.inputs = b.inputs
 		report.Rows = append(report.Rows, s.report())
 	}
-	return report, nil
+	return report, errors.Join(append(failed, ctx.Err())...)
 }
 
 // interleave measures all arms in every repetition, each time starting with the next.

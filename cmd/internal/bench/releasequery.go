@@ -168,7 +168,7 @@ func loneLatency(ctx context.Context, t *queryTarget) (float64, error) {
 }
 
 // ask sends query i to a node and checks the response. It tries again after a partial response or
-// a 503, which a busy machine may cause.
+// a 503, which a busy machine may cause. A 503 to a large body may arrive as a broken connection.
 func (t *queryTarget) ask(ctx context.Context, node, i int) (took time.Duration, err error) {
 	c, q, start := t.nodes[node%len(t.nodes)].http, &t.queries[i], time.Now()
 	for range tries {
@@ -183,7 +183,7 @@ func (t *queryTarget) ask(ctx context.Context, node, i int) (took time.Duration,
 			return took, q.checkBest(scores.Instances, releaseTopK)
 		case err == nil:
 			err = fmt.Errorf("%w: a partial response: %v", ErrCluster, scores.Missing)
-		case !errors.Is(err, client.ErrRefused):
+		case !errors.Is(err, client.ErrRefused) && !errors.Is(err, client.ErrNoServer):
 			return 0, err
 		}
 	}
