@@ -23,7 +23,11 @@ func TestRoutesToTheCachedRank(t *testing.T) {
 	if body, h := r.b.Last(chatPath); body != hello || h.Get(routing.RankHeader) != "1" || h.Get("Authorization") != "Bearer key" {
 		t.Errorf("the engine received %s with %v", body, h)
 	}
-	if body, h := r.b.Last("/tokenize"); body != `{"model":"m","messages":[],"tools":[1]}` || h.Get("Authorization") != "Bearer key" {
+	tokenizer := r.a
+	if r.a.Count("/tokenize") == 0 {
+		tokenizer = r.b
+	}
+	if body, h := tokenizer.Last("/tokenize"); body != `{"model":"m","messages":[],"tools":[1]}` || h.Get("Authorization") != "Bearer key" {
 		t.Errorf("the tokenizer received %s with %v", body, h)
 	}
 	if body, _ := r.index.Last("/query"); body != `{"model_name":"m","routing_group":"default","token_ids":[1,2,3,4],"cache_salt":"s"}` {

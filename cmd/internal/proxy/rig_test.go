@@ -125,14 +125,19 @@ func (r *rig) do(method, path, body string) (*http.Response, string) {
 	return res, string(text)
 }
 
-// chat sends a chat request and checks "status worker/rank basis".
-func (r *rig) chat(body, want string) {
+// post checks "status worker/rank basis" of a request.
+func (r *rig) post(path, body, want string) {
 	r.Helper()
-	res, text := r.do("POST", chatPath, body)
+	res, text := r.do("POST", path, body)
 	h := res.Header.Get
 	if got := fmt.Sprintf("%d %s/%s %s", res.StatusCode, h("X-Kvcluster-Worker"), h("X-Kvcluster-Rank"), h("X-Kvcluster-Basis")); got != want {
-		r.Errorf("got %q, want %q: %s", got, want, text)
+		r.Errorf("%s: got %q, want %q: %s", path, got, want, text)
 	}
+}
+
+func (r *rig) chat(body, want string) {
+	r.Helper()
+	r.post(chatPath, body, want)
 }
 
 func (r *rig) await(path, part string) {

@@ -1,0 +1,210 @@
+package routing
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+func mustParse(t *testing.T, body string) fields {
+	t.Helper()
+	f, err := parseFields([]byte(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
+func TestCompletionPrompts(t *testing.T) {
+	for prompt, want := range map[string]string{
+		`[1,2]`: "[1 2]", `[[1,2]]`: "[1 2]", `"a"`: `"a"`, `["a"]`: `"a"`, `["a","b"]`: "[]", `[[1],[2]]`: "[]", `[-1]`: "[]", `[]`: "[]", `null`: "[]",
+	} {
+		f := mustParse(t, `{"prompt":`+prompt+`}`)
+		tokens, err := f.prompt(CompletionsPath)
+		text := ""
+		if tokens == nil && err == nil {
+			text = mustParse(t, strings.Join(f.tokenizeBody(CompletionsPath, "m", false, false), ""))["prompt"].Raw
+		}
+		if got := cmp.Or(text, fmt.Sprint(tokens)); got != want || (err != nil) != (want == "[]") {
+			t.Errorf("%s: %s, %v; want %s", prompt, got, err, want)
+		}
+	}
+}
+
+func TestTokenizeBodyMatchesTheChatRoute(t *testing.T) {
+	f := mustParse(t, `{"stream":true, "thinking":{}, "task":"t", "add_generation_prompt":true, "messages": [ {"reasoning_content":"r" } ,7,{"reasoning_content":"old","reasoning":"new"}]}`)
+	for sglang, want := range map[bool]string{
+		false: `{"model":"m","messages":[ {"reasoning_content":"r" ,"reasoning":"r"} ,7,{"reasoning_content":"old","reasoning":"new"}],"add_generation_prompt":true}`,
+		true:  `{"model":"m","messages":[ {"reasoning_content":"r" } ,7,{"reasoning_content":"old","reasoning":"new"}],"thinking":{},"task":"t"}`,
+	} {
+		if got := strings.Join(f.tokenizeBody(ChatPath, "m", sglang, false), ""); got != want {
+			t.Errorf("got  %s\nwant %s", got, want)
+		}
+	}
+}
+
+func TestTruncation(t *testing.T) {
+	for members, want := range map[string]string{
+		`"truncate_prompt_tokens":null`:                        "[1 2 3 4]",
+		`"truncate_prompt_tokens":9`:                           "[1 2 3 4]",
+		`"truncate_prompt_tokens":3`:                           "[2 3 4]",
+		`"truncate_prompt_tokens":3,"truncation_side":"right"`: "[1 2 3]",
+		`"truncate_prompt_tokens":-1,"max_tokens":8`:           "[3 4]",
+	} {
+		if got := fmt.Sprint(mustParse(t, "{"+members+"}").truncate([]uint32{1, 2, 3, 4}, 10)); got != want {
+			t.Errorf("%s: %s, want %s", members, got, want)
+		}
+	}
+}
+
+func TestMediaAndInferredPaths(t *testing.T) {
+	for body, want := range map[string]string{
+		`{"messages":[{"content":"image_url"}]}`:                               ChatPath + " false",
+		`{"messages":[{"content":[{"type":"image_url"},{"type":"text"}]},{}]}`: ChatPath + " true",
+		`{"messages":[],"system":"s"}`:                                         MessagesPath + " false",
+		`{"prompt":"p"}`:                                                       CompletionsPath + " false",
+		`{"input":"i"}`:                                                        ResponsesPath + " false",
+		`{"input":"i","encoding_format":"base64"}`:                             " false",
+	} {
+		if f := mustParse(t, body); fmt.Sprintf("%s %v", f.inferPath(), f.hasMedia()) != want {
+			t.Errorf("%s: %q, media %v; want %s", body, f.inferPath(), f.hasMedia(), want)
+		}
+	}
+}
+
+// Whatever a client sends, a tokenizer receives valid JSON.
+func FuzzTokenizerBodies(f *testing.F) {
+	f.Add(`{"messages":[{"reasoning_content":"a"}, {"content":[{"type":"x"}]}],"prompt":["p"],"a\"b":1}`, "m")
+	f.Fuzz(func(t *testing.T, body, model string) {
+		parsed, err := parseFields([]byte(body))
+		if err != nil {
+			return
+		}
+		parsed.hasMedia()
+		parsed.truncate([]uint32{1, 2, 3}, 2)
+		bodies := [][]string{parsed.renderBody(model), parsed.tokenizeBody(ChatPath, model, false, false)}
+		if tokens, err := parsed.prompt(CompletionsPath); tokens == nil && err == nil {
+			bodies = append(bodies, parsed.tokenizeBody(CompletionsPath, model, false, false))
+		}
+		for _, parts := range bodies {
+			if text := strings.Join(parts, ""); !json.Valid([]byte(text)) {
+				t.Fatalf("%s became %s", body, text)
+			}
+		}
+	})
+}
+
+func TestOffloadedTokensCountLessAndOnlyForTheBestRank(t *testing.T) {
+	r := Route{scores: map[string]api.Score{"w": {GPU: 100, CPU: 200, Disk: 300, DP: map[string]uint64{"0": 100, "1": 50}}}}
+	for rank, want := range map[string][2]int{"0": {300, 210}, "1": {50, 50}, "2": {0, 0}} {
+		if tokens, credit := r.cached(&target{targetKey: targetKey{worker: "w"}, rankKey: rank}); [2]int{tokens, credit} != want {
+			t.Errorf("rank %s: %d tokens, credit %d; want %v", rank, tokens, credit, want)
+		}
+	}
+}
+
+// Generated text and chunk boundaries never change the result.
+func FuzzScanner(f *testing.F) {
+	f.Add(`"cached_tokens":7,"code":500,"finish_reason":"abort","id":"x"`+strings.Repeat(" ", 400), uint16(1234), uint8(200))
+	f.Add("", uint16(0), uint8(0))
+	f.Fuzz(func(t *testing.T, text string, cached uint16, size uint8) {
+		quoted, _ := json.Marshal(text)
+		body := fmt.Appendf(nil, `{"text":%s,"id":"resp_1","usage":{"cached_tokens":%d},"more":[{"id":"msg"},%[1]s]}`, quoted, cached)
+		s := scanner{wantID: true}
+		for chunk := range slices.Chunk(body, int(size)+1) {
+			s.write(chunk)
+		}
+		if !s.hasCached || s.cached != int(cached) || s.id != "resp_1" || s.failed {
+			t.Fatalf("%s: %+v", body, s)
+		}
+	})
+}
+
+func TestEjectionsGrowAndAreForgiven(t *testing.T) {
+	var h health
+	var now time.Duration
+	var got []time.Duration
+	for range 7 {
+		delay := h.eject(now, time.Second, reasonErrors)
+		now += delay
+		h.restore(now)
+		if got = append(got, delay/time.Second); !h.failed(now) {
+			t.Error("the first error after a return does not eject")
+		}
+	}
+	got = append(got, h.eject(now+2*forgiveAfter, time.Second, reasonProbe)/time.Second)
+	if want := []time.Duration{2, 4, 8, 16, 32, 64, 64, 2}; !slices.Equal(got, want) {
+		t.Errorf("delays %d, want %d", got, want)
+	}
+}
+
+func TestRefusalsPaceWithoutEjecting(t *testing.T) {
+	var h health
+	for range 50 {
+		h.refused(0, false)
+	}
+	if h.standing(minHold-1) != paced || h.standing(minHold) != inService {
+		t.Errorf("after one burst: %+v", h)
+	}
+	for range 100 {
+		h.refused(0, true)
+	}
+	if h.standing(maxHold-1) != paced || h.standing(maxHold) != inService {
+		t.Errorf("after many trials: %+v", h)
+	}
+	if h.booked(maxHold); h.standing(maxHold) != paced {
+		t.Error("a second request may join the trial")
+	}
+	if h.succeeded(); h != (health{}) {
+		t.Errorf("after a success: %+v", h)
+	}
+}
+
+func TestBodyBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx := &Core{bodies: budget{limit: MinBodyMemory}}, context.Background()
+		reserve := func(size int64) *Body {
+			t.Helper()
+			b, err := c.NewBody(ctx, size)
+			if err != nil {
+				t.Fatalf("%d bytes: %s", size, err.Body)
+			}
+			return b
+		}
+		first := reserve(MaxBody)
+		if _, err := c.NewBody(ctx, 8<<20); err == nil || err.Status != http.StatusServiceUnavailable {
+			t.Errorf("beyond the budget: %v", err)
+		}
+		reserve(smallBody).Release() // large bodies leave room for small ones
+
+		time.AfterFunc(bodyWait/2, first.Sent)
+		second := reserve(8 << 20)
+		if _, held := first.Bytes(); held {
+			t.Error("a sent body was not evicted")
+		}
+		second.Release()
+
+		undeclared, chunk := reserve(-1), make([]byte, 1<<20)
+		for range MaxBody / len(chunk) {
+			if err := undeclared.Append(ctx, chunk); err != nil {
+				t.Fatalf("%s", err.Body)
+			}
+		}
+		if err := undeclared.Append(ctx, chunk[:1]); err != errBodyTooLarge {
+			t.Errorf("beyond the limit: %v", err)
+		}
+		undeclared.Release()
+		if first.Release(); c.bodies.bytes() != 0 {
+			t.Errorf("%d bytes remain", c.bodies.bytes())
+		}
+	})
+}
