@@ -43,9 +43,7 @@ func queryCost(n int, measure func(context.Context, *queryTarget) (float64, erro
 	return func(ctx context.Context, b *releaseBench, repeat func(measureArm) error) (err error) {
 		c := ClusterConfig{Trace: b.Trace, Replicas: 2, Workers: b.size(192, 12), Blocks: b.size(4_000_000, 20_000), Settle: time.Duration(b.size(0, 1))}
 		c.SetDefaults()
-		if n > 1 {
-			c.Rate = releaseLoadRate
-		}
+		c.Rate = releaseLoadRate
 		if b.work == nil {
 			if b.work, err = newClusterWork(ctx, c); err != nil {
 				return err
