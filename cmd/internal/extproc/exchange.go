@@ -127,7 +127,7 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders, config *extprocv3.Pr
 	// NGINX sends no path and has no response phase.
 	x.unobserved = path == "" || x.responseMode == filterv3.ProcessingMode_NONE
 	x.request.Path, _, _ = strings.Cut(path, "?")
-	x.request.Lenient = true
+	x.request.Lenient, x.request.ResponseHidden = true, x.unobserved || x.responseMode == filterv3.ProcessingMode_BUFFERED
 	// Gateways often replace the client's key after this filter.
 	if x.request.Authorization = x.server.core.EngineAuthorization(); x.request.Authorization == "" {
 		x.request.Authorization = header(h, "authorization")

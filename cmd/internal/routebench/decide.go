@@ -40,9 +40,11 @@ func trueCaches(engines []*mockengine.Server) decider {
 		for e, engine := range engines {
 			candidates[e] = policy.Candidate{Load: &loads[e], Cached: engine.Cached(keys)}
 		}
-		booking := ledger.Book(now, policy.NewPrompt(tokens, blockhash.Seed), candidates)
+		prompt := policy.NewPrompt(tokens, blockhash.Seed)
+		prompt.Streamed = true
+		booking := ledger.Book(now, prompt, candidates)
 		return booking.Index, func(done bool) {
-			if done {
+			if ledger.FirstToken(&booking); done {
 				ledger.Finish(now, booking) // the caches are exact, so the credit need not outlast the request
 			}
 		}

@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"net/http"
@@ -17,13 +18,14 @@ const RankHeader = "X-Data-Parallel-Rank"
 
 // Attempt is a request booked on one rank. It stays booked until End.
 type Attempt struct {
-	route   *Route
-	target  *target
-	booking policy.Booking
-	trial   bool // it tests an engine that refused the last requests
-	status  int  // 0 until the engine responds
-	scanner scanner
-	ended   bool
+	route      *Route
+	target     *target
+	booking    policy.Booking
+	trial      bool // it tests an engine that refused the last requests
+	status     int  // 0 until the engine responds
+	scanner    scanner
+	generating bool
+	ended      bool
 }
 
 // URL returns the engine's base URL.
@@ -53,7 +55,7 @@ func (a *Attempt) Fallbacks(n int) (addresses []netip.AddrPort) {
 	defer r.core.mu.Unlock()
 	for left := filter(r.targets, a.interchangeable); len(left) > 0 && len(addresses) < n; {
 		best := bestStanding(left, r.core.now())
-		e := best[policy.Cheapest(r.prompt.Tokens, r.candidates(best))].engine
+		e := best[policy.Cheapest(r.prompt.Tokens, r.candidates(best), 0)].engine
 		addresses = append(addresses, *e.address.Load())
 		left = filter(left, func(t *target) bool { return t.engine != e })
 	}
@@ -106,6 +108,14 @@ func (a *Attempt) Responded(status int) http.Header {
 func (a *Attempt) Observe(chunk []byte) {
 	if a.ended {
 		return
+	}
+	// The Responses API announces a response before its prefill; the others wait for a token.
+	if !a.generating && len(chunk) > 0 && (!a.route.stores || bytes.Contains(chunk, []byte(`.delta"`))) {
+		a.generating = true
+		c := a.route.core
+		c.mu.Lock()
+		c.ledger.FirstToken(&a.booking)
+		c.mu.Unlock()
 	}
 	wantedID := a.scanner.wantID
 	a.scanner.write(chunk)

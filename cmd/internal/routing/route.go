@@ -52,6 +52,8 @@ type Request struct {
 	// Lenient routes a request with a malformed body or an unknown model to any engine, which
 	// then answers it.
 	Lenient bool
+	// ResponseHidden says that the front end will not see the response body.
+	ResponseHidden bool
 }
 
 // Route is a request with what the index knows about its prompt. It does not keep the body.
@@ -117,6 +119,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 	if ctx.Err() != nil {
 		return nil, Errorf(http.StatusServiceUnavailable, "canceled", "the request was canceled")
 	}
+	r.prompt.Streamed = r.stream && !req.ResponseHidden
 	c.metrics.decisions.WithLabelValues(r.basis).Inc()
 	c.metrics.routing.Observe(time.Since(began).Seconds())
 	return r, nil

@@ -40,7 +40,9 @@ func (c *credits) apply(p *Prompt, candidates []Candidate) {
 		}
 	}
 	for i := range candidates {
-		candidates[i].Cached = max(candidates[i].Cached, longest[candidates[i].Load])
+		c := &candidates[i]
+		c.awaited = max(longest[c.Load]-c.Cached, 0)
+		c.Cached += c.awaited
 	}
 }
 

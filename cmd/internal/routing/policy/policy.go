@@ -4,6 +4,7 @@
 // The cheapest candidate wins (Cheapest). Its cost, in tokens, is
 //
 //	prompt tokens it is charged for
+//	+ queueWeight × tokens it must compute first, for streams that await their first token
 //	+ inFlightWeight × tokens charged for its requests in flight
 //	+ requestCost × its requests in flight
 //	+ recentWeight × tokens charged to it recently
@@ -18,9 +19,10 @@ package policy
 import "time"
 
 const (
-	inFlightWeight = 0.125
+	queueWeight    = 0.375
+	inFlightWeight = 0.0625
 	requestCost    = 256
-	recentWeight   = 0.0625
+	recentWeight   = 0.03125
 	// recentWindow is the decay constant of recent work, in requests per candidate.
 	recentWindow = 16
 )
@@ -29,6 +31,7 @@ const (
 type Load struct {
 	requests int
 	tokens   int
+	queued   int // the part of tokens whose prefill is known to be unfinished
 	recent   float64
 }
 
@@ -39,15 +42,21 @@ func (l *Load) Requests() int { return l.requests }
 type Candidate struct {
 	Load   *Load
 	Cached int // leading prompt tokens that it is not charged for
+
+	awaited int // the part of Cached that its requests in flight are still to deliver
 }
 
-// Cheapest returns the index of the cheapest of at least one candidate, the first among equals.
-func Cheapest(promptTokens int, candidates []Candidate) int {
-	best, lowest := 0, 0.0
-	for i, c := range candidates {
-		l := c.Load
-		cost := float64(max(promptTokens-c.Cached, 0)) + inFlightWeight*float64(l.tokens) + requestCost*float64(l.requests) + recentWeight*l.recent
-		if i == 0 || cost < lowest {
+// Cheapest returns the index of the cheapest of at least one candidate. Among equals it takes
+// the first from position start, cyclically.
+func Cheapest(promptTokens int, candidates []Candidate, start uint64) int {
+	best, lowest := -1, 0.0
+	for n := range candidates {
+		i := (int(start%uint64(len(candidates))) + n) % len(candidates)
+		c, l := candidates[i], candidates[i].Load
+		// Waiting for a prefix that the request needs anyway costs nothing.
+		cost := float64(max(promptTokens-c.Cached, 0)) + queueWeight*float64(max(l.queued-c.awaited, 0)) +
+			inFlightWeight*float64(l.tokens) + requestCost*float64(l.requests) + recentWeight*l.recent
+		if best < 0 || cost < lowest {
 			best, lowest = i, cost
 		}
 	}
@@ -65,6 +74,7 @@ type Booking struct {
 	Index    int // of the chosen candidate
 	load     *Load
 	tokens   int
+	queued   int
 	credited []uint64 // checkpoints
 }
 
@@ -72,26 +82,37 @@ type Booking struct {
 // concurrent requests see each other. Cached is the index's score; Book overwrites it. Now
 // is any monotonic time.
 func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Booking {
-	indexed := make([]int, len(candidates))
+	indexed, longest := make([]int, len(candidates)), 0
 	decay := 1 - 1/float64(recentWindow*len(candidates))
 	for i, c := range candidates {
-		indexed[i] = c.Cached
+		indexed[i], longest = c.Cached, max(longest, c.Cached)
 		c.Load.recent *= decay
 	}
 	l.credits.expire(now)
 	l.credits.apply(p, candidates)
 	l.popularity.apply(p, candidates)
-	i := Cheapest(p.Tokens, candidates)
+	i := Cheapest(p.Tokens, candidates, p.hashBeyond(longest))
 	b := Booking{Index: i, load: candidates[i].Load, tokens: max(p.Tokens-candidates[i].Cached, 0)}
 	b.credited = l.credits.grant(b.load, p.checkpoints[min(indexed[i]/stride, len(p.checkpoints)):])
+	if p.Streamed {
+		b.queued = b.tokens
+		b.load.queued += b.queued
+	}
 	b.load.requests++
 	b.load.tokens += b.tokens
 	b.load.recent += float64(b.tokens + 1) // a fully cached request still breaks ties
 	return b
 }
 
+// FirstToken records that the request's prefill is over.
+func (l *Ledger) FirstToken(b *Booking) {
+	b.load.queued -= b.queued
+	b.queued = 0
+}
+
 // Finish ends a request that the engine may have computed.
 func (l *Ledger) Finish(now time.Duration, b Booking) {
+	l.FirstToken(&b)
 	b.load.requests--
 	b.load.tokens -= b.tokens
 	l.credits.revokeAt(now+eventDelay, b.load, b.credited)
@@ -99,6 +120,7 @@ func (l *Ledger) Finish(now time.Duration, b Booking) {
 
 // Refund ends a request that the engine did not compute. It leaves no load and no credit.
 func (l *Ledger) Refund(b Booking) {
+	l.FirstToken(&b)
 	b.load.requests--
 	b.load.tokens -= b.tokens
 	b.load.recent = max(b.load.recent-float64(b.tokens+1), 0)

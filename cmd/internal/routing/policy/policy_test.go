@@ -42,7 +42,9 @@ func (f *fleet) book(tokens []uint32) Booking {
 			candidates[e].Cached = max(candidates[e].Cached, n/16*16)
 		}
 	}
-	return f.Book(f.now, NewPrompt(tokens, 0), candidates)
+	p := NewPrompt(tokens, 0)
+	p.Streamed = true
+	return f.Book(f.now, p, candidates)
 }
 
 // serve runs a request to its end, and lets its credit expire.
@@ -58,7 +60,7 @@ func TestOverlapWinsUntilLoadOutweighsIt(t *testing.T) {
 	f := newFleet(2)
 	var got []int
 	for range 5 {
-		got = append(got, f.Book(0, &Prompt{Tokens: 1010}, []Candidate{{&f.loads[0], 0}, {&f.loads[1], 1000}}).Index)
+		got = append(got, f.Book(0, &Prompt{Tokens: 1010}, []Candidate{{Load: &f.loads[0]}, {Load: &f.loads[1], Cached: 1000}}).Index)
 	}
 	if want := []int{1, 1, 1, 1, 0}; !slices.Equal(got, want) {
 		t.Errorf("picked %v, want %v", got, want)
@@ -133,21 +135,49 @@ func TestLoneConversationAndRepeatedPromptStay(t *testing.T) {
 	for _, turn := range []int{0, 20, 64, 700} {
 		f := newFleet(4)
 		history := f.extend(nil, 2000)
+		home := f.serve(history)
 		for n := range 60 {
 			history = f.extend(history, turn)
 			prompt := history
 			if turn > 0 {
 				prompt = append(slices.Clone(history), 1, 2, 3) // a generation prompt that the history lacks
 			}
-			if e := f.serve(prompt); e != 0 {
+			if e := f.serve(prompt); e != home {
 				t.Fatalf("turns of %d tokens: turn %d moved to engine %d", turn, n, e)
 			}
 		}
 	}
 }
 
-func TestCreditEnds(t *testing.T) {
+func TestAPrefillInProgressOutweighsASmallOverlap(t *testing.T) {
 	f := newFleet(2)
+	history := f.extend(nil, 4000)
+	home := f.serve(history)
+	long := f.Book(f.now, &Prompt{Tokens: 16000, Streamed: true}, []Candidate{{Load: &f.loads[home]}})
+	waiting := f.book(f.extend(history, 10))
+	f.Refund(waiting)
+	f.FirstToken(&long)
+	if after := f.book(f.extend(history, 10)); waiting.Index == home || after.Index != home {
+		t.Errorf("home %d: engine %d during the prefill, %d after it", home, waiting.Index, after.Index)
+	}
+}
+
+func TestReplicasAgreeOnANewPromptAndSpreadDifferentOnes(t *testing.T) {
+	source, engines := newFleet(1), map[int]bool{}
+	for range 40 {
+		tokens := source.extend(nil, 1000)
+		first, second := newFleet(4).book(tokens).Index, newFleet(4).book(tokens).Index
+		if engines[first] = true; first != second {
+			t.Errorf("engines %d and %d", first, second)
+		}
+	}
+	if len(engines) != 4 {
+		t.Errorf("engines used: %v", engines)
+	}
+}
+
+func TestCreditEnds(t *testing.T) {
+	f := newFleet(1)
 	tokens := f.extend(nil, 10*stride)
 	credit := func() int {
 		c := []Candidate{{Load: &f.loads[0]}}
@@ -187,7 +217,7 @@ func TestEndingEveryBookingEmptiesTheLedger(t *testing.T) {
 	}
 	f.credits.expire(f.now + eventDelay)
 	for e, l := range f.loads {
-		if l.requests != 0 || l.tokens != 0 {
+		if l.requests != 0 || l.tokens != 0 || l.queued != 0 {
 			t.Errorf("engine %d: %+v", e, l)
 		}
 	}

@@ -13,6 +13,8 @@ const (
 // Prompt identifies a prompt's prefixes without keeping its tokens.
 type Prompt struct {
 	Tokens int
+	// Streamed says that the caller will report the first token.
+	Streamed bool
 
 	checkpoints []uint64 // element i names the first (i+1) × stride tokens
 	tokens      []uint32 // nil once counted in the popularity, which a retry must not raise
@@ -31,4 +33,13 @@ func (p *Prompt) hashAfter(depth, n int) uint64 {
 	}
 	var one [1]uint64
 	return blockhash.AppendTokens(one[:0], p.tokens[depth*stride:][:n], n, blockhash.Seed)[0]
+}
+
+// hashBeyond breaks ties by the first tokens that no candidate holds. Replicas then agree on
+// the same new prompt, and do not all send different ones to the first candidate.
+func (p *Prompt) hashBeyond(cached int) uint64 {
+	if i := cached / stride; i < len(p.checkpoints) {
+		return p.checkpoints[i]
+	}
+	return 0
 }
