@@ -72,6 +72,7 @@ type conn struct {
 	age, unanswered int
 	pingPhase       int
 	pinged          bool // by the peer, since our last turn to send a PING
+	noHeartbeat     bool // the peer may ignore a PING or treat it as an error
 }
 
 // newConn adds a descriptor to the loop. It closes fd on failure.
@@ -324,6 +325,9 @@ func (c *conn) handshake(kind framing.Kind, frame []byte) error {
 		return fmt.Errorf("the peer is a ZeroMQ socket of type %.20q, expected %s; check that the event and replay endpoints are not swapped", got, c.role.peerTypes[0])
 	}
 	c.established, c.decoder.MaxFrame = true, c.role.maxMessage
+	if c.noHeartbeat = !framing.HasHeartbeat(c.greeting); c.noHeartbeat && !c.role.keepAlive {
+		setKeepAlive(c.fd)
+	}
 	c.loop.count.connects.Add(1)
 	c.handler.ready(c)
 	return nil
@@ -348,7 +352,7 @@ var ping = framing.AppendFrame(nil, framing.Command, binary.BigEndian.AppendUint
 // command answers a PING. Other commands need no response.
 func (c *conn) command(body []byte) {
 	if data, ok := bytes.CutPrefix(body, []byte(pingName)); ok && len(data) >= 2 && len(c.unsent) == 0 {
-		c.pinged = true
+		c.pinged, c.noHeartbeat = true, false // libzmq 4.2 to 4.3.2 has heartbeats, but announces 3.0
 		context := data[2:min(len(data), 2+maxPingContext)]
 		c.send(framing.AppendFrame(nil, framing.Command, append([]byte(pongName), context...)))
 	}
@@ -364,7 +368,7 @@ func (c *conn) sweep() {
 	switch {
 	case c.connecting && c.age > connectSweeps, !c.established && c.age > handshakeSweeps, c.unanswered > timeoutSweeps:
 		c.fail(unix.ETIMEDOUT)
-	case c.established && c.age%pingSweeps == c.pingPhase:
+	case c.established && !c.noHeartbeat && c.age%pingSweeps == c.pingPhase:
 		// The timeout starts either way. A peer with its own heartbeat ends it with its next PING.
 		c.unanswered = max(c.unanswered, 1)
 		if len(c.unsent) == 0 && !c.pinged && !peerUnreachable(c.fd) {

@@ -33,5 +33,6 @@
 // Each connection sends a PING every 5 s, unless the peer has sent one in that time, and is closed
 // if no input follows within 15 s. Time during which the loop is stalled, or has unprocessed input
 // from the peer, does not count. TCP keepalive ends a subscription's connection sooner, within 7 s,
-// if the peer's host is unreachable.
+// if the peer's host is unreachable. A peer that announces ZMTP 3.0 gets no PING until it sends one,
+// so only TCP keepalive covers it.
 package zmq

@@ -73,6 +73,9 @@ func CheckGreeting(g []byte) error {
 	return nil
 }
 
+// HasHeartbeat reports whether a whole greeting announces ZMTP 3.1 or later, which added PING and PONG.
+func HasHeartbeat(g []byte) bool { return g[10] > major || g[11] > 0 }
+
 // ErrNotReady reports a first frame other than the READY command.
 var ErrNotReady = errors.New("its first frame is no READY command")
 
