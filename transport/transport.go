@@ -104,6 +104,12 @@ type ReplayHandler interface {
 	OnDisconnect()
 }
 
+// ReplayLimiter is a ReplayHandler that limits the size of replies.
+type ReplayLimiter interface {
+	// MaxMessage is as SubscribeConfig.MaxMessage.
+	MaxMessage() int64
+}
+
 // ReplaySocket asks for replays.
 type ReplaySocket interface {
 	Socket

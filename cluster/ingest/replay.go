@@ -48,6 +48,7 @@ type replay struct {
 	unusable bool // the endpoint
 	shortage bool // this node could not open a socket
 	stuck    bool // the latest reply did not advance it
+	cut      bool // its connection ended, as it does at a batch above MaxMessage
 
 	// Of a pushing source: the socket's connection counters when it was asked for. The
 	// answer speaks of the run that there was then.
@@ -186,10 +187,14 @@ func (r *replay) OnConnect() {
 // OnDisconnect: what is missing will not come over this connection. The time-out is
 // brought forward, not taken at once: what was received may be complete.
 func (r *replay) OnDisconnect() {
+	r.cut = true
 	if soon := r.st.src.loop.tl.Now().Add(r.st.src.loop.cfg.RetryMin); r.st.rep == r && soon.Before(r.deadline) {
 		r.deadline = soon
 	}
 }
+
+// MaxMessage implements transport.ReplayLimiter.
+func (r *replay) MaxMessage() int64 { return r.st.src.loop.cfg.MaxMessage }
 
 // OnReply handles one reply.
 func (r *replay) OnReply(frames [][]byte) {
@@ -377,7 +382,7 @@ func (r *replay) end() {
 }
 
 // timeout: no reply for a while. Publishers lose the end marker along with replies
-// when the reader is slow, so a stop is not yet the end.
+// when the reader is slow, so a stop is never the end: removals may follow.
 func (r *replay) timeout() {
 	st := r.st
 	if r.shortage {
@@ -388,6 +393,8 @@ func (r *replay) timeout() {
 	switch {
 	case r.unusable:
 		st.giveUp(ReplayUnreachable)
+	case r.purpose == probe && r.progress: // the stream was behind, and may still be
+		st.begin(recovery)
 	case r.purpose.aside():
 		st.late = st.late || r.purpose == refill
 		if !r.verified {
@@ -396,8 +403,6 @@ func (r *replay) timeout() {
 		st.dropReplay()
 	case r.progress:
 		st.begin(r.purpose)
-	case r.verified && st.caughtUp():
-		st.finish() // it has nothing more
 	case r.verified:
 		r.retry(ReplayEndedEarly)
 	default:
@@ -433,10 +438,12 @@ func (st *stream) giveUp(end ReplayEnd) {
 	why := fmt.Sprintf("replay failed (%v)", end)
 	switch {
 	case r.purpose == join && !st.cur.set: // the first live batch is the baseline
-	case r.purpose != prove && st.caughtUp():
+	case r.purpose != prove && st.held.len() > 0 && st.caughtUp(): // live batches continue the cursor
 	case st.need.set:
 		st.rebase(lost, why, st.need.seq+1)
-	case r.purpose == recovery && st.unbroken():
+	case r.verified && r.cut: // a refill across the next batch would fail there again
+		st.rebase(lost, fmt.Sprintf("replay breaks off at batch %d, which may exceed --max-message", st.cur.seq+1), st.cur.seq+2)
+	case r.verified, r.purpose != prove && st.unbroken():
 		st.rebase(lost, why, 0)
 	default:
 		st.rebase(restarted, why, 0)

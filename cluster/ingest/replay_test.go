@@ -18,7 +18,7 @@ type replayFault struct {
 var replayFaults = []replayFault{
 	{name: "four frames", set: func(*mockEngine) {}, gapFull: true, reconnectFull: true},
 	{name: "three frames", set: func(e *mockEngine) { e.threeFrames = true }, gapFull: true, reconnectFull: true},
-	{name: "no end marker", set: func(e *mockEngine) { e.noMarker = true }, gapFull: true, reconnectFull: true},
+	{name: "no end marker", set: func(e *mockEngine) { e.noMarker = true }, gapFull: true},
 	{name: "hangs", set: func(e *mockEngine) { e.hang = true }, end: ReplaySilent},
 	{name: "repeats the cursor for ever", set: func(e *mockEngine) { e.drip = []uint64{6} }, end: ReplayEndedEarly},
 	{name: "repeats older ones for ever", set: func(e *mockEngine) { e.drip = []uint64{0, 3} }, end: ReplaySilent},

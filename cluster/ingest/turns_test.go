@@ -27,7 +27,7 @@ func TestWholeBuffersComeInTurns(t *testing.T) {
 		}
 		for i := range all {
 			all[i] = w.engine(fmt.Sprint("e", i), true)
-			all[i].noMarker, all[i].unread = true, true // a long answer, which ends with a time-out once it is read
+			all[i].noMarker, all[i].unread = true, true // a long answer; once it is read, a second request gets the end marker
 			all[i].record(batch(store("", fmt.Sprintf("%c", 'A'+i))))
 			w.register(fmt.Sprint("w", i), all[i])
 		}
@@ -47,7 +47,7 @@ func TestWholeBuffersComeInTurns(t *testing.T) {
 		equal(t, "score of known", w.score("abcd", "known"), 4)
 
 		for _, e := range all {
-			e.unread = false
+			e.unread, e.noMarker = false, false
 		}
 		w.wait(time.Minute)
 		equal(t, "engines asked", asked(), engines)

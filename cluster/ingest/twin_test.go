@@ -76,8 +76,9 @@ func TestTwinFaults(t *testing.T) {
 			net.Freeze(twinEndpoint)
 			time.AfterFunc(time.Minute, func() { net.Heal(twinEndpoint) })
 		}},
-		{"other shape, no marker", func(net *memory.Network) {
+		{"other shape, no marker for 5 s", func(net *memory.Network) {
 			net.SetReplayFault(twinReplay, memory.ReplayFault{OtherShape: true, NoEnd: true})
+			time.AfterFunc(5*time.Second, func() { net.SetReplayFault(twinReplay, memory.ReplayFault{OtherShape: true}) })
 			net.Disconnect(twinEndpoint)
 		}},
 		{"replies dropped", func(net *memory.Network) {

@@ -164,6 +164,9 @@ func (n *Network) closeLocked(e *end) {
 
 // sendLocked puts a message on its way; the frames are the link's from now on.
 func (l *link) sendLocked(frames [][]byte) {
+	if !l.c.up { // an oversized reply ended the connection in the middle of a replay
+		return
+	}
 	f := &l.c.at.faults
 	if drop := f.drop[l.dir]; drop != nil && drop(frames) {
 		return

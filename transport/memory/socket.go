@@ -229,8 +229,12 @@ func (l *loop) OpenReplay(name string, h transport.ReplayHandler) (transport.Rep
 	if err := checkName(name, false); err != nil {
 		return nil, fmt.Errorf("replay: %w", err)
 	}
+	maxMessage := int64(defaultMaxMessage)
+	if limiter, ok := h.(transport.ReplayLimiter); ok && limiter.MaxMessage() > 0 {
+		maxMessage = limiter.MaxMessage()
+	}
 	r := &replay{ReplayHandler: h}
-	r.socket = l.newSocket(what, roleDealer, defaultMaxMessage, r)
+	r.socket = l.newSocket(what, roleDealer, maxMessage, r)
 	if err := r.attach(name, false); err != nil {
 		return nil, err
 	}

@@ -34,6 +34,23 @@ func testMaxMessage(t *testing.T, h Harness) {
 	}
 }
 
+type limitedRecorder struct{ *Recorder }
+
+func (limitedRecorder) MaxMessage() int64 { return 1000 }
+
+func testReplayMaxMessage(t *testing.T, h Harness) {
+	net := h.New(t)
+	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: h.Bind(t)})
+	publish(t, p, "", 1, make([]byte, 1000))
+	publish(t, p, "", 2, make([]byte, 1001))
+	l, r := start(t, net, "limit"), NewRecorder()
+	request(t, l, openReplay(t, l, p.ReplayEndpoint(), limitedRecorder{r}), 0)
+	seen := r.Await(t, "the end of the connection or replay", func(s Seen) bool { return s.Disconnects > 0 || ended(s) })
+	if got, end := replies(t, seen.Messages, false); len(got) != 1 || end {
+		t.Errorf("got %d batches and end marker %t, want only the batch within the limit", len(got), end)
+	}
+}
+
 func testGarbageFrames(t *testing.T, h Harness) {
 	net := h.New(t)
 	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})

@@ -36,6 +36,7 @@ func Run(t *testing.T, h Harness) {
 		{"ConnectionBorder", testConnectionBorder},
 		{"UnreachablePeer", testUnreachablePeer},
 		{"MaxMessage", testMaxMessage},
+		{"ReplayMaxMessage", testReplayMaxMessage},
 		{"GarbageFrames", testGarbageFrames},
 		{"HighWater", testHighWater},
 		{"LargeMessage", testLargeMessage},

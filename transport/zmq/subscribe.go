@@ -86,12 +86,16 @@ func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.Rep
 	if err != nil {
 		return nil, fmt.Errorf("replay: %w", err)
 	}
+	maxMessage := int64(defaultMaxMessage)
+	if limiter, ok := h.(transport.ReplayLimiter); ok && limiter.MaxMessage() > 0 {
+		maxMessage = limiter.MaxMessage()
+	}
 	r := &replay{ReplayHandler: h}
 	// Replays yield to live streams, where a delayed removal leaves a score too high. Only the
 	// network's budget limits their read-ahead: the engine silently drops what it cannot send.
 	r.dialer, err = l.dial(what, e, role{
 		handshake: dealerHandshake, peerTypes: []string{"ROUTER", "REP", "DEALER"},
-		maxMessage: defaultMaxMessage, readAhead: math.MaxInt64, patient: true,
+		maxMessage: maxMessage, readAhead: math.MaxInt64, patient: true,
 	}, r)
 	if err != nil {
 		return nil, err
