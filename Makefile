@@ -26,6 +26,7 @@ E2E       := ./cmd/internal/e2e -timeout 30m -skip '$(PROMISE_MUTANTS)'
 # Builds and tests share compiled packages only if they agree on -trimpath. verify runs vet once,
 # instead of go test for each build mode.
 export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath -vet=off
+IN_NAMESPACE = unshare --map-root-user --net sh -c 'PATH=$$PATH:/usr/sbin:/sbin ip link set lo up && exec "$$@"' -
 SOAK      ?= 5m
 SCHEDULES ?= 20000
 SEED      ?= 1
@@ -68,7 +69,7 @@ test: setup ## lint, unit, end-to-end and smoke tests, with stage times
 	@deploy/stages.sh --background verify test-unit smoke
 
 test-long: setup ## the rest of CI: models, index invariants, cluster runs, chaos, race detector, browser, mutants, simulation, fuzzing
-	@deploy/stages.sh --background test-sim test-overlapped chaos-short test-envoy test-invariants test-ui test-race-cmd test-race test-mutants fuzz
+	@deploy/stages.sh --background test-sim test-overlapped chaos-short test-envoy test-readme test-invariants test-ui test-race-cmd test-race test-mutants fuzz
 
 # The cluster tests mostly wait, and the models only compute.
 .PHONY: test-overlapped
@@ -144,9 +145,15 @@ $(ENVOY): Makefile
 test-envoy: build $(ENVOY) ## the picker behind Envoy in four set-ups, with a killed node and a drained picker; installs Envoy
 	$(GO) test -tags ondemand -count=1 -parallel 8 ./cmd/internal/envoy -envoy=$(abspath $(ENVOY)) -kvcluster=$(abspath $(BIN))
 
+.PHONY: test-readme
+test-readme: build ## the README's commands as typed, with a mock vLLM, in a network namespace
+	@deploy/setup.sh readme
+	$(GO) test -tags ondemand -c -o bin/readme.test ./cmd/kvcluster
+	cd cmd/kvcluster && $(IN_NAMESPACE) ../../bin/readme.test -test.run '^TestReadmeCommands$$'
+
 bench-routers: build $(ENVOY) ## the proxy and the picker beside smg and vllm-router, in a network namespace; ROUTERS_ARGS selects cases; chart in bench-out/
 	@deploy/setup.sh namespaces && deploy/venv.sh bin/.routers smg==1.13.0 vllm-router==0.1.17
-	unshare --map-root-user --net sh -c 'PATH=$$PATH:/usr/sbin:/sbin ip link set lo up && exec "$$@"' - $(BIN) bench routers --out bench-out \
+	$(IN_NAMESPACE) $(BIN) bench routers --out bench-out \
 		$(if $(wildcard $(TRACES)/conversation_trace.jsonl),--traces $(TRACES),--workloads generated --workloads agents) $(ROUTERS_ARGS)
 
 engines-record: ## record the streams that make test replays from vLLM and SGLang again
@@ -220,7 +227,7 @@ bench-chain: build chain-index ## the index beside smg's chain index on two op l
 bench-peer: build chain-index ## kvcluster beside Dynamo's indexer and smg's chain index; table, and chart in bench-out/ (installs both; 12 minutes)
 	@deploy/setup.sh namespaces
 	@deploy/venv.sh bin/.dynamo --no-warn-conflicts ai-dynamo-runtime==1.6.1 && deploy/venv.sh bin/.dynamo --no-deps ai-dynamo==1.6.1
-	unshare --map-root-user --net sh -c 'PATH=$$PATH:/usr/sbin:/sbin ip link set lo up && exec "$$@"' - \
+	$(IN_NAMESPACE) \
 		$(PEER) --python bin/.dynamo/bin/python $(PEER_ARGS)
 
 bench-churn: build ## peak memory of a node with GOMAXPROCS=192 whose index stays empty (1 minute)

@@ -27,8 +27,11 @@ if [ "${1:-}" = dist ]; then # $2 is the target's GNU triplet
 		command -v "qemu-${2%%-*}" >/dev/null || missing+=(qemu-user)
 	fi
 fi
-if [ "${1:-}" = kubernetes ] || [ "${1:-}" = namespaces ] || [ "${1:-}" = chaos ]; then
+if [ "${1:-}" = kubernetes ] || [ "${1:-}" = namespaces ] || [ "${1:-}" = chaos ] || [ "${1:-}" = readme ]; then
 	PATH=$PATH:/usr/sbin:/sbin command -v ip >/dev/null || missing+=(iproute2)
+fi
+if [ "${1:-}" = readme ]; then
+	command -v curl >/dev/null || missing+=(curl)
 fi
 if [ "${1:-}" = chaos ]; then
 	PATH=$PATH:/usr/sbin:/sbin command -v nft >/dev/null || missing+=(nftables)
