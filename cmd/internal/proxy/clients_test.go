@@ -121,6 +121,10 @@ func TestRejectedRequestsLearnNothing(t *testing.T) {
 			e.Fail(path, http.StatusUnauthorized)
 		}
 	}
+	drained := worker("b", "default", r.b.URL)
+	drained.Draining = true
+	r.index.List(worker("a", "default", r.a.URL), drained)
+	r.await("/metrics", out("b", "draining"))
 	for _, request := range [][3]string{{"POST", chatPath, hello}, {"POST", chatPath, `{"model":"sql"}`}, {"POST", chatPath, `{"model":"guess"}`}, {"GET", "/v1/models", ""}} {
 		res, text := r.do(request[0], request[1], request[2])
 		if res.StatusCode != http.StatusUnauthorized || text != "failed\n" || strings.Contains(fmt.Sprint(res.Header), "Kvcluster") {

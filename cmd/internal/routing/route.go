@@ -112,7 +112,10 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 	if owner := c.responseOwner(ctx, responseID, r.targets, req.Authorization); owner != nil {
 		r.targets, r.basis = owner, basisResponse
 	} else if r.targets = filter(r.targets, func(t *target) bool { return !t.draining }); len(r.targets) == 0 {
-		return nil, ErrNoEngine
+		if !req.Lenient { // the error confirms that the model exists
+			refusal = c.authenticate(ctx, fleet, req.Authorization)
+		}
+		return nil, cmp.Or(refusal, ErrNoEngine)
 	} else if known && err == nil && responseID == "" {
 		c.score(ctx, r, tokenization{path, req.Authorization, f, len(body), m})
 	}
