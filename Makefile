@@ -4,11 +4,7 @@
 GO        ?= go
 # Builds use the patched toolchain that go.mod names; go fetches it from the module proxy, also
 # where its default is GOTOOLCHAIN=local. `make GOTOOLCHAIN=local` uses the installed one.
-export GOTOOL.PHONY: bench-release
-bench-release: build ## ingest CPU, query CPU and query latency beside the binary BASELINE (5 minutes)
-	$(BIN) bench release $(addprefix --baseline ,$(BASELINE)) $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl))
-
-CHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
+export GOTOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
 BIN       := bin/kvcluster
 VERSION   := $(shell sed -n 's/^var version = "\(.*\)"/\1/p' cmd/kvcluster/version.go)
 LDFLAGS   := -s -w -X main.version=$(VERSION)
@@ -233,6 +229,10 @@ bench-peer: build chain-index ## kvcluster beside Dynamo's indexer and smg's cha
 	@deploy/venv.sh bin/.dynamo --no-warn-conflicts ai-dynamo-runtime==1.6.1 && deploy/venv.sh bin/.dynamo --no-deps ai-dynamo==1.6.1
 	$(IN_NAMESPACE) \
 		$(PEER) --python bin/.dynamo/bin/python $(PEER_ARGS)
+
+.PHONY: bench-release
+bench-release: build ## ingest CPU, query CPU and query latency beside the binary BASELINE (5 minutes)
+	$(BIN) bench release $(addprefix --baseline ,$(BASELINE)) $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl))
 
 bench-churn: build ## peak memory of a node with GOMAXPROCS=192 whose index stays empty (1 minute)
 	$(BIN) bench churn

@@ -39,9 +39,9 @@ func TestReplayKeepsToItsSpeed(t *testing.T) {
 	}
 }
 
-func row(speed float64, policy Policy, medianMs time.Duration, reused int) Row {
+func row(speed float64, policy Policy, medianMs int, reused int) Row {
 	return Row{"a<b", Four, speed, Result{
-		Policy: policy, Prompt: 1000, Reused: reused, FirstToken: []time.Duration{medianMs * time.Millisecond},
+		Policy: policy, Prompt: 1000, Reused: reused, FirstToken: []time.Duration{time.Duration(medianMs) * time.Millisecond},
 		Requests: []int{1}, Computed: []int{1}, Speed: speed,
 	}}
 }
