@@ -78,9 +78,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if err := s.complete(w, r); err != nil {
 			respond(w, http.StatusBadRequest, object{"error": object{"message": err.Error()}})
 		}
-	case "POST /v1/completions/render", "POST /v1/chat/completions/render": // as vLLM without --enable-scale-out
-		respond(w, http.StatusForbidden, object{"error": object{"message": "scale-out routes are disabled"}})
-	default:
+	default: // vLLM 0.35 refuses its render routes with 403, after which vllm-router does not try /tokenize
 		http.NotFound(w, r)
 	}
 }

@@ -26,6 +26,16 @@ func TestRenderRoutesArePreferred(t *testing.T) {
 	}
 }
 
+// vLLM 0.35 responds with 403 unless it has --enable-scale-out.
+func TestDisabledRenderRoutesFallBackToTokenize(t *testing.T) {
+	for _, status := range []int{403, 404, 405, 501} {
+		r := newRig(t)
+		r.a.Fail(chatPath+"/render", status)
+		r.b.Fail(chatPath+"/render", status)
+		r.chat(hello, "200 b/1 cache")
+	}
+}
+
 func TestWithoutRenderRoutesMessagesGoByLoad(t *testing.T) {
 	r := newRig(t)
 	for _, e := range []*routingtest.Fake{r.a, r.b} {
