@@ -23,5 +23,7 @@ targets=$(grep -rnoE --include='*_test.go' '^func Fuzz[A-Za-z0-9_]*' . | sed -E 
 	echo "no fuzz target found" >&2
 	exit 1
 }
+# Each package's first target runs early: two of one package would both compile its dependencies.
+targets=$(awk '{ dir = $0; sub(/\/[^\/]*$/, "", dir); print seen[dir]++, $0 }' <<<"$targets" | sort -s -n -k1,1 | cut -d' ' -f2)
 # One target per core: linking a target takes longer than a short run, and uses one core.
 xargs -P "$(nproc)" -n 1 bash -c 'fuzz_one "$1"' - <<<"$targets"
