@@ -258,6 +258,7 @@ func (m *Member) makeNode() (err error) {
 	if err != nil {
 		return err
 	}
+	m.control.Subscribe(m.search.NoteView)
 	m.hub.Handle(methodShed, m.serveShed)
 	m.hub.Handle(methodConnectivity, m.serveConnectivity)
 	m.hub.Handle(methodSizes, m.serveSizes)

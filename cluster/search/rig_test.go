@@ -212,6 +212,7 @@ func (r *rig) showLocked() {
 	for _, n := range r.nodes {
 		if !n.lagging {
 			n.view.Store(v)
+			n.s.NoteView(v)
 		}
 	}
 }

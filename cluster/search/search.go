@@ -24,7 +24,8 @@ type Search struct {
 	lease   *lease
 	pacer   *pacer
 	current atomic.Pointer[plan]
-	peers   sync.Map // name to *peer
+	pauses  atomic.Pointer[map[pauseKey]pause] // nil = none
+	peers   sync.Map                         // name to *peer
 	servers chan *server
 	turn    atomic.Uint32 // of owners that cost the same
 	asking  atomic.Int32  // questions that wait for other nodes

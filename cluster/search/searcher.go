@@ -116,6 +116,7 @@ func (x *Searcher) Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.P
 // ask answers x.question into x.local: by the trees of this node when it is a ready
 // owner, and by others for what is left.
 func (x *Searcher) ask() {
+	x.lacks.paused(x)
 	x.collect()
 	x.next.reset()
 	if x.lacks.filling(x, x.s.deps.View(), &x.next); len(x.next.list) > 0 {

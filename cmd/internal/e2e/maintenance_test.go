@@ -6,13 +6,16 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -62,6 +65,7 @@ type chatTraffic struct {
 	urls    atomic.Pointer[[]string]
 	engines []*chatEngine
 	exact   atomic.Int64 // scores for which only one value was right
+	slow    atomic.Int64 // responses marked by a slow handover
 	bad     atomic.Int64
 }
 
@@ -140,8 +144,13 @@ func (x *chatTraffic) awaitAcknowledged() {
 	}
 }
 
-// check queries chat k. The response must be complete and current, and every score that of some
-// moment between the acknowledged batch and the latest.
+// onlySlowHandovers accepts the one mark that maintenance may cause on a busy machine.
+func onlySlowHandovers(missing []string) bool {
+	return len(missing) > 0 && !slices.ContainsFunc(missing, func(m string) bool { return !strings.HasSuffix(m, search.SlowHandover) })
+}
+
+// check queries chat k. The response must be current and complete but for slow handovers, and every
+// score that of some moment between the acknowledged batch and the latest.
 func (x *chatTraffic) check(url string, k int) {
 	var acked []int
 	for _, e := range x.engines {
@@ -153,9 +162,12 @@ func (x *chatTraffic) check(url string, k int) {
 		}
 	}
 	ans, err := tryAsk(url, chatModel, chat(k))
-	if err != nil || ans.Partial || ans.Stale {
+	if err != nil || ans.Stale || ans.Partial && !onlySlowHandovers(ans.Missing) {
 		fail("error %v, stale %t, missing %q", err, ans.Stale, ans.Missing)
 		return
+	}
+	if ans.Partial {
+		x.slow.Add(1)
 	}
 	for i, e := range x.engines {
 		right := map[int]bool{}
@@ -254,7 +266,8 @@ func TestPromise9Maintenance(t *testing.T) {
 	if fmt.Sprint(after) != fmt.Sprint(lives) {
 		t.Errorf("incarnations changed from %v to %v", lives, after)
 	}
-	t.Logf("%d batches per busy engine; %d scores had one right value; %d checks failed", x.engines[0].sent.Load(), x.exact.Load(), x.bad.Load())
+	t.Logf("%d batches per busy engine; %d scores had one right value; %d responses met a slow handover; %d checks failed",
+		x.engines[0].sent.Load(), x.exact.Load(), x.slow.Load(), x.bad.Load())
 
 	names := sortedNames(c.nodes)
 	c.endAll()

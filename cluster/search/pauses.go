@@ -1,0 +1,93 @@
+package search
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// SlowHandover ends the entry of Completeness.Missing for a rank whose handover exceeds maxPause.
+const SlowHandover = "its stream is paused by a slow handover"
+
+// maxPause is the staleness bound of 250 ms, less the time for a Raft commit to reach a node.
+const maxPause = 200 * time.Millisecond
+
+// pause is a handover that may have stopped its stream. Each node times it with its own clock, so
+// the mark needs neither a quorum nor either end of the handover.
+type pause struct {
+	source   catalog.Source
+	released bool
+	since    time.Time
+	until    time.Time // zero while the handover lasts
+}
+
+// pauseKey needs the source, because offers in one Raft entry share their ID.
+type pauseKey struct{ source, handover uint64 }
+
+func (p pause) over(now time.Time) bool { return !p.until.IsZero() && now.After(p.until) }
+
+// NoteView times the handovers. It must be given every view, from one goroutine at a time.
+func (s *Search) NoteView(v *state.View) {
+	var before map[pauseKey]pause
+	if p := s.pauses.Load(); p != nil {
+		before = *p
+	} else if len(v.Handovers()) == 0 {
+		return
+	}
+	now, next := time.Now(), map[pauseKey]pause{}
+	for _, id := range v.Handovers() {
+		if h := v.Assignments[id].Handover; h.Step != state.HandoverOffer {
+			key := pauseKey{id, h.ID}
+			p, known := before[key]
+			if !known {
+				p.since = now
+			}
+			p.source, _ = v.Catalog.Source(id)
+			p.released = h.Released()
+			next[key] = p
+		}
+	}
+	for key, p := range before {
+		if _, lasts := next[key]; lasts || p.released || p.over(now) {
+			continue
+		}
+		// After a withdrawn offer the outgoing node has yet to apply what it buffered.
+		if p.until.IsZero() && now.Sub(p.since) > maxPause {
+			p.until = now.Add(maxPause)
+		}
+		if !p.until.IsZero() {
+			next[key] = p
+		}
+	}
+	s.pauses.Store(&next)
+}
+
+// paused notes the ranks of slow handovers, whether or not they are credited: a paused stream also
+// withholds stores. It precedes the read, because the handover may end before the response.
+func (l *lacks) paused(x *Searcher) {
+	all := x.s.pauses.Load()
+	if all == nil {
+		return
+	}
+	now, left := time.Now(), false
+	for _, p := range *all {
+		if p.over(now) {
+			continue
+		}
+		if left = true; now.Sub(p.since) <= maxPause || p.source.Group.ID != uint32(x.question.query.Group) {
+			continue
+		}
+		for _, r := range p.source.Ranks {
+			if r.Standing != catalog.Dead && x.concerns(indexer.Slot(r.Slot)) {
+				l.noSlot = true
+				l.add(fmt.Sprintf("instance %s rank %d: %s", r.Instance, r.Rank, SlowHandover))
+			}
+		}
+	}
+	if !left {
+		x.s.pauses.CompareAndSwap(all, nil)
+	}
+}

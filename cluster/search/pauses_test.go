@@ -1,0 +1,130 @@
+package search
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// handOver applies steps of the handover of an instance's source to the other of nodes a and b.
+func (r *rig) handOver(instance string, steps ...state.HandoverStep) {
+	for _, step := range steps {
+		v := r.state.View()
+		for _, s := range v.Catalog.Sources() {
+			if a := v.Assignments[s.ID]; s.Instance == instance {
+				to := map[string]string{"a": "b", "b": "a"}[a.Node]
+				r.apply(state.Command{Handover: &state.AdvanceHandover{Source: s.ID, Tenure: a.Tenure, ID: a.Handover.ID, Step: step, To: to}})
+			}
+		}
+	}
+}
+
+func TestSlowHandoverIsMarked(t *testing.T) {
+	const (
+		offer, subscribed, release = state.HandoverOffer, state.HandoverSubscribed, state.HandoverRelease
+		finish, cancel             = state.HandoverFinish, state.HandoverCancel
+		ms                         = time.Millisecond
+	)
+	type steps = []state.HandoverStep
+	script := []struct {
+		name   string
+		steps  steps
+		wait   time.Duration
+		marked bool
+	}{
+		{"an offer pauses nothing", steps{offer}, 3 * time.Second, false},
+		{"quick, subscribed", steps{subscribed}, 90 * ms, false},
+		{"quick, released", steps{release}, 90 * ms, false},
+		{"quick, finished", steps{finish}, 50 * ms, false},
+		{"the next handover has its own clock", steps{offer, subscribed}, 150 * ms, false},
+		{"a repeated step keeps the clock", steps{subscribed}, 60 * ms, true},
+		{"so does the release", steps{release}, 0, true},
+		{"stuck", nil, 9 * time.Second, true},
+		{"slow, finished", steps{finish}, 0, false},
+		{"the first query comes late", steps{offer, subscribed}, 210 * ms, true},
+		{"withdrawn, and the buffer is being applied", steps{cancel}, 100 * ms, true},
+		{"another view does not prolong that", steps{offer}, 110 * ms, false},
+		{"quick, subscribed again", steps{subscribed}, 150 * ms, false},
+		{"quick, withdrawn", steps{cancel}, 100 * ms, false},
+	}
+	// Worker 0 holds the prompt and worker 2 does not.
+	for _, instance := range []string{"0", "2"} {
+		inBubble(t, func(t *testing.T) *rig {
+			r := three(t, nil, mutant{})
+			for _, line := range script {
+				r.handOver(instance, line.steps...)
+				time.Sleep(line.wait)
+				for _, node := range []string{"a", "b", "c"} {
+					got := r.query(node, 1)
+					if line.marked {
+						if want := []string{"instance " + instance + " rank 0: " + SlowHandover}; !got.Partial || !slices.Equal(got.Missing, want) {
+							r.fail("%s, at %s: %+v, want %q", line.name, node, got.Completeness, want)
+						}
+						got.Partial = false
+					}
+					r.check(line.name+", at "+node, 1, got)
+				}
+			}
+			if r.nodes["a"].s.pauses.Load() != nil {
+				r.fail("queries still pay for handovers that have ended")
+			}
+			return r
+		})
+	}
+}
+
+func TestSlowHandoverMarksOnlyWhatItAffects(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r := three(t, nil, mutant{})
+		r.apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
+			Instance: "other", Group: catalog.GroupKey{Model: "other", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://other:1",
+		}}})
+		r.handOver("other", state.HandoverOffer, state.HandoverSubscribed)
+		time.Sleep(time.Second)
+		r.check("a handover in another group", 1, r.query("a", 1))
+
+		r.handOver("0", state.HandoverOffer, state.HandoverSubscribed, state.HandoverRelease)
+		time.Sleep(time.Second)
+		x := r.nodes["a"].s.NewSearcher()
+		defer x.Close()
+		for instance, want := range map[string]bool{"0": true, "1": false} {
+			_, slot := r.slot(instance)
+			x.Begin(t.Context())
+			x.Explain(r.question(1), slot, nil)
+			if c, err := x.Completeness(); c.Partial != want || err != nil {
+				r.fail("explain worker %s: %+v, %v", instance, c, err)
+			}
+		}
+
+		r.nodes["a"].index.pause.Store(int64(10 * time.Millisecond))
+		time.AfterFunc(5*time.Millisecond, func() { r.handOver("0", state.HandoverFinish) })
+		if got := r.query("a", 1); !got.Partial {
+			r.fail("the handover ended after the read, and the response is unmarked")
+		}
+		return r
+	})
+}
+
+func TestHandoversOfOneRaftEntryAreTimedSeparately(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r := three(t, nil, mutant{})
+		var offers []state.Command
+		for id, a := range r.state.View().Assignments {
+			offers = append(offers, state.Command{Handover: &state.AdvanceHandover{Source: id, Tenure: a.Tenure, Step: state.HandoverOffer, To: "b"}})
+		}
+		r.apply(state.Command{Batch: offers})
+		for _, instance := range []string{"0", "1", "2"} {
+			r.handOver(instance, state.HandoverSubscribed)
+			time.Sleep(110 * time.Millisecond)
+		}
+		got := r.query("c", 1).Missing
+		slices.Sort(got)
+		if want := []string{"instance 0 rank 0: " + SlowHandover, "instance 1 rank 0: " + SlowHandover}; !slices.Equal(got, want) {
+			r.fail("missing %q, want %q", got, want)
+		}
+		return r
+	})
+}
