@@ -243,8 +243,12 @@ func (w *world) wait(d time.Duration) {
 func (w *world) scores(tokens []uint32, lora, salt string) map[catalog.Holder]int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	return w.scoresIn(w.catalog.View(), tokens, lora, salt)
+}
+
+func (w *world) scoresIn(v *catalog.View, tokens []uint32, lora, salt string) map[catalog.Holder]int {
 	out := map[catalog.Holder]int{}
-	g, ok := w.catalog.View().Group(catalog.GroupKey{Model: w.model, RoutingGroup: "default"})
+	g, ok := v.Group(catalog.GroupKey{Model: w.model, RoutingGroup: "default"})
 	if !ok {
 		return out
 	}

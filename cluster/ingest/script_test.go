@@ -1,0 +1,357 @@
+package ingest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/datadriven"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
+	"github.com/kvcluster/kvcluster/shard"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// TestScripts runs the scenarios in testdata/ownership on two managers, a and b, and the real Raft
+// state machine, in virtual time. `go test -run TestScripts -rewrite` records the output again.
+//
+//	register [no-replay]            register the worker at a
+//	store|remove PATH [lost=NODE]   publish a batch; each letter is a block, and PARENT/BLOCKS extends a path
+//	restart [in-place]              begin a new engine run; in-place keeps the connections
+//	offer|assign NODE               the leader begins a handover or a failover
+//	cancel|force                    the leader ends a handover
+//	block|unblock WHAT...           raft, adoption, or view=NODE, events=NODE, links=NODE
+//	break adoption|raft             make them fail; unblock repairs them
+//	wait DURATION
+//	query PATH
+//
+// Every command lets scriptSettle pass, and prints the phase changes, proposals and frames.
+func TestScripts(t *testing.T) {
+	files, err := filepath.Glob("testdata/ownership/*")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("no scripts: %v", err)
+	}
+	for _, file := range files {
+		t.Run(filepath.Base(file), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newScriptCluster(t)
+				defer c.stop()
+				datadriven.RunTest(t, file, c.execute)
+			})
+		})
+	}
+}
+
+const (
+	scriptStep   = 5 * time.Millisecond // the latency of Raft and of the owners
+	scriptSettle = 400 * time.Millisecond
+)
+
+// scriptCluster plays Raft, the owners and the engine. Only the test's goroutine acts for them,
+// between steps, so that the output does not depend on the scheduler.
+type scriptCluster struct {
+	estate
+	state   *state.State
+	nodes   []*scriptNode
+	stop    func()
+	blocked map[string]bool // guarded by w.mu
+	broken  map[string]bool
+	out     []string
+}
+
+type scriptNode struct {
+	c       *scriptCluster
+	name    string
+	m       *Manager
+	engine  *mockEngine // the engine as this node reaches it
+	view    *state.View
+	delayed []stored
+	// Guarded by w.mu.
+	lines     []string
+	proposals []func()
+	adoptions []func()
+}
+
+func newScriptCluster(t *testing.T) *scriptCluster {
+	c := &scriptCluster{state: state.New(), blocked: map[string]bool{}, broken: map[string]bool{}}
+	c.cursors, c.labels = map[indexer.Slot]Cursor{}, map[copyName]indexer.Header{}
+	c.w = &world{t: t, model: "m"}
+	c.w.index = reference.New(reference.Config{OnFault: func(h indexer.Header, err error) { t.Errorf("frame %+v: %v", h, err) }})
+	c.commit(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 8, Replicas: 2}, Protocol: state.Protocol8})
+	ctx, cancel := context.WithCancel(t.Context())
+	c.stop = func() {
+		cancel()
+		time.Sleep(time.Minute) // timers end
+		for _, fault := range c.w.faults {
+			t.Error(fault)
+		}
+	}
+	for _, name := range []string{"a", "b"} {
+		c.commit(state.Command{Introduce: &state.Member{Name: name, ServerID: name, Boot: 1}})
+		n, net := &scriptNode{c: c, name: name}, newScriptNet()
+		n.engine = &mockEngine{net: net, endpoint: "tcp://e:1", replay: "tcp://e:2"}
+		net.engines[n.engine.endpoint], net.replays[n.engine.replay] = n.engine, n.engine
+		var err error
+		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1,
+			Tenure: func(s catalog.Source) uint64 { return n.view.Assignments[s.ID].Tenure }, // OLD
+		}, Deps{
+			Network: net, Log: n, Takeover: n, Cursor: c.cursor, SetStanding: n.setStanding, Handover: n.advance,
+			NewWriter: func() indexer.Writer { return scriptWriter{labelled{c.w.index.NewWriter(), &c.estate}, n} },
+			Logger:    slog.New(phaseHandler{n}),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		go n.m.Run(ctx)
+		c.nodes = append(c.nodes, n)
+	}
+	return c
+}
+
+func (c *scriptCluster) commit(cmd state.Command) error {
+	return c.state.Apply(c.state.Index()+1, cmd).Err()
+}
+
+func (c *scriptCluster) execute(t *testing.T, d *datadriven.TestData) string {
+	c.out = nil
+	arg, settle := "", scriptSettle
+	if len(d.CmdArgs) > 0 {
+		arg = d.CmdArgs[0].Key
+	}
+	var err error
+	switch d.Cmd {
+	case "register":
+		r := catalog.Registration{Instance: "w1", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: testBlock, Endpoint: "tcp://e:1"}
+		if arg != "no-replay" {
+			r.ReplayEndpoint = "tcp://e:2"
+		}
+		err = c.commit(state.Command{Register: &state.Registration{Node: "a", Registration: r}})
+	case "store", "remove":
+		c.publish(d)
+	case "restart":
+		for _, n := range c.nodes {
+			if n.engine.next, n.engine.buffer = 0, nil; arg != "in-place" {
+				n.delayed = nil
+				n.engine.restart(0)
+			}
+		}
+	case "assign":
+		err = c.commit(state.Command{Assign: &state.Assign{Source: c.source().ID, Node: arg}})
+	case "offer", "cancel", "force":
+		a := c.state.View().Assignments[c.source().ID]
+		step := state.HandoverStep(slices.Index(stepNames, d.Cmd))
+		err = c.commit(state.Command{Handover: &state.AdvanceHandover{Source: c.source().ID, Tenure: a.Tenure, ID: a.Handover.ID, Step: step, To: arg}})
+	case "block", "unblock", "break":
+		c.w.mu.Lock()
+		for _, what := range d.CmdArgs {
+			c.blocked[what.String()], c.broken[what.String()] = d.Cmd == "block", d.Cmd == "break"
+		}
+		c.w.mu.Unlock()
+	case "wait":
+		settle, err = time.ParseDuration(arg)
+	case "query":
+		return c.query(arg)
+	default:
+		err = errors.New("unknown command")
+	}
+	if err != nil {
+		d.Fatalf(t, "%s: %v", d.Cmd, err)
+	}
+	for range settle / scriptStep {
+		c.step()
+	}
+	return strings.Join(c.out, "\n")
+}
+
+func (c *scriptCluster) source() catalog.Source { return c.state.View().Catalog.Sources()[0] }
+
+func (c *scriptCluster) publish(d *datadriven.TestData) {
+	path := d.CmdArgs[0].Key
+	payload := batch(remove(path))
+	if parent, blocks := filepath.Split(path); d.Cmd == "store" {
+		payload = batch(store(strings.TrimSuffix(parent, string(os.PathSeparator)), blocks))
+	}
+	lost, _ := d.Arg("lost")
+	for _, n := range c.nodes {
+		if seq := n.engine.record(payload); !slices.Contains(lost.Vals, n.name) {
+			n.delayed = append(n.delayed, stored{seq, payload})
+		}
+	}
+}
+
+// step delivers what is not blocked, and collects the nodes' output.
+func (c *scriptCluster) step() {
+	for _, n := range c.nodes {
+		if v := c.state.View(); n.view != v && !c.blocked["view="+n.name] {
+			n.follow(v)
+		}
+		c.collect()
+		for ; len(n.delayed) > 0 && !c.blocked["events="+n.name]; n.delayed = n.delayed[1:] {
+			n.engine.send(n.delayed[0].seq, n.delayed[0].payload)
+		}
+		c.collect()
+	}
+	time.Sleep(scriptStep)
+	for _, n := range c.nodes {
+		c.serve("raft", &n.proposals)
+		c.serve("adoption", &n.adoptions)
+	}
+	c.collect()
+}
+
+func (n *scriptNode) follow(v *state.View) {
+	since := n.view
+	n.view = v
+	var all []Handover
+	for _, id := range v.Handovers() {
+		s, _ := v.Catalog.Source(id)
+		a := v.Assignments[s.ID]
+		if incoming := a.Handover.To == n.name; incoming || a.Node == n.name {
+			all = append(all, Handover{Handover: a.Handover, Source: s, Tenure: a.Tenure, Incoming: incoming})
+		}
+	}
+	n.m.SetHandovers(all)
+	n.m.ReconcileSources(v.Catalog, v.ChangedSources(since), func(id uint64) bool { return v.Assignments[id].Node == n.name })
+}
+
+func (c *scriptCluster) serve(what string, queue *[]func()) {
+	c.collect()
+	if c.blocked[what] {
+		return
+	}
+	c.w.mu.Lock()
+	requests := *queue
+	*queue = nil
+	c.w.mu.Unlock()
+	for _, respond := range requests {
+		respond()
+	}
+}
+
+func (c *scriptCluster) collect() {
+	synctest.Wait()
+	c.w.mu.Lock()
+	defer c.w.mu.Unlock()
+	for _, n := range c.nodes {
+		c.out, n.lines = append(c.out, n.lines...), nil
+	}
+}
+
+// query prints the score, and the marks that a response would have.
+func (c *scriptCluster) query(path string) string {
+	out := fmt.Sprint("score ", c.w.scoresIn(c.state.View().Catalog, tokens(path), "", "")[catalog.Holder{Instance: "w1"}])
+	r := c.source().Ranks[0]
+	if r.Filling {
+		out += ", catching up"
+	}
+	if r.Standing != catalog.Current {
+		out += ", " + standingNames[r.Standing]
+	}
+	return out
+}
+
+var (
+	stepNames     = []string{"", "offer", "subscribed", "release", "finish", "cancel", "force"}
+	standingNames = []string{"current", "replaying", "gap", "disconnected", "paused", "dead", "untracked"}
+)
+
+func (n *scriptNode) printf(format string, args ...any) {
+	n.c.w.mu.Lock()
+	defer n.c.w.mu.Unlock()
+	n.lines = append(n.lines, n.name+" "+fmt.Sprintf(format, args...))
+}
+
+func (n *scriptNode) enqueue(queue *[]func(), request func()) {
+	n.c.w.mu.Lock()
+	defer n.c.w.mu.Unlock()
+	*queue = append(*queue, request)
+}
+
+func (n *scriptNode) propose(text string, cmd state.Command, done func(error)) {
+	n.printf("proposes %s", text)
+	n.enqueue(&n.proposals, func() {
+		if n.c.broken["raft"] {
+			done(errNoLeader)
+		} else {
+			done(n.c.commit(cmd))
+		}
+	})
+}
+
+func (n *scriptNode) NewLife(instance string, rank uint32, life, tenure uint64, done func(error)) {
+	n.propose("a new incarnation", state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: life, Tenure: tenure}}, done)
+}
+
+func (n *scriptNode) Filled(instance string, rank uint32, life, tenure uint64, done func(error)) {
+	n.propose("caught up", state.Command{Filled: &state.Filled{Instance: instance, Rank: rank, Life: life, Tenure: tenure}}, done)
+}
+
+func (n *scriptNode) Discover(source uint64, rank uint32, done func(error)) {
+	n.propose("a new rank", state.Command{Discover: &state.Discover{Source: source, Rank: rank}}, done)
+}
+
+// Purged leaves the slot ID retired, because the owners are not played that far.
+func (n *scriptNode) Purged(_ catalog.Retired, done func(error)) { done(nil) }
+
+func (n *scriptNode) setStanding(instance string, rank uint32, life, tenure uint64, s catalog.Standing, done func(error)) {
+	n.propose("standing "+standingNames[s], state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: life, Tenure: tenure, Standing: s}}, done)
+}
+
+func (n *scriptNode) advance(step state.AdvanceHandover, done func(error)) {
+	text := stepNames[step.Step]
+	if step.Position.Set {
+		text += fmt.Sprint(" at batch ", step.Position.Sequence)
+	}
+	n.propose(text, state.Command{Handover: &step}, done)
+}
+
+func (n *scriptNode) Adopt(group indexer.GroupID, slot indexer.Slot, life, _ uint64, done func(Inheritance, error)) {
+	n.printf("fences the owners")
+	n.enqueue(&n.adoptions, func() {
+		if n.c.broken["adoption"] {
+			done(Inheritance{}, errors.New("no in-sync replica"))
+		} else {
+			done(n.c.inheritance(group, slot, life))
+		}
+	})
+}
+
+type scriptWriter struct {
+	indexer.Writer
+	n *scriptNode
+}
+
+func (w scriptWriter) Write(f indexer.Frame) error {
+	if h := f.Header(); clears(f) {
+		w.n.printf("clears slot %d", h.Slot)
+	} else {
+		w.n.printf("writes batch %d to slot %d", indexer.LastBatch(h.Sequence), h.Slot)
+	}
+	return w.Writer.Write(f)
+}
+
+// phaseHandler prints the debug records of phase changes.
+type phaseHandler struct{ n *scriptNode }
+
+func (phaseHandler) Enabled(_ context.Context, l slog.Level) bool { return l == slog.LevelDebug }
+func (h phaseHandler) WithAttrs([]slog.Attr) slog.Handler         { return h }
+func (h phaseHandler) WithGroup(string) slog.Handler              { return h }
+
+func (h phaseHandler) Handle(_ context.Context, r slog.Record) error {
+	for a := range r.Attrs {
+		if a.Key == "phase" {
+			h.n.printf("%s is %v", strings.TrimSuffix(r.Message, " phase changed"), a.Value)
+		}
+	}
+	return nil
+}
