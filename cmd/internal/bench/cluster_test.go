@@ -2,9 +2,13 @@ package bench
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math"
+	"net/http"
+	"net/http/httptest"
 	"runtime/pprof"
 	"slices"
 	"strings"
@@ -74,6 +78,35 @@ func checkClusterOutput(t *testing.T, r *ClusterReport) {
 	var back ClusterReport
 	if err := json.Unmarshal(raw, &back); err != nil || back.Sizes[0].Figures[FigureTotal].Median != r.Sizes[0].Figures[FigureTotal].Median {
 		t.Errorf("JSON does not come back: %v", err)
+	}
+}
+
+// A handover resets a stream's counters, and the stream has no status for a moment.
+func TestAwaitReadAcrossAHandover(t *testing.T) {
+	responses := make(chan string, 3)
+	responses <- `[{"instance_id":1,"listeners":{"0":{"sequence":4,"batches":5}}},{"instance_id":2,"listeners":{"0":{"sequence":0,"batches":1}}}]`
+	responses <- `[{"instance_id":1,"listeners":{"0":{}}},{"instance_id":2,"listeners":{"0":{"sequence":0,"batches":1}}}]`
+	responses <- `[{"instance_id":1,"listeners":{"0":{"sequence":5,"batches":0}}},{"instance_id":2,"listeners":{"0":{}}}]`
+	close(responses)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		body, ok := <-responses
+		if !ok {
+			cancel()
+		}
+		fmt.Fprint(w, body)
+	}))
+	defer server.Close()
+	node, err := newBenchNode(nil, server.URL, time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	engines := make([]tapedEngine, 2)
+	engines[0].Instance, engines[1].Instance = 1, 2
+	err = awaitRead(ctx, []*benchNode{node}, engines, []tapedBatch{{engine: 0, seq: 4}, {engine: 1, seq: 0}, {engine: 0, seq: 5}})
+	if err != nil || len(responses) > 0 {
+		t.Errorf("returned %v with %d responses left", err, len(responses))
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // clusterRun is one repetition of one size.
@@ -82,7 +83,7 @@ func (r *clusterRun) play(ctx context.Context, c *ClusterConfig, nodes []*benchN
 	if err := engines.play(ctx, c.Rate, warm); err != nil {
 		return err
 	}
-	if err := await(ctx, drain, func() error { return r.read(ctx, nodes, len(warm)) }); err != nil {
+	if err := awaitRead(ctx, nodes, engines.tape.engines, warm); err != nil {
 		return err
 	}
 	if err := settle(); err != nil {
@@ -155,7 +156,9 @@ func (r *clusterRun) play(ctx context.Context, c *ClusterConfig, nodes []*benchN
 			return err
 		}
 	}
-	// What streams say of themselves is a snapshot of a moment ago.
+	if err := awaitRead(ctx, nodes, engines.tape.engines, engines.tape.batches); err != nil {
+		return err
+	}
 	return await(ctx, drain, func() error { return r.checkStreams(ctx, nodes) })
 }
 
@@ -254,26 +257,33 @@ func (r *clusterRun) profile(ctx context.Context, nodes []*benchNode, d time.Dur
 	}
 }
 
-// read returns nil when nodes have read so many batches.
-func (r *clusterRun) read(ctx context.Context, nodes []*benchNode, batches int) error {
-	sum := 0.0
-	for _, b := range nodes {
-		err := b.metrics(ctx, func(name, _ string, v float64) {
-			if name == "kvcluster_stream_batches_total" {
-				sum += v
+// awaitRead waits until every engine's stream has reached its last one of batches. It compares
+// sequences, because a stream's counters start from zero when it moves to another node.
+func awaitRead(ctx context.Context, nodes []*benchNode, engines []tapedEngine, batches []tapedBatch) error {
+	unread := map[api.ID]uint64{}
+	for i := range batches {
+		unread[api.ID(fmt.Sprint(engines[batches[i].engine].Instance))] = batches[i].seq
+	}
+	return await(ctx, drain, func() error {
+		for _, b := range nodes {
+			var workers []api.Worker
+			if err := b.http.Get(ctx, "/workers", nil, &workers); err != nil {
+				return err
 			}
-		})
-		if err != nil {
-			return err
+			for _, w := range workers {
+				if seq := w.Listeners["0"].Stats().Sequence; seq != nil && *seq == unread[w.Instance] {
+					delete(unread, w.Instance)
+				}
+			}
+			if len(unread) == 0 {
+				return nil
+			}
 		}
-	}
-	if sum != float64(batches) {
-		return fmt.Errorf("%w: engines sent %d batches, nodes read %.0f", ErrCluster, batches, sum)
-	}
-	return nil
+		return fmt.Errorf("%w: the last batch of %d engines has not been read", ErrCluster, len(unread))
+	})
 }
 
-// checkStreams compares what engines sent with what was read.
+// checkStreams counts the gaps, and fails if events were lost or rejected.
 func (r *clusterRun) checkStreams(ctx context.Context, nodes []*benchNode) error {
 	sums := map[string]float64{}
 	for _, b := range nodes {
@@ -281,17 +291,15 @@ func (r *clusterRun) checkStreams(ctx context.Context, nodes []*benchNode) error
 			return err
 		}
 	}
-	r.gaps = sums["kvcluster_stream_sequence_gaps_total"]
+	r.gaps = sums["kvcluster_ingest_gaps_total"]
 	for _, lost := range []string{
-		"kvcluster_stream_losses_total", "kvcluster_stream_rejected_events_total", "kvcluster_stream_rejected_blocks_total",
+		"kvcluster_ingest_rank_losses_total", "kvcluster_stream_losses_total",
+		"kvcluster_stream_rejected_events_total", "kvcluster_stream_rejected_blocks_total",
 		"kvcluster_stream_orphan_blocks_lost_total", "kvcluster_degraded_streams", "kvcluster_index_faults_total",
 	} {
 		if sums[lost] > 0 {
 			return final{fmt.Errorf("%w: %s is %g", ErrCluster, lost, sums[lost])}
 		}
-	}
-	if got := sums["kvcluster_stream_batches_total"]; got != float64(r.batches) {
-		return fmt.Errorf("%w: engines sent %d batches, nodes read %.0f", ErrCluster, r.batches, got)
 	}
 	return nil
 }

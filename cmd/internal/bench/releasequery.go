@@ -100,11 +100,10 @@ func (t *queryTarget) load(ctx context.Context, c *ClusterConfig, parent string,
 	if err := engines.play(ctx, c.Rate, engines.tape.batches); err != nil {
 		return err
 	}
-	// The balancer may move streams, which resets their counters, so only the blocks are counted.
 	if n > 1 {
 		err = settled(ctx, t.nodes, c.Replicas, c.Settle)
 	} else {
-		err = await(ctx, drain, func() error { return new(clusterRun).read(ctx, t.nodes, len(engines.tape.batches)) })
+		err = awaitRead(ctx, t.nodes, engines.tape.engines, engines.tape.batches)
 	}
 	if err != nil {
 		return err
