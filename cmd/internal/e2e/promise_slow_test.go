@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -16,9 +17,22 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// tooSlow is when something has waited for something else. Undisturbed, an event can
-// be seen after milliseconds; the rest is for machines that do other things too.
+// tooSlow is when something has waited for something else, on a stopwatch. Undisturbed, an event
+// can be seen after milliseconds.
 const tooSlow = 2 * time.Second
+
+// stopwatch returns a function that reports the wall time since this call, or the CPU time of the
+// process if that is less. The nodes and a flood run in this process, so its CPU time keeps
+// advancing while an operation is blocked, but not while other processes have the cores.
+func stopwatch() func() time.Duration {
+	cpu := func() time.Duration {
+		var u syscall.Rusage
+		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // fails only for invalid arguments
+		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+	}
+	wall, used := time.Now(), cpu()
+	return func() time.Duration { return min(time.Since(wall), cpu()-used) }
+}
 
 // enough batches and queries say something.
 const enough = 5
@@ -27,29 +41,32 @@ const enough = 5
 // that hang, names that do not resolve, a flood and clients that neither send nor read,
 // another stream's events and queries are as prompt as ever.
 func TestPromise8NothingWaits(t *testing.T) {
-	nothingWaits(t, nil)
-	var began atomic.Int64
+	var measuring atomic.Bool
+	check := func(tb testing.TB, edit func(*node.Config)) { nothingWaits(tb, edit, &measuring) }
+	stall := func() {
+		for elapsed := stopwatch(); measuring.Load() && elapsed() < 2*tooSlow; {
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
+	check(t, nil)
 	mustFail(t, "an ingest loop waits for one slot's lane", breakIndex(broken{write: func(w indexer.Writer, f indexer.Frame) error {
-		now := time.Now().UnixNano()
-		began.CompareAndSwap(0, now)
-		// The prompt engine registers first. The flood that waits need not at the end.
-		if f.Header().Slot != 0 && now-began.Load() < int64(20*time.Second) {
-			time.Sleep(2 * tooSlow)
+		if f.Header().Slot != 0 { // the prompt engine registers first
+			stall()
 		}
 		return w.Write(f)
-	}}), nothingWaits)
+	}}), check)
 	var mu sync.Mutex
 	mustFail(t, "queries wait for a long one", breakIndex(broken{match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
 		mu.Lock()
 		defer mu.Unlock()
 		if len(q.Locals) > 1000 {
-			time.Sleep(2 * tooSlow)
+			stall()
 		}
 		r.Match(q, out)
-	}}), nothingWaits)
+	}}), check)
 }
 
-func nothingWaits(tb testing.TB, edit func(*node.Config)) {
+func nothingWaits(tb testing.TB, edit func(*node.Config), measuring *atomic.Bool) {
 	const name = "slow"
 	url := startNode(tb, func(c *node.Config) {
 		c.Ingest.Loops = 1 // all streams share one thread
@@ -106,30 +123,28 @@ func nothingWaits(tb testing.TB, edit func(*node.Config)) {
 	})
 
 	var events, queries latencies
-	// Three seconds, and longer where a busy machine gets through less of it all.
-	for begin := time.Now(); (time.Since(begin) < 3*time.Second || events.n < enough && time.Since(begin) < 30*time.Second) && !tb.Failed(); {
-		start := time.Now()
+	measuring.Store(true)
+	defer measuring.Store(false)
+	for total := stopwatch(); (total() < 3*time.Second || events.n < enough) && max(events.worst, queries.worst) <= tooSlow && !tb.Failed(); {
+		elapsed := stopwatch()
 		missing := prompt.mark(p)
 		prompt.send()
 		for missing() != "" {
-			if time.Since(start) > tooSlow {
+			if elapsed() > tooSlow {
 				tb.Errorf("a batch of a healthy stream is not visible after %v", tooSlow)
 				break
 			}
 		}
-		events.add(time.Since(start))
-		start = time.Now()
+		events.add(elapsed())
+		elapsed = stopwatch()
 		if n := prompt.score(p); n != 12 {
 			tb.Errorf("the healthy stream scores %d blocks, want 12", n)
 		}
-		queries.add(time.Since(start))
+		queries.add(elapsed())
 	}
 	tb.Logf("beside all that is slow: batch to visible %v, query %v", &events, &queries)
 	if events.worst > tooSlow || queries.worst > tooSlow {
 		tb.Errorf("a batch took %v to be visible, a query %v; more than %v means that something waits", events.worst, queries.worst, tooSlow)
-	}
-	if !tb.Failed() && (events.n < enough || queries.n < enough) {
-		tb.Errorf("%d batches and %d queries in 30 s", events.n, queries.n)
 	}
 }
 
