@@ -1,6 +1,7 @@
 package blockhash
 
 import (
+	"syscall"
 	"testing"
 	"time"
 )
@@ -12,9 +13,9 @@ func TestManyItems(t *testing.T) {
 	for i := range n {
 		c.Multimodal = append(c.Multimodal, Item{Block: i, Hash: uint64(i % 2)})
 	}
-	start := time.Now()
+	start := processCPU(t)
 	got := c.AppendLocals(nil, Seed)
-	if took := time.Since(start); took > 2*time.Second { // all items for each block: 6 s
+	if took := processCPU(t) - start; took > 2*time.Second { // all items for each block: 6 s
 		t.Errorf("%v for %d blocks", took, n)
 	}
 	for i := range got {
@@ -22,4 +23,12 @@ func TestManyItems(t *testing.T) {
 			t.Fatalf("block %d has another hash than one with the same item", i)
 		}
 	}
+}
+
+func processCPU(t *testing.T) time.Duration {
+	var u syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
+		t.Fatal(err)
+	}
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }

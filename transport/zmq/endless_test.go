@@ -3,7 +3,9 @@ package zmq_test
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"net"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -31,15 +33,14 @@ func shake(t *testing.T, c net.Conn) {
 }
 
 // endless sends parts of one message until the other side hangs up, and returns how many
-// bytes went, and for how long. Beyond most it sends slowly.
-func endless(c net.Conn, part []byte, most int) (sent int, took time.Duration) {
-	start := time.Now()
+// bytes went, and the error that ended it. Beyond most it sends slowly.
+func endless(c net.Conn, part []byte, most int) (sent int, err error) {
 	some := bytes.Repeat(part, 1+(8<<10)/len(part))
 	for {
 		n, err := c.Write(some)
 		sent += n
 		if err != nil {
-			return sent, time.Since(start)
+			return sent, err
 		}
 		if sent > most {
 			time.Sleep(20 * time.Millisecond)
@@ -95,10 +96,8 @@ func TestEndlessMessage(t *testing.T) {
 			cut := make(chan struct{})
 			go func() {
 				defer close(cut)
-				sent, took := endless(conn, c.part, 3<<20)
-				t.Logf("%d bytes were sent in %v", sent, took)
-				if took > 20*time.Second {
-					t.Error("the connection was not cut")
+				if sent, err := endless(conn, c.part, 3<<20); errors.Is(err, os.ErrDeadlineExceeded) {
+					t.Errorf("the connection was not cut after %d bytes", sent)
 				}
 			}()
 			last := uint64(0)

@@ -109,8 +109,10 @@ type gateway struct {
 }
 
 func (r *rig) open() *gateway {
-	ctx, cancel := context.WithTimeout(context.Background(), routingtest.Timeout)
-	r.Cleanup(cancel)
+	// A deadline would reach the server, and end a booking that a test expects to end otherwise.
+	ctx, cancel := context.WithCancel(context.Background())
+	timeout := time.AfterFunc(routingtest.Timeout, cancel)
+	r.Cleanup(func() { timeout.Stop(); cancel() })
 	return &gateway{r, must(extprocv3.NewExternalProcessorClient(r.conn).Process(ctx)), cancel}
 }
 
@@ -356,7 +358,7 @@ func (c silentConn) Write(p []byte) (int, error) {
 }
 
 func TestVanishedGatewayEndsItsBookings(t *testing.T) {
-	r := newRig(t, func(c *Config) { c.Keepalive = 2 * time.Second })
+	r := newRig(t, func(c *Config) { c.Keepalive, c.RequestTimeout = 2*time.Second, time.Hour })
 	gone, vanish := context.WithCancel(t.Context())
 	r.conn.Close()
 	r.conn = r.dial(grpc.WithContextDialer(func(_ context.Context, address string) (net.Conn, error) {
@@ -365,11 +367,7 @@ func TestVanishedGatewayEndsItsBookings(t *testing.T) {
 	}))
 	r.routed(requestHeaders(false), r.b.Address()+" 1")
 	vanish()
-	began := time.Now()
 	r.await("requests_in_flight 0\n")
-	if time.Since(began) > routingtest.Timeout/2 {
-		t.Error("only the stream's own deadline ended the booking")
-	}
 }
 
 func TestHealthAndDraining(t *testing.T) {
