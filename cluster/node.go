@@ -283,6 +283,11 @@ func (n *Node) propose(ctx context.Context, c state.Command) (state.Result, erro
 // stream is connected. In a cluster the leader gives its source to a node, unless its
 // engines connect to this one.
 func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
+	if r.NoFullReports {
+		if err := n.View().RequireProtocol(state.Protocol9, "no_full_reports"); err != nil {
+			return fmt.Errorf("%w: %w", catalog.ErrConflict, err) // not an outage, so not retried
+		}
+	}
 	reader := n.cfg.Name
 	if n.deps.Spread != nil && !catalog.Binds(r.Endpoint) {
 		reader = ""

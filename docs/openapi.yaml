@@ -443,6 +443,7 @@ components:
         lora_name: {type: string, nullable: true}
         cache_salt: {type: string, nullable: true}
         count_copies: {type: boolean, nullable: true, description: Count repeated stores of a block as separate copies}
+        no_full_reports: {type: boolean, nullable: true, description: "No request to this vLLM sets kv_cache_report_mode=full, so duplicate blocks are counted exactly. 409 before protocol 9."}
         serving_url: {type: string, nullable: true, description: Base URL of the engine's OpenAI API}
     Unregistration:
       type: object
@@ -610,6 +611,7 @@ components:
         lora_name: {type: string}
         cache_salt: {type: string}
         count_copies: {type: boolean}
+        no_full_reports: {type: boolean}
         serving_url: {type: string, description: "Base URL of the engine's OpenAI-compatible API"}
         status: {type: string, description: "pending, catching_up, active, paused or failed"}
         reader: {type: string, description: The ingest node}
@@ -762,6 +764,7 @@ components:
         unreachable: {type: array, items: {type: string}, description: "Members, with their addresses"}
         node: {type: string}
         version: {type: string}
+        features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports"}
         cannot_lose: {type: string, description: A node failure that the cluster would not tolerate; empty if there is none}
         uptime_seconds: {type: integer}
         worker_gate: {$ref: "#/components/schemas/WorkerGate"}

@@ -39,6 +39,7 @@ const (
 	fTopic
 	fCountCopies
 	fServingURL
+	fNoFullReports
 	fMultimodal
 	fTopK
 	fCandidates
@@ -50,7 +51,7 @@ var fieldNames = [numFields]string{
 	"model_name", "modelname", "model", "routing_group", "tenant_id", "instance_id", "dp_rank", "block_size",
 	"endpoint", "replay_endpoint", "lora_name", "lora_id", "cache_salt", "additional_salt", "additionalsalt", "type",
 	"token_ids", "block_hashes", "seq_hashes", "block_hash", "url", "cache_group", "hash_profile", "topic", "count_copies",
-	"serving_url",
+	"serving_url", "no_full_reports",
 	"multimodal",
 	"top_k", "candidates",
 	"by",
@@ -96,8 +97,8 @@ var (
 
 	registerBody = body{
 		accept: modelFields | set(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
-			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL),
-		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL),
+			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports),
+		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports),
 		mooncake: set(fType, fCacheGroup, fHashProfile),
 	}
 	unregisterBody = body{
@@ -222,6 +223,8 @@ func (q *request) read(f field, v wire.Value) (err error) {
 		q.by, err = v.String()
 	case fTopic:
 		q.topic, err = v.String()
+	case fNoFullReports:
+		q.noReports, err = v.Bool()
 	case fCountCopies:
 		q.countCopies, err = v.Bool()
 	}

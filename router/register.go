@@ -164,7 +164,7 @@ func (q *request) registration() catalog.Registration {
 	reg := catalog.Registration{
 		Instance: q.instance, Rank: q.rank, Group: q.group(), BlockSize: q.blockSize,
 		Endpoint: q.endpoint, ReplayEndpoint: q.replay, Topic: q.topic,
-		Lora: q.lora, EngineType: q.engineType, CountCopies: q.countCopies, ServingURL: q.servingURL,
+		Lora: q.lora, EngineType: q.engineType, CountCopies: q.countCopies, ServingURL: q.servingURL, NoFullReports: q.noReports,
 	}
 	if q.profile != nil {
 		q.profile.store(&reg)

@@ -53,7 +53,7 @@ func TestRegister(t *testing.T) {
 // that the command line sends is dropped.
 func TestRegistrationIsListed(t *testing.T) {
 	f := setup(t, Config{})
-	fields := map[string]any{"replay_endpoint": "tcp://h:2", "topic": "t", "lora_name": "l", "cache_salt": "s", "count_copies": true}
+	fields := map[string]any{"replay_endpoint": "tcp://h:2", "topic": "t", "lora_name": "l", "cache_salt": "s", "count_copies": true, "no_full_reports": true}
 	body, err := json.Marshal(fields)
 	if err != nil {
 		t.Fatal(err)

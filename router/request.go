@@ -47,6 +47,7 @@ type request struct {
 	by           string
 	cacheGroup   int64
 	countCopies  bool
+	noReports    bool
 	profile      *hashProfile
 
 	spans      []blockhash.Span

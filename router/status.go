@@ -50,6 +50,9 @@ func (c *call) status() error {
 		Cluster:       describeCluster(&node.Cluster),
 		Queries:       r.metrics.latency("/query", "/query_by_hash"),
 	}
+	if out.Cluster == nil || out.Cluster.Protocol >= 9 {
+		out.Features = []string{api.FeatureNoFullReports}
+	}
 	r.describeConnectivity(out.Cluster)
 	countStreams(&out, workers)
 	out.Problems = api.Diagnose(&out, r.describeMembers(), workers)

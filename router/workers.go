@@ -94,7 +94,7 @@ func (r *Router) describeCatalog(view *catalog.View, streams map[streamKey]*Stre
 func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *StreamStatus) api.Listener {
 	l := api.Listener{Status: string(StreamPending), Registration: api.Registration{
 		Endpoint: rank.Endpoint, Replay: rank.ReplayEndpoint, Topic: rank.Topic, Lora: rank.Lora, Salt: rank.Salt, CountCopies: rank.CountCopies,
-		ServingURL: rank.ServingURL,
+		ServingURL: rank.ServingURL, NoFullReports: rank.NoFullReports,
 	}}
 	l.Type, l.HashProfile, l.Discovered = rank.EngineType, describeProfile(rank.Registration), rank.Discovered
 	if s == nil {

@@ -34,7 +34,7 @@ func (sl *slot) events(events []engine.Event) {
 		ev := &events[i]
 		if roots == 0 {
 			b.report = false
-			if deviceStore(ev) && !ev.HasParent && ev.Group >= 0 {
+			if deviceStore(ev) && !ev.HasParent && ev.Group >= 0 && !sl.reg.NoFullReports {
 				roots, b.report = sl.rootStores(events[:i], events[i:])
 			}
 		}

@@ -358,6 +358,7 @@ func (s *State) apply(c Command, r *Result) error {
 }
 
 func (s *State) register(c Registration) error {
+	c.NoFullReports = c.NoFullReports && s.supports(Protocol9) // older members ignore it
 	if err := s.catalog.Register(s.index, c.Registration); err != nil {
 		return err
 	}

@@ -36,13 +36,15 @@ type purgeImage struct {
 }
 
 // imageFormat changes when an older version could misread an image. Format 2 adds stripes;
-// an image of format 1 reads as one without any. Format 3 adds drained workers.
+// an image of format 1 reads as one without any. Format 3 adds drained workers and NoFullReports.
 const imageFormat = 3
 
 // formatOf returns the oldest format that can hold a catalog, because a leader sends its image to
 // older members during an upgrade.
 func formatOf(c catalog.Image) int {
-	if slices.ContainsFunc(c.Workers, func(w catalog.WorkerImage) bool { return w.Drainers != 0 }) {
+	if slices.ContainsFunc(c.Workers, func(w catalog.WorkerImage) bool {
+		return w.Drainers != 0 || slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.NoFullReports })
+	}) {
 		return 3
 	}
 	return 2

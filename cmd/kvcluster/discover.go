@@ -21,6 +21,7 @@ func isHTTP(address string) bool {
 func (c *registerCmd) registrations(a *app) ([]client.Registration, error) {
 	r := client.Registration{Instance: api.ID(c.Instance), Model: c.Model, Group: c.Group, BlockSize: c.BlockSize, Rank: c.Rank, Registration: api.Registration{
 		Endpoint: c.Endpoint, Replay: c.Replay, Topic: c.Topic, Lora: c.Lora, Salt: c.Salt, CountCopies: c.CountCopies, ServingURL: c.ServingURL,
+		NoFullReports: c.NoFullReports,
 	}}
 	switch {
 	case isHTTP(c.Endpoint):

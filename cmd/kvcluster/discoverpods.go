@@ -30,7 +30,8 @@ and is unregistered when the pod is deleted, ends or loses the label. It is drai
 is unready or terminating. Workers stay registered when this command stops.
 
 vLLM and SGLang are asked for their settings on http-port (8000). For other engines, set
-events-port, model and block-size. The other settings are replay-port, ranks, servers, topic and group.
+events-port, model and block-size. The other settings are replay-port, ranks, servers, topic, group and
+no-full-reports.
 
 Examples:
   kvcluster discover --selector app=vllm

@@ -104,7 +104,10 @@ func (c *importCmd) Run(a *app) error {
 		drain := r.Draining
 		r.Draining = false // no part of the registration
 		var err error
-		if !existing[r] {
+		if r.NoFullReports {
+			err = cl.RequireFeature(a.ctx, api.FeatureNoFullReports)
+		}
+		if err == nil && !existing[r] {
 			err = cl.Post(a.ctx, "/register", r.request(), nil)
 		}
 		if err == nil && drain {

@@ -13,19 +13,20 @@ import (
 
 type registerCmd struct {
 	serverFlags
-	Instance    string `arg:"" help:"Worker ID as gateways know it, or the engine's HTTP URL alone."`
-	Endpoint    string `arg:"" optional:"" help:"The engine's HTTP URL, or its event publisher, tcp://host:port. With tcp://*:port the node binds and the engine connects."`
-	Model       string `help:"Model name. Required unless the engine reports it." short:"m"`
-	BlockSize   uint32 `help:"Tokens per block (the engine's block or page size). Required unless the engine reports it." short:"b"`
-	ServingURL  string `help:"Base URL of the engine's OpenAI-compatible API, for kvcluster proxy." name:"serving-url" placeholder:"URL"`
-	Group       string `help:"Routing group." default:"default" short:"g"`
-	Rank        uint32 `help:"Data-parallel rank." default:"0" short:"r"`
-	Replay      string `help:"The engine's replay endpoint. Without it, a lost batch clears the worker's blocks."`
-	Topic       string `help:"Only messages with this topic (needed when several engines push to one address)."`
-	Lora        string `help:"LoRA name of events that carry none."`
-	Salt        string `help:"Cache salt of events that carry none."`
-	CountCopies bool   `help:"Count physical copies: a block stored twice must be removed twice."`
-	JSON        bool   `help:"Print the response as JSON." name:"json"`
+	Instance      string `arg:"" help:"Worker ID as gateways know it, or the engine's HTTP URL alone."`
+	Endpoint      string `arg:"" optional:"" help:"The engine's HTTP URL, or its event publisher, tcp://host:port. With tcp://*:port the node binds and the engine connects."`
+	Model         string `help:"Model name. Required unless the engine reports it." short:"m"`
+	BlockSize     uint32 `help:"Tokens per block (the engine's block or page size). Required unless the engine reports it." short:"b"`
+	ServingURL    string `help:"Base URL of the engine's OpenAI-compatible API, for kvcluster proxy." name:"serving-url" placeholder:"URL"`
+	Group         string `help:"Routing group." default:"default" short:"g"`
+	Rank          uint32 `help:"Data-parallel rank." default:"0" short:"r"`
+	Replay        string `help:"The engine's replay endpoint. Without it, a lost batch clears the worker's blocks."`
+	Topic         string `help:"Only messages with this topic (needed when several engines push to one address)."`
+	Lora          string `help:"LoRA name of events that carry none."`
+	Salt          string `help:"Cache salt of events that carry none."`
+	CountCopies   bool   `help:"Count physical copies: a block stored twice must be removed twice."`
+	NoFullReports bool   `help:"No request to this vLLM sets kv_cache_report_mode=full. Makes scores exact when prompts repeat with prompt_logprobs."`
+	JSON          bool   `help:"Print the response as JSON." name:"json"`
 	engineKeyFlag
 }
 

@@ -17,12 +17,17 @@ type Starting struct {
 	Error          string `json:"error,omitempty"` // set with HTTP 503
 }
 
+// FeatureNoFullReports in Status.Features means that all nodes apply Registration.NoFullReports.
+const FeatureNoFullReports = "no_full_reports"
+
 // Status is the response of GET /status. Index and Queries describe the responding node;
 // the worker and stream counts cover the whole cluster.
 type Status struct {
 	Readiness
 	Node    string `json:"node"`
 	Version string `json:"version"`
+	// Features lists the request fields that all nodes apply and that older versions ignore.
+	Features []string `json:"features,omitempty"`
 	// CannotLose names a node failure the cluster would not tolerate; empty if there is none.
 	CannotLose    string         `json:"cannot_lose"`
 	UptimeSeconds uint64         `json:"uptime_seconds"`

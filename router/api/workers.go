@@ -49,6 +49,9 @@ type Registration struct {
 	Salt        string `json:"cache_salt,omitempty"`
 	CountCopies bool   `json:"count_copies,omitempty"`
 	ServingURL  string `json:"serving_url,omitempty"` // base URL of the engine's OpenAI-compatible API
+	// NoFullReports promises that no request to this vLLM sets kv_cache_report_mode=full.
+	// Duplicate blocks are then counted exactly. It needs FeatureNoFullReports.
+	NoFullReports bool `json:"no_full_reports,omitempty"`
 }
 
 // Listener describes one rank of a worker.

@@ -22,6 +22,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -43,6 +44,8 @@ var (
 
 // Client calls the nodes of one cluster. It is safe for concurrent use.
 type Client struct {
+	features sync.Map // confirmed by RequireFeature
+
 	bases []string
 	at    atomic.Uint32 // the one in use
 	http  *http.Client

@@ -28,7 +28,13 @@ type Registration struct {
 
 // Register adds one rank. It is idempotent: created is false if an identical registration
 // exists. A different registration of the same rank is an *Error with status 409.
+// With NoFullReports, an older cluster gives ErrUnsupported and registers nothing.
 func (c *Client) Register(ctx context.Context, r Registration) (created bool, err error) {
+	if r.NoFullReports {
+		if err := c.RequireFeature(ctx, api.FeatureNoFullReports); err != nil {
+			return false, err
+		}
+	}
 	err = c.Post(ctx, "/register", r, nil)
 	var refused *Error
 	if !errors.As(err, &refused) || refused.Status != http.StatusConflict {

@@ -34,6 +34,9 @@ type Registration struct {
 	// HashStrategy and HashAlgorithm complete the hash profile; "" = vllm_v1 and sha256_cbor.
 	HashStrategy  string `msgpack:",omitempty"`
 	HashAlgorithm string `msgpack:",omitempty"`
+	// NoFullReports: no request to this vLLM sets kv_cache_report_mode=full, so every store is a
+	// new copy. It needs protocol 9.
+	NoFullReports bool `msgpack:",omitempty"`
 }
 
 // Group is one index group in a View.

@@ -119,6 +119,7 @@ func (d *Discoverer) serverRanks(ctx context.Context, p target, httpPort uint32)
 	if r.Model == "" || r.BlockSize == 0 {
 		return nil, fmt.Errorf("the engine reports model %q and block size %d; supply the missing one as the model or block-size setting", r.Model, r.BlockSize)
 	}
+	r.NoFullReports = s.noFullReports
 	if httpPort != 0 {
 		r.ServingURL = at("http", httpPort).String()
 	}

@@ -32,7 +32,40 @@ func (d *Discoverer) reconcile(ctx context.Context) error {
 }
 
 func (d *Discoverer) updateRegistrations(ctx context.Context, workers []api.Worker) error {
-	removals, additions := d.plan(workers)
+	// An older cluster gets the workers without the option. The error makes reconcile retry, so
+	// they are registered again after the upgrade.
+	var unsupported error
+	if d.wantsNoFullReports() {
+		unsupported = d.index.RequireFeature(ctx, api.FeatureNoFullReports)
+		if unsupported != nil && !errors.Is(unsupported, client.ErrUnsupported) {
+			return fmt.Errorf("check for %s: %w", noFullReports, unsupported)
+		}
+	}
+	removals, additions := d.plan(workers, unsupported != nil)
+	return errors.Join(unsupported, d.applyPlan(ctx, removals, additions))
+}
+
+func (d *Discoverer) wantsNoFullReports() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, e := range d.engines {
+		if e.settings.noFullReports {
+			return true
+		}
+	}
+	return false
+}
+
+// wanted returns the ranks to register. An old cluster does not know NoFullReports.
+func (e *engine) wanted(oldCluster bool) []client.Registration {
+	ranks := slices.Clone(e.ranks)
+	for i := range ranks {
+		ranks[i].NoFullReports = ranks[i].NoFullReports && !oldCluster
+	}
+	return ranks
+}
+
+func (d *Discoverer) applyPlan(ctx context.Context, removals []removal, additions []client.Registration) error {
 	var first error
 	// Removals go first, because a new pod may have the IP of a deleted one.
 	for _, r := range removals {
@@ -69,19 +102,19 @@ func (d *Discoverer) updateRegistrations(ctx context.Context, workers []api.Work
 	return first
 }
 
-func (d *Discoverer) plan(workers []api.Worker) (removals []removal, additions []client.Registration) {
+func (d *Discoverer) plan(workers []api.Worker, oldCluster bool) (removals []removal, additions []client.Registration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	kept := map[api.ID]api.Worker{}
 	for _, w := range workers {
-		if reason := d.obsoleteLocked(w); reason != "" {
+		if reason := d.obsoleteLocked(w, oldCluster); reason != "" {
 			removals = append(removals, removal{w, reason})
 		} else {
 			kept[w.Instance] = w
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(d.engines)) {
-		for _, r := range d.engines[id].ranks {
+		for _, r := range d.engines[id].wanted(oldCluster) {
 			if _, ok := kept[r.Instance].Listeners[fmt.Sprint(r.Rank)]; !ok {
 				additions = append(additions, r)
 			}
@@ -91,7 +124,7 @@ func (d *Discoverer) plan(workers []api.Worker) (removals []removal, additions [
 }
 
 // obsoleteLocked returns the reason to unregister a worker, or "" to keep it.
-func (d *Discoverer) obsoleteLocked(w api.Worker) string {
+func (d *Discoverer) obsoleteLocked(w api.Worker, oldCluster bool) string {
 	namespace, owned := d.namespaceOf(w.Instance)
 	if d.cfg.Namespaces[0] == AllNamespaces {
 		namespace = AllNamespaces
@@ -108,7 +141,7 @@ func (d *Discoverer) obsoleteLocked(w api.Worker) string {
 		return "its pod was deleted, has ended or no longer matches the selector"
 	case e.ip != "" && !registeredAt(w, e.ip):
 		return "its pod has a new IP"
-	case e.ranks != nil && !matches(w, e.ranks):
+	case e.ranks != nil && !matches(w, e.wanted(oldCluster)):
 		return "its settings changed"
 	}
 	return ""

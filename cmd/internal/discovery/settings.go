@@ -9,7 +9,10 @@ import (
 	"strconv"
 )
 
-const maxRanks = 1024
+const (
+	maxRanks      = 1024
+	noFullReports = "no-full-reports"
+)
 
 // settings say how to register one pod. A zero port means that the pod has none.
 type settings struct {
@@ -17,6 +20,7 @@ type settings struct {
 	blockSize, ranks                 uint32
 	servers                          uint32 // on consecutive ports from httpPort; 0 = as the command line says, or one
 	httpPort, eventsPort, replayPort uint32
+	noFullReports                    bool
 }
 
 var builtinSettings = settings{group: "default", ranks: 1, httpPort: 8000}
@@ -36,9 +40,17 @@ func (s settings) with(values map[string]string) (settings, error) {
 			*to = values[name]
 			continue
 		}
+		if name == noFullReports {
+			on, err := strconv.ParseBool(values[name])
+			if err != nil {
+				return s, fmt.Errorf("invalid %s %.80q: expected true or false", name, values[name])
+			}
+			s.noFullReports = on
+			continue
+		}
 		field, ok := numbers[name]
 		if !ok {
-			known := slices.AppendSeq(slices.Collect(maps.Keys(texts)), maps.Keys(numbers))
+			known := slices.AppendSeq(slices.AppendSeq([]string{noFullReports}, maps.Keys(texts)), maps.Keys(numbers))
 			slices.Sort(known)
 			return s, fmt.Errorf("unknown setting %.80q: expected one of %v", name, known)
 		}

@@ -33,6 +33,8 @@ func TestSettings(t *testing.T) {
 		"ranks=1025":                                         "1 to 1024",
 		"block-size=-1":                                      "invalid block-size",
 		"group=":                                             "invalid group",
+		"no-full-reports=true":                               "",
+		"no-full-reports=yes":                                "expected true or false",
 		"modle=m":                                            "unknown setting",
 	} {
 		if _, err := parseSettings(text); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {

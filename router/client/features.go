@@ -1,0 +1,30 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+)
+
+// ErrUnsupported means that a node is too old for a request field.
+var ErrUnsupported = errors.New("not supported by the cluster")
+
+// RequireFeature returns ErrUnsupported unless all nodes have a feature of api.Status.Features.
+// Call it before sending such a field, because older nodes ignore unknown fields. Success is
+// cached: a cluster's protocol version never falls.
+func (c *Client) RequireFeature(ctx context.Context, feature string) error {
+	if _, ok := c.features.Load(feature); ok {
+		return nil
+	}
+	var status struct{ Features []string }
+	if err := c.do(ctx, call{method: http.MethodGet, path: "/status", readOnly: true}, &status); err != nil {
+		return err
+	}
+	if !slices.Contains(status.Features, feature) {
+		return fmt.Errorf("%s is %w: it requires version 0.3 or later on all nodes; upgrade them or omit it", feature, ErrUnsupported)
+	}
+	c.features.Store(feature, true)
+	return nil
+}
