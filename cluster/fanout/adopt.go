@@ -3,9 +3,9 @@ package fanout
 import (
 	"errors"
 	"fmt"
-	"sync"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -73,90 +73,73 @@ func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]cop
 	}
 	copy(s.label, at)
 	s.fresh = true
-	told := f.voidOthers(t, s, have)
-	f.heedUnfenced(t, s, have, told)
-	f.heedHandover(t, s, told)
+	f.voidOthers(t, s, have)
 	f.wakeUp()
 	return nil
 }
 
-// voidOthers closes the copies that do not go on: those who have them may still count on
-// the earlier reader and answer from them, and nothing may be acknowledged without them
-// as long as they do. It returns by what peers acknowledge that. An unfenced peer that
-// seems dead gets no frames, like one without a session: heedUnfenced waits out its lease.
-// The caller holds the slot's lock.
-func (f *Fanout) voidOthers(t *table, s *slot, fenced map[string][]copywire.Label) (told map[*peer]wait) {
-	told = map[*peer]wait{}
+// voidOthers closes the copies that do not go on, and holds acknowledgements back while their
+// owners may still answer from them. The caller holds the slot's lock.
+func (f *Fanout) voidOthers(t *table, s *slot, fenced map[string][]copywire.Label) {
+	released := s.released(t)
 	for _, pe := range f.peers.all() {
 		rest := t.routed(s, pe).clone()
-		if rest.empty() || !pe.up() {
+		if rest.empty() {
 			continue
 		}
-		c := s.copiesOf(pe)
-		rest.andNot(c.open)
-		c.had.or(rest)
-		if !pe.self() {
-			_, responded := fenced[pe.name]
-			if c.sess != nil && (responded || f.cfg.Alive(pe.name)) && s.void(c, rest) {
-				told[pe] = wait{c.sess, c.sess.last.Load()}
+		var contact transfer.Contact
+		var sent wait
+		_, contact.Fenced = fenced[pe.name]
+		if pe.up() {
+			c := s.copiesOf(pe)
+			rest.andNot(c.open)
+			c.had.or(rest)
+			if pe.self() {
+				for _, p := range rest.list() {
+					f.cfg.Owner.BeginLocal(s.name, s.tenure, p)
+				}
+			} else if sess := c.sess; sess != nil {
+				if contact.Alive, contact.Connected = f.cfg.Alive(pe.name), true; contact.Told() {
+					contact.Connected = s.void(c, rest)
+				}
+				sent = wait{sess, sess.last.Load()}
 			}
-			continue
 		}
-		for _, p := range rest.list() {
-			f.cfg.Owner.BeginLocal(s.name, s.tenure, p)
-		}
-	}
-	return told
-}
-
-// heedUnfenced notes the owners that could not be fenced off.
-func (f *Fanout) heedUnfenced(t *table, s *slot, fenced map[string][]copywire.Label, told map[*peer]wait) {
-	for _, pe := range f.peers.all() {
-		if _, ok := fenced[pe.name]; !ok && !pe.self() && !t.routed(s, pe).empty() {
-			f.unfenced.add(unfencedOwner{told: told[pe], until: f.clock() + int64(f.cfg.Linger)})
+		if h := contact.Hold(released, f.clock(), int64(f.cfg.Linger)); !pe.self() && h != (transfer.Hold{}) {
+			f.holds.Lock()
+			f.holds.all = append(f.holds.all, hold{h, s, sent})
+			f.holds.Unlock()
 		}
 	}
 }
 
-// unfenced are owners that may count on an earlier reader, which may be the owner itself, and answer
-// from what that sent. Nothing is acknowledged while there is one. That its session lapses is not
-// enough: that ends only the answers from what this node has sent.
-type unfenced struct {
-	mu struct {
-		sync.Mutex
-		owners []unfencedOwner
-	}
+func (s *slot) released(t *table) bool {
+	return transfer.Released(t.view, uint32(s.name.Group), uint32(s.name.Slot), s.tenure)
 }
 
-// unfencedOwner is one until it has applied what closes its copies, or its map is too old for reads.
-type unfencedOwner struct {
-	told  wait  // zero = it could not be
-	until int64 // by Fanout.clock
-	// While pending reports true, until stays linger ahead of the clock.
-	pending func() bool
-	linger  int64
+// hold stands for an owner that may answer from what an earlier ingest node sent, which may be the
+// owner itself. A lapse of its session ends only the answers from what this node has sent.
+type hold struct {
+	transfer.Hold
+	slot *slot
+	sent wait // the session's last message at the adoption; zero = no session
 }
 
-func (u *unfenced) add(o unfencedOwner) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.mu.owners = append(u.mu.owners, o)
-}
-
-// left reports whether there is one.
-func (u *unfenced) left(clock func() int64) bool {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	for i := range u.mu.owners {
-		u.mu.owners[i].extend(clock)
-	}
-	for ; len(u.mu.owners) > 0; u.mu.owners = u.mu.owners[1:] {
-		if o := u.mu.owners[0]; clock() < o.until && !o.confirmed() {
-			return true
+// holding reports whether any owner holds acknowledgements back.
+func (f *Fanout) holding() bool {
+	f.holds.Lock()
+	defer f.holds.Unlock()
+	left := f.holds.all[:0]
+	for _, h := range f.holds.all {
+		acked := h.sent.s != nil && h.sent.s.acked.Load() >= h.sent.n
+		released := h.Handover && h.slot.released(f.table.Load())
+		if h.Hold = h.Next(acked, released, f.clock(), int64(f.cfg.Linger)); h.Hold != (transfer.Hold{}) {
+			left = append(left, h)
 		}
 	}
-	u.mu.owners = nil // and the windows of their sessions
-	return false
+	clear(f.holds.all[len(left):]) // releases the windows of their sessions
+	f.holds.all = left
+	return len(left) > 0
 }
 
 // addAll adds partitions.

@@ -208,7 +208,7 @@ func TestFailoverSendsNothingToTheDead(t *testing.T) {
 	if got := p.kinds(b); len(got) != 0 {
 		t.Errorf("b got %v", got)
 	}
-	if !p.fan.unfenced.left(p.fan.clock) {
+	if !p.fan.holding() {
 		t.Error("acknowledgements do not wait for b's lease")
 	}
 	for after, want := range map[time.Duration]bool{0: false, wholePatience: true} {

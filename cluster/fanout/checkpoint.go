@@ -80,7 +80,7 @@ func (c *checkpoints) addLocked(w *writer) {
 // passed reports whether everybody has what the checkpoint stands for. What somebody
 // has is not asked again.
 func (cp *checkpoint) passed(w *writer) bool {
-	if w.f.unfenced.left(w.f.clock) {
+	if w.f.holding() {
 		return false
 	}
 	for i := 0; i < len(cp.waits); {

@@ -20,7 +20,7 @@ import (
 //	build      tables are made
 //	slot.mu    what is known and sent of one slot; taken for every frame
 //	reports    may be taken before slot.mu
-//	peers.mu, refills, writers, selfFills, checkpoints    leaves
+//	peers.mu, holds, refills, writers, selfFills, checkpoints    leaves
 type Fanout struct {
 	cfg   Config
 	log   *slog.Logger
@@ -33,13 +33,16 @@ type Fanout struct {
 	began time.Time
 
 	heldBytes atomic.Int64 // of all queues
-	unfenced  unfenced
 	reporting atomic.Bool  // somebody waits for acknowledgements to report
 	backlog   atomic.Int64 // fills that wait for a worker
 
 	build struct {
 		sync.Mutex
 		linger []lingering
+	}
+	holds struct {
+		sync.Mutex
+		all []hold
 	}
 	refills struct {
 		mu   sync.Mutex

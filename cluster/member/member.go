@@ -44,16 +44,16 @@ type Member struct {
 	entry   atomic.Int32           // see the constants
 
 	// life ends with Run; pending are the goroutines that end with it.
-	life      context.Context
-	pending   sync.WaitGroup
-	saving    saving
-	shed      shedding
-	sizes     sizing
-	handovers handovers
-	warmUp    warmUp
-	survey    survey
-	draining  atomic.Bool
-	began     time.Time // this node's part in reading and owning
+	life     context.Context
+	pending  sync.WaitGroup
+	saving   saving
+	shed     shedding
+	sizes    sizing
+	fenced   atomic.Uint64 // index of the latest view whose fences the owner has
+	warmUp   warmUp
+	survey   survey
+	draining atomic.Bool
+	began    time.Time // this node's part in reading and owning
 }
 
 // New returns a member that does nothing until Run.
@@ -244,7 +244,6 @@ func (m *Member) makeNode() (err error) {
 	if err := m.cfg.breakRules("search", reading.Break); err != nil {
 		return err
 	}
-	m.control.Subscribe(m.followHandovers)
 	m.control.Subscribe(m.fences())
 	m.search, err = search.New(reading, search.Deps{
 		View: m.control.View, Index: m.index, Owner: m.owner, Ask: m.hub.Ask, AskBatched: m.hub.AskBatched, Flush: m.hub.FlushCalls,

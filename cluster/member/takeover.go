@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -186,9 +187,12 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 	var wg sync.WaitGroup
 	var refused error
 	v := m.control.View()
-	method, handover := copywire.MethodAdopt, isHandover(v, l, tenure)
+	method, handover := copywire.MethodAdopt, transfer.Released(v, uint32(l.Group), uint32(l.Slot), tenure)
 	if handover {
 		method = methodAdoptHandover
+		if err := m.awaitFences(ctx, tenure); err != nil {
+			return nil, err
+		}
 	}
 	for _, x := range v.Members {
 		if x.Name != m.cfg.Self.Name && !m.alive(x.Name) && !live(x.Name) {
@@ -379,28 +383,6 @@ func (t *takeover) awaitSessions(ctx context.Context, have map[string][]copywire
 		}
 		if up {
 			return
-		}
-	}
-}
-
-// fences returns what fences off the earlier tenures of every source that gets another
-// reader in the middle of a life (rule L3: by the log too, not only by what the new reader
-// sends). That one may be cut off from this node, and then goes on without it.
-func (m *Member) fences() func(*state.View) {
-	var last *state.View
-	return func(v *state.View) {
-		defer func() { last = v }()
-		for _, id := range v.ChangedSources(last) {
-			a := v.Assignments[id]
-			if last != nil && last.Assignments[id].Tenure == a.Tenure {
-				continue
-			}
-			s, _ := v.Catalog.Source(id)
-			for _, r := range s.Ranks {
-				if r.Life < a.Tenure {
-					m.owner.Fence(copywire.SlotLife{Group: indexer.GroupID(s.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}, a.Tenure)
-				}
-			}
 		}
 	}
 }

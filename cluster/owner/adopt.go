@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/link"
@@ -19,14 +20,11 @@ func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, tenure uint64) (
 	fail := func(err error) (copywire.Labels, error) {
 		return copywire.Labels{}, fmt.Errorf("adopt %v under tenure %d: %w", l, tenure, err)
 	}
-	if !inBounds(l.Group, l.Slot) {
+	sl, v := o.admit(transfer.MessageClaim, header(l, tenure, 0), noCarrier)
+	switch v {
+	case transfer.RefusedLife:
 		return fail(ErrLife)
-	}
-	g, sl := o.table.slot(l.Group, l.Slot)
-	if !sl.begin(g, l.Slot, l.Life) {
-		return fail(ErrLife)
-	}
-	if !sl.raise(tenure) {
+	case transfer.RefusedEpoch:
 		return fail(ErrTenure)
 	}
 	if !o.cfg.broken.adoptNoWait {
@@ -42,41 +40,19 @@ func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, tenure uint64) (
 	return labels, nil
 }
 
-// Fence refuses all tenures of a slot below this one from now on, and what they wrote
-// cannot be read until it is carried on under a later one. It does not wait. The fence
-// also holds if the incarnation's first message arrives later.
-func (o *Owner) Fence(l copywire.SlotLife, tenure uint64) {
-	if !inBounds(l.Group, l.Slot) {
-		return
-	}
-	_, sl := o.table.slot(l.Group, l.Slot)
-	sl.mu.Lock()
-	defer sl.mu.Unlock()
-	switch f := &sl.mu.fence; {
-	case sl.life.Load() == l.Life:
-		sl.raise(tenure)
-	case l.Life > f.life || l.Life == f.life && tenure > f.tenure:
-		f.life, f.tenure = l.Life, tenure
-	}
-}
-
 // Labels are the open copies of a slot here, and its last cursor. They are exact after
 // Adopt; before it, frames may be on their way to the index that they count already.
 func (o *Owner) Labels(l copywire.SlotLife) copywire.Labels {
 	var out copywire.Labels
-	g := at(&o.table.groups, int(l.Group))
-	if g == nil {
-		return out
-	}
-	sl := at(&g.slots, int(l.Slot))
+	sl := o.table.lookup(l.Group, l.Slot)
 	if sl == nil || sl.life.Load() != l.Life {
 		return out
 	}
 	now := currency{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: ^uint64(0)}
-	if columns := g.columns.Load(); columns != nil {
+	if columns := sl.group.columns.Load(); columns != nil {
 		out.Copies = make([]copywire.Label, 0, len(*columns))
 	}
-	for p, r := range g.ofSlot(l.Slot) {
+	for p, r := range sl.group.ofSlot(l.Slot) {
 		if s := r.state.Load(); whole(s) {
 			out.Copies = append(out.Copies, copywire.Label{
 				Partition: p, Current: phase(s) == open && now.current(carrierOf(s)), Tenure: r.tenure.Load(), Sequence: r.sequence.Load(),
@@ -137,8 +113,8 @@ func (o *Owner) retire(ctx context.Context, all []retirement) {
 	for i, r := range all {
 		g, s := indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot)
 		if inBounds(g, s) {
-			gr, sl := o.table.slot(g, s)
-			purge[i] = sl.end(gr, s, r.slot.Life)
+			// What the index has stays if the slot has a newer life.
+			purge[i] = o.table.slot(g, s).update(func(g transfer.Gate) transfer.Gate { return g.Retire(r.slot.Life) }).Life == 0
 		}
 	}
 	var err error

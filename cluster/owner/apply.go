@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -14,23 +15,13 @@ import (
 func (w *worker) frame(ctx context.Context, m *copywire.Message) error {
 	h := m.Frame.Header()
 	sl, r := w.o.table.find(h.Group, h.Partition, h.Slot)
-	if r == nil || sl.life.Load() != h.Life {
-		w.o.count.ignored[ignoredLife].Add(1)
-		return nil
-	}
-	if t := sl.tenure.Load(); h.Tenure != t && !w.o.cfg.broken.oldTenure {
-		if h.Tenure < t {
-			w.o.count.ignored[ignoredTenure].Add(1)
-			w.missed(sl, r, h.Tenure)
-			return nil
-		}
-		if ok, err := w.raise(ctx, sl, h); !ok {
-			w.missed(sl, r, h.Tenure)
+	if r == nil || !sl.current(&h) {
+		if sl, err := w.admit(ctx, transfer.MessageFrame, h, w.id); sl == nil {
 			return err
 		}
 	}
-	s := r.state.Load()
-	if (phase(s) < filled || carrierOf(s) != w.id) && !w.o.cfg.broken.closedFrame {
+	s := r.load()
+	if (phase(s) < filled || carrierOf(s) != w.id) && (r == nil || !w.o.cfg.broken.closedFrame) {
 		w.o.count.ignored[ignoredClosed].Add(1)
 		return nil
 	}
@@ -52,34 +43,6 @@ func (w *worker) write(r *record, h indexer.Header, f indexer.Frame) error {
 		return nil
 	}
 	return err
-}
-
-// raise makes the tenure of h the highest of its slot, and sees to it that nothing of
-// older ones is on its way to the index: whoever raised it first need not have waited
-// for that. It reports whether h may be applied.
-func (w *worker) raise(ctx context.Context, sl *slot, h indexer.Header) (bool, error) {
-	if !sl.raise(h.Tenure) && !w.o.cfg.broken.oldTenure {
-		w.o.count.ignored[ignoredTenure].Add(1)
-		return false, nil
-	}
-	if sl.alone.Load() == h.Tenure {
-		return true, nil
-	}
-	return w.awaitTurn(ctx, sl, h)
-}
-
-// awaitTurn waits for the other writers of a slot. Nobody waits for w meanwhile, so it
-// reports whether h is still of the slot's life and tenure.
-func (w *worker) awaitTurn(ctx context.Context, sl *slot, h indexer.Header) (bool, error) {
-	if err := w.quiesce(ctx, h.Group, h.Slot); err != nil {
-		return false, fmt.Errorf("tenure %d of slot %d of group %d: %w", h.Tenure, h.Slot, h.Group, err)
-	}
-	if sl.life.Load() != h.Life || sl.tenure.Load() != h.Tenure {
-		w.o.count.ignored[ignoredTenure].Add(1)
-		return false, nil
-	}
-	sl.alone.Store(h.Tenure)
-	return true, nil
 }
 
 // quiesce waits until the index has applied what others have said of a slot. What
@@ -113,35 +76,24 @@ func (w *worker) fill(ctx context.Context, m *copywire.Message) error {
 	if !inBounds(h.Group, h.Slot) || h.Partition >= maxPartitions {
 		return fmt.Errorf("%w: fill of slot %d of group %d, partition %d", copywire.ErrMessage, h.Slot, h.Group, h.Partition)
 	}
-	g, sl := w.o.table.slot(h.Group, h.Slot)
-	// The life first: the records of a group without lives are dropped at any moment.
-	if m.First && !sl.begin(g, h.Slot, h.Life) || sl.life.Load() != h.Life {
-		w.o.count.ignored[ignoredLife].Add(1)
-		return nil
-	}
-	r := w.o.table.ensureRecord(g, h.Partition, h.Slot)
 	if m.First {
-		if ok, err := w.beginFill(ctx, sl, r, h); !ok {
-			w.missed(sl, r, h.Tenure)
+		if ok, err := w.beginFill(ctx, h); !ok {
 			return err
 		}
 	}
-	s := r.state.Load()
-	switch {
-	case sl.life.Load() != h.Life:
-		w.o.count.ignored[ignoredLife].Add(1)
+	sl, _ := w.o.admit(transfer.MessageSequel, h, w.id)
+	if sl == nil {
 		return nil
-	case h.Tenure != sl.tenure.Load():
-		w.o.count.ignored[ignoredTenure].Add(1)
-		return nil
-	case phase(s) != filling || carrierOf(s) != w.id:
+	}
+	r := sl.group.record(h.Partition, h.Slot)
+	s := r.load()
+	if phase(s) != filling || carrierOf(s) != w.id || r.tenure.Load() != h.Tenure {
 		w.o.count.ignored[ignoredClosed].Add(1)
 		return nil
 	}
 	if err := w.write(r, h, m.Frame); err != nil || !m.Last {
 		return err
 	}
-	r.tenure.Store(h.Tenure)
 	r.sequence.Store(h.Sequence)
 	if w.o.cfg.broken.openFaulty {
 		r.state.Store(makeState(filled, w.id, 0) | written)
@@ -153,15 +105,18 @@ func (w *worker) fill(ctx context.Context, m *copywire.Message) error {
 	return nil
 }
 
-func (w *worker) beginFill(ctx context.Context, sl *slot, r *record, h indexer.Header) (bool, error) {
-	if ok, err := w.raise(ctx, sl, h); !ok {
+func (w *worker) beginFill(ctx context.Context, h indexer.Header) (bool, error) {
+	sl, err := w.admit(ctx, transfer.MessageClaim, h, w.id)
+	if sl == nil {
 		return false, err
 	}
+	// Only now: the records of a group without lives are dropped at any moment.
+	r := w.o.table.ensureRecord(sl.group, h.Partition, h.Slot)
 	if s := r.state.Load(); phase(s) != closed && carrierOf(s) != w.id {
 		// Another writer of the same tenure. There is none, unless this node took over
 		// from itself.
 		r.close(carrierOf(s))
-		if ok, err := w.awaitTurn(ctx, sl, h); !ok {
+		if sl, err := w.awaitTurn(ctx, h, w.id); sl == nil {
 			return false, err
 		}
 	}
@@ -197,19 +152,15 @@ func (w *worker) openFresh(ctx context.Context, m *copywire.Message) error {
 // claim makes the life and the tenure of a message those of its slot. No group: the
 // message is not to be carried out.
 func (w *worker) claim(ctx context.Context, m *copywire.Message) (*group, indexer.Header, error) {
-	h := indexer.Header{Group: m.Group, Slot: m.Slot, Life: m.Life, Tenure: m.Tenure}
+	h := header(m.SlotLife, m.Tenure, 0)
 	if !inBounds(m.Group, m.Slot) {
 		return nil, h, fmt.Errorf("%w: %v of %v", copywire.ErrMessage, m.Kind, m.SlotLife)
 	}
-	g, sl := w.o.table.slot(m.Group, m.Slot)
-	if !sl.begin(g, m.Slot, m.Life) {
-		w.o.count.ignored[ignoredLife].Add(1)
-		return nil, h, nil
-	}
-	if ok, err := w.raise(ctx, sl, h); !ok {
+	sl, err := w.admit(ctx, transfer.MessageClaim, h, noCarrier)
+	if sl == nil {
 		return nil, h, err
 	}
-	return g, h, nil
+	return sl.group, h, nil
 }
 
 // openRecord opens an empty copy. It reports whether it is one.
@@ -226,52 +177,37 @@ func (o *Owner) openRecord(r *record, carrier uint32, tenure uint64) bool {
 	return r.state.CompareAndSwap(s, makeState(open, carrier, o.version.Add(1)))
 }
 
-// close closes copies that the session carries.
-func (w *worker) close(m *copywire.Message) {
-	for _, p := range m.Partitions {
-		sl, r := w.o.table.find(m.Group, p, m.Slot)
-		switch {
-		case r == nil || sl.life.Load() != m.Life:
-			w.o.count.ignored[ignoredLife].Add(1)
-		case m.Tenure < sl.tenure.Load():
-			w.o.count.ignored[ignoredTenure].Add(1)
-			w.missed(sl, r, m.Tenure)
-		default:
-			r.close(w.id)
+// close closes copies that a carrier writes.
+func (o *Owner) close(l copywire.SlotLife, tenure uint64, partitions []indexer.PartitionID, carrier uint32) {
+	for _, p := range partitions {
+		if sl, _ := o.admit(transfer.MessageSequel, header(l, tenure, p), carrier); sl != nil {
+			if r := sl.group.record(p, l.Slot); r != nil {
+				r.close(carrier)
+			}
 		}
 	}
-}
-
-func (w *worker) cursor(ctx context.Context, m *copywire.Message) error {
-	if gr := at(&w.o.table.groups, int(m.Group)); gr == nil || at(&gr.slots, int(m.Slot)) == nil {
-		w.o.count.ignored[ignoredLife].Add(1)
-		return nil
-	}
-	g, sl := w.o.table.slot(m.Group, m.Slot)
-	w.o.noteCursor(g, sl, m.Cursor())
-	return nil
 }
 
 // noteCursor keeps the cursor of a slot, unless its tenure is fenced off. It holds for what
 // its sender has open here. A copy that was kept when an earlier session ended, or that an
 // earlier reader had open, and that has not been carried on or filled since, lacks what came
-// between, so nobody may go on with it any more.
-func (o *Owner) noteCursor(g *group, sl *slot, c copywire.Cursor) {
+// between, so nobody may go on with it any more. It reports whether the slot is known here.
+func (o *Owner) noteCursor(c copywire.Cursor) bool {
+	sl := o.table.lookup(c.Group, c.Slot)
+	if sl == nil {
+		return false
+	}
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
-	switch {
-	case sl.life.Load() != c.Life:
-		o.count.ignored[ignoredLife].Add(1)
-	case c.Tenure < sl.tenure.Load():
-		o.count.ignored[ignoredTenure].Add(1)
-	default:
+	if o.admitLocked(sl, transfer.MessageSequel, header(c.SlotLife, c.Tenure, 0), noCarrier) == transfer.Admitted {
 		if old := sl.mu.cursor; (old.Life != c.Life || c.Sequence > old.Sequence) && sl.keeps.Swap(false) && !o.cfg.broken.cursorForKept {
-			for _, r := range g.ofSlot(c.Slot) {
+			for _, r := range sl.group.ofSlot(c.Slot) {
 				r.give(c.Tenure)
 			}
 		}
 		sl.mu.cursor = c
 	}
+	return true
 }
 
 // outdate forgets the cursor of an earlier tenure: what a later one fills may not be as

@@ -31,12 +31,14 @@
 //
 // Frames are taken on open and filled copies, of the right life, from their carrier,
 // and if no newer tenure of the slot is known here. All others are ignored and counted.
+// transfer.Gate decides on life and tenure for every kind of message, and admit.go applies that.
 // A copy that has had content in its life is not opened by Open any more.
 //
 // A copy may be read if it is open, and its carrier is this node or a session that is
 // current (link.Hub.Current) and not silent, and if its tenure is the highest known of
 // the slot: who has fenced off an older one goes on without the copy until it is filled,
-// or carried on, under the new tenure. Three more things make that exact:
+// or carried on, under the new tenure. In a handover the fence names one older tenure that
+// stays readable (SetFence). Three more things make that exact:
 //
 //   - A copy becomes open, and a frame is acknowledged, when the index has applied it.
 //   - A link may be current again before this node has applied what it received. So a
@@ -47,7 +49,7 @@
 //
 // # Memory
 //
-//	groups[group] -> slots[slot]          life, retired, highest tenure, cursor
+//	groups[group] -> slots[slot]          life, retired, highest tenure, fence, cursor
 //	              -> columns[partition] -> chunks of 64 records, by slot
 //
 //	record   state (64) | tenure (64) | sequence (64)

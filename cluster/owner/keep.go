@@ -7,6 +7,7 @@ import (
 	"iter"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -59,17 +60,16 @@ type Saved struct {
 // and ErrLife when the life has ended meanwhile.
 func (o *Owner) Save(ctx context.Context, dst []byte, l copywire.SlotLife, most int, held func(indexer.PartitionID) bool) (Saved, error) {
 	fail := func(err error) (Saved, error) { return Saved{}, fmt.Errorf("save %v: %w", l, err) }
-	g := at(&o.table.groups, int(l.Group))
-	if g == nil || at(&g.slots, int(l.Slot)) == nil {
+	sl := o.table.lookup(l.Group, l.Slot)
+	if sl == nil {
 		return fail(ErrLife)
 	}
-	sl := at(&g.slots, int(l.Slot))
 	// The cursor first: everything up to it is in what is dumped after it.
 	sl.mu.Lock()
 	c := sl.mu.cursor
 	sl.mu.Unlock()
 	var rest []saved
-	for p, r := range g.ofSlot(l.Slot) {
+	for p, r := range sl.group.ofSlot(l.Slot) {
 		rest = append(rest, saved{partition: p, record: r})
 	}
 	out := Saved{Dump: dst}
@@ -158,8 +158,7 @@ func (x *saved) changed() bool {
 func (o *Owner) Enter(index uint64, lives iter.Seq[copywire.SlotLife]) {
 	for l := range lives {
 		if inBounds(l.Group, l.Slot) {
-			_, sl := o.table.slot(l.Group, l.Slot)
-			sl.retired.Store(l.Life - 1)
+			o.table.slot(l.Group, l.Slot).retired.Store(l.Life - 1)
 		}
 	}
 	o.table.over.Store(index)
@@ -172,19 +171,22 @@ func (o *Owner) Enter(index uint64, lives iter.Seq[copywire.SlotLife]) {
 // nothing, when the slot has a newer life: the caller purges the content then. It must be
 // called before Run.
 func (o *Owner) Keep(l copywire.SlotLife, labels []copywire.Label, empty map[indexer.PartitionID]bool, c copywire.Cursor) bool {
-	if !inBounds(l.Group, l.Slot) || l.Life == 0 {
+	if c.Life != l.Life {
+		c = copywire.Cursor{}
+	}
+	tenure := c.Tenure
+	for _, x := range labels {
+		tenure = max(tenure, x.Tenure)
+	}
+	if _, v := o.admit(transfer.MessageClaim, header(l, tenure, 0), noCarrier); v == transfer.RefusedLife {
 		return false
 	}
-	g, sl := o.table.slot(l.Group, l.Slot)
-	if !sl.begin(g, l.Slot, l.Life) {
-		return false
-	}
+	sl := o.table.slot(l.Group, l.Slot)
 	for _, x := range labels {
 		if x.Partition >= maxPartitions {
 			continue
 		}
-		sl.raise(x.Tenure)
-		r := o.table.ensureRecord(g, x.Partition, l.Slot)
+		r := o.table.ensureRecord(sl.group, x.Partition, l.Slot)
 		r.tenure.Store(x.Tenure)
 		r.sequence.Store(x.Sequence)
 		s := state(closed | kept)
@@ -194,11 +196,8 @@ func (o *Owner) Keep(l copywire.SlotLife, labels []copywire.Label, empty map[ind
 		r.state.Store(s)
 	}
 	sl.keeps.Store(true)
-	if c.Life == l.Life {
-		sl.raise(c.Tenure)
-		sl.mu.Lock()
-		sl.mu.cursor = c
-		sl.mu.Unlock()
-	}
+	sl.mu.Lock()
+	defer sl.mu.Unlock()
+	sl.mu.cursor = c
 	return true
 }

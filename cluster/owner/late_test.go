@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -15,8 +16,9 @@ func TestLateFillLeavesNothing(t *testing.T) {
 	if err := inWorld(t, mutant{}, func(w *world) error {
 		a := w.start("a")
 		tab := &w.owner.table
-		g, sl := tab.slot(9, 0)
-		sl.end(g, 0, 5)
+		sl := tab.slot(9, 0)
+		g := sl.group
+		sl.update(func(g transfer.Gate) transfer.Gate { return g.Retire(5) })
 		tab.drop(g)
 		var b indexer.FrameBuilder
 		for p := range indexer.PartitionID(256) {

@@ -2,6 +2,7 @@ package owner
 
 import (
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -25,16 +26,10 @@ func (o *Owner) local(l copywire.SlotLife, tenure uint64, p indexer.PartitionID)
 		o.count.ignored[ignoredMalformed].Add(1)
 		return nil
 	}
-	g, sl := o.table.slot(l.Group, l.Slot)
-	if !sl.begin(g, l.Slot, l.Life) {
-		o.count.ignored[ignoredLife].Add(1)
-		return nil
+	if sl, _ := o.admit(transfer.MessageClaim, header(l, tenure, p), localCarrier); sl != nil {
+		return o.table.ensureRecord(sl.group, p, l.Slot)
 	}
-	if !sl.raise(tenure) {
-		o.count.ignored[ignoredTenure].Add(1)
-		return nil
-	}
-	return o.table.ensureRecord(g, p, l.Slot)
+	return nil
 }
 
 // BeginLocal says that a copy here is about to be filled: it is closed until EndLocal.
@@ -44,8 +39,7 @@ func (o *Owner) BeginLocal(l copywire.SlotLife, tenure uint64, p indexer.Partiti
 	if r == nil {
 		return false
 	}
-	_, sl := o.table.slot(l.Group, l.Slot)
-	sl.outdate(tenure)
+	o.table.slot(l.Group, l.Slot).outdate(tenure)
 	return o.beginResync(r, localCarrier, tenure)
 }
 
@@ -72,11 +66,7 @@ func (o *Owner) EndLocal(l copywire.SlotLife, tenure uint64, p indexer.Partition
 
 // CloseLocal closes copies here.
 func (o *Owner) CloseLocal(l copywire.SlotLife, tenure uint64, partitions []indexer.PartitionID) {
-	for _, p := range partitions {
-		if sl, r := o.table.find(l.Group, p, l.Slot); r != nil && sl.life.Load() == l.Life && sl.tenure.Load() <= tenure {
-			r.close(localCarrier)
-		}
-	}
+	o.close(l, tenure, partitions, localCarrier)
 }
 
 // NoteLocal is called before a frame is written to the index here. It reports whether
@@ -84,16 +74,13 @@ func (o *Owner) CloseLocal(l copywire.SlotLife, tenure uint64, partitions []inde
 // to it that Config.FlushLocal waits for it from this moment on.
 func (o *Owner) NoteLocal(h indexer.Header) bool {
 	sl, r := o.table.find(h.Group, h.Partition, h.Slot)
-	if r == nil || sl.life.Load() != h.Life {
-		o.count.ignored[ignoredLife].Add(1)
-		return false
+	if r == nil || !sl.current(&h) {
+		if sl, _ := o.admit(transfer.MessageSequel, h, localCarrier); sl == nil {
+			return false
+		}
 	}
-	if sl.tenure.Load() != h.Tenure {
-		o.count.ignored[ignoredTenure].Add(1)
-		return false
-	}
-	s := r.state.Load()
-	if phase(s) != open || carrierOf(s) != localCarrier {
+	s := r.load()
+	if phase(s) != open || carrierOf(s) != localCarrier || r.tenure.Load() != h.Tenure {
 		o.count.ignored[ignoredClosed].Add(1)
 		return false
 	}
@@ -105,10 +92,4 @@ func (o *Owner) NoteLocal(h indexer.Header) bool {
 }
 
 // CursorLocal keeps the cursor of a slot that this node reads.
-func (o *Owner) CursorLocal(c copywire.Cursor) {
-	if gr := at(&o.table.groups, int(c.Group)); gr != nil {
-		if sl := at(&gr.slots, int(c.Slot)); sl != nil {
-			o.noteCursor(gr, sl, c)
-		}
-	}
-}
+func (o *Owner) CursorLocal(c copywire.Cursor) { o.noteCursor(c) }

@@ -60,7 +60,7 @@ func (n *currency) readable(sl *slot, r *record) bool {
 	// Who has fenced off the tenure of a copy need not count on it until it is carried on
 	// or filled under the new one.
 	tenure := r.tenure.Load()
-	if tenure != sl.tenure.Load() && !sl.handsOver(tenure) && !n.o.cfg.broken.fencedOpen || tenure > n.index {
+	if tenure != sl.tenure.Load() && !sl.gate().Readable(tenure) && !n.o.cfg.broken.fencedOpen || tenure > n.index {
 		return false
 	}
 	if phase(st) != open || versionOf(st) > n.since && !n.o.cfg.broken.noMark {

@@ -3,6 +3,7 @@ package owner
 import (
 	"sync/atomic"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -17,6 +18,8 @@ const (
 )
 
 var ignoredReasons = [numIgnored]string{"closed", "life", "tenure", "reopen", "malformed"}
+
+var ignoredFor = [...]int{transfer.RefusedLife: ignoredLife, transfer.RefusedEpoch: ignoredTenure}
 
 type counters struct {
 	frames, bytes, fills, dumps, dumpBytes, faults atomic.Uint64

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -42,18 +43,17 @@ type column struct {
 
 // slot is what the copies of one slot have in common.
 type slot struct {
-	life    atomic.Uint64 // 0 = none
-	retired atomic.Uint64 // lives up to it are over
-	tenure  atomic.Uint64 // highest seen in this life
-	alone   atomic.Uint64 // a tenure whose predecessors have nothing on its way to the index
-	keeps   atomic.Bool   // some copy may be whole and not its reader's, see record.give
-	// handover is set while replicas of the previous assignment epoch stay readable.
-	handover atomic.Pointer[handover]
-	mu       struct {
-		sync.Mutex // also: changes of life
-		cursor     copywire.Cursor
-		// fence is the assignment epoch of an incarnation that has not begun here yet.
-		fence struct{ life, tenure uint64 }
+	// life, tenure, retired and fence are a transfer.Gate. They change in become, under mu.
+	life, tenure, retired atomic.Uint64
+	fence                 atomic.Pointer[transfer.Fence]
+
+	alone  atomic.Uint64 // a tenure whose predecessors have nothing on its way to the index
+	keeps  atomic.Bool   // some copy may be whole and not its reader's, see record.give
+	number indexer.Slot
+	group  *group
+	mu     struct {
+		sync.Mutex
+		cursor copywire.Cursor
 	}
 }
 
@@ -85,6 +85,7 @@ const (
 	carrierMask  = 1<<20 - 1
 	versionShift = 24
 
+	noCarrier    = 0
 	localCarrier = 1
 )
 
@@ -133,15 +134,18 @@ func ensure[T any](p *atomic.Pointer[[]*T], i int, fill func() *T) *T {
 // find returns the slot and the record of a copy; nil for both or the record alone if
 // it never was.
 func (t *table) find(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot) (*slot, *record) {
-	gr := at(&t.groups, int(g))
-	if gr == nil {
-		return nil, nil
+	if sl := t.lookup(g, s); sl != nil {
+		return sl, sl.group.record(p, s)
 	}
-	sl := at(&gr.slots, int(s))
-	if sl == nil {
-		return nil, nil
+	return nil, nil
+}
+
+// lookup returns a slot, or nil if it never was.
+func (t *table) lookup(g indexer.GroupID, s indexer.Slot) *slot {
+	if gr := at(&t.groups, int(g)); gr != nil {
+		return at(&gr.slots, int(s))
 	}
-	return sl, gr.record(p, s)
+	return nil
 }
 
 func (g *group) record(p indexer.PartitionID, s indexer.Slot) *record {
@@ -163,17 +167,15 @@ func (c *column) record(s indexer.Slot) *record {
 func inBounds(g indexer.GroupID, s indexer.Slot) bool { return g < maxGroups && s < maxSlots }
 
 // slot returns the slot, which must be in bounds.
-func (t *table) slot(g indexer.GroupID, s indexer.Slot) (*group, *slot) {
-	if gr := at(&t.groups, int(g)); gr != nil {
-		if sl := at(&gr.slots, int(s)); sl != nil {
-			return gr, sl
-		}
+func (t *table) slot(g indexer.GroupID, s indexer.Slot) *slot {
+	if sl := t.lookup(g, s); sl != nil {
+		return sl
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	gr := ensure(&t.groups, int(g), func() *group { return &group{id: g} })
-	return gr, ensure(&gr.slots, int(s), func() *slot {
-		sl := &slot{}
+	return ensure(&gr.slots, int(s), func() *slot {
+		sl := &slot{group: gr, number: s}
 		sl.retired.Store(t.over.Load())
 		return sl
 	})
@@ -284,6 +286,14 @@ func (t *table) chunks(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *[c
 	}
 }
 
+// load returns the state of a copy, which is closed if it has no record.
+func (r *record) load() state {
+	if r == nil {
+		return closed
+	}
+	return r.state.Load()
+}
+
 // close closes the copy if it is open, or being filled, by the carrier.
 func (r *record) close(carrier uint32) bool {
 	for {
@@ -334,74 +344,5 @@ func whole(s state) bool { return phase(s) == open || s&kept != 0 }
 func (r *record) touch(s state) {
 	for phase(s) != closed && s&written == 0 && !r.state.CompareAndSwap(s, s|written) {
 		s = r.state.Load()
-	}
-}
-
-// begin makes the life the one of the slot if it is newer than what was here. It
-// reports whether it is now. Number s of g is only given to a new life when what was
-// here is purged (rule G2), so that nothing writes to the records meanwhile.
-func (sl *slot) begin(g *group, s indexer.Slot, life uint64) bool {
-	if sl.life.Load() == life && life != 0 {
-		return true
-	}
-	sl.mu.Lock()
-	defer sl.mu.Unlock()
-	if life <= sl.retired.Load() || life < sl.life.Load() {
-		return false
-	}
-	if life > sl.life.Load() {
-		sl.forget(g, s)
-		if sl.mu.fence.life == life {
-			sl.raise(sl.mu.fence.tenure)
-		}
-		sl.life.Store(life)
-	}
-	return true
-}
-
-// forget ends the life of the slot. Called with sl.mu.
-func (sl *slot) forget(g *group, s indexer.Slot) {
-	sl.life.Store(0)
-	for _, r := range g.ofSlot(s) {
-		r.state.Store(0)
-		r.tenure.Store(0)
-		r.sequence.Store(0)
-	}
-	sl.tenure.Store(0)
-	sl.alone.Store(0)
-	sl.mu.cursor = copywire.Cursor{}
-}
-
-// end retires the life, and reports whether what the index has of the slot is to go:
-// it is not if the slot has a newer life.
-func (sl *slot) end(g *group, s indexer.Slot, life uint64) bool {
-	sl.mu.Lock()
-	defer sl.mu.Unlock()
-	if life > sl.retired.Load() {
-		sl.retired.Store(life)
-	}
-	if sl.life.Load() > life {
-		return false
-	}
-	sl.forget(g, s)
-	return true
-}
-
-// raise lets the tenure rise. It reports whether it is allowed to write (none above it
-// is known).
-func (sl *slot) raise(tenure uint64) bool {
-	for {
-		before := sl.tenure.Load()
-		if tenure <= before {
-			return tenure == before
-		}
-		if sl.tenure.CompareAndSwap(before, tenure) {
-			if before == 0 {
-				sl.alone.Store(tenure)
-			} else {
-				sl.keeps.Store(true)
-			}
-			return true
-		}
 	}
 }

@@ -3,6 +3,8 @@ package owner
 import (
 	"sync"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 )
 
 // The records of a group go when it has no life any more, and none that a life has is lost
@@ -24,10 +26,17 @@ func TestRecordsGoWithTheirGroup(t *testing.T) {
 			}
 		}
 	})
+	sl := tab.slot(7, 3)
+	g := sl.group
+	begin := func(life uint64) bool {
+		return life == sl.update(func(g transfer.Gate) transfer.Gate {
+			g, _ = g.Admit(transfer.MessageClaim, life, 1)
+			return g
+		}).Life
+	}
 	dropped := 0
 	for life := uint64(1); life <= lives; life++ {
-		g, sl := tab.slot(7, 3)
-		if !sl.begin(g, 3, life) {
+		if !begin(life) {
 			t.Fatalf("life %d does not begin", life)
 		}
 		r := tab.ensureRecord(g, 5, 3)
@@ -35,7 +44,7 @@ func TestRecordsGoWithTheirGroup(t *testing.T) {
 		if _, found := tab.find(7, 5, 3); found != r {
 			t.Fatalf("the record of life %d is lost", life)
 		}
-		if !sl.end(g, 3, life) {
+		if sl.update(func(g transfer.Gate) transfer.Gate { return g.Retire(life) }).Life != 0 {
 			t.Fatalf("life %d does not end", life)
 		}
 		if g.columns.Load() == nil {
@@ -44,12 +53,11 @@ func TestRecordsGoWithTheirGroup(t *testing.T) {
 	}
 	close(stop)
 	wg.Wait()
-	g, sl := tab.slot(7, 3)
 	tab.drop(g)
 	if g.columns.Load() != nil {
 		t.Error("records of a group without lives are kept")
 	}
-	if sl.begin(g, 3, lives) {
+	if begin(lives) {
 		t.Error("a life that has ended begins again")
 	}
 	t.Logf("dropped at once after %d of %d lives", dropped, lives)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -29,15 +30,15 @@ func TestUnreadableInAgreesWithUnreadable(t *testing.T) {
 		o.Suspend(rarely(0, 2) == 1)
 		lives := map[indexer.Slot]uint64{500: 1} // unknown to the owner
 		for s := range indexer.Slot(100) {
-			g, sl := o.table.slot(0, s)
+			sl := o.table.slot(0, s)
 			lives[s] = 1
 			sl.life.Store(rarely(1, 3))
 			sl.tenure.Store(5 + r.Uint64N(2))
 			if r.IntN(4) == 0 {
-				sl.handover.Store(&handover{4, sl.tenure.Load()})
+				sl.fence.Store(&transfer.Fence{Life: 1, Epoch: sl.tenure.Load(), Readable: 4})
 			}
 			for p := range indexer.PartitionID(4) {
-				rec := o.table.ensureRecord(g, p, s)
+				rec := o.table.ensureRecord(sl.group, p, s)
 				rec.tenure.Store(rarely(sl.tenure.Load(), 7))
 				rec.state.Store(makeState(rarely(open, 4), uint32(rarely(1+r.Uint64N(2), 5)), 0))
 			}

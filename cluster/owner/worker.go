@@ -90,8 +90,7 @@ func (w *worker) end() {
 		if w.stopped {
 			r.close(w.id)
 		} else if r.lapse(w.id) {
-			_, sl := w.o.table.slot(k.group, k.slot)
-			sl.keeps.Store(true)
+			w.o.table.slot(k.group, k.slot).keeps.Store(true)
 		}
 	}
 	w.o.count.changes.Add(1)
@@ -194,11 +193,13 @@ func (w *worker) take(ctx context.Context, payload []byte) bool {
 	case copywire.KindOpen:
 		err = w.openFresh(ctx, &m)
 	case copywire.KindClose:
-		w.close(&m)
+		w.o.close(m.SlotLife, m.Tenure, m.Partitions, w.id)
 	case copywire.KindFence:
 		err = w.fence(ctx, &m)
 	case copywire.KindCursor:
-		err = w.cursor(ctx, &m)
+		if !w.o.noteCursor(m.Cursor()) {
+			w.o.count.ignored[ignoredLife].Add(1)
+		}
 	case copywire.KindCarry:
 		err = w.carry(ctx, &m)
 	}

@@ -43,7 +43,7 @@ func TestHandoverWaitsForAnOwnerThatWasNotTold(t *testing.T) {
 
 				waits := func(when string, want bool) {
 					t.Helper()
-					if got := p.fan.unfenced.left(p.fan.clock); got != want {
+					if got := p.fan.holding(); got != want {
 						t.Errorf("%s: acknowledgements wait: %v, want %v", when, got, want)
 					}
 				}

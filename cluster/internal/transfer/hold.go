@@ -1,0 +1,41 @@
+package transfer
+
+// Contact is how a new ingest node stands with another owner of a slot when it adopts the slot.
+type Contact struct {
+	Fenced    bool // the owner has responded to the fence
+	Alive     bool // according to gossip
+	Connected bool // a session to it takes messages
+}
+
+// Told reports whether the owner is sent the messages that carry or close its replicas. One that
+// seems dead is sent nothing, so the acknowledgements of its session prove nothing.
+func (c Contact) Told() bool { return c.Connected && (c.Fenced || c.Alive) }
+
+// Hold delays a new ingest node's acknowledgements for one owner that may still read replicas of
+// the previous epoch. The zero Hold delays nothing.
+type Hold struct {
+	Told     bool  // the hold ends when the owner acknowledges what it was sent at the adoption
+	Handover bool  // the handover has not ended, so Until has not begun to run
+	Until    int64 // when the owner's lease must have shown it a view that ends those reads
+}
+
+// Hold returns the hold for an owner. A fence stops its reads, except during a released handover
+// (rule H3). lease is in the unit of now, and positive.
+func (c Contact) Hold(released bool, now, lease int64) Hold {
+	if c.Fenced && !released {
+		return Hold{}
+	}
+	return Hold{Told: c.Told(), Handover: released, Until: now + lease}
+}
+
+// Next returns the hold at a later time. acked says that the owner's session has acknowledged all
+// that it was sent up to the adoption.
+func (h Hold) Next(acked, released bool, now, lease int64) Hold {
+	switch {
+	case h.Told && acked, !h.Handover && now >= h.Until:
+		return Hold{}
+	case h.Handover:
+		h.Handover, h.Until = released, now+lease
+	}
+	return h
+}
