@@ -107,11 +107,14 @@ func startSite(t *testing.T, nodes, pickers int, flags []string, edit func(*site
 	}
 	must(t, s.fleet.Register(t.Context(), index[0], "engine"))
 	options := Options{Binary: *envoyBinary, Config: "../../../deploy/envoy.yaml", Dir: dir}
+	peers, err := rig.FreeAddresses(pickers)
+	must(t, err)
 	for i := range pickers {
-		at, err := rig.FreeAddresses(3)
+		at, err := rig.FreeAddresses(2)
 		must(t, err)
+		at = append(at, peers[i])
 		p, err := launcher.Run(fmt.Sprint("picker", i), append([]string{
-			"picker", "--server", strings.Join(index, ","), "--listen", at[0], "--health-listen", at[1], "--metrics-listen", at[2],
+			"picker", "--server", strings.Join(index, ","), "--listen", at[0], "--health-listen", at[1], "--metrics-listen", at[2], "--peers", strings.Join(peers, ","),
 			"--index-timeout", "3s", "--tokenize-timeout", "30s", "--probe-timeout", "30s", "--drain", "2m", // the machine may be busy
 		}, flags...)...)
 		must(t, err)

@@ -73,9 +73,9 @@ func New(cfg Config, log *slog.Logger) (*Server, error) {
 	return &Server{cfg: cfg, log: log, core: core}, nil
 }
 
-// Monitoring returns a handler of /metrics, /health and /ready.
+// Monitoring returns a handler of /metrics, /health, /ready and /load.
 func (s *Server) Monitoring() http.Handler {
-	mux := s.core.Monitoring(true)
+	mux := s.core.PrivateMonitoring()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/ready" && s.draining.Load() {
 			routing.Errorf(http.StatusServiceUnavailable, "draining", "the picker is shutting down").Write(w)

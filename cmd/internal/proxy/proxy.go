@@ -54,8 +54,8 @@ func New(cfg Config, log *slog.Logger) (*Proxy, error) {
 	return &Proxy{cfg: cfg, log: log, core: core}, nil
 }
 
-// Monitoring returns a handler of /metrics, /health and /ready.
-func (p *Proxy) Monitoring() http.Handler { return p.core.Monitoring(true) }
+// Monitoring returns a handler of /metrics, /health, /ready and /load.
+func (p *Proxy) Monitoring() http.Handler { return p.core.PrivateMonitoring() }
 
 // Serve serves on l until ctx ends, then drains the requests in flight.
 func (p *Proxy) Serve(ctx context.Context, l net.Listener) error {

@@ -28,6 +28,7 @@ type rig struct {
 	*testing.T
 	index, a, b *routingtest.Fake
 	url         string
+	proxy       *Proxy
 	log         logBuffer
 }
 
@@ -70,7 +71,7 @@ func (r *rig) start(options ...func(*Config)) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.url = "http://" + l.Addr().String()
+	r.url, r.proxy = "http://"+l.Addr().String(), p
 	ctx, cancel := context.WithCancel(t.Context())
 	served := make(chan error)
 	go func() { served <- p.Serve(ctx, l) }()

@@ -31,11 +31,14 @@ func (d *deployment) startIndex(ctx context.Context) error {
 
 func (d *deployment) startReplicas(ctx context.Context, g *generation) error {
 	var pickers []envoy.Picker
-	for range d.replicas {
-		at, err := rig.FreeAddresses(3)
-		if err != nil {
-			return err
-		}
+	free, err := rig.FreeAddresses(3 * d.replicas)
+	if err != nil {
+		return err
+	}
+	for at := range slices.Chunk(free, 3) {
+		d.peers = append(d.peers, at[1])
+	}
+	for at := range slices.Chunk(free, 3) {
 		command, ready := d.command(at)
 		if err := d.run(g, ready, slices.Concat(command, d.Flags[d.policy])...); err != nil {
 			return err
@@ -63,13 +66,12 @@ func (d *deployment) startReplicas(ctx context.Context, g *generation) error {
 func (d *deployment) command(at []string) (command []string, ready string) {
 	listen, url := at[0], "http://"+at[0]
 	switch d.policy {
-	case Proxy:
-		return []string{d.Kvcluster, "proxy", "--server", d.index.urls[0], "--listen", listen}, url + "/ready"
-	case Envoy:
-		return []string{
-			d.Kvcluster, "picker", "--server", d.index.urls[0], "--listen", listen,
-			"--metrics-listen", at[1], "--health-listen", at[2],
-		}, "http://" + at[1] + "/ready"
+	case Proxy, Envoy:
+		command = []string{d.Kvcluster, "proxy"}
+		if d.policy == Envoy {
+			command = []string{d.Kvcluster, "picker", "--health-listen", at[2]}
+		}
+		return append(command, "--server", d.index.urls[0], "--listen", listen, "--metrics-listen", at[1], "--peers", strings.Join(d.peers, ",")), "http://" + at[1] + "/ready"
 	case SMG, SMGSticky:
 		command = []string{
 			filepath.Join(d.Rivals, "smg"), "launch", "--policy", "cache_aware", "--disable-tokenizer-autoload", "--log-level", "warn",

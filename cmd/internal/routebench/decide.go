@@ -16,8 +16,9 @@ func newDeciders(p Policy, replicas int, engines []*mockengine.Server) (deciders
 	if p == RoundRobin { // replicas in lockstep would send runs of requests to one engine
 		return []decider{roundRobin(len(engines))}
 	}
+	inFlight := make([]policy.Work, len(engines))
 	for range replicas {
-		deciders = append(deciders, trueCaches(engines))
+		deciders = append(deciders, trueCaches(engines, inFlight))
 	}
 	return deciders
 }
@@ -30,23 +31,27 @@ func roundRobin(engines int) decider {
 	}
 }
 
-// trueCaches knows every cache exactly, and only its own load.
-func trueCaches(engines []*mockengine.Server) decider {
+// trueCaches knows every cache exactly. inFlight is the work of all replicas, by engine.
+func trueCaches(engines []*mockengine.Server, inFlight []policy.Work) decider {
 	var ledger policy.Ledger
 	loads := make([]policy.Load, len(engines))
 	return func(now time.Duration, tokens []uint32) (int, func(bool)) {
 		keys := blockhash.AppendSequence(nil, blockhash.AppendTokens(nil, tokens[:max(len(tokens)-1, 0)], blockSize, blockhash.Seed))
 		candidates := make([]policy.Candidate, len(engines))
 		for e, engine := range engines {
-			candidates[e] = policy.Candidate{Load: &loads[e], Cached: engine.Cached(keys)}
+			candidates[e] = policy.Candidate{Load: &loads[e], Peers: inFlight[e].Minus(loads[e].Work()), Cached: engine.Cached(keys)}
 		}
 		prompt := policy.NewPrompt(tokens, blockhash.Seed)
 		prompt.Streamed = true
 		booking := ledger.Book(now, prompt, candidates)
-		return booking.Index, func(done bool) {
+		e := booking.Index
+		inFlight[e] = candidates[e].Peers.Plus(loads[e].Work())
+		return e, func(done bool) {
+			peers := inFlight[e].Minus(loads[e].Work())
 			if ledger.FirstToken(&booking); done {
 				ledger.Finish(now, booking) // the caches are exact, so the credit need not outlast the request
 			}
+			inFlight[e] = peers.Plus(loads[e].Work())
 		}
 	}
 }

@@ -47,6 +47,7 @@ type deployment struct {
 	current  *generation
 	replaced *generation // until its last request ends
 	meshSeed string      // address of a running smg
+	peers    []string    // metrics addresses of the old and new replicas
 	spent    time.Duration
 	stopping sync.WaitGroup
 }

@@ -115,6 +115,7 @@ func (a *Attempt) Observe(chunk []byte) {
 		c := a.route.core
 		c.mu.Lock()
 		c.ledger.FirstToken(&a.booking)
+		c.publishLocked(a.target)
 		c.mu.Unlock()
 	}
 	wantedID := a.scanner.wantID
@@ -187,6 +188,7 @@ func (a *Attempt) End(outcome Outcome, cause error) {
 	} else {
 		c.ledger.Refund(a.booking)
 	}
+	c.publishLocked(a.target)
 }
 
 func (a *Attempt) statusLabel(outcome Outcome) string {

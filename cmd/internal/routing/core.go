@@ -8,7 +8,7 @@
 // (probe.go) decide which engines are eligible (health.go).
 //
 // A failure of the tokenizer or the index only removes the scores: the request is then routed
-// by load. Replicas of a front end share nothing but the index.
+// by load. Replicas of a front end share the index and, through package peers, their load.
 package routing
 
 import (
@@ -23,19 +23,21 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // Config configures a Core. Every duration must be positive.
 type Config struct {
-	Index           string        // comma-separated node addresses
-	IndexToken      func() string // bearer token for the nodes; nil = none
-	IndexTLS        *tls.Config   // for HTTPS to the nodes; may be nil
-	Group           string        // routing group
-	EngineKey       string        // API key for model lists and probes; "" = none
-	Tokenizers      []*url.URL    // servers that tokenize instead of the engines
-	IndexTimeout    time.Duration // per node; a query tries for at most twice as long
+	Index           string          // comma-separated node addresses
+	IndexToken      func() string   // bearer token for the nodes; nil = none
+	IndexTLS        *tls.Config     // for HTTPS to the nodes; may be nil
+	Group           string          // routing group
+	EngineKey       string          // API key for model lists and probes; "" = none
+	Tokenizers      []*url.URL      // servers that tokenize instead of the engines
+	Peers           []peers.Address // monitoring addresses of the replicas
+	IndexTimeout    time.Duration   // per node; a query tries for at most twice as long
 	TokenizeTimeout time.Duration
 	Refresh         time.Duration // between two reads of the worker list
 	ProbeInterval   time.Duration // between two health probes of an engine
@@ -68,6 +70,7 @@ type Core struct {
 	registry   *client.Client // for the worker list, which needs a longer timeout
 	transport  *http.Transport
 	metrics    *metrics
+	peers      *peers.Set
 	bodies     budget
 	responses  responseOwners
 	tokenizers []*engine
@@ -94,6 +97,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, TLSHandshakeTimeout: dialTimeout,
 		MaxIdleConnsPerHost: 256, IdleConnTimeout: engineIdleTimeout, DisableCompression: true,
 	}}
+	c.peers = peers.New(cfg.Group, log)
 	c.bodies.limit, c.responses, c.metrics = cfg.BodyMemory, newResponseOwners(), newMetrics(c)
 	for _, u := range cfg.Tokenizers {
 		e := newEngine(u)
@@ -103,11 +107,12 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 	return c, nil
 }
 
-// Start follows the worker list and probes the engines until stop is called.
+// Start follows the worker list and the peers, and probes the engines until stop is called.
 func (c *Core) Start() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { c.follow(ctx, &running) })
+	running.Go(func() { c.peers.Follow(ctx, c.cfg.Peers) })
 	for _, e := range c.tokenizers {
 		c.watch(ctx, &running, e)
 	}
@@ -132,6 +137,9 @@ func (c *Core) Started() bool { return c.fleet.Load() != nil }
 func (c *Core) api(e *engine, authorization string) engineapi.Engine {
 	return engineapi.Engine{URL: e.url, Authorization: authorization, Transport: c.transport}
 }
+
+// publishLocked tells the peers that the load of t has changed.
+func (c *Core) publishLocked(t *target) { c.peers.Publish(t.peerKey(), t.load.Work()) }
 
 // now is the monotonic time of health and policy.
 func (c *Core) now() time.Duration { return time.Since(c.began) }

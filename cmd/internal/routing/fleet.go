@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -18,6 +19,8 @@ type targetKey struct {
 	worker string
 	rank   uint32
 }
+
+func (k targetKey) peerKey() peers.Rank { return peers.Rank{Worker: k.worker, Rank: k.rank} }
 
 // target is one rank of a worker.
 type target struct {

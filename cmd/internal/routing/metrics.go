@@ -9,6 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 )
 
 type metrics struct {
@@ -27,6 +29,7 @@ func newMetrics(c *Core) *metrics {
 	prefixed.MustRegister(fleetCollector{c})
 	f := promauto.With(prefixed)
 	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "body_bytes", Help: "Memory reserved for request bodies."}, func() float64 { return float64(c.bodies.bytes()) })
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "peers", Help: "Other replicas whose load this one counts."}, func() float64 { return float64(c.peers.Count()) })
 	counters := func(name, help string, labels ...string) *prometheus.CounterVec {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
@@ -65,6 +68,14 @@ func (c *Core) Monitoring(withMetrics bool) *http.ServeMux {
 			err.Write(w)
 		}
 	})
+	return mux
+}
+
+// PrivateMonitoring adds the peers' stream to Monitoring. That stream never ends, so it must stay
+// off a server that drains.
+func (c *Core) PrivateMonitoring() *http.ServeMux {
+	mux := c.Monitoring(true)
+	mux.Handle("GET "+peers.Path, c.peers)
 	return mux
 }
 

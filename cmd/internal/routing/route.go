@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -221,6 +222,7 @@ func (r *Route) book(targets []*target) *Attempt {
 	targets = bestStanding(targets, now)
 	booking := c.ledger.Book(now, r.prompt, r.candidates(targets))
 	a := &Attempt{route: r, target: targets[booking.Index], booking: booking, scanner: scanner{wantID: r.stores}}
+	c.publishLocked(a.target)
 	h := &a.target.engine.health
 	a.trial = h.refusals > 0 && now >= h.heldUntil
 	h.booked(now)
@@ -231,10 +233,12 @@ func (r *Route) book(targets []*target) *Attempt {
 
 func (r *Route) candidates(targets []*target) []policy.Candidate {
 	candidates := make([]policy.Candidate, len(targets))
-	for i, t := range targets {
-		_, credit := r.cached(t)
-		candidates[i] = policy.Candidate{Load: t.load, Cached: credit}
-	}
+	r.core.peers.Read(func(others map[peers.Rank]policy.Work) {
+		for i, t := range targets {
+			_, credit := r.cached(t)
+			candidates[i] = policy.Candidate{Load: t.load, Peers: others[t.peerKey()], Cached: credit}
+		}
+	})
 	return candidates
 }
 

@@ -9,7 +9,8 @@
 //	+ requestCost × its requests in flight
 //	+ recentWeight × tokens charged to it recently
 //
-// The last term spreads new conversations while the fleet is idle.
+// The last term spreads new conversations while the fleet is idle. It alone leaves out the work
+// of other routers, so that those which decide at the same moment prefer different candidates.
 //
 // A candidate is not charged for tokens that the index reports, for tokens of requests that
 // were just routed to it (credit.go), or for a popular prefix that too few candidates hold
@@ -35,16 +36,34 @@ type Load struct {
 	recent   float64
 }
 
-// Requests returns the number of requests in flight.
-func (l *Load) Requests() int { return l.requests }
+// Work is the part of a Load that routers share.
+type Work struct {
+	Requests int `json:"requests"`
+	Tokens   int `json:"tokens"`
+	Queued   int `json:"queued"`
+}
+
+// Work returns the work in flight.
+func (l *Load) Work() Work { return Work{l.requests, l.tokens, l.queued} }
+
+// Plus returns w + x.
+func (w Work) Plus(x Work) Work {
+	return Work{w.Requests + x.Requests, w.Tokens + x.Tokens, w.Queued + x.Queued}
+}
+
+// Minus returns w - x.
+func (w Work) Minus(x Work) Work { return w.Plus(Work{-x.Requests, -x.Tokens, -x.Queued}) }
 
 // Candidate is an engine rank that can serve a request.
 type Candidate struct {
 	Load   *Load
-	Cached int // leading prompt tokens that it is not charged for
+	Peers  Work // of the other routers
+	Cached int  // leading prompt tokens that it is not charged for
 
 	awaited int // the part of Cached that its requests in flight are still to deliver
 }
+
+func (c Candidate) work() Work { return c.Load.Work().Plus(c.Peers) }
 
 // Cheapest returns the index of the cheapest of at least one candidate. Among equals it takes
 // the first from position start, cyclically.
@@ -52,10 +71,10 @@ func Cheapest(promptTokens int, candidates []Candidate, start uint64) int {
 	best, lowest := -1, 0.0
 	for n := range candidates {
 		i := (int(start%uint64(len(candidates))) + n) % len(candidates)
-		c, l := candidates[i], candidates[i].Load
+		c, w := candidates[i], candidates[i].work()
 		// Waiting for a prefix that the request needs anyway costs nothing.
-		cost := float64(max(promptTokens-c.Cached, 0)) + queueWeight*float64(max(l.queued-c.awaited, 0)) +
-			inFlightWeight*float64(l.tokens) + requestCost*float64(l.requests) + recentWeight*l.recent
+		cost := float64(max(promptTokens-c.Cached, 0)) + queueWeight*float64(max(w.Queued-c.awaited, 0)) +
+			inFlightWeight*float64(w.Tokens) + requestCost*float64(w.Requests) + recentWeight*c.Load.recent
 		if best < 0 || cost < lowest {
 			best, lowest = i, cost
 		}

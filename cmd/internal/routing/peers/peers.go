@@ -1,0 +1,181 @@
+// Package peers lets the replicas of a router count each other's requests in flight, so that
+// one does not queue a request behind a prefill that another has just started. The engines'
+// gauges cannot replace this: they count requests, and do not tell a prefill from a generation.
+//
+// Each replica serves its own work as a stream of JSON lines (this file) and follows the streams
+// of the others (follow.go):
+//
+//	{"replica":"ID","group":"default"}
+//	{"worker":"a","rank":0,"requests":2,"tokens":9000,"queued":8000}   a rank's new totals
+//	{}                                                                 heartbeat
+//
+// Requests never wait for a peer. A peer's work counts only while its stream is alive.
+package peers
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"log/slog"
+	"maps"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+)
+
+// Path is the route of the stream.
+const Path = "/load"
+
+const (
+	heartbeat = time.Second
+	// silenceTimeout ends a stream that cannot be read or written.
+	silenceTimeout = 3 * heartbeat
+	// batchDelay separates two writes to a stream, which bounds the cost at any request rate.
+	batchDelay = time.Millisecond
+	// maxPeers bounds the streams in each direction.
+	maxPeers = 64
+)
+
+// Rank identifies an engine rank.
+type Rank struct {
+	Worker string `json:"worker"`
+	Rank   uint32 `json:"rank"`
+}
+
+type hello struct {
+	Replica string `json:"replica"`
+	Group   string `json:"group"`
+}
+
+type update struct {
+	Rank
+	policy.Work
+}
+
+// Set is one replica's view of itself and its peers. It is safe for concurrent use.
+type Set struct {
+	self hello
+	log  *slog.Logger
+
+	mu          sync.Mutex
+	own         map[Rank]policy.Work // without idle ranks
+	subscribers map[*subscriber]struct{}
+	followed    map[string]bool      // by replica ID
+	others      map[Rank]policy.Work // the sum over followed, without idle ranks
+}
+
+// subscriber holds what a stream has yet to send. A slow reader gets only the latest totals.
+type subscriber struct {
+	pending map[Rank]policy.Work
+	wake    chan struct{}
+}
+
+// New returns the set of a replica that routes for a group.
+func New(group string, log *slog.Logger) *Set {
+	return &Set{
+		self: hello{rand.Text(), group}, log: log,
+		own: map[Rank]policy.Work{}, subscribers: map[*subscriber]struct{}{}, followed: map[string]bool{}, others: map[Rank]policy.Work{},
+	}
+}
+
+func store(m map[Rank]policy.Work, rank Rank, work policy.Work) {
+	if work == (policy.Work{}) {
+		delete(m, rank)
+	} else {
+		m[rank] = work
+	}
+}
+
+// Publish sets this replica's work on a rank. It does no I/O.
+func (s *Set) Publish(rank Rank, work policy.Work) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.own[rank] == work {
+		return
+	}
+	store(s.own, rank, work)
+	for sub := range s.subscribers {
+		sub.pending[rank] = work
+		select {
+		case sub.wake <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// Read calls f with the peers' total work by rank. f must not keep the map or call the set.
+func (s *Set) Read(f func(map[Rank]policy.Work)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f(s.others)
+}
+
+// Count returns the number of peers whose work counts.
+func (s *Set) Count() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.followed)
+}
+
+// ServeHTTP streams this replica's work until the connection ends.
+func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	sub := s.subscribe()
+	if sub == nil {
+		http.Error(w, "too many peers follow this replica", http.StatusServiceUnavailable)
+		return
+	}
+	defer s.unsubscribe(sub)
+	w.Header().Set("Content-Type", "application/x-ndjson")
+	flow, out, beat := http.NewResponseController(w), json.NewEncoder(w), time.NewTicker(heartbeat)
+	defer beat.Stop()
+	for lines := []any{s.self}; ; {
+		for rank, work := range s.take(sub) {
+			lines = append(lines, update{rank, work})
+		}
+		_ = flow.SetWriteDeadline(time.Now().Add(silenceTimeout)) // supported by every net/http connection
+		for _, line := range lines {
+			if out.Encode(line) != nil {
+				return
+			}
+		}
+		if flow.Flush() != nil {
+			return
+		}
+		time.Sleep(batchDelay)
+		select {
+		case <-r.Context().Done():
+			return
+		case <-sub.wake:
+			lines = nil
+		case <-beat.C:
+			lines = []any{struct{}{}}
+		}
+	}
+}
+
+// subscribe returns nil if there are too many subscribers.
+func (s *Set) subscribe() *subscriber {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.subscribers) == maxPeers {
+		return nil
+	}
+	sub := &subscriber{pending: maps.Clone(s.own), wake: make(chan struct{}, 1)}
+	s.subscribers[sub] = struct{}{}
+	return sub
+}
+
+func (s *Set) unsubscribe(sub *subscriber) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.subscribers, sub)
+}
+
+func (s *Set) take(sub *subscriber) map[Rank]policy.Work {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	pending := sub.pending
+	sub.pending = map[Rank]policy.Work{}
+	return pending
+}
