@@ -8,6 +8,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -59,6 +60,24 @@ func (k *fakeKubelet) testPool() {
 		want := map[string]int{"node": 90, "picker": 105, "proxy": 45, "discovery": 30}[p.Metadata.Labels["app.kubernetes.io/component"]]
 		k.check(expect(p.Spec.TerminationGracePeriodSeconds == want, "%s has a grace period of %d s, want %d", p.Metadata.Name, p.Spec.TerminationGracePeriodSeconds, want))
 	}
+	k.await("the pickers follow each other, and the proxy has a metrics port", func() error {
+		for _, p := range k.running {
+			want, routes := map[string]string{"picker": "1", "proxy": "0"}[p.Metadata.Labels["app.kubernetes.io/component"]]
+			if !routes {
+				continue
+			}
+			res, err := http.Get("http://" + p.ip + ":9090/metrics")
+			if err != nil {
+				return err
+			}
+			metrics, err := io.ReadAll(res.Body)
+			res.Body.Close()
+			if !strings.Contains(string(metrics), "\nkvcluster_proxy_peers "+want+"\n") {
+				return errors.Join(err, fmt.Errorf("%s does not have %s peers", p.Metadata.Name, want))
+			}
+		}
+		return nil
+	})
 	var status struct {
 		Process struct {
 			Pinned []int `json:"pinned_cpus"`

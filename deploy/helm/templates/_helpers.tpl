@@ -80,6 +80,22 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
+{{/* The headless Service through which routers find their peers. Takes (list NAME LABELS). */}}
+{{- define "kvcluster.peerService" -}}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ first . }}
+  labels: {{ last . }}
+spec:
+  clusterIP: None
+  # A router's load counts from its first request to the end of its drain.
+  publishNotReadyAddresses: true
+  selector: {{ last . }}
+  ports:
+    - {name: peers, port: 9090}
+{{- end }}
+
 {{/* A client receives only its own role's token. Takes (list $ ROLE). */}}
 {{- define "kvcluster.clientVolume" -}}
 {{- $ := first . -}}

@@ -2,6 +2,7 @@
 {{- $pool := $.Values.inferencePool }}
 {{- $picker := $.Values.picker }}
 {{- $name := printf "%s-picker" (include "kvcluster.name" $) }}
+{{- $peers := printf "%ss" $name }}
 {{- $labels := include "kvcluster.labels" (list $ "picker") }}
 apiVersion: inference.networking.k8s.io/v1
 kind: InferencePool
@@ -49,6 +50,7 @@ spec:
             - --listen=:9002
             - --health-listen=:9003
             - --metrics-listen=:9090
+            - --peers={{ $peers }}.{{ $.Release.Namespace }}.svc:9090
             {{- include "kvcluster.clientArgs" (list $ "query") | nindent 12 }}
             {{- if $picker.tlsSecret }}
             - --tls-cert-file=/etc/kvcluster/tls.crt
@@ -86,6 +88,8 @@ spec:
   ports:
     - {name: grpc, port: 9002, appProtocol: http2}
     - {name: metrics, port: 9090}
+---
+{{ include "kvcluster.peerService" (list $peers $labels) }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,5 +1,6 @@
 {{- if .Values.proxy.enabled }}
 {{- $name := printf "%s-proxy" (include "kvcluster.name" .) }}
+{{- $peers := printf "%s-proxies" (include "kvcluster.name" .) }}
 {{- $labels := include "kvcluster.labels" (list . "proxy") }}
 apiVersion: apps/v1
 kind: Deployment
@@ -25,12 +26,15 @@ spec:
           args:
             - proxy
             - --listen=:8080
+            - --metrics-listen=:9090
+            - --peers={{ $peers }}.{{ .Release.Namespace }}.svc:9090
             {{- include "kvcluster.clientArgs" (list . "query") | nindent 12 }}
             {{- range .Values.proxy.extraArgs }}
             - {{ quote . }}
             {{- end }}
           ports:
             - {name: http, containerPort: 8080}
+            - {name: metrics, containerPort: 9090}
           # The proxy closes its port on SIGTERM, so the Service must drop the pod first.
           lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
           livenessProbe:
@@ -57,6 +61,8 @@ spec:
   selector: {{ $labels }}
   ports:
     - {name: http, port: 8080}
+---
+{{ include "kvcluster.peerService" (list $peers $labels) }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
