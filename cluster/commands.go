@@ -81,6 +81,11 @@ func (c commands) setStanding(instance string, rank uint32, life, tenure uint64,
 	c.propose(state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: life, Tenure: tenure, Standing: s}}, done)
 }
 
+// advanceHandover is ingest.Deps.Handover.
+func (c commands) advanceHandover(step state.AdvanceHandover, done func(error)) {
+	c.propose(state.Command{Handover: &step}, done)
+}
+
 // Discover implements ingest.Log.
 func (c commands) Discover(source uint64, rank uint32, done func(error)) {
 	c.propose(state.Command{Discover: &state.Discover{Source: source, Rank: rank}}, done)

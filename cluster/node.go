@@ -45,6 +45,7 @@ type Spread struct {
 	Owner    Owner
 	Takeover ingest.Takeover     // nil = slots that others wrote start over
 	Cursor   func(ingest.Cursor) // tells owners how far a slot has come
+	Ready    func() bool         // see ingest.Deps.Ready
 	// Quiet, if set, is called at the end, when ingest has written its last frame and the
 	// fan-out and the owner still work.
 	Quiet func()
@@ -129,7 +130,6 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	n.bundle.propose, n.bundle.run = deps.Log.Propose, commands{n}.run
 	deps.Log.Subscribe(n.onView)
 	n.cfg.Ingest.Layout = shard.Layout{Partitions: n.View().Cluster.Partitions}
-	n.cfg.Ingest.Tenure = func(s catalog.Source) uint64 { return n.View().Assignments[s.ID].Tenure }
 	newWriter := deps.Index.NewWriter
 	if deps.Spread != nil {
 		newWriter = deps.Spread.Fanout.NewWriter
@@ -137,7 +137,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	in := ingest.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.tellBigram, Traits: n.tellTraits, Logger: deps.Logger}
 	in.SetStanding, in.Handover = commands{n}.setStanding, commands{n}.advanceHandover
 	if deps.Spread != nil {
-		in.Takeover, in.Cursor = deps.Spread.Takeover, deps.Spread.Cursor
+		in.Takeover, in.Cursor, in.Ready = deps.Spread.Takeover, deps.Spread.Cursor, deps.Spread.Ready
 	}
 	m, err := ingest.New(n.cfg.Ingest, in)
 	if err != nil {
@@ -167,8 +167,7 @@ func (n *Node) follow(v *state.View) {
 		n.deps.Spread.Fanout.SetView(v)
 		n.owe(v)
 	}
-	n.ingest.SetHandovers(n.handovers(v))
-	n.ingest.ReconcileSources(v.Catalog, v.ChangedSources(n.followed), func(id uint64) bool { return v.Assignments[id].Node == n.cfg.Name })
+	n.ingest.Follow(v, n.followed, n.cfg.Name)
 	n.followed = v
 }
 

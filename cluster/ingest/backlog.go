@@ -79,20 +79,6 @@ func (b *backlog) unpop(r raw) {
 	b.shared.used += r.size()
 }
 
-// skipTo drops the batches before the first match, along with any restart that they or the match
-// showed. Without a match it changes nothing.
-func (b *backlog) skipTo(match func(raw) bool) (found bool) {
-	i := slices.IndexFunc(b.items[b.head:], match)
-	if i < 0 {
-		return false
-	}
-	for range i {
-		b.pop()
-	}
-	b.front().back = false
-	return true
-}
-
 // clear drops everything and returns how many batches there were.
 func (b *backlog) clear() int {
 	n := b.len()

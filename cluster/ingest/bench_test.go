@@ -68,7 +68,7 @@ func benchStreams(tb testing.TB, w indexer.Writer, blockSize uint32, n int) (out
 		}
 	}
 	for _, spec := range c.View().Sources() {
-		s := newSource(l, &entry{}, spec, 1)
+		s := newSource(l, &entry{}, spec)
 		s.update(spec, nil)
 		s.streams = []*stream{newStream(s, -1)}
 		s.connected = true

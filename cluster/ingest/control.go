@@ -194,7 +194,7 @@ func (m *Manager) Shed(share float64, in func(indexer.PartitionID) bool) {
 	m.mu.Unlock()
 	for _, h := range all {
 		h.e.loop.tl.Post(func() {
-			if sl := h.e.source.slots[h.rank]; sl != nil && !sl.src.hand.frozen {
+			if sl := h.e.source.slots[h.rank]; sl != nil && !sl.src.hand.phase.Buffers() {
 				sl.shed(min(1, share), in)
 			}
 		})

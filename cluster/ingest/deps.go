@@ -99,9 +99,12 @@ type Deps struct {
 	// SetStanding, if set, records in the catalog whether a rank's stream is behind its engine.
 	// It works like the methods of Log.
 	SetStanding func(instance string, rank uint32, life, tenure uint64, s catalog.Standing, done func(error))
-	// Handover proposes a step of a handover, like the methods of Log. Manager.SetHandovers
-	// requires it, and Takeover and Cursor.
+	// Handover proposes a step of a handover, like the methods of Log. Handovers
+	// require it, and Takeover and Cursor.
 	Handover func(step state.AdvanceHandover, done func(error))
+	// Ready, if set, reports whether this node can reach the owners. Until it can, it accepts no
+	// handover. It is called on a loop and must not block.
+	Ready func() bool
 	// Bigram, if set, is told on a loop that engines of a group have announced EAGLE pages,
 	// once for each group: whoever hashes prompts of it has to know. It must not block.
 	Bigram func(indexer.GroupID)

@@ -7,16 +7,15 @@ import (
 	"github.com/zeebo/xxh3"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// This file has both ends of a handover (rules H1 to H4); package state lists its steps. The two
-// subscriptions overlap, which proves that the engine run continues without asking for a replay.
+// This file observes a source for package transfer, which decides its handover, and carries out the result.
 
 const (
-	handoverPoll = 10 * time.Millisecond
 	// subscribeSettle is how long a subscription may take to reach a publisher after the connection.
 	subscribeSettle = 200 * time.Millisecond
 	// quietFor is the silence after which a stream is taken to have no batch in flight.
@@ -35,118 +34,123 @@ type Handover struct {
 // handover is a source's part in a planned move.
 type handover struct {
 	Handover
-	// overlap: the successor has not yet compared its buffer with the released position.
-	overlap bool
-	// lagging: that buffer had batches from before the position, so it will get that batch too.
-	lagging bool
-	// frozen: the outgoing node buffers batches and writes nothing until the offer ends.
-	frozen   bool
-	position state.Position // where it froze
-	wasQuiet bool           // at the previous poll
-	applied  []func() bool  // the owners have applied what this node wrote, by slot
-	failed   bool           // the successor could not adopt the replicas
-
-	polling, asked bool
-	retryAt        time.Time
+	step  proposal
+	phase transfer.SourcePhase
+	handoverPhaseData
 }
 
-// standby reports that the source only buffers, because another node still ingests it.
-func (h *handover) standby() bool { return h.Incoming && h.Offered() }
+// handoverPhaseData is replaced with the phase.
+type handoverPhaseData struct {
+	wasQuiet bool           // Offering: at the previous poll
+	position state.Position // Frozen: where the stream stopped
+	applied  []func() bool  // Frozen, Finishing: the owners have what was written before, by slot
+}
 
-// adopting reports that the source was released to this node and the handover is not finished.
-func (h *handover) adopting() bool { return h.Incoming && h.Released() }
-
-// SetHandovers tells the manager of all handovers that involve this node. It must be called
-// before Reconcile, with the state of the same Raft index.
-func (m *Manager) SetHandovers(all []Handover) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.mu.handovers = make(map[uint64]Handover, len(all))
-	for _, h := range all {
-		m.mu.handovers[h.Source.ID] = h
+// become is the only function that changes a source's phase. It also does what the change entails.
+func (s *source) become(e transfer.SourceEvent) {
+	h, previous := &s.hand, s.hand.phase
+	next, ok := previous.Next(e)
+	if !ok || next == previous {
+		return
 	}
-	for id, e := range m.mu.standby {
-		if m.mu.handovers[id].ID != e.handover.ID {
-			delete(m.mu.standby, id)
-			m.mu.load[e.loop.index]--
-			e.loop.tl.Post(func() { e.source.close(func(catalog.Rank) bool { return false }) })
-		}
+	h.phase, h.handoverPhaseData = next, handoverPhaseData{}
+	s.loop.log.Debug("source phase changed", "instance", s.spec.Instance, "source", s.spec.ID, "phase", next)
+	s.loop.watch(s)
+	switch {
+	case next == transfer.Frozen:
+		s.freeze()
+	case previous == transfer.Frozen:
+		s.thaw()
 	}
-	for _, h := range all {
-		if !h.Incoming || !h.Offered() {
-			continue
+	if next == transfer.Frozen || next == transfer.Finishing {
+		for _, sl := range s.slots {
+			h.applied = append(h.applied, sl.reach())
 		}
-		if m.mu.standby[h.Source.ID] == nil {
-			e := &entry{loop: m.loops[m.place(h.Source)]}
-			m.mu.standby[h.Source.ID] = e
-			e.loop.tl.Post(func() { e.openStandby(h) })
-		}
-		m.mu.standby[h.Source.ID].tellHandover(h)
 	}
 }
 
-// tellHandover passes a changed handover on to the source. The caller holds the manager's lock.
-func (e *entry) tellHandover(h Handover) {
-	if e.handover != h.Handover {
-		e.handover = h.Handover
-		e.loop.tl.Post(func() { e.source.setHandover(h) })
+// followHandover takes the source's handover as a view has it.
+func (s *source) followHandover(next Handover) {
+	if next.ID != s.hand.ID {
+		s.become(transfer.Closed)
+		s.hand.step = proposal{}
 	}
+	s.hand.Handover = next
+	s.become(s.hand.phase.Observe(next.Handover, next.Incoming))
 }
 
-// addHandedOver is add for a source that was released to this node. It reports whether it is one.
-// The caller holds the lock.
-func (m *Manager) addHandedOver(spec catalog.Source, foreign []uint32, tenure uint64) bool {
-	h := m.mu.handovers[spec.ID]
-	if !h.Incoming || !h.Released() || h.Tenure != tenure {
+// pollHandover takes the handover as far as it can go, and reports whether there is one.
+func (s *source) pollHandover(now time.Time) bool {
+	h, l := &s.hand, s.loop
+	if h.phase == transfer.Steady {
 		return false
 	}
-	e := m.mu.standby[spec.ID]
-	delete(m.mu.standby, spec.ID)
-	if e == nil { // this node skipped the offer in its log
-		e = &entry{loop: m.loops[m.place(spec)]}
+	if h.phase.Successor() {
+		s.goOn()
 	}
-	e.spec, e.foreign, e.tenure, e.handover = spec, foreign, tenure, h.Handover
-	m.mu.entries[spec.ID] = e
-	m.mu.byInstance[spec.Instance] = append(m.mu.byInstance[spec.Instance], e)
-	m.own(e, nil)
-	e.loop.tl.Post(func() {
-		overlap := e.source != nil && h.Position.Set
-		if e.source == nil {
-			e.openStandby(h)
-		}
-		s := e.source
-		s.tenure = tenure
-		s.setHandover(h)
-		s.hand.overlap = overlap
-		e.loop.sources[spec.ID] = s
-		s.update(spec, set(foreign))
-		s.continueLoss(h.Loss)
-		s.publish(e.loop.tl.Now())
-	})
+	a := h.phase.Poll(h.Handover.Handover, s.progress(now))
+	for ; a.Moves; a = h.phase.Poll(h.Handover.Handover, s.progress(now)) {
+		s.become(a.Event)
+	}
+	if a.Step != 0 {
+		l.propose(&h.step, a, l.cfg.RetryMin, func(done func(error)) {
+			cmd := state.AdvanceHandover{Source: s.spec.ID, Tenure: h.Tenure, ID: h.ID, Step: a.Step, Position: a.At}
+			if a.Step == state.HandoverRelease {
+				cmd.Loss = s.loss()
+			}
+			l.m.deps.Handover(cmd, done)
+		}, nil)
+	}
 	return true
 }
 
-// openStandby subscribes without slots. The source is in no loop's list until it is released.
-func (e *entry) openStandby(h Handover) {
-	e.source = newSource(e.loop, e, h.Source, 0)
-	e.source.setHandover(h)
-	e.source.open()
+func (s *source) progress(now time.Time) transfer.Progress {
+	h, st, ready := &s.hand, s.streams[0], s.loop.m.deps.Ready
+	// Quiet takes two polls, because after a stall of the loop the first runs before the socket is read.
+	wasQuiet := h.wasQuiet
+	h.wasQuiet = now.Sub(s.lastMsg) >= quietFor
+	x := transfer.Progress{
+		Connected: s.connected, Settled: min(now.Sub(s.opened), now.Sub(s.lastConn)) >= subscribeSettle,
+		Quiet: wasQuiet && h.wasQuiet, Ready: h.phase == transfer.Standby && (ready == nil || ready()),
+		Live: st.state == live && !st.broken && st.held.len() == 0, Waiting: st.state == awaiting || st.heldBySlot(),
+		Applied: !slices.ContainsFunc(h.applied, func(applied func() bool) bool { return !applied() }),
+		Cursor:  st.cur.position(), Continuable: true,
+	}
+	if h.phase == transfer.Frozen {
+		x.Cursor = h.position
+	}
+	if st.held.len() > 0 {
+		x.First = state.Position{Set: true, Sequence: st.held.front().seq}
+	}
+	for _, sl := range s.slots {
+		heir, ok := sl.tr.(translate.Heir)
+		x.Continuable = x.Continuable && ok && sl.cursorNote(heir.Sound()) != unsound
+		x.Busy = x.Busy || !sl.phase.Writes() || sl.reg.Filling
+		x.Stranded = x.Stranded || sl.phase == transfer.Stranded
+	}
+	return x
 }
 
-// setHandover takes a newer state of the source's handover.
-func (s *source) setHandover(next Handover) {
-	h := &s.hand
-	if next.ID != h.ID {
-		frozen := h.frozen
-		*h = handover{polling: h.polling}
-		if frozen {
-			s.thaw()
-		}
+func (c *cursor) position() state.Position {
+	return state.Position{Set: c.set, Sequence: c.seq, Digest: c.digest}
+}
+
+// freeze stops the stream and tells the owners its exact position.
+func (s *source) freeze() {
+	st := s.streams[0]
+	if st.state == live {
+		st.become(awaiting)
+		s.hand.position = st.cur.position()
 	}
-	h.Handover, h.retryAt = next, time.Time{}
-	if next.ID != 0 && !h.polling {
-		h.polling = true
-		s.loop.tl.AfterFunc(0, s.pollHandover)
+	for _, sl := range s.slots {
+		_, orphans := sl.tr.(translate.Heir).Orphaned()
+		switch {
+		case orphans && sl.canBeFilled(): // a replay from before them brings them again (rule N9)
+			sl.told.next = 0
+			sl.tellCursor()
+		case st.cur.set && !st.cur.inherited && sl.phase == transfer.Active:
+			s.loop.m.deps.Cursor(sl.cursor(indexer.Sequence(st.cur.seq, 0), st.cur.digest, sl.cursorNote(true)))
+		}
 	}
 }
 
@@ -154,229 +158,44 @@ func (s *source) setHandover(next Handover) {
 func (s *source) thaw() {
 	switch st := s.streams[0]; {
 	case st.state == awaiting:
-		st.state = live
+		st.become(live)
 		st.settle()
 	case s.connected:
 		st.onConnect()
 	}
 }
 
-func (s *source) pollHandover() {
-	h, now := &s.hand, s.loop.tl.Now()
-	if h.polling = h.ID != 0; !h.polling {
-		return
-	}
-	s.loop.tl.AfterFunc(handoverPoll, s.pollHandover)
-	switch {
-	case !h.Incoming:
-		s.release(now)
-	case h.Offered():
-		s.reportSubscribed(now)
-	default:
-		s.finishHandover()
-	}
-}
-
-// advance proposes a step. Its effect comes with a view; without one it is proposed again.
-func (s *source) advance(step state.HandoverStep, at state.Position) {
-	h, l := &s.hand, s.loop
-	if h.asked || l.tl.Now().Before(h.retryAt) {
-		return
-	}
-	h.asked = true
-	sent := h.Handover.Handover
-	cmd := state.AdvanceHandover{Source: s.spec.ID, Tenure: h.Tenure, ID: h.ID, Step: step, Position: at}
-	if step == state.HandoverRelease {
-		cmd.Loss = s.loss()
-	}
-	l.m.deps.Handover(cmd, func(error) {
-		l.tl.Post(func() {
-			if h.asked = h.asked && h.ID != sent.ID; h.Handover.Handover == sent {
-				h.retryAt = l.tl.Now().Add(l.cfg.RetryMin)
-			}
-		})
-	})
-}
-
-// reportSubscribed tells the outgoing node from which batch on the successor has the stream.
-func (s *source) reportSubscribed(now time.Time) {
-	var first state.Position
-	if held := &s.streams[0].held; held.len() > 0 {
-		first = state.Position{Set: true, Sequence: held.front().seq}
-	} else if !s.connected || now.Sub(s.lastConn) < subscribeSettle {
-		return
-	}
-	if s.hand.Step != state.HandoverSubscribed || s.hand.Position != first {
-		s.advance(state.HandoverSubscribed, first)
-	}
-}
-
-// release freezes the outgoing source once the successor has all that follows, and gives it up
-// once the owners have all that came before (rule H2).
-func (s *source) release(now time.Time) {
-	h := &s.hand
-	if !h.frozen {
-		if !s.mayFreeze(now) {
-			return
+// splice compares the successor's buffer with the released batch, and drops what precedes it.
+func (st *stream) splice() transfer.Splice {
+	s, at, held := st.src, st.src.hand.Position, &st.held
+	o := transfer.Overlap{Reconnected: s.n.Disconnects > 0, OwnersAgree: !st.cur.set && !st.hasSlot(func(sl *slot) bool {
+		p := &sl.adoption.proof
+		return !p.set || p.seq != at.Sequence || !p.is(at.Digest)
+	})}
+	for i := range held.len() {
+		r := &held.items[held.head+i]
+		o.Earlier, o.Later = o.Earlier || r.seq < at.Sequence, r.seq > at.Sequence
+		if r.seq == at.Sequence {
+			o.Same = xxh3.Hash(r.payload) == at.Digest
+			o.Other = !o.Same
 		}
-		if !s.continuable() {
-			s.advance(state.HandoverForce, state.Position{})
-			return
-		}
-		s.freeze()
+		o.Restarted, r.back = o.Restarted || r.back, false // the outcome accounts for it
 	}
-	if s.appliedByOwners() {
-		s.advance(state.HandoverRelease, h.position)
-	}
-}
-
-func (s *source) mayFreeze(now time.Time) bool {
-	h, st := &s.hand, s.streams[0]
-	// Two polls, because after a stall of the loop the first runs before the socket is read.
-	wasQuiet := h.wasQuiet
-	h.wasQuiet = now.Sub(s.lastMsg) >= quietFor
-	for _, sl := range s.slots {
-		if sl.waiting || sl.reg.Filling {
-			return false
-		}
-	}
-	switch {
-	case !s.connected:
-		return now.Sub(s.opened) >= subscribeSettle // there is nothing to overlap with
-	case h.Step != state.HandoverSubscribed || st.state != live || st.broken || st.held.len() > 0:
-		return false
-	case h.Position.Set:
-		return st.cur.set && st.cur.seq+1 >= h.Position.Sequence
-	}
-	return wasQuiet && h.wasQuiet
-}
-
-// continuable reports whether the replicas hold all that is known of the source's slots.
-func (s *source) continuable() bool {
-	for _, sl := range s.slots {
-		if heir, ok := sl.tr.(translate.Heir); !ok || sl.cursorNote(heir.Sound()) == unsound {
-			return false
-		}
-	}
-	return true
-}
-
-// freeze stops the stream and tells the owners its exact position.
-func (s *source) freeze() {
-	h, st := &s.hand, s.streams[0]
-	h.frozen = true
-	st.dropReplay() // a probe
-	if st.state == live {
-		st.state = awaiting
-		h.position = state.Position{Set: st.cur.set, Sequence: st.cur.seq, Digest: st.cur.digest}
-	}
-	for _, sl := range s.slots {
-		_, orphans := sl.tr.(translate.Heir).Orphaned()
-		switch {
-		case orphans && sl.canBeFilled(): // a replay from before them brings them again (rule N9)
-			sl.heir.told = 0
-			sl.tellCursor()
-		case st.cur.set && !st.cur.inherited && !sl.heir.unproved:
-			s.loop.m.deps.Cursor(sl.cursor(indexer.Sequence(st.cur.seq, 0), st.cur.digest, sl.cursorNote(true)))
-		}
-	}
-}
-
-// appliedByOwners reports whether the owners have applied all that was sent before its first call.
-func (s *source) appliedByOwners() bool {
-	h := &s.hand
-	if h.applied == nil {
-		for _, sl := range s.slots {
-			h.applied = append(h.applied, sl.reach())
-		}
-	}
-	return !slices.ContainsFunc(h.applied, func(applied func() bool) bool { return !applied() })
-}
-
-// finishHandover ends the handover once the owners have carried their replicas into this epoch.
-func (s *source) finishHandover() {
-	st := s.streams[0]
-	if s.hand.failed {
-		s.advance(state.HandoverForce, state.Position{})
-		return
-	}
-	if s.goOn(); st.state != awaiting && !st.takingOver() && s.appliedByOwners() {
-		s.advance(state.HandoverFinish, state.Position{})
-	}
-}
-
-// adoptedInHandover takes the place of inherit. After a failure the slot keeps waiting: it must
-// not start over before the log marks it as catching up.
-func (sl *slot) adoptedInHandover(in Inheritance, err error) (ok bool) {
-	empty := !slices.ContainsFunc(in.Parts, func(p translate.Inherited) bool { return len(p.Stretches) > 0 })
-	switch {
-	case err != nil:
-	case empty && len(in.Cursors) == 0: // the engine has not published yet
-		sl.tr = sl.newTranslator()
-	default:
-		err = sl.inherit(in)
-		sl.used = err == nil
-	}
-	if err != nil {
-		sl.src.hand.failed = true
-		sl.src.note("handover failed: the stream fails over instead", "rank", sl.rank, "error", err)
-	}
-	return err == nil
-}
-
-// joinHandover takes the place of join while a handover decides how the stream continues, and
-// reports whether it did.
-func (st *stream) joinHandover() bool {
-	h := &st.src.hand
-	if h.standby() || h.frozen {
-		st.state = awaiting
-		return true
-	}
-	if !h.overlap || st.takingOver() {
-		return false
-	}
-	at, held := h.Position, &st.held
-	// The outgoing node has handled every restart and reconnection that precedes its last batch.
-	buffered := held.skipTo(func(r raw) bool { return r.seq == at.Sequence && xxh3.Hash(r.payload) == at.Digest })
-	if held.len() > 0 && held.front().back && st.canReplay() {
-		// That batch may still be in flight. The replay shows on which side of it the restart lies.
-		held.front().back, h.overlap = false, false
-		return false
-	}
-	for held.len() > 0 && !held.front().back && held.front().seq < at.Sequence {
+	outcome := s.hand.phase.Splice(o)
+	for outcome != transfer.SpliceRestart && held.len() > 0 && held.front().seq < at.Sequence {
 		held.pop()
-		h.lagging = true
 	}
-	if h.overlap = st.ownersAreAt(at) && (buffered || st.src.n.Disconnects == 0); !h.overlap {
-		return false
+	if outcome == transfer.SpliceWait {
+		s.become(transfer.Lagged)
+		return outcome
 	}
-	if h.lagging && held.len() == 0 {
-		st.state = awaiting
-		return true
-	}
-	h.overlap = false
-	if held.len() > 0 {
-		switch first := held.front(); {
-		case first.back, first.seq == at.Sequence && xxh3.Hash(first.payload) != at.Digest:
-			return false
-		case first.seq == at.Sequence:
+	if s.become(transfer.Compared); outcome == transfer.SpliceContinue {
+		if o.Same {
 			held.pop()
 		}
+		st.advance(at.Sequence, at.Digest)
+		st.verify(at.Sequence, at.Digest)
+		st.late, st.heard = false, s.loop.tl.Now() // the slots inherit whether they have missed batches
 	}
-	st.advance(at.Sequence, at.Digest)
-	st.late = false // the slots inherit whether they have missed batches
-	st.verify(at.Sequence, at.Digest)
-	st.state, st.heard = live, st.src.loop.tl.Now()
-	st.src.over.replayed(0)
-	return true
-}
-
-// ownersAreAt reports whether every slot has inherited exactly the batches up to a position.
-func (st *stream) ownersAreAt(at state.Position) bool {
-	for _, sl := range st.src.slots {
-		if h := &sl.heir; !h.unproved || h.proof.seq != at.Sequence || !h.proof.is(at.Digest) {
-			return false
-		}
-	}
-	return !st.cur.set
+	return outcome
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -167,7 +168,7 @@ func (sl *slot) scope(lora uint64) ancestry.Scope {
 func (sl *slot) mayRestore(now time.Time) bool {
 	_, ok := sl.tr.(restorer)
 	heir, inherits := sl.tr.(translate.Heir)
-	return ok && !(inherits && heir.Inheriting()) && !sl.waiting && !sl.heir.unproved && !sl.heal.noPrefix &&
+	return ok && !(inherits && heir.Inheriting()) && sl.phase == transfer.Active && !sl.heal.noPrefix &&
 		now.Sub(sl.history.shedAt) > healAfterShed
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -283,26 +284,25 @@ func (m *Manager) peersOf(g indexer.GroupID, except uint32) (peers []catalog.Ran
 	return peers
 }
 
-// salvage has the chains of an ended life read into the directory, because the engine may
-// still hold most of them. If that needs a dump, it sets salvaging and clears the slot later.
-func (sl *slot) salvage() {
-	l := sl.src.loop
+// salvage has the chains of an ended incarnation read into the directory, because the engine may
+// still hold most of them. It reports whether that needs a dump, after which it clears the slot.
+func (sl *slot) salvage() bool {
+	l, life := sl.src.loop, sl.reg.Life
 	if !l.m.healer.running.Load() {
-		return
+		return false
 	}
-	life := sl.reg.Life
 	finish := func() {
-		if sl.salvaging && sl.reg.Life == life {
+		if sl.reg.Life == life && sl.become(transfer.Salvaged) {
 			sl.wipe()
 			sl.tick(l.tl.Now())
 		}
 	}
-	s := salvage{sl.src.group(), sl.reg, sl.heir.dump, time.Now().Add(salvageTimeout), func() { l.tl.Post(finish) }}
+	s := salvage{sl.src.group(), sl.reg, sl.adoption.dump, time.Now().Add(salvageTimeout), func() { l.tl.Post(finish) }}
 	select {
 	case l.m.healer.salvage <- s:
-		if sl.salvaging = s.inherited == nil; sl.salvaging {
-			l.tl.AfterFunc(salvageTimeout, finish)
-		}
+		l.tl.AfterFunc(salvageTimeout, finish)
+		return s.inherited == nil
 	default:
+		return false
 	}
 }

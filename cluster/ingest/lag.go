@@ -93,7 +93,7 @@ func (sl *slot) tickAcknowledged() {
 		a.has, a.seq, a.waits = true, a.next, false
 		sl.src.dirty = true
 	}
-	if !a.waits && a.behind && !sl.waiting {
+	if !a.waits && a.behind && sl.phase.Writes() {
 		a.waits, a.behind, a.next, a.mark = true, false, sl.seq, l.w.Written()
 	}
 }

@@ -27,7 +27,9 @@ type loop struct {
 	log       *slog.Logger
 	rnd       *rand.Rand
 	sources   map[uint64]*source
-	filling   map[*slot]bool // those that were taken over and are not whole
+	watched   map[*source]bool
+	pollDue   time.Time // of the next poll; zero = none is scheduled
+	attempts  uint64    // numbers the attempts of proposals
 	bound     map[string]*bound
 	purges    []*purge
 	buffers   budget
@@ -39,9 +41,6 @@ type loop struct {
 	adopted   time.Time // when the latest takeover got its response
 	purgeTick bool      // pollPurges is scheduled
 	slow      slowResponse
-	// fillTick: lookFilling is on its way.
-	fillTick bool
-	fillDue  time.Time // of the next lookFilling
 	// writeErr is the writer's first error: the index is closed or broken.
 	writeErr error
 	emitFn   func(indexer.Frame) error // bound once: no closure per batch
@@ -59,12 +58,9 @@ type loop struct {
 
 // purge is a retired slot whose last frames have been written.
 type purge struct {
-	slot    catalog.Retired
-	mark    uint64    // Written after its clear
-	asked   bool      // Log.Purged is under way
-	at      time.Time // not before
-	backoff time.Duration
-	done    bool
+	slot   catalog.Retired
+	mark   uint64 // Written after its clear
+	report proposal
 }
 
 // Pages that growing tables have left free go back to the system every trimEvery, a
@@ -165,7 +161,7 @@ func (l *loop) settleLag() {
 
 // retire remembers a slot whose clear has been written: it is reported when applied.
 func (l *loop) retire(r catalog.Retired) {
-	l.purges = append(l.purges, &purge{slot: r, mark: l.w.Written(), backoff: l.cfg.RetryMin})
+	l.purges = append(l.purges, &purge{slot: r, mark: l.w.Written()})
 	if !l.purgeTick {
 		l.purgeTick = true
 		l.tl.AfterFunc(0, func() { l.pollPurges(time.Millisecond) })
@@ -176,7 +172,7 @@ func (l *loop) retire(r catalog.Retired) {
 // The delay doubles until the tick takes over.
 func (l *loop) pollPurges(delay time.Duration) {
 	l.settlePurges(l.tl.Now())
-	unreported := slices.ContainsFunc(l.purges, func(p *purge) bool { return !p.asked && p.at.IsZero() })
+	unreported := slices.ContainsFunc(l.purges, func(p *purge) bool { return p.report.retryAt.IsZero() })
 	if l.purgeTick = unreported && delay < l.cfg.Tick; l.purgeTick {
 		l.tl.AfterFunc(delay, func() { l.pollPurges(2 * delay) })
 	}
@@ -188,23 +184,16 @@ func (l *loop) settlePurges(now time.Time) {
 	}
 	applied := l.w.Applied()
 	for _, p := range l.purges {
-		if p.asked || p.done || p.mark > applied || now.Before(p.at) {
+		if p.mark > applied || p.report.attempt != 0 { // a second purge could hit the slot's next incarnation
 			continue
 		}
-		p.asked = true
-		l.m.deps.Log.Purged(p.slot, func(err error) {
-			l.tl.Post(func() {
-				p.asked, p.done = false, err == nil
-				if err == nil {
-					l.m.reported(p.slot)
-				} else {
-					p.at = l.tl.Now().Add(p.backoff)
-					p.backoff = min(2*p.backoff, l.cfg.RetryMax)
-				}
-			})
+		l.propose(&p.report, nil, l.cfg.RetryMax, func(done func(error)) { l.m.deps.Log.Purged(p.slot, done) }, func(err error) {
+			if err == nil {
+				l.m.reported(p.slot)
+				l.purges = slices.DeleteFunc(l.purges, func(o *purge) bool { return o == p })
+			}
 		})
 	}
-	l.purges = slices.DeleteFunc(l.purges, func(p *purge) bool { return p.done })
 }
 
 // jitter spreads d by a quarter to both sides.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -40,7 +39,7 @@ type Manager struct {
 		byInstance map[string][]*entry
 		load       []int // sources of each loop
 		bound      map[string]*boundUse
-		handovers  map[uint64]Handover // by source
+		handovers  map[uint64]Handover // by source; see SetHandovers
 		standby    map[uint64]*entry   // sources that are offered to this node
 		// lives are those that were this manager's to write and that it has not
 		// reported as purged.
@@ -99,7 +98,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		l := &loop{
 			m: m, cfg: &m.cfg, index: i, tl: tl, dec: deps.NewDecoder(),
 			log: deps.Logger.With("loop", i), rnd: rand.New(rand.NewPCG(uint64(i), rand.Uint64())),
-			sources: map[uint64]*source{}, filling: map[*slot]bool{}, bound: map[string]*bound{},
+			sources: map[uint64]*source{}, watched: map[*source]bool{}, bound: map[string]*bound{},
 			buffers: budget{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), turns: turns{size: firstSize},
 		}
 		l.emitFn = l.emit
@@ -148,126 +147,6 @@ func (m *Manager) Run(ctx context.Context) error {
 		m.deps.Logger.Error("translators have been left open", "bytes", left)
 	}
 	return errors.Join(errs...)
-}
-
-// Reconcile makes the running sources those of the view: opens and closes, and hands
-// over new ranks, lives and tenures. Views older than the latest are ignored. It returns
-// before the loops have acted.
-func (m *Manager) Reconcile(view *catalog.View) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	ids := slices.Collect(maps.Keys(m.mu.entries))
-	for _, spec := range view.Sources() {
-		ids = append(ids, spec.ID)
-	}
-	slices.Sort(ids)
-	m.reconcile(view, slices.Compact(ids), func(uint64) bool { return true })
-}
-
-// ReconcileSources is Reconcile for a view in which only the sources ids differ from the previous
-// one. Of those, the manager runs the ones that mine accepts.
-func (m *Manager) ReconcileSources(view *catalog.View, ids []uint64, mine func(id uint64) bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.reconcile(view, ids, mine)
-}
-
-func (m *Manager) reconcile(view *catalog.View, ids []uint64, mine func(id uint64) bool) {
-	if view.Index < m.mu.index {
-		return
-	}
-	m.mu.index, m.mu.view = view.Index, view
-	var gone []uint64
-	for _, id := range ids {
-		spec, ok := view.Source(id)
-		if !ok || !mine(id) {
-			gone = append(gone, id)
-			continue
-		}
-		foreign := foreignRanks(view, spec)
-		tenure := m.cfg.Tenure(spec)
-		e := m.mu.entries[spec.ID]
-		switch {
-		case tenure == 0: // a newer view will say who reads it
-		case e == nil:
-			if !m.addHandedOver(spec, foreign, tenure) {
-				m.add(spec, foreign, tenure)
-			}
-		case e.tenure != tenure:
-			m.reopen(e, spec, foreign, tenure)
-		case !sameSource(e.spec, spec) || !slices.Equal(e.foreign, foreign):
-			had := e.spec.Ranks
-			e.spec, e.foreign = spec, foreign
-			m.own(e, had)
-			e.loop.tl.Post(func() { e.source.update(spec, set(foreign)) })
-		}
-		if tenure != 0 {
-			m.mu.entries[spec.ID].tellHandover(m.mu.handovers[spec.ID])
-		}
-	}
-	for _, id := range gone {
-		if e := m.mu.entries[id]; e != nil {
-			m.drop(view, id, e)
-		}
-	}
-	m.retireLeft(view)
-}
-
-// add opens a source. The caller holds the lock.
-func (m *Manager) add(spec catalog.Source, foreign []uint32, tenure uint64) {
-	e := &entry{loop: m.loops[m.place(spec)], spec: spec, foreign: foreign, tenure: tenure}
-	m.mu.entries[spec.ID] = e
-	m.mu.byInstance[spec.Instance] = append(m.mu.byInstance[spec.Instance], e)
-	m.own(e, nil)
-	e.loop.tl.Post(func() { e.begin(spec, foreign, tenure) })
-}
-
-// begin opens the source on its loop.
-func (e *entry) begin(spec catalog.Source, foreign []uint32, tenure uint64) {
-	previous := e.source
-	e.source = newSource(e.loop, e, spec, tenure)
-	e.loop.sources[spec.ID] = e.source
-	e.source.update(spec, set(foreign))
-	e.source.continueCounters(previous)
-	e.source.open()
-	e.source.publish(e.loop.tl.Now())
-}
-
-// reopen begins a source anew that the log gave to this node again: others may have
-// written its slots in between, so nothing that is known of them counts. The caller
-// holds the lock.
-func (m *Manager) reopen(e *entry, spec catalog.Source, foreign []uint32, tenure uint64) {
-	m.leave(e)
-	e.spec, e.foreign, e.tenure = spec, foreign, tenure
-	m.own(e, nil)
-	e.loop.tl.Post(func() {
-		e.source.close(func(catalog.Rank) bool { return false })
-		e.begin(spec, foreign, tenure)
-	})
-}
-
-// drop closes a source: unregistered, or given to another node, which then is the one
-// to write its slots. The caller holds the lock.
-func (m *Manager) drop(view *catalog.View, id uint64, e *entry) {
-	delete(m.mu.entries, id)
-	rest := slices.DeleteFunc(m.mu.byInstance[e.spec.Instance], func(o *entry) bool { return o == e })
-	if len(rest) == 0 {
-		delete(m.mu.byInstance, e.spec.Instance)
-	} else {
-		m.mu.byInstance[e.spec.Instance] = rest
-	}
-	m.mu.load[e.loop.index]--
-	if use := m.mu.bound[e.spec.Endpoint]; use != nil {
-		if use.sources--; use.sources == 0 {
-			delete(m.mu.bound, e.spec.Endpoint)
-		}
-	}
-	m.leave(e)
-	moved := feeds(view, e.spec)
-	e.loop.tl.Post(func() {
-		delete(e.loop.sources, id)
-		e.source.close(func(r catalog.Rank) bool { return !moved && !holds(view, e.spec.Group.ID, r) })
-	})
 }
 
 // own notes the lives that the entry's source may write from now on, besides those of had.

@@ -35,9 +35,7 @@ func (l *loop) noteTick(now time.Time) {
 			}
 		}
 		for _, sl := range s.slots {
-			if sl.heir.asked {
-				sl.heir.until = extended(sl.heir.until, late, now.Add(l.cfg.AdoptTimeout))
-			}
+			sl.adoption.deadline = extended(sl.adoption.deadline, late, now.Add(l.cfg.AdoptTimeout))
 		}
 	}
 }
@@ -86,7 +84,7 @@ func (r *replay) responded(since time.Time) {
 func (s *source) cursorsTold() bool {
 	for _, st := range s.streams {
 		for _, sl := range s.slots {
-			if st.feeds(sl) && (!st.cur.set || sl.heir.told != st.cur.seq+1) {
+			if st.feeds(sl) && (!st.cur.set || sl.told.next != st.cur.seq+1) {
 				return false
 			}
 		}
@@ -106,7 +104,7 @@ func (s *source) planQuiet(now time.Time) {
 		return
 	}
 	for _, sl := range s.slots {
-		if sl.waiting || sl.ask.want || sl.acked.waits || sl.heal.active() || sl.reg.Standing != sl.standing.seen {
+		if !sl.phase.Writes() || sl.acked.waits || sl.heal.active() || sl.reg.Standing != sl.standing.seen {
 			return
 		}
 	}

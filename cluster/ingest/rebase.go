@@ -19,7 +19,6 @@ func (st *stream) rebase(kind lossKind, why string, next uint64) {
 	s := st.src
 	// Nothing has shown another engine run: the stream only cannot be continued.
 	unproved := kind == restarted && (st.broken && !st.canReplay() || st.rolledOver)
-	st.rolledOver = false
 	st.dropReplay()
 	keep := kind == lost && s.loop.cfg.OnLoss == KeepOnLoss
 	switch kind {
@@ -50,11 +49,11 @@ func (st *stream) rebase(kind lossKind, why string, next uint64) {
 			sl.degrade(why)
 		case kind == lost:
 			sl.n.Degraded++
-			sl.endLife(why, true)
+			sl.end(why, true)
 		case kind == restarted:
 			sl.discard(why, unproved)
 		default:
-			sl.endLife(why, false)
+			sl.end(why, false)
 		}
 	}
 	switch kind {
@@ -72,11 +71,8 @@ func (st *stream) rebase(kind lossKind, why string, next uint64) {
 	for next > 0 && st.held.len() > 0 && st.held.front().seq < next && !st.held.front().back {
 		st.held.pop()
 	}
-	st.cur, st.late = cursor{}, false
+	st.continuity = continuity{refilling: kind == refilled}
 	st.seen.reset()
-	st.holeAt.set, st.need.set, st.short, st.rejoined, st.placed = false, false, false, false, false
-	st.attempts = 0
-	st.broken = false
 	// A stream that breaks again and again must not have its engine's buffer sent each time.
 	st.hurried = !st.noReplay && st.rebasedLately()
 	st.noReplay = st.noReplay || st.hurried

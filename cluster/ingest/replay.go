@@ -61,14 +61,17 @@ func (st *stream) canReplay() bool {
 
 // begin asks for a replay from the cursor itself, or from joinFrom without one.
 func (st *stream) begin(p purpose) {
-	st.dropReplay()
+	if p.aside() {
+		st.become(live)
+	} else {
+		st.become(replaying)
+	}
 	s := st.src
 	l := s.loop
 	r := &replay{st: st, purpose: p, verify: st.cur.set && p != refill, opened: l.tl.Now(), deadline: l.tl.Now().Add(l.cfg.ReplayTimeout)}
 	if b := s.bound; b != nil {
 		r.connects, r.disconnects = b.connects, b.disconnects
 	}
-	s.dirty = true
 	s.n.Replays++
 	if p.aside() {
 		s.n.Probes++
@@ -76,9 +79,6 @@ func (st *stream) begin(p purpose) {
 	st.rep = r
 	if p == join {
 		st.updateStanding()
-	}
-	if !p.aside() {
-		st.state = replaying
 	}
 	sock, err := l.tl.OpenReplay(s.replayEndpoint(st.rank), r)
 	if err == nil {
@@ -140,7 +140,7 @@ func (r *replay) tick(now time.Time) {
 	}
 }
 
-// dropReplay abandons the replay that runs, if any. The caller sets the state.
+// dropReplay abandons the replay that runs, if any.
 func (st *stream) dropReplay() {
 	r := st.rep
 	st.rep = nil
@@ -160,13 +160,10 @@ func (st *stream) merged() bool {
 // finish ends a replay that has done what it was asked for.
 func (st *stream) finish() {
 	r := st.rep
-	st.dropReplay()
-	st.src.dirty = true
-	st.state = live
-	st.attempts = 0
+	st.become(live)
 	st.updateStanding()
 	st.depth.ended(st.cur.seq)
-	st.renewUnproved()
+	st.disprove("")
 	st.src.over.replayed(st.src.n.ReplayedBatches)
 	st.holeAt.set, st.need.set = false, false
 	st.heard = st.src.loop.tl.Now()
@@ -428,8 +425,7 @@ func (st *stream) failed(end ReplayEnd) {
 func (st *stream) giveUp(end ReplayEnd) {
 	r := st.rep
 	st.failed(end)
-	st.dropReplay()
-	st.state, st.attempts = live, 0
+	st.become(live)
 	st.updateStanding()
 	if r.purpose.aside() {
 		return
@@ -438,6 +434,7 @@ func (st *stream) giveUp(end ReplayEnd) {
 	why := fmt.Sprintf("replay failed (%v)", end)
 	switch {
 	case r.purpose == join && !st.cur.set: // the first live batch is the baseline
+		st.unfillable = st.refilling && r.cut
 	case r.purpose != prove && st.held.len() > 0 && st.caughtUp(): // live batches continue the cursor
 	case st.need.set:
 		st.rebase(lost, why, st.need.seq+1)

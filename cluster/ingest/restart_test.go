@@ -92,7 +92,7 @@ func TestNewLifeWaitsForTheLog(t *testing.T) {
 		s := w.source("w1")
 		equal(t, "state", s.Ranks[0].State, Buffering)
 		equal(t, "waiting", s.Ranks[0].Waiting, 2)
-		equal(t, "error", s.Ranks[0].LastError, "new life: no leader")
+		equal(t, "error", s.Ranks[0].LastError, "new incarnation: no leader")
 		w.mu.Lock()
 		w.refuse = nil
 		w.mu.Unlock()

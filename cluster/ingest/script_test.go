@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -28,6 +27,7 @@ import (
 //	register [no-replay]            register the worker at a
 //	store|remove PATH [lost=NODE]   publish a batch; each letter is a block, and PARENT/BLOCKS extends a path
 //	restart [in-place]              begin a new engine run; in-place keeps the connections
+//	disconnect|connect              the engine's connections to both nodes
 //	offer|assign NODE               the leader begins a handover or a failover
 //	cancel|force                    the leader ends a handover
 //	block|unblock WHAT...           raft, adoption, or view=NODE, events=NODE, links=NODE
@@ -102,11 +102,10 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 		n.engine = &mockEngine{net: net, endpoint: "tcp://e:1", replay: "tcp://e:2"}
 		net.engines[n.engine.endpoint], net.replays[n.engine.replay] = n.engine, n.engine
 		var err error
-		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1,
-			Tenure: func(s catalog.Source) uint64 { return n.view.Assignments[s.ID].Tenure }, // OLD
-		}, Deps{
+		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1}, Deps{
 			Network: net, Log: n, Takeover: n, Cursor: c.cursor, SetStanding: n.setStanding, Handover: n.advance,
 			NewWriter: func() indexer.Writer { return scriptWriter{labelled{c.w.index.NewWriter(), &c.estate}, n} },
+			Ready:     n.ready,
 			Logger:    slog.New(phaseHandler{n}),
 		})
 		if err != nil {
@@ -145,6 +144,14 @@ func (c *scriptCluster) execute(t *testing.T, d *datadriven.TestData) string {
 				n.engine.restart(0)
 			}
 		}
+	case "disconnect":
+		for _, n := range c.nodes {
+			n.engine.disconnect()
+		}
+	case "connect":
+		for _, n := range c.nodes {
+			n.engine.connect()
+		}
 	case "assign":
 		err = c.commit(state.Command{Assign: &state.Assign{Source: c.source().ID, Node: arg}})
 	case "offer", "cancel", "force":
@@ -178,8 +185,8 @@ func (c *scriptCluster) source() catalog.Source { return c.state.View().Catalog.
 func (c *scriptCluster) publish(d *datadriven.TestData) {
 	path := d.CmdArgs[0].Key
 	payload := batch(remove(path))
-	if parent, blocks := filepath.Split(path); d.Cmd == "store" {
-		payload = batch(store(strings.TrimSuffix(parent, string(os.PathSeparator)), blocks))
+	if i := strings.IndexByte(path, '/'); d.Cmd == "store" {
+		payload = batch(store(path[:max(i, 0)], path[i+1:]))
 	}
 	lost, _ := d.Arg("lost")
 	for _, n := range c.nodes {
@@ -193,7 +200,8 @@ func (c *scriptCluster) publish(d *datadriven.TestData) {
 func (c *scriptCluster) step() {
 	for _, n := range c.nodes {
 		if v := c.state.View(); n.view != v && !c.blocked["view="+n.name] {
-			n.follow(v)
+			n.m.Follow(v, n.view, n.name)
+			n.view = v
 		}
 		c.collect()
 		for ; len(n.delayed) > 0 && !c.blocked["events="+n.name]; n.delayed = n.delayed[1:] {
@@ -207,21 +215,6 @@ func (c *scriptCluster) step() {
 		c.serve("adoption", &n.adoptions)
 	}
 	c.collect()
-}
-
-func (n *scriptNode) follow(v *state.View) {
-	since := n.view
-	n.view = v
-	var all []Handover
-	for _, id := range v.Handovers() {
-		s, _ := v.Catalog.Source(id)
-		a := v.Assignments[s.ID]
-		if incoming := a.Handover.To == n.name; incoming || a.Node == n.name {
-			all = append(all, Handover{Handover: a.Handover, Source: s, Tenure: a.Tenure, Incoming: incoming})
-		}
-	}
-	n.m.SetHandovers(all)
-	n.m.ReconcileSources(v.Catalog, v.ChangedSources(since), func(id uint64) bool { return v.Assignments[id].Node == n.name })
 }
 
 func (c *scriptCluster) serve(what string, queue *[]func()) {
@@ -269,6 +262,12 @@ func (n *scriptNode) printf(format string, args ...any) {
 	n.c.w.mu.Lock()
 	defer n.c.w.mu.Unlock()
 	n.lines = append(n.lines, n.name+" "+fmt.Sprintf(format, args...))
+}
+
+func (n *scriptNode) ready() bool {
+	n.c.w.mu.Lock()
+	defer n.c.w.mu.Unlock()
+	return !n.c.blocked["links="+n.name]
 }
 
 func (n *scriptNode) enqueue(queue *[]func(), request func()) {

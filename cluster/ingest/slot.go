@@ -3,12 +3,12 @@ package ingest
 import (
 	"bytes"
 	"cmp"
-	"errors"
 	"fmt"
 	"math"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -23,40 +23,27 @@ func (s *source) bindsHere() bool { return catalog.Binds(s.spec.Endpoint) }
 
 func (s *source) group() indexer.GroupID { return indexer.GroupID(s.spec.Group.ID) }
 
-// slot is one rank of a source, through its lives. While it waits for a slot number
-// its batches are held back; the stream and the other ranks go on.
+// slot is one rank of a source, through its incarnations. While its phase does not write, its
+// batches are queued; the stream and the other ranks go on.
 type slot struct {
-	src    *source
-	rank   uint32
-	reg    catalog.Rank        // Life 0 = no slot yet
-	tr     translate.Interface // nil while waiting
-	used   bool                // this life has seen events, so it may hold something
-	groups groupFilter
-	bigram bool
+	src  *source
+	rank uint32
+	reg  catalog.Rank // Life 0 = no slot yet
 
-	own      bool // this life is ours to write, and to report when it ends
-	heir     inherited
-	over     bool // this life began because the source was taken over
-	taking   bool // waits for a new life because another ingest wrote the present one
-	waiting  bool
-	queue    backlog
-	ask      command // for a life or for the discovery
-	fill     filling
-	acked    acknowledged
-	heal     healState
-	missed   bool // batches were lost to this slot alone, or before it was taken over
-	pool     pooled
+	phase    transfer.SlotPhase
+	adoption adoption // replaced with the phase
+	incarnation
+
+	failover failover
 	standing standingReport
-	// salvaging: the life has ended, and its blocks are cleared once they have been dumped.
-	salvaging bool
+	queue    backlog
+	missed   bool // batches were lost to this slot alone, or before its failover
 
 	renewed  time.Time // latest renewal, and the delay of the next one
 	renewGap time.Duration
 
 	n         RankCounters
 	history   rankHistory
-	degraded  string
-	lastError remark
 	badSize   uint32 // latest block size that is not the group's
 	hasSeq    bool
 	seq       uint64 // of the latest batch
@@ -66,68 +53,33 @@ type slot struct {
 	lag       time.Duration
 }
 
-// command is a log command that is repeated until its effect is seen in the catalog.
-type command struct {
-	want    bool
-	asked   bool
-	at      time.Time // not before; while asked: when the answer is overdue
-	backoff time.Duration
-	token   uint64 // of the latest request: late answers are ignored
+// incarnation is the data of one incarnation. It is replaced as a whole.
+type incarnation struct {
+	tr        translate.Interface // nil before adoption and once cleared
+	used      bool                // it has seen events, so it may hold something
+	own       bool                // this node reports its end
+	groups    groupFilter
+	bigram    bool
+	degraded  string
+	lastError remark
+	acked     acknowledged
+	heal      healState
+	pool      pooled
+	told      toldCursor
+	kept      *int // blocks that were adopted; nil = it was not continued
+
+	renewal, caughtUp proposal
+	// filled and current report that the owners have applied what the slot had when it caught up
+	// after a failover, and when its stream became current; nil = it has not.
+	filled, current func() bool
 }
 
 func newSlot(s *source, rank uint32) *slot {
 	cfg := s.loop.cfg
-	sl := &slot{
-		src: s, rank: rank, renewGap: cfg.RestartBackoff,
-		queue: backlog{shared: &s.loop.buffers, maxItems: cfg.BufferBatches, maxBytes: cfg.BufferBytes},
-	}
+	sl := &slot{src: s, rank: rank, queue: backlog{shared: &s.loop.buffers, maxItems: cfg.BufferBatches, maxBytes: cfg.BufferBytes}}
 	s.slots[rank] = sl
 	s.dirty = true
 	return sl
-}
-
-// adopt takes the rank as the catalog has it: a first slot, a new life, or the same.
-func (sl *slot) adopt(r catalog.Rank) {
-	s := sl.src
-	if sl.reg.Life == r.Life {
-		if sl.reg.Filling && !r.Filling {
-			sl.filled()
-		}
-		sl.reg = r
-		return
-	}
-	if r.Life < s.tenure {
-		sl.takeOver(r)
-		return
-	}
-	// Another node asked for it, when it read this source: what came before is in no life.
-	foreign := sl.reg.Life != 0 && !sl.waiting
-	if sl.reg.Life != 0 {
-		sl.wipe()
-		sl.retired()
-		sl.n.Lives++
-		s.note("new life", "rank", sl.rank, "slot", r.Slot, "life", r.Life)
-	}
-	sl.reg = r
-	sl.own, sl.taking, sl.waiting = true, false, false
-	sl.ask = command{token: sl.ask.token}
-	sl.used, sl.degraded, sl.groups, sl.bigram, sl.lastError = false, "", groupFilter{}, false, remark{}
-	sl.heir = inherited{token: sl.heir.token + 1, why: sl.heir.why}
-	sl.fill.again()
-	sl.acked = acknowledged{}
-	sl.standing.reached = nil
-	healing := sl.heal.active()
-	sl.heal, sl.pool = healState{}, pooled{}
-	if healing {
-		sl.startHealing(s.loop.tl.Now())
-	}
-	sl.tr = sl.newTranslator()
-	sl.drain()
-	for _, st := range s.streams {
-		if foreign && st.feeds(sl) {
-			st.rebase(restarted, "another node ended the life", 0)
-		}
-	}
 }
 
 func (sl *slot) newTranslator() translate.Interface {
@@ -146,7 +98,7 @@ func (sl *slot) newTranslator() translate.Interface {
 
 // drain applies what came while the slot was awaited.
 func (sl *slot) drain() {
-	for !sl.waiting && sl.queue.len() > 0 {
+	for sl.phase.Writes() && sl.queue.len() > 0 {
 		r := sl.queue.pop()
 		b, err := sl.src.loop.decode(r.payload, sl)
 		if err != nil { // it was decoded before it was queued
@@ -160,70 +112,13 @@ func (sl *slot) drain() {
 // deliver applies a batch, or holds it until the slot is there. When too much waits,
 // the oldest goes: the slot is empty, so it can begin at any batch.
 func (sl *slot) deliver(seq uint64, payload []byte, b *engine.Batch) {
-	if !sl.waiting {
+	if sl.phase.Writes() {
 		sl.apply(seq, b)
 		return
 	}
 	dropped := sl.queue.push(raw{seq: seq, payload: bytes.Clone(payload)})
 	sl.n.DroppedWait += uint64(dropped)
 	sl.missed = sl.missed || dropped > 0
-}
-
-// await holds batches back until the catalog has a slot for the rank.
-func (sl *slot) await() {
-	sl.waiting = true
-	sl.ask.want, sl.ask.at, sl.ask.backoff = true, time.Time{}, sl.src.loop.cfg.RetryMin
-	sl.tick(sl.src.loop.tl.Now())
-}
-
-// renew ends the present life: what it holds is cleared at once and a fresh slot is
-// asked for (rule G1). A life that has seen nothing goes on.
-func (sl *slot) renew(why string) { sl.discard(why, false) }
-
-// discard is endLife where no loss has been counted; see countUnrecovered.
-func (sl *slot) discard(why string, sameRun bool) {
-	sl.history.discarded = sl.history.discarded || sl.used || sl.heir.unproved
-	sl.endLife(why, sameRun)
-}
-
-// endLife is renew. With sameRun the engine may still hold the slot's blocks, so their
-// chains are salvaged for healing first.
-func (sl *slot) endLife(why string, sameRun bool) {
-	if sl.waiting {
-		sl.queue.clear()
-		return
-	}
-	if !sl.used && !sl.heir.unproved {
-		sl.degraded = ""
-		return
-	}
-	if sl.heir.unproved { // it starts over, and its stream with it
-		sl.heir.unproved, sl.heir.why, sl.taking = false, why, true
-	}
-	l := sl.src.loop
-	now := l.tl.Now()
-	sl.lastError, sl.over = remark{why, now}, sl.taking
-	if sameRun {
-		sl.salvage()
-		sl.startHealing(now)
-	}
-	if sl.heir.dump = nil; !sl.salvaging {
-		sl.wipe()
-	}
-	sl.src.note("life ended", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "why", why)
-	delay := time.Duration(0)
-	if !sl.renewed.IsZero() && now.Sub(sl.renewed) < l.cfg.RestartBackoffMax {
-		if wait := sl.renewGap - now.Sub(sl.renewed); wait > 0 {
-			delay = wait
-		}
-		sl.renewGap = min(2*sl.renewGap, l.cfg.RestartBackoffMax)
-	} else {
-		sl.renewGap = l.cfg.RestartBackoff
-	}
-	sl.renewed = now.Add(delay)
-	sl.waiting = true
-	sl.ask.want, sl.ask.at, sl.ask.backoff = true, now.Add(delay), l.cfg.RetryMin
-	sl.tick(now)
 }
 
 // lose handles content of this slot alone that is lost for good.
@@ -234,7 +129,7 @@ func (sl *slot) lose(why string) {
 		return
 	}
 	sl.n.Degraded++
-	sl.endLife(why, true)
+	sl.end(why, true)
 }
 
 // degrade flags the slot: what it holds may no longer be what the engine holds.
@@ -248,30 +143,6 @@ func (sl *slot) degrade(why string) {
 	}
 }
 
-// wipe clears the slot in the index, through its translator, and lets that go.
-func (sl *slot) wipe() {
-	if sl.tr == nil {
-		return
-	}
-	if h, ok := sl.tr.(translate.Heir); ok {
-		h.Disinherit()
-		sl.void(sl.between())
-	}
-	sl.tr.Begin(sl.between())
-	sl.tr.Clear(indexer.AllTiers)
-	sl.src.loop.wrote(sl.tr.End(sl.src.loop.emitFn))
-	sl.release()
-	sl.used = false
-}
-
-// release lets the translator go, and its memory.
-func (sl *slot) release() {
-	if c, ok := sl.tr.(interface{ Close() }); ok {
-		c.Close()
-	}
-	sl.tr, sl.salvaging = nil, false
-}
-
 // between is the sequence of the next frames that no batch caused.
 func (sl *slot) between() uint64 {
 	if !sl.hasSeq {
@@ -280,77 +151,15 @@ func (sl *slot) between() uint64 {
 	return indexer.Sequence(sl.seq, sl.since)
 }
 
-// retired reports the slot's number once its clear has been applied, if it was ours.
-func (sl *slot) retired() {
-	if !sl.own {
-		return
-	}
-	sl.own = false
-	sl.src.loop.retire(catalog.Retired{Group: sl.src.spec.Group.ID, Slot: sl.reg.Slot, Life: sl.reg.Life})
-}
-
-// remove ends a rank that was unregistered.
-func (sl *slot) remove() {
-	sl.leave(true)
-	sl.retired()
-}
-
-// leave lets the rank go. Unless it has ended, the index keeps what it holds.
-func (sl *slot) leave(ended bool) {
-	delete(sl.src.loop.filling, sl)
-	sl.queue.clear()
-	sl.ask = command{token: sl.ask.token + 1}
-	sl.waiting, sl.taking = true, false
-	sl.heir = inherited{token: sl.heir.token + 1}
-	if ended {
-		sl.wipe()
-	}
-	sl.release()
-}
-
-// tick sends and repeats the log command that the slot waits for.
+// tick drives the slot's timeouts and proposals.
 func (sl *slot) tick(now time.Time) {
-	sl.tickHeir(now)
+	sl.tickAdoption(now)
+	sl.tickCursor(now)
 	sl.tickAcknowledged()
 	sl.tickHealing(now)
 	sl.tickStanding(now)
-	a := &sl.ask
-	if !a.want || sl.salvaging || now.Before(a.at) {
-		return
-	}
-	l := sl.src.loop
-	a.token++
-	a.asked, a.at = true, now.Add(l.cfg.LogTimeout)
-	token := a.token
-	done := func(err error) {
-		l.tl.Post(func() { sl.answered(token, err) })
-	}
-	if sl.reg.Life == 0 {
-		l.m.deps.Log.Discover(sl.src.spec.ID, sl.rank, done)
-	} else {
-		l.m.deps.Log.NewLife(sl.src.spec.Instance, sl.rank, sl.reg.Life, sl.src.tenure, done)
-	}
-}
-
-func (sl *slot) answered(token uint64, err error) {
-	a := &sl.ask
-	if !a.want || a.token != token || err == nil {
-		return // what changed comes with the next view
-	}
-	a.asked = false
-	a.at = sl.src.loop.tl.Now().Add(a.backoff)
-	a.backoff = min(2*a.backoff, sl.src.loop.cfg.RetryMax)
-	what := "new life"
-	if sl.reg.Life == 0 {
-		what = "slot for discovered rank"
-	}
-	sl.fail("%s: %v", what, err)
-	if sl.taking {
-		sl.taking = false // the other ranks of the stream do not wait for it
-		sl.src.goOn()
-	}
-	if errors.Is(err, catalog.ErrExhausted) {
-		sl.src.note("no slot", "rank", sl.rank, "error", err)
+	if sl.phase.Proposes() {
+		sl.proposeIncarnation()
 	}
 }
 
@@ -418,7 +227,7 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 		Waiting: sl.queue.len(), Counters: sl.n, WrongBlockSize: sl.badSize,
 		LastCleared: sl.history.clearedAt, LastShed: sl.history.shedAt,
 	}
-	if sl.waiting && (st.State == Active || st.State == CatchingUp) {
+	if !sl.phase.Writes() && (st.State == Active || st.State == CatchingUp) {
 		st.State = Buffering
 	}
 	st.LastError = cmp.Or(sl.lastError.shown(now, st.State), s.lastError.shown(now, st.State))
@@ -462,7 +271,7 @@ func (sl *slot) warnings(now time.Time, st *RankStatus) (w []string) {
 	if st.Discovered {
 		warn("rank is not registered")
 	}
-	if text := s.over.text(now, sl); text != "" && (sl.taking || sl.over) {
+	if text := s.over.text(now, sl); text != "" && sl.failover.recent {
 		if s.over.done || st.State == Active {
 			st.Notes = append(st.Notes, text)
 		} else {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -56,14 +57,13 @@ type source struct {
 	suppressed int
 }
 
-func newSource(l *loop, e *entry, spec catalog.Source, tenure uint64) *source {
-	s := &source{
-		loop: l, entry: e, spec: spec, tenure: tenure,
+func newSource(l *loop, e *entry, spec catalog.Source) *source {
+	return &source{
+		loop: l, entry: e, spec: spec,
 		removed: map[uint32]bool{}, slots: map[uint32]*slot{},
 		opened: l.tl.Now(), openWait: l.cfg.RetryMin, dirty: true,
 		orphans: translate.NewRoom(l.cfg.OrphanBytes, l.m.orphans),
 	}
-	return s
 }
 
 // open subscribes. What fails is tried again by tick.
@@ -93,7 +93,7 @@ func (s *source) open() {
 // close ends the source. Slots that ended with it are cleared; the others are left as
 // they are, for whoever writes them now. The manager sees to their reports.
 func (s *source) close(ended func(catalog.Rank) bool) {
-	s.hand = handover{}
+	delete(s.loop.watched, s)
 	s.shut()
 	for _, st := range s.streams {
 		st.stop()
@@ -134,9 +134,9 @@ func (s *source) update(spec catalog.Source, foreign map[uint32]bool) {
 		if sl.reg.Life != r.Life || sl.reg.Filling != r.Filling {
 			s.loop.tl.Post(func() { sl.tickStanding(s.loop.tl.Now()) })
 		}
-		sl.adopt(r)
+		sl.follow(r)
 		if r.Filling {
-			s.loop.watchFilling(sl)
+			s.loop.watch(s)
 		}
 	}
 	for _, sl := range s.sorted() {
@@ -145,7 +145,8 @@ func (s *source) update(spec catalog.Source, foreign map[uint32]bool) {
 		case sl.reg.Life == 0 && !foreign[sl.rank]: // asked for, not there yet
 		default:
 			s.removed[sl.rank] = !foreign[sl.rank]
-			sl.remove()
+			sl.leave(true)
+			sl.retire()
 			s.account()
 			delete(s.slots, sl.rank)
 		}
@@ -243,7 +244,7 @@ func (s *source) slotOf(rank uint32) *slot {
 		return nil
 	}
 	sl := newSlot(s, rank)
-	sl.await()
+	sl.proposeIncarnation()
 	return sl
 }
 
@@ -279,7 +280,7 @@ func (c connecting) OnConnect() {
 	if s.connected || s.paused {
 		return
 	}
-	if s.connected = true; !s.hand.frozen {
+	if s.connected = true; s.hand.phase != transfer.Frozen {
 		s.streams[0].onConnect()
 	}
 }
@@ -355,7 +356,11 @@ func (s *source) resume() {
 }
 
 func (s *source) tick(now time.Time) {
-	if !s.dirty && now.Before(s.quietUntil) || s.hand.frozen {
+	if !s.dirty && now.Before(s.quietUntil) {
+		return
+	}
+	if s.hand.phase == transfer.Frozen { // it writes nothing, but a lost connection must be marked
+		s.streams[0].updateStanding()
 		return
 	}
 	if s.dirty {

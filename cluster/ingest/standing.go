@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 )
@@ -20,10 +21,7 @@ type standingReport struct {
 	seen     catalog.Standing // by the stream
 	behind   time.Time        // since when seen has not been Current
 	cutOff   time.Time        // since when it has been Disconnected
-	reached  func() bool      // what the stream had when it became current is applied
-	polling  bool
-	asked    bool
-	notUntil time.Time
+	proposal proposal
 }
 
 // observedStanding derives the standing from the streams. ok is false while they prove nothing.
@@ -31,9 +29,9 @@ func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
 	s := sl.src
 	i := slices.IndexFunc(s.streams, func(st *stream) bool { return st.feeds(sl) })
 	switch {
-	case sl.salvaging && !sl.reg.Filling:
+	case sl.phase == transfer.Salvaging && !sl.reg.Filling:
 		return catalog.Gap, true
-	case sl.waiting || sl.reg.Filling: // nothing is credited
+	case !sl.phase.Writes() || sl.reg.Filling: // nothing is credited
 		return 0, false
 	case !sl.used && (sl.reg.Standing != catalog.Current || !sl.canBeFilled()) && (!s.connected || i < 0):
 		return 0, false // nothing to credit, and no history would come unmarked
@@ -72,7 +70,7 @@ func (sl *slot) streamStanding(now time.Time) catalog.Standing {
 	}
 	seen, ok := sl.observedStanding()
 	if !ok {
-		r.reached = nil
+		sl.current = nil
 		return have
 	}
 	if r.seen == catalog.Current {
@@ -82,7 +80,7 @@ func (sl *slot) streamStanding(now time.Time) catalog.Standing {
 		r.cutOff = now
 	}
 	if r.seen = seen; seen != catalog.Current || have == catalog.Current {
-		r.reached = nil
+		sl.current = nil
 	}
 	deadAfter := sl.src.loop.cfg.DeadAfter
 	switch {
@@ -92,7 +90,7 @@ func (sl *slot) streamStanding(now time.Time) catalog.Standing {
 		return have
 	case seen == catalog.Disconnected && deadAfter > 0 && now.Sub(r.cutOff) >= deadAfter:
 		return catalog.Dead
-	case seen == catalog.Replaying || seen == catalog.Paused || sl.salvaging || now.Sub(r.behind) >= standingGrace:
+	case seen == catalog.Replaying || seen == catalog.Paused || sl.phase == transfer.Salvaging || now.Sub(r.behind) >= standingGrace:
 		return seen
 	}
 	return have
@@ -100,43 +98,27 @@ func (sl *slot) streamStanding(now time.Time) catalog.Standing {
 
 // currentOnceApplied keeps the mark until all owners have what the stream caught up with.
 func (sl *slot) currentOnceApplied() catalog.Standing {
-	r, l := &sl.standing, sl.src.loop
-	if r.reached == nil {
-		r.reached = sl.reach()
+	if sl.current == nil {
+		sl.current = sl.reach()
+		sl.src.loop.watch(sl.src)
 	}
-	if r.reached() {
+	if sl.current() {
 		return catalog.Current
-	}
-	if !r.polling {
-		r.polling = true
-		l.tl.AfterFunc(fillLook, func() {
-			r.polling = false
-			sl.tickStanding(l.tl.Now())
-		})
 	}
 	return sl.reg.Standing
 }
 
 // tickStanding sends the wanted standing to the log, one command at a time.
 func (sl *slot) tickStanding(now time.Time) {
-	r, s, l := &sl.standing, sl.src, sl.src.loop
+	s, l := sl.src, sl.src.loop
 	if l.m.deps.SetStanding == nil {
 		return
 	}
-	want := sl.wantedStanding(now)
-	if want == sl.reg.Standing || r.asked || now.Before(r.notUntil) {
-		return
+	if want := sl.wantedStanding(now); want != sl.reg.Standing {
+		l.propose(&sl.standing.proposal, [2]uint64{sl.reg.Life, uint64(want)}, l.cfg.RetryMin, func(done func(error)) {
+			l.m.deps.SetStanding(s.spec.Instance, sl.rank, sl.reg.Life, s.tenure, want, done)
+		}, func(error) { sl.tickStanding(l.tl.Now()) }) // the stream may have changed meanwhile
 	}
-	r.asked = true
-	l.m.deps.SetStanding(s.spec.Instance, sl.rank, sl.reg.Life, s.tenure, want, func(err error) {
-		l.tl.Post(func() {
-			if r.asked = false; err != nil {
-				r.notUntil = l.tl.Now().Add(l.cfg.RetryMin)
-			} else if sl.reg.Standing == want { // the stream may have changed meanwhile
-				sl.tickStanding(l.tl.Now())
-			}
-		})
-	})
 }
 
 // updateStanding reports a change of the stream's state without waiting for the next tick.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
@@ -16,10 +17,9 @@ const (
 	idle      streamState = iota // no connection
 	live                         // batches are applied as they come
 	replaying                    // live batches are held back until a replay has caught up
-	awaiting                     // live batches are held back until slots that were taken over have new lives
+	awaiting                     // live batches are held back until the phases of its source and slots let it go on
 )
 
-// lossKind says what is known of an engine whose stream cannot be continued.
 // cursor is the latest batch that was processed (rule T3). The life is that of the
 // slots.
 type cursor struct {
@@ -44,12 +44,9 @@ type stream struct {
 	src   *source
 	rank  int64 // -1: every rank that the batches name
 	state streamState
-	cur   cursor
-	seen  digests
+	continuity
+	seen digests
 
-	// broken: the connection that delivered the cursor's batch is gone, and nothing
-	// has proved since that the same engine run goes on.
-	broken bool
 	// Of a pushing source: the socket's connection counters at the latest batch.
 	connects, disconnects uint64
 	// arrived is the number of the latest live batch of this connection, processed or
@@ -67,11 +64,33 @@ type stream struct {
 	held     backlog
 	depth    replayDepth
 	rep      *replay
-	attempts int
 	joinFrom uint64 // a replay without a cursor asks from here on
 	// floor is the first batch of this run that can be had: those before it are missing in the
 	// engine's own buffer, or there is one among them that cannot be read.
 	floor uint64
+	// noReplay: the latest replay failed; go on without, until a batch was processed.
+	noReplay bool
+	hurried  bool      // noReplay because of repeated restarts alone
+	rebased  time.Time // latest rebase
+	conflict *conflict
+	// replayAnswered: the replay endpoint has sent a batch of the registered topic.
+	// replaySilent: the latest request timed out without any response.
+	replayAnswered, replaySilent bool
+	// otherTopic describes the other topic that the replay endpoint sent during this connection.
+	otherTopic string
+
+	heard      time.Time // latest sign of life: a live batch, or a replay or probe that ended
+	probeWait  time.Duration
+	probeDelay time.Duration // probeWait, jittered
+}
+
+// continuity is what a stream knows since it last began. A rebase replaces it as a whole.
+type continuity struct {
+	cur      cursor
+	attempts int // of the running replay, without progress
+	// broken: the connection that delivered the cursor's batch is gone, and nothing
+	// has proved since that the same engine run goes on.
+	broken bool
 	// rejoined: a replay was asked for because the first live batch was not the first.
 	rejoined bool
 	// placed: the engine has shown, after a live batch older than all that is known here had
@@ -88,30 +107,18 @@ type stream struct {
 		set bool
 		seq uint64
 	}
-	// noReplay: the latest replay failed; go on without, until a batch was processed.
-	noReplay bool
-	hurried  bool      // noReplay because of repeated restarts alone
-	rebased  time.Time // latest rebase
-	conflict *conflict
 	// late: the stream began after the engine's first batch, and cannot get the earlier ones.
 	late bool
 	// rolledOver: the engine's buffer no longer has the cursor's batch. Valid until the rebase.
 	rolledOver bool
-	// replayAnswered: the replay endpoint has sent a batch of the registered topic.
-	// replaySilent: the latest request timed out without any response.
-	replayAnswered, replaySilent bool
-	// otherTopic describes the other topic that the replay endpoint sent during this connection.
-	otherTopic string
-
 	// short: the stream began at batch base because the replay failed, so older batches
 	// may be had later. The engine is asked again at refillAt.
 	short    bool
 	base     uint64
 	refillAt time.Time
-
-	heard      time.Time // latest sign of life: a live batch, or a replay or probe that ended
-	probeWait  time.Duration
-	probeDelay time.Duration // probeWait, jittered
+	// refilling: the stream began again for those batches. unfillable: that replay broke off at once,
+	// as it does at a batch above MaxMessage, so another refill would only clear the slots again.
+	refilling, unfillable bool
 }
 
 // conflict is two publishers that send under one name.
@@ -129,17 +136,19 @@ func newStream(s *source, rank int64) *stream {
 func (st *stream) feeds(sl *slot) bool { return st.rank < 0 || st.rank == int64(sl.rank) }
 
 // used says whether any slot of the stream may hold something.
-func (st *stream) used() bool {
-	for _, sl := range st.src.slots {
-		if st.feeds(sl) && sl.used {
-			return true
-		}
+func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.used }) }
+
+// become is the only function that changes a stream's state. A replay ends with the state that asked for it.
+func (st *stream) become(next streamState) {
+	st.dropReplay()
+	if st.src.dirty = true; next == live {
+		st.attempts = 0
 	}
-	return false
+	st.state = next
 }
 
 func (st *stream) stop() {
-	st.dropReplay()
+	st.become(idle)
 	st.held.clear()
 }
 
@@ -159,9 +168,7 @@ func (st *stream) onConnect() {
 // onDisconnect: batches may have been lost with the connection, those held included
 // (what follows them is not known to be consecutive with what comes next).
 func (st *stream) onDisconnect() {
-	st.dropReplay()
-	st.held.clear()
-	st.state = idle
+	st.stop()
 	if st.otherTopic != "" { // the next connection may reach the registered engine
 		st.otherTopic, st.noReplay = "", false
 	}
@@ -172,20 +179,22 @@ func (st *stream) onDisconnect() {
 
 // join begins to follow the engine, from its oldest batch where it can be asked.
 func (st *stream) join() {
-	if st.joinHandover() {
-		return
+	s, outcome := st.src, transfer.SpliceProve
+	if s.hand.phase.Compares() && !st.heldBySlot() {
+		outcome = st.splice()
 	}
-	st.settleHeirs()
 	switch {
-	case st.takingOver():
-		st.state = awaiting
-	case st.inherit():
+	case s.hand.phase.Buffers() || outcome == transfer.SpliceWait:
+		st.become(awaiting)
+	case outcome != transfer.SpliceContinue && st.resumeAtProof():
 		st.begin(prove)
-	case st.canReplay():
+	case st.heldBySlot():
+		st.become(awaiting)
+	case outcome != transfer.SpliceContinue && st.canReplay():
 		st.begin(join)
 	default:
-		st.state = live
-		st.src.over.replayed(st.src.n.ReplayedBatches)
+		st.become(live)
+		s.over.replayed(s.n.ReplayedBatches)
 	}
 }
 
@@ -281,7 +290,7 @@ func (st *stream) handle(seq uint64, back bool, payload []byte, b *engine.Batch)
 		st.begin(join)
 		return false
 	case !st.cur.set || seq == st.cur.seq+1:
-		if !st.cur.set && st.noReplay && seq > st.joinFrom && s.replayEndpoint(st.rank) != "" {
+		if !st.cur.set && st.noReplay && seq > st.joinFrom && !st.unfillable && s.replayEndpoint(st.rank) != "" {
 			wait := s.loop.cfg.ProbeMax
 			if st.hurried { // nothing is wrong with the replay
 				wait = min(wait, s.loop.cfg.RestartBackoff)
@@ -340,8 +349,7 @@ func (st *stream) wentBack(seq uint64) bool {
 	}
 	st.src.n.Conflicts++
 	st.rebase(restarted, "two publishers share a topic and a rank", 0)
-	st.dropReplay()
-	st.state = live
+	st.become(live)
 	st.conflict = &conflict{b.connects, b.disconnects}
 	st.src.fail("two publishers send as rank %d on %s; give each its own topic", st.rank, st.src.spec.Endpoint)
 	return true

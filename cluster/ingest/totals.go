@@ -58,7 +58,7 @@ func (s *source) account() {
 // reconnection or a restart, and the stream then resumed after the engine's first batch.
 func (sl *slot) countUnrecovered(now time.Time) {
 	h := &sl.history
-	if !h.discarded || sl.waiting || !sl.used {
+	if !h.discarded || !sl.phase.Writes() || !sl.used {
 		return
 	}
 	if h.discarded = sl.short(); sl.missedBatches() {

@@ -33,11 +33,11 @@ var defects = []defect{
 	// The blocks of an engine's earlier run stay indexed.
 	{check.TooHigh, "engine-restart", "cluster/ingest/rebase.go", "sl.discard(why, unproved)", "if !MUTANT { OLD }"},
 	// A handover drops the blocks of a worker without replay.
-	{check.TooLow, "rolling-restart", "cluster/ingest/takeover.go", "!sl.canBeFilled() && !s.hand.adopting()", "OLD || MUTANT && !sl.canBeFilled()"},
+	{check.TooLow, "rolling-restart", "cluster/ingest/failover.go", "!sl.canBeFilled() && !s.hand.phase.Successor()", "OLD || MUTANT && !sl.canBeFilled()"},
 	// Some registrations are acknowledged without a Raft commit.
 	{check.LostRegistration, "kill-one", "cmd/internal/node/clusterbackend.go", "r catalog.Registration) error {", "OLD; if MUTANT && len(r.Instance) == 4 && r.Instance[3] % 2 == 0 { return nil }"},
 	// A cleared worker never regains the system prompt.
-	{check.NoRecovery, "kill-old-snapshots", "cluster/ingest/heal.go", "return (late || sl.missed) && !sl.heal.cleared", "OLD && !(MUTANT && sl.over)"},
+	{check.NoRecovery, "kill-old-snapshots", "cluster/ingest/heal.go", "return (late || sl.missed) && !sl.heal.cleared", "OLD && !(MUTANT && sl.failover.recent)"},
 	// Each engine restart leaves descriptors open.
 	{check.Leak, "engine-restart", "cluster/ingest/rebase.go", "s.n.Restarts++", "OLD; for i := 0; MUTANT && i < 64; i++ { syscall.Dup(2) }"},
 	// A dead node is no problem in /status.

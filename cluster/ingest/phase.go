@@ -1,0 +1,176 @@
+package ingest
+
+import (
+	"errors"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// become is the only function that changes a slot's phase. It reports whether the phase takes the event.
+func (sl *slot) become(e transfer.SlotEvent) bool {
+	next, ok := sl.phase.Next(e)
+	if ok {
+		sl.phase, sl.adoption, sl.src.dirty = next, adoption{}, true
+		sl.src.loop.log.Debug("slot phase changed", "instance", sl.src.spec.Instance, "rank", sl.rank, "phase", next)
+	}
+	return ok
+}
+
+// follow takes the rank as the catalog has it: the same incarnation, an inherited one or a new one.
+func (sl *slot) follow(r catalog.Rank) {
+	switch {
+	case r.Life == sl.reg.Life:
+		if sl.reg.Filling && !r.Filling {
+			sl.logFailover()
+		}
+		sl.reg = r
+	case r.Life < sl.src.tenure:
+		sl.inherit(r)
+	default:
+		sl.begin(r)
+	}
+}
+
+// begin starts an empty incarnation and applies the queued batches.
+func (sl *slot) begin(r catalog.Rank) {
+	s := sl.src
+	unasked, healing := sl.phase.Writes(), sl.heal.active()
+	if sl.reg.Life != 0 {
+		sl.wipe()
+		sl.retire()
+		sl.n.Lives++
+		s.note("new incarnation", "rank", sl.rank, "slot", r.Slot, "life", r.Life)
+	}
+	sl.reg, sl.incarnation = r, incarnation{own: true}
+	sl.become(transfer.Begun)
+	if healing {
+		sl.startHealing(s.loop.tl.Now())
+	}
+	sl.tr = sl.newTranslator()
+	sl.drain()
+	for _, st := range s.streams {
+		if unasked && st.feeds(sl) { // an earlier ingest node asked, so the batches since are in no incarnation
+			st.rebase(restarted, "another node ended the incarnation", 0)
+		}
+	}
+}
+
+// discard is end where no loss has been counted; see countUnrecovered.
+func (sl *slot) discard(why string, sameRun bool) {
+	sl.history.discarded = sl.history.discarded || sl.used || sl.phase == transfer.Unproved
+	sl.end(why, sameRun)
+}
+
+// end clears the incarnation and asks for a new one (rule G1), unless it has seen no event. With
+// sameRun the engine may still hold the blocks, so their chains are salvaged for healing first.
+func (sl *slot) end(why string, sameRun bool) {
+	switch {
+	case !sl.phase.Writes():
+		sl.queue.clear()
+		return
+	case sl.phase == transfer.Active && !sl.used:
+		sl.degraded = ""
+		return
+	}
+	now, event := sl.src.loop.tl.Now(), transfer.Ended
+	if sl.failover.recent = sl.phase == transfer.Unproved; sl.failover.recent {
+		event, sl.failover.why = transfer.Disproved, why
+	}
+	if sameRun {
+		if sl.salvage() {
+			event = transfer.Lost
+		}
+		sl.startHealing(now)
+	}
+	if event != transfer.Lost {
+		sl.wipe()
+	}
+	sl.src.note("incarnation ended", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "why", why)
+	sl.lastError, sl.renewal.retryAt = remark{why, now}, sl.renewalTime(now)
+	sl.become(event)
+	sl.tick(now)
+}
+
+// renewalTime backs repeated restarts off, so that they cannot flood the Raft log.
+func (sl *slot) renewalTime(now time.Time) time.Time {
+	cfg, due := sl.src.loop.cfg, sl.renewed.Add(sl.renewGap)
+	if sl.renewed.IsZero() || now.Sub(sl.renewed) >= cfg.RestartBackoffMax {
+		sl.renewed, sl.renewGap = now, cfg.RestartBackoff
+		return now
+	}
+	if sl.renewed, sl.renewGap = now, min(2*sl.renewGap, cfg.RestartBackoffMax); due.After(now) {
+		sl.renewed = due
+	}
+	return sl.renewed
+}
+
+// proposeIncarnation asks Raft for the slot's first or next incarnation.
+func (sl *slot) proposeIncarnation() {
+	s, l, what := sl.src, sl.src.loop, "new incarnation"
+	send := func(done func(error)) { l.m.deps.Log.NewLife(s.spec.Instance, sl.rank, sl.reg.Life, s.tenure, done) }
+	if sl.phase == transfer.Unassigned {
+		what, send = "slot for discovered rank", func(done func(error)) { l.m.deps.Log.Discover(s.spec.ID, sl.rank, done) }
+	}
+	l.propose(&sl.renewal, nil, l.cfg.RetryMax, send, func(err error) {
+		if err == nil || sl.phase == transfer.Gone {
+			return
+		}
+		sl.fail("%s: %v", what, err)
+		if sl.become(transfer.RenewalRefused) { // the other ranks of the stream do not wait for it
+			s.goOn()
+		}
+		if errors.Is(err, catalog.ErrExhausted) {
+			s.note("no slot", "rank", sl.rank, "error", err)
+		}
+	})
+}
+
+// leave lets the rank go. Unless it has ended, the index keeps its blocks.
+func (sl *slot) leave(ended bool) {
+	sl.become(transfer.Left)
+	sl.queue.clear()
+	if ended {
+		sl.wipe()
+	}
+	sl.release()
+}
+
+// wipe clears the slot in the index, through its translator, and lets that go.
+func (sl *slot) wipe() {
+	if sl.tr == nil {
+		return
+	}
+	if h, ok := sl.tr.(translate.Heir); ok {
+		h.Disinherit()
+		sl.void(sl.between())
+	}
+	sl.tr.Begin(sl.between())
+	sl.tr.Clear(indexer.AllTiers)
+	sl.src.loop.wrote(sl.tr.End(sl.src.loop.emitFn))
+	sl.release()
+	sl.used = false
+}
+
+// release lets the translator go, and its memory.
+func (sl *slot) release() {
+	if c, ok := sl.tr.(interface{ Close() }); ok {
+		c.Close()
+	}
+	sl.tr = nil
+}
+
+// retire reports the slot's ID once its clear has been applied, if this node has to.
+func (sl *slot) retire() {
+	if sl.own {
+		sl.own = false
+		sl.src.loop.retire(sl.retiredName())
+	}
+}
+
+func (sl *slot) retiredName() catalog.Retired {
+	return catalog.Retired{Group: sl.src.spec.Group.ID, Slot: sl.reg.Slot, Life: sl.reg.Life}
+}

@@ -1,0 +1,192 @@
+package ingest
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// Follow makes the running sources those that a view assigns or offers to a node. since is the view
+// of the previous call, or nil. It returns before the loops have acted.
+func (m *Manager) Follow(v, since *state.View, node string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.reconcile(v.Catalog, v.ChangedSources(since), func(id uint64) (Handover, bool) {
+		a := v.Assignments[id]
+		spec, ok := v.Catalog.Source(id)
+		return Handover{a.Handover, spec, a.Tenure, a.Handover.To == node}, ok && a.Node == node
+	})
+}
+
+// Reconcile is Follow for a caller without a state view: it runs all sources of a catalog view,
+// under Config.Tenure. Views older than the latest are ignored.
+func (m *Manager) Reconcile(view *catalog.View) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	ids := slices.Collect(maps.Keys(m.mu.entries))
+	for _, spec := range view.Sources() {
+		ids = append(ids, spec.ID)
+	}
+	m.reconcileCatalog(view, ids, func(uint64) bool { return true })
+}
+
+// ReconcileSources is Reconcile for a view in which only the sources ids differ from the previous
+// one. Of those, the manager runs the ones that mine accepts.
+func (m *Manager) ReconcileSources(view *catalog.View, ids []uint64, mine func(id uint64) bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.reconcileCatalog(view, ids, mine)
+}
+
+// SetHandovers sets the handovers that later calls of Reconcile and ReconcileSources assume.
+// Follow takes them from its view instead.
+func (m *Manager) SetHandovers(all []Handover) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mu.handovers = map[uint64]Handover{}
+	for _, h := range all {
+		m.mu.handovers[h.Source.ID] = h
+	}
+}
+
+func (m *Manager) reconcileCatalog(view *catalog.View, ids []uint64, mine func(id uint64) bool) {
+	ids = slices.Concat(ids, slices.Collect(maps.Keys(m.mu.handovers)), slices.Collect(maps.Keys(m.mu.standby)))
+	slices.Sort(ids)
+	m.reconcile(view, slices.Compact(ids), func(id uint64) (Handover, bool) {
+		h := m.mu.handovers[id]
+		spec, ok := view.Source(id)
+		if ok = ok && mine(id); ok {
+			h.Source, h.Tenure = spec, m.cfg.Tenure(spec)
+		}
+		return h, ok
+	})
+}
+
+// reconcile acts on the sources ids. assigned returns a source with its epoch and its handover, if
+// any, and whether this node ingests it. The caller holds the lock.
+func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id uint64) (Handover, bool)) {
+	if view.Index < m.mu.index {
+		return
+	}
+	m.mu.index, m.mu.view = view.Index, view
+	var gone []uint64
+	for _, id := range ids {
+		h, mine := assigned(id)
+		m.reconcileStandby(id, h)
+		if !mine {
+			gone = append(gone, id)
+			continue
+		}
+		spec, foreign, e := h.Source, foreignRanks(view, h.Source), m.mu.entries[id]
+		switch {
+		case h.Tenure == 0: // a newer view will say who reads it
+			continue
+		case e == nil || e.tenure != h.Tenure:
+			e = m.open(e, h, foreign)
+		case !sameSource(e.spec, spec) || !slices.Equal(e.foreign, foreign):
+			had := e.spec.Ranks
+			e.spec, e.foreign = spec, foreign
+			m.own(e, had)
+			e.loop.tl.Post(func() { e.source.update(spec, set(foreign)) })
+		}
+		e.tellHandover(h)
+	}
+	for _, id := range gone {
+		if e := m.mu.entries[id]; e != nil {
+			m.drop(view, id, e)
+		}
+	}
+	m.retireLeft(view)
+}
+
+// reconcileStandby subscribes to a source that is offered to this node, until the offer ends.
+func (m *Manager) reconcileStandby(id uint64, h Handover) {
+	if e := m.mu.standby[id]; e != nil && e.handover.ID != h.ID {
+		delete(m.mu.standby, id)
+		m.mu.load[e.loop.index]--
+		e.loop.tl.Post(func() { e.source.close(func(catalog.Rank) bool { return false }) })
+	}
+	if !h.Incoming || !h.Offered() {
+		return
+	}
+	if m.mu.standby[id] == nil {
+		e := &entry{loop: m.loops[m.place(h.Source)]}
+		m.mu.standby[id] = e
+		e.loop.tl.Post(func() {
+			e.source = newSource(e.loop, e, h.Source) // without slots, and in no loop's list
+			e.source.followHandover(h)
+			e.source.open()
+		})
+	}
+	m.mu.standby[id].tellHandover(h)
+}
+
+func (e *entry) tellHandover(h Handover) {
+	if e.handover != h.Handover {
+		e.handover = h.Handover
+		e.loop.tl.Post(func() { e.source.followHandover(h) })
+	}
+}
+
+// open begins to ingest a source under a new epoch, with the subscription of its standby if it has one.
+// e is its entry from an earlier epoch, or nil. Nothing of that counts: others may have written since.
+func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
+	spec, standby := h.Source, m.mu.standby[h.Source.ID]
+	if e != nil {
+		m.leave(e)
+	} else {
+		if e = standby; e == nil {
+			e = &entry{loop: m.loops[m.place(spec)]}
+		}
+		delete(m.mu.standby, spec.ID)
+		m.mu.entries[spec.ID] = e
+		m.mu.byInstance[spec.Instance] = append(m.mu.byInstance[spec.Instance], e)
+	}
+	e.spec, e.foreign, e.tenure, e.handover = spec, foreign, h.Tenure, h.Handover
+	m.own(e, nil)
+	e.loop.tl.Post(func() {
+		var closed *source
+		if e != standby {
+			if closed = e.source; closed != nil {
+				closed.close(func(catalog.Rank) bool { return false })
+			}
+			e.source = newSource(e.loop, e, spec)
+		}
+		s := e.source
+		s.tenure, e.loop.sources[spec.ID] = h.Tenure, s
+		s.followHandover(h)
+		s.update(spec, set(foreign))
+		s.continueCounters(closed)
+		if s.continueLoss(h.Loss); e != standby {
+			s.open()
+		}
+		s.publish(e.loop.tl.Now())
+	})
+	return e
+}
+
+// drop closes a source: unregistered, or given to another node, which then is the one
+// to write its slots. The caller holds the lock.
+func (m *Manager) drop(view *catalog.View, id uint64, e *entry) {
+	delete(m.mu.entries, id)
+	rest := slices.DeleteFunc(m.mu.byInstance[e.spec.Instance], func(o *entry) bool { return o == e })
+	if len(rest) == 0 {
+		delete(m.mu.byInstance, e.spec.Instance)
+	} else {
+		m.mu.byInstance[e.spec.Instance] = rest
+	}
+	m.mu.load[e.loop.index]--
+	if use := m.mu.bound[e.spec.Endpoint]; use != nil {
+		if use.sources--; use.sources == 0 {
+			delete(m.mu.bound, e.spec.Endpoint)
+		}
+	}
+	m.leave(e)
+	moved := feeds(view, e.spec)
+	e.loop.tl.Post(func() {
+		delete(e.loop.sources, id)
+		e.source.close(func(r catalog.Rank) bool { return !moved && !holds(view, e.spec.Group.ID, r) })
+	})
+}
