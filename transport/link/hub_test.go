@@ -675,3 +675,22 @@ func TestConfig(t *testing.T) {
 		t.Errorf("send: %v", err)
 	}
 }
+
+// However long a node was away, its links open within one tick.
+func TestLinksOpenSoonAfterARestart(t *testing.T) {
+	for away := time.Second; away < 6*time.Second; away += 370 * time.Millisecond {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFleet(t, 1, "a", "b")
+			f.startAll()
+			defer f.stopAll()
+			time.Sleep(time.Second)
+			f.nodes[1].stop()
+			time.Sleep(away)
+			f.start(1)
+			time.Sleep(tickEvery(&f.nodes[0].cfg) + 10*time.Millisecond)
+			if a, b := f.nodes[0].PeerStats()["b"], f.nodes[1].PeerStats()["a"]; !a.Up || !b.Up || a.Session.ReceiverBoot != f.boots {
+				t.Errorf("after %v away: a has %v, b has %v", away, a.Session, b.Session)
+			}
+		})
+	}
+}

@@ -69,10 +69,10 @@ func newIncoming(cfg *Config, peer string, granted *uint64, to sink) *incoming {
 	return &incoming{cfg: cfg, peer: peer, tag: clusterTag(cfg.Cluster), granted: granted, sink: to}
 }
 
-// onOpen grants a session. The same attempt gets the same.
-func (in *incoming) onOpen(now clock, m open, tx transmit) {
+// onOpen grants a session. The same attempt gets the same. It reports whether the attempt is new.
+func (in *incoming) onOpen(now clock, m open, tx transmit) (first bool) {
 	i := slices.IndexFunc(in.pending, func(p pending) bool { return p.session.SenderBoot == m.boot && p.opening == m.opening })
-	if i < 0 {
+	if first = i < 0; first {
 		if len(in.pending) == maxPending {
 			in.pending = slices.Delete(in.pending, 0, 1)
 		}
@@ -83,6 +83,7 @@ func (in *incoming) onOpen(now clock, m open, tx transmit) {
 	}
 	in.scratch = accept{in.pending[i].session, m.opening, stampAt(now), uint64(in.cfg.Window)}.append(in.scratch[:0], in.tag)
 	tx(in.scratch)
+	return first
 }
 
 // known makes the session of a message the current one, or reports that it is over

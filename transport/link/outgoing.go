@@ -121,6 +121,13 @@ func (o *outgoing) begin(now clock) {
 	o.openWait = o.cfg.Heartbeat
 }
 
+// retry ends the delay before the next attempt to open: the peer has shown that it runs.
+func (o *outgoing) retry(now clock) {
+	if o.state == outOpening {
+		o.nextOpen, o.openWait = now, o.cfg.Heartbeat
+	}
+}
+
 // lose ends the session. Its frames are forgotten.
 func (o *outgoing) lose(now clock) {
 	if o.state != outUp {
@@ -255,9 +262,10 @@ func (o *outgoing) tick(now clock, tx transmit) {
 	case outOpening:
 		if now >= o.nextOpen {
 			o.scratch = open{o.cfg.Boot, o.opening, o.cfg.Cluster}.append(o.scratch[:0], o.tag)
-			tx(o.scratch)
-			o.nextOpen = now + o.openWait
-			o.openWait = min(2*o.openWait, openBackoff*o.cfg.Heartbeat)
+			if tx(o.scratch) { // without a connection, the next tick tries again
+				o.nextOpen = now + o.openWait
+				o.openWait = min(2*o.openWait, openBackoff*o.cfg.Heartbeat)
+			}
 		}
 	case outUp:
 		if !o.lapsed && now >= o.lapseAt() {

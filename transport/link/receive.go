@@ -80,7 +80,12 @@ func (h *Hub) onSessionMessage(p *peer, k kind, body []byte) error {
 		if err != nil {
 			return err
 		}
-		p.in.onOpen(now, m, p.tx)
+		if p.in.onOpen(now, m, p.tx) {
+			p.out.Lock()
+			p.out.retry(now)
+			p.out.Unlock()
+			h.tickSoon()
+		}
 	case kindAccept:
 		m, err := parseAccept(p.name, body)
 		if err != nil {

@@ -40,6 +40,7 @@
 // # A lost connection
 //
 // What was queued for it is dropped, since it would be stale when the next one stands, which
-// is tried after retryMin and then up to retryMax. A peer that is gone without a word is
+// is tried after retryMin and then up to retryMax. A connection from the peer ends that delay, so
+// a restarted node is reached at once. A peer that is gone without a word is
 // noticed after silent: by the system, which wakes no process for it.
 package zmtp

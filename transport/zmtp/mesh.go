@@ -112,7 +112,7 @@ func (m *mesh) SetPeer(name, endpoint string) error {
 		old.cancel()
 	}
 	if address != "" {
-		p := &peer{mesh: m, name: name, address: address}
+		p := &peer{mesh: m, name: name, address: address, greeted: make(chan struct{}, 1)}
 		p.ctx, p.cancel = context.WithCancel(m.ctx)
 		next[name] = p
 		m.mu.work.Go(p.run)

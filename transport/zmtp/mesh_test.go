@@ -3,6 +3,7 @@ package zmtp
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"fmt"
 	"net"
 	"runtime"
@@ -222,4 +223,35 @@ func TestSilentListener(t *testing.T) {
 		c.Write(says)
 	}
 	send(t, a, "b", "reached")
+}
+
+// A connection from a peer ends the delay before the next dial.
+func TestDialsAPeerThatConnects(t *testing.T) {
+	listen := func(name string) *mesh {
+		m, err := Network{}.NewMesh(transport.MeshConfig{Name: name, Bind: "tcp://127.0.0.1:*", Handler: func(string, []byte) {}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { m.Close() })
+		return m.(*mesh)
+	}
+	a, b := listen("a"), listen("b")
+	// The dialer is not running, so the signal stays to be seen.
+	p := &peer{mesh: a, name: "b", greeted: make(chan struct{}, 1)}
+	p.ctx, p.cancel = context.WithCancel(a.ctx)
+	defer p.cancel()
+	a.peers.Store(&map[string]*peer{"b": p})
+	if err := b.SetPeer("a", a.Endpoint()); err != nil {
+		t.Fatal(err)
+	}
+	select {
+	case <-p.greeted:
+	case <-time.After(time.Minute):
+		t.Fatal("the dialer is not told")
+	}
+	// An hour's delay ends with that signal.
+	p.greeted <- struct{}{}
+	if !p.delay(time.Hour) {
+		t.Error("the peer is given up")
+	}
 }

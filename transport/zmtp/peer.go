@@ -33,7 +33,8 @@ type peer struct {
 	name, address string
 	ctx           context.Context
 	cancel        context.CancelFunc
-	batched       atomic.Bool // mu.batch may have messages
+	greeted       chan struct{} // of one: the node has connected to this one, so it is running
+	batched       atomic.Bool   // mu.batch may have messages
 
 	mu struct {
 		sync.Mutex
@@ -52,12 +53,7 @@ type peer struct {
 // run keeps a connection until the peer is forgotten.
 func (p *peer) run() {
 	defer p.cancel()
-	for wait := time.Duration(0); ; wait = min(max(2*wait, retryMin), retryMax) {
-		select {
-		case <-p.ctx.Done():
-			return
-		case <-time.After(wait):
-		}
+	for wait := time.Duration(0); p.delay(wait); wait = min(max(2*wait, retryMin), retryMax) {
 		lasted, err := p.connect()
 		if lasted > stood {
 			wait = 0
@@ -65,6 +61,21 @@ func (p *peer) run() {
 		// It is tried again until the log says where that node is, or that it was removed.
 		p.mesh.log.Debug("no connection to a peer", "peer", p.name, "address", p.address, "error", err)
 	}
+}
+
+// delay waits before a dial, and reports whether the peer is still wanted. A connection from the
+// node shortens the wait to retryMin.
+func (p *peer) delay(wait time.Duration) bool {
+	select {
+	case <-p.ctx.Done():
+	case <-time.After(min(wait, retryMin)):
+	}
+	select {
+	case <-p.ctx.Done():
+	case <-p.greeted:
+	case <-time.After(wait - retryMin):
+	}
+	return p.ctx.Err() == nil
 }
 
 // connect makes a connection and returns when that is over, or the peer forgotten: how long it

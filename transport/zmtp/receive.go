@@ -63,6 +63,12 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 	if err := c.SetReadDeadline(time.Time{}); err != nil {
 		return name, err
 	}
+	if p := (*m.peers.Load())[name]; p != nil {
+		select {
+		case p.greeted <- struct{}{}:
+		default:
+		}
+	}
 	r = bufio.NewReaderSize(r, readBuffer)
 	flush := func() { (*m.peers.Load())[name].flush() }
 	defer flush()
