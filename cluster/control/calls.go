@@ -54,7 +54,8 @@ type status struct {
 	Abstains   bool   // it does not stand for election
 	Stalled    string // the lane or event loop that makes no progress
 
-	LeaderUnheard bool // see leaderUnheard
+	LeaderUnheard bool     // see leaderUnheard
+	Unreached     []string `msgpack:",omitempty"` // see Deps.Unreached; release 0.2 reports none
 }
 
 // Forwarder implements raftlog.Forwarder by calls. It exists before the log does, since
@@ -223,7 +224,7 @@ func (c *Control) status() status {
 	return status{
 		ServerID: c.cfg.Self.ServerID, Applied: l.AppliedIndex(), Committed: l.CommitIndex(), Last: l.LastIndex(), Follows: l.Follows(),
 		Removed: c.isRemoved(), LowSpace: c.deps.LowSpace(), Member: c.isMember(), Leaderless: !led,
-		Abstains: l.Abstains(), Stalled: c.deps.Stalled(), LeaderUnheard: c.leaderUnheard(),
+		Abstains: l.Abstains(), Stalled: c.deps.Stalled(), LeaderUnheard: c.leaderUnheard(), Unreached: c.deps.Unreached(),
 	}
 }
 

@@ -140,6 +140,8 @@ type Deps struct {
 	LowSpace func() bool
 	// Stalled names a lane or event loop of this node that makes no progress; nil = none ever does.
 	Stalled func() string
+	// Unreached names the members that a takeover by this node would wait for; nil = none.
+	Unreached func() []string
 	// Weights returns the measured weight of every partition, nil as long as it is not known:
 	// no copy moves for balance meanwhile. It does not block. Without it all weigh the same.
 	Weights func() []float64

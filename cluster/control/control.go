@@ -60,6 +60,9 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	if deps.Stalled == nil {
 		deps.Stalled = func() string { return "" }
 	}
+	if deps.Unreached == nil {
+		deps.Unreached = func() []string { return nil }
+	}
 	c := &Control{
 		cfg: cfg, deps: deps, log: cfg.Logger.With("component", "control"),
 		wake: make(chan struct{}, 1), removed: make(chan struct{}),

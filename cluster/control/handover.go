@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -29,15 +28,6 @@ func handoverLimit(v *state.View, loads *plan.Loads) int {
 	}
 	each := loads.Total() / float64(max(1, len(v.Assignments)))
 	return int(min(max(2, handoverBlocks/max(1, each)), maxHandovers))
-}
-
-// anyStarting reports whether a member runs a process that the log does not know yet. It is alive
-// in gossip while it loads its snapshot, but cannot take a stream.
-func anyStarting(v *state.View, peers map[string]gossip.Peer) bool {
-	return slices.ContainsFunc(v.Members, func(m state.Member) bool {
-		p := peers[m.ServerID]
-		return p.Alive && p.Boot != m.Boot
-	})
 }
 
 // offerInstead replaces the planned assignments of sources whose ingest node is alive with

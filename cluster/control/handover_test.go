@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -80,21 +79,6 @@ func TestLargeStreamsAreHandedOverFewAtATime(t *testing.T) {
 		held.Of(0)[0] = 2 * each
 		if got := handoverLimit(v, plan.NewLoads(1, held, nil, 0)); got != want {
 			t.Errorf("%d streams of %d blocks at once, want %d", got, each, want)
-		}
-	}
-}
-
-func TestStartingMemberIsNoticed(t *testing.T) {
-	v := &state.View{Members: []state.Member{{Name: "a", ServerID: "id", Boot: 1}}}
-	for _, c := range []struct {
-		alive bool
-		boot  uint64
-		want  bool
-	}{{true, 1, false}, {true, 2, true}, {false, 2, false}} {
-		var p gossip.Peer
-		p.Alive, p.Boot = c.alive, c.boot
-		if got := anyStarting(v, map[string]gossip.Peer{"id": p}); got != c.want {
-			t.Errorf("%+v: %v", c, got)
 		}
 	}
 }

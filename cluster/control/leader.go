@@ -315,6 +315,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 		}
 		return c.carryOut(ctx, input.View.Index, cmds)
 	}
+	input.Unready = c.leader.roll.unready(input.View, peers, health)
 	input.Hold = now.Sub(c.leader.arrival) < c.cfg.Settle
 	if c.deps.Weights != nil {
 		c.leader.weights.look(now, c.cfg.WeighEvery, &c.deps, input)
@@ -324,7 +325,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 	}
 	in := &planInput{
 		index: input.View.Index, health: health, hold: input.Hold,
-		rebalance: now.Sub(c.leader.rebalanced) >= rebalanceEvery && !c.leader.reroutes.recent(input.View, now) && !anyStarting(input.View, peers),
+		rebalance: now.Sub(c.leader.rebalanced) >= rebalanceEvery && !c.leader.reroutes.recent(input.View, now) && len(input.Unready) == 0,
 		weights:   input.Weights, loads: input.Loads,
 	}
 	if now.Before(c.leader.planAgain) || c.leader.planned.equal(in) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -40,6 +41,9 @@ type part struct {
 	// missed and took are rounds in a row, up to now, without and with its taking part.
 	missed, took int
 	leaderless   int // rounds in a row in which it responded without a leader
+	// responds: it responded as a member in the latest round, and had no link to the members unreached.
+	responds  bool
+	unreached []string
 }
 
 // reply is the answer of a member in a round.
@@ -121,6 +125,7 @@ func (r *roll) judge(answers []reply, v *state.View) (out []state.Command) {
 		if a.busy() {
 			continue
 		}
+		p.responds, p.unreached = a.err == nil && a.status.Member, a.status.Unreached
 		if p.leaderless++; !a.status.Leaderless {
 			p.leaderless = 0
 		}
@@ -139,6 +144,29 @@ func (r *roll) judge(answers []reply, v *state.View) (out []state.Command) {
 			out = append(out, state.Command{Stuck: &state.Stuck{Member: m.Name, Boot: m.Boot, Why: why}})
 		case m.Stuck != "" && p.took >= patience:
 			out = append(out, state.Command{Stuck: &state.Stuck{Member: m.Name, Boot: m.Boot}})
+		}
+	}
+	return out
+}
+
+// unready returns plan.Input.Unready: for each live member, how many live members it has no link to.
+// A process that has not responded counts more, and one that still loads its snapshot most: gossip
+// shows it alive before the log knows it.
+func (r *roll) unready(v *state.View, peers map[string]gossip.Peer, health map[string]plan.Health) map[string]int {
+	out := map[string]int{}
+	for _, m := range v.Members {
+		switch p, heard := r.of[m.Name], peers[m.ServerID]; {
+		case !isAlive(health, m.Name):
+		case heard.Alive && heard.Boot != m.Boot:
+			out[m.Name] = len(v.Members) + 1
+		case p == nil || p.boot != m.Boot || !p.responds:
+			out[m.Name] = len(v.Members)
+		default:
+			for _, name := range p.unreached {
+				if isAlive(health, name) {
+					out[m.Name]++
+				}
+			}
 		}
 	}
 	return out

@@ -3,9 +3,12 @@ package control
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -110,4 +113,41 @@ func TestRoll(t *testing.T) {
 	want("room on the disk", patience, "")(r.stuckAfter(well))
 	r.do(state.Command{Introduce: &state.Member{Name: "b", ServerID: "id-b", Boot: 2}})
 	want("a process that has just come in and not heard of it", arriving, "b")(r.stuckAfter(stopped(0, false)))
+}
+
+func TestUnready(t *testing.T) {
+	r := newRounds(t, "a", "b", "c")
+	health := map[string]plan.Health{"a": plan.Alive, "b": plan.Alive, "c": plan.Alive}
+	peers := map[string]gossip.Peer{}
+	round := func(unreached map[string][]string) {
+		var answers []reply
+		for _, m := range r.s.View().Members {
+			answers = append(answers, reply{member: m, status: status{ServerID: m.ServerID, Member: true, Unreached: unreached[m.Name]}})
+		}
+		r.r.judge(answers, r.s.View())
+	}
+	expect := func(when string, want map[string]int) {
+		t.Helper()
+		if got := r.r.unready(r.s.View(), peers, health); !maps.Equal(got, want) {
+			t.Errorf("%s: %v, want %v", when, got, want)
+		}
+	}
+	expect("a new leader prefers no member", map[string]int{"a": 3, "b": 3, "c": 3})
+	round(nil)
+	expect("all links open, or release 0.2", nil)
+
+	health["c"] = plan.Dead
+	round(map[string][]string{"a": {"c"}})
+	expect("a link to a dead member", nil)
+
+	var restarted gossip.Peer
+	restarted.Alive, restarted.Boot = true, 2
+	health["c"], peers["id-c"] = plan.Alive, restarted
+	expect("c loads its snapshot", map[string]int{"a": 1, "c": 4})
+	r.do(state.Command{Introduce: &state.Member{Name: "c", ServerID: "id-c", Boot: 2}})
+	expect("c is introduced", map[string]int{"a": 1, "c": 3})
+	round(map[string][]string{"b": {"c"}, "c": {"b"}})
+	expect("one link is late", map[string]int{"b": 1, "c": 1})
+	round(nil)
+	expect("c is back", nil)
 }

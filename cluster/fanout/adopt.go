@@ -16,9 +16,14 @@ var ErrAdopt = errors.New("slot not adopted")
 func (f *Fanout) Up(peer string) bool { return f.peers.get(peer).up() }
 
 // Responds reports whether a node has acknowledged its session within the link timeout.
-func (f *Fanout) Responds(peer string) bool {
-	s := f.peers.get(peer).cur.Load()
-	return s != nil && !s.broken.Load() && !s.lapsed.Load()
+func (f *Fanout) Responds(peer string) bool { return f.RespondingBoot(peer) != 0 || peer == f.cfg.Name }
+
+// RespondingBoot returns the boot ID of the process that Responds, or 0.
+func (f *Fanout) RespondingBoot(peer string) uint64 {
+	if s := f.peers.get(peer).cur.Load(); s != nil && !s.broken.Load() && !s.lapsed.Load() {
+		return s.id.ReceiverBoot
+	}
+	return 0
 }
 
 // Adopt goes on with a life that another reader, or an earlier tenure of this one, wrote

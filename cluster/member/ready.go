@@ -2,9 +2,11 @@ package member
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
@@ -55,6 +57,23 @@ func (m *Member) Ready() (ok bool, reason, detail string) {
 	}
 	w.done = true
 	return true, "", ""
+}
+
+// unreached names the members for which a takeover would wait because no link to their present process
+// is open. Until the snapshot is loaded and the log is followed, it names this node. It does not block.
+func (m *Member) unreached() (names []string) {
+	if m.fenced.Load() == 0 {
+		return []string{m.cfg.Self.Name}
+	}
+	peers := m.deps.Gossip.Peers()
+	for _, x := range m.control.View().Members {
+		awaited := m.seemsAlive(x.Name) || time.Since(m.began) < absentWait
+		restarted := slices.ContainsFunc(peers, func(p gossip.Peer) bool { return p.Alive && p.ServerID == x.ServerID && p.Boot != x.Boot })
+		if x.Name != m.cfg.Self.Name && awaited && (restarted || m.fanout.RespondingBoot(x.Name) != x.Boot) {
+			names = append(names, x.Name)
+		}
+	}
+	return names
 }
 
 // incomplete says why a response of this node could be partial or stale now.

@@ -29,6 +29,9 @@ const (
 type Input struct {
 	View   *state.View
 	Health map[string]Health // members that are missing count as Dead
+	// Unready is how far members are from being able to continue a stream; missing = ready. A source
+	// that has had an ingest node goes to a member with the lowest value.
+	Unready map[string]int
 	// Weights is the measured weight of each partition; nil = all the same.
 	Weights []float64
 	// Loads is the measured load of each stripe, from which hot partitions are striped; nil

@@ -3,6 +3,7 @@ package plan
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -290,4 +291,53 @@ func TestSourcesAreRebalanced(t *testing.T) {
 		}
 	}
 	w.check()
+}
+
+func TestStreamsGoToReadyMembers(t *testing.T) {
+	const sources = 24
+	drain := func(w *world) { w.must(state.Command{Drain: &state.Drain{Member: "a", Boot: 1}}) }
+	kill := func(w *world) { w.health["a"] = Dead }
+	join := func(w *world) {
+		w.join("d")
+		w.join("e")
+	}
+	register := func(w *world) {
+		for i := range sources {
+			w.register(1000 + 2*i)
+		}
+	}
+	for name, c := range map[string]struct {
+		event   func(*world)
+		unready map[string]int
+		want    string // the members that get streams
+	}{
+		"failover":                {kill, nil, "bc"},
+		"failover, one unready":   {kill, map[string]int{"b": 1}, "c"},
+		"failover, none ready":    {kill, map[string]int{"b": 1, "c": 1}, "bc"},
+		"failover, one starting":  {kill, map[string]int{"b": 1, "c": 4}, "b"},
+		"drain":                   {drain, map[string]int{"c": 1}, "b"},
+		"rebalancing":             {join, nil, "de"},
+		"rebalancing, none ready": {join, map[string]int{"d": 1, "e": 1}, ""},
+		"new sources":             {register, map[string]int{"b": 3}, "abc"},
+	} {
+		w := newWorld(t, 4, 2)
+		for _, m := range []string{"a", "b", "c"} {
+			w.join(m)
+		}
+		for i := range 4 * sources {
+			w.register(2 + 2*i)
+		}
+		w.settle()
+		c.event(w)
+		var got []string
+		for _, cmd := range Next(Input{View: w.s.View(), Health: w.health, Unready: c.unready, MaxRebalanced: sources}) {
+			if cmd.Assign != nil {
+				got = append(got, cmd.Assign.Node)
+			}
+		}
+		slices.Sort(got)
+		if got := strings.Join(slices.Compact(got), ""); got != c.want {
+			t.Errorf("%s: streams go to %q, want %q", name, got, c.want)
+		}
+	}
 }

@@ -60,7 +60,11 @@ func (p *planner) assignments() (out []state.Command) {
 		out = append(out, state.Command{Assign: &state.Assign{Source: s.ID, Node: to}})
 	}
 	for _, s := range homeless {
-		give(s, b.place(s.ID))
+		unready := p.Unready
+		if _, moves := p.View.Assignments[s.ID]; !moves {
+			unready = nil // a new source has nothing to continue, and may never be rebalanced
+		}
+		give(s, b.place(s.ID, unready))
 	}
 	if len(homeless) > 0 || len(p.View.Jobs) > 0 || p.Hold {
 		return out
@@ -70,7 +74,7 @@ func (p *planner) assignments() (out []state.Command) {
 	for _, s := range movable {
 		from := p.View.Assignments[s.ID].Node
 		if len(out) < p.MaxRebalanced && b.load[from] > b.limit(from) {
-			if to := b.place(s.ID); b.load[to] < b.limit(to) {
+			if to := b.place(s.ID, nil); p.Unready[to] == 0 && b.load[to] < b.limit(to) {
 				b.add(s, from, -1)
 				give(s, to)
 			}
@@ -136,10 +140,10 @@ func (b *balance) limit(name string) float64 {
 
 // place returns the reader for a source. Sources of a stripe share a reader, so that this node
 // can be an owner of the stripe and their frames cross the network once less.
-func (b *balance) place(id uint64) string {
+func (b *balance) place(id uint64, unready map[string]int) string {
 	rank := func(r shard.Member) []float64 { // the lowest wins
 		over := max(0, b.load[r.Name]+1-b.limit(r.Name))
-		return []float64{over, -b.byStripe[b.stripe(id)][r.Name], (b.load[r.Name] + 0.5) / weightOf(r), -score(r, id)}
+		return []float64{float64(unready[r.Name]), over, -b.byStripe[b.stripe(id)][r.Name], (b.load[r.Name] + 0.5) / weightOf(r), -score(r, id)}
 	}
 	return slices.MinFunc(b.readers, func(x, y shard.Member) int { return slices.Compare(rank(x), rank(y)) }).Name
 }
