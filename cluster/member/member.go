@@ -265,7 +265,7 @@ func (m *Member) makeNode() (err error) {
 		Log: m.control, Index: m.index, Network: m.deps.Network, Logger: m.cfg.Logger,
 		Spread: &cluster.Spread{
 			Fanout: m.fanout, Owner: m.owner, Takeover: &takeover{m: m, room: make(chan struct{}, adoptAtOnce)}, Quiet: m.depart,
-			Sync: m.syncLog,
+			Sync: m.syncLog, Ready: func() bool { return len(m.unreached()) == 0 },
 			Cursor: func(c ingest.Cursor) {
 				m.fanout.AppendCursor(copywire.Cursor{
 					SlotLife: copywire.SlotLife{Group: c.Group, Slot: c.Slot, Life: c.Life}, Tenure: c.Tenure, Sequence: c.Sequence, Digest: c.Digest,
