@@ -166,6 +166,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	g.onStop("searchers", func() error { m.search.Close(); return nil })
 	g.run("node", m.node.Run)
 	g.run("watchdog", m.watchProgress)
+	g.run("warm-up", m.watchWarmUp)
 	g.run("leftovers", m.sweepLeftovers)
 	g.run("snapshots", m.saveEvery)
 	if m.cfg.Bounded {

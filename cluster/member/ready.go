@@ -1,6 +1,7 @@
 package member
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -74,6 +75,16 @@ func (m *Member) unreached() (names []string) {
 		}
 	}
 	return names
+}
+
+// watchWarmUp ends the warm-up on a node that nothing probes. Its first probe would otherwise
+// take a later fault for an incomplete start.
+func (m *Member) watchWarmUp(ctx context.Context) error {
+	for ready := false; !ready && m.wait(ctx, untilNextPoll()); {
+		ready, _, _ = m.Ready()
+	}
+	<-ctx.Done()
+	return nil
 }
 
 // incomplete says why a response of this node could be partial or stale now.
