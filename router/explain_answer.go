@@ -52,7 +52,7 @@ func (e *explanation) response() api.Explanation {
 // appendText appends the explanation for a person; blocks in the same state share a line.
 func (e *explanation) appendText(b []byte) []byte {
 	size := int(e.group.BlockSize)
-	b = fmt.Appendf(b, "instance %s rank %d, model %s, routing group %s, blocks of %d tokens\n",
+	b = fmt.Appendf(b, "worker %s rank %d, model %s, routing group %s, blocks of %d tokens\n",
 		client.Printable(e.instance), e.rank, client.Printable(e.group.Key.Model), client.Printable(e.group.Key.RoutingGroup), size)
 	b = fmt.Appendf(b, "prompt: %d complete blocks", len(e.states))
 	if e.tokens > 0 {

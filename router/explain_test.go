@@ -116,7 +116,7 @@ func TestExplainForms(t *testing.T) {
 		}
 	}
 	a := f.get("/explain?format=text&model_name=m&instance_id=1&token_ids=" + list)
-	for _, part := range []string{"instance 1 rank 0", "9 tokens (1 in an incomplete block", "4 tokens on the device", "0-3", "not held by any rank", "never_announced"} {
+	for _, part := range []string{"worker 1 rank 0", "9 tokens (1 in an incomplete block", "4 tokens on the device", "0-3", "not held by any rank", "never_announced"} {
 		if !strings.Contains(a.body, part) {
 			t.Errorf("text lacks %q:\n%s", part, a.body)
 		}

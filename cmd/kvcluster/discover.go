@@ -61,6 +61,9 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 	if errors.Is(err, engineapi.ErrUnauthorized) {
 		return nil, fmt.Errorf("discover engine: %w; supply it with --engine-key-file", err)
 	}
+	if errors.Is(err, engineapi.ErrNoResponse) {
+		return nil, fmt.Errorf("discover engine: %w; check the URL, and retry once the engine has loaded its model", err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("discover engine: %w", err)
 	}

@@ -165,7 +165,7 @@ func TestInputRegistration(t *testing.T) {
 		t.Errorf("HTTP %d, warning %q", resp.StatusCode, got)
 	}
 	out := ok(t, "query", "--server", url, "-m", "m\nFAKE", "--tokens", "1", "--explain", "--instance", "a\x1b[31m\nFAKE")
-	if want := `instance "a\x1b[31m\nFAKE" rank 0, model "m\nFAKE", `; !strings.HasPrefix(out, want) {
+	if want := `worker "a\x1b[31m\nFAKE" rank 0, model "m\nFAKE", `; !strings.HasPrefix(out, want) {
 		t.Errorf("the explanation does not begin with %s:\n%s", want, out)
 	}
 

@@ -87,8 +87,8 @@ type leaveCmd struct {
 
 // Help says what happens.
 func (leaveCmd) Help() string {
-	return `The node's process exits once it is drained. No data is lost, but responses may be partial
-while its streams are reassigned. For a dead node, use remove.
+	return `The node's process exits once it is drained. Its streams are handed over, so no data is lost.
+For a dead node, use remove.
 
 Examples:
   kvcluster leave n3

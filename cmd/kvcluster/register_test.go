@@ -43,3 +43,11 @@ func TestRegisterNamesTheKeyFlag(t *testing.T) {
 		t.Errorf("exit code %d: %s", code, errs)
 	}
 }
+
+func TestRegisterBeforeTheEngineServes(t *testing.T) {
+	engine := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	defer engine.Close()
+	if code, _, errs := kvcluster(t, "register", engine.URL, "-s", engine.URL); code != exitFailed || !strings.Contains(errs, "has loaded its model") {
+		t.Errorf("exit code %d: %s", code, errs)
+	}
+}

@@ -83,7 +83,7 @@ func (s *suite) explainForms() {
 		s.ask(get("/explain?model_name=forms&instance_id=611&dp_rank=0&"+query), stops("all tiers@1 never_announced"))
 	}
 	text := func(a Answer) string {
-		for _, part := range []string{"instance 611 rank 0", "9 tokens (1 in an incomplete block", "4 tokens on the device", "0-3", "not held by any rank", "never_announced"} {
+		for _, part := range []string{"worker 611 rank 0", "9 tokens (1 in an incomplete block", "4 tokens on the device", "0-3", "not held by any rank", "never_announced"} {
 			if !strings.Contains(a.Body, part) {
 				return "the text lacks " + part
 			}

@@ -22,7 +22,10 @@ func memberText(n api.Member) string {
 	case n.Phase != "active":
 		state = n.Phase
 	}
-	text := fmt.Sprintf("%-9s %d of %d partitions ready   %d streams", state, n.Ready, n.Partitions, n.Sources)
+	text := fmt.Sprintf("%-9s %d of %d partitions ready   %d stream", state, n.Ready, n.Partitions, n.Sources)
+	if n.Sources != 1 {
+		text += "s"
+	}
 	if n.Blocks > 0 {
 		text += fmt.Sprintf("   %s blocks", Count(float64(n.Blocks)))
 	}
