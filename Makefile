@@ -105,8 +105,9 @@ test-ui: build ## the dashboard in headless Chromium; installs Chromium and Play
 	bin/.ui/bin/python deploy/browser/test_dashboard.py $(BIN) $(UI_ARGS)
 
 screenshot: UI_ARGS = --screenshots bin/screenshots
-screenshot: test-ui ## test-ui with screenshots in bin/screenshots; updates docs/dashboard.png
+screenshot: test-ui ## test-ui with screenshots in bin/screenshots; updates docs/dashboard.png and docs/demo.svg
 	cp bin/screenshots/overview.png docs/dashboard.png
+	cp bin/screenshots/status.svg docs/demo.svg
 
 fuzz: setup ## every fuzz target for FUZZTIME each
 	@deploy/fuzz.sh $(FUZZTIME)

@@ -1,11 +1,14 @@
 """Tests /ui in headless Chromium against real nodes. Run it with make test-ui."""
 
 import argparse
+import html
 import json
 import re
 import shutil
 import socket
+import subprocess
 import tempfile
+import time
 import unittest
 from pathlib import Path
 
@@ -21,6 +24,16 @@ parser.add_argument("binary")
 parser.add_argument("--screenshots", type=Path, help="directory for screenshots")
 options, unittest_args = parser.parse_known_args()
 expect.set_options(timeout=60_000)
+
+
+def terminal_svg(text: str) -> str:
+    lines = text.rstrip().splitlines()
+    width, height = 32 + 8 * max(map(len, lines)), 24 + 18 * len(lines)
+    rows = "".join(f'<text x="16" y="{26 + 18 * i}" xml:space="preserve">{html.escape(line.rstrip())}</text>\n' for i, line in enumerate(lines))
+    return (
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" font-family="monospace" font-size="13" fill="#adbac7">\n'
+        f'<rect width="100%" height="100%" rx="8" fill="#10151c"/>\n{rows}</svg>\n'
+    )
 
 
 class DashboardTest(unittest.TestCase):
@@ -95,6 +108,8 @@ class DashboardTest(unittest.TestCase):
 
         wait_for("values in every plot", query_and_look)
         expect(page.locator(".plots path")).to_have_count(5)
+        durations = page.evaluate("import('/ui/dom.js').then(m => [90, 480, 3 * 3600, 4 * 86400].map(m.duration))")
+        self.assertEqual(durations, ["90 s", "8 min", "3 h", "4 d"])
 
         self.explain(page, json.dumps(PROMPT))
         result = page.locator("#explanation")
@@ -112,7 +127,8 @@ class DashboardTest(unittest.TestCase):
             expect(result).to_contain_text(want)
 
         def keep_querying_for_screenshot() -> None:
-            for _ in range(100 if options.screenshots else 0):
+            end = time.monotonic() + (25 if options.screenshots else 0)
+            while time.monotonic() < end:
                 query_and_look()
                 page.wait_for_timeout(200)
 
@@ -125,6 +141,9 @@ class DashboardTest(unittest.TestCase):
         keep_querying_for_screenshot()
         page.evaluate("document.activeElement.blur(); scrollTo(0, 0)")
         self.screenshot(page, "overview", full_page=False)
+        if options.screenshots:
+            status = subprocess.check_output([options.binary, "status", "--server", url], encoding="utf-8")
+            (options.screenshots / "status.svg").write_text(terminal_svg("$ kvcluster status\n" + status), encoding="utf-8")
 
         self.cluster.start("n4")  # the copy rate keeps its moves visible
         expect(page.locator("#moves")).to_contain_text(re.compile(r"\d+ partitions? to n"))

@@ -34,11 +34,12 @@ export const whole = new Intl.NumberFormat("en").format;
 export const plural = (n, noun) => `${whole(n)} ${noun}${n === 1 ? "" : "s"}`;
 export const sum = (values) => values.reduce((a, b) => a + b, 0);
 
+// Each unit is [size, name], optionally followed by the value from which it is used.
 function scaled(value, units) {
-  const [size, unit] = units.findLast(([size]) => value >= size) ?? units[0];
+  const [size, unit] = units.findLast(([size, , from = size]) => value >= from) ?? units[0];
   return `${Number((value / size).toPrecision(3))} ${unit}`;
 }
 
 export const duration = (seconds) =>
-  seconds === 0 ? "0" : scaled(seconds, [[1e-6, "µs"], [1e-3, "ms"], [1, "s"], [120, "min"], [7200, "h"], [172800, "d"]]);
+  seconds === 0 ? "0" : scaled(seconds, [[1e-6, "µs"], [1e-3, "ms"], [1, "s"], [60, "min", 120], [3600, "h", 7200], [86400, "d", 172800]]);
 export const bytes = (n) => scaled(n, [[1, "B"], [2 ** 10, "KiB"], [2 ** 20, "MiB"], [2 ** 30, "GiB"]]);
