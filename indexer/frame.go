@@ -6,8 +6,10 @@ import (
 )
 
 // Frame is all operations of one engine batch for one (slot, partition), in one
-// flat piece of memory: the same words go over a local ring or over a link. It is
-// applied atomically with respect to failure: all of it or nothing.
+// flat piece of memory. It is applied atomically with respect to failure: all of it or nothing.
+// The translator writes it and a lane reads it in place, so the local path has no encoding step and
+// no pointers for the garbage collector. Links carry a packed form (cluster/copywire), and both
+// formats need validation and fuzz tests.
 //
 //	word 0   words (32) | operations (32)         low half first
 //	word 1   group (32) | partition (32)

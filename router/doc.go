@@ -3,8 +3,8 @@
 // One server speaks the API of NVIDIA Dynamo's standalone KV indexer and the three
 // generations of Mooncake's KV-indexer API, so that a client written for either works
 // unchanged. The request decides: model_name asks for Dynamo's answer, model or modelname
-// for Mooncake's, a msgpack body for that of Mooncake's newest conductor. DESIGN.md of
-// this folder has the rules, and what was decided where the originals leave a choice.
+// for Mooncake's, a msgpack body for that of Mooncake's newest conductor. docs/api.md has
+// the rules, and what was decided where the originals leave a choice.
 //
 // The router holds no state of the index. Of its node it needs what the interface Cluster
 // says: the worker catalog, searchers, commands, and snapshots to show. It does not know

@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-var updatePage = flag.Bool("update", false, "regenerate the flag tables in docs/configuration.md")
+var updatePage = flag.Bool("update", false, "regenerate the flag table in docs/configuration.md")
 
 func TestConfigurationPage(t *testing.T) {
 	const (
@@ -23,7 +23,7 @@ func TestConfigurationPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	prose, tables, _ := strings.Cut(string(page), marker)
-	want := flagTables(kong.Must(new(serveCmd)).Model.Flags)
+	want := flagTable(kong.Must(new(serveCmd)).Model.Flags)
 	if *updatePage {
 		if err := os.WriteFile(path, []byte(prose+marker+want), 0o644); err != nil {
 			t.Fatal(err)
@@ -33,27 +33,27 @@ func TestConfigurationPage(t *testing.T) {
 	}
 }
 
-// flagTables renders one Markdown table per flag group.
-func flagTables(flags []*kong.Flag) string {
+// flagTable renders the flags and their defaults, one row per group.
+func flagTable(flags []*kong.Flag) string {
 	var groups []string
-	rows := map[string]string{}
+	names := map[string][]string{}
 	for _, f := range flags {
 		if f.Group == nil || f.Hidden {
 			continue
 		}
-		group := f.Group.Title
-		if rows[group] == "" {
+		group, name := f.Group.Title, f.Name
+		if names[group] == nil {
 			groups = append(groups, group)
 		}
-		value := ""
 		if f.Default != "" {
-			value = "`" + f.Default + "`"
+			name += "=" + f.Default
 		}
-		rows[group] += fmt.Sprintf("| `--%s` | %s | %s |\n", f.Name, value, strings.ReplaceAll(f.Help, "|", `\|`))
+		names[group] = append(names[group], "`--"+name+"`")
 	}
 	var out strings.Builder
+	out.WriteString("\n| Group | Flags and defaults |\n| --- | --- |\n")
 	for _, group := range groups {
-		fmt.Fprintf(&out, "\n### %s\n\n| Flag | Default | Description |\n| --- | --- | --- |\n%s", group, rows[group])
+		fmt.Fprintf(&out, "| %s | %s |\n", group, strings.Join(names[group], ", "))
 	}
 	return out.String()
 }

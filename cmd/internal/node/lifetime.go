@@ -21,7 +21,8 @@ import (
 // he ends, so that such a node stays a member.
 var ErrInterrupted = errors.New("interrupted")
 
-// withdrawTimeout is how long that may take.
+// withdrawTimeout is how long that may take. A withdrawal is one Raft entry and not a graceful
+// leave, which would resume after a restart.
 const withdrawTimeout = 10 * time.Second
 
 // lifetime returns the context that a member runs in: it ends with ctx, or a little later when
