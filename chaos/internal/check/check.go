@@ -44,6 +44,7 @@ type FaultStats struct {
 	history.Fault
 	Responses int // of ready nodes
 	Marked    int // of those: partial, stale or failed
+	Handover  int // of those: marked only for a slow handover
 	Changing  int // unmarked, non-zero and different from the prompt's previous response
 	Cleared   int // workers that lost blocks, as the fault permits
 	// Oldest is the highest age of an unmarked score.
@@ -159,6 +160,9 @@ func (j *judge) measure() {
 			s.Responses++
 			if !r.Unmarked() {
 				s.Marked++
+			}
+			if r.Handover {
+				s.Handover++
 			}
 		}
 	}

@@ -65,6 +65,12 @@ func respond(h *history.History, at time.Duration, prompt int, scores ...int) *h
 	return &h.Responses[i]
 }
 
+func slowHandoverAt(h *history.History, at time.Duration) *history.Response {
+	r := respond(h, at, steady, 3, 3)
+	r.Mark, r.Handover = "partial", true
+	return r
+}
+
 // evict removes the last block of steady from withReplay for good.
 func evict(h *history.History, second int) {
 	for _, b := range h.Batches[2*second:] {
@@ -154,6 +160,13 @@ func TestChecks(t *testing.T) {
 			h.Stalls = []history.Stall{{From: 39 * sec, To: 40 * sec}}
 		}},
 		{"failure in maintenance", NeedlessMark, func(h H) { respond(h, 12*sec, steady).Error = "refused"; lossless(h, history.Planned) }},
+		{"slow handover in maintenance", passes, func(h H) { slowHandoverAt(h, 12*sec); lossless(h, history.Planned) }},
+		{"other mark in maintenance", NeedlessMark, func(h H) { slowHandoverAt(h, 12*sec).Handover = false; lossless(h, history.Planned) }},
+		{"slow handover without a fault", NeedlessMark, func(h H) { slowHandoverAt(h, 40*sec) }},
+		{"handover slowed by a stall", passes, func(h H) {
+			slowHandoverAt(h, 40*sec)
+			h.Stalls = []history.Stall{{From: 39700 * ms, To: 39850 * ms}}
+		}},
 		{"failure of a draining node", passes, func(h H) {
 			r := respond(h, 12*sec, steady)
 			r.Error, r.Ready = "refused", false
@@ -217,7 +230,8 @@ func TestRecoveryFigures(t *testing.T) {
 	respond(h, 13*sec, steady, 3, 3)
 	respond(h, 16*sec, steady, 2, 3).Mark = "stale"
 	respond(h, 17*sec, steady, 2, 0)
-	want := FaultStats{Fault: h.Faults[0], Responses: 16, Marked: 1, Changing: 15, Cleared: 1, Oldest: 2001 * ms, Exact: 2 * sec, Whole: 3 * sec}
+	slowHandoverAt(h, 14*sec)
+	want := FaultStats{Fault: h.Faults[0], Responses: 17, Marked: 2, Handover: 1, Changing: 15, Cleared: 1, Oldest: 2001 * ms, Exact: 2 * sec, Whole: 3 * sec}
 	if diff := cmp.Diff([]FaultStats{want}, Judge(h).Faults); diff != "" {
 		t.Error(diff)
 	}

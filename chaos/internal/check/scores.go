@@ -15,6 +15,8 @@ const (
 	reconnect = 10 * time.Second
 	// QueryDeadline is the nodes' --query-deadline.
 	QueryDeadline = 500 * time.Millisecond
+	// slowHandover is how long a handover may pause a stream without a mark.
+	slowHandover = 200 * time.Millisecond
 	// A stall of suspicion can start a failover, which marks responses for up to failover.
 	suspicion, failover = time.Second, 5 * time.Second
 )
@@ -147,11 +149,16 @@ func (j *judge) lossReported(l loss, r *history.Response) {
 	}
 }
 
-// marks requires complete responses from ready nodes, unless an unplanned fault is active.
+// marks requires complete responses from ready nodes, unless an unplanned fault is active. Planned
+// maintenance may mark a slow handover, and so may a later rebalancing that stalls have delayed.
 func (j *judge) marks() {
 	for i := range j.h.Responses {
 		r := &j.h.Responses[i]
-		if f := faultAt(j.h, r); r.Unmarked() || !r.Ready || f != nil && f.Effect != history.Planned {
+		f := faultAt(j.h, r)
+		if r.Unmarked() || !r.Ready || f != nil && f.Effect != history.Planned {
+			continue
+		}
+		if r.Handover && (f != nil || before(j.h, r.Done, time.Second) <= r.Done-time.Second-slowHandover/2) {
 			continue
 		}
 		if !j.starved(r) {

@@ -8,7 +8,7 @@ type Effect string
 
 // The effects.
 const (
-	Planned       Effect = "planned"        // join, leave, rolling restart: ready nodes stay exact and unmarked
+	Planned       Effect = "planned"        // join, leave, rolling restart: ready nodes stay exact, and mark only slow handovers
 	NodeExit      Effect = "node-exit"      // processes end and their sockets close
 	NodeSilent    Effect = "node-silent"    // pause, or a network partition between nodes
 	NodeImpaired  Effect = "node-impaired"  // packet loss, CPU starvation, full disk, one plane cut

@@ -70,6 +70,8 @@ type Response struct {
 	Scores     []int  `json:",omitempty"` // blocks, by worker; nil with Error
 	Mark       string `json:",omitempty"` // "partial: ..." or "stale"
 	Error      string `json:",omitempty"`
+	// Handover means that a slow handover is the only reason for Mark.
+	Handover bool `json:",omitempty"`
 }
 
 // Unmarked reports whether the response claims to be complete.

@@ -55,16 +55,17 @@ func (r Run) Recovery() [][]string {
 			byKind[f.Kind] = append(byKind[f.Kind], f)
 		}
 	}
-	rows := [][]string{{"Fault", "Count", "Marked or failed", "Oldest unmarked score (s)", "Exact after (s), median / max", "Replicated after (s), median / max", "Workers cleared"}}
+	rows := [][]string{{"Fault", "Count", "Marked or failed", "Oldest unmarked score (s)", "Exact after (s), median / max", "Replicated after (s), median / max", "Workers cleared", "Marked for a slow handover"}}
 	for _, kind := range slices.Sorted(maps.Keys(byKind)) {
 		var sum check.FaultStats
 		var exact, whole []time.Duration
 		for _, f := range byKind[kind] {
 			sum.Responses, sum.Marked, sum.Cleared = sum.Responses+f.Responses, sum.Marked+f.Marked, sum.Cleared+f.Cleared
-			sum.Oldest = max(sum.Oldest, f.Oldest)
+			sum.Oldest, sum.Handover = max(sum.Oldest, f.Oldest), sum.Handover+f.Handover
 			exact, whole = append(exact, f.Exact), append(whole, f.Whole)
 		}
-		rows = append(rows, []string{kind, fmt.Sprint(len(exact)), share(sum.Marked, sum.Responses), seconds(sum.Oldest), spread(exact), spread(whole), fmt.Sprint(sum.Cleared)})
+		rows = append(rows, []string{kind, fmt.Sprint(len(exact)), share(sum.Marked, sum.Responses), seconds(sum.Oldest), spread(exact), spread(whole), fmt.Sprint(sum.Cleared),
+			fmt.Sprint(sum.Handover, " of ", sum.Responses)})
 	}
 	return rows
 }

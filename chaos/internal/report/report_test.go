@@ -17,7 +17,7 @@ func sample(text string) Run {
 		start := time.Duration(i+1) * time.Minute
 		v.Faults = append(v.Faults, check.FaultStats{
 			Fault:     history.Fault{Kind: "kill", Targets: []string{text}, Evidence: text, Start: start, End: start + 4*time.Second, Settled: start + 20*time.Second},
-			Responses: 10, Marked: i, Exact: exact * time.Second, Whole: time.Second,
+			Responses: 10, Marked: i, Handover: i / 2, Exact: exact * time.Second, Whole: time.Second,
 		})
 	}
 	v.Violations = []check.Violation{{Check: check.TooHigh, At: time.Minute, Text: text, Count: 2}}
@@ -38,7 +38,7 @@ func TestMarkdown(t *testing.T) {
 	if err := sample("\x1b[2J").WriteMarkdown(&out); err != nil {
 		t.Fatal(err)
 	}
-	requireAll(t, out.String(), "| kill | 3 | 10.0 % | 0.0 | 2.0 / 9.0 | 1.0 / 1.0 | 0 |\n", "too-high (2x)", "FAILED", "Violations: 2.")
+	requireAll(t, out.String(), "| kill | 3 | 10.0 % | 0.0 | 2.0 / 9.0 | 1.0 / 1.0 | 0 | 1 of 30 |\n", "too-high (2x)", "FAILED", "Violations: 2.")
 	if strings.Contains(out.String(), "\x1b") {
 		t.Error("an escape sequence reaches the terminal")
 	}

@@ -18,8 +18,11 @@ import (
 
 const (
 	clusterSize = 5
-	hosts       = clusterSize + 1 // one is spare, for joins
-	replicas    = 2
+	// smallSize is for rolling-restart. Streams move to a returning node only if another node has
+	// over 1.25 times its share, which the absence of one node in five does not cause.
+	smallSize = 3
+	hosts     = clusterSize + 1 // one is spare, for joins
+	replicas  = 2
 	// partitions suits the small caches. Resync time grows with it even if partitions are empty.
 	partitions = 64
 
@@ -62,7 +65,7 @@ func startCluster(ctx context.Context, s spec) (c *cluster, err error) {
 	if c.secrets, err = newSecrets("/run"); err != nil {
 		return nil, err
 	}
-	for range clusterSize {
+	for range s.Units[0].nodes() {
 		if _, err := c.add(); err != nil {
 			return nil, err
 		}

@@ -46,6 +46,7 @@ var kinds = []kind{
 	{"join", join, history.Planned, history.LossNone, nil},
 	{"leave", leave, history.Planned, history.LossNone, nil},
 	{"rolling-restart", restartInTurn, history.Planned, history.LossNone, nil},
+	{"rolling-restart-fast", restartAtOnce, history.Planned, history.LossNone, nil},
 }
 
 // pairs change the number of members. They run one after the other, in either order, so

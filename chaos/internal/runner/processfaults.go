@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math"
+	"math/rand/v2"
 	"os"
 	"syscall"
 	"time"
@@ -107,17 +109,36 @@ func restartEngine(t *trial) (err error) {
 	return err
 }
 
-// restartInTurn follows the maintenance procedure of docs/operating.md.
-func restartInTurn(t *trial) error {
-	for _, n := range t.target(t.pick(len(t.nodes), t.nodes)...) {
+// restartInTurn follows the maintenance procedure of docs/operating.md. Each node stays down for
+// 1 to 10 s, so its peers back off and open their links to it seconds after it has rejoined.
+func restartInTurn(t *trial) error { return t.restartEach(downtimes(t.rng, len(t.nodes))) }
+
+// restartAtOnce starts each node as soon as it has exited.
+func restartAtOnce(t *trial) error { return t.restartEach(make([]time.Duration, len(t.nodes))) }
+
+// downtimes draws one time from each of n ranges between 1 and 10 s, in random order. The ranges
+// grow geometrically, like the reconnection back-off.
+func downtimes(rng *rand.Rand, n int) (out []time.Duration) {
+	for _, i := range rng.Perm(n) {
+		seconds := math.Pow(10, (float64(i)+rng.Float64())/float64(n))
+		out = append(out, time.Duration(seconds*float64(time.Second)).Round(time.Millisecond))
+	}
+	return out
+}
+
+func (t *trial) restartEach(down []time.Duration) error {
+	for i, n := range t.target(t.pick(len(t.nodes), t.nodes)...) {
 		if err := errors.Join(n.Signal(syscall.SIGTERM), n.Wait(stepLimit)); err != nil {
 			return fmt.Errorf("terminate %s: %w", n.name, err)
 		}
 		t.announce()
+		if err := sleep(t.ctx, down[i]); err != nil {
+			return err
+		}
 		if err := errors.Join(t.start(n), n.awaitReady(t.ctx)); err != nil {
 			return err
 		}
 	}
-	t.observed("%d processes exited with 0 and their successors became ready", len(t.nodes))
+	t.observed("%d processes exited with 0, and their successors started %v later and became ready", len(t.nodes), down)
 	return nil
 }

@@ -16,6 +16,14 @@ type step struct {
 // unit is a step, or the two steps of a pair. One cluster runs it as a whole.
 type unit []step
 
+// nodes returns the size of the cluster that the unit needs.
+func (u unit) nodes() int {
+	if u[0].Kind == "rolling-restart" {
+		return smallSize
+	}
+	return clusterSize
+}
+
 // schedule draws at least n faults, or one round if n is 0. Each round has every selected
 // kind once, in random order. Selecting half of a pair selects both.
 func schedule(seed uint64, n int, selected []string) ([]unit, error) {
@@ -58,13 +66,25 @@ func schedule(seed uint64, n int, selected []string) ([]unit, error) {
 	return out, nil
 }
 
-// deal distributes the units over at most k clusters.
+// deal divides the units into at most k shares. Those for small clusters come last, so that at
+// most one share needs two clusters.
 func deal(units []unit, k int) [][]unit {
+	units = slices.Clone(units)
+	slices.SortStableFunc(units, func(a, b unit) int { return b.nodes() - a.nodes() })
 	out := make([][]unit, min(k, len(units)))
 	for i, u := range units {
-		out[i%len(out)] = append(out[i%len(out)], u)
+		share := i * len(out) / len(units)
+		out[share] = append(out[share], u)
 	}
 	return out
+}
+
+// sameSize returns the leading units that one cluster can run.
+func sameSize(units []unit) []unit {
+	if i := slices.IndexFunc(units, func(u unit) bool { return u.nodes() != units[0].nodes() }); i >= 0 {
+		return units[:i]
+	}
+	return units
 }
 
 // remaining returns the units that have not begun after the first done steps.

@@ -1,11 +1,13 @@
 package runner
 
 import (
+	"math/rand/v2"
 	"os"
 	"reflect"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 func mustSchedule(t *testing.T, seed uint64, n int, selected ...string) []unit {
@@ -59,6 +61,22 @@ func TestScheduleFollowsSeedAndSelection(t *testing.T) {
 	}
 	if _, err := schedule(1, 1, []string{"flood"}); err == nil || !strings.Contains(err.Error(), `"flood": choose from kill-one`) {
 		t.Errorf("unknown kind: %v", err)
+	}
+}
+
+func TestRollingRestartGetsASmallClusterAndSpreadDowntimes(t *testing.T) {
+	pause, kill, roll := unit{{Kind: "pause"}}, unit{{Kind: "kill-one"}}, unit{{Kind: "rolling-restart"}}
+	if got := deal([]unit{pause, roll, kill}, 2); !reflect.DeepEqual(got, [][]unit{{pause, kill}, {roll}}) {
+		t.Errorf("shares: %v", got)
+	}
+	if got := sameSize([]unit{pause, kill, roll}); len(got) != 2 || roll.nodes() != smallSize {
+		t.Errorf("the first cluster runs %v", got)
+	}
+	for seed := range uint64(100) {
+		down := downtimes(rand.New(rand.NewPCG(seed, 0)), smallSize)
+		if slices.Sort(down); down[0] < time.Second || down[0] > 2200*time.Millisecond || down[2] < 4600*time.Millisecond || down[2] > 10*time.Second {
+			t.Errorf("seed %d: downtimes %v", seed, down)
+		}
 	}
 }
 

@@ -25,6 +25,7 @@ const (
 	registerEvery  = 2 * time.Second
 	spares         = 5
 	spareModel     = "spare"
+	slowHandover   = "its stream is paused by a slow handover"
 )
 
 // target is a running node and its clients.
@@ -57,6 +58,8 @@ func (t *Traffic) query(ctx context.Context, n *target, rng *rand.Rand) {
 		r.Error = err.Error()
 	case scores.Partial:
 		r.Mark = "partial: " + strings.Join(scores.Missing[:min(len(scores.Missing), 2)], "; ")
+		r.Handover = !scores.Stale && len(scores.Missing) > 0 &&
+			!slices.ContainsFunc(scores.Missing, func(reason string) bool { return !strings.HasSuffix(reason, slowHandover) })
 	case scores.Stale:
 		r.Mark = "stale"
 	}
@@ -132,7 +135,9 @@ func (t *Traffic) churn(ctx context.Context) func(*target) {
 		if c.Worker = strconv.Itoa(*id); c.Remove {
 			err = n.client.Unregister(ctx, api.ID(c.Worker), spareModel)
 		} else {
-			_, err = n.client.Register(ctx, registration(c.Worker, spareModel, t.spare))
+			spare := registration(c.Worker, spareModel, t.spare)
+			spare.Replay = "" // so that rebalancing moves only streams whose scores are checked
+			_, err = n.client.Register(ctx, spare)
 		}
 		c.Done = t.Now()
 		if err == nil {
