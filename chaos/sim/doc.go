@@ -21,6 +21,8 @@
 // schedule is a schedule. Some schedules draw from all steps; the others from a few, so that
 // rare meetings are frequent: Churn, Moves, Rebalance, Striping, Takeovers, Handovers and Pauses (schedule.go).
 //
+// In some schedules, links to a starting node open up to 4 s after gossip and Raft reach it.
+//
 // One kind of engine holds several copies of a block (duplicates.go). In some schedules engines
 // offload to the host and the disk (offload.go), and one has a sliding window (hybrid.go).
 //
@@ -35,6 +37,9 @@
 //   - Nobody waits: where nodes only stand still, all others have a batch within 150 ms (reader.go),
 //     unless its stream is being handed over.
 //     Where copies only move, no answer is partial.
+//   - Maintenance: a node marks its answers once it has seen a handover pause a stream for 250 ms.
+//     In a rolling restart no unmarked answer is older, and a ready node has no other mark (maintenance.go).
+//   - Incarnations: each one that ends has a cause; see below.
 //   - One map: the shard map is linearizable. The log gives the order, so reads, commands and the
 //     maps of all nodes are compared with it one by one (ledger.go). Reads are the log indexes that
 //     nodes ask the leader for, and the age that a node vouches for when it answers by its own map.
@@ -49,6 +54,15 @@
 //   - Not vacuous: over all schedules of a run every kind of fault happened, answers were
 //     judged under way, some were marked, changes and takeovers took place, lives went on
 //     after all nodes had been down, and damaged snapshots were refused.
+//
+// # Causes that end an incarnation
+//
+// The schedule supplies them (causes.go). A reconnection, a handover or a failover alone is none.
+//
+//   - An engine restart or a new registration ends one. A restart expires once a later batch is acknowledged.
+//   - A lost batch ends any incarnation that has not been acknowledged beyond it.
+//   - A failover ends one if the incarnation had no cursor yet, or if a fault affected the engine, the
+//     new ingest node or all owners of a partition later than 3 s before the last acknowledged batch.
 //
 // # Memory limit
 //

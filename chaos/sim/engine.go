@@ -47,11 +47,13 @@ type engine struct {
 
 	after []int // by number of a batch of this run: the state that it brings about
 
-	markers []*prompt // by partition; held now
-	number0 uint32    // of the last marker
-	mark    *mark     // the latest, until it is acknowledged
-	lives   []life    // as they were seen, the latest last
-	cold    uint64    // its life when all nodes were down, until something is acknowledged again
+	markers    []*prompt // by partition; held now
+	number0    uint32    // of the last marker
+	mark       *mark     // the latest, until it is acknowledged
+	lives      []life    // as they were seen, the latest last
+	cold       uint64    // its life when all nodes were down, until something is acknowledged again
+	causes     causes
+	failedOver time.Time // when a failover of its stream was last under way
 
 	history
 }
@@ -315,6 +317,7 @@ func (e *engine) lose() {
 	clear(e.window)
 	e.markers, e.mark, e.spares = nil, nil, nil
 	e.begin(held{})
+	e.causes.lost(e.last())
 }
 
 // forget makes the engine a new one: nothing held, nothing to replay.
@@ -324,6 +327,7 @@ func (e *engine) forget() {
 	e.said.Remove(e.id)
 	clear(e.window)
 	e.beginAnew()
+	e.causes.restarted(e.last())
 }
 
 // restartInPlace is a restart that nobody can see at the sockets.

@@ -74,6 +74,7 @@ func (w *world) engineRegistersAnew(s *Step) {
 	if at == nil {
 		return
 	}
+	e.causes.registrations++
 	w.background(10*time.Second, at, func(ctx context.Context, p *process) error {
 		if err := p.member.Node().Unregister(ctx, catalog.Unregistration{Instance: e.id, Model: groupKey.Model}); err != nil {
 			return err

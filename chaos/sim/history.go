@@ -1,6 +1,10 @@
 package sim
 
-import "sync"
+import (
+	"sort"
+	"sync"
+	"time"
+)
 
 // history is what one engine held, state by state. A state is appended before that is
 // published which brings it about.
@@ -8,9 +12,10 @@ type history struct {
 	mu struct {
 		sync.Mutex
 		states []held
-		begins []int  // states in which the engine began with nothing to replay
-		acked  int    // last state that is surely applied
-		life   uint64 // in which it was
+		at     []time.Time // when each state began
+		begins []int       // states in which the engine began with nothing to replay
+		acked  int         // last state that is surely applied
+		life   uint64      // in which it was
 	}
 }
 
@@ -18,6 +23,14 @@ func (h *history) begin(s held) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.mu.states = append(h.mu.states, s)
+	h.mu.at = append(h.mu.at, time.Now())
+}
+
+// stateAt returns the state that the engine had just before a time.
+func (h *history) stateAt(t time.Time) int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return sort.Search(len(h.mu.at), func(i int) bool { return !h.mu.at[i].Before(t) }) - 1
 }
 
 // beginAnew appends the empty state, before which nobody can look back.

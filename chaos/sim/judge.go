@@ -25,7 +25,7 @@ const sessionOver = linkTimeout + linkTimeout/10 + slack
 // tally counts answers.
 type tally struct {
 	asked, none, partial, late, stale, moving, rows, judged, full, striped atomic.Int64
-	host, disk, resumed, cut                                               atomic.Int64
+	host, disk, resumed, cut, handover                                     atomic.Int64
 }
 
 // sound reports whether the reader of e says that it began with all that can be had of the
@@ -191,6 +191,7 @@ func (p *process) ask(ctx context.Context, q *prompt) (a answer, err error) {
 func (w *world) query(n *node, i int, after time.Duration) {
 	p := n.process
 	p.queries.enter()
+	ready := w.maintenance.Load() && p.ready()
 	w.asks.Go(func() {
 		defer p.queries.Done()
 		time.Sleep(after)
@@ -204,6 +205,12 @@ func (w *world) query(n *node, i int, after time.Duration) {
 		if err != nil || p.killed.Load() {
 			w.tally.none.Add(1)
 			return
+		}
+		w.judgeMarks(p, a, began, ready)
+		if w.maintenance.Load() && !a.Partial {
+			for k, e := range w.engines {
+				from[k].state = max(from[k].state, e.stateAt(began.Add(-staleness)))
+			}
 		}
 		w.judge(a, w.latest.view(), i, from, began)
 	})

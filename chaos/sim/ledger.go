@@ -30,6 +30,7 @@ type ledger struct {
 		latest uint64             // log index: somebody knows that all up to it is decided
 		maps   []seenIndex        // map indexes that were the latest when they were seen
 		shown  map[uint64]picture // by map index
+		fresh  []*state.View      // those of maps that takeViews has not returned yet
 		asked  []*command
 		reads  int
 		aged   int // maps that were vouched for although there were later ones
@@ -81,6 +82,7 @@ func (l *ledger) shows(at string, v *state.View) string {
 	l.mu.latest = max(l.mu.latest, v.Index)
 	if n := len(l.mu.maps); n == 0 || l.mu.maps[n-1].index < v.Index {
 		l.mu.maps = append(l.mu.maps, seenIndex{v.Index, time.Now()})
+		l.mu.fresh = append(l.mu.fresh, v)
 	}
 	first, known := l.mu.shown[v.Index]
 	if !known {
@@ -89,6 +91,14 @@ func (l *ledger) shows(at string, v *state.View) string {
 		return fmt.Sprintf("order: the map with index %d is another one at %s than it was at %s", v.Index, at, first.at)
 	}
 	return ""
+}
+
+// takeViews returns the views that have appeared since its last call, in order.
+func (l *ledger) takeViews() (views []*state.View) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	views, l.mu.fresh = l.mu.fresh, nil
+	return views
 }
 
 // vouches judges a node that answers by the map with an index, and says that it is at most so old.

@@ -83,6 +83,9 @@ var mutants = []mutant{
 		}; OLD`}}},
 	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"cluster/ingest/stream.go", "seq == st.cur.seq+1", "OLD || MUTANT && seq > st.cur.seq"}}},
 	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"cluster/ingest/stream.go", "if c.inherited {", "if MUTANT { return true }; OLD"}}},
+	{name: "ingest.restartTwice", in: restartInHandover, says: "without cause", edits: []edit{
+		{"cluster/ingest/handover.go", "o.Restarted || r.back, false", "OLD || MUTANT && r.back"},
+		{"cluster/internal/transfer/source.go", "o.Restarted, o.Reconnected = false, false", "if !MUTANT { OLD }"}}},
 	{name: "translate.replayAll", in: Takeovers, says: " batch, {", edits: []edit{replayAll}},
 	{name: "translate.copiesSkip", in: Takeovers, edits: []edit{replayAll,
 		{"cluster/fanout/slot.go", "s.label[p] = h.Sequence", "if MUTANT && h.Sequence <= s.label[p] { return nil }; OLD"}}},

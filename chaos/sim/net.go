@@ -40,6 +40,8 @@ type network struct {
 		rng     *rand.Rand
 		dead    map[string]bool // reaches nobody, for good until it starts again
 		cut     map[pair]plane
+		opens   map[pair]time.Time   // a link carries nothing before then
+		deposed string               // the node that isolate cut off last
 		paused  map[string]time.Time // until when
 		weather weather
 		arrival map[pair]time.Time // of the last message on a link: order is kept
@@ -55,7 +57,7 @@ func newNetwork(seed uint64, relays bool) *network {
 	n.mu.rng = rand.New(rand.NewPCG(seed, 2))
 	n.mu.dead, n.mu.cut, n.mu.paused = map[string]bool{}, map[pair]plane{}, map[string]time.Time{}
 	n.mu.arrival, n.mu.unheard, n.mu.known = map[pair]time.Time{}, map[pair]time.Time{}, map[pair]bool{}
-	n.mu.weather = calm
+	n.mu.opens, n.mu.weather = map[pair]time.Time{}, calm
 	return n
 }
 
@@ -108,7 +110,33 @@ func (n *network) delayLocked(p pair, now time.Time) time.Duration {
 }
 
 func (n *network) openLocked(p pair, on plane) bool {
-	return !n.mu.dead[p.from] && !n.mu.dead[p.to] && n.mu.cut[p]&on == 0
+	return !n.mu.dead[p.from] && !n.mu.dead[p.to] && n.mu.cut[p]&on == 0 && (on&planeLinks == 0 || !n.mu.opens[p].After(time.Now()))
+}
+
+func (n *network) delayLink(p pair, d time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.mu.opens[p] = time.Now().Add(d)
+}
+
+// impairs reports whether a node is paused, or its messages are lost or late. A cut affects both ends,
+// except that a deposed node keeps its links and so harms no other.
+func (n *network) impairs(name string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	now := time.Now()
+	for p, planes := range n.mu.cut {
+		other := n.mu.deposed != name && (p.from == n.mu.deposed || p.to == n.mu.deposed)
+		if (p.from == name || p.to == name) && (planes&planeLinks != 0 || planes != 0 && !other) {
+			return true
+		}
+	}
+	for p, at := range n.mu.opens {
+		if (p.from == name || p.to == name) && at.After(now) {
+			return true
+		}
+	}
+	return n.mu.weather != calm || n.mu.paused[name].After(now)
 }
 
 // way says how long a message of raft takes, or that it does not arrive.
@@ -180,6 +208,7 @@ func (n *network) setCut(from, to string, on plane) {
 func (n *network) isolate(name string, on plane) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	n.mu.deposed = name
 	for p := range n.mu.known {
 		if n.mu.cut[p] &^= on; p.from == name || p.to == name {
 			n.mu.cut[p] |= on
@@ -208,10 +237,10 @@ func (n *network) setWeather(w weather) {
 	n.mu.weather = w
 }
 
-// heal ends cuts and bad weather, not pauses.
+// heal ends cuts and bad weather, not pauses or late links.
 func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.mu.cut)
-	n.mu.weather = calm
+	n.mu.deposed, n.mu.weather = "", calm
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,8 +42,10 @@ type node struct {
 	name     string
 	serverID string
 	disk     *memory.Disk
-	leaving  bool                    // it has been told to leave
-	left     bool                    // it has left, and comes back only when told to
+	leaving  bool // it has been told to leave
+	left     bool // it has left, and comes back only when told to
+	diskFull bool
+	loadTime time.Duration           // that its next process needs before it can be introduced
 	removed  atomic.Pointer[process] // the latest one when an operator removed it: its disk is not used again
 	*process                         // the latest one
 }
@@ -67,6 +70,7 @@ type process struct {
 	log     raft.LogStore // its copy of the log
 	stable  raft.StableStore
 	network loopRecorder
+	pauses  pauses
 }
 
 // loopRecorder lets the driver reach the event loops of a process.
@@ -87,6 +91,15 @@ func (p *process) stall() time.Duration { return time.Until(time.Unix(0, p.stall
 
 // up reports whether queries may be sent to it.
 func (p *process) up() bool { return p.running() && p.serving.Load() }
+
+// ready reports whether clients that follow /ready send queries to it.
+func (p *process) ready() bool {
+	if !p.up() {
+		return false
+	}
+	ok, _, _ := p.member.Ready()
+	return ok
+}
 
 // answers reports whether anybody could get an answer from it.
 func (p *process) answers() bool { return p.serves.Load() && !p.killed.Load() && !p.gone }
@@ -122,7 +135,10 @@ func (n *node) start(found bool) error {
 	p := &process{node: n, boot: w.boots, ended: make(chan struct{}), log: stores.Log, stable: stores.Stable}
 	p.network.Network = w.net.mem
 	w.net.setDead(n.name, false)
-	logger := w.logger(p)
+	if w.cfg.LateLinks && len(w.engines) > 0 {
+		w.delayLinks(n, rand.New(rand.NewPCG(w.cfg.Seed, 100+p.boot)))
+	}
+	logger, loadTime := w.logger(p), n.loadTime
 	trans := w.raft.listen(n.name, n.serverID)
 	talk := w.rumours.begin(gossip.Meta{
 		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Protocol: member.Protocol, HasData: folder.HasData(),
@@ -141,6 +157,7 @@ func (n *node) start(found bool) error {
 	}, member.Deps{
 		Links: w.net.mem, Network: &p.network, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: folder.LowSpace, Snapshots: folder.Files(),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
+			time.Sleep(loadTime)
 			wrong := func(problem string) {
 				if !p.killed.Load() {
 					w.fail("the index of %s: %s", n.name, problem)
@@ -175,7 +192,10 @@ func (n *node) start(found bool) error {
 	go func() {
 		defer close(p.ended)
 		p.err = m.Run(ctx, func(ctx context.Context) error {
-			m.Control().Subscribe(func(v *state.View) { w.check(w.ledger.shows(n.name, v)) })
+			m.Control().Subscribe(func(v *state.View) {
+				w.check(w.ledger.shows(n.name, v))
+				p.pauses.note(v)
+			})
 			p.serves.Store(true)
 			p.serving.Store(true)
 			<-ctx.Done()
@@ -186,6 +206,25 @@ func (n *node) start(found bool) error {
 		p.err = errors.Join(p.err, trans.Close(), folder.Close())
 	}()
 	return nil
+}
+
+// maxLinkDelay is how long the reconnection back-off of a peer may keep a link to a new process closed.
+const maxLinkDelay = 4 * time.Second
+
+// delayLinks keeps two in three of the links to a starting node closed for a while, some in both directions.
+func (w *world) delayLinks(n *node, rng *rand.Rand) {
+	for _, other := range w.nodes {
+		if other == n || rng.IntN(3) == 0 {
+			continue
+		}
+		delay, both := time.Duration(rng.Int64N(int64(maxLinkDelay))).Round(time.Millisecond), rng.IntN(4) == 0
+		w.logf("the link from %s to %s opens in %v (both ways: %t)", other.name, n.name, delay, both)
+		w.counts.LateLinks++
+		w.net.delayLink(pair{other.name, n.name}, n.loadTime+delay)
+		if both {
+			w.net.delayLink(pair{n.name, other.name}, n.loadTime+delay)
+		}
+	}
 }
 
 // stuckAfter is in the same order. Weather may make a member seem stuck, which costs it its sources.

@@ -59,7 +59,11 @@ const (
 func (w *world) late(v *state.View, e *engine) string {
 	name, handed := w.readerOf(v, e)
 	l, _ := lifeIn(v, e.id)
-	if e.mark == nil || time.Since(e.mark.sent) < timely || e.acked().life != l.id || time.Since(handed) < recovers || !w.named(name).undisturbed() {
+	if e.mark == nil || time.Since(e.mark.sent) < timely || e.acked().life != l.id || !w.named(name).undisturbed() {
+		return ""
+	}
+	// The mark of a slow handover ends with it, so its backlog gets no more time than any batch.
+	if time.Since(handed) < timely || time.Since(e.failedOver) < recovers {
 		return ""
 	}
 	if worker, ok := v.Catalog.Worker(e.id); ok && worker.Ranks[0].Filling {
@@ -82,7 +86,7 @@ func (w *world) late(v *state.View, e *engine) string {
 }
 
 // handoverWaits reports whether an engine's stream may be stopped for a release that a stalled
-// owner has yet to confirm (rule H2).
+// owner has yet to confirm (rule H2). judgeMarks requires a mark meanwhile.
 func (w *world) handoverWaits(v *state.View, e *engine) bool {
 	for _, id := range v.Handovers() {
 		if s, _ := v.Catalog.Source(id); s.Instance == e.id && v.Assignments[id].Handover.Step == state.HandoverSubscribed {

@@ -11,6 +11,7 @@ type Counts struct {
 	Batches, Acknowledged int
 	Believed, Timely      int // states that a reader called acknowledged before they were seen to be; looks at owners that must not be late
 	Lives                 int // new ones of engines that had one
+	LateLinks             int
 	Asked, None           int64
 	Partial, Stale        int64
 	PartialLate           int64 // of Partial: asked when something of every engine was acknowledged
@@ -40,6 +41,7 @@ func (c *Counts) Add(o Counts) {
 	c.Believed += o.Believed
 	c.Timely += o.Timely
 	c.Lives += o.Lives
+	c.LateLinks += o.LateLinks
 	c.Jobs += o.Jobs
 	c.Takeovers += o.Takeovers
 	c.Survived += o.Survived

@@ -35,10 +35,10 @@ func Schedule(seed uint64, steps int) (Config, []Step) {
 }
 
 // withEngineKinds gives two of five seeds offloading engines, and one of those a hybrid engine.
-// Two of seven get relays.
+// Two of seven get relays, and five of eleven late links.
 func (c Config) withEngineKinds() Config {
 	c.Offload, c.Hybrid = c.Seed%5 < 2, c.Seed%5 == 1
-	c.Relays = c.Seed%7 >= 5
+	c.Relays, c.LateLinks = c.Seed%7 >= 5, c.Seed%11 >= 6
 	return c
 }
 
@@ -46,7 +46,7 @@ func (c Config) withEngineKinds() Config {
 // happens.
 func Churn(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 4))
-	cfg := Config{Seed: seed, Nodes: 2 + rng.IntN(4), Engines: 1, Partitions: 4, Replicas: 2, Slow: seed%2 == 0, Relays: seed%7 >= 5, SnapshotEvery: snapshotEvery(rng)}
+	cfg := Config{Seed: seed, Nodes: 2 + rng.IntN(4), Engines: 1, Partitions: 4, Replicas: 2, Slow: seed%2 == 0, Relays: seed%7 >= 5, LateLinks: seed%11 >= 6, SnapshotEvery: snapshotEvery(rng)}
 	return cfg, mix{
 		"join": 8, "leave": 8, "kill": 8, "stop": 4, "kill all": 1, "stop all": 1, "return": 12, "replace": 6, "pause": 4, "cut one way": 3, "cut": 3, "cut raft": 4, "split": 3,
 		"block port": 3, "full disk": 2, "heal": 6, "weather": 2, "move": 2, "widen": 2, "slow disk": 2, "calm": 2,

@@ -29,6 +29,14 @@ func run(t *testing.T, cfg Config, steps []Step) (r Report) {
 	return r
 }
 
+// testLog returns the Config.Log that the flags ask for.
+func testLog() func(string) {
+	if !*flagLog {
+		return nil
+	}
+	return func(line string) { fmt.Fprintln(os.Stderr, line) }
+}
+
 // A cluster in which nothing goes wrong. Answers are complete from the
 // first acknowledged batch on; before it, an engine is registered and its copies are opened.
 func TestCalm(t *testing.T) {
@@ -104,9 +112,7 @@ func schedules(t *testing.T, schedule family, n int) (total Counts, _ int) {
 	for i := range n {
 		seed := first + uint64(i)
 		cfg, steps := schedule(seed, *flagSteps)
-		if *flagLog {
-			cfg.Log = func(line string) { fmt.Fprintln(os.Stderr, line) }
-		}
+		cfg.Log = testLog()
 		r := run(t, cfg, steps)
 		total.Add(r.Counts)
 		if len(r.Failures) > 0 {
@@ -133,7 +139,7 @@ func vacuous(t *testing.T, c *Counts) {
 		"hybrid scores with a lower bound": c.Resumed / 50, "hybrid scores that end at a checkpoint": c.Cut / 20,
 		"commands without an answer": int64(c.Undecided) / 5, "reads of the log": int64(c.Reads) / 200, "old maps that were vouched for": int64(c.Vouched) / 20,
 		"acknowledgements that were taken at their word": int64(c.Believed),
-		"partial answers": c.Partial / 100, "stale answers": c.Stale / 20,
+		"links that opened late":                         int64(c.LateLinks) / 10, "partial answers": c.Partial / 100, "stale answers": c.Stale / 20,
 	} {
 		if n == 0 {
 			t.Errorf("too few %s: %+v", what, *c)

@@ -284,6 +284,7 @@ func (w *world) fullDisk(s *Step) {
 	if n := pick(w.which((*node).running), s.A); n != nil {
 		w.logf("the disk of %s is full", n.name)
 		n.disk.SetFull(true)
+		n.diskFull = true
 	}
 }
 
@@ -302,6 +303,7 @@ func (w *world) healAll() {
 		n.disk.SetSyncDelay(0)
 		n.disk.SetFileDelay(0)
 		n.disk.SetFull(false)
+		n.diskFull = false
 	}
 	w.changed()
 }
@@ -366,8 +368,31 @@ func (w *world) handOver(s *Step) {
 		return w.propose(ctx, p, state.Command{Handover: &offer})
 	}, func(err error) { w.logf("offer: %v", err) })
 	if i := slices.IndexFunc(w.engines, func(e *engine) bool { return e.id == src.Instance }); i >= 0 && s.A%3 == 0 {
+		if s.A%4 == 3 {
+			w.restartBeforeRelease(w.engines[i], src.ID, to)
+			return
+		}
 		w.traffic(pauseOf(w.rng) / 4)
 		w.engineRestartsInPlace(&Step{A: i})
+	}
+}
+
+// restartBeforeRelease pauses a successor that has just subscribed, so that it buffers an engine
+// restart which the outgoing node handles.
+func (w *world) restartBeforeRelease(e *engine, source uint64, successor string) {
+	const pause = 400 * time.Millisecond
+	for range 20 {
+		w.tick(2 * time.Millisecond)
+		if n := w.named(successor); n != nil && n.member.Node().View().Assignments[source].Handover.Offered() {
+			w.logf("%s stands still for %v, and engine %s restarts", successor, pause, e.id)
+			w.net.pause(successor, time.Now().Add(pause))
+			w.changed()
+			time.AfterFunc(pause, w.changedLater)
+			w.batch(e)
+			e.restartInPlace()
+			w.batch(e)
+			return
+		}
 	}
 }
 

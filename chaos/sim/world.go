@@ -48,6 +48,8 @@ type Config struct {
 	Hybrid bool
 	// Relays lets nodes forward link messages. Without them a cut pair stays cut, which reaches more of the repair code.
 	Relays bool
+	// LateLinks opens links to a restarted or joining node seconds after gossip and Raft reach it.
+	LateLinks bool
 	// Timely: nothing happens but that some stand still, so the others must not be late.
 	Timely bool
 	// Whole: nothing fails, so no answer may be partial once the engines have their readers.
@@ -79,14 +81,17 @@ type world struct {
 	lastJob    uint64               // the latest layout change that was seen
 	tenures    map[uint64]uint64    // by source, as seen last
 	handed     map[uint64]time.Time // by source, when it was seen to be given to its present reader
+	impaired   map[string]time.Time // by node, when a fault last affected it
 	asks       sync.WaitGroup       // queries and operators' commands
 	orders     atomic.Int64         // commands under way
 	given      atomic.Int64         // commands that the ledger judges
 	room       room
 	neverStuck bool // the leader takes no streams from members that gossip hears
-	counts     Counts
-	tally      tally
-	latest     processes
+	// maintenance means that only planned maintenance happens, so staleness bounds every unmarked answer.
+	maintenance atomic.Bool
+	counts      Counts
+	tally       tally
+	latest      processes
 
 	mu struct {
 		sync.Mutex
@@ -96,7 +101,7 @@ type world struct {
 }
 
 func newWorld(cfg Config) *world {
-	w := &world{cfg: cfg, layout: shard.Layout{Partitions: cfg.Partitions}, began: time.Now(), ledger: newLedger(), net: newNetwork(cfg.Seed, cfg.Relays), tenures: map[uint64]uint64{}, handed: map[uint64]time.Time{}}
+	w := &world{cfg: cfg, layout: shard.Layout{Partitions: cfg.Partitions}, began: time.Now(), ledger: newLedger(), net: newNetwork(cfg.Seed, cfg.Relays), tenures: map[uint64]uint64{}, handed: map[uint64]time.Time{}, impaired: map[string]time.Time{}}
 	w.raft, w.rumours = newRaftNet(w.net), newRumours(w.net)
 	w.rng = rand.New(rand.NewPCG(cfg.Seed, 1))
 	w.prompts = prompts()
@@ -165,6 +170,7 @@ func (l lines) Write(b []byte) (int, error) {
 func (w *world) changed() {
 	w.net.note(w.nodeNames())
 	w.rumours.update()
+	w.noteFaults()
 }
 
 func (w *world) nodeNames() (out []string) {
@@ -227,6 +233,7 @@ func (w *world) tick(d time.Duration) {
 // observe judges the maps, takes down lives, and acknowledges what is seen everywhere.
 func (w *world) observe() {
 	w.compareMaps()
+	w.judgeEnds()
 	v := w.view()
 	if v == nil {
 		return
@@ -263,8 +270,13 @@ func (w *world) observe() {
 				e.lives = append(e.lives, l)
 			}
 		}
+		if e.causes.failover {
+			e.failedOver = now
+		}
 		if e.mark != nil && e.mark.state > 0 && w.everywhere(v, e) {
 			e.ack(e.mark.state, e.lives[len(e.lives)-1].id)
+			worker, registered := v.Catalog.Worker(e.id)
+			e.causes.acknowledged(since{e.mark.state, e.lives[len(e.lives)-1].id}, e.mark.sent, now, !registered || worker.Ranks[0].Filling)
 			if e.cold != 0 && e.cold == e.lives[len(e.lives)-1].id {
 				w.counts.Survived++
 			}

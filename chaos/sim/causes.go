@@ -1,0 +1,174 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+)
+
+// cursorKnown is how long after an incarnation's first acknowledged batch its ingest node has sent a cursor.
+const cursorKnown = 500 * time.Millisecond
+
+// causes is what the schedule has done that may end an incarnation of one engine. Ending one clears
+// the worker without a mark, so any other end is a failure. doc.go lists the causes.
+type causes struct {
+	// restarts has the first state of each engine run, once for every end that it may still cause.
+	restarts []int
+	// lostAt is the state after the latest lost batch, and lostUntil the first state of the next run.
+	lostAt, lostUntil int
+	registrations     int // requested and not yet seen
+	frozen            time.Time
+
+	seen placement
+	// failover means that the stream was reassigned without a handover and has not caught up since.
+	failover bool
+
+	acked since
+	// firstAck and lastAck are when all owners were seen to have a marker of the incarnation acked.life.
+	firstAck, lastAck time.Time
+	hasCursor         bool
+	owners            [][]string // each set that has owned a partition of the slot since lastAck
+}
+
+// placement is what one view says about an engine.
+type placement struct {
+	source, life, tenure uint64
+	reader               string
+	released             bool // by a handover
+	owners               [][]string
+}
+
+// restarted records an engine restart. A second one in quick succession may end two incarnations:
+// the stream skips the replay at first, and starts over when it is allowed again.
+func (c *causes) restarted(state int) {
+	if len(c.restarts) > 0 {
+		c.restarts = append(c.restarts, state)
+	}
+	c.restarts = append(c.restarts, state)
+	if c.lostAt > 0 && c.lostUntil == 0 {
+		c.lostUntil = state
+	}
+}
+
+func (c *causes) lost(state int) { c.lostAt, c.lostUntil = state, 0 }
+
+// acknowledged records that all owners have a state that was published at sent. The incarnation has
+// survived everything before it.
+func (c *causes) acknowledged(at since, sent, now time.Time, catchingUp bool) {
+	if at.life != c.acked.life {
+		c.firstAck = now
+	}
+	c.acked, c.lastAck, c.hasCursor = at, now, sent.Sub(c.firstAck) >= cursorKnown
+	c.restarts = slices.DeleteFunc(c.restarts, func(state int) bool { return state <= at.state })
+	if c.lostUntil > 0 && c.lostUntil <= at.state {
+		c.lostAt, c.lostUntil = 0, 0
+	}
+	c.failover = c.failover && catchingUp
+	c.owners = slices.Clone(c.seen.owners)
+}
+
+// see takes the next view and reports whether the incarnation went on or ended with cause.
+// impaired says when a node was last affected by a fault.
+func (c *causes) see(p placement, impaired func(node string) time.Time) (ok bool) {
+	before := c.seen
+	c.seen = p
+	for _, set := range p.owners {
+		if !slices.ContainsFunc(c.owners, func(known []string) bool { return slices.Equal(known, set) }) {
+			c.owners = append(c.owners, set)
+		}
+	}
+	switch {
+	case before.source == 0:
+		return true
+	case p.source != before.source:
+		c.registrations--
+		c.failover = false
+		return c.registrations >= 0
+	}
+	c.failover = c.failover || p.tenure != before.tenure && !p.released
+	if p.life == before.life {
+		return true
+	}
+	failover := c.failover
+	c.failover = false
+	switch {
+	case failover && !c.survivesFailover(before.life, impaired):
+	case c.lostAt > c.acked.state, c.lostAt > 0 && c.acked.life != before.life: // every new replay meets the hole again
+	case len(c.restarts) > 0:
+		c.restarts = c.restarts[1:]
+	default:
+		return false
+	}
+	return true
+}
+
+// survivesFailover reports whether the new ingest node can get a replica of every partition, a
+// cursor and the engine's proof (rules T1 to T3).
+func (c *causes) survivesFailover(life uint64, impaired func(node string) time.Time) bool {
+	from := c.lastAck.Add(-recovers)
+	healthy := func(node string) bool { return impaired(node).Before(from) }
+	return c.acked.life == life && c.hasCursor && c.frozen.Before(from) && healthy(c.seen.reader) &&
+		!slices.ContainsFunc(c.owners, func(set []string) bool { return !slices.ContainsFunc(set, healthy) })
+}
+
+func placementIn(v *state.View, instance string) (p placement, ok bool) {
+	l, ok := lifeIn(v, instance)
+	if !ok {
+		return p, false
+	}
+	for _, s := range v.Catalog.Sources() {
+		if a := v.Assignments[s.ID]; s.Instance == instance {
+			p = placement{source: s.ID, life: l.id, tenure: a.Tenure, reader: a.Node, released: a.Handover.Released()}
+		}
+	}
+	for partition := range v.Owners {
+		var set []string
+		for _, o := range ownersOf(v, l, uint32(partition)) {
+			set = append(set, o.Name)
+		}
+		p.owners = append(p.owners, set)
+	}
+	return p, true
+}
+
+// noteFaults records which nodes and engines are affected by a fault now.
+func (w *world) noteFaults() {
+	now := time.Now()
+	for _, n := range w.nodes {
+		if !n.up() || n.diskFull || n.stall() > 0 || w.net.impairs(n.name) {
+			w.impaired[n.name] = now
+		}
+	}
+	for _, e := range w.engines {
+		if e.frozen {
+			e.causes.frozen = now
+		}
+	}
+}
+
+// judgeEnds checks every view since the last call, because several incarnations can end between two ticks.
+func (w *world) judgeEnds() {
+	w.noteFaults()
+	for _, v := range w.ledger.takeViews() {
+		for _, e := range w.engines {
+			p, registered := placementIn(v, e.id)
+			before := e.causes.seen
+			if registered && !e.causes.see(p, func(node string) time.Time { return w.impaired[node] }) {
+				w.fail("incarnation %d of engine %s ended without cause at log index %d, on %s: no restart, lost batch or registration is "+
+					"unaccounted for, and no failover lacked a replica, a cursor or the engine%s", before.life, e.id, p.life, p.reader, w.reasonOf(p.reader, e))
+			}
+		}
+	}
+}
+
+// reasonOf returns what an ingest node says about an engine's stream.
+func (w *world) reasonOf(name string, e *engine) string {
+	if n := w.named(name); n != nil {
+		if r, _, err := n.member.Node().Ingest().RankStatus(e.id, 0); err == nil {
+			return fmt.Sprintf("; the node says %q", slices.Concat([]string{r.LastError}, r.Notes, r.Warnings))
+		}
+	}
+	return ""
+}
