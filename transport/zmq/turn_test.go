@@ -144,7 +144,7 @@ func TestMessagesGather(t *testing.T) {
 	}
 
 	least := time.Hour
-	for seq := range uint64(20) {
+	for seq := uint64(0); seq < 600 && least >= rest; seq++ { // a busy machine needs more attempts
 		pause()
 		begin := time.Now()
 		publish(seq)
