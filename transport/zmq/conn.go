@@ -28,6 +28,8 @@ const (
 	maxHandshakeFrame = 8 << 10
 )
 
+const swapHint = "check that the event and replay endpoints are not swapped"
+
 var errProtocol = errors.New("ZMTP violation")
 
 // role describes our side of a connection.
@@ -322,7 +324,7 @@ func (c *conn) handshake(kind framing.Kind, frame []byte) error {
 		return err
 	}
 	if got := properties["socket-type"]; !slices.Contains(c.role.peerTypes, got) {
-		return fmt.Errorf("the peer is a ZeroMQ socket of type %.20q, expected %s; check that the event and replay endpoints are not swapped", got, c.role.peerTypes[0])
+		return fmt.Errorf("the peer is a ZeroMQ socket of type %.20q, expected %s; %s", got, c.role.peerTypes[0], swapHint)
 	}
 	c.established, c.decoder.MaxFrame = true, c.role.maxMessage
 	if c.noHeartbeat = !framing.HasHeartbeat(c.greeting); c.noHeartbeat && !c.role.keepAlive {

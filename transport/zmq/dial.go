@@ -149,6 +149,10 @@ func (d *dialer) lost(c *conn, err error) {
 	d.conn = nil
 	if errors.Is(err, errProtocol) {
 		d.warn("closed the connection to an engine; reconnecting", err)
+	} else if !c.established && len(c.greeting) > 0 && c.readErr != nil {
+		// libzmq closes without sending its socket type if it rejects ours.
+		d.warn("an engine closed the connection during the handshake; reconnecting",
+			fmt.Errorf("%w: the peer may not be a ZeroMQ socket of type %s; %s", err, c.role.peerTypes[0], swapHint))
 	}
 	d.retryLater()
 	if c.established {
