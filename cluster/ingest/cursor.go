@@ -32,7 +32,7 @@ func (sl *slot) tickCursor(now time.Time) {
 const (
 	noGroup = 0
 	unsound = 0xffff // otherwise the number of the group plus 1
-	// missedNote is added to the group if the slot has missed batches. Heirs of protocol 7
+	// missedNote is added to the group unless the slot is complete. Heirs of protocol 7
 	// heal only with it.
 	missedNote = 0x8000
 )
@@ -49,7 +49,7 @@ func groupOf(note uint16) (g groupFilter) {
 }
 
 func (sl *slot) cursorNote(sound bool) (note uint16) {
-	if sl.missedBatches() {
+	if !sl.complete() {
 		note = missedNote
 	}
 	switch {

@@ -24,6 +24,12 @@ func (sl *slot) diagnose(status *RankStatus) (causes []string) {
 	if sl.groups.untracked != "" {
 		causes = append(causes, sl.groups.untracked)
 	}
+	if unit := sl.groups.matchUnit; unit > 0 && sl.badSize == 0 {
+		causes = append(causes, fmt.Sprintf("score too low: vLLM resumes inside blocks, every %d tokens, and only whole blocks are indexed; start it without --prefix-match-unit for exact scores", unit))
+	}
+	if sl.groups.chunked && sl.missedStores() {
+		causes = append(causes, "score too low: new prompts of a model with chunked local attention cannot be told from full reports; register with no_full_reports, or clear the engine's prefix cache")
+	}
 	if sl.windowOnly() && len(sl.heal.proofs) > 0 && sl.heal.scheme == 0 {
 		causes = append(causes, fmt.Sprintf("score too low: the model has only sliding-window layers, its events omit block positions, and no queried tokens have reproduced its hashes yet; "+
 			"check --engine-hash-seed, or start vLLM with --prefix-cache-retention-interval %d", s.spec.Group.BlockSize))

@@ -17,8 +17,10 @@ type groupFilter struct {
 	chosen int64
 	has    bool
 
-	traits    catalog.Traits // reported by this slot
-	untracked string         // the warning about a group that is not tracked
+	traits          catalog.Traits // reported by this slot
+	untracked       string         // the warning about a group that is not tracked
+	matchUnit       uint32         // vLLM's --prefix-match-unit, which adds stores of partial blocks; 0 = none seen
+	hybrid, chunked bool           // chunked: a possible report of chunked local attention was left out
 }
 
 type verdict uint8
@@ -57,6 +59,9 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 		return otherGroup
 	}
 	v := sized(ev, blockSize)
+	if v == wrongSize && g.hybrid && deviceStore(ev) && len(ev.Hashes) == 1 && ev.BlockSize > 0 && blockSize%ev.BlockSize == 0 {
+		v, g.matchUnit = otherGroup, ev.BlockSize
+	}
 	if v == admit && !g.has {
 		g.chosen, g.has = ev.Group, true
 	}

@@ -45,6 +45,7 @@ type healState struct {
 	lora     bool   // the latest orphan has an adapter
 	cleared  bool   // the device was cleared after the missed batches
 	noPrefix bool   // hashes do not identify chains
+	exact    bool   // it was inherited from a complete slot; see missedStores
 }
 
 // proof says that the chain ending in parent was on the device, before removals[since:].
@@ -83,7 +84,7 @@ func (sl *slot) healEvent(ev *engine.Event, before blockCounts) {
 	switch {
 	case ev.Kind == engine.Cleared && ev.Tier.Mask().Has(indexer.Device):
 		h.proofs, h.removals, h.cleared = nil, nil, true
-	case !h.active() && after.orphaned == before.orphaned || !sl.missedBatches():
+	case !h.active() && after.orphaned == before.orphaned || !sl.missedBatches() && sl.complete():
 	case ev.Tier != indexer.Device || sl.windowOnly(): // there a chain is only a path: see placeWindow
 	case ev.Kind == engine.Removed:
 		if after.unknown > before.unknown {
@@ -261,21 +262,24 @@ func (sl *slot) requestChains(now time.Time) {
 
 // unhealed says why the slot's orphans or pooled hashes have not been resolved, and what helps.
 func (sl *slot) unhealed(now time.Time) string {
-	const fullReport = `send each system prompt to a vLLM worker once with "vllm_xargs":{"kv_cache_report_mode":"full"}`
+	resend := `send each system prompt to a vLLM worker once with "vllm_xargs":{"kv_cache_report_mode":"full"}`
+	if sl.reg.NoFullReports { // a report would be counted as a copy
+		resend = "clear the engine's prefix cache"
+	}
 	h := &sl.heal
-	remedy := ", or " + fullReport
+	remedy := ", or " + resend
 	if len(sl.pool.unresolved) > 0 {
 		remedy = ""
 	}
 	switch {
-	case len(sl.pool.unresolved) == 0 && !sl.missedBatches() && !sl.windowOnly():
-		return "no batch is known to be missing, so nothing is healed; " + fullReport + ", or clear the engine's prefix cache"
+	case len(sl.pool.unresolved) == 0 && !sl.missedBatches() && sl.complete() && !sl.windowOnly():
+		return "no batch is known to be missing, so nothing is healed; " + resend
 	case h.noPrefix:
 		return "the engine's hashes do not cover the prefix; upgrade the engine or clear its prefix cache"
 	case now.Sub(sl.history.shedAt) <= healAfterShed:
 		return "healing is suspended while blocks are dropped for --memory-limit; raise the limit"
 	case h.lora:
-		return "the hashes of LoRA blocks cannot be recomputed and no other worker holds them; " + fullReport
+		return "the hashes of LoRA blocks cannot be recomputed and no other worker holds them; " + resend
 	case h.scheme != 0:
 		return "no query has contained these prefixes yet; they heal with the next one"
 	case sl.src.loop.m.healer.promptsOf(sl.src.group()) == h.prompts:

@@ -14,8 +14,8 @@ import (
 // fullTranslator is what *translate.Translator adds to translate.Interface. With another
 // translator, ingest indexes the full-attention group alone and recognizes no reports.
 type fullTranslator interface {
-	Inheriting() bool
-	Holds(indexer.Tier, []uint64) bool
+	MayBeReport(engines []uint64, missed bool) bool
+	Complete() bool
 	Hybrid() (hybrid, pathOnly bool)
 	SetHybrid(pathOnly bool)
 	AddGroup(translate.Group) bool
@@ -78,7 +78,7 @@ func (sl *slot) findGroups(events []engine.Event) {
 			sl.src.loop.tl.Post(func() { sl.tickStanding(sl.src.loop.tl.Now()) })
 		}
 	}
-	if hybrid {
+	if sl.groups.hybrid = hybrid; hybrid {
 		sl.learn(catalog.Traits{Hybrid: true})
 	}
 }
@@ -111,7 +111,7 @@ func (sl *slot) stateEvent(ev *engine.Event, count translate.Counting) {
 	}
 	if ev.Tier == indexer.Device && count == translate.CountNever {
 		if group, _ := t.Group(id); group.Window == translate.WholePrefix {
-			hashes = nil // a report does not say where the last attention chunk begins
+			hashes, sl.groups.chunked = nil, true // a report does not say where the last attention chunk begins
 		} else {
 			hashes = hashes[max(0, len(hashes)-int(group.Window)):] // a report proves only the last window
 		}

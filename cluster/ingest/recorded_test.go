@@ -48,7 +48,8 @@ func TestRecordedStreamsAcrossFailover(t *testing.T) {
 			steps = steps[:min(len(steps), 120)]
 			runEstate(t, nil, func(w *world, x *estate) {
 				e := w.engine("e1", true)
-				w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: recorded.BlockSize})
+				w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: recorded.BlockSize,
+					NoFullReports: name == "logprobs"}) // otherwise a replayed recomputation may be a report
 				w.settle()
 				life := w.life("w1", 0)
 				var low []string

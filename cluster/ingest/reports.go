@@ -11,7 +11,8 @@ import (
 // request with kv_cache_report_mode=full also announces the blocks that it reuses, in the
 // same form but without a removal of their own. Such a report is a store from the root in
 // each cache group. It lists every position, also those that a window group does not hold.
-// A store mistaken for a report lowers a score; the opposite mistake raises one.
+// A store mistaken for a report lowers a score; the opposite mistake raises one. So such a
+// store is counted only if it has a block that the engine cannot have held before.
 
 func deviceStore(ev *engine.Event) bool {
 	return ev.Kind == engine.Stored && ev.Tier == indexer.Device
@@ -45,14 +46,17 @@ func (sl *slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	if len(before) > 0 && loaded(&before[len(before)-1]) || n < len(events) && loaded(&events[n]) {
 		return n, false
 	}
-	if t.Inheriting() || t.Holds(indexer.Device, hashes) {
-		return n, true
-	}
-	// A report can name blocks that were missed here. The request's new blocks follow it.
-	for i := n; i < len(events); i++ {
-		if ev := &events[i]; deviceStore(ev) {
-			return n, ev.HasParent && ev.Parent == hashes[len(hashes)-1]
-		}
-	}
-	return n, false
+	return n, t.MayBeReport(hashes, sl.missedStores())
+}
+
+// missedStores reports whether the engine may hold blocks that no ingest node of this
+// incarnation has indexed. Unlike missedBatches, it is false after an exact failover.
+func (sl *slot) missedStores() bool {
+	return sl.missedBatches() && !sl.heal.exact || sl.degraded != "" || sl.short()
+}
+
+// complete reports whether the index has every copy that the engine holds.
+func (sl *slot) complete() bool {
+	t, ok := sl.tr.(fullTranslator)
+	return !sl.missedStores() && (!ok || t.Complete())
 }

@@ -21,6 +21,7 @@ type copyCounts struct {
 	on     bool // for the store being translated
 	extra  [indexer.NumTiers]map[uint64]uint8
 	ledger *ledger // told of every change; nil = none
+	doubts *doubts // nil = all device counts are exact
 }
 
 func (c *copyCounts) len() (n int) {
@@ -45,6 +46,9 @@ func (c *copyCounts) set(h uint64, tier indexer.Tier, extra uint8) {
 // add counts one more copy; beyond maxCopies copies are not told apart.
 func (c *copyCounts) add(h uint64, tier indexer.Tier) {
 	if c.on {
+		if c.extra[tier][h] == maxCopies-1 && tier == indexer.Device {
+			c.doubt(h)
+		}
 		c.set(h, tier, min(c.extra[tier][h]+1, maxCopies-1))
 	}
 }

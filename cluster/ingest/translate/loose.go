@@ -47,6 +47,7 @@ func (t *Translator) letLooseGo(s *Store, ids []uint32) (were []looseBlock) {
 func (t *Translator) dropLoose(h uint64, id uint32) {
 	delete(t.loose, h)
 	t.copies.forget(h)
+	t.copies.doubt(h)
 	t.hybrid.touch(h)
 	m := &t.blocks
 	run, pos, bit := m.run(id), m.pos(id), uint32(1)<<(id&3)

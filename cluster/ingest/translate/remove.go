@@ -212,6 +212,9 @@ func (t *Translator) Clear(tier indexer.Tier) Outcome {
 	case tier < indexer.NumTiers:
 		out.Dropped = t.clearTier(tier)
 	}
+	if t.heir == nil && tier.Mask().Has(indexer.Device) {
+		t.copies.doubts, t.lossesAtClear = nil, t.losses()
+	}
 	t.clearGroups(tier, out.Dropped > 0)
 	if out.Dropped > 0 {
 		t.sweepLoose()

@@ -41,6 +41,8 @@ type Translator struct {
 	heir  *heir // until every partition has been caught up with
 	loose map[uint64]struct{}
 	keyed keyedRoots
+
+	lossesAtClear uint64 // losses() when the device was last cleared
 }
 
 var _ Interface = (*Translator)(nil)
