@@ -9,7 +9,7 @@ BIN       := bin/kvcluster
 VERSION   := $(shell sed -n 's/^var version = "\(.*\)"/\1/p' cmd/kvcluster/version.go)
 LDFLAGS   := -s -w -X main.version=$(VERSION)
 # Packages with goroutines or threads; the others gain nothing from the race detector.
-SEQUENTIAL := cluster/(copywire|ingest/translate|plan|state)|transport/engine(/.*)?|indexer/reference
+SEQUENTIAL := cluster/(copywire|ingest/translate|internal/transfer|plan|state)|transport/engine(/.*)?|indexer/reference
 RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... ./chaos/sim | grep -vE '/($(SEQUENTIAL))$$')
 # Slow tests of indexer/tree that never read and write at the same time.
 SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|ChildrenSpread)$$|^TestContract/^(random|size|tiers|dump)$$
@@ -195,6 +195,7 @@ oplist: setup ## the op lists with known answers through sockets: a node alone, 
 
 protocol: setup ## the models of the protocol at their larger bounds (minutes, some GB)
 	$(GO) test ./chaos/protocol -deep -timeout 2h -v -run Deep
+	$(GO) test ./cluster/internal/transfer -deep -timeout 2h -v -run TestExplore
 
 sim: setup ## clusters in virtual time under random faults, SCHEDULES of them starting at SEED; a failure prints the command that repeats it
 	@deploy/sim.sh $(SCHEDULES) $(SEED)

@@ -9,14 +9,18 @@ import (
 	"testing"
 )
 
-// Whoever meets (T4) in a comment finds it in docs/rules.md.
+// Whoever meets (T4) in a comment finds it in docs/rules.md or docs/ownership.md.
 func TestCitedRulesExist(t *testing.T) {
 	raw, err := os.ReadFile("docs/rules.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+	more, err := os.ReadFile("docs/ownership.md")
+	if err != nil {
+		t.Fatal(err)
+	}
 	known := map[string]bool{}
-	for _, m := range regexp.MustCompile(`(?m)^\| ([A-Z][1-9]) \|`).FindAllSubmatch(raw, -1) {
+	for _, m := range regexp.MustCompile(`(?m)^\| ([A-Z][1-9]) \|`).FindAllSubmatch(append(raw, more...), -1) {
 		known[string(m[1])] = true
 	}
 	if len(known) < 30 {
@@ -31,7 +35,7 @@ func TestCitedRulesExist(t *testing.T) {
 		raw, err := os.ReadFile(path)
 		for _, m := range cited.FindAllStringSubmatch(string(raw), -1) {
 			if rule := strings.TrimSpace(m[1] + m[2]); !known[rule] {
-				t.Errorf("%s cites rule %s, which docs/rules.md does not have", path, rule)
+				t.Errorf("%s cites rule %s, which neither docs/rules.md nor docs/ownership.md has", path, rule)
 			}
 			found++
 		}

@@ -70,7 +70,7 @@ func (h *handoverLog) proposed() state.AdvanceHandover {
 func TestHandoverWaitsForTheOverlapAndResumesWhenCancelled(t *testing.T) {
 	runHandover(t, func(w *world, h *handoverLog, e *mockEngine) {
 		equal(t, "before the successor subscribes", h.commit(false, state.HandoverOffer, state.Position{}).Step, 0)
-		equal(t, "while batch 1 is on neither node", h.commit(false, state.HandoverSubscribed, state.Position{Set: true, Sequence: 2}).Step, 0)
+		equal(t, "while only the successor has batch 1", h.commit(false, state.HandoverSubscribed, state.Position{Set: true, Sequence: 1}).Step, 0)
 		second := batch(store("abc", "d"))
 		e.publish(second)
 		release := h.proposed()

@@ -128,7 +128,7 @@ func (p SourcePhase) Poll(h state.Handover, x Progress) Action {
 	return Action{}
 }
 
-// overlapped reports whether the successor has every batch after the outgoing node's cursor.
+// overlapped reports whether the successor has the outgoing node's last batch, or the stream is idle.
 func (x Progress) overlapped(h state.Handover) bool {
 	switch {
 	case x.Busy:
@@ -137,8 +137,8 @@ func (x Progress) overlapped(h state.Handover) bool {
 		return x.Settled // there is nothing to overlap with
 	case h.Step != state.HandoverSubscribed || !x.Live:
 		return false
-	case h.Position.Set:
-		return x.Cursor.Set && x.Cursor.Sequence+1 >= h.Position.Sequence
+	case h.Position.Set: // adjacent sequences would not do: they may be of two engine runs
+		return x.Cursor.Set && x.Cursor.Sequence >= h.Position.Sequence
 	}
 	return x.Quiet
 }

@@ -1,0 +1,49 @@
+package protocol
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/internal/overlay"
+)
+
+// The explorer in package transfer must find each of its rules missing. It is run from here,
+// because only packages under chaos may import overlay.
+func TestOwnershipMutants(t *testing.T) {
+	const pkg, variable = "cluster/internal/transfer/", "KVCLUSTER_TRANSFER_MUTANT"
+	const stale = "an unmarked read lacks an acknowledged batch"
+	mutants := []struct{ name, file, old, new, model, fault string }{
+		{"refused message leaves the replica in sync", "fence.go", "v == RefusedEpoch &&", "!MUTANT && OLD", "partition", stale},
+		{"fence before the incarnation is dropped", "fence.go", "g = g.Fenced(g.Fence)", "if !MUTANT { OLD }", "partition_and_timeout", stale},
+		{"session confirms for an owner that was not told", "hold.go", "Told: c.Told()", "OLD || MUTANT && c.Connected", "partition", stale},
+		{"restart before the release counts again", "source.go", "if o.Same {", "if o.Same && !MUTANT {", "restart_in_place", "ends without cause"},
+		{"adjacent batches count as an overlap", "source.go", "x.Cursor.Sequence >= h.Position.Sequence", "(OLD || MUTANT && x.Cursor.Sequence+1 == h.Position.Sequence)", "restart_in_place", "mixes two engine runs"},
+	}
+	var edits []overlay.Edit
+	for _, m := range mutants {
+		edits = append(edits, overlay.Edit{Mutant: m.name, File: pkg + m.file, Old: m.old, New: m.new})
+	}
+	dir := t.TempDir()
+	list, err := overlay.Write(dir, "../..", variable, edits)
+	if err != nil {
+		t.Fatal(err)
+	}
+	explorer := filepath.Join(dir, "explorer.test")
+	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", explorer, "../../"+pkg).CombinedOutput(); err != nil {
+		t.Fatalf("build with edits: %v\n%s", err, out)
+	}
+	for _, m := range mutants {
+		t.Run(m.name, func(t *testing.T) {
+			child := exec.CommandContext(t.Context(), explorer, "-test.run=^TestExplore$/^"+m.model+"$")
+			child.Env = append(os.Environ(), variable+"="+m.name)
+			out, err := child.CombinedOutput()
+			if err == nil || !strings.Contains(string(out), m.fault) {
+				t.Fatalf("the explorer did not report %q: %v\n%s", m.fault, err, out)
+			}
+			t.Logf("%s", out)
+		})
+	}
+}
