@@ -66,6 +66,9 @@ func (c *call) explain(q *request, p prompt) error {
 	if e.complete, err = c.complete(s); err != nil {
 		return err
 	}
+	if e.complete.Partial && isJoining(view, g.ID, rank) {
+		e.complete.Missing = append(e.complete.Missing, fmt.Sprintf("instance %s rank %d: %s", w.Instance, rank.Rank, joiningText))
+	}
 	if wantsText(c.r) {
 		c.out = e.appendText(c.out[:0])
 		c.send(http.StatusOK, "text/plain; charset=utf-8", c.out)

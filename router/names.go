@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -24,10 +25,12 @@ type rankName struct {
 
 	standing      catalog.Standing
 	standingSince uint64
+	joining       bool // see catalog.View.Joining
 }
 
 // usage is what queries have made of one life.
 type usage struct {
+	seen    time.Time   // when a request first met it
 	matched atomic.Bool // some query found a block of it
 	// holding is the number of queries of the group when the life was first seen to hold
 	// something, plus one; 0 = it was not.
@@ -37,12 +40,12 @@ type usage struct {
 // groupNames translates the slots of one group at one catalog index. It is immutable
 // but for the usage counters that it points to.
 type groupNames struct {
-	group   *catalog.Group
-	places  []place // by slot, -1 = nobody's
-	ranks   []rankName
-	dead    []indexer.Slot
-	matched []atomic.Bool  // by place: usage.matched is known to be set
-	queries *atomic.Uint64 // of this group, since its number was given
+	group      *catalog.Group
+	places     []place // by slot, -1 = nobody's
+	ranks      []rankName
+	uncredited []indexer.Slot // dead or joining
+	matched    []atomic.Bool  // by place: usage.matched is known to be set
+	queries    *atomic.Uint64 // of this group, since its number was given
 }
 
 // noteMatch records that a query found a block of a rank. Under a shared prefix every query does
@@ -100,14 +103,14 @@ func (n *nameCache) build(v *catalog.View, g *catalog.Group) *groupNames {
 		keys = append(appendString(keys, w.Instance), ':')
 		key := slices.Clip(keys[start:])
 		for _, r := range w.Ranks {
-			used, _ := n.lives.LoadOrStore(r.Life, new(usage))
-			if r.Standing == catalog.Dead {
-				out.dead = append(out.dead, indexer.Slot(r.Slot))
+			joining := isJoining(v, g.ID, r)
+			if joining || r.Standing == catalog.Dead {
+				out.uncredited = append(out.uncredited, indexer.Slot(r.Slot))
 			}
 			out.places[r.Slot] = place(len(out.ranks))
 			out.ranks = append(out.ranks, rankName{
 				instance: w.Instance, key: key, rank: r.Rank, slot: indexer.Slot(r.Slot), life: r.Life, worker: worker,
-				usage: used.(*usage), standing: r.Standing, standingSince: r.StandingSince,
+				usage: n.usageOf(r.Life), standing: r.Standing, standingSince: r.StandingSince, joining: joining,
 			})
 		}
 	}
@@ -115,12 +118,19 @@ func (n *nameCache) build(v *catalog.View, g *catalog.Group) *groupNames {
 	return out
 }
 
+func (n *nameCache) usageOf(life uint64) *usage {
+	u, ok := n.lives.Load(life)
+	if !ok {
+		u, _ = n.lives.LoadOrStore(life, &usage{seen: time.Now()})
+	}
+	return u.(*usage)
+}
+
 // missed returns how many queries of its group a life has missed while it held blocks;
 // 0 when one of them matched it. It is called when the life holds something.
 func (n *nameCache) missed(group uint32, life uint64) uint64 {
 	count, _ := n.queries.LoadOrStore(group, new(atomic.Uint64))
-	used, _ := n.lives.LoadOrStore(life, new(usage))
-	u, queries := used.(*usage), count.(*atomic.Uint64).Load()
+	u, queries := n.usageOf(life), count.(*atomic.Uint64).Load()
 	u.holding.CompareAndSwap(0, queries+1)
 	if u.matched.Load() {
 		return 0

@@ -7,13 +7,13 @@ import (
 	"io"
 	"maps"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/router/internal/peerdump"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // A peer's dump has no stream position, so it cannot be continued by events and never enters
@@ -119,7 +119,7 @@ func (h peerHints) raise(s *searcher, names *groupNames, p *prompt, locals []uin
 	for i := range names.ranks {
 		name, at := &names.ranks[i], place(i)
 		rank := h[peerdump.RankID{Instance: name.instance, Rank: name.rank}]
-		if rank == nil || slices.Contains(names.dead, name.slot) || rank.Group != names.group.Key || rank.BlockSize != names.group.BlockSize {
+		if rank == nil || name.standing == catalog.Dead || rank.Group != names.group.Key || rank.BlockSize != names.group.BlockSize {
 			continue
 		}
 		confirmed := s.board.at(at)

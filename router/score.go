@@ -50,7 +50,7 @@ func (s *scores) tokens(depth uint32) uint64 {
 // time. So slots are read by a view that was taken after the search, and of its lives only
 // those are credited that the answer's own map already had (see Searcher.Pin).
 func (r *Router) search(s *searcher, g *catalog.Group, p prompt) scores {
-	out := scores{board: &s.board}
+	out, before := scores{board: &s.board}, r.cluster.View()
 	out.paths = r.hashings(s, g, p, &out.blocks)
 	r.prepareSelection(s, g, &p.limits, out.paths[0])
 	for i, locals := range out.paths {
@@ -80,7 +80,7 @@ func (r *Router) search(s *searcher, g *catalog.Group, p prompt) scores {
 	s.board.reset(len(out.names.ranks))
 	for i, locals := range out.paths {
 		if len(locals) > 0 {
-			s.collect(out.names, i)
+			s.collect(out.names, i, before)
 		}
 	}
 	if s.hinted = s.hinted[:0]; p.hints != nil {
@@ -138,8 +138,8 @@ func (r *Router) follow(s *searcher, g *catalog.Group, sequence []uint64) []uint
 	return s.locals
 }
 
-// collect puts the rows of one path's match on the board.
-func (s *searcher) collect(names *groupNames, path int) {
+// collect puts the rows of one path's match on the board. before is a view from before the match.
+func (s *searcher) collect(names *groupNames, path int, before *catalog.View) {
 	pin := s.pins[path]
 	put := func(slot indexer.Slot, d depths) {
 		if int(slot) >= len(names.places) {
@@ -149,9 +149,12 @@ func (s *searcher) collect(names *groupNames, path int) {
 		if p < 0 || names.ranks[p].life > pin {
 			return
 		}
-		if n := &names.ranks[p]; n.standing == catalog.Dead {
+		if n := &names.ranks[p]; n.standing == catalog.Dead || n.joining {
 			return
 		} else if n.standing != catalog.Current || n.standingSince > pin {
+			if n.standingSince > pin && before.Joining(names.group.ID, uint32(slot)) {
+				return // its first replay ended during the match
+			}
 			s.behind.add(n.instance, n.rank, n.standing)
 		}
 		names.noteMatch(p)

@@ -77,7 +77,7 @@ func (r *Router) prepareSelection(s *searcher, g *catalog.Group, l *limits, loca
 	}
 	view := r.cluster.View()
 	if now, ok := view.GroupByID(g.ID); ok {
-		s.selection.Except = r.names.of(view, now).dead
+		s.selection.Except = r.names.of(view, now).uncredited
 	}
 	for _, id := range l.candidates {
 		if w, ok := view.Worker(id); ok && w.Group.ID == g.ID {

@@ -7,6 +7,14 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
+// joiningText describes a rank for which catalog.View.Joining holds.
+const joiningText = "not credited until its engine's history has been replayed"
+
+// isJoining spares the lookup for the ranks that are not replaying.
+func isJoining(v *catalog.View, group uint32, r catalog.Rank) bool {
+	return r.Standing == catalog.Replaying && v.Joining(group, r.Slot)
+}
+
 // maxBehind bounds the ranks that a response names as behind; more are counted.
 const maxBehind = 16
 

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -104,5 +105,18 @@ type StreamStatus struct {
 	// Notes are recent events that need no action, such as a completed failover.
 	Notes []string
 
-	shares string // a remark on another worker with the same endpoint or replay endpoint; "" = none
+	shares  string // a remark on another worker with the same endpoint or replay endpoint; "" = none
+	joining bool   // its first replay is under way
+}
+
+// showJoining keeps the status from promising blocks that responses do not credit yet.
+func (s *StreamStatus) showJoining() {
+	s.Acknowledged = -1
+	if s.State == StreamActive && s.Batches > 0 {
+		s.State = StreamCatchingUp
+	}
+	s.joining = s.State == StreamBuffering || s.State == StreamCatchingUp
+	if s.joining {
+		s.Notes = append(slices.Clip(s.Notes), joiningText)
+	}
 }

@@ -19,11 +19,14 @@ func rankKey(rank uint32) string { return strconv.FormatUint(uint64(rank), 10) }
 type warning struct{ kind, text string }
 
 // The kinds of warning, for the metric.
-var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "memory_limit", "stream"}
+var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "memory_limit", "slow_replay", "stream"}
 
 // orphansAfter is how long a stream is read before blocks that wait for their parent are
 // called out: healing needs a few queries or a dump of another worker.
 const orphansAfter = 5 * time.Second
+
+// slowJoin is how long a first replay may keep a rank out of responses without a warning.
+const slowJoin = 10 * time.Second
 
 // queriesBeforeNeverMatched is how many queries of its group a rank with blocks may miss
 // before it is called out: enough that a rank with traffic of its own is among the hits.
@@ -54,6 +57,11 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 	case serving && s.LastEvent > r.cfg.SilentAfter:
 		add("silent", "nothing arrived for %s", round(s.LastEvent))
 	}
+	if s.joining {
+		if took := time.Since(r.names.usageOf(rank.Life).seen); took > slowJoin {
+			add("slow_replay", "%s, which has taken %s so far: check the replay endpoint %s", joiningText, round(took), rank.ReplayEndpoint)
+		}
+	}
 	if s.BlockSizeMismatches > 0 {
 		add("block_size", "%d stores with blocks of %d tokens, registered with %d: they are not indexed", s.BlockSizeMismatches, s.SeenBlockSize, rank.BlockSize)
 	}
@@ -72,7 +80,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 	if s.Unresolved > 0 && held == 0 && s.Registered > orphansAfter {
 		add("orphans", "no score: the pool announces %d hashes without tokens: %s", s.Unresolved, s.Unhealed)
 	}
-	if held > 0 {
+	if held > 0 && !s.joining {
 		if n := r.names.missed(w.Group.ID, rank.Life); n >= queriesBeforeNeverMatched {
 			add("never_matched", "%d blocks held and none of %d queries matched one: other tokens, LoRA or salt than the queries have?", held, n)
 		}

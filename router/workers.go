@@ -24,7 +24,8 @@ func (r *Router) streamsByRank() map[streamKey]*StreamStatus {
 	}
 	type publisher struct{ endpoint, topic string }
 	publishers, replays := map[publisher]string{}, map[string]catalog.Source{}
-	for _, src := range r.cluster.View().Sources() {
+	view := r.cluster.View()
+	for _, src := range view.Sources() {
 		at, shares := publisher{src.Endpoint, src.Topic}, ""
 		if other := publishers[at]; other != "" && other != src.Instance {
 			shares = fmt.Sprintf("worker %s is registered at the same endpoint: both get the same engine's blocks", other)
@@ -35,12 +36,11 @@ func (r *Router) streamsByRank() map[streamKey]*StreamStatus {
 		if src.ReplayEndpoint != "" {
 			replays[src.ReplayEndpoint] = src
 		}
-		if shares == "" {
-			continue
-		}
 		for _, rank := range src.Ranks {
 			if s := m[streamKey{src.Instance, rank.Rank}]; s != nil {
-				s.shares = shares
+				if s.shares = shares; isJoining(view, src.Group.ID, rank) {
+					s.showJoining()
+				}
 			}
 		}
 	}

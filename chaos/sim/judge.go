@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // slack is added to every time after which a node must have stopped answering: the clock
@@ -144,8 +145,14 @@ type answer struct {
 	search.Completeness
 	at        string
 	partition uint32
+	before    *catalog.View // the node's, before the query
 	view      *state.View
 	walks     map[string]walk // by instance
+}
+
+// joining reports that the node did not credit an incarnation yet, and so need not mark its absence.
+func (a *answer) joining(l life) bool {
+	return a.before != nil && a.before.Joining(l.group, l.slot) || a.view.Catalog.Joining(l.group, l.slot)
 }
 
 // errUnknownGroup: no worker of the group is registered.
@@ -153,7 +160,8 @@ var errUnknownGroup = errors.New("no such model")
 
 // ask puts one question to a node.
 func (p *process) ask(ctx context.Context, q *prompt) (a answer, err error) {
-	group, ok := p.member.Node().View().Catalog.Group(groupKey)
+	a.before = p.member.Node().View().Catalog
+	group, ok := a.before.Group(groupKey)
 	if !ok {
 		return a, errUnknownGroup
 	}
@@ -242,7 +250,7 @@ func (w *world) judge(a answer, latest *state.View, i int, from []since, began t
 		always, ever, moving := e.bounds(from[k].state, i)
 		// A life ends for everybody with its entry in the log, also for who is behind.
 		l, ok := lifeIn(latest, e.id)
-		if !ok || l.id != from[k].life || a.Partial && a.excuses(e.id) || w.room.asked.Load() > 0 {
+		if !ok || l.id != from[k].life || a.Partial && a.excuses(e.id) || a.joining(l) || w.room.asked.Load() > 0 {
 			always = tierBits{}
 		}
 		if !ok || l.id != from[k].life {

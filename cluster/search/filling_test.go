@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // takeOver gives an instance's source another reader, and its rank a new life if asked.
@@ -92,6 +93,27 @@ func TestFillingIsSaid(t *testing.T) {
 			}
 			r.check("filled again", 1, r.query(node, 1))
 			life = r.takeOver("0", node == "c")
+		}
+		return r
+	})
+}
+
+// A new slot has no replica until its ingest node opens one. That marks nothing while it is joining.
+func TestJoiningSlotNeedsNoReplica(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r := three(t, nil, mutant{})
+		r.apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
+			Instance: "new", Group: testGroup, BlockSize: 16, Endpoint: "tcp://new:1", ReplayEndpoint: "tcp://new:2",
+		}}})
+		r.close(true, "new", 1, "a", "b")
+		r.handOver("new", state.HandoverOffer, state.HandoverSubscribed)
+		time.Sleep(time.Second)
+		for _, node := range []string{"a", "b", "c"} {
+			r.check("joining, at "+node, 1, r.query(node, 1))
+		}
+		r.apply(state.Command{Standing: &state.SetStanding{Instance: "new", Life: r.life("new"), Standing: catalog.Current}})
+		if got := r.query("c", 1); len(got.Missing) != 2 {
+			r.fail("current: missing %q, want the handover and the replica", got.Missing)
 		}
 		return r
 	})

@@ -107,8 +107,8 @@ func (l *lacks) slots(x *Searcher, v *state.View) {
 	}
 	for _, slot := range x.open.list {
 		h, live := g.Holder(uint32(slot))
-		if !live || h.Life > x.pin {
-			continue // another life has it now
+		if !live || h.Life > x.pin || v.Catalog.Joining(g.ID, uint32(slot)) {
+			continue // another life has it now, or it is not credited yet
 		}
 		l.noSlot = true
 		l.add(fmt.Sprintf("instance %s rank %d in partition %d: no in-sync replica", h.Instance, h.Rank, x.question.query.Partition))

@@ -81,7 +81,7 @@ func (l *lacks) paused(x *Searcher) {
 			continue
 		}
 		for _, r := range p.source.Ranks {
-			if r.Standing != catalog.Dead && x.concerns(indexer.Slot(r.Slot)) {
+			if r.Standing != catalog.Dead && x.concerns(indexer.Slot(r.Slot)) && !x.s.deps.View().Catalog.Joining(p.source.Group.ID, r.Slot) {
 				l.noSlot = true
 				l.add(fmt.Sprintf("instance %s rank %d: %s", r.Instance, r.Rank, SlowHandover))
 			}

@@ -25,7 +25,7 @@ type Search struct {
 	pacer   *pacer
 	current atomic.Pointer[plan]
 	pauses  atomic.Pointer[map[pauseKey]pause] // nil = none
-	peers   sync.Map                         // name to *peer
+	peers   sync.Map                           // name to *peer
 	servers chan *server
 	turn    atomic.Uint32 // of owners that cost the same
 	asking  atomic.Int32  // questions that wait for other nodes

@@ -363,6 +363,9 @@ func (s *State) register(c Registration) error {
 		return err
 	}
 	s.catalog.ExpectReplay(s.index, c.Instance, c.Rank)
+	if c.Node == "" && s.supports(Protocol9) { // joining even without replay: it has no replica until it is assigned
+		_ = s.catalog.SetStanding(s.index, c.Instance, c.Rank, s.index, catalog.Replaying) // the rank exists
+	}
 	source := s.catalog.SourceOf(c.Instance, c.Rank)
 	if source == s.index {
 		s.addSource(source, c.EvenStripes)

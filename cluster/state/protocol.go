@@ -16,7 +16,7 @@ const (
 	Protocol7 = 7
 	// Protocol8 records the cluster's version in Raft.
 	Protocol8 = 8
-	// Protocol9 adds the draining of workers and Registration.NoFullReports.
+	// Protocol9 adds the draining of workers, Registration.NoFullReports, and joining without replay.
 	Protocol9 = 9
 	// LatestProtocol is the highest version that this build can apply.
 	LatestProtocol = Protocol9

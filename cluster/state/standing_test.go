@@ -1,6 +1,7 @@
 package state
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -37,4 +38,36 @@ func TestStandingIsFencedAndStartsAsReplaying(t *testing.T) {
 	}
 	set(life, catalog.Dead)
 	want("said by the earlier ingest node", catalog.Replaying)
+}
+
+// Older members would not apply the standing, so it needs protocol 9.
+func TestWorkerWithoutReplayJoinsUntilItIsCurrent(t *testing.T) {
+	s, apply := stripeLog(t)
+	joining := func(n int) bool {
+		w, _ := s.View().Catalog.Worker(fmt.Sprint(n))
+		return s.View().Catalog.Joining(w.Group.ID, w.Ranks[0].Slot)
+	}
+	must := func(c Command) {
+		t.Helper()
+		if err := apply(c); err != nil {
+			t.Fatal(err)
+		}
+	}
+	unassigned := func(n int) Command {
+		c := registerWorker(n, true)
+		c.Register.Node = ""
+		return c
+	}
+	must(unassigned(100))
+	must(Command{RaiseProtocol: new(Protocol9), Boots: []uint64{1, 1, 1}})
+	must(unassigned(101))
+	must(registerWorker(102, true))
+	if got := fmt.Sprint(joining(100), joining(101), joining(102)); got != "false true false" {
+		t.Errorf("joining before protocol 9, unassigned, assigned: %s", got)
+	}
+	w, _ := s.View().Catalog.Worker("101")
+	must(Command{Standing: &SetStanding{Instance: "101", Life: w.Ranks[0].Life, Standing: catalog.Current}})
+	if joining(101) {
+		t.Error("a current worker is joining")
+	}
 }

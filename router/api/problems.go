@@ -142,6 +142,7 @@ var workerChecks = []struct {
 	{"failed", "with a failed stream", func(l Listener) bool { return l.Status == "failed" }},
 	{"paused", "with a paused stream", func(l Listener) bool { return l.Status == "paused" }},
 	{"no_publisher", "with no publisher", func(l Listener) bool { return l.Status == "pending" && l.LastError != "" }},
+	{"slow_replay", "not credited until a slow replay ends", warns("slow_replay")},
 	{"orphans", "missing the start of cached prompts: scores are too low", warns("orphans")},
 	{"refused", "not indexed: the engine's hashes do not identify prefixes", warns("refused")},
 	{"block_size", "not indexed: the registered block size is wrong", func(l Listener) bool { return l.Stats().Mismatches > 0 && l.Held.Total() == 0 }},

@@ -1,6 +1,9 @@
 package catalog
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // Standing says whether the stream of a rank is known to be behind its engine.
 type Standing uint8
@@ -60,4 +63,22 @@ func (c *Catalog) ExpectReplay(index uint64, instance string, rank uint32) {
 		}
 		c.changedWorker(index, instance)
 	}
+}
+
+// Joining reports whether the incarnation in a slot has yet to be current for the first time. It is neither
+// credited nor named as missing, or one new worker would mark every response under a shared prefix.
+// An incarnation that went through a failover is not joining: its blocks have been credited before.
+func (v *View) Joining(group, slot uint32) bool {
+	g, ok := v.GroupByID(group)
+	if !ok {
+		return false
+	}
+	h, live := g.Holder(slot)
+	if !live || h.Whole != 0 {
+		return false
+	}
+	w, _ := v.Worker(h.Instance)
+	return slices.ContainsFunc(w.Ranks, func(r Rank) bool {
+		return r.Slot == slot && r.Standing == Replaying && r.StandingSince == r.Life
+	})
 }
