@@ -179,6 +179,7 @@ chaos: chaos-runner $(if $(filter $(BIN),$(BINARY)),build) ## FAULTS faults of K
 	@bin/chaos -binary '$(BINARY)' -faults $(FAULTS) -seed $(SEED) -clusters $(CLUSTERS) -kinds '$(KINDS)'
 
 chaos-short: KINDS = kill-one,isolate-node,rolling-restart
+chaos-short: CLUSTERS = 2
 chaos-short: chaos ## the chaos run of CI: a kill, a network partition and a rolling restart
 
 .PHONY: chaos-broken

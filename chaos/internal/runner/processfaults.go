@@ -9,6 +9,8 @@ import (
 	"os"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // kill ends nodes at the same moment with SIGKILL.
@@ -111,10 +113,33 @@ func restartEngine(t *trial) (err error) {
 
 // restartInTurn follows the maintenance procedure of docs/operating.md. Each node stays down for
 // 1 to 10 s, so its peers back off and open their links to it seconds after it has rejoined.
-func restartInTurn(t *trial) error { return t.restartEach(downtimes(t.rng, len(t.nodes))) }
+func restartInTurn(t *trial) error {
+	// A returning node first reports the slots that it purged. Until its links open, that unanswered
+	// command would hold back its part in a handover.
+	t.traffic.SuspendRegistrations()
+	return t.restartEach(downtimes(t.rng, len(t.nodes)), t.startSlowly)
+}
 
 // restartAtOnce starts each node as soon as it has exited.
-func restartAtOnce(t *trial) error { return t.restartEach(make([]time.Duration, len(t.nodes))) }
+func restartAtOnce(t *trial) error {
+	return t.restartEach(make([]time.Duration, len(t.nodes)), func(n *node) error { return t.start(n) })
+}
+
+// loadTime exceeds the leader's rebalancing interval of 2 s, so a rebalancing is due when the node rejoins.
+const loadTime = 2800 * time.Millisecond
+
+// startSlowly starts a node whose snapshot takes as long to load as a large one. A file lease blocks the open.
+func (t *trial) startSlowly(n *node) error {
+	f, err := os.Open(n.snapshotFile())
+	if err != nil {
+		return err
+	}
+	defer f.Close() // ends the lease
+	if _, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK); err != nil {
+		return fmt.Errorf("take a lease on %s: %w; set the sysctl fs.leases-enable to 1", f.Name(), err)
+	}
+	return errors.Join(t.start(n), sleep(t.ctx, loadTime))
+}
 
 // downtimes draws one time from each of n ranges between 1 and 10 s, in random order. The ranges
 // grow geometrically, like the reconnection back-off.
@@ -126,7 +151,7 @@ func downtimes(rng *rand.Rand, n int) (out []time.Duration) {
 	return out
 }
 
-func (t *trial) restartEach(down []time.Duration) error {
+func (t *trial) restartEach(down []time.Duration, start func(*node) error) error {
 	for i, n := range t.target(t.pick(len(t.nodes), t.nodes)...) {
 		if err := errors.Join(n.Signal(syscall.SIGTERM), n.Wait(stepLimit)); err != nil {
 			return fmt.Errorf("terminate %s: %w", n.name, err)
@@ -135,7 +160,7 @@ func (t *trial) restartEach(down []time.Duration) error {
 		if err := sleep(t.ctx, down[i]); err != nil {
 			return err
 		}
-		if err := errors.Join(t.start(n), n.awaitReady(t.ctx)); err != nil {
+		if err := errors.Join(start(n), n.awaitReady(t.ctx)); err != nil {
 			return err
 		}
 	}

@@ -18,6 +18,9 @@ import (
 
 const pollEvery = 200 * time.Millisecond
 
+// SuspendRegistrations stops changing the spare workers until the end of the next AwaitRecovery.
+func (t *Traffic) SuspendRegistrations() { t.settling.Store(true) }
+
 // AwaitRecovery records a fault that has ended. It waits until the cluster has been whole and
 // exact for check.Calm, then samples registrations and resource usage.
 func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
