@@ -47,20 +47,25 @@ func (n *Node) tellTraits(group indexer.GroupID, t catalog.Traits) {
 
 // proposeUntilCommitted retries a command about a group in the background.
 func (n *Node) proposeUntilCommitted(cmd state.Command) {
+	n.retry("record a group's traits", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+		defer cancel()
+		if _, err := n.propose(ctx, cmd); !errors.Is(err, catalog.ErrNotFound) { // its last worker may have gone
+			return err
+		}
+		return nil
+	})
+}
+
+// retry calls attempt in the background until it succeeds or the node ends.
+func (n *Node) retry(what string, attempt func(context.Context) error) {
 	commands{n}.run(func(ctx context.Context) {
-		for {
-			pctx, cancel := context.WithTimeout(ctx, commandTimeout)
-			_, err := n.propose(pctx, cmd)
-			cancel()
-			if err == nil || errors.Is(err, catalog.ErrNotFound) { // its last worker has gone
-				return
-			}
-			rest := time.NewTimer(tellAgain)
+		for err := attempt(ctx); err != nil && ctx.Err() == nil; err = attempt(ctx) {
+			n.log.Warn("cannot "+what+"; trying again", "error", err)
 			select {
 			case <-ctx.Done():
-				rest.Stop()
 				return
-			case <-rest.C:
+			case <-time.After(tellAgain):
 			}
 		}
 	})

@@ -83,7 +83,7 @@ type Node struct {
 	changed   watch.Watch
 	bundle    bundle
 	purged    purges
-	retired   retirees
+	purging   map[catalog.Retired]bool // by owe
 	// pending are the goroutines that carry ingest's commands to the log; life ends
 	// when Run does.
 	pending sync.WaitGroup

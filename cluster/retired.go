@@ -2,80 +2,24 @@ package cluster
 
 import (
 	"context"
-	"sync"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// retireRetry is the pause before a retirement that failed is tried again.
-const retireRetry = time.Second
-
-// retirees are the retired slots that the owner purges here: those that this node's
-// ingest did not write. Ingest reports its own once their last frame is applied.
-type retirees struct {
-	mu struct {
-		sync.Mutex
-		underway map[catalog.Retired]bool
-	}
-}
-
-// begin returns the slots among wanted that are the owner's to purge and that it does
-// not have yet.
-func (t *retirees) begin(wanted []catalog.Retired, ingestReports func(catalog.Retired) bool) (out []catalog.Retired) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	underway := map[catalog.Retired]bool{}
-	for _, r := range wanted {
-		if ingestReports(r) {
+// owe purges the retired slots that this node's ingest did not write. Ingest reports its own once
+// their last frame is applied. The caller holds n.following.
+func (n *Node) owe(v *state.View) {
+	purging := map[catalog.Retired]bool{}
+	for _, r := range v.ToPurge[n.cfg.Name] {
+		if n.ingest.Reports(r) {
 			continue
 		}
-		underway[r] = true
-		if !t.mu.underway[r] {
-			out = append(out, r)
+		if purging[r] = true; !n.purging[r] {
+			n.retry("purge a retired slot", func(ctx context.Context) error { return n.purgeSlot(ctx, r) })
 		}
 	}
-	t.mu.underway = underway
-	return out
-}
-
-// again lets the slot be purged with the next view.
-func (t *retirees) again(r catalog.Retired) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.mu.underway, r)
-}
-
-// retiredHere tells the log that nothing is left of a slot that other nodes wrote.
-func (n *Node) retiredHere(r catalog.Retired, err error) {
-	commands{n}.run(func(ctx context.Context) {
-		if err == nil {
-			pctx, cancel := context.WithTimeout(ctx, commandTimeout)
-			defer cancel()
-			_, err = n.propose(pctx, state.Command{Purged: &state.Purged{Member: n.cfg.Name, Boot: n.cfg.Boot, Slot: r}})
-		}
-		if err == nil || ctx.Err() != nil {
-			return
-		}
-		n.log.Warn("retired slot not purged; trying again", "group", r.Group, "slot", r.Slot, "life", r.Life, "error", err)
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(retireRetry):
-		}
-		n.retired.again(r)
-		n.following.Lock()
-		defer n.following.Unlock()
-		n.owe(n.View())
-	})
-}
-
-// owe gives the owner the retired slots that are its to purge.
-func (n *Node) owe(v *state.View) {
-	for _, r := range n.retired.begin(v.ToPurge[n.cfg.Name], n.ingest.Reports) {
-		n.deps.Spread.Owner.Retire(r, func(err error) { n.retiredHere(r, err) })
-	}
+	n.purging = purging
 }
 
 // Renew has the source of a slot begin again under a new tenure, so that the slot gets a

@@ -64,12 +64,8 @@ func (sl *slot) cursorNote(sound bool) (note uint16) {
 // short says whether a stream that feeds the slot began late: what it lacks may be had
 // later, and who goes on with the life would not know that.
 func (sl *slot) short() bool {
-	for _, st := range sl.src.streams {
-		if st.short && st.feeds(sl) {
-			return true
-		}
-	}
-	return false
+	st := sl.stream()
+	return st != nil && st.short
 }
 
 // tellCursor tells the owners how far the slot has come, if they do not know yet. Blocks
@@ -78,30 +74,21 @@ func (sl *slot) short() bool {
 // again, and changes nothing in partitions that are further (rule T4). This stands for
 // rule N9.
 func (sl *slot) tellCursor() {
-	s := sl.src
-	tell := s.loop.m.deps.Cursor
+	l, st := sl.src.loop, sl.stream()
 	h, ok := sl.tr.(translate.Heir)
-	if tell == nil || !ok || sl.phase != transfer.Active || h.Inheriting() {
+	if l.m.deps.Cursor == nil || !ok || sl.phase != transfer.Active || h.Inheriting() || st == nil || !st.cur.set || st.cur.inherited || st.conflict != nil {
 		return
 	}
-	for _, st := range s.streams {
-		if !st.feeds(sl) || !st.cur.set || st.cur.inherited || st.conflict != nil {
-			continue
+	seq, digest := st.cur.seq, st.cur.digest
+	if at, waits := h.Orphaned(); waits {
+		first := uint64(indexer.LastBatch(at))
+		if d, ok := st.seen.get(first - 1); ok && first > 0 && first <= seq {
+			seq, digest = first-1, d
 		}
-		seq, digest := st.cur.seq, st.cur.digest
-		if at, waits := h.Orphaned(); waits {
-			if first := uint64(indexer.LastBatch(at)); first > 0 && first <= seq {
-				if d, ok := st.seen.get(first - 1); ok {
-					seq, digest = first-1, d
-				}
-			}
-		}
-		now := s.loop.tl.Now()
-		if seq+1 == sl.told.next && now.Sub(sl.told.at) < retell*s.loop.cfg.CursorEvery {
-			return
-		}
+	}
+	if now := l.tl.Now(); seq+1 != sl.told.next || now.Sub(sl.told.at) >= retell*l.cfg.CursorEvery {
 		sl.told.next, sl.told.at = seq+1, now
-		tell(sl.cursor(indexer.Sequence(seq, 0), digest, sl.cursorNote(h.Sound())))
+		l.m.deps.Cursor(sl.cursor(indexer.Sequence(seq, 0), digest, sl.cursorNote(h.Sound())))
 	}
 }
 

@@ -10,16 +10,14 @@ import (
 // diagnose says why a stream that looks healthy cannot score or cannot recover.
 func (sl *slot) diagnose(status *RankStatus) (causes []string) {
 	s := sl.src
-	for _, st := range s.streams {
-		switch {
-		case !st.feeds(sl):
-		case st.otherTopic != "":
-			causes = append(causes, st.otherTopic)
-		case s.topicCheck.problem != "":
-			causes = append(causes, s.topicCheck.problem)
-		case st.replaySilent && s.connected:
-			causes = append(causes, fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; check the engine's replay_endpoint and the registration", s.replayEndpoint(st.rank)))
-		}
+	switch st := sl.stream(); {
+	case st == nil:
+	case st.otherTopic != "":
+		causes = append(causes, st.otherTopic)
+	case s.topicCheck.problem != "":
+		causes = append(causes, s.topicCheck.problem)
+	case st.replaySilent && s.connected:
+		causes = append(causes, fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; check the engine's replay_endpoint and the registration", s.replayEndpoint(st.rank)))
 	}
 	if sl.groups.untracked != "" {
 		causes = append(causes, sl.groups.untracked)

@@ -18,8 +18,10 @@ import (
 
 // failover is how a slot came to this node.
 type failover struct {
-	recent bool   // the present incarnation was inherited, or replaces one that was
-	why    string // it was replaced
+	recent   bool   // the present incarnation was inherited, or replaces one that was
+	why      string // it was replaced
+	resumed  bool   // the stream runs again, after replaying so many batches
+	replayed uint64
 	// The stages, for the log. waitedFrom is when the slot began to wait for its engine.
 	begun, owners, engine, applied, waitedFrom time.Time
 }
@@ -31,49 +33,40 @@ type adoption struct {
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
 }
 
-// takeover tells people how a source came here.
-type takeover struct {
-	at      time.Time // zero = it began here
-	done    bool
-	batches uint64
-}
+// failoverNoteFor is how long the status mentions a failover.
+const failoverNoteFor = 10 * time.Minute
 
-// takeoverNote is for how long a takeover is told of.
-const takeoverNote = 10 * time.Minute
-
-// replayed notes how many batches the first replay brought.
-func (o *takeover) replayed(batches uint64) {
-	if !o.at.IsZero() && !o.done {
-		o.done, o.batches = true, batches
-	}
-}
-
-func (o *takeover) text(now time.Time, sl *slot) string {
-	if o.at.IsZero() || now.Sub(o.at) > takeoverNote {
-		return ""
-	}
+func (sl *slot) failoverNote(now time.Time) string {
 	const from = "taken over from another node: "
-	start := "started over"
-	if sl.failover.why != "" {
-		start += " (" + sl.failover.why + ")"
-	}
-	switch {
+	switch f := &sl.failover; {
+	case !f.recent || now.Sub(f.begun) > failoverNoteFor:
+		return ""
 	case sl.phase == transfer.Adopting:
 		return from + "asking the owners for its blocks"
-	case !o.done && sl.kept != nil:
+	case !f.resumed && sl.kept != nil:
 		return fmt.Sprintf("%s%d blocks kept, asking the engine what came since", from, *sl.kept)
-	case !o.done:
+	case !f.resumed:
 		return from + "starting over"
 	case sl.kept != nil:
-		return fmt.Sprintf("%s%d blocks kept, %d batches replayed", from, *sl.kept, o.batches)
+		return fmt.Sprintf("%s%d blocks kept, %d batches replayed", from, *sl.kept, f.replayed)
+	case f.why != "":
+		return fmt.Sprintf("%sstarted over (%s), %d batches replayed", from, f.why, f.replayed)
 	}
-	return fmt.Sprintf("%s%s, %d batches replayed", from, start, o.batches)
+	return fmt.Sprintf("%sstarted over, %d batches replayed", from, sl.failover.replayed)
+}
+
+// noteResumed records how many batches the first replay after a failover brought.
+func (s *source) noteResumed() {
+	for _, sl := range s.slots {
+		if f := &sl.failover; !f.resumed {
+			f.resumed, f.replayed = true, s.n.ReplayedBatches
+		}
+	}
 }
 
 // inherit takes a rank whose incarnation another ingest node wrote.
 func (sl *slot) inherit(r catalog.Rank) {
 	s, l, now := sl.src, sl.src.loop, sl.src.loop.tl.Now()
-	s.over.at = cmp.Or(s.over.at, now)
 	sl.release()
 	sl.reg, sl.incarnation, sl.failover = r, incarnation{own: l.m.deps.Takeover != nil}, failover{recent: true, begun: now}
 	sl.become(transfer.Inherited)

@@ -2,7 +2,6 @@ package ingest
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
@@ -22,7 +21,7 @@ func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
 	if sl.phase.Writes() {
 		f.waitedFrom = cmp.Or(f.waitedFrom, now)
 	}
-	if sl.phase == transfer.Unproved && now.Sub(f.waitedFrom) >= l.cfg.FillPatience && sl.silent() {
+	if st := sl.stream(); sl.phase == transfer.Unproved && now.Sub(f.waitedFrom) >= l.cfg.FillPatience && (st == nil || st.state == idle) {
 		sl.discard("its engine is gone, and nobody else knows what it has removed since", false)
 	}
 	if sl.phase != transfer.Active || !sl.asFullAsCanBe(now) {
@@ -68,28 +67,16 @@ func (sl *slot) reach() func() bool {
 
 // asFullAsCanBe says whether nothing more of the past is to be expected.
 func (sl *slot) asFullAsCanBe(now time.Time) bool {
-	if !sl.canBeFilled() {
+	switch st := sl.stream(); {
+	case !sl.canBeFilled():
 		return true
+	case now.Sub(sl.failover.waitedFrom) >= sl.src.loop.cfg.FillPatience:
+		return st == nil || st.state != replaying || st.rep == nil || !st.rep.progress
+	case st == nil:
+		return len(sl.src.streams) > 0
+	default:
+		return st.state == live && !st.short && !st.hurried
 	}
-	if now.Sub(sl.failover.waitedFrom) >= sl.src.loop.cfg.FillPatience {
-		for _, st := range sl.src.streams {
-			if st.feeds(sl) && st.state == replaying && st.rep != nil && st.rep.progress {
-				return false
-			}
-		}
-		return true
-	}
-	for _, st := range sl.src.streams {
-		if st.feeds(sl) && (st.state != live || st.short || st.hurried) {
-			return false
-		}
-	}
-	return len(sl.src.streams) > 0
-}
-
-// silent says whether no engine is there that could be asked.
-func (sl *slot) silent() bool {
-	return !slices.ContainsFunc(sl.src.streams, func(st *stream) bool { return st.feeds(sl) && st.state != idle })
 }
 
 // canBeFilled says whether the engine can be asked for what it holds.

@@ -60,7 +60,8 @@ func (h *healState) active() bool { return !h.until.IsZero() }
 // missedBatches reports whether the engine may hold blocks whose stores this incarnation
 // never saw. Otherwise its events alone decide the scores.
 func (sl *slot) missedBatches() bool {
-	late := slices.ContainsFunc(sl.src.streams, func(st *stream) bool { return st.late && st.feeds(sl) })
+	st := sl.stream()
+	late := st != nil && st.late
 	return (late || sl.missed) && !sl.heal.cleared
 }
 

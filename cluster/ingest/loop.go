@@ -18,29 +18,28 @@ import (
 // loop is one goroutine with its sockets, its writer and its sources. Its fields and all
 // that hangs below them are touched only by functions that run on the loop.
 type loop struct {
-	m         *Manager
-	cfg       *Config
-	index     int
-	tl        transport.Loop
-	w         indexer.Writer
-	dec       Decoder
-	log       *slog.Logger
-	rnd       *rand.Rand
-	sources   map[uint64]*source
-	watched   map[*source]bool
-	pollDue   time.Time // of the next poll; zero = none is scheduled
-	attempts  uint64    // numbers the attempts of proposals
-	bound     map[string]*bound
-	purges    []*purge
-	buffers   budget
-	turns     turns
-	lag       lagMeter
-	lagTick   bool
-	tickDue   time.Time // of the next tick
-	probes    int       // begun in this tick
-	adopted   time.Time // when the latest takeover got its response
-	purgeTick bool      // pollPurges is scheduled
-	slow      slowResponse
+	m        *Manager
+	cfg      *Config
+	index    int
+	tl       transport.Loop
+	w        indexer.Writer
+	dec      Decoder
+	log      *slog.Logger
+	rnd      *rand.Rand
+	sources  map[uint64]*source
+	watched  map[*source]bool
+	pollDue  time.Time // of the next poll; zero = none is scheduled
+	attempts uint64    // numbers the attempts of proposals
+	bound    map[string]*bound
+	purges   []*purge
+	buffers  budget
+	turns    turns
+	lag      lagMeter
+	lagTick  bool
+	tickDue  time.Time // of the next tick
+	probes   int       // begun in this tick
+	adopted  time.Time // when the latest takeover got its response
+	slow     slowResponse
 	// writeErr is the writer's first error: the index is closed or broken.
 	writeErr error
 	emitFn   func(indexer.Frame) error // bound once: no closure per batch
@@ -84,7 +83,6 @@ func (l *loop) tick() {
 	for _, s := range l.sources {
 		s.tick(now)
 	}
-	l.settlePurges(now)
 	l.lag.settle(l.w.Applied(), now)
 	if l.dec.Rest() >= largeGarbage {
 		go debug.FreeOSMemory()
@@ -162,26 +160,11 @@ func (l *loop) settleLag() {
 // retire remembers a slot whose clear has been written: it is reported when applied.
 func (l *loop) retire(r catalog.Retired) {
 	l.purges = append(l.purges, &purge{slot: r, mark: l.w.Written()})
-	if !l.purgeTick {
-		l.purgeTick = true
-		l.tl.AfterFunc(0, func() { l.pollPurges(time.Millisecond) })
-	}
+	l.startPolling()
 }
 
-// pollPurges reports purges without waiting for the tick, because unregistration waits for them.
-// The delay doubles until the tick takes over.
-func (l *loop) pollPurges(delay time.Duration) {
-	l.settlePurges(l.tl.Now())
-	unreported := slices.ContainsFunc(l.purges, func(p *purge) bool { return p.report.retryAt.IsZero() })
-	if l.purgeTick = unreported && delay < l.cfg.Tick; l.purgeTick {
-		l.tl.AfterFunc(delay, func() { l.pollPurges(2 * delay) })
-	}
-}
-
-func (l *loop) settlePurges(now time.Time) {
-	if len(l.purges) == 0 {
-		return
-	}
+// reportPurges proposes the purges whose clear has been applied.
+func (l *loop) reportPurges() {
 	applied := l.w.Applied()
 	for _, p := range l.purges {
 		if p.mark > applied || p.report.attempt != 0 { // a second purge could hit the slot's next incarnation

@@ -44,16 +44,14 @@ type Manager struct {
 		// lives are those that were this manager's to write and that it has not
 		// reported as purged.
 		lives map[catalog.Retired]*ownLife
-		left  map[catalog.Retired]bool // includes all lives with left set
+		// left are those of lives whose source was given away, or given again under another epoch.
+		left map[catalog.Retired]bool
 	}
 }
 
 // ownLife is a life that this manager may have written.
 type ownLife struct {
 	loop *loop
-	// left: its source was given away, or given again under another tenure; no slot
-	// stands for it any more.
-	left bool
 	// again: it had been this manager's before it was given to it now.
 	again bool
 	// due: it has ended, and somebody counts on the report.
@@ -159,7 +157,8 @@ func (m *Manager) own(e *entry, had []catalog.Rank) {
 		if r.Life >= e.tenure || m.deps.Takeover != nil {
 			k := catalog.Retired{Group: e.spec.Group.ID, Slot: r.Slot, Life: r.Life}
 			old := m.mu.lives[k]
-			m.mu.lives[k] = &ownLife{loop: e.loop, again: old != nil && (old.left || old.again)}
+			m.mu.lives[k] = &ownLife{loop: e.loop, again: old != nil && (m.mu.left[k] || old.again)}
+			delete(m.mu.left, k)
 		}
 	}
 }
@@ -168,8 +167,8 @@ func (m *Manager) own(e *entry, had []catalog.Rank) {
 func (m *Manager) leave(e *entry) {
 	for _, r := range e.spec.Ranks {
 		k := catalog.Retired{Group: e.spec.Group.ID, Slot: r.Slot, Life: r.Life}
-		if l := m.mu.lives[k]; l != nil {
-			l.left, m.mu.left[k] = true, true
+		if m.mu.lives[k] != nil {
+			m.mu.left[k] = true
 		}
 	}
 }
@@ -178,10 +177,10 @@ func (m *Manager) leave(e *entry) {
 // the lock.
 func (m *Manager) retireLeft(view *catalog.View) {
 	for r := range m.mu.left {
-		if l := m.mu.lives[r]; l == nil || !l.left {
+		if l := m.mu.lives[r]; l == nil {
 			delete(m.mu.left, r)
 		} else if !lives(view, r) {
-			l.left = false
+			delete(m.mu.left, r)
 			l.loop.tl.Post(func() { l.loop.retire(r) })
 		}
 	}
@@ -284,14 +283,6 @@ func feeds(view *catalog.View, spec catalog.Source) bool {
 
 func sameSource(a, b catalog.Source) bool {
 	return a.Group.ID == b.Group.ID && a.ReplayEndpoint == b.ReplayEndpoint && slices.Equal(a.Ranks, b.Ranks)
-}
-
-func set(ranks []uint32) map[uint32]bool {
-	out := make(map[uint32]bool, len(ranks))
-	for _, r := range ranks {
-		out[r] = true
-	}
-	return out
 }
 
 func (m *Manager) setBigram(g indexer.GroupID) {

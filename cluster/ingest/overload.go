@@ -82,11 +82,9 @@ func (r *replay) responded(since time.Time) {
 // cursorsTold reports that the owners have the latest cursor of every slot, as after a probe
 // that brought nothing.
 func (s *source) cursorsTold() bool {
-	for _, st := range s.streams {
-		for _, sl := range s.slots {
-			if st.feeds(sl) && (!st.cur.set || sl.told.next != st.cur.seq+1) {
-				return false
-			}
+	for _, sl := range s.slots {
+		if st := sl.stream(); st != nil && (!st.cur.set || sl.told.next != st.cur.seq+1) {
+			return false
 		}
 	}
 	return true

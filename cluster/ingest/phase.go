@@ -52,10 +52,8 @@ func (sl *slot) begin(r catalog.Rank) {
 	}
 	sl.tr = sl.newTranslator()
 	sl.drain()
-	for _, st := range s.streams {
-		if unasked && st.feeds(sl) { // an earlier ingest node asked, so the batches since are in no incarnation
-			st.rebase(restarted, "another node ended the incarnation", 0)
-		}
+	if st := sl.stream(); unasked && st != nil { // an earlier ingest node asked, so the batches since are in no incarnation
+		st.rebase(restarted, "another node ended the incarnation", 0)
 	}
 }
 

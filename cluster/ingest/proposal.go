@@ -37,12 +37,17 @@ func (l *loop) propose(p *proposal, command any, maxDelay time.Duration, send fu
 	})
 }
 
-// pollEvery is short, because responses are marked or a stream is paused while a source is polled.
+// pollEvery is short, because a mark, a paused stream or an unregistration waits for each poll.
 const pollEvery = 5 * time.Millisecond
 
 // watch polls a source for as long as it has a handover or a slot that waits for the owners.
 func (l *loop) watch(s *source) {
-	if l.watched[s] = true; l.pollDue.IsZero() {
+	l.watched[s] = true
+	l.startPolling()
+}
+
+func (l *loop) startPolling() {
+	if l.pollDue.IsZero() {
 		l.pollDue = l.tl.Now()
 		l.tl.AfterFunc(0, l.poll)
 	}
@@ -66,7 +71,8 @@ func (l *loop) poll() {
 			delete(l.watched, s)
 		}
 	}
-	if l.pollDue = (time.Time{}); len(l.watched) > 0 {
+	l.reportPurges()
+	if l.pollDue = (time.Time{}); len(l.watched)+len(l.purges) > 0 {
 		l.pollDue = now.Add(pollEvery)
 		l.tl.AfterFunc(pollEvery, l.poll)
 	}

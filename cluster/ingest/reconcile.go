@@ -89,7 +89,7 @@ func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id u
 			had := e.spec.Ranks
 			e.spec, e.foreign = spec, foreign
 			m.own(e, had)
-			e.loop.tl.Post(func() { e.source.update(spec, set(foreign)) })
+			e.loop.tl.Post(func() { e.source.update(spec, foreign) })
 		}
 		e.tellHandover(h)
 	}
@@ -157,7 +157,7 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 		s := e.source
 		s.tenure, e.loop.sources[spec.ID] = h.Tenure, s
 		s.followHandover(h)
-		s.update(spec, set(foreign))
+		s.update(spec, foreign)
 		s.continueCounters(closed)
 		if s.continueLoss(h.Loss); e != standby {
 			s.open()

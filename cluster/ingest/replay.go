@@ -164,7 +164,7 @@ func (st *stream) finish() {
 	st.updateStanding()
 	st.depth.ended(st.cur.seq)
 	st.disprove("")
-	st.src.over.replayed(st.src.n.ReplayedBatches)
+	st.src.noteResumed()
 	st.holeAt.set, st.need.set = false, false
 	st.heard = st.src.loop.tl.Now()
 	st.overlap = st.heard.Add(3 * st.src.loop.cfg.ReplayTimeout)

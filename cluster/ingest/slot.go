@@ -82,6 +82,16 @@ func newSlot(s *source, rank uint32) *slot {
 	return sl
 }
 
+// stream returns the stream that feeds the slot, or nil if its engine has not pushed anything yet.
+func (sl *slot) stream() *stream {
+	for _, st := range sl.src.streams {
+		if st.feeds(sl) {
+			return st
+		}
+	}
+	return nil
+}
+
 func (sl *slot) newTranslator() translate.Interface {
 	s, l, r := sl.src, sl.src.loop, &sl.reg
 	return l.m.deps.NewTranslator(translate.Config{
@@ -246,10 +256,8 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 		st.Unhealed = sl.unhealed(now)
 	}
 	st.CanReplay = sl.canBeFilled()
-	for _, x := range s.streams {
-		if x.feeds(sl) {
-			st.ReplayDepth = x.depth.batches
-		}
+	if x := sl.stream(); x != nil {
+		st.ReplayDepth = x.depth.batches
 	}
 	st.Warnings = sl.warnings(now, &st)
 	return st
@@ -271,21 +279,16 @@ func (sl *slot) warnings(now time.Time, st *RankStatus) (w []string) {
 	if st.Discovered {
 		warn("rank is not registered")
 	}
-	if text := s.over.text(now, sl); text != "" && sl.failover.recent {
-		if s.over.done || st.State == Active {
-			st.Notes = append(st.Notes, text)
-		} else {
-			warn("%s", text)
-		}
+	if text := sl.failoverNote(now); text != "" && (sl.failover.resumed || st.State == Active) {
+		st.Notes = append(st.Notes, text)
+	} else if text != "" {
+		warn("%s", text)
 	}
 	if text := s.lastNote.shown(now, Active); text != "" {
 		st.Notes = append(st.Notes, text)
 	}
-	st.Short = sl.short()
-	for _, st := range s.streams {
-		if st.short && st.feeds(sl) {
-			warn("began at batch %d: the replay failed, older blocks are unknown; it is asked again", st.base)
-		}
+	if st.Short = sl.short(); st.Short {
+		warn("began at batch %d: the replay failed, older blocks are unknown; it is asked again", sl.stream().base)
 	}
 	return w
 }

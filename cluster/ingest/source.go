@@ -23,7 +23,7 @@ type source struct {
 	loop     *loop
 	entry    *entry
 	spec     catalog.Source
-	foreign  map[uint32]bool // ranks of the instance that another source feeds
+	foreign  []uint32        // ranks of the instance that another source feeds
 	removed  map[uint32]bool // ranks that were unregistered while the source stayed
 	tenure   uint64
 	mooncake bool
@@ -46,7 +46,6 @@ type source struct {
 	accounted  SourceCounters // the part of n that is in the totals
 	lastError  remark
 	lastNote   remark // an event that is no error
-	over       takeover
 	hand       handover
 	opened     time.Time
 	lastMsg    time.Time
@@ -119,7 +118,7 @@ func (s *source) shut() {
 }
 
 // update applies a newer view of the source: ranks that came, went or got another life.
-func (s *source) update(spec catalog.Source, foreign map[uint32]bool) {
+func (s *source) update(spec catalog.Source, foreign []uint32) {
 	s.dirty = true
 	s.spec, s.foreign = spec, foreign
 	s.mooncake = len(spec.Ranks) > 0 && strings.EqualFold(spec.Ranks[0].EngineType, "mooncake")
@@ -142,9 +141,9 @@ func (s *source) update(spec catalog.Source, foreign map[uint32]bool) {
 	for _, sl := range s.sorted() {
 		switch {
 		case have[sl.rank]:
-		case sl.reg.Life == 0 && !foreign[sl.rank]: // asked for, not there yet
+		case sl.reg.Life == 0 && !slices.Contains(foreign, sl.rank): // asked for, not there yet
 		default:
-			s.removed[sl.rank] = !foreign[sl.rank]
+			s.removed[sl.rank] = !slices.Contains(foreign, sl.rank)
 			sl.leave(true)
 			sl.retire()
 			s.account()
@@ -234,7 +233,7 @@ func (s *source) slotOf(rank uint32) *slot {
 		return sl
 	}
 	switch {
-	case s.foreign[rank]:
+	case slices.Contains(s.foreign, rank):
 		s.fail("rank %d is fed by another endpoint of instance %s", rank, s.spec.Instance)
 		return nil
 	case s.removed[rank]:

@@ -2,7 +2,6 @@ package ingest
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
@@ -26,23 +25,20 @@ type standingReport struct {
 
 // observedStanding derives the standing from the streams. ok is false while they prove nothing.
 func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
-	s := sl.src
-	i := slices.IndexFunc(s.streams, func(st *stream) bool { return st.feeds(sl) })
+	s, st := sl.src, sl.stream()
 	switch {
 	case sl.phase == transfer.Salvaging && !sl.reg.Filling:
 		return catalog.Gap, true
 	case !sl.phase.Writes() || sl.reg.Filling: // nothing is credited
 		return 0, false
-	case !sl.used && (sl.reg.Standing != catalog.Current || !sl.canBeFilled()) && (!s.connected || i < 0):
+	case !sl.used && (sl.reg.Standing != catalog.Current || !sl.canBeFilled()) && (!s.connected || st == nil):
 		return 0, false // nothing to credit, and no history would come unmarked
 	case s.paused:
 		return catalog.Paused, true
 	case !s.connected:
 		return catalog.Disconnected, true
-	case i < 0:
+	case st == nil:
 		return 0, false
-	}
-	switch st := s.streams[i]; {
 	case st.state == replaying && st.rep != nil && st.rep.purpose == join:
 		return catalog.Replaying, true
 	case st.state == replaying:

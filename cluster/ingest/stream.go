@@ -194,7 +194,7 @@ func (st *stream) join() {
 		st.begin(join)
 	default:
 		st.become(live)
-		s.over.replayed(s.n.ReplayedBatches)
+		s.noteResumed()
 	}
 }
 
