@@ -19,7 +19,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/driver"
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cluster/gossip"
 )
 
 var surviveNodes = flag.Int("survive.nodes", 3, "nodes of the cluster in TestClusterSurvives")
@@ -115,25 +114,23 @@ func (x *clusterTraffic) compareOne(url string, i int) (diff, marked string) {
 // watcher asks all nodes that should answer, all the time from its start to its end,
 // and remembers when an answer was none, incomplete or not current.
 type watcher struct {
-	x       *clusterTraffic
-	judged  *reach // where scores are judged meanwhile
-	bodies  [][]byte
-	hiccups *hiccups
-	halted  *nodeProcess // see halt
-	mu      struct {
+	x      *clusterTraffic
+	judged *reach // where scores are judged meanwhile
+	bodies [][]byte
+	halted *nodeProcess // see halt
+	mu     struct {
 		sync.Mutex
 		urls  []string
 		asked int
 		bad   int
-		last  time.Time   // when the latest of them was asked for
-		times []time.Time // when each was, since the fault at hand
+		last  time.Time // when the latest of them was asked for
 		why   string
 	}
 }
 
 // watch begins to ask.
 func (x *clusterTraffic) watch(judged *reach) *watcher {
-	w := &watcher{x: x, judged: judged, hiccups: watchHiccups(x.t)}
+	w := &watcher{x: x, judged: judged}
 	plan := x.fleet.Plan()
 	for i := 0; i < len(plan.Trace().Requests); i += 7 {
 		w.bodies = append(w.bodies, queryBody("parity", plan.Prompt(i)))
@@ -193,7 +190,6 @@ func (w *watcher) ask(ctx context.Context, body []byte, i int) {
 	w.mu.asked++
 	if problem != "" {
 		w.mu.bad++
-		w.mu.times = append(w.mu.times, at)
 		if at.After(w.mu.last) {
 			w.mu.last, w.mu.why = at, url+": "+problem
 		}
@@ -237,20 +233,14 @@ const pace = 2 * time.Millisecond
 
 const (
 	// quiet is for how long every answer must have been complete and current for a fault to
-	// be over; settling bounds how long that may take to begin after a change that somebody
-	// asked for. Streams go to a new node a few at a time, and each is incomplete for a moment.
-	quiet    = 3 * time.Second
-	settling = 8 * time.Second
-	// promised is the time in which answers are complete again once a death is seen (promise
-	// 5). All nodes, engines and clients share one machine here, which may have other things
-	// to do: busy times as long as it has kept this process waiting is added.
-	promised = time.Second
-	busy     = 10
+	// be over.
+	quiet = 3 * time.Second
+	// hung ends the wait for that. It is no promise: chaos/sim bounds failover in virtual time.
+	hung = time.Minute
 )
 
-// fault does something to the cluster, and returns when the last answer was asked for that was
-// none, incomplete or not current; the time before it if there was none.
-func (w *watcher) fault(what string, do func()) time.Time {
+// fault does something to the cluster, and waits until all answers are complete and current again.
+func (w *watcher) fault(what string, do func()) {
 	t := w.x.t
 	t.Helper()
 	select {
@@ -261,7 +251,7 @@ func (w *watcher) fault(what string, do func()) time.Time {
 	start := time.Now()
 	w.mu.Lock()
 	asked, bad := w.mu.asked, w.mu.bad
-	w.mu.last, w.mu.why, w.mu.times = start, "no answer was bad", nil
+	w.mu.last, w.mu.why = start, "no answer was bad"
 	w.mu.Unlock()
 	do()
 	done := time.Now()
@@ -271,14 +261,13 @@ func (w *watcher) fault(what string, do func()) time.Time {
 		last, why := w.mu.last, w.mu.why
 		asked, bad := w.mu.asked-asked, w.mu.bad-bad
 		w.mu.Unlock()
-		if last.Sub(done) > settling {
-			t.Errorf("%s: answers are still incomplete after %v: %s%s", what, settling, why, w.x.c.explain(start))
-			return last
+		if last.Sub(done) > hung {
+			t.Fatalf("%s: answers are still incomplete after %v: %s%s", what, hung, why, w.x.c.explain(start))
 		}
 		if now := time.Now(); now.Sub(last) > quiet && now.Sub(done) > quiet {
 			t.Logf("%s: complete answers after %v (%d of %d answers until then were marked; the last: %s)",
 				what, last.Sub(start).Round(10*time.Millisecond), bad, asked, why)
-			return last
+			return
 		}
 	}
 }
@@ -298,53 +287,33 @@ func (w *watcher) halt(what, name string) {
 	})
 }
 
-// lose has a node go, measures what that costs, and starts the node again.
+// lose has a node go, and starts it again once answers are complete. Failover alone must achieve
+// that, before the node's replicas are rebuilt elsewhere.
 func (w *watcher) lose(what, name string, how func(name string)) {
 	t, c, members := w.x.t, w.x.c, len(w.x.c.nodes)
 	t.Helper()
-	w.hiccups.take()
 	gone := time.Now()
 	w.fault(what+" ("+name+")", func() {
 		w.leaveOut(name)
 		how(name)
+		await(t, hung, func() string {
+			if n := c.members()[name].Sources; n > 0 {
+				return fmt.Sprintf("%s still has %d streams", name, n)
+			}
+			return ""
+		})
 	})
-	_, seen := gossip.Detection(members, 0) // of who read nothing, nobody tells when it was seen
-	line, ok := c.timeline(name, gone)
-	last := w.recovered(gone, gone.Add(seen))
-	if ok {
-		seen, last = line.detected, w.recovered(gone, gone.Add(line.detected+line.complete))
+	if line, ok := c.timeline(name, gone); ok {
 		t.Logf("%v", line)
 	}
-	room := busy * w.hiccups.take()
-	if took := last.Sub(gone); took > seen+promised+room {
-		t.Errorf("complete answers %v after a death that was seen after %v: promised is %v, %v are allowed because this machine is busy%s", took, seen, promised, room, c.explain(gone))
+	if m := c.members()[name]; m.Partitions == 0 {
+		t.Errorf("answers were complete only after the replicas of %s had moved: %+v%s", name, m, c.explain(gone))
 	}
 	if p := w.halted; p != nil {
 		p.Kill()
 		w.halted = nil
 	}
 	w.start(name, members)
-}
-
-// recovered returns when the last answer was asked for that a death has made incomplete: the
-// last one until the nodes say that all is made good, and those that follow on it. Later ones are
-// of streams that are moved for balance.
-func (w *watcher) recovered(gone, good time.Time) time.Time {
-	const apart = 500 * time.Millisecond
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	slices.SortFunc(w.mu.times, time.Time.Compare)
-	last := gone
-	for _, at := range w.mu.times {
-		if at.Sub(good) > apart {
-			break
-		}
-		last = at
-		if at.After(good) {
-			good = at
-		}
-	}
-	return last
 }
 
 // start starts a node and waits until it has its part.
@@ -391,7 +360,7 @@ func (w *watcher) pause(what, name string) {
 //
 //   - no answer that is not marked stale is above what its workers have justified, and none
 //     that is complete and current below what was acknowledged (promise 2);
-//   - answers are complete again soon after each of these (promise 5).
+//   - answers become complete again after each of these (promise 5).
 //
 // When the traffic has ended, every answer of every node is exact.
 func TestClusterSurvives(t *testing.T) {

@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"testing"
 	"time"
 )
 
@@ -92,36 +91,4 @@ func (c *processes) explain(since time.Time) string {
 		}
 	}
 	return b.String()
-}
-
-// hiccups notes the longest time for which this process was kept from what it had to do: what
-// a machine that is busy with other things adds to everything.
-type hiccups struct{ longest chan time.Duration }
-
-func watchHiccups(tb testing.TB) *hiccups {
-	h, end := &hiccups{make(chan time.Duration, 1)}, make(chan struct{})
-	h.longest <- 0
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		const nap = 5 * time.Millisecond
-		for {
-			start := time.Now()
-			select {
-			case <-end:
-				return
-			case <-time.After(nap):
-			}
-			h.longest <- max(<-h.longest, time.Since(start)-nap)
-		}
-	}()
-	tb.Cleanup(func() { close(end); <-done })
-	return h
-}
-
-// take returns the longest since the last call.
-func (h *hiccups) take() time.Duration {
-	d := <-h.longest
-	h.longest <- 0
-	return d
 }
