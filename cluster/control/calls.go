@@ -86,7 +86,7 @@ func (f *Forwarder) Serve(log *raftlog.Log) {
 
 // Forward implements raftlog.Forwarder.
 func (f *Forwarder) Forward(ctx context.Context, leader raft.ServerID, command []byte) (state.Result, error) {
-	name, ok := f.name(string(leader))
+	name, ok := nameOf(f.log.Load(), f.gossip, leader)
 	if !ok {
 		return state.Result{}, fmt.Errorf("%w: unknown address for server %s", raftlog.ErrNoLeader, leader)
 	}
@@ -116,17 +116,17 @@ func forwardError(err error) error {
 	return fmt.Errorf("%w: %w", raftlog.ErrUnknownOutcome, err)
 }
 
-// name finds the member that has a server id.
-func (f *Forwarder) name(serverID string) (string, bool) {
-	if log := f.log.Load(); log != nil {
+// nameOf finds the node that has a server id. log may be nil.
+func nameOf(log *raftlog.Log, gossip Gossip, id raft.ServerID) (string, bool) {
+	if log != nil {
 		for _, m := range log.View().Members {
-			if m.ServerID == serverID {
+			if m.ServerID == string(id) {
 				return m.Name, true
 			}
 		}
 	}
-	for _, p := range f.gossip.Peers() {
-		if p.ServerID == serverID {
+	for _, p := range gossip.Peers() {
+		if p.ServerID == string(id) {
 			return p.Name, true
 		}
 	}
@@ -164,15 +164,8 @@ func (c *Control) leaderName() (string, error) {
 	if !ok || string(id) == c.cfg.Self.ServerID {
 		return "", raftlog.ErrNoLeader
 	}
-	for _, m := range c.View().Members {
-		if m.ServerID == string(id) {
-			return m.Name, nil
-		}
-	}
-	for _, p := range c.deps.Gossip.Peers() {
-		if p.ServerID == string(id) {
-			return p.Name, nil
-		}
+	if name, ok := nameOf(c.deps.Log, c.deps.Gossip, id); ok {
+		return name, nil
 	}
 	return "", fmt.Errorf("%w: unknown address for server %s", raftlog.ErrNoLeader, id)
 }

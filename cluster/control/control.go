@@ -26,8 +26,9 @@ type Control struct {
 	wake    chan struct{} // of one: something has changed
 	changed watch.Watch   // the view, or an answer
 	removed chan struct{} // closed when this process is no member any more
-	leaving atomic.Bool   // it was, when it last was a member, one that leaves
-	ending  atomic.Bool   // see HandOver
+	removal sync.Once
+	leaving atomic.Bool // it was, when it last was a member, one that leaves
+	ending  atomic.Bool // see HandOver
 	tracker *tracker
 	leader  leading // what only the goroutine of Run looks at
 	vacancy vacancy // likewise
@@ -99,15 +100,7 @@ func (c *Control) poke() {
 	}
 }
 
-func (c *Control) noteRemoved() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	select {
-	case <-c.removed:
-	default:
-		close(c.removed)
-	}
-}
+func (c *Control) noteRemoved() { c.removal.Do(func() { close(c.removed) }) }
 
 // Removed is closed when this process has been removed from the cluster: it must stop
 // serving.

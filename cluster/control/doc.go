@@ -20,6 +20,8 @@
 //     of them over the links, and notes in the log who does not answer, is stalled, or does not follow the
 //     log, for Config.StuckAfter, and why; and who does again for as long. A leader that most do
 //     not answer is itself cut off: it judges nobody and gives the lead away.
+//   - Members also report which others they have no link to. A stream that must move goes to a
+//     member that lacks the fewest, and none is rebalanced while a live member lacks any.
 //   - A process is a member when the log says so under its boot id. Nodes of another
 //     cluster, protocol or data folder are refused, with a reason that they can ask for.
 //     The process of a removed member never comes back; another one of the same data

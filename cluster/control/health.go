@@ -1,6 +1,7 @@
 package control
 
 import (
+	"maps"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
@@ -54,26 +55,8 @@ func (t *tracker) update(now time.Time, members []state.Member, peers map[string
 			out[m.Name] = plan.Dead
 		}
 	}
-	t.forget(out)
-	return out
-}
-
-// forget drops what is known of those that are no members any more.
-func (t *tracker) forget(members map[string]plan.Health) {
-	for _, name := range mapKeys(t.dead, t.met) {
-		if _, ok := members[name]; !ok {
-			delete(t.dead, name)
-			delete(t.met, name)
-		}
-	}
-}
-
-func mapKeys(a map[string]time.Time, b map[string]bool) (out []string) {
-	for k := range a {
-		out = append(out, k)
-	}
-	for k := range b {
-		out = append(out, k)
-	}
+	// What is known of former members is dropped.
+	maps.DeleteFunc(t.dead, func(name string, _ time.Time) bool { _, member := out[name]; return !member })
+	maps.DeleteFunc(t.met, func(name string, _ bool) bool { _, member := out[name]; return !member })
 	return out
 }

@@ -6,7 +6,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
-	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // ErrAdopt: a slot cannot be continued; it has to start over.
@@ -57,7 +56,9 @@ func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]cop
 		c := s.copiesOf(pe)
 		carried := newSet(t.partitions)
 		if pe.self() {
-			carried.addAll(f.cfg.Owner.CarryLocal(l, tenure, labels))
+			for _, p := range f.cfg.Owner.CarryLocal(l, tenure, labels) {
+				carried.add(int(p))
+			}
 		} else {
 			if !f.sendControl(c.sess, copywire.AppendCarry(nil, l, tenure, labels)) {
 				continue
@@ -145,11 +146,4 @@ func (f *Fanout) holding() bool {
 	clear(f.holds.all[len(left):]) // releases the windows of their sessions
 	f.holds.all = left
 	return len(left) > 0
-}
-
-// addAll adds partitions.
-func (s set) addAll(parts []indexer.PartitionID) {
-	for _, p := range parts {
-		s.add(int(p))
-	}
 }

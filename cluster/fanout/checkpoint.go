@@ -42,6 +42,15 @@ const (
 	never          = ^uint64(0)
 )
 
+// wait stands for all that has been sent to the session. A broken one never acknowledges it.
+func (s *session) wait() wait {
+	n := s.last.Load()
+	if s.broken.Load() {
+		n = never
+	}
+	return wait{s, n}
+}
+
 // add makes a checkpoint for all that has been written.
 func (c *checkpoints) add(w *writer) {
 	c.mu.Lock()
@@ -66,12 +75,8 @@ func (c *checkpoints) addLocked(w *writer) {
 		if w.f.cfg.broken.uncounted && !w.f.ownsAnything(s.peer.name) {
 			continue
 		}
-		n := s.last.Load()
-		if s.broken.Load() {
-			n = never
-		}
-		if n > s.acked.Load() {
-			cp.waits = append(cp.waits, wait{s, n})
+		if x := s.wait(); x.n > s.acked.Load() {
+			cp.waits = append(cp.waits, x)
 		}
 	}
 	c.list = append(c.list, cp)
@@ -133,11 +138,7 @@ func (w *writer) Reach(g indexer.GroupID, number indexer.Slot) func() bool {
 			if x == x.peer.cur.Load() && (x.peer.index >= len(s.copies) || s.copies[x.peer.index].sess != x || s.copies[x.peer.index].open.empty()) {
 				continue
 			}
-			n := x.last.Load()
-			if x.broken.Load() {
-				n = never
-			}
-			waits = append(waits, wait{x, n})
+			waits = append(waits, x.wait())
 		}
 		s.mu.Unlock()
 	}

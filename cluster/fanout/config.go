@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -118,33 +119,18 @@ type mutant struct {
 }
 
 func (c Config) withDefaults() Config {
-	bytes := func(n *int64, v int64) {
-		if *n == 0 {
-			*n = v
-		}
-	}
-	number := func(n *int, v int) {
-		if *n == 0 {
-			*n = v
-		}
-	}
-	set := func(d *time.Duration, v time.Duration) {
-		if *d == 0 {
-			*d = v
-		}
-	}
-	bytes(&c.HoldBytes, 32<<20)
-	bytes(&c.HoldTotal, 256<<20)
-	bytes(&c.FillWindow, 2<<20)
-	number(&c.Workers, 4)
-	number(&c.FillFrame, 256<<10)
-	number(&c.DumpBytes, 512<<20)
-	set(&c.CallTimeout, 10*time.Second)
-	set(&c.Linger, 6*time.Second)
-	set(&c.RetryMin, 50*time.Millisecond)
-	set(&c.RetryMax, 2*time.Second)
-	set(&c.RenewEvery, 5*time.Second)
-	set(&c.CloseTimeout, time.Second)
+	c.HoldBytes = cmp.Or(c.HoldBytes, 32<<20)
+	c.HoldTotal = cmp.Or(c.HoldTotal, 256<<20)
+	c.FillWindow = cmp.Or(c.FillWindow, 2<<20)
+	c.Workers = cmp.Or(c.Workers, 4)
+	c.FillFrame = cmp.Or(c.FillFrame, 256<<10)
+	c.DumpBytes = cmp.Or(c.DumpBytes, 512<<20)
+	c.CallTimeout = cmp.Or(c.CallTimeout, 10*time.Second)
+	c.Linger = cmp.Or(c.Linger, 6*time.Second)
+	c.RetryMin = cmp.Or(c.RetryMin, 50*time.Millisecond)
+	c.RetryMax = cmp.Or(c.RetryMax, 2*time.Second)
+	c.RenewEvery = cmp.Or(c.RenewEvery, 5*time.Second)
+	c.CloseTimeout = cmp.Or(c.CloseTimeout, time.Second)
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}

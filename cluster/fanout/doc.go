@@ -94,7 +94,7 @@
 //   - A node that an adopting reader cannot fence may answer from
 //     what the earlier reader sent until its map is too old for reads. For so long
 //     (Linger), or until it has closed those copies, nothing that this node's ingest writes is
-//     acknowledged.
+//     acknowledged. In a handover this holds for fenced owners too (transfer.Hold).
 //   - Two targets that lack the same get two dumps.
 //   - A fill has one source; partitions that are open elsewhere come with the next.
 //

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -82,7 +83,7 @@ func New(cfg Config) (*Fanout, error) {
 	}
 	f.peers.init(cfg.Name)
 	f.table.Store(&table{})
-	f.reports.init()
+	f.reports.jobs = map[uint64]*jobReport{}
 	f.selfFills.all = map[uint64]*fill{}
 	f.pacer.rate = cfg.Throttle
 	// Tokens of fences do not repeat after a restart.
@@ -109,6 +110,16 @@ func (f *Fanout) Refill(peer string, h indexer.Header) {
 	f.refills.mu.Unlock()
 	f.count.refills.Add(1)
 	f.wakeUp()
+}
+
+// ServeRefill answers copywire.MethodRefill.
+func (f *Fanout) ServeRefill(_ context.Context, peer string, req []byte) ([]byte, error) {
+	h, err := copywire.DecodeRefill(req)
+	if err != nil {
+		return nil, fmt.Errorf("refill for %s: %w", peer, err)
+	}
+	f.Refill(peer, h)
+	return nil, nil
 }
 
 func (s *slot) is(h indexer.Header) bool {

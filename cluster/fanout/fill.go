@@ -224,16 +224,9 @@ func (fl *fill) whileAlive(ctx context.Context) (context.Context, context.Cancel
 		return ctx, cancel
 	}
 	go func() {
-		look := time.NewTicker(aliveLook)
-		defer look.Stop()
-		for fl.f.cfg.Alive(fl.at.name) {
-			select {
-			case <-look.C:
-			case <-ctx.Done():
-				return
-			}
+		defer cancel()
+		for fl.f.cfg.Alive(fl.at.name) && sleep(ctx, aliveLook) == nil {
 		}
-		cancel()
 	}()
 	return ctx, cancel
 }

@@ -18,8 +18,6 @@ type reports struct {
 	jobs map[uint64]*jobReport
 }
 
-func (r *reports) init() { r.jobs = map[uint64]*jobReport{} }
-
 // jobReport is how far this node is with one job.
 type jobReport struct {
 	version uint64
@@ -64,11 +62,7 @@ func (f *Fanout) report(ctx context.Context, wg *sync.WaitGroup, t *table, now t
 			continue
 		}
 		boots, ok := f.boots(t.view, j)
-		if !ok {
-			r.filled = false
-			continue
-		}
-		if !f.openAt(t, j) || !f.kept(t, j) {
+		if !ok || !f.openAt(t, j) || !f.kept(t, j) {
 			r.filled = false
 			continue
 		}

@@ -26,12 +26,7 @@ type table struct {
 }
 
 // ever is what a peer may have on disk: an owner that restarts still has what it held then.
-func (t *table) ever(p *peer) set {
-	if p.index < len(t.evers) {
-		return t.evers[p.index]
-	}
-	return t.none
-}
+func (t *table) ever(p *peer) set { return t.setOf(t.evers, p) }
 
 // remember notes what peers get now, besides what they got before.
 func (t *table) remember(old *table) {
@@ -40,10 +35,7 @@ func (t *table) remember(old *table) {
 	}
 	for p, receivers := range t.receivers {
 		for _, r := range receivers {
-			for len(t.evers) <= r.peer.index {
-				t.evers = append(t.evers, newSet(t.partitions))
-			}
-			t.evers[r.peer.index].add(p)
+			t.evers = t.mark(t.evers, r.peer, p)
 		}
 	}
 }

@@ -58,14 +58,13 @@ func (w *writer) Write(fr indexer.Frame) error {
 	if int(h.Partition) >= t.partitions {
 		return fmt.Errorf("write frame: %w: partition %d of %d", indexer.ErrFrame, h.Partition, t.partitions)
 	}
+	w.begun.Add(1)
 	s := t.slots[keyOf(h.Group, h.Slot)]
 	if s == nil || s.name.Life != h.Life || s.tenure != h.Tenure {
 		w.f.count.strayed.Add(1)
-		w.begun.Add(1)
 		w.written.Add(1)
 		return nil
 	}
-	w.begun.Add(1)
 	s.mu.Lock()
 	if s.gone {
 		s.mu.Unlock()

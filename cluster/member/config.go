@@ -8,7 +8,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
@@ -100,24 +99,11 @@ type Deps struct {
 	LowSpace func() bool
 }
 
-// peers makes gossip's nodes those of control.
+// peers implements control.Gossip.
 type peers struct {
 	g       Gossip
 	changed <-chan struct{}
 }
 
-func (p peers) Peers() (out []control.Peer) {
-	for _, x := range p.g.Peers() {
-		m := x.Meta
-		out = append(out, control.Peer{
-			Meta: control.Meta{
-				Name: m.Name, ServerID: m.ServerID, ClusterID: m.ClusterID, Boot: m.Boot, Raft: m.Raft, Link: m.Link, HTTP: m.HTTP,
-				Zone: m.Zone, Weight: m.Weight, Version: m.Version, Protocol: m.Protocol, MaxProtocol: m.MaxProtocol, HasData: m.HasData,
-			},
-			Address: x.Address, Alive: x.Alive, Since: x.Since,
-		})
-	}
-	return out
-}
-
+func (p peers) Peers() []gossip.Peer     { return p.g.Peers() }
 func (p peers) Changed() <-chan struct{} { return p.changed }

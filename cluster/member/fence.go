@@ -32,23 +32,15 @@ func (m *Member) fences() func(*state.View) {
 	}
 }
 
-// awaitFences returns when the owner has the fences of the view that began an assignment epoch.
-func (m *Member) awaitFences(ctx context.Context, tenure uint64) error {
-	for m.fenced.Load() < tenure {
-		if !m.wait(ctx, time.Millisecond) {
-			return ctx.Err()
-		}
-	}
-	return nil
-}
-
 func (m *Member) serveAdoptHandover(ctx context.Context, peer string, req []byte) ([]byte, error) {
 	r, err := copywire.DecodeAdoptRequest(req)
-	if err == nil {
-		err = m.awaitFences(ctx, r.Tenure)
-	}
 	if err != nil {
 		return nil, err
+	}
+	for m.fenced.Load() < r.Tenure {
+		if !m.wait(ctx, time.Millisecond) {
+			return nil, ctx.Err()
+		}
 	}
 	return m.owner.Methods()[copywire.MethodAdopt](ctx, peer, req)
 }

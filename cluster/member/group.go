@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // group runs the parts of a member and stops them in reverse order of their start, one
@@ -15,11 +16,10 @@ type group struct {
 }
 
 type part struct {
-	what   string
-	cancel context.CancelFunc // nil: only closed
-	close  func() error
-	ended  chan struct{}
-	err    error // after ended
+	what  string
+	stop  func() error
+	ended chan struct{} // nil for a part that is only closed
+	err   error         // after ended
 }
 
 func newGroup(ctx context.Context) *group {
@@ -31,7 +31,12 @@ func newGroup(ctx context.Context) *group {
 // run starts a part, which ends with its context.
 func (g *group) run(what string, fn func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(g.ctx))
-	p := &part{what: what, cancel: cancel, ended: make(chan struct{})}
+	p := &part{what: what, ended: make(chan struct{})}
+	p.stop = func() error {
+		cancel()
+		<-p.ended
+		return p.err
+	}
 	g.parts = append(g.parts, p)
 	go func() {
 		defer g.cancel()
@@ -42,15 +47,12 @@ func (g *group) run(what string, fn func(context.Context) error) {
 
 // onStop closes something when everything that was started after it has ended.
 func (g *group) onStop(what string, fn func() error) {
-	g.parts = append(g.parts, &part{what: what, close: fn})
+	g.parts = append(g.parts, &part{what: what, stop: fn})
 }
 
 // cause returns the error of a part that has ended by itself.
 func (g *group) cause() error {
 	for _, p := range g.parts {
-		if p.cancel == nil {
-			continue
-		}
 		select {
 		case <-p.ended:
 			if p.err != nil {
@@ -66,17 +68,8 @@ func (g *group) cause() error {
 func (g *group) stop() error {
 	g.cancel()
 	var errs []error
-	for i := len(g.parts) - 1; i >= 0; i-- {
-		p := g.parts[i]
-		err := error(nil)
-		if p.cancel != nil {
-			p.cancel()
-			<-p.ended
-			err = p.err
-		} else {
-			err = p.close()
-		}
-		if err != nil && !errors.Is(err, context.Canceled) {
+	for _, p := range slices.Backward(g.parts) {
+		if err := p.stop(); err != nil && !errors.Is(err, context.Canceled) {
 			errs = append(errs, fmt.Errorf("%s: %w", p.what, err))
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -184,11 +186,8 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 // makeParts makes what needs nothing but the index.
 func (m *Member) makeParts() error {
 	calls := map[string]error{}
-	for _, codes := range []map[string]error{control.CallErrors(), owner.Errors()} {
-		for code, err := range codes {
-			calls[code] = err
-		}
-	}
+	maps.Copy(calls, control.CallErrors())
+	maps.Copy(calls, owner.Errors())
 	h := &handler{}
 	links := link.Config{
 		Name: m.cfg.Self.Name, Cluster: m.cfg.ClusterID, Boot: m.cfg.Self.Boot, Bind: m.cfg.Self.Link,
@@ -287,11 +286,7 @@ func (m *Member) announce(cluster string) error {
 
 // broken tells the reader of a slot that its copy here had to be closed.
 func (m *Member) broken(ctx context.Context, peer string, h indexer.Header) error {
-	if peer == m.cfg.Self.Name {
-		m.fanout.Refill(peer, h)
-		return nil
-	}
-	_, err := m.hub.Call(ctx, peer, copywire.MethodRefill, copywire.AppendRefill(nil, h))
+	_, err := m.ask(ctx, peer, copywire.MethodRefill, m.fanout.ServeRefill, copywire.AppendRefill(nil, h))
 	return err
 }
 
@@ -320,12 +315,24 @@ func (m *Member) renew(group, slot uint32, life uint64) {
 // maxDump bounds what one peer sends of one slot, in bytes.
 const maxDump = 512 << 20
 
-// peek visits what another owner has of a slot.
-func (m *Member) peek(ctx context.Context, peer string, g indexer.GroupID, s indexer.Slot, life uint64, partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Stretch) error) error {
-	call := func(ctx context.Context, method string, req []byte) ([]byte, error) {
+// caller returns a function for RPCs to one peer.
+func (m *Member) caller(peer string) copywire.Caller {
+	return func(ctx context.Context, method string, req []byte) ([]byte, error) {
 		return m.hub.Call(ctx, peer, method, req)
 	}
-	copies, err := copywire.Peek(ctx, call, copywire.PeekRequest{SlotLife: copywire.SlotLife{Group: g, Slot: s, Life: life}, Partitions: partitions}, maxDump)
+}
+
+// ask makes an RPC to a member, or calls the method's handler if the member is this node.
+func (m *Member) ask(ctx context.Context, name, method string, handler link.CallHandler, req []byte) ([]byte, error) {
+	if name == m.cfg.Self.Name {
+		return handler(ctx, name, req)
+	}
+	return m.hub.Call(ctx, name, method, req)
+}
+
+// peek visits what another owner has of a slot.
+func (m *Member) peek(ctx context.Context, peer string, g indexer.GroupID, s indexer.Slot, life uint64, partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Stretch) error) error {
+	copies, err := copywire.Peek(ctx, m.caller(peer), copywire.PeekRequest{SlotLife: copywire.SlotLife{Group: g, Slot: s, Life: life}, Partitions: partitions}, maxDump)
 	if err != nil {
 		return err
 	}
@@ -348,12 +355,7 @@ func (m *Member) peek(ctx context.Context, peer string, g indexer.GroupID, s ind
 
 // alive reports whether gossip hears of a member.
 func (m *Member) alive(name string) bool {
-	for _, p := range m.deps.Gossip.Peers() {
-		if p.Name == name && p.Alive {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(m.deps.Gossip.Peers(), func(p control.Peer) bool { return p.Name == name && p.Alive })
 }
 
 // seemsAlive is alive as of the last change that gossip or the log told, and false for a member

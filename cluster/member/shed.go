@@ -70,13 +70,10 @@ func (m *Member) askForRoom(ctx context.Context) error {
 				}
 			}
 			asked.Go(func() {
-				var err error
-				if name == m.cfg.Self.Name {
-					_, err = m.serveShed(cctx, name, req)
-				} else if m.alive(name) {
-					_, err = m.hub.Call(cctx, name, methodShed, req)
+				if name != m.cfg.Self.Name && !m.alive(name) {
+					return
 				}
-				if err != nil {
+				if _, err := m.ask(cctx, name, methodShed, m.serveShed, req); err != nil {
 					m.log.Debug("cannot ask an ingest node to drop blocks; retrying", "reader", name, "error", err)
 				}
 			})

@@ -149,15 +149,10 @@ func (m *Member) collectSizes(before *Sizes) *Sizes {
 	var asked sync.WaitGroup
 	for _, x := range v.Members {
 		asked.Go(func() {
-			var answer []byte
-			var err error
-			if x.Name == m.cfg.Self.Name {
-				answer, err = m.serveSizes(ctx, x.Name, nil)
-			} else if !m.seemsAlive(x.Name) {
+			if x.Name != m.cfg.Self.Name && !m.seemsAlive(x.Name) {
 				return
-			} else {
-				answer, err = m.hub.Call(ctx, x.Name, methodSizes, nil)
 			}
+			answer, err := m.ask(ctx, x.Name, methodSizes, m.serveSizes, nil)
 			usage, derr := decodeUsage(answer, len(v.Owners))
 			if err = errors.Join(err, derr); err != nil {
 				m.log.Debug("a member does not say what its partitions hold", "member", x.Name, "error", err)

@@ -83,14 +83,7 @@ const shareEvery = time.Second
 // watchFirstJoin notes when a first join is over: this node owns partitions, as many as
 // a look before, all are ready, and no more are on their way.
 func (m *Member) watchFirstJoin() {
-	t := time.NewTicker(shareEvery)
-	defer t.Stop()
-	for last := 0; ; {
-		select {
-		case <-m.life.Done():
-			return
-		case <-t.C:
-		}
+	for last := 0; m.wait(m.life, shareEvery); {
 		owned, complete := share(m.control.View(), m.cfg.Self.Name)
 		if complete && owned > 0 && owned == last {
 			m.entry.Store(inside)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -187,12 +188,10 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 	var wg sync.WaitGroup
 	var refused error
 	v := m.control.View()
-	method, handover := copywire.MethodAdopt, transfer.Released(v, uint32(l.Group), uint32(l.Slot), tenure)
+	method, handler := copywire.MethodAdopt, m.owner.Methods()[copywire.MethodAdopt]
+	handover := transfer.Released(v, uint32(l.Group), uint32(l.Slot), tenure)
 	if handover {
-		method = methodAdoptHandover
-		if err := m.awaitFences(ctx, tenure); err != nil {
-			return nil, err
-		}
+		method, handler = methodAdoptHandover, m.serveAdoptHandover
 	}
 	for _, x := range v.Members {
 		if x.Name != m.cfg.Self.Name && !m.alive(x.Name) && !live(x.Name) {
@@ -203,14 +202,9 @@ func (t *takeover) fence(ctx context.Context, l copywire.SlotLife, tenure uint64
 			defer cancel()
 			m.untilDead(cctx, x.Name, live, cancel)
 			var got copywire.Labels
-			var err error
-			if x.Name == m.cfg.Self.Name {
-				got, err = m.owner.Adopt(cctx, l, tenure)
-			} else {
-				var raw []byte
-				if raw, err = m.hub.Call(cctx, x.Name, method, copywire.AdoptRequest{SlotLife: l, Tenure: tenure}.Append(nil)); err == nil {
-					got, err = copywire.DecodeLabels(raw)
-				}
+			raw, err := m.ask(cctx, x.Name, method, handler, copywire.AdoptRequest{SlotLife: l, Tenure: tenure}.Append(nil))
+			if err == nil {
+				got, err = copywire.DecodeLabels(raw)
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -276,31 +270,15 @@ type best struct {
 func (t *takeover) choose(v *state.View, found map[string]labels, stripe shard.StripeSet, reachable func(name string) bool) ([]best, error) {
 	out := make([]best, len(v.Owners))
 	young := time.Since(t.m.began)
-	for _, owners := range v.Owners {
-		for _, o := range owners {
-			if young >= absentWait {
-				break
-			}
-			if _, ok := found[o.Name]; !ok && o.Stripes()&stripe != 0 {
-				return nil, fmt.Errorf("%w: %s", errAbsent, o.Name)
-			}
+	for p := 0; young < absentWait && p < len(v.Owners); p++ {
+		if missing(v.Owners[p], stripe, found, func(string) bool { return true }) {
+			return nil, fmt.Errorf("%w: partition %d", errAbsent, p)
 		}
 	}
-	names := make([]string, 0, len(found))
-	for name := range found {
-		names = append(names, name)
+	names := slices.Sorted(maps.Keys(found))
+	if i := slices.Index(names, t.m.cfg.Self.Name); i > 0 { // this node first: its dump costs no call
+		names = slices.Concat(names[i:i+1], names[:i], names[i+1:])
 	}
-	slices.SortFunc(names, func(a, b string) int { // this node first: its dump costs no call
-		switch self := t.m.cfg.Self.Name; {
-		case a == self && b != self:
-			return -1
-		case b == self && a != self:
-			return 1
-		case a < b:
-			return -1
-		}
-		return 1
-	})
 	// A live owner that has not responded may only be slow.
 	expected := func(name string) bool { return young < lostWait || reachable(name) }
 	for _, name := range names {
@@ -346,10 +324,7 @@ func (t *takeover) dump(ctx context.Context, l copywire.SlotLife, found map[stri
 				copies, err = copywire.DecodeCopies(raw)
 			}
 		} else {
-			call := func(ctx context.Context, method string, req []byte) ([]byte, error) {
-				return m.hub.Call(ctx, name, method, req)
-			}
-			copies, err = copywire.Peek(ctx, call, copywire.PeekRequest{SlotLife: l, Partitions: parts}, maxDump)
+			copies, err = copywire.Peek(ctx, m.caller(name), copywire.PeekRequest{SlotLife: l, Partitions: parts}, maxDump)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("dump at %s: %w", name, err)

@@ -82,7 +82,7 @@ func (o *Owner) admitLocked(sl *slot, kind transfer.MessageKind, h indexer.Heade
 	o.count.ignored[ignoredFor[v]].Add(1)
 	// This node releases a stream only after it has applied its own writes, so it misses none.
 	r := sl.group.record(h.Partition, h.Slot)
-	if carrier != localCarrier && phase(r.load()) >= filled && v.Outdates(r.tenure.Load(), h.Tenure) && r.lapse(carrier) {
+	if carrier != localCarrier && phase(r.load()) >= filled && v.Outdates(r.tenure.Load(), h.Tenure) && r.close(carrier, true) {
 		sl.keeps.Store(true)
 	}
 	return v

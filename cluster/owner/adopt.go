@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
@@ -49,9 +50,7 @@ func (o *Owner) Labels(l copywire.SlotLife) copywire.Labels {
 		return out
 	}
 	now := currency{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: ^uint64(0)}
-	if columns := sl.group.columns.Load(); columns != nil {
-		out.Copies = make([]copywire.Label, 0, len(*columns))
-	}
+	out.Copies = slices.Grow(out.Copies, len(elements(&sl.group.columns)))
 	for p, r := range sl.group.ofSlot(l.Slot) {
 		if s := r.state.Load(); whole(s) {
 			out.Copies = append(out.Copies, copywire.Label{

@@ -115,7 +115,7 @@ func (w *worker) beginFill(ctx context.Context, h indexer.Header) (bool, error) 
 	if s := r.state.Load(); phase(s) != closed && carrierOf(s) != w.id {
 		// Another writer of the same tenure. There is none, unless this node took over
 		// from itself.
-		r.close(carrierOf(s))
+		r.close(carrierOf(s), false)
 		if sl, err := w.awaitTurn(ctx, h, w.id); sl == nil {
 			return false, err
 		}
@@ -181,9 +181,7 @@ func (o *Owner) openRecord(r *record, carrier uint32, tenure uint64) bool {
 func (o *Owner) close(l copywire.SlotLife, tenure uint64, partitions []indexer.PartitionID, carrier uint32) {
 	for _, p := range partitions {
 		if sl, _ := o.admit(transfer.MessageSequel, header(l, tenure, p), carrier); sl != nil {
-			if r := sl.group.record(p, l.Slot); r != nil {
-				r.close(carrier)
-			}
+			sl.group.record(p, l.Slot).close(carrier, false)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package owner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,18 +94,10 @@ type mutant struct {
 }
 
 func (c Config) withDefaults() Config {
-	if c.MaxDumps == 0 {
-		c.MaxDumps = 64
-	}
-	if c.DumpBytes == 0 {
-		c.DumpBytes = 256 << 20
-	}
-	if c.DumpTTL == 0 {
-		c.DumpTTL = 30 * time.Second
-	}
-	if c.Checkpoint == 0 {
-		c.Checkpoint = 1 << 20
-	}
+	c.MaxDumps = cmp.Or(c.MaxDumps, 64)
+	c.DumpBytes = cmp.Or(c.DumpBytes, 256<<20)
+	c.DumpTTL = cmp.Or(c.DumpTTL, 30*time.Second)
+	c.Checkpoint = cmp.Or(c.Checkpoint, 1<<20)
 	if c.Logger == nil {
 		c.Logger = slog.Default()
 	}

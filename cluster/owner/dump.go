@@ -210,16 +210,11 @@ func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []inde
 		return nil, fmt.Errorf("dump %v: %w", l, ErrBusy)
 	}
 	// Labels are read before content, so that a copy has at least what its label says.
-	type label struct {
-		slot                    *slot
-		record                  *record // nil = the copy is not open
-		state, tenure, sequence uint64
-	}
-	labels := make([]label, len(partitions))
+	sl, labels := o.table.lookup(l.Group, l.Slot), make([]saved, len(partitions))
 	for i, p := range partitions {
-		if sl, r := o.table.find(l.Group, p, l.Slot); r != nil && sl.life.Load() == l.Life {
-			if state := r.state.Load(); whole(state) {
-				labels[i] = label{sl, r, state, r.tenure.Load(), r.sequence.Load()}
+		if sl != nil && sl.life.Load() == l.Life {
+			if labels[i].record = sl.group.record(p, l.Slot); labels[i].record != nil {
+				labels[i].look()
 			}
 		}
 	}
@@ -237,7 +232,7 @@ func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []inde
 	}
 	for i, p := range partitions {
 		before := &labels[i]
-		if c = *copywire.NewEncoder(out, p); before.record == nil {
+		if c = *copywire.NewEncoder(out, p); !whole(before.state) {
 			out = c.Closed()
 			continue
 		}
@@ -247,7 +242,7 @@ func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []inde
 			}
 		}
 		// Who writes the copy, or a fault, may have closed it meanwhile.
-		if before.slot.life.Load() != l.Life || before.record.state.Load()&^written != before.state&^written {
+		if sl.life.Load() != l.Life || before.record.state.Load()&^written != before.state&^written {
 			out = c.Closed()
 			continue
 		}
@@ -316,12 +311,10 @@ func (o *Owner) Peek(ctx context.Context, l copywire.SlotLife, partitions []inde
 	if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
 		return nil, fmt.Errorf("dump %v: %w", l, err)
 	}
-	if len(partitions) == 0 {
-		if g := at(&o.table.groups, int(l.Group)); g != nil {
-			for p, r := range g.ofSlot(l.Slot) {
-				if phase(r.state.Load()) == open {
-					partitions = append(partitions, p)
-				}
+	if g := at(&o.table.groups, int(l.Group)); g != nil && len(partitions) == 0 {
+		for p, r := range g.ofSlot(l.Slot) {
+			if phase(r.state.Load()) == open {
+				partitions = append(partitions, p)
 			}
 		}
 	}

@@ -24,15 +24,11 @@ const noteMask = 1<<16 - 1
 
 // Lives yields the slots that have a life here.
 func (o *Owner) Lives(yield func(copywire.SlotLife) bool) {
-	groups := o.table.groups.Load()
-	if groups == nil {
-		return
-	}
-	for _, g := range *groups {
-		if g == nil || g.slots.Load() == nil {
+	for _, g := range elements(&o.table.groups) {
+		if g == nil {
 			continue
 		}
-		for s, sl := range *g.slots.Load() {
+		for s, sl := range elements(&g.slots) {
 			if sl == nil {
 				continue
 			}

@@ -53,7 +53,7 @@ func TestFillOvertakesNothing(t *testing.T) {
 				c := w.start("c")
 				w.underWay(a, s)
 				if _, r := w.owner.table.find(s.Group, 0, s.Slot); shut {
-					r.close(carrierOf(r.state.Load()))
+					r.close(carrierOf(r.state.Load()), false)
 				}
 				tell(w, s)
 				next := c.takeOver(s, tenure)

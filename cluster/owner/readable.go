@@ -31,9 +31,7 @@ func (o *Owner) Unreadable(dst []indexer.Slot, since, index uint64, g indexer.Gr
 	var chunks []*[chunkSlots]record
 	if gr := at(&o.table.groups, int(g)); gr != nil && !o.suspended.Load() && o.resumedAt.Load() <= since {
 		if c := at(&gr.columns, int(p)); c != nil {
-			if k, sl := c.chunks.Load(), gr.slots.Load(); k != nil && sl != nil {
-				slots, chunks = *sl, *k
-			}
+			chunks, slots = elements(&c.chunks), elements(&gr.slots)
 		}
 	}
 	for s, life := range lives {

@@ -1,6 +1,7 @@
 package owner
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 	"sync"
@@ -97,20 +98,19 @@ func makeState(phase uint64, carrier uint32, version uint64) state {
 	return phase | uint64(carrier)<<carrierShift | version<<versionShift
 }
 
-func grown[T any](old *[]T, n int) []T {
-	next := make([]T, n)
-	if old != nil {
-		copy(next, *old)
+// elements loads a slice that grows by replacement.
+func elements[T any](p *atomic.Pointer[[]*T]) []*T {
+	if s := p.Load(); s != nil {
+		return *s
 	}
-	return next
+	return nil
 }
 
 func at[T any](p *atomic.Pointer[[]*T], i int) *T {
-	s := p.Load()
-	if s == nil || i >= len(*s) {
-		return nil
+	if s := p.Load(); s != nil && i < len(*s) {
+		return (*s)[i]
 	}
-	return (*s)[i]
+	return nil
 }
 
 // ensure returns element i, which is made if it is not there. Growth is by doubling.
@@ -118,14 +118,13 @@ func ensure[T any](p *atomic.Pointer[[]*T], i int, fill func() *T) *T {
 	if e := at(p, i); e != nil {
 		return e
 	}
-	n := i + 1
-	if s := p.Load(); s != nil {
-		n = len(*s)
-		for n <= i {
-			n *= 2
-		}
+	old := elements(p)
+	n := cmp.Or(len(old), i+1)
+	for n <= i {
+		n *= 2
 	}
-	next := grown(p.Load(), n)
+	next := make([]*T, n)
+	copy(next, old)
 	next[i] = fill()
 	p.Store(&next)
 	return next[i]
@@ -196,13 +195,12 @@ func (t *table) ensureRecord(g *group, p indexer.PartitionID, s indexer.Slot) *r
 // drop lets go of the records of a group without lives, which are all zero. What ended is still
 // known of its slots. A group that comes again later has another number.
 func (t *table) drop(g *group) {
-	slots := g.slots.Load()
-	if slots == nil || slices.ContainsFunc(*slots, func(sl *slot) bool { return sl != nil && sl.life.Load() != 0 }) {
+	if slices.ContainsFunc(elements(&g.slots), func(sl *slot) bool { return sl != nil && sl.life.Load() != 0 }) {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, sl := range *g.slots.Load() {
+	for _, sl := range elements(&g.slots) {
 		if sl != nil {
 			sl.mu.Lock() // so no life begins meanwhile, whose records would be lost
 			defer sl.mu.Unlock()
@@ -217,11 +215,7 @@ func (t *table) drop(g *group) {
 // ofSlot yields the records of a slot by partition.
 func (g *group) ofSlot(s indexer.Slot) iter.Seq2[indexer.PartitionID, *record] {
 	return func(yield func(indexer.PartitionID, *record) bool) {
-		columns := g.columns.Load()
-		if columns == nil {
-			return
-		}
-		for p, c := range *columns {
+		for p, c := range elements(&g.columns) {
 			if c == nil {
 				continue
 			}
@@ -260,23 +254,15 @@ func (t *table) in(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *record
 // chunks yields those records a chunk at a time, with the key of its first.
 func (t *table) chunks(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *[chunkSlots]record] {
 	return func(yield func(key, *[chunkSlots]record) bool) {
-		groups := t.groups.Load()
-		if groups == nil {
-			return
-		}
-		for _, g := range *groups {
+		for _, g := range elements(&t.groups) {
 			if g == nil {
 				continue
 			}
-			columns := g.columns.Load() // once: drop may remove them
-			if columns == nil {
-				continue
-			}
-			for p, c := range *columns {
-				if c == nil || c.chunks.Load() == nil || !wanted(indexer.PartitionID(p)) {
+			for p, c := range elements(&g.columns) {
+				if c == nil || !wanted(indexer.PartitionID(p)) {
 					continue
 				}
-				for k, chunk := range *c.chunks.Load() {
+				for k, chunk := range elements(&c.chunks) {
 					if chunk != nil && !yield(key{g.id, indexer.PartitionID(p), indexer.Slot(k * chunkSlots)}, chunk) {
 						return
 					}
@@ -294,29 +280,16 @@ func (r *record) load() state {
 	return r.state.Load()
 }
 
-// close closes the copy if it is open, or being filled, by the carrier.
-func (r *record) close(carrier uint32) bool {
+// close closes the copy if the carrier writes it. With keep, an open one stays whole for another
+// carrier, which is reported.
+func (r *record) close(carrier uint32, keep bool) bool {
 	for {
-		s := r.state.Load()
-		if phase(s) == closed || carrierOf(s) != carrier {
-			return false
-		}
-		if r.state.CompareAndSwap(s, s&written) {
-			return true
-		}
-	}
-}
-
-// lapse closes the copy, which its carrier will not write to any more; an open one is
-// kept for another, which is reported.
-func (r *record) lapse(carrier uint32) bool {
-	for {
-		s := r.state.Load()
+		s := r.load()
 		if phase(s) == closed || carrierOf(s) != carrier {
 			return false
 		}
 		next := s & written
-		if phase(s) == open {
+		if keep && phase(s) == open {
 			next |= kept
 		}
 		if r.state.CompareAndSwap(s, next) {

@@ -87,9 +87,7 @@ func (w *worker) end() {
 		return
 	}
 	for k, r := range w.o.table.all() {
-		if w.stopped {
-			r.close(w.id)
-		} else if r.lapse(w.id) {
+		if r.close(w.id, !w.stopped) {
 			w.o.table.slot(k.group, k.slot).keeps.Store(true)
 		}
 	}

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -42,15 +43,7 @@ func (v *View) WasRemoved(serverID string, boot uint64) bool {
 
 // Member returns a member by name.
 func (v *View) Member(name string) (Member, bool) {
-	i, ok := slices.BinarySearchFunc(v.Members, name, func(m Member, n string) int {
-		switch {
-		case m.Name < n:
-			return -1
-		case m.Name > n:
-			return 1
-		}
-		return 0
-	})
+	i, ok := slices.BinarySearchFunc(v.Members, name, func(m Member, n string) int { return cmp.Compare(m.Name, n) })
 	if !ok {
 		return Member{}, false
 	}
