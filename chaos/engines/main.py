@@ -25,6 +25,7 @@ class Run:
         self.name, self.scenario, self.publisher, self.port = name, scenario, engine.publisher, port
         self.steps = scenario.steps(engine)
         self.sequence = -1
+        self.first = 0  # batches that left the replay buffer before the first check
         self.history: list[tuple[list[bytes], Check]] = []  # each check with the batches published before it
         self.scores: dict[int, list[tuple[int, Check]]] = defaultdict(list)  # by cluster size
 
@@ -35,6 +36,8 @@ class Run:
         self.publisher._event_queue.join()
         fresh = [entry for entry in list(self.publisher._buffer) if entry[0] > self.sequence]
         if fresh:
+            if not self.history:
+                self.first = fresh[0][0]
             self.sequence = fresh[-1][0]
         self.history.append(([entry[-1] for entry in fresh], check))
         return True
@@ -55,6 +58,10 @@ class Run:
             {"batches": [b.hex() for b in batches], "tier": c.tier, "truth": c.truth, **c.query(), "token_ids": ranges(c.prompt.tokens)}
             for batches, c in self.history
         ]
+        if self.first:
+            steps[0]["missed"] = self.first
+        if self.scenario.no_full_reports:
+            steps[0]["no_full_reports"] = True
         (directory / f"{self.name}.json.gz").write_bytes(gzip.compress(json.dumps(steps).encode(), mtime=0))
 
 
@@ -77,7 +84,7 @@ def play(runs: list[Run], clusters: list[Cluster]) -> None:
         for cluster in clusters:
             for run in registered:
                 if step == run.scenario.late:
-                    cluster.register(run.name, run.port)
+                    cluster.register(run.name, run.port, run.scenario.no_full_reports)
             if step == KILL_AT and cluster.size > 1 and registered:
                 cluster.kill_busiest()
             cluster.catch_up({run.name: run.sequence for run in registered})

@@ -53,9 +53,9 @@ class Cluster:
         with HTTP.open(urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, {"Content-Type": "application/json"}), timeout=30) as response:
             return json.load(response)
 
-    def register(self, name: str, port: int) -> None:
+    def register(self, name: str, port: int, no_full_reports: bool) -> None:
         endpoints = {"endpoint": f"tcp://127.0.0.1:{port}", "replay_endpoint": f"tcp://127.0.0.1:{port + 1}"}
-        self.call("/register", {"instance_id": name, "model_name": name, "block_size": BLOCK, **endpoints})
+        self.call("/register", {"instance_id": name, "model_name": name, "block_size": BLOCK, "no_full_reports": no_full_reports, **endpoints})
 
     def streams(self) -> dict[str, Any]:
         return {w["instance_id"]: w["listeners"]["0"] for w in self.call("/workers")}

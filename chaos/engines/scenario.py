@@ -43,6 +43,7 @@ class Scenario:
     exact: float = 0.99  # minimum share of exact scores
     late: int = 0  # requests served before the worker is registered
     recorded: bool = True
+    no_full_reports: bool = False  # the registration option
 
 
 def events_config(engine: str, port: int, **changes: Any) -> dict[str, Any]:

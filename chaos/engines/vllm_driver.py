@@ -113,6 +113,33 @@ def hot_duplicate(engine: Engine) -> Iterator[Check]:
         yield engine.check(hot)
 
 
+def late_report(engine: Engine) -> Iterator[Check]:
+    """A report covers blocks from before the registration and blocks from after it."""
+    short, long = Prompt(span(1, 129), output=1), Prompt(span(1, 257), output=1)
+    for prompt in short, *(Prompt(span(1000 * i, 129), output=1) for i in (1, 2, 3)):
+        engine.run(prompt)
+    yield engine.check(Prompt(span(9000, 129)))  # the worker is registered here
+    engine.run(long)
+    engine.run(replace(long, full_report=True))
+    yield engine.check(long)
+    for i in range(8):
+        engine.run(Prompt(span(10000 + 400 * i, 400), output=1))
+        yield engine.check(long)
+    engine.run(short)
+    yield engine.check(long)
+
+
+def hot_logprobs(engine: Engine) -> Iterator[Check]:
+    """The second copy of a prompt looks like a report, and outlives the first or is outlived by it."""
+    hot = Prompt(span(1, 129), output=1)
+    engine.run(hot)
+    engine.run(replace(hot, logprobs=1))
+    for i in range(8):
+        engine.run(hot)
+        engine.run(Prompt(span(2000 + 400 * i, 400), output=1))
+        yield engine.check(hot)
+
+
 def branch(engine: Engine) -> Iterator[Check]:
     engine.run(Prompt(span(1, 1000), output=1))
     yield engine.check(Prompt(span(1, 1000)))
@@ -147,6 +174,7 @@ SCENARIOS = {
     "salt-lora": Scenario(chat(edit=0.2, kinds=(*SALTS, Prompt(lora="a"), Prompt(lora="a", salt="a"))), recorded=False),
     "concurrent": Scenario(chat(copies=2, again=0.1, edit=0.2)),
     "logprobs": Scenario(chat(kinds=(PLAIN,) * 5 + (Prompt(logprobs=1),))),
+    "logprobs-no-reports": Scenario(chat(100, copies=2, again=0.2, kinds=(PLAIN, Prompt(logprobs=1))), exact=1, no_full_reports=True),
     "full-report": Scenario(chat(again=0.1, kinds=(REPORT, REPORT, PLAIN))),
     "images": Scenario(chat(100, kinds=IMAGES), recorded=False),
     "eagle": Scenario(chat(100, system=192, edit=0.2, kinds=(PLAIN, *IMAGES)), {"lookahead": 1}),
@@ -172,6 +200,8 @@ SCENARIOS = {
     "window-eagle": Scenario(chat(100, edit=0.2, copies=2), WINDOW | {"lookahead": 1}),
     **recovery.scenarios(chat),
     "min-duplicate": Scenario(hot_duplicate),
+    "min-late-report": Scenario(late_report, {"blocks": 150, "buffer": 3}),
+    "min-logprobs-no-reports": Scenario(hot_logprobs, {"blocks": 150}, no_full_reports=True),
     "min-offload": Scenario(salted_offload, host(self_describing_kv_events=True)),
     "min-window": Scenario(branch, WINDOW),
     "min-mamba": Scenario(branch, MAMBA),

@@ -21,13 +21,17 @@ var files embed.FS
 
 // Step is one request: the batches published before it, its prompt and its hit length.
 type Step struct {
-	Batches    []Payload `json:"batches"` // numbered consecutively from 0 over the recording
+	Batches    []Payload `json:"batches"` // numbered consecutively from Missed over the recording
 	Tokens     Tokens    `json:"token_ids"`
 	Salt       string    `json:"cache_salt"`
 	Lora       string    `json:"lora_name"`
 	Multimodal []Item    `json:"multimodal"`
 	Tier       string    `json:"tier"`  // the field of a /query response to compare: "gpu" or "cpu"
 	Truth      int       `json:"truth"` // tokens
+
+	// Only the first step has these.
+	Missed        uint64 `json:"missed"`          // batches published before the recording
+	NoFullReports bool   `json:"no_full_reports"` // the worker's registration option
 }
 
 // Item is a multimodal item as /query takes it.

@@ -37,7 +37,9 @@ type engineRig struct {
 	next      uint64
 }
 
-func runEngineRig(t *testing.T, test func(*engineRig)) {
+func runEngineRig(t *testing.T, test func(*engineRig)) { runEngineRigAs(t, false, test) }
+
+func runEngineRigAs(t *testing.T, noFullReports bool, test func(*engineRig)) {
 	synctest.Test(t, func(t *testing.T) {
 		must := func(err error) {
 			t.Helper()
@@ -70,6 +72,7 @@ func runEngineRig(t *testing.T, test func(*engineRig)) {
 		defer r.router.Close()
 		must(r.node.Register(ctx, catalog.Registration{
 			Instance: "w", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: recorded.BlockSize, Endpoint: rigEndpoint,
+			NoFullReports: noFullReports,
 		}))
 		time.Sleep(time.Second)
 		test(r)
@@ -122,7 +125,8 @@ func TestRecordedStreams(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			runEngineRig(t, func(r *engineRig) {
+			runEngineRigAs(t, steps[0].NoFullReports, func(r *engineRig) {
+				r.next = steps[0].Missed
 				var low []string
 				for i, step := range steps {
 					if strings.Contains(name, "window-only") {
