@@ -113,10 +113,7 @@ func (sl *slot) adopt(in Inheritance, err error) {
 		sl.startOver(err.Error())
 	default:
 		// In a handover the replicas are credited while they are unproved.
-		if sl.used = handover && !empty; !handover {
-			s.note("failover: the incarnation continues", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "tenure", s.tenure,
-				"blocks", *sl.kept, "batch", sl.adoption.proof.seq)
-		}
+		sl.used = handover && !empty
 		sl.failover.owners = s.loop.tl.Now()
 		s.goOn()
 	}

@@ -46,7 +46,7 @@ func (sl *slot) logFailover() {
 		return
 	}
 	ms := func(from, to time.Time) time.Duration { return to.Sub(from).Round(time.Millisecond) }
-	sl.src.loop.log.Info("failover complete", "instance", sl.src.spec.Instance, "rank", sl.rank, "took", ms(f.begun, now),
+	sl.src.loop.log.Info("failover complete", "instance", sl.src.spec.Instance, "rank", sl.rank, "continued", sl.kept != nil, "took", ms(f.begun, now),
 		"owners", ms(f.begun, f.owners), "engine", ms(f.owners, f.engine), "applied", ms(f.engine, f.applied), "log", ms(f.applied, now))
 }
 

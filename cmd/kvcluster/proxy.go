@@ -11,6 +11,7 @@ import (
 type proxyCmd struct {
 	Listen          string        `help:"HTTP listen address; port 0 picks a free port. The proxy does not authenticate its clients." default:"127.0.0.1:8080"`
 	ResponseTimeout time.Duration `help:"End a request whose engine is silent for this long. Default: 10m for event streams, unlimited otherwise."`
+	PublicMetrics   bool          `help:"Keep /metrics on --listen although --metrics-listen is set."`
 	routingFlags
 }
 
@@ -41,7 +42,7 @@ func (c *proxyCmd) Run(a *app) error {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	defer files.watch(a.log)()
-	p, err := proxy.New(proxy.Config{Config: core, Drain: c.Drain, ResponseTimeout: c.ResponseTimeout, HideMetrics: c.MetricsListen != ""}, a.log)
+	p, err := proxy.New(proxy.Config{Config: core, Drain: c.Drain, ResponseTimeout: c.ResponseTimeout, HideMetrics: c.MetricsListen != "" && !c.PublicMetrics}, a.log)
 	if err != nil {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)
 	}

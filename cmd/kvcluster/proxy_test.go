@@ -61,8 +61,8 @@ func TestProxyAndDiscoveryUsage(t *testing.T) {
 		"register http://h --replay tcp://h:": "omit --rank",
 		"proxy --refresh 0s":                  "above 0",
 		"proxy --listen 8080":                 "host:port",
-		"proxy --peers h":                     "host:port",
-		"picker --peers h:1":                  "needs --metrics-listen",
+		"proxy --load-peers h":                "host:port",
+		"picker --load-peers h:1":             "needs --metrics-listen",
 		"bench routing --engines 0":           "1 to 256",
 	} {
 		if code, _, errs := kvcluster(t, strings.Fields(args)...); code != exitUsage || !strings.Contains(errs, want) || strings.Contains(errs, "secret") {

@@ -40,8 +40,8 @@ func (f engineKeyFlag) engineKey() (string, error) {
 type routingFlags struct {
 	Server          string        `help:"Comma-separated addresses of index nodes." default:"http://127.0.0.1:8090" short:"s"`
 	AddressFile     string        `help:"Write the address of --listen here once the port is open." type:"path"`
-	MetricsListen   string        `help:"Serve /metrics, /health, /ready and /load (for --peers) at this HTTP address. The proxy's --listen then has no /metrics." placeholder:"ADDRESS"`
-	Peers           string        `help:"Comma-separated --metrics-listen addresses of the replicas, which then count each other's load. A DNS name may stand for several, and for this one." placeholder:"HOST:PORT"`
+	MetricsListen   string        `help:"Serve /metrics, /health, /ready and /load (for --load-peers) at this HTTP address. The proxy's --listen then has no /metrics." placeholder:"ADDRESS"`
+	LoadPeers       string        `help:"Comma-separated --metrics-listen addresses of the replicas, which then count each other's load. A DNS name may stand for several, and for this one." placeholder:"HOST:PORT"`
 	Group           string        `help:"Routing group whose workers receive requests." default:"default" short:"g"`
 	TokenizerURL    []string      `help:"Server that tokenizes in place of the engines, such as 'vllm launch render'. Repeatable." name:"tokenizer-url" placeholder:"URL"`
 	IndexTimeout    time.Duration `help:"Query the next node after this time. After twice this time, route by load." default:"250ms"`
@@ -69,11 +69,11 @@ func (f *routingFlags) routingConfig() (routing.Config, error) {
 		return cfg, fmt.Errorf("%w: invalid --body-memory %q: expected a size of at least %dM", errUsage, f.BodyMemory, routing.MinBodyMemory>>20)
 	}
 	cfg.BodyMemory = int(min(memory, math.MaxInt/2))
-	if cfg.Peers, err = peers.ParseAddresses(f.Peers); err != nil {
-		return cfg, fmt.Errorf("%w: --peers: %w", errUsage, err)
+	if cfg.Peers, err = peers.ParseAddresses(f.LoadPeers); err != nil {
+		return cfg, fmt.Errorf("%w: --load-peers: %w", errUsage, err)
 	}
 	if cfg.Peers != nil && f.MetricsListen == "" {
-		return cfg, fmt.Errorf("%w: --peers needs --metrics-listen, where the other replicas read this one's load", errUsage)
+		return cfg, fmt.Errorf("%w: --load-peers needs --metrics-listen, where the other replicas read this one's load", errUsage)
 	}
 	for _, text := range f.TokenizerURL {
 		u, err := api.ParseServingURL(text)

@@ -64,6 +64,8 @@ discovery:
 proxy:
   enabled: false
   replicas: 2
+  # /metrics names the workers. It is always on port 9090, and with this also on the clients' port.
+  publicMetrics: true
   extraArgs: []
   resources:
     requests: {cpu: 500m, memory: 256Mi}

@@ -114,7 +114,7 @@ func startSite(t *testing.T, nodes, pickers int, flags []string, edit func(*site
 		must(t, err)
 		at = append(at, peers[i])
 		p, err := launcher.Run(fmt.Sprint("picker", i), append([]string{
-			"picker", "--server", strings.Join(index, ","), "--listen", at[0], "--health-listen", at[1], "--metrics-listen", at[2], "--peers", strings.Join(peers, ","),
+			"picker", "--server", strings.Join(index, ","), "--listen", at[0], "--health-listen", at[1], "--metrics-listen", at[2], "--load-peers", strings.Join(peers, ","),
 			"--index-timeout", "3s", "--tokenize-timeout", "30s", "--probe-timeout", "30s", "--drain", "2m", // the machine may be busy
 		}, flags...)...)
 		must(t, err)

@@ -71,7 +71,7 @@ func (d *deployment) command(at []string) (command []string, ready string) {
 		if d.policy == Envoy {
 			command = []string{d.Kvcluster, "picker", "--health-listen", at[2]}
 		}
-		return append(command, "--server", d.index.urls[0], "--listen", listen, "--metrics-listen", at[1], "--peers", strings.Join(d.peers, ",")), "http://" + at[1] + "/ready"
+		return append(command, "--server", d.index.urls[0], "--listen", listen, "--metrics-listen", at[1], "--load-peers", strings.Join(d.peers, ",")), "http://" + at[1] + "/ready"
 	case SMG, SMGSticky:
 		command = []string{
 			filepath.Join(d.Rivals, "smg"), "launch", "--policy", "cache_aware", "--disable-tokenizer-autoload", "--log-level", "warn",

@@ -50,7 +50,7 @@ spec:
             - --listen=:9002
             - --health-listen=:9003
             - --metrics-listen=:9090
-            - --peers={{ $peers }}.{{ $.Release.Namespace }}.svc:9090
+            - --load-peers={{ $peers }}.{{ $.Release.Namespace }}.svc:9090
             {{- include "kvcluster.clientArgs" (list $ "query") | nindent 12 }}
             {{- if $picker.tlsSecret }}
             - --tls-cert-file=/etc/kvcluster/tls.crt

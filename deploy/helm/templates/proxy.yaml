@@ -27,7 +27,10 @@ spec:
             - proxy
             - --listen=:8080
             - --metrics-listen=:9090
-            - --peers={{ $peers }}.{{ .Release.Namespace }}.svc:9090
+            {{- if ne (toString .Values.proxy.publicMetrics) "false" }}
+            - --public-metrics
+            {{- end }}
+            - --load-peers={{ $peers }}.{{ .Release.Namespace }}.svc:9090
             {{- include "kvcluster.clientArgs" (list . "query") | nindent 12 }}
             {{- range .Values.proxy.extraArgs }}
             - {{ quote . }}

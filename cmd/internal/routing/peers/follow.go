@@ -101,7 +101,7 @@ func (s *Set) warner(ctx context.Context) func(peer string, err error) {
 		defer mu.Unlock()
 		if err != nil && !errors.Is(err, errKnown) && ctx.Err() == nil && time.Since(last) > warnInterval {
 			last = time.Now()
-			s.log.Warn("cannot follow a peer; routing without its load; --peers must name each replica's --metrics-listen", "peer", peer, "error", err)
+			s.log.Warn("cannot follow a peer; routing without its load; --load-peers must name each replica's --metrics-listen", "peer", peer, "error", err)
 		}
 	}
 }
