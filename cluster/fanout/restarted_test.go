@@ -32,6 +32,9 @@ func replacedOwner(t *testing.T, unreached bool) {
 		w.open = func(h indexer.FaultHandler) indexer.Index {
 			x := reference.New(reference.Config{OnFault: h})
 			disk(x)
+			if x.Stats().Held[indexer.Device] == 0 { // checked before the links open, which frees it
+				t.Error("b begins without content")
+			}
 			return x
 		}
 		var moves []state.Move
@@ -43,9 +46,6 @@ func replacedOwner(t *testing.T, unreached bool) {
 			time.Sleep(10 * time.Second)
 		}
 		b := w.start("b")
-		if st := b.index.Stats(); st.Held[indexer.Device] == 0 {
-			t.Fatal("b begins without content")
-		}
 		if !unreached {
 			time.Sleep(100 * time.Millisecond)
 			w.begin(moves...)

@@ -21,6 +21,7 @@ type Log struct {
 	log       *slog.Logger
 	fsm       *fsm
 	entries   raft.LogStore
+	stable    raft.StableStore
 	candidacy *candidacy
 	raft      *raft.Raft
 	trans     raft.Transport
@@ -46,7 +47,7 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	}
 	candidacy := &candidacy{LogStore: stores.Log, hold: failureHold * cfg.Heartbeat}
 	entries := &tail{LogStore: candidacy}
-	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, lead: make(chan uint64, 1), entries: entries, candidacy: candidacy}
+	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, lead: make(chan uint64, 1), entries: entries, stable: stores.Stable, candidacy: candidacy}
 	l.lead <- 0
 	l.fsm = newFSM(l.log)
 	l.fsm.subscribe(func(*state.View) { l.applied.Notify() })
@@ -94,6 +95,13 @@ func (l *Log) Close() error {
 // entries. It fails with ErrFounded on a data folder that has been used, unless all that
 // ever happened there is a founding that did not come to its first entry.
 func (l *Log) Found(ctx context.Context, addr raft.ServerAddress, first ...state.Command) error {
+	// Raft bootstraps in two writes, the term and then the configuration, and refuses to repeat it
+	// after the first. No leader has term 1, so this server has not heard from one.
+	if l.raft.LastIndex() == 0 && l.raft.CurrentTerm() == 1 {
+		if err := l.stable.SetUint64([]byte("CurrentTerm"), 0); err != nil {
+			return fmt.Errorf("found cluster: reset an interrupted bootstrap: %w", err)
+		}
+	}
 	_, err := await(ctx, &l.questions, func() raft.Future {
 		return l.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 			ID: raft.ServerID(l.cfg.ServerID), Address: addr, Suffrage: raft.Voter,

@@ -243,3 +243,22 @@ func TestVotersAreBounded(t *testing.T) {
 		}
 	})
 }
+
+// A process that dies between the two writes of Raft's bootstrap leaves a term and no configuration.
+func TestFoundCompletesAnInterruptedBootstrap(t *testing.T) {
+	for term, want := range map[uint64]error{1: nil, 2: ErrFounded} { // 2 is a leader's
+		synctest.Test(t, func(t *testing.T) {
+			r, stable := newRing(t), raft.NewInmemStore()
+			defer r.close()
+			if err := stable.SetUint64([]byte("CurrentTerm"), term); err != nil {
+				t.Fatal(err)
+			}
+			r.store["a"] = Stores{Log: raft.NewInmemStore(), Stable: stable, Snapshots: raft.NewInmemSnapshotStore()}
+			r.start("a")
+			err := r.logs["a"].Found(t.Context(), "a", state.Command{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}})
+			if founded := r.logs["a"].View().Cluster.ClusterID == "c"; !errors.Is(err, want) || founded != (want == nil) {
+				t.Errorf("term %d: error %v, founded %t; want error %v", term, err, founded, want)
+			}
+		})
+	}
+}
