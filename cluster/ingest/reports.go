@@ -46,7 +46,10 @@ func (sl *slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	if len(before) > 0 && loaded(&before[len(before)-1]) || n < len(events) && loaded(&events[n]) {
 		return n, false
 	}
-	return n, t.MayBeReport(hashes, sl.missedStores())
+	// A request's new blocks follow its report, which may name blocks that were missed unnoticed.
+	next := slices.IndexFunc(events[n:], func(ev engine.Event) bool { return deviceStore(&ev) })
+	continued := next >= 0 && events[n+next].HasParent && events[n+next].Parent == hashes[len(hashes)-1]
+	return n, t.MayBeReport(hashes, sl.missedStores()) || continued
 }
 
 // missedStores reports whether the engine may hold blocks that no ingest node of this
