@@ -257,3 +257,36 @@ func TestNoAnswerEndsWithTheContext(t *testing.T) {
 		}
 	})
 }
+
+type slowStore struct {
+	raft.LogStore
+	delay time.Duration
+}
+
+func (s slowStore) StoreLogs(logs []*raft.Log) error {
+	time.Sleep(s.delay)
+	return s.LogStore.StoreLogs(logs)
+}
+
+// A successor is compared with LastIndex after Hold, so no entry may follow that.
+func TestHoldWaitsForEntriesOnTheirWay(t *testing.T) {
+	const write = 20 * time.Millisecond
+	for name, after := range map[string]time.Duration{"command": write / 2, "barrier": write + write/2} {
+		synctest.Test(t, func(t *testing.T) {
+			r := ringWith(t, slowStore{raft.NewInmemStore(), write}, "a")
+			defer r.close()
+			a := r.logs["a"]
+			if err := a.Found(t.Context(), "a", state.Command{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+			go a.Propose(t.Context(), register(1))
+			time.Sleep(after)
+			defer a.Hold()()
+			last := a.LastIndex()
+			if time.Sleep(time.Second); a.LastIndex() != last {
+				t.Errorf("%s: the log grew from %d to %d during the hold", name, last, a.LastIndex())
+			}
+		})
+	}
+}

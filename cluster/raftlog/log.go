@@ -29,10 +29,11 @@ type Log struct {
 	proofs    proofs
 	questions questions
 
-	spreading atomic.Bool // a barrier is about to be proposed, see spread
-	held      atomic.Bool // see Hold
-	applied   watch.Watch // the state
-	leader    watch.Watch // who leads, as far as this server knows
+	spreading atomic.Bool  // a barrier is about to be proposed, see spread
+	held      atomic.Bool  // see Hold
+	appending atomic.Int32 // entries that may have passed the check of held
+	applied   watch.Watch  // the state
+	leader    watch.Watch  // who leads, as far as this server knows
 	// lead holds the term for which a barrier has been applied here. It is a channel of
 	// one and not a lock, since whoever has it may wait for a quorum.
 	lead chan uint64

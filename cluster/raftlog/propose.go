@@ -73,6 +73,8 @@ func (l *Log) Serve(ctx context.Context, raw []byte) (state.Result, error) {
 	if err := l.current(ctx); err != nil {
 		return state.Result{}, err
 	}
+	l.appending.Add(1)
+	defer l.appending.Add(-1)
 	if l.held.Load() {
 		return state.Result{}, ErrNoLeader
 	}
@@ -106,6 +108,8 @@ func (l *Log) spread() {
 	}
 	time.AfterFunc(spreadGather, func() {
 		l.spreading.Store(false)
+		l.appending.Add(1)
+		defer l.appending.Add(-1)
 		if l.held.Load() {
 			return
 		}

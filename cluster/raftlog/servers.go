@@ -111,9 +111,13 @@ func (l *Log) Demote(id raft.ServerID) error {
 }
 
 // Hold has this leader accept no commands until release is called; they fail with ErrNoLeader.
-// Whoever is to lead must have the last entry, or those who have it refuse him.
+// It waits for the entries that are on their way, because one that is appended later would leave
+// the successor's log too short to be elected. The wait is bounded, for a leader that is stalled.
 func (l *Log) Hold() (release func()) {
 	l.held.Store(true)
+	for end := time.Now().Add(l.cfg.Heartbeat / 2); l.appending.Load() > 0 && time.Now().Before(end); {
+		time.Sleep(time.Millisecond)
+	}
 	return func() { l.held.Store(false) }
 }
 
