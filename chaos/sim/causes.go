@@ -92,7 +92,8 @@ func (c *causes) see(p placement, impaired func(node string) time.Time) (ok bool
 		return true
 	}
 	failover := c.failover
-	c.failover = false
+	// Entries that commit together share a view, so the new incarnation may be in a failover already.
+	c.failover = p.tenure != before.tenure && !p.released && p.life < p.tenure
 	switch {
 	case failover && !c.survivesFailover(before.life, impaired):
 	case c.lostAt > c.acked.state, c.lostAt > 0 && c.acked.life != before.life: // every new replay meets the hole again
@@ -154,10 +155,11 @@ func (w *world) judgeEnds() {
 	for _, v := range w.ledger.takeViews() {
 		for _, e := range w.engines {
 			p, registered := placementIn(v, e.id)
-			before := e.causes.seen
+			before, earlier := e.causes.seen, e.causes
 			if registered && !e.causes.see(p, func(node string) time.Time { return w.impaired[node] }) {
 				w.fail("incarnation %d of engine %s ended without cause at log index %d, on %s: no restart, lost batch or registration is "+
-					"unaccounted for, and no failover lacked a replica, a cursor or the engine%s", before.life, e.id, p.life, p.reader, w.reasonOf(p.reader, e))
+					"unaccounted for, and no failover lacked a replica, a cursor or the engine%s; before: %+v; now: %+v",
+					before.life, e.id, p.life, p.reader, w.reasonOf(p.reader, e), earlier, p)
 			}
 		}
 	}

@@ -44,11 +44,12 @@ var storySteps = map[rune]func(*story){
 	'f': func(s *story) { s.tenure, s.reader, s.released = s.tenure+1, "n3", false; s.show() },
 	'h': func(s *story) { s.tenure, s.reader, s.released = s.tenure+1, "n3", true; s.show() },
 	'e': func(s *story) { s.life++; s.show() },
+	'b': func(s *story) { s.life, s.tenure, s.reader = s.life+s.tenure+1, s.life+s.tenure+2, "n3"; s.show() },
 	'g': func(s *story) { s.source, s.life = s.source+1, s.life+1; s.show() },
 }
 
 // Capitals and digits are faults: Restart, Loss, reGistration, freeZe, and node n0 to n3. The others are
-// observations: acknowledgement, move, failover, handover, end, and a new source (g).
+// observations: acknowledgement, move, failover, handover, end, an end and a failover in one view (b), and a new source (g).
 func TestCausesOfAnEnd(t *testing.T) {
 	for _, c := range []struct {
 		name, steps string
@@ -56,6 +57,8 @@ func TestCausesOfAnEnd(t *testing.T) {
 	}{
 		{"nothing happened", "e", false},
 		{"restart", "Re", true},
+		{"failover of an incarnation that began in the same view", "Rbe", true},
+		{"that failover ends only one", "Rbee", false},
 		{"restart handled twice", "Rehe", false},
 		{"restart that the incarnation outlived", "Rae", false},
 		{"two restarts and a skipped replay", "RReee", true},
