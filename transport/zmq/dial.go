@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -149,8 +150,8 @@ func (d *dialer) lost(c *conn, err error) {
 	d.conn = nil
 	if errors.Is(err, errProtocol) {
 		d.warn("closed the connection to an engine; reconnecting", err)
-	} else if !c.established && len(c.greeting) > 0 && c.readErr != nil {
-		// libzmq closes without sending its socket type if it rejects ours.
+	} else if !c.established && (c.readErr == io.EOF || c.readErr != nil && len(c.greeting) > 0) {
+		// libzmq closes if it rejects our socket type, often before it has sent a single byte.
 		d.warn("an engine closed the connection during the handshake; reconnecting",
 			fmt.Errorf("%w: the peer may not be a ZeroMQ socket of type %s; %s", err, c.role.peerTypes[0], swapHint))
 	}
