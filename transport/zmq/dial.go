@@ -150,8 +150,9 @@ func (d *dialer) lost(c *conn, err error) {
 	d.conn = nil
 	if errors.Is(err, errProtocol) {
 		d.warn("closed the connection to an engine; reconnecting", err)
-	} else if !c.established && (c.readErr == io.EOF || c.readErr != nil && len(c.greeting) > 0) {
-		// libzmq closes if it rejects our socket type, often before it has sent a single byte.
+	} else if !c.established && d.backoff > 4*reconnectMin && (c.readErr == io.EOF || c.readErr != nil && len(c.greeting) > 0) {
+		// libzmq closes if it rejects our socket type, often before it has sent a single byte. So
+		// does an engine that is shutting down, but only during the first attempts.
 		d.warn("an engine closed the connection during the handshake; reconnecting",
 			fmt.Errorf("%w: the peer may not be a ZeroMQ socket of type %s; %s", err, c.role.peerTypes[0], swapHint))
 	}

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -314,7 +315,7 @@ func startFleet(t *testing.T, url string, cfg mockengine.Config) (*mockengine.Fl
 }
 
 // settle waits until the fleet has played its trace and the node, or all owners of a
-// cluster together, hold what the engines hold.
+// cluster together, hold and credit what the engines hold.
 func settle(t *testing.T, url string, f *mockengine.Fleet, limit time.Duration) {
 	t.Helper()
 	select {
@@ -324,10 +325,11 @@ func settle(t *testing.T, url string, f *mockengine.Fleet, limit time.Duration) 
 	}
 	await(t, 60*time.Second, func() string {
 		held, want := statusOf(t, url).Index.Held, f.Stats().Held
-		if held["device"] == want[indexer.Device] && held["host_pinned"] == want[indexer.Host] {
+		_, workers := call(t, "GET", url+"/workers", nil, nil)
+		joining := strings.Contains(workers, "not credited until") // such a worker scores 0 without a mark
+		if held["device"] == want[indexer.Device] && held["host_pinned"] == want[indexer.Host] && !joining {
 			return ""
 		}
-		_, workers := call(t, "GET", url+"/workers", nil, nil)
 		return fmt.Sprintf("node holds %v, engines hold %v\n%s", held, want, workers)
 	})
 }
