@@ -146,9 +146,15 @@ func TestQueueAndFlush(t *testing.T) {
 		}
 		for _, hurried := range []bool{false, true} {
 			time.Sleep(30*a.cfg.GatherDelay + time.Millisecond)
-			for range 200 { // the first go at once; then the hub is busy
-				queue()
+			queue() // goes at once, and starts the window in which the rate is measured
+			synctest.Wait()
+			// One Flush for the burst: Run would otherwise choose its delay from part of it.
+			for range 200 {
+				if _, err := a.Queue(to[0], []byte("x")); err != nil {
+					t.Fatal(err)
+				}
 			}
+			a.Flush()
 			time.Sleep(time.Microsecond)
 			want := a.cfg.GatherDelay - time.Duration(time.Now().UnixNano())%a.cfg.GatherDelay
 			if hurried { // and takes along what waits
