@@ -133,6 +133,8 @@ class DashboardTest(unittest.TestCase):
                 page.wait_for_timeout(200)
 
         keep_querying_for_screenshot()
+        if options.screenshots:  # an unfinished move would show an empty node
+            wait_for("a striped partition", lambda: query_and_look() and "striped" in page.inner_text("body"))
         self.cluster.kill("n3")
         expect(problems).to_contain_text("n3 is dead")
         expect(page.locator("#nodes tbody tr").last).to_contain_text("dead")

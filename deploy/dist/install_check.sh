@@ -7,6 +7,9 @@ cd "$(dirname "$0")/../.."
 module=$(go list -m) tag=v0.0.1
 packages=$(go list -f '{{if and (ne .Name "main") .GoFiles}}{{.ImportPath}}{{end}}' ./... | grep -v /internal/)
 go mod download
+# The private module cache below has no toolchain, and cannot verify one.
+PATH=$(go env GOROOT)/bin:$PATH
+export GOTOOLCHAIN=local
 
 git init -q --bare "$work/repo"
 git -C "$work/repo" fetch -q --update-shallow "$PWD" HEAD:refs/tags/$tag
