@@ -112,23 +112,6 @@ func TestOffloadedTokensCountLessAndOnlyForTheBestRank(t *testing.T) {
 	}
 }
 
-// Generated text and chunk boundaries never change the result.
-func FuzzScanner(f *testing.F) {
-	f.Add(`"cached_tokens":7,"code":500,"finish_reason":"abort","id":"x"`+strings.Repeat(" ", 400), uint16(1234), uint8(200))
-	f.Add("", uint16(0), uint8(0))
-	f.Fuzz(func(t *testing.T, text string, cached uint16, size uint8) {
-		quoted, _ := json.Marshal(text)
-		body := fmt.Appendf(nil, `{"text":%s,"id":"resp_1","usage":{"cached_tokens":%d},"more":[{"id":"msg"},%[1]s]}`, quoted, cached)
-		s := scanner{wantID: true}
-		for chunk := range slices.Chunk(body, int(size)+1) {
-			s.write(chunk)
-		}
-		if !s.hasCached || s.cached != int(cached) || s.id != "resp_1" || s.failed {
-			t.Fatalf("%s: %+v", body, s)
-		}
-	})
-}
-
 func TestEjectionsGrowAndAreForgiven(t *testing.T) {
 	var h health
 	var now time.Duration

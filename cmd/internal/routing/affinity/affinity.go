@@ -1,0 +1,70 @@
+// Package affinity keeps a conversation on one rank when no cache scores are available. It is
+// pure and keeps no state between requests, so all replicas agree without talking.
+//
+// Each rank gets a pseudo-random weight for a conversation's key (rendezvous hashing), and the
+// conversation's homes are the ranks with the highest weights. A rank that joins or leaves
+// therefore moves only its own conversations. A request takes its first home that has at most
+//
+//	loadFactor × the mean of requests in flight + loadSlack
+//
+// requests in flight. If no home has, the caller routes it by load.
+package affinity
+
+import "github.com/zeebo/xxh3"
+
+const (
+	// homes is small, so that a key which many requests share keeps few ranks at the bound.
+	homes      = 2
+	loadFactor = 1.25
+	// loadSlack lets a conversation stay in a nearly idle fleet, where one request exceeds the mean.
+	loadSlack = 2
+)
+
+// RankID identifies a rank. Replicas of different versions must compute the same value.
+func RankID(worker string, rank uint32) uint64 { return xxh3.HashStringSeed(worker, uint64(rank)) }
+
+// Choice selects a rank in one pass: set Key, Offer each candidate, and call Best.
+type Choice struct {
+	Key uint64
+
+	homes             [homes]home // by falling weight
+	offered, requests int
+}
+
+type home struct {
+	weight          uint64
+	index, requests int
+}
+
+// Offer adds a candidate with its RankID and its requests in flight. The order does not matter.
+func (c *Choice) Offer(index int, id uint64, requests int) {
+	c.offered++
+	c.requests += requests
+	if w := weight(c.Key, id); w >= c.homes[homes-1].weight {
+		c.insert(home{w, index, requests})
+	}
+}
+
+func (c *Choice) insert(h home) {
+	for i := range c.homes {
+		if h.weight > c.homes[i].weight {
+			h, c.homes[i] = c.homes[i], h
+		}
+	}
+}
+
+// weight is never 0, which marks an unused home. Both inputs are hashes already.
+func weight(key, id uint64) uint64 {
+	x := (key ^ id) * 0x9e3779b97f4a7c15
+	return (x^x>>32)*0xd6e8feb86659fd93 | 1
+}
+
+// Best returns the index of the first home within the load bound.
+func (c *Choice) Best() (index int, ok bool) {
+	for _, h := range c.homes[:min(c.offered, homes)] {
+		if float64(h.requests) <= loadFactor*float64(c.requests)/float64(c.offered)+loadSlack {
+			return h.index, true
+		}
+	}
+	return 0, false
+}
