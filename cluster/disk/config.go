@@ -65,7 +65,7 @@ type Config struct {
 	// two of the 16 MiB steps in which bbolt grows its file.
 	Reserve int64
 	// Ballast is the size of the file that is given up for a term or a vote. Default
-	// 16 MiB; bbolt writes some pages of 4 KiB for one.
+	// 16 MiB; bbolt writes a few system pages for one.
 	Ballast int64
 	// Check is how often the free space is looked at. Default 2 s.
 	Check time.Duration

@@ -3,6 +3,8 @@ package tree
 import (
 	"math/bits"
 	"unsafe"
+
+	"github.com/kvcluster/kvcluster/indexer/ospage"
 )
 
 // An arena is the memory of one lane: one reserved stretch of addresses, handed out
@@ -14,7 +16,8 @@ import (
 //
 // A page is 4 KiB. A span is 1 to 16 pages of objects of one size class; larger
 // objects have a span of their own. A span without objects gives its pages back to
-// the pool, and pages beyond what is worth keeping go back to the system.
+// the pool, and pages beyond what is worth keeping go back to the system. A system
+// page may hold several pages, and goes back only when all of them are free.
 //
 // The arena belongs to its lane. Readers only ever look at addresses below the
 // committed end, which never moves down until the lane is closed.
@@ -24,13 +27,15 @@ type arena struct {
 	committed uint32 // pages that may be touched
 	top       uint32 // pages ever used
 	mem       mapping
+	kernel    ospage.Kernel
 
 	pages    []page
 	freeSet  []uint64              // bit per page below top: not in a span
-	residing []uint64              // bit per free page: the system may still back it
+	residing []uint64              // bit per page of a wholly free system page that may still be backed
 	hints    [spanPages + 1]uint32 // no free stretch of so many pages begins below
 	free     uint32                // free pages below top
-	resident uint32                // free pages that the system may still back
+	resident uint32                // bits in residing
+	stranded uint32                // free pages in system pages that are partly in use
 	busy     bool                  // its lane had frames lately: see busyPages
 	partial  [numClasses]uint32
 

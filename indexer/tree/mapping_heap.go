@@ -2,7 +2,11 @@
 
 package tree
 
-import "unsafe"
+import (
+	"unsafe"
+
+	"github.com/kvcluster/kvcluster/indexer/ospage"
+)
 
 // defaultReserve is small here: the memory comes from the Go heap, because the race
 // detector sees no accesses to mapped memory.
@@ -17,8 +21,8 @@ func (m *mapping) reserve(size, _ uint64) error {
 	return nil
 }
 
-func (m *mapping) base() unsafe.Pointer     { return unsafe.Pointer(unsafe.SliceData(m.mem)) }
-func (m *mapping) length() uint64           { return uint64(len(m.mem)) * 8 }
-func (m *mapping) commit(_, _ uint64) error { return nil }
-func (m *mapping) decommit(_, _ uint64)     {}
-func (m *mapping) release() error           { m.mem = nil; return nil }
+func (m *mapping) base() unsafe.Pointer                  { return unsafe.Pointer(unsafe.SliceData(m.mem)) }
+func (m *mapping) length() uint64                        { return uint64(len(m.mem)) * 8 }
+func (m *mapping) commit(_, _ uint64) error              { return nil }
+func (m *mapping) decommit(_ ospage.Kernel, _, _ uint64) {}
+func (m *mapping) release() error                        { m.mem = nil; return nil }

@@ -7,6 +7,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/indexer/ospage"
 )
 
 // defaultReserve is the address space of a lane: all that a ref can name.
@@ -46,9 +48,7 @@ func (m *mapping) commit(at, n uint64) error {
 }
 
 // decommit lets the system take the pages; they stay accessible and read as zero.
-func (m *mapping) decommit(at, n uint64) {
-	_ = unix.Madvise(m.mem[at:at+n], unix.MADV_DONTNEED)
-}
+func (m *mapping) decommit(k ospage.Kernel, at, n uint64) { k.Release(m.mem[at : at+n]) }
 
 func (m *mapping) release() error {
 	if m.mem == nil {

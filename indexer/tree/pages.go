@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+
+	"github.com/kvcluster/kvcluster/indexer/ospage"
 )
 
 // ErrMemory reports that a lane cannot reserve memory or has used it up. A frame that
@@ -23,7 +25,7 @@ func (a *arena) open(reserve uint64) error {
 	if err := a.mem.reserve(reserve, commitPages*pageBytes); err != nil {
 		return fmt.Errorf("reserve %d bytes: %w: %w", reserve, ErrMemory, err)
 	}
-	a.base, a.size = a.mem.base(), a.mem.length()
+	a.base, a.size, a.kernel = a.mem.base(), a.mem.length(), ospage.System()
 	for i := range a.partial {
 		a.partial[i] = noPage
 	}
@@ -109,13 +111,15 @@ func (a *arena) takePages(n uint32) uint32 {
 	if a.free >= n {
 		if at, ok := a.search(n); ok {
 			for i := at; i < at+n; i++ {
-				w, b := i/64, uint64(1)<<(i%64)
-				a.freeSet[w] &^= b
-				if a.residing[w]&b != 0 {
-					a.residing[w] &^= b
-					a.resident--
+				w, whole, per := a.systemPage(i)
+				if a.freeSet[w]&whole == whole {
+					a.resident -= uint32(bits.OnesCount64(a.residing[w] & whole))
+					a.residing[w] &^= whole
+					a.stranded += per
 				}
+				a.freeSet[w] &^= 1 << (i % 64)
 			}
+			a.stranded -= n
 			a.free -= n
 			return at
 		}
@@ -160,13 +164,25 @@ func (a *arena) isFree(i uint32) bool {
 	return i < a.top && a.freeSet[i/64]>>(i%64)&1 != 0
 }
 
+// systemPage returns the word and the bits of the pages that share a system page with page i,
+// and their number. Linux has no page size above 256 KiB, so they fit one word.
+func (a *arena) systemPage(i uint32) (word uint32, mask uint64, pages uint32) {
+	pages = uint32(a.kernel.PageSize) / pageBytes
+	return i / 64, (1<<pages - 1) << (i % 64 &^ (pages - 1)), pages
+}
+
 func (a *arena) givePages(at, n uint32) {
-	for i := at; i < at+n; i++ {
-		a.freeSet[i/64] |= 1 << (i % 64)
-		a.residing[i/64] |= 1 << (i % 64)
-	}
 	a.free += n
-	a.resident += n
+	a.stranded += n
+	for i := at; i < at+n; i++ {
+		w, whole, per := a.systemPage(i)
+		a.freeSet[w] |= 1 << (i % 64)
+		if a.freeSet[w]&whole == whole {
+			a.residing[w] |= whole
+			a.resident += per
+			a.stranded -= per
+		}
+	}
 	// Together with what was free before it, a stretch of k pages may begin k-1 earlier.
 	for k := range a.hints {
 		a.hints[k] = min(a.hints[k], at-min(at-1, uint32(max(k, 1)-1)))
@@ -174,7 +190,7 @@ func (a *arena) givePages(at, n uint32) {
 }
 
 // reserved is what the lane has from the system: pages in use and pages kept.
-func (a *arena) reserved() uint64 { return uint64(a.top-a.free+a.resident) * pageBytes }
+func (a *arena) reserved() uint64 { return uint64(a.top-a.free+a.resident+a.stranded) * pageBytes }
 
 // shrink gives free pages back to the system when there are many more than are
 // likely to be used again soon; at most budget stretches in one call.
@@ -194,7 +210,7 @@ func (a *arena) shrink(budget int) {
 				low--
 			}
 			n := high - low + 1
-			a.mem.decommit(uint64(low)*pageBytes, uint64(n)*pageBytes)
+			a.mem.decommit(a.kernel, uint64(low)*pageBytes, uint64(n)*pageBytes)
 			for i := low; i <= high; i++ {
 				set &^= 1 << (i % 64)
 				a.residing[w] &^= 1 << (i % 64)

@@ -10,6 +10,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/indexer/ospage"
 )
 
 // Memory is what the maps of many translators live in, outside the Go heap: the
@@ -17,7 +19,8 @@ import (
 // addresses cheap. It takes slabs of 2 MiB from the operating system and gives an
 // empty slab back. Safe for concurrent use.
 type Memory struct {
-	mu struct {
+	kernel ospage.Kernel
+	mu     struct {
 		sync.Mutex
 		slabs    []*slab
 		reserved uint64 // bytes taken from the operating system
@@ -42,11 +45,8 @@ type slab struct {
 	loose bool
 }
 
-// pageGranules is a page of the operating system, in granules.
-const pageGranules = 4096 / granule
-
 // NewMemory returns an empty Memory.
-func NewMemory() *Memory { return &Memory{} }
+func NewMemory() *Memory { return &Memory{kernel: ospage.System()} }
 
 // Reserved returns the bytes taken from the operating system, and those in use.
 func (m *Memory) Reserved() (reserved, used uint64) {
@@ -137,27 +137,20 @@ func (m *Memory) Trim(max int) (bytes uint64) {
 			break
 		}
 		s.loose = false
-		bytes += s.trimPages()
+		bytes += s.trimPages(m.kernel)
 	}
 	return bytes
 }
 
-// trimPages drops the runs of pages that are wholly free.
-func (s *slab) trimPages() (bytes uint64) {
-	const pages = slabBytes / granule / pageGranules
-	isFree := func(p int) bool {
-		return s.free[p*pageGranules/64]>>(p*pageGranules%64)&(1<<pageGranules-1) == 1<<pageGranules-1
-	}
-	for p := 0; p < pages; p++ {
-		from := p
-		for p < pages && isFree(p) {
-			p++
+// trimPages releases the system pages inside each stretch of free granules.
+func (s *slab) trimPages(k ospage.Kernel) (bytes uint64) {
+	for at := 0; at < slabBytes/granule; at++ {
+		from := at
+		for at < slabBytes/granule && s.free[at/64]>>(at%64)&1 != 0 {
+			at++
 		}
-		if n := p - from; n > 0 {
-			b := s.data[from*4096 : p*4096]
-			if unix.Madvise(b, unix.MADV_DONTNEED) == nil { // a hint; the memory stays usable
-				bytes += uint64(len(b))
-			}
+		if at > from {
+			bytes += uint64(k.Release(s.data[from*granule : at*granule]))
 		}
 	}
 	return bytes
