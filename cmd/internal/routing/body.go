@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"context"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 )
@@ -13,139 +14,254 @@ const (
 	MaxBody = 32 << 20
 	// MinBodyMemory is the smallest budget that admits a body of MaxBody bytes.
 	MinBodyMemory = 48 << 20
-	// Bodies above smallBody may use only three quarters of the budget, so that uploads of
-	// images cannot starve text requests.
-	smallBody = 1 << 20
+	// Larger bodies may fill less of the budget, so that uploads of images cannot starve text.
+	smallBody, mediumBody = 256 << 10, 1 << 20
 	// bodyWait is how long a request waits for memory.
 	bodyWait = 10 * time.Second
+	// While memory is short, an upload is dropped once it is uploadSlack behind minUploadRate,
+	// in bytes per second.
+	minUploadRate, uploadSlack = 256 << 10, time.Second
+	sweepInterval              = 100 * time.Millisecond
 )
 
-// budget bounds the bytes of all bodies.
+var (
+	errBodyTooLarge = Errorf(http.StatusRequestEntityTooLarge, "body_too_large", "the request body exceeds %d MiB", MaxBody>>20)
+	// ErrOverloaded means that the memory for request bodies is exhausted.
+	ErrOverloaded = Errorf(http.StatusServiceUnavailable, "overloaded", "too many request bodies are in transit; retry later, or raise --body-memory")
+	// ErrSlowBody means that a request body missed its deadline.
+	ErrSlowBody = Errorf(http.StatusRequestTimeout, "body_timeout", "the request body arrived too slowly; send it again")
+)
+
+// budget bounds the bytes of all bodies, and of what routing derives from them.
+//
+// A body reserves memory as it arrives. It may grow only if it could also reach its full length
+// beside the other incomplete bodies. The body that grew last can therefore always finish, and
+// uploads cannot deadlock.
 type budget struct {
 	limit int
 
-	mu    sync.Mutex
-	used  int
-	sent  list.List     // of *Body that are kept only for a retry, oldest first
-	freed chan struct{} // closed when memory may be available; nil without waiters
+	mu       sync.Mutex
+	used     int
+	arriving int           // the part of used that incomplete bodies hold
+	uploads  list.List     // of *Body that are incomplete
+	sent     list.List     // of *Body that are kept only for a retry, oldest first
+	swept    time.Time     // when uploads was last searched in vain
+	freed    chan struct{} // closed when memory may be available; nil without waiters
 }
 
 // Body is a request body within the core's memory budget. One goroutine appends to it; the
 // other methods are safe for concurrent use. Release it in the end.
 type Body struct {
 	budget *budget
+	length int // as declared; not positive if unknown
 	// Guarded by budget.mu.
-	data     []byte
-	reserved int
-	sent     *list.Element
-	released bool
+	data              []byte
+	reserved, charged int
+	upload, sent      *list.Element
+	due               time.Time // when the upload becomes slow; zero during Append
+	released          bool
 }
 
-// NewBody reserves memory for a body of a declared length, which is negative if unknown.
-func (c *Core) NewBody(ctx context.Context, length int64) (*Body, *Error) {
-	b := &Body{budget: &c.bodies}
+// NewBody returns an empty body of a declared length, which is negative if unknown.
+func (c *Core) NewBody(_ context.Context, length int64) (*Body, *Error) {
 	if length > MaxBody {
 		return nil, errBodyTooLarge
 	}
-	if length > 0 {
-		if err := b.reserve(ctx, int(length)); err != nil {
-			return nil, err
-		}
-	}
-	return b, nil
+	return &Body{budget: &c.bodies, length: int(max(length, 0))}, nil
 }
 
-var (
-	errBodyTooLarge = Errorf(http.StatusRequestEntityTooLarge, "body_too_large", "the request body exceeds %d MiB", MaxBody>>20)
-	// ErrOverloaded means that the memory for request bodies is exhausted.
-	ErrOverloaded = Errorf(http.StatusServiceUnavailable, "overloaded", "too many request bodies are in transit; retry later, or raise --body-memory")
-)
-
-// Append adds a chunk. It waits for memory if the length was not declared.
+// Append adds a chunk, and may wait for memory.
 func (b *Body) Append(ctx context.Context, chunk []byte) *Error {
-	size := len(b.data) + len(chunk)
-	if size > MaxBody {
+	m := b.budget
+	m.mu.Lock()
+	data, due, released := b.data, b.due, b.released
+	b.due = time.Time{}
+	m.mu.Unlock()
+	size, waited := len(data)+len(chunk), false
+	switch {
+	case released:
+		return ErrSlowBody
+	case size > MaxBody:
 		return errBodyTooLarge
-	}
-	if size > b.reserved {
-		// A large body reserves its limit in one step. Growing bodies would deadlock.
-		want := MaxBody
-		if size <= smallBody {
-			want = min(2*size, smallBody)
-		}
-		if err := b.reserve(ctx, want); err != nil {
-			return err
-		}
-	}
-	if size > cap(b.data) {
-		capacity := b.reserved
-		if capacity == MaxBody {
-			capacity = min(2*size, MaxBody)
-		}
-		b.data = append(make([]byte, 0, capacity), b.data...)
-	}
-	b.data = append(b.data, chunk...)
-	return nil
-}
-
-// complete returns the part of the reservation that the body did not need.
-func (b *Body) complete() {
-	b.budget.mu.Lock()
-	defer b.budget.mu.Unlock()
-	b.resizeLocked(cap(b.data))
-}
-
-func (b *Body) reserve(ctx context.Context, size int) *Error {
-	wait := b.tryReserve(size)
-	if wait == nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, bodyWait)
-	defer cancel()
-	for ; wait != nil; wait = b.tryReserve(size) {
-		select {
-		case <-wait:
-		case <-ctx.Done():
+	case size > cap(data):
+		full := b.fullLength(size)
+		capacity := min(2*size, full)
+		if waited = !b.tryReserve(capacity, full); waited && !b.await(ctx, capacity, full) {
 			return ErrOverloaded
 		}
+		data = append(make([]byte, 0, capacity), data...)
+	}
+	data = append(data, chunk...)
+
+	now := time.Now()
+	ahead := uploadSlack
+	if !due.IsZero() && !waited {
+		ahead = min(max(due.Sub(now), 0)+time.Duration(len(chunk))*time.Second/minUploadRate, uploadSlack)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !b.released {
+		b.data, b.due = data, now.Add(ahead)
+	}
+	if size == b.length {
+		b.completeLocked()
 	}
 	return nil
 }
 
-// tryReserve returns nil on success, and otherwise a channel that closes when to try again.
-func (b *Body) tryReserve(size int) <-chan struct{} {
+// fullLength returns the length that a body of size bytes is expected to reach.
+func (b *Body) fullLength(size int) int {
+	switch {
+	case size <= b.length:
+		return b.length
+	case size <= smallBody:
+		return smallBody
+	}
+	return MaxBody
+}
+
+func (b *Body) await(ctx context.Context, capacity, full int) bool {
+	ctx, cancel := context.WithTimeout(ctx, bodyWait)
+	defer cancel()
+	sweep := time.NewTicker(sweepInterval)
+	defer sweep.Stop()
+	for {
+		freed := b.budget.nextRelease()
+		if b.tryReserve(capacity, full) {
+			return true
+		}
+		select {
+		case <-freed:
+		case <-sweep.C:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+func (b *Body) tryReserve(capacity, full int) bool {
 	m := b.budget
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	limit := m.limit
-	if size > smallBody {
-		limit = limit / 4 * 3
+	if b.upload == nil {
+		b.upload = m.uploads.PushBack(b)
+		m.arriving += b.reserved
 	}
-	for m.used+size-b.reserved > limit {
-		if m.sent.Len() == 0 {
-			if m.freed == nil {
-				m.freed = make(chan struct{})
-			}
-			return m.freed
-		}
-		m.sent.Front().Value.(*Body).releaseLocked()
+	limit, growth := m.limitFor(full), capacity-b.reserved
+	if !m.dropSlowLocked(func() bool { return m.arriving-b.reserved+full <= limit }) || !m.makeRoomLocked(growth, limit) {
+		return false
 	}
-	b.resizeLocked(size)
-	return nil
+	m.used, m.arriving, b.reserved = m.used+growth, m.arriving+growth, capacity
+	return true
 }
 
-func (b *Body) resizeLocked(size int) {
-	if size < b.reserved {
-		b.budget.wakeLocked()
+func (m *budget) limitFor(size int) int {
+	switch {
+	case size <= smallBody:
+		return m.limit
+	case size <= mediumBody:
+		return m.limit / 8 * 7
 	}
-	b.budget.used += size - b.reserved
-	b.reserved = size
+	return m.limit / 4 * 3
+}
+
+// makeRoomLocked drops sent bodies and then slow uploads until size more bytes fit in limit.
+func (m *budget) makeRoomLocked(size, limit int) bool {
+	fits := func() bool { return m.used+size <= limit }
+	for !fits() && m.sent.Len() > 0 {
+		m.sent.Front().Value.(*Body).releaseLocked()
+	}
+	return m.dropSlowLocked(fits)
+}
+
+// dropSlowLocked drops slow uploads, the largest first, until enough reports true.
+func (m *budget) dropSlowLocked(enough func() bool) bool {
+	if enough() {
+		return true
+	}
+	now := time.Now()
+	if now.Sub(m.swept) < sweepInterval {
+		return false
+	}
+	var slow []*Body
+	for e := m.uploads.Front(); e != nil; e = e.Next() {
+		if b := e.Value.(*Body); !b.due.IsZero() && now.After(b.due) {
+			slow = append(slow, b)
+		}
+	}
+	slices.SortFunc(slow, func(a, b *Body) int { return b.reserved - a.reserved })
+	for _, b := range slow {
+		if b.releaseLocked(); enough() {
+			return true
+		}
+	}
+	m.swept = now
+	return false
+}
+
+func (m *budget) nextRelease() <-chan struct{} {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.freed == nil {
+		m.freed = make(chan struct{})
+	}
+	return m.freed
 }
 
 func (m *budget) wakeLocked() {
 	if m.freed != nil {
 		close(m.freed)
 		m.freed = nil
+	}
+}
+
+func (m *budget) bytes() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.used
+}
+
+// complete records that the whole body has arrived.
+func (b *Body) complete() {
+	b.budget.mu.Lock()
+	defer b.budget.mu.Unlock()
+	b.completeLocked()
+}
+
+func (b *Body) completeLocked() {
+	if m := b.budget; b.upload != nil {
+		m.uploads.Remove(b.upload)
+		m.arriving -= b.reserved
+		b.upload = nil
+		m.wakeLocked()
+	}
+}
+
+// Charge reserves memory for what routing derives from the body, such as its tokens, until the
+// request is routed. It reports false instead of waiting. A nil Body has no limit.
+func (b *Body) Charge(bytes int) bool {
+	if b == nil {
+		return true
+	}
+	m := b.budget
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.makeRoomLocked(bytes, m.limitFor(b.charged+bytes)) || b.released {
+		return false
+	}
+	m.used += bytes
+	b.charged += bytes
+	return true
+}
+
+func (b *Body) discharge() {
+	m := b.budget
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if b.charged > 0 {
+		m.used -= b.charged
+		b.charged = 0
+		m.wakeLocked()
 	}
 }
 
@@ -177,9 +293,13 @@ func (b *Body) Release() {
 }
 
 func (b *Body) releaseLocked() {
+	b.completeLocked()
 	b.unlistLocked()
-	b.resizeLocked(0)
-	b.data, b.released = nil, true
+	if held := b.reserved + b.charged; held > 0 {
+		b.budget.used -= held
+		b.budget.wakeLocked()
+	}
+	b.data, b.reserved, b.charged, b.released = nil, 0, 0, true
 }
 
 func (b *Body) unlistLocked() {
@@ -187,10 +307,4 @@ func (b *Body) unlistLocked() {
 		b.budget.sent.Remove(b.sent)
 		b.sent = nil
 	}
-}
-
-func (m *budget) bytes() int {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.used
 }

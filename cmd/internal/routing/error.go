@@ -10,6 +10,7 @@ import (
 type Error struct {
 	Status int
 	Body   []byte // JSON
+	Code   string // as in the body; "" for an engine's rejection of a key
 }
 
 // Errorf returns an error that both OpenAI's and Anthropic's clients can read. Its text goes
@@ -22,7 +23,7 @@ func Errorf(status int, code, format string, args ...any) *Error {
 	body, _ := json.Marshal(map[string]any{ // strings always encode
 		"type": "error", "error": map[string]string{"message": fmt.Sprintf(format, args...), "type": kind, "code": code},
 	})
-	return &Error{status, append(body, '\n')}
+	return &Error{Status: status, Body: append(body, '\n'), Code: code}
 }
 
 // Write sends the error as an HTTP response.

@@ -67,7 +67,7 @@ func (c *Core) authenticate(ctx context.Context, f *fleet, authorization string)
 		case err == nil || responded && response.Status == http.StatusNotFound: // a key is checked before the route
 			return nil
 		case responded && (response.Status == http.StatusUnauthorized || response.Status == http.StatusForbidden):
-			return &Error{response.Status, response.Body}
+			return &Error{Status: response.Status, Body: response.Body}
 		}
 	}
 	return Errorf(http.StatusServiceUnavailable, "engines_unreachable", "no engine responded to check the request's credentials; retry later")

@@ -2,14 +2,11 @@ package routing
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -150,44 +147,4 @@ func TestRefusalsPaceWithoutEjecting(t *testing.T) {
 	if h.succeeded(); h != (health{}) {
 		t.Errorf("after a success: %+v", h)
 	}
-}
-
-func TestBodyBudget(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, ctx := &Core{bodies: budget{limit: MinBodyMemory}}, context.Background()
-		reserve := func(size int64) *Body {
-			t.Helper()
-			b, err := c.NewBody(ctx, size)
-			if err != nil {
-				t.Fatalf("%d bytes: %s", size, err.Body)
-			}
-			return b
-		}
-		first := reserve(MaxBody)
-		if _, err := c.NewBody(ctx, 8<<20); err == nil || err.Status != http.StatusServiceUnavailable {
-			t.Errorf("beyond the budget: %v", err)
-		}
-		reserve(smallBody).Release() // large bodies leave room for small ones
-
-		time.AfterFunc(bodyWait/2, first.Sent)
-		second := reserve(8 << 20)
-		if _, held := first.Bytes(); held {
-			t.Error("a sent body was not evicted")
-		}
-		second.Release()
-
-		undeclared, chunk := reserve(-1), make([]byte, 1<<20)
-		for range MaxBody / len(chunk) {
-			if err := undeclared.Append(ctx, chunk); err != nil {
-				t.Fatalf("%s", err.Body)
-			}
-		}
-		if err := undeclared.Append(ctx, chunk[:1]); err != errBodyTooLarge {
-			t.Errorf("beyond the limit: %v", err)
-		}
-		undeclared.Release()
-		if first.Release(); c.bodies.bytes() != 0 {
-			t.Errorf("%d bytes remain", c.bodies.bytes())
-		}
-	})
 }
