@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -46,6 +47,9 @@ type groupNames struct {
 	uncredited []indexer.Slot // dead or joining
 	matched    []atomic.Bool  // by place: usage.matched is known to be set
 	queries    *atomic.Uint64 // of this group, since its number was given
+
+	tableOnce sync.Once
+	table     *api.RankTable // see rankTable
 }
 
 // noteMatch records that a query found a block of a rank. Under a shared prefix every query does

@@ -123,6 +123,10 @@ func (c *call) answerScores(p prompt) error {
 	if found.Completeness, err = c.completeWith(s, found.hinted); err != nil {
 		return err
 	}
+	if wantsCompact(c.r) {
+		c.answerCompact(s, &found)
+		return nil
+	}
 	c.out = appendDynamoScores(c.out[:0], &found)
 	c.json(http.StatusOK, c.out)
 	return nil

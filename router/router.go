@@ -31,6 +31,8 @@ type Router struct {
 	shed    shedder
 	started time.Time
 	running sync.WaitGroup // requests
+
+	streamHealth streamHealthCache
 }
 
 // route is what is served under one path.

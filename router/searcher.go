@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // searcher is what one query needs besides its request: a handle on the index and
@@ -19,6 +20,7 @@ type searcher struct {
 	locals   []uint64
 	rows     []indexer.Row
 	prefixes []indexer.Prefix
+	runs     []api.Run
 
 	selection indexer.Selection
 	selector  indexer.Selector

@@ -54,14 +54,23 @@ func (c *call) workers() error {
 	if err != nil {
 		return err
 	}
+	routing, err := viewOf(params)
+	if err != nil {
+		return err
+	}
+	if routing {
+		return c.routingView(params)
+	}
 	return c.respond(http.StatusOK, filterWorkers(c.router.describeWorkers(), params))
 }
 
 func filterWorkers(workers []api.Worker, params url.Values) []api.Worker {
+	return slices.DeleteFunc(workers, func(w api.Worker) bool { return !selected(params, w.Model, w.Group) })
+}
+
+func selected(params url.Values, model, group string) bool {
 	keep := func(name, value string) bool { return !params.Has(name) || params.Get(name) == value }
-	return slices.DeleteFunc(workers, func(w api.Worker) bool {
-		return !keep("model_name", w.Model) || !keep("routing_group", w.Group)
-	})
+	return keep("model_name", model) && keep("routing_group", group)
 }
 
 func (r *Router) describeWorkers() []api.Worker {

@@ -25,6 +25,11 @@ func (id *ID) UnmarshalJSON(raw []byte) error {
 	return json.Unmarshal(raw, (*string)(id))
 }
 
+// RoutingView is the value of the view parameter of GET /workers that leaves out the streams'
+// counters and warnings. The response has an ETag, which changes with a worker's model, ranks,
+// serving URLs, drain and stream errors. Older nodes ignore the parameter.
+const RoutingView = "routing"
+
 // Worker is one element of the response of GET /workers. The maps are keyed by rank.
 type Worker struct {
 	Instance  ID                  `json:"instance_id"`

@@ -5,7 +5,8 @@
 // attempt; the context limits the whole call. After a partial or stale response, it also leaves
 // a node that is cut off from the cluster if another node is healthy.
 //
-// Query, Workers, Register, Unregister, Drain and Undrain are typed. Get, Post and Delete reach every other route.
+// Query, QueryRanks, Workers, RoutingWorkers, Register, Unregister, Drain and Undrain are typed.
+// Get, Post and Delete reach every other route.
 // NewWithOptions adds a bearer token and TLS settings.
 package client
 
@@ -18,6 +19,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/url"
@@ -53,6 +55,7 @@ type Client struct {
 
 	checking atomic.Bool // see avoidIsolated
 	packing  []packing   // of each base
+	tables   rankTables
 }
 
 // defaultPort is where a node serves unless it is told otherwise.
@@ -140,8 +143,16 @@ type call struct {
 	body                 []byte
 	contentType          string // "" = JSON
 	query                *Query // replaces body
+	header               http.Header
 	// readOnly calls are also retried after a 5xx status or a truncated response.
 	readOnly bool
+}
+
+// response is a destination for a call that also needs the status or headers. It accepts status 304.
+type response struct {
+	status int
+	header http.Header
+	body   []byte
 }
 
 // errTruncated marks a response that ended early. The node may have executed the request.
@@ -184,6 +195,7 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 	if err != nil {
 		return err
 	}
+	maps.Copy(req.Header, r.header)
 	if r.body != nil {
 		req.Header.Set("Content-Type", cmp.Or(r.contentType, "application/json"))
 	}
@@ -211,6 +223,10 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 		_ = json.Unmarshal(raw, s) // what is missing then is said to be empty
 		return s
 	}
+	if whole, ok := out.(*response); ok && (resp.StatusCode/100 == 2 || resp.StatusCode == http.StatusNotModified) {
+		*whole = response{resp.StatusCode, resp.Header, raw}
+		return nil
+	}
 	if resp.StatusCode/100 != 2 {
 		return statusError(resp.StatusCode, raw, req.URL)
 	}
@@ -221,8 +237,12 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 		*out = raw
 		return nil
 	}
-	if err := json.Unmarshal(raw, out); err != nil {
-		return fmt.Errorf("the answer of %s is not the JSON that was expected: %w", req.URL.Path, err)
+	return decode(req.URL.Path, raw, out)
+}
+
+func decode(path string, body []byte, out any) error {
+	if err := json.Unmarshal(body, out); err != nil {
+		return fmt.Errorf("the answer of %s is not the JSON that was expected: %w", path, err)
 	}
 	return nil
 }

@@ -32,17 +32,33 @@ type Query struct {
 //
 // The prompt is sent as api.PackedQuery to a node that has offered it, and otherwise as JSON.
 func (c *Client) Query(ctx context.Context, q Query) (*api.Scores, error) {
+	r, err := q.call()
+	if err != nil {
+		return nil, err
+	}
+	var body []byte
+	if err := c.do(ctx, r, &body); err != nil {
+		return nil, err
+	}
+	return parseScores(body)
+}
+
+func (q Query) call() (call, error) {
 	path := "/query"
 	switch {
 	case q.Hashes != nil && q.Tokens != nil:
-		return nil, fmt.Errorf("%w: set either Tokens or Hashes, not both", ErrBadRequest)
+		return call{}, fmt.Errorf("%w: set either Tokens or Hashes, not both", ErrBadRequest)
 	case q.Hashes != nil:
 		path = "/query_by_hash"
 	case q.Tokens == nil:
 		q.Tokens = []uint32{}
 	}
+	return call{method: http.MethodPost, path: path, query: &q, readOnly: true}, nil
+}
+
+func parseScores(body []byte) (*api.Scores, error) {
 	var scores api.Scores
-	if err := c.do(ctx, call{method: http.MethodPost, path: path, query: &q, readOnly: true}, &scores); err != nil {
+	if err := decode("the query", body, &scores); err != nil {
 		return nil, err
 	}
 	if scores.Instances == nil {

@@ -1,9 +1,11 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
+	"net/url"
 	"strconv"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -14,6 +16,34 @@ func (c *Client) Workers(ctx context.Context) ([]api.Worker, error) {
 	var workers []api.Worker
 	err := c.do(ctx, call{method: http.MethodGet, path: "/workers", readOnly: true}, &workers)
 	return workers, err
+}
+
+// WorkerList is a version of a routing group's workers, as in api.RoutingView.
+type WorkerList struct {
+	Workers []api.Worker
+	tag     string // "" from an older node
+}
+
+// RoutingWorkers lists the workers of a routing group for a caller that polls. It returns last
+// itself, which may be nil at first, if the node confirms that it is current.
+func (c *Client) RoutingWorkers(ctx context.Context, group string, last *WorkerList) (*WorkerList, error) {
+	params := url.Values{"view": {api.RoutingView}, "routing_group": {cmp.Or(group, "default")}}
+	r := call{method: http.MethodGet, path: "/workers?" + params.Encode(), readOnly: true}
+	if last != nil && last.tag != "" {
+		r.header = http.Header{"If-None-Match": {last.tag}}
+	}
+	var res response
+	if err := c.do(ctx, r, &res); err != nil {
+		return nil, err
+	}
+	if res.status == http.StatusNotModified && r.header != nil {
+		return last, nil
+	}
+	list := &WorkerList{tag: res.header.Get("ETag")}
+	if err := decode("/workers", res.body, &list.Workers); err != nil {
+		return nil, err
+	}
+	return list, nil
 }
 
 // Registration describes one rank of a worker.

@@ -1,0 +1,195 @@
+package api
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+)
+
+// CompactScores is the media type of a binary response to POST /query and /query_by_hash. Its
+// size follows the number of score changes between neighboring ranks, not the number of ranks.
+//
+//	ID of the rank table: u64, little-endian
+//	flags: 1 = partial, 2 = stale, 4 = the table follows
+//	number of ranks
+//	the table, for each rank: length of the worker ID, its bytes, the rank number
+//	runs, to the end of the body: ranks skipped, ranks in the run, device tokens,
+//	    further tokens in host memory, further tokens on disk or in external storage
+//
+// Other integers are unsigned varints. A client asks for the type with Accept. The table is left
+// out if the request names its ID in RankTableHeader. Older nodes respond with JSON.
+const CompactScores = "application/vnd.kvcluster.scores"
+
+// RankTableHeader holds the ID of the client's rank table, in decimal.
+const RankTableHeader = "X-Kvcluster-Rank-Table"
+
+const (
+	flagPartial = 1 << iota
+	flagStale
+	flagTable
+)
+
+// RankID names one data-parallel rank.
+type RankID struct {
+	Instance ID
+	Rank     uint32
+}
+
+// RankTable numbers ranks densely. It is immutable, so a caller may cache what it derives from one.
+type RankTable struct {
+	// ID is a hash of Ranks, so all nodes agree on it. It is 0 for a table made from JSON scores.
+	ID    uint64
+	Ranks []RankID
+}
+
+// NewRankTable returns the table of ranks.
+func NewRankTable(ranks []RankID) *RankTable {
+	sum := sha256.Sum256(appendRanks(nil, ranks))
+	return &RankTable{ID: binary.LittleEndian.Uint64(sum[:]) | 1, Ranks: ranks}
+}
+
+func appendRanks(b []byte, ranks []RankID) []byte {
+	for _, r := range ranks {
+		b = append(binary.AppendUvarint(b, uint64(len(r.Instance))), r.Instance...)
+		b = binary.AppendUvarint(b, uint64(r.Rank))
+	}
+	return b
+}
+
+// Tiers counts the leading prompt tokens that one rank holds. The counts are cumulative.
+type Tiers struct{ GPU, CPU, Disk uint64 }
+
+// Run gives the ranks Table.Ranks[First:End] the same score.
+type Run struct {
+	First, End int
+	Tiers
+}
+
+// RankScores holds the score of every rank. Ranks outside its runs hold nothing.
+type RankScores struct {
+	Table          *RankTable
+	Runs           []Run // ascending and disjoint
+	Partial, Stale bool  // as in Scores
+}
+
+// AppendCompact appends s as CompactScores, without the table if its ID is known.
+func (s *RankScores) AppendCompact(b []byte, known uint64) []byte {
+	var flags byte
+	if s.Partial {
+		flags |= flagPartial
+	}
+	if s.Stale {
+		flags |= flagStale
+	}
+	if s.Table.ID != known {
+		flags |= flagTable
+	}
+	b = append(binary.LittleEndian.AppendUint64(b, s.Table.ID), flags)
+	b = binary.AppendUvarint(b, uint64(len(s.Table.Ranks)))
+	if flags&flagTable != 0 {
+		b = appendRanks(b, s.Table.Ranks)
+	}
+	end := 0
+	for _, r := range s.Runs {
+		for _, n := range [...]uint64{uint64(r.First - end), uint64(r.End - r.First), r.GPU, r.CPU - r.GPU, r.Disk - r.CPU} {
+			b = binary.AppendUvarint(b, n)
+		}
+		end = r.End
+	}
+	return b
+}
+
+var errCompact = errors.New("malformed compact scores: check that the address belongs to a kvcluster node")
+
+// varints reads a body. After the first fault, bad is set and every value is 0.
+type varints struct {
+	rest []byte
+	bad  bool
+}
+
+func (v *varints) next(limit uint64) uint64 {
+	n, size := binary.Uvarint(v.rest)
+	if size <= 0 || n > limit {
+		v.rest, v.bad = nil, true
+		return 0
+	}
+	v.rest = v.rest[size:]
+	return n
+}
+
+func (v *varints) ranks(n uint64) (ranks []RankID) {
+	for ; n > 0 && !v.bad; n-- {
+		length := v.next(math.MaxInt32)
+		if length > uint64(len(v.rest)) {
+			v.bad = true
+			break
+		}
+		instance := ID(v.rest[:length])
+		v.rest = v.rest[length:]
+		ranks = append(ranks, RankID{instance, uint32(v.next(math.MaxUint32))})
+	}
+	return ranks
+}
+
+// ParseCompactScores decodes CompactScores. known is the table that the request named, or nil.
+func ParseCompactScores(body []byte, known *RankTable) (*RankScores, error) {
+	if len(body) < 8 {
+		return nil, errCompact
+	}
+	id, v := binary.LittleEndian.Uint64(body), varints{rest: body[8:]}
+	flags, ranks := v.next(math.MaxUint64), v.next(math.MaxInt32)
+	s := &RankScores{Table: known, Partial: flags&flagPartial != 0, Stale: flags&flagStale != 0}
+	if flags&flagTable != 0 {
+		s.Table = &RankTable{ID: id, Ranks: v.ranks(ranks)}
+	}
+	if s.Table == nil || s.Table.ID != id || uint64(len(s.Table.Ranks)) != ranks {
+		return nil, errCompact
+	}
+	const maxTokens = 1 << 40 // keeps the sums from overflowing
+	s.Runs = make([]Run, 0, min(uint64(len(v.rest)/5), ranks))
+	for end := uint64(0); len(v.rest) > 0; {
+		first := end + v.next(ranks-end)
+		end = first + v.next(ranks-first)
+		r := Run{First: int(first), End: int(end)}
+		r.GPU = v.next(maxTokens)
+		r.CPU = r.GPU + v.next(maxTokens)
+		r.Disk = r.CPU + v.next(maxTokens)
+		s.Runs = append(s.Runs, r)
+	}
+	if v.bad {
+		return nil, errCompact
+	}
+	return s, nil
+}
+
+// ByRank converts JSON scores. They give lower tiers only per worker, so if several of its ranks
+// have a score, those tiers go to the likeliest holders: the ranks that are listed without
+// device tokens, or else those with the most.
+func (s *Scores) ByRank() *RankScores {
+	out := &RankScores{Table: &RankTable{}, Partial: s.Partial, Stale: s.Stale}
+	for instance, score := range s.Instances {
+		holder := score.GPU
+		if len(score.DP) > 1 && slices.Contains(slices.Collect(maps.Values(score.DP)), 0) {
+			holder = 0
+		}
+		for key, device := range score.DP {
+			rank, err := strconv.ParseUint(key, 10, 32)
+			if err != nil {
+				continue
+			}
+			tiers := Tiers{device, device, device}
+			if device == holder && score.Disk > score.GPU {
+				if tiers.Disk = score.Disk; score.CPU > score.GPU {
+					tiers.CPU = score.CPU
+				}
+			}
+			n := len(out.Runs)
+			out.Table.Ranks, out.Runs = append(out.Table.Ranks, RankID{ID(instance), uint32(rank)}), append(out.Runs, Run{n, n + 1, tiers})
+		}
+	}
+	return out
+}

@@ -1,0 +1,67 @@
+package api
+
+import (
+	"reflect"
+	"testing"
+)
+
+var sampleScores = RankScores{
+	Table: NewRankTable([]RankID{{"a", 0}, {"a", 300}, {"b\n", 0}, {"7", 1}}), Stale: true,
+	Runs: []Run{{0, 2, Tiers{16, 16, 16}}, {3, 4, Tiers{0, 4096, 1 << 33}}},
+}
+
+func TestCompactScoresNeedTheirTable(t *testing.T) {
+	table := sampleScores.Table
+	full, short := sampleScores.AppendCompact(nil, 0), sampleScores.AppendCompact(nil, table.ID)
+	if got, err := ParseCompactScores(full, nil); err != nil || !reflect.DeepEqual(*got, sampleScores) {
+		t.Errorf("with the table: %+v, %v", got, err)
+	}
+	if got, err := ParseCompactScores(short, table); err != nil || !reflect.DeepEqual(*got, sampleScores) || got.Table != table {
+		t.Errorf("without the table: %+v, %v", got, err)
+	}
+	for _, other := range []*RankTable{nil, NewRankTable([]RankID{{"a", 0}, {"a", 300}, {"b\n", 0}, {"7", 2}})} {
+		if got, err := ParseCompactScores(short, other); err == nil {
+			t.Errorf("read by table %v: %+v", other, got)
+		}
+	}
+	if got, err := ParseCompactScores(full[:len(full)-1], nil); err == nil {
+		t.Errorf("truncated: %+v", got)
+	}
+}
+
+func FuzzParseCompactScores(f *testing.F) {
+	f.Add(sampleScores.AppendCompact(nil, 0))
+	f.Add(sampleScores.AppendCompact(nil, sampleScores.Table.ID))
+	f.Fuzz(func(t *testing.T, body []byte) {
+		s, err := ParseCompactScores(body, sampleScores.Table)
+		if err != nil {
+			return
+		}
+		end := 0
+		for _, r := range s.Runs {
+			if r.First < end || r.End < r.First || r.End > len(s.Table.Ranks) || r.CPU < r.GPU || r.Disk < r.CPU {
+				t.Fatalf("run %+v after %d, of %d ranks", r, end, len(s.Table.Ranks))
+			}
+			end = r.End
+		}
+	})
+}
+
+func TestByRankGivesLowerTiersToTheLikeliestRank(t *testing.T) {
+	for _, c := range []struct {
+		score Score
+		want  map[uint32]Tiers
+	}{
+		{Score{GPU: 100, CPU: 200, Disk: 300, DP: map[string]uint64{"0": 100, "1": 50}}, map[uint32]Tiers{0: {100, 200, 300}, 1: {50, 50, 50}}},
+		{Score{GPU: 64, CPU: 2048, Disk: 2048, DP: map[string]uint64{"0": 64, "1": 0}}, map[uint32]Tiers{0: {64, 64, 64}, 1: {0, 2048, 2048}}},
+		{Score{Disk: 32, DP: map[string]uint64{"3": 0}}, map[uint32]Tiers{3: {0, 0, 32}}},
+	} {
+		s, got := (&Scores{Instances: map[string]Score{"w": c.score}}).ByRank(), map[uint32]Tiers{}
+		for _, r := range s.Runs {
+			got[s.Table.Ranks[r.First].Rank] = r.Tiers
+		}
+		if !reflect.DeepEqual(got, c.want) {
+			t.Errorf("%+v: %v, want %v", c.score, got, c.want)
+		}
+	}
+}
