@@ -110,6 +110,14 @@ type ReplayLimiter interface {
 	MaxMessage() int64
 }
 
+// OversizeHandler is a ReplayHandler, or the SubscribeHandler of a connecting socket, that wants
+// to know when a frame above MaxMessage ends the connection.
+type OversizeHandler interface {
+	// OnOversize precedes OnDisconnect. It gets the frames of the message before the one that
+	// exceeds limit, as sent. They are valid until it returns.
+	OnOversize(frames [][]byte, limit int64)
+}
+
 // ReplaySocket asks for replays.
 type ReplaySocket interface {
 	Socket

@@ -224,8 +224,9 @@ func (l *link) arriveLocked(frames [][]byte) {
 		return
 	}
 	s := l.c.indexer().sock
-	for _, f := range frames {
+	for i, f := range frames {
 		if int64(len(f)) > s.maxMessage {
+			s.push(event{kind: eventOversize, frames: frames[:i]})
 			l.c.dropLocked()
 			return
 		}

@@ -24,6 +24,7 @@ const (
 	eventMessage eventKind = iota
 	eventConnect
 	eventDisconnect
+	eventOversize
 )
 
 type event struct {
@@ -34,6 +35,8 @@ type event struct {
 // receiver gets the events of a socket, on its loop.
 type receiver interface {
 	deliver(frames [][]byte)
+	// handler returns the caller's handler, for its optional methods.
+	handler() any
 	OnConnect()
 	OnDisconnect()
 }
@@ -127,6 +130,10 @@ func (s *socket) handle(e event) {
 	case eventDisconnect:
 		c.disconnects.Add(1)
 		s.recv.OnDisconnect()
+	case eventOversize:
+		if h, ok := s.recv.handler().(transport.OversizeHandler); ok {
+			h.OnOversize(e.frames, s.maxMessage)
+		}
 	case eventMessage:
 		c.messages.Add(1)
 		for _, f := range e.frames {
@@ -164,6 +171,7 @@ func (s *socket) Close() {
 type subscription struct{ transport.SubscribeHandler }
 
 func (s subscription) deliver(frames [][]byte) { s.OnMessage(frames) }
+func (s subscription) handler() any            { return s.SubscribeHandler }
 
 // Subscribe implements transport.Loop.
 func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHandler) (transport.Socket, error) {
@@ -211,6 +219,8 @@ type replay struct {
 	*socket
 	transport.ReplayHandler
 }
+
+func (r *replay) handler() any { return r.ReplayHandler }
 
 // deliver takes off the empty delimiter.
 func (r *replay) deliver(frames [][]byte) {

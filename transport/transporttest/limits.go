@@ -34,7 +34,14 @@ func testMaxMessage(t *testing.T, h Harness) {
 	}
 }
 
-type limitedRecorder struct{ *Recorder }
+type limitedRecorder struct {
+	*Recorder
+	oversize chan string // the frame before the oversized one, and the limit
+}
+
+func (r limitedRecorder) OnOversize(frames [][]byte, limit int64) {
+	r.oversize <- fmt.Sprint(frames[len(frames)-1], limit)
+}
 
 func (limitedRecorder) MaxMessage() int64 { return 1000 }
 
@@ -44,10 +51,19 @@ func testReplayMaxMessage(t *testing.T, h Harness) {
 	publish(t, p, "", 1, make([]byte, 1000))
 	publish(t, p, "", 2, make([]byte, 1001))
 	l, r := start(t, net, "limit"), NewRecorder()
-	request(t, l, openReplay(t, l, p.ReplayEndpoint(), limitedRecorder{r}), 0)
+	limited := limitedRecorder{r, make(chan string, 1)}
+	request(t, l, openReplay(t, l, p.ReplayEndpoint(), limited), 0)
 	seen := r.Await(t, "the end of the connection or replay", func(s Seen) bool { return s.Disconnects > 0 || ended(s) })
 	if got, end := replies(t, seen.Messages, false); len(got) != 1 || end {
 		t.Errorf("got %d batches and end marker %t, want only the batch within the limit", len(got), end)
+	}
+	select {
+	case got := <-limited.oversize:
+		if want := "[0 0 0 0 0 0 0 2] 1000"; got != want {
+			t.Errorf("oversized batch and limit are %s, want %s", got, want)
+		}
+	default:
+		t.Error("the oversized batch was not reported before the disconnection")
 	}
 }
 

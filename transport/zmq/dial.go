@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
 // lookupTimeout bounds one name lookup.
@@ -23,6 +24,8 @@ type receiver interface {
 	// connected reports a completed handshake.
 	connected(c *conn)
 	deliver(frames [][]byte)
+	// handler returns the caller's handler, for its optional methods.
+	handler() any
 	OnDisconnect()
 }
 
@@ -160,7 +163,13 @@ func (d *dialer) lost(c *conn, err error) {
 	if c.established {
 		d.failures-- // try the same address first
 		d.loop.count.disconnects.Add(1)
-		d.OnDisconnect()
+		var oversize *framing.OversizeError
+		if h, ok := d.handler().(transport.OversizeHandler); ok && errors.As(err, &oversize) {
+			h.OnOversize(oversize.Before, oversize.Limit)
+		}
+		if !d.closed {
+			d.OnDisconnect()
+		}
 	}
 }
 

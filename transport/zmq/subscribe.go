@@ -20,6 +20,8 @@ type subscription struct {
 	topic []byte
 }
 
+func (s *subscription) handler() any { return s.SubscribeHandler }
+
 func (s *subscription) connected(c *conn) {
 	c.send(framing.AppendFrame(nil, 0, append([]byte{1}, s.topic...))) // 1 = subscribe
 	s.OnConnect()
@@ -104,6 +106,8 @@ func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.Rep
 	l.newReplays++
 	return r, nil
 }
+
+func (r *replay) handler() any { return r.ReplayHandler }
 
 func (r *replay) uncount() {
 	if r.counted {

@@ -37,6 +37,17 @@ type Decoder struct {
 	part *partial
 }
 
+// OversizeError reports a frame above Decoder.MaxFrame.
+type OversizeError struct {
+	Size   uint64
+	Limit  int64
+	Before [][]byte // the earlier frames of its message
+}
+
+func (e *OversizeError) Error() string {
+	return fmt.Sprintf("a frame of %d bytes exceeds the limit of %d", e.Size, e.Limit)
+}
+
 // partial is a message under assembly.
 type partial struct {
 	data  []byte // the frames that are kept, then the current one
@@ -119,14 +130,20 @@ func (d *Decoder) assemble(dst [][]byte, in []byte) (frames [][]byte, kind Kind,
 			p.ends = append(p.ends, len(p.data))
 		}
 		if flags&More == 0 {
-			start := 0
-			for _, end := range p.ends {
-				dst, start = append(dst, p.data[start:end:end]), end
-			}
+			dst = p.appendFrames(dst)
 			p.data, p.ends, p.total = p.data[:0], p.ends[:0], 0
 			return dst, IsMessage, n, nil
 		}
 	}
+}
+
+// appendFrames appends the complete frames to dst.
+func (p *partial) appendFrames(dst [][]byte) [][]byte {
+	start := 0
+	for _, end := range p.ends {
+		dst, start = append(dst, p.data[start:end:end]), end
+	}
+	return dst
 }
 
 // add appends bytes of the current frame, which may already lie where Room said.
@@ -171,7 +188,7 @@ func (d *Decoder) checkHead() error {
 	}
 	size := frameSize(p.head)
 	if size > uint64(d.MaxFrame) {
-		return fmt.Errorf("a frame of %d bytes exceeds the limit of %d", size, d.MaxFrame)
+		return &OversizeError{Size: size, Limit: d.MaxFrame, Before: p.appendFrames(nil)}
 	}
 	if flags&Command == 0 {
 		if p.total += int64(len(p.head)) + int64(size); p.total-envelope > d.MaxFrame || p.total < 0 {
