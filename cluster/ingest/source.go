@@ -65,6 +65,9 @@ func newSource(l *loop, e *entry, spec catalog.Source) *source {
 	}
 }
 
+// markDirty has the source ticked and its status published.
+func (s *source) markDirty() { s.dirty = true }
+
 // open subscribes. What fails is tried again by tick.
 func (s *source) open() {
 	var err error
