@@ -14,6 +14,8 @@ paths:
     post:
       operationId: query
       summary: Score a prompt given as tokens
+      parameters:
+        - {name: X-Kvcluster-Rank-Table, in: header, description: The rank table that a client of compact scores has, schema: {type: string}}
       requestBody:
         required: true
         content:
@@ -22,7 +24,9 @@ paths:
       responses:
         "200":
           description: Scores in tokens
-          content: {application/json: {schema: {$ref: "#/components/schemas/Scores"}}}
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Scores"}}
+            application/vnd.kvcluster.scores: {schema: {type: string, format: binary, description: "See api.md, Compact scores"}}
           headers:
             X-Kvcluster-Partial: {schema: {type: boolean}}
             X-Kvcluster-Stale: {schema: {type: boolean}}
@@ -32,6 +36,8 @@ paths:
     post:
       operationId: queryByHash
       summary: Score a prompt given as block hashes
+      parameters:
+        - {name: X-Kvcluster-Rank-Table, in: header, description: The rank table that a client of compact scores has, schema: {type: string}}
       requestBody:
         required: true
         content:
@@ -40,7 +46,9 @@ paths:
       responses:
         "200":
           description: Scores in tokens
-          content: {application/json: {schema: {$ref: "#/components/schemas/Scores"}}}
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Scores"}}
+            application/vnd.kvcluster.scores: {schema: {type: string, format: binary, description: "See api.md, Compact scores"}}
           headers:
             X-Kvcluster-Partial: {schema: {type: boolean}}
             X-Kvcluster-Stale: {schema: {type: boolean}}
@@ -146,7 +154,11 @@ paths:
       parameters:
         - {name: model_name, in: query, schema: {type: string}}
         - {name: routing_group, in: query, schema: {type: string}}
+        - {name: view, in: query, description: "routing leaves out counters and warnings, and adds an ETag", schema: {type: string, enum: [routing]}}
+        - {name: If-None-Match, in: header, schema: {type: string}}
       responses:
+        "304":
+          description: The routing view is unchanged
         "200":
           description: The workers. A node that starts without a quorum lists those in its own log and sets X-Kvcluster-Unconfirmed.
           content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Worker"}}}}
