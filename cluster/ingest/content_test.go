@@ -402,3 +402,31 @@ func (w *world) depth(locals []uint64) int {
 	}
 	return 0
 }
+
+// llm-d-inference-sim sends parent 0 for a first block. A publisher that counts its hashes from 0 means that block.
+func TestParentZero(t *testing.T) {
+	belowZero := func(parent, blocks string) encode.Event {
+		ev := store(parent, blocks)
+		ev.HasParent, ev.Parent = true, 0
+		return ev
+	}
+	zero, removeZero := store("", "a"), remove("a")
+	zero.Hashes[0], removeZero.Hashes[0] = 0, 0
+	for name, c := range map[string]struct {
+		events []encode.Event
+		want   []any
+	}{
+		"never stored": {[]encode.Event{belowZero("", "ab"), store("ab", "c"), belowZero("", "xy")}, []any{"abc", 3, "xy", 2}},
+		"stored":       {[]encode.Event{zero, belowZero("a", "bc")}, []any{"abc", 3, "bc", 0}},
+		"removed":      {[]encode.Event{zero, removeZero, belowZero("a", "bc")}, []any{"abc", 0, "bc", 0}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, nil, func(w *world) {
+				e := w.engine("e1", false)
+				w.register("w1", e)
+				e.publish(batch(c.events...))
+				w.want(c.want...)
+			})
+		})
+	}
+}

@@ -27,6 +27,7 @@ type batchState struct {
 
 // events translates the events of a batch that has been begun.
 func (sl *slot) events(events []engine.Event) {
+	sl.findRoots(events)
 	sl.findGroups(events)
 	b := batchState{offloads: sl.findOffloads(events)}
 	roots := 0 // root stores that b.report still applies to
@@ -42,6 +43,18 @@ func (sl *slot) events(events []engine.Event) {
 		counts := sl.blockCounts()
 		sl.event(ev, &b)
 		sl.healEvent(ev, counts)
+	}
+}
+
+// findRoots takes a parent hash of 0 for the root, as llm-d-inference-sim means it, unless the
+// stream has stored a block with that hash.
+func (sl *slot) findRoots(events []engine.Event) {
+	for i := 0; i < len(events) && !sl.storedZero; i++ {
+		ev := &events[i]
+		if ev.HasParent && ev.Parent == 0 {
+			ev.HasParent = sl.tr.Lookup(0) != translate.HashUnknown // inherited or healed
+		}
+		sl.storedZero = ev.Kind == engine.Stored && slices.Contains(ev.Hashes, 0)
 	}
 }
 

@@ -39,6 +39,8 @@ type slot struct {
 	queue    backlog
 	missed   bool // batches were lost to this slot alone, or before its failover
 
+	storedZero bool // an event has stored the hash 0; see findRoots
+
 	renewed  time.Time // latest renewal, and the delay of the next one
 	renewGap time.Duration
 
