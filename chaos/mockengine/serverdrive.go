@@ -2,8 +2,12 @@ package mockengine
 
 import (
 	"context"
+	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
 // Endpoint returns the addresses of the event sockets.
@@ -45,6 +49,31 @@ func (s *Server) Heartbeat() error {
 	defer s.mu.Unlock()
 	return s.engine.publish(nil, nil)
 }
+
+// Churn publishes a batch that stores new blocks and removes them again. It costs a subscriber
+// as much as real traffic, and leaves the cache unchanged.
+func (s *Server) Churn(blocks int) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	prof, size := s.sched.prof, s.sched.cfg.BlockSize
+	hashes, tokens := make([]uint64, blocks), make([]uint32, blocks*size, blocks*size+1)
+	for i := range hashes {
+		hashes[i] = rand.Uint64()
+	}
+	if prof.bigram {
+		tokens = append(tokens, 0)
+	}
+	for i := range tokens {
+		tokens[i] = churnToken
+	}
+	return s.engine.publish([]engine.Event{
+		{Kind: engine.Stored, Tier: indexer.Device, Hashes: hashes, Group: prof.group, SpecKind: prof.spec, Tokens: tokens, BlockSize: uint32(size), Bigram: prof.bigram},
+		{Kind: engine.Removed, Tier: indexer.Device, Hashes: hashes, Group: prof.group},
+	}, nil)
+}
+
+// churnToken is outside any vocabulary, so no prompt shares a block with Churn.
+const churnToken = 1 << 30
 
 // Crash closes the sockets and empties the cache. Only Restart may follow.
 func (s *Server) Crash(ctx context.Context) error {
