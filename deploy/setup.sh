@@ -27,6 +27,9 @@ if [ "${1:-}" = dist ]; then # $2 is the target's GNU triplet
 		command -v "qemu-${2%%-*}" >/dev/null || missing+=(qemu-user)
 	fi
 fi
+if [ "${1:-}" = arm64 ]; then
+	command -v qemu-aarch64 >/dev/null || missing+=(qemu-user)
+fi
 if [ "${1:-}" = kubernetes ] || [ "${1:-}" = namespaces ] || [ "${1:-}" = chaos ] || [ "${1:-}" = readme ]; then
 	PATH=$PATH:/usr/sbin:/sbin command -v ip >/dev/null || missing+=(iproute2)
 fi
