@@ -23,7 +23,6 @@ var (
 )
 
 const (
-	// maxResponse fits the token IDs of a few million tokens.
 	maxResponse  = 32 << 20
 	maxErrorBody = 4 << 10
 )
@@ -33,6 +32,8 @@ type Engine struct {
 	URL           *url.URL
 	Authorization string // header value; "" = none
 	Transport     http.RoundTripper
+	// Reserve is asked for the memory of token IDs as they arrive; nil = no limit.
+	Reserve func(bytes int) bool
 }
 
 // Bearer returns the Authorization value for an API key, or "" for no key.

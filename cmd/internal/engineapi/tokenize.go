@@ -10,7 +10,18 @@ import (
 	"github.com/kvcluster/kvcluster/router"
 )
 
-var errNoTokens = errors.New("no token IDs in the response")
+var (
+	// ErrTooManyTokens is wrapped when the token IDs exceed maxTokenText or the memory that Reserve grants.
+	ErrTooManyTokens = errors.New("too many token IDs")
+	errNoTokens      = errors.New("no token IDs in the response")
+)
+
+const (
+	// maxTokenText fits about a million token IDs.
+	maxTokenText = 7 << 20
+	// memoryPerByte covers the text of token IDs, their values, and a query made of them.
+	memoryPerByte = 4
+)
 
 // Tokenize posts the concatenated parts to /tokenize. It returns at least one token.
 func (e Engine) Tokenize(ctx context.Context, parts []string) ([]uint32, error) {
@@ -25,7 +36,7 @@ func (e Engine) Render(ctx context.Context, path string, parts []string) ([]uint
 
 func (e Engine) tokens(ctx context.Context, path string, parts []string, key string) (tokens []uint32, err error) {
 	err = e.exchange(ctx, path, parts, func(response io.Reader) error {
-		tokens, err = readTokens(response, key)
+		tokens, err = readTokens(response, key, e.Reserve)
 		return err
 	})
 	return tokens, err
@@ -33,13 +44,11 @@ func (e Engine) tokens(ctx context.Context, path string, parts []string, key str
 
 // readTokens returns the first array under a quoted key. It stops there, because a render
 // response continues with image tensors many times the size of the request.
-func readTokens(response io.Reader, key string) ([]uint32, error) {
+func readTokens(response io.Reader, key string, reserve func(int) bool) ([]uint32, error) {
 	r := bufio.NewReaderSize(response, 32<<10)
 	for {
-		segment, err := r.ReadBytes(']')
-		if errors.Is(err, io.EOF) {
-			return nil, errNoTokens
-		} else if err != nil {
+		segment, err := readThroughBracket(r, reserve)
+		if err != nil {
 			return nil, err
 		}
 		open := bytes.LastIndexByte(segment, '[')
@@ -53,6 +62,21 @@ func readTokens(response io.Reader, key string) ([]uint32, error) {
 		}
 		_, _ = r.Discard(64 << 10) // reaching the end keeps the connection reusable
 		return tokens, nil
+	}
+}
+
+func readThroughBracket(r *bufio.Reader, reserve func(int) bool) (segment []byte, err error) {
+	for {
+		part, err := r.ReadSlice(']')
+		if len(segment)+len(part) > maxTokenText || reserve != nil && !reserve(memoryPerByte*len(part)) {
+			return nil, ErrTooManyTokens
+		}
+		segment = append(segment, part...)
+		if errors.Is(err, io.EOF) {
+			return nil, errNoTokens
+		} else if !errors.Is(err, bufio.ErrBufferFull) {
+			return segment, err
+		}
 	}
 }
 

@@ -228,8 +228,8 @@ func TestStreamedExchange(t *testing.T) {
 	r := newRig(t)
 	g := r.open().send(requestHeaders(false), requestBody(hello[:5], false), requestBody(hello[5:]+strings.Repeat(" ", maxChunk), true))
 	g.expect("request_headers "+r.b.Address()+" 1", "request_body 62000 false", "request_body 27 true")
-	g.send(responseHeaders("200"), responseBody(`{"cached_tok`, false), responseBody(`ens":2}`, true))
-	g.expect("response_headers b cache", "response_body 12 false", "response_body 7 true")
+	g.send(responseHeaders("200"), responseBody(`{"meta_info":{"cached_tok`, false), responseBody(`ens":2}}`, true))
+	g.expect("response_headers b cache", "response_body 25 false", "response_body 8 true")
 	for _, metric := range []string{"requests_in_flight 0\n", "body_bytes 0\n", "actual_cached_tokens_total 2\n"} {
 		r.await(metric)
 	}

@@ -3,6 +3,7 @@ package routing
 import (
 	"encoding/json"
 	"errors"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,7 +20,12 @@ const (
 	CompletionsPath = "/v1/completions"
 	ResponsesPath   = "/v1/responses"
 	MessagesPath    = "/v1/messages"
+	GeneratePath    = "/generate" // SGLang
 )
+
+func hasPrompt(path string) bool {
+	return path == ChatPath || path == CompletionsPath || path == ResponsesPath || path == MessagesPath || path == GeneratePath
+}
 
 // fields is a request body. Values stay raw because the engine validates them. They share the
 // body's memory, so whatever outlives routing must be a copy.
@@ -76,46 +82,74 @@ func (f fields) inferPath() string {
 // one that its engines cannot tokenize.
 var errNoPrompt = errors.New("no single prompt")
 
-// prompt returns the token IDs of a request that has them. Otherwise it returns nil if the
-// request has a single prompt of text.
-func (f fields) prompt(path string) ([]uint32, error) {
-	switch path {
-	case ChatPath:
-		if tokens := tokenIDs(f["input_ids"]); tokens != nil { // SGLang
-			return tokens, nil
-		}
+const (
+	// maxTokens bounds the prompts that are scored.
+	maxTokens = 1 << 20
+	// tokenBytes is the memory that a token takes during routing, with its part of the index query.
+	tokenBytes = 16
+)
+
+// prompt returns the token IDs of a request that has them, if reserve grants their memory.
+// Otherwise it returns nil if the request has a single prompt of text.
+func (f fields) prompt(path string, reserve func(bytes int) bool) ([]uint32, error) {
+	switch prompt := f.plainPrompt(path); {
+	case isTokenArray(prompt):
+		return tokenIDs(prompt.Raw, reserve)
+	case path == ChatPath || path == ResponsesPath || path == MessagesPath || prompt.Type == gjson.String:
 		return nil, nil
-	case ResponsesPath, MessagesPath:
-		return nil, nil
-	case CompletionsPath:
-		if tokens := tokenIDs(f["prompt"]); tokens != nil {
-			return tokens, nil
-		}
-		prompt := singlePrompt(f["prompt"])
-		if tokens := tokenIDs(prompt); tokens != nil || prompt.Type == gjson.String {
-			return tokens, nil
-		}
 	}
 	return nil, errNoPrompt
 }
 
-// singlePrompt unwraps a batch of one.
-func singlePrompt(prompt gjson.Result) gjson.Result {
-	if prompt.IsArray() && !prompt.Get("1").Exists() {
+// plainPrompt returns a prompt that needs no chat template. It unwraps a batch of one.
+func (f fields) plainPrompt(path string) (prompt gjson.Result) {
+	switch {
+	case path == CompletionsPath:
+		prompt = f["prompt"]
+	case (path == ChatPath || path == GeneratePath) && f.hasAny("input_ids"): // SGLang
+		prompt = f["input_ids"]
+	case path == GeneratePath:
+		prompt = f["text"]
+	}
+	if prompt.IsArray() && !isTokenArray(prompt) && !prompt.Get("1").Exists() {
 		return prompt.Get("0")
 	}
 	return prompt
 }
 
-func tokenIDs(value gjson.Result) []uint32 {
-	if !value.IsArray() {
-		return nil
+// isTokenArray looks only at the first element.
+func isTokenArray(value gjson.Result) bool {
+	return value.IsArray() && value.Get("0").Type == gjson.Number
+}
+
+func tokenIDs(array string, reserve func(bytes int) bool) ([]uint32, error) {
+	if n := strings.Count(array, ",") + 1; n > maxTokens || !reserve(n*tokenBytes) {
+		return nil, errNoPrompt
 	}
-	tokens, err := router.ParseTokens([]byte(value.Raw))
-	if err != nil || len(tokens) == 0 {
-		return nil
+	tokens, err := router.ParseTokens(unsafe.Slice(unsafe.StringData(array), len(array)))
+	if err != nil {
+		return nil, errNoPrompt
 	}
-	return tokens
+	return tokens, nil
+}
+
+// outputTokens returns the request's limit on its output, or 0.
+func (f fields) outputTokens() int {
+	for _, limit := range []gjson.Result{f["max_completion_tokens"], f["max_tokens"], f["max_output_tokens"], f["sampling_params"].Get("max_new_tokens")} {
+		if limit.Type == gjson.Number {
+			return int(min(max(limit.Num, 0), math.MaxInt32/2))
+		}
+	}
+	return 0
+}
+
+// contextNeeded returns the tokens that a rank's context must hold. The prompt counts as 0 if
+// it is unknown, or if the engine may cut it to fit.
+func (f fields) contextNeeded(tokens []uint32) (prompt, output int) {
+	if f.truncation() < 0 {
+		return 0, f.outputTokens()
+	}
+	return len(tokens), f.outputTokens()
 }
 
 // The fields of a chat request that affect its tokens in vLLM, and in SGLang.
@@ -155,12 +189,12 @@ func (f fields) renderBody(model string) []string {
 	return o.end()
 }
 
-// tokenizeBody returns the request for /tokenize that yields the tokens of the chat or
-// completions route.
+// tokenizeBody returns the request for /tokenize that yields the tokens of a chat or of a
+// plain prompt.
 func (f fields) tokenizeBody(path, model string, sglang, withoutTools bool) []string {
 	o, names := newObject(model), chatFields
-	if path == CompletionsPath {
-		o, names = o.with("prompt", singlePrompt(f["prompt"]).Raw), []string{"add_special_tokens"}
+	if path != ChatPath {
+		o, names = o.with("prompt", f.plainPrompt(path).Raw), []string{"add_special_tokens"}
 	} else if sglang {
 		names = sglangChatFields
 	}
@@ -199,8 +233,11 @@ func withReasoning(messages gjson.Result) []string {
 	return append(parts, messages.Raw[done:])
 }
 
-// hasMedia reports whether a chat has an image, a video or audio.
+// hasMedia reports whether a request has an image, a video or audio.
 func (f fields) hasMedia() (found bool) {
+	if f.hasAny("image_data", "video_data", "audio_data") {
+		return true
+	}
 	f["messages"].ForEach(func(_, message gjson.Result) bool {
 		if content := message.Get("content"); content.IsArray() {
 			content.ForEach(func(_, part gjson.Result) bool {
@@ -214,22 +251,26 @@ func (f fields) hasMedia() (found bool) {
 	return found
 }
 
-// truncate applies vLLM's truncate_prompt_tokens, which keeps the end of a prompt by default.
-// A negative value stands for the model's context less the output.
-func (f fields) truncate(tokens []uint32, contextTokens int) []uint32 {
-	keep := f["truncate_prompt_tokens"].Int()
+// truncation returns the tokens to which vLLM cuts the prompt: 0 = all, negative = as many as fit.
+func (f fields) truncation() int64 {
+	if f["truncation"].Str == "auto" { // the Responses API
+		return -1
+	}
+	return f["truncate_prompt_tokens"].Int()
+}
+
+// truncate applies vLLM's truncation. It returns errNoPrompt for a prompt that is cut on the
+// left, because the tokens that remain depend on vLLM's version and on the tokenizer.
+func (f fields) truncate(tokens []uint32, contextTokens int) ([]uint32, error) {
+	keep := f.truncation()
 	if keep < 0 {
-		output := f["max_completion_tokens"]
-		if output.Type == gjson.Null {
-			output = f["max_tokens"]
-		}
-		keep = int64(contextTokens) - output.Int()
+		keep = int64(contextTokens - f.outputTokens() - 1)
 	}
 	switch {
 	case keep <= 0 || keep >= int64(len(tokens)):
-		return tokens
+		return tokens, nil
 	case f["truncation_side"].Str == "right":
-		return tokens[:keep]
+		return tokens[:keep], nil
 	}
-	return tokens[len(tokens)-int(keep):]
+	return nil, errNoPrompt
 }

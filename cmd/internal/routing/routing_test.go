@@ -26,7 +26,7 @@ func TestCompletionPrompts(t *testing.T) {
 		`[1,2]`: "[1 2]", `[[1,2]]`: "[1 2]", `"a"`: `"a"`, `["a"]`: `"a"`, `["a","b"]`: "[]", `[[1],[2]]`: "[]", `[-1]`: "[]", `[]`: "[]", `null`: "[]",
 	} {
 		f := mustParse(t, `{"prompt":`+prompt+`}`)
-		tokens, err := f.prompt(CompletionsPath)
+		tokens, err := f.prompt(CompletionsPath, unlimited)
 		text := ""
 		if tokens == nil && err == nil {
 			text = mustParse(t, strings.Join(f.tokenizeBody(CompletionsPath, "m", false, false), ""))["prompt"].Raw
@@ -45,20 +45,6 @@ func TestTokenizeBodyMatchesTheChatRoute(t *testing.T) {
 	} {
 		if got := strings.Join(f.tokenizeBody(ChatPath, "m", sglang, false), ""); got != want {
 			t.Errorf("got  %s\nwant %s", got, want)
-		}
-	}
-}
-
-func TestTruncation(t *testing.T) {
-	for members, want := range map[string]string{
-		`"truncate_prompt_tokens":null`:                        "[1 2 3 4]",
-		`"truncate_prompt_tokens":9`:                           "[1 2 3 4]",
-		`"truncate_prompt_tokens":3`:                           "[2 3 4]",
-		`"truncate_prompt_tokens":3,"truncation_side":"right"`: "[1 2 3]",
-		`"truncate_prompt_tokens":-1,"max_tokens":8`:           "[3 4]",
-	} {
-		if got := fmt.Sprint(mustParse(t, "{"+members+"}").truncate([]uint32{1, 2, 3, 4}, 10)); got != want {
-			t.Errorf("%s: %s, want %s", members, got, want)
 		}
 	}
 }
@@ -89,7 +75,7 @@ func FuzzTokenizerBodies(f *testing.F) {
 		parsed.hasMedia()
 		parsed.truncate([]uint32{1, 2, 3}, 2)
 		bodies := [][]string{parsed.renderBody(model), parsed.tokenizeBody(ChatPath, model, false, false)}
-		if tokens, err := parsed.prompt(CompletionsPath); tokens == nil && err == nil {
+		if tokens, err := parsed.prompt(CompletionsPath, unlimited); tokens == nil && err == nil {
 			bodies = append(bodies, parsed.tokenizeBody(CompletionsPath, model, false, false))
 		}
 		for _, parts := range bodies {

@@ -19,6 +19,11 @@ const (
 	hedgeDelay, hedgePerByte = 100 * time.Millisecond, 2 * time.Microsecond
 	// slowFor is how long a slow or failing tokenizer is a last resort.
 	slowFor = 10 * time.Second
+	// After timeoutsToSkip timeouts in a row, a tokenizer gets one request in each slowFor.
+	timeoutsToSkip = 3
+	// The search for a tokenizer begins at one engine for turnsPerEngine requests, which reuse a
+	// connection. It accepts a busy one after maxSearch engines.
+	turnsPerEngine, maxSearch = 16, 128
 	// traitsFor is how long a fact about an engine's routes is trusted.
 	traitsFor = time.Minute
 )
@@ -26,6 +31,8 @@ const (
 // tokenizerTraits is what is known about an engine as a tokenizer.
 type tokenizerTraits struct {
 	slowUntil atomic.Int64 // Core.now
+	running   atomic.Int32
+	timeouts  atomic.Int32 // in a row
 	facts     sync.Map     // a render path or excludesTools to a fact
 }
 
@@ -56,20 +63,29 @@ type tokenization struct {
 	model               model
 }
 
-// tokenize returns the prompt's tokens. Tokenizing has no side effects, so a second server is
-// asked when the first one fails or is slow.
+func (tokenization) reserve(int) bool { return true }
+
+var errNoTokenizer = errors.New("no tokenizer is available")
+
+// tokenize returns the prompt's tokens.
 func (c *Core) tokenize(ctx context.Context, job tokenization) ([]uint32, error) {
 	first := job.model.targets[0].engine
-	tokens, err := job.fields.prompt(job.path)
+	if first.isSGLang() && job.fields.hasMedia() { // cached in a namespace that queries cannot name
+		return nil, errNoPrompt
+	}
+	tokens, err := job.fields.prompt(job.path, job.reserve)
 	switch {
 	case err != nil:
 		return nil, err
-	case first.isSGLang() && job.fields.hasMedia(): // cached in a namespace that queries cannot name
-		return nil, errNoPrompt
 	case tokens != nil:
-		return truncated(job, first, tokens), nil
+		return truncated(job, tokens)
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.TokenizeTimeout)
+	return c.askTokenizers(ctx, job)
+}
+
+// askTokenizers asks another server when one fails or is slow. Tokenizing has no side effects.
+func (c *Core) askTokenizers(ctx context.Context, job tokenization) ([]uint32, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, c.cfg.TokenizeTimeout, errNoTokenizer)
 	defer cancel()
 	type result struct {
 		engine *engine
@@ -79,7 +95,8 @@ func (c *Core) tokenize(ctx context.Context, job tokenization) ([]uint32, error)
 	results, asked, running := make(chan result, maxAttempts), []*engine(nil), 0
 	hedge := time.NewTimer(time.Hour)
 	defer hedge.Stop()
-	ask := func(e *engine) {
+	ask := func(worst fitness, dedicated bool) {
+		e := c.nextTokenizer(job, asked, worst, dedicated)
 		if e == nil {
 			return
 		}
@@ -87,80 +104,124 @@ func (c *Core) tokenize(ctx context.Context, job tokenization) ([]uint32, error)
 		hedge.Reset(hedgeDelay + time.Duration(job.bytes)*hedgePerByte)
 		go func() {
 			tokens, err := c.tokenizeAt(ctx, e, job)
+			e.traits.running.Add(-1)
 			results <- result{e, tokens, err}
 		}()
 	}
-	err = errors.New("no tokenizer is available")
-	for ask(c.nextTokenizer(job.model, nil, false)); running > 0; {
+	err := errNoTokenizer
+	for ask(slow, true); running > 0; {
 		select {
 		case <-hedge.C:
 			asked[len(asked)-1].traits.slowUntil.Store(int64(c.now() + slowFor))
-			// If every tokenizer is slow, asking a second one only adds to their load.
-			ask(c.nextTokenizer(job.model, asked, true))
+			// If every tokenizer is slow, asking a second one only adds to their load. The last
+			// attempt is kept for an engine.
+			ask(short, len(asked) < maxAttempts-1)
 		case r := <-results:
 			running, err = running-1, r.err
-			if err == nil {
-				r.engine.traits.slowUntil.Store(0)
+			switch t := &r.engine.traits; {
+			case err == nil:
+				t.slowUntil.Store(0)
+				t.timeouts.Store(0)
 				return r.tokens, nil
+			case ctx.Err() != nil:
+				if context.Cause(ctx) == errNoTokenizer {
+					t.slowUntil.Store(int64(c.now() + slowFor))
+					t.timeouts.Add(1)
+				}
+			case errors.Is(err, engineapi.ErrTooManyTokens):
+				return nil, errNoPrompt
+			case !errors.Is(err, errNoPrompt) && unhealthy(err):
+				t.slowUntil.Store(int64(c.now() + slowFor))
+				ask(slow, len(asked) < maxAttempts-1)
+			case r.engine.tokenizerOnly: // it may lack a route, a key or a model that the engines have
+				ask(slow, false)
+			default:
+				return nil, err // another engine would say the same
 			}
-			if errors.Is(err, errNoPrompt) || !unhealthy(err) || ctx.Err() != nil {
-				return nil, err // another server would say the same
-			}
-			r.engine.traits.slowUntil.Store(int64(c.now() + slowFor))
-			ask(c.nextTokenizer(job.model, asked, false))
 		}
 	}
 	return nil, err
 }
 
-// nextTokenizer rotates over the best servers that were not asked yet. It may return nil.
-func (c *Core) nextTokenizer(m model, asked []*engine, onlyFast bool) *engine {
+// fitness orders the servers that could tokenize a request, best first.
+type fitness int
+
+const (
+	idle  fitness = iota
+	busy          // tokenizing for this replica
+	short         // its context may be too short, and a render route then rejects the prompt
+	slow
+	unusable
+)
+
+// fitnessLocked rates a server. The caller holds Core.mu.
+func (c *Core) fitnessLocked(e *engine, job tokenization, now time.Duration) fitness {
+	standing, wasSlow := e.health.standing(now), int64(now) < e.traits.slowUntil.Load()
+	switch context := e.baseModel().MaxTokens; {
+	case standing == unresponsive && e.frozen.Load(), wasSlow && e.traits.timeouts.Load() >= timeoutsToSkip:
+		return unusable
+	case standing > paced || wasSlow:
+		return slow
+	case context > 0 && context < min(job.bytes, job.context()):
+		return short
+	case e.traits.running.Load() > 0:
+		return busy
+	}
+	return idle
+}
+
+func (job tokenization) context() int { return 0 }
+
+// nextTokenizer returns the fittest server that was not asked yet, and counts a request as
+// running there. It returns nil if none is as fit as worst. A dedicated tokenizer that works is
+// preferred to the engines.
+func (c *Core) nextTokenizer(job tokenization, asked []*engine, worst fitness, dedicated bool) *engine {
 	if len(asked) == maxAttempts {
 		return nil
 	}
-	var servers []*engine
-	for _, e := range c.tokenizers {
-		if len(e.models()) == 0 || e.lists(m.base) {
-			servers = append(servers, e)
+	var best *engine
+	now, bestFitness := c.now(), worst+1
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	consider := func(e *engine) {
+		f := c.fitnessLocked(e, job, now)
+		better := f < bestFitness || f == bestFitness && best != nil && e.traits.running.Load() < best.traits.running.Load()
+		if better && !slices.Contains(asked, e) {
+			best, bestFitness = e, f
 		}
 	}
-	if servers == nil {
-		for _, t := range m.targets {
-			if !t.draining && (servers == nil || servers[len(servers)-1] != t.engine) {
-				servers = append(servers, t.engine)
+	turn := uint64(c.turn.Add(1))
+	for i := 0; dedicated && i < len(c.tokenizers); i++ {
+		if e := c.tokenizers[(turn+uint64(i))%uint64(len(c.tokenizers))]; len(e.models()) == 0 || e.lists(job.model.base) {
+			consider(e)
+		}
+	}
+	if targets := job.model.targets; bestFitness > busy {
+		start := turn/turnsPerEngine + uint64(c.began.UnixMicro()) // replicas begin at different engines
+		for i := 0; i < len(targets) && bestFitness != idle && (i < maxSearch || bestFitness > short); i++ {
+			if t := targets[(start+uint64(i))%uint64(len(targets))]; !t.draining {
+				consider(t.engine)
 			}
 		}
 	}
-	now := c.now()
-	var fast, slow []*engine
-	c.mu.Lock()
-	for _, e := range servers {
-		switch s := e.health.standing(now); {
-		case slices.Contains(asked, e) || s == unresponsive && e.frozen.Load():
-		case s <= paced && int64(now) >= e.traits.slowUntil.Load():
-			fast = append(fast, e)
-		case !onlyFast:
-			slow = append(slow, e)
-		}
-	}
-	c.mu.Unlock()
-	if fast == nil {
-		fast = slow
-	}
-	if fast == nil {
+	if best == nil {
 		return nil
 	}
-	return fast[c.turn.Add(1)%uint32(len(fast))]
+	if best.traits.running.Add(1); best.traits.timeouts.Load() >= timeoutsToSkip {
+		best.traits.slowUntil.Store(int64(now + slowFor))
+	}
+	return best
 }
 
 // tokenizeAt prefers the engine's render route, which shares the code of its inference route.
 func (c *Core) tokenizeAt(ctx context.Context, e *engine, job tokenization) ([]uint32, error) {
 	server, f := c.api(e, job.authorization), job.fields
+	server.Reserve = job.reserve
 	name := job.model.base
 	if !e.lists(name) { // a worker may be registered under a name that its engine does not serve
 		name = cmp.Or(e.baseModel().ID, name)
 	}
-	if absent, _ := e.traits.get(job.path); !absent {
+	if absent, _ := e.traits.get(job.path); !absent && job.path != GeneratePath {
 		tokens, err := server.Render(ctx, job.path, f.renderBody(name))
 		switch engineapi.StatusOf(err) {
 		// vLLM 0.35 responds with 403 unless it has --enable-scale-out.
@@ -171,17 +232,21 @@ func (c *Core) tokenizeAt(ctx context.Context, e *engine, job tokenization) ([]u
 			return tokens, err
 		}
 	}
-	if job.path != ChatPath && job.path != CompletionsPath {
+	if job.path == ResponsesPath || job.path == MessagesPath {
 		return nil, errNoPrompt
 	}
 	withoutTools := f["tool_choice"].Str == "none" && f.hasAny("tools") && !e.isSGLang() && excludesUnusedTools(ctx, e, server, name)
 	tokens, err := server.Tokenize(ctx, f.tokenizeBody(job.path, name, e.isSGLang(), withoutTools))
-	return truncated(job, e, tokens), err
+	if err != nil {
+		return nil, err
+	}
+	return truncated(job, tokens)
 }
 
-func truncated(job tokenization, e *engine, tokens []uint32) []uint32 {
+func truncated(job tokenization, tokens []uint32) ([]uint32, error) {
+	e := job.model.targets[0].engine
 	if e.isSGLang() {
-		return tokens
+		return tokens, nil
 	}
 	return job.fields.truncate(tokens, e.baseModel().MaxTokens)
 }
