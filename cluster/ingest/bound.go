@@ -73,7 +73,8 @@ func (b *bound) OnMessage(frames [][]byte) {
 func (b *bound) OnConnect() {
 	b.connects++
 	for _, s := range b.sources {
-		s.connected, s.dirty = true, true
+		s.connected = true
+		s.markDirty()
 		s.n.Connects++
 		s.lastConn = b.loop.tl.Now()
 	}
@@ -82,7 +83,8 @@ func (b *bound) OnConnect() {
 func (b *bound) OnDisconnect() {
 	b.disconnects++
 	for _, s := range b.sources {
-		s.connected, s.dirty = b.connects > b.disconnects, true
+		s.connected = b.connects > b.disconnects
+		s.markDirty()
 		s.n.Disconnects++
 	}
 }

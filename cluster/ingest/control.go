@@ -223,7 +223,7 @@ func (sl *slot) beginBetween() {
 
 func (sl *slot) endBetween() {
 	sl.src.loop.wrote(sl.tr.End(sl.src.loop.emitFn))
-	sl.src.dirty = true
+	sl.src.markDirty()
 }
 
 // Flush waits until everything that the loops have read before the call is readable

@@ -205,7 +205,7 @@ func (sl *slot) restoreChain(lora uint64, proved func(uint64) indexer.TierMask) 
 	sl.n.Attached += uint64(out.Attached)
 	sl.n.Uncredited += uint64(out.Uncredited)
 	sl.n.Shed += uint64(out.Shed)
-	sl.src.dirty = true
+	sl.src.markDirty()
 }
 
 // tickHealing applies proofs whose chains have become known.

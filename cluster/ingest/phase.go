@@ -14,7 +14,8 @@ import (
 func (sl *slot) become(e transfer.SlotEvent) bool {
 	next, ok := sl.phase.Next(e)
 	if ok {
-		sl.phase, sl.adoption, sl.src.dirty = next, adoption{}, true
+		sl.phase, sl.adoption = next, adoption{}
+		sl.src.markDirty()
 		sl.src.loop.log.Debug("slot phase changed", "instance", sl.src.spec.Instance, "rank", sl.rank, "phase", next)
 	}
 	return ok

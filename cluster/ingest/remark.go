@@ -15,7 +15,7 @@ type remark struct {
 }
 
 func (s *source) remark(format string, args ...any) remark {
-	s.dirty = true
+	s.markDirty()
 	return remark{fmt.Sprintf(format, args...), s.loop.tl.Now()}
 }
 

@@ -208,7 +208,7 @@ func (r *replay) OnReply(frames [][]byte) {
 	if r.bytes == 0 {
 		r.responded(r.asked)
 	}
-	st.src.dirty = true
+	st.src.markDirty()
 	r.bytes += int64(len(payload))
 	r.ended = end
 	st.replaySilent = false
@@ -386,7 +386,8 @@ func (r *replay) timeout() {
 		st.begin(r.purpose)
 		return
 	}
-	st.replaySilent, st.src.dirty = r.bytes == 0, true
+	st.replaySilent = r.bytes == 0
+	st.src.markDirty()
 	switch {
 	case r.unusable:
 		st.giveUp(ReplayUnreachable)
@@ -418,7 +419,7 @@ func (r *replay) retry(end ReplayEnd) {
 
 func (st *stream) failed(end ReplayEnd) {
 	st.src.n.ReplayFailed[end]++
-	st.src.dirty = true
+	st.src.markDirty()
 }
 
 // giveUp goes on without a replay, by the rules for a source that has none.

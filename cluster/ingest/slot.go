@@ -80,7 +80,7 @@ func newSlot(s *source, rank uint32) *slot {
 	cfg := s.loop.cfg
 	sl := &slot{src: s, rank: rank, queue: backlog{shared: &s.loop.buffers, maxItems: cfg.BufferBatches, maxBytes: cfg.BufferBytes}}
 	s.slots[rank] = sl
-	s.dirty = true
+	s.markDirty()
 	return sl
 }
 

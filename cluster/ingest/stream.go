@@ -141,7 +141,8 @@ func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return s
 // become is the only function that changes a stream's state. A replay ends with the state that asked for it.
 func (st *stream) become(next streamState) {
 	st.dropReplay()
-	if st.src.dirty = true; next == live {
+	st.src.markDirty()
+	if next == live {
 		st.attempts = 0
 	}
 	st.state = next

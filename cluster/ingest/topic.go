@@ -66,7 +66,9 @@ func (s *source) tickTopic(now time.Time) {
 	c := &s.topicCheck
 	switch {
 	case !s.topicSilent() || now.Sub(s.lastConn) < topicCheckAfter:
-		s.dirty = s.dirty || c.problem != ""
+		if c.problem != "" {
+			s.markDirty()
+		}
 		c.reset()
 	case c.sock == nil && c.problem == "":
 		if sock, err := s.loop.tl.Subscribe(transport.SubscribeConfig{Endpoint: s.spec.Endpoint, HighWater: 1, MaxMessage: s.loop.cfg.MaxMessage}, anyTopic{s}); err == nil {
@@ -93,5 +95,5 @@ func (a anyTopic) OnMessage(frames [][]byte) {
 		s.topicCheck.reset()
 		s.topicCheck.problem = problem
 	}
-	s.dirty = true
+	s.markDirty()
 }
