@@ -17,6 +17,7 @@ type pickerCmd struct {
 	Fallbacks    int           `help:"Endpoints to list after the chosen one. Lists need Envoy's override_host policy, which Istio uses."`
 	MaxStreams   int           `help:"Requests in progress beyond which new ones receive 429." default:"10000"`
 	DrainDelay   time.Duration `help:"Time at shutdown in which readiness fails but new requests are still served." default:"5s"`
+	GatewayAuth  bool          `help:"The gateway authenticates every client. The picker then does not demand the engines' key for routes such as /tokenize."`
 	routingFlags
 }
 
@@ -35,6 +36,7 @@ Examples:
 func (c *pickerCmd) Run(a *app) (err error) {
 	cfg := extproc.Defaults(c.Server)
 	cfg.Fallbacks, cfg.MaxStreams, cfg.DrainDelay, cfg.Drain = c.Fallbacks, c.MaxStreams, c.DrainDelay, c.Drain
+	cfg.GatewayAuth = c.GatewayAuth
 	if cfg.Config, err = c.routingConfig(); err != nil {
 		return err
 	}

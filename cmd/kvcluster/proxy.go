@@ -6,18 +6,20 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/proxy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 )
 
 type proxyCmd struct {
 	Listen          string        `help:"HTTP listen address; port 0 picks a free port. The proxy does not authenticate its clients." default:"127.0.0.1:8080"`
 	ResponseTimeout time.Duration `help:"End a request whose engine is silent for this long. Default: 10m for event streams, unlimited otherwise."`
 	PublicMetrics   bool          `help:"Keep /metrics on --listen although --metrics-listen is set."`
+	AllowRoute      []string      `help:"Also forward this route of the engines, such as /version, 'POST /v1/custom' or '/plugin/*'. It needs the engines' key. Repeatable." placeholder:"ROUTE"`
 	routingFlags
 }
 
 // Help shows the usual setup.
 func (proxyCmd) Help() string {
-	return `Serves /v1/chat/completions, /v1/completions, /v1/responses, /v1/messages, /v1/embeddings and
+	return `Serves the inference and tokenizing routes of vLLM and SGLang, such as /v1/chat/completions, and
 /v1/models. Each request goes to the healthy worker and rank with the fewest uncached prompt
 tokens plus load. Only workers registered with a serving URL receive requests.
 
@@ -36,13 +38,18 @@ func (c *proxyCmd) Run(a *app) error {
 	if c.ResponseTimeout < 0 {
 		return fmt.Errorf("%w: --response-timeout must be above 0", errUsage)
 	}
+	if err := routing.CheckRoutes(c.AllowRoute); err != nil {
+		return fmt.Errorf("%w: --allow-route: %w", errUsage, err)
+	}
 	var files secrets
 	https, err := c.serverTLS(&files)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	defer files.watch(a.log)()
-	p, err := proxy.New(proxy.Config{Config: core, Drain: c.Drain, ResponseTimeout: c.ResponseTimeout, HideMetrics: c.MetricsListen != "" && !c.PublicMetrics}, a.log)
+	p, err := proxy.New(proxy.Config{
+		Config: core, Drain: c.Drain, ResponseTimeout: c.ResponseTimeout, HideMetrics: c.MetricsListen != "" && !c.PublicMetrics, Routes: c.AllowRoute,
+	}, a.log)
 	if err != nil {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)
 	}

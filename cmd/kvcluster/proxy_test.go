@@ -61,6 +61,7 @@ func TestProxyAndDiscoveryUsage(t *testing.T) {
 		"register http://h --replay tcp://h:": "omit --rank",
 		"proxy --refresh 0s":                  "above 0",
 		"proxy --listen 8080":                 "host:port",
+		"proxy --allow-route version":         "optional method and a path",
 		"proxy --load-peers h":                "host:port",
 		"picker --load-peers h:1":             "needs --metrics-listen",
 		"bench routing --engines 0":           "1 to 256",

@@ -5,9 +5,7 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
-	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	filterv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/ext_proc/v3"
@@ -27,12 +25,14 @@ const (
 // errAnswered ends a stream whose client has been sent an immediate response.
 var errAnswered = errors.New("answered")
 
+var errTooManyStreams = routing.Errorf(http.StatusTooManyRequests, "overloaded", "the endpoint picker has too many requests in progress; retry later, or raise --max-streams")
+
 type phase int
 
 const (
 	awaitingHeaders phase = iota
 	awaitingBody
-	forwarded // the gateway has its destination
+	forwarded // the gateway has its destination, or needs none
 )
 
 // exchange is one HTTP request on its way through a gateway.
@@ -44,10 +44,16 @@ type exchange struct {
 
 	phase                     phase
 	requestMode, responseMode filterv3.ProcessingMode_BodySendMode
+	call                      *routing.Call // nil if the stream began with the response
+	releaseHeaders            func()
 	request                   routing.Request
 	attempt                   *routing.Attempt // nil before routing, and if an unknown engine serves the request
 	// unobserved is set while the gateway may close the stream although the engine still works.
 	unobserved bool
+	// local is set once the gateway responds in the engine's place.
+	local bool
+	// replacement stands in for the response body until it has been sent.
+	replacement []byte
 }
 
 func (x *exchange) run() error {
@@ -73,6 +79,9 @@ func (x *exchange) close() {
 	if x.request.Body != nil {
 		x.request.Body.Release()
 	}
+	if x.releaseHeaders != nil {
+		x.releaseHeaders()
+	}
 	switch attempt := x.attempt; {
 	case attempt == nil:
 	case x.unobserved:
@@ -83,8 +92,17 @@ func (x *exchange) close() {
 }
 
 func (x *exchange) handle(m *extprocv3.ProcessingRequest) error {
-	if (x.phase == awaitingHeaders) != (m.GetRequestHeaders() != nil) {
+	// If an earlier filter answers the request, the stream begins with that response.
+	opens := m.GetRequestHeaders() != nil || m.GetResponseHeaders() != nil && x.phase == awaitingHeaders
+	if opens != (x.phase == awaitingHeaders) {
 		return status.Error(codes.FailedPrecondition, "expected the request headers first and once; set request_header_mode to SEND")
+	}
+	if opens {
+		// A gateway that names no modes follows the picker protocol.
+		x.requestMode, x.responseMode = duplex, duplex
+		if config := m.GetProtocolConfig(); config != nil {
+			x.requestMode, x.responseMode = config.GetRequestBodyMode(), config.GetResponseBodyMode()
+		}
 	}
 	if x.phase != forwarded {
 		if subset := subsetOf(m); subset != nil {
@@ -93,7 +111,7 @@ func (x *exchange) handle(m *extprocv3.ProcessingRequest) error {
 	}
 	switch r := m.GetRequest().(type) {
 	case *extprocv3.ProcessingRequest_RequestHeaders:
-		return x.requestHeaders(r.RequestHeaders, m.GetProtocolConfig())
+		return x.requestHeaders(r.RequestHeaders)
 	case *extprocv3.ProcessingRequest_RequestBody:
 		return x.requestBody(r.RequestBody)
 	case *extprocv3.ProcessingRequest_RequestTrailers:
@@ -108,45 +126,37 @@ func (x *exchange) handle(m *extprocv3.ProcessingRequest) error {
 	case *extprocv3.ProcessingRequest_ResponseBody:
 		return x.responseBody(r.ResponseBody)
 	case *extprocv3.ProcessingRequest_ResponseTrailers:
-		x.complete()
-		return x.stream.Send(responseTrailersReply())
+		return x.responseTrailers()
 	}
 	return nil // a kind of message that needs no reply, such as a window update
 }
 
-func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders, config *extprocv3.ProtocolConfiguration) error {
+func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	if x.shed {
-		return x.answer(routing.Errorf(http.StatusTooManyRequests, "overloaded", "the endpoint picker has too many requests in progress; retry later, or raise --max-streams"))
+		return x.answer(errTooManyStreams)
 	}
-	// A gateway that names no modes follows the picker protocol.
-	x.phase, x.requestMode, x.responseMode = awaitingBody, duplex, duplex
-	if config != nil {
-		x.requestMode, x.responseMode = config.GetRequestBodyMode(), config.GetResponseBodyMode()
+	method, path := header(h, ":method"), header(h, ":path")
+	x.phase, x.call = awaitingBody, x.server.front.NewCall(method, path, func(name string) string { return header(h, name) })
+	var refusal *routing.Error
+	if x.releaseHeaders, refusal = x.server.front.HoldHeaders(x.call.HeaderBytes()); refusal != nil {
+		return x.answer(refusal)
 	}
-	path := header(h, ":path")
 	// NGINX sends no path and has no response phase.
 	x.unobserved = path == "" || x.responseMode == filterv3.ProcessingMode_NONE
-	x.request.Path, _, _ = strings.Cut(path, "?")
-	x.request.Lenient, x.request.ResponseHidden = true, x.unobserved || x.responseMode == filterv3.ProcessingMode_BUFFERED
-	// Gateways often replace the client's key after this filter.
-	if x.request.Authorization = x.server.core.EngineAuthorization(); x.request.Authorization == "" {
-		x.request.Authorization = header(h, "authorization")
-	}
+	x.request.ResponseHidden = x.unobserved || x.responseMode == filterv3.ProcessingMode_BUFFERED
 	if x.request.Eligible == nil {
 		x.request.Eligible = func(netip.AddrPort) bool { return true }
 	}
 	buffered := x.requestMode == filterv3.ProcessingMode_BUFFERED || x.requestMode == filterv3.ProcessingMode_BUFFERED_PARTIAL
 	// In the other modes the gateway connects to an engine before the body arrives.
-	needsBody := !h.GetEndOfStream() && (buffered || x.requestMode == duplex)
+	needsBody := !h.GetEndOfStream() && !opensTunnel(method, header(h, "upgrade")) && (buffered || x.requestMode == duplex)
 	var length int64
 	if needsBody {
 		length, _ = strconv.ParseInt(header(h, "content-length"), 10, 64) // 0 lets the body grow
 	}
-	body, refusal := x.server.core.NewBody(x.stream.Context(), length)
-	if refusal != nil {
+	if x.request.Body, refusal = x.server.core.NewBody(x.stream.Context(), length); refusal != nil {
 		return x.answer(refusal)
 	}
-	x.request.Body = body
 	switch {
 	case !needsBody:
 		return x.forward(requestHeadersReply)
@@ -154,6 +164,12 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders, config *extprocv3.Pr
 		return x.stream.Send(requestHeadersReply(withoutDestination()))
 	}
 	return nil // the reply waits for the body
+}
+
+// opensTunnel reports whether the client sends nothing more until it has the response. A POST
+// may offer an upgrade to h2c, but sends its body at once.
+func opensTunnel(method, upgrade string) bool {
+	return method == http.MethodConnect || method == http.MethodGet && upgrade != ""
 }
 
 func (x *exchange) requestBody(b *extprocv3.HttpBody) error {
@@ -175,12 +191,19 @@ func (x *exchange) requestBody(b *extprocv3.HttpBody) error {
 
 // forward routes the request and sends the destination in a reply of the given kind.
 func (x *exchange) forward(reply replyKind) error {
-	route, refusal := x.server.core.Route(x.stream.Context(), x.request)
+	route, refusal := x.call.Route(x.stream.Context(), x.request)
+	if refusal == nil {
+		x.attempt, refusal = x.call.Next(x.stream.Context(), route)
+	}
 	if refusal != nil {
 		return x.answer(refusal)
 	}
-	x.phase, x.attempt = forwarded, route.Next()
-	return x.stream.Send(destinationReply(reply, slices.Insert(x.attempt.Fallbacks(x.server.cfg.Fallbacks), 0, x.attempt.Address()), x.attempt.Rank()))
+	x.phase = forwarded
+	endpoints := []netip.AddrPort{x.attempt.Address()}
+	if !x.call.Keyless() {
+		endpoints = append(endpoints, x.attempt.Fallbacks(x.server.cfg.Fallbacks)...)
+	}
+	return x.stream.Send(destinationReply(reply, endpoints, x.attempt.Rank()))
 }
 
 // forwardStreamed answers the headers and returns the body, which the gateway did not keep.
@@ -207,42 +230,9 @@ func (x *exchange) passOn(reply replyKind, mode filterv3.ProcessingMode_BodySend
 	return x.stream.Send(reply(streamed(body, endOfStream)))
 }
 
-func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.ProcessingRequest) error {
-	if served, ok := servedEndpoint(m); ok && x.attempt != nil {
-		x.attempt = x.attempt.ServedBy(served)
-	}
-	var headers http.Header
-	if code, err := strconv.Atoi(header(h, ":status")); err == nil && x.attempt != nil {
-		headers = x.attempt.Responded(code)
-	}
-	// Without the response body, only the headers of a response that is not streamed mark its end.
-	bodyHidden := x.responseMode == filterv3.ProcessingMode_NONE
-	x.unobserved = bodyHidden
-	if h.GetEndOfStream() || bodyHidden && !strings.HasPrefix(header(h, "content-type"), "text/event-stream") {
-		x.complete()
-	}
-	return x.stream.Send(responseHeadersReply(&extprocv3.CommonResponse{HeaderMutation: setHeaders(headers)}))
-}
-
-func (x *exchange) responseBody(b *extprocv3.HttpBody) error {
-	if x.attempt != nil {
-		x.attempt.Observe(b.GetBody())
-	}
-	if b.GetEndOfStream() {
-		x.complete()
-	}
-	return x.passOn(responseBodyReply, x.responseMode, b.GetBody(), b.GetEndOfStream())
-}
-
-func (x *exchange) complete() {
-	if x.attempt != nil {
-		x.attempt.End(routing.Completed, nil)
-		x.attempt = nil
-	}
-}
-
 // answer has the gateway respond to the client in place of an engine.
 func (x *exchange) answer(e *routing.Error) error {
+	x.server.front.Refused(e)
 	if err := x.stream.Send(immediateReply(e)); err != nil {
 		return err
 	}

@@ -87,13 +87,15 @@ func (r *rig) dial(options ...grpc.DialOption) *grpc.ClientConn {
 	return must(grpc.NewClient(r.address, append(options, unverified)...))
 }
 
+func (r *rig) metrics() string {
+	w := httptest.NewRecorder()
+	r.server.Monitoring().ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
+	return w.Body.String()
+}
+
 func (r *rig) await(metric string) {
 	r.Helper()
-	routingtest.Await(r.T, "kvcluster_proxy_"+metric, func() string {
-		w := httptest.NewRecorder()
-		r.server.Monitoring().ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
-		return w.Body.String()
-	})
+	routingtest.Await(r.T, "kvcluster_proxy_"+metric, r.metrics)
 }
 
 func (r *rig) health(service string) string {
@@ -186,7 +188,7 @@ func headers(end bool, pairs ...string) *extprocv3.HttpHeaders {
 type message = extprocv3.ProcessingRequest
 
 func requestHeaders(end bool, pairs ...string) *message {
-	pairs = append(pairs, ":path", "/prefix"+routing.ChatPath+"?x=1", destinationKey, "192.0.2.1:80")
+	pairs = append(pairs, ":method", "POST", ":path", routing.ChatPath+"?x=1", destinationKey, "192.0.2.1:80")
 	return &message{Request: &extprocv3.ProcessingRequest_RequestHeaders{RequestHeaders: headers(end, pairs...)}}
 }
 
@@ -195,7 +197,7 @@ func requestBody(body string, end bool) *message {
 }
 
 func responseHeaders(status string, pairs ...string) *message {
-	return &message{Request: &extprocv3.ProcessingRequest_ResponseHeaders{ResponseHeaders: headers(false, append(pairs, ":status", status)...)}}
+	return &message{Request: &extprocv3.ProcessingRequest_ResponseHeaders{ResponseHeaders: headers(false, append(pairs, ":status", status, "server", "uvicorn")...)}}
 }
 
 func responseBody(body string, end bool) *message {

@@ -41,6 +41,8 @@ type Config struct {
 	UnobservedFor time.Duration
 	// Keepalive is the interval and the timeout of pings, which detect a vanished gateway.
 	Keepalive time.Duration
+	// GatewayAuth says that the gateway authenticates every client, so the picker checks no key.
+	GatewayAuth bool
 }
 
 // Defaults returns the default configuration for an index, without TLS.
@@ -60,6 +62,7 @@ type Server struct {
 	cfg      Config
 	log      *slog.Logger
 	core     *routing.Core
+	front    *routing.Front
 	streams  atomic.Int64
 	draining atomic.Bool
 }
@@ -70,7 +73,11 @@ func New(cfg Config, log *slog.Logger) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Server{cfg: cfg, log: log, core: core}, nil
+	front, err := routing.NewFront(core, routing.FrontConfig{Gateway: true, GatewayAuth: cfg.GatewayAuth})
+	if err != nil {
+		return nil, err
+	}
+	return &Server{cfg: cfg, log: log, core: core, front: front}, nil
 }
 
 // Monitoring returns a handler of /metrics, /health, /ready and /load.
@@ -138,6 +145,7 @@ func (s *Server) Process(stream extprocv3.ExternalProcessor_ProcessServer) error
 	go func() { done <- x.run() }()
 	select {
 	case <-timeout.C:
+		s.front.Refused(routing.ErrSlowBody)
 		return errRequestTimeout
 	case err := <-done:
 		if errors.Is(err, errAnswered) {

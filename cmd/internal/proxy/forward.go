@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -9,6 +10,8 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/http/httputil"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -20,85 +23,119 @@ var (
 	errEvicted = errors.New("the request body is no longer held")
 )
 
-// deliver forwards the request. It tries another engine only if no connection was made or the
+// delivery is a routed request on its way to an engine.
+type delivery struct {
+	*Proxy
+	w     http.ResponseWriter
+	r     *http.Request
+	call  *routing.Call
+	route *routing.Route
+	body  *routing.Body
+}
+
+// run forwards the request. It tries another engine only if no connection was made or the
 // engine refused the request, because one that admitted it may already be generating.
-func (p *Proxy) deliver(w http.ResponseWriter, r *http.Request, route *routing.Route, body *routing.Body) {
+func (d *delivery) run() *routing.Error {
 	for {
-		connected, err := p.forward(w, r, route, body)
-		var failure *routing.Error
-		switch {
-		case err == nil || r.Context().Err() != nil:
-			return
-		case errors.Is(err, errRefused):
-			continue
-		case errors.Is(err, errEvicted):
-			failure = routing.ErrOverloaded
-		case errors.Is(err, errSilent):
-			failure = routing.Errorf(http.StatusGatewayTimeout, "engine_timeout", "the engine stopped responding and may have received the request; it was not retried")
-		case connected:
-			failure = routing.Errorf(http.StatusBadGateway, "engine_failed", "the engine failed before responding and may have received the request; it was not retried")
-		case route.HasNext():
-			continue
-		default:
-			failure = routing.Errorf(http.StatusServiceUnavailable, "engines_unreachable", "no engine accepted the request; retry later, and check the proxy's log")
+		if _, held := d.body.Bytes(); !held {
+			return routing.ErrOverloaded
 		}
-		failure.Write(w)
-		return
+		attempt, refusal := d.call.Next(d.r.Context(), d.route)
+		if refusal != nil {
+			return refusal
+		}
+		switch connected, err := d.forward(attempt); {
+		case err == nil || d.r.Context().Err() != nil:
+			return nil
+		case errors.Is(err, errRefused) && d.route.HasNext():
+		case errors.Is(err, errEvicted):
+			return routing.ErrOverloaded
+		case errors.Is(err, errSilent):
+			return routing.Errorf(http.StatusGatewayTimeout, "engine_timeout", "the engine stopped responding and may have received the request; it was not retried")
+		case connected && !errors.Is(err, errRefused):
+			return routing.Errorf(http.StatusBadGateway, "engine_failed", "the engine failed before responding and may have received the request; it was not retried")
+		case !d.route.HasNext():
+			return routing.Errorf(http.StatusServiceUnavailable, "engines_unreachable", "no engine accepted the request; retry later, and check the proxy's log")
+		}
 	}
 }
 
-// forward makes one attempt. If it returns an error, it has sent no response.
-func (p *Proxy) forward(w http.ResponseWriter, r *http.Request, route *routing.Route, body *routing.Body) (connected bool, failure error) {
-	upload, err := newUpload(body)
+// forward makes one attempt, and ends it. If it returns an error, it has sent no response.
+func (d *delivery) forward(attempt *routing.Attempt) (connected bool, failure error) {
+	upload, err := newUpload(d.body)
 	if err != nil {
+		attempt.End(routing.Canceled, nil)
 		return false, err
 	}
 	defer upload.Close()
-	attempt := route.Next()
-	ctx, cancel := context.WithCancelCause(r.Context())
+	ctx, cancel := context.WithCancelCause(d.r.Context())
 	defer cancel(nil)
-	response := &response{attempt: attempt, watchdog: p.watch(route, attempt, cancel)}
+	response := &response{attempt: attempt, watchdog: d.watch(d.route, attempt, cancel)}
 	defer response.watchdog.stop()
 	var hasConn atomic.Bool
 	defer func() { // ReverseProxy panics to abort a broken stream
 		switch {
-		case r.Context().Err() != nil || errors.Is(failure, errEvicted):
+		case d.r.Context().Err() != nil || errors.Is(failure, errEvicted):
 			attempt.End(routing.Canceled, nil)
 		case failure != nil && !hasConn.Load():
 			attempt.End(routing.Unreachable, failure)
 		case failure != nil || response.err != nil:
 			attempt.End(routing.Broken, errors.Join(failure, response.err))
-		default: // writing to the client failed
+		default: // writing to the client failed, or a WebSocket closed
 			attempt.End(routing.Canceled, nil)
 		}
 	}()
+	if isWebSocket(d.r) {
+		d.tunnels.Add(1)
+		defer d.tunnels.Add(-1)
+	}
 	trace := &httptrace.ClientTrace{
 		GetConn: func(string) { hasConn.Store(false) },
 		GotConn: func(httptrace.GotConnInfo) { hasConn.Store(true) },
 	}
 	(&httputil.ReverseProxy{
-		Transport:  p.core.Transport(),
-		BufferPool: &buffers,
-		ErrorLog:   slog.NewLogLogger(p.log.Handler(), slog.LevelDebug),
-		Rewrite:    func(pr *httputil.ProxyRequest) { rewrite(pr, attempt, upload) },
-		ModifyResponse: func(res *http.Response) error {
-			maps.Copy(res.Header, attempt.Responded(res.StatusCode))
-			if routing.Refusal(res.StatusCode) && route.HasNext() {
-				if _, held := body.Bytes(); held {
-					return errRefused
-				}
-			}
-			body.Release()
-			response.ReadCloser, res.Body = res.Body, response
-			return nil
-		},
+		Transport:      d.core.Transport(),
+		BufferPool:     &buffers,
+		ErrorLog:       slog.NewLogLogger(d.log.Handler(), slog.LevelDebug),
+		Rewrite:        func(pr *httputil.ProxyRequest) { rewrite(pr, attempt, upload) },
+		ModifyResponse: func(res *http.Response) error { return d.accept(res, response) },
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) {
 			if failure = err; errors.Is(context.Cause(ctx), errSilent) {
 				failure = errSilent
 			}
 		},
-	}).ServeHTTP(w, r.WithContext(httptrace.WithClientTrace(ctx, trace)))
+	}).ServeHTTP(d.w, d.r.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	return hasConn.Load(), failure
+}
+
+// accept prepares an engine's response for the client, or returns errRefused to try another.
+func (d *delivery) accept(res *http.Response, observed *response) error {
+	maps.Copy(res.Header, d.call.Responded(observed.attempt, res.StatusCode))
+	if res.StatusCode == http.StatusSwitchingProtocols {
+		d.body.Release()
+		observed.watchdog.waiting(false) // a WebSocket may be silent for any time
+		return nil
+	}
+	if d.call.ListsModels() && res.StatusCode == http.StatusOK {
+		_ = res.Body.Close() // only its headers are used
+		list := d.front.ModelList()
+		res.Body, res.ContentLength = io.NopCloser(bytes.NewReader(list)), int64(len(list))
+		res.Header.Set("Content-Length", strconv.Itoa(len(list)))
+	}
+	observed.ReadCloser, res.Body = res.Body, observed
+	if routing.Refusal(res.StatusCode) && d.route.HasNext() {
+		if _, held := d.body.Bytes(); held {
+			return errRefused
+		}
+	}
+	d.body.Release()
+	return nil
+}
+
+// isWebSocket reports whether r asks for the only upgrade that is passed on. Another one, such
+// as h2c, would open a tunnel to every route of the engine.
+func isWebSocket(r *http.Request) bool {
+	return r.Method == http.MethodGet && strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
 }
 
 func rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, body *upload) {
@@ -107,8 +144,12 @@ func rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, body *upload) 
 	pr.SetXForwarded()
 	out := pr.Out
 	// Attempt.Observe needs an uncompressed response.
-	for _, name := range []string{routing.RankHeader, "Accept-Encoding", "Expect", "Connection", "Upgrade"} {
+	for _, name := range []string{routing.RankHeader, "Accept-Encoding", "Expect"} {
 		out.Header.Del(name)
+	}
+	if !isWebSocket(pr.In) {
+		out.Header.Del("Connection")
+		out.Header.Del("Upgrade")
 	}
 	if rank := attempt.Rank(); rank != "" {
 		out.Header.Set(routing.RankHeader, rank)

@@ -1,17 +1,18 @@
-// Package proxy is a reverse proxy for the OpenAI and Anthropic APIs. It forwards each request
-// unchanged to the engine that package routing chooses.
+// Package proxy is a reverse proxy for the client routes of vLLM and SGLang. It forwards each
+// request unchanged to the engine that package routing chooses.
 package proxy
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
@@ -24,7 +25,8 @@ type Config struct {
 	// ResponseTimeout is the longest silence of an engine during a request. With 0 it is
 	// streamTimeout for event streams, and unlimited for other requests.
 	ResponseTimeout time.Duration
-	HideMetrics     bool // /metrics names the workers
+	HideMetrics     bool     // /metrics names the workers
+	Routes          []string // forwarded besides the engines' client routes; see routing.CheckRoutes
 }
 
 // Defaults returns the default configuration for an index.
@@ -33,16 +35,19 @@ func Defaults(index string) Config {
 }
 
 const (
-	bodyTimeout = time.Minute
-	// bodyIdleTimeout keeps a stalled upload from holding its memory reservation for long.
+	bodyTimeout     = time.Minute
 	bodyIdleTimeout = 10 * time.Second
+	// These bound the unread bytes of HTTP/2, which the body budget does not cover.
+	streamWindow, connWindow, maxFrame = 256 << 10, 1 << 20, 16 << 10
 )
 
 // Proxy routes requests to the engines of one routing group.
 type Proxy struct {
-	cfg  Config
-	log  *slog.Logger
-	core *routing.Core
+	cfg     Config
+	log     *slog.Logger
+	core    *routing.Core
+	front   *routing.Front
+	tunnels atomic.Int64 // upgraded connections, which http.Server does not drain
 }
 
 // New returns a proxy. It does no I/O.
@@ -51,7 +56,11 @@ func New(cfg Config, log *slog.Logger) (*Proxy, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Proxy{cfg: cfg, log: log, core: core}, nil
+	front, err := routing.NewFront(core, routing.FrontConfig{Routes: cfg.Routes})
+	if err != nil {
+		return nil, err
+	}
+	return &Proxy{cfg: cfg, log: log, core: core, front: front}, nil
 }
 
 // Monitoring returns a handler of /metrics, /health, /ready and /load.
@@ -64,77 +73,103 @@ func (p *Proxy) Serve(ctx context.Context, l net.Listener) error {
 	defer background.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	requests, cutRequests := context.WithCancel(context.Background())
 	server := &http.Server{
-		Handler: p.handler(), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute,
-		ErrorLog: slog.NewLogLogger(p.log.Handler(), slog.LevelWarn),
+		Handler: p.handler(), ReadHeaderTimeout: headerTimeout, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: routing.MaxHeaders,
+		BaseContext: func(net.Listener) context.Context { return requests }, ConnContext: withMeter, ConnState: meterNextRequest,
+		Protocols: new(http.Protocols), ErrorLog: slog.NewLogLogger(p.log.Handler(), slog.LevelWarn),
+		HTTP2:                        &http.HTTP2Config{MaxReceiveBufferPerStream: streamWindow, MaxReceiveBufferPerConnection: connWindow, MaxReadFrameSize: maxFrame},
+		DisableGeneralOptionsHandler: true,
 	}
+	server.Protocols.SetHTTP1(true)
+	server.Protocols.SetUnencryptedHTTP2(true)
 	background.Go(func() {
+		defer cutRequests()
 		<-ctx.Done()
 		drain, cancel := context.WithTimeout(context.WithoutCancel(ctx), p.cfg.Drain)
 		defer cancel()
 		if server.Shutdown(drain) != nil {
 			server.Close()
 		}
+		for p.tunnels.Load() > 0 && drain.Err() == nil {
+			time.Sleep(20 * time.Millisecond)
+		}
 	})
-	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+	if err := server.Serve(meteredListener{l, p.front}); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("serve proxy: %w", err)
 	}
 	return nil
 }
 
-// handler lists the forwarded routes explicitly, so that the engines' administrative
-// routes stay unreachable.
 func (p *Proxy) handler() http.Handler {
-	mux := p.core.Monitoring(!p.cfg.HideMetrics)
-	for _, pattern := range []string{
-		"POST " + routing.ChatPath, "POST " + routing.CompletionsPath, "POST /v1/embeddings",
-		"POST " + routing.MessagesPath, "POST /v1/messages/count_tokens",
-		"POST " + routing.ResponsesPath, "GET /v1/responses/{id}", "POST /v1/responses/{id}/cancel",
-	} {
-		mux.HandleFunc(pattern, p.serveInference)
-	}
-	mux.HandleFunc("GET /v1/models", p.serveModels)
-	mux.HandleFunc("/", unknownRoute)
-	return mux
+	own := p.core.Monitoring(!p.cfg.HideMetrics)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if m, ok := r.Context().Value(meterKey{}).(meter); ok {
+			m.setInHeaders(false)
+		}
+		if r.ContentLength != 0 { // net/http waits for a short body even if the handler ignores it
+			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyIdleTimeout))
+		}
+		if _, pattern := own.Handler(r); pattern != "" {
+			own.ServeHTTP(w, r)
+		} else if refusal := p.serve(w, r); refusal != nil {
+			p.front.Refused(refusal, "client", r.RemoteAddr, "request", fmt.Sprintf("%.20s %.200s", r.Method, r.URL.Path))
+			refusal.Write(w)
+		}
+	})
 }
 
-func unknownRoute(w http.ResponseWriter, r *http.Request) {
-	routing.Errorf(http.StatusNotFound, "unknown_route",
-		"%.20s %.200q is not proxied; use POST /v1/chat/completions, /v1/completions, /v1/responses, /v1/messages or /v1/embeddings, or GET /v1/models",
-		r.Method, r.URL.Path).Write(w)
-}
-
-func (p *Proxy) serveModels(w http.ResponseWriter, r *http.Request) {
-	cards, err := p.core.Models(r.Context(), r.Header.Get("Authorization"))
-	if err != nil {
-		err.Write(w)
-		return
+// serve forwards only listed routes, so that the engines' administrative ones stay unreachable.
+// If it returns an error, it has sent no response.
+func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *routing.Error {
+	release, refusal := p.front.HoldHeaders(headerBytes(r))
+	if refusal != nil {
+		return refusal
 	}
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(map[string]any{"object": "list", "data": cards}) // fails only if the client is gone
-}
-
-func (p *Proxy) serveInference(w http.ResponseWriter, r *http.Request) {
-	if id := r.PathValue("id"); id != "" && !routing.ValidResponseID(id) {
-		unknownRoute(w, r)
-		return
+	defer release()
+	call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Get)
+	switch {
+	case !call.Listed():
+		return routing.Errorf(http.StatusNotFound, "unknown_route",
+			"%.20s %.200q is not proxied; use an inference route such as POST /v1/chat/completions, or add it with --allow-route", r.Method, r.URL.Path)
+	case call.ListsModels() && r.Header.Get("Origin") == "": // a browser needs an engine's CORS headers
+		return p.serveModels(w, r)
 	}
-	body, err := p.core.NewBody(r.Context(), r.ContentLength)
-	if err != nil {
-		err.Write(w)
-		return
+	body, refusal := p.core.NewBody(r.Context(), r.ContentLength)
+	if refusal != nil {
+		return refusal
 	}
 	defer body.Release()
-	if err := readBody(w, r, body); err != nil {
-		err.Write(w)
-		return
+	if refusal := readBody(w, r, body); refusal != nil {
+		if r.ProtoMajor == 1 { // or net/http would wait for the rest before it responds
+			w.Header().Set("Connection", "close")
+		}
+		return refusal
 	}
-	route, err := p.core.Route(r.Context(), routing.Request{Path: r.URL.Path, Body: body, Authorization: r.Header.Get("Authorization")})
-	if err != nil {
-		err.Write(w)
-		return
+	route, refusal := call.Route(r.Context(), routing.Request{Body: body})
+	if refusal != nil {
+		return refusal
 	}
-	p.deliver(w, r, route, body)
+	return (&delivery{p, w, r, call, route, body}).run()
+}
+
+func headerBytes(r *http.Request) int {
+	size := len(r.Method) + len(r.RequestURI) + len(r.Host)
+	for name, values := range r.Header {
+		for _, value := range values {
+			size += len(name) + len(value) + 32 // the overhead that HTTP/2 assumes
+		}
+	}
+	return size
+}
+
+func (p *Proxy) serveModels(w http.ResponseWriter, r *http.Request) *routing.Error {
+	if refusal := p.front.Authenticate(r.Context(), r.Header.Get("Authorization")); refusal != nil {
+		return refusal
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_, _ = w.Write(p.front.ModelList()) // fails only if the client is gone
+	return nil
 }
 
 func readBody(w http.ResponseWriter, r *http.Request, body *routing.Body) *routing.Error {
@@ -147,6 +182,9 @@ func readBody(w http.ResponseWriter, r *http.Request, body *routing.Body) *routi
 		if errors.Is(err, io.EOF) {
 			_ = flow.SetReadDeadline(time.Time{}) // an expired deadline would cancel a long generation
 			return body.Append(r.Context(), buffer[:n])
+		}
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return routing.ErrSlowBody
 		}
 		if err != nil {
 			return routing.Errorf(http.StatusBadRequest, "invalid_body", "cannot read the request body: %v", err)

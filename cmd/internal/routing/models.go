@@ -11,20 +11,16 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
 )
 
-// Models returns the entries of /v1/models for the whole fleet, with the engines' details.
-func (c *Core) Models(ctx context.Context, authorization string) ([]json.RawMessage, *Error) {
-	f, err := c.routable()
-	if err == nil {
-		err = c.authenticate(ctx, f, authorization)
+// modelCards returns the entries of /v1/models for the whole fleet, with the engines' details.
+func (c *Core) modelCards() (cards []json.RawMessage) {
+	f := c.fleet.Load()
+	if f == nil {
+		return nil
 	}
-	if err != nil {
-		return nil, err
-	}
-	var cards []json.RawMessage
 	for _, name := range f.names() {
 		cards = append(cards, card(name, f.models[name].targets))
 	}
-	return cards, nil
+	return cards
 }
 
 func card(name string, targets []*target) json.RawMessage {

@@ -1,0 +1,120 @@
+package extproc
+
+import (
+	"bytes"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+
+	filterv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/ext_proc/v3"
+	extprocv3 "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+)
+
+func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.ProcessingRequest) error {
+	if x.phase == awaitingBody { // the gateway gave up on the request
+		x.request.Body.Release()
+	}
+	x.phase = forwarded
+	if served, ok := servedEndpoint(m); ok && x.attempt != nil {
+		x.attempt = x.attempt.ServedBy(served)
+	}
+	code, _ := strconv.Atoi(header(h, ":status")) // 0 if the gateway hides it
+	x.local = code >= http.StatusBadRequest && !isFromUpstream(h)
+	var headers http.Header
+	if code != 0 && x.attempt != nil && !x.local {
+		headers = x.call.Responded(x.attempt, code)
+	}
+	reply := &extprocv3.CommonResponse{HeaderMutation: setHeaders(headers)}
+	replaced := code == http.StatusOK && x.call != nil && x.call.ListsModels() && isFromUpstream(h) && !h.GetEndOfStream()
+	if replaced {
+		x.replaceBody(reply, x.server.front.ModelList())
+	}
+	// Without the response body, only the headers of a response that is not streamed mark its end.
+	bodyHidden := x.responseMode == filterv3.ProcessingMode_NONE
+	streams := code == http.StatusSwitchingProtocols || strings.HasPrefix(header(h, "content-type"), "text/event-stream")
+	x.unobserved = bodyHidden
+	if h.GetEndOfStream() || replaced || bodyHidden && !streams {
+		x.complete()
+	}
+	return x.stream.Send(responseHeadersReply(reply))
+}
+
+// isFromUpstream tells an engine's response from the gateway's own. Engines send Date and Server,
+// which Envoy adds to its own responses only after the filters.
+func isFromUpstream(h *extprocv3.HttpHeaders) bool {
+	return header(h, "date") != "" || header(h, "server") != "" || header(h, "x-envoy-upstream-service-time") != ""
+}
+
+// replaceBody has the client receive body with the engine's headers, such as those of CORS.
+func (x *exchange) replaceBody(headersReply *extprocv3.CommonResponse, body []byte) {
+	headersReply.HeaderMutation.RemoveHeaders = []string{"content-length", "content-encoding"}
+	if x.responseMode == duplex {
+		x.replacement = body
+		return
+	}
+	headersReply.Status = extprocv3.CommonResponse_CONTINUE_AND_REPLACE
+	headersReply.BodyMutation = &extprocv3.BodyMutation{Mutation: &extprocv3.BodyMutation_Body{Body: body}}
+}
+
+func (x *exchange) responseBody(b *extprocv3.HttpBody) error {
+	chunk := b.GetBody()
+	switch {
+	case x.replacement != nil && !b.GetEndOfStream():
+		return nil
+	case x.replacement != nil:
+		chunk, x.replacement = x.replacement, nil
+	case x.attempt == nil:
+	case x.local:
+		x.attempt.End(judgeLocalReply(chunk))
+	default:
+		x.attempt.Observe(chunk)
+	}
+	if b.GetEndOfStream() {
+		x.complete()
+	}
+	return x.passOn(responseBodyReply, x.responseMode, chunk, b.GetEndOfStream())
+}
+
+// engineFaults are the reasons in Envoy's own responses that are an engine's fault. Its timeouts
+// and circuit breakers are not.
+var engineFaults = map[string]routing.Outcome{
+	"remote connection failure": routing.Unreachable,
+	"connection timeout":        routing.Unreachable,
+	"connection termination":    routing.Broken,
+	"remote reset":              routing.Broken,
+	"protocol error":            routing.Broken,
+}
+
+func judgeLocalReply(body []byte) (routing.Outcome, error) {
+	_, text, _ := bytes.Cut(body, []byte("reset reason: "))
+	for reason, outcome := range engineFaults {
+		if bytes.HasPrefix(text, []byte(reason)) {
+			return outcome, fmt.Errorf("the gateway reports: %s", reason)
+		}
+	}
+	return routing.Canceled, nil
+}
+
+func (x *exchange) responseTrailers() error {
+	x.complete()
+	if x.replacement != nil {
+		if err := x.passOn(responseBodyReply, duplex, x.replacement, false); err != nil {
+			return err
+		}
+	}
+	return x.stream.Send(responseTrailersReply())
+}
+
+func (x *exchange) complete() {
+	switch {
+	case x.attempt == nil:
+	case x.local:
+		x.attempt.End(routing.Canceled, nil)
+	default:
+		x.attempt.End(routing.Completed, nil)
+	}
+	x.attempt = nil
+}

@@ -1,0 +1,149 @@
+package routing
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"net/url"
+	"strings"
+)
+
+// Call is one HTTP request at a front end. Only a POST to an inference route is routed by cache:
+// for any other request, neither the response nor the choice of engine depends on a prompt.
+type Call struct {
+	front  *Front
+	method string
+	route  string // the decoded path, without a gateway's prefix; "" = unknown
+	query  string
+
+	authorization, contentType, encoding string
+
+	listed   bool // the path is exactly a client route
+	prefixed bool
+	keyless  bool // the engine may serve it without its key
+}
+
+// NewCall classifies a request by its method, its escaped path and query, and its headers. A
+// gateway that passes neither method nor target on gives "".
+func (f *Front) NewCall(method, target string, header func(name string) string) *Call {
+	target, _, _ = strings.Cut(target, "#")
+	path, query, _ := strings.Cut(target, "?")
+	if decoded, err := url.PathUnescape(path); err == nil {
+		path = decoded
+	}
+	if method == http.MethodHead {
+		method = http.MethodGet
+	}
+	c := &Call{
+		front: f, method: cmp.Or(method, http.MethodPost), route: path, query: query,
+		authorization: header("Authorization"), contentType: header("Content-Type"),
+		encoding: cmp.Or(header("X-Body-Compressed"), header("Content-Encoding")), // the first is SGLang's
+	}
+	if path == "" {
+		return c
+	}
+	clean := isClean(path)
+	known := clean && (engineRoutes.contains(c.method, path) || isStoredResponse(c.method, path))
+	added := clean && !known && f.extra.contains(c.method, path)
+	c.listed = known || added
+	if f.cfg.Gateway && clean && !c.listed {
+		c.route = withoutPrefix(path)
+		c.prefixed = c.route != path
+	}
+	// Browsers send no key with a preflight, and load balancers none with a health check.
+	public := c.method == http.MethodOptions || c.method == http.MethodGet && path == "/health"
+	c.keyless = (added || !clean || !isGuarded(c.route)) && !public && !f.cfg.GatewayAuth
+	return c
+}
+
+// Listed reports whether the request is for one of the engines' client routes, or an added one.
+func (c *Call) Listed() bool { return c.listed }
+
+// ListsModels reports whether a successful response should be Front.ModelList.
+func (c *Call) ListsModels() bool { return c.method == http.MethodGet && c.route == ModelsPath }
+
+// Keyless reports whether Next checks the client's key, which then holds only for that engine.
+func (c *Call) Keyless() bool { return c.keyless }
+
+// HeaderBytes returns the size of the header values that the call keeps.
+func (c *Call) HeaderBytes() int {
+	return len(c.route) + len(c.query) + len(c.authorization) + len(c.contentType) + len(c.encoding)
+}
+
+// Route routes the call. The front end sets Body, Eligible and ResponseHidden in req.
+func (c *Call) Route(ctx context.Context, req Request) (*Route, *Error) {
+	f := c.front
+	req.Body.complete()
+	data, held := req.Body.Bytes()
+	if !held {
+		return nil, ErrSlowBody
+	}
+	defer req.Body.discharge()
+	view, refusal := c.view(ctx, data)
+	if refusal != nil {
+		return nil, refusal
+	}
+	if view != nil {
+		defer view.Release()
+		req.Body = view
+	}
+	req.Path, req.Authorization = c.routingPath(ctx), c.authorization
+	req.Lenient = f.cfg.Gateway || !isGuarded(req.Path) || c.encoding != ""
+	if f.cfg.Gateway { // it often replaces the client's key after routing
+		req.Authorization = cmp.Or(f.core.EngineAuthorization(), c.authorization)
+	}
+	route, refusal := f.core.Route(ctx, req)
+	if refusal == ErrNoEngine && req.Lenient && !f.cfg.Gateway { // the error confirms that the model exists
+		refusal = cmp.Or(f.Authenticate(ctx, c.authorization), refusal)
+	}
+	return route, refusal
+}
+
+// routingPath returns Request.Path, which is "/" for a request that goes by load.
+func (c *Call) routingPath(ctx context.Context) string {
+	switch f := c.front; {
+	case c.route == "":
+		return ""
+	case c.method == http.MethodOptions:
+	case isStoredResponse(c.method, c.route):
+		return c.route
+	case c.method != http.MethodPost || !hasPrompt(c.route):
+	// If the gateway keeps the prefix, the request reaches an unknown route, which may need no key.
+	case !c.prefixed || f.cfg.GatewayAuth || f.checkKey(ctx, nil, c.authorization) == nil:
+		return c.route
+	}
+	return "/"
+}
+
+// Next books the next attempt. For a keyless route it first has that engine check the client's key.
+func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *Error) {
+	for {
+		attempt := route.Next()
+		if !c.keyless {
+			return attempt, nil
+		}
+		refusal := c.front.checkKey(ctx, attempt.target.engine, c.authorization)
+		if refusal == nil {
+			return attempt, nil
+		}
+		if refusal != errKeyUnchecked {
+			attempt.Responded(refusal.Status)
+			return nil, refusal
+		}
+		attempt.End(Canceled, nil)
+		if ctx.Err() != nil || !route.HasNext() {
+			return nil, refusal
+		}
+	}
+}
+
+// Responded calls Attempt.Responded. It returns the headers that describe the decision only if
+// the status shows that an engine accepted the client.
+func (c *Call) Responded(attempt *Attempt, status int) http.Header {
+	headers := attempt.Responded(status)
+	accepted := status == http.StatusSwitchingProtocols || status/100 == 2
+	if !accepted || !c.listed || c.method == http.MethodOptions || c.ListsModels() {
+		return nil
+	}
+	return headers
+}

@@ -1,0 +1,109 @@
+package routing
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"net/http"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/semaphore"
+)
+
+const (
+	// MaxHeaders is the largest size of a request's line and headers.
+	MaxHeaders = 64 << 10
+	// FreeHeaders is the part of a request's headers that needs no reservation.
+	FreeHeaders = 16 << 10
+)
+
+// ErrHeaderMemory means that the memory for large headers is exhausted.
+var ErrHeaderMemory = Errorf(http.StatusServiceUnavailable, "headers_overloaded",
+	"too many requests have headers above %d KiB; retry later, or raise --body-memory", FreeHeaders>>10)
+
+// FrontConfig configures a Front.
+type FrontConfig struct {
+	// Routes extends the engines' client routes, with patterns that CheckRoutes accepts.
+	Routes []string
+	// Gateway says that a gateway forwards the requests. It may rewrite them after routing.
+	Gateway bool
+	// GatewayAuth says that the gateway has authenticated every client.
+	GatewayAuth bool
+}
+
+// CheckRoutes reports the first invalid pattern of FrontConfig.Routes.
+func CheckRoutes(patterns []string) error {
+	_, err := parseRoutes(patterns)
+	return err
+}
+
+// Front holds the rules for HTTP requests that the proxy and the picker share: which routes
+// exist (routes.go), who may use them and learn what (call.go, keys.go), and their limits.
+type Front struct {
+	core     *Core
+	cfg      FrontConfig
+	extra    routeList
+	keys     *keyCache
+	headers  *semaphore.Weighted // bytes beyond FreeHeaders per request
+	refusals *prometheus.CounterVec
+}
+
+// NewFront returns the front of a core, which can have only one.
+func NewFront(core *Core, cfg FrontConfig) (*Front, error) {
+	extra, err := parseRoutes(cfg.Routes)
+	if err != nil {
+		return nil, err
+	}
+	f := &Front{core: core, cfg: cfg, extra: extra, keys: newKeyCache(), headers: semaphore.NewWeighted(int64(core.cfg.BodyMemory / 4))}
+	f.refusals = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "kvcluster_proxy_refusals_total", Help: "Requests that ended with an error of the proxy or picker instead of an engine's response.",
+	}, []string{"reason"})
+	return f, core.metrics.registry.Register(f.refusals)
+}
+
+// Refused counts a request that ends with e, and logs each reason at a bounded rate.
+func (f *Front) Refused(e *Error, logArgs ...any) {
+	reason := cmp.Or(e.Code, "unauthorized")
+	if reason == "canceled" { // the client left first
+		return
+	}
+	f.refusals.WithLabelValues(reason).Inc()
+	f.core.warn("refused a request: "+reason, append([]any{"status", e.Status}, logArgs...)...)
+}
+
+// HoldHeaders reserves memory for a request's headers of size bytes, without waiting.
+func (f *Front) HoldHeaders(size int) (release func(), refusal *Error) {
+	excess := int64(size - FreeHeaders)
+	switch {
+	case excess <= 0:
+		return func() {}, nil
+	case !f.headers.TryAcquire(excess):
+		return nil, ErrHeaderMemory
+	}
+	return func() { f.headers.Release(excess) }, nil
+}
+
+// AwaitHeaders reserves memory for the largest headers. It takes one step, because partial
+// reservations could deadlock.
+func (f *Front) AwaitHeaders(ctx context.Context) (release func(), refusal *Error) {
+	const excess = MaxHeaders - FreeHeaders
+	if f.headers.Acquire(ctx, excess) != nil {
+		return nil, ErrHeaderMemory
+	}
+	return func() { f.headers.Release(excess) }, nil
+}
+
+// Authenticate returns nil if an engine accepts a client's key or needs none.
+func (f *Front) Authenticate(ctx context.Context, authorization string) *Error {
+	fleet, refusal := f.core.routable()
+	if refusal != nil {
+		return refusal
+	}
+	return f.core.authenticate(ctx, fleet, authorization)
+}
+
+// ModelList returns the body of /v1/models for the whole fleet. The caller checks the key.
+func (f *Front) ModelList() []byte {
+	list, _ := json.Marshal(map[string]any{"object": "list", "data": append([]json.RawMessage{}, f.core.modelCards()...)}) // cards are valid JSON
+	return append(list, '\n')
+}

@@ -1,0 +1,72 @@
+package routing
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
+)
+
+const (
+	// keyTrustedFor is how long an engine's acceptance of a key is remembered.
+	keyTrustedFor = 10 * time.Second
+	maxKeys       = 1 << 13
+)
+
+var errKeyUnchecked = Errorf(http.StatusServiceUnavailable, "engines_unreachable", "no engine responded to check the request's credentials; retry later")
+
+// keyCache remembers when engines accepted keys, by a digest of both.
+type keyCache struct {
+	mu       sync.Mutex
+	accepted *recent.Map[[sha256.Size]byte, time.Time]
+}
+
+func newKeyCache() *keyCache {
+	return &keyCache{accepted: recent.New[[sha256.Size]byte, time.Time](maxKeys)}
+}
+
+// checkKey returns nil if e, or any engine if e is nil, accepts a client's key or needs none.
+// Only the engines know which keys are valid.
+func (f *Front) checkKey(ctx context.Context, e *engine, authorization string) *Error {
+	server := ""
+	if e != nil {
+		server = e.url.String()
+	}
+	digest := sha256.Sum256([]byte(server + "\n" + authorization))
+	f.keys.mu.Lock()
+	at, known := f.keys.accepted.Get(digest)
+	f.keys.mu.Unlock()
+	if known && time.Since(at) < keyTrustedFor {
+		return nil
+	}
+	if refusal := f.askAboutKey(ctx, e, authorization); refusal != nil {
+		return refusal
+	}
+	f.keys.mu.Lock()
+	defer f.keys.mu.Unlock()
+	f.keys.accepted.Put(digest, time.Now())
+	return nil
+}
+
+func (f *Front) askAboutKey(ctx context.Context, e *engine, authorization string) *Error {
+	c := f.core
+	if e == nil {
+		return f.Authenticate(ctx, authorization)
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.ProbeTimeout)
+	defer cancel()
+	err := c.api(e, authorization).Check(ctx, ModelsPath, nil)
+	response, responded := errors.AsType[*engineapi.StatusError](err)
+	switch {
+	case err == nil || responded && response.Status == http.StatusNotFound: // a key is checked before the route
+		return nil
+	case responded && (response.Status == http.StatusUnauthorized || response.Status == http.StatusForbidden):
+		return &Error{Status: response.Status, Body: response.Body}
+	}
+	return errKeyUnchecked
+}
