@@ -17,6 +17,9 @@ func (j *judge) faults() {
 		if f.Error != "" {
 			j.fail(NoRecovery, f.End, "%s", f.Error)
 		}
+		if f.Growth > maxGrowth {
+			j.fail(Leak, f.End, "an overloaded node grew by %d MiB; the limit is %d", f.Growth>>20, maxGrowth>>20)
+		}
 		if len(f.Problems) > 0 && !j.reported(f.Problems, f.Start, f.End) {
 			j.fail(SilentStatus, f.Start, "no node's /status reported any of %q while the fault lasted", f.Problems)
 		}
@@ -107,6 +110,8 @@ const (
 	spareDescriptors = 40
 	spareGoroutines  = 60
 	spareMemory      = 32 << 20
+	// maxGrowth covers the 256 MiB of events that a node buffers, and the heap between collections.
+	maxGrowth = (256 + 64) << 20
 	// blocksPerCapacity covers two replicas, and the records of duplicate blocks.
 	blocksPerCapacity = 2.25
 )

@@ -71,6 +71,16 @@ func slowHandoverAt(h *history.History, at time.Duration) *history.Response {
 	return r
 }
 
+func backlogAt(h *history.History, at time.Duration) {
+	r := respond(h, at, steady, 3, 3)
+	r.Mark, r.Backlog = "partial", true
+}
+
+// silence turns the fault into a silent replay endpoint of withReplay.
+func silence(h *history.History) {
+	h.Faults[0].Effect, h.Faults[0].Targets, h.Listings[1].Cleared = history.ReplaySilent, []string{"1"}, []string{"1"}
+}
+
 // evict removes the last block of steady from withReplay for good.
 func evict(h *history.History, second int) {
 	for _, b := range h.Batches[2*second:] {
@@ -113,6 +123,8 @@ func TestChecks(t *testing.T) {
 		{"eviction within the fault's bound", passes, func(h H) { evict(h, 11); respond(h, 14200*ms, steady, 3, 3) }},
 		{"eviction past the fault's bound", TooHigh, func(h H) { evict(h, 11); respond(h, 14300*ms, steady, 3, 3) }},
 		{"eviction before the fault", TooHigh, func(h H) { evict(h, 9); respond(h, 10100*ms, steady, 3, 3) }},
+		{"eviction in a short backlog", passes, func(h H) { h.Faults[0].Effect = history.Overload; evict(h, 11); respond(h, 12200*ms, steady, 3, 3) }},
+		{"eviction in a long backlog", TooHigh, func(h H) { h.Faults[0].Effect = history.Overload; evict(h, 11); respond(h, 12300*ms, steady, 3, 3) }},
 		{"too high but marked", passes, func(h H) { respond(h, 14*sec, late, 1, 1).Mark = "stale" }},
 		{"never held", TooHigh, func(h H) { respond(h, 14*sec, late, 1, 1) }},
 
@@ -130,6 +142,9 @@ func TestChecks(t *testing.T) {
 		}},
 		{"loss in maintenance", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); lossless(h, history.Planned) }},
 		{"loss in another engine's restart", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); lossless(h, history.EngineRestart) }},
+		{"reported loss with a silent replay", passes, func(h H) { silence(h); respond(h, 16*sec, steady, 0, 3) }},
+		{"unreported loss with a silent replay", SilentLoss, func(h H) { silence(h); respond(h, 16*sec, steady, 0, 3); h.Listings[1].Cleared = nil }},
+		{"loss with another engine's silent replay", TooLow, func(h H) { silence(h); respond(h, 16*sec, steady, 3, 0) }},
 		{"loss before the fault", TooLow, func(h H) { respond(h, 5*sec, steady, 3, 0) }},
 		{"loss after recovery", TooLow, func(h H) { respond(h, 26*sec, steady, 3, 0) }},
 		{"old block without a request", passes, func(h H) { respond(h, 50*sec, steady, 3, 2) }},
@@ -167,6 +182,11 @@ func TestChecks(t *testing.T) {
 			slowHandoverAt(h, 40*sec)
 			h.Stalls = []history.Stall{{From: 39700 * ms, To: 39850 * ms}}
 		}},
+		{"backlog in maintenance", NeedlessMark, func(h H) { backlogAt(h, 12*sec); lossless(h, history.Planned) }},
+		{"backlog in a stall", passes, func(h H) {
+			backlogAt(h, 40*sec)
+			h.Stalls = []history.Stall{{From: 39700 * ms, To: 39850 * ms}}
+		}},
 		{"failure of a draining node", passes, func(h H) {
 			r := respond(h, 12*sec, steady)
 			r.Error, r.Ready = "refused", false
@@ -188,6 +208,8 @@ func TestChecks(t *testing.T) {
 
 		{"no recovery", NoRecovery, func(h H) { h.Faults[0].Error = "n2 is not ready" }},
 		{"memory", Leak, func(h H) { h.Usage[1].Nodes[0].Memory *= 3 }},
+		{"full buffers", passes, func(h H) { h.Faults[0].Growth = 300 << 20 }},
+		{"unbounded backlog", Leak, func(h H) { h.Faults[0].Growth = 400 << 20 }},
 		{"descriptors", Leak, func(h H) { h.Usage[1].Nodes[0].Descriptors *= 2 }},
 		{"goroutines", Leak, func(h H) { h.Usage[1].Nodes[0].Goroutines *= 2 }},
 		{"third replica", Leak, func(h H) { h.Usage[1].Nodes[0].Blocks *= 1.5 }},

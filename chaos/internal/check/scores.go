@@ -93,6 +93,8 @@ func (j *judge) mayClear(f *history.Fault, worker int) bool {
 		return false
 	case f.Effect == history.EngineRestart: // its first batches can precede the reconnection
 		return w.Buffer == 0 && slices.Contains(f.Targets, w.Name)
+	case f.Effect == history.ReplaySilent:
+		return slices.Contains(f.Targets, w.Name)
 	case f.Loss == history.LossAll:
 		return true
 	}
@@ -151,6 +153,7 @@ func (j *judge) lossReported(l loss, r *history.Response) {
 
 // marks requires complete responses from ready nodes, unless an unplanned fault is active. Planned
 // maintenance may mark a slow handover, and so may a later rebalancing that stalls have delayed.
+// Only stalls excuse a backlog.
 func (j *judge) marks() {
 	for i := range j.h.Responses {
 		r := &j.h.Responses[i]
@@ -158,7 +161,8 @@ func (j *judge) marks() {
 		if r.Unmarked() || !r.Ready || f != nil && f.Effect != history.Planned {
 			continue
 		}
-		if r.Handover && (f != nil || before(j.h, r.Done, time.Second) <= r.Done-time.Second-slowHandover/2) {
+		delayed := before(j.h, r.Done, time.Second) <= r.Done-time.Second-slowHandover/2
+		if r.Handover && f != nil || (r.Handover || r.Backlog) && delayed {
 			continue
 		}
 		if !j.starved(r) {

@@ -14,6 +14,8 @@ const (
 	NodeImpaired  Effect = "node-impaired"  // packet loss, CPU starvation, full disk, one plane cut
 	EngineCut     Effect = "engine-cut"     // a silent network partition between a node and the engines
 	EngineRestart Effect = "engine-restart" // an engine loses its cache and its replay buffer
+	ReplaySilent  Effect = "replay-silent"  // a subscription breaks while the replay endpoint does not respond
+	Overload      Effect = "overload"       // a node gets more events than it can read
 )
 
 // Loss says which workers may lose indexed blocks in a fault. Besides these, a worker may
@@ -31,7 +33,7 @@ const (
 type Fault struct {
 	Kind    string
 	Effect  Effect
-	Targets []string      // nodes, or workers for EngineRestart
+	Targets []string      // nodes, or workers for EngineRestart and ReplaySilent
 	Start   time.Duration // just before the injection
 	End     time.Duration // when it was undone and every process was started again
 	Settled time.Duration // when the wait for recovery ended
@@ -41,6 +43,8 @@ type Fault struct {
 	// and End. A fault that is too short to be detected lists none.
 	Problems []string
 	Loss     Loss
+	// Growth is the highest rise of an overloaded node's resident memory, in bytes.
+	Growth int64 `json:",omitempty"`
 	// Error is set if the injection, the repair or the wait for recovery failed.
 	Error string
 }

@@ -40,7 +40,7 @@ type Worker struct {
 	Name       string
 	Format     string
 	Capacity   int  // blocks
-	Buffer     int  // batches kept for replay; 0 = no replay endpoint
+	Buffer     int  // batches kept for replay; 0 = no replay endpoint, or one that is always silent
 	Duplicates bool // it announces each copy of a block
 }
 
@@ -72,6 +72,8 @@ type Response struct {
 	Error      string `json:",omitempty"`
 	// Handover means that a slow handover is the only reason for Mark.
 	Handover bool `json:",omitempty"`
+	// Backlog means that Mark has no reason but unread events, and perhaps a slow handover.
+	Backlog bool `json:",omitempty"`
 }
 
 // Unmarked reports whether the response claims to be complete.

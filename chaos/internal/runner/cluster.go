@@ -65,7 +65,7 @@ func startCluster(ctx context.Context, s spec) (c *cluster, err error) {
 	if c.secrets, err = newSecrets("/run"); err != nil {
 		return nil, err
 	}
-	for range s.Units[0].nodes() {
+	for range s.Units[0].setup().nodes() {
 		if _, err := c.add(); err != nil {
 			return nil, err
 		}
@@ -74,6 +74,7 @@ func startCluster(ctx context.Context, s spec) (c *cluster, err error) {
 		return nil, err
 	}
 	cfg := traffic.Config{Name: s.Name, Seed: s.Seed, Host: netlab.Hub.IP(), Token: c.secrets.admin, TLS: c.secrets.tls}
+	cfg.SilentReplay = s.Units[0].setup() == smallSilent
 	c.traffic, err = traffic.Start(ctx, cfg, c.describe())
 	return c, err
 }

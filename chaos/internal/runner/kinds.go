@@ -16,8 +16,9 @@ type kind struct {
 }
 
 var (
-	dead  = []string{"node_dead"}
-	stuck = []string{"node_stuck"}
+	dead   = []string{"node_dead"}
+	stuck  = []string{"node_stuck"}
+	silent = []string{"replay_silent"}
 )
 
 var kinds = []kind{
@@ -42,11 +43,14 @@ var kinds = []kind{
 	{"corrupt-snapshot", corruptSnapshot, history.NodeExit, history.LossNoReplay, []string{"snapshot_damaged"}},
 	{"disk-lost", loseDisk, history.NodeExit, history.LossNoReplay, dead},
 	{"cpu-starvation", starve, history.NodeImpaired, history.LossNoReplay, nil},
+	{"overload", overload, history.Overload, history.LossNoReplay, []string{"behind"}},
+	{"silent-replay", silenceReplay, history.ReplaySilent, history.LossNoReplay, silent},
 	{"engine-restart", restartEngine, history.EngineRestart, history.LossNoReplay, nil},
 	{"join", join, history.Planned, history.LossNone, nil},
 	{"leave", leave, history.Planned, history.LossNone, nil},
 	{"rolling-restart", restartInTurn, history.Planned, history.LossNone, nil},
 	{"rolling-restart-fast", restartAtOnce, history.Planned, history.LossNone, nil},
+	{"rolling-restart-silent", restartWithSilentReplay, history.Planned, history.LossNone, silent},
 }
 
 // pairs change the number of members. They run one after the other, in either order, so

@@ -78,7 +78,7 @@ func runShare(ctx context.Context, o Options, number int, units []unit) (out []*
 		if attempt > 1 {
 			name += fmt.Sprint("-", attempt)
 		}
-		h, err := runHub(ctx, spec{Name: name, Dir: filepath.Join(o.Dir, name), Binary: o.Binary, Seed: units[0][0].Seed, Units: sameSize(units)})
+		h, err := runHub(ctx, spec{Name: name, Dir: filepath.Join(o.Dir, name), Binary: o.Binary, Seed: units[0][0].Seed, Units: sameSetup(units)})
 		if errors.Is(err, netlab.ErrPrivileges) {
 			return nil, err
 		}

@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -16,12 +17,31 @@ type step struct {
 // unit is a step, or the two steps of a pair. One cluster runs it as a whole.
 type unit []step
 
-// nodes returns the size of the cluster that the unit needs.
-func (u unit) nodes() int {
-	if u[0].Kind == "rolling-restart" {
-		return smallSize
+// setup is a kind of cluster.
+type setup int
+
+const (
+	standard    setup = iota
+	small             // of smallSize nodes
+	smallSilent       // the same, with replay endpoints that never respond
+)
+
+// setup returns the cluster that the unit needs.
+func (u unit) setup() setup {
+	switch u[0].Kind {
+	case "rolling-restart":
+		return small
+	case "rolling-restart-silent":
+		return smallSilent
 	}
-	return clusterSize
+	return standard
+}
+
+func (s setup) nodes() int {
+	if s == standard {
+		return clusterSize
+	}
+	return smallSize
 }
 
 // schedule draws at least n faults, or one round if n is 0. Each round has every selected
@@ -66,11 +86,11 @@ func schedule(seed uint64, n int, selected []string) ([]unit, error) {
 	return out, nil
 }
 
-// deal divides the units into at most k shares. Those for small clusters come last, so that at
-// most one share needs two clusters.
+// deal divides the units into at most k shares. They are ordered by setup, so that few shares
+// need more than one cluster.
 func deal(units []unit, k int) [][]unit {
 	units = slices.Clone(units)
-	slices.SortStableFunc(units, func(a, b unit) int { return b.nodes() - a.nodes() })
+	slices.SortStableFunc(units, func(a, b unit) int { return cmp.Compare(a.setup(), b.setup()) })
 	out := make([][]unit, min(k, len(units)))
 	for i, u := range units {
 		share := i * len(out) / len(units)
@@ -79,9 +99,9 @@ func deal(units []unit, k int) [][]unit {
 	return out
 }
 
-// sameSize returns the leading units that one cluster can run.
-func sameSize(units []unit) []unit {
-	if i := slices.IndexFunc(units, func(u unit) bool { return u.nodes() != units[0].nodes() }); i >= 0 {
+// sameSetup returns the leading units that one cluster can run.
+func sameSetup(units []unit) []unit {
+	if i := slices.IndexFunc(units, func(u unit) bool { return u.setup() != units[0].setup() }); i >= 0 {
 		return units[:i]
 	}
 	return units

@@ -69,7 +69,7 @@ func TestRollingRestartGetsASmallClusterAndSpreadDowntimes(t *testing.T) {
 	if got := deal([]unit{pause, roll, kill}, 2); !reflect.DeepEqual(got, [][]unit{{pause, kill}, {roll}}) {
 		t.Errorf("shares: %v", got)
 	}
-	if got := sameSize([]unit{pause, kill, roll}); len(got) != 2 || roll.nodes() != smallSize {
+	if got := sameSetup([]unit{pause, kill, roll}); len(got) != 2 || roll.setup().nodes() != smallSize {
 		t.Errorf("the first cluster runs %v", got)
 	}
 	for seed := range uint64(100) {

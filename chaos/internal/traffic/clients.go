@@ -26,6 +26,7 @@ const (
 	spares         = 5
 	spareModel     = "spare"
 	slowHandover   = "its stream is paused by a slow handover"
+	backlog        = "its ingest node is behind"
 )
 
 // target is a running node and its clients.
@@ -58,8 +59,8 @@ func (t *Traffic) query(ctx context.Context, n *target, rng *rand.Rand) {
 		r.Error = err.Error()
 	case scores.Partial:
 		r.Mark = "partial: " + strings.Join(scores.Missing[:min(len(scores.Missing), 2)], "; ")
-		r.Handover = !scores.Stale && len(scores.Missing) > 0 &&
-			!slices.ContainsFunc(scores.Missing, func(reason string) bool { return !strings.HasSuffix(reason, slowHandover) })
+		r.Handover = onlyFor(scores.Stale, scores.Missing, slowHandover)
+		r.Backlog = !r.Handover && onlyFor(scores.Stale, scores.Missing, slowHandover, backlog)
 	case scores.Stale:
 		r.Mark = "stale"
 	}
@@ -71,6 +72,13 @@ func (t *Traffic) query(ctx context.Context, n *target, rng *rand.Rand) {
 	t.record(func() {
 		r.Done = t.Now()
 		t.h.Responses = append(t.h.Responses, r)
+	})
+}
+
+// onlyFor reports whether a partial response has no other causes than the given ones.
+func onlyFor(stale bool, missing []string, causes ...string) bool {
+	return !stale && len(missing) > 0 && !slices.ContainsFunc(missing, func(reason string) bool {
+		return !slices.ContainsFunc(causes, func(cause string) bool { return strings.Contains(reason, cause) })
 	})
 }
 

@@ -35,10 +35,14 @@ var fleet = []struct {
 	{mockengine.VLLMMap, 0}, {mockengine.SGLangMap, 0},
 }
 
+// silenceable is the engine whose replay endpoint SilenceReplay affects.
+const silenceable = 1
+
 type engine struct {
 	*mockengine.Server
-	held []uint64 // by prompt, as last recorded
-	down bool
+	relay *relay   // nil unless its replay endpoint can be silent
+	held  []uint64 // by prompt, as last recorded
+	down  bool
 }
 
 func (t *Traffic) openEngine(w history.Worker) (*mockengine.Server, error) {
@@ -58,8 +62,23 @@ func (t *Traffic) openEngines() (err error) {
 		if err != nil {
 			return err
 		}
+		opened := &engine{Server: server, held: make([]uint64, len(t.prompts))}
+		t.engines = append(t.engines, opened)
+		silent := t.cfg.SilentReplay && e.buffer == shortBuffer
+		if silent || i == silenceable {
+			if opened.relay, err = newRelay(server.Endpoint().Replay); err != nil {
+				return err
+			}
+			opened.relay.silent.Store(silent)
+		}
+		if silent {
+			w.Buffer = 0
+			// No node ever gets this batch, so none knows that it has the whole stream.
+			if err := server.Heartbeat(); err != nil {
+				return err
+			}
+		}
 		t.h.Workers = append(t.h.Workers, w)
-		t.engines = append(t.engines, &engine{Server: server, held: make([]uint64, len(t.prompts))})
 	}
 	t.spare, err = t.openEngine(t.h.Workers[0])
 	return err
@@ -68,6 +87,9 @@ func (t *Traffic) openEngines() (err error) {
 func (t *Traffic) closeEngines() (err error) {
 	for _, e := range t.engines {
 		err = errors.Join(err, e.Close())
+		if e.relay != nil {
+			err = errors.Join(err, e.relay.close())
+		}
 	}
 	if t.spare != nil {
 		err = errors.Join(err, t.spare.Close())

@@ -34,6 +34,8 @@ type Config struct {
 	Host  string // the address that engines bind
 	Token string // with the admin role
 	TLS   *tls.Config
+	// SilentReplay makes the replay endpoints with short buffers silent from the start.
+	SilentReplay bool
 }
 
 // Node is a member of the cluster.
@@ -101,8 +103,12 @@ func (t *Traffic) start(nodes []Node) error {
 		return errors.New("no node is running")
 	}
 	for i, e := range t.engines {
+		r := registration(t.h.Workers[i].Name, model, e.Server)
+		if e.relay != nil {
+			r.Replay = e.relay.endpoint()
+		}
 		err := poll(ctx, func() error {
-			_, err := running[0].client.Register(ctx, registration(t.h.Workers[i].Name, model, e.Server))
+			_, err := running[0].client.Register(ctx, r)
 			return err
 		})
 		if err != nil {
