@@ -1,7 +1,6 @@
 package routing
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"net/http"
@@ -9,6 +8,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 )
@@ -21,7 +21,9 @@ type Attempt struct {
 	route      *Route
 	target     *target
 	booking    policy.Booking
-	trial      bool // it tests an engine that refused the last requests
+	began      time.Duration
+	predicted  int  // cached tokens; -1 without scores
+	trial      bool // it tests a rank that refused the last requests
 	status     int  // 0 until the engine responds
 	scanner    scanner
 	generating bool
@@ -54,8 +56,8 @@ func (a *Attempt) Fallbacks(n int) (addresses []netip.AddrPort) {
 	r.core.mu.Lock()
 	defer r.core.mu.Unlock()
 	for left := filter(r.targets, a.interchangeable); len(left) > 0 && len(addresses) < n; {
-		best := bestStanding(left, r.core.now())
-		e := best[policy.Cheapest(r.prompt.Tokens, r.candidates(best), 0)].engine
+		list := r.shortlistLocked(left, r.core.now())
+		e := list.targets[policy.Cheapest(r.prompt.Tokens, list.candidates, 0)].engine
 		addresses = append(addresses, *e.address.Load())
 		left = filter(left, func(t *target) bool { return t.engine != e })
 	}
@@ -76,8 +78,11 @@ func (a *Attempt) ServedBy(address netip.AddrPort) *Attempt {
 	if len(targets) == 0 {
 		return nil
 	}
-	a.route.core.metrics.retries.Inc()
-	return a.route.book(targets)
+	c := a.route.core
+	c.metrics.retries.Inc()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return a.route.bookLocked(targets)
 }
 
 // Refusal reports whether a status means that the engine did not admit the request, so that
@@ -95,33 +100,48 @@ func (a *Attempt) Responded(status int) http.Header {
 		a.End(Completed, nil)
 		return nil
 	}
-	predicted, _ := a.route.cached(a.target)
-	return http.Header{
-		"X-Kvcluster-Worker":           {url.PathEscape(a.target.worker)},
-		"X-Kvcluster-Rank":             {a.target.rankKey},
-		"X-Kvcluster-Predicted-Tokens": {strconv.Itoa(predicted)},
-		"X-Kvcluster-Basis":            {a.route.basis},
+	headers := http.Header{
+		"X-Kvcluster-Worker": {url.PathEscape(a.target.worker)},
+		"X-Kvcluster-Rank":   {a.target.rankKey},
+		"X-Kvcluster-Basis":  {a.route.basis},
 	}
+	if a.predicted >= 0 {
+		headers["X-Kvcluster-Predicted-Tokens"] = []string{strconv.Itoa(a.predicted)}
+	}
+	return headers
 }
+
+// Opening says how the response has begun, as far as Observe has seen it.
+func (a *Attempt) Opening() Opening { return a.scanner.opening() }
 
 // Observe reads a chunk of the response before the client does.
 func (a *Attempt) Observe(chunk []byte) {
 	if a.ended {
 		return
 	}
-	// The Responses API announces a response before its prefill; the others wait for a token.
-	if !a.generating && len(chunk) > 0 && (!a.route.stores || bytes.Contains(chunk, []byte(`.delta"`))) {
-		a.generating = true
-		c := a.route.core
-		c.mu.Lock()
-		c.ledger.FirstToken(&a.booking)
-		c.publishLocked(a.target)
-		c.mu.Unlock()
-	}
-	wantedID := a.scanner.wantID
+	c, wantedID, events := a.route.core, a.scanner.wantID, a.scanner.events
 	a.scanner.write(chunk)
 	if wantedID && !a.scanner.wantID {
-		a.route.core.responses.put(a.scanner.id, a.target.targetKey)
+		c.responses.put(a.scanner.id, a.target.targetKey)
+	}
+	if a.scanner.events > events {
+		a.progressed()
+	}
+	if a.scanner.output && !a.generating {
+		a.generating, a.route.scores = true, scores{} // a long stream need not keep them
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.ledger.FirstToken(&a.booking)
+		c.publishLocked(a.target)
+	}
+}
+
+// progressed records output. Another response, such as a model list, proves nothing about generation.
+func (a *Attempt) progressed() {
+	if a.route.generation {
+		now := a.route.core.now()
+		a.target.state.progress.set(now)
+		a.target.engine.answered.set(now)
 	}
 }
 
@@ -143,52 +163,113 @@ const (
 	Bypassed
 )
 
-var errFailedResponse = errors.New("the response reports a failure")
+var errNoOutput = errors.New("the request was canceled before any output")
 
-// End releases the booking and judges the engine. Only the first call counts.
+// End releases the booking and judges the rank. Only the first call counts.
 func (a *Attempt) End(outcome Outcome, cause error) {
 	if a.ended {
 		return
 	}
 	a.ended = true
-	c, e := a.route.core, a.target.engine
-	predicted, _ := a.route.cached(a.target)
-	c.metrics.finished(a.target.worker, a.statusLabel(outcome), a.route.prompt.Tokens, predicted, &a.scanner)
-	switch {
-	case a.status >= http.StatusInternalServerError:
-		cause = fmt.Errorf("HTTP %d", a.status)
-	case a.scanner.failed:
-		cause = errFailedResponse
-	}
+	c := a.route.core
+	c.metrics.finished(a.target.worker, a.statusLabel(outcome), a.route.prompt.Tokens, a.predicted, &a.scanner)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.metrics.inFlight.Dec()
-	now, computed := c.now(), false
+	a.releaseLocked(a.judgeLocked(outcome, cause))
+}
+
+// judgeLocked reports whether the engine may have computed the prompt.
+func (a *Attempt) judgeLocked(outcome Outcome, cause error) (computed bool) {
+	r, c, t, status := a.route, a.route.core, a.target, a.status
+	if status < http.StatusBadRequest && a.scanner.status != 0 {
+		status = a.scanner.status
+	}
 	switch {
 	case outcome == Unreachable:
-		c.ejectLocked(e, reasonUnreachable, cause)
-	case Refusal(a.status) || outcome == Bypassed:
-		e.health.refused(now, a.trial)
-		c.warn("engine refused a request; sending it fewer", "engine", e.url.String(), "status", a.status)
-	case a.status >= http.StatusBadRequest && a.status < http.StatusInternalServerError, a.status == http.StatusNotImplemented:
-		// The client's own error counts against nobody.
-	case outcome == Broken || a.status >= http.StatusInternalServerError || a.scanner.failed:
-		c.warn("engine failed a request", "engine", e.url.String(), "error", cause)
-		if e.health.failed(now) {
-			c.ejectLocked(e, reasonErrors, cause)
+		c.ejectLocked(t.engine, reasonUnreachable, cause)
+	case Refusal(status) || outcome == Bypassed:
+		t.state.health.refused(c.now(), a.trial)
+		c.warn("engine refused a request; sending it fewer", "engine", t.engine.url.String(), "status", status)
+	case serverError(status):
+		a.failedLocked(fmt.Errorf("HTTP %d", status))
+	case status >= http.StatusBadRequest:
+		a.rejectedLocked(status)
+	case outcome == Broken:
+		a.failedLocked(cause)
+	case outcome == Canceled:
+		// Most likely the client or the gateway gave up. Only a test can tell whether the rank is stuck.
+		if r.generation && !a.generating && (status == 0 || r.prompt.Streamed) {
+			if t.state.share.missed(); t.state.progress.get() <= a.began {
+				c.missedLocked(t, true, errNoOutput)
+			}
 		}
+		return true
 	default:
-		// A request without a prompt, such as a model list, proves nothing about generation.
-		if computed = true; a.status != 0 && outcome != Canceled && a.route.prompt.Tokens > 0 {
-			e.health.succeeded()
+		if status != 0 {
+			a.servedLocked()
+		}
+		return true
+	}
+	return false
+}
+
+func (a *Attempt) servedLocked() {
+	r, c := a.route, a.route.core
+	a.progressed()
+	c.servedLocked(a.target, r.generation)
+	if _, seen := c.servedNames.Get(r.unlisted); r.unlisted != 0 && !seen {
+		c.servedNames.Put(r.unlisted, struct{}{})
+		c.relistLocked(a.target.engine) // it may have loaded an adapter for this request
+	}
+}
+
+func (a *Attempt) failedLocked(cause error) {
+	c, t := a.route.core, a.target
+	c.warn("engine failed a request", "engine", t.engine.url.String(), "error", cause)
+	if t.state.share.rejected(c.now(), a.route.fingerprint) {
+		t.state.errors++
+	}
+	c.missedLocked(t, a.route.generation, cause)
+}
+
+// rejectedLocked never ejects a rank, because a 4xx status is usually the client's own error.
+func (a *Attempt) rejectedLocked(status int) {
+	r, c, t := a.route, a.route.core, a.target
+	switch {
+	case !r.generation && (status == http.StatusNotFound || status == http.StatusMethodNotAllowed):
+	case status == http.StatusUnauthorized || status == http.StatusForbidden:
+		t.state.share.missed() // a client without a key must not drive conversations from their cache
+	default:
+		if t.state.share.rejected(c.now(), r.fingerprint) && t.state.share.streak == suspectAfter {
+			c.warn("engine keeps rejecting requests; sending it fewer unless the others reject as many", "engine", t.engine.url.String(), "status", status)
 		}
 	}
-	if computed {
-		c.ledger.Finish(now, a.booking)
+	if status == http.StatusNotFound && r.adapter && r.unlisted == 0 {
+		c.relistLocked(t.engine) // it may have unloaded the adapter
+	}
+}
+
+// releaseLocked ends the booking.
+func (a *Attempt) releaseLocked(computed bool) {
+	if c := a.route.core; computed {
+		c.ledger.Finish(c.now(), a.booking)
 	} else {
 		c.ledger.Refund(a.booking)
 	}
-	c.publishLocked(a.target)
+	a.countLocked(-1)
+}
+
+// countLocked adds the attempt to the requests in flight, or removes it.
+func (a *Attempt) countLocked(n int) {
+	r, t := a.route, a.target
+	t.engine.requests += n
+	if r.generation {
+		if t.state.generations += n; r.prompt.Streamed {
+			t.state.streams += n
+		}
+	}
+	r.core.metrics.inFlight.Add(float64(n))
+	r.core.publishLocked(t)
 }
 
 func (a *Attempt) statusLabel(outcome Outcome) string {

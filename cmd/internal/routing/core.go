@@ -4,16 +4,19 @@
 // A front end reads a request into a Body and calls Core.Route, which has the prompt
 // tokenized (tokenize.go) and scored by the index (route.go). Route.Next books an Attempt on
 // the rank that package policy chooses, and the front end reports its outcome (attempt.go).
-// The set of ranks follows the index's registrations (fleet.go). Outcomes and probes
-// (probe.go) decide which engines are eligible (health.go).
+// The set of ranks follows the index's registrations (follow.go, fleet.go). Probes judge engines
+// (probe.go), outcomes judge ranks (rank.go, share.go), and both decide which ranks are
+// eligible (health.go, choose.go).
 //
 // A failure of the tokenizer or the index only removes the scores: the request is then routed
-// by load. Replicas of a front end share the index and, through package peers, their load.
+// by its conversation, or by load. Replicas of a front end share the index and, through package
+// peers, their load.
 package routing
 
 import (
 	"context"
 	"crypto/tls"
+	"hash/maphash"
 	"log/slog"
 	"net"
 	"net/http"
@@ -25,6 +28,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
@@ -37,10 +41,11 @@ type Config struct {
 	EngineKey       string          // API key for model lists and probes; "" = none
 	Tokenizers      []*url.URL      // servers that tokenize instead of the engines
 	Peers           []peers.Address // monitoring addresses of the replicas
+	SessionHeader   string          // names a conversation, for requests without scores; "" = none
 	IndexTimeout    time.Duration   // per node; a query tries for at most twice as long
 	TokenizeTimeout time.Duration
 	Refresh         time.Duration // between two reads of the worker list
-	ProbeInterval   time.Duration // between two health probes of an engine
+	ProbeInterval   time.Duration // between two health probes of a silent engine with requests in flight
 	ProbeTimeout    time.Duration
 	BodyMemory      int // bytes of request bodies held at once; at least MinBodyMemory
 }
@@ -48,7 +53,7 @@ type Config struct {
 // Defaults returns the default configuration for an index.
 func Defaults(index string) Config {
 	return Config{
-		Index: index, Group: "default", IndexTimeout: 250 * time.Millisecond, TokenizeTimeout: 2 * time.Second,
+		Index: index, Group: "default", SessionHeader: "X-Session-Id", IndexTimeout: 250 * time.Millisecond, TokenizeTimeout: 2 * time.Second,
 		Refresh: 2 * time.Second, ProbeInterval: 2 * time.Second, ProbeTimeout: 2 * time.Second, BodyMemory: 96 << 20,
 	}
 }
@@ -75,12 +80,23 @@ type Core struct {
 	responses  responseOwners
 	tokenizers []*engine
 	fleet      atomic.Pointer[fleet] // nil until the worker list has been read
-	relisted   chan struct{}         // an engine's model names changed
-	turn       atomic.Uint32         // rotates tokenization over the engines
-	warned     sync.Map              // message to the time.Time it was last logged
+	listing    listing
+	turn       atomic.Uint32 // rotates calls over the engines
+	warned     sync.Map      // message to the time.Time it was last logged
+	seed       maphash.Seed
 
-	mu     sync.Mutex // guards ledger, every policy.Load and every engine's health
-	ledger policy.Ledger
+	relisted    chan struct{} // an engine's models changed
+	sweepWanted chan struct{}
+
+	ctx     context.Context // ends when the core stops
+	running sync.WaitGroup  // a request may add to it only under mu, while ctx is live
+
+	mu          sync.Mutex // also guards every rankState and parts of every engine
+	ledger      policy.Ledger
+	ranks       map[targetKey]*rankState
+	shortlist   shortlist
+	nextSweep   chan struct{}                 // closed when the next sweep ends; nil = none is awaited
+	servedNames *recent.Map[uint64, struct{}] // hashes of unlisted names that an engine has served
 }
 
 // New returns a core. It does no I/O.
@@ -93,10 +109,12 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Core{cfg: cfg, log: log, began: time.Now(), index: index, registry: registry, relisted: make(chan struct{}, 1), transport: &http.Transport{
+	c := &Core{cfg: cfg, log: log, began: time.Now(), index: index, registry: registry, transport: &http.Transport{
 		DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, TLSHandshakeTimeout: dialTimeout,
 		MaxIdleConnsPerHost: 256, IdleConnTimeout: engineIdleTimeout, DisableCompression: true,
 	}}
+	c.relisted, c.sweepWanted, c.seed = make(chan struct{}, 1), make(chan struct{}, 1), maphash.MakeSeed()
+	c.ranks, c.servedNames = map[targetKey]*rankState{}, recent.New[uint64, struct{}](maxServedNames)
 	c.peers = peers.New(cfg.Group, log)
 	c.bodies.limit, c.responses, c.metrics = cfg.BodyMemory, newResponseOwners(), newMetrics(c)
 	for _, u := range cfg.Tokenizers {
@@ -110,15 +128,21 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 // Start follows the worker list and the peers, and probes the engines until stop is called.
 func (c *Core) Start() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() { c.follow(ctx, &running) })
-	running.Go(func() { c.peers.Follow(ctx, c.cfg.Peers) })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ctx = ctx
 	for _, e := range c.tokenizers {
-		c.watch(ctx, &running, e)
+		c.watchLocked(e, c.idleInterval(0))
 	}
+	for _, loop := range []func(context.Context){c.follow, c.followModels, c.supervise, c.sweep} {
+		c.running.Go(func() { loop(ctx) })
+	}
+	c.running.Go(func() { c.peers.Follow(ctx, c.cfg.Peers) })
 	return func() {
+		c.mu.Lock()
 		cancel()
-		running.Wait()
+		c.mu.Unlock()
+		c.running.Wait()
 		c.transport.CloseIdleConnections()
 		c.index.Close()
 		c.registry.Close()
@@ -139,7 +163,7 @@ func (c *Core) api(e *engine, authorization string) engineapi.Engine {
 }
 
 // publishLocked tells the peers that the load of t has changed.
-func (c *Core) publishLocked(t *target) { c.peers.Publish(t.peerKey(), t.load.Work()) }
+func (c *Core) publishLocked(t *target) { c.peers.Publish(t.peerKey(), t.state.load.Work()) }
 
 // now is the monotonic time of health and policy.
 func (c *Core) now() time.Duration { return time.Since(c.began) }

@@ -1,17 +1,16 @@
 package routing
 
 import (
-	"cmp"
-	"context"
 	"maps"
+	"math"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/affinity"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -22,16 +21,20 @@ type targetKey struct {
 
 func (k targetKey) peerKey() peers.Rank { return peers.Rank{Worker: k.worker, Rank: k.rank} }
 
-// target is one rank of a worker.
+// target is one rank of a worker in one fleet. The fields that every decision reads come first.
 type target struct {
+	engine    *engine
+	state     *rankState
+	id        uint64 // affinity.RankID
+	index     int32  // in fleet.all
+	draining  bool
+	maxTokens int    // its context length; math.MaxInt if unknown
+	streamErr string // why its event stream is dead; "" = it is not
+
 	targetKey
 	model      string
 	rankKey    string
-	engine     *engine
 	rankHeader string // "" if the engine serves only this rank
-	load       *policy.Load
-	draining   bool
-	streamErr  string // why its event stream is dead; "" = it is not
 }
 
 // model is a name that requests may use: a registered model, an alias or a LoRA adapter.
@@ -45,7 +48,10 @@ type fleet struct {
 	engines map[string]*engine // by URL
 	targets map[targetKey]*target
 	all     []*target // in the order of the worker list
+	servers []*engine // the values of engines, in that order
 	models  map[string]*model
+
+	numberings sync.Map // a cache: model to *numbering
 }
 
 func (f *fleet) names() []string { return slices.Sorted(maps.Keys(f.models)) }
@@ -88,79 +94,6 @@ func (c *Core) routable() (*fleet, *Error) {
 	return f, nil
 }
 
-// follow keeps the fleet current. While the index is unreachable, the last workers stay in use.
-func (c *Core) follow(ctx context.Context, running *sync.WaitGroup) {
-	lists := make(chan []api.Worker) // nil = the read failed
-	running.Go(func() {
-		for ok := true; ok; ok = sleep(ctx, c.cfg.Refresh) {
-			workers, err := c.registry.Workers(ctx)
-			if err == nil {
-				workers = append([]api.Worker{}, workers...)
-			} else if workers = nil; ctx.Err() == nil {
-				c.warn("cannot read the worker list; keeping the previous one", "error", err)
-			}
-			select {
-			case lists <- workers:
-			case <-ctx.Done():
-			}
-		}
-	})
-	var workers []api.Worker
-	var current bool
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-c.relisted:
-		case list := <-lists:
-			if current = list != nil; current {
-				workers = list
-			}
-		}
-		if workers != nil {
-			c.update(ctx, running, workers, current)
-		}
-	}
-}
-
-func (c *Core) update(ctx context.Context, running *sync.WaitGroup, workers []api.Worker, current bool) {
-	old := cmp.Or(c.fleet.Load(), &fleet{})
-	f := old.next(workers, c.cfg.Group, current)
-	for address, e := range f.engines {
-		if old.engines[address] == nil {
-			c.watch(ctx, running, e)
-		}
-	}
-	c.fleet.Store(f)
-	for address, e := range old.engines {
-		if f.engines[address] == nil {
-			e.stop()
-		}
-	}
-	listed := map[string]bool{}
-	for _, t := range f.all {
-		listed[t.worker] = true
-		was := cmp.Or(old.targets[t.targetKey], &target{})
-		switch reason := t.listedReason(); {
-		case reason == was.listedReason():
-		case reason == "":
-			c.log.Info("worker is routable again", "worker", t.worker, "rank", t.rank)
-		case reason == reasonDraining:
-			c.log.Info("worker is out of service", "worker", t.worker, "rank", t.rank, "reason", reason)
-		default:
-			c.log.Warn("worker is out of service", "worker", t.worker, "rank", t.rank, "reason", reason, "error", t.streamErr)
-		}
-	}
-	for key := range old.targets {
-		if !listed[key.worker] {
-			c.metrics.forget(key.worker)
-		}
-	}
-	if len(f.targets) != len(old.targets) {
-		c.log.Info("routable workers changed", "workers", len(listed), "ranks", len(f.targets))
-	}
-}
-
 // listedReason returns why the worker list takes the rank out, or "".
 func (t *target) listedReason() string {
 	switch {
@@ -172,26 +105,28 @@ func (t *target) listedReason() string {
 	return ""
 }
 
-// next builds the fleet for a worker list. Engines and loads carry over from f.
+// next builds the fleet for a worker list. Engines carry over from f. The targets lack their state.
 func (f *fleet) next(workers []api.Worker, group string, current bool) *fleet {
 	next := &fleet{engines: map[string]*engine{}, targets: map[targetKey]*target{}, models: map[string]*model{}}
-	dead := 0
+	var targets []target // one array, because every decision passes over it
 	for _, w := range workers {
-		if w.Group != group {
-			continue
+		if w.Group == group {
+			targets = append(targets, next.ranksOf(w, f)...)
 		}
-		for _, t := range next.addWorker(w, f) {
-			next.all = append(next.all, t)
-			if t.streamErr != "" {
-				dead++
-			}
-			next.offer(w.Model, "", t)
-			for _, card := range t.engine.models() {
-				if card.Parent != "" {
-					next.offer(card.ID, card.ID, t)
-				} else if card.ID != w.Model {
-					next.offer(card.ID, "", t)
-				}
+	}
+	dead := 0
+	for i := range targets {
+		t := &targets[i]
+		t.index, next.all, next.targets[t.targetKey] = int32(i), append(next.all, t), t
+		if t.streamErr != "" {
+			dead++
+		}
+		next.offer(t.model, "", t)
+		for _, card := range t.engine.models() {
+			if card.Parent != "" {
+				next.offer(card.ID, card.ID, t)
+			} else if card.ID != t.model {
+				next.offer(card.ID, "", t)
 			}
 		}
 	}
@@ -204,9 +139,9 @@ func (f *fleet) next(workers []api.Worker, group string, current bool) *fleet {
 	return next
 }
 
-// addWorker adds the ranks that have a serving URL and returns them in order.
-func (f *fleet) addWorker(w api.Worker, old *fleet) []*target {
-	byEngine, targets := map[*engine][]uint32{}, []*target(nil)
+// ranksOf returns the ranks of a worker that have a serving URL, in order, and adds their engines.
+func (f *fleet) ranksOf(w api.Worker, old *fleet) (targets []target) {
+	byEngine := map[*engine][]uint32{}
 	for key, l := range w.Listeners {
 		rank, badRank := strconv.ParseUint(key, 10, 32)
 		u, badURL := api.ParseServingURL(l.ServingURL)
@@ -214,31 +149,32 @@ func (f *fleet) addWorker(w api.Worker, old *fleet) []*target {
 			continue
 		}
 		address := u.String()
-		if f.engines[address] == nil {
-			if f.engines[address] = old.engines[address]; f.engines[address] == nil {
-				f.engines[address] = newEngine(u)
+		e := f.engines[address]
+		if e == nil {
+			if e = old.engines[address]; e == nil {
+				e = newEngine(u)
 			}
+			f.engines[address], f.servers = e, append(f.servers, e)
 		}
-		t := &target{
-			targetKey: targetKey{string(w.Instance), uint32(rank)}, model: w.Model, rankKey: key, engine: f.engines[address],
-			load: new(policy.Load), draining: w.Draining,
+		t := target{
+			targetKey: targetKey{string(w.Instance), uint32(rank)}, model: w.Model, rankKey: key, engine: e,
+			id: affinity.RankID(string(w.Instance), uint32(rank)), draining: w.Draining, maxTokens: math.MaxInt,
+		}
+		if limit := e.baseModel().MaxTokens; limit > 0 {
+			t.maxTokens = limit
 		}
 		if l.Status == "pending" || l.Status == "failed" {
 			t.streamErr = l.LastError // empty while it is still connecting
 		}
-		if was := old.targets[t.targetKey]; was != nil {
-			t.load = was.load
-		}
-		f.targets[t.targetKey], targets = t, append(targets, t)
-		byEngine[t.engine] = append(byEngine[t.engine], t.rank)
+		targets, byEngine[e] = append(targets, t), append(byEngine[e], t.rank)
 	}
-	for _, t := range targets {
+	for i := range targets {
 		// A vLLM server that fronts only some of the ranks numbers them from 0.
-		if ranks := byEngine[t.engine]; len(ranks) > 1 {
+		if t, ranks := &targets[i], byEngine[targets[i].engine]; len(ranks) > 1 {
 			t.rankHeader = strconv.FormatUint(uint64(t.rank-slices.Min(ranks)), 10)
 		}
 	}
-	slices.SortFunc(targets, func(a, b *target) int { return int(a.rank) - int(b.rank) })
+	slices.SortFunc(targets, func(a, b target) int { return int(a.rank) - int(b.rank) })
 	return targets
 }
 

@@ -4,7 +4,8 @@ import "time"
 
 // The reasons for which a rank receives no requests, as shown in the log and in metrics.
 const (
-	reasonErrors      = "errors"      // repeated server errors, timeouts or broken responses
+	reasonErrors      = "errors"      // server errors or broken responses
+	reasonStalled     = "stalled"     // no progress, and no token for a probe
 	reasonUnreachable = "unreachable" // a connection could not be made
 	reasonProbe       = "probe"
 	reasonRefusing    = "refusing" // 429 or 503
@@ -13,9 +14,7 @@ const (
 )
 
 const (
-	// One error may be the request's fault, so an engine is paced from the second in a row.
-	errorsToPace, errorsToEject = 2, 3
-	// trialInterval separates the requests to a paced engine.
+	// trialInterval separates the requests to a rank that has refused the last ones.
 	trialInterval = time.Second
 	// A refusal holds requests back for minHold, doubling up to maxHold.
 	minHold, maxHold = 250 * time.Millisecond, 8 * time.Second
@@ -25,8 +24,8 @@ const (
 	forgiveAfter = 5 * time.Minute
 )
 
-// standing ranks engines. A request goes to the best standing that has a candidate, so health
-// never takes every engine out.
+// standing orders ranks. A request goes to the best standing that has a candidate, so health
+// never takes every rank out.
 type standing int
 
 const (
@@ -37,17 +36,18 @@ const (
 	unresponsive
 )
 
-// health is the state of one engine. It is pure: every method is given the time. The zero
-// value is healthy.
+// health is the state of an engine's HTTP server, or of one rank behind it. A rank has the worse
+// standing of the two. It is pure: every method is given the time. The zero value is healthy.
 type health struct {
-	errors, refusals int           // in a row
-	heldUntil        time.Duration // paced until then
-
 	out       string        // the reason of the ejection; "" = none
+	probeFail bool          // the last probe failed
+	heldUntil time.Duration // paced until then
+	doubtAt   time.Duration // paced from then on, while a probe is under way; 0 = never
+
+	refusals  int           // in a row
 	outUntil  time.Duration // no probe ends the ejection earlier
 	ejections int           // recent ones; sets the next one's length
 	returned  time.Duration
-	probeFail bool // the last probe failed
 }
 
 func (h *health) standing(now time.Duration) standing {
@@ -56,22 +56,29 @@ func (h *health) standing(now time.Duration) standing {
 		return unresponsive
 	case h.out != "":
 		return failing
-	case now < h.heldUntil:
+	case now < h.heldUntil || h.doubtAt != 0 && now >= h.doubtAt:
 		return paced
 	}
 	return inService
 }
 
-// booked lets one request at a time try an engine whose last requests failed.
+// booked lets one request at a time try a rank that has refused the last ones.
 func (h *health) booked(now time.Duration) {
-	if h.errors >= errorsToPace || h.refusals > 0 {
+	if h.refusals > 0 {
 		h.heldUntil = max(h.heldUntil, now+trialInterval)
 	}
 }
 
-func (h *health) succeeded() { h.errors, h.refusals, h.heldUntil = 0, 0, 0 }
+func (h *health) succeeded() { h.refusals, h.heldUntil, h.doubtAt = 0, 0, 0 }
 
-// refused paces a full engine. Ejecting it would take capacity from an overloaded fleet.
+// doubt holds requests back from a time on, unless the probe has ended by then.
+func (h *health) doubt(at time.Duration) {
+	if h.doubtAt == 0 || at < h.doubtAt {
+		h.doubtAt = max(at, 1)
+	}
+}
+
+// refused paces a full rank. Ejecting it would take capacity from an overloaded fleet.
 func (h *health) refused(now time.Duration, trial bool) {
 	if h.refusals == 0 || trial { // a burst of refusals counts once
 		h.heldUntil = now + min(minHold<<min(h.refusals, 8), maxHold)
@@ -79,15 +86,7 @@ func (h *health) refused(now time.Duration, trial bool) {
 	}
 }
 
-// failed reports whether the engine is to be ejected.
-func (h *health) failed(now time.Duration) bool {
-	if h.errors++; h.errors >= errorsToPace {
-		h.heldUntil = max(h.heldUntil, now+minHold)
-	}
-	return h.errors >= errorsToEject
-}
-
-// eject takes the engine out and returns the least duration of that.
+// eject begins or extends an ejection and returns its least duration.
 func (h *health) eject(now, probeInterval time.Duration, reason string) time.Duration {
 	if h.out == "" && now-h.returned > forgiveAfter {
 		h.ejections = 0
@@ -98,11 +97,5 @@ func (h *health) eject(now, probeInterval time.Duration, reason string) time.Dur
 	return delay
 }
 
-// restore ends an ejection. After errors, the next error ejects the engine again.
-func (h *health) restore(now time.Duration) {
-	errors := 0
-	if h.out == reasonErrors {
-		errors = errorsToEject - 1
-	}
-	*h = health{errors: errors, ejections: h.ejections, returned: now}
-}
+// restore ends an ejection.
+func (h *health) restore(now time.Duration) { *h = health{ejections: h.ejections, returned: now} }

@@ -14,12 +14,12 @@ import (
 )
 
 type metrics struct {
-	registry                       *prometheus.Registry
-	requests, decisions, predicted *prometheus.CounterVec
-	ejections                      *prometheus.CounterVec
-	prompt, actual, retries        prometheus.Counter
-	inFlight                       prometheus.Gauge
-	routing                        prometheus.Histogram
+	registry                             *prometheus.Registry
+	requests, decisions, predicted       *prometheus.CounterVec
+	ejections                            *prometheus.CounterVec
+	prompt, actual, unpredicted, retries prometheus.Counter
+	inFlight                             prometheus.Gauge
+	routing                              prometheus.Histogram
 }
 
 func newMetrics(c *Core) *metrics {
@@ -34,15 +34,16 @@ func newMetrics(c *Core) *metrics {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
 	m := &metrics{
-		registry:  registry,
-		requests:  counters("requests_total", "Attempts by worker and outcome: an HTTP status, error or canceled.", "worker", "status"),
-		decisions: counters("decisions_total", "Requests by the basis of their routing decision.", "basis"),
-		predicted: counters("predicted_cached_tokens_total", "Cached tokens predicted for successful requests, by whether the engine reported the actual number.", "reported"),
-		prompt:    counters("prompt_tokens_total", "Prompt tokens of successful requests; estimated where tokenization failed.").WithLabelValues(),
-		actual:    counters("actual_cached_tokens_total", "Cached tokens that the engines reported.").WithLabelValues(),
-		retries:   counters("retries_total", "Requests sent to another engine after a connection failure or a refusal.").WithLabelValues(),
-		ejections: counters("ejections_total", "Times that an engine was taken out of service, by reason.", "reason"),
-		inFlight:  f.NewGauge(prometheus.GaugeOpts{Name: "requests_in_flight", Help: "Requests that the engines are serving."}),
+		registry:    registry,
+		requests:    counters("requests_total", "Attempts by worker and outcome: an HTTP status, error or canceled.", "worker", "status"),
+		decisions:   counters("decisions_total", "Requests by the basis of their routing decision.", "basis"),
+		predicted:   counters("predicted_cached_tokens_total", "Cached tokens predicted for successful requests, by whether the engine reported the actual number.", "reported"),
+		prompt:      counters("prompt_tokens_total", "Prompt tokens of successful requests; estimated where tokenization failed.").WithLabelValues(),
+		actual:      counters("actual_cached_tokens_total", "Cached tokens that the engines reported.").WithLabelValues(),
+		unpredicted: counters("unpredicted_cached_tokens_total", "The part of the actual cached tokens for which there was no prediction.").WithLabelValues(),
+		retries:     counters("retries_total", "Requests sent to another engine after a connection failure or a refusal.").WithLabelValues(),
+		ejections:   counters("ejections_total", "Times that an engine or a rank was taken out of service, by reason.", "reason"),
+		inFlight:    f.NewGauge(prometheus.GaugeOpts{Name: "requests_in_flight", Help: "Requests that the engines are serving."}),
 		routing: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "routing_seconds", Help: "Time to parse, tokenize and score a request.", Buckets: prometheus.ExponentialBuckets(0.00025, 2, 14),
 		}),
@@ -50,7 +51,7 @@ func newMetrics(c *Core) *metrics {
 	for _, basis := range []string{basisCache, basisPartial, basisStale, basisIndex, basisTokenizer, basisNoPrompt, basisResponse} {
 		m.decisions.WithLabelValues(basis)
 	}
-	for _, reason := range []string{reasonErrors, reasonUnreachable, reasonProbe} {
+	for _, reason := range []string{reasonErrors, reasonStalled, reasonUnreachable, reasonProbe} {
 		m.ejections.WithLabelValues(reason)
 	}
 	return m
@@ -99,9 +100,9 @@ func (c fleetCollector) Collect(out chan<- prometheus.Metric) {
 	out <- prometheus.MustNewConstMetric(ranksDesc, prometheus.GaugeValue, float64(len(all)))
 	for _, t := range all {
 		c.mu.Lock()
-		h := t.engine.health
+		h, server := t.state.health, t.engine.health.out
 		c.mu.Unlock()
-		reason := cmp.Or(h.out, t.listedReason())
+		reason := cmp.Or(server, h.out, t.listedReason())
 		if t.draining {
 			reason = reasonDraining
 		} else if reason == "" && h.refusals > 0 && h.standing(c.now()) == paced {
@@ -117,8 +118,12 @@ func (m *metrics) finished(worker, status string, prompt, predicted int, usage *
 	m.requests.WithLabelValues(worker, status).Inc()
 	if status == "200" {
 		m.prompt.Add(float64(prompt))
-		m.predicted.WithLabelValues(strconv.FormatBool(usage.hasCached)).Add(float64(predicted))
 		m.actual.Add(float64(usage.cached))
+		if predicted < 0 {
+			m.unpredicted.Add(float64(usage.cached))
+		} else {
+			m.predicted.WithLabelValues(strconv.FormatBool(usage.hasCached)).Add(float64(predicted))
+		}
 	}
 }
 

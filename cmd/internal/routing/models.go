@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -47,13 +48,10 @@ func (c *Core) unknownModel(ctx context.Context, f *fleet, name, authorization s
 func (c *Core) authenticate(ctx context.Context, f *fleet, authorization string) *Error {
 	var tried []*engine
 	for range maxAttempts {
-		c.mu.Lock()
-		targets := bestStanding(filter(f.all, func(t *target) bool { return !slices.Contains(tried, t.engine) }), c.now())
-		c.mu.Unlock()
-		if len(targets) == 0 {
+		e := c.anyEngine(f, tried)
+		if e == nil {
 			break
 		}
-		e := targets[c.turn.Add(1)%uint32(len(targets))].engine
 		tried = append(tried, e)
 		call, cancel := context.WithTimeout(ctx, c.cfg.ProbeTimeout)
 		err := c.api(e, authorization).Check(call, "/v1/models", nil)
@@ -67,4 +65,21 @@ func (c *Core) authenticate(ctx context.Context, f *fleet, authorization string)
 		}
 	}
 	return Errorf(http.StatusServiceUnavailable, "engines_unreachable", "no engine responded to check the request's credentials; retry later")
+}
+
+// anyEngine returns one of the healthiest engines that were not tried, or nil.
+func (c *Core) anyEngine(f *fleet, tried []*engine) (best *engine) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now, start := c.now(), int(c.turn.Add(1)&math.MaxInt32)
+	for i := range f.servers {
+		e := f.servers[(start+i)%len(f.servers)]
+		if slices.Contains(tried, e) || best != nil && best.health.standing(now) <= e.health.standing(now) {
+			continue
+		}
+		if best = e; e.health.standing(now) == inService {
+			break
+		}
+	}
+	return best
 }

@@ -3,79 +3,168 @@ package routing
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptrace"
 	"net/netip"
-	"net/url"
-	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
 )
 
+// An engine's output proves its health, so only silent engines are probed:
+//
+//	with requests in flight, or ejected   every probe interval
+//	idle                                  every idleInterval, and before its next request
+//
+// The probe before a request keeps requests from an engine that fell sick while idle, so the idle
+// interval only delays the log and the metrics.
 const (
-	// modelsEvery is the number of probe intervals between two reads of a model list.
-	modelsEvery = 5
+	idleIntervals = 5
+	// idleProbes bounds the probes of idle engines per probe interval, in a fleet of any size.
+	idleProbes = 64
 	// generateTimeouts is the number of probe timeouts given to a probe that generates a token.
 	generateTimeouts = 15
+	// ticksPerInterval is the resolution of the schedule.
+	ticksPerInterval = 4
+	maxProbeWait     = 500 * time.Millisecond
 )
 
-// engine is one HTTP server. It persists across refreshes of the fleet.
-type engine struct {
-	url           *url.URL
-	tokenizerOnly bool
-	stop          context.CancelFunc // ends its probes
-	health        health             // guarded by Core.mu
-
-	cards    atomic.Pointer[[]engineapi.Model]
-	address  atomic.Pointer[netip.AddrPort] // nil until a host name has been resolved
-	frozen   atomic.Bool                    // the last probe timed out
-	deepFail atomic.Bool                    // SGLang's last /health failed
-	traits   tokenizerTraits
+func (c *Core) idleInterval(engines int) time.Duration {
+	return c.cfg.ProbeInterval * time.Duration(max(idleIntervals, engines/idleProbes))
 }
 
-func newEngine(u *url.URL) *engine {
-	e := &engine{url: u}
-	e.cards.Store(new([]engineapi.Model))
-	if address, err := netip.ParseAddrPort(u.Host); err == nil {
-		e.address.Store(&address)
-	}
-	return e
+// watchLocked reads a new engine's models, and schedules its first probe. A large fleet's probes
+// are spread over the idle interval.
+func (c *Core) watchLocked(e *engine, idle time.Duration) {
+	e.ctx, e.stop = context.WithCancel(c.ctx)
+	c.relistLocked(e)
+	e.probed = c.now() - idle + c.cfg.ProbeInterval + rand.N(idle-idleIntervals*c.cfg.ProbeInterval+1)
+	e.listed = e.probed
 }
 
-func (e *engine) models() []engineapi.Model { return *e.cards.Load() }
-
-func (e *engine) lists(name string) bool {
-	return slices.ContainsFunc(e.models(), func(m engineapi.Model) bool { return m.ID == name })
-}
-
-// baseModel returns the first listed model that is not an adapter.
-func (e *engine) baseModel() engineapi.Model {
-	for _, m := range e.models() {
-		if m.Parent == "" {
-			return m
+// supervise starts the probes that are due, until ctx ends.
+func (c *Core) supervise(ctx context.Context) {
+	for sleep(ctx, c.cfg.ProbeInterval/ticksPerInterval) {
+		c.mu.Lock()
+		now := c.now()
+		c.countPeersLocked()
+		for _, e := range c.tokenizers { // no request waits for their probes
+			c.superviseLocked(e, now, c.cfg.ProbeInterval, c.idleInterval(0))
 		}
-	}
-	return engineapi.Model{}
-}
-
-func (e *engine) isSGLang() bool { return e.baseModel().Owner == "sglang" }
-
-// watch probes an engine and lists its models until ctx ends or e.stop is called.
-func (c *Core) watch(ctx context.Context, running *sync.WaitGroup, e *engine) {
-	ctx, e.stop = context.WithCancel(ctx)
-	running.Go(func() {
-		for c.listModels(ctx, e); sleep(ctx, modelsEvery*c.cfg.ProbeInterval); c.listModels(ctx, e) {
-			if e.isSGLang() {
-				e.deepFail.Store(unhealthy(c.check(ctx, e, "/health", nil, generateTimeouts)))
+		if f := c.fleet.Load(); f != nil {
+			idle := c.idleInterval(len(f.servers))
+			for _, e := range f.servers {
+				interval := idle
+				if e.requests > 0 || e.health.out != "" {
+					interval = c.cfg.ProbeInterval
+				}
+				c.superviseLocked(e, now, interval, idle)
+			}
+			for _, t := range f.all {
+				c.superviseRankLocked(t, now)
 			}
 		}
+		c.mu.Unlock()
+	}
+}
+
+// superviseLocked reads an idle engine's models right after a probe, on the same connection.
+func (c *Core) superviseLocked(e *engine, now, interval, idle time.Duration) {
+	answered := e.answered.get()
+	switch silent := answered == 0 || now-answered >= interval || e.health.out != ""; {
+	case silent && now-e.probed >= interval:
+		c.probeLocked(e, now, now-e.listed >= idle*3/2)
+	case now-e.listed >= idle*5/2:
+		c.relistLocked(e)
+	}
+}
+
+// awaitedProbeLocked returns the end of the probe that a request to e must wait for, or nil.
+func (c *Core) awaitedProbeLocked(e *engine, now time.Duration) <-chan struct{} {
+	if now-e.answered.get() <= c.cfg.ProbeInterval+c.cfg.ProbeInterval/ticksPerInterval || e.health.standing(now) != inService {
+		return nil
+	}
+	if c.probeLocked(e, now, false); e.probing != nil {
+		e.health.doubt(now + c.probePatience())
+	}
+	return e.probing
+}
+
+// probePatience is how long a request waits for a probe before it goes to another engine.
+func (c *Core) probePatience() time.Duration { return min(c.cfg.ProbeTimeout/4, maxProbeWait) }
+
+func (c *Core) probeLocked(e *engine, now time.Duration, thenList bool) {
+	if e.probing != nil || e.ctx.Err() != nil {
+		return
+	}
+	e.probing, e.probed = make(chan struct{}), now
+	c.running.Go(func() {
+		err := c.quickCheck(e)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		close(e.probing)
+		if e.probing, e.health.doubtAt = nil, 0; e.ctx.Err() == nil {
+			c.probedLocked(e, err, thenList)
+		}
 	})
-	running.Go(func() {
-		for sleep(ctx, c.cfg.ProbeInterval) {
-			c.probe(ctx, e)
+}
+
+// probedLocked ejects an engine that failed its probe, and restores one whose ejection is over.
+func (c *Core) probedLocked(e *engine, err error, thenList bool) {
+	now, h := c.now(), &e.health
+	e.frozen.Store(errors.Is(err, context.DeadlineExceeded))
+	if !unhealthy(err) && e.noReady.Load() {
+		if thenList || e.deepFail.Load() {
+			c.deepCheckLocked(e)
+		}
+		if e.deepFail.Load() {
+			err = errors.New("GET /health failed")
+		}
+	}
+	if h.probeFail = unhealthy(err); h.probeFail {
+		c.ejectLocked(e, reasonProbe, err)
+		return
+	}
+	e.answered.set(now)
+	if h.out != "" && now >= h.outUntil {
+		h.restore(now)
+		c.log.Info("engine is back in service", "engine", e.url.String())
+		thenList = true // it may have restarted with other adapters
+	}
+	if thenList || len(e.models()) == 0 {
+		c.relistLocked(e)
+	}
+}
+
+// quickCheck avoids SGLang's /health, which waits for a generated token and passes while
+// generation is paused.
+func (c *Core) quickCheck(e *engine) error {
+	if !e.isSGLang() {
+		e.noReady.Store(false)
+		return c.check(e, "/health", 1)
+	}
+	if !e.noReady.Load() {
+		err := c.check(e, "/ready", 1)
+		if status := engineapi.StatusOf(err); status != http.StatusNotFound && status != http.StatusUnauthorized {
+			return err
+		}
+		e.noReady.Store(true)
+	}
+	return c.check(e, "/v1/models", 1)
+}
+
+func (c *Core) deepCheckLocked(e *engine) {
+	if e.deep {
+		return
+	}
+	e.deep = true
+	c.running.Go(func() {
+		failed := unhealthy(c.check(e, "/health", generateTimeouts))
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if e.deep = false; !e.deepFail.Swap(failed) && failed {
+			c.probeLocked(e, c.now(), false)
 		}
 	})
 }
@@ -98,56 +187,16 @@ func recordAddress(ctx context.Context, e *engine) context.Context {
 	}})
 }
 
-func (c *Core) check(ctx context.Context, e *engine, path string, body any, timeouts time.Duration) error {
-	ctx, cancel := context.WithTimeout(recordAddress(ctx, e), timeouts*c.cfg.ProbeTimeout)
+func (c *Core) check(e *engine, path string, timeouts time.Duration) error {
+	ctx, cancel := context.WithTimeout(recordAddress(e.ctx, e), timeouts*c.cfg.ProbeTimeout)
 	defer cancel()
-	return c.api(e, c.EngineAuthorization()).Check(ctx, path, body)
+	return c.api(e, c.EngineAuthorization()).Check(ctx, path, nil)
 }
 
 // unhealthy accepts a 4xx status: an engine without the route or our key is still alive.
 func unhealthy(err error) bool {
 	status := engineapi.StatusOf(err)
 	return err != nil && (status == 0 || status >= http.StatusInternalServerError)
-}
-
-// probe ejects an engine that fails its health check, and restores one whose ejection is over.
-func (c *Core) probe(ctx context.Context, e *engine) {
-	path := "/health"
-	if e.isSGLang() { // its /health waits for a generated token
-		path = "/v1/models"
-	}
-	err := c.check(ctx, e, path, nil, 1)
-	if ctx.Err() != nil {
-		return
-	}
-	e.frozen.Store(errors.Is(err, context.DeadlineExceeded))
-	if !unhealthy(err) && e.isSGLang() && e.deepFail.Load() {
-		err = errors.New("GET /health failed")
-	}
-	c.mu.Lock()
-	h := &e.health
-	if h.probeFail = unhealthy(err); h.probeFail {
-		c.ejectLocked(e, reasonProbe, err)
-	}
-	reason, due := h.out, h.out != "" && !h.probeFail && c.now() >= h.outUntil
-	c.mu.Unlock()
-	if !due {
-		return
-	}
-	// A vLLM that is shutting down fails every request while /health reports 200.
-	if reason == reasonErrors && !e.tokenizerOnly {
-		err = c.check(ctx, e, "/v1/completions", map[string]any{"model": e.baseModel().ID, "prompt": "a", "max_tokens": 1}, generateTimeouts)
-	} else {
-		c.listModels(ctx, e) // it may have restarted with other adapters
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if status := engineapi.StatusOf(err); unhealthy(err) && status != http.StatusNotImplemented && status != http.StatusServiceUnavailable {
-		h.eject(c.now(), c.cfg.ProbeInterval, reason)
-		return
-	}
-	h.restore(c.now())
-	c.log.Info("engine is back in service", "engine", e.url.String())
 }
 
 func (c *Core) ejectLocked(e *engine, reason string, cause error) {
@@ -157,22 +206,4 @@ func (c *Core) ejectLocked(e *engine, reason string, cause error) {
 	delay := e.health.eject(c.now(), c.cfg.ProbeInterval, reason)
 	c.metrics.ejections.WithLabelValues(reason).Inc()
 	c.log.Warn("engine is out of service", "engine", e.url.String(), "reason", reason, "error", cause, "at_least", delay)
-}
-
-func (c *Core) listModels(ctx context.Context, e *engine) {
-	call, cancel := context.WithTimeout(recordAddress(ctx, e), 2*c.cfg.ProbeTimeout)
-	defer cancel()
-	cards, err := c.api(e, c.EngineAuthorization()).Models(call)
-	if err != nil {
-		if ctx.Err() == nil && !errors.Is(err, engineapi.ErrNoResponse) { // the probe reports that
-			c.warn("cannot list an engine's models; its LoRA adapters may be unroutable; check --engine-key-file", "error", err)
-		}
-		return
-	}
-	if old := e.cards.Swap(&cards); !slices.EqualFunc(*old, cards, func(a, b engineapi.Model) bool { return a.ID == b.ID && a.Parent == b.Parent }) {
-		select {
-		case c.relisted <- struct{}{}:
-		default:
-		}
-	}
 }

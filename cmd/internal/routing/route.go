@@ -4,24 +4,21 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"hash/maphash"
 	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
-	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
 const (
 	// maxAttempts bounds the engines that one request tries.
 	maxAttempts = 3
-	// hostCredit and diskCredit discount offloaded tokens, which must be loaded first.
-	hostCredit, diskCredit = 0.8, 0.3
 	// A prompt that was not tokenized is estimated from its bytes. The cap keeps an image from
 	// counting as millions of tokens.
 	bytesPerToken, maxEstimate = 4, 1 << 16
@@ -48,10 +45,11 @@ type Request struct {
 	Body *Body
 	// Authorization is sent with the calls to engines that routing needs.
 	Authorization string
+	// Session is the value of Config.SessionHeader.
+	Session string
 	// Eligible limits the engines by IP address and port; nil = all, with or without one.
 	Eligible func(netip.AddrPort) bool
-	// Lenient routes a request with a malformed body or an unknown model to any engine, which
-	// then answers it.
+	// Lenient routes a request with an unknown model to any engine, which then answers it.
 	Lenient bool
 	// ResponseHidden says that the front end will not see the response body.
 	ResponseHidden bool
@@ -60,14 +58,20 @@ type Request struct {
 // Route is a request with what the index knows about its prompt. It does not keep the body.
 // One goroutine at a time may use it and its attempts.
 type Route struct {
-	core    *Core
-	targets []*target
-	prompt  *policy.Prompt
-	scores  map[string]api.Score
-	basis   string
-	stream  bool // the client asked for an event stream
-	stores  bool // the response has an ID that later requests may name
-	tried   []*engine
+	core        *Core
+	fleet       *fleet
+	canceled    <-chan struct{}
+	targets     []*target
+	prompt      *policy.Prompt
+	scores      scores
+	basis       string
+	fingerprint uint64 // equal for a client's retries
+	unlisted    uint64 // the hash of a model name that no engine lists; 0 = it is listed
+	adapter     bool   // it names a LoRA adapter
+	generation  bool   // it asks for generated tokens
+	stream      bool   // the client asked for an event stream
+	stores      bool   // the response has an ID that later requests may name
+	tried       []*engine
 }
 
 // Route finds and scores the candidates of a request. The first Next on the result succeeds.
@@ -76,10 +80,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 	req.Body.complete()
 	body, _ := req.Body.Bytes()
 	path, responseID := classify(req.Path)
-	f, err := parseFields(body)
-	if err != nil && !req.Lenient && responseID == "" {
-		return nil, Errorf(http.StatusBadRequest, "invalid_json", "the request body must be a JSON object: %v", err)
-	}
+	f, malformed := parseFields(body) // the engine judges a body that is not JSON
 	if req.Path == "" {
 		path = f.inferPath()
 	}
@@ -94,20 +95,30 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 	if name == "" && len(fleet.models) == 1 {
 		name = fleet.names()[0]
 	}
+	r := &Route{
+		core: c, canceled: ctx.Done(), basis: basisNoPrompt, stream: f["stream"].Bool(), stores: path == ResponsesPath, generation: path != "",
+		fingerprint: maphash.Bytes(c.seed, body), prompt: &policy.Prompt{Tokens: min(len(body)/bytesPerToken, maxEstimate)},
+	}
 	m, known := fleet.resolve(name)
+	if !known && name != "" {
+		c.lookFor(ctx, name)
+		fleet = c.fleet.Load()
+		if m, known = fleet.resolve(name); !known {
+			r.unlisted = maphash.String(c.seed, name)
+		}
+	}
 	if !known {
-		if !req.Lenient && (responseID == "" || name != "") {
+		if !req.Lenient && malformed == nil && (name != "" || path != "" && responseID == "") {
 			return nil, c.unknownModel(ctx, fleet, name, req.Authorization)
 		}
 		m = model{targets: fleet.all}
 	}
-	r := &Route{
-		core: c, basis: basisNoPrompt, stream: f["stream"].Bool(), stores: path == ResponsesPath,
-		prompt: &policy.Prompt{Tokens: min(len(body)/bytesPerToken, maxEstimate)},
-		targets: filter(m.targets, func(t *target) bool {
+	r.fleet, r.targets, r.adapter = fleet, m.targets, m.lora != ""
+	if req.Eligible != nil {
+		r.targets = filter(m.targets, func(t *target) bool {
 			address := t.engine.address.Load()
-			return req.Eligible == nil || address != nil && req.Eligible(*address)
-		}),
+			return address != nil && req.Eligible(*address)
+		})
 	}
 	// Only its own engine has a stored response, so health and draining do not apply.
 	if owner := c.responseOwner(ctx, responseID, r.targets, req.Authorization); owner != nil {
@@ -117,8 +128,19 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 			refusal = c.authenticate(ctx, fleet, req.Authorization)
 		}
 		return nil, cmp.Or(refusal, ErrNoEngine)
-	} else if known && err == nil && responseID == "" {
-		c.score(ctx, r, tokenization{path, req.Authorization, f, len(body), m})
+	} else if malformed == nil && responseID == "" && r.generation {
+		var tokens []uint32
+		if known {
+			tokens = c.score(ctx, r, tokenization{path, req.Authorization, f, len(body), m})
+		}
+		prompt, output := f.contextNeeded(tokens)
+		if tokens == nil && !f.hasMedia() {
+			prompt = r.prompt.Tokens
+		}
+		r.targets = fitting(r.targets, prompt+max(output, 1))
+		if !r.scores.known() || r.basis == basisPartial && len(r.scores.runs) == 0 {
+			r.prompt.Conversation = f.conversation(path, req.Session)
+		}
 	}
 	if ctx.Err() != nil {
 		return nil, Errorf(http.StatusServiceUnavailable, "canceled", "the request was canceled")
@@ -127,6 +149,16 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 	c.metrics.decisions.WithLabelValues(r.basis).Inc()
 	c.metrics.routing.Observe(time.Since(began).Seconds())
 	return r, nil
+}
+
+// fitting returns the targets whose context holds a number of tokens. If none does, it returns
+// those with the longest context, which then answer.
+func fitting(targets []*target, tokens int) []*target {
+	longest := 0
+	for _, t := range targets {
+		longest = max(longest, t.maxTokens)
+	}
+	return filter(targets, func(t *target) bool { return t.maxTokens >= min(tokens, longest) })
 }
 
 // filter returns targets itself if it keeps them all.
@@ -151,16 +183,16 @@ func classify(path string) (api, responseID string) {
 	return "", responseID
 }
 
-// score tokenizes the prompt and queries the index.
-func (c *Core) score(ctx context.Context, r *Route, job tokenization) {
+// score tokenizes the prompt and queries the index. It returns the tokens, if it got any.
+func (c *Core) score(ctx context.Context, r *Route, job tokenization) []uint32 {
 	tokens, err := c.tokenize(ctx, job)
 	if errors.Is(err, errNoPrompt) || ctx.Err() != nil {
-		return
+		return nil
 	}
 	if err != nil {
 		c.warn("cannot tokenize; routing by load", "error", err)
 		r.basis = basisTokenizer
-		return
+		return nil
 	}
 	query := client.Query{
 		Model: job.model.base, Group: c.cfg.Group, Lora: cmp.Or(job.model.lora, job.fields.text("lora_path")), Salt: job.fields.text("cache_salt"),
@@ -169,35 +201,25 @@ func (c *Core) score(ctx context.Context, r *Route, job tokenization) {
 	r.prompt = policy.NewPrompt(tokens, blockhash.NamespaceSeed(query.Model+"\x00"+query.Lora, query.Salt))
 	call, cancel := context.WithTimeout(ctx, 2*c.cfg.IndexTimeout)
 	defer cancel()
-	scores, err := c.index.Query(call, query)
+	found, err := c.index.QueryRanks(call, query)
 	if err != nil {
 		if ctx.Err() == nil {
 			c.warn("cannot query the index; routing by load", "error", err)
 		}
 		r.basis = basisIndex
-		return
+		return tokens
 	}
-	r.scores, r.basis = scores.Instances, basisCache
-	if scores.Partial {
+	r.scores, r.basis = scores{r.fleet.numbering(query.Model, found.Table), found.Runs}, basisCache
+	if found.Partial {
 		r.basis = basisPartial
-	} else if scores.Stale {
+	} else if found.Stale {
 		r.basis = basisStale
 	}
+	return tokens
 }
 
 // Streams reports whether the client asked for an event stream.
 func (r *Route) Streams() bool { return r.stream }
-
-// cached returns the tokens that t holds in any tier, and their value to the policy. The
-// index reports lower tiers per worker, so they count for the worker's best device rank.
-func (r *Route) cached(t *target) (tokens, credit int) {
-	s := r.scores[t.worker]
-	device, listed := s.DP[t.rankKey]
-	if !listed || device < s.GPU {
-		return int(device), int(device)
-	}
-	return int(s.Disk), int(float64(device) + hostCredit*float64(s.CPU-s.GPU) + diskCredit*float64(s.Disk-s.CPU))
-}
 
 func (r *Route) untried(t *target) bool { return !slices.Contains(r.tried, t.engine) }
 
@@ -206,53 +228,62 @@ func (r *Route) HasNext() bool {
 	return len(r.tried) < maxAttempts && slices.ContainsFunc(r.targets, r.untried)
 }
 
-// Next books the request on an engine that it has not tried. HasNext must be true.
+// Next books the request on an engine that it has not tried. HasNext must be true. If that engine
+// has been silent, Next first waits briefly for a probe, and chooses again if it fails.
 func (r *Route) Next() *Attempt {
+	c, targets := r.core, r.targets
 	if len(r.tried) > 0 {
-		r.core.metrics.retries.Inc()
+		c.metrics.retries.Inc()
+		targets = filter(targets, r.untried)
 	}
-	return r.book(filter(r.targets, r.untried))
-}
-
-func (r *Route) book(targets []*target) *Attempt {
-	c := r.core
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	for choices := 1; ; choices++ {
+		a := r.bookLocked(targets)
+		if len(targets) == 1 || choices > maxAttempts || r.confirmLocked(a.target.engine) {
+			r.tried = append(r.tried, a.target.engine)
+			return a
+		}
+		a.releaseLocked(false)
+	}
+}
+
+// confirmLocked reports whether a request may go to e. It releases Core.mu while it waits.
+func (r *Route) confirmLocked(e *engine) bool {
+	c := r.core
+	probed := c.awaitedProbeLocked(e, c.now())
+	if probed == nil {
+		return true
+	}
+	c.mu.Unlock()
+	select {
+	case <-probed:
+	case <-r.canceled:
+	case <-time.After(c.probePatience()):
+	}
+	c.mu.Lock()
+	return e.health.standing(c.now()) == inService
+}
+
+func (r *Route) bookLocked(targets []*target) *Attempt {
+	c := r.core
 	now := c.now()
-	targets = bestStanding(targets, now)
-	booking := c.ledger.Book(now, r.prompt, r.candidates(targets))
-	a := &Attempt{route: r, target: targets[booking.Index], booking: booking, scanner: scanner{wantID: r.stores}}
-	c.publishLocked(a.target)
-	h := &a.target.engine.health
-	a.trial = h.refusals > 0 && now >= h.heldUntil
-	h.booked(now)
-	r.tried = append(r.tried, a.target.engine)
-	c.metrics.inFlight.Inc()
+	list := r.shortlistLocked(targets, now)
+	booking := c.ledger.Book(now, r.prompt, list.candidates)
+	t := list.targets[booking.Index]
+	s := t.state
+	a := &Attempt{
+		route: r, target: t, booking: booking, began: now, scanner: scanner{wantID: r.stores},
+		predicted: -1, trial: s.health.refusals > 0 && now >= s.health.heldUntil,
+	}
+	if r.scores.known() {
+		a.predicted = r.scores.tokens(t)
+	}
+	if s.generations == 0 {
+		s.waitingSince = now
+	}
+	s.health.booked(now)
+	s.share.passedOver = 0
+	a.countLocked(1)
 	return a
-}
-
-func (r *Route) candidates(targets []*target) []policy.Candidate {
-	candidates := make([]policy.Candidate, len(targets))
-	r.core.peers.Read(func(others map[peers.Rank]policy.Work) {
-		for i, t := range targets {
-			_, credit := r.cached(t)
-			candidates[i] = policy.Candidate{Load: t.load, Peers: others[t.peerKey()], Cached: credit}
-		}
-	})
-	return candidates
-}
-
-// bestStanding keeps the healthiest of the targets. The caller holds Core.mu.
-func bestStanding(targets []*target, now time.Duration) []*target {
-	of := func(t *target) standing {
-		if t.streamErr != "" {
-			return max(streamDead, t.engine.health.standing(now))
-		}
-		return t.engine.health.standing(now)
-	}
-	best := unresponsive
-	for _, t := range targets {
-		best = min(best, of(t))
-	}
-	return filter(targets, func(t *target) bool { return of(t) == best })
 }

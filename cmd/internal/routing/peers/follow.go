@@ -184,4 +184,5 @@ func (s *Set) leave(peer hello, counted map[Rank]policy.Work) {
 func (s *Set) replaceLocked(counted map[Rank]policy.Work, rank Rank, work policy.Work) {
 	store(s.others, rank, s.others[rank].Minus(counted[rank]).Plus(work))
 	store(counted, rank, work)
+	s.changed[rank] = struct{}{}
 }

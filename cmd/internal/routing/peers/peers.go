@@ -63,6 +63,7 @@ type Set struct {
 	subscribers map[*subscriber]struct{}
 	followed    map[string]bool      // by replica ID
 	others      map[Rank]policy.Work // the sum over followed, without idle ranks
+	changed     map[Rank]struct{}    // in others, since the last call of Changes
 }
 
 // subscriber holds what a stream has yet to send. A slow reader gets only the latest totals.
@@ -76,6 +77,7 @@ func New(group string, log *slog.Logger) *Set {
 	return &Set{
 		self: hello{rand.Text(), group}, log: log,
 		own: map[Rank]policy.Work{}, subscribers: map[*subscriber]struct{}{}, followed: map[string]bool{}, others: map[Rank]policy.Work{},
+		changed: map[Rank]struct{}{},
 	}
 }
 
@@ -104,11 +106,25 @@ func (s *Set) Publish(rank Rank, work policy.Work) {
 	}
 }
 
-// Read calls f with the peers' total work by rank. f must not keep the map or call the set.
-func (s *Set) Read(f func(map[Rank]policy.Work)) {
+// Work returns the peers' total work on a rank.
+func (s *Set) Work(rank Rank) policy.Work {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f(s.others)
+	return s.others[rank]
+}
+
+// Changes calls f with the peers' total work on each rank for which it has changed since the last
+// call. It must be called regularly, to bound the changes that wait. f must not call the set.
+func (s *Set) Changes(f func(Rank, policy.Work)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.changed) == 0 {
+		return
+	}
+	for rank := range s.changed {
+		f(rank, s.others[rank])
+	}
+	s.changed = map[Rank]struct{}{} // a cleared map would keep the size of its largest burst
 }
 
 // Count returns the number of peers whose work counts.

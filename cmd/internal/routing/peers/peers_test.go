@@ -22,9 +22,15 @@ const greeting = `{"replica":"other","group":"g"}` + "\n"
 
 func newSet() *Set { return New("g", slog.New(slog.DiscardHandler)) }
 
-func counted(s *Set) (work map[Rank]policy.Work) {
-	s.Read(func(others map[Rank]policy.Work) { work = maps.Clone(others) })
-	return work
+// mirrors holds what each set has reported through Changes.
+var mirrors = map[*Set]map[Rank]policy.Work{}
+
+func counted(s *Set) map[Rank]policy.Work {
+	if mirrors[s] == nil {
+		mirrors[s] = map[Rank]policy.Work{}
+	}
+	s.Changes(func(rank Rank, work policy.Work) { store(mirrors[s], rank, work) })
+	return mirrors[s]
 }
 
 func await(t *testing.T, s *Set, peers int, want map[Rank]policy.Work) {
@@ -173,6 +179,7 @@ func FuzzRead(f *testing.F) {
 	f.Add(`{"worker":"a","rank":1,"requests":1,"tokens":99999999999,"queued":2}` + "\n{}\n" + `{"worker":"a","rank":1}`)
 	f.Fuzz(func(t *testing.T, stream string) {
 		s := newSet()
+		defer delete(mirrors, s)
 		_ = s.read(strings.NewReader(greeting+stream), func() {
 			for _, w := range counted(s) {
 				if min(w.Requests, w.Tokens, w.Queued) < 0 || max(w.Requests, w.Tokens, w.Queued) > maxWork {

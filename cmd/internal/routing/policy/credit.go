@@ -33,16 +33,22 @@ type expiry struct {
 
 // apply raises each candidate to the longest prefix of p that it is credited with.
 func (c *credits) apply(p *Prompt, candidates []Candidate) {
-	longest := map[*Load]int{}
+	var marked []*Load
 	for i, checkpoint := range p.checkpoints {
 		for _, h := range c.holders[checkpoint] {
-			longest[h.load] = (i + 1) * stride
+			if h.load.credited == 0 {
+				marked = append(marked, h.load)
+			}
+			h.load.credited = (i + 1) * stride
 		}
 	}
 	for i := range candidates {
 		c := &candidates[i]
-		c.awaited = max(longest[c.Load]-c.Cached, 0)
+		c.awaited = max(c.Load.credited-c.Cached, 0)
 		c.Cached += c.awaited
+	}
+	for _, load := range marked {
+		load.credited = 0
 	}
 }
 

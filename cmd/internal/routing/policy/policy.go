@@ -14,10 +14,14 @@
 //
 // A candidate is not charged for tokens that the index reports, for tokens of requests that
 // were just routed to it (credit.go), or for a popular prefix that too few candidates hold
-// (popularity.go).
+// (popularity.go). A request without scores goes to its conversation's Home, if it has one.
 package policy
 
-import "time"
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/affinity"
+)
 
 const (
 	queueWeight    = 0.375
@@ -34,6 +38,7 @@ type Load struct {
 	tokens   int
 	queued   int // the part of tokens whose prefill is known to be unfinished
 	recent   float64
+	credited int // scratch of credits.apply; 0 outside it
 }
 
 // Work is the part of a Load that routers share.
@@ -57,29 +62,45 @@ func (w Work) Minus(x Work) Work { return w.Plus(Work{-x.Requests, -x.Tokens, -x
 // Candidate is an engine rank that can serve a request.
 type Candidate struct {
 	Load   *Load
-	Peers  Work // of the other routers
-	Cached int  // leading prompt tokens that it is not charged for
+	Peers  Work   // of the other routers
+	Cached int    // leading prompt tokens that it is not charged for
+	ID     uint64 // affinity.RankID
 
+	indexed int // Cached as the caller gave it
 	awaited int // the part of Cached that its requests in flight are still to deliver
 }
 
-func (c Candidate) work() Work { return c.Load.Work().Plus(c.Peers) }
+func (c *Candidate) work() Work { return c.Load.Work().Plus(c.Peers) }
 
 // Cheapest returns the index of the cheapest of at least one candidate. Among equals it takes
 // the first from position start, cyclically.
 func Cheapest(promptTokens int, candidates []Candidate, start uint64) int {
-	best, lowest := -1, 0.0
-	for n := range candidates {
-		i := (int(start%uint64(len(candidates))) + n) % len(candidates)
-		c, w := candidates[i], candidates[i].work()
+	best, lowest, first := -1, 0.0, int(start%uint64(len(candidates)))
+	for i := range candidates {
+		c := &candidates[i]
+		w := c.work()
 		// Waiting for a prefix that the request needs anyway costs nothing.
 		cost := float64(max(promptTokens-c.Cached, 0)) + queueWeight*float64(max(w.Queued-c.awaited, 0)) +
 			inFlightWeight*float64(w.Tokens) + requestCost*float64(w.Requests) + recentWeight*c.Load.recent
-		if best < 0 || cost < lowest {
+		if best < 0 || cost < lowest || cost == lowest && best < first && first <= i {
 			best, lowest = i, cost
 		}
 	}
 	return best
+}
+
+// Home returns the index of the candidate to which the prompt's conversation belongs. It reports
+// false without a conversation, and if its homes are beyond the load bound.
+func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
+	if p.Conversation == 0 {
+		return 0, false
+	}
+	choice := affinity.Choice{Key: p.Conversation}
+	for i := range candidates {
+		c := &candidates[i]
+		choice.Offer(i, c.ID, c.Load.requests+c.Peers.Requests)
+	}
+	return choice.Best()
 }
 
 // Ledger records the requests of one router. The zero value is empty.
@@ -101,18 +122,22 @@ type Booking struct {
 // concurrent requests see each other. Cached is the index's score; Book overwrites it. Now
 // is any monotonic time.
 func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Booking {
-	indexed, longest := make([]int, len(candidates)), 0
+	longest := 0
 	decay := 1 - 1/float64(recentWindow*len(candidates))
-	for i, c := range candidates {
-		indexed[i], longest = c.Cached, max(longest, c.Cached)
+	for i := range candidates {
+		c := &candidates[i]
+		c.indexed, longest = c.Cached, max(longest, c.Cached)
 		c.Load.recent *= decay
 	}
 	l.credits.expire(now)
 	l.credits.apply(p, candidates)
 	l.popularity.apply(p, candidates)
-	i := Cheapest(p.Tokens, candidates, p.hashBeyond(longest))
+	i, atHome := Home(p, candidates)
+	if !atHome {
+		i = Cheapest(p.Tokens, candidates, p.hashBeyond(longest))
+	}
 	b := Booking{Index: i, load: candidates[i].Load, tokens: max(p.Tokens-candidates[i].Cached, 0)}
-	b.credited = l.credits.grant(b.load, p.checkpoints[min(indexed[i]/stride, len(p.checkpoints)):])
+	b.credited = l.credits.grant(b.load, p.checkpoints[min(candidates[i].indexed/stride, len(p.checkpoints)):])
 	if p.Streamed {
 		b.queued = b.tokens
 		b.load.queued += b.queued

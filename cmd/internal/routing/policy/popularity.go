@@ -78,7 +78,8 @@ func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 // whether each has a request in flight.
 func holdersOf(tokens int, candidates []Candidate) (n, least int, busy bool) {
 	least, busy = math.MaxInt, true
-	for _, c := range candidates {
+	for i := range candidates {
+		c := &candidates[i]
 		// The index scores whole blocks, and never the prompt's last token.
 		if c.Cached > tokens-stride {
 			n, least, busy = n+1, min(least, c.Cached), busy && c.work().Requests > 0

@@ -15,6 +15,8 @@ type Prompt struct {
 	Tokens int
 	// Streamed says that the caller will report the first token.
 	Streamed bool
+	// Conversation is the affinity key of a request without scores; 0 = none.
+	Conversation uint64
 
 	checkpoints []uint64 // element i names the first (i+1) × stride tokens
 	tokens      []uint32 // nil once counted in the popularity, which a retry must not raise

@@ -1,0 +1,131 @@
+package routing
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+// keepUnlisted is how long the state of an unregistered rank is kept after its last use. A request
+// that was routed by an earlier list may still be booked on it.
+const keepUnlisted = time.Minute
+
+// listing is the input of the fleet, apart from the engines' model lists.
+type listing struct {
+	mu      sync.Mutex // serializes rebuilds; taken before Core.mu
+	workers *client.WorkerList
+	current bool // the last read succeeded
+}
+
+// follow keeps the fleet current. While the index is unreachable, the last workers stay in use.
+func (c *Core) follow(ctx context.Context) {
+	var last *client.WorkerList
+	for ok, wasCurrent := true, false; ok; ok = sleep(ctx, c.cfg.Refresh) {
+		list, err := c.registry.RoutingWorkers(ctx, c.cfg.Group, last)
+		if err != nil {
+			if list = last; ctx.Err() != nil {
+				return
+			}
+			c.warn("cannot read the worker list; keeping the previous one", "error", err)
+		}
+		if current := err == nil; list != last || current != wasCurrent {
+			last, wasCurrent = list, current
+			c.listing.mu.Lock()
+			c.listing.workers, c.listing.current = list, current
+			c.listing.mu.Unlock()
+			c.rebuild()
+		}
+	}
+}
+
+// followModels rebuilds the fleet when model lists change. At the start all of them do, so it
+// leaves most of the time to other work.
+func (c *Core) followModels(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.relisted:
+		}
+		began := time.Now()
+		c.rebuild()
+		sleep(ctx, 4*time.Since(began))
+	}
+}
+
+func (c *Core) rebuild() {
+	c.listing.mu.Lock()
+	defer c.listing.mu.Unlock()
+	if c.listing.workers == nil {
+		return
+	}
+	old := cmp.Or(c.fleet.Load(), &fleet{})
+	f := old.next(c.listing.workers.Workers, c.cfg.Group, c.listing.current)
+	c.mu.Lock()
+	c.attachLocked(f, old)
+	c.fleet.Store(f)
+	c.mu.Unlock()
+	c.reportChanges(f, old)
+}
+
+// attachLocked gives each target its state, and starts and stops the engines' probes.
+func (c *Core) attachLocked(f, old *fleet) {
+	now := c.now()
+	for _, t := range f.all {
+		if t.state = c.ranks[t.targetKey]; t.state == nil {
+			t.state = &rankState{peers: c.peers.Work(t.peerKey())}
+			c.ranks[t.targetKey] = t.state
+		} else if was := old.targets[t.targetKey]; was == nil || was.engine != t.engine {
+			t.state.replaced()
+		}
+	}
+	for key, state := range c.ranks {
+		if f.targets[key] != nil || old.targets[key] != nil || state.load.Work().Requests > 0 {
+			state.used = now
+		} else if now-state.used > keepUnlisted {
+			delete(c.ranks, key)
+		}
+	}
+	idle := c.idleInterval(len(f.servers))
+	for _, e := range f.servers {
+		if e.ctx == nil {
+			c.watchLocked(e, idle)
+		}
+	}
+	for address, e := range old.engines {
+		if f.engines[address] == nil {
+			e.stop()
+		}
+	}
+}
+
+func (c *Core) reportChanges(f, old *fleet) {
+	listed := map[string]bool{}
+	for _, t := range f.all {
+		listed[t.worker] = true
+		was := ""
+		if before := old.targets[t.targetKey]; before != nil {
+			was = before.listedReason()
+		}
+		switch reason := t.listedReason(); {
+		case reason == was:
+		case reason == "":
+			c.log.Info("worker is routable again", "worker", t.worker, "rank", t.rank)
+		case reason == reasonDraining:
+			c.log.Info("worker is out of service", "worker", t.worker, "rank", t.rank, "reason", reason)
+		default:
+			c.log.Warn("worker is out of service", "worker", t.worker, "rank", t.rank, "reason", reason, "error", t.streamErr)
+		}
+	}
+	for key := range old.targets {
+		if !listed[key.worker] {
+			c.metrics.forget(key.worker)
+		}
+	}
+	if len(f.targets) != len(old.targets) {
+		c.log.Info("routable workers changed", "workers", len(listed), "ranks", len(f.targets))
+	}
+}
