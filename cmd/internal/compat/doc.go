@@ -8,6 +8,8 @@
 //	flags.json                flags and environment variables, by command
 //	export.json               the output of kvcluster export, with every field
 //
+// Since d090c42 the directories include drained workers, both in a Raft snapshot and in the log.
+//
 // To add a fixture, run: make fixture NAME=format-3 [FIXTURE_BIN=path].
 // Existing files are never overwritten. Writing takes up to five minutes, because Raft
 // checks its snapshot threshold only every two to four minutes.

@@ -40,7 +40,7 @@ func (c *cluster) recordGolden() (g golden) {
 		`POST /query {"model":"m","token_ids":`+prompt+`}`,
 		`POST /query {"model":"m","block_size":2,"token_ids":`+prompt+`}`,
 		`POST /query_by_hash {"model_name":"m","block_hashes":`+jsonText(model.LocalHashes(tokens(1, 0, 8), blockSize, "", ""))+`}`,
-		"kvcluster query --json -m m -t "+prompt, "GET /peers", "GET /services", "GET /global_view")
+		"kvcluster query --json -m m -t "+prompt, "kvcluster export", "GET /peers", "GET /services", "GET /global_view")
 	record(false,
 		"GET /health", "GET /ready", "GET /status", "GET /workers", "GET /members", "GET /shards", "GET /dump", "POST /snapshot",
 		`POST /explain {"model_name":"m","instance_id":1,"token_ids":`+prompt+`}`,
@@ -101,7 +101,10 @@ func checkWarningFields(t *testing.T, c *cluster) {
 	eventually(t, 20*time.Second, func() error { return want.compare(response{Body: c.ok(0, "GET /workers")}) })
 }
 
-var stableFields = []string{"instance_id", "model_name", "routing_group", "block_size", "endpoint", "replay_endpoint", "block_hash", "tokens_hash"}
+var stableFields = []string{
+	"instance_id", "model_name", "routing_group", "block_size", "endpoint", "replay_endpoint", "block_hash", "tokens_hash",
+	"drained_by", "no_full_reports",
+}
 
 func (e exchange) compare(got response) error {
 	if got.Status != e.Status {

@@ -58,8 +58,17 @@ func (c *cluster) writeExport(path string) {
 	} {
 		c.ok(0, "POST /register "+body)
 	}
+	c.addDrained("in-export")
 	c.ok(0, "kvcluster export "+path)
 	must(c.t, os.Chmod(path, 0o644))
+}
+
+// addDrained registers a worker that needs Raft state image 3. It has its own model, so that it
+// changes no score of the workload.
+func (c *cluster) addDrained(id string) {
+	c.ok(0, "kvcluster register "+id+" ipc:///nonexistent/"+id+" -m spare -b 2 --no-full-reports")
+	c.ok(0, "kvcluster drain "+id)
+	c.ok(0, "kvcluster drain --by discovery "+id)
 }
 
 func (c *cluster) writeArchive(path string) {
@@ -68,6 +77,7 @@ func (c *cluster) writeArchive(path string) {
 	last := c.payload()
 	for i, e := range engines {
 		if i == len(engines)-1 && c.nodes > 1 {
+			c.addDrained("in-image")
 			c.forceRaftSnapshot() // the last worker is then only in the log
 		}
 		var device, lower []encode.Event
@@ -86,6 +96,7 @@ func (c *cluster) writeArchive(path string) {
 		}
 		c.ok(0, fmt.Sprintf("kvcluster register %s %s --replay %s -m m -b %d", workers[i], e.Endpoint(), e.ReplayEndpoint(), blockSize))
 	}
+	c.addDrained("in-log")
 	c.awaitScores(storedDepths)
 	time.Sleep(2 * time.Second) // no score shows that the empty batch has arrived
 	c.t.Log(c.ok(0, "kvcluster shards"))
