@@ -220,7 +220,7 @@ bench-cluster: build ## capacity, balance and fan-out of 1 to 8 nodes on the pub
 	$(CLUSTER) --nodes 8 --repeat 1 --blocks 1400000 --capacity 4096 --trace $(TRACES)/synthetic_trace.jsonl
 	$(CLUSTER) --nodes 1 --repeat 1 --blocks 3000000 --capacity 4096 --lanes 4
 
-.PHONY: bench-peer bench-chain chain-index bench-churn bench-size bench-fleet
+.PHONY: bench-peer bench-dynamo dynamo bench-chain chain-index bench-churn bench-size bench-fleet
 bench-fleet: build ## registration, idle CPU, scrapes and failover with 200 and 2,000 workers, beside the binary BASELINE if set
 	$(BIN) bench fleet $(addprefix --baseline ,$(BASELINE))
 
@@ -233,15 +233,23 @@ chain-index:
 bench-chain: build chain-index ## the index beside smg's chain index on two op lists (installs Rust; 2 minutes)
 	$(PEER) --repeat 15 $(PEER_ARGS)
 
-bench-peer: build chain-index ## kvcluster beside Dynamo's indexer and smg's chain index; table, and chart in bench-out/ (installs both; 12 minutes)
+DYNAMO := --python bin/.dynamo/bin/python
+dynamo:
 	@deploy/setup.sh namespaces
 	@deploy/venv.sh bin/.dynamo --no-warn-conflicts ai-dynamo-runtime==1.6.1 && deploy/venv.sh bin/.dynamo --no-deps ai-dynamo==1.6.1
-	$(IN_NAMESPACE) \
-		$(PEER) --python bin/.dynamo/bin/python $(PEER_ARGS)
 
-.PHONY: bench-release
-bench-release: build ## ingest CPU, query CPU and query latency beside the binary BASELINE (5 minutes)
-	$(BIN) bench release $(addprefix --baseline ,$(BASELINE)) $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl))
+bench-peer: build chain-index dynamo ## kvcluster beside Dynamo's indexer and smg's chain index; table, and chart in bench-out/ (installs both; 16 minutes)
+	$(IN_NAMESPACE) $(PEER) $(DYNAMO) $(PEER_ARGS)
+
+bench-dynamo: build dynamo ## only the real-time row of bench-peer, which needs no Rust
+	$(IN_NAMESPACE) $(BIN) bench peer --only realtime --out bench-out $(DYNAMO) $(PEER_ARGS)
+
+.PHONY: bench-realtime bench-release
+bench-realtime: build ## 2,000 workers in real time through nodes, proxy and picker, beside the binary BASELINE if set; REALTIME_ARGS selects rows
+	$(BIN) bench realtime --out bench-out $(addprefix --baseline ,$(BASELINE)) $(REALTIME_ARGS)
+
+bench-release: build ## ingest CPU, query CPU and query latency beside the binary BASELINE; RELEASE_ARGS selects rows
+	$(BIN) bench release $(addprefix --baseline ,$(BASELINE)) $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl)) $(RELEASE_ARGS)
 
 bench-churn: build ## peak memory of a node with GOMAXPROCS=192 whose index stays empty (1 minute)
 	$(BIN) bench churn

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -25,6 +26,10 @@ func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {
 		{"bench cluster --replicas 9", "replicas"},
 		{"bench cluster --repeat=-1", "repetitions"},
 		{"bench fleet --workers 20,10", "ascending"},
+		{"bench realtime --only two", "one, eight"},
+		{"bench realtime --workers=-1", "workers"},
+		{"bench realtime --rate NaN", "requests per second"},
+		{"bench realtime --window=-1s", "window"},
 		{"bench", "oplist"},
 	} {
 		var out, errs strings.Builder
@@ -33,6 +38,17 @@ func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {
 		}
 		if !strings.Contains(errs.String(), c.says) {
 			t.Errorf("%s: says %q, want something about %q", c.args, errs.String(), c.says)
+		}
+	}
+}
+
+func TestAnInterruptedBenchmarkFails(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	for _, args := range []string{"bench realtime --quick", "bench routers --routers round-robin --workloads generated --requests 10"} {
+		var out, errs strings.Builder
+		if code := run(ctx, strings.Fields(args), &out, &errs); code != exitFailed || !strings.Contains(errs.String(), "interrupted") {
+			t.Errorf("%s: exit code %d: %s", args, code, errs.String())
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 type benchReleaseCmd struct {
 	Baseline string   `help:"The kvcluster binary to compare with." required:"" type:"existingfile" placeholder:"FILE"`
 	Trace    string   `help:"Trace of requests (Mooncake JSON lines); without it one is generated." type:"existingfile" short:"t"`
-	Only     []string `help:"Rows to measure: block16, page1, query1, query8, lone3. Default: all."`
+	Only     []string `help:"Rows to measure: ingest2000, query2000, block16, page1, query1, query8, lone3. Default: all."`
 	Repeat   int      `help:"Interleaved runs of each binary." default:"5" short:"n"`
 	Quick    bool     `help:"Small inputs, to check that it runs."`
 	JSON     bool     `help:"Print all runs as JSON." name:"json"`
@@ -20,8 +20,8 @@ type benchReleaseCmd struct {
 // Help explains the rows.
 func (benchReleaseCmd) Help() string {
 	return `Gives this binary and another the same work in interleaved runs, and checks every answer.
-Ingest runs use fresh processes. Query runs share one loaded cluster per binary, and send whole
-prompts with top_k 8 over 256 connections. Targets refer to release 0.2 as the baseline.
+block16 and page1 use fresh processes; other rows share one loaded cluster per binary. Queries are
+whole prompts with top_k 8 over 256 connections. Targets refer to release 0.3 as the baseline.
 
 Examples:
   kvcluster bench release --baseline ./kvcluster-old --trace conversation_trace.jsonl`

@@ -168,6 +168,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	a := &app{ctx: ctx, stdout: stdout, stderr: stderr, log: newLogger(stderr, c.Verbose, c.LogJSON)}
 	warnIgnored(a.log, kctx, &c, resolver)
 	err = kctx.Run(a)
+	if ctx.Err() != nil && strings.HasPrefix(kctx.Command(), "bench ") {
+		fmt.Fprintln(stderr, "kvcluster: the benchmark was interrupted; any results are incomplete")
+		return exitFailed
+	}
 	if err == nil || errors.Is(err, context.Canceled) && ctx.Err() != nil {
 		return exitOK
 	}

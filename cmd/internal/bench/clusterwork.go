@@ -6,10 +6,11 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 )
 
 const (
-	clusterModel = "bench"
+	clusterModel = pacedfleet.Model
 	// clusterQueries bounds the queries: prompts of requests, spread over the trace.
 	clusterQueries = 2000
 	// idleLook is how long the idle cluster is watched.

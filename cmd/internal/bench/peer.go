@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -12,9 +13,10 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 )
 
-// PeerConfig says what MeasurePeer compares.
+// PeerConfig says what MeasurePeer or MeasureRealtime compares.
 type PeerConfig struct {
 	Ours     []string // starts kvcluster: the words before "serve"
+	Baseline []string // starts another kvcluster; nil = none
 	Python   string   // an interpreter that has Dynamo's indexer
 	Chain    string   // the program built from chaos/oplist/chain
 	Trace    string   // empty = generated
@@ -22,6 +24,7 @@ type PeerConfig struct {
 	Repeat   int
 	Quick    bool // small inputs and short waits
 	Progress func(string)
+	FleetLoad
 }
 
 // peerRow is one comparison; its last arm is the peer. prepare makes its inputs and returns one repetition.
@@ -57,6 +60,7 @@ func peerRows() []peerRow {
 	}
 	lag := compared(armThree, armDynamo, "p50", "p50", "ms", false, 4, 2)
 	return []peerRow{
+		fleetRow("realtime", "real-time ingest and queries", armDynamo, prepareBesideDynamo, ingestFigures(0, 0, 0)...),
 		{Row{Name: "block16", Title: "saturated ingest, block size 16", Arms: two,
 			Measures: append(rate(7, 12), compared(armOne, armDynamo, "rss", "RSS per held block", "B", false, 0.25, 0.15)...)}, prepareBlock16},
 		{Row{Name: "page1", Title: "saturated ingest, page size 1", Arms: two, Measures: rate(6, 10)}, preparePage1},
@@ -74,6 +78,16 @@ type peerBench struct {
 	PeerConfig
 	dir    string
 	inputs string // of the row that was prepared last
+	// afterRow stops what the repetitions of the current row share.
+	afterRow []func()
+	doing    string // the row and repetition, for progress
+}
+
+// stage reports progress within a repetition.
+func (b *peerBench) stage(name string) {
+	if b.Progress != nil {
+		b.Progress(b.doing + name)
+	}
 }
 
 // size returns full, or quick in the short form.
@@ -85,7 +99,8 @@ func (b *peerBench) size(full, quick int) int {
 }
 
 // MeasurePeer gives kvcluster and another indexer the same input in interleaved runs of fresh
-// processes. An answer of either that differs from the reference model is an error.
+// processes. An answer of either that differs from the reference model is an error. If rows fail,
+// the report has the others.
 func MeasurePeer(ctx context.Context, c PeerConfig) (*Report, error) {
 	rows, err := c.selectRows()
 	if err == nil && slices.ContainsFunc(rows, func(r peerRow) bool { return r.peer() == armDynamo }) {
@@ -94,32 +109,63 @@ func MeasurePeer(ctx context.Context, c PeerConfig) (*Report, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir, err := os.MkdirTemp("", "kvcluster-peer-")
+	return c.measure(ctx, "peer", rows)
+}
+
+func (c PeerConfig) measure(ctx context.Context, name string, rows []peerRow) (*Report, error) {
+	if err := c.Validate(); err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp("", "kvcluster-"+name+"-")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
 	b := &peerBench{PeerConfig: c, dir: dir}
-	report := &Report{Name: "peer", Time: time.Now().UTC().Truncate(time.Second), Host: thisHost(), Trace: c.Trace, Generated: c.Trace == "", Quick: c.Quick, Repeat: c.Repeat}
+	report := &Report{Name: name, Time: time.Now().UTC().Truncate(time.Second), Host: thisHost(), Trace: c.Trace, Generated: c.Trace == "", Quick: c.Quick, Repeat: c.Repeat}
+	var failed []error
 	for _, row := range rows {
-		c.Progress(row.Name + ": inputs")
-		repetition, err := row.prepare(ctx, b)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", row.Name, err)
+		if ctx.Err() != nil {
+			break
 		}
-		s := rowState{row: row.Row, inputs: b.inputs, repeat: c.Repeat, figures: map[string][]float64{}}
-		for rep := range c.Repeat {
-			c.Progress(fmt.Sprintf("%s: repetition %d of %d", row.Name, rep+1, c.Repeat))
-			first := rep % len(row.Arms)
-			figures, err := repetition(ctx, slices.Concat(row.Arms[first:], row.Arms[:first]))
-			if err != nil {
-				return nil, fmt.Errorf("%s, repetition %d: %w", row.Name, rep+1, err)
-			}
-			s.addCompared(figures)
+		if r, err := b.measureRow(ctx, row); err != nil {
+			failed = append(failed, fmt.Errorf("%s: %w", row.Name, err))
+		} else {
+			report.Rows = append(report.Rows, r)
 		}
-		report.Rows = append(report.Rows, s.report())
 	}
-	return report, nil
+	return report, errors.Join(append(failed, ctx.Err())...)
+}
+
+// measureRow measures all arms in every repetition, each time starting with the next.
+func (b *peerBench) measureRow(ctx context.Context, row peerRow) (RowReport, error) {
+	defer b.endRow()
+	b.doing = row.Name + ": "
+	b.stage("inputs")
+	repetition, err := row.prepare(ctx, b)
+	if err != nil {
+		return RowReport{}, err
+	}
+	s := rowState{row: row.Row, repeat: b.Repeat, figures: map[string][]float64{}}
+	for rep := range b.Repeat {
+		b.doing = fmt.Sprintf("%s: repetition %d of %d ", row.Name, rep+1, b.Repeat)
+		b.stage("")
+		first := rep % len(row.Arms)
+		figures, err := repetition(ctx, slices.Concat(row.Arms[first:], row.Arms[:first]))
+		if err != nil {
+			return RowReport{}, fmt.Errorf("repetition %d: %w", rep+1, err)
+		}
+		s.addCompared(figures)
+	}
+	s.inputs = b.inputs
+	return s.report(), nil
+}
+
+func (b *peerBench) endRow() {
+	for _, stop := range b.afterRow {
+		stop()
+	}
+	b.afterRow = nil
 }
 
 // addCompared adds the figures of one repetition, and their ratios to the peer's in that repetition.
@@ -127,7 +173,7 @@ func (s *rowState) addCompared(figures map[string]float64) {
 	peer := s.row.peer()
 	for name, v := range figures {
 		s.figures[name] = append(s.figures[name], v)
-		if arm, key, _ := strings.Cut(name, "."); arm != peer {
+		if arm, key, _ := strings.Cut(name, "."); arm != peer && figures[peer+"."+key] != 0 {
 			s.figures[name+".ratio"] = append(s.figures[name+".ratio"], v/figures[peer+"."+key])
 		}
 	}
@@ -137,9 +183,7 @@ func (r *Row) peer() string { return r.Arms[len(r.Arms)-1] }
 
 func (c *PeerConfig) selectRows() (rows []peerRow, err error) {
 	programs := map[string]struct{ flag, path string }{armDynamo: {"--python", c.Python}, armChain: {"--chain", c.Chain}}
-	var names []string
 	for _, row := range peerRows() {
-		names = append(names, row.Name)
 		program, named := programs[row.peer()], slices.Contains(c.Only, row.Name)
 		if named && program.path == "" {
 			return nil, fmt.Errorf("%w: row %s needs %s", ErrJob, row.Name, program.flag)
@@ -148,15 +192,26 @@ func (c *PeerConfig) selectRows() (rows []peerRow, err error) {
 			rows = append(rows, row)
 		}
 	}
-	for _, name := range c.Only {
-		if !slices.Contains(names, name) {
-			return nil, fmt.Errorf("%w: unknown row %q; the rows are %s", ErrJob, name, strings.Join(names, ", "))
-		}
+	if err := checkRowNames(c.Only, peerRows(), func(r peerRow) string { return r.Name }); err != nil {
+		return nil, err
 	}
 	if len(rows) == 0 {
 		return nil, fmt.Errorf("%w: no peer to compare with; give --python, --chain or both", ErrJob)
 	}
 	return rows, nil
+}
+
+func checkRowNames[R any](only []string, rows []R, nameOf func(R) string) error {
+	var names []string
+	for _, row := range rows {
+		names = append(names, nameOf(row))
+	}
+	for _, name := range only {
+		if !slices.Contains(names, name) {
+			return fmt.Errorf("%w: unknown row %q; the rows are %s", ErrJob, name, strings.Join(names, ", "))
+		}
+	}
+	return nil
 }
 
 // onlyLoopback refuses a machine on which Dynamo's indexer, which always listens on all

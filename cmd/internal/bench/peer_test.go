@@ -62,7 +62,7 @@ func TestRowsFollowTheGivenPeers(t *testing.T) {
 		config PeerConfig
 		rows   int // 0 = a usage error
 	}{
-		{PeerConfig{Python: "p"}, 5},
+		{PeerConfig{Python: "p"}, 6},
 		{PeerConfig{Chain: "c"}, 2},
 		{PeerConfig{Python: "p", Chain: "c", Only: []string{"chain"}}, 1},
 		{PeerConfig{Python: "p", Only: []string{"chain"}}, 0},

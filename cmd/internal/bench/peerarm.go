@@ -45,9 +45,9 @@ func (b *peerBench) start(ctx context.Context, arm string, tape *engineTape) (a 
 		return nil, err
 	}
 	if arm == armDynamo {
-		err = a.launchDynamo(ctx, b.Python, dir)
+		err = a.launchDynamo(ctx, []string{b.Python}, dir)
 	} else {
-		err = a.launchOurs(ctx, b.Ours, dir, map[string]int{armOne: 1, armThree: 3}[arm])
+		err = a.launchOurs(ctx, b.command(arm), dir, map[string]int{armOne: 1, armRelease: 1, armThree: 3}[arm])
 	}
 	if err != nil {
 		return nil, err
@@ -79,13 +79,13 @@ func (a *peerArm) launchOurs(ctx context.Context, command []string, dir string, 
 	return await(ctx, clusterReady, func() error { return balanced(ctx, a.nodes, min(n, 2)) })
 }
 
-func (a *peerArm) launchDynamo(ctx context.Context, python, dir string) error {
+func (a *peerArm) launchDynamo(ctx context.Context, python []string, dir string) error {
 	at, err := rig.FreeAddresses(1)
 	if err != nil {
 		return err
 	}
 	_, port, _ := net.SplitHostPort(at[0])
-	p, err := (&rig.Launcher{Command: []string{python}, Dir: dir}).Run(armDynamo, "-c", dynamoMain, "--port", port)
+	p, err := (&rig.Launcher{Command: python, Dir: dir}).Run(armDynamo, "-c", dynamoMain, "--port", port)
 	if err != nil {
 		return err
 	}

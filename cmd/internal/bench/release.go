@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -37,30 +36,26 @@ type measureArm func(arm string) (float64, error)
 // releaseBench is what the rows share.
 type releaseBench struct {
 	peerBench
-	commands map[string][]string // by arm
-	work     *clusterWork        // of the query rows; nil before the first
+	work *clusterWork // of the query rows; nil before the first
 }
 
 func releaseRows() []releaseRow {
-	type target struct {
-		arm       string
-		must, aim float64
-	}
-	row := func(name, title, unit string, targets ...target) Row {
-		r := Row{Name: name, Title: title, Arms: []string{armRelease}, Measures: []Measure{{Key: armRelease, Title: armRelease, Unit: unit}}}
-		for _, t := range targets {
-			r.Arms = append(r.Arms, t.arm)
-			r.Measures = append(r.Measures, Measure{Key: t.arm, Title: t.arm, Unit: unit},
-				Measure{Key: t.arm + ".ratio", Title: t.arm + " over " + armRelease, Unit: "x", AtLeast: t.must, Aim: t.aim})
+	row := func(name, title, unit string, arms ...string) Row {
+		r := Row{Name: name, Title: title, Arms: append([]string{armRelease}, arms...), Measures: []Measure{{Key: armRelease, Title: armRelease, Unit: unit}}}
+		for _, arm := range arms {
+			r.Measures = append(r.Measures, Measure{Key: arm, Title: arm, Unit: unit},
+				Measure{Key: arm + ".ratio", Title: arm + " over " + armRelease, Unit: "x", AtLeast: 1.05, Aim: 0.8})
 		}
 		return r
 	}
 	return []releaseRow{
-		{row("block16", "CPU per block operation, saturated ingest, block size 16", "ns", target{armOne, 0.85, 0.6}), ingestCost(16, 3000, 65_536)},
-		{row("page1", "CPU per block operation, saturated ingest, page size 1", "ns", target{armOne, 0.85, 0.6}), ingestCost(1, 350, 131_072)},
-		{row("query1", "CPU per query, one node, as JSON and through the Go client", "us", target{armOne, 0.75, 0.5}, target{armClient, 0.55, 0.3}), queryCost(1, queryCPU)},
-		{row("query8", "CPU per JSON query, summed over eight nodes", "us", target{armOne, 0.6, 0.35}), queryCost(8, queryCPU)},
-		{row("lone3", "median latency of a lone JSON query, three nodes", "us", target{armOne, 1.05, 0.8}), queryCost(3, loneLatency)},
+		{row("ingest2000", "CPU per block operation, saturated ingest from 2,000 workers", "ns", armOne), fleetCost(saturatedFleet)},
+		{row("query2000", "CPU per query through the Go client, one node with 2,000 workers", "us", armOne), fleetCost(fleetQueries)},
+		{row("block16", "CPU per block operation, saturated ingest, block size 16", "ns", armOne), ingestCost(16, 3000, 65_536)},
+		{row("page1", "CPU per block operation, saturated ingest, page size 1", "ns", armOne), ingestCost(1, 350, 131_072)},
+		{row("query1", "CPU per query, one node, as JSON and through the Go client", "us", armOne, armClient), queryCost(1, queryCPU)},
+		{row("query8", "CPU per JSON query, summed over eight nodes", "us", armOne), queryCost(8, queryCPU)},
+		{row("lone3", "median latency of a lone JSON query, three nodes", "us", armOne), queryCost(3, loneLatency)},
 	}
 }
 
@@ -69,24 +64,15 @@ func releaseRows() []releaseRow {
 // If rows fail, the report has the others.
 func MeasureRelease(ctx context.Context, c ReleaseConfig) (*Report, error) {
 	rows := releaseRows()
-	var names []string
-	for _, row := range rows {
-		names = append(names, row.Name)
-	}
-	for _, name := range c.Only {
-		if !slices.Contains(names, name) {
-			return nil, fmt.Errorf("%w: unknown row %q; the rows are %s", ErrJob, name, strings.Join(names, ", "))
-		}
+	if err := checkRowNames(c.Only, rows, func(r releaseRow) string { return r.Name }); err != nil {
+		return nil, err
 	}
 	dir, err := os.MkdirTemp("", "kvcluster-release-")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	b := &releaseBench{
-		peerBench: peerBench{PeerConfig: PeerConfig{Trace: c.Trace, Quick: c.Quick}, dir: dir},
-		commands:  map[string][]string{armOne: c.Ours, armRelease: c.Baseline},
-	}
+	b := &releaseBench{peerBench: peerBench{PeerConfig: PeerConfig{Ours: c.Ours, Baseline: c.Baseline, Trace: c.Trace, Quick: c.Quick}, dir: dir}}
 	report := &Report{Name: "release", Time: time.Now().UTC().Truncate(time.Second), Host: thisHost(), Trace: c.Trace, Generated: c.Trace == "", Quick: c.Quick, Repeat: c.Repeat}
 	var failed []error
 	for _, row := range rows {
@@ -133,9 +119,8 @@ func ingestCost(blockSize, requests, capacity int) func(context.Context, *releas
 			return err
 		}
 		return repeat(func(arm string) (float64, error) {
-			b.Ours = b.commands[arm]
-			figures, err := repetition(ctx, []string{armOne})
-			return 1e3 / figures[armOne+".rate"], err
+			figures, err := repetition(ctx, []string{arm})
+			return 1e3 / figures[arm+".rate"], err
 		})
 	}
 }

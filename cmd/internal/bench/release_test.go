@@ -11,12 +11,12 @@ import (
 func TestReleaseInItsShortForm(t *testing.T) {
 	t.Parallel()
 	bin := []string{buildCommand(t)}
-	c := ReleaseConfig{Ours: bin, Baseline: bin, Only: []string{"page1", "query1"}, Repeat: 1, Quick: true, Progress: func(string) {}}
+	c := ReleaseConfig{Ours: bin, Baseline: bin, Only: []string{"ingest2000", "query2000", "page1", "query1"}, Repeat: 1, Quick: true, Progress: func(string) {}}
 	r, err := MeasureRelease(t.Context(), c)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i, want := range []int{3, 5} {
+	for i, want := range []int{3, 3, 3, 5} {
 		if measures := r.Rows[i].Measures; len(measures) != want || slices.ContainsFunc(measures, func(m MeasureReport) bool { return !(m.Median > 0) }) {
 			t.Errorf("%s: %+v", r.Rows[i].Name, measures)
 		}

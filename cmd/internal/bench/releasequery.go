@@ -55,9 +55,9 @@ func queryCost(n int, measure func(context.Context, *queryTarget) (float64, erro
 		}
 		targets := map[string]*queryTarget{}
 		var loading errgroup.Group // in parallel, since most of it is waiting for the shard map to settle
-		for arm, command := range b.commands {
+		for _, arm := range []string{armOne, armRelease} {
 			t, c := &queryTarget{queries: b.work.queries, bodies: bodies}, c
-			targets[arm], c.Command = t, command
+			targets[arm], c.Command = t, b.command(arm)
 			engines, openErr := b.work.engines.open()
 			if err = errors.Join(err, openErr); openErr != nil {
 				continue

@@ -1,0 +1,180 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/routerload"
+)
+
+const (
+	smallFleet = 16
+	// A routed prompt is the system prompt, the start of a prompt that one worker holds, and newTokens or more.
+	routedTokens, newTokens = 2048, 128
+)
+
+var requestFigures = []figure{
+	{key: "growth", title: "large fleet over small", unit: "x", must: 2, noRatio: true},
+	{key: "small", title: "16 workers", unit: "ms"},
+	{key: "large", title: "large fleet", unit: "ms"},
+	{key: "node", title: "large fleet, the node's part", unit: "ms"},
+	{key: "rate", title: "large fleet, requests per CPU-second of the router", unit: "1/s", noRatio: true},
+}
+
+// routedArm is a node and a quiet fleet that serves requests. Routers come and go.
+type routedArm struct {
+	*pacedArm
+	launcher *rig.Launcher
+	prompts  []pacedfleet.Prompt
+	bodies   [][]byte
+	next     int
+}
+
+// startRouted starts a node of each program, which lasts until the end of the row.
+func (b *peerBench) startRouted(ctx context.Context, workers int) (map[string]*routedArm, error) {
+	arms := map[string]*routedArm{}
+	for _, arm := range []string{armOne, armRelease} {
+		if b.command(arm) == nil {
+			continue
+		}
+		paced, err := b.startPaced(ctx, arm, 1, pacedfleet.Config{Workers: workers, PromptBlocks: 128, Capacity: 288, Serve: true})
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", arm, err)
+		}
+		b.afterRow = append(b.afterRow, paced.close)
+		a := &routedArm{pacedArm: paced, launcher: &rig.Launcher{Command: slices.Concat(lowly, b.command(arm)), Dir: paced.dir, Env: []string{"GOMAXPROCS=1"}}}
+		a.makePrompts(b.fleet().Workers)
+		arms[arm] = a
+	}
+	return arms, nil
+}
+
+// makePrompts makes n different prompts that reach all workers in random order. A router may have
+// to probe an engine that it has not used lately, and that must count.
+func (a *routedArm) makePrompts(n int) {
+	random := rand.New(rand.NewPCG(7, 8))
+	for _, i := range random.Perm(n) {
+		p := a.fleet.Newest(i % a.fleet.Workers)
+		p.Cached = min(p.Cached, routedTokens-newTokens)
+		_, tail := randomBlocks(random, 1, routedTokens-p.Cached)
+		a.bodies = append(a.bodies, routerload.Body(append(p.Tokens[:p.Cached], tail...)))
+		p.Tokens = nil
+		a.prompts = append(a.prompts, p)
+	}
+}
+
+// withRouter calls fn with a fresh router, and with the router and the node as an arm.
+func (a *routedArm) withRouter(ctx context.Context, kind routerload.Kind, fn func(*routerload.Router, *pacedArm) error) error {
+	router, err := routerload.Start(ctx, a.launcher, kind, a.nodes[0].url, "")
+	if err != nil {
+		return err
+	}
+	defer router.Close()
+	return fn(router, &pacedArm{peerArm: peerArm{nodes: []*benchNode{{Process: router.Process}, a.nodes[0]}}})
+}
+
+// send sends one request at a time for the duration d, and checks that they follow the caches.
+func (a *routedArm) send(ctx context.Context, router *routerload.Router, d time.Duration) (requests int, err error) {
+	hits := 0
+	for began := time.Now(); requests == 0 || time.Since(began) < d; requests++ {
+		a.next = (a.next + 1) % len(a.prompts)
+		p := a.prompts[a.next]
+		got, err := router.Complete(ctx, a.bodies[a.next])
+		switch {
+		case err != nil:
+			return 0, err
+		case got.Basis != "cache" || got.Predicted < pacedfleet.SystemTokens || got.Worker == string(p.Worker) && got.Predicted < p.Cached:
+			return 0, fmt.Errorf("%w: routed as %+v, but worker %s holds %d tokens", ErrWrongAnswers, got, p.Worker, p.Cached)
+		case got.Worker == string(p.Worker):
+			hits++
+		}
+	}
+	if hits < requests/2 { // load may outweigh the cache
+		return 0, fmt.Errorf("%w: only %d of %d requests went to the worker that holds their prompt", ErrWrongAnswers, hits, requests)
+	}
+	return requests, nil
+}
+
+// prepareIdleProxy measures a fresh proxy once it has met all engines.
+func prepareIdleProxy(ctx context.Context, b *peerBench) (peerRepetition, error) {
+	workers, warmUp, window := b.fleet().Workers, b.window(), 2*b.window()
+	arms, err := b.startRouted(ctx, workers)
+	b.inputs = fmt.Sprintf("%d workers; a window of %v, %v after the proxy is ready", workers, window, warmUp)
+	return inTurn(func(ctx context.Context, arm string) (figures map[string]float64, err error) {
+		b.stage(arm)
+		err = arms[arm].withRouter(ctx, routerload.Proxy, func(router *routerload.Router, both *pacedArm) error {
+			if err := sleepFor(ctx, warmUp); err != nil {
+				return err
+			}
+			cores, _, err := both.coresOf(func() error { return sleepFor(ctx, window) })
+			if err != nil {
+				return err
+			}
+			figures = map[string]float64{"cores": cores[0]}
+			_, err = arms[arm].send(ctx, router, 0)
+			return err
+		})
+		return figures, err
+	}), err
+}
+
+// requestCost is CPU in milliseconds per request.
+type requestCost struct {
+	router, node float64 // beyond idle
+	grossRouter  float64
+}
+
+// cost measures a fresh router under requests for the duration d. The warm-up before and the idle
+// measurement after it each last for idle.
+func (a *routedArm) cost(ctx context.Context, kind routerload.Kind, d, idle time.Duration) (c requestCost, err error) {
+	err = a.withRouter(ctx, kind, func(router *routerload.Router, both *pacedArm) error {
+		if _, err := a.send(ctx, router, idle); err != nil {
+			return err
+		}
+		requests, began := 0, time.Now()
+		busy, _, err := both.coresOf(func() (err error) {
+			requests, err = a.send(ctx, router, d)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		each := milliseconds(time.Since(began)) / float64(requests)
+		quiet, _, err := both.coresOf(func() error { return sleepFor(ctx, idle) })
+		if err == nil {
+			c = requestCost{(busy[0] - quiet[0]) * each, (busy[1] - quiet[1]) * each, busy[0] * each}
+		}
+		return err
+	})
+	return c, err
+}
+
+// routedRequests measures the same router in front of a small and a large fleet.
+func routedRequests(kind routerload.Kind) func(context.Context, *peerBench) (peerRepetition, error) {
+	return func(ctx context.Context, b *peerBench) (peerRepetition, error) {
+		// By default this is the period of the routers' probes and polls.
+		workers, window := b.fleet().Workers, b.window()*2/5
+		small, err := b.startRouted(ctx, smallFleet)
+		if err != nil {
+			return nil, err
+		}
+		large, err := b.startRouted(ctx, workers)
+		b.inputs = fmt.Sprintf("%d and %d workers; prompts of %d tokens, one at a time for %v, all checked; idle CPU subtracted",
+			smallFleet, workers, routedTokens, window)
+		return inTurn(func(ctx context.Context, arm string) (map[string]float64, error) {
+			b.stage(arm)
+			few, fewErr := small[arm].cost(ctx, kind, window, window/4)
+			many, manyErr := large[arm].cost(ctx, kind, window, window)
+			return map[string]float64{
+				"small": few.router + few.node, "large": many.router + many.node, "node": many.node,
+				"growth": (many.router + many.node) / (few.router + few.node), "rate": 1e3 / many.grossRouter,
+			}, errors.Join(fewErr, manyErr)
+		}), err
+	}
+}

@@ -1,0 +1,82 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+)
+
+// fleetLoadFlags size the rows that play a fleet in real time.
+type fleetLoadFlags struct {
+	Workers int           `help:"Workers of the real-time fleet. Default: 2000, or as many as Dynamo has descriptors for."`
+	Rate    float64       `help:"Requests per second of each worker; a request is 25 batches. Default: 0.25."`
+	Window  time.Duration `help:"Duration of an ingest measurement; the others scale with it. Default: 5s."`
+}
+
+type benchRealtimeCmd struct {
+	Baseline string   `help:"Another kvcluster binary to compare with in interleaved runs." type:"existingfile" placeholder:"FILE"`
+	Only     []string `help:"Rows to measure: one, eight, idle, proxy, picker. Default: all."`
+	Repeat   int      `help:"Runs of each binary." default:"5" short:"n"`
+	fleetLoadFlags
+	Quick bool   `help:"Small inputs, to check that it runs."`
+	Out   string `help:"Write realtime.json and the chart realtime.svg into this directory." type:"path" placeholder:"DIR"`
+}
+
+// Help explains the rows.
+func (benchRealtimeCmd) Help() string {
+	return `Plays a fleet in an open loop. Every worker has its own sockets and publishes small batches
+with evictions. Sampled scores and all routing decisions are checked. Targets refer to release 0.3
+as the baseline.
+
+Rows:
+  one, eight     cores, memory, publish-to-visible lag and query latency of one and eight nodes
+  idle           CPU of a proxy without requests
+  proxy, picker  CPU per request of the router and its node, with 16 workers and with all
+
+Examples:
+  kvcluster bench realtime --only one --repeat 1
+  kvcluster bench realtime --baseline ./kvcluster-old --out bench-out`
+}
+
+// Run measures and prints.
+func (c *benchRealtimeCmd) Run(a *app) error {
+	cfg := bench.PeerConfig{Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, FleetLoad: bench.FleetLoad(c.fleetLoadFlags)}
+	if c.Baseline != "" {
+		cfg.Baseline = []string{c.Baseline}
+	}
+	return runComparison(a, bench.MeasureRealtime, cfg, c.Out)
+}
+
+// runComparison measures this program, and prints the rows that succeeded.
+func runComparison(a *app, measure func(context.Context, bench.PeerConfig) (*bench.Report, error), cfg bench.PeerConfig, out string) error {
+	self, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("find this program: %w", err)
+	}
+	if cfg.Repeat < 1 {
+		return fmt.Errorf("%w: --repeat %d, want at least 1", errUsage, cfg.Repeat)
+	}
+	if out != "" {
+		if err := os.MkdirAll(out, 0o755); err != nil {
+			return fmt.Errorf("%w: --out: %w", errUsage, err)
+		}
+	}
+	progress, stop := benchProgress(a.stderr)
+	cfg.Ours, cfg.Progress = []string{self}, progress
+	r, err := measure(a.ctx, cfg)
+	stop()
+	switch {
+	case errors.Is(err, bench.ErrJob):
+		return fmt.Errorf("%w: %w", errUsage, err)
+	case r == nil || len(r.Rows) == 0:
+		return err
+	}
+	if err = errors.Join(err, r.Print(a.stdout)); out != "" {
+		err = errors.Join(err, writeReport(a, r, out, r.Name))
+	}
+	return err
+}
