@@ -9,19 +9,27 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
 func TestClusterRollingUpgrade(t *testing.T) {
+	t.Parallel()
+	for _, from := range []release{release02, previousRelease} {
+		t.Run(from.commit, func(t *testing.T) { testRollingUpgrade(t, from) })
+	}
+}
+
+func testRollingUpgrade(t *testing.T, from release) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 0)
-	current, old := c.bin, previousRelease(t)
+	current, old := c.bin, from.binary(t)
 	if old == "" {
-		t.Logf("this checkout lacks commit %s, so --max-protocol stands in for the previous release", previousCommit)
+		t.Logf("this checkout lacks commit %s, so --max-protocol stands in for it", from.commit)
 	}
 	startOld := func(name string) error {
-		flags := []string{"--max-protocol", fmt.Sprint(previousProtocol)}
+		flags := []string{"--max-protocol", fmt.Sprint(from.protocol)}
 		if old != "" {
 			c.bin, flags = old, nil
 			defer func() { c.bin = current }()
@@ -65,9 +73,9 @@ func TestClusterRollingUpgrade(t *testing.T) {
 		c.start(name)
 		check(protocol)
 	}
-	check(previousProtocol)
-	upgrade("n1", previousProtocol)
-	upgrade("n2", previousProtocol)
+	check(from.protocol)
+	upgrade("n1", from.protocol)
+	upgrade("n2", from.protocol)
 	drain := func(name string) error {
 		index, err := client.NewWithOptions(c.nodes[name].url, client.Options{Timeout: time.Minute})
 		if err != nil {
@@ -78,7 +86,9 @@ func TestClusterRollingUpgrade(t *testing.T) {
 		return err
 	}
 	for _, name := range []string{"n1", "n3"} {
-		if err := drain(name); !errors.Is(err, client.ErrRefused) || !strings.Contains(err.Error(), "draining a worker requires") {
+		err := drain(name)
+		refused := errors.Is(err, client.ErrRefused) && strings.Contains(err.Error(), "draining a worker requires")
+		if supported := from.protocol >= state.Protocol9; supported && err != nil || !supported && !refused {
 			t.Fatalf("a drain at %s in a mixed cluster: %v", name, err)
 		}
 	}
@@ -86,33 +96,25 @@ func TestClusterRollingUpgrade(t *testing.T) {
 	if err := startOld("n2"); err != nil {
 		t.Fatalf("rollback before the raise: %v", err)
 	}
-	check(previousProtocol)
-	upgrade("n3", previousProtocol)
+	check(from.protocol)
+	upgrade("n3", from.protocol)
 	upgrade("n2", member.MaxProtocol)
 	if err := drain("n3"); err != nil {
 		t.Fatal(err)
 	}
 
 	stop("n3")
-	if err := startOld("n3"); err == nil || !strings.Contains(err.Error(), fmt.Sprint("protocol version ", member.MaxProtocol)) {
-		t.Fatalf("rollback after the raise: %v", err)
-	}
-	// Without seeds the node keeps waiting for its known peers, and must say why.
-	seed := c.seed
-	c.seed = ""
-	pinned, err := c.begin("n3", "--max-protocol", fmt.Sprint(previousProtocol))
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.seed, c.nodes["n3"] = seed, pinned
-	await(t, time.Minute, func() string {
-		if log := lastLines(pinned.log, 100); !strings.Contains(log, `for="compatible peers. The node`) {
-			return log
+	if err := startOld("n3"); from.protocol == member.MaxProtocol {
+		if err != nil {
+			t.Fatalf("rollback after the last node: %v", err)
 		}
-		return ""
-	})
-	c.kill("n3")
-	c.start("n3")
+	} else {
+		if err == nil || !strings.Contains(err.Error(), fmt.Sprint("protocol version ", member.MaxProtocol)) {
+			t.Fatalf("rollback after the raise: %v", err)
+		}
+		c.expectWaitingForCompatiblePeers(t, "n3", from.protocol)
+		c.start("n3")
+	}
 	check(member.MaxProtocol) // so a drained worker has kept its blocks and its stream
 	for name, p := range c.nodes {
 		var workers []api.Worker
@@ -120,4 +122,23 @@ func TestClusterRollingUpgrade(t *testing.T) {
 			t.Errorf("%s has lost the drain: %+v", name, workers)
 		}
 	}
+}
+
+// expectWaitingForCompatiblePeers starts a stopped node at an outdated protocol. Without seeds it
+// keeps waiting for its known peers, and must say why.
+func (c *processes) expectWaitingForCompatiblePeers(t *testing.T, name string, protocol int) {
+	seed := c.seed
+	c.seed = ""
+	pinned, err := c.begin(name, "--max-protocol", fmt.Sprint(protocol))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.seed, c.nodes[name] = seed, pinned
+	await(t, time.Minute, func() string {
+		if log := lastLines(pinned.log, 100); !strings.Contains(log, `for="compatible peers. The node`) {
+			return log
+		}
+		return ""
+	})
+	c.kill(name)
 }
