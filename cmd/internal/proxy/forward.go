@@ -47,12 +47,12 @@ func (d *delivery) run() *routing.Error {
 		switch connected, err := d.forward(attempt); {
 		case err == nil || d.r.Context().Err() != nil:
 			return nil
-		case errors.Is(err, errRefused) && d.route.HasNext():
+		case errors.Is(err, errRefused):
 		case errors.Is(err, errEvicted):
 			return routing.ErrOverloaded
 		case errors.Is(err, errSilent):
 			return routing.Errorf(http.StatusGatewayTimeout, "engine_timeout", "the engine stopped responding and may have received the request; it was not retried")
-		case connected && !errors.Is(err, errRefused):
+		case connected:
 			return routing.Errorf(http.StatusBadGateway, "engine_failed", "the engine failed before responding and may have received the request; it was not retried")
 		case !d.route.HasNext():
 			return routing.Errorf(http.StatusServiceUnavailable, "engines_unreachable", "no engine accepted the request; retry later, and check the proxy's log")
@@ -123,7 +123,9 @@ func (d *delivery) accept(res *http.Response, observed *response) error {
 		res.Header.Set("Content-Length", strconv.Itoa(len(list)))
 	}
 	observed.ReadCloser, res.Body = res.Body, observed
-	if routing.Refusal(res.StatusCode) && d.route.HasNext() {
+	streams := res.StatusCode == http.StatusOK && strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream")
+	refused := routing.Refusal(res.StatusCode) || streams && d.route.HasNext() && observed.refuses()
+	if refused && d.route.HasNext() {
 		if _, held := d.body.Bytes(); held {
 			return errRefused
 		}
@@ -201,23 +203,4 @@ func (u *upload) Close() error {
 	defer u.mu.Unlock()
 	u.unread = nil
 	return nil
-}
-
-// response shows an engine's response to the attempt on its way to the client.
-type response struct {
-	io.ReadCloser
-	attempt  *routing.Attempt
-	watchdog *watchdog
-	err      error // of the last read
-}
-
-func (r *response) Read(p []byte) (n int, err error) {
-	r.watchdog.waiting(true)
-	n, r.err = r.ReadCloser.Read(p)
-	r.watchdog.waiting(false)
-	r.attempt.Observe(p[:n])
-	if errors.Is(r.err, io.EOF) { // before the client can send its next request
-		r.attempt.End(routing.Completed, nil)
-	}
-	return n, r.err
 }

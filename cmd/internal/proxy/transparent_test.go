@@ -26,40 +26,16 @@ func newKeyedRig(t *testing.T, options ...func(*Config)) *rig {
 // request sends a request line such as "GET /path" with the key, unless the header pairs replace it.
 func (r *rig) request(line, body string, pairs ...string) (*http.Response, string) {
 	r.Helper()
-	method, target, _ := strings.Cut(line, " ")
-	req, err := http.NewRequestWithContext(r.Context(), method, r.url+target, strings.NewReader(body))
+	res, text, err := routingtest.Send(r.Context(), r.url, line, body, pairs...)
 	if err != nil {
 		r.Fatal(err)
 	}
-	req.Header.Set("Authorization", routingtest.Key)
-	for i := 0; i < len(pairs); i += 2 {
-		req.Header.Set(pairs[i], pairs[i+1])
-	}
-	res, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
-	if err != nil {
-		r.Fatal(err)
-	}
-	defer res.Body.Close()
-	text, err := io.ReadAll(res.Body)
-	if err != nil {
-		r.Fatal(err)
-	}
-	return res, string(text)
+	return res, text
 }
 
-// dial opens a connection and writes text.
 func (r *rig) dial(text string) net.Conn {
 	r.Helper()
-	conn, err := net.Dial("tcp", strings.TrimPrefix(r.url, "http://"))
-	if err == nil {
-		r.Cleanup(func() { conn.Close() })
-		_ = conn.SetDeadline(time.Now().Add(routingtest.Timeout))
-		_, err = io.WriteString(conn, text)
-	}
-	if err != nil {
-		r.Fatal(err)
-	}
-	return conn
+	return routingtest.Dial(r.T, r.url, text)
 }
 
 func (r *rig) readResponse(from io.Reader) *http.Response {

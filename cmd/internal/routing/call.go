@@ -16,11 +16,12 @@ type Call struct {
 	route  string // the decoded path, without a gateway's prefix; "" = unknown
 	query  string
 
-	authorization, contentType, encoding string
+	authorization, session, contentType, encoding string
 
 	listed   bool // the path is exactly a client route
 	prefixed bool
-	keyless  bool // the engine may serve it without its key
+	keyless  bool   // the engine may serve it without its key
+	denied   *Error // see Denied
 }
 
 // NewCall classifies a request by its method, its escaped path and query, and its headers. A
@@ -38,6 +39,9 @@ func (f *Front) NewCall(method, target string, header func(name string) string) 
 		front: f, method: cmp.Or(method, http.MethodPost), route: path, query: query,
 		authorization: header("Authorization"), contentType: header("Content-Type"),
 		encoding: cmp.Or(header("X-Body-Compressed"), header("Content-Encoding")), // the first is SGLang's
+	}
+	if name := f.core.cfg.SessionHeader; name != "" {
+		c.session = header(name)
 	}
 	if path == "" {
 		return c
@@ -67,7 +71,7 @@ func (c *Call) Keyless() bool { return c.keyless }
 
 // HeaderBytes returns the size of the header values that the call keeps.
 func (c *Call) HeaderBytes() int {
-	return len(c.route) + len(c.query) + len(c.authorization) + len(c.contentType) + len(c.encoding)
+	return len(c.route) + len(c.query) + len(c.authorization) + len(c.session) + len(c.contentType) + len(c.encoding)
 }
 
 // Route routes the call. The front end sets Body, Eligible and ResponseHidden in req.
@@ -87,7 +91,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *Error) {
 		defer view.Release()
 		req.Body = view
 	}
-	req.Path, req.Authorization = c.routingPath(ctx), c.authorization
+	req.Path, req.Authorization, req.Session = c.routingPath(ctx), c.authorization, c.session
 	req.Lenient = f.cfg.Gateway || !isGuarded(req.Path) || c.encoding != ""
 	if f.cfg.Gateway { // it often replaces the client's key after routing
 		req.Authorization = cmp.Or(f.core.EngineAuthorization(), c.authorization)
@@ -126,6 +130,10 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *Error) {
 		if refusal == nil {
 			return attempt, nil
 		}
+		if !c.listed && c.method == http.MethodGet {
+			c.denied = refusal
+			return attempt, nil
+		}
 		if refusal != errKeyUnchecked {
 			attempt.Responded(refusal.Status)
 			return nil, refusal
@@ -136,6 +144,10 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *Error) {
 		}
 	}
 }
+
+// Denied returns the error that must replace an engine's response, or nil. An unlisted GET is let
+// through without a valid key, because a gateway may answer it itself, as it does a health check.
+func (c *Call) Denied() *Error { return c.denied }
 
 // Responded calls Attempt.Responded. It returns the headers that describe the decision only if
 // the status shows that an engine accepted the client.
