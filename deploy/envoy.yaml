@@ -2,6 +2,8 @@
 # Change the listener's address and the pickers' endpoints. The picker names the engines.
 admin:
   address: {socket_address: {address: 127.0.0.1, port_value: 9901}}
+layered_runtime:
+  layers: [{name: routes, static_layer: {re2.max_program_size.error_level: 1000}}]
 static_resources:
   listeners:
   - address: {socket_address: {address: 127.0.0.1, port_value: 8080}}
@@ -13,14 +15,20 @@ static_resources:
           stat_prefix: inference
           stream_idle_timeout: 3600s # a response without streaming is silent until it ends
           normalize_path: true
+          upgrade_configs: [{upgrade_type: websocket}]
           route_config:
             virtual_hosts:
             - name: all
               domains: ["*"]
               routes:
-              # The engines' administrative routes stay unreachable.
-              - match: {safe_regex: {regex: '/v1/(chat/completions|completions|embeddings|messages|models|responses(/resp_[\w-]+(/cancel)?)?)'}}
-                route: {cluster: engines, timeout: 0s}
+              # Inference and tokenizing. The engines' administrative routes stay unreachable.
+              - match: {safe_regex: {regex: '/v1/((chat/)?completions(/(de)?render)?|chat/completions/batch|messages(/count_tokens|/render)?|responses(/\w[\w.:-]*(/cancel)?)?|models(/[^%]+)?)'}}
+                route: &engines {cluster: engines, timeout: 0s} # the default ends a generation after 15 s
+              - match: {safe_regex: {regex: '/v1/(embeddings|audio/(transcriptions|translations)|realtime|decisions|systemone)|/v2/(embed|rerank)|/inference/v1/generate|/cohere/v2/chat(/render)?'}}
+                route: *engines
+              # vLLM serves some of these without its API key, so the picker checks the key.
+              - match: {safe_regex: {regex: '(/v1)?/(classify|score|rerank|tokenize|detokenize)|/(generate|encode|pooling|generative_scoring|invocations|vertex_generate|tokenizer_info|parse_function_call|separate_reasoning)|/api/(chat|generate|show|tags)'}}
+                route: *engines
           http_filters:
           - name: picker
             typed_config:

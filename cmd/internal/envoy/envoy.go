@@ -28,7 +28,7 @@ type Options struct {
 }
 
 // Config holds the parts of a configuration that are changed.
-type Config struct{ Listener, Filter, Engines, Pickers object }
+type Config struct{ Listener, Manager, Filter, Engines, Pickers object }
 
 // Envoy is a running Envoy.
 type Envoy struct {
@@ -93,7 +93,7 @@ func derive(o Options, listen, adminListen string) ([]byte, error) {
 	admin, listener := at(root, "admin"), at(root, "static_resources", "listeners", 0)
 	manager := at(listener, "filter_chains", 0, "filters", 0, "typed_config")
 	c := Config{
-		Listener: listener, Filter: at(manager, "http_filters", 0, "typed_config"),
+		Listener: listener, Manager: manager, Filter: at(manager, "http_filters", 0, "typed_config"),
 		Engines: at(root, "static_resources", "clusters", 0), Pickers: at(root, "static_resources", "clusters", 1),
 	}
 	if err != nil {

@@ -81,6 +81,15 @@ type site struct {
 	skipped atomic.Int64 // engine time beyond the regular steps
 }
 
+// watch ends p with the test, and shows its log after a failure.
+func watch(t *testing.T, p *rig.Process) {
+	t.Cleanup(func() {
+		if p.Kill(); t.Failed() {
+			t.Logf("%s:\n%s", p.Name, rig.LastLines(p.Log, 15))
+		}
+	})
+}
+
 func startSite(t *testing.T, nodes, pickers int, flags []string, edit func(*site, *Config)) *site {
 	s, dir := &site{}, t.TempDir()
 	var err error
@@ -89,19 +98,12 @@ func startSite(t *testing.T, nodes, pickers int, flags []string, edit func(*site
 	var clock sync.WaitGroup
 	clock.Go(func() { s.runEngines(t) })
 	t.Cleanup(func() { clock.Wait(); must(t, s.fleet.Close()) })
-	watch := func(p *rig.Process) {
-		t.Cleanup(func() {
-			if p.Kill(); t.Failed() {
-				t.Logf("%s:\n%s", p.Name, rig.LastLines(p.Log, 15))
-			}
-		})
-	}
 	launcher := &rig.Launcher{Command: []string{*ourBinary}, Dir: dir}
 	var index []string
 	for i := range nodes {
 		n, err := launcher.Start(t.Context(), fmt.Sprint("node", i))
 		must(t, err)
-		watch(n.Process)
+		watch(t, n.Process)
 		must(t, n.AwaitHTTP(t.Context(), n.URL+"/ready"))
 		s.nodes, index = append(s.nodes, n), append(index, n.URL)
 	}
@@ -118,7 +120,7 @@ func startSite(t *testing.T, nodes, pickers int, flags []string, edit func(*site
 			"--index-timeout", "3s", "--tokenize-timeout", "30s", "--probe-timeout", "30s", "--drain", "2m", // the machine may be busy
 		}, flags...)...)
 		must(t, err)
-		watch(p)
+		watch(t, p)
 		must(t, p.AwaitHTTP(t.Context(), "http://"+at[2]+"/ready"))
 		s.pickers, options.Pickers = append(s.pickers, picker{p, at[0], "http://" + at[2]}), append(options.Pickers, Picker{at[0], at[1]})
 	}
@@ -127,7 +129,7 @@ func startSite(t *testing.T, nodes, pickers int, flags []string, edit func(*site
 	}
 	s.Envoy, err = Start(t.Context(), options)
 	must(t, err)
-	watch(s.Process)
+	watch(t, s.Process)
 	eventually(t, "healthy pickers", func() bool { return s.healthyPickers(t) == pickers })
 	return s
 }

@@ -18,6 +18,8 @@ import (
 
 const (
 	duplex = filterv3.ProcessingMode_FULL_DUPLEX_STREAMED
+	// skipBody in a reply to headers has the gateway send no body messages in that direction.
+	skipBody = extprocv3.CommonResponse_CONTINUE_AND_REPLACE
 	// maxChunk keeps a reply below the 64 KiB that gateways accept per streamed chunk.
 	maxChunk = 62000
 )
@@ -147,9 +149,9 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	if x.request.Eligible == nil {
 		x.request.Eligible = func(netip.AddrPort) bool { return true }
 	}
-	buffered := x.requestMode == filterv3.ProcessingMode_BUFFERED || x.requestMode == filterv3.ProcessingMode_BUFFERED_PARTIAL
+	buffered, tunnel := isBuffered(x.requestMode), opensTunnel(method, header(h, "upgrade"))
 	// In the other modes the gateway connects to an engine before the body arrives.
-	needsBody := !h.GetEndOfStream() && !opensTunnel(method, header(h, "upgrade")) && (buffered || x.requestMode == duplex)
+	needsBody := !h.GetEndOfStream() && !tunnel && (buffered || x.requestMode == duplex)
 	var length int64
 	if needsBody {
 		length, _ = strconv.ParseInt(header(h, "content-length"), 10, 64) // 0 lets the body grow
@@ -158,12 +160,21 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 		return x.answer(refusal)
 	}
 	switch {
+	case tunnel && buffered: // the gateway would hold its frames until it closes
+		return x.forward(func(r *extprocv3.CommonResponse) *extprocv3.ProcessingResponse {
+			r.Status = skipBody
+			return requestHeadersReply(r)
+		})
 	case !needsBody:
 		return x.forward(requestHeadersReply)
 	case buffered:
 		return x.stream.Send(requestHeadersReply(withoutDestination()))
 	}
 	return nil // the reply waits for the body
+}
+
+func isBuffered(mode filterv3.ProcessingMode_BodySendMode) bool {
+	return mode == filterv3.ProcessingMode_BUFFERED || mode == filterv3.ProcessingMode_BUFFERED_PARTIAL
 }
 
 // opensTunnel reports whether the client sends nothing more until it has the response. A POST

@@ -23,6 +23,9 @@ func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.Proces
 	}
 	code, _ := strconv.Atoi(header(h, ":status")) // 0 if the gateway hides it
 	x.local = code >= http.StatusBadRequest && !isFromUpstream(h)
+	if x.call != nil && x.call.Denied() != nil && isFromUpstream(h) {
+		return x.answer(x.call.Denied())
+	}
 	var headers http.Header
 	if code != 0 && x.attempt != nil && !x.local {
 		headers = x.call.Responded(x.attempt, code)
@@ -31,6 +34,9 @@ func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.Proces
 	replaced := code == http.StatusOK && x.call != nil && x.call.ListsModels() && isFromUpstream(h) && !h.GetEndOfStream()
 	if replaced {
 		x.replaceBody(reply, x.server.front.ModelList())
+	}
+	if code == http.StatusSwitchingProtocols && isBuffered(x.responseMode) {
+		reply.Status = skipBody
 	}
 	// Without the response body, only the headers of a response that is not streamed mark its end.
 	bodyHidden := x.responseMode == filterv3.ProcessingMode_NONE
@@ -55,7 +61,7 @@ func (x *exchange) replaceBody(headersReply *extprocv3.CommonResponse, body []by
 		x.replacement = body
 		return
 	}
-	headersReply.Status = extprocv3.CommonResponse_CONTINUE_AND_REPLACE
+	headersReply.Status = skipBody
 	headersReply.BodyMutation = &extprocv3.BodyMutation{Mutation: &extprocv3.BodyMutation_Body{Body: body}}
 }
 

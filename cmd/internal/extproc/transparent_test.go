@@ -138,6 +138,9 @@ func TestKeylessRoutesNeedTheKey(t *testing.T) {
 		}
 	}
 	r.await(fmt.Sprintf("refusals_total{reason=\"unauthorized\"} %d\n", len(lines)))
+	if got := r.answered("GET /metrics", ""); got != "immediate 401" {
+		t.Errorf("an engine's response to a GET: %s", got)
+	}
 	if got := r.answered("GET /health", ""); got != "response_headers" {
 		t.Errorf("a health check: %s", got)
 	}
@@ -149,6 +152,18 @@ func TestCompressedBodyIsRoutedByCache(t *testing.T) {
 		t.Error(got)
 	}
 	r.await("body_bytes 0\n")
+}
+
+func TestSessionHeaderKeepsRequestsOnOneEngine(t *testing.T) {
+	r := newRig(t)
+	r.index.Close()
+	replies := map[string]bool{}
+	for i := range 8 {
+		replies[r.answered("POST "+routing.ChatPath, fmt.Sprintf(`{"model":"m","messages":[{"role":"user","content":"%d"}]}`, i), "x-session-id", "s")] = true
+	}
+	if len(replies) != 1 {
+		t.Error(replies)
+	}
 }
 
 func TestStalledUploadsDoNotStopOtherClients(t *testing.T) {
