@@ -62,6 +62,7 @@ func TestProxyAndDiscoveryUsage(t *testing.T) {
 		"proxy --refresh 0s":                  "above 0",
 		"proxy --listen 8080":                 "host:port",
 		"proxy --allow-route version":         "optional method and a path",
+		"picker --session-header a:b":         "header name",
 		"proxy --load-peers h":                "host:port",
 		"picker --load-peers h:1":             "needs --metrics-listen",
 		"bench routing --engines 0":           "1 to 256",

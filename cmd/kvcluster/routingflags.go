@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"regexp"
 	"runtime/debug"
 	"strings"
 	"time"
@@ -43,9 +44,10 @@ type routingFlags struct {
 	MetricsListen   string        `help:"Serve /metrics, /health, /ready and /load (for --load-peers) at this HTTP address. The proxy's --listen then has no /metrics." placeholder:"ADDRESS"`
 	LoadPeers       string        `help:"Comma-separated --metrics-listen addresses of the replicas, which then count each other's load. A DNS name may stand for several, and for this one." placeholder:"HOST:PORT"`
 	Group           string        `help:"Routing group whose workers receive requests." default:"default" short:"g"`
-	TokenizerURL    []string      `help:"Server that tokenizes in place of the engines, such as 'vllm launch render'. Repeatable." name:"tokenizer-url" placeholder:"URL"`
-	IndexTimeout    time.Duration `help:"Query the next node after this time. After twice this time, route by load." default:"250ms"`
-	TokenizeTimeout time.Duration `help:"Route by load if tokenization takes longer." default:"2s"`
+	TokenizerURL    []string      `help:"Server that tokenizes in place of the engines while it works, such as 'vllm launch render'. Repeatable." name:"tokenizer-url" placeholder:"URL"`
+	SessionHeader   string        `help:"Request header that names a conversation, which keeps its engine when there are no cache scores. Without it, the leading messages do." default:"X-Session-Id" placeholder:"NAME"`
+	IndexTimeout    time.Duration `help:"Query the next node after this time. After twice this time, route without scores." default:"250ms"`
+	TokenizeTimeout time.Duration `help:"Route without scores if tokenization takes longer." default:"2s"`
 	Refresh         time.Duration `help:"Interval between reads of the worker list." default:"2s"`
 	ProbeInterval   time.Duration `help:"Interval between health probes of an engine." default:"2s"`
 	ProbeTimeout    time.Duration `help:"Take an engine out of service if a probe takes longer." default:"2s"`
@@ -56,13 +58,18 @@ type routingFlags struct {
 	httpsFlags
 }
 
+var headerName = regexp.MustCompile(`^[\w.-]*$`)
+
 func (f *routingFlags) routingConfig() (routing.Config, error) {
 	cfg := routing.Config{
-		Index: f.Server, Group: f.Group, IndexTimeout: f.IndexTimeout, TokenizeTimeout: f.TokenizeTimeout,
+		Index: f.Server, Group: f.Group, SessionHeader: f.SessionHeader, IndexTimeout: f.IndexTimeout, TokenizeTimeout: f.TokenizeTimeout,
 		Refresh: f.Refresh, ProbeInterval: f.ProbeInterval, ProbeTimeout: f.ProbeTimeout,
 	}
 	if min(f.IndexTimeout, f.TokenizeTimeout, f.Refresh, f.ProbeInterval, f.ProbeTimeout, f.Drain) <= 0 {
 		return cfg, fmt.Errorf("%w: --index-timeout, --tokenize-timeout, --refresh, --probe-interval, --probe-timeout and --drain must be above 0", errUsage)
+	}
+	if !headerName.MatchString(f.SessionHeader) {
+		return cfg, fmt.Errorf("%w: invalid --session-header %q: expected a header name such as X-Session-Id, or nothing", errUsage, f.SessionHeader)
 	}
 	memory, err := parseSize(f.BodyMemory)
 	if err != nil || memory < routing.MinBodyMemory {

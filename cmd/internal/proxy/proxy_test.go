@@ -41,7 +41,7 @@ func TestModelNames(t *testing.T) {
 	r := newRig(t)
 	r.index.Reply("/query", `{"instances":{}}`)
 	for _, c := range []struct{ fields, worker, lora string }{
-		{`"model":"sql"`, "b", "sql"}, {`"model":"m:sql"`, "b", "sql"}, {`"model":"alias"`, "b", ""}, {`"model":"m","lora_path":"x"`, "a", "x"},
+		{`"model":"sql"`, "b", "sql"}, {`"model":"alias"`, "b", ""}, {`"model":"m","lora_path":"x"`, "a", ""},
 	} {
 		res, _ := r.do("POST", chatPath, "{"+c.fields+"}")
 		body, _ := r.index.Last("/query")

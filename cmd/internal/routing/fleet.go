@@ -1,12 +1,10 @@
 package routing
 
 import (
-	"maps"
 	"math"
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/affinity"
@@ -37,40 +35,15 @@ type target struct {
 	rankHeader string // "" if the engine serves only this rank
 }
 
-// model is a name that requests may use: a registered model, an alias or a LoRA adapter.
-type model struct {
-	base, lora string
-	targets    []*target
-}
-
 // fleet is an immutable view of the workers that have a serving URL.
 type fleet struct {
 	engines map[string]*engine // by URL
 	targets map[targetKey]*target
 	all     []*target // in the order of the worker list
 	servers []*engine // the values of engines, in that order
-	models  map[string]*model
+	catalog *catalog
 
 	numberings sync.Map // a cache: model to *numbering
-}
-
-func (f *fleet) names() []string { return slices.Sorted(maps.Keys(f.models)) }
-
-// resolve also accepts SGLang's "model:adapter".
-func (f *fleet) resolve(name string) (model, bool) {
-	if m := f.models[name]; m != nil {
-		return *m, true
-	}
-	i := strings.LastIndexByte(name, ':')
-	if i < 0 || f.models[name[:i]] == nil {
-		return model{}, false
-	}
-	m := *f.models[name[:i]]
-	m.lora = name[i+1:]
-	if listed := f.models[m.lora]; listed != nil && listed.base == m.base && listed.lora == m.lora {
-		return *listed, true
-	}
-	return m, true
 }
 
 // Ready returns nil if a worker can receive requests.
@@ -107,7 +80,7 @@ func (t *target) listedReason() string {
 
 // next builds the fleet for a worker list. Engines carry over from f. The targets lack their state.
 func (f *fleet) next(workers []api.Worker, group string, current bool) *fleet {
-	next := &fleet{engines: map[string]*engine{}, targets: map[targetKey]*target{}, models: map[string]*model{}}
+	next := &fleet{engines: map[string]*engine{}, targets: map[targetKey]*target{}}
 	var targets []target // one array, because every decision passes over it
 	for _, w := range workers {
 		if w.Group == group {
@@ -121,15 +94,8 @@ func (f *fleet) next(workers []api.Worker, group string, current bool) *fleet {
 		if t.streamErr != "" {
 			dead++
 		}
-		next.offer(t.model, "", t)
-		for _, card := range t.engine.models() {
-			if card.Parent != "" {
-				next.offer(card.ID, card.ID, t)
-			} else if card.ID != t.model {
-				next.offer(card.ID, "", t)
-			}
-		}
 	}
+	next.catalog = newCatalog(next.all, f.catalog)
 	// If most streams are dead, the fault is likely on the index's side of the network.
 	if !current || 2*dead > len(next.all) {
 		for _, t := range next.all {
@@ -176,14 +142,4 @@ func (f *fleet) ranksOf(w api.Worker, old *fleet) (targets []target) {
 	}
 	slices.SortFunc(targets, func(a, b target) int { return int(a.rank) - int(b.rank) })
 	return targets
-}
-
-// offer lets t serve a name. If two base models use one name, the first keeps it.
-func (f *fleet) offer(name, lora string, t *target) {
-	if f.models[name] == nil {
-		f.models[name] = &model{base: t.model, lora: lora}
-	}
-	if m := f.models[name]; m.base == t.model && m.lora == lora {
-		m.targets = append(m.targets, t)
-	}
 }

@@ -18,21 +18,10 @@ func (c *Core) modelCards() (cards []json.RawMessage) {
 	if f == nil {
 		return nil
 	}
-	for _, name := range f.names() {
-		cards = append(cards, card(name, f.models[name].targets))
+	for _, name := range f.catalog.names() {
+		cards = append(cards, f.catalog.card(name))
 	}
 	return cards
-}
-
-func card(name string, targets []*target) json.RawMessage {
-	for _, t := range targets {
-		for _, m := range t.engine.models() {
-			if m.ID == name {
-				return m.JSON
-			}
-		}
-	}
-	return json.RawMessage(`{"id":` + quote(name) + `,"object":"model","created":0,"owned_by":"kvcluster"}`)
 }
 
 // unknownModel gives a client that the engines reject the same response as for a known model.
@@ -40,7 +29,7 @@ func (c *Core) unknownModel(ctx context.Context, f *fleet, name, authorization s
 	if err := c.authenticate(ctx, f, authorization); err != nil {
 		return err
 	}
-	return Errorf(http.StatusNotFound, "model_not_found", "no worker serves model %.200q; available models: %.1000s", name, strings.Join(f.names(), ", "))
+	return Errorf(http.StatusNotFound, "model_not_found", "no worker serves model %.200q; available models: %.1000s", name, strings.Join(f.catalog.names(), ", "))
 }
 
 // authenticate returns nil if an engine shows this client its models, and otherwise the

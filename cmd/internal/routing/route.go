@@ -91,47 +91,46 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 	if refusal != nil {
 		return nil, refusal
 	}
-	name := f.text("model")
-	if name == "" && len(fleet.models) == 1 {
-		name = fleet.names()[0]
-	}
 	r := &Route{
 		core: c, canceled: ctx.Done(), basis: basisNoPrompt, stream: f["stream"].Bool(), stores: path == ResponsesPath, generation: path != "",
 		fingerprint: maphash.Bytes(c.seed, body), prompt: &policy.Prompt{Tokens: min(len(body)/bytesPerToken, maxEstimate)},
 	}
-	m, known := fleet.resolve(name)
-	if !known && name != "" {
-		c.lookFor(ctx, name)
+	name := f.text("model")
+	m, known := fleet.catalog.resolve(path, f)
+	if wanted := cmp.Or(m.lora, name); m.unlisted || !known && name != "" {
+		c.lookFor(ctx, wanted)
 		fleet = c.fleet.Load()
-		if m, known = fleet.resolve(name); !known {
-			r.unlisted = maphash.String(c.seed, name)
+		if m, known = fleet.catalog.resolve(path, f); m.unlisted || !known {
+			r.unlisted = maphash.String(c.seed, wanted)
 		}
 	}
 	if !known {
 		if !req.Lenient && malformed == nil && (name != "" || path != "" && responseID == "") {
 			return nil, c.unknownModel(ctx, fleet, name, req.Authorization)
 		}
-		m = model{targets: fleet.all}
+		m = fleet.catalog.all
 	}
-	r.fleet, r.targets, r.adapter = fleet, m.targets, m.lora != ""
+	r.fleet, r.targets, r.adapter = fleet, m.serving, m.lora != ""
+	holders := m.targets
 	if req.Eligible != nil {
-		r.targets = filter(m.targets, func(t *target) bool {
+		holders = filter(m.targets, func(t *target) bool {
 			address := t.engine.address.Load()
 			return address != nil && req.Eligible(*address)
 		})
+		r.targets = filter(holders, func(t *target) bool { return !t.draining })
 	}
 	// Only its own engine has a stored response, so health and draining do not apply.
-	if owner := c.responseOwner(ctx, responseID, r.targets, req.Authorization); owner != nil {
+	if owner := c.responseOwner(ctx, responseID, holders, req.Authorization); owner != nil {
 		r.targets, r.basis = owner, basisResponse
-	} else if r.targets = filter(r.targets, func(t *target) bool { return !t.draining }); len(r.targets) == 0 {
+	} else if len(r.targets) == 0 {
 		if !req.Lenient { // the error confirms that the model exists
 			refusal = c.authenticate(ctx, fleet, req.Authorization)
 		}
 		return nil, cmp.Or(refusal, ErrNoEngine)
 	} else if malformed == nil && responseID == "" && r.generation {
 		var tokens []uint32
-		if known {
-			tokens = c.score(ctx, r, tokenization{path, req.Authorization, f, len(body), m})
+		if m.base != "" {
+			tokens = c.score(ctx, r, tokenization{path, req.Authorization, f, req.Body, len(body), m})
 		}
 		prompt, output := f.contextNeeded(tokens)
 		if tokens == nil && !f.hasMedia() {
@@ -173,7 +172,7 @@ func filter(targets []*target, keep func(*target) bool) []*target {
 // classify returns the API of a path, or the ID of the stored response that it addresses. It
 // ignores a prefix, which a gateway may rewrite after routing.
 func classify(path string) (api, responseID string) {
-	for _, api := range []string{ChatPath, CompletionsPath, ResponsesPath, MessagesPath} {
+	for _, api := range []string{ChatPath, CompletionsPath, ResponsesPath, MessagesPath, GeneratePath} {
 		if strings.HasSuffix(path, api) {
 			return api, ""
 		}
@@ -190,12 +189,12 @@ func (c *Core) score(ctx context.Context, r *Route, job tokenization) []uint32 {
 		return nil
 	}
 	if err != nil {
-		c.warn("cannot tokenize; routing by load", "error", err)
+		c.warn("cannot tokenize; routing by conversation and load", "error", err)
 		r.basis = basisTokenizer
 		return nil
 	}
 	query := client.Query{
-		Model: job.model.base, Group: c.cfg.Group, Lora: cmp.Or(job.model.lora, job.fields.text("lora_path")), Salt: job.fields.text("cache_salt"),
+		Model: job.model.base, Group: c.cfg.Group, Lora: job.model.lora, Salt: job.fields.text("cache_salt"),
 		Tokens: tokens[:len(tokens)-1], // engines always compute the last token
 	}
 	r.prompt = policy.NewPrompt(tokens, blockhash.NamespaceSeed(query.Model+"\x00"+query.Lora, query.Salt))
@@ -204,7 +203,7 @@ func (c *Core) score(ctx context.Context, r *Route, job tokenization) []uint32 {
 	found, err := c.index.QueryRanks(call, query)
 	if err != nil {
 		if ctx.Err() == nil {
-			c.warn("cannot query the index; routing by load", "error", err)
+			c.warn("cannot query the index; routing by conversation and load", "error", err)
 		}
 		r.basis = basisIndex
 		return tokens

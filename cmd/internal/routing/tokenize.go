@@ -59,11 +59,10 @@ func (t *tokenizerTraits) set(name string, value bool) {
 type tokenization struct {
 	path, authorization string
 	fields              fields
+	body                *Body // is charged for the tokens
 	bytes               int
 	model               model
 }
-
-func (tokenization) reserve(int) bool { return true }
 
 var errNoTokenizer = errors.New("no tokenizer is available")
 
@@ -73,7 +72,7 @@ func (c *Core) tokenize(ctx context.Context, job tokenization) ([]uint32, error)
 	if first.isSGLang() && job.fields.hasMedia() { // cached in a namespace that queries cannot name
 		return nil, errNoPrompt
 	}
-	tokens, err := job.fields.prompt(job.path, job.reserve)
+	tokens, err := job.fields.prompt(job.path, job.body.Charge)
 	switch {
 	case err != nil:
 		return nil, err
@@ -162,15 +161,13 @@ func (c *Core) fitnessLocked(e *engine, job tokenization, now time.Duration) fit
 		return unusable
 	case standing > paced || wasSlow:
 		return slow
-	case context > 0 && context < min(job.bytes, job.context()):
+	case context > 0 && context < min(job.bytes, job.model.context):
 		return short
 	case e.traits.running.Load() > 0:
 		return busy
 	}
 	return idle
 }
-
-func (job tokenization) context() int { return 0 }
 
 // nextTokenizer returns the fittest server that was not asked yet, and counts a request as
 // running there. It returns nil if none is as fit as worst. A dedicated tokenizer that works is
@@ -216,7 +213,7 @@ func (c *Core) nextTokenizer(job tokenization, asked []*engine, worst fitness, d
 // tokenizeAt prefers the engine's render route, which shares the code of its inference route.
 func (c *Core) tokenizeAt(ctx context.Context, e *engine, job tokenization) ([]uint32, error) {
 	server, f := c.api(e, job.authorization), job.fields
-	server.Reserve = job.reserve
+	server.Reserve = job.body.Charge
 	name := job.model.base
 	if !e.lists(name) { // a worker may be registered under a name that its engine does not serve
 		name = cmp.Or(e.baseModel().ID, name)
