@@ -148,6 +148,13 @@ $(ENVOY): Makefile
 test-envoy: build $(ENVOY) ## the picker behind Envoy in four set-ups, with a killed node and a drained picker; installs Envoy
 	$(GO) test -tags ondemand -count=1 -parallel 8 ./cmd/internal/envoy -envoy=$(abspath $(ENVOY)) -kvcluster=$(abspath $(BIN))
 
+AIGW := $(abspath bin/.aigw)
+.PHONY: test-ai-gateway
+test-ai-gateway: build ## the picker behind Envoy AI Gateway, in a network namespace; installs the gateway
+	@deploy/setup.sh namespaces
+	$(GO) test -tags ondemand -count=1 -v -exec '$(abspath deploy/aigateway.sh) $(AIGW)' -run '^TestAIGateway$$' ./cmd/internal/envoy \
+		-aigw=$(AIGW)/aigw -envoy=$(AIGW)/bin/envoy -kvcluster=$(abspath $(BIN))
+
 .PHONY: test-readme
 test-readme: build ## the README's commands as typed, with a mock vLLM, in a network namespace
 	@deploy/setup.sh readme
@@ -159,9 +166,17 @@ bench-routers: build $(ENVOY) ## the proxy and the picker beside smg and vllm-ro
 	$(IN_NAMESPACE) $(BIN) bench routers --out bench-out \
 		$(if $(wildcard $(TRACES)/conversation_trace.jsonl),--traces $(TRACES),--workloads generated --workloads agents) $(ROUTERS_ARGS)
 
-demo-model: build ## SmolLM2 on two CPU vLLM servers, through the proxy and by round robin (installs 6 GB, needs 10 GB of memory)
+.PHONY: demo-model-vllm demo-model-sglang
+demo-model: build ## SmolLM2 on two CPU servers of each of ENGINES, through the proxy and by round robin (installs 13 GB, needs 10 GB of memory)
+	@for engine in $(ENGINES); do $(MAKE) --no-print-directory demo-model-$$engine || exit; done
+
+demo-model-vllm:
 	@deploy/setup.sh namespaces && chaos/engines/install-cpu.sh bin/.vllm-cpu
-	@chaos/engines/demo-model.sh $(abspath bin/.vllm-cpu) $(BIN)
+	@chaos/engines/demo-model.sh vllm $(abspath bin/.vllm-cpu) $(BIN)
+
+demo-model-sglang:
+	@deploy/setup.sh namespaces && chaos/engines/install.sh $(ENGINES_ENV)
+	@chaos/engines/demo-model.sh sglang $(abspath $(ENGINES_ENV)) $(BIN)
 
 engines-record: ## record the streams that make test replays from vLLM and SGLang again
 	@chaos/engines/install.sh $(ENGINES_ENV)

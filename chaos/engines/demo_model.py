@@ -1,6 +1,6 @@
-"""Chat with a real model on two CPU vLLM servers, through kvcluster proxy and by round robin.
+"""Chat with a real model on two vLLM or SGLang servers on the CPU, through kvcluster proxy and by round robin.
 
-vLLM binds its event sockets to every interface, so `make demo-model` runs this in a network namespace.
+The engines bind their event sockets to every interface, so `make demo-model` runs this in a network namespace.
 """
 
 import argparse
@@ -17,6 +17,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import demo_sglang
 import openai
 from nodes import Cluster, wait_for
 from scenario import events_config
@@ -47,14 +48,22 @@ def ask(client: openai.OpenAI, model: str, messages: list[Any]) -> tuple[float, 
     return first, chunk.usage.prompt_tokens, details and details.cached_tokens or 0, stream.response.headers.get("x-kvcluster-predicted-tokens")
 
 
-def run(stack: ExitStack, binary: Path, model: str, directory: Path) -> None:
+def vllm_command(model: str, port: int, events: dict[str, Any]) -> list[str]:
+    return [
+        VLLM, "serve", model, "--host=127.0.0.1", f"--port={port}", f"--block-size={BLOCK}", "--max-model-len=2048", "--enforce-eager",
+        "--dtype=float32",  # most CPUs emulate the model's bfloat16
+        "--enable-prefix-caching", "--enable-prompt-tokens-details", "--kv-events-config", json.dumps(events)]
+
+
+def run(stack: ExitStack, engine: str, binary: Path, model: str, directory: Path) -> None:
     engines = {}
     for port in PORT + 20, PORT + 24:
-        events = events_config("vllm", port, endpoint=f"tcp://*:{port + 1}", replay_endpoint=f"tcp://*:{port + 2}")
-        engines[f"http://127.0.0.1:{port}"] = start(stack, directory / f"vllm{port}.log", [
-            VLLM, "serve", model, "--host=127.0.0.1", f"--port={port}", f"--block-size={BLOCK}", "--max-model-len=2048", "--enforce-eager",
-            "--dtype=float32",  # most CPUs emulate the model's bfloat16
-            "--enable-prefix-caching", "--enable-prompt-tokens-details", "--kv-events-config", json.dumps(events)])
+        events = events_config(engine, port, endpoint=f"tcp://*:{port + 1}", replay_endpoint=f"tcp://*:{port + 2}")
+        if engine == "vllm":
+            command = vllm_command(model, port, events)
+        else:
+            command = demo_sglang.command(model, port, events, demo_sglang.write_adapter(model, directory / "adapter") if engines else None)
+        engines[f"http://127.0.0.1:{port}"] = start(stack, directory / f"{engine}{port}.log", command)
     cluster, server = Cluster(stack, binary, directory, PORT, 1), f"--server=127.0.0.1:{PORT}"
     for url, process in engines.items():
         await_http(process, url + "/health")
@@ -84,20 +93,25 @@ def run(stack: ExitStack, binary: Path, model: str, directory: Path) -> None:
     for policy, rows in follow_ups.items():
         times, prompts, hits = zip(*rows)
         print(f"{policy:16} mean {statistics.mean(times):.2f} s, median {statistics.median(times):.2f} s, {sum(hits) / sum(prompts):.0%} of tokens cached")
+    if engine == "sglang":
+        demo_sglang.check_affinity(f"http://{proxy}", model, inventory)
+        demo_sglang.check_adapter(f"http://{proxy}", model, inventory)
+        demo_sglang.check_refusals(f"http://{proxy}", model)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("engine", choices=["vllm", "sglang"])
     parser.add_argument("--binary", type=Path, required=True, help="kvcluster binary")
     parser.add_argument("--model", required=True, help="a model in the Hugging Face cache")
     args = parser.parse_args()
     if Path("/proc/net/route").read_text().count("\n") > 1:  # a new namespace has only the heading
-        parser.error("vLLM would publish prompts to the network; use make demo-model")
+        parser.error("the engines would publish prompts to the network; use make demo-model")
     directory = Path(tempfile.mkdtemp(prefix="kvcluster-model-"))
-    print(f"starting two servers; logs are in {directory} and are kept on failure", flush=True)
+    print(f"starting two {args.engine} servers; logs are in {directory} and are kept on failure", flush=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     with ExitStack() as stack:
-        run(stack, args.binary, args.model, directory)
+        run(stack, args.engine, args.binary, args.model, directory)
     shutil.rmtree(directory)
 
 
