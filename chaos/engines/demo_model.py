@@ -56,7 +56,7 @@ def vllm_command(model: str, port: int, events: dict[str, Any]) -> list[str]:
 
 
 def run(stack: ExitStack, engine: str, binary: Path, model: str, directory: Path) -> None:
-    engines = {}
+    engines: dict[str, subprocess.Popen[bytes]] = {}
     for port in PORT + 20, PORT + 24:
         events = events_config(engine, port, endpoint=f"tcp://*:{port + 1}", replay_endpoint=f"tcp://*:{port + 2}")
         if engine == "vllm":
