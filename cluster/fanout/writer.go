@@ -90,7 +90,24 @@ func (w *writer) Write(fr indexer.Frame) error {
 // the function that it returns.
 func (w *writer) Gather() (send func()) {
 	w.gather = true
+	if l, ok := w.f.cfg.Links.(pacedLinks); ok {
+		return l.FlushGathered
+	}
 	return w.f.cfg.Links.Flush
+}
+
+// pacedLinks are Links that transmit queued frames periodically, as link.Hub does.
+type pacedLinks interface {
+	GatherPeriod() time.Duration
+	FlushGathered()
+}
+
+// GatherPeriod returns how often frames go to other nodes; 0 = at once.
+func (w *writer) GatherPeriod() time.Duration {
+	if l, ok := w.f.cfg.Links.(pacedLinks); ok {
+		return l.GatherPeriod()
+	}
+	return 0
 }
 
 // sent counts a frame that went to a peer, which knew some of its blocks.

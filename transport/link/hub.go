@@ -201,6 +201,9 @@ func (h *Hub) Run(ctx context.Context) error {
 		if h.sent.Swap(false) { // it may be lost
 			next = min(next, soon)
 		}
+		if every := h.GatherPeriod(); every > 0 && due != awake { // the node is awake then anyway
+			due += every - due%every
+		}
 		due = min(next, due)
 		timer.Reset(max(due-h.now(), 0))
 		h.due.Store(int64(due))
@@ -256,12 +259,16 @@ func (h *Hub) rest(ctx context.Context, timer *time.Timer, left time.Duration, h
 // untilTogether is how long it is until all hubs transmit what was queued. A hub with few
 // frames does not wait for that.
 func (h *Hub) untilTogether() time.Duration {
-	now := time.Now()
-	every := h.load.Delay(now, h.frames.Load(), h.cfg.GatherDelay)
+	every := h.GatherPeriod()
 	if every == 0 {
 		return 0
 	}
-	return transport.UntilTogether(now, every)
+	return transport.UntilTogether(time.Now(), every)
+}
+
+// GatherPeriod returns how often queued frames are transmitted at the current rate; 0 = at once.
+func (h *Hub) GatherPeriod() time.Duration {
+	return h.load.Delay(time.Now(), h.frames.Load(), h.cfg.GatherDelay)
 }
 
 // early is how long it is until the last transmission is so long ago.
@@ -329,9 +336,27 @@ func (h *Hub) Flush() {
 	case h.untilTogether() > 0:
 		signal(h.wake)
 	default:
-		h.flush()
-		h.wakeBefore(h.now() + 2*tickEvery(&h.cfg)) // to see whether it arrives
+		h.flushNow()
 	}
+}
+
+// FlushGathered is Flush for a caller that reads its input once per GatherPeriod. What it queues
+// in the first half of a period has waited already, so it does not wait for the next one.
+func (h *Hub) FlushGathered() {
+	every := h.GatherPeriod()
+	switch {
+	case !h.queued.Load():
+	case every == 0 || transport.UntilTogether(time.Now(), every) < every/2:
+		h.Flush()
+	default:
+		h.flushNow()
+	}
+}
+
+// flushNow transmits on the caller's goroutine.
+func (h *Hub) flushNow() {
+	h.flush()
+	h.wakeBefore(h.now() + 2*tickEvery(&h.cfg)) // to see whether it arrives
 }
 
 // Queue is Send for what can wait for others of its kind. Who calls it calls Flush when he has

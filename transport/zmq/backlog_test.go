@@ -167,3 +167,25 @@ func TestHeartbeat(t *testing.T) {
 	})
 	r.Await(t, "a new connection", func(s transporttest.Seen) bool { return s.Disconnects == 1 && s.Connects == 2 })
 }
+
+// TestBusyPeerGetsFewerPings also checks that the peer gets them often enough to keep the connection.
+func TestBusyPeerGetsFewerPings(t *testing.T) {
+	l, _, on := subscribed(t, Config{}, transporttest.NewRecorder())
+	on(func() {
+		for c := range l.conns {
+			c.connecting, c.age, c.pingPhase = true, -100, 0 // keeps what is sent in unsent
+			pings, seconds := 0, int(pingTTL/sweepEvery)
+			for range seconds {
+				c.delivered, c.unanswered, c.unsent = true, 0, nil
+				if c.sweep(); len(c.unsent) > 0 {
+					pings++
+				}
+			}
+			if pings != 4 {
+				t.Errorf("%d PINGs in %d s, want 4", pings, seconds)
+			}
+			return
+		}
+		t.Error("no connection")
+	})
+}

@@ -1,8 +1,6 @@
 package zmq
 
 import (
-	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
@@ -39,7 +38,8 @@ type role struct {
 	maxMessage int64
 	readAhead  int64 // bytes; see backlog
 	patient    bool
-	keepAlive  bool // see setKeepAlive
+	keepAlive  bool                 // see setKeepAlive
+	prefetcher transport.Prefetcher // may be nil
 }
 
 // connHandler receives the events of connections, in order.
@@ -69,11 +69,13 @@ type conn struct {
 	hungUp   bool  // the peer has closed, so a short read does not prove that there is no more
 	readErr  error // ends the connection once the backlog is consumed
 	backlog  backlog
+	fetched  []byte // read with its group, and not yet consumed
 
 	// These count sweeps rather than time, so a stalled loop does not blame the peer.
 	age, unanswered int
 	pingPhase       int
 	pinged          bool // by the peer, since our last turn to send a PING
+	delivered       bool // a message, since then
 	noHeartbeat     bool // the peer may ignore a PING or treat it as an error
 }
 
@@ -243,7 +245,9 @@ func (c *conn) drain(until time.Time) (more bool) {
 			break
 		}
 		in, buffered := c.backlog.front(readSize), true
-		if len(in) == 0 {
+		if len(c.fetched) > 0 {
+			in, buffered, c.fetched = c.fetched, false, nil
+		} else if len(in) == 0 {
 			in, buffered = c.readNext(call == socketCalls-1), false
 		}
 		l.delivering = c
@@ -307,6 +311,7 @@ func (c *conn) consume(b []byte, until time.Time) (rest []byte, err error) {
 			}
 			l.count.messages.Add(1)
 			l.count.bytes.Add(uint64(size))
+			c.delivered = true
 			c.handler.deliver(l.frames)
 		}
 	}
@@ -333,67 +338,4 @@ func (c *conn) handshake(kind framing.Kind, frame []byte) error {
 	c.loop.count.connects.Add(1)
 	c.handler.ready(c)
 	return nil
-}
-
-const (
-	sweepEvery = time.Second
-
-	pingSweeps      = int(heartbeatInterval / sweepEvery)
-	timeoutSweeps   = int(heartbeatTimeout / sweepEvery)
-	connectSweeps   = int(reconnectMax / sweepEvery)
-	handshakeSweeps = 30
-
-	pingName, pongName = "\x04PING", "\x04PONG"
-	// maxPingContext is how many bytes of a PING its PONG repeats at most.
-	maxPingContext = 16
-)
-
-// ping carries the time, in tenths of a second, after which the peer may give up on us.
-var ping = framing.AppendFrame(nil, framing.Command, binary.BigEndian.AppendUint16([]byte(pingName), uint16(pingTTL/(100*time.Millisecond))))
-
-// command answers a PING. Other commands need no response.
-func (c *conn) command(body []byte) {
-	if data, ok := bytes.CutPrefix(body, []byte(pingName)); ok && len(data) >= 2 && len(c.unsent) == 0 {
-		c.pinged, c.noHeartbeat = true, false // libzmq 4.2 to 4.3.2 has heartbeats, but announces 3.0
-		context := data[2:min(len(data), 2+maxPingContext)]
-		c.send(framing.AppendFrame(nil, framing.Command, append([]byte(pongName), context...)))
-	}
-}
-
-// sweep sends heartbeats and enforces timeouts. A connection with unprocessed input never times out.
-func (c *conn) sweep() {
-	if c.age++; c.queued {
-		c.unanswered = 0
-	} else if c.unanswered > 0 {
-		c.unanswered++
-	}
-	switch {
-	case c.connecting && c.age > connectSweeps, !c.established && c.age > handshakeSweeps, c.unanswered > timeoutSweeps:
-		c.fail(unix.ETIMEDOUT)
-	case c.established && !c.noHeartbeat && c.age%pingSweeps == c.pingPhase:
-		// The timeout starts either way. A peer with its own heartbeat ends it with its next PING.
-		c.unanswered = max(c.unanswered, 1)
-		if len(c.unsent) == 0 && !c.pinged && !peerUnreachable(c.fd) {
-			c.send(ping)
-		}
-		c.pinged = false
-	}
-}
-
-// scheduleSweep keeps one timer running for all connections of the loop.
-func (l *loop) scheduleSweep() {
-	if l.sweeping {
-		return
-	}
-	l.sweeping = true
-	l.AfterFunc(sweepEvery, func() {
-		for c := range l.conns {
-			c.sweep()
-		}
-		l.streamSegments.trim()
-		l.replaySegments.trim()
-		if l.sweeping = false; len(l.conns) > 0 {
-			l.scheduleSweep()
-		}
-	})
 }

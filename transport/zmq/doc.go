@@ -13,7 +13,8 @@
 //
 // A turn runs posts, due timers and one poll, and then serves the ready connections in order: at
 // most 4 reads of 64 KiB each, and 5 ms in all. A connection with more input goes to the end of
-// the queue. Replays have a separate queue that is served last.
+// the queue. Replays have a separate queue that is served last. A busy loop rests between turns
+// (wait.go), and makes the first reads of several connections together (group.go).
 //
 // Frames alias the loop's read buffer and are valid only until the handler returns. Only a
 // message that spans two reads is copied.
@@ -30,9 +31,10 @@
 // violates the protocol or the size limit is disconnected. A connecting socket retries with
 // back-off from 100 ms to 5 s, and resolves its host name off the loop before each attempt.
 //
-// Each connection sends a PING every 5 s, unless the peer has sent one in that time, and is closed
-// if no input follows within 15 s. Time during which the loop is stalled, or has unprocessed input
-// from the peer, does not count. TCP keepalive ends a subscription's connection sooner, within 7 s,
+// Each connection sends a PING every 5 s, unless the peer has sent one in that time, or every 15 s
+// while messages arrive. It is closed after 15 to 20 s without input. Time during which the loop is
+// stalled, or has unprocessed input from the peer, does not count.
+// TCP keepalive ends a subscription's connection sooner, within 7 s,
 // if the peer's host is unreachable. A peer that announces ZMTP 3.0 gets no PING until it sends one,
 // so only TCP keepalive covers it.
 package zmq

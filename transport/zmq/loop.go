@@ -5,10 +5,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"log/slog"
-	"os"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	zmq4 "github.com/pebbe/zmq4"
@@ -26,10 +24,6 @@ const (
 	// socketCalls bounds how many reads
 	// one socket gets before the next ready one.
 	socketCalls = 4
-	// gather is how long a busy loop rests between turns; see rest.
-	gather = 5 * time.Millisecond
-	// replayGather is the rest while at least replayCrowd replays await their first reply.
-	replayGather, replayCrowd = 2 * time.Millisecond, 4
 	// pollEvents is how many events one epoll call can report.
 	pollEvents = 512
 )
@@ -44,8 +38,7 @@ type loop struct {
 
 	// Touched only by the goroutine of Run.
 	epoll     int
-	waiter    *os.File // of epoll, which it closes
-	waiting   syscall.RawConn
+	waiter    waiter
 	wakeFD    int
 	events    []unix.EpollEvent
 	sockets   map[transport.Socket]struct{}
@@ -55,6 +48,7 @@ type loop struct {
 	ready     queue  // sockets to drain, each on one of the queues at most once
 	patient   queue  // those that give way to the others
 	scratch   []byte // the read buffer
+	group     []byte // the first reads of a group of sockets
 	frames    [][]byte
 	timers    timers.Heap
 	running   []func() // posts taken by this turn
@@ -66,12 +60,15 @@ type loop struct {
 	}
 	// fresh is when the last poll began.
 	fresh    time.Time
-	until    time.Time // the deadline of waiter
 	load     batching.Load
 	caughtUp time.Time // when the loop last had nothing to read
 	sweeping bool      // a sweep is scheduled
-	// newReplays counts the open replay sockets without a reply.
-	newReplays int
+	// replays counts the open replay sockets, and newReplays those without a reply.
+	replays, newReplays int
+	pace                func() time.Duration // see SetPace; may be nil
+	restTimer           *time.Timer
+
+	posted chan struct{} // holds a token while posts wait; it ends a paced rest
 
 	delivering                     *conn // whose handler may be running
 	streamSegments, replaySegments segmentPool
@@ -99,6 +96,7 @@ func newLoop(n *Network, ctx *zmq4.Context, name string, ended func()) *loop {
 		streamSegments: segmentPool{used: &n.streamBytes, limit: n.cfg.ReceiveBytes},
 		replaySegments: segmentPool{used: &n.replayBytes, limit: n.cfg.ReceiveBytes},
 		epoll:          -1, wakeFD: -1,
+		restTimer: time.NewTimer(0), posted: make(chan struct{}, 1),
 	}
 	l.lookups.ctx, l.lookups.cancel = context.WithCancel(context.Background())
 	return l
@@ -110,6 +108,9 @@ func (l *loop) Post(fn func()) bool {
 	defer l.mu.Unlock()
 	if l.mu.ended {
 		return false
+	}
+	if len(l.mu.posts) == 0 {
+		l.posted <- struct{}{} // runPosts has emptied it
 	}
 	l.mu.posts = append(l.mu.posts, fn)
 	l.wakeLocked()
@@ -164,38 +165,14 @@ func (l *loop) Run(ctx context.Context) error {
 	return nil
 }
 
-// rest lets messages gather for the next turn while they arrive so fast that waking up for each
-// would cost more than the messages. It does the same for a crowd of new replays, such as the
-// probes of one tick, whose handshakes and replies arrive in many small pieces.
-func (l *loop) rest(onlyReplays bool) {
-	delay := l.load.Delay(l.fresh, l.count.messages.Load(), gather)
-	if onlyReplays && l.newReplays >= replayCrowd {
-		delay = max(delay, replayGather)
-	}
-	if delay > 0 && l.ready.len()+l.patient.len() == 0 {
-		l.caughtUp = l.fresh
-		time.Sleep(delay)
-	}
-}
-
 // open makes the descriptors of the loop.
 func (l *loop) open() error {
 	var err error
 	if l.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
 		return fmt.Errorf("epoll_create1: %w", err)
 	}
-	// Non-blocking, for the runtime to take it into its own poller.
-	if err = unix.SetNonblock(l.epoll, true); err != nil {
-		unix.Close(l.epoll)
-		l.epoll = -1
-		return fmt.Errorf("epoll: %w", err)
-	}
-	l.waiter = os.NewFile(uintptr(l.epoll), "epoll")
-	if l.waiting, err = l.waiter.SyscallConn(); err != nil {
-		return fmt.Errorf("epoll: %w", err)
-	}
-	if err = l.waiter.SetReadDeadline(time.Time{}); err != nil {
-		return fmt.Errorf("epoll cannot be waited for: %w", err)
+	if err = l.waiter.open(l.epoll); err != nil {
+		return err
 	}
 	if l.wakeFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil {
 		return fmt.Errorf("eventfd: %w", err)
@@ -204,7 +181,7 @@ func (l *loop) open() error {
 	if err := unix.EpollCtl(l.epoll, unix.EPOLL_CTL_ADD, l.wakeFD, &ev); err != nil {
 		return fmt.Errorf("epoll_ctl: %w", err)
 	}
-	l.scratch = make([]byte, readSize)
+	l.scratch, l.group = make([]byte, readSize), make([]byte, groupBytes+readSize)
 	l.events = make([]unix.EpollEvent, pollEvents)
 	return nil
 }
@@ -226,8 +203,9 @@ func (l *loop) end() {
 	l.lookups.cancel()
 	l.lookups.wait.Wait()
 	l.timers.Clear()
-	if l.waiter != nil {
-		l.waiter.Close()
+	l.waiter.close()
+	if l.epoll >= 0 {
+		unix.Close(l.epoll)
 	}
 	l.streamSegments.trim()
 	l.replaySegments.trim()
@@ -238,6 +216,10 @@ func (l *loop) end() {
 func (l *loop) runPosts() {
 	l.mu.Lock()
 	l.running, l.mu.posts = l.mu.posts, l.running[:0]
+	select {
+	case <-l.posted:
+	default:
+	}
 	l.mu.Unlock()
 	for i, fn := range l.running {
 		l.running[i] = nil

@@ -38,10 +38,7 @@ type watched struct {
 // wakeSlot is the event id of wakeFD.
 const wakeSlot = -1
 
-// poll looks at all descriptors, and waits when there is nothing else to do. It waits in
-// the runtime's poller and not in a system call, which would keep a processor of the
-// runtime for up to 10 ms, and its monitor awake for as long: half of what an idle node
-// used.
+// poll looks at all descriptors, and waits when there is nothing else to do.
 func (l *loop) poll(ctx context.Context) {
 	wait := l.ready.len()+l.patient.len() == 0
 	var until time.Time // zero = for ever
@@ -58,18 +55,10 @@ func (l *loop) poll(ctx context.Context) {
 
 	n := l.look()
 	if n == 0 && wait {
-		if !until.Equal(l.until) {
-			l.until = until
-			// It was found possible in open.
-			_ = l.waiter.SetReadDeadline(until)
-		}
-		err := l.waiting.Read(func(uintptr) bool {
+		l.waiter.wait(until, func() bool {
 			n = l.look()
 			return n > 0
 		})
-		if err != nil {
-			n = l.look() // the time is up
-		}
 		l.caughtUp = l.fresh
 	}
 	for {
@@ -121,29 +110,6 @@ func (l *loop) enqueue(s *watched) {
 		l.patient.add(s)
 	} else {
 		l.ready.add(s)
-	}
-}
-
-// drainReady gives every ready socket its share, in order, until the time of the turn is
-// over. One of the patient gets a read even then: nothing waits for ever.
-func (l *loop) drainReady() {
-	until := time.Now().Add(turnTime)
-	l.drainQueue(&l.ready, until)
-	l.drainQueue(&l.patient, until)
-}
-
-// drainQueue drains those that are on the queue now, at least the first. Who is not done
-// comes after all that wait.
-func (l *loop) drainQueue(q *queue, until time.Time) {
-	for n := q.len(); n > 0; n-- {
-		s := q.take()
-		s.queued = false
-		if !s.closed && s.owner.drain(until) {
-			l.enqueue(s)
-		}
-		if !time.Now().Before(until) {
-			return
-		}
 	}
 }
 

@@ -17,6 +17,9 @@ func (q *queue) add(s *watched) {
 	q.sockets = append(q.sockets, s)
 }
 
+// front returns the n sockets that have waited longest. The slice is valid until add.
+func (q *queue) front(n int) []*watched { return q.sockets[q.first : q.first+n] }
+
 // take returns the socket that has waited longest. There must be one.
 func (q *queue) take() *watched {
 	s := q.sockets[q.first]

@@ -57,6 +57,7 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 		handshake: subHandshake, peerTypes: []string{"PUB", "XPUB"}, keepAlive: true,
 		maxMessage: cfg.MaxMessage, readAhead: int64(min(cfg.HighWater, math.MaxInt32)) * nominalMessage,
 	}
+	r.prefetcher, _ = h.(transport.Prefetcher)
 	sub := &subscription{h, []byte(cfg.Topic)}
 	var s transport.Socket
 	if cfg.Bind {
@@ -103,6 +104,7 @@ func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.Rep
 		return nil, err
 	}
 	r.counted = true
+	l.replays++
 	l.newReplays++
 	return r, nil
 }
@@ -155,5 +157,8 @@ func (r *replay) Idle() bool {
 // Close implements transport.Socket.
 func (r *replay) Close() {
 	r.uncount()
+	if !r.dialer.closed {
+		r.dialer.loop.replays--
+	}
 	r.dialer.Close()
 }

@@ -165,6 +165,9 @@ func (p *partial) grow(n int) {
 	}
 }
 
+// Assembling reports whether a message has begun and not ended.
+func (d *Decoder) Assembling() bool { return d.part != nil && !d.part.empty() }
+
 // Room returns memory for the next bytes of an incomplete frame and no others, or nil between
 // frames. Next does not copy input that starts there.
 func (d *Decoder) Room() []byte {

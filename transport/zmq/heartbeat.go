@@ -1,0 +1,77 @@
+package zmq
+
+import (
+	"bytes"
+	"encoding/binary"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/transport/internal/framing"
+)
+
+const (
+	sweepEvery = time.Second
+
+	pingSweeps      = int(heartbeatInterval / sweepEvery)
+	timeoutSweeps   = int(heartbeatTimeout / sweepEvery)
+	connectSweeps   = int(reconnectMax / sweepEvery)
+	handshakeSweeps = 30
+	// A peer that sends messages is alive. It gets only one PING in busyPingEvery, to renew pingTTL.
+	busyPingEvery = 3
+
+	pingName, pongName = "\x04PING", "\x04PONG"
+	// maxPingContext is how many bytes of a PING its PONG repeats at most.
+	maxPingContext = 16
+)
+
+// ping carries the time, in tenths of a second, after which the peer may give up on us.
+var ping = framing.AppendFrame(nil, framing.Command, binary.BigEndian.AppendUint16([]byte(pingName), uint16(pingTTL/(100*time.Millisecond))))
+
+// command answers a PING. Other commands need no response.
+func (c *conn) command(body []byte) {
+	if data, ok := bytes.CutPrefix(body, []byte(pingName)); ok && len(data) >= 2 && len(c.unsent) == 0 {
+		c.pinged, c.noHeartbeat = true, false // libzmq 4.2 to 4.3.2 has heartbeats, but announces 3.0
+		context := data[2:min(len(data), 2+maxPingContext)]
+		c.send(framing.AppendFrame(nil, framing.Command, append([]byte(pongName), context...)))
+	}
+}
+
+// sweep sends heartbeats and enforces timeouts. A connection with unprocessed input never times out.
+func (c *conn) sweep() {
+	if c.age++; c.queued {
+		c.unanswered = 0
+	} else if c.unanswered > 0 {
+		c.unanswered++
+	}
+	switch {
+	case c.connecting && c.age > connectSweeps, !c.established && c.age > handshakeSweeps, c.unanswered > timeoutSweeps:
+		c.fail(unix.ETIMEDOUT)
+	case c.established && !c.noHeartbeat && c.age%pingSweeps == c.pingPhase:
+		// The timeout starts either way. A peer with its own heartbeat ends it with its next PING.
+		c.unanswered = max(c.unanswered, 1)
+		busy := c.delivered && c.age/pingSweeps%busyPingEvery != 0
+		if len(c.unsent) == 0 && !c.pinged && !busy && !peerUnreachable(c.fd) {
+			c.send(ping)
+		}
+		c.pinged, c.delivered = false, false
+	}
+}
+
+// scheduleSweep keeps one timer running for all connections of the loop.
+func (l *loop) scheduleSweep() {
+	if l.sweeping {
+		return
+	}
+	l.sweeping = true
+	l.AfterFunc(sweepEvery, func() {
+		for c := range l.conns {
+			c.sweep()
+		}
+		l.streamSegments.trim()
+		l.replaySegments.trim()
+		if l.sweeping = false; len(l.conns) > 0 {
+			l.scheduleSweep()
+		}
+	})
+}
