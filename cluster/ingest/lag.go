@@ -91,7 +91,7 @@ func (sl *slot) tickAcknowledged() {
 	a, l := &sl.acked, sl.src.loop
 	if a.waits && l.w.Applied() >= a.mark {
 		a.has, a.seq, a.waits = true, a.next, false
-		sl.src.dirty = true
+		sl.src.markFlow()
 	}
 	if !a.waits && a.behind && sl.phase.Writes() {
 		a.waits, a.behind, a.next, a.mark = true, false, sl.seq, l.w.Written()

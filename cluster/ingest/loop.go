@@ -27,6 +27,7 @@ type loop struct {
 	log      *slog.Logger
 	rnd      *rand.Rand
 	sources  map[uint64]*source
+	agenda   agenda
 	watched  map[*source]bool
 	pollDue  time.Time // of the next poll; zero = none is scheduled
 	attempts uint64    // numbers the attempts of proposals
@@ -74,15 +75,33 @@ const (
 // several times what it was at the last, which saw those batches.
 const largeGarbage = 64 << 20
 
-func (l *loop) start() { l.tick() }
+func (l *loop) start() {
+	l.agenda.start = l.tl.Now().Add(-l.cfg.Tick) // the first tick has number 1
+	l.followLinks()
+	l.tick()
+}
+
+// followLinks has a busy loop read only when its frames can go to other nodes. Reading more often
+// would wake the node without making the other replicas more current.
+func (l *loop) followLinks() {
+	paced, canPace := l.tl.(transport.PacedLoop)
+	links, gathers := l.w.(interface{ GatherPeriod() time.Duration })
+	if !canPace || !gathers {
+		return
+	}
+	paced.SetPace(func() time.Duration {
+		if !l.pollDue.IsZero() { // a failover or handover is in progress
+			return 0
+		}
+		return links.GatherPeriod()
+	})
+}
 
 // tick drives all time-outs. There is one timer for each loop, not for each source.
 func (l *loop) tick() {
 	now := l.tl.Now()
 	l.noteTick(now)
-	for _, s := range l.sources {
-		s.tick(now)
-	}
+	l.visitDue(now)
 	l.lag.settle(l.w.Applied(), now)
 	if l.dec.Rest() >= largeGarbage {
 		go debug.FreeOSMemory()

@@ -99,7 +99,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 			sources: map[uint64]*source{}, watched: map[*source]bool{}, bound: map[string]*bound{},
 			buffers: budget{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), turns: turns{size: firstSize},
 		}
-		l.emitFn = l.emit
+		l.emitFn, l.agenda.sources = l.emit, map[int64][]*source{}
 		l.dec.Announce(l.announced)
 		m.loops = append(m.loops, l)
 	}

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"syscall"
 	"time"
-
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 // A timeout clears a worker's blocks, so it must measure the engine and not this node. Time in
@@ -15,8 +13,6 @@ import (
 const (
 	// probesPerTick paces the probes of one loop. Ticks of a busy loop are rarer, and so are its probes.
 	probesPerTick = 128
-	// A source with nothing pending is quiet within settleTicks, and then runs one tick in quietTicks.
-	settleTicks, quietTicks = 5, 25
 	// maxExcused bounds how long an overdue replay is waited for.
 	maxExcused = time.Minute
 )
@@ -77,44 +73,4 @@ func (r *replay) responded(since time.Time) {
 	if now := l.tl.Now(); now.Sub(since) > l.cfg.ReplayTimeout/4 {
 		l.slow = slowResponse{now, r.st.src.spec.ID}
 	}
-}
-
-// cursorsTold reports that the owners have the latest cursor of every slot, as after a probe
-// that brought nothing.
-func (s *source) cursorsTold() bool {
-	for _, sl := range s.slots {
-		if st := sl.stream(); st != nil && (!st.cur.set || sl.told.next != st.cur.seq+1) {
-			return false
-		}
-	}
-	return true
-}
-
-// planQuiet lets a live source with nothing pending skip ticks. Any change sets dirty, which
-// ends that, and a probe is never delayed.
-func (s *source) planQuiet(now time.Time) {
-	cfg := s.loop.cfg
-	s.quietUntil = time.Time{}
-	if s.dirty || !s.connected || s.topicCheckDue() {
-		return
-	}
-	if now.Sub(s.changed) < max(settleTicks*cfg.Tick, cfg.CursorEvery) && !s.cursorsTold() {
-		return
-	}
-	for _, sl := range s.slots {
-		if !sl.phase.Writes() || sl.acked.waits || sl.heal.active() || sl.reg.Standing != sl.standing.seen {
-			return
-		}
-	}
-	// Quiet sources run together, so that their cursors share packets.
-	until := now.Add(transport.UntilTogether(now, quietTicks*cfg.Tick))
-	for _, st := range s.streams {
-		if st.state != live || st.rep != nil || st.short {
-			return
-		}
-		if due := st.heard.Add(st.probeDelay); st.probeWait > 0 && due.Before(until) {
-			until = due
-		}
-	}
-	s.quietUntil = until
 }

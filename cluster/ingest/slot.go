@@ -79,7 +79,7 @@ type incarnation struct {
 func newSlot(s *source, rank uint32) *slot {
 	cfg := s.loop.cfg
 	sl := &slot{src: s, rank: rank, queue: backlog{shared: &s.loop.buffers, maxItems: cfg.BufferBatches, maxBytes: cfg.BufferBytes}}
-	s.slots[rank] = sl
+	s.setSlot(rank, sl)
 	s.markDirty()
 	return sl
 }

@@ -2,6 +2,7 @@ package ingest
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -16,9 +17,9 @@ import (
 // source is one publisher socket of one instance: its streams (one, or one for each
 // rank where engines push) and the slots that they feed.
 type source struct {
-	// These come first, so that a tick reads one cache line of a quiet source.
-	dirty      bool
-	quietUntil time.Time // see planQuiet
+	dirty   bool  // something but the flow of batches has changed since the status was published
+	flowed  bool  // batches have arrived since then
+	dueTick int64 // see agenda; 0 = none
 
 	loop     *loop
 	entry    *entry
@@ -32,6 +33,8 @@ type source struct {
 	bound   *bound           // where engines push
 	streams []*stream
 	slots   map[uint32]*slot
+	ordered []*slot // the values of slots by rank; replaced, never changed
+	sole    *slot   // the only entry of slots, if there is just one
 	orphans *translate.Room
 
 	connected bool
@@ -50,23 +53,22 @@ type source struct {
 	opened     time.Time
 	lastMsg    time.Time
 	lastConn   time.Time
-	changed    time.Time // the latest tick that found it dirty
+	changed    time.Time // the latest tick that found it dirty or flowed
 	publishAt  time.Time
 	warnAt     time.Time // next log line about this source
 	suppressed int
 }
 
 func newSource(l *loop, e *entry, spec catalog.Source) *source {
-	return &source{
+	s := &source{
 		loop: l, entry: e, spec: spec,
 		removed: map[uint32]bool{}, slots: map[uint32]*slot{},
-		opened: l.tl.Now(), openWait: l.cfg.RetryMin, dirty: true,
+		opened: l.tl.Now(), openWait: l.cfg.RetryMin,
 		orphans: translate.NewRoom(l.cfg.OrphanBytes, l.m.orphans),
 	}
+	s.markDirty()
+	return s
 }
-
-// markDirty has the source ticked and its status published.
-func (s *source) markDirty() { s.dirty = true }
 
 // open subscribes. What fails is tried again by tick.
 func (s *source) open() {
@@ -122,7 +124,7 @@ func (s *source) shut() {
 
 // update applies a newer view of the source: ranks that came, went or got another life.
 func (s *source) update(spec catalog.Source, foreign []uint32) {
-	s.dirty = true
+	s.markDirty()
 	s.spec, s.foreign = spec, foreign
 	s.mooncake = len(spec.Ranks) > 0 && strings.EqualFold(spec.Ranks[0].EngineType, "mooncake")
 	have := map[uint32]bool{}
@@ -150,7 +152,7 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 			sl.leave(true)
 			sl.retire()
 			s.account()
-			delete(s.slots, sl.rank)
+			s.setSlot(sl.rank, nil)
 		}
 	}
 	s.goOn()
@@ -170,14 +172,8 @@ func (s *source) goOn() {
 // says little: it is also reported of whoever only looks whether the port is open.
 func (s *source) mayBeThere() bool { return s.connected || s.bound != nil }
 
-func (s *source) sorted() []*slot {
-	out := make([]*slot, 0, len(s.slots))
-	for _, sl := range s.slots {
-		out = append(out, sl)
-	}
-	slices.SortFunc(out, func(a, b *slot) int { return cmp.Compare(a.rank, b.rank) })
-	return out
-}
+// sorted returns the slots by rank. The caller may change the slots of the source meanwhile.
+func (s *source) sorted() []*slot { return s.ordered }
 
 // replayEndpoint returns where a stream can be asked for old batches. Where engines
 // push, every rank is its own publisher, and a rank that nobody registered has none.
@@ -221,12 +217,26 @@ func (s *source) only(rank int64) *slot {
 	if rank >= 0 {
 		return s.slots[uint32(rank)]
 	}
-	if len(s.slots) == 1 {
-		for _, sl := range s.slots {
-			return sl
-		}
+	return s.sole
+}
+
+// setSlot adds the slot of a rank, or removes it if sl is nil.
+func (s *source) setSlot(rank uint32, sl *slot) {
+	if s.slots[rank] = sl; sl == nil {
+		delete(s.slots, rank)
 	}
-	return nil
+	s.ordered = slices.SortedFunc(maps.Values(s.slots), func(a, b *slot) int { return cmp.Compare(a.rank, b.rank) })
+	if s.sole = nil; len(s.slots) == 1 {
+		s.sole = s.ordered[0]
+	}
+}
+
+// slot returns the slot of a rank, or nil.
+func (s *source) slot(rank uint32) *slot {
+	if s.sole != nil && s.sole.rank == rank {
+		return s.sole
+	}
+	return s.slots[rank]
 }
 
 // slotOf returns the slot of a rank, asking for one if the rank is new; nil means
@@ -276,7 +286,7 @@ func (c connecting) OnMessage(frames [][]byte) {
 
 func (c connecting) OnConnect() {
 	s := c.s
-	s.dirty = true
+	s.markDirty()
 	s.n.Connects++
 	s.lastConn = s.loop.tl.Now()
 	if s.connected || s.paused {
@@ -289,7 +299,7 @@ func (c connecting) OnConnect() {
 
 func (c connecting) OnDisconnect() {
 	s := c.s
-	s.dirty = true
+	s.markDirty()
 	s.n.Disconnects++
 	if !s.connected {
 		return
@@ -300,7 +310,7 @@ func (c connecting) OnDisconnect() {
 
 // parse takes a live message apart and counts it.
 func (s *source) parse(frames [][]byte) (topic []byte, seq uint64, payload []byte, ok bool) {
-	s.dirty = true
+	s.markFlow()
 	s.lastMsg = s.loop.tl.Now()
 	s.n.Messages++
 	topic, seq, payload, err := engine.ParseLive(frames)
@@ -336,7 +346,8 @@ func (s *source) note(msg string, args ...any) {
 
 // pause stops reading; resume begins again as after a lost connection.
 func (s *source) pause() {
-	s.paused, s.dirty = true, true
+	s.paused = true
+	s.markDirty()
 	s.shut()
 	for _, st := range s.streams {
 		st.onDisconnect()
@@ -345,7 +356,8 @@ func (s *source) pause() {
 }
 
 func (s *source) resume() {
-	s.paused, s.dirty, s.lastError = false, true, remark{}
+	s.paused, s.lastError = false, remark{}
+	s.markDirty()
 	for _, st := range s.streams {
 		st.conflict = nil
 	}
@@ -358,14 +370,12 @@ func (s *source) resume() {
 }
 
 func (s *source) tick(now time.Time) {
-	if !s.dirty && now.Before(s.quietUntil) {
-		return
-	}
+	defer s.plan(now, s.dirty)
 	if s.hand.phase == transfer.Frozen { // it writes nothing, but a lost connection must be marked
 		s.streams[0].updateStanding()
 		return
 	}
-	if s.dirty {
+	if s.dirty || s.flowed {
 		s.changed = now
 	}
 	if s.openErr != nil && !s.paused && !now.Before(s.openAt) {
@@ -375,13 +385,12 @@ func (s *source) tick(now time.Time) {
 	for _, st := range s.streams {
 		st.tick(now)
 	}
-	for _, sl := range s.slots {
+	for _, sl := range s.ordered {
 		sl.tick(now)
 	}
-	if s.dirty && !now.Before(s.publishAt) || now.Sub(s.publishAt) > 4*time.Second {
+	if (s.dirty || s.flowed) && !now.Before(s.publishAt) || now.Sub(s.publishAt) > 4*time.Second {
 		s.publish(now)
 	}
-	s.planQuiet(now)
 }
 
 // publishEvery bounds how often a busy source's snapshot is made anew.
@@ -389,8 +398,8 @@ const publishEvery = 250 * time.Millisecond
 
 func (s *source) publish(now time.Time) {
 	s.account()
-	if s.dirty {
-		s.dirty, s.changed, s.quietUntil = false, now, time.Time{}
+	if s.dirty || s.flowed {
+		s.dirty, s.flowed, s.changed = false, false, now
 	}
 	s.publishAt = now.Add(publishEvery)
 	st := &SourceStatus{

@@ -395,7 +395,7 @@ func (st *stream) process(seq, digest uint64, payload []byte, b *engine.Batch, f
 	var sl *slot
 	switch {
 	case ok:
-		if sl = s.slots[rank]; sl == nil && len(b.Events) > 0 {
+		if sl = s.slot(rank); sl == nil && len(b.Events) > 0 {
 			sl = s.slotOf(rank)
 		}
 	case len(b.Events) > 0 || b.LostRemovals > 0:

@@ -1,9 +1,9 @@
 package ingest
 
 import (
-	"reflect"
 	"sync"
 	"time"
+	"unsafe"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
@@ -40,7 +40,7 @@ func (s *source) account() {
 	defer t.Unlock()
 	addGrowth(&t.sources, &s.accounted, &s.n)
 	s.accounted = s.n
-	for _, sl := range s.slots {
+	for _, sl := range s.ordered {
 		h := &sl.history
 		if sl.n.Degraded > h.accounted.Degraded && s.loop.cfg.OnLoss != KeepOnLoss {
 			h.clearedAt = now
@@ -117,25 +117,12 @@ func (s *source) continueLoss(l state.Loss) {
 	}
 }
 
-// addGrowth adds now minus before to sum, field by field. It runs a few times per second and
-// source; reflection ensures that a new counter cannot be left out.
+// addGrowth adds now minus before to sum, field by field. Both types consist of uint64 alone
+// (TestCountersAreWords), so a new counter cannot be left out.
 func addGrowth[T SourceCounters | RankCounters](sum, before, now *T) {
-	if *before != *now {
-		addValues(reflect.ValueOf(sum).Elem(), reflect.ValueOf(before).Elem(), reflect.ValueOf(now).Elem())
-	}
-}
-
-func addValues(sum, before, now reflect.Value) {
-	switch sum.Kind() {
-	case reflect.Struct:
-		for i := range sum.NumField() {
-			addValues(sum.Field(i), before.Field(i), now.Field(i))
-		}
-	case reflect.Array:
-		for i := range sum.Len() {
-			addValues(sum.Index(i), before.Index(i), now.Index(i))
-		}
-	default:
-		sum.SetUint(sum.Uint() + now.Uint() - before.Uint())
+	words := func(c *T) []uint64 { return unsafe.Slice((*uint64)(unsafe.Pointer(c)), unsafe.Sizeof(*c)/8) }
+	to, from := words(sum), words(before)
+	for i, n := range words(now) {
+		to[i] += n - from[i]
 	}
 }

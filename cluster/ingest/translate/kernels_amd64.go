@@ -7,6 +7,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/cpu"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
 )
 
 // The assembly kernels read memory that the race detector does not follow, so race
@@ -51,9 +53,6 @@ func locateAVX512(keys *uint64, blocks *probe, n int, table *uint32, buckets, mu
 
 //go:noescape
 func splitAVX512(old, table *uint32, n uint64, oldMask uint32) (count int)
-
-//go:noescape
-func prefetchSpan(p unsafe.Pointer, n int)
 
 // kernel is the widest one that this CPU has; tests set it to compare them.
 type kernel uint8
@@ -156,10 +155,10 @@ func (m *blockMap) approach(hasParent bool, parent uint64, n int) {
 	}
 	if hasParent {
 		home, _ := m.hash(parent)
-		prefetchSpan(unsafe.Pointer(m.bucket(home)), 1)
+		cpucache.Prefetch(m.bucket(home))
 	}
 	if free := m.free[m.rotor]; free != 0 {
 		u := bits.TrailingZeros64(free)
-		prefetchSpan(unsafe.Pointer(&m.chunks[m.rotor][u*unitWords]), min(n*10, (chunkUnits-u)*unitWords*8))
+		cpucache.PrefetchBytes(unsafe.Pointer(&m.chunks[m.rotor][u*unitWords]), min(n*10, (chunkUnits-u)*unitWords*8))
 	}
 }

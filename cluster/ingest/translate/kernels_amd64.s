@@ -235,15 +235,3 @@ spilled:
 	VZEROUPPER
 	MOVQ R10, count+32(FP)
 	RET
-
-// func prefetchSpan(p unsafe.Pointer, n int)
-TEXT ·prefetchSpan(SB), NOSPLIT, $0-16
-	MOVQ p+0(FP), AX
-	MOVQ n+8(FP), CX
-
-line:
-	PREFETCHT0 (AX)
-	ADDQ $64, AX
-	SUBQ $64, CX
-	JG   line
-	RET

@@ -43,6 +43,7 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	if len(t.loose) > 0 {
 		t.forgetLoose(engines)
 	}
+	t.blocks.expect(len(engines)) // an engine evicts to make room for a store
 	t.blocks.fit()
 	t.count(&out)
 	return out

@@ -56,7 +56,7 @@ type blockMap struct {
 	empty      []uint32 // chunks that may be empty
 
 	removed int  // entries removed since fit last looked
-	burst   int  // the most entries reserved at once since then
+	burst   int  // the most entries reserved or removed at once since then
 	churned bool // more was removed once than half of what was held then
 	mem     allocator
 	scratch *Scratch
@@ -209,6 +209,9 @@ const (
 	minTable  = 4    // buckets
 )
 
+// expect has fit leave room for a store of n blocks.
+func (m *blockMap) expect(n int) { m.burst = max(m.burst, n) }
+
 // reserve makes room for n more entries.
 func (m *blockMap) reserve(n int) {
 	limit, load := maxLoad, growLoad
@@ -216,7 +219,7 @@ func (m *blockMap) reserve(n int) {
 		limit, load = peakLoad, fitLoad
 	}
 	need := m.count + n
-	m.burst = max(m.burst, n)
+	m.expect(n)
 	for float64(need) > limit*float64(m.buckets*bucketSlots) {
 		idBits := bits.TrailingZeros32(m.tagMask)
 		if m.churned || m.count < need/2 || idBits+1 > maxIDBits {

@@ -1,0 +1,31 @@
+package ingest
+
+import "github.com/kvcluster/kvcluster/cluster/internal/cpucache"
+
+// Prefetch implements transport.Prefetcher. It follows the path of an in-order batch.
+func (c connecting) Prefetch(stage int) {
+	s := c.s
+	if stage == 0 {
+		cpucache.Prefetch(s)
+		return
+	}
+	sl := s.sole
+	if sl == nil {
+		return
+	}
+	switch stage {
+	case 1:
+		cpucache.Prefetch(s.streams[0])
+		cpucache.PrefetchFront(s.spec.Ranks, 1)
+		cpucache.Prefetch(sl)
+	case 2:
+		if d := &s.streams[0].seen; d.ring != nil {
+			cpucache.Prefetch(&d.ring[d.next%digestWindow])
+		}
+		fallthrough
+	default:
+		if p, ok := sl.tr.(interface{ Prefetch(stage int) }); ok {
+			p.Prefetch(stage - 2)
+		}
+	}
+}
