@@ -97,6 +97,13 @@ groups:
         annotations:
           summary: "the data directory of {{ $labels.instance }} is full"
           description: "The node stays out of elections, stores no Raft entries and writes no snapshots. Free disk space; the node recovers automatically."
+      - alert: KVClusterBehind
+        expr: kvcluster_behind_seconds > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} is up to {{ $value | humanizeDuration }} behind the engines"
+          description: "Scores are outdated and responses are partial. Give the node more CPU, raise --loops and --lanes, or add nodes."
       - alert: KVClusterIndexStalled
         expr: kvcluster_index_stalled == 1
         for: 1m

@@ -141,6 +141,16 @@ tests:
         eval_time: 8m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterDiskFull", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterBehind
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_behind_seconds{instance="n1", job="kvcluster"}', values: 0x5 0.4 0x4 2x80}
+    promql_expr_test:
+      - {expr: &KVClusterBehind 'ALERTS{alertname="KVClusterBehind", alertstate="firing"}', eval_time: 6m}
+      - expr: *KVClusterBehind
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterBehind", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterIndexStalled
     interval: 30s
     input_series:

@@ -787,8 +787,19 @@ components:
         index: {$ref: "#/components/schemas/Index"}
         process: {$ref: "#/components/schemas/Process"}
         cluster: {$ref: "#/components/schemas/Cluster"}
+        backlogs: {type: array, items: {$ref: "#/components/schemas/Backlog"}, description: Of all nodes}
         problems: {type: array, items: {$ref: "#/components/schemas/Problem"}, description: Most severe first}
         query_latency: {$ref: "#/components/schemas/Latency"}
+    Backlog:
+      type: object
+      description: Engine events that a node has not applied within the staleness bound
+      required: [node, age_ms]
+      properties:
+        node: {type: string}
+        age_ms: {type: integer, description: Upper bound for the oldest event}
+        replicas: {type: boolean, description: The events come from other ingest nodes}
+        streams: {type: integer, description: Late streams of one model and routing group; absent if any stream may be late}
+        instance_id: {type: string, description: The worker that is furthest behind}
     Stop:
       type: object
       required: [count, block, reason, causes]

@@ -75,6 +75,7 @@ func (c *collector) collect(e emitter) {
 		c.cluster(e, node)
 	}
 	c.streams(e, node.Node)
+	r.collectBacklogs(e, node.Node)
 	e.histogram(descLag, node.Lag)
 }
 

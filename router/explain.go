@@ -58,7 +58,7 @@ func (c *call) explain(q *request, p prompt) error {
 		return err
 	}
 	c.search = s
-	s.Begin(c.r.Context())
+	c.begin(s, g.ID)
 	e := r.explanation(s, g, w, rank, p)
 	if rank.Standing != catalog.Current && e.walk != (depths{}) {
 		s.behind.add(w.Instance, rank.Rank, rank.Standing)

@@ -115,7 +115,7 @@ func (c *call) answerScores(p prompt) error {
 		return err
 	}
 	c.search, s.scoring = s, c
-	s.Begin(c.r.Context())
+	c.begin(s, g.ID)
 	found := r.search(s, g, p)
 	if q.dialect != dynamo {
 		return c.answerMooncake(s, &found, &p.limits)

@@ -20,8 +20,9 @@ const maxBehind = 16
 
 // behind collects the credited ranks whose streams are behind their engines.
 type behind struct {
-	named []laggard
-	more  bool
+	named    []laggard
+	more     bool
+	backlogs []string // entries of Missing; see call.begin
 }
 
 type laggard struct {
@@ -43,10 +44,13 @@ func (b *behind) add(instance string, rank uint32, standing catalog.Standing) {
 	}
 }
 
-func (b *behind) reset() { b.named, b.more = b.named[:0], false }
+func (b *behind) reset() { b.named, b.more, b.backlogs = b.named[:0], false, nil }
 
 // mark makes a response partial and names the ranks.
 func (b *behind) mark(m *Completeness) {
+	if len(b.backlogs) > 0 {
+		m.Partial, m.Missing = true, append(m.Missing, b.backlogs...)
+	}
 	for _, l := range b.named {
 		m.Partial = true
 		m.Missing = append(m.Missing, fmt.Sprintf("instance %s rank %d: %s", l.instance, l.rank, l.standing))

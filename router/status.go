@@ -48,6 +48,7 @@ func (c *call) status() error {
 		Index:         describeIndex(&node),
 		Process:       describeProcess(&node),
 		Cluster:       describeCluster(&node.Cluster),
+		Backlogs:      r.describeBacklogs(),
 		Queries:       r.metrics.latency("/query", "/query_by_hash"),
 	}
 	if out.Cluster == nil || out.Cluster.Protocol >= 9 {

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"runtime/debug"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
@@ -54,6 +55,10 @@ type loop struct {
 	decoding *slot              // that the payload in the decoder is for, as far as that is known before
 	told     int                // blocks of that payload that the slot's translator has been told of
 	shared   *translate.Scratch // of the loop's translators: batches of one loop never overlap
+
+	// Any goroutine may use these.
+	backlogs transport.BacklogLoop // tl, if it is one
+	behind   atomic.Pointer[[]Behind]
 }
 
 // purge is a retired slot whose last frames have been written.
@@ -77,6 +82,9 @@ const largeGarbage = 64 << 20
 
 func (l *loop) start() {
 	l.agenda.start = l.tl.Now().Add(-l.cfg.Tick) // the first tick has number 1
+	if l.backlogs != nil {
+		l.backlogs.OnBacklog(l.noteBacklog)
+	}
 	l.followLinks()
 	l.tick()
 }

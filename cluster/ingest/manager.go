@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // Manager runs the sources of one node. Its methods may be called from any goroutine.
@@ -29,7 +30,8 @@ type Manager struct {
 	totals  totals
 	healer  *healer
 
-	unconnected atomic.Uint64 // see UnconnectedVersion
+	unconnected   atomic.Uint64 // see UnconnectedVersion
+	behindChanged chan struct{}
 
 	mu struct {
 		sync.Mutex
@@ -83,6 +85,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	}
 	deps.applyDefaults()
 	m := &Manager{cfg: cfg, deps: deps, healer: newHealer(), memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
+	m.behindChanged = make(chan struct{}, 1)
 	m.mu.entries, m.mu.standby = map[uint64]*entry{}, map[uint64]*entry{}
 	m.mu.byInstance = map[string][]*entry{}
 	m.mu.bound = map[string]*boundUse{}
@@ -100,6 +103,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 			buffers: budget{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), turns: turns{size: firstSize},
 		}
 		l.emitFn, l.agenda.sources = l.emit, map[int64][]*source{}
+		l.backlogs, _ = tl.(transport.BacklogLoop)
 		l.dec.Announce(l.announced)
 		m.loops = append(m.loops, l)
 	}

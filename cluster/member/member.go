@@ -42,6 +42,7 @@ type Member struct {
 
 	living  atomic.Pointer[map[string]bool] // nodes that gossip hears, by name
 	waiting atomic.Pointer[Waiting]
+	notices notices
 	stalled atomic.Pointer[string] // see Stalled
 	entry   atomic.Int32           // see the constants
 
@@ -168,6 +169,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	g.onStop("searchers", func() error { m.search.Close(); return nil })
 	g.run("node", m.node.Run)
 	g.run("watchdog", m.watchProgress)
+	g.run("backlogs", m.announceBacklogs)
 	g.run("warm-up", m.watchWarmUp)
 	g.run("leftovers", m.sweepLeftovers)
 	g.run("snapshots", m.saveEvery)
@@ -260,6 +262,7 @@ func (m *Member) makeNode() (err error) {
 	m.control.Subscribe(m.search.NoteView)
 	m.hub.Handle(methodShed, m.serveShed)
 	m.hub.Handle(methodConnectivity, m.serveConnectivity)
+	m.hub.Handle(methodBehind, m.serveBehind)
 	m.hub.Handle(methodSizes, m.serveSizes)
 	m.node, err = cluster.New(cluster.Config{Name: name, Boot: m.cfg.Self.Boot, Ingest: m.cfg.Ingest}, cluster.Deps{
 		Log: m.control, Index: m.index, Network: m.deps.Network, Logger: m.cfg.Logger,

@@ -37,6 +37,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	if s.Cluster != nil {
 		d.cluster(s.Cluster, members)
 	}
+	d.backlogs(s.Backlogs)
 	d.workers(workers)
 	slices.SortStableFunc(d, func(a, b Problem) int { return cmp.Compare(a.Severity, b.Severity) })
 	return d

@@ -37,10 +37,11 @@ type Status struct {
 	Degraded      int            `json:"degraded_streams"`
 	Warned        int            `json:"streams_with_warnings"`
 	Index         Index          `json:"index"`
-	Process       *Process       `json:"process,omitempty"` // nil before release 0.3
-	Cluster       *Cluster       `json:"cluster,omitempty"` // nil on a standalone node
-	Problems      []Problem      `json:"problems"`          // most severe first
-	Queries       Latency        `json:"query_latency"`     // of /query and /query_by_hash
+	Process       *Process       `json:"process,omitempty"`  // nil before release 0.3
+	Cluster       *Cluster       `json:"cluster,omitempty"`  // nil on a standalone node
+	Backlogs      []Backlog      `json:"backlogs,omitempty"` // of all nodes
+	Problems      []Problem      `json:"problems"`           // most severe first
+	Queries       Latency        `json:"query_latency"`      // of /query and /query_by_hash
 }
 
 // WorkerGate compares the registered workers with the number required for readiness.

@@ -95,13 +95,15 @@ type peer struct {
 		session   Session
 		delivered uint64
 		applied   uint64
+		owed      []debt // frames beyond applied, oldest first
 		dirty     bool
 		since     clock // of dirty
 		fresh     int64 // bytes delivered since the last acknowledgement
 		at        clock // when that was
 	}
 
-	serving atomic.Int64 // calls
+	owedSince atomic.Int64 // clock of acks.owed[0]; 0 = none
+	serving   atomic.Int64 // calls
 
 	// Bytes that went out: messages of sessions in both directions, and of calls.
 	sessionBytes, callBytes atomic.Uint64
@@ -396,6 +398,7 @@ func (h *Hub) Ack(s Session, n uint64) {
 		return
 	}
 	p.acks.applied = n
+	p.settleDebts()
 	if !p.acks.dirty {
 		p.acks.dirty, p.acks.since = true, h.now()
 	}

@@ -233,3 +233,34 @@ func TestAcksRide(t *testing.T) {
 		}
 	})
 }
+
+// What a paced loop has read at the start of a period goes at once, and the rest with the next period.
+func TestFlushGathered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, 1, "a", "b")
+		f.startAll()
+		defer f.stopAll()
+		a := f.nodes[0]
+		to, period := a.session("b", Session{}), a.cfg.GatherDelay
+		sentAtOnce := func(offset time.Duration) bool {
+			time.Sleep(period - time.Duration(time.Now().UnixNano())%period + offset)
+			before := a.PeerStats()["b"].Sent
+			for range 200 {
+				if _, err := a.Queue(to, []byte("x")); err != nil {
+					t.Fatal(err)
+				}
+			}
+			a.FlushGathered()
+			return a.PeerStats()["b"].Sent > before
+		}
+		for range 10 {
+			sentAtOnce(0)
+		}
+		if got := a.GatherPeriod(); got != period {
+			t.Fatalf("period %v, want %v", got, period)
+		}
+		if early, late := sentAtOnce(period/4), sentAtOnce(period*3/4); !early || late {
+			t.Errorf("sent at once early in the period: %t, late: %t", early, late)
+		}
+	})
+}

@@ -175,6 +175,7 @@ func (h *Hub) onData(p *peer, now clock, m data) {
 		p.in.gone()
 	}
 	from, to := p.in.onData(now, m, p.tx)
+	p.owe(m.session, m.last, now)
 	p.publish()
 	if from < to {
 		p.acks.Lock()
@@ -257,7 +258,8 @@ func (i *inSink) onSession(s Session) {
 	p := i.p
 	p.acks.Lock()
 	p.acks.session, p.acks.delivered, p.acks.applied = s, 0, 0
-	p.acks.dirty, p.acks.since = true, 0
+	p.acks.dirty, p.acks.since, p.acks.owed = true, 0, nil
+	p.settleDebts()
 	p.acks.Unlock()
 	signal(i.h.hurry) // the sender waits for a stamp
 	p.live.Store(&liveSession{session: s})

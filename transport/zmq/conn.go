@@ -38,8 +38,9 @@ type role struct {
 	maxMessage int64
 	readAhead  int64 // bytes; see backlog
 	patient    bool
-	keepAlive  bool                 // see setKeepAlive
-	prefetcher transport.Prefetcher // may be nil
+	keepAlive  bool                       // see setKeepAlive
+	subscriber transport.SubscribeHandler // nil for a replay
+	prefetcher transport.Prefetcher       // the subscriber, if it is one
 }
 
 // connHandler receives the events of connections, in order.
@@ -69,7 +70,8 @@ type conn struct {
 	hungUp   bool  // the peer has closed, so a short read does not prove that there is no more
 	readErr  error // ends the connection once the backlog is consumed
 	backlog  backlog
-	fetched  []byte // read with its group, and not yet consumed
+	lateness
+	fetched []byte // read with its group, and not yet consumed
 
 	// These count sweeps rather than time, so a stalled loop does not blame the peer.
 	age, unanswered int
@@ -177,7 +179,9 @@ func (c *conn) signalled(events uint32) {
 	}
 	c.readable = true
 	c.hungUp = c.hungUp || events&(unix.EPOLLRDHUP|unix.EPOLLHUP|unix.EPOLLERR) != 0
-	if c.queued && c.needsReadAhead() {
+	if !c.queued {
+		c.since = c.loop.audit.horizon
+	} else if c.needsReadAhead() {
 		c.readAhead()
 	}
 	c.loop.enqueue(&c.watched)
@@ -211,6 +215,7 @@ func (c *conn) read(b []byte) int {
 		c.readErr = io.EOF
 	default:
 		c.readable, c.unanswered = n == len(b) || c.hungUp, 0
+		c.received += int64(n)
 	}
 	return n
 }

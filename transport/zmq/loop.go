@@ -66,6 +66,7 @@ type loop struct {
 	// replays counts the open replay sockets, and newReplays those without a reply.
 	replays, newReplays int
 	pace                func() time.Duration // see SetPace; may be nil
+	audit               audit
 	restTimer           *time.Timer
 
 	posted chan struct{} // holds a token while posts wait; it ends a paced rest
@@ -98,6 +99,8 @@ func newLoop(n *Network, ctx *zmq4.Context, name string, ended func()) *loop {
 		epoll:          -1, wakeFD: -1,
 		restTimer: time.NewTimer(0), posted: make(chan struct{}, 1),
 	}
+	l.audit.epoch = time.Now()
+	l.audit.idleUntil(time.Time{})
 	l.lookups.ctx, l.lookups.cancel = context.WithCancel(context.Background())
 	return l
 }
@@ -154,9 +157,11 @@ func (l *loop) Run(ctx context.Context) error {
 		l.runPosts()
 		l.timers.Run(time.Now())
 		l.poll(ctx)
+		l.auditInput()
 		if l.ready.len()+l.patient.len() > 0 {
 			onlyReplays := l.ready.len() == 0
 			l.drainReady()
+			l.audit.reading.Store(l.ready.len() > 0)
 			l.runPosts() // what was read may have led to some
 			l.rest(onlyReplays)
 		}
@@ -182,6 +187,7 @@ func (l *loop) open() error {
 		return fmt.Errorf("epoll_ctl: %w", err)
 	}
 	l.scratch, l.group = make([]byte, readSize), make([]byte, groupBytes+readSize)
+	l.fresh = time.Now()
 	l.events = make([]unix.EpollEvent, pollEvents)
 	return nil
 }

@@ -46,6 +46,9 @@ func (l *loop) poll(ctx context.Context) {
 		until = at
 		wait = time.Until(at) > 0
 	}
+	if len(l.audit.late) > 0 && (until.IsZero() || time.Until(until) > auditEvery) {
+		until = time.Now().Add(auditEvery)
+	}
 	l.mu.Lock()
 	if len(l.mu.posts) > 0 || ctx.Err() != nil {
 		wait = false
@@ -53,13 +56,18 @@ func (l *loop) poll(ctx context.Context) {
 	l.mu.sleeping = wait
 	l.mu.Unlock()
 
+	l.audit.horizon = l.fresh
 	n := l.look()
 	if n == 0 && wait {
+		l.audit.idleUntil(until)
 		l.waiter.wait(until, func() bool {
 			n = l.look()
 			return n > 0
 		})
-		l.caughtUp = l.fresh
+		if l.caughtUp, l.audit.horizon = l.fresh, l.fresh; !until.IsZero() && until.Before(l.fresh) {
+			l.audit.horizon = until
+		}
+		l.audit.woke()
 	}
 	for {
 		for _, ev := range l.events[:n] {
@@ -80,9 +88,13 @@ func (l *loop) poll(ctx context.Context) {
 // which takes a microsecond.
 func (l *loop) look() int {
 	l.fresh = time.Now()
+	l.audit.reading.Store(true)
 	n, _, errno := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(l.epoll), uintptr(unsafe.Pointer(unsafe.SliceData(l.events))), uintptr(len(l.events)), 0, 0, 0)
 	if errno != 0 {
-		return 0 // EINTR; anything else cannot happen with these descriptors
+		n = 0 // EINTR; anything else cannot happen with these descriptors
+	}
+	if n == 0 && l.ready.len() == 0 {
+		l.audit.reading.Store(false)
 	}
 	return int(n)
 }

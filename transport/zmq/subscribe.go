@@ -54,7 +54,7 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 		cfg.MaxMessage = defaultMaxMessage
 	}
 	r := role{
-		handshake: subHandshake, peerTypes: []string{"PUB", "XPUB"}, keepAlive: true,
+		handshake: subHandshake, peerTypes: []string{"PUB", "XPUB"}, keepAlive: true, subscriber: h,
 		maxMessage: cfg.MaxMessage, readAhead: int64(min(cfg.HighWater, math.MaxInt32)) * nominalMessage,
 	}
 	r.prefetcher, _ = h.(transport.Prefetcher)

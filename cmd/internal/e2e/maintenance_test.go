@@ -17,6 +17,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 const (
@@ -144,12 +145,12 @@ func (x *chatTraffic) awaitAcknowledged() {
 	}
 }
 
-// onlySlowHandovers accepts the one mark that maintenance may cause on a busy machine.
-func onlySlowHandovers(missing []string) bool {
-	return len(missing) > 0 && !slices.ContainsFunc(missing, func(m string) bool { return !strings.HasSuffix(m, search.SlowHandover) })
+// onlyDelays accepts the marks for delays, which maintenance may cause on a busy machine.
+func onlyDelays(missing []string) bool {
+	return len(missing) > 0 && !slices.ContainsFunc(missing, func(m string) bool { return !strings.HasSuffix(m, search.SlowHandover) && !api.IsBacklog(m) })
 }
 
-// check queries chat k. The response must be current and complete but for slow handovers, and every
+// check queries chat k. The response must be current and complete but for delays, and every
 // score that of some moment between the acknowledged batch and the latest.
 func (x *chatTraffic) check(url string, k int) {
 	var acked []int
@@ -162,7 +163,7 @@ func (x *chatTraffic) check(url string, k int) {
 		}
 	}
 	ans, err := tryAsk(url, chatModel, chat(k))
-	if err != nil || ans.Stale || ans.Partial && !onlySlowHandovers(ans.Missing) {
+	if err != nil || ans.Stale || ans.Partial && !onlyDelays(ans.Missing) {
 		fail("error %v, stale %t, missing %q", err, ans.Stale, ans.Missing)
 		return
 	}

@@ -1,0 +1,30 @@
+package cluster
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest"
+)
+
+// Backlog says that a node has engine events that it has not applied in time, so scores may be
+// outdated.
+type Backlog struct {
+	Node string
+	Age  time.Duration // upper bound for the oldest event
+	// Replicas: the events come from other ingest nodes.
+	Replicas bool
+	// Streams is the number of late streams in Group, and Instance the latest of them. If Streams is
+	// 0, any group may be affected.
+	Streams  int
+	Group    uint32
+	Instance string
+}
+
+// AppendBacklogs appends the backlogs of the streams that this node ingests.
+func (n *Node) AppendBacklogs(dst []Backlog, now time.Time) []Backlog {
+	var buffer [4]ingest.Behind
+	for _, b := range n.Ingest().AppendBehind(buffer[:0], now) {
+		dst = append(dst, Backlog{Node: n.cfg.Name, Age: now.Sub(b.Since), Streams: b.Streams, Group: uint32(b.Group), Instance: b.Instance})
+	}
+	return dst
+}

@@ -1,0 +1,133 @@
+package member
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// A node that is behind tells all members, so that each marks its responses. The notices bypass
+// Raft: an overloaded node cannot afford a commit for each stream. Nodes before release 0.4 refuse
+// the method, and mark nothing.
+const (
+	methodBehind = "ingest.behind"
+	noticeEvery  = 100 * time.Millisecond
+	// noticeLife is how long a notice counts without a successor. By then the replicas that a silent
+	// node feeds are no longer read.
+	noticeLife = 3500 * time.Millisecond
+)
+
+// notice is the request of methodBehind. An empty one ends the previous.
+type notice struct {
+	Boot, Number uint64
+	Backlogs     []cluster.Backlog
+
+	received time.Time
+}
+
+// notices holds the latest notice of each peer.
+type notices struct {
+	mu     sync.Mutex
+	latest map[string]notice
+	active atomic.Pointer[[]notice] // those with backlogs
+}
+
+func (n *notices) add(peer string, x notice) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if old := n.latest[peer]; old.Boot == x.Boot && old.Number >= x.Number {
+		return // calls are served concurrently
+	}
+	if n.latest == nil {
+		n.latest = map[string]notice{}
+	}
+	n.latest[peer] = x
+	maps.DeleteFunc(n.latest, func(_ string, o notice) bool { return x.received.Sub(o.received) > noticeLife })
+	var active []notice
+	for _, o := range n.latest {
+		if len(o.Backlogs) > 0 {
+			active = append(active, o)
+		}
+	}
+	n.active.Store(&active)
+}
+
+func (n *notices) appendTo(dst []cluster.Backlog, now time.Time) []cluster.Backlog {
+	if active := n.active.Load(); active != nil {
+		for _, x := range *active {
+			if now.Sub(x.received) <= noticeLife {
+				dst = append(dst, x.Backlogs...)
+			}
+		}
+	}
+	return dst
+}
+
+// AppendBacklogs appends what this node and the other members are behind with.
+func (m *Member) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
+	now := time.Now()
+	return m.notices.appendTo(m.appendOwnBacklogs(dst, now), now)
+}
+
+func (m *Member) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []cluster.Backlog {
+	if m.Stalled() != "" { // its replicas and streams are out of service
+		return dst
+	}
+	if lag := m.hub.Lag(); lag >= transport.LateAfter {
+		dst = append(dst, cluster.Backlog{Node: m.cfg.Self.Name, Replicas: true, Age: lag})
+	}
+	return m.node.AppendBacklogs(dst, now)
+}
+
+func (m *Member) serveBehind(_ context.Context, peer string, req []byte) ([]byte, error) {
+	x := notice{received: time.Now()}
+	if err := msgpack.Unmarshal(req, &x); err != nil {
+		return nil, fmt.Errorf("backlog notice from %s: %w", peer, err)
+	}
+	m.notices.add(peer, x)
+	return nil, nil
+}
+
+// announceBacklogs sends notices while this node is behind, and a few empty ones afterwards.
+func (m *Member) announceBacklogs(ctx context.Context) error {
+	const allClears = 3 // one may be lost
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	x, left := notice{Boot: m.cfg.Self.Boot}, 0
+	for {
+		timer.Reset(transport.UntilTogether(time.Now(), noticeEvery))
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-timer.C:
+		case <-m.node.Ingest().BehindChanged():
+		}
+		if x.Backlogs = m.appendOwnBacklogs(x.Backlogs[:0], time.Now()); len(x.Backlogs) > 0 {
+			left = allClears + 1
+		}
+		if left == 0 {
+			continue
+		}
+		left--
+		x.Number++
+		req, err := msgpack.Marshal(&x)
+		if err != nil {
+			return fmt.Errorf("encode backlog notice: %w", err)
+		}
+		for _, peer := range m.control.View().Members {
+			if peer.Name != m.cfg.Self.Name {
+				// The next notice replaces one that is lost, so the response is not awaited.
+				cancel := m.hub.Ask(peer.Name, methodBehind, noticeLife, req, func([]byte, error) {})
+				time.AfterFunc(noticeLife, func() { cancel(context.DeadlineExceeded) })
+			}
+		}
+	}
+}
