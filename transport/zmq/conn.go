@@ -170,7 +170,13 @@ func transfer(call uintptr, fd int, b []byte, flags uintptr) (int, error) {
 
 // signalled implements pollable.
 func (c *conn) signalled(events uint32) {
-	if events&unix.EPOLLOUT != 0 {
+	if c.connecting && events&unix.EPOLLERR != 0 {
+		// A write would consume the error, and the next read would look like a close by the peer.
+		if code, _ := unix.GetsockoptInt(c.fd, unix.SOL_SOCKET, unix.SO_ERROR); code != 0 {
+			c.readErr = unix.Errno(code)
+		}
+	}
+	if events&unix.EPOLLOUT != 0 && c.readErr == nil {
 		c.connecting = false
 		c.flush()
 	}

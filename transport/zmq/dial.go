@@ -70,6 +70,7 @@ func (d *dialer) connect(address netip.Addr) error {
 	}
 	if err = unix.Connect(fd, to); err != nil && err != unix.EINPROGRESS {
 		unix.Close(fd)
+		d.warnUnreachable(err)
 		d.retryLater()
 		return nil
 	}
@@ -142,6 +143,15 @@ func (d *dialer) warn(msg string, err error) {
 	}
 }
 
+// persistent reports that more attempts have failed than an engine's shutdown explains.
+func (d *dialer) persistent() bool { return d.backoff > 4*reconnectMin }
+
+func (d *dialer) warnUnreachable(err error) {
+	if d.persistent() {
+		d.warn("cannot connect to an engine; check that it runs and publishes at this address", err)
+	}
+}
+
 // ready implements connHandler.
 func (d *dialer) ready(c *conn) {
 	d.backoff = reconnectMin
@@ -153,7 +163,9 @@ func (d *dialer) lost(c *conn, err error) {
 	d.conn = nil
 	if errors.Is(err, errProtocol) {
 		d.warn("closed the connection to an engine; reconnecting", err)
-	} else if !c.established && d.backoff > 4*reconnectMin && (c.readErr == io.EOF || c.readErr != nil && len(c.greeting) > 0) {
+	} else if c.connecting {
+		d.warnUnreachable(err)
+	} else if !c.established && d.persistent() && (c.readErr == io.EOF || c.readErr != nil && len(c.greeting) > 0) {
 		// libzmq closes if it rejects our socket type, often before it has sent a single byte. So
 		// does an engine that is shutting down, but only during the first attempts.
 		d.warn("an engine closed the connection during the handshake; reconnecting",
