@@ -1,9 +1,63 @@
 package ingest
 
 import (
+	"fmt"
 	"reflect"
 	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
 )
+
+// A large fleet of busy workers is visited in even shares, about once a second.
+func TestFlowingSourcesTakeTurns(t *testing.T) {
+	const workers, ticks = 5 * flowingPerTick, 50
+	cursors := map[indexer.Slot]int{}
+	countCursors := func(_ *Config, d *Deps) { d.Cursor = func(c Cursor) { cursors[c.Slot]++ } }
+	runWith(t, []option{countCursors}, func(w *world) {
+		var engines []*mockEngine
+		for i := range workers {
+			engines = append(engines, w.engine(fmt.Sprint("e", i), false))
+			w.register(fmt.Sprint("w", i), engines[i])
+		}
+		tick := func() (published int) {
+			before := w.m.Status()
+			for _, e := range engines {
+				e.publish(batch(store("", "a")))
+			}
+			w.wait(w.m.cfg.Tick)
+			for i, s := range w.m.Status() {
+				if s != before[i] {
+					published++
+				}
+			}
+			return published
+		}
+		w.wait(10 * time.Second)
+		for range 10 {
+			tick()
+		}
+		clear(cursors)
+		for range ticks {
+			if n := tick(); n > 2*flowingPerTick {
+				t.Fatalf("one tick published the status of %d sources", n)
+			}
+			for _, s := range w.m.Status() {
+				if age := time.Since(s.LastMessage); age > w.m.cfg.CursorEvery+w.m.cfg.Tick {
+					t.Fatalf("the status of %s is %v old", s.Instance, age)
+				}
+			}
+		}
+		equal(t, "slots with cursors", len(cursors), workers)
+		for slot, n := range cursors {
+			equal(t, fmt.Sprint("cursors of slot ", slot), n, 10)
+		}
+		w.wait(3 * time.Second)
+		for _, s := range w.m.Status() {
+			equal(t, "acknowledged batch of "+s.Instance, s.Ranks[0].Acknowledged, 10+ticks-1)
+		}
+	})
+}
 
 // addGrowth reads the counters as an array of words.
 func TestCountersAreWords(t *testing.T) {
