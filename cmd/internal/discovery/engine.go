@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
@@ -56,29 +58,40 @@ func (d *Discoverer) updateLocked(ctx context.Context, p pod) {
 }
 
 // resolve retries until the engine's ranks are known. It does not wait for readiness, because
-// an engine should be subscribed before it receives traffic.
+// an engine should be subscribed before it receives traffic. It then asks again within every Resync,
+// because an engine can change its ranks without a change of its pod.
 func (d *Discoverer) resolve(ctx context.Context, e *engine) {
 	var retry backoff
-	for logged := ""; ; {
+	for logged, known := "", false; ; {
 		ranks, err := d.registrations(ctx, e.target)
-		if err == nil {
-			d.mu.Lock()
-			e.ranks = ranks
-			d.mu.Unlock()
-			d.notify()
-			return
-		}
-		if err.Error() != logged && ctx.Err() == nil {
+		switch {
+		case err == nil:
+			d.setRanks(e, ranks)
+			logged, known = "", true
+		case err.Error() == logged || ctx.Err() != nil:
+		case errors.Is(err, engineapi.ErrLayout):
 			logged = err.Error()
-			if errors.Is(err, engineapi.ErrLayout) {
-				d.log.Warn("cannot register a pod", "worker", e.id, "error", err)
-			} else {
-				d.log.Info("waiting for an engine to report its settings; the events-port setting skips this", "worker", e.id, "error", err)
-			}
+			d.log.Warn("cannot register a pod", "worker", e.id, "error", err)
+		case !known:
+			logged = err.Error()
+			d.log.Info("waiting for an engine to report its settings; the events-port setting skips this", "worker", e.id, "error", err)
 		}
-		if !sleep(ctx, retry.next()) {
+		delay := retry.next()
+		if known {
+			delay = d.cfg.Resync/2 + rand.N(d.cfg.Resync/2) // spreads the requests of a large fleet
+		}
+		if e.settings.eventsPort != 0 && known || !sleep(ctx, delay) {
 			return
 		}
+	}
+}
+
+func (d *Discoverer) setRanks(e *engine, ranks []client.Registration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !slices.Equal(e.ranks, ranks) {
+		e.ranks = ranks
+		d.notify()
 	}
 }
 
