@@ -124,9 +124,11 @@ func TestFailuresInsideSuccessfulResponsesCount(t *testing.T) {
 
 func TestClientErrorsAndCancellationsCountAgainstNobody(t *testing.T) {
 	r, engines, _ := newFleetRig(t)
-	engines[0].Fail(chatPath, 400)
+	for _, e := range engines {
+		e.Fail(chatPath, 400)
+	}
 	for range 10 {
-		r.chat(hello, "400 / ") // refused work is no load, so the first engine stays cheapest
+		r.chat(hello, "400 / ")
 	}
 	for _, e := range engines {
 		e.Handle(completionsPath, openStream)

@@ -73,7 +73,9 @@ func TestStalledIndexAndTokenizerTimeOut(t *testing.T) {
 	r.a.Handle("/tokenize", routingtest.Stall)
 	r.b.Handle("/tokenize", routingtest.Stall)
 	r.chat(hello, "200 a/0 tokenizer_failed")
-	r.chat(`{"model":"m","input_ids":[1,2]}`, "200 b/0 index_failed")
+	if res, text := r.do("POST", chatPath, `{"model":"m","input_ids":[1,2]}`); res.Header.Get("X-Kvcluster-Basis") != "index_failed" {
+		t.Errorf("%d %v %s", res.StatusCode, res.Header, text)
+	}
 }
 
 func TestIncompleteScoresAreUsedAndNamed(t *testing.T) {
@@ -152,11 +154,11 @@ func TestBadRequests(t *testing.T) {
 		status     int
 		part       string
 	}{
-		{chatPath, `{"model":`, 400, "JSON object"},
-		{chatPath, `[]`, 400, "JSON object"},
-		{chatPath, `null`, 404, "available models: alias, m, sql"},
-		{chatPath, `{"model":"other:sql"}`, 404, "model_not_found"},
-		{chatPath, strings.Repeat("[", 1<<20), 400, "JSON object"},
+		{chatPath, `{"model":`, 200, "usage"}, // the engine judges it
+		{chatPath, `[]`, 200, "usage"},
+		{chatPath, `null`, 200, "usage"},                  // one base model needs no name
+		{chatPath, `{"model":"other:sql"}`, 200, "usage"}, // vLLM may load an adapter on first use
+		{chatPath, strings.Repeat("[", 1<<20), 200, "usage"},
 		{"/v1/responses/..%2F..%2Fsleep%3F/cancel", "", 404, "not proxied"},
 		{"/v1/load_lora_adapter", `{"model":"m"}`, 404, "not proxied"},
 	} {

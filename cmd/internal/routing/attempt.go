@@ -184,6 +184,9 @@ func (a *Attempt) judgeLocked(outcome Outcome, cause error) (computed bool) {
 	if status < http.StatusBadRequest && a.scanner.status != 0 {
 		status = a.scanner.status
 	}
+	if r.generation && status >= http.StatusBadRequest {
+		t.state.generationFailed = true
+	}
 	switch {
 	case outcome == Unreachable:
 		c.ejectLocked(t.engine, reasonUnreachable, cause)

@@ -43,6 +43,9 @@ type fleet struct {
 	servers []*engine // the values of engines, in that order
 	catalog *catalog
 
+	shortestContext int
+	withoutModels   int // engines whose model list is not known
+
 	numberings sync.Map // a cache: model to *numbering
 }
 
@@ -80,7 +83,7 @@ func (t *target) listedReason() string {
 
 // next builds the fleet for a worker list. Engines carry over from f. The targets lack their state.
 func (f *fleet) next(workers []api.Worker, group string, current bool) *fleet {
-	next := &fleet{engines: map[string]*engine{}, targets: map[targetKey]*target{}}
+	next := &fleet{engines: map[string]*engine{}, targets: map[targetKey]*target{}, shortestContext: math.MaxInt}
 	var targets []target // one array, because every decision passes over it
 	for _, w := range workers {
 		if w.Group == group {
@@ -91,6 +94,7 @@ func (f *fleet) next(workers []api.Worker, group string, current bool) *fleet {
 	for i := range targets {
 		t := &targets[i]
 		t.index, next.all, next.targets[t.targetKey] = int32(i), append(next.all, t), t
+		next.shortestContext = min(next.shortestContext, t.maxTokens)
 		if t.streamErr != "" {
 			dead++
 		}
@@ -121,6 +125,9 @@ func (f *fleet) ranksOf(w api.Worker, old *fleet) (targets []target) {
 				e = newEngine(u)
 			}
 			f.engines[address], f.servers = e, append(f.servers, e)
+			if len(e.models()) == 0 {
+				f.withoutModels++
+			}
 		}
 		t := target{
 			targetKey: targetKey{string(w.Instance), uint32(rank)}, model: w.Model, rankKey: key, engine: e,

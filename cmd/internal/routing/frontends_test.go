@@ -125,7 +125,10 @@ func (g smallGateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	out := checked(http.NewRequestWithContext(r.Context(), r.Method, "http://"+r.Header.Get("X-Gateway-Destination-Endpoint")+r.RequestURI, bytes.NewReader(body)))
 	out.Header = r.Header
-	res := checked(direct.RoundTrip(out))
+	res, err := direct.RoundTrip(out)
+	if err != nil { // the client has left
+		return
+	}
 	defer res.Body.Close()
 	if !ask(&extprocv3.ProcessingRequest{Request: &extprocv3.ProcessingRequest_ResponseHeaders{ResponseHeaders: headerMessage(res.Header, false, ":status", fmt.Sprint(res.StatusCode))}}, w.Header()) {
 		return

@@ -81,24 +81,24 @@ func (c *Core) PrivateMonitoring() *http.ServeMux {
 }
 
 var (
-	ranksDesc = prometheus.NewDesc("ranks", "Ranks that have a serving URL.", nil, nil)
-	outDesc   = prometheus.NewDesc("rank_out", "1 for each rank that is out of service, with the reason.", []string{"worker", "rank", "reason"}, nil)
+	ranksDesc    = prometheus.NewDesc("ranks", "Ranks that have a serving URL.", nil, nil)
+	unlistedDesc = prometheus.NewDesc("engines_without_models", "Engines whose model list, and so their adapters and context length, is not known.", nil, nil)
+	outDesc      = prometheus.NewDesc("rank_out", "1 for each rank that is out of service, with the reason.", []string{"worker", "rank", "reason"}, nil)
 )
 
 type fleetCollector struct{ *Core }
 
 func (fleetCollector) Describe(out chan<- *prometheus.Desc) {
 	out <- ranksDesc
+	out <- unlistedDesc
 	out <- outDesc
 }
 
 func (c fleetCollector) Collect(out chan<- prometheus.Metric) {
-	var all []*target
-	if f := c.fleet.Load(); f != nil {
-		all = f.all
-	}
-	out <- prometheus.MustNewConstMetric(ranksDesc, prometheus.GaugeValue, float64(len(all)))
-	for _, t := range all {
+	f := cmp.Or(c.fleet.Load(), &fleet{})
+	out <- prometheus.MustNewConstMetric(ranksDesc, prometheus.GaugeValue, float64(len(f.all)))
+	out <- prometheus.MustNewConstMetric(unlistedDesc, prometheus.GaugeValue, float64(f.withoutModels))
+	for _, t := range f.all {
 		c.mu.Lock()
 		h, server := t.state.health, t.engine.health.out
 		c.mu.Unlock()

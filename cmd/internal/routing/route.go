@@ -136,7 +136,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 		if tokens == nil && !f.hasMedia() {
 			prompt = r.prompt.Tokens
 		}
-		r.targets = fitting(r.targets, prompt+max(output, 1))
+		r.targets = fleet.fitting(r.targets, prompt+max(output, 1))
 		if !r.scores.known() || r.basis == basisPartial && len(r.scores.runs) == 0 {
 			r.prompt.Conversation = f.conversation(path, req.Session)
 		}
@@ -152,7 +152,10 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 
 // fitting returns the targets whose context holds a number of tokens. If none does, it returns
 // those with the longest context, which then answer.
-func fitting(targets []*target, tokens int) []*target {
+func (f *fleet) fitting(targets []*target, tokens int) []*target {
+	if tokens <= f.shortestContext {
+		return targets
+	}
 	longest := 0
 	for _, t := range targets {
 		longest = max(longest, t.maxTokens)
