@@ -218,3 +218,16 @@ func TestSharedReplay(t *testing.T) {
 		t.Errorf("workers: %s", workers)
 	}
 }
+
+func TestReplayFaultsAreProblems(t *testing.T) {
+	f := setup(t, Config{})
+	f.mustPost("/register", `{"instance_id":1,"endpoint":"tcp://h:1","model_name":"m","block_size":4}`, 201)
+	s := f.fake.stream("1", 0)
+	s.Warnings, s.ReplaySilent, s.Oversized = []string{"no response", "too large", "other"}, "no response", "too large"
+	if workers := f.get("/workers").body; !strings.Contains(workers, `"warning_kinds":["replay_silent","oversized_batch","stream"]`) {
+		t.Errorf("workers: %s", workers)
+	}
+	if status := f.get("/status").body; !strings.Contains(status, `"kind":"replay_silent"`) || !strings.Contains(status, `"kind":"oversized_batch"`) {
+		t.Errorf("status: %s", status)
+	}
+}

@@ -102,6 +102,9 @@ type StreamStatus struct {
 	Lag     time.Duration // of the last batch, from the engine's clock to applied; 0 = not known
 	// Warnings are further remarks of whoever reads the stream.
 	Warnings []string
+	// ReplaySilent and Oversized are those of them that report a silent replay endpoint and a
+	// batch above the message limit.
+	ReplaySilent, Oversized string
 	// Notes are recent events that need no action, such as a completed failover.
 	Notes []string
 

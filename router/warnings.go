@@ -19,7 +19,7 @@ func rankKey(rank uint32) string { return strconv.FormatUint(uint64(rank), 10) }
 type warning struct{ kind, text string }
 
 // The kinds of warning, for the metric.
-var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "memory_limit", "slow_replay", "stream"}
+var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "memory_limit", "slow_replay", "replay_silent", "oversized_batch", "stream"}
 
 // orphansAfter is how long a stream is read before blocks that wait for their parent are
 // called out: healing needs a few queries or a dump of another worker.
@@ -69,7 +69,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		add("degraded", "events were lost and --on-loss=keep retained this rank's blocks; scores may be too high or too low: %s", s.Degraded)
 	}
 	if recent(s.SinceCleared) {
-		add("events_lost", "events were lost %s ago and this rank's blocks were cleared; scores may be too low until the engine stores them again", round(s.SinceCleared))
+		add("events_lost", "this rank's blocks were cleared %s ago because events were or may have been lost; scores may be too low until the engine stores them again", round(s.SinceCleared))
 	}
 	if s.Refused {
 		add("refused", "the engine's hashes do not name prefixes: nothing of it is credited")
@@ -92,7 +92,14 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		add("shared_endpoint", "%s", s.shares)
 	}
 	for _, text := range s.Warnings {
-		add("stream", "%s", text)
+		switch text {
+		case s.ReplaySilent:
+			add("replay_silent", "%s", text)
+		case s.Oversized:
+			add("oversized_batch", "%s", text)
+		default:
+			add("stream", "%s", text)
+		}
 	}
 	return out
 }

@@ -81,8 +81,8 @@ var mutants = []mutant{
 		{"cluster/search/plan.go", "s.current.Store(p)", `for i := range p.segments {
 			if old := s.current.Load(); MUTANT && old != nil && p.segments[i].striped { p.segments[i].here |= old.segment(indexer.PartitionID(i)).here }
 		}; OLD`}}},
-	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"cluster/ingest/stream.go", "seq == st.cur.seq+1", "OLD || MUTANT && seq > st.cur.seq"}}},
-	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"cluster/ingest/stream.go", "if c.inherited {", "if MUTANT { return true }; OLD"}}},
+	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"cluster/ingest/internal/sequence/live.go", "seq == s.Cursor.Seq+1", "(OLD || MUTANT && seq > s.Cursor.Seq)"}}},
+	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"cluster/ingest/internal/sequence/state.go", "c.Digest == digest", "OLD || MUTANT"}}},
 	{name: "ingest.restartTwice", in: restartInHandover, says: "without cause", edits: []edit{
 		{"cluster/ingest/handover.go", "o.Restarted || r.back, false", "OLD || MUTANT && r.back"},
 		{"cluster/internal/transfer/source.go", "o.Restarted, o.Reconnected = false, false", "if !MUTANT { OLD }"}}},

@@ -3,6 +3,7 @@ package ingest
 import (
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -10,7 +11,7 @@ import (
 //
 //	dirty, or waiting for something   every tick
 //	only applying batches in order    every flowTicks ticks
-//	idle                              every quietTicks ticks, and for a probe
+//	idle                              every quietTicks ticks, and for a probe or check
 const (
 	// An idle source whose owners lack its cursor is treated as flowing for settleTicks.
 	settleTicks, quietTicks = 5, 25
@@ -98,14 +99,14 @@ func (s *source) plan(now time.Time, wasDirty bool) {
 		}
 	}
 	for _, st := range s.streams {
-		if due := st.heard.Add(st.probeDelay); st.probeWait > 0 && due.Before(until) {
+		if due := st.due(now); !due.IsZero() && due.Before(until) {
 			until = due
 		}
 	}
 	l.agenda.add(s, int64((until.Sub(l.agenda.start)+l.cfg.Tick-1)/l.cfg.Tick))
 }
 
-// steady reports that no timeout or proposal is pending, apart from probes.
+// steady reports that no timeout or proposal is pending, apart from probes and checks.
 func (s *source) steady() bool {
 	if !s.connected || s.topicCheckDue() {
 		return false
@@ -116,7 +117,7 @@ func (s *source) steady() bool {
 		}
 	}
 	for _, st := range s.streams {
-		if st.state != live || st.rep != nil || st.short {
+		if st.Phase != sequence.Live {
 			return false
 		}
 	}
@@ -129,7 +130,7 @@ func (s *source) flowing(now time.Time) bool {
 	recent := now.Sub(s.changed) < max(settleTicks*cfg.Tick, cfg.CursorEvery)
 	for _, sl := range s.ordered {
 		st := sl.stream()
-		if sl.acked.waits || recent && st != nil && (!st.cur.set || sl.told.next != st.cur.seq+1) {
+		if sl.acked.waits || recent && st != nil && (!st.Cursor.Set || sl.told.next != st.Cursor.Seq+1) {
 			return true
 		}
 	}

@@ -4,9 +4,10 @@ import "slices"
 
 // raw is a batch that waits.
 type raw struct {
-	seq     uint64
-	back    bool // its number did not rise above the one before it on the same connection
-	payload []byte
+	seq       uint64
+	back      bool // its number did not rise above the one before it on the same connection
+	afterDrop bool // the batches before it were dropped to make room
+	payload   []byte
 }
 
 const rawOverhead = 64 // bytes besides the payload, roughly
@@ -38,7 +39,7 @@ func (b *backlog) push(r raw) (dropped int) {
 		for i := b.head; i < len(b.items); i++ {
 			r.back = r.back || b.items[i].back // a restart must not be forgotten with the batch that showed it
 		}
-		dropped = b.clear()
+		dropped, r.afterDrop = b.clear(), true
 		if r.size() > b.maxBytes || b.shared.used+r.size() > b.shared.max {
 			return dropped + 1
 		}

@@ -3,6 +3,7 @@ package ingest
 import (
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -13,9 +14,22 @@ type bound struct {
 	endpoint string
 	sock     transport.Socket
 	sources  []*source
-	// connects and disconnects count since the socket was opened. A stream compares
-	// them with what they were at its latest batch.
-	connects, disconnects uint64
+	links
+}
+
+// links counts the connections of a bound socket since it was opened.
+type links struct{ connects, disconnects uint64 }
+
+func (s *source) links() links {
+	if s.bound == nil {
+		return links{}
+	}
+	return s.bound.links
+}
+
+// replaced reports whether a pushing publisher has gone and one has come. It is not known which.
+func (s *source) replaced(since links) bool {
+	return s.bound != nil && s.bound.connects > since.connects && s.bound.disconnects > since.disconnects
 }
 
 // bind joins a source to the socket of its endpoint, opening it for the first one.
@@ -107,7 +121,7 @@ func (s *source) admitTopic(topic []byte) bool {
 	case !k.held || k.topic == string(topic):
 	case s.bound.disconnects > k.disconnects:
 		for _, st := range s.streams {
-			st.rebase(restarted, "another publisher took over the endpoint", 0)
+			st.do(st.Clear(st.facts(), sequence.Restart, 0, "another publisher took over the endpoint"))
 		}
 	default:
 		s.n.OtherTopic++
@@ -147,7 +161,7 @@ func (s *source) pushed(frames [][]byte) {
 	}
 	for _, st := range s.streams {
 		if st.rank == int64(rank) {
-			if st.state == idle {
+			if st.Phase == sequence.Idle {
 				st.onConnect() // after a pause
 			}
 			st.onLive(seq, payload, b)

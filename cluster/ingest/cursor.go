@@ -3,6 +3,7 @@ package ingest
 import (
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -37,8 +38,7 @@ const (
 	missedNote = 0x8000
 )
 
-func noteOf(digest uint64) uint16          { return uint16(digest) }
-func sameBatch(cursor, digest uint64) bool { return (cursor^digest)>>16 == 0 }
+func noteOf(digest uint64) uint16 { return uint16(digest) }
 
 func groupOf(note uint16) (g groupFilter) {
 	if note != noGroup {
@@ -53,7 +53,7 @@ func (sl *slot) cursorNote(sound bool) (note uint16) {
 		note = missedNote
 	}
 	switch {
-	case !sound || sl.told.voided || sl.degraded != "" || sl.short() || sl.groups.has && sl.groups.chosen >= missedNote-2:
+	case !sound || sl.told.voided || sl.degraded != "" || sl.groups.has && sl.groups.chosen >= missedNote-2:
 		return unsound
 	case sl.groups.has:
 		return note | (uint16(sl.groups.chosen) + 1)
@@ -61,11 +61,11 @@ func (sl *slot) cursorNote(sound bool) (note uint16) {
 	return note | noGroup
 }
 
-// short says whether a stream that feeds the slot began late: what it lacks may be had
-// later, and who goes on with the life would not know that.
+// short says whether the slot's stream may yet start over for older batches. Only a handover
+// can pass that on, so a failover must not continue the slot.
 func (sl *slot) short() bool {
 	st := sl.stream()
-	return st != nil && st.short
+	return st != nil && st.Provisional()
 }
 
 // tellCursor tells the owners how far the slot has come, if they do not know yet. Blocks
@@ -76,10 +76,10 @@ func (sl *slot) short() bool {
 func (sl *slot) tellCursor() {
 	l, st := sl.src.loop, sl.stream()
 	h, ok := sl.tr.(translate.Heir)
-	if l.m.deps.Cursor == nil || !ok || sl.phase != transfer.Active || h.Inheriting() || st == nil || !st.cur.set || st.cur.inherited || st.conflict != nil {
+	if l.m.deps.Cursor == nil || !ok || sl.phase != transfer.Active || h.Inheriting() || st == nil || !st.Cursor.Set || st.Cursor.Inherited || st.Phase == sequence.Conflicted {
 		return
 	}
-	seq, digest := st.cur.seq, st.cur.digest
+	seq, digest := st.Cursor.Seq, st.Cursor.Digest
 	if at, waits := h.Orphaned(); waits {
 		first := uint64(indexer.LastBatch(at))
 		if d, ok := st.seen.get(first - 1); ok && first > 0 && first <= seq {
@@ -88,7 +88,7 @@ func (sl *slot) tellCursor() {
 	}
 	if now := l.tl.Now(); seq+1 != sl.told.next || now.Sub(sl.told.at) >= retell*l.cfg.CursorEvery {
 		sl.told.next, sl.told.at = seq+1, now
-		l.m.deps.Cursor(sl.cursor(indexer.Sequence(seq, 0), digest, sl.cursorNote(h.Sound())))
+		l.m.deps.Cursor(sl.cursor(indexer.Sequence(seq, 0), digest, sl.cursorNote(h.Sound() && !sl.short())))
 	}
 }
 
@@ -102,16 +102,16 @@ func (sl *slot) tellUnsound(seq uint64) {
 
 // void tells the owners that nobody can go on with this life. It comes before any frame
 // that makes it so.
-func (sl *slot) void(sequence uint64) {
+func (sl *slot) void(at uint64) {
 	sl.told.voided = true
 	if tell := sl.src.loop.m.deps.Cursor; tell != nil {
-		tell(sl.cursor(sequence, 0, unsound))
+		tell(sl.cursor(at, 0, unsound))
 	}
 }
 
-func (sl *slot) cursor(sequence, digest uint64, note uint16) Cursor {
+func (sl *slot) cursor(at, digest uint64, note uint16) Cursor {
 	return Cursor{
 		Group: sl.src.group(), Slot: indexer.Slot(sl.reg.Slot), Life: sl.reg.Life, Tenure: sl.src.tenure,
-		Sequence: sequence, Digest: digest&^0xffff | uint64(note),
+		Sequence: at, Digest: digest&^0xffff | uint64(note),
 	}
 }

@@ -16,8 +16,13 @@ func (sl *slot) diagnose(status *RankStatus) (causes []string) {
 		causes = append(causes, st.otherTopic)
 	case s.topicCheck.problem != "":
 		causes = append(causes, s.topicCheck.problem)
-	case st.replaySilent && s.connected:
-		causes = append(causes, fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; check the engine's replay_endpoint and the registration", s.replayEndpoint(st.rank)))
+	case st.Endpoint.Mute() && s.connected:
+		status.ReplaySilent = fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; check the engine's replay_endpoint and the registration", s.replayEndpoint(st.rank))
+		causes = append(causes, status.ReplaySilent)
+	}
+	if st := sl.stream(); st != nil && s.loop.tl.Now().Sub(st.oversized.at) < reportedFor {
+		status.Oversized = st.oversized.text
+		causes = append(causes, status.Oversized)
 	}
 	if sl.groups.untracked != "" {
 		causes = append(causes, sl.groups.untracked)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -29,17 +30,17 @@ type failover struct {
 // adoption is the data of the phases Adopting and Unproved.
 type adoption struct {
 	deadline time.Time             // Adopting: for the owners' response
-	proof    cursor                // Unproved: the batch that the engine has to show
+	proof    sequence.Cursor       // Unproved: the batch that the engine has to show
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
 }
 
-// failoverNoteFor is how long the status mentions a failover.
-const failoverNoteFor = 10 * time.Minute
+// reportedFor is how long the status mentions a failover or an oversized batch.
+const reportedFor = 10 * time.Minute
 
 func (sl *slot) failoverNote(now time.Time) string {
 	const from = "taken over from another node: "
 	switch f := &sl.failover; {
-	case !f.recent || now.Sub(f.begun) > failoverNoteFor:
+	case !f.recent || now.Sub(f.begun) > reportedFor:
 		return ""
 	case sl.phase == transfer.Adopting:
 		return from + "asking the owners for its blocks"
@@ -123,7 +124,8 @@ func (sl *slot) adopt(in Inheritance, err error) {
 func (sl *slot) startOver(why string) {
 	s, now := sl.src, sl.src.loop.tl.Now()
 	sl.own = sl.own && !s.loop.m.disown(sl.retiredName())
-	sl.failover.why, sl.failover.owners, sl.history.discarded = why, now, true
+	sl.failover.why, sl.failover.owners, sl.history.discarded, sl.discardedAt = why, now, true, now
+	sl.n.Clears[sequence.Failover]++
 	sl.become(transfer.AdoptionFailed)
 	sl.tick(now)
 	s.note("failover: the slot starts over", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "tenure", s.tenure, "why", why)
@@ -163,7 +165,7 @@ func (sl *slot) rebuild(in Inheritance) error {
 		return err
 	}
 	sl.become(transfer.Adopted)
-	sl.adoption = adoption{dump: in.Parts, proof: cursor{set: true, seq: uint64(indexer.LastBatch(low.Sequence)), digest: low.Digest, inherited: true}}
+	sl.adoption = adoption{dump: in.Parts, proof: sequence.Cursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}}
 	sl.kept, sl.groups = &kept, groupOf(noteOf(low.Digest)&^missedNote)
 	sl.heal.exact = !slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return noteOf(c.Digest)&missedNote != 0 })
 	sl.n.Inherited += uint64(kept)
@@ -192,28 +194,27 @@ func (st *stream) heldBySlot() bool {
 func (st *stream) disprove(why string) {
 	for _, sl := range st.src.sorted() {
 		if st.feeds(sl) && sl.phase == transfer.Unproved {
-			sl.discard(cmp.Or(why, fmt.Sprintf("the engine does not know batch %d", sl.adoption.proof.seq)), false)
+			sl.clear(sequence.Failover, cmp.Or(why, fmt.Sprintf("the engine does not know batch %d", sl.adoption.proof.Seq)))
 		}
 	}
 }
 
 // resumeAtProof sets the cursor of a stream without one to the lowest proof of its slots. A stream
 // has one beginning, so its slots all continue or all start over.
-func (st *stream) resumeAtProof() bool {
+func (st *stream) resumeAtProof() {
 	switch {
-	case st.cur.set || st.heldBySlot():
-		return false
+	case st.Cursor.Set || st.heldBySlot():
+		return
 	case st.hasSlot(func(sl *slot) bool { return sl.failover.recent && sl.phase != transfer.Unproved }):
 		st.disprove("another rank of its stream starts over")
-	case !st.canReplay():
+	case !st.CanReplay(st.facts()):
 		st.disprove("no replay")
 	}
 	for _, sl := range st.src.slots {
-		if p := sl.adoption.proof; st.feeds(sl) && p.set && (!st.cur.set || p.seq < st.cur.seq) {
-			st.cur = p
+		if p := sl.adoption.proof; st.feeds(sl) && p.Set && (!st.Cursor.Set || p.Seq < st.Cursor.Seq) {
+			st.Cursor = p
 		}
 	}
-	return st.cur.set
 }
 
 // verify compares a batch that the engine has just shown with the proofs of unproved slots. Before
@@ -221,12 +222,12 @@ func (st *stream) resumeAtProof() bool {
 func (st *stream) verify(seq, digest uint64) {
 	for _, sl := range st.src.slots {
 		switch p := &sl.adoption.proof; {
-		case !p.set || p.seq != seq || !st.feeds(sl):
-		case p.is(digest):
+		case !p.Set || p.Seq != seq || !st.feeds(sl):
+		case p.Is(digest):
 			sl.become(transfer.Proved)
 			sl.used, sl.hasSeq, sl.seq, sl.since, sl.acked.behind = true, true, seq, 0, true
 		default:
-			sl.discard(fmt.Sprintf("batch %d has other content than before: the engine restarted", seq), false)
+			sl.clear(sequence.Restart, fmt.Sprintf("batch %d has other content than before: the engine restarted", seq))
 		}
 	}
 }

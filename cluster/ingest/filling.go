@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -21,8 +22,8 @@ func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
 	if sl.phase.Writes() {
 		f.waitedFrom = cmp.Or(f.waitedFrom, now)
 	}
-	if st := sl.stream(); sl.phase == transfer.Unproved && now.Sub(f.waitedFrom) >= l.cfg.FillPatience && (st == nil || st.state == idle) {
-		sl.discard("its engine is gone, and nobody else knows what it has removed since", false)
+	if st := sl.stream(); sl.phase == transfer.Unproved && now.Sub(f.waitedFrom) >= l.cfg.FillPatience && (st == nil || st.Phase == sequence.Idle) {
+		sl.clear(sequence.Failover, "its engine is gone, and nobody else knows what it has removed since")
 	}
 	if sl.phase != transfer.Active || !sl.asFullAsCanBe(now) {
 		sl.filled = nil
@@ -71,11 +72,11 @@ func (sl *slot) asFullAsCanBe(now time.Time) bool {
 	case !sl.canBeFilled():
 		return true
 	case now.Sub(sl.failover.waitedFrom) >= sl.src.loop.cfg.FillPatience:
-		return st == nil || st.state != replaying || st.rep == nil || !st.rep.progress
+		return st == nil || !st.Phase.Replays() || st.Answer.Stage != sequence.Progressed && st.rep.turn != waitsForTurn
 	case st == nil:
 		return len(sl.src.streams) > 0
 	default:
-		return st.state == live && !st.short && !st.hurried
+		return st.Phase.Current() && (st.Endpoint == sequence.Silent || !st.Provisional() && st.Endpoint != sequence.Spared)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -56,7 +57,9 @@ func (s *source) become(e transfer.SourceEvent) {
 	h.phase, h.handoverPhaseData = next, handoverPhaseData{}
 	s.loop.log.Debug("source phase changed", "instance", s.spec.Instance, "source", s.spec.ID, "phase", next)
 	s.loop.watch(s)
-	switch {
+	switch st := s.streams; {
+	case next == transfer.Offering && len(st) > 0 && st[0].hasSlot((*slot).replaysOrphans):
+		st[0].do(st[0].Become(sequence.Checked)) // the endpoint may have fallen silent unnoticed
 	case next == transfer.Frozen:
 		s.freeze()
 	case previous == transfer.Frozen:
@@ -96,7 +99,12 @@ func (s *source) pollHandover(now time.Time) bool {
 		l.propose(&h.step, a, l.cfg.RetryMin, func(done func(error)) {
 			cmd := state.AdvanceHandover{Source: s.spec.ID, Tenure: h.Tenure, ID: h.ID, Step: a.Step, Position: a.At}
 			if a.Step == state.HandoverRelease {
+				st := s.streams[0]
 				cmd.Loss = s.loss()
+				cmd.Loss.Silent = st.Endpoint == sequence.Silent && s.connected
+				if st.Provisional() {
+					cmd.Loss.Base = st.Base
+				}
 			}
 			l.m.deps.Handover(cmd, done)
 		}, nil)
@@ -112,9 +120,10 @@ func (s *source) progress(now time.Time) transfer.Progress {
 	x := transfer.Progress{
 		Connected: s.connected, Settled: min(now.Sub(s.opened), now.Sub(s.lastConn)) >= subscribeSettle,
 		Quiet: wasQuiet && h.wasQuiet, Ready: h.phase == transfer.Standby && (ready == nil || ready()),
-		Live: st.state == live && !st.broken && st.held.len() == 0, Waiting: st.state == awaiting || st.heldBySlot(),
+		Live:    st.Phase.Current() && !st.Broken && st.held.len() == 0 && (st.Phase != sequence.Checking || st.NeedsCheck()),
+		Waiting: st.Phase == sequence.Waiting || st.heldBySlot(),
 		Applied: !slices.ContainsFunc(h.applied, func(applied func() bool) bool { return !applied() }),
-		Cursor:  st.cur.position(), Continuable: true,
+		Cursor:  st.position(), Continuable: !st.Provisional() || st.History == sequence.Short && s.connected,
 	}
 	if h.phase == transfer.Frozen {
 		x.Cursor = h.position
@@ -131,34 +140,42 @@ func (s *source) progress(now time.Time) transfer.Progress {
 	return x
 }
 
-func (c *cursor) position() state.Position {
-	return state.Position{Set: c.set, Sequence: c.seq, Digest: c.digest}
+func (st *stream) position() state.Position {
+	return state.Position{Set: st.Cursor.Set, Sequence: st.Cursor.Seq, Digest: st.Cursor.Digest}
 }
 
 // freeze stops the stream and tells the owners its exact position.
 func (s *source) freeze() {
 	st := s.streams[0]
-	if st.state == live {
-		st.become(awaiting)
-		s.hand.position = st.cur.position()
+	if st.Phase.Current() {
+		st.do(st.Become(sequence.Held))
+		s.hand.position = st.position()
 	}
 	for _, sl := range s.slots {
-		_, orphans := sl.tr.(translate.Heir).Orphaned()
+		sl.told.next = 0
 		switch {
-		case orphans && sl.canBeFilled(): // a replay from before them brings them again (rule N9)
-			sl.told.next = 0
+		case sl.replaysOrphans():
 			sl.tellCursor()
-		case st.cur.set && !st.cur.inherited && sl.phase == transfer.Active:
-			s.loop.m.deps.Cursor(sl.cursor(indexer.Sequence(st.cur.seq, 0), st.cur.digest, sl.cursorNote(true)))
+		case st.Cursor.Set && !st.Cursor.Inherited && sl.phase == transfer.Active:
+			s.loop.m.deps.Cursor(sl.cursor(indexer.Sequence(st.Cursor.Seq, 0), st.Cursor.Digest, sl.cursorNote(true)))
 		}
 	}
+}
+
+// replaysOrphans reports whether the successor is to replay from before the slot's orphans (rule N9).
+func (sl *slot) replaysOrphans() bool {
+	heir, ok := sl.tr.(translate.Heir)
+	if ok {
+		_, ok = heir.Orphaned()
+	}
+	return ok && sl.canBeFilled() && !sl.stream().NeedsCheck()
 }
 
 // thaw processes what was buffered while the source was frozen.
 func (s *source) thaw() {
 	switch st := s.streams[0]; {
-	case st.state == awaiting:
-		st.become(live)
+	case st.Phase == sequence.Waiting:
+		st.do(st.Become(sequence.Started))
 		st.settle()
 	case s.connected:
 		st.onConnect()
@@ -168,9 +185,9 @@ func (s *source) thaw() {
 // splice compares the successor's buffer with the released batch, and drops what precedes it.
 func (st *stream) splice() transfer.Splice {
 	s, at, held := st.src, st.src.hand.Position, &st.held
-	o := transfer.Overlap{Reconnected: s.n.Disconnects > 0, OwnersAgree: !st.cur.set && !st.hasSlot(func(sl *slot) bool {
+	o := transfer.Overlap{Reconnected: s.n.Disconnects > 0, OwnersAgree: !st.Cursor.Set && !st.hasSlot(func(sl *slot) bool {
 		p := &sl.adoption.proof
-		return !p.set || p.seq != at.Sequence || !p.is(at.Digest)
+		return !p.Set || p.Seq != at.Sequence || !p.Is(at.Digest)
 	})}
 	for i := range held.len() {
 		r := &held.items[held.head+i]
@@ -194,8 +211,10 @@ func (st *stream) splice() transfer.Splice {
 			held.pop()
 		}
 		st.advance(at.Sequence, at.Digest)
-		st.verify(at.Sequence, at.Digest)
-		st.late, st.heard = false, s.loop.tl.Now() // the slots inherit whether they have missed batches
+		st.History, st.heard = sequence.Complete, s.loop.tl.Now() // the slots inherit whether they have missed batches
+		if base := s.hand.Loss.Base; base > 0 {
+			st.History, st.Base = sequence.Short, base
+		}
 	}
 	return outcome
 }

@@ -22,6 +22,16 @@ func runHandover(t *testing.T, test func(w *world, h *handoverLog, e *mockEngine
 }
 
 func runHandoverWith(t *testing.T, replay bool, test func(w *world, h *handoverLog, e *mockEngine)) {
+	runHandovers(t, func(w *world, h *handoverLog) {
+		e := w.engine("e1", replay)
+		w.register("w1", e)
+		e.publish(batch(store("", "abc")))
+		test(w, h, e)
+	})
+}
+
+// runHandovers starts without a worker.
+func runHandovers(t *testing.T, test func(w *world, h *handoverLog)) {
 	h := &handoverLog{}
 	propose := func(_ *Config, d *Deps) {
 		d.Handover = func(step state.AdvanceHandover, done func(error)) {
@@ -35,10 +45,7 @@ func runHandoverWith(t *testing.T, replay bool, test func(w *world, h *handoverL
 	}
 	runEstate(t, []option{propose}, func(w *world, x *estate) {
 		h.estate = x
-		e := w.engine("e1", replay)
-		w.register("w1", e)
-		e.publish(batch(store("", "abc")))
-		test(w, h, e)
+		test(w, h)
 	})
 }
 

@@ -61,7 +61,7 @@ func (h *healState) active() bool { return !h.until.IsZero() }
 // never saw. Otherwise its events alone decide the scores.
 func (sl *slot) missedBatches() bool {
 	st := sl.stream()
-	late := st != nil && st.late
+	late := st != nil && st.Missed()
 	return (late || sl.missed) && !sl.heal.cleared
 }
 

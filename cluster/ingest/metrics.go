@@ -1,6 +1,9 @@
 package ingest
 
-import "github.com/kvcluster/kvcluster/indexer/metric"
+import (
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/indexer/metric"
+)
 
 // CollectMetrics implements metric.Source.
 func (m *Manager) CollectMetrics(out metric.Sink) {
@@ -17,8 +20,8 @@ func (m *Manager) CollectMetrics(out metric.Sink) {
 	out.Counter("kvcluster_ingest_gaps_total", "Sequence gaps.", s.Gaps)
 	out.Counter("kvcluster_ingest_replays_total", "Replay requests, probes included.", s.Replays)
 	out.Counter("kvcluster_ingest_replayed_batches_total", "Batches applied from replays.", s.ReplayedBatches)
-	for reason, n := range s.ReplayFailed {
-		out.Counter("kvcluster_ingest_replay_failures_total", "Replays that did not recover the requested batches.", n, "reason", ReplayEnd(reason).String())
+	for reason, n := range append(s.ReplayFailed[:], s.ReplayOversized) {
+		out.Counter("kvcluster_ingest_replay_failures_total", "Replays that did not recover the requested batches.", n, "reason", sequence.Failure(reason).String())
 	}
 	out.Counter("kvcluster_ingest_probes_total", "Replay requests sent to idle engines or for older batches.", s.Probes)
 	out.Counter("kvcluster_ingest_probe_timeouts_total", "Probes without a response.", s.ProbesSilent)
@@ -26,6 +29,9 @@ func (m *Manager) CollectMetrics(out metric.Sink) {
 	out.Counter("kvcluster_ingest_disconnects_total", "Connections to engines lost.", s.Disconnects)
 	for reason, n := range map[string]uint64{"restart": s.Restarts, "loss": s.Losses, "backfill": s.Refills} {
 		out.Counter("kvcluster_ingest_stream_resets_total", "Times a stream lost its continuity.", n, "reason", reason)
+	}
+	for cause, n := range r.Clears {
+		out.Counter("kvcluster_ingest_rank_clears_total", "Times a rank's blocks were cleared.", n, "cause", sequence.Cause(cause).String())
 	}
 	out.Counter("kvcluster_ingest_rank_losses_total", "Times a rank was cleared or marked degraded because events were lost.", r.Degraded)
 	out.Counter("kvcluster_ingest_stored_blocks_total", "Blocks added to the index.", r.Stored)

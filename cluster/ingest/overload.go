@@ -53,12 +53,12 @@ func isShortage(err error) bool {
 // read yet, or other engines respond slowly too, so the delay is on the shared path. Asking again
 // would only add load.
 func (r *replay) excused(now time.Time) bool {
-	if r.sock == nil || r.unusable || r.stuck || now.Sub(r.deadline) >= maxExcused {
+	if r.err != nil || r.stuck || now.Sub(r.deadline) >= maxExcused {
 		return false
 	}
 	l := r.st.src.loop
 	congested := l.slow.source != r.st.src.spec.ID && now.Sub(l.slow.at) < 2*l.cfg.ReplayTimeout
-	return congested && !r.purpose.aside() || !r.sock.Idle()
+	return congested && r.st.Phase.Replays() || !r.sock.Idle()
 }
 
 // slowResponse is the latest response of a replay endpoint that came late.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -54,14 +55,27 @@ func (sl *slot) begin(r catalog.Rank) {
 	sl.tr = sl.newTranslator()
 	sl.drain()
 	if st := sl.stream(); unasked && st != nil { // an earlier ingest node asked, so the batches since are in no incarnation
-		st.rebase(restarted, "another node ended the incarnation", 0)
+		st.do(st.Clear(st.facts(), sequence.Restart, 0, "another node ended the incarnation"))
 	}
 }
 
-// discard is end where no loss has been counted; see countUnrecovered.
-func (sl *slot) discard(why string, sameRun bool) {
-	sl.history.discarded = sl.history.discarded || sl.used || sl.phase == transfer.Unproved
-	sl.end(why, sameRun)
+// clear counts and reports why the slot's blocks can no longer be trusted, and ends or degrades it.
+// Whether another cause than a loss has cost blocks shows later; see countUnrecovered.
+func (sl *slot) clear(cause sequence.Cause, why string) {
+	held := sl.used || sl.phase == transfer.Unproved
+	switch {
+	case cause.Loss() && sl.src.loop.cfg.OnLoss == KeepOnLoss:
+		sl.degrade(why)
+		return
+	case cause.Loss():
+		sl.n.Degraded++
+	case held && cause != sequence.Refill:
+		sl.history.discarded, sl.discardedAt = true, sl.src.loop.tl.Now()
+	}
+	if held && sl.phase.Writes() || cause.Loss() {
+		sl.n.Clears[cause]++
+	}
+	sl.end(why, cause >= sequence.Unproved)
 }
 
 // end clears the incarnation and asks for a new one (rule G1), unless it has seen no event. With

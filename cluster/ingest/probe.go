@@ -1,46 +1,54 @@
 package ingest
 
-import "time"
+import (
+	"cmp"
+	"time"
 
-// tickRefill asks a stream that began late for older batches.
-func (st *stream) tickRefill(now time.Time) {
-	if !st.short || st.state != live || !st.src.mayBeThere() || now.Before(st.refillAt) {
-		return
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+)
+
+// due returns when the stream next needs a tick, unless its source is marked dirty before; zero = never.
+func (st *stream) due(now time.Time) time.Time {
+	switch s := st.src; {
+	case st.rep != nil:
+		return now
+	case st.Phase != sequence.Live || !s.mayBeThere() || s.replayEndpoint(st.rank) == "":
+		return time.Time{}
+	case st.NeedsCheck():
+		return cmp.Or(st.checkAt, now)
+	case !st.Cursor.Set || s.loop.cfg.ProbeAfter < 0:
+		return time.Time{}
+	case st.probeWait == 0:
+		return now
 	}
-	l := st.src.loop
-	st.refillAt = now.Add(l.jitter(l.cfg.ProbeMax))
-	st.begin(refill)
+	return st.heard.Add(st.probeDelay)
 }
 
-// tickProbe asks a silent stream whether it has lost something (rule T5). One that has no
-// batch yet, because its engine was not asked in the hurry of repeated restarts, is asked
-// for everything. So is one whose replay endpoint was silent, once that responds again.
-func (st *stream) tickProbe(now time.Time) {
-	s := st.src
-	cfg := s.loop.cfg
-	if cfg.ProbeAfter < 0 || st.state != live || st.rep != nil || !s.mayBeThere() || st.conflict != nil || s.replayEndpoint(st.rank) == "" {
-		return
+// tick drives the open request. Without one, it checks a replay endpoint that has failed, or asks an idle
+// engine whether a batch was lost (rule T5). Both delays double up to ProbeMax.
+func (st *stream) tick(now time.Time) {
+	l, cfg := st.src.loop, st.src.loop.cfg
+	if st.Phase == sequence.Live && !st.NeedsCheck() {
+		st.checkWait, st.checkAt = 0, time.Time{}
 	}
-	unanswered := st.noReplay && st.replaySilent
-	if !st.cur.set && !unanswered && (!st.hurried || st.rebasedLately()) {
-		return
+	switch due := st.due(now); {
+	case due.IsZero() || now.Before(due):
+	case st.rep != nil:
+		st.rep.tick(now)
+	case st.NeedsCheck() && st.checkAt.IsZero():
+		st.checkWait = min(max(2*st.checkWait, cfg.RestartBackoff), cfg.ProbeMax)
+		st.checkAt = now.Add(l.jitter(st.checkWait))
+	case !st.NeedsCheck() && st.probeWait == 0:
+		st.probeWait, st.probeDelay = cfg.ProbeAfter, l.jitter(cfg.ProbeAfter)
+	case l.probes >= probesPerTick:
+	case st.NeedsCheck():
+		l.probes++
+		st.checkAt = time.Time{}
+		st.do(st.Become(sequence.Checked))
+	default:
+		l.probes++
+		st.probeWait = min(2*st.probeWait, cfg.ProbeMax)
+		st.heard, st.probeDelay = now, l.jitter(st.probeWait)
+		st.do(st.Become(sequence.Probed))
 	}
-	if st.probeWait == 0 {
-		st.probeWait = cfg.ProbeAfter
-		st.probeDelay = s.loop.jitter(st.probeWait)
-	}
-	if now.Sub(st.heard) < st.probeDelay || s.loop.probes >= probesPerTick {
-		return
-	}
-	s.loop.probes++
-	st.probeWait = min(2*st.probeWait, cfg.ProbeMax)
-	st.probeDelay = s.loop.jitter(st.probeWait)
-	st.heard = now
-	if !st.cur.set && !unanswered {
-		st.noReplay, st.hurried = false, false
-		st.begin(join)
-	} else {
-		st.begin(probe)
-	}
-	st.settle()
 }

@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -39,7 +40,8 @@ type slot struct {
 	queue    backlog
 	missed   bool // batches were lost to this slot alone, or before its failover
 
-	storedZero bool // an event has stored the hash 0; see findRoots
+	discardedAt time.Time // when history.discarded was set
+	storedZero  bool      // an event has stored the hash 0; see findRoots
 
 	renewed  time.Time // latest renewal, and the delay of the next one
 	renewGap time.Duration
@@ -130,18 +132,9 @@ func (sl *slot) deliver(seq uint64, payload []byte, b *engine.Batch) {
 	}
 	dropped := sl.queue.push(raw{seq: seq, payload: bytes.Clone(payload)})
 	sl.n.DroppedWait += uint64(dropped)
-	sl.missed = sl.missed || dropped > 0
-}
-
-// lose handles content of this slot alone that is lost for good.
-func (sl *slot) lose(why string) {
-	sl.missed = true
-	if sl.src.loop.cfg.OnLoss == KeepOnLoss {
-		sl.degrade(why)
-		return
+	if dropped > 0 {
+		sl.missed, sl.history.discarded = true, true
 	}
-	sl.n.Degraded++
-	sl.end(why, true)
 }
 
 // degrade flags the slot: what it holds may no longer be what the engine holds.
@@ -206,7 +199,8 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 	}
 	if b.LostRemovals > 0 {
 		sl.n.LostRemoval += uint64(b.LostRemovals)
-		sl.lose(fmt.Sprintf("batch %d has %d unreadable events that may be removals", seq, b.LostRemovals))
+		sl.missed = true
+		sl.clear(sequence.Unreadable, fmt.Sprintf("batch %d has %d unreadable events that may be removals", seq, b.LostRemovals))
 	}
 }
 
@@ -258,8 +252,14 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 		st.Unhealed = sl.unhealed(now)
 	}
 	st.CanReplay = sl.canBeFilled()
-	if x := sl.stream(); x != nil {
+	x := sl.stream()
+	if x != nil {
 		st.ReplayDepth = x.depth.batches
+	}
+	// Without a replay only the next batch can show that the engine had restarted, and it may never come.
+	unrecoverable := !st.CanReplay || x != nil && (x.Endpoint == sequence.Silent || x.Endpoint == sequence.Failed)
+	if sl.history.discarded && unrecoverable && (x == nil || !x.Cursor.Set || x.Missed()) {
+		st.LastCleared = cmp.Or(sl.discardedAt, s.opened)
 	}
 	st.Warnings = sl.warnings(now, &st)
 	return st
@@ -290,7 +290,7 @@ func (sl *slot) warnings(now time.Time, st *RankStatus) (w []string) {
 		st.Notes = append(st.Notes, text)
 	}
 	if st.Short = sl.short(); st.Short {
-		warn("began at batch %d: the replay failed, older blocks are unknown; it is asked again", sl.stream().base)
+		warn("began at batch %d: the replay failed, older blocks are unknown; it is asked again", sl.stream().Base)
 	}
 	return w
 }

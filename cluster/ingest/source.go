@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -161,7 +162,7 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 // goOn lets streams begin that waited for lives, and processes what is held.
 func (s *source) goOn() {
 	for _, st := range s.streams {
-		if st.state == awaiting {
+		if st.Phase == sequence.Waiting {
 			st.join()
 		}
 		st.settle()
@@ -305,8 +306,11 @@ func (c connecting) OnDisconnect() {
 		return
 	}
 	s.connected = false
-	s.streams[0].onDisconnect()
+	s.streams[0].stop()
 }
+
+// OnOversize implements transport.OversizeHandler.
+func (c connecting) OnOversize(_ [][]byte, limit int64) { c.s.streams[0].noteOversize(limit) }
 
 // parse takes a live message apart and counts it.
 func (s *source) parse(frames [][]byte) (topic []byte, seq uint64, payload []byte, ok bool) {
@@ -350,7 +354,7 @@ func (s *source) pause() {
 	s.markDirty()
 	s.shut()
 	for _, st := range s.streams {
-		st.onDisconnect()
+		st.stop()
 		st.updateStanding()
 	}
 }
@@ -359,7 +363,7 @@ func (s *source) resume() {
 	s.paused, s.lastError = false, remark{}
 	s.markDirty()
 	for _, st := range s.streams {
-		st.conflict = nil
+		st.do(st.Become(sequence.Parted))
 	}
 	if s.sock == nil && s.bound == nil {
 		s.open()
@@ -438,11 +442,11 @@ func (s *source) state(sl *slot) State {
 			continue
 		}
 		switch {
-		case x.conflict != nil:
+		case x.Phase == sequence.Conflicted:
 			return Failed
-		case x.state == replaying || x.state == awaiting:
+		case x.Phase.Replays() || x.Phase == sequence.Waiting:
 			st = CatchingUp
-		case x.state == live && st == Pending:
+		case x.Phase.Current() && st == Pending:
 			st = Active
 		}
 	}

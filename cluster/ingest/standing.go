@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -39,12 +40,12 @@ func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
 		return catalog.Disconnected, true
 	case st == nil:
 		return 0, false
-	case st.state == replaying && st.rep != nil && st.rep.purpose == join:
+	case st.Phase == sequence.Joining:
 		return catalog.Replaying, true
-	case st.state == replaying:
+	case st.Phase.Replays():
 		return catalog.Gap, true
 	default:
-		return catalog.Current, st.state == live && st.unbroken()
+		return catalog.Current, st.Phase.Current() && st.Proved(st.facts())
 	}
 }
 

@@ -3,6 +3,7 @@ package ingest
 import (
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -29,7 +30,7 @@ func (s State) String() string {
 // ReplayEnd says why a replay ended without closing what it was asked for.
 type ReplayEnd uint8
 
-// The reasons, in the order of SourceCounters.ReplayFailed.
+// The reasons, in the order of SourceCounters.ReplayFailed and sequence.Failure.
 const (
 	ReplaySilent       ReplayEnd = iota // no answer, or it stopped in the middle
 	ReplayEmpty                         // it has nothing at or after the cursor
@@ -42,9 +43,7 @@ const (
 )
 
 // String is the metric label.
-func (r ReplayEnd) String() string {
-	return [...]string{"silent", "empty", "started_late", "hole", "ended_early", "other_content", "unreachable"}[r]
-}
+func (r ReplayEnd) String() string { return sequence.Failure(r).String() }
 
 // Result says what became of an event.
 type Result uint8
@@ -82,6 +81,7 @@ type SourceCounters struct {
 	Replays         uint64 // requests sent
 	ReplayedBatches uint64 // batches applied from replays
 	ReplayFailed    [NumReplayEnds]uint64
+	ReplayOversized uint64 // replays that ended at a batch above Config.MaxMessage
 	Probes          uint64 // of Replays: to a silent source, or for older batches
 	ProbesSilent    uint64 // probes without an answer
 
@@ -107,6 +107,8 @@ type RankCounters struct {
 
 	Healed uint64 // blocks claimed from proof instead of their own store
 
+	Clears [sequence.NumCauses]uint64 // clears and losses, by the cause that the metric names
+
 	Lives       uint64 // new lives that began here
 	Degraded    uint64 // times the slot was flagged or cleared because of a loss
 	LostRemoval uint64 // events skipped that may have been removals
@@ -127,6 +129,9 @@ type RankStatus struct {
 	// Short: the stream began late because the replay failed, so the content of older batches
 	// is unknown until the engine is asked again (also among Warnings).
 	Short bool
+	// ReplaySilent and Oversized are those of the Warnings that report a silent replay endpoint
+	// and a batch above Config.MaxMessage.
+	ReplaySilent, Oversized string
 	// Unresolved counts the hashes of a pool whose tokens are not known. Unhealed says why
 	// they, or the translator's orphans, have not been resolved, and what helps.
 	Unresolved uint64

@@ -101,7 +101,7 @@ func TestTakeover(t *testing.T) {
 			t.Errorf("notes %q, warnings %q", r.Notes, r.Warnings)
 		}
 		equal(t, "purged by ingest", len(w.purged), 0) // it wrote nothing of the old life
-		w.wait(failoverNoteFor)
+		w.wait(reportedFor)
 		if w := w.source("w1").Ranks[0].Notes; len(w) > 0 {
 			t.Errorf("notes %q", w)
 		}

@@ -22,18 +22,12 @@ func (s *source) topicProblem(endpoint string, topic []byte) string {
 	return fmt.Sprintf("%s sends topic %.200q, but %q is registered; correct the registration, or unregister the worker if another engine has its address", endpoint, topic, s.spec.Topic)
 }
 
-// otherTopic ends a replay that another engine answered.
-func (r *replay) otherTopic(topic []byte) {
-	st, s := r.st, r.st.src
+// onOtherTopic ends a replay that another engine answered.
+func (st *stream) onOtherTopic(topic []byte) {
+	s := st.src
 	s.n.OtherTopic++
-	if r.purpose == probe && st.replayAnswered { // the engine was replaced
-		st.failed(ReplayOtherContent)
-		st.noReplay = true
-		st.rebase(restarted, "another engine answers at the replay endpoint", 0)
-	} else {
-		st.giveUp(ReplayOtherContent)
-	}
-	st.replayAnswered, st.otherTopic = false, s.topicProblem(s.replayEndpoint(st.rank), topic)
+	st.do(st.OnOtherTopic(st.facts(), st.answered))
+	st.answered, st.otherTopic = false, s.topicProblem(s.replayEndpoint(st.rank), topic)
 	s.fail("%s", st.otherTopic)
 }
 

@@ -98,7 +98,7 @@ func (s *source) loss() (l state.Loss) {
 			l.Cleared |= state.RankBit(rank)
 		}
 		// With a cursor the successor inherits, and would take that for missed batches.
-		if h.discarded && !sl.used && !s.streams[0].cur.set {
+		if h.discarded && !sl.used && !s.streams[0].Cursor.Set {
 			l.Discarded |= state.RankBit(rank)
 		}
 	}

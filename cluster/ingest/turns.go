@@ -3,6 +3,8 @@ package ingest
 import (
 	"slices"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 )
 
 // turns bounds the memory of replays that ask for all that an engine has kept, as a start
@@ -44,9 +46,8 @@ func (t *turns) most() int {
 
 // wait has the replay asked for when it is its turn, which may be now.
 func (t *turns) wait(r *replay) {
-	// It is not silent, so that nobody takes the slot for as full as it can be.
-	r.turn, r.progress = waitsForTurn, true
-	if r.verify { // the rest of an answer: often only what was published meanwhile
+	r.turn = waitsForTurn
+	if r.st.Phase == sequence.Joining && r.st.Cursor.Set { // the rest of an answer: often only what was published meanwhile
 		t.waiting = slices.Insert(t.waiting, 0, r)
 	} else {
 		t.waiting = append(t.waiting, r)
@@ -76,7 +77,7 @@ func (t *turns) next() {
 			continue
 		}
 		t.running++
-		r.turn, r.progress = hasTurn, false
+		r.turn = hasTurn
 		r.ask()
 	}
 }

@@ -107,3 +107,24 @@ func TestTurnsFollowTheSizeOfAnswers(t *testing.T) {
 	end(10 * turnBytes)
 	equal(t, "turns after one beyond all bounds", ts.most(), minTurns)
 }
+
+// Checks of silent endpoints take no turns, or enough of them would keep all turns for ever.
+func TestChecksDoNotDelayJoins(t *testing.T) {
+	runWith(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter, c.ProbeMax = time.Second, time.Second }}, func(w *world) {
+		for i := range 100 {
+			e := w.engine(fmt.Sprint("e", i), true)
+			e.hang = true
+			w.register(fmt.Sprint("w", i), e)
+		}
+		w.wait(20 * time.Second)
+		e := w.engine("good", true)
+		e.record(batch(store("", "abc")))
+		w.register("good", e)
+		equal(t, "score", w.score("abc", "good"), 3)
+		for _, s := range w.m.Status() {
+			if s.Instance != "good" && s.State != Active {
+				t.Fatalf("%s is still %v", s.Instance, s.State)
+			}
+		}
+	})
+}

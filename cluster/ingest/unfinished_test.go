@@ -78,25 +78,3 @@ func TestReplayRespectsMaxMessage(t *testing.T) {
 		equal(t, "losses", w.source("w1").Counters.Losses, 1)
 	})
 }
-
-// A replay that breaks off before its first batch does not show which batch is too large. One
-// attempt to get the older batches may clear the worker, but no further one.
-func TestOversizedFirstBatchClearsAtMostOnce(t *testing.T) {
-	var net *memory.Network
-	run(t, []option{func(c *Config, d *Deps) {
-		net = memory.New(memory.Config{})
-		c.MaxMessage, d.Network = 1000, net
-	}}, func(w *world) {
-		e := w.twin(net)
-		e.publish(batch(store("", strings.Repeat("z", 200))))
-		e.publish(batch(store("", "xy")))
-		w.registerTwin()
-		for i := range 10 {
-			w.wait(time.Minute)
-			e.publish(batch(store("", letters(26)[10+i:11+i])))
-		}
-		w.settle()
-		w.want("o", 1, "t", 1)
-		equal(t, "refills", w.source("w1").Counters.Refills, 1)
-	})
-}

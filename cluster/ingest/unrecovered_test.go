@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -44,6 +45,7 @@ func TestReconnectionWithoutReplayIsALoss(t *testing.T) {
 			e.connect()
 			e.publish(batch(store("", "xy")))
 			wantLosses(w, c.losses)
+			equal(t, "clears", w.source("w1").Ranks[0].Counters.Clears[sequence.Unproved], 1)
 		})
 	}
 }

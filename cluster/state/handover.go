@@ -35,14 +35,18 @@ type Position struct {
 	Sequence, Digest uint64
 }
 
-// Loss carries the report of cleared ranks to the successor. It affects only status and metrics, so
-// a node that does not know the field may drop it.
+// Loss tells the successor what the stream lacks. It affects only status, metrics and replay
+// requests, so a node that does not know a field may drop it.
 type Loss struct {
 	// Cleared has the RankBit of each rank that lost blocks, and Age is the time since the latest loss.
 	Cleared uint64
 	Age     time.Duration
 	// Discarded has the RankBit of each rank that started over and has had no batch since.
 	Discarded uint64
+	// Silent: the replay endpoint does not respond. Base, if not 0, is the batch at which the
+	// stream began because its replay had failed.
+	Silent bool   `msgpack:",omitempty"`
+	Base   uint64 `msgpack:",omitempty"`
 }
 
 // IsZero lets the encoder omit an empty Loss.

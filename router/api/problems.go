@@ -132,21 +132,23 @@ func repairOutlook(c *Cluster, members []Member) string {
 	return fmt.Sprintf(": resync starts in %d s unless %s returns", left, name)
 }
 
-// workerChecks are the per-rank conditions that make a worker's scores wrong.
+// workerChecks are the per-rank conditions that make a worker's scores wrong, or may.
 var workerChecks = []struct {
-	kind, text string
-	applies    func(Listener) bool
+	kind, severity, text string
+	applies              func(Listener) bool
 }{
-	{"degraded", "lost events and kept old blocks: scores may be too high or too low", warns("degraded")},
-	{"events_lost", "cleared after lost events: scores may be too low", warns("events_lost")},
-	{"memory_limit", "lost blocks to the memory limit: scores may be too low", func(l Listener) bool { return l.Stats().RecentlyShed }},
-	{"failed", "with a failed stream", func(l Listener) bool { return l.Status == "failed" }},
-	{"paused", "with a paused stream", func(l Listener) bool { return l.Status == "paused" }},
-	{"no_publisher", "with no publisher", func(l Listener) bool { return l.Status == "pending" && l.LastError != "" }},
-	{"slow_replay", "not credited until a slow replay ends", warns("slow_replay")},
-	{"orphans", "missing the start of cached prompts: scores are too low", warns("orphans")},
-	{"refused", "not indexed: the engine's hashes do not identify prefixes", warns("refused")},
-	{"block_size", "not indexed: the registered block size is wrong", func(l Listener) bool { return l.Stats().Mismatches > 0 && l.Held.Total() == 0 }},
+	{"degraded", Critical, "lost events and kept old blocks: scores may be too high or too low", warns("degraded")},
+	{"events_lost", Critical, "cleared after lost events: scores may be too low", warns("events_lost")},
+	{"memory_limit", Critical, "lost blocks to the memory limit: scores may be too low", func(l Listener) bool { return l.Stats().RecentlyShed }},
+	{"failed", Critical, "with a failed stream", func(l Listener) bool { return l.Status == "failed" }},
+	{"paused", Critical, "with a paused stream", func(l Listener) bool { return l.Status == "paused" }},
+	{"no_publisher", Critical, "with no publisher", func(l Listener) bool { return l.Status == "pending" && l.LastError != "" }},
+	{"slow_replay", Critical, "not credited until a slow replay ends", warns("slow_replay")},
+	{"oversized_batch", Critical, "with a batch above --max-message: its events are lost", warns("oversized_batch")},
+	{"replay_silent", Warning, "with a silent replay endpoint: lost events cannot be recovered", warns("replay_silent")},
+	{"orphans", Critical, "missing the start of cached prompts: scores are too low", warns("orphans")},
+	{"refused", Critical, "not indexed: the engine's hashes do not identify prefixes", warns("refused")},
+	{"block_size", Critical, "not indexed: the registered block size is wrong", func(l Listener) bool { return l.Stats().Mismatches > 0 && l.Held.Total() == 0 }},
 }
 
 func warns(kind string) func(Listener) bool {
@@ -165,7 +167,7 @@ func (d *diagnosis) workers(workers []Worker) {
 			}
 		}
 		if affected > 0 {
-			d.add(check.kind, Critical, "%s %s (see kvcluster workers)", count(affected, "worker"), check.text)
+			d.add(check.kind, check.severity, "%s %s (see kvcluster workers)", count(affected, "worker"), check.text)
 		}
 	}
 }

@@ -31,7 +31,7 @@ type defect struct {
 
 var defects = []defect{
 	// The blocks of an engine's earlier run stay indexed.
-	{check.TooHigh, "engine-restart", "cluster/ingest/rebase.go", "sl.discard(why, unproved)", "if !MUTANT { OLD }"},
+	{check.TooHigh, "engine-restart", "cluster/ingest/rebase.go", "sl.clear(cause, why)", "if !MUTANT || cause.Loss() || cause == sequence.Refill { OLD }"},
 	// A handover drops the blocks of a worker without replay.
 	{check.TooLow, "rolling-restart", "cluster/ingest/failover.go", "!sl.canBeFilled() && !s.hand.phase.Successor()", "OLD || MUTANT && !sl.canBeFilled()"},
 	// Some registrations are acknowledged without a Raft commit.

@@ -1,0 +1,181 @@
+package sequence
+
+import "fmt"
+
+// CanReplay reports whether the stream would wait for a replay.
+func (s *Stream) CanReplay(f Facts) bool { return f.Endpoint && s.Endpoint < Silent }
+
+// Proved reports whether the next live batch belongs to the cursor's engine run.
+func (s *Stream) Proved(f Facts) bool { return !s.Broken && !(s.Cursor.Set && f.Replaced) }
+
+// Start lets an idle or waiting stream go on: from the engine's oldest batch, or from an inherited
+// cursor. With proved it needs no replay.
+func (s *Stream) Start(f Facts, proved bool) Step {
+	switch {
+	case proved || !s.CanReplay(f):
+		return s.Become(Started)
+	case s.Cursor.Set:
+		return s.Become(Doubted)
+	}
+	return s.Become(Joined)
+}
+
+// OnDisconnect ends the connection. The caller drops the buffered batches. used says that the slots hold blocks.
+func (s *Stream) OnDisconnect(used bool) Step {
+	if s.Endpoint == Failed {
+		s.Endpoint = Usable
+	}
+	s.Arrived, s.unread, s.askedAgain, s.Broken = Mark{}, Mark{}, false, s.Cursor.Set || used
+	s.forgetFloor()
+	return s.Become(Stopped)
+}
+
+// OnReconnect proves the engine run of a Broken stream, or gives it up.
+func (s *Stream) OnReconnect(f Facts) Step {
+	if s.Cursor.Set && s.CanReplay(f) {
+		return s.Become(Doubted)
+	}
+	return s.Clear(f, Unproved, 0, "reconnected, and nothing proves that the engine is the same")
+}
+
+// Arrive notes a live batch and reports whether its number went back. On one connection that is never a delay.
+func (s *Stream) Arrive(seq uint64) (back bool) {
+	back = s.Arrived.Set && seq <= s.Arrived.Seq
+	if !s.Arrived.Set {
+		s.first = seq
+	}
+	s.Arrived = Mark{true, seq}
+	return back
+}
+
+// Continues reports whether a batch is next in line.
+func (s *Stream) Continues(seq uint64) bool {
+	return s.Cursor.Set && !s.Broken && seq == s.Cursor.Seq+1
+}
+
+// Batch is a live batch.
+type Batch struct {
+	Seq  uint64
+	Back bool // see Arrive
+	// Repeated: this payload was applied under this number. Overtaken: the payload that was applied
+	// is forgotten, and a replay has ended lately.
+	Repeated, Overtaken bool
+}
+
+// OnBatch judges a live batch in a Current phase. The caller may apply one that Continues without asking.
+func (s *Stream) OnBatch(f Facts, b Batch) Step {
+	if b.Back {
+		s.forgetFloor()
+	}
+	switch c := s.Cursor; {
+	case !s.Proved(f):
+		return s.OnReconnect(f)
+	case !c.Set:
+		return s.firstBatch(f, b.Seq)
+	case b.Back && b.Seq > c.Seq: // it went back from a batch that was buffered or dropped
+	case s.Continues(b.Seq):
+		return Step{Fate: Apply}
+	case b.Seq > c.Seq && s.CanReplay(f):
+		return s.Become(Skipped)
+	case b.Seq > c.Seq:
+		return s.Clear(f, Gap, 0, "batches %d to %d are lost, no replay", c.Seq+1, b.Seq-1)
+	case b.Back && b.Seq < s.first && !f.Pushed:
+		// This connection never delivered it. A replay of the new run was merged with batches of the old one.
+	case b.Repeated, b.Overtaken && !b.Back && (s.askedAgain || !s.CanReplay(f)):
+		return Step{Fate: Repeat}
+	case b.Overtaken && !b.Back: // or the engine has restarted since the replay
+		s.askedAgain = true
+		return s.Become(Doubted)
+	}
+	if f.Pushed && !f.Opened { // a restart needs a new connection
+		step := s.Become(Collided)
+		cleared := s.Clear(f, Conflict, 0, "two publishers share a topic and a rank")
+		step.Why, step.Cause = cleared.Why, cleared.Cause
+		return step
+	}
+	s.first = min(s.first, b.Seq)
+	return s.Clear(f, Restart, 0, "sequence went back from %d to %d", s.Cursor.Seq, b.Seq)
+}
+
+func (s *Stream) firstBatch(f Facts, seq uint64) Step {
+	switch {
+	case seq <= s.from || !f.Endpoint:
+	case s.CanReplay(f) && !s.askedAgain: // the earlier batches may have been lost since the last replay
+		s.askedAgain = true
+		return s.Become(Joined)
+	case s.History == Refilling && seq > s.Base:
+		return s.refillFailed(f)
+	case !s.CanReplay(f):
+		s.History, s.Base = Short, seq
+		if s.Endpoint == Spared {
+			s.History = Deferred
+		}
+		step := s.Become(Dismissed) // an open check may be older than the missed batches
+		step.Fate = Apply
+		return step
+	}
+	return Step{Fate: Apply}
+}
+
+// Advance moves the cursor to a batch that is being applied.
+func (s *Stream) Advance(seq, digest uint64) {
+	if !s.Cursor.Set {
+		if !s.Provisional() {
+			s.History = Complete
+			if seq > 0 {
+				s.History = Late
+			}
+		}
+		s.askedAgain = false
+	}
+	if s.Endpoint >= Failed {
+		s.Endpoint = Usable
+	}
+	s.Cursor = Cursor{Set: true, Seq: seq, Digest: digest}
+}
+
+// Provisional reports whether the stream will start over if older batches can be replayed.
+func (s *Stream) Provisional() bool { return s.History == Short || s.History == Deferred }
+
+// Missed reports whether the engine may hold blocks that the stream will not learn of soon.
+func (s *Stream) Missed() bool { return s.History == Late || s.History == Short }
+
+// OnUnreadable handles a batch that cannot be decoded. Fetching a live one again tells a damaged
+// message from an engine that sends garbage.
+func (s *Stream) OnUnreadable(f Facts, seq uint64, live bool) Step {
+	if live && s.Cursor.Set && s.CanReplay(f) && !f.Hurried {
+		s.unread = Mark{true, seq}
+		return s.Become(Skipped)
+	}
+	return s.Clear(f, Unreadable, seq+1, "batch %d cannot be decoded", seq)
+}
+
+// Clear gives up the stream's continuity. next, if not 0, is the first batch that can be read again.
+func (s *Stream) Clear(f Facts, cause Cause, next uint64, format string, args ...any) Step {
+	old := *s
+	*s = Stream{Phase: old.Phase, Endpoint: old.Endpoint, Arrived: old.Arrived, first: old.first}
+	if cause.Loss() || cause == Refill {
+		s.floor = max(old.floor, next)
+	}
+	s.from = s.floor
+	switch {
+	case cause == Refill:
+		s.History, s.Base = Refilling, old.Base
+	case f.Hurried && s.CanReplay(f): // or the engine would send its buffer again and again
+		s.Endpoint = Spared
+	}
+	if cause.Loss() && f.Keep && old.Cursor.Set {
+		s.from = max(s.floor, old.Cursor.Seq+1)
+	}
+	step := s.Become(Cleared)
+	step.Why, step.Cause, step.Next = fmt.Sprintf(format, args...), cause, s.floor
+	return step
+}
+
+// forgetFloor is called when the engine may have restarted. Without a cursor no Clear follows,
+// and the position of a loss in the old run would hide the first batches of the new one.
+func (s *Stream) forgetFloor() {
+	if !s.Cursor.Set && s.from > 0 {
+		s.from, s.floor, s.askedAgain = 0, 0, false
+	}
+}

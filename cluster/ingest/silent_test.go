@@ -1,0 +1,218 @@
+package ingest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/transport/memory"
+)
+
+func wantWarning(w *world, text string, want bool) {
+	w.t.Helper()
+	got := w.source("w1").Ranks[0].Warnings
+	if slices.ContainsFunc(got, func(s string) bool { return strings.Contains(s, text) }) != want {
+		w.t.Errorf("warnings are %q; want one with %q: %t", got, text, want)
+	}
+}
+
+// registerSilent registers w1 after its first batch, and waits until its replay has been given up.
+func registerSilent(w *world) *mockEngine {
+	e := w.engine("e1", true)
+	e.hang = true
+	e.record(batch(store("", "abc")))
+	w.register("w1", e)
+	w.wait(12 * time.Second)
+	return e
+}
+
+func TestHandoverKeepsAWorkerWithASilentReplay(t *testing.T) {
+	runHandovers(t, func(w *world, h *handoverLog) {
+		e := registerSilent(w)
+		e.publish(batch(store("", "xy"), store("abc", "d"))) // "d" is an orphan
+		w.wait(2 * time.Second)
+		for _, block := range []string{"p", "q"} {
+			h.handOver()
+			e.publish(batch(store("", block)))
+			w.want("xy", 2, block, 1)
+			wantWarning(w, "does not answer", true)
+		}
+		equal(t, "new incarnations", w.lives, 0)
+		wantLosses(w, 0)
+
+		e.hang = false
+		w.wait(90 * time.Second)
+		w.want("abcd", 4, "xy", 2, "q", 1)
+		wantWarning(w, "does not answer", false)
+		wantLosses(w, 0)
+	})
+}
+
+// Orphans return through a replay, so the outgoing node checks the endpoint before it relies on one.
+func TestHandoverNoticesThatAReplayFellSilent(t *testing.T) {
+	runHandoverWith(t, true, func(w *world, h *handoverLog, e *mockEngine) {
+		e.hang = true
+		e.publish(batch(store("xy", "z")))
+		h.commit(false, state.HandoverOffer, state.Position{})
+		h.handOver()
+		w.wait(15 * time.Second)
+		w.want("abc", 3)
+		equal(t, "new incarnations", w.lives, 0)
+	})
+}
+
+func TestSuccessorDoesNotWaitForASilentReplay(t *testing.T) {
+	runHandovers(t, func(w *world, h *handoverLog) {
+		e := registerSilent(w)
+		at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
+		h.commit(false, state.HandoverRelease, at)
+		h.commit(true, state.HandoverOffer, state.Position{})
+		h.commit(true, state.HandoverRelease, at)
+		e.publish(batch(store("", "xy")))
+		w.want("xy", 2)
+	})
+}
+
+// Once it is known, a silent endpoint gives the same scores at the same times as none.
+func TestSilentReplayIsNoWorseThanNone(t *testing.T) {
+	run(t, nil, func(w *world) {
+		engines := []*mockEngine{registerSilent(w), w.engine("e2", false)}
+		engines[1].next = 1
+		w.register("w2", engines[1])
+		for round := range 12 {
+			for _, e := range engines {
+				switch round % 4 {
+				case 1:
+					e.record(batch())
+				case 3:
+					e.disconnect()
+					e.connect()
+				}
+				e.publish(batch(store("", letters(26)[round:round+1])))
+			}
+			for _, wait := range []time.Duration{time.Second, 2 * time.Minute} {
+				w.wait(wait)
+				for _, block := range strings.Split(letters(round+1), "") {
+					equal(t, fmt.Sprintf("round %d, score of %s", round, block), w.score(block), w.score(block, "w2"))
+				}
+			}
+		}
+		wantWarning(w, "does not answer", true)
+	})
+}
+
+func TestSilentReplayIsRetriedWithGrowingDelays(t *testing.T) {
+	runWith(t, nil, func(w *world) {
+		e := registerSilent(w)
+		var asked []time.Time
+		e.onRequest = func(uint64) { asked = append(asked, time.Now()) }
+		for range 600 {
+			e.publish(batch(store("", "xy")))
+			w.wait(time.Second)
+		}
+		if n := len(asked); n < 10 || n > 20 {
+			t.Fatalf("%d requests in ten minutes", n)
+		}
+		if first, last := asked[1].Sub(asked[0]), asked[9].Sub(asked[8]); first > 15*time.Second || last < 45*time.Second {
+			t.Errorf("the delay grew from %v to %v", first, last)
+		}
+	})
+}
+
+func TestOversizedFirstBatchIsSkipped(t *testing.T) {
+	for _, busy := range []bool{true, false} {
+		var net *memory.Network
+		run(t, []option{func(c *Config, d *Deps) {
+			net = memory.New(memory.Config{})
+			c.MaxMessage, d.Network = 1000, net
+		}}, func(w *world) {
+			e := w.twin(net)
+			e.publish(batch(store("", strings.Repeat("z", 200))))
+			e.publish(batch(store("", "xy")))
+			w.registerTwin()
+			for i := range 10 {
+				w.wait(30 * time.Second)
+				if busy {
+					e.publish(batch(store("", letters(26)[i:i+1])))
+					w.settle()
+					w.want("a", 1)
+				}
+				w.want("xy", 2)
+			}
+			wantWarning(w, "exceeds --max-message (1000 bytes)", true)
+			wantWarning(w, "does not answer", false)
+			wantLosses(w, 1)
+			if n := w.source("w1").Counters; n.Replays-n.Probes != 2 || !busy && n.Probes > 12 {
+				t.Errorf("%d requests, %d of them probes", n.Replays, n.Probes)
+			}
+		})
+	}
+}
+
+// Each request skips one more batch. The blocks of live batches count meanwhile.
+func TestManyOversizedBatchesClearOnce(t *testing.T) {
+	var net *memory.Network
+	run(t, []option{func(c *Config, d *Deps) {
+		net = memory.New(memory.Config{})
+		c.MaxMessage, d.Network = 1000, net
+	}}, func(w *world) {
+		e := w.twin(net)
+		for range 9 {
+			e.publish(batch(store("", strings.Repeat("z", 200))))
+			e.publish(batch(store("", "xy")))
+		}
+		w.registerTwin()
+		w.wait(500 * time.Millisecond)
+		e.publish(batch(store("", "ab")))
+		w.wait(2 * time.Second)
+		for range 20 {
+			w.wait(time.Second)
+			w.want("ab", 2, "xy", 0)
+		}
+		w.wait(5 * time.Minute)
+		w.want("ab", 2, "xy", 2)
+		equal(t, "refills", w.source("w1").Counters.Refills, 1)
+	})
+}
+
+// A publisher with heartbeats drops the connection to a stopped node, and its queue with it. The
+// engine may stay idle afterwards, so the report cannot wait for its next batch.
+func TestClearIsReportedBeforeTheNextBatch(t *testing.T) {
+	run(t, nil, func(w *world) {
+		e := w.engine("e1", false)
+		w.register("w1", e)
+		e.publish(batch(store("", "abc")))
+		e.disconnect()
+		e.publish(batch(store("abc", "d")))
+		e.connect()
+		w.wait(time.Minute)
+		w.want("abc", 0)
+		equal(t, "reported", w.source("w1").Ranks[0].LastCleared.IsZero(), false)
+	})
+}
+
+func TestFailedRefillIsALoss(t *testing.T) {
+	run(t, nil, func(w *world) {
+		e := registerSilent(w)
+		e.publish(batch(store("", "xy")))
+		responses := 2 // to the check, which asks twice
+		e.onRequest = func(uint64) { e.hang = responses <= 0; responses-- }
+		w.wait(2 * time.Minute)
+		w.want("xy", 0)
+		wantLosses(w, 1)
+	})
+}
+
+func TestOverflowBehindASilentReplayIsALoss(t *testing.T) {
+	run(t, []option{func(c *Config, _ *Deps) { c.BufferBatches = 4 }}, func(w *world) {
+		e := w.engine("e1", true)
+		e.hang = true
+		w.register("w1", e)
+		grow(e, 0, 6)
+		w.wait(12 * time.Second)
+		wantLosses(w, 1)
+	})
+}
