@@ -49,7 +49,7 @@ type routingFlags struct {
 	IndexTimeout    time.Duration `help:"Query the next node after this time. After twice this time, route without scores." default:"250ms"`
 	TokenizeTimeout time.Duration `help:"Route without scores if tokenization takes longer." default:"2s"`
 	Refresh         time.Duration `help:"Interval between reads of the worker list." default:"2s"`
-	ProbeInterval   time.Duration `help:"Interval between health probes of an engine." default:"2s"`
+	ProbeInterval   time.Duration `help:"Interval between health probes of a silent engine with requests in flight. Idle engines get fewer." default:"2s"`
 	ProbeTimeout    time.Duration `help:"Take an engine out of service if a probe takes longer." default:"2s"`
 	BodyMemory      string        `help:"Memory for request bodies. A request that gets none within 10 s receives 503." default:"96M"`
 	Drain           time.Duration `help:"Time for requests in flight to finish at shutdown." default:"30s"`
