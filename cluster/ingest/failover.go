@@ -124,8 +124,8 @@ func (sl *slot) adopt(in Inheritance, err error) {
 func (sl *slot) startOver(why string) {
 	s, now := sl.src, sl.src.loop.tl.Now()
 	sl.own = sl.own && !s.loop.m.disown(sl.retiredName())
-	sl.failover.why, sl.failover.owners, sl.history.discarded, sl.discardedAt = why, now, true, now
-	sl.n.Clears[sequence.Failover]++
+	sl.failover.why, sl.failover.owners = why, now
+	sl.noteDiscard(sequence.Failover)
 	sl.become(transfer.AdoptionFailed)
 	sl.tick(now)
 	s.note("failover: the slot starts over", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "tenure", s.tenure, "why", why)

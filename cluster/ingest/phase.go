@@ -41,6 +41,9 @@ func (sl *slot) follow(r catalog.Rank) {
 func (sl *slot) begin(r catalog.Rank) {
 	s := sl.src
 	unasked, healing := sl.phase.Writes(), sl.heal.active()
+	if unasked && sl.used {
+		sl.noteDiscard(sequence.Failover)
+	}
 	if sl.reg.Life != 0 {
 		sl.wipe()
 		sl.retire()
@@ -59,28 +62,21 @@ func (sl *slot) begin(r catalog.Rank) {
 	}
 }
 
-// clear counts and reports why the slot's blocks can no longer be trusted, and ends or degrades it.
-// Whether another cause than a loss has cost blocks shows later; see countUnrecovered.
+// clear counts why the slot's blocks can no longer be trusted, clears them and asks for a new
+// incarnation (rule G1). If the engine may still hold them, their chains are salvaged for healing first.
 func (sl *slot) clear(cause sequence.Cause, why string) {
-	held := sl.used || sl.phase == transfer.Unproved
-	switch {
+	switch held := sl.used && sl.phase.Writes() || sl.phase == transfer.Unproved; {
 	case cause.Loss() && sl.src.loop.cfg.OnLoss == KeepOnLoss:
 		sl.degrade(why)
 		return
 	case cause.Loss():
 		sl.n.Degraded++
-	case held && cause != sequence.Refill:
-		sl.history.discarded, sl.discardedAt = true, sl.src.loop.tl.Now()
-	}
-	if held && sl.phase.Writes() || cause.Loss() {
 		sl.n.Clears[cause]++
+	case held && cause == sequence.Refill:
+		sl.n.Clears[cause]++
+	case held:
+		sl.noteDiscard(cause)
 	}
-	sl.end(why, cause >= sequence.Unproved)
-}
-
-// end clears the incarnation and asks for a new one (rule G1), unless it has seen no event. With
-// sameRun the engine may still hold the blocks, so their chains are salvaged for healing first.
-func (sl *slot) end(why string, sameRun bool) {
 	switch {
 	case !sl.phase.Writes():
 		sl.queue.clear()
@@ -93,7 +89,7 @@ func (sl *slot) end(why string, sameRun bool) {
 	if sl.failover.recent = sl.phase == transfer.Unproved; sl.failover.recent {
 		event, sl.failover.why = transfer.Disproved, why
 	}
-	if sameRun {
+	if cause >= sequence.Unproved {
 		if sl.salvage() {
 			event = transfer.Lost
 		}

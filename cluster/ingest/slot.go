@@ -40,8 +40,7 @@ type slot struct {
 	queue    backlog
 	missed   bool // batches were lost to this slot alone, or before its failover
 
-	discardedAt time.Time // when history.discarded was set
-	storedZero  bool      // an event has stored the hash 0; see findRoots
+	storedZero bool // an event has stored the hash 0; see findRoots
 
 	renewed  time.Time // latest renewal, and the delay of the next one
 	renewGap time.Duration
@@ -231,7 +230,7 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 		State: s.state(sl), Degraded: sl.degraded,
 		HasSequence: sl.hasSeq, Sequence: sl.seq, HasAcknowledged: sl.acked.has, Acknowledged: sl.acked.seq, LastBatch: sl.lastBatch, LastEvent: sl.lastEvent, Lag: sl.lag,
 		Waiting: sl.queue.len(), Counters: sl.n, WrongBlockSize: sl.badSize,
-		LastCleared: sl.history.clearedAt, LastShed: sl.history.shedAt,
+		LastCleared: sl.lastCleared(), LastShed: sl.history.shedAt,
 	}
 	if !sl.phase.Writes() && (st.State == Active || st.State == CatchingUp) {
 		st.State = Buffering
@@ -252,14 +251,8 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 		st.Unhealed = sl.unhealed(now)
 	}
 	st.CanReplay = sl.canBeFilled()
-	x := sl.stream()
-	if x != nil {
+	if x := sl.stream(); x != nil {
 		st.ReplayDepth = x.depth.batches
-	}
-	// Without a replay only the next batch can show that the engine had restarted, and it may never come.
-	unrecoverable := !st.CanReplay || x != nil && (x.Endpoint == sequence.Silent || x.Endpoint == sequence.Failed)
-	if sl.history.discarded && unrecoverable && (x == nil || !x.Cursor.Set || x.Missed()) {
-		st.LastCleared = cmp.Or(sl.discardedAt, s.opened)
 	}
 	st.Warnings = sl.warnings(now, &st)
 	return st

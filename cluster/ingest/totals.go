@@ -1,10 +1,12 @@
 package ingest
 
 import (
+	"cmp"
 	"sync"
 	"time"
 	"unsafe"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -22,7 +24,25 @@ type rankHistory struct {
 	clearedAt, shedAt time.Time
 	// discarded: an incarnation ended unproved, and its successor has not yet shown whether
 	// the stream still brings everything that the engine holds.
-	discarded bool
+	discarded   bool
+	discardedAt time.Time
+}
+
+// noteDiscard counts a clear that may or may not have cost blocks; see countUnrecovered.
+func (sl *slot) noteDiscard(cause sequence.Cause) {
+	sl.n.Clears[cause]++
+	sl.history.discarded, sl.history.discardedAt = true, sl.src.loop.tl.Now()
+}
+
+// lastCleared returns when the slot last lost blocks. Without a replay only the next batch can show
+// that a discarded incarnation was no loss, and that batch may never come.
+func (sl *slot) lastCleared() time.Time {
+	h, st := &sl.history, sl.stream()
+	unrecoverable := !sl.canBeFilled() || st != nil && (st.Endpoint == sequence.Silent || st.Endpoint == sequence.Failed)
+	if h.discarded && unrecoverable && (st == nil || !st.Cursor.Set || st.Missed()) && h.discardedAt.After(h.clearedAt) {
+		return h.discardedAt
+	}
+	return h.clearedAt
 }
 
 // Totals returns the counters summed over all past and present sources. They never decrease.
@@ -78,9 +98,11 @@ func (s *source) continueCounters(closed *source) {
 	for rank, sl := range s.slots {
 		if old := closed.slots[rank]; old != nil {
 			addGrowth(&sl.n, &RankCounters{}, &old.history.accounted)
-			discarded := sl.history.discarded // a slot without replay has started over already
+			own := sl.history
 			sl.history = old.history
-			sl.history.discarded = sl.history.discarded || discarded
+			if own.discarded { // a slot without replay has started over already
+				sl.history.discarded, sl.history.discardedAt = true, own.discardedAt
+			}
 		}
 	}
 }
@@ -100,6 +122,7 @@ func (s *source) loss() (l state.Loss) {
 		// With a cursor the successor inherits, and would take that for missed batches.
 		if h.discarded && !sl.used && !s.streams[0].Cursor.Set {
 			l.Discarded |= state.RankBit(rank)
+			l.Age = cmp.Or(l.Age, now.Sub(h.discardedAt))
 		}
 	}
 	return l
@@ -107,12 +130,13 @@ func (s *source) loss() (l state.Loss) {
 
 // continueLoss takes over the outgoing node's report. Losses that it counted are not counted again.
 func (s *source) continueLoss(l state.Loss) {
+	at := s.loop.tl.Now().Add(-l.Age)
 	for rank, sl := range s.slots {
 		if l.Cleared&state.RankBit(rank) != 0 {
-			sl.history.clearedAt = s.loop.tl.Now().Add(-l.Age)
+			sl.history.clearedAt = at
 		}
 		if l.Discarded&state.RankBit(rank) != 0 {
-			sl.history.discarded = true
+			sl.history.discarded, sl.history.discardedAt = true, at
 		}
 	}
 }

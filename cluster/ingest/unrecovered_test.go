@@ -98,7 +98,12 @@ func TestLossOfAnIdleWorkerIsReportedAfterAHandover(t *testing.T) {
 			w.settle()
 			h.give(true)
 			w.wait(time.Second)
+			cleared := w.source("w1").Ranks[0].LastCleared
+			w.wait(time.Minute)
 			h.handOver()
+			if shift := w.source("w1").Ranks[0].LastCleared.Sub(cleared); cleared.IsZero() || shift < 0 || shift > 15*time.Second {
+				t.Errorf("the clear at %v moved by %s", cleared, shift)
+			}
 			e.next = c.next
 			e.publish(batch(store("", "xy")))
 			wantLosses(w, c.losses)

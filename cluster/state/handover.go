@@ -38,7 +38,8 @@ type Position struct {
 // Loss tells the successor what the stream lacks. It affects only status, metrics and replay
 // requests, so a node that does not know a field may drop it.
 type Loss struct {
-	// Cleared has the RankBit of each rank that lost blocks, and Age is the time since the latest loss.
+	// Cleared has the RankBit of each rank that lost blocks, and Age is the time since the latest
+	// loss, or else since a rank was discarded.
 	Cleared uint64
 	Age     time.Duration
 	// Discarded has the RankBit of each rank that started over and has had no batch since.
