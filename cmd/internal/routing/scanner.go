@@ -90,7 +90,6 @@ type scanner struct {
 	output bool // the engine has produced output, so its prefill is over
 	events int  // with output; about one for each token
 	status int  // of the first error that the body reports; 0 = none
-	failed bool // status is a server error
 	opened Opening
 
 	framing  framing
@@ -237,7 +236,7 @@ func (s *scanner) fail(status int) {
 	if s.status != 0 {
 		return
 	}
-	s.status, s.failed, s.opened = status, status >= http.StatusInternalServerError, OpeningServed
+	s.status, s.opened = status, OpeningServed
 	if !s.output && Refusal(status) {
 		s.opened = OpeningRefused
 	}

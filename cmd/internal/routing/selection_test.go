@@ -202,6 +202,7 @@ func TestConversationsReturnWithoutScores(t *testing.T) {
 			session     bool
 		}{
 			{basis: "no_prompt", path: routing.MessagesPath, fail: func(*site) {}},
+			{basis: "no_prompt", path: routing.MessagesPath, fail: func(*site) {}, session: true},
 			{basis: "index_failed", path: routing.ChatPath, fail: func(s *site) { s.index.Fail("/query", http.StatusInternalServerError) }},
 			{basis: "tokenizer_failed", path: routing.ChatPath, fail: func(s *site) {
 				for _, e := range s.engines {

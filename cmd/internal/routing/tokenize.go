@@ -95,7 +95,8 @@ func (c *Core) askTokenizers(ctx context.Context, job tokenization) ([]uint32, e
 	hedge := time.NewTimer(time.Hour)
 	defer hedge.Stop()
 	ask := func(worst fitness, dedicated bool) {
-		e := c.nextTokenizer(job, asked, worst, dedicated)
+		// The last attempt is kept for an engine.
+		e := c.nextTokenizer(job, asked, worst, dedicated && len(asked) < maxAttempts-1)
 		if e == nil {
 			return
 		}
@@ -111,10 +112,13 @@ func (c *Core) askTokenizers(ctx context.Context, job tokenization) ([]uint32, e
 	for ask(slow, true); running > 0; {
 		select {
 		case <-hedge.C:
-			asked[len(asked)-1].traits.slowUntil.Store(int64(c.now() + slowFor))
-			// If every tokenizer is slow, asking a second one only adds to their load. The last
-			// attempt is kept for an engine.
-			ask(short, len(asked) < maxAttempts-1)
+			late := asked[len(asked)-1]
+			late.traits.slowUntil.Store(int64(c.now() + slowFor))
+			// If every engine is slow, asking a second one only adds to their load.
+			ask(short, true)
+			if late.tokenizerOnly && late == asked[len(asked)-1] {
+				ask(slow, false)
+			}
 		case r := <-results:
 			running, err = running-1, r.err
 			switch t := &r.engine.traits; {
@@ -123,7 +127,8 @@ func (c *Core) askTokenizers(ctx context.Context, job tokenization) ([]uint32, e
 				t.timeouts.Store(0)
 				return r.tokens, nil
 			case ctx.Err() != nil:
-				if context.Cause(ctx) == errNoTokenizer {
+				// A render route downloads media, which may be what is slow.
+				if context.Cause(ctx) == errNoTokenizer && !job.fields.hasMedia() {
 					t.slowUntil.Store(int64(c.now() + slowFor))
 					t.timeouts.Add(1)
 				}
@@ -131,7 +136,7 @@ func (c *Core) askTokenizers(ctx context.Context, job tokenization) ([]uint32, e
 				return nil, errNoPrompt
 			case !errors.Is(err, errNoPrompt) && unhealthy(err):
 				t.slowUntil.Store(int64(c.now() + slowFor))
-				ask(slow, len(asked) < maxAttempts-1)
+				ask(slow, true)
 			case r.engine.tokenizerOnly: // it may lack a route, a key or a model that the engines have
 				ask(slow, false)
 			default:
@@ -161,7 +166,7 @@ func (c *Core) fitnessLocked(e *engine, job tokenization, now time.Duration) fit
 		return unusable
 	case standing > paced || wasSlow:
 		return slow
-	case context > 0 && context < min(job.bytes, job.model.context):
+	case context > 0 && context < min(job.bytes/2, job.model.context): // few prompts have under two bytes a token
 		return short
 	case e.traits.running.Load() > 0:
 		return busy
@@ -195,7 +200,7 @@ func (c *Core) nextTokenizer(job tokenization, asked []*engine, worst fitness, d
 	}
 	if targets := job.model.targets; bestFitness > busy {
 		start := turn/turnsPerEngine + uint64(c.began.UnixMicro()) // replicas begin at different engines
-		for i := 0; i < len(targets) && bestFitness != idle && (i < maxSearch || bestFitness > short); i++ {
+		for i := 0; i < len(targets) && bestFitness != idle && (i < maxSearch || bestFitness > busy); i++ {
 			if t := targets[(start+uint64(i))%uint64(len(targets))]; !t.draining {
 				consider(t.engine)
 			}
@@ -204,7 +209,8 @@ func (c *Core) nextTokenizer(job tokenization, asked []*engine, worst fitness, d
 	if best == nil {
 		return nil
 	}
-	if best.traits.running.Add(1); best.traits.timeouts.Load() >= timeoutsToSkip {
+	best.traits.running.Add(1)
+	if best.traits.timeouts.Load() >= timeoutsToSkip {
 		best.traits.slowUntil.Store(int64(now + slowFor))
 	}
 	return best

@@ -1,0 +1,55 @@
+package routing
+
+import (
+	"net/url"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+)
+
+// tokenizerFleet has an engine for each context length.
+func tokenizerFleet(contexts ...int) (*Core, tokenization) {
+	var m model
+	for _, context := range contexts {
+		e := newEngine(&url.URL{})
+		e.cards.Store(&[]engineapi.Model{{ID: "m", MaxTokens: context}})
+		m.add(&target{engine: e})
+	}
+	return &Core{began: time.Now()}, tokenization{model: m, bytes: 12000}
+}
+
+func TestTokenizersShareTheWorkAndKeepTheirConnections(t *testing.T) {
+	c, job := tokenizerFleet(slices.Repeat([]int{4096}, 2000)...)
+	used := map[*engine]int{}
+	for range 10 * turnsPerEngine {
+		e := c.nextTokenizer(job, nil, slow, true)
+		e.traits.running.Add(-1)
+		used[e]++
+	}
+	if len(used) < 10 || len(used) > 11 {
+		t.Errorf("successive requests used %d engines", len(used))
+	}
+	for range maxSearch {
+		if e := c.nextTokenizer(job, nil, slow, true); e.traits.running.Load() > 1 {
+			t.Fatal("a request waits behind another while engines are idle")
+		}
+	}
+}
+
+func TestTokenizerCanHoldThePrompt(t *testing.T) {
+	c, job := tokenizerFleet(append(slices.Repeat([]int{2048}, 4*maxSearch), 8192)...)
+	for range 4 {
+		if e := c.nextTokenizer(job, nil, slow, true); e.baseModel().MaxTokens != 8192 {
+			t.Fatal("a prompt of 12,000 bytes went to a context of 2,048 tokens")
+		}
+	}
+}
+
+func BenchmarkNextTokenizerAmong2000(b *testing.B) {
+	c, job := tokenizerFleet(slices.Repeat([]int{4096}, 2000)...)
+	for b.Loop() {
+		c.nextTokenizer(job, nil, slow, true).traits.running.Add(-1)
+	}
+}
