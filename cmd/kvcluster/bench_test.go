@@ -29,6 +29,7 @@ func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {
 		{"bench realtime --only two", "one, eight"},
 		{"bench realtime --workers=-1", "workers"},
 		{"bench realtime --rate NaN", "requests per second"},
+		{"bench realtime --queries=-1", "queries per second"},
 		{"bench realtime --window=-1s", "window"},
 		{"bench", "oplist"},
 	} {

@@ -14,6 +14,7 @@ import (
 type fleetLoadFlags struct {
 	Workers int           `help:"Workers of the real-time fleet. Default: 2000, or as many as Dynamo has descriptors for."`
 	Rate    float64       `help:"Requests per second of each worker; a request is 25 batches. Default: 0.25."`
+	Queries float64       `help:"Queries per second. Default: one per request, or 20 beside Dynamo."`
 	Window  time.Duration `help:"Duration of an ingest measurement; the others scale with it. Default: 5s."`
 }
 

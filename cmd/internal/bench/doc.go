@@ -28,8 +28,10 @@
 //	               against chaos/model
 //	divide         a further, profiled pass: samples by functions, see clusterprofile.go
 //
-// What the rows do not do: sockets, HTTP and several nodes are only in MeasureCluster's
-// figures.
+// MeasureRealtime starts such nodes too, and routers (package routerload). Its events are made
+// while they are played, at a steady pace (package pacedfleet).
+//
+// What the rows of MeasureIndex do not do: sockets, HTTP and several nodes.
 //
 // Invariants: nothing of a repetition survives its process; what is measured is built
 // of the same packages, with the same defaults, as a node; a row with a target that

@@ -70,6 +70,9 @@ func (m *Measure) show(v float64) string {
 	if m.Scale != 0 {
 		v /= m.Scale
 	}
+	if v >= 999.5 && v < 1e6 {
+		return fmt.Sprintf("%.0f", v)
+	}
 	return fmt.Sprintf("%.3g", v)
 }
 

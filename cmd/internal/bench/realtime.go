@@ -15,6 +15,7 @@ import (
 type FleetLoad struct {
 	Workers int
 	Rate    float64       // requests per second of one worker
+	Queries float64       // per second
 	Window  time.Duration // of one measurement
 }
 
@@ -32,6 +33,8 @@ func (l FleetLoad) Validate() error {
 		return fmt.Errorf("%w: %d workers, expected 1 to 10000", ErrJob, l.Workers)
 	case !(l.Rate >= 0 && l.Rate <= 100):
 		return fmt.Errorf("%w: %g requests per second and worker, expected above 0 and at most 100", ErrJob, l.Rate)
+	case !(l.Queries >= 0 && l.Queries <= 100_000):
+		return fmt.Errorf("%w: %g queries per second, expected above 0 and at most 100000", ErrJob, l.Queries)
 	case l.Window < 0:
 		return fmt.Errorf("%w: window %v, expected a positive duration", ErrJob, l.Window)
 	}

@@ -37,6 +37,7 @@ func ingestFigures(must, aim, noise float64) []figure {
 	return []figure{
 		{key: "cores", title: "cores, ingest", unit: "cores", must: must, aim: aim},
 		{key: "operation", title: "CPU per block operation", unit: "ns", noRatio: true},
+		{key: "backlog", title: "time to catch up after ingest", unit: "ms", must: 250, noRatio: true},
 		{key: "mixed", title: "cores with queries", unit: "cores"},
 		{key: "rss", title: "RSS", unit: "MiB"},
 		{key: "block", title: "RSS per held block", unit: "B", must: noise},
@@ -50,11 +51,11 @@ func ingestFigures(must, aim, noise float64) []figure {
 	}
 }
 
-// pacedIngest gives every request of the fleet one query.
+// pacedIngest gives every request of the fleet one query by default.
 func pacedIngest(nodes int) func(context.Context, *peerBench) (peerRepetition, error) {
 	return func(_ context.Context, b *peerBench) (peerRepetition, error) {
 		fleet := b.fleet()
-		return b.paced(nodes, fleet, b.requestRate(fleet)), nil
+		return b.paced(nodes, fleet, cmp.Or(b.Queries, b.requestRate(fleet))), nil
 	}
 }
 
@@ -68,7 +69,7 @@ func prepareBesideDynamo(_ context.Context, b *peerBench) (peerRepetition, error
 	if b.Workers == 0 {
 		fleet.Workers = min(fleet.Workers, max(1, (int(min(files.Max, 1<<20))-spareFiles)/dynamoFiles))
 	}
-	return b.paced(1, fleet, dynamoQueryRate), nil
+	return b.paced(1, fleet, cmp.Or(b.Queries, dynamoQueryRate)), nil
 }
 
 func (b *peerBench) requestRate(fleet pacedfleet.Config) float64 {
@@ -153,23 +154,33 @@ func (r *pacedRun) warmUp(ctx context.Context, balance bool) (index uint64, err 
 	return index, err
 }
 
+// ingest counts the CPU until the index has caught up, so that falling behind saves none.
 func (r *pacedRun) ingest(ctx context.Context) error {
 	operations, late := 0, make([]time.Duration, 0, int(r.batchRate*r.window.Seconds())+1)
+	var backlog time.Duration
 	own, began := processCPU(), time.Now()
 	each, cores, err := r.coresOf(func() error {
-		return pacedfleet.Play(ctx, r.window, pacedfleet.Task{PerSecond: r.batchRate, Do: func(_ int, by time.Duration) {
+		err := pacedfleet.Play(ctx, r.window, pacedfleet.Task{PerSecond: r.batchRate, Do: func(_ int, by time.Duration) {
 			operations, late = operations+r.fleet.Step(), append(late, by)
 		}})
+		if err != nil {
+			return err
+		}
+		workers, ended := min(pacedGroup, r.fleet.Workers), time.Now() // enough to reach every ingest node
+		err = r.awaitMarker(ctx, r.fleet.Mark(0, workers), workers)
+		backlog = time.Since(ended)
+		return err
 	})
 	if err != nil {
 		return err
 	}
-	wall := time.Since(began).Seconds()
-	r.operationRate = float64(operations) / wall
-	r.figures["cores"], r.figures["busiest"], r.figures["operation"] = cores, slices.Max(each), 1e9*cores/r.operationRate
-	r.figures["generator"] = (processCPU() - own).Seconds() / wall
+	window := r.window.Seconds()
+	stretch := time.Since(began).Seconds() / window
+	r.operationRate = float64(operations) / window
+	r.figures["cores"], r.figures["busiest"], r.figures["operation"] = cores*stretch, slices.Max(each)*stretch, 1e9*cores*stretch/r.operationRate
+	r.figures["generator"] = (processCPU() - own).Seconds() / window
 	r.figures["rss"], r.figures["block"] = r.rss("VmRSS")/(1<<20), (r.rss("RssAnon")-r.emptyRSS)/float64(r.fleet.Held())
-	r.figures["late99"] = percentileMs(late, 99)
+	r.figures["late99"], r.figures["backlog"] = percentileMs(late, 99), milliseconds(backlog)
 	return nil
 }
 
