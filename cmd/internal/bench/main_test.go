@@ -5,7 +5,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"sync"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
@@ -23,7 +25,26 @@ func TestMain(m *testing.M) {
 		return
 	}
 	rig.ClearSettings()
-	os.Exit(m.Run())
+	var err error
+	if commandDir, err = os.MkdirTemp("", "kvcluster-bench-test-"); err != nil {
+		panic(err)
+	}
+	defer os.RemoveAll(commandDir)
+	m.Run()
+}
+
+var (
+	commandDir string
+	buildOnce  = sync.OnceValues(func() ([]byte, error) {
+		return exec.Command("go", "build", "-o", commandDir, "../../kvcluster").CombinedOutput()
+	})
+)
+
+func buildCommand(t *testing.T) string {
+	if msg, err := buildOnce(); err != nil {
+		t.Fatalf("build the command: %v\n%s", err, msg)
+	}
+	return filepath.Join(commandDir, "kvcluster")
 }
 
 // inProcess is a Spawner without a process.

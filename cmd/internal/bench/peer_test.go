@@ -2,20 +2,10 @@ package bench
 
 import (
 	"errors"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 )
-
-func buildCommand(t *testing.T) string {
-	bin := filepath.Join(t.TempDir(), "kvcluster")
-	if msg, err := exec.Command("go", "build", "-o", bin, "../../kvcluster").CombinedOutput(); err != nil {
-		t.Fatalf("build the command: %v\n%s", err, msg)
-	}
-	return bin
-}
 
 // No peer is installed here, so only kvcluster's arm runs. A wrong answer is an error.
 func TestPeerInItsShortForm(t *testing.T) {

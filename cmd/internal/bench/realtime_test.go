@@ -1,12 +1,10 @@
 package bench
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 )
@@ -49,9 +47,7 @@ func TestPacedClusterInItsShortForm(t *testing.T) {
 
 	wrong := a.fleet.Newest(0)
 	wrong.Cached -= pacedfleet.BlockSize
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	if err := a.check(ctx, 0, wrong); !errors.Is(err, ErrWrongAnswers) {
+	if err := a.check(t.Context(), 0, wrong); !errors.Is(err, ErrWrongAnswers) {
 		t.Errorf("a score that is one block off: %v", err)
 	}
 }

@@ -15,6 +15,8 @@ import (
 
 const (
 	smallFleet = 16
+	// minRequests extends a window in which a slow router serves too few for a mean.
+	minRequests = 20
 	// A routed prompt is the system prompt, the start of a prompt that one worker holds, and newTokens or more.
 	routedTokens, newTokens = 2048, 128
 )
@@ -82,7 +84,7 @@ func (a *routedArm) withRouter(ctx context.Context, kind routerload.Kind, fn fun
 // send sends one request at a time for the duration d, and checks that they follow the caches.
 func (a *routedArm) send(ctx context.Context, router *routerload.Router, d time.Duration) (requests int, err error) {
 	hits := 0
-	for began := time.Now(); requests == 0 || time.Since(began) < d; requests++ {
+	for began := time.Now(); requests < minRequests || time.Since(began) < d; requests++ {
 		a.next = (a.next + 1) % len(a.prompts)
 		p := a.prompts[a.next]
 		got, err := router.Complete(ctx, a.bodies[a.next])
