@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
@@ -33,14 +32,13 @@ var errProtocol = errors.New("ZMTP violation")
 
 // role describes our side of a connection.
 type role struct {
-	handshake  []byte   // sent when TCP connects
-	peerTypes  []string // acceptable ZeroMQ socket types
-	maxMessage int64
-	readAhead  int64 // bytes; see backlog
-	patient    bool
-	keepAlive  bool                       // see setKeepAlive
-	subscriber transport.SubscribeHandler // nil for a replay
-	prefetcher transport.Prefetcher       // the subscriber, if it is one
+	handshake    []byte   // sent when TCP connects
+	peerTypes    []string // acceptable ZeroMQ socket types
+	maxMessage   int64
+	readAhead    int64 // bytes; see backlog
+	patient      bool
+	keepAlive    bool          // see setKeepAlive
+	subscription *subscription // nil for a replay
 }
 
 // connHandler receives the events of connections, in order.

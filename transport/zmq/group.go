@@ -47,7 +47,7 @@ func (l *loop) drainNext(q *queue, until time.Time) {
 // fetch makes the first read of leading sockets, and returns their number, at least 1. They must be
 // drained before the next call, which reuses their memory.
 func (l *loop) fetch(sockets []*watched) (n int) {
-	var handlers [groupSockets]transport.Prefetcher
+	var conns [groupSockets]*conn
 	used := 0
 	for ; n < len(sockets) && used < groupBytes; n++ {
 		c, ok := sockets[n].owner.(*conn)
@@ -55,12 +55,12 @@ func (l *loop) fetch(sockets []*watched) (n int) {
 			break
 		}
 		room := l.group[used : used+readSize]
-		c.fetched, handlers[n] = room[:c.read(room)], c.role.prefetcher
+		c.fetched, conns[n] = room[:c.read(room)], c
 		used += len(c.fetched)
 	}
 	for stage := range transport.PrefetchStages {
-		for _, h := range handlers[:n] {
-			if h != nil {
+		for _, c := range conns[:n] {
+			if h := c.role.subscription.prefetcher; h != nil {
 				h.Prefetch(stage)
 			}
 		}

@@ -102,7 +102,7 @@ func (l *loop) auditInput() {
 	})
 	if wasLate || len(a.late) > 0 {
 		for _, c := range a.late {
-			a.list = append(a.list, transport.Backlog{Handler: c.role.subscriber, Since: c.reported})
+			a.list = append(a.list, transport.Backlog{Handler: c.role.subscription.SubscribeHandler, Since: c.reported})
 		}
 		a.report(a.list)
 		clear(a.list)

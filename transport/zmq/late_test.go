@@ -17,7 +17,7 @@ type audited struct {
 
 func newAudited() *audited {
 	a := &audited{l: &loop{fresh: time.Unix(1000, 0)}}
-	a.c = &conn{loop: a.l, role: &role{}, established: true}
+	a.c = &conn{loop: a.l, role: &role{subscription: &subscription{}}, established: true}
 	a.c.owner = a.c
 	a.l.OnBacklog(func(b []transport.Backlog) { a.late = len(b) > 0 })
 	return a

@@ -17,7 +17,8 @@ var (
 // subscription is a SUB socket.
 type subscription struct {
 	transport.SubscribeHandler
-	topic []byte
+	prefetcher transport.Prefetcher // the handler, if it is one
+	topic      []byte
 }
 
 func (s *subscription) handler() any { return s.SubscribeHandler }
@@ -54,11 +55,12 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 		cfg.MaxMessage = defaultMaxMessage
 	}
 	r := role{
-		handshake: subHandshake, peerTypes: []string{"PUB", "XPUB"}, keepAlive: true, subscriber: h,
+		handshake: subHandshake, peerTypes: []string{"PUB", "XPUB"}, keepAlive: true,
 		maxMessage: cfg.MaxMessage, readAhead: int64(min(cfg.HighWater, math.MaxInt32)) * nominalMessage,
 	}
-	r.prefetcher, _ = h.(transport.Prefetcher)
-	sub := &subscription{h, []byte(cfg.Topic)}
+	sub := &subscription{SubscribeHandler: h, topic: []byte(cfg.Topic)}
+	sub.prefetcher, _ = h.(transport.Prefetcher)
+	r.subscription = sub
 	var s transport.Socket
 	if cfg.Bind {
 		s, err = l.listen(what, e, r, sub)
