@@ -220,7 +220,7 @@ func (st *stream) resumeAtProof() {
 // verify compares a batch that the engine has just shown with the proofs of unproved slots. Before
 // its proof a slot is given nothing that its owners do not have already.
 func (st *stream) verify(seq, digest uint64) {
-	for _, sl := range st.src.slots {
+	for _, sl := range st.src.ordered {
 		switch p := &sl.adoption.proof; {
 		case !p.Set || p.Seq != seq || !st.feeds(sl):
 		case p.Is(digest):

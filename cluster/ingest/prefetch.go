@@ -1,12 +1,16 @@
 package ingest
 
-import "github.com/kvcluster/kvcluster/cluster/internal/cpucache"
+import (
+	"unsafe"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
+)
 
 // Prefetch implements transport.Prefetcher. It follows the path of an in-order batch.
 func (c connecting) Prefetch(stage int) {
 	s := c.s
 	if stage == 0 {
-		cpucache.Prefetch(s)
+		cpucache.PrefetchBytes(unsafe.Pointer(s), int(unsafe.Offsetof(s.n)+unsafe.Offsetof(s.n.Malformed)))
 		return
 	}
 	sl := s.sole
@@ -17,7 +21,8 @@ func (c connecting) Prefetch(stage int) {
 	case 1:
 		cpucache.Prefetch(s.streams[0])
 		cpucache.PrefetchFront(s.spec.Ranks, 1)
-		cpucache.Prefetch(sl)
+		cpucache.PrefetchBytes(unsafe.Pointer(sl), int(unsafe.Offsetof(sl.failover)))
+		cpucache.PrefetchFront(s.ordered, 1)
 	case 2:
 		if d := &s.streams[0].seen; d.ring != nil {
 			cpucache.Prefetch(&d.ring[d.next%digestWindow])

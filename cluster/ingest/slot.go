@@ -35,25 +35,26 @@ type slot struct {
 	adoption adoption // replaced with the phase
 	incarnation
 
+	storedZero bool // an event has stored the hash 0; see findRoots
+	n          RankCounters
+	hasSeq     bool
+	seq        uint64 // of the latest batch
+	since      uint64 // frames since it that no batch caused
+	lastBatch  time.Time
+	lastEvent  time.Time
+	lag        time.Duration
+
+	// An in-order batch uses none of the fields from here on, so Prefetch omits them.
 	failover failover
 	standing standingReport
 	queue    backlog
 	missed   bool // batches were lost to this slot alone, or before its failover
 
-	storedZero bool // an event has stored the hash 0; see findRoots
-
 	renewed  time.Time // latest renewal, and the delay of the next one
 	renewGap time.Duration
 
-	n         RankCounters
-	history   rankHistory
-	badSize   uint32 // latest block size that is not the group's
-	hasSeq    bool
-	seq       uint64 // of the latest batch
-	since     uint64 // frames since it that no batch caused
-	lastBatch time.Time
-	lastEvent time.Time
-	lag       time.Duration
+	history rankHistory
+	badSize uint32 // latest block size that is not the group's
 }
 
 // incarnation is the data of one incarnation. It is replaced as a whole.

@@ -23,37 +23,40 @@ type source struct {
 	dueTick int64 // see agenda; 0 = none
 
 	loop     *loop
-	entry    *entry
 	spec     catalog.Source
-	foreign  []uint32        // ranks of the instance that another source feeds
-	removed  map[uint32]bool // ranks that were unregistered while the source stayed
-	tenure   uint64
 	mooncake bool
 
 	sock    transport.Socket // nil while closed, and where engines push
 	bound   *bound           // where engines push
 	streams []*stream
-	slots   map[uint32]*slot
 	ordered []*slot // the values of slots by rank; replaced, never changed
 	sole    *slot   // the only entry of slots, if there is just one
-	orphans *translate.Room
 
 	connected bool
 	paused    bool
-	openErr   error // the socket cannot be opened; tried again at openAt
-	openAt    time.Time
-	openWait  time.Duration
+	lastMsg   time.Time
+	lastConn  time.Time
+	n         SourceCounters
+
+	// An in-order batch uses none of the fields from here on, so Prefetch omits them.
+	entry   *entry
+	slots   map[uint32]*slot
+	foreign []uint32        // ranks of the instance that another source feeds
+	removed map[uint32]bool // ranks that were unregistered while the source stayed
+	tenure  uint64
+	orphans *translate.Room
+
+	openErr  error // the socket cannot be opened; tried again at openAt
+	openAt   time.Time
+	openWait time.Duration
 
 	topicLock  topicLock
 	topicCheck topicCheck
-	n          SourceCounters
 	accounted  SourceCounters // the part of n that is in the totals
 	lastError  remark
 	lastNote   remark // an event that is no error
 	hand       handover
 	opened     time.Time
-	lastMsg    time.Time
-	lastConn   time.Time
 	changed    time.Time // the latest tick that found it dirty or flowed
 	publishAt  time.Time
 	warnAt     time.Time // next log line about this source
