@@ -147,7 +147,7 @@ func TestCatchAllRoutePublishesNothingWithoutTheKey(t *testing.T) {
 }
 
 func (f *frontEnd) checkWebSocket() {
-	conn := f.dial("GET /v1/realtime HTTP/1.1\r\nHost: gateway\r\nAuthorization: " + routingtest.Key + "\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+	conn := f.dial(routingtest.Upgrade("websocket"))
 	defer conn.Close()
 	from := bufio.NewReader(conn)
 	res, err := http.ReadResponse(from, nil)
@@ -203,7 +203,7 @@ func TestGatewaysOwnErrorsBlameNobody(t *testing.T) {
 				})
 			}
 			const prompt = `{"model":"m","input_ids":[1,2,3,4,5]}`
-			first := f.dial(fmt.Sprintf("POST /generate HTTP/1.1\r\nHost: gateway\r\nAuthorization: %s\r\nContent-Length: %d\r\n\r\n%s", routingtest.Key, len(prompt), prompt))
+			first := f.dial(routingtest.PostHead("/generate", len(prompt)) + prompt)
 			eventually(t, "the first request to occupy an engine", func() bool {
 				return c.status == http.StatusGatewayTimeout || f.engines[0].Count("/generate")+f.engines[1].Count("/generate")+f.engines[2].Count("/generate") > 0
 			})

@@ -307,6 +307,7 @@ func TestServedEndpointMovesTheBooking(t *testing.T) {
 
 func TestErrorResponsesJudgeTheEngineAndRevealNothing(t *testing.T) {
 	r := newRig(t)
+	r.a.Fail(routing.CompletionsPath, 500) // the test that follows repeated errors
 	for _, status := range []string{"401", "500", "502", "504"} {
 		r.routed(withSubset(requestHeaders(false), r.a.Address()), r.a.Address()+noRank).send(responseHeaders(status)).expect("response_headers")
 	}

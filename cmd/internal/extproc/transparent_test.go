@@ -171,7 +171,7 @@ func TestStalledUploadsDoNotStopOtherClients(t *testing.T) {
 	for i := range 27 {
 		r.open().send(requestHeaders(false, "content-length", fmt.Sprint([]int{24 << 20, 1 << 20}[min(i/3, 1)])), requestBody("{", false))
 	}
-	r.await("body_bytes 54\n")
+	r.await("body_bytes 27\n")
 	r.routed(requestHeaders(false), r.b.Address()+" 1")
 }
 

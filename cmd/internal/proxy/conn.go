@@ -92,7 +92,7 @@ func (c *meteredConn) setInHeaders(in bool) {
 func (c *meteredConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	c.mu.Lock()
-	if c.inHeaders && c.received == 0 && bytes.HasPrefix(p[:n], []byte("PRI ")) {
+	if c.inHeaders && c.received == 0 && bytes.HasPrefix(p[:n], []byte("PRI * ")) {
 		c.http2, c.inHeaders = true, false
 	}
 	if !c.inHeaders {
@@ -121,7 +121,11 @@ func (c *meteredConn) reserve() bool {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.release = release // net/http closes the connection after its last read
+	if c.inHeaders {
+		c.release = release
+	} else { // it was closed meanwhile
+		release()
+	}
 	return true
 }
 

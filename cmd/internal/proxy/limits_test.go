@@ -1,26 +1,33 @@
 package proxy
 
 import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
+	"log/slog"
+	"net"
 	"net/http"
+	"net/http/httptest"
+	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
 )
 
-func uploadHead(length int) string {
-	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: proxy\r\nContent-Length: %d\r\n\r\n", chatPath, length)
-}
+func uploadHead(length int) string { return routingtest.PostHead(chatPath, length) }
 
 func TestStalledUploadsDoNotStopOtherClients(t *testing.T) {
 	r := newRig(t, func(c *Config) { c.BodyMemory = routing.MinBodyMemory })
 	for i := range 27 {
 		r.dial(uploadHead([]int{24 << 20, 1 << 20}[min(i/3, 1)]) + "{")
 	}
-	r.await("/metrics", "kvcluster_proxy_body_bytes 54\n")
+	r.await("/metrics", "kvcluster_proxy_body_bytes 27\n")
 	r.chat(hello, "200 b/1 cache")
 
 	stalled := r.dial(uploadHead(24<<20) + strings.Repeat(" ", 24<<20-2))
@@ -57,6 +64,57 @@ func TestRefusalsBeforeAHandlerAreCounted(t *testing.T) {
 	r.b.Fail(chatPath, http.StatusBadRequest) // an engine's error is no refusal
 	r.chat(hello, "400 / ")
 	r.awaitRefusals("malformed_request", 2)
+}
+
+func TestSlowHeadersAreCountedButIdleConnectionsAreNot(t *testing.T) {
+	r := newRig(t)
+	for _, sent := range []string{"", "POST /v1/comp"} {
+		client, server := net.Pipe()
+		conn := &meteredConn{Conn: server, front: r.proxy.front, inHeaders: true}
+		go func() {
+			_, _ = io.WriteString(client, sent) // the pipe is open
+			_ = server.SetReadDeadline(time.Now())
+		}()
+		if _, err := io.ReadAll(conn); !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Fatal(err)
+		}
+	}
+	r.awaitRefusals("header_timeout", 1)
+}
+
+// The proxy wraps each connection, and drains upgraded ones itself.
+func TestWebSocketOverTLSOutlastsTheStartOfAShutdown(t *testing.T) {
+	r := newKeyedRig(t)
+	p, err := New(Config{Config: routingtest.Config(r.index), Drain: routingtest.Timeout}, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	certified, plain := httptest.NewTLSServer(nil), httptest.NewUnstartedServer(nil).Listener
+	defer certified.Close()
+	ctx, shutDown := context.WithCancel(t.Context())
+	defer shutDown()
+	served := make(chan error, 1)
+	go func() { served <- p.Serve(ctx, tls.NewListener(plain, certified.TLS)) }()
+	routingtest.Await(t, "true", func() string { return fmt.Sprint(p.core.Started()) })
+
+	conn := tls.Client(routingtest.Dial(t, plain.Addr().String(), ""), &tls.Config{InsecureSkipVerify: true})
+	fmt.Fprint(conn, routingtest.Upgrade("websocket"))
+	status := r.readResponse(conn).StatusCode
+	shutDown()
+	time.Sleep(100 * time.Millisecond)
+	fmt.Fprintln(conn, "frame")
+	if line, err := bufio.NewReader(conn).ReadString('\n'); status != http.StatusSwitchingProtocols || line != "frame\n" || len(served) > 0 {
+		t.Errorf("status %d, then %q, %v; %d servers have stopped", status, line, err, len(served))
+	}
+	_, a := r.a.Last("/v1/realtime")
+	_, b := r.b.Last("/v1/realtime")
+	if scheme := a.Get("X-Forwarded-Proto") + b.Get("X-Forwarded-Proto"); scheme != "https" {
+		t.Errorf("X-Forwarded-Proto: %q", scheme)
+	}
+	conn.Close()
+	if err := <-served; err != nil {
+		t.Error(err)
+	}
 }
 
 func TestLargeHeadersShareABound(t *testing.T) {

@@ -199,7 +199,7 @@ func TestCleartextHTTP2(t *testing.T) {
 func TestWebSocketIsTheOnlyUpgrade(t *testing.T) {
 	r := newKeyedRig(t, func(c *Config) { c.ResponseTimeout = time.Second })
 	upgrade := func(protocol string) (net.Conn, int) {
-		conn := r.dial("GET /v1/realtime HTTP/1.1\r\nHost: proxy\r\nAuthorization: Bearer key\r\nConnection: Upgrade\r\nUpgrade: " + protocol + "\r\n\r\n")
+		conn := r.dial(routingtest.Upgrade(protocol))
 		return conn, r.readResponse(conn).StatusCode
 	}
 	if _, status := upgrade("h2c"); status != http.StatusOK {

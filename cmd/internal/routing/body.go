@@ -84,10 +84,11 @@ func (b *Body) Append(ctx context.Context, chunk []byte) *Error {
 	case size > MaxBody:
 		return errBodyTooLarge
 	case size > cap(data):
-		full := b.fullLength(size)
-		capacity := min(2*size, full)
-		if waited = !b.tryReserve(capacity, full); waited && !b.await(ctx, capacity, full) {
-			return ErrOverloaded
+		capacity, full := b.growth(size)
+		reserve := func() bool { return b.tryReserve(capacity, full) }
+		waited = !reserve()
+		if waited && !m.await(ctx, reserve) {
+			return unlessCanceled(ctx, ErrOverloaded)
 		}
 		data = append(make([]byte, 0, capacity), data...)
 	}
@@ -109,25 +110,30 @@ func (b *Body) Append(ctx context.Context, chunk []byte) *Error {
 	return nil
 }
 
-// fullLength returns the length that a body of size bytes is expected to reach.
-func (b *Body) fullLength(size int) int {
+// growth returns the capacity for size bytes, and the length that the body is expected to reach.
+func (b *Body) growth(size int) (capacity, full int) {
 	switch {
 	case size <= b.length:
-		return b.length
+		// Steps that end at the declared length leave a third of it as garbage.
+		for capacity = b.length; capacity/4 >= size; {
+			capacity /= 4
+		}
+		return capacity, b.length
 	case size <= smallBody:
-		return smallBody
+		return min(2*size, smallBody), smallBody
 	}
-	return MaxBody
+	return min(2*size, MaxBody), MaxBody
 }
 
-func (b *Body) await(ctx context.Context, capacity, full int) bool {
+// await repeats reserve until it succeeds, for at most bodyWait.
+func (m *budget) await(ctx context.Context, reserve func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, bodyWait)
 	defer cancel()
 	sweep := time.NewTicker(sweepInterval)
 	defer sweep.Stop()
 	for {
-		freed := b.budget.nextRelease()
-		if b.tryReserve(capacity, full) {
+		freed := m.nextRelease()
+		if reserve() {
 			return true
 		}
 		select {
@@ -240,13 +246,14 @@ func (b *Body) completeLocked() {
 // Charge reserves memory for what routing derives from the body, such as its tokens, until the
 // request is routed. It reports false instead of waiting. A nil Body has no limit.
 func (b *Body) Charge(bytes int) bool {
-	if b == nil {
-		return true
-	}
+	return b == nil || b.charge(bytes, b.budget.limitFor(bytes))
+}
+
+func (b *Body) charge(bytes, limit int) bool {
 	m := b.budget
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.makeRoomLocked(bytes, m.limitFor(b.charged+bytes)) || b.released {
+	if !m.makeRoomLocked(bytes, limit) || b.released {
 		return false
 	}
 	m.used += bytes

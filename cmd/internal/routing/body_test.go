@@ -2,7 +2,10 @@ package routing
 
 import (
 	"bytes"
+	"compress/gzip"
+	"io"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -73,7 +76,7 @@ func TestDeclaredLengthsReserveNothing(t *testing.T) {
 		for range 27 {
 			defer u.mustSend(MaxBody, 10).Release()
 		}
-		if used := u.core.bodies.bytes(); used > 27*20 {
+		if used := u.core.bodies.bytes(); used > 27*40 {
 			u.Errorf("270 bytes reserve %d", used)
 		}
 	})
@@ -131,6 +134,27 @@ func TestInterleavedUploadsAllFinish(t *testing.T) {
 			})
 		}
 		senders.Wait()
+	})
+}
+
+func TestCompressedBodyWithoutMemoryStillNamesItsModel(t *testing.T) {
+	text := `{"prompt":"` + strings.Repeat("x", 2*smallBody) + `","model":"org\/m"}`
+	var compressed bytes.Buffer
+	w := gzip.NewWriter(&compressed)
+	_, _ = io.WriteString(w, text) // a buffer does not fail
+	_ = w.Close()
+	withBudget(t, MinBodyMemory, func(u uploads) {
+		for _, want := range []string{text, `{"model":"org/m"}`} {
+			view, err := decodedView(u.Context(), &u.core.bodies, "gzip", compressed.Bytes())
+			if err != nil {
+				u.Fatalf("%s", err.Body)
+			}
+			if got, _ := view.Bytes(); string(got) != want {
+				u.Errorf("got %.40s, want %.40s", got, want)
+			}
+			view.Release()
+			defer u.mustSend(18<<20, 17<<20).Release()
+		}
 	})
 }
 

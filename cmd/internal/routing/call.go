@@ -92,7 +92,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *Error) {
 		req.Body = view
 	}
 	req.Path, req.Authorization, req.Session = c.routingPath(ctx), c.authorization, c.session
-	req.Lenient = f.cfg.Gateway || !isGuarded(req.Path) || c.encoding != ""
+	req.Lenient = f.cfg.Gateway || !isGuarded(req.Path)
 	if f.cfg.Gateway { // it often replaces the client's key after routing
 		req.Authorization = cmp.Or(f.core.EngineAuthorization(), c.authorization)
 	}
@@ -140,7 +140,7 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *Error) {
 		}
 		attempt.End(Canceled, nil)
 		if ctx.Err() != nil || !route.HasNext() {
-			return nil, refusal
+			return nil, unlessCanceled(ctx, refusal)
 		}
 	}
 }

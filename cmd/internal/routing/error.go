@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -24,6 +25,16 @@ func Errorf(status int, code, format string, args ...any) *Error {
 		"type": "error", "error": map[string]string{"message": fmt.Sprintf(format, args...), "type": kind, "code": code},
 	})
 	return &Error{Status: status, Body: append(body, '\n'), Code: code}
+}
+
+var errCanceled = Errorf(http.StatusServiceUnavailable, "canceled", "the request was canceled")
+
+// unlessCanceled keeps a client that left from counting as refused.
+func unlessCanceled(ctx context.Context, e *Error) *Error {
+	if ctx.Err() != nil {
+		return errCanceled
+	}
+	return e
 }
 
 // Write sends the error as an HTTP response.

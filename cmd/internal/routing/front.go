@@ -64,7 +64,7 @@ func NewFront(core *Core, cfg FrontConfig) (*Front, error) {
 // Refused counts a request that ends with e, and logs each reason at a bounded rate.
 func (f *Front) Refused(e *Error, logArgs ...any) {
 	reason := cmp.Or(e.Code, "unauthorized")
-	if reason == "canceled" { // the client left first
+	if reason == errCanceled.Code {
 		return
 	}
 	f.refusals.WithLabelValues(reason).Inc()

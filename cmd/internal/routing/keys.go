@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"math"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -31,7 +33,6 @@ func newKeyCache() *keyCache {
 }
 
 // checkKey returns nil if e, or any engine if e is nil, accepts a client's key or needs none.
-// Only the engines know which keys are valid.
 func (f *Front) checkKey(ctx context.Context, e *engine, authorization string) *Error {
 	server := ""
 	if e != nil {
@@ -44,7 +45,13 @@ func (f *Front) checkKey(ctx context.Context, e *engine, authorization string) *
 	if known && time.Since(at) < keyTrustedFor {
 		return nil
 	}
-	if refusal := f.askAboutKey(ctx, e, authorization); refusal != nil {
+	var refusal *Error
+	if e == nil {
+		refusal = f.Authenticate(ctx, authorization)
+	} else {
+		refusal = f.core.authenticateAt(ctx, e, authorization)
+	}
+	if refusal != nil {
 		return refusal
 	}
 	f.keys.mu.Lock()
@@ -53,11 +60,7 @@ func (f *Front) checkKey(ctx context.Context, e *engine, authorization string) *
 	return nil
 }
 
-func (f *Front) askAboutKey(ctx context.Context, e *engine, authorization string) *Error {
-	c := f.core
-	if e == nil {
-		return f.Authenticate(ctx, authorization)
-	}
+func (c *Core) authenticateAt(ctx context.Context, e *engine, authorization string) *Error {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.ProbeTimeout)
 	defer cancel()
 	err := c.api(e, authorization).Check(ctx, ModelsPath, nil)
@@ -69,4 +72,38 @@ func (f *Front) askAboutKey(ctx context.Context, e *engine, authorization string
 		return &Error{Status: response.Status, Body: response.Body}
 	}
 	return errKeyUnchecked
+}
+
+// authenticate returns nil if an engine shows this client its models, and otherwise the
+// engine's rejection. Only the engines know which keys are valid.
+func (c *Core) authenticate(ctx context.Context, f *fleet, authorization string) *Error {
+	var tried []*engine
+	for range maxAttempts {
+		e := c.anyEngine(f, tried)
+		if e == nil {
+			break
+		}
+		tried = append(tried, e)
+		if refusal := c.authenticateAt(ctx, e, authorization); refusal != errKeyUnchecked {
+			return refusal
+		}
+	}
+	return errKeyUnchecked
+}
+
+// anyEngine returns one of the healthiest engines that were not tried, or nil.
+func (c *Core) anyEngine(f *fleet, tried []*engine) (best *engine) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now, start := c.now(), int(c.turn.Add(1)&math.MaxInt32)
+	for i := range f.servers {
+		e := f.servers[(start+i)%len(f.servers)]
+		if slices.Contains(tried, e) || best != nil && best.health.standing(now) <= e.health.standing(now) {
+			continue
+		}
+		if best = e; e.health.standing(now) == inService {
+			break
+		}
+	}
+	return best
 }

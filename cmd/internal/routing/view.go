@@ -13,6 +13,9 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zlib"
 	"github.com/klauspost/compress/zstd"
+	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/jsonscan"
 )
 
 const (
@@ -27,30 +30,30 @@ const (
 // view returns the JSON that stands for a request in routing, or nil if that is its own body.
 // The engine always receives the original.
 func (c *Call) view(ctx context.Context, data []byte) (*Body, *Error) {
-	view, _ := c.front.core.NewBody(ctx, -1) // only a declared length is refused
-	var refusal *Error
+	memory := &c.front.core.bodies
 	switch encoding := strings.ToLower(c.encoding); {
 	case len(data) == 0:
-		refusal = view.setModel(ctx, c.modelInURL())
+		return modelView(ctx, memory, c.modelInURL())
 	case encoding != "" && encoding != "identity":
-		refusal = view.decompress(ctx, encoding, data)
+		return decodedView(ctx, memory, encoding, data)
 	case strings.HasPrefix(strings.ToLower(c.contentType), "multipart/"):
-		refusal = view.setModel(ctx, modelInForm(c.contentType, data))
-	default:
+		return modelView(ctx, memory, modelInForm(c.contentType, data))
+	}
+	return nil, nil
+}
+
+// modelView returns a request that names only a model, or nil without a name.
+func modelView(ctx context.Context, memory *budget, name string) (*Body, *Error) {
+	if name == "" {
 		return nil, nil
 	}
-	if refusal != nil {
+	text := []byte(`{"model":` + quote(name) + `}`)
+	view := &Body{budget: memory, length: len(text)}
+	if refusal := view.Append(ctx, text); refusal != nil {
 		view.Release()
 		return nil, refusal
 	}
 	return view, nil
-}
-
-func (b *Body) setModel(ctx context.Context, name string) *Error {
-	if name == "" {
-		return nil
-	}
-	return b.Append(ctx, []byte(`{"model":`+quote(name)+`}`))
 }
 
 func (c *Call) modelInURL() string {
@@ -77,28 +80,56 @@ func modelInForm(contentType string, data []byte) string {
 	return ""
 }
 
-// decompress appends as much of data as can be decoded. The engine judges an encoding that is
-// unknown or corrupt.
-func (b *Body) decompress(ctx context.Context, encoding string, data []byte) *Error {
-	if !b.Charge(decoderBytes + zstdWindow(data)) {
-		return ErrOverloaded
+// decodedView returns as much of data as can be decoded; the engine judges an encoding that is
+// unknown or corrupt. If the content finds no memory, the view names only its model: waiting for
+// memory while holding the original could deadlock.
+func decodedView(ctx context.Context, memory *budget, encoding string, data []byte) (*Body, *Error) {
+	workspace := &Body{budget: memory}
+	defer workspace.Release()
+	// Large bodies cannot fill the last quarter of the budget.
+	if !memory.await(ctx, func() bool { return workspace.charge(decoderBytes+zstdWindow(data), memory.limit) }) {
+		return nil, unlessCanceled(ctx, ErrOverloaded)
 	}
-	defer b.discharge()
 	decoder, err := newDecoder(encoding, data)
 	if err != nil {
-		return nil
+		return nil, nil
 	}
 	defer decoder.Close()
-	chunk := make([]byte, 32<<10)
-	for err == nil {
-		var n int
-		n, err = decoder.Read(chunk)
-		if refusal := b.Append(ctx, chunk[:n]); refusal != nil {
-			return refusal
+	noWait, cancel := context.WithCancel(ctx)
+	cancel()
+	var model modelFinder
+	view, fits, chunk := &Body{budget: memory}, true, make([]byte, 32<<10)
+	for size, n := 0, 0; err == nil; size += n {
+		if n, err = decoder.Read(chunk); size+n > MaxBody {
+			view.Release()
+			return nil, errBodyTooLarge
+		}
+		model.scanner.Write(chunk[:n], modelPath, &model)
+		if fits && view.Append(noWait, chunk[:n]) != nil {
+			fits = false
+			view.Release()
 		}
 	}
-	return nil
+	if fits {
+		return view, nil
+	}
+	workspace.Release()
+	return modelView(ctx, memory, model.name)
 }
+
+var modelPath = jsonscan.NewPaths(map[string]int{"model": 1})
+
+// modelFinder is a jsonscan.Visitor that keeps a request's model.
+type modelFinder struct {
+	scanner jsonscan.Scanner
+	name    string
+}
+
+func (m *modelFinder) Value(_ int, _ jsonscan.Kind, text []byte) {
+	m.name = gjson.Parse(`"` + string(text) + `"`).Str
+}
+
+func (*modelFinder) End() {}
 
 // zstdWindow returns the history that the first frame of data needs, or 0 for other formats.
 func zstdWindow(data []byte) int {

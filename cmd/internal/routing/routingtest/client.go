@@ -2,6 +2,7 @@ package routingtest
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -31,6 +32,16 @@ func Send(ctx context.Context, base, line, body string, pairs ...string) (*http.
 	defer res.Body.Close()
 	text, err := io.ReadAll(res.Body)
 	return res, string(text), err
+}
+
+// PostHead returns the start of a POST with Key, up to its body.
+func PostHead(path string, length int) string {
+	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: test\r\nAuthorization: %s\r\nContent-Length: %d\r\n\r\n", path, Key, length)
+}
+
+// Upgrade returns a request with Key that switches /v1/realtime to a protocol.
+func Upgrade(protocol string) string {
+	return fmt.Sprintf("GET /v1/realtime HTTP/1.1\r\nHost: test\r\nAuthorization: %s\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", Key, protocol)
 }
 
 // Dial opens a connection to a base URL for the rest of the test, and writes text.
