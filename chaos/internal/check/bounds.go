@@ -24,7 +24,7 @@ var staleness = map[history.Effect]time.Duration{
 	history.Planned:       0,
 	history.EngineRestart: time.Second,
 	history.ReplaySilent:  time.Second,
-	history.Overload:      time.Second,
+	history.Overload:      300 * time.Millisecond,
 	history.NodeExit:      3 * time.Second,
 	history.NodeSilent:    5 * time.Second,
 	history.EngineCut:     8 * time.Second,

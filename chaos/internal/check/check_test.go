@@ -123,8 +123,8 @@ func TestChecks(t *testing.T) {
 		{"eviction within the fault's bound", passes, func(h H) { evict(h, 11); respond(h, 14200*ms, steady, 3, 3) }},
 		{"eviction past the fault's bound", TooHigh, func(h H) { evict(h, 11); respond(h, 14300*ms, steady, 3, 3) }},
 		{"eviction before the fault", TooHigh, func(h H) { evict(h, 9); respond(h, 10100*ms, steady, 3, 3) }},
-		{"eviction in a short backlog", passes, func(h H) { h.Faults[0].Effect = history.Overload; evict(h, 11); respond(h, 12200*ms, steady, 3, 3) }},
-		{"eviction in a long backlog", TooHigh, func(h H) { h.Faults[0].Effect = history.Overload; evict(h, 11); respond(h, 12300*ms, steady, 3, 3) }},
+		{"eviction in a short backlog", passes, func(h H) { h.Faults[0].Effect = history.Overload; evict(h, 11); respond(h, 11500*ms, steady, 3, 3) }},
+		{"eviction in a long backlog", TooHigh, func(h H) { h.Faults[0].Effect = history.Overload; evict(h, 11); respond(h, 11600*ms, steady, 3, 3) }},
 		{"too high but marked", passes, func(h H) { respond(h, 14*sec, late, 1, 1).Mark = "stale" }},
 		{"never held", TooHigh, func(h H) { respond(h, 14*sec, late, 1, 1) }},
 

@@ -26,7 +26,6 @@ const (
 	spares         = 5
 	spareModel     = "spare"
 	slowHandover   = "its stream is paused by a slow handover"
-	backlog        = "its ingest node is behind"
 )
 
 // target is a running node and its clients.
@@ -59,8 +58,11 @@ func (t *Traffic) query(ctx context.Context, n *target, rng *rand.Rand) {
 		r.Error = err.Error()
 	case scores.Partial:
 		r.Mark = "partial: " + strings.Join(scores.Missing[:min(len(scores.Missing), 2)], "; ")
-		r.Handover = onlyFor(scores.Stale, scores.Missing, slowHandover)
-		r.Backlog = !r.Handover && onlyFor(scores.Stale, scores.Missing, slowHandover, backlog)
+		others := slices.DeleteFunc(slices.Clone(scores.Missing), func(reason string) bool { return strings.HasSuffix(reason, slowHandover) })
+		if !scores.Stale && len(scores.Missing) > 0 {
+			r.Handover = len(others) == 0
+			r.Backlog = !r.Handover && len(slices.DeleteFunc(others, api.IsBacklog)) == 0
+		}
 	case scores.Stale:
 		r.Mark = "stale"
 	}
@@ -72,13 +74,6 @@ func (t *Traffic) query(ctx context.Context, n *target, rng *rand.Rand) {
 	t.record(func() {
 		r.Done = t.Now()
 		t.h.Responses = append(t.h.Responses, r)
-	})
-}
-
-// onlyFor reports whether a partial response has no other causes than the given ones.
-func onlyFor(stale bool, missing []string, causes ...string) bool {
-	return !stale && len(missing) > 0 && !slices.ContainsFunc(missing, func(reason string) bool {
-		return !slices.ContainsFunc(causes, func(cause string) bool { return strings.Contains(reason, cause) })
 	})
 }
 
