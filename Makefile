@@ -55,8 +55,7 @@ dist: setup ## archives, Debian packages and checksums for ARCHS in bin/dist, ch
 .PHONY: test-arm64
 ARM64_PKGS ?= ./indexer/ospage ./indexer/blockhash ./indexer/tree ./cluster/ingest/translate ./cluster/copywire ./transport/engine/... ./router/internal/wire
 test-arm64: ## the tree, translator and decoders on arm64 with 64 KiB pages, in short mode; installs qemu
-	@deploy/setup.sh arm64
-	CGO_ENABLED=0 GOARCH=arm64 $(GO) test -short -timeout 2h -skip $(MUTANTS) -exec 'qemu-aarch64 -p 65536' $(ARM64_PKGS)
+	@deploy/arm64.sh $(ARM64_PKGS)
 
 test-install: setup ## go install the current commit from a local git URL, run its demo, and use it as a dependency
 	@deploy/dist/install_check.sh
