@@ -144,14 +144,19 @@ func (a *pacedArm) alive() (err error) {
 	return err
 }
 
-// await polls ok while all processes run.
+// await polls ok while all processes run. Its error includes the problems that the index reports.
 func (a *pacedArm) await(ctx context.Context, ok func() error) error {
-	return await(ctx, clusterReady, func() error {
+	err := await(ctx, clusterReady, func() error {
 		if err := a.alive(); err != nil {
 			return final{err}
 		}
 		return ok()
 	})
+	var status api.Status
+	if err != nil && a.nodes[0].http.Get(ctx, "/status", nil, &status) == nil {
+		err = fmt.Errorf("%w; streams: %v; problems: %v", err, status.Listeners, status.Problems)
+	}
+	return err
 }
 
 func (a *pacedArm) awaitMarker(ctx context.Context, marker []uint32, workers int) error {

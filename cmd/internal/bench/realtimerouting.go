@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/routerload"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 const (
@@ -71,34 +72,60 @@ func (a *routedArm) makePrompts(n int) {
 	}
 }
 
-// withRouter calls fn with a fresh router, and with the router and the node as an arm.
-func (a *routedArm) withRouter(ctx context.Context, kind routerload.Kind, fn func(*routerload.Router, *pacedArm) error) error {
+// routerRun is one router process and the requests that it has routed.
+type routerRun struct {
+	*routedArm
+	router *routerload.Router
+	// both has the router and the node, for their CPU.
+	both pacedArm
+	// firstHit says by worker whether the first request for its prompt went there. Later ones
+	// need not, because routers spread a popular prefix.
+	firstHit map[api.ID]bool
+}
+
+// withRouter calls fn with a fresh router, and checks that the requests have followed the caches.
+func (a *routedArm) withRouter(ctx context.Context, kind routerload.Kind, fn func(*routerRun) error) error {
 	router, err := routerload.Start(ctx, a.launcher, kind, a.nodes[0].url, "")
 	if err != nil {
 		return err
 	}
 	defer router.Close()
-	return fn(router, &pacedArm{peerArm: peerArm{nodes: []*benchNode{{Process: router.Process}, a.nodes[0]}}})
-}
-
-// send sends one request at a time for the duration d, and checks that they follow the caches.
-func (a *routedArm) send(ctx context.Context, router *routerload.Router, d time.Duration) (requests int, err error) {
+	r := &routerRun{routedArm: a, router: router, firstHit: map[api.ID]bool{}}
+	r.both.nodes = []*benchNode{{Process: router.Process}, a.nodes[0]}
+	if err := fn(r); err != nil {
+		return err
+	}
 	hits := 0
-	for began := time.Now(); requests < minRequests || time.Since(began) < d; requests++ {
-		a.next = (a.next + 1) % len(a.prompts)
-		p := a.prompts[a.next]
-		got, err := router.Complete(ctx, a.bodies[a.next])
-		switch {
-		case err != nil:
-			return 0, err
-		case got.Basis != "cache" || got.Predicted < pacedfleet.SystemTokens || got.Worker == string(p.Worker) && got.Predicted < p.Cached:
-			return 0, fmt.Errorf("%w: routed as %+v, but worker %s holds %d tokens", ErrWrongAnswers, got, p.Worker, p.Cached)
-		case got.Worker == string(p.Worker):
+	for _, hit := range r.firstHit {
+		if hit {
 			hits++
 		}
 	}
-	if hits < requests/2 { // load may outweigh the cache
-		return 0, fmt.Errorf("%w: only %d of %d requests went to the worker that holds their prompt", ErrWrongAnswers, hits, requests)
+	if 2*hits <= len(r.firstHit) { // load may outweigh the cache
+		return fmt.Errorf("%w: only %d of %d prompts went to the worker that holds them", ErrWrongAnswers, hits, len(r.firstHit))
+	}
+	return nil
+}
+
+// send sends one request at a time for the duration d. Each must be routed by scores, which a busy node may mark.
+func (r *routerRun) send(ctx context.Context, d time.Duration) (requests int, err error) {
+	for began := time.Now(); requests < minRequests || time.Since(began) < d; requests++ {
+		r.next = (r.next + 1) % len(r.prompts)
+		p := r.prompts[r.next]
+		got, err := r.router.Complete(ctx, r.bodies[r.next])
+		if err != nil {
+			return 0, err
+		}
+		hit, least := got.Worker == string(p.Worker), pacedfleet.SystemTokens
+		if hit {
+			least = p.Cached
+		}
+		if marked := got.Basis == "partial" || got.Basis == "stale"; !marked && (got.Basis != "cache" || got.Predicted < least) {
+			return 0, fmt.Errorf("%w: routed as %+v, but worker %s holds %d tokens", ErrWrongAnswers, got, p.Worker, p.Cached)
+		}
+		if _, seen := r.firstHit[p.Worker]; !seen {
+			r.firstHit[p.Worker] = hit
+		}
 	}
 	return requests, nil
 }
@@ -110,16 +137,16 @@ func prepareIdleProxy(ctx context.Context, b *peerBench) (peerRepetition, error)
 	b.inputs = fmt.Sprintf("%d workers; a window of %v, %v after the proxy is ready", workers, window, warmUp)
 	return inTurn(func(ctx context.Context, arm string) (figures map[string]float64, err error) {
 		b.stage(arm)
-		err = arms[arm].withRouter(ctx, routerload.Proxy, func(router *routerload.Router, both *pacedArm) error {
+		err = arms[arm].withRouter(ctx, routerload.Proxy, func(r *routerRun) error {
 			if err := sleepFor(ctx, warmUp); err != nil {
 				return err
 			}
-			cores, _, err := both.coresOf(func() error { return sleepFor(ctx, window) })
+			cores, _, err := r.both.coresOf(func() error { return sleepFor(ctx, window) })
 			if err != nil {
 				return err
 			}
 			figures = map[string]float64{"cores": cores[0]}
-			_, err = arms[arm].send(ctx, router, 0)
+			_, err = r.send(ctx, 0)
 			return err
 		})
 		return figures, err
@@ -135,20 +162,20 @@ type requestCost struct {
 // cost measures a fresh router under requests for the duration d. The warm-up before and the idle
 // measurement after it each last for idle.
 func (a *routedArm) cost(ctx context.Context, kind routerload.Kind, d, idle time.Duration) (c requestCost, err error) {
-	err = a.withRouter(ctx, kind, func(router *routerload.Router, both *pacedArm) error {
-		if _, err := a.send(ctx, router, idle); err != nil {
+	err = a.withRouter(ctx, kind, func(r *routerRun) error {
+		if _, err := r.send(ctx, idle); err != nil {
 			return err
 		}
 		requests, began := 0, time.Now()
-		busy, _, err := both.coresOf(func() (err error) {
-			requests, err = a.send(ctx, router, d)
+		busy, _, err := r.both.coresOf(func() (err error) {
+			requests, err = r.send(ctx, d)
 			return err
 		})
 		if err != nil {
 			return err
 		}
 		each := milliseconds(time.Since(began)) / float64(requests)
-		quiet, _, err := both.coresOf(func() error { return sleepFor(ctx, idle) })
+		quiet, _, err := r.both.coresOf(func() error { return sleepFor(ctx, idle) })
 		if err == nil {
 			c = requestCost{(busy[0] - quiet[0]) * each, (busy[1] - quiet[1]) * each, busy[0] * each}
 		}
