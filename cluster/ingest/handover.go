@@ -212,9 +212,6 @@ func (st *stream) splice() transfer.Splice {
 		}
 		st.advance(at.Sequence, at.Digest)
 		st.History, st.heard = sequence.Complete, s.loop.tl.Now() // the slots inherit whether they have missed batches
-		if base := s.hand.Loss.Base; base > 0 {
-			st.History, st.Base = sequence.Short, base
-		}
 	}
 	return outcome
 }

@@ -12,22 +12,21 @@ func (st *stream) rebase(step sequence.Step) {
 		defer s.open()
 	}
 	switch {
-	case cause.Loss() && s.loop.cfg.OnLoss != KeepOnLoss:
-		s.fail("%s: what the worker held before does not count any more", why)
-	case cause >= sequence.Unproved:
-		s.fail("%s", why)
-	case cause == sequence.Refill:
-		s.lastNote = s.remark("%s", why)
-	default: // earlier errors concern the previous engine run
-		s.lastError, s.lastNote = remark{}, s.remark("the stream started over, as after an engine restart (%s)", why)
-	}
-	switch {
 	case cause.Loss():
 		s.n.Losses++
+		s.fail("%s", why)
+		if s.loop.cfg.OnLoss != KeepOnLoss {
+			s.lastError.text += ": what the worker held before does not count any more"
+		}
+	case cause == sequence.Unproved:
+		s.n.Restarts++
+		s.fail("%s", why)
 	case cause == sequence.Refill:
 		s.n.Refills++
-	default:
+		s.lastNote = s.remark("%s", why)
+	default: // earlier errors concern the previous engine run
 		s.n.Restarts++
+		s.lastError, s.lastNote = remark{}, s.remark("the stream started over, as after an engine restart (%s)", why)
 	}
 	for _, sl := range s.sorted() {
 		if st.feeds(sl) {

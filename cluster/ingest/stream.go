@@ -123,6 +123,9 @@ func (st *stream) join() {
 	if !waits && !proved {
 		st.resumeAtProof()
 	}
+	if h.phase.Successor() && h.Loss.Base > 0 && st.Cursor.Set {
+		st.History, st.Base = sequence.Short, h.Loss.Base
+	}
 	if waits || st.heldBySlot() {
 		st.do(st.Become(sequence.Held))
 	} else {

@@ -171,13 +171,19 @@ func explore(sc *scenario, taken *transitionSet) (states int, err error) {
 
 func TestExplore(t *testing.T) {
 	var taken transitionSet
+	complete := 0
 	for _, sc := range scenarios {
 		t.Run(sc.name, func(t *testing.T) {
 			states, err := explore(&sc, &taken)
-			if t.Logf("%d states", states); err != nil {
-				t.Error(err)
+			t.Logf("%d states", states)
+			if err != nil {
+				t.Fatal(err)
 			}
+			complete++
 		})
+	}
+	if complete < len(scenarios) {
+		return
 	}
 	for e, name := range eventNames(t) {
 		if pushed := Event(e) == Collided || Event(e) == Parted; e > 0 && !pushed && !slices.Contains(taken[e][:], true) {

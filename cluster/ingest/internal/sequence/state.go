@@ -106,7 +106,7 @@ func (f Failure) String() string {
 // Cause says why a worker's blocks are cleared.
 type Cause uint8
 
-// The causes.
+// The causes. From Unproved on, the engine may still hold the blocks.
 const (
 	Restart    Cause = iota // another engine run has shown itself
 	Conflict                // two publishers share a name
@@ -155,12 +155,12 @@ const (
 // Step is what the caller has to do. An Event or Ask ends the open request.
 type Step struct {
 	Event   Event
-	Ask     bool // request a replay from Start
+	Ask     bool // request a replay from RequestFrom
 	Fate    Fate
 	Failed  bool
 	Failure Failure
 	// Why, if set, clears the slots for Cause and drops buffered batches before Next. The caller
-	// then calls Start, after it has opened the subscription again if Resubscribe is set.
+	// then calls Stream.Start, after it has opened the subscription again if Resubscribe is set.
 	Why         string
 	Cause       Cause
 	Next        uint64
