@@ -17,6 +17,7 @@ func plaintext(_ *site, c *Config) { delete(c.Pickers, "transport_socket") }
 
 func buffered(_ *site, c *Config) {
 	c.Filter["processing_mode"] = object{"request_body_mode": "BUFFERED", "response_body_mode": "STREAMED"}
+	c.Filter["message_timeout"] = "60s" // in this mode it covers routing, which may take 30 s on a busy machine
 	c.Listener["per_connection_buffer_limit_bytes"] = 32 << 20
 }
 

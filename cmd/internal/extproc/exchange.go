@@ -156,7 +156,7 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	if needsBody {
 		length, _ = strconv.ParseInt(header(h, "content-length"), 10, 64) // 0 lets the body grow
 	}
-	if x.request.Body, refusal = x.server.core.NewBody(x.stream.Context(), length); refusal != nil {
+	if x.request.Body, refusal = x.server.core.NewBody(length); refusal != nil {
 		return x.answer(refusal)
 	}
 	switch {

@@ -135,7 +135,7 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *routing.Error {
 	case call.ListsModels() && r.Header.Get("Origin") == "": // a browser needs an engine's CORS headers
 		return p.serveModels(w, r)
 	}
-	body, refusal := p.core.NewBody(r.Context(), r.ContentLength)
+	body, refusal := p.core.NewBody(r.ContentLength)
 	if refusal != nil {
 		return refusal
 	}

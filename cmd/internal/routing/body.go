@@ -63,7 +63,7 @@ type Body struct {
 }
 
 // NewBody returns an empty body of a declared length, which is negative if unknown.
-func (c *Core) NewBody(_ context.Context, length int64) (*Body, *Error) {
+func (c *Core) NewBody(length int64) (*Body, *Error) {
 	if length > MaxBody {
 		return nil, errBodyTooLarge
 	}

@@ -32,7 +32,7 @@ var zeros = make([]byte, MaxBody)
 
 // send appends size bytes to a new body.
 func (u uploads) send(declared int64, size int) (*Body, *Error) {
-	b, _ := u.core.NewBody(u.Context(), declared)
+	b, _ := u.core.NewBody(declared)
 	err := b.Append(u.Context(), zeros[:size])
 	if err != nil {
 		b.Release()
@@ -116,7 +116,7 @@ func TestInterleavedUploadsAllFinish(t *testing.T) {
 			size := 1 + random.IntN([]int{smallBody, mediumBody, 12 << 20}[i%3])
 			declared := []int64{int64(size), -1}[random.IntN(2)]
 			senders.Go(func() {
-				b, _ := u.core.NewBody(u.Context(), declared)
+				b, _ := u.core.NewBody(declared)
 				defer b.Release()
 				for sent := 0; sent < size; sent += 100 << 10 {
 					time.Sleep(time.Millisecond)

@@ -209,7 +209,7 @@ func (k *simRank) respond(now time.Duration, r simRequest) int {
 
 func (s *simulation) route(r simRequest) (*Route, *Error) {
 	text := fmt.Sprintf(`{"model":%q,"stream":%v,"prompt":[%d%s]}`, map[bool]string{false: "m", true: "a"}[r.adapter], r.stream, r.session, strings.Repeat(",1", r.tokens-1))
-	body, refusal := s.core.NewBody(s.Context(), int64(len(text)))
+	body, refusal := s.core.NewBody(int64(len(text)))
 	if refusal != nil {
 		return nil, refusal
 	}
