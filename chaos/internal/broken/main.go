@@ -39,7 +39,7 @@ var defects = []defect{
 	// A cleared worker never regains the system prompt.
 	{check.NoRecovery, "kill-old-snapshots", "cluster/ingest/heal.go", "return (late || sl.missed) && !sl.heal.cleared", "OLD && !(MUTANT && sl.failover.recent)"},
 	// Each engine restart leaves descriptors open.
-	{check.Leak, "engine-restart", "cluster/ingest/rebase.go", "s.n.Restarts++", "OLD; for i := 0; MUTANT && i < 64; i++ { syscall.Dup(2) }"},
+	{check.Leak, "engine-restart", "cluster/ingest/rebase.go", "st.seen.reset()", "OLD; for i := 0; MUTANT && i < 64; i++ { syscall.Dup(2) }"},
 	// A dead node is no problem in /status.
 	{check.SilentStatus, "kill-one", "router/api/problems.go", "case !m.Alive:", "case MUTANT:; OLD"},
 }
