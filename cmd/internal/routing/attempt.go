@@ -128,7 +128,7 @@ func (a *Attempt) Observe(chunk []byte) {
 		a.progressed()
 	}
 	if a.scanner.output && !a.generating {
-		a.generating, a.route.scores = true, scores{} // a long stream need not keep them
+		a.generating, a.route.scores, a.route.targets = true, scores{}, nil // only a retry needs them
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.ledger.FirstToken(&a.booking)

@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
@@ -29,7 +30,7 @@ func (r *Route) shortlistLocked(targets []*target, now time.Duration) *shortlist
 	c := r.core
 	c.countPeersLocked()
 	s, best, failureRates := &c.shortlist, unresponsive, 0.0
-	s.targets, s.candidates, s.credit = s.targets[:0], s.candidates[:0], r.scores.credits(s.credit, len(r.fleet.all))
+	s.targets, s.candidates, s.credit = s.targets[:0], slices.Grow(s.candidates[:0], len(targets)), r.scores.credits(s.credit)
 	for _, t := range targets {
 		standing := t.standing(now)
 		if standing > best {
@@ -38,9 +39,16 @@ func (r *Route) shortlistLocked(targets []*target, now time.Duration) *shortlist
 		if standing < best {
 			s.targets, s.candidates, best, failureRates = s.targets[:0], s.candidates[:0], standing, 0
 		}
+		cached := 0
+		if r.scores.known() {
+			cached = int(s.credit[t.index])
+		}
 		failureRates += t.state.share.failureRate
 		s.targets = append(s.targets, t)
-		s.candidates = append(s.candidates, policy.Candidate{Load: &t.state.load, Peers: t.state.peers, Cached: int(s.credit[t.index]), ID: t.id})
+		s.candidates = s.candidates[:len(s.targets)] // assigning fields in place spares a copy
+		k := &s.candidates[len(s.targets)-1]
+		*k = policy.Candidate{}
+		k.Load, k.Peers, k.Cached, k.ID = &t.state.load, t.state.peers, cached, t.id
 	}
 	if failureRates > 0 {
 		r.limitShares(s, failureRates/float64(len(s.targets)), now)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/client"
@@ -18,6 +19,8 @@ type listing struct {
 	mu      sync.Mutex // serializes rebuilds; taken before Core.mu
 	workers *client.WorkerList
 	current bool // the last read succeeded
+
+	outdated atomic.Bool // these or an engine's models have changed since the last rebuild
 }
 
 // follow keeps the fleet current. While the index is unreachable, the last workers stay in use.
@@ -35,6 +38,7 @@ func (c *Core) follow(ctx context.Context) {
 			last, wasCurrent = list, current
 			c.listing.mu.Lock()
 			c.listing.workers, c.listing.current = list, current
+			c.listing.outdated.Store(true)
 			c.listing.mu.Unlock()
 			c.rebuild()
 		}
@@ -56,10 +60,11 @@ func (c *Core) followModels(ctx context.Context) {
 	}
 }
 
+// rebuild returns when the fleet reflects all changes so far.
 func (c *Core) rebuild() {
 	c.listing.mu.Lock()
 	defer c.listing.mu.Unlock()
-	if c.listing.workers == nil {
+	if c.listing.workers == nil || !c.listing.outdated.Swap(false) {
 		return
 	}
 	old := cmp.Or(c.fleet.Load(), &fleet{})

@@ -6,7 +6,6 @@ import (
 	"hash/maphash"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
@@ -33,7 +32,7 @@ func (c *Core) relistLocked(e *engine) {
 	})
 }
 
-func (c *Core) listModels(e *engine) (changed bool) {
+func (c *Core) listModels(e *engine) {
 	ctx, cancel := context.WithTimeout(recordAddress(e.ctx, e), 2*c.cfg.ProbeTimeout)
 	defer cancel()
 	cards, err := c.api(e, c.EngineAuthorization()).Models(ctx)
@@ -41,18 +40,18 @@ func (c *Core) listModels(e *engine) (changed bool) {
 		if e.ctx.Err() == nil && !errors.Is(err, engineapi.ErrNoResponse) { // the probe reports that
 			c.warn("cannot list an engine's models; its LoRA adapters may be unroutable; check --engine-key-file", "error", err)
 		}
-		return false
+		return
 	}
-	changed = !slices.EqualFunc(*e.cards.Swap(&cards), cards, func(a, b engineapi.Model) bool {
+	same := slices.EqualFunc(*e.cards.Swap(&cards), cards, func(a, b engineapi.Model) bool {
 		return a.ID == b.ID && a.Parent == b.Parent && a.Owner == b.Owner && a.MaxTokens == b.MaxTokens
 	})
-	if changed {
+	if !same {
+		c.listing.outdated.Store(true)
 		select {
 		case c.relisted <- struct{}{}:
 		default:
 		}
 	}
-	return changed
 }
 
 // lookFor waits until model lists have been read again, because an engine may have loaded an
@@ -100,24 +99,18 @@ func (c *Core) sweep(ctx context.Context) {
 		if done == nil {
 			continue
 		}
-		if c.listAll(engines) {
-			c.rebuild()
-		}
+		c.listAll(engines)
+		c.rebuild()
 		close(done)
 		sleep(ctx, time.Duration(len(engines))*time.Second/sweepSize)
 	}
 }
 
 // listAll does not wait long for a slow engine, whose list takes effect when it arrives.
-func (c *Core) listAll(engines []*engine) bool {
-	var changed atomic.Bool
+func (c *Core) listAll(engines []*engine) {
 	var lists sync.WaitGroup
 	for _, e := range engines {
-		lists.Go(func() {
-			if c.listModels(e) {
-				changed.Store(true)
-			}
-		})
+		lists.Go(func() { c.listModels(e) })
 	}
 	done := make(chan struct{})
 	c.running.Go(func() {
@@ -128,5 +121,4 @@ func (c *Core) listAll(engines []*engine) bool {
 	case <-done:
 	case <-time.After(c.cfg.ProbeTimeout / 4):
 	}
-	return changed.Load()
 }

@@ -59,7 +59,6 @@ type Request struct {
 // One goroutine at a time may use it and its attempts.
 type Route struct {
 	core        *Core
-	fleet       *fleet
 	canceled    <-chan struct{}
 	targets     []*target
 	prompt      *policy.Prompt
@@ -110,7 +109,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 		}
 		m = fleet.catalog.all
 	}
-	r.fleet, r.targets, r.adapter = fleet, m.serving, m.lora != ""
+	r.targets, r.adapter = m.serving, m.lora != ""
 	holders := m.targets
 	if req.Eligible != nil {
 		holders = filter(m.targets, func(t *target) bool {
@@ -130,7 +129,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 	} else if malformed == nil && responseID == "" && r.generation {
 		var tokens []uint32
 		if m.base != "" {
-			tokens = c.score(ctx, r, tokenization{path, req.Authorization, f, req.Body, len(body), m})
+			tokens = c.score(ctx, r, fleet, tokenization{path, req.Authorization, f, req.Body, len(body), m})
 		}
 		prompt, output := f.contextNeeded(tokens)
 		if tokens == nil && !f.hasMedia() {
@@ -186,7 +185,7 @@ func classify(path string) (api, responseID string) {
 }
 
 // score tokenizes the prompt and queries the index. It returns the tokens, if it got any.
-func (c *Core) score(ctx context.Context, r *Route, job tokenization) []uint32 {
+func (c *Core) score(ctx context.Context, r *Route, f *fleet, job tokenization) []uint32 {
 	tokens, err := c.tokenize(ctx, job)
 	if errors.Is(err, errNoPrompt) || ctx.Err() != nil {
 		return nil
@@ -211,7 +210,7 @@ func (c *Core) score(ctx context.Context, r *Route, job tokenization) []uint32 {
 		r.basis = basisIndex
 		return tokens
 	}
-	r.scores, r.basis = scores{r.fleet.numbering(query.Model, found.Table), found.Runs}, basisCache
+	r.scores, r.basis = scores{f.numbering(query.Model, found.Table), found.Runs}, basisCache
 	if found.Partial {
 		r.basis = basisPartial
 	} else if found.Stale {
@@ -272,7 +271,7 @@ func (r *Route) bookLocked(targets []*target) *Attempt {
 	now := c.now()
 	list := r.shortlistLocked(targets, now)
 	booking := c.ledger.Book(now, r.prompt, list.candidates)
-	t := list.targets[booking.Index]
+	t := new(*list.targets[booking.Index]) // a long request must not keep the fleet's array alive
 	s := t.state
 	a := &Attempt{
 		route: r, target: t, booking: booking, began: now, scanner: scanner{wantID: r.stores},

@@ -43,8 +43,11 @@ func (s scores) known() bool { return s.numbering != nil }
 
 // credits returns the value of each rank's cached tokens to the policy, by target.index. It
 // reuses the memory of dst.
-func (s scores) credits(dst []int32, ranks int) []int32 {
-	dst = slices.Grow(dst[:0], ranks)[:ranks]
+func (s scores) credits(dst []int32) []int32 {
+	if !s.known() {
+		return dst
+	}
+	dst = slices.Grow(dst[:0], len(s.number))[:len(s.number)]
 	clear(dst)
 	for _, run := range s.runs {
 		credit := int32(min(float64(run.GPU)+hostCredit*float64(run.CPU-run.GPU)+diskCredit*float64(run.Disk-run.CPU), math.MaxInt32))

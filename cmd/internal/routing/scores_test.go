@@ -139,7 +139,7 @@ func BenchmarkDecision(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				tokens[1024]++
-				r := Route{core: c, fleet: f, scores: found, prompt: policy.NewPrompt(tokens, 0)}
+				r := Route{core: c, scores: found, prompt: policy.NewPrompt(tokens, 0)}
 				r.bookLocked(f.fitting(f.all, len(tokens))).releaseLocked(false)
 			}
 		})

@@ -70,7 +70,7 @@ type Candidate struct {
 	awaited int // the part of Cached that its requests in flight are still to deliver
 }
 
-func (c *Candidate) work() Work { return c.Load.Work().Plus(c.Peers) }
+func (c *Candidate) requests() int { return c.Load.requests + c.Peers.Requests }
 
 // Cheapest returns the index of the cheapest of at least one candidate. Among equals it takes
 // the first from position start, cyclically.
@@ -78,10 +78,10 @@ func Cheapest(promptTokens int, candidates []Candidate, start uint64) int {
 	best, lowest, first := -1, 0.0, int(start%uint64(len(candidates)))
 	for i := range candidates {
 		c := &candidates[i]
-		w := c.work()
+		tokens, queued := c.Load.tokens+c.Peers.Tokens, c.Load.queued+c.Peers.Queued
 		// Waiting for a prefix that the request needs anyway costs nothing.
-		cost := float64(max(promptTokens-c.Cached, 0)) + queueWeight*float64(max(w.Queued-c.awaited, 0)) +
-			inFlightWeight*float64(w.Tokens) + requestCost*float64(w.Requests) + recentWeight*c.Load.recent
+		cost := float64(max(promptTokens-c.Cached, 0)) + queueWeight*float64(max(queued-c.awaited, 0)) +
+			inFlightWeight*float64(tokens) + requestCost*float64(c.requests()) + recentWeight*c.Load.recent
 		if best < 0 || cost < lowest || cost == lowest && best < first && first <= i {
 			best, lowest = i, cost
 		}
@@ -97,8 +97,7 @@ func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
 	}
 	choice := affinity.Choice{Key: p.Conversation}
 	for i := range candidates {
-		c := &candidates[i]
-		choice.Offer(i, c.ID, c.Load.requests+c.Peers.Requests)
+		choice.Offer(i, candidates[i].ID, candidates[i].requests())
 	}
 	return choice.Best()
 }

@@ -82,7 +82,7 @@ func holdersOf(tokens int, candidates []Candidate) (n, least int, busy bool) {
 		c := &candidates[i]
 		// The index scores whole blocks, and never the prompt's last token.
 		if c.Cached > tokens-stride {
-			n, least, busy = n+1, min(least, c.Cached), busy && c.work().Requests > 0
+			n, least, busy = n+1, min(least, c.Cached), busy && c.requests() > 0
 		}
 	}
 	return n, least, busy
