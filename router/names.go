@@ -1,6 +1,7 @@
 package router
 
 import (
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -44,6 +45,7 @@ type groupNames struct {
 	group      *catalog.Group
 	places     []place // by slot, -1 = nobody's
 	ranks      []rankName
+	settled    []uint64       // by place: the pin from which the rank counts without any remark
 	uncredited []indexer.Slot // dead or joining
 	matched    []atomic.Bool  // by place: usage.matched is known to be set
 	queries    *atomic.Uint64 // of this group, since its number was given
@@ -111,6 +113,11 @@ func (n *nameCache) build(v *catalog.View, g *catalog.Group) *groupNames {
 			if joining || r.Standing == catalog.Dead {
 				out.uncredited = append(out.uncredited, indexer.Slot(r.Slot))
 			}
+			settled := max(r.Life, r.StandingSince)
+			if r.Standing != catalog.Current {
+				settled = math.MaxUint64
+			}
+			out.settled = append(out.settled, settled)
 			out.places[r.Slot] = place(len(out.ranks))
 			out.ranks = append(out.ranks, rankName{
 				instance: w.Instance, key: key, rank: r.Rank, slot: indexer.Slot(r.Slot), life: r.Life, worker: worker,

@@ -146,16 +146,8 @@ func (s *searcher) collect(names *groupNames, path int, before *catalog.View) {
 			return
 		}
 		p := names.places[slot]
-		if p < 0 || names.ranks[p].life > pin {
+		if p < 0 || names.settled[p] > pin && !s.credits(names, p, pin, before) {
 			return
-		}
-		if n := &names.ranks[p]; n.standing == catalog.Dead || n.joining {
-			return
-		} else if n.standing != catalog.Current || n.standingSince > pin {
-			if n.standingSince > pin && before.Joining(names.group.ID, uint32(slot)) {
-				return // its first replay ended during the match
-			}
-			s.behind.add(n.instance, n.rank, n.standing)
 		}
 		names.noteMatch(p)
 		s.board.raise(p, d)
@@ -166,6 +158,19 @@ func (s *searcher) collect(names *groupNames, path int, before *catalog.View) {
 	for _, row := range s.scores[path].Tiers {
 		put(row.Slot, row.Depth)
 	}
+}
+
+// credits reports whether a rank that is not settled at the pin counts, and notes it as behind if so.
+func (s *searcher) credits(names *groupNames, p place, pin uint64, before *catalog.View) bool {
+	n := &names.ranks[p]
+	if n.life > pin || n.standing == catalog.Dead || n.joining {
+		return false
+	}
+	if n.standingSince > pin && before.Joining(names.group.ID, uint32(n.slot)) {
+		return false // its first replay ended during the match
+	}
+	s.behind.add(n.instance, n.rank, n.standing)
+	return true
 }
 
 // holders returns a test whether a rank still has its slot in the view of now.

@@ -68,6 +68,7 @@ func NewWithOptions(server string, opts Options) (*Client, error) {
 	t := http.DefaultTransport.(*http.Transport).Clone()
 	t.MaxIdleConnsPerHost = 256 // a gateway queries once per concurrent request
 	t.MaxIdleConns = 0
+	t.WriteBufferSize = 32 << 10 // most queries then take one system call
 	scheme := "http://"
 	if opts.TLS != nil {
 		scheme, t.TLSClientConfig = "https://", opts.TLS.Clone()
