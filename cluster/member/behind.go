@@ -78,10 +78,12 @@ func (m *Member) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
 }
 
 func (m *Member) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []cluster.Backlog {
-	if m.Stalled() != "" { // its replicas and streams are out of service
+	// A stalled node's replicas are out of service at once, and its streams when their sessions lapse.
+	since := m.stalledSince.Load()
+	if since != nil && now.Sub(*since) > noticeLife {
 		return dst
 	}
-	if lag := m.hub.Lag(); lag >= transport.LateAfter {
+	if lag := m.hub.Lag(); since == nil && lag >= transport.LateAfter {
 		dst = append(dst, cluster.Backlog{Node: m.cfg.Self.Name, Replicas: true, Age: lag})
 	}
 	return m.node.AppendBacklogs(dst, now)

@@ -40,11 +40,12 @@ type Member struct {
 	search  *search.Search
 	node    *cluster.Node
 
-	living  atomic.Pointer[map[string]bool] // nodes that gossip hears, by name
-	waiting atomic.Pointer[Waiting]
-	notices notices
-	stalled atomic.Pointer[string] // see Stalled
-	entry   atomic.Int32           // see the constants
+	living       atomic.Pointer[map[string]bool] // nodes that gossip hears, by name
+	waiting      atomic.Pointer[Waiting]
+	notices      notices
+	stalled      atomic.Pointer[string]    // see Stalled
+	stalledSince atomic.Pointer[time.Time] // nil unless stalled
+	entry        atomic.Int32              // see the constants
 
 	// life ends with Run; pending are the goroutines that end with it.
 	life     context.Context

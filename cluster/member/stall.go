@@ -51,6 +51,11 @@ func untilNextPoll() time.Duration {
 
 func (m *Member) setStalled(part string) {
 	stalled := part != ""
+	if stalled {
+		m.stalledSince.CompareAndSwap(nil, new(time.Now()))
+	} else {
+		m.stalledSince.Store(nil)
+	}
 	m.owner.Suspend(stalled)
 	m.hub.Suspend(stalled) // other owners stop trusting this node's streams, and stop waiting for it
 	m.raft.SetUnfit(stalled)

@@ -65,6 +65,18 @@ func TestClusterHungIndex(t *testing.T) {
 	}
 	e.store(prompt, 4, 8, indexer.Device)
 	e.send()
+	// From the first mark on, through the stall and the failover, no unmarked response lacks the batch.
+	await(t, 30*time.Second, func() string { return lacksProblem(t, other, "behind", "") })
+	await(t, time.Minute, func() string {
+		ans, err := tryAsk(other, "m", prompt)
+		if err != nil || ans.Partial || ans.Stale {
+			return fmt.Sprintf("error %v, missing %q", err, ans.Missing)
+		}
+		if got := ans.Scores[e.id]["0"]; got != 8*blockTokens {
+			t.Errorf("an unmarked response credits %d tokens, want %d", got, 8*blockTokens)
+		}
+		return ""
+	})
 	await(t, 30*time.Second, func() string { return lacksProblem(t, other, "node_stuck", "event loop") })
 	await(t, 30*time.Second, func() string {
 		if n := sources(other); n[at] != 0 {
