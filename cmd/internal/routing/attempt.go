@@ -199,9 +199,14 @@ func (a *Attempt) judgeLocked(outcome Outcome, cause error) (computed bool) {
 		a.rejectedLocked(status)
 	case outcome == Broken:
 		a.failedLocked(cause)
+	case outcome == Canceled && a.generating:
+		if c.now()-t.state.progress.get() < c.cfg.ProbeInterval { // many clients leave at the last event
+			c.servedLocked(t, r.generation)
+		}
+		return true
 	case outcome == Canceled:
 		// Most likely the client or the gateway gave up. Only a test can tell whether the rank is stuck.
-		if r.generation && !a.generating && (status == 0 || r.prompt.Streamed) {
+		if r.generation && (status == 0 || r.prompt.Streamed) {
 			if t.state.share.missed(); t.state.progress.get() <= a.began {
 				c.missedLocked(t, true, errNoOutput)
 			}

@@ -13,7 +13,7 @@ import (
 
 const (
 	mixedRequests = 400
-	mixedGap      = 250 * time.Millisecond
+	mixedGap      = 251 * time.Millisecond // keeps requests apart from the core's timers
 	mixedDuration = mixedRequests * mixedGap
 )
 

@@ -181,3 +181,22 @@ func TestLoadSurvivesANewRegistration(t *testing.T) {
 		}
 	})
 }
+
+func TestStreamThatItsClientLeavesEndsARunOfErrors(t *testing.T) {
+	simulate(t, 1, nil, func(s *simulation) {
+		calls := s.callsDuring(func() {
+			for i := range 5 {
+				s.send(simRequest{session: uint32(i), tokens: 50, status: http.StatusInternalServerError})
+				route, _ := s.route(simRequest{tokens: 50, stream: true})
+				a := route.Next()
+				a.Responded(http.StatusOK)
+				a.Observe([]byte("data: {}\n\n"))
+				a.End(Canceled, nil)
+				synctest.Wait()
+			}
+		})
+		if calls[CompletionsPath] > 0 {
+			t.Errorf("the rank was tested: %v", calls)
+		}
+	})
+}
