@@ -58,7 +58,8 @@ class Turn:
 
     @classmethod
     def of(cls, headers: Any, cached: int | None, prompt: int) -> "Turn":
-        worker, basis, predicted = (headers[f"x-kvcluster-{name}"] for name in ("worker", "basis", "predicted-tokens"))
+        worker, basis = (headers[f"x-kvcluster-{name}"] for name in ("worker", "basis"))
+        predicted = headers.get("x-kvcluster-predicted-tokens", -1)  # absent without scores
         return cls(worker, basis, int(predicted), cached or 0, prompt)
 
     def follows(self, before: "Turn") -> bool:
