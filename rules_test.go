@@ -29,6 +29,9 @@ func TestCitedRulesExist(t *testing.T) {
 	cited := regexp.MustCompile(`[Rr]ules? ([A-Z][1-9])\b|\(([ILMNQGT][1-9])\)`)
 	found := 0
 	err = filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
+		if path == "bin" { // holds third-party tools
+			return filepath.SkipDir
+		}
 		if ext := filepath.Ext(path); err != nil || d.IsDir() || ext != ".go" && ext != ".md" {
 			return err
 		}
