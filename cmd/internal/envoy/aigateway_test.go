@@ -42,7 +42,7 @@ func (s *site) startAIGateway(t *testing.T) map[string]*Envoy {
 
 func TestAIGateway(t *testing.T) {
 	if *aigwBinary == "" {
-		t.Skip("needs Envoy AI Gateway: run make test-ai-gateway")
+		t.Fatal("-aigw is not set: run make test-ai-gateway")
 	}
 	s := startSite(t, 1, 1, nil, nil)
 	s.Envoy.Stop()
