@@ -23,7 +23,6 @@ const (
 
 // Load is the outcome of Overload.
 type Load struct {
-	Worker          string
 	Published, Read int  // batches, while the node was behind
 	Moved           bool // the stream went to another node
 }
@@ -53,7 +52,7 @@ func progress(ctx context.Context, n *target, worker string) (reader string, bat
 // the stream moves. So the rate doubles until the node falls behind, whatever the machine's speed.
 // The batches leave the cache unchanged, and the worker's other events queue behind them.
 func (t *Traffic) Overload(ctx context.Context, worker, node string) (Load, error) {
-	load, w, running := Load{Worker: worker}, slices.Index(t.Workers(), worker), t.running()
+	load, w, running := Load{}, slices.Index(t.Workers(), worker), t.running()
 	i := slices.IndexFunc(running, func(n *target) bool { return n.Name == node })
 	if w < 0 || i < 0 {
 		return load, fmt.Errorf("overload node %q with worker %q: expected a running node and one of %q", node, worker, t.Workers())
@@ -83,7 +82,9 @@ func (t *Traffic) Overload(ctx context.Context, worker, node string) (Load, erro
 				load.Published, load.Read = load.Published+sent-lastPublished, load.Read+read-lastRead
 			}
 			backlog = max(0, backlog+sent-lastPublished-(read-lastRead))
-			rate.Store(min(max(int64(2*float64(read-lastRead)/now.Sub(last).Seconds()), minFillerRate), maxFillerRate))
+			shortfall := float64(2*load.Read-load.Published) / adjustEvery.Seconds() / 2 // half is made up in each period
+			next := 2*float64(read-lastRead)/now.Sub(last).Seconds() + shortfall
+			rate.Store(min(max(int64(next), minFillerRate), maxFillerRate))
 		}
 		last, lastRead, lastPublished = now, read, sent
 	})
