@@ -58,7 +58,7 @@ type Body struct {
 	data              []byte
 	reserved, charged int
 	upload, sent      *list.Element
-	due               time.Time // when the upload becomes slow; zero during Append
+	due               time.Time // when the upload becomes slow; zero while it grows
 	released          bool
 }
 
@@ -75,9 +75,11 @@ func (b *Body) Append(ctx context.Context, chunk []byte) *Error {
 	m := b.budget
 	m.mu.Lock()
 	data, due, released := b.data, b.due, b.released
-	b.due = time.Time{}
-	m.mu.Unlock()
 	size, waited := len(data)+len(chunk), false
+	if size > cap(data) {
+		b.due = time.Time{}
+	}
+	m.mu.Unlock()
 	switch {
 	case released:
 		return ErrSlowBody
@@ -97,7 +99,7 @@ func (b *Body) Append(ctx context.Context, chunk []byte) *Error {
 	now := time.Now()
 	ahead := uploadSlack
 	if !due.IsZero() && !waited {
-		ahead = min(max(due.Sub(now), 0)+time.Duration(len(chunk))*time.Second/minUploadRate, uploadSlack)
+		ahead = min(max(due.Sub(now), -uploadSlack)+time.Duration(len(chunk))*time.Second/minUploadRate, uploadSlack)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
