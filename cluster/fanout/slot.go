@@ -30,6 +30,7 @@ type slot struct {
 	fresh   bool
 	touched set      // partitions that have had a frame, or had content before
 	label   []uint64 // by partition: sequence of the latest frame
+	latest  int      // partition of the latest frame
 	written []uint32 // by partition: words of frames since TakeWritten
 	copies  []copies // by number of the peer
 	// pend are frames of partitions that are open nowhere, since their first one: the
@@ -128,7 +129,7 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 	if !s.touched.has(p) {
 		s.firstTouch(t, p)
 	}
-	s.label[p] = h.Sequence
+	s.label[p], s.latest = h.Sequence, p
 	s.written[p] += uint32(len(fr))
 	var kept []byte // the frame as a part of a fill
 	var blocks uint64

@@ -4,6 +4,7 @@ import (
 	"unsafe"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
+	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // Prefetch implements transport.Prefetcher. It follows the path of an in-order batch.
@@ -24,6 +25,7 @@ func (c connecting) Prefetch(stage int) {
 		cpucache.PrefetchBytes(unsafe.Pointer(sl), int(unsafe.Offsetof(sl.failover)))
 		cpucache.PrefetchFront(s.ordered, 1)
 	case 2:
+		sl.footprint.Prefetch()
 		if d := &s.streams[0].seen; d.ring != nil {
 			cpucache.Prefetch(&d.ring[d.next%digestWindow])
 		}
@@ -32,5 +34,15 @@ func (c connecting) Prefetch(stage int) {
 		if p, ok := sl.tr.(interface{ Prefetch(stage int) }); ok {
 			p.Prefetch(stage - 2)
 		}
+	}
+}
+
+// noteFootprint records what the writer touches for the next batch of a source with one rank.
+func (s *source) noteFootprint() {
+	w, ok := s.loop.w.(interface {
+		Footprint(indexer.GroupID, indexer.Slot) cpucache.Footprint
+	})
+	if sl := s.sole; ok && sl != nil && sl.phase.Writes() {
+		sl.footprint = w.Footprint(s.group(), indexer.Slot(sl.reg.Slot))
 	}
 }

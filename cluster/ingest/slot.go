@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -42,6 +43,7 @@ type slot struct {
 	since      uint64 // frames since it that no batch caused
 	lastBatch  time.Time
 	lastEvent  time.Time
+	footprint  cpucache.Footprint
 	lag        time.Duration
 
 	// An in-order batch uses none of the fields from here on, so Prefetch omits them.

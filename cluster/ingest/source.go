@@ -388,6 +388,9 @@ func (s *source) tick(now time.Time) {
 	if s.openErr != nil && !s.paused && !now.Before(s.openAt) {
 		s.open()
 	}
+	if s.flowed {
+		s.noteFootprint()
+	}
 	s.tickTopic(now)
 	for _, st := range s.streams {
 		st.tick(now)

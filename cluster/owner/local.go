@@ -2,6 +2,7 @@ package owner
 
 import (
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -67,6 +68,14 @@ func (o *Owner) EndLocal(l copywire.SlotLife, tenure uint64, p indexer.Partition
 // CloseLocal closes copies here.
 func (o *Owner) CloseLocal(l copywire.SlotLife, tenure uint64, partitions []indexer.PartitionID) {
 	o.close(l, tenure, partitions, localCarrier)
+}
+
+// AddFootprint adds the memory that NoteLocal touches for a header.
+func (o *Owner) AddFootprint(f *cpucache.Footprint, h indexer.Header) {
+	if sl, r := o.table.find(h.Group, h.Partition, h.Slot); r != nil {
+		cpucache.Add(f, &sl.life)
+		cpucache.Add(f, r)
+	}
 }
 
 // NoteLocal is called before a frame is written to the index here. It reports whether

@@ -57,6 +57,8 @@ type conn struct {
 	loop    *loop
 	role    *role
 	handler connHandler
+	// subscription is role.subscription. A message that goes to it directly spares a cache miss.
+	subscription *subscription
 
 	connecting  bool // connect(2) is in progress
 	established bool // the handshake is complete
@@ -81,7 +83,7 @@ type conn struct {
 
 // newConn adds a descriptor to the loop. It closes fd on failure.
 func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, error) {
-	c := &conn{loop: l, role: r, handler: h, connecting: connecting, pingPhase: rand.IntN(pingSweeps)}
+	c := &conn{loop: l, role: r, handler: h, subscription: r.subscription, connecting: connecting, pingPhase: rand.IntN(pingSweeps)}
 	c.decoder.MaxFrame = maxHandshakeFrame
 	c.patient, c.backlog.pool = r.patient, &l.streamSegments
 	if r.patient {
@@ -321,7 +323,11 @@ func (c *conn) consume(b []byte, until time.Time) (rest []byte, err error) {
 			l.count.messages.Add(1)
 			l.count.bytes.Add(uint64(size))
 			c.delivered = true
-			c.handler.deliver(l.frames)
+			if c.subscription != nil {
+				c.subscription.deliver(l.frames)
+			} else {
+				c.handler.deliver(l.frames)
+			}
 		}
 	}
 	clear(l.frames[:cap(l.frames)])

@@ -47,7 +47,8 @@ func (l *loop) drainNext(q *queue, until time.Time) {
 // fetch makes the first read of leading sockets, and returns their number, at least 1. They must be
 // drained before the next call, which reuses their memory.
 func (l *loop) fetch(sockets []*watched) (n int) {
-	var conns [groupSockets]*conn
+	var subscriptions [groupSockets]*subscription
+	var handlers [groupSockets]transport.Prefetcher
 	used := 0
 	for ; n < len(sockets) && used < groupBytes; n++ {
 		c, ok := sockets[n].owner.(*conn)
@@ -55,12 +56,15 @@ func (l *loop) fetch(sockets []*watched) (n int) {
 			break
 		}
 		room := l.group[used : used+readSize]
-		c.fetched, conns[n] = room[:c.read(room)], c
+		c.fetched, subscriptions[n] = room[:c.read(room)], c.subscription
 		used += len(c.fetched)
 	}
+	for i, s := range subscriptions[:n] { // a loop of its own, so that these misses overlap too
+		handlers[i] = s.prefetcher
+	}
 	for stage := range transport.PrefetchStages {
-		for _, c := range conns[:n] {
-			if h := c.role.subscription.prefetcher; h != nil {
+		for _, h := range handlers[:n] {
+			if h != nil {
 				h.Prefetch(stage)
 			}
 		}

@@ -1,0 +1,40 @@
+package fanout
+
+import (
+	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// Footprint returns what Write touches for a slot's next frame, if that has the partition of the last.
+func (w *writer) Footprint(g indexer.GroupID, number indexer.Slot) (f cpucache.Footprint) {
+	t := w.f.table.Load()
+	s := t.slots[keyOf(g, number)]
+	if s == nil {
+		return f
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p := s.latest
+	cpucache.Add(&f, &s.name)
+	cpucache.Add(&f, &s.touched)
+	cpucache.Add(&f, &s.copies)
+	cpucache.Add(&f, &s.local)
+	cpucache.Add(&f, &s.touched[p/64])
+	cpucache.Add(&f, &s.label[p])
+	cpucache.Add(&f, &s.written[p])
+	for _, pe := range t.routes(s, p) {
+		if c := s.live(pe); c != nil {
+			cpucache.Add(&f, &c.sess)
+			cpucache.Add(&f, &c.open[p/64])
+		}
+		if o, ok := w.f.cfg.Owner.(footprinter); ok && pe.self() {
+			o.AddFootprint(&f, s.header(indexer.PartitionID(p), 0))
+		}
+	}
+	return f
+}
+
+// footprinter is an Owner that knows what NoteLocal touches.
+type footprinter interface {
+	AddFootprint(f *cpucache.Footprint, h indexer.Header)
+}
