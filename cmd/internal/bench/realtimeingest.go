@@ -17,9 +17,10 @@ import (
 )
 
 const (
-	probeRate = 100 // markers per second
+	// probeRate is in markers per second. Each takes about ten polls, which must stay below the queries' cost.
+	probeRate = 25
 	// probePause separates the polls for one marker. It grows with the lag, so that polls cannot overload an index that is behind.
-	probePause = 200 * time.Microsecond
+	probePause = time.Millisecond
 	// maxInFlight bounds the connections to an index that is behind. Further queries count as failed.
 	maxInFlight = 256
 	// maxImbalance is the most blocks of one node, over the mean, at which a cluster counts as settled.
