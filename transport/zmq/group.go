@@ -23,6 +23,7 @@ func (l *loop) drainReady() {
 		for range n {
 			l.drainNext(&l.ready, until)
 		}
+		l.served += n
 		if left -= n; !time.Now().Before(until) {
 			break
 		}

@@ -67,6 +67,7 @@ type loop struct {
 	replays, newReplays int
 	pace                func() time.Duration // see SetPace; may be nil
 	audit               audit
+	served              int // sockets drained since the last rest
 	restTimer           *time.Timer
 
 	posted chan struct{} // holds a token while posts wait; it ends a paced rest

@@ -15,6 +15,9 @@ import (
 const (
 	// gather is how long a busy loop rests between turns; see rest.
 	gather = 5 * time.Millisecond
+	// The rest doubles after reads from a crowd of sockets: such a loop is busy enough to gain from
+	// fewer turns, each of which starts with cold CPU caches.
+	crowd = 2 * groupSockets
 	// replayGather is the rest while at least replayCrowd replays await their first reply.
 	replayGather, replayCrowd = 2 * time.Millisecond, 4
 )
@@ -102,6 +105,10 @@ func (l *loop) rest(onlyReplays bool) {
 	if l.ready.len()+l.patient.len() > 0 {
 		return
 	}
+	if l.served >= crowd && l.replays == 0 {
+		delay *= 2
+	}
+	l.served = 0
 	var posted <-chan struct{}
 	// A replay takes several round trips, and its engine drops what is not read.
 	if delay > 0 && l.pace != nil && l.replays == 0 {
