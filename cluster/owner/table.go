@@ -35,6 +35,8 @@ type group struct {
 	id      indexer.GroupID
 	slots   atomic.Pointer[[]*slot]
 	columns atomic.Pointer[[]*column] // by partition; nil where no copy ever was
+	// spare has memory for new slots, under table.mu. Every query reads all slots, so they lie together.
+	spare []slot
 }
 
 // column has the copies of one partition, by slot.
@@ -174,7 +176,11 @@ func (t *table) slot(g indexer.GroupID, s indexer.Slot) *slot {
 	defer t.mu.Unlock()
 	gr := ensure(&t.groups, int(g), func() *group { return &group{id: g} })
 	return ensure(&gr.slots, int(s), func() *slot {
-		sl := &slot{group: gr, number: s}
+		if len(gr.spare) == 0 {
+			gr.spare = make([]slot, min(1+int(s), chunkSlots))
+		}
+		sl := &gr.spare[0]
+		sl.group, sl.number, gr.spare = gr, s, gr.spare[1:]
 		sl.retired.Store(t.over.Load())
 		return sl
 	})

@@ -191,7 +191,7 @@ func (a *Attempt) judgeLocked(outcome Outcome, cause error) (computed bool) {
 	case outcome == Unreachable:
 		c.ejectLocked(t.engine, reasonUnreachable, cause)
 	case Refusal(status) || outcome == Bypassed:
-		t.state.health.refused(c.now(), a.trial)
+		t.state.ailing().refused(c.now(), a.trial)
 		c.warn("engine refused a request; sending it fewer", "engine", t.engine.url.String(), "status", status)
 	case serverError(status):
 		a.failedLocked(fmt.Errorf("HTTP %d", status))

@@ -16,12 +16,42 @@ type shortlist struct {
 	credit     []int32            // by target.index
 }
 
+// standing is asked of every candidate in every decision, so a healthy one skips the cache misses
+// of both healths. The caller holds Core.mu.
 func (t *target) standing(now time.Duration) standing {
-	s := max(t.engine.health.standing(now), t.state.health.standing(now))
+	s := inService
+	if t.state.wellWith != t.engine {
+		s = t.judge(now)
+	}
 	if t.streamErr != "" {
 		return max(s, streamDead)
 	}
 	return s
+}
+
+func (t *target) judge(now time.Duration) standing {
+	e, s := t.engine, t.state
+	if e.health.well(now) && s.health.well(now) {
+		if s.wellWith = e; !slices.Contains(e.wellRanks, s) {
+			e.wellRanks = append(e.wellRanks, s)
+		}
+	}
+	return max(e.health.standing(now), s.health.standing(now))
+}
+
+// ailing returns the rank's health for a change that may worsen it.
+func (s *rankState) ailing() *health {
+	s.wellWith = nil
+	return &s.health
+}
+
+// ailing returns the engine's health for a change that may worsen it.
+func (e *engine) ailing() *health {
+	for _, s := range e.wellRanks {
+		s.wellWith = nil
+	}
+	e.wellRanks = nil
+	return &e.health
 }
 
 // shortlistLocked returns the healthiest of targets that may take the request, with their scores

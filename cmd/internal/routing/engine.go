@@ -14,13 +14,14 @@ import (
 // engine is one HTTP server. It persists across refreshes of the fleet.
 type engine struct {
 	// Guarded by Core.mu.
-	health   health
-	requests int           // in flight, on all its ranks
-	probing  chan struct{} // closed when the probe under way ends; nil = none
-	probed   time.Duration // when the last probe began
-	listed   time.Duration // when the last read of its models began
-	listing  bool          // its models are being read
-	deep     bool          // SGLang's /health is being asked
+	health    health        // worsen it only through ailing
+	wellRanks []*rankState  // those whose wellWith may be this engine
+	requests  int           // in flight, on all its ranks
+	probing   chan struct{} // closed when the probe under way ends; nil = none
+	probed    time.Duration // when the last probe began
+	listed    time.Duration // when the last read of its models began
+	listing   bool          // its models are being read
+	deep      bool          // SGLang's /health is being asked
 
 	url           *url.URL
 	tokenizerOnly bool

@@ -62,6 +62,11 @@ func (h *health) standing(now time.Duration) standing {
 	return inService
 }
 
+// well reports that the standing stays inService until a call of doubt, refused or eject.
+func (h *health) well(now time.Duration) bool {
+	return h.standing(now) == inService && h.doubtAt == 0 && h.refusals == 0
+}
+
 // booked lets one request at a time try a rank that has refused the last ones.
 func (h *health) booked(now time.Duration) {
 	if h.refusals > 0 {

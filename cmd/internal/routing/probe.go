@@ -86,7 +86,7 @@ func (c *Core) awaitedProbeLocked(e *engine, now time.Duration) <-chan struct{} 
 		return nil
 	}
 	if c.probeLocked(e, now, false); e.probing != nil {
-		e.health.doubt(now + c.probePatience())
+		e.ailing().doubt(now + c.probePatience())
 	}
 	return e.probing
 }
@@ -203,7 +203,7 @@ func (c *Core) ejectLocked(e *engine, reason string, cause error) {
 	if e.health.out != "" {
 		return
 	}
-	delay := e.health.eject(c.now(), c.cfg.ProbeInterval, reason)
+	delay := e.ailing().eject(c.now(), c.cfg.ProbeInterval, reason)
 	c.metrics.ejections.WithLabelValues(reason).Inc()
 	c.log.Warn("engine is out of service", "engine", e.url.String(), "reason", reason, "error", cause, "at_least", delay)
 }

@@ -29,10 +29,12 @@ const (
 // rankState is what the core knows about a rank. It outlives changes of the fleet and a new
 // registration, so that requests in flight keep counting. Core.mu guards all but progress.
 type rankState struct {
-	load   policy.Load
-	peers  policy.Work // of the other replicas
-	health health
-	share  share
+	// Every decision reads these, up to share.failureRate.
+	wellWith *engine // set only while its health and that engine's are both well
+	load     policy.Load
+	peers    policy.Work // of the other replicas
+	share    share
+	health   health // worsen it only through ailing
 
 	generations, streams int           // in flight; streams are those whose output is visible as it comes
 	waitingSince         time.Duration // since when there have been generations
@@ -74,7 +76,7 @@ func (c *Core) missedLocked(t *target, generation bool, cause error) {
 		c.testLocked(t)
 	}
 	if s.misses >= missesToHold && s.testing {
-		s.health.doubt(c.now())
+		s.ailing().doubt(c.now())
 	}
 }
 
@@ -96,7 +98,7 @@ func (c *Core) testLocked(t *target) {
 		return
 	}
 	s.testing = true
-	s.health.doubt(began + c.cfg.ProbeTimeout)
+	s.ailing().doubt(began + c.cfg.ProbeTimeout)
 	c.running.Go(func() {
 		status, err := c.generate(t)
 		c.mu.Lock()
@@ -166,7 +168,7 @@ func (c *Core) generate(t *target) (status int, err error) {
 
 // ejectRankLocked takes a rank out, or keeps it out for longer.
 func (c *Core) ejectRankLocked(t *target, reason string, cause error) {
-	h := &t.state.health
+	h := t.state.ailing()
 	wasOut := h.out != ""
 	delay := h.eject(c.now(), c.cfg.ProbeInterval, reason)
 	if !wasOut {
