@@ -132,7 +132,7 @@ func (c *Core) Start() (stop func()) {
 	defer c.mu.Unlock()
 	c.ctx = ctx
 	for _, e := range c.tokenizers {
-		c.watchLocked(e, c.idleInterval(0))
+		c.watchLocked(e, 0)
 	}
 	for _, loop := range []func(context.Context){c.follow, c.followModels, c.supervise, c.sweep} {
 		c.running.Go(func() { loop(ctx) })

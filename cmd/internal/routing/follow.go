@@ -94,10 +94,9 @@ func (c *Core) attachLocked(f, old *fleet) {
 			delete(c.ranks, key)
 		}
 	}
-	idle := c.idleInterval(len(f.servers))
 	for _, e := range f.servers {
 		if e.ctx == nil {
-			c.watchLocked(e, idle)
+			c.watchLocked(e, len(f.servers))
 		}
 	}
 	for address, e := range old.engines {

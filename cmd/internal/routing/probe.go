@@ -36,10 +36,11 @@ func (c *Core) idleInterval(engines int) time.Duration {
 
 // watchLocked reads a new engine's models, and schedules its first probe. A large fleet's probes
 // are spread over the idle interval.
-func (c *Core) watchLocked(e *engine, idle time.Duration) {
+func (c *Core) watchLocked(e *engine, engines int) {
+	spread := c.cfg.ProbeInterval * time.Duration(max(engines/idleProbes-1, 0))
 	e.ctx, e.stop = context.WithCancel(c.ctx)
 	c.relistLocked(e)
-	e.probed = c.now() - idle + c.cfg.ProbeInterval + rand.N(idle-idleIntervals*c.cfg.ProbeInterval+1)
+	e.probed = c.now() - c.idleInterval(engines) + c.cfg.ProbeInterval + rand.N(spread+1)
 	e.listed = e.probed
 }
 

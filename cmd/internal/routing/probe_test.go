@@ -31,6 +31,7 @@ func (s *simulation) callsDuring(f func()) map[string]int {
 		}
 	})
 	f()
+	synctest.Wait() // calls of this very moment would be lost between two counts
 	calls := map[string]int{}
 	s.locked(func() {
 		for _, e := range s.engines {
