@@ -9,7 +9,7 @@ BIN       := bin/kvcluster
 VERSION   := $(shell sed -n 's/^var version = "\(.*\)"/\1/p' cmd/kvcluster/version.go)
 LDFLAGS   := -s -w -X main.version=$(VERSION)
 # Packages with goroutines or threads; the others gain nothing from the race detector.
-SEQUENTIAL := cluster/(copywire|ingest/translate|internal/transfer|plan|state)|transport/engine(/.*)?|indexer/reference
+SEQUENTIAL := cluster/(copywire|ingest/translate|ingest/internal/sequence|internal/transfer|plan|state)|transport/engine(/.*)?|indexer/reference
 RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... ./chaos/sim | grep -vE '/($(SEQUENTIAL))$$')
 # Slow tests of indexer/tree that never read and write at the same time.
 SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|ChildrenSpread)$$|^TestContract/^(random|size|tiers|dump)$$
@@ -100,9 +100,9 @@ test-sim: setup ## 560 clusters in virtual time under random faults
 test-race: setup ## the concurrent packages under the race detector
 	$(GO) test -race -short -timeout 30m -skip '$(MUTANTS)|$(SEQUENTIAL_TESTS)' $(RACE_PKGS)
 
-# The other end-to-end tests start uninstrumented processes, measure time or memory, or repeat these paths.
+# The other end-to-end tests start uninstrumented processes, measure time or memory, or repeat these paths. The omitted routing packages are pure.
 test-race-cmd: setup ## the commands and in-process nodes under the race detector
-	$(GO) test -race -short -timeout 30m -skip InItsShortForm $$($(GO) list ./cmd/... | grep -vE '/(e2e|compat)$$')
+	$(GO) test -race -short -timeout 30m -skip InItsShortForm $$($(GO) list ./cmd/... | grep -vE '/(e2e|compat|routing/(affinity|jsonscan|policy))$$')
 	$(GO) test -race $(E2E) -run '^Test(Contract|Promise[16]|BadRequests)'
 
 test-ui: build ## the dashboard in headless Chromium; installs Chromium and Playwright
