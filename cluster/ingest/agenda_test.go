@@ -3,17 +3,16 @@ package ingest
 import (
 	"fmt"
 	"reflect"
+	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // A large fleet of busy workers is visited in even shares, about once a second.
 func TestFlowingSourcesTakeTurns(t *testing.T) {
 	const workers, ticks = 5 * flowingPerTick, 50
-	cursors := map[indexer.Slot]int{}
-	countCursors := func(_ *Config, d *Deps) { d.Cursor = func(c Cursor) { cursors[c.Slot]++ } }
+	var cursors [workers]atomic.Int64 // by slot
+	countCursors := func(_ *Config, d *Deps) { d.Cursor = func(c Cursor) { cursors[c.Slot].Add(1) } }
 	runWith(t, []option{countCursors}, func(w *world) {
 		var engines []*mockEngine
 		for i := range workers {
@@ -37,7 +36,9 @@ func TestFlowingSourcesTakeTurns(t *testing.T) {
 		for range 10 {
 			tick()
 		}
-		clear(cursors)
+		for slot := range cursors {
+			cursors[slot].Store(0)
+		}
 		for range ticks {
 			if n := tick(); n > 2*flowingPerTick {
 				t.Fatalf("one tick published the status of %d sources", n)
@@ -48,9 +49,8 @@ func TestFlowingSourcesTakeTurns(t *testing.T) {
 				}
 			}
 		}
-		equal(t, "slots with cursors", len(cursors), workers)
-		for slot, n := range cursors {
-			equal(t, fmt.Sprint("cursors of slot ", slot), n, 10)
+		for slot := range cursors {
+			equal(t, fmt.Sprint("cursors of slot ", slot), cursors[slot].Load(), 10)
 		}
 		w.wait(3 * time.Second)
 		for _, s := range w.m.Status() {
