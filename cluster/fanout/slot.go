@@ -129,7 +129,8 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 	if !s.touched.has(p) {
 		s.firstTouch(t, p)
 	}
-	s.label[p], s.latest = h.Sequence, p
+	s.label[p] = h.Sequence
+	s.latest = p
 	s.written[p] += uint32(len(fr))
 	var kept []byte // the frame as a part of a fill
 	var blocks uint64
