@@ -361,14 +361,20 @@ func (e *handDriven) score(prompt []uint32) int {
 
 // ask queries a prompt of plain tokens. An answer that says it lacks something, as a
 // cluster on a busy machine may for a moment, is asked for again.
-func ask(tb testing.TB, url, model string, prompt []uint32) (ans answer) {
+func ask(tb testing.TB, url, model string, prompt []uint32) answer {
+	tb.Helper()
+	return askAccepting(tb, url, model, prompt, func([]string) bool { return false })
+}
+
+// askAccepting is ask for a test whose own load causes some marks.
+func askAccepting(tb testing.TB, url, model string, prompt []uint32, expected func(missing []string) bool) (ans answer) {
 	tb.Helper()
 	await(tb, 10*time.Second, func() string {
 		var err error
 		if ans, err = tryAsk(url, model, prompt); err != nil {
 			tb.Fatalf("query: %v", err)
 		}
-		if ans.Partial || ans.Stale {
+		if ans.Partial && !expected(ans.Missing) || ans.Stale {
 			return fmt.Sprintf("%s: partial %v, stale %v, missing %q", url, ans.Partial, ans.Stale, ans.Missing)
 		}
 		return ""

@@ -115,10 +115,11 @@ func nothingWaits(tb testing.TB, edit func(*node.Config), measuring *atomic.Bool
 		wg.Go(func() { trickle(ctx, tb, url) })
 		wg.Go(func() { refuseToRead(ctx, tb, url) })
 	}
+	// The flood has no limit, so the node may fall behind it and must then mark its responses.
 	huge := makePrompt(600, 0, 8000, 0)
 	wg.Go(func() {
 		for ctx.Err() == nil {
-			ask(tb, url, name, huge)
+			askAccepting(tb, url, name, huge, onlyDelays)
 		}
 	})
 
@@ -137,7 +138,7 @@ func nothingWaits(tb testing.TB, edit func(*node.Config), measuring *atomic.Bool
 		}
 		events.add(elapsed())
 		elapsed = stopwatch()
-		if n := prompt.score(p); n != 12 {
+		if n := askAccepting(tb, url, name, p, onlyDelays).Scores[prompt.id]["0"] / blockTokens; n != 12 {
 			tb.Errorf("the healthy stream scores %d blocks, want 12", n)
 		}
 		queries.add(elapsed())
