@@ -18,7 +18,7 @@ MUTANTS   := Mutant
 PROMISE_MUTANTS := ^TestPromise/^mutant
 # End-to-end tests whose nodes run inside the test process.
 BAD_INPUT := BadRequests|UnknownFields|AbsurdSizes|UnreachableEndpoint|BoundPortInUse|BlockSizeMismatch|PublisherOf|NoiseOn
-E2E       := ./cmd/internal/e2e -timeout 30m -skip '$(PROMISE_MUTANTS)'
+E2E       := ./cmd/internal/suite/e2e -timeout 30m -skip '$(PROMISE_MUTANTS)'
 # Builds and tests share compiled packages only if they agree on -trimpath. verify runs vet once,
 # instead of go test for each build mode.
 export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath -vet=off
@@ -80,7 +80,7 @@ test-overlapped: setup
 
 # The end-to-end package takes longest, so it starts first.
 test-unit: setup ## unit, property, compatibility and end-to-end tests
-	$(GO) test -timeout 30m -skip '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/e2e $$($(GO) list ./... | grep -vE '/chaos/(differential|protocol)$$')
+	$(GO) test -timeout 30m -skip '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/suite/e2e $$($(GO) list ./... | grep -vE '/chaos/(differential|protocol)$$')
 
 test-models: setup ## random streams against the reference model, and the exhaustive protocol models
 	$(GO) test -timeout 30m -skip $(MUTANTS) ./chaos/differential ./chaos/protocol
@@ -89,7 +89,7 @@ test-invariants: setup ## the index with its internal checks compiled in
 	$(GO) test -short -tags invariants -skip $(MUTANTS) ./indexer/... ./chaos/differential
 
 test-mutants: setup ## check that the tests detect deliberately broken code
-	$(GO) test -timeout 30m -run '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/e2e $$(grep -rl --include='*_test.go' '^func Test.*$(MUTANTS)' . | xargs dirname | sort -u)
+	$(GO) test -timeout 30m -run '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/suite/e2e $$(grep -rl --include='*_test.go' '^func Test.*$(MUTANTS)' . | xargs dirname | sort -u)
 
 test-cluster: setup ## the promise, parity and bad-input tests on three nodes
 	KVCLUSTER_TEST_NODES=3 $(GO) test $(E2E) -run '^Test(Promise|Parity|$(BAD_INPUT))'
@@ -145,13 +145,13 @@ $(ENVOY): Makefile
 
 .PHONY: test-envoy bench-routers demo-model
 test-envoy: build $(ENVOY) ## the picker behind Envoy: set-ups, routes, faults, and both front ends' peak memory; installs Envoy
-	$(GO) test -tags ondemand -count=1 -parallel 8 -skip AIGateway ./cmd/internal/envoy -envoy=$(abspath $(ENVOY)) -kvcluster=$(abspath $(BIN))
+	$(GO) test -tags ondemand -count=1 -parallel 8 -skip AIGateway ./cmd/internal/suite/envoy -envoy=$(abspath $(ENVOY)) -kvcluster=$(abspath $(BIN))
 
 AIGW := $(abspath bin/.aigw)
 .PHONY: test-ai-gateway
 test-ai-gateway: build ## the picker behind Envoy AI Gateway, in a network namespace; installs the gateway
 	@deploy/setup.sh namespaces
-	$(GO) test -tags ondemand -count=1 -v -exec '$(abspath deploy/aigateway.sh) $(AIGW)' -run '^TestAIGateway$$' ./cmd/internal/envoy \
+	$(GO) test -tags ondemand -count=1 -v -exec '$(abspath deploy/aigateway.sh) $(AIGW)' -run '^TestAIGateway$$' ./cmd/internal/suite/envoy \
 		-aigw=$(AIGW)/aigw -envoy=$(AIGW)/bin/envoy -kvcluster=$(abspath $(BIN))
 
 .PHONY: test-readme
@@ -182,14 +182,14 @@ engines-record: ## record the streams that make test replays from vLLM and SGLan
 	@for engine in $(ENGINES); do chaos/engines/run.sh $(abspath $(ENGINES_ENV)) $$engine $(SCENARIOS) --record chaos/engines/recorded/testdata || exit; done
 
 parity: setup ## the whole conversation trace through real sockets in every format, every answer compared (half an hour)
-	$(GO) test ./cmd/internal/e2e -run '^TestParity' -parity.requests=-1 -timeout 3h -v
+	$(GO) test ./cmd/internal/suite/e2e -run '^TestParity' -parity.requests=-1 -timeout 3h -v
 
 soak: setup ## check for SOAK that no score is too high under traffic, restarts and loss
-	$(GO) test ./cmd/internal/e2e -run '^TestPromise2NeverMore$$' -soak=$(SOAK) -timeout 24h -v
+	$(GO) test ./cmd/internal/suite/e2e -run '^TestPromise2NeverMore$$' -soak=$(SOAK) -timeout 24h -v
 
 NODES     ?= 5
 survive: setup ## check scores and failover times on NODES nodes during joins, leaves, kills and pauses
-	$(GO) test ./cmd/internal/e2e -run '^TestCluster(Survives|PausedOwner)$$' -survive.nodes=$(NODES) -timeout 1h -v
+	$(GO) test ./cmd/internal/suite/e2e -run '^TestCluster(Survives|PausedOwner)$$' -survive.nodes=$(NODES) -timeout 1h -v
 
 BINARY   ?= $(BIN)
 FAULTS   ?= 0
@@ -212,7 +212,7 @@ chaos-runner: setup
 	@$(GO) build -o bin/chaos ./chaos/run
 
 oplist: setup ## the op lists with known answers through sockets: a node alone, and every node of a cluster of five (half an hour)
-	$(GO) test ./cmd/internal/e2e -run '^TestOpList$$' -oplist.full -timeout 2h -v
+	$(GO) test ./cmd/internal/suite/e2e -run '^TestOpList$$' -oplist.full -timeout 2h -v
 
 protocol: setup ## the models of the protocol at their larger bounds (minutes, some GB)
 	$(GO) test ./chaos/protocol -deep -timeout 2h -v -run Deep
@@ -284,7 +284,7 @@ vulncheck: setup ## known vulnerabilities that the shipped code can reach; VULND
 FIXTURE_BIN ?= $(BIN)
 .PHONY: fixture
 fixture: build ## record data directories and golden responses as compatibility fixture NAME (five minutes)
-	$(GO) test -tags ondemand ./cmd/internal/compat -count=1 -v -timeout 20m -run '^TestWriteFixture$$' \
+	$(GO) test -tags ondemand ./cmd/internal/suite/compat -count=1 -v -timeout 20m -run '^TestWriteFixture$$' \
 		-fixture.name=$(or $(NAME),$(error usage: make fixture NAME=format-3)) -fixture.bin=$(abspath $(FIXTURE_BIN)) $(FIXTURE_ARGS)
 
 fix: ## apply formatting and go fix

@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/contract"
 )
 
-// The HTTP contract over a node made of plain maps. cmd/internal/e2e runs the same table
+// The HTTP contract over a node made of plain maps. cmd/internal/suite/e2e runs the same table
 // on a node and on a cluster of five.
 func TestContract(t *testing.T) {
 	f := setup(t, Config{TestEndpoints: true})

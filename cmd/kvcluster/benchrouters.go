@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routebench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/routebench"
 )
 
 type benchRoutersCmd struct {

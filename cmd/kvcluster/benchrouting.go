@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/routebench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/routebench"
 )
 
 type benchRoutingCmd struct {

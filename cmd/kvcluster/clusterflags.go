@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/keyring"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/keyring"
 )
 
 // clusterFlags make a node a member of a cluster; without a data folder it is alone.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/live"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/live"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/router/client"
 )

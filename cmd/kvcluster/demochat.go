@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/mockfleet"
-	"github.com/kvcluster/kvcluster/cmd/internal/proxy"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 

@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )

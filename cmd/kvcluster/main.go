@@ -20,7 +20,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/resources"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 )
 
 // Exit codes, so that scripts can tell what happened.

@@ -5,7 +5,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/extproc"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/picker"
 )
 
 const maxFallbacks = 8
@@ -34,7 +34,7 @@ Examples:
 
 // Run serves until interrupted.
 func (c *pickerCmd) Run(a *app) (err error) {
-	cfg := extproc.Defaults(c.Server)
+	cfg := picker.Defaults(c.Server)
 	cfg.Fallbacks, cfg.MaxStreams, cfg.DrainDelay, cfg.Drain = c.Fallbacks, c.MaxStreams, c.DrainDelay, c.Drain
 	cfg.GatewayAuth = c.GatewayAuth
 	if cfg.Config, err = c.routingConfig(); err != nil {
@@ -54,11 +54,11 @@ func (c *pickerCmd) Run(a *app) (err error) {
 	}
 	defer files.watch(a.log)()
 	if cfg.TLS == nil && !c.Plaintext {
-		if cfg.TLS, err = extproc.SelfSigned(); err != nil {
+		if cfg.TLS, err = picker.SelfSigned(); err != nil {
 			return fmt.Errorf("create a self-signed certificate: %w", err)
 		}
 	}
-	server, err := extproc.New(cfg, a.log)
+	server, err := picker.New(cfg, a.log)
 	if err != nil {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)
 	}

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/proxy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
 )
 
 type proxyCmd struct {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/mockfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
 // Engines are registered by URL alone, and the demo's curl body finds its cache on repetition.

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/mockfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
 // readmePrelude stands in for make and vLLM, and for a user who waits between commands.

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/mockfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
 // enginePod fronts a mock engine. After SIGTERM it behaves like vLLM: /health stays at 200, and

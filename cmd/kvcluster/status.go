@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/live"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/live"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/live"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/live"
 )
 
 type topCmd struct {

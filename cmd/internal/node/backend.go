@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/cmd/internal/resources"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/shard"

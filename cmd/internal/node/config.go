@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/cmd/internal/keyring"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/keyring"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/shard"

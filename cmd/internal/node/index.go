@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/resources"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/tree"

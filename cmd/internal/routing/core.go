@@ -25,7 +25,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"

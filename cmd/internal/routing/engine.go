@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 )
 
 // engine is one HTTP server. It persists across refreshes of the fleet.

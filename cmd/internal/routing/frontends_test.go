@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/extproc"
-	"github.com/kvcluster/kvcluster/cmd/internal/proxy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/picker"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
 )
 
@@ -68,9 +68,9 @@ func startProxy(t *testing.T, cfg routing.Config) frontEnd {
 }
 
 func startPicker(t *testing.T, core routing.Config) frontEnd {
-	cfg := extproc.Defaults("")
+	cfg := picker.Defaults("")
 	cfg.Config, cfg.DrainDelay, cfg.Drain = core, 0, time.Second
-	s := checked(extproc.New(cfg, slog.New(slog.DiscardHandler)))
+	s := checked(picker.New(cfg, slog.New(slog.DiscardHandler)))
 	address := serveUntilCleanup(t, func(ctx context.Context, l net.Listener) error { return s.Serve(ctx, l, nil) })
 	conn := checked(grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials())))
 	t.Cleanup(func() { conn.Close() })

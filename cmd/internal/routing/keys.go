@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
 )
 

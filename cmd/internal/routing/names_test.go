@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 )
 
 // testCatalog takes "MODEL KIND ADAPTER..." for each worker. A worker without a kind lists nothing.

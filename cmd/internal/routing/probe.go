@@ -9,7 +9,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 )
 
 // An engine's output proves its health, so only silent engines are probed:

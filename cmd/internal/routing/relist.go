@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"regexp"
 	"sync"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
 )
 

@@ -352,7 +352,7 @@ type answer struct {
 // generated one of the same shape otherwise.
 func traceOf(t *testing.T, name string, n int) *trace.Trace {
 	t.Helper()
-	path := filepath.Join("..", "..", "..", "..", "shared", "traces", name)
+	path := filepath.Join("..", "..", "..", "..", "..", "shared", "traces", name)
 	tr, err := trace.ReadFile(path)
 	if os.IsNotExist(err) || err != nil {
 		if _, statErr := os.Stat(path); statErr == nil {

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/mockfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/proxy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
 )
 
 const (

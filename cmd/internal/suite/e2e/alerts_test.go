@@ -29,7 +29,7 @@ import (
 
 // alertRules maps the name of each alert to its expression.
 func alertRules(t *testing.T) map[string]string {
-	raw, err := os.ReadFile("../../../deploy/alerts.yml")
+	raw, err := os.ReadFile("../../../../deploy/alerts.yml")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
-	"github.com/kvcluster/kvcluster/cmd/internal/envoy"
+	"github.com/kvcluster/kvcluster/cmd/internal/suite/envoy"
 )
 
 func port(address string) string { return address[strings.LastIndex(address, ":")+1:] }

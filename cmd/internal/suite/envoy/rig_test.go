@@ -23,7 +23,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/rig"
-	"github.com/kvcluster/kvcluster/cmd/internal/mockfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
 var (
@@ -108,7 +108,7 @@ func startSite(t *testing.T, nodes, pickers int, flags []string, edit func(*site
 		s.nodes, index = append(s.nodes, n), append(index, n.URL)
 	}
 	must(t, s.fleet.Register(t.Context(), index[0], "engine"))
-	options := Options{Binary: *envoyBinary, Config: "../../../deploy/envoy.yaml", Dir: dir}
+	options := Options{Binary: *envoyBinary, Config: "../../../../deploy/envoy.yaml", Dir: dir}
 	peers, err := rig.FreeAddresses(pickers)
 	must(t, err)
 	for i := range pickers {

@@ -54,7 +54,7 @@ func startFrontEnd(t *testing.T, command string, edit func(*Config)) *frontEnd {
 	f.url, f.monitoring = "http://"+at[0], "http://"+at[1]
 	must(t, f.process.AwaitHTTP(t.Context(), f.monitoring+"/ready"))
 	if command == "picker" {
-		e, err := Start(t.Context(), Options{Binary: *envoyBinary, Config: "../../../deploy/envoy.yaml", Dir: dir, Pickers: []Picker{{at[0], at[2]}}, Edit: edit})
+		e, err := Start(t.Context(), Options{Binary: *envoyBinary, Config: "../../../../deploy/envoy.yaml", Dir: dir, Pickers: []Picker{{at[0], at[2]}}, Edit: edit})
 		must(t, err)
 		watch(t, e.Process)
 		f.url = e.URL

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
-	"github.com/kvcluster/kvcluster/cmd/internal/mockfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
 // settleTime lets new routers subscribe, replay events and join their mesh while the trace is paused.

@@ -1,9 +1,9 @@
-// Package extproc is the endpoint picker of the Gateway API Inference Extension: an Envoy
+// Package picker is the endpoint picker of the Gateway API Inference Extension: an Envoy
 // external processor that tells a gateway which engine package routing chose.
 //
 // A gateway opens one gRPC stream per HTTP request (exchange.go). The picker never ends a
 // stream before the gateway does, because Envoy then drops response chunks.
-package extproc
+package picker
 
 import (
 	"context"

@@ -25,7 +25,7 @@ var buildOnce = sync.OnceValues(func() (string, error) {
 		return "", err
 	}
 	out := filepath.Join(dir, "kvcluster")
-	cmd := exec.Command("go", "build", "-o", out, "../../kvcluster")
+	cmd := exec.Command("go", "build", "-o", out, "../../../kvcluster")
 	if msg, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the command: %w\n%s", err, msg)
 	}

@@ -17,7 +17,7 @@ import (
 
 func TestCompatibility(t *testing.T) {
 	bin := filepath.Join(t.TempDir(), "kvcluster")
-	command(t, "go", "build", "-o", bin, "../../kvcluster")
+	command(t, "go", "build", "-o", bin, "../../../kvcluster")
 	flags := flagsOf(t, bin)
 	fixtures, err := os.ReadDir("testdata")
 	must(t, err)

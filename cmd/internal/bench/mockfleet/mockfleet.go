@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
-	"github.com/kvcluster/kvcluster/cmd/internal/proxy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/transport"

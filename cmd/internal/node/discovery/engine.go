@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )

@@ -34,7 +34,7 @@ func (r release) binary(t *testing.T) string {
 	}
 	building.Lock()
 	defer building.Unlock()
-	root, err := filepath.Abs("../../..")
+	root, err := filepath.Abs("../../../..")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -31,7 +31,7 @@ var fullLists = flag.Bool("oplist.full", false, "play the whole op lists of the 
 // something else than the list says, and which are equal is the same.
 func TestOpList(t *testing.T) {
 	overlap(t, mostlyIdle)
-	tr, err := trace.ReadFile(filepath.Join("..", "..", "..", "..", "shared", "traces", oplist.Conversation))
+	tr, err := trace.ReadFile(filepath.Join("..", "..", "..", "..", "..", "shared", "traces", oplist.Conversation))
 	if errors.Is(err, os.ErrNotExist) {
 		tr, err = trace.Generate(trace.DefaultGenerate(600))
 	}
