@@ -9,9 +9,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// gate loads the slot's gate. Without sl.mu, the fence is no older than the epoch.
+// gate loads the slot's gate. Even without sl.mu, the fence that it returns is no older than the epoch.
 func (sl *slot) gate() transfer.Gate {
-	g := transfer.Gate{Life: sl.life.Load(), Epoch: sl.tenure.Load(), Retired: sl.retired.Load()}
+	g := transfer.Gate{Life: sl.incarnation.Load(), Epoch: sl.epoch.Load(), Retired: sl.retired.Load()}
 	if f := sl.fence.Load(); f != nil {
 		g.Fence = *f
 	}
@@ -27,37 +27,38 @@ func (sl *slot) become(next transfer.Gate) {
 	}
 	sl.retired.Store(next.Retired)
 	if next.Life != old.Life {
-		sl.life.Store(0)
+		sl.incarnation.Store(0)
 		for _, r := range sl.group.ofSlot(sl.number) {
 			r.state.Store(0)
-			r.tenure.Store(0)
+			r.epoch.Store(0)
 			r.sequence.Store(0)
 		}
 		sl.mu.cursor = copywire.Cursor{}
 	}
-	sl.tenure.Store(next.Epoch)
+	sl.epoch.Store(next.Epoch)
 	if next.Life != old.Life || old.Epoch == 0 {
-		sl.alone.Store(next.Epoch)
+		sl.quiescedEpoch.Store(next.Epoch)
 	} else if next.Epoch != old.Epoch {
-		sl.keeps.Store(true)
+		sl.mayHaveKept.Store(true)
 	}
-	sl.life.Store(next.Life)
+	sl.incarnation.Store(next.Life)
 }
 
-// current reports that admit would accept h and change nothing. It is inlined for frames.
+// current reports whether admit would accept h without changing the gate. It is the inlined fast path for
+// frames.
 func (sl *slot) current(h *indexer.Header) bool {
-	return sl.life.Load() == h.Life && sl.tenure.Load() == h.Tenure
+	return sl.incarnation.Load() == h.Life && sl.epoch.Load() == h.Tenure
 }
 
-// admit decides on a message for the replica that h names and carrier writes; noCarrier stands for
-// a message about the whole slot. It returns the slot if the message is admitted.
+// admit checks a message from carrier for the replica that h names. Pass noCarrier for a message about the
+// whole slot. It returns the slot if the message is admitted, and nil otherwise.
 func (o *Owner) admit(kind transfer.MessageKind, h indexer.Header, carrier uint32) (*slot, transfer.Verdict) {
 	sl := o.table.lookup(h.Group, h.Slot)
 	if sl == nil && kind == transfer.MessageClaim && inBounds(h.Group, h.Slot) {
 		sl = o.table.slot(h.Group, h.Slot)
 	}
 	if sl == nil {
-		o.count.ignored[ignoredLife].Add(1)
+		o.count.ignored[ignoredIncarnation].Add(1)
 		return nil, transfer.RefusedLife
 	}
 	sl.mu.Lock()
@@ -68,68 +69,68 @@ func (o *Owner) admit(kind transfer.MessageKind, h indexer.Header, carrier uint3
 	return sl, transfer.Admitted
 }
 
-// admitLocked is the only place that refuses by incarnation or epoch. A replica that it takes out
-// of service stays whole up to its label, for a failover.
+// admitLocked is the only place that refuses a message by incarnation or epoch. If a refusal closes an open
+// replica, that replica stays intact, so that a failover can adopt it. The caller holds sl.mu.
 func (o *Owner) admitLocked(sl *slot, kind transfer.MessageKind, h indexer.Header, carrier uint32) transfer.Verdict {
 	old := sl.gate()
 	next, v := old.Admit(kind, h.Life, h.Tenure)
 	if next != old {
 		sl.become(next)
 	}
-	if v == transfer.Admitted || v == transfer.RefusedEpoch && kind == transfer.MessageFrame && o.cfg.broken.oldTenure {
+	if v == transfer.Admitted || v == transfer.RefusedEpoch && kind == transfer.MessageFrame && o.cfg.broken.oldEpoch {
 		return transfer.Admitted
 	}
 	o.count.ignored[ignoredFor[v]].Add(1)
-	// This node releases a stream only after it has applied its own writes, so it misses none.
+	// Local replicas stay open: this node releases a stream only after it has applied its own writes.
 	r := sl.group.record(h.Partition, h.Slot)
-	if carrier != localCarrier && phase(r.load()) >= filled && v.Outdates(r.tenure.Load(), h.Tenure) && r.close(carrier, true) {
-		sl.keeps.Store(true)
+	if carrier != localCarrier && phase(r.load()) >= resynced && v.Outdates(r.epoch.Load(), h.Tenure) && r.close(carrier, true) {
+		sl.mayHaveKept.Store(true)
 	}
 	return v
 }
 
-// admit is Owner.admit for a message that may bring a new epoch over a session. It also waits until
-// nothing of older epochs is on its way to the index, because whatever raised the epoch need not
-// have waited. A nil slot means that the message is not to be applied.
-func (w *worker) admit(ctx context.Context, kind transfer.MessageKind, h indexer.Header, carrier uint32) (*slot, error) {
+// admit is Owner.admit for a session's message that may introduce a new epoch. It also waits until no frame
+// of an older epoch is in flight to the index, because the call that raised the epoch may not have waited.
+// A nil slot means that the message must not be applied.
+func (w *sessionWorker) admit(ctx context.Context, kind transfer.MessageKind, h indexer.Header, carrier uint32) (*slot, error) {
 	sl, _ := w.o.admit(kind, h, carrier)
-	if sl == nil || sl.alone.Load() == h.Tenure || kind == transfer.MessageFrame && w.o.cfg.broken.oldTenure {
+	if sl == nil || sl.quiescedEpoch.Load() == h.Tenure || kind == transfer.MessageFrame && w.o.cfg.broken.oldEpoch {
 		return sl, nil
 	}
 	return w.awaitTurn(ctx, h, carrier)
 }
 
-// awaitTurn waits for the other writers of a slot. They do not wait for w meanwhile, so h has to
-// be admitted again.
-func (w *worker) awaitTurn(ctx context.Context, h indexer.Header, carrier uint32) (*slot, error) {
+// awaitTurn waits until the slot's other writers have applied their writes. They do not wait for w
+// meanwhile and may raise the epoch, so h is admitted again afterwards.
+func (w *sessionWorker) awaitTurn(ctx context.Context, h indexer.Header, carrier uint32) (*slot, error) {
 	if err := w.quiesce(ctx, h.Group, h.Slot); err != nil {
 		return nil, fmt.Errorf("tenure %d of slot %d of group %d: %w", h.Tenure, h.Slot, h.Group, err)
 	}
 	sl, _ := w.o.admit(transfer.MessageSequel, h, carrier)
 	if sl != nil {
-		sl.alone.Store(h.Tenure)
+		sl.quiescedEpoch.Store(h.Tenure)
 	}
 	return sl, nil
 }
 
-func header(l copywire.SlotLife, tenure uint64, p indexer.PartitionID) indexer.Header {
-	return indexer.Header{Group: l.Group, Slot: l.Slot, Life: l.Life, Tenure: tenure, Partition: p}
+func header(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) indexer.Header {
+	return indexer.Header{Group: l.Group, Slot: l.Slot, Life: l.Life, Tenure: epoch, Partition: p}
 }
 
-// SetFence refuses all assignment epochs of an incarnation below tenure, also if its first message
-// arrives later. Their replicas cannot be read until they are carried into a later epoch, except
-// those of the epoch readable (rule H3); 0 = none. It does not wait.
-func (o *Owner) SetFence(l copywire.SlotLife, tenure, readable uint64) {
+// SetFence refuses all assignment epochs below epoch for an incarnation, even if the incarnation's first
+// message arrives later. Replicas of those epochs are unreadable until they are carried into a later epoch.
+// Replicas of the epoch readable are exempt (rule H3); 0 exempts none. SetFence does not block.
+func (o *Owner) SetFence(l copywire.SlotLife, epoch, readable uint64) {
 	o.fence(l, func(transfer.Fence) transfer.Fence {
-		return transfer.Fence{Life: l.Life, Epoch: tenure, Readable: readable}
+		return transfer.Fence{Life: l.Life, Epoch: epoch, Readable: readable}
 	})
 }
 
 // Fence is SetFence without a readable epoch, but does not end a handover to the same epoch.
-func (o *Owner) Fence(l copywire.SlotLife, tenure uint64) {
+func (o *Owner) Fence(l copywire.SlotLife, epoch uint64) {
 	o.fence(l, func(f transfer.Fence) transfer.Fence {
-		if f.Life != l.Life || f.Epoch != tenure {
-			f = transfer.Fence{Life: l.Life, Epoch: tenure}
+		if f.Life != l.Life || f.Epoch != epoch {
+			f = transfer.Fence{Life: l.Life, Epoch: epoch}
 		}
 		return f
 	})
@@ -147,7 +148,7 @@ func (o *Owner) fence(l copywire.SlotLife, next func(transfer.Fence) transfer.Fe
 	}
 }
 
-// update applies a transition to the slot's gate and returns the result.
+// update applies a transition to the slot's gate under sl.mu and returns the result.
 func (sl *slot) update(step func(transfer.Gate) transfer.Gate) transfer.Gate {
 	sl.mu.Lock()
 	defer sl.mu.Unlock()

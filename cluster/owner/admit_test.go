@@ -15,8 +15,8 @@ func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 	const successor = 9
 	for name, last := range map[string]func(*stream) []byte{
 		"frame": func(s *stream) []byte { return copywire.AppendFrame(nil, s.drop(0, 2)) },
-		"close": func(s *stream) []byte { return copywire.AppendClose(nil, s.SlotLife, s.tenure, list(0)) },
-		"fill":  func(s *stream) []byte { return s.fill(0)[0] },
+		"close": func(s *stream) []byte { return copywire.AppendClose(nil, s.SlotLife, s.epoch, list(0)) },
+		"fill":  func(s *stream) []byte { return s.resyncPayloads(0)[0] },
 	} {
 		for _, fenceFirst := range []bool{false, true} {
 			err := inWorld(t, mutant{}, func(w *world) error {
@@ -24,13 +24,13 @@ func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				begin := func() { w.owner.BeginHandover(s.SlotLife, s.tenure, successor) }
+				begin := func() { w.owner.BeginHandover(s.SlotLife, s.epoch, successor) }
 				if !fenceFirst {
 					begin()
 				}
 				w.owner.Fence(s.SlotLife, successor)
 				a.send(last(s))
-				if err := a.settled(); err != nil {
+				if err := a.awaitAcks(); err != nil {
 					return err
 				}
 				if fenceFirst {
@@ -43,7 +43,7 @@ func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 				if !slices.Equal(current, []bool{false, true}) {
 					err = fmt.Errorf("the labels of partitions 0 and 5 are current: %v", current)
 				}
-				return errors.Join(err, w.isNot("missed a message", s, 0), w.is("missed nothing", s, 5))
+				return errors.Join(err, w.wantUnreadable("missed a message", s, 0), w.wantReadable("missed nothing", s, 5))
 			})
 			if err != nil {
 				t.Errorf("%s, fence first %t: %v", name, fenceFirst, err)

@@ -13,15 +13,14 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// Adopt fences off all tenures of a slot below this one. When it returns, what had been
-// received under them before is applied and nothing of them will be; the labels say
-// what is here (rule T1). Errors wrap ErrTenure when a newer tenure is known, ErrLife
-// when the slot has another life.
-func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, tenure uint64) (copywire.Labels, error) {
+// Adopt fences all assignment epochs of a slot below epoch and returns the applied positions of the slot's
+// replicas (rule T1). On return, all frames admitted under older epochs are applied, and no more will be
+// admitted. The error wraps ErrTenure if a higher epoch is known, and ErrLife if the incarnation has ended.
+func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, epoch uint64) (copywire.Labels, error) {
 	fail := func(err error) (copywire.Labels, error) {
-		return copywire.Labels{}, fmt.Errorf("adopt %v under tenure %d: %w", l, tenure, err)
+		return copywire.Labels{}, fmt.Errorf("adopt %v under tenure %d: %w", l, epoch, err)
 	}
-	sl, v := o.admit(transfer.MessageClaim, header(l, tenure, 0), noCarrier)
+	sl, v := o.admit(transfer.MessageClaim, header(l, epoch, 0), noCarrier)
 	switch v {
 	case transfer.RefusedLife:
 		return fail(ErrLife)
@@ -33,28 +32,28 @@ func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, tenure uint64) (
 			return fail(err)
 		}
 	}
-	sl.alone.Store(tenure)
-	labels := o.Labels(l)
-	if sl.tenure.Load() != tenure {
+	sl.quiescedEpoch.Store(epoch)
+	positions := o.Labels(l)
+	if sl.epoch.Load() != epoch {
 		return fail(ErrTenure)
 	}
-	return labels, nil
+	return positions, nil
 }
 
-// Labels are the open copies of a slot here, and its last cursor. They are exact after
-// Adopt; before it, frames may be on their way to the index that they count already.
+// Labels returns the applied positions (Label) of the slot's intact replicas, and its last cursor. The
+// positions are exact after Adopt. Before that, they may include frames that are in flight to the index.
 func (o *Owner) Labels(l copywire.SlotLife) copywire.Labels {
 	var out copywire.Labels
 	sl := o.table.lookup(l.Group, l.Slot)
-	if sl == nil || sl.life.Load() != l.Life {
+	if sl == nil || sl.incarnation.Load() != l.Life {
 		return out
 	}
-	now := currency{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: ^uint64(0)}
+	check := readCheck{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: ^uint64(0)}
 	out.Copies = slices.Grow(out.Copies, len(elements(&sl.group.columns)))
 	for p, r := range sl.group.ofSlot(l.Slot) {
-		if s := r.state.Load(); whole(s) {
+		if s := r.state.Load(); intact(s) {
 			out.Copies = append(out.Copies, copywire.Label{
-				Partition: p, Current: phase(s) == open && now.current(carrierOf(s)), Tenure: r.tenure.Load(), Sequence: r.sequence.Load(),
+				Partition: p, Current: phase(s) == open && check.current(carrierOf(s)), Tenure: r.epoch.Load(), Sequence: r.sequence.Load(),
 			})
 		}
 	}
@@ -69,29 +68,29 @@ func (o *Owner) serveAdopt(ctx context.Context, _ string, req []byte) ([]byte, e
 	if err != nil {
 		return nil, err
 	}
-	labels, err := o.Adopt(ctx, r.SlotLife, r.Tenure)
+	positions, err := o.Adopt(ctx, r.SlotLife, r.Tenure)
 	if err != nil {
 		return nil, err
 	}
-	return labels.Append(nil), nil
+	return positions.Append(nil), nil
 }
 
-// Methods are the calls that an owner answers, for link.Hub.Handle.
+// Methods returns the owner's RPC handlers by method name, for link.Hub.Handle.
 func (o *Owner) Methods() map[string]link.CallHandler {
 	return map[string]link.CallHandler{
 		copywire.MethodDump: o.serveDump, copywire.MethodPeek: o.servePeek, copywire.MethodAdopt: o.serveAdopt,
 	}
 }
 
-// retirement is a life that is over.
+// retirement is a queued call of Retire.
 type retirement struct {
 	slot catalog.Retired
 	done func(error)
 }
 
-// Retire ends a life: from now on nothing of it is taken any more. done is called when
-// the index holds nothing of it, from a goroutine of Run, with the error if that failed;
-// it must not wait.
+// Retire queues the end of an incarnation: Run refuses its further messages and purges it from the index.
+// A goroutine of Run then calls done with nil, or with the error if the purge failed. If Run has ended,
+// Retire itself calls done with ErrClosed. done must not block.
 func (o *Owner) Retire(r catalog.Retired, done func(error)) {
 	o.mu.Lock()
 	ended := o.mu.ended
@@ -106,13 +105,13 @@ func (o *Owner) Retire(r catalog.Retired, done func(error)) {
 	o.signal()
 }
 
-// retire carries out retirements, with one wait for all of them.
+// retire performs a batch of retirements. It waits for the sessions' writes once for the whole batch.
 func (o *Owner) retire(ctx context.Context, all []retirement) {
 	purge := make([]bool, len(all))
 	for i, r := range all {
 		g, s := indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot)
 		if inBounds(g, s) {
-			// What the index has stays if the slot has a newer life.
+			// Do not purge if the slot already has a newer incarnation.
 			purge[i] = o.table.slot(g, s).update(func(g transfer.Gate) transfer.Gate { return g.Retire(r.slot.Life) }).Life == 0
 		}
 	}
@@ -123,7 +122,7 @@ func (o *Owner) retire(ctx context.Context, all []retirement) {
 	for i, r := range all {
 		failed := err
 		if failed == nil && purge[i] && o.cfg.FlushLocal != nil {
-			// This node's own copy may be being filled, by a writer that nobody else waits for.
+			// A local replica may be in a resync, whose writer awaitAll does not cover.
 			failed = o.cfg.FlushLocal(ctx, indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot))
 		}
 		if failed == nil && purge[i] {

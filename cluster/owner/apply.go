@@ -10,9 +10,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// frame applies a frame if its copy is open, of this life, written by the session of w,
-// and not fenced off; otherwise it is ignored and counted.
-func (w *worker) frame(ctx context.Context, m *copywire.Message) error {
+// frame applies a frame if the gate admits it and its replica is open or resynced and carried by w.
+// Otherwise the frame is ignored and counted.
+func (w *sessionWorker) frame(ctx context.Context, m *copywire.Message) error {
 	h := m.Frame.Header()
 	sl, r := w.o.table.find(h.Group, h.Partition, h.Slot)
 	if r == nil || !sl.current(&h) {
@@ -21,22 +21,22 @@ func (w *worker) frame(ctx context.Context, m *copywire.Message) error {
 		}
 	}
 	s := r.load()
-	if (phase(s) < filled || carrierOf(s) != w.id) && (r == nil || !w.o.cfg.broken.closedFrame) {
+	if (phase(s) < resynced || carrierOf(s) != w.id) && (r == nil || !w.o.cfg.broken.closedFrame) {
 		w.o.count.ignored[ignoredClosed].Add(1)
 		return nil
 	}
-	r.touch(s)
-	if r.tenure.Load() != h.Tenure {
-		r.tenure.Store(h.Tenure)
+	r.markWritten(s)
+	if r.epoch.Load() != h.Tenure {
+		r.epoch.Store(h.Tenure)
 	}
 	r.sequence.Store(h.Sequence)
 	w.o.count.frames.Add(1)
 	return w.write(r, h, m.Frame)
 }
 
-// write hands a frame to the index. One that breaks the format closes its copy; other
-// errors end the session.
-func (w *worker) write(r *record, h indexer.Header, f indexer.Frame) error {
+// write passes a frame to the index. A malformed frame closes only its replica. Other errors are returned
+// and end the session.
+func (w *sessionWorker) write(r *record, h indexer.Header, f indexer.Frame) error {
 	err := w.writer.Write(f)
 	if errors.Is(err, indexer.ErrFrame) {
 		w.o.fault(r, h, err)
@@ -45,22 +45,24 @@ func (w *worker) write(r *record, h indexer.Header, f indexer.Frame) error {
 	return err
 }
 
-// quiesce waits until the index has applied what others have said of a slot. What
-// the session of w said is applied first: so no two of them wait for each other.
-func (w *worker) quiesce(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {
+// quiesce waits until the index has applied the other writers' frames for a slot. It flushes w's own frames
+// first, so that two workers never wait for each other.
+func (w *sessionWorker) quiesce(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {
 	if w.o.cfg.broken.adoptNoWait {
 		return nil
 	}
 	if err := w.writer.Flush(ctx); err != nil {
 		return err
 	}
-	w.settle()
-	defer w.unsettle()
+	w.markApplied()
+	defer w.markPending()
 	return w.o.quiesce(ctx, g, s, w)
 }
 
-func (o *Owner) quiesce(ctx context.Context, g indexer.GroupID, s indexer.Slot, but *worker) error {
-	if err := o.awaitAll(ctx, but); err != nil {
+// quiesce waits until the index has applied the earlier writes of Sweep, of all sessions other than except,
+// and of this node's fanout for the given slot.
+func (o *Owner) quiesce(ctx context.Context, g indexer.GroupID, s indexer.Slot, except *sessionWorker) error {
+	if err := o.awaitAll(ctx, except); err != nil {
 		return err
 	}
 	if o.cfg.FlushLocal != nil {
@@ -69,15 +71,15 @@ func (o *Owner) quiesce(ctx context.Context, g indexer.GroupID, s indexer.Slot, 
 	return nil
 }
 
-// fill takes a part of a fill. From the first on the copy is that session's; frames
-// are taken behind the last, and it is open when the index has applied that.
-func (w *worker) fill(ctx context.Context, m *copywire.Message) error {
+// resync handles one Fill message. The first part makes this session the replica's carrier. After the last
+// part the replica accepts frames, and it opens once the index has applied that part.
+func (w *sessionWorker) resync(ctx context.Context, m *copywire.Message) error {
 	h := m.Frame.Header()
 	if !inBounds(h.Group, h.Slot) || h.Partition >= maxPartitions {
 		return fmt.Errorf("%w: fill of slot %d of group %d, partition %d", copywire.ErrMessage, h.Slot, h.Group, h.Partition)
 	}
 	if m.First {
-		if ok, err := w.beginFill(ctx, h); !ok {
+		if ok, err := w.claimForResync(ctx, h); !ok {
 			return err
 		}
 	}
@@ -87,7 +89,7 @@ func (w *worker) fill(ctx context.Context, m *copywire.Message) error {
 	}
 	r := sl.group.record(h.Partition, h.Slot)
 	s := r.load()
-	if phase(s) != filling || carrierOf(s) != w.id || r.tenure.Load() != h.Tenure {
+	if phase(s) != resyncing || carrierOf(s) != w.id || r.epoch.Load() != h.Tenure {
 		w.o.count.ignored[ignoredClosed].Add(1)
 		return nil
 	}
@@ -96,31 +98,33 @@ func (w *worker) fill(ctx context.Context, m *copywire.Message) error {
 	}
 	r.sequence.Store(h.Sequence)
 	if w.o.cfg.broken.openFaulty {
-		r.state.Store(makeState(filled, w.id, 0) | written)
-	} else if !r.state.CompareAndSwap(s, makeState(filled, w.id, 0)|written) {
-		return nil // refused meanwhile
+		r.state.Store(makeState(resynced, w.id, 0) | written)
+	} else if !r.state.CompareAndSwap(s, makeState(resynced, w.id, 0)|written) {
+		return nil // a fault has closed the replica meanwhile
 	}
-	w.filled = append(w.filled, r)
-	w.o.count.fills.Add(1)
+	w.resynced = append(w.resynced, r)
+	w.o.count.resyncs.Add(1)
 	return nil
 }
 
-func (w *worker) beginFill(ctx context.Context, h indexer.Header) (bool, error) {
+// claimForResync admits the first part of a resync and moves the replica to the phase resyncing. It reports
+// false if the resync must be ignored.
+func (w *sessionWorker) claimForResync(ctx context.Context, h indexer.Header) (bool, error) {
 	sl, err := w.admit(ctx, transfer.MessageClaim, h, w.id)
 	if sl == nil {
 		return false, err
 	}
-	// Only now: the records of a group without lives are dropped at any moment.
+	// Create the record only after admit: a group without incarnations may lose its records at any time.
 	r := w.o.table.ensureRecord(sl.group, h.Partition, h.Slot)
 	if s := r.state.Load(); phase(s) != closed && carrierOf(s) != w.id {
-		// Another writer of the same tenure. There is none, unless this node took over
-		// from itself.
+		// Another carrier still holds the replica, and admit has waited only for older epochs. A writer in
+		// the same epoch exists only if this node took the stream over from itself.
 		r.close(carrierOf(s), false)
 		if sl, err := w.awaitTurn(ctx, h, w.id); sl == nil {
 			return false, err
 		}
 	}
-	sl.outdate(h.Tenure)
+	sl.dropOlderCursor(h.Tenure)
 	for !w.o.beginResync(r, w.id, h.Tenure) {
 		if err := w.o.sweeping.await(ctx); err != nil {
 			return false, err
@@ -129,8 +133,8 @@ func (w *worker) beginFill(ctx context.Context, h indexer.Header) (bool, error) 
 	return true, nil
 }
 
-// openFresh opens copies of a fresh life: empty, so complete.
-func (w *worker) openFresh(ctx context.Context, m *copywire.Message) error {
+// openFresh handles an Open message. The replicas of a new incarnation are empty, and therefore in sync.
+func (w *sessionWorker) openFresh(ctx context.Context, m *copywire.Message) error {
 	g, h, err := w.claim(ctx, m)
 	if g == nil {
 		return err
@@ -141,7 +145,7 @@ func (w *worker) openFresh(ctx context.Context, m *copywire.Message) error {
 		}
 		r := w.o.table.ensureRecord(g, h.Partition, m.Slot)
 		if !w.o.openRecord(r, w.id, m.Tenure) {
-			// Its sender does not know that there was content: it has to be filled.
+			// The sender does not know that the replica has had content, so request a resync.
 			w.o.count.ignored[ignoredReopen].Add(1)
 			w.o.report(h, w.carrier, "opened as new, but it has had content")
 		}
@@ -149,9 +153,9 @@ func (w *worker) openFresh(ctx context.Context, m *copywire.Message) error {
 	return nil
 }
 
-// claim makes the life and the tenure of a message those of its slot. No group: the
-// message is not to be carried out.
-func (w *worker) claim(ctx context.Context, m *copywire.Message) (*group, indexer.Header, error) {
+// claim admits a message that may begin an incarnation or raise the epoch, and returns the slot's group.
+// A nil group means that the message must not be applied.
+func (w *sessionWorker) claim(ctx context.Context, m *copywire.Message) (*group, indexer.Header, error) {
 	h := header(m.SlotLife, m.Tenure, 0)
 	if !inBounds(m.Group, m.Slot) {
 		return nil, h, fmt.Errorf("%w: %v of %v", copywire.ErrMessage, m.Kind, m.SlotLife)
@@ -163,8 +167,8 @@ func (w *worker) claim(ctx context.Context, m *copywire.Message) (*group, indexe
 	return sl.group, h, nil
 }
 
-// openRecord opens an empty copy. It reports whether it is one.
-func (o *Owner) openRecord(r *record, carrier uint32, tenure uint64) bool {
+// openRecord opens a replica that has never had content, and reports success. It closes any other replica.
+func (o *Owner) openRecord(r *record, carrier uint32, epoch uint64) bool {
 	s := r.state.Load()
 	if s&written != 0 && !o.cfg.broken.reopen {
 		if s != freeing {
@@ -172,24 +176,25 @@ func (o *Owner) openRecord(r *record, carrier uint32, tenure uint64) bool {
 		}
 		return false
 	}
-	r.tenure.Store(tenure)
+	r.epoch.Store(epoch)
 	r.sequence.Store(0)
 	return r.state.CompareAndSwap(s, makeState(open, carrier, o.version.Add(1)))
 }
 
-// close closes copies that a carrier writes.
-func (o *Owner) close(l copywire.SlotLife, tenure uint64, partitions []indexer.PartitionID, carrier uint32) {
+// close closes those of the given replicas that carrier writes.
+func (o *Owner) close(l copywire.SlotLife, epoch uint64, partitions []indexer.PartitionID, carrier uint32) {
 	for _, p := range partitions {
-		if sl, _ := o.admit(transfer.MessageSequel, header(l, tenure, p), carrier); sl != nil {
+		if sl, _ := o.admit(transfer.MessageSequel, header(l, epoch, p), carrier); sl != nil {
 			sl.group.record(p, l.Slot).close(carrier, false)
 		}
 	}
 }
 
-// noteCursor keeps the cursor of a slot, unless its tenure is fenced off. It holds for what
-// its sender has open here. A copy that was kept when an earlier session ended, or that an
-// earlier reader had open, and that has not been carried on or filled since, lacks what came
-// between, so nobody may go on with it any more. It reports whether the slot is known here.
+// noteCursor stores a slot's cursor unless the gate refuses it, and reports whether the slot is known here.
+//
+// The cursor is valid only for the replicas that its sender has open here. A replica left by an earlier
+// session or ingest node, and neither carried over nor resynced since, lacks the batches in between. When the
+// cursor advances, noteCursor abandons such replicas, so that no ingest node continues them.
 func (o *Owner) noteCursor(c copywire.Cursor) bool {
 	sl := o.table.lookup(c.Group, c.Slot)
 	if sl == nil {
@@ -198,9 +203,9 @@ func (o *Owner) noteCursor(c copywire.Cursor) bool {
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
 	if o.admitLocked(sl, transfer.MessageSequel, header(c.SlotLife, c.Tenure, 0), noCarrier) == transfer.Admitted {
-		if old := sl.mu.cursor; (old.Life != c.Life || c.Sequence > old.Sequence) && sl.keeps.Swap(false) && !o.cfg.broken.cursorForKept {
+		if old := sl.mu.cursor; (old.Life != c.Life || c.Sequence > old.Sequence) && sl.mayHaveKept.Swap(false) && !o.cfg.broken.cursorForKept {
 			for _, r := range sl.group.ofSlot(c.Slot) {
-				r.give(c.Tenure)
+				r.abandon(c.Tenure)
 			}
 		}
 		sl.mu.cursor = c
@@ -208,12 +213,12 @@ func (o *Owner) noteCursor(c copywire.Cursor) bool {
 	return true
 }
 
-// outdate forgets the cursor of an earlier tenure: what a later one fills may not be as
-// far, since it was the best that could be reached.
-func (sl *slot) outdate(tenure uint64) {
+// dropOlderCursor discards the slot's cursor if it predates epoch. A resync in a later epoch copies the best
+// reachable replica, which may be behind that cursor.
+func (sl *slot) dropOlderCursor(epoch uint64) {
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
-	if sl.mu.cursor.Tenure < tenure {
+	if sl.mu.cursor.Tenure < epoch {
 		sl.mu.cursor = copywire.Cursor{}
 	}
 }

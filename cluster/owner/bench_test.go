@@ -13,14 +13,14 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// freeLinks acknowledges to nobody.
-type freeLinks struct{ acked uint64 }
+// nullLinks records acknowledgements without sending them, and treats every session as current.
+type nullLinks struct{ acked uint64 }
 
-func (l *freeLinks) Ack(_ link.Session, n uint64) { l.acked = n }
-func (*freeLinks) Current(link.Session) bool      { return true }
-func (*freeLinks) End(link.Session)               {}
+func (l *nullLinks) Ack(_ link.Session, n uint64) { l.acked = n }
+func (*nullLinks) Current(link.Session) bool      { return true }
+func (*nullLinks) End(link.Session)               {}
 
-// nullIndex takes frames and does nothing: what is left is the owner's own cost.
+// nullIndex discards frames, so that a benchmark measures only the owner.
 type nullIndex struct{ indexer.Index }
 
 type nullWriter struct{ indexer.Writer }
@@ -37,7 +37,8 @@ func cpu() (d time.Duration) {
 	return d
 }
 
-// benchFrames are payloads of a slot that stores n blocks and drops them again.
+// benchFrames returns an Open payload per slot, and frames that store and then drop the given number of
+// blocks in each of four partitions.
 func benchFrames(slots, blocks int) (open, frames [][]byte) {
 	var b indexer.FrameBuilder
 	for s := range slots {
@@ -61,9 +62,9 @@ func benchFrames(slots, blocks int) (open, frames [][]byte) {
 	return open, frames
 }
 
-// BenchmarkFrame is what a frame costs from OnFrame on, in CPU time of the process, with
-// the queue, decoding, checks and labels, into nothing and into the tree. Half of the
-// frames store so many blocks, the others drop them.
+// BenchmarkFrame measures the process CPU time per frame from OnFrame on: queueing, decoding, checks and
+// position updates, with a null index and with the tree. Half of the frames store blocks, and the other half
+// drop them.
 func BenchmarkFrame(b *testing.B) {
 	for _, into := range []string{"nothing", "tree"} {
 		for _, blocks := range []int{1, 8, 64} {
@@ -84,7 +85,7 @@ func BenchmarkFrame(b *testing.B) {
 }
 
 func benchFrame(b *testing.B, x indexer.Index, blocks int) {
-	links := &freeLinks{}
+	links := &nullLinks{}
 	o, err := New(Config{Name: "o", Index: x, Links: links, Logger: quietLog,
 		Broken: func(context.Context, string, indexer.Header) error { return nil }})
 	if err != nil {
@@ -93,7 +94,7 @@ func benchFrame(b *testing.B, x indexer.Index, blocks int) {
 	s := link.Session{Peer: "a", SenderBoot: 1, ReceiverBoot: 1, Number: 1}
 	o.OnSession(s)
 	w := o.route(s)
-	w.writer = x.NewWriter() // the goroutine's work is done here, so that it can be measured
+	w.writer = x.NewWriter() // the benchmark does the worker goroutine's job itself, in order to measure it
 	defer w.writer.Close()
 	n := uint64(0)
 	push := func(p []byte) { n++; o.OnFrame(s, n, p) }
@@ -127,9 +128,9 @@ func benchFrame(b *testing.B, x indexer.Index, blocks int) {
 	}
 }
 
-// BenchmarkUnreadable asks for 2,000 slots, all of which are readable.
+// BenchmarkUnreadable checks 2,000 slots, all of which are readable.
 func BenchmarkUnreadable(b *testing.B) {
-	o, err := New(Config{Name: "o", Index: nullIndex{}, Links: &freeLinks{}, Logger: quietLog,
+	o, err := New(Config{Name: "o", Index: nullIndex{}, Links: &nullLinks{}, Logger: quietLog,
 		Broken: func(context.Context, string, indexer.Header) error { return nil }})
 	if err != nil {
 		b.Fatal(err)
@@ -143,7 +144,7 @@ func BenchmarkUnreadable(b *testing.B) {
 		o.OnFrame(s, uint64(i)+1, p)
 	}
 	w.batch(context.Background(), w.queue.take(nil))
-	lives := func(yield func(indexer.Slot, uint64) bool) {
+	incarnations := func(yield func(indexer.Slot, uint64) bool) {
 		for s := range indexer.Slot(2000) {
 			if !yield(s, 1) {
 				return
@@ -153,15 +154,14 @@ func BenchmarkUnreadable(b *testing.B) {
 	var dst []indexer.Slot
 	b.ReportAllocs()
 	for b.Loop() {
-		if dst = o.Unreadable(dst[:0], o.Mark(), 1<<40, 1, 2, lives); len(dst) != 0 {
+		if dst = o.Unreadable(dst[:0], o.Mark(), 1<<40, 1, 2, incarnations); len(dst) != 0 {
 			b.Fatalf("%d unreadable", len(dst))
 		}
 	}
 }
 
-// TestFrameAllocates: a frame costs no allocation.
-func TestFrameAllocates(t *testing.T) {
-	o, err := New(Config{Name: "o", Index: nullIndex{}, Links: &freeLinks{}, Logger: quietLog,
+func TestFrameDoesNotAllocate(t *testing.T) {
+	o, err := New(Config{Name: "o", Index: nullIndex{}, Links: &nullLinks{}, Logger: quietLog,
 		Broken: func(context.Context, string, indexer.Header) error { return nil }})
 	if err != nil {
 		t.Fatal(err)

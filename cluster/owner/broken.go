@@ -1,13 +1,12 @@
 package owner
 
-// Break switches off the rule that a mutant of this package lacks, by its name, so that a
-// simulation of the whole cluster can be seen to find that out. It is not for production.
-// It reports false for a name that is none.
+// Break disables the named protocol rule (see mutant), so that a cluster simulation can verify that it
+// detects the omission. It reports false for an unknown name. Do not use it in production.
 func (c *Config) Break(rule string) bool {
 	b := &c.broken
 	field := map[string]*bool{
 		"closedFrame":  &b.closedFrame,
-		"oldTenure":    &b.oldTenure,
+		"oldTenure":    &b.oldEpoch,
 		"earlyAck":     &b.earlyAck,
 		"lateDump":     &b.lateDump,
 		"keepCopies":   &b.keepCopies,

@@ -12,84 +12,80 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// Errors, wrapped with operation and subject.
+// Sentinel errors. They are returned wrapped with the operation and its subject.
 var (
-	// ErrConfig: an owner cannot be made from this configuration.
+	// ErrConfig means that the Config is invalid.
 	ErrConfig = errors.New("invalid owner configuration")
-	// ErrBusy: as many dumps are kept as may be; ask again later.
+	// ErrBusy means that a dump would exceed MaxDumps or DumpBytes. Retry later.
 	ErrBusy = errors.New("too many dumps")
-	// ErrNoDump: no such dump, or not any more.
+	// ErrNoDump means that the requested part of a dump does not exist.
 	ErrNoDump = errors.New("no such dump")
-	// ErrTenure: the slot is read under a newer tenure.
+	// ErrTenure means that a higher assignment epoch (Tenure) is known for the slot.
 	ErrTenure = errors.New("older tenure")
-	// ErrLife: the slot has another life here, or this one is retired.
+	// ErrLife means that the incarnation (Life) is retired or is not the slot's current one here.
 	ErrLife = errors.New("not the life of the slot")
-	// ErrClosed: the owner does not run.
+	// ErrClosed means that Run has ended.
 	ErrClosed = errors.New("owner is closed")
 )
 
-// Errors are the sentinels of calls that are served here, by code, for
-// link.Config.Errors.
+// Errors maps wire codes to the sentinel errors of this package's RPCs, for link.Config.Errors.
 func Errors() map[string]error {
 	return map[string]error{
 		"owner-busy": ErrBusy, "owner-nodump": ErrNoDump, "owner-tenure": ErrTenure, "owner-life": ErrLife, "owner-closed": ErrClosed,
 	}
 }
 
-// Links is what an owner needs of link.Hub.
+// Links is the part of link.Hub that an Owner uses.
 type Links interface {
 	Ack(s link.Session, n uint64)
 	Current(s link.Session) bool
 	End(s link.Session)
 }
 
-// Config of an Owner. Name, Index, Links and Broken must be set; zero means the
-// default elsewhere.
+// Config configures an Owner. Name, Index, Links and Broken are required. For other fields, zero selects
+// the default.
 type Config struct {
-	Name  string // of this node
+	Name  string // this node's name
 	Index indexer.Index
 	Links Links
-	// Broken tells the ingest node of a slot that its copy had to be closed here and is
-	// to be filled again: by a call of copywire.MethodRefill, or, when peer is Name, in
-	// this process. It is called again until it returns nil or the session of peer is
-	// over.
+	// Broken notifies a slot's ingest node that a replica here went out of sync and needs a resync. It
+	// calls copywire.MethodRefill, or notifies this process if peer equals Name. The owner retries until
+	// Broken returns nil, the replica no longer needs the resync, or the peer's session ends.
 	Broken func(ctx context.Context, peer string, h indexer.Header) error
-	// FlushLocal returns when every frame of the slot for which NoteLocal said true is
-	// applied; nil = there are no local copies.
+	// FlushLocal blocks until the index has applied every frame of the slot that NoteLocal admitted.
+	// It may be nil if this node writes no replicas itself.
 	FlushLocal func(ctx context.Context, g indexer.GroupID, s indexer.Slot) error
-	// MaxDumps is how many dumps are kept for those who asked for them; 0 = 64.
-	// DumpBytes is how many bytes they have together; 0 = 256 MiB. What exceeds either is
-	// answered ErrBusy.
+	// MaxDumps limits the number of dumps retained for fetching (default 64), and DumpBytes their total
+	// size (default 256 MiB). A dump that would exceed either limit fails with ErrBusy.
 	MaxDumps  int
 	DumpBytes int64
-	// DumpTTL is how long a dump is kept after it was last asked for; 0 = 30 s.
+	// DumpTTL is how long a dump is retained after it was created or last requested (default 30 s).
 	DumpTTL time.Duration
-	// Checkpoint is how many bytes of payload of one session are taken until what they
-	// said is waited for and acknowledged; 0 = 1 MiB, an eighth of a link's window, so
-	// that the sender does not run dry meanwhile.
+	// Checkpoint is the number of payload bytes after which a session flushes and acknowledges. The default
+	// of 1 MiB is an eighth of a link's window, so the sender does not stall during the flush.
 	Checkpoint int
 	Logger     *slog.Logger // nil = slog.Default()
 
 	broken mutant // for tests
 }
 
-// mutant switches off a rule, to see that the tests find it missing.
+// mutant disables protocol rules, so that tests can verify that they detect each omission.
 type mutant struct {
-	closedFrame  bool // apply frames on closed copies
-	oldTenure    bool // take frames of older tenures
+	closedFrame  bool // apply frames to closed replicas
+	oldEpoch     bool // accept frames of older epochs
 	earlyAck     bool // acknowledge before frames are applied
-	lateDump     bool // dump before what came ahead of the fence is applied
-	keepCopies   bool // a new session of a peer leaves the copies of the old one open
-	earlyResume  bool // readable again as soon as the link is, not when all is applied
-	noMark       bool // copies filled during a query count as readable for it
-	earlyOpen    bool // open a filled copy before its content is applied
-	openFaulty   bool // open a filled copy although a frame of the fill was refused
-	reopen       bool // let Open open what has content
-	adoptNoWait  bool // adopt returns before frames of the older tenure are applied
-	fencedOpen   bool // copies of a tenure that is fenced off can be read
-	purgeNoWait  bool // purge a slot while frames of it may be on their way to the index
-	forgetBroken bool // tell of a broken copy once, even if that fails
-	// a cursor holds for copies, too, that its sender has not filled since another session
+	lateDump     bool // dump before the frames that precede the fence are applied
+	keepCopies   bool // leave the old session's replicas open when a peer begins a new session
+	earlyResume  bool // resume reads when the link resumes, before the backlog is applied
+	noMark       bool // let a query read replicas that became readable while it ran
+	earlyOpen    bool // open a resynced replica before its content is applied
+	openFaulty   bool // open a resynced replica although the index rejected one of its frames
+	reopen       bool // let Open open a replica that has had content
+	adoptNoWait  bool // do not wait for frames of the older epoch to be applied
+	fencedOpen   bool // let queries read replicas of a fenced epoch
+	purgeNoWait  bool // purge a slot while its frames may be in flight to the index
+	forgetBroken bool // do not retry a failed fault report
+	// let a cursor also apply to replicas that its sender has neither resynced nor carried over
 	cursorForKept bool
 }
 
@@ -104,7 +100,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate reports every field that cannot be used.
+// Validate returns an error that lists every invalid field.
 func (c Config) Validate() error {
 	var errs []error
 	bad := func(cond bool, what string) {

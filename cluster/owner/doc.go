@@ -1,108 +1,118 @@
-// Package owner is the receiving side of a node: it takes what ingest nodes send over
-// links, writes it to the index, and knows which copies may be read.
+// Package owner is the receiving side of replication. It applies the messages that ingest nodes send over
+// links to the local index, and tracks which replicas may be read.
 //
-// A copy is what one slot, in one life, has in one partition at this node. It is
-// written by one carrier at a time: the session of a link, or this node's own fanout.
+// A replica is this node's data for one incarnation of one slot in one partition. It has one writer at a
+// time, called its carrier: either a link session or this node's own fanout. ARCHITECTURE.md defines the
+// other terms. Exported names and wire messages use older ones: Life is the incarnation, Tenure the
+// assignment epoch, Copy a replica, Label its applied position, and Fill a resync.
 //
-// # What it does not do
+// # Scope
 //
-// It does not know which partitions this node owns, who reads which source, or whether
-// the node's map is current: writes are checked for life, tenure and openness only
-// (rule L3), reads are guarded by cluster/search. It sends nothing to other owners and
-// drops nothing by itself: the caller of Sweep supplies the shard map. It writes no file: Save and Keep are its part of a snapshot
-// (cluster/snapshot), and what a node had before it was started again is closed.
+// The package does not know which partitions this node owns, which node ingests a stream, or whether the
+// shard map is current. Writes are checked only for incarnation, epoch and sync state (rule L3), and
+// cluster/search guards reads. The package sends nothing to other owners. It frees no replica on its own
+// initiative: the caller of Sweep supplies the shard map. It writes no files: Save and Keep are its part of
+// an index snapshot (cluster/snapshot), and replicas from before a restart begin out of sync.
 //
-// # The life of a copy
+// # Replica states
 //
-//	closed --- Open: a fresh life, so empty ------------------> open
-//	closed --- Fill, first --> filling --- Fill, last --> filled --- applied --> open
-//	whole ---- Carry: it has the label that a new reader has seen --------------> open
-//	any ------ Close, a refused frame, a new session of the peer, the end of the life --> closed
+// An open replica is in sync, and a closed one is out of sync.
 //
-// Frames rely on earlier ones of their session. So a message that cannot be used ends it,
-// with all that it carries, and its sender begins another one and fills everything anew.
+//	closed --- Open: a new incarnation, which is empty -------------------------------> open
+//	closed --- first Fill --> resyncing --- last Fill --> resynced --- applied -------> open
+//	intact --- Carry: its position is the one that the new ingest node saw -----------> open
+//	any ------ Close, a rejected frame, the peer's next session, the incarnation ends -> closed
 //
-// A copy is whole if it is open, or if it was when the session that carried it ended, when a fence
-// refused a message for it, or when it was saved in a snapshot (Keep):
-// it has all that its label says and nothing else. Whoever reads the slot next may dump
-// it or go on with it, but it is not read meanwhile. That ends with the first later cursor of
-// another session or reader: a cursor holds for all copies here that are whole, and a reader
-// tells it although it has not got one of them, or its frames wait for a place elsewhere.
+// Frames depend on earlier frames of their session. An unusable message therefore ends the session and closes
+// all replicas that it carries. The sender then opens a new session and resyncs them.
 //
-// Frames are taken on open and filled copies, of the right life, from their carrier,
-// and if no newer tenure of the slot is known here. All others are ignored and counted.
-// transfer.Gate decides on life and tenure for every kind of message, and admit.go applies that.
-// A copy that has had content in its life is not opened by Open any more.
+// A replica is intact if it contains exactly the frames up to its applied position. Every open replica is
+// intact. A replica also stays intact, and is marked as kept, if it was open when its session ended or when a
+// fence refused a message for it, or if it was restored from a snapshot (Keep). Queries do not read a kept
+// replica, but the slot's next ingest node may dump it or continue it.
 //
-// A copy may be read if it is open, and its carrier is this node or a session that is
-// current (link.Hub.Current) and not silent, and if its tenure is the highest known of
-// the slot: who has fenced off an older one goes on without the copy until it is filled,
-// or carried on, under the new tenure. In a handover the fence names one older tenure that
-// stays readable (SetFence). Three more things make that exact:
+// A slot's cursor applies to all of its intact replicas here. An ingest node sends cursors even if it has not
+// taken over one of those replicas, or is still buffering frames for it. Such a replica therefore stops being
+// intact with the first later cursor from another session or ingest node.
 //
-//   - A copy becomes open, and a frame is acknowledged, when the index has applied it.
-//   - A link may be current again before this node has applied what it received. So a
-//     carrier stays silent until all that came before OnResume is applied.
-//   - A query takes a Mark before it reads a tree and asks Unreadable afterwards, with
-//     that mark. What became open, or came back from silence, behind the mark is named:
-//     the tree may have been read in the middle.
+// A frame is applied if its replica is open or resynced, it belongs to the current incarnation, it comes from
+// the replica's carrier, and no higher epoch of the slot is known here. Other frames are ignored and counted.
+// transfer.Gate checks incarnation and epoch for every kind of message, and admit.go applies its verdict.
+// An Open message cannot open a replica that has had content in this incarnation.
+//
+// # Reads
+//
+// A replica is readable if all of the following hold:
+//
+//   - It is open.
+//   - Its carrier is this node, or a session that is current (link.Hub.Current) and not silent.
+//   - Its epoch is the highest known for the slot. An ingest node that has fenced older epochs proceeds without
+//     the replica until it resyncs it or carries it into the new epoch. During a handover, the fence names one
+//     older epoch that stays readable (SetFence).
+//
+// Three more rules close the races:
+//
+//   - A replica opens, and a frame is acknowledged, only after the index has applied the data.
+//   - A link may become current again before this node has applied what it received. A carrier therefore
+//     stays silent until everything received before OnResume is applied.
+//   - A query calls Mark before it reads a tree, and passes the result to Unreadable afterwards. Unreadable
+//     reports replicas that opened, or whose carrier resumed, after the mark, because the query may have read
+//     them while they were incomplete.
 //
 // # Memory
 //
-//	groups[group] -> slots[slot]          life, retired, highest tenure, fence, cursor
+//	groups[group] -> slots[slot]          incarnation, last retired one, highest epoch, fence, cursor
 //	              -> columns[partition] -> chunks of 64 records, by slot
 //
-//	record   state (64) | tenure (64) | sequence (64)
-//	state    phase (2) | written (1) | kept (1) | carrier (20) | version (40)
+//	record   state (64 bits) | epoch (64) | sequence (64)
+//	state    phase (2 bits) | written (1) | kept (1) | carrier (20) | version (40)
 //
-// A record is made when its copy is first opened: 24 bytes for a pair of slot and
-// partition. Those of a group go when no slot of it has a life any more. Everything is read without locks, and a frame costs no allocation and no
-// look-up by name. A carrier that is over invalidates its records at once, by a flag of
-// its own; its goroutine closes them one by one before the number is used again.
+// A record takes 24 bytes per slot and partition, and is allocated when its replica is first opened. A group's
+// records are freed when none of its slots has an incarnation. Records are read without locks, and a frame
+// costs no allocation and no lookup by name. Setting carrier.superseded makes all of a session's replicas
+// unreadable at once. The session's goroutine then closes them one by one before the carrier ID is reused.
 //
-// # Goroutines
+// # Goroutines and the path of a frame
 //
-// Run has one goroutine for each session, with a queue and a writer of the index of
-// its own; one that carries out retirements; and one for each peer that is to be told
-// of broken copies. The handler's methods copy a payload into the queue and return.
-// The queue is bounded by the window of the link, since nothing in it is acknowledged.
+// Run starts one goroutine per session (sessionWorker), each with its own queue and index writer. It also
+// starts one goroutine for retirements, and one for each peer that has faults to be reported. The link.Handler
+// methods only copy a payload into the queue and return. The link's window bounds the queue, because nothing
+// in the queue is acknowledged. The comment on Owner gives the lock order.
 //
-//	queue -> decode -> check -> Writer.Write ... at each checkpoint (1 MiB, or the queue
-//	is empty): Flush, open what is filled, Ack, end a silence
+//	per message      queue -> decode -> admit -> Writer.Write
+//	per checkpoint   Flush -> open resynced replicas -> Ack -> end a silence
 //
-// indexer.Writer counts what is applied over all lanes together, so a prefix of frames is
-// known to be applied only when all of them are. Hence the Flush; while it waits, the
-// queue fills.
+// A checkpoint follows each batch taken from the queue, and every 1 MiB within a batch. indexer.Writer counts
+// applied frames over all lanes together, so only a Flush shows that a prefix of the frames is applied. The
+// next batch accumulates in the queue while Flush waits.
 //
-// # Who waits for whom
+// # Ordering between writers
 //
-// Frames of one slot go through one writer at a time. A new session's goroutine begins
-// when the old one's is gone. When a slot gets a newer tenure (Fence, Adopt, Open, Fill),
-// older frames are refused from then on, and those on their way to the index are waited
-// for before the newer one gets a copy, whoever told of it first:
-// each goroutine has a number that is odd while it may have something unapplied
-// (settling). A goroutine that waits for the others has applied its own first, so no
-// two of them wait for each other.
+// The frames of a slot pass through one index writer at a time. A session's goroutine starts working only
+// after the goroutine of the peer's previous session has exited. Once a slot has a higher epoch (Fence, Adopt,
+// Open, Fill), frames of older epochs are refused. Regardless of what raised the epoch, the new carrier gets a
+// replica only after older frames in flight to the index are applied. For this, each goroutine has a counter
+// that is odd while it may have unapplied writes (applyBarrier). A goroutine flushes its own writes before it
+// waits for the others, so two goroutines never wait for each other.
 //
 // # Dumps
 //
-// A Fence is carried out by the session's goroutine: Flush, then the copies are dumped
-// into memory, then it goes on; so the dump has what came before the fence and nothing
-// else. It waits for copywire.MethodDump, with others up to MaxDumps and DumpBytes, for
-// DumpTTL. It is forgotten with its last chunk, and with the session that asked.
+// The session's goroutine handles a Fence message. It flushes, dumps the replicas into memory, and only then
+// continues, so the dump contains exactly the frames before the fence. The dump is retained for
+// copywire.MethodDump, within the limits MaxDumps, DumpBytes and DumpTTL. It is dropped when its last chunk is
+// fetched or when the requesting session ends.
 //
-// Save dumps a slot without a fence, while others write to it. It looks at the labels,
-// waits until all that had been taken up before is applied (settling), dumps, and looks
-// again: a copy whose label is the same was not written to in between, so it is at that
-// label; the others are dumped again. The cursor is read before that, and what it says
-// besides its batch once more afterwards.
+// Save dumps a slot without a fence, while writes continue. It loads the applied positions, waits until all
+// earlier writes are applied (applyBarrier), dumps, and loads the positions again. A replica whose position is
+// unchanged was not written in between, so its dump is exact. The others are dumped again. Save reads the
+// cursor before all this, and checks afterwards that the state bits of its digest are unchanged.
 //
 // # Invariants
 //
-//   - An open copy is a function of the frames of its slot up to its label.
-//   - acknowledged <= applied, in each session.
-//   - For each slot the tenure never falls within a life; a life that is retired is
-//     never taken again, nor one that had ended before this process came in (Enter).
-//   - A copy that was closed by a fault is reported to its ingest node until that has
-//     answered, has filled it, or its session is over.
+//   - An open replica is a function of its slot's frames up to its applied position.
+//   - In each session, acknowledged <= applied.
+//   - A slot's epoch never decreases within an incarnation. A retired incarnation is never admitted again, nor
+//     is one that ended before this process joined (Enter).
+//   - A replica that a fault has closed is reported to its ingest node until that node responds or resyncs
+//     it, or its session ends.
 package owner

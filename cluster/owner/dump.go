@@ -12,33 +12,35 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// dumps are kept until they have been fetched, or nobody asks for them any more.
+// dumps retains encoded dumps until they are fetched or expire.
 type dumps struct {
+	// mu guards the fields in it and the fields of each dump.
 	mu struct {
 		sync.Mutex
-		kept  map[dumpKey]*dump
-		bytes int64
-		ended bool
+		kept  map[dumpKey]*dump // finished dumps, and placeholders that RPCs wait on
+		bytes int64             // total size of the finished dumps
+		ended bool              // Run has ended
 	}
 }
 
+// dumpKey identifies a dump by the requesting peer and the token of its fence or peek.
 type dumpKey struct {
 	peer  string
 	token uint64
 }
 
-// dump is one that a fence has made, or that a call waits for.
+// dump is a finished dump, or a placeholder for one whose fence has not arrived. dumps.mu guards it.
 type dump struct {
-	made    chan struct{} // closed when bytes or err is set
-	done    bool
-	bytes   []byte
-	err     error
-	session link.Session // of the fence; zero for a peek
-	waiting int          // calls
-	expires time.Time    // once done
+	made    chan struct{} // closed when done is set
+	done    bool          // bytes and err are final
+	bytes   []byte        // the encoded replicas
+	err     error         // why no dump could be made
+	session link.Session  // the session that sent the fence; zero for a peek
+	waiting int           // number of RPCs blocked in wait
+	expires time.Time     // valid once done is set
 }
 
-// wait returns the dump when it is made. Calls may come before the fence.
+// wait blocks until the dump is finished and returns it. The RPC may arrive before the fence.
 func (d *dumps) wait(ctx context.Context, k dumpKey) ([]byte, error) {
 	d.mu.Lock()
 	e := d.mu.kept[k]
@@ -70,7 +72,7 @@ func (d *dumps) wait(ctx context.Context, k dumpKey) ([]byte, error) {
 	return nil, err
 }
 
-// finish hands a dump over to those who wait for it, or will ask.
+// finish stores a dump or its error and wakes the RPCs that wait for it.
 func (d *dumps) finish(k dumpKey, s link.Session, bytes []byte, err error, expires time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -87,8 +89,8 @@ func (d *dumps) finish(k dumpKey, s link.Session, bytes []byte, err error, expir
 	close(e.made)
 }
 
-// room reports whether one more dump may be kept, and for how many bytes there is room.
-func (d *dumps) room(most int, bytes int64) int64 {
+// budget returns how many bytes one more dump may have. It returns 0 if limit dumps are already retained.
+func (d *dumps) budget(limit int, bytes int64) int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	n := 0
@@ -97,7 +99,7 @@ func (d *dumps) room(most int, bytes int64) int64 {
 			n++
 		}
 	}
-	if n >= most {
+	if n >= limit {
 		return 0
 	}
 	return bytes - d.mu.bytes
@@ -109,7 +111,7 @@ func (d *dumps) len() int {
 	return len(d.mu.kept)
 }
 
-// renew keeps a dump that is being fetched; drop forgets it.
+// renew extends the expiry time of a dump that is being fetched.
 func (d *dumps) renew(k dumpKey, expires time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -131,7 +133,7 @@ func (d *dumps) dropLocked(k dumpKey) {
 	}
 }
 
-// expire forgets what nobody has asked for in time.
+// expire drops the finished dumps whose expiry time has passed.
 func (d *dumps) expire(now time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -142,7 +144,7 @@ func (d *dumps) expire(now time.Time) {
 	}
 }
 
-// forget drops the dumps of a session that is over.
+// forget drops the dumps of a session that has ended.
 func (d *dumps) forget(s link.Session) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -153,7 +155,7 @@ func (d *dumps) forget(s link.Session) {
 	}
 }
 
-// end lets those go who wait.
+// end fails all waiting RPCs with ErrClosed and drops all dumps.
 func (d *dumps) end() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -167,15 +169,15 @@ func (d *dumps) end() {
 	}
 }
 
-// fence makes the dump of a fence: of the copies as they are after all that came
-// before it. That this node cannot make one is said to who fetches it.
-func (w *worker) fence(ctx context.Context, m *copywire.Message) error {
+// fence handles a Fence message: it applies all earlier messages and then dumps the replicas. If the dump
+// fails, the error goes to the RPC that fetches it, and the session continues.
+func (w *sessionWorker) fence(ctx context.Context, m *copywire.Message) error {
 	if !w.o.cfg.broken.lateDump {
 		if err := w.writer.Flush(ctx); err != nil {
 			return err
 		}
-		w.openFilled()
-		if w.foreign(m) {
+		w.openResynced()
+		if w.hasOtherCarrier(m) {
 			if err := w.quiesce(ctx, m.Group, m.Slot); err != nil {
 				return err
 			}
@@ -190,8 +192,8 @@ func (w *worker) fence(ctx context.Context, m *copywire.Message) error {
 	return nil
 }
 
-// foreign reports that somebody else writes one of the copies of a fence.
-func (w *worker) foreign(m *copywire.Message) bool {
+// hasOtherCarrier reports whether any existing replica that the fence names is not carried by w.
+func (w *sessionWorker) hasOtherCarrier(m *copywire.Message) bool {
 	for _, p := range m.Partitions {
 		if _, r := w.o.table.find(m.Group, p, m.Slot); r != nil && carrierOf(r.state.Load()) != w.id {
 			return true
@@ -200,21 +202,21 @@ func (w *worker) foreign(m *copywire.Message) bool {
 	return false
 }
 
-// dumpBytesPerCopy is the initial capacity of a dump: twice the size of an empty copy.
-const dumpBytesPerCopy = 64
+// dumpBytesPerReplica sizes a dump's initial capacity. It is twice the size of an empty replica.
+const dumpBytesPerReplica = 64
 
-// dump makes a dump of copies, as far as they are open.
+// dump encodes the given replicas. Those that are not intact are encoded as closed, without content.
 func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []indexer.PartitionID) ([]byte, error) {
-	room := o.dumps.room(o.cfg.MaxDumps, o.cfg.DumpBytes)
-	if room <= 0 {
+	budget := o.dumps.budget(o.cfg.MaxDumps, o.cfg.DumpBytes)
+	if budget <= 0 {
 		return nil, fmt.Errorf("dump %v: %w", l, ErrBusy)
 	}
-	// Labels are read before content, so that a copy has at least what its label says.
-	sl, labels := o.table.lookup(l.Group, l.Slot), make([]saved, len(partitions))
+	// Positions are read before content, so that a dump contains at least the frames up to its position.
+	sl, positions := o.table.lookup(l.Group, l.Slot), make([]observedReplica, len(partitions))
 	for i, p := range partitions {
-		if sl != nil && sl.life.Load() == l.Life {
-			if labels[i].record = sl.group.record(p, l.Slot); labels[i].record != nil {
-				labels[i].look()
+		if sl != nil && sl.incarnation.Load() == l.Life {
+			if positions[i].record = sl.group.record(p, l.Slot); positions[i].record != nil {
+				positions[i].loadPosition()
 			}
 		}
 	}
@@ -222,17 +224,17 @@ func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []inde
 	if err != nil {
 		return nil, fmt.Errorf("dump %v: %w", l, err)
 	}
-	out := make([]byte, 0, dumpBytesPerCopy*len(partitions))
-	var c copywire.Encoder // shared, so that an empty copy costs no allocation
+	out := make([]byte, 0, dumpBytesPerReplica*len(partitions))
+	var c copywire.Encoder // shared, so that an empty replica costs no allocation
 	add := func(s indexer.Stretch) error {
-		if c.Add(&s); int64(c.Len()) > room {
+		if c.Add(&s); int64(c.Len()) > budget {
 			return ErrBusy
 		}
 		return nil
 	}
 	for i, p := range partitions {
-		before := &labels[i]
-		if c = *copywire.NewEncoder(out, p); !whole(before.state) {
+		before := &positions[i]
+		if c = *copywire.NewEncoder(out, p); !intact(before.state) {
 			out = c.Closed()
 			continue
 		}
@@ -241,19 +243,19 @@ func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []inde
 				return nil, fmt.Errorf("dump %v: %w", l, err)
 			}
 		}
-		// Who writes the copy, or a fault, may have closed it meanwhile.
-		if sl.life.Load() != l.Life || before.record.state.Load()&^written != before.state&^written {
+		// The carrier or a fault may have closed the replica during the dump.
+		if sl.incarnation.Load() != l.Life || before.record.state.Load()&^written != before.state&^written {
 			out = c.Closed()
 			continue
 		}
-		out = c.Open(before.tenure, before.sequence)
+		out = c.Open(before.epoch, before.sequence)
 	}
 	o.count.dumps.Add(1)
 	o.count.dumpBytes.Add(uint64(len(out)))
 	return out, nil
 }
 
-// serveDump answers copywire.MethodDump.
+// serveDump handles copywire.MethodDump.
 func (o *Owner) serveDump(ctx context.Context, peer string, req []byte) ([]byte, error) {
 	r, err := copywire.DecodeDumpRequest(req)
 	if err != nil {
@@ -268,8 +270,8 @@ func (o *Owner) serveDump(ctx context.Context, peer string, req []byte) ([]byte,
 	return o.chunk(k, bytes, r.Offset)
 }
 
-// chunk returns a part of a dump, and forgets the dump with the last one: an answer
-// that is lost costs another fence.
+// chunk returns the part of a dump that begins at offset, and drops the dump with its last chunk. If that
+// response is lost, the peer has to send another fence.
 func (o *Owner) chunk(k dumpKey, bytes []byte, offset uint64) ([]byte, error) {
 	if offset >= uint64(len(bytes)) {
 		return nil, fmt.Errorf("dump %#x at %d of %d bytes: %w", k.token, offset, len(bytes), ErrNoDump)
@@ -284,8 +286,7 @@ func (o *Owner) chunk(k dumpKey, bytes []byte, offset uint64) ([]byte, error) {
 	return c.Append(nil), nil
 }
 
-// servePeek answers copywire.MethodPeek. What is on its way to the index is applied
-// first, so that the copies have all that their labels say.
+// servePeek handles copywire.MethodPeek. It retains the dump only if it needs more than one chunk.
 func (o *Owner) servePeek(ctx context.Context, peer string, req []byte) ([]byte, error) {
 	r, err := copywire.DecodePeekRequest(req)
 	if err != nil {
@@ -305,8 +306,9 @@ func (o *Owner) servePeek(ctx context.Context, peer string, req []byte) ([]byte,
 	return o.chunk(k, bytes, 0)
 }
 
-// Peek returns a dump (copywire.DecodeCopies) of copies as they are now, all of the slot
-// if none are named.
+// Peek dumps replicas without a fence, in the format that copywire.DecodeCopies reads. Empty partitions
+// selects all open replicas of the slot. Peek first waits for frames in flight to the index, so that the
+// dump contains all that was admitted before the call.
 func (o *Owner) Peek(ctx context.Context, l copywire.SlotLife, partitions []indexer.PartitionID) ([]byte, error) {
 	if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
 		return nil, fmt.Errorf("dump %v: %w", l, err)

@@ -42,7 +42,7 @@ func dumpAtFence(w *world) error {
 	if len(d) != 3 || w.owner.Stats().DumpsKept != 0 {
 		return fmt.Errorf("%d copies, %d dumps kept", len(d), w.owner.Stats().DumpsKept)
 	}
-	return errors.Join(a.settled(), w.is("behind the fence", s, 0), w.is("behind the fence", s, 5))
+	return errors.Join(a.awaitAcks(), w.wantReadable("behind the fence", s, 0), w.wantReadable("behind the fence", s, 5))
 }
 
 func dumpNotOpen(w *world) error {
@@ -51,7 +51,7 @@ func dumpNotOpen(w *world) error {
 		return err
 	}
 	s.frame(0, 1)
-	a.send(s.fill(0)[0][:])
+	a.send(s.resyncPayloads(0)[0][:])
 	a.send(copywire.AppendFill(nil, true, false, clearFrame(s.header(5))))
 	a.send(copywire.AppendFence(nil, 1, s.SlotLife, list(0, 5, 9)))
 	a.send(copywire.AppendFence(nil, 2, newStream(3, 11, 4).SlotLife, list(0)))
@@ -81,7 +81,7 @@ func dumpNotOpen(w *world) error {
 	return nil
 }
 
-// fenceComesLater: the call is there before the fence.
+// fenceComesLater sends the dump RPC before the fence.
 func fenceComesLater(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
@@ -121,7 +121,7 @@ func dumpInChunks(w *world) error {
 	if err != nil || len(d) != 1 || text(d[0].Stretches) != s.want(0) {
 		return fmt.Errorf("peek: %d copies, %v", len(d), err)
 	}
-	// What nobody goes on fetching is forgotten.
+	// A dump that is not fetched to its end expires.
 	if !w.owner.dumpsForgotten() {
 		time.Sleep(time.Minute)
 	}
@@ -133,7 +133,7 @@ func dumpInChunks(w *world) error {
 
 func (o *Owner) dumpsForgotten() bool { return o.dumps.len() == 0 }
 
-func noRoomForDumps(w *world) error {
+func dumpLimitReached(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
 		return err
@@ -141,7 +141,7 @@ func noRoomForDumps(w *world) error {
 	for token := range uint64(70) {
 		a.send(copywire.AppendFence(nil, token, s.SlotLife, list(0)))
 	}
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	if d, err := fetch(a, 63); err != nil || len(d) != 1 {
@@ -150,7 +150,7 @@ func noRoomForDumps(w *world) error {
 	if _, err := fetch(a, 64); !errors.Is(err, ErrBusy) {
 		return fmt.Errorf("one too many: %v", err)
 	}
-	// A new session of the peer has no use for what the old one asked for.
+	// A new session of the peer drops the dumps of the old one.
 	w.start("a")
 	if !w.await(w.owner.dumpsForgotten) {
 		return fmt.Errorf("%d dumps kept", w.owner.Stats().DumpsKept)

@@ -11,37 +11,37 @@ import (
 )
 
 const (
-	// retryFirst and retryMost are how long the owner waits until it tells a peer again
-	// of a broken copy.
-	retryFirst = 100 * time.Millisecond
-	retryMost  = 5 * time.Second
+	// minRetryDelay and maxRetryDelay bound the exponential backoff between attempts to report a fault.
+	minRetryDelay = 100 * time.Millisecond
+	maxRetryDelay = 5 * time.Second
 )
 
-// faults are the closed copies of which the ingest nodes have yet to be told. There is
-// one goroutine for each peer that has any.
+// faults queues the closed replicas that have yet to be reported to their ingest nodes. Each peer with
+// pending faults has one goroutine (reportFaults).
 type faults struct {
+	// mu guards the fields in it.
 	mu struct {
 		sync.Mutex
-		pending map[string][]fault // by peer; present while its goroutine runs
-		start   []string
+		pending   map[string][]fault // by peer; the key exists from the first fault until the goroutine exits
+		unstarted []string           // peers whose goroutine Run has not started yet
 	}
 }
 
-// fault is a copy that was closed, and who carried it.
+// fault identifies a replica that needs a resync, and its last carrier.
 type fault struct {
 	indexer.Header
 	carrier *carrier // nil = this node
 }
 
-// OnFault is the fault handler of the index: it closes the copy whose frame was
-// refused. It does not wait.
+// OnFault is the index's fault handler. It closes the replica whose frame the index rejected, and does not
+// block.
 func (o *Owner) OnFault(h indexer.Header, err error) {
 	if _, r := o.table.find(h.Group, h.Partition, h.Slot); r != nil {
 		o.fault(r, h, err)
 	}
 }
 
-// fault closes a copy that refused a frame, and has its ingest node told.
+// fault closes a replica whose frame was rejected, and queues a report to its ingest node.
 func (o *Owner) fault(r *record, h indexer.Header, err error) {
 	o.count.faults.Add(1)
 	if o.cfg.broken.openFaulty {
@@ -57,8 +57,8 @@ func (o *Owner) fault(r *record, h indexer.Header, err error) {
 		}
 		var c *carrier
 		if id := carrierOf(s); id != localCarrier {
-			if c = o.carrier(id); c == nil || c.over.Load() {
-				return // the next session of that peer fills it
+			if c = o.carrier(id); c == nil || c.superseded.Load() {
+				return // the peer's next session resyncs the replica
 			}
 		}
 		o.report(h, c, err.Error())
@@ -66,43 +66,44 @@ func (o *Owner) fault(r *record, h indexer.Header, err error) {
 	}
 }
 
-// report has the ingest node of a closed copy told.
+// report logs why a replica was closed and requests its resync.
 func (o *Owner) report(h indexer.Header, c *carrier, why string) {
-	o.log.Error("copy closed, to be filled again", "slot", copywire.LifeOf(h).String(), "partition", h.Partition, "batch", indexer.LastBatch(h.Sequence), "from", o.writer(c), "why", why)
-	o.askAgain(h, c)
+	o.log.Error("copy closed, to be filled again", "slot", copywire.LifeOf(h).String(), "partition", h.Partition, "batch", indexer.LastBatch(h.Sequence), "from", o.peerName(c), "why", why)
+	o.requestResync(h, c)
 }
 
-// writer names who writes with a session; nil = this node.
-func (o *Owner) writer(c *carrier) string {
+// peerName returns the name of a carrier's node. A nil carrier stands for this node.
+func (o *Owner) peerName(c *carrier) string {
 	if c == nil {
 		return o.cfg.Name
 	}
 	return c.session.Peer
 }
 
-// askAgain has the writer of a copy fill it again.
-func (o *Owner) askAgain(h indexer.Header, c *carrier) {
-	peer := o.writer(c)
+// requestResync queues a request that the replica's carrier resync it.
+func (o *Owner) requestResync(h indexer.Header, c *carrier) {
+	peer := o.peerName(c)
 	o.faults.mu.Lock()
 	waiting, running := o.faults.mu.pending[peer]
 	o.faults.mu.pending[peer] = append(waiting, fault{h, c})
 	if !running {
-		o.faults.mu.start = append(o.faults.mu.start, peer)
+		o.faults.mu.unstarted = append(o.faults.mu.unstarted, peer)
 	}
 	o.faults.mu.Unlock()
 	o.signal()
 }
 
-// begin returns the peers for which a goroutine is to be started.
-func (f *faults) begin() []string {
+// takeUnstarted removes and returns the peers for which Run must start a goroutine.
+func (f *faults) takeUnstarted() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	start := f.mu.start
-	f.mu.start = nil
-	return start
+	unstarted := f.mu.unstarted
+	f.mu.unstarted = nil
+	return unstarted
 }
 
-// take returns what a peer is to be told, and ends its turn if that is nothing.
+// take removes and returns a peer's pending faults. If there are none, it unregisters the peer's goroutine,
+// which must then exit.
 func (f *faults) take(peer string) []fault {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -115,10 +116,10 @@ func (f *faults) take(peer string) []fault {
 	return out
 }
 
-// tellBroken tells a peer of its broken copies until it has heard of all of them, or
-// has none any more.
-func (o *Owner) tellBroken(ctx context.Context, peer string) {
-	wait := retryFirst
+// reportFaults calls Config.Broken for each of a peer's faults, and retries with backoff. It returns when
+// every fault is delivered or obsolete, or ctx is done.
+func (o *Owner) reportFaults(ctx context.Context, peer string) {
+	wait := minRetryDelay
 	for {
 		todo := o.faults.take(peer)
 		if todo == nil || ctx.Err() != nil {
@@ -126,7 +127,7 @@ func (o *Owner) tellBroken(ctx context.Context, peer string) {
 		}
 		failed := slices.DeleteFunc(todo, func(f fault) bool {
 			h := f.Header
-			if !o.stillBroken(h) || f.carrier != nil && f.carrier.over.Load() {
+			if !o.stillBroken(h) || f.carrier != nil && f.carrier.superseded.Load() {
 				return true
 			}
 			err := o.cfg.Broken(ctx, peer, h)
@@ -136,7 +137,7 @@ func (o *Owner) tellBroken(ctx context.Context, peer string) {
 			return err == nil || o.cfg.broken.forgetBroken
 		})
 		if len(failed) == 0 {
-			wait = retryFirst
+			wait = minRetryDelay
 			continue
 		}
 		o.faults.mu.Lock()
@@ -148,13 +149,13 @@ func (o *Owner) tellBroken(ctx context.Context, peer string) {
 		case <-timer.C:
 		}
 		timer.Stop()
-		wait = min(2*wait, retryMost)
+		wait = min(2*wait, maxRetryDelay)
 	}
 }
 
-// stillBroken reports that a copy is closed, in the life and tenure in which it was
-// broken. If it was filled meanwhile nobody needs to know.
+// stillBroken reports whether a replica is still closed, in the incarnation and epoch of its fault.
+// Otherwise the report is obsolete.
 func (o *Owner) stillBroken(h indexer.Header) bool {
 	sl, r := o.table.find(h.Group, h.Partition, h.Slot)
-	return r != nil && sl.life.Load() == h.Life && sl.tenure.Load() == h.Tenure && phase(r.state.Load()) == closed
+	return r != nil && sl.incarnation.Load() == h.Life && sl.epoch.Load() == h.Tenure && phase(r.state.Load()) == closed
 }

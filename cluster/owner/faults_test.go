@@ -8,36 +8,36 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 )
 
-func fillDuringQuery(w *world) error {
+func resyncDuringQuery(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
 		return err
 	}
 	for range 40 {
-		s.frame(0, 1) // the owner does not get these
+		s.frame(0, 1) // these frames are not sent to the owner
 	}
-	parts := s.fill(0)
+	parts := s.resyncPayloads(0)
 	if len(parts) < 3 {
 		return fmt.Errorf("a fill of %d frames", len(parts))
 	}
 	for _, p := range parts[:len(parts)-1] {
 		a.send(p)
 	}
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	if err := errors.Join(w.isNot("being filled", s, 0), w.is("the other one", s, 5)); err != nil {
+	if err := errors.Join(w.wantUnreadable("being filled", s, 0), w.wantReadable("the other one", s, 5)); err != nil {
 		return err
 	}
-	mark := w.owner.Mark() // a query begins, and reads the tree
+	mark := w.owner.Mark() // a query begins and reads the tree
 	a.send(parts[len(parts)-1])
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	if w.readable(s, 0, mark) {
 		return errors.New("a query that read the tree in the middle of a fill may use what it read")
 	}
-	return errors.Join(w.is("filled", s, 0), w.is("the other one", s, 5))
+	return errors.Join(w.wantReadable("filled", s, 0), w.wantReadable("the other one", s, 5))
 }
 
 func openAfterApply(w *world) error {
@@ -47,21 +47,21 @@ func openAfterApply(w *world) error {
 	}
 	s.frame(0, 2)
 	w.index.shut()
-	for _, p := range s.fill(0) {
+	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
 	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
 	for range 20 {
 		time.Sleep(20 * time.Millisecond)
-		if err := w.isNot("not applied", s, 0); err != nil {
+		if err := w.wantUnreadable("not applied", s, 0); err != nil {
 			return err
 		}
 	}
 	w.index.open()
-	return errors.Join(a.settled(), w.is("applied", s, 0))
+	return errors.Join(a.awaitAcks(), w.wantReadable("applied", s, 0))
 }
 
-func faultDuringFill(w *world) error {
+func faultDuringResync(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
 		return err
@@ -69,44 +69,44 @@ func faultDuringFill(w *world) error {
 	for range 40 {
 		s.frame(0, 1)
 	}
-	parts := s.fill(0)
+	parts := s.resyncPayloads(0)
 	a.send(parts[0])
 	bad := *s
 	a.send(copywire.AppendFill(nil, false, false, bad.bad(0)))
 	for _, p := range parts[1:] {
 		a.send(p)
 	}
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	if err := errors.Join(w.isNot("faulty", s, 0), w.wantReported("a", s, 0)); err != nil {
+	if err := errors.Join(w.wantUnreadable("faulty", s, 0), w.wantReported("a", s, 0)); err != nil {
 		return err
 	}
-	for _, p := range s.fill(0) {
+	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
-	return errors.Join(a.settled(), w.is("filled again", s, 0), w.is("the other one", s, 5))
+	return errors.Join(a.awaitAcks(), w.wantReadable("filled again", s, 0), w.wantReadable("the other one", s, 5))
 }
 
-func faultOfOpen(w *world) error {
+func faultOfOpenReplica(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
 		return err
 	}
 	a.send(copywire.AppendFrame(nil, s.bad(5)))
 	a.send(copywire.AppendFrame(nil, s.frame(5, 1)))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	if err := errors.Join(w.isNot("faulty", s, 5), w.is("the other one", s, 0), w.wantReported("a", s, 5)); err != nil {
+	if err := errors.Join(w.wantUnreadable("faulty", s, 5), w.wantReadable("the other one", s, 0), w.wantReported("a", s, 5)); err != nil {
 		return err
 	}
 	if h := w.reported()[0].h; h.Sequence != 3 || h.Tenure != 4 {
 		return fmt.Errorf("reported as %+v", h)
 	}
-	// Nobody hears of it twice.
+	// The fault is reported only once.
 	time.Sleep(time.Minute)
-	return errors.Join(w.wantReported("a", s, 5), w.isNot("a minute later", s, 5))
+	return errors.Join(w.wantReported("a", s, 5), w.wantUnreadable("a minute later", s, 5))
 }
 
 func badFormat(w *world) error {
@@ -115,9 +115,9 @@ func badFormat(w *world) error {
 		return err
 	}
 	f := s.frame(5, 1)
-	f[6] = 99 // a kind that there is not
+	f[6] = 99 // an unknown operation kind
 	a.send(copywire.AppendFrame(nil, f))
-	return errors.Join(a.settled(), w.isNot("faulty", s, 5), w.is("the other one", s, 0), w.wantReported("a", s, 5))
+	return errors.Join(a.awaitAcks(), w.wantUnreadable("faulty", s, 5), w.wantReadable("the other one", s, 0), w.wantReported("a", s, 5))
 }
 
 func reopen(w *world) error {
@@ -126,16 +126,16 @@ func reopen(w *world) error {
 		return err
 	}
 	a.send(copywire.AppendOpen(nil, s.SlotLife, 4, list(0, 6)))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	// Empty copies may be opened again, by a new session as well.
+	// Empty replicas may be opened again, even by a new session.
 	b := w.start("a")
 	b.send(copywire.AppendOpen(nil, s.SlotLife, 4, list(6)))
-	return errors.Join(w.isNot("has content", s, 0), w.wantReported("a", s, 0), b.settled(), w.is("empty", s, 6))
+	return errors.Join(w.wantUnreadable("has content", s, 0), w.wantReported("a", s, 0), b.awaitAcks(), w.wantReadable("empty", s, 6))
 }
 
-func brokenToldAgain(w *world) error {
+func faultReportRetried(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
 		return err
@@ -145,36 +145,36 @@ func brokenToldAgain(w *world) error {
 	w.mu.Unlock()
 	a.send(copywire.AppendFrame(nil, s.bad(0)))
 	a.send(copywire.AppendFrame(nil, s.bad(5)))
-	if err := errors.Join(a.settled(), w.wantReported("a", s, 0, 5)); err != nil {
+	if err := errors.Join(a.awaitAcks(), w.wantReported("a", s, 0, 5)); err != nil {
 		return err
 	}
-	// What was filled meanwhile needs not be told.
+	// A fault is not reported if the replica was resynced meanwhile.
 	w.mu.Lock()
 	w.mu.refuse, w.mu.broken = 1, nil
 	w.mu.Unlock()
-	for _, p := range s.fill(0) {
+	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
 	a.send(copywire.AppendFrame(nil, s.bad(0)))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	for _, p := range s.fill(0) {
+	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
-	if err := errors.Join(a.settled(), w.is("filled", s, 0)); err != nil {
+	if err := errors.Join(a.awaitAcks(), w.wantReadable("filled", s, 0)); err != nil {
 		return err
 	}
 	time.Sleep(time.Minute)
 	if got := w.reported(); len(got) != 0 {
 		return fmt.Errorf("reported though it was filled: %+v", got)
 	}
-	// Nor does a peer that has begun a new session.
+	// A fault is not reported to a peer whose session has ended.
 	w.mu.Lock()
 	w.mu.refuse = 1
 	w.mu.Unlock()
 	a.send(copywire.AppendFrame(nil, s.bad(0)))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	w.owner.Forget("a")
@@ -185,8 +185,8 @@ func brokenToldAgain(w *world) error {
 	return nil
 }
 
-// malformedMessage: a message that cannot be used, whatever is wrong with it, ends its
-// session and no other. The sender opens a new one, and what it fills there is read.
+// malformedMessage checks that any unusable message ends its own session and no other. The sender opens a
+// new session, and the replicas that it resyncs there are readable.
 func malformedMessage(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
@@ -196,7 +196,7 @@ func malformedMessage(w *world) error {
 	other := newStream(4, 11, 4)
 	c.send(copywire.AppendOpen(nil, other.SlotLife, 4, list(0)))
 	c.send(copywire.AppendFrame(nil, other.frame(0, 1)))
-	if err := c.settled(); err != nil {
+	if err := c.awaitAcks(); err != nil {
 		return err
 	}
 	far := copywire.SlotLife{Group: 1 << 30, Slot: 1, Life: 1}
@@ -221,19 +221,19 @@ func malformedMessage(w *world) error {
 		if n := w.owner.Stats().Ignored["malformed"] - before.Ignored["malformed"]; n != 1 {
 			return fmt.Errorf("%s: %d malformed", name, n)
 		}
-		if err := errors.Join(w.isNot(name, s, 0), w.isNot(name, s, 5), w.is(name+", another session", other, 0)); err != nil {
+		if err := errors.Join(w.wantUnreadable(name, s, 0), w.wantUnreadable(name, s, 5), w.wantReadable(name+", another session", other, 0)); err != nil {
 			return err
 		}
-		for _, p := range append(s.fill(0), s.fill(5)...) {
+		for _, p := range append(s.resyncPayloads(0), s.resyncPayloads(5)...) {
 			a.send(p)
 		}
-		if err := errors.Join(a.settled(), w.is(name+", filled", s, 0), w.is(name+", filled", s, 5)); err != nil {
+		if err := errors.Join(a.awaitAcks(), w.wantReadable(name+", filled", s, 0), w.wantReadable(name+", filled", s, 5)); err != nil {
 			return err
 		}
 	}
-	// What is far off and harmless is ignored.
+	// Out-of-range IDs are ignored in messages that allocate no records.
 	a.send(copywire.AppendFence(nil, 1, copywire.SlotLife{Group: 1 << 30, Slot: 1 << 30, Life: 1}, list(1<<30)))
 	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: copywire.SlotLife{Group: 1 << 30, Slot: 1 << 30, Life: 1}}))
 	a.send(copywire.AppendFrame(nil, newStream(1<<30, 1, 1).frame(1<<30, 1)))
-	return errors.Join(a.settled(), w.is("the session goes on", s, 0))
+	return errors.Join(a.awaitAcks(), w.wantReadable("the session goes on", s, 0))
 }

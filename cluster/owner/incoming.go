@@ -8,25 +8,25 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// OnSession, OnFrame, OnSilence and OnResume are the incoming half of link.Handler.
-// None of them waits.
+// OnSession, OnFrame, OnSilence and OnResume implement the incoming half of link.Handler.
+// None of them blocks.
 
-// OnSession begins a session. What the older one of this peer carried is closed from
-// this moment on, although what had been received of it may still be applied.
+// OnSession begins a session. The replicas of the peer's previous session become unreadable immediately,
+// although frames already received from it may still be applied.
 func (o *Owner) OnSession(s link.Session) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.mu.ended {
 		return
 	}
-	before := o.mu.peers[s.Peer]
-	if before != nil {
-		o.replaced(before)
+	previous := o.mu.peers[s.Peer]
+	if previous != nil {
+		o.endSession(previous)
 	}
-	w := newWorker(o, o.addCarrier(s), before)
+	w := newWorker(o, o.addCarrier(s), previous)
 	o.mu.peers[s.Peer] = w
 	o.mu.workers = append(o.mu.workers, w)
-	o.mu.begin = append(o.mu.begin, w)
+	o.mu.unstarted = append(o.mu.unstarted, w)
 	routes := maps.Clone(*o.routes.Load())
 	routes[s.Number] = w
 	o.routes.Store(&routes)
@@ -34,10 +34,10 @@ func (o *Owner) OnSession(s link.Session) {
 	o.signal()
 }
 
-// replaced ends a session. Called with mu.
-func (o *Owner) replaced(w *worker) {
+// endSession makes a session's replicas unreadable, stops its worker and drops its dumps. The caller holds mu.
+func (o *Owner) endSession(w *sessionWorker) {
 	if !o.cfg.broken.keepCopies {
-		w.carrier.over.Store(true)
+		w.carrier.superseded.Store(true)
 	}
 	close(w.ended)
 	routes := maps.Clone(*o.routes.Load())
@@ -46,26 +46,26 @@ func (o *Owner) replaced(w *worker) {
 	o.dumps.forget(w.carrier.session)
 }
 
-// Forget ends the session of a peer that is no member any more, and closes what it
-// carried.
+// Forget ends the session of a peer that has left the cluster, and closes the replicas that it carried.
 func (o *Owner) Forget(peer string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if w := o.mu.peers[peer]; w != nil {
 		delete(o.mu.peers, peer)
-		o.replaced(w)
+		o.endSession(w)
 		o.log.Info("session ends: the peer is gone", "session", w.carrier.session)
 	}
 }
 
-func (o *Owner) route(s link.Session) *worker {
+// route returns the worker of a session, or nil if the session has ended.
+func (o *Owner) route(s link.Session) *sessionWorker {
 	if w := (*o.routes.Load())[s.Number]; w != nil && w.carrier.session == s {
 		return w
 	}
 	return nil
 }
 
-// OnFrame takes the next payload of a session.
+// OnFrame queues a copy of the session's next payload, whose number is n.
 func (o *Owner) OnFrame(s link.Session, n uint64, payload []byte) {
 	if w := o.route(s); w != nil {
 		w.queue.push(n, payload)
@@ -74,7 +74,7 @@ func (o *Owner) OnFrame(s link.Session, n uint64, payload []byte) {
 	}
 }
 
-// OnSilence makes what the session carries unreadable.
+// OnSilence makes the session's replicas unreadable.
 func (o *Owner) OnSilence(s link.Session) {
 	if w := o.route(s); w != nil {
 		w.carrier.silences.Add(1)
@@ -82,7 +82,7 @@ func (o *Owner) OnSilence(s link.Session) {
 	}
 }
 
-// OnResume makes it readable again when what has been received is applied.
+// OnResume makes the session's replicas readable again, once all payloads received so far are applied.
 func (o *Owner) OnResume(s link.Session) {
 	w := o.route(s)
 	if w == nil {
@@ -97,21 +97,21 @@ func (o *Owner) OnResume(s link.Session) {
 	w.signal()
 }
 
-// queue is what a session has received and its worker has not taken up. The window
-// of the link bounds it: nothing in it is acknowledged.
+// queue holds the payloads that a session has received and its worker has not yet taken. The link's window
+// bounds it, because nothing in it is acknowledged. It has two kinds of item, in 8-byte words:
 //
-//	item   number of the frame | bytes of payload | payload, padded to words
-//	mark   number of a silence | isMark
+//	payload   payload number | length in bytes | payload, padded to whole words
+//	mark      number of the silence that ends here | isMark
 type queue struct {
 	mu struct {
 		sync.Mutex
-		words []uint64
+		words []uint64 // encoded items, oldest first; guarded by mu
 	}
 }
 
 const (
 	isMark = 1 << 63
-	// keepWords is the memory that a queue keeps while it is not needed.
+	// keepWords is the largest buffer capacity, in words, that is reused even if it was mostly empty.
 	keepWords = 128 << 10
 )
 
@@ -133,13 +133,14 @@ func (q *queue) push(n uint64, payload []byte) {
 	}
 }
 
+// mark appends the end of a silence.
 func (q *queue) mark(silence uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.mu.words = append(q.mu.words, silence, isMark)
 }
 
-// take returns all items, in exchange for the memory of the last ones.
+// take removes and returns all items. last is the result of the previous call, whose memory is reused.
 func (q *queue) take(last []uint64) []uint64 {
 	if cap(last) > keepWords && len(last) < cap(last)/4 {
 		last = nil
@@ -151,8 +152,8 @@ func (q *queue) take(last []uint64) []uint64 {
 	return items
 }
 
-// next splits the first item off. payload is nil for a mark.
-func next(items []uint64) (n uint64, payload []byte, mark bool, rest []uint64) {
+// nextItem splits off the first item. payload is nil for a mark.
+func nextItem(items []uint64) (n uint64, payload []byte, mark bool, rest []uint64) {
 	n, size := items[0], items[1]
 	if size == isMark {
 		return n, nil, true, items[2:]
@@ -161,7 +162,7 @@ func next(items []uint64) (n uint64, payload []byte, mark bool, rest []uint64) {
 	return n, payloadOf(items[2:])[:size], false, items[words:]
 }
 
-// payloadOf looks at words as bytes.
+// payloadOf reinterprets words as bytes, without copying.
 func payloadOf(w []uint64) []byte {
 	return unsafe.Slice((*byte)(unsafe.Pointer(unsafe.SliceData(w))), len(w)*8)
 }

@@ -7,80 +7,79 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// The copies of slots that this node reads itself are written by its fanout, which
-// says here what a session would say on a link. None of these calls waits, so before
-// this node writes what another one wrote before, Adopt is called.
+// This node's fanout writes the replicas of the slots that this node ingests. It calls the methods in this
+// file instead of sending messages over a link. None of them waits for other writers, so the fanout must
+// call Adopt before it writes a slot that another node wrote before.
 
-// OpenLocal opens copies of a fresh life here, which are empty. Those that have had
-// content in this life, or are fenced off, stay closed: NoteLocal tells.
-func (o *Owner) OpenLocal(l copywire.SlotLife, tenure uint64, partitions []indexer.PartitionID) {
+// OpenLocal opens the empty replicas of a new incarnation. Replicas that have had content in this
+// incarnation, or whose epoch is fenced, are not opened. NoteLocal then returns false for them.
+func (o *Owner) OpenLocal(l copywire.SlotLife, epoch uint64, partitions []indexer.PartitionID) {
 	for _, p := range partitions {
-		if r := o.local(l, tenure, p); r != nil && !o.openRecord(r, localCarrier, tenure) {
+		if r := o.local(l, epoch, p); r != nil && !o.openRecord(r, localCarrier, epoch) {
 			o.count.ignored[ignoredReopen].Add(1)
 		}
 	}
 }
 
-// local returns the record of a copy if this node may write it.
-func (o *Owner) local(l copywire.SlotLife, tenure uint64, p indexer.PartitionID) *record {
+// local admits a claim by this node and returns the replica's record, or nil if the claim is refused.
+func (o *Owner) local(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) *record {
 	if !inBounds(l.Group, l.Slot) || p >= maxPartitions {
 		o.count.ignored[ignoredMalformed].Add(1)
 		return nil
 	}
-	if sl, _ := o.admit(transfer.MessageClaim, header(l, tenure, p), localCarrier); sl != nil {
+	if sl, _ := o.admit(transfer.MessageClaim, header(l, epoch, p), localCarrier); sl != nil {
 		return o.table.ensureRecord(sl.group, p, l.Slot)
 	}
 	return nil
 }
 
-// BeginLocal says that a copy here is about to be filled: it is closed until EndLocal.
-// It reports whether it may be.
-func (o *Owner) BeginLocal(l copywire.SlotLife, tenure uint64, p indexer.PartitionID) bool {
-	r := o.local(l, tenure, p)
+// BeginLocal begins the resync of a local replica, which is out of sync until EndLocal. It reports whether
+// the resync may proceed.
+func (o *Owner) BeginLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) bool {
+	r := o.local(l, epoch, p)
 	if r == nil {
 		return false
 	}
-	o.table.slot(l.Group, l.Slot).outdate(tenure)
-	return o.beginResync(r, localCarrier, tenure)
+	o.table.slot(l.Group, l.Slot).dropOlderCursor(epoch)
+	return o.beginResync(r, localCarrier, epoch)
 }
 
-// EndLocal says that the index has applied the whole content of the fill, up to
-// sequence, and opens the copy. It reports false if the copy stays closed: a frame of
-// the fill was refused, or the copy was taken over.
-func (o *Owner) EndLocal(l copywire.SlotLife, tenure uint64, p indexer.PartitionID, sequence uint64) bool {
-	r := o.local(l, tenure, p)
+// EndLocal opens a local replica at sequence, after the index has applied its whole resync. It reports false
+// if the replica stays closed, because the index rejected a frame or another carrier has taken it over.
+func (o *Owner) EndLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionID, sequence uint64) bool {
+	r := o.local(l, epoch, p)
 	if r == nil {
 		return false
 	}
 	s := r.state.Load()
-	if phase(s) != filling || carrierOf(s) != localCarrier {
+	if phase(s) != resyncing || carrierOf(s) != localCarrier {
 		return false
 	}
-	r.tenure.Store(tenure)
+	r.epoch.Store(epoch)
 	r.sequence.Store(sequence)
-	if !r.state.CompareAndSwap(s, makeState(filled, localCarrier, 0)|written) {
+	if !r.state.CompareAndSwap(s, makeState(resynced, localCarrier, 0)|written) {
 		return false
 	}
-	o.count.fills.Add(1)
+	o.count.resyncs.Add(1)
 	return o.open(r, localCarrier)
 }
 
-// CloseLocal closes copies here.
-func (o *Owner) CloseLocal(l copywire.SlotLife, tenure uint64, partitions []indexer.PartitionID) {
-	o.close(l, tenure, partitions, localCarrier)
+// CloseLocal closes replicas that this node writes.
+func (o *Owner) CloseLocal(l copywire.SlotLife, epoch uint64, partitions []indexer.PartitionID) {
+	o.close(l, epoch, partitions, localCarrier)
 }
 
 // AddFootprint adds the memory that NoteLocal touches for a header.
 func (o *Owner) AddFootprint(f *cpucache.Footprint, h indexer.Header) {
 	if sl, r := o.table.find(h.Group, h.Partition, h.Slot); r != nil {
-		cpucache.Add(f, &sl.life)
+		cpucache.Add(f, &sl.incarnation)
 		cpucache.Add(f, r)
 	}
 }
 
-// NoteLocal is called before a frame is written to the index here. It reports whether
-// that is allowed, and if so the frame counts as part of the copy. The caller must see
-// to it that Config.FlushLocal waits for it from this moment on.
+// NoteLocal must be called before this node writes a frame to its own index. It reports whether the write
+// is allowed, and if so advances the replica's applied position. The caller must ensure that
+// Config.FlushLocal waits for the frame from this moment on.
 func (o *Owner) NoteLocal(h indexer.Header) bool {
 	sl, r := o.table.find(h.Group, h.Partition, h.Slot)
 	if r == nil || !sl.current(&h) {
@@ -89,16 +88,16 @@ func (o *Owner) NoteLocal(h indexer.Header) bool {
 		}
 	}
 	s := r.load()
-	if phase(s) != open || carrierOf(s) != localCarrier || r.tenure.Load() != h.Tenure {
+	if phase(s) != open || carrierOf(s) != localCarrier || r.epoch.Load() != h.Tenure {
 		o.count.ignored[ignoredClosed].Add(1)
 		return false
 	}
 	if s&written == 0 {
-		r.touch(s)
+		r.markWritten(s)
 	}
 	r.sequence.Store(h.Sequence)
 	return true
 }
 
-// CursorLocal keeps the cursor of a slot that this node reads.
+// CursorLocal stores the cursor of a slot that this node ingests.
 func (o *Owner) CursorLocal(c copywire.Cursor) { o.noteCursor(c) }

@@ -9,9 +9,9 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 )
 
-// underWay leaves frames of s on their way to the index, whose gate is shut.
-func (w *world) underWay(a *sender, s *stream) {
-	w.index.slowTenure.Store(s.tenure)
+// stallFrames shuts the index's gate and sends frames of s, which then remain in flight.
+func (w *world) stallFrames(a *sender, s *stream) {
+	w.index.slowEpoch.Store(s.epoch)
 	w.index.shut()
 	for range 5 {
 		a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
@@ -19,29 +19,29 @@ func (w *world) underWay(a *sender, s *stream) {
 	time.Sleep(50 * time.Millisecond)
 }
 
-// takeOver fills partition 0 of the slot of s with other content, under another tenure.
-func (c *sender) takeOver(s *stream, tenure uint64) *stream {
-	next := newStream(s.Slot, s.Life, tenure)
-	next.seq = 100 * tenure
+// failOver acts as a new ingest node: it resyncs partition 0 of s with different content in a new epoch.
+func (c *sender) failOver(s *stream, epoch uint64) *stream {
+	next := newStream(s.Slot, s.Life, epoch)
+	next.seq = 100 * epoch
 	next.frame(0, 4)
-	for _, p := range next.fill(0) {
+	for _, p := range next.resyncPayloads(0) {
 		c.send(p)
 	}
 	time.Sleep(50 * time.Millisecond)
 	return next
 }
 
-// A fill does not overtake what an earlier reader wrote, however its tenure became known
-// and whatever has become of the copy.
-func TestFillOvertakesNothing(t *testing.T) {
-	const tenure = 6
-	for name, tell := range map[string]func(*world, *stream){
+// A resync never overtakes the previous ingest node's frames, regardless of how the owner learned the new
+// epoch and of whether the replica is still open.
+func TestResyncWaitsForOlderFrames(t *testing.T) {
+	const epoch = 6
+	for name, announce := range map[string]func(*world, *stream){
 		"by the fill": func(*world, *stream) {},
-		"by the log":  func(w *world, s *stream) { w.owner.Fence(s.SlotLife, tenure) },
+		"by the log":  func(w *world, s *stream) { w.owner.Fence(s.SlotLife, epoch) },
 		"by an adoption that gave up": func(w *world, s *stream) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 			defer cancel()
-			_, _ = w.owner.Adopt(ctx, s.SlotLife, tenure) // the gate is shut
+			_, _ = w.owner.Adopt(ctx, s.SlotLife, epoch) // times out, because the gate is shut
 		},
 	} {
 		for _, shut := range []bool{false, true} {
@@ -51,14 +51,14 @@ func TestFillOvertakesNothing(t *testing.T) {
 					return err
 				}
 				c := w.start("c")
-				w.underWay(a, s)
+				w.stallFrames(a, s)
 				if _, r := w.owner.table.find(s.Group, 0, s.Slot); shut {
 					r.close(carrierOf(r.state.Load()), false)
 				}
-				tell(w, s)
-				next := c.takeOver(s, tenure)
+				announce(w, s)
+				next := c.failOver(s, epoch)
 				w.index.open()
-				return errors.Join(a.settled(), c.settled(), w.is("taken over", next, 0))
+				return errors.Join(a.awaitAcks(), c.awaitAcks(), w.wantReadable("taken over", next, 0))
 			})
 			if err != nil {
 				t.Errorf("tenure told %s, copy closed %t: %v", name, shut, err)
@@ -76,29 +76,29 @@ func TestFenceHoldsForAnIncarnationThatArrivesLater(t *testing.T) {
 		},
 		"resync": func(w *world) (*stream, error) {
 			a := w.start("a")
-			return a.takeOver(newStream(3, 10, 4), 4), a.settled()
+			return a.failOver(newStream(3, 10, 4), 4), a.awaitAcks()
 		},
 	} {
-		for life, fenced := range map[uint64]bool{10: true, 9: false} {
+		for incarnation, fenced := range map[uint64]bool{10: true, 9: false} {
 			err := inWorld(t, mutant{}, func(w *world) error {
-				w.owner.Fence(newStream(3, life, 4).SlotLife, 6)
+				w.owner.Fence(newStream(3, incarnation, 4).SlotLife, 6)
 				s, err := arrive(w)
 				if !fenced {
-					return errors.Join(err, w.is("another incarnation is fenced", s, 0))
+					return errors.Join(err, w.wantReadable("another incarnation is fenced", s, 0))
 				}
-				err = errors.Join(err, w.isNot("old epoch", s, 0))
+				err = errors.Join(err, w.wantUnreadable("old epoch", s, 0))
 				c := w.start("c")
-				next := c.takeOver(s, 6)
-				return errors.Join(err, c.settled(), w.is("new epoch", next, 0))
+				next := c.failOver(s, 6)
+				return errors.Join(err, c.awaitAcks(), w.wantReadable("new epoch", next, 0))
 			})
 			if err != nil {
-				t.Errorf("%s, fence for incarnation %d: %v", name, life, err)
+				t.Errorf("%s, fence for incarnation %d: %v", name, incarnation, err)
 			}
 		}
 	}
 }
 
-// A reader that is replaced while it waits for its predecessor leaves the copy alone.
+// An ingest node that is fenced while it waits for its predecessor's frames does not change the replica.
 func TestReplacedWhileWaiting(t *testing.T) {
 	err := inWorld(t, mutant{}, func(w *world) error {
 		a, s, err := opened(w)
@@ -106,11 +106,11 @@ func TestReplacedWhileWaiting(t *testing.T) {
 			return err
 		}
 		c := w.start("c")
-		w.underWay(a, s)
-		c.takeOver(s, 6)
+		w.stallFrames(a, s)
+		c.failOver(s, 6)
 		w.owner.Fence(s.SlotLife, 7)
 		w.index.open()
-		if err := errors.Join(a.settled(), c.settled()); err != nil {
+		if err := errors.Join(a.awaitAcks(), c.awaitAcks()); err != nil {
 			return err
 		}
 		if len(w.owner.Labels(s.SlotLife).Copies) != 2 {

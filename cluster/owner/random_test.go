@@ -15,29 +15,29 @@ import (
 
 var schedules = flag.Int("owner.schedules", 12, "random schedules of two senders, with faults of the network")
 
-// schedule is two senders, each with some slots, and everything that can happen to
-// them. Before a copy is looked at, a mark is taken; if the copy is readable afterwards,
-// what was seen must be one of the states that it had since the last acknowledged one.
+// schedule runs random writes and faults on two senders with several slots each. After each step it takes a
+// mark and reads each replica. If the replica is then readable, the content read must be a state that the
+// replica had at or after the last acknowledged payload.
 type schedule struct {
 	*world
-	rng     *rand.Rand
-	names   []string
-	streams []*scheduled
-	life    uint64
-	nTenure uint64
-	token   uint64
-	fetches []*fenced
+	rng         *rand.Rand
+	names       []string
+	streams     []*scheduled
+	incarnation uint64
+	lastEpoch   uint64
+	token       uint64
+	fetches     []*fenced
 }
 
-// scheduled is a slot and what is known of its one copy.
+// scheduled is a slot with the expected states of its only replica.
 type scheduled struct {
 	*stream
-	by     string
-	open   bool // as the sender has it
+	by     string // name of its sender
+	open   bool   // the sender considers the replica in sync
 	states []known
 }
 
-// known is what the copy has when the payload n of the sender is applied.
+// known is the replica's expected content after the sender's payload n is applied.
 type known struct {
 	n    uint64
 	text string
@@ -56,7 +56,7 @@ func TestRandomSchedules(t *testing.T) {
 	}
 }
 
-// TestRandomMutants: the schedules by themselves miss what is switched off.
+// TestRandomMutants checks that the random schedules alone detect these disabled rules.
 func TestRandomMutants(t *testing.T) {
 	for name, m := range map[string]mutant{
 		"ack before apply":              {earlyAck: true},
@@ -79,27 +79,27 @@ func TestRandomMutants(t *testing.T) {
 }
 
 func runSchedule(w *world, seed uint64) error {
-	s := &schedule{world: w, rng: rand.New(rand.NewPCG(seed, 3)), names: []string{"a", "c"}, nTenure: 1}
+	s := &schedule{world: w, rng: rand.New(rand.NewPCG(seed, 3)), names: []string{"a", "c"}, lastEpoch: 1}
 	for _, n := range s.names {
 		w.start(n)
 	}
 	for slot := range indexer.Slot(6) {
-		s.life++
-		s.streams = append(s.streams, &scheduled{stream: newStream(slot, s.life, 1), by: s.names[slot%2]})
+		s.incarnation++
+		s.streams = append(s.streams, &scheduled{stream: newStream(slot, s.incarnation, 1), by: s.names[slot%2]})
 	}
 	for step := range 250 {
 		if err := s.step(); err != nil {
 			return fmt.Errorf("step %d: %w", step, err)
 		}
 		time.Sleep(time.Duration(s.rng.IntN(20)) * time.Millisecond)
-		if err := s.look(); err != nil {
+		if err := s.checkReads(); err != nil {
 			return fmt.Errorf("after step %d: %w", step, err)
 		}
 	}
 	return s.end()
 }
 
-// step lets one thing happen.
+// step performs one random action.
 func (s *schedule) step() error {
 	x := s.streams[s.rng.IntN(len(s.streams))]
 	name := s.names[s.rng.IntN(2)]
@@ -107,14 +107,14 @@ func (s *schedule) step() error {
 	case v < 60:
 		s.write(x)
 	case v < 66:
-		s.fill(x)
+		s.resync(x)
 	case v < 72:
 		s.fence(x)
 	case v < 76:
 		s.index.shut()
 	case v < 82:
 		s.index.open()
-	case v < 85: // off the network for a while
+	case v < 85: // partition the sender from the owner
 		s.net.CutMesh(name, "o")
 		s.net.CutMesh("o", name)
 	case v < 90:
@@ -125,7 +125,7 @@ func (s *schedule) step() error {
 	case v < 94:
 		s.restart(name)
 	case v < 97:
-		return s.takeover(x)
+		return s.failover(x)
 	case v < 98:
 		s.send(x, copywire.AppendFrame(nil, x.bad(0)), "")
 		x.open = false
@@ -133,7 +133,7 @@ func (s *schedule) step() error {
 	return nil
 }
 
-// send hands a payload to x's sender; afterwards the copy has text.
+// send sends a payload from x's sender, and records text as the replica's content after it.
 func (s *schedule) send(x *scheduled, payload []byte, text string) {
 	p := s.peers[x.by]
 	if !p.up() {
@@ -146,10 +146,10 @@ func (s *schedule) send(x *scheduled, payload []byte, text string) {
 
 func (s *schedule) write(x *scheduled) {
 	if !x.open {
-		s.fill(x)
+		s.resync(x)
 	}
 	var f indexer.Frame
-	if n := len(x.copy(0).live); s.rng.IntN(10) < min(n, 6) {
+	if n := len(x.replica(0).live); s.rng.IntN(10) < min(n, 6) {
 		f = x.drop(0, 1+s.rng.IntN(n))
 	} else {
 		f = x.frame(0, 1+s.rng.IntN(3))
@@ -157,14 +157,14 @@ func (s *schedule) write(x *scheduled) {
 	s.send(x, copywire.AppendFrame(nil, f), x.want(0))
 }
 
-func (s *schedule) fill(x *scheduled) {
+func (s *schedule) resync(x *scheduled) {
 	x.open = true
-	for _, p := range x.stream.fill(0) {
+	for _, p := range x.stream.resyncPayloads(0) {
 		s.send(x, p, x.want(0))
 	}
 }
 
-// fence fetches a dump, while the schedule goes on.
+// fence sends a fence and checks its dump in the background.
 func (s *schedule) fence(x *scheduled) {
 	p := s.peers[x.by]
 	if !x.open || !p.up() {
@@ -178,7 +178,7 @@ func (s *schedule) fence(x *scheduled) {
 	go func() {
 		d, err := fetch(p, token)
 		if err != nil || !d[0].Open {
-			f.got <- nil // lost with its session, or too late; the fence is sent again by those who need it
+			f.got <- nil // lost with its session or timed out; a real sender would repeat the fence
 			return
 		}
 		if have := text(d[0].Stretches); have != f.want {
@@ -195,29 +195,29 @@ func (s *schedule) restart(name string) {
 	s.start(name)
 	for _, x := range s.streams {
 		if x.by == name {
-			// Nothing of the old session is acknowledged any more.
+			// The old session's acknowledgements no longer count.
 			x.open, x.states = false, nil
 		}
 	}
 }
 
-// takeover gives a slot to the other sender.
-func (s *schedule) takeover(x *scheduled) error {
+// failover assigns a slot to a random sender in a new epoch.
+func (s *schedule) failover(x *scheduled) error {
 	s.index.open()
-	s.nTenure++
+	s.lastEpoch++
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	l, err := s.owner.Adopt(ctx, x.SlotLife, s.nTenure)
+	l, err := s.owner.Adopt(ctx, x.SlotLife, s.lastEpoch)
 	if err != nil {
 		return err
 	}
-	// What is open here has all that was acknowledged, and is labelled so.
+	// No replica may report a position beyond the last frame of the stream.
 	for _, c := range l.Copies {
 		if c.Sequence > x.seq {
 			return fmt.Errorf("label %+v of %v, which has come to %d", c, x.SlotLife, x.seq)
 		}
 	}
-	x.tenure = s.nTenure
+	x.epoch = s.lastEpoch
 	if s.rng.IntN(2) == 0 {
 		x.by = s.names[0]
 	} else {
@@ -227,8 +227,8 @@ func (s *schedule) takeover(x *scheduled) error {
 	return nil
 }
 
-// look compares what a query sees with what it may see.
-func (s *schedule) look() error {
+// checkReads compares the content that a query would read with the allowed states.
+func (s *schedule) checkReads() error {
 	for _, x := range s.streams {
 		p := s.peers[x.by]
 		least := uint64(0)
@@ -259,7 +259,7 @@ func (s *schedule) look() error {
 	return nil
 }
 
-// end heals everything; then all is readable and complete.
+// end heals all faults and checks that every replica is readable and complete after a resync.
 func (s *schedule) end() error {
 	s.index.open()
 	for _, n := range s.names {
@@ -273,15 +273,15 @@ func (s *schedule) end() error {
 		}
 	}
 	for _, x := range s.streams {
-		s.fill(x)
+		s.resync(x)
 		s.write(x)
 	}
 	var errs []error
 	for _, n := range s.names {
-		errs = append(errs, s.peers[n].settled())
+		errs = append(errs, s.peers[n].awaitAcks())
 	}
 	for _, x := range s.streams {
-		errs = append(errs, s.is("at the end", x.stream, 0))
+		errs = append(errs, s.wantReadable("at the end", x.stream, 0))
 	}
 	for _, f := range s.fetches {
 		errs = append(errs, <-f.got)

@@ -6,10 +6,11 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Mark is to be taken before a tree is read, for Unreadable.
+// Mark returns the owner's logical time, which advances whenever a replica opens or reads resume. A query
+// calls Mark before it reads a tree, and passes the result to Unreadable.
 func (o *Owner) Mark() uint64 { return o.version.Load() }
 
-// Suspend makes all replicas unreadable while the index is stalled, or readable again.
+// Suspend(true) makes all replicas unreadable while the index is stalled. Suspend(false) ends that.
 func (o *Owner) Suspend(on bool) {
 	if !on {
 		o.resumedAt.Store(o.version.Add(1))
@@ -17,16 +18,18 @@ func (o *Owner) Suspend(on bool) {
 	o.suspended.Store(on)
 }
 
-// Unreadable appends the slots, of those that lives yields with their life, whose copy
-// of the partition could not be read here: it was not open all the time from the mark
-// since until now, a newer tenure of the slot is known than that of the copy, or who
-// writes it may have gone on without this node (rule Q5). A tenure above index, that of
-// the map under which the answer is given, is one whose takeover that map does not show. It
-// must be called after the tree was read, with a mark taken before.
-func (o *Owner) Unreadable(dst []indexer.Slot, since, index uint64, g indexer.GroupID, p indexer.PartitionID, lives iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
-	// Carriers first: a place in this list that is given to another session meanwhile
-	// still has the one that is over.
-	now := currency{o: o, carriers: *o.carriers.Load(), since: since, index: index}
+// Unreadable appends to dst the slots from incarnations whose replica of partition p a query must not use
+// (rule Q5). Call it after reading the tree, with a Mark taken before as since. index is the map index under
+// which the response is given. A replica is unreadable if:
+//
+//   - it was not open throughout the time since the mark, or the owner was suspended;
+//   - its epoch is fenced;
+//   - its epoch is above index, so the shard map does not show that reassignment yet; or
+//   - its ingest node may have acknowledged batches without this node.
+func (o *Owner) Unreadable(dst []indexer.Slot, since, index uint64, g indexer.GroupID, p indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
+	// Load the carriers before the records. If an ID is reused meanwhile, this list still has the superseded
+	// carrier under it.
+	check := readCheck{o: o, carriers: *o.carriers.Load(), since: since, index: index}
 	var slots []*slot
 	var chunks []*[chunkSlots]record
 	if gr := at(&o.table.groups, int(g)); gr != nil && !o.suspended.Load() && o.resumedAt.Load() <= since {
@@ -34,31 +37,31 @@ func (o *Owner) Unreadable(dst []indexer.Slot, since, index uint64, g indexer.Gr
 			chunks, slots = elements(&c.chunks), elements(&gr.slots)
 		}
 	}
-	for s, life := range lives {
+	for s, incarnation := range incarnations {
 		if int(s) >= len(slots) || int(s/chunkSlots) >= len(chunks) || slots[s] == nil || chunks[s/chunkSlots] == nil ||
-			slots[s].life.Load() != life || !now.readable(slots[s], &chunks[s/chunkSlots][s%chunkSlots]) {
+			slots[s].incarnation.Load() != incarnation || !check.readable(slots[s], &chunks[s/chunkSlots][s%chunkSlots]) {
 			dst = append(dst, s)
 		}
 	}
 	return dst
 }
 
-// currency asks once for each session whether it is current, and has been since a
-// mark.
-type currency struct {
+// readCheck decides which replicas are readable for one query, and caches whether each session has been
+// current since the mark. It belongs to one goroutine.
+type readCheck struct {
 	o        *Owner
-	carriers []*carrier
-	since    uint64
-	index    uint64    // of the map
-	known    [64]uint8 // by carrier: 0 not asked, 1 no, 2 yes
+	carriers []*carrier // snapshot of Owner.carriers
+	since    uint64     // the query's mark
+	index    uint64     // the query's map index
+	known    [64]uint8  // by carrier ID: 0 = not checked, 1 = not current, 2 = current
 }
 
-func (n *currency) readable(sl *slot, r *record) bool {
+func (n *readCheck) readable(sl *slot, r *record) bool {
 	st := r.state.Load()
-	// Who has fenced off the tenure of a copy need not count on it until it is carried on
-	// or filled under the new one.
-	tenure := r.tenure.Load()
-	if tenure != sl.tenure.Load() && !sl.gate().Readable(tenure) && !n.o.cfg.broken.fencedOpen || tenure > n.index {
+	// An ingest node that has fenced the replica's epoch need not wait for the replica until it is carried
+	// over or resynced.
+	epoch := r.epoch.Load()
+	if epoch != sl.epoch.Load() && !sl.gate().Readable(epoch) && !n.o.cfg.broken.fencedOpen || epoch > n.index {
 		return false
 	}
 	if phase(st) != open || versionOf(st) > n.since && !n.o.cfg.broken.noMark {
@@ -67,7 +70,7 @@ func (n *currency) readable(sl *slot, r *record) bool {
 	return n.current(carrierOf(st))
 }
 
-func (n *currency) current(id uint32) bool {
+func (n *readCheck) current(id uint32) bool {
 	switch {
 	case id == localCarrier:
 		return true
@@ -85,10 +88,10 @@ func (n *currency) current(id uint32) bool {
 	return n.known[id] == 2
 }
 
-// current reports that whatever the carrier acknowledged without us, it did later, and
-// that this was so since the mark. Two things can have changed since: the link has
-// become silent, and then it is asked first, so that it was not while the tree was
-// read; or the silence has ended, and then what it hid may have been read.
+// current reports whether a session's sender has acknowledged nothing without this node between the mark
+// and now. Two events can intervene. If the link has become silent, Links.Current detects it; it is checked
+// first, and after the tree was read. If a silence has ended since the mark, the query may have read a
+// replica that was behind, and resumedAt detects that.
 func (o *Owner) current(c *carrier, since uint64) bool {
-	return o.cfg.Links.Current(c.session) && !c.over.Load() && !c.silent() && (c.resumedAt.Load() <= since || o.cfg.broken.noMark)
+	return o.cfg.Links.Current(c.session) && !c.superseded.Load() && !c.silent() && (c.resumedAt.Load() <= since || o.cfg.broken.noMark)
 }

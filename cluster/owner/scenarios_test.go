@@ -9,39 +9,39 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// scenarios are what an owner has to stand. Each returns the first thing that is wrong.
+// scenarios lists the situations that an owner must handle. Each returns the first violation that it finds.
 var scenarios = map[string]func(w *world) error{
 	"open and write":              openAndWrite,
 	"ack after apply":             ackAfterApply,
-	"closed copies take nothing":  closedCopies,
-	"old tenure":                  oldTenure,
+	"closed copies take nothing":  closedReplicas,
+	"old tenure":                  oldEpoch,
 	"dump at the fence":           dumpAtFence,
 	"session change":              sessionChange,
 	"silence":                     silence,
-	"fill during a query":         fillDuringQuery,
+	"fill during a query":         resyncDuringQuery,
 	"open after apply":            openAfterApply,
-	"fault during a fill":         faultDuringFill,
-	"fault of an open copy":       faultOfOpen,
+	"fault during a fill":         faultDuringResync,
+	"fault of an open copy":       faultOfOpenReplica,
 	"reopen":                      reopen,
 	"adopt waits":                 adoptWaits,
-	"takeover by fill waits":      takeoverByFill,
+	"takeover by fill waits":      failoverByResync,
 	"purge waits":                 purgeWaits,
-	"broken is told again":        brokenToldAgain,
+	"broken is told again":        faultReportRetried,
 	"malformed message":           malformedMessage,
 	"dumps of what is not open":   dumpNotOpen,
-	"local copies":                localCopies,
-	"taken over from this node":   takenFromHere,
-	"taken over to this node":     takenToHere,
+	"local copies":                localReplicas,
+	"taken over from this node":   failoverFromThisNode,
+	"taken over to this node":     failoverToThisNode,
 	"fenced by the log":           fencedByTheLog,
 	"a peer is forgotten":         peerForgotten,
-	"life after life":             lifeAfterLife,
+	"life after life":             successiveIncarnations,
 	"dump in chunks":              dumpInChunks,
-	"no room for dumps":           noRoomForDumps,
+	"no room for dumps":           dumpLimitReached,
 	"carried on":                  carriedOn,
-	"carried on by another":       carriedToAnother,
-	"cursor behind a lapse":       cursorBehindALapse,
-	"cursor of another reader":    cursorOfAnother,
-	"two writers change places":   changePlaces,
+	"carried on by another":       carryToRestartedOwner,
+	"cursor behind a lapse":       cursorAfterLapse,
+	"cursor of another reader":    cursorOfNewIngestNode,
+	"two writers change places":   swapIngestNodes,
 	"faulty frame of bad format":  badFormat,
 	"wait for a fence that comes": fenceComesLater,
 }
@@ -56,14 +56,14 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
-// TestMutants: each rule is missed by a scenario when it is switched off.
+// TestMutants checks that a scenario fails for each disabled rule.
 func TestMutants(t *testing.T) {
 	for name, c := range map[string]struct {
 		m        mutant
 		scenario string
 	}{
 		"closed frame applied":             {mutant{closedFrame: true}, "closed copies take nothing"},
-		"old tenure taken":                 {mutant{oldTenure: true}, "old tenure"},
+		"old tenure taken":                 {mutant{oldEpoch: true}, "old tenure"},
 		"fenced copies can be read":        {mutant{fencedOpen: true}, "old tenure"},
 		"fenced by the log, and read":      {mutant{fencedOpen: true}, "fenced by the log"},
 		"ack before apply":                 {mutant{earlyAck: true}, "ack after apply"},
@@ -83,7 +83,7 @@ func TestMutants(t *testing.T) {
 		"broken copies are told only once": {mutant{forgetBroken: true}, "broken is told again"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			// Whether a broken rule shows can depend on which messages arrive together.
+			// Detection can depend on which messages arrive in the same batch.
 			for range 20 {
 				if err := inWorld(t, c.m, scenarios[c.scenario]); err != nil {
 					t.Log(err)
@@ -95,21 +95,20 @@ func TestMutants(t *testing.T) {
 	}
 }
 
-// opened starts a sender with one slot, two partitions of which are open and have
-// content.
+// opened starts a sender with one slot, whose replicas of partitions 0 and 5 are open and have content.
 func opened(w *world) (*sender, *stream, error) {
 	a := w.start("a")
 	s := newStream(3, 10, 4)
-	a.send(copywire.AppendOpen(nil, s.SlotLife, s.tenure, list(0, 5)))
+	a.send(copywire.AppendOpen(nil, s.SlotLife, s.epoch, list(0, 5)))
 	a.send(copywire.AppendFrame(nil, s.frame(0, 3)))
 	a.send(copywire.AppendFrame(nil, s.frame(5, 2)))
-	return a, s, a.settled()
+	return a, s, a.awaitAcks()
 }
 
 func openAndWrite(w *world) error {
 	a, s, err := opened(w)
 	for _, p := range list(0, 5) {
-		err = errors.Join(err, w.is("written", s, p))
+		err = errors.Join(err, w.wantReadable("written", s, p))
 	}
 	if err != nil {
 		return err
@@ -119,17 +118,17 @@ func openAndWrite(w *world) error {
 		a.send(copywire.AppendFrame(nil, s.frame(5, 1)))
 	}
 	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: s.seq, Digest: 99}))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	if err := errors.Join(w.is("later", s, 0), w.is("later", s, 5), w.isNot("another partition", s, 6), w.isNot("another slot", newStream(4, 10, 4), 0)); err != nil {
+	if err := errors.Join(w.wantReadable("later", s, 0), w.wantReadable("later", s, 5), w.wantUnreadable("another partition", s, 6), w.wantUnreadable("another slot", newStream(4, 10, 4), 0)); err != nil {
 		return err
 	}
 	if w.readable(newStream(3, 11, 4), 0, w.owner.Mark()) {
 		return errors.New("another life is readable")
 	}
 	a.send(copywire.AppendClose(nil, s.SlotLife, 4, list(5, 77)))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	l := w.owner.Labels(s.SlotLife)
@@ -141,26 +140,26 @@ func openAndWrite(w *world) error {
 	if st.Open != 1 || st.Copies != 1 || st.Readable != 1 || st.Frames != 103 || st.Sessions != 1 || st.Bytes == 0 {
 		return fmt.Errorf("stats %+v", st)
 	}
-	return errors.Join(w.is("other closed", s, 0), w.isNot("closed", s, 5))
+	return errors.Join(w.wantReadable("other closed", s, 0), w.wantUnreadable("closed", s, 5))
 }
 
-func closedCopies(w *world) error {
+func closedReplicas(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
 		return err
 	}
 	other := newStream(8, 11, 4)
-	a.send(copywire.AppendFrame(nil, other.frame(0, 1)))                                   // a slot that never was
-	a.send(copywire.AppendFrame(nil, newStream(3, 10, 4).frame(9, 1)))                     // a partition that is not open
-	a.send(copywire.AppendFrame(nil, newStream(3, 9, 4).frame(0, 1)))                      // another life
-	a.send(copywire.AppendClose(nil, s.SlotLife, 4, list(5)))                              //
-	a.send(copywire.AppendFrame(nil, newStream(3, 10, 4).frame(5, 1)))                     // a closed one
-	a.send(copywire.AppendFill(nil, false, true, newStream(3, 10, 4).frame(5, 1)))         // the end of a fill without its beginning
-	a.send(copywire.AppendClose(nil, newStream(3, 9, 4).SlotLife, 4, list(0)))             // another life
-	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: other.SlotLife}))          // nothing of it is here
-	a.send(copywire.AppendOpen(nil, newStream(3, 9, 4).SlotLife, 4, list(0)))              // an older life
-	a.send(copywire.AppendFill(nil, true, true, clearFrame(newStream(3, 9, 4).header(0)))) // the same
-	if err := a.settled(); err != nil {
+	a.send(copywire.AppendFrame(nil, other.frame(0, 1)))               // an unknown slot
+	a.send(copywire.AppendFrame(nil, newStream(3, 10, 4).frame(9, 1))) // a partition that is not open
+	a.send(copywire.AppendFrame(nil, newStream(3, 9, 4).frame(0, 1)))  // another incarnation
+	a.send(copywire.AppendClose(nil, s.SlotLife, 4, list(5)))
+	a.send(copywire.AppendFrame(nil, newStream(3, 10, 4).frame(5, 1)))                     // a closed replica
+	a.send(copywire.AppendFill(nil, false, true, newStream(3, 10, 4).frame(5, 1)))         // the end of a resync that never began
+	a.send(copywire.AppendClose(nil, newStream(3, 9, 4).SlotLife, 4, list(0)))             // another incarnation
+	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: other.SlotLife}))          // an unknown slot
+	a.send(copywire.AppendOpen(nil, newStream(3, 9, 4).SlotLife, 4, list(0)))              // an older incarnation
+	a.send(copywire.AppendFill(nil, true, true, clearFrame(newStream(3, 9, 4).header(0)))) // an older incarnation
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	if have := w.have(other, 0) + w.have(s, 9); have != "" {
@@ -172,7 +171,7 @@ func closedCopies(w *world) error {
 	if got := w.owner.Stats().Ignored; got["closed"] != 3 && got["closed"] != 2 || got["life"] < 6 {
 		return fmt.Errorf("ignored: %v", got)
 	}
-	return errors.Join(w.is("still open", s, 0), w.isNot("closed", s, 5))
+	return errors.Join(w.wantReadable("still open", s, 0), w.wantUnreadable("closed", s, 5))
 }
 
 func clearFrame(h indexer.Header) indexer.Frame {

@@ -7,11 +7,11 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// The reasons for which messages are ignored.
+// Reasons for ignoring a message. They index ignoredReasons and counters.ignored.
 const (
 	ignoredClosed = iota
-	ignoredLife
-	ignoredTenure
+	ignoredIncarnation
+	ignoredEpoch
 	ignoredReopen
 	ignoredMalformed
 	numIgnored
@@ -19,39 +19,44 @@ const (
 
 var ignoredReasons = [numIgnored]string{"closed", "life", "tenure", "reopen", "malformed"}
 
-var ignoredFor = [...]int{transfer.RefusedLife: ignoredLife, transfer.RefusedEpoch: ignoredTenure}
+var ignoredFor = [...]int{transfer.RefusedLife: ignoredIncarnation, transfer.RefusedEpoch: ignoredEpoch}
 
+// counters are the atomic totals behind Stats. changes counts begun resyncs and ended sessions, for Changes.
 type counters struct {
-	frames, bytes, fills, dumps, dumpBytes, faults atomic.Uint64
-	swept, changes                                 atomic.Uint64
-	ignored                                        [numIgnored]atomic.Uint64
+	frames, bytes, resyncs, dumps, dumpBytes, faults atomic.Uint64
+	swept, changes                                   atomic.Uint64
+	ignored                                          [numIgnored]atomic.Uint64
 }
 
-// Stats counts what an owner has and did.
+// Stats reports an owner's current state and cumulative counters.
 type Stats struct {
 	Sessions int
-	Copies   int // open, or being filled
-	Open     int
-	Readable int // open, by a session that is current or this node itself
+	Copies   int // replicas that are in sync or in a resync
+	Open     int // replicas that are in sync
+	Readable int // in sync, and carried by this node or a current session
 
-	Bytes     uint64 // payload received
-	Frames    uint64 // of sessions, written to the index
-	Fills     uint64 // complete ones
+	Bytes     uint64 // payload bytes received
+	Frames    uint64 // frames from sessions that were written to the index
+	Fills     uint64 // completed resyncs
 	Dumps     uint64
 	DumpBytes uint64
-	DumpsKept int
-	Faults    uint64 // frames that the index refused
+	DumpsKept int    // dumps currently retained or awaited
+	Faults    uint64 // frames that the index rejected
 	Swept     uint64 // leftover replicas that Sweep freed
-	// Ignored counts messages that were not carried out, by reason: "closed" and "life":
-	// the copy is not open here, or is of another life; "tenure": a newer one is known;
-	// "reopen": the copy has had content; "malformed".
+	// Ignored counts the messages that were not applied, by reason:
+	//
+	//	"closed"     the replica is out of sync or has another carrier
+	//	"life"       the incarnation is not the slot's current one
+	//	"tenure"     a higher epoch is known
+	//	"reopen"     an Open for a replica that has had content
+	//	"malformed"  the message is invalid
 	Ignored map[string]uint64
 }
 
-// Stats looks at all copies: some milliseconds for a million.
+// Stats scans all replicas, which takes a few milliseconds per million.
 func (o *Owner) Stats() Stats {
 	s := Stats{
-		Bytes: o.count.bytes.Load(), Frames: o.count.frames.Load(), Fills: o.count.fills.Load(),
+		Bytes: o.count.bytes.Load(), Frames: o.count.frames.Load(), Fills: o.count.resyncs.Load(),
 		Dumps: o.count.dumps.Load(), DumpBytes: o.count.dumpBytes.Load(), Faults: o.count.faults.Load(), Swept: o.count.swept.Load(),
 		Ignored: make(map[string]uint64, numIgnored),
 	}
@@ -62,17 +67,17 @@ func (o *Owner) Stats() Stats {
 	s.Sessions = len(o.mu.peers)
 	o.mu.Unlock()
 	s.DumpsKept = o.dumps.len()
-	now := currency{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: ^uint64(0)}
+	check := readCheck{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: ^uint64(0)}
 	for _, chunk := range o.table.chunks(func(indexer.PartitionID) bool { return true }) {
 		for i := range chunk {
 			switch st := chunk[i].state.Load(); phase(st) {
 			case open:
 				s.Open++
-				if now.knownCurrent(st) || now.current(carrierOf(st)) {
+				if check.knownCurrent(st) || check.current(carrierOf(st)) {
 					s.Readable++
 				}
 				fallthrough
-			case filling, filled:
+			case resyncing, resynced:
 				s.Copies++
 			}
 		}

@@ -10,15 +10,15 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// Placement is the shard map as far as it concerns this node.
+// Placement is the part of the shard map that concerns this node.
 type Placement interface {
 	// Received returns the stripes of a partition that this node owns or is being sent.
 	Received(indexer.PartitionID) shard.StripeSet
 	// Slot returns the stripe and assignment epoch of an incarnation, if it is live.
-	Slot(g indexer.GroupID, s indexer.Slot, life uint64) (stripe shard.Stripe, tenure uint64, ok bool)
+	Slot(g indexer.GroupID, s indexer.Slot, incarnation uint64) (stripe shard.Stripe, epoch uint64, ok bool)
 }
 
-// States of a replica under Sweep. Both are closed, and name a carrier that cannot exist.
+// States of a replica under Sweep. Both are closed, and have a carrier ID that is never assigned.
 const (
 	freed   state = closed | written | carrierMask<<carrierShift
 	freeing state = freed | 1<<versionShift // its clear may not be applied yet, so no resync may begin
@@ -27,7 +27,7 @@ const (
 // sweepBatch bounds the replicas that are freeing at once.
 const sweepBatch = 1024
 
-// leftover is a replica with content that this node does not receive.
+// leftover is a replica that has content although this node no longer receives its partition and stripe.
 type leftover struct {
 	copywire.SlotLife
 	partition indexer.PartitionID
@@ -36,12 +36,12 @@ type leftover struct {
 	state     state // as last seen or set
 }
 
-// Changes rises with every event, other than a change of the shard map, that can create a leftover.
+// Changes increases with every event, other than a change of the shard map, that can create a leftover.
 func (o *Owner) Changes() uint64 { return o.version.Load() + o.count.changes.Load() }
 
-// Sweep frees the replicas that this node does not receive and that no current ingest node
-// writes. An ingest node may know a newer shard map than this node, so candidates found under
-// local are checked against confirm's map, which must be no older than that call. One goroutine
+// Sweep frees the replicas that this node does not receive and that no current ingest node writes (rule M7).
+// An ingest node may know a newer shard map than this node. Candidates found with local are therefore checked
+// against the map that confirm returns, which must be no older than the call of confirm. Only one goroutine
 // at a time may call Sweep.
 func (o *Owner) Sweep(ctx context.Context, local Placement, confirm func(context.Context) (Placement, error)) error {
 	found := o.leftovers(local)
@@ -93,7 +93,7 @@ func (o *Owner) leftovers(p Placement) (out []leftover) {
 		if sl == nil {
 			continue
 		}
-		x := leftover{copywire.SlotLife{Group: k.group, Slot: k.slot, Life: sl.life.Load()}, k.partition, sl, r, s}
+		x := leftover{copywire.SlotLife{Group: k.group, Slot: k.slot, Life: sl.incarnation.Load()}, k.partition, sl, r, s}
 		if x.unwanted(p, received[k.partition]) {
 			out = append(out, x)
 		}
@@ -101,24 +101,25 @@ func (o *Owner) leftovers(p Placement) (out []leftover) {
 	return out
 }
 
-// unwanted leaves out replicas that the current ingest node writes: it frees them itself, and
-// would not notice that they were closed. Retire frees those of ended incarnations.
+// unwanted reports whether Sweep may free the replica. It excludes replicas that the current ingest node
+// writes: that node frees them itself, and would not notice that they were closed. It also excludes ended
+// incarnations, which Retire frees.
 func (x *leftover) unwanted(p Placement, received shard.StripeSet) bool {
-	stripe, tenure, live := p.Slot(x.Group, x.Slot, x.Life)
-	return live && !received.Has(stripe) && x.slot.life.Load() == x.Life && (phase(x.state) == closed || x.record.tenure.Load() < tenure)
+	stripe, epoch, live := p.Slot(x.Group, x.Slot, x.Life)
+	return live && !received.Has(stripe) && x.slot.incarnation.Load() == x.Life && (phase(x.state) == closed || x.record.epoch.Load() < epoch)
 }
 
-// free clears the replicas that are still in the state in which Sweep left them. It waits for no
-// other writer, so those may wait for it.
+// free clears the replicas that are still in the state in which Sweep left them. It never waits for another
+// writer, so other writers may wait for it without deadlock.
 func (o *Owner) free(batch []leftover, closedState state) error {
-	o.sweeping.unsettle()
-	defer o.sweeping.settle()
+	o.sweeping.markPending()
+	defer o.sweeping.markApplied()
 	w := o.cfg.Index.NewWriter()
 	var b indexer.FrameBuilder
 	var err error
 	for _, x := range batch {
 		if err == nil && x.record.state.CompareAndSwap(closedState, freeing) {
-			b.Reset(indexer.Header{Group: x.Group, Partition: x.partition, Slot: x.Slot, Life: x.Life, Tenure: x.slot.tenure.Load()})
+			b.Reset(indexer.Header{Group: x.Group, Partition: x.partition, Slot: x.Slot, Life: x.Life, Tenure: x.slot.epoch.Load()})
 			b.Clear(indexer.AllTiers)
 			err = w.Write(b.Frame())
 		}
@@ -132,15 +133,15 @@ func (o *Owner) free(batch []leftover, closedState state) error {
 	return err
 }
 
-// beginResync gives the replica to a carrier that is about to resync it, unless it is freeing.
-func (o *Owner) beginResync(r *record, carrier uint32, tenure uint64) bool {
+// beginResync assigns the replica to a carrier that is about to resync it. It fails if the replica is freeing.
+func (o *Owner) beginResync(r *record, carrier uint32, epoch uint64) bool {
 	for {
 		s := r.state.Load()
 		if s == freeing {
 			return false
 		}
-		if r.state.CompareAndSwap(s, makeState(filling, carrier, 0)|written) {
-			r.tenure.Store(tenure)
+		if r.state.CompareAndSwap(s, makeState(resyncing, carrier, 0)|written) {
+			r.epoch.Store(epoch)
 			o.count.changes.Add(1)
 			return true
 		}

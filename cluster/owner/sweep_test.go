@@ -14,21 +14,21 @@ import (
 // placed is a shard map with one slot, in stripe 3.
 type placed struct {
 	received shard.StripeSet
-	tenure   uint64
+	epoch    uint64
 }
 
 func (p placed) Received(indexer.PartitionID) shard.StripeSet { return p.received }
 
 func (p placed) Slot(indexer.GroupID, indexer.Slot, uint64) (shard.Stripe, uint64, bool) {
-	return 3, p.tenure, true
+	return 3, p.epoch, true
 }
 
 func (p placed) confirm(context.Context) (Placement, error) { return p, nil }
 
-// resync fills partition 0 of the stream from a sender.
-func resync(from *sender, s *stream) {
+// sendResync adds content to partition 0 of the stream and sends a resync of it.
+func sendResync(from *sender, s *stream) {
 	s.frame(0, 3)
-	for _, payload := range s.fill(0) {
+	for _, payload := range s.resyncPayloads(0) {
 		from.send(payload)
 	}
 }
@@ -49,8 +49,8 @@ func TestSweep(t *testing.T) {
 	} {
 		if err := inWorld(t, mutant{}, func(w *world) error {
 			a, s := w.start("a"), newStream(1, 5, 5)
-			resync(a, s)
-			if err := a.settled(); err != nil {
+			sendResync(a, s)
+			if err := a.awaitAcks(); err != nil {
 				return err
 			}
 			if c.ended {
@@ -86,17 +86,17 @@ func TestResyncDuringSweep(t *testing.T) {
 	for _, beforeClear := range []bool{true, false} {
 		if err := inWorld(t, mutant{}, func(w *world) error {
 			a, b, s := w.start("a"), w.start("b"), newStream(1, 5, 5)
-			resync(a, s)
-			if err := a.settled(); err != nil {
+			sendResync(a, s)
+			if err := a.awaitAcks(); err != nil {
 				return err
 			}
-			s.tenure = 6
+			s.epoch = 6
 			done := make(chan error, 1)
 			go func() {
 				done <- w.owner.Sweep(t.Context(), placed{0, 6}, func(context.Context) (Placement, error) {
 					if beforeClear {
-						resync(b, s)
-						return placed{0, 6}, b.settled()
+						sendResync(b, s)
+						return placed{0, 6}, b.awaitAcks()
 					}
 					w.index.shut()
 					return placed{0, 6}, nil
@@ -107,17 +107,17 @@ func TestResyncDuringSweep(t *testing.T) {
 				if w.owner.BeginLocal(s.SlotLife, 5, 0) {
 					t.Error("a local resync began while the clear was not applied")
 				}
-				resync(b, s)
+				sendResync(b, s)
 				time.Sleep(time.Second)
 				if _, r := w.owner.table.find(s.Group, 0, s.Slot); r.state.Load() != freeing {
 					t.Error("a resync began while the clear was not applied")
 				}
 				w.index.open()
 			}
-			if err := errors.Join(<-done, b.settled()); err != nil {
+			if err := errors.Join(<-done, b.awaitAcks()); err != nil {
 				return err
 			}
-			return w.is("after the sweep", s, 0)
+			return w.wantReadable("after the sweep", s, 0)
 		}); err != nil {
 			t.Errorf("resync before the clear %t: %v", beforeClear, err)
 		}

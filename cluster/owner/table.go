@@ -17,77 +17,82 @@ const (
 	maxGroups     = catalog.MaxGroups
 	maxSlots      = catalog.MaxSlots
 	maxPartitions = copywire.MaxPartitions
-	// chunkSlots is how many slots get their records at once: 64 of 24 bytes.
+	// chunkSlots is the number of records, of 24 bytes each, that are allocated together.
 	chunkSlots = 64
 )
 
-// table has a record for every copy that was opened here, until its group has no life any
-// more. It grows by replacing slices, so it is read without locks; records are words that are
-// exchanged atomically.
+// table has a record for every replica that was opened here, until its group has no incarnation left. It is
+// read without locks: its slices are copy-on-write, and records consist of atomic words.
 type table struct {
-	groups atomic.Pointer[[]*group]
-	over   atomic.Uint64 // slots begin with this for their retired lives, see Owner.Enter
-	mu     sync.Mutex    // growth
+	groups         atomic.Pointer[[]*group] // by group ID; replaced under mu
+	initialRetired atomic.Uint64            // initial value of slot.retired for new slots; see Owner.Enter
+	mu             sync.Mutex               // serializes growth and drop
 }
 
-// group is one index group.
+// group holds the slots and records of one index group. Its slices are replaced under table.mu.
 type group struct {
-	id      indexer.GroupID
-	slots   atomic.Pointer[[]*slot]
-	columns atomic.Pointer[[]*column] // by partition; nil where no copy ever was
-	// spare has memory for new slots, under table.mu. Every query reads all slots, so they lie together.
+	id      indexer.GroupID           // immutable
+	slots   atomic.Pointer[[]*slot]   // by slot ID
+	columns atomic.Pointer[[]*column] // by partition; nil where no replica has existed
+	// spare is preallocated memory for new slots, guarded by table.mu. Every query reads all slots, so they
+	// are kept contiguous.
 	spare []slot
 }
 
-// column has the copies of one partition, by slot.
+// column holds the records of one partition, by slot. chunks is replaced under table.mu.
 type column struct {
 	chunks atomic.Pointer[[]*[chunkSlots]record]
 }
 
-// slot is what the copies of one slot have in common.
+// slot is the state that all replicas of one slot share.
 type slot struct {
-	// life, tenure, retired and fence are a transfer.Gate. They change in become, under mu.
-	life, tenure, retired atomic.Uint64
-	fence                 atomic.Pointer[transfer.Fence]
+	// incarnation, epoch, retired and fence form a transfer.Gate. They are read without locks. After
+	// startup, only become changes them, under mu.
+	incarnation, epoch, retired atomic.Uint64
+	fence                       atomic.Pointer[transfer.Fence]
 
-	alone  atomic.Uint64 // a tenure whose predecessors have nothing on its way to the index
-	keeps  atomic.Bool   // some copy may be whole and not its reader's, see record.give
-	number indexer.Slot
-	group  *group
-	mu     struct {
+	quiescedEpoch atomic.Uint64 // an epoch whose predecessors have no frame in flight to the index
+	mayHaveKept   atomic.Bool   // some intact replica may not be the current ingest node's; see abandon
+	number        indexer.Slot  // immutable
+	group         *group        // immutable
+	// mu serializes changes of the gate and guards cursor.
+	mu struct {
 		sync.Mutex
-		cursor copywire.Cursor
+		cursor copywire.Cursor // the last admitted cursor, or zero
 	}
 }
 
-// record is one copy: where it stands, and its label.
+// record is the state of one replica. Its carrier writes epoch and sequence, which form the applied position.
+// Faults, fences and Sweep also change state, so transitions use compare-and-swap.
 type record struct {
 	state    atomic.Uint64
-	tenure   atomic.Uint64
+	epoch    atomic.Uint64
 	sequence atomic.Uint64
 }
 
-// A state is phase (2 bits) | written (1) | kept (1) | carrier (20) | version (40).
+// A state is, from the lowest bit: phase (2 bits) | written (1) | kept (1) | carrier ID (20) | version (40).
+// The version of an open replica is the Owner.version at which it opened.
 type state = uint64
 
 const (
 	phaseMask = 3
 
-	closed  = 0 // nothing is taken but Open and the beginning of a fill
-	filling = 1 // a fill has begun; frames are not taken
-	filled  = 2 // its content is written and not yet applied; frames are taken
-	open    = 3
+	closed    = 0 // out of sync; only Open, Carry or the first part of a resync can change that
+	resyncing = 1 // a resync has begun; frames are ignored
+	resynced  = 2 // the resync is written but not yet applied; frames are accepted
+	open      = 3 // in sync
 
-	// written: the copy has had content in this life.
+	// written is set once the replica has had content in this incarnation.
 	written = 1 << 2
-	// kept: closed because the session that carried it is over. It has all that its label
-	// says and nothing else, so whoever reads the slot next may go on with it.
+	// kept marks a closed replica that is still intact: its session ended, a fence refused a message, or it
+	// came from a snapshot. The slot's next ingest node may continue it.
 	kept = 1 << 3
 
 	carrierShift = 4
 	carrierMask  = 1<<20 - 1
 	versionShift = 24
 
+	// Reserved carrier IDs. Sessions get higher ones.
 	noCarrier    = 0
 	localCarrier = 1
 )
@@ -100,7 +105,7 @@ func makeState(phase uint64, carrier uint32, version uint64) state {
 	return phase | uint64(carrier)<<carrierShift | version<<versionShift
 }
 
-// elements loads a slice that grows by replacement.
+// elements loads a copy-on-write slice.
 func elements[T any](p *atomic.Pointer[[]*T]) []*T {
 	if s := p.Load(); s != nil {
 		return *s
@@ -108,6 +113,7 @@ func elements[T any](p *atomic.Pointer[[]*T]) []*T {
 	return nil
 }
 
+// at returns element i of a copy-on-write slice, or nil if there is none.
 func at[T any](p *atomic.Pointer[[]*T], i int) *T {
 	if s := p.Load(); s != nil && i < len(*s) {
 		return (*s)[i]
@@ -115,8 +121,8 @@ func at[T any](p *atomic.Pointer[[]*T], i int) *T {
 	return nil
 }
 
-// ensure returns element i, which is made if it is not there. Growth is by doubling.
-func ensure[T any](p *atomic.Pointer[[]*T], i int, fill func() *T) *T {
+// ensure returns element i and creates it if necessary. The slice grows by doubling. The caller holds table.mu.
+func ensure[T any](p *atomic.Pointer[[]*T], i int, create func() *T) *T {
 	if e := at(p, i); e != nil {
 		return e
 	}
@@ -127,13 +133,12 @@ func ensure[T any](p *atomic.Pointer[[]*T], i int, fill func() *T) *T {
 	}
 	next := make([]*T, n)
 	copy(next, old)
-	next[i] = fill()
+	next[i] = create()
 	p.Store(&next)
 	return next[i]
 }
 
-// find returns the slot and the record of a copy; nil for both or the record alone if
-// it never was.
+// find returns the slot and the record of a replica. Each is nil if it does not exist.
 func (t *table) find(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot) (*slot, *record) {
 	if sl := t.lookup(g, s); sl != nil {
 		return sl, sl.group.record(p, s)
@@ -141,7 +146,7 @@ func (t *table) find(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot) (
 	return nil, nil
 }
 
-// lookup returns a slot, or nil if it never was.
+// lookup returns a slot, or nil if it does not exist.
 func (t *table) lookup(g indexer.GroupID, s indexer.Slot) *slot {
 	if gr := at(&t.groups, int(g)); gr != nil {
 		return at(&gr.slots, int(s))
@@ -167,7 +172,7 @@ func (c *column) record(s indexer.Slot) *record {
 
 func inBounds(g indexer.GroupID, s indexer.Slot) bool { return g < maxGroups && s < maxSlots }
 
-// slot returns the slot, which must be in bounds.
+// slot returns a slot and creates it if necessary. g and s must be in bounds.
 func (t *table) slot(g indexer.GroupID, s indexer.Slot) *slot {
 	if sl := t.lookup(g, s); sl != nil {
 		return sl
@@ -181,12 +186,12 @@ func (t *table) slot(g indexer.GroupID, s indexer.Slot) *slot {
 		}
 		sl := &gr.spare[0]
 		sl.group, sl.number, gr.spare = gr, s, gr.spare[1:]
-		sl.retired.Store(t.over.Load())
+		sl.retired.Store(t.initialRetired.Load())
 		return sl
 	})
 }
 
-// ensureRecord returns the record of a copy; partition and slot must be in bounds.
+// ensureRecord returns a replica's record and creates it if necessary. p and s must be in bounds.
 func (t *table) ensureRecord(g *group, p indexer.PartitionID, s indexer.Slot) *record {
 	if r := g.record(p, s); r != nil {
 		return r
@@ -198,19 +203,19 @@ func (t *table) ensureRecord(g *group, p indexer.PartitionID, s indexer.Slot) *r
 	return &k[s%chunkSlots]
 }
 
-// drop lets go of the records of a group without lives, which are all zero. What ended is still
-// known of its slots. A group that comes again later has another number.
+// drop frees a group's records if none of its slots has an incarnation; the records are all zero then. The
+// slots remain, so retired incarnations are still refused. A group that is registered again gets a new ID.
 func (t *table) drop(g *group) {
-	if slices.ContainsFunc(elements(&g.slots), func(sl *slot) bool { return sl != nil && sl.life.Load() != 0 }) {
+	if slices.ContainsFunc(elements(&g.slots), func(sl *slot) bool { return sl != nil && sl.incarnation.Load() != 0 }) {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, sl := range elements(&g.slots) {
 		if sl != nil {
-			sl.mu.Lock() // so no life begins meanwhile, whose records would be lost
+			sl.mu.Lock() // prevents a new incarnation, whose records would be lost
 			defer sl.mu.Unlock()
-			if sl.life.Load() != 0 {
+			if sl.incarnation.Load() != 0 {
 				return
 			}
 		}
@@ -232,7 +237,7 @@ func (g *group) ofSlot(s indexer.Slot) iter.Seq2[indexer.PartitionID, *record] {
 	}
 }
 
-// key names a copy.
+// key identifies a replica.
 type key struct {
 	group     indexer.GroupID
 	partition indexer.PartitionID
@@ -244,7 +249,7 @@ func (t *table) all() iter.Seq2[key, *record] {
 	return t.in(func(indexer.PartitionID) bool { return true })
 }
 
-// in yields the records of some partitions.
+// in yields the records of the partitions for which wanted returns true.
 func (t *table) in(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *record] {
 	return func(yield func(key, *record) bool) {
 		for k, chunk := range t.chunks(wanted) {
@@ -257,7 +262,7 @@ func (t *table) in(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *record
 	}
 }
 
-// chunks yields those records a chunk at a time, with the key of its first.
+// chunks is like in, but yields a chunk at a time, with the key of its first record.
 func (t *table) chunks(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *[chunkSlots]record] {
 	return func(yield func(key, *[chunkSlots]record) bool) {
 		for _, g := range elements(&t.groups) {
@@ -278,7 +283,7 @@ func (t *table) chunks(wanted func(indexer.PartitionID) bool) iter.Seq2[key, *[c
 	}
 }
 
-// load returns the state of a copy, which is closed if it has no record.
+// load returns the replica's state. A nil record is closed.
 func (r *record) load() state {
 	if r == nil {
 		return closed
@@ -286,8 +291,8 @@ func (r *record) load() state {
 	return r.state.Load()
 }
 
-// close closes the copy if the carrier writes it. With keep, an open one stays whole for another
-// carrier, which is reported.
+// close closes the replica if carrier writes it. With keep, an open replica stays intact for another
+// carrier. close reports whether the replica was kept.
 func (r *record) close(carrier uint32, keep bool) bool {
 	for {
 		s := r.load()
@@ -304,23 +309,22 @@ func (r *record) close(carrier uint32, keep bool) bool {
 	}
 }
 
-// give gives up a copy that is whole and that who writes under the tenure has not got: it
-// was kept, or is open under an earlier tenure, whose session may be over without anybody
-// having noticed.
-func (r *record) give(tenure uint64) {
+// abandon marks an intact replica as no longer intact if the ingest node of epoch does not write it. That is
+// the case if it is kept, or open under an earlier epoch, whose session may have ended unnoticed.
+func (r *record) abandon(epoch uint64) {
 	for {
 		s := r.state.Load()
-		if !whole(s) || s&kept == 0 && r.tenure.Load() >= tenure || r.state.CompareAndSwap(s, s&written) {
+		if !intact(s) || s&kept == 0 && r.epoch.Load() >= epoch || r.state.CompareAndSwap(s, s&written) {
 			return
 		}
 	}
 }
 
-// whole reports that the copy has all that its label says.
-func whole(s state) bool { return phase(s) == open || s&kept != 0 }
+// intact reports whether a replica contains exactly the frames up to its applied position.
+func intact(s state) bool { return phase(s) == open || s&kept != 0 }
 
-// touch notes that the copy gets content. s is its state, loaded before.
-func (r *record) touch(s state) {
+// markWritten sets the written bit unless the replica is closed. s is its previously loaded state.
+func (r *record) markWritten(s state) {
 	for phase(s) != closed && s&written == 0 && !r.state.CompareAndSwap(s, s|written) {
 		s = r.state.Load()
 	}

@@ -7,11 +7,11 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 )
 
-// The records of a group go when it has no life any more, and none that a life has is lost
-// while that happens.
-func TestRecordsGoWithTheirGroup(t *testing.T) {
+// A group's records are freed when it has no incarnation left. A concurrent drop never loses the records of
+// a live incarnation.
+func TestRecordsAreFreedWithTheirGroup(t *testing.T) {
 	var tab table
-	const lives = 20_000
+	const incarnations = 20_000
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -28,24 +28,24 @@ func TestRecordsGoWithTheirGroup(t *testing.T) {
 	})
 	sl := tab.slot(7, 3)
 	g := sl.group
-	begin := func(life uint64) bool {
-		return life == sl.update(func(g transfer.Gate) transfer.Gate {
-			g, _ = g.Admit(transfer.MessageClaim, life, 1)
+	begin := func(incarnation uint64) bool {
+		return incarnation == sl.update(func(g transfer.Gate) transfer.Gate {
+			g, _ = g.Admit(transfer.MessageClaim, incarnation, 1)
 			return g
 		}).Life
 	}
 	dropped := 0
-	for life := uint64(1); life <= lives; life++ {
-		if !begin(life) {
-			t.Fatalf("life %d does not begin", life)
+	for incarnation := uint64(1); incarnation <= incarnations; incarnation++ {
+		if !begin(incarnation) {
+			t.Fatalf("life %d does not begin", incarnation)
 		}
 		r := tab.ensureRecord(g, 5, 3)
-		r.state.Store(makeState(open, localCarrier, life))
+		r.state.Store(makeState(open, localCarrier, incarnation))
 		if _, found := tab.find(7, 5, 3); found != r {
-			t.Fatalf("the record of life %d is lost", life)
+			t.Fatalf("the record of life %d is lost", incarnation)
 		}
-		if sl.update(func(g transfer.Gate) transfer.Gate { return g.Retire(life) }).Life != 0 {
-			t.Fatalf("life %d does not end", life)
+		if sl.update(func(g transfer.Gate) transfer.Gate { return g.Retire(incarnation) }).Life != 0 {
+			t.Fatalf("life %d does not end", incarnation)
 		}
 		if g.columns.Load() == nil {
 			dropped++
@@ -57,8 +57,8 @@ func TestRecordsGoWithTheirGroup(t *testing.T) {
 	if g.columns.Load() != nil {
 		t.Error("records of a group without lives are kept")
 	}
-	if begin(lives) {
+	if begin(incarnations) {
 		t.Error("a life that has ended begins again")
 	}
-	t.Logf("dropped at once after %d of %d lives", dropped, lives)
+	t.Logf("dropped at once after %d of %d lives", dropped, incarnations)
 }

@@ -8,32 +8,32 @@ import (
 
 // UnreadableIn appends the slots that Unreadable would report now for at least one of the
 // partitions, each once. It loads a slot's state once rather than once per partition.
-func (o *Owner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, lives iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
+func (o *Owner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
 	if len(partitions) == 0 {
 		return dst
 	}
 	type candidate struct {
 		number indexer.Slot
 		slot   *slot
-		tenure uint64
+		epoch  uint64
 	}
 	var candidates []candidate
 	gr := at(&o.table.groups, int(g))
-	for s, life := range lives {
+	for s, incarnation := range incarnations {
 		var sl *slot
 		if gr != nil && !o.suspended.Load() {
 			sl = at(&gr.slots, int(s))
 		}
-		if sl == nil || sl.life.Load() != life {
+		if sl == nil || sl.incarnation.Load() != incarnation {
 			dst = append(dst, s)
 		} else {
-			candidates = append(candidates, candidate{s, sl, sl.tenure.Load()})
+			candidates = append(candidates, candidate{s, sl, sl.epoch.Load()})
 		}
 	}
 	if len(candidates) == 0 {
 		return dst
 	}
-	now := currency{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: index}
+	check := readCheck{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: index}
 	for _, p := range partitions {
 		c, left := at(&gr.columns, int(p)), candidates[:0]
 		for _, x := range candidates {
@@ -41,7 +41,7 @@ func (o *Owner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID
 			if c != nil {
 				r = c.record(x.number)
 			}
-			if r != nil && (r.tenure.Load() == x.tenure && x.tenure <= index && now.knownCurrent(r.state.Load()) || now.readable(x.slot, r)) {
+			if r != nil && (r.epoch.Load() == x.epoch && x.epoch <= index && check.knownCurrent(r.state.Load()) || check.readable(x.slot, r)) {
 				left = append(left, x)
 			} else {
 				dst = append(dst, x.number)
@@ -52,9 +52,9 @@ func (o *Owner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID
 	return dst
 }
 
-// knownCurrent reports an open replica whose carrier has been found current before. Unlike
-// current it is inlined.
-func (n *currency) knownCurrent(s state) bool {
+// knownCurrent reports whether a replica is open and its carrier is local or cached as current. Unlike
+// current, it is inlined.
+func (n *readCheck) knownCurrent(s state) bool {
 	id := carrierOf(s)
 	return phase(s) == open && (id == localCarrier || int(id) < len(n.known) && n.known[id] == 2)
 }

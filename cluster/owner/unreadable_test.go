@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// evenSessions calls the sessions with an even number current.
+// evenSessions reports the sessions with an even number as current.
 type evenSessions struct{ Links }
 
 func (evenSessions) Current(s link.Session) bool { return s.Number%2 == 0 }
@@ -28,18 +28,18 @@ func TestUnreadableInAgreesWithUnreadable(t *testing.T) {
 		o := &Owner{cfg: Config{Links: evenSessions{}}}
 		o.carriers.Store(&[]*carrier{nil, {}, {session: link.Session{Number: 2}}, {session: link.Session{Number: 3}}})
 		o.Suspend(rarely(0, 2) == 1)
-		lives := map[indexer.Slot]uint64{500: 1} // unknown to the owner
+		incarnations := map[indexer.Slot]uint64{500: 1} // unknown to the owner
 		for s := range indexer.Slot(100) {
 			sl := o.table.slot(0, s)
-			lives[s] = 1
-			sl.life.Store(rarely(1, 3))
-			sl.tenure.Store(5 + r.Uint64N(2))
+			incarnations[s] = 1
+			sl.incarnation.Store(rarely(1, 3))
+			sl.epoch.Store(5 + r.Uint64N(2))
 			if r.IntN(4) == 0 {
-				sl.fence.Store(&transfer.Fence{Life: 1, Epoch: sl.tenure.Load(), Readable: 4})
+				sl.fence.Store(&transfer.Fence{Life: 1, Epoch: sl.epoch.Load(), Readable: 4})
 			}
 			for p := range indexer.PartitionID(4) {
 				rec := o.table.ensureRecord(sl.group, p, s)
-				rec.tenure.Store(rarely(sl.tenure.Load(), 7))
+				rec.epoch.Store(rarely(sl.epoch.Load(), 7))
 				rec.state.Store(makeState(rarely(open, 4), uint32(rarely(1+r.Uint64N(2), 5)), 0))
 			}
 		}
@@ -48,9 +48,9 @@ func TestUnreadableInAgreesWithUnreadable(t *testing.T) {
 		var want []indexer.Slot
 		for p := range indexer.PartitionID(r.IntN(6)) {
 			partitions = append(partitions, p)
-			want = o.Unreadable(want, o.Mark(), index, group, p, maps.All(lives))
+			want = o.Unreadable(want, o.Mark(), index, group, p, maps.All(incarnations))
 		}
-		got := o.UnreadableIn(nil, index, group, partitions, maps.All(lives))
+		got := o.UnreadableIn(nil, index, group, partitions, maps.All(incarnations))
 		slices.Sort(got)
 		slices.Sort(want)
 		if want = slices.Compact(want); !slices.Equal(got, want) {

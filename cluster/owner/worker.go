@@ -12,51 +12,51 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// worker takes up what one session receives: one goroutine, one writer of the index.
-type worker struct {
-	o       *Owner
-	carrier *carrier
-	id      uint32 // of the carrier
-	before  *worker
-	queue   queue
-	wake    chan struct{}
-	ended   chan struct{} // closed by the next session of the peer
-	done    chan struct{} // closed when the goroutine is gone
+// sessionWorker applies the messages of one session. It has one goroutine and one index writer.
+type sessionWorker struct {
+	o        *Owner         // immutable
+	carrier  *carrier       // immutable
+	id       uint32         // the carrier ID; immutable
+	previous *sessionWorker // the worker of the peer's previous session; run waits for it and clears this
+	queue    queue          // has its own lock
+	wake     chan struct{}  // signaled when the queue has new items; capacity 1
+	ended    chan struct{}  // closed by endSession
+	done     chan struct{}  // closed when the goroutine has exited
 
-	settling
+	applyBarrier // pending while this worker may have unapplied writes
 
-	// What follows belongs to the goroutine.
-	writer  indexer.Writer
-	decoder copywire.Decoder
-	taken   uint64    // number of the last frame that was taken up
-	acked   uint64    // number of the last that was acknowledged
-	bytes   int       // of payload since the last checkpoint
-	filled  []*record // copies whose fills are written and not yet applied
-	silence uint64    // the last silence that has ended in what was taken up
-	stopped bool      // something that was taken up may not be applied
+	// The remaining fields belong to the worker's goroutine.
+	writer   indexer.Writer   // created by run
+	decoder  copywire.Decoder // holds the session's history for packed frames
+	handled  uint64           // number of the last payload that was handled
+	acked    uint64           // number of the last payload that was acknowledged
+	bytes    int              // payload bytes since the last checkpoint
+	resynced []*record        // replicas whose resync is written but not yet applied
+	silence  uint64           // the silence to end at the next checkpoint; 0 = none
+	stopped  bool             // the session failed, so a handled message may not have been applied
 }
 
-func newWorker(o *Owner, id uint32, before *worker) *worker {
-	return &worker{
-		o: o, carrier: o.carrier(id), id: id, before: before,
+func newWorker(o *Owner, id uint32, previous *sessionWorker) *sessionWorker {
+	return &sessionWorker{
+		o: o, carrier: o.carrier(id), id: id, previous: previous,
 		wake: make(chan struct{}, 1), ended: make(chan struct{}), done: make(chan struct{}),
 	}
 }
 
-func (w *worker) signal() {
+func (w *sessionWorker) signal() {
 	select {
 	case w.wake <- struct{}{}:
 	default:
 	}
 }
 
-// run works until the session is over or ctx is done.
-func (w *worker) run(ctx context.Context) {
+// run processes the queue until the session ends or fails, or ctx is done.
+func (w *sessionWorker) run(ctx context.Context) {
 	defer close(w.done)
-	if w.before != nil {
-		// Frames of one slot pass through one writer at a time.
-		<-w.before.done
-		w.before = nil
+	if w.previous != nil {
+		// The frames of a slot must pass through one writer at a time.
+		<-w.previous.done
+		w.previous = nil
 	}
 	w.writer = w.o.cfg.Index.NewWriter()
 	defer w.end()
@@ -79,26 +79,26 @@ func (w *worker) run(ctx context.Context) {
 	}
 }
 
-// end gives up what the session carried.
-func (w *worker) end() {
+// end closes the session's replicas and unregisters the worker. Open replicas are kept unless it failed.
+func (w *sessionWorker) end() {
 	w.writer.Close()
-	w.settle()
+	w.markApplied()
 	if w.o.cfg.broken.keepCopies {
 		return
 	}
 	for k, r := range w.o.table.all() {
 		if r.close(w.id, !w.stopped) {
-			w.o.table.slot(k.group, k.slot).keeps.Store(true)
+			w.o.table.slot(k.group, k.slot).mayHaveKept.Store(true)
 		}
 	}
 	w.o.count.changes.Add(1)
 	w.o.remove(w)
 }
 
-// batch takes up some items, and leaves nothing that is not applied and acknowledged.
-// It reports whether the worker may go on.
-func (w *worker) batch(ctx context.Context, items []uint64) bool {
-	w.unsettle()
+// batch handles items from the queue and ends with a checkpoint, so that all of them are applied and
+// acknowledged. It reports whether the worker may continue.
+func (w *sessionWorker) batch(ctx context.Context, items []uint64) bool {
+	w.markPending()
 	for len(items) > 0 {
 		select {
 		case <-w.ended:
@@ -108,67 +108,67 @@ func (w *worker) batch(ctx context.Context, items []uint64) bool {
 		var n uint64
 		var payload []byte
 		var mark bool
-		if n, payload, mark, items = next(items); mark {
+		if n, payload, mark, items = nextItem(items); mark {
 			w.silence = n
 			continue
 		}
-		if n != w.taken+1 {
-			return w.stop(ctx, fmt.Errorf("frame %d follows frame %d", n, w.taken))
+		if n != w.handled+1 {
+			return w.stop(ctx, fmt.Errorf("frame %d follows frame %d", n, w.handled))
 		}
-		if !w.take(ctx, payload) {
+		if !w.handle(ctx, payload) {
 			return false
 		}
-		w.taken = n
+		w.handled = n
 		if w.bytes += len(payload); w.bytes >= w.o.cfg.Checkpoint {
 			if !w.checkpoint(ctx) {
 				return false
 			}
-			w.unsettle()
+			w.markPending()
 		}
 	}
 	return w.checkpoint(ctx)
 }
 
-// checkpoint waits until the index has applied what the session said, and lets
-// everybody know.
-func (w *worker) checkpoint(ctx context.Context) bool {
+// checkpoint waits until the index has applied all handled messages. It then opens resynced replicas,
+// acknowledges, ends a silence and wakes waiting goroutines. It reports whether the worker may continue.
+func (w *sessionWorker) checkpoint(ctx context.Context) bool {
 	if w.o.cfg.broken.earlyOpen {
-		w.openFilled()
+		w.openResynced()
 	}
 	if w.o.cfg.broken.earlyAck {
-		w.o.cfg.Links.Ack(w.carrier.session, w.taken)
+		w.o.cfg.Links.Ack(w.carrier.session, w.handled)
 	}
 	if err := w.writer.Flush(ctx); err != nil {
 		return w.stop(ctx, fmt.Errorf("frames are not applied: %w", err))
 	}
-	w.openFilled()
-	if w.acked != w.taken {
-		w.acked = w.taken
-		w.o.cfg.Links.Ack(w.carrier.session, w.taken)
+	w.openResynced()
+	if w.acked != w.handled {
+		w.acked = w.handled
+		w.o.cfg.Links.Ack(w.carrier.session, w.handled)
 	}
 	if w.silence != 0 {
 		w.o.resume(w.carrier, w.silence)
 		w.silence = 0
 	}
 	w.bytes = 0
-	w.settle()
+	w.markApplied()
 	return true
 }
 
-// openFilled opens the copies whose content is applied. A fault of that content has
-// closed them before.
-func (w *worker) openFilled() {
-	for _, r := range w.filled {
+// openResynced opens the replicas in w.resynced. The caller has flushed, so any fault in their content has
+// already closed them.
+func (w *sessionWorker) openResynced() {
+	for _, r := range w.resynced {
 		w.o.open(r, w.id)
 	}
-	w.filled = w.filled[:0]
+	w.resynced = w.resynced[:0]
 }
 
-// open opens a filled copy, unless it was closed meanwhile.
+// open opens a resynced replica unless it was closed meanwhile, and reports success.
 func (o *Owner) open(r *record, carrier uint32) bool {
 	for {
 		s := r.state.Load()
-		if phase(s) != filled || carrierOf(s) != carrier {
+		if phase(s) != resynced || carrierOf(s) != carrier {
 			return false
 		}
 		if r.state.CompareAndSwap(s, makeState(open, carrier, o.version.Add(1))|s&written) {
@@ -177,8 +177,8 @@ func (o *Owner) open(r *record, carrier uint32) bool {
 	}
 }
 
-// take carries out one message. It reports whether the worker may go on.
-func (w *worker) take(ctx context.Context, payload []byte) bool {
+// handle decodes and dispatches one message. It reports whether the worker may continue.
+func (w *sessionWorker) handle(ctx context.Context, payload []byte) bool {
 	m, err := w.decoder.Decode(payload)
 	if err != nil {
 		return w.stop(ctx, err)
@@ -187,7 +187,7 @@ func (w *worker) take(ctx context.Context, payload []byte) bool {
 	case copywire.KindFrame:
 		err = w.frame(ctx, &m)
 	case copywire.KindFill:
-		err = w.fill(ctx, &m)
+		err = w.resync(ctx, &m)
 	case copywire.KindOpen:
 		err = w.openFresh(ctx, &m)
 	case copywire.KindClose:
@@ -196,7 +196,7 @@ func (w *worker) take(ctx context.Context, payload []byte) bool {
 		err = w.fence(ctx, &m)
 	case copywire.KindCursor:
 		if !w.o.noteCursor(m.Cursor()) {
-			w.o.count.ignored[ignoredLife].Add(1)
+			w.o.count.ignored[ignoredIncarnation].Add(1)
 		}
 	case copywire.KindCarry:
 		err = w.carry(ctx, &m)
@@ -207,10 +207,10 @@ func (w *worker) take(ctx context.Context, payload []byte) bool {
 	return true
 }
 
-// stop gives the session up: what it carries is closed, and its sender opens another one
-// and fills everything anew. Nothing of this one can be used any more, since later frames
-// rely on all earlier ones. It returns false: the worker may not go on.
-func (w *worker) stop(ctx context.Context, err error) bool {
+// stop ends the session after an error, because later frames depend on all earlier ones. The session's
+// replicas are closed, and the sender opens a new session and resyncs them. stop always returns false, for
+// callers that report whether the worker may continue.
+func (w *sessionWorker) stop(ctx context.Context, err error) bool {
 	w.stopped = true
 	if ctx.Err() == nil {
 		if errors.Is(err, copywire.ErrMessage) {
@@ -222,17 +222,18 @@ func (w *worker) stop(ctx context.Context, err error) bool {
 	return false
 }
 
-// settling lets others wait until a worker has applied what it took up. The number is
-// odd while it may have something that is not applied.
-type settling struct {
-	number  atomic.Uint64
-	changed watch.Watch
+// applyBarrier lets other goroutines wait until a writer's earlier writes are applied. Only the writer's
+// goroutine calls markPending and markApplied.
+type applyBarrier struct {
+	number  atomic.Uint64 // odd while there may be unapplied writes
+	changed watch.Watch   // notified when number becomes even
 }
 
-func (s *settling) unsettle() { s.number.Add(1) }
+// markPending announces that writes follow. The barrier must not be pending already.
+func (s *applyBarrier) markPending() { s.number.Add(1) }
 
-// settle says that everything is applied. It may be said again.
-func (s *settling) settle() {
+// markApplied announces that all writes are applied. It is idempotent.
+func (s *applyBarrier) markApplied() {
 	if s.number.Load()%2 == 0 {
 		return
 	}
@@ -240,15 +241,15 @@ func (s *settling) settle() {
 	s.changed.Notify()
 }
 
-// await returns when everything is applied that was taken up before the call.
-func (s *settling) await(ctx context.Context) error {
-	before := s.number.Load()
-	if before%2 == 0 {
+// await blocks until all writes that were pending at the time of the call are applied.
+func (s *applyBarrier) await(ctx context.Context) error {
+	previous := s.number.Load()
+	if previous%2 == 0 {
 		return nil
 	}
 	for {
 		changed := s.changed.Next()
-		if s.number.Load() != before {
+		if s.number.Load() != previous {
 			return nil
 		}
 		select {
@@ -259,14 +260,14 @@ func (s *settling) await(ctx context.Context) error {
 	}
 }
 
-// awaitAll waits for Sweep's clears and all sessions but one. What is decided before the call (a tenure,
-// the end of a life) is seen by everything that they take up after it.
-func (o *Owner) awaitAll(ctx context.Context, but *worker) error {
+// awaitAll waits for the pending writes of Sweep and of all sessions other than except. A gate change made
+// before the call, such as a higher epoch or a retirement, applies to every message that they handle later.
+func (o *Owner) awaitAll(ctx context.Context, except *sessionWorker) error {
 	o.mu.Lock()
 	all := slices.Clone(o.mu.workers)
 	o.mu.Unlock()
 	for _, w := range all {
-		if w != but {
+		if w != except {
 			if err := w.await(ctx); err != nil {
 				return err
 			}

@@ -22,13 +22,13 @@ import (
 
 const testGroup = indexer.GroupID(1)
 
-// world is one owner, "o", and nodes that read sources and send to it.
+// world is a test cluster of one owner, "o", and the ingest nodes that send to it.
 type world struct {
 	net   *memory.Network
 	index *lagIndex
 	owner *Owner
 	hub   *link.Hub
-	local struct { // writer of this node's own slots
+	local struct { // index writer for the slots that this node ingests
 		indexer.Writer
 	}
 	peers map[string]*sender
@@ -37,8 +37,8 @@ type world struct {
 
 	mu struct {
 		sync.Mutex
-		broken []broken
-		refuse int // so many reports of broken copies fail
+		broken []broken // successful calls of Config.Broken
+		refuse int      // number of further calls of Config.Broken that fail
 	}
 }
 
@@ -56,7 +56,7 @@ func hubConfig(name string, boot uint64) link.Config {
 	}
 }
 
-// inWorld runs a scenario in a bubble and returns what it found.
+// inWorld runs a scenario in a synctest bubble and returns its error.
 func inWorld(t *testing.T, m mutant, scenario func(w *world) error) (err error) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, Config{broken: m})
@@ -102,10 +102,10 @@ func newWorld(t *testing.T, cfg Config) *world {
 	return w
 }
 
-// lateLinks is a hub that is made after the owner.
+// lateLinks breaks the construction cycle: the hub is set after the owner is created.
 type lateLinks struct{ *link.Hub }
 
-// incomingOnly makes a link.Handler of an owner.
+// incomingOnly adapts an Owner to link.Handler.
 type incomingOnly struct{ *Owner }
 
 func (incomingOnly) OnPeer(link.Session, bool)  {}
@@ -134,7 +134,7 @@ func (w *world) stop() {
 	w.local.Close()
 }
 
-// sender is a node that sends; its handler notes what it is told.
+// sender is a fake ingest node. Its link handler records the session's state in mu.
 type sender struct {
 	w    *world
 	name string
@@ -150,7 +150,7 @@ type sender struct {
 	last uint64 // number of the last payload
 }
 
-// start starts a sender, or starts it again with a new boot id.
+// start starts a sender, or restarts it with a new boot ID.
 func (w *world) start(name string) *sender {
 	if old := w.peers[name]; old != nil {
 		old.stop()
@@ -230,15 +230,15 @@ func (s *sender) call(ctx context.Context, method string, req []byte) ([]byte, e
 	return s.hub.Call(ctx, "o", method, req)
 }
 
-// settled waits until everything sent is acknowledged.
-func (s *sender) settled() error {
+// awaitAcks waits until all payloads sent so far are acknowledged.
+func (s *sender) awaitAcks() error {
 	if !s.w.await(func() bool { return s.acked() == s.last }) {
 		return fmt.Errorf("%s: %d of %d payloads are acknowledged", s.name, s.acked(), s.last)
 	}
 	return nil
 }
 
-// await waits for at most ten seconds.
+// await polls cond for up to ten seconds and reports whether it became true.
 func (w *world) await(cond func() bool) bool {
 	for range 10_000 {
 		if cond() {
@@ -249,39 +249,39 @@ func (w *world) await(cond func() bool) bool {
 	return cond()
 }
 
-// stream is the truth about one slot in one life.
+// stream generates the frames of one incarnation of a slot and tracks the expected content of its replicas.
 type stream struct {
 	copywire.SlotLife
-	tenure uint64
-	seq    uint64
-	copies map[indexer.PartitionID]*truth
+	epoch    uint64
+	seq      uint64
+	replicas map[indexer.PartitionID]*expectedReplica
 }
 
-// truth is what a copy should have: runs of two blocks at the root.
-type truth struct {
-	live map[indexer.Run]uint64 // first local hash
-	next uint64
-	free indexer.Run // none below it is free
+// expectedReplica is the expected content of a replica: runs of two blocks at the root.
+type expectedReplica struct {
+	live map[indexer.Run]uint64 // first local hash of each run
+	next uint64                 // counter from which hashes are derived
+	free indexer.Run            // all lower run numbers are in use
 }
 
-func newStream(slot indexer.Slot, life, tenure uint64) *stream {
-	return &stream{SlotLife: copywire.SlotLife{Group: testGroup, Slot: slot, Life: life}, tenure: tenure, copies: map[indexer.PartitionID]*truth{}}
+func newStream(slot indexer.Slot, incarnation, epoch uint64) *stream {
+	return &stream{SlotLife: copywire.SlotLife{Group: testGroup, Slot: slot, Life: incarnation}, epoch: epoch, replicas: map[indexer.PartitionID]*expectedReplica{}}
 }
 
-func (s *stream) copy(p indexer.PartitionID) *truth {
-	if s.copies[p] == nil {
-		s.copies[p] = &truth{live: map[indexer.Run]uint64{}}
+func (s *stream) replica(p indexer.PartitionID) *expectedReplica {
+	if s.replicas[p] == nil {
+		s.replicas[p] = &expectedReplica{live: map[indexer.Run]uint64{}}
 	}
-	return s.copies[p]
+	return s.replicas[p]
 }
 
 func (s *stream) header(p indexer.PartitionID) indexer.Header {
-	return indexer.Header{Group: s.Group, Partition: p, Slot: s.Slot, Life: s.Life, Tenure: s.tenure, Sequence: s.seq}
+	return indexer.Header{Group: s.Group, Partition: p, Slot: s.Slot, Life: s.Life, Tenure: s.epoch, Sequence: s.seq}
 }
 
-// frame stores n runs.
+// frame returns a frame that stores n new runs.
 func (s *stream) frame(p indexer.PartitionID, n int) indexer.Frame {
-	c := s.copy(p)
+	c := s.replica(p)
 	s.seq++
 	var b indexer.FrameBuilder
 	b.Reset(s.header(p))
@@ -299,9 +299,9 @@ func (s *stream) frame(p indexer.PartitionID, n int) indexer.Frame {
 	return slices.Clone(b.Frame())
 }
 
-// drop drops the oldest runs.
+// drop returns a frame that drops the n oldest runs.
 func (s *stream) drop(p indexer.PartitionID, n int) indexer.Frame {
-	c := s.copy(p)
+	c := s.replica(p)
 	s.seq++
 	var b indexer.FrameBuilder
 	b.Reset(s.header(p))
@@ -314,7 +314,7 @@ func (s *stream) drop(p indexer.PartitionID, n int) indexer.Frame {
 	return slices.Clone(b.Frame())
 }
 
-// bad is a frame that no index can apply.
+// bad returns a well-formed frame that the index rejects, because it names an unknown run.
 func (s *stream) bad(p indexer.PartitionID) indexer.Frame {
 	s.seq++
 	var b indexer.FrameBuilder
@@ -323,9 +323,9 @@ func (s *stream) bad(p indexer.PartitionID) indexer.Frame {
 	return slices.Clone(b.Frame())
 }
 
-// stretches are the dump of a copy as it should be.
+// stretches returns the expected dump of a replica.
 func (s *stream) stretches(p indexer.PartitionID) (out []indexer.Stretch) {
-	c := s.copy(p)
+	c := s.replica(p)
 	for _, run := range slices.Sorted(maps.Keys(c.live)) {
 		l := c.live[run]
 		st := indexer.Stretch{Run: run, Tiers: 1, Locals: []uint64{l, l + 1}, Engines: []uint64{l & 0xffffffff, l&0xffffffff + 1}}
@@ -335,8 +335,8 @@ func (s *stream) stretches(p indexer.PartitionID) (out []indexer.Stretch) {
 	return out
 }
 
-// fill are the payloads that fill a copy with what it should have.
-func (s *stream) fill(p indexer.PartitionID) (out [][]byte) {
+// resyncPayloads returns the Fill messages that resync a replica to its expected content.
+func (s *stream) resyncPayloads(p indexer.PartitionID) (out [][]byte) {
 	var b indexer.FrameBuilder
 	if err := copywire.Rebuild(&b, s.header(p), s.stretches(p), 64, func(first, last bool, f indexer.Frame) error {
 		out = append(out, copywire.AppendFill(nil, first, last, f))
@@ -357,7 +357,7 @@ func text(d []indexer.Stretch) string {
 	return out.String()
 }
 
-// have is what the index has of a copy.
+// have returns the replica's content in the index, formatted like want.
 func (w *world) have(s *stream, p indexer.PartitionID) string {
 	var d []indexer.Stretch
 	if err := w.index.Dump(context.Background(), s.Group, p, s.Slot, func(st indexer.Stretch) error {
@@ -369,14 +369,14 @@ func (w *world) have(s *stream, p indexer.PartitionID) string {
 	return text(d)
 }
 
-// readable asks with the mark since.
+// readable reports whether a query with the mark since may use the replica.
 func (w *world) readable(s *stream, p indexer.PartitionID, since uint64) bool {
 	out := w.owner.Unreadable(nil, since, ^uint64(0), s.Group, p, func(yield func(indexer.Slot, uint64) bool) { yield(s.Slot, s.Life) })
 	return len(out) == 0
 }
 
-// is checks that a copy is readable and has what it should.
-func (w *world) is(when string, s *stream, p indexer.PartitionID) error {
+// wantReadable checks that a replica is readable and has the expected content.
+func (w *world) wantReadable(when string, s *stream, p indexer.PartitionID) error {
 	if !w.readable(s, p, w.owner.Mark()) {
 		return fmt.Errorf("%s: partition %d of slot %d is not readable", when, p, s.Slot)
 	}
@@ -386,8 +386,8 @@ func (w *world) is(when string, s *stream, p indexer.PartitionID) error {
 	return nil
 }
 
-// isNot checks that a copy is not readable.
-func (w *world) isNot(when string, s *stream, p indexer.PartitionID) error {
+// wantUnreadable checks that a replica is not readable.
+func (w *world) wantUnreadable(when string, s *stream, p indexer.PartitionID) error {
 	if w.readable(s, p, w.owner.Mark()) {
 		return fmt.Errorf("%s: partition %d of slot %d is readable", when, p, s.Slot)
 	}
@@ -400,7 +400,7 @@ func (w *world) reported() []broken {
 	return slices.Clone(w.mu.broken)
 }
 
-// wantReported waits until exactly these copies have been reported to a peer.
+// wantReported waits until exactly the given replicas have been reported to peer as faulty.
 func (w *world) wantReported(peer string, s *stream, partitions ...indexer.PartitionID) error {
 	match := func() bool {
 		got := w.reported()

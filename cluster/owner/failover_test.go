@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-func oldTenure(w *world) error {
+func oldEpoch(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
 		return err
@@ -19,19 +19,19 @@ func oldTenure(w *world) error {
 	if _, err := w.owner.Adopt(context.Background(), s.SlotLife, 7); err != nil {
 		return err
 	}
-	if err := errors.Join(w.isNot("fenced off", s, 0), w.isNot("fenced off", s, 5)); err != nil {
+	if err := errors.Join(w.wantUnreadable("fenced off", s, 0), w.wantUnreadable("fenced off", s, 5)); err != nil {
 		return err
 	}
 	want := w.have(s, 0)
 	old := *s
 	a.send(copywire.AppendFrame(nil, old.frame(0, 1)))
-	for _, p := range old.fill(0) {
+	for _, p := range old.resyncPayloads(0) {
 		a.send(p)
 	}
 	a.send(copywire.AppendClose(nil, old.SlotLife, 4, list(0)))
 	a.send(copywire.AppendOpen(nil, old.SlotLife, 4, list(6)))
 	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: old.SlotLife, Tenure: 4, Sequence: 1 << 40}))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	l := w.owner.Labels(s.SlotLife)
@@ -49,7 +49,7 @@ func oldTenure(w *world) error {
 	if _, err := w.owner.Adopt(context.Background(), newStream(3, 9, 1).SlotLife, 9); !errors.Is(err, ErrLife) {
 		return fmt.Errorf("adopted an older life: %v", err)
 	}
-	// The same over a link, with its sentinel.
+	// The sentinel error also survives an RPC.
 	_, err = a.call(context.Background(), copywire.MethodAdopt, copywire.AdoptRequest{SlotLife: s.SlotLife, Tenure: 6}.Append(nil))
 	if !errors.Is(err, ErrTenure) {
 		return fmt.Errorf("call: %v", err)
@@ -88,22 +88,22 @@ func adoptWaits(w *world) error {
 	return nil
 }
 
-// takeoverByFill: c takes a slot over while frames of a are on their way to the index.
-func takeoverByFill(w *world) error {
+// failoverByResync has c take over a slot while frames from a are in flight to the index.
+func failoverByResync(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
 		return err
 	}
 	c := w.start("c")
-	w.underWay(a, s)
-	next := c.takeOver(s, 6)
+	w.stallFrames(a, s)
+	next := c.failOver(s, 6)
 	w.index.open()
-	if err := errors.Join(a.settled(), c.settled(), w.is("taken over", next, 0)); err != nil {
+	if err := errors.Join(a.awaitAcks(), c.awaitAcks(), w.wantReadable("taken over", next, 0)); err != nil {
 		return err
 	}
 	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
 	c.send(copywire.AppendFrame(nil, next.frame(0, 1)))
-	return errors.Join(a.settled(), c.settled(), w.is("the old one ignored", next, 0))
+	return errors.Join(a.awaitAcks(), c.awaitAcks(), w.wantReadable("the old one ignored", next, 0))
 }
 
 // localWrite writes a frame as the fanout of this node does.
@@ -117,11 +117,11 @@ func (w *world) localWrite(f indexer.Frame) bool {
 	return true
 }
 
-func (w *world) localFill(s *stream, p indexer.PartitionID) bool {
-	if !w.owner.BeginLocal(s.SlotLife, s.tenure, p) {
+func (w *world) localResync(s *stream, p indexer.PartitionID) bool {
+	if !w.owner.BeginLocal(s.SlotLife, s.epoch, p) {
 		return false
 	}
-	for _, b := range s.fill(p) {
+	for _, b := range s.resyncPayloads(p) {
 		m, err := copywire.Decode(b)
 		if err == nil {
 			err = w.local.Write(m.Frame)
@@ -133,10 +133,10 @@ func (w *world) localFill(s *stream, p indexer.PartitionID) bool {
 	if err := w.local.Flush(context.Background()); err != nil {
 		panic(err)
 	}
-	return w.owner.EndLocal(s.SlotLife, s.tenure, p, s.seq)
+	return w.owner.EndLocal(s.SlotLife, s.epoch, p, s.seq)
 }
 
-func localCopies(w *world) error {
+func localReplicas(w *world) error {
 	s := newStream(6, 10, 2)
 	w.owner.OpenLocal(s.SlotLife, 2, list(0, 1))
 	ok := w.localWrite(s.frame(0, 2)) && w.localWrite(s.frame(1, 1)) && w.localWrite(s.drop(0, 1))
@@ -145,27 +145,27 @@ func localCopies(w *world) error {
 		return fmt.Errorf("written: %t, %v", ok, err)
 	}
 	l := w.owner.Labels(s.SlotLife)
-	if err := errors.Join(w.is("local", s, 0), w.is("local", s, 1)); err != nil || len(l.Copies) != 2 || l.Copies[0].Sequence != 3 || !l.Copies[0].Current || l.Cursor.Digest != 8 {
+	if err := errors.Join(w.wantReadable("local", s, 0), w.wantReadable("local", s, 1)); err != nil || len(l.Copies) != 2 || l.Copies[0].Sequence != 3 || !l.Copies[0].Current || l.Cursor.Digest != 8 {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
-	// Not open, another life, another tenure.
+	// A closed replica, another incarnation and an older epoch are refused.
 	if w.localWrite(newStream(6, 10, 2).frame(2, 1)) || w.localWrite(newStream(6, 9, 2).frame(0, 1)) || w.localWrite(newStream(6, 10, 1).frame(0, 1)) {
 		return errors.New("a frame was allowed")
 	}
-	// A fault closes, and a fill opens again; a fill with a fault does not.
+	// A fault closes the replica, and a resync reopens it unless the resync has a fault too.
 	bad := *s
 	w.localWrite(bad.bad(0))
-	if err := errors.Join(w.local.Flush(context.Background()), w.isNot("fault", s, 0), w.wantReported("o", s, 0)); err != nil {
+	if err := errors.Join(w.local.Flush(context.Background()), w.wantUnreadable("fault", s, 0), w.wantReported("o", s, 0)); err != nil {
 		return err
 	}
 	if w.localWrite(newStream(6, 10, 2).frame(0, 1)) {
 		return errors.New("a frame was allowed on a closed copy")
 	}
 	mark := w.owner.Mark()
-	if !w.localFill(s, 0) {
+	if !w.localResync(s, 0) {
 		return errors.New("filled, but not open")
 	}
-	if err := w.is("filled", s, 0); err != nil || w.readable(s, 0, mark) {
+	if err := w.wantReadable("filled", s, 0); err != nil || w.readable(s, 0, mark) {
 		return fmt.Errorf("filled during a query: %v", err)
 	}
 	if !w.owner.BeginLocal(s.SlotLife, 2, 1) {
@@ -178,19 +178,19 @@ func localCopies(w *world) error {
 		return fmt.Errorf("faulty fill is open (%v)", err)
 	}
 	w.owner.OpenLocal(s.SlotLife, 2, list(1)) // it has had content
-	if err := w.isNot("opened as new", s, 1); err != nil {
+	if err := w.wantUnreadable("opened as new", s, 1); err != nil {
 		return err
 	}
-	w.owner.CloseLocal(s.SlotLife, 1, list(0)) // by an older one
-	if err := w.is("not closed", s, 0); err != nil {
+	w.owner.CloseLocal(s.SlotLife, 1, list(0)) // an older epoch
+	if err := w.wantReadable("not closed", s, 0); err != nil {
 		return err
 	}
 	w.owner.CloseLocal(s.SlotLife, 2, list(0))
-	return w.isNot("closed", s, 0)
+	return w.wantUnreadable("closed", s, 0)
 }
 
-// takenFromHere: another node takes over a slot that this one read.
-func takenFromHere(w *world) error {
+// failoverFromThisNode has another node take over a slot that this node ingested.
+func failoverFromThisNode(w *world) error {
 	s := newStream(6, 10, 2)
 	w.owner.OpenLocal(s.SlotLife, 2, list(0))
 	c := w.start("c")
@@ -201,7 +201,7 @@ func takenFromHere(w *world) error {
 	next := newStream(6, 10, 3)
 	next.seq = 50
 	next.frame(0, 1)
-	for _, p := range next.fill(0) {
+	for _, p := range next.resyncPayloads(0) {
 		c.send(p)
 	}
 	time.Sleep(100 * time.Millisecond)
@@ -209,10 +209,10 @@ func takenFromHere(w *world) error {
 		return errors.New("this node goes on")
 	}
 	w.index.open()
-	return errors.Join(c.settled(), w.is("taken over", next, 0))
+	return errors.Join(c.awaitAcks(), w.wantReadable("taken over", next, 0))
 }
 
-// fencedByTheLog: the log says that another node reads a slot, and that one is not heard of.
+// fencedByTheLog has the log reassign a local slot to a node that then sends nothing.
 func fencedByTheLog(w *world) error {
 	s := newStream(6, 10, 2)
 	w.owner.OpenLocal(s.SlotLife, 2, list(0))
@@ -223,7 +223,7 @@ func fencedByTheLog(w *world) error {
 		w.owner.Fence(other, 9)
 	}
 	w.owner.Fence(s.SlotLife, 2)
-	if err := w.is("not fenced", s, 0); err != nil {
+	if err := w.wantReadable("not fenced", s, 0); err != nil {
 		return err
 	}
 	w.owner.Fence(s.SlotLife, 3)
@@ -236,8 +236,8 @@ func fencedByTheLog(w *world) error {
 	return nil
 }
 
-// takenToHere: this node takes over a slot that another one read.
-func takenToHere(w *world) error {
+// failoverToThisNode has this node take over a slot that another node ingested.
+func failoverToThisNode(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
 		return err
@@ -252,22 +252,22 @@ func takenToHere(w *world) error {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
 	old := *s
-	s.tenure = 9
-	if !w.localFill(s, 0) || !w.localWrite(s.frame(0, 1)) {
+	s.epoch = 9
+	if !w.localResync(s, 0) || !w.localWrite(s.frame(0, 1)) {
 		return errors.New("this node may not write")
 	}
 	a.send(copywire.AppendFrame(nil, old.drop(5, 1)))
-	return errors.Join(a.settled(), w.local.Flush(context.Background()), w.is("taken over", s, 0))
+	return errors.Join(a.awaitAcks(), w.local.Flush(context.Background()), w.wantReadable("taken over", s, 0))
 }
 
-// changePlaces: two nodes take over slots from each other at the same moment, so each
-// waits for what the other has written.
-func changePlaces(w *world) error {
+// swapIngestNodes has two nodes take over each other's slots at the same time. Each session waits for the
+// other's writes, which must not deadlock.
+func swapIngestNodes(w *world) error {
 	a, c := w.start("a"), w.start("c")
 	x, y := newStream(1, 10, 4), newStream(2, 11, 4)
 	a.send(copywire.AppendOpen(nil, x.SlotLife, 4, list(0)))
 	c.send(copywire.AppendOpen(nil, y.SlotLife, 4, list(0)))
-	if err := errors.Join(a.settled(), c.settled()); err != nil {
+	if err := errors.Join(a.awaitAcks(), c.awaitAcks()); err != nil {
 		return err
 	}
 	for round := range 5 {
@@ -276,16 +276,16 @@ func changePlaces(w *world) error {
 			a.send(copywire.AppendFrame(nil, x.frame(0, 1)))
 			c.send(copywire.AppendFrame(nil, y.frame(0, 1)))
 		}
-		x.tenure, y.tenure = x.tenure+1, y.tenure+1
-		for _, p := range y.fill(0) {
+		x.epoch, y.epoch = x.epoch+1, y.epoch+1
+		for _, p := range y.resyncPayloads(0) {
 			a.send(p)
 		}
-		for _, p := range x.fill(0) {
+		for _, p := range x.resyncPayloads(0) {
 			c.send(p)
 		}
 		time.Sleep(20 * time.Millisecond)
 		w.index.open()
-		if err := errors.Join(a.settled(), c.settled(), w.is("changed", x, 0), w.is("changed", y, 0)); err != nil {
+		if err := errors.Join(a.awaitAcks(), c.awaitAcks(), w.wantReadable("changed", x, 0), w.wantReadable("changed", y, 0)); err != nil {
 			return fmt.Errorf("round %d: %w", round, err)
 		}
 		a, c = c, a
@@ -293,7 +293,7 @@ func changePlaces(w *world) error {
 	return nil
 }
 
-// carriedOn: a new reader goes on with the copies that are as it has seen them.
+// carriedOn checks that a new ingest node continues the replicas that are at the positions it saw.
 func carriedOn(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
@@ -301,7 +301,7 @@ func carriedOn(w *world) error {
 	}
 	c := w.start("c")
 	a.stop()
-	w.owner.Forget("a") // its session is over; what it carried stays, unread
+	w.owner.Forget("a") // ends the session; its replicas are kept but unreadable
 	if !w.await(func() bool { return w.owner.Stats().Copies == 0 }) {
 		return fmt.Errorf("stats %+v", w.owner.Stats())
 	}
@@ -313,38 +313,38 @@ func carriedOn(w *world) error {
 	if d, err := fetch(c, 9); err != nil || !d[0].Open || d[0].Tenure != 4 || d[0].Sequence != 1 || text(d[0].Stretches) != s.want(0) {
 		return fmt.Errorf("dump %+v, %v", d, err)
 	}
-	if err := errors.Join(w.isNot("nobody's", s, 0), w.isNot("nobody's", s, 5)); err != nil {
+	if err := errors.Join(w.wantUnreadable("nobody's", s, 0), w.wantUnreadable("nobody's", s, 5)); err != nil {
 		return err
 	}
 	mark := w.owner.Mark()
-	l.Copies[1].Sequence++ // not what is here
+	l.Copies[1].Sequence++ // does not match the replica
 	c.send(copywire.AppendCarry(nil, s.SlotLife, 6, l.Copies))
-	s.tenure = 6
+	s.epoch = 6
 	c.send(copywire.AppendFrame(nil, s.frame(0, 1)))
-	if err := errors.Join(c.settled(), w.is("carried on", s, 0), w.isNot("other label", s, 5), w.wantReported("c", s, 5)); err != nil {
+	if err := errors.Join(c.awaitAcks(), w.wantReadable("carried on", s, 0), w.wantUnreadable("other label", s, 5), w.wantReported("c", s, 5)); err != nil {
 		return err
 	}
 	if w.readable(s, 0, mark) {
 		return errors.New("carried on during a query, and readable for it")
 	}
-	// And on to this node.
+	// Then this node takes the replicas over.
 	if l, err = w.owner.Adopt(context.Background(), s.SlotLife, 7); err != nil {
 		return err
 	}
-	s.tenure = 7
+	s.epoch = 7
 	if got := w.owner.CarryLocal(s.SlotLife, 7, l.Copies); !slices.Equal(got, list(0)) && !slices.Equal(got, list(0, 5)) {
 		return fmt.Errorf("carried %v of %+v", got, l.Copies)
 	}
 	if !w.localWrite(s.frame(0, 1)) {
 		return errors.New("this node may not write")
 	}
-	return errors.Join(w.local.Flush(context.Background()), w.is("carried on here", s, 0))
+	return errors.Join(w.local.Flush(context.Background()), w.wantReadable("carried on here", s, 0))
 }
 
-// cursorOfAnother: a new reader goes on with one copy and not with the other, which the
-// earlier one had open: this node is no owner of its partition any more, say. When that
-// changes, nobody may take it for as complete as the new reader's cursor says.
-func cursorOfAnother(w *world) error {
+// cursorOfNewIngestNode has a new ingest node continue only one of two replicas, for example because this
+// node no longer owns the other's partition. If that partition returns, the omitted replica must not count
+// as complete up to the new ingest node's cursor.
+func cursorOfNewIngestNode(w *world) error {
 	_, s, err := opened(w)
 	if err != nil {
 		return err
@@ -355,65 +355,64 @@ func cursorOfAnother(w *world) error {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
 	c.send(copywire.AppendCarry(nil, s.SlotLife, 6, l.Copies[:1]))
-	s.tenure = 6
+	s.epoch = 6
 	c.send(copywire.AppendFrame(nil, s.frame(0, 1)))
 	c.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 6, Sequence: s.seq, Digest: 1 << 20}))
-	if err := c.settled(); err != nil {
+	if err := c.awaitAcks(); err != nil {
 		return err
 	}
 	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 1 || l.Copies[0].Partition != 0 || l.Cursor.Sequence != s.seq {
 		return fmt.Errorf("one is carried on: labels %+v", l)
 	}
-	return w.is("carried on", s, 0)
+	return w.wantReadable("carried on", s, 0)
 }
 
-// carriedToAnother: the process that has said what it has is gone, and its successor, which
-// has nothing, is told to go on with that. The reader hears of it, and fills.
-func carriedToAnother(w *world) error {
+// carryToRestartedOwner sends a Carry with positions from the owner's previous process. The restarted owner
+// has no such replicas and requests their resync.
+func carryToRestartedOwner(w *world) error {
 	a, s := w.start("a"), newStream(3, 5, 6)
 	a.send(copywire.AppendCarry(nil, s.SlotLife, 6, []copywire.Label{{Partition: 0, Tenure: 4, Sequence: 1}, {Partition: 5, Tenure: 4}}))
-	return errors.Join(a.settled(), w.isNot("never there", s, 0), w.wantReported("a", s, 0, 5))
+	return errors.Join(a.awaitAcks(), w.wantUnreadable("never there", s, 0), w.wantReported("a", s, 0, 5))
 }
 
-// cursorBehindALapse: a session ends; the next one fills one copy and tells how far the slot
-// is, while frames of the other wait for a place. Nobody may go on with what that one has,
-// as if the cursor held for it.
-func cursorBehindALapse(w *world) error {
+// cursorAfterLapse ends a session. The next session resyncs one replica and sends a cursor while frames for
+// the other replica are still buffered. That replica must not be offered for adoption under this cursor.
+func cursorAfterLapse(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
 		return err
 	}
 	cursor := func() copywire.Cursor {
-		return copywire.Cursor{SlotLife: s.SlotLife, Tenure: s.tenure, Sequence: s.seq, Digest: 1 << 20}
+		return copywire.Cursor{SlotLife: s.SlotLife, Tenure: s.epoch, Sequence: s.seq, Digest: 1 << 20}
 	}
 	a.send(copywire.AppendCursor(nil, cursor()))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	a = w.start("a")
-	a.send(copywire.AppendCursor(nil, cursor())) // nothing new: it holds for both
-	if err := a.settled(); err != nil {
+	a.send(copywire.AppendCursor(nil, cursor())) // unchanged, so it is valid for both replicas
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 2 || l.Cursor.Sequence != s.seq {
 		return fmt.Errorf("after the session: labels %+v", l)
 	}
-	s.frame(5, 1) // waits
+	s.frame(5, 1) // buffered, not sent
 	s.frame(0, 1)
-	for _, p := range s.fill(0) {
+	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
 	a.send(copywire.AppendCursor(nil, cursor()))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 1 || l.Copies[0].Partition != 0 || l.Cursor.Sequence != s.seq {
 		return fmt.Errorf("one is filled: labels %+v", l)
 	}
-	for _, p := range s.fill(5) {
+	for _, p := range s.resyncPayloads(5) {
 		a.send(p)
 	}
-	err = errors.Join(a.settled(), w.is("filled", s, 0), w.is("filled", s, 5))
+	err = errors.Join(a.awaitAcks(), w.wantReadable("filled", s, 0), w.wantReadable("filled", s, 5))
 	if l := w.owner.Labels(s.SlotLife); err != nil || len(l.Copies) != 2 {
 		return fmt.Errorf("both are filled: labels %+v, %v", l, err)
 	}

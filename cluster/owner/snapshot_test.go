@@ -16,7 +16,7 @@ import (
 
 func TestKeep(t *testing.T) {
 	for name, run := range map[string]func(w *world) error{
-		"carried on by a takeover": keptCarried, "replaced by a fill": keptFilled, "purged": keptPurged,
+		"carried on by a takeover": keptCarried, "replaced by a fill": keptResynced, "purged": keptPurged,
 		"of an older life": keptOld, "saved": saveOpened, "saved while written": saveBusy, "saved when applied": saveWaits,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -27,27 +27,27 @@ func TestKeep(t *testing.T) {
 	}
 }
 
-// An owner that begins takes nothing of lives that had ended before the log knew of it, from
-// readers that have not heard of that; the number may be given out again at any time.
+// A starting owner refuses incarnations that ended before the log listed its process. An ingest node may not
+// have seen the end yet, and the slot ID may be reused at any time.
 func TestEnter(t *testing.T) {
 	err := inWorld(t, mutant{}, func(w *world) error {
 		there, older, unknown, later := newStream(3, 20, 20), newStream(3, 10, 10), newStream(4, 10, 10), newStream(5, 60, 60)
 		w.owner.Enter(50, slices.Values([]copywire.SlotLife{there.SlotLife}))
 		a := w.start("a")
 		for _, s := range []*stream{older, unknown, there, later} {
-			a.send(copywire.AppendOpen(nil, s.SlotLife, s.tenure, list(0)))
+			a.send(copywire.AppendOpen(nil, s.SlotLife, s.epoch, list(0)))
 			a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
 			s.frame(6, 1)
-			for _, part := range s.fill(6) {
+			for _, part := range s.resyncPayloads(6) {
 				a.send(part)
 			}
 		}
-		err := a.settled()
+		err := a.awaitAcks()
 		for _, s := range []*stream{there, later} {
-			err = errors.Join(err, w.is("open", s, 0), w.is("filled", s, 6))
+			err = errors.Join(err, w.wantReadable("open", s, 0), w.wantReadable("filled", s, 6))
 		}
 		for _, s := range []*stream{older, unknown} {
-			err = errors.Join(err, w.isNot("open", s, 0), w.isNot("filled", s, 6))
+			err = errors.Join(err, w.wantUnreadable("open", s, 0), w.wantUnreadable("filled", s, 6))
 		}
 		if got := w.have(unknown, 0); got != "" {
 			err = errors.Join(err, fmt.Errorf("the index has %s of a life that is over", got))
@@ -59,8 +59,8 @@ func TestEnter(t *testing.T) {
 	}
 }
 
-// keepTwo puts two copies into the index, as a snapshot does, and keeps them: 0 has content,
-// 6 has none.
+// keepTwo restores two replicas as loading a snapshot does, and calls Keep. Partition 0 has content, and
+// partition 6 is empty.
 func keepTwo(w *world) (*stream, error) {
 	s := newStream(3, 10, 4)
 	f := s.frame(0, 3)
@@ -70,14 +70,14 @@ func keepTwo(w *world) (*stream, error) {
 	if err := w.local.Flush(context.Background()); err != nil {
 		return nil, err
 	}
-	labels := []copywire.Label{{Partition: 0, Tenure: 4, Sequence: s.seq}, {Partition: 6, Tenure: 4}}
-	if !w.owner.Keep(s.SlotLife, labels, map[indexer.PartitionID]bool{6: true}, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 9, Digest: 7}) {
+	positions := []copywire.Label{{Partition: 0, Tenure: 4, Sequence: s.seq}, {Partition: 6, Tenure: 4}}
+	if !w.owner.Keep(s.SlotLife, positions, map[indexer.PartitionID]bool{6: true}, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 9, Digest: 7}) {
 		return nil, errors.New("not kept")
 	}
 	if have, want := w.have(s, 0), s.want(0); have != want {
 		return nil, fmt.Errorf("the index has %s, want %s", have, want)
 	}
-	return s, errors.Join(w.isNot("kept", s, 0), w.isNot("kept", s, 6))
+	return s, errors.Join(w.wantUnreadable("kept", s, 0), w.wantUnreadable("kept", s, 6))
 }
 
 func keptCarried(w *world) error {
@@ -86,13 +86,13 @@ func keptCarried(w *world) error {
 		return err
 	}
 	a := w.start("a")
-	// Nothing of what is sent under the old tenure opens them.
+	// No message of the old epoch opens the replica with content.
 	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
 	a.send(copywire.AppendOpen(nil, s.SlotLife, 4, list(0)))
-	if err := errors.Join(a.settled(), w.isNot("opened as new", s, 0)); err != nil {
+	if err := errors.Join(a.awaitAcks(), w.wantUnreadable("opened as new", s, 0)); err != nil {
 		return err
 	}
-	// Whoever opens a copy with content as a new one has lost it; it is kept no more.
+	// An Open for a replica with content makes it no longer intact, so continue with another slot.
 	s, err = keptAgain(w, s)
 	if err != nil {
 		return err
@@ -105,19 +105,19 @@ func keptCarried(w *world) error {
 		return fmt.Errorf("labels %+v", l)
 	}
 	a.send(copywire.AppendCarry(nil, s.SlotLife, 20, l.Copies))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	s.tenure, s.seq = 20, 30
-	if err := errors.Join(w.is("carried", s, 0), w.is("carried", s, 6)); err != nil {
+	s.epoch, s.seq = 20, 30
+	if err := errors.Join(w.wantReadable("carried", s, 0), w.wantReadable("carried", s, 6)); err != nil {
 		return err
 	}
 	a.send(copywire.AppendFrame(nil, s.frame(0, 2)))
 	a.send(copywire.AppendFrame(nil, s.frame(6, 2)))
-	return errors.Join(a.settled(), w.is("goes on", s, 0), w.is("goes on", s, 6))
+	return errors.Join(a.awaitAcks(), w.wantReadable("goes on", s, 0), w.wantReadable("goes on", s, 6))
 }
 
-// keptAgain keeps the copy of 0 again, under another slot.
+// keptAgain restores the same two replicas as keepTwo in the next slot.
 func keptAgain(w *world, old *stream) (*stream, error) {
 	s := newStream(old.Slot+1, 10, 4)
 	if err := w.local.Write(s.frame(0, 3)); err != nil {
@@ -126,14 +126,14 @@ func keptAgain(w *world, old *stream) (*stream, error) {
 	if err := w.local.Flush(context.Background()); err != nil {
 		return nil, err
 	}
-	labels := []copywire.Label{{Partition: 0, Tenure: 4, Sequence: s.seq}, {Partition: 6, Tenure: 4}}
-	if !w.owner.Keep(s.SlotLife, labels, map[indexer.PartitionID]bool{6: true}, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 9, Digest: 7}) {
+	positions := []copywire.Label{{Partition: 0, Tenure: 4, Sequence: s.seq}, {Partition: 6, Tenure: 4}}
+	if !w.owner.Keep(s.SlotLife, positions, map[indexer.PartitionID]bool{6: true}, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 9, Digest: 7}) {
 		return nil, errors.New("not kept")
 	}
 	return s, nil
 }
 
-func keptFilled(w *world) error {
+func keptResynced(w *world) error {
 	s, err := keepTwo(w)
 	if err != nil {
 		return err
@@ -141,14 +141,14 @@ func keptFilled(w *world) error {
 	a := w.start("a")
 	next := newStream(3, 10, 6)
 	next.seq = 100
-	next.copies[0] = &truth{live: map[indexer.Run]uint64{}, next: 900, free: 2}
+	next.replicas[0] = &expectedReplica{live: map[indexer.Run]uint64{}, next: 900, free: 2}
 	next.frame(0, 2)
-	for _, p := range next.fill(0) {
+	for _, p := range next.resyncPayloads(0) {
 		a.send(p)
 	}
-	// The one without content is still what a fresh life begins with.
+	// The empty replica can still be opened as new.
 	a.send(copywire.AppendOpen(nil, s.SlotLife, 6, list(6)))
-	if err := errors.Join(a.settled(), w.is("filled", next, 0), w.is("opened", next, 6)); err != nil {
+	if err := errors.Join(a.awaitAcks(), w.wantReadable("filled", next, 0), w.wantReadable("opened", next, 6)); err != nil {
 		return err
 	}
 	if l := w.owner.Labels(s.SlotLife); l.Cursor.Life != 0 {
@@ -173,11 +173,11 @@ func keptPurged(w *world) error {
 	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 0 {
 		return fmt.Errorf("labels %+v", l)
 	}
-	// The number begins again, empty.
+	// The slot ID is reused and begins empty.
 	a, next := w.start("a"), newStream(3, 30, 30)
 	a.send(copywire.AppendOpen(nil, next.SlotLife, 30, list(0)))
 	a.send(copywire.AppendFrame(nil, next.frame(0, 1)))
-	return errors.Join(a.settled(), w.is("the next life", next, 0))
+	return errors.Join(a.awaitAcks(), w.wantReadable("the next life", next, 0))
 }
 
 func keptOld(w *world) error {
@@ -189,21 +189,22 @@ func keptOld(w *world) error {
 	if w.owner.Keep(old.SlotLife, []copywire.Label{{Partition: 0, Tenure: 1, Sequence: 1}}, nil, copywire.Cursor{}) {
 		return errors.New("an older life was kept")
 	}
-	return errors.Join(a.settled(), w.is("untouched", s, 0))
+	return errors.Join(a.awaitAcks(), w.wantReadable("untouched", s, 0))
 }
 
-func all(indexer.PartitionID) bool { return true }
+func allPartitions(indexer.PartitionID) bool { return true }
 
-// check compares what was saved of a slot with what it had at its labels.
-func check(sv Saved, at map[uint64]string) error {
-	copies, err := copywire.DecodeCopies(sv.Dump)
+// checkSaved compares each saved replica with its expected content at its applied position. The keys of at
+// are partition<<32 | sequence.
+func checkSaved(sv Saved, at map[uint64]string) error {
+	replicas, err := copywire.DecodeCopies(sv.Dump)
 	if err != nil {
 		return err
 	}
-	if len(copies) != sv.Copies {
-		return fmt.Errorf("%d copies, said to be %d", len(copies), sv.Copies)
+	if len(replicas) != sv.Copies {
+		return fmt.Errorf("%d copies, said to be %d", len(replicas), sv.Copies)
 	}
-	for _, c := range copies {
+	for _, c := range replicas {
 		if want, ok := at[uint64(c.Partition)<<32|c.Sequence]; !ok || text(c.Stretches) != want {
 			return fmt.Errorf("partition %d at %d has %s, want %s", c.Partition, c.Sequence, text(c.Stretches), want)
 		}
@@ -217,30 +218,30 @@ func saveOpened(w *world) error {
 		return err
 	}
 	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 2, Digest: 7 << 16}))
-	if err := a.settled(); err != nil {
+	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	sv, err := w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, all)
+	sv, err := w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, allPartitions)
 	if err != nil {
 		return err
 	}
 	if sv.Copies != 2 || sv.Blocks != 10 || sv.Cursor.Sequence != 2 {
 		return fmt.Errorf("saved %d copies, %d blocks, cursor %+v", sv.Copies, sv.Blocks, sv.Cursor)
 	}
-	if err := check(sv, map[uint64]string{1: s.want(0), 5<<32 | 2: s.want(5)}); err != nil {
+	if err := checkSaved(sv, map[uint64]string{1: s.want(0), 5<<32 | 2: s.want(5)}); err != nil {
 		return err
 	}
 	sv, err = w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, func(p indexer.PartitionID) bool { return p == 5 })
 	if err != nil || sv.Copies != 1 || sv.Blocks != 4 {
 		return fmt.Errorf("of partition 5 alone: %+v, %w", sv, err)
 	}
-	if err := check(sv, map[uint64]string{5<<32 | 2: s.want(5)}); err != nil {
+	if err := checkSaved(sv, map[uint64]string{5<<32 | 2: s.want(5)}); err != nil {
 		return err
 	}
-	if _, err := w.owner.Save(context.Background(), nil, s.SlotLife, 100, all); !errors.Is(err, ErrLarge) {
+	if _, err := w.owner.Save(context.Background(), nil, s.SlotLife, 100, allPartitions); !errors.Is(err, ErrLarge) {
 		return fmt.Errorf("with a bound of 100 bytes: %v", err)
 	}
-	if _, err := w.owner.Save(context.Background(), nil, newStream(3, 11, 4).SlotLife, 1<<20, all); !errors.Is(err, ErrLife) {
+	if _, err := w.owner.Save(context.Background(), nil, newStream(3, 11, 4).SlotLife, 1<<20, allPartitions); !errors.Is(err, ErrLife) {
 		return fmt.Errorf("of another life: %v", err)
 	}
 	n := 0
@@ -255,7 +256,7 @@ func saveOpened(w *world) error {
 	return nil
 }
 
-// saveWaits saves a copy whose last frame is on its way to the index.
+// saveWaits saves a replica whose last frame is in flight to the index.
 func saveWaits(w *world) error {
 	a, s, err := opened(w)
 	if err != nil {
@@ -266,17 +267,17 @@ func saveWaits(w *world) error {
 	time.Sleep(50 * time.Millisecond)
 	opening := time.AfterFunc(100*time.Millisecond, w.index.open)
 	defer opening.Stop()
-	sv, err := w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, all)
+	sv, err := w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, allPartitions)
 	if err != nil {
 		return err
 	}
 	if sv.Copies != 2 {
 		return fmt.Errorf("%d copies", sv.Copies)
 	}
-	return check(sv, map[uint64]string{3: s.want(0), 5<<32 | 2: s.want(5)})
+	return checkSaved(sv, map[uint64]string{3: s.want(0), 5<<32 | 2: s.want(5)})
 }
 
-// saveBusy saves a slot while frames come: every copy is as it was at its label.
+// saveBusy saves a slot while frames arrive. Each saved replica must match its applied position.
 func saveBusy(w *world) error {
 	a := w.start("a")
 	s := newStream(3, 10, 4)
@@ -290,12 +291,12 @@ func saveBusy(w *world) error {
 		var err error
 		go func() {
 			defer close(ended)
-			sv, err = w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, all)
+			sv, err = w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, allPartitions)
 		}()
 		for range rng.IntN(6) {
 			p := list(0, 5)[rng.IntN(2)]
 			var f indexer.Frame
-			if rng.IntN(3) == 0 && len(s.copy(p).live) > 0 {
+			if rng.IntN(3) == 0 && len(s.replica(p).live) > 0 {
 				f = s.drop(p, 1)
 			} else {
 				f = s.frame(p, 1+rng.IntN(3))
@@ -310,7 +311,7 @@ func saveBusy(w *world) error {
 		if err != nil && !errors.Is(err, ErrLife) {
 			return err
 		}
-		if err := check(sv, at); err != nil {
+		if err := checkSaved(sv, at); err != nil {
 			return err
 		}
 		found += sv.Copies
@@ -318,5 +319,5 @@ func saveBusy(w *world) error {
 	if found < 60 {
 		return fmt.Errorf("only %d copies were saved in 60 rounds", found)
 	}
-	return a.settled()
+	return a.awaitAcks()
 }

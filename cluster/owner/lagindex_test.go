@@ -10,16 +10,16 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
-// lagIndex is the reference index behind queues, as lanes are: what is written is
-// applied later, and not at all while the gate is shut.
+// lagIndex wraps the reference index with a queue per writer, to imitate lanes. Writes are applied
+// asynchronously, and not at all between shut and open.
 type lagIndex struct {
 	*reference.Index
-	slowTenure atomic.Uint64 // frames of this tenure take longer
-	mu         struct {
+	slowEpoch atomic.Uint64 // each frame of this epoch is delayed by 10 ms
+	mu        struct {
 		sync.Mutex
-		shut    bool
+		shut    bool          // the gate is shut: no frame is applied
 		opened  chan struct{} // closed when the gate opens
-		writers int
+		writers int           // number of writers that are not closed
 	}
 }
 
@@ -44,7 +44,7 @@ func (x *lagIndex) open() {
 	}
 }
 
-// pass waits for the gate.
+// pass blocks while the gate is shut.
 func (x *lagIndex) pass() {
 	for {
 		x.mu.Lock()
@@ -75,7 +75,7 @@ func (x *lagIndex) NewWriter() indexer.Writer {
 		defer close(w.done)
 		for f := range w.frames {
 			x.pass()
-			if f.Header().Tenure == x.slowTenure.Load() {
+			if f.Header().Tenure == x.slowEpoch.Load() {
 				time.Sleep(10 * time.Millisecond)
 			}
 			if err := w.inner.Write(f); err != nil {

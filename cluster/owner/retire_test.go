@@ -11,8 +11,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// What comes late of a fill for a life that has ended leaves nothing.
-func TestLateFillLeavesNothing(t *testing.T) {
+// Resync messages that arrive after their incarnation has ended allocate no records.
+func TestLateResyncCreatesNoRecords(t *testing.T) {
 	if err := inWorld(t, mutant{}, func(w *world) error {
 		a := w.start("a")
 		tab := &w.owner.table
@@ -26,7 +26,7 @@ func TestLateFillLeavesNothing(t *testing.T) {
 			b.Clear(indexer.AllTiers)
 			a.send(copywire.AppendFill(nil, true, false, b.Frame()))
 		}
-		if err := a.settled(); err != nil {
+		if err := a.awaitAcks(); err != nil {
 			return err
 		}
 		n := 0
@@ -42,8 +42,8 @@ func TestLateFillLeavesNothing(t *testing.T) {
 	}
 }
 
-// A life ends while frames of this node's own fill are on their way to the index.
-func TestRetireWaitsForTheOwnFill(t *testing.T) {
+// An incarnation ends while frames of a local resync are in flight to the index.
+func TestRetireWaitsForLocalResync(t *testing.T) {
 	if err := inWorld(t, mutant{}, func(w *world) error {
 		l := copywire.SlotLife{Group: testGroup, Slot: 3, Life: 5}
 		if !w.owner.BeginLocal(l, 5, 0) {
