@@ -1,45 +1,46 @@
-// Package copywire is what nodes say to each other about copies: the payloads of
-// links, the requests and answers of calls, the form of a dump, and the frames that
-// make an empty copy equal to a dumped one. It does no I/O and has no clock.
+// Package copywire defines the wire formats of replication: link payloads, RPC requests and responses, and
+// dumps. It also builds the frames that restore a replica from a dump (Rebuild).
 //
-// A copy is what one slot (in one life) has in one partition at one node.
+// A replica is one node's data for one incarnation of one slot in one partition. ARCHITECTURE.md defines the
+// other terms. Exported names use older ones: Life is the incarnation, Tenure the assignment epoch, Copy a
+// replica, Label its applied position, and Fill a resync. An open replica is in sync, and a closed one is not.
 //
-// # What it does not do
+// # Scope
 //
-// It does not know which copies are open, who may write, or how often something is
-// sent: that is cluster/owner (receiving) and cluster/fanout (sending). It does not
-// check the operations of frames: the index does, when they are written to it.
+// cluster/fanout encodes messages and sends them over a link, and cluster/owner decodes and applies them.
+// Those packages decide which replicas are in sync, which node may write, and when messages are sent. The index
+// validates a frame's operations when the frame is written.
+//
+// This package has no I/O, clock or locks. An Encoder, Packer or Decoder belongs to one goroutine at a time.
 //
 // # Messages
 //
-// One payload of a link is one message. Little-endian, words of 8 bytes.
+// Each link payload is one message. Numbers are little-endian, and a word has 8 bytes.
 //
-//	head       kind: u8 | flags: u8 | 0: u16 | count: u32
-//	life       group: u32 | slot: u32, then life: u64
+//	head      kind: u8 | flags: u8 | 0: u16 | count: u32
+//	slot      group: u32 | slot ID: u32 | incarnation: u64
 //
-//	1 Frame    head | frame ...                              as indexer.Frame says
-//	2 Fill     head | frame ...                              flags: 1 first, 2 last
-//	3 Open     head | life | tenure | partitions: count x u32, padded with 0
-//	4 Close    head | life | tenure | partitions
-//	5 Fence    head | life | token  | partitions
-//	6 Cursor   head | life | tenure | sequence | digest
-//	7 Carry    head | life | tenure | count x { partition | tenure | sequence }
-//	8, 9       kind: u8 | a Frame without what its session has said before, see Packer
+//	1 Frame   head | frame, in the layout of indexer.Frame
+//	2 Fill    head | frame                                    flags: 1 = first, 2 = last
+//	3 Open    head | slot | epoch | partitions: count x u32, padded with 0 to a whole word
+//	4 Close   head | slot | epoch | partitions
+//	5 Fence   head | slot | token | partitions
+//	6 Cursor  head | slot | epoch | sequence | digest
+//	7 Carry   head | slot | epoch | count x { partition | epoch | sequence }
+//	8, 9      kind: u8 | a Frame, compressed against the session's earlier frames (packed.go)
 //
-// A frame begins at byte 8, so a payload in memory that is aligned to 8 bytes is
-// looked at in place.
+// A frame begins at byte 8, so a payload that is aligned to 8 bytes is decoded in place.
 //
-//   - Frame: all operations of one engine batch for one copy. It goes packed: about 10 bytes
-//     stand beside its hashes, and blocks that the session had before are named by their
-//     place in a window that both ends keep.
-//   - Fill: a copy is made anew. The first frame of a fill begins with a clear of all
-//     tiers; with the last one the copy is complete, up to the sequence in its header.
-//   - Open: copies of a fresh life, which are complete because they are empty.
-//   - Close: the sender sends no more frames for these copies.
-//   - Fence: asks for a dump of the copies as they are after all frames before it. The
-//     dump is fetched by MethodDump with the same token. Tokens do not repeat, not even
-//     after a restart of the sender.
-//   - Carry: copies that have these labels, as the sender has seen with MethodAdopt, are
-//     its own to write from now on. They go on without a fill (rule T2).
-//   - Cursor: all batches up to the sequence are in the frames before it.
+//   - Frame holds all operations of one engine batch for one replica. It is normally sent packed, with about
+//     10 bytes of overhead besides its hashes. Blocks that the session has sent before are replaced by
+//     references into a window that both ends maintain.
+//   - Fill is one part of a resync. The first part begins with a clear of all tiers. After the last part, the
+//     replica is complete up to the sequence in that part's header.
+//   - Open puts the replicas of a new incarnation in sync. They are empty, and therefore complete.
+//   - Close announces that the sender will send no more frames for these replicas.
+//   - Fence requests a dump of the replicas that includes exactly the frames before it. The sender fetches the
+//     dump with MethodDump and the same token. Tokens never repeat, even after the sender restarts.
+//   - Carry makes the sender the writer of replicas that are still at the applied positions that MethodAdopt
+//     returned. They continue without a resync (rule T2).
+//   - Cursor states that the preceding frames contain all batches up to the sequence.
 package copywire

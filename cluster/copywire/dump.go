@@ -8,23 +8,23 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// ErrTooLarge: a dump exceeds a limit.
+// ErrTooLarge means that a dump exceeds a size limit.
 var ErrTooLarge = errors.New("dump too large")
 
-// maxPathWords bounds what the runs of one decoded dump have for themselves of their paths:
-// 512 MiB. The rest they share, as on the wire.
+// maxPathWords limits the total length of the runs in one decoded replica to 512 MiB of hashes. The path
+// above a run does not count, because runs share it in memory as they do on the wire.
 const maxPathWords = 1 << 26
 
-// Copy is the dump of one copy.
+// Copy is the dump of one replica.
 type Copy struct {
 	Partition indexer.PartitionID
-	// Open: the copy was complete up to its label. If not, nothing else is set.
+	// Open is true if the replica was complete up to its applied position. Otherwise the fields below are zero.
 	Open             bool
-	Tenure, Sequence uint64 // its label
+	Tenure, Sequence uint64 // the applied position: assignment epoch and sequence
 	Stretches        []indexer.Stretch
 }
 
-// AppendCopy appends the dump of one copy; a dump is any number of them.
+// AppendCopy appends the dump of one replica. A dump is a concatenation of any number of these.
 func AppendCopy(dst []byte, c Copy) []byte {
 	e := NewEncoder(dst, c.Partition)
 	if !c.Open {
@@ -36,7 +36,7 @@ func AppendCopy(dst []byte, c Copy) []byte {
 	return e.Open(c.Tenure, c.Sequence)
 }
 
-// DecodeCopies reads what AppendCopy wrote, again and again. The result points into b.
+// DecodeCopies decodes a concatenation of AppendCopy outputs. The result may alias b.
 func DecodeCopies(b []byte) (out []Copy, err error) {
 	const head = 4 * word
 	out = slices.Grow(out, min(len(b)/head, 256)) // the default number of partitions
@@ -58,18 +58,17 @@ func DecodeCopies(b []byte) (out []Copy, err error) {
 	return out, nil
 }
 
-// stretchReader takes an encoded dump apart.
+// stretchReader decodes the runs of one replica. Encoder describes the format.
 type stretchReader struct {
-	words []uint64
-	full  []*indexer.Path // paths of the runs so far
-	last  indexer.Run
-	anc   []uint64 // their anchors
-	total int      // words that runs have for themselves
+	words   []uint64        // the remaining input
+	paths   []*indexer.Path // full path of each run decoded so far
+	last    indexer.Run     // number of the previous run
+	anchors []uint64        // anchor of each entry of paths
+	total   int             // total length of the runs so far, checked against maxPathWords
 }
 
-// DecodeStretches reads the stretches of one copy. Errors wrap ErrMessage, or
-// ErrTooLarge when the runs have more than 512 MiB of path for themselves. All hashes point
-// into b where that is aligned.
+// DecodeStretches decodes the stretches of one replica. Errors wrap ErrMessage, or ErrTooLarge if the runs'
+// own blocks exceed 512 MiB of hashes. The hashes alias b if b is aligned to 8 bytes.
 func DecodeStretches(b []byte) ([]indexer.Stretch, error) {
 	if len(b)%word != 0 {
 		return nil, fmt.Errorf("%w: dump of %d bytes", ErrMessage, len(b))
@@ -79,13 +78,13 @@ func DecodeStretches(b []byte) ([]indexer.Stretch, error) {
 	for len(r.words) > 0 {
 		var err error
 		if out, err = r.run(out); err != nil {
-			return nil, fmt.Errorf("run %d of a dump: %w", len(r.full), err)
+			return nil, fmt.Errorf("run %d of a dump: %w", len(r.paths), err)
 		}
 	}
 	return out, nil
 }
 
-// mark reads what was marked on a run.
+// mark decodes the optional mark and note of a run, as indicated by flags.
 func (r *stretchReader) mark(flags uint64) (m indexer.Mark, err error) {
 	n := 0
 	if flags&runMarked != 0 {
@@ -114,6 +113,7 @@ func (r *stretchReader) mark(flags uint64) (m indexer.Mark, err error) {
 	return m, nil
 }
 
+// run decodes one run and appends its stretches to out.
 func (r *stretchReader) run(out []indexer.Stretch) ([]indexer.Stretch, error) {
 	if len(r.words) < 4 {
 		return nil, fmt.Errorf("%w: %d words", ErrMessage, len(r.words))
@@ -126,23 +126,23 @@ func (r *stretchReader) run(out []indexer.Stretch) ([]indexer.Stretch, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(r.full) > 0 && run == r.last {
+	if len(r.paths) > 0 && run == r.last {
 		return nil, fmt.Errorf("%w: run %d comes twice", ErrMessage, run)
 	}
 	r.last = run
 	if fresh > uint64(len(r.words)) || count == 0 || count > len(r.words)/3 {
 		return nil, fmt.Errorf("%w: %d stretches and %d blocks in %d words", ErrMessage, count, fresh, len(r.words))
 	}
-	if ref > len(r.full) || ref == 0 && shared != 0 || ref > 0 && (shared > r.full[ref-1].Len() || anchor != r.anc[ref-1]) {
+	if ref > len(r.paths) || ref == 0 && shared != 0 || ref > 0 && (shared > r.paths[ref-1].Len() || anchor != r.anchors[ref-1]) {
 		return nil, fmt.Errorf("%w: %d blocks in common with run %d", ErrMessage, shared, ref-1)
 	}
 	var full *indexer.Path
 	if ref > 0 {
-		full = r.full[ref-1].Cut(shared)
+		full = r.paths[ref-1].Cut(shared)
 	}
 	full = indexer.NewPath(full, r.words[:fresh:fresh])
 	r.words = r.words[fresh:]
-	r.full, r.anc = append(r.full, full), append(r.anc, anchor)
+	r.paths, r.anchors = append(r.paths, full), append(r.anchors, anchor)
 
 	first, end := len(out), 0
 	for range count {

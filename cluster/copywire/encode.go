@@ -2,8 +2,8 @@ package copywire
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// copyHead is partition (32) | open (1), tenure, sequence, bytes of the stretches.
-const copyHead = 4 * word
+// replicaHead is the size of a replica's header in a dump; see Encoder.
+const replicaHead = 4 * word
 
 // Flags in the first word of a run.
 const (
@@ -11,50 +11,51 @@ const (
 	runNoted  = 1 << 62
 )
 
-// Encoder appends the dump of one copy to a dump, stretch by stretch in the order in
-// which an index gives them. Paths are not repeated: each run names a run before it
-// that has the longest beginning of its path.
+// Encoder appends one replica to a dump. It takes the stretches in the order in which an index yields them.
+// Paths are not repeated: each run refers to the earlier run that shares the longest prefix with it.
 //
-//	copy      partition (32) | open (1)
-//	          tenure, sequence
-//	          bytes of the runs
-//	          { run ... } ...
-//	run       run (32) | number of stretches (30) | with a note (1) | with a mark (1)
-//	          0, or 1 + index of an earlier run (32) | blocks in common with it (32)
-//	          anchor
-//	          n
-//	          with a mark: tag; with a note: its two words
-//	          n local hashes: the rest of the path to the last live name
-//	          { stretch ... } ...
-//	stretch   start (16) | length-1 (16) | tiers (8)
-//	          engine hash of the block before it, 0 at the root
-//	          engine hashes
+// Each line below is one or more 64-bit words, with field widths in bits:
+//
+//	replica  partition (32) | open (1)
+//	         epoch, sequence
+//	         size of the runs in bytes
+//	         { run } ...
+//	run      run number (32) | number of stretches (30) | has a note (1) | has a mark (1)
+//	         0, or 1 + index of an earlier run (32) | length of the prefix shared with it (32)
+//	         anchor
+//	         n
+//	         the tag, if it has a mark; two more words, if it has a note
+//	         n local hashes: the remainder of the path, up to the last live name
+//	         { stretch } ...
+//	stretch  start (16) | length-1 (16) | tiers (8)
+//	         engine hash of the preceding block, or 0 at the root
+//	         engine hashes
 type Encoder struct {
-	dst   []byte
-	at    int        // where the copy begins
-	index *pathIndex // nil until the first run ends
+	dst   []byte     // the dump, up to the last finished run
+	at    int        // offset of this replica in dst
+	index *pathIndex // paths of the finished runs; nil until the first run ends
 
-	// The present run; its own blocks grow with its stretches.
+	// The current run. path.own grows with each stretch.
 	run       indexer.Run
 	path      runPath
 	mark      indexer.Mark
-	stretches int
-	body      []byte // of its stretches
+	stretches int    // number added so far; 0 = no current run
+	body      []byte // the encoded stretches
 }
 
-// NewEncoder begins a copy behind dst. Open or Closed must be called last.
+// NewEncoder begins a replica at the end of dst. The caller must finish with Open or Closed.
 func NewEncoder(dst []byte, p indexer.PartitionID) *Encoder {
-	return &Encoder{at: len(dst), dst: appendCopyHead(dst, p)} // inlined: most copies are empty
+	return &Encoder{at: len(dst), dst: appendReplicaHead(dst, p)} // inlined: most replicas are empty
 }
 
-func appendCopyHead(dst []byte, p indexer.PartitionID) []byte {
-	return append(le.AppendUint64(dst, uint64(p)), make([]byte, copyHead-word)...)
+func appendReplicaHead(dst []byte, p indexer.PartitionID) []byte {
+	return append(le.AppendUint64(dst, uint64(p)), make([]byte, replicaHead-word)...)
 }
 
-// Len is about how many bytes the dump has by now.
+// Len returns the approximate size of the dump so far, in bytes.
 func (e *Encoder) Len() int { return len(e.dst) + len(e.body) + word*len(e.path.own) }
 
-// Add appends a stretch. It keeps nothing of it but the path.
+// Add appends a stretch. It retains only s.Path.
 func (e *Encoder) Add(s *indexer.Stretch) {
 	if e.stretches > 0 && e.run != s.Run {
 		e.endRun()
@@ -97,18 +98,18 @@ func (e *Encoder) endRun() {
 	e.body, e.stretches, e.path = e.body[:0], 0, runPath{}
 }
 
-// Open ends the copy, which is complete up to the label, and returns the dump.
-func (e *Encoder) Open(tenure, sequence uint64) []byte {
+// Open finishes a replica that is complete up to the given applied position, and returns the dump.
+func (e *Encoder) Open(epoch, sequence uint64) []byte {
 	if e.stretches > 0 {
 		e.endRun()
 	}
 	head := e.dst[e.at:]
 	head[4] = 1
-	le.PutUint64(head[8:], tenure)
+	le.PutUint64(head[8:], epoch)
 	le.PutUint64(head[16:], sequence)
-	le.PutUint64(head[24:], uint64(len(head)-copyHead))
+	le.PutUint64(head[24:], uint64(len(head)-replicaHead))
 	return e.dst
 }
 
-// Closed ends the copy, of which nothing is said, and returns the dump.
-func (e *Encoder) Closed() []byte { return e.dst[:e.at+copyHead] }
+// Closed finishes the replica as out of sync, discards any added stretches, and returns the dump.
+func (e *Encoder) Closed() []byte { return e.dst[:e.at+replicaHead] }

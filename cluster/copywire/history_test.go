@@ -10,14 +10,13 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// history makes random valid frames for a few slots of one tree, and knows the names
-// that they leave.
+// history generates random valid frames for a few slots of one tree, and tracks the resulting live names.
 type history struct {
 	rng     *rand.Rand
-	symbols uint64
-	longest int
+	symbols uint64 // number of distinct local hashes
+	longest int    // maximum number of blocks per store
 	slots   []map[indexer.Run]*liveRun
-	paths   []indexer.Query // all that were ever stored
+	paths   []indexer.Query // every path that was ever stored
 	seq     uint64
 }
 
@@ -50,7 +49,7 @@ func header0(slot int, seq uint64) indexer.Header {
 	return indexer.Header{Group: 1, Partition: 2, Slot: indexer.Slot(slot), Life: 7, Tenure: 3, Sequence: seq}
 }
 
-// frame makes the next frame of a slot.
+// frame generates the next frame of a slot.
 func (h *history) frame(slot int) indexer.Frame {
 	h.seq++
 	var b indexer.FrameBuilder
@@ -61,7 +60,7 @@ func (h *history) frame(slot int) indexer.Frame {
 	return slices.Clone(b.Frame())
 }
 
-// pick returns a run with live names.
+// pick returns a random run with live names.
 func (h *history) pick(runs map[indexer.Run]*liveRun) (indexer.Run, *liveRun) {
 	if len(runs) == 0 {
 		return 0, nil
@@ -126,7 +125,7 @@ func (h *history) store(b *indexer.FrameBuilder, runs map[indexer.Run]*liveRun, 
 	case v < 5 && r.tiers[len(r.tiers)-1] != 0:
 		number, start, next = k, len(r.locals), r
 	default:
-		// A name may be dead if a later one of its run lives.
+		// A parent may be a dead name if a later name of its run is live.
 		last := len(r.tiers) - 1
 		for r.tiers[last] == 0 {
 			last--
@@ -188,7 +187,7 @@ type name struct {
 	path   string
 }
 
-// want are the names that a slot has by the history; engine hashes are not kept.
+// want returns the expected names of a slot, without engine hashes.
 func (h *history) want(slot int) (out []name) {
 	for k, r := range h.slots[slot] {
 		for pos, m := range r.tiers {
@@ -222,8 +221,8 @@ func dump(t testing.TB, x indexer.Index, slot int) (out []indexer.Stretch) {
 	return out
 }
 
-// names takes a dump apart. It also checks the engine hash above each stretch, if the
-// name before it in its run is live.
+// names expands a dump into its live names. It also checks each stretch's parent engine hash, if the preceding
+// name of the run is live.
 func names(t testing.TB, stretches []indexer.Stretch) (out []name) {
 	t.Helper()
 	for k, s := range stretches {
@@ -243,7 +242,7 @@ func names(t testing.TB, stretches []indexer.Stretch) (out []name) {
 	return out
 }
 
-// key is a path as a map key.
+// key encodes a path as a comparable string.
 func key(path []uint64) string {
 	b := make([]byte, 0, 8*len(path))
 	for _, l := range path {

@@ -9,14 +9,13 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// ErrMessage is wrapped by every error about bytes that break a format of this
-// package.
+// ErrMessage is wrapped by every error about input that violates one of this package's formats.
 var ErrMessage = errors.New("malformed copy message")
 
 // Kind is the kind of a message.
 type Kind uint8
 
-// The kinds of messages.
+// The kinds of message. The package comment describes them.
 const (
 	KindFrame Kind = 1 + iota
 	KindFill
@@ -25,8 +24,8 @@ const (
 	KindFence
 	KindCursor
 	KindCarry
-	kindPacked // these two are KindFrame when they are decoded
-	kindFurther
+	kindPacked     // a packed frame with a full header; decoded as KindFrame
+	kindPackedNext // a packed frame with a header relative to the slot's previous one; likewise
 )
 
 // String returns the name used in logs.
@@ -43,32 +42,33 @@ const (
 
 	headBytes   = 8
 	word        = 8
-	frameHeader = 6 // words, see indexer.Frame
+	frameHeader = 6 // in words; see indexer.Frame
 
-	// MaxPartitions bounds the list of one message.
+	// MaxPartitions is the maximum number of partitions in one message.
 	MaxPartitions = 1 << 16
 )
 
-// FrameOverhead is how many bytes the payload of a frame has beside the frame.
+// FrameOverhead is the number of bytes that a Frame message adds to its frame.
 const FrameOverhead = headBytes
 
-// SlotLife names a slot in one life.
+// SlotLife identifies one incarnation of a slot. Life is the incarnation: one run of a rank, which ends with
+// an engine restart or an unrecovered loss.
 type SlotLife struct {
 	Group indexer.GroupID
 	Slot  indexer.Slot
 	Life  uint64
 }
 
-// String is for logs.
+// String formats l for logs and errors.
 func (l SlotLife) String() string {
 	return fmt.Sprintf("slot %d of group %d, life %d", l.Slot, l.Group, l.Life)
 }
 
-// LifeOf returns whose frame it is.
+// LifeOf returns the slot and incarnation that a frame belongs to.
 func LifeOf(h indexer.Header) SlotLife { return SlotLife{h.Group, h.Slot, h.Life} }
 
-// Cursor says how far the stream of a slot has come: life, sequence and digest of
-// the batch with that sequence (rule T3), and the tenure under which it was read.
+// Cursor is the progress of a slot's stream: the sequence and digest of a batch (rule T3). Tenure is the
+// assignment epoch under which that batch was ingested.
 type Cursor struct {
 	SlotLife
 	Tenure   uint64
@@ -76,22 +76,22 @@ type Cursor struct {
 	Digest   uint64
 }
 
-// Message is a decoded message; its slices point into the payload where that is
-// aligned.
+// Message is a decoded message. Its slices alias the payload if the payload is aligned. The field comments
+// list the kinds that set each field.
 type Message struct {
 	Kind        Kind
-	First, Last bool          // Fill
-	Frame       indexer.Frame // Frame, Fill; its operations are not checked
-	SlotLife                  // all; of Frame and Fill it is that of the frame
-	Tenure      uint64        // all but Fence
-	Sequence    uint64        // Frame, Fill, Cursor
-	Digest      uint64        // Cursor
-	Token       uint64        // Fence
-	Partitions  []indexer.PartitionID
-	Labels      []Label // Carry
+	First, Last bool                  // Fill
+	Frame       indexer.Frame         // Frame, Fill; its operations are not validated
+	SlotLife                          // all kinds; for Frame and Fill, from the frame's header
+	Tenure      uint64                // the assignment epoch; all kinds except Fence
+	Sequence    uint64                // Frame, Fill, Cursor
+	Digest      uint64                // Cursor
+	Token       uint64                // Fence
+	Partitions  []indexer.PartitionID // Open, Close, Fence
+	Labels      []Label               // Carry
 }
 
-// Cursor returns the cursor of a message of that kind.
+// Cursor returns the cursor of a KindCursor message.
 func (m *Message) Cursor() Cursor { return Cursor{m.SlotLife, m.Tenure, m.Sequence, m.Digest} }
 
 // AppendFrame appends a Frame message. Its payload is len(f)*8 + FrameOverhead bytes.
@@ -99,8 +99,8 @@ func AppendFrame(dst []byte, f indexer.Frame) []byte {
 	return appendWords(appendHead(dst, KindFrame, 0, 0), f)
 }
 
-// AppendFill appends a Fill message. The first one must begin with a clear of all
-// tiers, as the frames of Rebuild do.
+// AppendFill appends a Fill message, which is one part of a resync. The first part must begin with a clear of
+// all tiers, as the first frame from Rebuild does.
 func AppendFill(dst []byte, first, last bool, f indexer.Frame) []byte {
 	flags := uint8(0)
 	if first {
@@ -113,13 +113,13 @@ func AppendFill(dst []byte, first, last bool, f indexer.Frame) []byte {
 }
 
 // AppendOpen appends an Open message for 1 to MaxPartitions partitions.
-func AppendOpen(dst []byte, l SlotLife, tenure uint64, partitions []indexer.PartitionID) []byte {
-	return appendList(dst, KindOpen, l, tenure, partitions)
+func AppendOpen(dst []byte, l SlotLife, epoch uint64, partitions []indexer.PartitionID) []byte {
+	return appendList(dst, KindOpen, l, epoch, partitions)
 }
 
 // AppendClose appends a Close message for 1 to MaxPartitions partitions.
-func AppendClose(dst []byte, l SlotLife, tenure uint64, partitions []indexer.PartitionID) []byte {
-	return appendList(dst, KindClose, l, tenure, partitions)
+func AppendClose(dst []byte, l SlotLife, epoch uint64, partitions []indexer.PartitionID) []byte {
+	return appendList(dst, KindClose, l, epoch, partitions)
 }
 
 // AppendFence appends a Fence message for 1 to MaxPartitions partitions.
@@ -129,27 +129,28 @@ func AppendFence(dst []byte, token uint64, l SlotLife, partitions []indexer.Part
 
 // AppendCursor appends a Cursor message.
 func AppendCursor(dst []byte, c Cursor) []byte {
-	dst = appendLife(appendHead(dst, KindCursor, 0, 0), c.SlotLife)
+	dst = appendIncarnation(appendHead(dst, KindCursor, 0, 0), c.SlotLife)
 	dst = le.AppendUint64(dst, c.Tenure)
 	dst = le.AppendUint64(dst, c.Sequence)
 	return le.AppendUint64(dst, c.Digest)
 }
 
-// AppendCarry appends a Carry message for 1 to MaxPartitions copies: those with these
-// labels are written by the sender from now on, under this tenure.
-func AppendCarry(dst []byte, l SlotLife, tenure uint64, labels []Label) []byte {
-	dst = appendLife(appendHead(dst, KindCarry, 0, len(labels)), l)
-	dst = le.AppendUint64(dst, tenure)
-	for _, c := range labels {
+// AppendCarry appends a Carry message for 1 to MaxPartitions replicas. The sender becomes the writer, under
+// epoch, of those that are still at the given positions.
+func AppendCarry(dst []byte, l SlotLife, epoch uint64, positions []Label) []byte {
+	dst = appendIncarnation(appendHead(dst, KindCarry, 0, len(positions)), l)
+	dst = le.AppendUint64(dst, epoch)
+	for _, c := range positions {
 		dst = le.AppendUint64(le.AppendUint64(le.AppendUint64(dst, uint64(c.Partition)), c.Tenure), c.Sequence)
 	}
 	return dst
 }
 
-// Decode takes a payload apart. Of a frame it checks the header only. Errors wrap
-// ErrMessage. The message points into payload; it allocates only for labels, for a payload
-// that is not aligned to 8 bytes, and then no more than that has, and for a packed frame,
-// which can be decoded alone only if it is the first of its session.
+// Decode decodes a payload without session state, so a packed frame must be the first of its session. Only
+// the header of a frame is validated. Errors wrap ErrMessage.
+//
+// The message aliases payload. Decode allocates only for the positions of a Carry, for a packed frame, and
+// for a payload that is not aligned to 8 bytes, in which case it allocates at most the payload's size.
 func Decode(payload []byte) (Message, error) {
 	if isPacked(payload) {
 		return new(Decoder).Decode(payload)
@@ -171,7 +172,7 @@ func (d *Decoder) Decode(payload []byte) (Message, error) {
 }
 
 func isPacked(payload []byte) bool {
-	return len(payload) > 0 && (Kind(payload[0]) == kindPacked || Kind(payload[0]) == kindFurther)
+	return len(payload) > 0 && (Kind(payload[0]) == kindPacked || Kind(payload[0]) == kindPackedNext)
 }
 
 func decode(payload []byte) (Message, error) {
@@ -194,19 +195,19 @@ func decode(payload []byte) (Message, error) {
 	case KindOpen, KindClose, KindFence:
 		return m, m.decodeList(body, n)
 	case KindCarry:
-		return m, m.decodeLabels(body, n)
+		return m, m.decodePositions(body, n)
 	case KindCursor:
 		if n != 0 || len(body) != 5*word {
 			return Message{}, fmt.Errorf("%w: cursor of %d bytes", ErrMessage, len(payload))
 		}
-		m.SlotLife = lifeAt(body)
+		m.SlotLife = incarnationAt(body)
 		m.Tenure, m.Sequence, m.Digest = le.Uint64(body[16:]), le.Uint64(body[24:]), le.Uint64(body[32:])
 		return m, nil
 	}
 	return Message{}, fmt.Errorf("%w: %v", ErrMessage, m.Kind)
 }
 
-// clearAll is the operation that a fill begins with.
+// clearAll is the encoded operation with which every resync begins.
 const clearAll = uint64(indexer.OpClear) | uint64(indexer.AllTiers)<<8
 
 func (m *Message) decodeFrame(body []byte) error {
@@ -234,7 +235,7 @@ func (m *Message) decodeList(body []byte, n int) error {
 	if n == 0 || n > MaxPartitions || len(body) != 3*word+(n+1)/2*word {
 		return fmt.Errorf("%w: %v of %d partitions in %d bytes", ErrMessage, m.Kind, n, len(body))
 	}
-	m.SlotLife = lifeAt(body)
+	m.SlotLife = incarnationAt(body)
 	if w := le.Uint64(body[16:]); m.Kind == KindFence {
 		m.Token = w
 	} else {
@@ -248,11 +249,11 @@ func (m *Message) decodeList(body []byte, n int) error {
 	return nil
 }
 
-func (m *Message) decodeLabels(body []byte, n int) error {
+func (m *Message) decodePositions(body []byte, n int) error {
 	if n == 0 || n > MaxPartitions || len(body) != 3*word+n*3*word {
 		return fmt.Errorf("%w: %v of %d copies in %d bytes", ErrMessage, m.Kind, n, len(body))
 	}
-	m.SlotLife, m.Tenure = lifeAt(body), le.Uint64(body[16:])
+	m.SlotLife, m.Tenure = incarnationAt(body), le.Uint64(body[16:])
 	m.Labels = make([]Label, 0, n)
 	for b := body[24:]; len(b) > 0; b = b[3*word:] {
 		p := le.Uint64(b)
@@ -266,25 +267,25 @@ func (m *Message) decodeLabels(body []byte, n int) error {
 
 var le = binary.LittleEndian
 
-// native: words are in memory as they are on the wire.
+// native is true if this machine is little-endian, so that words need no conversion.
 var native = binary.NativeEndian.Uint16([]byte{1, 0}) == 1
 
 func appendHead(dst []byte, k Kind, flags uint8, n int) []byte {
 	return le.AppendUint64(dst, uint64(k)|uint64(flags)<<8|uint64(n)<<32)
 }
 
-func appendLife(dst []byte, l SlotLife) []byte {
+func appendIncarnation(dst []byte, l SlotLife) []byte {
 	dst = le.AppendUint64(dst, uint64(l.Group)|uint64(l.Slot)<<32)
 	return le.AppendUint64(dst, l.Life)
 }
 
-// lifeAt reads what appendLife wrote, 16 bytes.
-func lifeAt(b []byte) SlotLife {
+// incarnationAt decodes the 16 bytes that appendIncarnation wrote.
+func incarnationAt(b []byte) SlotLife {
 	return SlotLife{indexer.GroupID(le.Uint32(b)), indexer.Slot(le.Uint32(b[4:])), le.Uint64(b[8:])}
 }
 
 func appendList(dst []byte, k Kind, l SlotLife, w uint64, partitions []indexer.PartitionID) []byte {
-	dst = appendLife(appendHead(dst, k, 0, len(partitions)), l)
+	dst = appendIncarnation(appendHead(dst, k, 0, len(partitions)), l)
 	dst = le.AppendUint64(dst, w)
 	return appendPartitions(dst, partitions)
 }
@@ -320,7 +321,7 @@ func appendWords(dst []byte, w []uint64) []byte {
 	return dst
 }
 
-// words looks at bytes as words, in place if they lie right.
+// words returns b as words. The result aliases b if alignment and byte order allow, and is a copy otherwise.
 func words(b []byte) []uint64 {
 	n := len(b) / word
 	if native && aligned(b, word) && n > 0 {

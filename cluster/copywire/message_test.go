@@ -12,10 +12,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-var life = copywire.SlotLife{Group: 3, Slot: 70_000, Life: 1 << 40}
+var incarnation = copywire.SlotLife{Group: 3, Slot: 70_000, Life: 1 << 40}
 
 func header() indexer.Header {
-	return indexer.Header{Group: life.Group, Partition: 17, Slot: life.Slot, Life: life.Life, Tenure: 9, Sequence: 1234}
+	return indexer.Header{Group: incarnation.Group, Partition: 17, Slot: incarnation.Slot, Life: incarnation.Life, Tenure: 9, Sequence: 1234}
 }
 
 func frame(clear bool) indexer.Frame {
@@ -31,14 +31,14 @@ func frame(clear bool) indexer.Frame {
 	return b.Frame()
 }
 
-// samples has one of each message as it is decoded, with its bytes.
+// samples returns one message of each kind, both encoded and decoded.
 func samples() map[string]struct {
 	bytes []byte
 	want  copywire.Message
 } {
 	parts := []indexer.PartitionID{5, 0, 1023}
-	cursor := copywire.Cursor{SlotLife: life, Tenure: 9, Sequence: 77, Digest: 1 << 63}
-	labels := []copywire.Label{{Partition: 3, Tenure: 7, Sequence: 1 << 40}, {Partition: 1023, Tenure: 8}}
+	cursor := copywire.Cursor{SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}
+	positions := []copywire.Label{{Partition: 3, Tenure: 7, Sequence: 1 << 40}, {Partition: 1023, Tenure: 8}}
 	f, g := frame(false), frame(true)
 	type sample = struct {
 		bytes []byte
@@ -46,29 +46,29 @@ func samples() map[string]struct {
 	}
 	return map[string]sample{
 		"frame": {copywire.AppendFrame(nil, f),
-			copywire.Message{Kind: copywire.KindFrame, Frame: f, SlotLife: life, Tenure: 9, Sequence: 1234}},
+			copywire.Message{Kind: copywire.KindFrame, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
 		"packed": {copywire.NewPacker(0).AppendFrame(nil, f),
-			copywire.Message{Kind: copywire.KindFrame, Frame: f, SlotLife: life, Tenure: 9, Sequence: 1234}},
+			copywire.Message{Kind: copywire.KindFrame, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
 		"fill first": {copywire.AppendFill(nil, true, false, g),
-			copywire.Message{Kind: copywire.KindFill, First: true, Frame: g, SlotLife: life, Tenure: 9, Sequence: 1234}},
+			copywire.Message{Kind: copywire.KindFill, First: true, Frame: g, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
 		"fill last": {copywire.AppendFill(nil, false, true, f),
-			copywire.Message{Kind: copywire.KindFill, Last: true, Frame: f, SlotLife: life, Tenure: 9, Sequence: 1234}},
+			copywire.Message{Kind: copywire.KindFill, Last: true, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
 		"fill in one": {copywire.AppendFill(nil, true, true, g),
-			copywire.Message{Kind: copywire.KindFill, First: true, Last: true, Frame: g, SlotLife: life, Tenure: 9, Sequence: 1234}},
-		"open": {copywire.AppendOpen(nil, life, 9, parts),
-			copywire.Message{Kind: copywire.KindOpen, SlotLife: life, Tenure: 9, Partitions: parts}},
-		"close": {copywire.AppendClose(nil, life, 9, parts[:2]),
-			copywire.Message{Kind: copywire.KindClose, SlotLife: life, Tenure: 9, Partitions: parts[:2]}},
-		"carry": {copywire.AppendCarry(nil, life, 9, labels),
-			copywire.Message{Kind: copywire.KindCarry, SlotLife: life, Tenure: 9, Labels: labels}},
-		"fence": {copywire.AppendFence(nil, 1<<50, life, parts[:1]),
-			copywire.Message{Kind: copywire.KindFence, SlotLife: life, Token: 1 << 50, Partitions: parts[:1]}},
+			copywire.Message{Kind: copywire.KindFill, First: true, Last: true, Frame: g, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
+		"open": {copywire.AppendOpen(nil, incarnation, 9, parts),
+			copywire.Message{Kind: copywire.KindOpen, SlotLife: incarnation, Tenure: 9, Partitions: parts}},
+		"close": {copywire.AppendClose(nil, incarnation, 9, parts[:2]),
+			copywire.Message{Kind: copywire.KindClose, SlotLife: incarnation, Tenure: 9, Partitions: parts[:2]}},
+		"carry": {copywire.AppendCarry(nil, incarnation, 9, positions),
+			copywire.Message{Kind: copywire.KindCarry, SlotLife: incarnation, Tenure: 9, Labels: positions}},
+		"fence": {copywire.AppendFence(nil, 1<<50, incarnation, parts[:1]),
+			copywire.Message{Kind: copywire.KindFence, SlotLife: incarnation, Token: 1 << 50, Partitions: parts[:1]}},
 		"cursor": {copywire.AppendCursor(nil, cursor),
-			copywire.Message{Kind: copywire.KindCursor, SlotLife: life, Tenure: 9, Sequence: 77, Digest: 1 << 63}},
+			copywire.Message{Kind: copywire.KindCursor, SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}},
 	}
 }
 
-// at returns the bytes at an address that is off bytes behind one aligned to 8.
+// at copies b to an address that is off bytes past a multiple of 8.
 func at(b []byte, off int) []byte {
 	w := make([]uint64, len(b)/8+2)
 	all := unsafe.Slice((*byte)(unsafe.Pointer(&w[0])), len(w)*8)
@@ -91,13 +91,13 @@ func TestMessages(t *testing.T) {
 		t.Errorf("frame has %d bytes", got)
 	}
 	m, err := copywire.Decode(samples()["cursor"].bytes)
-	if want := (copywire.Cursor{SlotLife: life, Tenure: 9, Sequence: 77, Digest: 1 << 63}); err != nil || m.Cursor() != want {
+	if want := (copywire.Cursor{SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}); err != nil || m.Cursor() != want {
 		t.Errorf("cursor %+v, want %+v", m.Cursor(), want)
 	}
 }
 
-// TestDecodeInPlace: an aligned payload is neither copied nor does it cost an
-// allocation, but for a list of labels; a packed one costs none in a Decoder.
+// TestDecodeInPlace checks that decoding an aligned payload neither copies nor allocates. Carry messages and
+// packed frames are exempt; TestPacked covers the latter.
 func TestDecodeInPlace(t *testing.T) {
 	for name, s := range samples() {
 		b := at(s.bytes, 0)
@@ -119,17 +119,17 @@ func TestDecodeInPlace(t *testing.T) {
 	}
 }
 
-// TestMalformed spoils each message in one place.
+// TestMalformed corrupts each message in one place.
 func TestMalformed(t *testing.T) {
 	all := samples()
-	for name, spoil := range map[string]func() []byte{
+	for name, corrupt := range map[string]func() []byte{
 		"empty":                 func() []byte { return nil },
 		"half a head":           func() []byte { return all["open"].bytes[:4] },
 		"kind 0":                func() []byte { return make([]byte, 8) },
 		"kind 8":                func() []byte { return edit(all["cursor"].bytes, 0, 8) },
 		"short labels":          func() []byte { b := all["carry"].bytes; return b[:len(b)-8] },
 		"label of no partition": func() []byte { return edit(all["carry"].bytes, 8+24+2, 1) },
-		"no labels":             func() []byte { return copywire.AppendCarry(nil, life, 9, nil) },
+		"no labels":             func() []byte { return copywire.AppendCarry(nil, incarnation, 9, nil) },
 		"flags of a frame":      func() []byte { return edit(all["frame"].bytes, 1, 1) },
 		"unknown flag":          func() []byte { return edit(all["fill last"].bytes, 1, 4) },
 		"reserved bytes":        func() []byte { return edit(all["frame"].bytes, 2, 1) },
@@ -142,17 +142,17 @@ func TestMalformed(t *testing.T) {
 		"fill without clear":    func() []byte { return copywire.AppendFill(nil, true, true, frame(false)) },
 		"fill of one tier":      func() []byte { return edit(all["fill first"].bytes, 8+48+1, 0) },
 		"fill of a header":      func() []byte { return append(edit(all["fill first"].bytes, 8, 6)[:56:56], []byte{}...) },
-		"no partitions":         func() []byte { return copywire.AppendOpen(nil, life, 1, nil) },
+		"no partitions":         func() []byte { return copywire.AppendOpen(nil, incarnation, 1, nil) },
 		"too few partitions":    func() []byte { return edit(all["open"].bytes, 4, 1) },
 		"more than there are":   func() []byte { return edit(all["open"].bytes, 4, 5) },
 		"far more than can be":  func() []byte { return edit(all["open"].bytes, 7, 0xff) },
 		"behind the last":       func() []byte { b := all["open"].bytes; return edit(b, len(b)-1, 1) },
-		"too many":              func() []byte { return copywire.AppendClose(nil, life, 1, make([]indexer.PartitionID, 1<<16+2)) },
+		"too many":              func() []byte { return copywire.AppendClose(nil, incarnation, 1, make([]indexer.PartitionID, 1<<16+2)) },
 		"short cursor":          func() []byte { return all["cursor"].bytes[:40] },
 		"long cursor":           func() []byte { return append(slices.Clone(all["cursor"].bytes), make([]byte, 8)...) },
 		"list without its life": func() []byte { return all["close"].bytes[:24] },
 	} {
-		if m, err := copywire.Decode(spoil()); !errors.Is(err, copywire.ErrMessage) {
+		if m, err := copywire.Decode(corrupt()); !errors.Is(err, copywire.ErrMessage) {
 			t.Errorf("%s: %+v, %v, want %v", name, m, err, copywire.ErrMessage)
 		}
 	}
@@ -164,7 +164,7 @@ func edit(b []byte, i int, v byte) []byte {
 	return b
 }
 
-// reencode makes bytes of a decoded message again.
+// reencode encodes a decoded message again.
 func reencode(m *copywire.Message) []byte {
 	switch m.Kind {
 	case copywire.KindFrame:
@@ -183,7 +183,7 @@ func reencode(m *copywire.Message) []byte {
 	return copywire.AppendCursor(nil, m.Cursor())
 }
 
-// FuzzDecode: whatever comes is an error or a message that has exactly these bytes.
+// FuzzDecode checks that any input either fails or, unless it is packed, encodes back to the same bytes.
 func FuzzDecode(f *testing.F) {
 	for _, s := range samples() {
 		f.Add(s.bytes)

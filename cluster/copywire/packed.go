@@ -7,35 +7,37 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// The frames of batches go packed: as far as the receiver knows from earlier frames of the
-// session what one says, it is not said again. n is a number of encoding/binary's Uvarint.
+// Frames of engine batches are sent packed: the encoding omits what the receiver knows from earlier frames of
+// the session. uv is a Uvarint of encoding/binary.
 //
-//	first     kind 8: u8 | window: u8 | operations: n | 5 packed words of the header | { operation } ...
-//	further   kind 9: u8 | operations: n | slot: n | partition: n | ahead: n | { operation } ...
+//	first frame  kind 8: u8 | window: u8 | operations: uv | 5 packed words of the header | { operation } ...
+//	later frame  kind 9: u8 | operations: uv | slot: uv | partition: uv | ahead: uv | { operation } ...
 //
-//	ahead         sequence - last one of the slot, its low bits moved to the top: for most frames
-//	              the number of batches between them (indexer.SinceBits)
+//	ahead        the sequence minus the slot's previous one, rotated right by indexer.SinceBits;
+//	             for most frames, this is the number of batches between them
 //
-//	packed word   which bytes are not 0: 8 bits, low first | those bytes
+//	packed word  mask of the nonzero bytes, lowest first: u8 | those bytes
 //
-//	operation     head | its words, packed | and if it is a store:
-//	              locals, engine hashes: 2n x 8 bytes, or { literal } ... | 2 packed words of a note, if any
-//	head          kind (3 bits) and these flags: u8 | n: n | tier, kind of the parent, mark: packed word
-//	  0x08        there are literals, as some of the blocks are named
-//	  0x10        n is 1 and left out
-//	  0x20        the packed word is there; else it is 0
-//	  0x40        the last word, a store's parent, is 0 and left out
+//	operation    head | its other words, packed | and for a store:
+//	             n local and n engine hashes of 8 bytes, or { literal } ... | 2 packed words of a note, if any
+//	head         kind (3 bits) and flags: u8 | n: uv | tier, kind of parent and mark: packed word
+//	             0x08  the hashes are encoded as literals and references
+//	             0x10  n is 1 and is omitted
+//	             0x20  the packed word is present; otherwise it is 0
+//	             0x40  the store's last word, its parent, is 0 and is omitted
 //
-//	literal   blocks: n | locals, engine hashes: 2n x 8 bytes | and if the store has more: named
-//	named     distance: n | blocks: n | digest of their hashes: u64
+//	literal      blocks: uv | their local hashes, then their engine hashes | a reference, if blocks remain
+//	reference    distance: uv | blocks: uv | digest of their hashes: u64
 //
-// A distance names blocks of the window: the last ones of the session, counted back from the
-// end of the frame before this one. The window has two to the power of its byte blocks.
-// Hashes are compared whole, so what is named is what would have been sent. The digest has
-// nothing to do with that: it shows a receiver whose window is not that of the sender.
+// Kind 9 is used if the history has an earlier frame of the slot with the same group, incarnation and epoch.
 //
-// What is no valid frame but has a place for each of its words is packed like any other, and
-// what has not goes as a Frame and enters no history.
+// A reference names blocks in the window, which holds the session's most recent blocks. Its distance counts
+// back from the end of the previous frame. The window byte is the binary logarithm of the window's size in
+// blocks. The sender compares complete hashes, so a reference always stands for exactly the blocks that it
+// replaces. The digest serves only to detect that the receiver's window differs from the sender's.
+//
+// An invalid frame is packed like any other if its words can be split into operations. Otherwise it is sent
+// as a plain Frame message and does not enter the history.
 
 // Flags of an operation's head.
 const (
@@ -46,20 +48,20 @@ const (
 	noParent = 0x40
 )
 
-// Packer packs the frames of one session of a link. One goroutine at a time may use it, for
-// a frame and what becomes of it:
+// Packer packs the frames of one link session. It is not safe for concurrent use, and each frame must be
+// either sent or discarded before the next one is packed:
 //
 //	payload := p.AppendFrame(dst, f)
-//	if it is the next packed frame of the session { p.Sent() }
+//	if the link accepted payload as the session's next packed frame { p.Sent() }
 type Packer struct {
-	history
-	finder finder
-	frame  indexer.Frame // the latest, if it goes packed
-	named  int
+	history               // the frames confirmed by Sent
+	finder  finder        // index over history.window
+	frame   indexer.Frame // the frame that awaits Sent; nil if there is none or it was not packed
+	named   int           // number of blocks that the latest frame sends by reference
 }
 
-// NewPacker returns the packer of a new session, whose window has about so many bytes: 16 KiB
-// to 4 MiB. The receiver needs as much.
+// NewPacker returns a Packer for a new session. The window takes about the given number of bytes, clamped to
+// between 16 KiB and 4 MiB. The receiver needs the same amount.
 func NewPacker(bytes int) *Packer {
 	n := min(max(bits.Len(uint(bytes/16)), minWindow+1), maxWindow+1) - 1
 	p := &Packer{finder: finder{places: make([]uint32, 1<<n/4)}}
@@ -67,9 +69,9 @@ func NewPacker(bytes int) *Packer {
 	return p
 }
 
-// AppendFrame appends a message that says the same as AppendFrame without a session, in
-// fewer bytes; for all but senseless frames no more than FrameOverhead and the frame. f must
-// not change before Sent.
+// AppendFrame appends a packed message that decodes to the same frame as the output of the function
+// AppendFrame. For a valid frame, it takes at most the frame's size plus FrameOverhead. f must not change
+// before Sent is called.
 func (p *Packer) AppendFrame(dst []byte, f indexer.Frame) []byte {
 	p.frame, p.named = nil, 0
 	if out, ok := p.appendPacked(dst, f); ok {
@@ -87,45 +89,45 @@ func (p *Packer) appendPacked(dst []byte, f indexer.Frame) ([]byte, bool) {
 	dst = p.appendHeader(dst, f)
 	ops := 0
 	for rest := f[frameHeader:]; len(rest) > 0; ops++ {
-		before, hashes, behind := columns(rest[0])
+		before, hashes, after := opLayout(rest[0])
 		before++
-		if len(rest) < before+hashes+behind || rest[0]&0xff > kindBits {
+		if len(rest) < before+hashes+after || rest[0]&0xff > kindBits {
 			return nil, false
 		}
 		dst = p.appendOp(dst, rest[:before], rest[before:before+hashes])
-		dst = packWords(dst, rest[before+hashes:before+hashes+behind])
-		rest = rest[before+hashes+behind:]
+		dst = packWords(dst, rest[before+hashes:before+hashes+after])
+		rest = rest[before+hashes+after:]
 	}
 	return dst, ops == f.NumOps()
 }
 
-// Sent says that the payload made last is the next packed one of the session.
+// Sent records that the latest payload is the session's next packed frame, and adds it to the history.
 func (p *Packer) Sent() {
 	if p.frame == nil {
 		return
 	}
 	number := p.window.end
 	for _, engines := range stores(p.frame) {
-		p.finder.note(number, engines)
+		p.finder.insert(number, engines)
 		number += uint64(len(engines))
 	}
-	p.keep(p.frame)
+	p.record(p.frame)
 	p.frame = nil
 }
 
-// Named is how many blocks the latest frame names instead of having their hashes.
+// Named returns the number of blocks that the latest frame sends as references instead of hashes.
 func (p *Packer) Named() int { return p.named }
 
 func (p *Packer) appendHeader(dst []byte, f indexer.Frame) []byte {
 	ops, slot := uint64(f.NumOps()), f[2]&0xffffffff
-	if h := p.header(slot); h != nil && h.group == f[1]&0xffffffff && h.life == f[3] && h.tenure == f[4] && h.sequence <= f[5] {
-		return appendNumbers(append(dst, byte(kindFurther)), ops, slot, f[1]>>32, bits.RotateLeft64(f[5]-h.sequence, -indexer.SinceBits))
+	if h := p.header(slot); h != nil && h.group == f[1]&0xffffffff && h.incarnation == f[3] && h.epoch == f[4] && h.sequence <= f[5] {
+		return appendNumbers(append(dst, byte(kindPackedNext)), ops, slot, f[1]>>32, bits.RotateLeft64(f[5]-h.sequence, -indexer.SinceBits))
 	}
 	dst = append(dst, byte(kindPacked), byte(bits.Len64(p.window.size)-1))
 	return packWords(appendNumbers(dst, ops), f[1:frameHeader])
 }
 
-// appendOp appends an operation up to its hashes.
+// appendOp appends an operation's head, words and hashes, but not its note.
 func (p *Packer) appendOp(dst []byte, words, hashes []uint64) []byte {
 	locals, engines := hashes[:len(hashes)/2], hashes[len(hashes)/2:]
 	m := p.finder.find(&p.window, locals, engines, 0)
@@ -141,7 +143,7 @@ func (p *Packer) appendOp(dst []byte, words, hashes []uint64) []byte {
 		dst = appendNumbers(dst, uint64(end-at))
 		dst = appendWords(appendWords(dst, locals[at:end]), engines[at:end])
 		if m.n > 0 {
-			dst = le.AppendUint64(appendNumbers(dst, m.distance, m.n), p.window.sum(m.distance, m.n))
+			dst = le.AppendUint64(appendNumbers(dst, m.distance, m.n), p.window.digest(m.distance, m.n))
 			p.named += int(m.n)
 		}
 		at = end + int(m.n)
@@ -173,23 +175,23 @@ func appendPlain(dst []byte, words []uint64, flags byte) []byte {
 	return packWords(dst, words[1:])
 }
 
-// columns is how many words of hashes stand behind the packed words of an operation, and
-// how many words follow its head that are packed, before and behind the columns.
-func columns(head uint64) (before, hashes, behind int) {
+// opLayout returns the layout of an operation after its head word: the number of words before the hashes, of
+// hashes, and of words after them. All except the hashes are sent as packed words.
+func opLayout(head uint64) (before, hashes, after int) {
 	n := int(head >> 32)
 	switch indexer.OpKind(head) {
 	case indexer.OpStore:
 		if head>>24&noteMark != 0 {
-			behind = 2
+			after = 2
 		}
-		return 2, 2 * n, behind
+		return 2, 2 * n, after
 	case indexer.OpClaim, indexer.OpDrop:
 		return n, 0, 0
 	}
 	return 0, 0, 0
 }
 
-// noteMark is the bit of a store's mark that says that a note follows, see indexer.Frame.
+// noteMark is the bit in a store's mark that indicates a note; see indexer.Frame.
 const noteMark = 2
 
 func packWords(dst []byte, list []uint64) []byte {

@@ -10,11 +10,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// packed is the first byte of the first packed frame of a slot in a session, further that of
-// the others.
-const packed, further = 8, 9
+// packed is the kind byte of a slot's first packed frame in a session, and packedNext that of later ones.
+const packed, packedNext = 8, 9
 
-// batch is a frame like those of engines: n blocks, some drops, perhaps a mark with a note.
+// batch returns a typical frame: a store of n blocks, some drops, and sometimes a mark with a note.
 func batch(r *rand.Rand, n int) indexer.Frame {
 	var b indexer.FrameBuilder
 	b.Reset(indexer.Header{
@@ -49,8 +48,8 @@ func batch(r *rand.Rand, n int) indexer.Frame {
 	return b.Frame()
 }
 
-// TestPacked: every frame comes back as it was, without an allocation, and what stands
-// beside its hashes is small.
+// TestPacked checks that frames survive packing, that decoding does not allocate, and that the overhead besides
+// the hashes is small.
 func TestPacked(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	var d copywire.Decoder
@@ -59,7 +58,7 @@ func TestPacked(t *testing.T) {
 		f := batch(r, 1+r.IntN(60))
 		b := p.AppendFrame([]byte("before"), f)
 		p.Sent()
-		if string(b[:6]) != "before" || b[6] != packed && b[6] != further {
+		if string(b[:6]) != "before" || b[6] != packed && b[6] != packedNext {
 			t.Fatalf("frame %x is not packed behind what was there: %x", []uint64(f), b[:10])
 		}
 		m, err := d.Decode(b[6:])
@@ -75,7 +74,7 @@ func TestPacked(t *testing.T) {
 	}
 	var b indexer.FrameBuilder
 	h := indexer.Header{Group: 1, Partition: 200, Slot: 31, Life: 900, Tenure: 40, Sequence: indexer.Sequence(70_000, 0)}
-	for _, most := range []int{36, 18} { // the first frame of the slot, a further one
+	for _, most := range []int{36, 18} { // the slot's first frame, then a later one
 		h.Sequence = indexer.Sequence(uint64(indexer.LastBatch(h.Sequence))+1, 0)
 		b.Reset(h)
 		l, e := b.Store(indexer.Device, 3000, 0, indexer.Parent{Kind: indexer.ParentName, Run: 2900, Pos: 17}, 30)
@@ -106,8 +105,8 @@ func TestPacked(t *testing.T) {
 	}
 }
 
-// TestPackedSenseless: words that are no frame go as they are, or come back as they were.
-func TestPackedSenseless(t *testing.T) {
+// TestPackedInvalidFrames checks that a corrupted frame is either decoded unchanged or rejected.
+func TestPackedInvalidFrames(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	for range 2000 {
 		f := slices.Clone(batch(r, 1+r.IntN(5)))

@@ -6,8 +6,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// runPath is where one run of a dump lies: the blocks above it and its own, up to the last
-// live name. own is one piece of memory.
+// runPath locates a dumped run in its tree. above is the path to its parent, and own holds the run's local
+// hashes up to its last live name, in one contiguous slice.
 type runPath struct {
 	anchor uint64
 	above  *indexer.Path
@@ -23,7 +23,7 @@ func pathOf(of []indexer.Stretch) runPath {
 	return runPath{last.Anchor, last.Path.Cut(last.Path.Len() - start), indexer.NewPath(last.Path, last.Locals).Last(start + len(last.Locals))}
 }
 
-// nextRun returns how many of the first stretches belong to one run.
+// nextRun returns the number of leading stretches that belong to the same run.
 func nextRun(stretches []indexer.Stretch) int {
 	n := 1
 	for n < len(stretches) && stretches[n].Run == stretches[0].Run {
@@ -36,20 +36,20 @@ func nextRun(stretches []indexer.Stretch) int {
 // would be most of the cost of a snapshot.
 const landmarkStride = 32
 
-// pathIndex finds, for each prefix of the added paths, the first path that had it. Only landmarks
-// are in the map: the first and the last new block of a path, and every landmarkStride-th depth.
-// Between them, a prefix belongs to the same path as the prefix before it.
+// pathIndex finds, for each prefix of the added paths, the first path that had it. Only landmarks are in the
+// map: the first and the last new block of a path, and every landmarkStride-th depth. Between landmarks, a
+// prefix belongs to the same path as the next shorter prefix.
 type pathIndex struct {
-	paths  []*indexer.Path
-	at     map[uint64]place // by fingerprint
-	pieces map[piece][]uint64
+	paths  []*indexer.Path    // in the order of add
+	at     map[uint64]place   // landmarks, by fingerprint of the prefix
+	pieces map[piece][]uint64 // cache for the method fingerprints
 }
 
-// place is the first depth blocks of a path.
+// place is a prefix: the first depth blocks of pathIndex.paths[path].
 type place struct{ path, depth uint32 }
 
-// piece names a piece of a path: longer and shorter ones that begin alike share their
-// fingerprints.
+// piece identifies a piece of an indexer.Path by the address of its first block. Longer and shorter slices
+// with the same start therefore share their cached fingerprints.
 type piece struct {
 	anchor uint64
 	above  *indexer.Path
@@ -60,9 +60,9 @@ func newPathIndex() *pathIndex {
 	return &pathIndex{at: map[uint64]place{}, pieces: map[piece][]uint64{}}
 }
 
-// prints are the fingerprints of the beginnings of a path that end in its last piece. p is
-// not nil.
-func (x *pathIndex) prints(anchor uint64, p *indexer.Path) []uint64 {
+// fingerprints returns the fingerprint of every prefix of p that ends in p's last piece, shortest first.
+// p must not be nil.
+func (x *pathIndex) fingerprints(anchor uint64, p *indexer.Path) []uint64 {
 	above, blocks := p.Piece()
 	key := piece{anchor, above, &blocks[0]}
 	have := x.pieces[key]
@@ -72,7 +72,7 @@ func (x *pathIndex) prints(anchor uint64, p *indexer.Path) []uint64 {
 		case len(have) > 0:
 			last = have[len(have)-1]
 		case above != nil:
-			upper := x.prints(anchor, above)
+			upper := x.fingerprints(anchor, above)
 			last = upper[len(upper)-1]
 		}
 		have = slices.Grow(have, len(blocks)-len(have))
@@ -85,16 +85,16 @@ func (x *pathIndex) prints(anchor uint64, p *indexer.Path) []uint64 {
 	return have[:len(blocks)]
 }
 
-// below returns the fingerprints of all beginnings of more than from blocks, in order.
-func (x *pathIndex) below(anchor uint64, p *indexer.Path, from int) []uint64 {
+// fingerprintsFrom returns the fingerprints of all prefixes of p with more than from blocks, shortest first.
+func (x *pathIndex) fingerprintsFrom(anchor uint64, p *indexer.Path, from int) []uint64 {
 	out := make([]uint64, p.Len()-from)
 	for p.Len() > from {
 		above, _ := p.Piece()
-		prints := x.prints(anchor, p)
+		fingerprints := x.fingerprints(anchor, p)
 		if skip := from - above.Len(); skip > 0 {
-			prints = prints[skip:]
+			fingerprints = fingerprints[skip:]
 		}
-		copy(out[p.Len()-from-len(prints):], prints)
+		copy(out[p.Len()-from-len(fingerprints):], fingerprints)
 		p = above
 	}
 	return out
@@ -107,15 +107,15 @@ func mix(z uint64) uint64 {
 	return z ^ z>>31
 }
 
-// longest returns the longest prefix of a path that is in the index. Fingerprints only
-// say where to look; the blocks decide.
+// longest returns the longest prefix of p that is in the index. Fingerprints only find the candidate, which
+// is then verified block by block.
 func (x *pathIndex) longest(anchor uint64, p *indexer.Path) place {
 	at := x.deepestLandmark(anchor, p)
 	from := int(at.depth)
-	// The next multiple of the stride is no landmark, so the prefix ends before it.
+	// The next multiple of the stride is not a landmark, so the prefix ends before it.
 	end := min(p.Len(), from-from%landmarkStride+landmarkStride)
 	head := p.Cut(end)
-	blocks, prints := head.Last(end-from), x.below(anchor, head, from)
+	blocks, fingerprints := head.Last(end-from), x.fingerprintsFrom(anchor, head, from)
 	for depth := from; depth < end; depth = int(at.depth) {
 		if depth > 0 {
 			known := x.paths[at.path]
@@ -125,7 +125,7 @@ func (x *pathIndex) longest(anchor uint64, p *indexer.Path) place {
 		if int(at.depth) == end {
 			break
 		}
-		branch, ok := x.at[prints[int(at.depth)-from]]
+		branch, ok := x.at[fingerprints[int(at.depth)-from]]
 		if !ok || branch.depth != at.depth+1 {
 			break
 		}
@@ -137,13 +137,13 @@ func (x *pathIndex) longest(anchor uint64, p *indexer.Path) place {
 	return at
 }
 
-// deepestLandmark looks at the multiples of the stride and at the ends of the pieces of a path.
+// deepestLandmark returns the deepest landmark of p at a multiple of the stride or at the end of a piece.
 func (x *pathIndex) deepestLandmark(anchor uint64, p *indexer.Path) place {
 	for p != nil {
 		above, _ := p.Piece()
-		prints := x.prints(anchor, p)
+		fingerprints := x.fingerprints(anchor, p)
 		for depth := p.Len(); depth > above.Len(); depth = (depth - 1) / landmarkStride * landmarkStride {
-			if at, ok := x.at[prints[depth-above.Len()-1]]; ok && int(at.depth) == depth {
+			if at, ok := x.at[fingerprints[depth-above.Len()-1]]; ok && int(at.depth) == depth {
 				return at
 			}
 		}
@@ -159,18 +159,18 @@ func commonPrefix(a, b []uint64) (n int) {
 	return n
 }
 
-// add puts a path into the index. known is the length of its longest prefix that is there already.
+// add inserts a path. known is the length of its longest prefix that is already in the index.
 func (x *pathIndex) add(anchor uint64, p *indexer.Path, known int) {
 	n, end := uint32(len(x.paths)), p.Len()
 	x.paths = append(x.paths, p)
 	for p.Len() > known {
 		above, _ := p.Piece()
-		prints := x.prints(anchor, p)
+		fingerprints := x.fingerprints(anchor, p)
 		for depth := max(known, above.Len()) + 1; depth <= p.Len(); depth++ {
 			if depth%landmarkStride != 0 && depth != known+1 && depth != end {
 				continue
 			}
-			print := prints[depth-above.Len()-1]
+			print := fingerprints[depth-above.Len()-1]
 			if _, ok := x.at[print]; !ok {
 				x.at[print] = place{n, uint32(depth)}
 			}

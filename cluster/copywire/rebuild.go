@@ -8,22 +8,20 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// minFrameWords is the least that Rebuild can work with: a header and a store.
+// minFrameWords is the smallest frame limit that Rebuild accepts. It fits a header and a store.
 const minFrameWords = 64
 
-// Rebuild makes the frames after which a copy equals the dumped one: the same runs,
-// with the same positions live in the same tiers on the same paths, however many names
-// a position has. The first frame begins with a clear, so it does not matter what the
-// copy was before. Frames have at most maxWords words, at least 64; emit gets them in
-// order and must not keep them.
+// Rebuild generates the frames that make a replica equal to a dumped one. The result has the same runs on the
+// same paths, with the same positions live in the same tiers, even where a position has several names. The
+// first frame begins with a clear, so the replica's previous content is irrelevant. Each frame has at most
+// maxWords words, which must be at least 64. emit receives the frames in order and must not retain them.
 //
-// Dumps name what is live. The dead names below a run's last live one come back too,
-// since they may be named as parents: they are stored, and dropped at the end of their
-// run. A run whose parent no run can name any more hangs below a temporary one, with a
-// number above all others, that is dropped at the very end. Engine hashes of dead
-// blocks are 0 unless the dump says what they were.
+// A dump lists only live names. Dead names before a run's last live one are restored too, because later stores
+// may use them as parents: Rebuild stores them, and drops them once the run is complete. If no run names a
+// run's parent any more, Rebuild stores the path as a temporary run, numbered above all others, and drops that
+// at the very end. A dead block's engine hash is 0 unless the dump has it as the parent of a stretch.
 //
-// Errors are those of emit, or wrap ErrMessage when the stretches are none of a dump.
+// Rebuild returns the error from emit, or one that wraps ErrMessage if the stretches are not a valid dump.
 func Rebuild(b *indexer.FrameBuilder, h indexer.Header, stretches []indexer.Stretch, maxWords int, emit func(first, last bool, f indexer.Frame) error) error {
 	r := rebuilder{
 		b: b, h: h, max: min(maxWords, indexer.MaxFrameWords), emit: emit, first: true,
@@ -51,44 +49,46 @@ func Rebuild(b *indexer.FrameBuilder, h indexer.Header, stretches []indexer.Stre
 	return r.emit(r.first, true, r.b.Frame())
 }
 
+// rebuilder is the state of one call of Rebuild.
 type rebuilder struct {
 	b     *indexer.FrameBuilder
-	h     indexer.Header
-	max   int
-	words int // of the present frame
-	first bool
+	h     indexer.Header // header of every frame
+	max   int            // frame size limit in words
+	words int            // size of the current frame
+	first bool           // no frame has been emitted yet
 	emit  func(first, last bool, f indexer.Frame) error
 
-	runs    []dumpedRun
-	next    uint64 // number of the next temporary run
-	temps   []tempRun
-	index   *pathIndex
-	names   []nameOf          // by place.path: how the blocks of that path are named
-	engines map[uint64]uint64 // of dead blocks, by fingerprint of their path
+	runs    []dumpedRun       // in the order in which they are restored
+	next    uint64            // number of the next temporary run
+	temps   []tempRun         // to be dropped at the end
+	index   *pathIndex        // paths of the restored and temporary runs
+	names   []pathOwner       // by place.path: the run that names the blocks of that path
+	engines map[uint64]uint64 // known engine hashes of parents, by fingerprint of their path
 
-	col []uint64 // engine hashes of the present run
+	engineColumn []uint64 // engine hashes of the current run
 }
 
-// dumpedRun is what a dump has of one run.
+// dumpedRun is one run of a dump, with its stretches.
 type dumpedRun struct {
-	run  indexer.Run
-	path runPath
-	of   []indexer.Stretch
+	run       indexer.Run
+	path      runPath
+	stretches []indexer.Stretch
 }
 
+// tempRun is a temporary run of n blocks that stands in for dead ancestors.
 type tempRun struct {
 	run indexer.Run
 	n   int
 }
 
-// nameOf says that the blocks of a path behind the first above belong to run.
-type nameOf struct {
+// pathOwner records that run names the blocks of a path after the first above blocks.
+type pathOwner struct {
 	run   indexer.Run
 	above int
 }
 
-// collect groups the stretches by runs, and orders these so that every run comes after
-// those that it may hang below: by the depth at which they begin.
+// collect groups and validates the stretches by run. It sorts the runs by starting depth, so that each run
+// follows all runs that could contain its parent.
 func (r *rebuilder) collect(stretches []indexer.Stretch) error {
 	seen := map[indexer.Run]bool{}
 	for len(stretches) > 0 {
@@ -111,17 +111,17 @@ func (r *rebuilder) collect(stretches []indexer.Stretch) error {
 	})
 	for i := range r.runs {
 		d := &r.runs[i]
-		for j := range d.of {
-			if s := &d.of[j]; s.Path != nil {
-				prints := r.index.prints(d.path.anchor, s.Path)
-				r.engines[prints[len(prints)-1]] = s.Parent.Engine
+		for j := range d.stretches {
+			if s := &d.stretches[j]; s.Path != nil {
+				fingerprints := r.index.fingerprints(d.path.anchor, s.Path)
+				r.engines[fingerprints[len(fingerprints)-1]] = s.Parent.Engine
 			}
 		}
 	}
 	return nil
 }
 
-// checkRun checks the stretches of a run, whose path is that of the last one.
+// checkRun validates the stretches of one run against path, which is derived from the last stretch.
 func checkRun(of []indexer.Stretch, path *runPath) error {
 	last, end := &of[len(of)-1], 0
 	for i := range of {
@@ -139,31 +139,31 @@ func checkRun(of []indexer.Stretch, path *runPath) error {
 	return nil
 }
 
-// restore makes the operations of one run.
+// restore generates the stores, claims and drops of one run.
 func (r *rebuilder) restore(d *dumpedRun) error {
 	parent, err := r.parent(d)
 	if err != nil {
 		return err
 	}
-	r.column(d)
+	r.buildEngineColumn(d)
 	above := d.path.above.Len()
 	all := d.path.all()
 	r.index.add(d.path.anchor, all, max(above, int(r.index.longest(d.path.anchor, all).depth)))
-	r.names = append(r.names, nameOf{d.run, above})
+	r.names = append(r.names, pathOwner{d.run, above})
 
-	// A stretch is stored together with the dead names before it, in its lowest tier.
+	// Each stretch is stored in its lowest tier, together with the dead names before it.
 	at := 0
-	for i := range d.of {
-		s := &d.of[i]
+	for i := range d.stretches {
+		s := &d.stretches[i]
 		end := int(s.Start) + len(s.Locals)
-		if err := r.store(lowest(s.Tiers), d.run, at, end, parent, s.Mark, d.path.own, r.col); err != nil {
+		if err := r.store(lowest(s.Tiers), d.run, at, end, parent, s.Mark, d.path.own, r.engineColumn); err != nil {
 			return err
 		}
 		at = end
 	}
 	for t := range indexer.Tier(indexer.NumTiers) {
-		for i := range d.of {
-			if s := &d.of[i]; s.Tiers.Has(t) && t != lowest(s.Tiers) {
+		for i := range d.stretches {
+			if s := &d.stretches[i]; s.Tiers.Has(t) && t != lowest(s.Tiers) {
 				if err := r.claim(t, d.run, int(s.Start), len(s.Locals)); err != nil {
 					return err
 				}
@@ -171,8 +171,8 @@ func (r *rebuilder) restore(d *dumpedRun) error {
 		}
 	}
 	at = 0
-	for i := range d.of {
-		s := &d.of[i]
+	for i := range d.stretches {
+		s := &d.stretches[i]
 		if int(s.Start) > at {
 			if err := r.drop(lowest(s.Tiers), d.run, at, int(s.Start)-at); err != nil {
 				return err
@@ -191,20 +191,20 @@ func lowest(m indexer.TierMask) indexer.Tier {
 	return t
 }
 
-// column fills in the engine hashes of a run, as far as they are known.
-func (r *rebuilder) column(d *dumpedRun) {
-	r.col = r.col[:0]
-	prints := r.index.prints(d.path.anchor, d.path.all())
-	for i := range d.of {
-		for _, dead := range prints[len(r.col):d.of[i].Start] {
-			r.col = append(r.col, r.engines[dead])
+// buildEngineColumn sets r.engineColumn to the engine hashes of a run. Unknown ones are 0.
+func (r *rebuilder) buildEngineColumn(d *dumpedRun) {
+	r.engineColumn = r.engineColumn[:0]
+	fingerprints := r.index.fingerprints(d.path.anchor, d.path.all())
+	for i := range d.stretches {
+		for _, dead := range fingerprints[len(r.engineColumn):d.stretches[i].Start] {
+			r.engineColumn = append(r.engineColumn, r.engines[dead])
 		}
-		r.col = append(r.col, d.of[i].Engines...)
+		r.engineColumn = append(r.engineColumn, d.stretches[i].Engines...)
 	}
 }
 
-// parent says how the block above a run is named; if nobody can name it, by a
-// temporary run.
+// parent returns a name for the block above a run. If no restored run contains that block, it first stores
+// the missing part of the path as temporary runs.
 func (r *rebuilder) parent(d *dumpedRun) (indexer.Parent, error) {
 	anchor, above := d.path.anchor, d.path.above
 	at := r.index.longest(anchor, above)
@@ -221,15 +221,15 @@ func (r *rebuilder) parent(d *dumpedRun) (indexer.Parent, error) {
 		r.next++
 		r.temps = append(r.temps, t)
 		p := above.Cut(from + n)
-		r.col = r.col[:0]
-		for _, print := range r.index.below(anchor, p, from) {
-			r.col = append(r.col, r.engines[print])
+		r.engineColumn = r.engineColumn[:0]
+		for _, print := range r.index.fingerprintsFrom(anchor, p, from) {
+			r.engineColumn = append(r.engineColumn, r.engines[print])
 		}
-		if err := r.store(indexer.Device, t.run, 0, n, parent, indexer.Mark{}, p.Last(n), r.col); err != nil {
+		if err := r.store(indexer.Device, t.run, 0, n, parent, indexer.Mark{}, p.Last(n), r.engineColumn); err != nil {
 			return parent, err
 		}
 		r.index.add(anchor, p, from)
-		r.names = append(r.names, nameOf{t.run, from})
+		r.names = append(r.names, pathOwner{t.run, from})
 		parent = indexer.Parent{Kind: indexer.ParentName, Run: t.run, Pos: uint32(n - 1)}
 		from += n
 	}
@@ -241,16 +241,16 @@ func (r *rebuilder) nameAt(at place) indexer.Parent {
 	return indexer.Parent{Kind: indexer.ParentName, Run: n.run, Pos: at.depth - 1 - uint32(n.above)}
 }
 
-// store stores positions from to end of a run, cut where a frame is full.
+// store stores the positions [from, end) of a run, split across frames where necessary.
 func (r *rebuilder) store(t indexer.Tier, run indexer.Run, from, end int, parent indexer.Parent, mark indexer.Mark, locals, engines []uint64) error {
 	for from < end {
 		head := 3
 		if from == 0 && mark.Note != [2]uint64{} {
 			head += len(mark.Note)
 		}
-		// A frame is not begun for the sake of few blocks, nor ended with a sliver.
+		// Start a new frame unless at least 8 blocks, or all remaining ones, fit into this one.
 		if r.max-r.words < head+2*min(8, end-from) {
-			if err := r.cut(); err != nil {
+			if err := r.flushFrame(); err != nil {
 				return err
 			}
 		}
@@ -268,7 +268,7 @@ func (r *rebuilder) store(t indexer.Tier, run indexer.Run, from, end int, parent
 }
 
 func (r *rebuilder) claim(t indexer.Tier, run indexer.Run, from, n int) error {
-	if err := r.room(); err != nil {
+	if err := r.reserveRange(); err != nil {
 		return err
 	}
 	r.b.Claim(t, indexer.MakeRange(run, from, n))
@@ -276,17 +276,17 @@ func (r *rebuilder) claim(t indexer.Tier, run indexer.Run, from, n int) error {
 }
 
 func (r *rebuilder) drop(t indexer.Tier, run indexer.Run, from, n int) error {
-	if err := r.room(); err != nil {
+	if err := r.reserveRange(); err != nil {
 		return err
 	}
 	r.b.Drop(t, indexer.MakeRange(run, from, n))
 	return nil
 }
 
-// room makes sure that a range and a head fit.
-func (r *rebuilder) room() error {
+// reserveRange reserves two words for an operation head and one range, in a new frame if necessary.
+func (r *rebuilder) reserveRange() error {
 	if r.max-r.words < 2 {
-		if err := r.cut(); err != nil {
+		if err := r.flushFrame(); err != nil {
 			return err
 		}
 	}
@@ -294,8 +294,8 @@ func (r *rebuilder) room() error {
 	return nil
 }
 
-// cut emits the present frame and begins the next.
-func (r *rebuilder) cut() error {
+// flushFrame emits the current frame and begins the next.
+func (r *rebuilder) flushFrame() error {
 	if err := r.emit(r.first, false, r.b.Frame()); err != nil {
 		return err
 	}

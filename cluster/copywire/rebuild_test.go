@@ -75,20 +75,20 @@ func (n *node) close() {
 	}
 }
 
-// send dumps a slot, puts the dump through its bytes, and writes the frames of a fill.
+// send resyncs a slot between two nodes: it dumps, encodes, decodes and writes the rebuilt frames.
 func send(t testing.TB, from, to *node, slot, maxWords int) {
 	t.Helper()
 	d := dump(t, from.x, slot)
-	copies := []copywire.Copy{
+	replicas := []copywire.Copy{
 		{Partition: 1}, {Partition: 2, Open: true, Tenure: 3, Sequence: 44, Stretches: d}, {Partition: 9, Open: true},
 	}
 	var b []byte
-	for _, c := range copies {
+	for _, c := range replicas {
 		b = copywire.AppendCopy(b, c)
 	}
 	got, err := copywire.DecodeCopies(b)
-	if err != nil || !equalCopies(got, copies) {
-		t.Fatalf("dump %+v comes back as %+v, %v", copies, got, err)
+	if err != nil || !equalReplicas(got, replicas) {
+		t.Fatalf("dump %+v comes back as %+v, %v", replicas, got, err)
 	}
 	var fb indexer.FrameBuilder
 	n, ended := 0, false
@@ -111,8 +111,8 @@ func send(t testing.TB, from, to *node, slot, maxWords int) {
 	}
 }
 
-// equalCopies compares dumps, whose empty slices may be nil or not.
-func equalCopies(a, b []copywire.Copy) bool {
+// equalReplicas compares dumps, treating nil and empty slices as equal.
+func equalReplicas(a, b []copywire.Copy) bool {
 	return slices.EqualFunc(a, b, func(a, b copywire.Copy) bool {
 		same := slices.EqualFunc(a.Stretches, b.Stretches, func(a, b indexer.Stretch) bool {
 			return a.Path.Equal(b.Path) && slices.Equal(a.Locals, b.Locals) && slices.Equal(a.Engines, b.Engines) &&
@@ -132,7 +132,7 @@ func marks(t testing.TB, n *node, slot int) map[indexer.Run]indexer.Mark {
 	return out
 }
 
-// compare wants the same names and answers of a slot at both nodes.
+// compare checks that a slot has the same names, marks and query results at both nodes.
 func compare(t testing.TB, when string, h *history, slot int, a, b *node) {
 	t.Helper()
 	na, nb := names(t, dump(t, a.x, slot)), names(t, dump(t, b.x, slot))
@@ -176,8 +176,7 @@ func scoreOf(s *indexer.Scores, slot int) (out [1 + indexer.NumTiers]uint32) {
 	return out
 }
 
-// TestRebuild: a copy that is dumped and rebuilt elsewhere equals the first one from
-// then on, whatever frames follow.
+// TestRebuild checks that a rebuilt replica equals its source, and stays equal under further frames.
 func TestRebuild(t *testing.T) {
 	for _, from := range openers() {
 		for _, to := range openers() {
@@ -204,7 +203,7 @@ func rebuildOnce(t *testing.T, seed uint64, from, to opener) {
 		s := rng.IntN(3)
 		f := h.frame(s)
 		a.write(f)
-		// The other slots are at both; so is something old of this one, at times.
+		// Both nodes have the other slots. For some seeds, the target also has old content in this slot.
 		if s != slot || seed%3 == 0 {
 			b.write(f)
 		}
@@ -224,12 +223,12 @@ func rebuildOnce(t *testing.T, seed uint64, from, to opener) {
 				compare(t, fmt.Sprintf("round %d, %d frames later", round, i), h, slot, a, b)
 			}
 		}
-		a, b = b, a // and back
+		a, b = b, a // resync in the other direction next
 	}
 }
 
-// TestRebuildLong has runs of the greatest length, and a path that is longer than any
-// run, of which only the last block is left.
+// TestRebuildLong uses runs of maximum length that form a path longer than any run. Only the path's last block
+// is still live.
 func TestRebuildLong(t *testing.T) {
 	const n = indexer.MaxRunLength
 	for _, o := range openers() {
@@ -266,7 +265,7 @@ func TestRebuildLong(t *testing.T) {
 	}
 }
 
-// TestRebuildRefuses has stretches that are none of a dump.
+// TestRebuildRefuses checks that Rebuild rejects stretches that are not a valid dump.
 func TestRebuildRefuses(t *testing.T) {
 	good := func() []indexer.Stretch {
 		full := []uint64{1, 2, 3, 4, 5, 6}
@@ -282,7 +281,7 @@ func TestRebuildRefuses(t *testing.T) {
 	if err := run(good(), 64); err != nil {
 		t.Fatal(err)
 	}
-	for name, spoil := range map[string]func(s []indexer.Stretch) []indexer.Stretch{
+	for name, corrupt := range map[string]func(s []indexer.Stretch) []indexer.Stretch{
 		"no blocks":        func(s []indexer.Stretch) []indexer.Stretch { s[0].Locals = nil; return s },
 		"engines":          func(s []indexer.Stretch) []indexer.Stretch { s[0].Engines = nil; return s },
 		"no tier":          func(s []indexer.Stretch) []indexer.Stretch { s[0].Tiers = 0; return s },
@@ -303,7 +302,7 @@ func TestRebuildRefuses(t *testing.T) {
 		},
 		"no number left": func(s []indexer.Stretch) []indexer.Stretch { s[0].Run, s[1].Run = 1<<32-1, 1<<32-1; return s },
 	} {
-		if err := run(spoil(good()), 64); !errors.Is(err, copywire.ErrMessage) {
+		if err := run(corrupt(good()), 64); !errors.Is(err, copywire.ErrMessage) {
 			t.Errorf("%s: %v, want %v", name, err, copywire.ErrMessage)
 		}
 	}
@@ -316,8 +315,8 @@ func TestRebuildRefuses(t *testing.T) {
 	}
 }
 
-// TestDumpSize: a conversation, in which each turn is a run of its own below the
-// earlier ones, costs what its blocks cost.
+// TestDumpSize checks that a dump's size is linear in its blocks for a conversation in which each turn is a
+// new run below the previous one.
 func TestDumpSize(t *testing.T) {
 	const turns, blocks = 300, 10
 	full := make([]uint64, turns*blocks)
@@ -336,8 +335,8 @@ func TestDumpSize(t *testing.T) {
 	}
 }
 
-// FuzzDump: whatever comes is an error, or a dump that can be encoded, rebuilt and, if
-// the runs are as an index gives them, applied.
+// FuzzDump checks that any input either fails to decode or survives re-encoding. If Rebuild accepts it, the
+// rebuilt replica must have the same names.
 func FuzzDump(f *testing.F) {
 	for seed := range uint64(4) {
 		n := newNode(f, openers()[0])
@@ -349,7 +348,7 @@ func FuzzDump(f *testing.F) {
 		n.close()
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		copies, err := copywire.DecodeCopies(b)
+		replicas, err := copywire.DecodeCopies(b)
 		if err != nil {
 			if !errors.Is(err, copywire.ErrMessage) && !errors.Is(err, copywire.ErrTooLarge) {
 				t.Errorf("error %v", err)
@@ -357,14 +356,14 @@ func FuzzDump(f *testing.F) {
 			return
 		}
 		var again []byte
-		for _, c := range copies {
+		for _, c := range replicas {
 			again = copywire.AppendCopy(again, c)
 		}
 		got, err := copywire.DecodeCopies(again)
-		if err != nil || !equalCopies(got, copies) {
-			t.Fatalf("%+v comes back as %+v, %v", copies, got, err)
+		if err != nil || !equalReplicas(got, replicas) {
+			t.Fatalf("%+v comes back as %+v, %v", replicas, got, err)
 		}
-		for _, c := range copies {
+		for _, c := range replicas {
 			n := newNode(t, openers()[0])
 			var fb indexer.FrameBuilder
 			err := copywire.Rebuild(&fb, header0(0, 1), c.Stretches, 128, func(_, _ bool, f indexer.Frame) error {
@@ -384,15 +383,15 @@ func FuzzDump(f *testing.F) {
 	})
 }
 
-// quiet does not mind what a foreign dump says of engine hashes.
+// quiet suppresses the errors from names, because a fuzzed dump may have inconsistent engine hashes.
 type quiet struct{ testing.TB }
 
 func (quiet) Errorf(string, ...any) {}
 func (quiet) Helper()               {}
 
-// TestRebuildBelowDead: several runs hang below blocks that nobody names any more. They
-// come back in their places, and the engine hashes above them with them.
-func TestRebuildBelowDead(t *testing.T) {
+// TestRebuildBelowDeadBlocks has several runs below blocks without a live name. Rebuild must restore their
+// paths and their parents' engine hashes.
+func TestRebuildBelowDeadBlocks(t *testing.T) {
 	for _, o := range openers() {
 		a, b := newNode(t, o), newNode(t, o)
 		var fb indexer.FrameBuilder

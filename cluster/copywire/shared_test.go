@@ -10,9 +10,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
-// Thousands of prompts behind one long system prompt: a dump of them costs what the blocks
-// cost, in the lane, on the wire, and where it is read and restored.
-func TestPromptsThatShareTheirBeginning(t *testing.T) {
+// Thousands of prompts share one long system prompt. Dumping, encoding, decoding and rebuilding them must
+// allocate in proportion to the distinct blocks, not to the total length of the paths.
+func TestDumpOfSharedPrefixIsLinear(t *testing.T) {
 	const prefix, prompts = 10_000, 7_000
 	x, err := tree.Open(tree.Config{Lanes: 1})
 	if err != nil {
@@ -27,7 +27,7 @@ func TestPromptsThatShareTheirBeginning(t *testing.T) {
 	for i := range l {
 		l[i], e[i] = uint64(i+1), uint64(i+1)
 	}
-	for r := range indexer.Run(prompts) { // at several places, and every second one goes on in a run of its own
+	for r := range indexer.Run(prompts) { // branch at several depths; every second prompt continues in another run
 		parent := indexer.Parent{Kind: indexer.ParentName, Run: 0, Pos: prefix - 1 - uint32(r%5)}
 		l, e := b.Store(indexer.Device, 2*r+1, 0, parent, 1)
 		l[0], e[0] = 1<<32+uint64(r), 1<<32+uint64(r)
@@ -53,12 +53,12 @@ func TestPromptsThatShareTheirBeginning(t *testing.T) {
 	if err := x.Dump(context.Background(), 1, 2, 0, func(s indexer.Stretch) error { enc.Add(&s); return nil }); err != nil {
 		t.Fatal(err)
 	}
-	copies, err := copywire.DecodeCopies(enc.Open(1, 8))
+	replicas, err := copywire.DecodeCopies(enc.Open(1, 8))
 	if err != nil {
 		t.Fatal(err)
 	}
 	stored := 0
-	err = copywire.Rebuild(&b, header0(0, 1), copies[0].Stretches, 1<<20, func(_, _ bool, f indexer.Frame) error {
+	err = copywire.Rebuild(&b, header0(0, 1), replicas[0].Stretches, 1<<20, func(_, _ bool, f indexer.Frame) error {
 		var op indexer.Op
 		for off := f.Next(0, &op); off != 0; off = f.Next(off, &op) {
 			stored += len(op.Locals)

@@ -9,19 +9,19 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Decoder decodes the messages of one session, in memory that it reuses: a message that
-// came packed is valid until the next call. The zero value is ready; one goroutine may use
-// it. Once a packed frame was damaged all later ones are refused, since they may rely on it.
+// Decoder decodes the messages of one session. It reuses its buffer, so a message that arrived packed is valid
+// only until the next call. After a damaged packed frame, it rejects all later packed frames, because they may
+// depend on the damaged one. The zero value is ready to use. A Decoder is not safe for concurrent use.
 type Decoder struct {
-	history
-	buf []uint64
-	bad error
+	history          // the packed frames decoded so far
+	buf     []uint64 // reused for unpacked frames
+	bad     error    // why the first damaged frame was rejected; nil if there was none
 }
 
-// keepWords is how much memory a Decoder keeps.
+// keepWords is the largest buffer, in words, that a Decoder keeps for reuse.
 const keepWords = 64 << 10
 
-// unpack restores a frame. Memory grows with what is restored, up to MaxFrameWords.
+// unpack restores a packed frame. Memory grows only with the restored content, up to MaxFrameWords.
 func (d *Decoder) unpack(payload []byte) (indexer.Frame, error) {
 	if d.bad != nil {
 		return nil, fmt.Errorf("%w: packed frame behind a damaged one: %w", ErrMessage, d.bad)
@@ -30,7 +30,7 @@ func (d *Decoder) unpack(payload []byte) (indexer.Frame, error) {
 	f := append(d.buf[:0], 0)
 	first := Kind(payload[0]) == kindPacked
 	if first {
-		r.choose()
+		r.readWindowSize()
 	}
 	ops := r.number()
 	if first {
@@ -44,7 +44,7 @@ func (d *Decoder) unpack(payload []byte) (indexer.Frame, error) {
 			d.bad = fmt.Errorf("slot %d has had no frame since the session began, or not with such a header", slot)
 			return nil, fmt.Errorf("%w: packed frame: %w", ErrMessage, d.bad)
 		default:
-			f = append(f, h.group|partition<<32, slot|indexer.FrameVersion<<32, h.life, h.tenure, h.sequence+ahead)
+			f = append(f, h.group|partition<<32, slot|indexer.FrameVersion<<32, h.incarnation, h.epoch, h.sequence+ahead)
 		}
 	}
 	for range ops {
@@ -60,19 +60,19 @@ func (d *Decoder) unpack(payload []byte) (indexer.Frame, error) {
 		return nil, fmt.Errorf("%w: packed frame: %w", ErrMessage, d.bad)
 	}
 	f[0] = uint64(len(f)) | ops<<32
-	d.keep(f)
+	d.record(f)
 	return f, nil
 }
 
-// unpacker takes a packed frame apart. After a short read it stays bad.
+// unpacker parses one packed frame.
 type unpacker struct {
-	b      []byte
-	window *window
-	bad    bool
+	b      []byte  // the remaining input
+	window *window // the session's window
+	bad    bool    // the input is truncated or invalid; never reset
 }
 
-// choose takes the size of the window, which stays what it is at first.
-func (r *unpacker) choose() {
+// readWindowSize reads the window size, which must not change within a session.
+func (r *unpacker) readWindowSize() {
 	if len(r.b) == 0 || r.b[0] < minWindow || r.b[0] > maxWindow || r.window.size != 0 && r.window.size != 1<<r.b[0] {
 		r.bad = true
 		return
@@ -81,11 +81,11 @@ func (r *unpacker) choose() {
 	r.b = r.b[1:]
 }
 
-// op appends the next operation.
+// op decodes the next operation and appends it to f.
 func (r *unpacker) op(f indexer.Frame) indexer.Frame {
 	head, flags := r.head()
-	before, hashes, behind := columns(head)
-	if len(f)+before+hashes+behind >= indexer.MaxFrameWords {
+	before, hashes, after := opLayout(head)
+	if len(f)+before+hashes+after >= indexer.MaxFrameWords {
 		r.bad = true
 		return f
 	}
@@ -107,10 +107,10 @@ func (r *unpacker) op(f indexer.Frame) indexer.Frame {
 		*r = again
 		f = r.column(f, hashes/2, 1)
 	}
-	return r.words(f, behind)
+	return r.words(f, after)
 }
 
-// head reads the head of an operation, and which flags it has.
+// head decodes an operation's head word and returns it with the packing flags.
 func (r *unpacker) head() (head uint64, flags byte) {
 	if len(r.b) == 0 {
 		r.bad = true
@@ -132,7 +132,8 @@ func (r *unpacker) head() (head uint64, flags byte) {
 	return uint64(flags&kindBits) | rest<<8 | n<<32, flags
 }
 
-// column appends the locals (0) or the engine hashes (1) of a store that names blocks.
+// column decodes the literals and references of a store of n blocks. It appends the local hashes if which is
+// 0, and the engine hashes if it is 1.
 func (r *unpacker) column(f indexer.Frame, n, which int) indexer.Frame {
 	for !r.bad && n > 0 {
 		literal := r.number()
@@ -147,7 +148,7 @@ func (r *unpacker) column(f indexer.Frame, n, which int) indexer.Frame {
 			break
 		}
 		distance, blocks, sum := r.number(), r.number(), r.u64()
-		if r.bad || !r.window.has(distance, blocks) || blocks > uint64(n) || which == 0 && r.window.sum(distance, blocks) != sum {
+		if r.bad || !r.window.has(distance, blocks) || blocks > uint64(n) || which == 0 && r.window.digest(distance, blocks) != sum {
 			r.bad = true
 			break
 		}
@@ -169,7 +170,7 @@ func (r *unpacker) word() (w uint64) {
 		return 0
 	}
 	for _, c := range r.b[1:n] {
-		r.bad = r.bad || c == 0 // a Packer leaves it out
+		r.bad = r.bad || c == 0 // a Packer omits zero bytes
 		w |= uint64(c) << (8 * bits.TrailingZeros8(mask))
 		mask &= mask - 1
 	}
@@ -214,7 +215,7 @@ func (r *unpacker) hashes(dst []uint64, n int) []uint64 {
 	return dst
 }
 
-// appendBytes appends words that stand in b.
+// appendBytes appends the little-endian words in b to dst.
 func appendBytes(dst []uint64, b []byte) []uint64 {
 	if !native {
 		for ; len(b) > 0; b = b[word:] {

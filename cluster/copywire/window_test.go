@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// prompts are blocks that workers store again and again, beside others that are new.
+// prompts holds block sequences that workers store repeatedly, mixed with new blocks.
 type prompts struct {
 	r               *rand.Rand
 	locals, engines [][]uint64
@@ -32,7 +32,7 @@ func newPrompts(r *rand.Rand, n, longest int) *prompts {
 	return p
 }
 
-// frame stores a piece of a prompt and new blocks around it, once or more often.
+// frame returns one to three stores, each with part of a prompt between new blocks.
 func (p *prompts) frame(sequence uint64) indexer.Frame {
 	r := p.r
 	var b indexer.FrameBuilder
@@ -48,7 +48,7 @@ func (p *prompts) frame(sequence uint64) indexer.Frame {
 		}
 		copy(l[before:], p.locals[k][from:to])
 		copy(e[before:], p.engines[k][from:to])
-		if r.IntN(8) == 0 { // other tokens or another engine, so other blocks
+		if r.IntN(8) == 0 { // change one local and one engine hash, which breaks the match
 			l[r.IntN(len(l))]++
 			e[r.IntN(len(e))]++
 		}
@@ -59,20 +59,20 @@ func (p *prompts) frame(sequence uint64) indexer.Frame {
 	return slices.Clone(b.Frame())
 }
 
-// TestSessions: over sessions of all sizes, with frames that the link refuses and what is no
-// packed frame between them, every frame comes back as it was, whatever was left out of it.
+// TestSessions checks that frames survive packing for all window sizes, when some frames are never sent and
+// other messages are interleaved.
 func TestSessions(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 6))
 	sent, bytes, blocks, named := 0, 0, 0, 0
 	for range 60 {
-		// A window of 1,024 blocks is gone round often, also by one store.
+		// The smallest window, of 1,024 blocks, wraps often, even within one store.
 		p, d := copywire.NewPacker(1<<(10+r.IntN(12))), &copywire.Decoder{}
 		content := newPrompts(r, 1+r.IntN(20), []int{5, 200, 3000}[r.IntN(3)])
 		for n := range 150 {
 			f := content.frame(uint64(n))
 			b := p.AppendFrame(nil, f)
 			if r.IntN(10) == 0 {
-				continue // refused: the receiver never hears of it
+				continue // the link refused the frame, so the receiver never sees it
 			}
 			known := p.Named()
 			p.Sent()
@@ -104,10 +104,9 @@ func storedIn(f indexer.Frame) (n int) {
 	return n
 }
 
-// TestAnotherWindow: a receiver that lacks a frame, has one twice or two in the wrong order
-// never takes other blocks for those that were sent. (That none is missing is the link's
-// promise, and its numbers are looked at by the owner.)
-func TestAnotherWindow(t *testing.T) {
+// TestDivergedWindowIsDetected checks that a receiver never decodes wrong blocks after a missing, duplicated or
+// reordered frame. This is a second defense: the link guarantees order, and the owner checks payload numbers.
+func TestDivergedWindowIsDetected(t *testing.T) {
 	r := rand.New(rand.NewPCG(7, 8))
 	refused := 0
 	for range 300 {
@@ -155,7 +154,7 @@ func TestAnotherWindow(t *testing.T) {
 	}
 }
 
-// FuzzSession: whatever comes in a session, in whatever order, is an error or a frame.
+// FuzzSession checks that any sequence of payloads yields only errors and frames that survive repacking.
 func FuzzSession(f *testing.F) {
 	r := rand.New(rand.NewPCG(9, 10))
 	for range 5 {
@@ -193,8 +192,8 @@ func FuzzSession(f *testing.F) {
 	})
 }
 
-// BenchmarkSession packs and unpacks frames of 400 blocks: as they are (whole, for
-// comparison), packed when no block ever comes again, and when all have come before.
+// BenchmarkSession encodes and decodes frames of 400 blocks: unpacked as a baseline ("whole"), packed with
+// only new blocks ("new"), and packed with only repeated blocks ("again").
 func BenchmarkSession(b *testing.B) {
 	const each, frames = 400, 2000
 	r := rand.New(rand.NewPCG(11, 12))
@@ -211,7 +210,7 @@ func BenchmarkSession(b *testing.B) {
 	for _, c := range []struct {
 		name   string
 		packed bool
-		of     int // frames that differ
+		of     int // number of distinct frames
 	}{{"whole", false, frames}, {"new", true, frames}, {"again", true, frames / 10}} {
 		b.Run(c.name, func(b *testing.B) {
 			p, buf, bytes, n := copywire.NewPacker(4<<20), []byte(nil), 0, 0
