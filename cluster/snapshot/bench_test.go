@@ -9,10 +9,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// BenchmarkSnapshot writes and loads 2^20 held blocks in runs of one to six blocks, which
-// is what decoding engines make; longer runs cost less.
+// BenchmarkSnapshot saves and loads 2^20 held blocks in runs of one to six blocks, as engines produce while
+// decoding. Longer runs cost less per block.
 func BenchmarkSnapshot(b *testing.B) {
-	slots := testSlots(7, 64, 5461) // three partitions with content each
+	slots := testSlots(7, 64, 5461) // each slot has three partitions with content
 	held := 0
 	for range b.N {
 		dir := b.TempDir()
@@ -29,7 +29,7 @@ func BenchmarkSnapshot(b *testing.B) {
 			b.Fatal(err)
 		}
 		loaded := time.Since(begin)
-		if _, err := l.Keep(context.Background(), nobody, nil); err != nil {
+		if _, err := l.Keep(context.Background(), allEnded, nil); err != nil {
 			b.Fatal(err)
 		}
 		held = int(l.Result.Blocks)
@@ -40,4 +40,4 @@ func BenchmarkSnapshot(b *testing.B) {
 	}
 }
 
-func nobody(copywire.SlotLife) (bool, func(indexer.PartitionID) bool) { return false, nil }
+func allEnded(copywire.SlotLife) (bool, func(indexer.PartitionID) bool) { return false, nil }

@@ -1,63 +1,65 @@
-// Package snapshot keeps the copies of a node on disk, so that a cluster whose nodes are
-// all started again still has its content (rule T7).
+// Package snapshot saves a node's replicas to disk, so that a cluster keeps its index when all of its nodes
+// restart (rule T7).
 //
-// A file has, for every slot, the copies that were whole at this node, each as it was
-// between two frames, with the label of the last of them, and a cursor: how far the slot
-// had come. So it is a dump of what the node could have given to a takeover at that moment,
-// and it is used for nothing else: what is loaded is closed, no query sees it, and only a
-// takeover opens it, after the engine has shown that it is still the same run (rules T2,
-// T3). An old file therefore costs a longer replay, or the content; never a wrong answer.
+// For each slot, the file holds a cursor and the replicas that were intact at this node, that is, complete up
+// to their applied position. Each replica is saved at a frame boundary, with that position. The file thus
+// contains what the node could have offered to a failover at that moment, and it is used for nothing else.
+// Loaded replicas are out of sync and invisible to queries. Only a failover puts them in sync, after the engine
+// has proved that its incarnation continues (rules T2, T3). An old file therefore causes a longer replay or the
+// loss of its content, but never a wrong response.
 //
-// # What it does not do
+// Save writes the dumps that owner.Owner.Save produces. At startup, Load rebuilds them in the index, and
+// Loaded.Keep then passes those that are still valid to the owner. The package has no locks or goroutines.
+// Calls for one directory must not overlap.
 //
-// It repairs nothing: a file that is damaged in one bit, belongs to another node or
-// another cluster, or was written by a later version is refused as a whole and moved
-// aside (copies.bad), and the node is filled by the others. It knows nothing of the log:
-// which lives are over is told to Loaded.Keep.
+// # Scope
 //
-// # The file
+// The package repairs nothing. Load rejects the whole file if a single bit is damaged, if it belongs to another
+// node or cluster, or if it has another format version. It renames such a file to `copies.bad`, and the node
+// is resynced from other nodes. The package does not read the Raft log: the caller of Loaded.Keep decides which
+// incarnations have ended.
 //
-// All numbers are little-endian; every part is padded to 8 bytes, so that the dumps in it
-// can be read without being copied.
+// # File format
 //
-//	file     head, record ..., foot; nothing behind it
+// Numbers are little-endian, and widths are in bits. Every part is padded to 8 bytes, so that dumps can be
+// decoded in place.
+//
+//	file     head, record ..., foot, end of file
 //
 //	head     "KVCSNAP\n"
-//	         version (32) | bytes of the fields (32)
-//	         fields:  log index at which it was taken
-//	                  time, ns since 1970
-//	                  partitions (32) | bytes of the cluster id (16) | of the server id (16)
-//	                  cluster id, server id, zeros up to 8
+//	         version (32) | size of the fields in bytes (32)
+//	         fields:  Raft index at which the snapshot was taken
+//	                  time in ns since 1970
+//	                  partitions (32) | length of the cluster ID (16) | length of the server ID (16)
+//	                  cluster ID, server ID, zero padding
 //	         checksum
 //
-//	record   1 (32) | copies (32)
-//	         bytes of the dump
+//	record   1 (32) | number of replicas (32)
+//	         size of the dump in bytes
 //	         group (32) | slot (32)
-//	         life
-//	         cursor: life (0 = none), tenure, sequence, digest
-//	         dump (copywire.Encoder): partition, label, runs and stretches of every copy
+//	         incarnation
+//	         cursor: incarnation (0 = none), epoch, sequence, digest
+//	         dump (copywire.Encoder): partition, applied position, runs and stretches of each replica
 //	         checksum
 //
 //	foot     2 (32) | 0 (32)
-//	         records
-//	         copies
-//	         bytes of all records
+//	         number of records
+//	         number of replicas
+//	         size of all records in bytes
 //	         checksum
 //
-// A checksum is the XXH3-64 of everything in its part before it, seeded with the offset of
-// the part in the file: parts that were moved or repeated are found, too. Without the foot
-// a file is cut off.
+// A checksum is the XXH3-64 of the preceding bytes of its part. Its seed is the part's offset in the file, so
+// it also detects moved and repeated parts. A file without a foot is truncated.
 //
 // # Writing
 //
-// One slot at a time is dumped into memory, at most MaxSlotBytes, and written; nobody waits
-// for the disk but the snapshot itself. The file has another name until it is complete and
-// on disk (copies.tmp), and is renamed then: there is always one whole generation, and two
-// only while the second is being written.
+// One slot at a time is dumped into memory, up to MaxSlotBytes, and then written. Only the snapshot itself
+// waits for the disk. The file is written as `copies.tmp`, synced, and then renamed. The previous snapshot
+// therefore stays complete until the new one is, and two exist only during a write.
 //
-// # Cost
+// # Size
 //
-// A held block is 8 bytes of engine hash, and 8 of local hash once for the runs that share
-// it; a stretch is 16 and a run 32. A copy without content is 32 bytes.
-// BenchmarkSnapshot prints bytes and seconds for a million blocks.
+// A held block takes 8 bytes for its engine hash, and 8 for its local hash, which is stored once for all runs
+// that share it. A stretch adds 16 bytes, a run 32, and a replica 32 even if it is empty. BenchmarkSnapshot
+// reports the bytes per block and the seconds per million blocks.
 package snapshot

@@ -24,40 +24,40 @@ const (
 	partRecord = 1
 	partFoot   = 2
 
-	// MaxSlotBytes bounds what one slot has in a file, and the memory that writing and
-	// reading it take. It is what a takeover accepts of one slot.
+	// MaxSlotBytes limits the dump of one slot, and with it the memory for writing and reading a file. It
+	// equals the limit that a failover accepts for one slot.
 	MaxSlotBytes = 512 << 20
 )
 
-// Errors of files. All of them mean: not a word of this file is used.
+// Errors about a snapshot file. Each means that no part of the file is used.
 var (
-	// ErrDamaged: it is cut off, or something in it has changed.
+	// ErrDamaged means that the file is truncated or corrupt.
 	ErrDamaged = errors.New("damaged")
-	// ErrVersion: it was written by another version of this program.
+	// ErrVersion means that the file has another format version.
 	ErrVersion = errors.New("written by another version")
-	// ErrForeign: it belongs to another cluster or another node.
+	// ErrForeign means that the file belongs to another cluster or node, or has another number of partitions.
 	ErrForeign = errors.New("not of this node")
 )
 
-// Header says whose copies a file has.
+// Header identifies the node that wrote a snapshot, and when it did.
 type Header struct {
 	ClusterID, ServerID string
 	Partitions          uint32
-	Index               uint64 // of the log, as it was applied when the snapshot began
+	Index               uint64 // applied Raft index when the snapshot began
 	Time                int64  // ns since 1970
 }
 
-// Slot is one record: the copies of a slot.
+// Slot is one record of the file: the replicas of one slot.
 type Slot struct {
 	copywire.SlotLife
-	Cursor copywire.Cursor // zero = none holds for all copies
-	Copies int
-	Dump   []byte // copywire.DecodeCopies
+	Cursor copywire.Cursor // valid for all of the replicas; zero if no cursor is
+	Copies int             // number of replicas in Dump
+	Dump   []byte          // in the format of copywire.DecodeCopies
 }
 
 var le = binary.LittleEndian
 
-func sum(part []byte, offset int64) uint64 { return xxh3.HashSeed(part, uint64(offset)) }
+func checksum(part []byte, offset int64) uint64 { return xxh3.HashSeed(part, uint64(offset)) }
 
 func padded(n int) int { return (n + word - 1) &^ (word - 1) }
 
@@ -73,10 +73,10 @@ func appendHead(dst []byte, h Header) ([]byte, error) {
 	dst = le.AppendUint64(dst, uint64(h.Partitions)|uint64(len(h.ClusterID))<<32|uint64(len(h.ServerID))<<48)
 	dst = append(append(dst, h.ClusterID...), h.ServerID...)
 	dst = append(dst, make([]byte, headFixed+n-len(dst))...)
-	return le.AppendUint64(dst, sum(dst, 0)), nil
+	return le.AppendUint64(dst, checksum(dst, 0)), nil
 }
 
-// decodeFields reads what is behind the fixed beginning of a head.
+// decodeFields decodes the fields of the head, which follow the magic and the version word.
 func decodeFields(b []byte) (h Header, err error) {
 	w := le.Uint64(b[2*word:])
 	c, s := int(uint16(w>>32)), int(w>>48)
@@ -98,8 +98,8 @@ func appendRecordHead(dst []byte, s Slot) []byte {
 	return dst
 }
 
-func appendFoot(dst []byte, records, copies uint64, bytes int64) []byte {
-	for _, w := range [...]uint64{partFoot, records, copies, uint64(bytes)} {
+func appendFoot(dst []byte, records, replicas uint64, bytes int64) []byte {
+	for _, w := range [...]uint64{partFoot, records, replicas, uint64(bytes)} {
 		dst = le.AppendUint64(dst, w)
 	}
 	return dst

@@ -12,9 +12,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
-// FuzzLoad puts any bytes into a file as the dump of a slot, with checksums that are
-// right: the file is refused, and nothing of it is left, or each of its copies is the one
-// that the bytes say, or was refused by the index.
+// FuzzLoad loads a file with valid checksums and arbitrary bytes as a slot's dump. Either Load rejects the file
+// and leaves nothing in the index, or each replica matches the dump unless the index rejected one of its frames.
 func FuzzLoad(f *testing.F) {
 	for _, s := range testSlots(2, 2, 6) {
 		f.Add(s.Dump, uint32(s.Copies))
@@ -22,7 +21,7 @@ func FuzzLoad(f *testing.F) {
 	f.Fuzz(loadAny)
 }
 
-// TestLoadChangedDumps does the same with some changes of good dumps.
+// TestLoadChangedDumps runs FuzzLoad's check on random mutations of valid dumps.
 func TestLoadChangedDumps(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 4))
 	for range 400 {
@@ -46,13 +45,13 @@ func TestLoadChangedDumps(t *testing.T) {
 	}
 }
 
-func loadAny(t *testing.T, dump []byte, copies uint32) {
+func loadAny(t *testing.T, dump []byte, replicas uint32) {
 	if len(dump)%word != 0 {
 		return
 	}
 	refused := map[indexer.PartitionID]bool{}
 	x := reference.New(reference.Config{OnFault: func(h indexer.Header, _ error) { refused[h.Partition] = true }})
-	s := Slot{SlotLife: copywire.SlotLife{Group: 1, Slot: 2, Life: 3}, Copies: int(copies), Dump: dump}
+	s := Slot{SlotLife: copywire.SlotLife{Group: 1, Slot: 2, Life: 3}, Copies: int(replicas), Dump: dump}
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, FileName), file(t, header, []Slot{s}), 0o600); err != nil {
 		t.Fatal(err)

@@ -16,38 +16,40 @@ import (
 func groupOf(w uint64) indexer.GroupID { return indexer.GroupID(uint32(w)) }
 func slotOf(w uint64) indexer.Slot     { return indexer.Slot(w >> 32) }
 
-// fillWords is how long a frame may be that rebuilds a copy: 512 KiB.
-const fillWords = 1 << 16
+// rebuildFrameWords limits the frames that rebuild a replica to 512 KiB.
+const rebuildFrameWords = 1 << 16
 
-// Loaded is the content of a file, which the index has, and of which nobody else knows
-// yet. The zero value is that of a node without a file.
+// Loaded describes a snapshot whose content is in the index but not yet registered with the owner. The zero
+// value stands for a node without a snapshot. A Loaded is not safe for concurrent use.
 type Loaded struct {
 	Header Header
-	Slots  []Kept
+	Slots  []Kept // the loaded slots; Keep resets it
 	Result Result
-	// Rejected is the path of a file that could not be used.
+	// Rejected is the path of a snapshot that could not be used, or "".
 	Rejected string
 	index    indexer.Index
-	writer   indexer.Writer
-	broken   error // of the index
-	b        indexer.FrameBuilder
+	writer   indexer.Writer       // open until Keep or Close; nil if nothing was loaded
+	indexErr error                // a failure of the index, as opposed to one of the file
+	b        indexer.FrameBuilder // reused for all frames
 }
 
-// Kept are the copies of one slot.
+// Kept describes the loaded replicas of one slot.
 type Kept struct {
 	copywire.SlotLife
 	Cursor copywire.Cursor
-	Labels []copywire.Label
-	Empty  map[indexer.PartitionID]bool // copies without content
+	Labels []copywire.Label             // their applied positions
+	Empty  map[indexer.PartitionID]bool // partitions whose replica has no content
 }
 
-// Load reads the file of the folder, if there is one, into the index: h says whose it has
-// to be, and with how many partitions (0 = not known yet). A file that cannot be used is moved aside and said so; the index has nothing of it
-// then. The error is that of ctx or of the index. No query may be answered from the slots
-// before they were opened by somebody else.
+// Load reads the snapshot in dir, if there is one, into the index. The file must match the cluster ID, server
+// ID and number of partitions in h; Partitions may be 0 if it is not known yet.
+//
+// An unusable file is logged and renamed to BadName, and leaves nothing in the index. Load returns an error
+// only if ctx ends or the index fails. The caller must not serve queries from the loaded replicas until a
+// failover has put them in sync.
 func Load(ctx context.Context, dir Folder, h Header, index indexer.Index, log *slog.Logger) (*Loaded, error) {
 	path := dir.Path(FileName)
-	_ = dir.Remove(tmpName) // of a process that was ended in the middle
+	_ = dir.Remove(tmpName) // left by a process that was killed during Save
 	l := &Loaded{index: index}
 	start := time.Now()
 	file, err := dir.Open(FileName)
@@ -66,7 +68,7 @@ func Load(ctx context.Context, dir Folder, h Header, index indexer.Index, log *s
 	if cerr := l.discard(ctx); cerr != nil {
 		return nil, fmt.Errorf("load %s: %w", path, errors.Join(err, cerr))
 	}
-	if other := errors.Join(ctx.Err(), l.broken); other != nil {
+	if other := errors.Join(ctx.Err(), l.indexErr); other != nil {
 		return nil, fmt.Errorf("load %s: %w", path, other)
 	}
 	aside := dir.Path(BadName)
@@ -77,8 +79,7 @@ func Load(ctx context.Context, dir Folder, h Header, index indexer.Index, log *s
 	return &Loaded{index: index, Rejected: path}, nil
 }
 
-// read reads the file twice: the first time it is only checked, so that nothing of a bad
-// one comes into the index.
+// read reads the file twice. The first pass only verifies it, so that a damaged file does not reach the index.
 func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header) error {
 	head := func(h Header) error {
 		if h.ClusterID != want.ClusterID || h.ServerID != want.ServerID || want.Partitions != 0 && h.Partitions != want.Partitions {
@@ -109,20 +110,20 @@ func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header) erro
 	}); err != nil {
 		return err
 	}
-	l.broken = l.writer.Flush(ctx)
-	return l.broken
+	l.indexErr = l.writer.Flush(ctx)
+	return l.indexErr
 }
 
-// slot rebuilds the copies of a slot.
+// slot rebuilds the replicas of one slot in the index.
 func (l *Loaded) slot(s Slot) error {
-	copies, err := copywire.DecodeCopies(s.Dump)
+	replicas, err := copywire.DecodeCopies(s.Dump)
 	if err != nil {
 		return fmt.Errorf("%w: %v: %w", ErrDamaged, s.SlotLife, err)
 	}
 	k := Kept{SlotLife: s.SlotLife, Cursor: s.Cursor, Empty: map[indexer.PartitionID]bool{}}
-	l.Slots = append(l.Slots, k) // before its first frame: a bad file is undone slot by slot
+	l.Slots = append(l.Slots, k) // before the first frame, so that discard purges a partly loaded slot
 	seen := map[indexer.PartitionID]bool{}
-	for _, c := range copies {
+	for _, c := range replicas {
 		if uint32(c.Partition) >= l.Header.Partitions || seen[c.Partition] || !c.Open {
 			return fmt.Errorf("%w: partition %d of %v", ErrDamaged, c.Partition, s.SlotLife)
 		}
@@ -133,24 +134,24 @@ func (l *Loaded) slot(s Slot) error {
 			continue
 		}
 		h := indexer.Header{Group: s.Group, Partition: c.Partition, Slot: s.Slot, Life: s.Life, Tenure: c.Tenure, Sequence: c.Sequence}
-		if err := copywire.Rebuild(&l.b, h, c.Stretches, fillWords, func(_, _ bool, f indexer.Frame) error {
-			l.broken = l.writer.Write(f)
-			return l.broken
+		if err := copywire.Rebuild(&l.b, h, c.Stretches, rebuildFrameWords, func(_, _ bool, f indexer.Frame) error {
+			l.indexErr = l.writer.Write(f)
+			return l.indexErr
 		}); err != nil {
 			return fmt.Errorf("%w: partition %d of %v: %w", ErrDamaged, c.Partition, s.SlotLife, err)
 		}
 		l.Result.Blocks += blocks(c.Stretches)
 	}
-	if len(copies) != s.Copies {
-		return fmt.Errorf("%w: %d of %d copies of %v", ErrDamaged, len(copies), s.Copies, s.SlotLife)
+	if len(replicas) != s.Copies {
+		return fmt.Errorf("%w: %d of %d copies of %v", ErrDamaged, len(replicas), s.Copies, s.SlotLife)
 	}
 	l.Slots[len(l.Slots)-1] = k
 	l.Result.Slots++
-	l.Result.Copies += len(copies)
+	l.Result.Copies += len(replicas)
 	return nil
 }
 
-// discard takes everything out of the index again.
+// discard purges all loaded slots from the index.
 func (l *Loaded) discard(ctx context.Context) error {
 	if l.writer == nil {
 		return nil
@@ -165,30 +166,31 @@ func (l *Loaded) discard(ctx context.Context) error {
 	return err
 }
 
-// Fate says what is to become of a slot: whether its life is still the slot's, and which
-// of its partitions this node has to hold.
+// Fate decides what to keep of a loaded slot. alive reports whether the incarnation is still current, and held
+// whether this node should hold a partition of it.
 type Fate func(copywire.SlotLife) (alive bool, held func(indexer.PartitionID) bool)
 
-// Keep gives what is still of use to enter (owner.Owner.Keep), which says whether it took
-// it, and drops the rest from the index. It may be called once, with what the log says
-// when this process is a member: what ends later is purged like anything else. It returns
-// how many copies were kept.
+// Keep passes the replicas that fate selects to enter (owner.Owner.Keep), which reports whether it accepted the
+// slot. It removes all other loaded content from the index, and returns the number of replicas kept.
+//
+// Call it once, with a fate from a log state in which this process is a member. Incarnations that end later
+// are purged in the usual way.
 func (l *Loaded) Keep(ctx context.Context, fate Fate, enter func(Kept) bool) (int, error) {
 	if l.writer == nil {
 		return 0, nil
 	}
-	var over []Kept
+	var ended []Kept
 	n := 0
 	for _, k := range l.Slots {
 		alive, held := fate(k.SlotLife)
 		if !alive {
-			over = append(over, k)
+			ended = append(ended, k)
 			continue
 		}
-		labels := k.Labels[:0]
+		positions := k.Labels[:0]
 		for _, x := range k.Labels {
 			if held(x.Partition) {
-				labels = append(labels, x)
+				positions = append(positions, x)
 				continue
 			}
 			if k.Empty[x.Partition] {
@@ -200,23 +202,23 @@ func (l *Loaded) Keep(ctx context.Context, fate Fate, enter func(Kept) bool) (in
 				return n, fmt.Errorf("drop partition %d of %v: %w", x.Partition, k.SlotLife, err)
 			}
 		}
-		k.Labels = labels
+		k.Labels = positions
 		if !enter(k) {
-			over = append(over, k)
+			ended = append(ended, k)
 			continue
 		}
-		n += len(labels)
+		n += len(positions)
 	}
 	err := l.writer.Flush(ctx)
 	l.writer.Close()
 	l.writer, l.Slots = nil, nil
-	for _, k := range over {
+	for _, k := range ended {
 		err = errors.Join(err, l.index.Purge(ctx, k.Group, k.Slot))
 	}
 	return n, err
 }
 
-// Close gives up what Keep was not called for; the index is to be closed then.
+// Close releases the index writer if Keep was not called. The content stays, so the caller must close the index.
 func (l *Loaded) Close() {
 	if l.writer != nil {
 		l.writer.Close()

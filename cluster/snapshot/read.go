@@ -8,10 +8,10 @@ import (
 	"io"
 )
 
-// Read reads a whole file, part by part, and checks all of it: head is called first, then
-// visit for every slot, which must not keep the dump. What visit got is only good when Read
-// returns nil: the rest of the file may be missing. Errors wrap ErrDamaged or ErrVersion,
-// or are those of the functions. It takes the memory of the largest record.
+// Read reads and verifies a whole snapshot. It calls head first, and then visit for each slot. visit must not
+// retain the dump. The visited slots are valid only if Read returns nil, because a later part may be missing.
+//
+// Errors wrap ErrDamaged or ErrVersion, or come from in, head or visit. Memory use is that of the largest record.
 func Read(in io.Reader, head func(Header) error, visit func(Slot) error) error {
 	r := reader{in: bufio.NewReaderSize(in, 64<<10)}
 	h, err := r.head()
@@ -21,22 +21,22 @@ func Read(in io.Reader, head func(Header) error, visit func(Slot) error) error {
 	if err := head(h); err != nil {
 		return err
 	}
-	begin, records, copies := r.offset, uint64(0), uint64(0)
+	begin, records, replicas := r.offset, uint64(0), uint64(0)
 	for {
 		end := r.offset
-		if err := r.more(word); err != nil {
+		if err := r.readMore(word); err != nil {
 			return err
 		}
 		switch le.Uint64(r.part) & 0xffff_ffff {
 		case partRecord:
 		case partFoot:
-			if err := r.more(footBytes - word); err != nil {
+			if err := r.readMore(footBytes - word); err != nil {
 				return err
 			}
-			if err := r.check("foot"); err != nil {
+			if err := r.verifyChecksum("foot"); err != nil {
 				return err
 			}
-			if !bytes.Equal(r.part[:footBytes], appendFoot(nil, records, copies, end-begin)) {
+			if !bytes.Equal(r.part[:footBytes], appendFoot(nil, records, replicas, end-begin)) {
 				return fmt.Errorf("%w: the foot counts other records than there are", ErrDamaged)
 			}
 			if _, err := r.in.ReadByte(); !errors.Is(err, io.EOF) {
@@ -51,27 +51,27 @@ func Read(in io.Reader, head func(Header) error, visit func(Slot) error) error {
 			return err
 		}
 		records++
-		copies += uint64(s.Copies)
+		replicas += uint64(s.Copies)
 		if err := visit(s); err != nil {
 			return err
 		}
 	}
 }
 
-// reader reads one part at a time.
+// reader reads a file one part (head, record or foot) at a time.
 type reader struct {
 	in     *bufio.Reader
-	part   []byte // as far as it was read
-	offset int64  // of the part
+	part   []byte // the bytes of the current part read so far
+	offset int64  // file offset of the current part
 }
 
-// growth bounds how much memory a length that is not yet proved may take at once.
-const growth = 4 << 20
+// maxReadStep limits each growth of the buffer, so that a corrupt length cannot cause a large allocation.
+const maxReadStep = 4 << 20
 
-// more reads n further bytes of the part.
-func (r *reader) more(n int) error {
+// readMore appends the next n bytes of the file to the current part.
+func (r *reader) readMore(n int) error {
 	for n > 0 {
-		k, at := min(n, growth), len(r.part)
+		k, at := min(n, maxReadStep), len(r.part)
 		if cap(r.part)-at < k {
 			r.part = append(r.part, make([]byte, k)...)
 		}
@@ -87,13 +87,13 @@ func (r *reader) more(n int) error {
 	return nil
 }
 
-// check reads the checksum of the part, and goes to the next one.
-func (r *reader) check(what string) error {
+// verifyChecksum reads and verifies the current part's checksum, and advances offset to the next part.
+func (r *reader) verifyChecksum(what string) error {
 	n := len(r.part)
-	if err := r.more(word); err != nil {
+	if err := r.readMore(word); err != nil {
 		return err
 	}
-	if sum(r.part[:n], r.offset) != le.Uint64(r.part[n:]) {
+	if checksum(r.part[:n], r.offset) != le.Uint64(r.part[n:]) {
 		return fmt.Errorf("%w: the checksum of the %s at byte %d is wrong", ErrDamaged, what, r.offset)
 	}
 	r.offset += int64(len(r.part))
@@ -101,7 +101,7 @@ func (r *reader) check(what string) error {
 }
 
 func (r *reader) head() (h Header, err error) {
-	if err := r.more(headFixed); err != nil {
+	if err := r.readMore(headFixed); err != nil {
 		return h, err
 	}
 	if string(r.part[:len(magic)]) != magic {
@@ -115,10 +115,10 @@ func (r *reader) head() (h Header, err error) {
 	if n < fieldsHead || n > maxFields || n%word != 0 {
 		return h, fmt.Errorf("%w: a head of %d bytes", ErrDamaged, n)
 	}
-	if err := r.more(n); err != nil {
+	if err := r.readMore(n); err != nil {
 		return h, err
 	}
-	if err := r.check("head"); err != nil {
+	if err := r.verifyChecksum("head"); err != nil {
 		return h, err
 	}
 	h, err = decodeFields(r.part[headFixed : headFixed+n])
@@ -126,9 +126,9 @@ func (r *reader) head() (h Header, err error) {
 	return h, err
 }
 
-// record reads a record whose first word was read.
+// record reads a record whose first word is already in r.part.
 func (r *reader) record() (s Slot, err error) {
-	if err := r.more(recordHead - word); err != nil {
+	if err := r.readMore(recordHead - word); err != nil {
 		return s, err
 	}
 	w := func(i int) uint64 { return le.Uint64(r.part[i*word:]) }
@@ -136,10 +136,10 @@ func (r *reader) record() (s Slot, err error) {
 	if n > MaxSlotBytes || n%word != 0 {
 		return s, fmt.Errorf("%w: a dump of %d bytes at byte %d", ErrDamaged, n, r.offset)
 	}
-	if err := r.more(int(n)); err != nil {
+	if err := r.readMore(int(n)); err != nil {
 		return s, err
 	}
-	if err := r.check("record"); err != nil {
+	if err := r.verifyChecksum("record"); err != nil {
 		return s, err
 	}
 	s.Copies = int(w(0) >> 32)

@@ -38,7 +38,7 @@ func openTree(tb testing.TB) indexer.Index {
 	return x
 }
 
-// stretches are n blocks in runs on a common path.
+// stretches returns n blocks in short runs that branch off a common path.
 func stretches(rng *rand.Rand, n int) (out []indexer.Stretch) {
 	path := make([]uint64, 4)
 	for i := range path {
@@ -62,7 +62,7 @@ func stretches(rng *rand.Rand, n int) (out []indexer.Stretch) {
 	return out
 }
 
-// testSlots are slots with copies full, empty and missing.
+// testSlots returns slots in which some replicas have content, some are empty and some are missing.
 func testSlots(seed uint64, slots, blocks int) (out []Slot) {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	for i := range slots {
@@ -110,7 +110,7 @@ func file(tb testing.TB, h Header, slots []Slot) []byte {
 	return b.Bytes()
 }
 
-// readAll returns what Read gives.
+// readAll returns the header and all slots of a file.
 func readAll(raw []byte) (h Header, slots []Slot, err error) {
 	err = Read(bytes.NewReader(raw), func(x Header) error { h = x; return nil }, func(s Slot) error {
 		s.Dump = bytes.Clone(s.Dump)
@@ -142,7 +142,7 @@ func TestReadWhatWasWritten(t *testing.T) {
 	}
 }
 
-// A file in which one bit has changed, or that ends early, or that goes on, is refused.
+// A file with a changed bit, a missing end or trailing bytes is rejected.
 func TestEveryByteCounts(t *testing.T) {
 	raw := file(t, header, testSlots(1, 2, 3))
 	refused := func(what string, b []byte) {
@@ -167,15 +167,15 @@ func TestEveryByteCounts(t *testing.T) {
 	first := b[head : len(a)-footBytes-word]
 	foot := b[len(b)-footBytes-word:]
 	second := b[len(a)-footBytes-word : len(b)-len(foot)]
-	refused("records in another order", slicesOf(b[:head], second, first, foot))
-	refused("a record twice", slicesOf(b[:head], first, first, foot))
-	refused("a record less", slicesOf(b[:head], first, foot))
-	if _, _, err := readAll(slicesOf(b[:head], first, second, foot)); err != nil {
+	refused("records in another order", concat(b[:head], second, first, foot))
+	refused("a record twice", concat(b[:head], first, first, foot))
+	refused("a record less", concat(b[:head], first, foot))
+	if _, _, err := readAll(concat(b[:head], first, second, foot)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func slicesOf(parts ...[]byte) (out []byte) {
+func concat(parts ...[]byte) (out []byte) {
 	for _, p := range parts {
 		out = append(out, p...)
 	}
@@ -197,7 +197,7 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-// dumpOf is what an index has of a copy, block by block.
+// dumpOf formats a replica's content in the index, one line per block.
 func dumpOf(tb testing.TB, x indexer.Index, l copywire.SlotLife, p indexer.PartitionID) string {
 	tb.Helper()
 	var out []string
@@ -220,12 +220,12 @@ func appendBlocks(dst []string, s *indexer.Stretch) []string {
 
 func wanted(tb testing.TB, s Slot, p indexer.PartitionID) string {
 	tb.Helper()
-	copies, err := copywire.DecodeCopies(s.Dump)
+	replicas, err := copywire.DecodeCopies(s.Dump)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	var out []string
-	for _, c := range copies {
+	for _, c := range replicas {
 		for i := range c.Stretches {
 			if c.Partition == p {
 				out = appendBlocks(out, &c.Stretches[i])
@@ -245,7 +245,7 @@ func saveTo(t *testing.T, dir string, slots []Slot) Result {
 	return res
 }
 
-// What is loaded is in the index; Keep drops what the log does not know any more.
+// Load puts the snapshot into the index, and Keep removes what the log no longer lists.
 func TestLoadAndKeep(t *testing.T) {
 	dir, slots, x := t.TempDir(), testSlots(3, 4, 20), openTree(t)
 	if res := saveTo(t, dir, slots); res.Slots != 4 || res.Path != filepath.Join(dir, FileName) {
@@ -268,7 +268,7 @@ func TestLoadAndKeep(t *testing.T) {
 			}
 		}
 	}
-	// Slot 0 lives, 1 is over, of 2 partition 3 is not this node's, 3 is refused by the table.
+	// Slot 0 is live and slot 1 has ended. This node does not hold partition 3 of slot 2. The owner refuses slot 3.
 	var kept []Kept
 	n, err := l.Keep(context.Background(), func(at copywire.SlotLife) (bool, func(indexer.PartitionID) bool) {
 		return at != slots[1].SlotLife, func(p indexer.PartitionID) bool { return at != slots[2].SlotLife || p != 3 }
@@ -300,14 +300,14 @@ func TestLoadAndKeep(t *testing.T) {
 	}
 }
 
-// A file that cannot be used leaves nothing in the index, is moved aside and said so.
+// An unusable file is logged and renamed, and leaves nothing in the index.
 func TestLoadRefuses(t *testing.T) {
 	good := file(t, header, testSlots(5, 2, 9))
 	flipped, later := bytes.Clone(good), bytes.Clone(good)
 	flipped[len(flipped)-200] ^= 1
 	later[len(magic)]++
-	other, alien := header, header
-	other.ServerID, alien.ClusterID = "server-2", "elsewhere"
+	other, otherCluster := header, header
+	other.ServerID, otherCluster.ClusterID = "server-2", "elsewhere"
 	twice := testSlots(5, 2, 9)
 	twice[1] = twice[0]
 	notDump := testSlots(5, 2, 9)
@@ -319,7 +319,7 @@ func TestLoadRefuses(t *testing.T) {
 	miscounted[1].Copies++
 	for what, raw := range map[string][]byte{
 		"changed": flipped, "of a later version": later, "cut off": good[:len(good)-9], "empty": {}, "of another node": file(t, other, nil),
-		"of another cluster": file(t, alien, testSlots(5, 1, 2)), "a slot twice": file(t, header, twice), "no dump": file(t, header, notDump),
+		"of another cluster": file(t, otherCluster, testSlots(5, 1, 2)), "a slot twice": file(t, header, twice), "no dump": file(t, header, notDump),
 		"a partition too many": file(t, header, outside), "wrong count of copies": file(t, header, miscounted), "something else": []byte(strings.Repeat("hello ", 99)),
 	} {
 		t.Run(what, func(t *testing.T) {
@@ -328,8 +328,8 @@ func TestLoadRefuses(t *testing.T) {
 			if err := os.WriteFile(path, raw, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			var said bytes.Buffer
-			l, err := Load(context.Background(), Dir(dir), header, x, slog.New(slog.NewTextHandler(&said, nil)))
+			var logged bytes.Buffer
+			l, err := Load(context.Background(), Dir(dir), header, x, slog.New(slog.NewTextHandler(&logged, nil)))
 			if err != nil || len(l.Slots) != 0 {
 				t.Fatalf("%+v, %v", l, err)
 			}
@@ -349,14 +349,14 @@ func TestLoadRefuses(t *testing.T) {
 			if moved, err := os.ReadFile(filepath.Join(dir, BadName)); err != nil || !bytes.Equal(moved, raw) {
 				t.Errorf("not moved aside: %v", err)
 			}
-			if !strings.Contains(said.String(), "cannot be used") || !strings.Contains(said.String(), path) {
-				t.Errorf("said: %s", said.String())
+			if !strings.Contains(logged.String(), "cannot be used") || !strings.Contains(logged.String(), path) {
+				t.Errorf("said: %s", logged.String())
 			}
 		})
 	}
 }
 
-// A snapshot that fails leaves the one before as it is.
+// A failed Save leaves the previous snapshot unchanged.
 func TestSaveFails(t *testing.T) {
 	dir, slots := t.TempDir(), testSlots(3, 2, 5)
 	saveTo(t, dir, slots)

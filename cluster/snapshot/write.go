@@ -11,26 +11,25 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Names of files in the data folder.
+// File names in the data directory.
 const (
 	FileName = "copies.snap"
-	BadName  = "copies.bad" // moved aside by Load
+	BadName  = "copies.bad" // an unusable snapshot, renamed by Load
 	tmpName  = "copies.tmp"
 )
 
-// Result says what was written.
+// Result describes a snapshot that was written or loaded.
 type Result struct {
 	Path          string
 	Bytes         int64
-	Slots, Copies int
-	Blocks        uint64 // held, once for every copy that has them
-	Skipped       int    // slots that are too large
+	Slots, Copies int    // Copies is the number of replicas
+	Blocks        uint64 // held blocks, summed over all replicas
+	Skipped       int    // slots omitted because they are too large
 	Took          time.Duration
 }
 
-// Save writes one file. Each calls emit for every slot; the record is written when emit
-// returns, which keeps nothing of it. The file is there as a whole or not at all. Errors
-// are those of the disk, of ctx and of each.
+// Save writes a snapshot atomically. The function each must call emit once per slot. emit writes the record
+// before it returns, and does not retain the dump. Errors come from the disk, ctx or each.
 func Save(ctx context.Context, dir Folder, h Header, each func(emit func(Slot) error) error) (Result, error) {
 	start := time.Now()
 	res := Result{Path: dir.Path(FileName)}
@@ -81,9 +80,9 @@ func write(ctx context.Context, w io.Writer, h Header, res *Result, each func(em
 		if len(s.Dump)%word != 0 || len(s.Dump) > MaxSlotBytes {
 			return fmt.Errorf("dump of %v has %d bytes", s.SlotLife, len(s.Dump))
 		}
-		// In one piece for the checksum: a slot has to fit into memory anyway.
+		// The checksum needs the record in one buffer. A slot has to fit into memory anyway.
 		buf = append(appendRecordHead(buf[:0], s), s.Dump...)
-		buf = le.AppendUint64(buf, sum(buf, res.Bytes))
+		buf = le.AppendUint64(buf, checksum(buf, res.Bytes))
 		res.Slots++
 		res.Copies += s.Copies
 		return put(buf)
@@ -91,10 +90,10 @@ func write(ctx context.Context, w io.Writer, h Header, res *Result, each func(em
 		return err
 	}
 	foot := appendFoot(nil, uint64(res.Slots), uint64(res.Copies), res.Bytes-first)
-	return put(le.AppendUint64(foot, sum(foot, res.Bytes)))
+	return put(le.AppendUint64(foot, checksum(foot, res.Bytes)))
 }
 
-// blocks counts what stretches hold.
+// blocks returns the number of blocks in the stretches.
 func blocks(all []indexer.Stretch) (n uint64) {
 	for i := range all {
 		n += uint64(len(all[i].Locals))

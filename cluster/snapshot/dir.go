@@ -7,33 +7,33 @@ import (
 	"path/filepath"
 )
 
-// Folder is where the files of a node are. Names have no path.
+// Folder is the directory that holds a node's snapshot files. Names are relative to it.
 type Folder interface {
-	// Open opens a file for reading; without one the error is fs.ErrNotExist.
+	// Open opens a file for reading. The error wraps fs.ErrNotExist if the file does not exist.
 	Open(name string) (io.ReadSeekCloser, error)
-	// Create begins a file, in place of one that there is.
+	// Create creates a file, replacing any existing one.
 	Create(name string) (File, error)
-	// Rename has taken effect on disk when it returns.
+	// Rename renames a file. The change is durable when it returns.
 	Rename(from, to string) error
 	Remove(name string) error
-	// Path is what people call a file.
+	// Path returns a file's full name, for logs and errors.
 	Path(name string) string
 }
 
-// File is written from its beginning to its end. What was not synced may be lost.
+// File is written sequentially. Data that was not synced may be lost in a crash.
 type File interface {
 	io.WriteCloser
 	Sync() error
 }
 
-// Dir is a Folder of the file system.
+// Dir is the path of a directory in the file system. It implements Folder.
 type Dir string
 
 // Open implements Folder.
 func (d Dir) Open(name string) (io.ReadSeekCloser, error) {
 	f, err := os.Open(d.Path(name))
 	if err != nil {
-		return nil, err // not a nil *os.File in an interface
+		return nil, err // avoids a nil *os.File in a non-nil interface
 	}
 	return f, nil
 }
