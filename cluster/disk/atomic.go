@@ -6,9 +6,8 @@ import (
 	"path/filepath"
 )
 
-// ReplaceFile writes a file as a whole or not at all, also across a power cut: the new
-// content is on disk under another name before it takes the old one's place, and so is
-// the folder's entry when this returns.
+// ReplaceFile replaces a file atomically, even across a power failure. It writes and syncs a temporary file,
+// renames it to path, and syncs the directory before it returns.
 func ReplaceFile(path string, content []byte) error {
 	tmp := path + ".tmp"
 	if err := writeSynced(tmp, content); err != nil {

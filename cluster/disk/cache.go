@@ -6,12 +6,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// cache keeps the last entries in memory, where followers ask for them. It is
-// raft.LogCache, except that errors keep their kind.
+// cache keeps the latest log entries in memory, because replication to followers reads them again. It works
+// like raft.LogCache, but preserves errors for errors.Is.
 type cache struct {
-	*guard
-	mu   sync.RWMutex
-	ring []*raft.Log // entry i at i % len
+	*guard              // the underlying store; immutable
+	mu     sync.RWMutex // guards ring
+	ring   []*raft.Log  // entry i is at index i % len(ring)
 }
 
 func newCache(g *guard, entries int) *cache {
@@ -33,8 +33,8 @@ func (c *cache) GetLog(index uint64, log *raft.Log) error {
 // StoreLog implements raft.LogStore.
 func (c *cache) StoreLog(log *raft.Log) error { return c.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs implements raft.LogStore. What could not be stored is not kept: raft would
-// take it for stored.
+// StoreLogs implements raft.LogStore. It caches entries only after they are stored, because Raft treats every
+// readable entry as durable.
 func (c *cache) StoreLogs(logs []*raft.Log) error {
 	if err := c.guard.StoreLogs(logs); err != nil {
 		return err

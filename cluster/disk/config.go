@@ -11,68 +11,68 @@ import (
 // first new Raft entry or snapshot is stored.
 const Format = 1
 
-// Kinds of errors. Every error of this package that an operator can do something about
-// is one of them, and its text says in a sentence or two what is wrong and what to do.
+// Sentinel errors. Every error of this package that an operator can fix wraps one of them, and its text states
+// the problem and the remedy in one or two sentences.
 var (
-	// ErrInUse: another process holds the folder.
+	// ErrInUse means that another process has locked the directory.
 	ErrInUse = errors.New("data directory in use")
-	// ErrReadOnly: the folder cannot be written.
+	// ErrReadOnly means that the directory is not writable.
 	ErrReadOnly = errors.New("data directory is read-only")
-	// ErrNoSpace: the disk is full.
+	// ErrNoSpace means that the disk is full.
 	ErrNoSpace = errors.New("no space left for the data directory")
-	// ErrCorrupt: a file of the folder is damaged or missing.
+	// ErrCorrupt means that a file in the directory is damaged or missing.
 	ErrCorrupt = errors.New("data folder damaged")
-	// ErrFormat: another version of the program wrote the folder.
+	// ErrFormat means that a newer version of the program wrote the directory.
 	ErrFormat = errors.New("data directory of another version")
-	// ErrOtherNode: the folder belongs to another node or another cluster.
+	// ErrOtherNode means that the directory belongs to another node or cluster.
 	ErrOtherNode = errors.New("data directory of another node")
-	// ErrPath: there is no folder at the path, and none can be made.
+	// ErrPath means that the path is not a directory and cannot be created as one.
 	ErrPath = errors.New("no data folder")
-	// ErrClosed: the folder has been closed.
+	// ErrClosed means that Close has been called.
 	ErrClosed = errors.New("data folder closed")
 )
 
-// fault is an error whose text is written for an operator and stands alone.
-type fault struct {
-	kind  error
+// operatorError is an error whose text is written for an operator and needs no further context.
+type operatorError struct {
+	kind  error // one of the sentinel errors
 	text  string
 	cause error // may be nil
 }
 
-func (f *fault) Error() string { return f.text }
+func (f *operatorError) Error() string { return f.text }
 
-func (f *fault) Unwrap() []error {
+func (f *operatorError) Unwrap() []error {
 	if f.cause == nil {
 		return []error{f.kind}
 	}
 	return []error{f.kind, f.cause}
 }
 
-func newFault(kind, cause error, format string, args ...any) error {
-	return &fault{kind: kind, text: fmt.Sprintf(format, args...), cause: cause}
+func newOperatorError(kind, cause error, format string, args ...any) error {
+	return &operatorError{kind: kind, text: fmt.Sprintf(format, args...), cause: cause}
 }
 
-// Config of a Folder. Zero means the default; a negative size turns its part off.
+// Config configures a data directory. Zero selects the default, and a negative size disables that feature.
 type Config struct {
 	Dir    string
 	Logger *slog.Logger
 
-	// LowBelow and LowAbove are the free bytes at which LowSpace becomes true and false
-	// again. Defaults 256 MiB and a quarter more than LowBelow: the log is compacted at
-	// some thousand small entries, so this is minutes to hours of warning.
+	// LowSpace becomes true below LowBelow free bytes, and false again at LowAbove. The defaults are
+	// 256 MiB and 1.25 times LowBelow. The log is compacted after a few thousand small entries, so this
+	// gives minutes to hours of warning.
 	LowBelow, LowAbove int64
-	// Reserve are the free bytes that appends to the log leave alone. Default 32 MiB:
-	// two of the 16 MiB steps in which bbolt grows its file.
+	// Reserve is the number of free bytes below which log entries and snapshots are refused. The default
+	// of 32 MiB is two of the 16 MiB steps in which bbolt grows its file.
 	Reserve int64
-	// Ballast is the size of the file that is given up for a term or a vote. Default
-	// 16 MiB; bbolt writes a few system pages for one.
+	// Ballast is the size in bytes of a file that is shrunk on a full disk, so that a term or vote can be
+	// written. The default is 16 MiB; such a write takes a few system pages.
 	Ballast int64
-	// Check is how often the free space is looked at. Default 2 s.
+	// Check is the interval at which Run polls the free space. The default is 2 s.
 	Check time.Duration
-	// CachedEntries of the log are kept in memory for followers. Default 512.
+	// CachedEntries is the number of log entries cached for replication to followers. The default is 512.
 	CachedEntries int
 
-	// free returns the bytes that may still be written to the folder's disk.
+	// free returns the number of bytes available on the directory's disk. Tests replace it.
 	free func(dir string) (int64, error)
 }
 
@@ -105,7 +105,7 @@ func (c *Config) applyDefaults() {
 	}
 }
 
-// Validate reports what makes no sense. Zero values are defaults and fine.
+// Validate returns an error that lists every invalid field. Zero values other than Dir are valid.
 func (c Config) Validate() error {
 	var errs []error
 	if c.Dir == "" {

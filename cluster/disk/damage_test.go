@@ -16,13 +16,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// used makes a folder with a log of 300 entries, two snapshots and a term, closed.
-func used(t *testing.T) Config {
+// usedDir creates and closes a directory with a term, two snapshots and a log that is compacted to 151-300.
+func usedDir(t *testing.T) Config {
 	t.Helper()
-	cfg := small(t.TempDir())
+	cfg := smallConfig(t.TempDir())
 	f := mustOpen(t, cfg)
 	s := mustStores(t, f)
-	fill(t, s, 1, 300)
+	storeEntries(t, s, 1, 300)
 	snapshot(t, s, 100)
 	snapshot(t, s, 200)
 	if err := s.Log.DeleteRange(1, 150); err != nil {
@@ -32,7 +32,7 @@ func used(t *testing.T) Config {
 	return cfg
 }
 
-// openUsed opens a folder and its stores.
+// openUsed opens a directory and returns the error from opening its stores.
 func openUsed(t *testing.T, cfg Config) error {
 	t.Helper()
 	f, err := OpenConfig(cfg)
@@ -56,7 +56,7 @@ func change(t *testing.T, path string, fn func([]byte) []byte) {
 }
 
 func TestDamagedLog(t *testing.T) {
-	if err := openUsed(t, used(t)); err != nil {
+	if err := openUsed(t, usedDir(t)); err != nil {
 		t.Fatalf("undamaged: %v", err)
 	}
 	for name, fn := range map[string]func([]byte) []byte{
@@ -70,7 +70,7 @@ func TestDamagedLog(t *testing.T) {
 		"empty":         func([]byte) []byte { return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg := used(t)
+			cfg := usedDir(t)
 			path := filepath.Join(cfg.Dir, logFile)
 			change(t, path, fn)
 			before, err := os.ReadFile(path)
@@ -78,32 +78,32 @@ func TestDamagedLog(t *testing.T) {
 				t.Fatal(err)
 			}
 			err = openUsed(t, cfg)
-			wantFault(t, err, ErrCorrupt, path, "Move the directory")
+			wantOperatorError(t, err, ErrCorrupt, path, "Move the directory")
 			if after, err := os.ReadFile(path); err != nil || !bytes.Equal(before, after) {
 				t.Errorf("the damaged file was written to (%v)", err)
 			}
 		})
 	}
 	t.Run("missing", func(t *testing.T) {
-		cfg := used(t)
+		cfg := usedDir(t)
 		if err := os.Remove(filepath.Join(cfg.Dir, logFile)); err != nil {
 			t.Fatal(err)
 		}
-		wantFault(t, openUsed(t, cfg), ErrCorrupt, "raft.db is missing")
+		wantOperatorError(t, openUsed(t, cfg), ErrCorrupt, "raft.db is missing")
 	})
 	t.Run("identity missing", func(t *testing.T) {
-		cfg := used(t)
+		cfg := usedDir(t)
 		if err := os.Remove(filepath.Join(cfg.Dir, identityFile)); err != nil {
 			t.Fatal(err)
 		}
 		_, err := OpenConfig(cfg)
-		wantFault(t, err, ErrCorrupt, "identity.json is missing")
+		wantOperatorError(t, err, ErrCorrupt, "identity.json is missing")
 	})
 }
 
-// A memory fault, as a page behind the end of the file is on most systems, is an error.
+// A memory fault becomes an error. On most systems, reading past the end of a mapped file causes one.
 func TestFaultIsTrapped(t *testing.T) {
-	f := mustOpen(t, small(t.TempDir()))
+	f := mustOpen(t, smallConfig(t.TempDir()))
 	page, err := unix.Mmap(-1, 0, 4096, unix.PROT_NONE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
 		t.Fatal(err)
@@ -113,19 +113,18 @@ func TestFaultIsTrapped(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	err = f.trapped(func() error {
+	err = f.trapPanics(func() error {
 		if page[17] == 0 {
 			return nil
 		}
 		return nil
 	})
-	wantFault(t, err, ErrCorrupt, logFile)
+	wantOperatorError(t, err, ErrCorrupt, logFile)
 }
 
-// Any page of garbage anywhere: it is either found, or what raft reads is what was
-// stored.
+// Random data in any one page is either detected or does not affect what Raft reads.
 func TestDamagedPages(t *testing.T) {
-	cfg := used(t)
+	cfg := usedDir(t)
 	path := filepath.Join(cfg.Dir, logFile)
 	whole, err := os.ReadFile(path)
 	if err != nil {
@@ -145,13 +144,13 @@ func TestDamagedPages(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, logFile), raw, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		f, err := OpenConfig(small(dir))
+		f, err := OpenConfig(smallConfig(dir))
 		if err != nil {
 			t.Fatal(err)
 		}
 		s, err := f.Stores()
 		if err != nil {
-			wantFault(t, err, ErrCorrupt, logFile)
+			wantOperatorError(t, err, ErrCorrupt, logFile)
 			found++
 		} else {
 			for i := uint64(151); i <= 300; i++ {
@@ -172,9 +171,9 @@ func TestDamagedPages(t *testing.T) {
 	}
 }
 
-// One bit of an entry's data: bbolt does not see it.
+// The checksum detects a changed bit in an entry's data, which bbolt does not.
 func TestDamagedEntry(t *testing.T) {
-	cfg := used(t)
+	cfg := usedDir(t)
 	change(t, filepath.Join(cfg.Dir, logFile), func(b []byte) []byte {
 		text := []byte("entry 222 x")
 		if !bytes.Contains(b, text) {
@@ -182,12 +181,12 @@ func TestDamagedEntry(t *testing.T) {
 		}
 		return bytes.ReplaceAll(b, text, []byte("entry 223 x"))
 	})
-	wantFault(t, openUsed(t, cfg), ErrCorrupt, logFile, "entry 222", "checksum")
+	wantOperatorError(t, openUsed(t, cfg), ErrCorrupt, logFile, "entry 222", "checksum")
 }
 
-// An entry that changes while the node runs is an error too.
+// An entry that is corrupted while the node runs also causes an error.
 func TestEntryThatChangesLater(t *testing.T) {
-	f := mustOpen(t, small(t.TempDir()))
+	f := mustOpen(t, smallConfig(t.TempDir()))
 	mustStores(t, f)
 	f.mu.Lock()
 	g := f.mu.stores.guard
@@ -199,16 +198,16 @@ func TestEntryThatChangesLater(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := uint64(2); i <= 3; i++ {
-		wantFault(t, g.GetLog(i, new(raft.Log)), ErrCorrupt, fmt.Sprintf("entry %d", i), "checksum")
+		wantOperatorError(t, g.GetLog(i, new(raft.Log)), ErrCorrupt, fmt.Sprintf("entry %d", i), "checksum")
 	}
 	if err := g.GetLog(1, new(raft.Log)); err != nil {
 		t.Error(err)
 	}
 }
 
-// What others put into an entry's extensions comes back.
+// An entry's existing extensions survive the checksum that is appended to them.
 func TestExtensionsSurvive(t *testing.T) {
-	f := mustOpen(t, small(t.TempDir()))
+	f := mustOpen(t, smallConfig(t.TempDir()))
 	mustStores(t, f)
 	f.mu.Lock()
 	g := f.mu.stores.guard
@@ -226,7 +225,7 @@ func TestExtensionsSurvive(t *testing.T) {
 	}
 }
 
-// Logs that cannot be raft's: holes, keys and terms of a wrong length.
+// Logs that Raft cannot have written are refused, such as those with holes, malformed keys or wrong terms.
 func TestImpossibleLog(t *testing.T) {
 	key := func(i uint64) []byte { return binary.BigEndian.AppendUint64(nil, i) }
 	for name, c := range map[string]struct {
@@ -251,7 +250,7 @@ func TestImpossibleLog(t *testing.T) {
 		"buckets":     {nil, "buckets"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg := used(t)
+			cfg := usedDir(t)
 			db, err := bbolt.Open(filepath.Join(cfg.Dir, logFile), 0o600, nil)
 			if err != nil {
 				t.Fatal(err)
@@ -268,13 +267,13 @@ func TestImpossibleLog(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			wantFault(t, openUsed(t, cfg), ErrCorrupt, logFile, c.want)
+			wantOperatorError(t, openUsed(t, cfg), ErrCorrupt, logFile, c.want)
 		})
 	}
 }
 
-// The program died while it made raft.db: nothing was confirmed, so it is made again.
-func TestLogHalfMade(t *testing.T) {
+// After a crash during the creation of raft.db, nothing was acknowledged, so the file is initialized again.
+func TestCrashWhileCreatingLog(t *testing.T) {
 	for name, make := range map[string]func(path string) error{
 		"empty": func(path string) error { return os.WriteFile(path, nil, 0o600) },
 		"no buckets": func(path string) error {
@@ -293,13 +292,13 @@ func TestLogHalfMade(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg := small(t.TempDir())
+			cfg := smallConfig(t.TempDir())
 			mustClose(t, mustOpen(t, cfg))
 			if err := make(filepath.Join(cfg.Dir, logFile)); err != nil {
 				t.Fatal(err)
 			}
 			f := mustOpen(t, cfg)
-			fill(t, mustStores(t, f), 1, 3)
+			storeEntries(t, mustStores(t, f), 1, 3)
 		})
 	}
 }
@@ -312,7 +311,7 @@ func TestDamagedSnapshots(t *testing.T) {
 		}
 		return all[0], all[1]
 	}
-	spoil := func(file string) func(dir string) {
+	corrupt := func(file string) func(dir string) {
 		return func(dir string) { change(t, filepath.Join(dir, file), func([]byte) []byte { return []byte("{") }) }
 	}
 	remove := func(dir string) {
@@ -322,25 +321,25 @@ func TestDamagedSnapshots(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		old, newest func(dir string)
-		compacted   uint64 // up to here
+		compacted   uint64 // the log is deleted up to this index
 		ok          bool
 	}{
-		"old one":                       {spoil("state.bin"), nil, 150, true},
+		"old one":                       {corrupt("state.bin"), nil, 150, true},
 		"old one removed":               {remove, nil, 150, true},
-		"newest, log reaches back":      {nil, spoil("state.bin"), 100, true},
-		"newest's meta, log reaches":    {nil, spoil("meta.json"), 100, true},
-		"newest, log does not":          {nil, spoil("state.bin"), 101, false},
-		"newest's meta, log does not":   {nil, spoil("meta.json"), 101, false},
+		"newest, log reaches back":      {nil, corrupt("state.bin"), 100, true},
+		"newest's meta, log reaches":    {nil, corrupt("meta.json"), 100, true},
+		"newest, log does not":          {nil, corrupt("state.bin"), 101, false},
+		"newest's meta, log does not":   {nil, corrupt("meta.json"), 101, false},
 		"newest removed, log does not":  {nil, remove, 101, false},
-		"both":                          {spoil("state.bin"), spoil("state.bin"), 100, false},
+		"both":                          {corrupt("state.bin"), corrupt("state.bin"), 100, false},
 		"both removed":                  {remove, remove, 100, false},
-		"newest, log is before it only": {nil, spoil("state.bin"), 0, true},
+		"newest, log is before it only": {nil, corrupt("state.bin"), 0, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg := small(t.TempDir())
+			cfg := smallConfig(t.TempDir())
 			f := mustOpen(t, cfg)
 			s := mustStores(t, f)
-			fill(t, s, 1, 300)
+			storeEntries(t, s, 1, 300)
 			snapshot(t, s, 100)
 			snapshot(t, s, 200)
 			if c.compacted > 0 {
@@ -361,7 +360,7 @@ func TestDamagedSnapshots(t *testing.T) {
 				t.Fatal(err)
 			}
 			if !c.ok {
-				wantFault(t, err, ErrCorrupt, cfg.Dir, "Move the directory")
+				wantOperatorError(t, err, ErrCorrupt, cfg.Dir, "Move the directory")
 			} else if c.newest != nil {
 				f := mustOpen(t, cfg)
 				list, err := mustStores(t, f).Snapshots.List()
@@ -373,9 +372,9 @@ func TestDamagedSnapshots(t *testing.T) {
 	}
 }
 
-// What an earlier version stored without checksums is read as it is.
+// Values that an earlier version stored without checksums are still readable.
 func TestValuesWithoutChecksum(t *testing.T) {
-	cfg := used(t)
+	cfg := usedDir(t)
 	db, err := bbolt.Open(filepath.Join(cfg.Dir, logFile), 0o600, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -391,14 +390,14 @@ func TestValuesWithoutChecksum(t *testing.T) {
 	if term, err := s.Stable.GetUint64([]byte("CurrentTerm")); err != nil || term != 9 {
 		t.Errorf("%d, %v", term, err)
 	}
-	if who, err := s.Stable.Get([]byte("LastVoteCand")); err != nil || string(who) != "127.0.0.1:7947" {
-		t.Errorf("%q, %v", who, err)
+	if candidate, err := s.Stable.Get([]byte("LastVoteCand")); err != nil || string(candidate) != "127.0.0.1:7947" {
+		t.Errorf("%q, %v", candidate, err)
 	}
 }
 
-// A value that changes while the node runs is an error, and not another value.
+// A value that is corrupted while the node runs causes an error, and is never read as a different value.
 func TestValueThatChangesLater(t *testing.T) {
-	s := mustStores(t, mustOpen(t, small(t.TempDir())))
+	s := mustStores(t, mustOpen(t, smallConfig(t.TempDir())))
 	g := s.Stable.(*guard)
 	if err := g.SetUint64([]byte("LastVoteTerm"), 5); err != nil {
 		t.Fatal(err)
@@ -414,21 +413,21 @@ func TestValueThatChangesLater(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := g.GetUint64([]byte("LastVoteTerm"))
-		wantFault(t, err, ErrCorrupt, "LastVoteTerm", "Move the directory")
+		wantOperatorError(t, err, ErrCorrupt, "LastVoteTerm", "Move the directory")
 	}
 }
 
-// A server that was away for long takes another's snapshot, and its log goes on behind that:
-// what lies between is missing for good, and no damage.
+// A server that was down for long installs another server's snapshot and continues its log after it. The
+// resulting gap is permanent and is not damage.
 func TestGapUnderASnapshot(t *testing.T) {
-	cfg := small(t.TempDir())
+	cfg := smallConfig(t.TempDir())
 	f := mustOpen(t, cfg)
 	s := mustStores(t, f)
-	fill(t, s, 1, 100)
+	storeEntries(t, s, 1, 100)
 	snapshot(t, s, 300)
-	fill(t, s, 301, 320)
+	storeEntries(t, s, 301, 320)
 	mustClose(t, f)
-	for range 2 { // and again
+	for range 2 { // the gap is also accepted at the next start
 		if err := openUsed(t, cfg); err != nil {
 			t.Fatal(err)
 		}

@@ -18,8 +18,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// small is a Config that fits into any disk a test may run on.
-func small(dir string) Config {
+// smallConfig returns a Config that works with little free disk space.
+func smallConfig(dir string) Config {
 	return Config{Dir: dir, Ballast: 64 << 10, Reserve: -1, LowBelow: -1}
 }
 
@@ -49,9 +49,9 @@ func mustClose(t *testing.T, f *Folder) {
 	}
 }
 
-// wantFault checks the kind of an error and that its text stands alone: it names the
-// path and ends as a sentence.
-func wantFault(t *testing.T, err, kind error, words ...string) {
+// wantOperatorError checks that err wraps kind, that its text is one or two complete sentences, and that it
+// contains the given words.
+func wantOperatorError(t *testing.T, err, kind error, words ...string) {
 	t.Helper()
 	if !errors.Is(err, kind) {
 		t.Fatalf("error is %v, want kind %v", err, kind)
@@ -74,7 +74,7 @@ func entries(from, to uint64) (out []*raft.Log) {
 	return out
 }
 
-func fill(t *testing.T, s raftlog.Stores, from, to uint64) {
+func storeEntries(t *testing.T, s raftlog.Stores, from, to uint64) {
 	t.Helper()
 	if err := s.Log.StoreLogs(entries(from, to)); err != nil {
 		t.Fatal(err)
@@ -101,14 +101,14 @@ func snapshot(t *testing.T, s raftlog.Stores, index uint64) string {
 }
 
 func TestIdentityAndLogSurvive(t *testing.T) {
-	cfg := small(filepath.Join(t.TempDir(), "a", "b"))
+	cfg := smallConfig(filepath.Join(t.TempDir(), "a", "b"))
 	f := mustOpen(t, cfg)
 	first := f.Identity()
 	if len(first.ServerID) != 32 || first.Name != "" || first.ClusterID != "" || first.HasLog {
 		t.Fatalf("new identity %+v", first)
 	}
 	s := mustStores(t, f)
-	for range 2 { // the same again is fine
+	for range 2 { // setting the same values again is allowed
 		if err := errors.Join(f.SetName("n1"), f.SetClusterID("c1")); err != nil {
 			t.Fatal(err)
 		}
@@ -116,7 +116,7 @@ func TestIdentityAndLogSurvive(t *testing.T) {
 	if f.HasData() {
 		t.Error("a new folder has data")
 	}
-	fill(t, s, 1, 50)
+	storeEntries(t, s, 1, 50)
 	if !f.HasData() {
 		t.Error("fifty entries are no data")
 	}
@@ -135,8 +135,8 @@ func TestIdentityAndLogSurvive(t *testing.T) {
 	if want := (Identity{first.ServerID, "n1", "c1", true}); id != want {
 		t.Errorf("identity %+v, want %+v", id, want)
 	}
-	wantFault(t, f.SetName("n2"), ErrOtherNode, `"n1"`, `"n2"`, cfg.Dir)
-	wantFault(t, f.SetClusterID("c2"), ErrOtherNode, "c1", "c2", cfg.Dir)
+	wantOperatorError(t, f.SetName("n2"), ErrOtherNode, `"n1"`, `"n2"`, cfg.Dir)
+	wantOperatorError(t, f.SetClusterID("c2"), ErrOtherNode, "c1", "c2", cfg.Dir)
 	s = mustStores(t, f)
 	if !f.HasData() {
 		t.Error("a used folder has no data")
@@ -164,23 +164,23 @@ func TestIdentityAndLogSurvive(t *testing.T) {
 	}
 }
 
-// A join or a founding that came to nothing leaves no name and no cluster behind.
-func TestUnusedFolderBelongsToNobody(t *testing.T) {
-	cfg := small(t.TempDir())
+// A join or bootstrap that did not complete leaves no name or cluster ID behind.
+func TestUnusedDirForgetsNameAndCluster(t *testing.T) {
+	cfg := smallConfig(t.TempDir())
 	for _, name := range []string{"n1", "n2"} {
 		f := mustOpen(t, cfg)
 		mustStores(t, f)
 		if err := errors.Join(f.SetName(name), f.SetClusterID("of "+name)); err != nil {
 			t.Fatal(err)
 		}
-		wantFault(t, f.SetName("n3"), ErrOtherNode, "n3", cfg.Dir) // in one process the first counts
+		wantOperatorError(t, f.SetName("n3"), ErrOtherNode, "n3", cfg.Dir) // holds until the next Open
 		mustClose(t, f)
 	}
 }
 
-// A folder serves raft itself, across a restart.
-func TestRaftOnFolder(t *testing.T) {
-	cfg := small(t.TempDir())
+// A real Raft instance runs on the directory and keeps its state across a restart.
+func TestRaftOnDataDir(t *testing.T) {
+	cfg := smallConfig(t.TempDir())
 	for run := range 2 {
 		f := mustOpen(t, cfg)
 		_, tr := raft.NewInmemTransport("a")
@@ -200,10 +200,10 @@ func TestRaftOnFolder(t *testing.T) {
 	}
 }
 
-// TestMain is also the second process of TestSecondProcess.
+// TestMain also acts as the child process of TestSecondProcess.
 func TestMain(m *testing.M) {
 	if dir := os.Getenv("KVCLUSTER_TEST_OPEN"); dir != "" {
-		_, err := OpenConfig(small(dir))
+		_, err := OpenConfig(smallConfig(dir))
 		fmt.Println(errors.Is(err, ErrInUse), err)
 		os.Exit(0)
 	}
@@ -211,7 +211,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestSecondProcess(t *testing.T) {
-	cfg := small(t.TempDir())
+	cfg := smallConfig(t.TempDir())
 	f := mustOpen(t, cfg)
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), "KVCLUSTER_TEST_OPEN="+cfg.Dir)
@@ -223,19 +223,19 @@ func TestSecondProcess(t *testing.T) {
 		t.Errorf("the second process says %q", got)
 	}
 	_, err = OpenConfig(cfg) // a second time in the same process
-	wantFault(t, err, ErrInUse, cfg.Dir, "another process")
+	wantOperatorError(t, err, ErrInUse, cfg.Dir, "another process")
 	mustClose(t, f)
 	mustOpen(t, cfg)
 }
 
-func TestFolderThatIsNone(t *testing.T) {
+func TestPathIsNotADirectory(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{file, filepath.Join(file, "below")} {
-		_, err := OpenConfig(small(dir))
-		wantFault(t, err, ErrPath, dir)
+		_, err := OpenConfig(smallConfig(dir))
+		wantOperatorError(t, err, ErrPath, dir)
 	}
 	if _, err := OpenConfig(Config{}); err == nil {
 		t.Error("no folder at all was accepted")
@@ -276,7 +276,7 @@ func TestDamagedIdentity(t *testing.T) {
 		"newer": {edit(func(f *identityOnDisk) { f.Format = currentFormat + 1 }), ErrFormat, []string{"newer version", "format 3"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg := small(t.TempDir())
+			cfg := smallConfig(t.TempDir())
 			f := mustOpen(t, cfg)
 			if err := f.SetName("n1"); err != nil {
 				t.Fatal(err)
@@ -291,14 +291,14 @@ func TestDamagedIdentity(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, err = OpenConfig(cfg)
-			wantFault(t, err, c.kind, append(c.words, cfg.Dir)...)
+			wantOperatorError(t, err, c.kind, append(c.words, cfg.Dir)...)
 		})
 	}
 }
 
-// Reformatting the file is no damage: the checksum is over the compact form.
+// Reformatting identity.json is not damage, because the checksum covers the compact form.
 func TestIdentityMayBeReformatted(t *testing.T) {
-	cfg := small(t.TempDir())
+	cfg := smallConfig(t.TempDir())
 	f := mustOpen(t, cfg)
 	id := f.Identity()
 	mustClose(t, f)
@@ -316,7 +316,7 @@ func TestIdentityMayBeReformatted(t *testing.T) {
 }
 
 func TestPeersAreAHint(t *testing.T) {
-	f := mustOpen(t, small(t.TempDir()))
+	f := mustOpen(t, smallConfig(t.TempDir()))
 	if got := f.Peers(); got != nil {
 		t.Errorf("peers of a new folder: %v", got)
 	}
@@ -349,7 +349,7 @@ func TestPeersAreAHint(t *testing.T) {
 }
 
 func TestRunEnds(t *testing.T) {
-	f := mustOpen(t, small(t.TempDir()))
+	f := mustOpen(t, smallConfig(t.TempDir()))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := f.Run(ctx); !errors.Is(err, context.Canceled) {
@@ -357,10 +357,10 @@ func TestRunEnds(t *testing.T) {
 	}
 }
 
-// The cache gives what was stored, forgets what was deleted or replaced, and keeps
-// nothing that failed.
+// The cache returns stored entries, forgets deleted or replaced ones, and does not keep entries whose write
+// failed.
 func TestCache(t *testing.T) {
-	_, g, s := onFull(t)
+	_, g, s := guardOverFailingStore(t)
 	c := newCache(g, 8)
 	want := func(i uint64, data string) {
 		t.Helper()

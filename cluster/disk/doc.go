@@ -1,50 +1,62 @@
-// Package disk is the data folder of a node: who it is, its raft log and snapshots,
-// and a watch over the space they need.
+// Package disk manages a node's data directory: its identity, its Raft log and snapshots, and the disk space
+// that they need.
 //
-//	dir/lock           held with flock while a process uses the folder; has its pid
-//	dir/identity.json  server id, name, cluster id; written as a whole or not at all
-//	dir/raft.db        raft's log, term and vote (raft-boltdb)
-//	dir/snapshots/     raft's snapshots, two are kept
-//	dir/ballast        bytes that nobody needs, to be given up when the disk is full
-//	dir/peers.json     gossip addresses seen last; a hint, may be lost
-//	dir/addresses.json where this node listened last (cmd/internal/node)
-//	dir/copies.snap    what this node held (cluster/snapshot, which alone reads and writes it)
+//	dir/lock            locked with flock while a process uses the directory; contains its PID
+//	dir/identity.json   server ID, name and cluster ID; replaced atomically
+//	dir/raft.db         Raft log, term and vote (raft-boltdb)
+//	dir/snapshots/      the two latest Raft snapshots
+//	dir/ballast         filler that is released when the disk is full
+//	dir/peers.json      the last known gossip addresses; only a hint
+//	dir/addresses.json  this node's last listen addresses (cmd/internal/node)
+//	dir/copies.snap     the index snapshot, which only cluster/snapshot reads and writes
 //
-// It stores no block and no index itself. It knows
-// nothing of the cluster's state, and it never repairs: a folder that is damaged is
-// refused with the file's name and what to do, because a server that forgets a vote or
-// an entry that it confirmed breaks the log for everybody. The way back is always the
-// same: move the folder away and join again.
+// The package itself stores no blocks or index data, and does not interpret the cluster's state. It never
+// repairs damage, because a server that forgets a vote or an acknowledged entry breaks Raft's safety for the
+// whole cluster. It refuses a damaged directory with the file's name and the remedy, which is always to move
+// the directory away and join again.
+//
+// # Path of a request
+//
+// Open locks the directory and reads the identity. Stores verifies the log and snapshots, and returns the
+// stores that Raft uses. Run polls the free space.
+//
+//	log entry    Raft -> cache -> guard (reserve, format migration, checksum) -> raft-boltdb
+//	term, vote   Raft -> guard (checksum, ballast) -> raft-boltdb
+//	snapshot     Raft -> snapshotGuard (reserve, format migration) -> raft.FileSnapshotStore
+//
+// # Locking
+//
+// One mutex guards the identity, the saved peers, and opening and closing the stores. It is held while those
+// files are written. Raft's writes take it only for the one-time format migration. The ballast and the entry
+// cache each have their own lock, under which no other lock of this package is taken.
 //
 // # Invariants
 //
-//   - One process at a time. The lock goes with the process, whatever ends it.
-//   - A server id belongs to a folder and never changes. A name and a cluster id are
-//     set once, and forgotten when the folder is opened again and no raft state has come of
-//     them: a join that was refused leaves nothing behind.
-//   - Everything is read once and checked when the stores are opened, in a way that a
-//     truncated file is an error and not a bus error (bbolt maps its file).
-//   - Every entry has a checksum in its extensions, because bbolt checks none of its data
-//     pages: an entry that has changed is an error and never another entry.
-//   - Term and vote have a checksum too, and no entry is of a later term than the one that
-//     is stored.
-//   - raft.db that was there once must be there again: bbolt would make a new one out of
-//     a missing or an empty file without a word, so identity.json remembers.
-//   - Snapshot and log join: the newest snapshot can be read, and the log begins no
-//     later than right behind it.
+//   - Only one process uses a directory at a time. The kernel releases the lock however that process ends.
+//   - A directory's server ID never changes. Its name and cluster ID are set once; only ReplaceClusterID
+//     overrides that. Both are forgotten if the directory is reopened without any Raft state, so a refused
+//     join leaves nothing behind.
+//   - Opening the stores reads and verifies all data once. bbolt maps its file, so this is done in a way that
+//     turns a truncated file into an error instead of a bus error.
+//   - Every entry has a checksum in its extensions, because bbolt does not verify its data pages. A corrupted
+//     entry causes an error and is never read as a different entry.
+//   - The term and the vote have checksums too, and no entry has a later term than the stored one.
+//   - Once raft.db has existed, it must exist at every later start. bbolt would silently replace a missing or
+//     empty file, so identity.json records that there was one.
+//   - The snapshot and the log are contiguous: the log begins no later than directly after the newest
+//     readable snapshot.
 //
 // # A full disk
 //
-// raft gives an append that fails back as an error, but panics when it cannot write its
-// term. So appends and snapshots are refused while the space is below the reserve, and a write of the
-// term or the vote that finds no space gives up a slice of the ballast and tries again. Above that,
-// LowSpace tells the node to hand leadership over long before. The ballast comes back
-// when there is space again.
+// Raft returns a failed append as an error, but panics if it cannot write its term. Appends and snapshots are
+// therefore refused while the free space is below the reserve. If a write of the term or vote still finds no
+// space, it releases a slice of the ballast and retries. Long before that, LowSpace tells the node to transfer
+// leadership. The ballast is restored when space is available again.
 //
 //	free space
-//	   |  normal
-//	   +-- LowSpace.Above (default 320 MiB): LowSpace turns false again
-//	   +-- LowSpace.Below (default 256 MiB): LowSpace turns true
-//	   +-- Reserve (default 32 MiB): appends are refused, and the node stays out of elections
-//	   |  ballast (default 16 MiB) is given up for a term or a vote
+//	  |  normal operation
+//	  +-- Config.LowAbove (default 320 MiB): LowSpace becomes false again
+//	  +-- Config.LowBelow (default 256 MiB): LowSpace becomes true
+//	  +-- Config.Reserve (default 32 MiB): appends are refused, and the node stays out of elections
+//	  |  the ballast (default 16 MiB) is released for a term or a vote
 package disk

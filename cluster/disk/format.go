@@ -20,7 +20,7 @@ func (f *Folder) refuseNewer(identity []byte) error {
 	if json.Unmarshal(identity, &header) != nil || header.Format <= currentFormat {
 		return nil
 	}
-	return newFault(ErrFormat, nil, "The data directory %s was written by a newer version of kvcluster (format %d; this version supports up to %d) and was not modified. Start the newer version: downgrades are not supported.",
+	return newOperatorError(ErrFormat, nil, "The data directory %s was written by a newer version of kvcluster (format %d; this version supports up to %d) and was not modified. Start the newer version: downgrades are not supported.",
 		f.cfg.Dir, header.Format, currentFormat)
 }
 

@@ -22,7 +22,7 @@ func TestMigrationWaitsForTheFirstEntryOrSnapshot(t *testing.T) {
 			return sink.Cancel()
 		},
 	} {
-		cfg := small(t.TempDir())
+		cfg := smallConfig(t.TempDir())
 		f := mustOpen(t, cfg)
 		expect := func(err error, format string) {
 			t.Helper()
@@ -34,7 +34,7 @@ func TestMigrationWaitsForTheFirstEntryOrSnapshot(t *testing.T) {
 		expect(f.writeIdentity(f.Identity(), 1), "1")
 		mustClose(t, f)
 
-		// A node that its cluster refuses gets this far.
+		// A node that its cluster refuses performs only the steps up to storing a term.
 		f = mustOpen(t, cfg)
 		stores := mustStores(t, f)
 		expect(errors.Join(f.SetName("n1"), stores.Stable.SetUint64([]byte("CurrentTerm"), 2)), "1")

@@ -9,17 +9,17 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
-// store is what guard stands before: raft-boltdb, or something that fails on purpose.
+// store is the backend of a guard: raft-boltdb, or a failing store in tests.
 type store interface {
 	raft.LogStore
 	raft.StableStore
 }
 
-// guard stands between raft and raft.db: it gives each entry a checksum, keeps the
-// reserve free of entries, and makes room for what raft cannot do without.
+// guard wraps the store in raft.db. It adds checksums, refuses entries when only the reserve is left, and
+// releases ballast for writes that must succeed. Its fields are immutable.
 type guard struct {
-	folder *Folder
-	bolt   store
+	dir  *Folder
+	bolt store
 }
 
 var (
@@ -32,28 +32,27 @@ func (g *guard) FirstIndex() (uint64, error) { return g.bolt.FirstIndex() }
 
 func (g *guard) LastIndex() (uint64, error) { return g.bolt.LastIndex() }
 
-// GetLog returns an entry, and an error for one that is not what was stored: bbolt does
-// not check its pages, and an entry that has changed would make this node's state
-// another one than everybody else's.
+// GetLog reads an entry and verifies its checksum. bbolt does not verify its pages, and a corrupted entry would
+// make this node's state diverge from that of the others.
 func (g *guard) GetLog(index uint64, log *raft.Log) error {
 	if err := g.bolt.GetLog(index, log); err != nil {
-		return err // raft compares with ErrLogNotFound
+		return err // unwrapped, because Raft compares it with ErrLogNotFound
 	}
 	if err := unseal(log); err != nil {
-		return g.folder.damaged(logFile, err, "is damaged (entry %d: %v)", index, err)
+		return g.dir.damaged(logFile, err, "is damaged (entry %d: %v)", index, err)
 	}
 	return nil
 }
 
 func (g *guard) StoreLog(log *raft.Log) error { return g.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs stores entries and returns when they are on disk. It fails with ErrNoSpace
-// as soon as only the reserve is left; a leader steps down then.
+// StoreLogs stores entries and returns once they are durable. It fails with ErrNoSpace when only the reserve is
+// left, which makes a leader step down.
 func (g *guard) StoreLogs(logs []*raft.Log) error {
 	if err := g.checkReserve(); err != nil {
 		return err
 	}
-	if err := g.folder.migrate(); err != nil {
+	if err := g.dir.migrate(); err != nil {
 		return err
 	}
 	sealed := make([]*raft.Log, len(logs))
@@ -70,34 +69,33 @@ func (g *guard) StoreLogs(logs []*raft.Log) error {
 }
 
 // Full implements raftlog.SpaceReporter.
-func (g *guard) Full() bool { return g.folder.reserved() }
+func (g *guard) Full() bool { return g.dir.onlyReserveLeft() }
 
 func (g *guard) checkReserve() error {
 	if g.Full() {
-		return newFault(ErrNoSpace, nil, "No space is left on the disk of the data directory %s: the remainder is reserved for the Raft term and vote. Free disk space.", g.folder.cfg.Dir)
+		return newOperatorError(ErrNoSpace, nil, "No space is left on the disk of the data directory %s: the remainder is reserved for the Raft term and vote. Free disk space.", g.dir.cfg.Dir)
 	}
 	return nil
 }
 
-// DeleteRange drops entries. On a full disk it uses the ballast: compaction is what
-// makes room inside raft.db.
+// DeleteRange deletes entries. On a full disk it uses the ballast, because compaction is what frees space
+// inside raft.db.
 func (g *guard) DeleteRange(first, last uint64) error {
-	return g.must(func() error { return g.bolt.DeleteRange(first, last) })
+	return g.writeUsingBallast(func() error { return g.bolt.DeleteRange(first, last) })
 }
 
-// Set stores a value and returns when it is on disk.
+// Set stores a value and returns once it is durable.
 func (g *guard) Set(key, val []byte) error {
-	return g.must(func() error { return g.bolt.Set(key, sealValue(key, val)) })
+	return g.writeUsingBallast(func() error { return g.bolt.Set(key, sealValue(key, val)) })
 }
 
-// SetUint64 stores a number and returns when it is on disk.
+// SetUint64 stores a number and returns once it is durable.
 func (g *guard) SetUint64(key []byte, val uint64) error {
 	return g.Set(key, binary.BigEndian.AppendUint64(nil, val))
 }
 
-// Get and GetUint64 pass errors of the store on as they are: raft compares their text.
-// A value that has changed is an error: with another term or vote this server could vote
-// twice.
+// Get reads a value and verifies its checksum, because a corrupted term or vote could make this server vote
+// twice. Get and GetUint64 return the store's errors unwrapped, because Raft compares their text.
 func (g *guard) Get(key []byte) ([]byte, error) {
 	raw, err := g.bolt.Get(key)
 	if err != nil {
@@ -105,7 +103,7 @@ func (g *guard) Get(key []byte) ([]byte, error) {
 	}
 	val, err := unsealValue(key, raw)
 	if err != nil {
-		return nil, g.folder.damaged(logFile, err, "is damaged (%v)", err)
+		return nil, g.dir.damaged(logFile, err, "is damaged (%v)", err)
 	}
 	return val, nil
 }
@@ -116,16 +114,16 @@ func (g *guard) GetUint64(key []byte) (uint64, error) {
 		return 0, err
 	}
 	if len(val) != 8 {
-		return 0, g.folder.damaged(logFile, nil, "is damaged (%s has %d bytes instead of 8)", key, len(val))
+		return 0, g.dir.damaged(logFile, nil, "is damaged (%s has %d bytes instead of 8)", key, len(val))
 	}
 	return binary.BigEndian.Uint64(val), nil
 }
 
-// must does a write whose failure would end the process, and gives up the ballast for
-// it. bbolt rolls a failed transaction back, so trying again is safe.
-func (g *guard) must(write func() error) error {
+// writeUsingBallast performs a write whose failure could end the process. While the disk is full, it shrinks
+// the ballast and retries. A retry is safe because bbolt rolls back a failed transaction.
+func (g *guard) writeUsingBallast(write func() error) error {
 	err := write()
-	for err != nil && noSpace(err) && g.folder.giveUpBallast() {
+	for err != nil && noSpace(err) && g.dir.shrinkBallast() {
 		err = write()
 	}
 	if err != nil {
@@ -136,16 +134,16 @@ func (g *guard) must(write func() error) error {
 
 func (g *guard) explain(err error) error {
 	if noSpace(err) {
-		return g.folder.explain(err, "be written")
+		return g.dir.explain(err, "be written")
 	}
-	return fmt.Errorf("write %s: %w", g.folder.path(logFile), err)
+	return fmt.Errorf("write %s: %w", g.dir.path(logFile), err)
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// sealSize is what seal appends to an entry's extensions:
+// sealSize is the size of the checksum that seal appends to an entry's extensions:
 //
-//	| extensions of others ... | CRC-32C, little-endian, over index, term, type, data and them |
+//	| existing extensions | CRC-32C of index, term, type, data and existing extensions, little-endian |
 const sealSize = 4
 
 func seal(l *raft.Log) {
@@ -178,12 +176,12 @@ func entrySum(l *raft.Log, ext []byte) uint32 {
 	return crc32.Update(sum, castagnoli, ext)
 }
 
-// valueSeal begins what sealValue appends to a value:
+// valueSeal is the marker between a value and the checksum that sealValue appends:
 //
-//	| value ... | 0 c r c | CRC-32C, little-endian, over key and value |
+//	| value | 0 'c' 'r' 'c' | CRC-32C of key and value, little-endian |
 //
-// A value without it was stored by an earlier version. No address, which is what values
-// other than numbers are, has these bytes.
+// A value without the marker was stored by an earlier version. Values are numbers or addresses, and no address
+// contains these bytes.
 const valueSeal = "\x00crc"
 
 func sealValue(key, val []byte) []byte {

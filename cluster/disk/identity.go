@@ -12,16 +12,15 @@ import (
 	"os"
 )
 
-// Identity is who the node of this folder is.
+// Identity identifies the node that a data directory belongs to.
 type Identity struct {
-	// ServerID is raft's name for the folder: 32 hexadecimal digits, random, never
-	// changed.
+	// ServerID is the directory's Raft server ID: 32 random hexadecimal digits that never change.
 	ServerID string `json:"server_id"`
-	// Name is the operator's name for the node; empty before SetName, which comes after Stores.
+	// Name is the operator's name for the node. It is empty until SetName, which must follow Stores.
 	Name string `json:"name,omitempty"`
-	// ClusterID is empty until the node has founded or joined a cluster.
+	// ClusterID is empty until the node has bootstrapped or joined a cluster.
 	ClusterID string `json:"cluster_id,omitempty"`
-	// HasLog is set when the raft log was first opened: from then on it must be there.
+	// HasLog is set when the Raft log is first opened. From then on, a missing log counts as damage.
 	HasLog bool `json:"has_log,omitempty"`
 }
 
@@ -33,19 +32,19 @@ type identityOnDisk struct {
 	Check  string          `json:"check"`
 }
 
-// Identity returns who the node of this folder is.
+// Identity returns the identity that is stored in the directory.
 func (f *Folder) Identity() Identity {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.mu.id
 }
 
-// SetName gives the node of this folder its name, once. Another name later is
-// ErrOtherNode: members are known by name, so a renamed folder would be a second node.
+// SetName stores the node's name. If a different name is already stored, it fails with ErrOtherNode: members
+// are identified by name, so a renamed directory would appear as a second node.
 func (f *Folder) SetName(name string) error {
-	return f.change(func(id *Identity) error {
+	return f.updateIdentity(func(id *Identity) error {
 		if id.Name != "" && id.Name != name {
-			return newFault(ErrOtherNode, nil, "The data directory %s belongs to the node %q, but this node is named %q. Use the original --name, or give %q its own directory.",
+			return newOperatorError(ErrOtherNode, nil, "The data directory %s belongs to the node %q, but this node is named %q. Use the original --name, or give %q its own directory.",
 				f.cfg.Dir, id.Name, name, name)
 		}
 		id.Name = name
@@ -53,12 +52,12 @@ func (f *Folder) SetName(name string) error {
 	})
 }
 
-// SetClusterID notes the cluster that the node belongs to, once. Another one later is
+// SetClusterID stores the ID of the node's cluster. If a different ID is already stored, it fails with
 // ErrOtherNode.
 func (f *Folder) SetClusterID(cluster string) error {
-	return f.change(func(id *Identity) error {
+	return f.updateIdentity(func(id *Identity) error {
 		if id.ClusterID != "" && id.ClusterID != cluster {
-			return newFault(ErrOtherNode, nil, "The data directory %s belongs to the cluster %s, not to %s. Use an empty data directory to join another cluster.",
+			return newOperatorError(ErrOtherNode, nil, "The data directory %s belongs to the cluster %s, not to %s. Use an empty data directory to join another cluster.",
 				f.cfg.Dir, id.ClusterID, cluster)
 		}
 		id.ClusterID = cluster
@@ -66,13 +65,14 @@ func (f *Folder) SetClusterID(cluster string) error {
 	})
 }
 
-func (f *Folder) change(fn func(*Identity) error) error {
+// updateIdentity applies fn to the identity, and writes identity.json if that changes it.
+func (f *Folder) updateIdentity(fn func(*Identity) error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.changeLocked(fn)
+	return f.updateIdentityLocked(fn)
 }
 
-func (f *Folder) changeLocked(fn func(*Identity) error) error {
+func (f *Folder) updateIdentityLocked(fn func(*Identity) error) error {
 	if f.mu.closed {
 		return fmt.Errorf("data directory %s: %w", f.cfg.Dir, ErrClosed)
 	}
@@ -115,7 +115,7 @@ func checksum(node []byte) string {
 	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(node))
 }
 
-// readIdentity reads who the node is, or makes up a server id in a new folder.
+// readIdentity loads and verifies identity.json, or creates it with a new server ID if it does not exist.
 func (f *Folder) readIdentity() error {
 	raw, err := os.ReadFile(f.path(identityFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -151,7 +151,7 @@ func (f *Folder) readIdentity() error {
 }
 
 func (f *Folder) newIdentity() error {
-	// A log without its server id is somebody's vote: it must not get a new one.
+	// An existing log holds votes that were cast under the lost server ID, so it must not get a new ID.
 	if _, err := os.Lstat(f.path(logFile)); err == nil {
 		return f.damaged(identityFile, nil, "is missing, but there is a raft log beside it")
 	}

@@ -7,12 +7,11 @@ import (
 	"os"
 )
 
-// maxPeers bounds the addresses that are remembered.
+// maxPeers limits the number of saved addresses.
 const maxPeers = 64
 
-// Peers returns the gossip addresses that SavePeers wrote last, so that a node that
-// comes back alone finds the others without a seed. It is a hint: a file that cannot be
-// read is none.
+// Peers returns the gossip addresses that SavePeers last wrote, so that a restarted node can find the cluster
+// without a seed. They are only a hint: Peers returns nil if the file cannot be read.
 func (f *Folder) Peers() []string {
 	raw, err := os.ReadFile(f.path(peersFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -29,8 +28,8 @@ func (f *Folder) Peers() []string {
 	return addrs[:min(len(addrs), maxPeers)]
 }
 
-// SavePeers remembers gossip addresses, the first 64 of them. It writes only when they
-// differ from what was written last.
+// SavePeers saves the first 64 of the given gossip addresses. It skips the write if this process has already
+// saved the same list.
 func (f *Folder) SavePeers(addrs []string) error {
 	raw, err := json.Marshal(addrs[:min(len(addrs), maxPeers)])
 	if err != nil {

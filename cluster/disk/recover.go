@@ -17,12 +17,12 @@ func OpenExisting(dir string, logger *slog.Logger) (*Folder, error) {
 	return Open(dir, logger)
 }
 
-// ReplaceClusterID moves the directory to a recovered cluster and forgets the old one's peers.
+// ReplaceClusterID assigns the directory to a recovered cluster and discards the old cluster's peers.
 func (f *Folder) ReplaceClusterID(cluster string) error {
 	if err := f.SavePeers([]string{}); err != nil {
 		return err
 	}
-	return f.change(func(id *Identity) error {
+	return f.updateIdentity(func(id *Identity) error {
 		id.ClusterID = cluster
 		return nil
 	})

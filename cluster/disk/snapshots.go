@@ -6,11 +6,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// snapshotGuard stands between raft and its snapshot files.
+// snapshotGuard wraps Raft's snapshot store to protect the reserve and hide damaged snapshots. It is immutable.
 type snapshotGuard struct {
 	raft.SnapshotStore
 	guard   *guard
-	damaged []string // IDs of the snapshots that were skipped at the start
+	damaged []string // IDs of the snapshots that were found damaged at startup
 }
 
 // Create refuses a snapshot on a full disk. Raft retries often, and each failed attempt
@@ -19,7 +19,7 @@ func (s snapshotGuard) Create(version raft.SnapshotVersion, index, term uint64, 
 	if err := s.guard.checkReserve(); err != nil {
 		return nil, err
 	}
-	if err := s.guard.folder.migrate(); err != nil {
+	if err := s.guard.dir.migrate(); err != nil {
 		return nil, err
 	}
 	return s.SnapshotStore.Create(version, index, term, conf, confIndex, trans)

@@ -11,13 +11,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// space is what is known of the disk's free bytes.
+// space tracks the free space of the directory's disk.
 type space struct {
-	free    atomic.Int64
-	low     atomic.Bool
-	ballast struct { // the file, not the number: one hand at a time
+	free    atomic.Int64 // bytes at the last poll
+	low     atomic.Bool  // the result of LowSpace
+	ballast struct {     // its mutex serializes changes to the ballast file and guards shrunk
 		sync.Mutex
-		gone bool
+		shrunk bool // ballast was released and has not been restored
 	}
 }
 
@@ -30,7 +30,7 @@ func freeSpace(dir string) (int64, error) {
 	return int64(min(uint64(st.Bavail)*uint64(st.Bsize), 1<<62)), nil
 }
 
-// Run watches the free space until ctx ends.
+// Run polls the free space and restores the ballast, until ctx is done.
 func (f *Folder) Run(ctx context.Context) error {
 	t := time.NewTicker(f.cfg.Check)
 	defer t.Stop()
@@ -40,7 +40,7 @@ func (f *Folder) Run(ctx context.Context) error {
 			return ctx.Err()
 		case <-t.C:
 			f.checkSpace()
-			f.fillBallast()
+			f.ensureBallast()
 		}
 	}
 }
@@ -48,7 +48,7 @@ func (f *Folder) Run(ctx context.Context) error {
 // LowSpace reports whether the disk is so full that this node should not lead.
 func (f *Folder) LowSpace() bool { return f.space.low.Load() }
 
-// FreeSpace returns the bytes that were free when they were last looked at.
+// FreeSpace returns the number of free bytes at the last poll.
 func (f *Folder) FreeSpace() int64 { return f.space.free.Load() }
 
 func (f *Folder) checkSpace() {
@@ -68,8 +68,8 @@ func (f *Folder) checkSpace() {
 	}
 }
 
-// reserved reports whether what is left is for terms and votes only.
-func (f *Folder) reserved() bool {
+// onlyReserveLeft measures the free space and reports whether it is below the reserve for terms and votes.
+func (f *Folder) onlyReserveLeft() bool {
 	if f.cfg.Reserve == 0 {
 		return false
 	}
@@ -77,8 +77,9 @@ func (f *Folder) reserved() bool {
 	return err == nil && free < f.cfg.Reserve
 }
 
-// fillBallast writes the ballast where it is missing and there is room for it twice.
-func (f *Folder) fillBallast() {
+// ensureBallast rewrites the ballast if it does not have its full size, provided that twice that size is free
+// beyond the reserve.
+func (f *Folder) ensureBallast() {
 	f.space.ballast.Lock()
 	defer f.space.ballast.Unlock()
 	if st, err := os.Stat(f.path(ballastFile)); err == nil && st.Size() == f.cfg.Ballast || f.cfg.Ballast == 0 {
@@ -92,13 +93,13 @@ func (f *Folder) fillBallast() {
 		_ = os.Remove(f.path(ballastFile))
 		return
 	}
-	if f.space.ballast.gone {
-		f.space.ballast.gone = false
+	if f.space.ballast.shrunk {
+		f.space.ballast.shrunk = false
 		f.log.Info("ballast is in place again")
 	}
 }
 
-// writeBallast writes real blocks: a hole would give nothing back.
+// writeBallast writes nonzero data, because shrinking a sparse file would free no space.
 func writeBallast(path string, size int64) error {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -117,12 +118,12 @@ func writeBallast(path string, size int64) error {
 	return errors.Join(err, file.Close())
 }
 
-// ballastSlice is how much of the ballast is given up at once. Whatever filled the disk may
-// take the freed space too, and later terms need some as well.
+// ballastSlice is the number of bytes of ballast released at a time. The process that filled the disk may take
+// the freed space too, and later terms also need some.
 const ballastSlice = 256 << 10
 
-// giveUpBallast makes room. It reports whether there was any to be made.
-func (f *Folder) giveUpBallast() bool {
+// shrinkBallast releases one slice of the ballast. It reports false if it could release nothing.
+func (f *Folder) shrinkBallast() bool {
 	f.space.ballast.Lock()
 	defer f.space.ballast.Unlock()
 	st, err := os.Stat(f.path(ballastFile))
@@ -135,7 +136,7 @@ func (f *Folder) giveUpBallast() bool {
 			return false
 		}
 	}
-	f.space.ballast.gone = true
+	f.space.ballast.shrunk = true
 	f.log.Error("the disk is full; shrank the ballast file so that Raft can write its term", "bytes_left", left)
 	return true
 }

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// full is a store on a disk that can be full: writes fail, and what was there stays.
-type full struct {
+// failingStore is a store whose writes can be made to fail, as on a full disk. Stored data stays readable.
+type failingStore struct {
 	store
 	mu struct {
 		sync.Mutex
@@ -30,54 +30,53 @@ type full struct {
 	}
 }
 
-func (f *full) fail(err error) {
+func (f *failingStore) fail(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.mu.err = err
 }
 
-func (f *full) write() error {
+func (f *failingStore) write() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.mu.writes++
 	return f.mu.err
 }
 
-func (f *full) StoreLogs(l []*raft.Log) error {
+func (f *failingStore) StoreLogs(l []*raft.Log) error {
 	if err := f.write(); err != nil {
 		return err
 	}
 	return f.store.StoreLogs(l)
 }
 
-func (f *full) DeleteRange(a, b uint64) error {
+func (f *failingStore) DeleteRange(a, b uint64) error {
 	if err := f.write(); err != nil {
 		return err
 	}
 	return f.store.DeleteRange(a, b)
 }
 
-func (f *full) Set(k, v []byte) error {
+func (f *failingStore) Set(k, v []byte) error {
 	if err := f.write(); err != nil {
 		return err
 	}
 	return f.store.Set(k, v)
 }
 
-func (f *full) SetUint64(k []byte, v uint64) error {
+func (f *failingStore) SetUint64(k []byte, v uint64) error {
 	if err := f.write(); err != nil {
 		return err
 	}
 	return f.store.SetUint64(k, v)
 }
 
-// onFull returns a guard before a store that can be full, in a folder with a ballast
-// whose removal makes room.
-func onFull(t *testing.T) (*Folder, *guard, *full) {
+// guardOverFailingStore returns a guard that wraps a failingStore, in a directory that has a ballast.
+func guardOverFailingStore(t *testing.T) (*Folder, *guard, *failingStore) {
 	t.Helper()
-	f := mustOpen(t, small(t.TempDir()))
-	s := &full{store: raft.NewInmemStore()}
-	return f, &guard{folder: f, bolt: s}, s
+	f := mustOpen(t, smallConfig(t.TempDir()))
+	s := &failingStore{store: raft.NewInmemStore()}
+	return f, &guard{dir: f, bolt: s}, s
 }
 
 func ballastSize(t *testing.T, f *Folder) int64 {
@@ -92,43 +91,43 @@ func ballastSize(t *testing.T, f *Folder) int64 {
 	return st.Size()
 }
 
-func TestFullDiskSparesTheTerm(t *testing.T) {
+func TestFullDiskUsesBallastForTerm(t *testing.T) {
 	for name, write := range map[string]func(*guard) error{
 		"term":    func(g *guard) error { return g.SetUint64([]byte("CurrentTerm"), 9) },
 		"vote":    func(g *guard) error { return g.Set([]byte("LastVoteCand"), []byte("x")) },
 		"compact": func(g *guard) error { return g.DeleteRange(1, 2) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f, g, s := onFull(t)
+			f, g, s := guardOverFailingStore(t)
 			if got := ballastSize(t, f); got != 64<<10 {
 				t.Fatalf("ballast of %d bytes", got)
 			}
 			s.fail(syscall.ENOSPC)
-			wantFault(t, g.StoreLogs(entries(1, 2)), ErrNoSpace, f.Dir(), "Free disk space")
+			wantOperatorError(t, g.StoreLogs(entries(1, 2)), ErrNoSpace, f.Dir(), "Free disk space")
 			if ballastSize(t, f) == 0 {
 				t.Fatal("the ballast was given up for an entry")
 			}
-			// The ballast is gone and it is still full: an error, after one more try.
+			// The disk is still full after the ballast is released, so the write fails after one retry.
 			before := s.mu.writes
-			wantFault(t, write(g), ErrNoSpace, f.Dir())
+			wantOperatorError(t, write(g), ErrNoSpace, f.Dir())
 			if ballastSize(t, f) != 0 || s.mu.writes != before+2 {
 				t.Errorf("ballast %d, %d writes", ballastSize(t, f), s.mu.writes-before)
 			}
-			if wantFault(t, write(g), ErrNoSpace); s.mu.writes != before+3 {
+			if wantOperatorError(t, write(g), ErrNoSpace); s.mu.writes != before+3 {
 				t.Error("tried again without a ballast")
 			}
 		})
 		t.Run(name+", with room for it", func(t *testing.T) {
-			f, g, s := onFull(t)
+			f, g, s := guardOverFailingStore(t)
 			s.mu.err = syscall.EDQUOT
-			g.bolt = &whenGone{full: s, ballast: f.path(ballastFile)}
+			g.bolt = &fullUntilBallastGone{failingStore: s, ballast: f.path(ballastFile)}
 			if err := write(g); err != nil {
 				t.Errorf("the ballast did not help: %v", err)
 			}
 		})
 	}
 	t.Run("another error", func(t *testing.T) {
-		f, g, s := onFull(t)
+		f, g, s := guardOverFailingStore(t)
 		s.fail(syscall.EIO)
 		for _, err := range []error{g.SetUint64([]byte("a"), 1), g.StoreLog(entries(1, 1)[0])} {
 			if !errors.Is(err, syscall.EIO) || errors.Is(err, ErrNoSpace) || !strings.Contains(err.Error(), f.path(logFile)) {
@@ -141,21 +140,27 @@ func TestFullDiskSparesTheTerm(t *testing.T) {
 	})
 }
 
-// whenGone is full while the ballast is there.
-type whenGone struct {
-	*full
+// fullUntilBallastGone fails writes for as long as the ballast file exists.
+type fullUntilBallastGone struct {
+	*failingStore
 	ballast string
 }
 
-func (w *whenGone) check() {
+func (w *fullUntilBallastGone) check() {
 	if _, err := os.Stat(w.ballast); err != nil {
 		w.fail(nil)
 	}
 }
 
-func (w *whenGone) Set(k, v []byte) error              { w.check(); return w.full.Set(k, v) }
-func (w *whenGone) SetUint64(k []byte, v uint64) error { w.check(); return w.full.SetUint64(k, v) }
-func (w *whenGone) DeleteRange(a, b uint64) error      { w.check(); return w.full.DeleteRange(a, b) }
+func (w *fullUntilBallastGone) Set(k, v []byte) error { w.check(); return w.failingStore.Set(k, v) }
+func (w *fullUntilBallastGone) SetUint64(k []byte, v uint64) error {
+	w.check()
+	return w.failingStore.SetUint64(k, v)
+}
+func (w *fullUntilBallastGone) DeleteRange(a, b uint64) error {
+	w.check()
+	return w.failingStore.DeleteRange(a, b)
+}
 
 func TestLowSpaceAndReserve(t *testing.T) {
 	var free atomic.Int64
@@ -179,11 +184,11 @@ func TestLowSpaceAndReserve(t *testing.T) {
 		at(1000*mib, false)
 		at(256*mib, false)
 		at(256*mib-1, true)
-		at(300*mib, true) // not enough yet
+		at(300*mib, true) // still below LowAbove
 		at(320*mib, false)
 		at(300*mib, false)
 		at(10*mib, true)
-		wantFault(t, s.Log.StoreLogs(entries(1, 1)), ErrNoSpace, "reserved for the Raft term")
+		wantOperatorError(t, s.Log.StoreLogs(entries(1, 1)), ErrNoSpace, "reserved for the Raft term")
 		if err := s.Stable.SetUint64([]byte("CurrentTerm"), 3); err != nil {
 			t.Errorf("term: %v", err)
 		}
@@ -191,7 +196,7 @@ func TestLowSpaceAndReserve(t *testing.T) {
 			t.Errorf("a snapshot on a full disk: %v", err)
 		}
 		terms := 0
-		for f.giveUpBallast() {
+		for f.shrinkBallast() {
 			terms++
 		}
 		if terms != mib/ballastSlice {
@@ -215,13 +220,13 @@ func TestLowSpaceAndReserve(t *testing.T) {
 	})
 }
 
-// The watcher itself must not think that a folder it cannot look at is full or empty.
+// A failure to measure the free space does not count as a low or full disk.
 func TestFreeSpaceUnknown(t *testing.T) {
-	cfg := small(t.TempDir())
+	cfg := smallConfig(t.TempDir())
 	cfg.Reserve = mib
 	cfg.free = func(string) (int64, error) { return 0, syscall.EIO }
 	f := mustOpen(t, cfg)
-	if f.LowSpace() || f.reserved() {
+	if f.LowSpace() || f.onlyReserveLeft() {
 		t.Error("an error is low space")
 	}
 	if free, err := freeSpace(cfg.Dir); err != nil || free <= 0 {
@@ -229,8 +234,8 @@ func TestFreeSpaceUnknown(t *testing.T) {
 	}
 }
 
-// tinyDisk mounts a disk of so many bytes, where this process may. Without that right
-// the tests above, on stores that fail, have to do.
+// tinyDisk mounts a tmpfs of the given size. It reports false if the process may not mount, in which case only
+// the tests with failingStore cover a full disk.
 func tinyDisk(t *testing.T, size string) (dir string, ok bool) {
 	t.Helper()
 	dir = t.TempDir()
@@ -251,7 +256,7 @@ func TestRealFullDisk(t *testing.T) {
 	if !ok {
 		return
 	}
-	cfg := small(filepath.Join(mount, "data"))
+	cfg := smallConfig(filepath.Join(mount, "data"))
 	cfg.Ballast = 128 << 10
 	f := mustOpen(t, cfg)
 	s := mustStores(t, f)
@@ -273,14 +278,14 @@ func TestRealFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	fillUp()
-	last := uint64(100) // bbolt has some free pages for more
+	last := uint64(100) // bbolt still has free pages for a few more entries
 	for ; last < 10000; last++ {
 		if err := s.Log.StoreLogs(entries(last+1, last+1)); err != nil {
-			wantFault(t, err, ErrNoSpace, cfg.Dir, "Free disk space")
+			wantOperatorError(t, err, ErrNoSpace, cfg.Dir, "Free disk space")
 			break
 		}
 	}
-	// Terms and votes find room until long behind that.
+	// Terms and votes can still be written long after entries are refused.
 	for i := range uint64(20) {
 		if err := s.Stable.SetUint64([]byte("CurrentTerm"), 10+i); err != nil {
 			t.Fatalf("term %d on a full disk: %v", 10+i, err)
@@ -295,7 +300,7 @@ func TestRealFullDisk(t *testing.T) {
 	mustClose(t, f)
 	fillUp()
 	_, err := OpenConfig(cfg)
-	wantFault(t, err, ErrNoSpace, cfg.Dir)
+	wantOperatorError(t, err, ErrNoSpace, cfg.Dir)
 	if err := os.Remove(others); err != nil {
 		t.Fatal(err)
 	}
@@ -312,8 +317,8 @@ func TestRealFullDisk(t *testing.T) {
 	}
 }
 
-// asNobody runs fn without the right of root to write everywhere.
-func asNobody(t *testing.T, fn func()) {
+// asUnprivileged runs fn without root's permission to write to any file.
+func asUnprivileged(t *testing.T, fn func()) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		fn()
@@ -322,7 +327,7 @@ func asNobody(t *testing.T, fn func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // and not unlocked: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		if err := unix.Setfsuid(65534); err != nil {
 			t.Error(err)
 			return
@@ -332,13 +337,13 @@ func asNobody(t *testing.T, fn func()) {
 	<-done
 }
 
-func TestReadOnlyFolder(t *testing.T) {
+func TestReadOnlyDir(t *testing.T) {
 	top := t.TempDir()
 	locked := filepath.Join(top, "locked")
 	if err := os.Mkdir(locked, 0o555); err != nil {
 		t.Fatal(err)
 	}
-	used := used(t).Dir
+	used := usedDir(t).Dir
 	for _, dir := range []string{top, filepath.Dir(top), filepath.Dir(used)} {
 		if err := os.Chmod(dir, 0o755); err != nil {
 			t.Fatal(err)
@@ -350,8 +355,8 @@ func TestReadOnlyFolder(t *testing.T) {
 	t.Cleanup(func() { _ = os.Chmod(used, 0o755) })
 	for name, dir := range map[string]string{"cannot be made": filepath.Join(locked, "data"), "empty": locked, "used": used} {
 		t.Run(name, func(t *testing.T) {
-			asNobody(t, func() {
-				_, err := OpenConfig(small(dir))
+			asUnprivileged(t, func() {
+				_, err := OpenConfig(smallConfig(dir))
 				wantReadOnly(t, err, dir)
 			})
 		})
@@ -360,18 +365,18 @@ func TestReadOnlyFolder(t *testing.T) {
 	if !ok {
 		return
 	}
-	cfg := small(filepath.Join(mount, "data"))
+	cfg := smallConfig(filepath.Join(mount, "data"))
 	mustClose(t, mustOpen(t, cfg))
 	if err := unix.Mount("", mount, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
 		t.Fatal(err)
 	}
 	_, err := OpenConfig(cfg)
 	wantReadOnly(t, err, cfg.Dir)
-	_, err = OpenConfig(small(filepath.Join(mount, "another")))
+	_, err = OpenConfig(smallConfig(filepath.Join(mount, "another")))
 	wantReadOnly(t, err, "another")
 }
 
-// wantReadOnly does not end the test: it may run on a goroutine of its own.
+// wantReadOnly does not call t.Fatal, because it may run outside the test's goroutine.
 func wantReadOnly(t *testing.T, err error, dir string) {
 	t.Helper()
 	if !errors.Is(err, ErrReadOnly) || !strings.Contains(err.Error(), dir) || !strings.HasSuffix(err.Error(), "or choose another --data.") {

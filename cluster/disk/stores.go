@@ -14,14 +14,14 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-// boltTimeout bounds the wait for bbolt's own lock. The folder's lock is held already,
-// so only a tool that looks into raft.db can be in the way.
+// boltTimeout limits the wait for bbolt's own file lock. The directory is already locked, so only an external
+// tool that has opened raft.db can hold it.
 const boltTimeout = time.Second
 
-// keptSnapshots: the newest, and one before it in case the newest is damaged.
+// keptSnapshots covers the newest snapshot and its predecessor, in case the newest is damaged.
 const keptSnapshots = 2
 
-// stores are what is open between Stores and Close.
+// stores holds the Raft stores that are open between Stores and Close. It is immutable.
 type stores struct {
 	bolt  *raftboltdb.BoltStore
 	guard *guard
@@ -30,10 +30,9 @@ type stores struct {
 
 func (s *stores) close() error { return s.bolt.Close() }
 
-// Stores opens raft's log and snapshots, after reading and checking all of them. A folder
-// without raft state belongs to nobody yet: what it was called before is forgotten. It may
-// be called again and gives the same stores; Close closes them. Errors are ErrCorrupt,
-// ErrNoSpace, ErrReadOnly and ErrInUse.
+// Stores verifies and opens Raft's log and snapshots. If the directory has no Raft state, Stores clears its
+// name and cluster ID. Later calls return the same stores, and Close closes them. Errors wrap ErrCorrupt,
+// ErrNoSpace, ErrReadOnly or ErrInUse where one applies.
 func (f *Folder) Stores() (raftlog.Stores, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -50,8 +49,8 @@ func (f *Folder) Stores() (raftlog.Stores, error) {
 	return f.mu.stores.Stores, nil
 }
 
-// HasData reports whether the folder holds raft state of a cluster: a term, an entry or a
-// snapshot. Stores must have been called.
+// HasData reports whether the directory holds Raft state: a term, an entry or a snapshot. It returns false
+// until Stores has been called.
 func (f *Folder) HasData() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -79,15 +78,15 @@ func (f *Folder) openStores() (_ *stores, err error) {
 			_ = bolt.Close()
 		}
 	}()
-	g := &guard{folder: f, bolt: bolt}
+	g := &guard{dir: f, bolt: bolt}
 	used, err := raft.HasExistingState(g, g, snaps)
 	if err != nil {
 		return nil, f.damaged(logFile, err, "is damaged (%v)", err)
 	}
-	if err := f.changeLocked(func(id *Identity) error {
-		id.HasLog = true // from here on a missing log is damage, and no longer a new folder
+	if err := f.updateIdentityLocked(func(id *Identity) error {
+		id.HasLog = true // from here on, a missing log means damage rather than a new directory
 		if !used {
-			id.Name, id.ClusterID = "", "" // of a founding or a join that came to nothing
+			id.Name, id.ClusterID = "", "" // left by a bootstrap or join that did not complete
 		}
 		return nil
 	}); err != nil {
@@ -96,22 +95,22 @@ func (f *Folder) openStores() (_ *stores, err error) {
 	return &stores{bolt: bolt, guard: g, Stores: raftlog.Stores{Log: newCache(g, f.cfg.CachedEntries), Stable: g, Snapshots: snapshotGuard{snaps, g, f.mu.damaged}}}, nil
 }
 
-// openBolt opens raft.db and says in words why it cannot.
+// openBolt opens raft.db and converts failures into operator errors.
 func (f *Folder) openBolt(opts *bbolt.Options) (bolt *raftboltdb.BoltStore, err error) {
-	err = f.trapped(func() (err error) {
+	err = f.trapPanics(func() (err error) {
 		bolt, err = raftboltdb.New(raftboltdb.Options{Path: f.path(logFile), BoltOptions: opts})
 		return err
 	})
 	return bolt, err
 }
 
-// explainBolt sorts the errors of bbolt.
+// explainBolt converts a bbolt error into an operator error. Unrecognized errors count as damage.
 func (f *Folder) explainBolt(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, berrors.ErrTimeout):
-		return newFault(ErrInUse, err, "%s is locked by another program. Stop that program and restart the node.", f.path(logFile))
+		return newOperatorError(ErrInUse, err, "%s is locked by another program. Stop that program and restart the node.", f.path(logFile))
 	case noSpace(err) || os.IsPermission(err):
 		return f.explain(err, "be written")
 	}

@@ -15,12 +15,11 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// trapped runs fn, which touches bbolt's mapping of raft.db, and turns what a damaged
-// file does to it into an error: panics of bbolt's own checks, and the memory fault of a
-// page behind the end of a truncated file, which would end the process otherwise. What
-// bbolt held at that moment stays held, so the folder must not be opened again by this
-// process.
-func (f *Folder) trapped(fn func() error) error {
+// trapPanics runs fn, which accesses bbolt's memory mapping of raft.db, and converts the effects of a damaged
+// file into errors. These are panics from bbolt's own checks, and memory faults beyond the end of a truncated
+// file, which would otherwise end the process. bbolt's locks may stay held after a panic, so this process must
+// not open the directory again.
+func (f *Folder) trapPanics(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		defer func() {
@@ -28,20 +27,20 @@ func (f *Folder) trapped(fn func() error) error {
 				done <- fmt.Errorf("%v", p)
 			}
 		}()
-		debug.SetPanicOnFault(true) // of this goroutine only
+		debug.SetPanicOnFault(true) // affects only this goroutine
 		done <- fn()
 	}()
 	return f.explainBolt(<-done)
 }
 
-// extent is what raft.db holds.
-type extent struct {
-	first, last uint64
+// logExtent summarizes the content of raft.db.
+type logExtent struct {
+	first, last uint64 // the last contiguous range of entries; 0 = none
 	term        uint64 // CurrentTerm, 0 = none
 }
 
-// checkLog reads every entry and every snapshot once. The log is opened for reading
-// only: a damaged file must not be written to.
+// checkLog reads and verifies the log and every snapshot. It opens raft.db read-only, so that a damaged file is
+// never modified. The caller holds f.mu.
 func (f *Folder) checkLog(snaps *raft.FileSnapshotStore) error {
 	st, err := os.Stat(f.path(logFile))
 	switch {
@@ -53,10 +52,10 @@ func (f *Folder) checkLog(snaps *raft.FileSnapshotStore) error {
 	case f.mu.id.HasLog:
 		return f.damaged(logFile, err, "is missing, but this node had a raft log")
 	default:
-		return nil // a new folder
+		return nil // a new directory
 	}
-	var ext extent
-	if err := f.trapped(func() (err error) {
+	var ext logExtent
+	if err := f.trapPanics(func() (err error) {
 		if ext, err = f.readBolt(); err != nil {
 			return err
 		}
@@ -67,8 +66,8 @@ func (f *Folder) checkLog(snaps *raft.FileSnapshotStore) error {
 	return f.checkSnapshots(snaps, ext)
 }
 
-// readBolt reads all keys and values that raft will read.
-func (f *Folder) readBolt() (ext extent, err error) {
+// readBolt walks all keys and values that Raft will read, and returns the extent of the log.
+func (f *Folder) readBolt() (ext logExtent, err error) {
 	db, err := bbolt.Open(f.path(logFile), 0o600, &bbolt.Options{Timeout: boltTimeout, ReadOnly: true})
 	if err != nil {
 		return ext, err
@@ -80,7 +79,7 @@ func (f *Folder) readBolt() (ext extent, err error) {
 			if f.mu.id.HasLog {
 				return errors.New("its buckets are missing")
 			}
-			return nil // a crash while it was made: nothing was confirmed
+			return nil // a crash during creation; nothing was acknowledged yet
 		}
 		if err := conf.ForEach(ext.checkValue); err != nil {
 			return err
@@ -90,8 +89,8 @@ func (f *Folder) readBolt() (ext extent, err error) {
 				return fmt.Errorf("a key of %d bytes among its entries", len(k))
 			}
 			index := decodeIndex(k)
-			// raft leaves a gap where it has taken the snapshot of another server. Whether ours
-			// reaches over it is seen when log and snapshots are compared.
+			// Raft leaves a gap where it has installed another server's snapshot. checkSnapshots
+			// verifies that a snapshot covers the gap.
 			if ext.first == 0 || index != ext.last+1 {
 				ext.first = index
 			}
@@ -101,8 +100,8 @@ func (f *Folder) readBolt() (ext extent, err error) {
 	})
 }
 
-// readEntries decodes all entries as raft will, checksums included.
-func (f *Folder) readEntries(ext extent) error {
+// readEntries decodes the entries in ext as Raft will, and verifies their checksums.
+func (f *Folder) readEntries(ext logExtent) error {
 	if ext.first == 0 {
 		return nil
 	}
@@ -124,7 +123,7 @@ func (f *Folder) readEntries(ext extent) error {
 		if err := unseal(&l); err != nil {
 			return fmt.Errorf("entry %d: %w", i, err)
 		}
-		if l.Term > ext.term { // raft stores a term before it takes entries of it
+		if l.Term > ext.term { // Raft stores a term before it accepts entries of that term
 			return fmt.Errorf("entry %d has term %d, and the last one that this node knew of is said to be %d", i, l.Term, ext.term)
 		}
 	}
@@ -138,8 +137,8 @@ func decodeIndex(k []byte) (n uint64) {
 	return n
 }
 
-// checkValue checks what is stored beside the entries: terms and votes.
-func (e *extent) checkValue(k, v []byte) error {
+// checkValue verifies a value of the stable store, such as a term or vote, and records the current term.
+func (e *logExtent) checkValue(k, v []byte) error {
 	val, err := unsealValue(k, v)
 	if err != nil {
 		return err
@@ -156,10 +155,10 @@ func (e *extent) checkValue(k, v []byte) error {
 	return nil
 }
 
-// checkSnapshots makes sure that snapshot and log join. A newest snapshot that cannot
-// be read is only a warning where the log reaches back behind the one before it: raft
-// takes that one then.
-func (f *Folder) checkSnapshots(snaps *raft.FileSnapshotStore, ext extent) error {
+// checkSnapshots verifies that the newest readable snapshot and the log are contiguous. A newer, damaged
+// snapshot causes only a warning if the log covers everything from the readable snapshot up to the damaged
+// one. Raft then starts from the readable one.
+func (f *Folder) checkSnapshots(snaps *raft.FileSnapshotStore, ext logExtent) error {
 	names, err := f.snapshotNames()
 	if err != nil {
 		return f.explain(err, "be read")
@@ -169,7 +168,7 @@ func (f *Folder) checkSnapshots(snaps *raft.FileSnapshotStore, ext extent) error
 		return f.explain(err, "be read")
 	}
 	readable := map[string]uint64{}
-	var base uint64 // index of the newest snapshot that can be read
+	var base uint64 // index of the newest readable snapshot
 	for _, m := range listed {
 		_, r, err := snaps.Open(m.ID)
 		if err != nil {
@@ -187,7 +186,7 @@ func (f *Folder) checkSnapshots(snaps *raft.FileSnapshotStore, ext extent) error
 			continue
 		}
 		if n, _ := fmt.Sscanf(name, "%d-%d-%d", &term, &index, &ms); n != 3 || index <= base {
-			continue // older than one that can be read, or not raft's
+			continue // not a Raft snapshot, or no newer than a readable one
 		}
 		if ext.first == 0 || ext.first > base+1 || ext.last < index {
 			return f.damaged(snapshotsDir+"/"+name, nil, "is damaged, and the raft log does not reach back behind it")

@@ -27,34 +27,34 @@ const (
 	probeFile    = "probe.tmp"
 )
 
-// Folder is a data folder that this process holds. Its methods may be called from any
-// goroutine.
+// Folder is a data directory that this process has locked. Its methods are safe for concurrent use.
 type Folder struct {
-	cfg  Config
-	log  *slog.Logger
-	lock *os.File
+	cfg  Config       // immutable, with defaults applied and an absolute Dir
+	log  *slog.Logger // immutable
+	lock *os.File     // holds the flock; set by open and closed by Close
 
+	// mu guards the fields in it, and serializes writes of identity.json and peers.json.
 	mu struct {
 		sync.Mutex
-		id      Identity
-		stores  *stores // nil before Stores and after Close
-		closed  bool
-		peers   string   // as written last
-		damaged []string // Raft snapshots that Stores skipped
+		id      Identity // as stored in identity.json
+		stores  *stores  // nil before Stores and after Close
+		closed  bool     // Close has been called
+		peers   string   // the content that this process last wrote to peers.json
+		damaged []string // IDs of the damaged Raft snapshots that Stores skipped
 	}
-	format atomic.Int64 // of identity.json; changes under mu
-	space  space
-	name   atomic.Value // string, of the node: as in mu.id, for who may hold the lock or not
+	format atomic.Int64 // the format in identity.json; after Open it changes only under mu
+	space  space        // synchronizes itself
+	name   atomic.Value // mu.id.Name as a string, for error texts that are built with or without mu
 }
 
-// Open opens the folder with the default Config.
+// Open opens a data directory with the default Config.
 func Open(dir string, logger *slog.Logger) (*Folder, error) {
 	return OpenConfig(Config{Dir: dir, Logger: logger})
 }
 
-// OpenConfig makes the folder if need be, takes its lock and reads or writes its
-// identity. Errors are ErrInUse, ErrReadOnly, ErrNoSpace, ErrCorrupt, ErrFormat and
-// ErrPath. Close must be called.
+// OpenConfig creates the directory if necessary, locks it, and reads or creates its identity. Errors wrap
+// ErrInUse, ErrReadOnly, ErrNoSpace, ErrCorrupt, ErrFormat or ErrPath where one applies. The caller must call
+// Close.
 func OpenConfig(cfg Config) (*Folder, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func (f *Folder) open() error {
 	if err := f.takeLock(); err != nil {
 		return err
 	}
-	// Find out now, and not at the first term, that nothing can be written.
+	// Detect an unwritable directory at startup, before Raft panics on writing its first term.
 	if err := f.probe(); err != nil {
 		return err
 	}
@@ -95,11 +95,11 @@ func (f *Folder) open() error {
 		return err
 	}
 	f.checkSpace()
-	f.fillBallast()
+	f.ensureBallast()
 	return nil
 }
 
-// takeLock holds the folder for as long as this process lives.
+// takeLock locks the directory until Close or the end of the process.
 func (f *Folder) takeLock() error {
 	lock, err := os.OpenFile(f.path(lockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -108,20 +108,21 @@ func (f *Folder) takeLock() error {
 	f.lock = lock
 	err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return newFault(ErrInUse, err, "The data directory %s is in use by another process%s. Stop that process, or choose another --data.",
-			f.cfg.Dir, holder(lock))
+		return newOperatorError(ErrInUse, err, "The data directory %s is in use by another process%s. Stop that process, or choose another --data.",
+			f.cfg.Dir, lockHolder(lock))
 	}
 	if err != nil {
 		return f.explain(err, "be locked")
 	}
-	// The pid is for people only; a full disk must not be the reason for another error.
+	// The PID is only for error messages, so a failure to write it, as on a full disk, is ignored.
 	if err := lock.Truncate(0); err == nil {
 		_, _ = lock.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0)
 	}
 	return nil
 }
 
-func holder(lock *os.File) string {
+// lockHolder returns " (pid N)" for the process named in the lock file, or "" if there is none.
+func lockHolder(lock *os.File) string {
 	raw, _ := io.ReadAll(io.LimitReader(lock, 32))
 	if pid, err := strconv.Atoi(strings.TrimSpace(string(raw))); err == nil {
 		return fmt.Sprintf(" (pid %d)", pid)
@@ -129,7 +130,7 @@ func holder(lock *os.File) string {
 	return ""
 }
 
-// probe writes and syncs some bytes.
+// probe checks that the directory is writable by writing, syncing and removing a small file.
 func (f *Folder) probe() error {
 	p, err := os.OpenFile(f.path(probeFile), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -146,27 +147,27 @@ func (f *Folder) probe() error {
 	return nil
 }
 
-// explain turns an error of the operating system into one for an operator.
+// explain converts an operating system error into an operator error. what completes "the directory cannot".
 func (f *Folder) explain(err error, what string) error {
 	switch {
 	case noSpace(err):
-		return newFault(ErrNoSpace, err, "No space is left on the disk of the data directory %s. Free disk space and restart the node.", f.cfg.Dir)
+		return newOperatorError(ErrNoSpace, err, "No space is left on the disk of the data directory %s. Free disk space and restart the node.", f.cfg.Dir)
 	case errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS):
-		return newFault(ErrReadOnly, err, "The data directory %s cannot %s (%v). Grant this user write permission, or choose another --data.",
+		return newOperatorError(ErrReadOnly, err, "The data directory %s cannot %s (%v). Grant this user write permission, or choose another --data.",
 			f.cfg.Dir, what, reason(err))
 	case errors.Is(err, syscall.ENOTDIR) || errors.Is(err, syscall.EEXIST):
-		return newFault(ErrPath, err, "%s or one of its parents is not a directory. Choose another --data.", f.cfg.Dir)
+		return newOperatorError(ErrPath, err, "%s or one of its parents is not a directory. Choose another --data.", f.cfg.Dir)
 	}
 	return fmt.Errorf("data directory %s cannot %s: %w", f.cfg.Dir, what, err)
 }
 
-// damaged is the error of a file that cannot be trusted.
+// damaged returns an ErrCorrupt error for a file. The format string how describes the damage.
 func (f *Folder) damaged(file string, cause error, how string, args ...any) error {
-	return newFault(ErrCorrupt, cause, "%s %s. Move the directory %s away and rejoin with an empty directory; under another name, also run kvcluster remove %s on another node.",
+	return newOperatorError(ErrCorrupt, cause, "%s %s. Move the directory %s away and rejoin with an empty directory; under another name, also run kvcluster remove %s on another node.",
 		f.path(file), fmt.Sprintf(how, args...), f.cfg.Dir, f.nameOr("NAME"))
 }
 
-// nameOr returns the name of the node, or another text when it has none yet.
+// nameOr returns the node's name, or other if it has none yet.
 func (f *Folder) nameOr(other string) string {
 	if name, _ := f.name.Load().(string); name != "" {
 		return name
@@ -178,7 +179,7 @@ func noSpace(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// reason is the innermost text of an error, without the path that the sentence has.
+// reason strips the path from an fs.PathError, for messages that already name it.
 func reason(err error) error {
 	var p *fs.PathError
 	if errors.As(err, &p) {
@@ -189,10 +190,10 @@ func reason(err error) error {
 
 func (f *Folder) path(name string) string { return filepath.Join(f.cfg.Dir, name) }
 
-// Dir returns the absolute path of the folder.
+// Dir returns the absolute path of the directory.
 func (f *Folder) Dir() string { return f.cfg.Dir }
 
-// Close closes the stores, which raft must not use any more, and gives the folder free.
+// Close closes the stores and unlocks the directory. Raft must have stopped using the stores.
 func (f *Folder) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
