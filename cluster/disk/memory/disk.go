@@ -15,39 +15,40 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/disk"
 )
 
-// ErrKilled is what a process gets that was killed.
+// ErrKilled is returned by operations of a process that has been killed or has closed its directory.
 var ErrKilled = errors.New("process killed")
 
-// keptSnapshots as in package disk.
+// keptSnapshots matches the constant in package disk.
 const keptSnapshots = 2
 
-// Disk is what outlives a process. Its methods may be called from any goroutine.
+// Disk is the simulated storage that outlives a process. Its methods are safe for concurrent use.
 type Disk struct {
+	// mu guards the fields in it. It is never held during a delay.
 	mu struct {
 		sync.Mutex
 		content
-		synced *content // what a Kill goes back to, while lying; nil: content
-		folder *Folder  // of the process that runs; nil: none
-		rng    *rand.Rand
-		delay  time.Duration
-		later  time.Duration // see SetFileDelay
-		full   bool
-		low    bool
-		lying  bool
-		stats  Stats
+		synced    *content      // on a lying disk, the state that Kill restores; nil = same as content
+		dir       *Folder       // the running process's handle; nil = none
+		rng       *rand.Rand    // decides whether an interrupted write survives
+		syncDelay time.Duration // see SetSyncDelay
+		fileDelay time.Duration // see SetFileDelay
+		full      bool          // see SetFull
+		low       bool          // see SetLow
+		lying     bool          // see SetLying
+		stats     Stats
 	}
 }
 
-// content is what is written.
+// content is the data stored on a Disk.
 type content struct {
-	id        disk.Identity
-	peers     []string
-	logs      map[uint64]raft.Log
-	low, high uint64
-	kv        map[string][]byte
-	num       map[string]uint64
-	snaps     []snap            // newest first
-	files     map[string][]byte // as they were synced last; what is in one is never changed
+	id                    disk.Identity
+	peers                 []string
+	logs                  map[uint64]raft.Log // Raft log entries by index
+	firstIndex, lastIndex uint64              // bounds of logs; 0 = empty
+	kv                    map[string][]byte   // values of the stable store
+	num                   map[string]uint64   // numbers of the stable store
+	snaps                 []snap              // Raft snapshots, newest first
+	files                 map[string][]byte   // as of their last Sync; the byte slices are immutable
 }
 
 type snap struct {
@@ -62,14 +63,14 @@ func (c *content) clone() *content {
 	return &d
 }
 
-// Stats count what happened to a Disk.
+// Stats counts the events of a Disk.
 type Stats struct {
 	Opened, Killed int
 	Writes         int
-	Lost, Kept     int // writes under way at a Kill
+	Lost, Kept     int // writes in progress at a Kill, by outcome
 }
 
-// New returns an empty disk. The seed decides about writes that a Kill interrupts.
+// New returns an empty disk. The seed determines the outcome of writes that a Kill interrupts.
 func New(serverID string, seed uint64) *Disk {
 	d := &Disk{}
 	d.mu.content = content{
@@ -79,66 +80,66 @@ func New(serverID string, seed uint64) *Disk {
 	return d
 }
 
-// Open gives the disk to a process. It fails with disk.ErrInUse while another has it.
+// Open opens the disk for a new process. It fails with disk.ErrInUse while another process has it open.
 func (d *Disk) Open() (*Folder, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.folder != nil {
+	if d.mu.dir != nil {
 		return nil, fmt.Errorf("memory disk %s: %w", d.mu.id.ServerID, disk.ErrInUse)
 	}
-	f := &Folder{disk: d, dead: make(chan struct{}), turn: make(chan struct{}, 1)}
-	d.mu.folder = f
+	f := &Folder{disk: d, dead: make(chan struct{}), writeLock: make(chan struct{}, 1)}
+	d.mu.dir = f
 	d.mu.stats.Opened++
 	return f, nil
 }
 
-// Kill ends the process that has the disk, as a crash of its machine does.
+// Kill simulates a machine crash of the process that has the disk open.
 func (d *Disk) Kill() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.folder == nil {
+	if d.mu.dir == nil {
 		return
 	}
-	close(d.mu.folder.dead)
-	d.mu.folder = nil
+	close(d.mu.dir.dead)
+	d.mu.dir = nil
 	d.mu.stats.Killed++
 	if d.mu.synced != nil {
 		d.mu.content, d.mu.synced = *d.mu.synced, nil
 	}
 }
 
-// SetSyncDelay makes every write take that long.
+// SetSyncDelay sets the duration of every write.
 func (d *Disk) SetSyncDelay(delay time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.mu.delay = delay
+	d.mu.syncDelay = delay
 }
 
-// SetFileDelay makes every file of the node's own take that long, as a big one does. Entries and
-// terms are written meanwhile.
+// SetFileDelay adds a delay to each Sync of a file in Files, to simulate a large index snapshot. It does not
+// block writes of entries and terms.
 func (d *Disk) SetFileDelay(delay time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.mu.later = delay
+	d.mu.fileDelay = delay
 }
 
-// SetFull makes entries and snapshots fail with disk.ErrNoSpace. Terms and votes still
-// find room, as they do in a Folder with a ballast. A full disk is low too.
+// SetFull makes writes of entries, snapshots, files and peers fail with disk.ErrNoSpace. Terms and votes still
+// succeed, as they do with the ballast of a real directory. A full disk also reports LowSpace.
 func (d *Disk) SetFull(full bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.full = full
 }
 
-// SetLow makes LowSpace true.
+// SetLow sets whether LowSpace reports true while the disk is not full.
 func (d *Disk) SetLow(low bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.low = low
 }
 
-// SetLying makes a Kill take back everything that is written from now on and not
-// followed by Sync.
+// SetLying makes the disk acknowledge writes before they are durable: Kill then reverts all later writes that
+// were not followed by Sync.
 func (d *Disk) SetLying(lying bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -148,21 +149,21 @@ func (d *Disk) SetLying(lying bool) {
 	}
 }
 
-// Sync makes everything written so far survive on a lying disk.
+// Sync makes all writes so far durable on a lying disk.
 func (d *Disk) Sync() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.synced = nil
 }
 
-// Stats returns what has happened so far.
+// Stats returns the current counters.
 func (d *Disk) Stats() Stats {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.mu.stats
 }
 
-// errFull is what a full disk says.
+// errFull is the error of a full disk. It wraps disk.ErrNoSpace and ENOSPC.
 type errFull struct{}
 
 func (errFull) Error() string   { return "memory disk full" }

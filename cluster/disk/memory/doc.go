@@ -1,22 +1,24 @@
-// Package memory is the twin of a data folder without files, for simulations: a Disk
-// that outlives processes, and a Folder for each process that opens it. It waits on
-// channels and timers only, so it runs in a testing/synctest bubble.
+// Package memory is an in-memory fake of a node's data directory (package disk), for simulations. A Disk
+// outlives processes, and Disk.Open returns a handle for one process. The package blocks only on channels and
+// timers, so it works in a testing/synctest bubble.
 //
-// # What survives
+// A write takes the handle's write lock, waits for the sync delay, and then changes the content under Disk.mu.
+// Reads take only Disk.mu.
 //
-// A write is on the disk when its call returns, and not before: with SetSyncDelay a call
-// takes that long, and a Kill in the middle of it leaves the write there or not, as a coin
-// decides, as a whole, like a transaction of bbolt. Writes of one Folder come one after
-// another. A snapshot is there when its sink has been closed. Of other files (Files) only
-// what was synced is there, also while the process lives.
+// # Durability
 //
-// SetLying makes a disk that says "done" too early: a Kill takes back everything since
-// Sync. raft is not safe on such a disk; it is for tests that must be able to fail.
+// A write becomes durable when its call returns, and not earlier. SetSyncDelay sets how long a call takes. If
+// Kill interrupts it, the write is kept or lost at random, but always as a whole, like a bbolt transaction.
+// The writes of one process are serialized. A Raft snapshot exists once its sink is closed. For other files
+// (Files), only synced data is visible, even while the process runs.
+//
+// SetLying makes the disk acknowledge writes too early, so that Kill reverts everything since the last Sync.
+// Raft is not safe on such a disk. It exists to show that durability tests can fail.
 //
 // # A killed process
 //
-// Kill ends a Folder at once: its reads and writes fail with ErrKilled. Only the term is
-// taken without effect, and entries of the log can be read, because raft panics when it
-// cannot, and here that would be the end of the simulation instead of one process. So cut the process off from its
-// network before Kill, and stop its raft after it.
+// Kill invalidates the process's handle immediately, and its reads and writes fail with ErrKilled. There are
+// two exceptions: writing the term succeeds without effect, and log entries stay readable. Raft panics if
+// either fails, which would end the whole simulation instead of one process. Callers must therefore disconnect
+// the process from the network before Kill, and stop its Raft instance afterwards.
 package memory

@@ -28,7 +28,7 @@ func save(f snapshot.Folder, slots int) error {
 	return err
 }
 
-// load returns how many slots the snapshot has.
+// load loads the snapshot and returns its number of slots.
 func load(t *testing.T, f snapshot.Folder) int {
 	t.Helper()
 	x := reference.New(reference.Config{})
@@ -41,35 +41,35 @@ func load(t *testing.T, f snapshot.Folder) int {
 	return len(l.Slots)
 }
 
-// Files are the same to a snapshot here and in a real folder.
+// The fake and a real directory behave the same for index snapshots.
 func TestFiles(t *testing.T) {
 	f, _ := mustOpen(t, New("s", 1))
-	for name, folder := range map[string]snapshot.Folder{"memory": f.Files(), "files": snapshot.Dir(t.TempDir())} {
+	for name, dir := range map[string]snapshot.Folder{"memory": f.Files(), "files": snapshot.Dir(t.TempDir())} {
 		t.Run(name, func(t *testing.T) {
-			if _, err := folder.Open("x"); !errors.Is(err, fs.ErrNotExist) {
+			if _, err := dir.Open("x"); !errors.Is(err, fs.ErrNotExist) {
 				t.Error(err)
 			}
-			if err := errors.Join(folder.Remove("x"), folder.Rename("x", "y")); !errors.Is(err, fs.ErrNotExist) {
+			if err := errors.Join(dir.Remove("x"), dir.Rename("x", "y")); !errors.Is(err, fs.ErrNotExist) {
 				t.Error(err)
 			}
-			if n := load(t, folder); n != 0 {
+			if n := load(t, dir); n != 0 {
 				t.Errorf("%d slots without a file", n)
 			}
-			if err := save(folder, 1); err != nil {
+			if err := save(dir, 1); err != nil {
 				t.Fatal(err)
 			}
-			if n := load(t, folder); n != 1 {
+			if n := load(t, dir); n != 1 {
 				t.Errorf("%d slots, want 1", n)
 			}
-			w, err := folder.Create("x")
+			w, err := dir.Create("x")
 			if err != nil {
 				t.Fatal(err)
 			}
 			_, err = io.WriteString(w, "text")
-			if err := errors.Join(err, w.Sync(), w.Close(), folder.Rename("x", "y")); err != nil {
+			if err := errors.Join(err, w.Sync(), w.Close(), dir.Rename("x", "y")); err != nil {
 				t.Fatal(err)
 			}
-			in, err := folder.Open("y")
+			in, err := dir.Open("y")
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -81,8 +81,8 @@ func TestFiles(t *testing.T) {
 	}
 }
 
-// A file outlives a kill as it was synced, a dead process writes nothing, and what is damaged
-// is not used.
+// After a kill, a file has its last synced content and the killed process cannot write. A damaged snapshot is
+// not loaded.
 func TestFilesOutliveProcess(t *testing.T) {
 	d := New("s", 1)
 	if d.Damage(snapshot.FileName, 0, false) {
@@ -112,15 +112,15 @@ func TestFilesOutliveProcess(t *testing.T) {
 	if got, _ := io.ReadAll(in); len(got) != 0 {
 		t.Errorf("%q was never synced", got)
 	}
-	for i, cut := range []bool{false, true} {
+	for i, truncate := range []bool{false, true} {
 		if err := save(f.Files(), 1); err != nil {
 			t.Fatal(err)
 		}
-		if !d.Damage(snapshot.FileName, 12345+uint64(i), cut) {
+		if !d.Damage(snapshot.FileName, 12345+uint64(i), truncate) {
 			t.Fatal("nothing to damage")
 		}
 		if n := load(t, f.Files()); n != 0 || !slices.Contains(d.Names(), snapshot.BadName) {
-			t.Errorf("cut %t: %d slots of a damaged file, files %v", cut, n, d.Names())
+			t.Errorf("cut %t: %d slots of a damaged file, files %v", truncate, n, d.Names())
 		}
 	}
 }

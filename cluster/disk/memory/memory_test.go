@@ -19,8 +19,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-// folder is what a node needs of its data folder; both kinds have it.
-type folder interface {
+// dataDir is the interface that a node needs. The real directory and the fake both implement it.
+type dataDir interface {
 	Identity() disk.Identity
 	SetName(string) error
 	SetClusterID(string) error
@@ -33,20 +33,19 @@ type folder interface {
 }
 
 var (
-	_ folder = (*Folder)(nil)
-	_ folder = (*disk.Folder)(nil)
+	_ dataDir = (*Folder)(nil)
+	_ dataDir = (*disk.Folder)(nil)
 )
 
-// Thirty histories are enough for every run: each syncs real files. -rapid.checks asks
-// for more.
+// Each history syncs real files, so the default is only 30 of them. Pass -rapid.checks for more.
 func init() { _ = flag.Set("rapid.checks", "30") }
 
-// The twin does what a folder with files does, for random writes and restarts.
-func TestSameAsFiles(t *testing.T) {
+// The fake behaves like a real directory under random writes and restarts.
+func TestMatchesRealDirectory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		dir := rapidDir(t)
 		mem := New("", 1)
-		var a, b folder
+		var a, b dataDir
 		var sa, sb raftlog.Stores
 		open := func() {
 			f, err := disk.OpenConfig(disk.Config{Dir: dir, Ballast: -1, LowBelow: -1, Reserve: -1, CachedEntries: 3})
@@ -117,7 +116,7 @@ func TestSameAsFiles(t *testing.T) {
 		name := rapid.SampledFrom([]string{"CurrentTerm", "LastVoteTerm", "x"})
 		word := rapid.SampledFrom([]string{"a", "b"})
 		next, base := uint64(1), uint64(0) // next entry, index of the newest snapshot
-		// Raft notes a term before it stores an entry of it; a folder without is damaged.
+		// Raft stores a term before any entry of that term. A directory without it counts as damaged.
 		const term = 3
 		same("term", nil, nil, sa.Stable.SetUint64([]byte("CurrentTerm"), term), sb.Stable.SetUint64([]byte("CurrentTerm"), term))
 		for range rapid.IntRange(1, 25).Draw(t, "steps") {
@@ -129,7 +128,7 @@ func TestSameAsFiles(t *testing.T) {
 					next++
 				}
 				same("store", nil, nil, sa.Log.StoreLogs(logs), sb.Log.StoreLogs(logs))
-			case 2: // entries that another leader has otherwise
+			case 2: // truncate entries that conflict with a new leader
 				if next > base+1 {
 					next = rapid.Uint64Range(base+1, next-1).Draw(t, "from")
 					same("delete", nil, nil, sa.Log.DeleteRange(next, 1<<40), sb.Log.DeleteRange(next, 1<<40))
@@ -235,8 +234,8 @@ func mustOpen(t *testing.T, d *Disk) (*Folder, raftlog.Stores) {
 	return f, s
 }
 
-// A confirmed write survives a kill; one under way is there or not, as a whole; a later
-// one is not there.
+// A completed write survives a kill. A write in progress is kept or lost as a whole, and a later write is
+// lost.
 func TestKillInTheMiddle(t *testing.T) {
 	kept, lost := 0, 0
 	for seed := range uint64(40) {
@@ -254,7 +253,7 @@ func TestKillInTheMiddle(t *testing.T) {
 			done := make(chan error, 2)
 			go func() { done <- s.Log.StoreLogs([]*raft.Log{entry(3), entry(4)}) }()
 			synctest.Wait()
-			go func() { done <- s.Log.StoreLog(entry(5)) }() // waits for its turn
+			go func() { done <- s.Log.StoreLog(entry(5)) }() // blocks on the write lock
 			synctest.Wait()
 			time.Sleep(5 * time.Millisecond)
 			d.Kill()
@@ -318,7 +317,7 @@ func TestOneProcess(t *testing.T) {
 		t.Errorf("%+v, %v", id, f.HasData())
 	}
 	d.Kill()
-	if err := f.Close(); err != nil { // a zombie must not close its successor
+	if err := f.Close(); err != nil { // closing a killed handle must not affect a later process
 		t.Error(err)
 	}
 	g, _ := mustOpen(t, d)
@@ -387,8 +386,8 @@ func TestLyingDisk(t *testing.T) {
 	}
 }
 
-// What a caller does with its buffers later does not change the disk.
-func TestCopies(t *testing.T) {
+// The stores clone their input, so that a caller may reuse its buffers.
+func TestStoresCloneTheirInput(t *testing.T) {
 	d := New("s", 1)
 	_, s := mustOpen(t, d)
 	l, v := entry(1), []byte("value")

@@ -17,8 +17,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// trio is three servers of the log on disks in memory.
-type trio struct {
+// raftCluster is three Raft servers on in-memory disks.
+type raftCluster struct {
 	t     *testing.T
 	disks map[string]*Disk
 	mu    sync.Mutex // guards logs
@@ -26,7 +26,7 @@ type trio struct {
 	trans map[string]*raft.InmemTransport
 }
 
-func (r *trio) start(id string) {
+func (r *raftCluster) start(id string) {
 	r.t.Helper()
 	_, s := mustOpen(r.t, r.disks[id])
 	_, tr := raft.NewInmemTransport(raft.ServerAddress(id))
@@ -47,14 +47,14 @@ func (r *trio) start(id string) {
 }
 
 // running returns the servers that have not been killed.
-func (r *trio) running() map[string]*raftlog.Log {
+func (r *raftCluster) running() map[string]*raftlog.Log {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return maps.Clone(r.logs)
 }
 
-// kill cuts a server off, kills its disk and stops what is left of it, in this order.
-func (r *trio) kill(id string) {
+// kill disconnects a server, kills its disk and stops its Raft instance, in that order.
+func (r *raftCluster) kill(id string) {
 	r.t.Helper()
 	r.trans[id].DisconnectAll()
 	for other, o := range r.trans {
@@ -74,7 +74,7 @@ func (r *trio) kill(id string) {
 }
 
 // Forward implements raftlog.Forwarder.
-func (r *trio) Forward(ctx context.Context, leader raft.ServerID, raw []byte) (state.Result, error) {
+func (r *raftCluster) Forward(ctx context.Context, leader raft.ServerID, raw []byte) (state.Result, error) {
 	if l := r.running()[string(leader)]; l != nil {
 		return l.Serve(ctx, raw)
 	}
@@ -86,8 +86,8 @@ func register(n int) state.Command {
 		Instance: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://127.0.0.1:%d", n)}}}
 }
 
-// propose tries a command at any server for a while.
-func (r *trio) propose(n int) bool {
+// propose retries a command on all running servers, and reports whether it was committed.
+func (r *raftCluster) propose(n int) bool {
 	for range 40 {
 		for _, l := range r.running() {
 			ctx, cancel := context.WithTimeout(r.t.Context(), 10*time.Second)
@@ -102,11 +102,11 @@ func (r *trio) propose(n int) bool {
 	return false
 }
 
-// run kills servers at random, one at a time and then all at once, and returns how many
-// confirmed commands were lost.
+// run repeatedly kills and restarts one server or all of them, at random moments. It returns the number of
+// committed commands that are missing afterwards, summed over the servers.
 func run(t *testing.T, seed uint64, lying bool) (lost int) {
 	rng := rand.New(rand.NewPCG(seed, 9))
-	r := &trio{t: t, disks: map[string]*Disk{}, logs: map[string]*raftlog.Log{}, trans: map[string]*raft.InmemTransport{}}
+	r := &raftCluster{t: t, disks: map[string]*Disk{}, logs: map[string]*raftlog.Log{}, trans: map[string]*raft.InmemTransport{}}
 	ids := []string{"a", "b", "c"}
 	for i, id := range ids {
 		r.disks[id] = New(id, seed*3+uint64(i))
@@ -146,9 +146,9 @@ func run(t *testing.T, seed uint64, lying bool) (lost int) {
 		}
 		victims := ids[step%3 : step%3+1]
 		if step%4 == 3 {
-			victims = ids // the power fails
+			victims = ids // a power failure
 		}
-		go r.propose(1000 + step) // under way when it happens
+		go r.propose(1000 + step) // in flight during the kill
 		time.Sleep(time.Duration(rng.IntN(30)) * time.Millisecond)
 		synctest.Wait()
 		for _, id := range victims {
@@ -157,7 +157,7 @@ func run(t *testing.T, seed uint64, lying bool) (lost int) {
 		for _, id := range victims {
 			r.start(id)
 		}
-		time.Sleep(12 * time.Second) // the one under way gives up
+		time.Sleep(12 * time.Second) // lets the proposal in flight time out
 	}
 	if len(confirmed) < 20 && !lying {
 		t.Errorf("seed %d: only %d commands were confirmed", seed, len(confirmed))
@@ -180,9 +180,9 @@ func run(t *testing.T, seed uint64, lying bool) (lost int) {
 	return lost
 }
 
-// What the log confirmed survives any kill, also of all servers in one moment; on disks
-// that lie it does not, so this test can fail.
-func TestConfirmedSurvives(t *testing.T) {
+// Committed commands survive any kill, even of all servers at once. They do not survive on lying disks, which
+// shows that the test can fail.
+func TestCommittedCommandsSurviveKills(t *testing.T) {
 	lies := 0
 	for seed := range uint64(4) {
 		synctest.Test(t, func(t *testing.T) {

@@ -21,18 +21,18 @@ func (s logStore) Full() bool {
 
 // FirstIndex implements raft.LogStore.
 func (s logStore) FirstIndex() (i uint64, err error) {
-	err = s.f.read(func(c *content) error { i = c.low; return nil })
+	err = s.f.read(func(c *content) error { i = c.firstIndex; return nil })
 	return i, err
 }
 
 // LastIndex implements raft.LogStore.
 func (s logStore) LastIndex() (i uint64, err error) {
-	err = s.f.read(func(c *content) error { i = c.high; return nil })
+	err = s.f.read(func(c *content) error { i = c.lastIndex; return nil })
 	return i, err
 }
 
-// GetLog implements raft.LogStore. A killed process can still read what is there: raft
-// panics when it cannot read an entry that it is about to apply.
+// GetLog implements raft.LogStore. It also works for a killed process, because Raft panics if it cannot read an
+// entry that it is about to apply.
 func (s logStore) GetLog(index uint64, log *raft.Log) error {
 	d := s.f.disk
 	d.mu.Lock()
@@ -48,7 +48,7 @@ func (s logStore) GetLog(index uint64, log *raft.Log) error {
 // StoreLog implements raft.LogStore.
 func (s logStore) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs implements raft.LogStore: all of them or none.
+// StoreLogs implements raft.LogStore. It stores the entries atomically.
 func (s logStore) StoreLogs(logs []*raft.Log) error {
 	copies := make([]raft.Log, len(logs))
 	for i, l := range logs {
@@ -59,10 +59,10 @@ func (s logStore) StoreLogs(logs []*raft.Log) error {
 	return s.f.write(true, func(c *content) error {
 		for _, l := range copies {
 			c.logs[l.Index] = l
-			if c.low == 0 || l.Index < c.low {
-				c.low = l.Index
+			if c.firstIndex == 0 || l.Index < c.firstIndex {
+				c.firstIndex = l.Index
 			}
-			c.high = max(c.high, l.Index)
+			c.lastIndex = max(c.lastIndex, l.Index)
 		}
 		return nil
 	})
@@ -71,16 +71,16 @@ func (s logStore) StoreLogs(logs []*raft.Log) error {
 // DeleteRange implements raft.LogStore.
 func (s logStore) DeleteRange(first, last uint64) error {
 	return s.f.write(false, func(c *content) error {
-		for i := max(first, c.low); i <= min(last, c.high); i++ {
+		for i := max(first, c.firstIndex); i <= min(last, c.lastIndex); i++ {
 			delete(c.logs, i)
 		}
 		switch {
-		case first <= c.low && last >= c.high:
-			c.low, c.high = 0, 0
-		case first <= c.low:
-			c.low = max(c.low, last+1)
-		case last >= c.high:
-			c.high = min(c.high, first-1)
+		case first <= c.firstIndex && last >= c.lastIndex:
+			c.firstIndex, c.lastIndex = 0, 0
+		case first <= c.firstIndex:
+			c.firstIndex = max(c.firstIndex, last+1)
+		case last >= c.lastIndex:
+			c.lastIndex = min(c.lastIndex, first-1)
 		}
 		return nil
 	})
@@ -88,7 +88,7 @@ func (s logStore) DeleteRange(first, last uint64) error {
 
 type stableStore struct{ f *Folder }
 
-// errNotFound has the text that raft expects.
+// errNotFound has the text by which Raft recognizes a missing key.
 var errNotFound = errors.New("not found")
 
 // Set implements raft.StableStore.
@@ -115,7 +115,7 @@ func (s stableStore) SetUint64(key []byte, val uint64) error {
 	name := string(key)
 	err := s.f.write(false, func(c *content) error { c.num[name] = val; return nil })
 	if name == "CurrentTerm" && errors.Is(err, ErrKilled) {
-		return nil // see the package: raft would panic
+		return nil // Raft would panic; see the package comment
 	}
 	return err
 }
@@ -174,12 +174,12 @@ func (s snapshotStore) Create(version raft.SnapshotVersion, index, term uint64, 
 	})
 }
 
-// sink collects a snapshot until it is closed.
+// sink buffers a Raft snapshot until Close. It belongs to one goroutine.
 type sink struct {
-	f    *Folder
-	meta raft.SnapshotMeta
-	buf  bytes.Buffer
-	over bool
+	f        *Folder
+	meta     raft.SnapshotMeta
+	buf      bytes.Buffer
+	finished bool // closed or canceled
 }
 
 // ID implements raft.SnapshotSink.
@@ -190,16 +190,16 @@ func (k *sink) Write(b []byte) (int, error) { return k.buf.Write(b) }
 
 // Cancel implements raft.SnapshotSink.
 func (k *sink) Cancel() error {
-	k.over = true
+	k.finished = true
 	return nil
 }
 
-// Close puts the snapshot on the disk.
+// Close writes the snapshot to the disk, unless it was canceled.
 func (k *sink) Close() error {
-	if k.over {
+	if k.finished {
 		return nil
 	}
-	k.over = true
+	k.finished = true
 	k.meta.Size = int64(k.buf.Len())
 	return k.f.write(true, func(c *content) error {
 		c.snaps = append([]snap{{k.meta, k.buf.Bytes()}}, c.snaps...)

@@ -12,35 +12,35 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-// Folder is a Disk in the hands of one process. It has the methods of disk.Folder.
+// Folder is one process's handle to a Disk. It mirrors the methods of disk.Folder. Its fields are immutable.
 type Folder struct {
-	disk *Disk
-	dead chan struct{} // closed by Kill and Close
-	turn chan struct{} // held by the one that writes; a channel, because it is held over a wait
+	disk      *Disk
+	dead      chan struct{} // closed by Kill or Close
+	writeLock chan struct{} // serializes writes; a channel, because it is held during the sync delay
 }
 
-// read calls fn under the disk's lock unless the process is dead.
+// read calls fn under the disk's lock, or returns ErrKilled if the process has ended.
 func (f *Folder) read(fn func(*content) error) error {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
-	if f.disk.mu.folder != f {
+	if f.disk.mu.dir != f {
 		return ErrKilled
 	}
 	return fn(&f.disk.mu.content)
 }
 
-// write does the same when the sync delay is over. needsRoom is for what a full disk
-// refuses.
-func (f *Folder) write(needsRoom bool, fn func(*content) error) error {
+// write is like read, but first waits for earlier writes and the sync delay. With needsSpace, it fails on a
+// full disk.
+func (f *Folder) write(needsSpace bool, fn func(*content) error) error {
 	select {
-	case f.turn <- struct{}{}:
+	case f.writeLock <- struct{}{}:
 	case <-f.dead:
 		return ErrKilled
 	}
-	defer func() { <-f.turn }()
+	defer func() { <-f.writeLock }()
 	d := f.disk
 	d.mu.Lock()
-	delay, alive := d.mu.delay, d.mu.folder == f
+	delay, alive := d.mu.syncDelay, d.mu.dir == f
 	d.mu.Unlock()
 	if !alive {
 		return ErrKilled
@@ -56,19 +56,19 @@ func (f *Folder) write(needsRoom bool, fn func(*content) error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
-	case d.mu.folder != f:
+	case d.mu.dir != f:
 		return f.interruptedLocked(delay, fn)
-	case d.mu.full && needsRoom:
+	case d.mu.full && needsSpace:
 		return errFull{}
 	}
 	return d.putLocked(fn)
 }
 
-// interruptedLocked decides about a write that was under way at a Kill. The disk may
-// have a new process already; then the write was before it or never.
+// interruptedLocked decides whether a write that Kill interrupted survives. The write is lost if a new process
+// has opened the disk, because it must not take effect after that process has started.
 func (f *Folder) interruptedLocked(delay time.Duration, fn func(*content) error) error {
 	d := f.disk
-	if delay == 0 || d.mu.folder != nil || d.mu.lying || d.mu.full || d.mu.rng.IntN(2) == 0 {
+	if delay == 0 || d.mu.dir != nil || d.mu.lying || d.mu.full || d.mu.rng.IntN(2) == 0 {
 		d.mu.stats.Lost++
 		return ErrKilled
 	}
@@ -85,19 +85,19 @@ func (d *Disk) putLocked(fn func(*content) error) error {
 	return fn(&d.mu.content)
 }
 
-// Identity as in disk.Folder.
+// Identity mirrors disk.Folder.Identity.
 func (f *Folder) Identity() (id disk.Identity) {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
 	return f.disk.mu.id
 }
 
-// SetName as in disk.Folder.
+// SetName mirrors disk.Folder.SetName.
 func (f *Folder) SetName(name string) error {
 	return f.write(false, func(c *content) error { return setOnce(&c.id.Name, name) })
 }
 
-// SetClusterID as in disk.Folder.
+// SetClusterID mirrors disk.Folder.SetClusterID.
 func (f *Folder) SetClusterID(id string) error {
 	return f.write(false, func(c *content) error { return setOnce(&c.id.ClusterID, id) })
 }
@@ -110,7 +110,7 @@ func setOnce(v *string, to string) error {
 	return nil
 }
 
-// Stores as in disk.Folder.
+// Stores mirrors disk.Folder.Stores.
 func (f *Folder) Stores() (raftlog.Stores, error) {
 	used := f.HasData()
 	err := f.write(false, func(c *content) error {
@@ -126,43 +126,43 @@ func (f *Folder) Stores() (raftlog.Stores, error) {
 	return raftlog.Stores{Log: logStore{f}, Stable: stableStore{f}, Snapshots: snapshotStore{f}}, nil
 }
 
-// HasData as in disk.Folder.
+// HasData mirrors disk.Folder.HasData.
 func (f *Folder) HasData() bool {
 	has, err := raft.HasExistingState(logStore{f}, stableStore{f}, snapshotStore{f})
 	return err == nil && has
 }
 
-// LowSpace as in disk.Folder.
+// LowSpace mirrors disk.Folder.LowSpace.
 func (f *Folder) LowSpace() bool {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
 	return f.disk.mu.low || f.disk.mu.full
 }
 
-// Peers as in disk.Folder.
+// Peers mirrors disk.Folder.Peers.
 func (f *Folder) Peers() (addrs []string) {
 	_ = f.read(func(c *content) error { addrs = slices.Clone(c.peers); return nil })
 	return addrs
 }
 
-// SavePeers as in disk.Folder.
+// SavePeers mirrors disk.Folder.SavePeers.
 func (f *Folder) SavePeers(addrs []string) error {
 	return f.write(true, func(c *content) error { c.peers = slices.Clone(addrs); return nil })
 }
 
-// Run as in disk.Folder; there is nothing to watch.
+// Run blocks until ctx is done. Unlike a real directory, the fake has no free space to poll.
 func (f *Folder) Run(ctx context.Context) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
-// Close as in disk.Folder: the process ends in good order, and everything survives.
+// Close simulates a clean shutdown, after which all writes are durable, even on a lying disk.
 func (f *Folder) Close() error {
 	d := f.disk
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.folder == f {
-		d.mu.folder, d.mu.synced = nil, nil
+	if d.mu.dir == f {
+		d.mu.dir, d.mu.synced = nil, nil
 		close(f.dead)
 	}
 	return nil
