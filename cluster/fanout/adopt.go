@@ -8,16 +8,16 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 )
 
-// ErrAdopt: a slot cannot be continued; it has to start over.
+// ErrAdopt means that an incarnation cannot be continued, so the slot must start a new one.
 var ErrAdopt = errors.New("slot not adopted")
 
-// Up reports whether something may be sent to a node.
+// Up reports whether a usable session to the node exists. It is always true for this node.
 func (f *Fanout) Up(peer string) bool { return f.peers.get(peer).up() }
 
 // Responds reports whether a node has acknowledged its session within the link timeout.
 func (f *Fanout) Responds(peer string) bool { return f.RespondingBoot(peer) != 0 || peer == f.cfg.Name }
 
-// RespondingBoot returns the boot ID of the process that Responds, or 0.
+// RespondingBoot returns the boot ID of the peer's process if it has a session that has not lapsed, or 0.
 func (f *Fanout) RespondingBoot(peer string) uint64 {
 	if s := f.peers.get(peer).cur.Load(); s != nil && !s.broken.Load() && !s.lapsed.Load() {
 		return s.id.ReceiverBoot
@@ -25,45 +25,47 @@ func (f *Fanout) RespondingBoot(peer string) uint64 {
 	return 0
 }
 
-// Adopt goes on with a life that another reader, or an earlier tenure of this one, wrote
-// (rule T2). have are the copies at each node that are equal to what is continued, with
-// the labels that were seen there after the older tenures had been fenced off; at is, by
-// partition, the sequence up to which it is complete. Copies at other owners are filled
-// from these. It fails when a partition would have no copy that can be written to. A
-// node without equal copies that has been fenced off too is among have, with none.
+// Adopt continues an incarnation that was written in an earlier epoch, by this node or another (T2).
+// It must be called before the slot's first frame in the new epoch.
 //
-// It must be called before the first frame of the slot under this tenure.
-func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]copywire.Label, at []uint64) error {
+// have lists, for each fenced node, its replicas that match the adopted state, with the applied positions
+// that the node reported after the fence. A fenced node without such replicas has an empty entry. at gives,
+// for each partition, the sequence up to which the adopted state is complete. All other replicas are resynced
+// from the adopted ones later.
+//
+// Adopt fails with ErrAdopt if some partition has no matching replica on a reachable node, or if the slot
+// is not waiting for adoption on this node.
+func (f *Fanout) Adopt(l copywire.SlotLife, epoch uint64, have map[string][]copywire.Label, at []uint64) error {
 	t := f.table.Load()
 	s := t.slots[keyOf(l.Group, l.Slot)]
-	if s == nil || s.name != l || s.tenure != tenure || len(at) != t.partitions {
-		return fmt.Errorf("%w: %v under tenure %d is not this node's", ErrAdopt, l, tenure)
+	if s == nil || s.name != l || s.epoch != epoch || len(at) != t.partitions {
+		return fmt.Errorf("%w: %v under tenure %d is not this node's", ErrAdopt, l, epoch)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.gone || s.retired || s.fresh {
-		return fmt.Errorf("%w: %v under tenure %d has begun or ended", ErrAdopt, l, tenure)
+		return fmt.Errorf("%w: %v under tenure %d has begun or ended", ErrAdopt, l, epoch)
 	}
 	missing := newSet(t.partitions)
 	for p := range t.partitions {
 		missing.add(p)
 	}
-	for name, labels := range have {
+	for name, positions := range have {
 		pe := f.peers.get(name)
-		if len(labels) == 0 || !pe.up() {
+		if len(positions) == 0 || !pe.up() {
 			continue
 		}
-		c := s.copiesOf(pe)
+		c := s.replicasAt(pe)
 		carried := newSet(t.partitions)
 		if pe.self() {
-			for _, p := range f.cfg.Owner.CarryLocal(l, tenure, labels) {
+			for _, p := range f.cfg.Owner.CarryLocal(l, epoch, positions) {
 				carried.add(int(p))
 			}
 		} else {
-			if !f.sendControl(c.sess, copywire.AppendCarry(nil, l, tenure, labels)) {
+			if !f.sendControl(c.sess, copywire.AppendCarry(nil, l, epoch, positions)) {
 				continue
 			}
-			for _, x := range labels {
+			for _, x := range positions {
 				carried.add(int(x.Partition))
 			}
 		}
@@ -77,36 +79,36 @@ func (f *Fanout) Adopt(l copywire.SlotLife, tenure uint64, have map[string][]cop
 	for p := range t.partitions {
 		s.touched.add(p)
 	}
-	copy(s.label, at)
+	copy(s.position, at)
 	s.fresh = true
-	f.voidOthers(t, s, have)
+	f.closeUnadopted(t, s, have)
 	f.wakeUp()
 	return nil
 }
 
-// voidOthers closes the copies that do not go on, and holds acknowledgements back while their
-// owners may still answer from them. The caller holds the slot's lock.
-func (f *Fanout) voidOthers(t *table, s *slot, fenced map[string][]copywire.Label) {
+// closeUnadopted clears and closes the replicas that Adopt did not keep. It adds a hold for each owner that
+// may still serve reads from them. The caller holds s.mu.
+func (f *Fanout) closeUnadopted(t *table, s *slot, fenced map[string][]copywire.Label) {
 	released := s.released(t)
 	for _, pe := range f.peers.all() {
-		rest := t.routed(s, pe).clone()
-		if rest.empty() {
+		unadopted := t.routed(s, pe).clone()
+		if unadopted.empty() {
 			continue
 		}
 		var contact transfer.Contact
 		var sent wait
 		_, contact.Fenced = fenced[pe.name]
 		if pe.up() {
-			c := s.copiesOf(pe)
-			rest.andNot(c.open)
-			c.had.or(rest)
+			c := s.replicasAt(pe)
+			unadopted.andNot(c.open)
+			c.had.or(unadopted)
 			if pe.self() {
-				for _, p := range rest.list() {
-					f.cfg.Owner.BeginLocal(s.name, s.tenure, p)
+				for _, p := range unadopted.list() {
+					f.cfg.Owner.BeginLocal(s.name, s.epoch, p)
 				}
 			} else if sess := c.sess; sess != nil {
 				if contact.Alive, contact.Connected = f.cfg.Alive(pe.name), true; contact.Told() {
-					contact.Connected = s.void(c, rest)
+					contact.Connected = s.clearAndClose(c, unadopted)
 				}
 				sent = wait{sess, sess.last.Load()}
 			}
@@ -120,18 +122,19 @@ func (f *Fanout) voidOthers(t *table, s *slot, fenced map[string][]copywire.Labe
 }
 
 func (s *slot) released(t *table) bool {
-	return transfer.Released(t.view, uint32(s.name.Group), uint32(s.name.Slot), s.tenure)
+	return transfer.Released(t.view, uint32(s.name.Group), uint32(s.name.Slot), s.epoch)
 }
 
-// hold stands for an owner that may answer from what an earlier ingest node sent, which may be the
-// owner itself. A lapse of its session ends only the answers from what this node has sent.
+// hold delays acknowledgements for one owner that may still serve data from an earlier ingest node, which may
+// be the owner itself. A lapse of the owner's session does not end the hold, because a lapse only stops reads
+// of data that this node has sent.
 type hold struct {
 	transfer.Hold
-	slot *slot
-	sent wait // the session's last message at the adoption; zero = no session
+	slot *slot // the adopted slot
+	sent wait  // the session's last message at the adoption; zero = no session
 }
 
-// holding reports whether any owner holds acknowledgements back.
+// holding drops the holds that have ended and reports whether any remain.
 func (f *Fanout) holding() bool {
 	f.holds.Lock()
 	defer f.holds.Unlock()
@@ -143,7 +146,7 @@ func (f *Fanout) holding() bool {
 			left = append(left, h)
 		}
 	}
-	clear(f.holds.all[len(left):]) // releases the windows of their sessions
+	clear(f.holds.all[len(left):]) // lets the garbage collector free their sessions' packing windows
 	f.holds.all = left
 	return len(left) > 0
 }

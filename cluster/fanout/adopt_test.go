@@ -13,8 +13,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// takenOver gives node a a source that c has read, and all partitions to c as well.
-func (p *paper) takenOver() (l copywire.SlotLife, tenure uint64) {
+// failOver makes c an owner of all partitions, registers a stream on c and reassigns it to a.
+func (p *fixture) failOver() (l copywire.SlotLife, epoch uint64) {
 	for q := range uint32(2) {
 		p.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{Partition: q, To: "c"}}}})
 	}
@@ -22,31 +22,31 @@ func (p *paper) takenOver() (l copywire.SlotLife, tenure uint64) {
 		Instance: "i0", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}}})
 	src := p.state.View().Catalog.Sources()[0]
 	p.do(state.Command{Assign: &state.Assign{Source: src.ID, Node: "a"}})
-	tenure = p.state.View().Assignments[src.ID].Tenure
+	epoch = p.state.View().Assignments[src.ID].Tenure
 	l = copywire.SlotLife{Group: 1, Slot: 0, Life: src.Ranks[0].Life}
-	return l, tenure
+	return l, epoch
 }
 
-// A life that another reader wrote goes on where copies are equal to what is continued;
-// all others are closed before anything is acknowledged without them.
+// Adopt keeps the replicas that match the adopted state. It closes all others before anything is acknowledged
+// without them.
 func TestAdopt(t *testing.T) {
-	p := newPaper(t, nil)
-	l, tenure := p.takenOver()
+	p := newFixture(t, nil)
+	l, epoch := p.failOver()
 	b, c := sessionTo("b", 1), sessionTo("c", 2)
 	p.fan.OnPeer(b, true)
 	equal := []copywire.Label{{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}}
 	have := map[string][]copywire.Label{"b": equal[:1], "c": equal}
 	for name, err := range map[string]error{
-		"nobody can be reached who has partition 1": p.fan.Adopt(l, tenure, have, []uint64{7, 9}),
-		"another tenure": p.fan.Adopt(l, tenure+1, have, []uint64{7, 9}),
-		"other lengths":  p.fan.Adopt(l, tenure, have, []uint64{7}),
+		"nobody can be reached who has partition 1": p.fan.Adopt(l, epoch, have, []uint64{7, 9}),
+		"another tenure": p.fan.Adopt(l, epoch+1, have, []uint64{7, 9}),
+		"other lengths":  p.fan.Adopt(l, epoch, have, []uint64{7}),
 	} {
 		if !errors.Is(err, ErrAdopt) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	p.fan.OnPeer(c, true)
-	must(t, p.fan.Adopt(l, tenure, have, []uint64{7, 9}))
+	must(t, p.fan.Adopt(l, epoch, have, []uint64{7, 9}))
 	if got := p.kinds(c); !slices.Equal(got, []string{"carry"}) {
 		t.Errorf("c, which has all, got %v", got)
 	}
@@ -54,12 +54,12 @@ func TestAdopt(t *testing.T) {
 	sent := p.mu.sent[b]
 	p.mu.Unlock()
 	last := sent[len(sent)-1]
-	if h := last.Frame.Header(); last.Kind != copywire.KindFill || !last.First || last.Last || h.Partition != 1 || h.Tenure != tenure {
+	if h := last.Frame.Header(); last.Kind != copywire.KindFill || !last.First || last.Last || h.Partition != 1 || h.Tenure != epoch {
 		t.Errorf("b, whose copy of partition 1 is another, got %v at last: %+v", p.kinds(b), last)
 	}
 	w := p.fan.NewWriter()
 	f := frame(l, 1, 10)
-	f[4] = tenure
+	f[4] = epoch
 	must(t, w.Write(f))
 	if got := p.kinds(c); !slices.Equal(got, []string{"carry", "frame"}) {
 		t.Errorf("c got %v", got)
@@ -74,29 +74,28 @@ func TestAdopt(t *testing.T) {
 	reach("written", false)
 	p.fan.OnAck(c, 2)
 	reach("c has it", false)
-	applied(t, w, 0) // b may still answer from what it has
+	applied(t, w, 0) // b may still serve its old replica
 	p.fan.OnLapse(b, true)
 	reach("b cannot answer", true)
 	p.fan.OnLapse(b, false)
 	reach("b can answer", false)
 	p.fan.OnAck(b, uint64(len(sent)))
 	applied(t, w, 1)
-	if err := p.fan.Adopt(l, tenure, have, []uint64{7, 9}); !errors.Is(err, ErrAdopt) {
+	if err := p.fan.Adopt(l, epoch, have, []uint64{7, 9}); !errors.Is(err, ErrAdopt) {
 		t.Errorf("twice: %v", err)
 	}
 	w.Close()
 }
 
-// An owner that was not fenced off and cannot be told may answer from what the earlier
-// reader sent: until its map is too old for that, nothing is acknowledged without it. One
-// that was told is waited for, as long when its session lapses. What concerns only those who have the
-// slot from this reader waits for neither.
+// An owner that was not fenced may serve the previous ingest node's data. Acknowledgements wait until it
+// confirms the closing of its replicas. If it is unreachable or its session lapses, they wait for its lease.
+// Reach waits for it in neither case.
 func TestAdoptWithoutAnOwner(t *testing.T) {
 	for _, b := range []string{"fenced off", "cut off", "told", "lapsed", "lapsed and lost"} {
 		synctest.Test(t, func(t *testing.T) {
-			p := newPaper(t, nil)
+			p := newFixture(t, nil)
 			c := sessionTo("c", 2)
-			l, tenure := p.takenOver()
+			l, epoch := p.failOver()
 			have := map[string][]copywire.Label{"a": nil, "c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}}}
 			switch b {
 			case "fenced off":
@@ -105,10 +104,10 @@ func TestAdoptWithoutAnOwner(t *testing.T) {
 				p.fan.OnPeer(sessionTo("b", 1), true)
 			}
 			p.fan.OnPeer(c, true)
-			must(t, p.fan.Adopt(l, tenure, have, []uint64{7, 9}))
+			must(t, p.fan.Adopt(l, epoch, have, []uint64{7, 9}))
 			w := p.fan.NewWriter()
 			f := frame(l, 1, 10)
-			f[4] = tenure
+			f[4] = epoch
 			must(t, w.Write(f))
 			reached := w.(*writer).Reach(l.Group, l.Slot)
 			if reached() {
@@ -138,11 +137,11 @@ func TestAdoptWithoutAnOwner(t *testing.T) {
 	}
 }
 
-// A layout change is not done while a slot is being taken over: what it holds may be at the
+// A layout change is incomplete while a slot awaits adoption, because the slot's content may exist only on the
 // owners that the change replaces.
-func TestChangeWaitsForTakeover(t *testing.T) {
-	p := newPaper(t, nil)
-	l, tenure := p.takenOver()
+func TestChangeWaitsForFailover(t *testing.T) {
+	p := newFixture(t, nil)
+	l, epoch := p.failOver()
 	p.do(state.Command{Introduce: &state.Member{Name: "d", ServerID: "d", Boot: 4}})
 	p.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{Partition: 0, To: "d", Drop: "c"}}}})
 	p.fan.OnPeer(sessionTo("d", 4), true)
@@ -155,25 +154,24 @@ func TestChangeWaitsForTakeover(t *testing.T) {
 	}
 	done(false)
 	all := []copywire.Label{{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}}
-	must(t, p.fan.Adopt(l, tenure, map[string][]copywire.Label{"d": all}, []uint64{7, 9}))
+	must(t, p.fan.Adopt(l, epoch, map[string][]copywire.Label{"d": all}, []uint64{7, 9}))
 	done(true)
 }
 
-// A slot that was taken over is copied to those who lack it when it is whole: the node that
-// read it before is mostly one of them, and dead, and what was opened there would be waited
-// for until that is certain.
-func TestCopiedWhenWhole(t *testing.T) {
-	p := newPaper(t, nil)
-	l, tenure := p.takenOver()
+// An adopted slot is resynced only after it has caught up, or after maxResyncDeferral. One target is usually
+// the failed ingest node, and a replica opened there would delay catching up until its session lapses.
+func TestResyncWaitsForCatchUp(t *testing.T) {
+	p := newFixture(t, nil)
+	l, epoch := p.failOver()
 	b, c := sessionTo("b", 1), sessionTo("c", 2)
 	p.fan.OnPeer(b, true)
 	p.fan.OnPeer(c, true)
-	must(t, p.fan.Adopt(l, tenure, map[string][]copywire.Label{
+	must(t, p.fan.Adopt(l, epoch, map[string][]copywire.Label{
 		"c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}},
 	}, []uint64{7, 9}))
 	lacking := func(after time.Duration) (names []string) {
-		needs, calm := p.fan.scan(p.fan.table.Load(), time.Now().Add(after), nil)
-		if calm {
+		needs, idle := p.fan.scan(p.fan.table.Load(), time.Now().Add(after), nil)
+		if idle {
 			t.Error("nothing is missing")
 		}
 		for _, n := range needs {
@@ -185,7 +183,7 @@ func TestCopiedWhenWhole(t *testing.T) {
 	if got := lacking(0); len(got) != 0 {
 		t.Errorf("copied to %v before it is whole", got)
 	}
-	if got := lacking(wholePatience); !slices.Equal(got, []string{"a", "b"}) {
+	if got := lacking(maxResyncDeferral); !slices.Equal(got, []string{"a", "b"}) {
 		t.Errorf("copied to %v when that takes long", got)
 	}
 	p.do(state.Command{Filled: &state.Filled{Instance: "i0", Life: l.Life}})
@@ -196,12 +194,12 @@ func TestCopiedWhenWhole(t *testing.T) {
 
 // Resyncs to the failed node would compete with the failover until its session lapses.
 func TestFailoverSendsNothingToTheDead(t *testing.T) {
-	p := newPaper(t, func(c *Config) { c.Alive = func(node string) bool { return node != "b" } })
-	l, tenure := p.takenOver()
+	p := newFixture(t, func(c *Config) { c.Alive = func(node string) bool { return node != "b" } })
+	l, epoch := p.failOver()
 	b := sessionTo("b", 1)
 	p.fan.OnPeer(b, true)
 	p.fan.OnPeer(sessionTo("c", 2), true)
-	must(t, p.fan.Adopt(l, tenure, map[string][]copywire.Label{
+	must(t, p.fan.Adopt(l, epoch, map[string][]copywire.Label{
 		"c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}},
 	}, []uint64{7, 9}))
 	p.do(state.Command{Filled: &state.Filled{Instance: "i0", Life: l.Life}})
@@ -211,21 +209,21 @@ func TestFailoverSendsNothingToTheDead(t *testing.T) {
 	if !p.fan.holding() {
 		t.Error("acknowledgements do not wait for b's lease")
 	}
-	for after, want := range map[time.Duration]bool{0: false, wholePatience: true} {
+	for after, want := range map[time.Duration]bool{0: false, maxResyncDeferral: true} {
 		needs, _ := p.fan.scan(p.fan.table.Load(), time.Now().Add(after), nil)
-		if got := slices.ContainsFunc(needs, func(n need) bool { return n.to.name == "b" }); got != want {
+		if got := slices.ContainsFunc(needs, func(n resyncNeed) bool { return n.to.name == "b" }); got != want {
 			t.Errorf("resync to b after %v: %v, want %v", after, got, want)
 		}
 	}
 }
 
-// A slot that was taken over and starts over opens its copies at those who seem alive: the
-// session of a node that died stands for a while, and answers would be incomplete until it has
-// lapsed. Who gets copies hears how far the slot has come, also when they are empty.
+// A slot that starts over after a failover opens replicas only on nodes that appear alive. A dead node's
+// session would keep responses partial until it lapses. A node whose replicas open later receives the cursor,
+// even if they are empty.
 func TestStartsOverWithoutTheDead(t *testing.T) {
 	dead := map[string]bool{"b": true}
-	p := newPaper(t, func(c *Config) { c.Alive = func(node string) bool { return !dead[node] } })
-	l, _ := p.takenOver()
+	p := newFixture(t, func(c *Config) { c.Alive = func(node string) bool { return !dead[node] } })
+	l, _ := p.failOver()
 	b, c := sessionTo("b", 1), sessionTo("c", 2)
 	p.fan.OnPeer(b, true)
 	p.fan.OnPeer(c, true)
@@ -233,14 +231,14 @@ func TestStartsOverWithoutTheDead(t *testing.T) {
 	wk, _ := p.state.View().Catalog.Worker("i0")
 	r := wk.Ranks[0]
 	l = copywire.SlotLife{Group: 1, Slot: indexer.Slot(r.Slot), Life: r.Life}
-	tenure := p.state.View().Assignments[p.state.View().Catalog.Sources()[0].ID].Tenure
+	epoch := p.state.View().Assignments[p.state.View().Catalog.Sources()[0].ID].Tenure
 	if got := p.kinds(b); len(got) != 0 {
 		t.Errorf("b, which is dead, got %v", got)
 	}
 	if got := p.kinds(c); !slices.Contains(got, "open") {
 		t.Errorf("c got %v", got)
 	}
-	p.fan.AppendCursor(copywire.Cursor{SlotLife: l, Tenure: tenure, Sequence: 7})
+	p.fan.AppendCursor(copywire.Cursor{SlotLife: l, Tenure: epoch, Sequence: 7})
 	dead["b"] = false
 	p.fan.scan(p.fan.table.Load(), time.Now(), nil)
 	if got := p.kinds(b); !slices.Equal(got, []string{"open", "cursor"}) {

@@ -12,8 +12,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// threeNodes makes a world of three nodes, in which a and b own everything and a reads
-// four sources.
+// threeNodes returns a world with nodes a, b and c. Nodes a and b own all partitions, and a ingests
+// four streams.
 func threeNodes(t *testing.T, broken mutant, tune func(*Config)) *world {
 	w := newWorld(t, 4, broken, tune)
 	for _, name := range []string{"a", "b", "c"} {
@@ -30,13 +30,15 @@ func threeNodes(t *testing.T, broken mutant, tune func(*Config)) *world {
 	return w
 }
 
-// end lets everything settle, compares, and looks for what should not have been.
+// end waits for the world to settle, compares all replicas with the reference, reports anomalies and stops
+// all nodes.
 func (w *world) end(within time.Duration) {
 	w.t.Helper()
 	w.endWith(within, true)
 }
 
-// endLenient is for worlds in which copies were closed behind the sender's back.
+// endLenient is like end but ignores anomalies. Use it if replicas went out of sync without the
+// sender's knowledge.
 func (w *world) endLenient(within time.Duration) {
 	w.t.Helper()
 	w.endWith(within, false)
@@ -52,10 +54,10 @@ func (w *world) endWith(within time.Duration, strict bool) {
 	if err := w.settled(within); err != nil {
 		w.t.Error(err)
 	}
-	if copies, errs := w.compare(); len(errs) > 0 || copies == 0 {
-		w.t.Errorf("%d copies compared, %d differences; the first: %s", copies, len(errs), first(errs))
+	if replicas, errs := w.compare(); len(errs) > 0 || replicas == 0 {
+		w.t.Errorf("%d copies compared, %d differences; the first: %s", replicas, len(errs), first(errs))
 	}
-	for _, o := range w.odd() {
+	for _, o := range w.anomalies() {
 		if strict {
 			w.t.Error(o)
 		}
@@ -64,7 +66,7 @@ func (w *world) endWith(within time.Duration, strict bool) {
 		w.t.Error(f)
 	}
 	w.stopAll()
-	time.Sleep(time.Minute) // for timers of calls
+	time.Sleep(time.Minute) // let RPC timers expire
 }
 
 func first(errs []string) string {
@@ -74,8 +76,8 @@ func first(errs []string) string {
 	return errs[0]
 }
 
-// Frames reach all owners; a new copy is filled while they go on and the change then
-// commits by itself.
+// Frames reach all owners. A new replica is resynced while frames keep flowing, and the layout change then
+// commits automatically.
 func TestDualWriteAndMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)

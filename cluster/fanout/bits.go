@@ -6,7 +6,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// set is a set of partitions.
+// set is a bit set of partitions.
 type set []uint64
 
 func newSet(partitions int) set { return make(set, (partitions+63)/64) }
@@ -51,7 +51,7 @@ func (s set) count() (n int) {
 	return n
 }
 
-// meets reports whether the sets have something in common.
+// meets reports whether the sets intersect.
 func (s set) meets(o set) bool {
 	for i, w := range o {
 		if s[i]&w != 0 {

@@ -6,32 +6,33 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// checkpointEvery is after how many frames a writer begins a checkpoint of its own
-// accord: it costs a few dozen loads.
+// checkpointEvery is the number of frames after which Write adds a checkpoint. Adding one costs a few dozen
+// atomic loads.
 const checkpointEvery = 256
 
-// checkpoints know which frames have been acknowledged, a few hundred at a time.
+// checkpoints tracks how many of a writer's frames are acknowledged, in steps of a few hundred frames.
 //
-//	applied            written when made                 written
+//	applied            written at creation               written
 //	---|-------------------|---------------|----------------|
 //	   done                checkpoint      checkpoint
 //
-// A checkpoint is done when the local index has passed its mark and every session that
-// was counted when it was made has acknowledged what had been sent to it, or has lapsed;
-// and no owner may be left that answers from what an earlier reader sent.
+// A checkpoint completes when the local index has passed its mark, every session that was counted at its
+// creation has acknowledged or lapsed, and no hold remains.
 type checkpoints struct {
-	mu   sync.Mutex
-	done uint64
-	list []checkpoint
-	free []checkpoint
+	mu   sync.Mutex   // guards the fields below
+	done uint64       // count of the latest completed checkpoint
+	list []checkpoint // incomplete checkpoints, oldest first; at most maxCheckpoints
+	free []checkpoint // completed checkpoints, kept to reuse their slices
 }
 
+// checkpoint is the condition under which a writer's first count frames are acknowledged.
 type checkpoint struct {
-	count uint64
-	local []uint64
-	waits []wait
+	count uint64   // frames written when the checkpoint was created
+	local []uint64 // the local index's mark at that time
+	waits []wait   // sessions that have not acknowledged yet
 }
 
+// wait is satisfied when session s has acknowledged message number n.
 type wait struct {
 	s *session
 	n uint64
@@ -39,10 +40,11 @@ type wait struct {
 
 const (
 	maxCheckpoints = 64
-	never          = ^uint64(0)
+	never          = ^uint64(0) // a message number that no session acknowledges
 )
 
-// wait stands for all that has been sent to the session. A broken one never acknowledges it.
+// wait returns a wait for everything sent in the session so far. If the session is broken, the wait
+// is never satisfied.
 func (s *session) wait() wait {
 	n := s.last.Load()
 	if s.broken.Load() {
@@ -51,7 +53,7 @@ func (s *session) wait() wait {
 	return wait{s, n}
 }
 
-// add makes a checkpoint for all that has been written.
+// add creates a checkpoint for all frames written so far, unless maxCheckpoints are outstanding.
 func (c *checkpoints) add(w *writer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -66,8 +68,8 @@ func (c *checkpoints) addLocked(w *writer) {
 	if n := len(c.free); n > 0 {
 		cp, c.free = c.free[n-1], c.free[:n-1]
 	}
-	// The order matters: what is counted has been sent, and what it was sent to is
-	// among the sessions or has lapsed.
+	// Load the count before the sessions. Every counted frame has then been sent, and each session that it
+	// was sent to is either in the list below or has lapsed.
 	cp.count = w.written.Load()
 	cp.local = w.mark(cp.local[:0])
 	cp.waits = cp.waits[:0]
@@ -82,8 +84,8 @@ func (c *checkpoints) addLocked(w *writer) {
 	c.list = append(c.list, cp)
 }
 
-// passed reports whether everybody has what the checkpoint stands for. What somebody
-// has is not asked again.
+// passed reports whether the checkpoint is complete. It removes satisfied waits, so that they are not
+// checked again.
 func (cp *checkpoint) passed(w *writer) bool {
 	if w.f.holding() {
 		return false
@@ -96,7 +98,7 @@ func (cp *checkpoint) passed(w *writer) bool {
 			cp.waits[i] = cp.waits[last]
 			cp.waits = cp.waits[:last]
 		case x.s.lapsed.Load():
-			i++ // for now
+			i++ // keep the wait, because a lapsed session can resume
 		default:
 			return false
 		}
@@ -104,6 +106,8 @@ func (cp *checkpoint) passed(w *writer) bool {
 	return w.passed(cp.local) || w.f.cfg.broken.localLate
 }
 
+// applied returns the number of acknowledged frames. If frames are written that no checkpoint covers and
+// the list is empty, it adds a checkpoint and checks once more.
 func (c *checkpoints) applied(w *writer) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -125,17 +129,18 @@ func (c *checkpoints) applied(w *writer) uint64 {
 	return c.done
 }
 
-// Reach returns a function that reports whether all that this writer has said of a slot
-// until now is applied here and wherever the slot has open copies. That is less than being
-// acknowledged: peers without such copies, and owners that could not be fenced off when the
-// slot was taken over, are not waited for. It serves what only concerns nodes that know who
-// reads the slot. To be called where frames are written.
+// Reach returns a predicate that becomes true once all frames written to the slot so far are applied by the
+// local index and by every peer with open replicas of the slot. Lapsed sessions are not waited for.
+//
+// This is weaker than acknowledgement: it ignores peers without open replicas, and owners that could not be
+// fenced at the adoption. Use it only for conditions that concern nodes that know the slot's current ingest
+// node. Call it from the goroutine that writes the frames.
 func (w *writer) Reach(g indexer.GroupID, number indexer.Slot) func() bool {
 	var waits []wait
 	if s := w.f.table.Load().slots[keyOf(g, number)]; s != nil {
 		s.mu.Lock()
 		for _, x := range *w.f.peers.counted.Load() {
-			if x == x.peer.cur.Load() && (x.peer.index >= len(s.copies) || s.copies[x.peer.index].sess != x || s.copies[x.peer.index].open.empty()) {
+			if x == x.peer.cur.Load() && (x.peer.index >= len(s.replicas) || s.replicas[x.peer.index].sess != x || s.replicas[x.peer.index].open.empty()) {
 				continue
 			}
 			waits = append(waits, x.wait())

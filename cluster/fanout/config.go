@@ -15,29 +15,29 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// Owner is the table of copies of this node (cluster/owner), as far as its own ingest
-// writes them. The methods are called with the lock of a slot held: they must not wait
-// and must not call back.
+// Owner is the part of this node's replica table (cluster/owner) that the node's own ingest writes.
+// Its methods are called with a slot's lock held, so they must not block or call back into the Fanout.
+// A SlotLife names one incarnation of a slot, and epoch is the assignment epoch of its stream.
 type Owner interface {
-	// OpenLocal opens copies that are empty.
-	OpenLocal(l copywire.SlotLife, tenure uint64, partitions []indexer.PartitionID)
-	// BeginLocal closes a copy, which is about to be filled. False: it may not be.
-	BeginLocal(l copywire.SlotLife, tenure uint64, p indexer.PartitionID) bool
-	// EndLocal opens a copy whose content is applied up to sequence. False: it stays
-	// closed, since something of the content was refused or somebody else writes it.
-	EndLocal(l copywire.SlotLife, tenure uint64, p indexer.PartitionID, sequence uint64) bool
-	// CloseLocal closes copies.
-	CloseLocal(l copywire.SlotLife, tenure uint64, partitions []indexer.PartitionID)
-	// CarryLocal makes copies this node's to write that have these labels, and returns
-	// them. Older tenures are fenced off already.
-	CarryLocal(l copywire.SlotLife, tenure uint64, labels []copywire.Label) []indexer.PartitionID
-	// NoteLocal is called before a frame is written to an open copy. False: it is closed.
+	// OpenLocal marks empty replicas as in sync.
+	OpenLocal(l copywire.SlotLife, epoch uint64, partitions []indexer.PartitionID)
+	// BeginLocal takes a replica out of sync before a resync. It returns false if this node may not write it.
+	BeginLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) bool
+	// EndLocal marks a replica as in sync after its content has been applied up to sequence. It returns
+	// false, and the replica stays out of sync, if the index rejected content or another node writes the slot.
+	EndLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionID, sequence uint64) bool
+	// CloseLocal takes replicas out of sync.
+	CloseLocal(l copywire.SlotLife, epoch uint64, partitions []indexer.PartitionID)
+	// CarryLocal moves the replicas that are at the given applied positions into epoch, and returns their
+	// partitions. Older epochs have already been fenced.
+	CarryLocal(l copywire.SlotLife, epoch uint64, positions []copywire.Label) []indexer.PartitionID
+	// NoteLocal is called before a frame is written to a replica. It returns false if the replica is out of sync.
 	NoteLocal(h indexer.Header) bool
-	// CursorLocal keeps how far the stream of a slot has come.
+	// CursorLocal stores the cursor of a slot's stream.
 	CursorLocal(c copywire.Cursor)
 }
 
-// Links is what the fan-out needs of link.Hub. It copies payloads, which are used again.
+// Links is the part of link.Hub that the fan-out uses. It must copy payloads, because the caller reuses them.
 type Links interface {
 	Send(s link.Session, payload []byte) (uint64, error)
 	Queue(s link.Session, payload []byte) (uint64, error)
@@ -45,77 +45,76 @@ type Links interface {
 	Call(ctx context.Context, peer, method string, req []byte) ([]byte, error)
 }
 
-// ErrConfig: a fan-out cannot be made from this configuration.
+// ErrConfig is wrapped by the errors that New and Validate return for an invalid Config.
 var ErrConfig = errors.New("invalid fan-out configuration")
 
-// Config of a Fanout. Name, Index, Owner, Links, Report and Renew must be set; zero
-// means the default elsewhere.
+// Config configures a Fanout. Name, Index, Owner, Links, Report and Renew are required. For the other
+// fields, the zero value selects the default. "Fill" in a field name means resync.
 type Config struct {
-	Name  string // of this node
-	Boot  uint64 // of this process; 0 = what the log says of this node
+	Name  string // this node's name
+	Boot  uint64 // this process's boot ID; 0 = the one that the view lists for this node
 	Index indexer.Index
 	Owner Owner
 	Links Links
 
-	// Report proposes that this node has filled the targets of a job. An error is tried
-	// again until the job no longer waits for this node.
+	// Report proposes to Raft that this node has resynced the targets of a layout change. It is retried
+	// until the job stops waiting for this node.
 	Report func(ctx context.Context, r state.Report) error
-	// Renew asks ingest to begin a new life of a slot: a part of its content is nowhere
-	// any more. It must not wait. It is called again while the life goes on.
-	Renew func(g indexer.GroupID, s indexer.Slot, life uint64)
-	// Alive says whether a node seems to be there; nil = all do.
+	// Renew requests a new incarnation of a slot from ingest, because a partition of the given one has no
+	// in-sync replica left. It must not block. It is repeated every RenewEvery until the incarnation ends.
+	Renew func(g indexer.GroupID, s indexer.Slot, incarnation uint64)
+	// Alive reports whether a node appears to be alive; nil = all nodes are.
 	Alive func(node string) bool
-	// Fresh says whether no other process can have written to a life, so that copies
-	// nobody has written to are empty. Nothing is sent for others: ingest begins new ones.
-	// nil = the life is not older than the tenure under which it is read.
+	// Fresh reports whether no other process can have written to a rank's incarnation, so that partitions
+	// without frames are known to be empty. Ingest must adopt or replace an incarnation that is not fresh.
+	// If nil, an incarnation is fresh unless it is older than its stream's assignment epoch.
 	Fresh func(a state.Assignment, r catalog.Rank) bool
 
-	// HoldBytes bounds the frames that wait for one fill, in bytes; 0 = 32 MiB. Beyond it
-	// the fill begins again. HoldTotal bounds them for all fills together; 0 = 256 MiB.
+	// HoldBytes limits the frames buffered for one resync, in bytes; 0 = 32 MiB. A resync that exceeds it
+	// starts over. HoldTotal is the limit for all resyncs together; 0 = 256 MiB. Both also cover pending frames.
 	HoldBytes, HoldTotal int64
-	// Workers is how many fills run at the same time; 0 = 4.
+	// Workers is the number of resyncs that may run concurrently; 0 = 4.
 	Workers int
-	// Throttle bounds the content that fills send, in bytes a second; 0 = no bound. The
-	// frames that came meanwhile are not bounded by it.
+	// Throttle limits the dump content that resyncs send, in bytes per second; 0 = unlimited. It does not
+	// apply to buffered frames.
 	Throttle int64
-	// FillWindow is how much of one fill may be on its way unacknowledged, in bytes; 0 =
-	// 2 MiB: little beside the window of a link (8 MiB), which other frames need.
+	// FillWindow limits the unacknowledged bytes of one resync; 0 = 2 MiB. It should be small compared with
+	// the link's window (8 MiB), which live frames share.
 	FillWindow int64
-	// FillFrame bounds one frame of a fill, in bytes; 0 = 256 KiB.
+	// FillFrame limits the size of one frame built from a dump, in bytes; 0 = 256 KiB.
 	FillFrame int
-	// DumpBytes bounds the dump that one fill fetches; 0 = 512 MiB.
+	// DumpBytes limits the size of the dump that one resync fetches; 0 = 512 MiB.
 	DumpBytes int
-	// CallTimeout bounds one call of a fill; 0 = 10 s.
+	// CallTimeout limits each RPC of a resync and each call of Report; 0 = 10 s.
 	CallTimeout time.Duration
-	// Linger is for how long an owner that the log has replaced still gets frames and is
-	// waited for; 0 = 6 s. It may be asked, and may answer, until its lease is over (T_serve,
-	// 5 s). When it is closed earlier, its answers name the slots as unreadable.
+	// Linger is how long a replaced owner keeps receiving frames and counts for acknowledgements; 0 = 6 s.
+	// Such an owner may serve queries until its lease expires (5 s). If its replicas are closed earlier, its
+	// responses list the slots as unreadable.
 	Linger time.Duration
-	// RetryMin and RetryMax bound the pause before a fill that failed is tried again; 0 =
-	// 50 ms and 2 s.
+	// RetryMin and RetryMax bound the backoff after a failed resync or report; 0 = 50 ms and 2 s.
 	RetryMin, RetryMax time.Duration
-	// RenewEvery is how often Renew is asked for again; 0 = 5 s.
+	// RenewEvery is the minimum interval between calls of Renew for one slot; 0 = 5 s.
 	RenewEvery time.Duration
-	// CloseTimeout bounds the wait of a writer's Close for the peers; 0 = 1 s.
+	// CloseTimeout limits how long a writer's Close waits for acknowledgements; 0 = 1 s.
 	CloseTimeout time.Duration
 	Logger       *slog.Logger // nil = discard
 
 	broken mutant // for tests
 }
 
-// mutant switches off a rule, to see that the tests find it missing.
+// mutant disables protocol rules, so that tests can show that they detect the violation.
 type mutant struct {
-	noHold     bool // frames that come during a fill are not kept for it
-	uncounted  bool // Applied does not wait for targets of jobs
-	noClear    bool // a fill is added to what the copy has
-	sendClosed bool // frames go to copies that are not open
-	early      bool // report when filled, not when that is acknowledged
-	keepOpen   bool // what was open in one session of a peer is open in the next
-	openFirst  bool // a fill opens the copy before the held frames have been sent
-	earlyDump  bool // this node's copies are dumped before their frames are applied
-	beside     bool // this node's copies are filled beside frames of the loop's writer
+	noHold     bool // do not buffer frames that arrive during a resync
+	uncounted  bool // Applied does not wait for the targets of layout changes
+	noClear    bool // a resync adds to the replica instead of replacing it
+	sendClosed bool // send frames to out-of-sync replicas
+	early      bool // report a layout change before its targets have acknowledged
+	keepOpen   bool // replicas stay open across sessions
+	openFirst  bool // a resync opens the replica before sending the buffered frames
+	earlyDump  bool // dump local replicas before their frames are applied
+	beside     bool // a local resync overlaps the writes of the ingest loop
 	localLate  bool // Applied does not wait for the local index
-	anyLabel   bool // a fill takes what a peer has, as current or not
+	anyLabel   bool // accept a peer's dump at any applied position
 }
 
 func (c Config) withDefaults() Config {
@@ -143,7 +142,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate reports every field that cannot be used.
+// Validate returns an error that lists every invalid field, or nil.
 func (c Config) Validate() error {
 	var errs []error
 	bad := func(format string, args ...any) {

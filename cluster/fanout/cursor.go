@@ -2,12 +2,12 @@ package fanout
 
 import "github.com/kvcluster/kvcluster/cluster/copywire"
 
-// AppendCursor tells the owners how far the stream of a slot has come, behind all its
-// frames so far: for whoever reads it next.
+// AppendCursor sends a slot's cursor to all nodes with open replicas of it, after the frames written so far.
+// The next ingest node resumes the stream from that cursor.
 func (f *Fanout) AppendCursor(c copywire.Cursor) {
 	t := f.table.Load()
 	s := t.slots[keyOf(c.Group, c.Slot)]
-	if s == nil || s.name != c.SlotLife || s.tenure != c.Tenure {
+	if s == nil || s.name != c.SlotLife || s.epoch != c.Tenure {
 		return
 	}
 	defer f.cfg.Links.Flush()
@@ -34,10 +34,9 @@ func (f *Fanout) AppendCursor(c copywire.Cursor) {
 	}
 }
 
-// tellCursor tells a peer whose copies have just been opened what the others have been told:
-// without it nobody could go on from there before the stream says something new. The caller
-// holds the lock.
-func (s *slot) tellCursor(pe *peer, sess *session) {
+// sendCursor sends the latest cursor to a peer whose replicas were just opened. Otherwise a failover could
+// not resume from that peer until the stream produced another cursor. The caller holds s.mu.
+func (s *slot) sendCursor(pe *peer, sess *session) {
 	switch {
 	case s.cursor.Life == 0:
 	case pe.self():

@@ -1,107 +1,115 @@
-// Package fanout is the sending side of a cluster's data path, and the one way in which
-// content moves.
+// Package fanout is the sending side of replication: it sends an ingest node's frames to the owners and
+// resyncs replicas that are out of sync. ARCHITECTURE.md defines the terms, and docs/rules.md the rules.
 //
-// Each ingest loop gets a writer from it, which gives every frame to all receivers of
-// its partition and stripe: the owners that the log names and the targets of layout changes, this
-// node among them or not. Beside the frames it fills copies: after a lost session, a
-// restart, a fault, and for every layout change; always from a copy that has all, never
-// from one owner to another without the ingest node of the slot.
+// The package treats the operations in a frame as opaque and keeps nothing on disk. It follows the shard
+// map but does not change it. Package cluster/owner is the receiving side and decides whether a replica
+// may be read. Package cluster/ingest reads the streams and starts new incarnations.
 //
-// # What it does not do
+// # Path of a frame
 //
-// It does not know what is in frames, decides nothing about layout (it follows views of
-// the log), keeps nothing on disk, and does not answer reads: that a copy may be read is
-// the receiver's to say (cluster/owner). It reads no sources and makes no lives: that is
-// cluster/ingest; lives that are older than the tenure are left alone.
+// Each ingest loop has one writer (NewWriter). Write looks up the frame's slot in the current table, locks
+// the slot, and visits the receivers of the frame's partition and stripe. The receivers are the owners, the
+// targets of layout changes (changes of the shard map) and lingering former owners, and may include this
+// node. A local replica gets the frame through the local index, and a remote one through a link session.
 //
-// # Copies
+// # Replica states
 //
-// A copy is (slot in one life, partition) at one node. What is open at a peer is open in
-// one session of the link and in no other. For each slot and peer there are two sets of
-// partitions:
+// A replica is the data of one incarnation of a slot, for one partition, on one node. The code and the wire
+// format call an in-sync replica open and an out-of-sync replica closed. A remote replica is open only within
+// one link session, so a new session starts with all replicas closed.
 //
-//	           Open, last Fill                  Close, session over
-//	closed ---------------------> open --------------------------------> closed
-//	   \                           ^
-//	    \--- fence, or dump ---> held   (frames wait for the end of the fill)
+//	           Open, Carry                     Close, end of session
+//	closed ----------------------> open -----------------------------> closed
+//	   \                            ^
+//	    \--- fence or dump ---> buffering   (until the resync ends)
 //
-// An open copy gets every frame, a held one gets them in its fill, a closed one none.
-// All of it happens under the lock of the slot, so the order of what is sent for a slot
-// is one for all receivers, and frames, fences and ends of fills cannot miss each other.
+// An open replica receives every frame, a buffering one receives them at the end of its resync, and a closed
+// one receives none.
 //
-//   - Open: a partition of a fresh life to which nobody has written is empty everywhere.
-//     Its copies are opened wherever it is wanted, at the latest before its first frame.
-//   - Pending: frames of a partition that is open nowhere, from the first one on, are
-//     kept for the first receiver that comes. Too many: the life is begun anew.
-//   - Close is sent before frames cease, so nobody is waited for who answers without
-//     them, and nobody answers who is not waited for.
-//   - Lost: a partition with content that is open nowhere. Config.Renew then asks for a
-//     new life. No content is guessed.
-//   - Adopt: a life that another reader wrote goes on where the copies are equal to what is
-//     continued. All others are emptied and closed at once, before anything can be
-//     acknowledged without them, and filled when the slot is whole (state: Filled), or when
-//     that takes more than some seconds: one of
-//     them is mostly the node that died. A node that cannot be reached then is left
-//     out: it must not be readable any more by what the earlier reader sent (see below).
-//   - Linger: an owner that the log has replaced is open for a while longer, since
-//     others may still ask it. Then, and whenever it turns up with content of a partition
-//     that is not its own, it is told to free that: the beginning of a fill (which
-//     clears) that is then closed; again in the next session, if it was not acknowledged.
+//   - Empty partitions. In a fresh incarnation (Config.Fresh), a partition without frames is empty on every
+//     node. Its replicas are opened without a resync, at the latest before its first frame.
+//   - Pending frames. If no replica is open at a partition's first frame, its frames are buffered for the
+//     first receiver that becomes reachable. If that buffer overflows, the content is lost.
+//   - Lost content. If a partition has content but no open replica, Config.Renew requests a new incarnation.
+//     Content is never guessed.
+//   - Closing. A Close message is sent before the frames stop. Acknowledgements wait for it, so no owner
+//     serves a replica that lacks an acknowledged frame.
+//   - Adoption. After a failover or handover, Adopt keeps the replicas that are at the adopted position.
+//     It clears and closes the others before anything can be acknowledged without them. Their resync waits
+//     until the slot has caught up (state.Filled), or for maxResyncDeferral, because one of them is usually
+//     on the failed node. An incarnation from an earlier epoch is left alone until it is adopted.
+//   - Lingering. A replaced owner keeps receiving frames for Config.Linger, because other nodes may still
+//     query it (M5). It is then instructed to free the replicas, as is any node that may hold content of a
+//     partition that it does not receive. The instruction is the first message of a resync, which clears the
+//     replica, followed by Close. It is repeated in the next session if it was not acknowledged.
 //
-// # Fill (protocol: Resync)
+// # Resync
 //
-// A fill is some partitions of one slot, from one source to one target:
+// A resync follows a lost session, a restart or a fault, and is part of every layout change. It transfers some
+// partitions of one slot from one in-sync source to one target. The content always passes through the slot's
+// ingest node. Its messages are of kind copywire.KindFill.
 //
-//	slot's lock   fence to the source, held at the target    frames go on everywhere else
-//	              fetch the dump (MethodDump)                  and wait for the target
-//	              Rebuild, send as Fill                      no more than FillWindow unacknowledged
-//	              held frames, as Fill, while more come
-//	slot's lock   the last held frames, Fill(last), open
+//  1. With the slot locked, send a fence to the source and start buffering the target's frames. The other
+//     receivers keep getting frames.
+//  2. Fetch the dump from the source (copywire.MethodDump).
+//  3. Convert the dump to frames (copywire.Rebuild) and send them, with at most Config.FillWindow bytes
+//     unacknowledged.
+//  4. Send the buffered frames while more arrive.
+//  5. With the slot locked, send the remaining frames and the final message, and mark the replicas open.
 //
-// The target opens the copy with Fill(last), when it has everything that was written
-// before, so also everything that was acknowledged without it; whatever comes later is
-// acknowledged with it. The stream does not pause (*), neither source nor others notice.
-// With its own copy as source, dump and hold begin under the lock in a moment in which
-// the index has applied all frames of the slot; such a moment is waited for without the
-// lock, and after twenty attempts with it: the only pause. This node's own copies are
-// filled by a writer of a worker; frames of the loop's writer come before (waited for)
-// and after (flushed), never beside.
+// The target opens a replica on the final message. By then it has every earlier frame, including those that
+// were acknowledged without it. Later frames are acknowledged only with it.
 //
-// A fill that fails (session lost, source closed or dead, too many held frames, no
-// acknowledgement for 5 s) leaves a closed copy and is tried again with another fence.
+// If the source is local, the dump is taken and buffering starts with the slot locked, at a moment when the
+// index has applied all of the slot's frames. If the target is local, a worker's own index writer writes the
+// content. Its writes never overlap those of the ingest loop's writer: each waits until the other's frames
+// are applied. Both cases first wait without the lock. After maxUnlockedAttempts they wait with the lock held,
+// which pauses the stream.
+//
+// A resync fails if the session is lost, the source is out of sync or dead, the buffer overflows, or the target
+// acknowledges nothing for ackTimeout. The replicas then stay closed, and the retry starts with a new fence.
 //
 // # Acknowledgement
 //
-// Writer.Applied rises by checkpoints: one is what had been written, a mark of the local
-// index, and the last number sent in each session. It is done when the index has passed
-// the mark and each session has acknowledged the number or has lapsed (Handler.OnLapse:
-// its receiver certainly does not answer from it). A session into which something did
-// not go is waited for until it lapses. Coarse on purpose (rule L4): a checkpoint waits
-// for all peers, also those that got nothing of a slot, and for targets of layout
-// changes from their first fill on. So a node that stands still delays acknowledgements
-// by the link's Timeout and Margin once, and frames not at all.
+// A writer's Applied count advances by checkpoints. A checkpoint records the number of frames written, a mark
+// of the local index, and the last message number sent in each session. It completes when the index has passed
+// the mark and each session has acknowledged its number or has lapsed. A session has lapsed when its receiver
+// is certain not to serve reads from the session's data (link.Handler.OnLapse). After a failed send, only a
+// lapse ends the wait for that session.
+//
+// Checkpoints are coarse on purpose (L4). They wait for all peers, including those that received nothing for
+// a given slot, and for the targets of layout changes from their first resync on. A paused node therefore
+// delays acknowledgements once, by the link's Timeout plus Margin, and does not delay frames.
+//
+// An owner that could not be fenced at an adoption may serve the previous ingest node's data until its lease
+// expires. No frame of this node is acknowledged until that owner has confirmed closing those replicas, or
+// Config.Linger has passed. In a handover the same applies to fenced owners (transfer.Hold).
 //
 // # Layout changes
 //
-// When all copies of all slots of this node, also of those that it is still taking over, are
-// open at the targets of a change, and what had been sent to them by then is acknowledged,
-// Config.Report is called, again and again until the log no longer waits for this node; anew when its assignments change.
+// This node's part of a layout change is complete when the replicas of all its slots are open at the targets,
+// and the targets have acknowledged everything sent up to then. Slots that await adoption count as incomplete.
+// Config.Report is then called repeatedly until the job stops waiting for this node (M3). The check starts
+// over when this node's assignments change.
 //
-// # Simplifications
+// # Locking
 //
-//   - (*) Hold-back instead of a paused stream. The queue of one fill is bounded
-//     (HoldBytes); the target sees what the protocol prescribes.
-//   - A node that an adopting reader cannot fence may answer from
-//     what the earlier reader sent until its map is too old for reads. For so long
-//     (Linger), or until it has closed those copies, nothing that this node's ingest writes is
-//     acknowledged. In a handover this holds for fenced owners too (transfer.Hold).
-//   - Two targets that lack the same get two dumps.
-//   - A fill has one source; partitions that are open elsewhere come with the next.
+// A slot's mutex guards its replica states and is held while its frames, fences and final resync messages are
+// sent. All receivers therefore see them in the same order, and no frame falls between a dump and its buffer.
+// The routing table is immutable and replaced atomically. Run scans for missing replicas in one goroutine and
+// dispatches resyncs to Config.Workers others. Fanout documents the lock order.
+//
+// # Trade-offs
+//
+//   - A resync buffers frames instead of pausing the stream. Config.HoldBytes bounds the buffer, and the target
+//     sees the same sequence either way.
+//   - Two targets that lack the same replica cause two dumps.
+//   - A resync has one source. Partitions that need another source are left for the next resync.
 //
 // # Cost of a frame
 //
-// One map lookup by number, one lock that nobody else wants, one atomic addition; and for
-// each peer the lock of its session, a packed copy of the words (which the link copies to memory
-// that it uses again), another one in its window, and a Send. No allocation. The window of a
-// session is 4 MiB over the number of peers that there were when it began.
+// A frame costs one map lookup, one uncontended lock and a few atomic additions, and no allocation. Each peer
+// adds its session's packing lock, one packed encoding (which the link copies to reused memory), one copy into
+// the session's packing window, and one Send. That window is 4 MiB divided by the number of peers known when
+// the session began.
 package fanout

@@ -14,85 +14,93 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Fanout is the sending side of one node. All methods may be called from any goroutine.
+// Fanout is the sending side of replication on one node. Its methods are safe for concurrent use.
 //
-// Locks, in the order in which they are taken:
+// Lock order, outermost first:
 //
-//	build      tables are made
-//	slot.mu    what is known and sent of one slot; taken for every frame
-//	reports    may be taken before slot.mu
-//	peers.mu, holds, refills, writers, selfFills, checkpoints    leaves
+//	build, reports.mu   never held together
+//	slot.mu             taken for every frame
+//	packing.mu          held while the link numbers a frame
+//
+// checkpoints.mu is taken before holds. The following are leaves: peers.mu, holds, resyncRequests.mu,
+// writers.mu, localResyncs.mu and pacer.mu.
 type Fanout struct {
-	cfg   Config
-	log   *slog.Logger
-	peers peers
-	table atomic.Pointer[table]
-	wake  chan struct{}
-	freed chan struct{} // a worker has nothing to do
-	token atomic.Uint64
-	pacer pacer
-	began time.Time
+	cfg        Config                // immutable
+	log        *slog.Logger          // immutable
+	peers      peers                 // has its own lock
+	table      atomic.Pointer[table] // current routing table; stored under build
+	wake       chan struct{}         // makes Run scan again; capacity 1
+	workerIdle chan struct{}         // signals Run that a worker has finished a task; capacity 1
+	token      atomic.Uint64         // the latest fence token
+	pacer      pacer                 // enforces Config.Throttle; has its own lock
+	began      time.Time             // origin of clock; immutable
 
-	heldBytes atomic.Int64 // of all queues
-	reporting atomic.Bool  // somebody waits for acknowledgements to report
-	backlog   atomic.Int64 // fills that wait for a worker
+	bufferedBytes atomic.Int64 // size of all frame queues together
+	reporting     atomic.Bool  // a report is waiting for acknowledgements, so OnAck must wake Run
+	backlog       atomic.Int64 // resyncs that wait for a worker
 
+	// build serializes the construction of tables and guards the list of lingering receivers.
 	build struct {
 		sync.Mutex
 		linger []lingering
 	}
+	// holds lists the owners that delay all acknowledgements after an adoption.
 	holds struct {
 		sync.Mutex
 		all []hold
 	}
-	refills struct {
+	// resyncRequests queues the requests from Refill until Run handles them.
+	resyncRequests struct {
 		mu   sync.Mutex
-		list []refill
+		list []resyncRequest
 	}
+	// writers lists every writer created, including closed ones. The slice is only appended to.
 	writers struct {
 		mu  sync.Mutex
 		all []*writer
 	}
-	// selfFills are the fills of this node's own copies that are under way.
-	selfFills struct {
+	// localResyncs holds the running resyncs whose target is this node, so that FlushLocal can cancel them.
+	localResyncs struct {
 		mu  sync.Mutex
-		all map[uint64]*fill // by slot
+		all map[uint64]*resync // by keyOf
 	}
+	// reports tracks the layout changes that wait for this node. It has its own lock.
 	reports reports
-	count   struct {
-		strayed, renewals, refills, closedSources, overflows atomic.Uint64
+	// count holds the counters of Stats.
+	count struct {
+		strayed, renewals, resyncRequests, closedSources, overflows atomic.Uint64
 	}
 }
 
-// refill is the word of a receiver that it had to close a copy.
-type refill struct {
-	peer string
-	h    indexer.Header
+// resyncRequest records that an owner took a replica out of sync.
+type resyncRequest struct {
+	peer string         // the owner
+	h    indexer.Header // identifies the replica
 }
 
-// New returns a Fanout that sends nothing on its own before Run. Its writers work as
-// soon as there is a view.
+// New returns a Fanout. Its writers work as soon as SetView has been called. Resyncs and reports start
+// with Run.
 func New(cfg Config) (*Fanout, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
 	f := &Fanout{
-		cfg: cfg, log: cfg.Logger.With("component", "fanout"), wake: make(chan struct{}, 1), freed: make(chan struct{}, 1),
+		cfg: cfg, log: cfg.Logger.With("component", "fanout"), wake: make(chan struct{}, 1), workerIdle: make(chan struct{}, 1),
 		began: time.Now(),
 	}
 	f.peers.init(cfg.Name)
 	f.table.Store(&table{})
 	f.reports.jobs = map[uint64]*jobReport{}
-	f.selfFills.all = map[uint64]*fill{}
+	f.localResyncs.all = map[uint64]*resync{}
 	f.pacer.rate = cfg.Throttle
-	// Tokens of fences do not repeat after a restart.
+	// Start at a random value, so that fence tokens do not repeat after a restart.
 	f.token.Store(rand.Uint64())
 	return f, nil
 }
 
-// clock is the time since New, in nanoseconds. A wall clock that is set forward must not
-// cut a wait short that others rely on, nor one that is set back draw it out.
+// clock returns the monotonic time since New, in nanoseconds. A step of the wall clock must neither shorten
+// a wait that other nodes rely on nor extend it.
 func (f *Fanout) clock() int64 { return int64(time.Since(f.began)) }
 
 func (f *Fanout) wakeUp() {
@@ -102,17 +110,17 @@ func (f *Fanout) wakeUp() {
 	}
 }
 
-// Refill takes note that a receiver had to close a copy, whose content is then sent
-// again. For this node's own copies peer is its name. It does not wait.
+// Refill schedules a resync of the replica that h identifies, after its owner took it out of sync. For a
+// local replica, peer is this node's name. Refill does not block.
 func (f *Fanout) Refill(peer string, h indexer.Header) {
-	f.refills.mu.Lock()
-	f.refills.list = append(f.refills.list, refill{peer, h})
-	f.refills.mu.Unlock()
-	f.count.refills.Add(1)
+	f.resyncRequests.mu.Lock()
+	f.resyncRequests.list = append(f.resyncRequests.list, resyncRequest{peer, h})
+	f.resyncRequests.mu.Unlock()
+	f.count.resyncRequests.Add(1)
 	f.wakeUp()
 }
 
-// ServeRefill answers copywire.MethodRefill.
+// ServeRefill handles the RPC copywire.MethodRefill, with which an owner requests a resync.
 func (f *Fanout) ServeRefill(_ context.Context, peer string, req []byte) ([]byte, error) {
 	h, err := copywire.DecodeRefill(req)
 	if err != nil {
@@ -122,16 +130,17 @@ func (f *Fanout) ServeRefill(_ context.Context, peer string, req []byte) ([]byte
 	return nil, nil
 }
 
+// is reports whether h names a valid partition of this incarnation and epoch.
 func (s *slot) is(h indexer.Header) bool {
-	return s.name.Group == h.Group && s.name.Slot == h.Slot && s.name.Life == h.Life && s.tenure == h.Tenure && int(h.Partition) < len(s.label)
+	return s.name.Group == h.Group && s.name.Slot == h.Slot && s.name.Life == h.Life && s.epoch == h.Tenure && int(h.Partition) < len(s.position)
 }
 
-// refillAll closes what receivers say that they have closed.
-func (f *Fanout) refillAll(t *table) {
-	f.refills.mu.Lock()
-	list := f.refills.list
-	f.refills.list = nil
-	f.refills.mu.Unlock()
+// handleResyncRequests closes the replicas that their owners reported as out of sync. scan then resyncs them.
+func (f *Fanout) handleResyncRequests(t *table) {
+	f.resyncRequests.mu.Lock()
+	list := f.resyncRequests.list
+	f.resyncRequests.list = nil
+	f.resyncRequests.mu.Unlock()
 	for _, r := range list {
 		s := t.slots[keyOf(r.h.Group, r.h.Slot)]
 		if s == nil || !s.is(r.h) {
@@ -142,45 +151,46 @@ func (f *Fanout) refillAll(t *table) {
 		one.add(int(r.h.Partition))
 		s.mu.Lock()
 		s.close(pe, one)
-		// It is not to be opened as empty, whatever the receiver has.
+		// The owner may hold content, so the replica must not be reopened as empty.
 		s.touched.add(int(r.h.Partition))
-		s.cancel(pe, one) // what was sent may have been in vain
+		s.cancel(pe, one) // the owner may have discarded what a running resync has sent
 		s.mu.Unlock()
 	}
 }
 
-// need is a slot of which a peer lacks something.
-type need struct {
+// resyncNeed names a slot and a peer that needs a resync of it, or local replicas that must be freed.
+type resyncNeed struct {
 	s  *slot
 	to *peer
 }
 
 const (
-	// rescan is how often everything is looked at without a reason: retries fall due. Where
-	// nothing is missing there are none, and it is restCalm, doubling to maxRestCalm until a wake-up.
-	rescan                = 200 * time.Millisecond
-	restCalm, maxRestCalm = time.Second, 4 * time.Second
-	// restTime is the least time between two looks. It is also restShare times what a look
-	// takes, 4 ms for 2,000 slots and 8 nodes, so that they cost a tenth of a core at most.
-	restTime  = 2 * time.Millisecond
-	restShare = 9
+	// rescanInterval is how often Run scans without a wake-up, to start retries that are due. While no replica
+	// is missing and no layout change runs, the interval starts at minIdleRescan and doubles up to
+	// maxIdleRescan. A wake-up resets it.
+	rescanInterval               = 200 * time.Millisecond
+	minIdleRescan, maxIdleRescan = time.Second, 4 * time.Second
+	// The delay between two scans is at least minScanDelay, and at least scanDelayFactor times the duration
+	// of the last scan. That limits scans to a tenth of a core. One takes 4 ms for 2,000 slots and 8 nodes.
+	minScanDelay    = 2 * time.Millisecond
+	scanDelayFactor = 9
 )
 
-// Run fills copies and reports until ctx is done; when it returns, its goroutines have
-// ended.
+// Run resyncs replicas and reports layout changes until ctx is done. It returns after all its goroutines
+// have exited.
 func (f *Fanout) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	work := make(chan need)
+	work := make(chan resyncNeed)
 	for range f.cfg.Workers {
 		wg.Go(func() { f.worker(ctx, work) })
 	}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	var needs []need
-	last, rest, calmFor := time.Time{}, restTime, restCalm
+	var needs []resyncNeed
+	last, delay, idleDelay := time.Time{}, minScanDelay, minIdleRescan
 	for {
 		select {
 		case <-ctx.Done():
@@ -188,7 +198,7 @@ func (f *Fanout) Run(ctx context.Context) error {
 		default:
 		}
 		now := time.Now()
-		if wait := rest - now.Sub(last); wait > 0 {
+		if wait := delay - now.Sub(last); wait > 0 {
 			if sleep(ctx, wait) != nil {
 				continue
 			}
@@ -196,23 +206,24 @@ func (f *Fanout) Run(ctx context.Context) error {
 		}
 		next := f.expire(now)
 		t := f.table.Load()
-		f.refillAll(t)
-		var calm bool
-		needs, calm = f.scan(t, now, needs[:0])
+		f.handleResyncRequests(t)
+		var idle bool
+		needs, idle = f.scan(t, now, needs[:0])
 		f.report(ctx, &wg, t, now)
-		due := now.Add(rescan)
-		if calm && (t.view == nil || len(t.view.Jobs) == 0) {
-			due, calmFor = now.Add(calmFor), min(2*calmFor, maxRestCalm)
+		due := now.Add(rescanInterval)
+		if idle && (t.view == nil || len(t.view.Jobs) == 0) {
+			due, idleDelay = now.Add(idleDelay), min(2*idleDelay, maxIdleRescan)
 		}
 		if !next.IsZero() && next.Before(due) {
 			due = next
 		}
 		last = time.Now()
-		rest = max(restTime, restShare*last.Sub(now))
-		timer.Reset(max(due.Sub(now), restTime))
+		delay = max(minScanDelay, scanDelayFactor*last.Sub(now))
+		timer.Reset(max(due.Sub(now), minScanDelay))
+		// Dispatch resyncs to the workers until the next scan is due.
 		for waiting := true; waiting; {
-			var to chan need
-			var next need
+			var to chan resyncNeed
+			var next resyncNeed
 			f.backlog.Store(int64(len(needs)))
 			i := f.next(needs)
 			if i >= 0 {
@@ -222,12 +233,12 @@ func (f *Fanout) Run(ctx context.Context) error {
 			case <-ctx.Done():
 				waiting = false
 			case to <- next:
-				next.to.filling.Add(1)
+				next.to.activeResyncs.Add(1)
 				needs[i] = needs[0]
 				needs = needs[1:]
-			case <-f.freed:
+			case <-f.workerIdle:
 			case <-f.wake:
-				waiting, calmFor = false, restCalm
+				waiting, idleDelay = false, minIdleRescan
 			case <-timer.C:
 				waiting = false
 			}
@@ -235,26 +246,27 @@ func (f *Fanout) Run(ctx context.Context) error {
 	}
 }
 
-// next chooses what to fill next, -1 = nothing now. A target that takes nothing must not
-// hold all workers.
-func (f *Fanout) next(needs []need) int {
+// next returns the index of the next resync to dispatch, or -1 if none may start. A stalled target must not
+// occupy all workers, so one worker is left for other targets if there are several workers.
+func (f *Fanout) next(needs []resyncNeed) int {
 	most := int64(max(1, f.cfg.Workers-1))
-	return slices.IndexFunc(needs, func(n need) bool { return n.to.filling.Load() < most })
+	return slices.IndexFunc(needs, func(n resyncNeed) bool { return n.to.activeResyncs.Load() < most })
 }
 
-// wholePatience is how long a slot that was taken over is not copied, since it will be whole
-// in a moment (see table.filling). An engine may take minutes to tell what it has, or never
-// end; layout changes, and with them all workers' copies at a node, do not wait for that.
-// The same delay applies to a peer that seems dead, whose session lapses in that time.
-const wholePatience = 5 * time.Second
+// maxResyncDeferral is how long after its assignment to this node a slot's resyncs may be deferred. They are
+// deferred while the slot is catching up (table.catchingUp), which usually ends soon. The limit exists because
+// an engine's replay may take minutes or never end, and layout changes must not wait for it. Resyncs to a peer
+// that appears dead are deferred too, because its session lapses within this time.
+const maxResyncDeferral = 5 * time.Second
 
-// scan looks at every copy: it opens the empty ones, finds what is missing where, and
-// what is nowhere any more. calm: nothing is.
-func (f *Fanout) scan(t *table, now time.Time, needs []need) (_ []need, calm bool) {
+// scan checks every replica of this node's slots. It opens empty replicas, frees unrouted ones, and appends
+// the resyncs that can start to needs. It calls Config.Renew for slots with lost content once a receiver is
+// reachable. idle is true if no replica is missing or waits to be freed locally.
+func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNeed, idle bool) {
 	if t.view == nil {
 		return needs, true
 	}
-	calm = true
+	idle = true
 	missing, covered := newSet(t.partitions), newSet(t.partitions)
 	all := f.peers.all()
 	for _, s := range t.own {
@@ -273,37 +285,37 @@ func (f *Fanout) scan(t *table, now time.Time, needs []need) (_ []need, calm boo
 			if !want.empty() && pe.up() {
 				s.openEmpty(t, pe)
 			}
-			if pe.index < len(s.copies) {
-				if fl := s.copies[pe.index].fill; fl != nil && fl.complete {
-					covered.or(fl.parts)
+			if pe.index < len(s.replicas) {
+				if rs := s.replicas[pe.index].resync; rs != nil && rs.complete {
+					covered.or(rs.parts)
 				}
 			}
-			stale := s.forget(t, pe)
+			stale := s.freeUnrouted(t, pe)
 			c := s.live(pe)
 			if c == nil {
 				continue
 			}
 			covered.or(c.open)
-			calm = calm && !stale
+			idle = idle && !stale
 			if stale && !now.Before(c.retryAt) {
-				needs = append(needs, need{s, pe})
+				needs = append(needs, resyncNeed{s, pe})
 				continue
 			}
 			copy(missing, want)
 			missing.and(s.touched)
 			missing.andNot(c.open)
 			if !missing.empty() {
-				calm = false
+				idle = false
 				reachable = true
-				deferred := now.Sub(s.since) < wholePatience && (t.filling[s] || !pe.self() && !f.cfg.Alive(pe.name))
-				if c.fill == nil && !deferred && !now.Before(c.retryAt) && !c.sess.lapsed.Load() {
-					needs = append(needs, need{s, pe})
+				deferred := now.Sub(s.since) < maxResyncDeferral && (t.catchingUp[s] || !pe.self() && !f.cfg.Alive(pe.name))
+				if c.resync == nil && !deferred && !now.Before(c.retryAt) && !c.sess.lapsed.Load() {
+					needs = append(needs, resyncNeed{s, pe})
 				}
 			}
 		}
 		copy(missing, s.touched)
 		missing.andNot(covered)
-		calm = calm && missing.empty()
+		idle = idle && missing.empty()
 		if !missing.empty() && reachable && !now.Before(s.renewAt) {
 			s.renewAt = now.Add(f.cfg.RenewEvery)
 			f.count.renewals.Add(1)
@@ -312,5 +324,5 @@ func (f *Fanout) scan(t *table, now time.Time, needs []need) (_ []need, calm boo
 		}
 		s.mu.Unlock()
 	}
-	return needs, calm
+	return needs, idle
 }

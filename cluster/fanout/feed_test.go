@@ -12,43 +12,44 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// feed stands for one loop of ingest: it makes frames for the lives that the log gives
-// to its node.
+// feed is a fake ingest loop. It generates frames for the incarnations that are assigned to its node.
+// The run goroutine owns rng, build, the three maps and purges.
 type feed struct {
-	n      *node
-	w      indexer.Writer
-	truth  indexer.Writer
-	rng    *rand.Rand
-	build  indexer.FrameBuilder
-	cancel context.CancelFunc
-	done   sync.WaitGroup
-	wake   chan struct{}
-	lives  map[copywire.SlotLife]*history
-	left   map[catalog.Retired]bool // given away
-	asked  map[copywire.SlotLife]bool
-	purges []purge
+	n                *node
+	w                indexer.Writer // the fan-out's writer
+	truth            indexer.Writer // writes the same frames to the reference index
+	rng              *rand.Rand
+	build            indexer.FrameBuilder
+	cancel           context.CancelFunc
+	done             sync.WaitGroup
+	wake             chan struct{}
+	incarnations     map[copywire.SlotLife]*history
+	left             map[catalog.Retired]bool // incarnations whose stream was reassigned
+	renewalRequested map[copywire.SlotLife]bool
+	purges           []purge
 
-	batches sync.Mutex // held during one
+	batches sync.Mutex // held while a batch is written
 	mu      struct {
 		sync.Mutex
-		mine   map[catalog.Retired]bool // to be reported by this feed
-		quiet  bool
-		pause  time.Duration // between batches, at most
+		mine   map[catalog.Retired]bool // incarnations whose purge this feed reports
+		quiet  bool                     // batches are suspended
+		pause  time.Duration            // maximum delay between batches
 		frames int
 	}
 }
 
+// purge is a retired incarnation that can be purged once mark frames are acknowledged.
 type purge struct {
 	r    catalog.Retired
 	mark uint64
 }
 
-// startFeed makes the node read sources.
+// startFeed starts ingesting the streams that are assigned to the node.
 func (n *node) startFeed(seed uint64, pause time.Duration) *feed {
 	f := &feed{
 		n: n, w: n.fan.NewWriter(), truth: n.w.truth.NewWriter(), rng: rand.New(rand.NewPCG(seed, 77)),
-		wake: make(chan struct{}, 1), lives: map[copywire.SlotLife]*history{},
-		left: map[catalog.Retired]bool{}, asked: map[copywire.SlotLife]bool{},
+		wake: make(chan struct{}, 1), incarnations: map[copywire.SlotLife]*history{},
+		left: map[catalog.Retired]bool{}, renewalRequested: map[copywire.SlotLife]bool{},
 	}
 	f.mu.mine, f.mu.pause = map[catalog.Retired]bool{}, pause
 	n.fed.Store(f)
@@ -64,7 +65,7 @@ func (f *feed) stop() {
 	f.w.Close()
 }
 
-// setQuiet stops batches, or lets them go on. None is under way when it returns.
+// setQuiet suspends or resumes batches. It waits for the current batch to finish.
 func (f *feed) setQuiet(q bool) {
 	f.batches.Lock()
 	defer f.batches.Unlock()
@@ -73,7 +74,7 @@ func (f *feed) setQuiet(q bool) {
 	f.mu.quiet = q
 }
 
-// slow sets how long batches are apart at most.
+// slow sets the maximum delay between batches.
 func (f *feed) slow(pause time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -87,7 +88,7 @@ func (f *feed) changed() {
 	}
 }
 
-// reports says whether the feed reports the slot itself.
+// reports returns whether the feed, rather than the node's owner, reports the purge of r.
 func (f *feed) reports(r catalog.Retired) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -121,7 +122,7 @@ func (f *feed) run(ctx context.Context) {
 	}
 }
 
-// follow begins and ends lives.
+// follow starts and ends incarnations according to v.
 func (f *feed) follow(v *state.View) {
 	if v == nil {
 		return
@@ -135,15 +136,15 @@ func (f *feed) follow(v *state.View) {
 		for _, r := range src.Ranks {
 			l := copywire.SlotLife{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
 			if r.Life < a.Tenure {
-				f.ask(l, src.Instance, r.Rank)
+				f.requestRenewal(l, src.Instance, r.Rank)
 				continue
 			}
 			now[l] = true
-			if f.lives[l] != nil {
+			if f.incarnations[l] != nil {
 				continue
 			}
 			h := newHistory(l, a.Tenure, int(f.n.w.partitions), f.rng.Uint64())
-			f.lives[l] = h
+			f.incarnations[l] = h
 			f.mu.Lock()
 			f.mu.mine[retiredOf(l)] = true
 			f.mu.Unlock()
@@ -152,14 +153,14 @@ func (f *feed) follow(v *state.View) {
 			f.n.w.mu.Unlock()
 		}
 	}
-	for l, h := range f.lives {
+	for l, h := range f.incarnations {
 		if now[l] {
 			continue
 		}
-		delete(f.lives, l)
+		delete(f.incarnations, l)
 		if g, ok := v.Catalog.GroupByID(uint32(l.Group)); ok {
 			if h, _ := g.Holder(uint32(l.Slot)); h.Life == l.Life {
-				f.left[retiredOf(l)] = true // somebody else ends it
+				f.left[retiredOf(l)] = true // the new ingest node ends it
 				continue
 			}
 		}
@@ -176,10 +177,10 @@ func (f *feed) follow(v *state.View) {
 	}
 }
 
-// ask has a life ended that somebody else may have written to.
-func (f *feed) ask(l copywire.SlotLife, instance string, rank uint32) {
-	if !f.asked[l] {
-		f.asked[l] = true
+// requestRenewal proposes, once, to replace an incarnation that another node may have written.
+func (f *feed) requestRenewal(l copywire.SlotLife, instance string, rank uint32) {
+	if !f.renewalRequested[l] {
+		f.renewalRequested[l] = true
 		_, _ = f.n.w.propose(state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: l.Life}})
 	}
 }
@@ -196,7 +197,7 @@ func (f *feed) settle(ctx context.Context) {
 		if err := f.n.index.Purge(ctx, indexer.GroupID(r.Group), indexer.Slot(r.Slot)); err != nil {
 			return
 		}
-		// What is wiped is empty in the truth as well; its number may come back.
+		// Purge the reference index too, because the slot ID may be reused.
 		_ = f.n.w.truth.Purge(ctx, indexer.GroupID(r.Group), indexer.Slot(r.Slot))
 		_, _ = f.n.w.propose(state.Command{Purged: &state.Purged{Member: f.n.name, Slot: r}})
 	}
@@ -204,13 +205,13 @@ func (f *feed) settle(ctx context.Context) {
 
 func (f *feed) batch() {
 	var all []copywire.SlotLife
-	for l := range f.lives {
+	for l := range f.incarnations {
 		all = append(all, l)
 	}
 	if len(all) == 0 {
 		return
 	}
-	h := f.lives[all[f.rng.IntN(len(all))]]
+	h := f.incarnations[all[f.rng.IntN(len(all))]]
 	for range 1 + f.rng.IntN(3) {
 		p := indexer.PartitionID(f.rng.IntN(int(f.n.w.partitions)))
 		f.write(h, h.next(&f.build, p, f.w.Written()+1))
@@ -221,7 +222,7 @@ func (f *feed) write(h *history, fr indexer.Frame) {
 	strayed := f.n.fan.Stats().Strayed
 	defer func() {
 		if f.n.fan.Stats().Strayed != strayed {
-			h.stray(indexer.PartitionID(fr[1] >> 32)) // the log gave the slot away meanwhile
+			h.stray(indexer.PartitionID(fr[1] >> 32)) // the slot was reassigned in the meantime
 		}
 	}()
 	if err := f.truth.Write(fr); err != nil {

@@ -11,10 +11,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// FlushLocal waits for the index, whoever else has acknowledged or not.
+// FlushLocal waits for the local index, regardless of acknowledgements from peers.
 func TestFlushLocal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPaper(t, func(c *Config) { c.Index = newLateIndex(nil) })
+		p := newFixture(t, func(c *Config) { c.Index = newLateIndex(nil) })
 		p.fan.OnPeer(sessionTo("b", 1), true) // it never acknowledges
 		l := p.register("i0")
 		w := p.fan.NewWriter().(*writer)
@@ -30,16 +30,16 @@ func TestFlushLocal(t *testing.T) {
 			t.Error("not flushed")
 		}
 		w.Close()
-		must(t, p.fan.FlushLocal(t.Context(), l.Group, l.Slot)) // a closed writer is no obstacle
+		must(t, p.fan.FlushLocal(t.Context(), l.Group, l.Slot)) // a closed writer does not block it
 		must(t, p.fan.cfg.Index.Close())
 	})
 }
 
-// A writer that is being closed, and no longer waits for its peers, may still have frames on their
-// way into the index: whoever is about to dump a copy waits for them.
+// A closing writer that has stopped waiting for its peers may still have unapplied frames in the local index.
+// FlushLocal waits for them, because its caller is about to dump the replica.
 func TestFlushLocalWhileAWriterCloses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPaper(t, func(c *Config) { c.Index, c.CloseTimeout = newLateIndex(nil), time.Nanosecond })
+		p := newFixture(t, func(c *Config) { c.Index, c.CloseTimeout = newLateIndex(nil), time.Nanosecond })
 		p.fan.OnPeer(sessionTo("b", 1), true) // it never acknowledges
 		l := p.register("i0")
 		w := p.fan.NewWriter().(*writer)
@@ -66,8 +66,8 @@ func TestFlushLocalWhileAWriterCloses(t *testing.T) {
 	})
 }
 
-// A fill of this node's own copy ends before somebody else writes it.
-func TestFlushLocalEndsFill(t *testing.T) {
+// FlushLocal ends a resync of a local replica before another node writes that replica.
+func TestFlushLocalCancelsResync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, mutant{}, func(c *Config) { c.Throttle = 2_000 })
 		w.open = newLateIndex
@@ -79,16 +79,16 @@ func TestFlushLocalEndsFill(t *testing.T) {
 		w.node("a").startFeed(1, 5*time.Millisecond)
 		time.Sleep(3 * time.Second)
 		w.begin(state.Move{Partition: 0, To: "a"})
-		fan, l := w.node("a").fan, w.life("i0")
-		filling := func() *fill {
-			fan.selfFills.mu.Lock()
-			defer fan.selfFills.mu.Unlock()
-			return fan.selfFills.all[keyOf(l.Group, l.Slot)]
+		fan, l := w.node("a").fan, w.incarnation("i0")
+		running := func() *resync {
+			fan.localResyncs.mu.Lock()
+			defer fan.localResyncs.mu.Unlock()
+			return fan.localResyncs.all[keyOf(l.Group, l.Slot)]
 		}
-		for deadline := time.Now().Add(5 * time.Second); filling() == nil && time.Now().Before(deadline); {
+		for deadline := time.Now().Add(5 * time.Second); running() == nil && time.Now().Before(deadline); {
 			time.Sleep(time.Millisecond)
 		}
-		before := filling()
+		before := running()
 		if before == nil {
 			t.Fatal("no fill")
 		}
@@ -107,7 +107,7 @@ func TestFlushLocalEndsFill(t *testing.T) {
 		default:
 			t.Error("the fill goes on")
 		}
-		synctest.Wait() // it is counted after its end
+		synctest.Wait() // the failure is counted after ended is closed
 		if st := fan.Stats(); st.Peers["a"].FailedFills != 1 {
 			t.Errorf("%+v", st)
 		}

@@ -5,7 +5,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Footprint returns what Write touches for a slot's next frame, if that has the partition of the last.
+// Footprint returns the memory that Write accesses for the slot's next frame, so that the caller can prefetch
+// it. It assumes that the frame has the same partition as the previous one.
 func (w *writer) Footprint(g indexer.GroupID, number indexer.Slot) (f cpucache.Footprint) {
 	t := w.f.table.Load()
 	s := t.slots[keyOf(g, number)]
@@ -17,10 +18,10 @@ func (w *writer) Footprint(g indexer.GroupID, number indexer.Slot) (f cpucache.F
 	p := s.latest
 	cpucache.Add(&f, &s.name)
 	cpucache.Add(&f, &s.touched)
-	cpucache.Add(&f, &s.copies)
+	cpucache.Add(&f, &s.replicas)
 	cpucache.Add(&f, &s.local)
 	cpucache.Add(&f, &s.touched[p/64])
-	cpucache.Add(&f, &s.label[p])
+	cpucache.Add(&f, &s.position[p])
 	cpucache.Add(&f, &s.written[p])
 	for _, pe := range t.routes(s, p) {
 		if c := s.live(pe); c != nil {
@@ -34,7 +35,7 @@ func (w *writer) Footprint(g indexer.GroupID, number indexer.Slot) (f cpucache.F
 	return f
 }
 
-// footprinter is an Owner that knows what NoteLocal touches.
+// footprinter is an Owner that can report the memory that NoteLocal accesses.
 type footprinter interface {
 	AddFootprint(f *cpucache.Footprint, h indexer.Header)
 }

@@ -10,23 +10,23 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// history makes valid random frames of one life of a slot, and knows what each of them
-// did. It is the judge of what reads may say.
+// history generates valid random frames for one incarnation of a slot and records their effects. It is the
+// test oracle for reads.
 type history struct {
-	name   copywire.SlotLife
-	tenure uint64
-	rng    *rand.Rand
-	seq    uint64
-	copies []*genCopy // by partition
+	name     copywire.SlotLife
+	epoch    uint64
+	rng      *rand.Rand
+	seq      uint64
+	replicas []*genReplica // by partition
 
-	mu sync.Mutex // of the copies' frames and changes
+	mu sync.Mutex // guards the contents of replicas
 }
 
-// genCopy is the content of one partition.
-type genCopy struct {
+// genReplica is the expected content of one partition.
+type genReplica struct {
 	runs map[indexer.Run]*genRun
-	// held counts live names of the device tier by path; changes has, by path, when it
-	// became held or not, counted in operations.
+	// held counts the live device-tier names of each path. changes records, for each path, the operations at
+	// which it became held or stopped being held.
 	held    map[string]int
 	changes map[string][]change
 	frames  []genFrame
@@ -37,7 +37,7 @@ type genRun struct {
 	above   []uint64
 	locals  []uint64
 	tiers   []indexer.TierMask
-	emptied int // number of the frame that did it
+	emptied int // index of the frame that removed the run's last name
 }
 
 type change struct {
@@ -46,14 +46,14 @@ type change struct {
 }
 
 type genFrame struct {
-	number uint64 // of the writer, from 1
-	ops    int    // operations up to and with it
+	number uint64 // the writer's count for this frame, from 1
+	ops    int    // operations up to and including this frame
 }
 
-func newHistory(name copywire.SlotLife, tenure uint64, partitions int, seed uint64) *history {
-	h := &history{name: name, tenure: tenure, rng: rand.New(rand.NewPCG(seed, uint64(name.Slot)<<32|name.Life))}
+func newHistory(name copywire.SlotLife, epoch uint64, partitions int, seed uint64) *history {
+	h := &history{name: name, epoch: epoch, rng: rand.New(rand.NewPCG(seed, uint64(name.Slot)<<32|name.Life))}
 	for range partitions {
-		h.copies = append(h.copies, &genCopy{runs: map[indexer.Run]*genRun{}, held: map[string]int{}, changes: map[string][]change{}})
+		h.replicas = append(h.replicas, &genReplica{runs: map[indexer.Run]*genRun{}, held: map[string]int{}, changes: map[string][]change{}})
 	}
 	return h
 }
@@ -66,7 +66,7 @@ func key(path []uint64) string {
 	return string(b)
 }
 
-// prompts are the paths that slots have in common.
+// prompts returns the paths that all slots share.
 func prompts() (out [][]uint64) {
 	for i := range uint64(4) {
 		p := make([]uint64, 24)
@@ -82,14 +82,14 @@ func prompts() (out [][]uint64) {
 
 var allPrompts = prompts()
 
-// next makes a frame for a partition. number is what the writer will have written with
-// it. The frame is valid until the next call.
+// next generates a frame for partition p. number is the writer's Written count after this frame. The frame is
+// valid until the next call.
 func (h *history) next(b *indexer.FrameBuilder, p indexer.PartitionID, number uint64) indexer.Frame {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	c := h.copies[p]
+	c := h.replicas[p]
 	h.seq++
-	b.Reset(indexer.Header{Group: h.name.Group, Partition: p, Slot: h.name.Slot, Life: h.name.Life, Tenure: h.tenure, Sequence: h.seq})
+	b.Reset(indexer.Header{Group: h.name.Group, Partition: p, Slot: h.name.Slot, Life: h.name.Life, Tenure: h.epoch, Sequence: h.seq})
 	for n := 1 + h.rng.IntN(3); n > 0; n-- {
 		switch v := h.rng.IntN(100); {
 		case v < 50:
@@ -113,33 +113,32 @@ func (h *history) next(b *indexer.FrameBuilder, p indexer.PartitionID, number ui
 	return b.Frame()
 }
 
-// wipe is the last frame of a life.
+// wipe generates the last frame of an incarnation, which clears partition p.
 func (h *history) wipe(b *indexer.FrameBuilder, p indexer.PartitionID, number uint64) indexer.Frame {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	c := h.copies[p]
-	b.Reset(indexer.Header{Group: h.name.Group, Partition: p, Slot: h.name.Slot, Life: h.name.Life, Tenure: h.tenure, Sequence: h.seq})
+	c := h.replicas[p]
+	b.Reset(indexer.Header{Group: h.name.Group, Partition: p, Slot: h.name.Slot, Life: h.name.Life, Tenure: h.epoch, Sequence: h.seq})
 	h.clearAll(b, c)
 	c.frames = append(c.frames, genFrame{number, c.ops})
 	return b.Frame()
 }
 
-// stray notes that the latest frame of a partition reached nobody: it is never
-// acknowledged.
+// stray records that the fan-out dropped the latest frame of partition p, so it never counts as acknowledged.
 func (h *history) stray(p indexer.PartitionID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	c := h.copies[p]
+	c := h.replicas[p]
 	c.frames[len(c.frames)-1].number = ^uint64(0)
 }
 
-func (h *history) clearAll(b *indexer.FrameBuilder, c *genCopy) {
+func (h *history) clearAll(b *indexer.FrameBuilder, c *genReplica) {
 	b.Clear(indexer.AllTiers)
 	h.clear(c, indexer.AllTiers)
 }
 
-// clear takes names away; a run without live ones may be named again by a later frame.
-func (h *history) clear(c *genCopy, t indexer.Tier) {
+// clear removes all names in tier t. A later frame may reuse the number of a run without live names.
+func (h *history) clear(c *genReplica, t indexer.Tier) {
 	for _, r := range c.runs {
 		for pos := range r.tiers {
 			for each := range indexer.Tier(indexer.NumTiers) {
@@ -152,7 +151,7 @@ func (h *history) clear(c *genCopy, t indexer.Tier) {
 	c.ops++
 }
 
-func (c *genCopy) set(r *genRun, pos int, t indexer.Tier, on bool, frame int) {
+func (c *genReplica) set(r *genRun, pos int, t indexer.Tier, on bool, frame int) {
 	if on {
 		r.tiers[pos] |= t.Mask()
 	} else if r.tiers[pos] &^= t.Mask(); r.live() == 0 {
@@ -183,7 +182,7 @@ func (r *genRun) live() (n int) {
 }
 
 // pick returns a run with live names.
-func (h *history) pick(c *genCopy) (indexer.Run, *genRun) {
+func (h *history) pick(c *genReplica) (indexer.Run, *genRun) {
 	var live []indexer.Run
 	for k, r := range c.runs {
 		if r.live() > 0 {
@@ -205,7 +204,7 @@ func (h *history) tier() indexer.Tier {
 	return indexer.Tier(h.rng.IntN(indexer.NumTiers))
 }
 
-func (h *history) store(b *indexer.FrameBuilder, c *genCopy) {
+func (h *history) store(b *indexer.FrameBuilder, c *genReplica) {
 	var run indexer.Run
 	var start uint32
 	var parent indexer.Parent
@@ -243,7 +242,7 @@ func (h *history) store(b *indexer.FrameBuilder, c *genCopy) {
 	c.ops++
 }
 
-// content continues a path, along a prompt if it lies on one.
+// content returns blocks that extend path. If path is a prefix of a shared prompt, they follow that prompt.
 func (h *history) content(path []uint64) []uint64 {
 	n := 1 + h.rng.IntN(8)
 	first := h.rng.IntN(len(allPrompts))
@@ -260,7 +259,7 @@ func (h *history) content(path []uint64) []uint64 {
 	return out
 }
 
-func (h *history) ranges(b *indexer.FrameBuilder, c *genCopy, kind indexer.OpKind) {
+func (h *history) ranges(b *indexer.FrameBuilder, c *genReplica, kind indexer.OpKind) {
 	k, r := h.pick(c)
 	if r == nil {
 		return
@@ -276,7 +275,7 @@ func (h *history) ranges(b *indexer.FrameBuilder, c *genCopy, kind indexer.OpKin
 		if r.tiers[pos] == 0 || r.tiers[pos].Has(tier) != (kind == indexer.OpDrop) {
 			continue
 		}
-		// One range for each position: stretches of several are for the contract's tests.
+		// Use one range per position. The index's contract tests cover longer ranges.
 		if any = true; kind == indexer.OpDrop {
 			b.Drop(tier, indexer.MakeRange(k, pos, 1))
 		} else {
@@ -289,13 +288,12 @@ func (h *history) ranges(b *indexer.FrameBuilder, c *genCopy, kind indexer.OpKin
 	}
 }
 
-// bounds returns how many leading blocks of a path a read may have seen at least and at
-// most, if the writer had acknowledged that many frames when it began, and all frames
-// so far were on their way when it ended.
+// bounds returns the fewest and the most leading blocks of path that a correct read can report. acked is the
+// number of frames acknowledged when the read began. Any later frame may or may not have been applied.
 func (h *history) bounds(p indexer.PartitionID, path []uint64, acked uint64) (low, high int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	c := h.copies[p]
+	c := h.replicas[p]
 	since := 0
 	for _, f := range c.frames {
 		if f.number <= acked {
@@ -304,19 +302,19 @@ func (h *history) bounds(p indexer.PartitionID, path []uint64, acked uint64) (lo
 	}
 	low, high = -1, -1
 	for i := range path {
-		always, ever := false, false
+		always, mayHave := false, false
 		for _, ch := range c.changes[key(path[:i+1])] {
 			if ch.op <= since {
-				always, ever = ch.held, ch.held
+				always, mayHave = ch.held, ch.held
 				continue
 			}
 			always = always && ch.held
-			ever = ever || ch.held
+			mayHave = mayHave || ch.held
 		}
 		if !always && low < 0 {
 			low = i
 		}
-		if !ever {
+		if !mayHave {
 			high = i
 			break
 		}

@@ -10,32 +10,32 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// An owner that seems dead is sent nothing that closes its replicas, so its session proves
-// nothing: with a renewed lease it reads the old epoch until the handover ends (rule H3).
-func TestHandoverWaitsForAnOwnerThatWasNotTold(t *testing.T) {
+// An owner that appears dead is not sent the messages that close its replicas, so its acknowledgements prove
+// nothing. With a renewed lease it can serve the old epoch until the handover ends (H3).
+func TestHandoverWaitsForUnnotifiedOwner(t *testing.T) {
 	for name, alive := range map[string]bool{"told": true, "seems dead": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := newPaper(t, func(c *Config) { c.Alive = func(node string) bool { return node != "b" || alive } })
+				p := newFixture(t, func(c *Config) { c.Alive = func(node string) bool { return node != "b" || alive } })
 				for q := range uint32(2) {
 					p.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{Partition: q, To: "c"}}}})
 				}
 				p.do(state.Command{Register: &state.Registration{Node: "c", Registration: catalog.Registration{
 					Instance: "i0", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}}})
 				src := p.state.View().Catalog.Sources()[0]
-				advance := func(step state.HandoverStep) (tenure uint64) {
+				advance := func(step state.HandoverStep) (epoch uint64) {
 					a := p.state.View().Assignments[src.ID]
 					p.do(state.Command{Handover: &state.AdvanceHandover{Source: src.ID, Tenure: a.Tenure, ID: a.Handover.ID, Step: step, To: "a"}})
 					return p.state.View().Assignments[src.ID].Tenure
 				}
 				advance(state.HandoverOffer)
-				tenure := advance(state.HandoverRelease)
+				epoch := advance(state.HandoverRelease)
 
 				b, c := sessionTo("b", 1), sessionTo("c", 2)
 				p.fan.OnPeer(b, true)
 				p.fan.OnPeer(c, true)
 				l := copywire.SlotLife{Group: 1, Slot: 0, Life: src.Ranks[0].Life}
-				must(t, p.fan.Adopt(l, tenure, map[string][]copywire.Label{
+				must(t, p.fan.Adopt(l, epoch, map[string][]copywire.Label{
 					"c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}},
 				}, []uint64{7, 9}))
 				p.fan.OnAck(b, 1<<20)

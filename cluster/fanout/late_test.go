@@ -13,8 +13,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
-// lateIndex applies frames some time after they were written, as lanes do: each writer
-// has a ring to each lane, and rings know nothing of each other.
+// lateIndex applies frames after a random delay, as lanes do. Each writer has one ring per lane, and the rings
+// are not ordered with respect to each other.
 type lateIndex struct {
 	*reference.Index
 	seed atomic.Uint64

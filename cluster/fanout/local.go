@@ -9,11 +9,11 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// dumpLocal copies the content of this node's own copies, each between two frames of
-// the slot: the frames after it are held for the target.
-func (fl *fill) dumpLocal(ctx context.Context) (out []copywire.Copy, err error) {
-	for _, p := range fl.list {
-		c, err := fl.dumpOne(ctx, p)
+// dumpLocal dumps this node's replicas. Each dump is taken between two frames of the slot, and the
+// partition's later frames are buffered for the target.
+func (rs *resync) dumpLocal(ctx context.Context) (out []copywire.Copy, err error) {
+	for _, p := range rs.list {
+		c, err := rs.dumpOne(ctx, p)
 		if err != nil {
 			return nil, err
 		}
@@ -22,53 +22,54 @@ func (fl *fill) dumpLocal(ctx context.Context) (out []copywire.Copy, err error) 
 	return out, nil
 }
 
-// patience is how often a dump of a busy slot waits for a moment without frames before
-// it makes one.
-const patience = 20
+// maxUnlockedAttempts is how often dumpOne and finishLocal wait for the index without the slot's lock and
+// retry because new frames arrived. The next attempt keeps the lock, which pauses the stream.
+const maxUnlockedAttempts = 20
 
-func (fl *fill) dumpOne(ctx context.Context, p indexer.PartitionID) (copywire.Copy, error) {
-	s := fl.s
+func (rs *resync) dumpOne(ctx context.Context, p indexer.PartitionID) (copywire.Copy, error) {
+	s := rs.s
 	for try := 0; ; try++ {
-		// All frames so far have to be applied, and none may come until the dump is made.
-		// The stream does not wait for that but at the last try.
+		// The index must have applied all frames so far, and no frame may be written until the dump is
+		// taken. Only the last attempt blocks the stream while it waits for the index.
 		s.mu.Lock()
 		w, count := s.local, s.localCount
 		var m []uint64
 		if w != nil {
 			m = w.mark(nil)
 		}
-		if try < patience {
+		if try < maxUnlockedAttempts {
 			s.mu.Unlock()
 		}
 		for w != nil && !w.closed.Load() && !w.passed(m) && !s.f.cfg.broken.earlyDump {
 			if err := sleep(ctx, 100*time.Microsecond); err != nil {
-				if try >= patience {
+				if try >= maxUnlockedAttempts {
 					s.mu.Unlock()
 				}
 				return copywire.Copy{}, err
 			}
 		}
-		if try < patience {
+		if try < maxUnlockedAttempts {
 			s.mu.Lock()
 			if s.localCount != count {
 				s.mu.Unlock()
 				continue
 			}
 		}
-		c, err := fl.dumpNow(ctx, p)
+		c, err := rs.dumpNow(ctx, p)
 		s.mu.Unlock()
 		return c, err
 	}
 }
 
-// dumpNow makes the dump, with the slot's lock held.
-func (fl *fill) dumpNow(ctx context.Context, p indexer.PartitionID) (copywire.Copy, error) {
-	s := fl.s
-	if err := fl.alive(); err != nil {
+// dumpNow dumps one local replica and starts buffering the target's frames. The result is not Open if the
+// replica is out of sync. The caller holds the slot's lock.
+func (rs *resync) dumpNow(ctx context.Context, p indexer.PartitionID) (copywire.Copy, error) {
+	s := rs.s
+	if err := rs.abortErr(); err != nil {
 		return copywire.Copy{}, err
 	}
-	c := copywire.Copy{Partition: p, Tenure: s.tenure, Sequence: s.label[p]}
-	if self := s.live(fl.at); self == nil || !self.open.has(int(p)) {
+	c := copywire.Copy{Partition: p, Tenure: s.epoch, Sequence: s.position[p]}
+	if self := s.live(rs.at); self == nil || !self.open.has(int(p)) {
 		return c, nil
 	}
 	err := s.f.cfg.Index.Dump(ctx, s.name.Group, p, s.name.Slot, func(st indexer.Stretch) error {
@@ -78,33 +79,34 @@ func (fl *fill) dumpNow(ctx context.Context, p indexer.PartitionID) (copywire.Co
 	if err != nil {
 		return c, err
 	}
-	// A copy that had to be closed is empty, and that would be taken for its content. All
-	// its frames are applied, so its owner would know; nothing is noted that was not.
-	if !s.f.cfg.Owner.NoteLocal(s.header(p, s.label[p])) {
+	// A replica that a fault took out of sync is empty, and its dump must not pass for its content. All frames
+	// are applied, so the Owner knows of any fault. The header repeats the last frame's position, so NoteLocal
+	// records nothing new.
+	if !s.f.cfg.Owner.NoteLocal(s.header(p, s.position[p])) {
 		return c, nil
 	}
 	c.Open = true
-	s.copies[fl.target.index].held.add(int(p))
+	s.replicas[rs.target.index].buffering.add(int(p))
 	return c, nil
 }
 
-// beginLocal closes this node's copies and waits until all that they got by another
-// writer before the fill has been applied.
-func (fl *fill) beginLocal(ctx context.Context) error {
-	fl.s.mu.Lock()
-	for _, p := range fl.list {
-		if !fl.f.cfg.Owner.BeginLocal(fl.s.name, fl.s.tenure, p) {
-			fl.s.mu.Unlock()
+// beginLocal takes the local target replicas out of sync, and waits until the index has applied the frames
+// that the ingest loop's writer wrote before.
+func (rs *resync) beginLocal(ctx context.Context) error {
+	rs.s.mu.Lock()
+	for _, p := range rs.list {
+		if !rs.f.cfg.Owner.BeginLocal(rs.s.name, rs.s.epoch, p) {
+			rs.s.mu.Unlock()
 			return errForeign
 		}
 	}
-	w := fl.s.local
+	w := rs.s.local
 	var m []uint64
 	if w != nil {
 		m = w.mark(nil)
 	}
-	fl.s.mu.Unlock()
-	for w != nil && !w.closed.Load() && !w.passed(m) && !fl.f.cfg.broken.beside {
+	rs.s.mu.Unlock()
+	for w != nil && !w.closed.Load() && !w.passed(m) && !rs.f.cfg.broken.beside {
 		if err := sleep(ctx, 100*time.Microsecond); err != nil {
 			return err
 		}
@@ -112,35 +114,35 @@ func (fl *fill) beginLocal(ctx context.Context) error {
 	return nil
 }
 
-// writeLocal writes a part of a fill to this node's index.
-func (fl *fill) writeLocal(w *filler, fr indexer.Frame) error {
+// writeLocal writes one resync frame to the local index.
+func (rs *resync) writeLocal(w *workerState, fr indexer.Frame) error {
 	if err := w.writer().Write(fr); err != nil {
 		return fmt.Errorf("fill this node's copy: %w", err)
 	}
-	fl.target.count.fillFrames.Add(1)
-	fl.target.count.filled.Add(uint64(8 * len(fr)))
+	rs.target.count.resyncFrames.Add(1)
+	rs.target.count.resyncBytes.Add(uint64(8 * len(fr)))
 	return nil
 }
 
-// finishLocal writes the held frames until none is left, and opens the copies. All
-// that the worker's writer got is applied then, so that the loop's writer can go on.
-func (fl *fill) finishLocal(ctx context.Context, w *filler) error {
-	s := fl.s
+// finishLocal writes buffered frames until none remain, and then opens the replicas. All frames of the worker's
+// writer are applied by then, so the ingest loop's writer can continue without reordering.
+func (rs *resync) finishLocal(ctx context.Context, w *workerState) error {
+	s := rs.s
 	for written, try := 0, 0; ; try++ {
 		s.mu.Lock()
-		err := fl.alive()
+		err := rs.abortErr()
 		if err != nil {
 			s.mu.Unlock()
 			return err
 		}
-		more := fl.waiting().frames[written:]
+		more := rs.buffered().frames[written:]
 		if len(more) > 0 || try == 0 {
-			more = append([]held(nil), more...)
-			if try < patience {
+			more = append([]bufferedFrame(nil), more...)
+			if try < maxUnlockedAttempts {
 				s.mu.Unlock()
 			}
-			err = fl.writeHeld(ctx, w, more)
-			if try < patience {
+			err = rs.writeBuffered(ctx, w, more)
+			if try < maxUnlockedAttempts {
 				written += len(more)
 				if err != nil {
 					return err
@@ -152,22 +154,22 @@ func (fl *fill) finishLocal(ctx context.Context, w *filler) error {
 				return err
 			}
 		}
-		for _, p := range fl.list {
-			if !s.f.cfg.Owner.EndLocal(s.name, s.tenure, p, s.label[p]) {
-				fl.parts.del(int(p))
+		for _, p := range rs.list {
+			if !s.f.cfg.Owner.EndLocal(s.name, s.epoch, p, s.position[p]) {
+				rs.parts.del(int(p))
 				err = errForeign
 			}
 		}
-		fl.open()
+		rs.open()
 		s.mu.Unlock()
 		return err
 	}
 }
 
-// writeHeld writes held frames to this node's index and waits until they are applied.
-func (fl *fill) writeHeld(ctx context.Context, w *filler, frames []held) error {
+// writeBuffered writes buffered frames to the local index and waits until they are applied.
+func (rs *resync) writeBuffered(ctx context.Context, w *workerState, frames []bufferedFrame) error {
 	for _, e := range frames {
-		if !fl.parts.has(int(e.p)) {
+		if !rs.parts.has(int(e.p)) {
 			continue
 		}
 		m, err := copywire.Decode(e.payload)
@@ -178,37 +180,37 @@ func (fl *fill) writeHeld(ctx context.Context, w *filler, frames []held) error {
 			return fmt.Errorf("fill this node's copy: %w", err)
 		}
 	}
-	if fl.f.cfg.broken.beside {
+	if rs.f.cfg.broken.beside {
 		return nil
 	}
 	return w.writer().Flush(ctx)
 }
 
-// selfFill enters or removes a fill of this node's own copies.
-func (f *Fanout) selfFill(fl *fill, begin bool) {
-	f.selfFills.mu.Lock()
-	defer f.selfFills.mu.Unlock()
-	key := keyOf(fl.s.name.Group, fl.s.name.Slot)
+// trackLocalResync adds rs to f.localResyncs if begin is true, and removes it otherwise.
+func (f *Fanout) trackLocalResync(rs *resync, begin bool) {
+	f.localResyncs.mu.Lock()
+	defer f.localResyncs.mu.Unlock()
+	key := keyOf(rs.s.name.Group, rs.s.name.Slot)
 	if begin {
-		f.selfFills.all[key] = fl
-	} else if f.selfFills.all[key] == fl {
-		delete(f.selfFills.all, key)
+		f.localResyncs.all[key] = rs
+	} else if f.localResyncs.all[key] == rs {
+		delete(f.localResyncs.all, key)
 	}
 }
 
-// FlushLocal returns when the index here has applied all that this node's ingest has
-// said of a slot until now, for an owner that has let somebody else write the slot. It
-// is owner.Config.FlushLocal.
+// FlushLocal cancels a running resync of the slot's local replicas, and waits until the local index has applied
+// all frames that this node's ingest has written so far. It implements owner.Config.FlushLocal, which the owner
+// calls when another node becomes the slot's writer.
 func (f *Fanout) FlushLocal(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {
-	f.selfFills.mu.Lock()
-	fl := f.selfFills.all[keyOf(g, s)]
-	f.selfFills.mu.Unlock()
-	if fl != nil {
-		fl.s.mu.Lock()
-		fl.cancel()
-		fl.s.mu.Unlock()
+	f.localResyncs.mu.Lock()
+	rs := f.localResyncs.all[keyOf(g, s)]
+	f.localResyncs.mu.Unlock()
+	if rs != nil {
+		rs.s.mu.Lock()
+		rs.cancel()
+		rs.s.mu.Unlock()
 		select {
-		case <-fl.ended:
+		case <-rs.ended:
 		case <-ctx.Done():
 			return fmt.Errorf("flush slot %d of group %d: %w", s, g, ctx.Err())
 		}
@@ -234,21 +236,21 @@ func (f *Fanout) FlushLocal(ctx context.Context, g indexer.GroupID, s indexer.Sl
 	return nil
 }
 
-// forgetLocal frees what this node has of partitions that it is no receiver of any more.
-func (fl *fill) forgetLocal(ctx context.Context, w *filler) error {
-	for _, p := range fl.list {
-		w.build.Reset(fl.s.header(p, 0))
+// freeLocal clears and closes the local replicas of partitions that this node no longer receives.
+func (rs *resync) freeLocal(ctx context.Context, w *workerState) error {
+	for _, p := range rs.list {
+		w.build.Reset(rs.s.header(p, 0))
 		w.build.Clear(indexer.AllTiers)
-		if err := fl.writeLocal(w, w.build.Frame()); err != nil {
+		if err := rs.writeLocal(w, w.build.Frame()); err != nil {
 			return err
 		}
 	}
 	if err := w.writer().Flush(ctx); err != nil {
 		return err
 	}
-	fl.s.mu.Lock()
-	defer fl.s.mu.Unlock()
-	fl.f.cfg.Owner.CloseLocal(fl.s.name, fl.s.tenure, fl.list)
-	fl.s.copies[fl.target.index].had.andNot(fl.parts)
+	rs.s.mu.Lock()
+	defer rs.s.mu.Unlock()
+	rs.f.cfg.Owner.CloseLocal(rs.s.name, rs.s.epoch, rs.list)
+	rs.s.replicas[rs.target.index].had.andNot(rs.parts)
 	return nil
 }

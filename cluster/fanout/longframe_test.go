@@ -9,8 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// A frame that is too long for a link comes while its copy is being filled: the fill begins again,
-// from a dump, and the session goes on for everybody.
+// A frame that exceeds the link's payload limit arrives during a resync of its replica. The resync restarts
+// from a new dump, and the session stays usable.
 func TestFrameTooLongForTheLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, func(c *Config) { c.Throttle = 20_000 })
@@ -19,20 +19,20 @@ func TestFrameTooLongForTheLink(t *testing.T) {
 		feed.setQuiet(true)
 		fan := w.node("a").fan
 		w.begin(state.Move{Partition: 2, To: "c", Drop: "b"})
-		l := w.life("i0")
-		held := func() bool {
+		l := w.incarnation("i0")
+		buffering := func() bool {
 			s := fan.table.Load().slots[keyOf(l.Group, l.Slot)]
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			c := s.live(fan.peers.get("c"))
-			return c != nil && c.held.has(2)
+			return c != nil && c.buffering.has(2)
 		}
-		// Sometimes the fill is over before anybody looks; what follows holds all the same.
-		for i := 0; !held() && i < 5000; i++ {
+		// The resync may finish between two polls. The assertions below hold in that case too.
+		for i := 0; !buffering() && i < 5000; i++ {
 			time.Sleep(time.Millisecond)
 		}
 		var b indexer.FrameBuilder
-		b.Reset(indexer.Header{Group: l.Group, Partition: 2, Slot: l.Slot, Life: l.Life, Tenure: w.tenureOf("i0"), Sequence: 1 << 40})
+		b.Reset(indexer.Header{Group: l.Group, Partition: 2, Slot: l.Slot, Life: l.Life, Tenure: w.epochOf("i0"), Sequence: 1 << 40})
 		locals, engines := b.Store(indexer.Device, 1<<16, 0, indexer.Parent{}, 20_000)
 		for i := range locals {
 			locals[i], engines[i] = uint64(i), uint64(i)

@@ -7,9 +7,9 @@ import (
 	"testing/synctest"
 )
 
-// Each rule that is switched off is found missing. Others are in the scenarios that
-// they matter in. Not under the race detector: it has nothing to find here, takes ten
-// times as long, and changes the chances.
+// The random worlds detect each of these disabled rules. The scenario tests cover the remaining mutants.
+// This file is excluded under the race detector, which finds nothing here, takes ten times as long and changes
+// the detection probabilities.
 func TestMutants(t *testing.T) {
 	for name, broken := range map[string]mutant{
 		"no hold-back":                       {noHold: true},
@@ -22,7 +22,7 @@ func TestMutants(t *testing.T) {
 		"local index not waited for":         {localLate: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			const worlds = 60 // one in five or so shows the rarest, by chance of scheduling
+			const worlds = 60 // about one world in five detects the rarest mutant, depending on scheduling
 			for seed := int64(1); seed <= worlds; seed++ {
 				var wrong []string
 				synctest.Test(t, func(t *testing.T) { _, wrong = random(t, seed, broken) })

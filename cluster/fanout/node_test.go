@@ -16,7 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// node is one process.
+// node is one simulated process, with a real link hub, owner and fan-out.
 type node struct {
 	w      *world
 	name   string
@@ -28,8 +28,8 @@ type node struct {
 	cancel context.CancelFunc
 	done   sync.WaitGroup
 	views  chan *state.View
-	fed    atomic.Pointer[feed] // nil = reads no sources
-	damage atomic.Bool          // the next frame of a batch that comes is cut short
+	fed    atomic.Pointer[feed] // nil = the node ingests no streams
+	damage atomic.Bool          // truncate the next live frame that arrives
 
 	mu struct {
 		sync.Mutex
@@ -41,7 +41,7 @@ type node struct {
 
 func endpoint(name string) string { return "mem://" + name }
 
-// start starts a node, or its next process. It is a member from then on.
+// start starts a new process for the named node and introduces it as a member.
 func (w *world) start(name string) *node {
 	w.t.Helper()
 	w.mu.Lock()
@@ -130,7 +130,7 @@ func (w *world) start(name string) *node {
 	return n
 }
 
-// stop ends a process; nothing is left of it.
+// stop ends the process and discards all of its state.
 func (n *node) stop() {
 	n.cancel()
 	n.done.Wait()
@@ -149,10 +149,10 @@ func (w *world) node(name string) *node {
 	return w.mu.nodes[name]
 }
 
-// feed is what the node reads.
+// feed returns the node's fake ingest loop, or nil.
 func (n *node) feed() *feed { return n.fed.Load() }
 
-// handler deals out what a hub has to say.
+// handler forwards a hub's callbacks to the node's owner and fan-out.
 type handler struct{ n *node }
 
 func (h handler) OnSession(s link.Session)            { h.n.owner.OnSession(s) }
@@ -169,7 +169,7 @@ func (h handler) OnFrame(s link.Session, n uint64, b []byte) {
 	h.n.owner.OnFrame(s, n, b)
 }
 
-// report proposes what a fan-out reports.
+// report implements Config.Report by proposing the report to the world's state machine.
 func (n *node) report(ctx context.Context, r state.Report) error {
 	if n.w.strict {
 		n.checkReport(r)
@@ -184,7 +184,7 @@ func (n *node) report(ctx context.Context, r state.Report) error {
 	return err
 }
 
-// checkReport looks whether the targets can be read.
+// checkReport records a failure unless the reported replicas are readable at the job's targets.
 func (n *node) checkReport(r state.Report) {
 	v := n.w.view()
 	for _, j := range v.Jobs {
@@ -196,7 +196,7 @@ func (n *node) checkReport(r state.Report) {
 			if to == nil {
 				continue
 			}
-			lives := func(yield func(indexer.Slot, uint64) bool) {
+			incarnations := func(yield func(indexer.Slot, uint64) bool) {
 				for _, src := range v.Catalog.Sources() {
 					for _, k := range src.Ranks {
 						if v.Assignments[src.ID].Node == n.name && !yield(indexer.Slot(k.Slot), k.Life) {
@@ -205,30 +205,30 @@ func (n *node) checkReport(r state.Report) {
 					}
 				}
 			}
-			if not := to.owner.Unreadable(nil, to.owner.Mark(), v.Index, 1, indexer.PartitionID(m.Partition), lives); len(not) > 0 {
+			if not := to.owner.Unreadable(nil, to.owner.Mark(), v.Index, 1, indexer.PartitionID(m.Partition), incarnations); len(not) > 0 {
 				n.w.failf("%s reports change %d, but slots %v of partition %d cannot be read at %s", n.name, j.ID, not, m.Partition, m.To)
 			}
 		}
 	}
 }
 
-// renew ends a life, as ingest does.
-func (n *node) renew(g indexer.GroupID, s indexer.Slot, life uint64) {
+// renew implements Config.Renew by proposing a new incarnation, as ingest does.
+func (n *node) renew(g indexer.GroupID, s indexer.Slot, incarnation uint64) {
 	n.done.Go(func() {
 		for _, wk := range n.w.view().Catalog.Workers() {
 			for _, r := range wk.Ranks {
-				if r.Life == life {
+				if r.Life == incarnation {
 					n.w.mu.Lock()
 					n.w.mu.renewals++
 					n.w.mu.Unlock()
-					_, _ = n.w.propose(state.Command{NewLife: &state.NewLife{Instance: wk.Instance, Rank: r.Rank, Life: life}})
+					_, _ = n.w.propose(state.Command{NewLife: &state.NewLife{Instance: wk.Instance, Rank: r.Rank, Life: incarnation}})
 				}
 			}
 		}
 	})
 }
 
-// follow takes the views of the log, some time after they are there.
+// follow applies each new view to the node after the configured lag.
 func (n *node) follow(ctx context.Context) {
 	for {
 		select {
@@ -251,7 +251,7 @@ func (n *node) follow(ctx context.Context) {
 			for _, r := range v.ToPurge[n.name] {
 				n.retire(r)
 			}
-			n.fill(ctx, v)
+			n.proposeFilled(ctx, v)
 			if n.feed() != nil {
 				n.feed().changed()
 			}
@@ -259,9 +259,9 @@ func (n *node) follow(ctx context.Context) {
 	}
 }
 
-// fill says, as ingest does, that slots that were taken over are whole: the feed of a node
-// that reads a source knows all of it at once.
-func (n *node) fill(ctx context.Context, v *state.View) {
+// proposeFilled reports reassigned slots as caught up, as ingest does. The feed has nothing to replay, so it
+// reports them after only a short delay.
+func (n *node) proposeFilled(ctx context.Context, v *state.View) {
 	for _, src := range v.Catalog.Sources() {
 		for _, r := range src.Ranks {
 			if r.Filling && v.Assignments[src.ID].Node == n.name {
@@ -275,7 +275,7 @@ func (n *node) fill(ctx context.Context, v *state.View) {
 	}
 }
 
-// retire has the owner purge what other nodes wrote.
+// retire makes the owner purge an incarnation that another node wrote.
 func (n *node) retire(r catalog.Retired) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -296,26 +296,26 @@ func (n *node) viewNow() *state.View {
 	return n.mu.view
 }
 
-// read asks for one path and judges the answer.
+// read queries one path and checks each readable slot's score against its history.
 func (n *node) read(p uint32, path []uint64) {
 	w := n.w
 	v := n.viewNow()
 	if v == nil || !v.Ready(p, n.name) {
 		return
 	}
-	lives := map[indexer.Slot]copywire.SlotLife{}
+	incarnations := map[indexer.Slot]copywire.SlotLife{}
 	for _, wk := range v.Catalog.Workers() {
 		for _, r := range wk.Ranks {
-			lives[indexer.Slot(r.Slot)] = copywire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
+			incarnations[indexer.Slot(r.Slot)] = copywire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
 		}
 	}
-	if len(lives) == 0 {
+	if len(incarnations) == 0 {
 		return
 	}
 	group := indexer.GroupID(1)
 	acked := map[copywire.SlotLife]uint64{}
 	w.mu.Lock()
-	for _, l := range lives {
+	for _, l := range incarnations {
 		if w.mu.histories[l] != nil {
 			acked[l] = w.mu.feeds[l].w.Applied()
 		}
@@ -328,7 +328,7 @@ func (n *node) read(p uint32, path []uint64) {
 	r.Close()
 	unreadable := map[indexer.Slot]bool{}
 	for _, s := range n.owner.Unreadable(nil, mark, ^uint64(0), group, indexer.PartitionID(p), func(yield func(indexer.Slot, uint64) bool) {
-		for s, l := range lives {
+		for s, l := range incarnations {
 			if !yield(s, l.Life) {
 				return
 			}
@@ -343,7 +343,7 @@ func (n *node) read(p uint32, path []uint64) {
 	for _, row := range out.Rows {
 		score[row.Slot] = int(row.Depth)
 	}
-	for s, l := range lives {
+	for s, l := range incarnations {
 		w.mu.Lock()
 		w.mu.read.all++
 		if unreadable[s] {
@@ -368,8 +368,8 @@ func (n *node) read(p uint32, path []uint64) {
 	}
 }
 
-// reader asks a node again and again.
-func (n *node) reader(ctx context.Context, seed uint64) {
+// readLoop queries the node at random intervals until ctx is done.
+func (n *node) readLoop(ctx context.Context, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, n.boot))
 	for sleep(ctx, time.Duration(1+rng.IntN(12_000))*time.Microsecond) == nil {
 		n.read(uint32(rng.IntN(int(n.w.partitions))), allPrompts[rng.IntN(len(allPrompts))])

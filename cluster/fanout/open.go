@@ -5,8 +5,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// firstTouch is called before the first frame of a partition: until now its copies are
-// empty, so those of a fresh life can be opened wherever they are wanted.
+// firstTouch runs before the first frame of partition p. In a fresh incarnation the replicas are still empty,
+// so they are opened without a resync. If none can be opened, the frames become pending. The caller holds s.mu.
 func (s *slot) firstTouch(t *table, p int) {
 	if s.fresh {
 		for _, pe := range t.routes(s, p) {
@@ -19,7 +19,7 @@ func (s *slot) firstTouch(t *table, p int) {
 	s.touched.add(p)
 }
 
-// openAnywhere reports whether some copy of the partition is open.
+// openAnywhere reports whether any receiver has an open replica of partition p. The caller holds s.mu.
 func (s *slot) openAnywhere(t *table, p int) bool {
 	for _, pe := range t.routes(s, p) {
 		if c := s.live(pe); c != nil && c.open.has(p) {
@@ -29,15 +29,16 @@ func (s *slot) openAnywhere(t *table, p int) bool {
 	return false
 }
 
-// openEmpty opens at a peer what nobody has written to yet. A slot that is filling leaves out
-// who seems dead: answers are incomplete until all who have copies of it have all that the
-// engine said, and the session of a node that died stands for a while.
+// openEmpty opens pe's replicas of the partitions that have no frames yet. The caller holds s.mu.
+//
+// While the slot is catching up, peers that appear dead are skipped. Responses stay partial until every open
+// replica has applied the replay, and a dead node's session would delay that until it lapses.
 func (s *slot) openEmpty(t *table, pe *peer) {
-	if !s.fresh || s.gone || s.retired || !pe.up() || t.filling[s] && !pe.self() && !s.f.cfg.Alive(pe.name) {
+	if !s.fresh || s.gone || s.retired || !pe.up() || t.catchingUp[s] && !pe.self() && !s.f.cfg.Alive(pe.name) {
 		return
 	}
-	c, want, some := s.copiesOf(pe), t.want(s, pe), false
-	if c.fill != nil && c.fill.from == forgotten {
+	c, want, some := s.replicasAt(pe), t.want(s, pe), false
+	if c.resync != nil && c.resync.from == freeOnly {
 		return
 	}
 	for i, w := range want {
@@ -51,28 +52,28 @@ func (s *slot) openEmpty(t *table, pe *peer) {
 	parts.andNot(c.open)
 	list := parts.list()
 	if pe.self() {
-		s.f.cfg.Owner.OpenLocal(s.name, s.tenure, list)
-	} else if !s.f.sendControl(c.sess, copywire.AppendOpen(nil, s.name, s.tenure, list)) {
+		s.f.cfg.Owner.OpenLocal(s.name, s.epoch, list)
+	} else if !s.f.sendControl(c.sess, copywire.AppendOpen(nil, s.name, s.epoch, list)) {
 		return
 	}
 	c.open.or(parts)
 	c.had.or(parts)
-	s.tellCursor(pe, c.sess)
+	s.sendCursor(pe, c.sess)
 }
 
-// forget frees what a peer has of partitions that it is no receiver of any more. The
-// caller holds the lock. This node's own copies are left to a worker: it reports true if
-// there are any.
-func (s *slot) forget(t *table, pe *peer) bool {
-	if !pe.up() || pe.index >= len(s.copies) {
+// freeUnrouted instructs pe to free its replicas of partitions that it no longer receives. Local replicas must
+// be freed by a worker, so for this node it only reports whether there are any. For other peers it returns
+// false. The caller holds s.mu.
+func (s *slot) freeUnrouted(t *table, pe *peer) bool {
+	if !pe.up() || pe.index >= len(s.replicas) {
 		return false
 	}
-	c, routed, some := s.copiesOf(pe), t.routed(s, pe), false
-	if c.fill != nil {
+	c, routed, some := s.replicasAt(pe), t.routed(s, pe), false
+	if c.resync != nil {
 		return false
 	}
 	for i := range c.had {
-		// What is not touched has no content, and may be opened again as empty.
+		// An untouched partition has no content to free, and may be reopened as empty.
 		c.had[i] &= routed[i] | s.touched[i]
 		some = some || c.had[i]&^routed[i] != 0
 	}
@@ -81,7 +82,7 @@ func (s *slot) forget(t *table, pe *peer) bool {
 	}
 	parts := c.had.clone()
 	parts.andNot(routed)
-	if !s.void(c, parts) || !s.f.sendControl(c.sess, copywire.AppendClose(nil, s.name, s.tenure, parts.list())) {
+	if !s.clearAndClose(c, parts) || !s.f.sendControl(c.sess, copywire.AppendClose(nil, s.name, s.epoch, parts.list())) {
 		return false
 	}
 	c.open.andNot(parts)
@@ -91,12 +92,12 @@ func (s *slot) forget(t *table, pe *peer) bool {
 	return false
 }
 
-// void empties copies at a peer, and closes them whoever wrote them: the beginning of a
-// fill that is not ended.
-func (s *slot) void(c *copies, parts set) bool {
+// clearAndClose empties a peer's replicas and takes them out of sync, regardless of which node wrote them.
+// It sends the first message of a resync and no final one. It reports whether all sends succeeded.
+func (s *slot) clearAndClose(c *replicas, parts set) bool {
 	var b indexer.FrameBuilder
 	for _, p := range parts.list() {
-		b.Reset(s.header(p, s.label[p]))
+		b.Reset(s.header(p, s.position[p]))
 		b.Clear(indexer.AllTiers)
 		if !s.f.sendControl(c.sess, copywire.AppendFill(nil, true, false, b.Frame())) {
 			return false
@@ -105,8 +106,8 @@ func (s *slot) void(c *copies, parts set) bool {
 	return true
 }
 
-// close ends copies that a peer may take for open: nothing is acknowledged without it
-// before it knows. The caller holds the lock.
+// close takes pe's open replicas among parts out of sync. A remote peer gets a Close message, which later
+// checkpoints wait for, so no frame is acknowledged while the peer still serves them. The caller holds s.mu.
 func (s *slot) close(pe *peer, parts set) {
 	c := s.live(pe)
 	if c == nil {
@@ -119,35 +120,34 @@ func (s *slot) close(pe *peer, parts set) {
 	}
 	c.open.andNot(parts)
 	if pe.self() {
-		s.f.cfg.Owner.CloseLocal(s.name, s.tenure, parts.list())
+		s.f.cfg.Owner.CloseLocal(s.name, s.epoch, parts.list())
 		return
 	}
-	s.f.sendControl(c.sess, copywire.AppendClose(nil, s.name, s.tenure, parts.list()))
+	s.f.sendControl(c.sess, copywire.AppendClose(nil, s.name, s.epoch, parts.list()))
 }
 
-// cancel makes a fill fail that is under way for some of the partitions. The caller holds
-// the lock.
+// cancel cancels the running resync to pe if it includes any of parts. The caller holds s.mu.
 func (s *slot) cancel(pe *peer, parts set) {
-	if pe.index < len(s.copies) {
-		if fl := s.copies[pe.index].fill; fl != nil && fl.parts.meets(parts) {
-			fl.cancel()
+	if pe.index < len(s.replicas) {
+		if rs := s.replicas[pe.index].resync; rs != nil && rs.parts.meets(parts) {
+			rs.cancel()
 		}
 	}
 }
 
-// end takes a slot away: nothing is sent for it any more. What is open stays open at
-// its owners, for whoever writes it next.
+// end stops all sending for the slot. Open replicas stay open at their owners, so that the next ingest node
+// can adopt them. Only the local replicas of a retired incarnation are closed.
 func (s *slot) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.gone = true
 	s.dropPending()
-	for i := range s.copies {
-		if fl := s.copies[i].fill; fl != nil {
-			fl.cancel()
+	for i := range s.replicas {
+		if rs := s.replicas[i].resync; rs != nil {
+			rs.cancel()
 		}
 	}
-	if s.retired && len(s.copies) > 0 {
-		s.close(s.f.peers.self(), s.copies[0].open.clone())
+	if s.retired && len(s.replicas) > 0 {
+		s.close(s.f.peers.self(), s.replicas[0].open.clone())
 	}
 }

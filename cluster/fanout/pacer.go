@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-// pacer spreads bytes over time.
+// pacer is a rate limiter for bytes.
 type pacer struct {
-	rate int64 // bytes a second; 0 = no bound
-	mu   sync.Mutex
-	free time.Time // when the next byte may go
+	rate int64      // bytes per second, 0 = unlimited; immutable
+	mu   sync.Mutex // guards free
+	free time.Time  // when all bytes reserved so far will have been sent at that rate
 }
 
-// burst is how far the pacer may run ahead.
+// burst is how far senders may run ahead of the rate.
 const burst = 50 * time.Millisecond
 
-// wait takes room for n bytes and waits for it.
+// wait reserves n bytes and blocks until they may be sent.
 func (p *pacer) wait(ctx context.Context, n int) error {
 	if p.rate == 0 {
 		return ctx.Err()

@@ -8,25 +8,22 @@ import (
 )
 
 const (
-	// windowBytes is the memory for the windows of all outgoing sessions together, about: a
-	// session gets its share by the number of peers when it begins, 4 MiB at most. What
-	// comes from peers takes as much.
+	// windowBytes is the approximate memory budget for the packing windows of all outgoing sessions. A new
+	// session gets this amount divided by the current number of peers. Incoming sessions use as much again.
 	windowBytes = 4 << 20
-	// keepBytes is the memory that a writer keeps for the frames that it packs: enough for a
-	// prompt of 16,000 new blocks.
+	// keepBytes is the largest packing buffer that a writer retains. It fits a prompt of 16,000 new blocks.
 	keepBytes = 256 << 10
 )
 
-// packing is how the frames of batches go into a session: what the receiver knows from
-// earlier ones is left out. So they are packed in the order in which the link numbers them,
-// and its lock is held from one to the other.
+// packing compresses the live frames of one session by omitting what the receiver has from earlier frames.
+// Frames must therefore be packed in the order in which the link numbers them.
 type packing struct {
-	mu     sync.Mutex
+	mu     sync.Mutex // guards packer; held from packing a frame until the link has numbered it
 	packer *copywire.Packer
 }
 
-// sendFrame sends the frame of a batch. It returns its number, the bytes of its payload and
-// how many of its blocks the receiver knew.
+// sendFrame packs and sends a live frame. It returns the message number, the payload size in bytes, and the
+// number of blocks that were sent as references because the receiver already had their hashes.
 func (s *session) sendFrame(w *writer, f indexer.Frame) (n uint64, size, known int, err error) {
 	o := &s.packing
 	o.mu.Lock()
@@ -36,7 +33,7 @@ func (s *session) sendFrame(w *writer, f indexer.Frame) (n uint64, size, known i
 		w.packed = payload
 	}
 	send := w.f.cfg.Links.Send
-	if w.gather {
+	if w.batching {
 		send = w.f.cfg.Links.Queue
 	}
 	if n, err = send(s.id, payload); err != nil {

@@ -10,27 +10,27 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// peer is a node that gets frames; this node itself is number 0. A number is never
-// given out again, so it indexes what slots know of their receivers.
+// peer is a node that receives frames. Peers are never removed.
 type peer struct {
-	name  string
-	index int
-	cur   atomic.Pointer[session] // nil = cannot be sent to
+	name  string                  // immutable
+	index int                     // immutable and never reused; indexes slot.replicas; 0 = this node
+	cur   atomic.Pointer[session] // current session, nil = none; stored under peers.mu
 	count peerCount
-	// filling is how many fills of it are under way, avoid until when it is not asked for
-	// dumps if others can be (by Fanout.clock).
-	filling, avoid atomic.Int64
+	// activeResyncs counts the resyncs to this peer that workers are running. avoidUntil is the Fanout.clock
+	// time until which other sources are preferred, after a failed fetch from this peer.
+	activeResyncs, avoidUntil atomic.Int64
 }
 
+// peerCount holds the counters of PeerStats.
 type peerCount struct {
-	sent                sendCount // of writers that do not count by themselves
-	control             atomic.Uint64
-	fillFrames, filled  atomic.Uint64 // frames, bytes
-	fills, failed       atomic.Uint64 // of this target
-	sendErrors, session atomic.Uint64
+	sent                      sendCount     // live frames, if the peer's index is at least maxPeers
+	control                   atomic.Uint64 // bytes of control messages
+	resyncFrames, resyncBytes atomic.Uint64 // resync traffic sent
+	resyncs, failed           atomic.Uint64 // completed and failed resyncs to this peer
+	sendErrors, session       atomic.Uint64 // failed sends of live frames; sessions started
 }
 
-// sendCount is what has been sent to a peer as frames of batches.
+// sendCount counts the live frames sent to a peer. PeerStats describes the fields.
 type sendCount struct{ frames, blocks, known, bytes atomic.Uint64 }
 
 // self reports whether the peer is this node.
@@ -42,23 +42,23 @@ func (p *peer) up() bool {
 	return s != nil && !s.broken.Load()
 }
 
-// session is one outgoing session of a link. What is open at a peer is open in one
-// session and in no other.
+// session is the state of one outgoing link session. A replica that is open at a peer is open only within
+// one session. This node has a placeholder session that never ends.
 type session struct {
-	id    link.Session
-	peer  *peer
-	last  atomic.Uint64 // number of the latest frame sent
-	acked atomic.Uint64
-	// broken: something that was meant for the session has not gone into it, so it
-	// proves nothing any more. It is over, or about to be.
+	id    link.Session  // immutable
+	peer  *peer         // immutable
+	last  atomic.Uint64 // number of the latest message sent
+	acked atomic.Uint64 // number of the latest message that the peer has applied
+	// broken is set when a send has failed or the session has ended. The peer may have missed a message, so
+	// its acknowledgements no longer prove that it is in sync. It is never reset.
 	broken atomic.Bool
-	// lapsed: the peer does not answer reads from what came by the session.
-	lapsed atomic.Bool
-	news   watch.Watch // acked, broken
+	// lapsed is true while the peer is certain not to serve reads from this session's data.
+	lapsed  atomic.Bool
+	changed watch.Watch // notified when acked or broken changes
 	packing
 }
 
-// sent notes the number of a frame; several writers send to one session.
+// sent raises last to n. Several writers may call it concurrently.
 func (s *session) sent(n uint64) {
 	for {
 		old := s.last.Load()
@@ -68,11 +68,11 @@ func (s *session) sent(n uint64) {
 	}
 }
 
-// peers is the table of peers and their sessions.
+// peers is the registry of peers and their sessions. Its slices are replaced under mu and read without it.
 type peers struct {
-	byIndex atomic.Pointer[[]*peer]
-	// counted are the sessions that an acknowledgement may have to wait for: those that
-	// stand, and those that are over whose receivers may not know it yet.
+	byIndex atomic.Pointer[[]*peer] // indexed by peer.index
+	// counted lists the sessions that acknowledgements may have to wait for: current sessions, and ended ones
+	// that have not lapsed, whose receivers may still serve reads.
 	counted atomic.Pointer[[]*session]
 	mu      struct {
 		sync.Mutex
@@ -87,7 +87,7 @@ func (ps *peers) init(self string) {
 	ps.get(self)
 }
 
-// get returns the peer of a name; it makes a new one.
+// get returns the named peer, creating it if necessary.
 func (ps *peers) get(name string) *peer {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -126,7 +126,7 @@ func (ps *peers) forgetLocked(s *session) {
 	ps.counted.Store(&rest)
 }
 
-// OnPeer is the outgoing half of link.Handler: a session stands, or is over.
+// OnPeer implements link.Handler. It records that an outgoing session has started or ended.
 func (f *Fanout) OnPeer(id link.Session, up bool) {
 	ps := &f.peers
 	ps.mu.Lock()
@@ -139,19 +139,19 @@ func (f *Fanout) OnPeer(id link.Session, up bool) {
 		p.cur.Store(s)
 		p.count.session.Add(1)
 	} else if s := ps.findLocked(id); s != nil {
-		// First broken, then gone: who finds no session finds one to wait for.
+		// Set broken before clearing cur: a writer that finds no session must find a broken one in counted.
 		s.broken.Store(true)
 		p.cur.CompareAndSwap(s, nil)
 		if s.lapsed.Load() {
 			ps.forgetLocked(s)
 		}
-		s.news.Notify()
+		s.changed.Notify()
 	}
 	ps.mu.Unlock()
 	f.wakeUp()
 }
 
-// OnAck is the outgoing half of link.Handler: the peer has applied all up to n.
+// OnAck implements link.Handler. It records that the peer has applied all messages up to n.
 func (f *Fanout) OnAck(id link.Session, n uint64) {
 	ps := &f.peers
 	ps.mu.Lock()
@@ -159,7 +159,7 @@ func (f *Fanout) OnAck(id link.Session, n uint64) {
 	if p := ps.mu.byName[id.Peer]; p != nil {
 		if s := p.cur.Load(); s != nil && s.id == id {
 			s.acked.Store(n)
-			s.news.Notify()
+			s.changed.Notify()
 			if f.reporting.Load() {
 				f.wakeUp()
 			}
@@ -167,8 +167,8 @@ func (f *Fanout) OnAck(id link.Session, n uint64) {
 	}
 }
 
-// OnLapse is the outgoing half of link.Handler: the peer does not answer from what
-// came by the session, so nobody needs to wait for it; or is about to answer again.
+// OnLapse implements link.Handler. If lapsed is true, the peer no longer serves reads from the session's data,
+// so acknowledgements need not wait for it. If it is false, the peer is about to serve them again.
 func (f *Fanout) OnLapse(id link.Session, lapsed bool) {
 	ps := &f.peers
 	ps.mu.Lock()

@@ -2,25 +2,26 @@ package fanout
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// pending are frames for copies that are yet to be made somewhere.
+// pending buffers all frames of the partitions that have never had an open replica. The slot's lock guards it.
 type pending struct {
-	parts set // nil = none
+	parts set // those partitions; nil = none
 	queue queue
-	busy  bool // a fill takes them
+	busy  bool // a resync is sending the queue
 }
 
-// queue keeps frames for a fill, as payloads of Fill messages.
+// queue buffers frames for a resync. The slot's lock guards it.
 type queue struct {
-	frames []held
-	bytes  int64
+	frames []bufferedFrame
+	bytes  int64 // payload bytes plus bufferedFrameOverhead per frame
 }
 
-type held struct {
+// bufferedFrame is a frame of partition p, encoded as a resync message.
+type bufferedFrame struct {
 	p       indexer.PartitionID
 	payload []byte
 }
 
-// pendFrom keeps the frames of a partition from now on.
+// pendFrom starts buffering the frames of partition p as pending.
 func (s *slot) pendFrom(p int) {
 	if s.pend.parts == nil {
 		s.pend.parts = newSet(64 * len(s.touched))
@@ -28,13 +29,13 @@ func (s *slot) pendFrom(p int) {
 	s.pend.parts.add(p)
 }
 
-// dropPending gives the pending frames up: what they belong to is nowhere then.
+// dropPending discards the pending frames. The content of their partitions is then lost.
 func (s *slot) dropPending() {
 	s.f.release(&s.pend.queue)
 	s.pend = pending{}
 }
 
-// settlePending forgets the frames of partitions that are open somewhere now.
+// settlePending discards the pending frames of parts, which a resync has delivered to a replica.
 func (s *slot) settlePending(parts set) {
 	s.pend.busy = false
 	if s.pend.parts == nil {
@@ -47,7 +48,7 @@ func (s *slot) settlePending(parts set) {
 			rest = append(rest, e)
 			continue
 		}
-		s.f.unkeep(&s.pend.queue, e)
+		s.f.uncharge(&s.pend.queue, e)
 	}
 	clear(s.pend.queue.frames[len(rest):])
 	s.pend.queue.frames = rest
@@ -56,26 +57,29 @@ func (s *slot) settlePending(parts set) {
 	}
 }
 
-// heldOverhead is what a held frame costs besides its payload, in bytes.
-const heldOverhead = 64
+// bufferedFrameOverhead is the memory charged for a buffered frame in addition to its payload, in bytes.
+const bufferedFrameOverhead = 64
 
-// keep adds a frame to a queue, or reports that there is no room.
-func (f *Fanout) keep(q *queue, e held) bool {
-	n := int64(len(e.payload)) + heldOverhead
+// enqueue appends a frame to q and reports whether the buffer limits still hold. If they do not, the caller
+// must release q.
+func (f *Fanout) enqueue(q *queue, e bufferedFrame) bool {
+	n := int64(len(e.payload)) + bufferedFrameOverhead
 	q.frames = append(q.frames, e)
 	q.bytes += n
-	return f.heldBytes.Add(n) <= f.cfg.HoldTotal && q.bytes <= f.cfg.HoldBytes
+	return f.bufferedBytes.Add(n) <= f.cfg.HoldTotal && q.bytes <= f.cfg.HoldBytes
 }
 
-func (f *Fanout) unkeep(q *queue, e held) {
-	n := int64(len(e.payload)) + heldOverhead
+// uncharge subtracts a frame's size from the byte counts. It does not remove the frame from q.
+func (f *Fanout) uncharge(q *queue, e bufferedFrame) {
+	n := int64(len(e.payload)) + bufferedFrameOverhead
 	q.bytes -= n
-	f.heldBytes.Add(-n)
+	f.bufferedBytes.Add(-n)
 }
 
+// release empties q and returns its bytes to the shared budget.
 func (f *Fanout) release(q *queue) {
 	for _, e := range q.frames {
-		f.unkeep(q, e)
+		f.uncharge(q, e)
 	}
 	*q = queue{}
 }

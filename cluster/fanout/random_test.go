@@ -19,22 +19,22 @@ var (
 	seedsFlag = flag.Int64("fanout.seeds", 4, "how many random worlds")
 )
 
-// chaos is what happens in a random world while frames flow and answers are judged.
+// chaos injects random events into a world while frames flow and reads are checked.
 type chaos struct {
 	*world
 	rng    *rand.Rand
 	names  []string
 	faults bool
-	done   struct{ cuts, pauses, restarts, begins, aborts, renewals, faults, assigned int }
+	done   struct{ disconnects, pauses, restarts, begins, aborts, renewals, faults, assigned int }
 }
 
-// random runs one world and returns what was wrong with it.
+// random runs one random world and returns the violations that it found.
 func random(t *testing.T, seed int64, broken mutant) (w *world, wrong []string) {
 	rng := rand.New(rand.NewPCG(uint64(seed), 5))
 	partitions := uint32(2 + rng.IntN(5))
 	w = newWorld(t, partitions, broken, func(c *Config) {
 		if seed%3 == 0 {
-			c.HoldBytes = 8 << 10 // some holds overflow
+			c.HoldBytes = 8 << 10 // make some resync buffers overflow
 		}
 		if seed%4 == 1 {
 			c.Throttle = 200_000
@@ -57,7 +57,7 @@ func random(t *testing.T, seed int64, broken mutant) (w *world, wrong []string) 
 	}
 	lag := rand.New(rand.NewPCG(uint64(seed), 6))
 	w.mu.Lock()
-	w.mu.lag = func(string) time.Duration { // called with the lock
+	w.mu.lag = func(string) time.Duration { // called with w.mu held
 		if lag.IntN(8) == 0 {
 			return time.Duration(lag.IntN(400)) * time.Millisecond
 		}
@@ -76,9 +76,9 @@ func random(t *testing.T, seed int64, broken mutant) (w *world, wrong []string) 
 		}
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	var readers sync.WaitGroup
+	var readLoops sync.WaitGroup
 	for i := range 2 * len(x.names) {
-		readers.Go(func() { x.reader(ctx, x.names[i%len(x.names)], uint64(seed)+uint64(i)) })
+		readLoops.Go(func() { x.readLoop(ctx, x.names[i%len(x.names)], uint64(seed)+uint64(i)) })
 	}
 	for end := time.Now().Add(12 * time.Second); time.Now().Before(end) && len(w.failed()) == 0; {
 		x.step()
@@ -102,7 +102,7 @@ func random(t *testing.T, seed int64, broken mutant) (w *world, wrong []string) 
 		err = w.settled(40 * time.Second)
 	}
 	cancel()
-	readers.Wait()
+	readLoops.Wait()
 	wrong = w.failed()
 	if err != nil {
 		wrong = append(wrong, err.Error())
@@ -110,8 +110,8 @@ func random(t *testing.T, seed int64, broken mutant) (w *world, wrong []string) 
 	if _, errs := w.compare(); len(wrong) == 0 {
 		wrong = append(wrong, errs...)
 	}
-	if !x.faults { // else frames may be on their way to a copy that was closed
-		wrong = append(wrong, w.odd()...)
+	if !x.faults { // after an injected fault, frames may be in flight to a closed replica
+		wrong = append(wrong, w.anomalies()...)
 	}
 	w.stopAll()
 	time.Sleep(time.Minute)
@@ -119,8 +119,8 @@ func random(t *testing.T, seed int64, broken mutant) (w *world, wrong []string) 
 	return w, wrong
 }
 
-// reader reads from whatever process has that name.
-func (x *chaos) reader(ctx context.Context, name string, seed uint64) {
+// readLoop queries the named node's current process until ctx is done.
+func (x *chaos) readLoop(ctx context.Context, name string, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 3))
 	for sleep(ctx, time.Duration(1+rng.IntN(8_000))*time.Microsecond) == nil {
 		if n := x.node(name); n != nil {
@@ -129,7 +129,7 @@ func (x *chaos) reader(ctx context.Context, name string, seed uint64) {
 	}
 }
 
-// delay makes one direction slow, some more than others.
+// delay gives one direction of a link a random latency and loss rate, with a probability of one third.
 func (x *chaos) delay(from, to string) {
 	if x.rng.IntN(3) > 0 {
 		return
@@ -145,14 +145,14 @@ func (x *chaos) delay(from, to string) {
 	})
 }
 
-// step does one thing.
+// step injects one random event.
 func (x *chaos) step() {
 	pick := func() string { return x.names[x.rng.IntN(len(x.names))] }
 	wait := func(ms int) time.Duration { return time.Duration(x.rng.IntN(ms)) * time.Millisecond }
 	switch v := x.rng.IntN(100); {
-	case v < 20: // no way from one to the other, for a while
+	case v < 20: // temporary network partition, in one or both directions
 		from, to := pick(), pick()
-		x.done.cuts++
+		x.done.disconnects++
 		x.net.CutMesh(from, to)
 		if x.rng.IntN(2) == 0 {
 			x.net.CutMesh(to, from)
@@ -161,12 +161,12 @@ func (x *chaos) step() {
 			x.net.HealMesh(from, to)
 			x.net.HealMesh(to, from)
 		})
-	case v < 30: // a node stands still
+	case v < 30: // pause a node
 		name := pick()
 		x.done.pauses++
 		x.net.PauseMesh(name, true)
 		time.AfterFunc(wait([]int{500, 4000}[x.rng.IntN(2)]), func() { x.net.PauseMesh(name, false) })
-	case v < 38: // a process ends, and another begins with nothing
+	case v < 38: // restart a node with an empty index
 		if name := x.names[2+x.rng.IntN(len(x.names)-2)]; x.node(name) != nil {
 			x.done.restarts++
 			x.node(name).stop()
@@ -185,7 +185,7 @@ func (x *chaos) step() {
 		}
 	case v < 55:
 		x.fault(pick())
-	case v < 58: // another node reads a source, which begins new lives
+	case v < 58: // reassign a stream, which starts new incarnations
 		v := x.view()
 		src := v.Catalog.Sources()[x.rng.IntN(4)]
 		to := x.names[0]
@@ -199,20 +199,19 @@ func (x *chaos) step() {
 	}
 }
 
-// fault has a node refuse a frame of a copy that is open there.
+// fault makes the named node's index reject a frame of one of its in-sync replicas.
 func (x *chaos) fault(name string) {
 	n, instance := x.node(name), fmt.Sprint("i", x.rng.IntN(4))
 	if n == nil || !x.faults {
 		return
 	}
-	if open := n.owner.Labels(x.life(instance)).Copies; len(open) > 0 {
+	if open := n.owner.Labels(x.incarnation(instance)).Copies; len(open) > 0 {
 		x.done.faults++
-		n.spoil(instance, open[x.rng.IntN(len(open))].Partition)
+		n.injectFault(instance, open[x.rng.IntN(len(open))].Partition)
 	}
 }
 
-// move begins a layout change: a restarted owner is filled again, or a copy goes
-// elsewhere.
+// move begins a layout change that resyncs restarted owners and moves random partitions.
 func (x *chaos) move(pick func() string) {
 	v := x.view()
 	var moves []state.Move
@@ -243,9 +242,8 @@ func (x *chaos) move(pick func() string) {
 	}
 }
 
-// Whatever happens to links, nodes and layout, no answer of a copy that claims to be
-// readable is above what was justified or below what was acknowledged; and at the end
-// all copies are equal to a single index that got the same frames.
+// Under random faults and layout changes, a readable replica never scores more than was written or less than
+// was acknowledged. At the end, all replicas equal a reference index that received the same frames.
 func TestRandomWorlds(t *testing.T) {
 	first, n := int64(1), *seedsFlag
 	if testing.Short() {

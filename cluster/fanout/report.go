@@ -12,28 +12,27 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// reports are the jobs that wait for this node.
+// reports tracks the layout changes (jobs) that wait for this node's report.
 type reports struct {
-	mu   sync.Mutex
-	jobs map[uint64]*jobReport
+	mu   sync.Mutex            // guards jobs and the fields of its values
+	jobs map[uint64]*jobReport // by job ID
 }
 
-// jobReport is how far this node is with one job.
+// jobReport is this node's progress on one job.
 type jobReport struct {
-	version uint64
-	// waits is what the targets have to acknowledge, once all copies are open there; nil
-	// = not yet.
+	version uint64 // the version of this node's assignments that inSync and waits refer to
+	// waits is what the targets must acknowledge before the report. It is recorded when inSync becomes true.
 	waits   []wait
-	filled  bool
-	sending bool
-	retryAt time.Time
-	backoff time.Duration
-	meter   meter
+	inSync  bool          // all replicas were open at the targets at the last check
+	sending bool          // a call of Config.Report is running
+	retryAt time.Time     // earliest time of the next report
+	backoff time.Duration // delay after the last failure
+	meter   meter         // resync throughput, for Progress
 }
 
-// report tells the log of jobs whose targets have everything of this node: all copies
-// are open, and all that had been sent when the last one was opened is acknowledged. So
-// each has reached what was acknowledged without it (protocol, Resync step 4).
+// report proposes completion for each job whose targets are in sync (M3). That requires that all replicas are
+// open at the targets, and that the targets have acknowledged everything sent until the last one was opened.
+// Each target then has all frames that were acknowledged without it.
 func (f *Fanout) report(ctx context.Context, wg *sync.WaitGroup, t *table, now time.Time) {
 	if t.view == nil {
 		return
@@ -54,20 +53,20 @@ func (f *Fanout) report(ctx context.Context, wg *sync.WaitGroup, t *table, now t
 			r = &jobReport{}
 			f.reports.jobs[j.ID] = r
 		}
-		r.meter.update(f.filledFor(j.Boots), now)
+		r.meter.update(f.resyncBytesTo(j.Boots), now)
 		if r.version != version {
-			r.version, r.filled, r.waits = version, false, nil
+			r.version, r.inSync, r.waits = version, false, nil
 		}
 		if r.sending || now.Before(r.retryAt) {
 			continue
 		}
 		boots, ok := f.boots(t.view, j)
 		if !ok || !f.openAt(t, j) || !f.kept(t, j) {
-			r.filled = false
+			r.inSync = false
 			continue
 		}
-		if !r.filled {
-			r.filled, r.waits = true, f.sentTo(j)
+		if !r.inSync {
+			r.inSync, r.waits = true, f.sentTo(j)
 		}
 		waiting = true
 		if !f.cfg.broken.early && !reached(r.waits) {
@@ -81,7 +80,7 @@ func (f *Fanout) report(ctx context.Context, wg *sync.WaitGroup, t *table, now t
 	f.reporting.Store(waiting)
 }
 
-// sendReport proposes one report. That it is applied shows in a view.
+// sendReport proposes one report. The job stays in f.reports until a view shows the report as applied.
 func (f *Fanout) sendReport(ctx context.Context, r *jobReport, out state.Report) {
 	ctx, cancel := context.WithTimeout(ctx, f.cfg.CallTimeout)
 	defer cancel()
@@ -100,8 +99,8 @@ func (f *Fanout) sendReport(ctx context.Context, r *jobReport, out state.Report)
 	r.retryAt = time.Now().Add(r.backoff)
 }
 
-// boots are the processes that have been filled. ok is false as long as one is not
-// the one that the job began with.
+// boots returns the boot IDs of the job's targets. ok is false if a target has no session, or its process is
+// not the one that the job began with.
 func (f *Fanout) boots(v *state.View, j *state.Job) (boots map[string]uint64, ok bool) {
 	boots = map[string]uint64{}
 	for name, want := range j.Boots {
@@ -122,7 +121,7 @@ func (f *Fanout) boots(v *state.View, j *state.Job) (boots map[string]uint64, ok
 	return boots, true
 }
 
-// openAt reports whether all copies of this node's slots are open at the targets.
+// openAt reports whether all replicas of this node's slots are open at the job's targets.
 func (f *Fanout) openAt(t *table, j *state.Job) bool {
 	targets := f.targetsOf(t, j)
 	for _, s := range t.own {
@@ -133,9 +132,9 @@ func (f *Fanout) openAt(t *table, j *state.Job) bool {
 	return true
 }
 
-// kept reports whether the partitions that lose an owner and get none are open at another one,
-// for all of this node's slots. The log only says that the others may be read: such a copy may be
-// closed at the moment, and the one that goes may be what it is being filled from.
+// kept reports whether each partition that loses an owner without a replacement has an open replica on another
+// ready owner, for all of this node's slots. Being ready in the shard map is not enough: that owner's replica
+// may be out of sync, and the departing owner may be the source of its resync.
 func (f *Fanout) kept(t *table, j *state.Job) bool {
 	for _, m := range j.Moves {
 		if m.To != "" {
@@ -168,7 +167,7 @@ func (s *slot) keptBy(keepers []*peer, partition int) bool {
 	})
 }
 
-// target is what a peer is to get by a layout change.
+// target lists the partitions that a peer gains in a layout change.
 type target struct {
 	peer  *peer
 	parts set
@@ -194,9 +193,9 @@ func (f *Fanout) targetsOf(t *table, j *state.Job) func(shard.Stripe) []target {
 	}
 }
 
-// openAt counts which of the slot's copies are open at targets, and reports whether all
-// are. A life that is being taken over has none yet: its content may be at the owners that the
-// change replaces, and nobody would look there any more.
+// openAt returns how many of the slot's replicas are open at targets, and whether all are. An incarnation that
+// awaits adoption counts as incomplete. Its content may exist only on the owners that the change replaces, and
+// the adoption would not query them after the change commits.
 func (s *slot) openAt(targets []target) (n int, all bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -220,7 +219,7 @@ func (s *slot) openAt(targets []target) (n int, all bool) {
 	return n, all
 }
 
-// sentTo is what has been sent to the targets of a job until now.
+// sentTo returns waits for everything sent to the job's remote targets so far.
 func (f *Fanout) sentTo(j *state.Job) (out []wait) {
 	for name := range j.Boots {
 		if s := f.peers.get(name).cur.Load(); s != nil && name != f.cfg.Name {
@@ -230,6 +229,7 @@ func (f *Fanout) sentTo(j *state.Job) (out []wait) {
 	return out
 }
 
+// reached reports whether all waits are acknowledged and none of their sessions is broken.
 func reached(waits []wait) bool {
 	for _, w := range waits {
 		if w.s.broken.Load() || w.s.acked.Load() < w.n {

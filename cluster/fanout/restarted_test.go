@@ -13,8 +13,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
-// An owner comes back with what it had on disk, and is replaced before its copies are filled,
-// or before its reader can reach it: nothing of them stays there.
+// An owner restarts with content from its disk. It is replaced before its replicas are resynced, or before the
+// ingest node can reach it. In both cases it must free all of that content.
 func TestReplacedOwnerHadContentOnDisk(t *testing.T) {
 	t.Run("before it is filled", func(t *testing.T) { replacedOwner(t, false) })
 	t.Run("before it is reached", func(t *testing.T) { replacedOwner(t, true) })
@@ -58,16 +58,16 @@ func replacedOwner(t *testing.T, unreached bool) {
 	})
 }
 
-// A former owner is told to free its copies in one session after another, until it has acknowledged that.
+// The instruction to free a former owner's replicas is repeated in each new session until it is acknowledged.
 func TestFreeingOutlivesSessions(t *testing.T) {
-	p := newPaper(t, nil)
-	l, tenure := p.takenOver()
+	p := newFixture(t, nil)
+	l, epoch := p.failOver()
 	p.do(state.Command{Introduce: &state.Member{Name: "d", ServerID: "d", Boot: 4}})
 	d := sessionTo("d", 4)
 	p.fan.OnPeer(d, true)
 	p.fan.OnPeer(sessionTo("c", 2), true)
 	all := []copywire.Label{{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}}
-	must(t, p.fan.Adopt(l, tenure, map[string][]copywire.Label{"c": all, "d": all}, []uint64{7, 9}))
+	must(t, p.fan.Adopt(l, epoch, map[string][]copywire.Label{"c": all, "d": all}, []uint64{7, 9}))
 	const acknowledges = 2
 	for i := range acknowledges + 2 {
 		p.fan.scan(p.fan.table.Load(), time.Now(), nil)
@@ -84,7 +84,7 @@ func TestFreeingOutlivesSessions(t *testing.T) {
 	}
 }
 
-// contentOf returns what writes the copies of a node into an empty index.
+// contentOf dumps n's replicas and returns a function that writes them into an empty index.
 func (w *world) contentOf(n *node) func(indexer.Index) {
 	var frames []indexer.Frame
 	var b indexer.FrameBuilder
@@ -96,11 +96,11 @@ func (w *world) contentOf(n *node) func(indexer.Index) {
 				if err := n.index.Dump(context.Background(), h.Group, h.Partition, h.Slot, func(s indexer.Stretch) error { e.Add(&s); return nil }); err != nil {
 					w.t.Fatal(err)
 				}
-				copies, err := copywire.DecodeCopies(e.Open(1, 0))
+				replicas, err := copywire.DecodeCopies(e.Open(1, 0))
 				if err != nil {
 					w.t.Fatal(err)
 				}
-				if err := copywire.Rebuild(&b, h, copies[0].Stretches, 1<<12, func(_, _ bool, f indexer.Frame) error {
+				if err := copywire.Rebuild(&b, h, replicas[0].Stretches, 1<<12, func(_, _ bool, f indexer.Frame) error {
 					frames = append(frames, append(indexer.Frame{}, f...))
 					return nil
 				}); err != nil {

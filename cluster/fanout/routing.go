@@ -14,23 +14,24 @@ type receiver struct {
 	stripes shard.StripeSet
 }
 
-// lingering is a former receiver that may not know yet that it was replaced.
+// lingering is a former receiver that keeps getting frames, because it may not know yet that it was replaced.
 type lingering struct {
 	receiver
 	partition int
 	until     time.Time
 }
 
-// routing says where the frames of a slot go. Stripes with equal receivers share one.
+// routing lists the destinations of a slot's frames. Stripes with the same receivers share one. It is
+// immutable.
 type routing struct {
-	routes  [][]*peer // by partition, ordered by peer number
-	wants   []set     // by peer number: partitions of which it is an owner or a target
-	routeds []set     // by peer number: those, and the partitions in which it lingers
+	routes   [][]*peer // by partition, ordered by peer index
+	wants    []set     // by peer index: partitions of which the peer is an owner or a target
+	routedTo []set     // by peer index: wants plus the partitions in which the peer lingers
 }
 
 func (t *table) routes(s *slot, partition int) []*peer { return t.routings[s.stripe].routes[partition] }
 func (t *table) want(s *slot, p *peer) set             { return t.setOf(t.routings[s.stripe].wants, p) }
-func (t *table) routed(s *slot, p *peer) set           { return t.setOf(t.routings[s.stripe].routeds, p) }
+func (t *table) routed(s *slot, p *peer) set           { return t.setOf(t.routings[s.stripe].routedTo, p) }
 
 func (t *table) setOf(sets []set, p *peer) set {
 	if p.index < len(sets) && sets[p.index] != nil {
@@ -39,7 +40,7 @@ func (t *table) setOf(sets []set, p *peer) set {
 	return t.none
 }
 
-// mark adds a partition to the set of a peer.
+// mark adds partition p to pe's entry in sets, and returns sets, extended if necessary.
 func (t *table) mark(sets []set, pe *peer, p int) []set {
 	for len(sets) <= pe.index {
 		sets = append(sets, nil)
@@ -61,8 +62,8 @@ func (f *Fanout) receiversIn(v *state.View) [][]receiver {
 	return out
 }
 
-// linger records the stripes that receivers lose from old to t. A stripe that a node
-// receives again stops lingering there.
+// linger records the stripes that receivers lose between old and t. A stripe that a node receives again stops
+// lingering there. The caller holds f.build.
 func (f *Fanout) linger(old, t *table, now time.Time) {
 	var next []lingering
 	keep := func(l lingering) {
@@ -97,7 +98,7 @@ func (f *Fanout) route(t *table) {
 				return false
 			}
 			class &= to.stripes
-			r.routes[p], r.routeds = append(r.routes[p], to.peer), t.mark(r.routeds, to.peer, p)
+			r.routes[p], r.routedTo = append(r.routes[p], to.peer), t.mark(r.routedTo, to.peer, p)
 			return true
 		}
 		for _, l := range f.build.linger {
@@ -118,13 +119,14 @@ func (f *Fanout) route(t *table) {
 	}
 }
 
-// expire ends what lingers: those copies are closed first, so that a peer that becomes
-// a receiver again has none that missed something. It returns when the next is due.
+// expire removes the lingering receivers whose time is up, and returns the next expiry or the zero time.
+// It closes their replicas before it changes the routes. Otherwise a peer that becomes a receiver again could
+// have an open replica that has missed frames.
 func (f *Fanout) expire(now time.Time) (next time.Time) {
 	f.build.Lock()
 	defer f.build.Unlock()
 	old := f.table.Load()
-	over := map[receiver]set{}
+	expired := map[receiver]set{}
 	f.build.linger = slices.DeleteFunc(f.build.linger, func(l lingering) bool {
 		if now.Before(l.until) {
 			if next.IsZero() || l.until.Before(next) {
@@ -132,18 +134,18 @@ func (f *Fanout) expire(now time.Time) (next time.Time) {
 			}
 			return false
 		}
-		if over[l.receiver] == nil {
-			over[l.receiver] = newSet(old.partitions)
+		if expired[l.receiver] == nil {
+			expired[l.receiver] = newSet(old.partitions)
 		}
-		over[l.receiver].add(l.partition)
+		expired[l.receiver].add(l.partition)
 		return true
 	})
-	if len(over) == 0 {
+	if len(expired) == 0 {
 		return next
 	}
 	for _, s := range old.slots {
 		s.mu.Lock()
-		for r, parts := range over {
+		for r, parts := range expired {
 			if r.stripes.Has(s.stripe) {
 				s.close(r.peer, parts)
 				s.cancel(r.peer, parts)

@@ -9,10 +9,10 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// large makes a node of eight that reads so many sources, with 512 partitions.
-func large(b *testing.B, sources int) *paper {
-	p := newPaperOf(b, 512, nil)
-	p.mu.blind = true
+// largeFixture returns one node of an eight-node cluster with 512 partitions, ingesting that many streams.
+func largeFixture(b *testing.B, sources int) *fixture {
+	p := newEmptyFixture(b, 512, nil)
+	p.mu.discard = true
 	var names []string
 	for i := range 8 {
 		name := string(rune('a' + i))
@@ -46,19 +46,18 @@ func large(b *testing.B, sources int) *paper {
 	return p
 }
 
-// BenchmarkScan is the look at everything that each change of a session, a view or a
-// fill causes, for 2,000 slots.
+// BenchmarkScan measures a scan of 2,000 slots. Changes to sessions, views and resyncs each trigger one.
 func BenchmarkScan(b *testing.B) {
-	p := large(b, 2000)
+	p := largeFixture(b, 2000)
 	b.ReportAllocs()
 	for b.Loop() {
 		p.fan.scan(p.fan.table.Load(), time.Now(), nil)
 	}
 }
 
-// BenchmarkSetView is one more entry of the log with 2,000 slots.
+// BenchmarkSetView measures the cost of one Raft entry with 2,000 slots.
 func BenchmarkSetView(b *testing.B) {
-	p := large(b, 2000)
+	p := largeFixture(b, 2000)
 	b.ReportAllocs()
 	for b.Loop() {
 		p.do(state.Command{Introduce: &state.Member{Name: "a", ServerID: "a", Boot: 1}})

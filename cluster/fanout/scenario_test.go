@@ -13,12 +13,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// readers asks all nodes until stop is called.
-func (w *world) readers() (stop func()) {
+// startReadLoops queries all nodes until stop is called.
+func (w *world) startReadLoops() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var all sync.WaitGroup
 	for i, n := range w.all() {
-		all.Go(func() { n.reader(ctx, uint64(i)) })
+		all.Go(func() { n.readLoop(ctx, uint64(i)) })
 	}
 	return func() {
 		cancel()
@@ -26,14 +26,14 @@ func (w *world) readers() (stop func()) {
 	}
 }
 
-// life returns the present life of an instance.
-func (w *world) life(instance string) copywire.SlotLife {
+// incarnation returns the current incarnation of an instance's first rank.
+func (w *world) incarnation(instance string) copywire.SlotLife {
 	wk, _ := w.view().Catalog.Worker(instance)
 	return copywire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(wk.Ranks[0].Slot), Life: wk.Ranks[0].Life}
 }
 
-// tenureOf returns under which tenure it is read.
-func (w *world) tenureOf(instance string) uint64 {
+// epochOf returns the assignment epoch of an instance's stream.
+func (w *world) epochOf(instance string) uint64 {
 	v := w.view()
 	for _, src := range v.Catalog.Sources() {
 		if src.Instance == instance {
@@ -43,11 +43,11 @@ func (w *world) tenureOf(instance string) uint64 {
 	return 0
 }
 
-// spoil has an index refuse a frame of a copy, which closes it.
-func (n *node) spoil(instance string, p indexer.PartitionID) {
-	l := n.w.life(instance)
+// injectFault writes an invalid frame to the node's index, which takes the replica out of sync.
+func (n *node) injectFault(instance string, p indexer.PartitionID) {
+	l := n.w.incarnation(instance)
 	var b indexer.FrameBuilder
-	b.Reset(indexer.Header{Group: l.Group, Partition: p, Slot: l.Slot, Life: l.Life, Tenure: n.w.tenureOf(instance)})
+	b.Reset(indexer.Header{Group: l.Group, Partition: p, Slot: l.Slot, Life: l.Life, Tenure: n.w.epochOf(instance)})
 	b.Drop(indexer.Device, indexer.MakeRange(1<<20, 0, 1))
 	n.w.injected++
 	w := n.index.NewWriter()
@@ -55,16 +55,16 @@ func (n *node) spoil(instance string, p indexer.PartitionID) {
 	w.Close()
 }
 
-// A copy that had to be closed is filled again, at a peer and here.
-func TestClosedCopyIsFilled(t *testing.T) {
+// A local or remote replica that a fault took out of sync is resynced.
+func TestOutOfSyncReplicaIsResynced(t *testing.T) {
 	for _, where := range []string{"a", "b"} {
 		t.Run(where, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := threeNodes(t, mutant{}, nil)
 				time.Sleep(time.Second)
-				stop := w.readers()
+				stop := w.startReadLoops()
 				for i := range 8 {
-					w.node(where).spoil(fmt.Sprint("i", i%4), indexer.PartitionID(i%int(w.partitions)))
+					w.node(where).injectFault(fmt.Sprint("i", i%4), indexer.PartitionID(i%int(w.partitions)))
 					time.Sleep(300 * time.Millisecond)
 				}
 				stop()
@@ -77,12 +77,12 @@ func TestClosedCopyIsFilled(t *testing.T) {
 	}
 }
 
-// A frame that comes damaged ends its session; the next one fills all that it carried.
+// A corrupt frame ends its session. All of the session's replicas are resynced in the next one.
 func TestDamagedFrame(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
 		time.Sleep(time.Second)
-		stop := w.readers()
+		stop := w.startReadLoops()
 		before := w.node("a").fan.Stats().Peers["b"]
 		for range 4 {
 			w.node("b").damage.Store(true)
@@ -99,8 +99,8 @@ func TestDamagedFrame(t *testing.T) {
 	})
 }
 
-// A partition whose only copy is lost is empty for good: the slot begins a new life.
-func TestOnlyCopyLost(t *testing.T) {
+// If a partition's only replica is lost, its content cannot be recovered and the slot starts a new incarnation.
+func TestOnlyReplicaLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, mutant{}, nil)
 		for _, name := range []string{"a", "b"} {
@@ -116,7 +116,7 @@ func TestOnlyCopyLost(t *testing.T) {
 		if w.mu.renewals > 0 {
 			t.Error("renewed before anybody could take the new life")
 		}
-		stop := w.readers()
+		stop := w.startReadLoops()
 		w.start("b")
 		w.begin(state.Move{Partition: 0, To: "b"})
 		time.Sleep(3 * time.Second)
@@ -128,7 +128,7 @@ func TestOnlyCopyLost(t *testing.T) {
 	})
 }
 
-// Frames that come before any receiver can be reached are kept for the first.
+// Frames written before any receiver is reachable are buffered for the first one that connects.
 func TestPending(t *testing.T) {
 	for name, hold := range map[string]int64{"room": 0, "too many": 2 << 10} {
 		t.Run(name, func(t *testing.T) {
@@ -150,7 +150,7 @@ func TestPending(t *testing.T) {
 				w.register("i1", "a")
 				w.node("a").startFeed(1, 5*time.Millisecond)
 				time.Sleep(400 * time.Millisecond)
-				stop := w.readers()
+				stop := w.startReadLoops()
 				for _, n := range names[1:] {
 					w.net.HealMesh("a", n)
 					w.net.HealMesh(n, "a")
@@ -167,16 +167,16 @@ func TestPending(t *testing.T) {
 	}
 }
 
-// A node that stands still costs its own copies and nothing else: frames go on, and are
-// acknowledged as soon as it certainly does not answer any more.
+// A paused node affects only its own replicas. Frames keep flowing, and are acknowledged once its session
+// has lapsed.
 func TestSlowNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
 		time.Sleep(time.Second)
-		stop := w.readers()
+		stop := w.startReadLoops()
 		w.net.PauseMesh("b", true)
 		w.net.CutMesh("b", "a")
-		time.Sleep(1500 * time.Millisecond) // Timeout, Margin, ticks
+		time.Sleep(1500 * time.Millisecond) // the link's Timeout and Margin, plus a few ticks
 		feed := w.node("a").feed()
 		written := feed.w.Written()
 		time.Sleep(50 * time.Millisecond)
@@ -198,7 +198,7 @@ func TestSlowNode(t *testing.T) {
 	})
 }
 
-// slowTarget begins a change whose target hears of everything late.
+// slowTarget runs a layout change whose target receives all messages with a delay.
 func slowTarget(t *testing.T, broken mutant) *world {
 	w := threeNodes(t, broken, nil)
 	w.strict = true
@@ -213,7 +213,7 @@ func slowTarget(t *testing.T, broken mutant) *world {
 	return w
 }
 
-// A change is reported when the targets can be read, not before.
+// A layout change is reported only once the replicas on its targets are readable.
 func TestReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := slowTarget(t, mutant{})
@@ -234,15 +234,15 @@ func TestReport(t *testing.T) {
 	})
 }
 
-// An owner that goes without a successor is let go when another one has what it has: that may
-// be owner by the log and have a closed copy, which is filled from the one that goes.
-func TestDropWaitsForOtherCopy(t *testing.T) {
+// An owner is dropped without a replacement only once another owner is in sync. An owner in the shard map may
+// have out-of-sync replicas that must be resynced from the departing one.
+func TestDropWaitsForOtherReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
 		time.Sleep(time.Second)
 		w.net.SetMeshFault("b", "a", func([]byte) []time.Duration { return []time.Duration{300 * time.Millisecond} })
 		for p := range w.partitions {
-			w.node("a").spoil("i0", indexer.PartitionID(p))
+			w.node("a").injectFault("i0", indexer.PartitionID(p))
 		}
 		for w.node("a").fan.Stats().Refills < uint64(w.partitions) {
 			time.Sleep(time.Millisecond)
@@ -266,7 +266,7 @@ func TestDropWaitsForOtherCopy(t *testing.T) {
 	})
 }
 
-// lateOwner moves everything away from an owner that hears of it late, and reads there.
+// lateOwner moves all partitions away from an owner whose view lags, and queries all nodes meanwhile.
 func lateOwner(t *testing.T, linger time.Duration) *world {
 	w := threeNodes(t, mutant{}, func(c *Config) { c.Linger = linger })
 	time.Sleep(time.Second)
@@ -278,7 +278,7 @@ func lateOwner(t *testing.T, linger time.Duration) *world {
 		return 0
 	}
 	w.mu.Unlock()
-	stop := w.readers()
+	stop := w.startReadLoops()
 	var moves []state.Move
 	for p := range w.partitions {
 		moves = append(moves, state.Move{Partition: p, To: "c", Drop: "b"})
@@ -289,8 +289,8 @@ func lateOwner(t *testing.T, linger time.Duration) *world {
 	return w
 }
 
-// An owner that was replaced gets frames, and is waited for, as long as it may be asked:
-// a layout change leaves no moment without an answer. After that it holds nothing.
+// A replaced owner receives frames and counts for acknowledgements while it may still be queried, so a layout
+// change never makes slots unreadable. Afterwards its replicas are freed.
 func TestLinger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := lateOwner(t, 3500*time.Millisecond)
@@ -315,12 +315,12 @@ func TestLinger(t *testing.T) {
 	})
 }
 
-// This node's own copies are freed, filled and freed again like those of peers.
-func TestOwnCopies(t *testing.T) {
+// Local replicas are freed, resynced and freed again, like those on peers.
+func TestLocalReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
 		time.Sleep(500 * time.Millisecond)
-		stop := w.readers()
+		stop := w.startReadLoops()
 		for range 2 {
 			for p := range w.partitions {
 				w.begin(state.Move{Partition: p, To: "c", Drop: "a"})
@@ -345,7 +345,7 @@ func TestOwnCopies(t *testing.T) {
 	})
 }
 
-// Fills keep to their rate and say how far they are.
+// Resyncs respect Config.Throttle and report monotonic progress.
 func TestThrottleAndProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate = 20_000
@@ -379,7 +379,7 @@ func TestThrottleAndProgress(t *testing.T) {
 	})
 }
 
-// A frame that is too long for a link is sent in pieces, as a fill.
+// A frame that exceeds the link's payload limit is delivered in pieces by a resync.
 func TestLongFrame(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
@@ -387,9 +387,9 @@ func TestLongFrame(t *testing.T) {
 		feed := w.node("a").feed()
 		feed.setQuiet(true)
 		time.Sleep(100 * time.Millisecond)
-		l := w.life("i0")
+		l := w.incarnation("i0")
 		var b indexer.FrameBuilder
-		b.Reset(indexer.Header{Group: l.Group, Partition: 2, Slot: l.Slot, Life: l.Life, Tenure: w.tenureOf("i0"), Sequence: 1 << 40})
+		b.Reset(indexer.Header{Group: l.Group, Partition: 2, Slot: l.Slot, Life: l.Life, Tenure: w.epochOf("i0"), Sequence: 1 << 40})
 		locals, engines := b.Store(indexer.Device, 1<<16, 0, indexer.Parent{}, 20_000)
 		for i := range locals {
 			locals[i], engines[i] = uint64(i), uint64(i)
@@ -410,8 +410,8 @@ func TestLongFrame(t *testing.T) {
 	})
 }
 
-// newOwner moves copies to a node to which the way is long, and which knows that it owns
-// them before their ingest node does.
+// newOwner moves partitions to a node behind a slow link. That node learns that it is an owner before the
+// ingest node does.
 func newOwner(t *testing.T, broken mutant) *world {
 	w := threeNodes(t, broken, nil)
 	w.node("a").feed().slow(20 * time.Millisecond)
@@ -425,7 +425,7 @@ func newOwner(t *testing.T, broken mutant) *world {
 	}
 	w.mu.Unlock()
 	w.net.SetMeshFault("a", "c", func([]byte) []time.Duration { return []time.Duration{150 * time.Millisecond} })
-	stop := w.readers()
+	stop := w.startReadLoops()
 	for p := range w.partitions {
 		w.begin(state.Move{Partition: p, To: "c", Drop: "b"})
 		time.Sleep(2 * time.Second)
@@ -435,8 +435,8 @@ func newOwner(t *testing.T, broken mutant) *world {
 	return w
 }
 
-// Nothing is acknowledged without the target of a change: it may be read as soon as the
-// log says so, whatever the ingest node knows.
+// Acknowledgements wait for the target of a layout change. The target becomes readable when Raft commits the
+// change, which may be before the ingest node learns of it.
 func TestTargetsAreCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newOwner(t, mutant{})
@@ -457,9 +457,9 @@ func TestTargetsAreCounted(t *testing.T) {
 	})
 }
 
-// A fill that outlives the change it was for opens nothing: frames are no longer sent
-// there when it ends.
-func TestFillOutlivesChange(t *testing.T) {
+// A resync that outlives its aborted layout change must not open replicas, because the target no longer
+// receives frames.
+func TestResyncOutlivesChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, func(c *Config) {
 			c.Throttle = 3_000
@@ -474,9 +474,9 @@ func TestFillOutlivesChange(t *testing.T) {
 		r := w.begin(moves...)
 		time.Sleep(time.Second)
 		w.must(state.Command{Abort: &r.Job})
-		filling := w.node("a").fan.Stats().Peers["c"].Fills < 4
+		unfinished := w.node("a").fan.Stats().Peers["c"].Fills < 4
 		time.Sleep(30 * time.Second)
-		if !filling {
+		if !unfinished {
 			t.Error("all fills were done when the change was aborted")
 		}
 		if held := w.node("c").index.Stats().Held; held != ([indexer.NumTiers]uint64{}) {
@@ -489,7 +489,7 @@ func TestFillOutlivesChange(t *testing.T) {
 	})
 }
 
-// Targets that take nothing do not keep the others from being filled.
+// A stalled target does not block resyncs to other targets.
 func TestStuckTarget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
@@ -500,7 +500,7 @@ func TestStuckTarget(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		w.node("a").feed().slow(50 * time.Millisecond)
 		w.begin(state.Move{Partition: 0, To: "c", Drop: "b"}, state.Move{Partition: 1, To: "c", Drop: "b"})
-		w.net.PauseMesh("c", true) // the session stands until the link gives it up
+		w.net.PauseMesh("c", true) // the session stays up until the link times out
 		r := w.begin(state.Move{Partition: 2, To: "d", Drop: "b"}, state.Move{Partition: 3, To: "d", Drop: "b"})
 		begin := time.Now()
 		open := func(id uint64) bool {
@@ -517,7 +517,7 @@ func TestStuckTarget(t *testing.T) {
 		if d := time.Since(begin); d > 800*time.Millisecond {
 			t.Errorf("d waited for %v", d)
 		}
-		if n := w.node("a").fan.peers.get("c").filling.Load(); n != 3 {
+		if n := w.node("a").fan.peers.get("c").activeResyncs.Load(); n != 3 {
 			t.Errorf("%d fills of c are under way", n)
 		}
 		w.net.PauseMesh("c", false)
@@ -526,14 +526,13 @@ func TestStuckTarget(t *testing.T) {
 	})
 }
 
-// An owner that knows of a takeover of which the reader does not know yet refuses its
-// frames, and has a whole copy that is older than what the reader said. Another owner must
-// not be filled from it as if it were current.
+// An owner that learns of a failover before the old ingest node does rejects that node's frames. Its replica
+// is then consistent but old, and must not be used as the source of a resync.
 func TestSourceIsBehind(t *testing.T) {
 	if wrong := sourceIsBehind(t, mutant{}); len(wrong) > 0 {
 		t.Errorf("wrong: %v", wrong)
 	}
-	// Whether a reader comes by while it shows is chance.
+	// A read observes the mutant only by chance, so try several times.
 	for range 20 {
 		if len(sourceIsBehind(t, mutant{anyLabel: true})) > 0 {
 			return
@@ -553,15 +552,15 @@ func sourceIsBehind(t *testing.T, broken mutant) (wrong []string) {
 		w.register("i0", "a")
 		w.node("a").startFeed(1, 5*time.Millisecond)
 		time.Sleep(time.Second)
-		stop := w.readers()
-		l := w.life("i0")
-		w.node("b").owner.Fence(l, w.tenureOf("i0")+1)
+		stop := w.startReadLoops()
+		l := w.incarnation("i0")
+		w.node("b").owner.Fence(l, w.epochOf("i0")+1)
 		time.Sleep(time.Second) // frames that b refuses
-		w.node("c").spoil("i0", 0)
+		w.node("c").injectFault("i0", 0)
 		time.Sleep(2 * time.Second)
 		stop()
 		wrong = w.failed()
-		if st := w.node("a").fan.Stats(); !broken.anyLabel && (w.mu.renewals == 0 || w.life("i0") == l) {
+		if st := w.node("a").fan.Stats(); !broken.anyLabel && (w.mu.renewals == 0 || w.incarnation("i0") == l) {
 			t.Errorf("%d renewals: %+v", w.mu.renewals, st)
 		}
 		w.stopAll()

@@ -11,84 +11,86 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// slot is one life of a slot that this node's ingest writes, and what is known of its
-// copies at all receivers. Its lock orders everything that is sent for it: frames,
-// fences, fills and their ends. Under it nothing waits but a local write for room in
-// the ring of a lane.
+// slot is the sender's state for one incarnation of a slot in one assignment epoch, including the state of
+// its replicas on all receivers.
+//
+// mu orders the slot's frames, fences and final resync messages. Its holder never waits for the network.
+// It may wait for the local index: for space in a lane's ring, for a dump, or for frames to be applied.
 type slot struct {
+	// Immutable after construction.
 	f      *Fanout
-	name   copywire.SlotLife
-	source uint64
-	tenure uint64
-	stripe shard.Stripe
-	since  time.Time // it is this node's to write
+	name   copywire.SlotLife // group, slot ID and incarnation
+	source uint64            // ID of the stream that feeds the slot
+	epoch  uint64            // the stream's assignment epoch
+	stripe shard.Stripe      // the stream's stripe
+	since  time.Time         // when this node became the slot's writer
 
-	mu      sync.Mutex
-	gone    bool // not this node's to write any more
-	retired bool // the life is over in the log; its last frames may still come
-	// fresh: partitions that are not touched are empty everywhere, and known to be.
-	fresh   bool
-	touched set      // partitions that have had a frame, or had content before
-	label   []uint64 // by partition: sequence of the latest frame
-	latest  int      // partition of the latest frame
-	written []uint32 // by partition: words of frames since TakeWritten
-	copies  []copies // by number of the peer
-	// pend are frames of partitions that are open nowhere, since their first one: the
-	// first receiver that comes gets them.
+	mu      sync.Mutex // guards all fields below
+	gone    bool       // this node no longer writes the slot
+	retired bool       // Raft has ended the incarnation, but its last frames may still arrive
+	// fresh is true if untouched partitions are known to be empty on all nodes. It is false until Adopt for an
+	// incarnation that another process may have written.
+	fresh    bool
+	touched  set        // partitions that have had a frame or may have earlier content
+	position []uint64   // by partition: sequence of the latest frame
+	latest   int        // partition of the latest frame
+	written  []uint32   // by partition: words of frames since TakeWritten
+	replicas []replicas // by peer index
+	// pend buffers the frames of partitions that have never had an open replica, for the first reachable receiver.
 	pend pending
 
-	// cursor is the last one that owners were told; the ones that are filled later are
-	// told at the end of the fill.
+	// cursor is the latest cursor sent to the owners. Replicas that open later receive it then.
 	cursor copywire.Cursor
 
-	// local is the writer that has written to this node's index last, and count how
-	// many frames it has.
+	// local is the writer that last wrote a frame of the slot to the local index. localCount counts those
+	// frames across all writers, so that dumpOne can detect new ones.
 	local      *writer
 	localCount uint64
 
 	renewAt time.Time // when Renew may be called again
 }
 
-// copies is what is known of a slot's copies at one peer.
+// replicas is the state of a slot's replicas on one peer. The slot's lock guards it.
 //
-//	         Open, last Fill                   Close, session over
+//	         Open, Carry                       Close, end of session
 //	closed ------------------> open ----------------------------------> closed
-//	   \--- fence or dump ---> held --- end of the fill ---> open
+//	   \--- fence or dump ---> buffering --- end of the resync ---> open
 //
-// A partition is in at most one of the sets.
-type copies struct {
-	sess *session // the sets are void when the peer has another one
-	open set      // gets frames
-	held set      // its frames wait for the end of the fill
-	fill *fill    // under way; nil = none
-	// had: may have content at the peer, open or not, as long as that is the process of
-	// boot.
+// A partition is in at most one of open and buffering. It is closed if it is in neither.
+type replicas struct {
+	sess      *session // open and buffering are valid only while this is the peer's current session
+	open      set      // partitions that are in sync and receive frames
+	buffering set      // partitions whose frames are queued in resync
+	resync    *resync  // the running resync to the peer; nil = none
+	// had lists the partitions for which the peer may hold content, in sync or not. It refers to the process
+	// with the ID boot, and is recomputed when the peer restarts.
 	had  set
 	boot uint64
-	// freed: taken out of had by the frames of sess up to freedBy, which may be lost with it.
+	// freed lists the partitions that were removed from had by messages of sess up to number freedBy. They return
+	// to had if the session ends before it has acknowledged those messages.
 	freed   set
 	freedBy uint64
 
-	retryAt time.Time
-	backoff time.Duration
+	retryAt time.Time     // earliest start of the next resync
+	backoff time.Duration // delay after the last failed resync
 }
 
-// copiesOf returns the state of the slot at a peer, valid for its present session; sets
-// of an earlier session are emptied. The caller holds the lock.
-func (s *slot) copiesOf(p *peer) *copies {
-	for len(s.copies) <= p.index {
-		s.copies = append(s.copies, copies{})
+// replicasAt returns the state of the slot's replicas on p, creating it if necessary. If p's session has
+// changed, all replicas become closed. The caller holds s.mu.
+func (s *slot) replicasAt(p *peer) *replicas {
+	for len(s.replicas) <= p.index {
+		s.replicas = append(s.replicas, replicas{})
 	}
-	c := &s.copies[p.index]
+	c := &s.replicas[p.index]
 	cur := p.cur.Load()
 	if c.open == nil {
 		n := 64 * len(s.touched)
-		c.open, c.held, c.had, c.freed = newSet(n), newSet(n), newSet(n), newSet(n)
+		c.open, c.buffering, c.had, c.freed = newSet(n), newSet(n), newSet(n), newSet(n)
 	} else if c.sess != cur {
 		if !s.f.cfg.broken.keepOpen {
 			clear(c.open)
 		}
-		clear(c.held)
+		clear(c.buffering)
 		if c.sess != nil && c.sess.acked.Load() < c.freedBy {
 			c.had.or(c.freed)
 		}
@@ -98,18 +100,19 @@ func (s *slot) copiesOf(p *peer) *copies {
 	c.sess = cur
 	if cur != nil && c.boot != cur.id.ReceiverBoot {
 		c.boot = cur.id.ReceiverBoot
-		copy(c.had, s.f.table.Load().ever(p))
+		copy(c.had, s.f.table.Load().mayHave(p))
 		c.had.and(s.touched)
 	}
 	return c
 }
 
-// live returns the state of the slot at a peer if something may be sent there.
-func (s *slot) live(p *peer) *copies {
-	if p.index >= len(s.copies) {
+// live returns the state of the slot's replicas on p, or nil unless that state belongs to p's current,
+// unbroken session. The caller holds s.mu.
+func (s *slot) live(p *peer) *replicas {
+	if p.index >= len(s.replicas) {
 		return nil
 	}
-	c := &s.copies[p.index]
+	c := &s.replicas[p.index]
 	if s.f.cfg.broken.keepOpen {
 		if c.open == nil || p.cur.Load() == nil {
 			return nil
@@ -123,16 +126,16 @@ func (s *slot) live(p *peer) *copies {
 	return c
 }
 
-// write sends one frame everywhere. The caller holds the lock.
+// write sends a frame to all open replicas and buffers it for running resyncs. The caller holds s.mu.
 func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (err error) {
 	p := int(h.Partition)
 	if !s.touched.has(p) {
 		s.firstTouch(t, p)
 	}
-	s.label[p] = h.Sequence
+	s.position[p] = h.Sequence
 	s.latest = p
 	s.written[p] += uint32(len(fr))
-	var kept []byte // the frame as a part of a fill
+	var kept []byte // the frame encoded as a resync message, on first use
 	var blocks uint64
 	for _, pe := range t.routes(s, p) {
 		c := s.live(pe)
@@ -149,18 +152,18 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 				blocks = storedBlocks(fr)
 			}
 			s.sendFrame(w, pe, c, p, fr, blocks)
-		case c.held.has(p) && c.fill != nil:
+		case c.buffering.has(p) && c.resync != nil:
 			if kept == nil {
 				kept = copywire.AppendFill(nil, false, false, fr)
 			}
-			c.fill.hold(held{h.Partition, kept})
+			c.resync.buffer(bufferedFrame{h.Partition, kept})
 		}
 	}
 	if s.pend.parts != nil && s.pend.parts.has(p) {
 		if kept == nil {
 			kept = copywire.AppendFill(nil, false, false, fr)
 		}
-		if !s.f.keep(&s.pend.queue, held{h.Partition, kept}) {
+		if !s.f.enqueue(&s.pend.queue, bufferedFrame{h.Partition, kept}) {
 			s.f.count.overflows.Add(1)
 			s.dropPending()
 		}
@@ -168,10 +171,10 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 	return err
 }
 
-// writeLocal writes to this node's index.
-func (s *slot) writeLocal(w *writer, c *copies, h indexer.Header, fr indexer.Frame) error {
+// writeLocal writes a frame to the local replica. The caller holds s.mu.
+func (s *slot) writeLocal(w *writer, c *replicas, h indexer.Header, fr indexer.Frame) error {
 	if !s.f.cfg.Owner.NoteLocal(h) && !s.f.cfg.broken.sendClosed {
-		c.open.del(int(h.Partition)) // a fault has closed it
+		c.open.del(int(h.Partition)) // the Owner has taken the replica out of sync
 		s.f.wakeUp()
 		return nil
 	}
@@ -188,8 +191,8 @@ func (s *slot) writeLocal(w *writer, c *copies, h indexer.Header, fr indexer.Fra
 	return nil
 }
 
-// sendFrame sends a frame to an open copy.
-func (s *slot) sendFrame(w *writer, pe *peer, c *copies, p int, fr indexer.Frame, blocks uint64) {
+// sendFrame sends a frame to an open replica on a peer. The caller holds s.mu.
+func (s *slot) sendFrame(w *writer, pe *peer, c *replicas, p int, fr indexer.Frame, blocks uint64) {
 	n, bytes, known, err := c.sess.sendFrame(w, fr)
 	if err == nil {
 		c.sess.sent(n)
@@ -198,17 +201,17 @@ func (s *slot) sendFrame(w *writer, pe *peer, c *copies, p int, fr indexer.Frame
 	}
 	pe.count.sendErrors.Add(1)
 	if !errors.Is(err, link.ErrTooLarge) {
-		s.f.broke(c.sess)
+		s.f.markBroken(c.sess)
 		return
 	}
-	// A fill has smaller ones.
+	// The frame is too large for the link. Close the replica, so that a resync sends it in smaller frames.
 	one := newSet(64 * len(s.touched))
 	one.add(p)
 	s.close(pe, one)
 	s.f.wakeUp()
 }
 
-// storedBlocks counts the blocks that the stores of a frame have.
+// storedBlocks counts the blocks in a frame's store operations.
 func storedBlocks(fr indexer.Frame) (n uint64) {
 	var op indexer.Op
 	for off := fr.Next(0, &op); off != 0; off = fr.Next(off, &op) {
@@ -217,18 +220,18 @@ func storedBlocks(fr indexer.Frame) (n uint64) {
 	return n
 }
 
-// broke notes that a session is over, before the link says so.
-func (f *Fanout) broke(s *session) {
+// markBroken marks a session as unusable after a failed send, before the link reports its end.
+func (f *Fanout) markBroken(s *session) {
 	s.broken.Store(true)
-	s.news.Notify()
+	s.changed.Notify()
 }
 
-// header is that of a frame of the slot.
+// header returns the frame header for partition p of the slot.
 func (s *slot) header(p indexer.PartitionID, sequence uint64) indexer.Header {
-	return indexer.Header{Group: s.name.Group, Partition: p, Slot: s.name.Slot, Life: s.name.Life, Tenure: s.tenure, Sequence: sequence}
+	return indexer.Header{Group: s.name.Group, Partition: p, Slot: s.name.Slot, Life: s.name.Life, Tenure: s.epoch, Sequence: sequence}
 }
 
-// sendControl sends something that is no frame, and reports success.
+// sendControl sends a message other than a live frame, and reports whether the link accepted it.
 func (f *Fanout) sendControl(s *session, payload []byte) bool {
 	return f.control(s, payload, f.cfg.Links.Send)
 }
@@ -236,8 +239,8 @@ func (f *Fanout) sendControl(s *session, payload []byte) bool {
 func (f *Fanout) control(s *session, payload []byte, send func(link.Session, []byte) (uint64, error)) bool {
 	n, err := send(s.id, payload)
 	if err != nil {
-		if !errors.Is(err, link.ErrTooLarge) { // the session stands, and would be broken for good
-			f.broke(s)
+		if !errors.Is(err, link.ErrTooLarge) { // that error does not end the session, so it would stay broken forever
+			f.markBroken(s)
 		}
 		return false
 	}

@@ -6,45 +6,45 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// PeerStats is what has been sent to one peer since the start. The peer that has this
-// node's name stands for the fills of its own copies.
+// PeerStats counts what has been sent to one peer since New. The entry with this node's name counts the
+// resyncs of local replicas. "Fill" in a field name means resync.
 type PeerStats struct {
-	Up           bool
-	Sessions     uint64
-	Frames       uint64 // of batches
-	Blocks       uint64 // that stores in them have: Bytes/Blocks is the cost of a block on the wire
-	Known        uint64 // of these, named instead of sent: the session had them before
-	Bytes        uint64 // of frames, without what the link adds
-	ControlBytes uint64 // of all else but fills
-	FillFrames   uint64
-	FillBytes    uint64
-	Fills        uint64 // done: one slot, some partitions
+	Up           bool   // a usable session exists
+	Sessions     uint64 // sessions started
+	Frames       uint64 // live frames, as opposed to those of resyncs
+	Blocks       uint64 // blocks stored by those frames; Bytes/Blocks is a block's cost on the wire
+	Known        uint64 // of Blocks, those sent as references to earlier frames of the session
+	Bytes        uint64 // payload bytes of live frames, without link overhead
+	ControlBytes uint64 // payload bytes of control messages, including the last messages of resyncs
+	FillFrames   uint64 // resync messages
+	FillBytes    uint64 // their payload bytes
+	Fills        uint64 // completed resyncs, each of one slot and one or more partitions
 	FailedFills  uint64
-	SendErrors   uint64
-	// Unacked is how many payloads of the present session have not been acknowledged.
+	SendErrors   uint64 // live frames that the link rejected
+	// Unacked is the number of unacknowledged messages in the current session.
 	Unacked uint64
 }
 
 // Stats is a snapshot of the counters.
 type Stats struct {
 	Peers map[string]PeerStats
-	Slots int
-	// Open and Missing count (slot, partition) copies at all receivers.
+	Slots int // slots that this node writes
+	// Open and Missing count the in-sync and out-of-sync replicas of those slots on all owners and targets.
 	Open, Missing uint64
-	HeldBytes     int64  // frames that wait for fills
-	Strayed       uint64 // frames of slots that this node does not write
-	Renewals      uint64 // requests for new lives
-	Refills       uint64 // copies that receivers had to close
-	ClosedSources uint64 // fills whose source had closed its copy
-	Overflows     uint64 // fills that held too many frames
+	HeldBytes     int64  // size of the frames buffered for resyncs
+	Strayed       uint64 // dropped frames of slots that this node does not write
+	Renewals      uint64 // requests for new incarnations
+	Refills       uint64 // resync requests from owners
+	ClosedSources uint64 // resyncs whose source was out of sync
+	Overflows     uint64 // frame buffers that exceeded their limit
 }
 
-// Stats may be called at any time.
+// Stats returns the current counters. It locks each slot briefly.
 func (f *Fanout) Stats() Stats {
 	t := f.table.Load()
 	st := Stats{
-		Peers: map[string]PeerStats{}, Slots: len(t.own), HeldBytes: f.heldBytes.Load(),
-		Strayed: f.count.strayed.Load(), Renewals: f.count.renewals.Load(), Refills: f.count.refills.Load(),
+		Peers: map[string]PeerStats{}, Slots: len(t.own), HeldBytes: f.bufferedBytes.Load(),
+		Strayed: f.count.strayed.Load(), Renewals: f.count.renewals.Load(), Refills: f.count.resyncRequests.Load(),
 		ClosedSources: f.count.closedSources.Load(), Overflows: f.count.overflows.Load(),
 	}
 	f.writers.mu.Lock()
@@ -54,8 +54,8 @@ func (f *Fanout) Stats() Stats {
 		c := &p.count
 		ps := PeerStats{
 			Up: p.up(), Sessions: c.session.Load(), Frames: c.sent.frames.Load(), Blocks: c.sent.blocks.Load(), Known: c.sent.known.Load(), Bytes: c.sent.bytes.Load(),
-			ControlBytes: c.control.Load(), FillFrames: c.fillFrames.Load(), FillBytes: c.filled.Load(),
-			Fills: c.fills.Load(), FailedFills: c.failed.Load(), SendErrors: c.sendErrors.Load(),
+			ControlBytes: c.control.Load(), FillFrames: c.resyncFrames.Load(), FillBytes: c.resyncBytes.Load(),
+			Fills: c.resyncs.Load(), FailedFills: c.failed.Load(), SendErrors: c.sendErrors.Load(),
 		}
 		for _, w := range writers {
 			if p.index < len(w.counts) {
@@ -107,22 +107,22 @@ func (f *Fanout) TakeWritten(visit func(partition uint32, stripe shard.Stripe, w
 	}
 }
 
-// Progress is how far this node is with the copies of one layout change.
+// Progress describes this node's resyncs for one layout change.
 type Progress struct {
 	Job    uint64
-	Copies int // (slot, partition) pairs to be open at targets
-	Open   int // of them
-	// Bytes is what fills have sent to the targets since this node knows the change, and
-	// Rate what they sent lately, in bytes a second; both may have parts for others.
+	Copies int // replicas that the targets need
+	Open   int // of Copies, those that are in sync
+	// Bytes is the resync traffic sent to the targets since this node learned of the change. Rate is the recent
+	// traffic in bytes per second. Both include unrelated resyncs to the same nodes.
 	Bytes, Rate uint64
-	Reported    bool
+	Reported    bool // the job no longer waits for this node
 }
 
-// meter remembers how far fills to the targets of a job had come.
+// meter measures the resync traffic to a job's targets. reports.mu guards it.
 type meter struct {
-	first, last uint64
-	at          time.Time
-	rate        float64
+	first, last uint64    // byte counts at the first and the latest sample
+	at          time.Time // time of the latest sample
+	rate        float64   // bytes per second between the last two samples
 }
 
 // meterEvery is how often the rate of a job is measured.
@@ -139,8 +139,7 @@ func (m *meter) update(bytes uint64, now time.Time) {
 	}
 }
 
-// Progress returns the state of all layout changes that the log has, as far as this
-// node is concerned.
+// Progress returns this node's progress on each layout change in the current view.
 func (f *Fanout) Progress() (out []Progress) {
 	t := f.table.Load()
 	if t.view == nil {
@@ -161,7 +160,7 @@ func (f *Fanout) Progress() (out []Progress) {
 			n, _ := s.openAt(targets(s.stripe))
 			p.Open += n
 		}
-		bytes := f.filledFor(j.Boots)
+		bytes := f.resyncBytesTo(j.Boots)
 		f.reports.mu.Lock()
 		if r := f.reports.jobs[j.ID]; r != nil {
 			r.meter.update(bytes, now)
@@ -173,9 +172,9 @@ func (f *Fanout) Progress() (out []Progress) {
 	return out
 }
 
-func (f *Fanout) filledFor(targets map[string]uint64) (n uint64) {
+func (f *Fanout) resyncBytesTo(targets map[string]uint64) (n uint64) {
 	for name := range targets {
-		n += f.peers.get(name).count.filled.Load()
+		n += f.peers.get(name).count.resyncBytes.Load()
 	}
 	return n
 }

@@ -12,39 +12,38 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// table is where frames go, at one log index. It is immutable.
+// table holds the slots and routes for one view. It is immutable once it is stored in Fanout.table.
 type table struct {
-	view       *state.View
-	partitions int
-	slots      map[uint64]*slot // all that frames may come for
-	own        []*slot          // of them, the lives that go on, in the order of the catalog
-	filling    map[*slot]bool   // of them, those that were taken over and are not whole
-	receivers  [][]receiver     // by partition: owners and targets
-	routings   [shard.Stripes]*routing
-	evers      []set // by number of the peer: partitions of which it has got frames in some view
-	none       set
+	view         *state.View // nil before the first SetView
+	partitions   int
+	slots        map[uint64]*slot        // by keyOf: all slots that accept frames, including retired ones
+	own          []*slot                 // the slots that are not retired, ordered by stream ID
+	catchingUp   map[*slot]bool          // the slots that are catching up after reassignment
+	receivers    [][]receiver            // by partition: owners and targets
+	routings     [shard.Stripes]*routing // by stripe
+	everReceived []set                   // by peer index: partitions that the peer has received in any view
+	none         set                     // the empty set, shared
 }
 
-// ever is what a peer may have on disk: an owner that restarts still has what it held then.
-func (t *table) ever(p *peer) set { return t.setOf(t.evers, p) }
+// mayHave returns the partitions that p may have on disk. A restarted owner still has those it held before.
+func (t *table) mayHave(p *peer) set { return t.setOf(t.everReceived, p) }
 
-// remember notes what peers get now, besides what they got before.
-func (t *table) remember(old *table) {
-	for _, before := range old.evers {
-		t.evers = append(t.evers, before.clone())
+// recordReceivers sets t.everReceived to that of old plus t's receivers.
+func (t *table) recordReceivers(old *table) {
+	for _, before := range old.everReceived {
+		t.everReceived = append(t.everReceived, before.clone())
 	}
 	for p, receivers := range t.receivers {
 		for _, r := range receivers {
-			t.evers = t.mark(t.evers, r.peer, p)
+			t.everReceived = t.mark(t.everReceived, r.peer, p)
 		}
 	}
 }
 
 func keyOf(g indexer.GroupID, s indexer.Slot) uint64 { return uint64(g)<<32 | uint64(s) }
 
-// SetView takes a new view. From when it returns, frames go where the view says. It
-// must be called before ingest acts on the view; views come one at a time, older ones
-// are ignored.
+// SetView installs a new view. Frames written after it returns follow that view. It must be called before
+// ingest acts on the view, and calls must not overlap. A view older than the current one is ignored.
 func (f *Fanout) SetView(v *state.View) {
 	f.build.Lock()
 	old := f.table.Load()
@@ -57,7 +56,7 @@ func (f *Fanout) SetView(v *state.View) {
 		t = &table{view: v, partitions: len(v.Owners), none: newSet(len(v.Owners)), receivers: f.receiversIn(v)}
 		f.linger(old, t, time.Now())
 		f.route(t)
-		t.remember(old)
+		t.recordReceivers(old)
 	}
 	changed := v.ChangedSources(old.view)
 	if sameLayout && f.sameSlots(old.view, v, changed) {
@@ -103,16 +102,16 @@ func (f *Fanout) sameSlots(a, b *state.View, changed []uint64) bool {
 	return slices.Equal(a.ToPurge[f.cfg.Name], b.ToPurge[f.cfg.Name])
 }
 
-// slotsOf fills in the slots whose sources the view gives to this node, and those whose
-// lives are over but whose last frames may still come. Only the changed sources differ from
-// the old table. It returns the new slots and those that are not there any more.
+// slotsOf populates t with the slots whose streams the view assigns to this node, and with retired slots whose
+// last frames may still arrive. changed lists the streams that differ from old. It returns the slots that were
+// created and those that were removed.
 func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) {
-	t.slots, t.filling, t.own = make(map[uint64]*slot, len(old.slots)), map[*slot]bool{}, make([]*slot, 0, len(old.own))
+	t.slots, t.catchingUp, t.own = make(map[uint64]*slot, len(old.slots)), map[*slot]bool{}, make([]*slot, 0, len(old.own))
 	for _, s := range old.own {
 		if _, differs := slices.BinarySearch(changed, s.source); !differs {
 			t.slots[keyOf(s.name.Group, s.name.Slot)], t.own = s, append(t.own, s)
-			if old.filling[s] {
-				t.filling[s] = true
+			if old.catchingUp[s] {
+				t.catchingUp[s] = true
 			}
 		}
 	}
@@ -129,10 +128,10 @@ func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) 
 			name := copywire.SlotLife{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
 			key := keyOf(name.Group, name.Slot)
 			s := old.slots[key]
-			if s == nil || s.name != name || s.tenure != a.Tenure {
+			if s == nil || s.name != name || s.epoch != a.Tenure {
 				s = &slot{
-					f: f, name: name, source: id, tenure: a.Tenure, stripe: t.view.SourceStripe(src.ID), since: time.Now(), fresh: f.cfg.Fresh(a, r),
-					touched: newSet(t.partitions), label: make([]uint64, t.partitions),
+					f: f, name: name, source: id, epoch: a.Tenure, stripe: t.view.SourceStripe(src.ID), since: time.Now(), fresh: f.cfg.Fresh(a, r),
+					touched: newSet(t.partitions), position: make([]uint64, t.partitions),
 					written: make([]uint32, t.partitions),
 				}
 				fresh = append(fresh, s)
@@ -140,7 +139,7 @@ func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) 
 			t.slots[key] = s
 			t.own = append(t.own, s)
 			if r.Filling {
-				t.filling[s] = true
+				t.catchingUp[s] = true
 			}
 		}
 	}
@@ -163,7 +162,7 @@ func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) 
 	return fresh, gone
 }
 
-// ownsAnything reports whether the log calls a node an owner.
+// ownsAnything reports whether the shard map lists the node as an owner of any partition.
 func (f *Fanout) ownsAnything(name string) bool {
 	for _, owners := range f.table.Load().view.Owners {
 		if slices.ContainsFunc(owners, func(o state.Owner) bool { return o.Name == name }) {

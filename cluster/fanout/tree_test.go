@@ -11,8 +11,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
-// The same with the real index, whose lanes apply frames in their own time, on a real
-// clock: copies go round, here and elsewhere, while frames come and answers are judged.
+// TestTree moves replicas between all nodes while frames flow and reads are checked. It uses the real index,
+// whose lanes apply frames asynchronously, and the real clock.
 func TestTree(t *testing.T) {
 	w := newWorld(t, 4, mutant{}, nil)
 	w.open = func(h indexer.FaultHandler) indexer.Index {
@@ -35,15 +35,15 @@ func TestTree(t *testing.T) {
 	}
 	w.node("a").startFeed(1, time.Millisecond)
 	ctx, cancel := context.WithCancel(t.Context())
-	var readers sync.WaitGroup
+	var readLoops sync.WaitGroup
 	for i, n := range w.all() {
-		readers.Go(func() { n.reader(ctx, uint64(i)) })
+		readLoops.Go(func() { n.readLoop(ctx, uint64(i)) })
 	}
 	time.Sleep(500 * time.Millisecond)
 	moved := 0
 	for round := range uint32(6) {
 		for p := range w.partitions {
-			// Who does not own it gets it from who comes first.
+			// Move the partition from one of its owners, alternating by round, to the node that does not own it.
 			owners := w.view().Owners[p]
 			for _, name := range names {
 				if len(owners) == 2 && owners[0].Name != name && owners[1].Name != name {
@@ -61,7 +61,7 @@ func TestTree(t *testing.T) {
 		t.Errorf("not every node was filled: %+v", st)
 	}
 	cancel()
-	readers.Wait()
+	readLoops.Wait()
 	if moved < 20 {
 		t.Errorf("%d moves", moved)
 	}
@@ -69,10 +69,10 @@ func TestTree(t *testing.T) {
 	if err := w.settled(20 * time.Second); err != nil {
 		t.Error(err)
 	}
-	if copies, errs := w.compare(); len(errs) > 0 || copies != 32 {
-		t.Errorf("%d copies compared, %d differences; the first: %s", copies, len(errs), first(errs))
+	if replicas, errs := w.compare(); len(errs) > 0 || replicas != 32 {
+		t.Errorf("%d copies compared, %d differences; the first: %s", replicas, len(errs), first(errs))
 	}
-	for _, e := range append(w.odd(), w.failed()...) {
+	for _, e := range append(w.anomalies(), w.failed()...) {
 		t.Error(e)
 	}
 	t.Logf("%d moves, reads %+v, %+v", moved, w.mu.read, w.node("a").fan.Stats())

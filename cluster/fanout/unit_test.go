@@ -17,10 +17,9 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// What counts as acknowledged: acked by everybody who may answer, or certainly not
-// answered by who has not acked.
+// A frame is acknowledged once every session has either acknowledged it or lapsed.
 func TestApplied(t *testing.T) {
-	p := newPaper(t, nil)
+	p := newFixture(t, nil)
 	s1 := sessionTo("b", 1)
 	p.fan.OnPeer(s1, true)
 	l := p.register("i0")
@@ -32,7 +31,7 @@ func TestApplied(t *testing.T) {
 		t.Errorf("sent %v", got)
 	}
 	applied(t, w, 0)
-	p.fan.OnAck(s1, 1) // the open
+	p.fan.OnAck(s1, 1) // acknowledges only the Open message
 	applied(t, w, 0)
 	p.fan.OnAck(s1, 2)
 	applied(t, w, 1)
@@ -44,11 +43,11 @@ func TestApplied(t *testing.T) {
 	write(4)
 	applied(t, w, 4)
 	write(5)
-	p.fan.OnLapse(s1, false) // it is about to answer again
+	p.fan.OnLapse(s1, false) // b is about to serve reads again
 	applied(t, w, 4)
 	p.fan.OnAck(s1, 6)
 	applied(t, w, 5)
-	// The session is over, but its receiver may not know.
+	// The session ends, but its receiver may not know that yet.
 	write(6)
 	p.fan.OnPeer(s1, false)
 	applied(t, w, 5)
@@ -65,11 +64,10 @@ func TestApplied(t *testing.T) {
 	if n := len(*p.fan.peers.counted.Load()); n != 1 {
 		t.Errorf("%d sessions are counted", n)
 	}
-	// A frame that does not go into a session: no acknowledgement of that counts, not even
-	// one that is on its way.
+	// After a failed send, the session's acknowledgements no longer count, including those in flight.
 	p.mu.err["b"] = link.ErrDown
 	p.fan.table.Load().own[0].mu.Lock()
-	p.fan.table.Load().own[0].copiesOf(p.fan.peers.get("b")).open.add(0)
+	p.fan.table.Load().own[0].replicasAt(p.fan.peers.get("b")).open.add(0)
 	p.fan.table.Load().own[0].mu.Unlock()
 	write(9)
 	p.fan.OnAck(s2, 100)
@@ -80,9 +78,9 @@ func TestApplied(t *testing.T) {
 	applied(t, w, 9)
 }
 
-// A session that had lapsed before it was lost is not waited for, and not kept.
+// A session that lapsed before it ended is neither waited for nor retained.
 func TestLapsedThenLost(t *testing.T) {
-	p := newPaper(t, nil)
+	p := newFixture(t, nil)
 	s := sessionTo("b", 1)
 	p.fan.OnPeer(s, true)
 	l := p.register("i0")
@@ -98,9 +96,9 @@ func TestLapsedThenLost(t *testing.T) {
 	}
 }
 
-// Checkpoints are few however rarely somebody asks.
+// The number of checkpoints stays bounded even if Applied is never called.
 func TestCheckpointsAreBounded(t *testing.T) {
-	p := newPaper(t, nil)
+	p := newFixture(t, nil)
 	s := sessionTo("b", 1)
 	p.fan.OnPeer(s, true)
 	l := p.register("i0")
@@ -120,9 +118,9 @@ func TestCheckpointsAreBounded(t *testing.T) {
 	applied(t, w, frames)
 }
 
-// Frames that are nobody's to write here go nowhere.
+// Frames of slots that this node does not write are dropped.
 func TestStrayedFrames(t *testing.T) {
-	p := newPaper(t, nil)
+	p := newFixture(t, nil)
 	s := sessionTo("b", 1)
 	p.fan.OnPeer(s, true)
 	l := p.register("i0")
@@ -152,10 +150,10 @@ func TestStrayedFrames(t *testing.T) {
 	}
 }
 
-// A life that somebody else may have written to is left alone; a retired one gets its
+// Nothing is sent for an incarnation that another node may have written. A retired incarnation still gets its
 // last frames.
-func TestLives(t *testing.T) {
-	p := newPaper(t, nil)
+func TestIncarnations(t *testing.T) {
+	p := newFixture(t, nil)
 	s := sessionTo("b", 1)
 	p.fan.OnPeer(s, true)
 	p.do(state.Command{Register: &state.Registration{Node: "b", Registration: catalog.Registration{
@@ -171,12 +169,12 @@ func TestLives(t *testing.T) {
 		t.Errorf("a new life: sent %v", got)
 	}
 	l := copywire.SlotLife{Group: 1, Slot: indexer.Slot(p.state.View().Catalog.Sources()[0].Ranks[0].Slot), Life: p.state.View().Catalog.Sources()[0].Ranks[0].Life}
-	tenure := p.state.View().Assignments[source].Tenure
+	epoch := p.state.View().Assignments[source].Tenure
 	send := func(seq uint64) {
 		w := p.fan.NewWriter()
 		defer w.Close()
 		f := frame(l, 1, seq)
-		f[4] = tenure
+		f[4] = epoch
 		must(t, w.Write(f))
 	}
 	send(1)
@@ -197,9 +195,9 @@ func TestLives(t *testing.T) {
 	}
 }
 
-// A cursor goes to all that have open copies, behind the frames.
+// A cursor is sent after the frames, to every node with open replicas.
 func TestCursor(t *testing.T) {
-	p := newPaper(t, nil)
+	p := newFixture(t, nil)
 	s := sessionTo("b", 1)
 	p.fan.OnPeer(s, true)
 	p.fan.OnPeer(sessionTo("c", 2), true)
@@ -217,16 +215,16 @@ func TestCursor(t *testing.T) {
 	}
 }
 
-// The payload of a frame costs no allocation of its own.
+// Writing a frame does not allocate its payload.
 func TestWriteAllocates(t *testing.T) {
-	p := newPaper(t, nil)
+	p := newFixture(t, nil)
 	p.fan.OnPeer(sessionTo("b", 1), true)
 	l := p.register("i0")
 	w := p.fan.NewWriter()
 	f := frame(l, 0, 1)
 	must(t, w.Write(f))
 	p.fan.table.Load().own[0].close(p.fan.peers.self(), allOf(2)) // the reference index allocates
-	p.mu.blind = true
+	p.mu.discard = true
 	n := testing.AllocsPerRun(20_000, func() {
 		if err := w.Write(f); err != nil {
 			t.Fatal(err)
@@ -248,7 +246,7 @@ func allOf(n int) set {
 func BenchmarkWrite(b *testing.B) {
 	for _, peers := range []int{0, 1, 2} {
 		b.Run(fmt.Sprintf("%d peers", peers), func(b *testing.B) {
-			p := newPaper(b, nil)
+			p := newFixture(b, nil)
 			for i, name := range []string{"b", "c"}[:peers] {
 				p.fan.OnPeer(sessionTo(name, uint64(i+1)), true)
 			}
@@ -260,7 +258,7 @@ func BenchmarkWrite(b *testing.B) {
 			f := frame(l, 0, 1)
 			must(b, w.Write(f))
 			p.fan.table.Load().own[0].close(p.fan.peers.self(), allOf(2))
-			p.mu.blind = true
+			p.mu.discard = true
 			b.ReportAllocs()
 			for b.Loop() {
 				_ = w.Write(f)
@@ -271,7 +269,7 @@ func BenchmarkWrite(b *testing.B) {
 
 func TestConfig(t *testing.T) {
 	good := func() Config {
-		p := &paper{}
+		p := &fixture{}
 		return Config{
 			Name: "a", Index: reference.New(reference.Config{}), Owner: p, Links: p,
 			Report: func(context.Context, state.Report) error { return nil }, Renew: func(indexer.GroupID, indexer.Slot, uint64) {},
@@ -293,7 +291,7 @@ func TestConfig(t *testing.T) {
 }
 
 func TestServeRefill(t *testing.T) {
-	p := newPaper(t, nil)
+	p := newFixture(t, nil)
 	if _, err := p.fan.ServeRefill(t.Context(), "b", []byte("x")); !errors.Is(err, copywire.ErrMessage) {
 		t.Error(err)
 	}
@@ -304,7 +302,7 @@ func TestServeRefill(t *testing.T) {
 	must(t, second(p.fan.ServeRefill(t.Context(), "b", copywire.AppendRefill(nil, h))))
 	h.Tenure++
 	must(t, second(p.fan.ServeRefill(t.Context(), "b", copywire.AppendRefill(nil, h))))
-	p.fan.refillAll(p.fan.table.Load())
+	p.fan.handleResyncRequests(p.fan.table.Load())
 	if got := p.kinds(s); !slices.Equal(got, []string{"open", "close"}) {
 		t.Errorf("sent %v", got)
 	}
@@ -312,10 +310,10 @@ func TestServeRefill(t *testing.T) {
 
 func second[T any](_ T, err error) error { return err }
 
-// Flush ends with its context, Close with its time, when a peer does not acknowledge.
+// If a peer does not acknowledge, Flush returns when its context ends and Close after CloseTimeout.
 func TestFlushGivesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPaper(t, nil)
+		p := newFixture(t, nil)
 		p.fan.OnPeer(sessionTo("b", 1), true)
 		l := p.register("i0")
 		w := p.fan.NewWriter()

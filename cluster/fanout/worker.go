@@ -9,96 +9,97 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// worker carries out one fill after the other.
-func (f *Fanout) worker(ctx context.Context, work <-chan need) {
-	w := &filler{f: f}
+// worker runs the resyncs that Run dispatches, one at a time.
+func (f *Fanout) worker(ctx context.Context, work <-chan resyncNeed) {
+	w := &workerState{f: f}
 	defer w.close()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case n := <-work:
-			if fl := n.s.beginFill(f.table.Load(), n.to, time.Now()); fl != nil {
-				fl.done(fl.run(ctx, w))
+			if rs := n.s.beginResync(f.table.Load(), n.to, time.Now()); rs != nil {
+				rs.done(rs.run(ctx, w))
 			}
-			n.to.filling.Add(-1)
+			n.to.activeResyncs.Add(-1)
 			select {
-			case f.freed <- struct{}{}:
+			case f.workerIdle <- struct{}{}:
 			default:
 			}
 		}
 	}
 }
 
-// filler is what a worker uses again.
-type filler struct {
+// workerState holds what one worker goroutine reuses between resyncs.
+type workerState struct {
 	f     *Fanout
-	local indexer.Writer
+	local indexer.Writer // writes local replicas; created on first use
 	build indexer.FrameBuilder
 }
 
-func (w *filler) writer() indexer.Writer {
+func (w *workerState) writer() indexer.Writer {
 	if w.local == nil {
 		w.local = w.f.cfg.Index.NewWriter()
 	}
 	return w.local
 }
 
-func (fl *fill) run(ctx context.Context, w *filler) error {
+// run performs the resync, or frees the local replicas if the source is freeOnly.
+func (rs *resync) run(ctx context.Context, w *workerState) error {
 	var dump map[indexer.PartitionID]copywire.Copy
-	if fl.from != forgotten {
+	if rs.from != freeOnly {
 		var err error
-		if dump, err = fl.fetch(ctx); err != nil {
+		if dump, err = rs.fetch(ctx); err != nil {
 			return err
 		}
 	}
-	if fl.target.self() {
-		fl.f.selfFill(fl, true)
+	if rs.target.self() {
+		rs.f.trackLocalResync(rs, true)
 		defer func() {
-			// Nothing of it may be on its way to the index when others are told.
+			// FlushLocal returns once the resync has ended, so all of its frames must be applied by then.
 			if w.local != nil {
 				_ = w.local.Flush(ctx)
 			}
-			fl.f.selfFill(fl, false)
+			rs.f.trackLocalResync(rs, false)
 		}()
-		if err := fl.beginLocal(ctx); err != nil {
+		if err := rs.beginLocal(ctx); err != nil {
 			return err
 		}
 	}
-	if fl.from == forgotten {
-		return fl.forgetLocal(ctx, w)
+	if rs.from == freeOnly {
+		return rs.freeLocal(ctx, w)
 	}
-	for _, p := range fl.list {
-		if err := fl.content(ctx, w, p, dump[p]); err != nil {
+	for _, p := range rs.list {
+		if err := rs.sendContent(ctx, w, p, dump[p]); err != nil {
 			return err
 		}
 	}
-	if fl.target.self() {
-		return fl.finishLocal(ctx, w)
+	if rs.target.self() {
+		return rs.finishLocal(ctx, w)
 	}
-	return fl.finish(ctx)
+	return rs.finish(ctx)
 }
 
-// content sends what a copy has, as frames that make an empty copy equal to it.
-func (fl *fill) content(ctx context.Context, w *filler, p indexer.PartitionID, c copywire.Copy) error {
-	return copywire.Rebuild(&w.build, fl.s.header(p, c.Sequence), c.Stretches, fl.f.cfg.FillFrame/8, func(first, last bool, fr indexer.Frame) error {
-		if fl.f.cfg.broken.noClear {
+// sendContent sends a dump to the target, as frames that clear the replica and rebuild it.
+func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.PartitionID, c copywire.Copy) error {
+	return copywire.Rebuild(&w.build, rs.s.header(p, c.Sequence), c.Stretches, rs.f.cfg.FillFrame/8, func(first, last bool, fr indexer.Frame) error {
+		if rs.f.cfg.broken.noClear {
 			if first {
 				fr = withoutClear(fr)
 			}
 			first = false
 		}
-		if err := errors.Join(fl.f.pacer.wait(ctx, 8*len(fr)), fl.check()); err != nil {
+		if err := errors.Join(rs.f.pacer.wait(ctx, 8*len(fr)), rs.check()); err != nil {
 			return err
 		}
-		if fl.target.self() {
-			return fl.writeLocal(w, fr)
+		if rs.target.self() {
+			return rs.writeLocal(w, fr)
 		}
-		return fl.send(ctx, copywire.AppendFill(nil, first, last && fl.f.cfg.broken.openFirst, fr))
+		return rs.send(ctx, copywire.AppendFill(nil, first, last && rs.f.cfg.broken.openFirst, fr))
 	})
 }
 
-// withoutClear is for a mutant.
+// withoutClear removes a frame's leading clear operation, for the noClear mutant.
 func withoutClear(fr indexer.Frame) indexer.Frame {
 	out := append(append(indexer.Frame{}, fr[:frameHeader]...), fr[frameHeader+1:]...)
 	out[0] = uint64(len(out)) | uint64(fr.NumOps()-1)<<32

@@ -21,19 +21,19 @@ import (
 	"github.com/kvcluster/kvcluster/transport/memory"
 )
 
-// world is some nodes on a network that lives in memory, the replicated state that
-// they follow, and what is true. It lives in a synctest bubble.
+// world is a cluster on an in-memory network, with a shared state machine in place of Raft and a reference
+// index. Most tests run it in a synctest bubble.
 type world struct {
 	t          *testing.T
 	net        *memory.Network
 	partitions uint32
 	broken     mutant
 	tune       func(*Config)
-	open       func(indexer.FaultHandler) indexer.Index // the index of a node
-	truth      *reference.Index
+	open       func(indexer.FaultHandler) indexer.Index // creates a node's index
+	truth      *reference.Index                         // receives every frame directly
 	log        *slog.Logger
-	// strict: reports are checked, in worlds without faults; injected faults are no
-	// surprise.
+	// strict enables checkReport, which is valid only in worlds without faults. injected counts the calls of
+	// injectFault, whose rejected frames are not anomalies.
 	strict   bool
 	injected int
 
@@ -44,9 +44,9 @@ type world struct {
 		boots     uint64
 		nodes     map[string]*node
 		histories map[copywire.SlotLife]*history
-		feeds     map[copywire.SlotLife]*feed // that wrote it
+		feeds     map[copywire.SlotLife]*feed // the feed that wrote each incarnation
 		failures  []string
-		lag       func(name string) time.Duration // of the log at a node
+		lag       func(name string) time.Duration // delay before a node applies a view
 		read      struct{ all, complete, unreadable uint64 }
 		reports   int
 		renewals  int
@@ -81,7 +81,7 @@ func (w *world) failed() []string {
 	return slices.Clone(w.mu.failures)
 }
 
-// propose applies a command and tells the nodes, each of which hears of it later.
+// propose applies a command and queues the new view for every node.
 func (w *world) propose(c state.Command) (state.Result, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -113,7 +113,7 @@ func (w *world) view() *state.View {
 	return w.mu.state.View()
 }
 
-// begin starts a layout change: partition, who gets it, who loses it.
+// begin starts a layout change.
 func (w *world) begin(moves ...state.Move) state.Result {
 	w.t.Helper()
 	return w.must(state.Command{Begin: &state.Begin{Moves: moves}})
@@ -142,8 +142,8 @@ func (w *world) all() (out []*node) {
 	return out
 }
 
-// settled waits until everything is open everywhere and acknowledged, or says what is
-// not.
+// settled waits until all replicas are in sync, all frames are acknowledged and no layout change runs. On a
+// timeout, the error names an unmet condition.
 func (w *world) settled(within time.Duration) error {
 	var why string
 	for deadline := time.Now().Add(within); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
@@ -176,7 +176,7 @@ func (w *world) unsettled() string {
 	return ""
 }
 
-// stretch is what has to be equal of a dump.
+// stretch holds the fields of an indexer.Stretch that must match between replicas.
 type stretch struct {
 	Run     indexer.Run
 	Start   uint32
@@ -194,8 +194,8 @@ func dumpOf(x indexer.Index, l copywire.SlotLife, p uint32) (out []stretch, err 
 	return out, err
 }
 
-// compare compares every copy of every owner with the truth.
-func (w *world) compare() (copies int, errs []string) {
+// compare checks every owner's replicas against the reference index.
+func (w *world) compare() (replicas int, errs []string) {
 	v := w.view()
 	for p := range w.partitions {
 		for _, o := range v.Owners[p] {
@@ -211,7 +211,7 @@ func (w *world) compare() (copies int, errs []string) {
 						errs = append(errs, err.Error())
 					}
 					want, _ := dumpOf(w.truth, l, p)
-					copies++
+					replicas++
 					if d := cmp.Diff(want, got); d != "" {
 						errs = append(errs, fmt.Sprintf("%v, partition %d at %s differs (-want +got):\n%s", l, p, n.name, d))
 					}
@@ -225,7 +225,7 @@ func (w *world) compare() (copies int, errs []string) {
 			}
 		}
 	}
-	return copies, errs
+	return replicas, errs
 }
 
 func match(x indexer.Index, q indexer.Query) string {
@@ -238,8 +238,8 @@ func match(x indexer.Index, q indexer.Query) string {
 	return fmt.Sprint(out)
 }
 
-// odd sums up what must not happen in a healthy system.
-func (w *world) odd() (out []string) {
+// anomalies lists ignored messages and rejected frames, which must not occur in a healthy cluster.
+func (w *world) anomalies() (out []string) {
 	for _, n := range w.all() {
 		st := n.owner.Stats()
 		for _, reason := range []string{"closed", "reopen", "malformed", "tenure"} {

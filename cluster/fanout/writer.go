@@ -9,35 +9,34 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// writer is the way in for the frames of one ingest loop. It implements indexer.Writer:
-// Written counts frames that have been given away, Applied those that every copy that
-// may be read has applied.
+// writer is the indexer.Writer of one ingest loop. Written counts the frames passed to Write. Applied counts
+// those that every readable replica has applied.
 type writer struct {
-	f      *Fanout
-	local  indexer.Writer
-	marker marker      // local, if it can
-	counts []sendCount // by number of the peer; written by one goroutine
-	gather bool        // somebody calls the function that Gather has returned
-	packed []byte      // the latest frame for another node, to be used again
+	f        *Fanout        // immutable
+	local    indexer.Writer // writes to the local index; immutable
+	marker   marker         // local as a marker, or nil; immutable
+	counts   []sendCount    // by peer index; incremented by the loop, read by Stats
+	batching bool           // Gather was called, so frames are queued instead of sent; loop only
+	packed   []byte         // reusable buffer for packed frames; loop only
 
-	begun   atomic.Uint64 // calls of Write that may have reached the local index
-	written atomic.Uint64
-	acks    checkpoints
-	closed  atomic.Bool
-	closing atomic.Bool
+	begun   atomic.Uint64 // valid Write calls that have started
+	written atomic.Uint64 // valid Write calls that have finished
+	acks    checkpoints   // has its own lock
+	closed  atomic.Bool   // local is closed and its frames are applied
+	closing atomic.Bool   // ensures that only one call of Close closes local
 }
 
-// marker is kept by index writers with several lanes: counting does not say which
-// frames have been applied.
+// marker is implemented by index writers with several lanes. Lanes progress independently, so a count of
+// applied frames does not show which frames they are.
 type marker interface {
-	// AppendMark appends what stands for all frames written so far.
+	// AppendMark appends a mark that represents all frames written so far.
 	AppendMark(dst []uint64) []uint64
-	// Passed reports whether all of them have been applied. Any goroutine may ask.
+	// Passed reports whether all frames of a mark are applied. It is safe for concurrent use.
 	Passed(mark []uint64) bool
 }
 
-// NewWriter returns the writer of one loop. One goroutine may use it; Applied may be
-// called by any.
+// NewWriter returns a writer for one ingest loop. Only one goroutine may use it, except that Applied is safe
+// for concurrent use.
 func (f *Fanout) NewWriter() indexer.Writer {
 	w := &writer{f: f, local: f.cfg.Index.NewWriter(), counts: make([]sendCount, maxPeers)}
 	w.marker, _ = w.local.(marker)
@@ -47,8 +46,8 @@ func (f *Fanout) NewWriter() indexer.Writer {
 	return w
 }
 
-// Write implements indexer.Writer. A frame of a slot that this node does not write (any
-// more) goes nowhere, and is counted.
+// Write implements indexer.Writer. It drops a frame of a slot that this node does not write, and counts it
+// in Stats.Strayed.
 func (w *writer) Write(fr indexer.Frame) error {
 	t := w.f.table.Load()
 	if len(fr) < frameHeader || int(uint32(fr[0])) != len(fr) {
@@ -60,7 +59,7 @@ func (w *writer) Write(fr indexer.Frame) error {
 	}
 	w.begun.Add(1)
 	s := t.slots[keyOf(h.Group, h.Slot)]
-	if s == nil || s.name.Life != h.Life || s.tenure != h.Tenure {
+	if s == nil || s.name.Life != h.Life || s.epoch != h.Tenure {
 		w.f.count.strayed.Add(1)
 		w.written.Add(1)
 		return nil
@@ -72,7 +71,7 @@ func (w *writer) Write(fr indexer.Frame) error {
 		w.written.Add(1)
 		return nil
 	}
-	// The table may have changed since: a receiver that is new must not be missed.
+	// Reload the table under the slot's lock, so that the frame reaches a receiver that was just added.
 	t = w.f.table.Load()
 	err := s.write(w, t, h, fr)
 	s.mu.Unlock()
@@ -86,10 +85,10 @@ func (w *writer) Write(fr indexer.Frame) error {
 	return nil
 }
 
-// Gather implements ingest.Gatherer: from now on frames for other nodes wait for a call of
-// the function that it returns.
+// Gather implements ingest.Gatherer. After the call, frames for other nodes are queued in the link until the
+// caller invokes send.
 func (w *writer) Gather() (send func()) {
-	w.gather = true
+	w.batching = true
 	if l, ok := w.f.cfg.Links.(pacedLinks); ok {
 		return l.FlushGathered
 	}
@@ -102,7 +101,7 @@ type pacedLinks interface {
 	FlushGathered()
 }
 
-// GatherPeriod returns how often frames go to other nodes; 0 = at once.
+// GatherPeriod returns the interval at which queued frames are transmitted; 0 = immediately.
 func (w *writer) GatherPeriod() time.Duration {
 	if l, ok := w.f.cfg.Links.(pacedLinks); ok {
 		return l.GatherPeriod()
@@ -110,7 +109,7 @@ func (w *writer) GatherPeriod() time.Duration {
 	return 0
 }
 
-// sent counts a frame that went to a peer, which knew some of its blocks.
+// sent counts a frame sent to p. known is the number of its blocks that were sent as references.
 func (w *writer) sent(p *peer, bytes int, blocks uint64, known int) {
 	c := &p.count.sent
 	if p.index < len(w.counts) {
@@ -125,11 +124,10 @@ func (w *writer) sent(p *peer, bytes int, blocks uint64, known int) {
 // Written implements indexer.Writer.
 func (w *writer) Written() uint64 { return w.written.Load() }
 
-// Applied implements indexer.Writer. It is coarse: several frames become applied at
-// once.
+// Applied implements indexer.Writer. It advances by whole checkpoints, so by many frames at a time.
 func (w *writer) Applied() uint64 { return w.acks.applied(w) }
 
-// Flush implements indexer.Writer. It waits for every peer that may answer reads.
+// Flush implements indexer.Writer. It waits for every peer that may serve reads.
 func (w *writer) Flush(ctx context.Context) error {
 	target := w.written.Load()
 	for wait := 50 * time.Microsecond; w.Applied() < target; wait = min(2*wait, 2*time.Millisecond) {
@@ -140,8 +138,7 @@ func (w *writer) Flush(ctx context.Context) error {
 	return nil
 }
 
-// Close implements indexer.Writer. Peers that do not acknowledge are not waited for
-// longer than Config.CloseTimeout.
+// Close implements indexer.Writer. It waits at most Config.CloseTimeout for acknowledgements from peers.
 func (w *writer) Close() {
 	ctx, cancel := context.WithTimeout(context.Background(), w.f.cfg.CloseTimeout)
 	defer cancel()
@@ -150,11 +147,11 @@ func (w *writer) Close() {
 		return
 	}
 	w.local.Close()
-	// Only now: whoever waits for what has been written here does not wait for a closed writer.
+	// Set closed last: goroutines that wait for this writer's local frames stop waiting when they see it.
 	w.closed.Store(true)
 }
 
-// mark appends what stands for all that has been written to the local index.
+// mark appends a mark that represents all frames written to the local index so far.
 func (w *writer) mark(dst []uint64) []uint64 {
 	if w.marker != nil {
 		return w.marker.AppendMark(dst)
@@ -169,8 +166,8 @@ func (w *writer) passed(mark []uint64) bool {
 	return w.local.Applied() >= mark[0]
 }
 
-// awaitLocal waits until the local index has applied all that has been written. It is
-// called when a slot changes its loop, which is rare, and lanes are fast.
+// awaitLocal polls until the local index has applied all of w's frames. Polling is acceptable because it is
+// needed only when a slot moves to another loop, and lanes are fast.
 func (w *writer) awaitLocal() {
 	if w.closed.Load() {
 		return // Close has waited
@@ -180,7 +177,7 @@ func (w *writer) awaitLocal() {
 	}
 }
 
-// sleep waits, or returns the error of ctx.
+// sleep waits for d. It returns ctx.Err() if ctx is done first.
 func sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -192,7 +189,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-const frameHeader = 6 // words, see indexer.Frame
+const frameHeader = 6 // length of a frame's header in words; see indexer.Frame
 
-// maxPeers is for how many peers a writer counts by itself; others share counters.
+// maxPeers is the number of peers for which each writer has its own counters. Further peers use shared ones.
 const maxPeers = 64

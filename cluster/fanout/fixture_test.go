@@ -16,8 +16,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// paper is a fan-out whose links and owner write down what they are told.
-type paper struct {
+// fixture is a Fanout with fake Links and a fake Owner, which record the calls that they receive.
+type fixture struct {
 	t     testing.TB
 	fan   *Fanout
 	state *state.State
@@ -29,25 +29,25 @@ type paper struct {
 		sent    map[link.Session][]copywire.Message
 		numbers map[link.Session]uint64
 		read    map[link.Session]*copywire.Decoder
-		err     map[string]error // of Send, by peer
-		blind   bool             // nothing is kept of what is sent
+		err     map[string]error // the error that Send returns, by peer
+		discard bool             // do not record messages or Owner calls
 		local   []string
 		open    map[indexer.PartitionID]bool
 		renewed int
 	}
 }
 
-func (p *paper) Queue(s link.Session, payload []byte) (uint64, error) { return p.Send(s, payload) }
-func (p *paper) Flush()                                               {}
+func (p *fixture) Queue(s link.Session, payload []byte) (uint64, error) { return p.Send(s, payload) }
+func (p *fixture) Flush()                                               {}
 
-func (p *paper) Send(s link.Session, payload []byte) (uint64, error) {
+func (p *fixture) Send(s link.Session, payload []byte) (uint64, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err := p.mu.err[s.Peer]; err != nil {
 		return 0, err
 	}
 	p.mu.numbers[s]++
-	if !p.mu.blind {
+	if !p.mu.discard {
 		if p.mu.read[s] == nil {
 			p.mu.read[s] = &copywire.Decoder{}
 		}
@@ -61,39 +61,39 @@ func (p *paper) Send(s link.Session, payload []byte) (uint64, error) {
 	return p.mu.numbers[s], nil
 }
 
-func (p *paper) Call(context.Context, string, string, []byte) ([]byte, error) {
+func (p *fixture) Call(context.Context, string, string, []byte) ([]byte, error) {
 	return nil, errors.New("nobody answers")
 }
 
-func (p *paper) note(format string, args ...any) {
+func (p *fixture) note(format string, args ...any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.mu.blind {
+	if !p.mu.discard {
 		p.mu.local = append(p.mu.local, fmt.Sprintf(format, args...))
 	}
 }
 
-func (p *paper) OpenLocal(l copywire.SlotLife, _ uint64, parts []indexer.PartitionID) {
+func (p *fixture) OpenLocal(l copywire.SlotLife, _ uint64, parts []indexer.PartitionID) {
 	p.note("open %d %v", l.Slot, parts)
 	for _, q := range parts {
 		p.mu.open[q] = true
 	}
 }
-func (p *paper) BeginLocal(copywire.SlotLife, uint64, indexer.PartitionID) bool       { return true }
-func (p *paper) EndLocal(copywire.SlotLife, uint64, indexer.PartitionID, uint64) bool { return true }
-func (p *paper) CloseLocal(l copywire.SlotLife, _ uint64, parts []indexer.PartitionID) {
+func (p *fixture) BeginLocal(copywire.SlotLife, uint64, indexer.PartitionID) bool       { return true }
+func (p *fixture) EndLocal(copywire.SlotLife, uint64, indexer.PartitionID, uint64) bool { return true }
+func (p *fixture) CloseLocal(l copywire.SlotLife, _ uint64, parts []indexer.PartitionID) {
 	p.note("close %d %v", l.Slot, parts)
 }
-func (*paper) CarryLocal(copywire.SlotLife, uint64, []copywire.Label) []indexer.PartitionID {
+func (*fixture) CarryLocal(copywire.SlotLife, uint64, []copywire.Label) []indexer.PartitionID {
 	return nil
 }
 
-func (p *paper) NoteLocal(h indexer.Header) bool { return p.mu.open[h.Partition] }
-func (p *paper) CursorLocal(c copywire.Cursor)   { p.note("cursor %d", c.Sequence) }
+func (p *fixture) NoteLocal(h indexer.Header) bool { return p.mu.open[h.Partition] }
+func (p *fixture) CursorLocal(c copywire.Cursor)   { p.note("cursor %d", c.Sequence) }
 
-// newPaper makes a node a of a cluster with b and c: a and b own everything.
-func newPaper(t testing.TB, tune func(*Config)) *paper {
-	p := newPaperOf(t, 2, tune)
+// newFixture returns node a of a cluster with a, b and c, in which a and b own both partitions.
+func newFixture(t testing.TB, tune func(*Config)) *fixture {
+	p := newEmptyFixture(t, 2, tune)
 	for q := range uint32(2) {
 		p.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{Partition: q, To: "a"}}}})
 		p.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{Partition: q, To: "b"}}}})
@@ -101,9 +101,9 @@ func newPaper(t testing.TB, tune func(*Config)) *paper {
 	return p
 }
 
-// newPaperOf makes one in which nobody owns anything.
-func newPaperOf(t testing.TB, partitions uint32, tune func(*Config)) *paper {
-	p := &paper{t: t, state: state.New(), x: reference.New(reference.Config{})}
+// newEmptyFixture is like newFixture, but no partition has an owner.
+func newEmptyFixture(t testing.TB, partitions uint32, tune func(*Config)) *fixture {
+	p := &fixture{t: t, state: state.New(), x: reference.New(reference.Config{})}
 	p.mu.sent, p.mu.numbers = map[link.Session][]copywire.Message{}, map[link.Session]uint64{}
 	p.mu.read = map[link.Session]*copywire.Decoder{}
 	p.mu.err, p.mu.open = map[string]error{}, map[indexer.PartitionID]bool{}
@@ -130,7 +130,7 @@ func newPaperOf(t testing.TB, partitions uint32, tune func(*Config)) *paper {
 	return p
 }
 
-func (p *paper) do(c state.Command) {
+func (p *fixture) do(c state.Command) {
 	p.t.Helper()
 	p.index++
 	if r := p.state.Apply(p.index, c); r.Err() != nil {
@@ -139,7 +139,7 @@ func (p *paper) do(c state.Command) {
 	p.fan.SetView(p.state.View())
 }
 
-func (p *paper) register(instance string) copywire.SlotLife {
+func (p *fixture) register(instance string) copywire.SlotLife {
 	p.do(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
 		Instance: instance, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://" + instance + ":1",
 	}}})
@@ -160,7 +160,7 @@ func frame(l copywire.SlotLife, p indexer.PartitionID, seq uint64) indexer.Frame
 	return b.Frame()
 }
 
-func (p *paper) kinds(s link.Session) (out []string) {
+func (p *fixture) kinds(s link.Session) (out []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, m := range p.mu.sent[s] {

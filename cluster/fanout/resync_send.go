@@ -1,0 +1,153 @@
+package fanout
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/kvcluster/kvcluster/transport/link"
+)
+
+// send sends one resync message, and then blocks while more than Config.FillWindow bytes are unacknowledged.
+func (rs *resync) send(ctx context.Context, payload []byte) error {
+	n, err := rs.f.cfg.Links.Send(rs.sess.id, payload)
+	if errors.Is(err, link.ErrTooLarge) {
+		// The session is still usable. The retry starts from a dump, which is split into smaller frames.
+		return fmt.Errorf("frame of a fill: %w", err)
+	}
+	if err != nil {
+		rs.f.markBroken(rs.sess)
+		return fmt.Errorf("%w: %w", errLost, err)
+	}
+	rs.sess.sent(n)
+	rs.target.count.resyncFrames.Add(1)
+	rs.target.count.resyncBytes.Add(uint64(len(payload)))
+	rs.flight = append(rs.flight, inFlight{n, uint64(len(payload))})
+	rs.inFlight += int64(len(payload))
+	for rs.inFlight > rs.f.cfg.FillWindow {
+		changed := rs.sess.changed.Next()
+		acked, taken := rs.sess.acked.Load(), 0
+		for taken < len(rs.flight) && rs.flight[taken].n <= acked {
+			rs.inFlight -= int64(rs.flight[taken].bytes)
+			taken++
+		}
+		rs.flight = rs.flight[taken:]
+		if rs.inFlight <= rs.f.cfg.FillWindow {
+			break
+		}
+		if err := rs.await(ctx, changed); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ackTimeout is how long a resync with a full window waits for an acknowledgement before it fails.
+const ackTimeout = 5 * time.Second
+
+func (rs *resync) await(ctx context.Context, changed <-chan struct{}) error {
+	timer := time.NewTimer(ackTimeout)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-changed:
+	case <-timer.C:
+		return errStalled
+	}
+	return rs.check()
+}
+
+// buffered returns the queue of frames that the dump does not contain. The caller holds the slot's lock.
+func (rs *resync) buffered() *queue {
+	if rs.from == fromPending {
+		return &rs.s.pend.queue
+	}
+	return &rs.queue
+}
+
+// maxLockedSendBytes is the most buffered data that a resync sends with the slot locked. Sending it takes
+// less than a millisecond.
+const maxLockedSendBytes = 64 << 10
+
+// finish sends buffered frames without the slot's lock until at most maxLockedSendBytes remain. It then sends
+// the remainder and opens the replicas with the lock held.
+func (rs *resync) finish(ctx context.Context) error {
+	s := rs.s
+	for sent := 0; ; {
+		s.mu.Lock()
+		if err := rs.abortErr(); err != nil {
+			s.mu.Unlock()
+			return err
+		}
+		more, left := rs.buffered().frames[sent:], 0
+		for _, e := range more {
+			left += len(e.payload)
+		}
+		if left <= maxLockedSendBytes {
+			err := rs.close(more)
+			s.mu.Unlock()
+			return err
+		}
+		more = append([]bufferedFrame(nil), more...)
+		s.mu.Unlock()
+		for _, e := range more {
+			if rs.parts.has(int(e.p)) {
+				if err := rs.send(ctx, e.payload); err != nil {
+					return err
+				}
+			}
+		}
+		sent += len(more)
+	}
+}
+
+// open records that the target's replicas are in sync. The caller holds the slot's lock.
+func (rs *resync) open() {
+	c := &rs.s.replicas[rs.target.index]
+	c.buffering.andNot(rs.parts)
+	c.open.or(rs.parts)
+	rs.s.sendCursor(rs.target, rs.sess)
+	if rs.from == fromPending {
+		rs.s.settlePending(rs.parts)
+	}
+}
+
+// done releases the resync's resources and updates the counters. After a failure it schedules the retry.
+func (rs *resync) done(err error) {
+	s, f := rs.s, rs.f
+	close(rs.ended)
+	s.mu.Lock()
+	c := &s.replicas[rs.target.index]
+	c.resync = nil
+	if c.sess == rs.sess {
+		c.buffering.andNot(rs.parts)
+	}
+	f.release(&rs.queue)
+	if err == nil {
+		c.backoff = 0
+	} else {
+		if rs.from == fromPending {
+			s.pend.busy = false
+			if errors.Is(err, link.ErrTooLarge) {
+				s.dropPending()
+			}
+		}
+		c.backoff = min(max(2*c.backoff, f.cfg.RetryMin), f.cfg.RetryMax)
+		c.retryAt = time.Now().Add(c.backoff)
+	}
+	s.mu.Unlock()
+	switch {
+	case err == nil && rs.from != freeOnly:
+		rs.target.count.resyncs.Add(1)
+	case err != nil:
+		rs.target.count.failed.Add(1)
+		if !errors.Is(err, context.Canceled) {
+			f.log.Info("fill failed; it is tried again", "slot", s.name, "partitions", len(rs.list), "target", rs.target.name, "source", rs.sourceName(), "error", err)
+		}
+	}
+	if f.backlog.Load() == 0 || err != nil {
+		f.wakeUp()
+	}
+}
