@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestIdleLinks: two nodes that have nothing to say send one message each in each Idle,
-// the stamp for one direction and the echo of the other together, and stay current.
+// Two idle nodes each send one message per Idle, which carries the stamp for one direction and the echo for the
+// other. Their sessions stay current.
 func TestIdleLinks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b")
@@ -47,13 +47,13 @@ func TestIdleLinks(t *testing.T) {
 				}
 			}
 		}
-		if bad := f.j.failures(); bad != nil {
+		if bad := f.chk.failures(); bad != nil {
 			t.Error(lines(bad))
 		}
 	})
 }
 
-// TestFlushDelay: a frame after a pause goes at once, those soon after it together.
+// A frame after a pause is transmitted immediately. Frames that follow within FlushDelay are batched.
 func TestFlushDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b")
@@ -98,8 +98,8 @@ func TestFlushDelay(t *testing.T) {
 	})
 }
 
-// TestQueueAndFlush: what is queued for several peers goes with the next Flush, in one
-// message for each, on the goroutine that calls it.
+// At low rates, Flush transmits the queued frames on the caller's goroutine, in one message per peer. A busy
+// hub waits for the next batch, unless a Send shortens the wait.
 func TestQueueAndFlush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b", "c")
@@ -144,9 +144,9 @@ func TestQueueAndFlush(t *testing.T) {
 				t.Fatal("a frame waits at 200 frames per second")
 			}
 		}
-		for _, hurried := range []bool{false, true} {
+		for _, urgent := range []bool{false, true} {
 			time.Sleep(30*a.cfg.GatherDelay + time.Millisecond)
-			queue() // goes at once, and starts the window in which the rate is measured
+			queue() // is transmitted immediately, and starts the window in which the rate is measured
 			synctest.Wait()
 			// One Flush for the burst: Run would otherwise choose its delay from part of it.
 			for range 200 {
@@ -157,7 +157,7 @@ func TestQueueAndFlush(t *testing.T) {
 			a.Flush()
 			time.Sleep(time.Microsecond)
 			want := a.cfg.GatherDelay - time.Duration(time.Now().UnixNano())%a.cfg.GatherDelay
-			if hurried { // and takes along what waits
+			if urgent { // the transmission for Send includes the queued frames
 				want = a.cfg.FlushDelay
 				if _, err := a.Send(to[1], []byte("x")); err != nil {
 					t.Fatal(err)
@@ -168,19 +168,19 @@ func TestQueueAndFlush(t *testing.T) {
 				time.Sleep(100 * time.Microsecond)
 			}
 			if took := time.Since(begun); took < want*9/10 || took > want*11/10 {
-				t.Errorf("what a busy hub queued went after %v, want %v (something was sent: %v)", took, want, hurried)
+				t.Errorf("what a busy hub queued went after %v, want %v (something was sent: %v)", took, want, urgent)
 			}
 		}
 	})
 }
 
-// TestAcksRide: an acknowledgement goes with frames the other way, alone after AckDelay, and
-// at once when much is not acknowledged.
-func TestAcksRide(t *testing.T) {
+// An acknowledgement piggybacks on frames in the reverse direction, or is sent alone after AckDelay. It is sent
+// immediately if many bytes are unacknowledged.
+func TestAckPiggybacking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b")
 		f.cfg = func(c *Config) { c.AckDelay = 10 * time.Millisecond }
-		f.delay = nil // applied when it comes
+		f.delay = nil // apply frames on arrival
 		f.startAll()
 		defer f.stopAll()
 		a, b := f.nodes[0], f.nodes[1]
@@ -193,7 +193,7 @@ func TestAcksRide(t *testing.T) {
 			return []time.Duration{0}
 		})
 		begin := func() uint64 {
-			// Between two times at which all hubs speak.
+			// Start halfway between two rounds of idle messages.
 			time.Sleep(2*a.cfg.Idle - time.Duration(time.Now().UnixNano())%a.cfg.Idle + a.cfg.Idle/2)
 			synctest.Wait()
 			alone.Store(0)
@@ -227,14 +227,15 @@ func TestAcksRide(t *testing.T) {
 		}
 
 		last = begin()
-		send(a, there, int(a.cfg.Window/urgentAck))
+		send(a, there, int(a.cfg.Window/urgentAckDivisor))
 		if got := acked(); got != last+1 {
-			t.Errorf("%d bytes are not acknowledged at once", a.cfg.Window/urgentAck)
+			t.Errorf("%d bytes are not acknowledged at once", a.cfg.Window/urgentAckDivisor)
 		}
 	})
 }
 
-// What a paced loop has read at the start of a period goes at once, and the rest with the next period.
+// FlushGathered transmits immediately in the first half of a period, and waits for the next period in the
+// second.
 func TestFlushGathered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b")

@@ -1,8 +1,7 @@
 package link
 
-// Break switches off the rule that a mutant of this package lacks, by its name, so that a
-// simulation of the whole cluster can be seen to find that out. It is not for production.
-// It reports false for a name that is none.
+// Break disables the named protocol rule, so that the cluster simulation can show that it detects the
+// violation. It returns false for an unknown name. It is for tests only.
 func (c *Config) Break(rule string) bool {
 	b := &c.broken
 	field := map[string]*bool{

@@ -14,23 +14,22 @@ import (
 )
 
 const (
-	// defaultCall ends a call without a deadline, maxServed one that asks for more.
-	defaultCall = 30 * time.Second
-	maxServed   = time.Hour
+	// defaultCallTimeout applies to a Call without a deadline. maxServeTimeout caps the timeout of a served RPC.
+	defaultCallTimeout = 30 * time.Second
+	maxServeTimeout    = time.Hour
 )
 
-// A CallHandler answers calls of one method. It runs in a goroutine of its own; ctx
-// ends with the time of the caller, or when that gives up. req is its own.
+// A CallHandler serves the RPCs of one method. Each RPC runs in its own goroutine. ctx ends when the caller's
+// timeout expires or the caller cancels. The handler may keep req.
 type CallHandler func(ctx context.Context, peer string, req []byte) ([]byte, error)
 
-// A QuickHandler answers calls of a method at once, on the goroutine that receives all
-// messages of the hub: waking another one costs more than a short answer. So it must not
-// wait. Where it would have to, it returns false, and the CallHandler is called. A call may
-// come to it twice.
+// A QuickHandler serves an RPC on the goroutine that receives all of the hub's messages, because waking another
+// goroutine costs more than a short response. It must not block or keep req. If it would have to block, it
+// returns false, and the CallHandler serves the RPC. It may receive the same request twice.
 type QuickHandler func(peer string, req []byte) (res []byte, ok bool)
 
-// CallError is the failure of a call at the other side. It unwraps to the sentinel
-// of its code; see Config.Errors.
+// CallError is an error that the peer returned for an RPC. It unwraps to the sentinel error of its code; see
+// Config.Errors.
 type CallError struct {
 	Peer, Method string
 	Code         string // empty when the error has none
@@ -45,34 +44,37 @@ func (e *CallError) Error() string {
 // Unwrap returns the sentinel, or nil.
 func (e *CallError) Unwrap() error { return e.sentinel }
 
-// calls are those that a hub makes, and those that it serves.
+// calls is the state of the RPCs that a hub makes and serves.
 type calls struct {
+	// Immutable after newCalls.
 	h      *Hub
-	ctx    context.Context // of what is served
+	ctx    context.Context // parent of the contexts of served RPCs
 	cancel context.CancelFunc
-	codes  []string // in the order in which errors are compared with them
-	errors map[string]error
+	codes  []string         // error codes, in the order in which codeOf tries them
+	errors map[string]error // sentinel errors by code
 
-	made, served, late, busy atomic.Uint64
+	made, served, late, busy atomic.Uint64 // see Stats
 
+	// mu guards the fields that it contains.
 	mu struct {
 		sync.Mutex
-		wait    sync.WaitGroup // what is served
+		wait    sync.WaitGroup // goroutines of served RPCs; end waits without the lock
 		methods map[string]CallHandler
 		quick   map[string]QuickHandler
-		last    uint64 // id
-		pending map[uint64]*pendingCall
-		serving map[servedCall]context.CancelFunc
-		ended   bool
+		last    uint64                            // the latest RPC ID; IDs start at 1
+		pending map[uint64]*pendingCall           // outgoing RPCs without an outcome, by ID
+		serving map[servedCall]context.CancelFunc // incoming RPCs whose handler is running
+		ended   bool                              // the hub has stopped
 	}
 }
 
+// pendingCall is an outgoing RPC. The goroutine that removes it from calls.mu.pending must call end.
 type pendingCall struct {
 	peer, method string
 	done         func(res []byte, err error)
 }
 
-// end tells the outcome, with what a failure was about.
+// end passes the outcome to done. It adds the method and peer to a local error.
 func (p *pendingCall) end(res []byte, err error) {
 	var remote *CallError
 	if err != nil && !errors.As(err, &remote) {
@@ -81,6 +83,7 @@ func (p *pendingCall) end(res []byte, err error) {
 	p.done(res, err)
 }
 
+// servedCall identifies an incoming RPC by the caller's name, boot ID and RPC ID.
 type servedCall struct {
 	peer     string
 	boot, id uint64
@@ -98,7 +101,7 @@ func newCalls(h *Hub) *calls {
 			c.codes = append(c.codes, code)
 		}
 	}
-	// Own errors first: one may wrap a built-in one.
+	// Try the configured errors first, because one may wrap a built-in error.
 	slices.SortFunc(c.codes, func(a, b string) int {
 		if builtin := func(s string) bool { return builtinCodes[s] != nil }; builtin(a) != builtin(b) {
 			if builtin(a) {
@@ -111,31 +114,30 @@ func newCalls(h *Hub) *calls {
 	return c
 }
 
-// Handle says who answers calls of a method. It replaces an earlier one.
+// Handle registers the handler for a method, replacing any earlier one.
 func (h *Hub) Handle(method string, fn CallHandler) {
 	h.calls.mu.Lock()
 	defer h.calls.mu.Unlock()
 	h.calls.mu.methods[method] = fn
 }
 
-// HandleQuickly says who is tried first for calls of a method that Handle knows as well.
+// HandleQuickly registers a handler that is tried first. The method must also be registered with Handle.
 func (h *Hub) HandleQuickly(method string, fn QuickHandler) {
 	h.calls.mu.Lock()
 	defer h.calls.mu.Unlock()
 	h.calls.mu.quick[method] = fn
 }
 
-// Call asks a peer and waits for its answer, until ctx ends or for 30 s. It is
-// carried out at most once. A call that the network loses ends with the deadline, and
-// one for which there is no connection at once, with ErrDown. It must not be called
-// from the Handler of the hub.
+// Call sends a request to a peer and waits for the response until ctx ends, or for 30 s if ctx has no deadline.
+// The request is never resent, so Call times out if the network loses the request or the response. It fails
+// immediately with ErrDown if there is no connection. It must not be called from the hub's Handler.
 func (h *Hub) Call(ctx context.Context, peer, method string, req []byte) (res []byte, err error) {
-	left := defaultCall
+	left := defaultCallTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		left = time.Until(deadline)
 	} else {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, defaultCall)
+		ctx, cancel = context.WithTimeout(ctx, defaultCallTimeout)
 		defer cancel()
 	}
 	if err := ctx.Err(); err != nil {
@@ -155,18 +157,19 @@ func (h *Hub) Call(ctx context.Context, peer, method string, req []byte) (res []
 	return res, err
 }
 
-// Ask is Call for those who wait for several things, or not at all. done gets the outcome,
-// once: on the goroutine that receives the messages of the hub, so it must not wait, or on
-// that of the caller. The call does not end by itself when left is over, that is only for
-// the peer to know: cancel ends it, with that error, if it has not ended yet. The caller
-// may reuse req once Ask returns.
+// Ask is the asynchronous form of Call. done is called exactly once with the outcome. It must not block,
+// because it may run on the goroutine that receives the hub's messages. It may also run inside Ask or cancel.
+//
+// left is the timeout that the peer applies to its handler. Ask does not enforce it locally: the caller must
+// call cancel, which ends the RPC with the given error unless it has already ended. The caller may reuse req
+// once Ask returns.
 func (h *Hub) Ask(peer, method string, left time.Duration, req []byte, done func(res []byte, err error)) (cancel func(error)) {
-	return h.ask(peer, method, left, req, done, false)
+	return h.startCall(peer, method, left, req, done, false)
 }
 
-// AskBatched is Ask, but the request may wait for FlushCalls, which the caller must call.
+// AskBatched is like Ask, but the request may be queued until FlushCalls, which the caller must call.
 func (h *Hub) AskBatched(peer, method string, left time.Duration, req []byte, done func(res []byte, err error)) (cancel func(error)) {
-	return h.ask(peer, method, left, req, done, true)
+	return h.startCall(peer, method, left, req, done, true)
 }
 
 // FlushCalls sends the requests of AskBatched, with one write per peer.
@@ -198,7 +201,7 @@ func (c *calls) send(p *peer, head, body []byte, batched bool) bool {
 	return p.tx(head, body)
 }
 
-func (h *Hub) ask(peer, method string, left time.Duration, req []byte, done func(res []byte, err error), batched bool) (cancel func(error)) {
+func (h *Hub) startCall(peer, method string, left time.Duration, req []byte, done func(res []byte, err error), batched bool) (cancel func(error)) {
 	c, call := h.calls, &pendingCall{peer, method, done}
 	p := (*h.peers.Load())[peer]
 	switch {
@@ -209,12 +212,13 @@ func (h *Hub) ask(peer, method string, left time.Duration, req []byte, done func
 	case left <= 0:
 		call.end(nil, context.DeadlineExceeded)
 	default:
-		return c.ask(p, call, left, req, batched)
+		return c.start(p, call, left, req, batched)
 	}
 	return func(error) {}
 }
 
-func (c *calls) ask(p *peer, call *pendingCall, left time.Duration, req []byte, batched bool) (cancel func(error)) {
+// start registers an RPC and sends its request.
+func (c *calls) start(p *peer, call *pendingCall, left time.Duration, req []byte, batched bool) (cancel func(error)) {
 	c.mu.Lock()
 	if c.mu.ended {
 		c.mu.Unlock()
@@ -238,7 +242,7 @@ func (c *calls) ask(p *peer, call *pendingCall, left time.Duration, req []byte, 
 	}
 }
 
-// take returns a call that has not ended, for the caller to end it, or nil.
+// take removes and returns a pending RPC, which the caller must then end. It returns nil if the RPC has ended.
 func (c *calls) take(id uint64) *pendingCall {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -247,7 +251,7 @@ func (c *calls) take(id uint64) *pendingCall {
 	return call
 }
 
-// onResponse ends a call; the answer to one that has ended is dropped.
+// onResponse ends an RPC with its response. A response to an RPC that has already ended is dropped.
 func (c *calls) onResponse(p *peer, body []byte) error {
 	m, err := parseResponse(body)
 	if err != nil {
@@ -270,7 +274,7 @@ func (c *calls) onResponse(p *peer, body []byte) error {
 	return nil
 }
 
-// failAll ends the calls of a peer, or all of them if it is empty.
+// failAll ends all pending RPCs to peer with err. An empty peer matches all RPCs.
 func (c *calls) failAll(peer string, err error) {
 	c.mu.Lock()
 	var failed []*pendingCall
@@ -286,8 +290,8 @@ func (c *calls) failAll(peer string, err error) {
 	}
 }
 
-// onRequest starts a call of a peer, as long as that has not too many. The mesh flushes
-// quick responses to requests that came directly.
+// onRequest serves an RPC, or responds with ErrBusy if the peer has Config.CallsPerPeer running. It drops a
+// duplicate of a request that is still being served. The mesh flushes quick responses to direct requests.
 func (c *calls) onRequest(p *peer, body []byte, direct bool) error {
 	m, err := parseRequest(body)
 	if err != nil {
@@ -302,7 +306,7 @@ func (c *calls) onRequest(p *peer, body []byte, direct bool) error {
 	if quick != nil {
 		if res, ok := quick(p.name, m.body); ok {
 			c.served.Add(1)
-			c.answer(p, m, res, nil, direct)
+			c.respond(p, m, res, nil, direct)
 			return nil
 		}
 	}
@@ -315,16 +319,16 @@ func (c *calls) onRequest(p *peer, body []byte, direct bool) error {
 	fn := c.mu.methods[m.method]
 	switch {
 	case fn == nil:
-		c.answer(p, m, nil, fmt.Errorf("%w %q", ErrMethod, m.method), false)
+		c.respond(p, m, nil, fmt.Errorf("%w %q", ErrMethod, m.method), false)
 		return nil
 	case p.serving.Load() >= int64(c.h.cfg.CallsPerPeer):
 		c.busy.Add(1)
-		c.answer(p, m, nil, ErrBusy, false)
+		c.respond(p, m, nil, ErrBusy, false)
 		return nil
 	}
 	p.serving.Add(1)
 	c.served.Add(1)
-	ctx, cancel := context.WithTimeout(c.ctx, min(max(m.timeout, 0), maxServed))
+	ctx, cancel := context.WithTimeout(c.ctx, min(max(m.timeout, 0), maxServeTimeout))
 	c.mu.serving[key] = cancel
 	m.body = slices.Clone(m.body)
 	c.mu.wait.Go(func() {
@@ -336,13 +340,13 @@ func (c *calls) onRequest(p *peer, body []byte, direct bool) error {
 			c.mu.Unlock()
 		}()
 		res, err := fn(ctx, p.name, m.body)
-		c.answer(p, m, res, err, false)
+		c.respond(p, m, res, err, false)
 	})
 	return nil
 }
 
-// answer sends the outcome of a call.
-func (c *calls) answer(p *peer, m request, body []byte, err error, batched bool) {
+// respond sends the outcome of a served RPC.
+func (c *calls) respond(p *peer, m request, body []byte, err error, batched bool) {
 	if err == nil && len(body) > c.h.cfg.MaxPayload {
 		err = fmt.Errorf("answer: %w: %d bytes", ErrTooLarge, len(body))
 	}
@@ -365,7 +369,7 @@ func (c *calls) codeOf(err error) string {
 }
 
 func (c *calls) onCancel(p *peer, body []byte) error {
-	r := reader{b: body}
+	r := decoder{b: body}
 	key := servedCall{p.name, r.u64(), r.u64()}
 	if err := r.done(true); err != nil {
 		return err
@@ -378,7 +382,7 @@ func (c *calls) onCancel(p *peer, body []byte) error {
 	return nil
 }
 
-// end fails what is pending and waits for what is served.
+// end fails all pending RPCs, cancels the served ones and waits for their handlers.
 func (c *calls) end() {
 	c.mu.Lock()
 	c.mu.ended = true

@@ -80,7 +80,7 @@ func TestCalls(t *testing.T) {
 	})
 }
 
-// TestQuickHandler: it answers what it can, and leaves the rest to the handler.
+// A QuickHandler serves the requests that it accepts, and the CallHandler serves the others.
 func TestQuickHandler(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := callFleet(t)
@@ -96,8 +96,7 @@ func TestQuickHandler(t *testing.T) {
 	})
 }
 
-// TestAsk: the outcome comes once, whoever ends the call, and a cancelled call ends at the
-// other side as well.
+// Ask reports the outcome exactly once, however the RPC ends. Canceling an RPC also cancels its handler.
 func TestAsk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := callFleet(t)
@@ -130,8 +129,8 @@ func TestAsk(t *testing.T) {
 	})
 }
 
-// TestCallTimes: calls end with their deadline on both sides, late answers go
-// nowhere, and one that has no way ends at once.
+// An RPC ends at its deadline on both sides, and late responses are dropped. Without a connection it fails
+// immediately.
 func TestCallTimes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := callFleet(t)
@@ -168,7 +167,7 @@ func TestCallTimes(t *testing.T) {
 			t.Errorf("late answers: %+v", s)
 		}
 
-		// A lost request, and a peer that is away.
+		// First the request is lost, and then the peer is down.
 		f.net.CutMesh("a", "b")
 		ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 		start = time.Now()
@@ -177,7 +176,7 @@ func TestCallTimes(t *testing.T) {
 		}
 		cancel()
 		f.net.HealMesh("a", "b")
-		time.Sleep(time.Second) // to leave the relay
+		time.Sleep(time.Second) // let the route return from the relay to the direct path
 		b.stop()
 		start = time.Now()
 		if _, err := a.Call(t.Context(), "b", "echo", nil); !errors.Is(err, ErrDown) || time.Since(start) != 0 {
@@ -189,8 +188,7 @@ func TestCallTimes(t *testing.T) {
 	})
 }
 
-// TestCallsBounded: one peer gets its share of goroutines, and takes none of
-// another's.
+// A peer is limited to CallsPerPeer concurrent RPCs, and does not delay those of other peers.
 func TestCallsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := callFleet(t)
@@ -229,9 +227,9 @@ func TestCallsBounded(t *testing.T) {
 	})
 }
 
-// TestCallsInBadWeather: under loss, repetition and reordering a call is carried out
-// at most once and an answer belongs to its call; and hubs end with calls open.
-func TestCallsInBadWeather(t *testing.T) {
+// Under loss, reordering and duplicated responses, an RPC runs at most once and gets its own response. Stopping
+// the hubs ends RPCs that are still running.
+func TestCallsUnderNetworkFaults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := callFleet(t)
 		a, b := f.nodes[0], f.nodes[1]
@@ -244,8 +242,8 @@ func TestCallsInBadWeather(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 			return req, nil
 		})
-		f.net.SetMeshFault("a", "b", f.weather(10, 0, 50))
-		f.net.SetMeshFault("b", "a", f.weather(10, 50, 50))
+		f.net.SetMeshFault("a", "b", f.randomFault(10, 0, 50))
+		f.net.SetMeshFault("b", "a", f.randomFault(10, 50, 50))
 		var ok, failed atomic.Int64
 		for i := range 300 {
 			var wg sync.WaitGroup

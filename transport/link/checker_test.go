@@ -16,16 +16,16 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// judge knows what was sent and checks what every handler is told.
-type judge struct {
+// checker records the frames sent and validates the Handler calls of all nodes. Sessions are normalized by key.
+type checker struct {
 	t  testing.TB
 	mu struct {
 		sync.Mutex
 		failures  []string
-		sent      map[Session][]string // without the peer's name
+		sent      map[Session][]string // payloads accepted by the sender
 		lapsed    map[Session]bool
-		without   map[Session]int // frames that the sender acknowledged without the receiver
-		ended     map[Session]bool
+		without   map[Session]int  // frames that the sender may have acknowledged without the receiver
+		ended     map[Session]bool // sessions that have ended and lapsed
 		applied   map[Session]uint64
 		delivered map[Session]int
 		acked     map[Session]uint64
@@ -34,40 +34,40 @@ type judge struct {
 	}
 }
 
-func newJudge(t testing.TB) *judge {
-	j := &judge{t: t}
-	j.mu.sent, j.mu.lapsed, j.mu.without, j.mu.ended = map[Session][]string{}, map[Session]bool{}, map[Session]int{}, map[Session]bool{}
-	j.mu.applied, j.mu.delivered, j.mu.acked, j.mu.newest = map[Session]uint64{}, map[Session]int{}, map[Session]uint64{}, map[string]Session{}
-	return j
+func newChecker(t testing.TB) *checker {
+	chk := &checker{t: t}
+	chk.mu.sent, chk.mu.lapsed, chk.mu.without, chk.mu.ended = map[Session][]string{}, map[Session]bool{}, map[Session]int{}, map[Session]bool{}
+	chk.mu.applied, chk.mu.delivered, chk.mu.acked, chk.mu.newest = map[Session]uint64{}, map[Session]int{}, map[Session]uint64{}, map[string]Session{}
+	return chk
 }
 
-func (j *judge) failLocked(format string, args ...any) {
-	if len(j.mu.failures) < 10 {
-		j.mu.failures = append(j.mu.failures, fmt.Sprintf(format, args...))
+func (chk *checker) failLocked(format string, args ...any) {
+	if len(chk.mu.failures) < 10 {
+		chk.mu.failures = append(chk.mu.failures, fmt.Sprintf(format, args...))
 	}
 }
 
-func (j *judge) failures() []string {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return append([]string(nil), j.mu.failures...)
+func (chk *checker) failures() []string {
+	chk.mu.Lock()
+	defer chk.mu.Unlock()
+	return append([]string(nil), chk.mu.failures...)
 }
 
-// testNode is a hub with a user: what is delivered is applied by a goroutine, later.
+// testNode is a hub with a test application, which applies delivered frames asynchronously.
 type testNode struct {
 	*Hub
-	j      *judge
+	chk    *checker
 	name   string
 	cancel context.CancelFunc
 	done   chan struct{}
-	delay  func() time.Duration // until a frame is applied; nil = applied at once
+	delay  func() time.Duration // time to apply a frame; nil = none
 
 	apply chan applyItem
 	mu    struct {
 		sync.Mutex
-		up   map[string]Session // outgoing
-		in   map[string]Session
-		news chan struct{} // closed at the next change
+		up      map[string]Session // outgoing sessions, by peer
+		in      map[string]Session // newest incoming sessions, by peer
+		updated chan struct{}      // closed at the next change
 	}
 }
 
@@ -84,22 +84,22 @@ func testConfig(name string, boot uint64, bind string) Config {
 	}
 }
 
-func startNode(j *judge, net transport.MeshNetwork, cfg Config, delay func() time.Duration) *testNode {
-	n := &testNode{j: j, name: cfg.Name, done: make(chan struct{}), delay: delay, apply: make(chan applyItem, 100_000)}
-	n.mu.up, n.mu.in, n.mu.news = map[string]Session{}, map[string]Session{}, make(chan struct{})
+func startNode(chk *checker, net transport.MeshNetwork, cfg Config, delay func() time.Duration) *testNode {
+	n := &testNode{chk: chk, name: cfg.Name, done: make(chan struct{}), delay: delay, apply: make(chan applyItem, 100_000)}
+	n.mu.up, n.mu.in, n.mu.updated = map[string]Session{}, map[string]Session{}, make(chan struct{})
 	var err error
 	if n.Hub, err = New(cfg, net, n); err != nil {
-		j.t.Fatal(err)
+		chk.t.Fatal(err)
 	}
 	if _, err = n.Listen(); err != nil {
-		j.t.Fatal(err)
+		chk.t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if err := n.Run(ctx); err != nil {
-			j.t.Errorf("run: %v", err)
+			chk.t.Errorf("run: %v", err)
 		}
 	})
 	wg.Go(func() { n.applier(ctx) })
@@ -134,52 +134,52 @@ func (n *testNode) applier(ctx context.Context) {
 }
 
 func (n *testNode) ack(it applyItem) {
-	n.j.mu.Lock()
-	n.j.mu.applied[key(it.s)] = it.n
-	n.j.mu.Unlock()
+	n.chk.mu.Lock()
+	n.chk.mu.applied[key(it.s)] = it.n
+	n.chk.mu.Unlock()
 	n.Ack(it.s, it.n)
 }
 
 func (n *testNode) changed() {
-	close(n.mu.news)
-	n.mu.news = make(chan struct{})
+	close(n.mu.updated)
+	n.mu.updated = make(chan struct{})
 }
 
-// session waits for an outgoing session other than not.
+// session waits for an outgoing session to peer that differs from not.
 func (n *testNode) session(peer string, not Session) Session {
-	n.j.t.Helper()
+	n.chk.t.Helper()
 	for deadline := time.After(20 * time.Second); ; {
 		n.mu.Lock()
 		s, ok := n.mu.up[peer]
-		news := n.mu.news
+		updated := n.mu.updated
 		n.mu.Unlock()
 		if ok && s != not {
 			return s
 		}
 		select {
-		case <-news:
+		case <-updated:
 		case <-deadline:
-			n.j.t.Fatalf("%s has no new session to %s: %+v", n.name, peer, n.PeerStats()[peer])
+			n.chk.t.Fatalf("%s has no new session to %s: %+v", n.name, peer, n.PeerStats()[peer])
 		}
 	}
 }
 
-// incoming is the newest session of a peer.
+// incoming returns the newest incoming session from peer.
 func (n *testNode) incoming(peer string) Session {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.mu.in[peer]
 }
 
-// send sends a frame that says where it belongs, and more if long.
+// send sends a frame whose payload names its session and number, padded by long bytes.
 func (n *testNode) send(s Session, long int) error {
-	j := n.j
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	chk := n.chk
+	chk.mu.Lock()
+	defer chk.mu.Unlock()
 	k := key(s)
-	payload := fmt.Sprintf("%s %v %d %s", n.name, k, len(j.mu.sent[k])+1, make([]byte, long))
+	payload := fmt.Sprintf("%s %v %d %s", n.name, k, len(chk.mu.sent[k])+1, make([]byte, long))
 	send := n.Send
-	if len(payload)%2 == 0 { // both ways, whatever is tested
+	if len(payload)%2 == 0 { // exercise both Send and Queue in every test
 		send = n.Queue
 		defer n.Flush()
 	}
@@ -187,26 +187,26 @@ func (n *testNode) send(s Session, long int) error {
 	if err != nil {
 		return err
 	}
-	j.mu.sent[k] = append(j.mu.sent[k], payload)
-	if int(number) != len(j.mu.sent[k]) {
-		j.failLocked("frame %d of %v has number %d", len(j.mu.sent[k]), s, number)
+	chk.mu.sent[k] = append(chk.mu.sent[k], payload)
+	if int(number) != len(chk.mu.sent[k]) {
+		chk.failLocked("frame %d of %v has number %d", len(chk.mu.sent[k]), s, number)
 	}
-	if j.mu.lapsed[k] {
-		j.mu.without[k] = len(j.mu.sent[k])
+	if chk.mu.lapsed[k] {
+		chk.mu.without[k] = len(chk.mu.sent[k])
 	}
 	return nil
 }
 
 func (n *testNode) OnSession(s Session) {
-	j := n.j
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.mu.total.sessions++
+	chk := n.chk
+	chk.mu.Lock()
+	defer chk.mu.Unlock()
+	chk.mu.total.sessions++
 	at := fmt.Sprint(n.cfg.Boot, "<", s.Peer)
-	if s.ReceiverBoot != n.cfg.Boot || s.Number <= j.mu.newest[at].Number {
-		j.failLocked("%s takes up %v after %v", n.name, s, j.mu.newest[at])
+	if s.ReceiverBoot != n.cfg.Boot || s.Number <= chk.mu.newest[at].Number {
+		chk.failLocked("%s takes up %v after %v", n.name, s, chk.mu.newest[at])
 	}
-	j.mu.newest[at] = s
+	chk.mu.newest[at] = s
 	n.mu.Lock()
 	n.mu.in[s.Peer] = s
 	n.changed()
@@ -214,42 +214,42 @@ func (n *testNode) OnSession(s Session) {
 }
 
 func (n *testNode) OnFrame(s Session, number uint64, payload []byte) {
-	j := n.j
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	chk := n.chk
+	chk.mu.Lock()
+	defer chk.mu.Unlock()
 	k := key(s)
-	j.mu.total.frames++
-	if cur := j.mu.newest[fmt.Sprint(n.cfg.Boot, "<", s.Peer)]; cur != s {
-		j.failLocked("%s gets frame %d of %v, current is %v", n.name, number, s, cur)
+	chk.mu.total.frames++
+	if cur := chk.mu.newest[fmt.Sprint(n.cfg.Boot, "<", s.Peer)]; cur != s {
+		chk.failLocked("%s gets frame %d of %v, current is %v", n.name, number, s, cur)
 	}
-	if int(number) != j.mu.delivered[k]+1 {
-		j.failLocked("%s gets frame %d of %v after %d", n.name, number, s, j.mu.delivered[k])
+	if int(number) != chk.mu.delivered[k]+1 {
+		chk.failLocked("%s gets frame %d of %v after %d", n.name, number, s, chk.mu.delivered[k])
 	}
-	if sent := j.mu.sent[k]; number == 0 || len(sent) < int(number) || sent[number-1] != string(payload) {
-		j.failLocked("%s gets as frame %d of %v: %.60q", n.name, number, s, payload)
+	if sent := chk.mu.sent[k]; number == 0 || len(sent) < int(number) || sent[number-1] != string(payload) {
+		chk.failLocked("%s gets as frame %d of %v: %.60q", n.name, number, s, payload)
 	}
-	j.mu.delivered[k] = int(number)
+	chk.mu.delivered[k] = int(number)
 	n.apply <- applyItem{s, number}
 }
 
 func (n *testNode) OnSilence(s Session) {
-	n.j.mu.Lock()
-	defer n.j.mu.Unlock()
-	n.j.mu.total.silences++
+	n.chk.mu.Lock()
+	defer n.chk.mu.Unlock()
+	n.chk.mu.total.silences++
 }
 
 func (n *testNode) OnResume(s Session) {
-	n.j.mu.Lock()
-	defer n.j.mu.Unlock()
-	n.j.mu.total.resumed++
+	n.chk.mu.Lock()
+	defer n.chk.mu.Unlock()
+	n.chk.mu.total.resumed++
 }
 
 func (n *testNode) OnPeer(s Session, up bool) {
-	n.j.mu.Lock()
+	n.chk.mu.Lock()
 	if !up {
-		n.j.mu.total.lost++
+		n.chk.mu.total.lost++
 	}
-	n.j.mu.Unlock()
+	n.chk.mu.Unlock()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if up {
@@ -261,34 +261,35 @@ func (n *testNode) OnPeer(s Session, up bool) {
 }
 
 func (n *testNode) OnAck(s Session, number uint64) {
-	j := n.j
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	chk := n.chk
+	chk.mu.Lock()
+	defer chk.mu.Unlock()
 	k := key(s)
-	if number > j.mu.applied[k] || number <= j.mu.acked[k] {
-		j.failLocked("%s hears that %d of %v is applied after %d, applied is %d", n.name, number, s, j.mu.acked[k], j.mu.applied[k])
+	if number > chk.mu.applied[k] || number <= chk.mu.acked[k] {
+		chk.failLocked("%s hears that %d of %v is applied after %d, applied is %d", n.name, number, s, chk.mu.acked[k], chk.mu.applied[k])
 	}
-	j.mu.acked[k] = number
+	chk.mu.acked[k] = number
 }
 
 func (n *testNode) OnLapse(s Session, lapsed bool) {
-	j := n.j
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	chk := n.chk
+	chk.mu.Lock()
+	defer chk.mu.Unlock()
 	k := key(s)
-	j.mu.lapsed[k] = lapsed
+	chk.mu.lapsed[k] = lapsed
 	if lapsed {
-		j.mu.total.lapses++
-		j.mu.without[k] = len(j.mu.sent[k])
+		chk.mu.total.lapses++
+		chk.mu.without[k] = len(chk.mu.sent[k])
 		n.mu.Lock()
 		if n.mu.up[s.Peer] != s {
-			j.mu.ended[k] = true
+			chk.mu.ended[k] = true
 		}
 		n.mu.Unlock()
 	}
 }
 
-// checkCurrent looks at what must hold whenever a session is current.
+// checkCurrent verifies that each current session has delivered all frames acknowledged without it, and that
+// its sender has not given it up.
 func (n *testNode) checkCurrent() {
 	n.mu.Lock()
 	in := make([]Session, 0, len(n.mu.in))
@@ -296,18 +297,18 @@ func (n *testNode) checkCurrent() {
 		in = append(in, s)
 	}
 	n.mu.Unlock()
-	j := n.j
+	chk := n.chk
 	for _, s := range in {
-		j.mu.Lock()
+		chk.mu.Lock()
 		k := key(s)
-		if n.Current(s) && (j.mu.delivered[k] < j.mu.without[k] || j.mu.ended[k]) {
-			j.failLocked("%s is current in %v with %d frames; acknowledged without it: %d, over: %v", n.name, s, j.mu.delivered[k], j.mu.without[k], j.mu.ended[k])
+		if n.Current(s) && (chk.mu.delivered[k] < chk.mu.without[k] || chk.mu.ended[k]) {
+			chk.failLocked("%s is current in %v with %d frames; acknowledged without it: %d, over: %v", n.name, s, chk.mu.delivered[k], chk.mu.without[k], chk.mu.ended[k])
 		}
-		j.mu.Unlock()
+		chk.mu.Unlock()
 	}
 }
 
-// quiet reports that everything sent to a peer is delivered, applied and known so.
+// quiet reports whether all frames sent to a peer are delivered and acknowledged, and the session is current.
 func (n *testNode) quiet(to *testNode) bool {
 	n.mu.Lock()
 	s, ok := n.mu.up[to.name]
@@ -318,14 +319,14 @@ func (n *testNode) quiet(to *testNode) bool {
 	to.mu.Lock()
 	in := to.mu.in[n.name]
 	to.mu.Unlock()
-	j := n.j
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	chk := n.chk
+	chk.mu.Lock()
+	defer chk.mu.Unlock()
 	k := key(s)
-	return key(in) == k && j.mu.delivered[k] == len(j.mu.sent[k]) && j.mu.acked[k] == uint64(len(j.mu.sent[k])) && !j.mu.lapsed[k] && to.Current(in)
+	return key(in) == k && chk.mu.delivered[k] == len(chk.mu.sent[k]) && chk.mu.acked[k] == uint64(len(chk.mu.sent[k])) && !chk.mu.lapsed[k] && to.Current(in)
 }
 
-// awaitQuiet waits for that, in both directions of all pairs.
+// awaitQuiet waits until both directions of all pairs are quiet.
 func awaitQuiet(nodes []*testNode, limit time.Duration) error {
 	deadline := time.Now().Add(limit)
 	for {

@@ -11,91 +11,88 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Errors, wrapped with operation and peer.
+// Errors of a Hub. They are returned wrapped with the operation and the peer.
 var (
-	// ErrDown: there is no such session now; or, of a call, no way to the peer.
+	// ErrDown means that the session has ended or, for an RPC, that the request could not be sent.
 	ErrDown = errors.New("link is down")
-	// ErrFull: what the peer has not applied exceeds Config.Retention. The session is
-	// over with it.
+	// ErrFull means that the unacknowledged frames would exceed Config.Retention. It ends the session.
 	ErrFull = errors.New("link retains too much")
-	// ErrPeer: not one of the peers that SetPeers named.
+	// ErrPeer means that the node is not among the peers given to SetPeers.
 	ErrPeer = errors.New("unknown peer")
-	// ErrTooLarge: longer than Config.MaxPayload.
+	// ErrTooLarge means that a payload exceeds Config.MaxPayload.
 	ErrTooLarge = errors.New("payload too large")
-	// ErrClosed: the hub does not run.
+	// ErrClosed means that the hub has stopped, or that Run was called twice.
 	ErrClosed = errors.New("link hub is closed")
-	// ErrRefused: the peer belongs to another cluster or speaks another version.
+	// ErrRefused means that the peer belongs to another cluster or uses another protocol version.
 	ErrRefused = errors.New("refused by peer")
-	// ErrBusy: the peer has as many calls of ours as it serves at once.
+	// ErrBusy means that the peer is already serving Config.CallsPerPeer RPCs from this node.
 	ErrBusy = errors.New("too many calls")
-	// ErrMethod: the peer has no such method.
+	// ErrMethod means that the peer has no handler for the method.
 	ErrMethod = errors.New("unknown method")
-	// ErrConfig: a hub cannot be made from this configuration.
+	// ErrConfig means that the Config is invalid.
 	ErrConfig = errors.New("invalid link configuration")
 )
 
-// Config of a Hub. Name, Cluster, Boot and Bind must be set; zero means the default
-// elsewhere. Heartbeat and Timeout must be the same on all nodes of a cluster.
+// Config configures a Hub. Name, Cluster, Boot and Bind are required. For the other fields, the zero value
+// selects the default. Heartbeat and Timeout must be the same on all nodes of a cluster.
 type Config struct {
-	Name    string // of this node
-	Cluster string // nodes of another one are refused
-	Boot    uint64 // differs in every run of this node; not 0
-	Bind    string // endpoint
+	Name    string // this node's name
+	Cluster string // the cluster's name; nodes of other clusters are refused
+	Boot    uint64 // boot ID: nonzero, and different for every process of this node
+	Bind    string // endpoint to listen on
 
-	// Window is how many bytes of payload a sender may have sent us that we have not
-	// acknowledged; 0 = 8 MiB: 10 Gb/s with acknowledgements 6 ms apart. One payload may
-	// exceed it.
+	// Window limits the payload bytes that a sender may have in flight without an acknowledgement. A single
+	// larger frame is allowed. 0 = 8 MiB, which sustains 10 Gb/s with acknowledgements 6 ms apart.
 	Window int64
-	// Retention is how many bytes are kept for a peer until it has applied them; 0 =
-	// 64 MiB (a node that dies costs each of seven others about 14 MB during the
-	// detection of its death, at 10 million blocks a second). RetentionAge bounds the
-	// age of the oldest; 0 = 30 s. Beyond either the session is over.
+	// Retention limits the bytes kept for a peer until it acknowledges them; 0 = 64 MiB. For scale: at 10
+	// million blocks per second on eight nodes, each survivor retains about 14 MB until a node's death is
+	// detected. RetentionAge limits the age of the oldest retained frame; 0 = 30 s. Exceeding either limit
+	// ends the session.
 	Retention    int64
 	RetentionAge time.Duration
-	// Heartbeat is how soon a sender speaks again when what it sent is not acknowledged,
-	// and asks again for a session; 0 = 200 ms.
+	// Heartbeat is the interval of heartbeats while frames are unacknowledged, and the initial interval between
+	// attempts to open a session; 0 = 200 ms.
 	Heartbeat time.Duration
-	// Idle is how often both sides of a session speak when nothing is under way. A word
-	// and its echo take twice that at most, so Timeout should be several times as long; 0 =
-	// the longer of Heartbeat and a sixth of Timeout: 500 ms.
+	// Idle is the interval at which both sides of an idle session send a message. A stamp and its echo take up
+	// to two intervals, so Timeout should be several times as long. 0 = the longer of Heartbeat and a sixth of
+	// Timeout, which is 500 ms by default.
 	Idle time.Duration
-	// Timeout is how old the proof of a living sender may be until what its session
-	// carries is no longer current; 0 = 3 s.
+	// Timeout is how long an incoming session stays current after the newest stamp that the sender echoed;
+	// 0 = 3 s.
 	Timeout time.Duration
-	// Margin is added to Timeout where the other side counts it, for clocks that do not
-	// run alike; 0 = a tenth of Timeout.
+	// Margin is what the sender adds to Timeout before a session lapses, to allow for clocks that run at
+	// different rates; 0 = a tenth of Timeout.
 	Margin time.Duration
-	// AckDelay is how long an acknowledgement waits for frames to ride on, unless an eighth
-	// of the Window is not acknowledged; 0 = 25 ms.
+	// AckDelay is how long an acknowledgement waits for a data message to piggyback on; 0 = 25 ms. It does not
+	// wait once an eighth of Window has been delivered since the last acknowledgement.
 	AckDelay time.Duration
-	// FlushDelay is the least time between two transmissions by the hub when the second has
-	// something that was sent: what comes less than that after the last waits, and goes together.
-	// 0 = 5 ms.
+	// FlushDelay is the minimum interval between the hub's previous transmission and one that Send triggers.
+	// Frames sent within it are batched. 0 = 5 ms.
 	FlushDelay time.Duration
-	// GatherDelay is how often a busy hub transmits what was only queued. All hubs use the same
-	// moments, so a receiver wakes once for all peers. 0 = 20 ms, or FlushDelay if that is longer.
+	// GatherDelay is the longest interval at which a busy hub transmits the frames of Queue. All hubs transmit
+	// at the same wall-clock times, so a receiver wakes once for all peers. 0 = the longer of 20 ms and
+	// FlushDelay.
 	GatherDelay time.Duration
-	// MaxPayload bounds a frame, a request and an answer in bytes; 0 = 16 MiB.
+	// MaxPayload limits the size of a frame, request or response, in bytes; 0 = 16 MiB.
 	MaxPayload int
-	// CallsPerPeer is how many calls of one peer are served at once; 0 = 256.
+	// CallsPerPeer limits the RPCs of one peer that are served concurrently; 0 = 256.
 	CallsPerPeer int
-	// Errors are the sentinels that errors of calls may wrap, by a code that goes over
-	// the wire. They must be the same on all nodes.
+	// Errors maps wire codes to the sentinel errors that RPC handlers may wrap. It must be the same on all nodes.
 	Errors map[string]error
-	// Logger; nil = slog.Default().
+	// Logger receives the hub's log; nil = slog.Default().
 	Logger *slog.Logger
 
 	broken mutant // for tests
 }
 
-// mutant switches off a rule, to see that the tests find it missing.
+// mutant disables protocol rules, so that tests can show that they detect the violation.
 type mutant struct {
-	duplicates  bool // deliver what was delivered before
-	earlyAck    bool // acknowledge on delivery
-	ignoreBoot  bool // take a session for known whatever its boot ids
-	noResend    bool // do not answer requests for missing frames
-	mixSessions bool // take frames of any session of the same two boots
-	ownClock    bool // believe in a sender that was heard of, however old its word is
+	duplicates  bool // deliver duplicate frames
+	earlyAck    bool // acknowledge frames on delivery, before they are applied
+	ignoreBoot  bool // without a current session, accept any session regardless of its boot IDs
+	noResend    bool // ignore requests for missing frames
+	mixSessions bool // accept frames of any session between the same two processes
+	ownClock    bool // treat any received message as fresh, regardless of its echo
 }
 
 func (c Config) withDefaults() Config {
@@ -130,7 +127,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate reports every field that cannot be used.
+// Validate returns an error that lists every invalid field, or nil.
 func (c Config) Validate() error {
 	var errs []error
 	bad := func(format string, args ...any) {
@@ -172,7 +169,7 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// builtinCodes are the errors of calls that every hub knows.
+// builtinCodes are the RPC error codes that every hub knows.
 var builtinCodes = map[string]error{
 	"deadline": context.DeadlineExceeded,
 	"canceled": context.Canceled,

@@ -1,143 +1,143 @@
-// Package link makes sessions and calls out of a transport.Mesh, which loses,
-// delays, repeats and reorders messages.
+// Package link provides reliable sessions and RPCs between nodes, on top of a transport.Mesh that may lose,
+// delay, duplicate and reorder messages.
 //
-// A Hub has the links of one node to all peers. In each direction between two nodes
-// there is at most one session at a time: numbered frames, delivered exactly once
-// and in order, acknowledged when they have been applied, resent when they were
-// lost. Beside the sessions there are calls: a request, an answer, a deadline.
+// A Hub manages one node's links to all of its peers. Each direction between two nodes has at most one session
+// at a time. A session carries numbered frames, which are delivered exactly once and in order, resent if they
+// are lost, and acknowledged once the application has applied them (rule L2). A frame here is an opaque
+// payload. RPCs are independent of sessions.
 //
-// It does not know what frames mean, keeps nothing on disk, and does not find peers:
-// SetPeers names them. It does not authenticate them either.
+// The package keeps nothing on disk. It neither discovers peers nor authenticates them: SetPeers lists them.
 //
 // # Sessions
 //
 //	sender a                                   receiver b
-//	Open(boot of a, attempt, cluster) ------>  grants number N of this boot of b
+//	Open(boot of a, attempt, cluster) ------>  grants session number N
 //	       <------------- Accept(session, attempt, stamp, window)
 //	OnPeer(s, true)
-//	Data(session, echo, last, first) ------->  session is current: OnSession(s)
+//	Data(session, echo, last, first) ------->  activates the session: OnSession(s)
 //	Data(..., first, frames) --------------->  OnFrame(s, first, ...), ...
 //	                                           Hub.Ack(s, n)
 //	OnAck(s, n) <------- Ack(session, stamp, applied, missing from-to)
 //	Data(the missing frames) --------------->
-//	Data(no frames, first = next) ---------->  heartbeat: finds a lost tail
-//	       <-------------- Over(session) or Unknown(session), for one that is over
+//	Data(no frames, first = next) ---------->  heartbeat: reveals lost trailing frames
+//	       <-------------- Over(session) or Unknown(session), if b does not know the session
 //	OnPeer(s, false)
 //
-// Session = (boot of a, boot of b, N). Invariants:
+// A session is identified by the boot IDs of a and b, and by N. A boot ID identifies one process of a node.
+// The invariants are:
 //
-//   - N rises within a boot of b, and b takes up a session only with a message that
-//     carries it, if it was granted later than the current one. Such a message proves
-//     that a lived after the grant. So what the network held back cannot bring an
-//     older session back, and a session once unknown stays so.
-//   - Frame numbers start at 1 in each session. b delivers n only after n-1.
-//   - applied <= delivered at b; acked at a <= applied at b.
-//   - a keeps at most Retention bytes, and none for longer than RetentionAge; b keeps
-//     at most Window bytes ahead of a missing frame, and has handed out at most
-//     Window bytes that are not acknowledged (or one frame, if that is larger).
+//   - N increases within one process of b. b activates a session only on a Data message that carries it, and
+//     only if it was granted after the active one. That message proves that a was alive after the grant.
+//     Delayed messages therefore cannot revive an older session, and a session that has ended stays ended.
+//   - Frame numbers start at 1 in each session. b delivers frame n only after frame n-1.
+//   - Acknowledged at a <= applied at b <= delivered at b.
+//   - a retains at most Retention bytes, and no frame for longer than RetentionAge. b buffers at most Window
+//     bytes after a missing frame. b has delivered at most Window unacknowledged bytes, or one larger frame.
 //
-// A session ends for a when b does not know it (b has restarted, let a newer one in, or
-// its user has ended it because something of it was unusable), when too much is retained, or when the peer is removed. It is then opened
-// anew, with new numbers; what it had not acknowledged is the user's to send again.
+// a ends a session when the retention is exceeded, when the peer is removed, or when b no longer knows the
+// session. The last happens if b has restarted, has activated a newer session, or its application has called
+// Hub.End. Unless the peer was removed, a then opens a new session. Unacknowledged frames are discarded, and
+// the application must recover their content.
 //
-// # Who counts on whom
+// # Current, silent and lapsed sessions
 //
-// "b has applied it" may be waited for only as long as b is trusted to speak, and b
-// may answer reads only as long as a still waits for it. Received heartbeats cannot
-// decide that: a node that stood still for ten seconds finds ten seconds of them in
-// its socket, and believes that all is well. Hence stamps:
+// The sender must eventually stop waiting for an unresponsive receiver. By then the receiver must have
+// stopped serving reads from the session's data. The arrival of heartbeats cannot ensure that: a node that
+// was paused for ten seconds finds ten seconds of heartbeats in its socket, and would consider itself up to
+// date. The receiver therefore sends stamps of its own clock, which the sender echoes:
 //
 //	b's clock   t0 --Ack(stamp t0)--> a: heardAt --Data(echo t0)--> b
-//	            b is current until t0 + Timeout        (Hub.Current; then OnSilence)
-//	            a counts on b until heardAt + Timeout + Margin       (then OnLapse)
+//	            b is current until t0 + Timeout                 (Hub.Current; then silent: OnSilence)
+//	            a waits for b until heardAt + Timeout + Margin  (then lapsed: OnLapse)
 //
-// t0 was before heardAt, so b has stopped being current when a stops counting on
-// it, whatever was on its way and whoever stood still. Only the rates of the two
-// clocks must agree, to Margin in Timeout. Stamps mean nothing to a.
+// t0 precedes heardAt, so b is silent before the session lapses at a, regardless of delays and pauses. The two
+// clocks need not agree. Their rates must differ by less than Margin per Timeout. a never interprets a stamp as
+// a time.
 //
-// A b that knows that it will never be current again in a session says so: Over, when it ends,
-// or gets a message of a session of this process that it does not know any more. a has done
-// with it then. Of a session of an earlier process it only says Unknown, and a waits as above.
+// b sends Over if it will never be current in a session again: when it shuts down, or when it gets a message
+// for a session of this process that it no longer knows. The session then lapses at a without the timeout.
+// For a session of another process, b sends Unknown, and a waits for the timeout.
 //
-// The way back: before a echoes a stamp again, OnLapse(false) has returned. b
-// resumes when it has delivered all frames that a had accepted when it sent that
-// echo. So it has everything that was acknowledged without it, provided that the
-// user goes on sending to a session that has lapsed.
+// A lapsed session can resume. a echoes a new stamp only after OnLapse(false) has returned. b becomes current
+// again once it has delivered all frames that a had accepted when it sent that echo. b then has every frame
+// that was acknowledged without it, provided that the application keeps sending to a lapsed session.
 //
-// # Credits
+// # Flow control
 //
-// a has at most Window bytes of payload on the way that are not acknowledged. What
-// else is accepted waits in the retention. Send never waits: when the retention is
-// exceeded the session is over (ErrFull), so one slow peer costs its own session
-// and nothing else.
+// a has at most Window unacknowledged payload bytes in flight. Further frames wait in the retention queue.
+// Send never blocks. If the retention is exceeded, the session ends with ErrFull, so a slow peer affects only
+// its own session (L5).
 //
-// Frames wait in the form in which they are sent, in blocks of memory that all links of a hub
-// share: what is acknowledged soon goes round in a few of them (frames.go).
+// Frames are retained in wire format, in memory blocks from a pool that all links of a hub share. With prompt
+// acknowledgements, a few blocks are reused continuously (frames.go).
 //
-// # When messages go
+// # Batching
 //
-// A message wakes several threads, whatever is in it. So frames that are sent within
-// FlushDelay of the last transmission wait for its end and go together, to all peers at
-// once; one after a pause goes at once. What nobody waits for, the frames of engines, is queued: it
-// goes once in GatherDelay, from all hubs at the same moments, or at once at low rates. Who
-// queues calls Flush. An acknowledgement rides on the next Data to its peer, and goes alone
-// when there is none for AckDelay. Where nothing is under way, all
-// links of all hubs say so at the same time (as far as wall clocks agree), once in Idle: a
-// Both, in which the stamp for one direction rides on the echo of the other. What is sent and
-// not acknowledged is followed by a heartbeat after Heartbeat, which finds a lost tail.
+// Each message wakes several threads regardless of its size, so the hub batches:
 //
-// # Messages
+//   - Send transmits immediately after a pause. Frames sent within FlushDelay of the last transmission wait for
+//     the end of that delay, and are then transmitted to all peers together.
+//   - Queue is for frames that are not urgent, such as those of engine batches. The caller follows it with
+//     Flush. At low rates Flush transmits immediately. Otherwise frames wait up to GatherDelay, and all hubs
+//     transmit at the same wall-clock times.
+//   - An acknowledgement piggybacks on the next Data message to its peer, or is sent alone after AckDelay.
+//   - An idle link sends one Both message per Idle, which carries the stamp for one direction and the echo for
+//     the other. All hubs send these at the same wall-clock times.
+//   - While frames are unacknowledged, a heartbeat follows after Heartbeat and reveals lost trailing frames.
 //
-// One message of the mesh each. Fixed numbers are little-endian, n is a number in groups of
-// 7 bits, low ones first (encoding/binary's Uvarint).
+// # Wire format
+//
+// Each line is one mesh message. Fixed-size integers are little-endian. A field of type n is a varint
+// (encoding/binary's Uvarint).
 //
 //	header    | 'K' | 'L' | version | kind | cluster: u32 |           8 bytes
-//	session   | boot of sender: u64 | boot of receiver | number: n | 17 or a few more
+//	session   | boot of sender: u64 | boot of receiver | number: n |  17 bytes or a few more
 //
-//	1 Open    header | boot | attempt | name of the cluster ...
-//	2 Accept  header | session | attempt: u64 | stamp: u64 | window: u64
-//	3 Data    header | session | frames
-//	4 Ack     header | session | state
-//	5 Unknown header | session            (of another boot of the receiver)
-//	6 Refuse  header | reason ...          (the same in all versions)
-//	7 Request header | boot | id | time left in ns | n: u8 | method | body ...
-//	8 Answer  header | boot | id | 0 | body ...
-//	                             | 1 | n: u8 | code | text ...
-//	9 Cancel  header | boot | id
-//	10 Both   header | session of the frames | number of the other session: n | state | frames
-//	11 Over   header | session            (this boot of the receiver is never current in it again)
+//	1 Open     header | boot | attempt | name of the cluster ...
+//	2 Accept   header | session | attempt: u64 | stamp: u64 | window: u64
+//	3 Data     header | session | frames
+//	4 Ack      header | session | state
+//	5 Unknown  header | session            (the session belongs to another process of the receiver)
+//	6 Refuse   header | reason ...         (the same in all versions)
+//	7 Request  header | boot | id | time left in ns | length: u8 | method | body ...
+//	8 Response header | boot | id | 0 | body ...
+//	                              | 1 | length: u8 | code | text ...
+//	9 Cancel   header | boot | id
+//	10 Both    header | session of the frames | number of the reverse session: n | state | frames
+//	11 Over    header | session            (the receiver will never be current in it again)
 //
 //	frames    | echo: n | first: n | last - first + 1: n | { length: n | payload ... } ...
 //	state     | stamp: n | applied: n | from: n | to - from: n |
 //
-// cluster is the low half of xxh3 of the cluster's name. Stamps are milliseconds of the
-// receiver's clock, rounded down. Frames are packed, up to 64 KiB and 1,024 of them in one
-// message: a frame costs 2 bytes and its share of about 34, next to the 2 or 9 of the mesh.
+// cluster is the low 32 bits of the XXH3 hash of the cluster's name. Stamps are milliseconds of the receiver's
+// clock, rounded down, plus one. A message holds up to 64 KiB and 1,024 frames. The overhead is typically
+// 2 bytes per frame and about 34 per message, plus 2 or 9 per message in the mesh.
 //
-// A message of another cluster or version is answered with Refuse, counted, and
-// logged once on both sides.
+// A message from another cluster or protocol version gets a Refuse in response. It is counted, and both sides
+// log it once.
 //
-// # Calls
+// # RPCs
 //
-// A call is carried out at most once, and not resent. Its error goes over as a code
-// (Config.Errors) and unwraps to the same sentinel at the caller. Answers that come
-// after the end of the call are dropped. Each call that is served has a goroutine,
-// at most CallsPerPeer for one peer; what exceeds that is answered ErrBusy. A QuickHandler
-// answers without one, on the mesh's goroutine.
+// The hub never resends a request, so an RPC runs at most once unless the mesh duplicates the request. A
+// duplicate is dropped while the first request is still being served. An error travels as a code
+// (Config.Errors) and unwraps to the same sentinel at the caller. A response that arrives after the RPC has
+// ended is dropped. Each served RPC has its own goroutine, up to CallsPerPeer for one peer, and further
+// requests fail with ErrBusy. A QuickHandler responds on the mesh's goroutine instead.
 //
-// Nearly all that a call costs is for waking goroutines: the server's mesh, the
-// handler, and back. Calls at the same time share these (BenchmarkCall).
+// Nearly all the cost of an RPC is for waking goroutines: the server's mesh, the handler, and the same on the
+// way back. Concurrent RPCs share these wake-ups (BenchmarkCall).
 //
 // # Relays
 //
-// When a peer misses a heartbeat, the hub probes it directly, and then through other peers.
-// The first relay that carries a probe and its reply carries all messages to that peer, until
-// a direct probe is answered again. A relay keeps no state. Sessions, stamps and calls remain
-// end to end, so a change of path is only loss and reordering to them (relay.go).
+// When a peer misses a heartbeat, the hub probes it directly, and then through other peers. The first relay
+// that carries a probe and its reply carries all messages to that peer, until a direct probe succeeds again.
+// A relay keeps no state. Sessions, stamps and RPCs remain end to end, so they see a change of path only as
+// loss and reordering (relay.go).
 //
-// # Goroutines
+// # Goroutines and locking
 //
-// One for each hub (Run: ticks, packing, acknowledgements) and the mesh's, on which
-// messages are handled and the Handler is called; both take the turn. The machines
-// of outgoing.go and incoming.go have no goroutines, locks or clock.
+// Run's goroutine handles timers and delayed transmissions. The mesh's goroutine handles incoming messages.
+// Both hold Hub.dispatch while they call the Handler, so its calls never overlap. RPCs do not take that lock.
+// The state machines in outgoing.go and incoming.go have no goroutines, locks or clock of their own. Hub
+// documents the lock order.
 package link

@@ -5,12 +5,11 @@ import (
 	"sync"
 )
 
-// blockBytes is the memory that frames are copied to at a time: enough for a prompt of 16,000 new
-// blocks. Longer ones have memory of their own, which costs page faults each time.
+// blockBytes is the size of a pooled memory block. It fits the frame of a prompt with 16,000 new blocks. A
+// larger frame gets its own allocation, which costs page faults each time.
 const blockBytes = 256 << 10
 
-// blocks is memory for the frames of all links of a hub. What is acknowledged soon goes round in
-// few of them.
+// blocks is the pool of frame memory for all links of a hub. It is safe for concurrent use.
 type blocks struct{ free sync.Pool }
 
 func (b *blocks) get(n int) *block {
@@ -30,28 +29,27 @@ func (b *blocks) put(o *block) {
 	}
 }
 
-// frameQueue keeps frames until they are acknowledged, in the form in which they go over the
-// wire.
+// frameQueue retains frames in wire format until they are acknowledged. The peer's out lock guards it.
 //
 //	block | length | payload | length | payload | ... | free |
 type frameQueue struct {
-	ring        []outFrame // of a size that is a power of two
-	head, count int
-	bytes       int64 // of payload, with overhead
+	ring        []outFrame // ring buffer whose length is a power of two
+	head, count int        // index of the oldest frame; number of frames
+	bytes       int64      // payload bytes plus retainedOverhead per frame
 
 	memory         *blocks
-	oldest, newest *block // each has frames; newest has room, perhaps
+	oldest, newest *block // ends of a list of nonempty blocks; frames are appended to newest
 }
 
 type outFrame struct {
-	wire []byte // length and payload, in a block
-	size int    // of the payload
-	at   clock  // when it was accepted
+	wire []byte // length prefix and payload, inside a block
+	size int    // payload bytes
+	at   clock  // when the frame was accepted
 }
 
 type block struct {
 	buf    []byte
-	frames int // that are in the queue
+	frames int // queued frames that lie in buf
 	next   *block
 }
 
@@ -67,7 +65,7 @@ func (q *frameQueue) push(payload []byte, at clock) {
 		q.ring, q.head = ring, 0
 	}
 	size := len(payload)
-	b := q.room(numberSize(uint64(size)) + size)
+	b := q.blockFor(numberSize(uint64(size)) + size)
 	from := len(b.buf)
 	b.buf = binary.AppendUvarint(b.buf, uint64(size))
 	b.buf = append(b.buf, payload...)
@@ -77,8 +75,8 @@ func (q *frameQueue) push(payload []byte, at clock) {
 	q.bytes += int64(size) + retainedOverhead
 }
 
-// room returns the newest block, with room for so many bytes.
-func (q *frameQueue) room(n int) *block {
+// blockFor returns the newest block, after adding a new one if fewer than n bytes are free.
+func (q *frameQueue) blockFor(n int) *block {
 	if b := q.newest; b != nil && cap(b.buf)-len(b.buf) >= n {
 		return b
 	}
@@ -92,7 +90,7 @@ func (q *frameQueue) room(n int) *block {
 	return b
 }
 
-// pop takes the oldest frame out and returns the size of its payload.
+// pop removes the oldest frame and returns the size of its payload.
 func (q *frameQueue) pop() int {
 	f := q.at(0)
 	size := f.size
@@ -117,7 +115,7 @@ func (q *frameQueue) clear() {
 	q.ring, q.head = nil, 0
 }
 
-// appendRuns appends the frames from i to j-1, those that lie side by side as one part.
+// appendRuns appends frames i to j-1 to parts. Frames that are adjacent in memory become one part.
 func (q *frameQueue) appendRuns(parts [][]byte, i, j int) [][]byte {
 	var run []byte
 	for ; i < j; i++ {

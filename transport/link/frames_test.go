@@ -54,12 +54,12 @@ func TestFrameQueue(t *testing.T) {
 	}
 }
 
-// TestFrameQueueGoesRound: what goes well uses its memory again, and goes out in few parts.
-func TestFrameQueueGoesRound(t *testing.T) {
+// A queue that is drained regularly reuses its memory, and yields one part per block.
+func TestFrameQueueReusesMemory(t *testing.T) {
 	q := frameQueue{memory: &blocks{}}
 	payload := make([]byte, 200)
 	var parts [][]byte
-	turn := func() {
+	cycle := func() {
 		for range 3 * blockBytes / 2 / len(payload) { // two blocks
 			q.push(payload, 0)
 		}
@@ -68,9 +68,9 @@ func TestFrameQueueGoesRound(t *testing.T) {
 			q.pop()
 		}
 	}
-	turn()
-	// New ones would be 4. The race detector takes some out of a sync.Pool.
-	if n := testing.AllocsPerRun(1000, turn); n >= 2 {
+	cycle()
+	// Without reuse there would be 4 allocations. The race detector makes sync.Pool drop some items.
+	if n := testing.AllocsPerRun(1000, cycle); n >= 2 {
 		t.Errorf("%g allocations", n)
 	}
 	if len(parts) != 2 {

@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/memory"
 )
 
-// discard is a user that does nothing.
+// discard is a Handler that ignores all events.
 type discard struct{}
 
 func (discard) OnSession(Session)               {}
@@ -18,8 +18,8 @@ func (discard) OnPeer(Session, bool)            {}
 func (discard) OnAck(Session, uint64)           {}
 func (discard) OnLapse(Session, bool)           {}
 
-// FuzzReceive: no bytes of a peer harm a hub, whatever state its sessions are in.
-// Two messages, because some do harm only after another.
+// FuzzReceive checks that arbitrary messages from a peer neither crash a hub nor exceed its limits. It sends
+// two messages, because some states are reachable only after a first one.
 func FuzzReceive(f *testing.F) {
 	tag := clusterTag("test")
 	in := Session{SenderBoot: 9, ReceiverBoot: 1, Number: 1}

@@ -13,108 +13,116 @@ import (
 	"github.com/kvcluster/kvcluster/transport/internal/batching"
 )
 
-// Hub has the links of one node to all its peers. All methods may be called from
-// any goroutine, and none but Call, Listen and Run waits for anything.
+// Hub manages one node's links to all of its peers. Its methods are safe for concurrent use. Only Call, Listen,
+// Run and PeerStats block for more than a brief lock.
 //
-// Locks, in the order in which they are taken:
+// Lock order, outermost first:
 //
-//	turn        one thing happens at a time: a message, a tick. Handler runs under it
-//	peer.out    the outgoing machine of one peer; Handler does not run under it
-//	peer.acks   what the user has acknowledged
-//	mu, calls   peers, running calls
+//	dispatch    serializes session messages and ticks; held while the Handler runs
+//	peer.out    one peer's outgoing state machine; never held while the Handler runs
+//	peer.acks   one peer's acknowledgement state
+//	calls.mu    RPCs
+//	mu          the mesh and the set of peers
 type Hub struct {
-	cfg     Config
-	net     transport.MeshNetwork
-	handler Handler
-	log     *slog.Logger
-	tag     uint32
-	start   time.Time
-	frames  atomic.Uint64 // queued so far
-	load    batching.Load
-	wake    chan struct{} // something is to be done: it can wait for the others, see GatherDelay
-	hurry   chan struct{} // it can wait for FlushDelay
-	ready   chan struct{} // closed when Run begins
-	running atomic.Bool
-	news    atomic.Bool                      // a tick has something to do
-	queued  atomic.Bool                      // frames wait for the next flush
-	urgent  atomic.Bool                      // Run has been told that some of them were sent
-	flushed atomic.Int64                     // clock: when frames or acknowledgements were sent last
-	sent    atomic.Bool                      // something was, since the last look of Run
-	due     atomic.Int64                     // clock: when Run looks again by itself; awake while it works
-	peers   atomic.Pointer[map[string]*peer] // replaced under mu
-	calls   *calls
+	// The fields up to calls are immutable after New, atomic, or have their own lock.
+	cfg        Config
+	net        transport.MeshNetwork
+	handler    Handler
+	log        *slog.Logger
+	tag        uint32                           // clusterTag of the cluster's name
+	start      time.Time                        // origin of the hub's clock
+	frames     atomic.Uint64                    // frames accepted so far
+	load       batching.Load                    // derives GatherPeriod from the rate of frames
+	wake       chan struct{}                    // wakes Run for work that can wait for the next batch; see GatherDelay
+	wakeUrgent chan struct{}                    // wakes Run for work that waits only for FlushDelay
+	ready      chan struct{}                    // closed when Run starts
+	running    atomic.Bool                      // Run is in its loop; messages are dropped after that
+	tickNeeded atomic.Bool                      // Run must tick before the next scheduled time
+	queued     atomic.Bool                      // frames wait for the next flush
+	urgent     atomic.Bool                      // Send has signaled wakeUrgent since the last flush
+	flushed    atomic.Int64                     // clock: the last flush that had frames or acknowledgements
+	sent       atomic.Bool                      // such a flush happened since Run last checked
+	due        atomic.Int64                     // clock: when Run's timer fires; farFuture while Run is working
+	peers      atomic.Pointer[map[string]*peer] // replaced under mu
+	calls      *calls
 
 	suspended atomic.Bool // see Suspend
 
-	attempts atomic.Uint64 // openings of sessions
-	memory   blocks
+	attempts atomic.Uint64 // numbers the attempts to open a session, across all peers
+	memory   blocks        // pool for retained frames
 
-	turn struct {
+	// dispatch guards its fields, each peer's incoming state machine and each peer's route.
+	dispatch struct {
 		sync.Mutex
-		granted uint64 // sessions
-		events  []outEvent
-		ack     []byte
-		odd     map[string]bool // what has been logged once, by peer and reason
-		leaving []*peer         // no peers any more, but their last sessions may not have lapsed
+		granted uint64          // number of the latest incoming session granted
+		events  []outEvent      // scratch space of deliverEvents
+		ack     []byte          // scratch space for an acknowledgement
+		logged  map[string]bool // problems that have been logged, by peer and reason
+		leaving []*peer         // removed peers whose last sessions have not lapsed yet
 	}
 
+	// mu guards its fields and serializes changes to peers.
 	mu struct {
 		sync.Mutex
 		mesh    transport.Mesh // nil before Listen and after Run
-		removed []*peer        // their machines must be stopped
-		started bool
-		ended   bool
+		removed []*peer        // removed peers whose state machines the next tick stops
+		started bool           // Run has been called
+		ended   bool           // Run has stopped
 	}
 
+	// count holds the counters of Stats.
 	count struct {
-		strangers, refused, malformed atomic.Uint64
-		relayed                       atomic.Uint64 // bytes
+		unknownPeers, refused, malformed atomic.Uint64
+		relayed                          atomic.Uint64 // bytes
 	}
 }
 
-// peer is a node that SetPeers named.
+// peer is the state of the links to and from one node given to SetPeers.
 type peer struct {
-	name     string
-	endpoint string
-	tx       transmit
-	route    route
-	dirty    atomic.Bool // out has something to flush
+	name     string      // immutable
+	endpoint string      // guarded by Hub.mu
+	tx       transmit    // sends on the current route; immutable
+	route    route       // see route for its guards
+	dirty    atomic.Bool // out has frames to flush
 
-	in    *incoming               // under turn
-	ended atomic.Pointer[Session] // the latest incoming one that the user has ended
+	in    *incoming               // guarded by Hub.dispatch
+	ended atomic.Pointer[Session] // the latest incoming session passed to Hub.End
 
-	// live is the current incoming session, for those who do not have the turn.
+	// live publishes the active incoming session to goroutines that do not hold Hub.dispatch.
 	live atomic.Pointer[liveSession]
 
+	// out is the outgoing state machine and its lock.
 	out struct {
 		sync.Mutex
 		*outgoing
 	}
+	// acks is the acknowledgement state of the incoming session, and its lock.
 	acks struct {
 		sync.Mutex
-		session   Session
-		delivered uint64
-		applied   uint64
-		owed      []debt // frames beyond applied, oldest first
-		dirty     bool
-		since     clock // of dirty
-		fresh     int64 // bytes delivered since the last acknowledgement
-		at        clock // when that was
+		session   Session        // the active incoming session
+		delivered uint64         // latest frame passed to the Handler
+		applied   uint64         // latest frame passed to Hub.Ack
+		backlog   []backlogEntry // announced frames beyond applied, oldest first
+		dirty     bool           // an acknowledgement must be sent
+		since     clock          // when dirty became true
+		newBytes  int64          // bytes delivered since the last acknowledgement
+		at        clock          // when the last acknowledgement was sent
 	}
 
-	owedSince atomic.Int64 // clock of acks.owed[0]; 0 = none
-	serving   atomic.Int64 // calls
+	backlogSince atomic.Int64 // clock of acks.backlog[0], 0 = none; stored under acks
+	serving      atomic.Int64 // RPCs of this peer that are being served
 
-	// Bytes that went out: messages of sessions in both directions, and of calls.
+	// Bytes sent to the peer: for the sessions of both directions, and for RPCs.
 	sessionBytes, callBytes atomic.Uint64
 }
 
+// liveSession is an incoming session and the time until which it is current.
 type liveSession struct {
 	session Session
 	until   atomic.Int64 // clock; 0 = not current
 }
 
-// New returns a hub that holds nothing yet.
+// New returns a hub. It opens no socket and starts no goroutine before Listen or Run.
 func New(cfg Config, net transport.MeshNetwork, handler Handler) (*Hub, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -122,30 +130,30 @@ func New(cfg Config, net transport.MeshNetwork, handler Handler) (*Hub, error) {
 	cfg = cfg.withDefaults()
 	h := &Hub{
 		cfg: cfg, net: net, handler: handler,
-		log:   cfg.Logger.With("link", cfg.Name),
-		tag:   clusterTag(cfg.Cluster),
-		wake:  make(chan struct{}, 1),
-		hurry: make(chan struct{}, 1),
-		ready: make(chan struct{}),
-		start: begin(time.Now(), cfg.Idle),
+		log:        cfg.Logger.With("link", cfg.Name),
+		tag:        clusterTag(cfg.Cluster),
+		wake:       make(chan struct{}, 1),
+		wakeUrgent: make(chan struct{}, 1),
+		ready:      make(chan struct{}),
+		start:      clockOrigin(time.Now(), cfg.Idle),
 	}
-	h.turn.odd = map[string]bool{}
+	h.dispatch.logged = map[string]bool{}
 	h.peers.Store(&map[string]*peer{})
 	h.calls = newCalls(h)
 	return h, nil
 }
 
-// begin is when the clock of a hub begins that is made now. It never is 0, and its multiples of
-// Idle come at the same time on all nodes: what they have to say when nothing is under way
-// arrives together, and wakes each of them once and not once for each peer.
-func begin(now time.Time, idle time.Duration) time.Time {
+// clockOrigin returns the origin of the clock of a hub created at now. The origin lies in the past, so the
+// clock is never 0. It is aligned so that multiples of idle fall at the same wall-clock time on all nodes.
+// Idle messages then arrive together and wake a node once instead of once per peer.
+func clockOrigin(now time.Time, idle time.Duration) time.Time {
 	return now.Add(transport.UntilTogether(now, idle) - idle - 1)
 }
 
 func (h *Hub) now() clock { return time.Since(h.start) }
 
-// Listen binds and returns the address in use. What comes in waits for Run, so a hub
-// that is never run must not listen.
+// Listen binds the hub's socket and returns the endpoint in use. Incoming messages block until Run starts, so a
+// hub that listens must also be run.
 func (h *Hub) Listen() (endpoint string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -157,7 +165,7 @@ func (h *Hub) Listen() (endpoint string, err error) {
 	}
 	mesh, err := h.net.NewMesh(transport.MeshConfig{
 		Name: h.cfg.Name, Bind: h.cfg.Bind, Handler: h.receive, Logger: h.cfg.Logger,
-		// One payload alone is the largest message.
+		// The largest message is one maximum payload plus headers.
 		MaxMessage: int64(h.cfg.MaxPayload) + packBytes,
 	})
 	if err != nil {
@@ -173,9 +181,8 @@ func (h *Hub) Listen() (endpoint string, err error) {
 	return mesh.Endpoint(), nil
 }
 
-// Run works until ctx is done; it listens if Listen was not called. When it returns
-// the handler is no longer called, calls have ended and the address is free. A hub
-// can be run once.
+// Run operates the hub until ctx is done. It calls Listen if necessary. When it returns, the Handler is no
+// longer called, all RPCs have ended and the address is free. Run may be called only once.
 func (h *Hub) Run(ctx context.Context) error {
 	h.mu.Lock()
 	started := h.mu.started
@@ -192,18 +199,18 @@ func (h *Hub) Run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	every := tickEvery(&h.cfg)
-	h.due.Store(awake)
+	h.due.Store(farFuture)
 	for next := clock(0); ctx.Err() == nil; {
 		now := h.now()
 		soon := (now/every + 1) * every
-		if h.news.Swap(false) || now >= next {
+		if h.tickNeeded.Swap(false) || now >= next {
 			next = max(soon, h.tick())
 		}
 		due := h.flush()
-		if h.sent.Swap(false) { // it may be lost
+		if h.sent.Swap(false) { // tick soon, in case the transmission is lost
 			next = min(next, soon)
 		}
-		if every := h.GatherPeriod(); every > 0 && due != awake { // the node is awake then anyway
+		if every := h.GatherPeriod(); every > 0 && due != farFuture { // delay acknowledgements until the next batch, when the node wakes anyway
 			due += every - due%every
 		}
 		due = min(next, due)
@@ -213,11 +220,11 @@ func (h *Hub) Run(ctx context.Context) error {
 		case <-ctx.Done():
 		case <-timer.C:
 		case <-h.wake:
-			h.rest(ctx, timer, cmp.Or(h.untilTogether(), h.early(h.cfg.FlushDelay)), h.hurry)
-		case <-h.hurry:
-			h.rest(ctx, timer, h.early(h.cfg.FlushDelay), nil)
+			h.awaitFlush(ctx, timer, cmp.Or(h.untilBatchTick(), h.flushWait(h.cfg.FlushDelay)), h.wakeUrgent)
+		case <-h.wakeUrgent:
+			h.awaitFlush(ctx, timer, h.flushWait(h.cfg.FlushDelay), nil)
 		}
-		h.due.Store(awake)
+		h.due.Store(farFuture)
 	}
 	h.running.Store(false)
 	h.leave()
@@ -230,22 +237,21 @@ func (h *Hub) Run(ctx context.Context) error {
 	return mesh.Close()
 }
 
-// leave tells all who send to this hub that it does not answer from what they sent any more.
-// From when it returns no session is current.
+// leave ends all incoming sessions and sends Over to their senders. No session is current after it returns.
 func (h *Hub) leave() {
-	h.turn.Lock()
-	defer h.turn.Unlock()
+	h.dispatch.Lock()
+	defer h.dispatch.Unlock()
 	for _, p := range *h.peers.Load() {
 		p.in.leave(p.tx)
 		p.publish()
 	}
 }
 
-// awake is later than any time at which Run could look again, so whoever needs it says so.
-const awake = 1 << 62
+// farFuture is later than any real deadline. While Hub.due has this value, wakeBefore always signals Run.
+const farFuture = 1 << 62
 
-// rest waits for the next transmission, and for less when somebody hurries.
-func (h *Hub) rest(ctx context.Context, timer *time.Timer, left time.Duration, hurry <-chan struct{}) {
+// awaitFlush sleeps for left. After a signal on wakeUrgent, it waits only for the end of FlushDelay instead.
+func (h *Hub) awaitFlush(ctx context.Context, timer *time.Timer, left time.Duration, wakeUrgent <-chan struct{}) {
 	if left <= 0 {
 		return
 	}
@@ -253,14 +259,14 @@ func (h *Hub) rest(ctx context.Context, timer *time.Timer, left time.Duration, h
 	select {
 	case <-ctx.Done():
 	case <-timer.C:
-	case <-hurry:
-		h.rest(ctx, timer, h.early(h.cfg.FlushDelay), nil)
+	case <-wakeUrgent:
+		h.awaitFlush(ctx, timer, h.flushWait(h.cfg.FlushDelay), nil)
 	}
 }
 
-// untilTogether is how long it is until all hubs transmit what was queued. A hub with few
-// frames does not wait for that.
-func (h *Hub) untilTogether() time.Duration {
+// untilBatchTick returns the time until all hubs transmit their queued frames. It returns 0 if this hub's frame
+// rate is too low for batching.
+func (h *Hub) untilBatchTick() time.Duration {
 	every := h.GatherPeriod()
 	if every == 0 {
 		return 0
@@ -273,22 +279,22 @@ func (h *Hub) GatherPeriod() time.Duration {
 	return h.load.Delay(time.Now(), h.frames.Load(), h.cfg.GatherDelay)
 }
 
-// early is how long it is until the last transmission is so long ago.
-func (h *Hub) early(least time.Duration) time.Duration {
+// flushWait returns the time until least has passed since the last flush. The result may be negative.
+func (h *Hub) flushWait(least time.Duration) time.Duration {
 	return clock(h.flushed.Load()) + least - h.now()
 }
 
-// wakeBefore has Run look again at a time at the latest.
+// wakeBefore wakes Run unless its timer fires by at.
 func (h *Hub) wakeBefore(at clock) {
 	if clock(h.due.Load()) > at {
 		signal(h.wake)
 	}
 }
 
-// tickSoon has Run look after the links now.
+// tickSoon makes Run tick after at most FlushDelay.
 func (h *Hub) tickSoon() {
-	h.news.Store(true)
-	signal(h.hurry)
+	h.tickNeeded.Store(true)
+	signal(h.wakeUrgent)
 }
 
 func signal(ch chan<- struct{}) {
@@ -298,7 +304,7 @@ func signal(ch chan<- struct{}) {
 	}
 }
 
-// transmitTo sends to a peer on its current route, and counts what went.
+// transmitTo returns a function that sends to p on its current route and counts the bytes.
 func (h *Hub) transmitTo(p *peer) transmit {
 	return func(parts ...[]byte) bool {
 		if h.drops(kind(parts[0][3])) {
@@ -320,30 +326,30 @@ func (h *Hub) transmitTo(p *peer) transmit {
 	}
 }
 
-// Send gives a frame to an outgoing session and returns its number. payload is copied.
-// ErrDown: the session is over. ErrFull: it is over now.
+// Send appends a copy of payload to an outgoing session as one frame, and returns the frame's number. It does
+// not block. ErrDown means that the session had already ended, and ErrFull that this call ended it.
 func (h *Hub) Send(s Session, payload []byte) (uint64, error) {
 	n, err := h.Queue(s, payload)
 	if err == nil && !h.urgent.Swap(true) {
-		signal(h.hurry)
+		signal(h.wakeUrgent)
 	}
 	return n, err
 }
 
-// Flush transmits what was queued, at low rates at once and on the goroutine of the caller. Else
-// it leaves that to Run, see Config.GatherDelay.
+// Flush transmits the queued frames. At low frame rates it does so immediately, on the caller's goroutine.
+// Otherwise Run transmits them with the next batch; see Config.GatherDelay.
 func (h *Hub) Flush() {
 	switch {
 	case !h.queued.Load():
-	case h.untilTogether() > 0:
+	case h.untilBatchTick() > 0:
 		signal(h.wake)
 	default:
 		h.flushNow()
 	}
 }
 
-// FlushGathered is Flush for a caller that reads its input once per GatherPeriod. What it queues
-// in the first half of a period has waited already, so it does not wait for the next one.
+// FlushGathered is Flush for a caller that reads its input once per GatherPeriod. Frames queued in the first
+// half of a period have already waited in that input, so they are transmitted immediately.
 func (h *Hub) FlushGathered() {
 	every := h.GatherPeriod()
 	switch {
@@ -358,11 +364,11 @@ func (h *Hub) FlushGathered() {
 // flushNow transmits on the caller's goroutine.
 func (h *Hub) flushNow() {
 	h.flush()
-	h.wakeBefore(h.now() + 2*tickEvery(&h.cfg)) // to see whether it arrives
+	h.wakeBefore(h.now() + 2*tickEvery(&h.cfg)) // so that a tick can detect a loss
 }
 
-// Queue is Send for what can wait for others of its kind. Who calls it calls Flush when he has
-// nothing more to send for the moment: that saves waking another goroutine.
+// Queue is like Send, for frames that can wait to be batched. The caller must call Flush when it has nothing
+// more to send for the moment. That avoids waking another goroutine for each frame.
 func (h *Hub) Queue(s Session, payload []byte) (uint64, error) {
 	p := (*h.peers.Load())[s.Peer]
 	if p == nil {
@@ -375,7 +381,7 @@ func (h *Hub) Queue(s Session, payload []byte) (uint64, error) {
 	n, err := p.out.send(h.now(), s, payload)
 	p.out.Unlock()
 	if err != nil {
-		h.tickSoon() // there may be news for the handler
+		h.tickSoon() // the session may have ended, which the Handler must learn
 		return 0, fmt.Errorf("send to %s: %w", s.Peer, err)
 	}
 	h.frames.Add(1)
@@ -385,8 +391,8 @@ func (h *Hub) Queue(s Session, payload []byte) (uint64, error) {
 	return n, nil
 }
 
-// Ack says that every frame of an incoming session up to n has been applied. What
-// was not delivered, or belongs to a session that is over, is not acknowledged.
+// Ack records that all frames of an incoming session up to n have been applied. It has no effect if frame n has
+// not been delivered, or if a newer session has replaced s.
 func (h *Hub) Ack(s Session, n uint64) {
 	p := (*h.peers.Load())[s.Peer]
 	if p == nil {
@@ -398,24 +404,23 @@ func (h *Hub) Ack(s Session, n uint64) {
 		return
 	}
 	p.acks.applied = n
-	p.settleDebts()
+	p.trimBacklog()
 	if !p.acks.dirty {
 		p.acks.dirty, p.acks.since = true, h.now()
 	}
 	h.wakeBefore(p.ackAtLocked(&h.cfg))
 }
 
-// End ends an incoming session of which something cannot be used. Its sender hears of that
-// with its next message, at the latest after Config.Idle, and opens another one.
+// End ends an incoming session, for example after an invalid frame. It takes effect at the sender's next
+// message, within Config.Idle. The sender then opens a new session.
 func (h *Hub) End(s Session) {
 	if p := (*h.peers.Load())[s.Peer]; p != nil {
 		p.ended.Store(&s)
 	}
 }
 
-// Current reports that an incoming session is neither over nor silent at this
-// moment: whatever its sender acknowledged without us, it did later. For the answer
-// to a read it must be asked after the reading.
+// Current reports whether an incoming session is active and not silent. If so, every frame that the sender has
+// acknowledged up to now has been delivered here. To validate a read, call Current after the read.
 func (h *Hub) Current(s Session) bool {
 	p := (*h.peers.Load())[s.Peer]
 	if p == nil {

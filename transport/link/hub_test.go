@@ -16,12 +16,12 @@ import (
 
 var hubSchedules = flag.Int("link.hubs", 40, "random schedules over the in-memory mesh")
 
-// fleet is a few nodes on one in-memory network.
+// fleet is a set of test nodes on one in-memory network.
 type fleet struct {
-	j     *judge
+	chk   *checker
 	net   *memory.Network
 	rng   *rand.Rand
-	mu    sync.Mutex // of rng, which mesh faults use from many goroutines
+	mu    sync.Mutex // guards rng, which mesh faults use from many goroutines
 	nodes []*testNode
 	boots uint64
 	cfg   func(*Config)
@@ -29,7 +29,7 @@ type fleet struct {
 }
 
 func newFleet(t testing.TB, seed uint64, names ...string) *fleet {
-	f := &fleet{j: newJudge(t), net: memory.New(memory.Config{}), rng: rand.New(rand.NewPCG(seed, 2))}
+	f := &fleet{chk: newChecker(t), net: memory.New(memory.Config{}), rng: rand.New(rand.NewPCG(seed, 2))}
 	f.delay = func() time.Duration { return time.Duration(f.intN(3000)) * time.Microsecond }
 	f.nodes = make([]*testNode, len(names))
 	for i, name := range names {
@@ -50,13 +50,13 @@ func (f *fleet) start(i int) {
 	if f.cfg != nil {
 		f.cfg(&cfg)
 	}
-	f.nodes[i] = startNode(f.j, f.net, cfg, f.delay)
+	f.nodes[i] = startNode(f.chk, f.net, cfg, f.delay)
 	peers := map[string]string{}
 	for _, n := range f.nodes {
 		peers[n.name] = "mem://" + n.name
 	}
 	if err := f.nodes[i].SetPeers(peers); err != nil {
-		f.j.t.Error(err)
+		f.chk.t.Error(err)
 	}
 }
 
@@ -72,7 +72,7 @@ func (f *fleet) stopAll() {
 	}
 }
 
-// pairs calls fn for each direction.
+// pairs calls fn for each ordered pair of nodes.
 func (f *fleet) pairs(fn func(from, to string)) {
 	for _, a := range f.nodes {
 		for _, b := range f.nodes {
@@ -93,8 +93,9 @@ func (f *fleet) heal() {
 	}
 }
 
-// weather makes a direction of the network lose, repeat, delay and reorder.
-func (f *fleet) weather(loss, twice, delay int) memory.MeshFault {
+// randomFault returns a fault that loses and duplicates the given percentages of messages, and delays each by
+// up to delay milliseconds.
+func (f *fleet) randomFault(loss, twice, delay int) memory.MeshFault {
 	return func([]byte) (arrivals []time.Duration) {
 		if f.intN(100) < loss {
 			return nil
@@ -109,8 +110,8 @@ func (f *fleet) weather(loss, twice, delay int) memory.MeshFault {
 	}
 }
 
-// runFleet lets a random schedule happen to three nodes that send to each other.
-func runFleet(t testing.TB, seed uint64, broken mutant) *judge {
+// runFleet runs a random schedule of faults on three nodes that send to each other.
+func runFleet(t testing.TB, seed uint64, broken mutant) *checker {
 	f := newFleet(t, seed, "a", "b", "c")
 	f.cfg = func(c *Config) { c.broken = broken }
 	f.startAll()
@@ -134,7 +135,7 @@ func runFleet(t testing.TB, seed uint64, broken mutant) *judge {
 		a, b := f.nodes[f.intN(3)], f.nodes[f.intN(3)]
 		switch f.intN(30) {
 		case 0:
-			f.net.SetMeshFault(a.name, b.name, f.weather(f.intN(30), f.intN(30), f.intN(200)))
+			f.net.SetMeshFault(a.name, b.name, f.randomFault(f.intN(30), f.intN(30), f.intN(200)))
 		case 1:
 			f.net.CutMesh(a.name, b.name)
 		case 2:
@@ -149,7 +150,7 @@ func runFleet(t testing.TB, seed uint64, broken mutant) *judge {
 				time.Sleep(time.Duration(f.intN(2000)) * time.Millisecond)
 				f.start(i)
 			}
-		case 7: // no peer for a moment
+		case 7: // remove all peers briefly
 			if err := a.SetPeers(map[string]string{}); err != nil {
 				t.Error(err)
 			}
@@ -162,11 +163,11 @@ func runFleet(t testing.TB, seed uint64, broken mutant) *judge {
 	}
 	f.heal()
 	if err := awaitQuiet(f.nodes, 2*time.Minute); err != nil {
-		f.j.mu.Lock()
-		f.j.failLocked("%v", err)
-		f.j.mu.Unlock()
+		f.chk.mu.Lock()
+		f.chk.failLocked("%v", err)
+		f.chk.mu.Unlock()
 	}
-	return f.j
+	return f.chk
 }
 
 func TestHubRandom(t *testing.T) {
@@ -180,11 +181,11 @@ func TestHubRandom(t *testing.T) {
 	var frames, sessions, lost, silences, resumed, lapses int
 	for seed := first; seed < first+uint64(n) && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
-			j := runFleet(t, seed, mutant{})
-			if bad := j.failures(); bad != nil {
+			chk := runFleet(t, seed, mutant{})
+			if bad := chk.failures(); bad != nil {
 				t.Errorf("seed %d:\n%s", seed, lines(bad))
 			}
-			total := &j.mu.total
+			total := &chk.mu.total
 			frames, sessions, lost = frames+total.frames, sessions+total.sessions, lost+total.lost
 			silences, resumed, lapses = silences+total.silences, resumed+total.resumed, lapses+total.lapses
 		})
@@ -195,7 +196,7 @@ func TestHubRandom(t *testing.T) {
 	}
 }
 
-// TestHubMutants: the judge of TestHubRandom finds each missing rule.
+// The checker of TestHubRandom detects each disabled rule.
 func TestHubMutants(t *testing.T) {
 	for name, broken := range map[string]mutant{
 		"duplicates are not detected":   {duplicates: true},
@@ -218,8 +219,8 @@ func TestHubMutants(t *testing.T) {
 	}
 }
 
-// loseOne loses the k-th and the l-th message of a direction, and returns what went
-// wrong with 20 frames meanwhile.
+// loseOne sends 20 frames while the k-th and l-th messages of one direction are lost. It returns the
+// violations.
 func loseOne(t testing.TB, toA bool, k, l int, broken mutant) (bad []string) {
 	f := newFleet(t, 1, "a", "b")
 	f.cfg = func(c *Config) { c.broken = broken }
@@ -251,11 +252,10 @@ func loseOne(t testing.TB, toA bool, k, l int, broken mutant) (bad []string) {
 	if now := a.session("b", Session{}); now != s {
 		bad = append(bad, fmt.Sprintf("session %v, was %v", now, s))
 	}
-	return append(bad, f.j.failures()...)
+	return append(bad, f.chk.failures()...)
 }
 
-// TestLossIsRepaired: any one or two lost messages are made up for within a second,
-// in the same session.
+// The loss of any one or two messages is recovered within a second, in the same session.
 func TestLossIsRepaired(t *testing.T) {
 	for _, toA := range []bool{false, true} {
 		for k := 1; k <= 25; k++ {
@@ -269,7 +269,7 @@ func TestLossIsRepaired(t *testing.T) {
 		}
 	}
 	found := false
-	for k := 1; k <= 5 && !found; k++ { // some are acknowledgements of the other direction
+	for k := 1; k <= 5 && !found; k++ { // some lost messages are only acknowledgements for the reverse direction
 		synctest.Test(t, func(t *testing.T) { found = loseOne(t, false, k, k, mutant{noResend: true}) != nil })
 	}
 	if !found {
@@ -277,7 +277,7 @@ func TestLossIsRepaired(t *testing.T) {
 	}
 }
 
-// TestPausedReceiver: ten seconds without an acknowledgement lose nothing.
+// A receiver that is paused for ten seconds loses neither frames nor its session.
 func TestPausedReceiver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b")
@@ -308,17 +308,16 @@ func TestPausedReceiver(t *testing.T) {
 		if now := a.session("b", Session{}); now != s {
 			t.Errorf("session is %v, was %v", now, s)
 		}
-		if bad := f.j.failures(); bad != nil {
+		if bad := f.chk.failures(); bad != nil {
 			t.Error(lines(bad))
 		}
-		if total := &f.j.mu.total; total.silences == 0 || total.resumed != total.silences || total.lost > 0 {
+		if total := &f.chk.mu.total; total.silences == 0 || total.resumed != total.silences || total.lost > 0 {
 			t.Errorf("%+v", *total)
 		}
 	})
 }
 
-// TestRetention: a receiver that applies nothing costs the retention and then the
-// session, and gets a new one.
+// If a receiver applies nothing, the sender ends the session at either retention limit and opens a new one.
 func TestRetention(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b")
@@ -366,22 +365,21 @@ func TestRetention(t *testing.T) {
 					t.Error("the old session is current beside the new one")
 				}
 			}
-			// The receiver of the old session is certainly silent a little later.
+			// The old session lapses shortly afterwards.
 			time.Sleep(2 * time.Second)
-			f.j.mu.Lock()
-			if !f.j.mu.ended[key(s)] {
+			f.chk.mu.Lock()
+			if !f.chk.mu.ended[key(s)] {
 				t.Errorf("%s: no lapse of the lost session", how)
 			}
-			f.j.mu.Unlock()
+			f.chk.mu.Unlock()
 		}
-		if bad := f.j.failures(); bad != nil {
+		if bad := f.chk.failures(); bad != nil {
 			t.Error(lines(bad))
 		}
 	})
 }
 
-// TestPeerRemoved: its sessions end, both ways, and lapse; when it is named again
-// everything starts anew.
+// Removing a peer ends the sessions in both directions, and they lapse. Adding it again starts new sessions.
 func TestPeerRemoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b")
@@ -407,11 +405,11 @@ func TestPeerRemoved(t *testing.T) {
 			t.Error("a session of a removed peer is current")
 		}
 		time.Sleep(2 * time.Second)
-		f.j.mu.Lock()
-		if !f.j.mu.ended[key(s)] || f.j.mu.total.silences < 2 {
-			t.Errorf("no lapse, or no silence on both sides: %+v", &f.j.mu.total)
+		f.chk.mu.Lock()
+		if !f.chk.mu.ended[key(s)] || f.chk.mu.total.silences < 2 {
+			t.Errorf("no lapse, or no silence on both sides: %+v", &f.chk.mu.total)
 		}
-		f.j.mu.Unlock()
+		f.chk.mu.Unlock()
 		if err := a.SetPeers(map[string]string{"a": "mem://a", "b": "mem://b"}); err != nil {
 			t.Fatal(err)
 		}
@@ -421,14 +419,13 @@ func TestPeerRemoved(t *testing.T) {
 		if err := awaitQuiet(f.nodes, 10*time.Second); err != nil {
 			t.Error(err)
 		}
-		if bad := f.j.failures(); bad != nil {
+		if bad := f.chk.failures(); bad != nil {
 			t.Error(lines(bad))
 		}
 	})
 }
 
-// TestEnd: a session that the receiver's user ends is over on both sides; the sender opens
-// another one, and the other direction goes on.
+// Hub.End ends the session on both sides, and the sender opens a new one. The reverse session continues.
 func TestEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b")
@@ -456,15 +453,15 @@ func TestEnd(t *testing.T) {
 		if now := b.session("a", Session{}); now != back || a.PeerStats()["b"].SessionsOut != 2 {
 			t.Errorf("the other direction has %v after %v, %d sessions were opened", now, back, a.PeerStats()["b"].SessionsOut)
 		}
-		if bad := f.j.failures(); bad != nil {
+		if bad := f.chk.failures(); bad != nil {
 			t.Error(lines(bad))
 		}
 	})
 }
 
-// TestOverForGood: who will not answer any more says so, and is not counted on from then on: a
-// hub that ends, and one whose user has ended a session. One that is killed says nothing.
-func TestOverForGood(t *testing.T) {
+// A receiver sends Over when it stops or ends a session, so the session lapses without the timeout. A receiver
+// that is killed sends nothing, and the sender waits for the timeout.
+func TestOverLapsesImmediately(t *testing.T) {
 	const soon = 100 * time.Millisecond // Timeout is a second
 	for _, c := range []struct {
 		name string
@@ -478,7 +475,7 @@ func TestOverForGood(t *testing.T) {
 		}, true},
 		{"stop, and no peer any more", func(f *fleet, _ Session) {
 			if err := f.nodes[0].SetPeers(nil); err != nil {
-				f.j.t.Error(err)
+				f.chk.t.Error(err)
 			}
 			time.Sleep(time.Millisecond)
 			f.nodes[1].stop()
@@ -497,9 +494,9 @@ func TestOverForGood(t *testing.T) {
 				time.Sleep(time.Second)
 				c.do(f, b.incoming("a"))
 				done := func() bool {
-					f.j.mu.Lock()
-					defer f.j.mu.Unlock()
-					return f.j.mu.lapsed[key(s)]
+					f.chk.mu.Lock()
+					defer f.chk.mu.Unlock()
+					return f.chk.mu.lapsed[key(s)]
 				}
 				time.Sleep(soon)
 				synctest.Wait()
@@ -512,7 +509,7 @@ func TestOverForGood(t *testing.T) {
 				}
 				f.heal()
 				f.stopAll()
-				if bad := f.j.failures(); bad != nil {
+				if bad := f.chk.failures(); bad != nil {
 					t.Error(lines(bad))
 				}
 			})
@@ -520,8 +517,8 @@ func TestOverForGood(t *testing.T) {
 	}
 }
 
-// TestSlowPeer: one that is paused, one that applies nothing and one that is cut off
-// delay nobody else, in virtual time not by a nanosecond.
+// Peers that are paused, stalled, partitioned or stopped add no delay, in virtual time, to a healthy peer's
+// frames.
 func TestSlowPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "quick", "paused", "idle", "cut", "gone")
@@ -544,7 +541,7 @@ func TestSlowPeer(t *testing.T) {
 		for i := range 1000 {
 			for _, n := range f.nodes[2:] {
 				if s, ok := sessions[n.name]; ok && a.send(s, 400) != nil {
-					delete(sessions, n.name) // retention
+					delete(sessions, n.name) // the retention was exceeded
 				}
 			}
 			start := time.Now()
@@ -553,9 +550,9 @@ func TestSlowPeer(t *testing.T) {
 			}
 			for {
 				synctest.Wait()
-				f.j.mu.Lock()
-				got := f.j.mu.delivered[key(sessions["quick"])]
-				f.j.mu.Unlock()
+				f.chk.mu.Lock()
+				got := f.chk.mu.delivered[key(sessions["quick"])]
+				f.chk.mu.Unlock()
 				if got == i+1 {
 					break
 				}
@@ -575,13 +572,13 @@ func TestSlowPeer(t *testing.T) {
 		}
 		quick.checkCurrent()
 		f.net.PauseMesh("paused", false)
-		if bad := f.j.failures(); bad != nil {
+		if bad := f.chk.failures(); bad != nil {
 			t.Error(lines(bad))
 		}
 	})
 }
 
-// TestRefused: nodes of another cluster or version are kept out, and told why.
+// Nodes of another cluster or protocol version are refused, and receive the reason.
 func TestRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b", "stranger")
@@ -607,7 +604,7 @@ func TestRefused(t *testing.T) {
 		}
 		a.session("stranger", Session{})
 
-		// Another version, and garbage.
+		// Send messages of another version, and malformed ones.
 		raw, err := f.net.NewMesh(transport.MeshConfig{Name: "c", Bind: "mem://c", Handler: func(_ string, m []byte) {
 			if m[3] != byte(kindRefuse) {
 				return
@@ -676,7 +673,7 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// However long a node was away, its links open within one tick.
+// After a restart, a node's links open within one tick, however long it was down.
 func TestLinksOpenSoonAfterARestart(t *testing.T) {
 	for away := time.Second; away < 6*time.Second; away += 370 * time.Millisecond {
 		synctest.Test(t, func(t *testing.T) {

@@ -6,58 +6,57 @@ import (
 )
 
 const (
-	// maxPending is how many granted sessions of one peer wait for their first word.
+	// maxPending limits the granted sessions of one peer that wait for their first Data message.
 	maxPending = 8
-	// maxEarly is how many frames may wait for an earlier one.
+	// maxEarly limits the number of frames buffered behind a missing one.
 	maxEarly = 65_536
-	// askAgain is how long until the same frame is asked for again, in parts of a
-	// heartbeat.
-	askAgain = 4
+	// The same missing frame is requested at most once per Heartbeat/resendRequestDivisor.
+	resendRequestDivisor = 4
 )
 
-// incoming is the receiving side from one peer: a machine without goroutines, locks
-// and clock. What happens is told to a sink at once.
+// incoming is the state machine that receives from one peer. It has no goroutines, locks or clock, and reports
+// events to its sink synchronously. Hub.dispatch guards all fields.
 //
-// A session that it grants becomes the current one with the first message that
-// carries it, since only then it is certain that the sender lives. Granted later
-// means newer: older ones are then unknown for good. So nothing that the network
-// held back can bring an old session back.
+// A granted session becomes active with the first Data message that carries it, because only that proves the
+// sender to be alive. Activating a session discards all that were granted earlier, so delayed messages cannot
+// revive an old session.
 type incoming struct {
 	cfg     *Config
 	peer    string
 	tag     uint32
-	granted *uint64 // number of the newest session of the hub
+	granted *uint64 // the hub's counter of granted sessions, shared by all peers
 	sink    sink
 
-	pending []pending
-	session Session // zero: none
+	pending []pending // granted sessions that are not active yet, oldest first
+	session Session   // the active session; zero = none
 
-	received   uint64            // all frames up to it are delivered
-	early      map[uint64][]byte // frames behind a missing one
-	earlyBytes int64
+	received   uint64            // all frames up to this number are delivered
+	early      map[uint64][]byte // frames that arrived after a missing one, by number
+	earlyBytes int64             // their payload bytes; at most Config.Window
 
-	asked   uint64 // the missing frame that was asked for last, and when
-	askedAt clock
+	requested   uint64 // first frame of the latest resend request
+	requestedAt clock  // when it was requested
 
-	echo     clock // newest of our stamps that came back: the sender lived after it
-	silent   bool
-	caughtUp uint64 // while silent: the frame that makes it current again
-	fresh    bool   // caughtUp is known
+	echo          clock  // newest of this node's stamps that came back; the sender was alive after it
+	silent        bool   // the echo has expired, and the session has not resumed
+	resumeAt      uint64 // while silent: the frame whose delivery resumes the session
+	resumeAtKnown bool   // resumeAt is set
 
 	scratch []byte
 	count   inCount
 }
 
 type inCount struct {
-	frames, bytes, duplicates, early, asks, unknown, sessions, silences uint64
+	frames, bytes, duplicates, early, resendRequests, unknown, sessions, silences uint64
 }
 
+// pending is a granted session and the sender's attempt that requested it.
 type pending struct {
 	session Session
 	opening uint64
 }
 
-// sink hears of what comes in.
+// sink receives the events of an incoming state machine. Its methods correspond to those of Handler.
 type sink interface {
 	onSession(s Session)
 	onFrame(s Session, n uint64, payload []byte)
@@ -69,7 +68,8 @@ func newIncoming(cfg *Config, peer string, granted *uint64, to sink) *incoming {
 	return &incoming{cfg: cfg, peer: peer, tag: clusterTag(cfg.Cluster), granted: granted, sink: to}
 }
 
-// onOpen grants a session. The same attempt gets the same. It reports whether the attempt is new.
+// onOpen grants a session and reports whether the attempt is new. A repeated attempt gets the same pending
+// session.
 func (in *incoming) onOpen(now clock, m open, tx transmit) (first bool) {
 	i := slices.IndexFunc(in.pending, func(p pending) bool { return p.session.SenderBoot == m.boot && p.opening == m.opening })
 	if first = i < 0; first {
@@ -86,8 +86,8 @@ func (in *incoming) onOpen(now clock, m open, tx transmit) (first bool) {
 	return first
 }
 
-// known makes the session of a message the current one, or reports that it is over
-// or was never granted.
+// known reports whether s is the active session, after activating it if it is pending. It returns false for a
+// session that has ended or was never granted.
 func (in *incoming) known(s Session) bool {
 	if in.session.Number != 0 && in.same(s) {
 		return true
@@ -102,8 +102,8 @@ func (in *incoming) known(s Session) bool {
 	}
 	in.session = s
 	in.received, in.early, in.earlyBytes = 0, nil, 0
-	in.asked, in.askedAt = 0, 0
-	in.echo, in.silent, in.fresh = 0, false, false
+	in.requested, in.requestedAt = 0, 0
+	in.echo, in.silent, in.resumeAtKnown = 0, false, false
 	in.count.sessions++
 	in.sink.onSession(s)
 	return true
@@ -116,13 +116,13 @@ func (in *incoming) same(s Session) bool {
 	return s == in.session
 }
 
-// stale reports that the newest proof of the sender's life is too old.
+// stale reports whether the newest echoed stamp is older than Config.Timeout.
 func (in *incoming) stale(now clock) bool {
 	return now-in.echo > in.cfg.Timeout
 }
 
-// currentUntil is when the session stops being current without further proof; 0 =
-// it is not.
+// currentUntil returns when the session stops being current unless a newer echo arrives. It returns 0 if there
+// is no session or it is silent.
 func (in *incoming) currentUntil() clock {
 	if in.session.Number == 0 || in.silent {
 		return 0
@@ -130,12 +130,12 @@ func (in *incoming) currentUntil() clock {
 	return in.echo + in.cfg.Timeout
 }
 
-// tick finds silence.
+// tick marks the session as silent if its echo is stale.
 func (in *incoming) tick(now clock) {
 	if in.session.Number == 0 || !in.stale(now) {
 		return
 	}
-	in.fresh = false
+	in.resumeAtKnown = false
 	if !in.silent {
 		in.silent = true
 		in.count.silences++
@@ -143,8 +143,8 @@ func (in *incoming) tick(now clock) {
 	}
 }
 
-// onData takes frames and heartbeats. It returns what is missing, to be asked for
-// with the next acknowledgement; nothing when from = to.
+// onData handles frames and heartbeats. It returns the range from..to-1 of missing frames that the caller must
+// request in an acknowledgement. The range is empty if from == to.
 func (in *incoming) onData(now clock, m data, tx transmit) (from, to uint64) {
 	if !in.known(m.session) {
 		in.count.unknown++
@@ -153,13 +153,13 @@ func (in *incoming) onData(now clock, m data, tx transmit) (from, to uint64) {
 		return 0, 0
 	}
 	if m.echo == 0 || m.echo > stampAt(now) {
-		return 0, 0 // no stamp of ours
+		return 0, 0 // not a stamp that this node has sent
 	}
 	echo := clockOf(m.echo)
 	if in.echo == 0 {
 		in.echo = echo
 	}
-	// First what was: a node that stood still may find this message before its tick.
+	// Detect silence before applying the new echo: a node that was paused may see this message before its tick.
 	in.tick(now)
 	in.echo = max(in.echo, echo)
 	if in.cfg.broken.ownClock {
@@ -179,7 +179,7 @@ func (in *incoming) onData(now clock, m data, tx transmit) (from, to uint64) {
 	return in.missing(now, m.first)
 }
 
-// take delivers a frame if it is the next, and keeps it if it is a later one.
+// take delivers frame n if it is the next one. It buffers a later frame, within limits, and drops a duplicate.
 func (in *incoming) take(n uint64, payload []byte) {
 	switch {
 	case n <= in.received:
@@ -218,22 +218,23 @@ func (in *incoming) deliver(n uint64, payload []byte) {
 	in.sink.onFrame(in.session, n, payload)
 }
 
-// resume ends a silence: with fresh proof, once all is there that the sender had
-// accepted when it gave that proof. last is a number that the sender named with it.
+// resume ends a silence once the echo is fresh and all frames are delivered that the sender had accepted when
+// it sent that echo. last is the sender's latest accepted frame according to the current message.
 func (in *incoming) resume(now clock, last uint64) {
 	if !in.silent || in.stale(now) {
 		return
 	}
-	if !in.fresh {
-		in.fresh, in.caughtUp = true, last
+	if !in.resumeAtKnown {
+		in.resumeAtKnown, in.resumeAt = true, last
 	}
-	if in.received >= in.caughtUp {
-		in.silent, in.fresh = false, false
+	if in.received >= in.resumeAt {
+		in.silent, in.resumeAtKnown = false, false
 		in.sink.onResume(in.session)
 	}
 }
 
-// missing says what to ask for, given that all frames before next were sent.
+// missing returns the first gap to request, given that all frames before next were sent. It returns an empty
+// range if there is no gap or the same one was requested recently.
 func (in *incoming) missing(now clock, next uint64) (from, to uint64) {
 	from, to = in.received+1, max(next, in.received+1)
 	if len(in.early) > 0 {
@@ -247,20 +248,20 @@ func (in *incoming) missing(now clock, next uint64) (from, to uint64) {
 			to = least
 		}
 	}
-	if to <= from || in.asked == from && now-in.askedAt < in.cfg.Heartbeat/askAgain {
+	if to <= from || in.requested == from && now-in.requestedAt < in.cfg.Heartbeat/resendRequestDivisor {
 		return 0, 0
 	}
-	in.asked, in.askedAt = from, now
-	in.count.asks++
+	in.requested, in.requestedAt = from, now
+	in.count.resendRequests++
 	return from, to
 }
 
-// appendAck makes an acknowledgement.
+// appendAck appends an acknowledgement with a new stamp.
 func (in *incoming) appendAck(b []byte, now clock, applied, from, to uint64) []byte {
 	return ack{in.session, stampAt(now), applied, from, to}.append(b, in.tag)
 }
 
-// gone ends the session: its sender is no peer any more, or has to open another one.
+// gone ends the active session and discards the pending ones, without notifying the sender.
 func (in *incoming) gone() {
 	if in.session.Number != 0 && !in.silent {
 		in.silent = true
@@ -269,7 +270,7 @@ func (in *incoming) gone() {
 	in.session, in.pending, in.early, in.earlyBytes = Session{}, nil, nil, 0
 }
 
-// leave ends the session because this process ends, and tells the sender.
+// leave ends the session because this process is stopping, and sends Over to the sender.
 func (in *incoming) leave(tx transmit) {
 	s := in.session
 	in.gone()
@@ -278,5 +279,5 @@ func (in *incoming) leave(tx transmit) {
 	}
 }
 
-// tickEvery is how often a hub looks after its links.
+// tickEvery returns the interval between ticks while a link has outstanding work.
 func tickEvery(cfg *Config) time.Duration { return max(cfg.Heartbeat/2, time.Millisecond) }

@@ -5,38 +5,38 @@ import (
 	"time"
 )
 
-// debtStep is the resolution of Hub.Lag.
-const debtStep = 10 * time.Millisecond
+// lagResolution is the resolution of Hub.Lag.
+const lagResolution = 10 * time.Millisecond
 
-// debt says that the sender had accepted the frames up to last when a message arrived. Those that
-// still wait there for credit are included.
-type debt struct {
+// backlogEntry records that, at time at, the sender was known to have accepted all frames up to last. That
+// includes frames that it has not transmitted yet because its window is full.
+type backlogEntry struct {
 	last uint64
 	at   clock
 }
 
-// owe records the frames that a message of the current session announces.
-func (p *peer) owe(s Session, last uint64, now clock) {
+// noteBacklog records the frames that a message of the active session announces.
+func (p *peer) noteBacklog(s Session, last uint64, now clock) {
 	p.acks.Lock()
 	defer p.acks.Unlock()
-	owed, n := p.acks.owed, len(p.acks.owed)
+	backlog, n := p.acks.backlog, len(p.acks.backlog)
 	switch {
-	case s != p.acks.session || last <= p.acks.applied || n > 0 && last <= owed[n-1].last:
-	case n > 0 && now-owed[n-1].at < debtStep:
-		owed[n-1].last = last
+	case s != p.acks.session || last <= p.acks.applied || n > 0 && last <= backlog[n-1].last:
+	case n > 0 && now-backlog[n-1].at < lagResolution:
+		backlog[n-1].last = last
 	default:
-		p.acks.owed = append(owed, debt{last, now})
-		p.settleDebts()
+		p.acks.backlog = append(backlog, backlogEntry{last, now})
+		p.trimBacklog()
 	}
 }
 
-// settleDebts forgets what has been applied. The caller holds p.acks.
-func (p *peer) settleDebts() {
-	p.acks.owed = slices.DeleteFunc(p.acks.owed, func(d debt) bool { return d.last <= p.acks.applied })
-	if len(p.acks.owed) == 0 {
-		p.owedSince.Store(0)
+// trimBacklog drops the entries whose frames are applied, and updates backlogSince. The caller holds p.acks.
+func (p *peer) trimBacklog() {
+	p.acks.backlog = slices.DeleteFunc(p.acks.backlog, func(d backlogEntry) bool { return d.last <= p.acks.applied })
+	if len(p.acks.backlog) == 0 {
+		p.backlogSince.Store(0)
 	} else {
-		p.owedSince.Store(int64(p.acks.owed[0].at))
+		p.backlogSince.Store(int64(p.acks.backlog[0].at))
 	}
 }
 
@@ -45,7 +45,7 @@ func (p *peer) settleDebts() {
 func (h *Hub) Lag() (lag time.Duration) {
 	now := h.now()
 	for _, p := range *h.peers.Load() {
-		since, l := clock(p.owedSince.Load()), p.live.Load()
+		since, l := clock(p.backlogSince.Load()), p.live.Load()
 		if since != 0 && l != nil && now <= clock(l.until.Load()) {
 			lag = max(lag, now-since)
 		}

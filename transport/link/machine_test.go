@@ -11,9 +11,8 @@ import (
 	"time"
 )
 
-// The two machines of a link against a network that does anything, without
-// goroutines: a schedule is a list of decisions, so it can be random or exhaustive,
-// and a failing one can be run again.
+// These tests run a link's two state machines over a faulty network, without goroutines. A schedule is a list
+// of decisions, so schedules can be random or exhaustive, and a failing one can be replayed.
 
 var (
 	seedFlag      = flag.Uint64("link.seed", 0, "run only the schedule of this seed")
@@ -28,19 +27,19 @@ func machineConfig() Config {
 	}.withDefaults()
 }
 
-// decider answers each question with one of n.
+// decider supplies the decisions of a schedule. choose returns a number from 0 to n-1.
 type decider interface{ choose(n int) int }
 
 type randomDecider struct{ *rand.Rand }
 
 func (r randomDecider) choose(n int) int { return r.IntN(n) }
 
-// world is a sender a, a receiver b, what is between them, and what is known to be
-// true.
+// world holds a sender a, a receiver b, the messages in flight, and the state that the checks compare them
+// with.
 type world struct {
 	decider
 	cfgA, cfgB Config
-	now        clock // of the world; b's clock is apart by skew
+	now        clock // a's clock; b's clock is ahead by skew
 	skew       clock
 	a          *outgoing
 	b          *incoming
@@ -51,13 +50,13 @@ type world struct {
 	trace      []string
 	failed     error
 
-	up        Session              // what a believes
+	up        Session              // a's session, according to its events
 	sent      map[Session][]string // payloads that a accepted
-	without   map[Session]int      // a acknowledged operations up to this frame without b
-	ended     map[Session]bool     // a counts no longer on b in that session at all
-	applied   map[Session]uint64   // acknowledged by b's user
-	current   Session              // of b
-	delivered int                  // in current
+	without   map[Session]int      // a may have acknowledged frames up to this one without b
+	ended     map[Session]bool     // sessions that have ended and lapsed at a
+	applied   map[Session]uint64   // frames that b's application has applied
+	current   Session              // b's active session
+	delivered int                  // frames delivered in that session
 	newest    map[uint64]uint64    // number of the newest session by b's boot
 	total     struct{ delivered, sessions, lost, resumed, lapsed, resent int }
 }
@@ -115,7 +114,7 @@ func (w *world) txToA(parts ...[]byte) bool {
 	return true
 }
 
-// key is a session as b sees it.
+// key clears the peer's name, so that the sender's and the receiver's values of a session are equal.
 func key(s Session) Session { s.Peer = ""; return s }
 
 func (w *world) onSession(s Session) {
@@ -145,8 +144,8 @@ func (w *world) onFrame(s Session, n uint64, payload []byte) {
 func (w *world) onSilence(s Session) { w.note("b: silence") }
 func (w *world) onResume(s Session)  { w.note("b: resume"); w.total.resumed++ }
 
-// tellA looks at what a has to tell.
-func (w *world) tellA() {
+// drainEventsA checks and records a's pending events.
+func (w *world) drainEventsA() {
 	for _, e := range w.a.events {
 		w.note("a: %d %v %d", e.kind, e.session, e.n)
 		s := key(e.session)
@@ -172,7 +171,7 @@ func (w *world) tellA() {
 	w.a.events = w.a.events[:0]
 }
 
-// check looks at what must hold at every moment.
+// check verifies the invariants that must hold after every step.
 func (w *world) check() {
 	s := w.current
 	if w.nowB() <= w.b.currentUntil() {
@@ -206,7 +205,7 @@ func (w *world) send() {
 		if !errors.Is(err, ErrFull) {
 			w.fail("send: %v", err)
 		}
-		w.tellA()
+		w.drainEventsA()
 		return
 	}
 	w.sent[s] = append(w.sent[s], payload)
@@ -219,7 +218,7 @@ func (w *world) send() {
 	w.a.flush(w.now, w.txToB)
 }
 
-// apply has b's user acknowledge some of what was delivered.
+// apply makes b's application apply the delivered frames up to n.
 func (w *world) apply(n int) {
 	w.applied[w.current] = max(w.applied[w.current], uint64(min(n, w.delivered)))
 }
@@ -235,7 +234,7 @@ func (w *world) ackB(from, to uint64) {
 	w.txToA(w.b.appendAck(nil, w.nowB(), applied, from, to))
 }
 
-func (w *world) tickA() { w.a.tick(w.now, w.txToB); w.tellA() }
+func (w *world) tickA() { w.a.tick(w.now, w.txToB); w.drainEventsA() }
 func (w *world) tickB() { w.b.tick(w.nowB()); w.ackB(0, 0) }
 
 func (w *world) deliverB(message []byte) {
@@ -273,19 +272,19 @@ func (w *world) deliverA(message []byte) {
 			w.fail("ack: %v", err)
 		}
 		w.a.onAck(w.now, m, w.txToB)
-		w.tellA()
-		w.a.settle()
+		w.drainEventsA()
+		w.a.releaseEcho()
 	case kindUnknown:
-		r := reader{b: body}
+		r := decoder{b: body}
 		w.a.onUnknown(w.now, r.session("b"))
 	case kindOver:
-		r := reader{b: body}
+		r := decoder{b: body}
 		w.a.onOver(w.now, r.session("b"))
 	}
-	w.tellA()
+	w.drainEventsA()
 }
 
-// take delivers message i of a direction; twice leaves it there.
+// take delivers message i of one direction. If twice is true, the message also stays in flight.
 func (w *world) take(toB bool, i int, twice bool) {
 	queue := &w.toB
 	if !toB {
@@ -309,7 +308,7 @@ func (w *world) take(toB bool, i int, twice bool) {
 	}
 }
 
-// settleDown has the network behave and checks that everything arrives.
+// settleDown stops all faults and checks that every frame arrives.
 func (w *world) settleDown() {
 	for round := 0; w.failed == nil; round++ {
 		for len(w.toB)+len(w.toA) > 0 && w.failed == nil {
@@ -319,7 +318,7 @@ func (w *world) settleDown() {
 		w.apply(w.delivered)
 		s := key(w.up)
 		done := s != (Session{}) && s == w.current && w.delivered == len(w.sent[s]) && w.a.acked == w.a.last && !w.b.silent && !w.a.lapsed
-		if done && w.nowB() <= w.b.currentUntil() && len(w.a.fading) == 0 {
+		if done && w.nowB() <= w.b.currentUntil() && len(w.a.lapsing) == 0 {
 			return
 		}
 		if round == 200 {
@@ -359,7 +358,7 @@ func (w *world) step() {
 		w.now += time.Duration(1+w.choose(60)) * time.Millisecond
 		w.tickA()
 		w.tickB()
-	case d < 97: // one of them, or both, stand still for a while
+	case d < 97: // time passes while only one side ticks
 		w.now += time.Duration(w.choose(1500)) * time.Millisecond
 		if w.choose(2) == 0 {
 			w.tickA()
@@ -373,18 +372,18 @@ func (w *world) step() {
 		case 0:
 			w.rebootB()
 		case 1:
-			w.b.leave(w.txToA) // and then its process ends, or does not yet
+			w.b.leave(w.txToA) // b sends Over and restarts
 			w.rebootB()
 		case 2:
 			w.b.leave(w.txToA)
 		}
 	default:
-		for range 5 { // an answer is there when nothing is held back
+		for range 5 { // deliver the newest messages first, so that some round trips complete quickly
 			w.take(true, len(w.toB), false)
 			w.take(false, len(w.toA), false)
 		}
 	}
-	// What is held back for ever is as good as lost.
+	// Drop the oldest messages of a long queue, which is equivalent to delaying them forever.
 	for _, q := range []*[][]byte{&w.toA, &w.toB} {
 		if len(*q) > 60 {
 			*q = slices.Delete(*q, 0, 20)
@@ -445,7 +444,7 @@ func lines(s []string) (out string) {
 	return out
 }
 
-// exhaustive enumerates all decisions: an odometer of what was chosen.
+// exhaustive is a decider that enumerates all schedules, counting through the decisions like an odometer.
 type exhaustive struct {
 	digits, bases []int
 	at            int
@@ -459,7 +458,7 @@ func (e *exhaustive) choose(n int) int {
 	return e.digits[e.at-1]
 }
 
-// next moves on to the next list of decisions; false at the end.
+// next advances to the next schedule. It returns false after the last one.
 func (e *exhaustive) next() bool {
 	e.at = 0
 	for i := len(e.digits) - 1; i >= 0; i-- {
@@ -511,7 +510,7 @@ func runExhaustive(cfg Config, depth int, each func(*world) bool) (n int) {
 	e := &exhaustive{}
 	for {
 		w := newWorld(e, cfg)
-		// A session stands, two frames are on their way in two messages.
+		// Start with an established session and two frames in flight, in separate messages.
 		w.tickA()
 		for range 3 {
 			w.take(true, 0, false)
@@ -547,7 +546,7 @@ func TestMachinesExhaustive(t *testing.T) {
 	t.Logf("%d schedules of %d decisions", n, depth)
 }
 
-// TestMutants: each rule is needed.
+// The random schedules detect each disabled rule.
 func TestMutants(t *testing.T) {
 	for name, broken := range map[string]mutant{
 		"duplicates are not detected":   {duplicates: true},

@@ -6,76 +6,78 @@ import (
 )
 
 const (
-	// packBytes and packFrames bound what goes into one message: enough that the cost
-	// of a message vanishes, little enough that a lost one is cheap.
+	// packBytes and packFrames limit the frames in one message. The limits are high enough to amortize the cost
+	// of a message, and low enough that resending one is cheap.
 	packBytes  = 64 << 10
 	packFrames = 1024
-	// retainedOverhead is what a waiting frame costs besides its payload.
+	// retainedOverhead is the memory charged for a retained frame in addition to its payload, in bytes.
 	retainedOverhead = 40
-	// openBackoff bounds the time between attempts to open, in heartbeats.
+	// openBackoff is the longest delay between attempts to open a session, in multiples of Config.Heartbeat.
 	openBackoff = 5
 )
 
-// clock is the time since the hub was made. It never is 0.
+// clock is the monotonic time since the hub's origin (clockOrigin). It is never 0.
 type clock = time.Duration
 
-// transmit sends one message to the peer of a machine; see transport.Mesh.Send.
+// transmit sends one message to a state machine's peer; see transport.Mesh.Send.
 type transmit func(parts ...[]byte) bool
 
 type outState uint8
 
 const (
-	outIdle    outState = iota // the peer is gone
-	outOpening                 // asking for a session
-	outUp
+	outIdle    outState = iota // not started, or the peer was removed
+	outOpening                 // requesting a session
+	outUp                      // a session is established
 )
 
-// outgoing is the sending side towards one peer: a machine without goroutines,
-// locks and clock. What it wants to tell is appended to events.
+// outgoing is the state machine that sends to one peer. It has no goroutines, locks or clock, and appends its
+// events to a list that the hub drains. The peer's out lock guards all fields.
 //
-//	opening --accept--> up --unknown, retention, removed--> opening | idle
+//	opening --Accept--> up --Unknown, Over, retention exceeded--> opening
+//	opening, up --peer removed--> idle
 //
 //	       acked        sent              last
-//	 ------|------------|-----------------|      numbers
-//	 gone   frames: in flight <= window    waiting for credit
-//	        kept: <= Retention, RetentionAge
+//	 ------|------------|-----------------|      frame numbers
+//	 freed  in flight    waiting for the window
+//	        retained: within Retention and RetentionAge
 //
-// Invariant: 0 <= acked <= sent <= last, len(frames) = last - acked.
+// Invariant: 0 <= acked <= sent <= last, and frames.len() == last - acked.
 type outgoing struct {
 	cfg    *Config
 	peer   string
 	tag    uint32
-	events []outEvent
+	events []outEvent // not yet passed to the Handler
 
 	state    outState
-	attempts *atomic.Uint64 // openings of the hub in this boot
-	opening  uint64         // the present one, to tell a late accept
-	nextOpen clock
-	openWait time.Duration
+	attempts *atomic.Uint64 // the hub's counter of attempts to open, shared by all peers
+	opening  uint64         // the current attempt; an Accept for another one is ignored
+	nextOpen clock          // earliest time of the next Open message
+	openWait time.Duration  // delay after that message
 
+	// Valid in state outUp.
 	session           Session
-	window            int64
-	acked, sent, last uint64
-	frames            frameQueue
-	inFlight          int64 // bytes of acked+1..sent
-	blocked           bool  // the last flush had no credit for all, or could not transmit
-	spokeAt           clock // when something was transmitted last
+	window            int64      // limit for inFlight: the smaller of both sides' Config.Window
+	acked, sent, last uint64     // latest frame acknowledged, transmitted and accepted
+	frames            frameQueue // frames acked+1..last
+	inFlight          int64      // payload bytes of frames acked+1..sent
+	blocked           bool       // the last flush left frames behind, because of the window or a failed transmission
+	lastSendAt        clock      // time of the last transmission, not counting resends
 
-	// The receiver is current as long as it has fresh proof of us, that is, a stamp of
-	// its own clock that came back. It made the newest one before heardAt.
-	heard   uint64 // newest stamp that has come
-	heardAt clock
-	echo    uint64 // newest stamp that may go back; see settle
-	lapsed  bool
-	fading  []fading // sessions that are over and whose receivers may not know yet
+	// The receiver is current for Timeout after the newest of its stamps that was echoed. It created that stamp
+	// before heardAt, so it is silent by lapseAt.
+	heard   uint64    // newest stamp received
+	heardAt clock     // when it was received
+	echo    uint64    // newest stamp that may be echoed; see releaseEcho
+	lapsed  bool      // the session is up, but lapseAt has passed
+	lapsing []lapsing // ended sessions whose receivers may still be current
 
-	// rider gives an acknowledgement for the other direction that may ride along, if
-	// there is one and the peer's boot is that of the session; nil = there never is.
-	rider func(boot uint64) (a ack, ok bool)
+	// piggyback returns a due acknowledgement for the reverse direction, if that session belongs to the peer's
+	// process with the given boot ID. It may be nil.
+	piggyback func(boot uint64) (a ack, ok bool)
 
-	refused string // why the peer refuses us; empty when it does not
-	scratch []byte
-	parts   [][]byte
+	refused string   // the reason that the peer gave for refusing this node; empty = not refused
+	scratch []byte   // reusable buffer for message headers
+	parts   [][]byte // reusable list of message parts
 	count   outCount
 }
 
@@ -83,7 +85,8 @@ type outCount struct {
 	frames, bytes, messages, resent, sessions, lost uint64
 }
 
-type fading struct {
+// lapsing is an ended session and the time at which it lapses.
+type lapsing struct {
 	session Session
 	at      clock
 }
@@ -98,44 +101,45 @@ const (
 	outReturn
 )
 
+// outEvent is a pending call of Handler.OnPeer, OnAck or OnLapse. outReturn stands for OnLapse(false).
 type outEvent struct {
 	kind    outEventKind
 	session Session
-	n       uint64
+	n       uint64 // the acknowledged frame, for outAck
 }
 
 func newOutgoing(cfg *Config, peer string, attempts *atomic.Uint64, memory *blocks) *outgoing {
 	return &outgoing{cfg: cfg, peer: peer, tag: clusterTag(cfg.Cluster), attempts: attempts, frames: frameQueue{memory: memory}}
 }
 
-func (o *outgoing) tell(k outEventKind, s Session, n uint64) {
+func (o *outgoing) emit(k outEventKind, s Session, n uint64) {
 	o.events = append(o.events, outEvent{k, s, n})
 }
 
-// begin asks for a new session from the next tick on.
+// begin starts a new attempt to open a session. tick sends the Open message.
 func (o *outgoing) begin(now clock) {
 	o.state = outOpening
 	o.opening = o.attempts.Add(1)
-	// Not faster than heartbeats, however often it fails.
+	// Keep a later nextOpen, so that repeated failures do not send Open more often than once per Heartbeat.
 	o.nextOpen = max(now, o.nextOpen)
 	o.openWait = o.cfg.Heartbeat
 }
 
-// retry ends the delay before the next attempt to open: the peer has shown that it runs.
+// retry cancels the backoff of an attempt to open, because the peer has shown that it is running.
 func (o *outgoing) retry(now clock) {
 	if o.state == outOpening {
 		o.nextOpen, o.openWait = now, o.cfg.Heartbeat
 	}
 }
 
-// lose ends the session. Its frames are forgotten.
+// lose ends the session, discards its frames and starts opening a new one.
 func (o *outgoing) lose(now clock) {
 	if o.state != outUp {
 		return
 	}
-	o.tell(outPeerDown, o.session, 0)
+	o.emit(outPeerDown, o.session, 0)
 	if !o.lapsed {
-		o.fading = append(o.fading, fading{o.session, o.lapseAt()})
+		o.lapsing = append(o.lapsing, lapsing{o.session, o.lapseAt()})
 	}
 	o.frames.clear()
 	o.acked, o.sent, o.last, o.inFlight, o.blocked = 0, 0, 0, 0, false
@@ -144,16 +148,16 @@ func (o *outgoing) lose(now clock) {
 	o.begin(now)
 }
 
-// stop ends everything: the peer is no longer one.
+// stop ends the session without opening another, because the peer was removed.
 func (o *outgoing) stop(now clock) {
 	o.lose(now)
 	o.state = outIdle
 }
 
-// lapseAt is when the receiver certainly is silent if no further stamp goes back.
+// lapseAt returns the time by which the receiver is certain to be silent unless a newer stamp is echoed.
 func (o *outgoing) lapseAt() clock { return o.heardAt + o.cfg.Timeout + o.cfg.Margin }
 
-// send accepts one frame. It is transmitted by flush.
+// send accepts one frame and returns its number. flush transmits it.
 func (o *outgoing) send(now clock, s Session, payload []byte) (uint64, error) {
 	if o.state != outUp || s != o.session {
 		return 0, ErrDown
@@ -169,7 +173,7 @@ func (o *outgoing) send(now clock, s Session, payload []byte) (uint64, error) {
 	return o.last, nil
 }
 
-// flush transmits what has credit.
+// flush transmits as many waiting frames as the window allows.
 func (o *outgoing) flush(now clock, tx transmit) {
 	defer func() { o.blocked = o.sent < o.last }()
 	for o.state == outUp && o.sent < o.last {
@@ -190,21 +194,21 @@ func (o *outgoing) flush(now clock, tx transmit) {
 		}
 		o.sent = end
 		o.inFlight += size
-		o.spokeAt = now
+		o.lastSendAt = now
 	}
 }
 
-// transmit sends frames first to last in one message; last < first is a heartbeat.
+// transmit sends frames first to last in one message. If last < first, the message is a heartbeat.
 func (o *outgoing) transmit(first, last uint64, tx transmit) bool {
 	m := data{session: o.session, echo: o.echo, last: o.last, first: first}
 	o.scratch = o.scratch[:0]
-	var riding ack
+	var reverseAck ack
 	ok := false
-	if o.rider != nil {
-		riding, ok = o.rider(o.session.ReceiverBoot)
+	if o.piggyback != nil {
+		reverseAck, ok = o.piggyback(o.session.ReceiverBoot)
 	}
 	if ok {
-		o.scratch = m.appendBoth(o.scratch, o.tag, riding)
+		o.scratch = m.appendBoth(o.scratch, o.tag, reverseAck)
 	} else {
 		o.scratch = m.append(o.scratch, o.tag)
 	}
@@ -220,7 +224,7 @@ func (o *outgoing) transmit(first, last uint64, tx transmit) bool {
 	return sent
 }
 
-// resend transmits again what the receiver misses of from..to-1.
+// resend transmits frames from..to-1 again, as far as they are sent and unacknowledged.
 func (o *outgoing) resend(from, to uint64, tx transmit) {
 	if o.cfg.broken.noResend {
 		return
@@ -237,24 +241,24 @@ func (o *outgoing) resend(from, to uint64, tx transmit) {
 			size += n
 		}
 		if !o.transmit(from, end-1, tx) {
-			return // it will ask again
+			return // the receiver will repeat its request
 		}
 		o.count.resent += end - from
 		from = end
 	}
 }
 
-// tick does what is due. It is called several times a heartbeat.
+// tick handles all timeouts: lapses, the retention age, attempts to open, and heartbeats.
 func (o *outgoing) tick(now clock, tx transmit) {
-	keep := o.fading[:0]
-	for _, f := range o.fading {
+	keep := o.lapsing[:0]
+	for _, f := range o.lapsing {
 		if now >= f.at {
-			o.tell(outLapse, f.session, 0)
+			o.emit(outLapse, f.session, 0)
 		} else {
 			keep = append(keep, f)
 		}
 	}
-	o.fading = keep
+	o.lapsing = keep
 	if o.state == outUp && o.frames.len() > 0 && now-o.frames.at(0).at > o.cfg.RetentionAge {
 		o.lose(now)
 	}
@@ -270,33 +274,32 @@ func (o *outgoing) tick(now clock, tx transmit) {
 	case outUp:
 		if !o.lapsed && now >= o.lapseAt() {
 			o.lapsed = true
-			o.tell(outLapse, o.session, 0)
+			o.emit(outLapse, o.session, 0)
 		}
 		o.flush(now, tx)
-		if o.beat(now) {
-			o.spokeAt = now
+		if o.heartbeatDue(now) {
+			o.lastSendAt = now
 			o.transmit(o.sent+1, o.sent, tx)
 		}
 	}
 }
 
-// due is when tick has something to do, if nothing happens until then; not after now where
-// that is hard to say.
+// due returns when tick must next run if nothing else happens, not counting idle heartbeats. It returns now if
+// the link has outstanding work, and the hub then ticks at its regular interval.
 func (o *outgoing) due(now clock) clock {
 	switch {
 	case o.state == outIdle:
 		return 1 << 62
-	case o.state != outUp || o.lapsed || o.sent > o.acked || o.sent < o.last || len(o.fading) > 0:
+	case o.state != outUp || o.lapsed || o.sent > o.acked || o.sent < o.last || len(o.lapsing) > 0:
 		return now
 	}
 	return o.lapseAt()
 }
 
-// beat reports that it is time to say that nothing is new. Where something may be lost it
-// is after a Heartbeat, and otherwise when a multiple of Idle has passed: so that all
-// links of a hub do it at the same time, which wakes threads once.
-func (o *outgoing) beat(now clock) bool {
-	return now/o.cfg.Idle != o.spokeAt/o.cfg.Idle || o.sent > o.acked && now >= o.spokeAt+o.cfg.Heartbeat
+// heartbeatDue reports whether to send a heartbeat. With unacknowledged frames, one is due after Heartbeat.
+// One is also due at each multiple of Idle, so that all links of a hub send together and wake threads once.
+func (o *outgoing) heartbeatDue(now clock) bool {
+	return now/o.cfg.Idle != o.lastSendAt/o.cfg.Idle || o.sent > o.acked && now >= o.lastSendAt+o.cfg.Heartbeat
 }
 
 func (o *outgoing) onAccept(now clock, m accept, tx transmit) {
@@ -307,14 +310,13 @@ func (o *outgoing) onAccept(now clock, m accept, tx transmit) {
 	o.window = int64(min(m.window, uint64(o.cfg.Window)))
 	o.heard, o.echo, o.heardAt = m.stamp, m.stamp, now
 	o.count.sessions++
-	o.tell(outPeerUp, o.session, 0)
-	// The receiver takes the session for standing when it hears of it.
-	o.spokeAt = now
+	o.emit(outPeerUp, o.session, 0)
+	// Send a heartbeat now, because the receiver activates the session on its first Data message.
+	o.lastSendAt = now
 	o.transmit(1, 0, tx)
 }
 
-// onAck takes an acknowledgement. When the events have been told, settle must be
-// called.
+// onAck handles an acknowledgement. The caller must deliver the events and then call releaseEcho.
 func (o *outgoing) onAck(now clock, m ack, tx transmit) {
 	if o.state != outUp || m.session != o.session || m.applied > o.sent {
 		return
@@ -323,26 +325,26 @@ func (o *outgoing) onAck(now clock, m ack, tx transmit) {
 		o.heard, o.heardAt = m.stamp, now
 		if o.lapsed {
 			o.lapsed = false
-			o.tell(outReturn, o.session, 0)
+			o.emit(outReturn, o.session, 0)
 		}
 	}
 	if m.applied > o.acked {
 		for ; o.acked < m.applied; o.acked++ {
 			o.inFlight -= int64(o.frames.pop())
 		}
-		o.tell(outAck, o.session, o.acked)
+		o.emit(outAck, o.session, o.acked)
 	}
 	if m.from < m.to {
 		o.resend(m.from, m.to, tx)
 	}
-	if o.blocked { // what is new waits for the hub, see Config.FlushDelay
+	if o.blocked { // only blocked frames are due here; new ones wait for Config.FlushDelay
 		o.flush(now, tx)
 	}
 }
 
-// settle lets the newest stamp go back to the receiver, which becomes current by
-// it: so not before the handler knows.
-func (o *outgoing) settle() { o.echo = o.heard }
+// releaseEcho allows the newest stamp to be echoed. The echo can make the receiver current again, so this must
+// not happen before Handler.OnLapse(false) has returned.
+func (o *outgoing) releaseEcho() { o.echo = o.heard }
 
 func (o *outgoing) onUnknown(now clock, s Session) {
 	if o.state == outUp && s == o.session {
@@ -350,20 +352,20 @@ func (o *outgoing) onUnknown(now clock, s Session) {
 	}
 }
 
-// onOver takes the word of the receiver that it is not current in a session and never will be
-// again: nobody has to wait until that is certain by the clock.
+// onOver handles the receiver's statement that it will never be current in s again. The session then lapses at
+// the next tick instead of after the timeout.
 func (o *outgoing) onOver(now clock, s Session) {
 	o.onUnknown(now, s)
-	for i := range o.fading {
-		if o.fading[i].session == s {
-			o.fading[i].at = now
+	for i := range o.lapsing {
+		if o.lapsing[i].session == s {
+			o.lapsing[i].at = now
 		}
 	}
 }
 
-// onRefuse reports whether the reason is news.
+// onRefuse records the peer's reason for refusing this node, and reports whether it has changed.
 func (o *outgoing) onRefuse(why string) bool {
-	news := o.refused != why
+	changed := o.refused != why
 	o.refused = why
-	return news
+	return changed
 }

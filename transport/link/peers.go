@@ -6,9 +6,9 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// SetPeers says who the peers are and where they listen. Sessions with those that
-// are no longer named end; those whose endpoint has changed go on. A bad name or
-// endpoint is refused, and then nothing changes.
+// SetPeers replaces the set of peers, given as endpoints by name. This node's own name is ignored. Sessions
+// with removed peers end, and those with a changed endpoint continue. If a name or endpoint is invalid,
+// SetPeers returns an error and changes nothing.
 func (h *Hub) SetPeers(peers map[string]string) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -67,9 +67,9 @@ func (h *Hub) newPeer(name string) *peer {
 	p := &peer{name: name}
 	p.tx = h.transmitTo(p)
 	p.route.heard.Store(int64(h.now()))
-	p.in = newIncoming(&h.cfg, name, &h.turn.granted, &inSink{h, p})
+	p.in = newIncoming(&h.cfg, name, &h.dispatch.granted, &inSink{h, p})
 	p.out.outgoing = newOutgoing(&h.cfg, name, &h.attempts, &h.memory)
-	p.out.rider = func(boot uint64) (ack, bool) { return p.dueAck(&h.cfg, h.now(), boot) }
+	p.out.piggyback = func(boot uint64) (ack, bool) { return p.dueAck(&h.cfg, h.now(), boot) }
 	p.out.begin(0)
 	return p
 }

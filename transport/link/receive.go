@@ -6,10 +6,10 @@ import (
 	"slices"
 )
 
-// maxOdd bounds what is remembered of peers that were complained about.
-const maxOdd = 1024
+// maxLogged limits the entries that once remembers. The set is cleared when it is full.
+const maxLogged = 1024
 
-// receive is the handler of the mesh.
+// receive is the mesh's message handler. It blocks until Run starts.
 func (h *Hub) receive(from string, message []byte) {
 	<-h.ready
 	if h.running.Load() {
@@ -21,8 +21,8 @@ func (h *Hub) receive(from string, message []byte) {
 func (h *Hub) deliver(from string, via *peer, message []byte) {
 	p := (*h.peers.Load())[from]
 	if p == nil {
-		if !h.lastWord(from, message) {
-			h.count.strangers.Add(1)
+		if !h.onFormerPeerOver(from, message) {
+			h.count.unknownPeers.Add(1)
 		}
 		return
 	}
@@ -52,7 +52,7 @@ func (h *Hub) deliver(from string, via *peer, message []byte) {
 		err = h.onRouting(p, via, body)
 	case k == kindResponse && isRouting(body):
 		h.onProbeReply(p, via)
-	// Calls do not wait for the turn.
+	// RPCs do not take h.dispatch.
 	case k == kindRequest:
 		err = h.calls.onRequest(p, body, via == nil)
 	case k == kindResponse:
@@ -67,11 +67,12 @@ func (h *Hub) deliver(from string, via *peer, message []byte) {
 	}
 }
 
+// onSessionMessage passes a message to the peer's state machines. deliverEvents releases p.out.
 func (h *Hub) onSessionMessage(p *peer, k kind, body []byte) error {
-	h.turn.Lock()
-	defer h.turn.Unlock()
+	h.dispatch.Lock()
+	defer h.dispatch.Unlock()
 	if (*h.peers.Load())[p.name] != p || !h.running.Load() {
-		return nil // removed meanwhile, or this hub ends
+		return nil // the peer was removed in the meantime, or the hub is stopping
 	}
 	now := h.now()
 	switch k {
@@ -93,7 +94,7 @@ func (h *Hub) onSessionMessage(p *peer, k kind, body []byte) error {
 		}
 		p.out.Lock()
 		p.out.onAccept(now, m, p.tx)
-		h.tell(p)
+		h.deliverEvents(p)
 	case kindUnknown, kindOver:
 		s, err := parseSession(p.name, body)
 		if err != nil {
@@ -105,7 +106,7 @@ func (h *Hub) onSessionMessage(p *peer, k kind, body []byte) error {
 		}
 		p.out.Lock()
 		p.out.onUnknown(now, s)
-		h.tell(p)
+		h.deliverEvents(p)
 	case kindAck:
 		m, err := parseAck(p.name, body)
 		if err != nil {
@@ -134,13 +135,13 @@ func (h *Hub) onSessionMessage(p *peer, k kind, body []byte) error {
 func (h *Hub) onOver(p *peer, now clock, s Session) {
 	p.out.Lock()
 	p.out.onOver(now, s)
-	h.tell(p)
-	h.tickSoon() // to tell that it has lapsed
+	h.deliverEvents(p)
+	h.tickSoon() // to report the lapse
 }
 
-// lastWord takes it from a node that is no peer any more that a session is over. Members that leave
-// are often taken out of the peers before that comes.
-func (h *Hub) lastWord(from string, message []byte) bool {
+// onFormerPeerOver handles an Over message from a node that is not a peer, and reports whether the message was
+// one. A member that leaves is often removed from the peers before its Over arrives.
+func (h *Hub) onFormerPeerOver(from string, message []byte) bool {
 	if len(message) < headerSize || message[2] != version || kind(message[3]) != kindOver || binary.LittleEndian.Uint32(message[4:]) != h.tag {
 		return false
 	}
@@ -148,10 +149,10 @@ func (h *Hub) lastWord(from string, message []byte) bool {
 	if err != nil {
 		return false
 	}
-	h.turn.Lock()
-	defer h.turn.Unlock()
+	h.dispatch.Lock()
+	defer h.dispatch.Unlock()
 	h.mu.Lock()
-	parting := slices.Concat(h.turn.leaving, h.mu.removed)
+	parting := slices.Concat(h.dispatch.leaving, h.mu.removed)
 	h.mu.Unlock()
 	for _, p := range parting {
 		if p.name == from {
@@ -164,9 +165,9 @@ func (h *Hub) lastWord(from string, message []byte) bool {
 func (h *Hub) onAck(p *peer, now clock, m ack) {
 	p.out.Lock()
 	p.out.onAck(now, m, p.tx)
-	h.tell(p)
+	h.deliverEvents(p)
 	p.out.Lock()
-	p.out.settle()
+	p.out.releaseEcho()
 	p.out.Unlock()
 }
 
@@ -175,18 +176,18 @@ func (h *Hub) onData(p *peer, now clock, m data) {
 		p.in.gone()
 	}
 	from, to := p.in.onData(now, m, p.tx)
-	p.owe(m.session, m.last, now)
+	p.noteBacklog(m.session, m.last, now)
 	p.publish()
 	if from < to {
 		p.acks.Lock()
 		applied := p.acks.applied
 		p.acks.Unlock()
-		h.turn.ack = p.in.appendAck(h.turn.ack[:0], now, applied, from, to)
-		p.tx(h.turn.ack)
+		h.dispatch.ack = p.in.appendAck(h.dispatch.ack[:0], now, applied, from, to)
+		p.tx(h.dispatch.ack)
 	}
 }
 
-// foreign says why a message comes from no node of this cluster.
+// foreign returns the reason to refuse a message from another cluster or protocol version, or "".
 func (h *Hub) foreign(v uint8, k kind, tag uint32, body []byte) string {
 	if v != version {
 		return fmt.Sprintf("node %s speaks version %d of the link protocol, not %d", h.cfg.Name, version, v)
@@ -203,7 +204,7 @@ func (h *Hub) foreign(v uint8, k kind, tag uint32, body []byte) string {
 	return ""
 }
 
-// refuse answers a node that does not belong here.
+// refuse sends Refuse to a node of another cluster or protocol version.
 func (h *Hub) refuse(p *peer, why string) {
 	h.count.refused.Add(1)
 	if h.once(p.name, why) {
@@ -212,15 +213,15 @@ func (h *Hub) refuse(p *peer, why string) {
 	p.tx(appendRefusal(nil, h.tag, why))
 }
 
-// refused takes such an answer.
+// refused handles a Refuse message. It fails all pending RPCs to the peer.
 func (h *Hub) refused(p *peer, why string) {
 	if len(why) > 1024 {
 		why = why[:1024]
 	}
 	p.out.Lock()
-	news := p.out.onRefuse(why)
+	changed := p.out.onRefuse(why)
 	p.out.Unlock()
-	if news {
+	if changed {
 		h.log.Error("refused by peer", "peer", p.name, "reason", why)
 	}
 	h.calls.failAll(p.name, fmt.Errorf("%w: %s", ErrRefused, why))
@@ -233,22 +234,22 @@ func (h *Hub) malformed(from string) {
 	}
 }
 
-// once reports true the first time for a peer and a reason.
+// once returns true the first time that it is called for a peer and a reason.
 func (h *Hub) once(peer, reason string) bool {
-	h.turn.Lock()
-	defer h.turn.Unlock()
+	h.dispatch.Lock()
+	defer h.dispatch.Unlock()
 	key := peer + " " + reason
-	if h.turn.odd[key] {
+	if h.dispatch.logged[key] {
 		return false
 	}
-	if len(h.turn.odd) >= maxOdd {
-		clear(h.turn.odd)
+	if len(h.dispatch.logged) >= maxLogged {
+		clear(h.dispatch.logged)
 	}
-	h.turn.odd[key] = true
+	h.dispatch.logged[key] = true
 	return true
 }
 
-// inSink passes on what comes from one peer, under the turn.
+// inSink forwards the events of one peer's incoming state machine to the Handler. It runs under Hub.dispatch.
 type inSink struct {
 	h *Hub
 	p *peer
@@ -258,10 +259,10 @@ func (i *inSink) onSession(s Session) {
 	p := i.p
 	p.acks.Lock()
 	p.acks.session, p.acks.delivered, p.acks.applied = s, 0, 0
-	p.acks.dirty, p.acks.since, p.acks.owed = true, 0, nil
-	p.settleDebts()
+	p.acks.dirty, p.acks.since, p.acks.backlog = true, 0, nil
+	p.trimBacklog()
 	p.acks.Unlock()
-	signal(i.h.hurry) // the sender waits for a stamp
+	signal(i.h.wakeUrgent) // send the first acknowledgement soon, because the sender needs a new stamp
 	p.live.Store(&liveSession{session: s})
 	i.h.log.Info("session of a peer", "session", s)
 	i.h.handler.OnSession(s)
@@ -271,7 +272,7 @@ func (i *inSink) onFrame(s Session, n uint64, payload []byte) {
 	p := i.p
 	p.acks.Lock()
 	p.acks.delivered = n
-	p.acks.fresh += int64(len(payload))
+	p.acks.newBytes += int64(len(payload))
 	if i.h.cfg.broken.earlyAck {
 		p.acks.applied, p.acks.dirty = n, true
 	}

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// Routing messages are requests and responses with the call ID 0, which no call has. A node
-// without relaying answers such a request with ErrMethod, which counts as a reply to a probe.
+// Routing messages are requests and responses with the RPC ID 0, which no RPC uses. A node that does not
+// support relaying responds to such a request with ErrMethod, which counts as a reply to a probe.
 const (
 	methodProbe   = "link.probe"   // no body
 	methodRelay   = "link.relay"   // destination | message
@@ -14,33 +14,33 @@ const (
 )
 
 const (
-	// relayCandidates bounds the peers that one round of probes goes through.
+	// relayCandidates limits the peers that one round of probes tries as relays.
 	relayCandidates = 3
-	// quickRounds follow each other after a Heartbeat, later rounds after Idle.
+	// The first quickRounds rounds of probes are one Heartbeat apart. Later rounds are one Idle apart.
 	quickRounds = 4
 )
 
-// route is the path to one peer. Apart from the atomics, it is guarded by Hub.turn.
+// route is the path to one peer. Apart from the atomics, it is guarded by Hub.dispatch.
 type route struct {
 	via   atomic.Pointer[peer] // the relay; nil = direct
 	heard atomic.Int64         // clock: the last direct message
 
-	rounds    int   // of probes since the direct path became suspect; 0 = it is not
-	suspected clock // when that was
-	nextRound clock
+	rounds    int   // rounds of probes since the direct path became suspect; 0 = not suspect
+	suspected clock // when it became suspect
+	nextRound clock // when the next round is due
 	direct    clock // the last direct reply; 0 = never
 	relayed   clock // the last reply through via
 }
 
-// isRouting reports whether the body of a request or response has the call ID 0.
+// isRouting reports whether the body of a request or response has the RPC ID 0.
 func isRouting(body []byte) bool {
 	return len(body) >= 16 && binary.LittleEndian.Uint64(body[8:]) == 0
 }
 
-// missedBeat is a silence that a healthy peer, which speaks once in Idle, does not cause.
-func (c *Config) missedBeat() clock { return c.Idle * 3 / 2 }
+// suspectAfter is how long a path may be quiet before it is probed. A healthy peer sends once per Idle.
+func (c *Config) suspectAfter() clock { return c.Idle * 3 / 2 }
 
-// routing begins a routing request.
+// routing returns the header of a routing request.
 func (h *Hub) routing(method string) []byte {
 	return request{boot: h.cfg.Boot, method: method}.append(make([]byte, 0, 96), h.tag)
 }
@@ -62,8 +62,8 @@ func (h *Hub) transmit(to, via *peer, parts ...[]byte) bool {
 // tickRoute probes a suspect path, and returns when the next round is due.
 func (h *Hub) tickRoute(p *peer, now clock) (due clock) {
 	r := &p.route
-	if r.rounds == 0 && now-clock(r.heard.Load()) <= h.cfg.missedBeat() {
-		return awake
+	if r.rounds == 0 && now-clock(r.heard.Load()) <= h.cfg.suspectAfter() {
+		return farFuture
 	}
 	if r.rounds == 0 || now >= r.nextRound {
 		h.probe(p, now)
@@ -88,7 +88,7 @@ func (h *Hub) probe(p *peer, now clock) {
 	if via != nil {
 		h.transmit(p, via, probe)
 		switch age := now - r.relayed; {
-		case age <= h.cfg.missedBeat():
+		case age <= h.cfg.suspectAfter():
 			return
 		case age > h.cfg.Timeout:
 			h.log.Warn("peer is no longer reachable through a relay", "peer", p.name, "relay", via.name)
@@ -114,7 +114,7 @@ func (h *Hub) onRouting(p, via *peer, body []byte) error {
 		h.onProbe(p, via, m.boot)
 		return nil
 	}
-	r := reader{b: m.body}
+	r := decoder{b: m.body}
 	name := string(r.short())
 	switch {
 	case r.bad || via != nil: // a message is relayed once at most
@@ -129,17 +129,17 @@ func (h *Hub) onRouting(p, via *peer, body []byte) error {
 	return nil
 }
 
-// onProbe replies on the path of the probe. A relayed probe means that the peer gets no direct
-// reply, which is the only sign of a cut in the direction from this node to the peer.
+// onProbe replies on the path of the probe. A relayed probe means that the peer gets no direct reply. That is
+// the only sign that the direction from this node to the peer has failed, so onProbe starts probing too.
 func (h *Hub) onProbe(p, via *peer, boot uint64) {
 	h.transmit(p, via, response{boot: boot}.append(nil, h.tag))
 	if via == nil {
 		return
 	}
-	h.turn.Lock()
-	defer h.turn.Unlock()
+	h.dispatch.Lock()
+	defer h.dispatch.Unlock()
 	// On a slow network, two nodes would otherwise restart each other's probing forever.
-	if r, now := &p.route, h.now(); r.rounds == 0 && (r.direct == 0 || now-r.direct > h.cfg.missedBeat()) {
+	if r, now := &p.route, h.now(); r.rounds == 0 && (r.direct == 0 || now-r.direct > h.cfg.suspectAfter()) {
 		h.probe(p, now)
 		h.tickSoon()
 	}
@@ -147,8 +147,8 @@ func (h *Hub) onProbe(p, via *peer, boot uint64) {
 
 // onProbeReply adopts a path that has carried a round trip. The direct one always wins.
 func (h *Hub) onProbeReply(p, via *peer) {
-	h.turn.Lock()
-	defer h.turn.Unlock()
+	h.dispatch.Lock()
+	defer h.dispatch.Unlock()
 	r, now := &p.route, h.now()
 	switch current := r.via.Load(); {
 	case via == nil:
@@ -159,7 +159,7 @@ func (h *Hub) onProbeReply(p, via *peer) {
 	case r.rounds == 0:
 	case via == current:
 		r.relayed = now
-	case current == nil || now-r.relayed > h.cfg.missedBeat():
+	case current == nil || now-r.relayed > h.cfg.suspectAfter():
 		h.log.Warn("peer is not directly reachable: using a relay", "peer", p.name, "relay", via.name)
 		r.via.Store(via)
 		r.relayed = now
@@ -177,7 +177,7 @@ func (h *Hub) Relay(name string) string {
 }
 
 // state reports whether the direct path has failed, and the name of the relay, if any.
-func (r *route) state(cfg *Config, now clock) (cut bool, relay string) {
+func (r *route) state(cfg *Config, now clock) (failed bool, relay string) {
 	if via := r.via.Load(); via != nil {
 		return true, via.name
 	}

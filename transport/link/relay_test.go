@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// With production timing, a cut in one or both directions costs no session and no silence.
+// With production timing, a network partition in one or both directions neither ends nor silences a session.
 func TestRelay(t *testing.T) {
 	for _, both := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -24,8 +24,8 @@ func TestRelay(t *testing.T) {
 					t.Fatalf("%s: %v", when, err)
 				}
 				time.Sleep(2500 * time.Millisecond)
-				if who, err := a.Call(t.Context(), "b", "who", nil); err != nil || string(who) != "a" {
-					t.Errorf("%s: the call came from %q: %v", when, who, err)
+				if caller, err := a.Call(t.Context(), "b", "who", nil); err != nil || string(caller) != "a" {
+					t.Errorf("%s: the call came from %q: %v", when, caller, err)
 				}
 				out, in := a.PeerStats()["b"], b.PeerStats()["a"]
 				if out.Acked != out.Last || in.Silences+out.Silences > 0 || out.Cut != relayed || (a.Relay("b") != "") != relayed {
@@ -53,7 +53,7 @@ func TestRelay(t *testing.T) {
 			if st := b.PeerStats()["a"]; !st.Cut || st.Relay != "" || st.Current {
 				t.Errorf("without any path: %+v", st)
 			}
-			if bad := f.j.failures(); bad != nil {
+			if bad := f.chk.failures(); bad != nil {
 				t.Error(lines(bad))
 			}
 		})

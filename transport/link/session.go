@@ -2,50 +2,50 @@ package link
 
 import "fmt"
 
-// Session names one run of numbered frames from a sender to a receiver. A new boot
-// id on either side makes a new one, and so does the loss of an old one. Numbers of
-// frames start at 1 in each. Sessions are compared with ==.
+// Session identifies one sequence of numbered frames from a sender to a receiver. A restart of either side, or
+// the loss of a session, leads to a new one. Frame numbers start at 1 in each session. Sessions are comparable
+// with ==.
 type Session struct {
-	Peer         string // the other side: the sender of an incoming one, the receiver of an outgoing one
+	Peer         string // the other node: the sender of an incoming session, the receiver of an outgoing one
 	SenderBoot   uint64
 	ReceiverBoot uint64
-	// Number is given by the receiver, and rises with every session that it grants in
-	// this boot: so of two sessions between the same two boots it is known which came
-	// later, whatever the network does to the order of messages.
+	// Number is assigned by the receiver and increases with every session that its process grants. It orders
+	// the sessions between two processes, even if the network reorders their messages.
 	Number uint64
 }
 
-// String is for logs.
+// String formats the session for logs.
 func (s Session) String() string {
 	return fmt.Sprintf("%s#%d(%x>%x)", s.Peer, s.Number, s.SenderBoot, s.ReceiverBoot)
 }
 
-// Handler gets what happens on all links of a hub, one call at a time. It must not
-// wait: what comes from other peers waits with it. It may call Send and Ack, and
-// must not call Call.
+// Handler receives the events of all links of a hub, one call at a time. Its methods must not block, because
+// that delays the messages of all peers. They may call Hub.Send and Hub.Ack, but not Hub.Call or
+// Hub.PeerStats.
 type Handler interface {
-	// OnSession: the peer sends to us in a new session. What an older session of this
-	// peer carried is over; nothing of it comes any more.
+	// OnSession announces a new incoming session. Earlier sessions from that peer have ended and deliver no
+	// further frames.
 	OnSession(s Session)
-	// OnFrame: the next frame of a session, exactly once and in order. payload is valid
-	// until it returns. The frame is acknowledged by Hub.Ack, when it has been applied.
+	// OnFrame delivers the next frame of a session, exactly once and in order. payload is valid only during the
+	// call. The application calls Hub.Ack once it has applied the frame.
 	OnFrame(s Session, n uint64, payload []byte)
-	// OnSilence: there is no fresh proof that the sender still counts on us. It may
-	// acknowledge operations without us, so what the session carries is not current.
+	// OnSilence reports that an incoming session is no longer current. The sender may acknowledge operations
+	// without this node, so the session's data may be outdated.
 	OnSilence(s Session)
-	// OnResume: it is again, since every frame that the sender had accepted when it gave
-	// fresh proof has been handed to OnFrame.
+	// OnResume reports that a silent session is current again. The sender has echoed a fresh stamp, and every
+	// frame that it had accepted by then has been passed to OnFrame.
 	OnResume(s Session)
 
-	// OnPeer: an outgoing session stands and can be sent to; or it is over, and what it
-	// has not acknowledged will never be.
+	// OnPeer reports that an outgoing session is ready for Send (up), or that it has ended. The unacknowledged
+	// frames of an ended session are never acknowledged.
 	OnPeer(s Session, up bool)
-	// OnAck: the receiver has applied every frame up to n.
+	// OnAck reports that the receiver has applied all frames up to n.
 	OnAck(s Session, n uint64)
-	// OnLapse(true): the receiver of an outgoing session, which may be over, now
-	// certainly had its OnSilence, so operations may be acknowledged without it. It is
-	// called once for each session that ends, and for one that does not when nothing is
-	// heard of the receiver. OnLapse(false): the receiver is about to become current
-	// again; from this call on nothing may be acknowledged without it.
+	// OnLapse with lapsed true reports that the receiver of an outgoing session is certain not to be current, so
+	// operations may be acknowledged without it. A session lapses when its receiver stops responding. Every
+	// ended session lapses, unless it had lapsed before it ended.
+	//
+	// OnLapse with lapsed false reports that the receiver is about to become current again. From this call on,
+	// nothing may be acknowledged without it.
 	OnLapse(s Session, lapsed bool)
 }

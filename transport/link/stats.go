@@ -2,75 +2,74 @@ package link
 
 import "time"
 
-// PeerStats is what is known of one peer. Counters rise from the start of the hub,
-// or from when the peer was named again.
+// PeerStats describes the links to and from one peer. Counters start at zero when the peer is added.
 type PeerStats struct {
 	Peer string
 
-	// Cut: the direct path does not work. Relay is the node that forwards instead, if there is one.
+	// Cut is true if the direct path has failed. Relay is the node that forwards messages instead, if any.
 	Cut   bool
 	Relay string
 
-	// Outgoing. Up: a session stands. Retained and InFlight are bytes of payload and
-	// overhead that wait for acknowledgement, and those of them that are sent.
+	// The outgoing direction. Up is true if a session is established. Retained is the size of the unacknowledged
+	// frames in bytes, including overhead. InFlight is the payload bytes of those that have been transmitted.
 	Session            Session
 	Up, Lapsed         bool
-	Refused            string // why the peer refuses us
-	Last, Sent, Acked  uint64 // frame numbers
+	Refused            string // the reason that the peer gave for refusing this node
+	Last, Sent, Acked  uint64 // latest frame accepted, transmitted and acknowledged
 	Retained, InFlight int64
-	Oldest             time.Duration // age of the oldest frame that is not acknowledged
+	Oldest             time.Duration // age of the oldest unacknowledged frame
 	FramesOut          uint64
-	BytesOut           uint64 // of payload, without repetitions
-	MessagesOut        uint64 // with frames or as heartbeats
-	WireOut            uint64 // bytes of all messages but calls: headers, acknowledgements, heartbeats and repetitions included
-	CallsOut           uint64 // bytes of calls and answers
-	Resent             uint64
+	BytesOut           uint64 // payload bytes, without resends
+	MessagesOut        uint64 // messages with frames, and heartbeats
+	WireOut            uint64 // bytes of all session messages, including headers, acknowledgements, heartbeats and resends
+	CallsOut           uint64 // bytes of RPC messages
+	Resent             uint64 // frames
 	SessionsOut        uint64
-	Lost               uint64 // sessions
+	Lost               uint64 // sessions that ended
 
-	// Incoming.
+	// The incoming direction.
 	Incoming   Session
 	Current    bool
-	Received   uint64 // frame numbers
-	Applied    uint64
-	Early      int   // frames that wait for a missing one
-	EarlyBytes int64 // of them
+	Received   uint64 // latest frame delivered
+	Applied    uint64 // latest frame applied
+	Early      int    // frames buffered behind a missing one
+	EarlyBytes int64  // their payload bytes
 	FramesIn   uint64
 	BytesIn    uint64
 	Duplicates uint64
-	Asks       uint64 // for missing frames
-	Unknown    uint64 // messages of sessions that are over
+	Asks       uint64 // requests for missing frames
+	Unknown    uint64 // messages of sessions that have ended or were never granted
 	SessionsIn uint64
 	Silences   uint64
-	Serving    int64 // calls
+	Serving    int64 // RPCs being served
 }
 
-// Stats counts what has no peer.
+// Stats holds the counters that are not specific to a peer.
 type Stats struct {
-	Strangers uint64 // messages of nodes that are no peers
-	Refused   uint64 // messages of other clusters and versions
+	Strangers uint64 // messages from unknown peers
+	Refused   uint64 // messages from other clusters or protocol versions
 	Malformed uint64
-	Calls     uint64 // made
-	Served    uint64
-	Late      uint64 // answers to calls that had ended
-	Busy      uint64 // calls that were turned away
+	Calls     uint64 // RPCs made
+	Served    uint64 // RPCs served
+	Late      uint64 // responses to RPCs that had already ended
+	Busy      uint64 // RPCs rejected with ErrBusy
 	Relayed   uint64 // bytes forwarded between other nodes
 }
 
-// Stats returns counters of the hub.
+// Stats returns the hub's counters.
 func (h *Hub) Stats() Stats {
 	return Stats{
-		Strangers: h.count.strangers.Load(), Refused: h.count.refused.Load(), Malformed: h.count.malformed.Load(),
+		Strangers: h.count.unknownPeers.Load(), Refused: h.count.refused.Load(), Malformed: h.count.malformed.Load(),
 		Calls: h.calls.made.Load(), Served: h.calls.served.Load(), Late: h.calls.late.Load(), Busy: h.calls.busy.Load(),
 		Relayed: h.count.relayed.Load(),
 	}
 }
 
-// PeerStats returns what is known of every peer, by name. It waits for the handler,
-// and must not be called from it.
+// PeerStats returns the state of every peer, by name. It waits for a running Handler call, so it must not be
+// called from the Handler.
 func (h *Hub) PeerStats() map[string]PeerStats {
-	h.turn.Lock()
-	defer h.turn.Unlock()
+	h.dispatch.Lock()
+	defer h.dispatch.Unlock()
 	now := h.now()
 	all := map[string]PeerStats{}
 	for name, p := range *h.peers.Load() {
@@ -79,7 +78,7 @@ func (h *Hub) PeerStats() map[string]PeerStats {
 			Peer:     name,
 			Incoming: in.session, Current: now <= in.currentUntil(), Received: in.received,
 			Early: len(in.early), EarlyBytes: in.earlyBytes,
-			FramesIn: in.count.frames, BytesIn: in.count.bytes, Duplicates: in.count.duplicates, Asks: in.count.asks,
+			FramesIn: in.count.frames, BytesIn: in.count.bytes, Duplicates: in.count.duplicates, Asks: in.count.resendRequests,
 			Unknown: in.count.unknown, SessionsIn: in.count.sessions, Silences: in.count.silences,
 			Serving: p.serving.Load(),
 		}

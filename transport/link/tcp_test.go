@@ -14,10 +14,10 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmtp"
 )
 
-// TestOverSockets: the same judge over real sockets, with a restart of each side.
+// TestOverSockets runs the checker over real sockets, and restarts each node once.
 func TestOverSockets(t *testing.T) {
 	net := zmtp.Network{}
-	j := newJudge(t)
+	chk := newChecker(t)
 	var boots uint64
 	endpoints := map[string]string{}
 	nodes := make([]*testNode, 3)
@@ -26,7 +26,7 @@ func TestOverSockets(t *testing.T) {
 		name := string(rune('a' + i))
 		cfg := testConfig(name, boots, bind)
 		cfg.Window, cfg.Retention, cfg.MaxPayload = 200_000, 20<<20, 1<<20
-		nodes[i] = startNode(j, net, cfg, nil)
+		nodes[i] = startNode(chk, net, cfg, nil)
 		endpoint, err := nodes[i].Listen()
 		if err != nil {
 			t.Fatal(err)
@@ -81,11 +81,11 @@ func TestOverSockets(t *testing.T) {
 	sessions := burst(nil)
 	for i := range nodes {
 		nodes[i].stop()
-		start(i, endpoints[nodes[i].name]) // the same address at once
+		start(i, endpoints[nodes[i].name]) // rebind the same address immediately
 		connect()
 		for pair := range sessions {
 			if pair[0] != nodes[i].name && pair[1] != nodes[i].name {
-				delete(sessions, pair) // goes on
+				delete(sessions, pair) // this session continues
 			}
 		}
 		sessions = burst(sessions)
@@ -104,15 +104,15 @@ func TestOverSockets(t *testing.T) {
 	if _, err := nodes[0].Call(t.Context(), "b", "nothing", nil); !errors.Is(err, ErrMethod) {
 		t.Errorf("unknown method: %v", err)
 	}
-	if bad := j.failures(); bad != nil {
+	if bad := chk.failures(); bad != nil {
 		t.Error(lines(bad))
 	}
-	if j.mu.total.frames != 4*6*300 {
-		t.Errorf("%d frames were delivered, want %d", j.mu.total.frames, 4*6*300)
+	if chk.mu.total.frames != 4*6*300 {
+		t.Errorf("%d frames were delivered, want %d", chk.mu.total.frames, 4*6*300)
 	}
 }
 
-// cpu is the CPU time of the process.
+// cpu returns the CPU time that the process has used.
 func cpu() time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
@@ -121,7 +121,7 @@ func cpu() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// benchUser acknowledges what it gets and counts what is acknowledged.
+// benchUser is a Handler that acknowledges each frame immediately and publishes the latest acknowledgement.
 type benchUser struct {
 	hub   *Hub
 	up    chan Session
@@ -146,7 +146,7 @@ func (u *benchUser) OnAck(_ Session, n uint64) {
 	u.acked <- n
 }
 
-// benchPair are two hubs on real sockets of the loopback.
+// benchPair returns two hubs that are connected over loopback sockets.
 func benchPair(b *testing.B) (from, to *benchUser, s Session) {
 	net := zmtp.Network{}
 	users := make([]*benchUser, 2)
@@ -180,8 +180,8 @@ func benchPair(b *testing.B) (from, to *benchUser, s Session) {
 	return users[0], users[1], <-users[0].up
 }
 
-// BenchmarkFrames sends over real sockets of the loopback, both ends in this
-// process. cpu-us/frame and cpu-ms/MiB are the CPU time of all threads of both ends.
+// BenchmarkFrames sends frames over loopback sockets, with both ends in this process. cpu-us/frame and
+// cpu-ms/MiB count the CPU time of all threads of both ends.
 func BenchmarkFrames(b *testing.B) {
 	for _, size := range []int{100, 4 << 10, 64 << 10} {
 		b.Run(fmt.Sprint(size, "B"), func(b *testing.B) {
@@ -220,8 +220,8 @@ func BenchmarkFrames(b *testing.B) {
 	}
 }
 
-// BenchmarkCall is calls of both sizes of a read, both ends in this process: one at a
-// time, where every step wakes a thread, and many, where they share their wakeups.
+// BenchmarkCall measures RPCs with the request and response sizes of a read, with both ends in this process.
+// With one caller, every step wakes a thread. Concurrent callers share the wake-ups.
 func BenchmarkCall(b *testing.B) {
 	for name, callers := range map[string]int{"callers=1": 1, "callers=32": 32, "callers=1/quick": 1} {
 		b.Run(name, func(b *testing.B) {

@@ -2,11 +2,11 @@ package link
 
 import "slices"
 
-// tick looks after all links, and tells what they have to tell. It returns when that is
-// due again if nothing happens until then.
+// tick handles the timeouts of all links, stops removed peers and delivers the resulting events. It returns
+// when the next tick is due if nothing else happens.
 func (h *Hub) tick() (next clock) {
-	h.turn.Lock()
-	defer h.turn.Unlock()
+	h.dispatch.Lock()
+	defer h.dispatch.Unlock()
 	h.mu.Lock()
 	removed := h.mu.removed
 	h.mu.removed = nil
@@ -18,7 +18,7 @@ func (h *Hub) tick() (next clock) {
 		p.out.tick(now, p.tx)
 		next = min(next, p.out.due(now))
 		refused := p.out.refused != ""
-		h.tell(p)
+		h.deliverEvents(p)
 		p.in.tick(now)
 		if until := p.in.currentUntil(); until != 0 {
 			next = min(next, until)
@@ -31,38 +31,38 @@ func (h *Hub) tick() (next clock) {
 	for _, p := range removed {
 		p.out.Lock()
 		p.out.stop(now)
-		h.tell(p)
+		h.deliverEvents(p)
 		p.in.gone()
 		p.live.Store(nil)
 	}
-	h.turn.leaving = append(h.turn.leaving, removed...)
-	h.turn.leaving = slices.DeleteFunc(h.turn.leaving, func(p *peer) bool {
+	h.dispatch.leaving = append(h.dispatch.leaving, removed...)
+	h.dispatch.leaving = slices.DeleteFunc(h.dispatch.leaving, func(p *peer) bool {
 		p.out.Lock()
-		p.out.tick(now, p.tx) // an idle one sends nothing
-		done := len(p.out.fading) == 0
-		h.tell(p)
+		p.out.tick(now, p.tx) // a stopped machine sends nothing; this only reports lapses
+		done := len(p.out.lapsing) == 0
+		h.deliverEvents(p)
 		return done
 	})
-	if len(h.turn.leaving) > 0 {
+	if len(h.dispatch.leaving) > 0 {
 		return now
 	}
 	return next
 }
 
-// tell passes on the events of an outgoing machine. It is called with its lock and
-// gives that back.
-func (h *Hub) tell(p *peer) {
-	h.turn.events = append(h.turn.events[:0], p.out.events...)
+// deliverEvents passes the events of p's outgoing state machine to the Handler. The caller holds h.dispatch and
+// p.out. deliverEvents unlocks p.out before it calls the Handler.
+func (h *Hub) deliverEvents(p *peer) {
+	h.dispatch.events = append(h.dispatch.events[:0], p.out.events...)
 	p.out.events = p.out.events[:0]
 	p.out.Unlock()
-	for _, e := range h.turn.events {
+	for _, e := range h.dispatch.events {
 		switch e.kind {
 		case outPeerUp:
 			h.log.Info("session opened", "session", e.session)
 			h.handler.OnPeer(e.session, true)
 		case outPeerDown:
 			h.log.Warn("session lost", "session", e.session)
-			h.tickSoon() // to open another
+			h.tickSoon() // to open a new session
 			h.handler.OnPeer(e.session, false)
 		case outAck:
 			h.handler.OnAck(e.session, e.n)
@@ -74,16 +74,17 @@ func (h *Hub) tell(p *peer) {
 	}
 }
 
-// publish shows others until when the incoming session is current.
+// publish updates the time until which Hub.Current considers the incoming session current. The caller holds
+// Hub.dispatch.
 func (p *peer) publish() {
 	if l := p.live.Load(); l != nil {
 		l.until.Store(int64(p.in.currentUntil()))
 	}
 }
 
-// flush transmits what waits, and returns when it must be called again at the latest.
+// flush transmits waiting frames and due acknowledgements. It returns when the next acknowledgement is due.
 func (h *Hub) flush() (due clock) {
-	due = awake
+	due = farFuture
 	sent := false
 	h.queued.Store(false)
 	h.urgent.Store(false)
@@ -111,10 +112,10 @@ func (h *Hub) flush() (due clock) {
 	return due
 }
 
-// urgentAck is the share of a window after which an acknowledgement does not wait.
-const urgentAck = 8
+// An acknowledgement skips AckDelay once Window/urgentAckDivisor bytes were delivered since the previous one.
+const urgentAckDivisor = 8
 
-// ackAt is when an acknowledgement must be sent if none rides on frames.
+// ackAt returns when an acknowledgement must be sent alone, unless it piggybacks on frames before then.
 func (p *peer) ackAt(cfg *Config) clock {
 	p.acks.Lock()
 	defer p.acks.Unlock()
@@ -124,8 +125,8 @@ func (p *peer) ackAt(cfg *Config) clock {
 func (p *peer) ackAtLocked(cfg *Config) clock {
 	switch {
 	case p.acks.session.Number == 0:
-		return awake
-	case p.acks.dirty && p.acks.fresh >= cfg.Window/urgentAck:
+		return farFuture
+	case p.acks.dirty && p.acks.newBytes >= cfg.Window/urgentAckDivisor:
 		return p.acks.since
 	case p.acks.dirty:
 		return p.acks.since + cfg.AckDelay
@@ -133,8 +134,8 @@ func (p *peer) ackAtLocked(cfg *Config) clock {
 	return (p.acks.at/cfg.Idle + 1) * cfg.Idle
 }
 
-// dueAck takes the acknowledgement that the peer, in that boot (0 = any), has not been
-// sent yet, or a new stamp when the time for that has come.
+// dueAck returns an acknowledgement and records it as sent, if there is progress to report or a new stamp is
+// due. If boot is not 0, the incoming session must belong to the sender's process with that boot ID.
 func (p *peer) dueAck(cfg *Config, now clock, boot uint64) (ack, bool) {
 	p.acks.Lock()
 	defer p.acks.Unlock()
@@ -142,6 +143,6 @@ func (p *peer) dueAck(cfg *Config, now clock, boot uint64) (ack, bool) {
 	if s.Number == 0 || boot != 0 && boot != s.SenderBoot || !p.acks.dirty && now/cfg.Idle == p.acks.at/cfg.Idle {
 		return ack{}, false
 	}
-	p.acks.dirty, p.acks.at, p.acks.fresh = false, now, 0
+	p.acks.dirty, p.acks.at, p.acks.newBytes = false, now, 0
 	return ack{session: s, stamp: stampAt(now), applied: p.acks.applied}, true
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// version of the protocol, payloads included. Nodes of different versions refuse each other.
+// version is the protocol version, which also covers the payloads. Nodes of different versions refuse each
+// other.
 const version = 4
 
 const (
@@ -31,11 +32,11 @@ const (
 	kindRequest
 	kindResponse
 	kindCancel
-	kindBoth // Data that an acknowledgement of the other direction rides on
+	kindBoth // Data with a piggybacked Ack for the reverse direction
 	kindOver
 )
 
-// errWire: bytes that no hub of this version sends.
+// errWire means that a message is not valid in this protocol version.
 var errWire = errors.New("malformed message")
 
 // appendHeader starts a message.
@@ -44,7 +45,7 @@ func appendHeader(b []byte, k kind, cluster uint32) []byte {
 	return binary.LittleEndian.AppendUint32(b, cluster)
 }
 
-// clusterTag is what every message carries of the cluster's name.
+// clusterTag returns the hash of the cluster's name that every message carries.
 func clusterTag(name string) uint32 { return uint32(xxh3.HashString(name)) }
 
 func appendU64(b []byte, v ...uint64) []byte {
@@ -65,8 +66,9 @@ func appendSession(b []byte, s Session) []byte {
 	return appendNumbers(appendU64(b, s.SenderBoot, s.ReceiverBoot), s.Number)
 }
 
-// appendOver says that a session is over: for good and known to be so, or (of another boot of
-// the receiver) only here.
+// appendOver appends the response to a session that this node does not know. It is Over if the session
+// belongs to this process (boot). Otherwise it is Unknown, because the other process might still be current
+// in the session.
 func appendOver(b []byte, tag uint32, boot uint64, s Session) []byte {
 	k := kindUnknown
 	if s.ReceiverBoot == boot {
@@ -77,31 +79,31 @@ func appendOver(b []byte, tag uint32, boot uint64, s Session) []byte {
 
 // parseSession reads Unknown and Over.
 func parseSession(peer string, body []byte) (Session, error) {
-	r := reader{b: body}
+	r := decoder{b: body}
 	s := r.session(peer)
 	return s, r.done(true)
 }
 
-// numberSize is the length of a number of appendNumbers.
+// numberSize returns the length of v as a varint.
 func numberSize(v uint64) int { return (bits.Len64(v|1) + 6) / 7 }
 
-// stampUnit is what stamps count. They are rounded down, so a receiver is current for
-// less time than it might be, and never for more.
+// stampUnit is the resolution of stamps. Stamps are rounded down, which can only shorten the time for which a
+// receiver is current.
 const stampUnit = time.Millisecond
 
-// stampAt is the stamp of a moment; it never is 0.
+// stampAt returns the stamp for a clock time. It is never 0.
 func stampAt(now clock) uint64 { return uint64(now/stampUnit) + 1 }
 
-// clockOf is the earliest moment with that stamp, which must not be 0 or of the future.
+// clockOf returns the earliest clock time with the given stamp, which must be nonzero and not in the future.
 func clockOf(stamp uint64) clock { return clock(stamp-1) * stampUnit }
 
-// reader takes a message apart. After a short read it stays bad and gives zeros.
-type reader struct {
+// decoder reads the fields of a message. After a short read, bad stays true and all reads return zero values.
+type decoder struct {
 	b   []byte
 	bad bool
 }
 
-func (r *reader) u64() uint64 {
+func (r *decoder) u64() uint64 {
 	if len(r.b) < 8 {
 		r.bad, r.b = true, nil
 		return 0
@@ -111,8 +113,8 @@ func (r *reader) u64() uint64 {
 	return v
 }
 
-// number reads what appendNumbers wrote.
-func (r *reader) number() uint64 {
+// number reads a varint.
+func (r *decoder) number() uint64 {
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 {
 		r.bad, r.b = true, nil
@@ -122,7 +124,7 @@ func (r *reader) number() uint64 {
 	return v
 }
 
-func (r *reader) bytes(n int) []byte {
+func (r *decoder) bytes(n int) []byte {
 	if n < 0 || n > len(r.b) {
 		r.bad, r.b = true, nil
 		return nil
@@ -132,8 +134,8 @@ func (r *reader) bytes(n int) []byte {
 	return v
 }
 
-// short is a text with its length in one byte.
-func (r *reader) short() []byte {
+// short reads a string with a one-byte length prefix.
+func (r *decoder) short() []byte {
 	n := r.bytes(1)
 	if n == nil {
 		return nil
@@ -146,11 +148,11 @@ func appendShort(b []byte, s string) []byte {
 	return append(append(b, byte(len(s))), s...)
 }
 
-func (r *reader) session(peer string) Session {
+func (r *decoder) session(peer string) Session {
 	return Session{Peer: peer, SenderBoot: r.u64(), ReceiverBoot: r.u64(), Number: r.number()}
 }
 
-// open asks for a session. opening counts the attempts of the sender's boot.
+// open requests a session. opening is the number of the attempt within the sender's process.
 type open struct {
 	boot, opening uint64
 	cluster       string
@@ -162,13 +164,13 @@ func (m open) append(b []byte, tag uint32) []byte {
 }
 
 func parseOpen(body []byte) (m open, err error) {
-	r := reader{b: body}
+	r := decoder{b: body}
 	m = open{boot: r.u64(), opening: r.u64(), cluster: string(r.b)}
 	return m, r.done(false)
 }
 
-// done reports a message that was too short, or with whole set, too long.
-func (r *reader) done(whole bool) error {
+// done returns errWire if the message was too short, or if whole is true and bytes remain.
+func (r *decoder) done(whole bool) error {
 	if r.bad || whole && len(r.b) > 0 {
 		return errWire
 	}
@@ -189,19 +191,19 @@ func (m accept) append(b []byte, tag uint32) []byte {
 }
 
 func parseAccept(peer string, body []byte) (m accept, err error) {
-	r := reader{b: body}
+	r := decoder{b: body}
 	m = accept{session: r.session(peer), opening: r.u64(), stamp: r.u64(), window: r.u64()}
 	return m, r.done(true)
 }
 
-// data carries frames first, first+1, ...; without any it is a heartbeat, and first
-// is the number that will be sent next.
+// data carries the frames first, first+1 and so on. Without frames it is a heartbeat, and first is the number
+// of the next frame to be transmitted.
 type data struct {
 	session Session
-	echo    uint64 // the newest stamp of the receiver
-	last    uint64 // of the frames that the sender has accepted
+	echo    uint64 // the newest stamp from the receiver
+	last    uint64 // the latest frame that the sender has accepted, transmitted or not
 	first   uint64
-	frames  []byte // of them: length, payload, ...
+	frames  []byte // encoded frames: length, payload, ...
 }
 
 func (m data) append(b []byte, tag uint32) []byte {
@@ -213,21 +215,21 @@ func (m data) appendBody(b []byte) []byte {
 	return appendNumbers(b, m.echo, m.first, m.last-(m.first-1))
 }
 
-// appendBoth is append with an acknowledgement of a session between the same two boots
-// in the other direction.
+// appendBoth is like append, and adds an acknowledgement for the reverse session between the same two
+// processes.
 func (m data) appendBoth(b []byte, tag uint32, a ack) []byte {
 	b = appendSession(appendHeader(b, kindBoth, tag), m.session)
 	return m.appendBody(a.appendBody(appendNumbers(b, a.session.Number)))
 }
 
-// parseData checks all lengths, so that a message is taken whole or not at all.
+// parseData validates all frame lengths, so that a message is processed completely or not at all.
 func parseData(peer string, body []byte) (m data, err error) {
-	r := reader{b: body}
+	r := decoder{b: body}
 	m.session = r.session(peer)
 	return m, m.parseBody(&r)
 }
 
-func (m *data) parseBody(r *reader) error {
+func (m *data) parseBody(r *decoder) error {
 	m.echo, m.first = r.number(), r.number()
 	m.last = m.first - 1 + r.number()
 	m.frames = r.b
@@ -241,7 +243,7 @@ func (m *data) parseBody(r *reader) error {
 }
 
 func parseBoth(peer string, body []byte) (m data, a ack, err error) {
-	r := reader{b: body}
+	r := decoder{b: body}
 	m.session = r.session(peer)
 	a.session = Session{Peer: peer, SenderBoot: m.session.ReceiverBoot, ReceiverBoot: m.session.SenderBoot, Number: r.number()}
 	if err := a.parseBody(&r); err != nil {
@@ -250,7 +252,7 @@ func parseBoth(peer string, body []byte) (m data, a ack, err error) {
 	return m, a, m.parseBody(&r)
 }
 
-// next takes a frame off the message.
+// next removes and returns the message's next frame.
 func (m *data) next() (payload []byte, ok bool) {
 	if len(m.frames) == 0 {
 		return nil, false
@@ -262,8 +264,7 @@ func (m *data) next() (payload []byte, ok bool) {
 	return payload, true
 }
 
-// ack says what is applied, and asks for what is missing: the frames from to
-// before to.
+// ack reports the latest applied frame and requests the missing frames from..to-1.
 type ack struct {
 	session  Session
 	stamp    uint64
@@ -280,7 +281,7 @@ func (m ack) appendBody(b []byte) []byte {
 }
 
 func parseAck(peer string, body []byte) (m ack, err error) {
-	r := reader{b: body}
+	r := decoder{b: body}
 	m.session = r.session(peer)
 	if err := m.parseBody(&r); err != nil {
 		return m, err
@@ -288,7 +289,7 @@ func parseAck(peer string, body []byte) (m ack, err error) {
 	return m, r.done(true)
 }
 
-func (m *ack) parseBody(r *reader) error {
+func (m *ack) parseBody(r *decoder) error {
 	m.stamp, m.applied, m.from = r.number(), r.number(), r.number()
 	m.to = m.from + r.number()
 	if m.to < m.from {
@@ -297,13 +298,12 @@ func (m *ack) parseBody(r *reader) error {
 	return r.done(false)
 }
 
-// refusal is understood by all versions, so its layout never changes.
+// appendRefusal appends a Refuse message. All versions must understand it, so its layout never changes.
 func appendRefusal(b []byte, tag uint32, why string) []byte {
 	return append(appendHeader(b, kindRefuse, tag), why[:min(len(why), 1024)]...)
 }
 
-// request is one call. Its time is what was left of it when it was sent, so that
-// clocks need not agree.
+// request starts an RPC. timeout is the time remaining when it was sent, so the clocks need not agree.
 type request struct {
 	boot, id uint64
 	timeout  time.Duration
@@ -317,17 +317,17 @@ func (m request) append(b []byte, tag uint32) []byte {
 }
 
 func parseRequest(body []byte) (m request, err error) {
-	r := reader{b: body}
+	r := decoder{b: body}
 	m = request{boot: r.u64(), id: r.u64(), timeout: time.Duration(r.u64()), method: string(r.short()), body: r.b}
 	return m, r.done(false)
 }
 
-// response answers a call: a body, or an error with its code.
+// response carries the outcome of an RPC: a body, or an error with its code.
 type response struct {
 	boot, id uint64
 	failed   bool
 	code     string
-	body     []byte // or the text of the error
+	body     []byte // the error text if failed is true
 }
 
 func (m response) append(b []byte, tag uint32) []byte {
@@ -339,7 +339,7 @@ func (m response) append(b []byte, tag uint32) []byte {
 }
 
 func parseResponse(body []byte) (m response, err error) {
-	r := reader{b: body}
+	r := decoder{b: body}
 	m = response{boot: r.u64(), id: r.u64()}
 	if f := r.bytes(1); f != nil && f[0] != 0 {
 		m.failed, m.code = true, string(r.short())
