@@ -1,12 +1,16 @@
-// Package transport moves bytes: the sockets that engines publish on, and the mesh
-// of the nodes. It knows no trees and no placement.
+// Package transport defines the interfaces for moving bytes: the sockets that engines publish on, and the mesh
+// between nodes. It has no knowledge of the index or of placement. Its subpackages are:
 //
-//	transport/engine          what the bytes of an engine's batch mean
-//	transport/zmq             engines' sockets: thousands of connections on a few loops
-//	transport/zmtp            the mesh of the nodes, in the protocol of ZeroMQ
-//	transport/memory          the twin of both: same interfaces, no sockets, virtual time
-//	transport/transporttest   the contract that both pass, as a test suite
+//	transport/engine          the formats of engine batches
+//	transport/zmq             engine sockets: thousands of connections on a few loops
+//	transport/zmtp            the mesh between nodes, using ZeroMQ's wire protocol
+//	transport/memory          in-memory fakes of both, which work with virtual time
+//	transport/link            reliable sessions and RPCs on top of a mesh
+//	transport/transporttest   the contract tests that the real and fake implementations pass
 //
-// One Loop is one goroutine. All that belongs to a stream (socket, replay, timers,
-// decoder, translator) lives on one loop and needs no lock.
+// An engine's message arrives on a socket of a Loop, which passes it to the socket's SubscribeHandler. A
+// message between nodes goes from Mesh.Send to the receiver's MeshConfig.Handler.
+//
+// A Loop is one goroutine. All state of a stream (socket, replay, timers, decoder, translator) belongs to one
+// loop and needs no lock. A Mesh is safe for concurrent use. This package itself has no mutable state.
 package transport

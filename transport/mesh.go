@@ -8,79 +8,76 @@ import (
 	"unicode"
 )
 
-// Limits of a mesh, where its configuration says nothing.
+// Default and fixed limits of a mesh.
 const (
-	// DefaultMeshMessage is MeshConfig.MaxMessage: what the largest dump of a slot may
-	// need in one answer.
+	// DefaultMeshMessage is the default of MeshConfig.MaxMessage. It is sized for the largest dump of a slot in
+	// one response.
 	DefaultMeshMessage = 64 << 20
-	// DefaultMeshQueue is MeshConfig.QueueBytes: a quarter of a second of a 10 Gb/s
-	// link would be 300 MB, so this bounds memory, not stalls; links above resend.
+	// DefaultMeshQueue is the default of MeshConfig.QueueBytes. It bounds memory and is not meant to absorb
+	// stalls: a quarter of a second at 10 Gb/s would take 300 MB. Package link resends dropped frames.
 	DefaultMeshQueue = 16 << 20
-	// MeshQueueMessages is how many messages may wait for one peer.
+	// MeshQueueMessages limits the number of messages queued for one peer.
 	MeshQueueMessages = 16_384
-	// maxNodeName: a name has its length in one byte on the wire.
+	// maxNodeName limits a node's name, in bytes. Its length must fit in one byte on the wire.
 	maxNodeName = 200
 )
 
-// Mesh passes messages between named nodes, and promises little: a message may be
-// lost, and after a reconnection it may come late or twice. What arrives is whole.
-// Package transport/link makes sessions out of that.
+// Mesh delivers messages between named nodes on a best-effort basis. A message may be lost, and after a
+// reconnection it may arrive late or twice. It never arrives in part. Package transport/link builds reliable
+// sessions on top of it.
 //
-// All methods may be called from any goroutine. None waits for a peer.
+// All methods are safe for concurrent use, and none waits for a peer.
 type Mesh interface {
-	// Endpoint is the address in use, with the real port.
+	// Endpoint returns the bound address, with the actual port.
 	Endpoint() string
-	// SetPeer says where a node listens; an empty endpoint forgets it. A bad endpoint
-	// is refused and leaves what was known. Setting the same again changes nothing.
+	// SetPeer sets the endpoint of a node. An empty endpoint removes the node. An invalid endpoint returns an
+	// error and keeps the previous one. Setting the same endpoint again has no effect.
 	SetPeer(name, endpoint string) error
-	// Send sends one message made of the parts one behind the other. The parts are
-	// copied before it returns. It reports false when the message certainly does not
-	// go out: unknown peer, no connection, full queue, too long, closed. True promises
-	// nothing.
+	// Send sends the concatenation of parts as one message. It copies the parts before it returns. It returns
+	// false if the message is dropped: the peer is unknown or not connected, the queue is full, the message is
+	// too long, or the mesh is closed. A result of true does not guarantee delivery.
 	Send(to string, parts ...[]byte) bool
-	// Close returns when the handler is no longer called and the address is free. It
-	// must not be called from the handler.
+	// Close returns once the handler is no longer called and the address is free. It must not be called from
+	// the handler.
 	Close() error
 }
 
 // BatchingMesh is a Mesh that can write several messages to a peer at once.
 type BatchingMesh interface {
 	Mesh
-	// Queue is Send, but the message may wait for Flush or the next Send to the peer. A reply that
-	// the Handler queues for the sender of its message needs no Flush: it leaves once the mesh has
-	// handled the messages that arrived together.
+	// Queue is like Send, but the message may wait for Flush or the next Send to the peer. A reply that the
+	// Handler queues for the sender of its message needs no Flush. It is written once the mesh has handled the
+	// messages that arrived together.
 	Queue(to string, parts ...[]byte) bool
-	// Flush writes what is queued, with one write per peer.
+	// Flush writes the queued messages, with one write per peer.
 	Flush()
 }
 
-// MeshNetwork makes meshes. Packages zmtp and memory have one each.
+// MeshNetwork creates meshes. Packages zmtp and memory implement it.
 type MeshNetwork interface {
 	// NewMesh binds and starts to receive before it returns.
 	NewMesh(cfg MeshConfig) (Mesh, error)
 }
 
-// MeshConfig describes a node's end of a mesh.
+// MeshConfig configures one node's end of a mesh.
 type MeshConfig struct {
-	Name string // of this node, as others call it
+	Name string // the name by which peers address this node
 	Bind string // endpoint to listen on
 	// MaxMessage bounds a message in bytes, in both directions; 0 = DefaultMeshMessage.
 	MaxMessage int64
-	// QueueBytes bounds what waits for one peer, without the buffers of the system;
-	// 0 = DefaultMeshQueue.
+	// QueueBytes limits the bytes queued for one peer, excluding kernel buffers; 0 = DefaultMeshQueue.
 	QueueBytes int64
-	// Handler receives every message, from one goroutine. from is the name that the
-	// sender gives itself. message is valid until it returns. It must not wait: sending
-	// stands still meanwhile.
+	// Handler receives all messages, on one goroutine. from is the name that the sender claims. message is valid
+	// only during the call. Handler must not block, because sending stalls while it runs.
 	Handler func(from string, message []byte)
-	// Logger; nil = slog.Default().
+	// Logger receives the mesh's log; nil = slog.Default().
 	Logger *slog.Logger
 }
 
-// ErrMeshConfig: a mesh cannot be made from this configuration.
+// ErrMeshConfig means that a MeshConfig or a node name is invalid.
 var ErrMeshConfig = errors.New("invalid mesh configuration")
 
-// WithDefaults fills in what is zero.
+// WithDefaults returns c with defaults in place of zero values.
 func (c MeshConfig) WithDefaults() MeshConfig {
 	if c.MaxMessage == 0 {
 		c.MaxMessage = DefaultMeshMessage
@@ -94,8 +91,7 @@ func (c MeshConfig) WithDefaults() MeshConfig {
 	return c
 }
 
-// Validate reports every field that cannot be used. Endpoints are checked by the
-// implementation.
+// Validate returns an error that lists every invalid field, or nil. The implementation validates endpoints.
 func (c MeshConfig) Validate() error {
 	var errs []error
 	bad := func(format string, args ...any) {
@@ -113,7 +109,7 @@ func (c MeshConfig) Validate() error {
 	return errors.Join(errs...)
 }
 
-// CheckNodeName reports a name that no node can have.
+// CheckNodeName returns an error if name is empty, too long, or contains a space or control character.
 func CheckNodeName(name string) error {
 	switch {
 	case name == "":

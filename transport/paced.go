@@ -4,8 +4,8 @@ import "time"
 
 // PacedLoop is a Loop that can read in step with the consumer of its messages.
 type PacedLoop interface {
-	// SetPace has a busy loop read once per period, at the moments of UntilTogether. The loop
-	// calls period before each rest; 0 leaves the rest to the loop. It must run on the loop.
+	// SetPace makes a busy loop read once per period, at the times given by UntilTogether. The loop calls period
+	// before each pause. If period returns 0, the loop chooses the pause. SetPace must run on the loop.
 	SetPace(period func() time.Duration)
 }
 

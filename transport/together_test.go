@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// TestUntilTogether: whoever asks at whatever time is sent to the same moments.
+// From any starting time, UntilTogether leads to the next multiple of the period.
 func TestUntilTogether(t *testing.T) {
 	const every = 7 * time.Second / 3
 	last := time.Unix(1e9, 0)

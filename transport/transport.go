@@ -6,99 +6,94 @@ import (
 	"time"
 )
 
-// Errors of every implementation, wrapped with operation and subject.
+// Errors that all implementations return, wrapped with the operation and its subject.
 var (
-	// ErrEndpoint: the endpoint text cannot be used (syntax, scheme, host, port).
+	// ErrEndpoint means that an endpoint has an invalid syntax, scheme, host or port.
 	ErrEndpoint = errors.New("invalid endpoint")
-	// ErrAddressInUse: another socket is bound to the endpoint.
+	// ErrAddressInUse means that another socket is bound to the endpoint.
 	ErrAddressInUse = errors.New("address in use")
-	// ErrClosed: the loop, network or socket is closed.
+	// ErrClosed means that the loop, network or socket is closed.
 	ErrClosed = errors.New("closed")
 )
 
-// Network makes loops and the engines' side of the sockets. Package zmq has the
-// real one, package memory the twin that runs inside a testing/synctest bubble.
+// Network creates loops and the engine side of sockets. Package zmq implements it with real sockets. Package
+// memory has an in-memory fake that can run inside a testing/synctest bubble.
 type Network interface {
 	// NewLoop returns a loop that has not started. name appears in logs and metrics.
 	NewLoop(name string) (Loop, error)
-	// NewPublisher opens the engine side: a PUB socket and, if asked for, a replay
-	// ROUTER. Safe for use by one goroutine at a time.
+	// NewPublisher opens the engine side of a stream: a PUB socket and, optionally, a ROUTER for replays. Only
+	// one goroutine at a time may use the result.
 	NewPublisher(cfg PublisherConfig) (Publisher, error)
 }
 
-// Loop is one goroutine that owns sockets and runs everything that happens on them:
-// message handlers, connection events, timers and posted functions, one at a
-// time. So whatever is touched only from a loop needs no lock.
+// Loop is one goroutine that owns sockets. It runs their message handlers and connection events, its timers and
+// posted functions, one at a time. State that only one loop accesses therefore needs no lock.
 //
-// Run and Post may be called from any goroutine; all other methods only from a
-// function that runs on the loop.
+// Run, Post and Stats may be called from any goroutine. All other methods must be called on the loop.
 type Loop interface {
-	// Run works until ctx is done, then closes every socket and returns nil. An error
-	// means that it could not start. A loop can be run once.
+	// Run runs the loop until ctx is done, and then closes every socket and returns nil. An error means that the
+	// loop could not start. Run may be called only once.
 	Run(ctx context.Context) error
-	// Post makes fn run on the loop, in the order of the calls. It never blocks
-	// for longer than a lock; once the loop is ending it reports false. A function for
-	// which it reported true runs, even if the loop ends first.
+	// Post schedules fn to run on the loop, in call order. It blocks only for a lock. It returns false once the
+	// loop is stopping. If it returns true, fn runs even if the loop is stopped first.
 	Post(fn func()) bool
 
-	// Subscribe opens a SUB socket. It returns before the connection stands; a
-	// binding socket is bound when it returns (or the error wraps ErrAddressInUse).
+	// Subscribe opens a SUB socket. A connecting socket may not be connected yet when it returns. A binding
+	// socket is bound by then, or the error wraps ErrAddressInUse if the address is taken.
 	Subscribe(cfg SubscribeConfig, h SubscribeHandler) (Socket, error)
 	// OpenReplay opens a DEALER to an engine's replay endpoint.
 	OpenReplay(endpoint string, h ReplayHandler) (ReplaySocket, error)
-	// AfterFunc runs fn on the loop after d. Stop reports whether it was prevented.
+	// AfterFunc runs fn on the loop after d. The Timer's Stop reports whether it prevented the call.
 	AfterFunc(d time.Duration, fn func()) Timer
-	// Now is the loop's clock: virtual in the twin.
+	// Now returns the loop's time, which is virtual inside a synctest bubble.
 	Now() time.Time
-	// Stats returns counters of the loop. Safe from any goroutine.
+	// Stats returns the loop's counters. It is safe for concurrent use.
 	Stats() LoopStats
 }
 
-// Timer can be stopped, from its loop only.
+// Timer is a pending call of Loop.AfterFunc. Stop must be called on its loop.
 type Timer interface{ Stop() bool }
 
-// Socket can be closed, from its loop only. After Close no handler is called.
+// Socket is a socket of a loop. Close must be called on that loop. No handler is called after Close.
 type Socket interface{ Close() }
 
-// MaxFrames is how many frames of a message are handed on; engines send four at most, and a
-// delimiter. The others are dropped.
+// MaxFrames is the number of ZeroMQ frames of a message that are passed to a handler. Further frames are
+// dropped. Engines send at most four, plus a delimiter.
 const MaxFrames = 16
 
 // SubscribeConfig describes one subscription.
 type SubscribeConfig struct {
-	Endpoint string // scheme://address; connects to it, or binds with Bind
-	Bind     bool   // engines push: this side binds and any number of publishers connect
-	Topic    string // byte prefix that messages must have; empty = everything
+	Endpoint string // scheme://address to connect to, or to bind if Bind is set
+	Bind     bool   // push mode: this side binds, and any number of publishers connect
+	Topic    string // byte prefix that messages must have; empty = all messages
 	// HighWater is the receive high-water mark in messages; 0 = 200,000. Package zmq
 	// applies it in bytes, at 1 KiB per message.
 	HighWater int
-	// MaxMessage bounds one frame in bytes; larger ones end the connection, and so does a
-	// message that has grown larger and goes on. 0 = 64 MiB.
+	// MaxMessage limits the size of a ZeroMQ frame, in bytes; 0 = 64 MiB. A larger frame ends the connection.
+	// So does a message that has further frames after its total size has exceeded the limit.
 	MaxMessage int64
 }
 
-// SubscribeHandler receives what happens on a subscription, on its loop.
+// SubscribeHandler receives the events of a subscription, on its loop.
 type SubscribeHandler interface {
-	// OnMessage gets the frames of one message, as many as were sent, up to MaxFrames. They
-	// are valid until it returns.
+	// OnMessage receives the frames of one message, up to MaxFrames. They are valid only during the call.
 	OnMessage(frames [][]byte)
-	// OnConnect: a connection to a publisher now stands (the ZMTP handshake is
-	// done). On a bound socket: one more publisher came.
+	// OnConnect reports that a connection to a publisher has completed its ZMTP handshake. A bound socket reports
+	// each publisher that connects.
 	//
-	// On a connecting socket this is the border between two connections: every
-	// message of the earlier one comes before it, every message of the new one after.
-	// The subscription itself reaches the publisher a little later, so the first
-	// messages that it sends now may be missed.
+	// On a connecting socket, OnConnect separates two connections: all messages of the old one precede it, and all
+	// messages of the new one follow it. The subscription reaches the publisher slightly later, so messages
+	// published right after the call may be missed.
 	OnConnect()
-	// OnDisconnect: a connection was lost; messages may have been lost with it, and
-	// some that were not may still come. The socket reconnects by itself with
-	// back-off. On a bound socket the peer may be one that never became a publisher.
+	// OnDisconnect reports a lost connection. Messages may have been lost with it, and others that were already
+	// received may still be delivered. The socket reconnects automatically with backoff. On a bound socket, the
+	// peer may never have completed the handshake.
 	OnDisconnect()
 }
 
 // ReplayHandler receives the replies of a replay socket, on its loop.
 type ReplayHandler interface {
-	// OnReply gets the frames of one reply behind the empty delimiter, as sent.
+	// OnReply receives the frames of one reply that follow the empty delimiter, unchanged.
 	OnReply(frames [][]byte)
 	OnConnect()
 	OnDisconnect()
@@ -106,30 +101,29 @@ type ReplayHandler interface {
 
 // ReplayLimiter is a ReplayHandler that limits the size of replies.
 type ReplayLimiter interface {
-	// MaxMessage is as SubscribeConfig.MaxMessage.
+	// MaxMessage has the same meaning as SubscribeConfig.MaxMessage.
 	MaxMessage() int64
 }
 
-// OversizeHandler is a ReplayHandler, or the SubscribeHandler of a connecting socket, that wants
-// to know when a frame above MaxMessage ends the connection.
+// OversizeHandler is a ReplayHandler, or the SubscribeHandler of a connecting socket, that is notified when a
+// frame larger than MaxMessage ends the connection.
 type OversizeHandler interface {
-	// OnOversize precedes OnDisconnect. It gets the frames of the message before the one that
-	// exceeds limit, as sent. They are valid until it returns.
+	// OnOversize is called before OnDisconnect. It receives the message's frames that precede the oversized one,
+	// unchanged. They are valid only during the call.
 	OnOversize(frames [][]byte, limit int64)
 }
 
-// ReplaySocket asks for replays.
+// ReplaySocket requests replays from an engine.
 type ReplaySocket interface {
 	Socket
-	// Request asks for every buffered batch from sequence start on:
-	// [empty][8 bytes big-endian]. Replies come through the handler. The request
-	// waits inside the socket until the peer is there.
+	// Request requests all buffered batches from sequence start on, with the message [empty][8 bytes big-endian].
+	// The replies go to the handler. The socket queues the request until it is connected.
 	Request(start uint64) error
-	// Idle says whether the handler has had all replies that have come.
+	// Idle reports whether all replies received so far have been passed to the handler.
 	Idle() bool
 }
 
-// LoopStats counts what a loop has done since it started.
+// LoopStats counts a loop's activity since it started.
 type LoopStats struct {
 	Name         string
 	Sockets      int
@@ -144,13 +138,13 @@ type LoopStats struct {
 
 // PublisherConfig describes the engine side of a stream.
 type PublisherConfig struct {
-	Endpoint       string // PUB; a port 0 or * is chosen by the system, see Publisher.Endpoint
+	Endpoint       string // of the PUB socket; the system chooses a port given as 0 or *, see Publisher.Endpoint
 	Connect        bool   // push mode: the PUB connects to a bound SUB
-	ReplayEndpoint string // ROUTER that answers replay requests; empty = none
+	ReplayEndpoint string // of the ROUTER that serves replay requests; empty = none
 	Buffer         int    // batches kept for replay; 0 = 10,000 (vLLM's default)
 	HighWater      int    // send high-water mark; 0 = 100,000 (vLLM's default)
-	// FourFrames: replay replies carry the topic (vLLM 0.26 on, TensorRT-LLM);
-	// otherwise three frames (older vLLM, SGLang).
+	// FourFrames makes replay replies include the topic, as in vLLM 0.26 and later and in TensorRT-LLM. Otherwise
+	// they have three frames, as in older vLLM and in SGLang.
 	FourFrames bool
 }
 
@@ -159,15 +153,15 @@ type Publisher interface {
 	// Publish sends [topic][seq, 8 bytes big-endian][payload] and keeps the batch
 	// for replay. The payload is copied.
 	Publish(topic string, seq uint64, payload []byte) error
-	// Record keeps a batch for replay without sending it: a lost batch.
+	// Record keeps a batch for replay without sending it, which simulates a lost batch.
 	Record(topic string, seq uint64, payload []byte) error
-	// SendRaw sends any frames and keeps nothing: for garbage.
+	// SendRaw sends arbitrary frames without keeping them for replay. Tests use it for malformed messages.
 	SendRaw(frames ...[]byte) error
-	// ForgetReplay empties the replay buffer, as a restarted engine's is.
+	// ForgetReplay empties the replay buffer, as an engine restart does.
 	ForgetReplay() error
 	// Endpoint and ReplayEndpoint return the addresses in use, with real ports.
 	Endpoint() string
 	ReplayEndpoint() string
-	// Close sends what is queued for at most a second and closes both sockets.
+	// Close waits up to a second for queued messages to be sent, and closes both sockets.
 	Close() error
 }
