@@ -9,25 +9,25 @@ import (
 
 // A tick visits only the sources that are due:
 //
-//	dirty, or waiting for something   every tick
+//	dirty, or a timeout is pending    every tick
 //	only applying batches in order    every flowTicks ticks
 //	idle                              every quietTicks ticks, and for a probe or check
 const (
-	// An idle source whose owners lack its cursor is treated as flowing for settleTicks.
+	// An idle source whose cursor has not been sent to the owners counts as flowing for settleTicks.
 	settleTicks, quietTicks = 5, 25
-	// flowingPerTick is about how many flowing sources a tick visits, until each is visited only
-	// once per Config.CursorEvery.
+	// flowingPerTick is roughly how many flowing sources a tick visits. It is exceeded if a source would
+	// otherwise be visited less than once per Config.CursorEvery.
 	flowingPerTick = 48
 )
 
-// agenda holds each source under the number of the tick that visits it next.
+// agenda schedules a loop's sources by tick number. Only the loop goroutine uses it.
 type agenda struct {
-	start   time.Time           // of tick 0
+	start   time.Time           // time of tick 0
 	current int64               // number of the latest tick
-	sources map[int64][]*source // an entry counts only if it matches source.dueTick
+	sources map[int64][]*source // by tick number; an entry is stale unless the number equals source.dueTick
 }
 
-// add has s visited at tick n, or at the next one if n has passed. An earlier visit stays.
+// add schedules s for tick n, or for the next tick if n has passed. It keeps an earlier scheduled visit.
 func (a *agenda) add(s *source, n int64) {
 	if n = max(n, a.current+1); s.dueTick == 0 || n < s.dueTick {
 		s.dueTick = n
@@ -35,7 +35,7 @@ func (a *agenda) add(s *source, n int64) {
 	}
 }
 
-// visitDue ticks the sources that are due. A late tick also does the work of those that it skipped.
+// visitDue ticks the sources that are due. A late tick also visits the sources of the ticks that it skipped.
 func (l *loop) visitDue(now time.Time) {
 	a := &l.agenda
 	a.current = max(a.current+1, int64(now.Sub(a.start)/l.cfg.Tick))
@@ -61,13 +61,13 @@ func (l *loop) flowTicks() int64 {
 	return max(1, min(int64(l.cfg.CursorEvery/l.cfg.Tick), int64(1+len(l.sources)/flowingPerTick)))
 }
 
-// markDirty has the next tick visit the source and publish its status.
+// markDirty schedules the source for the next tick and marks its published status as outdated.
 func (s *source) markDirty() {
 	s.dirty = true
 	s.loop.agenda.add(s, 0)
 }
 
-// markFlow notes progress that changes only counters and positions.
+// markFlow records progress that changes only counters and positions, and so needs no prompt visit.
 func (s *source) markFlow() {
 	if !s.flowed {
 		s.flowed = true
@@ -77,13 +77,13 @@ func (s *source) markFlow() {
 	}
 }
 
-// spreadTick returns a tick within flowTicks that depends on the source, so that sources which
-// begin together do not stall the loop together.
+// spreadTick returns one of the next flowTicks ticks, chosen by a hash of the source ID. Sources that become
+// active together are thus visited in different ticks and do not stall the loop.
 func (s *source) spreadTick() int64 {
 	return s.loop.agenda.current + 1 + int64(s.spec.ID*0x9e3779b97f4a7c15>>33)%s.loop.flowTicks()
 }
 
-// plan schedules the next visit. wasDirty says that this one was out of turn.
+// plan schedules the source's next visit. wasDirty is true if markDirty caused the current visit.
 func (s *source) plan(now time.Time, wasDirty bool) {
 	l := s.loop
 	s.dueTick = 0
@@ -91,7 +91,7 @@ func (s *source) plan(now time.Time, wasDirty bool) {
 		l.agenda.add(s, 0)
 		return
 	}
-	// Idle sources run together, so that their cursors share packets.
+	// Idle sources are visited in the same tick, so that their cursors share network packets.
 	until := now.Add(transport.UntilTogether(now, quietTicks*l.cfg.Tick))
 	if s.flowing(now) {
 		if until = now.Add(time.Duration(l.flowTicks()) * l.cfg.Tick); wasDirty || l.flowTicks() == 1 {
@@ -106,7 +106,7 @@ func (s *source) plan(now time.Time, wasDirty bool) {
 	l.agenda.add(s, int64((until.Sub(l.agenda.start)+l.cfg.Tick-1)/l.cfg.Tick))
 }
 
-// steady reports that no timeout or proposal is pending, apart from probes and checks.
+// steady reports whether the source has no pending timeout or proposal, apart from probes and checks.
 func (s *source) steady() bool {
 	if !s.connected || s.topicCheckDue() {
 		return false
@@ -124,13 +124,13 @@ func (s *source) steady() bool {
 	return true
 }
 
-// flowing reports recent batches that the status or the owners do not reflect yet.
+// flowing reports whether the source has recent batches that its status or the owners do not reflect yet.
 func (s *source) flowing(now time.Time) bool {
 	cfg := s.loop.cfg
 	recent := now.Sub(s.changed) < max(settleTicks*cfg.Tick, cfg.CursorEvery)
 	for _, sl := range s.ordered {
 		st := sl.stream()
-		if sl.acked.waits || recent && st != nil && (!st.Cursor.Set || sl.told.next != st.Cursor.Seq+1) {
+		if sl.acked.waits || recent && st != nil && (!st.Cursor.Set || sl.sentCursor.next != st.Cursor.Seq+1) {
 			return true
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// A large fleet of busy workers is visited in even shares, about once a second.
+// The ticks visit a large fleet of busy workers in even shares, each worker about once a second.
 func TestFlowingSourcesTakeTurns(t *testing.T) {
 	const workers, ticks = 5 * flowingPerTick, 50
 	var cursors [workers]atomic.Int64 // by slot

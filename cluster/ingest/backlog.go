@@ -2,42 +2,42 @@ package ingest
 
 import "slices"
 
-// raw is a batch that waits.
-type raw struct {
+// bufferedBatch is an undecoded batch in a backlog.
+type bufferedBatch struct {
 	seq       uint64
-	back      bool // its number did not rise above the one before it on the same connection
-	afterDrop bool // the batches before it were dropped to make room
+	back      bool // seq is not above that of the previous batch on the same connection
+	afterDrop bool // the backlog overflowed and dropped the batches before this one
 	payload   []byte
 }
 
-const rawOverhead = 64 // bytes besides the payload, roughly
+const batchOverhead = 64 // estimated bytes per batch besides its payload
 
-func (r raw) size() int64 { return int64(len(r.payload)) + rawOverhead }
+func (r bufferedBatch) size() int64 { return int64(len(r.payload)) + batchOverhead }
 
-// budget is the memory that all backlogs of a loop share.
+// budget is the memory limit, in bytes, that all backlogs of a loop share. Only the loop goroutine uses it.
 type budget struct{ used, max int64 }
 
-// backlog is a bounded queue of batches. When one more does not fit, everything that
-// waits is dropped and the new one begins the queue: what is kept is always the most
-// recent stretch, and what is missing is older than all of it.
+// backlog is a bounded FIFO queue of batches. If a new batch does not fit, the backlog drops all queued
+// batches and restarts with the new one. It therefore always holds the most recent batches, and every dropped
+// batch is older than those. Only the loop goroutine uses it.
 type backlog struct {
-	shared   *budget
-	maxItems int
-	maxBytes int64
-	items    []raw
-	head     int
-	bytes    int64
+	shared   *budget         // the loop's limit, which applies in addition to the two below
+	maxItems int             // Config.BufferBatches
+	maxBytes int64           // Config.BufferBytes
+	items    []bufferedBatch // items[head:] is the queue, oldest first
+	head     int             // index of the oldest batch
+	bytes    int64           // total size of the queued batches
 }
 
-func (b *backlog) len() int    { return len(b.items) - b.head }
-func (b *backlog) front() *raw { return &b.items[b.head] }
+func (b *backlog) len() int              { return len(b.items) - b.head }
+func (b *backlog) front() *bufferedBatch { return &b.items[b.head] }
 
-// push appends a batch, whose payload must belong to the backlog, and returns how
-// many batches were dropped to make room (or the batch itself, when it fits nowhere).
-func (b *backlog) push(r raw) (dropped int) {
+// push appends a batch and takes ownership of its payload. It returns the number of batches dropped on
+// overflow. That number includes r if r does not fit even into the emptied backlog.
+func (b *backlog) push(r bufferedBatch) (dropped int) {
 	if b.len() >= b.maxItems || b.bytes+r.size() > b.maxBytes || b.shared.used+r.size() > b.shared.max {
 		for i := b.head; i < len(b.items); i++ {
-			r.back = r.back || b.items[i].back // a restart must not be forgotten with the batch that showed it
+			r.back = r.back || b.items[i].back // keep the evidence of an engine restart
 		}
 		dropped, r.afterDrop = b.clear(), true
 		if r.size() > b.maxBytes || b.shared.used+r.size() > b.shared.max {
@@ -55,10 +55,10 @@ func (b *backlog) push(r raw) (dropped int) {
 	return dropped
 }
 
-// pop removes the front and returns it.
-func (b *backlog) pop() raw {
+// pop removes and returns the oldest batch.
+func (b *backlog) pop() bufferedBatch {
 	r := b.items[b.head]
-	b.items[b.head] = raw{}
+	b.items[b.head] = bufferedBatch{}
 	b.head++
 	b.bytes -= r.size()
 	b.shared.used -= r.size()
@@ -68,8 +68,8 @@ func (b *backlog) pop() raw {
 	return r
 }
 
-// unpop puts the batch back that was popped last.
-func (b *backlog) unpop(r raw) {
+// unpop returns the most recently popped batch to the front of the queue.
+func (b *backlog) unpop(r bufferedBatch) {
 	if b.head > 0 {
 		b.head--
 		b.items[b.head] = r
@@ -80,7 +80,7 @@ func (b *backlog) unpop(r raw) {
 	b.shared.used += r.size()
 }
 
-// clear drops everything and returns how many batches there were.
+// clear drops all batches and returns their number.
 func (b *backlog) clear() int {
 	n := b.len()
 	b.shared.used -= b.bytes
@@ -89,6 +89,7 @@ func (b *backlog) clear() int {
 	return n
 }
 
+// release empties items, and frees the array if it is large.
 func (b *backlog) release() {
 	b.head = 0
 	if cap(b.items) > 256 {

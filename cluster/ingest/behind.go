@@ -11,8 +11,8 @@ import (
 // Behind describes the streams of one index group whose events are read late.
 type Behind struct {
 	Group indexer.GroupID
-	// Streams is their number, and Instance the one that is furthest behind. Streams is 0 if a whole
-	// loop is not running; any group may then be affected.
+	// Streams is the number of late streams, and Instance is the worker that is furthest behind. Streams is 0
+	// if a whole loop is stalled; any group may then be affected.
 	Streams  int
 	Instance string
 	Since    time.Time // no unread event arrived earlier
@@ -25,7 +25,7 @@ func (m *Manager) AppendBehind(dst []Behind, now time.Time) []Behind {
 		if l.backlogs == nil {
 			continue
 		}
-		// A loop reports before it stops being overdue, so this order leaves no gap.
+		// A loop publishes its late streams before Unreported returns to 0, so reading in this order misses none.
 		if age := l.backlogs.Unreported(now); age > 0 {
 			dst = append(dst, Behind{Since: now.Add(-age)})
 		}
@@ -36,10 +36,11 @@ func (m *Manager) AppendBehind(dst []Behind, now time.Time) []Behind {
 	return dst
 }
 
-// BehindChanged delivers a value when a group begins or ceases to be behind. It has one reader.
+// BehindChanged returns a channel that receives a value when a group falls behind or catches up. Only one
+// goroutine may receive from it.
 func (m *Manager) BehindChanged() <-chan struct{} { return m.behindChanged }
 
-// noteBacklog publishes the transport's report.
+// noteBacklog groups the transport's late connections by index group and publishes the result.
 func (l *loop) noteBacklog(late []transport.Backlog) {
 	var groups []Behind
 	add := func(s *source, since time.Time) {
@@ -55,10 +56,10 @@ func (l *loop) noteBacklog(late []transport.Backlog) {
 			b.Instance, b.Since = s.spec.Instance, since
 		}
 	}
-	pushed := map[*bound]time.Time{} // a message does not show its connection
+	pushed := map[*bound]time.Time{} // a late connection may belong to any source of its socket
 	for _, x := range late {
 		switch h := x.Handler.(type) {
-		case connecting:
+		case subscriber:
 			add(h.s, x.Since)
 		case *bound:
 			if since, ok := pushed[h]; !ok || x.Since.Before(since) {

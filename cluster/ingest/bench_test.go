@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// nullWriter takes frames and forgets them.
+// nullWriter counts frames and discards them.
 type nullWriter struct {
 	indexer.Writer
 	frames, words uint64
@@ -28,7 +28,7 @@ func (w *nullWriter) Written() uint64 { return w.frames }
 func (w *nullWriter) Applied() uint64 { return w.frames }
 func (w *nullWriter) Close()          {}
 
-// noLog takes commands and forgets them.
+// noLog discards all commands.
 type noLog struct{}
 
 func (noLog) NewLife(string, uint32, uint64, uint64, func(error)) {}
@@ -36,7 +36,7 @@ func (noLog) Filled(string, uint32, uint64, uint64, func(error))  {}
 func (noLog) Discover(uint64, uint32, func(error))                {}
 func (noLog) Purged(catalog.Retired, func(error))                 {}
 
-// benchLoop is a loop whose functions the caller runs itself.
+// benchLoop is a loop with a fixed clock. It never runs; the benchmark calls the stream directly.
 type benchLoop struct {
 	scriptLoop
 	now time.Time
@@ -48,7 +48,7 @@ func benchStream(tb testing.TB, w indexer.Writer, blockSize uint32) *stream {
 	return benchStreams(tb, w, blockSize, 1)[0]
 }
 
-// benchStreams are the streams of n engines on one loop.
+// benchStreams returns the connected streams of n engines on one loop.
 func benchStreams(tb testing.TB, w indexer.Writer, blockSize uint32, n int) (out []*stream) {
 	m, err := New(Config{Layout: shard.Layout{Partitions: 256}}, Deps{
 		Network: newScriptNet(), Log: noLog{}, NewWriter: func() indexer.Writer { return w },
@@ -78,8 +78,8 @@ func benchStreams(tb testing.TB, w indexer.Writer, blockSize uint32, n int) (out
 	return out
 }
 
-// benchBatches is a cycle of batches about prompts from first on, of a worker whose cache
-// holds window of them: each stores one prompt and removes the one that falls out.
+// benchBatches returns a cycle of batches for the prompts numbered from first on. The worker's cache holds
+// window prompts, so each batch stores one prompt and removes the oldest.
 func benchBatches(f encode.Format, first, prompts, blocks int, blockSize uint32, window int) (out [][]byte) {
 	prompt := func(i int) []uint64 {
 		h := make([]uint64, blocks)
@@ -99,8 +99,8 @@ func benchBatches(f encode.Format, first, prompts, blocks int, blockSize uint32,
 	return out
 }
 
-// BenchmarkStream measures one loop from the frames of a message to the frames of the
-// index: sequence, digest, decoding, translation, into a writer that does nothing.
+// BenchmarkStream measures one loop from a received payload to index frames: the sequence check, digest,
+// decoding and translation. The writer discards the frames.
 func BenchmarkStream(b *testing.B) {
 	for _, c := range []struct {
 		format    encode.Format
@@ -113,7 +113,7 @@ func BenchmarkStream(b *testing.B) {
 		b.Run(fmt.Sprintf("%v/blocks=%d/size=%d", c.format, c.blocks, c.blockSize), func(b *testing.B) {
 			w := &nullWriter{}
 			st := benchStream(b, w, c.blockSize)
-			// Few payloads, as hot as a socket leaves them; a map as large as a worker's.
+			// A few payloads stay in the CPU cache, as they would after a socket read. The hash table has a realistic size.
 			const prompts, window, resident = 256, 128, 4096
 			seq := uint64(0)
 			for _, p := range benchBatches(c.format, prompts, resident, c.blocks, c.blockSize, resident) {
@@ -150,8 +150,8 @@ func BenchmarkStream(b *testing.B) {
 	}
 }
 
-// BenchmarkTurns is BenchmarkStream for 128 engines that hold 8,192 blocks each and send in
-// turn: every batch meets tables that the others have pushed out of the caches.
+// BenchmarkTurns is BenchmarkStream for 128 engines that hold 8,192 blocks each and send round-robin. Every
+// batch thus finds its translator's tables evicted from the CPU caches.
 func BenchmarkTurns(b *testing.B) {
 	const prompts, window, blocks = 256, 128, 64
 	streams := benchStreams(b, &nullWriter{}, 16, 128)
@@ -187,7 +187,7 @@ func cpuTime() time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// The steady state of a stream allocates nothing.
+// A stream in its steady state does not allocate.
 func TestStreamAllocatesNothing(t *testing.T) {
 	st := benchStream(t, &nullWriter{}, 16)
 	batches := benchBatches(encode.VLLMMap, 0, 256, 8, 16, 128)

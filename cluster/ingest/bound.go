@@ -7,32 +7,35 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// bound is a socket that engines push to. It may serve several sources, told apart by
-// topic; which connection a message came over is not known.
+// bound is a listening socket that engines push to. Several sources may share it, and the topic selects
+// among them. The transport does not report which connection a message arrived on. Only the loop goroutine
+// uses a bound.
 type bound struct {
 	loop     *loop
-	endpoint string
-	sock     transport.Socket
-	sources  []*source
-	links
+	endpoint string           // key in loop.bound
+	sock     transport.Socket // open while sources is not empty
+	sources  []*source        // the socket is closed when the last one leaves
+	connCounts
 }
 
-// links counts the connections of a bound socket since it was opened.
-type links struct{ connects, disconnects uint64 }
+// connCounts counts the connections and disconnections of a bound socket since it was opened.
+type connCounts struct{ connects, disconnects uint64 }
 
-func (s *source) links() links {
+// connCounts returns the counts of the source's bound socket, or zero if it has none.
+func (s *source) connCounts() connCounts {
 	if s.bound == nil {
-		return links{}
+		return connCounts{}
 	}
-	return s.bound.links
+	return s.bound.connCounts
 }
 
-// replaced reports whether a pushing publisher has gone and one has come. It is not known which.
-func (s *source) replaced(since links) bool {
+// replaced reports whether one pushing publisher has disconnected and one has connected since the given
+// counts. The socket cannot identify them, so the source's own publisher may have been replaced.
+func (s *source) replaced(since connCounts) bool {
 	return s.bound != nil && s.bound.connects > since.connects && s.bound.disconnects > since.disconnects
 }
 
-// bind joins a source to the socket of its endpoint, opening it for the first one.
+// bind adds a source to the socket of its endpoint. The first source opens the socket.
 func (l *loop) bind(s *source) (*bound, error) {
 	b := l.bound[s.spec.Endpoint]
 	if b == nil {
@@ -59,9 +62,8 @@ func (b *bound) leave(s *source) {
 	}
 }
 
-// OnMessage gives a message to the source with exactly its topic, else to the one
-// without a topic. A prefix is not enough here: kv@pod-1 would take what kv@pod-10
-// sends.
+// OnMessage routes a message to the source whose topic matches exactly, or else to the source without a
+// topic. A prefix match would be wrong here: kv@pod-1 would receive the messages of kv@pod-10.
 func (b *bound) OnMessage(frames [][]byte) {
 	var to *source
 	for _, s := range b.sources {
@@ -103,15 +105,16 @@ func (b *bound) OnDisconnect() {
 	}
 }
 
-// topicLock is the one topic that a pushing source without a registered topic
-// listens to: two topics are two publishers, and they cannot feed one slot. It can
-// change only after a publisher has gone.
+// topicLock pins a pushing source without a registered topic to the first topic that it receives. Two topics
+// mean two publishers, which must not feed one slot. The topic can change only after a disconnection.
 type topicLock struct {
 	topic       string
-	held        bool
-	disconnects uint64 // of the socket, at its latest message
+	held        bool   // topic is set
+	disconnects uint64 // the socket's count at the latest admitted message
 }
 
+// admitTopic reports whether the source accepts a pushed message with this topic. A change of the pinned
+// topic counts as an engine restart.
 func (s *source) admitTopic(topic []byte) bool {
 	if s.spec.Topic != "" {
 		return true
@@ -135,21 +138,21 @@ func (s *source) admitTopic(topic []byte) bool {
 	return true
 }
 
-// pushed handles one message of an engine that pushes: its stream is that of its
-// rank, which only the payload knows.
+// pushed handles one message from a pushing engine. Each rank has its own stream, and only the payload
+// names the rank, so the batch is decoded before its sequence is checked.
 func (s *source) pushed(frames [][]byte) {
 	topic, seq, payload, ok := s.parse(frames)
 	if !ok || !s.admitTopic(topic) {
 		return
 	}
 	s.connected = true
-	b, err := s.loop.decode(payload, s.only(-1))
+	b, err := s.loop.decode(payload, s.knownSlot(-1))
 	if err != nil {
 		if len(s.streams) == 1 {
-			s.streams[0].onLive(seq, payload, nil) // decides what a batch without content means
+			s.streams[0].onLive(seq, payload, nil) // the only stream handles the decoding failure
 			return
 		}
-		s.n.Undecodable++ // its stream will show a gap
+		s.n.Undecodable++ // the rank is unknown; its stream will detect a gap
 		s.fail("batch %d: %v", seq, err)
 		return
 	}

@@ -9,7 +9,7 @@ import (
 
 const pushed = "tcp://*:5557"
 
-// pusher is an engine that connects to us.
+// pusher returns an engine that pushes to the node's listening endpoint.
 func (w *world) pusher(topic string) *mockEngine {
 	return &mockEngine{net: w.net, endpoint: pushed, topic: topic, push: true, down: true}
 }
@@ -18,7 +18,7 @@ func (w *world) expect(instance, topic string, rank uint32) {
 	w.registerAs(catalog.Registration{Instance: instance, Rank: rank, Endpoint: pushed, Topic: topic})
 }
 
-// Engines that push share a socket, and are told apart by their whole topic.
+// Pushing engines share a socket, and an exact topic match selects their source.
 func TestPushedTopics(t *testing.T) {
 	run(t, []option{func(c *Config, _ *Deps) { c.Loops = 3 }}, func(w *world) {
 		w.expect("w1", "kv@pod-1@m", 0)
@@ -41,7 +41,7 @@ func TestPushedTopics(t *testing.T) {
 	})
 }
 
-// Several ranks push to one port, each with a sequence of its own.
+// Several ranks push to one port, each with its own sequence.
 func TestPushedRanks(t *testing.T) {
 	run(t, nil, func(w *world) {
 		w.expect("w1", "t", 0)
@@ -59,14 +59,14 @@ func TestPushedRanks(t *testing.T) {
 		s := w.source("w1")
 		equal(t, "gaps", s.Counters.Gaps, 0)
 		equal(t, "restarts", s.Counters.Restarts, 0)
-		// A gap of one rank is no loss of the other.
+		// A gap in one rank does not affect the other.
 		p0.record(rankBatch(0, remove("ab")))
 		p0.publish(rankBatch(0, store("", "p")))
 		w.settle()
 		equal(t, "rank 0", w.score("ab", 0), 0)
 		equal(t, "rank 0 now", w.score("p", 0), 1)
 		equal(t, "rank 1", w.score("xy", 1), 2)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 	})
 }
 
@@ -81,7 +81,7 @@ func TestPushedRestart(t *testing.T) {
 		grow(p, 0, 5)
 		grow(o, 0, 2)
 		p.disconnect()
-		grow(o, 2, 1) // it speaks between: its connection is not the one that went
+		grow(o, 2, 1) // w2 publishes after the disconnection, which shows that it was another engine's
 		p.next, p.buffer = 0, nil
 		p.connect()
 		p.publish(batch(store("", "x")))
@@ -89,11 +89,11 @@ func TestPushedRestart(t *testing.T) {
 		w.settle()
 		w.want("abcde", 0, "x", 1)
 		equal(t, "w2", w.score("abcd", "w2"), 4)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 	})
 }
 
-// The new run of a pushing engine happens to continue the numbers.
+// The new run of a pushing engine continues the old run's sequence by chance.
 func TestPushedRestartWithFittingNumber(t *testing.T) {
 	run(t, nil, func(w *world) {
 		w.expect("w1", "t", 0)
@@ -104,18 +104,18 @@ func TestPushedRestartWithFittingNumber(t *testing.T) {
 		p.publish(batch(store("", "x")))
 		w.settle()
 		w.want("a", 0, "x", 1)
-		equal(t, "lives", w.lives, 1)
-		// More engines that connect are no reason to doubt this one.
+		equal(t, "lives", w.renewals, 1)
+		// Further connections without a disconnection do not suggest a restart.
 		for range 5 {
 			w.pusher("other").connect()
 			p.publish(batch(store("", "y")))
 		}
 		w.want("x", 1, "y", 1)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 	})
 }
 
-// Two publishers under one name: nothing of either can be credited, and it is said.
+// If two publishers share a topic and rank, neither is indexed, and the status reports the conflict.
 func TestPushedConflict(t *testing.T) {
 	run(t, nil, func(w *world) {
 		w.expect("w1", "t", 0)
@@ -124,7 +124,7 @@ func TestPushedConflict(t *testing.T) {
 		b.connect()
 		a.next = 100
 		a.publish(batch(store("", "a")))
-		b.publish(batch(store("", "b"))) // 0: went back, and nobody connected since
+		b.publish(batch(store("", "b"))) // sequence 0: it decreased without a new connection
 		w.want("a", 0, "b", 0)
 		a.publish(batch(store("", "a")))
 		b.publish(batch(store("", "b")))
@@ -141,7 +141,7 @@ func TestPushedConflict(t *testing.T) {
 	})
 }
 
-// Without a registered topic the first publisher's topic is taken, until it goes.
+// A source without a registered topic keeps the first publisher's topic until a publisher disconnects.
 func TestPushedWithoutTopic(t *testing.T) {
 	run(t, nil, func(w *world) {
 		w.expect("w1", "", 0)
@@ -156,7 +156,7 @@ func TestPushedWithoutTopic(t *testing.T) {
 		b.publish(batch(store("", "y")))
 		w.settle()
 		w.want("abc", 0, "x", 0, "y", 1)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 	})
 }
 
@@ -172,17 +172,17 @@ func TestPushedReplay(t *testing.T) {
 		p.connect()
 		p.publish(batch(store("abcd", "e")))
 		w.want("abcde", 5)
-		// It reconnects; the numbers fit, and the replay proves it.
+		// The engine reconnects with a consecutive sequence, and the replay proves the same run.
 		p.disconnect()
 		p.connect()
 		p.publish(batch(store("abcde", "f")))
 		w.settle()
 		w.want("abcdef", 6)
-		equal(t, "lives", w.asked, 0)
+		equal(t, "lives", w.renewalRequests, 0)
 	})
 }
 
-// The port is taken: shown as failed, and tried again.
+// If the port is in use, the source is shown as failed and retries.
 func TestPushedAddressInUse(t *testing.T) {
 	run(t, nil, func(w *world) {
 		w.net.bound[pushed] = &scriptSub{}

@@ -9,12 +9,12 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// LossPolicy says what becomes of a slot that has provably kept its engine but has
-// lost batches for good (rule T6).
+// LossPolicy selects what happens to a slot that has lost batches irrecoverably while its engine has provably
+// not restarted (rule T6).
 type LossPolicy uint8
 
 const (
-	// ClearOnLoss restarts the slot empty, as a new life.
+	// ClearOnLoss clears the slot and begins a new incarnation.
 	ClearOnLoss LossPolicy = iota
 	// KeepOnLoss keeps the claims and flags the slot as degraded: its score can be
 	// too high for blocks whose removal was lost.
@@ -29,68 +29,68 @@ func (p LossPolicy) String() string {
 	return "clear"
 }
 
-// Config of a Manager. The zero value of every field except Layout means its default.
+// Config configures a Manager. For every field except Layout, the zero value selects the default.
 type Config struct {
-	Loops  int          // threads that read sockets; default 1
+	Loops  int          // goroutines that read engine sockets; default 1
 	Layout shard.Layout // how chains map to partitions
 	OnLoss LossPolicy
 
-	HighWater  int   // receive mark of a subscription, in messages; 0 = the transport's
-	MaxMessage int64 // largest frame of a message, in bytes; 0 = the transport's
+	HighWater  int   // receive high-water mark of a subscription, in messages; 0 = the transport's default
+	MaxMessage int64 // largest ZeroMQ frame of a message, in bytes; 0 = the transport's default
 
-	// BufferBatches and BufferBytes bound what one stream (or one slot that waits for
-	// its number) holds back. What does not fit is dropped and counted, and fetched
-	// by replay. LoopBufferBytes bounds all of one loop.
+	// BufferBatches and BufferBytes limit the batches buffered by one stream, or by one slot that waits for
+	// an incarnation. Overflowing batches are dropped and counted, and a stream then replays them.
+	// LoopBufferBytes limits the sum of all buffers of one loop.
 	BufferBatches   int   // default 16,384
 	BufferBytes     int64 // default 32 MiB
 	LoopBufferBytes int64 // default 256 MiB
 
-	ReplayTimeout  time.Duration // a replay without a reply for so long is over; default 3 s
+	ReplayTimeout  time.Duration // a replay attempt ends after this long without progress; default 3 s
 	ReplayAttempts int           // attempts without progress before giving up; default 3
 
-	// ProbeAfter is the silence after which a source with a replay endpoint is asked
-	// whether it has lost something (rule T5); it doubles up to ProbeMax while nothing
-	// changes. Negative = never. Defaults 5 s and 60 s.
+	// ProbeAfter is how long a stream with a replay endpoint may be idle before it is probed for lost
+	// batches (rule T5). The delay doubles up to ProbeMax while the stream stays idle. A negative value
+	// disables probes. Defaults 5 s and 60 s.
 	ProbeAfter, ProbeMax time.Duration
 
-	MaxRanks int // ranks of one source, discovered ones included; default 1,024
+	MaxRanks int // limit of ranks per source, including discovered ones; default 1,024
 
-	// RestartBackoff delays a slot's second new life in a row, doubling up to
-	// RestartBackoffMax; a quiet RestartBackoffMax resets it. Defaults 1 s, 60 s.
+	// RestartBackoff delays a slot's second new incarnation in a row. The delay doubles up to
+	// RestartBackoffMax, and is reset after RestartBackoffMax without a restart. Defaults 1 s and 60 s.
 	RestartBackoff, RestartBackoffMax time.Duration
-	// RetryMin and RetryMax bound the back-off of failed log commands and sockets;
-	// defaults 500 ms and 30 s. A command without an answer is repeated after LogTimeout
-	// (default 10 s).
+	// RetryMin and RetryMax bound the backoff for repeating log commands and reopening sockets; defaults
+	// 500 ms and 30 s. A command without a response is repeated after LogTimeout; default 10 s.
 	RetryMin, RetryMax, LogTimeout time.Duration
 
-	// AdoptTimeout is how long Takeover may take; default 30 s. CursorEvery is how often
-	// owners are told how far a slot has come; default 1 s.
+	// AdoptTimeout limits the wait for Takeover.Adopt; default 30 s. CursorEvery is the interval at which
+	// each slot's Cursor is sent to the owners; default 1 s.
 	AdoptTimeout, CursorEvery time.Duration
 
-	// FillPatience is how long answers without a source that was taken over are called
-	// incomplete at most, if its engine does not say what it holds; default 10 s.
+	// FillPatience is the catch-up timeout after a failover. It limits how long a rank stays marked as
+	// catching up (Filling) while its engine does not respond to replays; default 10 s.
 	FillPatience time.Duration
 
-	// DeadAfter is how long a disconnected worker is still credited; default 30 s, negative =
-	// for ever.
+	// DeadAfter is how long the blocks of a disconnected worker still count in scores; default 30 s,
+	// negative = forever.
 	DeadAfter time.Duration
 
 	// HashSeed is the PYTHONHASHSEED that healing tries besides vLLM's default seed, for
 	// workers registered without one; default "0".
 	HashSeed string
 
-	Tick time.Duration // resolution of all time-outs; default 200 ms
+	Tick time.Duration // resolution of all timeouts; default 200 ms
 
-	// Limits of each translator; 0 = its defaults.
+	// Limits of each translator (see translate.Config); 0 = the translator's default.
 	MaxOrphanBlocks, MaxTainted, MaxBlocks int
 
-	// OrphanBytes bounds what blocks without a known parent keep for one source, and
-	// AllOrphanBytes for all of them together. The oldest of whoever adds to them give way.
-	// Defaults 64 MiB and 512 MiB.
+	// OrphanBytes limits the memory of one source's orphans, which are blocks with an unknown parent.
+	// AllOrphanBytes limits the sum over all sources. At a limit, the translator that adds orphans drops
+	// its own oldest ones. Defaults 64 MiB and 512 MiB.
 	OrphanBytes, AllOrphanBytes int64
 
-	// Tenure returns the log position that gave a source to this node, 0 = the log no
-	// longer says so; default: the source's ID. It is asked once for each source and view.
+	// Tenure returns a source's assignment epoch: the Raft index at which it was assigned to this node. It
+	// returns 0 if the source is no longer assigned here. The default returns the source's ID. Reconcile and
+	// ReconcileSources call it once per source and view; Follow does not use it.
 	Tenure func(catalog.Source) uint64
 }
 
@@ -130,7 +130,7 @@ func (c *Config) applyDefaults() {
 	}
 }
 
-// Validate reports every value that makes no sense, after defaults were applied.
+// Validate applies the defaults to a copy of c and reports all invalid values.
 func (c Config) Validate() error {
 	c.applyDefaults()
 	var errs []error

@@ -17,7 +17,7 @@ func of(group int64, kind string, ev encode.Event) encode.Event {
 	return ev
 }
 
-// resized gives a store another block size: the same tokens in fewer or more blocks.
+// resized changes a store's block size. It keeps the tokens and adjusts the number of hashes.
 func resized(size uint32, ev encode.Event) encode.Event {
 	ev.BlockSize = size
 	for n := len(ev.Tokens) / int(size); len(ev.Hashes) != n; {
@@ -30,7 +30,7 @@ func resized(size uint32, ev encode.Event) encode.Event {
 	return ev
 }
 
-// AMD-AGI/Infera#98: the same hash in a mamba group and in the group that is indexed.
+// AMD-AGI/Infera#98: the same hash occurs in Mamba groups and in the indexed group.
 func TestHashInTwoGroups(t *testing.T) {
 	runWith(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -59,7 +59,7 @@ func TestHashInTwoGroups(t *testing.T) {
 	})
 }
 
-// llm-d-router#2362: one dense group among sliding windows of other block sizes.
+// llm-d-router#2362: one full-attention group among sliding-window groups with other block sizes.
 func TestFiveGroups(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -75,7 +75,7 @@ func TestFiveGroups(t *testing.T) {
 	})
 }
 
-// The kinds of groups, when they are said late or never.
+// The indexed group is chosen correctly if the events name their group's kind late or never.
 func TestGroupKinds(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -107,7 +107,7 @@ func TestGroupKinds(t *testing.T) {
 	}
 }
 
-// dynamo#1232: another block size is nowhere silent.
+// dynamo#1232: a block size mismatch is counted and shown in the status.
 func TestBlockSizeMismatch(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -138,7 +138,7 @@ func TestTiers(t *testing.T) {
 		e.publish(batch(store("", "ab"), on("cpu", remove("abc"))))
 		w.want("abc", 2)
 		equal(t, "host", w.tier("abc", indexer.Host), 2)
-		// dynamo#14796: a move between tiers that nobody announced.
+		// dynamo#14796: a block has moved between tiers without an event.
 		e.publish(batch(on("DISK", store("ab", "c")), on("CPU_PINNED", remove("abc"))))
 		equal(t, "disk", w.tier("abc", indexer.Disk), 3)
 		e.publish(batch(on("EXTERNAL", store("abc", "d"))))
@@ -155,7 +155,7 @@ func TestTiers(t *testing.T) {
 	})
 }
 
-// vllm#43468, E9: a hash-only announcement says where a block is, not what it is.
+// vllm#43468: an event with only hashes gives a block's tier, but not its content.
 func TestPlaceholders(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -167,11 +167,11 @@ func TestPlaceholders(t *testing.T) {
 		n := w.source("w1").Ranks[0].Counters
 		equal(t, "claimed", n.Claimed, 1)
 		equal(t, "unknown", n.Unknown, 1)
-		equal(t, "lost", w.asked, 0)
+		equal(t, "lost", w.renewalRequests, 0)
 	})
 }
 
-// Remote and foreign copies are not this worker's.
+// Remote blocks, and those of unknown backends or media, do not count for this worker.
 func TestNotLocal(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -217,7 +217,7 @@ func TestNamespaces(t *testing.T) {
 				e.publish(batch(ns([]uint64{1}, store("", "a"), c.root)))
 				down := child
 				down.Hashes, down.Parent = []uint64{2}, 1
-				e.publish(batch(down)) // says nothing: inherited
+				e.publish(batch(down)) // the child names no namespace and inherits its parent's
 				for _, q := range [][2]string{{"", ""}, {"adapter-a", ""}, {"", "tenant-a"}, {"adapter-a", "tenant-a"}, {"", "tenant-b"}} {
 					want := 0
 					if q == [2]string{c.lora, c.salt} {
@@ -246,7 +246,7 @@ func TestSGLangSalt(t *testing.T) {
 	})
 }
 
-// Registered defaults hold for events that say nothing.
+// The registered adapter and salt apply to events that name none.
 func TestRegisteredNamespace(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -261,7 +261,7 @@ func TestRegisteredNamespace(t *testing.T) {
 	})
 }
 
-// An adapter of which only the number is known must not be taken for the base model.
+// The blocks of an adapter that is known only by its ID must not count for the base model.
 func TestLoraNumberOnly(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -275,7 +275,7 @@ func TestLoraNumberOnly(t *testing.T) {
 	})
 }
 
-// Images and prompt embeddings go into the hash of their block; the salt does not.
+// Images and prompt embeddings are hashed with their block. The salt goes into the namespace seed instead.
 func TestMultimodalBlocks(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -297,7 +297,7 @@ func TestMultimodalBlocks(t *testing.T) {
 		}.AppendLocals(nil, seed)
 		equal(t, "with its images", w.depth(locals), 3)
 		w.want("abc", 0)
-		// Later in a prompt a bare text is an old image identifier, never a salt.
+		// After the first block, a plain text is an old engine's image identifier and never a salt.
 		next := store("abc", "de")
 		next.ExtraKeys = [][]encode.Key{nil, {{Text: "img-2"}}}
 		e.publish(batch(next))
@@ -309,7 +309,7 @@ func TestMultimodalBlocks(t *testing.T) {
 	})
 }
 
-// EAGLE pages are hashed over one token more, and the query side is told.
+// The hash of an EAGLE page covers one extra token, and Manager.Bigram reports that for queries.
 func TestBigrams(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -325,7 +325,7 @@ func TestBigrams(t *testing.T) {
 	})
 }
 
-// What the translator refuses of one event costs no other.
+// A rejected event does not affect the other events of its batch.
 func TestRejectedEvents(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -339,11 +339,11 @@ func TestRejectedEvents(t *testing.T) {
 		w.want(letters(21), 21, "xyx", 0)
 		n := w.source("w1").Ranks[0].Counters
 		equal(t, "rejected", n.Events[engine.Stored][Rejected], 2)
-		equal(t, "lives", w.asked, 0)
+		equal(t, "lives", w.renewalRequests, 0)
 	})
 }
 
-// llm-d-kv-cache#347: blocks whose parents came by transfer wait, without credit.
+// llm-d-kv-cache#347: blocks whose parents arrived by KV transfer, without an event, are orphans and do not count.
 func TestOrphansAreShown(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e, o := w.engine("e1", false), w.engine("e2", false)
@@ -361,7 +361,7 @@ func TestOrphansAreShown(t *testing.T) {
 	})
 }
 
-// The ranks of one worker share what their orphans may keep, and take none from others.
+// The ranks of one source share an orphan budget. Exhausting it does not affect other workers.
 func TestOrphanBytes(t *testing.T) {
 	little := func(c *Config, _ *Deps) { c.OrphanBytes = 20_000 }
 	runWith(t, []option{little}, func(w *world) {
@@ -389,7 +389,7 @@ func TestOrphanBytes(t *testing.T) {
 	})
 }
 
-// depth is the device score of w1 for local hashes.
+// depth returns the device score of w1 for local hashes.
 func (w *world) depth(locals []uint64) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -403,7 +403,8 @@ func (w *world) depth(locals []uint64) int {
 	return 0
 }
 
-// llm-d-inference-sim sends parent 0 for a first block. A publisher that counts its hashes from 0 means that block.
+// llm-d-inference-sim sends parent 0 for a first block. For a publisher that numbers its hashes from 0, parent 0
+// is a real block.
 func TestParentZero(t *testing.T) {
 	belowZero := func(parent, blocks string) encode.Event {
 		ev := store(parent, blocks)

@@ -14,16 +14,16 @@ import (
 )
 
 var (
-	// ErrUnknownRank: no source here carries this instance and rank.
+	// ErrUnknownRank means that no source on this node carries the instance and rank.
 	ErrUnknownRank = errors.New("instance or rank not read by this node")
-	// ErrState: the listener's state does not allow what was asked.
+	// ErrState means that the rank's State does not allow the operation.
 	ErrState = errors.New("listener state")
-	// ErrStopped: the manager does not run (any more).
+	// ErrStopped means that the manager's loop no longer accepts work.
 	ErrStopped = errors.New("ingest stopped")
 )
 
-// Status returns a snapshot of every source, ordered by ID. It is at most a few hundred
-// milliseconds old and does not disturb the loops. The entries must not be changed.
+// Status returns a snapshot of every source, ordered by ID, without involving the loops. The snapshots lag
+// changes by a short time (see agenda.go and publishEvery). The caller must not modify them.
 func (m *Manager) Status() []*SourceStatus {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -37,8 +37,8 @@ func (m *Manager) Status() []*SourceStatus {
 	return out
 }
 
-// UnconnectedVersion rises whenever Status gets a snapshot of a source that dials its engine and
-// has no connection. It is much cheaper to poll than Status.
+// UnconnectedVersion increases whenever a source that dials its engine publishes a status while it is
+// disconnected. It is much cheaper to poll than Status.
 func (m *Manager) UnconnectedVersion() uint64 { return m.unconnected.Load() }
 
 // RankStatus returns the snapshot of one rank and of its source.
@@ -58,7 +58,7 @@ func (m *Manager) RankStatus(instance string, rank uint32) (RankStatus, *SourceS
 	return RankStatus{Rank: rank}, st, nil
 }
 
-// Lag returns how long batches took from the engine's clock to being readable.
+// Lag returns the histogram of the time from a batch's engine timestamp until the index has applied it.
 func (m *Manager) Lag() LagHistogram {
 	h := LagHistogram{Histogram: indexer.Histogram{Bounds: lagBounds[:], Counts: make([]uint64, len(lagBounds)+1)}}
 	for _, l := range m.loops {
@@ -67,8 +67,8 @@ func (m *Manager) Lag() LagHistogram {
 	return h
 }
 
-// Memory returns the bytes that the translators' maps have taken from the operating
-// system, and those in use.
+// Memory returns the bytes that the translators' hash tables have reserved from the operating system, and
+// how many of those are in use.
 func (m *Manager) Memory() (reserved, used uint64) { return m.memory.Reserved() }
 
 // Loops returns the counters of the loops.
@@ -93,8 +93,8 @@ func (m *Manager) find(instance string, rank uint32) (*entry, error) {
 	return nil, fmt.Errorf("%w: instance %s dp_rank %d", ErrUnknownRank, instance, rank)
 }
 
-// on runs fn on a loop and waits for it.
-func (l *loop) on(ctx context.Context, fn func()) error {
+// runAndWait runs fn on the loop and waits for it. If ctx ends first, fn may still run later.
+func (l *loop) runAndWait(ctx context.Context, fn func()) error {
 	done := make(chan struct{})
 	if !l.tl.Post(func() { fn(); close(done) }) {
 		return ErrStopped
@@ -107,8 +107,8 @@ func (l *loop) on(ctx context.Context, fn func()) error {
 	}
 }
 
-// Pause stops reading the source of a rank (all its ranks, if it has several): its
-// socket is closed. Allowed in every state but paused and failed.
+// Pause closes the socket of the rank's source, which pauses all ranks of that source. It returns ErrState
+// if the rank is paused or failed.
 func (m *Manager) Pause(ctx context.Context, instance string, rank uint32) error {
 	return m.switchSource(ctx, instance, rank, "paused", func(s *source, st State) bool {
 		if st == Paused || st == Failed {
@@ -119,8 +119,8 @@ func (m *Manager) Pause(ctx context.Context, instance string, rank uint32) error
 	})
 }
 
-// Resume reads a paused or failed source again. What happened meanwhile is a lost
-// connection: replayed where that proves the same engine run, else a new life.
+// Resume reopens a paused or failed source. The pause counts as a lost connection: the incarnation continues
+// if a replay proves the same engine run, and otherwise a new one begins.
 func (m *Manager) Resume(ctx context.Context, instance string, rank uint32) error {
 	return m.switchSource(ctx, instance, rank, "resumed", func(s *source, st State) bool {
 		if st != Paused && st != Failed {
@@ -131,13 +131,15 @@ func (m *Manager) Resume(ctx context.Context, instance string, rank uint32) erro
 	})
 }
 
+// switchSource runs do on the loop of the rank's source. If do returns false, it returns an ErrState that
+// names the operation what.
 func (m *Manager) switchSource(ctx context.Context, instance string, rank uint32, what string, do func(*source, State) bool) error {
 	e, err := m.find(instance, rank)
 	if err != nil {
 		return err
 	}
 	var refused error
-	err = e.loop.on(ctx, func() {
+	err = e.loop.runAndWait(ctx, func() {
 		st := e.source.state(e.source.slots[rank])
 		if !do(e.source, st) {
 			refused = fmt.Errorf("%w: instance %s dp_rank %d cannot be %s from status %s", ErrState, instance, rank, what, st)
@@ -148,15 +150,15 @@ func (m *Manager) switchSource(ctx context.Context, instance string, rank uint32
 	return errors.Join(err, refused)
 }
 
-// Explain says what is known of engine hashes for one rank: held, waiting for a parent,
-// tainted, or not known. The rank's loop answers between two batches.
+// Explain returns the translator's state of each engine hash for one rank: held, waiting for a parent,
+// tainted or unknown. The lookup runs on the rank's loop, between two batches.
 func (m *Manager) Explain(ctx context.Context, instance string, rank uint32, hashes []uint64) ([]translate.HashState, error) {
 	e, err := m.find(instance, rank)
 	if err != nil {
 		return nil, err
 	}
 	out := make([]translate.HashState, len(hashes))
-	err = e.loop.on(ctx, func() {
+	err = e.loop.runAndWait(ctx, func() {
 		if sl := e.source.slots[rank]; sl != nil && sl.tr != nil {
 			for i, h := range hashes {
 				out[i] = sl.tr.Lookup(h)
@@ -169,9 +171,9 @@ func (m *Manager) Explain(ctx context.Context, instance string, rank uint32, has
 	return out, nil
 }
 
-// Shed asks every translator to drop a share, at most 1, of what it holds in the
-// partitions that in accepts, nil = all (rule N8). It returns before they have; in is
-// called until then, from the loops.
+// Shed makes every translator drop a fraction (share, at most 1) of its blocks in the partitions for which
+// in returns true (rule N8). A nil in selects all partitions. Shed is asynchronous: the loops may call in
+// after Shed has returned.
 func (m *Manager) Shed(share float64, in func(indexer.PartitionID) bool) {
 	if !(share > 0) {
 		return
@@ -204,34 +206,35 @@ func (m *Manager) Shed(share float64, in func(indexer.PartitionID) bool) {
 func (sl *slot) shed(share float64, in func(indexer.PartitionID) bool) {
 	h, inherits := sl.tr.(translate.Heir)
 	if sl.tr == nil || inherits && h.Inheriting() {
-		return // what it says while it catches up has no place of its own in the stream
+		return // while it replays batches that owners already have, its frames have no valid applied position
 	}
-	sl.beginBetween()
+	sl.beginSynthetic()
 	sl.n.Shed += uint64(sl.tr.Shed(share, in).Shed)
-	sl.endBetween()
+	sl.endSynthetic()
 }
 
-// beginBetween opens a batch for changes that no batch of the engine caused.
-func (sl *slot) beginBetween() {
+// beginSynthetic begins a translator batch for changes that no engine batch caused, such as shedding and
+// healing. Each such batch gets its own applied position, up to indexer.MaxSince per engine batch.
+func (sl *slot) beginSynthetic() {
 	if sl.since < indexer.MaxSince {
 		sl.since++
 	} else {
-		sl.void(sl.between()) // two copies may look the same now that are not
+		sl.void(sl.syntheticSequence()) // replicas with different content may now have the same applied position
 	}
-	sl.tr.Begin(sl.between())
+	sl.tr.Begin(sl.syntheticSequence())
 }
 
-func (sl *slot) endBetween() {
-	sl.src.loop.wrote(sl.tr.End(sl.src.loop.emitFn))
+// endSynthetic writes the frames of the batch that beginSynthetic began.
+func (sl *slot) endSynthetic() {
+	sl.src.loop.noteWriteError(sl.tr.End(sl.src.loop.emitFn))
 	sl.src.markDirty()
 }
 
-// Flush waits until everything that the loops have read before the call is readable
-// in the index.
+// Flush waits until the index has applied all frames that the loops wrote before the call.
 func (m *Manager) Flush(ctx context.Context) error {
 	for _, l := range m.loops {
 		var mark uint64
-		if err := l.on(ctx, func() { mark = l.w.Written() }); err != nil {
+		if err := l.runAndWait(ctx, func() { mark = l.w.Written() }); err != nil {
 			return err
 		}
 		poll := time.NewTicker(time.Millisecond)

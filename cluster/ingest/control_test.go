@@ -35,7 +35,7 @@ func TestPauseAndResume(t *testing.T) {
 				if err := w.m.Pause(ctx, "w1", 0); !errors.Is(err, ErrState) {
 					t.Errorf("pause of a paused one: %v", err)
 				}
-				grow(e, 3, 2) // nobody listens
+				grow(e, 3, 2) // the source is paused
 				w.settle()
 				w.want("abcde", 3)
 				if err := w.m.Resume(ctx, "w1", 0); err != nil {
@@ -49,7 +49,7 @@ func TestPauseAndResume(t *testing.T) {
 					want = 5
 				}
 				w.want("abcde", want, "xy", 2)
-				equal(t, "lives", w.lives, b2i(!replay))
+				equal(t, "lives", w.renewals, b2i(!replay))
 				for _, err := range []error{w.m.Pause(ctx, "w1", 9), w.m.Pause(ctx, "w9", 0)} {
 					if !errors.Is(err, ErrUnknownRank) {
 						t.Errorf("unknown: %v", err)
@@ -77,11 +77,11 @@ func TestPausedPusher(t *testing.T) {
 		p.publish(batch(store("", "x")))
 		w.settle()
 		w.want("abc", 0, "x", 1)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 	})
 }
 
-// dynamo#5565: why is this prompt not matched?
+// dynamo#5565: Explain shows why a prompt does not match.
 func TestExplain(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -102,7 +102,7 @@ func TestExplain(t *testing.T) {
 	})
 }
 
-// Rule N8: the index asks for room, the translators drop.
+// Rule N8: the index requests memory, and the translators drop blocks.
 func TestShed(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e, o := w.engine("e1", false), w.engine("e2", false)
@@ -128,7 +128,7 @@ func TestShed(t *testing.T) {
 	})
 }
 
-// dynamo#11984: registered, and nothing comes. The snapshot says since when.
+// dynamo#11984: a registered worker sends nothing. The status shows for how long.
 func TestSilentSourceShows(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -172,8 +172,8 @@ func TestLag(t *testing.T) {
 	})
 }
 
-// What an engine kept from before it was connected is not late: a replay of an hour's
-// batches is no lag of an hour.
+// The lag of batches from before the connection counts from the connection. Replaying batches that are an hour
+// old must not report an hour of lag.
 func TestLagOfReplay(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -196,7 +196,7 @@ func TestLagOfReplay(t *testing.T) {
 	})
 }
 
-// slowWriter holds the frames of one loop until it is opened.
+// slowWriter blocks the writes of one loop until gate is closed.
 type slowWriter struct {
 	indexer.Writer
 	gate    chan struct{}
@@ -209,10 +209,10 @@ func (s *slowWriter) Write(f indexer.Frame) error {
 	return s.Writer.Write(f)
 }
 
-// When the index cannot follow, the loop waits and the sockets keep what comes: nothing
-// is dropped inside, and other loops go on.
+// When the index falls behind, the loop blocks and messages queue in the sockets. Nothing is dropped, and other
+// loops continue.
 func TestBackPressure(t *testing.T) {
-	var gate chan struct{} // made in the bubble of each run
+	var gate chan struct{} // created inside the synctest bubble of each run
 	var blocked atomic.Int64
 	run(t, []option{func(c *Config, d *Deps) {
 		c.Loops = 2
@@ -243,7 +243,7 @@ func TestBackPressure(t *testing.T) {
 	})
 }
 
-// dynamo#14167: what many publishers send is what is applied.
+// dynamo#14167: every batch of many concurrent publishers is applied.
 func TestManyPublishers(t *testing.T) {
 	run(t, []option{func(c *Config, _ *Deps) { c.Loops = 4 }}, func(w *world) {
 		const n, batches = 300, 15
@@ -274,7 +274,7 @@ func TestManyPublishers(t *testing.T) {
 	})
 }
 
-// Purged is reported only when the clear has been applied, and again until it is taken.
+// The Purged command is retried until the log accepts it, and is not sent again afterwards.
 func TestPurgedIsRepeated(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -317,10 +317,12 @@ func TestConfig(t *testing.T) {
 }
 
 func TestBacklog(t *testing.T) {
-	shared := &budget{max: 10 * (100 + rawOverhead)}
+	shared := &budget{max: 10 * (100 + batchOverhead)}
 	b := backlog{shared: shared, maxItems: 6, maxBytes: 1 << 20}
 	other := backlog{shared: shared, maxItems: 100, maxBytes: 1 << 20}
-	push := func(b *backlog, seq uint64, n int) int { return b.push(raw{seq: seq, payload: make([]byte, n)}) }
+	push := func(b *backlog, seq uint64, n int) int {
+		return b.push(bufferedBatch{seq: seq, payload: make([]byte, n)})
+	}
 	for i := range uint64(6) {
 		equal(t, "dropped", push(&b, i, 100), 0)
 	}
@@ -338,10 +340,10 @@ func TestBacklog(t *testing.T) {
 	for i := range uint64(9) {
 		equal(t, "order", other.pop().seq, i)
 	}
-	other.unpop(raw{seq: 42})
+	other.unpop(bufferedBatch{seq: 42})
 	equal(t, "into an empty one", other.pop().seq, 42)
 	equal(t, "shared", shared.used, 0)
-	for i := range uint64(1000) { // the queue moves: its memory does not grow with what went through
+	for i := range uint64(1000) { // the queue's memory must not grow with the number of batches that pass through
 		push(&b, i, 1)
 		push(&b, i, 1)
 		b.pop()
@@ -369,13 +371,13 @@ func TestDigests(t *testing.T) {
 			t.Errorf("get %d: %d, %v", c.seq, v, ok)
 		}
 	}
-	d.add(5000, 1) // a new beginning
+	d.add(5000, 1) // a jump empties the window
 	if _, ok := d.get(999); ok {
 		t.Error("remembers across a jump")
 	}
 }
 
-// lazyWriter applies frames at once but does not say so before it is told to.
+// lazyWriter applies frames at once, but reports none as applied while lazy is true.
 type lazyWriter struct {
 	indexer.Writer
 	lazy *atomic.Bool
@@ -388,7 +390,7 @@ func (l lazyWriter) Applied() uint64 {
 	return l.Writer.Applied()
 }
 
-// A slot's number must not be free while frames for it are under way (rule G2).
+// A slot ID must not be freed while frames for it are in flight (rule G2).
 func TestPurgedAwaitsTheClear(t *testing.T) {
 	var lazy atomic.Bool
 	run(t, []option{func(_ *Config, d *Deps) {
@@ -401,7 +403,7 @@ func TestPurgedAwaitsTheClear(t *testing.T) {
 		grow(e, 0, 2)
 		e.restart(0)
 		w.wait(30 * time.Second)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 		equal(t, "purged before it was applied", len(w.purged), 0)
 		lazy.Store(false)
 		w.settle()

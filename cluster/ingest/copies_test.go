@@ -50,14 +50,14 @@ func TestStoresBelowHoles(t *testing.T) {
 	})
 }
 
-// A hash that does not name a prefix: nothing below it is credited for the life of the
-// slot, and the rest of the stream is (rule N2).
+// If a hash does not identify a prefix, no block below it counts for the rest of the incarnation. The other
+// blocks of the stream still count (rule N2).
 func TestContentOnlyHashes(t *testing.T) {
 	runWith(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(batch(store("", "ab"), store("", "xy")))
-		again := store("x", "b") // the page b again, with the hash it has everywhere
+		again := store("x", "b") // page b under another prefix, with the same hash
 		again.Hashes[0] = hash("ab")
 		e.publish(batch(again))
 		below := store("", "c")

@@ -9,37 +9,38 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// toldCursor is what the owners have been told of an incarnation's progress.
-type toldCursor struct {
-	next    uint64 // sequence of the latest Cursor, plus 1
-	voided  bool   // they know that nobody can continue it
-	at, due time.Time
+// cursorState records which Cursor of an incarnation was last sent to the owners.
+type cursorState struct {
+	next    uint64    // batch number of the latest Cursor plus 1; 0 = none
+	voided  bool      // an unsound Cursor was sent, so no other node may continue the incarnation
+	at, due time.Time // when sendCursor last sent a Cursor, and when tickCursor next calls it
 }
 
-// retell is the number of CursorEvery intervals after which an unchanged cursor is sent again:
-// owners that came later do not have it.
-const retell = 10
+// cursorResendIntervals is the number of CursorEvery intervals after which an unchanged cursor is resent.
+// Owners that were added in the meantime do not have it yet.
+const cursorResendIntervals = 10
 
 func (sl *slot) tickCursor(now time.Time) {
-	if !now.Before(sl.told.due) {
-		sl.told.due = now.Add(sl.src.loop.cfg.CursorEvery)
-		sl.tellCursor()
+	if !now.Before(sl.sentCursor.due) {
+		sl.sentCursor.due = now.Add(sl.src.loop.cfg.CursorEvery)
+		sl.sendCursor()
 	}
 }
 
-// The low 16 bits of a Cursor's digest say what is known of the slot besides its blocks
-// as of that batch: the cache group that is indexed, or that the life cannot be continued
-// by anybody else. The other 48 are those of the payload's digest.
+// The upper 48 bits of Cursor.Digest come from the digest of the batch's payload. The low 16 bits are the
+// note: slot state as of that batch that a dump does not contain. The note is either unsound or the indexed
+// cache group's number plus 1.
 const (
-	noGroup = 0
-	unsound = 0xffff // otherwise the number of the group plus 1
-	// missedNote is added to the group unless the slot is complete. Heirs of protocol 7
-	// heal only with it.
+	noGroup = 0      // no cache group has been chosen
+	unsound = 0xffff // no other ingest node may continue the incarnation
+	// missedNote is a flag that is set in the note unless the slot is complete. A successor that runs
+	// protocol 7 heals only if it is set.
 	missedNote = 0x8000
 )
 
 func noteOf(digest uint64) uint16 { return uint16(digest) }
 
+// groupOf restores the choice of cache group from a note without missedNote.
 func groupOf(note uint16) (g groupFilter) {
 	if note != noGroup {
 		g.has, g.chosen = true, int64(note)-1
@@ -48,12 +49,13 @@ func groupOf(note uint16) (g groupFilter) {
 	return g
 }
 
+// cursorNote returns the note for the slot's current state. If sound is false, the note is unsound.
 func (sl *slot) cursorNote(sound bool) (note uint16) {
 	if !sl.complete() {
 		note = missedNote
 	}
 	switch {
-	case !sound || sl.told.voided || sl.degraded != "" || sl.groups.has && sl.groups.chosen >= missedNote-2:
+	case !sound || sl.sentCursor.voided || sl.degraded != "" || sl.groups.has && sl.groups.chosen >= missedNote-2:
 		return unsound
 	case sl.groups.has:
 		return note | (uint16(sl.groups.chosen) + 1)
@@ -61,19 +63,19 @@ func (sl *slot) cursorNote(sound bool) (note uint16) {
 	return note | noGroup
 }
 
-// short says whether the slot's stream may yet start over for older batches. Only a handover
-// can pass that on, so a failover must not continue the slot.
+// short reports whether the slot's stream began late and may still start over to replay older batches. Only
+// a handover can pass that state on, so a failover must not continue the slot.
 func (sl *slot) short() bool {
 	st := sl.stream()
 	return st != nil && st.Provisional()
 }
 
-// tellCursor tells the owners how far the slot has come, if they do not know yet. Blocks
-// whose parent is not known are in no dump, so the cursor stays before the batch that brought
-// the oldest of them, as far back as batches are remembered: a replay from there brings them
-// again, and changes nothing in partitions that are further (rule T4). This stands for
-// rule N9.
-func (sl *slot) tellCursor() {
+// sendCursor sends the slot's cursor to the owners if it has changed or is due to be resent.
+//
+// Dumps do not contain orphans. The cursor therefore stays before the batch that brought the oldest orphan,
+// as long as the stream still has the digest of that earlier batch. A successor that replays from there
+// receives the orphans again (rule N9). Partitions that are further ahead skip those batches (rule T4).
+func (sl *slot) sendCursor() {
 	l, st := sl.src.loop, sl.stream()
 	h, ok := sl.tr.(translate.Heir)
 	if l.m.deps.Cursor == nil || !ok || sl.phase != transfer.Active || h.Inheriting() || st == nil || !st.Cursor.Set || st.Cursor.Inherited || st.Phase == sequence.Conflicted {
@@ -86,32 +88,32 @@ func (sl *slot) tellCursor() {
 			seq, digest = first-1, d
 		}
 	}
-	if now := l.tl.Now(); seq+1 != sl.told.next || now.Sub(sl.told.at) >= retell*l.cfg.CursorEvery {
-		sl.told.next, sl.told.at = seq+1, now
+	if now := l.tl.Now(); seq+1 != sl.sentCursor.next || now.Sub(sl.sentCursor.at) >= cursorResendIntervals*l.cfg.CursorEvery {
+		sl.sentCursor.next, sl.sentCursor.at = seq+1, now
 		l.m.deps.Cursor(sl.cursor(indexer.Sequence(seq, 0), digest, sl.cursorNote(h.Sound() && !sl.short())))
 	}
 }
 
-// tellUnsound tells them, before the frames of the batch at hand, that nobody can go on
-// with this life: so no owner ever has frames of it that do not say so.
-func (sl *slot) tellUnsound(seq uint64) {
-	if h, ok := sl.tr.(translate.Heir); ok && !sl.told.voided && !h.Sound() {
+// voidIfUnsound voids the incarnation if batch seq has made the translator unsound. It must run before the
+// batch's frames are written, so that no owner has those frames without the unsound cursor.
+func (sl *slot) voidIfUnsound(seq uint64) {
+	if h, ok := sl.tr.(translate.Heir); ok && !sl.sentCursor.voided && !h.Sound() {
 		sl.void(indexer.Sequence(seq-1, 0))
 	}
 }
 
-// void tells the owners that nobody can go on with this life. It comes before any frame
-// that makes it so.
+// void sends an unsound cursor, so that no other ingest node continues this incarnation. It must precede
+// any frame that makes the incarnation unsound.
 func (sl *slot) void(at uint64) {
-	sl.told.voided = true
-	if tell := sl.src.loop.m.deps.Cursor; tell != nil {
-		tell(sl.cursor(at, 0, unsound))
+	sl.sentCursor.voided = true
+	if send := sl.src.loop.m.deps.Cursor; send != nil {
+		send(sl.cursor(at, 0, unsound))
 	}
 }
 
 func (sl *slot) cursor(at, digest uint64, note uint16) Cursor {
 	return Cursor{
-		Group: sl.src.group(), Slot: indexer.Slot(sl.reg.Slot), Life: sl.reg.Life, Tenure: sl.src.tenure,
+		Group: sl.src.group(), Slot: indexer.Slot(sl.reg.Slot), Life: sl.reg.Life, Tenure: sl.src.epoch,
 		Sequence: at, Digest: digest&^0xffff | uint64(note),
 	}
 }

@@ -11,102 +11,99 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// Log takes the commands that ingest sends to the catalog. In a cluster each is a
-// Raft round trip, so all are asynchronous: done is called once, from any goroutine,
-// also before the method returns, with nil when the command was applied or was
-// needless. What changed comes back through Manager.Reconcile, before or after done.
-// The methods must not block.
+// Log proposes ingest's commands to the catalog. In a cluster each command is a Raft round trip, so the
+// methods are asynchronous and must not block. Each calls done exactly once, from any goroutine, possibly
+// before it returns. The error is nil if the command was applied or was unnecessary. The resulting view
+// reaches Manager.Follow or Manager.Reconcile before or after done is called.
 type Log interface {
-	// NewLife asks for a fresh slot for a rank, unless its life is no longer the one given.
-	// What is said under a tenure that is over does nothing.
-	NewLife(instance string, rank uint32, life, tenure uint64, done func(error))
-	// Filled says that a rank whose source was taken over has all in this life that its engine
-	// can be asked for, applied at all owners. Before it, answers without the rank are not
-	// complete.
-	Filled(instance string, rank uint32, life, tenure uint64, done func(error))
-	// Discover asks for a slot for a rank that a source carries and nobody registered.
+	// NewLife proposes a new incarnation (Life), and thus a new slot, for a rank. It has no effect if the
+	// given incarnation or assignment epoch is no longer current.
+	NewLife(instance string, rank uint32, incarnation, epoch uint64, done func(error))
+	// Filled reports that a rank has caught up after a failover: the owners have applied everything that the
+	// engine can replay for this incarnation. Until then, responses that lack the rank are marked partial.
+	Filled(instance string, rank uint32, incarnation, epoch uint64, done func(error))
+	// Discover proposes a slot for an unregistered rank that appears in a source's batches.
 	Discover(source uint64, rank uint32, done func(error))
-	// Purged reports that no frame for a retired slot will come from here any more and
-	// that all of them, a final clear included, were applied. Before the number is
-	// given out again, indexer.Index.Purge has to run for it.
+	// Purged reports that this node will write no more frames for a retired slot, and that all its frames,
+	// including a final clear, have been applied. indexer.Index.Purge must run before the slot ID is reused.
 	Purged(r catalog.Retired, done func(error))
 }
 
-// Cursor says how far the stream of a slot has come: every batch up to Sequence
-// (indexer.Sequence) is in the frames that were written before. Digest is of that batch and of what a dump does
-// not say; its meaning is known to ingest alone.
+// Cursor is the progress of a slot's stream: the frames written before it contain every batch up to Sequence.
 type Cursor struct {
-	Group            indexer.GroupID
-	Slot             indexer.Slot
-	Life, Tenure     uint64
+	Group        indexer.GroupID
+	Slot         indexer.Slot
+	Life, Tenure uint64 // the incarnation and the assignment epoch
+	// Sequence is encoded by indexer.Sequence. Digest combines that batch's digest with slot state that a
+	// dump lacks. It is opaque outside this package.
 	Sequence, Digest uint64
 }
 
-// Takeover gets what the owners have of a slot that another ingest, or an earlier
-// process, wrote (rules T1, T2).
+// Takeover fetches the owners' replicas of a slot in a failover or handover. The slot was written by another
+// ingest node, or by an earlier process of this one (rules T1, T2).
 type Takeover interface {
-	// Adopt fences off all earlier tenures of the slot at every node that holds any of
-	// it, and calls done once, from any goroutine, also before it returns: with what is
-	// there, or with an error if a partition has no complete copy that can be reached;
-	// the slot starts over then. After it every copy is as in the inheritance, or closed
-	// until it has been filled from one that is. It must not block.
-	Adopt(group indexer.GroupID, slot indexer.Slot, life, tenure uint64, done func(Inheritance, error))
+	// Adopt fences all earlier assignment epochs of the slot at every node that holds a replica. It must not
+	// block. It calls done exactly once, from any goroutine, possibly before it returns.
+	//
+	// done receives the adopted replicas, or an error if some partition has no complete, reachable replica.
+	// After an error the slot starts over. After a success, every replica either equals the Inheritance or
+	// is out of sync until it has been resynced from one that does.
+	Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, epoch uint64, done func(Inheritance, error))
 }
 
-// Inheritance is what the owners have of a slot.
+// Inheritance is the adopted content of a slot, as dumped by its owners.
 type Inheritance struct {
-	// Cursors are the latest ones that the nodes with the copies in Parts got. A copy has
-	// all batches up to the cursor of its node.
+	// Cursors are the latest cursors received by the nodes whose replicas are in Parts. A replica contains
+	// all batches up to its node's cursor.
 	Cursors []Cursor
-	// Parts has every partition of the layout, with the batch up to which it is complete:
-	// its node's cursor, or its latest frame if that is later.
+	// Parts has one entry per partition of the layout. Each names the batch up to which it is complete: its
+	// node's cursor, or its latest frame if that is later.
 	Parts []translate.Inherited
 }
 
-// Decoder is what a loop needs of engine.Decoder. One goroutine uses it.
+// Decoder is the part of engine.Decoder that a loop uses. It need not be safe for concurrent use.
 type Decoder interface {
 	Decode(payload []byte) (*engine.Batch, error)
-	// Announce has f told of the events of a batch while Decode still reads it.
+	// Announce registers f, which Decode calls for the events of a batch while it is still decoding.
 	Announce(f func(hasParent bool, parent uint64, hashes []uint64))
-	// Rest ends the use of the latest batch and returns how many bytes large ones have
-	// left to the garbage collector since the last Rest.
+	// Rest releases the latest batch. It returns the bytes that large batches have left to the garbage
+	// collector since the previous call.
 	Rest() int
 }
 
-// Gatherer is a writer that can keep what it has for other nodes until it is told that
-// nothing more comes for the moment.
+// Gatherer is an optional interface of a writer that batches its messages to other nodes until it is flushed.
 type Gatherer interface {
-	// Gather returns the function that says so. It is called soon after every Write.
-	Gather() (send func())
+	// Gather enables batching and returns the flush function. The loop calls flush soon after every Write.
+	Gather() (flush func())
 }
 
-// Deps is what a Manager works with. Network, Log and NewWriter are required.
+// Deps holds the dependencies of a Manager. Network, Log and NewWriter are required.
 type Deps struct {
 	Network transport.Network
 	Log     Log
-	// NewWriter makes the writer of one loop; the Manager closes it.
+	// NewWriter creates the writer of one loop. The Manager closes it.
 	NewWriter func() indexer.Writer
-	// NewTranslator makes the translator of one life of a slot; nil = translate.New.
+	// NewTranslator creates the translator of one incarnation; nil = translate.New.
 	NewTranslator func(translate.Config) translate.Interface
-	// NewDecoder makes the decoder of one loop; nil = engine.NewDecoder.
+	// NewDecoder creates the decoder of one loop; nil = engine.NewDecoder.
 	NewDecoder func() Decoder
-	// Takeover, if set, lets slots be continued that others wrote; nil = they start over.
+	// Takeover lets this node continue slots that another ingest node wrote. If it is nil, they start over.
 	Takeover Takeover
-	// Cursor, if set, is told every second how far each slot has come, on its loop, behind
-	// the frames in question. It must reach every owner in the order of the frames. What
-	// it never said cannot be inherited.
+	// Cursor, if set, receives each slot's progress, normally at most once per Config.CursorEvery. It is
+	// called on the slot's loop, after the frames that it covers. It must deliver the cursor to every owner
+	// in order with the frames. A failover cannot continue a slot whose owners have no cursor.
 	Cursor func(Cursor)
 	// SetStanding, if set, records in the catalog whether a rank's stream is behind its engine.
-	// It works like the methods of Log.
-	SetStanding func(instance string, rank uint32, life, tenure uint64, s catalog.Standing, done func(error))
-	// Handover proposes a step of a handover, like the methods of Log. Handovers
-	// require it, and Takeover and Cursor.
+	// It follows the contract of the methods of Log.
+	SetStanding func(instance string, rank uint32, incarnation, epoch uint64, s catalog.Standing, done func(error))
+	// Handover proposes a step of a handover, and follows the contract of the methods of Log. Handovers
+	// require Handover, Takeover and Cursor.
 	Handover func(step state.AdvanceHandover, done func(error))
 	// Ready, if set, reports whether this node can reach the owners. Until it can, it accepts no
 	// handover. It is called on a loop and must not block.
 	Ready func() bool
-	// Bigram, if set, is told on a loop that engines of a group have announced EAGLE pages,
-	// once for each group: whoever hashes prompts of it has to know. It must not block.
+	// Bigram, if set, is called on a loop, once per group, when an engine of the group announces EAGLE pages.
+	// Prompts of that group must then be hashed with overlapping blocks. It must not block.
 	Bigram func(indexer.GroupID)
 	// Traits, if set, is called on a loop when events show traits that the group lacks in the
 	// catalog. It must not block.

@@ -7,7 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// diagnose says why a stream that looks healthy cannot score or cannot recover.
+// diagnose returns the reasons why a stream that appears healthy cannot score or cannot recover. It also
+// sets status.ReplaySilent and status.Oversized.
 func (sl *slot) diagnose(status *RankStatus) (causes []string) {
 	s := sl.src
 	switch st := sl.stream(); {
@@ -45,7 +46,7 @@ func (sl *slot) diagnose(status *RankStatus) (causes []string) {
 	return causes
 }
 
-// skipCauses says what skipped events mean for a stream that has only such events.
+// skipCauses has the diagnosis for a slot that has stored nothing, by its most frequent skip reason.
 var skipCauses = map[engine.SkipReason]string{
 	engine.SkipMalformed:  "its events are malformed; check that the endpoint publishes KV events of a supported engine version",
 	engine.SkipUnknownTag: "its event types are unknown; check that the endpoint publishes KV events of a supported engine version",
@@ -55,7 +56,8 @@ var skipCauses = map[engine.SkipReason]string{
 	engine.SkipForeign:    "its events belong to an unknown storage backend; register the engine's own publisher",
 }
 
-// whyNothingStored is empty if nothing is wrong, or if another warning has the cause.
+// whyNothingStored explains why the slot has no blocks. It returns "" if nothing is wrong, or if another
+// warning already reports the cause.
 func (sl *slot) whyNothingStored() string {
 	source, stores := &sl.src.n, &sl.n.Events[engine.Stored]
 	switch most := slices.Max(sl.n.Skipped[:]); {

@@ -1,15 +1,15 @@
 package ingest
 
-// digestWindow is how many batches back a repeated sequence number can be told from
-// a restart by its content. 2 KiB for each stream.
+// digestWindow is the number of recent batches whose digests a stream keeps, at 2 KiB per stream. Within
+// this window, the content distinguishes a duplicate batch from an engine restart.
 const digestWindow = 256
 
-// digests remembers the digests of the latest batches of a stream. Their numbers are
-// consecutive.
+// digests is a ring buffer with the payload digests of a stream's latest consecutive batches. Only the loop
+// goroutine uses it.
 type digests struct {
-	ring []uint64
-	next uint64 // sequence after the latest
-	n    int
+	ring []uint64 // indexed by sequence modulo digestWindow; allocated on first use
+	next uint64   // the latest sequence plus 1
+	n    int      // number of valid entries, which precede next
 }
 
 func (d *digests) reset() { d.n = 0 }

@@ -12,20 +12,20 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// scratch is memory of a loop that events reuse.
+// scratch holds buffers that a loop reuses from event to event. Only the loop goroutine uses it.
 type scratch struct {
-	items []blockhash.Item
-	names []uint64 // of the blocks of chunks
+	items []blockhash.Item // result of extraKeys
+	names []uint64         // engine hashes of blocks, derived from offload chunks; see chunkName
 }
 
-// batchState is what the events of one batch need to know about each other.
+// batchState is the state that the events of one batch share.
 type batchState struct {
-	report   bool                        // the event at hand may be a report (reports.go)
+	report   bool                        // the current event may be part of a full report (reports.go)
 	offloads map[uint64]indexer.TierMask // see findOffloads
 	early    map[uint64]bool             // see claimOffloads
 }
 
-// events translates the events of a batch that has been begun.
+// events translates the events of a batch. The caller has called the translator's Begin.
 func (sl *slot) events(events []engine.Event) {
 	sl.findRoots(events)
 	sl.findGroups(events)
@@ -46,8 +46,8 @@ func (sl *slot) events(events []engine.Event) {
 	}
 }
 
-// findRoots takes a parent hash of 0 for the root, as llm-d-inference-sim means it, unless the
-// stream has stored a block with that hash.
+// findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
+// doing so once the stream has stored a block with that hash.
 func (sl *slot) findRoots(events []engine.Event) {
 	for i := 0; i < len(events) && !sl.storedZero; i++ {
 		ev := &events[i]
@@ -63,7 +63,7 @@ func (sl *slot) event(ev *engine.Event, b *batchState) {
 	case ev.Kind == engine.Cleared:
 		sl.count(engine.Cleared, sl.tr.Clear(ev.Tier))
 		if ev.Tier == indexer.AllTiers {
-			sl.degraded = "" // what was doubtful is gone
+			sl.degraded = "" // a full clear also removes the blocks whose removal was lost
 		}
 	case sl.stateGroup(ev):
 		sl.stateEvent(ev, sl.counting(ev, b))
@@ -84,8 +84,8 @@ func (sl *slot) event(ev *engine.Event, b *batchState) {
 	}
 }
 
-// counting says whether each block of a store has a removal of its own. Only vLLM names
-// cache groups.
+// counting decides whether the blocks of a store count as separate physical copies, each with its own
+// removal. An event that names a cache group comes from vLLM, which reports every device copy.
 func (sl *slot) counting(ev *engine.Event, b *batchState) translate.Counting {
 	switch {
 	case b.report || ev.Tier != indexer.Device && slices.ContainsFunc(ev.Hashes, func(h uint64) bool { return b.early[h] }):
@@ -101,7 +101,7 @@ func (sl *slot) counting(ev *engine.Event, b *batchState) translate.Counting {
 func (sl *slot) store(ev *engine.Event, b *batchState) {
 	v := sl.groups.store(ev, sl.src.spec.Group.BlockSize)
 	if v == disproved {
-		// What was indexed of the group names no prefixes.
+		// The indexed group is not prefix-indexable after all, so its blocks are invalid.
 		sl.count(engine.Cleared, sl.tr.Clear(indexer.AllTiers))
 		v = otherGroup
 	}
@@ -119,9 +119,9 @@ func (sl *slot) store(ev *engine.Event, b *batchState) {
 	st := sl.describe(ev, sl.counting(ev, b))
 	if blocks := chunkBlocks(ev, sl.src.spec.Group.BlockSize); blocks > 0 {
 		sl.splitChunks(&st, blocks)
-		sl.learn(catalog.Traits{Chunk: uint32(blocks)})
+		sl.reportTraits(catalog.Traits{Chunk: uint32(blocks)})
 	} else if ev.Keyless && len(ev.Hashes) > 1 { // vLLM's offloading sends one event for each chunk
-		sl.learn(catalog.Traits{Chunk: uint32(len(ev.Hashes)), MinLoad: uint32(len(ev.Hashes))})
+		sl.reportTraits(catalog.Traits{Chunk: uint32(len(ev.Hashes)), MinLoad: uint32(len(ev.Hashes))})
 	}
 	out := sl.tr.Store(st)
 	if out.Trimmed > 0 && out.Stored+out.Claimed+out.Orphaned == 0 {
@@ -130,7 +130,7 @@ func (sl *slot) store(ev *engine.Event, b *batchState) {
 	sl.count(engine.Stored, out)
 }
 
-// describe returns a store as the translator takes it, in blocks of the registered size.
+// describe converts a store event to the translator's form, with the registered block size.
 func (sl *slot) describe(ev *engine.Event, count translate.Counting) translate.Store {
 	st := translate.Store{
 		Tier: ev.Tier, HasParent: ev.HasParent, Parent: ev.Parent, Engines: ev.Hashes,
@@ -150,22 +150,23 @@ func (sl *slot) describe(ev *engine.Event, count translate.Counting) translate.S
 		sl.sawBigram()
 	}
 	if lookahead > 1 {
-		sl.learn(catalog.Traits{Lookahead: lookahead})
+		sl.reportTraits(catalog.Traits{Lookahead: lookahead})
 	}
 	st.Content = blockhash.Content{Tokens: ev.Tokens, BlockSize: size, Window: size + int(lookahead)}
 	st.Content.Multimodal = sl.extraKeys(ev, &st)
 	return st
 }
 
-// unnamedLora is the namespace of an adapter of which only the engine's number is
-// known: no query can name it, and it must not be taken for the base model.
+// unnamedLora returns a namespace for an adapter that is known only by the engine's numeric ID. No query can
+// name this namespace, and it keeps the adapter's blocks apart from those of the base model.
 func unnamedLora(id int64) string { return "\x00lora_id:" + strconv.FormatInt(id, 10) }
 
-// extraKeys sorts the untagged keys of a store. vLLM puts the salt, untagged, into the
-// first block of a request only, behind any multimodal identifiers: so the last plain
-// text of a root store's first block is the salt, and everything else is an item that
-// goes into the hash of its block. Where an old engine meant an image by it, the block
-// is found by nobody, which is less than it holds and never more.
+// extraKeys splits the untagged extra keys of a store into the salt, which it sets in st, and the items that
+// are hashed with their blocks. The result is valid until the next call on this loop.
+//
+// vLLM puts the salt only into the first block of a request, after any multimodal identifiers. The last
+// plain text of a root store's first block is therefore taken as the salt. If an old engine used that text
+// for an image, no query matches the block, so the score can be too low but never too high.
 func (sl *slot) extraKeys(ev *engine.Event, st *translate.Store) []blockhash.Item {
 	if len(ev.Extra) == 0 {
 		return nil
@@ -194,7 +195,7 @@ func (sl *slot) extraKeys(ev *engine.Event, st *translate.Store) []blockhash.Ite
 	return items
 }
 
-// sawBigram tells everyone who hashes prompts of the group to overlap the blocks.
+// sawBigram records that prompts of the slot's group must be hashed with overlapping blocks.
 func (sl *slot) sawBigram() {
 	if !sl.bigram {
 		sl.bigram = true
@@ -202,7 +203,7 @@ func (sl *slot) sawBigram() {
 	}
 }
 
-// count adds what became of an event.
+// count adds the translator's outcome for one event to the slot's counters.
 func (sl *slot) count(kind engine.Kind, out translate.Outcome) {
 	n := &sl.n
 	n.Stored += uint64(out.Stored)

@@ -17,26 +17,28 @@ import (
 // An incarnation that is older than the assignment epoch was written by another ingest node. The slot
 // adopts the owners' replicas, and continues if the engine proves the same run (rules T1 to T4).
 
-// failover is how a slot came to this node.
+// failover records the progress of a slot's latest failover or handover. Only the loop goroutine uses it.
 type failover struct {
-	recent   bool   // the present incarnation was inherited, or replaces one that was
-	why      string // it was replaced
-	resumed  bool   // the stream runs again, after replaying so many batches
-	replayed uint64
-	// The stages, for the log. waitedFrom is when the slot began to wait for its engine.
+	recent   bool   // the current incarnation was inherited, or replaces an inherited one
+	why      string // why the inherited incarnation was replaced
+	resumed  bool   // the stream is live again
+	replayed uint64 // the source's count of replayed batches at that moment
+	// The first four times are for logFailover: the slot was inherited, the owners responded, the engine's
+	// replay ended, and the owners had applied it. waitedFrom is the start of the Config.FillPatience timeout.
 	begun, owners, engine, applied, waitedFrom time.Time
 }
 
-// adoption is the data of the phases Adopting and Unproved.
+// adoption is the state of a slot in the phases Adopting and Unproved. Every phase change resets it.
 type adoption struct {
 	deadline time.Time             // Adopting: for the owners' response
-	proof    sequence.Cursor       // Unproved: the batch that the engine has to show
+	proof    sequence.Cursor       // Unproved: the batch that the engine must send again to prove the same run
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
 }
 
 // reportedFor is how long the status mentions a failover or an oversized batch.
 const reportedFor = 10 * time.Minute
 
+// failoverNote describes a recent failover for the status, or returns "".
 func (sl *slot) failoverNote(now time.Time) string {
 	const from = "taken over from another node: "
 	switch f := &sl.failover; {
@@ -56,7 +58,7 @@ func (sl *slot) failoverNote(now time.Time) string {
 	return fmt.Sprintf("%sstarted over, %d batches replayed", from, sl.failover.replayed)
 }
 
-// noteResumed records how many batches the first replay after a failover brought.
+// noteResumed records how many batches were replayed before the stream went live after a failover.
 func (s *source) noteResumed() {
 	for _, sl := range s.slots {
 		if f := &sl.failover; !f.resumed {
@@ -65,7 +67,8 @@ func (s *source) noteResumed() {
 	}
 }
 
-// inherit takes a rank whose incarnation another ingest node wrote.
+// inherit begins to adopt an incarnation that was written under an earlier assignment epoch. If it cannot be
+// continued, the slot starts over.
 func (sl *slot) inherit(r catalog.Rank) {
 	s, l, now := sl.src, sl.src.loop, sl.src.loop.tl.Now()
 	sl.release()
@@ -74,11 +77,11 @@ func (sl *slot) inherit(r catalog.Rank) {
 	switch {
 	case l.m.deps.Takeover == nil:
 		sl.startOver("")
-	case !sl.canBeFilled() && !s.hand.phase.Successor():
+	case !sl.hasReplayEndpoint() && !s.hand.phase.Successor():
 		sl.startOver("no replay endpoint")
 	default:
 		sl.adoption.deadline = now.Add(l.cfg.AdoptTimeout)
-		l.m.deps.Takeover.Adopt(s.group(), indexer.Slot(r.Slot), r.Life, s.tenure, func(in Inheritance, err error) {
+		l.m.deps.Takeover.Adopt(s.group(), indexer.Slot(r.Slot), r.Life, s.epoch, func(in Inheritance, err error) {
 			l.tl.Post(func() {
 				if l.adopted = l.tl.Now(); sl.phase == transfer.Adopting && sl.reg.Life == r.Life {
 					sl.adopt(in, err)
@@ -88,8 +91,8 @@ func (sl *slot) inherit(r catalog.Rank) {
 	}
 }
 
-// tickAdoption gives up on owners that do not respond. Adoptions queue, so the timeout runs only
-// while none of them completes.
+// tickAdoption fails the adoption if the owners do not respond. Adoptions are queued, so it also requires
+// that no other adoption of this loop has completed within the timeout.
 func (sl *slot) tickAdoption(now time.Time) {
 	if l := sl.src.loop; sl.phase == transfer.Adopting && !now.Before(sl.adoption.deadline) && now.Sub(l.adopted) >= l.cfg.AdoptTimeout {
 		sl.adopt(Inheritance{}, errors.New("the owners did not answer"))
@@ -109,18 +112,18 @@ func (sl *slot) adopt(in Inheritance, err error) {
 	switch {
 	case err != nil && handover:
 		sl.become(transfer.HandoverFailed)
-		s.note("handover failed: the stream fails over instead", "rank", sl.rank, "error", err)
+		s.logWarning("handover failed: the stream fails over instead", "rank", sl.rank, "error", err)
 	case err != nil:
 		sl.startOver(err.Error())
 	default:
-		// In a handover the replicas are credited while they are unproved.
+		// During a handover the replicas count in scores even while they are unproved.
 		sl.used = handover && !empty
 		sl.failover.owners = s.loop.tl.Now()
-		s.goOn()
+		s.resumeStreams()
 	}
 }
 
-// startOver replaces an inherited incarnation of which this node has written nothing.
+// startOver replaces an inherited incarnation to which this node has written nothing.
 func (sl *slot) startOver(why string) {
 	s, now := sl.src, sl.src.loop.tl.Now()
 	sl.own = sl.own && !s.loop.m.disown(sl.retiredName())
@@ -128,14 +131,14 @@ func (sl *slot) startOver(why string) {
 	sl.noteDiscard(sequence.Failover)
 	sl.become(transfer.AdoptionFailed)
 	sl.tick(now)
-	s.note("failover: the slot starts over", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "tenure", s.tenure, "why", why)
+	s.logWarning("failover: the slot starts over", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "tenure", s.epoch, "why", why)
 }
 
-// errUnsound: the content is known to be more than a dump tells.
+// errUnsound means that an owner has an unsound cursor: the slot had state that its dumps cannot restore.
 var errUnsound = errors.New("its hashes contradict each other or its content is doubtful")
 
-// rebuild makes the translator from the replicas. The stream resumes at the lowest cursor: the
-// engine has to show that batch (rule T3), and no replica is older.
+// rebuild creates the translator from the adopted replicas. The stream will resume at the lowest cursor,
+// because every replica is complete up to it. The engine must send that batch again as proof (rule T3).
 func (sl *slot) rebuild(in Inheritance) error {
 	l := sl.src.loop
 	if len(in.Cursors) == 0 {
@@ -174,7 +177,7 @@ func (sl *slot) rebuild(in Inheritance) error {
 	return nil
 }
 
-// hasSlot reports whether a slot that the stream feeds meets a condition.
+// hasSlot reports whether any slot that the stream feeds satisfies is.
 func (st *stream) hasSlot(is func(*slot) bool) bool {
 	for _, sl := range st.src.slots {
 		if st.feeds(sl) && is(sl) {
@@ -184,13 +187,14 @@ func (st *stream) hasSlot(is func(*slot) bool) bool {
 	return false
 }
 
-// heldBySlot reports whether the stream waits for the outcome of an adoption. Its first replay then
-// goes straight into the translators, however much it brings.
+// heldBySlot reports whether the stream must wait until a slot is adopted or replaced. The wait lets the
+// first replay go straight into the translators instead of a bounded queue.
 func (st *stream) heldBySlot() bool {
 	return st.hasSlot(func(sl *slot) bool { return sl.phase.HoldsStream() })
 }
 
-// disprove ends the stream's unproved incarnations. An empty why names the batch that did not come.
+// disprove ends the stream's unproved incarnations. If why is empty, the reason is that the engine did not
+// send the proof batch.
 func (st *stream) disprove(why string) {
 	for _, sl := range st.src.sorted() {
 		if st.feeds(sl) && sl.phase == transfer.Unproved {
@@ -199,8 +203,8 @@ func (st *stream) disprove(why string) {
 	}
 }
 
-// resumeAtProof sets the cursor of a stream without one to the lowest proof of its slots. A stream
-// has one beginning, so its slots all continue or all start over.
+// resumeAtProof gives a stream without a cursor the lowest proof batch of its slots as its cursor. A stream
+// resumes at a single position, so either all its slots continue or all start over.
 func (st *stream) resumeAtProof() {
 	switch {
 	case st.Cursor.Set || st.heldBySlot():
@@ -217,8 +221,9 @@ func (st *stream) resumeAtProof() {
 	}
 }
 
-// verify compares a batch that the engine has just shown with the proofs of unproved slots. Before
-// its proof a slot is given nothing that its owners do not have already.
+// verify compares a batch from the engine with the proofs of unproved slots. A match activates the slot, and
+// other content under the same sequence means a restart. Until its proof batch, a slot receives only batches
+// that its owners already have.
 func (st *stream) verify(seq, digest uint64) {
 	for _, sl := range st.src.ordered {
 		switch p := &sl.adoption.proof; {

@@ -50,8 +50,8 @@ func TestHeldBatchesSurviveBufferRollover(t *testing.T) {
 	}
 }
 
-// The replay of a new run can end just before a held batch of the old run. The first live
-// batch of the new run must expose that without waiting for a probe.
+// The replay of a new run can end just before a buffered batch of the old run. The first live batch of the new
+// run must expose that without waiting for a probe.
 func TestOldRunMergedIntoReplayIsCleared(t *testing.T) {
 	run(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter = -1 }}, func(w *world) {
 		e := w.engine("e1", true)

@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// A message that is no batch costs nothing but a counter.
+// A message that is not a batch is counted and reported, and does not affect the stream.
 func TestMalformedMessages(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -33,34 +33,34 @@ func TestMalformedMessages(t *testing.T) {
 	})
 }
 
-// countingDecoder adds up what it gives back.
+// countingDecoder sums the bytes that Rest releases.
 type countingDecoder struct {
 	*engine.Decoder
-	given *atomic.Int64
+	released *atomic.Int64
 }
 
 func (d countingDecoder) Rest() int {
 	n := d.Decoder.Rest()
-	d.given.Add(int64(n))
+	d.released.Add(int64(n))
 	return n
 }
 
-// What a huge batch took is given back though nothing follows it.
+// The decoder releases the memory of a huge batch even if no further batch arrives.
 func TestHugeBatchIsNotKept(t *testing.T) {
-	var given atomic.Int64
+	var released atomic.Int64
 	mine := func(_ *Config, deps *Deps) {
-		deps.NewDecoder = func() Decoder { return countingDecoder{engine.NewDecoder(engine.DecoderConfig{}), &given} }
+		deps.NewDecoder = func() Decoder { return countingDecoder{engine.NewDecoder(engine.DecoderConfig{}), &released} }
 	}
 	run(t, []option{mine}, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		grow(e, 0, 3)
-		const events = 1 << 16 // 12 MiB of them
-		given.Store(0)
+		const events = 1 << 16 // 12 MiB when decoded
+		released.Store(0)
 		payload := binary.BigEndian.AppendUint32([]byte{0x92, 0, 0xdd}, events)
 		e.publish(append(payload, bytes.Repeat([]byte("\x92\xacBlockRemoved\x90"), events)...))
 		w.settle()
-		if n := given.Load(); n < 12<<20 {
+		if n := released.Load(); n < 12<<20 {
 			t.Errorf("%d bytes were given back", n)
 		}
 		w.want("abc", 3)
@@ -68,7 +68,7 @@ func TestHugeBatchIsNotKept(t *testing.T) {
 	})
 }
 
-// What an undecodable batch said is lost, whatever it was.
+// An undecodable batch is a loss unless a replay returns it intact.
 func TestUndecodable(t *testing.T) {
 	t.Run("no replay", func(t *testing.T) {
 		run(t, nil, func(w *world) {
@@ -96,7 +96,7 @@ func TestUndecodable(t *testing.T) {
 			w.settle()
 			w.want("abc", 0, "xy", 2)
 			equal(t, "undecodable", w.source("w1").Counters.Undecodable, 1)
-			equal(t, "lives", w.lives, 1)
+			equal(t, "lives", w.renewals, 1)
 		})
 	})
 	t.Run("the replay has it right", func(t *testing.T) {
@@ -104,11 +104,11 @@ func TestUndecodable(t *testing.T) {
 			e := w.engine("e1", true)
 			w.register("w1", e)
 			grow(e, 0, 3)
-			e.send(e.record(batch(remove("ab"))), []byte{0xc1}) // damaged on the way
+			e.send(e.record(batch(remove("ab"))), []byte{0xc1}) // corrupted in transit
 			e.publish(batch(store("abc", "d")))
 			w.settle()
 			w.want("abcd", 1)
-			equal(t, "lives", w.asked, 0)
+			equal(t, "lives", w.renewalRequests, 0)
 			equal(t, "undecodable", w.source("w1").Counters.Undecodable, 0)
 		})
 	})
@@ -120,12 +120,12 @@ func TestUndecodable(t *testing.T) {
 			grow(e, 0, 2)
 			w.settle()
 			w.want("ab", 2)
-			equal(t, "lives", w.asked, 0)
+			equal(t, "lives", w.renewalRequests, 0)
 		})
 	})
 }
 
-// A malformed store costs its blocks; a malformed removal could leave a score too high.
+// A malformed store loses only its blocks. A malformed removal could leave a score too high, so it clears the slot.
 func TestUnreadableEvents(t *testing.T) {
 	badStore := encode.Event{Raw: []byte("\x82\xa4type\xabBlockStored\xacblock_hashes\xa3abc")}
 	badRemove := encode.Event{Raw: []byte("\x82\xa4type\xacBlockRemoved\xacblock_hashes\xa3abc")}
@@ -145,11 +145,11 @@ func TestUnreadableEvents(t *testing.T) {
 				e.publish(batch(store("abc", "d"), c.ev, store("abcd", "e")))
 				if !c.lost {
 					w.want("abcde", 5)
-					equal(t, "lives", w.asked, 0)
+					equal(t, "lives", w.renewalRequests, 0)
 				} else {
 					w.want("abcde", 0)
 					w.settle()
-					equal(t, "lives", w.lives, 1)
+					equal(t, "lives", w.renewals, 1)
 				}
 				e.publish(batch(store("", "xy")))
 				w.settle()
@@ -162,7 +162,7 @@ func TestUnreadableEvents(t *testing.T) {
 	}
 }
 
-// A publisher that sends nothing but garbage harms nobody and floods no log.
+// A publisher that sends only garbage does not affect other workers, and does not flood the Raft log.
 func TestGarbagePublisher(t *testing.T) {
 	run(t, nil, func(w *world) {
 		bad, good := w.engine("bad", true), w.engine("good", false)
@@ -180,7 +180,7 @@ func TestGarbagePublisher(t *testing.T) {
 		}
 		w.settle()
 		w.want(letters(20), 20)
-		equal(t, "lives", w.asked, 0)
+		equal(t, "lives", w.renewalRequests, 0)
 		equal(t, "good losses", w.source("w1").Counters.Losses, 0)
 		if n := len(bad.requests); n > 40 {
 			t.Errorf("%d replays were asked for", n)

@@ -5,41 +5,42 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// maxCacheGroups bounds what is remembered of an engine's KV-cache groups.
+// maxCacheGroups limits the entries of groupFilter.kinds.
 const maxCacheGroups = 256
 
-// groupFilter decides which cache group of an engine is indexed. A hash can occur in
-// several groups, with different fates, so exactly one is: the first prefix-indexable
-// one whose blocks have the registered size. Events without a group belong to it as
-// well (some offload connectors name none). Sliding-window and Mamba groups are in hybrid.go.
+// groupFilter decides which KV cache group of an engine is indexed. One hash can occur in several groups, which
+// evict it independently, so exactly one group is indexed: the first prefix-indexable one with the registered
+// block size. Events without a group also belong to it, because some offload connectors name none.
+// hybrid.go handles sliding-window and Mamba groups. Only the loop goroutine uses a groupFilter.
 type groupFilter struct {
-	kinds  map[int64]bool // learned from stores: is the group prefix-indexable?
-	chosen int64
-	has    bool
+	kinds  map[int64]bool // by group: whether it is prefix-indexable, as learned from stores
+	chosen int64          // the indexed group
+	has    bool           // chosen is set
 
-	traits          catalog.Traits // reported by this slot
+	traits          catalog.Traits // the traits that this slot has reported or found in the catalog
 	untracked       string         // the warning about a group that is not tracked
 	matchUnit       uint32         // vLLM's --prefix-match-unit, which adds stores of partial blocks; 0 = none seen
-	hybrid, chunked bool           // chunked: a possible report of chunked local attention was left out
+	hybrid, chunked bool           // the model is hybrid; a possible report of chunked local attention was ignored
 }
 
+// verdict is a groupFilter's decision on a store event.
 type verdict uint8
 
 const (
-	admit      verdict = iota
-	otherGroup         // not of the group that is indexed
-	wrongSize          // of it, but with blocks of another size
-	disproved          // the group that was indexed turned out not to be prefix-indexable
+	admit      verdict = iota // index the event
+	otherGroup                // it belongs to a group that is not indexed
+	wrongSize                 // its block size differs from the registered one
+	disproved                 // the indexed group has turned out not to be prefix-indexable
 )
 
-// store judges a store event, and learns from it. Removals do not carry the kind.
+// store classifies a store event and records its group's kind, which removals do not carry.
 func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 	ok, known := ev.SpecKind.PrefixIndexable()
 	if ev.Group < 0 {
 		if known && !ok {
 			return otherGroup
 		}
-		return sized(ev, blockSize)
+		return checkBlockSize(ev, blockSize)
 	}
 	if known {
 		if g.kinds == nil {
@@ -49,7 +50,7 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 			g.kinds[ev.Group] = ok
 		}
 	} else if ok, known = g.kinds[ev.Group]; !known {
-		ok = ev.Group == 0 // an engine with one group need not say its kind
+		ok = ev.Group == 0 // an engine with a single group may omit the kind
 	}
 	switch {
 	case g.has && ev.Group == g.chosen && !ok:
@@ -58,7 +59,7 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 	case !ok || g.has && ev.Group != g.chosen:
 		return otherGroup
 	}
-	v := sized(ev, blockSize)
+	v := checkBlockSize(ev, blockSize)
 	if v == wrongSize && g.hybrid && deviceStore(ev) && len(ev.Hashes) == 1 && ev.BlockSize > 0 && blockSize%ev.BlockSize == 0 {
 		v, g.matchUnit = otherGroup, ev.BlockSize
 	}
@@ -68,15 +69,15 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 	return v
 }
 
-func sized(ev *engine.Event, blockSize uint32) verdict {
+func checkBlockSize(ev *engine.Event, blockSize uint32) verdict {
 	if !ev.Placeholder && len(ev.Hashes) > 0 && ev.BlockSize != blockSize && chunkBlocks(ev, blockSize) == 0 {
 		return wrongSize
 	}
 	return admit
 }
 
-// remove judges a removal. Before a group was chosen nothing of any group with a
-// number is held, and what is held without one may be meant.
+// remove reports whether a removal applies to the index. Until a group is chosen, all removals apply: only
+// blocks without a group are indexed then, and a removal with a group may refer to them.
 func (g *groupFilter) remove(ev *engine.Event) bool {
 	return ev.Group < 0 || !g.has || ev.Group == g.chosen
 }

@@ -14,12 +14,12 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// This file observes a source for package transfer, which decides its handover, and carries out the result.
+// Package transfer makes the decisions of a handover. This file supplies its inputs and carries out its actions.
 
 const (
-	// subscribeSettle is how long a subscription may take to reach a publisher after the connection.
+	// subscribeSettle is the time allowed for a subscription to reach the publisher after connecting.
 	subscribeSettle = 200 * time.Millisecond
-	// quietFor is the silence after which a stream is taken to have no batch in flight.
+	// quietFor is the idle time after which a stream is assumed to have no batch in flight.
 	quietFor = 100 * time.Millisecond
 )
 
@@ -27,27 +27,27 @@ const (
 type Handover struct {
 	state.Handover
 	Source catalog.Source
-	// Tenure is the source's present assignment epoch.
+	// Tenure is the source's current assignment epoch.
 	Tenure   uint64
-	Incoming bool
+	Incoming bool // this node is the successor
 }
 
-// handover is a source's part in a planned move.
+// handover is a source's state in a planned move. Only the loop goroutine uses it.
 type handover struct {
-	Handover
-	step  proposal
-	phase transfer.SourcePhase
+	Handover                      // from the latest view
+	step     proposal             // of the next handover step
+	phase    transfer.SourcePhase // changed only by source.become
 	handoverPhaseData
 }
 
-// handoverPhaseData is replaced with the phase.
+// handoverPhaseData is reset at every phase change.
 type handoverPhaseData struct {
-	wasQuiet bool           // Offering: at the previous poll
+	wasQuiet bool           // Offering: the stream was idle at the previous poll
 	position state.Position // Frozen: where the stream stopped
-	applied  []func() bool  // Frozen, Finishing: the owners have what was written before, by slot
+	applied  []func() bool  // Frozen, Finishing: each slot's appliedBarrier from the start of the phase
 }
 
-// become is the only function that changes a source's phase. It also does what the change entails.
+// become is the only function that changes a source's phase. It also runs the phase's entry and exit actions.
 func (s *source) become(e transfer.SourceEvent) {
 	h, previous := &s.hand, s.hand.phase
 	next, ok := previous.Next(e)
@@ -59,7 +59,7 @@ func (s *source) become(e transfer.SourceEvent) {
 	s.loop.watch(s)
 	switch st := s.streams; {
 	case next == transfer.Offering && len(st) > 0 && st[0].hasSlot((*slot).replaysOrphans):
-		st[0].do(st[0].Become(sequence.Checked)) // the endpoint may have fallen silent unnoticed
+		st[0].do(st[0].Become(sequence.Checked)) // the replay endpoint may have stopped responding unnoticed
 	case next == transfer.Frozen:
 		s.freeze()
 	case previous == transfer.Frozen:
@@ -67,12 +67,12 @@ func (s *source) become(e transfer.SourceEvent) {
 	}
 	if next == transfer.Frozen || next == transfer.Finishing {
 		for _, sl := range s.slots {
-			h.applied = append(h.applied, sl.reach())
+			h.applied = append(h.applied, sl.appliedBarrier())
 		}
 	}
 }
 
-// followHandover takes the source's handover as a view has it.
+// followHandover applies the source's handover state from a new view.
 func (s *source) followHandover(next Handover) {
 	if next.ID != s.hand.ID {
 		s.become(transfer.Closed)
@@ -82,14 +82,14 @@ func (s *source) followHandover(next Handover) {
 	s.become(s.hand.phase.Observe(next.Handover, next.Incoming))
 }
 
-// pollHandover takes the handover as far as it can go, and reports whether there is one.
+// pollHandover advances the handover as far as possible, and reports whether one is in progress.
 func (s *source) pollHandover(now time.Time) bool {
 	h, l := &s.hand, s.loop
 	if h.phase == transfer.Steady {
 		return false
 	}
 	if h.phase.Successor() {
-		s.goOn()
+		s.resumeStreams()
 	}
 	a := h.phase.Poll(h.Handover.Handover, s.progress(now))
 	for ; a.Moves; a = h.phase.Poll(h.Handover.Handover, s.progress(now)) {
@@ -112,9 +112,10 @@ func (s *source) pollHandover(now time.Time) bool {
 	return true
 }
 
+// progress collects the inputs for transfer.SourcePhase.Poll.
 func (s *source) progress(now time.Time) transfer.Progress {
 	h, st, ready := &s.hand, s.streams[0], s.loop.m.deps.Ready
-	// Quiet takes two polls, because after a stall of the loop the first runs before the socket is read.
+	// Quiet requires two polls, because after a stall the loop runs the first one before it reads the socket.
 	wasQuiet := h.wasQuiet
 	h.wasQuiet = now.Sub(s.lastMsg) >= quietFor
 	x := transfer.Progress{
@@ -144,7 +145,8 @@ func (st *stream) position() state.Position {
 	return state.Position{Set: st.Cursor.Set, Sequence: st.Cursor.Seq, Digest: st.Cursor.Digest}
 }
 
-// freeze stops the stream and tells the owners its exact position.
+// freeze stops the stream and sends its final cursor to the owners. The cursor is exact unless the successor
+// is to replay orphans.
 func (s *source) freeze() {
 	st := s.streams[0]
 	if st.Phase.Current() {
@@ -152,23 +154,23 @@ func (s *source) freeze() {
 		s.hand.position = st.position()
 	}
 	for _, sl := range s.slots {
-		sl.told.next = 0
+		sl.sentCursor.next = 0
 		switch {
 		case sl.replaysOrphans():
-			sl.tellCursor()
+			sl.sendCursor()
 		case st.Cursor.Set && !st.Cursor.Inherited && sl.phase == transfer.Active:
 			s.loop.m.deps.Cursor(sl.cursor(indexer.Sequence(st.Cursor.Seq, 0), st.Cursor.Digest, sl.cursorNote(true)))
 		}
 	}
 }
 
-// replaysOrphans reports whether the successor is to replay from before the slot's orphans (rule N9).
+// replaysOrphans reports whether the successor should replay from before the slot's orphans (rule N9).
 func (sl *slot) replaysOrphans() bool {
 	heir, ok := sl.tr.(translate.Heir)
 	if ok {
 		_, ok = heir.Orphaned()
 	}
-	return ok && sl.canBeFilled() && !sl.stream().NeedsCheck()
+	return ok && sl.hasReplayEndpoint() && !sl.stream().NeedsCheck()
 }
 
 // thaw processes what was buffered while the source was frozen.
@@ -211,7 +213,7 @@ func (st *stream) splice() transfer.Splice {
 			held.pop()
 		}
 		st.advance(at.Sequence, at.Digest)
-		st.History, st.heard = sequence.Complete, s.loop.tl.Now() // the slots inherit whether they have missed batches
+		st.History, st.lastActivity = sequence.Complete, s.loop.tl.Now() // each slot inherits its own record of missed batches
 	}
 	return outcome
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// handoverLog plays the Raft log and the other node for the source of w1.
+// handoverLog simulates the Raft log and the other node for the source of w1.
 type handoverLog struct {
-	*estate
-	last state.AdvanceHandover // proposed
+	*fakeOwners
+	last state.AdvanceHandover // the latest proposed step
 	loss state.Loss            // of the latest proposed release
 }
 
@@ -43,8 +43,8 @@ func runHandovers(t *testing.T, test func(w *world, h *handoverLog)) {
 			done(nil)
 		}
 	}
-	runEstate(t, []option{propose}, func(w *world, x *estate) {
-		h.estate = x
+	runWithOwners(t, []option{propose}, func(w *world, x *fakeOwners) {
+		h.fakeOwners = x
 		test(w, h)
 	})
 }
@@ -55,11 +55,11 @@ func (h *handoverLog) commit(incoming bool, step state.HandoverStep, at state.Po
 	w.mu.Lock()
 	w.at++
 	if h.last = (state.AdvanceHandover{}); step == state.HandoverRelease {
-		h.tenure, w.away = w.at, !incoming
+		h.epoch, w.away = w.at, !incoming
 	}
 	var all []Handover
 	if step != 0 && (incoming || !w.away) {
-		all = []Handover{{state.Handover{ID: 1, Step: step, Position: at, Loss: h.loss}, w.catalog.View().Sources()[0], h.tenure, incoming}}
+		all = []Handover{{state.Handover{ID: 1, Step: step, Position: at, Loss: h.loss}, w.catalog.View().Sources()[0], h.epoch, incoming}}
 	}
 	w.m.SetHandovers(all)
 	w.m.Reconcile(w.view())
@@ -88,15 +88,15 @@ func TestHandoverWaitsForTheOverlapAndResumesWhenCancelled(t *testing.T) {
 		w.want("abcde", 4)
 		h.commit(false, 0, state.Position{})
 		w.want("abcde", 5)
-		equal(t, "new incarnations", w.lives, 0)
+		equal(t, "new incarnations", w.renewals, 0)
 	})
 }
 
 func TestHandoverContinuesOnlyTheSameRun(t *testing.T) {
 	second, other := batch(store("abc", "d")), batch(store("", "x"))
 	for name, c := range map[string]struct {
-		before, after func(e *mockEngine) // the release
-		want          int                 // of "abcd", which is batches 0 and 1
+		before, after func(e *mockEngine) // run before and after the release
+		want          int                 // score of "abcd", which consists of batches 0 and 1
 	}{
 		"silent":       {want: 4},
 		"overlap":      {before: func(e *mockEngine) { e.send(0, other); e.send(1, second) }, want: 4},
@@ -122,7 +122,7 @@ func TestHandoverContinuesOnlyTheSameRun(t *testing.T) {
 				}
 				equal(t, "last step", h.proposed().Step, state.HandoverFinish)
 				w.want("abcd", c.want)
-				equal(t, "incarnation continues", w.lives == 0, c.want > 0)
+				equal(t, "incarnation continues", w.renewals == 0, c.want > 0)
 			})
 		})
 	}
@@ -134,7 +134,7 @@ func TestHandoverIgnoresARestartBeforeTheRelease(t *testing.T) {
 	first, second, old := batch(store("", "abc")), batch(store("abc", "d")), batch(store("", "x"))
 	for name, c := range map[string]struct {
 		replay        bool
-		before, after func(e *mockEngine) // the release
+		before, after func(e *mockEngine) // run before and after the release
 	}{
 		"in place":     {before: func(e *mockEngine) { e.send(7, old); e.send(0, first); e.send(1, second) }},
 		"first lost":   {before: func(e *mockEngine) { e.send(7, old); e.send(1, second) }},
@@ -157,7 +157,7 @@ func TestHandoverIgnoresARestartBeforeTheRelease(t *testing.T) {
 				e.publish(batch(store("abcd", "e")))
 				equal(t, "last step", h.proposed().Step, state.HandoverFinish)
 				w.want("abcde", 5)
-				equal(t, "new incarnations", w.lives, 0)
+				equal(t, "new incarnations", w.renewals, 0)
 			})
 		})
 	}
@@ -185,6 +185,6 @@ func TestFailedAdoptionForcesAFailover(t *testing.T) {
 		h.commit(true, state.HandoverOffer, state.Position{})
 		h.fail = errUnsound
 		equal(t, "step", h.commit(true, state.HandoverRelease, at).Step, state.HandoverForce)
-		equal(t, "new incarnations", w.lives, 0)
+		equal(t, "new incarnations", w.renewals, 0)
 	})
 }

@@ -13,52 +13,54 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// An engine announces a hot block once, so a slot that missed it would never learn it. But a
-// device store of a full-attention group proves that all its ancestors are resident. A slot
-// that has missed batches and sees an orphan therefore starts healing: it looks each store's
-// parent up in the manager's directory, which the healer fills, and claims the missing ancestors.
+// Healing recovers blocks whose store events a slot has missed. An engine announces a hot block only once,
+// so the slot would otherwise never index it. However, a device store in a full-attention group proves that
+// all ancestors of its blocks are resident. A slot that has missed batches and sees an orphan therefore starts
+// healing. It looks up each store's parent in the ancestry.Directory, which the healer populates, and claims
+// the missing ancestors.
 
 const (
 	// healFor is how long a slot heals after the latest sign of missed blocks.
 	healFor = 5 * time.Minute
-	// maxProofs bounds the unresolved proofs of a slot, and maxRemovals the hashes removed
-	// since the oldest of them. Older proofs are dropped; the next store brings a new one.
+	// maxProofs limits the unresolved proofs of a slot, and maxRemovals the hashes removed since the oldest
+	// of them. At either limit the oldest proofs are dropped; a later store brings a new proof.
 	maxProofs   = 256
 	maxRemovals = 1 << 13
-	// healAfterShed keeps healing from undoing what a memory limit dropped.
+	// healAfterShed suspends healing after a memory limit has dropped blocks, so that it does not restore them.
 	healAfterShed = time.Minute
 )
 
-// restorer is a translator that can heal.
+// restorer is implemented by translators that support healing.
 type restorer interface {
 	Restore(translate.Chain, func(uint64) indexer.TierMask) translate.Outcome
 }
 
-// healState belongs to one incarnation.
+// healState is the healing state of one incarnation. Only the loop goroutine uses it.
 type healState struct {
-	until    time.Time // zero = not healing
-	proofs   []proof   // oldest first
-	removals []uint64  // device removals since the oldest proof
-	version  uint64    // of the directory when proofs were last tried
-	scheme   ancestry.Schemes
-	prompts  uint64 // healer.prompts of the group when healing began
-	lora     bool   // the latest orphan has an adapter
-	cleared  bool   // the device was cleared after the missed batches
-	noPrefix bool   // hashes do not identify chains
-	exact    bool   // it was inherited from a complete slot; see missedStores
+	until    time.Time        // when healing ends; zero = not healing
+	proofs   []proof          // proofs whose chain is still unknown, oldest first
+	removals []uint64         // hashes removed from the device since the oldest proof
+	version  uint64           // the directory's version when the proofs were last tried
+	scheme   ancestry.Schemes // hash schemes that have resolved a chain of this engine; 0 = none yet
+	prompts  uint64           // the healer's count of the group's prompts when healing began
+	lora     bool             // the latest orphan has an adapter
+	cleared  bool             // the device was cleared after the missed batches
+	noPrefix bool             // the engine's hashes do not cover the prefix, so healing is impossible
+	exact    bool             // the incarnation was inherited from a complete slot; see missedStores
 }
 
-// proof says that the chain ending in parent was on the device, before removals[since:].
+// proof is evidence that the chain ending in parent was on the device. healState.removals[since:] lists the
+// hashes that have been removed since then.
 type proof struct {
-	parent     uint64
-	lora, salt uint64 // salt 0 = the event names none
+	parent     uint64 // engine hash of the chain's last block
+	lora, salt uint64 // namespace hashes; salt 0 = the event names none
 	since      int
 }
 
 func (h *healState) active() bool { return !h.until.IsZero() }
 
-// missedBatches reports whether the engine may hold blocks whose stores this incarnation
-// never saw. Otherwise its events alone decide the scores.
+// missedBatches reports whether the engine may hold blocks whose stores this incarnation never saw. It is
+// conservative: it is also true for an inherited incarnation.
 func (sl *slot) missedBatches() bool {
 	st := sl.stream()
 	late := st != nil && st.Missed()
@@ -76,7 +78,7 @@ func (sl *slot) startHealing(now time.Time) {
 	}
 }
 
-// healEvent looks at an event that was just translated; before has the earlier counters.
+// healEvent updates healing after an event was translated. before holds the counters from before the event.
 func (sl *slot) healEvent(ev *engine.Event, before blockCounts) {
 	h, after, now := &sl.heal, sl.blockCounts(), sl.lastBatch
 	if sl.src.mooncake || ev.Backend != "" {
@@ -86,7 +88,7 @@ func (sl *slot) healEvent(ev *engine.Event, before blockCounts) {
 	case ev.Kind == engine.Cleared && ev.Tier.Mask().Has(indexer.Device):
 		h.proofs, h.removals, h.cleared = nil, nil, true
 	case !h.active() && after.orphaned == before.orphaned || !sl.missedBatches() && sl.complete():
-	case ev.Tier != indexer.Device || sl.windowOnly(): // there a chain is only a path: see placeWindow
+	case ev.Tier != indexer.Device || sl.windowOnly(): // a window-only chain does not prove residency; see placeWindow
 	case ev.Kind == engine.Removed:
 		if after.unknown > before.unknown {
 			sl.startHealing(now)
@@ -97,7 +99,7 @@ func (sl *slot) healEvent(ev *engine.Event, before blockCounts) {
 	}
 }
 
-// blockCounts are the counters that show what an event did.
+// blockCounts are the slot counters whose change shows the effect of an event.
 type blockCounts struct{ stored, orphaned, unknown uint64 }
 
 func (sl *slot) blockCounts() blockCounts {
@@ -105,13 +107,14 @@ func (sl *slot) blockCounts() blockCounts {
 	return blockCounts{n.Stored + n.Claimed + n.Orphaned, n.Orphaned, n.Unknown}
 }
 
-// provesAncestors excludes window and state-space groups, which free blocks of running requests.
+// provesAncestors reports whether a store proves that its ancestors are resident. Stores of window and
+// state-space groups do not, because those groups free blocks of running requests.
 func provesAncestors(ev *engine.Event) bool {
 	full, known := ev.SpecKind.PrefixIndexable()
 	return ev.HasParent && !ev.Placeholder && (full || !known)
 }
 
-// newProof returns a proof, as of now, for a chain in the namespace of a store.
+// newProof returns a proof, valid from now, for the chain that ends in last, in the namespace of ev.
 func (sl *slot) newProof(last uint64, ev *engine.Event) proof {
 	p := proof{parent: last, since: len(sl.heal.removals)}
 	lora := cmp.Or(ev.LoraName, sl.reg.Lora)
@@ -122,7 +125,7 @@ func (sl *slot) newProof(last uint64, ev *engine.Event) proof {
 	return p
 }
 
-// keep holds a proof until its chain is known.
+// keep saves a proof until the directory knows its chain. It replaces an older proof of the same chain.
 func (h *healState) keep(p proof) {
 	h.proofs = slices.DeleteFunc(h.proofs, func(o proof) bool { return o.parent == p.parent })
 	if len(h.proofs) == maxProofs {
@@ -131,6 +134,7 @@ func (h *healState) keep(p proof) {
 	h.proofs = append(h.proofs, p)
 }
 
+// healStore claims the ancestors of a store, or saves the proof if the store is an orphan with an unknown chain.
 func (sl *slot) healStore(ev *engine.Event, orphaned bool, now time.Time) {
 	h, p := &sl.heal, sl.newProof(ev.Parent, ev)
 	if orphaned {
@@ -145,6 +149,7 @@ func (sl *slot) healStore(ev *engine.Event, orphaned bool, now time.Time) {
 	}
 }
 
+// noteRemoval records device removals, so that saved proofs do not restore the removed blocks.
 func (h *healState) noteRemoval(hashes []uint64) {
 	if len(h.proofs) == 0 || len(hashes) > maxRemovals/2 {
 		h.proofs, h.removals = h.proofs[:0], h.removals[:0]
@@ -174,7 +179,8 @@ func (sl *slot) mayRestore(now time.Time) bool {
 		now.Sub(sl.history.shedAt) > healAfterShed
 }
 
-// restore claims what a proof covers, inside a batch. It reports whether the chain is known.
+// restore claims the blocks of a proof's chain that have not been removed since. It returns false if the chain
+// is unknown or the slot may not heal now. The caller must have begun a translator batch.
 func (sl *slot) restore(p proof, now time.Time) bool {
 	l := sl.src.loop
 	if !sl.mayRestore(now) || !l.m.healer.chains.Resolve(ancestry.Key{Scope: sl.scope(p.lora), Hash: p.parent}, &l.chain) {
@@ -196,7 +202,7 @@ func (sl *slot) restore(p proof, now time.Time) bool {
 	return true
 }
 
-// restoreChain claims the proved blocks of the loop's chain.
+// restoreChain claims each block of loop.chain in the tiers that proved returns for its hash.
 func (sl *slot) restoreChain(lora uint64, proved func(uint64) indexer.TierMask) {
 	c := &sl.src.loop.chain
 	out := sl.tr.(restorer).Restore(translate.Chain{Engines: c.Engines, Locals: c.Locals, Lora: lora, Salt: c.Salt}, proved)
@@ -232,20 +238,20 @@ func (sl *slot) tickHealing(now time.Time) {
 		return l.m.healer.chains.Has(ancestry.Key{Scope: sl.scope(p.lora), Hash: p.parent})
 	}
 	if slices.ContainsFunc(h.proofs, known) {
-		sl.beginBetween()
+		sl.beginSynthetic()
 		h.proofs = slices.DeleteFunc(h.proofs, func(p proof) bool { return sl.restore(p, now) })
-		sl.endBetween()
+		sl.endSynthetic()
 	}
 }
 
-// requestChains tells the healer what the slot lacks. A request expires unless repeated.
+// requestChains requests the chains that the slot lacks from the healer. A request expires unless repeated.
 func (sl *slot) requestChains(now time.Time) {
 	s, h := sl.src, &sl.heal
 	if h.noPrefix {
 		return
 	}
 	r := chainRequest{
-		at: now, life: sl.reg.Life, slot: sl.reg.Slot, schemes: cmp.Or(h.scheme, ancestry.AllSchemes),
+		at: now, incarnation: sl.reg.Life, slot: sl.reg.Slot, schemes: cmp.Or(h.scheme, ancestry.AllSchemes),
 		profile: ancestry.Profile{
 			Group: s.group(), BlockSize: int(s.spec.Group.BlockSize), Salt: sl.reg.Salt,
 			Seed: cmp.Or(sl.reg.HashSeed, s.loop.cfg.HashSeed),
@@ -261,10 +267,10 @@ func (sl *slot) requestChains(now time.Time) {
 	s.loop.m.healer.request(sl, r)
 }
 
-// unhealed says why the slot's orphans or pooled hashes have not been resolved, and what helps.
+// unhealed explains why the slot's orphans or pooled hashes are unresolved, and suggests a remedy.
 func (sl *slot) unhealed(now time.Time) string {
 	resend := `send each system prompt to a vLLM worker once with "vllm_xargs":{"kv_cache_report_mode":"full"}`
-	if sl.reg.NoFullReports { // a report would be counted as a copy
+	if sl.reg.NoFullReports { // a report would be counted as a further physical copy
 		resend = "clear the engine's prefix cache"
 	}
 	h := &sl.heal

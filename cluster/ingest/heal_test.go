@@ -14,7 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/enginehash"
 )
 
-// runHealing runs a test with the healer. query hands it a prompt and waits for its effect.
+// runHealing runs a test with the healer. query passes a prompt to the healer and waits for its effect.
 func runHealing(t *testing.T, opts []option, test func(w *world, query func(Prompt))) {
 	t.Helper()
 	runWith(t, opts, func(w *world) { withHealer(w, test) })
@@ -53,7 +53,7 @@ func withHealer(w *world, test func(w *world, query func(Prompt))) {
 	})
 }
 
-// lateEngine is an engine without replay that has published before it is registered.
+// lateEngine returns an engine without replay that has published a batch before it is registered.
 func (w *world) lateEngine(name string) *mockEngine {
 	e := w.engine(name, false)
 	e.next = 1
@@ -70,12 +70,12 @@ func TestCompleteStreamIsNotHealed(t *testing.T) {
 	})
 }
 
-// pickled is the hash that vLLM gives the last block of a path by default.
+// pickled returns the hash of a path's last block under vLLM's default scheme.
 func pickled(path, seed, salt string) uint64 {
 	return enginehash.AppendPickled(nil, seed, salt, tokens(path), testBlock)[len(path)-1]
 }
 
-// vllmStore is a store of one block with vLLM's hashes.
+// vllmStore returns a store of a path's last block, with vLLM's hashes.
 func vllmStore(path, seed, salt string) encode.Event {
 	parent := path[:len(path)-1]
 	ev := store(parent, path[len(parent):])
@@ -101,7 +101,7 @@ func TestHealFromQueriedTokens(t *testing.T) {
 
 		e.publish(batch(vllmRemove("GPU", "ab")))
 		w.want("abcd", 1)
-		e.publish(batch(vllmStore("abce", "0", ""))) // so a second copy of ab was resident
+		e.publish(batch(vllmStore("abce", "0", ""))) // proves that a second physical copy of ab was resident
 		w.want("abce", 4, "abcd", 4)
 	})
 }
@@ -149,7 +149,7 @@ func TestHealFromAnotherWorker(t *testing.T) {
 		counted.Hashes[0] = 7
 		peer.publish(batch(store("", "abcx"), counted))
 		below := store("p", "q")
-		below.Parent = 7 // a counter means another block at each engine
+		below.Parent = 7 // a hash that is a counter identifies a different block at each engine
 		late.publish(batch(store("abc", "d"), below))
 		w.settle()
 		w.want("abcd", 4, "abcx", 3, "pq", 0)
@@ -191,8 +191,8 @@ func TestHealFromOwnBlocksAfterBufferRollover(t *testing.T) {
 	})
 }
 
-func TestHealAcrossTakeovers(t *testing.T) {
-	runEstate(t, nil, func(w *world, x *estate) {
+func TestHealAcrossFailovers(t *testing.T) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		withHealer(w, func(w *world, query func(Prompt)) {
 			e := w.engine("e1", true)
 			e.size = 2
@@ -207,9 +207,9 @@ func TestHealAcrossTakeovers(t *testing.T) {
 			w.want("abcd", 4, "xy", 0)
 
 			w.wait(2 * time.Second)
-			life := w.life("w1", 0)
+			incarnation := w.incarnation("w1", 0)
 			x.move(func() {})
-			equal(t, "life", w.life("w1", 0), life)
+			equal(t, "life", w.incarnation("w1", 0), incarnation)
 			e.publish(batch(vllmStore("mno", "0", "")))
 			query(Prompt{Tokens: tokens("mno")})
 			w.want("mno", 3)
@@ -217,17 +217,17 @@ func TestHealAcrossTakeovers(t *testing.T) {
 	})
 }
 
-// The first release did not record in its cursors that a stream began late.
-func TestHeirHealsWithoutANote(t *testing.T) {
-	runEstate(t, nil, func(w *world, x *estate) {
+// A successor heals even if the cursors lack missedNote, which the first release never sets.
+func TestSuccessorHealsWithoutMissedNote(t *testing.T) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		withHealer(w, func(w *world, query func(Prompt)) {
 			e := w.engine("e1", true)
 			w.register("w1", e)
 			e.publish(batch(store("", "xy")))
 			w.wait(2 * time.Second)
-			life := w.life("w1", 0)
+			incarnation := w.incarnation("w1", 0)
 			x.move(func() {})
-			equal(t, "life", w.life("w1", 0), life)
+			equal(t, "life", w.incarnation("w1", 0), incarnation)
 			e.publish(batch(vllmStore("mno", "0", "")))
 			query(Prompt{Tokens: tokens("mno")})
 			w.want("mno", 3, "xy", 2)
@@ -320,7 +320,7 @@ func TestHealRecordedEngines(t *testing.T) {
 				got := recorded.BlockSize * w.scores(s.Tokens, s.Lora, s.Salt)[catalog.Holder{Instance: "w1"}]
 				if i >= from && got > s.Truth {
 					t.Errorf("%+v, request %d: score %d, the engine has %d", c, i, got, s.Truth)
-				} else if i >= from && got < s.Truth && s.Lora == "" { // LoRA hashes cover what queries do not have
+				} else if i >= from && got < s.Truth && s.Lora == "" { // LoRA hashes include data that queries lack
 					low++
 				}
 				if c.queries {

@@ -17,14 +17,14 @@ import (
 )
 
 const (
-	// healEvery is the length of a round, in which at most hashesPerRound hashes are computed,
-	// plus those of one prompt.
+	// healEvery is the length of a healer round. A round stops hashing prompts once it has computed
+	// hashesPerRound hashes, so it can exceed that number by one prompt.
 	healEvery      = 50 * time.Millisecond
 	hashesPerRound = 1 << 13
-	// requestLifetime is how long a chainRequest counts.
+	// requestLifetime is how long a chainRequest stays valid.
 	requestLifetime = 2 * time.Second
-	// Dumps of other workers pause for minDumpDelay, doubling to maxDumpDelay while they
-	// resolve nothing, and take at most one part in dumpDuty of the time.
+	// The delay between dumps of other workers starts at minDumpDelay, and doubles up to maxDumpDelay while
+	// the dumps resolve nothing. Dumping takes at most 1/dumpDuty of the time.
 	minDumpDelay, maxDumpDelay = 250 * time.Millisecond, 30 * time.Second
 	dumpDuty                   = 20
 	dumpTimeout                = 5 * time.Second
@@ -32,7 +32,7 @@ const (
 	salvageTimeout = 500 * time.Millisecond
 )
 
-// Prompt is the tokens of a query.
+// Prompt is the token sequence and namespace of a query.
 type Prompt struct {
 	Group      indexer.GroupID
 	Tokens     []uint32
@@ -43,40 +43,42 @@ type Prompt struct {
 type HealDeps struct {
 	// Prompts returns a bounded sample of the prompts queried in the groups since its last call.
 	Prompts func(ctx context.Context, groups []indexer.GroupID) []Prompt
-	// DumpSlot visits what an incarnation holds, on whichever nodes it is.
-	DumpSlot func(ctx context.Context, g indexer.GroupID, s indexer.Slot, life uint64, visit func(indexer.Stretch) error) error
+	// DumpSlot visits the blocks of an incarnation, on whichever nodes own them.
+	DumpSlot func(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error
 }
 
-// healer fills the directory for slots that heal. It runs beside the loops.
+// healer populates the directory of chains for healing slots. It runs in the three goroutines of
+// Manager.Heal, outside the loops. mu guards the fields inside it; the others are safe for concurrent use.
 type healer struct {
-	chains  ancestry.Directory
-	running atomic.Bool
-	salvage chan salvage
-	wake    [2]chan struct{} // for prompts and for dumps
+	chains  ancestry.Directory // written by the healer, read by the loops
+	running atomic.Bool        // Manager.Heal is running
+	salvage chan salvage       // from the loops to Manager.Heal
+	wake    [2]chan struct{}   // signal a new request to hashPrompts and to dumpPeers
 
 	mu struct {
 		sync.Mutex
-		requests map[*slot]chainRequest
-		prompts  map[indexer.GroupID]uint64 // hashed so far
+		requests map[*slot]chainRequest     // each slot's latest request; the healer never dereferences the key
+		prompts  map[indexer.GroupID]uint64 // number of prompts hashed so far
 	}
 }
 
+// chainRequest describes the chains that a healing slot needs. It is immutable once submitted.
 type chainRequest struct {
-	at      time.Time
-	slot    uint32
-	life    uint64
-	profile ancestry.Profile
-	schemes ancestry.Schemes
-	wanted  []ancestry.Key
+	at          time.Time        // when it was submitted; see requestLifetime
+	slot        uint32           // the requester, which is not worth dumping
+	incarnation uint64           // key of the requester's dumpSchedule
+	profile     ancestry.Profile // parameters for hashing prompts as the engine does
+	schemes     ancestry.Schemes // hash schemes to try
+	wanted      []ancestry.Key   // last blocks of the missing chains
 }
 
-// salvage asks for the chains of a slot that is about to be cleared.
+// salvage is a request to read the chains of a slot that is about to be cleared.
 type salvage struct {
 	group     indexer.GroupID
 	rank      catalog.Rank
-	inherited []translate.Inherited // the slot's content, if a takeover has dumped it already
-	deadline  time.Time
-	done      func()
+	inherited []translate.Inherited // the slot's content, if an adoption has already dumped it
+	deadline  time.Time             // for the dump
+	done      func()                // called when the dump has ended, on the healer's goroutine
 }
 
 func newHealer() *healer {
@@ -106,7 +108,8 @@ func (h *healer) promptsOf(g indexer.GroupID) uint64 {
 	return h.mu.prompts[g]
 }
 
-// next waits for the next round that has requests. It returns nil when ctx is done.
+// next waits for the next round that has valid requests and returns them. It frees the directory after
+// healFor without requests. It returns nil when ctx is done.
 func (h *healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest {
 	for delay := healEvery; ; delay = healFor {
 		var woken <-chan struct{}
@@ -182,6 +185,7 @@ func readDump(ctx context.Context, deps HealDeps, g indexer.GroupID, r catalog.R
 	return dump
 }
 
+// hashPrompts hashes recently queried prompts into the directory while any slot is healing.
 func (h *healer) hashPrompts(ctx context.Context, deps HealDeps) {
 	for requests := h.next(ctx, h.wake[0]); requests != nil; requests = h.next(ctx, h.wake[0]) {
 		profiles := map[indexer.GroupID]map[ancestry.Profile]ancestry.Schemes{}
@@ -218,18 +222,18 @@ func sleep(ctx context.Context, d time.Duration) {
 
 // dumpSchedule paces the dumps for one incarnation.
 type dumpSchedule struct {
-	at    time.Time
-	delay time.Duration
+	at    time.Time     // earliest time of the next dump
+	delay time.Duration // current backoff
 }
 
-// dumpPeers looks for wanted hashes in the other slots of their group, one slot at a time.
+// dumpPeers searches the other slots of a group for the wanted hashes, by dumping one slot at a time.
 func (m *Manager) dumpPeers(ctx context.Context, deps HealDeps) {
 	h := m.healer
 	schedules, turns := map[uint64]dumpSchedule{}, map[indexer.GroupID]int{}
 	for requests := h.next(ctx, h.wake[1]); requests != nil; requests = h.next(ctx, h.wake[1]) {
 		maps.DeleteFunc(schedules, func(_ uint64, s dumpSchedule) bool { return time.Since(s.at) > 2*maxDumpDelay })
 		i := slices.IndexFunc(requests, func(r chainRequest) bool {
-			return !time.Now().Before(schedules[r.life].at) && h.unknown(r.wanted) > 0
+			return !time.Now().Before(schedules[r.incarnation].at) && h.unknown(r.wanted) > 0
 		})
 		if i < 0 {
 			continue
@@ -250,11 +254,11 @@ func (m *Manager) dumpPeers(ctx context.Context, deps HealDeps) {
 		}
 		resolved := h.unknown(wanted) < unknown
 		for _, r := range requests {
-			delay := min(max(2*schedules[r.life].delay, minDumpDelay), maxDumpDelay)
+			delay := min(max(2*schedules[r.incarnation].delay, minDumpDelay), maxDumpDelay)
 			if resolved {
 				delay = minDumpDelay
 			}
-			schedules[r.life] = dumpSchedule{time.Now().Add(delay), delay}
+			schedules[r.incarnation] = dumpSchedule{time.Now().Add(delay), delay}
 		}
 		sleep(ctx, min((dumpDuty-1)*time.Since(began), maxDumpDelay))
 	}
@@ -269,7 +273,7 @@ func (h *healer) unknown(keys []ancestry.Key) (n int) {
 	return n
 }
 
-// peersOf returns the ranks of a group, except one slot.
+// peersOf returns the ranks of a group, except the one with the given slot.
 func (m *Manager) peersOf(g indexer.GroupID, except uint32) (peers []catalog.Rank) {
 	m.mu.Lock()
 	view := m.mu.view
@@ -284,15 +288,16 @@ func (m *Manager) peersOf(g indexer.GroupID, except uint32) (peers []catalog.Ran
 	return peers
 }
 
-// salvage has the chains of an ended incarnation read into the directory, because the engine may
-// still hold most of them. It reports whether that needs a dump, after which it clears the slot.
+// salvage makes the healer read the chains of an ended incarnation into the directory, because the engine may
+// still hold most of them. It returns true if the slot must be dumped first. The slot is then cleared when the
+// dump ends or salvageTimeout expires.
 func (sl *slot) salvage() bool {
-	l, life := sl.src.loop, sl.reg.Life
+	l, incarnation := sl.src.loop, sl.reg.Life
 	if !l.m.healer.running.Load() {
 		return false
 	}
 	finish := func() {
-		if sl.reg.Life == life && sl.become(transfer.Salvaged) {
+		if sl.reg.Life == incarnation && sl.become(transfer.Salvaged) {
 			sl.wipe()
 			sl.tick(l.tl.Now())
 		}

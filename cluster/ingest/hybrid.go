@@ -11,8 +11,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// fullTranslator is what *translate.Translator adds to translate.Interface. With another
-// translator, ingest indexes the full-attention group alone and recognizes no reports.
+// fullTranslator has the methods of *translate.Translator that translate.Interface lacks. With a translator
+// that does not implement it, ingest indexes only the full-attention group and recognizes no full reports.
 type fullTranslator interface {
 	MayBeReport(engines []uint64, missed bool) bool
 	Complete() bool
@@ -26,9 +26,9 @@ type fullTranslator interface {
 
 var _ fullTranslator = (*translate.Translator)(nil)
 
-// windowOf returns how many consecutive blocks the group of a store needs for a hit, or 0 if
-// that cannot be expressed in registered blocks. vLLM publishes no window for chunked local
-// attention, and the whole prefix is enough for any chunk size.
+// windowOf returns how many consecutive blocks the store's cache group needs for a hit, or 0 if that cannot
+// be expressed in registered blocks. vLLM publishes no window for chunked local attention, so such a group
+// requires the whole prefix, which suffices for any chunk size.
 func windowOf(ev *engine.Event, blockSize uint32) uint32 {
 	switch {
 	case ev.Group > math.MaxUint16:
@@ -79,7 +79,7 @@ func (sl *slot) findGroups(events []engine.Event) {
 		}
 	}
 	if sl.groups.hybrid = hybrid; hybrid {
-		sl.learn(catalog.Traits{Hybrid: true})
+		sl.reportTraits(catalog.Traits{Hybrid: true})
 	}
 }
 
@@ -102,7 +102,7 @@ func (sl *slot) stateGroup(ev *engine.Event) bool {
 	return ok
 }
 
-// stateEvent translates a store or a removal of such a group.
+// stateEvent translates a store or removal of a tracked sliding-window or Mamba group.
 func (sl *slot) stateEvent(ev *engine.Event, count translate.Counting) {
 	t, id, hashes := sl.tr.(fullTranslator), uint16(ev.Group), ev.Hashes
 	if ev.Kind == engine.Removed {
@@ -111,7 +111,7 @@ func (sl *slot) stateEvent(ev *engine.Event, count translate.Counting) {
 	}
 	if ev.Tier == indexer.Device && count == translate.CountNever {
 		if group, _ := t.Group(id); group.Window == translate.WholePrefix {
-			hashes, sl.groups.chunked = nil, true // a report does not say where the last attention chunk begins
+			hashes, sl.groups.chunked = nil, true // a report does not show where the last attention chunk begins
 		} else {
 			hashes = hashes[max(0, len(hashes)-int(group.Window)):] // a report proves only the last window
 		}
@@ -126,8 +126,8 @@ func (sl *slot) stateEvent(ev *engine.Event, count translate.Counting) {
 	sl.count(engine.Stored, out)
 }
 
-// placeWindow has the healer find the path to the blocks of a window-only model. A store that
-// is longer than the window lists only the hashes that vLLM retains, without their positions.
+// placeWindow uses healing to find the chain that leads to the blocks of a window-only model. A store that is
+// longer than the window lists only the hashes that vLLM retains, without their positions.
 func (sl *slot) placeWindow(ev *engine.Event) {
 	// A query that omits the prompt's last token may not contain the last block.
 	for _, h := range slices.Backward(ev.Hashes[max(0, len(ev.Hashes)-2):]) {

@@ -14,38 +14,37 @@ var lagBounds = [...]time.Duration{
 	500 * time.Millisecond, time.Second, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second, time.Minute,
 }
 
-// LagHistogram says how long batches took from the engine's clock to being applied in
-// the index; those from before the connection, which are replayed, from the connection
-// on.
+// LagHistogram is the distribution of the time from a batch's engine timestamp until the index has applied
+// it. A replayed batch that predates the connection is measured from the time of the connection.
 type LagHistogram struct {
 	indexer.Histogram
-	Skewed uint64 // batches whose engine's clock is ahead of ours: counted as 0
+	Skewed uint64 // batches with a timestamp ahead of this node's clock; their lag counts as 0
 }
 
-// lagMeter samples the time from publication to applied on one loop: a sample waits
-// until the writer's applied count has reached its frames.
+// lagMeter samples the lag of one loop's batches. A sample completes when the writer's Applied count reaches
+// its mark. The loop writes the atomic fields, and any goroutine may read them.
 type lagMeter struct {
-	pending []lagSample // touched only by the loop
-	counts  [len(lagBounds) + 1]atomic.Uint64
-	sum     atomic.Int64
-	skewed  atomic.Uint64
+	pending []lagSample                       // oldest first; used only by the loop goroutine
+	counts  [len(lagBounds) + 1]atomic.Uint64 // samples per bucket
+	sum     atomic.Int64                      // nanoseconds
+	skewed  atomic.Uint64                     // see LagHistogram.Skewed
 }
 
 type lagSample struct {
-	mark uint64 // value of Written after its frames
-	sent time.Time
+	mark uint64    // the writer's Written count after the batch's frames
+	sent time.Time // see slot.lagFrom
 }
 
 const maxLagSamples = 256
 
-// add begins a sample, unless enough are under way.
+// add begins a sample, unless maxLagSamples are pending.
 func (m *lagMeter) add(mark uint64, sent time.Time) {
 	if len(m.pending) < maxLagSamples {
 		m.pending = append(m.pending, lagSample{mark, sent})
 	}
 }
 
-// settle ends the samples whose frames have been applied.
+// settle completes the samples whose frames have been applied.
 func (m *lagMeter) settle(applied uint64, now time.Time) {
 	n := 0
 	for n < len(m.pending) && m.pending[n].mark <= applied {
@@ -76,17 +75,18 @@ func (m *lagMeter) addTo(h *LagHistogram) {
 	h.Skewed += m.skewed.Load()
 }
 
-// acknowledged is the latest batch of a life that all owners have applied.
+// acknowledged tracks the latest batch of an incarnation that all owners have applied (invariant I5). It
+// waits for one batch at a time. Only the loop goroutine uses it.
 type acknowledged struct {
-	has    bool
-	seq    uint64
-	behind bool // a batch came since next
-	// next is the batch that is waited for, if there is one: mark is Written after it.
+	has    bool   // seq is set
+	seq    uint64 // the latest acknowledged batch
+	behind bool   // a batch newer than next has been applied here
+	// While waits is true, batch next is acknowledged once the writer's Applied count reaches mark.
 	waits      bool
 	next, mark uint64
 }
 
-// tickAcknowledged looks how far the owners are.
+// tickAcknowledged completes the pending acknowledgement if possible, and then waits for the latest batch.
 func (sl *slot) tickAcknowledged() {
 	a, l := &sl.acked, sl.src.loop
 	if a.waits && l.w.Applied() >= a.mark {

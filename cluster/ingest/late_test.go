@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Messages of a connection may still come when its loss is known already. They are not
-// the first of the next one: a new run of the engine must not begin with them.
+// Messages of a connection may arrive after its disconnection event. They must not be treated as the first
+// messages of the next connection, which may reach a new engine run.
 func TestMessagesAfterTheLossOfTheirConnection(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -14,7 +14,7 @@ func TestMessagesAfterTheLossOfTheirConnection(t *testing.T) {
 		grow(e, 0, 5)
 		old := e.subscription()
 		e.disconnect()
-		e.next, e.buffer, e.down = 0, nil, false // the next run answers replays before it is connected
+		e.next, e.buffer, e.down = 0, nil, false // the next run serves replays before the subscription reconnects
 		old.do(func() { old.h.OnMessage([][]byte{nil, seqFrame(5), batch(store("", "q"))}) })
 		w.settle()
 		w.want("q", 0)
@@ -25,11 +25,11 @@ func TestMessagesAfterTheLossOfTheirConnection(t *testing.T) {
 		w.want("abcde", 0, "q", 0, "x", 1)
 		s := w.source("w1")
 		equal(t, "restarts", s.Counters.Restarts, 1)
-		equal(t, "connects", s.Counters.Connects, 3) // the third with nothing of the old run in it
+		equal(t, "connects", s.Counters.Connects, 3) // the third is the resubscription that discards the old run's batches
 	})
 }
 
-// If it is the same run, nothing of them is lost: they are asked for.
+// If the engine run is the same, a replay recovers the dropped late messages.
 func TestMessagesAfterTheLossComeByReplay(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -48,12 +48,12 @@ func TestMessagesAfterTheLossComeByReplay(t *testing.T) {
 		w.want("abcde", 5)
 		s := w.source("w1")
 		equal(t, "restarts", s.Counters.Restarts, 0)
-		equal(t, "lives", w.lives, 0)
+		equal(t, "lives", w.renewals, 0)
 	})
 }
 
-// A stream that cannot be had says so, and what it said before does not hide it.
-func TestPendingStreamsSayWhy(t *testing.T) {
+// The status explains why a stream has no connection, and the explanation follows the current state.
+func TestPendingStreamReportsCause(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		e.down = true

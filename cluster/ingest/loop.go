@@ -16,68 +16,68 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// loop is one goroutine with its sockets, its writer and its sources. Its fields and all
-// that hangs below them are touched only by functions that run on the loop.
+// loop is one goroutine with its sockets, writer and sources. Other goroutines may read the fields m to log,
+// which are constant once Manager.Run has set w, and may use backlogs, behind and lag's atomic counters. All
+// other fields, and the sources that they refer to, belong to the loop goroutine.
 type loop struct {
-	m        *Manager
-	cfg      *Config
-	index    int
-	tl       transport.Loop
-	w        indexer.Writer
-	dec      Decoder
-	log      *slog.Logger
-	rnd      *rand.Rand
-	sources  map[uint64]*source
-	agenda   agenda
-	watched  map[*source]bool
-	pollDue  time.Time // of the next poll; zero = none is scheduled
-	attempts uint64    // numbers the attempts of proposals
-	bound    map[string]*bound
-	purges   []*purge
-	buffers  budget
-	turns    turns
-	lag      lagMeter
-	lagTick  bool
-	tickDue  time.Time // of the next tick
-	probes   int       // begun in this tick
-	adopted  time.Time // when the latest takeover got its response
-	slow     slowResponse
+	m        *Manager           // the owner of this loop
+	cfg      *Config            // points to Manager.cfg
+	index    int                // in Manager.loops
+	tl       transport.Loop     // runs the goroutine, its sockets and its timers
+	w        indexer.Writer     // receives the frames of all slots of this loop
+	dec      Decoder            // used only by the loop goroutine
+	log      *slog.Logger       // has the loop index as an attribute
+	rnd      *rand.Rand         // for jitter
+	sources  map[uint64]*source // by ID; excludes sources on standby for a handover
+	agenda   agenda             // schedules the sources' ticks
+	watched  map[*source]bool   // sources that poll visits; see watch
+	pollDue  time.Time          // time of the next poll; zero = none is scheduled
+	attempts uint64             // ID of the latest proposal attempt
+	bound    map[string]*bound  // listening sockets, by endpoint
+	purges   []*purge           // retired slots whose Purged command has not succeeded yet
+	buffers  budget             // memory limit of all backlogs
+	turns    turns              // admission of full replays
+	lag      lagMeter           // lag histogram
+	lagTick  bool               // settleLag is scheduled
+	tickDue  time.Time          // time of the next tick
+	probes   int                // probes and checks begun in this tick
+	adopted  time.Time          // when the latest adoption got its response
+	slow     slowResponse       // see replay.excused
 	// writeErr is the writer's first error: the index is closed or broken.
 	writeErr error
-	emitFn   func(indexer.Frame) error // bound once: no closure per batch
-	// send passes on what the writer has gathered, at the end of a turn of the loop; nil =
-	// it gathers nothing.
-	send     func()
-	sendNext bool      // it has been posted
-	trimmed  time.Time // latest Trim of the translators' memory, by loop 0
-	scratch  scratch
-	chain    ancestry.Chain     // scratch of healing
-	decoding *slot              // that the payload in the decoder is for, as far as that is known before
-	told     int                // blocks of that payload that the slot's translator has been told of
-	shared   *translate.Scratch // of the loop's translators: batches of one loop never overlap
+	emitFn   func(indexer.Frame) error // l.emit, stored to avoid allocating a closure per batch
+	// flush sends the messages that the writer has batched. It is nil unless the writer is a Gatherer.
+	flush       func()
+	flushPosted bool               // flushBatch has been posted and has not run yet
+	trimmed     time.Time          // when loop 0 last trimmed the translators' memory
+	scratch     scratch            // buffers for translating events
+	chain       ancestry.Chain     // buffer for the chain that is being healed
+	decoding    *slot              // slot of the payload that is being decoded; nil = unknown
+	prefetched  int                // blocks of that payload that the slot's translator has prefetched
+	shared      *translate.Scratch // shared by the loop's translators, whose batches never overlap
 
-	// Any goroutine may use these.
-	backlogs transport.BacklogLoop // tl, if it is one
-	behind   atomic.Pointer[[]Behind]
+	// Safe for use by any goroutine.
+	backlogs transport.BacklogLoop    // tl, if it implements the interface; constant
+	behind   atomic.Pointer[[]Behind] // the late streams, by group
 }
 
-// purge is a retired slot whose last frames have been written.
+// purge is a retired slot whose last frames have been written, and which must be reported through Log.Purged.
 type purge struct {
 	slot   catalog.Retired
-	mark   uint64 // Written after its clear
-	report proposal
+	mark   uint64   // the writer's Written count after the slot's clear
+	report proposal // for Log.Purged
 }
 
-// Pages that growing tables have left free go back to the system every trimEvery, a
-// bounded number of slabs (2 MiB each) at a time so that no batch waits for long.
+// Every trimEvery, loop 0 returns the pages that growing translator tables have freed to the operating system.
+// It handles at most trimSlabs slabs of 2 MiB at a time, so that batches are not delayed for long.
 const (
 	trimEvery = 10 * time.Second
 	trimSlabs = 64
 )
 
-// largeGarbage is how much garbage of large batches is worth a collection of its own. The
-// runtime would keep it for minutes: its next collection comes when the heap has grown to
-// several times what it was at the last, which saw those batches.
+// largeGarbage is the amount of garbage from large batches, in bytes, that triggers a garbage collection. The
+// runtime would otherwise keep it for minutes: its next heap target is a multiple of a heap size that included
+// those batches.
 const largeGarbage = 64 << 20
 
 func (l *loop) start() {
@@ -89,23 +89,23 @@ func (l *loop) start() {
 	l.tick()
 }
 
-// followLinks has a busy loop read only when its frames can go to other nodes. Reading more often
-// would wake the node without making the other replicas more current.
+// followLinks paces a busy loop to the period at which the writer sends batched frames to other nodes. Reading
+// more often would wake the node without making the other replicas more current.
 func (l *loop) followLinks() {
 	paced, canPace := l.tl.(transport.PacedLoop)
-	links, gathers := l.w.(interface{ GatherPeriod() time.Duration })
-	if !canPace || !gathers {
+	writer, batches := l.w.(interface{ GatherPeriod() time.Duration })
+	if !canPace || !batches {
 		return
 	}
 	paced.SetPace(func() time.Duration {
 		if !l.pollDue.IsZero() { // a failover or handover is in progress
 			return 0
 		}
-		return links.GatherPeriod()
+		return writer.GatherPeriod()
 	})
 }
 
-// tick drives all time-outs. There is one timer for each loop, not for each source.
+// tick drives all timeouts, so a loop needs one timer instead of one per source.
 func (l *loop) tick() {
 	now := l.tl.Now()
 	l.noteTick(now)
@@ -122,46 +122,47 @@ func (l *loop) tick() {
 	l.tl.AfterFunc(l.cfg.Tick, l.tick)
 }
 
-// maxTold is of how many blocks of a payload a translator is told before it gets them: more
-// would push each other out of the cache.
-const maxTold = 2048
+// maxPrefetched limits the blocks per payload that a translator prefetches. More would evict each other from
+// the CPU cache.
+const maxPrefetched = 2048
 
-// decode reads a payload that is for sl; nil = that shows when it has been read. The slot's
-// translator is told of the events meanwhile: reading their tokens takes longer than the memory
-// does that their hashes lead to.
+// decode decodes a payload for slot sl, which is nil if only the payload can identify the slot. Meanwhile the
+// slot's translator prefetches the table entries for the events' hashes. Decoding the tokens takes long enough
+// to hide that memory latency.
 func (l *loop) decode(payload []byte, sl *slot) (*engine.Batch, error) {
-	l.decoding, l.told = sl, 0
+	l.decoding, l.prefetched = sl, 0
 	b, err := l.dec.Decode(payload)
 	l.decoding = nil
 	return b, err
 }
 
-func (l *loop) announced(hasParent bool, parent uint64, hashes []uint64) {
+// prefetchEvent is the Decoder's callback for each event of the payload that is being decoded.
+func (l *loop) prefetchEvent(hasParent bool, parent uint64, hashes []uint64) {
 	sl := l.decoding
-	if sl == nil || sl.tr == nil || l.told >= maxTold {
+	if sl == nil || sl.tr == nil || l.prefetched >= maxPrefetched {
 		return
 	}
-	hashes = hashes[:min(len(hashes), maxTold-l.told)]
-	l.told += len(hashes)
+	hashes = hashes[:min(len(hashes), maxPrefetched-l.prefetched)]
+	l.prefetched += len(hashes)
 	sl.tr.Ahead(hasParent, parent, hashes)
 }
 
 func (l *loop) emit(f indexer.Frame) error {
-	if l.send != nil && !l.sendNext {
-		// It runs when what the sockets had by now has been read.
-		l.sendNext = l.tl.Post(l.sendGathered)
+	if l.flush != nil && !l.flushPosted {
+		// The posted flush runs after the loop has read the input that is already waiting.
+		l.flushPosted = l.tl.Post(l.flushBatch)
 	}
 	return l.w.Write(f)
 }
 
-func (l *loop) sendGathered() {
-	l.sendNext = false
-	l.send()
+func (l *loop) flushBatch() {
+	l.flushPosted = false
+	l.flush()
 }
 
-// wrote notes the writer's error. Frames are never dropped silently: the loop's
-// sources are shown as failed from then on.
-func (l *loop) wrote(err error) {
+// noteWriteError records the writer's first error. From then on the loop's sources have the state Failed, so
+// frames are never dropped silently.
+func (l *loop) noteWriteError(err error) {
 	if err != nil && l.writeErr == nil {
 		l.writeErr = err
 		l.log.Error("writing frames failed", "loop", l.index, "error", err)
@@ -184,7 +185,7 @@ func (l *loop) settleLag() {
 	}
 }
 
-// retire remembers a slot whose clear has been written: it is reported when applied.
+// retire queues a slot whose clear has been written. reportPurges reports it once the clear is applied.
 func (l *loop) retire(r catalog.Retired) {
 	l.purges = append(l.purges, &purge{slot: r, mark: l.w.Written()})
 	l.startPolling()
@@ -206,7 +207,7 @@ func (l *loop) reportPurges() {
 	}
 }
 
-// jitter spreads d by a quarter to both sides.
+// jitter returns a random duration within 25% of d.
 func (l *loop) jitter(d time.Duration) time.Duration {
 	return d - d/4 + time.Duration(l.rnd.Int64N(int64(d/2)+1))
 }

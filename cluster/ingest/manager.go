@@ -16,65 +16,67 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Manager runs the sources of one node. Its methods may be called from any goroutine.
+// Manager runs the sources of one node. Its methods may be called from any goroutine. Fields outside mu are
+// constant after New, or synchronize themselves.
 type Manager struct {
-	cfg   Config
-	deps  Deps
+	cfg   Config // with defaults applied
+	deps  Deps   // with defaults applied
 	loops []*loop
 	// hasWriters is set once Run has given each loop its writer.
 	hasWriters atomic.Bool
 
-	bigrams sync.Map // indexer.GroupID -> struct{}
-	memory  *translate.Memory
-	orphans *translate.Room
-	totals  totals
-	healer  *healer
+	bigrams sync.Map          // set of the indexer.GroupID values for which Bigram is true
+	memory  *translate.Memory // allocator of all translators
+	orphans *translate.Room   // enforces Config.AllOrphanBytes
+	totals  totals            // has its own lock
+	healer  *healer           // has its own lock
 
 	unconnected   atomic.Uint64 // see UnconnectedVersion
-	behindChanged chan struct{}
+	behindChanged chan struct{} // see BehindChanged
 
+	// mu guards the fields inside it.
 	mu struct {
 		sync.Mutex
-		index      uint64 // of the latest view
-		view       *catalog.View
-		entries    map[uint64]*entry
-		byInstance map[string][]*entry
-		load       []int // sources of each loop
-		bound      map[string]*boundUse
-		handovers  map[uint64]Handover // by source; see SetHandovers
-		standby    map[uint64]*entry   // sources that are offered to this node
-		// lives are those that were this manager's to write and that it has not
-		// reported as purged.
-		lives map[catalog.Retired]*ownLife
-		// left are those of lives whose source was given away, or given again under another epoch.
+		index      uint64               // Raft index of view
+		view       *catalog.View        // the latest reconciled view
+		entries    map[uint64]*entry    // the sources that this node ingests, by ID
+		byInstance map[string][]*entry  // the same entries, by worker
+		load       []int                // number of sources per loop
+		bound      map[string]*boundUse // listening endpoints that are in use
+		handovers  map[uint64]Handover  // by source ID; see SetHandovers
+		standby    map[uint64]*entry    // sources that a handover offers to this node, by ID
+		// owned has the incarnations that this manager may have written and has not yet reported as purged.
+		owned map[catalog.Retired]*ownedIncarnation
+		// left marks the owned incarnations whose source was closed here, or reopened under another epoch.
 		left map[catalog.Retired]bool
 	}
 }
 
-// ownLife is a life that this manager may have written.
-type ownLife struct {
-	loop *loop
-	// again: it had been this manager's before it was given to it now.
-	again bool
-	// due: it has ended, and somebody counts on the report.
-	due bool
+// ownedIncarnation is an incarnation that this manager may have written, and whose end it must therefore
+// report. Manager.mu guards it.
+type ownedIncarnation struct {
+	loop *loop // the loop whose writer has its frames
+	// reassigned is true if this manager also owned the incarnation under an earlier assignment.
+	reassigned bool
+	// reportExpected is true once Manager.Reports has promised a caller that this manager reports the purge.
+	reportExpected bool
 }
 
-// entry is what the manager keeps of a source. source is touched only by its loop.
+// entry is the manager's record of a source. Manager.mu guards its fields, except where noted.
 type entry struct {
-	loop     *loop
-	spec     catalog.Source
-	foreign  []uint32
-	tenure   uint64
-	source   *source
-	handover state.Handover // as the source was last told
-	status   atomic.Pointer[SourceStatus]
+	loop     *loop                        // constant
+	spec     catalog.Source               // from the latest view
+	foreign  []uint32                     // ranks of the worker that other sources feed
+	epoch    uint64                       // assignment epoch; 0 while on standby
+	source   *source                      // used only by the loop goroutine
+	handover state.Handover               // the latest one posted to the source
+	status   atomic.Pointer[SourceStatus] // atomic; published by the loop
 }
 
+// boundUse has the loop index of a listening endpoint and the number of sources that share it.
 type boundUse struct{ loop, sources int }
 
-// New makes a manager and its loops; nothing runs before Run. Reconcile may be called
-// before.
+// New creates a manager and its loops, which start with Run. Follow and Reconcile may be called before Run.
 func New(cfg Config, deps Deps) (*Manager, error) {
 	cfg.applyDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -89,7 +91,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	m.mu.entries, m.mu.standby = map[uint64]*entry{}, map[uint64]*entry{}
 	m.mu.byInstance = map[string][]*entry{}
 	m.mu.bound = map[string]*boundUse{}
-	m.mu.lives, m.mu.left = map[catalog.Retired]*ownLife{}, map[catalog.Retired]bool{}
+	m.mu.owned, m.mu.left = map[catalog.Retired]*ownedIncarnation{}, map[catalog.Retired]bool{}
 	m.mu.load = make([]int, cfg.Loops)
 	for i := range cfg.Loops {
 		tl, err := deps.Network.NewLoop(fmt.Sprintf("ingest-%d", i))
@@ -100,25 +102,25 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 			m: m, cfg: &m.cfg, index: i, tl: tl, dec: deps.NewDecoder(),
 			log: deps.Logger.With("loop", i), rnd: rand.New(rand.NewPCG(uint64(i), rand.Uint64())),
 			sources: map[uint64]*source{}, watched: map[*source]bool{}, bound: map[string]*bound{},
-			buffers: budget{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), turns: turns{size: firstSize},
+			buffers: budget{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), turns: turns{size: initialResponseSize},
 		}
 		l.emitFn, l.agenda.sources = l.emit, map[int64][]*source{}
 		l.backlogs, _ = tl.(transport.BacklogLoop)
-		l.dec.Announce(l.announced)
+		l.dec.Announce(l.prefetchEvent)
 		m.loops = append(m.loops, l)
 	}
 	return m, nil
 }
 
-// Run works until ctx is done or a loop fails. What the slots hold stays in the index:
-// ending a node is not unregistering its workers.
+// Run runs the loops until ctx is done or one of them fails. It leaves the slots' blocks in the index,
+// because stopping a node does not unregister its workers.
 func (m *Manager) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for _, l := range m.loops {
 		l.w = m.deps.NewWriter()
 		if g, ok := l.w.(Gatherer); ok {
-			l.send = g.Gather()
+			l.flush = g.Gather()
 		}
 	}
 	m.hasWriters.Store(true)
@@ -135,8 +137,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 	wg.Wait()
 	for _, l := range m.loops {
-		if l.send != nil {
-			l.send()
+		if l.flush != nil {
+			l.flush()
 		}
 		l.w.Close()
 		for _, s := range l.sources {
@@ -151,81 +153,82 @@ func (m *Manager) Run(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// own notes the lives that the entry's source may write from now on, besides those of had.
-// One of those may have been disowned. The caller holds the lock.
+// own records the incarnations that the entry's source may write from now on. It skips those in had, the
+// source's previous ranks, because disown may have removed them on purpose. The caller holds m.mu.
 func (m *Manager) own(e *entry, had []catalog.Rank) {
 	for _, r := range e.spec.Ranks {
 		if slices.ContainsFunc(had, func(o catalog.Rank) bool { return o.Slot == r.Slot && o.Life == r.Life }) {
 			continue
 		}
-		if r.Life >= e.tenure || m.deps.Takeover != nil {
+		if r.Life >= e.epoch || m.deps.Takeover != nil {
 			k := catalog.Retired{Group: e.spec.Group.ID, Slot: r.Slot, Life: r.Life}
-			old := m.mu.lives[k]
-			m.mu.lives[k] = &ownLife{loop: e.loop, again: old != nil && (m.mu.left[k] || old.again)}
+			old := m.mu.owned[k]
+			m.mu.owned[k] = &ownedIncarnation{loop: e.loop, reassigned: old != nil && (m.mu.left[k] || old.reassigned)}
 			delete(m.mu.left, k)
 		}
 	}
 }
 
-// leave notes that the entry's source writes no more. The caller holds the lock.
+// leave records that the entry's source has stopped writing its incarnations. The caller holds m.mu.
 func (m *Manager) leave(e *entry) {
 	for _, r := range e.spec.Ranks {
 		k := catalog.Retired{Group: e.spec.Group.ID, Slot: r.Slot, Life: r.Life}
-		if m.mu.lives[k] != nil {
+		if m.mu.owned[k] != nil {
 			m.mu.left[k] = true
 		}
 	}
 }
 
-// retireLeft reports the lives that ended after their source had left. The caller holds
-// the lock.
+// retireLeft queues the purge reports of incarnations that ended after their source had left. The caller
+// holds m.mu.
 func (m *Manager) retireLeft(view *catalog.View) {
 	for r := range m.mu.left {
-		if l := m.mu.lives[r]; l == nil {
+		if l := m.mu.owned[r]; l == nil {
 			delete(m.mu.left, r)
-		} else if !lives(view, r) {
+		} else if !isLive(view, r) {
 			delete(m.mu.left, r)
 			l.loop.tl.Post(func() { l.loop.retire(r) })
 		}
 	}
 }
 
-// Reports says whether this manager reports a slot by Log.Purged once it is retired:
-// the life was its own to write at some time, and has not been reported yet. All other
-// retired slots are for somebody else to purge. It holds from the Reconcile on that
-// gave the life to this manager. It is to be asked only of lives that have ended, and
-// whoever is told so may count on it.
+// Reports returns whether this manager will report a retired slot through Log.Purged. That is the case if it
+// owned the incarnation at some time and has not reported it yet. Other components must purge all other slots.
+//
+// Ownership begins with the Follow or Reconcile call that assigns the incarnation. Call Reports only for
+// incarnations that have ended. A true result is a promise that the manager keeps.
 func (m *Manager) Reports(r catalog.Retired) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	l := m.mu.lives[r]
+	l := m.mu.owned[r]
 	if l != nil {
-		l.due = true
+		l.reportExpected = true
 	}
 	return l != nil
 }
 
-// disown takes back that a life is this manager's to write: nothing was written. It is
-// too late for that once the life has ended, since somebody may count on the report.
+// disown gives up the duty to report an incarnation to which this node has written nothing. It returns false
+// if the incarnation has already ended or was promised by Reports, because a caller may rely on the report.
+// It also returns false if this node may have written the incarnation under an earlier assignment.
 func (m *Manager) disown(r catalog.Retired) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if l := m.mu.lives[r]; !lives(m.mu.view, r) || l == nil || l.again || l.due {
+	if l := m.mu.owned[r]; !isLive(m.mu.view, r) || l == nil || l.reassigned || l.reportExpected {
 		return false
 	}
-	delete(m.mu.lives, r)
+	delete(m.mu.owned, r)
 	return true
 }
 
 func (m *Manager) reported(r catalog.Retired) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	delete(m.mu.lives, r)
+	delete(m.mu.owned, r)
 }
 
-// place chooses the loop of a source: the one with the fewest, except that sources of
-// one bound endpoint share a socket and so a loop, and that all frames of a slot go
-// through one writer. The caller holds the lock.
+// place chooses the loop for a source, by default the one with the fewest sources. A source that returns to
+// this node gets its former loop, so that all frames of a slot pass through one writer. Sources with the same
+// listening endpoint share a socket and thus a loop, which takes precedence. The caller holds m.mu.
 func (m *Manager) place(spec catalog.Source) int {
 	endpoint := spec.Endpoint
 	best := 0
@@ -235,7 +238,7 @@ func (m *Manager) place(spec catalog.Source) int {
 		}
 	}
 	for _, r := range spec.Ranks {
-		if l := m.mu.lives[catalog.Retired{Group: spec.Group.ID, Slot: r.Slot, Life: r.Life}]; l != nil {
+		if l := m.mu.owned[catalog.Retired{Group: spec.Group.ID, Slot: r.Slot, Life: r.Life}]; l != nil {
 			best = l.loop.index
 		}
 	}
@@ -263,12 +266,13 @@ func foreignRanks(view *catalog.View, spec catalog.Source) (out []uint32) {
 	return out
 }
 
-// holds says whether the view still has the rank in this life.
+// holds reports whether the rank's incarnation is still current in the view.
 func holds(view *catalog.View, group uint32, r catalog.Rank) bool {
-	return lives(view, catalog.Retired{Group: group, Slot: r.Slot, Life: r.Life})
+	return isLive(view, catalog.Retired{Group: group, Slot: r.Slot, Life: r.Life})
 }
 
-func lives(view *catalog.View, r catalog.Retired) bool {
+// isLive reports whether the slot still belongs to the given incarnation in the view.
+func isLive(view *catalog.View, r catalog.Retired) bool {
 	g, ok := view.GroupByID(r.Group)
 	if !ok {
 		return false
@@ -277,7 +281,7 @@ func lives(view *catalog.View, r catalog.Retired) bool {
 	return ok && h.Life == r.Life
 }
 
-// feeds says whether the catalog still has the source, whoever reads it.
+// feeds reports whether the catalog still has the source, on any ingest node.
 func feeds(view *catalog.View, spec catalog.Source) bool {
 	w, _ := view.Worker(spec.Instance)
 	return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool {
@@ -295,8 +299,8 @@ func (m *Manager) setBigram(g indexer.GroupID) {
 	}
 }
 
-// Bigram says whether an engine of the group has announced EAGLE pages here, whose blocks
-// are hashed over one token more than they have (blockhash.Content.Window).
+// Bigram reports whether an engine of the group has announced EAGLE pages to this node. The hash of such a
+// block also covers the token after the block (blockhash.Content.Window).
 func (m *Manager) Bigram(g indexer.GroupID) bool {
 	_, ok := m.bigrams.Load(g)
 	return ok

@@ -11,9 +11,9 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// scriptNet is a transport in which the test decides when a connection stands, breaks,
-// and what arrives: the faults themselves, not the sockets that have them. It keeps the
-// contract of transport.Loop and runs in a synctest bubble.
+// scriptNet is a fake transport in which the test decides when connections open and break, and which messages
+// arrive. It injects faults directly instead of simulating sockets. It follows the contract of transport.Loop and
+// runs in a synctest bubble. mu guards the maps.
 type scriptNet struct {
 	mu      sync.Mutex
 	engines map[string]*mockEngine // by endpoint
@@ -38,6 +38,7 @@ type scriptLoop struct {
 	name string
 	wake chan struct{}
 
+	// mu guards queue and closed.
 	mu     sync.Mutex
 	queue  []func()
 	closed bool
@@ -96,7 +97,7 @@ type scriptSub struct {
 	loop   *scriptLoop
 	cfg    transport.SubscribeConfig
 	h      transport.SubscribeHandler
-	closed bool // touched only by the loop
+	closed bool // used only by the loop goroutine
 }
 
 func (s *scriptSub) Close() {
@@ -163,7 +164,7 @@ func (r *scriptReplay) Idle() bool {
 
 func (r *scriptReplay) Request(start uint64) error {
 	delay := r.e.latency
-	r.e.answer(start, func(frames ...[]byte) {
+	r.e.respond(start, func(frames ...[]byte) {
 		post := func(fn func()) { r.loop.Post(fn) }
 		if delay > 0 {
 			delay += time.Microsecond // keeps the order
@@ -199,32 +200,32 @@ func (l *scriptLoop) OpenReplay(endpoint string, h transport.ReplayHandler) (tra
 	return r, nil
 }
 
-// mockEngine publishes and answers replays, with every fault a test may ask for.
-// The test may change fields before it waits.
+// mockEngine publishes batches and serves replays, with configurable faults. The test may change its fields while
+// the loops are idle; see world.wait.
 type mockEngine struct {
 	net              *scriptNet
 	endpoint, replay string
 	topic            string
 	push             bool // connects to a bound endpoint
-	down             bool
+	down             bool // disconnected
 	sub              *scriptSub
 
-	next   uint64
-	buffer []stored
-	size   int // batches kept for replay; 0 = all
+	next   uint64   // sequence of the next batch
+	buffer []stored // the replay buffer
+	size   int      // batches kept for replay; 0 = all
 
 	threeFrames bool           // replay replies without a topic
-	hang        bool           // replay never answers
-	drip        []uint64       // replay answers with these batches again and again instead
+	hang        bool           // replay never responds
+	drip        []uint64       // replay instead sends these batches repeatedly, two per second
 	unreachable bool           // nothing listens at the replay endpoint
-	openErr     error          // of opening a replay socket
-	latency     time.Duration  // of a replay's first reply
+	openErr     error          // returned when a replay socket is opened
+	latency     time.Duration  // delay of a replay's first reply
 	noMarker    bool           // the end marker is lost
 	unread      bool           // the replay socket always has more to read
-	dropReplies map[int]bool   // replies lost on the way, by their number within a request
-	stopAfter   int            // replies per request; the rest and the marker are lost; 0 = all
+	dropReplies map[int]bool   // replies that are lost, by their number within a response, from 1
+	stopAfter   int            // replies per response; further ones and the end marker are lost; 0 = no limit
 	onRequest   func(s uint64) // called with each request
-	requests    []uint64
+	requests    []uint64       // first sequence of each replay request so far
 }
 
 type stored struct {
@@ -234,7 +235,7 @@ type stored struct {
 
 func seqFrame(s uint64) []byte { return binary.BigEndian.AppendUint64(nil, s) }
 
-// record numbers a batch and keeps it for replay without sending it.
+// record assigns the next sequence to a batch and buffers it for replay, without sending it.
 func (e *mockEngine) record(payload []byte) uint64 {
 	seq := e.next
 	e.next++
@@ -245,14 +246,14 @@ func (e *mockEngine) record(payload []byte) uint64 {
 	return seq
 }
 
-// publish sends a batch and keeps it.
+// publish records a batch and sends it.
 func (e *mockEngine) publish(payload []byte) uint64 {
 	seq := e.record(payload)
 	e.send(seq, payload)
 	return seq
 }
 
-// send sends a message and keeps nothing.
+// send sends a batch without recording it.
 func (e *mockEngine) send(seq uint64, payload []byte) {
 	e.sendRaw([]byte(e.topic), seqFrame(seq), payload)
 }
@@ -261,7 +262,7 @@ func (e *mockEngine) sendRaw(frames ...[]byte) {
 	if s := e.subscription(); s != nil && !e.down {
 		s.do(func() { s.h.OnMessage(frames) })
 	}
-	synctest.Wait() // the test and the loops take turns
+	synctest.Wait() // until the loops have processed it
 }
 
 func (e *mockEngine) subscription() *scriptSub {
@@ -289,15 +290,15 @@ func (e *mockEngine) disconnect() {
 	synctest.Wait()
 }
 
-// restart is a new run: another sequence from start on, an empty buffer, a new connection.
+// restart begins a new engine run with an empty buffer, a new connection and sequences from start on.
 func (e *mockEngine) restart(start uint64) {
 	e.disconnect()
 	e.next, e.buffer = start, nil
 	e.connect()
 }
 
-func (e *mockEngine) answer(start uint64, reply func(...[]byte)) {
-	takeTurn(&e.net.mu) // see world.wait
+func (e *mockEngine) respond(start uint64, reply func(...[]byte)) {
+	syncWith(&e.net.mu) // see world.wait
 	e.requests = append(e.requests, start)
 	if e.onRequest != nil {
 		e.onRequest(start)

@@ -9,11 +9,11 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// maxChunk bounds the blocks of an offload chunk.
+// maxChunk limits the number of blocks in an offload chunk.
 const maxChunk = 1 << 14
 
-// chunkBlocks returns how many blocks each hash of a store covers if it has chunks larger
-// than the registered blocks, as LMCache's do, and otherwise 0.
+// chunkBlocks returns the number of registered blocks that each hash of a store covers, if the store has
+// chunks larger than a block, as LMCache's do. Otherwise it returns 0.
 func chunkBlocks(ev *engine.Event, blockSize uint32) int {
 	n := ev.BlockSize / blockSize
 	if ev.Tier == indexer.Device || ev.Placeholder || len(ev.Tokens) == 0 || n < 2 || n > maxChunk || ev.BlockSize%blockSize != 0 {
@@ -22,13 +22,13 @@ func chunkBlocks(ev *engine.Event, blockSize uint32) int {
 	return int(n)
 }
 
-// chunkName names a block of a chunk by its distance from the chunk's end. A chunk hash may
-// equal the engine's hash of the last block, so even that block gets another name.
+// chunkName derives an engine hash for the block at distance fromEnd from a chunk's end. The last block also
+// gets a derived hash, because the chunk's hash may equal the engine's own hash of that block.
 func chunkName(chunk uint64, fromEnd int) uint64 {
 	return (bits.RotateLeft64(chunk, 29) + uint64(fromEnd) + 1) * 0xd6e8feb86659fd93
 }
 
-// splitChunks turns a store of chunks into one of blocks.
+// splitChunks rewrites a store of chunks as a store of blocks.
 func (sl *slot) splitChunks(st *translate.Store, blocks int) {
 	sc := &sl.src.loop.scratch
 	sc.names = sc.names[:0]
@@ -62,8 +62,8 @@ func (sl *slot) withChunks(hashes []uint64) []uint64 {
 	return sc.names
 }
 
-// findOffloads notes the hashes that a batch stores in a lower tier after a device removal.
-// Connectors report last, and often without what is needed to place a block again.
+// findOffloads returns the hashes that a batch stores in a lower tier after a device removal, with their tiers.
+// Connectors put their events last, and often omit the data needed to index a block that was just removed.
 func (sl *slot) findOffloads(events []engine.Event) (offloads map[uint64]indexer.TierMask) {
 	removed := false
 	for i := range events {
@@ -83,8 +83,8 @@ func (sl *slot) findOffloads(events []engine.Event) (offloads map[uint64]indexer
 	return offloads
 }
 
-// claimOffloads claims the lower tiers of blocks before the device removes them. It marks
-// them in early, so that their stores are not counted as further copies.
+// claimOffloads claims the lower tiers of blocks before their device removal is applied. It marks them in
+// b.early, so that their later stores are not counted as additional physical copies.
 func (sl *slot) claimOffloads(hashes []uint64, b *batchState) {
 	for i, h := range hashes {
 		tiers := b.offloads[h]
@@ -104,11 +104,11 @@ func (sl *slot) claimOffloads(hashes []uint64, b *batchState) {
 	}
 }
 
-// learn reports traits that the catalog lacks, once for each slot.
-func (sl *slot) learn(t catalog.Traits) {
+// reportTraits passes traits that the catalog lacks to Deps.Traits, once per incarnation.
+func (sl *slot) reportTraits(t catalog.Traits) {
 	known := sl.groups.traits.Merge(sl.src.spec.Group.Traits)
-	if tell := sl.src.loop.m.deps.Traits; tell != nil && known.Merge(t) != known {
+	if report := sl.src.loop.m.deps.Traits; report != nil && known.Merge(t) != known {
 		sl.groups.traits = known.Merge(t)
-		tell(sl.src.group(), t)
+		report(sl.src.group(), t)
 	}
 }

@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// A timeout clears a worker's blocks, so it must measure the engine and not this node. Time in
-// which the loop did not run, replies that it has not read yet, and a lack of descriptors
-// therefore never count against a replay.
+// A replay timeout can clear a worker's blocks, so it must indicate a slow engine and not an overloaded node.
+// Stalls of the loop, replies that it has not read yet, and a shortage of file descriptors therefore do not
+// count against a replay.
 
 const (
-	// probesPerTick paces the probes of one loop. Ticks of a busy loop are rarer, and so are its probes.
+	// probesPerTick limits a loop's probes per tick. A busy loop ticks less often, and so probes less.
 	probesPerTick = 128
-	// maxExcused bounds how long an overdue replay is waited for.
+	// maxExcused limits how long a replay may be excused past its deadline.
 	maxExcused = time.Minute
 )
 
-// noteTick begins a tick, and extends the timeouts by the time for which it is overdue.
+// noteTick begins a tick. If the tick is late by Config.Tick or more, it extends the timeouts by that delay.
 func (l *loop) noteTick(now time.Time) {
 	l.probes = 0
 	late := now.Sub(l.tickDue)
@@ -36,7 +36,7 @@ func (l *loop) noteTick(now time.Time) {
 	}
 }
 
-// extended postpones a deadline, but not beyond that of a timeout which starts now.
+// extended postpones a deadline by the given duration, but not beyond limit.
 func extended(deadline time.Time, by time.Duration, limit time.Time) time.Time {
 	if deadline = deadline.Add(by); deadline.After(limit) {
 		return limit
@@ -44,14 +44,14 @@ func extended(deadline time.Time, by time.Duration, limit time.Time) time.Time {
 	return deadline
 }
 
-// isShortage reports an error of opening a socket that says nothing about the endpoint.
+// isShortage reports whether err is a local resource shortage, and thus no fault of the endpoint.
 func isShortage(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.ENOMEM)
 }
 
-// excused reports that an overdue replay is not to blame: it has replies that the loop has not
-// read yet, or other engines respond slowly too, so the delay is on the shared path. Asking again
-// would only add load.
+// excused reports whether an overdue replay should get more time. That is the case if it has replies that the
+// loop has not read yet. It is also the case if another engine has recently responded slowly, which suggests
+// congestion on a shared path. A new request would only add load.
 func (r *replay) excused(now time.Time) bool {
 	if r.err != nil || r.stuck || now.Sub(r.deadline) >= maxExcused {
 		return false
@@ -61,13 +61,13 @@ func (r *replay) excused(now time.Time) bool {
 	return congested && r.st.Phase.Replays() || !r.sock.Idle()
 }
 
-// slowResponse is the latest response of a replay endpoint that came late.
+// slowResponse records a loop's latest slow response from any replay endpoint.
 type slowResponse struct {
 	at     time.Time
 	source uint64
 }
 
-// responded notes the end of a wait for the engine that began at since.
+// responded records a slowResponse if the wait that began at since took over a quarter of ReplayTimeout.
 func (r *replay) responded(since time.Time) {
 	l := r.st.src.loop
 	if now := l.tl.Now(); now.Sub(since) > l.cfg.ReplayTimeout/4 {

@@ -9,7 +9,7 @@ import (
 
 // In each case a worker reconnects, and this node is too slow for the replay that must prove
 // the engine run. The worker keeps its blocks.
-func TestOurDelaysCostNoBlocks(t *testing.T) {
+func TestLocalDelaysCostNoBlocks(t *testing.T) {
 	for name, delay := range map[string]func(w *world, e *mockEngine){
 		"no descriptors": func(w *world, e *mockEngine) {
 			e.openErr = fmt.Errorf("replay: %w", syscall.EMFILE)
@@ -36,13 +36,13 @@ func TestOurDelaysCostNoBlocks(t *testing.T) {
 				w.register("w1", e)
 				grow(e, 0, 3)
 				w.settle()
-				life := w.life("w1", 0)
+				incarnation := w.incarnation("w1", 0)
 				e.disconnect()
 				e.record(batch(store("abc", "d")))
 				delay(w, e)
 				e.openErr, e.hang, e.unread = nil, false, false
 				w.wait(5 * time.Second)
-				equal(t, "incarnation", w.life("w1", 0), life)
+				equal(t, "incarnation", w.incarnation("w1", 0), incarnation)
 				w.want("abcd", 4)
 			})
 		})
@@ -87,7 +87,7 @@ func TestCongestionCostsNoBlocks(t *testing.T) {
 			e.connect()
 		}
 		w.wait(21 * time.Second)
-		equal(t, "new incarnations", w.lives, 0)
+		equal(t, "new incarnations", w.renewals, 0)
 		equal(t, "requests to the slowest engine", len(all[19].requests), 1)
 	})
 }
@@ -108,20 +108,20 @@ func TestIdleWorkerIsRefilledAfterItsReplayWasSilent(t *testing.T) {
 	})
 }
 
-// The new ingest node stalls before it has connected. That is no sign that the engine is gone.
+// The new ingest node stalls before it has connected. It must not conclude that the engine is gone.
 func TestStallDuringFailoverCostsNoBlocks(t *testing.T) {
-	runEstate(t, nil, func(w *world, x *estate) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		grow(e, 0, 3)
 		w.wait(3 * time.Second) // until the owners have the cursor
-		life := w.life("w1", 0)
+		incarnation := w.incarnation("w1", 0)
 		x.move(e.disconnect)
 		w.m.loops[0].tl.Post(func() { time.Sleep(15 * time.Second) })
 		w.wait(16 * time.Second)
 		e.connect()
 		w.wait(time.Second)
-		equal(t, "incarnation", w.life("w1", 0), life)
+		equal(t, "incarnation", w.incarnation("w1", 0), incarnation)
 		w.want("abc", 3)
 	})
 }

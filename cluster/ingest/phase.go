@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// become is the only function that changes a slot's phase. It reports whether the phase takes the event.
+// become is the only function that changes a slot's phase. It returns false if the phase ignores the event.
 func (sl *slot) become(e transfer.SlotEvent) bool {
 	next, ok := sl.phase.Next(e)
 	if ok {
@@ -22,7 +22,7 @@ func (sl *slot) become(e transfer.SlotEvent) bool {
 	return ok
 }
 
-// follow takes the rank as the catalog has it: the same incarnation, an inherited one or a new one.
+// follow applies the rank from a new view, whose incarnation is the current one, an inherited one or a new one.
 func (sl *slot) follow(r catalog.Rank) {
 	switch {
 	case r.Life == sl.reg.Life:
@@ -30,7 +30,7 @@ func (sl *slot) follow(r catalog.Rank) {
 			sl.logFailover()
 		}
 		sl.reg = r
-	case r.Life < sl.src.tenure:
+	case r.Life < sl.src.epoch:
 		sl.inherit(r)
 	default:
 		sl.begin(r)
@@ -48,7 +48,7 @@ func (sl *slot) begin(r catalog.Rank) {
 		sl.wipe()
 		sl.retire()
 		sl.n.Lives++
-		s.note("new incarnation", "rank", sl.rank, "slot", r.Slot, "life", r.Life)
+		s.logWarning("new incarnation", "rank", sl.rank, "slot", r.Slot, "life", r.Life)
 	}
 	sl.reg, sl.incarnation = r, incarnation{own: true}
 	sl.become(transfer.Begun)
@@ -57,13 +57,14 @@ func (sl *slot) begin(r catalog.Rank) {
 	}
 	sl.tr = sl.newTranslator()
 	sl.drain()
-	if st := sl.stream(); unasked && st != nil { // an earlier ingest node asked, so the batches since are in no incarnation
+	if st := sl.stream(); unasked && st != nil { // a previous ingest node proposed it, so it lacks the batches that were applied here
 		st.do(st.Clear(st.facts(), sequence.Restart, 0, "another node ended the incarnation"))
 	}
 }
 
-// clear counts why the slot's blocks can no longer be trusted, clears them and asks for a new
-// incarnation (rule G1). If the engine may still hold them, their chains are salvaged for healing first.
+// clear ends the incarnation because its blocks can no longer be trusted. It counts the cause, clears the blocks
+// and proposes a new incarnation (rule G1). If the engine may still hold the blocks, their chains are first
+// salvaged for healing. Under KeepOnLoss, a loss only degrades the slot. An unused slot keeps its incarnation.
 func (sl *slot) clear(cause sequence.Cause, why string) {
 	switch held := sl.used && sl.phase.Writes() || sl.phase == transfer.Unproved; {
 	case cause.Loss() && sl.src.loop.cfg.OnLoss == KeepOnLoss:
@@ -98,13 +99,14 @@ func (sl *slot) clear(cause sequence.Cause, why string) {
 	if event != transfer.Lost {
 		sl.wipe()
 	}
-	sl.src.note("incarnation ended", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "why", why)
+	sl.src.logWarning("incarnation ended", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "why", why)
 	sl.lastError, sl.renewal.retryAt = remark{why, now}, sl.renewalTime(now)
 	sl.become(event)
 	sl.tick(now)
 }
 
-// renewalTime backs repeated restarts off, so that they cannot flood the Raft log.
+// renewalTime returns when the next incarnation may be proposed. Repeated restarts back off exponentially, so
+// that they cannot flood the Raft log.
 func (sl *slot) renewalTime(now time.Time) time.Time {
 	cfg, due := sl.src.loop.cfg, sl.renewed.Add(sl.renewGap)
 	if sl.renewed.IsZero() || now.Sub(sl.renewed) >= cfg.RestartBackoffMax {
@@ -117,10 +119,10 @@ func (sl *slot) renewalTime(now time.Time) time.Time {
 	return sl.renewed
 }
 
-// proposeIncarnation asks Raft for the slot's first or next incarnation.
+// proposeIncarnation proposes the slot's first or next incarnation to Raft.
 func (sl *slot) proposeIncarnation() {
 	s, l, what := sl.src, sl.src.loop, "new incarnation"
-	send := func(done func(error)) { l.m.deps.Log.NewLife(s.spec.Instance, sl.rank, sl.reg.Life, s.tenure, done) }
+	send := func(done func(error)) { l.m.deps.Log.NewLife(s.spec.Instance, sl.rank, sl.reg.Life, s.epoch, done) }
 	if sl.phase == transfer.Unassigned {
 		what, send = "slot for discovered rank", func(done func(error)) { l.m.deps.Log.Discover(s.spec.ID, sl.rank, done) }
 	}
@@ -130,15 +132,15 @@ func (sl *slot) proposeIncarnation() {
 		}
 		sl.fail("%s: %v", what, err)
 		if sl.become(transfer.RenewalRefused) { // the other ranks of the stream do not wait for it
-			s.goOn()
+			s.resumeStreams()
 		}
 		if errors.Is(err, catalog.ErrExhausted) {
-			s.note("no slot", "rank", sl.rank, "error", err)
+			s.logWarning("no slot", "rank", sl.rank, "error", err)
 		}
 	})
 }
 
-// leave lets the rank go. Unless it has ended, the index keeps its blocks.
+// leave removes the rank from this node. It clears the rank's blocks only if ended is true.
 func (sl *slot) leave(ended bool) {
 	sl.become(transfer.Left)
 	sl.queue.clear()
@@ -148,23 +150,23 @@ func (sl *slot) leave(ended bool) {
 	sl.release()
 }
 
-// wipe clears the slot in the index, through its translator, and lets that go.
+// wipe clears the slot's blocks in the index and releases its translator.
 func (sl *slot) wipe() {
 	if sl.tr == nil {
 		return
 	}
 	if h, ok := sl.tr.(translate.Heir); ok {
 		h.Disinherit()
-		sl.void(sl.between())
+		sl.void(sl.syntheticSequence())
 	}
-	sl.tr.Begin(sl.between())
+	sl.tr.Begin(sl.syntheticSequence())
 	sl.tr.Clear(indexer.AllTiers)
-	sl.src.loop.wrote(sl.tr.End(sl.src.loop.emitFn))
+	sl.src.loop.noteWriteError(sl.tr.End(sl.src.loop.emitFn))
 	sl.release()
 	sl.used = false
 }
 
-// release lets the translator go, and its memory.
+// release closes the translator and frees its memory, without changing the index.
 func (sl *slot) release() {
 	if c, ok := sl.tr.(interface{ Close() }); ok {
 		c.Close()
@@ -172,7 +174,7 @@ func (sl *slot) release() {
 	sl.tr = nil
 }
 
-// retire reports the slot's ID once its clear has been applied, if this node has to.
+// retire queues the slot's purge report, if this node owns the incarnation.
 func (sl *slot) retire() {
 	if sl.own {
 		sl.own = false

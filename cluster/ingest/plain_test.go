@@ -9,9 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// plainTranslator translates with Go maps: one run for each block, orphans attached as
-// their parents come. It shares nothing with the real one, so that what the tests of
-// this package say is about streams alone.
+// plainTranslator is a simple translator built on Go maps, with one run per block. It attaches orphans when their
+// parent arrives. It shares no code with the real translator, so tests that use it exercise only this package.
 type plainTranslator struct {
 	cfg     translate.Config
 	seq     uint64
@@ -184,7 +183,7 @@ func (t *plainTranslator) Remove(tier indexer.Tier, engines []uint64) (out trans
 
 func (t *plainTranslator) Clear(tier indexer.Tier) (out translate.Outcome) {
 	for h, b := range t.blocks {
-		t.frame(b.part) // every partition that holds something
+		t.frame(b.part) // create a frame for every partition that has blocks
 		if b.tiers &^= tier.Mask(); b.tiers == 0 {
 			delete(t.blocks, h)
 			out.Dropped++

@@ -10,11 +10,11 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// A Mooncake master announces hashes without tokens or parents. Its slot keeps them until the
-// directory knows their chain, and credits each block whose ancestors are all in the pool.
+// A Mooncake master announces the hashes in its storage pool without tokens or parents. Its slot keeps each hash
+// until the ancestry.Directory knows its chain, and then claims the block if all its ancestors are in the pool.
 
 const (
-	// maxUnresolved bounds the hashes that a slot keeps; further ones replace arbitrary ones.
+	// maxUnresolved limits the hashes that a slot keeps. At the limit, a new hash evicts an arbitrary one.
 	maxUnresolved = 1 << 20
 	// maxCandidates bounds the hashes that wait for the next tick.
 	maxCandidates = 1 << 14
@@ -24,15 +24,15 @@ const (
 	poolSteps = 1 << 16
 )
 
-// pooled is the state of one incarnation.
+// pooled is the Mooncake pool state of one incarnation. Only the loop goroutine uses it.
 type pooled struct {
-	unresolved map[uint64]indexer.TierMask
-	candidates []uint64 // ends of chains to try, newest last
-	tips       uint64   // cursor of Directory.Tips
-	version    uint64   // of the directory at the latest sample
+	unresolved map[uint64]indexer.TierMask // announced hashes that are not claimed yet, with their tiers
+	candidates []uint64                    // hashes added since the last tickPool, newest last
+	tips       uint64                      // cursor for Directory.Tips
+	version    uint64                      // the directory's version at the latest sample
 }
 
-// poolEvent looks at an event of a master that was just translated.
+// poolEvent updates the unresolved hashes after an event of a Mooncake master was translated.
 func (sl *slot) poolEvent(ev *engine.Event, now time.Time) {
 	p := &sl.pool
 	switch {
@@ -78,7 +78,7 @@ func (p *pooled) drop(h uint64, tier indexer.Tier) {
 	}
 }
 
-// sample appends some unresolved hashes, others on each call.
+// sample appends up to poolSample unresolved hashes. Random map iteration varies them between calls.
 func (p *pooled) sample(dst []uint64) []uint64 {
 	end := len(dst) + poolSample
 	for h := range p.unresolved {
@@ -97,7 +97,7 @@ func (sl *slot) wantedByPool() (wanted []ancestry.Key) {
 	return wanted
 }
 
-// tickPool credits the hashes whose chains have become known.
+// tickPool claims the unresolved hashes whose chains have become known.
 func (sl *slot) tickPool() {
 	p, l := &sl.pool, sl.src.loop
 	if len(p.unresolved) == 0 {
@@ -125,7 +125,7 @@ func (sl *slot) tickPool() {
 		}
 		if !open {
 			open = true
-			sl.beginBetween()
+			sl.beginSynthetic()
 		}
 		sl.restoreChain(lora, take)
 	}
@@ -141,11 +141,11 @@ func (sl *slot) tickPool() {
 	}
 	p.candidates = p.candidates[:0]
 	if open {
-		sl.endBetween()
+		sl.endSynthetic()
 	}
 }
 
-// poolGains reports whether the first block of a chain that is not credited is in the pool.
+// poolGains reports whether restoring the chain would claim anything: its first unclaimed block is in the pool.
 func (sl *slot) poolGains(chain []uint64) bool {
 	for _, h := range chain {
 		if sl.tr.Lookup(h) != translate.HashHeld {

@@ -7,8 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Prefetch implements transport.Prefetcher. It follows the path of an in-order batch.
-func (c connecting) Prefetch(stage int) {
+// Prefetch implements transport.Prefetcher. Each stage loads the next level of the data that an in-order batch uses.
+func (c subscriber) Prefetch(stage int) {
 	s := c.s
 	if stage == 0 {
 		cpucache.PrefetchBytes(unsafe.Pointer(s), int(unsafe.Offsetof(s.n)+unsafe.Offsetof(s.n.Malformed)))
@@ -37,7 +37,7 @@ func (c connecting) Prefetch(stage int) {
 	}
 }
 
-// noteFootprint records what the writer touches for the next batch of a source with one rank.
+// noteFootprint records the cache lines that the writer will use for the next batch of a source with one rank.
 func (s *source) noteFootprint() {
 	w, ok := s.loop.w.(interface {
 		Footprint(indexer.GroupID, indexer.Slot) cpucache.Footprint

@@ -7,12 +7,12 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 )
 
-// due returns when the stream next needs a tick, unless its source is marked dirty before; zero = never.
+// due returns when the stream next needs a tick. The zero time means that it has no timer.
 func (st *stream) due(now time.Time) time.Time {
 	switch s := st.src; {
 	case st.rep != nil:
 		return now
-	case st.Phase != sequence.Live || !s.mayBeThere() || s.replayEndpoint(st.rank) == "":
+	case st.Phase != sequence.Live || !s.engineMayBeUp() || s.replayEndpoint(st.rank) == "":
 		return time.Time{}
 	case st.NeedsCheck():
 		return cmp.Or(st.checkAt, now)
@@ -21,11 +21,11 @@ func (st *stream) due(now time.Time) time.Time {
 	case st.probeWait == 0:
 		return now
 	}
-	return st.heard.Add(st.probeDelay)
+	return st.lastActivity.Add(st.probeDelay)
 }
 
-// tick drives the open request. Without one, it checks a replay endpoint that has failed, or asks an idle
-// engine whether a batch was lost (rule T5). Both delays double up to ProbeMax.
+// tick runs the timeouts of the open replay request. Without one, it checks a replay endpoint that has failed,
+// or probes an idle engine for lost batches (rule T5). Both delays double up to ProbeMax.
 func (st *stream) tick(now time.Time) {
 	l, cfg := st.src.loop, st.src.loop.cfg
 	if st.Phase == sequence.Live && !st.NeedsCheck() {
@@ -48,7 +48,7 @@ func (st *stream) tick(now time.Time) {
 	default:
 		l.probes++
 		st.probeWait = min(2*st.probeWait, cfg.ProbeMax)
-		st.heard, st.probeDelay = now, l.jitter(st.probeWait)
+		st.lastActivity, st.probeDelay = now, l.jitter(st.probeWait)
 		st.do(st.Become(sequence.Probed))
 	}
 }

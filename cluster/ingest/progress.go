@@ -14,5 +14,5 @@ func (m *Manager) AppendLoopSteps(dst []uint64) []uint64 {
 	return dst
 }
 
-// ProbeLoop gives a loop an empty task, so that its steps change unless it hangs.
+// ProbeLoop posts an empty task to loop i, so that its step count changes unless it hangs.
 func (m *Manager) ProbeLoop(i int) { m.loops[i].tl.Post(func() {}) }

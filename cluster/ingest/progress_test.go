@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// observedWriter calls back before each frame.
+// observedWriter calls before ahead of each Write.
 type observedWriter struct {
 	indexer.Writer
 	before func()
@@ -19,7 +19,7 @@ func (w observedWriter) Write(f indexer.Frame) error {
 	return w.Writer.Write(f)
 }
 
-// A loop that is slowed down within one batch must not look hung.
+// A loop that is slow within one batch must not appear hung.
 func TestEachFrameIsAStep(t *testing.T) {
 	var observe func()
 	opt := func(_ *Config, d *Deps) {

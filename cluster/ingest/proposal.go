@@ -2,17 +2,18 @@ package ingest
 
 import "time"
 
-// proposal repeats a Raft command until the view shows its effect and the caller stops asking.
-// Replacing the value abandons the command, so that a late response is ignored.
+// proposal is the retry state of a Raft command. The caller keeps calling propose until the view shows the
+// command's effect. Resetting the value abandons the command, and a late response is then ignored. Only the
+// loop goroutine uses a proposal.
 type proposal struct {
-	command any    // identifies the latest command
-	attempt uint64 // that has no response yet; 0 = none
-	retryAt time.Time
-	delay   time.Duration
+	command any           // comparable key of the latest command; a new key resets the backoff
+	attempt uint64        // ID of the attempt that awaits its response; 0 = none
+	retryAt time.Time     // earliest time of the next attempt
+	delay   time.Duration // current backoff
 }
 
-// propose calls send unless an attempt is under way, or the same command has just been sent. Its
-// delay doubles from RetryMin to maxDelay. responded, if not nil, runs on the loop.
+// propose calls send, unless an attempt has been pending for less than LogTimeout or the same command is still
+// backing off. The backoff doubles from RetryMin to maxDelay. responded, if not nil, runs on the loop.
 func (l *loop) propose(p *proposal, command any, maxDelay time.Duration, send func(done func(error)), responded func(error)) {
 	now := l.tl.Now()
 	if p.attempt == 0 && p.command != command {
@@ -37,7 +38,7 @@ func (l *loop) propose(p *proposal, command any, maxDelay time.Duration, send fu
 	})
 }
 
-// pollEvery is short, because a mark, a paused stream or an unregistration waits for each poll.
+// pollEvery is short, because the poll delays the end of partial responses, handovers and unregistrations.
 const pollEvery = 5 * time.Millisecond
 
 // watch polls a source for as long as it has a handover or a slot that waits for the owners.
@@ -62,10 +63,10 @@ func (l *loop) poll() {
 			if sl.reg.Filling {
 				sl.pollCatchUp(now, late)
 			}
-			if sl.current != nil {
+			if sl.currentApplied != nil {
 				sl.tickStanding(now)
 			}
-			again = again || sl.reg.Filling || sl.current != nil
+			again = again || sl.reg.Filling || sl.currentApplied != nil
 		}
 		if !again {
 			delete(l.watched, s)

@@ -7,9 +7,10 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// publishEvery bounds how often a busy source's snapshot is made anew.
+// publishEvery is the minimum interval between the status snapshots that a source publishes on ticks.
 const publishEvery = 250 * time.Millisecond
 
+// publish stores a new immutable snapshot of the source for Manager.Status.
 func (s *source) publish(now time.Time) {
 	s.account()
 	if s.dirty || s.flowed {
@@ -38,7 +39,7 @@ func (s *source) publish(now time.Time) {
 	}
 }
 
-// state derives what to show; sl narrows it to the stream of one slot.
+// state returns the State of the whole source, or, if sl is not nil, of the stream that feeds sl.
 func (s *source) state(sl *slot) State {
 	switch {
 	case s.paused:

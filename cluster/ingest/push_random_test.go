@@ -10,24 +10,23 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// TestRandomPushes has the faults of TestRandomFaults with two instances that connect to one
-// socket of ours.
+// TestRandomPushes injects the faults of TestRandomFaults into two workers that push to one socket.
 func TestRandomPushes(t *testing.T) {
 	eachSeed(t, func(w *world, seed uint64, kind string) { pushRandom(w, seed, kind, false) })
 }
 
-// TestRandomPushedRanks has them with two ranks of one instance under one topic, and with
-// pauses and port checks among them.
+// TestRandomPushedRanks injects them into two ranks of one worker that share a topic, and adds pauses and port
+// checks.
 func TestRandomPushedRanks(t *testing.T) {
 	eachSeed(t, func(w *world, seed uint64, kind string) { pushRandom(w, seed, kind, true) })
 }
 
-// pushedRank is an engine that connects to us, with what it holds.
+// pushedRank is a pushing engine with a model of its cache.
 type pushedRank struct {
 	*cacheModel
 	instance string
 	rank     uint32
-	row      any // by which world.score knows it
+	row      any // the holder argument of world.score
 	batch    func(...encode.Event) []byte
 }
 
@@ -61,7 +60,7 @@ func pushRandom(w *world, seed uint64, kind string, ranks bool) {
 		if !ranks || w.m.Resume(t.Context(), "w1", 0) != nil {
 			return
 		}
-		for _, c := range cs { // who is there connects again
+		for _, c := range cs { // running engines reconnect
 			if !c.e.down {
 				c.e.connect()
 			}
@@ -69,7 +68,7 @@ func pushRandom(w *world, seed uint64, kind string, ranks bool) {
 	}
 	garbage := false
 	log := []string{}
-	say := func(f string, a ...any) { log = append(log, fmt.Sprintf(f, a...)) }
+	logf := func(f string, a ...any) { log = append(log, fmt.Sprintf(f, a...)) }
 	for round := range 4 {
 		for range 80 {
 			i := rnd.IntN(2)
@@ -81,56 +80,56 @@ func pushRandom(w *world, seed uint64, kind string, ranks bool) {
 			}
 			switch fault {
 			case 0, 1:
-				say("%d lost %d", i, e.next)
+				logf("%d lost %d", i, e.next)
 				e.record(c.batch(c.events()...))
 			case 2:
-				say("%d down", i)
+				logf("%d down", i)
 				if !e.down {
 					e.disconnect()
 				}
 			case 3:
-				say("%d up", i)
+				logf("%d up", i)
 				if e.down {
 					e.connect()
 				}
 			case 4:
 				clear(c.held)
 				start := []uint64{0, 0, e.next, e.next + 1, 1 << 40}[rnd.IntN(5)]
-				say("%d restart %d", i, start)
+				logf("%d restart %d", i, start)
 				e.restart(start)
 			case 5:
 				e.hang = !e.hang
-				say("%d hang %v", i, e.hang)
+				logf("%d hang %v", i, e.hang)
 			case 6:
 				e.noMarker = !e.noMarker
 			case 7:
 				e.stopAfter = rnd.IntN(4)
-				say("%d stopAfter %v", i, e.stopAfter)
+				logf("%d stopAfter %v", i, e.stopAfter)
 			case 8:
 				e.threeFrames = !e.threeFrames
 			case 9:
 				if rnd.IntN(4) == 0 {
 					garbage = true
-					say("%d garbage", i)
+					logf("%d garbage", i)
 					e.publish([]byte{0xc1, byte(rnd.IntN(256))})
 				}
 			case 10:
 				d := time.Duration(rnd.IntN(8000)) * time.Millisecond
-				say("wait %v", d)
+				logf("wait %v", d)
 				w.wait(d)
 			case 11:
-				say("port check")
+				logf("port check")
 				if b := e.subscription(); b != nil {
 					b.do(b.h.OnDisconnect)
 				}
 			case 12:
-				say("pause")
+				logf("pause")
 				w.m.Pause(t.Context(), "w1", 0)
 			case 13, 14:
-				say("resume")
+				logf("resume")
 				resume()
 			default:
-				say("%d publish %d", i, e.next)
+				logf("%d publish %d", i, e.next)
 				e.publish(c.batch(c.events()...))
 			}
 		}

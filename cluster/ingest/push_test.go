@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// pushingPod is a registered engine that will connect to us, and answers replays.
+// pushingPod returns a registered pushing engine with a replay endpoint.
 func (w *world) pushingPod() *mockEngine {
 	p := w.pusher("t")
 	p.replay = "tcp://pod:5558"
@@ -16,20 +16,20 @@ func (w *world) pushingPod() *mockEngine {
 	return p
 }
 
-// portCheck is what libzmq reports of a connection that ends without a handshake.
+// portCheck simulates a connection that ends without a handshake, which libzmq reports as a disconnection.
 func (e *mockEngine) portCheck() {
 	s := e.subscription()
 	s.do(s.h.OnDisconnect)
 }
 
-// A port check says nothing of the engine: a removal that was lost is found all the same.
+// A port check does not show that the engine is gone, so probes continue and find a lost removal.
 func TestPortCheckStopsNoProbes(t *testing.T) {
 	for _, check := range []bool{false, true} {
 		run(t, nil, func(w *world) {
 			p := w.pushingPod()
 			p.connect()
 			p.publish(batch(store("", "abc")))
-			p.record(batch(remove("abc", "ab", "a"))) // lost; the engine says no more
+			p.record(batch(remove("abc", "ab", "a"))) // lost, and the engine then stays idle
 			if check {
 				p.portCheck()
 			}
@@ -39,7 +39,7 @@ func TestPortCheckStopsNoProbes(t *testing.T) {
 	}
 }
 
-// A port check while a replay runs does not leave the stream waiting.
+// A port check during a replay does not stall the stream.
 func TestPortCheckDuringReplay(t *testing.T) {
 	for _, check := range []bool{false, true} {
 		run(t, nil, func(w *world) {
@@ -54,7 +54,7 @@ func TestPortCheckDuringReplay(t *testing.T) {
 					p.portCheck()
 				}
 			}
-			p.record(batch(store("a", "b"))) // lost on the way, and no longer in the buffer
+			p.record(batch(store("a", "b"))) // lost in transit, and then rolled out of the replay buffer
 			p.publish(batch(store("", "xy")))
 			w.settle()
 			p.publish(batch(store("xy", "z")))
@@ -67,7 +67,7 @@ func TestPortCheckDuringReplay(t *testing.T) {
 	}
 }
 
-// The only engine of the socket goes while a replay runs, and comes again as another run.
+// The socket's only engine disconnects during a replay, and returns as a new run.
 func TestGoneDuringReplay(t *testing.T) {
 	run(t, nil, func(w *world) {
 		p := w.pushingPod()
@@ -77,7 +77,7 @@ func TestGoneDuringReplay(t *testing.T) {
 		p.record(batch(store("a", "b")))
 		p.publish(batch(store("ab", "c"))) // a gap
 		p.disconnect()
-		p.down, p.hang, p.next, p.buffer = false, false, 0, nil // the new run answers, and publishes a little later
+		p.down, p.hang, p.next, p.buffer = false, false, 0, nil // the new run serves replays before it connects
 		p.record(batch(store("", "x")))
 		w.wait(5 * time.Second)
 		p.connect()
@@ -90,7 +90,7 @@ func TestGoneDuringReplay(t *testing.T) {
 	})
 }
 
-// The replay does not answer at first, what came live is held, and the engine restarts meanwhile.
+// The engine restarts while its replay hangs and live batches are buffered.
 func TestPushedRestartDuringReplay(t *testing.T) {
 	run(t, nil, func(w *world) {
 		p := w.pushingPod()

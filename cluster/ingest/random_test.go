@@ -16,12 +16,12 @@ var (
 	seedsFlag = flag.Int("seeds", 60, "how many seeds of random faults to run")
 )
 
-// cacheModel is an engine with a cache of its own: what it really holds.
+// cacheModel is an engine with a model of its cache, which is the test's ground truth.
 type cacheModel struct {
 	e    *mockEngine
 	rnd  *rand.Rand
 	held map[string]bool // by path
-	ever map[string]bool
+	ever map[string]bool // every path that was ever stored
 }
 
 func (c *cacheModel) pick(from map[string]bool) string {
@@ -36,10 +36,10 @@ func (c *cacheModel) pick(from map[string]bool) string {
 	return paths[c.rnd.IntN(len(paths))]
 }
 
-// step is one batch of the engine.
+// step returns the engine's next batch.
 func (c *cacheModel) step() []byte { return batch(c.events()...) }
 
-// events are what one batch says: a few stores and removals of what the engine holds.
+// events applies a few random stores and removals to the model, and returns their events.
 func (c *cacheModel) events() []encode.Event {
 	var evs []encode.Event
 	for range c.rnd.IntN(3) {
@@ -74,7 +74,7 @@ func (c *cacheModel) events() []encode.Event {
 	return evs
 }
 
-// score is the held value: the longest prefix whose blocks are all held.
+// score returns the true score: the length of the longest prefix whose blocks are all held.
 func (c *cacheModel) score(path string) int {
 	n := 0
 	for n < len(path) && c.held[path[:n+1]] {
@@ -83,7 +83,7 @@ func (c *cacheModel) score(path string) int {
 	return n
 }
 
-// eachSeed runs f with every seed and every kind of replay; with every third seed the backlog is tiny.
+// eachSeed runs f for every seed and every kind of replay endpoint. Every third seed uses a tiny backlog.
 func eachSeed(t *testing.T, f func(w *world, seed uint64, kind string)) {
 	seeds := make([]uint64, seedCount())
 	for i := range seeds {
@@ -105,24 +105,24 @@ func eachSeed(t *testing.T, f func(w *world, seed uint64, kind string)) {
 	}
 }
 
-// TestRandomFaults drives engines through losses, reconnections, restarts, hanging and
-// broken replays. Whenever the faults are over, an engine that can replay everything is
-// indexed exactly, and one that cannot is never credited with more than it holds.
+// TestRandomFaults drives engines through lost batches, reconnections, restarts, and hanging or broken replays.
+// After the faults end, an engine that can replay everything must be indexed exactly. Any other engine must
+// never score more than it holds.
 func TestRandomFaults(t *testing.T) {
 	eachSeed(t, func(w *world, seed uint64, kind string) { randomFaults(w, nil, seed, kind) })
 }
 
-// TestRandomTakeovers has the same faults, and the source goes away and comes back among
-// them: with an inheritance, without one, or with owners that do not answer.
-func TestRandomTakeovers(t *testing.T) {
+// TestRandomFailovers adds failovers to the faults of TestRandomFaults. Each adoption succeeds, fails or gets no
+// response.
+func TestRandomFailovers(t *testing.T) {
 	inherited, kept := 0, 0
 	for seed := range seedCount() {
 		for _, kind := range []string{"replay", "short replay"} {
 			t.Run(fmt.Sprintf("%s/%d", kind, seed), func(t *testing.T) {
-				runEstate(t, nil, func(w *world, x *estate) {
+				runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 					randomFaults(w, x, seed, kind)
 					inherited += x.adopted
-					kept += x.went
+					kept += x.continued
 				})
 			})
 		}
@@ -133,16 +133,16 @@ func TestRandomTakeovers(t *testing.T) {
 	}
 }
 
-// takeOver moves the source while the engine goes on.
-func (x *estate) takeOver(rnd *rand.Rand, c *cacheModel) {
+// randomFailover reassigns the source while the engine keeps publishing.
+func (x *fakeOwners) randomFailover(rnd *rand.Rand, c *cacheModel) {
 	w := x.w
-	before := w.life("w1", 0)
+	before := w.incarnation("w1", 0)
 	x.fail, x.silent = nil, rnd.IntN(12) == 0
 	if rnd.IntN(8) == 0 {
 		x.fail = errNoLeader
 	}
 	if rnd.IntN(5) > 0 {
-		x.give(false)
+		x.assign(false)
 		for range rnd.IntN(6) {
 			c.e.publish(c.step())
 		}
@@ -151,14 +151,14 @@ func (x *estate) takeOver(rnd *rand.Rand, c *cacheModel) {
 			c.e.publish(c.step())
 		}
 	}
-	x.give(true)
+	x.assign(true)
 	w.wait(time.Duration(rnd.IntN(2000)) * time.Millisecond)
-	if w.life("w1", 0) == before {
-		x.went++
+	if w.incarnation("w1", 0) == before {
+		x.continued++
 	}
 }
 
-func randomFaults(w *world, x *estate, seed uint64, kind string) {
+func randomFaults(w *world, x *fakeOwners, seed uint64, kind string) {
 	t := w.t
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	e := w.engine("e1", kind != "no replay")
@@ -171,24 +171,24 @@ func randomFaults(w *world, x *estate, seed uint64, kind string) {
 	for round := range 4 {
 		for range 60 {
 			if x != nil && rnd.IntN(12) == 0 {
-				x.takeOver(rnd, c)
+				x.randomFailover(rnd, c)
 				continue
 			}
 			switch rnd.IntN(24) {
 			case 0, 1:
-				e.record(c.step()) // lost on the way
+				e.record(c.step()) // lost in transit
 			case 2:
 				e.disconnect()
 			case 3:
 				e.connect()
-			case 4: // a restart that may be unseen, with a cache that is empty
+			case 4: // a restart with an empty cache, possibly without a disconnection
 				clear(c.held)
 				start := []uint64{0, 0, e.next, e.next + 1, 1 << 40}[rnd.IntN(5)]
-				// A run that goes on with the next number on the same connection cannot be
-				// told from the one before, and cannot happen: its connection is another.
+				// A run that continues with the next sequence on the same connection would be undetectable. It
+				// cannot occur in practice, because a restarted engine has a new connection.
 				if e.replay != "" && start != e.next && rnd.IntN(2) == 0 {
-					e.next, e.buffer = start, nil // nobody notices at once
-					e.publish(c.step())           // unless the number says so
+					e.next, e.buffer = start, nil // no disconnection reveals the restart
+					e.publish(c.step())           // only the sequence can
 				} else {
 					e.restart(start)
 				}
@@ -208,7 +208,7 @@ func randomFaults(w *world, x *estate, seed uint64, kind string) {
 			case 10:
 				w.wait(time.Duration(rnd.IntN(8000)) * time.Millisecond)
 			case 11:
-				if len(e.buffer) > 0 { // the same message again
+				if len(e.buffer) > 0 { // a duplicate message
 					b := e.buffer[len(e.buffer)-1]
 					e.send(b.seq, b.payload)
 				}
@@ -224,8 +224,8 @@ func randomFaults(w *world, x *estate, seed uint64, kind string) {
 		w.wait(5 * time.Second)
 		e.publish(batch())
 		w.wait(3 * time.Minute)
-		// A tiny backlog loses batches that wait for a slot number: late, but never wrong.
-		// A takeover loses what waited for a parent, and what was below a hole.
+		// A tiny backlog drops batches that wait for a slot, so scores may be too low but never too high.
+		// A failover may lose orphans, and blocks below a removed block.
 		exact := kind == "replay" && !garbage && seed%3 != 0 && x == nil
 		for p := range c.ever {
 			got, want := w.score(p), c.score(p)
@@ -233,7 +233,7 @@ func randomFaults(w *world, x *estate, seed uint64, kind string) {
 				t.Errorf("seed %d, %s, round %d: score of %q is %d, the engine holds %d", seed, kind, round, p, got, want)
 			}
 		}
-		// What comes now counts.
+		// New stores count again.
 		e.publish(batch(store("", "xyz")))
 		w.settle()
 		if got := w.score("xyz"); got != 3 {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestRandomRanks has the faults of TestRandomFaults with three ranks on one socket: two are
-// registered, and one of these comes and goes.
+// TestRandomRanks injects the faults of TestRandomFaults into three ranks on one socket. Rank 2 is discovered, and
+// rank 1 is repeatedly unregistered and registered.
 func TestRandomRanks(t *testing.T) { eachSeed(t, ranksRandom) }
 
 func ranksRandom(w *world, seed uint64, kind string) {
@@ -23,11 +23,11 @@ func ranksRandom(w *world, seed uint64, kind string) {
 	for range 3 {
 		cs = append(cs, &cacheModel{e: e, rnd: rnd, held: map[string]bool{}, ever: map[string]bool{}})
 	}
-	gone := map[int]bool{} // unregistered once: what was before is not known
-	away := map[int]bool{}
+	gone := map[int]bool{} // ranks that were unregistered at some time, and so may lack older blocks
+	away := map[int]bool{} // ranks that are currently unregistered
 	garbage := false
 	log := []string{}
-	say := func(f string, a ...any) { log = append(log, fmt.Sprintf(f, a...)) }
+	logf := func(f string, a ...any) { log = append(log, fmt.Sprintf(f, a...)) }
 	step := func() []byte {
 		r := rnd.IntN(3)
 		return rankBatch(int64(r), cs[r].events()...)
@@ -36,57 +36,57 @@ func ranksRandom(w *world, seed uint64, kind string) {
 		for range 80 {
 			switch rnd.IntN(26) {
 			case 0, 1:
-				say("lost %d", e.next)
+				logf("lost %d", e.next)
 				e.record(step())
 			case 2:
-				say("down")
+				logf("down")
 				e.disconnect()
 			case 3:
-				say("up")
+				logf("up")
 				e.connect()
 			case 4:
 				for _, c := range cs {
 					clear(c.held)
 				}
 				start := []uint64{0, 0, e.next, e.next + 1, 1 << 40}[rnd.IntN(5)]
-				say("restart %d", start)
+				logf("restart %d", start)
 				e.restart(start)
 			case 5:
 				e.hang = !e.hang
-				say("hang %v", e.hang)
+				logf("hang %v", e.hang)
 			case 6:
 				e.noMarker = !e.noMarker
 			case 7:
 				e.stopAfter = rnd.IntN(4)
-				say("stopAfter %v", e.stopAfter)
+				logf("stopAfter %v", e.stopAfter)
 			case 9:
 				if rnd.IntN(4) == 0 {
 					garbage = true
-					say("garbage")
+					logf("garbage")
 					e.publish([]byte{0xc1, byte(rnd.IntN(256))})
 				}
 			case 10, 11:
 				d := time.Duration(rnd.IntN(8000)) * time.Millisecond
-				say("wait %v", d)
+				logf("wait %v", d)
 				w.wait(d)
 			case 12:
 				w.mu.Lock()
 				w.delay = time.Duration(rnd.IntN(3000)) * time.Millisecond
 				w.mu.Unlock()
-				say("log takes %v", w.delay)
+				logf("log takes %v", w.delay)
 			case 13:
 				r := 1
 				if away[r] {
-					say("register %d", r)
+					logf("register %d", r)
 					w.register("w1", e, uint32(r))
 				} else {
-					say("unregister %d", r)
+					logf("unregister %d", r)
 					x := uint32(r)
 					w.unregister("w1", &x)
 				}
 				away[r], gone[r] = !away[r], true
 			default:
-				say("publish %d", e.next)
+				logf("publish %d", e.next)
 				e.publish(step())
 			}
 		}

@@ -10,8 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// dynamo#5936: two ranks on one port share one sequence; each holds its own blocks, and
-// a clear is for the rank that sent it.
+// dynamo#5936: two ranks on one port share one sequence. Each holds its own blocks, and a clear applies only to
+// the rank that sent it.
 func TestRanksOnOnePort(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -30,18 +30,18 @@ func TestRanksOnOnePort(t *testing.T) {
 		equal(t, "gaps", s.Counters.Gaps, 0)
 		equal(t, "batches of rank 0", s.Ranks[0].Counters.Batches, 2)
 		equal(t, "batches of rank 1", s.Ranks[1].Counters.Batches, 3)
-		// A restart of the process ends the lives of both.
+		// A restart of the process ends the incarnations of both ranks.
 		e.publish(rankBatch(1, store("", "z")))
 		e.restart(0)
 		e.publish(rankBatch(0, store("", "q")))
 		w.settle()
-		equal(t, "lives", w.lives, 2)
+		equal(t, "lives", w.renewals, 2)
 		equal(t, "rank 0", w.score("q", 0), 1)
 		equal(t, "rank 1", w.score("z", 1), 0)
 	})
 }
 
-// A gap loses content of an unknown rank: all of them are restarted (rule T6).
+// The rank of a lost batch is unknown, so a gap clears all ranks of the stream (rule T6).
 func TestGapRestartsAllRanks(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -51,14 +51,14 @@ func TestGapRestartsAllRanks(t *testing.T) {
 		e.record(rankBatch(0, remove("a")))
 		e.publish(rankBatch(1, store("", "c")))
 		w.settle()
-		equal(t, "lives", w.lives, 2) // rank 2 has never held anything
+		equal(t, "lives", w.renewals, 2) // rank 2 has never held anything
 		equal(t, "rank 0", w.score("a", 0), 0)
 		equal(t, "rank 1", w.score("b", 1), 0)
 		equal(t, "rank 1 afterwards", w.score("c", 1), 1)
 	})
 }
 
-// A rank that nobody registered gets a slot of its own, and loses nothing meanwhile.
+// An unregistered rank gets its own slot, and loses no batches while it waits for it.
 func TestDiscoveredRank(t *testing.T) {
 	run(t, nil, func(w *world) {
 		w.delay = 3 * time.Second
@@ -78,7 +78,7 @@ func TestDiscoveredRank(t *testing.T) {
 		if !slices.Contains(s.Ranks[1].Warnings, "rank is not registered") {
 			t.Errorf("no warning: %q", s.Ranks[1].Warnings)
 		}
-		// Registering it afterwards keeps what it holds.
+		// Registering the rank later keeps its blocks.
 		w.register("w1", e, 7)
 		w.settle()
 		equal(t, "rank 7", w.score("xyz", 7), 2)
@@ -100,7 +100,7 @@ func TestTooManyRanks(t *testing.T) {
 	})
 }
 
-// The log has no slot for a discovered rank: the others go on, and it is tried again.
+// If the log refuses a slot for a discovered rank, the other ranks continue and the proposal is retried.
 func TestDiscoveryRefused(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -119,7 +119,7 @@ func TestDiscoveryRefused(t *testing.T) {
 	})
 }
 
-// The rank in the batch wins; a batch without one belongs to the only registered rank.
+// A batch belongs to the rank that it names, or else to the only registered rank.
 func TestRankOfBatch(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -144,26 +144,26 @@ func TestBatchWithoutRankAmongSeveral(t *testing.T) {
 		}
 		s := w.source("w1")
 		equal(t, "without a rank", s.Counters.NoRank, 6)
-		equal(t, "lives", w.asked, 0)
+		equal(t, "lives", w.renewalRequests, 0)
 		if s.LastError == "" {
 			t.Error("not shown")
 		}
-		// Once something is held, a removal of nobody's cannot be ignored.
+		// Once a slot holds blocks, a removal without a rank is a loss.
 		e.publish(rankBatch(0, store("", "a")))
 		e.publish(rankBatch(-1, store("", "b")))
 		w.settle()
 		w.want("a", 1)
 		e.publish(rankBatch(-1, remove("a")))
 		w.want("a", 0)
-		e.publish(rankBatch(-1)) // a heartbeat is nobody's in particular
+		e.publish(rankBatch(-1)) // a heartbeat needs no rank
 		e.publish(rankBatch(0, store("", "c")))
 		w.settle()
 		w.want("c", 1)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 	})
 }
 
-// A rank of the instance that another port feeds must not be fed by two sequences.
+// A source ignores batches for a rank that another port of the worker feeds.
 func TestRankOfAnotherPort(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e0, e1 := w.engine("e1", false), w.engine("e2", false)
@@ -181,7 +181,7 @@ func TestRankOfAnotherPort(t *testing.T) {
 	})
 }
 
-// A rank that was unregistered does not come back by itself.
+// A rank that was unregistered is not discovered again.
 func TestUnregisteredRankStaysAway(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -204,7 +204,7 @@ func TestUnregisteredRankStaysAway(t *testing.T) {
 	})
 }
 
-// Mooncake's master writes rank 0 whatever it was registered for.
+// A Mooncake master always names rank 0, regardless of its registered rank.
 func TestMooncakeRank(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)

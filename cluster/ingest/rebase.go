@@ -2,12 +2,12 @@ package ingest
 
 import "github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 
-// rebase carries out a step that gives up the stream's continuity. Its slots begin new incarnations,
-// or are flagged if the engine run is provably the same and the policy says so.
+// rebase carries out a step that breaks the stream's continuity. Its slots begin new incarnations. They are
+// only marked as degraded if the engine run is provably the same and the policy is KeepOnLoss.
 func (st *stream) rebase(step sequence.Step) {
 	s, cause, why := st.src, step.Cause, step.Why
 	if step.Resubscribe {
-		s.shut()
+		s.closeSocket()
 		st.held.clear()
 		defer s.open()
 	}
@@ -39,7 +39,7 @@ func (st *stream) rebase(step sequence.Step) {
 	}
 	st.seen.reset()
 	st.rebased = s.loop.tl.Now()
-	if s.mayBeThere() && st.Phase == sequence.Idle {
+	if s.engineMayBeUp() && st.Phase == sequence.Idle {
 		st.join()
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Follow makes the running sources those that a view assigns or offers to a node. since is the view
-// of the previous call, or nil. It returns before the loops have acted.
+// Follow opens, updates and closes sources to match those that a view assigns or offers to the node. since is
+// the view of the previous call, or nil. Follow returns before the loops have applied the changes.
 func (m *Manager) Follow(v, since *state.View, node string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -20,8 +20,8 @@ func (m *Manager) Follow(v, since *state.View, node string) {
 	})
 }
 
-// Reconcile is Follow for a caller without a state view: it runs all sources of a catalog view,
-// under Config.Tenure. Views older than the latest are ignored.
+// Reconcile is Follow for a caller without a state view. It runs all sources of a catalog view, with the
+// assignment epochs from Config.Tenure. It ignores views older than the latest.
 func (m *Manager) Reconcile(view *catalog.View) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -32,8 +32,8 @@ func (m *Manager) Reconcile(view *catalog.View) {
 	m.reconcileCatalog(view, ids, func(uint64) bool { return true })
 }
 
-// ReconcileSources is Reconcile for a view in which only the sources ids differ from the previous
-// one. Of those, the manager runs the ones that mine accepts.
+// ReconcileSources is Reconcile for a view that differs from the previous one only in the sources listed in
+// ids. Of those, the manager runs the ones for which mine returns true.
 func (m *Manager) ReconcileSources(view *catalog.View, ids []uint64, mine func(id uint64) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -64,8 +64,8 @@ func (m *Manager) reconcileCatalog(view *catalog.View, ids []uint64, mine func(i
 	})
 }
 
-// reconcile acts on the sources ids. assigned returns a source with its epoch and its handover, if
-// any, and whether this node ingests it. The caller holds the lock.
+// reconcile applies a view to the sources listed in ids. assigned returns a source with its epoch and its
+// handover, if any, and whether this node ingests it. The caller holds m.mu.
 func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id uint64) (Handover, bool)) {
 	if view.Index < m.mu.index {
 		return
@@ -81,9 +81,9 @@ func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id u
 		}
 		spec, foreign, e := h.Source, foreignRanks(view, h.Source), m.mu.entries[id]
 		switch {
-		case h.Tenure == 0: // a newer view will say who reads it
+		case h.Tenure == 0: // the assignment is outdated, and a newer view will follow
 			continue
-		case e == nil || e.tenure != h.Tenure:
+		case e == nil || e.epoch != h.Tenure:
 			e = m.open(e, h, foreign)
 		case !sameSource(e.spec, spec) || !slices.Equal(e.foreign, foreign):
 			had := e.spec.Ranks
@@ -91,7 +91,7 @@ func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id u
 			m.own(e, had)
 			e.loop.tl.Post(func() { e.source.update(spec, foreign) })
 		}
-		e.tellHandover(h)
+		e.postHandover(h)
 	}
 	for _, id := range gone {
 		if e := m.mu.entries[id]; e != nil {
@@ -115,23 +115,24 @@ func (m *Manager) reconcileStandby(id uint64, h Handover) {
 		e := &entry{loop: m.loops[m.place(h.Source)]}
 		m.mu.standby[id] = e
 		e.loop.tl.Post(func() {
-			e.source = newSource(e.loop, e, h.Source) // without slots, and in no loop's list
+			e.source = newSource(e.loop, e, h.Source) // it has no slots and is not in loop.sources
 			e.source.followHandover(h)
 			e.source.open()
 		})
 	}
-	m.mu.standby[id].tellHandover(h)
+	m.mu.standby[id].postHandover(h)
 }
 
-func (e *entry) tellHandover(h Handover) {
+func (e *entry) postHandover(h Handover) {
 	if e.handover != h.Handover {
 		e.handover = h.Handover
 		e.loop.tl.Post(func() { e.source.followHandover(h) })
 	}
 }
 
-// open begins to ingest a source under a new epoch, with the subscription of its standby if it has one.
-// e is its entry from an earlier epoch, or nil. Nothing of that counts: others may have written since.
+// open begins to ingest a source under a new epoch. It reuses the subscription of the source's standby entry,
+// if there is one. e is the entry from an earlier epoch, or nil. That entry's source is closed and replaced,
+// because other nodes may have written its slots since. The caller holds m.mu.
 func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 	spec, standby := h.Source, m.mu.standby[h.Source.ID]
 	if e != nil {
@@ -144,7 +145,7 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 		m.mu.entries[spec.ID] = e
 		m.mu.byInstance[spec.Instance] = append(m.mu.byInstance[spec.Instance], e)
 	}
-	e.spec, e.foreign, e.tenure, e.handover = spec, foreign, h.Tenure, h.Handover
+	e.spec, e.foreign, e.epoch, e.handover = spec, foreign, h.Tenure, h.Handover
 	m.own(e, nil)
 	e.loop.tl.Post(func() {
 		var closed *source
@@ -155,7 +156,7 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 			e.source = newSource(e.loop, e, spec)
 		}
 		s := e.source
-		s.tenure, e.loop.sources[spec.ID] = h.Tenure, s
+		s.epoch, e.loop.sources[spec.ID] = h.Tenure, s
 		s.followHandover(h)
 		s.update(spec, foreign)
 		s.continueCounters(closed)
@@ -167,15 +168,15 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 	return e
 }
 
-// drop closes a source: unregistered, or given to another node, which then is the one
-// to write its slots. The caller holds the lock.
+// drop closes a source that was unregistered or assigned to another node. In the second case the slots keep
+// their blocks, and the other node writes them from now on. The caller holds m.mu.
 func (m *Manager) drop(view *catalog.View, id uint64, e *entry) {
 	delete(m.mu.entries, id)
-	rest := slices.DeleteFunc(m.mu.byInstance[e.spec.Instance], func(o *entry) bool { return o == e })
-	if len(rest) == 0 {
+	remaining := slices.DeleteFunc(m.mu.byInstance[e.spec.Instance], func(o *entry) bool { return o == e })
+	if len(remaining) == 0 {
 		delete(m.mu.byInstance, e.spec.Instance)
 	} else {
-		m.mu.byInstance[e.spec.Instance] = rest
+		m.mu.byInstance[e.spec.Instance] = remaining
 	}
 	m.mu.load[e.loop.index]--
 	if use := m.mu.bound[e.spec.Endpoint]; use != nil {

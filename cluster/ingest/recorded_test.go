@@ -35,9 +35,9 @@ func (w *world) reusable(locals []uint64) (device, host int) {
 	return max(device, int(hybrid.Device)), max(host, int(hybrid.Length))
 }
 
-// Copy counts and cache groups survive failover: with one every few requests, the scores of
-// streams recorded from vLLM stay those of the engine. Every other failover replays batches
-// that some partitions already have.
+// Counts of physical copies and cache groups survive failovers. With a failover every few requests, the scores
+// of streams recorded from vLLM still match the engine's. Every other failover replays batches that some
+// partitions already have.
 func TestRecordedStreamsAcrossFailover(t *testing.T) {
 	for _, name := range []string{"min-duplicate", "concurrent", "logprobs", "full-report", "window-report", "mamba", "three-groups", "window-only", "offload-window", "local"} {
 		t.Run(name, func(t *testing.T) {
@@ -46,12 +46,12 @@ func TestRecordedStreamsAcrossFailover(t *testing.T) {
 				t.Fatal(err)
 			}
 			steps = steps[:min(len(steps), 120)]
-			runEstate(t, nil, func(w *world, x *estate) {
+			runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 				e := w.engine("e1", true)
 				w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: recorded.BlockSize,
 					NoFullReports: name == "logprobs"}) // otherwise a replayed recomputation may be a report
 				w.settle()
-				life := w.life("w1", 0)
+				incarnation := w.incarnation("w1", 0)
 				var low []string
 				for i, step := range steps {
 					publish := func() {
@@ -81,7 +81,7 @@ func TestRecordedStreamsAcrossFailover(t *testing.T) {
 				if len(low) > len(steps)/100 {
 					t.Errorf("%d of %d scores are too low: %s", len(low), len(steps), strings.Join(low, ", "))
 				}
-				equal(t, "incarnation", w.life("w1", 0), life)
+				equal(t, "incarnation", w.incarnation("w1", 0), incarnation)
 			})
 		})
 	}

@@ -11,26 +11,27 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// replay is one request and its response. Every request has a socket of its own, because replies
-// do not identify their request. Timeouts come from the loop's tick.
+// replay is one replay request and its response. Each request has its own socket, because replies do not
+// identify their request. The loop's tick drives its timeouts, and only the loop goroutine uses it.
 type replay struct {
-	st       *stream
-	sock     transport.ReplaySocket
-	err      error // of opening the socket or sending the request
-	deadline time.Time
-	asked    time.Time // or opened, until the request is sent
-	start    uint64    // what is asked for
-	links    links     // when it was opened: the response speaks of the run that there was then
-	turn     turn
-	bytes    int64 // of the response, until now
-	ended    bool  // its end marker has come
-	stuck    bool  // the latest reply did not advance it
+	st          *stream                // the replay is abandoned once st.rep differs from it
+	sock        transport.ReplaySocket // nil if opening it failed
+	err         error                  // from opening the socket or sending the request
+	deadline    time.Time              // extended by every reply that makes progress
+	requestedAt time.Time              // when the request was sent; before that, when the socket was opened
+	start       uint64                 // first requested batch
+	connCounts  connCounts             // the source's counts at opening; the response describes the engine run of that time
+	turn        turn                   // see turns
+	bytes       int64                  // payload bytes received so far
+	ended       bool                   // the end marker has arrived
+	stuck       bool                   // the latest reply made no progress
 }
 
-// begin opens the request that the phase calls for.
+// begin opens the replay request for the stream's phase. A full replay waits for its turn; any other request,
+// or one to an endpoint that did not respond last time, is sent at once.
 func (st *stream) begin() {
 	s, l := st.src, st.src.loop
-	r := &replay{st: st, start: st.RequestFrom(), links: s.links(), asked: l.tl.Now(), deadline: l.tl.Now().Add(l.cfg.ReplayTimeout)}
+	r := &replay{st: st, start: st.RequestFrom(), connCounts: s.connCounts(), requestedAt: l.tl.Now(), deadline: l.tl.Now().Add(l.cfg.ReplayTimeout)}
 	st.rep = r
 	s.n.Replays++
 	if !st.Phase.Replays() {
@@ -44,21 +45,21 @@ func (st *stream) begin() {
 		r.sock, r.turn = sock, needsTurn
 	default:
 		r.sock = sock
-		r.ask()
+		r.sendRequest()
 	}
 }
 
-// ask sends the request. Timeouts count from here.
-func (r *replay) ask() {
+// sendRequest sends the request and restarts the timeout.
+func (r *replay) sendRequest() {
 	l := r.st.src.loop
-	r.asked = l.tl.Now()
-	r.deadline = r.asked.Add(l.cfg.ReplayTimeout)
+	r.requestedAt = l.tl.Now()
+	r.deadline = r.requestedAt.Add(l.cfg.ReplayTimeout)
 	if err := r.sock.Request(r.start); err != nil {
 		r.failed(err)
 	}
 }
 
-// failed leaves the consequences to the next tick, when no caller is in the middle of a step.
+// failed records an error and leaves its handling to a later tick, because the caller may be inside a step.
 func (r *replay) failed(err error) {
 	s := r.st.src
 	s.fail("replay from %s: %v", s.replayEndpoint(r.st.rank), err)
@@ -68,7 +69,7 @@ func (r *replay) failed(err error) {
 	}
 }
 
-// tick looks at the timeouts. Those of a replay that waits for its turn do not run.
+// tick handles the replay's timeouts. They do not run while the replay waits for its turn.
 func (r *replay) tick(now time.Time) {
 	st, l := r.st, r.st.src.loop
 	switch timeout := l.cfg.ReplayTimeout; {
@@ -81,30 +82,30 @@ func (r *replay) tick(now time.Time) {
 		}
 		st.do(st.OnTimeout(st.facts(), r.err != nil))
 		st.settle()
-	case r.turn == hasTurn && (now.Sub(r.asked) > maxTurn || r.deadline.Sub(now) < timeout-timeout/4 && r.sock.Idle()):
-		l.turns.over(r) // it goes on, but a slow or silent engine must not keep others waiting
+	case r.turn == hasTurn && (now.Sub(r.requestedAt) > maxTurn || r.deadline.Sub(now) < timeout-timeout/4 && r.sock.Idle()):
+		l.turns.release(r) // the replay continues, but a slow or silent engine must not block other replays
 	}
 }
 
-// dropReplay abandons the replay that runs, if any.
+// dropReplay abandons the open replay, if any.
 func (st *stream) dropReplay() {
 	r := st.rep
 	st.rep = nil
 	if r != nil && r.sock != nil {
 		r.sock.Close()
-		st.src.loop.turns.over(r)
+		st.src.loop.turns.release(r)
 	}
 }
 
-// OnConnect: only engines that are there take turns.
+// OnConnect queues a full replay for its turn. Unreachable engines thus never occupy a turn.
 func (r *replay) OnConnect() {
-	r.responded(r.asked)
+	r.responded(r.requestedAt)
 	if r.turn == needsTurn {
 		r.st.src.loop.turns.wait(r)
 	}
 }
 
-// OnDisconnect brings the timeout forward: what is missing will not come over this connection.
+// OnDisconnect shortens the timeout, because the remaining replies will not arrive on this connection.
 func (r *replay) OnDisconnect() {
 	if soon := r.st.src.loop.tl.Now().Add(r.st.src.loop.cfg.RetryMin); soon.Before(r.deadline) {
 		r.deadline = soon
@@ -142,7 +143,7 @@ func (r *replay) OnReply(frames [][]byte) {
 		return
 	}
 	if r.bytes == 0 {
-		r.responded(r.asked)
+		r.responded(r.requestedAt)
 	}
 	s.markDirty()
 	r.bytes, r.ended = r.bytes+int64(len(payload)), end
@@ -155,16 +156,17 @@ func (r *replay) OnReply(frames [][]byte) {
 	default:
 		r.batch(seq, payload)
 	}
-	// Only progress buys time: a response that repeats itself must not hold back the live batches.
+	// Only progress extends the deadline: a response that repeats itself must not block the live batches.
 	if st.rep == r && st.Answer != before && st.Answer.Stage >= sequence.Begun {
 		r.stuck, r.deadline = false, s.loop.tl.Now().Add(s.loop.cfg.ReplayTimeout)
 	}
 	st.settle()
 }
 
+// batch passes a replayed batch to package sequence, and applies it or uses it as proof.
 func (r *replay) batch(seq uint64, payload []byte) {
 	st, digest, cursor := r.st, xxh3.Hash(payload), r.st.Cursor
-	st.answered = true
+	st.sawOwnTopic = true
 	step := st.Stream.OnReply(st.facts(), seq, digest)
 	st.do(step)
 	switch {

@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// The matrix of what a replay endpoint can do to a join, a gap and a reconnection.
-// full says that nothing is lost; otherwise the old claims must be gone.
+// replayFault is a misbehavior of a replay endpoint, with its expected outcome.
 type replayFault struct {
 	name string
 	set  func(e *mockEngine)
-	// outcome after a gap, and after a reconnection of the same engine
+	// Whether everything is recovered after a gap, and after a reconnection to the same engine run. Otherwise
+	// the old blocks must be cleared.
 	gapFull, reconnectFull bool
-	end                    ReplayEnd // counted reason, if not full
+	end                    ReplayEnd // the reason that is counted if a gap is not recovered
 }
 
 var replayFaults = []replayFault{
@@ -65,21 +65,21 @@ func TestReplayAfterGap(t *testing.T) {
 				e.publish(batch(store(all[:12], "m")))
 				e.publish(batch(store(all[:2], "c"), store("", "xy")))
 				other.publish(batch(store("", "pq")))
-				equal(t, "the neighbour", w.score("pq", "w2"), 2) // while this one is replaying
+				equal(t, "the neighbour", w.score("pq", "w2"), 2) // while w1 is replaying
 				w.wait(40 * time.Second)
 				e.publish(batch(store(all[:13], "n")))
 				w.settle()
 				s := w.source("w1")
 				if f.gapFull {
 					w.want(all[:14], 14, "xy", 2)
-					equal(t, "lives", w.asked, 0)
+					equal(t, "lives", w.renewalRequests, 0)
 					equal(t, "losses", s.Counters.Losses, 0)
 				} else {
 					if got := w.score(all); got > 0 {
 						t.Errorf("score %d: nothing of the old chain may be credited", got)
 					}
 					w.want("xy", 2)
-					equal(t, "lives", w.lives, 1)
+					equal(t, "lives", w.renewals, 1)
 					if s.Counters.ReplayFailed[f.end] == 0 {
 						t.Errorf("reason %v is not counted: %v", f.end, s.Counters.ReplayFailed)
 					}
@@ -91,7 +91,7 @@ func TestReplayAfterGap(t *testing.T) {
 	}
 }
 
-// A connection is lost and comes back to the same engine run, with batches missed.
+// The connection breaks and returns to the same engine run, which has published batches in between.
 func TestReplayAfterReconnect(t *testing.T) {
 	for _, f := range replayFaults {
 		t.Run(f.name, func(t *testing.T) {
@@ -102,7 +102,7 @@ func TestReplayAfterReconnect(t *testing.T) {
 				all := letters(15)
 				e.disconnect()
 				w.settle()
-				w.want(all[:7], 7) // nothing says that it is gone
+				w.want(all[:7], 7) // a disconnection alone clears nothing
 				for i := 7; i < 12; i++ {
 					e.publish(batch(store(all[:i], all[i:i+1])))
 				}
@@ -110,18 +110,18 @@ func TestReplayAfterReconnect(t *testing.T) {
 				e.connect()
 				w.wait(40 * time.Second)
 				e.publish(batch(store("", "xy")))
-				w.wait(20 * time.Second) // the new batch may open the question again
+				w.wait(20 * time.Second) // the new batch may trigger another replay
 				s := w.source("w1")
 				if f.reconnectFull {
 					w.want(all[:12], 12, "xy", 2)
-					equal(t, "lives", w.asked, 0)
+					equal(t, "lives", w.renewalRequests, 0)
 					equal(t, "restarts", s.Counters.Restarts, 0)
 				} else {
 					if got := w.score(all); got > 0 {
 						t.Errorf("score %d: nothing of the old chain may be credited", got)
 					}
 					w.want("xy", 2)
-					equal(t, "lives", w.lives, 1)
+					equal(t, "lives", w.renewals, 1)
 				}
 				equal(t, "state", s.Ranks[0].State, Active)
 			})
@@ -133,7 +133,7 @@ func TestReplayAtJoin(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		set  func(e *mockEngine)
-		want int // of 12 blocks announced before, plus two live
+		want int // score, out of 12 blocks announced before the registration and 2 live ones
 	}{
 		{"whole", func(*mockEngine) {}, 14},
 		{"three frames", func(e *mockEngine) { e.threeFrames = true }, 14},
@@ -167,7 +167,7 @@ func TestReplayAtJoin(t *testing.T) {
 				w.wait(3 * time.Minute)
 				w.want(all, c.want, "xy", 2)
 				s := w.source("w1")
-				equal(t, "lives", w.asked, int(s.Counters.Refills))
+				equal(t, "lives", w.renewalRequests, int(s.Counters.Refills))
 				equal(t, "losses and restarts", s.Counters.Losses+s.Counters.Restarts, 0)
 				equal(t, "state", s.Ranks[0].State, Active)
 			})
@@ -175,9 +175,8 @@ func TestReplayAtJoin(t *testing.T) {
 	}
 }
 
-// A batch is missing in the engine's buffer, and the stream breaks twice in short time, so
-// that it begins live. When the engine is asked again for what came before, the stream goes
-// back to the batch behind the hole, once: the hole does not end that life as well.
+// The engine's buffer has a hole, and the stream is cleared twice in quick succession, so it resumes with live
+// batches. The later refill starts at the batch after the hole, so the hole does not end that incarnation too.
 func TestRefillBehindAHole(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -187,7 +186,7 @@ func TestRefillBehindAHole(t *testing.T) {
 		e.disconnect()
 		e.next, e.buffer = 0, nil // another run
 		e.record(batch(store("", "ab")))
-		e.next++ // nobody will ever see this one
+		e.next++ // this batch is neither sent nor buffered
 		e.record(batch(store("", "xyz")))
 		e.connect()
 		e.publish(batch(store("", "pq")))
@@ -199,26 +198,26 @@ func TestRefillBehindAHole(t *testing.T) {
 		equal(t, "refills", s.Counters.Refills, 1)
 		equal(t, "losses", s.Counters.Losses, 1)
 		equal(t, "short", s.Ranks[0].Short, false)
-		if w.lives > 3 {
-			t.Errorf("%d lives", w.lives)
+		if w.renewals > 3 {
+			t.Errorf("%d lives", w.renewals)
 		}
 	})
 }
 
-// Live batches arrive while a long replay runs, faster than they are held.
+// Live batches overflow the backlog during a long replay, and the replay recovers them.
 func TestBacklogOverflowsIntoTheReplay(t *testing.T) {
 	run(t, []option{func(c *Config, _ *Deps) { c.BufferBatches = 4 }}, func(w *world) {
 		e := w.engine("e1", true)
 		e.record(batch(store("", "a")))
 		e.hang = true
 		w.register("w1", e)
-		grow(e, 1, 19) // held back, and dropped four times
+		grow(e, 1, 19) // buffered; the backlog overflows four times
 		w.settle()
 		e.hang = false
 		w.wait(5 * time.Second) // the first attempt times out
 		w.want(letters(20), 20)
 		s := w.source("w1")
-		equal(t, "lives", w.asked, 0)
+		equal(t, "lives", w.renewalRequests, 0)
 		if s.Counters.Overflow == 0 {
 			t.Error("no overflow: the test shows nothing")
 		}
@@ -226,7 +225,7 @@ func TestBacklogOverflowsIntoTheReplay(t *testing.T) {
 	})
 }
 
-// A replay overtakes live batches that are still on their way.
+// A replay overtakes live batches that are still in flight.
 func TestReplayOvertakesLive(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -237,7 +236,7 @@ func TestReplayOvertakesLive(t *testing.T) {
 		w.register("w1", e)
 		w.settle()
 		w.want(all, 18)
-		for _, b := range e.buffer[10:] { // they come late
+		for _, b := range e.buffer[10:] { // they arrive late
 			e.send(b.seq, b.payload)
 		}
 		grow(e, 18, 2)
@@ -249,7 +248,7 @@ func TestReplayOvertakesLive(t *testing.T) {
 	})
 }
 
-// What a replay brings can be longer than the digests remembered.
+// A replay may overtake more live batches than digestWindow. They must not be mistaken for a restart.
 func TestLongOverlapIsNoRestart(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -264,11 +263,11 @@ func TestLongOverlapIsNoRestart(t *testing.T) {
 		}
 		e.publish(batch(store("ab", "c")))
 		w.want("abc", 3)
-		equal(t, "lives", w.asked, 0)
+		equal(t, "lives", w.renewalRequests, 0)
 	})
 }
 
-// Rule T5: the last batches of a stream are lost, and nothing follows.
+// Rule T5: the last batches of a stream are lost, and the engine then stays idle.
 func TestProbeFindsTrailingLoss(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -281,7 +280,7 @@ func TestProbeFindsTrailingLoss(t *testing.T) {
 		w.want("abcd", 1)
 		s := w.source("w1")
 		equal(t, "gaps", s.Counters.Gaps, 0)
-		equal(t, "lives", w.asked, 0)
+		equal(t, "lives", w.renewalRequests, 0)
 		if s.Counters.Probes == 0 {
 			t.Error("no probe counted")
 		}
@@ -290,7 +289,7 @@ func TestProbeFindsTrailingLoss(t *testing.T) {
 	})
 }
 
-// Rule T5: the engine restarts, and neither a number nor a connection shows it.
+// Rule T5: the engine restarts, and neither a live batch nor a disconnection reveals it.
 func TestProbeFindsSilentRestart(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -308,13 +307,13 @@ func TestProbeFindsSilentRestart(t *testing.T) {
 				}
 				w.wait(10 * time.Second)
 				w.want("abcde", 0, "xyzuvwrst", c.n)
-				equal(t, "lives", w.lives, 1)
+				equal(t, "lives", w.renewals, 1)
 			})
 		})
 	}
 }
 
-// Probes of a silent source that has lost nothing become rare; one that hangs is no loss.
+// Probes of an idle engine back off. A probe without a response is not a loss.
 func TestProbesBackOff(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -328,7 +327,7 @@ func TestProbesBackOff(t *testing.T) {
 		w.wait(5 * time.Minute)
 		w.want("abc", 3)
 		s := w.source("w1")
-		equal(t, "lives", w.asked, 0)
+		equal(t, "lives", w.renewalRequests, 0)
 		if s.Counters.ProbesSilent == 0 {
 			t.Error("a hung probe is not counted")
 		}

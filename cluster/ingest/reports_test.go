@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// fullStore is vLLM's store of a full-attention group. From the root it is also its report.
+// fullStore returns vLLM's store for a full-attention group. From the root, a full report looks the same.
 func fullStore(parent, blocks string) encode.Event {
 	return of(0, "full_attention", store(parent, blocks))
 }
@@ -20,27 +20,27 @@ func fullStore(parent, blocks string) encode.Event {
 func fullRemove(paths ...string) encode.Event { return of(0, "", remove(paths...)) }
 
 func TestReportRaisesNoCount(t *testing.T) {
-	// Each start leaves the engine with one copy of abcd, of which the slot lacks a part.
-	for name, start := range map[string]func(*world, *estate, *mockEngine){
-		"orphans": func(w *world, _ *estate, e *mockEngine) {
+	// Each start leaves the engine with one physical copy of abcd, part of which the slot lacks.
+	for name, start := range map[string]func(*world, *fakeOwners, *mockEngine){
+		"orphans": func(w *world, _ *fakeOwners, e *mockEngine) {
 			e.next = 1
 			e.publish(batch(fullStore("ab", "cd")))
 		},
-		"known prefix": func(w *world, _ *estate, e *mockEngine) {
+		"known prefix": func(w *world, _ *fakeOwners, e *mockEngine) {
 			e.next = 1
 			e.publish(batch(fullStore("", "ab")))
 		},
-		"known prefix, after failover": func(w *world, x *estate, e *mockEngine) {
+		"known prefix, after failover": func(w *world, x *fakeOwners, e *mockEngine) {
 			e.next = 1
 			e.publish(batch(fullStore("", "ab")))
 			w.settle()
 			x.move(func() {})
 		},
-		"uncounted duplicate": func(w *world, _ *estate, e *mockEngine) {
+		"uncounted duplicate": func(w *world, _ *fakeOwners, e *mockEngine) {
 			e.publish(batch(fullStore("", "ab")))
 			e.publish(batch(fullStore("", "ab"), fullStore("ab", "cd"), fullRemove("a", "ab")))
 		},
-		"uncounted duplicate, after failover": func(w *world, x *estate, e *mockEngine) {
+		"uncounted duplicate, after failover": func(w *world, x *fakeOwners, e *mockEngine) {
 			e.publish(batch(fullStore("", "ab")))
 			e.publish(batch(fullStore("", "ab"), fullStore("ab", "cd"), fullRemove("a", "ab")))
 			w.settle()
@@ -48,7 +48,7 @@ func TestReportRaisesNoCount(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runEstate(t, nil, func(w *world, x *estate) {
+			runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 				e := w.engine("e1", true)
 				w.register("w1", e)
 				w.settle()
@@ -100,7 +100,7 @@ func TestHealedBlocksAndReports(t *testing.T) {
 
 // A store with a new block cannot be a report, unless stores were missed.
 func TestRecomputedPrefixIsCounted(t *testing.T) {
-	runEstate(t, nil, func(w *world, x *estate) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		e.publish(batch(fullStore("", "ab")))
@@ -146,7 +146,7 @@ func TestPrefixMatchUnitIsNoBlockSizeMismatch(t *testing.T) {
 	})
 }
 
-// copyModel is vLLM's cache as physical copies, by cache group and path.
+// copyModel models vLLM's cache as counts of physical copies, by cache group and path.
 type copyModel struct {
 	rnd    *rand.Rand
 	groups []modelGroup
@@ -217,8 +217,8 @@ func (c *copyModel) step(reports bool) []byte {
 
 var modelPaths = []string{"abcd", "abce", "abfg", "ahij", "klmn"}
 
-// With reports no score is too high, whatever was missed. A worker without reports is exact
-// if it is registered so and nothing was missed.
+// With full reports no score is too high, whichever batches were missed. A worker that is registered with
+// NoFullReports is exact if no batch was missed.
 func TestRandomReportsAndRepeats(t *testing.T) {
 	full := modelGroup{"full_attention", 0}
 	models := [][]modelGroup{{full}, {{"sliding_window", 2}, full}, {{"mamba", 1}, full}, {full, {"chunked_local_attention", 0}}, {{"sliding_window", 2}}}
@@ -230,7 +230,7 @@ func TestRandomReportsAndRepeats(t *testing.T) {
 				c.copies = append(c.copies, map[string]int{})
 			}
 			exact := !reports && !late && !failover && groups[len(groups)-1].kind != "sliding_window"
-			runEstate(t, nil, func(w *world, x *estate) {
+			runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 				e := w.engine("e1", true)
 				for ; late && e.next < 8; e.next++ {
 					c.step(reports)

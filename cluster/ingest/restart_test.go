@@ -8,8 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Without a replay endpoint a lost connection proves nothing about what comes next:
-// also not when the numbers happen to fit (rule T3).
+// Without a replay endpoint, nothing can prove the engine run after a reconnection, not even consecutive
+// sequences (rule T3).
 func TestReconnectWithoutReplay(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -20,19 +20,19 @@ func TestReconnectWithoutReplay(t *testing.T) {
 		w.want(letters(5), 5)
 		equal(t, "state", w.source("w1").Ranks[0].State, Pending)
 		e.connect()
-		w.want(letters(5), 0) // before it says anything
+		w.want(letters(5), 0) // cleared before the next batch
 		w.settle()
 		e.publish(batch(store("", "xy"))) // sequence 5, as if nothing had happened
 		w.want(letters(5), 0, "xy", 2)
 		s := w.source("w1")
 		equal(t, "restarts", s.Counters.Restarts, 1)
 		equal(t, "losses", s.Counters.Losses, 0)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 		equal(t, "state", s.Ranks[0].State, Active)
 	})
 }
 
-// An engine restarts while connected, anywhere relative to the cursor. Promise 6.
+// An engine restarts, and its new sequence is anywhere relative to the cursor (guarantee 6).
 func TestRestart(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -60,11 +60,11 @@ func TestRestart(t *testing.T) {
 					}
 					w.want("abcde", 0, "xyzuvwrst", want, "p", 1)
 					s := w.source("w1")
-					equal(t, "lives", w.lives, 1)
+					equal(t, "lives", w.renewals, 1)
 					equal(t, "restarts", s.Counters.Restarts, 1)
 					equal(t, "purged", len(w.purged), 1)
 					equal(t, "slot", s.Ranks[0].Slot, 1)
-					// The number is free again for the next life.
+					// The first slot ID is free again for the next incarnation.
 					e.restart(0)
 					e.publish(batch(store("", "q")))
 					w.wait(3 * time.Second)
@@ -76,9 +76,9 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// The log cannot give a slot for a while: the old claims are gone at once, what comes is
-// held back, and nothing of it is lost.
-func TestNewLifeWaitsForTheLog(t *testing.T) {
+// While the log cannot commit a new incarnation, the old blocks are already cleared. New batches are queued, and
+// none is lost.
+func TestNewIncarnationWaitsForTheLog(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
@@ -102,8 +102,8 @@ func TestNewLifeWaitsForTheLog(t *testing.T) {
 	})
 }
 
-// What does not fit while a slot is awaited is dropped: the slot is empty and may begin
-// at any batch, but never with a hole.
+// A slot that waits for an incarnation drops its older batches on overflow. It is empty and may begin at any
+// batch, but must never skip one after that.
 func TestWaitingOverflows(t *testing.T) {
 	run(t, []option{func(c *Config, _ *Deps) { c.BufferBatches = 3 }}, func(w *world) {
 		e := w.engine("e1", false)
@@ -123,7 +123,7 @@ func TestWaitingOverflows(t *testing.T) {
 	})
 }
 
-// An engine that restarts all the time does not flood the log, and never shows old claims.
+// An engine that restarts constantly does not flood the log, and its old blocks never count.
 func TestRestartStorm(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -138,18 +138,17 @@ func TestRestartStorm(t *testing.T) {
 			}
 			w.wait(100 * time.Millisecond)
 		}
-		if w.asked > 10 {
-			t.Errorf("%d new lives asked for in 20 s", w.asked)
+		if w.renewalRequests > 10 {
+			t.Errorf("%d new lives asked for in 20 s", w.renewalRequests)
 		}
 		w.wait(time.Minute)
 		w.want("tu", 2)
 	})
 }
 
-// An engine restarts twice in a hurry, the second time found by a probe, and then falls
-// silent: it is not asked at once, and what it has said is found all the same without
-// another word of it.
-func TestRestartsInAHurryAndSilence(t *testing.T) {
+// An engine restarts twice in quick succession and then stays idle. A probe detects the second restart. The
+// stream skips its immediate replay, but must recover the batches later without a live batch to prompt it.
+func TestQuickRestartsThenIdle(t *testing.T) {
 	run(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter = 200 * time.Millisecond }}, func(w *world) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
@@ -158,21 +157,22 @@ func TestRestartsInAHurryAndSilence(t *testing.T) {
 		e.publish(batch(store("", "p")))
 		w.wait(100 * time.Millisecond)
 		e.next, e.buffer = 0, nil
-		e.record(batch(store("", "x"))) // lost on the way
+		e.record(batch(store("", "x"))) // lost in transit
 		e.record(batch(store("x", "y")))
 		w.wait(2 * time.Minute)
 		w.want("abcde", 0, "p", 0, "xy", 2)
 	})
 }
 
-// Another life from elsewhere (an operator's reset) empties the slot and goes on.
-func TestLifeFromElsewhere(t *testing.T) {
+// A new incarnation that this node did not propose, such as an operator's reset, clears the slot. The stream
+// continues.
+func TestExternalNewIncarnation(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		grow(e, 0, 5)
-		life := w.life("w1", 0)
-		w.NewLife("w1", 0, life, 0, func(error) {})
+		incarnation := w.incarnation("w1", 0)
+		w.NewLife("w1", 0, incarnation, 0, func(error) {})
 		w.settle()
 		w.want("abcde", 0)
 		equal(t, "purged", len(w.purged), 1)
@@ -182,7 +182,7 @@ func TestLifeFromElsewhere(t *testing.T) {
 	})
 }
 
-// Unregistering clears what the worker held, and its slot is free after the clear.
+// Unregistering a worker clears its blocks, and frees its slot after the clear.
 func TestUnregister(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e, o := w.engine("e1", false), w.engine("e2", false)
@@ -190,20 +190,20 @@ func TestUnregister(t *testing.T) {
 		w.register("w2", o)
 		grow(e, 0, 3)
 		grow(o, 0, 2)
-		life := w.life("w1", 0)
+		incarnation := w.incarnation("w1", 0)
 		w.unregister("w1", nil)
 		e.publish(batch(store("abc", "d")))
 		w.settle()
 		equal(t, "purged", len(w.purged), 1)
-		equal(t, "purged slot", w.purged[0], catalog.Retired{Group: 1, Slot: 0, Life: life})
+		equal(t, "purged slot", w.purged[0], catalog.Retired{Group: 1, Slot: 0, Life: incarnation})
 		equal(t, "held", w.index.Stats().Held[0], 2)
 		equal(t, "w2", w.score("ab", "w2"), 2)
 		equal(t, "sources", len(w.m.Status()), 1)
 	})
 }
 
-// A source that is given to another node is left as it is: the other one writes now.
-func TestSourceGivenAway(t *testing.T) {
+// A source that is assigned to another node keeps its blocks, because that node continues them.
+func TestReassignedSourceKeepsBlocks(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
@@ -220,8 +220,8 @@ func TestSourceGivenAway(t *testing.T) {
 	})
 }
 
-// A replay finds out first that the engine has restarted. The live batches that follow
-// have lower numbers than those of the old run; that is the same restart, not another.
+// A probe detects the engine's restart first. The following live batches have lower sequences than the old
+// run's, which must not count as a second restart.
 func TestRestartFoundByReplayCountsOnce(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -233,20 +233,20 @@ func TestRestartFoundByReplayCountsOnce(t *testing.T) {
 		w.wait(20 * time.Second) // a probe
 		w.want("abcde", 0, "xy", 2)
 		e.publish(batch(store("xy", "z")))
-		w.want("xyz", 3) // at once: nothing is begun again
+		w.want("xyz", 3) // at once, without another new incarnation
 		s := w.source("w1")
 		equal(t, "restarts", s.Counters.Restarts, 1)
-		equal(t, "lives", w.lives, 1)
-		e.restart(0) // and a real one is found as before
+		equal(t, "lives", w.renewals, 1)
+		e.restart(0) // a real second restart is still detected
 		e.publish(batch(store("", "q")))
 		w.wait(3 * time.Second)
 		w.want("xyz", 0, "q", 1)
-		equal(t, "lives", w.lives, 2)
+		equal(t, "lives", w.renewals, 2)
 	})
 }
 
-// A run that begins right after a replay, unseen: its low numbers are not batches that
-// the replay has overtaken, once those can no longer be on their way.
+// The engine restarts after a replay, without a disconnection. Once overtaken batches can no longer be in flight,
+// a low sequence means a restart.
 func TestRestartBehindAReplay(t *testing.T) {
 	run(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter = -1 }}, func(w *world) {
 		e := w.engine("e1", true)
@@ -260,11 +260,11 @@ func TestRestartBehindAReplay(t *testing.T) {
 		e.publish(batch(store("", "xy")))
 		w.settle()
 		w.want("abc", 0, "xy", 2)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 	})
 }
 
-// The batch that showed a restart is dropped from a full queue; the restart is not.
+// The batch that revealed a restart is dropped from a full backlog, but the restart is still handled.
 func TestRestartIsRememberedAcrossOverflow(t *testing.T) {
 	run(t, []option{func(c *Config, _ *Deps) { c.BufferBatches = 1 }}, func(w *world) {
 		e := w.engine("e1", true)

@@ -35,7 +35,7 @@ import (
 //	wait DURATION
 //	query PATH
 //
-// Every command lets scriptSettle pass, and prints the phase changes, proposals and frames.
+// Every command advances the clock by scriptSettle, and prints the phase changes, proposals and frames.
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/ownership/*")
 	if err != nil || len(files) == 0 {
@@ -57,10 +57,10 @@ const (
 	scriptSettle = 400 * time.Millisecond
 )
 
-// scriptCluster plays Raft, the owners and the engine. Only the test's goroutine acts for them,
-// between steps, so that the output does not depend on the scheduler.
+// scriptCluster simulates Raft, the owners and the engine. Only the test's goroutine acts for them, between
+// steps, so that the output does not depend on the scheduler.
 type scriptCluster struct {
-	estate
+	fakeOwners
 	state   *state.State
 	nodes   []*scriptNode
 	stop    func()
@@ -73,7 +73,7 @@ type scriptNode struct {
 	c       *scriptCluster
 	name    string
 	m       *Manager
-	engine  *mockEngine // the engine as this node reaches it
+	engine  *mockEngine // this node's connection to the engine
 	view    *state.View
 	delayed []stored
 	// Guarded by w.mu.
@@ -84,7 +84,7 @@ type scriptNode struct {
 
 func newScriptCluster(t *testing.T) *scriptCluster {
 	c := &scriptCluster{state: state.New(), blocked: map[string]bool{}, broken: map[string]bool{}}
-	c.cursors, c.labels = map[indexer.Slot]Cursor{}, map[copyName]indexer.Header{}
+	c.cursors, c.positions = map[indexer.Slot]Cursor{}, map[replicaKey]indexer.Header{}
 	c.w = &world{t: t, model: "m"}
 	c.w.index = reference.New(reference.Config{OnFault: func(h indexer.Header, err error) { t.Errorf("frame %+v: %v", h, err) }})
 	c.commit(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 8, Replicas: 2}, Protocol: state.Protocol8})
@@ -104,7 +104,7 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 		var err error
 		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1}, Deps{
 			Network: net, Log: n, Takeover: n, Cursor: c.cursor, SetStanding: n.setStanding, Handover: n.advance,
-			NewWriter: func() indexer.Writer { return scriptWriter{labelled{c.w.index.NewWriter(), &c.estate}, n} },
+			NewWriter: func() indexer.Writer { return scriptWriter{positionChecker{c.w.index.NewWriter(), &c.fakeOwners}, n} },
 			Ready:     n.ready,
 			Logger:    slog.New(phaseHandler{n}),
 		})
@@ -287,23 +287,23 @@ func (n *scriptNode) propose(text string, cmd state.Command, done func(error)) {
 	})
 }
 
-func (n *scriptNode) NewLife(instance string, rank uint32, life, tenure uint64, done func(error)) {
-	n.propose("a new incarnation", state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: life, Tenure: tenure}}, done)
+func (n *scriptNode) NewLife(instance string, rank uint32, incarnation, epoch uint64, done func(error)) {
+	n.propose("a new incarnation", state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch}}, done)
 }
 
-func (n *scriptNode) Filled(instance string, rank uint32, life, tenure uint64, done func(error)) {
-	n.propose("caught up", state.Command{Filled: &state.Filled{Instance: instance, Rank: rank, Life: life, Tenure: tenure}}, done)
+func (n *scriptNode) Filled(instance string, rank uint32, incarnation, epoch uint64, done func(error)) {
+	n.propose("caught up", state.Command{Filled: &state.Filled{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch}}, done)
 }
 
 func (n *scriptNode) Discover(source uint64, rank uint32, done func(error)) {
 	n.propose("a new rank", state.Command{Discover: &state.Discover{Source: source, Rank: rank}}, done)
 }
 
-// Purged leaves the slot ID retired, because the owners are not played that far.
+// Purged leaves the slot ID retired, because the script does not simulate the owners' purge.
 func (n *scriptNode) Purged(_ catalog.Retired, done func(error)) { done(nil) }
 
-func (n *scriptNode) setStanding(instance string, rank uint32, life, tenure uint64, s catalog.Standing, done func(error)) {
-	n.propose("standing "+standingNames[s], state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: life, Tenure: tenure, Standing: s}}, done)
+func (n *scriptNode) setStanding(instance string, rank uint32, incarnation, epoch uint64, s catalog.Standing, done func(error)) {
+	n.propose("standing "+standingNames[s], state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch, Standing: s}}, done)
 }
 
 func (n *scriptNode) advance(step state.AdvanceHandover, done func(error)) {
@@ -314,13 +314,13 @@ func (n *scriptNode) advance(step state.AdvanceHandover, done func(error)) {
 	n.propose(text, state.Command{Handover: &step}, done)
 }
 
-func (n *scriptNode) Adopt(group indexer.GroupID, slot indexer.Slot, life, _ uint64, done func(Inheritance, error)) {
+func (n *scriptNode) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, _ uint64, done func(Inheritance, error)) {
 	n.printf("fences the owners")
 	n.enqueue(&n.adoptions, func() {
 		if n.c.broken["adoption"] {
 			done(Inheritance{}, errors.New("no in-sync replica"))
 		} else {
-			done(n.c.inheritance(group, slot, life))
+			done(n.c.inheritance(group, slot, incarnation))
 		}
 	})
 }

@@ -17,7 +17,7 @@ func TestLiveStream(t *testing.T) {
 		e.publish(batch(remove("ab"), store("abc", "d")))
 		w.want("abcd", 1)
 		e.publish(batch(store("a", "b")))
-		w.want("abcd", 4) // held, not only reachable
+		w.want("abcd", 4) // the blocks below the removed one were kept
 		e.publish(batch(cleared(), store("", "x")))
 		w.want("abcd", 0, "x", 1)
 		s := w.source("w1")
@@ -25,14 +25,14 @@ func TestLiveStream(t *testing.T) {
 		equal(t, "sequence", s.Ranks[0].Sequence, 3)
 		equal(t, "messages", s.Counters.Messages, 4)
 		equal(t, "restarts", s.Counters.Restarts, 0)
-		equal(t, "lives", w.asked, 0)
+		equal(t, "lives", w.renewalRequests, 0)
 	})
 }
 
-// letters is the path "abc.." of n blocks, n at most 26.
+// letters returns the path "abc.." of n blocks, for n up to 26.
 func letters(n int) string { return "abcdefghijklmnopqrstuvwxyz"[:n] }
 
-// grow publishes n batches, each one more block on one chain, and returns the path.
+// grow publishes n batches that each extend the path letters(from) by one block. It returns the new path.
 func grow(e *mockEngine, from, n int) string {
 	all := letters(26)
 	for i := from; i < from+n; i++ {
@@ -55,12 +55,12 @@ func TestGapIsReplayed(t *testing.T) {
 		equal(t, "gaps", s.Counters.Gaps, 1)
 		equal(t, "losses", s.Counters.Losses, 0)
 		equal(t, "batches", s.Ranks[0].Counters.Batches, 20) // each applied once
-		noReplayTraffic(t, e, 0, 6)                          // the join, then the cursor itself
-		equal(t, "lives", w.asked, 0)
+		wantReplayRequests(t, e, 0, 6)                       // the initial replay, and one from the cursor
+		equal(t, "lives", w.renewalRequests, 0)
 	})
 }
 
-// dynamo#7072: after a recovery the next batches are contiguous, not gaps again.
+// dynamo#7072: the batches after a recovered gap are consecutive and cause no further replay.
 func TestOneRecoveryForOneGap(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -72,7 +72,7 @@ func TestOneRecoveryForOneGap(t *testing.T) {
 		w.want(letters(12), 12)
 		grow(e, 12, 3)
 		w.want(letters(15), 15)
-		noReplayTraffic(t, e, 0, 0, 49) // at the join, again since the first live batch was not the first, the gap
+		wantReplayRequests(t, e, 0, 0, 49) // the initial replay, another because the first live batch is not 0, and the gap
 	})
 }
 
@@ -81,20 +81,20 @@ func TestGapWithoutReplay(t *testing.T) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(batch(store("", "abc")))
-		e.record(batch(remove("b", "abc"))) // lost: nobody may be told that abc is held
+		e.record(batch(remove("b", "abc"))) // lost, so abc must stop counting
 		e.publish(batch(store("", "xy")))
 	}
 	t.Run("clear", func(t *testing.T) {
 		run(t, nil, func(w *world) {
 			lose(w)
-			w.want("abc", 0) // at once, before any answer of the log
-			before := w.life("w1", 0)
+			w.want("abc", 0) // at once, before the log responds
+			before := w.incarnation("w1", 0)
 			w.settle()
 			w.want("abc", 0, "xy", 2)
 			s := w.source("w1")
 			equal(t, "losses", s.Counters.Losses, 1)
 			equal(t, "restarts", s.Counters.Restarts, 0)
-			equal(t, "lives", w.lives, 1)
+			equal(t, "lives", w.renewals, 1)
 			equal(t, "fresh slot", s.Ranks[0].Slot, 1)
 			equal(t, "purged", len(w.purged), 1)
 			equal(t, "purged life", w.purged[0].Life, before)
@@ -107,7 +107,7 @@ func TestGapWithoutReplay(t *testing.T) {
 			lose(w)
 			w.want("abc", 3, "xy", 2)
 			s := w.source("w1")
-			equal(t, "lives", w.asked, 0)
+			equal(t, "lives", w.renewalRequests, 0)
 			equal(t, "losses", s.Counters.Losses, 1)
 			if s.Ranks[0].Degraded == "" {
 				t.Errorf("not flagged: %+v", s.Ranks[0])
@@ -116,7 +116,7 @@ func TestGapWithoutReplay(t *testing.T) {
 	})
 }
 
-// A slot that holds nothing can lose nothing: no new life.
+// A gap before the first event loses no blocks, so no new incarnation begins.
 func TestGapBeforeAnyContent(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -126,7 +126,7 @@ func TestGapBeforeAnyContent(t *testing.T) {
 		e.publish(batch(store("", "a")))
 		w.settle()
 		w.want("a", 1)
-		equal(t, "lives", w.asked, 0)
+		equal(t, "lives", w.renewalRequests, 0)
 	})
 }
 
@@ -144,8 +144,8 @@ func TestDuplicates(t *testing.T) {
 		w.want("ab", 1)
 		s := w.source("w1")
 		equal(t, "duplicates", s.Counters.Duplicates, 3)
-		equal(t, "lives", w.asked, 0)
-		// smg#946: the same store ten times holds two blocks.
+		equal(t, "lives", w.renewalRequests, 0)
+		// smg#946: ten identical stores yield two blocks.
 		for range 10 {
 			e.publish(batch(store("", "ab")))
 		}
@@ -155,7 +155,7 @@ func TestDuplicates(t *testing.T) {
 	})
 }
 
-// llm-d-router#2853: the engine restarts in place, the sequence returns to 0.
+// llm-d-router#2853: the engine restarts in place, and the sequence returns to 0.
 func TestSequenceWentBack(t *testing.T) {
 	for _, replay := range []bool{false, true} {
 		t.Run(fmt.Sprintf("replay=%v", replay), func(t *testing.T) {
@@ -166,7 +166,7 @@ func TestSequenceWentBack(t *testing.T) {
 					e.publish(batch(store("", letters(1+i%20))))
 				}
 				w.want(letters(20), 20)
-				e.next, e.buffer = 0, nil // the connection is not seen to break
+				e.next, e.buffer = 0, nil // without a disconnection
 				e.publish(batch(store("", "xy")))
 				w.want(letters(20), 0)
 				w.settle()
@@ -175,8 +175,8 @@ func TestSequenceWentBack(t *testing.T) {
 				w.want("xyz", 3)
 				s := w.source("w1")
 				equal(t, "restarts", s.Counters.Restarts, 1)
-				equal(t, "lives", w.lives, 1)
-				equal(t, "duplicates", s.Counters.Duplicates, uint64(b2i(replay))) // the held batch 0
+				equal(t, "lives", w.renewals, 1)
+				equal(t, "duplicates", s.Counters.Duplicates, uint64(b2i(replay))) // the buffered batch 0, which the replay also brings
 			})
 		})
 	}
@@ -189,7 +189,7 @@ func b2i(b bool) int {
 	return 0
 }
 
-// SGLang clears at start-up, in batch 0.
+// SGLang sends a clear in batch 0 at startup.
 func TestStartupClear(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -201,12 +201,12 @@ func TestStartupClear(t *testing.T) {
 		w.settle()
 		grow(e, 0, 2)
 		w.want(letters(5), 2)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 	})
 }
 
-// TensorRT-LLM numbers from its nanosecond clock: the first sequence is the baseline,
-// and a restart jumps forward, beginning with a clear.
+// TensorRT-LLM takes its first sequence from a nanosecond clock. A restart therefore jumps forward, and begins
+// with a clear.
 func TestNanosecondSequences(t *testing.T) {
 	for _, replay := range []bool{false, true} {
 		t.Run(fmt.Sprintf("replay=%v", replay), func(t *testing.T) {
@@ -218,7 +218,7 @@ func TestNanosecondSequences(t *testing.T) {
 				grow(e, 0, 2)
 				w.want("ab", 2)
 				if replay {
-					noReplayTraffic(t, e, 0, 0)
+					wantReplayRequests(t, e, 0, 0)
 				}
 				e.restart(1757500009000000000)
 				w.settle()
@@ -226,13 +226,13 @@ func TestNanosecondSequences(t *testing.T) {
 				e.publish(batch(store("", "x")))
 				w.settle()
 				w.want("ab", 0, "x", 1)
-				equal(t, "lives", w.lives, 1)
+				equal(t, "lives", w.renewals, 1)
 			})
 		})
 	}
 }
 
-// Heartbeats are batches without events: they move the sequence.
+// Heartbeats are batches without events. They advance the sequence.
 func TestHeartbeats(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -247,7 +247,7 @@ func TestHeartbeats(t *testing.T) {
 	})
 }
 
-// Mooncake's master numbers from 1, says no more than hashes, and never clears.
+// A Mooncake master numbers its batches from 1, sends only hashes, and never clears.
 func TestMooncake(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
@@ -266,7 +266,7 @@ func TestMooncake(t *testing.T) {
 	})
 }
 
-// llm-d/llm-d-router: the buffer has rolled past 0.
+// llm-d/llm-d-router: the engine's replay buffer no longer has batch 0.
 func TestLateStartOfTheBuffer(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -277,17 +277,17 @@ func TestLateStartOfTheBuffer(t *testing.T) {
 		}
 		w.register("w1", e)
 		w.settle()
-		w.want(all, 0) // its first blocks were announced too long ago
+		w.want(all, 0) // the path's first blocks are no longer in the buffer
 		e.publish(batch(store("", all[:4])))
 		w.want(all, 14)
 		s := w.source("w1")
 		equal(t, "state", s.Ranks[0].State, Active)
 		equal(t, "replayed", s.Counters.ReplayedBatches, 10)
-		noReplayTraffic(t, e, 0)
+		wantReplayRequests(t, e, 0)
 	})
 }
 
-// llm-d-kv-cache#372: the indexer starts when the engine has already announced parents.
+// llm-d-kv-cache#372: the worker is registered after its engine has announced the parents of later blocks.
 func TestJoinInMidChain(t *testing.T) {
 	for _, replay := range []bool{false, true} {
 		t.Run(fmt.Sprintf("replay=%v", replay), func(t *testing.T) {
@@ -304,7 +304,7 @@ func TestJoinInMidChain(t *testing.T) {
 					w.want("acd", 3, "ab", 2)
 					return
 				}
-				w.want("acd", 0, "ab", 0, "cd", 0, "d", 0) // never as roots
+				w.want("acd", 0, "ab", 0, "cd", 0, "d", 0) // orphans never count as roots
 				equal(t, "orphans", w.source("w1").Ranks[0].Translator.Orphans, 2)
 				e.publish(batch(store("", "a")))
 				w.want("acd", 3)
@@ -313,7 +313,7 @@ func TestJoinInMidChain(t *testing.T) {
 	}
 }
 
-// dynamo#7863: no cursor survives a registration.
+// dynamo#7863: a worker that is registered again does not reuse its old cursor.
 func TestRegisterAgain(t *testing.T) {
 	for _, replay := range []bool{false, true} {
 		t.Run(fmt.Sprintf("replay=%v", replay), func(t *testing.T) {
@@ -341,9 +341,8 @@ func TestRegisterAgain(t *testing.T) {
 	}
 }
 
-// The first batches of a stream can be lost like any others: the engine had published
-// nothing when it was asked at the join, and the first batch that arrives is not the
-// first. It is asked once more; what it kept comes before what arrived.
+// The first batches of a stream are lost after the initial replay has returned nothing. The first live batch is
+// not batch 0, so the stream replays once more, and applies the replayed batches before the live one.
 func TestFirstBatchesLost(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
@@ -353,6 +352,6 @@ func TestFirstBatchesLost(t *testing.T) {
 		e.record(batch(store("a", "b")))
 		grow(e, 2, 1)
 		w.want(letters(3), 3)
-		noReplayTraffic(t, e, 0, 0)
+		wantReplayRequests(t, e, 0, 0)
 	})
 }

@@ -19,7 +19,8 @@ func wantWarning(w *world, text string, want bool) {
 	}
 }
 
-// registerSilent registers w1 after its first batch, and waits until its replay has been given up.
+// registerSilent registers w1 after its first batch, with a replay endpoint that hangs. It waits until the
+// replay has failed.
 func registerSilent(w *world) *mockEngine {
 	e := w.engine("e1", true)
 	e.hang = true
@@ -40,7 +41,7 @@ func TestHandoverKeepsAWorkerWithASilentReplay(t *testing.T) {
 			w.want("xy", 2, block, 1)
 			wantWarning(w, "does not answer", true)
 		}
-		equal(t, "new incarnations", w.lives, 0)
+		equal(t, "new incarnations", w.renewals, 0)
 		wantLosses(w, 0)
 
 		e.hang = false
@@ -60,7 +61,7 @@ func TestHandoverNoticesThatAReplayFellSilent(t *testing.T) {
 		h.handOver()
 		w.wait(15 * time.Second)
 		w.want("abc", 3)
-		equal(t, "new incarnations", w.lives, 0)
+		equal(t, "new incarnations", w.renewals, 0)
 	})
 }
 
@@ -76,7 +77,7 @@ func TestSuccessorDoesNotWaitForASilentReplay(t *testing.T) {
 	})
 }
 
-// Once it is known, a silent endpoint gives the same scores at the same times as none.
+// Once a replay endpoint is known to be silent, the worker scores exactly like one without an endpoint.
 func TestSilentReplayIsNoWorseThanNone(t *testing.T) {
 	run(t, nil, func(w *world) {
 		engines := []*mockEngine{registerSilent(w), w.engine("e2", false)}
@@ -107,16 +108,16 @@ func TestSilentReplayIsNoWorseThanNone(t *testing.T) {
 func TestSilentReplayIsRetriedWithGrowingDelays(t *testing.T) {
 	runWith(t, nil, func(w *world) {
 		e := registerSilent(w)
-		var asked []time.Time
-		e.onRequest = func(uint64) { asked = append(asked, time.Now()) }
+		var requestTimes []time.Time
+		e.onRequest = func(uint64) { requestTimes = append(requestTimes, time.Now()) }
 		for range 600 {
 			e.publish(batch(store("", "xy")))
 			w.wait(time.Second)
 		}
-		if n := len(asked); n < 10 || n > 20 {
+		if n := len(requestTimes); n < 10 || n > 20 {
 			t.Fatalf("%d requests in ten minutes", n)
 		}
-		if first, last := asked[1].Sub(asked[0]), asked[9].Sub(asked[8]); first > 15*time.Second || last < 45*time.Second {
+		if first, last := requestTimes[1].Sub(requestTimes[0]), requestTimes[9].Sub(requestTimes[8]); first > 15*time.Second || last < 45*time.Second {
 			t.Errorf("the delay grew from %v to %v", first, last)
 		}
 	})
@@ -129,10 +130,10 @@ func TestOversizedFirstBatchIsSkipped(t *testing.T) {
 			net = memory.New(memory.Config{})
 			c.MaxMessage, d.Network = 1000, net
 		}}, func(w *world) {
-			e := w.twin(net)
+			e := w.fakeEngine(net)
 			e.publish(batch(store("", strings.Repeat("z", 200))))
 			e.publish(batch(store("", "xy")))
-			w.registerTwin()
+			w.registerFakeEngine()
 			for i := range 10 {
 				w.wait(30 * time.Second)
 				if busy {
@@ -152,19 +153,19 @@ func TestOversizedFirstBatchIsSkipped(t *testing.T) {
 	}
 }
 
-// Each request skips one more batch. The blocks of live batches count meanwhile.
+// Each replay request skips one more oversized batch. The blocks of live batches count in the meantime.
 func TestManyOversizedBatchesClearOnce(t *testing.T) {
 	var net *memory.Network
 	run(t, []option{func(c *Config, d *Deps) {
 		net = memory.New(memory.Config{})
 		c.MaxMessage, d.Network = 1000, net
 	}}, func(w *world) {
-		e := w.twin(net)
+		e := w.fakeEngine(net)
 		for range 9 {
 			e.publish(batch(store("", strings.Repeat("z", 200))))
 			e.publish(batch(store("", "xy")))
 		}
-		w.registerTwin()
+		w.registerFakeEngine()
 		w.wait(500 * time.Millisecond)
 		e.publish(batch(store("", "ab")))
 		w.wait(2 * time.Second)
@@ -198,7 +199,7 @@ func TestFailedRefillIsALoss(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := registerSilent(w)
 		e.publish(batch(store("", "xy")))
-		responses := 2 // to the check, which asks twice
+		responses := 2 // enough for the check, which makes two requests
 		e.onRequest = func(uint64) { e.hang = responses <= 0; responses-- }
 		w.wait(2 * time.Minute)
 		w.want("xy", 0)

@@ -16,68 +16,68 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// connectPatience is how long a first connection may take before its absence is called
-// an error.
-const connectPatience = 5 * time.Second
+// firstConnectGrace is how long the first connection may take before the status reports an error.
+const firstConnectGrace = 5 * time.Second
 
-// bindsHere says that engines come to this node: none need be there.
+// bindsHere reports whether this node listens and engines push to it. Having no connection is then normal.
 func (s *source) bindsHere() bool { return catalog.Binds(s.spec.Endpoint) }
 
 func (s *source) group() indexer.GroupID { return indexer.GroupID(s.spec.Group.ID) }
 
-// slot is one rank of a source, through its incarnations. While its phase does not write, its
-// batches are queued; the stream and the other ranks go on.
+// slot is one rank of a source, across its incarnations. In a phase that does not write, the slot queues its
+// batches while the stream and the other ranks continue. Only the loop goroutine uses a slot.
 type slot struct {
-	src  *source
-	rank uint32
-	reg  catalog.Rank // Life 0 = no slot yet
+	src  *source      // constant
+	rank uint32       // constant
+	reg  catalog.Rank // the rank in the latest view; Life 0 = no slot ID yet
 
-	phase    transfer.SlotPhase
-	adoption adoption // replaced with the phase
+	phase    transfer.SlotPhase // changed only by become
+	adoption adoption           // reset at every phase change
 	incarnation
 
-	storedZero bool // an event has stored the hash 0; see findRoots
-	n          RankCounters
-	hasSeq     bool
-	seq        uint64 // of the latest batch
-	since      uint64 // frames since it that no batch caused
-	lastBatch  time.Time
-	lastEvent  time.Time
-	footprint  cpucache.Footprint
-	lag        time.Duration
+	storedZero bool               // an event has stored the hash 0; see findRoots
+	n          RankCounters       // counters across incarnations
+	hasSeq     bool               // seq is set
+	seq        uint64             // sequence of the latest batch
+	since      uint64             // synthetic batches since that batch; see beginSynthetic
+	lastBatch  time.Time          // when the latest batch was applied
+	lastEvent  time.Time          // when the latest batch with events was applied
+	footprint  cpucache.Footprint // see noteFootprint
+	lag        time.Duration      // see RankStatus.Lag
 
 	// An in-order batch uses none of the fields from here on, so Prefetch omits them.
-	failover failover
-	standing standingReport
-	queue    backlog
-	missed   bool // batches were lost to this slot alone, or before its failover
+	failover failover       // progress of the latest failover or handover
+	standing standingReport // see tickStanding
+	queue    backlog        // batches that wait for a phase that writes
+	missed   bool           // batches were lost to this slot alone, or possibly before its failover
 
-	renewed  time.Time // latest renewal, and the delay of the next one
-	renewGap time.Duration
+	renewed  time.Time     // scheduled time of the latest new incarnation; see renewalTime
+	renewGap time.Duration // minimum delay from renewed to the next one
 
-	history rankHistory
-	badSize uint32 // latest block size that is not the group's
+	history rankHistory // see source.account
+	badSize uint32      // latest block size in an event that differs from the group's; 0 = none
 }
 
-// incarnation is the data of one incarnation. It is replaced as a whole.
+// incarnation is the part of a slot's state that is replaced as a whole when the slot begins or inherits an
+// incarnation. Only the loop goroutine uses it.
 type incarnation struct {
-	tr        translate.Interface // nil before adoption and once cleared
-	used      bool                // it has seen events, so it may hold something
-	own       bool                // this node reports its end
-	groups    groupFilter
-	bigram    bool
-	degraded  string
-	lastError remark
-	acked     acknowledged
-	heal      healState
-	pool      pooled
-	told      toldCursor
-	kept      *int // blocks that were adopted; nil = it was not continued
+	tr         translate.Interface // nil before adoption and once cleared
+	used       bool                // the incarnation has seen events, so it may hold blocks
+	own        bool                // this node must report its purge
+	groups     groupFilter         // selects the indexed cache group
+	bigram     bool                // the engine has announced EAGLE pages
+	degraded   string              // why the blocks may differ from the engine's; "" = not degraded
+	lastError  remark              // shown in RankStatus.LastError
+	acked      acknowledged        // the latest batch that all owners have applied
+	heal       healState           // see heal.go
+	pool       pooled              // used only for a Mooncake pool; see pool.go
+	sentCursor cursorState         // see cursor.go
+	kept       *int                // number of adopted blocks; nil = the incarnation was not adopted
 
-	renewal, caughtUp proposal
-	// filled and current report that the owners have applied what the slot had when it caught up
-	// after a failover, and when its stream became current; nil = it has not.
-	filled, current func() bool
+	renewal, caughtUp proposal // for Log.NewLife or Log.Discover, and for Log.Filled
+	// catchUpApplied is the appliedBarrier from when the slot caught up after a failover. currentApplied is
+	// the one from when its stream became current again. Each is nil while that condition does not hold.
+	catchUpApplied, currentApplied func() bool
 }
 
 func newSlot(s *source, rank uint32) *slot {
@@ -101,7 +101,7 @@ func (sl *slot) stream() *stream {
 func (sl *slot) newTranslator() translate.Interface {
 	s, l, r := sl.src, sl.src.loop, &sl.reg
 	return l.m.deps.NewTranslator(translate.Config{
-		Group: s.group(), Slot: indexer.Slot(r.Slot), Life: r.Life, Tenure: s.tenure,
+		Group: s.group(), Slot: indexer.Slot(r.Slot), Life: r.Life, Tenure: s.epoch,
 		BlockSize: int(s.spec.Group.BlockSize),
 		Partition: func(first uint64) indexer.PartitionID {
 			return indexer.PartitionID(l.cfg.Layout.Partition(s.spec.Group.ID, first, r.Slot))
@@ -112,12 +112,12 @@ func (sl *slot) newTranslator() translate.Interface {
 	})
 }
 
-// drain applies what came while the slot was awaited.
+// drain applies the batches that were queued while the slot waited for an incarnation.
 func (sl *slot) drain() {
 	for sl.phase.Writes() && sl.queue.len() > 0 {
 		r := sl.queue.pop()
 		b, err := sl.src.loop.decode(r.payload, sl)
-		if err != nil { // it was decoded before it was queued
+		if err != nil { // unexpected: it was decoded successfully before it was queued
 			sl.fail("batch %d: %v", r.seq, err)
 			continue
 		}
@@ -125,33 +125,33 @@ func (sl *slot) drain() {
 	}
 }
 
-// deliver applies a batch, or holds it until the slot is there. When too much waits,
-// the oldest goes: the slot is empty, so it can begin at any batch.
+// deliver applies a batch, or queues it until the slot has an incarnation. A full queue drops the older
+// batches. That is safe because a new incarnation is empty and can begin at any batch.
 func (sl *slot) deliver(seq uint64, payload []byte, b *engine.Batch) {
 	if sl.phase.Writes() {
 		sl.apply(seq, b)
 		return
 	}
-	dropped := sl.queue.push(raw{seq: seq, payload: bytes.Clone(payload)})
+	dropped := sl.queue.push(bufferedBatch{seq: seq, payload: bytes.Clone(payload)})
 	sl.n.DroppedWait += uint64(dropped)
 	if dropped > 0 {
 		sl.missed, sl.history.discarded = true, true
 	}
 }
 
-// degrade flags the slot: what it holds may no longer be what the engine holds.
+// degrade marks the slot's blocks as possibly different from the engine's, and keeps them.
 func (sl *slot) degrade(why string) {
 	sl.heal.proofs, sl.heal.cleared = nil, false // removals may have been lost
 	if sl.used && sl.degraded == "" {
 		sl.n.Degraded++
 		sl.degraded = why
-		sl.void(sl.between())
-		sl.src.note("slot degraded", "rank", sl.rank, "why", why)
+		sl.void(sl.syntheticSequence())
+		sl.src.logWarning("slot degraded", "rank", sl.rank, "why", why)
 	}
 }
 
-// between is the sequence of the next frames that no batch caused.
-func (sl *slot) between() uint64 {
+// syntheticSequence returns the applied position for frames that no engine batch caused.
+func (sl *slot) syntheticSequence() uint64 {
 	if !sl.hasSeq {
 		return 0
 	}
@@ -190,8 +190,8 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 		before := l.w.Written()
 		sl.tr.Begin(indexer.Sequence(seq, 0))
 		sl.events(b.Events)
-		sl.tellUnsound(seq)
-		l.wrote(sl.tr.End(l.emitFn))
+		sl.voidIfUnsound(seq)
+		l.noteWriteError(sl.tr.End(l.emitFn))
 		if from := sl.lagFrom(b); !from.IsZero() {
 			sl.lag = max(0, now.Sub(from))
 			if l.w.Written() != before {
@@ -206,9 +206,8 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 	}
 }
 
-// lagFrom is since when a batch could have been applied: since it was published, or, of
-// what the engine kept from before it was connected, since the connection. Zero when the
-// engine's clock says nothing.
+// lagFrom returns the start of a batch's lag: its engine timestamp, or the time of the connection if that is
+// later. It returns the zero time if the batch has no valid timestamp.
 func (sl *slot) lagFrom(b *engine.Batch) time.Time {
 	sent, connected := engineTime(b.Time), sl.src.lastConn
 	if !sent.IsZero() && sent.Before(connected) {
@@ -217,7 +216,7 @@ func (sl *slot) lagFrom(b *engine.Batch) time.Time {
 	return sent
 }
 
-// engineTime converts an engine's clock; zero if it says nothing.
+// engineTime converts an engine timestamp in Unix seconds. It returns the zero time for an implausible value.
 func engineTime(t float64) time.Time {
 	if t <= 0 || t > 1e11 {
 		return time.Time{}
@@ -243,7 +242,7 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 		switch {
 		case !s.lastConn.IsZero():
 			st.LastError = "the publisher at " + s.spec.Endpoint + " is gone"
-		case now.Sub(s.opened) > connectPatience:
+		case now.Sub(s.opened) > firstConnectGrace:
 			st.LastError = "no publisher answers at " + s.spec.Endpoint
 		}
 	}
@@ -253,7 +252,7 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 	if st.Unresolved = uint64(len(sl.pool.unresolved)); st.Unresolved+st.Translator.Orphans > 0 {
 		st.Unhealed = sl.unhealed(now)
 	}
-	st.CanReplay = sl.canBeFilled()
+	st.CanReplay = sl.hasReplayEndpoint()
 	if x := sl.stream(); x != nil {
 		st.ReplayDepth = x.depth.batches
 	}
@@ -261,8 +260,8 @@ func (sl *slot) snapshot(now time.Time) RankStatus {
 	return st
 }
 
-// warnings are remarks that follow from nothing else in the snapshot: silence, sizes,
-// refusal and degradation are judged by whoever shows it.
+// warnings returns the problems that other fields of st do not show, and adds to st.Notes. The component that
+// presents the status derives the warnings about idleness, block sizes, refusal and degradation itself.
 func (sl *slot) warnings(now time.Time, st *RankStatus) (w []string) {
 	s := sl.src
 	warn := func(format string, args ...any) { w = append(w, fmt.Sprintf(format, args...)) }

@@ -15,52 +15,53 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// source is one publisher socket of one instance: its streams (one, or one for each
-// rank where engines push) and the slots that they feed.
+// source is one publisher address of one worker, with its streams and the slots that they feed. A source that
+// dials its engine has one stream. A source that engines push to has one stream per rank. Only the loop
+// goroutine uses a source.
 type source struct {
-	dirty   bool  // something but the flow of batches has changed since the status was published
-	flowed  bool  // batches have arrived since then
+	dirty   bool  // state other than counters and positions has changed since the status was published
+	flowed  bool  // counters or positions have changed since then
 	dueTick int64 // see agenda; 0 = none
 
-	loop     *loop
-	spec     catalog.Source
-	mooncake bool
+	loop     *loop          // constant
+	spec     catalog.Source // from the latest view
+	mooncake bool           // the engine type is a Mooncake master
 
-	sock    transport.Socket // nil while closed, and where engines push
-	bound   *bound           // where engines push
-	streams []*stream
-	ordered []*slot // the values of slots by rank; replaced, never changed
-	sole    *slot   // the only entry of slots, if there is just one
+	sock    transport.Socket // the dialing socket; nil while closed, and if engines push
+	bound   *bound           // the listening socket if engines push; nil while closed
+	streams []*stream        // see stream.rank
+	ordered []*slot          // the values of slots, sorted by rank; replaced on change, never modified
+	sole    *slot            // the only entry of slots, if there is just one
 
-	connected bool
-	paused    bool
-	lastMsg   time.Time
-	lastConn  time.Time
-	n         SourceCounters
+	connected bool           // at least one publisher is connected
+	paused    bool           // by an operator
+	lastMsg   time.Time      // when the latest live message arrived
+	lastConn  time.Time      // when the latest connection was established
+	n         SourceCounters // counters since the source was opened
 
 	// An in-order batch uses none of the fields from here on, so Prefetch omits them.
-	entry   *entry
-	slots   map[uint32]*slot
-	foreign []uint32        // ranks of the instance that another source feeds
-	removed map[uint32]bool // ranks that were unregistered while the source stayed
-	tenure  uint64
-	orphans *translate.Room
+	entry   *entry           // receives the published status
+	slots   map[uint32]*slot // by rank
+	foreign []uint32         // ranks of the worker that other sources feed
+	removed map[uint32]bool  // ranks that were unregistered while the source remained; they are not rediscovered
+	epoch   uint64           // assignment epoch; 0 while on standby
+	orphans *translate.Room  // enforces Config.OrphanBytes
 
-	openErr  error // the socket cannot be opened; tried again at openAt
-	openAt   time.Time
-	openWait time.Duration
+	openErr  error         // why the socket could not be opened; nil = no failure
+	openAt   time.Time     // time of the next attempt to open it
+	openWait time.Duration // backoff after the next failure
 
-	topicLock  topicLock
-	topicCheck topicCheck
-	accounted  SourceCounters // the part of n that is in the totals
-	lastError  remark
-	lastNote   remark // an event that is no error
-	hand       handover
-	opened     time.Time
-	changed    time.Time // the latest tick that found it dirty or flowed
-	publishAt  time.Time
-	warnAt     time.Time // next log line about this source
-	suppressed int
+	topicLock  topicLock      // only if engines push and no topic is registered
+	topicCheck topicCheck     // only if the source dials and has a topic
+	accounted  SourceCounters // the part of n that is already in Manager.totals
+	lastError  remark         // see fail
+	lastNote   remark         // the latest event that needs no action
+	hand       handover       // the handover in progress, if any
+	opened     time.Time      // when the source was created
+	changed    time.Time      // the latest time at which it was found dirty or flowed
+	publishAt  time.Time      // earliest time at which a tick publishes the status
+	warnAt     time.Time      // earliest time of the next log line; see logWarning
+	suppressed int            // log lines dropped since the latest one
 }
 
 func newSource(l *loop, e *entry, spec catalog.Source) *source {
@@ -74,7 +75,7 @@ func newSource(l *loop, e *entry, spec catalog.Source) *source {
 	return s
 }
 
-// open subscribes. What fails is tried again by tick.
+// open subscribes to the endpoint. After a failure, tick retries with a backoff.
 func (s *source) open() {
 	var err error
 	if catalog.Binds(s.spec.Endpoint) {
@@ -86,7 +87,7 @@ func (s *source) open() {
 		s.sock, err = s.loop.tl.Subscribe(transport.SubscribeConfig{
 			Endpoint: s.spec.Endpoint, Topic: s.spec.Topic,
 			HighWater: s.loop.cfg.HighWater, MaxMessage: s.loop.cfg.MaxMessage,
-		}, connecting{s})
+		}, subscriber{s})
 	}
 	s.openErr = err
 	if err != nil {
@@ -98,11 +99,11 @@ func (s *source) open() {
 	s.openWait = s.loop.cfg.RetryMin
 }
 
-// close ends the source. Slots that ended with it are cleared; the others are left as
-// they are, for whoever writes them now. The manager sees to their reports.
+// close shuts the source down. It clears the slots for which ended returns true, and leaves the others to
+// their next ingest node. The manager reports the purges (see retireLeft).
 func (s *source) close(ended func(catalog.Rank) bool) {
 	delete(s.loop.watched, s)
-	s.shut()
+	s.closeSocket()
 	for _, st := range s.streams {
 		st.stop()
 	}
@@ -112,8 +113,8 @@ func (s *source) close(ended func(catalog.Rank) bool) {
 	s.account()
 }
 
-// shut closes the socket.
-func (s *source) shut() {
+// closeSocket closes the source's subscription, or leaves its shared listening socket.
+func (s *source) closeSocket() {
 	if s.sock != nil {
 		s.sock.Close()
 		s.sock = nil
@@ -126,7 +127,7 @@ func (s *source) shut() {
 	s.connected = false
 }
 
-// update applies a newer view of the source: ranks that came, went or got another life.
+// update applies a newer view of the source, in which ranks may be added, removed or have a new incarnation.
 func (s *source) update(spec catalog.Source, foreign []uint32) {
 	s.markDirty()
 	s.spec, s.foreign = spec, foreign
@@ -150,7 +151,7 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 	for _, sl := range s.sorted() {
 		switch {
 		case have[sl.rank]:
-		case sl.reg.Life == 0 && !slices.Contains(foreign, sl.rank): // asked for, not there yet
+		case sl.reg.Life == 0 && !slices.Contains(foreign, sl.rank): // discovered, and still waiting for its slot
 		default:
 			s.removed[sl.rank] = !slices.Contains(foreign, sl.rank)
 			sl.leave(true)
@@ -159,11 +160,11 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 			s.setSlot(sl.rank, nil)
 		}
 	}
-	s.goOn()
+	s.resumeStreams()
 }
 
-// goOn lets streams begin that waited for lives, and processes what is held.
-func (s *source) goOn() {
+// resumeStreams starts the streams that no longer need to wait, and processes their buffered batches.
+func (s *source) resumeStreams() {
 	for _, st := range s.streams {
 		if st.Phase == sequence.Waiting {
 			st.join()
@@ -172,15 +173,15 @@ func (s *source) goOn() {
 	}
 }
 
-// mayBeThere says whether an engine can be asked. Where engines push, the end of a connection
-// says little: it is also reported of whoever only looks whether the port is open.
-func (s *source) mayBeThere() bool { return s.connected || s.bound != nil }
+// engineMayBeUp reports whether a replay request is worth sending. On a listening socket a disconnection
+// proves nothing, because a port check causes one too.
+func (s *source) engineMayBeUp() bool { return s.connected || s.bound != nil }
 
-// sorted returns the slots by rank. The caller may change the slots of the source meanwhile.
+// sorted returns the slots in rank order. The result stays valid if the caller adds or removes slots.
 func (s *source) sorted() []*slot { return s.ordered }
 
-// replayEndpoint returns where a stream can be asked for old batches. Where engines
-// push, every rank is its own publisher, and a rank that nobody registered has none.
+// replayEndpoint returns the replay endpoint of the stream with the given rank, or "". If engines push, each
+// rank is a separate publisher, and an unregistered rank has no endpoint.
 func (s *source) replayEndpoint(rank int64) string {
 	if rank < 0 {
 		return s.spec.ReplayEndpoint
@@ -193,8 +194,8 @@ func (s *source) replayEndpoint(rank int64) string {
 	return ""
 }
 
-// rankOf says which rank a batch belongs to: the one it names, else the only one
-// that is registered. Mooncake's master writes 0 whatever it serves.
+// rankOf returns the rank that a batch names, or else the only registered rank. A Mooncake master always names
+// rank 0, so for it the only registered rank takes precedence.
 func (s *source) rankOf(b *engine.Batch) (uint32, bool) {
 	if b.Rank >= 0 && !s.mooncake {
 		return uint32(b.Rank), true
@@ -215,9 +216,9 @@ func (s *source) rankOf(b *engine.Batch) (uint32, bool) {
 	return 0, false
 }
 
-// only returns the slot that the batches of a stream with a rank (-1 = it has none) are for, or
-// nil if that depends on the batch.
-func (s *source) only(rank int64) *slot {
+// knownSlot returns the slot that receives all batches of the stream with the given rank (see stream.rank).
+// It returns nil if there is no such slot or the slot depends on the batch.
+func (s *source) knownSlot(rank int64) *slot {
 	if rank >= 0 {
 		return s.slots[uint32(rank)]
 	}
@@ -243,9 +244,9 @@ func (s *source) slot(rank uint32) *slot {
 	return s.slots[rank]
 }
 
-// slotOf returns the slot of a rank, asking for one if the rank is new; nil means
-// that its batches are dropped.
-func (s *source) slotOf(rank uint32) *slot {
+// slotOrDiscover returns the slot of a rank, and proposes one if the rank is new. It returns nil if the rank's
+// batches must be dropped.
+func (s *source) slotOrDiscover(rank uint32) *slot {
 	if sl := s.slots[rank]; sl != nil {
 		return sl
 	}
@@ -264,10 +265,10 @@ func (s *source) slotOf(rank uint32) *slot {
 	return sl
 }
 
-// connecting handles the SUB socket of a source that dials its publisher.
-type connecting struct{ s *source }
+// subscriber handles the SUB socket of a source that dials its publisher.
+type subscriber struct{ s *source }
 
-func (c connecting) OnMessage(frames [][]byte) {
+func (c subscriber) OnMessage(frames [][]byte) {
 	s := c.s
 	if s.paused || s.sock == nil {
 		return
@@ -278,17 +279,16 @@ func (c connecting) OnMessage(frames [][]byte) {
 	}
 	if !s.connected {
 		if !strings.HasPrefix(s.spec.Endpoint, "inproc:") {
-			// It comes over a connection that is lost already. What it says is asked for
-			// when the next one stands; taken as the first of the next it would be
-			// credited to an engine that may have restarted since.
+			// The message is from a connection that is already closed. Drop it, and replay it after reconnecting.
+			// Treating it as the next connection's first batch would credit an engine that may have restarted.
 			return
 		}
-		c.OnConnect() // there are no connection events
+		c.OnConnect() // inproc sockets have no connection events
 	}
 	s.streams[0].onLive(seq, payload, nil)
 }
 
-func (c connecting) OnConnect() {
+func (c subscriber) OnConnect() {
 	s := c.s
 	s.markDirty()
 	s.n.Connects++
@@ -301,7 +301,7 @@ func (c connecting) OnConnect() {
 	}
 }
 
-func (c connecting) OnDisconnect() {
+func (c subscriber) OnDisconnect() {
 	s := c.s
 	s.markDirty()
 	s.n.Disconnects++
@@ -313,9 +313,9 @@ func (c connecting) OnDisconnect() {
 }
 
 // OnOversize implements transport.OversizeHandler.
-func (c connecting) OnOversize(_ [][]byte, limit int64) { c.s.streams[0].noteOversize(limit) }
+func (c subscriber) OnOversize(_ [][]byte, limit int64) { c.s.streams[0].noteOversize(limit) }
 
-// parse takes a live message apart and counts it.
+// parse splits a live message into its parts and counts it.
 func (s *source) parse(frames [][]byte) (topic []byte, seq uint64, payload []byte, ok bool) {
 	s.markFlow()
 	s.lastMsg = s.loop.tl.Now()
@@ -330,13 +330,13 @@ func (s *source) parse(frames [][]byte) (topic []byte, seq uint64, payload []byt
 	return topic, seq, payload, true
 }
 
-// fail records what is wrong, for people.
+// fail records an error for the source's status.
 func (s *source) fail(format string, args ...any) {
 	s.lastError = s.remark(format, args...)
 }
 
-// note logs what happened to the source, at most once in ten seconds.
-func (s *source) note(msg string, args ...any) {
+// logWarning logs a warning about the source, at most once in ten seconds.
+func (s *source) logWarning(msg string, args ...any) {
 	now := s.loop.tl.Now()
 	if now.Before(s.warnAt) {
 		s.suppressed++
@@ -351,11 +351,11 @@ func (s *source) note(msg string, args ...any) {
 	s.loop.log.Warn(msg, args...)
 }
 
-// pause stops reading; resume begins again as after a lost connection.
+// pause closes the socket until resume, which continues as after a lost connection.
 func (s *source) pause() {
 	s.paused = true
 	s.markDirty()
-	s.shut()
+	s.closeSocket()
 	for _, st := range s.streams {
 		st.stop()
 		st.updateStanding()
@@ -376,9 +376,10 @@ func (s *source) resume() {
 	}
 }
 
+// tick drives the timeouts of the source, its streams and its slots, and schedules the next visit.
 func (s *source) tick(now time.Time) {
 	defer s.plan(now, s.dirty)
-	if s.hand.phase == transfer.Frozen { // it writes nothing, but a lost connection must be marked
+	if s.hand.phase == transfer.Frozen { // a frozen source writes nothing, but must still report a lost connection
 		s.streams[0].updateStanding()
 		return
 	}

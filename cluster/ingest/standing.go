@@ -10,21 +10,21 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// A slot reports to the catalog when its stream is behind its engine, so that every node marks
-// the responses that credit it.
+// A rank's standing (catalog.Standing) records whether its stream is behind its engine. Each slot reports its
+// standing to the catalog, so that every node marks the responses that credit a lagging rank.
 
 // standingGrace keeps gaps and reconnections that last less than a tick out of the Raft log.
 const standingGrace = 100 * time.Millisecond
 
-// standingReport is a slot's progress in bringing the catalog up to date.
+// standingReport is a slot's state for keeping its standing in the catalog current. Only the loop goroutine uses it.
 type standingReport struct {
-	seen     catalog.Standing // by the stream
-	behind   time.Time        // since when seen has not been Current
-	cutOff   time.Time        // since when it has been Disconnected
-	proposal proposal
+	seen           catalog.Standing // the latest result of observedStanding
+	behind         time.Time        // when seen ceased to be Current
+	disconnectedAt time.Time        // when seen became Disconnected
+	proposal       proposal         // for Deps.SetStanding
 }
 
-// observedStanding derives the standing from the streams. ok is false while they prove nothing.
+// observedStanding derives the standing from the stream's state. If ok is false, the standing should not change.
 func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
 	s, st := sl.src, sl.stream()
 	switch {
@@ -32,8 +32,8 @@ func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
 		return catalog.Gap, true
 	case !sl.phase.Writes() || sl.reg.Filling: // nothing is credited
 		return 0, false
-	case !sl.used && (sl.reg.Standing != catalog.Current || !sl.canBeFilled()) && (!s.connected || st == nil):
-		return 0, false // nothing to credit, and no history would come unmarked
+	case !sl.used && (sl.reg.Standing != catalog.Current || !sl.hasReplayEndpoint()) && (!s.connected || st == nil):
+		return 0, false // the slot is empty, and no replay of old batches can begin unmarked
 	case s.paused:
 		return catalog.Paused, true
 	case !s.connected:
@@ -52,7 +52,7 @@ func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
 // wantedStanding is the standing that the catalog should have now.
 func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
 	want := sl.streamStanding(now)
-	// An heir keeps the mark, because it sees the group only with the next store.
+	// A successor keeps Untracked, because it learns of the untracked cache group only with the next store.
 	if want == catalog.Current && (sl.groups.untracked != "" || sl.reg.Standing == catalog.Untracked) {
 		return catalog.Untracked
 	}
@@ -67,25 +67,25 @@ func (sl *slot) streamStanding(now time.Time) catalog.Standing {
 	}
 	seen, ok := sl.observedStanding()
 	if !ok {
-		sl.current = nil
+		sl.currentApplied = nil
 		return have
 	}
 	if r.seen == catalog.Current {
 		r.behind = now
 	}
 	if r.seen != catalog.Disconnected {
-		r.cutOff = now
+		r.disconnectedAt = now
 	}
 	if r.seen = seen; seen != catalog.Current || have == catalog.Current {
-		sl.current = nil
+		sl.currentApplied = nil
 	}
 	deadAfter := sl.src.loop.cfg.DeadAfter
 	switch {
 	case seen == catalog.Current && have != catalog.Current:
 		return sl.currentOnceApplied()
-	case have == catalog.Dead: // until the engine run is proved and caught up with
+	case have == catalog.Dead: // it stays Dead until the engine run is proved and the stream has caught up
 		return have
-	case seen == catalog.Disconnected && deadAfter > 0 && now.Sub(r.cutOff) >= deadAfter:
+	case seen == catalog.Disconnected && deadAfter > 0 && now.Sub(r.disconnectedAt) >= deadAfter:
 		return catalog.Dead
 	case seen == catalog.Replaying || seen == catalog.Paused || sl.phase == transfer.Salvaging || now.Sub(r.behind) >= standingGrace:
 		return seen
@@ -93,19 +93,19 @@ func (sl *slot) streamStanding(now time.Time) catalog.Standing {
 	return have
 }
 
-// currentOnceApplied keeps the mark until all owners have what the stream caught up with.
+// currentOnceApplied returns Current once the replicas have applied the catch-up, and until then the old standing.
 func (sl *slot) currentOnceApplied() catalog.Standing {
-	if sl.current == nil {
-		sl.current = sl.reach()
+	if sl.currentApplied == nil {
+		sl.currentApplied = sl.appliedBarrier()
 		sl.src.loop.watch(sl.src)
 	}
-	if sl.current() {
+	if sl.currentApplied() {
 		return catalog.Current
 	}
 	return sl.reg.Standing
 }
 
-// tickStanding sends the wanted standing to the log, one command at a time.
+// tickStanding proposes the wanted standing if it differs from the catalog's, one command at a time.
 func (sl *slot) tickStanding(now time.Time) {
 	s, l := sl.src, sl.src.loop
 	if l.m.deps.SetStanding == nil {
@@ -113,7 +113,7 @@ func (sl *slot) tickStanding(now time.Time) {
 	}
 	if want := sl.wantedStanding(now); want != sl.reg.Standing {
 		l.propose(&sl.standing.proposal, [2]uint64{sl.reg.Life, uint64(want)}, l.cfg.RetryMin, func(done func(error)) {
-			l.m.deps.SetStanding(s.spec.Instance, sl.rank, sl.reg.Life, s.tenure, want, done)
+			l.m.deps.SetStanding(s.spec.Instance, sl.rank, sl.reg.Life, s.epoch, want, done)
 		}, func(error) { sl.tickStanding(l.tl.Now()) }) // the stream may have changed meanwhile
 	}
 }
@@ -156,6 +156,7 @@ func (m *Manager) CanReach(ctx context.Context, endpoint string) bool {
 	}
 }
 
+// reachProbe is the socket handler of CanReach. It signals a connection.
 type reachProbe chan struct{}
 
 func (reachProbe) OnMessage([][]byte) {}

@@ -11,13 +11,13 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// runStanding runs a test in which slots report their standing. after waits and checks that of w1.
+// runStanding runs a test in which slots report their standing. after waits, and then checks the standing of w1.
 func runStanding(t *testing.T, deadAfter time.Duration, test func(w *world, after func(time.Duration, catalog.Standing))) {
 	var current *world
 	run(t, []option{func(c *Config, d *Deps) {
 		c.DeadAfter = deadAfter
-		d.SetStanding = func(instance string, rank uint32, life, _ uint64, s catalog.Standing, done func(error)) {
-			current.command(func(at uint64) error { return current.catalog.SetStanding(at, instance, rank, life, s) }, done)
+		d.SetStanding = func(instance string, rank uint32, incarnation, _ uint64, s catalog.Standing, done func(error)) {
+			current.command(func(at uint64) error { return current.catalog.SetStanding(at, instance, rank, incarnation, s) }, done)
 		}
 	}}, func(w *world) {
 		current = w
@@ -62,7 +62,7 @@ func TestStandingFollowsTheStream(t *testing.T) {
 		e.hang = false
 		after(4*time.Second, catalog.Current)
 		w.want("abc", 3)
-		equal(t, "new lives", w.lives, 0)
+		equal(t, "new lives", w.renewals, 0)
 
 		if err := w.m.Pause(w.t.Context(), "w1", 0); err != nil {
 			t.Fatal(err)

@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// State is the state of one rank's listener, as GET /workers shows it.
+// State is the ingest state of one rank, as GET /workers shows it.
 type State uint8
 
 // The states.
@@ -19,7 +19,7 @@ const (
 	CatchingUp              // a replay is running
 	Active                  // live
 	Paused                  // by an operator
-	Failed                  // needs attention; LastError says why
+	Failed                  // needs attention; LastError has the reason
 )
 
 // String is the text in JSON and metrics.
@@ -27,17 +27,17 @@ func (s State) String() string {
 	return [...]string{"pending", "buffering", "catching_up", "active", "paused", "failed"}[s]
 }
 
-// ReplayEnd says why a replay ended without closing what it was asked for.
+// ReplayEnd is the reason why a replay did not deliver the requested batches.
 type ReplayEnd uint8
 
 // The reasons, in the order of SourceCounters.ReplayFailed and sequence.Failure.
 const (
-	ReplaySilent       ReplayEnd = iota // no answer, or it stopped in the middle
-	ReplayEmpty                         // it has nothing at or after the cursor
-	ReplayStartedLate                   // it begins after the cursor
-	ReplayHole                          // a batch in the middle is missing for good
-	ReplayEndedEarly                    // it ends before the live batches begin
-	ReplayOtherContent                  // the batch at the cursor is another one: a restart
+	ReplaySilent       ReplayEnd = iota // no response, or the response stopped midway
+	ReplayEmpty                         // the engine has no batch at or after the cursor
+	ReplayStartedLate                   // the response begins after the cursor
+	ReplayHole                          // a batch in the middle is permanently missing
+	ReplayEndedEarly                    // the response ends before the buffered live batches begin
+	ReplayOtherContent                  // the cursor's batch has other content, so the engine has restarted
 	ReplayUnreachable                   // the endpoint cannot be used
 	NumReplayEnds      = iota
 )
@@ -45,18 +45,18 @@ const (
 // String is the metric label.
 func (r ReplayEnd) String() string { return sequence.Failure(r).String() }
 
-// Result says what became of an event.
+// Result is the outcome of one event.
 type Result uint8
 
 // The results, in the order of RankCounters.Events.
 const (
-	Applied        Result = iota // it changed the slot, or repeated what was known
-	Orphaned                     // parent not known: its blocks wait, without credit
-	UnknownBlock                 // a removal of nothing that is held
-	Rejected                     // it contradicts what is known of its hashes
-	Refused                      // the slot's hashes do not name prefixes
-	OtherGroup                   // of a cache group that is not indexed
-	WrongBlockSize               // of blocks of another size than the group's
+	Applied        Result = iota // it changed the slot, or repeated known blocks
+	Orphaned                     // its parent is unknown, so its blocks wait and do not count yet
+	UnknownBlock                 // it removes only blocks that the slot does not hold
+	Rejected                     // it contradicts earlier events with the same hashes
+	Refused                      // the slot's engine hashes do not identify prefixes
+	OtherGroup                   // it belongs to a cache group that is not indexed
+	WrongBlockSize               // its block size differs from the index group's
 	NumResults     = iota
 )
 
@@ -65,93 +65,93 @@ func (r Result) String() string {
 	return [...]string{"ok", "parent_block_not_found", "block_not_found", "invalid_block", "refused", "other_cache_group", "block_size_mismatch"}[r]
 }
 
-// SourceCounters count what happened on one source since it was opened here.
+// SourceCounters are the counters of one source since this node opened it.
 type SourceCounters struct {
-	Messages, Bytes uint64
-	Malformed       uint64 // messages whose frames are not a batch's
+	Messages, Bytes uint64 // live messages and their payload bytes
+	Malformed       uint64 // messages whose ZeroMQ frames do not form a batch
 	Undecodable     uint64 // batches that could not be decoded at all
-	Trailing        uint64 // batches with bytes behind the envelope
+	Trailing        uint64 // batches followed by extra bytes
 	Duplicates      uint64 // batches already applied
-	NoRank          uint64 // batches that cannot be given to a rank
-	OtherTopic      uint64 // messages of a topic that is not this source's
+	NoRank          uint64 // batches that cannot be attributed to a rank
+	OtherTopic      uint64 // messages with another topic than the source's
 	Conflicts       uint64 // messages dropped because two publishers share a name
-	Gaps            uint64 // forward jumps
+	Gaps            uint64 // forward jumps of the sequence
 	Overflow        uint64 // batches dropped from a full backlog, to be replayed
 
-	Replays         uint64 // requests sent
-	ReplayedBatches uint64 // batches applied from replays
-	ReplayFailed    [NumReplayEnds]uint64
-	ReplayOversized uint64 // replays that ended at a batch above Config.MaxMessage
-	Probes          uint64 // of Replays: to a silent source, or for older batches
-	ProbesSilent    uint64 // probes without an answer
+	Replays         uint64                // requests sent
+	ReplayedBatches uint64                // batches applied from replays
+	ReplayFailed    [NumReplayEnds]uint64 // by ReplayEnd
+	ReplayOversized uint64                // replays that ended at a batch above Config.MaxMessage
+	Probes          uint64                // the subset of Replays that probed an idle engine or checked a failed endpoint
+	ProbesSilent    uint64                // probes without a response
 
 	Connects, Disconnects uint64
-	Restarts              uint64 // a new engine run, or continuity that could not be proved
-	Losses                uint64 // the same run, but batches are lost for good
-	Refills               uint64 // begun again because older batches could be had
+	Restarts              uint64 // the engine restarted, or its continuity could not be proved
+	Losses                uint64 // batches of the same engine run were lost irrecoverably
+	Refills               uint64 // the stream started over because older batches became available
 }
 
-// RankCounters count what happened to one rank since its source was opened here.
+// RankCounters are the counters of one rank since this node opened its source.
 type RankCounters struct {
 	Batches uint64
-	Events  [engine.Cleared + 1][NumResults]uint64 // by engine.Kind
-	Skipped [engine.NumSkipReasons]uint64
+	Events  [engine.Cleared + 1][NumResults]uint64 // by engine.Kind and Result
+	Skipped [engine.NumSkipReasons]uint64          // events that the decoder skipped, by engine.SkipReason
 
-	Stored, Claimed, Trimmed, Attached, Orphaned, Dropped uint64 // blocks
-	Unknown, Uncredited, OrphansLost, Shed                uint64 // blocks
-	OtherGroupBlocks, WrongSizeBlocks                     uint64
-	UnknownLower                                          uint64 // of Unknown: in a tier below the device
+	Stored, Claimed, Trimmed, Attached, Orphaned, Dropped uint64 // blocks; see translate.Outcome
+	Unknown, Uncredited, OrphansLost, Shed                uint64 // blocks; see translate.Outcome
+	OtherGroupBlocks, WrongSizeBlocks                     uint64 // blocks of events with the Result OtherGroup or WrongBlockSize
+	UnknownLower                                          uint64 // the subset of Unknown in tiers below the device
 	DuplicateStores                                       uint64 // events that changed nothing
 
-	Inherited, InheritedLoose uint64 // blocks taken over; those of them below a block that is gone
+	Inherited, InheritedLoose uint64 // adopted blocks, and the subset of them below a removed block
 
-	Healed uint64 // blocks claimed from proof instead of their own store
+	Healed uint64 // blocks claimed by healing instead of their own store event
 
-	Clears [sequence.NumCauses]uint64 // clears and losses, by the cause that the metric names
+	Clears [sequence.NumCauses]uint64 // clears and losses, by sequence.Cause
 
-	Lives       uint64 // new lives that began here
-	Degraded    uint64 // times the slot was flagged or cleared because of a loss
-	LostRemoval uint64 // events skipped that may have been removals
-	DroppedWait uint64 // batches that did not fit while the slot was awaited
+	Lives       uint64 // incarnations that replaced an earlier one on this node
+	Degraded    uint64 // times that a loss degraded or cleared the slot
+	LostRemoval uint64 // skipped events that may have been removals
+	DroppedWait uint64 // batches dropped from a full queue while the slot waited for an incarnation
 }
 
 // RankStatus is a snapshot of one (instance, rank).
 type RankStatus struct {
 	Rank       uint32
 	Slot       indexer.Slot
-	Life       uint64 // 0 = no slot yet
-	Discovered bool
+	Life       uint64 // the incarnation; 0 = no slot yet
+	Discovered bool   // the rank appeared in batches and is not registered
 	State      State
 	LastError  string
-	Degraded   string   // why the content is known to be incomplete or doubtful; "" = sound
-	Warnings   []string // what an operator should look at
+	Degraded   string   // why the blocks may differ from the engine's; "" = not degraded
+	Warnings   []string // problems that need an operator's attention
 	Notes      []string // recent events that need no action
-	// Short: the stream began late because the replay failed, so the content of older batches
-	// is unknown until the engine is asked again (also among Warnings).
+	// Short is true if the stream began late because its replay failed. Older blocks are unknown until a later
+	// replay succeeds. Warnings also reports this.
 	Short bool
-	// ReplaySilent and Oversized are those of the Warnings that report a silent replay endpoint
-	// and a batch above Config.MaxMessage.
+	// ReplaySilent and Oversized repeat the entries of Warnings about a silent replay endpoint and about a batch
+	// above Config.MaxMessage. They are empty if there is no such warning.
 	ReplaySilent, Oversized string
-	// Unresolved counts the hashes of a pool whose tokens are not known. Unhealed says why
-	// they, or the translator's orphans, have not been resolved, and what helps.
+	// Unresolved counts the Mooncake pool hashes whose tokens are unknown. Unhealed explains why they, or the
+	// translator's orphans, are unresolved, and suggests a remedy.
 	Unresolved uint64
 	Unhealed   string
 
 	HasSequence bool
 	Sequence    uint64 // of the latest batch of this rank
-	// Acknowledged is the latest batch of this life of which it is known that every owner has
-	// applied it and all before it (invariant I5); it is a few ticks late.
+	// Acknowledged is the latest batch of this incarnation that every owner has applied, along with all earlier
+	// ones (invariant I5). It lags by a few ticks, and is valid only if HasAcknowledged is true.
 	HasAcknowledged bool
 	Acknowledged    uint64
 	LastBatch       time.Time
 	LastEvent       time.Time     // latest batch with events
-	Lag             time.Duration // of the latest batch: engine's clock, or the connection if that is later, to the start of its translation
-	Waiting         int           // batches held back for the slot
-	// CanReplay: a replay endpoint is registered. ReplayDepth is the number of batches that
-	// it was seen to keep; 0 = not known.
+	Lag             time.Duration // of the latest batch, from its engine timestamp or a later connection to the start of its translation
+	Waiting         int           // batches queued while the slot waits for an incarnation
+	// CanReplay is true if a replay endpoint is registered. ReplayDepth is the observed size of the engine's
+	// replay buffer, in batches; 0 = unknown.
 	CanReplay   bool
 	ReplayDepth uint64
-	// WrongBlockSize is the latest block size in an event that is not the group's; 0 = none.
+	// WrongBlockSize is the latest block size in an event that differs from the group's; 0 = none.
 	WrongBlockSize uint32
 	// LastCleared is when lost events last cleared the rank, and LastShed when a memory limit
 	// last dropped some of its blocks; zero if never.
@@ -167,13 +167,13 @@ type SourceStatus struct {
 	Instance                           string
 	Group                              indexer.GroupID
 	Endpoint, ReplayEndpoint, Topic    string
-	Binds                              bool
-	Loop                               int
+	Binds                              bool // this node listens, and engines push to it
+	Loop                               int  // index of the source's loop
 	Connected                          bool
 	State                              State
 	LastError                          string
 	Opened, LastMessage, LastConnected time.Time
-	Held                               int // live batches held back during a replay
+	Held                               int // live batches that the streams have buffered
 	Counters                           SourceCounters
-	Ranks                              []RankStatus // ordered by number
+	Ranks                              []RankStatus // ordered by rank
 }

@@ -12,30 +12,31 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// stream is one sequence counter: everything that comes over one connected socket, or one rank of a
-// pushing source. It observes for package sequence, which decides, and carries out each Step.
+// stream is one sequence of batches: all messages of a dialing socket, or those of one rank of a pushing source.
+// The embedded sequence.Stream makes the decisions; stream supplies its inputs and carries out each Step. Only
+// the loop goroutine uses a stream.
 type stream struct {
 	sequence.Stream
-	src   *source
-	rank  int64 // -1: every rank that the batches name
-	seen  digests
-	held  backlog
-	depth replayDepth
-	rep   *replay
+	src   *source     // constant
+	rank  int64       // the rank of a pushing engine; -1 = the stream carries all ranks of a dialing source
+	seen  digests     // of the latest applied batches
+	held  backlog     // live batches that wait for a replay, an adoption or a handover
+	depth replayDepth // estimate of the engine's replay buffer
+	rep   *replay     // the open replay request; nil = none
 
-	// The counters of a pushing source at the cursor's batch, at the latest batch, and at a conflict.
-	cursorLinks, arrivedLinks, conflictLinks links
+	// The connection counts of a pushing source at the cursor's batch, at the latest live batch, and at a conflict.
+	cursorConns, arrivedConns, conflictConns connCounts
 
-	overlap    time.Time // until then live batches may come that a replay has overtaken
-	rebased    time.Time // latest clear
-	answered   bool      // the replay endpoint has sent a batch of the registered topic
-	otherTopic string    // describes another topic that it sent during this connection
-	oversized  remark
+	overlap     time.Time // until this time, live batches may still arrive that a replay has already applied
+	rebased     time.Time // time of the latest rebase
+	sawOwnTopic bool      // the replay endpoint has sent a batch with the registered topic
+	otherTopic  string    // warning about another topic that the replay endpoint sent during this connection
+	oversized   remark    // warning about the latest batch above Config.MaxMessage
 
-	heard                 time.Time // latest sign of life: a live batch, or a replay or probe that ended
-	probeWait, probeDelay time.Duration
-	checkWait             time.Duration
-	checkAt               time.Time // zero = not scheduled
+	lastActivity          time.Time     // latest live batch, finished replay or probe; probeDelay counts from here
+	probeWait, probeDelay time.Duration // probe backoff without and with jitter; probeWait 0 = not scheduled
+	checkWait             time.Duration // backoff of the checks of a failed replay endpoint
+	checkAt               time.Time     // time of the next check; zero = not scheduled
 }
 
 func newStream(s *source, rank int64) *stream {
@@ -43,10 +44,10 @@ func newStream(s *source, rank int64) *stream {
 	return &stream{src: s, rank: rank, held: backlog{shared: &s.loop.buffers, maxItems: cfg.BufferBatches, maxBytes: cfg.BufferBytes}}
 }
 
-// feeds says whether the stream carries a slot's batches.
+// feeds reports whether the stream carries a slot's batches.
 func (st *stream) feeds(sl *slot) bool { return st.rank < 0 || st.rank == int64(sl.rank) }
 
-// used says whether any slot of the stream may hold something.
+// used reports whether any slot of the stream may hold blocks.
 func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.used }) }
 
 func (st *stream) facts() sequence.Facts {
@@ -54,7 +55,7 @@ func (st *stream) facts() sequence.Facts {
 	f := sequence.Facts{
 		Endpoint: s.replayEndpoint(st.rank) != "", Attempts: cfg.ReplayAttempts, Keep: cfg.OnLoss == KeepOnLoss,
 		Hurried: s.loop.tl.Now().Sub(st.rebased) < cfg.RestartBackoff,
-		Pushed:  s.bound != nil, Opened: s.links().connects > st.cursorLinks.connects, Replaced: s.replaced(st.cursorLinks),
+		Pushed:  s.bound != nil, Opened: s.connCounts().connects > st.cursorConns.connects, Replaced: s.replaced(st.cursorConns),
 	}
 	if st.held.len() > 0 {
 		f.Held, f.Overflowed = sequence.Mark{Set: true, Seq: st.held.front().seq}, st.held.front().afterDrop
@@ -62,7 +63,7 @@ func (st *stream) facts() sequence.Facts {
 	return f
 }
 
-// do carries out a step, except for its Fate.
+// do carries out a step. The caller handles step.Fate.
 func (st *stream) do(step sequence.Step) {
 	s, r := st.src, st.rep
 	if step == (sequence.Step{Fate: step.Fate}) {
@@ -85,8 +86,8 @@ func (st *stream) do(step sequence.Step) {
 		st.depth.ended(st.Cursor.Seq)
 		st.disprove("")
 		s.noteResumed()
-		st.heard, st.cursorLinks = s.loop.tl.Now(), r.links
-		st.overlap = st.heard.Add(3 * s.loop.cfg.ReplayTimeout)
+		st.lastActivity, st.cursorConns = s.loop.tl.Now(), r.connCounts
+		st.overlap = st.lastActivity.Add(3 * s.loop.cfg.ReplayTimeout)
 	}
 	if step.Why != "" {
 		st.rebase(step)
@@ -95,6 +96,7 @@ func (st *stream) do(step sequence.Step) {
 	}
 }
 
+// stop handles the end of the subscription's connection.
 func (st *stream) stop() {
 	st.do(st.OnDisconnect(st.used()))
 	st.held.clear()
@@ -110,14 +112,14 @@ func (st *stream) onConnect() {
 	st.settle()
 }
 
-// join lets the stream go on, unless its handover or its slots make it wait.
+// join starts the stream, or makes it wait if its handover or one of its slots requires that.
 func (st *stream) join() {
 	h, outcome := &st.src.hand, transfer.SpliceProve
 	if h.phase.Compares() && !st.heldBySlot() {
 		outcome = st.splice()
 	}
 	proved, waits := outcome == transfer.SpliceContinue, h.phase.Buffers() || outcome == transfer.SpliceWait
-	if h.phase.Successor() && h.Loss.Silent && (proved || !h.Position.Set) { // a proof is worth another try
+	if h.phase.Successor() && h.Loss.Silent && (proved || !h.Position.Set) { // if a replay must prove the run, try the endpoint again
 		st.Endpoint = sequence.Silent
 	}
 	if !waits && !proved {
@@ -136,15 +138,15 @@ func (st *stream) join() {
 // onLive handles a batch from the subscription. b is its content if already decoded.
 func (st *stream) onLive(seq uint64, payload []byte, b *engine.Batch) {
 	s := st.src
-	st.heard, st.probeWait = s.lastMsg, 0
+	st.lastActivity, st.probeWait = s.lastMsg, 0
 	st.forgetOldRun()
 	back := st.Arrive(seq)
-	st.arrivedLinks = s.links()
+	st.arrivedConns = s.connCounts()
 	switch {
 	case st.Phase == sequence.Probing:
 		st.do(st.Become(sequence.Dismissed))
 	case st.Phase != sequence.Conflicted:
-	case s.links() == st.conflictLinks:
+	case s.connCounts() == st.conflictConns:
 		s.n.Conflicts++
 		return
 	default: // a publisher came or went
@@ -155,28 +157,28 @@ func (st *stream) onLive(seq uint64, payload []byte, b *engine.Batch) {
 		if st.handle(seq, back, payload, b) {
 			return
 		}
-		back = false // judged: it is where the stream goes on
+		back = false // the step has handled the lower sequence, and the stream resumes at this batch
 	}
 	if back && s.bound == nil {
-		// What waits is of a run that is over. A replay may already show the one after it, and
-		// would be taken for the beginning of what waits.
+		// The buffered batches belong to an engine run that has ended. A replay may already return the new run,
+		// and would be mistaken for the history of those batches.
 		st.held.clear()
 	}
-	s.n.Overflow += uint64(st.held.push(raw{seq: seq, back: back, payload: bytes.Clone(payload)}))
+	s.n.Overflow += uint64(st.held.push(bufferedBatch{seq: seq, back: back, payload: bytes.Clone(payload)}))
 	st.do(st.Merge(st.facts()))
 	st.settle()
 }
 
-// forgetOldRun drops what engines that push had said before one connection went and one
-// came: a replay since then speaks of the run that there is now.
+// forgetOldRun drops a pushing source's buffered batches if a publisher may have been replaced since they
+// arrived. A replay would describe the new engine run, and must not be merged with them.
 func (st *stream) forgetOldRun() {
-	if st.src.replaced(st.arrivedLinks) && st.Arrived.Set {
+	if st.src.replaced(st.arrivedConns) && st.Arrived.Set {
 		st.held.clear()
 		st.Arrived.Set = false
 	}
 }
 
-// settle processes the buffered batches as far as the phase allows. Every entry from outside ends with it.
+// settle processes the buffered batches as far as the phase allows. Every event handler calls it last.
 func (st *stream) settle() {
 	st.forgetOldRun()
 	for st.Phase.Current() && st.held.len() > 0 {
@@ -191,11 +193,11 @@ func (st *stream) settle() {
 	}
 }
 
-// handle judges one live batch and processes it. It returns false if the batch has to
-// be judged again, in another phase.
+// handle checks the sequence of one live batch, and applies or drops the batch. It returns false if the caller
+// must buffer the batch and retry it after the phase has changed.
 func (st *stream) handle(seq uint64, back bool, payload []byte, b *engine.Batch) bool {
 	s, digest := st.src, xxh3.Hash(payload)
-	if !back && st.Continues(seq) && !s.replaced(st.cursorLinks) {
+	if !back && st.Continues(seq) && !s.replaced(st.cursorConns) {
 		st.process(seq, digest, payload, b, false)
 		return true
 	}
@@ -214,7 +216,7 @@ func (st *stream) handle(seq uint64, back bool, payload []byte, b *engine.Batch)
 		s.n.Duplicates++
 	case step.Event == sequence.Collided:
 		s.n.Conflicts++
-		st.conflictLinks = s.links()
+		st.conflictConns = s.connCounts()
 		s.fail("two publishers send as rank %d on %s; give each its own topic", st.rank, s.spec.Endpoint)
 	default:
 		return false
@@ -222,12 +224,12 @@ func (st *stream) handle(seq uint64, back bool, payload []byte, b *engine.Batch)
 	return true
 }
 
-// process applies a batch that is next in line, or the first.
+// process decodes and delivers the stream's first batch, or the one that follows its cursor.
 func (st *stream) process(seq, digest uint64, payload []byte, b *engine.Batch, fromReplay bool) {
 	s := st.src
 	if b == nil {
 		var err error
-		if b, err = s.loop.decode(payload, s.only(st.rank)); err != nil {
+		if b, err = s.loop.decode(payload, s.knownSlot(st.rank)); err != nil {
 			step := st.OnUnreadable(st.facts(), seq, !fromReplay)
 			if !step.Ask {
 				s.n.Undecodable++
@@ -244,7 +246,7 @@ func (st *stream) process(seq, digest uint64, payload []byte, b *engine.Batch, f
 	switch {
 	case ok:
 		if sl = s.slot(rank); sl == nil && len(b.Events) > 0 {
-			sl = s.slotOf(rank)
+			sl = s.slotOrDiscover(rank)
 		}
 	case len(b.Events) > 0 || b.LostRemovals > 0:
 		s.n.NoRank++
@@ -261,13 +263,13 @@ func (st *stream) process(seq, digest uint64, payload []byte, b *engine.Batch, f
 	}
 }
 
-// advance moves the cursor.
+// advance moves the cursor to a batch, and checks that batch against the proofs of unproved slots.
 func (st *stream) advance(seq, digest uint64) {
 	st.Advance(seq, digest)
 	st.seen.add(seq, digest)
-	st.cursorLinks = st.src.links()
+	st.cursorConns = st.src.connCounts()
 	if st.Phase.Replays() || st.Phase == sequence.Probing {
-		st.cursorLinks = st.rep.links
+		st.cursorConns = st.rep.connCounts
 	}
 	st.verify(seq, digest)
 }

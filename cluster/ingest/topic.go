@@ -9,8 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// acceptsTopic applies the filter of live messages: a prefix where this node connects, the
-// whole topic where engines push.
+// acceptsTopic applies the topic filter of live messages: a prefix match if this node dials the engine, and an
+// exact match if engines push.
 func (s *source) acceptsTopic(topic []byte) bool {
 	if s.spec.Topic != "" && s.bindsHere() {
 		return string(topic) == s.spec.Topic
@@ -22,23 +22,24 @@ func (s *source) topicProblem(endpoint string, topic []byte) string {
 	return fmt.Sprintf("%s sends topic %.200q, but %q is registered; correct the registration, or unregister the worker if another engine has its address", endpoint, topic, s.spec.Topic)
 }
 
-// onOtherTopic ends a replay that another engine answered.
+// onOtherTopic ends a replay whose response has another engine's topic.
 func (st *stream) onOtherTopic(topic []byte) {
 	s := st.src
 	s.n.OtherTopic++
-	st.do(st.OnOtherTopic(st.facts(), st.answered))
-	st.answered, st.otherTopic = false, s.topicProblem(s.replayEndpoint(st.rank), topic)
+	st.do(st.OnOtherTopic(st.facts(), st.sawOwnTopic))
+	st.sawOwnTopic, st.otherTopic = false, s.topicProblem(s.replayEndpoint(st.rank), topic)
 	s.fail("%s", st.otherTopic)
 }
 
-// topicCheckAfter is how long a new connection may be silent before its topic is doubted.
+// topicCheckAfter is how long a new connection may be silent before its topic is checked.
 const topicCheckAfter = 2 * time.Second
 
-// topicCheck tells a wrong topic from an idle engine. The publisher filters messages, so it
-// takes a second subscription, to all topics. That one ends with the first message of any topic.
+// topicCheck distinguishes a wrong topic from an idle engine. The publisher filters messages by topic, so the
+// check needs a second subscription, to all topics. The first message of any topic ends the check. Only the
+// loop goroutine uses it.
 type topicCheck struct {
-	sock    transport.Socket
-	problem string
+	sock    transport.Socket // the second subscription; nil = no check is running
+	problem string           // the resulting warning; "" = none
 }
 
 func (c *topicCheck) reset() {
@@ -48,12 +49,12 @@ func (c *topicCheck) reset() {
 	*c = topicCheck{}
 }
 
-// topicSilent reports a subscription to a topic that has brought nothing since it connected.
+// topicSilent reports whether the source has a topic filter and has received nothing since it connected.
 func (s *source) topicSilent() bool {
 	return s.spec.Topic != "" && s.sock != nil && s.connected && s.lastMsg.Before(s.lastConn)
 }
 
-// topicCheckDue reports that tickTopic has yet to begin a check.
+// topicCheckDue reports whether tickTopic has yet to begin a check.
 func (s *source) topicCheckDue() bool { return s.topicSilent() && s.topicCheck == topicCheck{} }
 
 func (s *source) tickTopic(now time.Time) {

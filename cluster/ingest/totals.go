@@ -10,25 +10,25 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// totals accumulates the counters of every source and rank this node has ingested. Sources
-// add their growth, so the sums do not fall when a worker is unregistered or reassigned.
+// totals accumulates the counters of every source and rank that this node has ingested. Sources add their
+// increments, so the sums do not fall when a worker is unregistered or reassigned. The mutex guards both fields.
 type totals struct {
 	sync.Mutex
 	sources SourceCounters
 	ranks   RankCounters
 }
 
-// rankHistory is what a slot remembers between two calls of account.
+// rankHistory is a slot's record of counters and losses across incarnations. Only the loop goroutine uses it.
 type rankHistory struct {
-	accounted         RankCounters
-	clearedAt, shedAt time.Time
-	// discarded: an incarnation ended unproved, and its successor has not yet shown whether
-	// the stream still brings everything that the engine holds.
+	accounted         RankCounters // the part of slot.n that is already in Manager.totals
+	clearedAt, shedAt time.Time    // when a loss last cleared the slot, and when a memory limit last dropped blocks
+	// discarded is true if blocks or queued batches were discarded, and the next incarnation has not yet shown
+	// whether the stream can still deliver everything that the engine holds.
 	discarded   bool
-	discardedAt time.Time
+	discardedAt time.Time // time of the latest noteDiscard
 }
 
-// noteDiscard counts a clear that may or may not have cost blocks; see countUnrecovered.
+// noteDiscard counts a clear that a replay may still recover from; see countUnrecovered.
 func (sl *slot) noteDiscard(cause sequence.Cause) {
 	sl.n.Clears[cause]++
 	sl.history.discarded, sl.history.discardedAt = true, sl.src.loop.tl.Now()
@@ -38,7 +38,7 @@ func (sl *slot) noteDiscard(cause sequence.Cause) {
 // that a discarded incarnation was no loss, and that batch may never come.
 func (sl *slot) lastCleared() time.Time {
 	h, st := &sl.history, sl.stream()
-	unrecoverable := !sl.canBeFilled() || st != nil && (st.Endpoint == sequence.Silent || st.Endpoint == sequence.Failed)
+	unrecoverable := !sl.hasReplayEndpoint() || st != nil && (st.Endpoint == sequence.Silent || st.Endpoint == sequence.Failed)
 	if h.discarded && unrecoverable && (st == nil || !st.Cursor.Set || st.Missed()) && h.discardedAt.After(h.clearedAt) {
 		return h.discardedAt
 	}
@@ -52,8 +52,8 @@ func (m *Manager) Totals() (SourceCounters, RankCounters) {
 	return m.totals.sources, m.totals.ranks
 }
 
-// account adds the source's growth since the last call to the totals. It must run before
-// the source or one of its slots is discarded.
+// account adds the source's counter increments since the last call to the totals. It must run before the
+// source or one of its slots is discarded.
 func (s *source) account() {
 	t, now := &s.loop.m.totals, s.loop.tl.Now()
 	t.Lock()
@@ -107,7 +107,7 @@ func (s *source) continueCounters(closed *source) {
 	}
 }
 
-// loss returns what the successor in a handover needs to go on reporting cleared ranks.
+// loss returns the state that the successor in a handover needs to keep reporting cleared ranks.
 func (s *source) loss() (l state.Loss) {
 	s.account()
 	now := s.loop.tl.Now()
@@ -119,7 +119,7 @@ func (s *source) loss() (l state.Loss) {
 			}
 			l.Cleared |= state.RankBit(rank)
 		}
-		// With a cursor the successor inherits, and would take that for missed batches.
+		// With a cursor, the successor inherits the slot, which it would mistake for missed batches.
 		if h.discarded && !sl.used && !s.streams[0].Cursor.Set {
 			l.Discarded |= state.RankBit(rank)
 			l.Age = cmp.Or(l.Age, now.Sub(h.discardedAt))
@@ -128,7 +128,7 @@ func (s *source) loss() (l state.Loss) {
 	return l
 }
 
-// continueLoss takes over the outgoing node's report. Losses that it counted are not counted again.
+// continueLoss restores the outgoing node's result of loss. Losses that it counted are not counted again.
 func (s *source) continueLoss(l state.Loss) {
 	at := s.loop.tl.Now().Add(-l.Age)
 	for rank, sl := range s.slots {

@@ -7,47 +7,50 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 )
 
-// turns bounds the memory of replays that ask for all that an engine has kept, as a start
-// over many engines does. An engine sends its whole buffer at once and silently drops what
-// is not taken, so answers must fit the read-ahead budget of the sockets. That limits how
-// many of them are under way: as many as fit by the size of the largest lately. Replays that
-// bring what was missed since a cursor never wait.
+// turns is a loop's admission queue for full replays, which request an engine's whole buffer. A node that starts
+// with many engines makes many such requests. An engine sends its buffer at once and silently drops the replies
+// that are not read in time, so all responses must fit into the sockets' read-ahead budget. The number of
+// concurrent full replays is therefore turnBytes divided by the largest recent response.
+//
+// Replays of a gap after the cursor never wait. Only the loop goroutine uses turns.
 type turns struct {
-	running int
-	size    int64     // of one answer
-	waiting []*replay // in order; some have been abandoned since
+	running int       // replays that have a turn
+	size    int64     // estimated bytes per response: a decaying maximum
+	waiting []*replay // next one first; may contain abandoned replays
 }
 
-// maxTurn is the longest turn: an answer that never ends must not hold up the others.
+// maxTurn limits the duration of a turn, so that an endless response cannot block the other replays.
 const maxTurn = 15 * time.Second
 
 const (
-	// turnBytes is what all answers of a loop may take together.
+	// turnBytes is the memory budget for all concurrent full replays of a loop.
 	turnBytes = 256 << 20
-	// firstSize is taken for the size of an answer before any has come: 10,000 batches, as
-	// many as vLLM keeps, of 3 KiB.
-	firstSize = 32 << 20
-	// maxTurns is for answers that are small: the next may be large.
+	// initialResponseSize is the assumed size of a response until one is measured: vLLM's 10,000 buffered
+	// batches, of 3 KiB each.
+	initialResponseSize = 32 << 20
+	// maxTurns limits concurrency while responses are small, because the next one may be large.
 	minTurns, maxTurns = 4, 128
 )
 
+// turn is a replay's state in the admission queue.
 type turn uint8
 
 const (
 	noTurn    turn = iota
-	needsTurn      // not connected yet
+	needsTurn      // a full replay that is not connected yet
 	waitsForTurn
 	hasTurn
 )
 
-func (t *turns) most() int {
+// limit returns how many full replays may run concurrently.
+func (t *turns) limit() int {
 	return int(min(max(turnBytes/max(t.size, 1), minTurns), maxTurns))
 }
 
-// wait has the replay asked for when it is its turn, which may be now.
+// wait queues a replay. Its request is sent when it gets a turn, which may be immediately.
 func (t *turns) wait(r *replay) {
 	r.turn = waitsForTurn
-	if r.st.Phase == sequence.Joining && r.st.Cursor.Set { // the rest of an answer: often only what was published meanwhile
+	if r.st.Phase == sequence.Joining && r.st.Cursor.Set { // it continues an earlier response, and is usually short
 		t.waiting = slices.Insert(t.waiting, 0, r)
 	} else {
 		t.waiting = append(t.waiting, r)
@@ -55,8 +58,8 @@ func (t *turns) wait(r *replay) {
 	t.next()
 }
 
-// over ends the turn of a replay, or its waiting.
-func (t *turns) over(r *replay) {
+// release ends a replay's turn, or removes it from the queue.
+func (t *turns) release(r *replay) {
 	had := r.turn == hasTurn
 	r.turn = noTurn
 	if had {
@@ -69,7 +72,7 @@ func (t *turns) over(r *replay) {
 }
 
 func (t *turns) next() {
-	for len(t.waiting) > 0 && t.running < t.most() {
+	for len(t.waiting) > 0 && t.running < t.limit() {
 		r := t.waiting[0]
 		t.waiting[0] = nil
 		t.waiting = t.waiting[1:]
@@ -78,6 +81,6 @@ func (t *turns) next() {
 		}
 		t.running++
 		r.turn = hasTurn
-		r.ask()
+		r.sendRequest()
 	}
 }

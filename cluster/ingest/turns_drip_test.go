@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// TestSlowRepliesEndTheirTurn has engines whose answers to a join go on and on, a batch every
-// half second. They hold nobody up for longer than a turn may last.
+// Some engines respond to their initial replay endlessly, with one batch every half second. They must not delay
+// other replays by more than maxTurn.
 func TestSlowRepliesEndTheirTurn(t *testing.T) {
 	run(t, nil, func(w *world) {
 		for i := range 8 {

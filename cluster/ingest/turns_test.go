@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// At the start of a node over many engines only a few send their buffers at the same time.
-// Those that wait are not given up, and who was missed for a moment waits for nobody.
-func TestWholeBuffersComeInTurns(t *testing.T) {
+// When a node starts with many engines, only a few full replays run at a time. The waiting ones do not time out,
+// and a replay from a cursor does not wait.
+func TestFullReplaysAreLimited(t *testing.T) {
 	run(t, nil, func(w *world) {
 		known := w.engine("known", true)
 		w.register("known", known)
@@ -17,7 +17,7 @@ func TestWholeBuffersComeInTurns(t *testing.T) {
 
 		const engines = 40
 		all := make([]*mockEngine, engines)
-		asked := func() (n int) {
+		requested := func() (n int) {
 			for _, e := range all {
 				if len(e.requests) > 0 {
 					n++
@@ -27,13 +27,13 @@ func TestWholeBuffersComeInTurns(t *testing.T) {
 		}
 		for i := range all {
 			all[i] = w.engine(fmt.Sprint("e", i), true)
-			all[i].noMarker, all[i].unread = true, true // a long answer; once it is read, a second request gets the end marker
+			all[i].noMarker, all[i].unread = true, true // a long response; once it is read, a second request gets the end marker
 			all[i].record(batch(store("", fmt.Sprintf("%c", 'A'+i))))
 			w.register(fmt.Sprint("w", i), all[i])
 		}
 		w.settle()
-		if n := asked(); n < minTurns || n > 2*turnBytes/firstSize {
-			t.Errorf("%d engines were asked at once, want about %d", n, turnBytes/firstSize)
+		if n := requested(); n < minTurns || n > 2*turnBytes/initialResponseSize {
+			t.Errorf("%d engines were asked at once, want about %d", n, turnBytes/initialResponseSize)
 		}
 
 		before := len(known.requests)
@@ -50,7 +50,7 @@ func TestWholeBuffersComeInTurns(t *testing.T) {
 			e.unread, e.noMarker = false, false
 		}
 		w.wait(time.Minute)
-		equal(t, "engines asked", asked(), engines)
+		equal(t, "engines asked", requested(), engines)
 		for i := range all {
 			equal(t, fmt.Sprintf("score of engine %d", i), w.score(fmt.Sprintf("%c", 'A'+i), fmt.Sprint("w", i)), 1)
 			for why, n := range w.source(fmt.Sprint("w", i)).Counters.ReplayFailed {
@@ -62,7 +62,7 @@ func TestWholeBuffersComeInTurns(t *testing.T) {
 	})
 }
 
-// Engines that do not answer do not use up the turns of those that do.
+// Engines that do not respond do not use up the turns of those that do.
 func TestSilentEnginesHaveNoTurn(t *testing.T) {
 	for name, c := range map[string]struct {
 		engines int
@@ -89,26 +89,26 @@ func TestSilentEnginesHaveNoTurn(t *testing.T) {
 	}
 }
 
-// As many answers are under way as fit, by the largest of the latest.
-func TestTurnsFollowTheSizeOfAnswers(t *testing.T) {
-	ts := turns{size: firstSize}
+// The limit of concurrent full replays follows the size of the largest recent response.
+func TestTurnsFollowTheResponseSize(t *testing.T) {
+	ts := turns{size: initialResponseSize}
 	end := func(bytes int64) {
 		ts.running++
-		ts.over(&replay{turn: hasTurn, bytes: bytes})
+		ts.release(&replay{turn: hasTurn, bytes: bytes})
 	}
 	for range 100 {
 		end(1000)
 	}
-	equal(t, "turns after small answers", ts.most(), maxTurns)
+	equal(t, "turns after small answers", ts.limit(), maxTurns)
 	end(turnBytes / 10)
-	equal(t, "turns after a large one", ts.most(), 10)
+	equal(t, "turns after a large one", ts.limit(), 10)
 	end(1000)
-	equal(t, "turns after a small one more", ts.most(), 11)
+	equal(t, "turns after a small one more", ts.limit(), 11)
 	end(10 * turnBytes)
-	equal(t, "turns after one beyond all bounds", ts.most(), minTurns)
+	equal(t, "turns after one beyond all bounds", ts.limit(), minTurns)
 }
 
-// Checks of silent endpoints take no turns, or enough of them would keep all turns for ever.
+// Checks of silent endpoints need no turn. Otherwise, enough of them would occupy all turns forever.
 func TestChecksDoNotDelayJoins(t *testing.T) {
 	runWith(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter, c.ProbeMax = time.Second, time.Second }}, func(w *world) {
 		for i := range 100 {

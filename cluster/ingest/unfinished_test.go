@@ -64,11 +64,11 @@ func TestReplayRespectsMaxMessage(t *testing.T) {
 		net = memory.New(memory.Config{})
 		c.MaxMessage, d.Network = 1000, net
 	}}, func(w *world) {
-		e, long := w.twin(net), strings.Repeat("z", 200)
+		e, long := w.fakeEngine(net), strings.Repeat("z", 200)
 		e.publish(batch(store("", "ab")))
 		e.publish(batch(store("", long)))
 		e.publish(batch(store("", "xy")))
-		w.registerTwin()
+		w.registerFakeEngine()
 		for i := range 10 {
 			w.wait(time.Minute)
 			e.publish(batch(store("", letters(26)[10+i:11+i])))

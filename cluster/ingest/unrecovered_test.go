@@ -21,12 +21,12 @@ func TestFailoverThatClearsAWorkerIsALoss(t *testing.T) {
 		replay        bool
 		first, losses uint64
 	}{{false, 70, 1}, {true, 70, 1}, {true, 0, 0}} {
-		runAssigned(t, nil, func(w *world, a *assigned) {
+		runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 			e := w.engine("e1", c.replay)
 			e.next = c.first
 			e.record(batch(store("", "abc")))
-			w.elsewhere(e, "abc")
-			a.give(true)
+			w.ingestedElsewhere(e, "abc")
+			a.assign(true)
 			w.wait(time.Second)
 			e.publish(batch(store("", "xy")))
 			wantLosses(w, c.losses)
@@ -54,7 +54,7 @@ func TestReconnectionWithoutReplayIsALoss(t *testing.T) {
 func TestReassignmentToTheSameNodeIsALoss(t *testing.T) {
 	runHandover(t, func(w *world, h *handoverLog, e *mockEngine) {
 		w.settle()
-		h.give(true)
+		h.assign(true)
 		w.wait(time.Second)
 		e.publish(batch(store("", "xy")))
 		wantLosses(w, 1)
@@ -96,7 +96,7 @@ func TestLossOfAnIdleWorkerIsReportedAfterAHandover(t *testing.T) {
 	for _, c := range []struct{ next, losses uint64 }{{1, 1}, {0, 0}} {
 		runHandover(t, func(w *world, h *handoverLog, e *mockEngine) {
 			w.settle()
-			h.give(true)
+			h.assign(true)
 			w.wait(time.Second)
 			cleared := w.source("w1").Ranks[0].LastCleared
 			w.wait(time.Minute)

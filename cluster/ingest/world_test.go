@@ -24,8 +24,8 @@ import (
 
 const testBlock = 4 // tokens per block in these tests
 
-// world is a node's surroundings: a catalog behind a log with a delay, a reference
-// index, scripted engines. Everything runs in a synctest bubble.
+// world is the environment of a Manager under test: a catalog behind a delayed Log, a reference index and
+// scripted engines. It runs in a synctest bubble.
 type world struct {
 	t     *testing.T
 	net   *scriptNet
@@ -33,25 +33,25 @@ type world struct {
 	index *reference.Index
 	model string
 
+	// mu guards the fields below. Tests also use them without it while everything else is idle; see wait.
 	mu      sync.Mutex
 	catalog *catalog.Catalog
-	at      uint64
-	delay   time.Duration // of every command
-	refuse  error         // every command fails with it
-	// refuseRank fails the new lives of some ranks.
-	refuseRank func(rank uint32) error
-	away       bool // the sources are read elsewhere
-	lives      int  // NewLife commands that changed something
-	asked      int  // NewLife commands
-	purged     []catalog.Retired
-	filled     []uint64 // lives that were said to be whole
-	faults     []string
+	at      uint64        // index of the latest command
+	delay   time.Duration // latency of every command
+	refuse  error         // if set, every command fails with it
+	// refuseRank, if set, can fail the NewLife commands of single ranks.
+	refuseRank      func(rank uint32) error
+	away            bool              // the sources are assigned to another node
+	renewals        int               // NewLife commands that began an incarnation
+	renewalRequests int               // NewLife commands that reached the log, including refused ranks
+	purged          []catalog.Retired // committed Purged commands
+	caughtUp        []uint64          // incarnations of the committed Filled commands
+	faults          []string          // invalid frames, reported when the test ends
 }
 
 type option func(*Config, *Deps)
 
-// run runs a test in a bubble with a world: with the translator of this package's
-// tests, which shares nothing with the real one, and with the real one.
+// run runs a test twice, each time in a new world: with plainTranslator and with the real translator.
 func run(t *testing.T, opts []option, test func(w *world)) {
 	t.Helper()
 	t.Run("plain", func(t *testing.T) {
@@ -95,7 +95,7 @@ func runWith(t *testing.T, opts []option, test func(w *world)) {
 		for _, f := range w.faults {
 			t.Errorf("the index refused a frame: %s", f)
 		}
-		time.Sleep(time.Minute) // timers and commands under way end
+		time.Sleep(time.Minute) // let pending timers and commands finish
 	})
 }
 
@@ -109,7 +109,7 @@ func (w *world) command(what func(index uint64) error, done func(error)) {
 	}()
 }
 
-// commit applies a command to the catalog and hands the view out.
+// commit applies a command to the catalog and passes the new view to the manager.
 func (w *world) commit(what func(index uint64) error) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -122,7 +122,7 @@ func (w *world) commit(what func(index uint64) error) error {
 	return err
 }
 
-// view is what this node is to read. The caller holds the lock.
+// view returns the catalog with only the sources that are assigned to this node. The caller holds w.mu.
 func (w *world) view() *catalog.View {
 	return w.catalog.View().WithSources(func(catalog.Source) bool { return !w.away })
 }
@@ -131,31 +131,31 @@ func (w *world) locals(path string) []uint64 {
 	return blockhash.AppendTokens(nil, tokens(path), testBlock, blockhash.Seed)
 }
 
-// partition is where the chain of a path lies.
+// partition returns the partition of a path's chain.
 func (w *world) partition(path string) indexer.PartitionID {
 	return indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(1, w.locals(path)[0], 0))
 }
 
-func (w *world) NewLife(instance string, rank uint32, life, _ uint64, done func(error)) {
+func (w *world) NewLife(instance string, rank uint32, incarnation, _ uint64, done func(error)) {
 	w.command(func(at uint64) error {
-		w.asked++
+		w.renewalRequests++
 		if w.refuseRank != nil {
 			if err := w.refuseRank(rank); err != nil {
 				return err
 			}
 		}
-		r, err := w.catalog.NewLife(at, instance, rank, life)
+		r, err := w.catalog.NewLife(at, instance, rank, incarnation)
 		if r.Life != 0 {
-			w.lives++
+			w.renewals++
 		}
 		return err
 	}, done)
 }
 
-func (w *world) Filled(instance string, rank uint32, life, _ uint64, done func(error)) {
+func (w *world) Filled(instance string, rank uint32, incarnation, _ uint64, done func(error)) {
 	w.command(func(at uint64) error {
-		w.filled = append(w.filled, life)
-		return w.catalog.Filled(at, instance, rank, life)
+		w.caughtUp = append(w.caughtUp, incarnation)
+		return w.catalog.Filled(at, instance, rank, incarnation)
 	}, done)
 }
 
@@ -174,7 +174,7 @@ func (w *world) Purged(r catalog.Retired, done func(error)) {
 	}, done)
 }
 
-// engine makes an engine that listens on an endpoint of its own.
+// engine returns an engine that listens on its own endpoint.
 func (w *world) engine(name string, replay bool) *mockEngine {
 	e := &mockEngine{net: w.net, endpoint: "tcp://" + name + ":5557"}
 	if replay {
@@ -221,20 +221,19 @@ func (w *world) unregister(instance string, rank *uint32) {
 	synctest.Wait()
 }
 
-// settle lets everything under way happen: log commands and short time-outs.
-// takeTurn passes through a lock: what was done under it before is seen after.
-func takeTurn(mu sync.Locker) {
+// syncWith locks and unlocks mu, which orders the caller after earlier holders for the race detector.
+func syncWith(mu sync.Locker) {
 	mu.Lock()
 	defer mu.Unlock()
 }
 
+// settle waits long enough for pending log commands and short timeouts.
 func (w *world) settle() { w.wait(time.Second) }
 
 func (w *world) wait(d time.Duration) {
-	// The race detector sees by these locks that the test, which has stopped, and
-	// whatever runs while it sleeps take turns.
-	takeTurn(&w.net.mu)
-	takeTurn(&w.mu)
+	// These locks show the race detector that the test's writes precede the goroutines that run while it sleeps.
+	syncWith(&w.net.mu)
+	syncWith(&w.mu)
 	time.Sleep(d)
 	synctest.Wait()
 }
@@ -271,7 +270,7 @@ func (w *world) scoresIn(v *catalog.View, tokens []uint32, lora, salt string) ma
 	return out
 }
 
-// tier returns how far the tier walk of rank 0 of w1 gets when it ends in tier t.
+// tier returns the score of w1 for a path, counting all tiers down to t.
 func (w *world) tier(path string, t indexer.Tier) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -297,7 +296,7 @@ func (w *world) tier(path string, t indexer.Tier) int {
 	return 0
 }
 
-// score is the device score of a path for rank 0 of instance w1, or of the holder given.
+// score returns the device score of a path. holder may give an instance (default "w1") and a rank (default 0).
 func (w *world) score(path string, holder ...any) int {
 	h := catalog.Holder{Instance: "w1"}
 	for _, x := range holder {
@@ -312,7 +311,7 @@ func (w *world) score(path string, holder ...any) int {
 	return w.scores(tokens(path), "", "")[h]
 }
 
-// want checks scores: pairs of a path and its score for rank 0 of w1.
+// want checks the scores of rank 0 of w1. Its arguments are pairs of a path and the expected score.
 func (w *world) want(pairs ...any) {
 	w.t.Helper()
 	for i := 0; i < len(pairs); i += 2 {
@@ -322,7 +321,7 @@ func (w *world) want(pairs ...any) {
 	}
 }
 
-// rank returns the status of a rank, as fresh as the test wants it.
+// rank returns the last published status of a rank, without waiting.
 func (w *world) rank(instance string, rank uint32) RankStatus {
 	w.t.Helper()
 	r, _, err := w.m.RankStatus(instance, rank)
@@ -332,7 +331,7 @@ func (w *world) rank(instance string, rank uint32) RankStatus {
 	return r
 }
 
-// source returns the status of an instance's only source.
+// source waits for a second, and returns the status of an instance's only source.
 func (w *world) source(instance string) *SourceStatus {
 	w.t.Helper()
 	w.wait(time.Second)
@@ -345,7 +344,7 @@ func (w *world) source(instance string) *SourceStatus {
 	return nil
 }
 
-func (w *world) life(instance string, rank uint32) uint64 {
+func (w *world) incarnation(instance string, rank uint32) uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	worker, _ := w.catalog.View().Worker(instance)
@@ -357,7 +356,7 @@ func (w *world) life(instance string, rank uint32) uint64 {
 	return 0
 }
 
-// A path is a prompt, one letter for each block: "abc" has three. tokens spells it out.
+// tokens returns the tokens of a path. A path is a prompt with one letter per block, so "abc" has three blocks.
 func tokens(path string) []uint32 {
 	out := make([]uint32, 0, testBlock*len(path))
 	for _, c := range []byte(path) {
@@ -368,14 +367,14 @@ func tokens(path string) []uint32 {
 	return out
 }
 
-// hash is the engine's hash of the last block of a path: it names the whole prefix.
+// hash returns the engine hash of a path's last block. It covers the whole prefix.
 func hash(path string) uint64 {
 	h := fnv.New64a()
 	h.Write([]byte(path))
 	return h.Sum64()
 }
 
-// hashes are those of blocks below a parent path.
+// hashes returns the engine hashes of blocks below a parent path.
 func hashes(parent, blocks string) []uint64 {
 	var out []uint64
 	for i := range blocks {
@@ -384,7 +383,7 @@ func hashes(parent, blocks string) []uint64 {
 	return out
 }
 
-// store is a store event of blocks below a parent path, "" being the root.
+// store returns a store event for blocks below a parent path; "" is the root.
 func store(parent, blocks string) encode.Event {
 	return encode.Event{
 		Kind: engine.Stored, Hashes: hashes(parent, blocks), HasParent: parent != "", Parent: hash(parent),
@@ -392,7 +391,7 @@ func store(parent, blocks string) encode.Event {
 	}
 }
 
-// remove is a removal of the last blocks of some paths.
+// remove returns a removal event for the last block of each path.
 func remove(paths ...string) encode.Event {
 	ev := encode.Event{Kind: engine.Removed, Medium: "GPU", Group: -1}
 	for _, p := range paths {
@@ -405,7 +404,7 @@ func on(medium string, ev encode.Event) encode.Event { ev.Medium = medium; retur
 
 func cleared() encode.Event { return encode.Event{Kind: engine.Cleared, Group: -1} }
 
-// batch is the payload of one message for rank 0.
+// batch returns the payload of one message for rank 0.
 func batch(events ...encode.Event) []byte { return rankBatch(0, events...) }
 
 func rankBatch(rank int64, events ...encode.Event) []byte {
@@ -414,8 +413,8 @@ func rankBatch(rank int64, events ...encode.Event) []byte {
 
 var stamps atomic.Int64
 
-// stamp is the engine's clock. Unlike the bubble's it never stands still: two batches
-// of an engine always differ.
+// stamp returns an engine timestamp. It differs between calls even while the synctest clock is paused, so that
+// batches with equal events have different digests.
 func stamp() float64 {
 	return float64(time.Now().Add(time.Duration(stamps.Add(1)%1000)*time.Microsecond).UnixNano()) / 1e9
 }
@@ -427,7 +426,7 @@ func equal[T comparable](t *testing.T, what string, got, want T) {
 	}
 }
 
-func noReplayTraffic(t *testing.T, e *mockEngine, want ...uint64) {
+func wantReplayRequests(t *testing.T, e *mockEngine, want ...uint64) {
 	t.Helper()
 	if !slices.Equal(e.requests, want) {
 		t.Errorf("replays were asked from %d, want %d", e.requests, want)

@@ -9,42 +9,41 @@ import (
 	"github.com/kvcluster/kvcluster/transport/memory"
 )
 
-// twinEngine is an engine on the transport's in-memory twin, with its queues,
-// reconnections and delays.
-type twinEngine struct {
+// fakeEngine is an engine on the in-memory fake transport, which simulates queues, reconnections and delays.
+type fakeEngine struct {
 	w    *world
 	p    transport.Publisher
 	next uint64
 }
 
 const (
-	twinEndpoint = "tcp://e1:5557"
-	twinReplay   = "tcp://e1:5558"
+	fakeEndpoint = "tcp://e1:5557"
+	fakeReplay   = "tcp://e1:5558"
 )
 
-func (w *world) twin(net *memory.Network) *twinEngine {
-	p, err := net.NewPublisher(transport.PublisherConfig{Endpoint: twinEndpoint, ReplayEndpoint: twinReplay})
+func (w *world) fakeEngine(net *memory.Network) *fakeEngine {
+	p, err := net.NewPublisher(transport.PublisherConfig{Endpoint: fakeEndpoint, ReplayEndpoint: fakeReplay})
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return &twinEngine{w: w, p: p}
+	return &fakeEngine{w: w, p: p}
 }
 
-func (e *twinEngine) grow(from, n int) {
+func (e *fakeEngine) grow(from, n int) {
 	all := letters(26)
 	for i := from; i < from+n; i++ {
 		e.publish(batch(store(all[:i], all[i:i+1])))
 	}
 }
 
-func (e *twinEngine) publish(payload []byte) {
+func (e *fakeEngine) publish(payload []byte) {
 	if err := e.p.Publish("kv-events", e.next, payload); err != nil {
 		e.w.t.Fatal(err)
 	}
 	e.next++
 }
 
-func runTwin(t *testing.T, cfg memory.Config, test func(w *world, net *memory.Network)) {
+func runOnFakeNetwork(t *testing.T, cfg memory.Config, test func(w *world, net *memory.Network)) {
 	var net *memory.Network
 	run(t, []option{func(_ *Config, d *Deps) {
 		net = memory.New(cfg)
@@ -52,12 +51,12 @@ func runTwin(t *testing.T, cfg memory.Config, test func(w *world, net *memory.Ne
 	}}, func(w *world) { test(w, net) })
 }
 
-func (w *world) registerTwin() {
-	w.registerAs(catalog.Registration{Instance: "w1", Endpoint: twinEndpoint, ReplayEndpoint: twinReplay})
+func (w *world) registerFakeEngine() {
+	w.registerAs(catalog.Registration{Instance: "w1", Endpoint: fakeEndpoint, ReplayEndpoint: fakeReplay})
 	w.settle()
 }
 
-func TestTwinFaults(t *testing.T) {
+func TestFakeNetworkFaults(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		fault func(net *memory.Network)
@@ -65,44 +64,44 @@ func TestTwinFaults(t *testing.T) {
 		{"none", func(*memory.Network) {}},
 		{"lost batches", func(net *memory.Network) {
 			n := 0
-			net.SetDrop(twinEndpoint, memory.ToIndexer, func([][]byte) bool { n++; return n%3 == 0 })
+			net.SetDrop(fakeEndpoint, memory.ToIndexer, func([][]byte) bool { n++; return n%3 == 0 })
 		}},
-		{"a connection lost", func(net *memory.Network) { net.Disconnect(twinEndpoint) }},
+		{"a connection lost", func(net *memory.Network) { net.Disconnect(fakeEndpoint) }},
 		{"frozen for 10 s", func(net *memory.Network) {
-			net.Freeze(twinEndpoint)
-			time.AfterFunc(10*time.Second, func() { net.Heal(twinEndpoint) })
+			net.Freeze(fakeEndpoint)
+			time.AfterFunc(10*time.Second, func() { net.Heal(fakeEndpoint) })
 		}},
 		{"frozen for a minute", func(net *memory.Network) {
-			net.Freeze(twinEndpoint)
-			time.AfterFunc(time.Minute, func() { net.Heal(twinEndpoint) })
+			net.Freeze(fakeEndpoint)
+			time.AfterFunc(time.Minute, func() { net.Heal(fakeEndpoint) })
 		}},
 		{"other shape, no marker for 5 s", func(net *memory.Network) {
-			net.SetReplayFault(twinReplay, memory.ReplayFault{OtherShape: true, NoEnd: true})
-			time.AfterFunc(5*time.Second, func() { net.SetReplayFault(twinReplay, memory.ReplayFault{OtherShape: true}) })
-			net.Disconnect(twinEndpoint)
+			net.SetReplayFault(fakeReplay, memory.ReplayFault{OtherShape: true, NoEnd: true})
+			time.AfterFunc(5*time.Second, func() { net.SetReplayFault(fakeReplay, memory.ReplayFault{OtherShape: true}) })
+			net.Disconnect(fakeEndpoint)
 		}},
 		{"replies dropped", func(net *memory.Network) {
-			net.SetReplayFault(twinReplay, memory.ReplayFault{HighWater: 3})
-			net.Disconnect(twinEndpoint)
+			net.SetReplayFault(fakeReplay, memory.ReplayFault{HighWater: 3})
+			net.Disconnect(fakeEndpoint)
 		}},
 		{"replay cut for 5 s", func(net *memory.Network) {
-			net.Cut(twinReplay)
-			net.Disconnect(twinEndpoint)
-			time.AfterFunc(5*time.Second, func() { net.Heal(twinReplay) })
+			net.Cut(fakeReplay)
+			net.Disconnect(fakeEndpoint)
+			time.AfterFunc(5*time.Second, func() { net.Heal(fakeReplay) })
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			runTwin(t, memory.Config{SubscribeDelay: 30 * time.Millisecond}, func(w *world, net *memory.Network) {
-				e := w.twin(net)
+			runOnFakeNetwork(t, memory.Config{SubscribeDelay: 30 * time.Millisecond}, func(w *world, net *memory.Network) {
+				e := w.fakeEngine(net)
 				e.grow(0, 5)
-				w.registerTwin()
+				w.registerFakeEngine()
 				e.grow(5, 3)
 				w.settle()
 				w.want(letters(8), 8)
 				c.fault(net)
 				e.grow(8, 6)
 				e.publish(batch(remove(letters(2)), store("", "xy")))
-				net.SetDrop(twinEndpoint, memory.ToIndexer, nil)
+				net.SetDrop(fakeEndpoint, memory.ToIndexer, nil)
 				w.wait(2 * time.Minute)
 				e.publish(batch(store("xy", "z")))
 				w.settle()
@@ -110,7 +109,7 @@ func TestTwinFaults(t *testing.T) {
 				e.publish(batch(store("a", "b")))
 				w.settle()
 				w.want(letters(14), 14)
-				equal(t, "new lives", w.asked, 0)
+				equal(t, "new lives", w.renewalRequests, 0)
 				s := w.source("w1")
 				equal(t, "state", s.Ranks[0].State, Active)
 				equal(t, "batches", s.Ranks[0].Counters.Batches, e.next)
@@ -119,12 +118,11 @@ func TestTwinFaults(t *testing.T) {
 	}
 }
 
-// The first batches are missed because the subscription takes its time, and the replay
-// was asked before they existed.
-func TestTwinSlowSubscription(t *testing.T) {
-	runTwin(t, memory.Config{SubscribeDelay: 200 * time.Millisecond}, func(w *world, net *memory.Network) {
-		e := w.twin(net)
-		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: twinEndpoint, ReplayEndpoint: twinReplay})
+// The subscription takes effect late and misses the first batches. The initial replay ran before they existed.
+func TestFakeNetworkSlowSubscription(t *testing.T) {
+	runOnFakeNetwork(t, memory.Config{SubscribeDelay: 200 * time.Millisecond}, func(w *world, net *memory.Network) {
+		e := w.fakeEngine(net)
+		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: fakeEndpoint, ReplayEndpoint: fakeReplay})
 		w.wait(110 * time.Millisecond)
 		e.grow(0, 3)
 		w.wait(time.Second)
@@ -134,10 +132,10 @@ func TestTwinSlowSubscription(t *testing.T) {
 	})
 }
 
-func TestTwinRestart(t *testing.T) {
-	runTwin(t, memory.Config{}, func(w *world, net *memory.Network) {
-		e := w.twin(net)
-		w.registerTwin()
+func TestFakeNetworkRestart(t *testing.T) {
+	runOnFakeNetwork(t, memory.Config{}, func(w *world, net *memory.Network) {
+		e := w.fakeEngine(net)
+		w.registerFakeEngine()
 		e.grow(0, 9)
 		w.settle()
 		w.want(letters(9), 9)
@@ -145,19 +143,19 @@ func TestTwinRestart(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.wait(10 * time.Second)
-		e = w.twin(net)
+		e = w.fakeEngine(net)
 		e.publish(batch(store("", "xy")))
 		w.wait(5 * time.Second)
 		w.want(letters(9), 0, "xy", 2)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 		equal(t, "purged", len(w.purged), 1)
 		equal(t, "state", w.source("w1").Ranks[0].State, Active)
 	})
 }
 
-// Engines that push over the twin.
-func TestTwinPush(t *testing.T) {
-	runTwin(t, memory.Config{}, func(w *world, net *memory.Network) {
+// Engines push over the in-memory fake transport.
+func TestFakeNetworkPush(t *testing.T) {
+	runOnFakeNetwork(t, memory.Config{}, func(w *world, net *memory.Network) {
 		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: "tcp://*:5557", Topic: "kv@1@m"})
 		w.registerAs(catalog.Registration{Instance: "w2", Endpoint: "tcp://*:5557", Topic: "kv@2@m"})
 		for i, topic := range []string{"kv@1@m", "kv@2@m"} {

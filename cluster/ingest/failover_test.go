@@ -13,27 +13,27 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// assigned is a log that says which node reads a source, and since when.
-type assigned struct {
-	w      *world
-	tenure uint64
+// fakeAssignment simulates the log's assignment of all sources to this node or another one.
+type fakeAssignment struct {
+	w     *world
+	epoch uint64 // the current assignment epoch; 0 = each source's ID
 }
 
-func (a *assigned) option(c *Config, _ *Deps) {
+func (a *fakeAssignment) option(c *Config, _ *Deps) {
 	c.Tenure = func(s catalog.Source) uint64 {
-		if a.tenure == 0 {
+		if a.epoch == 0 {
 			return s.ID
 		}
-		return a.tenure
+		return a.epoch
 	}
 }
 
-// give makes the log give the sources to this node again, or take them away.
-func (a *assigned) give(here bool) {
+// assign commits a failover of all sources to this node, or to another node if here is false.
+func (a *fakeAssignment) assign(here bool) {
 	a.w.mu.Lock()
 	defer a.w.mu.Unlock()
 	a.w.at++
-	a.tenure = a.w.at
+	a.epoch = a.w.at
 	a.w.away = !here
 	for _, s := range a.w.catalog.View().Sources() {
 		a.w.catalog.TakenOver(a.w.at, s.ID)
@@ -41,25 +41,25 @@ func (a *assigned) give(here bool) {
 	a.w.m.Reconcile(a.w.view())
 }
 
-func runAssigned(t *testing.T, opts []option, test func(w *world, a *assigned)) {
-	a := &assigned{}
+func runAssigned(t *testing.T, opts []option, test func(w *world, a *fakeAssignment)) {
+	a := &fakeAssignment{}
 	run(t, append([]option{a.option}, opts...), func(w *world) {
-		a.w, a.tenure = w, 0
+		a.w, a.epoch = w, 0
 		test(w, a)
 	})
 }
 
-// elsewhere stands for another node that read the engine of w1 before: what it stored
-// is in the index of this node.
-func (w *world) elsewhere(e *mockEngine, path string) {
+// ingestedElsewhere registers w1 as if another node ingested it, and writes that node's blocks for path into the
+// index.
+func (w *world) ingestedElsewhere(e *mockEngine, path string) {
 	w.t.Helper()
 	w.mu.Lock()
 	w.away = true
 	w.mu.Unlock()
 	w.register("w1", e)
-	life := w.life("w1", 0)
+	incarnation := w.incarnation("w1", 0)
 	var b indexer.FrameBuilder
-	b.Reset(indexer.Header{Group: 1, Partition: w.partition(path), Life: life, Tenure: life, Sequence: 1})
+	b.Reset(indexer.Header{Group: 1, Partition: w.partition(path), Life: incarnation, Tenure: incarnation, Sequence: 1})
 	locals, engines := b.Store(indexer.Device, 0, 0, indexer.Parent{}, len(path))
 	copy(locals, w.locals(path))
 	copy(engines, hashes("", path))
@@ -69,38 +69,38 @@ func (w *world) elsewhere(e *mockEngine, path string) {
 	w.want(path, len(path))
 }
 
-// The engine's buffer is replayed into a new life; of the one that another node fed
-// nothing counts any more, not even what the engine still holds and does not replay.
-func TestTakeover(t *testing.T) {
-	runAssigned(t, nil, func(w *world, a *assigned) {
+// Without Deps.Takeover, a failover replays the engine's buffer into a new incarnation. No block of the old
+// incarnation counts, even if the engine still holds it.
+func TestFailoverStartsOver(t *testing.T) {
+	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 		e := w.engine("e1", true)
 		e.next = 70
 		e.record(batch(store("", "abc")))
 		e.record(batch(store("abc", "d"), store("", "xyz")))
 		e.record(batch(remove("xyz")))
-		w.elsewhere(e, "abcq")
-		life := w.life("w1", 0)
+		w.ingestedElsewhere(e, "abcq")
+		incarnation := w.incarnation("w1", 0)
 		w.delay = 5 * time.Second
-		a.give(true)
+		a.assign(true)
 		w.settle()
 		st := w.source("w1")
 		equal(t, "state", st.Ranks[0].State, Buffering)
-		noReplayTraffic(t, e) // it would have to be held back
+		wantReplayRequests(t, e) // the replay waits for the new incarnation
 		e.publish(batch(store("abcd", "e")))
 		w.wait(10 * time.Second)
 		w.want("abcde", 5, "abcq", 3, "xyz", 2)
 		equal(t, "first replay from", e.requests[0], 0)
 		st = w.source("w1")
 		equal(t, "state", st.Ranks[0].State, Active)
-		equal(t, "lives", w.lives, 1)
-		if w.life("w1", 0) <= life {
+		equal(t, "lives", w.renewals, 1)
+		if w.incarnation("w1", 0) <= incarnation {
 			t.Error("the life is the old one")
 		}
 		const note = "taken over from another node: started over, 3 batches replayed"
 		if r := st.Ranks[0]; !slices.Contains(r.Notes, note) || len(r.Warnings) > 0 {
 			t.Errorf("notes %q, warnings %q", r.Notes, r.Warnings)
 		}
-		equal(t, "purged by ingest", len(w.purged), 0) // it wrote nothing of the old life
+		equal(t, "purged by ingest", len(w.purged), 0) // this node never wrote the old incarnation
 		w.wait(reportedFor)
 		if w := w.source("w1").Ranks[0].Notes; len(w) > 0 {
 			t.Errorf("notes %q", w)
@@ -108,28 +108,28 @@ func TestTakeover(t *testing.T) {
 	})
 }
 
-// Without a replay it goes on with what comes, and what came while the life was asked for.
-func TestTakeoverWithoutReplay(t *testing.T) {
-	runAssigned(t, nil, func(w *world, a *assigned) {
+// Without a replay endpoint, the new incarnation gets the batches that arrived while it was proposed, and later ones.
+func TestFailoverWithoutReplay(t *testing.T) {
+	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 		e := w.engine("e1", false)
 		e.next = 70
-		w.elsewhere(e, "abc")
+		w.ingestedElsewhere(e, "abc")
 		w.delay = 5 * time.Second
-		a.give(true)
+		a.assign(true)
 		w.settle()
 		e.publish(batch(store("", "xy")))
 		e.publish(batch(store("xy", "z"), store("abc", "d")))
 		w.want("xyz", 0)
 		w.wait(10 * time.Second)
 		w.want("xyz", 3, "abc", 0, "abcd", 0)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 		equal(t, "gaps", w.source("w1").Counters.Gaps, 0)
 	})
 }
 
-// The log refuses a rank's new life for a while: its siblings, which it gave one, go on.
-func TestTakeoverOfOneRankRefused(t *testing.T) {
-	runAssigned(t, nil, func(w *world, a *assigned) {
+// While the log refuses one rank's new incarnation, the stream's other ranks continue.
+func TestFailoverOfOneRankRefused(t *testing.T) {
+	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 		e := w.engine("e1", true)
 		e.record(rankBatch(0, store("", "abc")))
 		e.record(rankBatch(1, store("", "xyz")))
@@ -143,7 +143,7 @@ func TestTakeoverOfOneRankRefused(t *testing.T) {
 			}
 			return nil
 		}
-		a.give(true)
+		a.assign(true)
 		w.wait(3 * time.Second)
 		equal(t, "rank 1", w.score("xyz", 1), 3)
 		equal(t, "rank 0", w.score("abc"), 0)
@@ -154,21 +154,21 @@ func TestTakeoverOfOneRankRefused(t *testing.T) {
 		w.wait(time.Minute)
 		equal(t, "rank 1", w.score("xyz", 1), 3)
 		equal(t, "rank 0", w.score("abc"), 3)
-		equal(t, "lives", w.lives, 2)
+		equal(t, "lives", w.renewals, 2)
 	})
 }
 
-// A source goes away and comes back: others may have written in between. The slot that
-// this process wrote before is reported when it ends, and no other.
-func TestTakenAwayAndGivenBack(t *testing.T) {
+// A source is assigned away and back, so other nodes may have written in between. This process reports the purge
+// of the slot that it wrote before, and of no other.
+func TestSourceReassignedAndReturned(t *testing.T) {
 	for _, seen := range []bool{true, false} {
-		runAssigned(t, nil, func(w *world, a *assigned) {
+		runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 			e := w.engine("e1", true)
 			w.register("w1", e)
 			grow(e, 0, 3)
-			first := catalog.Retired{Group: 1, Slot: 0, Life: w.life("w1", 0)}
+			first := catalog.Retired{Group: 1, Slot: 0, Life: w.incarnation("w1", 0)}
 			if seen { // otherwise both changes are in one view
-				a.give(false)
+				a.assign(false)
 				w.settle()
 				equal(t, "sources", len(w.m.Status()), 0)
 				w.want("abc", 3)
@@ -180,10 +180,10 @@ func TestTakenAwayAndGivenBack(t *testing.T) {
 			if !w.m.Reports(first) {
 				t.Error("a slot that was written here is nobody's to report")
 			}
-			a.give(true)
+			a.assign(true)
 			w.settle()
 			w.want("abcde", 5)
-			equal(t, "lives", w.lives, 1)
+			equal(t, "lives", w.renewals, 1)
 			equal(t, "sources", len(w.m.Status()), 1)
 			if !slices.Equal(w.purged, []catalog.Retired{first}) {
 				t.Errorf("purged %v, want %v", w.purged, first)
@@ -198,15 +198,15 @@ func TestTakenAwayAndGivenBack(t *testing.T) {
 	}
 }
 
-// The other node begins a new life: the old one's slot is reported from here as well,
-// once, and nothing of it is cleared before that.
-func TestSlotOfAGivenSourceIsReported(t *testing.T) {
-	runAssigned(t, nil, func(w *world, a *assigned) {
+// The source's next ingest node begins a new incarnation. This node still reports the purge of the old slot,
+// exactly once, and does not clear it before that.
+func TestSlotOfReassignedSourceIsReported(t *testing.T) {
+	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		grow(e, 0, 3)
-		first := catalog.Retired{Group: 1, Slot: 0, Life: w.life("w1", 0)}
-		a.give(false)
+		first := catalog.Retired{Group: 1, Slot: 0, Life: w.incarnation("w1", 0)}
+		a.assign(false)
 		w.settle()
 		equal(t, "held", w.index.Stats().Held[0], 3)
 		if err := w.commit(func(at uint64) error {
@@ -215,7 +215,7 @@ func TestSlotOfAGivenSourceIsReported(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		second := w.life("w1", 0)
+		second := w.incarnation("w1", 0)
 		w.settle()
 		if !slices.Equal(w.purged, []catalog.Retired{first}) {
 			t.Errorf("purged %v, want %v", w.purged, first)
@@ -229,28 +229,28 @@ func TestSlotOfAGivenSourceIsReported(t *testing.T) {
 	})
 }
 
-// A rank that comes to a source later began under its tenure: nothing starts over.
-func TestLaterRankIsNoTakeover(t *testing.T) {
-	runAssigned(t, nil, func(w *world, a *assigned) {
+// A rank that is registered after a failover begins under the current epoch, so it does not start over.
+func TestLaterRankIsNoFailover(t *testing.T) {
+	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 		e := w.engine("e1", true)
-		w.elsewhere(e, "abc")
-		a.give(true)
+		w.ingestedElsewhere(e, "abc")
+		a.assign(true)
 		w.settle()
 		w.register("w1", e, 1)
 		e.publish(rankBatch(1, store("", "xyz")))
 		w.settle()
 		equal(t, "rank 1", w.score("xyz", 1), 3)
-		equal(t, "lives", w.lives, 1)
+		equal(t, "lives", w.renewals, 1)
 		if w := slices.Concat(w.source("w1").Ranks[1].Warnings, w.source("w1").Ranks[1].Notes); len(w) > 0 {
 			t.Errorf("warnings %q", w)
 		}
 	})
 }
 
-// The tenure is gone from a newer view than the one at hand: nothing is begun or ended
-// because of that.
-func TestTenureUnknown(t *testing.T) {
-	runAssigned(t, nil, func(w *world, a *assigned) {
+// Config.Tenure returns 0 when a newer view has removed the assignment. The source must keep running unchanged
+// until that view arrives.
+func TestEpochUnknown(t *testing.T) {
+	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		grow(e, 0, 3)
@@ -261,12 +261,12 @@ func TestTenureUnknown(t *testing.T) {
 		synctest.Wait()
 		grow(e, 3, 2)
 		w.want("abcde", 5)
-		equal(t, "lives", w.lives, 0)
+		equal(t, "lives", w.renewals, 0)
 	})
 }
 
-// An engine that restarts in place is found by a probe (rule T5) while a batch of the
-// old run is still unread: nothing of that may become the beginning of the new life.
+// A probe detects an in-place restart (rule T5) while a batch of the old run is still unread. That batch must
+// not be applied to the new incarnation.
 func TestOldBatchBehindAProbe(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -279,21 +279,21 @@ func TestOldBatchBehindAProbe(t *testing.T) {
 				grow(e, 0, 3)
 				old := e.subscription()
 				late := batch(store("", "pq"), store("abc", "d"))
-				asked := 0
+				requests := 0
 				e.onRequest = func(uint64) {
-					switch asked++; asked {
+					switch requests++; requests {
 					case 1:
 						e.next, e.buffer = 0, nil
 						for i := range c.n {
 							e.record(batch(store("xyzuvw"[:i], "xyzuvw"[i:i+1])))
 						}
-					case 2: // before the answer
+					case 2: // delivered before the response
 						old.do(func() { old.h.OnMessage([][]byte{nil, seqFrame(3), late}) })
 					}
 				}
-				w.wait(7 * time.Second) // not yet the next probe
+				w.wait(7 * time.Second) // ends before the next probe
 				w.want("abcd", 0, "pq", 0, "xyzuvw", c.n)
-				equal(t, "lives", w.lives, 1)
+				equal(t, "lives", w.renewals, 1)
 				e.publish(batch(store("", "m")))
 				w.want("abcd", 0, "pq", 0, "xyzuvw", c.n, "m", 1)
 				st := w.source("w1")
@@ -306,17 +306,17 @@ func TestOldBatchBehindAProbe(t *testing.T) {
 
 func digestOf(payload []byte) uint64 { return xxh3.Hash(payload) &^ 0xffff }
 
-// An engine restarts in place while its batches are held back, and its new run comes just as far as
-// the held batches of the old one begin. Those are not its continuation, whether the new run is first
-// seen live or in the replay.
-func TestRestartWhileHeldBack(t *testing.T) {
+// An engine restarts in place while its batches are buffered, and the new run ends just before the sequence of
+// the old run's buffered batches. Those must not be taken as its continuation, whether the new run first
+// arrives live or by replay.
+func TestRestartWhileBuffering(t *testing.T) {
 	for _, late := range []bool{false, true} {
 		t.Run(fmt.Sprintf("live batches after the replay=%t", late), func(t *testing.T) {
-			runAssigned(t, nil, func(w *world, a *assigned) {
+			runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 				e := w.engine("e1", true)
-				w.elsewhere(e, "q")
+				w.ingestedElsewhere(e, "q")
 				w.delay = 5 * time.Second
-				a.give(true)
+				a.assign(true)
 				w.settle()
 				e.next = 3
 				e.publish(batch(store("", "old")))

@@ -10,64 +10,64 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// filling reports whether the catalog calls rank 0 of w1 so.
-func (w *world) filling() bool {
+// catchingUp reports whether the catalog marks rank 0 of w1 as catching up (Filling).
+func (w *world) catchingUp() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	x, _ := w.catalog.View().Worker("w1")
 	return x.Ranks[0].Filling
 }
 
-// A slot that was taken over is whole when all that its engine can be asked for is applied,
-// not sooner, and that is said until the log has it.
-func TestFilling(t *testing.T) {
-	runAssigned(t, nil, func(w *world, a *assigned) {
+// After a failover, a slot has caught up only when everything that its engine can replay is applied. Filled is
+// proposed until the log commits it.
+func TestCatchUp(t *testing.T) {
+	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 		e := w.engine("e1", true)
 		e.record(batch(store("", "abc")))
 		e.record(batch(store("abc", "d"), store("", "xyz")))
-		w.elsewhere(e, "abcq")
-		if w.filling() {
+		w.ingestedElsewhere(e, "abcq")
+		if w.catchingUp() {
 			t.Error("a registration is filling")
 		}
-		e.hang = true // its first answers are late
-		a.give(true)
+		e.hang = true // the first replay requests time out
+		a.assign(true)
 		w.wait(4 * time.Second)
 		w.want("abcd", 0)
-		if !w.filling() || len(w.filled) != 0 {
-			t.Errorf("filling %v, filled %v, while the engine has not answered", w.filling(), w.filled)
+		if !w.catchingUp() || len(w.caughtUp) != 0 {
+			t.Errorf("filling %v, filled %v, while the engine has not answered", w.catchingUp(), w.caughtUp)
 		}
 		e.hang = false
 		w.refuse = errors.New("no leader")
 		w.wait(4 * time.Second)
 		w.want("abcd", 4)
-		if !w.filling() {
+		if !w.catchingUp() {
 			t.Error("filled without the log")
 		}
 		w.mu.Lock()
 		w.refuse = nil
 		w.mu.Unlock()
 		w.wait(5 * time.Second)
-		life := w.life("w1", 0)
-		if w.filling() || !slices.Equal(w.filled, []uint64{life}) {
-			t.Errorf("filling %v, filled %v, the life is %d", w.filling(), w.filled, life)
+		incarnation := w.incarnation("w1", 0)
+		if w.catchingUp() || !slices.Equal(w.caughtUp, []uint64{incarnation}) {
+			t.Errorf("filling %v, filled %v, the life is %d", w.catchingUp(), w.caughtUp, incarnation)
 		}
 		w.wait(time.Minute)
-		equal(t, "said", len(w.filled), 1)
+		equal(t, "said", len(w.caughtUp), 1)
 	})
 }
 
-// The engine restarts while its slot is filled: what it still holds is asked for, and the
-// life that follows is not whole before either.
-func TestFillingGoesOn(t *testing.T) {
-	runAssigned(t, nil, func(w *world, a *assigned) {
+// A new incarnation begins while the slot is catching up. It replays the engine's buffer, and stays marked as
+// catching up until then.
+func TestCatchUpContinuesInNewIncarnation(t *testing.T) {
+	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 		e := w.engine("e1", true)
 		e.record(batch(store("", "abc")))
-		w.elsewhere(e, "abcq")
+		w.ingestedElsewhere(e, "abcq")
 		e.hang = true
-		a.give(true)
+		a.assign(true)
 		w.wait(time.Second)
-		first := w.life("w1", 0)
-		e.publish(batch(store("abc", "d"))) // held back
+		first := w.incarnation("w1", 0)
+		e.publish(batch(store("abc", "d"))) // buffered
 		if err := w.commit(func(at uint64) error {
 			_, err := w.catalog.NewLife(at, "w1", 0, first)
 			return err
@@ -75,21 +75,21 @@ func TestFillingGoesOn(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.settle()
-		if !w.filling() {
+		if !w.catchingUp() {
 			t.Error("the next life is whole")
 		}
 		e.hang = false
 		w.wait(5 * time.Second)
 		w.want("abcd", 4)
-		if second := w.life("w1", 0); w.filling() || !slices.Equal(w.filled, []uint64{second}) {
-			t.Errorf("filling %v, filled %v, the life is %d after %d", w.filling(), w.filled, second, first)
+		if second := w.incarnation("w1", 0); w.catchingUp() || !slices.Equal(w.caughtUp, []uint64{second}) {
+			t.Errorf("filling %v, filled %v, the life is %d after %d", w.catchingUp(), w.caughtUp, second, first)
 		}
 	})
 }
 
-// An engine that does not say what it holds does not make answers incomplete for ever, and
-// one that cannot be asked no longer than it takes to say so.
-func TestFillingEnds(t *testing.T) {
+// Catching up ends after Config.FillPatience if the engine does not respond, and immediately if it has no replay
+// endpoint.
+func TestCatchUpTimeout(t *testing.T) {
 	for name, c := range map[string]struct {
 		replay, hang, gone bool
 		least, most        time.Duration
@@ -99,29 +99,29 @@ func TestFillingEnds(t *testing.T) {
 		"no replay": {most: 500 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runAssigned(t, nil, func(w *world, a *assigned) {
+			runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 				e := w.engine("e1", c.replay)
 				e.record(batch(store("", "abc")))
-				w.elsewhere(e, "abc")
+				w.ingestedElsewhere(e, "abc")
 				if e.hang = c.hang; c.gone {
 					e.disconnect()
 				}
 				begin := time.Now()
-				a.give(true)
+				a.assign(true)
 				var took time.Duration
-				for w.wait(100 * time.Millisecond); w.filling() && took < time.Minute; took = time.Since(begin) {
+				for w.wait(100 * time.Millisecond); w.catchingUp() && took < time.Minute; took = time.Since(begin) {
 					w.wait(100 * time.Millisecond)
 				}
 				if took < c.least || took > c.most {
 					t.Errorf("answers were called incomplete for %v, want %v to %v", took, c.least, c.most)
 				}
-				equal(t, "said", len(w.filled), 1)
+				equal(t, "said", len(w.caughtUp), 1)
 			})
 		})
 	}
 }
 
-// lateWriter is one whose frames are acknowledged when the test says so.
+// lateWriter stops acknowledging frames while held is true.
 type lateWriter struct {
 	indexer.Writer
 	held *atomic.Bool
@@ -135,8 +135,8 @@ func (s lateWriter) Applied() uint64 {
 	return s.last.Load()
 }
 
-// A batch is acknowledged when all owners have applied it, and not sooner; a life that
-// begins, here or by a takeover, says nothing of what another one had.
+// A batch is acknowledged only when all owners have applied it. The acknowledged batch survives a failover that
+// continues the incarnation, but a new incarnation begins without one.
 func TestAcknowledged(t *testing.T) {
 	var held atomic.Bool
 	slow := func(_ *Config, d *Deps) {
@@ -144,7 +144,7 @@ func TestAcknowledged(t *testing.T) {
 		make := d.NewWriter
 		d.NewWriter = func() indexer.Writer { return lateWriter{make(), &held, new(atomic.Uint64)} }
 	}
-	runEstate(t, []option{slow}, func(w *world, x *estate) {
+	runWithOwners(t, []option{slow}, func(w *world, x *fakeOwners) {
 		check := func(when string, want int) {
 			t.Helper()
 			r := w.source("w1").Ranks[0]
@@ -163,7 +163,7 @@ func TestAcknowledged(t *testing.T) {
 		check("not applied", 2)
 		held.Store(false)
 		check("applied", 4)
-		w.wait(2 * time.Second) // owners hear of it
+		w.wait(2 * time.Second) // until the owners have the cursor
 		x.move(func() {})
 		check("taken over, nothing new", 4)
 		e.restart(0)
@@ -175,24 +175,24 @@ func TestAcknowledged(t *testing.T) {
 	})
 }
 
-// An engine that is gone when another node takes its source over cannot say whether it is
-// still the same run. Answers are not incomplete for ever because of that.
-func TestFillingEndsWithoutTheEngine(t *testing.T) {
-	runEstate(t, nil, func(w *world, x *estate) {
+// An engine that is gone during a failover cannot prove that it is the same run. The slot starts over after the
+// timeout, so that responses do not stay partial forever.
+func TestCatchUpEndsWithoutTheEngine(t *testing.T) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		grow(e, 0, 3)
-		w.wait(3 * time.Second) // owners hear of it
+		w.wait(3 * time.Second) // until the owners have the cursor
 		x.move(e.disconnect)
-		if !w.filling() {
+		if !w.catchingUp() {
 			t.Fatal("whole at once")
 		}
 		w.want("abc", 3)
 		w.wait(12 * time.Second)
-		if w.filling() {
+		if w.catchingUp() {
 			t.Error("answers are called incomplete for as long as the engine is gone")
 		}
-		w.want("abc", 0) // it may have removed them
+		w.want("abc", 0) // the engine may have evicted them
 		e.connect()
 		w.wait(time.Second)
 		w.want("abc", 3)

@@ -9,14 +9,14 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// After a failover a slot may lack what only the previous ingest node had applied, or start over
-// empty. Its rank is catching up (Filling) and responses are marked, until the owners have all that
-// the engine can replay. An engine that does not respond is waited for Config.FillPatience.
+// After a failover, a slot may lack batches that only the previous ingest node had applied, or it may start
+// over empty. The catalog marks its rank as catching up (Filling), and responses are partial, until the owners
+// have everything that the engine can replay. Config.FillPatience limits the wait for an unresponsive engine.
 
 // pollCatchUp proposes Filled once the slot has caught up. late is how overdue this poll is.
 func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
 	f, s, l := &sl.failover, sl.src, sl.src.loop
-	if late >= l.cfg.Tick && !f.waitedFrom.IsZero() { // the engine could not be reached meanwhile
+	if late >= l.cfg.Tick && !f.waitedFrom.IsZero() { // time in which this loop was stalled does not count
 		f.waitedFrom = extended(f.waitedFrom, late, now)
 	}
 	if sl.phase.Writes() {
@@ -25,22 +25,22 @@ func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
 	if st := sl.stream(); sl.phase == transfer.Unproved && now.Sub(f.waitedFrom) >= l.cfg.FillPatience && (st == nil || st.Phase == sequence.Idle) {
 		sl.clear(sequence.Failover, "its engine is gone, and nobody else knows what it has removed since")
 	}
-	if sl.phase != transfer.Active || !sl.asFullAsCanBe(now) {
-		sl.filled = nil
+	if sl.phase != transfer.Active || !sl.historyReplayed(now) {
+		sl.catchUpApplied = nil
 		return
 	}
-	if sl.filled == nil {
-		sl.filled, f.engine = sl.reach(), now
+	if sl.catchUpApplied == nil {
+		sl.catchUpApplied, f.engine = sl.appliedBarrier(), now
 	}
-	if sl.filled() {
+	if sl.catchUpApplied() {
 		l.propose(&sl.caughtUp, nil, l.cfg.RetryMax, func(done func(error)) {
 			f.applied = now
-			l.m.deps.Log.Filled(s.spec.Instance, sl.rank, sl.reg.Life, s.tenure, done)
+			l.m.deps.Log.Filled(s.spec.Instance, sl.rank, sl.reg.Life, s.epoch, done)
 		}, nil)
 	}
 }
 
-// logFailover logs the stages of a failover that Raft has recorded as complete.
+// logFailover logs the duration of each stage of a failover, once Raft has committed Filled.
 func (sl *slot) logFailover() {
 	f, now := &sl.failover, sl.src.loop.tl.Now()
 	if f.begun.IsZero() || f.applied.IsZero() {
@@ -51,11 +51,13 @@ func (sl *slot) logFailover() {
 		"owners", ms(f.begun, f.owners), "engine", ms(f.owners, f.engine), "applied", ms(f.engine, f.applied), "log", ms(f.applied, now))
 }
 
-// reach returns what says that all there is of the slot now is applied at all who answer
-// for this reader's copies of it. A node to which the takeover is news may answer for a
-// while from what the earlier reader wrote, and a dead one is waited for, and both delay
-// acknowledgements; but who has Filled in its map knows of the takeover.
-func (sl *slot) reach() func() bool {
+// appliedBarrier returns a predicate that becomes true once every in-sync replica of the slot has applied all
+// frames written so far. If the writer has no Reach method, it waits for acknowledgements instead.
+//
+// Acknowledgements take longer. They also wait for dead nodes, and for nodes that have not seen the failover
+// and may still serve the previous ingest node's replicas. Neither matters here, because a node whose view
+// contains Filled has also seen the failover.
+func (sl *slot) appliedBarrier() func() bool {
 	w := sl.src.loop.w
 	if r, ok := w.(interface {
 		Reach(indexer.GroupID, indexer.Slot) func() bool
@@ -66,10 +68,11 @@ func (sl *slot) reach() func() bool {
 	return func() bool { return w.Applied() >= mark }
 }
 
-// asFullAsCanBe says whether nothing more of the past is to be expected.
-func (sl *slot) asFullAsCanBe(now time.Time) bool {
+// historyReplayed reports whether no more old batches are expected: the replay is done, is impossible, or is
+// not making progress after Config.FillPatience.
+func (sl *slot) historyReplayed(now time.Time) bool {
 	switch st := sl.stream(); {
-	case !sl.canBeFilled():
+	case !sl.hasReplayEndpoint():
 		return true
 	case now.Sub(sl.failover.waitedFrom) >= sl.src.loop.cfg.FillPatience:
 		return st == nil || !st.Phase.Replays() || st.Answer.Stage != sequence.Progressed && st.rep.turn != waitsForTurn
@@ -80,8 +83,8 @@ func (sl *slot) asFullAsCanBe(now time.Time) bool {
 	}
 }
 
-// canBeFilled says whether the engine can be asked for what it holds.
-func (sl *slot) canBeFilled() bool {
+// hasReplayEndpoint reports whether a replay endpoint is registered for the slot's stream.
+func (sl *slot) hasReplayEndpoint() bool {
 	rank := int64(-1)
 	if sl.src.bindsHere() {
 		rank = int64(sl.rank)

@@ -8,66 +8,66 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// tellTale counts the blocks that its translator was told of before it got them.
-type tellTale struct {
+// prefetchSpy is a translator that counts which blocks were passed to Ahead before their event.
+type prefetchSpy struct {
 	translate.Interface
-	ahead          map[uint64]int
-	told, surprise int
+	ahead                   map[uint64]int
+	prefetched, unannounced int
 }
 
-func (t *tellTale) Ahead(_ bool, _ uint64, engines []uint64) {
+func (t *prefetchSpy) Ahead(_ bool, _ uint64, engines []uint64) {
 	for _, h := range engines {
 		t.ahead[h]++
 	}
 }
 
-func (t *tellTale) meet(engines []uint64) {
+func (t *prefetchSpy) consume(engines []uint64) {
 	for _, h := range engines {
 		if t.ahead[h] == 0 {
-			t.surprise++
+			t.unannounced++
 			continue
 		}
 		t.ahead[h]--
-		t.told++
+		t.prefetched++
 	}
 }
 
-func (t *tellTale) Store(s translate.Store) translate.Outcome {
-	t.meet(s.Engines)
+func (t *prefetchSpy) Store(s translate.Store) translate.Outcome {
+	t.consume(s.Engines)
 	return t.Interface.Store(s)
 }
 
-func (t *tellTale) Remove(tier indexer.Tier, engines []uint64) translate.Outcome {
-	t.meet(engines)
+func (t *prefetchSpy) Remove(tier indexer.Tier, engines []uint64) translate.Outcome {
+	t.consume(engines)
 	return t.Interface.Remove(tier, engines)
 }
 
-// A translator is told of every event while its batch is read, wherever it is known for
-// whom a batch is before that; nobody is told of what is for another.
-func TestTranslatorsAreTold(t *testing.T) {
-	var all map[indexer.Slot]*tellTale
+// A translator prefetches every event while its batch is decoded, provided that the slot is known before
+// decoding. It never prefetches the events of another slot.
+func TestTranslatorsPrefetch(t *testing.T) {
+	var all map[indexer.Slot]*prefetchSpy
 	spy := func(_ *Config, d *Deps) {
-		all = map[indexer.Slot]*tellTale{}
+		all = map[indexer.Slot]*prefetchSpy{}
 		d.NewTranslator = func(c translate.Config) translate.Interface {
-			all[c.Slot] = &tellTale{Interface: newPlain(c), ahead: map[uint64]int{}}
+			all[c.Slot] = &prefetchSpy{Interface: newPlain(c), ahead: map[uint64]int{}}
 			return all[c.Slot]
 		}
 	}
-	check := func(w *world, told, surprise int) {
+	check := func(w *world, prefetched, unannounced int) {
 		t.Helper()
 		w.settle()
 		got, missed, wrong := 0, 0, 0
 		for _, s := range all {
-			got, missed = got+s.told, missed+s.surprise
+			got, missed = got+s.prefetched, missed+s.unannounced
 			for _, n := range s.ahead {
 				wrong += n
 			}
 		}
-		equal(t, "blocks told", got, told)
-		equal(t, "blocks not told", missed, surprise)
+		equal(t, "blocks told", got, prefetched)
+		equal(t, "blocks not told", missed, unannounced)
 		equal(t, "blocks told in vain", wrong, 0)
 	}
-	runWith(t, []option{spy}, func(w *world) { // one rank for each engine
+	runWith(t, []option{spy}, func(w *world) { // one rank per engine
 		for _, name := range []string{"w1", "w2"} {
 			e := w.engine(name, true)
 			w.register(name, e)
@@ -83,7 +83,7 @@ func TestTranslatorsAreTold(t *testing.T) {
 		e.publish(rankBatch(1, store("", "abx")))
 		check(w, 0, 6)
 	})
-	runWith(t, []option{spy}, func(w *world) { // it pushes
+	runWith(t, []option{spy}, func(w *world) { // a pushing engine
 		p := w.pusher("t")
 		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: pushed, Topic: "t"})
 		p.connect()
