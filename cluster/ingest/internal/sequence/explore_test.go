@@ -8,18 +8,20 @@ import (
 	"testing"
 )
 
-// TestExplore visits every order of the steps of an engine, the network and a stream, with a bounded
-// number of batches and faults. From every state it also lets the faults end, and checks where the
-// stream comes to rest. It assumes that a restart closes the subscription's connection, that a
-// connection keeps the order of its messages, and that engines do not push. An engine drops replies
-// only from a full queue, so the first is lost only with the whole response.
+// TestExplore visits every order of the steps of an engine, the network and a stream, with a bounded number of
+// batches and faults. From every state it also ends the faults, runs until nothing is left to do, and checks the
+// final state.
+//
+// It assumes that a restart closes the subscription's connection, that a connection keeps the order of its
+// messages, and that engines do not push. An engine drops replies only from a full queue, so the first reply is
+// lost only with the whole response.
 
 var moreFaults = flag.Int("faults", 0, "faults to explore beyond each scenario's own")
 
 type scenario struct {
 	name            string
 	batches, faults uint8
-	// The faults that it has.
+	// The kinds of fault that may occur.
 	loses, repeats, oversize, garbles, silence, restarts, rolls bool
 
 	noEndpoint bool
@@ -46,9 +48,9 @@ type move struct {
 }
 
 func canPublish(m *model) bool { return m.next < m.batches }
-func canAsk(m *model) bool     { return m.Phase == Live && !m.noEndpoint }
+func canRequest(m *model) bool { return m.Phase == Live && !m.noEndpoint }
 
-// work is what happens without faults, in the order in which rest takes it.
+// work lists the moves that happen without faults or new input, in the order in which quiesce tries them.
 var work = []move{
 	{"deliver live", false, func(m *model) bool { return m.live.n > 0 }, (*model).deliverLive},
 	{"connect", false, func(m *model) bool { return m.Phase == Idle && !m.reachable }, (*model).connect},
@@ -56,12 +58,12 @@ var work = []move{
 	{"respond", false, func(m *model) bool { return m.request.Set && !m.silent }, (*model).respond},
 	{"deliver reply", false, func(m *model) bool { return m.replies.n > 0 }, (*model).deliverReply},
 	{"time out", false, func(m *model) bool { return m.Phase >= Probing && m.replies.n == 0 && (m.silent || !m.request.Set) }, (*model).timeout},
-	{"check", false, func(m *model) bool { return canAsk(m) && m.NeedsCheck() }, func(m *model) { m.hurried = false; m.become(Checked) }},
+	{"check", false, func(m *model) bool { return canRequest(m) && m.NeedsCheck() }, func(m *model) { m.hurried = false; m.become(Checked) }},
 }
 
 var moves = append(slices.Clip(work), []move{
 	{"publish", false, canPublish, func(m *model) { m.publish(whole, false) }},
-	{"probe", false, func(m *model) bool { return canAsk(m) && m.Cursor.Set && !m.NeedsCheck() }, func(m *model) { m.hurried = false; m.become(Probed) }},
+	{"probe", false, func(m *model) bool { return canRequest(m) && m.Cursor.Set && !m.NeedsCheck() }, func(m *model) { m.hurried = false; m.become(Probed) }},
 	{"pause", false, func(m *model) bool { return m.freezes && m.Phase.Current() }, func(m *model) { m.become(Held) }},
 	{"end silence", false, func(m *model) bool { return m.silent }, func(m *model) { m.silent = false }},
 
@@ -90,8 +92,8 @@ func (m *model) take(x *move) {
 	}
 }
 
-// rest lets the faults end, publishes a last batch, and checks the outcome.
-func (m *model) rest() {
+// quiesce ends the faults, publishes a last batch, runs the remaining work, and checks the outcome.
+func (m *model) quiesce() {
 	m.silent = false
 	for _, last := range []bool{false, true} {
 		if last {
@@ -124,12 +126,12 @@ func (m *model) rest() {
 		m.fail("at rest the slot begins at batch %d, but its history is %d", m.lowest, m.History)
 	case slices.Contains(m.dropped[:m.lowest], true) && !m.reported:
 		m.fail("batches were dropped without a report")
-	case m.lowest > available && !m.noEndpoint && m.lostReplies < 2: // two look like a hole
+	case m.lowest > available && !m.noEndpoint && m.lostReplies < 2: // two lost replies are indistinguishable from a hole
 		m.fail("at rest the slot begins at batch %d, but the engine can replay from %d on", m.lowest, available)
 	}
 }
 
-// explore returns the number of states, and a violation with the fewest moves that lead to it.
+// explore returns the number of states. If it finds a violation, the error has the shortest path to it.
 func explore(sc *scenario, taken *transitionSet) (states int, err error) {
 	type visit struct {
 		world
@@ -148,7 +150,7 @@ func explore(sc *scenario, taken *transitionSet) (states int, err error) {
 	m := model{scenario: sc, taken: taken}
 	for i := 0; i < len(all); i++ {
 		m.world = all[i].world
-		if m.rest(); m.err != nil {
+		if m.quiesce(); m.err != nil {
 			return violation(m.err, all[i])
 		}
 		for j := range moves {

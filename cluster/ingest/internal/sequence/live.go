@@ -2,14 +2,14 @@ package sequence
 
 import "fmt"
 
-// CanReplay reports whether the stream would wait for a replay.
+// CanReplay reports whether the stream has a replay endpoint that is worth waiting for.
 func (s *Stream) CanReplay(f Facts) bool { return f.Endpoint && s.Endpoint < Silent }
 
 // Proved reports whether the next live batch belongs to the cursor's engine run.
 func (s *Stream) Proved(f Facts) bool { return !s.Broken && !(s.Cursor.Set && f.Replaced) }
 
-// Start lets an idle or waiting stream go on: from the engine's oldest batch, or from an inherited
-// cursor. With proved it needs no replay.
+// Start starts an idle or waiting stream. It replays from the engine's oldest batch, or from an inherited cursor.
+// If proved is true or no replay is possible, the stream goes live at once.
 func (s *Stream) Start(f Facts, proved bool) Step {
 	switch {
 	case proved || !s.CanReplay(f):
@@ -20,17 +20,18 @@ func (s *Stream) Start(f Facts, proved bool) Step {
 	return s.Become(Joined)
 }
 
-// OnDisconnect ends the connection. The caller drops the buffered batches. used says that the slots hold blocks.
+// OnDisconnect handles the end of the connection. The caller drops the buffered batches. used is true if the
+// slots may hold blocks.
 func (s *Stream) OnDisconnect(used bool) Step {
 	if s.Endpoint == Failed {
 		s.Endpoint = Usable
 	}
-	s.Arrived, s.unread, s.askedAgain, s.Broken = Mark{}, Mark{}, false, s.Cursor.Set || used
+	s.Arrived, s.unread, s.requestedAgain, s.Broken = Mark{}, Mark{}, false, s.Cursor.Set || used
 	s.forgetFloor()
 	return s.Become(Stopped)
 }
 
-// OnReconnect proves the engine run of a Broken stream, or gives it up.
+// OnReconnect begins a replay that proves the engine run of a Broken stream, or clears the stream if it cannot.
 func (s *Stream) OnReconnect(f Facts) Step {
 	if s.Cursor.Set && s.CanReplay(f) {
 		return s.Become(Doubted)
@@ -38,7 +39,8 @@ func (s *Stream) OnReconnect(f Facts) Step {
 	return s.Clear(f, Unproved, 0, "reconnected, and nothing proves that the engine is the same")
 }
 
-// Arrive notes a live batch and reports whether its number went back. On one connection that is never a delay.
+// Arrive records a live batch, and reports whether its sequence failed to increase. A connection keeps the order
+// of its messages, so a delay cannot explain that.
 func (s *Stream) Arrive(seq uint64) (back bool) {
 	back = s.Arrived.Set && seq <= s.Arrived.Seq
 	if !s.Arrived.Set {
@@ -48,7 +50,7 @@ func (s *Stream) Arrive(seq uint64) (back bool) {
 	return back
 }
 
-// Continues reports whether a batch is next in line.
+// Continues reports whether a batch directly follows the cursor on an unbroken connection.
 func (s *Stream) Continues(seq uint64) bool {
 	return s.Cursor.Set && !s.Broken && seq == s.Cursor.Seq+1
 }
@@ -57,12 +59,12 @@ func (s *Stream) Continues(seq uint64) bool {
 type Batch struct {
 	Seq  uint64
 	Back bool // see Arrive
-	// Repeated: this payload was applied under this number. Overtaken: the payload that was applied
-	// is forgotten, and a replay has ended lately.
+	// Repeated is true if this payload was already applied under this sequence. Overtaken is true if the
+	// digest for this sequence is no longer known and a replay has ended recently.
 	Repeated, Overtaken bool
 }
 
-// OnBatch judges a live batch in a Current phase. The caller may apply one that Continues without asking.
+// OnBatch decides on a live batch in a Current phase. The caller may skip it for a batch that Continues.
 func (s *Stream) OnBatch(f Facts, b Batch) Step {
 	if b.Back {
 		s.forgetFloor()
@@ -80,11 +82,11 @@ func (s *Stream) OnBatch(f Facts, b Batch) Step {
 	case b.Seq > c.Seq:
 		return s.Clear(f, Gap, 0, "batches %d to %d are lost, no replay", c.Seq+1, b.Seq-1)
 	case b.Back && b.Seq < s.first && !f.Pushed:
-		// This connection never delivered it. A replay of the new run was merged with batches of the old one.
-	case b.Repeated, b.Overtaken && !b.Back && (s.askedAgain || !s.CanReplay(f)):
+		// This connection never delivered the batch before, so a replay of the new run was merged with the old run.
+	case b.Repeated, b.Overtaken && !b.Back && (s.requestedAgain || !s.CanReplay(f)):
 		return Step{Fate: Repeat}
 	case b.Overtaken && !b.Back: // or the engine has restarted since the replay
-		s.askedAgain = true
+		s.requestedAgain = true
 		return s.Become(Doubted)
 	}
 	if f.Pushed && !f.Opened { // a restart needs a new connection
@@ -97,11 +99,12 @@ func (s *Stream) OnBatch(f Facts, b Batch) Step {
 	return s.Clear(f, Restart, 0, "sequence went back from %d to %d", s.Cursor.Seq, b.Seq)
 }
 
+// firstBatch decides on a live batch while the stream has no cursor.
 func (s *Stream) firstBatch(f Facts, seq uint64) Step {
 	switch {
 	case seq <= s.from || !f.Endpoint:
-	case s.CanReplay(f) && !s.askedAgain: // the earlier batches may have been lost since the last replay
-		s.askedAgain = true
+	case s.CanReplay(f) && !s.requestedAgain: // the earlier batches may have been lost since the last replay
+		s.requestedAgain = true
 		return s.Become(Joined)
 	case s.History == Refilling && seq > s.Base:
 		return s.refillFailed(f)
@@ -110,7 +113,7 @@ func (s *Stream) firstBatch(f Facts, seq uint64) Step {
 		if s.Endpoint == Spared {
 			s.History = Deferred
 		}
-		step := s.Become(Dismissed) // an open check may be older than the missed batches
+		step := s.Become(Dismissed) // an open check may predate the missed batches
 		step.Fate = Apply
 		return step
 	}
@@ -126,7 +129,7 @@ func (s *Stream) Advance(seq, digest uint64) {
 				s.History = Late
 			}
 		}
-		s.askedAgain = false
+		s.requestedAgain = false
 	}
 	if s.Endpoint >= Failed {
 		s.Endpoint = Usable
@@ -137,11 +140,11 @@ func (s *Stream) Advance(seq, digest uint64) {
 // Provisional reports whether the stream will start over if older batches can be replayed.
 func (s *Stream) Provisional() bool { return s.History == Short || s.History == Deferred }
 
-// Missed reports whether the engine may hold blocks that the stream will not learn of soon.
+// Missed reports whether the stream lacks earlier batches that it will not replay soon.
 func (s *Stream) Missed() bool { return s.History == Late || s.History == Short }
 
-// OnUnreadable handles a batch that cannot be decoded. Fetching a live one again tells a damaged
-// message from an engine that sends garbage.
+// OnUnreadable handles a batch that cannot be decoded. A live one is fetched again by replay, which distinguishes
+// a corrupted message from an engine that sends garbage.
 func (s *Stream) OnUnreadable(f Facts, seq uint64, live bool) Step {
 	if live && s.Cursor.Set && s.CanReplay(f) && !f.Hurried {
 		s.unread = Mark{true, seq}
@@ -150,7 +153,8 @@ func (s *Stream) OnUnreadable(f Facts, seq uint64, live bool) Step {
 	return s.Clear(f, Unreadable, seq+1, "batch %d cannot be decoded", seq)
 }
 
-// Clear gives up the stream's continuity. next, if not 0, is the first batch that can be read again.
+// Clear breaks the stream's continuity, and returns a Step that clears its slots. next, if not 0, is the first
+// batch that is readable again.
 func (s *Stream) Clear(f Facts, cause Cause, next uint64, format string, args ...any) Step {
 	old := *s
 	*s = Stream{Phase: old.Phase, Endpoint: old.Endpoint, Arrived: old.Arrived, first: old.first}
@@ -161,7 +165,7 @@ func (s *Stream) Clear(f Facts, cause Cause, next uint64, format string, args ..
 	switch {
 	case cause == Refill:
 		s.History, s.Base = Refilling, old.Base
-	case f.Hurried && s.CanReplay(f): // or the engine would send its buffer again and again
+	case f.Hurried && s.CanReplay(f): // otherwise the engine would resend its buffer repeatedly
 		s.Endpoint = Spared
 	}
 	if cause.Loss() && f.Keep && old.Cursor.Set {
@@ -176,6 +180,6 @@ func (s *Stream) Clear(f Facts, cause Cause, next uint64, format string, args ..
 // and the position of a loss in the old run would hide the first batches of the new one.
 func (s *Stream) forgetFloor() {
 	if !s.Cursor.Set && s.from > 0 {
-		s.from, s.floor, s.askedAgain = 0, 0, false
+		s.from, s.floor, s.requestedAgain = 0, 0, false
 	}
 }

@@ -1,20 +1,24 @@
-// Package sequence decides, without I/O or clocks, what a stream does with each live batch, reply and
-// timeout. cluster/ingest/DESIGN.md has its tables.
+// Package sequence decides what a stream does with each live batch, replay reply and timeout. It detects
+// gaps, duplicates and engine restarts, and directs the replays that recover from them.
+//
+// The caller passes each input to a method of Stream, with the Facts that only the caller knows, and
+// carries out the returned Step. The package is pure: it has no I/O, clocks or locks, and a Stream
+// belongs to one goroutine. cluster/ingest/DESIGN.md has the transition table and the rules.
 package sequence
 
 import "slices"
 
-// Phase is what a stream is doing.
+// Phase is the state of a stream's state machine.
 type Phase uint8
 
-// The phases. Those from Probing on have one replay request open.
+// The phases. Probing and all later ones have exactly one replay request open.
 const (
 	Idle       Phase = iota // not connected
-	Waiting                 // buffers until a handover or failover lets it go on
-	Conflicted              // two publishers share its name; drops their batches
-	Live                    // applies batches as they come
-	Probing                 // live, and asks an idle engine what follows the cursor (rule T5)
-	Checking                // live, and reads a replay without applying it
+	Waiting                 // buffers until a handover or failover lets it resume
+	Conflicted              // two publishers share its topic and rank; drops their batches
+	Live                    // applies batches as they arrive
+	Probing                 // live, and requests the batches after the cursor from an idle engine (rule T5)
+	Checking                // live, and tests the replay endpoint without applying its replies
 	Joining                 // buffers, and replays the engine's history
 	Recovering              // buffers, and replays a gap
 	Proving                 // buffers, and replays from the cursor to prove the engine run (rule T3)
@@ -24,7 +28,7 @@ func (p Phase) String() string {
 	return [...]string{"idle", "waiting", "conflicted", "live", "probing", "checking", "joining", "recovering", "proving"}[p]
 }
 
-// Current reports whether the stream is connected and waits for nothing.
+// Current reports whether the stream is connected and handles live batches without buffering them.
 func (p Phase) Current() bool { return p >= Conflicted && p <= Checking }
 
 // Replays reports whether live batches wait for a replay.
@@ -51,7 +55,7 @@ const (
 	Parted
 )
 
-// transitions says where each event leads. An empty from allows every phase.
+// transitions lists the phases that accept each event, and the resulting phase. An empty from allows every phase.
 var transitions = [...]struct {
 	from []Phase
 	to   Phase

@@ -15,14 +15,14 @@ func (s *Stream) RequestFrom() uint64 {
 	return s.Cursor.Seq
 }
 
-// NeedsCheck reports whether the stream waits for its replay endpoint to work again. The caller
-// then lets it become Checked, with growing delays.
+// NeedsCheck reports whether the stream is waiting for its replay endpoint to recover. The caller then calls
+// Become(Checked), with growing delays.
 func (s *Stream) NeedsCheck() bool { return s.Provisional() || s.Endpoint != Usable }
 
-// pings reports a check that only asks whether the endpoint responds.
+// pings reports whether the open request is a ping: a check that only tests whether the endpoint responds.
 func (s *Stream) pings() bool { return s.Phase == Checking && s.Endpoint.Mute() }
 
-// heard notes a reply of any kind, and reports whether it answers a ping. The real check follows then.
+// heard records a reply of any kind, and reports whether it responds to a ping. The real check then follows.
 func (s *Stream) heard() (pinged bool) {
 	pinged = s.pings()
 	s.Answer.Stage = max(s.Answer.Stage, Heard)
@@ -35,7 +35,7 @@ func (s *Stream) heard() (pinged bool) {
 	return pinged
 }
 
-// OnReply judges a replayed batch. The caller applies it if told so, and then calls Merge.
+// OnReply decides on a replayed batch. The caller applies it if the Fate is Apply, and then calls Merge.
 func (s *Stream) OnReply(f Facts, seq, digest uint64) Step {
 	pinged := s.heard()
 	switch a, c := &s.Answer, &s.Cursor; {
@@ -49,7 +49,7 @@ func (s *Stream) OnReply(f Facts, seq, digest uint64) Step {
 		return s.jumped(f, seq)
 	case a.Stage >= Begun:
 	case !c.Set && f.Held.Set && f.Held.Seq < seq: // the engine's buffer has rolled past the live batches
-		s.askedAgain = true
+		s.requestedAgain = true
 		return s.finish()
 	case !c.Set && s.History == Refilling && seq > s.Base:
 		return s.refillFailed(f)
@@ -75,8 +75,8 @@ func (s *Stream) jumped(f Facts, seq uint64) Step {
 	return s.Clear(f, Gap, seq, "batches %d to %d are missing in the replay", s.Cursor.Seq+1, seq-1).failed(Hole)
 }
 
-// check reads a reply without applying it. A stream starts over only after a whole response that
-// has older batches, so that an endpoint that fails costs no blocks.
+// check handles a reply to a check, which is never applied. The stream starts over only after a complete response
+// with older batches, so that a failing endpoint costs no blocks.
 func (s *Stream) check(seq uint64) Step {
 	if s.Answer.Stage < Begun && s.Cursor.Set && (!s.Provisional() || seq >= s.Base) {
 		return s.nothingOlder()
@@ -143,7 +143,8 @@ func (s *Stream) OnOversize(f Facts, seq uint64) Step {
 	return s.Clear(f, Oversized, seq+1, why, seq).failed(TooLarge)
 }
 
-// OnOtherTopic handles a reply of another engine. replaced says that the right one has replied before.
+// OnOtherTopic handles a reply with another engine's topic. replaced is true if the registered engine has replied
+// before.
 func (s *Stream) OnOtherTopic(f Facts, replaced bool) Step {
 	s.heard()
 	if s.Phase == Probing && replaced {
@@ -153,8 +154,8 @@ func (s *Stream) OnOtherTopic(f Facts, replaced bool) Step {
 	return s.giveUp(f, OtherContent)
 }
 
-// OnTimeout handles a response that has stopped, or a request that could not be sent. Publishers drop
-// the end marker along with replies when the reader is slow, so a stop is never the end.
+// OnTimeout handles a response that has stalled, or a request that could not be sent. A publisher drops the end
+// marker along with replies if they are read too slowly, so a stalled response never counts as complete.
 func (s *Stream) OnTimeout(f Facts, unsent bool) Step {
 	stage := s.Answer.Stage
 	switch {
@@ -199,11 +200,13 @@ func (s *Stream) finish() Step {
 	return s.Become(Finished)
 }
 
+// again repeats the request without counting an attempt.
 func (s *Stream) again() Step {
 	s.Answer = Answer{}
 	return Step{Ask: true}
 }
 
+// retry counts an attempt without progress, and repeats the request or gives up.
 func (s *Stream) retry(f Facts, failure Failure) Step {
 	s.attempts++
 	if s.attempts < f.Attempts {
@@ -212,7 +215,7 @@ func (s *Stream) retry(f Facts, failure Failure) Step {
 	return s.giveUp(f, failure)
 }
 
-// giveUp goes on by the rules for a stream without a replay endpoint.
+// giveUp ends a failed replay. The stream continues as if it had no replay endpoint.
 func (s *Stream) giveUp(f Facts, failure Failure) (step Step) {
 	if !s.Phase.Replays() {
 		return s.Become(Dismissed).failed(failure)
@@ -238,8 +241,8 @@ func (s *Stream) giveUp(f Facts, failure Failure) (step Step) {
 	return step.failed(failure)
 }
 
-// unverified handles a response without the cursor's batch. While live batches wait on an unbroken
-// connection, the engine run is still the same.
+// unverified handles a response that lacks the cursor's batch. If live batches are waiting on an unbroken
+// connection, the engine run is still the same and this is a gap. If not, it starts over with the given cause.
 func (s *Stream) unverified(f Facts, otherwise Cause, format string, args ...any) Step {
 	if s.Proved(f) && (s.Phase == Recovering || s.Phase == Joining && f.Held.Set && otherwise == Unproved) {
 		return s.Clear(f, Gap, 0, format, args...)
@@ -247,9 +250,9 @@ func (s *Stream) unverified(f Facts, otherwise Cause, format string, args ...any
 	return s.otherRun(f, otherwise, format, args...)
 }
 
-// otherRun starts over because a replay may have shown another engine run. The subscription can still
-// hold batches of the old run whose numbers fit, so it is reopened. A socket that engines push to
-// is shared and stays open; there, lower numbers are expected next and are no second restart.
+// otherRun starts over because a replay may have come from another engine run. The subscription can still hold
+// batches of the old run with matching sequences, so it is reopened. A socket that engines push to is shared and
+// stays open. There, lower sequences are expected next, and must not count as a second restart.
 func (s *Stream) otherRun(f Facts, cause Cause, format string, args ...any) Step {
 	if !f.Pushed || !f.Held.Set {
 		s.Arrived = Mark{}

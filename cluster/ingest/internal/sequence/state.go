@@ -1,28 +1,28 @@
 package sequence
 
-// Stream is the state of one sequence of batches.
+// Stream is the state of one sequence of batches. The zero value is idle. It is not safe for concurrent use.
 type Stream struct {
-	Phase    Phase
-	Cursor   Cursor
-	Endpoint Endpoint
-	History  History
-	Answer   Answer
-	// Broken: the cursor's connection is gone, and the engine run has not been proved since.
+	Phase    Phase    // changed only by Become
+	Cursor   Cursor   // unset before the first batch and after Clear
+	Endpoint Endpoint // health of the replay endpoint
+	History  History  // whether batches from before the first applied one are missing
+	Answer   Answer   // progress of the open replay request; reset by Become
+	// Broken is true if the cursor's connection has closed and the engine run has not been proved since.
 	Broken bool
-	Base   uint64 // Short, Deferred, Refilling: the batch at which the stream began
-	// Arrived is the latest live batch of this connection, and first its lowest of this engine run.
+	Base   uint64 // the batch at which the stream began; valid if History is Short, Deferred or Refilling
+	// Arrived is the latest live batch of this connection. first is the connection's lowest in this engine run.
 	Arrived Mark
 	first   uint64
 
-	floor      uint64 // first batch of this run after the last one that cannot be replayed
-	from       uint64 // where a stream without a cursor resumes; at least floor
-	hole       Mark   // a response jumped after this batch; a second jump is a hole in the engine's buffer
-	unread     Mark   // a live batch that could not be decoded, and that the replay must bring
-	attempts   int    // requests in a row without progress
-	askedAgain bool   // the one extra replay for an unexpected live batch has been requested
+	floor          uint64 // the batch after the last one of this run that cannot be replayed
+	from           uint64 // where a stream without a cursor resumes; at least floor
+	hole           Mark   // a response jumped after this batch; a second jump is a hole in the engine's buffer
+	unread         Mark   // a live batch that could not be decoded, and that the replay must deliver
+	attempts       int    // consecutive requests without progress
+	requestedAgain bool   // the one extra replay for an unexpected live batch has been requested
 }
 
-// Mark is a sequence number, or none.
+// Mark is an optional sequence number.
 type Mark struct {
 	Set bool
 	Seq uint64
@@ -39,51 +39,51 @@ func (c Cursor) Is(digest uint64) bool {
 	return c.Digest == digest || c.Inherited && (c.Digest^digest)>>16 == 0
 }
 
-// Endpoint is the condition of the replay endpoint. From Silent on the stream acts as if it had none.
+// Endpoint is the health of the replay endpoint. In Silent and all later states, the stream acts as if it had none.
 type Endpoint uint8
 
 // The conditions.
 const (
 	Usable     Endpoint = iota
 	Unanswered          // the latest request got no response
-	Silent              // nor did a whole replay; lasts until a check gets one
-	Failed              // the latest replay failed otherwise; lasts until the next batch, check or connection
+	Silent              // a replay failed without any response to its last request; lasts until a check gets one
+	Failed              // the latest replay failed for another reason; lasts until the next batch, check or connection
 	Spared              // the stream was cleared twice in quick succession; lasts until the next batch or check
 )
 
 // Mute reports whether the latest request got no response.
 func (e Endpoint) Mute() bool { return e == Unanswered || e == Silent }
 
-// History says whether the stream has seen all batches of the engine run.
+// History records whether the stream has seen all batches of the engine run.
 type History uint8
 
 // The histories.
 const (
-	Complete  History = iota
-	Late              // the earlier batches are gone
-	Short             // they may be had later, because the replay failed
-	Deferred          // they will be requested soon, because the endpoint was Spared
-	Refilling         // the stream was cleared to replay them, and has had no batch since
+	Complete  History = iota // it began at batch 0
+	Late                     // the earlier batches are no longer available
+	Short                    // the replay failed, so the earlier batches may become available later
+	Deferred                 // the earlier batches will be requested soon; the endpoint was Spared
+	Refilling                // the stream was cleared to replay the earlier batches, and has applied no batch since
 )
 
-// Answer is the progress of the open request.
+// Answer is the progress of the response to the open replay request.
 type Answer struct {
 	Stage Stage
-	last  uint64 // batch, from Begun on
+	last  uint64 // the latest batch in the response; valid from Begun on
 }
 
-// Stage is how far a response has come.
+// Stage is how far a response has progressed.
 type Stage uint8
 
 // The stages.
 const (
-	Unheard    Stage = iota
-	Heard            // no reply was the expected first one
-	Begun            // it has shown the cursor's batch, if there is a cursor
-	Progressed       // it has moved the cursor
+	Unheard    Stage = iota // no reply yet
+	Heard                   // replies have arrived, but not the expected first one
+	Begun                   // it has delivered the cursor's batch, if there is a cursor
+	Progressed              // it has moved the cursor
 )
 
-// Failure says why a replay did not bring what it was asked for.
+// Failure is the reason why a replay did not deliver the requested batches.
 type Failure uint8
 
 // The failures. ingest.ReplayEnd describes all but the last, in this order.
@@ -103,13 +103,13 @@ func (f Failure) String() string {
 	return [...]string{"silent", "empty", "started_late", "hole", "ended_early", "other_content", "unreachable", "oversized"}[f]
 }
 
-// Cause says why a worker's blocks are cleared.
+// Cause is the reason why a worker's blocks are cleared.
 type Cause uint8
 
-// The causes. From Unproved on, the engine may still hold the blocks.
+// The causes. For Unproved and all later ones, the engine may still hold the blocks.
 const (
-	Restart    Cause = iota // another engine run has shown itself
-	Conflict                // two publishers share a name
+	Restart    Cause = iota // a new engine run was detected
+	Conflict                // two publishers share a topic and rank
 	Refill                  // older batches can be replayed now
 	Failover                // an inherited incarnation cannot be continued
 	Unproved                // the engine run may be the same, but nothing proves it
@@ -127,40 +127,40 @@ func (c Cause) String() string {
 // Loss reports whether the engine run is provably the same, so that rule T6 applies.
 func (c Cause) Loss() bool { return c >= Gap }
 
-// Facts is what the caller knows besides the Stream.
+// Facts holds the inputs to a decision that only the caller knows.
 type Facts struct {
 	Endpoint bool // a replay endpoint is registered
-	Attempts int  // limit of requests without progress
-	Keep     bool // a loss keeps the blocks
-	Hurried  bool // the stream was cleared a moment ago
-	// Held is the oldest buffered live batch. Overflowed: a full buffer has dropped earlier ones.
+	Attempts int  // limit of consecutive requests without progress
+	Keep     bool // the loss policy keeps the blocks
+	Hurried  bool // the stream was cleared within the restart backoff
+	// Held is the oldest buffered live batch. Overflowed is true if a full buffer has dropped earlier ones.
 	Held       Mark
 	Overflowed bool
-	// Pushed: engines connect to this node. Since the cursor's batch, one has connected (Opened),
-	// or one has connected and one has left (Replaced).
+	// Pushed is true if engines connect to this node. Opened means that one has connected since the cursor's
+	// batch. Replaced means that one has connected and one has disconnected since then.
 	Pushed, Opened, Replaced bool
 }
 
-// Fate is what becomes of the batch at hand.
+// Fate is the decision on the current batch.
 type Fate uint8
 
 // The fates.
 const (
-	Postpone Fate = iota // a live batch is judged again later, and a reply is ignored
+	Postpone Fate = iota // the caller buffers a live batch and retries it later, or ignores a reply
 	Apply                // the caller decodes it, and calls Advance or OnUnreadable
-	Repeat               // it was applied before
-	Proof                // it is the cursor's batch
+	Repeat               // it is a duplicate
+	Proof                // it matches the cursor's batch, which proves the engine run
 )
 
-// Step is what the caller has to do. An Event or Ask ends the open request.
+// Step lists the actions that the caller must carry out. If Event or Ask is set, the open request ends.
 type Step struct {
-	Event   Event
-	Ask     bool // request a replay from RequestFrom
-	Fate    Fate
-	Failed  bool
+	Event   Event // the transition that was taken; 0 = none
+	Ask     bool  // request a replay from RequestFrom
+	Fate    Fate  // of the batch that was passed in
+	Failed  bool  // the replay has failed, and Failure has the reason
 	Failure Failure
-	// Why, if set, clears the slots for Cause and drops buffered batches before Next. The caller
-	// then calls Stream.Start, after it has opened the subscription again if Resubscribe is set.
+	// If Why is set, the caller clears the slots for Cause and drops the buffered batches before Next. It
+	// then reopens the subscription if Resubscribe is set, and calls Stream.Start.
 	Why         string
 	Cause       Cause
 	Next        uint64

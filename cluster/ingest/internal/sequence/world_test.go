@@ -2,7 +2,7 @@ package sequence
 
 import "fmt"
 
-// maxBatches bounds the batches of one engine run. A queue holds a response, a marker and a repetition.
+// maxBatches limits the batches of one engine run. maxQueue fits a response, its end marker and duplicates.
 const maxBatches, maxQueue = 4, 8
 
 type kind uint8
@@ -18,7 +18,7 @@ const (
 type message struct {
 	kind           kind
 	run, seq       uint8
-	back, overflow bool // while it is buffered
+	back, overflow bool // set only while it is buffered
 }
 
 func (m message) digest() uint64 { return uint64(m.run) << 16 }
@@ -44,12 +44,12 @@ func (q *queue) remove(i uint8) message {
 	return m
 }
 
-// world is an engine, the network, a Stream, and a caller that does what package ingest does.
+// world is the explored state: an engine, the network, a Stream, and a caller that acts like package ingest.
 type world struct {
-	// The engine. Its replay buffer has the batches from oldest to before next.
+	// The engine. Its replay buffer has the batches in [oldest, next).
 	run, oldest, next uint8
 	kinds             [maxBatches]kind
-	silent            bool // its replay endpoint
+	silent            bool // its replay endpoint does not respond
 	reachable         bool // the subscription has a connection, as the engine sees it
 
 	live, replies queue
@@ -62,14 +62,14 @@ type world struct {
 	lowest uint8
 	runs   [maxBatches]uint8
 
-	// For the checks: the slot has lost a batch of the present run, and such a loss was reported.
+	// For the checks: which batches of the current run the slot has lost, and whether a loss was reported.
 	dropped  [maxBatches]bool
 	reported bool
-	// A known limit: if a new run answers a request that skips a loss of the old run before the
-	// disconnection is noticed, the stream begins late, at hidden.
+	// A known limitation: before the disconnection is noticed, a new run may respond to a request that skips
+	// a loss of the old run. The stream then begins late, at batch hidden.
 	connectedRun, hidden uint8
 	lostReplies          uint8
-	spent                uint8 // faults
+	spent                uint8 // faults injected so far
 }
 
 type transitionSet [len(transitions)][Proving + 1]bool
@@ -189,7 +189,7 @@ func (m *model) deliverReply() {
 	}
 }
 
-// settle judges the buffered batches.
+// settle processes the buffered batches.
 func (m *model) settle() {
 	for round := 0; m.Phase.Current() && m.held.n > 0; round++ {
 		if round > 4*maxQueue {
