@@ -1,7 +1,11 @@
-// Package ancestry maps an engine hash to the chain of blocks that ends in it. It learns
-// chains by hashing prompts as engines do, and from dumps of slots.
+// Package ancestry maps an engine hash to the chain of blocks that ends in it. Ingest uses it to heal
+// slots that have missed store events. A chain gives the content behind a hash, never the workers that
+// hold it.
 //
-// A chain says what a hash means, never who holds it.
+// Ingest's healer adds chains to a Directory in two ways: LearnPrompt hashes a queried prompt as engines
+// do, and LearnDump reads the Dump of a slot. The ingest loops look chains up with Resolve.
+//
+// A read-write mutex guards the Directory, and prompts are hashed outside it. A Dump belongs to one goroutine.
 package ancestry
 
 import (
@@ -13,19 +17,19 @@ import (
 )
 
 const (
-	// generation is the number of blocks after which the older half of a table is dropped.
+	// generation is the capacity of table.young, in blocks. When it is full, the older generation is dropped.
 	generation = 1 << 18
-	// maxDepth bounds a walk, also over hashes that form a cycle.
+	// maxDepth limits the length of a resolved chain. It also ends a walk over hashes that form a cycle.
 	maxDepth = 1 << 16
 	// keptTips is the number of prompts that Tips remembers.
 	keptTips = 1 << 10
 )
 
-// Scope separates hashes that may be equal and name different blocks: not every engine
-// hashes the model, the LoRA adapter or the salt that its worker was registered with.
+// Scope keeps apart equal hashes that identify different blocks. They occur because not every engine hashes
+// the model, the LoRA adapter or the salt that its worker was registered with.
 type Scope uint64
 
-// NewScope takes the two names as blockhash.Namespace returns them.
+// NewScope returns a scope. lora and registeredSalt are hashes from blockhash.Namespace.
 func NewScope(group indexer.GroupID, lora, registeredSalt uint64) Scope {
 	return Scope(blockhash.NextSequence(lora+uint64(group), registeredSalt, false))
 }
@@ -38,20 +42,21 @@ type Key struct {
 
 func (k Key) folded() uint64 { return k.Hash ^ uint64(k.Scope) }
 
-// Chain is the blocks from a root to some hash.
+// Chain lists the blocks from a root to some hash.
 type Chain struct {
-	Engines, Locals []uint64
-	Salt            uint64  // as blockhash.Namespace returns it
-	Scheme          Schemes // that computed the last hash; 0 if a dump had it
+	Engines, Locals []uint64 // engine hash and local hash of each block, root first
+	Salt            uint64   // as blockhash.Namespace returns it
+	Scheme          Schemes  // the scheme that computed the last hash; 0 if it came from a dump
 }
 
+// block is a table entry. Its Key has its engine hash.
 type block struct {
-	parent, local, salt uint64
-	scheme              Schemes
-	root                bool
+	parent, local, salt uint64  // the parent's engine hash, the local hash and the salt's hash
+	scheme              Schemes // 0 if it came from a dump
+	root                bool    // it has no parent
 }
 
-// table keeps the latest one to two generations of blocks.
+// table keeps the most recently added blocks, in two generations. Directory.mu guards it.
 type table struct{ young, old map[uint64]block }
 
 func (t *table) get(k Key) (block, bool) {
@@ -69,17 +74,18 @@ func (t *table) put(k Key, b block) {
 	t.young[k.folded()] = b
 }
 
-// Directory is bounded and safe for concurrent use. The zero value is empty.
+// Directory maps engine hashes to chains. It is bounded and safe for concurrent use. The zero value is empty.
 type Directory struct {
-	mu sync.RWMutex
-	// Hashes under the wrong scheme must not displace blocks that an engine announced.
+	mu sync.RWMutex // guards all other fields
+	// computed has the blocks from prompts, and announced those from dumps. They are separate so that
+	// hashes computed with the wrong scheme cannot evict blocks that an engine announced.
 	computed, announced table
-	version             uint64
-	tips                [keptTips]Key
-	tipCount            uint64
+	version             uint64        // incremented for each added chain
+	tips                [keptTips]Key // ring buffer with the last block of each recently hashed prompt
+	tipCount            uint64        // number of tips ever added
 }
 
-// Version changes whenever the directory learns something. It is 0 until then.
+// Version returns a number that changes whenever a chain is added. It is 0 before the first one.
 func (d *Directory) Version() uint64 {
 	d.mu.RLock()
 	defer d.mu.RUnlock()

@@ -7,17 +7,17 @@ import (
 )
 
 const (
-	// maxDumpBlocks bounds what is read of one dump.
+	// maxDumpBlocks limits the blocks that are read from one dump.
 	maxDumpBlocks = 1 << 19
-	// maxOtherBlocks bounds what is learned from one dump besides wanted and shared chains.
+	// maxOtherBlocks limits the blocks that are learned from one dump besides the wanted chains.
 	maxOtherBlocks = generation / 4
-	// minDigest separates digests from counters, which mean nothing to another engine run.
+	// minDigest separates real hashes from small counters, which mean nothing to another engine run.
 	minDigest = 1 << 32
 )
 
 var errDumpFull = errors.New("enough blocks read")
 
-// Dump collects the blocks of one slot.
+// Dump collects the blocks of one slot for LearnDump. It is not safe for concurrent use.
 type Dump struct {
 	Group          indexer.GroupID
 	RegisteredSalt uint64 // of the slot's worker, as blockhash.Namespace returns it
@@ -27,13 +27,13 @@ type Dump struct {
 
 type dumped struct {
 	block
-	children uint8 // stops at 2
-	visited  bool
-	rooted   bool // visited, and the dump has all its ancestors
+	children uint8 // number of children, capped at 2
+	visited  bool  // learnChain has reached it
+	rooted   bool  // visited, and the dump has all its ancestors
 }
 
-// Visit is the callback for indexer.Index.Dump. It returns an error when it has enough;
-// what it has read remains usable after any error.
+// Visit is the callback for indexer.Index.Dump. It returns an error once it has maxDumpBlocks blocks. The
+// blocks read so far remain usable after any error.
 func (u *Dump) Visit(s indexer.Stretch) error {
 	if len(u.blocks) >= maxDumpBlocks {
 		return errDumpFull
@@ -55,8 +55,8 @@ func (u *Dump) Visit(s indexer.Stretch) error {
 	return nil
 }
 
-// LearnDump learns the chains that end in a wanted hash, then the prefixes that several
-// prompts share, then a bounded number of others. It consumes the dump.
+// LearnDump adds the chains that end in a wanted hash. It then adds the prefixes that several prompts share,
+// followed by the other chains, until those reach maxOtherBlocks. It consumes the dump.
 func (d *Directory) LearnDump(u *Dump, wanted []Key) {
 	for k, b := range u.blocks {
 		k.Hash = b.parent
@@ -78,8 +78,8 @@ func (d *Directory) LearnDump(u *Dump, wanted []Key) {
 	}
 }
 
-// learnChain copies the chain that ends in k if the dump has all of it: above a missing
-// block, a dump may name the hashes of another engine.
+// learnChain adds the chain that ends in k, and returns the number of blocks added. It requires the whole chain
+// up to the root, because above a missing block a dump may contain another engine's hashes.
 func (d *Directory) learnChain(u *Dump, k Key) (learned int) {
 	var chain []Key
 	rooted := false

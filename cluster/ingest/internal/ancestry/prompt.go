@@ -6,7 +6,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/enginehash"
 )
 
-// Schemes is a set of ways in which engines hash blocks.
+// Schemes is a bit set of the algorithms with which engines hash blocks.
 type Schemes uint8
 
 // The schemes. The seeded ones use Profile.Seed for PYTHONHASHSEED.
@@ -22,15 +22,15 @@ const (
 	AllSchemes = Sequence<<1 - 1
 )
 
-// Profile is what the hashes of a worker depend on, besides the prompt and the scheme.
+// Profile has the parameters that a worker's hashes depend on, besides the prompt and the scheme.
 type Profile struct {
 	Group     indexer.GroupID
 	BlockSize int
-	Seed      string
-	Salt      string // registered: the engine does not know it
+	Seed      string // PYTHONHASHSEED
+	Salt      string // the registered salt, which the engine does not know and so does not hash
 }
 
-// LearnPrompt hashes a prompt under each of the schemes and returns the number of hashes.
+// LearnPrompt adds a prompt's chain under each of the schemes. It returns the number of hashes computed.
 func (d *Directory) LearnPrompt(p Profile, schemes Schemes, tokens []uint32, lora, salt string) (hashed int) {
 	if salt == "" && p.Salt != "" {
 		return 0 // the worker has no unsalted blocks
@@ -87,8 +87,8 @@ func (p Profile) appendHashes(dst []uint64, scheme Schemes, tokens []uint32, loc
 	return dst
 }
 
-// IgnoresPrefix reports whether hash, of a block below a parent, covers only the block's
-// own tokens, as in SGLang before November 2025. Such a hash does not identify a chain.
+// IgnoresPrefix reports whether the hash of a non-root block covers only the block's own tokens, as in SGLang
+// before November 2025. Such a hash does not identify a chain.
 func IgnoresPrefix(hash uint64, tokens []uint32) bool {
 	var s enginehash.SGLang
 	return enginehash.FoldSGLang(s.Page(nil, tokens)) == hash
