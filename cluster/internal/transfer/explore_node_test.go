@@ -4,16 +4,16 @@ import "github.com/kvcluster/kvcluster/cluster/state"
 
 // node is an ingest node with one source of one slot.
 type node struct {
-	view        logID
-	source      SourcePhase
-	slot        SlotPhase
-	life, epoch uint8 // 0 = it does not have the source
-	cursor      batch // the latest that it applied, or the proof of an unproved slot
-	released    batch // where it froze
+	view               logID
+	source             SourcePhase
+	slot               SlotPhase
+	incarnation, epoch uint8 // 0 = it does not have the source
+	cursor             batch // the latest that it applied, or the proof of an unproved slot
+	released           batch // where it froze
 
 	subscribed, connected bool
 	reconnected           bool // it has lost a connection
-	broken                bool // since the cursor's batch
+	broken                bool // it has lost a connection since the cursor's batch
 	// The subscription has received published[:read], of which those from held on are buffered.
 	held, read uint8
 	previous   batch // received last on this connection
@@ -55,12 +55,12 @@ func (m *model) nodeSteps(w *world, try stepper) {
 		try(names[2], n.subscribed && !n.connected, func(w *world) { m.connect(w, i) })
 		try(names[3], n.unread(w), func(w *world) { m.receive(w, i) })
 		try(names[4], n.source != Steady, func(w *world) { m.poll(w, i) })
-		try(names[5], n.life != 0, func(w *world) {
-			life, epoch := uint64(n.life), uint64(n.epoch)
+		try(names[5], n.incarnation != 0, func(w *world) {
+			incarnation, epoch := uint64(n.incarnation), uint64(n.epoch)
 			if n.slot.Proposes() {
-				w.log = m.raft.commit(w.log, command{newLife: state.NewLife{Instance: "w", Life: life, Tenure: epoch}})
+				w.log = m.raft.commit(w.log, command{newIncarnation: state.NewLife{Instance: "w", Life: incarnation, Tenure: epoch}})
 			} else if n.slot == Active && n.connected && w.applied(i) {
-				w.log = m.raft.commit(w.log, command{filled: state.Filled{Instance: "w", Life: life, Tenure: epoch}})
+				w.log = m.raft.commit(w.log, command{caughtUp: state.Filled{Instance: "w", Life: incarnation, Tenure: epoch}})
 			}
 		})
 	}
@@ -101,19 +101,19 @@ func (m *model) follow(w *world, i int, id logID) {
 		return
 	}
 	switch n.epoch = uint8(v.Tenure); {
-	case uint64(n.life) == v.life:
-	case v.life >= v.Tenure:
-		m.begin(w, i, v.life)
+	case uint64(n.incarnation) == v.incarnation:
+	case v.incarnation >= v.Tenure:
+		m.begin(w, i, v.incarnation)
 	default:
-		n.life = uint8(v.life)
+		n.incarnation = uint8(v.incarnation)
 		n.become(Inherited)
 	}
 	m.pump(w, i)
 }
 
-func (m *model) begin(w *world, i int, life uint64) {
+func (m *model) begin(w *world, i int, incarnation uint64) {
 	n := &w.nodes[i]
-	n.life, n.cursor, n.continues = uint8(life), batch{}, false
+	n.incarnation, n.cursor, n.continues = uint8(incarnation), batch{}, false
 	n.become(Begun)
 	for o := range w.owners {
 		w.send(i, o, message{kind: open})
@@ -152,7 +152,7 @@ func (m *model) poll(w *world, i int) {
 // pump is the stream: it applies the buffered batches as far as the phases allow.
 func (m *model) pump(w *world, i int) {
 	n := &w.nodes[i]
-	if n.life == 0 || !n.connected || n.source.Buffers() || !n.slot.Writes() || n.source.Compares() && !m.splice(w, i) {
+	if n.incarnation == 0 || !n.connected || n.source.Buffers() || !n.slot.Writes() || n.source.Compares() && !m.splice(w, i) {
 		return
 	}
 	if n.slot == Unproved || n.broken {
@@ -181,7 +181,7 @@ func (m *model) pump(w *world, i int) {
 	}
 }
 
-// splice reports whether the stream may go on.
+// splice reports whether the stream may continue.
 func (m *model) splice(w *world, i int) bool {
 	n := &w.nodes[i]
 	at := m.view(n.view).Handover.Position
@@ -209,7 +209,7 @@ func (m *model) splice(w *world, i int) bool {
 // end ends the incarnation. Its engine run must be over, unless nothing could have proved the run.
 func (m *model) end(w *world, i int) {
 	n := &w.nodes[i]
-	unprovable := !m.replay && n.slot == Unproved && !n.provable && (w.next.run == 2 || m.cut || m.timeout)
+	unprovable := !m.replay && n.slot == Unproved && !n.provable && (w.next.run == 2 || m.partition || m.timeout)
 	if n.cursor.run == w.next.run && !unprovable {
 		w.fault = needlessEnd
 	}

@@ -17,7 +17,7 @@ type link struct {
 	queue   [7]message
 	down    bool // the sender does not wait for it
 	silent  bool // the owner does not trust it, until it has applied what was delayed
-	carried bool // the sender takes the replica for in sync
+	carried bool // the sender considers the replica in sync
 }
 
 type messageKind uint8
@@ -30,12 +30,12 @@ const (
 )
 
 type message struct {
-	kind        messageKind
-	life, epoch uint8
-	batch       batch // of a frame, or the applied position that a carry expects
+	kind               messageKind
+	incarnation, epoch uint8
+	batch              batch // of a frame, or the applied position that a carry expects
 }
 
-const lease = 1 // a hold's clock stands at 0 until the lease has passed
+const lease = 1 // a hold's clock stays at 0 until the lease has passed
 
 var ownerSteps = [2][4]string{
 	{"x applies a message of a", "x applies a message of b", "x applies a Raft entry", "the lease of x runs out"},
@@ -57,8 +57,8 @@ func (m *model) ownerSteps(w *world, try stepper) {
 			w.nodes[b].holds[o] = h.Next(false, false, lease, lease)
 		})
 	}
-	try("x is cut off", m.cut && !w.wasCut, func(w *world) {
-		w.wasCut = true
+	try("x is cut off", m.partition && !w.wasPartitioned, func(w *world) {
+		w.wasPartitioned = true
 		for i := range w.nodes {
 			w.owners[x].links[i].down, w.owners[x].links[i].silent = true, true
 		}
@@ -71,7 +71,7 @@ func (m *model) ownerSteps(w *world, try stepper) {
 	}
 	adopting := w.nodes[b].slot == Adopting
 	try("b adopts", adopting, func(w *world) { m.adopt(w, true) })
-	try("b adopts, and takes x for dead", adopting && w.wasCut, func(w *world) { m.adopt(w, false) })
+	try("b adopts, and takes x for dead", adopting && w.wasPartitioned, func(w *world) { m.adopt(w, false) })
 }
 
 // catchUp takes the steps that the model does not delay.
@@ -100,12 +100,12 @@ func (m *model) advance(w *world, i int) {
 	o := &w.owners[i]
 	o.view = m.raft.after(o.view, w.log)
 	v := m.view(o.view)
-	o.gate = o.gate.Fenced(FenceOf(v.Assignment, v.life))
+	o.gate = o.gate.Fenced(FenceOf(v.Assignment, v.incarnation))
 }
 
 func (w *world) send(from, to int, msg message) {
 	l := &w.owners[to].links[from]
-	msg.life, msg.epoch = w.nodes[from].life, w.nodes[from].epoch
+	msg.incarnation, msg.epoch = w.nodes[from].incarnation, w.nodes[from].epoch
 	l.carried = msg.kind != closeReplica
 	i := 0
 	for l.queue[i].kind != 0 {
@@ -114,8 +114,8 @@ func (w *world) send(from, to int, msg message) {
 	l.queue[i] = msg
 }
 
-func (o *owner) admit(kind MessageKind, life, epoch uint8) bool {
-	gate, verdict := o.gate.Admit(kind, uint64(life), uint64(epoch))
+func (o *owner) admit(kind MessageKind, incarnation, epoch uint8) bool {
+	gate, verdict := o.gate.Admit(kind, uint64(incarnation), uint64(epoch))
 	if gate.Life != o.gate.Life {
 		o.whole, o.inSync, o.applied = false, false, batch{}
 	}
@@ -134,7 +134,7 @@ func (w *world) deliver(from, to int) {
 		kind = MessageFrame
 	}
 	switch {
-	case !o.admit(kind, msg.life, msg.epoch):
+	case !o.admit(kind, msg.incarnation, msg.epoch):
 	case msg.kind == open, msg.kind == carry && o.whole && o.applied == msg.batch:
 		o.whole, o.inSync, o.epoch, o.carrier = true, true, msg.epoch, uint8(from)
 	case msg.kind != frame:
@@ -151,7 +151,7 @@ func (o *owner) current() bool { return o.inSync && !o.links[o.carrier].silent }
 
 func (m *model) readsUnmarked(o *owner) bool {
 	l := &m.raft.logs[o.view]
-	return o.current() && o.gate.Readable(uint64(o.epoch)) && uint64(o.epoch) <= l.index && o.gate.Life == l.life && !l.catchingUp
+	return o.current() && o.gate.Readable(uint64(o.epoch)) && uint64(o.epoch) <= l.index && o.gate.Life == l.incarnation && !l.catchingUp
 }
 
 // adopt fences the owners that respond, and continues from the most advanced replica (rules T1, T2, H3).
@@ -170,7 +170,7 @@ func (m *model) adopt(w *world, xAlive bool) {
 		for handover && m.raft.logs[o.view].index < uint64(n.epoch) {
 			m.advance(w, i) // it responds only once it has applied the release
 		}
-		usable[i] = o.admit(MessageClaim, n.life, n.epoch) && o.whole && (!handover || o.current())
+		usable[i] = o.admit(MessageClaim, n.incarnation, n.epoch) && o.whole && (!handover || o.current())
 		if usable[i] && (best < 0 || w.owners[best].applied.run == 0 || o.applied.seq > w.owners[best].applied.seq) {
 			best = i
 		}
@@ -203,7 +203,7 @@ func (m *model) adopt(w *world, xAlive bool) {
 	m.pump(w, b)
 }
 
-// applied reports whether the owners that an ingest node waits for have all that it sent.
+// applied reports whether the owners that an ingest node waits for have applied everything that it sent.
 func (w *world) applied(from int) bool {
 	for o := range w.owners {
 		if l := &w.owners[o].links[from]; !l.down && l.queue[0].kind != 0 {
@@ -229,7 +229,7 @@ func (m *model) acknowledge(w *world) {
 	head := m.view(w.log)
 	for i := range w.nodes {
 		if n := &w.nodes[i]; uint64(n.epoch) == head.Tenure && n.slot == Active && n.holds == [2]Hold{} && w.applied(i) {
-			w.acked, w.ackedLife = n.cursor, n.life
+			w.acked, w.ackedIncarnation = n.cursor, n.incarnation
 		}
 	}
 }

@@ -12,9 +12,9 @@ import (
 // successor b, and the owners x and y. All decisions are the product's: this package's and the
 // Raft state machine's. The model only moves batches, messages and views between them.
 //
-// It assumes what the product argues with clocks: a restarted engine publishes only after its
-// subscribers have read the old run, a quiet stream has no batch in flight, an owner distrusts a
-// session before its sender stops waiting for it, and a lease shows an owner the log of a lease ago.
+// It assumes what the product ensures with timeouts. A restarted engine publishes only after its subscribers have
+// read the old run. A quiet stream has no batch in flight. An owner distrusts a session before its sender stops
+// waiting for it. An owner with a lease has seen the log as of one lease period ago.
 
 var deep = flag.Bool("deep", false, "explore with an engine restart and a network partition together")
 
@@ -35,15 +35,15 @@ const (
 )
 
 type model struct {
-	name    string
-	batches uint8 // that the engine publishes, including the first
-	restart restartKind
-	replay  bool
-	cut     bool // x may be cut off from both ingest nodes; each link heals by itself
-	timeout bool // the leader may cancel or force the handover at any time
+	name      string
+	batches   uint8 // number of batches that the engine publishes, including the first
+	restart   restartKind
+	replay    bool
+	partition bool // a network partition may separate x from both ingest nodes; each link heals independently
+	timeout   bool // the leader may cancel or force the handover at any time
 	// lagging is how many owners apply messages and Raft entries late. The others do it at once.
 	lagging int
-	// promptEngine: connections and batches arrive at once.
+	// promptEngine makes connections and batches arrive at once.
 	promptEngine bool
 	raft         *logTree
 }
@@ -55,11 +55,11 @@ func TestExplore(t *testing.T) {
 		{name: "restart in place", batches: 3, restart: restartInPlace},
 		{name: "restart", batches: 3, restart: restartWithReconnection},
 		{name: "restart with replay", batches: 2, restart: restartWithReconnection, replay: true, timeout: true},
-		{name: "partition", batches: 2, cut: true, lagging: 1},
-		{name: "partition and timeout", batches: 2, replay: true, cut: true, timeout: true, lagging: 1, promptEngine: true},
+		{name: "partition", batches: 2, partition: true, lagging: 1},
+		{name: "partition and timeout", batches: 2, replay: true, partition: true, timeout: true, lagging: 1, promptEngine: true},
 	}
 	if *deep {
-		models = []model{{name: "restart and partition", batches: 2, restart: restartInPlace, cut: true, lagging: 2, promptEngine: true}}
+		models = []model{{name: "restart and partition", batches: 2, restart: restartInPlace, partition: true, lagging: 2, promptEngine: true}}
 	}
 	for _, m := range models {
 		t.Run(m.name, func(t *testing.T) {
@@ -86,16 +86,16 @@ const (
 )
 
 type world struct {
-	log       logID
-	published [3]batch
-	count     uint8
-	next      batch // that the engine publishes
-	nodes     [2]node
-	owners    [2]owner
-	wasCut    bool
-	acked     batch // by all owners that count, in incarnation ackedLife
-	ackedLife uint8
-	fault     protocol.Fault
+	log              logID
+	published        [3]batch
+	count            uint8
+	next             batch // the next batch that the engine publishes
+	nodes            [2]node
+	owners           [2]owner
+	wasPartitioned   bool
+	acked            batch // the latest acknowledged batch, of incarnation ackedIncarnation
+	ackedIncarnation uint8
+	fault            protocol.Fault
 }
 
 func (m *model) view(id logID) *view { return &m.raft.logs[id].view }
@@ -105,7 +105,7 @@ func (m *model) Start() (w world) {
 	v := m.view(0)
 	w.published[0], w.count, w.next = batch{1, 0}, 1, batch{1, 1}
 	w.nodes[a] = node{subscribed: true, connected: true, read: 1, epoch: uint8(v.Tenure)}
-	m.begin(&w, a, v.life)
+	m.begin(&w, a, v.incarnation)
 	m.pump(&w, a)
 	w.deliver(a, y)
 	w.deliver(a, y)
@@ -167,11 +167,11 @@ func (m *model) Check(w world) protocol.Fault {
 	}
 	for i := range w.owners {
 		o := &w.owners[i]
-		if m.readsUnmarked(o) && uint8(o.gate.Life) == w.ackedLife && w.acked.run != 0 && (o.applied.run == 0 || o.applied.seq < w.acked.seq) {
+		if m.readsUnmarked(o) && uint8(o.gate.Life) == w.ackedIncarnation && w.acked.run != 0 && (o.applied.run == 0 || o.applied.seq < w.acked.seq) {
 			return staleRead
 		}
 	}
-	if m.restart == noRestart && !m.cut && !m.timeout && m.view(w.log).Handover.ID != 0 {
+	if m.restart == noRestart && !m.partition && !m.timeout && m.view(w.log).Handover.ID != 0 {
 		stuck := true
 		if m.Steps(w, func(string, world) { stuck = false }); stuck {
 			return stuckForever

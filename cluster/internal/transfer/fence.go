@@ -7,9 +7,9 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Fence is what one view says about the writers of an incarnation (rules L3, H3).
+// Fence is the restriction that one view puts on the writers of an incarnation (rules L3, H3).
 type Fence struct {
-	Life  uint64
+	Life  uint64 // the incarnation
 	Epoch uint64 // lower assignment epochs are refused
 	// Readable is the outgoing node's epoch during a released handover, and otherwise 0.
 	Readable uint64
@@ -17,14 +17,14 @@ type Fence struct {
 
 // FenceOf returns the fence for an incarnation of an assigned source. An incarnation that is no
 // older than the assignment has had no other writer, and gets the zero Fence, which does nothing.
-func FenceOf(a state.Assignment, life uint64) Fence {
+func FenceOf(a state.Assignment, incarnation uint64) Fence {
 	switch {
-	case life >= a.Tenure:
+	case incarnation >= a.Tenure:
 		return Fence{}
 	case a.Handover.Released():
-		return Fence{life, a.Tenure, a.Handover.FromTenure}
+		return Fence{incarnation, a.Tenure, a.Handover.FromTenure}
 	}
-	return Fence{Life: life, Epoch: a.Tenure}
+	return Fence{Life: incarnation, Epoch: a.Tenure}
 }
 
 // Released reports whether a view keeps older replicas of a slot readable under an epoch.
@@ -38,8 +38,8 @@ func Released(v *state.View, group, slot uint32, epoch uint64) bool {
 	})
 }
 
-// Gate is what an owner knows about the writers of one slot. Its replicas are dropped whenever
-// Life changes.
+// Gate is an owner's record of which ingest node may write one slot. The owner drops the slot's replicas whenever
+// Life changes. A Gate is a value, and its methods return the updated one.
 type Gate struct {
 	Life    uint64 // the incarnation that has arrived; 0 = none
 	Epoch   uint64 // the highest assignment epoch known in Life; it never falls
@@ -59,8 +59,8 @@ func (g Gate) Fenced(f Fence) Gate {
 }
 
 // Retire returns the gate after an incarnation has ended.
-func (g Gate) Retire(life uint64) Gate {
-	if g.Retired = max(g.Retired, life); g.Life <= life {
+func (g Gate) Retire(incarnation uint64) Gate {
+	if g.Retired = max(g.Retired, incarnation); g.Life <= incarnation {
 		g.Life, g.Epoch = 0, 0
 	}
 	return g
@@ -71,7 +71,7 @@ func (g Gate) Readable(epoch uint64) bool {
 	return epoch == g.Epoch || epoch != 0 && g.Fence == Fence{g.Life, g.Epoch, epoch}
 }
 
-// MessageKind says what a message may change in a Gate.
+// MessageKind classifies a message by what it may change in a Gate.
 type MessageKind uint8
 
 // The kinds of message.
@@ -98,13 +98,13 @@ const (
 
 // Admit decides on a message. A message with the gate's own Life and Epoch is always admitted and
 // changes nothing, so the caller may skip Admit for it.
-func (g Gate) Admit(kind MessageKind, life, epoch uint64) (Gate, Verdict) {
-	if kind == MessageClaim && life > max(g.Life, g.Retired) {
-		g.Life, g.Epoch = life, 0
+func (g Gate) Admit(kind MessageKind, incarnation, epoch uint64) (Gate, Verdict) {
+	if kind == MessageClaim && incarnation > max(g.Life, g.Retired) {
+		g.Life, g.Epoch = incarnation, 0
 		g = g.Fenced(g.Fence) // the log may have deposed the sender before its first message came
 	}
 	switch {
-	case life != g.Life || life == 0:
+	case incarnation != g.Life || incarnation == 0:
 		return g, RefusedLife
 	case epoch < g.Epoch:
 		return g, RefusedEpoch

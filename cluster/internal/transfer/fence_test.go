@@ -6,11 +6,11 @@ func TestGateAdmit(t *testing.T) {
 	active := Gate{Life: 5, Epoch: 7, Retired: 3}
 	early := Gate{}.Fenced(Fence{Life: 5, Epoch: 7})
 	for name, c := range map[string]struct {
-		gate        Gate
-		kind        MessageKind
-		life, epoch uint64
-		want        Verdict
-		after       [2]uint64 // Life and Epoch
+		gate               Gate
+		kind               MessageKind
+		incarnation, epoch uint64
+		want               Verdict
+		after              [2]uint64 // Life and Epoch
 	}{
 		"current frame":               {active, MessageFrame, 5, 7, Admitted, [2]uint64{5, 7}},
 		"frame raises the epoch":      {active, MessageFrame, 5, 8, Admitted, [2]uint64{5, 8}},
@@ -26,7 +26,7 @@ func TestGateAdmit(t *testing.T) {
 		"another one was fenced":      {early, MessageClaim, 6, 6, Admitted, [2]uint64{6, 6}},
 		"a late fence lowers nothing": {early.Fenced(Fence{Life: 5, Epoch: 6}), MessageClaim, 5, 6, RefusedEpoch, [2]uint64{5, 7}},
 	} {
-		if g, v := c.gate.Admit(c.kind, c.life, c.epoch); v != c.want || [2]uint64{g.Life, g.Epoch} != c.after {
+		if g, v := c.gate.Admit(c.kind, c.incarnation, c.epoch); v != c.want || [2]uint64{g.Life, g.Epoch} != c.after {
 			t.Errorf("%s: verdict %d and %+v, want %d and %v", name, v, g, c.want, c.after)
 		}
 	}

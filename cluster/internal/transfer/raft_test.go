@@ -24,18 +24,18 @@ type raftLog struct {
 	view
 }
 
-// view is what a log says about the only source.
+// view is the state of the only source according to a log.
 type view struct {
 	state.Assignment
-	life       uint64
-	catchingUp bool
+	incarnation uint64
+	catchingUp  bool
 }
 
 // command is a comparable state.Command. One field is set.
 type command struct {
-	step    state.AdvanceHandover
-	newLife state.NewLife
-	filled  state.Filled
+	step           state.AdvanceHandover
+	newIncarnation state.NewLife
+	caughtUp       state.Filled
 }
 
 type logEdge struct {
@@ -76,10 +76,10 @@ func (t *logTree) commit(from logID, c command) logID {
 	switch {
 	case c.step.Step != 0:
 		cmd.Handover = &c.step
-	case c.newLife.Life != 0:
-		cmd.NewLife = &c.newLife
+	case c.newIncarnation.Life != 0:
+		cmd.NewLife = &c.newIncarnation
 	default:
-		cmd.Filled = &c.filled
+		cmd.Filled = &c.caughtUp
 	}
 	to = from
 	if l := evaluate(from, append(slices.Clone(t.logs[from].commands), cmd)); l.view != t.logs[from].view {

@@ -2,7 +2,7 @@ package transfer
 
 import "slices"
 
-// transition is where an event leads. An empty from allows every phase.
+// transition lists the phases that accept an event, and the resulting phase. An empty from allows every phase.
 type transition[Phase comparable] struct {
 	from []Phase
 	to   Phase
@@ -21,12 +21,12 @@ type SlotPhase uint8
 // The phases of a slot.
 const (
 	Unassigned SlotPhase = iota // a discovered rank waits for its first incarnation
-	Adopting                    // the owners are being fenced and asked for their replicas
-	Stranded                    // adoption failed in a handover; it waits for the failover, which is marked
-	Unproved                    // the replicas are adopted, and the engine has yet to show their last batch
+	Adopting                    // the owners are being fenced, and their replicas fetched
+	Stranded                    // adoption failed in a handover; it waits for a failover, which marks responses
+	Unproved                    // the replicas are adopted, and the engine has yet to send their last batch again
 	Active                      // batches are applied
 	Salvaging                   // the incarnation has ended, and is dumped for healing before it is cleared
-	Renewing                    // it waits for a new incarnation, while its stream goes on
+	Renewing                    // it waits for a new incarnation, while its stream continues
 	Replacing                   // the same for an inherited incarnation; its stream waits too
 	Gone                        // unregistered, or moved to another node
 )
@@ -77,7 +77,7 @@ func (p SlotPhase) Next(e SlotEvent) (SlotPhase, bool) { return slotTransitions[
 // Writes reports whether batches reach the slot's translator. Otherwise they are queued.
 func (p SlotPhase) Writes() bool { return p == Active || p == Unproved }
 
-// Proposes reports whether the slot asks Raft for an incarnation.
+// Proposes reports whether the slot proposes an incarnation to Raft.
 func (p SlotPhase) Proposes() bool { return p == Unassigned || p == Renewing || p == Replacing }
 
 // HoldsStream reports whether the slot's stream must wait, because the slot decides where it resumes.

@@ -8,7 +8,7 @@ type SourcePhase uint8
 // The phases of a source. The outgoing node has Offering and Frozen, and the successor the later ones.
 const (
 	Steady     SourcePhase = iota // no handover
-	Offering                      // still ingests, until the successor has all that follows
+	Offering                      // still ingests, until the successor's subscription overlaps with its own
 	Frozen                        // buffers and writes nothing, until it has released or the offer ends
 	Standby                       // buffers, and is not ready to take the stream
 	Subscribed                    // buffers, and has reported its first batch
@@ -64,8 +64,8 @@ func (p SourcePhase) Compares() bool { return p == Splicing || p == Lagging }
 // Successor reports whether the source was released to this node by a handover that has not ended.
 func (p SourcePhase) Successor() bool { return p >= Splicing }
 
-// Observe returns the event for a view that has the handover h. One with another ID than the
-// previous view's follows Closed.
+// Observe returns the event for a view that has the handover h. If h has another ID than the previous view's
+// handover, the caller must apply Closed first.
 func (p SourcePhase) Observe(h state.Handover, incoming bool) SourceEvent {
 	switch {
 	case h.ID == 0:
@@ -89,16 +89,16 @@ type Progress struct {
 	Live      bool // the stream applies batches as they come, and none is buffered
 	Waiting   bool // the stream waits for a slot or for the released batch
 	Busy      bool // a slot queues its batches or is catching up
-	Stranded  bool // a slot is
-	// Continuable: the replicas hold all that the node knows of the slots.
+	Stranded  bool // a slot is in the phase Stranded
+	// Continuable is true if the successor can rebuild the slots' state from their replicas.
 	Continuable bool
-	// Applied: the owners have applied all that was written before the present phase began.
+	// Applied is true if the owners have applied everything that was written before the current phase began.
 	Applied bool
 	// Cursor is the batch that the stream had last applied, and First the oldest buffered one.
 	Cursor, First state.Position
 }
 
-// Action is what to do next: take Event if Moves is set, or else propose Step if it is not 0.
+// Action is the next thing to do: apply Event if Moves is set, or else propose Step with At if Step is not 0.
 type Action struct {
 	Moves bool
 	Event SourceEvent
@@ -137,7 +137,7 @@ func (x Progress) overlapped(h state.Handover) bool {
 		return x.Settled // there is nothing to overlap with
 	case h.Step != state.HandoverSubscribed || !x.Live:
 		return false
-	case h.Position.Set: // adjacent sequences would not do: they may be of two engine runs
+	case h.Position.Set: // adjacent sequences are not enough: they may belong to two engine runs
 		return x.Cursor.Set && x.Cursor.Sequence >= h.Position.Sequence
 	}
 	return x.Quiet
@@ -152,7 +152,7 @@ type Overlap struct {
 	OwnersAgree    bool // every slot has adopted exactly the batches up to the released one
 }
 
-// Splice is how the successor's stream goes on.
+// Splice is the decision on how the successor's stream continues.
 type Splice uint8
 
 // The outcomes. All but SpliceRestart drop the buffered batches before the released one.
@@ -160,10 +160,10 @@ const (
 	SpliceContinue Splice = iota // the overlap proves the engine run (rule T3)
 	SpliceWait                   // the released batch is still to come
 	SpliceProve                  // as in a failover: a replay must prove the engine run
-	SpliceRestart                // the same, and the replay shows on which side of the release a restart lies
+	SpliceRestart                // the same, and the replay shows whether a restart came before or after the release
 )
 
-// Splice decides how the stream goes on in a phase that Compares.
+// Splice decides how the stream continues. The phase must be one that Compares.
 func (p SourcePhase) Splice(o Overlap) Splice {
 	if o.Same { // the outgoing node has handled every restart and reconnection before this batch (rule H1)
 		o.Restarted, o.Reconnected = false, false
