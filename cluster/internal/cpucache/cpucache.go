@@ -1,5 +1,7 @@
-// Package cpucache loads memory into the CPU cache ahead of its use. The state of a worker is
-// cold when its next batch arrives, because thousands of others have come in between.
+// Package cpucache prefetches memory into the CPU cache. The state of a worker is cold when its next batch
+// arrives, because the batches of thousands of other workers have been processed in between.
+//
+// A prefetch is only a hint to the CPU, so it needs no lock on the memory. The package has no shared state.
 package cpucache
 
 import "unsafe"

@@ -2,14 +2,14 @@ package cpucache
 
 import "unsafe"
 
-// Footprint lists the cache lines that a repeated operation touches. Prefetching it costs no
-// dependent loads and needs no locks. Outdated entries are harmless.
+// Footprint lists the cache lines that a repeated operation touches. Prefetching it costs no dependent loads and
+// needs no locks. Outdated entries are harmless. Add must not run concurrently with other uses of a Footprint.
 type Footprint struct {
-	lines [14]unsafe.Pointer
-	n     int
+	lines [14]unsafe.Pointer // one address per cache line
+	n     int                // entries of lines in use
 }
 
-// Add adds the lines of *p, as far as there is room. p may be nil.
+// Add appends the cache lines of *p until the footprint is full. p may be nil.
 func Add[T any](f *Footprint, p *T) {
 	for at := uintptr(0); p != nil && at < unsafe.Sizeof(*p) && f.n < len(f.lines); at += 64 {
 		f.lines[f.n] = unsafe.Add(unsafe.Pointer(p), at)
