@@ -8,13 +8,13 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// When a slot has several live names on one position in one tier, all but one are
-// counted as aliases (rule N6): a drop of one of them only takes the count down. It
-// happens when two engine hashes stand for one path, so it is rare. The aliases of a
-// chain are a row list; a value is the ref of a block:
+// aliasEntry counts the extra live names that a slot has on a range of positions in one tier (rule N6).
+// Dropping one of several names only decrements the count. Aliases arise when two engine hashes identify the
+// same path, so they are rare. A chain stores its aliases in a rowList that only the lane reads. Each row's
+// value is the ref of a block of entries:
 //
-//	0  entries (32) | room (32)
-//	1  entry: from (16) | to (16) | tier (8) | names (24)
+//	0  entries (32) | capacity (32)
+//	1  entry: from (16) | to (16) | tier (8) | extra names (24)
 type aliasEntry uint64
 
 func makeAlias(tier indexer.Tier, from, to, names uint32) aliasEntry {
@@ -26,15 +26,15 @@ func (e aliasEntry) to() uint32         { return uint32(uint16(e >> 16)) }
 func (e aliasEntry) tier() indexer.Tier { return indexer.Tier(e >> 32) }
 func (e aliasEntry) names() uint32      { return uint32(e >> 40) }
 
-func aliasUnits(room uint32) uint32 { return (1 + room + 1) / 2 }
+func aliasUnits(capacity uint32) uint32 { return (1 + capacity + 1) / 2 }
 
 func (l *Lane) aliasBlock(r ref) []aliasEntry {
 	n := lo(*l.arena.word(r, 0))
 	return unsafe.Slice((*aliasEntry)(unsafe.Pointer(l.arena.word(r, 1))), n)
 }
 
-// addAlias counts one more name on [from, to), all of which the slot covers.
-func (l *Lane) addAlias(c *copyRecord, side *sideRecord, tier indexer.Tier, from, to uint32) {
+// addAlias counts one more name on [from, to). The slot must already cover the whole range.
+func (l *Lane) addAlias(c *replicaRecord, side *sideRecord, tier indexer.Tier, from, to uint32) {
 	entries, gaps := l.adjustAlias(c, side, tier, from, to, 1)
 	for _, g := range gaps {
 		entries = append(entries, makeAlias(tier, g.from(), g.to(), 1))
@@ -42,8 +42,9 @@ func (l *Lane) addAlias(c *copyRecord, side *sideRecord, tier indexer.Tier, from
 	l.putAlias(c, side, entries)
 }
 
-// takeAlias counts one name less on [from, to) and returns where it was the last.
-func (l *Lane) takeAlias(c *copyRecord, side *sideRecord, tier indexer.Tier, from, to uint32) []span {
+// takeAlias removes one name from [from, to). It returns the ranges that had no alias, where the caller must
+// remove the coverage itself.
+func (l *Lane) takeAlias(c *replicaRecord, side *sideRecord, tier indexer.Tier, from, to uint32) []span {
 	if l.findRow(side.aliases(), c.slot()) < 0 {
 		return []span{makeSpan(from, to)}
 	}
@@ -52,9 +53,9 @@ func (l *Lane) takeAlias(c *copyRecord, side *sideRecord, tier indexer.Tier, fro
 	return gaps
 }
 
-// adjustAlias returns the slot's entries with delta added in [from, to), and the
-// stretches of it that had no entry.
-func (l *Lane) adjustAlias(c *copyRecord, side *sideRecord, tier indexer.Tier, from, to, delta uint32) (out []aliasEntry, gaps []span) {
+// adjustAlias returns a copy of the slot's entries with delta added to the counts in [from, to). gaps are the
+// parts of that range that had no entry.
+func (l *Lane) adjustAlias(c *replicaRecord, side *sideRecord, tier indexer.Tier, from, to, delta uint32) (out []aliasEntry, gaps []span) {
 	gaps = []span{makeSpan(from, to)}
 	row := l.findRow(side.aliases(), c.slot())
 	if row < 0 {
@@ -80,8 +81,8 @@ func (l *Lane) adjustAlias(c *copyRecord, side *sideRecord, tier indexer.Tier, f
 	return out, gaps
 }
 
-// putAlias replaces the slot's entries.
-func (l *Lane) putAlias(c *copyRecord, side *sideRecord, entries []aliasEntry) {
+// putAlias replaces the slot's entries. It sorts them and merges adjacent ones that have equal counts.
+func (l *Lane) putAlias(c *replicaRecord, side *sideRecord, entries []aliasEntry) {
 	slices.SortFunc(entries, func(a, b aliasEntry) int {
 		return cmp.Or(cmp.Compare(a.tier(), b.tier()), cmp.Compare(a.from(), b.from()))
 	})

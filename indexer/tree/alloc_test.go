@@ -8,10 +8,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// The audits of the invariants build allocate, so the gate belongs to the plain one.
+// This file is excluded from builds with the `invariants` tag, because audits allocate.
 
-// TestAllocations: neither queries nor frames allocate from the Go heap, once their
-// scratch has grown.
+// TestAllocations checks that queries and frames do not allocate on the Go heap once their buffers have grown.
 func TestAllocations(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	s := sender{l: l}

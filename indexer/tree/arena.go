@@ -7,42 +7,40 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ospage"
 )
 
-// An arena is the memory of one lane: one reserved stretch of addresses, handed out
-// in pieces that are named by a ref. Nothing in it is a Go pointer, so the
-// collector has nothing to scan however much it holds.
+// arena is the allocator of one lane. It reserves one contiguous address range and allocates objects from it,
+// which are addressed by ref. The range contains no Go pointers, so the garbage collector never scans it.
 //
 //	reserved |####|####|..##|    |####|            uncommitted              |
 //	          page  page  span of 3 pages
 //
-// A page is 4 KiB. A span is 1 to 16 pages of objects of one size class; larger
-// objects have a span of their own. A span without objects gives its pages back to
-// the pool, and pages beyond what is worth keeping go back to the system. A system
-// page may hold several pages, and goes back only when all of them are free.
+// A page is 4 KiB. A span is 1 to 16 pages of objects of one size class, and a larger object has its own span.
+// The pages of an empty span become free, and shrink returns surplus free pages to the kernel. A system page
+// may contain several arena pages, and is returned only when all of them are free.
 //
-// The arena belongs to its lane. Readers only ever look at addresses below the
-// committed end, which never moves down until the lane is closed.
+// Readers use only base, which is constant while the lane is open. All other fields belong to the lane's
+// goroutine. Readers access only committed addresses, and the committed range never shrinks before close.
 type arena struct {
-	base      unsafe.Pointer
-	size      uint64 // bytes reserved
-	committed uint32 // pages that may be touched
-	top       uint32 // pages ever used
-	mem       mapping
-	kernel    ospage.Kernel
+	base      unsafe.Pointer // start of the reserved range
+	size      uint64         // bytes reserved
+	committed uint32         // number of leading pages that are accessible
+	top       uint32         // pages at and above this index have never been allocated
+	mem       mapping        // the reserved range
+	kernel    ospage.Kernel  // system page size, and the call that releases pages
 
-	pages    []page
-	freeSet  []uint64              // bit per page below top: not in a span
-	residing []uint64              // bit per page of a wholly free system page that may still be backed
-	hints    [spanPages + 1]uint32 // no free stretch of so many pages begins below
-	free     uint32                // free pages below top
-	resident uint32                // bits in residing
-	stranded uint32                // free pages in system pages that are partly in use
-	busy     bool                  // its lane had frames lately: see busyPages
-	partial  [numClasses]uint32
+	pages       []page                // descriptors of the pages below top
+	freeSet     []uint64              // bit per page below top: not part of a span
+	residentSet []uint64              // bit per page of a wholly free system page that may still be resident
+	hints       [spanPages + 1]uint32 // hints[n]: no extent of n free pages begins below this page
+	free        uint32                // free pages below top
+	resident    uint32                // number of bits set in residentSet
+	stranded    uint32                // free pages in system pages that are partly in use
+	busy        bool                  // the lane applied frames recently; see busyPages
+	partial     [numClasses]uint32    // per size class: first span with a free object, or noPage
 
-	live [numPurposes]uint64 // bytes, rounded to size classes
+	live [numPurposes]uint64 // allocated bytes by purpose, rounded up to size classes
 }
 
-// ref names a piece of an arena: its offset in units. 0 is no piece.
+// ref is the address of an arena object: its offset in units of 16 bytes. The zero ref is nil.
 type ref uint32
 
 const (
@@ -50,17 +48,17 @@ const (
 	pageBytes = 4 << 10
 	pageUnits = pageBytes / unitBytes
 	noPage    = ^uint32(0)
-	// maxUnits is what a ref can name: 32 GiB. The top bit is for flags.
+	// maxUnits is the range that a ref can address: 32 GiB. The top bit is reserved for flags.
 	maxUnits = 1 << 31
-	// maxClass is the largest object that shares a span, in units.
+	// maxClass is the size of the largest size class, in units.
 	maxClass   = 4096
 	numClasses = 96
 	spanPages  = 16
-	// commitPages is the step in which reserved memory is made usable: 16 MiB.
+	// commitPages is the step in which reserved memory is made accessible: 16 MiB.
 	commitPages = 4096
 )
 
-// purpose says what memory is used for, for the accounts.
+// purpose is the category under which an allocation is reported in Stats.Bytes.
 type purpose uint8
 
 const (
@@ -74,27 +72,30 @@ const (
 	forTiers
 	forEngines
 	forLimbo
-	forDead
+	forHistory
 	numPurposes
 )
 
 var purposeNames = [numPurposes]string{"chains", "content", "coverage", "children", "runs", "islands", "aliases", "tiers", "engines", "limbo", "evicted"}
 
-// page describes one page; the fields but back are those of the span it begins.
+// page is the descriptor of one page. All fields except back describe a span, and are valid only in the span's
+// first page.
 type page struct {
-	next, prev uint32 // spans of the class that have room
-	freeHead   uint16 // 1 + number of the first object of the free list
-	used       uint16
-	fresh      uint16 // objects that were never handed out begin here
-	capacity   uint16
-	class      uint8
-	count      uint8 // pages of the span, 0 = part of one; large spans: see large
-	back       uint8 // pages to the first of the span
-	listed     bool
-	large      uint32 // pages of a large span
+	next, prev uint32 // links in the class's list of spans with free objects (arena.partial)
+	freeHead   uint16 // 1 + index of the first object on the free list; 0 = empty list
+	used       uint16 // allocated objects
+	fresh      uint16 // index of the first object that has never been allocated
+	capacity   uint16 // objects that fit in the span
+	class      uint8  // size class
+	count      uint8  // pages in the span; 0 in its later pages, 1 in a large span
+	back       uint8  // distance in pages to the first page of the span
+	listed     bool   // the span is in arena.partial
+	large      uint32 // pages in the span if it holds one large object, otherwise 0
 }
 
-// classUnits are the object sizes; step 2 to 32, 4 to 64, then an eighth at most.
+// classUnits is the object size of each class. Sizes step by 1 up to 8 units, by 2 up to 32, by 4 up to 64, and
+// then by at most an eighth. classOf maps a size in units to its class. classPages is the span size of each
+// class, chosen to waste little space.
 var classUnits, classOf, classPages = func() (sizes [numClasses]uint32, of [maxClass + 1]uint8, pages [numClasses]uint8) {
 	n := 0
 	for s := uint32(1); s <= maxClass; n++ {
@@ -133,9 +134,10 @@ var classUnits, classOf, classPages = func() (sizes [numClasses]uint32, of [maxC
 	return sizes, of, pages
 }()
 
+// waste returns the units left over when a span of the given pages holds objects of the given size.
 func waste(size, pages uint32) uint32 { return pages * pageUnits % size }
 
-// roundUp is the size that an object of so many units really gets.
+// roundUp returns the number of units that alloc actually allocates for a request.
 func roundUp(units uint32) uint32 {
 	if units <= maxClass {
 		return classUnits[classOf[units]]
@@ -145,15 +147,15 @@ func roundUp(units uint32) uint32 {
 
 func (a *arena) at(r ref) unsafe.Pointer { return unsafe.Add(a.base, uintptr(r)*unitBytes) }
 
-// words is a view of n words of a piece.
+// words returns the first n words of an object, without copying.
 func (a *arena) words(r ref, n int) []uint64 { return unsafe.Slice((*uint64)(a.at(r)), n) }
 
 func (a *arena) word(r ref, i int) *uint64 {
 	return (*uint64)(unsafe.Add(a.base, uintptr(r)*unitBytes+uintptr(i)*8))
 }
 
-// alloc returns room for so many units; its contents are arbitrary. The lane makes
-// sure beforehand that there is enough (see room).
+// alloc returns an uninitialized object of the given size. The caller must have checked hasSpace, because alloc
+// panics when the arena is full.
 func (a *arena) alloc(units uint32, p purpose) ref {
 	if units > maxClass {
 		n := (units + pageUnits - 1) / pageUnits
@@ -167,6 +169,7 @@ func (a *arena) alloc(units uint32, p purpose) ref {
 	return a.object(c, classUnits[c])
 }
 
+// object allocates one object of class c, whose objects have size units.
 func (a *arena) object(c uint8, size uint32) ref {
 	at := a.partial[c]
 	if at == noPage {
@@ -226,13 +229,14 @@ func (a *arena) unlist(at uint32) {
 	s.listed = false
 }
 
-// release gives a piece back. Nobody may look at it any more.
+// release frees an object immediately, so no reader may be able to reach it. Use Lane.retire for an object that
+// readers may still hold.
 func (a *arena) release(r ref, units uint32, p purpose) {
 	if units > maxClass {
 		at := uint32(r) / pageUnits
 		n := a.pages[at].large
 		a.live[p] -= uint64(n) * pageBytes
-		a.givePages(at, n)
+		a.freePages(at, n)
 		return
 	}
 	c := classOf[units]
@@ -252,7 +256,7 @@ func (a *arena) freeObject(r ref, size uint32) {
 		if s.listed {
 			a.unlist(at)
 		}
-		a.givePages(at, uint32(s.count))
+		a.freePages(at, uint32(s.count))
 	case !s.listed:
 		a.list(at)
 	}

@@ -15,8 +15,7 @@ func openArena(t *testing.T) *arena {
 	return &a
 }
 
-// TestArena allocates and frees at random; no two pieces may overlap, and all pages
-// come back.
+// TestArena allocates and frees at random. No two objects may overlap, and all pages must be free at the end.
 func TestArena(t *testing.T) {
 	a := openArena(t)
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -26,7 +25,7 @@ func TestArena(t *testing.T) {
 		mark  uint64
 	}
 	var live []piece
-	fill := func(p piece) {
+	writeMark := func(p piece) {
 		w := a.words(p.r, int(p.units)*2)
 		for i := range w {
 			w[i] = p.mark
@@ -50,14 +49,14 @@ func TestArena(t *testing.T) {
 		if rng.IntN(200) == 0 {
 			p.units = maxClass + rng.Uint32N(9000)
 		}
-		if !a.room(uint64(p.units)*unitBytes, uint64(p.units)*unitBytes) {
+		if !a.hasSpace(uint64(p.units)*unitBytes, uint64(p.units)*unitBytes) {
 			t.Fatalf("step %d: no room for %d units", i, p.units)
 		}
 		p.r = a.alloc(p.units, forContent)
 		if p.r == 0 {
 			t.Fatal("ref 0 was handed out")
 		}
-		fill(p)
+		writeMark(p)
 		live = append(live, p)
 	}
 	for _, p := range live {
@@ -98,20 +97,20 @@ func TestSizeClasses(t *testing.T) {
 	}
 }
 
-func TestNoRoom(t *testing.T) {
+func TestArenaOutOfSpace(t *testing.T) {
 	var a arena
 	if err := a.open(commitPages * pageBytes * 2); err != nil {
 		t.Fatal(err)
 	}
 	defer a.close()
 	n := 0
-	for a.room(1<<20, 0) {
+	for a.hasSpace(1<<20, 0) {
 		a.alloc(1<<20/unitBytes, forContent)
 		if n++; n > 64 {
 			t.Fatalf("%d MiB fit into 32", n)
 		}
 	}
-	if a.alloc(16, forContent) == 0 { // what room kept back is still there
+	if a.alloc(16, forContent) == 0 { // the margin of hasSpace is still available
 		t.Error("no reserve left")
 	}
 }
@@ -183,13 +182,12 @@ func TestSpans(t *testing.T) {
 	}
 }
 
-// TestShrinkAtEveryEnd gives pages back with the end of the arena at every place
-// within a word of the free set.
+// TestShrinkAtEveryEnd checks shrink with arena.top at every bit position within a word of freeSet.
 func TestShrinkAtEveryEnd(t *testing.T) {
 	for extra := range uint32(130) {
 		a := openArena(t)
 		r := a.alloc((1000+extra)*pageUnits, forContent)
-		if !a.room(0, 0) {
+		if !a.hasSpace(0, 0) {
 			t.Fatal("no room")
 		}
 		a.release(r, (1000+extra)*pageUnits, forContent)

@@ -6,8 +6,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// audit checks everything that a lane keeps more than once against each other. Tests
-// call it, and a build with the tag invariants after frames.
+// audit cross-checks all redundant state of a lane and returns the first inconsistency. Tests call it directly.
+// Builds with the `invariants` tag also call it after frames.
 func (l *Lane) audit() error {
 	a := auditor{Lane: l, want: map[coverKey][]uint16{}, columns: map[ref]uint32{}, known: map[ref]bool{}}
 	for _, step := range []func() error{a.table, a.names, a.coverages, a.totals} {
@@ -24,19 +24,22 @@ type coverKey struct {
 	tier  indexer.Tier
 }
 
+// auditor holds the values that one audit recomputes. It runs on the lane's goroutine.
 type auditor struct {
 	*Lane
-	chains   []ref
-	known    map[ref]bool
-	want     map[coverKey][]uint16 // names on each position
-	columns  map[ref]uint32
+	chains  []ref                 // all chains in the child table, without roots
+	known   map[ref]bool          // the same chains as a set
+	want    map[coverKey][]uint16 // number of live names on each position
+	columns map[ref]uint32        // number of pieces that use each engine hash column
+	// The recomputed values of the Lane counters with the same names.
 	held     [indexer.NumTiers]uint64
 	distinct uint64
 	stored   uint64
-	copies   uint64
+	replicas uint64
 }
 
-// table checks that every entry of the child table is found, linked and filtered.
+// table checks that a lookup finds every entry of the child table, and that every chain is in its parent's child
+// list and child filter.
 func (a *auditor) table() error {
 	children, listed := map[ref]uint32{}, map[ref]uint32{}
 	live := uint32(0)
@@ -95,17 +98,17 @@ func (a *auditor) table() error {
 	return nil
 }
 
-// names adds up what the live names of all copies say is covered.
+// names computes the expected coverage from the live names of all replicas, and checks the run directories.
 func (a *auditor) names() error {
 	for _, t := range a.treeList {
 		if t == nil {
 			continue
 		}
-		for s, r := range t.copies {
+		for s, r := range t.replicas {
 			if r == 0 {
 				continue
 			}
-			c := (*copyRecord)(a.arena.at(r))
+			c := (*replicaRecord)(a.arena.at(r))
 			runs := uint32(0)
 			for k := range hi(c[1]) {
 				word, live := *a.arena.word(ref(c[1]), int(k)), uint8(0)
@@ -131,7 +134,7 @@ func (a *auditor) names() error {
 				return fmt.Errorf("slot %d has %d runs, counts %d", s, runs, c.liveRuns())
 			}
 			if runs > 0 {
-				a.copies++
+				a.replicas++
 			}
 		}
 	}
@@ -171,7 +174,7 @@ func (a *auditor) run(slot uint32, pieces []piece) error {
 	return nil
 }
 
-// coverages checks what every chain says against the names.
+// coverages checks the coverage that each chain records against the coverage expected from the names.
 func (a *auditor) coverages() error {
 	seen := map[coverKey]bool{}
 	for _, c := range a.chains {
@@ -300,12 +303,12 @@ func (a *auditor) compare(c ref, h *header, side *sideRecord, got map[coverKey][
 }
 
 func (a *auditor) totals() error {
-	// Alias counts are in held as often as there are positions, not names.
+	// held counts a position once, even if it has aliases.
 	if a.held != a.Lane.held || a.distinct != a.Lane.distinct || a.stored != a.Lane.stored ||
-		uint64(len(a.chains)) != a.Lane.chains || a.copies != a.Lane.copies {
+		uint64(len(a.chains)) != a.Lane.chains || a.replicas != a.Lane.replicas {
 		return fmt.Errorf("held %v, distinct %d, stored %d, chains %d, copies %d; counted %v, %d, %d, %d, %d",
-			a.held, a.distinct, a.stored, len(a.chains), a.copies,
-			a.Lane.held, a.Lane.distinct, a.Lane.stored, a.Lane.chains, a.Lane.copies)
+			a.held, a.distinct, a.stored, len(a.chains), a.replicas,
+			a.Lane.held, a.Lane.distinct, a.Lane.stored, a.Lane.chains, a.Lane.replicas)
 	}
 	trees := uint64(0)
 	for _, t := range a.trees {
@@ -317,7 +320,7 @@ func (a *auditor) totals() error {
 	return a.memory()
 }
 
-// memory checks the accounts of the arena.
+// memory checks the span descriptors and the arena's byte count for chains.
 func (a *auditor) memory() error {
 	used := map[uint32]uint32{}
 	for i := uint32(1); i < a.arena.top; {

@@ -6,8 +6,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// TestAuditFindsDamage damages a lane in one place after the other: the audit must
-// see each.
+// TestAuditFindsDamage corrupts a lane in one way at a time, and checks that audit detects each.
 func TestAuditFindsDamage(t *testing.T) {
 	path := sequence(1, 100)
 	for name, damage := range map[string]func(l *Lane, c ref, h *header, side *sideRecord){
@@ -29,17 +28,17 @@ func TestAuditFindsDamage(t *testing.T) {
 		"a held count":        func(l *Lane, _ ref, _ *header, _ *sideRecord) { l.held[0]++ },
 		"a distinct count":    func(l *Lane, _ ref, _ *header, _ *sideRecord) { l.distinct-- },
 		"a stored count":      func(l *Lane, _ ref, _ *header, _ *sideRecord) { l.stored++ },
-		"a count of copies":   func(l *Lane, _ ref, _ *header, _ *sideRecord) { l.copies++ },
+		"a count of copies":   func(l *Lane, _ ref, _ *header, _ *sideRecord) { l.replicas++ },
 		"a lost tier record":  func(l *Lane, _ ref, h *header, _ *sideRecord) { h[hContent] &= 0xffffffff },
 		"other first content": func(l *Lane, _ ref, h *header, _ *sideRecord) { *l.arena.word(h.content(), 0) ^= 1 },
 		"a mark without a run": func(l *Lane, _ ref, _ *header, _ *sideRecord) {
-			*l.arena.word(ref((*copyRecord)(l.arena.at(l.treeList[0].copies[1]))[1]), 0) |= 1 << (markShift + 5)
+			*l.arena.word(ref((*replicaRecord)(l.arena.at(l.treeList[0].replicas[1]))[1]), 0) |= 1 << (markShift + 5)
 		},
 		"a count of a chunk": func(l *Lane, _ ref, _ *header, _ *sideRecord) {
-			*l.arena.word(ref((*copyRecord)(l.arena.at(l.treeList[0].copies[1]))[1]), 0) += oneRun
+			*l.arena.word(ref((*replicaRecord)(l.arena.at(l.treeList[0].replicas[1]))[1]), 0) += oneRun
 		},
 		"a run too much": func(l *Lane, _ ref, _ *header, _ *sideRecord) {
-			(*copyRecord)(l.arena.at(l.treeList[0].copies[1]))[2]++
+			(*replicaRecord)(l.arena.at(l.treeList[0].replicas[1]))[2]++
 		},
 	} {
 		l := openTest(t, LaneConfig{})
@@ -53,7 +52,7 @@ func TestAuditFindsDamage(t *testing.T) {
 		if err := l.audit(); err != nil {
 			t.Fatalf("%s: before: %v", name, err)
 		}
-		c := (*copyRecord)(l.arena.at(l.treeList[0].copies[1]))
+		c := (*replicaRecord)(l.arena.at(l.treeList[0].replicas[1]))
 		chain := l.pieces(l.findRun(c, 0))[0].chain()
 		damage(l, chain, l.arena.header(chain), l.arena.side(chain))
 		if err := l.audit(); err == nil {

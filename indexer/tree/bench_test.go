@@ -7,7 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// benchTree has prompts that share a first half in groups, each held by some slots.
+// benchTree stores prompts of n blocks, each in up to four slots. Groups of eight prompts share their first
+// half.
 func benchTree(b *testing.B, slots, prompts, n int) (*Lane, [][]uint64) {
 	l := openTest(b, LaneConfig{})
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -35,8 +36,7 @@ func BenchmarkMatch(b *testing.B) {
 	}
 }
 
-// BenchmarkStoreDrop stores and drops whole runs: new content, then content that
-// another slot has already.
+// BenchmarkStoreDrop stores and drops whole runs, with new blocks and with blocks that other slots already hold.
 func BenchmarkStoreDrop(b *testing.B) {
 	const n = 96
 	for _, c := range []struct {

@@ -2,34 +2,35 @@ package tree
 
 import "unsafe"
 
-// A chain is a run of consecutive blocks that is stored once, whoever holds it. Its
-// header is one cache line, of words that readers load and the lane stores:
+// header is the header of a chain: a sequence of consecutive blocks that is stored once for all slots that hold
+// it. The header fills one cache line. The lane stores its words atomically, and readers load them atomically.
 //
 //	0  content ref (32)     | tier rows ref (32)
 //	1  length (16) | capacity (16) | version (32)
 //	2  parent ref (32)      | fork (16) | kind (16)
 //	3  coverage ref (32)    | child filter (32)
-//	4-7  cut-offs: cut (32) | slot (32), 0 = none
+//	4-7  cut (32) | slot (32); 0 = unused
 //
-// A version stands for one content of one chain in the life of the lane; it is another
-// after the tail was cut. For a pinned reader a chain has one content anyway: what was cut
-// off does not grow again before the readers of that time have gone.
+// The content is locals[capacity] followed by engines[capacity]. A block never changes its position in a chain.
+// The fork is the number of the parent's blocks that precede the chain.
 //
-// And a side record of 32 bytes that belongs to the lane, except that readers follow
-// the links of word 0 to enumerate children, and Explain looks at the islands:
+// The version identifies the content among all that the lane has ever stored, and changes when the tail is
+// trimmed. A pinned reader never sees two different blocks at one position, because a trimmed chain does not
+// grow until all readers from before the trim have unpinned.
+//
+// A root is a chain of length 0. Its word 4 is group (32) | partition (32), and its word 5 is the anchor.
+//
+// Headers are allocated in chainClass. Each page holds its headers first and then their side records, so one ref
+// addresses both.
+type header [8]uint64
+
+// sideRecord holds the 32 bytes of chain state that Match does not need. It is private to the lane, with two
+// exceptions: AppendPath follows the links in word 0 to enumerate children, and Explain reads the islands.
 //
 //	0  first child (32) | next sibling (32)
 //	1  previous sibling (32) | tally ref (32)
-//	2  tip (16) | covered (16) | highest fork of a child (16) | something was dropped (1) | trims (15)
+//	2  tip (16) | covered (16) | highest fork of a child (16) | has logged evictions (1) | trims (15)
 //	3  islands ref (32) | aliases ref (32)
-//
-// The content is locals[capacity] and then engines[capacity]; positions never move.
-// A root is a chain of length 0: words 4 and 5 are group and partition, and anchor.
-//
-// Headers are the objects of chainClass; the side records of a page follow them, so
-// that a ref names both.
-type header [8]uint64
-
 type sideRecord [4]uint64
 
 const (
@@ -39,10 +40,11 @@ const (
 	sideOffset    = chainsPerPage * 64
 	sideBytes     = 32
 
-	// maxChain is the longest chain: two columns of it are one object of the largest
-	// class. Longer stores go on in a child.
+	// maxChain is the maximum chain length in blocks. Its local and engine hashes fill one object of the largest
+	// size class. A longer store continues in a child.
 	maxChain = 4096
 
+	// Word indexes in a header, and the number of cuts in it.
 	hContent  = 0
 	hLength   = 1
 	hParent   = 2
@@ -50,6 +52,7 @@ const (
 	hCuts     = 4
 	numCuts   = 4
 
+	// Fields in word 2 of a side record.
 	droppedFlag = 1 << 48
 	oneTrim     = 1 << 49
 
@@ -82,7 +85,7 @@ func packLength(length, capacity uint32, version uint32) uint64 {
 func lengthOf(w uint64) uint32   { return uint32(uint16(w)) }
 func capacityOf(w uint64) uint32 { return uint32(uint16(w >> 16)) }
 
-// packParent packs where a chain begins.
+// packParent builds the hParent word of a header.
 func packParent(parent ref, fork uint32, kind uint32) uint64 {
 	return uint64(parent) | uint64(fork)<<32 | uint64(kind)<<48
 }
@@ -100,7 +103,7 @@ func (h *header) fork() uint32     { return forkOf(h[hParent]) }
 func (h *header) isRoot() bool     { return kindOf(h[hParent]) == kindRoot }
 func (h *header) coverage() ref    { return ref(h[hCoverage]) }
 
-// The side record's fields.
+// Accessors of the side record.
 
 func (s *sideRecord) firstChild() ref  { return ref(s[0]) }
 func (s *sideRecord) nextSibling() ref { return ref(s[0] >> 32) }
@@ -117,10 +120,10 @@ func (s *sideRecord) setAliases(r ref) { store(&s[3], uint64(lo(s[3]))|uint64(r)
 func (s *sideRecord) dropped() bool    { return s[2]&droppedFlag != 0 }
 func (s *sideRecord) setDropped()      { s[2] |= droppedFlag }
 
-// trims is how many cuts of the tail a reader may have missed that is still pinned.
+// trims returns the number of tail trims that a reader which is still pinned may have missed.
 func (s *sideRecord) trims() uint64    { return s[2] / oneTrim }
 func (s *sideRecord) addTrim()         { s[2] += oneTrim }
-func (s *sideRecord) forgetTrim()      { s[2] -= oneTrim }
+func (s *sideRecord) removeTrim()      { s[2] -= oneTrim }
 func (s *sideRecord) setTip(n uint32)  { s[2] = s[2]&^0xffff | uint64(n) }
 func (s *sideRecord) setLast(n uint32) { s[2] = s[2]&^(0xffff<<32) | uint64(n)<<32 }
 func (s *sideRecord) setCovered(n uint32) {

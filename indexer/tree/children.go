@@ -1,35 +1,36 @@
 package tree
 
-// The child table of a lane finds the chain that begins with a block below a
-// position, and the root of a tree. It is one open table of buckets of one cache
-// line, 8 entries of
+// childTable is a lane's hash table of chains, keyed by parent, fork and first local hash. It also holds the
+// roots. It uses open addressing with buckets of one cache line, each with 8 entries:
 //
 //	chain ref (32) | hash (32)
 //
-// The bucket is the hash scaled to the number of buckets, so growing needs no keys. A
-// full bucket overflows into the next one; a lookup ends at the first bucket with an
-// empty entry. Entries never move within a table, so readers need no lock: a bigger
-// table is built aside and published in one word.
+// The home bucket is the hash scaled to the number of buckets, so resizing needs no keys. A full bucket
+// overflows into the next one, and a lookup ends at the first bucket with an empty entry. Readers need no
+// lock, because entries never move within a bucket array. A resize builds a new array and publishes it with
+// one atomic store.
 //
-// It has 256 parts, by the highest bits of the hash, that grow each for itself: a frame that
-// makes one chain more among millions waits for one of them and not for all.
+// The top bits of the hash select one of 256 parts, which resize independently. In a lane with millions of
+// chains, a frame that triggers a resize therefore waits for only one part.
 //
-// A hit on the hash is only a candidate: the caller compares parent, fork and the
-// first local hash, which are in the chain itself.
+// A matching hash is only a candidate. The lookup must also compare the chain's parent, fork and first local
+// hash.
+//
+// Readers load words atomically. The other fields belong to the lane's goroutine.
 type childTable struct {
-	words [tableParts]uint64 // buckets ref (32) | how many (32); readers load them
+	words [tableParts]uint64 // per part: bucket array ref (32) | number of buckets (32)
 	parts [tableParts]struct {
-		live uint32
-		dead uint32 // entries of removed chains in buckets that have overflowed
+		live       uint32 // entries in the part
+		tombstones uint32 // deleted entries in buckets that may have overflowed
 	}
-	live uint32 // in all parts
-	none uint64 // word of parts without entries: one bucket that stays empty
+	live uint32 // entries in all parts
+	none uint64 // the word of every empty part: one shared bucket that stays empty
 }
 
 const (
 	bucketEntries = 8
 	bucketUnits   = 4
-	deadEntry     = 1 << 32 // no ref
+	tombstone     = 1 << 32 // not empty, but its ref is 0
 	partBits      = 8
 	tableParts    = 1 << partBits
 )
@@ -42,7 +43,8 @@ func (l *Lane) rootHash(group, partition uint32, anchor uint64) uint32 {
 	return uint32(mix(anchor^mix(pack(group, partition)+l.seed)) >> 32)
 }
 
-// filterBit is the bit of the child filter in the parent's header. No bit, no child.
+// filterBit returns the bit for a child's hash in its parent's child filter. If the bit is clear, the parent has
+// no such child.
 func filterBit(hash uint32) uint64 { return 1 << (32 + hash&31) }
 
 func (h *header) mayHaveChild(hash uint32) bool { return load(&h[hCoverage])&filterBit(hash) != 0 }
@@ -54,16 +56,16 @@ func (l *Lane) prefetchBucket(hash uint32) {
 
 func partOf(hash uint32) uint32 { return hash >> (32 - partBits) }
 
-// home returns the buckets that a hash may be in, and which of them is the first to look at.
+// home returns the bucket array of the hash's part, its length, and the index of the hash's home bucket.
 func (t *childTable) home(hash uint32) (buckets ref, n, first uint32) {
 	w := load(&t.words[partOf(hash)])
 	return ref(w), hi(w), scale(hash, hi(w))
 }
 
-// scale leaves out the bits that all hashes of a part have in common.
+// scale maps a hash to [0, n). It ignores the top bits, which are equal for all hashes of a part.
 func scale(hash, n uint32) uint32 { return uint32(uint64(hash<<partBits) * uint64(n) >> 32) }
 
-// initTable makes the bucket that all parts begin with.
+// initTable points all parts at one shared empty bucket.
 func (l *Lane) initTable() {
 	l.children = childTable{none: pack(uint32(l.newBuckets(1)), 1)}
 	for i := range l.children.words {
@@ -77,7 +79,8 @@ func (l *Lane) newBuckets(n uint32) ref {
 	return r
 }
 
-// findChild returns the chain below fork of parent that begins with local, or 0.
+// findChild returns the child of parent at fork whose first block is local, or 0. It uses plain loads, so only
+// the lane may call it. Readers use Reader.child.
 func (l *Lane) findChild(parent ref, fork uint32, local uint64, hash uint32) ref {
 	table, n, b := l.children.home(hash)
 	for {
@@ -101,7 +104,7 @@ func (l *Lane) findChild(parent ref, fork uint32, local uint64, hash uint32) ref
 	}
 }
 
-// findRoot returns the root of a tree, or 0.
+// findRoot returns the root for a tree and anchor, or 0. Only the lane may call it. Readers use Reader.root.
 func (l *Lane) findRoot(k treeKey, anchor uint64, hash uint32) ref {
 	table, n, b := l.children.home(hash)
 	for {
@@ -125,13 +128,13 @@ func (l *Lane) findRoot(k treeKey, anchor uint64, hash uint32) ref {
 	}
 }
 
-// publish enters a chain or root.
+// publish inserts a chain or root, which makes it visible to readers.
 func (l *Lane) publish(c ref, hash uint32) {
 	i := partOf(hash)
 	p := &l.children.parts[i]
 	p.live++
 	l.children.live++
-	if w := l.children.words[i]; w == l.children.none || p.live+p.dead > hi(w)*bucketEntries*3/4 {
+	if w := l.children.words[i]; w == l.children.none || p.live+p.tombstones > hi(w)*bucketEntries*3/4 {
 		l.rebuildPart(i)
 	}
 	w := l.children.words[i]
@@ -143,8 +146,8 @@ func (l *Lane) insertEntry(table ref, n uint32, entry uint64) {
 		bucket := (*[bucketEntries]uint64)(l.arena.at(table + ref(b*bucketUnits)))
 		for i := range bucket {
 			if lo(bucket[i]) == 0 {
-				if bucket[i] == deadEntry {
-					l.children.parts[partOf(hi(entry))].dead--
+				if bucket[i] == tombstone {
+					l.children.parts[partOf(hi(entry))].tombstones--
 				}
 				store(&bucket[i], entry)
 				return
@@ -156,7 +159,7 @@ func (l *Lane) insertEntry(table ref, n uint32, entry uint64) {
 	}
 }
 
-// unpublish takes a chain or root out.
+// unpublish removes a chain or root from the table.
 func (l *Lane) unpublish(c ref, hash uint32) {
 	table, n, b := l.children.home(hash)
 	p, want := &l.children.parts[partOf(hash)], pack(uint32(c), hash)
@@ -170,13 +173,13 @@ func (l *Lane) unpublish(c ref, hash uint32) {
 			open = open || e == 0
 		}
 		if at >= 0 {
-			// A bucket without an empty entry may have overflowed: what lies beyond it
-			// must still be found.
+			// A bucket without an empty entry may have overflowed. It needs a tombstone, so that lookups
+			// still continue to the next bucket.
 			if open {
 				store(&bucket[at], 0)
 			} else {
-				store(&bucket[at], deadEntry)
-				p.dead++
+				store(&bucket[at], tombstone)
+				p.tombstones++
 			}
 			p.live--
 			l.children.live--
@@ -194,10 +197,10 @@ func (l *Lane) unpublish(c ref, hash uint32) {
 	}
 }
 
-// rebuildPart makes a table of the right size for a part and publishes it.
+// rebuildPart publishes a new bucket array for part i, about half full and without tombstones.
 func (l *Lane) rebuildPart(i uint32) {
 	p, old, next := &l.children.parts[i], l.children.words[i], l.children.none
-	p.dead = 0
+	p.tombstones = 0
 	if p.live > 0 {
 		n := p.live/4 + 1
 		next = pack(uint32(l.newBuckets(n)), n)
@@ -214,7 +217,7 @@ func (l *Lane) rebuildPart(i uint32) {
 	}
 }
 
-// tableBytes is what all parts may take when they are rebuilt.
+// tableBytes returns the memory needed to rebuild all parts.
 func (l *Lane) tableBytes() uint64 {
 	return uint64(l.children.live/4+tableParts) * bucketUnits * unitBytes
 }

@@ -22,11 +22,11 @@ func unmix(z uint64) uint64 {
 	return z ^ z>>30 ^ z>>60
 }
 
-// Blocks chosen to meet in one bucket of the child table do so only for whoever knows the seed.
+// TestChildrenSpread checks that forcing collisions in the child table requires knowing the lane's seed.
 func TestChildrenSpread(t *testing.T) {
 	const chains = 10_000
-	// farthest is how many buckets away from its home an entry lies if the chains were chosen
-	// for a seed.
+	// farthest stores chains that are chosen to collide under seed. It returns the largest distance of an
+	// entry from its home bucket.
 	farthest := func(l *Lane, seed uint64) (most uint32) {
 		s := sender{l: l}
 		s.store(0, 0, indexer.Parent{}, []uint64{1})

@@ -9,27 +9,26 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// churn is a popular chain whose end is cut off and grows again without a pause, with other
-// blocks each time, while thousands hold its beginning: reading who they are takes longer than
-// the end lasts.
+// churn is a fixture with a popular chain whose tail is continuously trimmed and regrown with different blocks.
+// Thousands of slots hold its prefix, so reading the coverage takes longer than a tail exists.
 //
-// Slots 0 and 1 take turns: the only one that holds all of a chain may make it longer. Slot 0 goes
-// on with the blocks of the query, slot 1 with others. The rest never changes.
+// Slots 0 and 1 alternate, because only the sole full holder may extend a chain. Slot 0 extends it with the
+// query's blocks, and slot 1 with other blocks. The remaining slots never change.
 //
-//	0        8        12                 24
-//	|--------|--------|------------------|
-//	 everyone one of 0 and 1, then its end
+//	0           8              12                   24
+//	|-----------|--------------|--------------------|
+//	 all slots   slot 0 or 1    that slot's tail
 type churn struct {
 	l      *Lane
-	query  []uint64
-	other  []uint64
-	steady int
+	query  []uint64 // the path of slot 0
+	other  []uint64 // the path of slot 1
+	steady int      // number of slots that never change
 }
 
 const (
-	churnRest = 8  // blocks that everybody holds all the time
-	churnHead = 12 // that the two have in common
-	churnLen  = 24
+	churnShared = 8  // blocks that all slots always hold
+	churnHead   = 12 // blocks that the paths of slots 0 and 1 share
+	churnLen    = 24
 )
 
 func newChurn(t *testing.T, steady int) *churn {
@@ -37,7 +36,7 @@ func newChurn(t *testing.T, steady int) *churn {
 	c.query = sequence(1, churnLen)
 	c.other = append(append([]uint64{}, c.query[:churnHead]...), sequence(2, churnLen-churnHead)...)
 	for s := range steady + 2 {
-		n := churnRest
+		n := churnShared
 		if s == 0 {
 			n = churnHead
 		}
@@ -46,14 +45,14 @@ func newChurn(t *testing.T, steady int) *churn {
 	return c
 }
 
-// write lets the two take turns until stop is set.
+// write alternates between slots 0 and 1 until stop is set.
 func (c *churn) write(stop *atomic.Bool) {
 	senders := [2]sender{{l: c.l, slot: 0}, {l: c.l, slot: 1}}
 	paths := [2][]uint64{c.query, c.other}
 	for turn := 1; !stop.Load(); turn ^= 1 {
 		s, path := &senders[turn], paths[turn]
-		s.store(0, churnRest, indexer.Parent{}, path[churnRest:churnHead])
-		senders[turn^1].drop(0, churnRest, churnHead-churnRest)
+		s.store(0, churnShared, indexer.Parent{}, path[churnShared:churnHead])
+		senders[turn^1].drop(0, churnShared, churnHead-churnShared)
 		for range 50 {
 			s.store(0, churnHead, indexer.Parent{}, path[churnHead:])
 			s.drop(0, churnHead, churnLen-churnHead)
@@ -61,20 +60,21 @@ func (c *churn) write(stop *atomic.Bool) {
 	}
 }
 
-// check judges an answer: nobody below what it held all the time, or above what it held ever.
+// check verifies that each slot's score is between the depth that it always holds and the most that it ever
+// holds.
 func (c *churn) check(t *testing.T, out *indexer.Scores) bool {
 	t.Helper()
 	seen := make([]bool, c.steady+2)
 	for _, row := range out.Rows {
-		most := uint32(churnRest)
+		most := uint32(churnShared)
 		switch row.Slot {
 		case 0:
 			most = churnLen
 		case 1:
 			most = churnHead
 		}
-		if seen[row.Slot] || row.Depth < churnRest || row.Depth > most {
-			t.Errorf("slot %d: depth %d, justified are %d to %d (again: %v)", row.Slot, row.Depth, churnRest, most, seen[row.Slot])
+		if seen[row.Slot] || row.Depth < churnShared || row.Depth > most {
+			t.Errorf("slot %d: depth %d, justified are %d to %d (again: %v)", row.Slot, row.Depth, churnShared, most, seen[row.Slot])
 			return false
 		}
 		seen[row.Slot] = true
@@ -86,8 +86,8 @@ func (c *churn) check(t *testing.T, out *indexer.Scores) bool {
 	return true
 }
 
-// TestChurningEnd: however fast the end of a chain comes and goes, an answer has everybody, with
-// nothing that was not held.
+// TestChurningEnd checks that a result includes every slot and no block that was never held, however fast the
+// tail of a chain changes.
 func TestChurningEnd(t *testing.T) {
 	for _, steady := range []int{3, 2000, 8000} {
 		c := newChurn(t, steady)
@@ -96,7 +96,8 @@ func TestChurningEnd(t *testing.T) {
 		wg.Go(func() { c.write(&stop) })
 		r := c.l.NewReader()
 		var out indexer.Scores
-		// It counts what the lane did during queries: on a busy machine they may miss each other.
+		// Count the drops that overlap a query, because on a busy machine the two goroutines may rarely run
+		// together.
 		met, end := uint64(0), time.Now().Add(time.Second)
 		for met < 20_000 && time.Now().Before(end) {
 			before := c.l.drops.now.Load()
@@ -112,9 +113,9 @@ func TestChurningEnd(t *testing.T) {
 	}
 }
 
-// TestTailCutInMidQuery has the lane cut the end of a chain, and others go on there, between the
-// moment in which a query finds the chain and the one in which it asks who holds it.
-func TestTailCutInMidQuery(t *testing.T) {
+// TestTailTrimmedDuringQuery trims a chain and stores different blocks in its place, after a query has matched
+// the chain and before it reads the coverage.
+func TestTailTrimmedDuringQuery(t *testing.T) {
 	for _, steady := range []int{3, 200} {
 		c := newChurn(t, steady)
 		a, b := sender{l: c.l, slot: 0}, sender{l: c.l, slot: 1}
@@ -128,9 +129,9 @@ func TestTailCutInMidQuery(t *testing.T) {
 			t.Fatalf("the chain has %d blocks of the query, want %d", n, churnLen)
 		}
 		a.drop(0, churnHead, churnLen-churnHead)
-		b.store(0, churnRest, indexer.Parent{}, c.other[churnRest:churnHead])
-		a.drop(0, churnRest, churnHead-churnRest)
-		for range 100 { // the lane looks after its readers now and then
+		b.store(0, churnShared, indexer.Parent{}, c.other[churnShared:churnHead])
+		a.drop(0, churnShared, churnHead-churnShared)
+		for range 100 { // enough operations to trigger reclaim
 			b.store(0, churnHead, indexer.Parent{}, c.other[churnHead:])
 			b.drop(0, churnHead, churnLen-churnHead)
 		}
@@ -141,7 +142,7 @@ func TestTailCutInMidQuery(t *testing.T) {
 			t.Errorf("%d blocks are left, %b hold them, %d hold less", left, r.active[0], len(out.Rows))
 		}
 		r.leave()
-		// With the reader gone, the chain grows in place again.
+		// Once the reader has unpinned, the chain grows in place again.
 		b.drop(0, churnHead, churnLen-churnHead)
 		for range 2 * reclaimTicks {
 			b.store(1, 0, indexer.Parent{}, c.other[:1])

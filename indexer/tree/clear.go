@@ -6,17 +6,17 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// clearCopy drops some tiers of everything that a copy holds. It costs what that is:
-// the first piece that lies in a chain takes the slot out of all of the chain, so
-// that many small runs in one chain cost one change each side.
-func (l *Lane) clearCopy(t *tree, c *copyRecord, m indexer.TierMask) {
+// clearReplica removes all of a replica's blocks from the tiers in m. The cost is proportional to the size of
+// the replica. The first piece found in a chain removes the slot from that whole chain, so many small runs in
+// one chain change its coverage only once.
+func (l *Lane) clearReplica(t *tree, c *replicaRecord, m indexer.TierMask) {
 	if c.liveRuns() == 0 {
 		return
 	}
 	l.drops.begin(c.slot())
 	defer l.drops.end()
 	for k := range hi(c[1]) {
-		l.clearAhead(c, k)
+		l.prefetchForClear(c, k)
 		l.steps++
 		for i := range uint32(chunkRuns) {
 			if *l.arena.word(ref(c[1]), int(k)) == 0 {
@@ -33,11 +33,11 @@ func (l *Lane) clearCopy(t *tree, c *copyRecord, m indexer.TierMask) {
 	}
 }
 
-// clearAhead asks for what clearing the chunks after k will read. Runs that lie in chains of
-// their own would else cost some misses each, one after another: what a chunk needs is asked
-// for in three steps, each a chunk after the one that it depends on. Chains that are gone
-// already are as they were, see forget.
-func (l *Lane) clearAhead(c *copyRecord, k uint32) {
+// prefetchForClear prefetches the memory needed to clear the chunks after chunk k. Without it, each run in a
+// separate chain would cost several dependent cache misses. The prefetch is a pipeline of three stages, one
+// chunk apart: header and side record, then content and siblings, then the child table bucket. It may read
+// chains that this clear has already freed, which is safe (see clearChain).
+func (l *Lane) prefetchForClear(c *replicaRecord, k uint32) {
 	runs := func(k uint32) []piece {
 		if k >= hi(c[1]) {
 			return nil
@@ -71,12 +71,12 @@ func (l *Lane) clearAhead(c *copyRecord, k uint32) {
 	}
 }
 
-func (l *Lane) clearRun(c *copyRecord, run uint32, p *piece, m indexer.TierMask) {
+func (l *Lane) clearRun(c *replicaRecord, run uint32, p *piece, m indexer.TierMask) {
 	out := l.scratch[:0]
 	l.steps += uint64(len(l.pieces(p)))
 	for _, q := range l.pieces(p) {
 		if q.tiers()&m != 0 {
-			l.forget(c, q.chain(), m)
+			l.clearChain(c, q.chain(), m)
 		}
 		if left := q.tiers() &^ m; left != 0 {
 			out = l.putPiece(out, q.withTiers(left))
@@ -86,19 +86,19 @@ func (l *Lane) clearRun(c *copyRecord, run uint32, p *piece, m indexer.TierMask)
 	l.replacePieces(c, run, p, out)
 }
 
-// forget takes a slot out of a chain, in some tiers, whatever it holds there. The
-// chain may be gone already, with the piece before: its memory is still what it was,
-// because nothing is reclaimed within a frame.
-func (l *Lane) forget(c *copyRecord, chain ref, m indexer.TierMask) {
+// clearChain removes all of the slot's coverage in the tiers m from a chain. An earlier piece may already have
+// caused the chain to be freed. Its header is then still readable and has length 0, because no memory is
+// reclaimed during a clear.
+func (l *Lane) clearChain(c *replicaRecord, chain ref, m indexer.TierMask) {
 	h := l.arena.header(chain)
 	if h.length() == 0 {
 		return
 	}
-	l.drops.lose(chain)
+	l.drops.addChain(chain)
 	side, s := l.arena.side(chain), c.slot()
 	changed := false
 	if c[3] != 0 {
-		l.forgetAliases(c, side, m)
+		l.clearAliases(c, side, m)
 	}
 	if m.Has(indexer.Device) {
 		if cut, entry := l.deviceCut(h, s); cut > 0 {
@@ -118,15 +118,15 @@ func (l *Lane) forget(c *copyRecord, chain ref, m indexer.TierMask) {
 		}
 	}
 	if h.tiers() != 0 && m != indexer.Device.Mask() {
-		changed = l.forgetTiers(h, side, s, m) || changed
+		changed = l.clearLowerTiers(h, side, s, m) || changed
 	}
 	if changed {
 		l.settle(chain)
 	}
 }
 
-// forgetTiers is forget for the lower tiers.
-func (l *Lane) forgetTiers(h *header, side *sideRecord, s uint32, m indexer.TierMask) (changed bool) {
+// clearLowerTiers is the part of clearChain that handles the lower tiers.
+func (l *Lane) clearLowerTiers(h *header, side *sideRecord, s uint32, m indexer.TierMask) (changed bool) {
 	spans, row := l.getTiers(h, s)
 	for t := indexer.Host; t < indexer.NumTiers; t++ {
 		if !m.Has(t) || len(spans[t]) == 0 {
@@ -143,8 +143,8 @@ func (l *Lane) forgetTiers(h *header, side *sideRecord, s uint32, m indexer.Tier
 	return changed
 }
 
-// forgetAliases removes the aliases of a slot in some tiers.
-func (l *Lane) forgetAliases(c *copyRecord, side *sideRecord, m indexer.TierMask) {
+// clearAliases removes the slot's aliases in the tiers m.
+func (l *Lane) clearAliases(c *replicaRecord, side *sideRecord, m indexer.TierMask) {
 	row := l.findRow(side.aliases(), c.slot())
 	if row < 0 {
 		return

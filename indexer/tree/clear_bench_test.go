@@ -6,14 +6,14 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// BenchmarkClearScattered clears slots that hold 100,000 chains of one block each, which lie
-// between those of the others. ns/block is of the clears alone.
+// BenchmarkClearScattered clears slots with 100,000 single-block chains each, which are interleaved in memory
+// with those of the other slots. The ns/block metric covers only the clears.
 func BenchmarkClearScattered(b *testing.B) {
 	const blocks, slots = 100_000, 40
 	l := openTest(b, LaneConfig{})
 	var senders [slots]sender
 	next := []uint64{0}
-	fill := func() {
+	populate := func() {
 		for run := range indexer.Run(blocks) {
 			for s := range senders {
 				next[0]++
@@ -22,13 +22,13 @@ func BenchmarkClearScattered(b *testing.B) {
 			}
 		}
 	}
-	fill()
+	populate()
 	cleared := 0
 	b.ResetTimer()
 	for b.Loop() {
 		if cleared == slots {
 			b.StopTimer()
-			fill()
+			populate()
 			cleared = 0
 			b.StartTimer()
 		}

@@ -9,38 +9,37 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// ErrConfig is wrapped by errors about a configuration that cannot be used.
+// ErrConfig is wrapped by every error that reports an invalid Config.
 var ErrConfig = errors.New("invalid index configuration")
 
-// Config has the choices of an index; the zero value is good.
+// Config configures an Index. The zero value is valid.
 type Config struct {
-	// Lanes is the number of lanes; 0 = one for each CPU that lanes may use, but
-	// one less for every four of them, at least one and at most 16.
+	// Lanes is the number of lanes. The default (0) is one per entry of CPUs if that is set. Otherwise it is
+	// three quarters of the usable CPUs, rounded down, at least 1 and at most 16.
 	Lanes int
-	// CPUs are the cores for lanes, one each, in this order; empty = lanes are not
-	// pinned.
+	// CPUs lists the CPU to which each lane is pinned, in lane order. If it is empty, lanes are pinned only
+	// with Pin.
 	CPUs []int
-	// Pin chooses cores by itself when CPUs is empty: one hardware thread of each
-	// core of the node's socket first.
+	// Pin chooses CPUs automatically if CPUs is empty. It stays within one NUMA node, and uses one hardware
+	// thread of every core before it uses a second.
 	Pin bool
-	// NUMANode restricts the choice to one node of the machine; -1 = the one that has
-	// most of the CPUs that the process may use, 0 and up = that one. Only with Pin.
+	// NUMANode is the NUMA node from which Pin chooses. With -1, it is the node with the most CPUs that the
+	// process may use.
 	NUMANode int
-	// RingWords is the largest buffer between one writer and one lane, in words of 8 bytes; a
-	// power of two, 0 = 65,536. All buffers share 32 MiB, so many writers get smaller ones.
+	// RingWords is the maximum size of the ring between one writer and one lane, in 8-byte words. It must be a
+	// power of two. The default (0) is 65,536. All rings share 32 MiB, so many writers get smaller rings.
 	RingWords int
-	// MemoryLimit is the memory in bytes that the index should stay below; 0 = none.
-	// The index drops nothing by itself: beyond it Stats.WantShed asks for room, and
-	// whoever owns the slots drops (rule N8).
+	// MemoryLimit is the memory target of the index in bytes; 0 means no limit. The index never drops blocks
+	// itself. Above the limit, Stats.WantShed reports how many blocks the translators should drop (rule N8).
 	MemoryLimit uint64
-	// Reserve, LimboLimit and EvictionLog are those of LaneConfig, for each lane.
+	// Reserve, LimboLimit and EvictionLog apply to each lane; see LaneConfig.
 	Reserve     uint64
 	LimboLimit  uint64
 	EvictionLog int
-	// OnFault, if set, is told of every refused frame, by the lane that refused it.
+	// OnFault, if set, is called on the lane's goroutine when a frame puts its replica out of sync.
 	OnFault indexer.FaultHandler
-	// System is where the machine describes itself, in the form of / with sys and
-	// proc; nil = this machine. Only with Pin.
+	// System is the root file system in which Pin reads the CPU topology from sys and proc. The default (nil)
+	// is "/".
 	System fs.FS
 }
 
@@ -52,7 +51,7 @@ const (
 	maxAutoLanes = 16
 )
 
-// Validate names the first value that cannot be used. Errors wrap ErrConfig.
+// Validate returns an error for the first invalid field. The error wraps ErrConfig.
 func (c *Config) Validate() error {
 	switch {
 	case c.Lanes < 0 || c.Lanes > maxLanes:

@@ -2,7 +2,7 @@ package tree
 
 import "unsafe"
 
-// newChain makes a chain below a place and publishes it.
+// newChain creates a chain of the given blocks at a place, and publishes it without coverage.
 func (l *Lane) newChain(at place, hash uint32, locals, engines []uint64) ref {
 	n := uint32(len(locals))
 	capacity := roundUp(n)
@@ -13,8 +13,8 @@ func (l *Lane) newChain(at place, hash uint32, locals, engines []uint64) ref {
 
 	c := l.arena.allocChain()
 	h, side := l.arena.header(c), l.arena.side(c)
-	// Nobody sees the chain before it is in the table, except that a reader may still
-	// hold the ref of a chain that was here: not before reclamation let it go.
+	// Readers cannot reach the chain until link publishes it. The memory may have held another chain, but it was
+	// reclaimed only after all readers with that ref had unpinned or lost their pin.
 	store(&h[hContent], uint64(content))
 	store(&h[hLength], packLength(n, capacity, l.nextVersion()))
 	store(&h[hParent], packParent(at.chain, at.off, kindChain))
@@ -30,7 +30,7 @@ func (l *Lane) newChain(at place, hash uint32, locals, engines []uint64) ref {
 	return c
 }
 
-// link enters a chain among the children of its parent.
+// link adds a chain to its parent's child list and child filter, and then to the child table.
 func (l *Lane) link(c ref, at place, hash uint32) {
 	parent, ps, side := l.arena.header(at.chain), l.arena.side(at.chain), l.arena.side(c)
 	first := ps.firstChild()
@@ -48,7 +48,7 @@ func (l *Lane) link(c ref, at place, hash uint32) {
 	l.publish(c, hash)
 }
 
-// unlink takes a chain out from among the children of its parent.
+// unlink removes a chain from the child table and from its parent's child list.
 func (l *Lane) unlink(c ref) {
 	h, side := l.arena.header(c), l.arena.side(c)
 	at := place{h.parent(), h.fork()}
@@ -74,13 +74,13 @@ func (l *Lane) unlink(c ref) {
 	}
 }
 
-// highestFork returns the highest fork of a chain and its next siblings, none of which is above
-// most. Where there are many it makes do with that.
-func (l *Lane) highestFork(c ref, most uint32) uint32 {
+// highestFork returns the highest fork among c and its following siblings. limit must be an upper bound of their
+// forks. To bound the cost, it returns limit if there are more than 32 chains.
+func (l *Lane) highestFork(c ref, limit uint32) uint32 {
 	last := uint32(0)
-	for n := 0; c != 0 && last < most; c = l.arena.side(c).nextSibling() {
+	for n := 0; c != 0 && last < limit; c = l.arena.side(c).nextSibling() {
 		if l.steps++; n == 32 {
-			return most
+			return limit
 		}
 		n++
 		last = max(last, l.arena.header(c).fork())
@@ -88,7 +88,7 @@ func (l *Lane) highestFork(c ref, most uint32) uint32 {
 	return last
 }
 
-// rootOf returns the root of a tree, making it if needed.
+// rootOf returns the root for a tree and anchor, and creates it if needed.
 func (l *Lane) rootOf(t *tree, anchor uint64) ref {
 	k := t.key
 	hash := l.rootHash(k.group, k.partition, anchor)
@@ -113,9 +113,10 @@ func (l *Lane) rootOf(t *tree, anchor uint64) ref {
 	return c
 }
 
-// mayAppend reports whether a chain may grow for the slot: only for the one that
-// holds all of it, while nobody else does. Else every other full holder would turn
-// into a cut. Nor while a reader is pinned that may know another tail.
+// mayAppend reports whether slot s may extend the chain in place. The slot must be the only one that holds the
+// whole chain, because the bit of every other full holder would have to become a cut. The chain must also have
+// no trim that a pinned reader may have missed. Before it returns true, mayAppend converts the slot's bit to a
+// cut.
 func (l *Lane) mayAppend(c ref, h *header, s uint32) bool {
 	side, length := l.arena.side(c), h.length()
 	if side.trims() > 0 {
@@ -126,13 +127,13 @@ func (l *Lane) mayAppend(c ref, h *header, s uint32) bool {
 		return false
 	}
 	if entry == nil {
-		l.setCut(h, s, length, length, nil) // from a bit to a cut that can grow
+		l.setCut(h, s, length, length, nil) // a bit would claim the new blocks as soon as the length grows
 	}
 	return true
 }
 
-// endHolders returns how many slots hold all of a chain. Where there is a tally, those count as
-// well that hold its last block otherwise.
+// endHolders returns the number of slots that hold the whole chain. If the chain has a tally, the result also
+// counts islands and lower tiers that cover the last block.
 func (l *Lane) endHolders(h *header, side *sideRecord) (n uint32) {
 	length := h.length()
 	if l.needsTally(h, side) {
@@ -157,7 +158,7 @@ func (l *Lane) endHolders(h *header, side *sideRecord) (n uint32) {
 	return n
 }
 
-// appendContent adds blocks to the end of a chain. Its new length is published last.
+// appendContent appends blocks to a chain. It publishes the new length last, so readers see only written blocks.
 func (l *Lane) appendContent(c ref, locals, engines []uint64) {
 	h := l.arena.header(c)
 	length, capacity := h.length(), h.capacity()
@@ -175,21 +176,20 @@ func (l *Lane) appendContent(c ref, locals, engines []uint64) {
 	l.stored += uint64(len(locals))
 }
 
-// moveContent copies the first n blocks to another place. When that is less than
-// there was, the version says so to readers. What to do with the old place is for the
-// caller to say.
+// moveContent copies the first n blocks to a new allocation with the given capacity. If that shortens the chain,
+// it also assigns a new version. The caller must retire the old allocation.
 func (l *Lane) moveContent(c ref, capacity, n uint32) {
 	h := l.arena.header(c)
 	l.moveTally(l.arena.side(c), h.capacity(), capacity)
-	old, length, room := h.content(), h.length(), h.capacity()
+	old, length, oldCapacity := h.content(), h.length(), h.capacity()
 	next := l.arena.alloc(capacity, forContent)
-	from, to := l.arena.words(old, int(room)*2), l.arena.words(next, int(capacity)*2)
+	from, to := l.arena.words(old, int(oldCapacity)*2), l.arena.words(next, int(capacity)*2)
 	copy(to, from[:n])
-	copy(to[capacity:], from[room:room+n])
+	copy(to[capacity:], from[oldCapacity:oldCapacity+n])
 	l.steps += uint64(n)
 	version := hi(h[hLength])
 	if n < length {
-		// Shorter length first: no reader may take the new place for the old length.
+		// Store the shorter length first, so that no reader combines the new content ref with the old length.
 		store(&h[hLength], packLength(n, capacity, l.nextVersion()))
 	}
 	store(&h[hContent], pack(uint32(next), uint32(h.tiers())))

@@ -6,10 +6,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// The tests in this file count what the lane looks at. That is the same on every machine.
+// The tests in this file measure cost in Lane.steps, which does not depend on the machine.
 
-// stepsOf returns how many steps the dearest of some calls takes. What has to grow has done so
-// before.
+// stepsOf returns the most steps that any of 20 calls of f takes. A warm-up call first lets the data
+// structures grow.
 func stepsOf(l *Lane, f func()) uint64 {
 	f()
 	most := uint64(0)
@@ -21,8 +21,8 @@ func stepsOf(l *Lane, f func()) uint64 {
 	return most
 }
 
-// TestCostOfOneAmongMany: what one slot drops and stores again costs the same however many others
-// hold the chain, with or without holes, in whatever tier.
+// TestCostOfOneAmongMany checks that the cost of one slot's drops and stores is independent of the number of
+// other holders of the chain, including holders with islands and lower tiers.
 func TestCostOfOneAmongMany(t *testing.T) {
 	const length = 100
 	path := sequence(1, length)
@@ -89,7 +89,7 @@ func TestCostOfOneAmongMany(t *testing.T) {
 	}
 }
 
-// TestCostOfAClear: it is what the slot held, and not the size of the tree.
+// TestCostOfAClear checks that the cost of a clear depends on the slot's blocks and not on the size of the tree.
 func TestCostOfAClear(t *testing.T) {
 	cost := func(others int) uint64 {
 		l := openTest(t, LaneConfig{})
@@ -110,8 +110,8 @@ func TestCostOfAClear(t *testing.T) {
 	}
 }
 
-// TestCostOfEvictionFromTheEnd: a long path that goes block by block, the last first, costs a
-// bounded number of steps for each block: what is left of it is not gone through each time.
+// TestCostOfEvictionFromTheEnd checks that evicting a long path block by block, from its end, takes a bounded
+// number of steps per block. The remaining blocks must not be scanned or copied each time.
 func TestCostOfEvictionFromTheEnd(t *testing.T) {
 	for name, others := range map[string]int{"alone": 0, "below what few hold": 5, "below what many hold": 300} {
 		cost := func(n int) uint64 {
@@ -134,8 +134,8 @@ func TestCostOfEvictionFromTheEnd(t *testing.T) {
 	}
 }
 
-// TestCostOfALeaf: a chain without children pays nothing for those that it might have, neither
-// in memory nor when it goes, whatever number of siblings and readers there are.
+// TestCostOfALeaf checks that a chain without children needs no memory for children, and that the cost of
+// freeing it does not grow with the number of siblings or readers.
 func TestCostOfALeaf(t *testing.T) {
 	const leaves = 1000
 	cost := func(siblings, readers int) (steps, bytes uint64) {
@@ -156,7 +156,7 @@ func TestCostOfALeaf(t *testing.T) {
 		}
 		total := func() (n uint64) {
 			for p, b := range l.arena.live {
-				if p := purpose(p); p != forRuns && p != forLimbo && p != forDead && p != forChildren {
+				if p := purpose(p); p != forRuns && p != forLimbo && p != forHistory && p != forChildren {
 					n += b
 				}
 			}
@@ -182,15 +182,15 @@ func TestCostOfALeaf(t *testing.T) {
 	if many > few+leaves {
 		t.Errorf("%d steps beside 10 siblings, %d beside 20,000", few, many)
 	}
-	// The readers are looked at once for many operations, not for each chain that goes.
-	if looks := uint64(leaves/reclaimTicks + 1); read > few+looks*200 {
+	// The pins are scanned once per reclaimTicks operations, not once per freed chain.
+	if scans := uint64(leaves/reclaimTicks + 1); read > few+scans*200 {
 		t.Errorf("%d steps with 1 reader, %d with 200", few, read)
 	}
 	t.Logf("%d steps, %d with siblings, %d with readers", few, many, read)
 }
 
-// TestCostOfOneChainMore: no frame waits until room for millions of chains has been made anew.
-func TestCostOfOneChainMore(t *testing.T) {
+// TestCostOfChildTableResize checks that no frame pays for resizing the whole child table.
+func TestCostOfChildTableResize(t *testing.T) {
 	const chains = 100_000
 	l := openTest(t, LaneConfig{OnFault: func(_ indexer.Header, err error) { t.Error(err) }})
 	s := sender{l: l}

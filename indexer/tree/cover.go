@@ -2,9 +2,9 @@ package tree
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// coverRange says that the slot holds [from, from+n) of a chain under one more name.
-// length is the chain's.
-func (l *Lane) coverRange(c *copyRecord, chain ref, tier indexer.Tier, from, n, length uint32) {
+// coverRange records one more name of the slot on [from, from+n) of a chain. Positions that the slot already
+// covers get an alias. length is the chain's length.
+func (l *Lane) coverRange(c *replicaRecord, chain ref, tier indexer.Tier, from, n, length uint32) {
 	if tier != indexer.Device {
 		l.coverTier(c, chain, tier, from, from+n)
 		return
@@ -14,7 +14,7 @@ func (l *Lane) coverRange(c *copyRecord, chain ref, tier indexer.Tier, from, n, 
 	cut, entry := l.deviceCut(h, s)
 	islands := side.islands()
 	if islands == 0 && from <= cut {
-		if from < cut { // other names of the slot are there already
+		if from < cut { // the slot already has names on these positions
 			l.addAlias(c, side, indexer.Device, from, min(to, cut))
 		}
 		if to > cut {
@@ -24,11 +24,11 @@ func (l *Lane) coverRange(c *copyRecord, chain ref, tier indexer.Tier, from, n, 
 		}
 		return
 	}
-	l.coverAmong(c, chain, from, to, cut, entry)
+	l.coverWithIslands(c, chain, from, to, cut, entry)
 }
 
-// coverAmong is coverRange for a slot that has islands, or gets one.
-func (l *Lane) coverAmong(c *copyRecord, chain ref, from, to, cut uint32, entry *uint64) {
+// coverWithIslands is the slow path of coverRange, for a chain that has islands or a range that creates one.
+func (l *Lane) coverWithIslands(c *replicaRecord, chain ref, from, to, cut uint32, entry *uint64) {
 	h, side := l.arena.header(chain), l.arena.side(chain)
 	s := c.slot()
 	spans, row := l.getIslands(l.spans[:0], side.islands(), s)
@@ -64,9 +64,9 @@ func (l *Lane) coverAmong(c *copyRecord, chain ref, from, to, cut uint32, entry 
 	l.recount(chain)
 }
 
-// uncover says that the slot has one name less on [from, to) of a chain.
-func (l *Lane) uncover(c *copyRecord, chain ref, tier indexer.Tier, from, to uint32) {
-	l.drops.lose(chain)
+// uncover removes one name of the slot from [from, to) of a chain. Positions with an alias stay covered.
+func (l *Lane) uncover(c *replicaRecord, chain ref, tier indexer.Tier, from, to uint32) {
+	l.drops.addChain(chain)
 	if c[3] == 0 {
 		l.uncoverRange(c, chain, tier, from, to)
 		return
@@ -76,7 +76,8 @@ func (l *Lane) uncover(c *copyRecord, chain ref, tier indexer.Tier, from, to uin
 	}
 }
 
-func (l *Lane) uncoverRange(c *copyRecord, chain ref, tier indexer.Tier, from, to uint32) {
+// uncoverRange removes the slot's coverage of [from, to), and then trims or frees the chain if possible.
+func (l *Lane) uncoverRange(c *replicaRecord, chain ref, tier indexer.Tier, from, to uint32) {
 	h := l.arena.header(chain)
 	if tier != indexer.Device {
 		l.uncoverTier(c, chain, tier, from, to)
@@ -97,8 +98,8 @@ func (l *Lane) uncoverRange(c *copyRecord, chain ref, tier indexer.Tier, from, t
 	l.settle(chain)
 }
 
-// splitIslands takes [from, to) out of what the slot holds beyond from, where its cut
-// was before.
+// splitIslands updates the islands of slot s after it lost [from, to). cut is the slot's previous cut. If the
+// range ended before that cut, [to, cut) becomes an island. Otherwise the range is removed from the islands.
 func (l *Lane) splitIslands(chain ref, s, from, to, cut uint32) {
 	side := l.arena.side(chain)
 	spans, row := l.getIslands(l.spans[:0], side.islands(), s)

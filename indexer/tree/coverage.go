@@ -2,33 +2,37 @@ package tree
 
 import "unsafe"
 
-// Device coverage of a chain says for every slot its cut: it holds [0, cut). What it
-// holds beyond that are islands, which readers never need.
+// coverBlock is a coverage block. It extends the four cuts in a chain's header when the chain has more holders.
+// A slot's cut means that it holds [0, cut) in the device tier. Blocks beyond the cut are islands, which Match
+// never reads.
 //
-//	four cuts in the header, then a coverage block:
-//	0  entries (32)    | room for entries (32)
+//	0  entries (32)    | entry capacity (32)
 //	1  bit words (32)  | 0
 //	2  live entries (32) | slots with a bit (32)
 //	3  slot index ref (32) | 1 + first free entry (32)
 //	4  full[bit words]       bit per slot: holds the whole chain
-//	   cuts[room]            cut (32) | slot (32); free: 0 (32) | 1 + next free entry (32)
+//	   cuts[capacity]        cut (32) | slot (32); free: 0 (32) | 1 + next free entry (32)
 //
-// A slot has a bit or a cut, never both except while it changes from a bit to a cut: the cut
-// is written first, then the bit is cleared, and a reader looks at bits, then header, then
-// entries. So none misses it. The other way there is only with a new block: a slot that has a
-// cut keeps it when it holds all of the chain, else readers would have to look again and again
-// at a chain whose end some slot drops and stores without a pause.
+// Words 2 and 3 are private to the lane. Readers load the others atomically.
+//
+// A slot has either a bit or a cut, and has both only while its bit is converted to a cut. The lane writes the
+// cut first and then clears the bit. A reader loads the bits, then the header's cuts, then the block's cuts,
+// so it cannot miss the slot.
+//
+// A cut is converted to a bit only when a new block is built. Until then a slot keeps its cut even if it holds
+// the whole chain. Otherwise readers would have to retry indefinitely on a chain whose last blocks a slot
+// drops and stores continuously.
 type coverBlock [4]uint64
 
 const coverHead = 4 // words
 
-func coverUnits(words, room uint32) uint32 { return (coverHead + words + room + 1) / 2 }
+func coverUnits(words, capacity uint32) uint32 { return (coverHead + words + capacity + 1) / 2 }
 
-func (b *coverBlock) count() uint32 { return lo(b[0]) }
-func (b *coverBlock) room() uint32  { return hi(b[0]) }
-func (b *coverBlock) words() uint32 { return lo(b[1]) }
-func (b *coverBlock) live() uint32  { return lo(b[2]) }
-func (b *coverBlock) bits() uint32  { return hi(b[2]) }
+func (b *coverBlock) count() uint32    { return lo(b[0]) }
+func (b *coverBlock) capacity() uint32 { return hi(b[0]) }
+func (b *coverBlock) words() uint32    { return lo(b[1]) }
+func (b *coverBlock) live() uint32     { return lo(b[2]) }
+func (b *coverBlock) bits() uint32     { return hi(b[2]) }
 
 func (b *coverBlock) full(i uint32) *uint64 {
 	return (*uint64)(unsafe.Add(unsafe.Pointer(b), uintptr(coverHead+i)*8))
@@ -75,7 +79,8 @@ func (l *Lane) findCut(h *header, s uint32) *uint64 {
 	return nil
 }
 
-// deviceCut returns what the slot holds from the start of the chain.
+// deviceCut returns the length of the chain prefix that slot s holds in the device tier, and the word that
+// stores it. entry is nil if the slot has a bit or holds no prefix.
 func (l *Lane) deviceCut(h *header, s uint32) (cut uint32, entry *uint64) {
 	if b := l.cover(h); b != nil && b.isFull(s) {
 		return h.length(), nil
@@ -86,10 +91,9 @@ func (l *Lane) deviceCut(h *header, s uint32) (cut uint32, entry *uint64) {
 	return 0, nil
 }
 
-// setCut gives the slot a new cut, 0 for none. entry is what deviceCut returned with
-// the old cut.
+// setCut sets the slot's cut; 0 removes it. old and entry must be the results of deviceCut.
 func (l *Lane) setCut(h *header, s, cut, old uint32, entry *uint64) {
-	if entry == nil && old > 0 { // it has a bit
+	if entry == nil && old > 0 { // the slot has a bit
 		if cut > 0 {
 			l.addCut(h, s, cut)
 		}
@@ -119,7 +123,7 @@ func (l *Lane) setCut(h *header, s, cut, old uint32, entry *uint64) {
 	}
 }
 
-// clearCut removes an entry.
+// clearCut removes a cut. An entry of the coverage block goes on the block's free list.
 func (l *Lane) clearCut(h *header, entry *uint64) {
 	next := uint32(0)
 	if p := uintptr(unsafe.Pointer(entry)) - uintptr(unsafe.Pointer(h)); p >= uintptr(len(h))*8 {
@@ -135,7 +139,7 @@ func (l *Lane) clearCut(h *header, entry *uint64) {
 	store(entry, pack(0, next))
 }
 
-// addCut enters a slot that has no entry.
+// addCut adds a cut for a slot that has none.
 func (l *Lane) addCut(h *header, s, cut uint32) {
 	for i := hCuts; i < hCuts+numCuts; i++ {
 		if h[i] == 0 {
@@ -154,13 +158,13 @@ func (l *Lane) addCut(h *header, s, cut uint32) {
 		l.putCut(b, free-1, s, cut)
 		return
 	}
-	if n := b.count(); n < b.room() {
+	if n := b.count(); n < b.capacity() {
 		l.putCut(b, n, s, cut)
-		store(&b[0], pack(n+1, b.room()))
+		store(&b[0], pack(n+1, b.capacity()))
 		return
 	}
-	// The caller of addCut has decided that the slot gets a cut, also where it could
-	// have a bit in the bigger block: then it must still be found there.
+	// The slot must get a cut even if the larger block has space for its bit, because the caller may be about to
+	// clear that bit or to extend the chain.
 	l.growCover(h, s)
 	l.addCut(h, s, cut)
 }
@@ -173,8 +177,8 @@ func (l *Lane) putCut(b *coverBlock, i, s, cut uint32) {
 	store(b.cut(i), pack(cut, s))
 }
 
-// growCover makes a bigger coverage block. When enough slots hold all of the chain
-// that bits are smaller than entries, it gives them bits.
+// growCover publishes a new coverage block with space for more cuts. If enough slots hold the whole chain that a
+// bitmap is smaller than their cuts, or the old block has a bitmap, it converts their cuts to bits.
 func (l *Lane) growCover(h *header, s uint32) {
 	length := h.length()
 	old := l.cover(h)
@@ -212,10 +216,10 @@ func (l *Lane) growCover(h *header, s uint32) {
 		}
 	}
 	listed := live - inHeader
-	room := listed + listed/2 + 4
-	r := l.arena.alloc(coverUnits(words, room), forCoverage)
+	capacity := listed + listed/2 + 4
+	r := l.arena.alloc(coverUnits(words, capacity), forCoverage)
 	b := (*coverBlock)(l.arena.at(r))
-	*b = coverBlock{pack(0, room), pack(words, 0), 0, 0}
+	*b = coverBlock{pack(0, capacity), pack(words, 0), 0, 0}
 	clear(unsafe.Slice(b.full(0), words))
 	n, full := uint32(0), uint32(0)
 	if old != nil {
@@ -243,8 +247,8 @@ func (l *Lane) growCover(h *header, s uint32) {
 	for i := hCuts; i < hCuts+numCuts; i++ {
 		put(h[i], false)
 	}
-	b[0], b[2] = pack(n, room), pack(n, full)
-	b[3] = pack(uint32(l.newIndex(unsafe.Slice(b.cut(0), n), room, forCoverage)), 0)
+	b[0], b[2] = pack(n, capacity), pack(n, full)
+	b[3] = pack(uint32(l.newIndex(unsafe.Slice(b.cut(0), n), capacity, forCoverage)), 0)
 	store(&h[hCoverage], h[hCoverage]&^0xffffffff|uint64(r))
 	if convert {
 		for i := hCuts; i < hCuts+numCuts; i++ {
@@ -260,5 +264,5 @@ func (l *Lane) growCover(h *header, s uint32) {
 
 func (l *Lane) retireCover(b *coverBlock) {
 	l.freeIndex(ref(b[3]), forCoverage)
-	l.retire(l.arena.refOf(unsafe.Pointer(b)), coverUnits(b.words(), b.room()), forCoverage)
+	l.retire(l.arena.refOf(unsafe.Pointer(b)), coverUnits(b.words(), b.capacity()), forCoverage)
 }

@@ -1,55 +1,71 @@
-// Package tree is the index: chains of blocks stored once, coverage per slot, lanes
-// that write them, readers that never wait.
+// Package tree implements the prefix index. It stores each shared sequence of blocks once, as a chain, and
+// records which slots hold which positions of it. ARCHITECTURE.md defines slot, lane, frame, chain and run.
 //
-// An Index has lanes, each a goroutine that owns some partitions and is the only writer of
-// their trees; one that is pinned to a core has its thread for itself. Frames reach a lane through one ring per writer. A Lane can
-// also be used inline, by one goroutine, without threads or rings. Readers look at
-// the same memory at the same time: no locks, no writes, no allocation.
+// The package has no knowledge of the network, engine formats or placement, and stores nothing on disk. It never
+// evicts: a memory limit only makes Stats request that blocks be dropped (rule N8).
 //
-// # What it does not do
+// # Request paths
 //
-// It knows no network, no engine format and no placement, decides no eviction (a
-// memory limit only makes Stats ask for room, rule N8), and keeps nothing on disk.
+// A writer validates a frame and copies it into its ring for the lane that owns the replica (laneOf). The
+// lane's goroutine takes the frame and calls Lane.Apply. That resolves run numbers to chains, changes the
+// chains and their coverage, and retires the memory that became unreachable.
 //
-// # Words
+// Reader.Match visits the lanes in turn. In each it pins the reclamation epoch, follows the query's hashes
+// through the child table, and intersects the coverage of the chains on that path. It retries if a concurrent
+// drop may have made the result inconsistent (dropClock).
 //
-//	ref     names a piece of a lane's memory, in units of 16 bytes
-//	chain   up to 4,096 consecutive blocks, stored once whoever holds them
-//	place   a point between two positions: behind the first n blocks of a chain
-//	cut     a slot holds the blocks of a chain before its cut, in the device tier
-//	island  a stretch beyond the cut that the slot holds as well
-//	piece   a stretch of live names of a run that lie side by side in one chain
+// # Concurrency
+//
+// Each lane has one goroutine, which is the only writer of its trees. A lane that is pinned to a CPU also has
+// its own OS thread. Purge, Dump and Stats run on that goroutine between frames. A Lane can also be used
+// without an Index, by one goroutine and without rings.
+//
+// Readers access a lane's memory concurrently. They take no locks, write no shared memory except their pin, and
+// reuse their buffers between calls of Match. Shared words are accessed with load and store. Memory that readers
+// may hold is freed by epoch-based reclamation (limbo).
+//
+// # Terms
+//
+//	ref      the address of an object in a lane's arena, in units of 16 bytes
+//	chain    up to 4,096 consecutive blocks, stored once for all slots that hold them
+//	place    a point between two positions: after the first n blocks of a chain
+//	fork     the place in its parent at which a chain begins
+//	cut      the length of the chain prefix that a slot holds in the device tier
+//	island   a range beyond its cut that a slot also holds in the device tier
+//	replica  the blocks of one slot in one partition
+//	name     a run number and a position in that run; live while the block is held in some tier, then dead
+//	piece    consecutive live names of a run that are adjacent in one chain
+//	retire   to queue an object for freeing once no reader can hold it
+//
+// Layout diagrams show one 64-bit word per line. They list fields from the low bits up, with their widths in
+// bits.
 //
 // # Names and parents
 //
-// A run has pieces for its live names only (rule N6). A name that is dead can still
-// be the parent of a store as long as a later name of its run is live, for then its
-// position lies on the path to that one. Beyond the last live name of a run nothing
-// is kept: a translator never names a parent there, because a parent is always a
-// block that it maps, and what it maps is live. The same holds for extending a run:
-// its last name must be live.
+// A run has pieces only for its live names (rule N6). A dead name can still be the parent of a store while a
+// later name of its run is live, because its position is on the path to that name. Nothing is kept beyond a
+// run's last live name. A translator never uses a parent there, because a parent is always a block in its map,
+// and those are live. Likewise, a run can be extended only at its last live name.
 //
 // # Faults
 //
-// A frame with an unknown name, or for which there is no memory, closes its copy:
-// (slot, partition) then holds nothing and ignores frames until one that begins with
-// a clear of all tiers, or Purge.
+// A frame that uses an unknown name, or does not fit in memory, puts its replica out of sync. The lane empties
+// the replica and ignores its frames until one begins with a clear of all tiers, or until Purge.
 //
 // # Invariants
 //
-//   - A position is covered for (slot, tier) if and only if a live name maps to it;
-//     further names on it are counted as aliases.
-//   - Positions of a chain never move, and published positions are never overwritten:
-//     a tail that nobody covers is cut off by copying the rest.
-//   - A chain is extended only by the one slot that holds all of it, when no other
-//     does. A chain in which any slot has a bit is not extended, nor one whose tail was
-//     cut since a reader was pinned: for that reader each position is one block.
-//   - A chain without coverage and children is taken out at once, and then its
-//     parent if the same is true of it.
-//   - What readers could still see is not reused before they have gone, or lost
-//     their pin. Nothing is reclaimed within a frame.
-//   - No Go pointer is in a lane's memory, and no Go memory grows with blocks.
+//   - A position is covered for a slot and tier if and only if a live name maps to it. Further names on it are
+//     counted as aliases.
+//   - Blocks never change their position in a chain, and published positions are never overwritten. An uncovered
+//     tail is trimmed by copying the remaining blocks.
+//   - A chain is extended only by a slot that is its sole full holder, and never while any slot has a bit in it.
+//     After a trim it is not extended until all earlier readers have unpinned, so a pinned reader sees one block
+//     per position.
+//   - A chain without coverage and children is removed immediately, and then its parent under the same condition.
+//   - Memory that a reader may hold is not reused until the reader unpins or its pin is revoked. Nothing is
+//     reclaimed during an operation of a frame.
+//   - A lane's arena contains no Go pointers, and the Go heap holds nothing per block.
 //
-// The tag invariants audits all of this after frames. DESIGN.md describes the memory
-// layout and the read and write paths.
+// Builds with the `invariants` tag audit the lane after frames. DESIGN.md describes the memory layout and the
+// read and write paths.
 package tree

@@ -7,9 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// changeRange takes one tier from a stretch of names (a drop), or gives them one more
-// (a claim).
-func (l *Lane) changeRange(t *tree, c *copyRecord, kind indexer.OpKind, tier indexer.Tier, r indexer.Range) error {
+// changeRange applies one range of a drop or claim: it removes a tier from those names, or adds one to them.
+func (l *Lane) changeRange(t *tree, c *replicaRecord, kind indexer.OpKind, tier indexer.Tier, r indexer.Range) error {
 	run, from := uint32(r.Run()), uint32(r.From())
 	to := from + uint32(r.Len())
 	p := l.findRun(c, run)
@@ -30,7 +29,7 @@ func (l *Lane) changeRange(t *tree, c *copyRecord, kind indexer.OpKind, tier ind
 		l.dropInPiece(t, c, run, p, first, tier, from, to)
 		return nil
 	}
-	// Coverage goes block of content by block of content; of the pieces only those change.
+	// Update the coverage piece by piece, and build replacements for only the affected pieces.
 	parts := l.parts[:0]
 	for _, q := range all[first:end] {
 		f, e := max(from, q.pos()), min(to, q.end())
@@ -56,9 +55,9 @@ func (l *Lane) changeRange(t *tree, c *copyRecord, kind indexer.OpKind, tier ind
 	return nil
 }
 
-// splice puts parts in place of the pieces from..to-1 of a run, where there is room for them:
-// what an event changes block by block must not cost all pieces each time.
-func (l *Lane) splice(c *copyRecord, run uint32, p *piece, from, to int, parts []piece) {
+// splice replaces the pieces [from, to) of a run by parts. It works in place if the list has a suitable
+// capacity, so that an event with many single-block ranges does not rebuild the whole list for each.
+func (l *Lane) splice(c *replicaRecord, run uint32, p *piece, from, to int, parts []piece) {
 	all := l.pieces(p)
 	if len(parts) > 0 {
 		if from > 0 && joins(all[from-1], parts[0]) {
@@ -70,14 +69,15 @@ func (l *Lane) splice(c *copyRecord, run uint32, p *piece, from, to int, parts [
 			to++
 		}
 	}
-	n, room := len(all)-(to-from)+len(parts), int(hi(p[0]))
-	if !p.isList() || n < 2 || n > room || room > 4 && n <= room/4 {
+	n, capacity := len(all)-(to-from)+len(parts), int(hi(p[0]))
+	if !p.isList() || n < 2 || n > capacity || capacity > 4 && n <= capacity/4 {
 		out := append(append(append(l.scratch[:0], all[:from]...), parts...), all[to:]...)
 		l.scratch = out
 		l.replacePieces(c, run, p, out)
 		return
 	}
-	// Engine columns are counted anew: first more, then less, so that none is freed.
+	// Add the new references to engine hash columns before removing the old ones, so that no shared column is
+	// freed.
 	for _, q := range parts {
 		l.useEngines(q, true)
 	}
@@ -87,9 +87,10 @@ func (l *Lane) splice(c *copyRecord, run uint32, p *piece, from, to int, parts [
 	full := unsafe.Slice((*piece)(l.arena.at(p.engines())), max(n, len(all)))
 	copy(full[from+len(parts):n], all[to:])
 	copy(full[from:], parts)
-	p[0] = pack(uint32(n), uint32(room))
+	p[0] = pack(uint32(n), uint32(capacity))
 }
 
+// putPiece appends q to out, or merges it into the last piece if it continues that one.
 func (l *Lane) putPiece(out []piece, q piece) []piece {
 	if n := len(out); n > 0 && joins(out[n-1], q) {
 		out[n-1] = joined(out[n-1], q)
@@ -98,8 +99,8 @@ func (l *Lane) putPiece(out []piece, q piece) []piece {
 	return append(out, q)
 }
 
-// replacePieces writes the pieces of a run after a change.
-func (l *Lane) replacePieces(c *copyRecord, run uint32, p *piece, out []piece) {
+// replacePieces replaces all pieces of a run by out. It deletes the run if out is empty.
+func (l *Lane) replacePieces(c *replicaRecord, run uint32, p *piece, out []piece) {
 	for _, q := range out {
 		l.useEngines(q, true)
 	}
@@ -114,8 +115,8 @@ func (l *Lane) replacePieces(c *copyRecord, run uint32, p *piece, out []piece) {
 	l.setPieces(p, out)
 }
 
-// dropInPiece is a drop within one piece, which is what an eviction mostly is.
-func (l *Lane) dropInPiece(t *tree, c *copyRecord, run uint32, p *piece, i int, tier indexer.Tier, from, to uint32) {
+// dropInPiece is the fast path for a drop within piece i, which is the common case for evictions.
+func (l *Lane) dropInPiece(t *tree, c *replicaRecord, run uint32, p *piece, i int, tier indexer.Tier, from, to uint32) {
 	all := l.pieces(p)
 	q := all[i]
 	off := q.off() + from - q.pos()

@@ -6,22 +6,22 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// dump is a copy of what one slot holds in one partition.
+// dump is the working state of one Lane.Dump call.
 type dump struct {
-	stretches []indexer.Stretch
-	named     map[ref][]piece  // the live names of the slot, by chain
-	contents  map[ref][]uint64 // local hashes of chains, copied once
-	paths     map[place]*indexer.Path
+	stretches []indexer.Stretch       // the result
+	named     map[ref][]piece         // the slot's live names, by chain
+	contents  map[ref][]uint64        // local hashes by chain, copied once
+	paths     map[place]*indexer.Path // paths already built, which stretches share
 }
 
-// Dump returns the live names that a slot holds in a partition. It belongs to the
-// goroutine that applies frames; the result is the caller's.
+// Dump returns the live names that a slot holds in a partition. Only the goroutine that applies frames may
+// call it. The result does not refer to the lane's memory.
 func (l *Lane) Dump(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot) []indexer.Stretch {
 	t := l.trees[treeKey{uint32(g), uint32(p)}]
-	if t == nil || int(s) >= len(t.copies) || t.copies[s] == 0 {
+	if t == nil || int(s) >= len(t.replicas) || t.replicas[s] == 0 {
 		return nil
 	}
-	c := l.copyOf(t, uint32(s))
+	c := l.replicaOf(t, uint32(s))
 	d := dump{named: map[ref][]piece{}, contents: map[ref][]uint64{}, paths: map[place]*indexer.Path{}}
 	l.eachRun(c, func(_ uint32, p *piece) {
 		for _, q := range l.pieces(p) {
@@ -33,7 +33,7 @@ func (l *Lane) Dump(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot) []
 }
 
 // eachRun calls f for the runs with live names, in order.
-func (l *Lane) eachRun(c *copyRecord, f func(run uint32, p *piece)) {
+func (l *Lane) eachRun(c *replicaRecord, f func(run uint32, p *piece)) {
 	for k := range hi(c[1]) {
 		if *l.arena.word(ref(c[1]), int(k)) == 0 {
 			continue
@@ -46,8 +46,8 @@ func (l *Lane) eachRun(c *copyRecord, f func(run uint32, p *piece)) {
 	}
 }
 
-// dumpRun adds the stretches of one run. The path of its last name has the paths of
-// all the others in it.
+// dumpRun appends the stretches of one run. It builds only the path to the run's last name, because the paths to
+// all other names are prefixes of it.
 func (l *Lane) dumpRun(d *dump, run uint32, mark indexer.Mark, pieces []piece) {
 	last := pieces[len(pieces)-1]
 	path, anchor := l.pathTo(d, place{last.chain(), last.off() + last.n()})
@@ -81,8 +81,8 @@ func (l *Lane) dumpRun(d *dump, run uint32, mark indexer.Mark, pieces []piece) {
 	}
 }
 
-// pathTo returns the local hashes from the root to a place, and the root's anchor. Runs that
-// begin at one place, or go on in one chain, share them.
+// pathTo returns the local hashes from the root to a place, and the root's anchor. Paths share their common
+// prefixes and the copied content of their chains.
 func (l *Lane) pathTo(d *dump, at place) (path *indexer.Path, anchor uint64) {
 	var down []place
 	for p := at; ; {
@@ -119,8 +119,9 @@ func (l *Lane) contentOf(d *dump, c ref) []uint64 {
 	return w
 }
 
-// engineAbove returns the engine hash of the block above a place that is not the
-// root: of a live name of the slot, or if it has none there, of whoever stored it.
+// engineAbove returns the engine hash of the block before a place, which must not be the root. It prefers the
+// hash of the slot's live name on that block. Without one, it returns the hash of the slot that first stored
+// the block.
 func (l *Lane) engineAbove(d *dump, at place) uint64 {
 	h := l.arena.header(at.chain)
 	for at.off == 0 {
@@ -135,10 +136,10 @@ func (l *Lane) engineAbove(d *dump, at place) uint64 {
 	return *l.arena.word(h.content(), int(h.capacity()+at.off-1))
 }
 
-// Stats returns the lane's counters. It belongs to the goroutine that applies frames.
+// Stats returns the lane's counters. Only the goroutine that applies frames may call it.
 func (l *Lane) Stats() indexer.Stats {
 	s := indexer.Stats{
-		Held: l.held, Distinct: l.distinct, Stored: l.stored, Chains: l.chains, Slots: l.copies,
+		Held: l.held, Distinct: l.distinct, Stored: l.stored, Chains: l.chains, Slots: l.replicas,
 		Frames: l.frames, Faults: l.faults,
 		Bytes:    make(map[string]uint64, numPurposes),
 		Reserved: l.arena.reserved(), Limbo: l.limbo.bytes, Revoked: l.revoked,
@@ -152,7 +153,7 @@ func (l *Lane) Stats() indexer.Stats {
 	return s
 }
 
-// heldBlocks is how much all slots hold, in all tiers.
+// heldBlocks returns the number of blocks held, summed over all slots and tiers.
 func (l *Lane) heldBlocks() (n uint64) {
 	for _, h := range l.held {
 		n += h

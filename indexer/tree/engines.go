@@ -1,23 +1,25 @@
 package tree
 
-// Engine hashes are stored once, beside the content of a chain, while its holders
-// agree on them. Names whose hashes differ have a column of their own, which the
-// pieces that were cut out of one share:
+// A chain stores one engine hash per block, which serves all holders that agree with it. Names with different
+// hashes get their own column. Pieces that are split from one piece share its column, which is reference counted
+// and private to the lane:
 //
-//	0  first position in the run (16) | room (16) | pieces (32)
-//	1  engine hashes[room]
+//	0  first position in the run (16) | capacity (16) | referencing pieces (32)
+//	1  engine hashes[capacity]
+//
+// engineRef is one reference in word 0.
 const engineRef = 1 << 32
 
-func columnUnits(room uint32) uint32 { return (1 + room + 1) / 2 }
+func columnUnits(capacity uint32) uint32 { return (1 + capacity + 1) / 2 }
 
-// engineColumn is a view of a column, header included.
+// engineColumn returns the words of a column, including word 0, without copying.
 func (l *Lane) engineColumn(r ref) []uint64 {
-	room := uint32(uint16(*l.arena.word(r, 0) >> 16))
-	return l.arena.words(r, int(room)+1)
+	capacity := uint32(uint16(*l.arena.word(r, 0) >> 16))
+	return l.arena.words(r, int(capacity)+1)
 }
 
-// ownEngines returns a column with the hashes of the names from pos on, which are
-// about to be added to the run: the one of its last piece, if there is room.
+// ownEngines stores the engine hashes of names that are about to be appended to the run at pos. It reuses or
+// grows the column of the run's last piece if it can. Otherwise it returns a fresh column with one reference.
 func (l *Lane) ownEngines(p *piece, pos uint32, engines []uint64) (column ref, fresh bool) {
 	n := uint32(len(engines))
 	if p[1] != 0 {
@@ -25,17 +27,17 @@ func (l *Lane) ownEngines(p *piece, pos uint32, engines []uint64) (column ref, f
 		last := all[len(all)-1]
 		if r := last.engines(); r != 0 && last.end() == pos {
 			w := l.engineColumn(r)
-			base, room := uint32(uint16(w[0])), uint32(len(w)-1)
-			if at := pos - base; at+n <= room {
+			base, capacity := uint32(uint16(w[0])), uint32(len(w)-1)
+			if at := pos - base; at+n <= capacity {
 				copy(w[1+at:], engines)
 				return r, false
 			}
-			// It grows by half, so that single blocks do not make columns.
+			// Grow the column by half, so that single-block stores do not each create one.
 			if hi(w[0]) == 1 && pos-base+n <= maxChain {
 				next := l.newColumn(base, (pos-base+n)*3/2)
 				copy(l.engineColumn(next)[1:], w[1:1+pos-base])
 				copy(l.engineColumn(next)[1+pos-base:], engines)
-				l.arena.release(r, columnUnits(room), forEngines)
+				l.arena.release(r, columnUnits(capacity), forEngines)
 				all[len(all)-1][1] = last[1]&0xffffffff | uint64(next)<<32
 				return next, false
 			}
@@ -46,14 +48,15 @@ func (l *Lane) ownEngines(p *piece, pos uint32, engines []uint64) (column ref, f
 	return r, true
 }
 
-func (l *Lane) newColumn(base, room uint32) ref {
-	units := roundUp(columnUnits(room))
+func (l *Lane) newColumn(base, capacity uint32) ref {
+	units := roundUp(columnUnits(capacity))
 	r := l.arena.alloc(units, forEngines)
 	*l.arena.word(r, 0) = uint64(base) | uint64(min(units*2-1, 0xffff))<<16 | engineRef
 	return r
 }
 
-// useEngines counts a piece more or less on its column.
+// useEngines adds (more) or removes a reference to the piece's column, if it has one. Removing the last
+// reference frees the column.
 func (l *Lane) useEngines(p piece, more bool) {
 	r := p.engines()
 	if r == 0 {
@@ -69,7 +72,7 @@ func (l *Lane) useEngines(p piece, more bool) {
 	}
 }
 
-// engineHashes is a view of the engine hashes of a piece.
+// engineHashes returns the engine hashes of a piece, without copying.
 func (l *Lane) engineHashes(p piece) []uint64 {
 	if r := p.engines(); r != 0 {
 		w := l.engineColumn(r)

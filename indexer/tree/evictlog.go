@@ -2,24 +2,24 @@ package tree
 
 import "sync/atomic"
 
-// evictionLog remembers which stretches slots have dropped, for Explain: a ring of
+// evictionLog is a ring of recently dropped ranges. Only Explain reads it, so it never affects a score. An
+// entry is:
 //
 //	0  slot (32) | blocks (16) | offset (16)
-//	1  chain ref (32) | version of the chain (32), 0 = nothing
+//	1  chain ref (32) | chain version (32); 0 = unused entry
 //
-// It speaks of places in the tree. A version is given once in the life of a lane, so a
-// place says which blocks it was even when the chain is gone or its tail was cut: as
-// long as deadChains has them. The log never has a say in a score.
+// A lane does not reuse versions. An entry therefore identifies its blocks even after the chain was freed or
+// trimmed, as long as chainHistory still has them.
 type evictionLog struct {
-	ring []atomic.Uint64
-	next uint32
+	ring []atomic.Uint64 // two words per entry; written by the lane, loaded by readers
+	next uint32          // index of the next word to write; private to the lane
 }
 
 func (e *evictionLog) init(n int) { e.ring = make([]atomic.Uint64, 2*max(n, 0)) }
 
-// logEviction notes a drop, while the drop clock is odd: readers of the two words find
-// out by it that they may be of different entries.
-func (l *Lane) logEviction(c *copyRecord, chain ref, from, n uint32) {
+// logEviction records a dropped range. It must run between drops.begin and drops.end, because readers use the
+// odd drop clock to detect that the two words may belong to different entries.
+func (l *Lane) logEviction(c *replicaRecord, chain ref, from, n uint32) {
 	e := &l.evicted
 	if len(e.ring) == 0 {
 		return
@@ -32,8 +32,9 @@ func (l *Lane) logEviction(c *copyRecord, chain ref, from, n uint32) {
 	}
 }
 
-// stretches calls found for every stretch that a slot has dropped.
-func (l *Lane) stretches(slot uint32, found func(chain ref, version, from, to uint32)) {
+// eachEviction calls found for every logged range of a slot. Readers call it. It skips an entry that it cannot
+// read consistently in maxAttempts tries.
+func (l *Lane) eachEviction(slot uint32, found func(chain ref, version, from, to uint32)) {
 	ring := l.evicted.ring
 	for k := 0; k < len(ring); k += 2 {
 		if lo(ring[k].Load()) != slot {
@@ -43,7 +44,7 @@ func (l *Lane) stretches(slot uint32, found func(chain ref, version, from, to ui
 			clock := l.drops.now.Load()
 			at, what := ring[k+1].Load(), ring[k].Load()
 			if clock&1 != 0 || l.drops.now.Load() != clock {
-				continue // an entry half written is for another look
+				continue // the entry may be half written
 			}
 			if at != 0 && lo(what) == slot {
 				from := uint32(what >> 48)
@@ -54,8 +55,8 @@ func (l *Lane) stretches(slot uint32, found func(chain ref, version, from, to ui
 	}
 }
 
-// forget takes out what it has of a slot number, in whatever group.
-func (e *evictionLog) forget(slot uint32) {
+// purgeSlot deletes all entries with this slot number, in any group.
+func (e *evictionLog) purgeSlot(slot uint32) {
 	for k := 0; k < len(e.ring); k += 2 {
 		if e.ring[k+1].Load() != 0 && lo(e.ring[k].Load()) == slot {
 			e.ring[k+1].Store(0)

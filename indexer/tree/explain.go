@@ -7,8 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// Explain implements indexer.Reader. It is exact when the lane is at rest; while the
-// lane is at work on the slot, blocks may be shown as they were or as they will be.
+// Explain implements indexer.Reader. The result is exact while the slot does not change. Otherwise each block
+// may show its state before or after a concurrent frame.
 func (r *Reader) Explain(q indexer.Query, s indexer.Slot, dst []indexer.BlockState) []indexer.BlockState {
 	at := len(dst)
 	dst = append(dst, make([]indexer.BlockState, len(q.Locals))...)
@@ -39,8 +39,8 @@ func (r *Reader) explainLane(l *Lane, q indexer.Query, s indexer.Slot, out []ind
 	}
 }
 
-// trail is where the path of a query has been in the tree: of each chain in one version,
-// dead or alive, how many leading blocks are on the path and what lies above.
+// trail maps each chain version on a query's path, live or archived, to the part of the query that it
+// matches.
 type trail map[chainVersion]extent
 
 type chainVersion struct {
@@ -48,15 +48,16 @@ type chainVersion struct {
 	version uint32
 }
 
+// extent means that the first n blocks of a chain match the query from its block base on.
 type extent struct{ base, n uint32 }
 
-// explain ends early when the pin is lost.
+// explain fills out from one lane. It returns early if the pin is revoked.
 func (r *Reader) explain(l *Lane, q indexer.Query, s uint32, out []indexer.BlockState) {
 	on := trail{}
-	if !r.explainLive(l, q, s, out, on) || !r.followDead(l, q, on) {
+	if !r.explainLive(l, q, s, out, on) || !r.followHistory(l, q, on) {
 		return
 	}
-	l.stretches(s, func(chain ref, version, from, to uint32) {
+	l.eachEviction(s, func(chain ref, version, from, to uint32) {
 		e := on[chainVersion{chain, version}]
 		for i := from; i < min(to, e.n); i++ {
 			b := &out[e.base+i]
@@ -65,7 +66,8 @@ func (r *Reader) explain(l *Lane, q indexer.Query, s uint32, out []indexer.Block
 	})
 }
 
-// explainLive follows the query down the tree and says what is there.
+// explainLive follows the query through the live tree, records the slot's tiers in out, and adds the chains to
+// on. It returns false if the pin is revoked.
 func (r *Reader) explainLive(l *Lane, q indexer.Query, s uint32, out []indexer.BlockState, on trail) bool {
 	c, ok := r.root(l, q.Group, q.Partition, q.Anchor)
 	if c == 0 || !ok {
@@ -91,11 +93,11 @@ func (r *Reader) explainLive(l *Lane, q indexer.Query, s uint32, out []indexer.B
 	return r.ok()
 }
 
-// followDead adds the dead chains that were on the path.
-func (r *Reader) followDead(l *Lane, q indexer.Query, on trail) bool {
-	return r.graves(l, func(w []uint64) bool {
+// followHistory adds the archived chains on the query's path to on. It returns false if the pin is revoked.
+func (r *Reader) followHistory(l *Lane, q indexer.Query, on trail) bool {
+	return r.eachHistoryEntry(l, func(w []uint64) bool {
 		self, above := chainVersion{ref(w[0]), hi(w[0])}, chainVersion{ref(w[1]), hi(w[1])}
-		fork, kind, blocks := uint32(uint16(w[2])), uint32(w[2]>>32), w[deadHead:]
+		fork, kind, blocks := uint32(uint16(w[2])), uint32(w[2]>>32), w[historyHead:]
 		if kind == kindRoot {
 			if w[1] == pack(uint32(q.Group), uint32(q.Partition)) && blocks[0] == q.Anchor {
 				on[self] = extent{}
@@ -120,6 +122,7 @@ func (r *Reader) followDead(l *Lane, q indexer.Query, on trail) bool {
 	})
 }
 
+// explainChain records the tiers in which slot s holds the first len(out) blocks of chain c.
 func (r *Reader) explainChain(l *Lane, c ref, s uint32, out []indexer.BlockState) bool {
 	h := l.arena.header(c)
 	set := func(from, to uint32, t indexer.Tier) {
@@ -209,7 +212,7 @@ func (r *Reader) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
 	return dst
 }
 
-// appendPath ends early when the pin is lost.
+// appendPath resolves sequence hashes to local hashes in one lane. It returns early if the pin is revoked.
 func (r *Reader) appendPath(l *Lane, dst []uint64, q indexer.SequenceQuery) []uint64 {
 	c, ok := r.root(l, q.Group, q.Partition, q.Anchor)
 	if c == 0 || !ok {

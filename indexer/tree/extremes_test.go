@@ -11,9 +11,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
-// Not for the race detector: a reader that lost its pin reads memory that is in use
-// for something else, notices, and throws away what it read. The detector would be
-// right to call that a race.
+// These tests are excluded from race builds. A reader whose pin was revoked reads reused memory, detects that,
+// and discards the result. That is an intentional data race, which the detector would report.
 
 func extreme(t *testing.T) indexer.Index {
 	x, err := tree.Open(tree.Config{Lanes: 3, RingWords: 64, LimboLimit: 1, Reserve: 256 << 20})
@@ -23,8 +22,8 @@ func extreme(t *testing.T) indexer.Index {
 	return x
 }
 
-// TestContractAtTheExtremes has rings that hardly any frame fits into, and readers
-// that lose their pins whenever something waits for them.
+// TestContractAtTheExtremes runs the contract with rings too small for most frames, and with a limbo limit that
+// revokes every pin that delays reclamation.
 func TestContractAtTheExtremes(t *testing.T) { contract.Run(t, extreme) }
 
 func TestSoakAtTheExtremes(t *testing.T) { contract.Race(t, extreme, 3*time.Second) }

@@ -10,34 +10,35 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Index is an indexer.Index of several lanes, each on its own thread. All methods
-// may be called from any goroutine.
+// Index implements indexer.Index with several lanes, each run by its own goroutine. It is safe for concurrent
+// use after Start.
 type Index struct {
-	cfg     Config
-	pins    *pinSet
-	lanes   []*Lane
-	threads []*thread
-	budget  ringBudget
+	cfg     Config     // immutable
+	pins    *pinSet    // pins of all readers; synchronizes itself
+	lanes   []*Lane    // immutable after Start
+	threads []*thread  // threads[i] runs lanes[i]; immutable after Start
+	budget  ringBudget // shared by all writers; atomic
 
+	// mu guards the lifecycle state. Start and Close hold it for their whole duration.
 	mu struct {
 		sync.Mutex
 		started, closed bool
-		final           indexer.Stats
+		final           indexer.Stats // unused
 	}
 }
 
 var _ indexer.Index = (*Index)(nil)
 
-// New returns an index that is not running yet. It starts nothing.
+// New validates cfg and returns an index. It starts no goroutines; call Start before use.
 func New(cfg Config) (*Index, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("new index: %w", err)
 	}
 	cfg = cfg.withDefaults()
-	return &Index{cfg: cfg, pins: newPinSet(), budget: ringBudget{most: cfg.RingWords}}, nil
+	return &Index{cfg: cfg, pins: newPinSet(), budget: ringBudget{maxWords: cfg.RingWords}}, nil
 }
 
-// Open is New and Start.
+// Open calls New and Start.
 func Open(cfg Config) (*Index, error) {
 	x, err := New(cfg)
 	if err != nil {
@@ -90,11 +91,11 @@ func (x *Index) Start() error {
 	return nil
 }
 
-// stop ends all threads and gives their memory back.
+// stop stops all lane goroutines and releases the lanes' memory.
 func (x *Index) stop() error {
 	for _, t := range x.threads {
 		t.stop.Store(true)
-		t.nudge()
+		t.wakeIfParked()
 		<-t.done
 	}
 	var errs []error
@@ -118,7 +119,7 @@ func (x *Index) Close() error {
 	return nil
 }
 
-// running returns an error once the index is closed, or before it is started.
+// running returns indexer.ErrClosed before Start and after Close.
 func (x *Index) running() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -128,7 +129,8 @@ func (x *Index) running() error {
 	return nil
 }
 
-// do has a lane call f between two frames and waits for it.
+// do runs f on a lane's goroutine between two frames, and waits for it. If ctx ends first, do returns and f may
+// still run later.
 func (x *Index) do(ctx context.Context, lane int, f func(*Lane)) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -167,7 +169,7 @@ func (x *Index) Purge(ctx context.Context, g indexer.GroupID, s indexer.Slot) er
 		if err != nil {
 			return wrap(err)
 		}
-		// Queries that began before may still be about to report the slot.
+		// Wait for queries that began before the purge, because they may still report the slot.
 		for wait := time.Microsecond; x.pins.oldest(uint64(i), epoch) < epoch; wait = min(2*wait, time.Millisecond) {
 			select {
 			case <-ctx.Done():
@@ -179,7 +181,8 @@ func (x *Index) Purge(ctx context.Context, g indexer.GroupID, s indexer.Slot) er
 	return nil
 }
 
-// Dump implements indexer.Index. The lane copies, visit is called afterwards.
+// Dump implements indexer.Index. The lane copies the replica first, and visit then runs on the caller's
+// goroutine.
 func (x *Index) Dump(ctx context.Context, g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, visit func(indexer.Stretch) error) error {
 	wrap := func(err error) error { return fmt.Errorf("dump slot %d of group %d, partition %d: %w", s, g, p, err) }
 	if err := x.running(); err != nil {

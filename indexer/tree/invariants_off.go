@@ -2,4 +2,4 @@
 
 package tree
 
-func (l *Lane) audited() {}
+func (l *Lane) maybeAudit() {}

@@ -5,27 +5,29 @@ import (
 	"unsafe"
 )
 
-// span is a stretch of positions of one chain: from (16) | to (16), from < to.
+// span is a non-empty range [from, to) of positions in one chain: from (16) | to (16).
 type span uint32
 
 func makeSpan(from, to uint32) span { return span(from | to<<16) }
 func (s span) from() uint32         { return uint32(uint16(s)) }
 func (s span) to() uint32           { return uint32(s >> 16) }
 
-// A row list is what a chain keeps for some of its slots, apart from the device cuts:
+// rowList maps slots to 32-bit values for one chain. Islands, aliases and lower tiers each use one.
 //
-//	0  rows (32) | room (32)
+//	0  rows (32) | capacity (32)
 //	1  rows in use (32) | slot index ref (32)
 //	2  1 + first free row (32)
-//	3  row: value (32) | slot (32), in no order; free: 0 (32) | 1 + next free row (32)
+//	3  rows, unordered: value (32) | slot (32); free: 0 (32) | 1 + next free row (32)
 //
-// Islands are such a list, of spans that the slot holds in the device tier beyond
-// its cut. A value is one span, or with the top bit the ref of a block of spans:
+// Readers load word 0 and the rows atomically. Words 1 and 2 are private to the lane.
 //
-//	spans (16) | room (16), then the spans in order, 4 bytes each
+// In the list of islands, a value describes the spans that the slot holds in the device tier beyond its cut.
+// It is either one span or, with manyFlag, the ref of a block of spans:
 //
-// A score ends at the cut, so queries never look at them; Explain does, which is why
-// blocks of spans are replaced and not changed.
+//	spans (16) | capacity (16), then the spans in order, 4 bytes each
+//
+// A score ends at the cut, so Match never reads islands. Explain does, so a block of spans is immutable and is
+// replaced on change.
 type rowList [3]uint64
 
 const (
@@ -33,18 +35,18 @@ const (
 	manyFlag = 1 << 31
 )
 
-func rowUnits(room uint32) uint32 { return (rowHead + room + 1) / 2 }
+func rowUnits(capacity uint32) uint32 { return (rowHead + capacity + 1) / 2 }
 
-func (b *rowList) count() uint32 { return lo(b[0]) }
-func (b *rowList) room() uint32  { return hi(b[0]) }
-func (b *rowList) live() uint32  { return lo(b[1]) }
+func (b *rowList) count() uint32    { return lo(b[0]) }
+func (b *rowList) capacity() uint32 { return hi(b[0]) }
+func (b *rowList) live() uint32     { return lo(b[1]) }
 func (b *rowList) rows() []uint64 {
 	return unsafe.Slice((*uint64)(unsafe.Add(unsafe.Pointer(b), rowHead*8)), b.count())
 }
 
 func (l *Lane) rowList(r ref) *rowList { return (*rowList)(l.arena.at(r)) }
 
-// findRow returns the number of the slot's row, or -1.
+// findRow returns the index of the slot's row, or -1.
 func (l *Lane) findRow(list ref, s uint32) int {
 	if list == 0 {
 		return -1
@@ -61,8 +63,8 @@ func (l *Lane) findRow(list ref, s uint32) int {
 	return -1
 }
 
-// setRow gives the slot a row with the value, which is not 0; i is what findRow
-// returned. It returns the list, which may have moved.
+// setRow sets the slot's value, which must not be 0. i must be the result of findRow. It returns the list's ref,
+// which changes when the list grows.
 func (l *Lane) setRow(list ref, i int, s, value uint32, p purpose) ref {
 	if i >= 0 {
 		store(&l.rowList(list).rows()[i], pack(value, s))
@@ -72,7 +74,7 @@ func (l *Lane) setRow(list ref, i int, s, value uint32, p purpose) ref {
 	if list != 0 {
 		b = l.rowList(list)
 	}
-	if b == nil || b.count() == b.room() && b.live() == b.count() {
+	if b == nil || b.count() == b.capacity() && b.live() == b.count() {
 		list = l.growRows(list, p)
 		b = l.rowList(list)
 	}
@@ -93,26 +95,26 @@ func (l *Lane) setRow(list ref, i int, s, value uint32, p purpose) ref {
 	return list
 }
 
-// growRows makes a list with more room.
+// growRows returns a larger copy of a list without free rows, and retires the original.
 func (l *Lane) growRows(list ref, p purpose) ref {
 	var rows []uint64
 	if list != 0 {
 		rows = l.rowList(list).rows()
 	}
 	n := uint32(len(rows))
-	room := n + n/2 + 2
-	next := l.arena.alloc(rowUnits(room), p)
+	capacity := n + n/2 + 2
+	next := l.arena.alloc(rowUnits(capacity), p)
 	b := l.rowList(next)
-	*b = rowList{pack(n, room)}
+	*b = rowList{pack(n, capacity)}
 	copy(b.rows(), rows)
-	b[1] = pack(n, uint32(l.newIndex(b.rows(), room, p)))
+	b[1] = pack(n, uint32(l.newIndex(b.rows(), capacity, p)))
 	if list != 0 {
 		l.retireRows(list, p)
 	}
 	return next
 }
 
-// deleteRow removes a row and returns the list, 0 when it was the last.
+// deleteRow removes row i and returns the list. If that was the last row, it retires the list and returns 0.
 func (l *Lane) deleteRow(list ref, i int, p purpose) ref {
 	b := l.rowList(list)
 	rows := b.rows()
@@ -131,7 +133,7 @@ func (l *Lane) deleteRow(list ref, i int, p purpose) ref {
 func (l *Lane) retireRows(list ref, p purpose) {
 	b := l.rowList(list)
 	l.freeIndex(ref(hi(b[1])), p)
-	l.retire(list, rowUnits(b.room()), p)
+	l.retire(list, rowUnits(b.capacity()), p)
 }
 
 // getIslands appends the slot's islands, in order, to dst.
@@ -155,7 +157,7 @@ func (l *Lane) spanBlock(value uint32) []span {
 	return unsafe.Slice((*span)(unsafe.Add(unsafe.Pointer(p), 4)), p[0])
 }
 
-// putIslands replaces the slot's islands; row is what getIslands returned.
+// putIslands replaces the slot's islands. row must be the result of getIslands.
 func (l *Lane) putIslands(side *sideRecord, row int, s uint32, spans []span) {
 	list := side.islands()
 	var old uint32
@@ -177,7 +179,7 @@ func (l *Lane) putIslands(side *sideRecord, row int, s uint32, spans []span) {
 	}
 }
 
-func spanUnits(room uint32) uint32 { return (room + 1 + 3) / 4 }
+func spanUnits(capacity uint32) uint32 { return (capacity + 1 + 3) / 4 }
 
 func (l *Lane) newSpans(spans []span) uint32 {
 	units := roundUp(spanUnits(uint32(len(spans))))
@@ -196,7 +198,8 @@ func (l *Lane) freeSpans(value uint32) {
 	}
 }
 
-// addSpan unites [from, to) with spans, which are in order and do not touch.
+// addSpan adds [from, to) to spans, which are sorted and neither overlap nor touch. It merges spans to keep
+// that.
 func addSpan(spans []span, from, to uint32) []span {
 	i := 0
 	for i < len(spans) && spans[i].to() < from {
@@ -210,7 +213,7 @@ func addSpan(spans []span, from, to uint32) []span {
 	return slices.Replace(spans, i, j, makeSpan(from, to))
 }
 
-// cutSpan takes [from, to) out of spans.
+// cutSpan removes [from, to) from spans.
 func cutSpan(spans []span, from, to uint32) []span {
 	for i := 0; i < len(spans); {
 		f, t := spans[i].from(), spans[i].to()

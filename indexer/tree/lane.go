@@ -8,18 +8,18 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// LaneConfig is what a lane needs to know. The zero value is good.
+// LaneConfig configures a Lane. The zero value is valid.
 type LaneConfig struct {
-	// Reserve is the address space of the lane in bytes, which bounds what it can
-	// hold; 0 = as much as a lane can name, 32 GiB. Memory is taken only when used.
+	// Reserve is the lane's address space in bytes, which limits its size. The default (0) is the maximum,
+	// 32 GiB. Physical memory is allocated only on use.
 	Reserve uint64
-	// LimboLimit bounds the bytes that wait for readers; beyond it, stalled readers
-	// lose their pin and ask again. 0 = 64 MiB.
+	// LimboLimit limits the retired memory that waits for readers, in bytes. Above it, the lane revokes the pins
+	// of stalled readers, which then retry. The default (0) is 64 MiB.
 	LimboLimit uint64
-	// EvictionLog is the number of dropped ranges that Explain remembers; 0 = 4,096,
-	// negative = none. With each come up to 256 bytes of what nobody holds any more.
+	// EvictionLog is the number of dropped ranges kept for Explain. The default (0) is 4,096, and a negative
+	// value disables the log. Each entry also allows up to 256 bytes of history of freed chains.
 	EvictionLog int
-	// OnFault, if set, is told of every refused frame.
+	// OnFault, if set, is called by Apply when a frame puts its replica out of sync.
 	OnFault indexer.FaultHandler
 }
 
@@ -28,79 +28,83 @@ const (
 	defaultEvictionLog = 4096
 )
 
-// Lane is the core of the index: the trees of some partitions, written by one
-// goroutine and read by anyone through a Reader. It starts nothing. An Index runs
-// several of them, each on its thread; a benchmark can use one inline.
+// Lane is the core of the index: the trees for a subset of the replicas. One goroutine writes it, and any
+// number of goroutines read it through Readers. A Lane starts no goroutine itself. An Index runs one for each
+// of its lanes, and a benchmark can call a lane directly.
 type Lane struct {
+	// These fields are immutable while the lane is open, except for the arena's allocator state.
 	cfg   LaneConfig
-	id    uint64 // number in its index, in the pins of its readers
+	id    uint64 // index in Index.lanes; identifies the lane in pins
 	arena arena
-	pins  *pinSet
-	// seed hides which chains meet in the child table: clients choose the tokens, and
-	// anybody can compute local hashes.
+	pins  *pinSet // shared by all lanes of an index
+	// seed randomizes the child table's hash. Clients choose the tokens and can compute local hashes, so they
+	// could otherwise force collisions.
 	seed uint64
 
-	// Readers load these; each has a cache line for itself.
+	// The lane writes these fields and readers load them atomically. The padding prevents false sharing.
 	_        [64]byte
-	children childTable
+	children childTable // finds chains and roots
 	_        [64]byte
-	epoch    atomic.Uint64
+	epoch    atomic.Uint64 // reclamation epoch, from 1; see limbo
 	_        [64]byte
-	drops    dropClock
-	evicted  evictionLog
+	drops    dropClock   // recent drops, for validating walks
+	evicted  evictionLog // dropped ranges, for Explain
 	_        [64]byte
 
-	limbo     limbo
-	dead      deadChains
-	trees     map[treeKey]*tree
-	treeList  []*tree // by number; nil = free
-	freeTrees []uint32
-	lastTree  *tree
-	frames    uint64
-	faults    uint64
-	copies    uint64 // that hold anything
-	held      [indexer.NumTiers]uint64
-	distinct  uint64
-	stored    uint64
-	chains    uint64
-	revoked   uint64 // pins taken from readers that stalled
-	ticks     uint32 // operations since the last reclamation
-	steps     uint64 // rows, positions, chains and pins looked at: what changes cost, the same on every machine
+	// The remaining fields belong to the goroutine that applies frames. Readers load only history.ring.
+	limbo     limbo                    // retired objects
+	history   chainHistory             // freed chains, for Explain
+	trees     map[treeKey]*tree        // all trees, by group and partition
+	treeList  []*tree                  // the same trees by number; nil = unused number
+	freeTrees []uint32                 // unused numbers
+	lastTree  *tree                    // caches the last result of treeOf
+	frames    uint64                   // frames applied
+	faults    uint64                   // frames rejected
+	replicas  uint64                   // replicas with at least one live run
+	held      [indexer.NumTiers]uint64 // covered (slot, position) pairs, per tier
+	distinct  uint64                   // positions that at least one slot covers
+	stored    uint64                   // positions in all chains, covered or not
+	chains    uint64                   // chains, without roots
+	revoked   uint64                   // pins revoked from stalled readers
+	ticks     uint32                   // operations since the last reclamation
+	steps     uint64                   // items visited: a deterministic cost measure for tests
 
-	scratch     []piece
-	parts       []piece // that take the place of others
-	spans       []span
-	tierScratch [indexer.NumTiers][]span
-	marks       [maxChain / 64]uint64
+	// Buffers that are reused to avoid allocation.
+	scratch     []piece                  // a run's new list of pieces
+	parts       []piece                  // the replacement pieces for splice
+	spans       []span                   // one slot's islands
+	tierScratch [indexer.NumTiers][]span // one slot's lower-tier spans, from getTiers to putTiers
+	marks       [maxChain / 64]uint64    // bit per position, for countMarks
 }
 
 type treeKey struct{ group, partition uint32 }
 
-// tree is one (group, partition): only what is looked up once for each frame.
+// tree is the lane's private state for one group and partition. It holds only what Apply looks up once per
+// frame. The chains are in the arena.
 type tree struct {
-	key    treeKey
-	number uint32
-	copies []ref    // by slot
-	heldBy []uint32 // by slot: blocks in all tiers
-	live   int      // of them
-	held   uint64   // blocks, of all copies in all tiers
+	key      treeKey
+	number   uint32   // index in Lane.treeList
+	replicas []ref    // replicaRecord by slot; 0 = none
+	heldBy   []uint32 // blocks by slot, summed over tiers
+	live     int      // non-zero entries in replicas
+	held     uint64   // sum of heldBy
 }
 
-// count adds to the blocks that a slot holds; a decrease wraps around.
+// count adds change to a slot's block count. A decrease is passed in two's complement.
 func (t *tree) count(slot uint32, change uint64) {
 	t.held += change
 	t.heldBy[slot] += uint32(change)
 }
 
-// OpenLane reserves the memory of a lane. Close gives it back.
+// OpenLane returns an empty lane and reserves its address space. Close releases it.
 func OpenLane(cfg LaneConfig) (*Lane, error) {
 	return openLane(cfg, 0, newPinSet())
 }
 
 const (
-	// clearBytes is what dropping a chain takes of limbo: three entries.
+	// clearBytes is the limbo space needed to free one chain: three entries.
 	clearBytes = 48
-	// maxRuns bounds the run numbers of a copy: they are dense, and no slot has more blocks.
+	// maxRuns limits the run numbers of a replica. Run numbers are dense, and no slot has this many blocks.
 	maxRuns = 1 << 27
 )
 
@@ -119,13 +123,13 @@ func openLane(cfg LaneConfig, id int, pins *pinSet) (*Lane, error) {
 		return nil, fmt.Errorf("open lane %d: %w", id, err)
 	}
 	l.evicted.init(cfg.EvictionLog)
-	l.dead.init(cfg.EvictionLog)
+	l.history.init(cfg.EvictionLog)
 	l.epoch.Store(1)
 	l.initTable()
 	return l, nil
 }
 
-// Close gives all memory back. No reader may be in use.
+// Close releases all memory. No Reader may be in use.
 func (l *Lane) Close() error {
 	if err := l.arena.close(); err != nil {
 		return fmt.Errorf("close lane %d: %w", l.id, err)
@@ -134,6 +138,7 @@ func (l *Lane) Close() error {
 	return nil
 }
 
+// treeOf returns the tree for k, and creates it if needed.
 func (l *Lane) treeOf(k treeKey) *tree {
 	if t := l.lastTree; t != nil && t.key == k {
 		return t
@@ -152,53 +157,54 @@ func (l *Lane) treeOf(k treeKey) *tree {
 	return t
 }
 
-func (l *Lane) copyOf(t *tree, s uint32) *copyRecord {
-	if int(s) >= len(t.copies) {
-		next := make([]ref, max(int(s)+1, len(t.copies)*3/2))
-		copy(next, t.copies)
-		t.copies = next
+// replicaOf returns the replica of slot s in t, and creates an empty one if needed.
+func (l *Lane) replicaOf(t *tree, s uint32) *replicaRecord {
+	if int(s) >= len(t.replicas) {
+		next := make([]ref, max(int(s)+1, len(t.replicas)*3/2))
+		copy(next, t.replicas)
+		t.replicas = next
 		t.heldBy = append(t.heldBy, make([]uint32, len(next)-len(t.heldBy))...)
 	}
-	r := t.copies[s]
+	r := t.replicas[s]
 	if r == 0 {
-		r = l.arena.alloc(copyUnits, forRuns)
-		*(*copyRecord)(l.arena.at(r)) = copyRecord{pack(s, t.number)}
-		t.copies[s] = r
+		r = l.arena.alloc(replicaUnits, forRuns)
+		*(*replicaRecord)(l.arena.at(r)) = replicaRecord{pack(s, t.number)}
+		t.replicas[s] = r
 		t.live++
 	}
-	return (*copyRecord)(l.arena.at(r))
+	return (*replicaRecord)(l.arena.at(r))
 }
 
-// Apply applies one valid frame: one that a FrameBuilder made or Validate accepted.
-// A frame that names unknown runs closes its copy and is reported to OnFault.
+// Apply applies one frame, which must come from a FrameBuilder or have passed Validate. If the frame uses an
+// unknown name or does not fit in memory, Apply empties the replica, marks it out of sync and calls OnFault.
 func (l *Lane) Apply(f indexer.Frame) {
 	if l.ticks >= reclaimTicks {
 		l.reclaim(reclaimBudget)
 	}
 	t := l.treeOf(treeKey{lo(f[1]), hi(f[1])})
-	c := l.copyOf(t, lo(f[2]))
+	c := l.replicaOf(t, lo(f[2]))
 	before := l.heldBlocks()
 	var op indexer.Op
 	for off := f.Next(0, &op); off != 0; off = f.Next(off, &op) {
 		l.ticks++
 		if op.Kind == indexer.OpClear && op.Tier == indexer.AllTiers {
-			c[2] &^= copyClosed
+			c[2] &^= replicaOutOfSync
 		}
-		if c.closed() {
+		if c.outOfSync() {
 			l.faults++
 			return
 		}
 		if err := l.applyOp(t, c, &op); err != nil {
-			l.clearCopy(t, c, indexer.AllTiers.Mask())
+			l.clearReplica(t, c, indexer.AllTiers.Mask())
 			t.count(c.slot(), l.heldBlocks()-before)
-			c[2] |= copyClosed
+			c[2] |= replicaOutOfSync
 			l.fault(f, err)
 			return
 		}
 	}
 	t.count(lo(f[2]), l.heldBlocks()-before)
 	l.frames++
-	l.audited()
+	l.maybeAudit()
 }
 
 func (l *Lane) fault(f indexer.Frame, err error) {
@@ -210,10 +216,9 @@ func (l *Lane) fault(f indexer.Frame, err error) {
 	}
 }
 
-func (l *Lane) applyOp(t *tree, c *copyRecord, op *indexer.Op) error {
-	// The worst that an operation can take: its content, a row or a piece for each
-	// range, one more child table, a directory up to its run; and that a later clear finds room
-	// for what it retires.
+func (l *Lane) applyOp(t *tree, c *replicaRecord, op *indexer.Op) error {
+	// Check for the worst case up front, because allocations cannot fail later: the content, a row or piece per
+	// range, a rebuilt child table, a directory up to the run, and limbo space for a later clear.
 	need := uint64(len(op.Locals))*64 + uint64(op.NumRanges())*256 + l.tableBytes() + l.chains*clearBytes
 	if op.Kind == indexer.OpStore {
 		if uint32(op.Run) >= maxRuns {
@@ -221,14 +226,14 @@ func (l *Lane) applyOp(t *tree, c *copyRecord, op *indexer.Op) error {
 		}
 		need += uint64(op.Run) / chunkRuns * 16
 	}
-	if !l.arena.room(need, max(l.tableBytes(), maxClass*unitBytes)) && !l.makeRoom(need) {
+	if !l.arena.hasSpace(need, max(l.tableBytes(), maxClass*unitBytes)) && !l.makeSpace(need) {
 		return ErrMemory
 	}
 	switch op.Kind {
 	case indexer.OpStore:
 		return l.storeRun(t, c, op)
 	case indexer.OpClear:
-		l.clearCopy(t, c, op.Tier.Mask())
+		l.clearReplica(t, c, op.Tier.Mask())
 		return nil
 	case indexer.OpDrop:
 		l.drops.begin(c.slot())
@@ -242,40 +247,41 @@ func (l *Lane) applyOp(t *tree, c *copyRecord, op *indexer.Op) error {
 	return nil
 }
 
-// makeRoom gives up what is kept for Explain alone, takes back what no reader holds any more,
-// and reports whether that is enough.
-func (l *Lane) makeRoom(need uint64) bool {
-	l.forgetDead()
-	for waiting := l.limbo.pieces + 1; l.limbo.pieces < waiting; {
-		waiting = l.limbo.pieces
+// makeSpace discards the chain history and reclaims retired memory that no reader holds. It reports whether need
+// bytes are then available.
+func (l *Lane) makeSpace(need uint64) bool {
+	l.retireHistory()
+	for waiting := l.limbo.objects + 1; l.limbo.objects < waiting; {
+		waiting = l.limbo.objects
 		l.reclaim(reclaimBudget)
-		if l.arena.room(need, max(l.tableBytes(), maxClass*unitBytes)) {
+		if l.arena.hasSpace(need, max(l.tableBytes(), maxClass*unitBytes)) {
 			return true
 		}
 	}
 	return false
 }
 
-// dropTree forgets a tree without copies: models come and go for as long as a node runs.
+// dropTree deletes a tree without replicas, so that a long-running node does not leak the trees of removed
+// models.
 func (l *Lane) dropTree(t *tree) {
 	delete(l.trees, t.key)
 	l.treeList[t.number], l.lastTree = nil, nil
 	l.freeTrees = append(l.freeTrees, t.number)
 }
 
-// Purge drops what a slot holds in all trees of a group and forgets its runs.
+// Purge deletes a slot's replicas in all trees of a group. Only the goroutine that applies frames may call it.
 func (l *Lane) Purge(g indexer.GroupID, s indexer.Slot) {
 	for _, t := range l.treeList {
-		if t != nil && t.key.group == uint32(g) && int(s) < len(t.copies) && t.copies[s] != 0 {
-			c, before := l.copyOf(t, uint32(s)), l.heldBlocks()
-			l.clearCopy(t, c, indexer.AllTiers.Mask())
+		if t != nil && t.key.group == uint32(g) && int(s) < len(t.replicas) && t.replicas[s] != 0 {
+			c, before := l.replicaOf(t, uint32(s)), l.heldBlocks()
+			l.clearReplica(t, c, indexer.AllTiers.Mask())
 			t.count(uint32(s), l.heldBlocks()-before)
-			l.arena.release(t.copies[s], copyUnits, forRuns)
-			t.copies[s] = 0
+			l.arena.release(t.replicas[s], replicaUnits, forRuns)
+			t.replicas[s] = 0
 			if t.live--; t.live == 0 {
 				l.dropTree(t)
 			}
 		}
 	}
-	l.evicted.forget(uint32(s))
+	l.evicted.purgeSlot(uint32(s))
 }

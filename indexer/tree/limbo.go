@@ -1,31 +1,32 @@
 package tree
 
-// Storage that readers may still be looking at goes into limbo with the epoch of its
-// lane. The lane counts its epoch up now and then; what was retired in an epoch is
-// free once every pinned reader has pinned a later one. All of it happens in the
-// lane, a little at a time, never in a query.
+// This file implements epoch-based reclamation. An object that readers may still hold is retired: it is queued
+// in limbo with the lane's current epoch. The lane advances its epoch periodically, and frees an object once
+// every pinned reader has pinned a later epoch. The lane does this in small batches, and queries never free
+// memory.
 
 const (
-	// forTrim marks an entry that is no storage but a chain whose tail was cut: it may grow
-	// again when no reader can take the new blocks for the old ones.
+	// forTrim marks an entry that frees no memory but refers to a trimmed chain. When the entry is reclaimed, no
+	// reader can confuse new blocks with the trimmed ones, so the chain may grow again.
 	forTrim = numPurposes
 
-	// reclaimTicks is how many operations pass between two looks at the readers.
+	// reclaimTicks is the number of operations between two calls of reclaim.
 	reclaimTicks = 32
-	// reclaimBudget is how many pieces one look frees at most, so that no frame waits
-	// long; it is several times what 32 operations retire on average.
+	// reclaimBudget limits the objects that one call of reclaim frees, so that no frame is delayed for long.
+	// It is several times the average number that reclaimTicks operations retire.
 	reclaimBudget = 512
 )
 
-// limbo is a queue, oldest first, of pieces in blocks that the arena holds:
+// limbo is the FIFO queue of retired objects. It is private to the lane, and is stored in a linked list of arena
+// blocks. Each block has a header unit followed by entries of one unit:
 //
-//	0  next block ref (32), 0
-//	1  entry: epoch (56) | purpose (8), then ref (32) | units (32)
+//	header  next block ref (32), then an unused word
+//	entry   purpose (8) | epoch (56), then ref (32) | units (32)
 type limbo struct {
-	first, last ref    // blocks, 0 = none
-	from, to    uint32 // entries taken from the first block, put into the last
-	bytes       uint64
-	pieces      uint64
+	first, last ref    // oldest and newest block; 0 = the queue is empty
+	from, to    uint32 // next entry to free in first, and to write in last
+	bytes       uint64 // total size of the queued objects
+	objects     uint64 // queued entries
 }
 
 const (
@@ -33,6 +34,7 @@ const (
 	limboUnits   = 1 + limboEntries
 )
 
+// retire queues an object to be freed once all readers that may hold it have unpinned.
 func (l *Lane) retire(r ref, units uint32, p purpose) {
 	q := &l.limbo
 	if q.last == 0 || q.to == limboEntries {
@@ -48,7 +50,7 @@ func (l *Lane) retire(r ref, units uint32, p purpose) {
 	w := l.arena.words(q.last+1+ref(q.to), 2)
 	w[0], w[1] = l.epoch.Load()<<8|uint64(p), pack(uint32(r), units)
 	q.to++
-	q.pieces++
+	q.objects++
 	q.bytes += retiredBytes(units, p)
 }
 
@@ -62,25 +64,26 @@ func retiredBytes(units uint32, p purpose) uint64 {
 	return uint64(roundUp(units)) * unitBytes
 }
 
-// reclaim frees what no reader can see any more, at most budget pieces.
+// reclaim advances the epoch and frees up to budget retired objects that no reader can hold. Above half of
+// LimboLimit, it frees eight times as many.
 func (l *Lane) reclaim(budget int) {
 	l.ticks = 0
 	q := &l.limbo
-	if q.pieces > 0 {
+	if q.objects > 0 {
 		l.epoch.Add(1)
 		now := l.epoch.Load()
 		safe := l.pins.oldest(l.id, now)
 		l.steps += uint64(len(*l.pins.all.Load()))
 		if oldest := *l.arena.word(q.first+1+ref(q.from), 0) >> 8; q.bytes > l.cfg.LimboLimit && oldest >= safe {
-			// A reader has been pinned for so long that memory runs away: it loses its
-			// pin, throws away what it has and asks again.
+			// A stalled reader keeps more than LimboLimit from being freed. Revoke its pin, which makes it
+			// discard its result and retry.
 			l.revoked += l.pins.revoke(l.id, now)
 			safe = l.pins.oldest(l.id, now)
 		}
 		if q.bytes > l.cfg.LimboLimit/2 {
 			budget *= 8
 		}
-		for ; q.pieces > 0 && budget > 0; budget-- {
+		for ; q.objects > 0 && budget > 0; budget-- {
 			w := l.arena.words(q.first+1+ref(q.from), 2)
 			if w[0]>>8 >= safe {
 				break
@@ -91,20 +94,20 @@ func (l *Lane) reclaim(budget int) {
 	l.arena.shrink(4)
 }
 
-// free takes the oldest piece out of limbo.
+// free frees the object of the oldest limbo entry, which the arguments describe, and removes the entry.
 func (l *Lane) free(r ref, units uint32, p purpose) {
 	q := &l.limbo
 	switch p {
 	case forChains:
 		l.arena.releaseChain(r)
 	case forTrim:
-		l.arena.side(r).forgetTrim()
+		l.arena.side(r).removeTrim()
 	default:
 		l.arena.release(r, units, p)
 	}
 	q.bytes -= retiredBytes(units, p)
-	q.pieces--
-	if q.from++; q.from == limboEntries || q.pieces == 0 {
+	q.objects--
+	if q.from++; q.from == limboEntries || q.objects == 0 {
 		next := ref(*l.arena.word(q.first, 0))
 		l.arena.release(q.first, limboUnits, forLimbo)
 		if q.first, q.from = next, 0; next == 0 {

@@ -14,8 +14,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// One event that takes every second block of a long run, or gives it a tier, costs what its
-// blocks cost: not the whole run for each of them.
+// An event that drops or claims every second block of a long run must not rebuild the run's list of pieces for
+// each block.
 func TestManyHolesInOneEvent(t *testing.T) {
 	for _, kind := range []indexer.OpKind{indexer.OpDrop, indexer.OpClaim} {
 		took := func(n int) time.Duration {
@@ -32,10 +32,10 @@ func TestManyHolesInOneEvent(t *testing.T) {
 			}
 			return timeOf(func() { l.Apply(s.b.Frame()) })
 		}
-		took(1000) // warm
+		took(1000) // warm-up
 		small, large := took(4000), took(16000)
 		t.Logf("kind %d: %v for 2,000 ranges, %v for 8,000", kind, small, large)
-		// Moving the list costs something for each range; rewriting it cost a second.
+		// The bound allows shifting the list for each range. Rebuilding it each time takes about a second.
 		if large > 40*small && large > 300*time.Millisecond {
 			t.Errorf("kind %d: %v for 2,000 ranges, %v for 8,000", kind, small, large)
 		}
@@ -53,7 +53,7 @@ func timeOf(f func()) time.Duration {
 	return time.Duration(end.Nano() - start.Nano())
 }
 
-// A limit that is passed a little, with live blocks scattered over all pages, costs a little.
+// Slightly exceeding the memory limit must not shed most blocks, even if the dropped blocks free no whole pages.
 func TestMemoryLimitWithScatteredBlocks(t *testing.T) {
 	const chains, blocks = 300_000, 12
 	x, err := Open(Config{Lanes: 1, MemoryLimit: 48 << 20})
@@ -105,8 +105,7 @@ func TestMemoryLimitWithScatteredBlocks(t *testing.T) {
 	}
 }
 
-// A lane that is full refuses what does not fit. It does not end the process, and nobody else
-// loses anything.
+// A full lane rejects frames that do not fit. It must not panic, and other replicas must stay in sync.
 func TestFullLane(t *testing.T) {
 	for _, length := range []int{1, 32, 4096} {
 		l := openTest(t, LaneConfig{Reserve: 64 << 20})
@@ -119,11 +118,11 @@ func TestFullLane(t *testing.T) {
 			a, b := sender{l: l, slot: 1}, sender{l: l, slot: 2}
 			a.clear()
 			b.clear()
-			for r := 0; !closedCopy(l, 1) && !closedCopy(l, 2); r++ {
+			for r := 0; !replicaIsOutOfSync(l, 1) && !replicaIsOutOfSync(l, 2); r++ {
 				a.store(indexer.Run(r), 0, indexer.Parent{}, sequence(round<<32+uint64(2*r), length))
 				b.store(indexer.Run(r), 0, indexer.Parent{}, sequence(round<<32+uint64(2*r+1), length))
 			}
-			a.clear() // what is free now lies scattered between what b has
+			a.clear() // the free memory is now fragmented by b's chains
 			c := sender{l: l, slot: 3}
 			c.clear()
 			c.store(0, 0, indexer.Parent{}, sequence(uint64(1<<40)+round, 4096))
@@ -131,7 +130,7 @@ func TestFullLane(t *testing.T) {
 		}
 		for i := range small {
 			small[i].drop(0, 1, 1)
-			if closedCopy(l, uint32(small[i].slot)) {
+			if replicaIsOutOfSync(l, uint32(small[i].slot)) {
 				t.Errorf("chains of %d: slot %d lost its copy", length, small[i].slot)
 				break
 			}
@@ -139,10 +138,12 @@ func TestFullLane(t *testing.T) {
 	}
 }
 
-func closedCopy(l *Lane, slot uint32) bool { return l.copyOf(l.treeList[0], slot).closed() }
+func replicaIsOutOfSync(l *Lane, slot uint32) bool {
+	return l.replicaOf(l.treeList[0], slot).outOfSync()
+}
 
-// A slot that drops and stores the end of a popular chain without a pause takes nobody else out
-// of the answers.
+// A slot that continuously drops and stores the last block of a popular chain must not cause other slots to be
+// missing from results.
 func TestBusyEndOfAPopularChain(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	path := sequence(7, 100)
@@ -188,8 +189,8 @@ func TestBusyEndOfAPopularChain(t *testing.T) {
 	wg.Wait()
 }
 
-// Models that come and go leave nothing in the lanes.
-func TestTreesGoWithTheirLastSlot(t *testing.T) {
+// Purging the last slot of a group must free its trees.
+func TestTreeIsFreedWithItsLastSlot(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	var b indexer.FrameBuilder
 	round := func(g indexer.GroupID) {
@@ -217,7 +218,7 @@ func TestTreesGoWithTheirLastSlot(t *testing.T) {
 	}
 }
 
-// A run number beyond all that a slot can have is refused, and takes no memory.
+// A run number above maxRuns is rejected without allocating a directory for it.
 func TestExtremeRunNumber(t *testing.T) {
 	var fault error
 	l := openTest(t, LaneConfig{OnFault: func(_ indexer.Header, err error) { fault = err }})
@@ -228,7 +229,7 @@ func TestExtremeRunNumber(t *testing.T) {
 	}
 }
 
-// A sequence hash that nobody has costs the same however many chains begin at the root.
+// Looking up an unknown sequence hash must not scan all children of the root.
 func TestUnknownSequenceHash(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	s := sender{l: l}
@@ -248,7 +249,7 @@ func TestUnknownSequenceHash(t *testing.T) {
 			}
 		}
 	})
-	if took > time.Second { // all children: 6 s
+	if took > time.Second { // scanning all children takes about 6 s
 		t.Errorf("%v for 2,000 unknown hashes", took)
 	}
 }

@@ -8,11 +8,11 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ospage"
 )
 
-// defaultReserve is small here: the memory comes from the Go heap, because the race
-// detector sees no accesses to mapped memory.
+// defaultReserve is small because this build allocates the whole arena on the Go heap. The race detector does
+// not see accesses to mapped memory.
 const defaultReserve = 64 << 20
 
-// mapping is memory of the Go heap in place of reserved address space.
+// mapping emulates reserved address space on the Go heap.
 type mapping struct{ mem []uint64 }
 
 func (m *mapping) reserve(size, _ uint64) error {

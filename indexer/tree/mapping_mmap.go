@@ -11,15 +11,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ospage"
 )
 
-// defaultReserve is the address space of a lane: all that a ref can name.
+// defaultReserve is the default address space of a lane: the whole range of a ref.
 const defaultReserve = maxUnits * unitBytes
 
-// mapping is reserved address space outside the collector's heap.
+// mapping is reserved address space outside the Go heap.
 type mapping struct{ mem []byte }
 
-// reserve takes up to size bytes of address space, at least least: under a limit of
-// address space less is better than nothing. The space is not accessible yet, so it
-// counts against no commit limit.
+// reserve maps size bytes of address space. If that fails, for example under an address space limit, it
+// retries with half the size, down to least. The range is mapped inaccessible, so it does not count against a
+// commit limit.
 func (m *mapping) reserve(size, least uint64) error {
 	for {
 		mem, err := unix.Mmap(-1, 0, int(size), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE)
@@ -37,7 +37,7 @@ func (m *mapping) reserve(size, least uint64) error {
 func (m *mapping) base() unsafe.Pointer { return unsafe.Pointer(unsafe.SliceData(m.mem)) }
 func (m *mapping) length() uint64       { return uint64(len(m.mem)) }
 
-// commit makes a part accessible. Huge pages are asked for, not needed.
+// commit makes n bytes at offset at accessible. Huge pages are requested, but are optional.
 func (m *mapping) commit(at, n uint64) error {
 	part := m.mem[at : at+n]
 	if err := unix.Mprotect(part, unix.PROT_READ|unix.PROT_WRITE); err != nil {
@@ -47,7 +47,7 @@ func (m *mapping) commit(at, n uint64) error {
 	return nil
 }
 
-// decommit lets the system take the pages; they stay accessible and read as zero.
+// decommit returns pages to the kernel. They stay accessible and read as zero.
 func (m *mapping) decommit(k ospage.Kernel, at, n uint64) { k.Release(m.mem[at : at+n]) }
 
 func (m *mapping) release() error {

@@ -1,8 +1,7 @@
 package tree
 
-// AppendMark appends what stands for all frames that the writer has taken so far, for
-// Passed. Counting alone does not tell: Applied sums over lanes, and one of them may be
-// ahead. Any goroutine may call it.
+// AppendMark appends a mark for Passed: the number of frames written to each lane so far. Comparing Written with
+// Applied is not enough, because Applied sums over lanes and one lane may be ahead. Any goroutine may call it.
 func (w *writer) AppendMark(dst []uint64) []uint64 {
 	for _, r := range w.rings {
 		dst = append(dst, r.written.Load())
@@ -10,7 +9,7 @@ func (w *writer) AppendMark(dst []uint64) []uint64 {
 	return dst
 }
 
-// Passed reports whether readers see all frames of a mark. Any goroutine may call it.
+// Passed reports whether all frames written before the mark are visible to readers. Any goroutine may call it.
 func (w *writer) Passed(mark []uint64) bool {
 	for i, r := range w.rings {
 		if r.applied.Load() < mark[i] {

@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// holdLane has a lane stand still until release is called.
+// holdLane pauses a lane until release is called.
 func holdLane(t *testing.T, x *Index, lane int) (release func()) {
 	t.Helper()
 	held, let, done := make(chan struct{}), make(chan struct{}), make(chan error)
@@ -28,7 +28,8 @@ func holdLane(t *testing.T, x *Index, lane int) (release func()) {
 	}
 }
 
-// A mark is passed when its own frames are applied, not when as many others are.
+// A mark is passed only when its own frames are applied, not when the same number of frames is applied in
+// other lanes.
 func TestMark(t *testing.T) {
 	x, err := Open(Config{Lanes: 2})
 	if err != nil {

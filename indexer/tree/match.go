@@ -8,9 +8,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// maxAttempts bounds how often a query is asked again because a lane took coverage from
-// a slot that it reports. A query takes about a microsecond, so a second attempt is
-// already rare; only a slot that drops without a pause gets to the last.
+// maxAttempts is the number of walks after which Match accepts a result that failed validation. A walk takes
+// about a microsecond, so even a second one is rare. Only a slot that drops blocks continuously causes all of
+// them.
 const maxAttempts = 8
 
 // Match implements indexer.Reader.
@@ -22,6 +22,8 @@ func (r *Reader) Match(q indexer.Query, out *indexer.Scores) {
 	}
 }
 
+// matchLane replaces out by the scores from one lane. A revoked pin always forces another walk, even after
+// maxAttempts.
 func (r *Reader) matchLane(l *Lane, q indexer.Query, out *indexer.Scores) {
 	out.Rows, out.Tiers = out.Rows[:0], out.Tiers[:0]
 	if len(q.Locals) == 0 {
@@ -30,10 +32,10 @@ func (r *Reader) matchLane(l *Lane, q indexer.Query, out *indexer.Scores) {
 	for attempt := 1; ; attempt++ {
 		r.enter(l)
 		from := l.drops.now.Load()
-		proved := r.walk(l, q, out) && r.proved(l, from, out)
-		if r.leave() && (proved || attempt >= maxAttempts) {
-			if !proved {
-				r.once(out)
+		valid := r.walk(l, q, out) && r.validate(l, from, out)
+		if r.leave() && (valid || attempt >= maxAttempts) {
+			if !valid {
+				r.dedupeRows(out)
 			}
 			return
 		}
@@ -41,10 +43,10 @@ func (r *Reader) matchLane(l *Lane, q indexer.Query, out *indexer.Scores) {
 	}
 }
 
-// once leaves one row of each slot. A slot that drops and stores while the walk looks at it may be
-// met twice, which no proved answer has. Any of the rows will do: each block of it was held at
-// some moment of the walk, and what was held all the time is in every one.
-func (r *Reader) once(out *indexer.Scores) {
+// dedupeRows keeps the first row of each slot. A walk that fails validation may have seen a slot twice, if the
+// slot dropped and stored blocks meanwhile. Any of its rows meets the contract: each block in it was held at
+// some time during the walk, and it includes every block that was held throughout.
+func (r *Reader) dedupeRows(out *indexer.Scores) {
 	clear(r.next)
 	rows := out.Rows[:0]
 	for _, row := range out.Rows {
@@ -58,11 +60,11 @@ func (r *Reader) once(out *indexer.Scores) {
 	out.Rows = rows
 }
 
-// walk follows the query down the tree. It reports false when the pin is lost.
+// walk follows the query down the tree and appends the scores to out. It returns false if the pin is revoked.
 //
-// Whatever the lane does meanwhile, the answer of one walk is right claim by claim: each chain on
-// the way has the blocks of the query as long as the reader is pinned, for it grows again only
-// after that (see trim), and what was held all the time is found wherever it is looked for.
+// Even without validation, the result is correct for each individual claim. The positions that matched the
+// query keep their blocks while the reader is pinned, because a trimmed chain grows only afterwards (see
+// trim). Coverage that exists throughout the walk is always found (see coverBlock).
 func (r *Reader) walk(l *Lane, q indexer.Query, out *indexer.Scores) bool {
 	r.hops = r.hops[:0]
 	r.active = r.active[:0]
@@ -82,7 +84,7 @@ func (r *Reader) walk(l *Lane, q indexer.Query, out *indexer.Scores) bool {
 		}
 		h := l.arena.header(child)
 		if known < len(locals) {
-			// The next bucket loads while the coverage is read.
+			// Prefetch the next bucket, so that it loads while the coverage is read.
 			if hash = l.childHash(child, uint32(known), locals[known]); h.mayHaveChild(hash) {
 				l.prefetchBucket(hash)
 			}
@@ -97,7 +99,7 @@ func (r *Reader) walk(l *Lane, q indexer.Query, out *indexer.Scores) bool {
 		if len(locals) == 0 || !left && !lower {
 			break
 		}
-		if int(n) < known { // the tail was cut meanwhile
+		if int(n) < known { // the tail was trimmed concurrently
 			hash = l.childHash(c, fork, locals[0])
 		}
 	}
@@ -111,7 +113,7 @@ func (r *Reader) walk(l *Lane, q indexer.Query, out *indexer.Scores) bool {
 	return true
 }
 
-// appendRows scores the slots in one word of a slot set.
+// appendRows appends a row with the given depth for each slot in one word of a slot bitmap.
 func appendRows(rows []indexer.Row, word int, set uint64, depth uint32) []indexer.Row {
 	had, n := len(rows), bits.OnesCount64(set)
 	rows = slices.Grow(rows, n)[:had+n]
@@ -123,9 +125,10 @@ func appendRows(rows []indexer.Row, word int, set uint64, depth uint32) []indexe
 	return rows
 }
 
-// enterChain takes the path through the first blocks of a chain, so many as extent says or are
-// left of them: slots whose cut ends there are scored, those that hold all of it stay active. It
-// reports whether any are left.
+// enterChain advances the walk through the first extent blocks of a chain, which begins at depth base. Active
+// slots that hold all of them stay active, and the others get their final score. n is extent, or less if the
+// tail was trimmed concurrently. left reports whether any slot is still active, and ok is false if the pin is
+// revoked.
 func (r *Reader) enterChain(l *Lane, h *header, base, extent uint32, out *indexer.Scores) (n uint32, left, ok bool) {
 	first := base == 0
 	if n, ok = r.coverage(l, h, extent, first); !ok {
@@ -164,9 +167,10 @@ func (r *Reader) enterChain(l *Lane, h *header, base, extent uint32, out *indexe
 	return n, any != 0, true
 }
 
-// coverage reads who holds the first extent blocks of a chain into next, and the cuts
-// of those who hold fewer into part. When the tail was cut off meanwhile, n is what is left of
-// the extent: nobody held more at that moment. It reports false when the pin is lost.
+// coverage sets r.next to the slots that hold the first extent blocks of a chain, and r.part to the cuts of
+// slots that hold fewer. If the tail was trimmed concurrently, it uses the shorter length and returns it as n;
+// no slot held more at that moment. first must be true for the first chain of a walk, which determines the
+// width of the bitmap. ok is false if the pin is revoked.
 func (r *Reader) coverage(l *Lane, h *header, extent uint32, first bool) (n uint32, ok bool) {
 	for {
 		if first {
@@ -183,7 +187,7 @@ func (r *Reader) coverage(l *Lane, h *header, extent uint32, first bool) (n uint
 		} else if !r.coverBlock(l, h, ref(c), extent, first) {
 			return 0, false
 		}
-		// A bit or a cut stands for blocks of the length that the chain has then.
+		// Load the length after the coverage, because a bit or cut refers to the chain's length at that time.
 		length := lengthOf(load(&h[hLength]))
 		if lo(load(&h[hCoverage])) != c {
 			continue
@@ -195,7 +199,7 @@ func (r *Reader) coverage(l *Lane, h *header, extent uint32, first bool) (n uint
 	}
 }
 
-// coverBlock is coverage of a chain that has a coverage block.
+// coverBlock reads the bits and cuts of a chain that has a coverage block.
 func (r *Reader) coverBlock(l *Lane, h *header, c ref, extent uint32, first bool) bool {
 	b := (*coverBlock)(l.arena.at(c))
 	words := lo(load(&b[1]))
@@ -209,7 +213,7 @@ func (r *Reader) coverBlock(l *Lane, h *header, c ref, extent uint32, first bool
 		r.next[i] = load(b.full(i))
 	}
 	r.cuts(h[hCuts:], extent, first)
-	// Only now: a slot that turns from a bit to a cut may be the last entry.
+	// Load the entry count after the bits: a slot whose bit was just converted to a cut may be a new last entry.
 	size := load(&b[0])
 	if !r.ok() {
 		return false
@@ -219,6 +223,7 @@ func (r *Reader) coverBlock(l *Lane, h *header, c ref, extent uint32, first bool
 	return true
 }
 
+// cuts adds each slot in a list of cuts to r.next if it holds the extent, and otherwise to r.part.
 func (r *Reader) cuts(cuts []uint64, extent uint32, first bool) {
 	for cuts = markHolders(r.next, cuts, extent); len(cuts) > 0; cuts = markHolders(r.next, cuts[1:], extent) {
 		switch e := load(&cuts[0]); {
@@ -229,7 +234,7 @@ func (r *Reader) cuts(cuts []uint64, extent uint32, first bool) {
 			w := hi(e) / 64
 			if int(w) >= len(r.next) {
 				if !first {
-					continue // nobody above has so high a number
+					continue // no active slot has such a high number
 				}
 				if !r.ok() {
 					return
@@ -241,8 +246,8 @@ func (r *Reader) cuts(cuts []uint64, extent uint32, first bool) {
 	}
 }
 
-// markHolders is the common case of cuts, in a loop without calls: it adds slots that hold the
-// extent to set. It returns the cuts from the first one that needs more than that.
+// markHolders is the fast path of cuts, in a loop without calls. It adds slots that hold the extent to set. It
+// stops at the first cut that is shorter or whose slot is outside set, and returns the cuts from there on.
 //
 //go:noinline
 func markHolders(set, cuts []uint64, extent uint32) []uint64 {
@@ -260,8 +265,8 @@ func markHolders(set, cuts []uint64, extent uint32) []uint64 {
 	return nil
 }
 
-// widen makes next cover more slots. A query looks at no more words than the highest
-// slot of the first chain needs.
+// widen extends r.next with zeros to at least the given number of words. A walk uses only as many words as the
+// highest slot in its first chain needs.
 func (r *Reader) widen(words uint32) {
 	n, had := int(words), len(r.next)
 	switch {

@@ -6,20 +6,19 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// tierWalk is the scratch of the walk through the lower tiers. The walk of every slot
-// goes down the path once, so the chains are taken in order and each row of a chain
-// moves one slot on.
+// tierWalk is a Reader's reusable state for scoring the lower tiers. Each slot only moves forward on the path,
+// so the walk visits the chains once, in order, and each tier row advances one slot.
 type tierWalk struct {
-	number []uint32 // by slot: 1 + its walker, 0 = none
-	walk   []walker
+	number []uint32 // by slot: 1 + index in walk; 0 = none
+	walk   []walker // the slots of the current walk
 }
 
-// walker is how far one slot has come.
+// walker is the progress of one slot in a tierWalk.
 type walker struct {
 	slot  uint32
-	tier  uint32 // that it is in
-	depth [indexer.NumTiers]uint32
-	pos   uint32
+	tier  uint32                   // current tier
+	depth [indexer.NumTiers]uint32 // depth reached at the end of each completed tier
+	pos   uint32                   // current depth, in blocks from the start of the query
 }
 
 func (w *tierWalk) find(slot uint32) *walker {
@@ -47,13 +46,13 @@ func (w *tierWalk) reset() {
 	w.walk = w.walk[:0]
 }
 
-// walkTiers continues in the lower tiers where the device tier ended; a slot without
-// a device score starts at the root.
+// walkTiers continues each slot's match in the lower tiers from its device depth, and appends to out.Tiers. A
+// slot without a device score starts at the root. It returns false if the pin is revoked.
 func (r *Reader) walkTiers(l *Lane, out *indexer.Scores) bool {
 	w := &r.tiers
 	defer w.reset()
 	for _, row := range out.Rows {
-		// A slot comes twice only when it was changing, which is found out later.
+		// A slot has two rows only if it changed during the walk, which validation detects later.
 		if k := w.find(uint32(row.Slot)); k == nil {
 			w.start(uint32(row.Slot), row.Depth)
 		}
@@ -113,7 +112,7 @@ func (r *Reader) tierRows(l *Lane, h *header) (rows []uint64, ok bool) {
 	return unsafe.Slice((*uint64)(unsafe.Add(unsafe.Pointer(b), rowHead*8)), n), true
 }
 
-// advance moves a slot on within one chain, tier after tier.
+// advance moves a slot forward within one chain, tier by tier. It returns false if the pin is revoked.
 func (r *Reader) advance(l *Lane, k *walker, record ref, p *hop) bool {
 	counts := *l.arena.word(record, 0)
 	if !r.ok() {
@@ -133,7 +132,7 @@ func (r *Reader) advance(l *Lane, k *walker, record ref, p *hop) bool {
 			}
 			k.pos = p.base + at
 			if at == p.extent {
-				return true // on in the next chain, in the same tier
+				return true // continue in the next chain, in the same tier
 			}
 			k.depth[t] = k.pos
 		}

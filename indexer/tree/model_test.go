@@ -8,20 +8,20 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// model is what a lane must answer: every name by itself, in plain maps.
+// model is the test oracle for a lane. It stores every name individually in plain maps.
 type model struct {
-	copies map[modelCopy]map[uint32][]modelName // by run, then position
+	replicas map[modelReplica]map[uint32][]modelName // by run, then position
 }
 
-type modelCopy struct{ partition, slot uint32 }
+type modelReplica struct{ partition, slot uint32 }
 
 type modelName struct {
-	path   string // local hashes from the root on, anchor first
+	path   string // the anchor and the local hashes from the root; see pathOf
 	tiers  indexer.TierMask
 	engine uint64
 }
 
-func newModel() *model { return &model{map[modelCopy]map[uint32][]modelName{}} }
+func newModel() *model { return &model{map[modelReplica]map[uint32][]modelName{}} }
 
 func pathOf(anchor uint64, locals ...uint64) string {
 	b := binary.LittleEndian.AppendUint64(nil, anchor)
@@ -31,7 +31,7 @@ func pathOf(anchor uint64, locals ...uint64) string {
 	return string(b)
 }
 
-// scores answers a query; byPath is what index returned.
+// scores returns the expected result of a query. byPath is the result of model.index.
 func scores(byPath map[string]map[uint32]indexer.TierMask, anchor uint64, locals []uint64) (rows []indexer.Row, tiers []indexer.TierRow) {
 	type state struct {
 		pos int
@@ -67,10 +67,10 @@ func sortScores(rows []indexer.Row, tiers []indexer.TierRow) {
 	slices.SortFunc(tiers, func(a, b indexer.TierRow) int { return cmp.Compare(a.Slot, b.Slot) })
 }
 
-// index turns names into what is held on each path.
+// index returns the tiers in which each slot holds each path of a partition.
 func (m *model) index(partition uint32) map[string]map[uint32]indexer.TierMask {
 	out := map[string]map[uint32]indexer.TierMask{}
-	for k, runs := range m.copies {
+	for k, runs := range m.replicas {
 		if k.partition != partition {
 			continue
 		}
@@ -89,8 +89,8 @@ func (m *model) index(partition uint32) map[string]map[uint32]indexer.TierMask {
 	return out
 }
 
-// totals counts what Stats counts.
-func (m *model) totals() (held [indexer.NumTiers]uint64, distinct, copies uint64) {
+// totals returns the expected values of Stats.Held, Stats.Distinct and Stats.Slots.
+func (m *model) totals() (held [indexer.NumTiers]uint64, distinct, replicas uint64) {
 	for p := range uint32(2) {
 		for _, slots := range m.index(p) {
 			distinct++
@@ -103,20 +103,20 @@ func (m *model) totals() (held [indexer.NumTiers]uint64, distinct, copies uint64
 			}
 		}
 	}
-	for _, runs := range m.copies {
+	for _, runs := range m.replicas {
 		if len(runs) > 0 {
-			copies++
+			replicas++
 		}
 	}
-	return held, distinct, copies
+	return held, distinct, replicas
 }
 
-// settle forgets a run without live names.
-func (m *model) settle(k modelCopy, run uint32) {
-	for _, n := range m.copies[k][run] {
+// settle deletes the run if it has no live names.
+func (m *model) settle(k modelReplica, run uint32) {
+	for _, n := range m.replicas[k][run] {
 		if n.tiers != 0 {
 			return
 		}
 	}
-	delete(m.copies[k], run)
+	delete(m.replicas[k], run)
 }

@@ -18,7 +18,7 @@ func (x *Index) Occupied(ctx context.Context, g indexer.GroupID, s indexer.Slot,
 			for i, p := range partitions {
 				if laneOf(g, p, s, len(x.lanes)) == lane {
 					t := l.trees[treeKey{uint32(g), uint32(p)}]
-					out[i] = t != nil && int(s) < len(t.copies) && t.copies[s] != 0
+					out[i] = t != nil && int(s) < len(t.replicas) && t.replicas[s] != 0
 				}
 			}
 		})

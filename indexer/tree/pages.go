@@ -8,12 +8,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ospage"
 )
 
-// ErrMemory reports that a lane cannot reserve memory or has used it up. A frame that
-// does not fit closes its copy, as one with unknown names does.
+// ErrMemory reports that a lane cannot reserve memory or has exhausted it. A frame that does not fit puts its
+// replica out of sync, like a frame with an unknown name.
 var ErrMemory = errors.New("lane memory exhausted")
 
-// The least number of free pages that stay with the process: at rest, and while a lane has work. One
-// long prompt frees more than the first, and the next one would fault them in again.
+// The minimum number of free pages that shrink keeps resident, for an idle lane and for a busy one. One long
+// prompt frees more than keepPages, and the next prompt would fault those pages in again.
 const (
 	keepPages = 64
 	busyPages = 4 << 20 / pageBytes
@@ -30,7 +30,7 @@ func (a *arena) open(reserve uint64) error {
 		a.partial[i] = noPage
 	}
 	a.partial[chainClass] = noPage
-	// Page 0 is never used, so that ref 0 is no piece.
+	// Page 0 is never allocated, so that ref 0 can be nil.
 	a.ensure(1)
 	a.top = 1
 	for n := range a.hints {
@@ -45,22 +45,22 @@ func (a *arena) close() error {
 	return err
 }
 
-// limit is the number of pages there can be.
+// limit returns the size of the reservation in pages.
 func (a *arena) limit() uint32 { return uint32(a.size / pageBytes) }
 
-// room reports whether so many bytes can be handed out, in whatever pieces, of which one may
-// be as large as largest.
-func (a *arena) room(bytes, largest uint64) bool {
+// hasSpace reports whether objects with a total size of bytes can be allocated, of which one may have the size
+// largest. It adds a margin for fragmentation, and commits the pages that may be needed.
+func (a *arena) hasSpace(bytes, largest uint64) bool {
 	need := bytes/pageBytes + bytes/pageBytes/4 + 2*numClasses*spanPages
 	if uint64(a.limit()-a.top) >= need {
 		return a.commit(a.top + uint32(need))
 	}
-	return a.commit(a.limit()) && a.stretches(need, largest/pageBytes+1)
+	return a.commit(a.limit()) && a.hasFreeExtents(need, largest/pageBytes+1)
 }
 
-// stretches reports whether free stretches that a span of any class fits into have so many
-// pages in all, and one of them so many.
-func (a *arena) stretches(pages, largest uint64) bool {
+// hasFreeExtents reports whether the free extents that can hold a span of any class have at least pages pages in
+// total, and one of them has at least largest.
+func (a *arena) hasFreeExtents(pages, largest uint64) bool {
 	if uint64(a.free)+uint64(a.limit()-a.top) < pages {
 		return false
 	}
@@ -84,7 +84,7 @@ func (a *arena) stretches(pages, largest uint64) bool {
 	return sum >= pages && one
 }
 
-// commit makes the pages below end usable.
+// commit makes the pages below end accessible, and reports whether it succeeded.
 func (a *arena) commit(end uint32) bool {
 	for a.committed < end {
 		n := uint32(min(commitPages, uint64(a.limit()-a.committed)))
@@ -96,25 +96,26 @@ func (a *arena) commit(end uint32) bool {
 	return true
 }
 
+// ensure grows the descriptors and bitmaps to cover the given number of pages.
 func (a *arena) ensure(pages uint32) {
 	for uint32(len(a.pages)) < pages {
 		a.pages = append(a.pages, page{})
 	}
 	for uint32(len(a.freeSet))*64 < pages {
 		a.freeSet = append(a.freeSet, 0)
-		a.residing = append(a.residing, 0)
+		a.residentSet = append(a.residentSet, 0)
 	}
 }
 
-// takePages returns n pages in a row, the lowest there are.
+// takePages allocates n consecutive pages at the lowest possible address.
 func (a *arena) takePages(n uint32) uint32 {
 	if a.free >= n {
 		if at, ok := a.search(n); ok {
 			for i := at; i < at+n; i++ {
 				w, whole, per := a.systemPage(i)
 				if a.freeSet[w]&whole == whole {
-					a.resident -= uint32(bits.OnesCount64(a.residing[w] & whole))
-					a.residing[w] &^= whole
+					a.resident -= uint32(bits.OnesCount64(a.residentSet[w] & whole))
+					a.residentSet[w] &^= whole
 					a.stranded += per
 				}
 				a.freeSet[w] &^= 1 << (i % 64)
@@ -126,7 +127,7 @@ func (a *arena) takePages(n uint32) uint32 {
 	}
 	at := a.top
 	if !a.commit(at + n) {
-		// room was asked before: this is a page more than the worst case.
+		// The caller checked hasSpace, so its worst-case estimate was too low.
 		panic(ErrMemory)
 	}
 	a.ensure(at + n)
@@ -134,6 +135,7 @@ func (a *arena) takePages(n uint32) uint32 {
 	return at
 }
 
+// search returns the first extent of n free pages below top.
 func (a *arena) search(n uint32) (at uint32, ok bool) {
 	hint := &a.hints[min(n, spanPages)]
 	for i := *hint; i < a.top; {
@@ -171,29 +173,29 @@ func (a *arena) systemPage(i uint32) (word uint32, mask uint64, pages uint32) {
 	return i / 64, (1<<pages - 1) << (i % 64 &^ (pages - 1)), pages
 }
 
-func (a *arena) givePages(at, n uint32) {
+func (a *arena) freePages(at, n uint32) {
 	a.free += n
 	a.stranded += n
 	for i := at; i < at+n; i++ {
 		w, whole, per := a.systemPage(i)
 		a.freeSet[w] |= 1 << (i % 64)
 		if a.freeSet[w]&whole == whole {
-			a.residing[w] |= whole
+			a.residentSet[w] |= whole
 			a.resident += per
 			a.stranded -= per
 		}
 	}
-	// Together with what was free before it, a stretch of k pages may begin k-1 earlier.
+	// The freed pages may complete an extent of k pages that begins up to k-1 pages earlier.
 	for k := range a.hints {
 		a.hints[k] = min(a.hints[k], at-min(at-1, uint32(max(k, 1)-1)))
 	}
 }
 
-// reserved is what the lane has from the system: pages in use and pages kept.
+// reserved returns the bytes taken from the kernel: pages in use, and free pages that may be resident.
 func (a *arena) reserved() uint64 { return uint64(a.top-a.free+a.resident+a.stranded) * pageBytes }
 
-// shrink gives free pages back to the system when there are many more than are
-// likely to be used again soon; at most budget stretches in one call.
+// shrink returns free pages to the kernel if far more are resident than are likely to be reused soon. It
+// releases at most budget extents, highest first.
 func (a *arena) shrink(budget int) {
 	keep := max(keepPages, (a.top-a.free)/32)
 	if a.busy {
@@ -203,7 +205,7 @@ func (a *arena) shrink(budget int) {
 		return
 	}
 	for w := int((a.top - 1) / 64); w >= 0 && budget > 0 && a.resident > keep; w-- {
-		for set := a.residing[w]; set != 0 && budget > 0; budget-- {
+		for set := a.residentSet[w]; set != 0 && budget > 0; budget-- {
 			high := uint32(w*64 + 63 - bits.LeadingZeros64(set))
 			low := high
 			for low > uint32(w*64) && set>>((low-1)%64)&1 != 0 {
@@ -213,7 +215,7 @@ func (a *arena) shrink(budget int) {
 			a.mem.decommit(a.kernel, uint64(low)*pageBytes, uint64(n)*pageBytes)
 			for i := low; i <= high; i++ {
 				set &^= 1 << (i % 64)
-				a.residing[w] &^= 1 << (i % 64)
+				a.residentSet[w] &^= 1 << (i % 64)
 			}
 			a.resident -= n
 		}

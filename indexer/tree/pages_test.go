@@ -42,7 +42,7 @@ func TestShrinkWithAnyPageSize(t *testing.T) {
 			live = slices.DeleteFunc(live, func(p [2]uint32) bool {
 				free := round == 11 || rng.IntN(4) > 0
 				if free {
-					a.givePages(p[0], p[1])
+					a.freePages(p[0], p[1])
 				}
 				return free
 			})

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// pin is the place where one reader says what it is looking at: lane (16) | epoch
-// (48), 0 = nothing. Only its reader and, to revoke, lanes write it.
+// pin announces which lane one reader is reading, and since which epoch. The word is epoch (48) | lane (16),
+// or 0 between queries. Only the reader writes it, except that a lane may replace it with revoked. The padding
+// gives the word its own cache line.
 type pin struct {
 	_    [64]byte
 	word atomic.Uint64
@@ -19,18 +20,18 @@ const (
 	revoked   = ^uint64(0)
 )
 
-// pinSet is the pins of all readers of an index.
+// pinSet holds the pins of all readers of an index. It is safe for concurrent use.
 type pinSet struct {
-	all atomic.Pointer[[]*pin]
+	all atomic.Pointer[[]*pin] // copy-on-write: replaced under mu, loaded by lanes without it
 	mu  struct {
 		sync.Mutex
-		free []*pin
-		seen map[*pin]sighting
+		free []*pin                  // pins of closed readers, for reuse
+		seen map[*pin]pinObservation // maintained by age
 	}
 }
 
-// sighting is since when a pin has had a value, as far as anyone looked.
-type sighting struct {
+// pinObservation is the value of a pin and the time at which age first saw that value.
+type pinObservation struct {
 	word  uint64
 	since time.Time
 }
@@ -38,11 +39,11 @@ type sighting struct {
 func newPinSet() *pinSet {
 	s := &pinSet{}
 	s.all.Store(new([]*pin))
-	s.mu.seen = map[*pin]sighting{}
+	s.mu.seen = map[*pin]pinObservation{}
 	return s
 }
 
-// take gives a reader its pin.
+// take returns an unused pin for a new reader.
 func (s *pinSet) take() *pin {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,13 +58,13 @@ func (s *pinSet) take() *pin {
 	return p
 }
 
-func (s *pinSet) give(p *pin) {
+func (s *pinSet) put(p *pin) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.free = append(s.mu.free, p)
 }
 
-// oldest returns the lowest epoch in which a reader is pinned to the lane, or now.
+// oldest returns the lowest epoch that a reader has pinned in the lane, or now if none is lower.
 func (s *pinSet) oldest(lane, now uint64) uint64 {
 	for _, p := range *s.all.Load() {
 		if w := p.word.Load(); w != 0 && w != revoked && w>>epochBits == lane {
@@ -73,8 +74,7 @@ func (s *pinSet) oldest(lane, now uint64) uint64 {
 	return now
 }
 
-// revoke takes their pins from all readers that are pinned to the lane in an epoch
-// before now, and returns how many.
+// revoke revokes all pins in the lane with an epoch before now, and returns their number.
 func (s *pinSet) revoke(lane, now uint64) (n uint64) {
 	for _, p := range *s.all.Load() {
 		if w := p.word.Load(); w != 0 && w != revoked && w>>epochBits == lane && w&(1<<epochBits-1) < now {
@@ -86,7 +86,8 @@ func (s *pinSet) revoke(lane, now uint64) (n uint64) {
 	return n
 }
 
-// age returns for how long the oldest pin has been held, as far as calls of age saw.
+// age returns how long the oldest pin has been held. It measures from the first call of age that saw the pin, so
+// that readers need not read the clock.
 func (s *pinSet) age(now time.Time) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -95,7 +96,7 @@ func (s *pinSet) age(now time.Time) time.Duration {
 		w := p.word.Load()
 		seen := s.mu.seen[p]
 		if w == 0 || w == revoked || seen.word != w {
-			s.mu.seen[p] = sighting{w, now}
+			s.mu.seen[p] = pinObservation{w, now}
 			continue
 		}
 		longest = max(longest, now.Sub(seen.since))

@@ -49,9 +49,9 @@ func (d *driver) tier() indexer.Tier {
 
 // step applies one frame of one to three operations.
 func (d *driver) step() {
-	k := modelCopy{uint32(d.rng.IntN(2)), uint32(d.rng.IntN(d.slots))}
-	if d.m.copies[k] == nil {
-		d.m.copies[k] = map[uint32][]modelName{}
+	k := modelReplica{uint32(d.rng.IntN(2)), uint32(d.rng.IntN(d.slots))}
+	if d.m.replicas[k] == nil {
+		d.m.replicas[k] = map[uint32][]modelName{}
 	}
 	d.b.Reset(indexer.Header{Partition: indexer.PartitionID(k.partition), Slot: indexer.Slot(k.slot)})
 	for n := 1 + d.rng.IntN(3); n > 0; n-- {
@@ -77,16 +77,16 @@ func (d *driver) step() {
 	}
 }
 
-func (d *driver) pick(k modelCopy) (uint32, []modelName) {
-	runs := slices.Sorted(maps.Keys(d.m.copies[k]))
+func (d *driver) pick(k modelReplica) (uint32, []modelName) {
+	runs := slices.Sorted(maps.Keys(d.m.replicas[k]))
 	if len(runs) == 0 {
 		return 0, nil
 	}
 	r := runs[d.rng.IntN(len(runs))]
-	return r, d.m.copies[k][r]
+	return r, d.m.replicas[k][r]
 }
 
-func (d *driver) store(k modelCopy) {
+func (d *driver) store(k modelReplica) {
 	run, names := d.pick(k)
 	anchor := uint64(d.rng.IntN(2) * 77)
 	parent := indexer.Parent{Anchor: anchor}
@@ -109,17 +109,17 @@ func (d *driver) store(k modelCopy) {
 		}
 	}
 	if start == 0 {
-		for run = 0; d.m.copies[k][run] != nil; run++ {
+		for run = 0; d.m.replicas[k][run] != nil; run++ {
 		}
 	}
 	n := 1 + d.rng.IntN(d.longest)
 	tier := d.tier()
 	locals, engines := d.b.Store(tier, indexer.Run(run), start, parent, n)
 	path := slices.Clone(above)
-	list := d.m.copies[k][run]
+	list := d.m.replicas[k][run]
 	fresh := d.rng.IntN(4) == 0
 	for i := range locals {
-		// Along the path of symbol 0, or at random: chains get long and forks happen.
+		// Mostly follow symbol 0, so that chains get long, and sometimes deviate, so that they fork.
 		locals[i] = uint64(len(path)) << 8
 		if fresh && d.rng.IntN(8) == 0 {
 			locals[i] |= 1 + d.rng.Uint64N(d.symbols)
@@ -133,11 +133,11 @@ func (d *driver) store(k modelCopy) {
 		d.paths[p+fmt.Sprint("/", k.partition)] = walked{k.partition, anchor, slices.Clone(path)}
 		list = append(list, modelName{p, tier.Mask(), engines[i]})
 	}
-	d.m.copies[k][run] = list
+	d.m.replicas[k][run] = list
 }
 
-// ranges drops or claims some stretch.
-func (d *driver) ranges(k modelCopy, drop bool) {
+// ranges drops or claims a random range of a random run.
+func (d *driver) ranges(k modelReplica, drop bool) {
 	run, names := d.pick(k)
 	if names == nil {
 		return
@@ -174,9 +174,9 @@ func (d *driver) ranges(k modelCopy, drop bool) {
 	d.m.settle(k, run)
 }
 
-func (d *driver) clear(k modelCopy, tier indexer.Tier) {
+func (d *driver) clear(k modelReplica, tier indexer.Tier) {
 	d.b.Clear(tier)
-	for run, names := range d.m.copies[k] {
+	for run, names := range d.m.replicas[k] {
 		for i := range names {
 			names[i].tiers &^= tier.Mask()
 		}
@@ -184,15 +184,15 @@ func (d *driver) clear(k modelCopy, tier indexer.Tier) {
 	}
 }
 
-// check compares every answer and audits the structure.
+// check audits the lane, and compares its counters, its dumps and up to 60 queries with the model.
 func (d *driver) check(step int, r *Reader) {
 	d.t.Helper()
 	if err := d.l.audit(); err != nil {
 		d.t.Fatalf("step %d: %v", step, err)
 	}
-	held, distinct, copies := d.m.totals()
-	if s := d.l.Stats(); s.Held != held || s.Distinct != distinct || s.Slots != copies {
-		d.t.Fatalf("step %d: held %v, distinct %d, copies %d; want %v, %d, %d", step, s.Held, s.Distinct, s.Slots, held, distinct, copies)
+	held, distinct, replicas := d.m.totals()
+	if s := d.l.Stats(); s.Held != held || s.Distinct != distinct || s.Slots != replicas {
+		d.t.Fatalf("step %d: held %v, distinct %d, copies %d; want %v, %d, %d", step, s.Held, s.Distinct, s.Slots, held, distinct, replicas)
 	}
 	index := [2]map[string]map[uint32]indexer.TierMask{d.m.index(0), d.m.index(1)}
 	var out indexer.Scores
@@ -212,10 +212,10 @@ func (d *driver) check(step int, r *Reader) {
 	d.checkDumps(step)
 }
 
-// checkDumps compares the live names of every copy, engine hashes included.
+// checkDumps compares the live names of every replica with the model, including their engine hashes.
 func (d *driver) checkDumps(step int) {
 	d.t.Helper()
-	for k, runs := range d.m.copies {
+	for k, runs := range d.m.replicas {
 		got := map[string]bool{}
 		for _, st := range d.l.Dump(0, indexer.PartitionID(k.partition), indexer.Slot(k.slot)) {
 			path := st.Path.All()
@@ -242,15 +242,15 @@ func (d *driver) checkDumps(step int) {
 	}
 }
 
-// empty takes everything away and wants all memory back.
+// empty purges all slots and checks that all memory is freed.
 func (d *driver) empty() {
 	d.t.Helper()
 	for s := range indexer.Slot(d.slots) {
 		d.l.Purge(0, s)
 	}
-	d.l.forgetDead()
+	d.l.retireHistory()
 	for range 10000 {
-		if d.l.limbo.pieces == 0 {
+		if d.l.limbo.objects == 0 {
 			break
 		}
 		d.l.reclaim(reclaimBudget)

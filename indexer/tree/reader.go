@@ -4,23 +4,24 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Reader answers queries from one lane or from all lanes of an index. One goroutine
-// at a time may use it.
+// Reader runs queries against one lane or all lanes of an index. It is not safe for concurrent use. All fields
+// belong to the calling goroutine, and only the pin is shared with the lanes.
 type Reader struct {
-	lanes  []*Lane
-	pins   *pinSet
-	pin    *pin
-	pinned uint64 // the value of pin while it is held
+	lanes  []*Lane // the lanes to query
+	pins   *pinSet // the set to which Close returns pin
+	pin    *pin    // nil after Close
+	pinned uint64  // the value that enter stored in pin
 
-	hops   []hop
-	active []uint64 // bit per slot: holds all of the path so far
-	next   []uint64
-	part   []uint64 // cuts that end within the extent of a chain
+	// State of the current walk. The buffers are reused between queries.
+	hops   []hop    // the chains on the path so far
+	active []uint64 // bit per slot: holds the whole path so far
+	next   []uint64 // bit per slot: holds the extent of the current chain
+	part   []uint64 // cuts that end within the extent of the current chain
 	tiers  tierWalk
 
 	sawLower bool // a walk met a chain with lower-tier coverage
 
-	// Results of a further lane, before they are merged.
+	// Results from one lane, before they are merged with the others.
 	scores indexer.Scores
 	states []indexer.BlockState
 	path   []uint64
@@ -29,7 +30,7 @@ type Reader struct {
 // hop is one chain on the path of a query.
 type hop struct {
 	chain  ref
-	base   uint32 // blocks above the chain
+	base   uint32 // blocks of the query before the chain
 	extent uint32 // leading blocks of the chain that are on the path
 }
 
@@ -38,32 +39,33 @@ var (
 	_ indexer.SequenceReader = (*Reader)(nil)
 )
 
-// NewReader returns a reader of this lane alone.
+// NewReader returns a Reader for only this lane.
 func (l *Lane) NewReader() *Reader { return newReader([]*Lane{l}, l.pins) }
 
 func newReader(lanes []*Lane, pins *pinSet) *Reader {
 	return &Reader{lanes: lanes, pins: pins, pin: pins.take(), active: make([]uint64, 16), next: make([]uint64, 16)}
 }
 
-// Close gives the reader's pin back.
+// Close releases the reader's pin for reuse.
 func (r *Reader) Close() {
 	if r.pin != nil {
-		r.pins.give(r.pin)
+		r.pins.put(r.pin)
 		r.pin = nil
 	}
 }
 
-// laneOf returns the lane of a replica. The slot spreads a hot partition over all lanes, and the
-// partition spreads a busy slot. Multiples of an irrational number stay even when a node holds
-// only every n-th slot, as it does in a striped partition.
+// laneOf returns the lane of a replica. The slot spreads a hot partition over all lanes, and the partition
+// spreads a busy slot. Multiples of an irrational number stay evenly distributed even if a node holds only
+// every n-th slot, as it does in a striped partition.
 func laneOf(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, lanes int) int {
-	const sqrt2 = 0x6a09e667 // its fraction, in 32 bits
+	const sqrt2 = 0x6a09e667 // the fractional part, in 32 bits
 	bySlot := uint64(uint32(s)*sqrt2) * uint64(lanes) >> 32
 	return int((bySlot + uint64(p) + uint64(uint32(g)*0x9e3779b1)) % uint64(lanes))
 }
 
-// enter pins the lane's epoch: nothing that can be reached from now on is used for
-// anything else until leave.
+// enter pins the lane's current epoch. No object that is reachable afterwards is reused until leave, unless
+// the lane revokes the pin. The epoch is loaded again because the lane may have advanced it without seeing the
+// pin.
 func (r *Reader) enter(l *Lane) {
 	for {
 		e := l.epoch.Load()
@@ -75,16 +77,16 @@ func (r *Reader) enter(l *Lane) {
 	}
 }
 
-// leave ends the pin. It reports false when the pin was lost: what was read may be
-// of anything, and is to be thrown away.
+// leave unpins. It returns false if the pin was revoked. The caller must then discard its result, because it may
+// have read reused memory.
 func (r *Reader) leave() bool { return r.pin.word.Swap(0) != revoked }
 
-// ok reports whether the pin still holds. What was loaded before a call that returns
-// true was not yet reused: so a ref or a count is safe to follow once ok says so.
+// ok reports whether the pin is still valid. If it is, no value loaded before the call came from reused
+// memory. A reader must therefore call ok between loading a ref or count and using it.
 func (r *Reader) ok() bool { return r.pin.word.Load() == r.pinned }
 
-// content returns the local hashes of a chain and its version. ok is false when the pin is
-// lost.
+// content returns the local hashes of a chain, without copying, and its version. It retries if the length word
+// changes while it loads the content ref. ok is false if the pin is revoked.
 func (r *Reader) content(l *Lane, h *header) (locals []uint64, version uint32, ok bool) {
 	for {
 		w := load(&h[hLength])
@@ -99,7 +101,7 @@ func (r *Reader) content(l *Lane, h *header) (locals []uint64, version uint32, o
 	}
 }
 
-// root finds the root of the tree of a query.
+// root returns the root for a query, or 0. ok is false if the pin is revoked.
 func (r *Reader) root(l *Lane, g indexer.GroupID, p indexer.PartitionID, anchor uint64) (c ref, ok bool) {
 	hash := l.rootHash(uint32(g), uint32(p), anchor)
 	table, n, b := l.children.home(hash)
@@ -129,8 +131,8 @@ func (r *Reader) root(l *Lane, g indexer.GroupID, p indexer.PartitionID, anchor 
 	return 0, r.ok()
 }
 
-// child finds the chain that begins with locals[0] below a place, and how many of the
-// locals it has.
+// child returns the child of parent at fork that begins with locals[0], or 0. n is the number of its leading
+// blocks that match locals. ok is false if the pin is revoked.
 func (r *Reader) child(l *Lane, parent ref, fork uint32, locals []uint64, hash uint32) (c ref, n int, version uint32, ok bool) {
 	table, size, b := l.children.home(hash)
 	for range size {
@@ -148,7 +150,7 @@ func (r *Reader) child(l *Lane, parent ref, fork uint32, locals []uint64, hash u
 					if !fine {
 						return 0, 0, 0, false
 					}
-					// Who holds the chain is asked next.
+					// The caller reads the coverage next.
 					if c := ref(load(&h[hCoverage])); c != 0 {
 						prefetch(l.arena.at(c), 2)
 					}

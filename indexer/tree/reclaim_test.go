@@ -56,8 +56,8 @@ func openTest(t testing.TB, cfg LaneConfig) *Lane {
 	return l
 }
 
-// TestStalledReader pins a reader for good: limbo grows to its limit, then the reader
-// loses its pin, its answer is thrown away, and memory is used again.
+// TestStalledReader keeps a reader pinned. Once limbo reaches its limit, the lane must revoke the pin and
+// reuse the memory, and the reader must detect that.
 func TestStalledReader(t *testing.T) {
 	l := openTest(t, LaneConfig{LimboLimit: 1 << 20})
 	stalled, r := l.NewReader(), l.NewReader()
@@ -91,8 +91,8 @@ func TestStalledReader(t *testing.T) {
 	}
 }
 
-// TestRevokedInMidQuery revokes the pin at the moment a query looks at something: it
-// must start again, as often as that takes, and answer rightly.
+// TestRevokedInMidQuery revokes pins continuously during queries. Each query must retry as often as needed and
+// return the correct result.
 func TestRevokedInMidQuery(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	s := sender{l: l}
@@ -158,8 +158,7 @@ func TestOldestPin(t *testing.T) {
 	}
 }
 
-// TestPinnedTree drops a tree while a reader is pinned: everything comes back once it
-// has gone.
+// TestPinnedTree clears a tree while a reader is pinned. The memory must be freed only after the reader unpins.
 func TestPinnedTree(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	s := sender{l: l}
@@ -173,20 +172,20 @@ func TestPinnedTree(t *testing.T) {
 	for range 100 {
 		l.reclaim(reclaimBudget)
 	}
-	if l.limbo.pieces == 0 || l.arena.live[forContent] == 0 {
+	if l.limbo.objects == 0 || l.arena.live[forContent] == 0 {
 		t.Fatal("nothing waits for the reader")
 	}
 	r.leave()
 	for range 100 {
 		l.reclaim(reclaimBudget)
 	}
-	if l.limbo.pieces != 0 || l.arena.live[forContent] != 0 || l.arena.live[forChains] != 0 {
-		t.Errorf("%d pieces in limbo, live %v", l.limbo.pieces, l.arena.live)
+	if l.limbo.objects != 0 || l.arena.live[forContent] != 0 || l.arena.live[forChains] != 0 {
+		t.Errorf("%d pieces in limbo, live %v", l.limbo.objects, l.arena.live)
 	}
 }
 
-// TestNoMemory fills a small lane: the copy that does not fit is closed and credited
-// with nothing, the others go on.
+// TestNoMemory exhausts a small lane. The replica that does not fit must go out of sync and score nothing,
+// while other replicas keep working.
 func TestNoMemory(t *testing.T) {
 	var faults int
 	l := openTest(t, LaneConfig{Reserve: 64 << 20, OnFault: func(indexer.Header, error) { faults++ }})
@@ -218,7 +217,7 @@ func TestNoMemory(t *testing.T) {
 	}
 }
 
-// TestHeapDoesNotGrow: the collector has nothing to scan that grows with blocks.
+// TestHeapDoesNotGrow checks that the Go heap does not grow with the number of blocks.
 func TestHeapDoesNotGrow(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	s := sender{l: l}

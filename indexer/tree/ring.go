@@ -9,48 +9,53 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// ring carries frames from one writer to one lane. A frame lies in one piece: what
-// does not fit before the end of the ring begins at its start, behind a skip mark. A
-// frame that is longer than half a ring goes beside it, its place taken by a mark.
+// ring is the single-producer, single-consumer queue of frames from one writer to one lane. A frame is always
+// contiguous. If it does not fit before the end of the buffer, the writer puts a skipMark there and wraps
+// around. A frame longer than half the buffer is sent through the channel long, and a longMark keeps its place
+// in the order.
 //
 //	... | frame | frame | skip | (unused to the end)
-//	head, tail: words written and read since the beginning
+//
+// The writer publishes frames by storing head, and the lane releases their space by storing tail.
 type ring struct {
-	words []uint64
-	mask  uint64
-	long  chan *indexer.Frame // frames that are too long
+	words []uint64            // the buffer; the writer replaces it only while the ring is empty
+	mask  uint64              // len(words) - 1; replaced with words
+	long  chan *indexer.Frame // copies of long frames, in order
 
+	_ [64]byte
+	// The writer updates these fields, and any goroutine may load them.
+	head    atomic.Uint64 // total words written
+	written atomic.Uint64 // total frames written
+	stalled atomic.Uint64 // writes that had to wait for space
+	closed  atomic.Bool   // the writer is closed
 	_       [64]byte
-	head    atomic.Uint64 // the writer's
-	written atomic.Uint64 // frames
-	stalled atomic.Uint64
-	closed  atomic.Bool
-	_       [64]byte
-	tail    atomic.Uint64 // the lane's
-	applied atomic.Uint64 // frames
+	// The lane updates these fields, and any goroutine may load them.
+	tail    atomic.Uint64 // total words released
+	applied atomic.Uint64 // total frames applied
 	_       [64]byte
 
-	// awaited is for how many applied frames the writer waits, 0 = it does not; reached
-	// says that they are.
+	// awaited is the value of applied for which the writer waits, or 0. When the lane reaches it, the lane
+	// resets it and signals reached.
 	awaited atomic.Uint64
 	reached chan struct{}
 
-	// stamps are when every sampleFrames-th frame was written, after opened. There are more than
-	// such frames can be in the ring, so none is overwritten before the lane has read it.
+	// stamps holds the write time of every sampleFrames-th frame, relative to opened, which is immutable. The
+	// writer stores a stamp before head. There are more stamps than sampled frames fit in the ring, so none is
+	// overwritten before the lane has read it.
 	stamps []time.Duration
 	opened time.Time
 
-	cachedTail uint64           // the writer's, as it last saw it
-	next       uint64           // the lane's: tail, before it is published
-	done       uint64           // the lane's: applied, before it is published
-	taken      []*indexer.Frame // the lane's: long frames to recycle when it publishes
+	cachedTail uint64           // private to the writer: tail as last loaded
+	next       uint64           // private to the lane: tail, before it is published
+	done       uint64           // private to the lane: applied, before it is published
+	taken      []*indexer.Frame // private to the lane: long frames to recycle in publish
 }
 
 const (
 	skipMark  = ^uint64(0)
 	longMark  = ^uint64(0) - 1
 	longQueue = 4
-	// stampWords is less than sampleFrames frames take, long ones among them.
+	// stampWords is the buffer size per stamp. sampleFrames frames take more words, even if some are long.
 	stampWords = 4 * sampleFrames
 )
 
@@ -70,7 +75,7 @@ func (r *ring) resize(words int) {
 	r.stamps = make([]time.Duration, max(1, words/stampWords))
 }
 
-// offer copies a frame in, or reports that there is no room.
+// offer copies a frame into the ring, or returns false if the ring is full. Only the writer may call it.
 func (r *ring) offer(f indexer.Frame) bool {
 	size := uint64(len(r.words))
 	n := uint64(len(f))
@@ -93,7 +98,7 @@ func (r *ring) offer(f indexer.Frame) bool {
 		if len(r.long) == cap(r.long) {
 			return false
 		}
-		r.long <- copyLong(f) // nobody else puts anything in
+		r.long <- copyLong(f) // cannot block: the writer is the only sender
 	}
 	if skip > 0 {
 		r.words[at] = skipMark
@@ -111,8 +116,8 @@ func (r *ring) offer(f indexer.Frame) bool {
 	return true
 }
 
-// longFrames recycles the copies of long frames. Faulting in fresh ones was a twentieth of ingest
-// at page size 1.
+// longFrames recycles the copies of long frames. With a block size of 1, page faults on fresh copies would
+// take about 5% of the ingest time.
 var longFrames = sync.Pool{New: func() any { return new(indexer.Frame) }}
 
 func copyLong(f indexer.Frame) *indexer.Frame {
@@ -124,12 +129,12 @@ func copyLong(f indexer.Frame) *indexer.Frame {
 	return long
 }
 
-// stamp is when the n-th frame was written, for every sampleFrames-th.
+// stamp returns the stamp of the last sampled frame at or before frame n.
 func (r *ring) stamp(n uint64) *time.Duration {
 	return &r.stamps[n/sampleFrames%uint64(len(r.stamps))]
 }
 
-// take returns the next frame, or nil. It is valid until publish.
+// take returns the next frame, or nil. The frame is valid until publish. Only the lane may call it.
 func (r *ring) take() indexer.Frame {
 	for r.next != r.head.Load() {
 		at := r.next & r.mask
@@ -151,8 +156,8 @@ func (r *ring) take() indexer.Frame {
 	return nil
 }
 
-// publish gives the room of the frames taken back, and says that they are applied. It
-// returns how long the last of them that is timed took since it was written; 0 = none is.
+// publish marks the taken frames as applied and releases their space. It returns the time since the last sampled
+// frame among them was written, or 0 if none was sampled. Only the lane may call it.
 func (r *ring) publish() (took time.Duration) {
 	for i, f := range r.taken {
 		longFrames.Put(f)
@@ -167,7 +172,7 @@ func (r *ring) publish() (took time.Duration) {
 		if n := r.awaited.Load(); n != 0 && n <= r.done && r.awaited.CompareAndSwap(n, 0) {
 			select {
 			case r.reached <- struct{}{}:
-			default: // a word that nobody has heard yet
+			default: // an earlier signal is still pending
 			}
 		}
 	}
@@ -177,8 +182,8 @@ func (r *ring) publish() (took time.Duration) {
 	return took
 }
 
-// await returns when the lane, which lives until done is closed, has applied everything
-// that the writer has written. Only the writer may call it.
+// await blocks until the lane has applied all frames written so far. done must be closed when the lane stops.
+// Only the writer may call it.
 func (r *ring) await(ctx context.Context, done <-chan struct{}) error {
 	written := r.written.Load()
 	for {

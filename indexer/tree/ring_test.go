@@ -11,8 +11,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// TestRing sends frames of all sizes, too long ones too, from one goroutine to
-// another: all arrive whole and in order.
+// TestRing sends frames of many sizes, including long frames, between two goroutines. All must arrive intact
+// and in order.
 func TestRing(t *testing.T) {
 	const frames = 20000
 	r := newRing(256)
@@ -65,7 +65,7 @@ func TestRing(t *testing.T) {
 	}
 }
 
-// TestAwait: a writer that waits for its frames is always told, whoever is faster.
+// TestAwait checks that await never misses a wake-up, whether the writer or the lane is faster.
 func TestAwait(t *testing.T) {
 	r := newRing(256)
 	done, lane := make(chan struct{}), make(chan struct{})

@@ -8,7 +8,7 @@ import (
 const (
 	// ringBudgetWords bounds the buffers of all rings of an index together: 32 MiB.
 	ringBudgetWords = 4 << 20
-	// minRingWords is what a ring in use gets even when the budget is spent: 2 KiB.
+	// minRingWords is the size that a ring in use gets even when the budget is exhausted: 2 KiB.
 	minRingWords = 256
 )
 
@@ -16,17 +16,17 @@ const (
 // writers and lanes. A ring takes its buffer with its first frame, and adopts a changed share
 // when it is next written while empty.
 type ringBudget struct {
-	most  int          // words of one ring
-	rings atomic.Int64 // of open writers
-	used  atomic.Int64 // words
+	maxWords int          // maximum size of one ring; immutable
+	rings    atomic.Int64 // number of rings of open writers
+	used     atomic.Int64 // words allocated to those rings
 }
 
 // share returns the size that a ring should have: a power of two.
 func (b *ringBudget) share() int {
-	return min(b.most, max(minRingWords, ringBudgetWords>>bits.Len64(uint64(b.rings.Load()-1))))
+	return min(b.maxWords, max(minRingWords, ringBudgetWords>>bits.Len64(uint64(b.rings.Load()-1))))
 }
 
-// fit brings a ring as near to its share as the budget allows. Only its writer may call it.
+// fit resizes an empty ring as close to its share as the budget allows. Only the ring's writer may call it.
 func (b *ringBudget) fit(r *ring) {
 	have, want := len(r.words), b.share()
 	if have == want || !r.empty() {

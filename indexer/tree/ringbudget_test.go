@@ -9,7 +9,7 @@ import (
 // Writers that arrive one by one and then idle are the worst case: early ones keep large rings.
 func TestRingsShareOneBudget(t *testing.T) {
 	const writers, lanes = 48, 144
-	b := &ringBudget{most: defaultRingWords}
+	b := &ringBudget{maxWords: defaultRingWords}
 	var rings []*ring
 	fitAll := func(rings []*ring) {
 		for _, r := range rings {
@@ -49,7 +49,7 @@ func TestRingsShareOneBudget(t *testing.T) {
 }
 
 func TestRingKeepsItsFramesWhenItsShareChanges(t *testing.T) {
-	b, r := &ringBudget{most: defaultRingWords}, newRing(0)
+	b, r := &ringBudget{maxWords: defaultRingWords}, newRing(0)
 	b.rings.Store(1)
 	for i := range uint64(200) {
 		b.fit(r)

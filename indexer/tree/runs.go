@@ -7,15 +7,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// A piece is a stretch of live names of one run that lie side by side in one chain
-// and have the same tiers:
+// piece describes consecutive live names of one run that are adjacent in one chain and have the same tiers. Dead
+// names have no piece. Pieces are private to the lane.
 //
 //	0  chain ref (32) | offset in the chain (16) | names (16)
-//	1  position in the run (16) | tiers (8) | flags (8) | own engine hashes ref (32)
+//	1  position in the run (16) | tiers (8) | flags (8) | engine hash column ref (32); 0 = the chain's hashes
 //
-// A run record is the one piece of a run, or with flagList a list of pieces in order
-// of position: pieces (32) | room (32) in word 0, the list's ref in place of the
-// engine hashes. Tiers 0 is no run. Dead names have no piece.
+// A run record has the same type. It is either the run's only piece or, with flagList, the header of a list of
+// pieces sorted by position. Word 0 is then pieces (32) | capacity (32), and the list's ref replaces the
+// column ref. A record without tiers means that the run does not exist.
 type piece [2]uint64
 
 const flagList = 1 << 24
@@ -41,46 +41,47 @@ func (p piece) withTiers(m indexer.TierMask) piece {
 	return p
 }
 
-// copyRecord is what one slot holds in one partition:
+// replicaRecord holds the runs of one slot in one partition. It is private to the lane.
 //
-//	0  slot (32) | tree (32)
-//	1  run directory ref (32) | its room in chunks (32)
+//	0  slot (32) | tree number (32)
+//	1  run directory ref (32) | directory capacity in chunks (32)
 //	2  runs with live names (32) | flags (32)
-//	3  names with an alias somewhere (32), 0
+//	3  chains in which the slot has aliases (32) | 0
 //
-// The directory has a word for each chunk of runs:
+// The directory has one word per chunk of 16 runs:
 //
-//	ref (32) | live runs (8) | has notes (8) | runs with a mark, a bit each (16)
+//	chunk ref (32) | live runs (8) | has notes (8) | bit per run: has an indexer.Mark (16)
 //
-// A chunk is 16 run records, then the tags of their marks in 16 bits each. Notes, which
-// only runs in a namespace have, follow in two words each: the first one moves its
-// chunk to where there is room for them.
-type copyRecord [4]uint64
+// A chunk contains 16 run records, followed by the 16-bit tags of their marks. Only runs in a namespace have a
+// note in their mark. The first note moves the chunk to a larger allocation, which has two more words per run.
+type replicaRecord [4]uint64
 
 const (
-	copyUnits  = 2
-	chunkRuns  = 16
-	tagUnits   = chunkRuns * 2 / unitBytes
-	chunkUnits = chunkRuns + tagUnits
-	notedUnits = chunkUnits + chunkRuns
+	replicaUnits = 2
+	chunkRuns    = 16
+	tagUnits     = chunkRuns * 2 / unitBytes
+	chunkUnits   = chunkRuns + tagUnits
+	notedUnits   = chunkUnits + chunkRuns
 
+	// Fields in a directory word.
 	oneRun     = 1 << 32
 	chunkNoted = 1 << 40
 	markShift  = 48
 
-	copyClosed = 1 << 32
+	// replicaOutOfSync is the flag in word 2 that makes Apply reject frames until a clear of all tiers.
+	replicaOutOfSync = 1 << 32
 )
 
-func (c *copyRecord) slot() uint32     { return lo(c[0]) }
-func (c *copyRecord) liveRuns() uint32 { return lo(c[2]) }
-func (c *copyRecord) closed() bool     { return c[2]&copyClosed != 0 }
+func (c *replicaRecord) slot() uint32     { return lo(c[0]) }
+func (c *replicaRecord) liveRuns() uint32 { return lo(c[2]) }
+func (c *replicaRecord) outOfSync() bool  { return c[2]&replicaOutOfSync != 0 }
 
-func (l *Lane) directory(c *copyRecord) []uint64 {
+func (l *Lane) directory(c *replicaRecord) []uint64 {
 	return l.arena.words(ref(c[1]), int(hi(c[1])))
 }
 
 // findRun returns the record of a run with live names, or nil.
-func (l *Lane) findRun(c *copyRecord, r uint32) *piece {
+func (l *Lane) findRun(c *replicaRecord, r uint32) *piece {
 	k := r / chunkRuns
 	if k >= hi(c[1]) {
 		return nil
@@ -96,7 +97,7 @@ func (l *Lane) findRun(c *copyRecord, r uint32) *piece {
 	return p
 }
 
-// unitsOf is the size of the chunk that a word of the directory names.
+// unitsOf returns the size of the chunk to which a directory word refers.
 func unitsOf(word uint64) uint32 {
 	if word&chunkNoted != 0 {
 		return notedUnits
@@ -104,7 +105,7 @@ func unitsOf(word uint64) uint32 {
 	return chunkUnits
 }
 
-// tagOf is where the tag of run i of a chunk is.
+// tagOf returns the address of the tag of run i in a chunk.
 func (l *Lane) tagOf(chunk ref, i uint32) *uint16 {
 	return (*uint16)(unsafe.Add(l.arena.at(chunk+chunkRuns), i*2))
 }
@@ -113,8 +114,9 @@ func (l *Lane) noteOf(chunk ref, i uint32) []uint64 {
 	return l.arena.words(chunk+chunkUnits+ref(i), 2)
 }
 
-// setMark keeps the mark of a run that has none. It may move the records of the chunk.
-func (l *Lane) setMark(c *copyRecord, r uint32, m indexer.Mark) {
+// setMark stores the mark of a run that has none. It may move the chunk, which invalidates pointers to its
+// records.
+func (l *Lane) setMark(c *replicaRecord, r uint32, m indexer.Mark) {
 	w, i := l.arena.word(ref(c[1]), int(r/chunkRuns)), r%chunkRuns
 	if m.Note != [2]uint64{} && *w&chunkNoted == 0 {
 		old, chunk := ref(*w), l.arena.alloc(notedUnits, forRuns)
@@ -130,8 +132,8 @@ func (l *Lane) setMark(c *copyRecord, r uint32, m indexer.Mark) {
 	*w |= 1 << (markShift + i)
 }
 
-// getMark is the mark of a run with live names.
-func (l *Lane) getMark(c *copyRecord, r uint32) (m indexer.Mark) {
+// getMark returns the mark of a run with live names.
+func (l *Lane) getMark(c *replicaRecord, r uint32) (m indexer.Mark) {
 	w, i := *l.arena.word(ref(c[1]), int(r/chunkRuns)), r%chunkRuns
 	if w>>(markShift+i)&1 == 0 {
 		return m
@@ -143,8 +145,8 @@ func (l *Lane) getMark(c *copyRecord, r uint32) (m indexer.Mark) {
 	return m
 }
 
-// makeRun returns an empty record for a run that has none.
-func (l *Lane) makeRun(c *copyRecord, r uint32, op *indexer.Op) *piece {
+// makeRun returns an empty record for a new run, and stores the mark of op if it has one.
+func (l *Lane) makeRun(c *replicaRecord, r uint32, op *indexer.Op) *piece {
 	k := r / chunkRuns
 	if k >= hi(c[1]) {
 		l.growDirectory(c, k+1)
@@ -157,7 +159,7 @@ func (l *Lane) makeRun(c *copyRecord, r uint32, op *indexer.Op) *piece {
 	}
 	*w += oneRun
 	if c[2]++; c.liveRuns() == 1 {
-		l.copies++
+		l.replicas++
 	}
 	if op.Marked() {
 		l.setMark(c, r, op.Mark())
@@ -165,25 +167,25 @@ func (l *Lane) makeRun(c *copyRecord, r uint32, op *indexer.Op) *piece {
 	return (*piece)(l.arena.at(ref(*w) + ref(r%chunkRuns)))
 }
 
-func (l *Lane) growDirectory(c *copyRecord, chunks uint32) {
+func (l *Lane) growDirectory(c *replicaRecord, chunks uint32) {
 	old := l.directory(c)
-	room := roundUp((max(chunks, chunks+uint32(len(old))/2)+1)/2) * 2
-	next := l.arena.alloc(room/2, forRuns)
-	words := l.arena.words(next, int(room))
+	capacity := roundUp((max(chunks, chunks+uint32(len(old))/2)+1)/2) * 2
+	next := l.arena.alloc(capacity/2, forRuns)
+	words := l.arena.words(next, int(capacity))
 	clear(words[copy(words, old):])
 	l.freeDirectory(c)
-	c[1] = pack(uint32(next), room)
+	c[1] = pack(uint32(next), capacity)
 }
 
-func (l *Lane) freeDirectory(c *copyRecord) {
+func (l *Lane) freeDirectory(c *replicaRecord) {
 	if n := hi(c[1]); n != 0 {
 		l.arena.release(ref(c[1]), n/2, forRuns)
 	}
 	c[1] = 0
 }
 
-// dropRun forgets a run without live names.
-func (l *Lane) dropRun(c *copyRecord, r uint32) {
+// dropRun deletes a run without live names, and frees its chunk and the directory if they become empty.
+func (l *Lane) dropRun(c *replicaRecord, r uint32) {
 	w := l.arena.word(ref(c[1]), int(r/chunkRuns))
 	*(*piece)(l.arena.at(ref(*w) + ref(r%chunkRuns))) = piece{}
 	*w &^= 1 << (markShift + r%chunkRuns)
@@ -192,12 +194,12 @@ func (l *Lane) dropRun(c *copyRecord, r uint32) {
 		*w = 0
 	}
 	if c[2]--; c.liveRuns() == 0 {
-		l.copies--
+		l.replicas--
 		l.freeDirectory(c)
 	}
 }
 
-// pieces is a view of the pieces of a run.
+// pieces returns the pieces of a run, without copying.
 func (l *Lane) pieces(p *piece) []piece {
 	if p.isList() {
 		return unsafe.Slice((*piece)(l.arena.at(p.engines())), lo(p[0]))
@@ -205,14 +207,14 @@ func (l *Lane) pieces(p *piece) []piece {
 	return unsafe.Slice(p, 1)
 }
 
-// setPieces replaces the pieces of a run, which are not none. They may not be a view.
+// setPieces replaces the pieces of a run. pieces must not be empty or share memory with the current list.
 func (l *Lane) setPieces(p *piece, pieces []piece) {
 	n := uint32(len(pieces))
 	if p.isList() {
-		room := hi(p[0])
-		if n <= room && (n > room/4 || room <= 4) && n > 1 {
+		capacity := hi(p[0])
+		if n <= capacity && (n > capacity/4 || capacity <= 4) && n > 1 {
 			copy(unsafe.Slice((*piece)(l.arena.at(p.engines())), n), pieces)
-			p[0] = pack(n, room)
+			p[0] = pack(n, capacity)
 			return
 		}
 		l.freeList(p)
@@ -221,10 +223,10 @@ func (l *Lane) setPieces(p *piece, pieces []piece) {
 		*p = pieces[0]
 		return
 	}
-	room := roundUp(n + n/4)
-	list := l.arena.alloc(room, forRuns)
+	capacity := roundUp(n + n/4)
+	list := l.arena.alloc(capacity, forRuns)
 	copy(unsafe.Slice((*piece)(l.arena.at(list)), n), pieces)
-	*p = piece{pack(n, room), 0xf<<16 | flagList | uint64(list)<<32}
+	*p = piece{pack(n, capacity), 0xf<<16 | flagList | uint64(list)<<32}
 }
 
 func (l *Lane) freeList(p *piece) {
@@ -255,7 +257,7 @@ func (l *Lane) appendPiece(p *piece, next piece) {
 	l.setPieces(p, l.scratch)
 }
 
-// joins reports whether b goes on where a ends.
+// joins reports whether b continues a, so that the two can be merged.
 func joins(a, b piece) bool {
 	return a.chain() == b.chain() && a.off()+a.n() == b.off() && a.end() == b.pos() &&
 		a.tiers() == b.tiers() && a.engines() == b.engines()
@@ -266,7 +268,7 @@ func joined(a, b piece) piece {
 	return a
 }
 
-// pieceAt returns the first piece that ends behind pos.
+// pieceAt returns the index of the first piece that ends after pos, or len(pieces).
 func pieceAt(pieces []piece, pos uint32) int {
 	if len(pieces) <= 8 {
 		for i := range pieces {

@@ -8,15 +8,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// TestMarksOfRuns gives runs marks, with and without a note, in any order, and takes the
-// runs away again: each comes back as it was given, and no memory stays behind.
+// TestMarksOfRuns creates and drops runs in random order, with and without marks and notes. Dump must return
+// each mark unchanged, and no memory may leak.
 func TestMarksOfRuns(t *testing.T) {
 	const keeper = 100
 	for seed := range uint64(20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		l := openTest(t, LaneConfig{})
 		s := sender{l: l, slot: 1}
-		s.store(keeper, 0, indexer.Parent{}, sequence(1, 2)) // keeps the directory, in a chunk of its own
+		s.store(keeper, 0, indexer.Parent{}, sequence(1, 2)) // keeps the directory allocated; uses a separate chunk
 		empty := l.arena.live[forRuns] - directory(l)
 		want := map[indexer.Run]indexer.Mark{}
 		for range 300 {
@@ -62,8 +62,8 @@ func TestMarksOfRuns(t *testing.T) {
 	}
 }
 
-// directory is the size of the directory of the only copy, which grows and stays.
+// directory returns the size in bytes of slot 1's run directory, which does not shrink while a run is live.
 func directory(l *Lane) uint64 {
-	c := (*copyRecord)(l.arena.at(l.treeList[0].copies[1]))
+	c := (*replicaRecord)(l.arena.at(l.treeList[0].replicas[1]))
 	return uint64(hi(c[1])) * 8
 }

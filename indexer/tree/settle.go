@@ -5,13 +5,12 @@ import (
 	"unsafe"
 )
 
-// Each chain has two counts, kept exact: tip, the end of the last position that any
-// slot covers in any tier, and covered, how many positions any slot covers. Cuts
-// alone cover a prefix, so both are the highest cut; only islands and lower tiers
-// make it necessary to mark positions one by one. Where many hold the chain, its
-// tally says both.
+// The lane keeps two exact counts for each chain, over all slots and tiers. tip is the end of the last covered
+// position, and covered is the number of covered positions. Cuts cover a prefix, so without islands and lower
+// tiers both equal the highest cut. Otherwise the positions are counted in a bitmap. A chain with many holders
+// derives both from its tally.
 
-// raise notes that some slot now holds [0, to).
+// raise updates tip and covered after a slot's cut has grown to the value to.
 func (l *Lane) raise(c ref, h *header, side *sideRecord, to uint32) {
 	if side.islands() != 0 || h.tiers() != 0 {
 		if side.covered() < h.length() {
@@ -46,7 +45,7 @@ func (l *Lane) highestCut(h *header) uint32 {
 	return top
 }
 
-// recount brings tip and covered up to date, where no tally does so.
+// recount recomputes tip and covered, unless a tally maintains them. It creates a tally if the chain needs one.
 func (l *Lane) recount(c ref) {
 	h, side := l.arena.header(c), l.arena.side(c)
 	if side.tally() != 0 {
@@ -69,11 +68,11 @@ func (l *Lane) setCounts(side *sideRecord, tip, covered uint32) {
 	side[2] = side[2]&^0xffffffff | uint64(tip) | uint64(covered)<<16
 }
 
-// countMarks counts with islands and lower tiers.
+// countMarks computes tip and covered by marking every covered position in l.marks.
 func (l *Lane) countMarks(h *header, side *sideRecord) (tip, covered uint32) {
 	words := (h.length() + 63) / 64
 	clear(l.marks[:words])
-	l.each(h, side, func(from, to, _ uint32) { l.mark(from, to) })
+	l.eachCoveredRange(h, side, func(from, to, _ uint32) { l.mark(from, to) })
 	for i, w := range l.marks[:words] {
 		if w != 0 {
 			covered += uint32(bits.OnesCount64(w))
@@ -92,7 +91,8 @@ func (l *Lane) mark(from, to uint32) {
 	}
 }
 
-// settleFrom is settle after a slot lost a prefix that ended at cut.
+// settleFrom is settle after a slot's cut was lowered from cut, in a chain without islands or lower tiers.
+// There is nothing to do if another slot has a higher cut.
 func (l *Lane) settleFrom(c ref, cut uint32) {
 	if cut < l.arena.side(c).tip() {
 		return
@@ -100,8 +100,8 @@ func (l *Lane) settleFrom(c ref, cut uint32) {
 	l.settle(c)
 }
 
-// settle looks after a chain that has lost coverage: it goes when nothing is left of
-// it, and then perhaps what is above it; a dead tail is given back.
+// settle cleans up after a chain has lost coverage. It frees the chain if it has neither coverage nor
+// children, and then its ancestors under the same condition. It trims the first chain that remains.
 func (l *Lane) settle(c ref) {
 	l.recount(c)
 	for ; ; l.steps++ {
@@ -120,9 +120,10 @@ func (l *Lane) settle(c ref) {
 	}
 }
 
-// trim gives back the tail of a chain when it is worth a copy: so that eviction block
-// by block copies each block a few times at most. Readers that matched the tail may still be
-// about to ask who holds it, so nothing else takes its place before they have gone.
+// trim shortens a chain to tip blocks if that saves enough to justify a copy. With this threshold, eviction
+// block by block copies each block a bounded number of times. A reader that matched the tail may not have read
+// the coverage yet, so the chain must not grow until the current readers have unpinned. The forTrim entry
+// enforces that.
 func (l *Lane) trim(c ref, h *header, tip uint32) {
 	length, capacity := h.length(), h.capacity()
 	if dead := length - tip; dead < 4 || dead < capacity/8 {
@@ -133,20 +134,20 @@ func (l *Lane) trim(c ref, h *header, tip uint32) {
 		return
 	}
 	if b := l.cover(h); b != nil && b.bits() == 0 && b.words() > 0 {
-		// A bit would stand for another length from now on.
+		// A bit would mean a different length after the trim, so remove the unused bitmap.
 		l.shrinkCover(h, b)
 	}
 	l.stored -= uint64(length - tip)
 	old, version := h.content(), hi(h[hLength])
 	l.moveContent(c, next, tip)
-	l.buryTail(c, h, version, l.arena.words(old, int(length))[tip:])
+	l.archiveTail(c, h, version, l.arena.words(old, int(length))[tip:])
 	l.retire(old, capacity, forContent)
 	l.arena.side(c).addTrim()
 	l.retire(c, 0, forTrim)
 }
 
-// shrinkCover drops the bits of a chain that nobody holds in full, and the whole
-// block when it has no cuts either.
+// shrinkCover replaces a coverage block in which no bit is set by one without a bitmap. It removes the block
+// if it has no cuts either.
 func (l *Lane) shrinkCover(h *header, b *coverBlock) {
 	next := ref(0)
 	if n := b.live(); n > 0 {
@@ -166,12 +167,12 @@ func (l *Lane) shrinkCover(h *header, b *coverBlock) {
 	l.retireCover(b)
 }
 
-// freeChain takes a chain or root without coverage and children out of the tree.
+// freeChain removes a chain or root without coverage and children from the tree, and retires its memory.
 func (l *Lane) freeChain(c ref) {
 	h, side := l.arena.header(c), l.arena.side(c)
 	if h.isRoot() {
 		l.unpublish(c, l.rootHash(lo(h[hCuts]), hi(h[hCuts]), h[hCuts+1]))
-		l.buryRoot(c, h)
+		l.archiveRoot(c, h)
 		l.retire(c, 0, forChains)
 		return
 	}
@@ -187,7 +188,7 @@ func (l *Lane) freeChain(c ref) {
 	if r := side.tally(); r != 0 {
 		l.arena.release(r, tallyUnits(h.capacity()), forCoverage)
 	}
-	l.buryChain(c, h)
+	l.archiveChain(c, h)
 	l.retire(h.content(), h.capacity(), forContent)
 	store(&h[hLength], packLength(0, 0, hi(h[hLength])+1))
 	l.retire(c, 0, forChains)

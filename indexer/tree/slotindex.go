@@ -5,15 +5,15 @@ import (
 	"unsafe"
 )
 
-// A slot index finds the entry of a slot in a long list. It belongs to the lane alone;
-// readers scan lists from end to end anyway. Short lists have none.
+// A slot index is a hash table that finds a slot's entry in a long list of cuts or rows. It is private to the
+// lane, because readers scan the whole list anyway.
 //
 //	0  size (32), a power of two
-//	1  1 + number of the entry (32), 0 = empty; size times
+//	1  size cells of 32 bits: 1 + index of the list entry; 0 = empty
 //
-// It is an open table with the slot numbers in the list itself, in the high halves
-// of its words; deleting closes the gap.
-const indexedRoom = 64 // lists from this room on have an index
+// It uses linear probing, and deletion shifts cells back instead of leaving tombstones. The keys are not
+// stored in the table: they are the slot numbers in the high halves of the list's words.
+const minIndexedCapacity = 64 // shorter lists have no index
 
 func indexUnits(size uint32) uint32 { return (2 + size + 3) / 4 }
 
@@ -21,12 +21,13 @@ func (l *Lane) slotIndex(ix ref) []uint32 {
 	return unsafe.Slice((*uint32)(unsafe.Add(l.arena.at(ix), 8)), lo(*l.arena.word(ix, 0)))
 }
 
-// newIndex makes an index of a list with that much room, or none.
-func (l *Lane) newIndex(entries []uint64, room uint32, p purpose) ref {
-	if room < indexedRoom {
+// newIndex builds the index of a list with the given capacity. It returns 0 if the list is too short to need
+// one.
+func (l *Lane) newIndex(entries []uint64, capacity uint32, p purpose) ref {
+	if capacity < minIndexedCapacity {
 		return 0
 	}
-	size := uint32(1) << bits.Len32(room+room/2)
+	size := uint32(1) << bits.Len32(capacity+capacity/2)
 	ix := l.arena.alloc(indexUnits(size), p)
 	*l.arena.word(ix, 0) = uint64(size)
 	clear(l.slotIndex(ix))
@@ -46,7 +47,7 @@ func (l *Lane) freeIndex(ix ref, p purpose) {
 
 func indexHome(slot, size uint32) uint32 { return slot * 0x9e3779b1 >> 7 & (size - 1) }
 
-// indexFind returns the number of the slot's entry, or -1.
+// indexFind returns the index of the slot's entry in entries, or -1.
 func (l *Lane) indexFind(ix ref, slot uint32, entries []uint64) int {
 	t := l.slotIndex(ix)
 	size := uint32(len(t))
@@ -58,7 +59,7 @@ func (l *Lane) indexFind(ix ref, slot uint32, entries []uint64) int {
 	return -1
 }
 
-// indexPut enters a slot that is not there.
+// indexPut inserts a slot that is not in the index yet.
 func (l *Lane) indexPut(ix ref, slot, number uint32) {
 	t := l.slotIndex(ix)
 	size := uint32(len(t))
@@ -69,7 +70,7 @@ func (l *Lane) indexPut(ix ref, slot, number uint32) {
 	t[i] = number + 1
 }
 
-// indexDelete takes out the entry with that number; entries still has it.
+// indexDelete removes entries[number] from the index. Call it before clearing that entry.
 func (l *Lane) indexDelete(ix ref, number uint32, entries []uint64) {
 	t := l.slotIndex(ix)
 	size := uint32(len(t))
@@ -84,7 +85,7 @@ func (l *Lane) indexDelete(ix ref, number uint32, entries []uint64) {
 			if t[j] == 0 {
 				return
 			}
-			// The entry at j may fill the gap at i unless its home lies behind i.
+			// The cell at j may move back to i unless its home is after i.
 			home := indexHome(hi(entries[t[j]-1]), size)
 			if (j-home)&(size-1) >= (j-i)&(size-1) {
 				break

@@ -36,8 +36,8 @@ func (x *Index) Stats() indexer.Stats {
 	return total
 }
 
-// wantShed turns the bytes above the limit into blocks, at what a block takes now. What
-// readers keep in limbo comes back by itself.
+// wantShed converts the bytes above the limit to a number of blocks, at the current average size of a block. It
+// excludes retired memory, which is freed without shedding.
 func wantShed(limit uint64, s *indexer.Stats) uint64 {
 	held := uint64(0)
 	for _, n := range s.Held {
@@ -47,8 +47,8 @@ func wantShed(limit uint64, s *indexer.Stats) uint64 {
 	for _, n := range s.Bytes {
 		live += n
 	}
-	// Pages that are partly free count only as far as they are worth it: dropping scattered
-	// blocks gives hardly a page back, and asking on for that would empty the index.
+	// Count fragmentation only up to an eighth of the live bytes. Dropping scattered blocks frees few whole
+	// pages, so shedding until the reserved size fits would empty the index.
 	used := min(s.Reserved-min(s.Reserved, s.Limbo), (live-min(live, s.Limbo))*9/8)
 	if limit > 0 && used > limit && held > 0 {
 		return max(1, uint64(float64(held)*float64(used-limit)/float64(used)))

@@ -8,8 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// The time to apply a frame has the wait for its lane in it, and busy time is not more than
-// has passed.
+// The apply latency includes the time in the ring, and a lane's busy time never exceeds the elapsed time.
 func TestLaneTimes(t *testing.T) {
 	before := time.Now()
 	x, err := Open(Config{Lanes: 1})
@@ -54,7 +53,8 @@ func TestLaneTimes(t *testing.T) {
 	}
 }
 
-// A lane keeps the pages of what it has dropped until it rests, and not at all under a memory limit.
+// A lane keeps freed pages until it has been idle for idleReleaseDelay. With a memory limit it releases them
+// at once.
 func TestPagesAreKeptWhileBusy(t *testing.T) {
 	for _, limit := range []uint64{0, 1 << 30} {
 		synctest.Test(t, func(t *testing.T) {
@@ -66,13 +66,13 @@ func TestPagesAreKeptWhileBusy(t *testing.T) {
 			w := x.NewWriter()
 			defer w.Close()
 			var b indexer.FrameBuilder
-			write := func(fill func()) {
+			write := func(build func()) {
 				b.Reset(indexer.Header{Life: 1, Tenure: 1})
-				fill()
+				build()
 				if err := w.Write(b.Frame()); err != nil {
 					t.Fatal(err)
 				}
-				time.Sleep(restsAfter / 10)
+				time.Sleep(idleReleaseDelay / 10)
 			}
 			for run := range indexer.Run(20) {
 				write(func() {
@@ -85,9 +85,9 @@ func TestPagesAreKeptWhileBusy(t *testing.T) {
 			if busy := x.Stats().Reserved; (busy > full/2) != (limit == 0) {
 				t.Errorf("limit %d: %d of %d bytes are kept while busy", limit, busy, full)
 			}
-			time.Sleep(2 * restsAfter)
-			if rest := x.Stats().Reserved; rest > full/2 {
-				t.Errorf("limit %d: %d of %d bytes are kept at rest", limit, rest, full)
+			time.Sleep(2 * idleReleaseDelay)
+			if idle := x.Stats().Reserved; idle > full/2 {
+				t.Errorf("limit %d: %d of %d bytes are kept at rest", limit, idle, full)
 			}
 		})
 	}

@@ -7,14 +7,14 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// place is a point between two positions: behind the first off blocks of a chain.
+// place is a point between two positions: after the first off blocks of a chain.
 type place struct {
 	chain ref
 	off   uint32
 }
 
-// storeRun is a store: a new run, or more of one whose last name is live.
-func (l *Lane) storeRun(t *tree, c *copyRecord, op *indexer.Op) error {
+// storeRun applies a store. The store either creates a run or extends one at its last live name.
+func (l *Lane) storeRun(t *tree, c *replicaRecord, op *indexer.Op) error {
 	run := uint32(op.Run)
 	p := l.findRun(c, run)
 	var at place
@@ -37,7 +37,7 @@ func (l *Lane) storeRun(t *tree, c *copyRecord, op *indexer.Op) error {
 			at = place{l.rootOf(t, op.Parent.Anchor), 0}
 		case indexer.ParentName:
 			var ok bool
-			if at, ok = l.below(c, uint32(op.Parent.Run), op.Parent.Pos); !ok {
+			if at, ok = l.placeAfter(c, uint32(op.Parent.Run), op.Parent.Pos); !ok {
 				return fmt.Errorf("parent %d of run %d: %w", op.Parent.Pos, op.Parent.Run, indexer.ErrUnknownName)
 			}
 		}
@@ -53,11 +53,10 @@ func (l *Lane) storeRun(t *tree, c *copyRecord, op *indexer.Op) error {
 	return nil
 }
 
-// below finds the place below a position of a run. The name may be dead, but then a
-// later name of the run is live: the position lies on the path to it. A stream never
-// names a parent beyond the last live name of its run, for what is no longer named
-// is not mapped (rule N1).
-func (l *Lane) below(c *copyRecord, run, pos uint32) (place, bool) {
+// placeAfter returns the place after position pos of a run, or false if the name is unknown. The name may be
+// dead if a later name of the run is live, because it is then on the path to that name. A translator never
+// uses a parent beyond the run's last live name, because such a block is not in its map (rule N1).
+func (l *Lane) placeAfter(c *replicaRecord, run, pos uint32) (place, bool) {
 	p := l.findRun(c, run)
 	if p == nil {
 		return place{}, false
@@ -72,12 +71,12 @@ func (l *Lane) below(c *copyRecord, run, pos uint32) (place, bool) {
 		at.off += pos - all[i].pos() + 1
 		return at, true
 	}
-	return l.up(at, all[i].pos()-pos-1), true
+	return l.moveUp(at, all[i].pos()-pos-1), true
 }
 
-// up goes n blocks towards the root. What lies before the first block of a chain is a
-// place of its parent.
-func (l *Lane) up(at place, n uint32) place {
+// moveUp returns the place n blocks closer to the root. It returns the place before a chain's first block as a
+// place in the parent.
+func (l *Lane) moveUp(at place, n uint32) place {
 	for n >= at.off {
 		h := l.arena.header(at.chain)
 		if h.isRoot() {
@@ -90,9 +89,10 @@ func (l *Lane) up(at place, n uint32) place {
 	return at
 }
 
-// storeStretch stores as many of the blocks as lie in one chain. It returns where
-// they are, how many, and whether the engine hashes are those of the chain.
-func (l *Lane) storeStretch(c *copyRecord, at place, tier indexer.Tier, locals, engines []uint64) (from place, n int, agree bool) {
+// storeStretch stores the longest prefix of the blocks that fits in one chain. In order, it tries to match
+// existing blocks, to extend the chain, and to create a child. It returns the start and length of the stored
+// range, and whether the engine hashes agree with the chain's.
+func (l *Lane) storeStretch(c *replicaRecord, at place, tier indexer.Tier, locals, engines []uint64) (from place, n int, agree bool) {
 	h := l.arena.header(at.chain)
 	length := h.length()
 	if at.off < length {
@@ -140,7 +140,7 @@ func commonPrefix(a, b []uint64) int {
 	return i
 }
 
-// addNames adds names to the end of a run.
+// addNames appends n names to a run. Unless agree is set, their engine hashes are stored in a separate column.
 func (l *Lane) addNames(p *piece, at place, n, pos uint32, m indexer.TierMask, engines []uint64, agree bool) {
 	if agree {
 		l.appendPiece(p, makePiece(at.chain, at.off, n, pos, m, 0))

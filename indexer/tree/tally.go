@@ -6,13 +6,13 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// A tally says how many slots cover each position of a chain, over all tiers: one number of 32
-// bits for each position that there is room for. Chains that many hold have one, so that what one
-// slot changes costs what that is, however many others there are. It belongs to the lane.
+// A tally is a reference count for each position of a chain: the number of (slot, tier) pairs that cover it.
+// It has 32 bits per position of the chain's capacity, and is private to the lane. Chains with many holders
+// have one, so that the cost of a change depends only on its size and not on the number of holders.
 
-// talliedRows is how many cuts, islands and tier rows a chain has at most without a tally: they
-// are looked at one by one.
-const talliedRows = 64
+// maxRowsWithoutTally is the number of cuts, island rows and tier rows above which a chain gets a tally. Up to
+// that number, recount scans them.
+const maxRowsWithoutTally = 64
 
 func tallyUnits(capacity uint32) uint32 { return (capacity + 3) / 4 }
 
@@ -20,7 +20,7 @@ func (l *Lane) tallyAt(r ref, capacity uint32) []uint32 {
 	return unsafe.Slice((*uint32)(l.arena.at(r)), capacity)
 }
 
-// hold counts [from, to) of a chain as covered by one more slot in a tier.
+// hold updates Lane.held and the chain's tally after a slot has gained [from, to) in a tier.
 func (l *Lane) hold(h *header, side *sideRecord, t indexer.Tier, from, to uint32) {
 	l.held[t] += uint64(to - from)
 	if side.tally() == 0 {
@@ -37,7 +37,7 @@ func (l *Lane) hold(h *header, side *sideRecord, t indexer.Tier, from, to uint32
 	l.setCounts(side, max(side.tip(), to), side.covered()+fresh)
 }
 
-// release is the opposite of hold.
+// release updates Lane.held and the chain's tally after a slot has lost [from, to) in a tier.
 func (l *Lane) release(h *header, side *sideRecord, t indexer.Tier, from, to uint32) {
 	l.held[t] -= uint64(to - from)
 	if side.tally() == 0 {
@@ -58,8 +58,7 @@ func (l *Lane) release(h *header, side *sideRecord, t indexer.Tier, from, to uin
 	l.setCounts(side, tip, side.covered()-gone)
 }
 
-// needsTally reports whether many slots hold a chain that has no tally, and there is memory for
-// one.
+// needsTally reports whether a chain without a tally has enough holders for one, and there is memory for it.
 func (l *Lane) needsTally(h *header, side *sideRecord) bool {
 	rows := uint32(0)
 	if b := l.cover(h); b != nil {
@@ -70,16 +69,16 @@ func (l *Lane) needsTally(h *header, side *sideRecord) bool {
 			rows += l.rowList(list).live()
 		}
 	}
-	return rows > talliedRows && side.tally() == 0 &&
-		l.arena.room(uint64(tallyUnits(h.capacity()))*unitBytes+l.chains*clearBytes, maxClass*unitBytes)
+	return rows > maxRowsWithoutTally && side.tally() == 0 &&
+		l.arena.hasSpace(uint64(tallyUnits(h.capacity()))*unitBytes+l.chains*clearBytes, maxClass*unitBytes)
 }
 
-// makeTally counts who covers what, and brings tip and covered up to date.
+// makeTally builds the tally from the chain's coverage, and updates tip and covered.
 func (l *Lane) makeTally(h *header, side *sideRecord) {
 	r := l.arena.alloc(tallyUnits(h.capacity()), forCoverage)
 	slots := l.tallyAt(r, h.capacity())
 	clear(slots)
-	l.each(h, side, func(from, to, n uint32) {
+	l.eachCoveredRange(h, side, func(from, to, n uint32) {
 		for i := from; i < to; i++ {
 			slots[i] += n
 		}
@@ -95,8 +94,9 @@ func (l *Lane) makeTally(h *header, side *sideRecord) {
 	l.setCounts(side, tip, covered)
 }
 
-// each calls found for everything that covers some of a chain.
-func (l *Lane) each(h *header, side *sideRecord, found func(from, to, slots uint32)) {
+// eachCoveredRange calls found for every cut, island and lower-tier span of a chain. It reports all slots with
+// a bit in one call.
+func (l *Lane) eachCoveredRange(h *header, side *sideRecord, found func(from, to, slots uint32)) {
 	cuts := func(list []uint64) {
 		l.steps += uint64(len(list))
 		for _, w := range list {
@@ -136,7 +136,7 @@ func (l *Lane) eachSpan(spans []span, found func(from, to, slots uint32)) {
 	}
 }
 
-// moveTally follows a chain to another capacity. Nobody covers what does not fit any more.
+// moveTally resizes a chain's tally for a new capacity. Positions beyond that capacity must be uncovered.
 func (l *Lane) moveTally(side *sideRecord, from, to uint32) {
 	old := side.tally()
 	if old == 0 || from == to {

@@ -7,60 +7,60 @@ import (
 	"time"
 )
 
-// thread runs one lane: the only goroutine that applies its frames. It takes frames
-// from the rings of all writers in turn, serves requests between batches, and parks
-// on a channel when there is nothing to do.
+// thread is the goroutine that runs one lane. It applies frames from the rings of all writers in turn, runs
+// requests between batches, and parks on a channel when it has no work.
 type thread struct {
-	lane   *Lane
-	cpu    int  // core to run on, -1 = any
-	frugal bool // there is a memory limit, against which pages that are kept would count
+	// Immutable.
+	lane          *Lane
+	cpu           int  // CPU to pin to; -1 = not pinned
+	memoryLimited bool // the index has a memory limit, so spare pages are not kept while busy
 
-	rings atomic.Pointer[[]*ring]
+	rings atomic.Pointer[[]*ring] // copy-on-write; only the lane's goroutine replaces it
 	mu    struct {
 		sync.Mutex
-		requests []func(*Lane)
+		requests []func(*Lane) // functions to run on the lane's goroutine
 	}
-	asked  atomic.Bool
-	parked atomic.Bool
-	wake   chan struct{}
-	stop   atomic.Bool
-	done   chan struct{}
+	hasRequests atomic.Bool   // set after a request is queued, so the lane can check without mu
+	parked      atomic.Bool   // the goroutine is blocked on wake, or is about to check for work and block
+	wake        chan struct{} // wakes a parked goroutine; capacity 1
+	stop        atomic.Bool   // makes the goroutine exit when it has no more work
+	done        chan struct{} // closed when the goroutine exits
 
-	// The lane's own.
-	started time.Time
-	idle    time.Duration // spent without work, up to idleAt
-	idleAt  time.Time     // when the present idle time began; zero = busy
-	took    applyTimes
+	// These fields belong to the lane's goroutine.
+	started time.Time     // when the goroutine started
+	idle    time.Duration // total length of the completed idle periods
+	idleAt  time.Time     // start of the current idle period; zero while busy
+	took    applyTimes    // latency histogram of sampled frames
 
-	// steps has a cache line for itself: writers read parked for every frame.
+	// steps has its own cache line, because writers read parked for every frame.
 	_     [64]byte
 	steps atomic.Uint64 // see indexer.Progress
 	_     [64]byte
 }
 
 const (
-	// batchFrames is how many frames of one ring are applied before the next ring's
-	// turn, and before their room is given back.
+	// batchFrames is the maximum number of frames that the lane applies from one ring before it releases their
+	// space and moves to the next ring.
 	batchFrames = 32
-	// spinRounds is how often an idle lane looks again before it parks: some microseconds.
-	// Yielding in between would cost a locked thread two system calls. It does so only if the
-	// last pause was shorter than worthSpinning, about what parking and waking cost both threads,
-	// and never where only one goroutine can run: nobody could give it anything meanwhile.
+	// spinRounds is the number of polls before an idle lane parks, which takes some microseconds. The lane
+	// does not yield between polls, because that costs a locked thread two system calls. It spins only if its
+	// last idle period was shorter than worthSpinning, which is about the cost of parking and waking for both
+	// threads. It never spins with GOMAXPROCS 1, because no writer could run meanwhile.
 	spinRounds    = 500
 	worthSpinning = 20 * time.Microsecond
-	// restsAfter is after how long without a frame a lane gives back the pages that it kept for more.
-	restsAfter = time.Second
+	// idleReleaseDelay is the time without frames after which a lane releases its spare pages (see busyPages).
+	idleReleaseDelay = time.Second
 )
 
-func newThread(l *Lane, cpu int, frugal bool) *thread {
-	t := &thread{lane: l, cpu: cpu, frugal: frugal, wake: make(chan struct{}, 1), done: make(chan struct{})}
+func newThread(l *Lane, cpu int, memoryLimited bool) *thread {
+	t := &thread{lane: l, cpu: cpu, memoryLimited: memoryLimited, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	t.rings.Store(new([]*ring))
 	return t
 }
 
-// run is the lane's goroutine. It has a thread for itself only if that is pinned: every
-// wake-up of such a goroutine takes two threads. A pinned thread is never given back to the
-// scheduler: it ends with the goroutine.
+// run is the lane's main loop. It locks its OS thread only if it is pinned to a CPU, because waking a locked
+// goroutine involves two threads. It never unlocks, so a pinned thread exits with the goroutine and is not
+// reused.
 func (t *thread) run(ready chan<- error) {
 	defer close(t.done)
 	if t.cpu >= 0 {
@@ -72,61 +72,61 @@ func (t *thread) run(ready chan<- error) {
 	}
 	t.started = time.Now()
 	ready <- nil
-	most := spinRounds
+	maxSpins := spinRounds
 	if runtime.GOMAXPROCS(0) == 1 {
-		most = 1
+		maxSpins = 1
 	}
-	spins, patience := 0, most
-	fed, fedAt := false, time.Time{} // frames came since it parked last, and when it parked after some
+	spins, spinLimit := 0, maxSpins
+	hadFrames, lastFrameAt := false, time.Time{} // frames were applied since the last park; when frames last stopped
 	for {
-		framed := t.batch()
-		worked := framed
-		fed = fed || framed
-		if t.asked.Load() {
+		applied := t.batch()
+		worked := applied
+		hadFrames = hadFrames || applied
+		if t.hasRequests.Load() {
 			t.serve()
 			worked = true
 		}
 		switch {
 		case worked:
 			if spins > 0 {
-				spins, patience = 0, 1
+				spins, spinLimit = 0, 1
 				if t.leaveIdle() < worthSpinning {
-					patience = most
+					spinLimit = maxSpins
 				}
 			}
-			if !framed { // a request's caller is waiting for this processor
-				patience = 1
+			if !applied { // do not spin: the request's caller is waiting for this processor
+				spinLimit = 1
 			}
 		case t.stop.Load():
 			return
-		case spins < patience:
+		case spins < spinLimit:
 			if spins == 0 {
 				t.idleAt = time.Now()
 			}
 			spins++
 		default:
-			// What readers kept from being freed is freed now.
-			for i := 0; i < 64 && t.lane.limbo.pieces > 0; i++ {
+			// Before parking, free the retired memory that readers have released.
+			for i := 0; i < 64 && t.lane.limbo.objects > 0; i++ {
 				t.lane.reclaim(reclaimBudget)
 			}
-			if fed {
-				fed, fedAt = false, t.idleAt
+			if hadFrames {
+				hadFrames, lastFrameAt = false, t.idleAt
 			}
-			t.lane.arena.busy = !t.frugal && time.Since(fedAt) < restsAfter
+			t.lane.arena.busy = !t.memoryLimited && time.Since(lastFrameAt) < idleReleaseDelay
 			t.lane.arena.shrink(1 << 10)
 			t.park()
 		}
 	}
 }
 
-// leaveIdle returns how long the idle time was.
+// leaveIdle ends the current idle period and returns its length.
 func (t *thread) leaveIdle() time.Duration {
 	d := time.Since(t.idleAt)
 	t.idle, t.idleAt = t.idle+d, time.Time{}
 	return d
 }
 
-// busy is for how long the lane has had work since it began. It never goes back.
+// busy returns the total time for which the lane has had work. It never decreases.
 func (t *thread) busy() time.Duration {
 	now := time.Now()
 	if !t.idleAt.IsZero() {
@@ -135,7 +135,7 @@ func (t *thread) busy() time.Duration {
 	return now.Sub(t.started) - t.idle
 }
 
-// batch applies some frames of every ring.
+// batch applies up to batchFrames frames from each ring, and reports whether there were any.
 func (t *thread) batch() (worked bool) {
 	for _, r := range *t.rings.Load() {
 		before := r.done
@@ -157,6 +157,8 @@ func (t *thread) batch() (worked bool) {
 	return worked
 }
 
+// park blocks until a wake-up or a timeout. It sets parked before it checks for work, and producers add work
+// before they check parked, so no wake-up is lost.
 func (t *thread) park() {
 	t.parked.Store(true)
 	if t.pending() {
@@ -173,17 +175,16 @@ func (t *thread) park() {
 	t.parked.Store(false)
 }
 
-// parkTime is how long a lane sleeps at most: while something waits for a reader, it
-// looks after it.
+// parkTime returns the timeout for park. It is short while retired memory is waiting to be reclaimed.
 func parkTime(l *Lane) time.Duration {
-	if l.limbo.pieces > 0 {
+	if l.limbo.objects > 0 {
 		return time.Millisecond
 	}
-	return restsAfter
+	return idleReleaseDelay
 }
 
 func (t *thread) pending() bool {
-	if t.asked.Load() || t.stop.Load() {
+	if t.hasRequests.Load() || t.stop.Load() {
 		return true
 	}
 	for _, r := range *t.rings.Load() {
@@ -194,8 +195,8 @@ func (t *thread) pending() bool {
 	return false
 }
 
-// nudge wakes the lane if it is parked.
-func (t *thread) nudge() {
+// wakeIfParked wakes the lane if it is parked. It never blocks.
+func (t *thread) wakeIfParked() {
 	if t.parked.Load() {
 		select {
 		case t.wake <- struct{}{}:
@@ -204,17 +205,17 @@ func (t *thread) nudge() {
 	}
 }
 
-// request has the lane call f between two frames.
+// request queues f to run on the lane's goroutine between two frames. It does not wait.
 func (t *thread) request(f func(*Lane)) {
 	t.mu.Lock()
 	t.mu.requests = append(t.mu.requests, f)
 	t.mu.Unlock()
-	t.asked.Store(true)
-	t.nudge()
+	t.hasRequests.Store(true)
+	t.wakeIfParked()
 }
 
 func (t *thread) serve() {
-	t.asked.Store(false)
+	t.hasRequests.Store(false)
 	t.mu.Lock()
 	requests := t.mu.requests
 	t.mu.requests = nil
@@ -232,7 +233,7 @@ func (t *thread) addRing(r *ring) {
 	})
 }
 
-// removeRings forgets rings whose writers are closed and that are empty.
+// removeRings queues a request to remove the rings that are closed and empty.
 func (t *thread) removeRings() {
 	t.request(func(*Lane) {
 		var next []*ring

@@ -12,17 +12,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// machine is what lanes need to know of the hardware: the CPUs that the process may
-// use, with their cores and NUMA nodes, and how much CPU time it may take.
+// machine describes the hardware for lane placement: the CPUs that the process may use, with their cores and
+// NUMA nodes, and its CPU quota.
 type machine struct {
 	cpus  []cpuInfo
-	quota int // CPUs worth of time by the cgroup, rounded up; 0 = no limit
+	quota int // cgroup CPU limit, rounded up to whole CPUs; 0 = no limit
 }
 
 type cpuInfo struct{ id, core, socket, node int }
 
-// readMachine reads /sys and /proc through sys, which has the form of /. allowed are
-// the CPUs of the affinity mask; nil = all.
+// readMachine reads the topology from sys, a root file system with /sys and /proc. allowed lists the CPUs in the
+// affinity mask; nil allows all.
 func readMachine(sys fs.FS, allowed []int) (machine, error) {
 	online, err := readList(sys, "sys/devices/system/cpu/online")
 	if err != nil {
@@ -46,7 +46,7 @@ func readMachine(sys fs.FS, allowed []int) (machine, error) {
 			continue
 		}
 		dir := fmt.Sprintf("sys/devices/system/cpu/cpu%d/topology/", c)
-		// Without these every CPU is a core of one socket.
+		// If these files are missing, each CPU counts as a separate core of socket 0.
 		m.cpus = append(m.cpus, cpuInfo{
 			id: c, core: readInt(sys, dir+"core_id", c), socket: readInt(sys, dir+"physical_package_id", 0), node: nodes[c],
 		})
@@ -58,7 +58,7 @@ func readMachine(sys fs.FS, allowed []int) (machine, error) {
 	return m, nil
 }
 
-// readQuota reads the CPU limit of the control group: version 2, then version 1.
+// readQuota returns the cgroup's CPU limit in whole CPUs, or 0 for none. It tries cgroup v2 and then v1.
 func readQuota(sys fs.FS) int {
 	quota, period := 0, 0
 	dir := "sys/fs/cgroup"
@@ -99,7 +99,7 @@ func readInt(sys fs.FS, name string, or int) int {
 	return n
 }
 
-// readList reads a list in the kernel's form: 0-3,8,10-11.
+// readList reads a file in the kernel's list format, such as 0-3,8,10-11.
 func readList(sys fs.FS, name string) (list []int, err error) {
 	b, err := fs.ReadFile(sys, name)
 	if err != nil {
@@ -128,8 +128,8 @@ func readList(sys fs.FS, name string) (list []int, err error) {
 	return list, nil
 }
 
-// order is the CPUs in the order in which lanes take them: all on one NUMA node, one
-// hardware thread of every core first. node < 0 = the node with most usable cores.
+// order returns the CPUs of one NUMA node in the order in which lanes use them: first one hardware thread of
+// every core. A negative node selects the node with the most usable CPUs.
 func (m *machine) order(node int) []int {
 	if node < 0 {
 		count := map[int]int{}
@@ -143,7 +143,7 @@ func (m *machine) order(node int) []int {
 		}
 	}
 	type ranked struct {
-		id, thread int // thread: which of its core's
+		id, thread int // thread is the CPU's index within its core
 	}
 	var list []ranked
 	threads := map[[2]int]int{}
@@ -164,8 +164,8 @@ func (m *machine) order(node int) []int {
 	return out
 }
 
-// place decides how many lanes there are and on which cores. A lane is a busy thread,
-// so one core of every four stays free of them for the network and the collector.
+// place chooses the number of lanes and their CPUs. A lane can keep a CPU busy, so by default a quarter of the
+// CPUs is left for networking and the garbage collector.
 func (c *Config) place() (lanes int, cpus []int, err error) {
 	usable := runtime.GOMAXPROCS(0)
 	cpus = c.CPUs
@@ -210,7 +210,7 @@ func affinity() (cpus []int) {
 	return cpus
 }
 
-// pinThread puts the calling thread on one core.
+// pinThread restricts the calling OS thread to one CPU.
 func pinThread(cpu int) error {
 	var set unix.CPUSet
 	set.Set(cpu)

@@ -9,8 +9,8 @@ import (
 
 func file(text string) *fstest.MapFile { return &fstest.MapFile{Data: []byte(text)} }
 
-// twoSockets has 2 nodes of 2 cores with 2 threads each; the threads of a core are 4
-// apart, as on most servers.
+// twoSockets describes 2 NUMA nodes with 2 cores each and 2 threads per core. The CPU numbers of a core's
+// threads differ by 4, in the scheme of most servers.
 func twoSockets() fstest.MapFS {
 	sys := fstest.MapFS{
 		"sys/devices/system/cpu/online":         file("0-7\n"),

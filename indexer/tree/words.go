@@ -5,8 +5,9 @@ import (
 	"unsafe"
 )
 
-// Words that readers look at while the lane writes are only touched through these
-// three. A load is a plain load on amd64; a store is an exchange.
+// Words that readers access while the lane may write them must be written with store, and readers must use
+// load. The lane may read them directly, because it is the only writer. On amd64, load is a plain load and
+// store is an exchange.
 
 func load(p *uint64) uint64     { return atomic.LoadUint64(p) }
 func store(p *uint64, v uint64) { atomic.StoreUint64(p, v) }
@@ -22,8 +23,8 @@ func mix(z uint64) uint64 {
 	return z ^ z>>31
 }
 
-// prefetchWords asks for the first of up to n words that are about to be compared: the
-// hardware sees only after some misses that they are read one after another.
+// prefetchWords prefetches the start of w[:n], at most 8 cache lines. The hardware prefetcher detects a
+// sequential scan only after several misses.
 func prefetchWords(w []uint64, n int) {
 	if n = min(n, len(w)); n > 0 {
 		prefetch(unsafe.Pointer(&w[0]), min(n/8+1, 8))

@@ -10,11 +10,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// writer is the way in for one thread: a ring to each lane that it has frames for.
+// writer implements indexer.Writer with one ring to each lane. One goroutine at a time may write, flush or
+// close it.
 type writer struct {
-	index   *Index
-	rings   []*ring
-	written atomic.Uint64
+	index   *Index        // immutable
+	rings   []*ring       // by lane; the slice is immutable
+	written atomic.Uint64 // frames written to all rings; any goroutine may load it
 }
 
 // NewWriter implements indexer.Index.
@@ -31,15 +32,15 @@ func (x *Index) NewWriter() indexer.Writer {
 // Write implements indexer.Writer.
 func (w *writer) Write(f indexer.Frame) error {
 	if err := f.Validate(); err != nil {
-		w.refuse(f)
+		w.countInvalid(f)
 		return fmt.Errorf("write frame: %w", err)
 	}
 	h := f.Header()
 	i := laneOf(h.Group, h.Partition, h.Slot, len(w.rings))
 	r, t := w.rings[i], w.index.threads[i]
 	w.index.budget.fit(r)
-	// Counted first: a frame that is applied but not yet counted could stand for one
-	// that is counted but not yet applied, in another ring.
+	// Count the frame before the lane can apply it. Otherwise Applied could reach Written while a counted
+	// frame in another ring is still unapplied.
 	w.written.Add(1)
 	if !r.offer(f) {
 		r.stalled.Add(1)
@@ -48,7 +49,7 @@ func (w *writer) Write(f indexer.Frame) error {
 				w.written.Add(^uint64(0))
 				return fmt.Errorf("write frame: %w", indexer.ErrClosed)
 			}
-			t.nudge()
+			t.wakeIfParked()
 			if spins < 64 {
 				runtime.Gosched()
 			} else {
@@ -56,12 +57,12 @@ func (w *writer) Write(f indexer.Frame) error {
 			}
 		}
 	}
-	t.nudge()
+	t.wakeIfParked()
 	return nil
 }
 
-// refuse counts a frame that breaks the format, with the first lane.
-func (w *writer) refuse(indexer.Frame) {
+// countInvalid counts a malformed frame as a fault of lane 0.
+func (w *writer) countInvalid(indexer.Frame) {
 	w.index.threads[0].request(func(l *Lane) { l.faults++ })
 }
 

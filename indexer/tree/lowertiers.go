@@ -6,15 +6,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// What slots hold of a chain in the lower tiers is kept apart from the device tier
-// and only where there is some. The chain's header leads to a block
-// that is a row list with tier record refs for values, and a row to a record, which is never changed once readers can see it:
+// Coverage in the lower tiers is stored separately from the device tier, and takes no memory until it is used.
+// The chain's header refers to a rowList whose values are refs of tier records. A published record is
+// immutable:
 //
-//	0  spans of host (16) | of disk (16) | of external (16) | 0 (16)
-//	1  the spans of the three tiers, each in order, 4 bytes each
+//	0  number of host spans (16) | disk spans (16) | external spans (16) | 0 (16)
+//	1  the spans of the three tiers, each tier sorted, 4 bytes per span
 //
-// Rows do not move within a list, and a bigger list is published in one word.
-const tierHead = 2 // spans that the counts take
+// Readers need no lock, because rows do not move within a list and a larger list is published with one store.
+const tierHead = 2 // size of word 0, measured in spans
 
 func tierUnits(spans uint32) uint32 { return (tierHead + spans + 3) / 4 }
 
@@ -25,7 +25,7 @@ func (l *Lane) tierRows(h *header) []uint64 {
 	return nil
 }
 
-// tierSpans is a view of the spans of one tier in a record.
+// tierSpans returns the spans of one tier in a record, without copying.
 func (l *Lane) tierSpans(record ref, t indexer.Tier) []span {
 	w := *l.arena.word(record, 0)
 	from, n := uint32(0), uint32(0)
@@ -40,8 +40,8 @@ func spanCount(w uint64) uint32 {
 	return uint32(uint16(w)) + uint32(uint16(w>>16)) + uint32(uint16(w>>32))
 }
 
-// coverTier says that the slot holds [from, to) in a lower tier under one more name.
-func (l *Lane) coverTier(c *copyRecord, chain ref, tier indexer.Tier, from, to uint32) {
+// coverTier records one more name of the slot on [from, to) in a lower tier.
+func (l *Lane) coverTier(c *replicaRecord, chain ref, tier indexer.Tier, from, to uint32) {
 	h, side := l.arena.header(chain), l.arena.side(chain)
 	spans, row := l.getTiers(h, c.slot())
 	l.hold(h, side, tier, from, to)
@@ -58,8 +58,8 @@ func (l *Lane) coverTier(c *copyRecord, chain ref, tier indexer.Tier, from, to u
 	}
 }
 
-// uncoverTier takes [from, to), all of which the slot holds, out of a lower tier.
-func (l *Lane) uncoverTier(c *copyRecord, chain ref, tier indexer.Tier, from, to uint32) {
+// uncoverTier removes [from, to) from the slot's coverage in a lower tier. The slot must hold the whole range.
+func (l *Lane) uncoverTier(c *replicaRecord, chain ref, tier indexer.Tier, from, to uint32) {
 	h := l.arena.header(chain)
 	spans, row := l.getTiers(h, c.slot())
 	l.release(h, l.arena.side(chain), tier, from, to)
@@ -67,8 +67,8 @@ func (l *Lane) uncoverTier(c *copyRecord, chain ref, tier indexer.Tier, from, to
 	l.putTiers(h, row, c.slot())
 }
 
-// getTiers copies the slot's spans to where putTiers takes them from, and returns
-// them and the slot's row, or -1.
+// getTiers copies the slot's lower-tier spans to tierScratch, where the caller edits them before putTiers. row
+// is the slot's row, or -1.
 func (l *Lane) getTiers(h *header, s uint32) (spans *[indexer.NumTiers][]span, row int) {
 	row = l.findRow(h.tiers(), s)
 	for t := indexer.Host; t < indexer.NumTiers; t++ {
@@ -80,7 +80,7 @@ func (l *Lane) getTiers(h *header, s uint32) (spans *[indexer.NumTiers][]span, r
 	return &l.tierScratch, row
 }
 
-// putTiers publishes new spans for the slot.
+// putTiers publishes tierScratch as the slot's new record, and retires the old one.
 func (l *Lane) putTiers(h *header, row int, s uint32) {
 	spans, list := &l.tierScratch, h.tiers()
 	old := ref(0)

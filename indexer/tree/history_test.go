@@ -8,6 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
+// evictedOf renders Explain's result with one letter per block: e for evicted, h for held, - for neither.
 func evictedOf(r *Reader, s indexer.Slot, path []uint64) string {
 	var out strings.Builder
 	for _, b := range r.Explain(indexer.Query{Locals: path}, s, nil) {
@@ -23,9 +24,9 @@ func evictedOf(r *Reader, s indexer.Slot, path []uint64) string {
 	return out.String()
 }
 
-// TestDeadChainsAreBounded churns through more than is remembered: the bounds hold, the
-// last paths are known, the first are not, and all memory comes back.
-func TestDeadChainsAreBounded(t *testing.T) {
+// TestHistoryIsBounded evicts more paths than the history can hold. The history must stay within its limits,
+// keep the newest paths, discard the oldest, and release all its memory on demand.
+func TestHistoryIsBounded(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	r := l.NewReader()
 	defer r.Close()
@@ -35,8 +36,8 @@ func TestDeadChainsAreBounded(t *testing.T) {
 	for i := range rounds {
 		s.store(0, 0, indexer.Parent{}, sequence(uint64(i), length(i)))
 		s.drop(0, 0, length(i))
-		if d := &l.dead; d.bytes > l.deadLimit() || d.count > len(d.ring) || l.arena.live[forDead] < d.bytes {
-			t.Fatalf("round %d: %d bytes in %d crypts, limit %d; accounted %d", i, d.bytes, d.count, l.deadLimit(), l.arena.live[forDead])
+		if d := &l.history; d.bytes > l.historyLimit() || d.count > len(d.ring) || l.arena.live[forHistory] < d.bytes {
+			t.Fatalf("round %d: %d bytes in %d crypts, limit %d; accounted %d", i, d.bytes, d.count, l.historyLimit(), l.arena.live[forHistory])
 		}
 	}
 	for i := rounds - 1; i > rounds-10; i-- {
@@ -47,18 +48,18 @@ func TestDeadChainsAreBounded(t *testing.T) {
 	if got := evictedOf(r, 7, sequence(1, length(1))); strings.Contains(got, "e") {
 		t.Errorf("the second of %d paths is still known: %s", rounds, got)
 	}
-	// The longest chain there can be takes a crypt of its own.
+	// A chain of the maximum length needs its own segment.
 	long := sequence(1, maxChain)
 	s.store(0, 0, indexer.Parent{}, long)
 	s.drop(0, 0, maxChain)
 	if got := evictedOf(r, 7, long); got != strings.Repeat("e", maxChain) {
 		t.Errorf("longest chain: %s", got)
 	}
-	if !l.makeRoom(1) || l.dead.count != 0 || l.dead.bytes != 0 {
-		t.Errorf("memory is needed, but %d crypts are kept", l.dead.count)
+	if !l.makeSpace(1) || l.history.count != 0 || l.history.bytes != 0 {
+		t.Errorf("memory is needed, but %d crypts are kept", l.history.count)
 	}
 	l.reclaim(reclaimBudget)
-	if n := l.arena.live[forDead]; n != 0 {
+	if n := l.arena.live[forHistory]; n != 0 {
 		t.Errorf("%d bytes are left", n)
 	}
 	if got := evictedOf(r, 7, long); strings.Contains(got, "e") {
@@ -71,7 +72,7 @@ func TestDeadChainsAreBounded(t *testing.T) {
 	}
 }
 
-// TestNoEvictionLog: without a log nothing is kept.
+// TestNoEvictionLog checks that disabling the eviction log also disables the history.
 func TestNoEvictionLog(t *testing.T) {
 	l := openTest(t, LaneConfig{EvictionLog: -1})
 	r := l.NewReader()
@@ -83,14 +84,14 @@ func TestNoEvictionLog(t *testing.T) {
 		s.drop(0, 20, 30)
 		s.drop(0, 0, 20)
 	}
-	if got := evictedOf(r, 7, path); got != strings.Repeat("-", 50) || l.arena.live[forDead] != 0 {
-		t.Errorf("%s, %d bytes", got, l.arena.live[forDead])
+	if got := evictedOf(r, 7, path); got != strings.Repeat("-", 50) || l.arena.live[forHistory] != 0 {
+		t.Errorf("%s, %d bytes", got, l.arena.live[forHistory])
 	}
 }
 
-// TestPlacesUsedAgain gives the memory of a dropped path to another path, by a slot that
-// drops nothing and to one that does: neither is told what was on the first.
-func TestPlacesUsedAgain(t *testing.T) {
+// TestExplainAfterRefReuse reuses the memory of an evicted chain for other paths, in the same slot and in
+// another. Explain must not attribute the old eviction to the new paths.
+func TestExplainAfterRefReuse(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	r := l.NewReader()
 	defer r.Close()
@@ -100,7 +101,7 @@ func TestPlacesUsedAgain(t *testing.T) {
 	for i := range uint64(200) {
 		path := sequence(i, 20)
 		one.store(0, 0, indexer.Parent{}, path)
-		c := l.pieces(l.findRun(l.copyOf(l.treeList[0], 1), 0))[0].chain()
+		c := l.pieces(l.findRun(l.replicaOf(l.treeList[0], 1), 0))[0].chain()
 		if used[c] {
 			again++
 		}
@@ -126,8 +127,8 @@ func TestPlacesUsedAgain(t *testing.T) {
 	}
 }
 
-// TestExplainDuringChurn asks while the lane drops and cuts: a path that the slot never
-// held is never evicted, whatever is half written.
+// TestExplainDuringChurn calls Explain while the lane drops and trims. A path that the slot never dropped must
+// never be reported as evicted, even if log entries are half written.
 func TestExplainDuringChurn(t *testing.T) {
 	l := openTest(t, LaneConfig{EvictionLog: 32})
 	const rounds = 4000
@@ -145,7 +146,7 @@ func TestExplainDuringChurn(t *testing.T) {
 					return
 				default:
 				}
-				// Slot 2 holds and drops below the head, slot 3 never does.
+				// Slot 2 drops other paths below the head. Slot 3 is only cleared, which is not logged.
 				if got := evictedOf(r, 3, never); strings.Contains(got, "e") {
 					t.Errorf("a slot that dropped nothing: %s", got)
 					return
@@ -173,15 +174,15 @@ func TestExplainDuringChurn(t *testing.T) {
 	group.Wait()
 }
 
-// TestHalfWrittenEntry stops a drop between the two words of its entry: the old place
-// with the new slot is nobody's.
+// TestHalfWrittenEntry simulates a drop that has written only the first word of its log entry. The mix of the
+// new slot and the old chain must not be reported.
 func TestHalfWrittenEntry(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	s := sender{l: l, slot: 2}
 	s.store(0, 0, indexer.Parent{}, sequence(1, 10))
 	s.drop(0, 4, 6)
 	found := func(slot uint32) (n int) {
-		l.stretches(slot, func(ref, uint32, uint32, uint32) { n++ })
+		l.eachEviction(slot, func(ref, uint32, uint32, uint32) { n++ })
 		return n
 	}
 	if found(2) != 1 || found(3) != 0 {

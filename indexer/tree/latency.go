@@ -6,12 +6,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// sampleFrames is how many frames of a ring pass between two that are timed: looking at
-// the clock costs as much as a small frame.
+// sampleFrames is the sampling interval of the apply latency, in frames per ring. Reading the clock costs as
+// much as applying a small frame.
 const sampleFrames = 64
 
-// applyBounds are the upper bounds of the buckets of applyTimes: from a lane that is awake
-// to one that has a full ring before it.
+// applyBounds are the upper bounds of the buckets of applyTimes. They range from the latency of an idle lane
+// that is awake to that of a lane with a full ring.
 var applyBounds = [...]time.Duration{
 	10 * time.Microsecond, 25 * time.Microsecond, 50 * time.Microsecond, 100 * time.Microsecond,
 	250 * time.Microsecond, 500 * time.Microsecond, time.Millisecond, 2500 * time.Microsecond,
@@ -19,11 +19,11 @@ var applyBounds = [...]time.Duration{
 	100 * time.Millisecond, 250 * time.Millisecond, time.Second,
 }
 
-// applyTimes counts how long frames took from being written into a ring to being applied.
-// It belongs to the lane.
+// applyTimes is a histogram of the time from writing a frame to a ring until it is applied. It belongs to the
+// lane's goroutine.
 type applyTimes struct {
-	counts [len(applyBounds) + 1]uint64
-	sum    time.Duration
+	counts [len(applyBounds) + 1]uint64 // per bucket; the last has no upper bound
+	sum    time.Duration                // of all samples
 }
 
 func (a *applyTimes) add(d time.Duration) {

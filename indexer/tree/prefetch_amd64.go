@@ -4,7 +4,7 @@ package tree
 
 import "unsafe"
 
-// prefetch asks for lines of 64 bytes, at least one, that are going to be read soon.
+// prefetch prefetches 64-byte cache lines, starting at p. lines must be at least 1.
 //
 //go:noescape
 func prefetch(p unsafe.Pointer, lines int)

@@ -10,20 +10,19 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// TestOnce: a slot that moved may be met twice, and is reported once.
-func TestOnce(t *testing.T) {
+// TestDedupeRows checks that a slot which a walk saw twice is reported once.
+func TestDedupeRows(t *testing.T) {
 	r := openTest(t, LaneConfig{}).NewReader()
 	defer r.Close()
 	out := indexer.Scores{Rows: []indexer.Row{{Slot: 7, Depth: 3}, {Slot: 3000, Depth: 9}, {Slot: 7, Depth: 5}, {Slot: 8, Depth: 5}, {Slot: 3000, Depth: 9}}}
-	r.once(&out)
+	r.dedupeRows(&out)
 	if want := []indexer.Row{{Slot: 7, Depth: 3}, {Slot: 3000, Depth: 9}, {Slot: 8, Depth: 5}}; !slices.Equal(out.Rows, want) {
 		t.Errorf("rows %v, want %v", out.Rows, want)
 	}
 }
 
-// TestSuspects: only a slot that is reported, and dropped something on the path of the query, makes a
-// second look necessary.
-func TestSuspects(t *testing.T) {
+// TestWalkValidation checks that a walk is invalid only if a reported slot may have dropped blocks on its path.
+func TestWalkValidation(t *testing.T) {
 	l := openTest(t, LaneConfig{})
 	path, elsewhere := sequence(1, 20), sequence(2, 20)
 	a, b := &sender{l: l, slot: 1}, &sender{l: l, slot: 2}
@@ -47,8 +46,8 @@ func TestSuspects(t *testing.T) {
 		{"a reported slot drops what the query does not ask for", nil, func() { a.drop(1, 19, 1) }, true},
 		{"a reported slot drops the end of the path", nil, func() { a.drop(2, 19, 1); a.drop(0, 19, 1) }, false},
 		{"a reported slot is cleared", nil, func() { a.clear(); store() }, false},
-		{"it was dropping when the query began", func() { l.drops.begin(1) }, func() { l.drops.lose(r.hops[0].chain); l.drops.end() }, false},
-		{"it has not ended dropping", nil, func() { l.drops.begin(1); l.drops.lose(r.hops[0].chain) }, true},
+		{"it was dropping when the query began", func() { l.drops.begin(1) }, func() { l.drops.addChain(r.hops[0].chain); l.drops.end() }, false},
+		{"it has not ended dropping", nil, func() { l.drops.begin(1); l.drops.addChain(r.hops[0].chain) }, true},
 		{"so much was dropped that nobody knows", l.drops.end, func() {
 			for range recentDrops {
 				l.drops.begin(3)
@@ -64,20 +63,21 @@ func TestSuspects(t *testing.T) {
 		from := l.drops.now.Load()
 		r.walk(l, indexer.Query{Locals: path}, &out)
 		c.between()
-		if got := r.proved(l, from, &out); got != c.proved || len(out.Rows) != 2 {
+		if got := r.validate(l, from, &out); got != c.proved || len(out.Rows) != 2 {
 			t.Errorf("%s: proved %v, want %v; %d rows", c.name, got, c.proved, len(out.Rows))
 		}
 		r.leave()
 	}
 }
 
-// TestNeverHeldTogether: a slot that has either the beginning of a path or its end is not credited
-// with both, whatever the lane does while a query goes from the one to the other.
-func TestNeverHeldTogether(t *testing.T) {
+// TestNoScoreForBlocksNeverHeldTogether makes a slot alternate between holding the first and the second half
+// of a path. No validated walk may credit it with both.
+func TestNoScoreForBlocksNeverHeldTogether(t *testing.T) {
 	l := openTest(t, LaneConfig{OnFault: func(_ indexer.Header, err error) { t.Error(err) }})
 	const half, steady = 10, 200
 	path := sequence(1, 2*half)
-	(&sender{l: l, slot: 1}).store(0, 0, indexer.Parent{}, append(slices.Clone(path[:half]), 1, 2, 3)) // the end is a chain by itself
+	// Slot 1 diverges after the first half, which makes the second half a separate chain.
+	(&sender{l: l, slot: 1}).store(0, 0, indexer.Parent{}, append(slices.Clone(path[:half]), 1, 2, 3))
 	for s := range steady {
 		(&sender{l: l, slot: indexer.Slot(2 + s)}).store(0, 0, indexer.Parent{}, path)
 	}
@@ -104,9 +104,9 @@ func TestNeverHeldTogether(t *testing.T) {
 		r.enter(l)
 		out.Rows = out.Rows[:0]
 		from := l.drops.now.Load()
-		proved := r.walk(l, indexer.Query{Locals: path}, &out) && r.proved(l, from, &out)
+		proved := r.walk(l, indexer.Query{Locals: path}, &out) && r.validate(l, from, &out)
 		if !r.leave() || !proved {
-			continue // Match asks again
+			continue // Match would retry
 		}
 		for _, row := range out.Rows {
 			if row.Slot == 0 {
