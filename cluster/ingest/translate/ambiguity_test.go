@@ -11,11 +11,12 @@ import (
 
 var long = flag.Bool("long", false, "run the exhaustive tests to their fixpoint")
 
-// The engine of these models hashes content only: the hash of a block is its last
-// symbol, so one hash names many paths. Its truth is a set of held paths over two
-// symbols, at most three long. It stores a path whose parent path it holds, or a
-// whole path from the root, or removes a held path by its hash. The guard must never
-// credit more than the truth, for any query.
+// These tests model an engine whose hashes do not identify prefixes: a block's hash is its last symbol, so one
+// hash occurs on many paths. The engine's state, the truth, is a set of paths of up to three blocks over two
+// symbols. An event stores a block below a held path, stores a whole path from the root, or removes a held
+// path by its hash. A guard is a candidate for rule N2, and must never let a query score above the truth.
+//
+// ambiguousPaths lists all those paths.
 var ambiguousPaths = func() (paths []string) {
 	for n := 1; n <= 3; n++ {
 		for i := range 1 << n {
@@ -31,8 +32,8 @@ var ambiguousPaths = func() (paths []string) {
 
 type ambiguousEvent struct {
 	store  bool
-	parent string   // symbol, "" = root
-	paths  []string // stored, in order; or the one removed
+	parent string   // the parent's symbol; "" = root
+	paths  []string // the stored paths in order, or the one removed path
 }
 
 func (e ambiguousEvent) hashes() (h []string) {
@@ -43,14 +44,14 @@ func (e ambiguousEvent) hashes() (h []string) {
 }
 
 func pathBit(p string) uint16 {
-	at := 1<<len(p) - 2 // shorter paths come before
+	at := 1<<len(p) - 2 // shorter paths have lower bits
 	for i := range len(p) {
 		at += int(p[i]-'a') << (len(p) - 1 - i)
 	}
 	return 1 << at
 }
 
-// ambiguousEvents lists what the engine can do when it holds truth.
+// ambiguousEvents returns all events that the engine can publish in the state truth.
 func ambiguousEvents(truth uint16) (evs []ambiguousEvent) {
 	for _, p := range ambiguousPaths {
 		n := len(p)
@@ -73,7 +74,7 @@ func ambiguousEvents(truth uint16) (evs []ambiguousEvent) {
 	return evs
 }
 
-// guardState is the engine's truth and what a guard knows.
+// guardState is the combined state of the engine and a guard.
 type guardState struct {
 	truth   uint16
 	a, b    guardEntry
@@ -113,8 +114,8 @@ func (s *guardState) forget(h string) {
 	s.orphans = kept
 }
 
-// overcredit reports whether some query scores above the truth: it does if a
-// credited path with all its prefixes credited is not held with all its prefixes.
+// overcredit reports whether some query scores above the truth. That is the case if a path and all its
+// prefixes are credited, but not all of them are held.
 func (s guardState) overcredit() bool {
 	credited := func(p string) bool { return p == s.a.path || p == s.b.path }
 	for _, p := range []string{s.a.path, s.b.path} {
@@ -134,11 +135,11 @@ func (s guardState) overcredit() bool {
 	return false
 }
 
-// A guard is the translator's part of an event; the truth is done already.
+// guard models the translator's handling of an event. s.truth already includes the event.
 type guard func(s *guardState, e ambiguousEvent)
 
-// explore visits all states in breadth, up to depth events, and returns the
-// shortest stream that ends above the truth.
+// explore searches the states breadth-first, up to depth events. It returns the number of states, and the
+// shortest stream that overcredits, or nil.
 func explore(g guard, depth int, visit func(trace []ambiguousEvent, s guardState)) (states int, trace []ambiguousEvent) {
 	type step struct {
 		from guardState
@@ -197,9 +198,9 @@ func guardRemove(s *guardState, e ambiguousEvent, keepTaint bool) {
 	s.forget(h)
 }
 
-// guardFlags is the weaker idea: an entry remembers its predecessor's hash, and a
-// mismatch flags the hash, so that nothing is credited below it; the flag goes with
-// the entry, or stays (sticky). Without check, a mismatch is not even looked for.
+// guardFlags returns a weak guard. Each entry stores its predecessor's hash, and a mismatch flags the hash so
+// that nothing is credited below it. The flag is removed with the entry unless sticky is set. Without check,
+// mismatches are ignored.
 func guardFlags(check, sticky bool) guard {
 	return func(s *guardState, e ambiguousEvent) {
 		if !e.store {
@@ -251,7 +252,7 @@ func guardFlags(check, sticky bool) guard {
 	}
 }
 
-// guardPredecessor rejects and taints, but compares only the predecessor's hash.
+// guardPredecessor returns a weak guard that rejects and taints, but compares only the predecessor's hash.
 func guardPredecessor(spread bool) guard {
 	return func(s *guardState, e ambiguousEvent) {
 		contradiction := func() bool {
@@ -275,8 +276,7 @@ func guardPredecessor(spread bool) guard {
 	}
 }
 
-// guardTaint is the frame of the guards that reject a contradicting event whole and
-// taint its hashes.
+// guardTaint applies an event for a guard that rejects a contradicting event as a whole and taints its hashes.
 func guardTaint(s *guardState, e ambiguousEvent, contradiction func() bool, spread bool) {
 	if !e.store {
 		guardRemove(s, e, true)
@@ -324,9 +324,9 @@ func guardTaint(s *guardState, e ambiguousEvent, contradiction func() bool, spre
 	}
 }
 
-// guardPath is rule N2 as the translator keeps it: whole paths are compared,
-// contradictions taint, and taint spreads to whatever is stored or waits below.
-// refuse: the slot is given up at the first contradiction instead.
+// guardPath returns rule N2 as the translator implements it. It compares whole paths, taints the hashes of a
+// contradicting event, and spreads taint to later stores and orphans below them. With refuse, it instead
+// discards the whole slot at the first contradiction.
 func guardPath(refuse bool) guard {
 	return func(s *guardState, e ambiguousEvent) {
 		if !e.store {
@@ -410,7 +410,7 @@ func guardPath(refuse bool) guard {
 	}
 }
 
-// Every weaker guard is caught with a stream that ends above the truth.
+// Every weaker guard has a stream that makes it overcredit.
 func TestWeakGuardsOvercredit(t *testing.T) {
 	for name, g := range map[string]guard{
 		"no check":                    guardFlags(false, false),
@@ -428,8 +428,7 @@ func TestWeakGuardsOvercredit(t *testing.T) {
 	}
 }
 
-// The guard of rule N2 never credits above the truth, and the translator does what
-// the guard does, state by state.
+// The guard of rule N2 never overcredits, and the translator agrees with it in every explored state.
 func TestPathGuard(t *testing.T) {
 	if states, trace := explore(guardPath(true), 60, nil); trace != nil {
 		t.Errorf("refusing: over after %v", trace)
@@ -449,7 +448,7 @@ func TestPathGuard(t *testing.T) {
 
 var symbolHash = map[string]uint64{"a": 0xa11ce << 20, "b": 0xb0b << 30}
 
-// playGuard plays a stream into a translator and compares the end.
+// playGuard feeds a stream to a translator and compares its final state with the guard's.
 func playGuard(t *testing.T, trace []ambiguousEvent, want guardState) {
 	tr := New(Config{Partition: func(uint64) indexer.PartitionID { return 0 }})
 	defer tr.Close()
@@ -504,8 +503,8 @@ func playGuard(t *testing.T, trace []ambiguousEvent, want guardState) {
 	}
 }
 
-// An engine whose hashes cover one page only stores [a a], then b below a. It holds
-// a a b; crediting a b would be too much.
+// An engine whose hashes cover only one block stores [a a], and then b below a. It holds the path a a b, so
+// the path a b must not be credited.
 func TestSelfReferenceIsNotCredited(t *testing.T) {
 	w := newWorld(Config{})
 	store := func(parent uint64, has bool, hs ...uint64) func(tb) {
@@ -517,7 +516,7 @@ func TestSelfReferenceIsNotCredited(t *testing.T) {
 			w.store(t, s)
 		}
 	}
-	w.batch(t, store(0, false, 77, 78)) // claims made before
+	w.batch(t, store(0, false, 77, 78)) // earlier claims, which must survive
 	w.batch(t, store(0, false, 1, 1))
 	w.batch(t, store(1, true, 2))
 	w.batch(t, store(2, true, 3))

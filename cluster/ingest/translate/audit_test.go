@@ -6,7 +6,7 @@ import (
 	"math/bits"
 )
 
-// audit checks the structure against itself; tests call it after every batch.
+// audit cross-checks the translator's redundant state. Tests call it between batches.
 func (t *Translator) audit() error {
 	m := &t.blocks
 	units := map[uint32]int{} // per run
@@ -94,18 +94,17 @@ func (t *Translator) audit() error {
 			return fmt.Errorf("partition %d has %d runs, counted %d", i, parts[uint16(i)], got)
 		}
 	}
-	for i := range t.spaces.list {
-		if t.spaces.list[i].runs != spaces[uint32(i)] {
-			return fmt.Errorf("space %d has %d runs, counted %d", i, spaces[uint32(i)], t.spaces.list[i].runs)
+	for i := range t.namespaces.list {
+		if t.namespaces.list[i].runs != spaces[uint32(i)] {
+			return fmt.Errorf("space %d has %d runs, counted %d", i, spaces[uint32(i)], t.namespaces.list[i].runs)
 		}
 	}
 	return nil
 }
 
-// auditTable checks that every entry is where a search finds it and that the
-// counts of entries that went past a bucket are right.
+// auditTable checks that a search can reach every entry, and that the spill counts are correct.
 func (m *blockMap) auditTable() error {
-	past := make([]uint32, m.buckets)
+	spill := make([]uint32, m.buckets)
 	entries := 0
 	for b := range m.buckets {
 		for _, e := range m.bucket(b)[:bucketSlots] {
@@ -118,8 +117,8 @@ func (m *blockMap) auditTable() error {
 				return fmt.Errorf("bucket %d: entry %#x with tag %#x", b, e, tag)
 			}
 			for ; home != b; home = (home + 1) % m.buckets {
-				past[home]++
-				if m.bucket(home)[bucketSlots]&pastBit(tag) == 0 {
+				spill[home]++
+				if m.bucket(home)[bucketSlots]&spillBit(tag) == 0 {
 					return fmt.Errorf("bucket %d: the filter denies tag %#x in bucket %d", home, tag, b)
 				}
 			}
@@ -129,8 +128,8 @@ func (m *blockMap) auditTable() error {
 		return fmt.Errorf("%d entries, counted %d", entries, m.count)
 	}
 	for b := range m.buckets {
-		if got := m.bucket(b)[bucketSlots] & pastMask; got != past[b] && got != pastMask {
-			return fmt.Errorf("bucket %d: %d went past, counted %d", b, past[b], got)
+		if got := m.bucket(b)[bucketSlots] & spillMask; got != spill[b] && got != spillMask {
+			return fmt.Errorf("bucket %d: %d went past, counted %d", b, spill[b], got)
 		}
 	}
 	return nil

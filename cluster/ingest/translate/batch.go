@@ -2,8 +2,8 @@ package translate
 
 import "math/bits"
 
-// enter maps keys[i] to block blocks[i].id, whose unit has the key already. If a key is
-// mapped, or occurs twice, nothing is changed and the result is false.
+// enter maps each keys[i] to the block blocks[i].id, whose unit must already contain the key. If a key is
+// already mapped or occurs twice, enter changes nothing and returns false.
 func (m *blockMap) enter(keys []uint64, blocks []probe) bool {
 	if len(keys) == 0 {
 		return true
@@ -12,18 +12,18 @@ func (m *blockMap) enter(keys []uint64, blocks []probe) bool {
 	return m.enterLocated(keys, blocks)
 }
 
-// enterLocated is enter for keys that have been located since the table was changed.
+// enterLocated is enter for keys on which locate has been called since the last resize.
 //
-// The kernel enters what meets no entry with its tag on the way from its home bucket. The
-// rest, one key in a thousand or so, is compared here.
+// The kernel inserts every key whose probe sequence has no entry with the same tag. It defers the others,
+// about one in a thousand, and add compares their full keys.
 func (m *blockMap) enterLocated(keys []uint64, blocks []probe) bool {
-	rest := m.scratch.restOf(len(keys))
-	left := m.enterBatch(keys, blocks, rest)
+	deferred := m.scratch.indexLists(len(keys))
+	left := m.enterBatch(keys, blocks, deferred)
 	m.count += len(keys) - left
-	for _, i := range rest[:left] {
+	for _, i := range deferred[:left] {
 		if !m.add(keys[i], &blocks[i]) {
 			for j := range blocks {
-				m.withdraw(&blocks[j])
+				m.undoEnter(&blocks[j])
 			}
 			return false
 		}
@@ -31,7 +31,7 @@ func (m *blockMap) enterLocated(keys []uint64, blocks []probe) bool {
 	return true
 }
 
-// add enters one key, unless it is mapped.
+// add inserts one key. It returns false if the key is already mapped.
 func (m *blockMap) add(k uint64, p *probe) bool {
 	for b := uint64(p.home); ; {
 		found := m.scan(b, p.tag)
@@ -40,7 +40,7 @@ func (m *blockMap) add(k uint64, p *probe) bool {
 				return false
 			}
 		}
-		ends := found&probeEnds != 0 || m.bucket(b)[bucketSlots]&pastBit(p.tag) == 0
+		ends := found&probeEnds != 0 || m.bucket(b)[bucketSlots]&spillBit(p.tag) == 0
 		if b++; b == m.buckets {
 			b = 0
 		}
@@ -51,8 +51,8 @@ func (m *blockMap) add(k uint64, p *probe) bool {
 	}
 }
 
-// withdraw takes an entry back, if it was made.
-func (m *blockMap) withdraw(p *probe) {
+// undoEnter removes the entry for p, if it was inserted.
+func (m *blockMap) undoEnter(p *probe) {
 	for b := uint64(p.home); ; {
 		bucket := m.bucket(b)
 		for slot, e := range bucket[:bucketSlots] {
@@ -62,7 +62,7 @@ func (m *blockMap) withdraw(p *probe) {
 				return
 			}
 		}
-		ends := bucket[bucketSlots]&pastBit(p.tag) == 0
+		ends := bucket[bucketSlots]&spillBit(p.tag) == 0
 		if b++; b == m.buckets {
 			b = 0
 		}
@@ -72,15 +72,15 @@ func (m *blockMap) withdraw(p *probe) {
 	}
 }
 
-// take erases the entries of keys and says in blocks[i].id which blocks they were, 0 = not
-// mapped. Of a key that occurs twice, one has the block. The units stay as they are.
+// take removes the entries of keys, and sets blocks[i].id to the block of keys[i], or to 0 if it was not
+// mapped. If a key occurs twice, only one occurrence gets the block. take does not change the units.
 func (m *blockMap) take(keys []uint64, blocks []probe) {
 	m.locate(keys, blocks)
-	rest := m.scratch.restOf(len(keys))
-	left := m.takeBatch(keys, blocks, rest)
+	deferred := m.scratch.indexLists(len(keys))
+	left := m.takeBatch(keys, blocks, deferred)
 	m.count -= len(keys) - left
 	m.removed += len(keys) - left
-	for _, i := range rest[:left] {
+	for _, i := range deferred[:left] {
 		p := &blocks[i]
 		id, b, slot := m.search(keys[i], uint64(p.home), p.tag)
 		if p.id = id; id != 0 {
@@ -89,10 +89,10 @@ func (m *blockMap) take(keys []uint64, blocks []probe) {
 	}
 }
 
-// leaveAll is the portable kernel of both: it leaves everything to its caller.
-func leaveAll(rest []uint32, n int) (left int) {
+// deferAll is the portable kernel of enter and take: it defers all n keys to the caller's scalar loop.
+func deferAll(deferred []uint32, n int) (left int) {
 	for i := range n {
-		rest[i] = uint32(i)
+		deferred[i] = uint32(i)
 	}
 	return n
 }

@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// Every kernel enters and takes what a plain map says, in tables so full that many blocks
-// are displaced, with tags so short that most candidates are false, and in batches that
-// name a key twice or one that is mapped already.
+// Every kernel's enter and take must agree with a plain map. The test covers tables so full that many entries
+// spill, tags so short that most candidates are false, and batches with repeated or already mapped keys.
 func TestBatchesAgreeWithMap(t *testing.T) {
 	for _, k := range allKernels() {
 		for seed := range uint64(60) {
@@ -21,7 +20,7 @@ func TestBatchesAgreeWithMap(t *testing.T) {
 			want := map[uint64]uint32{}
 			var held []uint64
 			for range 60 {
-				// Keys of a small range meet again.
+				// The small range makes keys repeat.
 				keys := make([]uint64, 1+rng.IntN(200))
 				for i := range keys {
 					keys[i] = rng.Uint64N(40_000) * tagMul

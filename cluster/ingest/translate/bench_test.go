@@ -34,7 +34,7 @@ func printParts(ts []*Translator) {
 		held, held/slots, table/held, units*40/held, used/units, held/used, runs/held, parts/held)
 }
 
-// cpuTime is the CPU time of this thread; the caller is locked to it.
+// cpuTime returns the CPU time of the current thread. The caller must have locked its goroutine to the thread.
 func cpuTime() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts); err != nil {
@@ -50,7 +50,7 @@ func benchMemory() *Memory {
 	return NewMemory()
 }
 
-// rss is the resident memory of the process in bytes.
+// rss returns the resident memory of the process in bytes.
 func rss() uint64 {
 	b, _ := os.ReadFile("/proc/self/statm")
 	var size, res uint64
@@ -58,8 +58,8 @@ func rss() uint64 {
 	return res * uint64(os.Getpagesize())
 }
 
-// BenchmarkOpList plays the common op list (128 workers in turn, so that every
-// event meets cold tables) into a sink that only looks at the frame's length.
+// BenchmarkOpList translates the standard opList and discards the frames. Its 128 workers are interleaved, so
+// every event finds its table outside the CPU cache.
 func BenchmarkOpList(b *testing.B) {
 	l := buildOpList(b, 4, 128, 8192)
 	if l.known && l.checksum != 0x5f8cec62dff196bc {
@@ -105,7 +105,7 @@ func BenchmarkOpList(b *testing.B) {
 	}
 }
 
-// BenchmarkDecode lets 64 sequences on each of 64 workers grow by one block in turn.
+// BenchmarkDecode extends 64 sequences on each of 64 workers by one block at a time, interleaved.
 func BenchmarkDecode(b *testing.B) {
 	const workers, sequences, rounds = 64, 64, 200
 	for _, grouped := range []bool{false, true} {
@@ -170,9 +170,8 @@ func playDecode(ts []*Translator, sequences, rounds int, grouped bool) {
 	}
 }
 
-// BenchmarkPageSizeOne is SGLang's cadence with a block per token: prompts of
-// 1,500 blocks below a shared one, then 64 one-block stores each, and the removal
-// of a whole prompt, last block first, in one event.
+// BenchmarkPageSizeOne imitates SGLang with one token per block. Each prompt is a store of 1,500 blocks
+// followed by 64 single-block stores. One event later removes the whole prompt, last block first.
 func BenchmarkPageSizeOne(b *testing.B) {
 	runtime.LockOSThread()
 	const workers, prompts, live, prompt, decoded = 16, 120, 40, 1500, 64
@@ -183,7 +182,7 @@ func BenchmarkPageSizeOne(b *testing.B) {
 		sink := func(indexer.Frame) error { return nil }
 		keys := make([]uint64, prompt+decoded)
 		locals := make([]uint64, prompt+decoded)
-		fill := func(w, p int) {
+		makePrompt := func(w, p int) {
 			for i := range keys {
 				locals[i] = mix64(uint64(w)<<50 | uint64(p)<<20 | uint64(i))
 				keys[i] = locals[i] ^ 0x5555
@@ -201,7 +200,7 @@ func BenchmarkPageSizeOne(b *testing.B) {
 		}
 		for p := range prompts {
 			for w, t := range ts {
-				fill(w, p)
+				makePrompt(w, p)
 				batch(t, func() {
 					t.Store(Store{Engines: keys[:prompt], Content: blockhash.Content{Locals: locals[:prompt]}})
 					for i := prompt; i < len(keys); i++ {
@@ -210,7 +209,7 @@ func BenchmarkPageSizeOne(b *testing.B) {
 				})
 				ops += len(keys)
 				if p >= live {
-					fill(w, p-live)
+					makePrompt(w, p-live)
 					for i, k := range keys {
 						gone[len(gone)-1-i] = k
 					}

@@ -9,10 +9,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Thousands of blocks come, go in odd orders and come again, with few bits of tag:
-// chunks are given back and taken again, tables grow and are fitted, and candidates
-// are often false. The engine's hashes name prefixes, so a set of hashes is the
-// whole truth.
+// TestChurn stores thousands of blocks, removes them in varied orders and stores them again. Chunks are
+// released and reused, tables grow and shrink, and short tags cause false candidates. The engine's hashes
+// identify prefixes, so a set of hashes is a sufficient model.
 func TestChurn(t *testing.T) {
 	steps := 500
 	if *long {
@@ -34,7 +33,7 @@ func churn(t *testing.T, k kernel, idBits, steps int) {
 	sc := NewScratch()
 	sc.kernel, sc.minIDBits = k, idBits
 	tr := New(Config{Memory: NewMemory(), Scratch: sc, Partition: func(f uint64) indexer.PartitionID { return indexer.PartitionID(f % 5) }})
-	type path struct{ hashes []uint64 } // held, root first; the hash of a block is its path's
+	type path struct{ hashes []uint64 } // root first; each hash identifies its whole prefix
 	var paths []path
 	truth := map[uint64]indexer.TierMask{}
 	var held []uint64
@@ -44,7 +43,7 @@ func churn(t *testing.T, k kernel, idBits, steps int) {
 		if step%150 == 149 {
 			target = []int{9000, 300, 5000}[step/150%3]
 		}
-		// Store a continuation of a path, or a new one; parents may be evicted.
+		// Extend a path or start a new one. Earlier blocks of the path may have been evicted.
 		var p path
 		if len(paths) > 0 && rng.IntN(3) > 0 {
 			from := paths[rng.IntN(len(paths))].hashes
@@ -52,7 +51,7 @@ func churn(t *testing.T, k kernel, idBits, steps int) {
 		}
 		k := len(p.hashes)
 		for k > 0 && truth[p.hashes[k-1]] == 0 {
-			k-- // an engine stores below what it holds
+			k-- // an engine stores only below a block that it holds
 		}
 		p.hashes = p.hashes[:k]
 		var prev uint64
@@ -63,7 +62,7 @@ func churn(t *testing.T, k kernel, idBits, steps int) {
 		s := Store{Tier: tier, HasParent: k > 0, Parent: prev}
 		again := 0
 		if k > 0 && rng.IntN(4) == 0 {
-			again = min(k-1, rng.IntN(20)) // announce some of it again
+			again = min(k-1, rng.IntN(20)) // repeat some blocks that are already stored
 			if s.HasParent = k-again-1 >= 0; s.HasParent {
 				s.Parent = p.hashes[k-again-1]
 			}
@@ -83,7 +82,7 @@ func churn(t *testing.T, k kernel, idBits, steps int) {
 			continue
 		}
 		if out := tr.Store(s); out.Err != nil {
-			// Short hashes of this generator may meet twice on one path.
+			// This generator's hashes could repeat on one path.
 			if !errors.Is(out.Err, ErrRejected) {
 				t.Fatal(out.Err)
 			}
@@ -99,7 +98,7 @@ func churn(t *testing.T, k kernel, idBits, steps int) {
 		if len(paths) > 300 {
 			paths = paths[100:]
 		}
-		// Evict: a stretch of the oldest, backwards, or hashes at random.
+		// Evict the oldest hashes in reverse order, or random ones.
 		for len(truth) > target {
 			var gone []uint64
 			n := min(1+rng.IntN(700), len(held))
@@ -176,9 +175,9 @@ func checkTruth(t *testing.T, tr *Translator, o *owner, truth map[uint64]indexer
 	}
 }
 
-// In the table of a small cache, all filters have some bit in common sooner or later: a search
-// for an absent hash with that bit ends after one round.
-func TestSmallCachesEndTheirSearches(t *testing.T) {
+// In a small table, the spill filters of all buckets eventually share a bit. A search for an absent hash with
+// that bit must end after it has visited every bucket once.
+func TestSearchTerminatesInSmallTable(t *testing.T) {
 	for _, k := range allKernels() {
 		for _, size := range []struct{ held, store int }{{12, 5}, {43, 10}, {56, 10}} {
 			rng := rand.New(rand.NewPCG(uint64(size.held), 9))
@@ -198,7 +197,7 @@ func TestSmallCachesEndTheirSearches(t *testing.T) {
 				}
 				held = append(held, s.Engines...)
 				if over := len(held) - size.held; over > 0 {
-					gone := append([]uint64{rng.Uint64(), rng.Uint64()}, held[:over]...) // and two that nobody knows
+					gone := append([]uint64{rng.Uint64(), rng.Uint64()}, held[:over]...) // plus two unknown hashes
 					if out := tr.Remove(0, gone); out.Dropped != over || out.Unknown != 2 {
 						t.Fatalf("%s, %+v, step %d: %+v", k.name, size, step, out)
 					}
@@ -208,7 +207,7 @@ func TestSmallCachesEndTheirSearches(t *testing.T) {
 					t.Fatal("a hash is known that nobody stored")
 				}
 				must(t, tr)
-				common := ^uint32(pastMask)
+				common := ^uint32(spillMask)
 				for b := range tr.blocks.buckets {
 					common &= tr.blocks.bucket(b)[bucketSlots]
 				}

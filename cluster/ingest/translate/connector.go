@@ -5,13 +5,14 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// Offload connectors repeat the engine's hashes without the salt, the LoRA name or the
-// multimodal items that went into them. With Config.TrustDevice, the device's stores decide
-// where a hash is, and a lower-tier store never taints or moves it.
+// Offload connectors repeat the engine's hashes, but omit the salt, LoRA name or multimodal items that went
+// into them. With Config.TrustDevice, only device stores determine the position of a hash, and a lower-tier
+// store never taints or moves it.
 
-// maxKeyedRoots bounds keyedRoots. Beyond it, every root counts as seen.
+// maxKeyedRoots limits keyedRoots.blocks. When it is full, the kinds in it apply to every root from then on.
 const maxKeyedRoots = 4096
 
+// keyKinds is a set of the namespace components that a store named.
 type keyKinds uint8
 
 const (
@@ -19,11 +20,11 @@ const (
 	keyedByLora
 )
 
-// keyedRoots remembers the first blocks that the device stored with a salt or a LoRA name.
-// A keyless store that begins with such a block may belong to any namespace.
+// keyedRoots records the first blocks that the device tier stored with a salt or LoRA name. A Keyless store that
+// begins with such a block may belong to any namespace.
 type keyedRoots struct {
-	blocks map[uint64]keyKinds // by local hash without a namespace
-	all    keyKinds
+	blocks map[uint64]keyKinds // by local hash, computed without a namespace
+	all    keyKinds            // kinds assumed for every root, after an overflow or a failover
 }
 
 func (k *keyedRoots) add(s *Store) {
@@ -49,7 +50,7 @@ func (k *keyedRoots) add(s *Store) {
 	k.blocks[rootKey(s)] |= kinds
 }
 
-// ambiguous reports whether a keyless root store may have left out its namespace.
+// ambiguous reports whether a Keyless root store may have omitted its namespace.
 func (k *keyedRoots) ambiguous(s *Store) bool {
 	kinds := k.all | k.blocks[rootKey(s)]
 	return kinds&keyedBySalt != 0 && s.Salt == "" || kinds&keyedByLora != 0 && s.Lora == ""
@@ -61,8 +62,9 @@ func rootKey(s *Store) uint64 {
 	return firstLocal(c, 0, blockhash.Seed)
 }
 
-// storeLower translates a store of a lower tier. Mapped hashes keep their place and lend
-// their namespace to the others. If the event still does not fit, only its hashes count.
+// storeLower translates a lower-tier store under Config.TrustDevice. Mapped hashes keep their position, and a
+// root store takes its namespace from the first of them. If the event still contradicts the map, it is treated
+// as a placeholder, which only claims the tier for known hashes.
 func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 	ids := t.lookupAll(s.Engines)
 	known, loose := false, s.HasParent && t.isLoose(s.Parent)
@@ -75,8 +77,8 @@ func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 	switch {
 	case at.kind == atRoot && !known && s.Keyless && t.keyed.ambiguous(s):
 		out.Uncredited = len(ids)
-	case t.heir != nil && t.settledStore(s, at, ids):
-		t.settle(s, at, ids, out)
+	case t.heir != nil && t.storeIsApplied(s, at, ids):
+		t.replayAppliedStore(s, at, ids, out)
 	case loose || at.kind == atTainted || t.contradiction(s, at, ids) != "":
 		t.placeholder(s, out)
 	default:
@@ -84,29 +86,29 @@ func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 		t.apply(s, at, ids, out)
 		t.attach(out)
 		t.checkTaint(out)
-		t.keepBound(out)
+		t.enforceMaxBlocks(out)
 	}
 }
 
-// yieldToDevice unmaps the hashes of a device store that only lower tiers hold, so that the
-// store can place them. It returns them with their tiers, for claimAgain.
-func (t *Translator) yieldToDevice(s *Store, ids []uint32) (were []looseBlock) {
+// yieldToDevice forgets those hashes of a device store that only lower tiers hold, whether mapped or orphans,
+// so that the store determines their position. It returns them with their tiers, for restoreTiers.
+func (t *Translator) yieldToDevice(s *Store, ids []uint32) (dropped []looseBlock) {
 	for i, h := range s.Engines {
 		if ids[i] != 0 && !t.blocks.tiers(ids[i]).Has(indexer.Device) {
-			were = append(were, looseBlock{h, t.blocks.tiers(ids[i])})
+			dropped = append(dropped, looseBlock{h, t.blocks.tiers(ids[i])})
 			t.dropLoose(h, ids[i])
 			ids[i] = 0
 		} else if o, ok := t.pool.get(h); ok && !o.tiers.Has(indexer.Device) {
-			were = append(were, looseBlock{h, o.tiers})
+			dropped = append(dropped, looseBlock{h, o.tiers})
 			t.pool.remove(h)
 			t.copies.forget(h)
 		}
 	}
 	t.flushRanges()
-	return were
+	return dropped
 }
 
-// yieldParent unmaps a parent that only lower tiers hold, and reports whether it did.
+// yieldParent unmaps the store's parent if only lower tiers hold it, and reports whether it did.
 func (t *Translator) yieldParent(s *Store) bool {
 	id := t.blocks.find(s.Parent)
 	if !s.HasParent || id == 0 || t.blocks.tiers(id).Has(indexer.Device) {

@@ -8,8 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// A part of an event's content has the local hashes that the whole has there:
-// plain, with overlapping pages, with images, or given as hashes.
+// Any range of an event's content must have the same local hashes as that range of the whole. The test covers
+// plain tokens, overlapping pages, images, and precomputed hashes.
 func TestPartsOfContent(t *testing.T) {
 	tokens := make([]uint32, 41)
 	for i := range tokens {
@@ -40,9 +40,8 @@ func TestPartsOfContent(t *testing.T) {
 	}
 }
 
-// Blocks that arrive before their parent, in any order and in several tiers, are
-// stored as one event from the root would have stored them, under the namespace of
-// the parent.
+// Blocks that arrive before their parent, in any order and in several tiers, must be stored in the parent's
+// namespace, as if one event had stored them from the root.
 func TestOrphansTakeTheNamespaceOfTheirParent(t *testing.T) {
 	o := newOwner()
 	tr := New(Config{Lora: "base", Partition: one})
@@ -80,7 +79,7 @@ func TestOrphansTakeTheNamespaceOfTheirParent(t *testing.T) {
 	if n := tr.Stats().Runs; n != 1 {
 		t.Errorf("%d runs, want one", n)
 	}
-	// Another namespace below the same parent contradicts.
+	// A store with another namespace than its parent is a contradiction.
 	tr.Begin(2)
 	s := chain(111, 112, 1)
 	s.Lora = "other"

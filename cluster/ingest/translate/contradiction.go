@@ -1,7 +1,7 @@
 package translate
 
-// contradiction is the check of rule N2 over a whole event, before anything of it
-// is applied. It returns "" or the reason.
+// contradiction checks a whole event against rule N2 before any of it is applied. It returns the reason for
+// rejecting the event, or "". ids are the blocks of the event's hashes, from lookupAll.
 func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
 	keys := append(t.scratch.keys[:0], s.Engines...)
 	if s.HasParent {
@@ -10,7 +10,7 @@ func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
 	if t.scratch.keys = keys; t.scratch.duplicate(keys, t.blocks.mul) {
 		return "a hash occurs twice"
 	}
-	known := at.kind == atRoot || at.id != 0 // is the path so far known?
+	known := at.kind == atRoot || at.id != 0 // the path so far is known
 	ns, prev := at.ns, at.id
 	tag := t.tagAt(at)
 	above, hasAbove := s.Parent, s.HasParent
@@ -36,22 +36,22 @@ func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
 	return ""
 }
 
-// mappedElsewhere says why a mapped hash of an event cannot be the block it is
-// mapped to. prev is the block above in the event, if mapped; tag the path tag
-// there, if known.
+// mappedElsewhere returns the reason why block id cannot be at its position in the event, or "". known reports
+// whether the path before that position is known, and ns and tag are then its namespace and path tag. prev is
+// the preceding block if it is mapped, and above is the preceding hash.
 func (t *Translator) mappedElsewhere(s *Store, id uint32, known bool, ns, prev uint32, tag uint16, above uint64, hasAbove bool) string {
 	rec := t.runs.at(t.blocks.run(id))
 	if !known {
-		if !t.spaces.agrees(rec.ns, s.Lora, s.Salt) {
+		if !t.namespaces.agrees(rec.ns, s.Lora, s.Salt) {
 			return "a mapped hash is stored in another namespace"
 		}
 		return ""
 	}
 	if t.blocks.follows(prev, id) {
-		return "" // the same two names: the same path
+		return "" // consecutive names of one run are on the same path
 	}
-	// The hash of the block before it is exact where its unit still has it; the tag
-	// decides the rest.
+	// If the predecessor is in the same unit, its hash can be compared exactly. In all cases the namespace and
+	// the path tag must match.
 	if id&3 != 0 && (!hasAbove || t.blocks.key(id-1) != above) ||
 		rec.ns != ns || t.blocks.tag(id) != mixTag(tag, t.blocks.key(id)) {
 		return "a mapped hash is stored on another path"
@@ -59,11 +59,11 @@ func (t *Translator) mappedElsewhere(s *Store, id uint32, known bool, ns, prev u
 	return ""
 }
 
-// tagAt is the path tag above the next block, 0 if the path is not known.
+// tagAt returns the tag of the path that ends at the place, or 0 if the path is unknown.
 func (t *Translator) tagAt(at place) uint16 {
 	switch {
 	case at.kind == atRoot:
-		return t.spaces.tag(at.ns)
+		return t.namespaces.tag(at.ns)
 	case at.id != 0:
 		return t.blocks.tag(at.id)
 	}

@@ -9,45 +9,45 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// below is a block below a parent that nobody knows.
-func below(i int) Store {
+// orphanStore returns a store of one block. All such blocks have the same unknown parent.
+func orphanStore(i int) Store {
 	return Store{
 		HasParent: true, Parent: 7, Engines: []uint64{uint64(i+10) * tagMul},
 		Content: blockhash.Content{Tokens: make([]uint32, 16), BlockSize: 16, Window: 16},
 	}
 }
 
-// Whoever is registered late has thousands of prompts below one block that is not known: each
-// of them comes and goes at the same cost.
+// A worker that is registered late can have thousands of prompts below one unknown block. Adding or removing
+// one of these orphans must take constant time.
 func TestManyOrphansOfOneParent(t *testing.T) {
 	tr := New(Config{Partition: one, BlockSize: 16})
 	tr.Begin(8)
 	var hashes []uint64
 	for i := range defaultMaxOrphanBlocks {
-		hashes = append(hashes, below(i).Engines...)
-		tr.Store(below(i))
+		hashes = append(hashes, orphanStore(i).Engines...)
+		tr.Store(orphanStore(i))
 	}
 	spent := stopwatch(t)
-	for i := range 5000 { // each pushes the oldest out
-		tr.Store(below(defaultMaxOrphanBlocks + i))
+	for i := range 5000 { // each evicts the oldest orphan
+		tr.Store(orphanStore(defaultMaxOrphanBlocks + i))
 	}
 	if out := tr.Remove(indexer.Device, hashes); out.Forgotten != defaultMaxOrphanBlocks-5000 {
 		t.Errorf("%+v", out)
 	}
-	if took := spent(); took > 5*time.Second { // with a walk along all of them: minutes
+	if took := spent(); took > 5*time.Second { // scanning all siblings takes minutes
 		t.Errorf("%v", took)
 	}
 	must(t, tr)
 }
 
-// A batch may have a million clears. Those of a tier in which there is nothing say nothing and
-// cost nothing, whatever waits or is held in others.
-func TestClearsOfNothing(t *testing.T) {
+// A batch may contain a million clears. A clear of an empty tier must emit no frame and take constant time,
+// however many blocks and orphans other tiers hold.
+func TestClearOfEmptyTier(t *testing.T) {
 	tr := New(Config{Partition: one, BlockSize: 16})
 	tr.Begin(8)
 	tr.Store(chain(0, 100, 50))
 	for i := range defaultMaxOrphanBlocks {
-		tr.Store(below(i))
+		tr.Store(orphanStore(i))
 	}
 	must(t, tr)
 	tr.Begin(16)
@@ -55,7 +55,7 @@ func TestClearsOfNothing(t *testing.T) {
 	for range 100_000 {
 		tr.Clear(indexer.Host)
 	}
-	if took := spent(); took > 5*time.Second { // with a look at each orphan: minutes
+	if took := spent(); took > 5*time.Second { // scanning all orphans takes minutes
 		t.Errorf("%v", took)
 	}
 	frames := 0
@@ -64,9 +64,8 @@ func TestClearsOfNothing(t *testing.T) {
 	}
 }
 
-// A clear of a tier with little in it names what goes: to clear the tier would cost every owner
-// a look at all that the slot has.
-func TestClearOfLittle(t *testing.T) {
+// A clear of a tier with few blocks is sent as ranges, because a clear makes every owner scan the whole replica.
+func TestClearOfSmallTier(t *testing.T) {
 	for _, lower := range []int{1, 9, 10, 100, 160} {
 		o := newOwner()
 		tr := New(Config{Partition: one, BlockSize: 1})
@@ -114,7 +113,7 @@ func TestClearOfLittle(t *testing.T) {
 	}
 }
 
-// Clears between stores of one block cost that block, however much the slot has in other tiers.
+// The cost of clearing a tier with one block must not depend on the blocks in other tiers.
 func TestClearsBetweenStores(t *testing.T) {
 	tr := New(Config{Partition: one, BlockSize: 1, CountCopies: true})
 	defer tr.Close()
@@ -134,7 +133,7 @@ func TestClearsBetweenStores(t *testing.T) {
 			t.Fatalf("%+v", out)
 		}
 	}
-	if took := spent(); took > 5*time.Second { // with a look at each block or copy: a minute
+	if took := spent(); took > 5*time.Second { // scanning all blocks or counts takes a minute
 		t.Errorf("%v", took)
 	}
 	must(t, tr)

@@ -6,8 +6,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// FuzzStream reads events from bytes and plays them into a translator and its
-// model: two bytes of head (kind, tier, length), then a hash a byte.
+// FuzzStream decodes events from bytes, and compares a translator with the model. An event is a byte for kind
+// and tier, an optional parent byte, a length byte, and one byte per hash.
 func FuzzStream(f *testing.F) {
 	f.Add([]byte{0x00, 3, 1, 2, 3, 0x40, 2, 3, 2, 0x00, 1, 3, 9})
 	f.Add([]byte{0x00, 2, 7, 7, 0x01, 1, 7, 8})                         // [a a], then b below a

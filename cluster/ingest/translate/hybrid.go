@@ -22,44 +22,47 @@ const WholePrefix = math.MaxUint32
 const (
 	// MaxGroups bounds the sliding-window and Mamba groups of one slot.
 	MaxGroups = 64
-	// maxUnplaced bounds the hashes that such groups hold and that are not mapped.
+	// maxUnplaced limits the hashes that these groups hold but that are not mapped.
 	maxUnplaced = 1 << 18
 	// nodeBytes and stateBytes estimate the memory of a node and of its state in one group.
 	nodeBytes, stateBytes = 128, 16
 )
 
-// hybrid tracks which blocks the sliding-window and Mamba groups hold, and derives the
-// checkpoints that queries read (indexer.HybridAnchor). The groups share the hashes of the
-// full-attention group, whose stores give them their places.
+// hybrid tracks which blocks the sliding-window and Mamba groups hold. From that it derives the checkpoints,
+// the blocks at which the engine can resume, which queries read (indexer.HybridAnchor). The groups use the
+// same hashes as the full-attention group, whose stores determine the positions.
 type hybrid struct {
-	groups []Group
-	// pathOnly: there is no full-attention group. The device tier then holds a block only
-	// as long as it leads to one that some group holds.
+	groups []Group // in the order in which they were added
+	// pathOnly is set if there is no full-attention group. The device tier then holds a block only while some
+	// group holds that block or one of its descendants.
 	pathOnly bool
-	// inherited: the groups come from ledger records, which omit a group that holds nothing.
-	// No checkpoint is claimed until a batch has named the groups again.
+	// inherited is set while the groups come only from ledger records, which omit groups that hold nothing. No
+	// checkpoint is claimed until a batch has named the groups again.
 	inherited bool
 	nodes     map[uint64]*node // every hash that is mapped, held by a group or has children
-	held      [2]int           // states with a count, on the device and the host
-	dirty     []*node
-	visited   []*node // scratch
+	held      [2]int           // number of states with a non-zero count, for the device and host tiers
+	dirty     []*node          // nodes to refresh at the end of the batch
+	visited   []*node          // buffer of refreshCheckpoints
 }
 
+// node is one engine hash in the tree of a hybrid slot.
 type node struct {
 	hash                      uint64
-	parent, child, prev, next *node
-	groups                    [][2]state // by group, on the device and the host; may be short
-	depth                     uint32     // orders the refresh; 0 = the node has no place
-	dirty                     bool
+	parent, child, prev, next *node      // child is the first child; prev and next are siblings
+	groups                    [][2]state // by group index, then device or host tier; missing groups hold nothing
+	depth                     uint32     // distance from the root, used to order the refresh; 0 = not linked
+	dirty                     bool       // the node is in hybrid.dirty
 }
 
+// state is what one group holds of one node in one tier.
 type state struct {
-	count uint8
+	count uint8 // copies held
 	// streak is the number of consecutive held blocks that end here, at most the window. A
 	// streak that reaches back to the root counts as a whole window.
 	streak uint32
 }
 
+// checkpointOf maps the device and host tiers to the tiers that represent their checkpoints.
 var checkpointOf = [2]indexer.Tier{indexer.DeviceCheckpoint, indexer.HostCheckpoint}
 
 func (y *hybrid) bytes() uint64 {
@@ -106,14 +109,14 @@ func (y *hybrid) mark(n *node) {
 	}
 }
 
-// touch notes that the tiers of a block have changed.
+// touch marks a hash for refresh after its tiers have changed.
 func (y *hybrid) touch(h uint64) {
 	if y != nil && y.nodes[h] != nil {
 		y.mark(y.nodes[h])
 	}
 }
 
-// link places a chain of hashes at the root or below a parent.
+// link inserts consecutive hashes into the tree, at the root or below a parent.
 func (y *hybrid) link(root bool, parent uint64, engines []uint64) {
 	var above *node
 	if !root {
@@ -150,7 +153,7 @@ func (y *hybrid) unlink(n *node) {
 	n.parent, n.prev, n.next, n.depth = nil, nil, nil, 0
 }
 
-// forget empties one tier, or all, of a hash in every group.
+// forget sets the counts of a hash to 0 in the given tiers of every group.
 func (y *hybrid) forget(h uint64, tiers indexer.TierMask) {
 	if y == nil || y.nodes[h] == nil {
 		return
@@ -166,7 +169,7 @@ func (y *hybrid) forget(h uint64, tiers indexer.TierMask) {
 	y.mark(n)
 }
 
-// markAll visits the nodes in a fixed order, so that frames do not depend on map order.
+// markAll marks all nodes for refresh. It sorts them, so that frames do not depend on map order.
 func (y *hybrid) markAll() {
 	from := len(y.dirty)
 	for _, n := range y.nodes {
@@ -183,13 +186,13 @@ func (y *hybrid) group(id uint16) int {
 	return slices.IndexFunc(y.groups, func(g Group) bool { return g.ID == id })
 }
 
-// Hybrid reports whether the slot has sliding-window or Mamba groups, and whether it has no
-// full-attention group beside them.
+// Hybrid reports whether the slot has sliding-window or Mamba groups. pathOnly reports that it has no
+// full-attention group.
 func (t *Translator) Hybrid() (hybrid, pathOnly bool) {
 	return t.hybrid != nil, t.hybrid != nil && t.hybrid.pathOnly
 }
 
-// Group returns a group that was added.
+// Group returns the group with this ID, if it has been added.
 func (t *Translator) Group(id uint16) (Group, bool) {
 	if i := t.hybrid.group(id); i >= 0 {
 		return t.hybrid.groups[i], true
@@ -197,9 +200,9 @@ func (t *Translator) Group(id uint16) (Group, bool) {
 	return Group{}, false
 }
 
-// SetHybrid makes the slot hybrid, within a batch. With pathOnly it has no full-attention
-// group, and device stores only place blocks. A change of mode drops everything, because the
-// blocks belong below another root. The disk and external tiers are ignored from then on.
+// SetHybrid makes the slot hybrid, and must be called within a batch. With pathOnly, the slot has no
+// full-attention group, and device stores only determine positions. A change of mode drops all blocks, because
+// they belong below a different root. Events for the disk and external tiers are ignored from then on.
 func (t *Translator) SetHybrid(pathOnly bool) {
 	t.mustBeOpen()
 	if t.hybrid != nil && t.hybrid.pathOnly == pathOnly {
@@ -209,8 +212,9 @@ func (t *Translator) SetHybrid(pathOnly bool) {
 	t.hybrid = &hybrid{pathOnly: pathOnly, nodes: map[uint64]*node{}}
 }
 
-// AddGroup adds a group to a hybrid slot. From then on a checkpoint needs that group too. It
-// reports false if the window is 0 or differs from before, or if there are MaxGroups.
+// AddGroup adds a group to a hybrid slot. From then on, a checkpoint also requires that group. AddGroup
+// returns false if the window is 0, if the group exists with another window, or if the slot already has
+// MaxGroups.
 func (t *Translator) AddGroup(g Group) bool {
 	if y := t.hybrid; y != nil && y.inherited {
 		y.inherited = false
@@ -231,7 +235,7 @@ func (y *hybrid) add(g Group) bool {
 	return true
 }
 
-// StoreGroup translates a store of a group that was added.
+// StoreGroup translates a store event of a group. It does nothing unless the group has been added.
 func (t *Translator) StoreGroup(id uint16, tier indexer.Tier, engines []uint64, count Counting) Outcome {
 	return t.changeGroup(id, tier, engines, func(n uint8) uint8 {
 		if n == 0 || count == CountAlways && n < maxCopies {
@@ -241,7 +245,7 @@ func (t *Translator) StoreGroup(id uint16, tier indexer.Tier, engines []uint64, 
 	})
 }
 
-// RemoveGroup translates a removal of a group that was added.
+// RemoveGroup translates a removal event of a group. It does nothing unless the group has been added.
 func (t *Translator) RemoveGroup(id uint16, tier indexer.Tier, engines []uint64) Outcome {
 	return t.changeGroup(id, tier, engines, func(n uint8) uint8 { return max(n, 1) - 1 })
 }
@@ -256,7 +260,7 @@ func (t *Translator) changeGroup(id uint16, tier indexer.Tier, engines []uint64,
 	for _, h := range engines {
 		n := y.nodes[h]
 		switch {
-		case t.settledHash(h):
+		case t.hashHasBatch(h):
 			out.Settled++
 		case n != nil:
 			y.setCount(n, g, tier, change(n.state(g, tier).count))
@@ -271,7 +275,7 @@ func (t *Translator) changeGroup(id uint16, tier indexer.Tier, engines []uint64,
 	return out
 }
 
-// clearGroups applies a clear to the groups. dropped says that it has taken blocks.
+// clearGroups applies a clear to the groups. dropped reports whether the clear removed any mapped blocks.
 func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
 	y, mask := t.hybrid, tier.Mask()
 	if y == nil || !dropped && !(mask.Has(indexer.Device) && y.held[indexer.Device] > 0) && !(mask.Has(indexer.Host) && y.held[indexer.Host] > 0) {
@@ -279,7 +283,7 @@ func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
 	}
 	y.markAll()
 	for h := range y.nodes {
-		if !t.settledHash(h) {
+		if !t.hashHasBatch(h) {
 			y.forget(h, mask)
 		}
 	}
@@ -289,7 +293,7 @@ func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
 	t.flushRanges()
 }
 
-// refreshCheckpoints recomputes the nodes that changed in this batch and what depends on them.
+// refreshCheckpoints recomputes the nodes that changed in this batch, and the nodes that depend on them.
 func (t *Translator) refreshCheckpoints() {
 	y := t.hybrid
 	// Parents first, so that most nodes are computed once. The list grows during the loop.
@@ -305,8 +309,8 @@ func (t *Translator) refreshCheckpoints() {
 		t.refresh(n)
 		y.visited = append(y.visited, n)
 	}
-	// Depths can be outdated, so a streak may have changed twice. Only its last value counts:
-	// an heir must not write to a partition in which nothing changes.
+	// Depths can be outdated, so a streak may have changed twice. Emit only its final value, because an heir
+	// must not write to a partition in which nothing changes.
 	for _, n := range y.visited {
 		t.setCheckpoints(n)
 	}
@@ -314,6 +318,8 @@ func (t *Translator) refreshCheckpoints() {
 	t.flushRanges()
 }
 
+// refresh recomputes the streaks of one node, and marks its children if they changed. It deletes a node that
+// is no longer needed.
 func (t *Translator) refresh(n *node) {
 	y := t.hybrid
 	if y.pathOnly && n.child == nil && !n.heldIn(indexer.Device) {
@@ -357,7 +363,7 @@ func (t *Translator) tiersOf(h uint64) indexer.TierMask {
 	return 0
 }
 
-// setCheckpoints claims or drops the checkpoints of a node, by its streaks.
+// setCheckpoints claims or drops the checkpoints of a node according to its streaks.
 func (t *Translator) setCheckpoints(n *node) {
 	y, tiers := t.hybrid, t.tiersOf(n.hash)
 	for tier := range indexer.Tier(2) {
@@ -371,15 +377,16 @@ func (t *Translator) setCheckpoints(n *node) {
 	}
 }
 
-// dropCheckpoint ends a checkpoint as soon as its block has left the tier. Until the end of the
-// batch it would keep the name alive behind dead ones, and a store would revive it there.
+// dropCheckpoint drops a checkpoint as soon as its block has left the tier. If that waited for the end of the
+// batch, the checkpoint would keep the name live after dead names. A store in the same batch would then reuse
+// that name, and an heir would find it loose.
 func (t *Translator) dropCheckpoint(h uint64, tier indexer.Tier) {
 	if tier <= indexer.Host && !t.tiersOf(h).Has(tier) {
 		t.setTier(h, checkpointOf[tier], false)
 	}
 }
 
-// setTier claims or drops one tier of a hash, if it is mapped. flushRanges must follow.
+// setTier claims or drops one tier of a hash, if it is mapped. The caller must call flushRanges afterwards.
 func (t *Translator) setTier(h uint64, tier indexer.Tier, held bool) {
 	m := &t.blocks
 	id := m.find(h)
@@ -396,7 +403,7 @@ func (t *Translator) setTier(h uint64, tier indexer.Tier, held bool) {
 	}
 	if m.tiers(id) == tier.Mask() {
 		delete(t.loose, h)
-		t.flushRanges() // an owner must see earlier claims while the name is alive
+		t.flushRanges() // an owner must receive pending claims while the name is live
 	}
 	t.stats.Held[tier]--
 	t.addRange(indexer.OpDrop, tier, run, rec, m.pos(id), 1)
@@ -406,7 +413,7 @@ func (t *Translator) setTier(h uint64, tier indexer.Tier, held bool) {
 }
 
 // inheritState restores the count of a group from a ledger record.
-func (t *Translator) inheritState(h uint64, c tally) bool {
+func (t *Translator) inheritState(h uint64, c countRecord) bool {
 	y := t.inheritHybrid()
 	if c.tier > indexer.Host || len(y.groups) > 0 && y.pathOnly != c.pathOnly || !y.add(c.group) {
 		return false
@@ -423,12 +430,13 @@ func (t *Translator) inheritHybrid() *hybrid {
 	return t.hybrid
 }
 
-// isCheckpoint reports whether the tier marks checkpoints, which no event may change.
+// isCheckpoint reports whether the tier represents checkpoints in this slot. Events must not change such a tier.
 func (t *Translator) isCheckpoint(tier indexer.Tier) bool {
 	return t.hybrid != nil && slices.Contains(checkpointOf[:], tier)
 }
 
-// placeHybrid links hashes that were just mapped, and moves a new root below the anchor.
+// placeHybrid links newly mapped hashes into the tree. For a root store, it sets the parent's anchor to
+// HybridAnchor.
 func (t *Translator) placeHybrid(at place, engines []uint64, parent *indexer.Parent) {
 	if at.kind == atRoot {
 		parent.Anchor = indexer.HybridAnchor

@@ -57,8 +57,8 @@ func pathColumns(path string) (engines, locals []uint64) {
 	return engines, locals
 }
 
-// moveSlot rebuilds slot 0 in another index from its encoded dump, as a resync and the
-// loading of a snapshot do, and returns what an heir gets from there.
+// moveSlot rebuilds slot 0 in another index from its encoded dump, as a resync or a snapshot load does. It
+// returns the new index's dumps for Inherit.
 func moveSlot(t *testing.T, from, to indexer.Index, seq uint64) (parts []Inherited) {
 	must := func(err error) {
 		t.Helper()
@@ -69,9 +69,9 @@ func moveSlot(t *testing.T, from, to indexer.Index, seq uint64) (parts []Inherit
 	dump := func(x indexer.Index, p indexer.PartitionID) []indexer.Stretch {
 		e := copywire.NewEncoder(nil, p)
 		must(x.Dump(t.Context(), 0, p, 0, func(s indexer.Stretch) error { e.Add(&s); return nil }))
-		copies, err := copywire.DecodeCopies(e.Open(0, seq))
+		replicas, err := copywire.DecodeCopies(e.Open(0, seq))
 		must(err)
-		return copies[0].Stretches
+		return replicas[0].Stretches
 	}
 	w := to.NewWriter()
 	defer w.Close()
@@ -84,9 +84,9 @@ func moveSlot(t *testing.T, from, to indexer.Index, seq uint64) (parts []Inherit
 	return parts
 }
 
-// Random stores, removals, clears and moves of full-attention, hybrid and window-only
-// models. Scores are exact as long as blocks leave in the engines' order, and never too high
-// with holes and shedding. The index must accept every frame and end up empty.
+// TestCountsAndCheckpoints runs random stores, removals, clears and failovers for full-attention, hybrid and
+// window-only models. Scores must be exact if blocks are removed in the engines' order, and never too high
+// with holes and shedding. The index must accept every frame and be empty at the end.
 func TestCountsAndCheckpoints(t *testing.T) {
 	for seed := range uint64(90) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -223,7 +223,7 @@ func TestCountsAndCheckpoints(t *testing.T) {
 				if _, _, err := tr.Inherit(parts); err != nil {
 					t.Fatal(err)
 				}
-				if exact { // the partitions have this batch already
+				if exact { // the partitions have already applied this batch
 					tr.Begin(seq)
 					if err := tr.End(func(indexer.Frame) error { return errors.New("the heir wrote it again") }); err != nil {
 						t.Fatal(err)

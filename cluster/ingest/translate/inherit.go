@@ -8,33 +8,32 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Inherited is what an owner has of the slot in one partition.
+// Inherited is an owner's dump of the slot's replica in one partition.
 type Inherited struct {
 	Partition indexer.PartitionID
-	// Cursor: every batch up to it is in Stretches, and nothing of a later one.
+	// Cursor is the replica's applied position: Stretches reflects every batch up to it, and no later one.
 	Cursor    uint64
-	Stretches []indexer.Stretch // as indexer.Index.Dump gives them
+	Stretches []indexer.Stretch // the result of indexer.Index.Dump
 }
 
-// Heir is kept by translators that can go on where another one stopped.
+// Heir is a translator that can continue a slot after a failover.
 type Heir interface {
 	Interface
-	// Inherit makes an empty translator the heir of the one whose frames led to parts.
-	// Every partition that exists must be among them; one that is not counts as having
-	// the highest cursor. Batches are then given again from the lowest cursor on; of
-	// those up to the cursor of a partition nothing is said to it a second time (rule
-	// T4). Loose blocks are those of all whose path tag is not known. After an error the
-	// translator can only be closed.
+	// Inherit initializes an empty translator from the dumps of the slot's replicas. parts must include every
+	// partition that has a replica. A missing partition is treated as having the highest cursor. The caller
+	// then replays the batches from the lowest cursor on, and each batch is skipped for the partitions that
+	// have already applied it (rule T4). Inherit returns the number of blocks, and how many of them are loose,
+	// that is, have an unknown path tag. After an error, the translator can only be closed.
 	Inherit(parts []Inherited) (blocks, loose int, err error)
-	// Inheriting says whether batches up to the latest cursor are still to come.
+	// Inheriting reports whether the replay is still in progress: no batch beyond the highest cursor has begun.
 	Inheriting() bool
-	// Disinherit ends that: what comes now counts for every partition.
+	// Disinherit ends the replay early. All later batches apply to every partition.
 	Disinherit()
-	// Orphaned returns the batch that brought the oldest block whose parent is not known.
-	// An heir that is given the batches from there on again knows those blocks too.
+	// Orphaned returns the batch that stored the oldest orphan. Dumps do not contain orphans, so an heir
+	// recovers them only if the replay starts at that batch or earlier.
 	Orphaned() (batch uint64, ok bool)
-	// Sound is false once hashes contradicted each other: which, is not in a dump, and
-	// without that knowledge blocks would be credited that are not (rule N2).
+	// Sound returns false once a hash is tainted. Dumps do not record taint, so an heir would credit blocks that
+	// rule N2 excludes.
 	Sound() bool
 }
 
@@ -46,10 +45,10 @@ func (t *Translator) Orphaned() (batch uint64, ok bool) { return t.pool.oldest()
 // ErrInherit is wrapped by errors of Inherit.
 var ErrInherit = errors.New("cannot be inherited")
 
-// heir is what a translator keeps until it has caught up with every partition.
+// heir is the replay state of a translator after Inherit. It exists until the replay passes the highest cursor.
 type heir struct {
-	cursors map[indexer.PartitionID]uint64
-	last    uint64 // the highest
+	cursors map[indexer.PartitionID]uint64 // applied position of each inherited partition
+	last    uint64                         // the highest cursor
 }
 
 func (h *heir) cursor(p indexer.PartitionID) uint64 {
@@ -59,19 +58,19 @@ func (h *heir) cursor(p indexer.PartitionID) uint64 {
 	return h.last
 }
 
-// Inheriting says whether batches up to the latest cursor are still to come.
+// Inheriting implements Heir.
 func (t *Translator) Inheriting() bool { return t.heir != nil }
 
-// Sound reports that no hash is tainted.
+// Sound implements Heir.
 func (t *Translator) Sound() bool { return len(t.taint) == 0 && !t.refused }
 
-// Disinherit ends the inheritance.
+// Disinherit implements Heir.
 func (t *Translator) Disinherit() { t.heir = nil }
 
-// Inherit rebuilds the map from dumps. A run carries the path tag of the block above it
-// and its namespace (indexer.Mark), so each is rebuilt by itself. Tags of further blocks
-// are computed from the hashes before them, and those of dead names are not in a dump:
-// what comes after the first dead name of a run is loose, and runs without a mark are.
+// Inherit implements Heir. Each run can be rebuilt independently, because its indexer.Mark holds its namespace
+// and the path tag of its parent. The tags of its blocks are computed from the preceding hashes, but a dump
+// lacks the hashes of dead names. All blocks after a run's first dead name are therefore loose, as are all
+// blocks of a run without a mark.
 func (t *Translator) Inherit(parts []Inherited) (blocks, loose int, err error) {
 	if t.open || t.blocks.len() > 0 || t.heir != nil {
 		return 0, 0, fmt.Errorf("%w: the translator is in use", ErrInherit)
@@ -100,9 +99,9 @@ func (t *Translator) Inherit(parts []Inherited) (blocks, loose int, err error) {
 	return t.blocks.len(), len(t.loose), nil
 }
 
-// gapRuns bounds the run numbers between live ones that are made usable again, beyond
-// four for each live run.
-const gapRuns = 1 << 16
+// maxRunGap limits the work of recycling the unused run numbers below the highest inherited one. They are
+// recycled only if the highest number is at most four times the number of live runs plus maxRunGap.
+const maxRunGap = 1 << 16
 
 func (t *Translator) inheritPart(p *Inherited) error {
 	stretches := p.Stretches
@@ -130,18 +129,18 @@ func (t *Translator) inheritPart(p *Inherited) error {
 	}
 	rec := &t.parts.list[part]
 	rec.wires = uint32(top) + 1
-	if int(top) > 4*len(used)+gapRuns {
+	if int(top) > 4*len(used)+maxRunGap {
 		return nil
 	}
 	for number := indexer.Run(0); number < top; number++ {
-		if !used[number] { // no owner has it any more (rule N4)
+		if !used[number] { // no owner has this run any more (rule N4)
 			t.runs.recycle(&t.parts, t.runs.make(runRecord{wire: uint32(number), part: uint16(part)}))
 		}
 	}
 	return nil
 }
 
-// inheritRun maps the names of one run.
+// inheritRun maps the names of one run. of holds all its stretches, in order.
 func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 	if of[0].Anchor == indexer.LedgerAnchor {
 		return t.inheritRecords(part, of)
@@ -151,18 +150,18 @@ func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 	if first == nil || t.cfg.Partition(first.First()) != t.parts.list[part].id {
 		return errors.New("lies in another partition")
 	}
-	ns := t.spaces.hold(t.spaces.internKey(spaceKey{mark.Note[0], mark.Note[1]}))
-	if mark.Note[1] != t.spaces.note(0)[1] {
-		t.keyed.all |= keyedBySalt // a dump does not have the tokens of salted roots
+	ns := t.namespaces.hold(t.namespaces.internKey(namespaceKey{mark.Note[0], mark.Note[1]}))
+	if mark.Note[1] != t.namespaces.note(0)[1] {
+		t.keyed.all |= keyedBySalt // a dump lacks the tokens needed to identify the salted roots
 	}
-	b := inheritance{
+	b := inheritedRun{
 		run: t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: ns, extent: indexer.MaxRunLength}),
 		tag: mark.Tag, known: mark.Set,
 	}
 	b.rec = t.runs.at(b.run)
 	t.parts.list[part].runs++
 	t.runs.live++
-	end := 0 // of the names so far
+	end := 0 // end of the previous stretch
 	for i := range of {
 		st := &of[i]
 		n := len(st.Engines)
@@ -182,19 +181,19 @@ func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 	return nil
 }
 
-// inheritance is the run that is being rebuilt. Its length is set so that nothing
-// extends it: how many dead names lie behind its last one is not known.
-type inheritance struct {
-	run   uint32
-	rec   *runRecord
-	unit  uint32
-	base  int    // position of the unit's first block, plus 1; 0 = there is none
-	tag   uint16 // of the path above the next block, if known
-	known bool
+// inheritedRun is the state of a run while Inherit rebuilds it. The run gets the maximum length so that no
+// store extends it, because the number of dead names after its last live one is unknown.
+type inheritedRun struct {
+	run   uint32     // index in runTable
+	rec   *runRecord // the record at that index
+	unit  uint32     // the unit being written
+	base  int        // 1 + position of that unit's first block; 0 = no unit yet
+	tag   uint16     // tag of the path before the next block
+	known bool       // tag is valid
 }
 
-// inheritNames maps the names of a stretch.
-func (t *Translator) inheritNames(b *inheritance, st *indexer.Stretch) bool {
+// inheritNames maps the names of one stretch. It returns false if a hash is already mapped.
+func (t *Translator) inheritNames(b *inheritedRun, st *indexer.Stretch) bool {
 	m := &t.blocks
 	pos := int(st.Start)
 	for left := st.Engines; len(left) > 0; {
@@ -231,46 +230,49 @@ func (t *Translator) inheritNames(b *inheritance, st *indexer.Stretch) bool {
 	return true
 }
 
-// settled says whether a partition has the batch at hand already.
-func (t *Translator) settled(p indexer.PartitionID) bool {
+// hasBatch reports whether a partition applied the current batch before the failover (rule T4).
+func (t *Translator) hasBatch(p indexer.PartitionID) bool {
 	return t.heir != nil && t.heir.cursor(p) >= t.seq
 }
 
-func (t *Translator) settledBlock(id uint32) bool {
-	return t.settled(t.parts.list[t.runs.at(t.blocks.run(id)).part].id)
+// blockHasBatch is hasBatch for the partition of a block.
+func (t *Translator) blockHasBatch(id uint32) bool {
+	return t.hasBatch(t.parts.list[t.runs.at(t.blocks.run(id)).part].id)
 }
 
-// settledHash says whether a hash is mapped in a partition that has the batch already.
-func (t *Translator) settledHash(h uint64) bool {
+// hashHasBatch reports whether a hash is mapped in a partition that has already applied the current batch.
+func (t *Translator) hashHasBatch(h uint64) bool {
 	if t.heir == nil {
 		return false
 	}
 	id := t.blocks.find(h)
-	return id != 0 && t.settledBlock(id)
+	return id != 0 && t.blockHasBatch(id)
 }
 
-// settledStore says whether a store is of a partition that has it already.
-func (t *Translator) settledStore(s *Store, at place, ids []uint32) bool {
+// storeIsApplied reports whether a store belongs to a partition that has already applied the current batch.
+func (t *Translator) storeIsApplied(s *Store, at place, ids []uint32) bool {
 	switch at.kind {
 	case atRoot:
-		return t.settled(t.cfg.Partition(firstLocal(s.Content, 0, t.spaces.seed(at.ns))))
+		return t.hasBatch(t.cfg.Partition(firstLocal(s.Content, 0, t.namespaces.seed(at.ns))))
 	case atBlock:
-		return t.settledBlock(at.id)
+		return t.blockHasBatch(at.id)
 	}
 	for _, id := range ids {
 		if id != 0 {
-			return t.settledBlock(id)
+			return t.blockHasBatch(id)
 		}
 	}
 	return false
 }
 
-// settle carries out a store that its partition has already: nothing of it is said again.
-// A block that the dump does not name was dropped since, or it waited for its parent and
-// still does: it goes to the pool. If it was dropped, that drop is still to come and takes
-// it out again. It attaches when its parent is named, which only a batch does that the
-// partition does not have yet. What hangs off the root has not waited.
-func (t *Translator) settle(s *Store, at place, ids []uint32, out *Outcome) {
+// replayAppliedStore handles a store that its partition has already applied. It emits nothing, but recovers
+// orphans.
+//
+// A block of the store that is missing from the dump was either removed later or is still an orphan, so it is
+// put in the pool. If it was removed, the replay of that removal takes it out again. Otherwise it attaches
+// when its parent is mapped, which only a batch that is new to the partition can do. A store at the root has
+// no orphans.
+func (t *Translator) replayAppliedStore(s *Store, at place, ids []uint32, out *Outcome) {
 	out.Settled = len(ids)
 	if at.kind == atRoot || at.kind == atTainted {
 		return
@@ -291,14 +293,14 @@ func (t *Translator) settle(s *Store, at place, ids []uint32, out *Outcome) {
 	out.Settled -= out.Orphaned
 }
 
-// unsettled leaves out the removed hashes whose partition has the removal already.
-func (t *Translator) unsettled(engines []uint64) []uint64 {
+// unappliedRemovals returns the hashes without those whose partition has already applied the current batch.
+func (t *Translator) unappliedRemovals(engines []uint64) []uint64 {
 	if t.blocks.len() == 0 {
 		return engines
 	}
 	left := t.scratch.engines[:0]
 	for _, h := range engines {
-		if id := t.blocks.find(h); id == 0 || !t.settledBlock(id) {
+		if id := t.blocks.find(h); id == 0 || !t.blockHasBatch(id) {
 			left = append(left, h)
 		}
 	}
@@ -306,12 +308,12 @@ func (t *Translator) unsettled(engines []uint64) []uint64 {
 	return left
 }
 
-// clearUnsettled clears the partitions that do not have the clear yet, and the pool. It
-// returns the number of claims.
-func (t *Translator) clearUnsettled(tier indexer.Tier) (n int) {
-	t.voidLedger(tier)
+// clearUnapplied applies a clear during the replay: to the orphans, and to the partitions that have not
+// applied the current batch. It returns the number of claims dropped.
+func (t *Translator) clearUnapplied(tier indexer.Tier) (n int) {
+	t.dropLedgerForClear(tier)
 	for p := range t.parts.list {
-		if rec := &t.parts.list[p]; rec.runs > 0 && !t.settled(rec.id) {
+		if rec := &t.parts.list[p]; rec.runs > 0 && !t.hasBatch(rec.id) {
 			t.builder(uint32(p)).Clear(tier)
 		}
 	}
@@ -319,7 +321,7 @@ func (t *Translator) clearUnsettled(tier indexer.Tier) (n int) {
 	m.eachUnit(func(u uint32) {
 		run := uint32(m.unit(u)[0] & runMask)
 		rec := t.runs.at(run)
-		if t.settled(t.parts.list[rec.part].id) {
+		if t.hasBatch(t.parts.list[rec.part].id) {
 			return
 		}
 		for tiers := tier.Mask(); tiers != 0; tiers &= tiers - 1 {

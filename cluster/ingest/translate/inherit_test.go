@@ -16,15 +16,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
-// Takeovers: an old translator's frames reach each partition up to a cursor of its own,
-// then another one inherits what the index has and is given the batches again.
+// These tests simulate failovers. Each partition receives the old translator's frames up to its own cursor. An
+// heir then inherits the index's dumps, and the batches are replayed to it.
 
-// step is one event of an engine whose hashes name prefixes.
+// step is one event of an engine whose hashes identify prefixes.
 type step struct {
 	kind   byte   // 's'tore, 'r'emove, 'c'lear, 'p'laceholder
 	space  string // LoRA adapter of the path
-	named  bool   // the event says it
-	alias  byte   // which of several engine hashes of one path
+	named  bool   // the event names the adapter
+	alias  byte   // selects one of several engine hashes for the same path
 	parent string
 	blocks string   // stored below parent, one letter each
 	gone   []string // removed paths
@@ -86,46 +86,46 @@ func (s step) model(m *model) {
 	}
 }
 
-// variant is what a takeover does; all false is the rule.
+// variant selects deviations from the failover procedure. The zero value follows rule T4.
 type variant struct {
-	naive     bool // everything is translated again and applied again
-	ownerSkip bool // everything is translated again, owners leave out what they have
-	keepPool  bool // the orphans of the old one as of the lowest cursor are there
-	early     bool // batches are given again from the very first one on
-	noMarks   bool // the dump lost the marks of its runs
+	naive     bool // all replayed batches are translated and applied again
+	ownerSkip bool // all are translated again, and owners skip frames that they have applied
+	keepPool  bool // the heir gets the old translator's orphans as of the lowest cursor
+	early     bool // the replay starts at the first batch
+	noMarks   bool // the dumps lack the marks of their runs
 }
 
-// verdict is what went wrong.
+// verdict is the result of one simulated failover.
 type verdict struct {
-	over, under bool // at the end: more or less credited than what is held
-	changed     bool // what a partition had acknowledged changed before it was caught up with
-	fault       bool // the index refused a frame
-	loose       int
-	dropped     int // loose blocks whose name was given up for good
-	orphans     int // waiting at the lowest cursor
+	over, under bool // the index finally credits more, or less, than the engine holds
+	changed     bool // the replay changed a partition before it passed the partition's cursor
+	fault       bool // the index rejected a frame, or another check failed
+	loose       int  // loose blocks after Inherit
+	dropped     int  // loose blocks that were dropped and not mapped again
+	orphans     int  // orphans at the lowest cursor
 	why         string
 }
 
-const takeoverParts = 3
+const failoverParts = 3
 
-func takeoverPart(first uint64) indexer.PartitionID {
-	return indexer.PartitionID(first % takeoverParts)
+func failoverPart(first uint64) indexer.PartitionID {
+	return indexer.PartitionID(first % failoverParts)
 }
 
-type takeoverWorld struct {
+type failoverWorld struct {
 	x      *reference.Index
 	w      indexer.Writer
 	faults []string
 }
 
-func newTakeoverWorld() *takeoverWorld {
-	w := &takeoverWorld{}
+func newFailoverWorld() *failoverWorld {
+	w := &failoverWorld{}
 	w.x = reference.New(reference.Config{OnFault: func(h indexer.Header, err error) { w.faults = append(w.faults, err.Error()) }})
 	w.w = w.x.NewWriter()
 	return w
 }
 
-func (w *takeoverWorld) dump(p indexer.PartitionID) (out []indexer.Stretch) {
+func (w *failoverWorld) dump(p indexer.PartitionID) (out []indexer.Stretch) {
 	err := w.x.Dump(context.Background(), 1, p, 7, func(s indexer.Stretch) error {
 		out = append(out, s)
 		return nil
@@ -137,7 +137,7 @@ func (w *takeoverWorld) dump(p indexer.PartitionID) (out []indexer.Stretch) {
 }
 
 // covered returns the covered paths of some partitions with their tiers.
-func (w *takeoverWorld) covered(parts ...indexer.PartitionID) map[string]indexer.TierMask {
+func (w *failoverWorld) covered(parts ...indexer.PartitionID) map[string]indexer.TierMask {
 	out := map[string]indexer.TierMask{}
 	for _, p := range parts {
 		for _, s := range w.dump(p) {
@@ -154,16 +154,17 @@ func (w *takeoverWorld) covered(parts ...indexer.PartitionID) map[string]indexer
 	return out
 }
 
-func takeoverConfig(tenure uint64) Config {
-	return Config{Group: 1, Slot: 7, Life: 1, Tenure: tenure, BlockSize: 1, Partition: takeoverPart}
+func failoverConfig(epoch uint64) Config {
+	return Config{Group: 1, Slot: 7, Life: 1, Tenure: epoch, BlockSize: 1, Partition: failoverPart}
 }
 
-// takeover plays n batches to the old translator, of which each partition gets those up
-// to its cursor, and all of them from the lowest cursor on, and the rest, to the heir.
-func takeover(batches [][]step, n int, cursors [takeoverParts]uint64, v variant, scratch *Scratch) (out verdict) {
-	w := newTakeoverWorld()
+// failover feeds the first n batches to the old translator, and delivers its frames to each partition up to
+// that partition's cursor. It then feeds all batches after the lowest cursor to an heir, and checks the index
+// against the model.
+func failover(batches [][]step, n int, cursors [failoverParts]uint64, v variant, scratch *Scratch) (out verdict) {
+	w := newFailoverWorld()
 	defer w.x.Close()
-	cfg := takeoverConfig(1)
+	cfg := failoverConfig(1)
 	cfg.Scratch = scratch
 	old := New(cfg)
 	truth := newModel()
@@ -172,7 +173,7 @@ func takeover(batches [][]step, n int, cursors [takeoverParts]uint64, v variant,
 	keep := func() {
 		p := old.pool
 		p.blocks, p.children = maps.Clone(p.blocks), maps.Clone(p.children)
-		p.order, p.room = slices.Clone(p.order), nil
+		p.order, p.budget = slices.Clone(p.order), nil
 		pool = &p
 	}
 	run := func(t Interface, seq uint64, emit func(indexer.Frame) error) {
@@ -200,11 +201,11 @@ func takeover(batches [][]step, n int, cursors [takeoverParts]uint64, v variant,
 	}
 	out.orphans = pool.len()
 
-	cfg = takeoverConfig(2)
+	cfg = failoverConfig(2)
 	cfg.Scratch = scratch
 	heir := New(cfg)
 	var parts []Inherited
-	for p := range indexer.PartitionID(takeoverParts) {
+	for p := range indexer.PartitionID(failoverParts) {
 		in := Inherited{Partition: p, Cursor: cursors[p], Stretches: w.dump(p)}
 		if v.naive || v.ownerSkip {
 			in.Cursor = low
@@ -226,7 +227,7 @@ func takeover(batches [][]step, n int, cursors [takeoverParts]uint64, v variant,
 		return out
 	}
 	if v.keepPool {
-		for h := range pool.blocks { // one that has been attached since is named
+		for h := range pool.blocks { // skip orphans that were attached later and are in the dump
 			if heir.blocks.find(h) != 0 {
 				pool.remove(h)
 			}
@@ -247,7 +248,7 @@ func takeover(batches [][]step, n int, cursors [takeoverParts]uint64, v variant,
 	if err := heir.End(emit); err != nil {
 		out.fault, out.why = true, err.Error()
 	}
-	var at [takeoverParts]map[string]indexer.TierMask
+	var at [failoverParts]map[string]indexer.TierMask
 	for p := range at {
 		at[p] = w.covered(indexer.PartitionID(p))
 	}
@@ -302,7 +303,7 @@ func takeover(batches [][]step, n int, cursors [takeoverParts]uint64, v variant,
 	return out
 }
 
-// sameTags compares path tag and namespace of the blocks that both map.
+// sameTags compares the path tag and namespace of the blocks that both translators map. It skips loose blocks.
 func sameTags(a, b *Translator) (why string) {
 	b.blocks.eachUnit(func(u uint32) {
 		for live := b.blocks.liveBits(u); live != 0; live &= live - 1 {
@@ -318,7 +319,7 @@ func sameTags(a, b *Translator) (why string) {
 			if x, y := a.blocks.tag(other), b.blocks.tag(id); x != y {
 				why = fmt.Sprintf("block %x has tag %d, was %d", h, y, x)
 			}
-			if x, y := a.spaces.seed(a.runs.at(a.blocks.run(other)).ns), b.spaces.seed(b.runs.at(b.blocks.run(id)).ns); x != y {
+			if x, y := a.namespaces.seed(a.runs.at(a.blocks.run(other)).ns), b.namespaces.seed(b.runs.at(b.blocks.run(id)).ns); x != y {
 				why = fmt.Sprintf("block %x has another namespace", h)
 			}
 		}
@@ -326,9 +327,9 @@ func sameTags(a, b *Translator) (why string) {
 	return why
 }
 
-// takeoverSteps are the events of the exhaustive test: a block a, one below it, one of
-// another partition, the two together.
-func takeoverSteps() []step {
+// failoverSteps returns the events of the exhaustive test. They store and remove a block a, its child b, and a
+// block z in another partition, separately and together.
+func failoverSteps() []step {
 	return []step{
 		{kind: 's', blocks: "a"}, {kind: 's', parent: "a", blocks: "b"}, {kind: 's', blocks: "ab"}, {kind: 's', blocks: "z"},
 		{kind: 'r', gone: []string{"a"}}, {kind: 'r', gone: []string{"b", "ab"}}, {kind: 'r', gone: []string{"z"}},
@@ -336,16 +337,16 @@ func takeoverSteps() []step {
 	}
 }
 
-// Rule T4 over every short stream and every pair of cursors, and what happens without
-// it. A takeover with the orphans of the old one is exact; without them it can only miss
-// blocks that waited at the lowest cursor.
-func TestTakeoverExhaustive(t *testing.T) {
-	steps := takeoverSteps()
+// TestFailoverExhaustive checks rule T4 for every short stream and every pair of cursors, and shows that the
+// alternatives fail. A failover that keeps the orphans is exact, apart from dropped loose blocks. Without the
+// orphans, it may also miss blocks that were orphans at the lowest cursor.
+func TestFailoverExhaustive(t *testing.T) {
+	steps := failoverSteps()
 	length, n := 4, 3
 	if testing.Short() {
 		length, n = 3, 2
 	}
-	pa, pz := takeoverPart(stepLocal('a')), takeoverPart(stepLocal('z'))
+	pa, pz := failoverPart(stepLocal('a')), failoverPart(stepLocal('z'))
 	if pa == pz {
 		t.Fatal("both paths lie in one partition")
 	}
@@ -353,25 +354,25 @@ func TestTakeoverExhaustive(t *testing.T) {
 	found := map[string]bool{}
 	cases := 0
 	batches := make([][]step, length)
-	var fill func(i int)
-	fill = func(i int) {
+	var enumerate func(i int)
+	enumerate = func(i int) {
 		if i < length {
 			for _, s := range steps {
 				batches[i] = []step{s}
-				fill(i + 1)
+				enumerate(i + 1)
 			}
 			return
 		}
 		for ca := range uint64(n + 1) {
 			for cz := range uint64(n + 1) {
-				cursors := [takeoverParts]uint64{}
+				cursors := [failoverParts]uint64{}
 				for p := range cursors {
 					cursors[p] = max(ca, cz) // a partition without content
 				}
 				cursors[pa], cursors[pz] = ca, cz
 				cases++
 				for _, v := range []variant{{keepPool: true}, {}} {
-					out := takeover(batches, n, cursors, v, scratch)
+					out := failover(batches, n, cursors, v, scratch)
 					if out.fault || out.over || out.changed || out.under && (v.keepPool || out.orphans == 0) && out.dropped == 0 {
 						t.Fatalf("%v, cursors %v, %+v: %+v", batches, cursors, v, out)
 					}
@@ -379,17 +380,17 @@ func TestTakeoverExhaustive(t *testing.T) {
 						found["orphans lost: under"] = true
 					}
 				}
-				if cases%7 != 0 { // each mutant shows soon enough
+				if cases%7 != 0 { // a sample is enough to expose the broken variants
 					continue
 				}
-				out := takeover(batches, n, cursors, variant{naive: true, keepPool: true}, scratch)
+				out := failover(batches, n, cursors, variant{naive: true, keepPool: true}, scratch)
 				found["naive: acknowledged content changes"] = found["naive: acknowledged content changes"] || out.changed
-				out = takeover(batches, n, cursors, variant{ownerSkip: true, keepPool: true}, scratch)
+				out = failover(batches, n, cursors, variant{ownerSkip: true, keepPool: true}, scratch)
 				found["owner skip: ghost or unknown name"] = found["owner skip: ghost or unknown name"] || out.over || out.fault
 			}
 		}
 	}
-	fill(0)
+	enumerate(0)
 	t.Logf("%d cases", cases)
 	for _, what := range []string{"orphans lost: under", "naive: acknowledged content changes", "owner skip: ghost or unknown name"} {
 		if !found[what] {
@@ -398,9 +399,9 @@ func TestTakeoverExhaustive(t *testing.T) {
 	}
 }
 
-// Names over every short stream with two engine hashes for each path, with an inheritance
-// in the middle: a position is covered while any live name is on it, before and after.
-func TestTakeoverNamesExhaustive(t *testing.T) {
+// TestFailoverNamesExhaustive runs every short stream with two engine hashes per path and a failover in the
+// middle. A position must be covered exactly while it has a live name, unless the heir drops a loose block.
+func TestFailoverNamesExhaustive(t *testing.T) {
 	var steps []step
 	for alias := range byte(2) {
 		for _, s := range []step{
@@ -419,31 +420,30 @@ func TestTakeoverNamesExhaustive(t *testing.T) {
 	scratch := NewScratch()
 	batches := make([][]step, length)
 	cases, loose := 0, 0
-	var fill func(i int)
-	fill = func(i int) {
+	var enumerate func(i int)
+	enumerate = func(i int) {
 		if i < length {
 			for _, s := range steps {
 				batches[i] = []step{s}
-				fill(i + 1)
+				enumerate(i + 1)
 			}
 			return
 		}
 		cases++
 		n := 1 + cases%(length-1)
 		at := uint64(n)
-		out := takeover(batches, n, [takeoverParts]uint64{at, at, at}, variant{keepPool: true}, scratch)
+		out := failover(batches, n, [failoverParts]uint64{at, at, at}, variant{keepPool: true}, scratch)
 		if out.fault || out.over || out.changed || out.under && out.dropped == 0 {
 			t.Fatalf("%v, inherited after %d: %+v", batches, n, out)
 		}
 		loose += min(out.loose, 1)
 	}
-	fill(0)
+	enumerate(0)
 	t.Logf("%d cases, %d with loose blocks", cases, loose)
 }
 
-// A block waits for its parent while one below it, or its parent's parent, is mapped, and
-// has been for long.
-func TestTakeoverOrphanBesideMapped(t *testing.T) {
+// TestFailoverOrphanBesideMapped covers an orphan whose child or grandparent was mapped many batches earlier.
+func TestFailoverOrphanBesideMapped(t *testing.T) {
 	for _, steps := range [][]step{
 		{{kind: 's', blocks: "a"}, {kind: 's', parent: "a", blocks: "bc"}, {kind: 'r', gone: []string{"a", "ab"}},
 			{kind: 's', parent: "a", blocks: "bc"}, {kind: 's', blocks: "z"}, {kind: 's', blocks: "a"}},
@@ -454,24 +454,24 @@ func TestTakeoverOrphanBesideMapped(t *testing.T) {
 		for _, s := range steps {
 			batches = append(batches, []step{s})
 		}
-		takeoverEverywhere(t, batches)
+		failoverAtEveryCursor(t, batches)
 	}
 }
 
-func takeoverEverywhere(t *testing.T, batches [][]step) {
+func failoverAtEveryCursor(t *testing.T, batches [][]step) {
 	for low := range uint64(6) {
 		for high := low; high < 6; high++ {
-			out := takeover(batches, 5, [takeoverParts]uint64{high, high, high}, variant{keepPool: true}, nil)
+			out := failover(batches, 5, [failoverParts]uint64{high, high, high}, variant{keepPool: true}, nil)
 			if out.fault || out.over || out.changed || out.under {
 				t.Errorf("cursor %d: %+v", high, out)
 			}
-			var cursors [takeoverParts]uint64
+			var cursors [failoverParts]uint64
 			for p := range cursors {
 				cursors[p] = low
 			}
-			cursors[takeoverPart(stepLocal('a'))] = high
+			cursors[failoverPart(stepLocal('a'))] = high
 			for _, v := range []variant{{keepPool: true}, {early: true}} {
-				if out := takeover(batches, 5, cursors, v, nil); out.fault || out.over || out.changed || out.under {
+				if out := failover(batches, 5, cursors, v, nil); out.fault || out.over || out.changed || out.under {
 					t.Errorf("cursors %v, %+v: %+v", cursors, v, out)
 				}
 			}
@@ -484,8 +484,8 @@ func stepLocal(c byte) uint64 {
 	return content.AppendLocals(nil, blockhash.NamespaceSeed("", ""))[0]
 }
 
-// randomStream is what an engine may say: several adapters, two hashes for one path,
-// tiers, holes, unknown parents, clears.
+// randomStream returns n batches with several adapters, two hashes for one path, tiers, holes, unknown parents
+// and clears.
 func randomStream(r *rand.Rand, n int) (batches [][]step) {
 	const letters = "abcd"
 	path := func(n int) string {
@@ -532,9 +532,9 @@ func randomStream(r *rand.Rand, n int) (batches [][]step) {
 	return batches
 }
 
-// A takeover at a random moment with random cursors, of random streams, against the
-// meaning of the events.
-func TestTakeoverRandom(t *testing.T) {
+// TestFailoverRandom checks failovers of random streams, at random times and with random cursors, against the
+// model.
+func TestFailoverRandom(t *testing.T) {
 	runs := 3000
 	if testing.Short() {
 		runs = 300
@@ -546,13 +546,13 @@ func TestTakeoverRandom(t *testing.T) {
 		total := 10 + r.IntN(60)
 		n := 1 + r.IntN(total)
 		batches := randomStream(r, total)
-		var cursors [takeoverParts]uint64
+		var cursors [failoverParts]uint64
 		spread := 1 + r.IntN(n)
 		for p := range cursors {
 			cursors[p] = uint64(n - r.IntN(spread))
 		}
 		for _, v := range []variant{{keepPool: true}, {}, {early: true}, {noMarks: true}} {
-			out := takeover(batches, n, cursors, v, scratch)
+			out := failover(batches, n, cursors, v, scratch)
 			if out.fault || out.over || out.changed {
 				t.Fatalf("seed %d, %+v, %d of %d batches, cursors %v: %+v", seed, v, n, total, cursors, out)
 			}
@@ -577,8 +577,8 @@ func TestTakeoverRandom(t *testing.T) {
 	t.Log(result)
 }
 
-// Dumps that no stream of frames leads to are refused, whatever is wrong with them.
-func TestInheritRefuses(t *testing.T) {
+// Inherit must reject dumps that no sequence of frames can produce.
+func TestInheritRejectsInvalidDumps(t *testing.T) {
 	mark := indexer.Mark{Set: true, Tag: 3}
 	good := func() []Inherited {
 		return []Inherited{{Partition: 1, Cursor: 5, Stretches: []indexer.Stretch{
@@ -587,7 +587,7 @@ func TestInheritRefuses(t *testing.T) {
 			{Run: 4, Start: 2, Tiers: 1, Path: indexer.NewPath(nil, []uint64{1, 5, 6, 7}), Locals: []uint64{8}, Engines: []uint64{15}, Mark: mark},
 		}}}
 	}
-	tr := New(takeoverConfig(2))
+	tr := New(failoverConfig(2))
 	blocks, loose, err := tr.Inherit(good())
 	if err != nil || blocks != 5 || loose != 1 {
 		t.Fatalf("%d blocks, %d loose, %v", blocks, loose, err)
@@ -615,13 +615,13 @@ func TestInheritRefuses(t *testing.T) {
 			return p
 		},
 	} {
-		tr := New(takeoverConfig(2))
+		tr := New(failoverConfig(2))
 		if _, _, err := tr.Inherit(edit(good())); !errors.Is(err, ErrInherit) {
 			t.Errorf("%s: %v", name, err)
 		}
 		tr.Close()
 	}
-	used := New(takeoverConfig(2))
+	used := New(failoverConfig(2))
 	used.Begin(1)
 	step{kind: 's', blocks: "a"}.translate(used)
 	if err := used.End(indexer.Frame.Validate); err != nil {

@@ -11,12 +11,11 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
 )
 
-// The assembly kernels read memory that the race detector does not follow, so race
-// builds use the portable ones.
+// Race builds use the portable kernels, because the race detector does not see memory accesses in assembly.
 
-// The kernels of a batch work on n keys and their blocks. rest has room for 3n indices:
-// those of the keys that are left to the caller come first, and their number is the result.
-// (probe leaves none; it returns the number of keys that may be mapped.)
+// Each batch kernel processes n keys and their probes in blocks. rest must have space for 3n indexes. A kernel
+// defers the keys that it cannot handle to the caller: it puts their indexes at the start of rest, and returns
+// their number. The probe kernels defer nothing, and return the number of keys that may be mapped.
 
 //go:noescape
 func probeAVX512(keys *uint64, blocks *probe, n int, table *uint32, buckets uint64, tagMask uint32, rest *uint32, chunks **chunk) (left int)
@@ -54,7 +53,7 @@ func locateAVX512(keys *uint64, blocks *probe, n int, table *uint32, buckets, mu
 //go:noescape
 func splitAVX512(old, table *uint32, n uint64, oldMask uint32) (count int)
 
-// kernel is the widest one that this CPU has; tests set it to compare them.
+// kernel selects an instruction set. Scratch uses the widest one that the CPU supports, and tests override it.
 type kernel uint8
 
 const (
@@ -73,9 +72,9 @@ func bestKernel() kernel {
 	return kernelAVX512
 }
 
-// locate fills in home and tag of keys and prefetches the buckets: every event of a stream
-// meets tables that other streams have pushed out of the caches. All of them at once, and
-// into the L2: the first-level cache waits for few lines at a time.
+// locate computes the home bucket and tag of each key, and prefetches the buckets, which other streams have
+// usually evicted from the CPU caches. It issues the prefetches together and targets the L2 cache, because the
+// L1 cache supports only a few outstanding misses.
 func (m *blockMap) locate(keys []uint64, blocks []probe) {
 	if m.scratch.kernel == kernelGo {
 		m.locateGo(keys, blocks)
@@ -90,7 +89,8 @@ func (m *blockMap) locate(keys []uint64, blocks []probe) {
 	locate(&keys[0], &blocks[0], len(keys), &m.table[0], m.buckets, m.mul, m.tagMask)
 }
 
-// split enters what old has into the doubled table, but for buckets that were spilled into.
+// split copies the entries of old into the doubled table. It skips each bucket whose predecessor has spilled,
+// because its entries may have another home.
 func (m *blockMap) split(old []uint32, oldMask uint32) {
 	if m.scratch.kernel == kernelAVX512 {
 		m.count += splitAVX512(&old[0], &m.table[0], m.buckets/2, oldMask)
@@ -116,7 +116,7 @@ func (m *blockMap) enterBatch(keys []uint64, blocks []probe, rest []uint32) (lef
 	case kernelAVX2:
 		return enterAVX2(&keys[0], &blocks[0], len(keys), &m.table[0], m.buckets, m.tagMask, &rest[0], nil)
 	}
-	return leaveAll(rest, len(keys))
+	return deferAll(rest, len(keys))
 }
 
 func (m *blockMap) takeBatch(keys []uint64, blocks []probe, rest []uint32) (left int) {
@@ -126,10 +126,10 @@ func (m *blockMap) takeBatch(keys []uint64, blocks []probe, rest []uint32) (left
 	case kernelAVX2:
 		return takeAVX2(&keys[0], &blocks[0], len(keys), &m.table[0], m.buckets, m.tagMask, &rest[0], &m.chunks[0])
 	}
-	return leaveAll(rest, len(keys))
+	return deferAll(rest, len(keys))
 }
 
-// scan compares one bucket; the result is as probe.found.
+// scan compares one bucket with a tag. The result has the format of probe.found.
 func (m *blockMap) scan(b uint64, tag uint32) uint32 {
 	switch m.scratch.kernel {
 	case kernelAVX512:
@@ -140,15 +140,15 @@ func (m *blockMap) scan(b uint64, tag uint32) uint32 {
 	return m.scanGo(b, tag)
 }
 
-// ahead prefetches the home buckets of keys, of which there is one at least.
+// ahead prefetches the home buckets of keys, which must not be empty.
 func (m *blockMap) ahead(keys []uint64) {
 	if m.scratch.kernel != kernelGo {
 		prefetchHomes(&keys[0], len(keys), &m.table[0], m.buckets, m.mul)
 	}
 }
 
-// approach prefetches what entering n keys below a parent begins with: the parent's bucket,
-// and the units that they will get.
+// approach prefetches the first memory that a store of n keys accesses: the parent's bucket, and the units
+// that will be allocated next.
 func (m *blockMap) approach(hasParent bool, parent uint64, n int) {
 	if m.scratch.kernel == kernelGo {
 		return

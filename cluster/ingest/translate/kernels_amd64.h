@@ -1,17 +1,16 @@
 // Included by kernels_amd64.s for each instruction set, with PROBE, LOOK, ENTER, TAKE,
 // MASK and SCAN defined.
 //
-// Keys have been located: hashed, and their home buckets prefetched. In ENTER and TAKE
-// nothing branches on what only chance decides, such as whether a bucket
-// is full: what the home bucket does not settle goes onto a list, and is searched further
-// when all others are done. An entry with the right tag and the wrong key, or what looks
-// like one, is left to the caller.
+// The keys must have been located: hashed, and their home buckets prefetched. ENTER and TAKE avoid
+// unpredictable branches, such as on whether a bucket is full. A key that its home bucket does not
+// resolve is put on a list, and is searched for after all other keys. A key that meets another key's
+// entry with the same tag, or may do so, is deferred to the Go caller.
 //
 // R8 keys, R9 blocks (16 bytes each: home, tag, found, id), R11 table.
 
 #ifndef HOME
 
-// Takes the arguments. SI, DI and R12 begin at 0.
+// Loads the arguments. SI, DI and R12 start at 0.
 #define BEGIN \
 	MOVQ keys+0(FP), R8; \
 	MOVQ blocks+8(FP), R9; \
@@ -22,7 +21,7 @@
 	XORQ SI, SI; \
 	XORQ R12, R12
 
-// DX is the block of key i, BX its home bucket.
+// Sets DX to the probe of key i, and BX to its home bucket.
 #define HOME(i) \
 	MOVQ i, DX; \
 	SHLQ $4, DX; \
@@ -31,8 +30,8 @@
 	SHLQ $6, BX; \
 	ADDQ R11, BX
 
-// Prefetches the home bucket of the key 16 after key i, or of the last. locate has asked for it
-// before, but some CPUs drop prefetches that come faster than memory responds. It uses BX and DX.
+// Prefetches the home bucket of key i+16, or of the last key. locate has already prefetched it, but
+// some CPUs drop prefetches that are issued faster than memory responds. It clobbers BX and DX.
 #define AHEAD(i) \
 	MOVQ n+16(FP), DX; \
 	DECQ DX; \
@@ -42,7 +41,7 @@
 	HOME(BX); \
 	PREFETCHT0 (BX)
 
-// R10 is the number of the bit that the tag of DX has in the filter of a bucket.
+// Sets R10 to the index of the spill filter bit for the tag of probe DX.
 #define FILTER \
 	MOVL 4(DX), R10; \
 	SHRL $16, R10; \
@@ -50,7 +49,7 @@
 	SHRL $13, R10; \
 	ADDL $8, R10
 
-// DX becomes the address of the key of block AX, less 8: a unit is five words.
+// Sets DX to the address of block AX's key minus 8. A unit is five words.
 #define UNIT \
 	MOVQ chunks+56(FP), DX; \
 	MOVL AX, R10; \
@@ -66,7 +65,7 @@
 
 // func probe(keys *uint64, out *probe, n int, table *uint32, buckets uint64, tagMask uint32, rest *uint32, chunks **chunk) (open int)
 //
-// SI key in hand, R12 open keys.
+// SI is the current key, and R12 counts the keys that may be mapped.
 TEXT PROBE, NOSPLIT, $0-72
 	BEGIN
 
@@ -97,7 +96,7 @@ body:
 	JMP  body
 
 none:
-	// It may be in the next bucket, unless the filter denies its tag.
+	// The key may be in the next bucket, unless the spill filter excludes its tag.
 	FILTER
 	SHRXL R10, 60(BX), R10
 	TESTL $1, R10
@@ -133,7 +132,7 @@ TEXT LOOK, NOSPLIT, $0-20
 
 // func enter(keys *uint64, blocks *probe, n int, table *uint32, buckets uint64, tagMask uint32, rest *uint32, chunks **chunk) (left int)
 //
-// SI key in hand, R12 length of the list, which is at R13.
+// SI is the current key. R12 is the length of the list of unresolved keys, which starts at R13.
 TEXT ENTER, NOSPLIT, $8-72
 	BEGIN
 
@@ -158,8 +157,8 @@ body:
 	ADDQ $8, DX
 	MOVL SI, (R13)(R12*4)
 	INCQ SI
-	// R10: another entry has the tag, or may have and went past, or there is no room. Then
-	// the entry goes to a place that nobody reads, and the key onto the list.
+	// R10 is non-zero if another entry has the tag, one with the tag may have spilled, or the bucket
+	// is full. The entry is then written to an unused field of the probe, and the key stays on the list.
 	LEAQ 64(BX), R14
 	NEGL R10
 	CMOVQNE DX, CX
@@ -185,8 +184,8 @@ next:
 	HOME(R14)
 	XORL R15, R15
 
-	// From the home bucket to the last that the key may have gone to, and on until there
-	// is room: R15 is the first free slot, R8 its bucket.
+	// Scan from the home bucket to the last one into which the key may have spilled, and on until an
+	// entry is free. R15 is the first free entry, and R8 its bucket.
 walk:
 	SCAN(0)
 	TESTL $0x7fff, AX
@@ -213,7 +212,7 @@ further:
 	MOVQ R11, BX
 
 onward:
-	// Once around it is nowhere: in a small table all filters may have its bit.
+	// After all buckets, the key is absent. In a small table, every filter may have its bit.
 	MOVL 0(DX), AX
 	SHLQ $6, AX
 	ADDQ R11, AX
@@ -260,10 +259,9 @@ out:
 
 // func take(keys *uint64, blocks *probe, n int, table *uint32, buckets uint64, tagMask uint32, rest *uint32, chunks **chunk) (left int)
 //
-// Three passes. The first finds candidates and prefetches their units: R14 is the length of
-// the list, at R13, of the keys that have none, R12-R14 so far have one and are listed from
-// R13+n on. The second compares the whole keys of those and frees their slots. The third
-// searches on for the others.
+// The first of three passes finds candidates and prefetches their units. The R14 keys without a
+// candidate are listed at R13, and the R12-R14 keys with one at R13+n. The second pass compares the
+// candidates' full keys and frees their entries. The third searches further buckets for the other keys.
 TEXT TAKE, NOSPLIT, $16-72
 	BEGIN
 	MOVQ n+16(FP), R15
@@ -323,7 +321,7 @@ compare:
 	JMP  compare
 
 wrong:
-	// Another key with the same tag, or a key that the event has twice: put aside.
+	// Another key has the same tag, or the event repeats this key. Defer it to the caller.
 	LEAQ (DI)(R15*2), BX
 	MOVL CX, (R13)(BX*4)
 	INCQ DI
@@ -345,7 +343,7 @@ next:
 	INCQ SI
 	HOME(R12)
 
-	// On to the next bucket for as long as the key may have gone past.
+	// Continue with the next bucket while the key may have spilled.
 walk:
 	FILTER
 	SHRXL R10, 60(BX), AX
@@ -375,8 +373,8 @@ onward:
 	CMPQ AX, (R8)(R12*8)
 	JNE  leave
 	MOVL $0, (BX)(CX*4)
-	// Each bucket from its home on has one less that went past; with the last one the
-	// filter ends.
+	// Decrement the spill count of each bucket from the key's home up to this one. A count of 0 also
+	// clears the filter.
 	MOVQ BX, R10
 	HOME(R12)
 

@@ -2,13 +2,13 @@
 
 #include "textflag.h"
 
-// The kernels exist twice, for AVX-512 and for AVX2. kernels_amd64.h has them once; what
-// differs is SCAN, which looks at the bucket at BX+at and returns
+// kernels_amd64.h defines the kernels, and is included once for AVX-512 and once for AVX2. Only SCAN
+// differs. It scans the bucket at BX+at and returns two bit masks:
 //
-//	AX  which entries have the tag of DX (4(DX)), empty ones left out
-//	CX  which are used
+//	AX  the used entries that have the tag of probe DX (4(DX))
+//	CX  the used entries
 //
-// with bit 15 for the word behind the entries. It may use R10. MASK prepares it.
+// Bit 15 corresponds to the spill word after the entries. SCAN may clobber R10. MASK must run first.
 
 #define PROBE ·probeAVX512(SB)
 #define LOOK ·scanAVX512(SB)
@@ -162,7 +162,7 @@ eight:
 	VPADDQ Z1, Z0, Z0
 	VPROLQ $32, Z0, Z0
 	VPANDQ Z5, Z0, Z0
-	// Home and tag are the first half of a probe; the second stays as it is.
+	// Home and tag are the first half of a probe. The second half is not changed.
 	VMOVDQU64 (R9), Z1
 	VMOVDQU64 64(R9), Z2
 	VEXTRACTI64X4 $1, Z0, Y3
@@ -191,7 +191,7 @@ eight:
 
 // func splitAVX512(old, table *uint32, n uint64, oldMask uint32) (count int)
 //
-// Makes two buckets of each one that the bucket before it has not spilled into.
+// Splits each bucket into two, unless the preceding bucket has spilled.
 TEXT ·splitAVX512(SB), NOSPLIT, $0-40
 	MOVQ old+0(FP), R8
 	MOVQ table+8(FP), R9

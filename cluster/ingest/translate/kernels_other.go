@@ -10,15 +10,15 @@ func bestKernel() kernel { return kernelGo }
 
 func (m *blockMap) probeBatch(keys []uint64, out []probe) (open int) { return m.probeGo(out) }
 
-// scan compares one bucket; the result is as probe.found.
+// scan compares one bucket with a tag. The result has the format of probe.found.
 func (m *blockMap) scan(b uint64, tag uint32) uint32 { return m.scanGo(b, tag) }
 
 func (m *blockMap) enterBatch(keys []uint64, blocks []probe, rest []uint32) (left int) {
-	return leaveAll(rest, len(keys))
+	return deferAll(rest, len(keys))
 }
 
 func (m *blockMap) takeBatch(keys []uint64, blocks []probe, rest []uint32) (left int) {
-	return leaveAll(rest, len(keys))
+	return deferAll(rest, len(keys))
 }
 
 func (m *blockMap) locate(keys []uint64, blocks []probe) { m.locateGo(keys, blocks) }

@@ -8,45 +8,47 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// ledger stores the counts that a dump of blocks does not show, so that they survive
-// failover, moves and snapshots. Each count is one record: a block below
-// indexer.LedgerAnchor, in the partition and the frame of the block that it describes.
+// ledger persists the counts that a dump of blocks does not contain, so that they survive failover, resync and
+// snapshots. These are the counts of duplicate copies and of cache groups. Each count is one record, which is
+// stored in the index as a block below indexer.LedgerAnchor. It uses the partition and frame of the block that
+// it describes.
 //
-//	engine hash   that of the described block
-//	local hash    engine hash * tagMul, XOR:
+//	engine hash   the engine hash of the described block
+//	local hash    (engine hash * tagMul) XOR the word:
 //	              count (8) | tier (7) | path only (1) | cache group (16) | window (32)
 //
-// Window 0 marks the extra copies of the block itself. Counts of hashes that are not
-// mapped have no partition and are not recorded; losing them only lowers scores.
+// Window 0 marks the extra copies of the block itself. Counts of unmapped hashes have no partition and are not
+// recorded. Losing them only lowers scores.
 type ledger struct {
-	records map[uint64][]record // by described hash
-	live    map[uint32]int      // records by run
+	records map[uint64][]record // the stored records, by described hash
+	live    map[uint32]int      // number of stored records in each run
 	dirty   []uint64            // hashes whose counts may have changed in this batch
-	fresh   []record            // scratch
+	fresh   []record            // buffer of writeLedger
 }
 
+// record is one count that is stored in the index.
 type record struct {
-	hash, word uint64
-	run        uint32
-	pos, part  uint16
+	hash, word uint64 // the described hash, and the encoded countRecord
+	run        uint32 // index in runTable
+	pos, part  uint16 // position in the run, and index in partTable
 }
 
 const (
-	// ledgerRun bounds a run of records, whose storage stays until its last record goes.
+	// ledgerRun limits the records in one run, because a run's storage is freed only with its last record.
 	ledgerRun = 64
 	// recordBytes estimates the memory for the records of one hash.
 	recordBytes = 96
 )
 
-// tally is the content of a record.
-type tally struct {
+// countRecord is the decoded word of a record.
+type countRecord struct {
 	count    uint8
 	tier     indexer.Tier
 	pathOnly bool
 	group    Group
 }
 
-func (c tally) word() uint64 {
+func (c countRecord) word() uint64 {
 	w := uint64(c.count) | uint64(c.tier)<<8 | uint64(c.group.ID)<<16 | uint64(c.group.Window)<<32
 	if c.pathOnly {
 		w |= 1 << 15
@@ -54,8 +56,8 @@ func (c tally) word() uint64 {
 	return w
 }
 
-func tallyOf(w uint64) tally {
-	return tally{uint8(w), indexer.Tier(w >> 8 & 0x7f), w&(1<<15) != 0, Group{uint16(w >> 16), uint32(w >> 32)}}
+func parseCountRecord(w uint64) countRecord {
+	return countRecord{uint8(w), indexer.Tier(w >> 8 & 0x7f), w&(1<<15) != 0, Group{uint16(w >> 16), uint32(w >> 32)}}
 }
 
 func newLedger() *ledger {
@@ -68,7 +70,7 @@ func (l *ledger) touch(h uint64) {
 	}
 }
 
-// reset forgets all records. The caller retires their runs and clears the owners.
+// reset forgets all records. The caller must retire their runs and send a clear to the owners.
 func (l *ledger) reset() {
 	if l != nil {
 		*l = *newLedger()
@@ -82,31 +84,31 @@ func (l *ledger) bytes() uint64 {
 	return uint64(len(l.records)) * recordBytes
 }
 
-// wantedRecords appends the records that describe a hash now.
+// wantedRecords appends the records that represent the current counts of a hash.
 func (t *Translator) wantedRecords(dst []record, h uint64) []record {
 	id := t.blocks.find(h)
 	if id == 0 {
 		return dst
 	}
-	add := func(c tally) {
+	add := func(c countRecord) {
 		if c.count > 0 {
 			dst = append(dst, record{hash: h, word: c.word(), part: t.runs.at(t.blocks.run(id)).part})
 		}
 	}
 	for tier, extra := range t.copies.extra {
-		add(tally{count: extra[h], tier: indexer.Tier(tier)})
+		add(countRecord{count: extra[h], tier: indexer.Tier(tier)})
 	}
 	if y := t.hybrid; y != nil && y.nodes[h] != nil {
 		for g, states := range y.nodes[h].groups {
 			for tier, s := range states {
-				add(tally{s.count, indexer.Tier(tier), y.pathOnly, y.groups[g]})
+				add(countRecord{s.count, indexer.Tier(tier), y.pathOnly, y.groups[g]})
 			}
 		}
 	}
 	return dst
 }
 
-// writeLedger puts the changes of this batch into its frames.
+// writeLedger adds operations to the batch's frames that drop the outdated records and store the new ones.
 func (t *Translator) writeLedger() {
 	l := t.ledger
 	slices.Sort(l.dirty)
@@ -135,7 +137,7 @@ func (t *Translator) writeLedger() {
 	l.dirty, l.fresh = reuse(l.dirty), reuse(fresh)
 }
 
-// reuse empties a scratch slice, and frees it if one large batch has grown it.
+// reuse empties a buffer for reuse. It releases the buffer instead if a large batch has grown it.
 func reuse[T any](s []T) []T {
 	if cap(s) > 1024 {
 		return nil
@@ -147,7 +149,7 @@ func reuse[T any](s []T) []T {
 // storeRecords stores records of one partition as a new run.
 func (t *Translator) storeRecords(records []record) {
 	part := uint32(records[0].part)
-	run := t.runs.open(&t.parts, part, t.spaces.hold(0))
+	run := t.runs.open(&t.parts, part, t.namespaces.hold(0))
 	rec := t.runs.at(run)
 	rec.extent = uint32(len(records))
 	locals, engines := t.builder(part).Store(indexer.Device, rec.name(), 0, indexer.Parent{Anchor: indexer.LedgerAnchor}, len(records))
@@ -163,7 +165,8 @@ func (l *ledger) add(r record) {
 	l.live[r.run]++
 }
 
-// dropRecords drops the records of a hash that obsolete accepts. flushRanges must follow.
+// dropRecords drops the records of a hash for which obsolete returns true. The caller must call flushRanges
+// afterwards.
 func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
 	l := t.ledger
 	left := slices.DeleteFunc(l.records[h], func(r record) bool {
@@ -173,7 +176,7 @@ func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
 		t.addRange(indexer.OpDrop, indexer.Device, r.run, t.runs.at(r.run), int(r.pos), 1)
 		if l.live[r.run]--; l.live[r.run] == 0 {
 			delete(l.live, r.run)
-			t.spaces.release(0)
+			t.namespaces.release(0)
 			t.runs.retire(&t.parts, r.run)
 		}
 		return true
@@ -183,9 +186,9 @@ func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
 	}
 }
 
-// voidLedger drops the records that a clear of the tier would take from the owners. The end
-// of the batch stores those again that still apply.
-func (t *Translator) voidLedger(tier indexer.Tier) {
+// dropLedgerForClear drops all records before a clear of the device tier, which would also remove them at the
+// owners. End stores those again that are still valid.
+func (t *Translator) dropLedgerForClear(tier indexer.Tier) {
 	l := t.ledger
 	if l == nil || len(l.records) == 0 || !tier.Mask().Has(indexer.Device) {
 		return
@@ -196,7 +199,7 @@ func (t *Translator) voidLedger(tier indexer.Tier) {
 	}
 	slices.Sort(hashes) // frames must not depend on map order
 	for _, h := range hashes {
-		t.dropRecords(h, func(r record) bool { return !t.settled(t.parts.list[r.part].id) })
+		t.dropRecords(h, func(r record) bool { return !t.hasBatch(t.parts.list[r.part].id) })
 	}
 	l.dirty = append(l.dirty, hashes...)
 	t.flushRanges()
@@ -207,7 +210,7 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
 	if t.ledger == nil {
 		return errors.New("holds counts, and Config.PersistCounts is off")
 	}
-	run := t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: t.spaces.hold(0), extent: ledgerRun})
+	run := t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: t.namespaces.hold(0), extent: ledgerRun})
 	t.parts.list[part].runs++
 	t.runs.live++
 	end := 0
@@ -220,7 +223,7 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
 		for i, h := range st.Engines {
 			word := st.Locals[i] ^ h*tagMul
 			t.ledger.add(record{h, word, run, uint16(int(st.Start) + i), uint16(part)})
-			switch c := tallyOf(word); {
+			switch c := parseCountRecord(word); {
 			case c.tier >= indexer.NumTiers || c.count == 0:
 				return errors.New("malformed record")
 			case c.group.Window == 0:
@@ -233,7 +236,7 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
 	return nil
 }
 
-// checkInherited checks what no single run of a dump shows.
+// checkInherited checks the conditions on dumps that involve more than one run.
 func (t *Translator) checkInherited(parts []Inherited) error {
 	for _, p := range parts {
 		if t.hybrid != nil && slices.ContainsFunc(p.Stretches, func(s indexer.Stretch) bool { return s.Anchor == 0 }) {

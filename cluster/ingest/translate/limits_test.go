@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// chain makes a store of n blocks with hashes base, base+1, ..
+// chain returns a store of n blocks with consecutive hashes from base. A parent of 0 means the root.
 func chain(parent uint64, base uint64, n int) Store {
 	s := Store{HasParent: parent != 0, Parent: parent}
 	for i := range uint64(n) {
@@ -25,15 +25,15 @@ func (w *world) events(t *testing.T, ev ...func(tb)) { t.Helper(); w.batch(t, ev
 
 func storing(w *world, s Store) func(tb) { return func(t tb) { w.store(t, s) } }
 
-// The bound of rule N8 holds after every event; what is dropped for it is said in
-// ordinary drops, ends of runs first, and a run in use is spared.
+// MaxBlocks must hold after every event (rule N8). Shed blocks are emitted as ordinary drops, runs lose their
+// ends first, and a run in use is spared.
 func TestMaxBlocks(t *testing.T) {
 	o := newOwner()
 	tr := New(Config{MaxBlocks: 1000, CountCopies: true, Partition: func(f uint64) indexer.PartitionID { return indexer.PartitionID(f % 2) }})
 	defer tr.Close()
 	for i := range uint64(60) {
 		tr.Begin(i)
-		s := chain(5_000_000, 1_000_000+i*1000, 37) // below a prompt that all share
+		s := chain(5_000_000, 1_000_000+i*1000, 37) // below a shared prompt
 		if i == 0 {
 			tr.Store(chain(0, 5_000_000-99, 100))
 		}
@@ -64,8 +64,7 @@ func TestMaxBlocks(t *testing.T) {
 			t.Fatalf("the shared prompt lost block %d", h)
 		}
 	}
-	// What is left of a run is a prefix of it, but for the few whose units do not lie
-	// in ascending order.
+	// The remainder of a run is a prefix, except for the few runs whose units are not in ascending order.
 	gaps := 0
 	for i := range uint64(60) {
 		ended := false
@@ -93,7 +92,7 @@ func TestMaxBlocks(t *testing.T) {
 	}
 }
 
-// Blocks are shed from the partitions that room is needed in, and from no others.
+// Shed drops blocks only from the selected partitions.
 func TestShedInSomePartitions(t *testing.T) {
 	o := newOwner()
 	tr := New(Config{Partition: func(first uint64) indexer.PartitionID { return indexer.PartitionID(first / 1000 % 4) }})
@@ -145,8 +144,7 @@ func TestShedInSomePartitions(t *testing.T) {
 	}
 }
 
-// Orphans beyond the bound fall out, oldest first, and are counted; those that are
-// left attach.
+// Orphans above the limit are evicted, oldest first, and counted. The remaining ones still attach.
 func TestOrphanBound(t *testing.T) {
 	o := newOwner()
 	tr := New(Config{MaxOrphanBlocks: 50, Partition: func(uint64) indexer.PartitionID { return 0 }})
@@ -174,7 +172,7 @@ func TestOrphanBound(t *testing.T) {
 	}
 }
 
-// Too many contradictions: everything is cleared and nothing more is taken.
+// Too many tainted hashes clear the slot, and all further stores are rejected.
 func TestRefusal(t *testing.T) {
 	o := newOwner()
 	tr := New(Config{MaxTainted: 8, Partition: func(uint64) indexer.PartitionID { return 0 }})
@@ -212,8 +210,8 @@ func TestRefusal(t *testing.T) {
 	}
 }
 
-// Copies of one hash are counted up to 255, per tier; a clear resets them.
-func TestCopies(t *testing.T) {
+// Duplicate copies of one hash are counted up to 255 per tier, and a clear resets the counts.
+func TestDuplicateCounts(t *testing.T) {
 	w := newWorld(Config{CountCopies: true})
 	a := chain(0, 10, 3)
 	again := chain(11, 12, 1)
@@ -246,8 +244,7 @@ func TestCopies(t *testing.T) {
 	}
 }
 
-// A run number comes back only when its batch is acknowledged, and with a failing
-// emit not at all.
+// With AwaitAck, a run number is reused only after its batch is acknowledged, and never if emit failed.
 func TestRunNumbersWaitForTheirAck(t *testing.T) {
 	o := newOwner()
 	tr := New(Config{AwaitAck: true, Partition: func(uint64) indexer.PartitionID { return 0 }})
@@ -346,7 +343,7 @@ func TestBadInput(t *testing.T) {
 	}
 }
 
-// Runs end at 65,536 positions, by extension and within one event.
+// A run has at most 65,536 positions, whether it grows by extension or within one event.
 func TestLongRuns(t *testing.T) {
 	o := newOwner()
 	tr := New(Config{Partition: func(uint64) indexer.PartitionID { return 0 }})
@@ -356,13 +353,13 @@ func TestLongRuns(t *testing.T) {
 		runs int
 	}{
 		{chain(0, 1, 40_000), 1},
-		{chain(40_000, 40_001, 30_000), 2}, // does not fit: a run of its own
-		{chain(70_000, 70_001, 35_536), 2}, // fills that one exactly
+		{chain(40_000, 40_001, 30_000), 2}, // does not fit, so it opens a new run
+		{chain(70_000, 70_001, 35_536), 2}, // completes that run exactly
 		{chain(105_536, 105_537, 1), 3},
 		{chain(0, 1<<20, 150_000), 6},
 	} {
 		tr.Begin(uint64(i))
-		for at := range c.s.Content.Tokens { // local hashes in place of tokens: the owner keeps whole paths
+		for at := range c.s.Content.Tokens { // supply local hashes in place of tokens
 			c.s.Content.Locals = append(c.s.Content.Locals, uint64(c.s.Content.Tokens[at]))
 		}
 		if out := tr.Store(c.s); out.Err != nil || out.Stored != len(c.s.Engines) {
@@ -380,7 +377,7 @@ func TestLongRuns(t *testing.T) {
 	}
 }
 
-// checkRuns checks lengths and continuity of the runs of a frame, without paths.
+// checkRuns checks the lengths and continuity of a frame's runs. Unlike owner.apply, it does not track paths.
 func checkRuns(o *owner, f indexer.Frame) error {
 	if err := f.Validate(); err != nil {
 		return err
@@ -403,8 +400,8 @@ func checkRuns(o *owner, f indexer.Frame) error {
 	return nil
 }
 
-// What a worker stored first goes first, from the first time on that room is needed: a new prompt is
-// the one that is most likely asked for.
+// Shed drops the oldest prompts first, even on its first pass, because new prompts are the most likely to be
+// queried.
 func TestShedOldestFirst(t *testing.T) {
 	for _, blocks := range []uint64{5, 50, 200} {
 		o := newOwner()
@@ -427,7 +424,7 @@ func TestShedOldestFirst(t *testing.T) {
 			}
 		}
 		store(runs)
-		// Ten percent more come, and are dropped for, again and again.
+		// Repeatedly shed a tenth of the blocks and store as many new ones.
 		for round := range uint64(30) {
 			tr.Begin(stored)
 			tr.Shed(0.1, nil)

@@ -6,13 +6,13 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// A loose block was inherited, and the tag of its path is not known: a block above it is
-// gone. It is mapped and credited like any other, and a removal ends it. But a store that
-// names it cannot be checked (rule N2), so then its name is dropped and the hash is taken
-// as the store says, like one never heard of before: stored again if the store has it,
-// unknown if it is the parent.
+// A loose block is an inherited block whose path tag is unknown, because an earlier name of its run is dead or
+// the run has no mark. It is mapped, credited and removed like any other block. However, a store that refers
+// to it cannot be checked against rule N2. The translator then drops its name and treats the hash as new. If
+// the hash is one of the store's blocks, it is stored again. If it is the parent, the store's blocks become
+// orphans.
 
-// looseBlock is a loose block that an event names.
+// looseBlock is a block that was dropped so that a store can map it again, with the tiers that it had.
 type looseBlock struct {
 	hash  uint64
 	tiers indexer.TierMask
@@ -30,24 +30,23 @@ func (t *Translator) isLoose(h uint64) bool {
 	return ok
 }
 
-// letLooseGo drops the loose blocks of a store and returns them with the tiers that they
-// had.
-func (t *Translator) letLooseGo(s *Store, ids []uint32) (were []looseBlock) {
+// dropLooseBlocks drops the loose blocks of a store and zeroes their ids. It returns them for restoreTiers.
+func (t *Translator) dropLooseBlocks(s *Store, ids []uint32) (dropped []looseBlock) {
 	for i, h := range s.Engines {
 		if ids[i] != 0 && t.isLoose(h) {
-			were = append(were, looseBlock{h, t.blocks.tiers(ids[i])})
+			dropped = append(dropped, looseBlock{h, t.blocks.tiers(ids[i])})
 			t.dropLoose(h, ids[i])
 			ids[i] = 0
 		}
 	}
-	return were
+	return dropped
 }
 
-// dropLoose drops one block in all its tiers.
+// dropLoose drops one mapped block from all its tiers. The caller must call flushRanges afterwards.
 func (t *Translator) dropLoose(h uint64, id uint32) {
 	delete(t.loose, h)
 	t.copies.forget(h)
-	t.copies.doubt(h)
+	t.copies.markUncounted(h)
 	t.hybrid.touch(h)
 	m := &t.blocks
 	run, pos, bit := m.run(id), m.pos(id), uint32(1)<<(id&3)
@@ -62,22 +61,22 @@ func (t *Translator) dropLoose(h uint64, id uint32) {
 	}
 }
 
-// claimAgain gives blocks that were loose the tiers back that they had, where they are now.
-func (t *Translator) claimAgain(were []looseBlock, out *Outcome) {
-	for _, w := range were {
+// restoreTiers claims the previous tiers of dropped blocks again, after the store has mapped or pooled them.
+func (t *Translator) restoreTiers(dropped []looseBlock, out *Outcome) {
+	for _, w := range dropped {
 		if id := t.blocks.find(w.hash); id != 0 {
-			t.claimRest(id, w.hash, w.tiers, out)
+			t.claimMissingTiers(id, w.hash, w.tiers, out)
 			continue
 		}
 		t.stats.LooseDropped++
 		for tiers := w.tiers; tiers != 0; tiers &= tiers - 1 {
-			t.pool.addTier(w.hash, lowest(tiers)) // if it waits there
+			t.pool.addTier(w.hash, lowest(tiers)) // no effect unless the hash is an orphan
 		}
 	}
 	t.flushRanges()
 }
 
-// forgetLoose forgets which of some hashes were loose, if they are no longer mapped.
+// forgetLoose removes those of the hashes from the loose set that are no longer mapped.
 func (t *Translator) forgetLoose(hashes []uint64) {
 	for _, h := range hashes {
 		if t.isLoose(h) && t.blocks.find(h) == 0 {
@@ -86,7 +85,7 @@ func (t *Translator) forgetLoose(hashes []uint64) {
 	}
 }
 
-// sweepLoose does that for all of them.
+// sweepLoose removes all unmapped hashes from the loose set.
 func (t *Translator) sweepLoose() {
 	for h := range t.loose {
 		if t.blocks.find(h) == 0 {

@@ -5,27 +5,28 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// openRun returns the run that takes the blocks after at, and its length: the
-// predecessor's run when that ends there and has room (rule N3), or a new one.
-func (t *Translator) openRun(at place, c blockhash.Content, first int, seed uint64, room int) (run uint32, start int, parent indexer.Parent) {
+// openRun returns the run for the blocks after at, and the position of the first. It extends the predecessor's
+// run if the predecessor is its last position and need more blocks fit (rule N3). Otherwise it opens a new run
+// below parent.
+func (t *Translator) openRun(at place, c blockhash.Content, first int, seed uint64, need int) (run uint32, start int, parent indexer.Parent) {
 	if at.kind == atRoot {
 		part := t.parts.index(t.cfg.Partition(firstLocal(c, first, seed)))
-		return t.runs.open(&t.parts, part, t.spaces.hold(at.ns)), 0, parent
+		return t.runs.open(&t.parts, part, t.namespaces.hold(at.ns)), 0, parent
 	}
 	word := t.blocks.unit(at.id >> 2)[0]
 	prev, pos := uint32(word&runMask), unitPos(word)+int(at.id&3)
 	rec := t.runs.at(prev)
 	rec.touch()
-	if n := rec.length(); pos == n-1 && n+room <= indexer.MaxRunLength {
+	if n := rec.length(); pos == n-1 && n+need <= indexer.MaxRunLength {
 		return prev, n, parent
 	}
 	parent = indexer.Parent{Kind: indexer.ParentName, Run: rec.name(), Pos: uint32(pos)}
-	return t.runs.open(&t.parts, uint32(rec.part), t.spaces.hold(at.ns)), 0, parent
+	return t.runs.open(&t.parts, uint32(rec.part), t.namespaces.hold(at.ns)), 0, parent
 }
 
-// mapRun enters hashes as positions start.. of a run and returns the last block. If one
-// of them is mapped already or occurs twice it undoes everything, the opening of the run
-// included, and ok is false. The hashes have been located in the probes of the scratch.
+// mapRun maps hashes to the positions of a run from start on, and returns the last block. The caller must have
+// called locate for the hashes on the scratch probes. If a hash is already mapped or occurs twice, mapRun
+// undoes everything, including the opening of the run, and returns false.
 func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tier indexer.Tier, engines []uint64) (last uint32, ok bool) {
 	m := &t.blocks
 	blocks := t.scratch.probes(len(engines))
@@ -76,11 +77,11 @@ func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tie
 	return blocks[len(blocks)-1].id, true
 }
 
-// unmapRun undoes what a mapRun did before it entered the blocks.
+// unmapRun undoes the changes that mapRun made to the units and the run.
 func (t *Translator) unmapRun(rec *runRecord, run uint32, start int, blocks []probe) {
 	m := &t.blocks
 	if off := start & 3; off != 0 {
-		// The unit that the run's tip was in before: its further positions go.
+		// The store began within the run's last unit. Clear the positions that it added there.
 		u := blocks[0].id >> 2
 		m.unit(u)[0] &^= uint64(0xf<<off&0xf) << maskShift
 		if m.lower != nil {
@@ -94,7 +95,7 @@ func (t *Translator) unmapRun(rec *runRecord, run uint32, start int, blocks []pr
 		}
 	}
 	if rec.extent == 0 {
-		t.spaces.release(rec.ns)
+		t.namespaces.release(rec.ns)
 		t.runs.cancel(&t.parts, run)
 	}
 }

@@ -2,8 +2,7 @@ package translate
 
 import "unsafe"
 
-// allocator hands out the memory of one translator: from a Memory that translators
-// share, or from the Go heap.
+// allocator allocates the memory of one translator from a shared Memory, or from the Go heap if mem is nil.
 type allocator struct{ mem *Memory }
 
 // words returns n zeroed words.

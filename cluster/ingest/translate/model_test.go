@@ -7,8 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// model is the translator's meaning in plain maps: engine hash -> path, whole
-// paths instead of tags, no runs, no frames. It shares no code with the translator.
+// model is the test oracle for the translator. It maps each engine hash to its whole path, and has no runs or
+// frames. It uses the translator's code only to detect collisions of path tags.
 type model struct {
 	claims  map[uint64]*modelClaim
 	waiting map[uint64]*modelOrphan
@@ -17,8 +17,8 @@ type model struct {
 	count   bool // count copies
 	lora    string
 	salt    string
-	// collided: two different paths met whose 16-bit tags are equal, which rule N2
-	// accepts; the translator may not have seen the contradiction.
+	// collided is set once two contradicting paths had the same 16-bit tag. The translator may miss such a
+	// contradiction, which rule N2 tolerates.
 	collided bool
 }
 
@@ -33,7 +33,7 @@ type modelOrphan struct {
 	parent     uint64
 	tokens     []uint32
 	window     int
-	lora, salt string // as named
+	lora, salt string // as given in the event
 	tiers      indexer.TierMask
 }
 
@@ -198,9 +198,9 @@ func (m *model) contradicts(s Store) bool {
 	return false
 }
 
-// tagOf is the 16-bit tag of a path.
+// tagOf returns the path tag of a path in c's namespace.
 func tagOf(c *modelClaim, path []uint64) uint16 {
-	var spaces spaceTable
+	var spaces namespaceTable
 	spaces.init(c.lora, c.salt)
 	tag := spaces.tag(0)
 	for _, h := range path {

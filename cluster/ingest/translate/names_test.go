@@ -8,9 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// Naming and coverage, exhaustively over short event sequences. The engine has
-// blocks a and b at depth one and two, and up to two kinds of engine hash for the
-// same local path (a salt that the query does not see).
+// These tests check naming and coverage exhaustively over short event sequences. The engine has blocks a and b
+// at depths one and two. Each path has up to two engine hashes, as with a salt that is not part of the query.
 type nameEvent struct {
 	drop   bool
 	hash   uint64 // dropped
@@ -43,30 +42,29 @@ func nameEvents(kinds int) (evs []nameEvent) {
 // sequences calls visit with every sequence of n events.
 func sequences(evs []nameEvent, n int, visit func([]nameEvent)) {
 	seq := make([]nameEvent, n)
-	var fill func(i int)
-	fill = func(i int) {
+	var enumerate func(i int)
+	enumerate = func(i int) {
 		if i == n {
 			visit(seq)
 			return
 		}
 		for _, e := range evs {
 			seq[i] = e
-			fill(i + 1)
+			enumerate(i + 1)
 		}
 	}
-	fill(0)
+	enumerate(0)
 }
 
-// naming is a translator and an owner reduced to names: which of the rules they
-// keep decides what goes wrong.
+// naming is a minimal model of a translator and an owner. Its fields select the rules that they follow.
 type naming struct {
 	trim     bool // N1: a mapped hash is not sent again
 	perName  bool // N6: a position is covered while a live name is on it
-	dumpLive bool // a rebuild learns live names, not positions
+	dumpLive bool // a rebuild restores only live names, not all names on covered positions
 }
 
-// play returns whether the coverage is ever above or below what is held. The map is
-// rebuilt from the owner's dump before event rebuild.
+// play reports whether a score is ever above or below what the engine holds. It rebuilds the map from the
+// owner's dump before the event with index rebuild.
 func (n naming) play(seq []nameEvent, rebuild int) (over, under bool) {
 	type name struct {
 		hash uint64
@@ -144,8 +142,7 @@ func (n naming) play(seq []nameEvent, rebuild int) (over, under bool) {
 	return over, under
 }
 
-// Rules N1 and N6 together are exact, with a rebuild at any point; each weaker
-// naming is caught.
+// Rules N1 and N6 together are exact, with a rebuild at any point. Each weaker set of rules fails as expected.
 func TestNamingRules(t *testing.T) {
 	depth := 3
 	if *long {
@@ -187,8 +184,7 @@ func boolInt(b bool) int {
 	return 0
 }
 
-// The translator and the owner of its frames agree with the model after every short
-// sequence.
+// The translator and the fake owner agree with the model after every short sequence.
 func TestNamesExhaustive(t *testing.T) {
 	depth := map[int]int{1: 4, 2: 3}
 	if *long {

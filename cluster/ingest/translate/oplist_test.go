@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// opEvent is one stored or removed event of the common op list.
+// opEvent is one store or removal of an opList.
 type opEvent struct {
 	worker    int
 	removed   bool
@@ -20,11 +20,12 @@ type opEvent struct {
 	contents  []uint64
 }
 
+// opList is a standard benchmark workload: the events of LRU caches that serve a trace of requests.
 type opList struct {
 	events                  []opEvent
 	storedBlocks, remBlocks int
 	checksum                uint64
-	known                   bool // made from the public conversation trace
+	known                   bool // built from the public conversation trace
 }
 
 func mix64(x uint64) uint64 {
@@ -34,7 +35,7 @@ func mix64(x uint64) uint64 {
 	return x ^ x>>31
 }
 
-// lru is a worker's cache: insertion and touching in order of recency.
+// lru models a worker's cache as a list in order of recency.
 type lru struct {
 	at         map[uint64]int32
 	key        []uint64
@@ -77,8 +78,8 @@ func (l *lru) evict() uint64 {
 	return k
 }
 
-// loadTrace returns the hash ids of every request: of the public conversation
-// trace when it lies beside the repository, else of a made one of that shape.
+// loadTrace returns the block hash IDs of every request. It reads the public conversation trace if that is
+// present beside the repository, and otherwise generates a similar trace.
 func loadTrace(tb testing.TB) (trace [][]uint64, known bool) {
 	f, err := os.Open("../../../../shared/traces/conversation_trace.jsonl")
 	if err != nil {
@@ -99,7 +100,7 @@ func loadTrace(tb testing.TB) (trace [][]uint64, known bool) {
 	return trace, true
 }
 
-// makeTrace makes conversations of several turns that share their first block.
+// makeTrace generates multi-turn conversations that share their first block.
 func makeTrace(requests int) [][]uint64 {
 	rng := uint64(1)
 	next := func(n uint64) uint64 {
@@ -128,7 +129,8 @@ func makeTrace(requests int) [][]uint64 {
 	return trace
 }
 
-// buildOpList makes the stored and removed events of the common op list.
+// buildOpList plays d copies of the trace on w workers with the given capacity in blocks, and records their
+// events.
 func buildOpList(tb testing.TB, d, w, capacity int) *opList {
 	trace, known := loadTrace(tb)
 	caches := make([]*lru, w)
@@ -202,7 +204,7 @@ func buildOpList(tb testing.TB, d, w, capacity int) *opList {
 			}
 		}
 	}
-	// One piece of memory in the order of use, as a receive buffer would be.
+	// Lay the hashes out contiguously in order of use, as in a receive buffer.
 	total := 0
 	for i := range l.events {
 		total += len(l.events[i].keys) + len(l.events[i].contents)
@@ -221,7 +223,7 @@ func buildOpList(tb testing.TB, d, w, capacity int) *opList {
 	return l
 }
 
-// run plays the list into translators, each event a batch of its own.
+// run feeds the list to the translators, with one batch per event.
 func (l *opList) run(ts []*Translator, emit func(indexer.Frame) error) {
 	for i := range l.events {
 		e := &l.events[i]
@@ -250,8 +252,8 @@ func newFleet(n int, mem *Memory, k kernel) []*Translator {
 	return ts
 }
 
-// The list is the one that other indexes were measured on.
-func TestOpListIsTheCommonOne(t *testing.T) {
+// The checksum confirms that the list is the one with which other indexes were measured.
+func TestOpListChecksum(t *testing.T) {
 	l := buildOpList(t, 1, 16, 2048)
 	if !l.known {
 		t.Log("public trace not present: using a made one")
@@ -262,8 +264,7 @@ func TestOpListIsTheCommonOne(t *testing.T) {
 	}
 }
 
-// Every block that the list stores and removes is applied, and the owner of the
-// frames agrees with what the caches hold at the end.
+// After the list is translated, the translators and the fake owners must hold exactly the caches' final content.
 func TestOpListFrames(t *testing.T) {
 	l := buildOpList(t, 1, 16, 2048)
 	if !*long {

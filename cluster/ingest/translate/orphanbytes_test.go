@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// heap is what the Go heap holds after a collection.
+// heap returns the size of the Go heap after a garbage collection.
 func heap() int64 {
 	runtime.GC()
 	var m runtime.MemStats
@@ -17,8 +17,8 @@ func heap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// waiting makes stores of n blocks whose parents will never be known, in one event each.
-func waiting(event, n, blockSize int) Store {
+// orphanEvent returns a store of n blocks whose parent is never stored.
+func orphanEvent(event, n, blockSize int) Store {
 	s := Store{HasParent: true, Parent: uint64(event+1) << 40, Content: blockhash.Content{Tokens: make([]uint32, n*blockSize), BlockSize: blockSize, Window: blockSize}}
 	for i := range n {
 		s.Engines = append(s.Engines, s.Parent+uint64(i)+1)
@@ -26,20 +26,19 @@ func waiting(event, n, blockSize int) Store {
 	return s
 }
 
-// Whatever an event without a parent consists of, what the pool keeps of it is counted: at
-// least what the heap grows by.
+// For every kind of content, the pool's byte count must cover the growth of the heap.
 func TestOrphanBytesCoverTheHeap(t *testing.T) {
-	items := waiting(0, 1, 16)
+	items := orphanEvent(0, 1, 16)
 	items.Content.Multimodal = slices.Repeat([]blockhash.Item{{Hash: 7}}, 10_000)
-	salted := waiting(0, 1, 16)
+	salted := orphanEvent(0, 1, 16)
 	salted.Salt = string(make([]byte, 100_000))
 	for name, c := range map[string]struct {
 		events int
 		like   Store
 	}{
-		"small blocks, one an event": {60_000, waiting(0, 1, 1)},
-		"small blocks, many":         {10, waiting(0, 6000, 1)},
-		"large blocks":               {100, waiting(0, 100, 1024)},
+		"small blocks, one an event": {60_000, orphanEvent(0, 1, 1)},
+		"small blocks, many":         {10, orphanEvent(0, 6000, 1)},
+		"large blocks":               {100, orphanEvent(0, 100, 1024)},
 		"local hashes": {1000, Store{
 			HasParent: true, Engines: make([]uint64, 50), Content: blockhash.Content{Locals: make([]uint64, 50)},
 		}},
@@ -71,7 +70,7 @@ func TestOrphanBytesCoverTheHeap(t *testing.T) {
 			if counted < grown*9/10 || counted > 4*grown+100_000 {
 				t.Errorf("%d bytes are counted, the heap grew by %d", counted, grown)
 			}
-			// When all but the first have gone, so has their memory, maps included.
+			// Removing all orphans but the first must release their memory, including that of the maps.
 			tr.Remove(indexer.Device, hashes)
 			left, counted := heap()-before-int64(cap(hashes))*8, int64(tr.Stats().OrphanBytes)
 			if left > grown/2 || counted < left*9/10-100_000 {
@@ -87,21 +86,21 @@ func TestOrphanBytesCoverTheHeap(t *testing.T) {
 	}
 }
 
-// One worker, over all of its ranks, gets no more than its room, and the others keep theirs;
-// all together keep the bound of the process.
+// All ranks of one worker together must stay within the worker's budget, without evicting the orphans of other
+// workers. All workers together must stay within the budget of the process.
 func TestOrphanRoom(t *testing.T) {
 	const worker, all = 4 << 20, 10 << 20
-	const small = 200_000 // maps that are not worth making smaller
+	const small = 200_000 // slack for maps that are too small to shrink
 	process := NewRoom(all, nil)
-	flood := func(room *Room, ranks int) (trs []*Translator, lost int) {
+	flood := func(budget *Room, ranks int) (trs []*Translator, lost int) {
 		for range ranks {
-			tr := New(Config{Partition: one, BlockSize: 256, OrphanRoom: room})
+			tr := New(Config{Partition: one, BlockSize: 256, OrphanRoom: budget})
 			t.Cleanup(tr.Close)
 			tr.Begin(8)
 			for i := range 100 {
-				lost += tr.Store(waiting(i, 100, 256)).OrphansLost
-				if room.Used() > worker+small || process.Used() > all+small {
-					t.Fatalf("%d bytes of a worker, %d of all", room.Used(), process.Used())
+				lost += tr.Store(orphanEvent(i, 100, 256)).OrphansLost
+				if budget.Used() > worker+small || process.Used() > all+small {
+					t.Fatalf("%d bytes of a worker, %d of all", budget.Used(), process.Used())
 				}
 			}
 			must(t, tr)
@@ -112,12 +111,12 @@ func TestOrphanRoom(t *testing.T) {
 	good := New(Config{Partition: one, BlockSize: 256, OrphanRoom: NewRoom(worker, process)})
 	defer good.Close()
 	good.Begin(8)
-	good.Store(waiting(0, 100, 256))
+	good.Store(orphanEvent(0, 100, 256))
 	_, lost := flood(NewRoom(worker, process), 5)
 	if used := process.Used(); lost == 0 || used > worker+small {
 		t.Errorf("a bad worker lost %d blocks, %d bytes in all", lost, used)
 	}
-	if out := good.Store(waiting(1, 100, 256)); out.OrphansLost != 0 || good.Stats().Orphans != 200 {
+	if out := good.Store(orphanEvent(1, 100, 256)); out.OrphansLost != 0 || good.Stats().Orphans != 200 {
 		t.Errorf("its neighbour: %+v, %d wait", out, good.Stats().Orphans)
 	}
 	must(t, good)

@@ -11,45 +11,47 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// orphanPool keeps blocks whose parent is not known, with their content, since
-// the namespace of the parent decides their local hashes. It is bounded, in blocks and in
-// bytes; the oldest blocks fall out first. Stretches of one event share one copy of their
-// content, which stays until the last of them has gone.
+// orphanPool holds the blocks whose parent is not mapped. It keeps their tokens, because their local hashes
+// depend on the parent's namespace. The pool is limited in blocks and in bytes, and evicts the oldest blocks
+// first. Consecutive orphans of one event share an orphanGroup, which is freed with the last of them.
 type orphanPool struct {
-	blocks   map[uint64]orphan
-	children map[uint64]uint64 // parent hash -> first waiting child
-	order    []orphanStamp
-	head     int // of order
-	stamp    uint64
-	held     [indexer.NumTiers]int // blocks by tier
-	max      int
-	most     int // blocks since the maps were made: they never shrink
-	content  int64
-	charged  int64 // to room
-	room     *Room
+	blocks   map[uint64]orphan     // by engine hash
+	children map[uint64]uint64     // first orphan of each parent hash
+	order    []orphanStamp         // insertion order; may have stale entries of removed orphans
+	head     int                   // entries of order before this index are consumed
+	stamp    uint64                // last stamp assigned
+	held     [indexer.NumTiers]int // number of orphans per tier
+	max      int                   // Config.MaxOrphanBlocks
+	peak     int                   // most orphans since the maps were allocated; Go maps never shrink
+	content  int64                 // bytes of all groups
+	charged  int64                 // bytes currently charged to budget
+	budget   *Room                 // Config.OrphanRoom
 }
 
+// orphan is one block in the pool. The orphans of one parent form a doubly linked list.
 type orphan struct {
-	parent uint64
-	next   uint64 // next child of the same parent, if more
-	prev   uint64 // the one before it, unless it is the first
-	stamp  uint64
-	group  *orphanGroup
-	index  uint32 // in the group's content
-	tiers  indexer.TierMask
-	more   bool
+	parent uint64           // engine hash of the parent
+	next   uint64           // next sibling; valid only if more is set
+	prev   uint64           // previous sibling; invalid for the first
+	stamp  uint64           // identifies the orphan's current entry in order
+	group  *orphanGroup     // holds the block's content
+	index  uint32           // index of the block in that content
+	tiers  indexer.TierMask // tiers that hold the block
+	more   bool             // there is a next sibling
 }
 
+// orphanGroup is the copied content of consecutive orphans from one event.
 type orphanGroup struct {
 	content    blockhash.Content
-	lora, salt string // as the event named them
-	refs       int
+	lora, salt string // as given in the event; empty = not given
+	refs       int    // orphans that use the group
 }
 
+// orphanStamp is an entry of orphanPool.order. batch is the sequence of the batch that stored the orphan.
 type orphanStamp struct{ hash, stamp, batch uint64 }
 
-// What the pool keeps for a block beside its content, and for a group: entries of both maps,
-// which are half empty after they have grown, and of order.
+// The estimated overhead per orphan and per group, without content. An orphan has an entry in order and in
+// both maps, which are half empty after they grow.
 const (
 	orphanBytes = 256
 	groupBytes  = 160
@@ -62,13 +64,13 @@ func (p *orphanPool) init() {
 
 func (p *orphanPool) len() int { return len(p.blocks) }
 
-// bytes is an estimate that is rather too high.
-func (p *orphanPool) bytes() int64 { return int64(p.most)*orphanBytes + p.content }
+// bytes returns an estimate of the pool's memory that tends to be too high.
+func (p *orphanPool) bytes() int64 { return int64(p.peak)*orphanBytes + p.content }
 
-// charge tells the room what the pool keeps now.
+// charge updates the budget to the pool's current size.
 func (p *orphanPool) charge() {
 	if n := p.bytes(); n != p.charged {
-		p.room.add(n - p.charged)
+		p.budget.add(n - p.charged)
 		p.charged = n
 	}
 }
@@ -111,7 +113,7 @@ func (p *orphanPool) addTier(h uint64, tier indexer.Tier) bool {
 	return ok
 }
 
-// newGroup copies the content of blocks i..j of an event for refs orphans.
+// newGroup copies the content of blocks [i, j) of an event for refs orphans.
 func (p *orphanPool) newGroup(s *Store, i, j, refs int) *orphanGroup {
 	g := &orphanGroup{content: cloneContent(subContent(s.Content, i, j)), lora: s.Lora, salt: s.Salt, refs: refs}
 	p.content += g.bytes()
@@ -130,10 +132,10 @@ func (p *orphanPool) insert(h, parent uint64, group *orphanGroup, index uint32, 
 		p.blocks[first] = b
 	}
 	p.order = append(p.order, orphanStamp{h, p.stamp, batch})
-	p.most = max(p.most, len(p.blocks))
+	p.peak = max(p.peak, len(p.blocks))
 }
 
-// remove takes a block out of the pool, if it is there.
+// remove removes an orphan, if it is in the pool.
 func (p *orphanPool) remove(h uint64) {
 	o, ok := p.get(h)
 	if !ok {
@@ -160,24 +162,24 @@ func (p *orphanPool) remove(h uint64) {
 	if o.group.refs--; o.group.refs == 0 {
 		p.content -= o.group.bytes()
 	}
-	if p.most > 4*len(p.blocks)+64 {
-		p.refit()
+	if p.peak > 4*len(p.blocks)+64 {
+		p.shrinkMaps()
 	}
 	p.charge()
 }
 
-// refit gives back the room of blocks that have left.
-func (p *orphanPool) refit() {
+// shrinkMaps reallocates the maps and order, to release the memory of removed orphans.
+func (p *orphanPool) shrinkMaps() {
 	blocks, children := p.blocks, p.children
 	p.blocks, p.children = make(map[uint64]orphan, len(blocks)), make(map[uint64]uint64, len(children))
 	maps.Copy(p.blocks, blocks)
 	maps.Copy(p.children, children)
-	p.most = len(blocks)
-	p.tidy(slices.Grow([]orphanStamp(nil), len(blocks)))
+	p.peak = len(blocks)
+	p.compactOrder(slices.Grow([]orphanStamp(nil), len(blocks)))
 }
 
-// tidy keeps the entries of order whose blocks are still there, in to.
-func (p *orphanPool) tidy(to []orphanStamp) {
+// compactOrder replaces order by its entries that are not stale, appended to the slice to.
+func (p *orphanPool) compactOrder(to []orphanStamp) {
 	for _, e := range p.order[p.head:] {
 		if o, ok := p.blocks[e.hash]; ok && o.stamp == e.stamp {
 			to = append(to, e)
@@ -186,7 +188,7 @@ func (p *orphanPool) tidy(to []orphanStamp) {
 	p.order, p.head = to, 0
 }
 
-// oldest returns the batch that brought the block which has waited longest.
+// oldest returns the batch that stored the oldest orphan.
 func (p *orphanPool) oldest() (batch uint64, ok bool) {
 	for ; p.head < len(p.order) && len(p.blocks) > 0; p.head++ {
 		e := p.order[p.head]
@@ -197,10 +199,10 @@ func (p *orphanPool) oldest() (batch uint64, ok bool) {
 	return 0, false
 }
 
-// shrink drops the oldest blocks until the pool keeps its bounds.
+// shrink evicts the oldest orphans until the pool is within its limits, and returns their number.
 func (p *orphanPool) shrink(copies *copyCounts) (lost int) {
 	p.charge()
-	for len(p.blocks) > p.max || len(p.blocks) > 0 && p.room.full() {
+	for len(p.blocks) > p.max || len(p.blocks) > 0 && p.budget.full() {
 		e := p.order[p.head]
 		p.head++
 		if o, ok := p.blocks[e.hash]; ok && o.stamp == e.stamp {
@@ -209,14 +211,14 @@ func (p *orphanPool) shrink(copies *copyCounts) (lost int) {
 			lost++
 		}
 	}
-	// Entries of blocks that left by themselves must not pile up.
+	// Keep stale entries from accumulating when orphans are attached or removed instead of evicted.
 	if len(p.order)-p.head > 2*len(p.blocks)+1024 || p.head > len(p.order)/2 {
-		p.tidy(p.order[:0])
+		p.compactOrder(p.order[:0])
 	}
 	return lost
 }
 
-// dropTier ends one tier of an orphan and reports whether it had it.
+// dropTier removes an orphan from one tier, and reports whether the tier held it.
 func (p *orphanPool) dropTier(h uint64, tier indexer.Tier) bool {
 	o, ok := p.get(h)
 	if !ok || !o.tiers.Has(tier) {
@@ -232,11 +234,11 @@ func (p *orphanPool) dropTier(h uint64, tier indexer.Tier) bool {
 	return true
 }
 
-// clear ends one tier of all orphans, or all of them.
+// clear removes all orphans from one tier or from all tiers.
 func (p *orphanPool) clear(tier indexer.Tier) {
 	if tier == indexer.AllTiers {
-		p.room.add(-p.charged)
-		*p = orphanPool{stamp: p.stamp, max: p.max, room: p.room}
+		p.budget.add(-p.charged)
+		*p = orphanPool{stamp: p.stamp, max: p.max, budget: p.budget}
 		p.init()
 		return
 	}
@@ -248,7 +250,7 @@ func (p *orphanPool) clear(tier indexer.Tier) {
 	}
 }
 
-// poolStretch puts blocks i..j of an event, none of them mapped, into the pool.
+// poolStretch puts blocks [i, j) of an event into the pool. None of them may be mapped.
 func (t *Translator) poolStretch(s *Store, parent uint64, i, j int, out *Outcome) {
 	refs := 0
 	for _, h := range s.Engines[i:j] {
@@ -276,8 +278,7 @@ func (t *Translator) poolStretch(s *Store, parent uint64, i, j int, out *Outcome
 	out.OrphansLost += t.pool.shrink(&t.copies)
 }
 
-// attach stores the orphans that wait below freshly mapped blocks, and those
-// below them.
+// attach stores the orphans of the newly mapped blocks in Scratch.fresh, and then their descendants.
 func (t *Translator) attach(out *Outcome) {
 	sc := t.scratch
 	for len(sc.fresh) > 0 && t.pool.len() > 0 {
@@ -294,12 +295,12 @@ func (t *Translator) attach(out *Outcome) {
 	t.flushRanges()
 }
 
-// attachChain stores orphan h below block id, and after it first children as long
-// as they fit into the same store; the rest is found again through the fresh list.
+// attachChain stores orphan h below block id. The same store includes h's first child, and so on, while their
+// lowest tier and namespace match. attach finds the other descendants through Scratch.fresh.
 func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	ns := t.runs.at(t.blocks.run(id)).ns
 	o, _ := t.pool.get(h)
-	if g := o.group; !t.spaces.agrees(ns, g.lora, g.salt) {
+	if g := o.group; !t.namespaces.agrees(ns, g.lora, g.salt) {
 		if t.cfg.TrustDevice && !o.tiers.Has(indexer.Device) {
 			t.pool.remove(h)
 			t.copies.forget(h)
@@ -312,11 +313,11 @@ func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	tier := lowest(o.tiers)
 	sc := t.scratch
 	sc.engines, sc.locals, sc.masks = sc.engines[:0], sc.locals[:0], sc.masks[:0]
-	seed := t.spaces.seed(ns)
+	seed := t.namespaces.seed(ns)
 	for ok := true; ok; {
 		o, _ = t.pool.get(h)
 		g := o.group
-		if lowest(o.tiers) != tier || !t.spaces.agrees(ns, g.lora, g.salt) {
+		if lowest(o.tiers) != tier || !t.namespaces.agrees(ns, g.lora, g.salt) {
 			break
 		}
 		sc.engines = append(sc.engines, h)
@@ -330,7 +331,7 @@ func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	for i, e := range sc.engines {
 		t.copies.mapped(e)
 		if m := sc.masks[i] &^ tier.Mask(); m != 0 {
-			t.claimRest(t.blocks.find(e), e, m, out)
+			t.claimMissingTiers(t.blocks.find(e), e, m, out)
 		}
 	}
 }
@@ -339,7 +340,7 @@ func lowest(m indexer.TierMask) indexer.Tier {
 	return indexer.Tier(bits.TrailingZeros8(uint8(m)))
 }
 
-// subContent is the content of blocks i..j.
+// subContent returns the content of blocks [i, j).
 func subContent(c blockhash.Content, i, j int) blockhash.Content {
 	if c.Locals != nil {
 		c.Locals = c.Locals[i:j]
@@ -367,7 +368,7 @@ func cloneContent(c blockhash.Content) blockhash.Content {
 	return c
 }
 
-// appendLocals appends the local hashes of blocks i..j.
+// appendLocals appends the local hashes of blocks [i, j).
 func appendLocals(dst []uint64, c blockhash.Content, i, j int, seed uint64) []uint64 {
 	if c.Locals != nil {
 		return append(dst, c.Locals[i:j]...)

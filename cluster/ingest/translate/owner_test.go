@@ -8,9 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// owner is the other side of the frames, made of plain maps: names to positions,
-// and for each position the number of live names. It refuses everything that a
-// name rule forbids. It shares no code with the translator.
+// owner is an in-memory fake of a partition owner. It maps names to paths, and counts the live names on each
+// path. It rejects every frame that violates a naming rule, and shares no code with the translator.
 type owner struct {
 	parts  map[indexer.PartitionID]*ownerPart
 	frames int
@@ -29,13 +28,12 @@ type ownerRun struct {
 	engines []uint64
 	tiers   []indexer.TierMask
 	live    int
-	emptied int // frame that took the last live name, 0 = live
+	emptied int // frame that dropped the last live name; 0 = live
 }
 
 func newOwner() *owner { return &owner{parts: map[indexer.PartitionID]*ownerPart{}} }
 
-// pathIDs names every path that tests meet, so that long paths need not be spelled
-// out.
+// pathIDs interns paths as short strings, so that long paths stay cheap to store and compare.
 var pathIDs struct {
 	sync.Mutex
 	byStep map[pathStep]string
@@ -46,7 +44,7 @@ type pathStep struct {
 	local uint64
 }
 
-// extend returns the name of the path that goes on from path with a block.
+// extend returns the interned ID of path followed by one more block.
 func extend(path string, local uint64) string {
 	pathIDs.Lock()
 	defer pathIDs.Unlock()
@@ -62,7 +60,7 @@ func extend(path string, local uint64) string {
 	return id
 }
 
-// apply applies one frame, or says which rule it breaks.
+// apply applies one frame. The error identifies the rule that the frame violates.
 func (o *owner) apply(f indexer.Frame) error {
 	if err := f.Validate(); err != nil {
 		return err

@@ -2,25 +2,24 @@ package translate
 
 import "math/bits"
 
-// probe is what one look at a hash's home bucket found.
+// probe is the result of scanning a hash's home bucket. The assembly kernels depend on its layout.
 type probe struct {
-	home  uint32 // bucket
-	tag   uint32 // in place for an entry
-	found uint32 // see below
-	id    uint32 // of the first entry with this tag, if any: a candidate, its key is not compared
+	home  uint32 // index of the home bucket
+	tag   uint32 // the hash's tag, shifted to its position in an entry
+	found uint32 // bit masks; see probeMatch
+	id    uint32 // block of the first entry with this tag, or 0; a candidate, whose key is not yet compared
 }
 
-// probe.found: bits 0-14 say which slots have the tag, bits 16-30 which are free,
-// bit 31 that this hash did not go past this bucket.
+// In probe.found, bits 0-14 mark the entries that have the tag, and bits 16-30 mark the free entries. Bit 31
+// means that the hash has not spilled beyond this bucket.
 const (
 	probeMatch     = 1<<bucketSlots - 1
 	probeFreeShift = 16
 	probeEnds      = 1 << 31
 )
 
-// probe looks at the home bucket of every key; the cache misses of a batch
-// overlap. It returns the number of keys that may be mapped. len(out) >= len(keys).
-// The table must not be empty.
+// probe scans the home buckets of all keys in one pass, so that their cache misses overlap. It returns the
+// number of keys that may be mapped. out must be at least as long as keys, and the table must have buckets.
 func (m *blockMap) probe(keys []uint64, out []probe) (open int) {
 	if len(keys) == 0 {
 		return 0
@@ -38,7 +37,7 @@ func (m *blockMap) locateGo(keys []uint64, blocks []probe) {
 	}
 }
 
-// probeGo is the portable kernel, and the judge of the assembly ones.
+// probeGo is the portable probe kernel. Tests use it as the reference for the assembly kernels.
 func (m *blockMap) probeGo(out []probe) (open int) {
 	for i := range out {
 		p := &out[i]
@@ -49,7 +48,7 @@ func (m *blockMap) probeGo(out []probe) (open int) {
 			p.id = m.bucket(home)[bits.TrailingZeros32(f)] &^ m.tagMask
 			open++
 		} else if found&probeEnds == 0 {
-			if m.bucket(home)[bucketSlots]&pastBit(tag) == 0 {
+			if m.bucket(home)[bucketSlots]&spillBit(tag) == 0 {
 				found |= probeEnds
 			} else {
 				open++
@@ -60,7 +59,8 @@ func (m *blockMap) probeGo(out []probe) (open int) {
 	return open
 }
 
-// scanGo compares one bucket. Of its bit 31 the filter knows nothing.
+// scanGo is the portable kernel of scan. It ignores the spill filter, and sets bit 31 only if nothing has
+// spilled.
 func (m *blockMap) scanGo(b uint64, tag uint32) uint32 {
 	bu := m.bucket(b)
 	var found uint32

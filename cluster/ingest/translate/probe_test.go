@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// Every kernel finds in every bucket what the portable one finds.
+// Every kernel's probe and scan must return the same results as the portable ones.
 func TestKernelsAgree(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for _, idBits := range []int{9, 16, 24, maxIDBits} {
@@ -32,25 +32,25 @@ func TestKernelsAgree(t *testing.T) {
 				home, tag := m.hash(k)
 				m.place(home, tag|id)
 			}
-			for i := 0; i < n; i += 3 { // holes, and filters that outlive their entries
+			for i := 0; i < n; i += 3 { // leaves holes, and filter bits of removed entries
 				if m.find(keys[i]) != 0 {
 					m.erase(keys[i])
 				}
 			}
-			ask := append([]uint64{0, ^uint64(0)}, keys...)
+			queries := append([]uint64{0, ^uint64(0)}, keys...)
 			for range n {
-				ask = append(ask, rng.Uint64())
+				queries = append(queries, rng.Uint64())
 			}
-			want := make([]probe, len(ask))
-			m.locateGo(ask, want)
+			want := make([]probe, len(queries))
+			m.locateGo(queries, want)
 			m.probeGo(want)
 			for _, k := range allKernels() {
 				sc.kernel = k.kernel
-				got := make([]probe, len(ask))
-				m.probe(ask, got)
+				got := make([]probe, len(queries))
+				m.probe(queries, got)
 				for i := range got {
 					if got[i] != want[i] {
-						t.Fatalf("%s, %d id bits, %d keys: probe of %#x is %+v, want %+v", k.name, idBits, n, ask[i], got[i], want[i])
+						t.Fatalf("%s, %d id bits, %d keys: probe of %#x is %+v, want %+v", k.name, idBits, n, queries[i], got[i], want[i])
 					}
 					if s, g := m.scan(uint64(want[i].home), want[i].tag), m.scanGo(uint64(want[i].home), want[i].tag); s != g {
 						t.Fatalf("%s: scan of bucket %d is %#x, want %#x", k.name, want[i].home, s, g)
@@ -62,7 +62,7 @@ func TestKernelsAgree(t *testing.T) {
 	}
 }
 
-// Doubling without keys gives the table that entering every key again would give.
+// Doubling must produce a consistent table in which every key is found, with every kernel.
 func TestDoubling(t *testing.T) {
 	ks := allKernels()
 	for seed := range uint64(20 * len(ks)) {
@@ -71,7 +71,7 @@ func TestDoubling(t *testing.T) {
 		m.init(nil, NewScratch())
 		m.scratch.kernel = ks[seed%uint64(len(ks))].kernel
 		m.reserve(300)
-		n := int(float64(m.buckets*bucketSlots) * 0.9) // overfull, so that many are displaced
+		n := int(float64(m.buckets*bucketSlots) * 0.9) // overfull, so that many entries spill
 		m.reserveUnits(n/4 + 1)
 		var keys []uint64
 		var u uint32
@@ -102,7 +102,7 @@ func TestDoubling(t *testing.T) {
 	}
 }
 
-// Memory is given back to the system and handed out without overlap.
+// Allocations from a Memory must not overlap, and freed slabs must be returned to the kernel.
 func TestMemory(t *testing.T) {
 	m := NewMemory()
 	a := allocator{m}
@@ -144,7 +144,7 @@ func TestMemory(t *testing.T) {
 	}
 }
 
-// A translator gives everything back when it is cleared, and when it is closed.
+// A translator releases nearly all its memory when it becomes empty, and all of it when it is closed.
 func TestMemoryFollowsBlocks(t *testing.T) {
 	mem := NewMemory()
 	sc := NewScratch()

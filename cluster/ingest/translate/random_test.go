@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// bench of one translator, its model and an owner of its frames.
+// world is a test fixture with a translator, its model, and a fake owner that applies its frames.
 type world struct {
 	t     *Translator
 	model *model
@@ -31,7 +31,7 @@ type tb interface {
 	Fatalf(format string, args ...any)
 }
 
-// batch runs events as one batch, and compares everything afterwards.
+// batch runs events as one batch, and then compares the translator and the owner with the model.
 func (w *world) batch(t tb, events ...func(tb)) {
 	t.Helper()
 	w.seq++
@@ -106,7 +106,7 @@ func (w *world) store(t tb, s Store) {
 	if ok != (out.Err == nil) || (out.Err != nil && !errors.Is(out.Err, ErrRejected)) {
 		t.Fatalf("store %+v: error %v, want accepted=%v", s, out.Err, ok)
 	}
-	// Orphans that attach, or turn out to be tainted, count on top.
+	// The sum may be higher, because it includes earlier orphans that were attached or tainted.
 	if n := out.Stored + out.Attached + out.Claimed + out.Trimmed + out.Orphaned + out.Uncredited; n < len(s.Engines) {
 		t.Fatalf("store %+v: %d of %d blocks accounted for: %+v", s, n, len(s.Engines), out)
 	}
@@ -122,7 +122,7 @@ func (w *world) clear(tier indexer.Tier) {
 	w.model.clear(tier)
 }
 
-// Hashes and parents at random, most of them contradictions sooner or later.
+// TestRandomAdversarial uses random hashes and parents, most of which eventually contradict each other.
 func TestRandomAdversarial(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(Config{CountCopies: rapid.Bool().Draw(t, "copies"), AwaitAck: false})
@@ -130,7 +130,7 @@ func TestRandomAdversarial(t *testing.T) {
 		kernels := allKernels()
 		w.t.scratch.kernel = kernels[rapid.IntRange(0, len(kernels)-1).Draw(t, "kernel")].kernel
 		hashes := rapid.SampledFrom([]int{4, 12, 40, 400}).Draw(t, "hashes")
-		clean := rapid.Bool().Draw(t, "clean") // hashes name paths, mostly
+		clean := rapid.Bool().Draw(t, "clean") // hashes mostly identify paths
 		for range rapid.IntRange(1, 25).Draw(t, "batches") {
 			var events []func(tb)
 			for range rapid.IntRange(1, 4).Draw(t, "events") {
@@ -145,7 +145,7 @@ func drawHash(t *rapid.T, hashes int) uint64 {
 	return spread(uint64(rapid.IntRange(0, hashes-1).Draw(t, "hash")))
 }
 
-// spread makes hash-like values of small numbers; 0 stays 0, which is a hash too.
+// spread turns a small number into a hash-like value. It maps 0 to 0, which is also a valid hash.
 func spread(x uint64) uint64 { return x * 0xd6e8feb86659fd93 }
 
 func drawEvent(t *rapid.T, w *world, hashes int, clean bool) func(tb) {
@@ -188,7 +188,7 @@ func drawEvent(t *rapid.T, w *world, hashes int, clean bool) func(tb) {
 		s.Content.Tokens = s.Content.Tokens[:2*(hashes-first)]
 	}
 	s.Content.BlockSize, s.Content.Window = 2, 2
-	// Clean streams: hash i hangs below hash i-1, every tenth is a root block.
+	// In a clean stream, the parent of hash i is hash i-1, and hash 0 is the root block.
 	switch {
 	case wild && rapid.IntRange(0, 3).Draw(t, "root") == 0:
 		s.HasParent = false

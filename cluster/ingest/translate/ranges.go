@@ -2,19 +2,19 @@ package translate
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// pendingRange is a stretch of claimed or dropped positions that may still grow.
-// There is one for each tier.
+// pendingRange is a range of claimed or dropped positions that is not yet in a frame, because adjacent
+// positions may still be merged into it. The translator has one per tier.
 type pendingRange struct {
-	run  uint32
-	wire indexer.Run
-	part uint16
-	kind indexer.OpKind
-	from int32
-	to   int32 // exclusive; 0 = none
+	run  uint32         // index in runTable
+	wire indexer.Run    // the run's number in frames
+	part uint16         // index in partTable
+	kind indexer.OpKind // OpClaim or OpDrop
+	from int32          // first position
+	to   int32          // exclusive; 0 = no range is pending
 }
 
-// addRange claims or drops n positions of a run, joined to the previous ones if
-// they touch. flushRanges must follow before the event ends.
+// addRange claims or drops n positions of a run. It merges them into the tier's pending range if they are
+// adjacent. The caller must call flushRanges before the event ends.
 func (t *Translator) addRange(kind indexer.OpKind, tier indexer.Tier, run uint32, rec *runRecord, from, n int) {
 	p := &t.pending[tier]
 	if p.run == run && p.to != 0 && p.kind == kind {

@@ -11,8 +11,8 @@ type taggedPosition struct {
 
 // linkInherited rebuilds the tree of a hybrid slot once all its blocks are mapped.
 //
-// A dump names a run's parent by any engine hash at that position (rule N6). Checkpoints depend
-// on what the groups hold of the real parent, so the run's path tag selects it.
+// If several engine hashes share a position (rule N6), a dump may name any of them as a run's parent.
+// Checkpoints depend on what the groups hold of the true parent, so the path tag in the run's mark selects it.
 func (t *Translator) linkInherited(parts []Inherited) {
 	for _, p := range parts {
 		var byPosition map[taggedPosition]uint64 // built only when needed
@@ -22,11 +22,12 @@ func (t *Translator) linkInherited(parts []Inherited) {
 				continue
 			}
 			parent := st.Parent.Engine
-			if t.doubtsParent(st) {
+			if t.parentIsAmbiguous(st) {
 				if byPosition == nil {
 					byPosition = t.taggedPositions(p.Stretches)
 				}
-				// If the parent was evicted, a live hash at its position gives way to 0, which no group holds.
+				// If the true parent was evicted, replace another live hash at its position by 0, which no
+				// group holds.
 				tagged, found := byPosition[taggedPosition{st.Path.Len(), st.Path.Last(1)[0], st.Mark.Tag}]
 				if found || t.blocks.find(parent) != 0 {
 					parent = tagged
@@ -37,8 +38,8 @@ func (t *Translator) linkInherited(parts []Inherited) {
 	}
 }
 
-// doubtsParent reports whether the dump names a parent that is not mapped or has another tag.
-func (t *Translator) doubtsParent(st *indexer.Stretch) bool {
+// parentIsAmbiguous reports whether the parent named by the dump is unmapped or has the wrong path tag.
+func (t *Translator) parentIsAmbiguous(st *indexer.Stretch) bool {
 	if st.Path == nil || st.Start > 0 || !st.Mark.Set || t.isLoose(st.Parent.Engine) {
 		return false
 	}

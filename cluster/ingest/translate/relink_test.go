@@ -11,12 +11,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
-// Two engine hashes share the root's position, and a run lies below one of them. After a
-// failover, the run's checkpoint must still depend on that one.
+// Two engine hashes share the first position, and a run is stored below one of them. After a failover, the
+// run's checkpoint must still depend on its true parent.
 func TestCheckpointBelowSharedPosition(t *testing.T) {
-	const root, twin, sibling, child = 11, 12, 13, 14
-	for _, roots := range [][]uint64{{root, twin}, {twin, root}} {
-		for _, c := range []struct{ inWindow, evicted uint64 }{{root, 0}, {twin, 0}, {root, twin}, {twin, root}} {
+	const root, alias, sibling, child = 11, 12, 13, 14
+	for _, roots := range [][]uint64{{root, alias}, {alias, root}} {
+		for _, c := range []struct{ inWindow, evicted uint64 }{{root, 0}, {alias, 0}, {root, alias}, {alias, root}} {
 			t.Run(fmt.Sprint(roots, c), func(t *testing.T) {
 				open := func() indexer.Index {
 					x := reference.New(reference.Config{})
@@ -71,8 +71,9 @@ func TestCheckpointBelowSharedPosition(t *testing.T) {
 	}
 }
 
-// One batch empties a tier and stores the chain again. A checkpoint must not keep the last block's
-// old name alive meanwhile: it would lie behind a hole, and an heir would lose it as a parent.
+// One batch empties a tier and stores the chain again. A checkpoint must not keep the last block's old name
+// live meanwhile. That name would follow dead names, so an heir would find it loose and could not use it as a
+// parent.
 func TestCheckpointKeepsNoNameAlive(t *testing.T) {
 	chain := []uint64{11, 12, 13}
 	for name, empty := range map[string]func(*Translator, indexer.Tier){

@@ -6,15 +6,14 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// removeBatch bounds the hashes probed at once, so that what the probes brought
-// into the cache is still there when it is used.
+// removeBatch limits the hashes that are probed at once, so that their buckets stay in the CPU cache until used.
 const removeBatch = 512
 
-// fewOf is the part of a slot's blocks below which a clear of one tier is sent as ranges.
-const fewOf = 16
+// A clear of a tier with less than 1/smallClearDivisor of the slot's blocks is sent as drops of ranges.
+const smallClearDivisor = 16
 
-// Remove translates one removal event: each hash loses its claim in one tier.
-// Hashes that have none there are counted, nothing else happens to them.
+// Remove translates one removal event. Each hash loses one copy in the tier, and its claim ends with the last
+// copy. Hashes that the tier does not hold are only counted, in Outcome.Unknown.
 func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	t.mustBeOpen()
 	var out Outcome
@@ -25,7 +24,7 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	}
 	if t.heir != nil {
 		all := len(engines)
-		engines = t.unsettled(engines)
+		engines = t.unappliedRemovals(engines)
 		out.Settled = all - len(engines)
 	}
 	for left := engines; len(left) > 0; {
@@ -43,12 +42,13 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	if len(t.loose) > 0 {
 		t.forgetLoose(engines)
 	}
-	t.blocks.expect(len(engines)) // an engine evicts to make room for a store
+	t.blocks.expect(len(engines)) // an engine usually evicts before a store of similar size
 	t.blocks.fit()
 	t.count(&out)
 	return out
 }
 
+// remove applies a removal of at most removeBatch hashes. It has a fast path for slots without lower tiers.
 func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	m := &t.blocks
 	if m.count == 0 {
@@ -70,7 +70,7 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 		return
 	}
 	m.probe(engines, probes)
-	var cur, have, dead uint32 // unit in hand; its positions held in the tier, and to be dropped
+	var cur, have, dead uint32 // the current unit, its positions held in the tier, and those to drop
 	for i, h := range engines {
 		p := &probes[i]
 		id := p.id
@@ -92,7 +92,7 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 			continue
 		}
 		if t.copies.take(h, tier) {
-			out.Trimmed++ // one of several copies: the claim stays
+			out.Trimmed++ // other copies remain, so the claim stays
 			continue
 		}
 		dead |= bit
@@ -111,7 +111,8 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	t.dropUnit(cur, dead, tier)
 }
 
-// dropTaken ends the device tier, the only one there is, of blocks that are no longer mapped.
+// dropTaken completes the fast path of remove. It drops the blocks whose entries take has removed, and frees
+// empty units.
 func (t *Translator) dropTaken(engines []uint64, blocks []probe, out *Outcome) {
 	m := &t.blocks
 	var run uint32
@@ -145,22 +146,22 @@ func (t *Translator) dropTaken(engines []uint64, blocks []probe, out *Outcome) {
 	out.Dropped += gone
 }
 
-// dropPositions says which positions of a unit, that begins at base, are dropped.
+// dropPositions adds drops for the positions in the bit set dead, of a unit that begins at position base.
 func (t *Translator) dropPositions(tier indexer.Tier, run uint32, rec *runRecord, base int, dead uint32) {
 	for dead != 0 {
-		first := stretches[dead&0xf]
+		first := firstRange[dead&0xf]
 		t.addRange(indexer.OpDrop, tier, run, rec, base+int(first.from), int(first.n))
 		dead &= dead + dead&-dead
 	}
 }
 
-// stretches has the first stretch of consecutive positions in each set of a unit's four.
-var stretches = [16]struct{ from, n uint8 }{
+// firstRange maps each set of a unit's four positions to its first range of consecutive positions.
+var firstRange = [16]struct{ from, n uint8 }{
 	0b0001: {0, 1}, 0b0010: {1, 1}, 0b0011: {0, 2}, 0b0100: {2, 1}, 0b0101: {0, 1}, 0b0110: {1, 2}, 0b0111: {0, 3},
 	0b1000: {3, 1}, 0b1001: {0, 1}, 0b1010: {1, 1}, 0b1011: {0, 2}, 0b1100: {2, 2}, 0b1101: {0, 1}, 0b1110: {1, 3}, 0b1111: {0, 4},
 }
 
-// removeUnmapped handles a removed hash that is not mapped: it may be in the pool.
+// removeUnmapped applies the removal of a hash that is not mapped, but may be an orphan.
 func (t *Translator) removeUnmapped(h uint64, tier indexer.Tier, out *Outcome) {
 	switch {
 	case !t.pool.holds(h, tier):
@@ -173,8 +174,8 @@ func (t *Translator) removeUnmapped(h uint64, tier indexer.Tier, out *Outcome) {
 	}
 }
 
-// dropUnit ends one tier for the positions in dead of a unit. Entries of positions
-// that no tier holds any more are erased by the caller.
+// dropUnit drops a unit's positions in the bit set dead from one tier. The caller must erase the table entries
+// of the positions that no tier holds any more.
 func (t *Translator) dropUnit(u, dead uint32, tier indexer.Tier) {
 	if dead == 0 {
 		return
@@ -192,29 +193,29 @@ func (t *Translator) dropUnit(u, dead uint32, tier indexer.Tier) {
 	}
 }
 
-// releaseUnit takes a freed unit off its run.
+// releaseUnit decrements a run's unit count after a unit was freed, and retires the run if it is empty.
 func (t *Translator) releaseUnit(run uint32, rec *runRecord) {
 	if rec.extent -= oneUnit; rec.units() == 0 {
-		t.spaces.release(rec.ns)
+		t.namespaces.release(rec.ns)
 		t.runs.retire(&t.parts, run)
 	}
 }
 
-// Clear translates a clear of one tier, or of everything.
+// Clear translates a clear of one tier or of all tiers.
 func (t *Translator) Clear(tier indexer.Tier) Outcome {
 	t.mustBeOpen()
 	var out Outcome
 	switch {
 	case t.isCheckpoint(tier):
 	case t.heir != nil && (tier == indexer.AllTiers || tier < indexer.NumTiers):
-		out.Dropped = t.clearUnsettled(tier)
+		out.Dropped = t.clearUnapplied(tier)
 	case tier == indexer.AllTiers:
 		out.Dropped = t.clearAll()
 	case tier < indexer.NumTiers:
 		out.Dropped = t.clearTier(tier)
 	}
 	if t.heir == nil && tier.Mask().Has(indexer.Device) {
-		t.copies.doubts, t.lossesAtClear = nil, t.losses()
+		t.copies.uncounted, t.lossesAtClear = nil, t.losses()
 	}
 	t.clearGroups(tier, out.Dropped > 0)
 	if out.Dropped > 0 {
@@ -239,7 +240,7 @@ func (t *Translator) clearAll() int {
 	}
 	t.blocks.reset()
 	t.runs.each(func(run uint32, rec *runRecord) {
-		t.spaces.release(rec.ns)
+		t.namespaces.release(rec.ns)
 		t.runs.retire(&t.parts, run)
 	})
 	t.pool.clear(indexer.AllTiers)
@@ -248,18 +249,19 @@ func (t *Translator) clearAll() int {
 	return n
 }
 
-// clearTier costs nothing where there is nothing: a batch may have a million clears.
+// clearTier clears one tier and returns the number of claims dropped. It returns immediately for an empty
+// tier, because a batch may contain a million clears.
 func (t *Translator) clearTier(tier indexer.Tier) int {
 	n := int(t.stats.Held[tier])
 	if n == 0 && t.pool.held[tier] == 0 {
 		return 0
 	}
 	if n > 0 {
-		// A clear costs an owner all that the slot has there, so it is told the ranges where
-		// that is much more than goes.
-		few := n < t.blocks.len()/fewOf
+		// A clear makes an owner scan the whole replica, so send ranges instead if the tier holds only a small
+		// share of the blocks.
+		few := n < t.blocks.len()/smallClearDivisor
 		if !few {
-			t.voidLedger(tier)
+			t.dropLedgerForClear(tier)
 			t.sendClear(tier)
 		}
 		t.blocks.eachHeld(tier, n, func(u, set uint32) {
@@ -282,8 +284,7 @@ func (t *Translator) clearTier(tier indexer.Tier) int {
 	return n
 }
 
-// sendClear puts a clear into the frame of every partition where the slot holds
-// anything. It returns 0.
+// sendClear adds a clear to the frame of every partition in which the slot has live runs. It always returns 0.
 func (t *Translator) sendClear(tier indexer.Tier) int {
 	for p := range t.parts.list {
 		if t.parts.list[p].runs > 0 {

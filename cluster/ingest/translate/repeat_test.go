@@ -8,9 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// A removal event that empties whole chunks of the map and then names some of its
-// hashes again, and hashes that were never there: all probes of the event were made
-// while the chunks still existed.
+// One removal event empties whole chunks, and then lists some of its hashes again along with unknown ones. Its
+// probes were made before the removals, so they may refer to the emptied chunks.
 func TestRemovalRepeatsHashesOfFreedChunks(t *testing.T) {
 	for n := 1; n <= 2048; n = n*2 + 1 {
 		tr := New(Config{BlockSize: 16, Partition: func(uint64) indexer.PartitionID { return 0 }})
@@ -23,7 +22,7 @@ func TestRemovalRepeatsHashesOfFreedChunks(t *testing.T) {
 			t.Fatalf("%d blocks: %+v", n, out)
 		}
 		again := slices.Concat(engines, engines[:n/2+1], []uint64{1, 2, 3})
-		for i := range 64 { // hashes that share tags with removed ones, sooner or later
+		for i := range 64 { // some of these share tags with removed hashes
 			again = append(again, uint64(n+i)*0x2545f4914f6cdd1d)
 		}
 		out := tr.Remove(indexer.Device, again)
@@ -40,7 +39,7 @@ func TestRemovalRepeatsHashesOfFreedChunks(t *testing.T) {
 	}
 }
 
-// Prompts that are a large part of the cache come and go without a new table each time.
+// Storing and removing prompts that are a large part of the cache must not resize the table each time.
 func TestLongPromptsKeepTheTable(t *testing.T) {
 	const held, prompt = 3, 1000
 	tr := New(Config{BlockSize: 1, Partition: one})

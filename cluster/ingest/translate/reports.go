@@ -6,37 +6,39 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// doubts is a Bloom filter of the hashes of which the engine may hold more copies than were
-// counted. Such a block can outlive its claim. A false positive only lowers a count.
-type doubts [1 << 10]uint64
+// uncountedFilter is a Bloom filter of the hashes of which the engine may hold more copies than were counted.
+// Such a block can outlive its claim. A false positive only lowers a count.
+type uncountedFilter [1 << 10]uint64
 
-func (c *copyCounts) doubt(h uint64) {
-	if c.doubts == nil {
-		c.doubts = new(doubts)
+func (c *copyCounts) markUncounted(h uint64) {
+	if c.uncounted == nil {
+		c.uncounted = new(uncountedFilter)
 	}
 	bit := h * tagMul >> 48
-	c.doubts[bit/64] |= 1 << (bit % 64)
+	c.uncounted[bit/64] |= 1 << (bit % 64)
 }
 
-func (d *doubts) has(h uint64) bool {
+func (d *uncountedFilter) has(h uint64) bool {
 	bit := h * tagMul >> 48
 	return d != nil && d[bit/64]&(1<<(bit%64)) != 0
 }
 
-// losses grows whenever the translator gives up a block that the engine may hold.
+// losses returns a counter that grows whenever the translator discards a block that the engine may hold.
 func (t *Translator) losses() uint64 {
 	return t.stats.Uncredited + t.stats.OrphansLost + t.stats.Shed + t.stats.Rejected
 }
 
-// MayBeReport reports whether the device may have held a whole chain from the root before its
-// store. The caller must then store it with CountNever. missed says that events were missed.
+// MayBeReport reports whether a root store may be a full report, which repeats blocks that the device tier
+// already holds and has no matching removal. It returns false only if the engine provably lacked one of the
+// blocks. If it returns true, the caller must use CountNever for the store. missed must be true if events of
+// the stream were missed.
 func (t *Translator) MayBeReport(engines []uint64, missed bool) bool {
 	_, pathOnly := t.Hybrid()
 	absent := func(h uint64) bool {
 		if pathOnly {
-			return !t.copies.doubts.has(h) && (t.hybrid.nodes[h] == nil || !t.hybrid.nodes[h].heldIn(indexer.Device))
+			return !t.copies.uncounted.has(h) && (t.hybrid.nodes[h] == nil || !t.hybrid.nodes[h].heldIn(indexer.Device))
 		}
-		return !t.copies.doubts.has(h) && !t.tiersOf(h).Has(indexer.Device) && !t.pool.has(h)
+		return !t.copies.uncounted.has(h) && !t.tiersOf(h).Has(indexer.Device) && !t.pool.has(h)
 	}
 	needed := engines
 	if pathOnly { // a hit needs only the last window
@@ -46,14 +48,14 @@ func (t *Translator) MayBeReport(engines []uint64, missed bool) bool {
 		return false
 	}
 	for _, h := range engines {
-		t.copies.doubt(h)
+		t.copies.markUncounted(h)
 	}
 	return true
 }
 
-// Complete reports whether a dump shows every device copy that was announced. The dump of a
-// model without a full-attention group lacks the blocks that have no place yet.
+// Complete reports whether a dump contains every device copy that the engine announced. That is never certain
+// for a model without a full-attention group, whose dump lacks the blocks with no known position.
 func (t *Translator) Complete() bool {
 	_, pathOnly := t.Hybrid()
-	return !pathOnly && t.copies.doubts == nil && t.losses() == t.lossesAtClear
+	return !pathOnly && t.copies.uncounted == nil && t.losses() == t.lossesAtClear
 }

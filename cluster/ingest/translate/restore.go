@@ -5,25 +5,25 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// Chain is consecutive blocks from a root.
+// Chain is a sequence of consecutive blocks that begins at the root.
 type Chain struct {
 	Engines, Locals []uint64
 	Lora, Salt      uint64 // as blockhash.Namespace returns them
 }
 
-// Restore claims blocks that the engine provably holds although their stores were missed.
-// proved returns the tiers in which a block is held. Existing claims are left as they are,
-// and orphans below restored blocks attach. It stops at the first block that is neither
-// mapped nor proved, or that contradicts what is known.
+// Restore claims blocks that the engine provably holds although their stores were missed. proved returns the
+// tiers in which the engine holds a block. Existing claims are kept, and orphans of restored blocks are
+// attached. Restore stops at the first block that is neither mapped nor proved, or that contradicts the
+// translator's state.
 func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask) (out Outcome) {
 	t.mustBeOpen()
 	if t.heir != nil || !t.Sound() {
 		return out
 	}
-	space := spaceKey{c.Lora, c.Salt}
+	space := namespaceKey{c.Lora, c.Salt}
 	for i, h := range c.Engines {
 		tiers, id := proved(h), t.blocks.find(h)
-		if id != 0 && tiers != 0 && t.isLoose(h) { // nothing can be stored below it
+		if id != 0 && tiers != 0 && t.isLoose(h) { // a loose block cannot be a parent, so map it again
 			tiers |= t.blocks.tiers(id)
 			t.dropLoose(h, id)
 			t.flushRanges()
@@ -36,23 +36,23 @@ func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask)
 			t.restoreBlock(&c, i, lowest(tiers), &out)
 			id = t.blocks.find(h)
 		}
-		if id == 0 || t.spaces.list[t.runs.at(t.blocks.run(id)).ns].spaceKey != space {
+		if id == 0 || t.namespaces.list[t.runs.at(t.blocks.run(id)).ns].namespaceKey != space {
 			break
 		}
 		if tiers&^t.blocks.tiers(id) != 0 {
-			t.claimRest(id, h, tiers, &out)
+			t.claimMissingTiers(id, h, tiers, &out)
 			t.flushRanges()
 		}
 	}
-	t.keepBound(&out)
+	t.enforceMaxBlocks(&out)
 	t.count(&out)
 	return out
 }
 
 // restoreBlock maps block i, whose parent is mapped.
 func (t *Translator) restoreBlock(c *Chain, i int, tier indexer.Tier, out *Outcome) {
-	at := place{kind: atRoot, ns: t.spaces.hold(t.spaces.internKey(spaceKey{c.Lora, c.Salt}))}
-	defer t.spaces.release(at.ns)
+	at := place{kind: atRoot, ns: t.namespaces.hold(t.namespaces.internKey(namespaceKey{c.Lora, c.Salt}))}
+	defer t.namespaces.release(at.ns)
 	if i > 0 {
 		at.kind, at.id = atBlock, t.blocks.find(c.Engines[i-1])
 	}

@@ -6,15 +6,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// runRecord is one run of the slot, in 16 bytes without a pointer. A record keeps
-// its wire number while it waits for reuse, and is reused within its partition
-// only: so wire numbers stay dense per partition without a second free list.
+// runRecord describes one run of the slot in 16 bytes, without pointers. A free record keeps its run number
+// and is reused only within its partition. That keeps the numbers of each partition dense without a second
+// free list.
 type runRecord struct {
-	wire   uint32 // indexer.Run
+	wire   uint32 // the run's number in frames (indexer.Run)
 	part   uint16 // index in partTable
-	mark   uint16 // touched (1) | shed pass that spared it (15)
-	ns     uint32 // namespace; of a free record the next one
-	extent uint32 // units in use (15) | length (17)
+	mark   uint16 // last shed pass that spared the run (15) | touched since (1)
+	ns     uint32 // index in namespaceTable; in a free record, the next free record
+	extent uint32 // length (17) | units in use (15); 0 = not live
 }
 
 const (
@@ -31,15 +31,17 @@ func (r *runRecord) touch()      { r.mark |= touchedMark }
 
 func (r *runRecord) name() indexer.Run { return indexer.Run(r.wire) }
 
+// runTable holds the slot's run records. Units refer to a run by its index in this table.
 type runTable struct {
-	chunks  []*[runChunk]runRecord // record 0 is not used
-	made    uint32                 // records ever made
-	live    int
-	retired []retiredRun // emptied, not yet reusable, oldest first
-	batch   int          // retired[batch:] were emptied in the batch that is open
-	mem     allocator
+	chunks  []*[runChunk]runRecord // index 0 is unused
+	made    uint32                 // next index to allocate
+	live    int                    // number of live runs
+	retired []retiredRun           // emptied runs that are not yet reusable, oldest first
+	batch   int                    // retired[batch:] were emptied in the open batch
+	mem     allocator              // allocates the chunks
 }
 
+// retiredRun is an emptied run, with the sequence of the batch that emptied it.
 type retiredRun struct {
 	seq uint64
 	run uint32
@@ -53,7 +55,7 @@ func (r *runTable) bytes() uint64 {
 	return uint64(len(r.chunks))*(runChunk*16+8) + uint64(cap(r.retired))*16
 }
 
-// open returns a fresh run of a partition.
+// open returns the index of a new, empty run in a partition. It reuses a free record if there is one.
 func (r *runTable) open(parts *partTable, part, ns uint32) uint32 {
 	p := &parts.list[part]
 	p.runs++
@@ -69,11 +71,11 @@ func (r *runTable) open(parts *partTable, part, ns uint32) uint32 {
 	return run
 }
 
-// make adds a record.
+// make appends a record and returns its index.
 func (r *runTable) make(rec runRecord) uint32 {
 	run := r.made
 	if run == maxRuns {
-		panic("translate: runs exhausted") // maxHeld blocks rule it out
+		panic("translate: runs exhausted") // unreachable with at most maxHeld blocks
 	}
 	r.made++
 	if int(run/runChunk) == len(r.chunks) {
@@ -83,7 +85,7 @@ func (r *runTable) make(rec runRecord) uint32 {
 	return run
 }
 
-// cancel takes back a run that was opened and never named in a frame.
+// cancel frees a run that was opened but never appeared in a frame, so its number is reusable immediately.
 func (r *runTable) cancel(parts *partTable, run uint32) {
 	rec := r.at(run)
 	parts.list[rec.part].runs--
@@ -91,7 +93,7 @@ func (r *runTable) cancel(parts *partTable, run uint32) {
 	r.recycle(parts, run)
 }
 
-// retire puts an emptied run aside until its number may be used again.
+// retire queues an emptied run until its number may be reused (rule N4).
 func (r *runTable) retire(parts *partTable, run uint32) {
 	rec := r.at(run)
 	rec.extent = 0
@@ -107,8 +109,8 @@ func (r *runTable) recycle(parts *partTable, run uint32) {
 	rec.ns, p.free = p.free, run
 }
 
-// endBatch makes the runs that this batch emptied reusable, at once or when the
-// batch has been acknowledged.
+// endBatch makes the runs that this batch emptied reusable. With wait, that happens only when the batch is
+// acknowledged.
 func (r *runTable) endBatch(parts *partTable, seq uint64, wait bool) {
 	if len(r.retired) == 0 {
 		return
@@ -122,7 +124,7 @@ func (r *runTable) endBatch(parts *partTable, seq uint64, wait bool) {
 	}
 }
 
-// abandonBatch forgets the runs that this batch emptied: their numbers are lost.
+// abandonBatch discards the runs that this batch emptied, so their numbers are never reused.
 func (r *runTable) abandonBatch() { r.retired = r.retired[:r.batch] }
 
 func (r *runTable) acknowledge(parts *partTable, seq uint64) {

@@ -6,27 +6,27 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// reentry enters blocks into a new table, some at a time.
-type reentry struct {
-	m    *blockMap
-	n    int
+// reinserter inserts blocks into a new table in batches, so that it can use the batch kernels.
+type reinserter struct {
+	m    *blockMap // the destination; nil when not in use
+	n    int       // buffered entries in keys and ids
 	keys [128]uint64
 	ids  [128]uint32
 }
 
-func (s *Scratch) reenter(m *blockMap) *reentry {
-	s.again.m, s.again.n = m, 0
-	return &s.again
+func (s *Scratch) startReinsert(m *blockMap) *reinserter {
+	s.reinsert.m, s.reinsert.n = m, 0
+	return &s.reinsert
 }
 
-func (r *reentry) add(key uint64, id uint32) {
+func (r *reinserter) add(key uint64, id uint32) {
 	r.keys[r.n], r.ids[r.n] = key, id
 	if r.n++; r.n == len(r.keys) {
 		r.flush()
 	}
 }
 
-func (r *reentry) flush() {
+func (r *reinserter) flush() {
 	blocks := r.m.scratch.probes(r.n)
 	for i := range blocks {
 		blocks[i].id = r.ids[i]
@@ -35,35 +35,35 @@ func (r *reentry) flush() {
 	r.n = 0
 }
 
-// end enters the last ones.
-func (r *reentry) end() {
+// end inserts the remaining buffered blocks.
+func (r *reinserter) end() {
 	r.flush()
 	r.m = nil
 }
 
-// Scratch is working memory that translators of one goroutine share: it stays in
-// the cache while they take turns. Batches of translators that share one must not
-// overlap: no Begin before the End of another.
+// Scratch holds temporary buffers that the translators of one goroutine share, so that they stay in the CPU
+// cache. It is not safe for concurrent use. The batches of those translators must not overlap: one must call
+// End before another calls Begin.
 type Scratch struct {
-	keys      []uint64
-	out       []probe
-	ids       []uint32
-	rest      []uint32
-	fresh     []uint32
-	engines   []uint64
-	locals    []uint64
-	masks     []indexer.TierMask
-	builders  []*indexer.FrameBuilder
-	again     reentry
-	kernel    kernel
-	minIDBits int // tests: leaves few bits of tag, so that false candidates are common
-	seen      []uint32
+	keys      []uint64                // hashes for contradiction and takeCopies
+	out       []probe                 // see probes
+	ids       []uint32                // result of lookupAll
+	indexes   []uint32                // see indexLists
+	fresh     []uint32                // newly mapped blocks whose orphans attach has yet to store
+	engines   []uint64                // hashes for attachChain and unappliedRemovals
+	locals    []uint64                // local hashes for attachChain
+	masks     []indexer.TierMask      // tiers for attachChain
+	builders  []*indexer.FrameBuilder // frames of the open batch; see partTable.active
+	reinsert  reinserter              // used while a table is resized
+	kernel    kernel                  // instruction set of the batch kernels
+	minIDBits int                     // tests raise it to shorten tags, which makes false candidates common
+	seen      []uint32                // hash table of duplicate
 }
 
 // NewScratch returns scratch memory for the translators of one goroutine.
 func NewScratch() *Scratch { return &Scratch{kernel: bestKernel()} }
 
-// probes returns room for n probes, whose content is undefined.
+// probes returns a buffer of n probes. It is not cleared.
 func (s *Scratch) probes(n int) []probe {
 	if cap(s.out) < n {
 		s.out = make([]probe, n+n/2)
@@ -71,25 +71,25 @@ func (s *Scratch) probes(n int) []probe {
 	return s.out[:n]
 }
 
-// restOf returns room for the lists of a kernel that works on n keys: three of them.
-func (s *Scratch) restOf(n int) []uint32 {
-	if len(s.rest) < 3*n {
-		s.rest = make([]uint32, 4*n)
+// indexLists returns a buffer for the three lists of indexes that a kernel needs for n keys.
+func (s *Scratch) indexLists(n int) []uint32 {
+	if len(s.indexes) < 3*n {
+		s.indexes = make([]uint32, 4*n)
 	}
-	return s.rest
+	return s.indexes
 }
 
-// duplicate reports whether a value occurs twice in keys. mul is as in blockMap.
+// duplicate reports whether a value occurs twice in keys. mul is the hash multiplier; see blockMap.mul.
 func (s *Scratch) duplicate(keys []uint64, mul uint64) bool {
-	room := bits.Len(uint(2 * len(keys)))
-	size := 1 << room
+	sizeBits := bits.Len(uint(2 * len(keys)))
+	size := 1 << sizeBits
 	if cap(s.seen) < size {
 		s.seen = make([]uint32, size)
 	}
 	seen := s.seen[:size]
 	clear(seen)
 	for i, k := range keys {
-		at := (k ^ k>>32) * mul >> (64 - room)
+		at := (k ^ k>>32) * mul >> (64 - sizeBits)
 		for ; seen[at] != 0; at = (at + 1) & uint64(size-1) {
 			if keys[seen[at]-1] == k {
 				return true

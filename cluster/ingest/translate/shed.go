@@ -7,12 +7,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Shed drops blocks for the memory bound.
+// Shed implements Interface. It drops blocks to meet a memory limit (rule N8).
 func (t *Translator) Shed(share float64, in func(indexer.PartitionID) bool) Outcome {
 	t.mustBeOpen()
 	var out Outcome
 	have := t.blocks.len()
-	var wanted []bool // by place in the table of partitions
+	var wanted []bool // by index in partTable
 	if in != nil {
 		for i := range t.parts.list {
 			wanted = append(wanted, in(t.parts.list[i].id))
@@ -27,15 +27,17 @@ func (t *Translator) Shed(share float64, in func(indexer.PartitionID) bool) Outc
 	return out
 }
 
-// shedWindows is in how many windows a pass over the units goes.
+// shedWindows is the number of windows into which a pass of shed divides the units.
 const shedWindows = 16
 
-// shed drops at least n blocks, in all their tiers. Policy: a clock hand goes over the units,
-// window by window from the first, and down in each. New units are mostly put behind old ones, so the
-// oldest prompts go first; units of one run mostly lie in ascending order, so a run loses
-// blocks from its end on and what remains of it mostly is a prefix. A run that is new, was
-// extended, re-announced or built upon since the hand last came by is spared for
-// one pass. Only blocks of the wanted partitions are dropped, nil = all; there must be n.
+// shed drops at least n blocks from all their tiers. It drops only from the wanted partitions (nil = all),
+// which must hold at least n blocks.
+//
+// It uses the clock algorithm on the units. The hand visits the windows in ascending order, and the units of
+// each window in descending order. New units usually follow old ones, so the oldest prompts are dropped first.
+// A run's units are usually in ascending order, so a run loses blocks from its end and a prefix remains. A run
+// is spared for one pass if it was created, extended, announced again or used as a parent since the hand last
+// visited it.
 func (t *Translator) shed(n int, wanted []bool, out *Outcome) {
 	m, hand := &t.blocks, &t.hand
 	for n > 0 && m.len() > 0 {
@@ -87,7 +89,7 @@ func (t *Translator) mappedIn(wanted []bool) (n int) {
 	return n
 }
 
-// shedUnit drops all blocks of a unit and returns how many.
+// shedUnit drops all blocks of a unit and returns their number.
 func (t *Translator) shedUnit(u, run uint32, rec *runRecord) int {
 	m := &t.blocks
 	unit := m.unit(u)

@@ -14,41 +14,40 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ospage"
 )
 
-// Memory is what the maps of many translators live in, outside the Go heap: the
-// collector has nothing to scan there, and huge pages keep the translation of
-// addresses cheap. It takes slabs of 2 MiB from the operating system and gives an
-// empty slab back. Safe for concurrent use.
+// Memory is an allocator outside the Go heap for the maps of many translators. The garbage collector does not
+// scan it, and huge pages reduce TLB misses. It maps slabs of 2 MiB, and unmaps every empty slab except the
+// last. It is safe for concurrent use.
 type Memory struct {
-	kernel ospage.Kernel
+	kernel ospage.Kernel // immutable
 	mu     struct {
 		sync.Mutex
-		slabs    []*slab
-		reserved uint64 // bytes taken from the operating system
-		used     uint64 // bytes handed out
+		slabs    []*slab // mu also guards their fields; larger allocations are mapped separately
+		reserved uint64  // bytes mapped
+		used     uint64  // bytes allocated, rounded up to granules
 	}
 }
 
 const (
 	slabBytes = 2 << 20
-	granule   = 512 // a chunk of units is five
+	granule   = 512 // allocation unit in bytes; a chunk takes five
 	slabWords = slabBytes / granule / 64
 )
 
-// slab is 2 MiB cut into granules.
+// slab is a mapping of 2 MiB that is allocated in granules.
 type slab struct {
 	data []byte
-	free [slabWords]uint64 // bit = free granule
-	left int               // free granules
-	// misfit: a request of so many granules failed since the last release.
-	misfit int
-	// loose: something was released since the last Trim.
-	loose bool
+	free [slabWords]uint64 // bit per granule: free
+	left int               // number of free granules
+	// failedSize is the smallest request, in granules, that has failed since the last release.
+	failedSize int
+	// needsTrim is set if memory was released since Trim last visited the slab.
+	needsTrim bool
 }
 
 // NewMemory returns an empty Memory.
 func NewMemory() *Memory { return &Memory{kernel: ospage.System()} }
 
-// Reserved returns the bytes taken from the operating system, and those in use.
+// Reserved returns the bytes mapped and the bytes allocated.
 func (m *Memory) Reserved() (reserved, used uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -65,14 +64,14 @@ func (m *Memory) alloc(n int) unsafe.Pointer {
 		return unsafe.Pointer(&m.mapped(roundUp(n))[0])
 	}
 	for _, s := range m.mu.slabs {
-		if s.left >= g && g < s.misfit {
+		if s.left >= g && g < s.failedSize {
 			if at := s.take(g); at >= 0 {
 				return unsafe.Pointer(&s.data[at*granule])
 			}
-			s.misfit = g
+			s.failedSize = g
 		}
 	}
-	s := &slab{data: m.mapped(slabBytes), left: slabBytes / granule, misfit: slabBytes/granule + 1}
+	s := &slab{data: m.mapped(slabBytes), left: slabBytes / granule, failedSize: slabBytes/granule + 1}
 	for i := range s.free {
 		s.free[i] = ^uint64(0)
 	}
@@ -106,9 +105,8 @@ func (m *Memory) release(p unsafe.Pointer, n int) {
 	panic("translate: release of memory that is not from here")
 }
 
-// Close gives the slab back that is kept for the next translator. All of them have been
-// closed; Memory may be used again. It returns the bytes that are still in use by those that
-// have not.
+// Close unmaps the empty slab that is kept for reuse. Call it after closing all translators. It returns the
+// bytes that unclosed translators still use. The Memory remains usable.
 func (m *Memory) Close() (used uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -122,27 +120,26 @@ func (m *Memory) Close() (used uint64) {
 	return m.mu.used
 }
 
-// Trim gives free whole pages inside slabs back to the operating system: what growing
-// tables have left behind. It looks at most at max slabs that something was released
-// in since they were looked at last, and returns the bytes given back. A page that is
-// used again is faulted in again, so Trim is for a quiet moment, not for every release.
+// Trim returns whole free pages inside slabs to the kernel, such as those that growing tables leave behind. It
+// visits at most max of the slabs with releases since their last visit, and returns the number of bytes.
+// Reusing such a page causes a page fault, so call Trim periodically and not after every release.
 func (m *Memory) Trim(max int) (bytes uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, s := range m.mu.slabs {
-		if !s.loose {
+		if !s.needsTrim {
 			continue
 		}
 		if max--; max < 0 {
 			break
 		}
-		s.loose = false
+		s.needsTrim = false
 		bytes += s.trimPages(m.kernel)
 	}
 	return bytes
 }
 
-// trimPages releases the system pages inside each stretch of free granules.
+// trimPages releases the system pages inside each range of free granules.
 func (s *slab) trimPages(k ospage.Kernel) (bytes uint64) {
 	for at := 0; at < slabBytes/granule; at++ {
 		from := at
@@ -158,7 +155,7 @@ func (s *slab) trimPages(k ospage.Kernel) (bytes uint64) {
 
 func roundUp(n int) int { return (n + slabBytes - 1) &^ (slabBytes - 1) }
 
-// mapped returns n zeroed bytes from the operating system, aligned to a slab.
+// mapped maps n zeroed bytes, aligned to the slab size. The caller must hold mu.
 func (m *Memory) mapped(n int) []byte {
 	b, err := unix.Mmap(-1, 0, n+slabBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_NORESERVE)
 	if err != nil {
@@ -178,7 +175,7 @@ func (m *Memory) unmap(b []byte) {
 	trim(b)
 }
 
-// trim gives a part of a mapping back.
+// trim unmaps b, which may be a part of a mapping.
 func trim(b []byte) {
 	if len(b) > 0 {
 		if err := unix.MunmapPtr(unsafe.Pointer(&b[0]), uintptr(len(b))); err != nil {
@@ -187,7 +184,7 @@ func trim(b []byte) {
 	}
 }
 
-// take finds g free granules in a row and returns the first, or -1.
+// take allocates g consecutive granules and returns the index of the first, or -1.
 func (s *slab) take(g int) int {
 	run := 0
 	for i := 0; i < slabBytes/granule; {
@@ -222,6 +219,6 @@ func (s *slab) put(at, g int) {
 		s.free[j/64] |= 1 << (j % 64)
 	}
 	s.left += g
-	s.misfit = slabBytes/granule + 1
-	s.loose = true
+	s.failedSize = slabBytes/granule + 1
+	s.needsTrim = true
 }

@@ -4,8 +4,7 @@ package translate
 
 import "unsafe"
 
-// Memory is the Go heap in this build: the race detector does not see mapped
-// memory.
+// Memory allocates from the Go heap in this build. The race detector does not see accesses to mapped memory.
 type Memory struct{}
 
 // NewMemory returns a Memory.

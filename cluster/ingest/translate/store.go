@@ -8,12 +8,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// place is where the next block of an event hangs.
+// place describes the parent of the next block of an event.
 type place struct {
 	kind placeKind
-	id   uint32 // the block above, if mapped
-	ns   uint32 // atRoot, or id != 0: namespace
-	hash uint64 // atOrphan: engine hash of the predecessor
+	id   uint32 // the parent block if it is mapped, otherwise 0
+	ns   uint32 // the namespace; valid for atRoot or if id != 0
+	hash uint64 // the parent's engine hash; valid for atOrphan
 }
 
 type placeKind uint8
@@ -52,6 +52,8 @@ func (t *Translator) Store(s Store) Outcome {
 	return out
 }
 
+// storeBlocks translates a store with content. It tries the fast path first, and otherwise validates the whole
+// event.
 func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	n := len(s.Engines)
 	t.blocks.reserve(n)
@@ -64,8 +66,8 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	}
 	at, why := t.startPlace(s, parent)
 	if at.kind == atRoot && at.ns != 0 {
-		t.spaces.hold(at.ns)
-		defer t.spaces.release(at.ns)
+		t.namespaces.hold(at.ns)
+		defer t.namespaces.release(at.ns)
 	}
 	if t.cfg.TrustDevice && s.Tier != indexer.Device {
 		t.storeLower(s, at, out)
@@ -74,21 +76,21 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	if t.cfg.TrustDevice && !s.HasParent {
 		t.keyed.add(s)
 	}
-	if why == "" && at.kind <= atBlock && t.plain() && n <= indexer.MaxRunLength {
-		// Nearly always all hashes are new: one stretch, which only a hash that is
-		// mapped already or occurs twice can contradict. Entering them finds that.
+	if why == "" && at.kind <= atBlock && t.fastPathAllowed() && n <= indexer.MaxRunLength {
+		// Fast path: nearly always, all hashes are new. Only a hash that is already mapped or occurs twice can
+		// then contradict the map, and inserting the hashes detects both.
 		if _, ok := t.storeStretch(at, s.Tier, s.Engines, s.Content, 0, true); ok {
 			out.Stored = n
-			t.keepBound(out)
+			t.enforceMaxBlocks(out)
 			return
 		}
 	}
 	ids := t.lookupAll(s.Engines)
-	if t.heir != nil && (why == "" || t.isLoose(s.Parent)) && t.settledStore(s, at, ids) {
-		t.settle(s, at, ids, out)
+	if t.heir != nil && (why == "" || t.isLoose(s.Parent)) && t.storeIsApplied(s, at, ids) {
+		t.replayAppliedStore(s, at, ids, out)
 		return
 	}
-	var were []looseBlock
+	var dropped []looseBlock
 	if len(t.loose) > 0 {
 		if parent != 0 && t.isLoose(s.Parent) {
 			t.dropLoose(s.Parent, parent)
@@ -96,7 +98,7 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 			at, why = t.startPlace(s, 0)
 		}
 		if why == "" {
-			were = t.letLooseGo(s, ids)
+			dropped = t.dropLooseBlocks(s, ids)
 		}
 		t.flushRanges()
 	}
@@ -104,11 +106,11 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 		why = t.contradiction(s, at, ids)
 	}
 	if t.cfg.TrustDevice && (why != "" || s.Content.Multimodal != nil) {
-		were = append(were, t.yieldToDevice(s, ids)...)
+		dropped = append(dropped, t.yieldToDevice(s, ids)...)
 		if why != "" && t.yieldParent(s) {
 			at, _ = t.startPlace(s, 0)
 		}
-		if why != "" && (at.kind != atBlock || t.spaces.agrees(at.ns, s.Lora, s.Salt)) {
+		if why != "" && (at.kind != atBlock || t.namespaces.agrees(at.ns, s.Lora, s.Salt)) {
 			why = t.contradiction(s, at, ids)
 		}
 	}
@@ -123,25 +125,27 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	}
 	t.scratch.fresh = t.scratch.fresh[:0]
 	t.apply(s, at, ids, out)
-	t.claimAgain(were, out)
+	t.restoreTiers(dropped, out)
 	t.attach(out)
 	t.checkTaint(out)
-	t.keepBound(out)
+	t.enforceMaxBlocks(out)
 }
 
-// plain reports whether nothing is known but mapped blocks.
-func (t *Translator) plain() bool {
+// fastPathAllowed reports whether the translator has no replay, loose blocks, tainted hashes or orphans to
+// consider.
+func (t *Translator) fastPathAllowed() bool {
 	return t.heir == nil && len(t.loose) == 0 && len(t.taint) == 0 && t.pool.len() == 0
 }
 
-func (t *Translator) keepBound(out *Outcome) {
+// enforceMaxBlocks sheds the blocks above Config.MaxBlocks.
+func (t *Translator) enforceMaxBlocks(out *Outcome) {
 	if over := t.blocks.len() - t.cfg.MaxBlocks; over > 0 {
 		t.shed(over, nil, out)
 		t.sweepLoose()
 	}
 }
 
-// lookupAll finds the blocks of hashes in one batch, 0 = not mapped.
+// lookupAll returns the block of each hash, or 0 if it is not mapped. The result is valid until the next call.
 func (t *Translator) lookupAll(engines []uint64) (ids []uint32) {
 	sc := t.scratch
 	if cap(sc.ids) < len(engines) {
@@ -160,7 +164,8 @@ func (t *Translator) lookupAll(engines []uint64) (ids []uint32) {
 	return ids
 }
 
-// startPlace resolves the parent and the namespace of an event.
+// startPlace resolves the parent and the namespace of an event. parent is the parent's block, or 0. why is not
+// empty if the event contradicts the parent's namespace.
 func (t *Translator) startPlace(s *Store, parent uint32) (at place, why string) {
 	if !s.HasParent {
 		if s.Lora == "" && s.Salt == "" {
@@ -173,12 +178,12 @@ func (t *Translator) startPlace(s *Store, parent uint32) (at place, why string) 
 		if salt == "" {
 			salt = t.cfg.Salt
 		}
-		return place{kind: atRoot, ns: t.spaces.intern(lora, salt)}, ""
+		return place{kind: atRoot, ns: t.namespaces.intern(lora, salt)}, ""
 	}
 	at = place{kind: atOrphan, id: parent, hash: s.Parent}
 	if parent != 0 {
 		at.kind, at.ns = atBlock, t.runs.at(t.blocks.run(parent)).ns
-		if !t.spaces.agrees(at.ns, s.Lora, s.Salt) {
+		if !t.namespaces.agrees(at.ns, s.Lora, s.Salt) {
 			why = "namespace differs from the parent's"
 		}
 	}
@@ -188,7 +193,7 @@ func (t *Translator) startPlace(s *Store, parent uint32) (at place, why string) 
 	return at, why
 }
 
-// apply carries out an event that passed the check.
+// apply applies a store that has passed the check for contradictions.
 func (t *Translator) apply(s *Store, at place, ids []uint32, out *Outcome) {
 	n := len(s.Engines)
 	for i := 0; i < n; {
@@ -225,7 +230,7 @@ func (t *Translator) apply(s *Store, at place, ids []uint32, out *Outcome) {
 	t.flushRanges()
 }
 
-// claim gives a mapped block a further tier, or counts a duplicate.
+// claim adds a tier to a mapped block. If the tier already holds the block, it counts a duplicate.
 func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome) {
 	rec := t.runs.at(t.blocks.run(id))
 	rec.touch()
@@ -241,19 +246,21 @@ func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome)
 	t.addRange(indexer.OpClaim, tier, t.blocks.run(id), rec, t.blocks.pos(id), 1)
 }
 
-// storeStretch maps hashes, extending the run of the predecessor when it is that run's
-// tip, and returns the place after the last. With whole they go into one run, which they
-// must fit, and may turn out to be mapped or to occur twice: then nothing is
-// changed and ok is false. Otherwise the caller has seen that they are new.
+// storeStretch maps hashes below at, adds the stores to the frame, and returns the place after the last hash.
+// It extends the predecessor's run if possible. first is the index of the first block in c.
+//
+// whole selects the fast path. The hashes must then be located and fit in one run. If one is already mapped or
+// occurs twice, nothing changes and ok is false. Without whole, the caller must have checked that the hashes
+// are new.
 func (t *Translator) storeStretch(at place, tier indexer.Tier, engines []uint64, c blockhash.Content, first int, whole bool) (after place, ok bool) {
-	seed := t.spaces.seed(at.ns)
+	seed := t.namespaces.seed(at.ns)
 	for done := 0; done < len(engines); {
 		tag := t.tagAt(at)
-		room := 1
+		need := 1
 		if whole {
-			room = len(engines)
+			need = len(engines)
 		}
-		run, start, parent := t.openRun(at, c, first+done, seed, room)
+		run, start, parent := t.openRun(at, c, first+done, seed, need)
 		m := min(len(engines)-done, indexer.MaxRunLength-start)
 		rec := t.runs.at(run)
 		column := engines[done : done+m]
@@ -273,7 +280,7 @@ func (t *Translator) storeStretch(at place, tier indexer.Tier, engines []uint64,
 		appendLocals(locals[:0], c, first+done, first+done+m, seed)
 		copy(copied, column)
 		if start == 0 {
-			t.builder(uint32(rec.part)).Mark(indexer.Mark{Set: true, Tag: tag, Note: t.spaces.note(at.ns)})
+			t.builder(uint32(rec.part)).Mark(indexer.Mark{Set: true, Tag: tag, Note: t.namespaces.note(at.ns)})
 		}
 		at = place{kind: atBlock, id: last, ns: at.ns}
 		done += m
@@ -281,8 +288,8 @@ func (t *Translator) storeStretch(at place, tier indexer.Tier, engines []uint64,
 	return at, true
 }
 
-// adoptPooled takes blocks i..j of an event, which have just been stored, out of
-// the pool, with the further tiers that they had there.
+// adoptPooled counts blocks [i, j) of an event, which have just been stored. It removes those that were
+// orphans from the pool, and claims the other tiers that they had there.
 func (t *Translator) adoptPooled(s *Store, i, j int, out *Outcome) {
 	out.Stored += j - i
 	if t.pool.len() == 0 {
@@ -294,7 +301,7 @@ func (t *Translator) adoptPooled(s *Store, i, j int, out *Outcome) {
 			out.Stored--
 			out.Attached++
 			t.copies.mapped(h)
-			t.claimRest(t.blocks.find(h), h, o.tiers, out)
+			t.claimMissingTiers(t.blocks.find(h), h, o.tiers, out)
 			if o.tiers.Has(s.Tier) {
 				t.copies.add(h, s.Tier)
 			}
@@ -302,20 +309,20 @@ func (t *Translator) adoptPooled(s *Store, i, j int, out *Outcome) {
 	}
 }
 
-// claimRest claims the tiers of mask that a block does not have yet.
-func (t *Translator) claimRest(id uint32, h uint64, mask indexer.TierMask, out *Outcome) {
+// claimMissingTiers claims the tiers in mask that do not hold the block yet.
+func (t *Translator) claimMissingTiers(id uint32, h uint64, mask indexer.TierMask, out *Outcome) {
 	for mask &^= t.blocks.tiers(id); mask != 0; mask &= mask - 1 {
 		t.claim(id, h, indexer.Tier(bits.TrailingZeros8(uint8(mask))), out)
 	}
 }
 
-// placeholder claims a further tier of hashes that are known already.
+// placeholder adds the store's tier to those of its hashes that are mapped or orphans. It ignores the content.
 func (t *Translator) placeholder(s *Store, out *Outcome) {
 	for _, h := range s.Engines {
 		switch id := t.blocks.find(h); {
 		case t.tainted(h):
 			out.Uncredited++
-		case id != 0 && t.heir != nil && t.settledBlock(id):
+		case id != 0 && t.heir != nil && t.blockHasBatch(id):
 			out.Settled++
 		case id != 0:
 			t.claim(id, h, s.Tier, out)

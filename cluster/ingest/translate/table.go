@@ -7,59 +7,59 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// The hash table that finds blocks: buckets of one cache line each,
+// The hash table of a blockMap consists of buckets of one cache line, each with 16 words of 32 bits:
 //
-//	word 0-14  tag of the hash (32 - idBits) | block id (idBits); 0 = free
-//	word 15    entries that went past this bucket on the way from their home (8) |
-//	           filter of their tags (24)
+//	word 0-14  entry: block ID (idBits) | tag of the hash (32 - idBits); 0 = free
+//	word 15    number of entries that spilled past this bucket (8) | filter of their tags (24)
 //
-// A hash's home is the high word of hash*buckets, so there may be any number of
-// buckets; its tag is the bits that follow. An entry that finds its bucket full
-// goes to the next one. A search ends at a bucket that nothing went past, or after one
-// round, so there are no tombstones, and removal frees the slot at once. The filter ends most
-// searches for absent hashes where something did go past; it is cleared when the
-// count falls to 0. A count of 255 is not counted down any more.
+// The home bucket of a hash is the high word of hash*buckets, so the table may have any size. The tag is the
+// top of the low word, and is unrelated to the path tag. If a bucket is full, an entry spills into the next
+// one.
+//
+// A search ends at a bucket past which nothing has spilled, or after it has visited all buckets. Removal
+// therefore needs no tombstones. The filter also ends most searches for absent hashes at buckets that have
+// spilled. It is cleared when the spill count drops to 0. A count of 255 is never decremented.
 const (
 	bucketSlots = 15
 	bucketWords = 16
 
-	// maxIDBits leaves two bits of tag. maxHeld bounds the blocks of one slot so
-	// that ids fit even if every unit holds one block.
+	// maxIDBits leaves two bits for the tag. maxHeld limits the blocks of one slot, so that the IDs fit even
+	// if every unit holds only one block.
 	maxIDBits = 30
 	maxHeld   = 1 << 27
 
-	pastMask  = 0xff
-	pastShift = 8
+	spillMask  = 0xff
+	spillShift = 8
 )
 
-// pastBit is the filter bit of a tag.
-func pastBit(tag uint32) uint32 { return 1 << (pastShift + tag>>16*24>>16) }
+// spillBit returns the bit of a tag in a bucket's spill filter.
+func spillBit(tag uint32) uint32 { return 1 << (spillShift + tag>>16*24>>16) }
 
-// blockMap maps engine hashes to blocks. All of it is free of pointers that the
-// collector would have to follow, except one per chunk of 256 block ids.
+// blockMap maps engine hashes to blocks. The hash table holds block IDs, and the units hold the keys, runs and
+// tiers. The garbage collector has to follow only one pointer per chunk of 256 block IDs.
 type blockMap struct {
-	table   []uint32 // buckets * bucketWords
-	buckets uint64
-	count   int // entries
-	tagMask uint32
-	// mul spreads the hashes. Engines choose them, so nobody outside may know which ones
-	// meet: it is odd and drawn for each map.
+	table   []uint32 // buckets * bucketWords words
+	buckets uint64   // number of buckets
+	count   int      // number of entries
+	tagMask uint32   // the bits of an entry that hold the tag
+	// mul is the hash multiplier, a random odd number for each map. Engines choose the keys, so they must not
+	// be able to predict collisions.
 	mul uint64
 
-	chunks     []*chunk
-	lower      []*lowerChunk // nil until a lower tier is seen
-	free       []uint64      // bit u: unit u is free
-	rotor      int           // word of free where the last unit came from
-	freeUnits  int
-	holes      int // chunks given back, none below lowestHole
-	lowestHole int
-	empty      []uint32 // chunks that may be empty
+	chunks     []*chunk      // storage of the units; nil = released
+	lower      []*lowerChunk // lower tiers by chunk; nil until a lower tier is used
+	free       []uint64      // bit per unit: free; one word per chunk
+	rotor      int           // word of free at which allocUnit starts searching
+	freeUnits  int           // number of bits set in free
+	holes      int           // number of nil entries in chunks
+	lowestHole int           // chunks has no nil entry below this index
+	empty      []uint32      // chunks that became empty since the last trimUnits
 
-	removed int  // entries removed since fit last looked
-	burst   int  // the most entries reserved or removed at once since then
-	churned bool // more was removed once than half of what was held then
-	mem     allocator
-	scratch *Scratch
+	removed int       // entries removed since the last size check in fit
+	burst   int       // largest single store or removal since then
+	churned bool      // fit has checked the size, so the initial growth is over
+	mem     allocator // allocates table and chunks
+	scratch *Scratch  // shared buffers and the kernel selection
 }
 
 func (m *blockMap) init(mem *Memory, scratch *Scratch) {
@@ -78,7 +78,7 @@ func (m *blockMap) bytes() uint64 {
 	return n
 }
 
-// reset forgets all blocks and gives the memory back.
+// reset removes all blocks and releases the memory.
 func (m *blockMap) reset() {
 	for _, c := range m.chunks {
 		if c != nil {
@@ -98,7 +98,7 @@ func (m *blockMap) bucket(b uint64) *[bucketWords]uint32 {
 	return (*[bucketWords]uint32)(m.table[b*bucketWords:])
 }
 
-// find returns the block of a hash, 0 = not mapped.
+// find returns the block of a hash, or 0 if it is not mapped.
 func (m *blockMap) find(k uint64) uint32 {
 	if m.count == 0 {
 		return 0
@@ -108,7 +108,7 @@ func (m *blockMap) find(k uint64) uint32 {
 	return id
 }
 
-// search finds a hash and the bucket and slot of its entry.
+// search returns the block of a hash, or 0, and the bucket and index of its entry.
 func (m *blockMap) search(k, home uint64, tag uint32) (id uint32, b uint64, slot int) {
 	for b = home; ; {
 		found := m.scan(b, tag)
@@ -118,19 +118,19 @@ func (m *blockMap) search(k, home uint64, tag uint32) (id uint32, b uint64, slot
 				return id, b, slot
 			}
 		}
-		if found&probeEnds != 0 || m.bucket(b)[bucketSlots]&pastBit(tag) == 0 {
+		if found&probeEnds != 0 || m.bucket(b)[bucketSlots]&spillBit(tag) == 0 {
 			return 0, 0, 0
 		}
 		if b++; b == m.buckets {
 			b = 0
 		}
 		if b == home {
-			return 0, 0, 0 // once around: in a small table all filters may have the bit
+			return 0, 0, 0 // visited all buckets: in a small table, every filter may have the bit
 		}
 	}
 }
 
-// resolve turns the probe of a hash into its block, 0 = not mapped.
+// resolve completes the probe of a hash. It returns the block, or 0 if the hash is not mapped.
 func (m *blockMap) resolve(k uint64, p *probe) uint32 {
 	home := uint64(p.home)
 	if p.found&probeMatch == 0 {
@@ -141,13 +141,13 @@ func (m *blockMap) resolve(k uint64, p *probe) uint32 {
 			home = 0
 		}
 	} else if m.key(p.id) == k {
-		return p.id // its chunk is there: trimUnits runs between events only
+		return p.id // the candidate's chunk still exists, because trimUnits runs only between events
 	}
 	id, _, _ := m.search(k, home, p.tag)
 	return id
 }
 
-// place puts an entry into the first bucket from its home on that has room.
+// place inserts an entry into the first bucket with a free entry, starting at home.
 func (m *blockMap) place(home uint64, entry uint32) {
 	for b := home; ; {
 		if free := m.scan(b, 0) >> probeFreeShift & probeMatch; free != 0 {
@@ -155,17 +155,17 @@ func (m *blockMap) place(home uint64, entry uint32) {
 			m.count++
 			return
 		}
-		b = m.passed(b, entry)
+		b = m.recordSpill(b, entry)
 	}
 }
 
-// passed counts an entry that found bucket b full, and returns the next bucket.
-func (m *blockMap) passed(b uint64, entry uint32) uint64 {
-	past := &m.bucket(b)[bucketSlots]
-	if *past&pastMask < pastMask {
-		*past++
+// recordSpill records that an entry spilled past bucket b, and returns the next bucket.
+func (m *blockMap) recordSpill(b uint64, entry uint32) uint64 {
+	spill := &m.bucket(b)[bucketSlots]
+	if *spill&spillMask < spillMask {
+		*spill++
 	}
-	*past |= pastBit(entry & m.tagMask)
+	*spill |= spillBit(entry & m.tagMask)
 	if b++; b == m.buckets {
 		b = 0
 	}
@@ -179,15 +179,16 @@ func (m *blockMap) erase(k uint64) {
 	m.eraseAt(home, b, slot)
 }
 
+// eraseAt frees an entry in bucket b, and decrements the spill counts of the buckets from home up to b.
 func (m *blockMap) eraseAt(home, b uint64, slot int) {
 	m.bucket(b)[slot] = 0
 	for home != b {
-		switch past := &m.bucket(home)[bucketSlots]; *past & pastMask {
+		switch spill := &m.bucket(home)[bucketSlots]; *spill & spillMask {
 		case 1:
-			*past = 0
-		case pastMask:
+			*spill = 0
+		case spillMask:
 		default:
-			*past--
+			*spill--
 		}
 		if home++; home == m.buckets {
 			home = 0
@@ -197,22 +198,22 @@ func (m *blockMap) eraseAt(home, b uint64, slot int) {
 	m.removed++
 }
 
-// Table sizes, as loads (entries per slot): a table doubles while the slot fills;
-// once it has churned it is fitted to its content and may be overfull for a moment,
-// since engines announce what they store before what they evicted for it.
+// Load factors of the table. While the slot's cache is filling, the table doubles. Once the map has churned,
+// the table is fitted to its content. It then tolerates a higher peak, because engines announce a store before
+// the evictions that it caused.
 const (
-	maxLoad   = 0.75
-	growLoad  = 0.375
-	fitLoad   = 0.75
-	peakLoad  = 0.90 // of a churned table
-	looseLoad = 0.62 // a churned table below this is fitted
-	minTable  = 4    // buckets
+	maxLoad    = 0.75  // before churn, the table grows above this load
+	growLoad   = 0.375 // before churn, the load after growing
+	fitLoad    = 0.75  // after churn, the load after resizing
+	peakLoad   = 0.90  // after churn, the table grows above this load
+	shrinkLoad = 0.62  // after churn, the table shrinks below this load
+	minTable   = 4     // buckets
 )
 
-// expect has fit leave room for a store of n blocks.
+// expect makes the next fit leave space for a store of n blocks.
 func (m *blockMap) expect(n int) { m.burst = max(m.burst, n) }
 
-// reserve makes room for n more entries.
+// reserve grows the table if needed, so that n more entries fit.
 func (m *blockMap) reserve(n int) {
 	limit, load := maxLoad, growLoad
 	if m.churned {
@@ -230,41 +231,41 @@ func (m *blockMap) reserve(n int) {
 	}
 }
 
-// double doubles the table without a look at the keys: the top bit of a tag says
-// which of the two new buckets is home, and ids get the bit that the tag gives up,
-// which suits since there will be twice as many. Only where the bucket before has
-// spilled, entries need their keys to find their home.
+// double doubles the table, mostly without reading keys. The top bit of a tag selects one of the two new
+// buckets. The ID field gains the bit that the tag loses, which it needs for twice as many blocks. Only the
+// entries of a bucket whose predecessor has spilled are rehashed from their keys, because their home is
+// unknown.
 func (m *blockMap) double(idBits int) {
 	old, oldMask, n := m.table, m.tagMask, m.buckets
 	m.table = m.mem.words(int(2*n) * bucketWords)
 	m.buckets, m.tagMask, m.count = 2*n, ^uint32(0)<<idBits, 0
 	m.split(old, oldMask)
-	again := m.scratch.reenter(m)
-	past := old[(n-1)*bucketWords+bucketSlots] & pastMask
+	reinsert := m.scratch.startReinsert(m)
+	spill := old[(n-1)*bucketWords+bucketSlots] & spillMask
 	for b := range n {
 		from := (*[bucketWords]uint32)(old[b*bucketWords:])
-		if past != 0 {
+		if spill != 0 {
 			for _, e := range from[:bucketSlots] {
 				if id := e &^ oldMask; e != 0 {
-					again.add(m.key(id), id)
+					reinsert.add(m.key(id), id)
 				}
 			}
 		}
-		past = from[bucketSlots] & pastMask
+		spill = from[bucketSlots] & spillMask
 	}
-	again.end()
+	reinsert.end()
 	m.mem.freeWords(old)
 }
 
 // splitGo is the portable kernel of split.
 func (m *blockMap) splitGo(old []uint32, oldMask uint32) {
-	past := old[len(old)-1] & pastMask
+	spill := old[len(old)-1] & spillMask
 	for b := 0; b < len(old); b += bucketWords {
 		from := (*[bucketWords]uint32)(old[b:])
-		if past == 0 {
+		if spill == 0 {
 			pair := (*[2 * bucketWords]uint32)(m.table[2*b:])
-			// Bits are random, so nothing branches on them: a free slot writes a zero that
-			// the next entry overwrites.
+			// The bits are random, so avoid branching on them: a free entry writes a zero, which the next entry
+			// overwrites.
 			var next [2]uint32
 			for _, e := range from[:bucketSlots] {
 				top := e >> 31
@@ -274,12 +275,12 @@ func (m *blockMap) splitGo(old []uint32, oldMask uint32) {
 				m.count += int(used)
 			}
 		}
-		past = from[bucketSlots] & pastMask
+		spill = from[bucketSlots] & spillMask
 	}
 }
 
-// fit looks, after every removal of half the content, whether the table and the
-// units are much too large for what is left, and shrinks them. Block ids change.
+// fit shrinks the table and the units if they are much too large. It checks only once the removals since its
+// last check exceed half of the remaining entries. It may change block IDs.
 func (m *blockMap) fit() {
 	if m.removed <= m.count/2 || m.buckets <= minTable {
 		return
@@ -288,46 +289,45 @@ func (m *blockMap) fit() {
 		m.reset()
 		return
 	}
-	// Room for the largest recent store stays, or long prompts would rebuild the table twice each.
+	// Keep space for the largest recent store. Otherwise each long prompt would rebuild the table twice.
 	load := min(fitLoad, peakLoad*float64(m.count)/float64(m.count+min(m.burst, m.count)))
 	m.removed, m.burst, m.churned = 0, 0, true
 	m.trimUnits()
-	if float64(m.count) < load*(looseLoad/fitLoad)*float64(m.buckets*bucketSlots) {
+	if float64(m.count) < load*(shrinkLoad/fitLoad)*float64(m.buckets*bucketSlots) {
 		m.rebuild(m.count, load)
 	}
 	m.compact()
 }
 
-// rebuild makes a new table for need entries at a load.
+// rebuild replaces the table by one that has the given load with need entries.
 func (m *blockMap) rebuild(need int, load float64) {
 	buckets := max(uint64(float64(need)/load/bucketSlots)+1, minTable)
-	// Tags get what ids leave. Ids may outgrow their bits later: see grownIDs.
+	// The tag gets the bits that the IDs do not need. reserveUnits widens the IDs if they outgrow their bits.
 	ids := max(uint64(len(m.chunks)+1)*chunkIDs, uint64(float64(need)*1.25))
 	m.retable(buckets, max(bits.Len64(ids), m.scratch.minIDBits))
 }
 
 func (m *blockMap) retable(buckets uint64, idBits int) {
 	if idBits > maxIDBits {
-		panic("translate: block ids exhausted") // MaxBlocks <= maxHeld rules it out
+		panic("translate: block ids exhausted") // unreachable, because MaxBlocks <= maxHeld
 	}
 	old := m.table
 	m.table = m.mem.words(int(buckets) * bucketWords)
 	m.buckets, m.tagMask = buckets, ^uint32(0)<<idBits
 	m.count = 0
-	again := m.scratch.reenter(m)
+	reinsert := m.scratch.startReinsert(m)
 	m.eachUnit(func(u uint32) {
 		unit := m.unit(u)
 		for live := m.liveBits(u); live != 0; live &= live - 1 {
 			off := uint32(bits.TrailingZeros32(live))
-			again.add(unit[1+off], u<<2|off)
+			reinsert.add(unit[1+off], u<<2|off)
 		}
 	})
-	again.end()
+	reinsert.end()
 	m.mem.freeWords(old)
 }
 
-// reserveUnits makes room for n more units, and widens the ids of the table when
-// the units have outgrown them.
+// reserveUnits ensures that n units are free. It rebuilds the table with wider IDs if they no longer fit.
 func (m *blockMap) reserveUnits(n int) {
 	for m.freeUnits < n {
 		m.addChunk()
@@ -337,8 +337,7 @@ func (m *blockMap) reserveUnits(n int) {
 	}
 }
 
-// compact moves units out of sparse chunks until the free units are few, and gives
-// the empty chunks back.
+// compact moves units out of the highest chunks and releases those, if many units are free.
 func (m *blockMap) compact() {
 	used := (len(m.chunks)-m.holes)*chunkUnits - 1 - m.freeUnits
 	if m.freeUnits < used/4+2*chunkUnits {
@@ -349,7 +348,7 @@ func (m *blockMap) compact() {
 		if m.chunks[at] == nil {
 			continue
 		}
-		// Take the chunk's free units away, so that none is handed out again.
+		// Mark the chunk's free units as used, so that moveUnit does not allocate them.
 		used := ^m.free[at]
 		m.freeUnits -= bits.OnesCount64(m.free[at])
 		m.free[at] = 0
@@ -369,7 +368,7 @@ func (m *blockMap) compact() {
 	m.lowestHole, m.rotor = 0, 0
 }
 
-// moveUnit gives the blocks of a unit new ids.
+// moveUnit copies a unit to a newly allocated one, and updates the block IDs in the table.
 func (m *blockMap) moveUnit(from uint32) {
 	to := m.allocUnit()
 	src, dst := m.unit(from), m.unit(to)
@@ -386,9 +385,8 @@ func (m *blockMap) moveUnit(from uint32) {
 	}
 }
 
-// dropTiers ends one tier for the positions in set of a unit, erases those that no
-// tier holds any more, and reports whether the unit was freed. It serves clears
-// and shedding; removal events have a faster way.
+// dropTiers removes a unit's positions in set from one tier, and erases those that no tier holds any more. It
+// returns their number, and whether it freed the unit. Removal events use a faster path.
 func (m *blockMap) dropTiers(u uint32, set uint32, tier indexer.Tier) (gone int, freed bool) {
 	before := m.liveBits(u)
 	m.clearTierBits(u, set, tier)

@@ -14,35 +14,35 @@ const (
 	defaultMaxTainted      = 1 << 16
 )
 
-// Translator turns the events of one slot into frames. It belongs to one
-// goroutine; nothing in it is safe for concurrent use.
+// Translator converts the events of one slot into frames. It is not safe for concurrent use: all fields, and all
+// structures that they own, belong to the goroutine that calls its methods.
 type Translator struct {
-	blocks  blockMap
-	scratch *Scratch
-	seq     uint64
-	open    bool // between Begin and End
-	refused bool
-	pending [indexer.NumTiers]pendingRange
-	taint   map[uint64]struct{}
-	copies  copyCounts
-	ledger  *ledger // nil without Config.PersistCounts
-	hybrid  *hybrid // nil for full-attention models
-	stats   Stats
+	blocks  blockMap                       // engine hash to block
+	scratch *Scratch                       // buffers shared with the goroutine's other translators
+	seq     uint64                         // sequence of the current or last batch
+	open    bool                           // true between Begin and End
+	refused bool                           // MaxTainted was exceeded, so all stores are rejected
+	pending [indexer.NumTiers]pendingRange // per tier: the range that is not yet in a frame
+	taint   map[uint64]struct{}            // tainted hashes (rule N2)
+	copies  copyCounts                     // the engine's duplicate copies of blocks
+	ledger  *ledger                        // nil without Config.PersistCounts
+	hybrid  *hybrid                        // nil for full-attention models
+	stats   Stats                          // counters and Held; Stats computes the other gauges
 
-	runs   runTable
-	parts  partTable
-	spaces spaceTable
-	pool   orphanPool
-	hand   struct { // where the policy of shed is
-		at, low, top uint32 // the unit that comes next, going down, in a window of units
-		pass         uint16
+	runs       runTable       // run numbers and lengths
+	parts      partTable      // partitions and their open frames
+	namespaces namespaceTable // interned namespaces
+	pool       orphanPool     // blocks whose parent is not mapped
+	hand       struct {       // the clock hand of shed
+		at, low, top uint32 // last unit visited, moving down through the window [low, top)
+		pass         uint16 // number of the current pass, in 15 bits
 	}
-	cfg   Config
-	heir  *heir // until every partition has been caught up with
-	loose map[uint64]struct{}
-	keyed keyedRoots
+	cfg   Config              // immutable, with defaults applied
+	heir  *heir               // set from Inherit until the replay ends
+	loose map[uint64]struct{} // inherited hashes with an unknown path tag
+	keyed keyedRoots          // roots that were stored with a salt or LoRA name
 
-	lossesAtClear uint64 // losses() when the device was last cleared
+	lossesAtClear uint64 // losses() when the device tier was last cleared
 }
 
 var _ Interface = (*Translator)(nil)
@@ -70,8 +70,8 @@ func New(cfg Config) *Translator {
 	}
 	t.blocks.init(cfg.Memory, t.scratch)
 	t.runs.init(cfg.Memory)
-	t.spaces.init(cfg.Lora, cfg.Salt)
-	t.pool = orphanPool{max: cfg.MaxOrphanBlocks, room: cfg.OrphanRoom}
+	t.namespaces.init(cfg.Lora, cfg.Salt)
+	t.pool = orphanPool{max: cfg.MaxOrphanBlocks, budget: cfg.OrphanRoom}
 	t.pool.init()
 	if cfg.PersistCounts {
 		t.ledger = newLedger()
@@ -80,28 +80,28 @@ func New(cfg Config) *Translator {
 	return t
 }
 
-// Close gives the memory back. The translator must not be used afterwards.
+// Close releases the translator's memory. The translator must not be used afterwards.
 func (t *Translator) Close() {
 	t.blocks.reset()
 	t.runs.close()
 	t.pool.clear(indexer.AllTiers)
 }
 
-// Begin opens a batch, or what no batch caused: see indexer.Sequence.
+// Begin opens a batch. Changes that no engine batch caused also need one; see indexer.Sequence for their
+// sequence.
 func (t *Translator) Begin(sequence uint64) {
 	if t.open {
 		panic("translate: Begin inside a batch")
 	}
 	t.open, t.seq = true, sequence
 	if t.heir != nil && sequence > t.heir.last {
-		t.heir = nil // every partition has been caught up with
+		t.heir = nil // the batch is new to every partition, so the replay is over
 	}
 }
 
-// End closes the batch. Every frame is offered to emit even if an earlier one
-// failed; the errors are joined. After an error the run numbers emptied in this
-// batch are not used again before the next clear, since an owner may not know
-// that they are free.
+// End closes the batch and passes each frame to emit, even if an earlier call failed. It returns the joined
+// errors. After an error, the run numbers that this batch emptied are never reused, because an owner may not
+// know that they are free.
 func (t *Translator) End(emit func(indexer.Frame) error) error {
 	t.mustBeOpen()
 	if t.hybrid != nil {
@@ -127,12 +127,11 @@ func (t *Translator) End(emit func(indexer.Frame) error) error {
 	return errors.Join(errs...)
 }
 
-// Acknowledge says that every owner has applied the frames up to and including
-// sequence, so that run numbers emptied by them may be used again (rule N4). It
-// has an effect only with Config.AwaitAck.
+// Acknowledge records that every owner has applied the frames up to and including sequence. The run numbers
+// that those frames emptied become reusable (rule N4). It has an effect only with Config.AwaitAck.
 func (t *Translator) Acknowledge(sequence uint64) { t.runs.acknowledge(&t.parts, sequence) }
 
-// Lookup says what is known of a hash. A hash that is held and tainted counts as held.
+// Lookup returns the state of a hash. A hash that is both mapped and tainted is reported as HashHeld.
 func (t *Translator) Lookup(engine uint64) HashState {
 	if t.blocks.find(engine) != 0 {
 		return HashHeld
@@ -146,7 +145,7 @@ func (t *Translator) Lookup(engine uint64) HashState {
 	return HashUnknown
 }
 
-// Stats returns a snapshot.
+// Stats returns a snapshot of the counters and gauges.
 func (t *Translator) Stats() Stats {
 	s := t.stats
 	s.Mapped = uint64(t.blocks.len())
@@ -177,8 +176,8 @@ func (t *Translator) tainted(h uint64) bool {
 	return ok
 }
 
-// taintHash marks a hash for the life of the slot. What waits below it in the pool
-// would be stored under a tainted hash, so it is tainted as well.
+// taintHash taints a hash for the rest of the incarnation. It also taints and removes the orphans that descend
+// from it, because they could only be stored below a tainted hash.
 func (t *Translator) taintHash(h uint64) {
 	work := []uint64{h}
 	for len(work) > 0 {
@@ -194,7 +193,8 @@ func (t *Translator) taintHash(h uint64) {
 	}
 }
 
-// checkTaint refuses the slot when too many of its hashes are tainted.
+// checkTaint drops all blocks and rejects all further stores once more than Config.MaxTainted hashes are
+// tainted.
 func (t *Translator) checkTaint(out *Outcome) {
 	if len(t.taint) <= t.cfg.MaxTainted {
 		return
@@ -205,6 +205,7 @@ func (t *Translator) checkTaint(out *Outcome) {
 	out.Err = fmt.Errorf("%w: more than %d hashes contradict each other", ErrRefused, t.cfg.MaxTainted)
 }
 
+// count adds an event's outcome to the counters.
 func (t *Translator) count(out *Outcome) {
 	s := &t.stats
 	s.Stored += uint64(out.Stored)

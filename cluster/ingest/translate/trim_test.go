@@ -10,14 +10,14 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ospage/ospagetest"
 )
 
-// Trim gives back exactly the pages that are wholly free, once; what is in use keeps
-// its content, and what was given back can be used again.
+// Trim must release only wholly free pages, and each only once. Allocated memory must keep its content, and
+// released pages must be reusable.
 func TestTrim(t *testing.T) { ospagetest.Run(t, testTrim) }
 
 func testTrim(t *testing.T, k ospage.Kernel) {
 	m := NewMemory()
 	m.kernel = k
-	const n = 6000 // bytes: not a whole number of pages, so that borders are shared
+	const n = 6000 // bytes; not a multiple of the page size, so objects share pages
 	var ps []unsafe.Pointer
 	for i := range 300 {
 		p := m.alloc(n)

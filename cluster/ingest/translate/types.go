@@ -7,104 +7,107 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// Config says for whom a translator works. The zero limits mean the defaults.
+// Config configures a Translator. Only Partition is required, and a limit of 0 selects its default.
 type Config struct {
 	Group     indexer.GroupID
 	Slot      indexer.Slot
-	Life      uint64 // log index of the command that began this life
-	Tenure    uint64 // log index that gave the source to this ingest
-	BlockSize int    // tokens per block of the group
+	Life      uint64 // Life is the incarnation: the Raft index of the command that began it
+	Tenure    uint64 // Tenure is the assignment epoch: the Raft index that gave this node the stream
+	BlockSize int    // tokens per block in the group
 	// Partition maps the first local hash of a chain to its partition.
 	Partition func(first uint64) indexer.PartitionID
-	// Lora and Salt are the namespace of root blocks that say nothing themselves.
+	// Lora and Salt are the default namespace, for root stores that do not name one.
 	Lora, Salt string
-	// CountCopies: count stores of one hash and end the claim with the last removal,
-	// instead of one claim per hash (the default, set semantics).
+	// CountCopies counts the stores of each hash, and ends a claim only with the last matching removal. By
+	// default, repeated stores are ignored and the first removal ends the claim.
 	CountCopies bool
-	// PersistCounts stores copy counts and cache groups in the index, below
-	// indexer.LedgerAnchor, so that an heir has them.
+	// PersistCounts stores the counts of duplicate copies and cache groups in the index, below
+	// indexer.LedgerAnchor, so that they survive a failover.
 	PersistCounts bool
-	// TrustDevice lets device stores decide where a hash is when lower-tier stores disagree.
+	// TrustDevice lets device stores determine the position of a hash when lower-tier stores disagree.
 	// Otherwise any disagreement taints the hashes (rule N2).
 	TrustDevice bool
-	// MaxOrphanBlocks bounds the pool of blocks whose parent is not known; 0 = 65,536.
+	// MaxOrphanBlocks limits the number of blocks that wait for an unknown parent. The default is 65,536.
 	MaxOrphanBlocks int
-	// OrphanRoom bounds the memory of that pool, and may be shared; nil = 64 MiB for this
-	// translator alone.
+	// OrphanRoom is the memory budget for those blocks, and may be shared. The default (nil) is a private
+	// budget of 64 MiB.
 	OrphanRoom *Room
-	// MaxTainted bounds the hashes known not to name a prefix; beyond it the slot is
-	// refused: nothing more is credited to it. 0 = 65,536.
+	// MaxTainted limits the number of tainted hashes. Above it, the translator drops all blocks and rejects
+	// every store with ErrRefused. The default is 65,536.
 	MaxTainted int
-	// MaxBlocks bounds the blocks held (rule N8: the translator drops and says so,
-	// see Shed); 0 = 2^27, which is also the most.
+	// MaxBlocks limits the mapped blocks. The translator sheds the excess and emits drops for it (rule N8). The
+	// default is the maximum, 2^27.
 	MaxBlocks int
-	// AwaitAck: a run number is used again only after Acknowledge of the batch that
-	// emptied the run (rule N4). Otherwise it is as soon as End has emitted it.
+	// AwaitAck delays the reuse of a run number until Acknowledge is called for the batch that emptied the run
+	// (rule N4). By default, the number is reusable as soon as End has emitted that batch.
 	AwaitAck bool
-	// Memory is shared by the translators of a process; nil means the Go heap.
+	// Memory is the allocator, which the translators of a process may share. The default (nil) is the Go heap.
 	Memory *Memory
-	// Scratch is shared by the translators of one goroutine; nil means an own one.
+	// Scratch holds buffers that the translators of one goroutine may share. The default (nil) is a private one.
 	Scratch *Scratch
 }
 
 // Store is one store event of the prefix-indexable cache group.
 type Store struct {
 	Tier      indexer.Tier
-	HasParent bool
-	Parent    uint64
-	Engines   []uint64
+	HasParent bool              // false for a store at the root
+	Parent    uint64            // engine hash of the block before the first
+	Engines   []uint64          // engine hashes of the blocks, in order
 	Content   blockhash.Content // of len(Engines) blocks; empty for a placeholder
-	// Lora and Salt, when not empty, are the namespace that the event names. Empty
-	// means: as the parent's, or the configured one at the root.
+	// Lora and Salt are the namespace that the event names. An empty value is taken from the parent, or from
+	// Config at the root.
 	Lora, Salt string
-	// Placeholder: hashes only. It claims a further tier of hashes that are mapped
-	// already; others are counted and dropped.
+	// Placeholder marks an event without content. It adds its tier to the hashes that are mapped or orphans.
+	// Other hashes are only counted, in Outcome.Unknown.
 	Placeholder bool
-	Count       Counting
-	// Keyless: the sender of this lower-tier store leaves out salts and may leave out LoRA
-	// names. It has an effect only with Config.TrustDevice.
+	Count       Counting // how to treat blocks that the tier already holds
+	// Keyless marks a lower-tier store whose sender omits salts and may omit LoRA names. It has an effect only
+	// with Config.TrustDevice.
 	Keyless bool
 }
 
-// Outcome says what became of one event, block by block.
+// Outcome counts what happened to the blocks of one event.
 type Outcome struct {
-	Stored      int   // newly stored blocks (first tier)
-	Claimed     int   // blocks that gained a further tier
-	Trimmed     int   // blocks already mapped at that tier: duplicates, re-announcements
-	Attached    int   // orphans that found their parent through this event
-	Orphaned    int   // blocks put into the pool
-	Forgotten   int   // removed blocks that were still in the pool
+	Stored      int   // blocks that were newly mapped
+	Claimed     int   // mapped blocks that gained a tier
+	Trimmed     int   // stores of held blocks and removals of extra copies; no claim changed
+	Attached    int   // orphans that this event caused to be mapped
+	Orphaned    int   // blocks that entered the orphan pool or gained a tier there
+	Forgotten   int   // removals of orphans
 	Dropped     int   // claims ended (one block in one tier)
-	Unknown     int   // removed hashes (or placeholder hashes) that are not mapped
-	Uncredited  int   // blocks left out because their hash or their parent is tainted
-	OrphansLost int   // orphans that fell out of the full pool
-	Settled     int   // blocks of a batch given again that their partition has already (see Heir)
-	Shed        int   // blocks dropped for the memory bound, in all tiers
-	Err         error // the event was rejected whole: wraps ErrRejected or ErrRefused
+	Unknown     int   // removed hashes that the tier does not hold; unknown placeholder hashes
+	Uncredited  int   // blocks that were not indexed, for example because of a tainted hash
+	OrphansLost int   // orphans evicted from the full pool
+	Settled     int   // replayed blocks that their partition has already applied (see Heir)
+	Shed        int   // blocks dropped from all tiers to meet a memory limit
+	Err         error // set if the whole event was rejected; wraps ErrRejected or ErrRefused
 }
 
 // Errors in Outcome.Err.
 var (
-	// ErrRejected: this event contradicts what is known of its hashes and was left
-	// out whole; the stream goes on.
+	// ErrRejected reports that an event is malformed or contradicts earlier events. None of its blocks is
+	// stored, and the stream continues.
 	ErrRejected = errors.New("event rejected")
-	// ErrRefused: the slot's hashes do not name prefixes; nothing of it is credited
-	// until a new life.
+	// ErrRefused reports that the slot's hashes do not identify prefixes. The slot is credited with nothing
+	// until its next incarnation.
 	ErrRefused = errors.New("slot refused")
 )
 
-// HashState is what a translator knows of one engine hash.
+// HashState is the state of an engine hash in a translator.
 type HashState uint8
 
-// The states of a hash.
+// The values of HashState.
 const (
-	HashUnknown HashState = iota // never announced, or removed
-	HashHeld
-	HashOrphan
-	HashTainted
+	HashUnknown HashState = iota // never stored, or removed
+	HashHeld                     // mapped and held in at least one tier
+	HashOrphan                   // waiting for its parent
+	HashTainted                  // excluded by rule N2
 )
 
-// Stats counts since the translator began; the gauges are of now.
+// Stats holds a translator's counters and gauges. Counters that are named like a field of Outcome are its sum
+// over all events. Rejected counts the events with an error. Inherited counts the blocks that Inherit mapped,
+// and LooseDropped those that a store unmapped and did not map again. Refused is set once stores fail with
+// ErrRefused.
 type Stats struct {
 	Stored, Claimed, Trimmed, Attached, Orphaned, Forgotten, Dropped uint64 // blocks
 	Unknown, Uncredited, OrphansLost, Shed, Rejected                 uint64
@@ -112,33 +115,32 @@ type Stats struct {
 	Held                                                             [indexer.NumTiers]uint64 // gauge: mapped hashes per tier
 	Mapped                                                           uint64                   // gauge: mapped hashes
 	Runs                                                             uint64                   // gauge: live runs
-	Orphans, OrphanBytes                                             uint64                   // gauges: blocks in the pool, and what it takes (estimated)
+	Orphans, OrphanBytes                                             uint64                   // gauges: orphans, estimated bytes
 	Tainted                                                          uint64                   // gauge: tainted hashes
-	Loose                                                            uint64                   // gauge: see Heir.Inherit
+	Loose                                                            uint64                   // gauge: loose blocks; see Heir
 	Refused                                                          bool
-	Bytes                                                            uint64 // gauge: memory of the translator without Scratch; pool and sets estimated
+	Bytes                                                            uint64 // gauge: memory without Scratch, partly estimated
 }
 
-// Interface is what a source needs of a translator. *Translator keeps it. All
-// methods belong to one goroutine.
+// Interface is the part of Translator that ingest needs for every stream. All methods must be called from one
+// goroutine.
 type Interface interface {
-	// Begin opens a batch: the frames made until End carry its sequence.
+	// Begin opens a batch. The batch's frames carry this sequence.
 	Begin(sequence uint64)
 	// Store, Remove and Clear translate one event each, in the order of the batch.
 	Store(s Store) Outcome
 	Remove(tier indexer.Tier, engines []uint64) Outcome
 	Clear(tier indexer.Tier) Outcome
-	// End closes the batch and gives every frame of it to emit, at most one for each
-	// partition. The frames are valid until the next Begin.
+	// End closes the batch and passes its frames to emit, at most one per partition. The frames are valid
+	// until the next Begin of any translator with the same Scratch.
 	End(emit func(indexer.Frame) error) error
-	// Shed drops a share, above 0 and at most 1, of the blocks in the partitions that in
-	// accepts (nil = all), rounded up and at most three more, within a batch. Runs that
-	// were extended, re-announced or built upon lately are spared; the others lose blocks
-	// from their end on (mostly, see shed.go).
+	// Shed drops a share, in (0, 1], of the blocks in the partitions for which in returns true (nil = all). It
+	// must be called within a batch. The number is rounded up, and may be exceeded by up to three. Recently
+	// used runs are spared, and the others usually lose blocks from their end; see Translator.shed.
 	Shed(share float64, in func(indexer.PartitionID) bool) Outcome
-	// Ahead says that an event about these blocks comes soon: a hint, see Translator.Ahead.
+	// Ahead is a prefetch hint for an upcoming event; see Translator.Ahead.
 	Ahead(hasParent bool, parent uint64, engines []uint64)
-	// Lookup says what is known of a hash.
+	// Lookup returns the state of a hash.
 	Lookup(engine uint64) HashState
 	Stats() Stats
 }

@@ -6,21 +6,20 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// A unit is up to four consecutive positions of one run, in five words:
+// A unit stores up to four consecutive positions of one run in five words:
 //
-//	word 0    run (30) | position/4 (14) | held in the device tier (4) | tag of the predecessor (16)
+//	word 0    run index (30) | position/4 (14) | held in the device tier (4) | path tag of the predecessor (16)
 //	word 1-4  engine hashes of the four positions
 //
-// The hash of a position that is no longer held stays until the unit is freed: the
-// path tags of the later positions are computed from it. Block id = unit*4 +
-// position%4; unit 0 is not used, so that no block has id 0.
+// The hash of a removed position stays until the unit is freed, because the path tags of the later positions
+// are computed from it. A block ID is unit*4 + position%4. Unit 0 is unused, so that no block has ID 0.
 const (
 	unitWords  = 5
-	chunkUnits = 64 // one word of the free bitmap; the kernels know it
+	chunkUnits = 64 // one word of the free bitmap; hard-coded in the assembly kernels
 	chunkIDs   = chunkUnits * 4
 	chunkBytes = chunkUnits * unitWords * 8
 
-	// spareUnits stay when an empty chunk is given back.
+	// spareUnits is the number of free units that must remain after an empty chunk is released.
 	spareUnits = 16
 
 	maxRuns = 1 << 30
@@ -32,27 +31,27 @@ const (
 	maskBits  = 0xf << maskShift
 )
 
-// tagMul is the same everywhere: path tags go from node to node.
+// tagMul is a fixed multiplier, because path tags are sent between nodes.
 const tagMul = 0x9e3779b97f4a7c15
 
-// mixTag extends the 16-bit tag of a path by one engine hash. For a given hash it
-// is a bijection of the predecessor's tag, so two different predecessor tags
-// never meet.
+// mixTag extends a path tag by one engine hash. For a given hash it is a bijection, so two paths with
+// different tags still have different tags after the same extension.
 func mixTag(tag uint16, h uint64) uint16 {
 	return tag*0x9e35 + uint16(h*tagMul>>48)
 }
 
-// mixTags is mixTag for four hashes in turn, without a chain of products.
+// mixTags equals four calls of mixTag, but its multiplications do not depend on each other.
 func mixTags(tag uint16, h *[4]uint64) uint16 {
 	const c = 0x9e35
 	const c2, c3, c4 = c * c & 0xffff, c * c * c & 0xffff, c * c * c * c & 0xffff
 	return tag*c4 + uint16(h[0]*tagMul>>48)*c3 + uint16(h[1]*tagMul>>48)*c2 + uint16(h[2]*tagMul>>48)*c + uint16(h[3]*tagMul>>48)
 }
 
+// chunk is the unit of allocation for units.
 type chunk [chunkUnits * unitWords]uint64
 
-// lowerChunk has the lower tiers of a chunk's units: four bits for each of host,
-// disk, external. It exists only where a lower tier was seen.
+// lowerChunk holds the lower tiers of a chunk's units, with one bit per position: host (4) | disk (4) |
+// external (4). It is allocated when the chunk first has a block in a lower tier.
 type lowerChunk [chunkUnits]uint16
 
 func packUnit(run uint32, pos int, tag uint16) uint64 {
@@ -71,7 +70,7 @@ func (m *blockMap) pos(id uint32) int { return unitPos(m.unit(id >> 2)[0]) + int
 
 func unitPos(word uint64) int { return int(word>>baseShift&(1<<14-1)) << 2 }
 
-// tag is the path tag of a block.
+// tag returns the path tag of a block.
 func (m *blockMap) tag(id uint32) uint16 {
 	u := m.unit(id >> 2)
 	tag := uint16(u[0] >> tagShift)
@@ -101,13 +100,13 @@ func (m *blockMap) lowerOf(u uint32) uint16 {
 	return 0
 }
 
-// liveBits is the set of positions of a unit that are held in any tier.
+// liveBits returns the set of a unit's positions that any tier holds.
 func (m *blockMap) liveBits(u uint32) uint32 {
 	low := m.lowerOf(u)
 	return uint32(m.unit(u)[0]>>maskShift&0xf) | uint32(low|low>>4|low>>8)&0xf
 }
 
-// setTier marks a position of a unit as held in a tier.
+// setTier marks a block as held in a tier.
 func (m *blockMap) setTier(id uint32, tier indexer.Tier) {
 	if tier == indexer.Device {
 		m.unit(id >> 2)[0] |= 1 << (maskShift + id&3)
@@ -116,7 +115,7 @@ func (m *blockMap) setTier(id uint32, tier indexer.Tier) {
 	m.lowerWord(id >> 2)[id>>2%chunkUnits] |= 1 << (4*uint16(tier-1) + uint16(id&3))
 }
 
-// lowerWord returns the lower tiers of the chunk of unit u, made if need be.
+// lowerWord returns the lowerChunk for unit u, and allocates it if needed.
 func (m *blockMap) lowerWord(u uint32) *lowerChunk {
 	if m.lower == nil {
 		m.lower = make([]*lowerChunk, len(m.chunks))
@@ -129,7 +128,7 @@ func (m *blockMap) lowerWord(u uint32) *lowerChunk {
 	return l
 }
 
-// clearTier ends tier for the positions in set of a unit.
+// clearTierBits removes a unit's positions in set from a tier.
 func (m *blockMap) clearTierBits(u uint32, set uint32, tier indexer.Tier) {
 	if tier == indexer.Device {
 		m.unit(u)[0] &^= uint64(set) << maskShift
@@ -138,7 +137,7 @@ func (m *blockMap) clearTierBits(u uint32, set uint32, tier indexer.Tier) {
 	}
 }
 
-// tierBits is the set of positions of a unit held in one tier.
+// tierBits returns the set of a unit's positions that one tier holds.
 func (m *blockMap) tierBits(u uint32, tier indexer.Tier) uint32 {
 	if tier == indexer.Device {
 		return uint32(m.unit(u)[0] >> maskShift & 0xf)
@@ -158,8 +157,8 @@ func (m *blockMap) follows(prev, id uint32) bool {
 	return a&runMask == b&runMask && prev&3 == 3 && id&3 == 0 && unitPos(a)+4 == unitPos(b)
 }
 
-// allocUnit returns a free unit. Units are handed out in ascending order from
-// where the last one was, so that a run's units lie together.
+// allocUnit allocates a unit. It continues upwards from the chunk of the previous allocation, so that the
+// units of a run are close together.
 func (m *blockMap) allocUnit() uint32 {
 	if m.freeUnits == 0 {
 		m.addChunk()
@@ -188,10 +187,9 @@ func (m *blockMap) freeUnit(u uint32) {
 	}
 }
 
-// trimUnits gives empty chunks back, but for some spare units. It runs between
-// events, since probes of an event may name blocks that the event erased. The chunks
-// that a slot needs for a moment, between storing and removing, are thus the same
-// ones for all slots that share a Memory.
+// trimUnits releases empty chunks while enough spare units remain. It must run between events, because an
+// event's probes may refer to blocks that the event has erased. Releasing promptly lets all slots that share a
+// Memory reuse the same chunks for the short time between a store and its evictions.
 func (m *blockMap) trimUnits() {
 	for _, at := range m.empty {
 		if m.free[at] == ^uint64(0) && m.freeUnits >= chunkUnits+spareUnits {
@@ -201,8 +199,7 @@ func (m *blockMap) trimUnits() {
 	m.empty = m.empty[:0]
 }
 
-// addChunk makes room for chunkUnits more units: in place of a chunk that was
-// given back, or at the end.
+// addChunk adds chunkUnits free units. It reuses the index of a released chunk if there is one.
 func (m *blockMap) addChunk() {
 	at := len(m.chunks)
 	if m.holes > 0 {
@@ -212,10 +209,10 @@ func (m *blockMap) addChunk() {
 		m.lowestHole = at + 1
 	} else {
 		if at == cap(m.chunks) {
-			// By an eighth: append would double, and thousands of slots do the same.
-			room := at + at/8 + 4
-			m.chunks = append(make([]*chunk, 0, room), m.chunks...)
-			m.free = append(make([]uint64, 0, room), m.free...)
+			// Grow by an eighth. append would double the capacity, which is costly with thousands of slots.
+			capacity := at + at/8 + 4
+			m.chunks = append(make([]*chunk, 0, capacity), m.chunks...)
+			m.free = append(make([]uint64, 0, capacity), m.free...)
 		}
 		m.chunks = append(m.chunks, nil)
 		m.free = append(m.free, 0)
@@ -233,7 +230,7 @@ func (m *blockMap) addChunk() {
 	m.rotor = at
 }
 
-// dropChunk gives an empty chunk back.
+// dropChunk releases an empty chunk.
 func (m *blockMap) dropChunk(at int) {
 	m.mem.freeChunk(m.chunks[at])
 	m.chunks[at] = nil
@@ -246,7 +243,7 @@ func (m *blockMap) dropChunk(at int) {
 	}
 }
 
-// usedUnits is the set of units in use of a chunk.
+// usedUnits returns the set of a chunk's units that are in use.
 func (m *blockMap) usedUnits(chunk int) uint64 {
 	switch {
 	case m.chunks[chunk] == nil:
@@ -266,8 +263,9 @@ func (m *blockMap) eachUnit(visit func(u uint32)) {
 	}
 }
 
-// eachHeld visits every unit that holds something in a tier, n positions in all, with the set
-// of them; visit may free it. Of a lower tier it looks only where one was seen.
+// eachHeld calls visit for every unit with positions in a tier, and passes the set of those positions. visit
+// may free the unit. n must be the tier's total number of blocks. For a lower tier, it skips chunks without a
+// lowerChunk.
 func (m *blockMap) eachHeld(tier indexer.Tier, n int, visit func(u, set uint32)) {
 	for w := 0; n > 0; w++ {
 		if tier != indexer.Device && m.lower[w] == nil {

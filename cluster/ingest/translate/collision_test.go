@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// unfold is the hash whose folding is x.
+// unfold inverts the folding step of blockMap.hash.
 func unfold(x uint64) uint64 { return x ^ x>>32 }
 
-// inverse is that of an odd number, modulo 2^64.
+// inverse returns the multiplicative inverse of an odd number modulo 2^64.
 func inverse(a uint64) uint64 {
 	x := a
 	for range 6 {
@@ -18,7 +18,8 @@ func inverse(a uint64) uint64 {
 	return x
 }
 
-// farthest is how many buckets away from its home the farthest entry of a table of keys lies.
+// farthest stores keys with the multiplier mul, and returns the largest distance of an entry from its home
+// bucket.
 func farthest(t *testing.T, mul uint64, keys []uint64) (most uint64) {
 	t.Helper()
 	tr := New(Config{Partition: one, BlockSize: 1})
@@ -40,8 +41,8 @@ func farthest(t *testing.T, mul uint64, keys []uint64) (most uint64) {
 	return most
 }
 
-// Hashes chosen to meet in one bucket do so only for whoever knows the multiplier, and hashes
-// that engines may have by themselves stay near their buckets.
+// Forcing collisions must require knowing the multiplier. Regular patterns that an engine might use as hashes
+// must stay near their home buckets.
 func TestHashesSpread(t *testing.T) {
 	const n, guessed = 10_000, tagMul
 	sets := map[string]func(i uint64) uint64{
@@ -51,7 +52,7 @@ func TestHashesSpread(t *testing.T) {
 		"counting by 16":            func(i uint64) uint64 { return 16 * (i + 1) },
 		"counting in the high half": func(i uint64) uint64 { return (i + 1) << 32 },
 	}
-	rng := rand.New(rand.NewPCG(1, 2)) // some multipliers suit a set badly: about one in 2,500
+	rng := rand.New(rand.NewPCG(1, 2)) // about one multiplier in 2,500 spreads a set badly
 	for name, key := range sets {
 		keys := make([]uint64, n)
 		for i := range keys {
@@ -78,9 +79,8 @@ func TestHashesSpread(t *testing.T) {
 	}
 }
 
-// Whether a hash occurs twice is found out in time that follows their number, whatever they
-// have in common.
-func TestDuplicateIsQuick(t *testing.T) {
+// Scratch.duplicate must take linear time, even if the hashes share most of their bits.
+func TestDuplicateCheckIsLinear(t *testing.T) {
 	keys := make([]uint64, 1<<19)
 	for i := range keys {
 		keys[i] = unfold(uint64(i)<<45 | 5)
@@ -89,7 +89,7 @@ func TestDuplicateIsQuick(t *testing.T) {
 	if NewScratch().duplicate(keys, tagMul) {
 		t.Error("found one twice")
 	}
-	if took := spent(); took > 5*time.Second { // each compared with each: a quarter of a minute and more
+	if took := spent(); took > 5*time.Second { // comparing all pairs takes 15 s or more
 		t.Errorf("%v", took)
 	}
 }

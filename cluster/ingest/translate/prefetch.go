@@ -15,7 +15,7 @@ func (t *Translator) Prefetch(stage int) {
 		cpucache.PrefetchFront(t.runs.chunks, 1)
 		cpucache.PrefetchFront(t.parts.list, limit)
 		cpucache.PrefetchFront(t.parts.active[:cap(t.parts.active)], 1)
-		cpucache.PrefetchFront(t.spaces.list, 1)
+		cpucache.PrefetchFront(t.namespaces.list, 1)
 		if t.ledger != nil {
 			cpucache.Prefetch(t.ledger)
 		}
@@ -26,11 +26,10 @@ func (t *Translator) Prefetch(stage int) {
 	}
 }
 
-// Ahead says that an event about these blocks is going to be translated soon. The tables of
-// slots that take turns are not in the cache when the next event comes: what it will touch
-// is asked for now. It changes nothing, and nothing depends on whether the event comes. It
-// may be called between batches too. Some thousand blocks are the most that makes sense: what
-// is asked for later pushes out what came first.
+// Ahead prefetches the memory that an upcoming event with these hashes will access. When many slots share a
+// goroutine, a slot's table is usually no longer in the CPU cache when its next event arrives. Ahead is only a
+// hint: it changes no state, the event need not arrive, and it may be called between batches. Passing more
+// than a few thousand hashes is useless, because later prefetches evict the earlier ones.
 func (t *Translator) Ahead(hasParent bool, parent uint64, engines []uint64) {
 	m := &t.blocks
 	if m.count == 0 || len(engines) == 0 {

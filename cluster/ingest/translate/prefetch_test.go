@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// Whatever is announced and whenever, true or not, the frames are the same.
+// Calls of Ahead must not change the frames, whenever they occur and whether or not the hints are true.
 func TestAheadChangesNothing(t *testing.T) {
 	for _, k := range allKernels() {
 		for seed := range uint64(20) {
@@ -53,8 +53,8 @@ func TestAheadChangesNothing(t *testing.T) {
 	}
 }
 
-// hintedStream grows, shrinks and clears a slot. Every event is announced before its batch,
-// and some again within it.
+// hintedStream grows, shrinks and clears a slot. It calls hint for each store and removal before the batch,
+// and again with other hashes within it.
 func hintedStream(rng *rand.Rand, tr *Translator, hint func(bool, uint64, []uint64), emit func(indexer.Frame) error) {
 	var held []uint64
 	for seq := range uint64(150) {

@@ -2,26 +2,26 @@ package translate
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// maxCopies bounds the copies counted for one hash and tier.
+// maxCopies is the most duplicate copies that are counted for one hash and tier.
 const maxCopies = 255
 
-// Counting says what a store of a block that is already held means.
+// Counting selects the meaning of a store of a block that the tier already holds.
 type Counting uint8
 
-// The ways to count a store.
+// The values of Counting.
 const (
-	CountDefault Counting = iota // as Config.CountCopies says
-	CountAlways                  // one more physical copy, which has its own removal
-	CountNever                   // a repeated announcement
+	CountDefault Counting = iota // CountAlways if Config.CountCopies is set, otherwise CountNever
+	CountAlways                  // another physical copy, which the engine will remove separately
+	CountNever                   // a repeated announcement of the same copy
 )
 
-// copyCounts counts the copies beyond the first of a hash in a tier, for engines
-// that announce and remove each physical copy. It is empty with set semantics.
+// copyCounts counts an engine's duplicate copies of blocks, for engines that announce and remove each physical
+// copy. It stays empty if no store is counted.
 type copyCounts struct {
-	on     bool // for the store being translated
-	extra  [indexer.NumTiers]map[uint64]uint8
-	ledger *ledger // told of every change; nil = none
-	doubts *doubts // nil = all device counts are exact
+	on        bool                               // the store being translated is counted
+	extra     [indexer.NumTiers]map[uint64]uint8 // per tier and hash: copies beyond the first
+	ledger    *ledger                            // notified of every change; nil without Config.PersistCounts
+	uncounted *uncountedFilter                   // hashes whose device count may be too low; nil = none
 }
 
 func (c *copyCounts) len() (n int) {
@@ -43,17 +43,17 @@ func (c *copyCounts) set(h uint64, tier indexer.Tier, extra uint8) {
 	c.extra[tier][h] = extra
 }
 
-// add counts one more copy; beyond maxCopies copies are not told apart.
+// add counts one more copy if the current store is counted. The count saturates at maxCopies.
 func (c *copyCounts) add(h uint64, tier indexer.Tier) {
 	if c.on {
 		if c.extra[tier][h] == maxCopies-1 && tier == indexer.Device {
-			c.doubt(h)
+			c.markUncounted(h)
 		}
 		c.set(h, tier, min(c.extra[tier][h]+1, maxCopies-1))
 	}
 }
 
-// take removes one copy and reports whether another one is left.
+// take removes one extra copy. It returns false if there is none, in which case the removal ends the claim.
 func (c *copyCounts) take(h uint64, tier indexer.Tier) bool {
 	n := c.extra[tier][h]
 	if n > 0 {
@@ -62,7 +62,7 @@ func (c *copyCounts) take(h uint64, tier indexer.Tier) bool {
 	return n > 0
 }
 
-// mapped notes that an orphan has got a place, where its counts can be recorded.
+// mapped marks the counts of a former orphan for the ledger, which records only mapped hashes.
 func (c *copyCounts) mapped(h uint64) {
 	for _, extra := range c.extra {
 		if extra[h] > 0 {
@@ -71,7 +71,7 @@ func (c *copyCounts) mapped(h uint64) {
 	}
 }
 
-// forget sets the counts of a hash back to one copy, in all tiers.
+// forget discards the extra copies of a hash in all tiers.
 func (c *copyCounts) forget(h uint64) {
 	for tier, extra := range c.extra {
 		if extra[h] > 0 {
@@ -80,15 +80,15 @@ func (c *copyCounts) forget(h uint64) {
 	}
 }
 
-// clearCopies resets the counts of one tier, or of all, except in partitions that already
-// have the batch.
+// clearCopies discards the extra copies in one tier or in all. It skips partitions that have already applied the
+// current batch.
 func (t *Translator) clearCopies(tier indexer.Tier) {
 	for one := range indexer.Tier(indexer.NumTiers) {
 		if !tier.Mask().Has(one) {
 			continue
 		}
 		for h := range t.copies.extra[one] {
-			if !t.settledHash(h) {
+			if !t.hashHasBatch(h) {
 				t.copies.set(h, one, 0)
 			}
 		}
@@ -98,7 +98,7 @@ func (t *Translator) clearCopies(tier indexer.Tier) {
 	}
 }
 
-// takeCopies removes one device copy of each hash that has several, and returns the others.
+// takeCopies removes one device copy of each hash that has several, and returns the remaining hashes.
 func (t *Translator) takeCopies(engines []uint64, out *Outcome) []uint64 {
 	left := t.scratch.keys[:0]
 	for _, h := range engines {

@@ -2,26 +2,26 @@ package translate
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// partTable is the slot's partitions, in the order of their first use, and the
-// frames of the open batch.
+// partTable holds the partitions that the slot has used, and tracks which have a frame in the open batch.
 type partTable struct {
-	list   []partRecord
-	byID   map[indexer.PartitionID]uint32
-	active []uint32 // partitions that have a frame in this batch, in order
+	list   []partRecord                   // in order of first use
+	byID   map[indexer.PartitionID]uint32 // index in list
+	active []uint32                       // indexes of the partitions with a frame; active[i] uses Scratch.builders[i]
 }
 
-// maxParts bounds the partitions of one slot: run records keep 16 bits of them.
+// maxParts limits the partitions of one slot, because a runRecord stores the index in 16 bits.
 const maxParts = 1 << 16
 
+// partRecord is the slot's state in one partition.
 type partRecord struct {
 	id    indexer.PartitionID
-	runs  uint32 // live
-	wires uint32 // run numbers given out so far
-	free  uint32 // records whose numbers may be used again
-	frame uint32 // builder of the open batch + 1, 0 = none
+	runs  uint32 // number of live runs
+	wires uint32 // lowest run number that has never been used
+	free  uint32 // head of the list of reusable run records; 0 = empty
+	frame uint32 // 1 + index of the builder in the open batch; 0 = no frame
 }
 
-// index returns the dense number of a partition.
+// index returns the partition's index in list, and adds the partition if it is new.
 func (p *partTable) index(id indexer.PartitionID) uint32 {
 	if i, ok := p.byID[id]; ok {
 		return i
@@ -45,7 +45,7 @@ func (p *partTable) closeBatch() {
 	p.active = p.active[:0]
 }
 
-// builder returns the frame of a partition in the open batch, begun if need be.
+// builder returns the builder of a partition's frame in the open batch, and starts the frame if needed.
 func (t *Translator) builder(part uint32) *indexer.FrameBuilder {
 	p, s := &t.parts, t.scratch
 	if p.list[part].frame == 0 {
@@ -55,7 +55,7 @@ func (t *Translator) builder(part uint32) *indexer.FrameBuilder {
 		p.active = append(p.active, part)
 		p.list[part].frame = uint32(len(p.active))
 		seq := t.seq
-		if t.heir != nil { // what the partition has already stays in its label
+		if t.heir != nil { // never move a replica's applied position backwards
 			seq = max(seq, t.heir.cursor(p.list[part].id))
 		}
 		s.builders[len(p.active)-1].Reset(indexer.Header{

@@ -1,0 +1,34 @@
+package translate
+
+import "sync/atomic"
+
+// Room is a memory budget for orphan blocks, which translators may share. Budgets can be nested: each worker
+// has one within the budget of the process, so that no worker can use all of it. When a budget or an enclosing
+// one is exceeded, the translator that adds orphans evicts its own oldest ones. The limit can therefore be
+// exceeded while one event is being added. A Room is safe for concurrent use.
+type Room struct {
+	max   int64        // limit in bytes; immutable
+	outer *Room        // enclosing budget, or nil; immutable
+	used  atomic.Int64 // bytes charged, including those of nested budgets
+}
+
+// NewRoom returns a budget of max bytes. If outer is not nil, usage also counts against outer.
+func NewRoom(max int64, outer *Room) *Room { return &Room{max: max, outer: outer} }
+
+// Used returns the bytes in use.
+func (r *Room) Used() int64 { return r.used.Load() }
+
+func (r *Room) add(n int64) {
+	for ; r != nil; r = r.outer {
+		r.used.Add(n)
+	}
+}
+
+func (r *Room) full() bool {
+	for ; r != nil; r = r.outer {
+		if r.used.Load() > r.max {
+			return true
+		}
+	}
+	return false
+}
