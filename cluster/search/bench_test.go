@@ -16,16 +16,16 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// open is an owner whose copies are all readable.
-type open struct{}
+// allReadable is an Owner whose replicas are all readable.
+type allReadable struct{}
 
-func (open) Mark() uint64 { return 0 }
-func (open) Unreadable(dst []indexer.Slot, _, _ uint64, _ indexer.GroupID, _ indexer.PartitionID, _ iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
+func (allReadable) Mark() uint64 { return 0 }
+func (allReadable) Unreadable(dst []indexer.Slot, _, _ uint64, _ indexer.GroupID, _ indexer.PartitionID, _ iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
 	return dst
 }
 
-// pair is an owner of everything and a node that owns nothing, with nothing between them:
-// what is left is the cost of both ends.
+// pair returns searchers on a node that owns everything and on one that owns nothing. RPCs between them
+// are direct function calls, so measurements include only the two ends.
 func pair(t testing.TB, workers, blocks int) (owner, other *Searcher, q indexer.Query) {
 	st := state.New()
 	index := uint64(0)
@@ -56,7 +56,7 @@ func pair(t testing.TB, workers, blocks int) (owner, other *Searcher, q indexer.
 		apply(state.Command{Register: &state.Registration{Registration: catalog.Registration{
 			Instance: fmt.Sprint(i), Group: testGroup, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://w%d:1", i),
 		}}})
-		depth := blocks // one in eight has less
+		depth := blocks // every eighth worker holds a shorter prefix
 		if i%8 == 0 {
 			depth = 1 + i%blocks
 		}
@@ -76,7 +76,7 @@ func pair(t testing.TB, workers, blocks int) (owner, other *Searcher, q indexer.
 	handlers := map[string]func(context.Context, string, []byte) ([]byte, error){}
 	node := func(name string, boot uint64) *Search {
 		s, err := New(Config{Name: name, Boot: boot, Deadline: time.Minute, Hedge: -1}, Deps{
-			View: func() *state.View { return view }, Index: x, Owner: open{},
+			View: func() *state.View { return view }, Index: x, Owner: allReadable{},
 			Ask: func(peer, _ string, _ time.Duration, req []byte, done func([]byte, error)) func(error) {
 				done(handlers[peer](context.Background(), "b", req))
 				return func(error) {}
@@ -111,7 +111,7 @@ func pair(t testing.TB, workers, blocks int) (owner, other *Searcher, q indexer.
 	return owner, other, q
 }
 
-// match is one request with one question.
+// match runs a request with one match, and checks that it is complete and has want rows.
 func match(t testing.TB, x *Searcher, q indexer.Query, out *indexer.Scores, want int) {
 	x.Begin(context.Background())
 	x.Match(q, out)
@@ -120,7 +120,7 @@ func match(t testing.TB, x *Searcher, q indexer.Query, out *indexer.Scores, want
 	}
 }
 
-// An owner's own reads allocate nothing.
+// Local reads do not allocate, and remote reads allocate little.
 func TestLocalAllocatesNothing(t *testing.T) {
 	owner, other, q := pair(t, 100, 50)
 	var out indexer.Scores
@@ -140,8 +140,8 @@ func (noLinks) Ack(link.Session, uint64)  {}
 func (noLinks) Current(link.Session) bool { return true }
 func (noLinks) End(link.Session)          {}
 
-// withCopies returns a searcher of the same node with a real table of copies.
-func (x *Searcher) withCopies(t testing.TB, p indexer.PartitionID, workers int) *Searcher {
+// withReplicas returns a searcher for the same node that uses a real owner's replica table.
+func (x *Searcher) withReplicas(t testing.TB, p indexer.PartitionID, workers int) *Searcher {
 	o, err := owner.New(owner.Config{
 		Name: "a", Index: x.s.deps.Index, Links: noLinks{}, Broken: func(context.Context, string, indexer.Header) error { return nil },
 	})
@@ -171,7 +171,7 @@ func (x *Searcher) withCopies(t testing.TB, p indexer.PartitionID, workers int) 
 func BenchmarkMatch(b *testing.B) {
 	for _, workers := range []int{16, 2000} {
 		owner, other, q := pair(b, workers, 500)
-		withCopies := owner.withCopies(b, q.Partition, workers)
+		withReplicas := owner.withReplicas(b, q.Partition, workers)
 		var out indexer.Scores
 		for _, c := range []struct {
 			name string
@@ -179,7 +179,7 @@ func BenchmarkMatch(b *testing.B) {
 		}{
 			{"index", func() { owner.reader.Match(q, &out) }},
 			{"owner", func() { match(b, owner, q, &out, workers) }},
-			{"owner with copies", func() { match(b, withCopies, q, &out, workers) }},
+			{"owner with copies", func() { match(b, withReplicas, q, &out, workers) }},
 			{"call", func() { match(b, other, q, &out, workers) }},
 		} {
 			b.Run(fmt.Sprintf("workers=%d/%s", workers, c.name), func(b *testing.B) {

@@ -12,36 +12,36 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Method is the name of the call between nodes.
+// Method is the name of the read RPC between nodes.
 const Method = "search.read"
 
-// StaleReads says what becomes of an answer that this node cannot prove to be current.
+// StaleReads selects how a node handles a response whose shard map no lease confirms.
 type StaleReads string
 
-// The choices: a routing hint that says what it is, or none.
+// StaleMark returns such a response marked as stale. StaleRefuse returns an error instead.
 const (
 	StaleMark   StaleReads = "mark"
 	StaleRefuse StaleReads = "refuse"
 )
 
-// ErrStale is wrapped by the error of a refused answer.
+// ErrStale is wrapped by the error that Completeness returns under StaleRefuse.
 var ErrStale = errors.New("map may be stale")
 
-// Config of a Search. Zero means the default.
+// Config configures a Search. Zero values of optional fields select the defaults.
 type Config struct {
-	Name string // of this member
-	// Boot is the boot id of this process: ownership under another one is that of a
-	// process that is gone (rule Q4). Not 0.
+	Name string // this member's name; required
+	// Boot is this process's boot ID and must not be 0. Ownership recorded under another boot ID
+	// belongs to an earlier process and does not count (rule Q4).
 	Boot uint64
-	// Deadline bounds one request, all its calls and retries included. Default 100 ms:
-	// longer than any healthy call, shorter than what a gateway would notice.
+	// Deadline limits one request, including all its RPCs and retries. The default of 100 ms is longer
+	// than a healthy RPC and shorter than a delay that a gateway would notice.
 	Deadline time.Duration
-	// Hedge is after how long a second owner is asked beside the first. 0 = after the 95th
-	// percentile of recent calls (between 1 ms and half of Deadline); negative = only when
-	// half of Deadline has passed.
+	// Hedge is the delay before a slow RPC is also sent to a second owner, at most half of Deadline.
+	// 0 selects the 95th percentile of recent latencies (at least 1 ms). A negative value selects half
+	// of Deadline.
 	Hedge time.Duration
-	// TServe is how old the log that a read is judged by may be (rule I6). It must be the
-	// same on all nodes, above three elections. Default 5 s.
+	// TServe is the lease duration: the maximum age of the log behind an unmarked response (rule I6).
+	// It must be the same on all nodes and longer than three elections. Default 5 s.
 	TServe     time.Duration
 	StaleReads StaleReads // default StaleMark
 	Logger     *slog.Logger
@@ -49,60 +49,60 @@ type Config struct {
 	broken mutant // for tests
 }
 
-// mutant switches off a rule, to see that the tests find it missing.
+// mutant disables individual safety rules, so that tests can show that each violation is detected.
 type mutant struct {
 	leaseFirst bool // check the lease before the trees are read
-	unreadable bool // do not ask which slots are not readable
-	lateMark   bool // take the mark for that after the trees were read
-	anyOwner   bool // answer for partitions that the log does not call ready here
-	otherBoot  bool // answer for what a former process of this node was ready for
-	anyProof   bool // the proof of a later map counts
-	oldView    bool // do not catch up with the answer's map index
-	behind     bool // answer before the asker's map index is applied
-	noLease    bool // any map counts as current
-	whole      bool // say that nothing is missing
+	unreadable bool // skip the check for unreadable slots
+	lateMark   bool // call Owner.Mark after the trees are read
+	anyOwner   bool // serve partitions of which this node is not a ready owner
+	otherBoot  bool // serve partitions for which an earlier process of this node was ready
+	anyProof   bool // accept a lease proof for a later shard map
+	oldView    bool // do not wait for the response's map index
+	behind     bool // respond before the requester's map index is applied
+	noLease    bool // treat every shard map as current
+	whole      bool // never mark a response as partial
 }
 
-// Deps is what a Search works with. All functions may be called from any goroutine and
-// must return soon after the end of their context.
+// Deps holds the dependencies of a Search. All functions must be safe for concurrent use and must
+// return promptly when their context ends.
 type Deps struct {
-	// View is the replicated state as this node has applied it.
+	// View returns the replicated state that this node has applied.
 	View func() *state.View
-	// Index has the trees of this node.
+	// Index holds this node's trees.
 	Index indexer.Index
-	// Owner knows which copies of this node may be read.
+	// Owner reports which of this node's replicas are readable.
 	Owner Owner
-	// Ask asks a peer, which should answer within left. done is called once and does not
-	// wait; cancel ends a call that has not ended, with that error. The request is not retained.
-	Ask func(peer, method string, left time.Duration, request []byte, done func(answer []byte, err error)) (cancel func(error))
-	// AskBatched is Ask for a request that may wait for Flush. Both are nil, or neither.
-	AskBatched func(peer, method string, left time.Duration, request []byte, done func(answer []byte, err error)) (cancel func(error))
+	// Ask starts an RPC with the timeout left. It calls done exactly once, and done does not block.
+	// cancel fails an unfinished RPC with the given error. Ask must not retain request.
+	Ask func(peer, method string, left time.Duration, request []byte, done func(response []byte, err error)) (cancel func(error))
+	// AskBatched is like Ask, but may buffer the request until Flush. Set both or neither.
+	AskBatched func(peer, method string, left time.Duration, request []byte, done func(response []byte, err error)) (cancel func(error))
 	Flush      func()
-	// Handle says who answers calls of a method. fn's request is its own.
+	// Handle registers the handler for an RPC method. The handler owns the request buffer.
 	Handle func(method string, fn func(ctx context.Context, peer string, request []byte) ([]byte, error))
-	// HandleQuickly says who is tried first: fn never waits, and leaves what it cannot answer
-	// to the handler. nil = nobody.
-	HandleQuickly func(method string, fn func(peer string, request []byte) (answer []byte, ok bool))
-	// Alive is a hint that calls to a peer have a chance.
+	// HandleQuickly registers a non-blocking handler that is tried first. If it returns false, the
+	// regular handler serves the request. It may be nil.
+	HandleQuickly func(method string, fn func(peer string, request []byte) (response []byte, ok bool))
+	// Alive reports whether a peer is probably reachable. It is only a hint.
 	Alive func(peer string) bool
-	// ReadIndex asks the leader for a log index that is no older than the question.
+	// ReadIndex asks the leader for a log index that covers everything committed before the call.
 	ReadIndex func(ctx context.Context) (uint64, error)
-	// WaitApplied returns when View is at or above a log index.
+	// WaitApplied blocks until this node has applied the log up to index.
 	WaitApplied func(ctx context.Context, index uint64) error
-	// Peek visits what a peer has of a slot in some of the partitions that it owns, and
-	// fails if a copy is not readable there.
-	Peek func(ctx context.Context, peer string, group indexer.GroupID, slot indexer.Slot, life uint64,
+	// Peek visits a peer's blocks for one slot incarnation in the given partitions. It fails if one of
+	// the peer's replicas is unreadable.
+	Peek func(ctx context.Context, peer string, group indexer.GroupID, slot indexer.Slot, incarnation uint64,
 		partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Stretch) error) error
 }
 
-// Owner says which copies of this node may be read.
+// Owner reports which of this node's replicas are readable.
 type Owner interface {
-	// Mark is taken before the trees are read.
+	// Mark returns a token for Unreadable. Call it before reading the trees.
 	Mark() uint64
-	// Unreadable appends the slots, of those that lives yields with their life, whose copy
-	// of the partition was not open here all the time since the mark, is not current at this
-	// moment, or was taken over after the map index. It is asked after the trees were read. lives is called at most once.
-	Unreadable(dst []indexer.Slot, since, index uint64, g indexer.GroupID, p indexer.PartitionID, lives iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
+	// Unreadable appends to dst each slot from incarnations whose replica of partition p was out of sync
+	// at any time after the mark since, is not current at this moment, or belongs to an assignment epoch
+	// later than the map index. Call it after reading the trees. It iterates incarnations at most once.
+	Unreadable(dst []indexer.Slot, since, index uint64, g indexer.GroupID, p indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
 }
 
 func (c *Config) applyDefaults() {
@@ -120,7 +120,7 @@ func (c *Config) applyDefaults() {
 	}
 }
 
-// Validate reports everything that makes no sense.
+// Validate returns all errors in the configuration, after applying the defaults.
 func (c Config) Validate() error {
 	c.applyDefaults()
 	var errs []error

@@ -1,74 +1,86 @@
-// Package search answers questions about any partition of the cluster's index from any
-// node: it chooses an owner, asks it, and says what an answer may lack.
+// Package search reads any partition of the distributed index from any node. It selects owners,
+// merges their responses, and reports whether the result is partial or stale.
 //
-// It knows no HTTP and no hashing of prompts (router), holds no content (indexer), and
-// decides nothing about ownership (the log). It imports neither the router nor the
-// packages that move content: what it needs of them are the few functions of Deps.
+// HTTP and prompt hashing belong to package router, the blocks to package indexer, and ownership
+// decisions to the Raft log. This package imports neither the router nor the replication packages;
+// it reaches them through Deps. ARCHITECTURE.md defines slot, stripe and the other terms, and
+// docs/rules.md the cited rules.
 //
-// # A read
+// # Path of a read
 //
-// A question is about one (group, partition). The trees of this node answer for the stripes of
-// which it is a ready owner. The rest is scattered to a small set of owners that covers it: one
-// owner, unless the partition is striped. Both ends do the same:
+// A request (Searcher.Begin to Searcher.Completeness) consists of reads, each for one group and
+// partition. The local trees serve the stripes of which this node is a ready owner. The remaining
+// stripes are scattered to a small set of owners that covers them. One owner suffices unless the
+// partition is striped. Local and remote reads take the same steps:
 //
-//	mark           of what is readable here
-//	view before    an owner that the log calls ready, under this process's boot id? (Q4)
-//	the trees
-//	unreadable     live slots whose copy was not open and current since the mark  (Q5)
-//	view after     still a ready owner?
-//	lease          is the log that this was judged by recent?                     (Q3)
+//	view before    does the log list this process's boot ID as a ready owner?     (Q4)
+//	mark           record the sync state of the local replicas
+//	trees          read them
+//	unreadable     find live slots whose replica was out of sync since the mark   (Q5)
+//	view after     is this process still a ready owner?
+//	lease          is the view that was used recent enough?                       (Q3)
 //
-// A match from another node is answered on the goroutine that receives it, unless this node
-// has to wait for the asker's map index: waking another would cost more than the match.
+// The order matters. The process may be paused between any two steps, so every condition that
+// validates a response is checked after the trees are read.
 //
-// The order matters: everything that justifies an answer is checked after the trees were
-// read, because a process may stand still at any moment in between.
+// Slots that one owner cannot read are requested from another (Q7). Completeness.Missing lists
+// what no owner could supply. It also lists ranks that were catching up after reassignment at the
+// pin (see below) or have been reassigned since (catalog.Holder.Whole).
 //
-// Slots that one owner cannot read are asked of another (Q7). What nobody could answer
-// for is in Completeness.Missing; so are slots whose sources were taken over and that were
-// not yet filled at the pin, or have been since (catalog.Holder.Whole).
+// # Slots and incarnations
 //
-// # Slots and lives
+// A result is pinned to the map index of its "view before"; a merged result to the lowest such
+// index. The caller may resolve slots to workers with any view at or above the pin. An incarnation
+// in that view that began at or before the pin also held its slot at the pin, because a slot has one
+// incarnation at a time and an incarnation's ID is the log index at which it began. An incarnation
+// that began later is not credited. A node that is behind or ahead therefore never credits one
+// worker with another's blocks.
 //
-// An answer is pinned to the map index of its view before; of several, to the lowest. It may be read with a view at
-// or above that index: of the lives that this view has, those that began at or before the
-// pin had their slot then too, because a slot has one life at a time and a life's id is
-// the log index at which it began. A life that began later is not credited. So neither a
-// node that is behind nor one that is ahead gives a worker the claims of another.
-//
-// (Rows are not masked with the live slots at the owner, as the rule has it: what is not
-// live in the later view is not credited anyway, and a mask costs a look at every row.)
+// Owners do not filter rows by their live slots. Slots that are not live in the later view are not
+// credited anyway, and a filter would have to visit every row.
 //
 // # Lease
 //
-// Every TServe/4 the node asks the leader for a log index that is no older than the
-// question, and waits until it has applied it. From then until TServe after it *sent* the
-// question no layout or registration that was committed more than TServe ago can be
-// unknown here. That is proved of the map that the node has then, and of later ones: what was
-// read by an older map needs an earlier proof. The clock is monotonic and local. Without a lease answers are marked
-// stale, with the age of the map, or refused (Config.StaleReads). Both ends of a remote
-// read need it: one for the ownership, the other for the names of the slots. DumpSlot does
-// not look at it: a dump is for people.
+// Every TServe/4, the node requests a read index from the leader and waits until it has applied that
+// index. The lease then holds until TServe after the request was sent. While it holds, the node knows
+// every shard map change and registration that was committed more than TServe ago. A proof covers
+// the node's view at that time and all later views; a read under an older view needs an earlier
+// proof. The lease uses the local monotonic clock.
 //
-// A process that stood still for more than 0.6 TServe has no lease either, until ingest has had
-// a twentieth of it to read what engines said meanwhile: a node that alone votes proves the map at once.
+// Without a lease, responses are marked stale with the age of the shard map, or are refused
+// (Config.StaleReads). Both ends of a remote read need a lease: the owner to confirm its ownership,
+// and the requester to resolve slots. DumpSlot is a diagnostic and ignores the lease.
 //
-// # Wire
+// A process that was paused for more than 0.6 TServe has no lease for a further TServe/20, so that
+// ingest can read the events that queued up. Without this delay, a sole voter would confirm its
+// shard map immediately.
 //
-// Little-endian words of 8 bytes; one call, one answer.
+// # Concurrency
+//
+// Search is safe for concurrent use. Each querying goroutine uses its own Searcher, which needs no
+// locks. Plans, lease proofs and pauses are immutable values behind atomic pointers. Separate mutexes
+// guard the RPC count, the pacer's samples and each peer's latency; they are never nested.
+//
+// A remote match is served on the goroutine that receives it, because waking another goroutine
+// costs more than the match. It goes to the regular handler only if this node must wait for the
+// requester's map index.
+//
+// # Wire format
+//
+// Messages consist of little-endian 8-byte words. Field widths below are in bits.
 //
 //	request    | version 8 | kind 8 | 0 16 | group 32 |
 //	           | partition 32 | hashes 32 |
-//	           | map index of the asker |
+//	           | map index of the requester |
 //	           | anchor |
 //	           | sequence hash before the first, or slot, or (match) top k 32, seed 16, 0 16 |
 //	           | rows 32 | 0 32 |
-//	           | stripes not asked for |
+//	           | stripes not requested |
 //	           hashes ... | slot 32, depth 32 ...; for a match, 0 = candidate or 1 = excepted as depth
 //
-//	answer     | version 8 | kind 8 | status 8 | current 8 | age of the map in ms 32 |
+//	response   | version 8 | kind 8 | status 8 | current 8 | age of the map in ms 32 |
 //	           | map index |
-//	           | stripes not answered for |
+//	           | stripes not covered |
 //	           set of unreadable slots
 //	  match    | common depth 32 | others 32 | tier rows 32 | 0 32 |
 //	           set of the slots that have the common depth
@@ -79,6 +91,6 @@
 //	set        | members 32 | words of bits 32 |, then bits, or (words 0) members of 32
 //	           bits padded to a word: whichever is shorter
 //
-// Two thousand holders of a common prefix are 250 bytes. An answer whose status is not ok
+// Two thousand slots with a common prefix take 250 bytes. A response whose status is not statusOK
 // ends after the map index.
 package search

@@ -13,31 +13,30 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// ErrUnreadable is wrapped by the errors of DumpSlot: a part of the slot cannot be read at
-// any owner.
+// ErrUnreadable is wrapped by DumpSlot's error when no owner can read some partition of the slot.
 var ErrUnreadable = errors.New("not readable")
 
 const (
-	// dumpBatch is how many partitions are asked of one owner at once: their content is
-	// kept until the whole answer is known to be good.
+	// dumpBatch is the maximum number of partitions per Peek. Their blocks are buffered until the
+	// whole RPC has succeeded.
 	dumpBatch = 32
-	// dumpTimeout bounds one such question.
+	// dumpTimeout limits one Peek.
 	dumpTimeout = 10 * time.Second
 )
 
-// DumpSlot calls visit for everything that a life holds in its slot, at whichever owners it can be
-// read; the stretches of one partition are one consistent state. What was visited before an
-// error stays visited. Once the slot has another life nothing is visited.
-func (s *Search) DumpSlot(ctx context.Context, g indexer.GroupID, slot indexer.Slot, life uint64, visit func(indexer.Stretch) error) error {
+// DumpSlot calls visit for all blocks of one incarnation of a slot, reading each partition from any
+// owner that can serve it. The stretches of one partition form a consistent state. An error may follow
+// some calls of visit. The dump ends without an error once the slot has another incarnation.
+func (s *Search) DumpSlot(ctx context.Context, g indexer.GroupID, slot indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error {
 	plan := s.plan()
-	d := slotDump{s: s, ctx: ctx, group: g, slot: slot, life: life, visit: visit}
-	// A slot that is not live has no stripe; nothing of it is shown.
+	d := slotDump{s: s, ctx: ctx, group: g, slot: slot, incarnation: incarnation, visit: visit}
+	// A slot that is not live has no stripe, so nothing is visited.
 	d.stripe = plan.stripeOf(g, slot)
-	d.only = func(yield func(indexer.Slot, uint64) bool) { yield(slot, life) }
+	d.only = func(yield func(indexer.Slot, uint64) bool) { yield(slot, incarnation) }
 	var local []indexer.PartitionID
 	for p := range indexer.PartitionID(len(plan.segments)) {
 		if plan.segment(p).here&d.stripe == 0 {
-			d.wanted = append(d.wanted, wanted{partition: p})
+			d.remaining = append(d.remaining, remotePartition{partition: p})
 		} else {
 			local = append(local, p)
 		}
@@ -48,63 +47,63 @@ func (s *Search) DumpSlot(ctx context.Context, g indexer.GroupID, slot indexer.S
 		return err
 	}
 	for i, p := range local {
-		if err := d.here(p, occupied[i], mark); err != nil {
+		if err := d.dumpLocal(p, occupied[i], mark); err != nil {
 			return err
 		}
 	}
-	for len(d.wanted) > 0 && d.lives() {
-		if err := d.round(); err != nil {
+	for len(d.remaining) > 0 && d.isCurrent() {
+		if err := d.fetchBatch(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// slotDump is one DumpSlot.
+// slotDump is the state of one DumpSlot call. Only the calling goroutine uses it.
 type slotDump struct {
-	s      *Search
-	ctx    context.Context
-	group  indexer.GroupID
-	slot   indexer.Slot
-	life   uint64
-	stripe shard.StripeSet // of the slot
-	visit  func(indexer.Stretch) error
-	only   iter.Seq2[indexer.Slot, uint64] // yields slot and life
-	wanted []wanted
-	kept   []indexer.Stretch // shown once they are known to be good
+	s           *Search
+	ctx         context.Context
+	group       indexer.GroupID
+	slot        indexer.Slot
+	incarnation uint64
+	stripe      shard.StripeSet // the slot's stripe
+	visit       func(indexer.Stretch) error
+	only        iter.Seq2[indexer.Slot, uint64] // yields only slot and incarnation, for Owner.Unreadable
+	remaining   []remotePartition               // partitions to fetch from other owners
+	buffered    []indexer.Stretch               // stretches that have been read but not yet validated
 }
 
-// wanted is a partition that another owner is to be asked for.
-type wanted struct {
+// remotePartition is a partition that must be fetched from another owner.
+type remotePartition struct {
 	partition indexer.PartitionID
-	failed    []*peer // asked in vain
-	why       []string
-	single    bool // a batch may fail for another partition's sake: the last try is alone
+	failed    []*peer  // owners whose Peek failed
+	reasons   []string // failure messages, for the final error
+	single    bool     // retry without batching, because another partition may have failed the batch
 }
 
-// here dumps a partition from the trees of this node; what cannot be read here is wanted
-// of others. mark is from before the partition was found to be occupied or not.
-func (d *slotDump) here(p indexer.PartitionID, occupied bool, mark uint64) error {
-	d.kept = d.kept[:0]
+// dumpLocal dumps a partition from the local trees, or adds it to d.remaining if it is unreadable
+// here. mark must have been taken before occupied was determined.
+func (d *slotDump) dumpLocal(p indexer.PartitionID, occupied bool, mark uint64) error {
+	d.buffered = d.buffered[:0]
 	if occupied {
 		mark = d.s.deps.Owner.Mark()
-		if err := d.s.deps.Index.Dump(d.ctx, d.group, p, d.slot, d.keep); err != nil {
+		if err := d.s.deps.Index.Dump(d.ctx, d.group, p, d.slot, d.buffer); err != nil {
 			return fmt.Errorf("dump partition %d of slot %d: %w", p, d.slot, err)
 		}
 	}
 	plan := d.s.plan() // after the trees were read
-	closed := d.s.deps.Owner.Unreadable(nil, mark, plan.view.Index, d.group, p, d.only)
-	if plan.segment(p).here&d.stripe == 0 || len(closed) > 0 && d.lives() {
-		d.wanted = append(d.wanted, wanted{partition: p, why: []string{d.s.cfg.Name + ": no in-sync replica"}})
+	unreadable := d.s.deps.Owner.Unreadable(nil, mark, plan.view.Index, d.group, p, d.only)
+	if plan.segment(p).here&d.stripe == 0 || len(unreadable) > 0 && d.isCurrent() {
+		d.remaining = append(d.remaining, remotePartition{partition: p, reasons: []string{d.s.cfg.Name + ": no in-sync replica"}})
 		return nil
 	}
-	return d.show()
+	return d.flush()
 }
 
-// round asks one owner for as many wanted partitions as it has, beginning with the first.
-func (d *slotDump) round() error {
+// fetchBatch fetches the first remaining partition from one owner, with others that the owner also holds.
+func (d *slotDump) fetchBatch() error {
 	plan := d.s.plan()
-	first := &d.wanted[0]
+	first := &d.remaining[0]
 	owner := d.choose(plan, first)
 	if owner == nil && !first.single {
 		first.single, first.failed = true, nil
@@ -112,38 +111,38 @@ func (d *slotDump) round() error {
 	}
 	if owner == nil {
 		return fmt.Errorf("partition %d of slot %d: %w: %s", first.partition, d.slot, ErrUnreadable,
-			strings.Join(append(first.why, "no other ready owner"), "; "))
+			strings.Join(append(first.reasons, "no other ready owner"), "; "))
 	}
 	var parts []indexer.PartitionID
-	asks := func(w *wanted) bool { // of this owner, in this round
+	inBatch := func(w *remotePartition) bool {
 		if w == first {
 			return true
 		}
 		return !first.single && !w.single && !slices.Contains(w.failed, owner) && slices.Contains(d.owners(plan, w), owner)
 	}
-	for i := range d.wanted {
-		if w := &d.wanted[i]; len(parts) < dumpBatch && asks(w) {
+	for i := range d.remaining {
+		if w := &d.remaining[i]; len(parts) < dumpBatch && inBatch(w) {
 			parts = append(parts, w.partition)
 		}
 	}
-	d.kept = d.kept[:0]
+	d.buffered = d.buffered[:0]
 	ctx, cancel := context.WithTimeout(d.ctx, dumpTimeout)
-	err := d.s.deps.Peek(ctx, owner.name, d.group, d.slot, d.life, parts, func(_ indexer.PartitionID, x indexer.Stretch) error {
-		return d.keep(x)
+	err := d.s.deps.Peek(ctx, owner.name, d.group, d.slot, d.incarnation, parts, func(_ indexer.PartitionID, x indexer.Stretch) error {
+		return d.buffer(x)
 	})
 	cancel()
 	if err == nil {
-		d.wanted = slices.DeleteFunc(d.wanted, func(w wanted) bool { return slices.Contains(parts, w.partition) })
-		return d.show()
+		d.remaining = slices.DeleteFunc(d.remaining, func(w remotePartition) bool { return slices.Contains(parts, w.partition) })
+		return d.flush()
 	}
 	if ended := d.ctx.Err(); ended != nil {
 		return ended
 	}
-	for i := range d.wanted {
-		if w := &d.wanted[i]; slices.Contains(parts, w.partition) {
+	for i := range d.remaining {
+		if w := &d.remaining[i]; slices.Contains(parts, w.partition) {
 			w.failed = append(w.failed, owner)
-			if text := fmt.Sprintf("%s: %v", owner.name, err); !slices.Contains(w.why, text) {
-				w.why = append(w.why, text)
+			if text := fmt.Sprintf("%s: %v", owner.name, err); !slices.Contains(w.reasons, text) {
+				w.reasons = append(w.reasons, text)
 			}
 		}
 	}
@@ -151,7 +150,7 @@ func (d *slotDump) round() error {
 }
 
 // owners returns the other ready owners of the slot's stripe.
-func (d *slotDump) owners(plan *plan, w *wanted) (out []*peer) {
+func (d *slotDump) owners(plan *plan, w *remotePartition) (out []*peer) {
 	for _, o := range plan.segment(w.partition).others {
 		if o.stripes&d.stripe != 0 {
 			out = append(out, o.peer)
@@ -160,8 +159,8 @@ func (d *slotDump) owners(plan *plan, w *wanted) (out []*peer) {
 	return out
 }
 
-// choose returns an owner that was not asked yet, one that is alive if possible.
-func (d *slotDump) choose(plan *plan, w *wanted) (best *peer) {
+// choose returns an owner that has not failed for w, preferably a live one, or nil.
+func (d *slotDump) choose(plan *plan, w *remotePartition) (best *peer) {
 	for _, o := range d.owners(plan, w) {
 		if !slices.Contains(w.failed, o) && (best == nil || d.s.deps.Alive(o.name)) {
 			best = o
@@ -170,29 +169,29 @@ func (d *slotDump) choose(plan *plan, w *wanted) (best *peer) {
 	return best
 }
 
-// keep copies a stretch: its slices may not be kept. Whoever asks wants no paths.
-func (d *slotDump) keep(x indexer.Stretch) error {
+// buffer saves a stretch. It clones the slices, which the producer reuses, and drops the unneeded path.
+func (d *slotDump) buffer(x indexer.Stretch) error {
 	x.Path, x.Locals, x.Engines = nil, slices.Clone(x.Locals), slices.Clone(x.Engines)
-	d.kept = append(d.kept, x)
+	d.buffered = append(d.buffered, x)
 	return nil
 }
 
-// lives reports whether the slot still has the life.
-func (d *slotDump) lives() bool {
+// isCurrent reports whether the slot still belongs to the requested incarnation.
+func (d *slotDump) isCurrent() bool {
 	group, ok := d.s.deps.View().Catalog.GroupByID(uint32(d.group))
 	if !ok {
 		return false
 	}
 	h, _ := group.Holder(uint32(d.slot))
-	return h.Life == d.life
+	return h.Life == d.incarnation
 }
 
-// show visits what was kept, if the life that it was asked for had the slot all the time.
-func (d *slotDump) show() error {
-	if len(d.kept) == 0 || !d.lives() {
+// flush visits the buffered stretches, unless the slot's incarnation has changed during the read.
+func (d *slotDump) flush() error {
+	if len(d.buffered) == 0 || !d.isCurrent() {
 		return nil
 	}
-	for _, x := range d.kept {
+	for _, x := range d.buffered {
 		if err := d.visit(x); err != nil {
 			return err
 		}

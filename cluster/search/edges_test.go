@@ -12,15 +12,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// A path that only a slot stored whose copy is closed at one owner.
+// A path is found although the only slot that stored it is out of sync at one owner.
 func TestPathOfUnreadableSlot(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		n := r.pathIn(2, 5)
 		r.register("x")
 		g, slot := r.slot("x")
-		r.nodes["b"].write(g, 2, slot, n, 6) // a has nothing of it
-		r.close(true, "x", n, "a")
+		r.nodes["b"].write(g, 2, slot, n, 6) // only b has the path
+		r.setOutOfSync(true, "x", n, "a")
 		for _, node := range []string{"a", "b", "c", "c", "c"} {
 			x := r.nodes[node].s.NewSearcher()
 			defer x.Close()
@@ -36,14 +36,14 @@ func TestPathOfUnreadableSlot(t *testing.T) {
 	})
 }
 
-// An answer from before the first one's map index knows too little to complete it: that owner
-// is asked again, at the pin.
-func TestAnswerBelowThePin(t *testing.T) {
+// A response below the first response's map index cannot complete it, so that owner is queried again at
+// the pin.
+func TestResponseBelowThePinIsRetried(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, func(c *Config) { c.Hedge = 3 * time.Millisecond }, mutant{})
-		r.close(true, "0", 1, "b")
+		r := newThreeNodeRig(t, func(c *Config) { c.Hedge = 3 * time.Millisecond }, mutant{})
+		r.setOutOfSync(true, "0", 1, "b")
 		c := r.nodes["c"]
-		c.s.peer("b").note(50*time.Millisecond, time.Now()) // so that a is asked first
+		c.s.peer("b").note(50*time.Millisecond, time.Now()) // make c choose a first
 		r.lag(true, "a", "c")
 		r.register("new")
 		r.store("new", 1, 4)
@@ -59,11 +59,11 @@ func TestAnswerBelowThePin(t *testing.T) {
 	})
 }
 
-// What is no request is refused, counted, and harms nobody.
-func TestGarbage(t *testing.T) {
+// Malformed requests and responses are rejected and counted, and do not affect later reads.
+func TestMalformedMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
-		good := appendQuestion(nil, &question{kind: kindMatch, query: r.question(1)})
+		r := newThreeNodeRig(t, nil, mutant{})
+		good := appendRequest(nil, &readRequest{kind: kindMatch, query: r.pathQuery(1)})
 		other := append([]byte(nil), good...)
 		other[0] = 9
 		for text, req := range map[string][]byte{"request of 0 bytes": nil, "request of 7 bytes": make([]byte, 7), "version 0": make([]byte, 64), "version 9, this node speaks 2": other, "bytes for": good[:64]} {
@@ -75,7 +75,7 @@ func TestGarbage(t *testing.T) {
 		if n := r.nodes["a"].s.Stats().ServedFailed["malformed"]; n != 5 {
 			t.Errorf("%d malformed", n)
 		}
-		// Partitions and groups that there are not.
+		// Unknown groups and partitions.
 		x := r.nodes["c"].s.NewSearcher()
 		defer x.Close()
 		var scores indexer.Scores
@@ -90,7 +90,7 @@ func TestGarbage(t *testing.T) {
 			t.Error("a partition that there is not is complete")
 		}
 		r.check("after that", 1, r.query("c", 1))
-		// An owner that answers nonsense is one that failed.
+		// A malformed response counts as a failure of that owner.
 		r.nodes["a"].hub.HandleQuickly(Method, func(string, []byte) ([]byte, bool) { return nil, false })
 		r.nodes["a"].hub.Handle(Method, func(context.Context, string, []byte) ([]byte, error) { return []byte("nonsense"), nil })
 		for range 4 {
@@ -103,10 +103,10 @@ func TestGarbage(t *testing.T) {
 	})
 }
 
-// Many at once, while views change. The race detector looks on.
-func TestAtTheSameTime(t *testing.T) {
+// Concurrent queries stay correct while views change. Run this test with the race detector.
+func TestConcurrentQueries(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		want := make([]map[string]uint32, 6)
 		for n := range want {
 			want[n] = r.want(n)

@@ -13,38 +13,38 @@ import (
 )
 
 const (
-	// maxCalls bounds the calls for one question, beyond callsPerMember for each member: a
-	// striped partition needs a call per owner, and then hedges and full prompts.
+	// One read makes at most maxCalls RPCs plus callsPerMember for each member. A striped partition
+	// needs one RPC per owner, and more for hedges and for resending the whole prompt.
 	maxCalls, callsPerMember = 8, 3
-	// maxWhy bounds what is repeated of an error.
-	maxWhy = 200
+	// maxReasonBytes limits the error text that is quoted in a response.
+	maxReasonBytes = 200
 )
 
-// call is one request to an owner for some stripes.
+// call is one RPC to an owner for some stripes. Only the querying goroutine uses it.
 type call struct {
-	peer    *peer
-	stripes shard.StripeSet
-	index   uint64 // map index in the request
-	head    uint32 // hashes sent, if not the whole prompt
-	hedge   bool
-	flying  bool
-	// spent are the stripes that this owner is not asked for again.
+	peer     *peer
+	stripes  shard.StripeSet
+	index    uint64 // map index in the request
+	head     uint32 // number of hashes sent; 0 means the whole prompt
+	hedge    bool   // started by the hedge timer
+	inFlight bool   // sent, and its reply has not been processed
+	// spent holds the stripes that must not be requested from this owner again.
 	spent  shard.StripeSet
 	cancel func(error)
 }
 
 // reply is the outcome of one call.
 type reply struct {
-	call int
+	call int // index into remoteRead.calls
 	body []byte
 	err  error
 }
 
-// failure is why an owner's answer for some stripes is missing.
+// failure records why an owner did not supply some stripes.
 type failure struct {
 	owner   string
 	stripes shard.StripeSet
-	why     string
+	reason  string
 }
 
 var (
@@ -52,53 +52,52 @@ var (
 	errNotAlive = errors.New("not alive")
 )
 
-// askOthers answers what is left of x.question by calls to other owners. Its contract:
+// readRemote completes x.req with RPCs to other owners. Its contract:
 //
-//   - Selection. Only owners that the log calls ready in the present view are asked. Those
-//     that are alive come first, then those that cover the most stripes, then those whose calls
-//     cost least (recent latency times calls under way). An owner is asked once for a stripe
-//     under one view. One that seems dead is asked only when no other is left, and at most
-//     once a second.
-//   - Scatter. Calls for different stripes run in parallel, one at a time for each stripe.
-//   - Batching. Beside other questions, calls wait until the runnable goroutines have added
-//     theirs, and leave in one write per peer. A lone question's calls leave at once.
-//   - Hedging. After the pacer's delay, calls are left running and their stripes are requested
-//     from other owners too; the first usable answer for a stripe counts. About every tenth
-//     call may be hedged early, any may after half of the deadline.
-//   - Failure. An error, or an answer that cannot be used, leads to the next owner at once.
-//   - Stale owners. An answer without a lease is used only if no other owner supplies its stripes.
-//   - Stale plans (rule Q2). An owner that says it is none, at a later map index than ours,
-//     makes this node catch up and choose again. When no other owner is left, this node
-//     looks whether it has become one itself.
-//   - Slots (rule Q7). What the first answer for a stripe could not read is asked of the
-//     next owner, at or above the pin, until no slot or no owner is left.
-//   - Time. Everything ends with the deadline of the request or its context, whichever is
-//     first. An answer counts only once this node's view has reached its map index.
-//   - Clean-up. On return every call that is still running is cancelled. Its answer goes
-//     nowhere: the channel has room for all of them, so no goroutine is left waiting.
-//   - Result. What is still missing is in x.lacks, with the reason of every owner asked.
-func (x *Searcher) askOthers() {
+//   - Selection. Only ready owners in the current view are used. Live owners come first, then those
+//     that cover the most stripes, then the cheapest (recent latency times RPCs in flight). A stripe
+//     is requested from an owner once per view. An owner that seems dead is tried only when no other
+//     is left, and at most once a second.
+//   - Scatter. RPCs for different stripes run in parallel. Apart from hedges, a stripe has one at a time.
+//   - Batching. If other remote reads are in progress, RPCs wait until the runnable goroutines have
+//     added theirs, and are sent in one write per peer. Otherwise they are sent immediately.
+//   - Hedging. After the pacer's delay, outstanding stripes are also requested from other owners. The
+//     first usable response for a stripe wins. About one RPC in ten may be hedged early, and any RPC
+//     after half of the deadline.
+//   - Failure. After an error or an unusable response, the next owner is tried immediately.
+//   - Stale owners. A response without a lease is used only if no other owner supplies its stripes,
+//     or if this node has no lease either.
+//   - Stale plans (rule Q2). If an owner rejects stripes at a later map index, this node catches up
+//     and plans again. When no other owner is left, it checks whether it has become an owner itself.
+//   - Slots (rule Q7). Slots that are unreadable in the first response for a stripe are requested from
+//     the next owner, at or above the pin, until no slot or no owner is left.
+//   - Time. The read ends at the request's deadline or when its context ends. A response is merged
+//     only after this node's view has reached the response's map index.
+//   - Cleanup. On return, all RPCs in flight are cancelled. The channel has capacity for every reply,
+//     so late replies block no goroutine.
+//   - Result. x.shortfall lists what is still missing, with each owner's reason.
+func (x *Searcher) readRemote() {
 	s := x.s
 	if x.onWait != nil {
 		x.onWait()
 	}
-	busy := s.asking.Add(1) > 1
-	defer s.asking.Add(-1)
+	busy := s.remoteReads.Add(1) > 1
+	defer s.remoteReads.Add(-1)
 	ctx, cancel := x.context()
 	defer cancel()
 	if limit := maxCalls + callsPerMember*len(s.deps.View().Members); cap(x.replies) != limit {
 		x.replies = make(chan reply, limit)
 	}
-	f := fan{x: x, ctx: ctx, calls: x.calls[:0], replies: x.replies, busy: busy}
+	f := remoteRead{x: x, ctx: ctx, calls: x.calls[:0], replies: x.replies, busy: busy}
 	defer f.end()
 	f.scatter(x.wanted(), false)
 	hedge := time.NewTimer(s.pacer.delay())
 	defer hedge.Stop()
-	for x.wanted()&f.flying() != 0 || f.followMoves() {
+	for x.wanted()&f.inFlight() != 0 || f.followMoves() {
 		select {
 		case r := <-f.replies:
 			f.take(r)
-			f.scatter(x.wanted()&^f.flying(), false)
+			f.scatter(x.wanted()&^f.inFlight(), false)
 		case <-hedge.C:
 			f.takeArrived()
 			if f.scatter(x.wanted(), true) {
@@ -107,7 +106,7 @@ func (x *Searcher) askOthers() {
 		case <-ctx.Done():
 			f.takeArrived()
 			f.timeout()
-			x.readHere()
+			x.readLocal()
 			f.giveUp()
 			return
 		}
@@ -117,36 +116,37 @@ func (x *Searcher) askOthers() {
 	}
 }
 
-// followMoves reads the stripes that have moved to this node, and asks for those that moved on
-// during that read. It reports whether it made a call.
-func (f *fan) followMoves() bool {
+// followMoves reads the stripes that have moved to this node, and requests those that moved away
+// again during that read. It reports whether it started an RPC.
+func (f *remoteRead) followMoves() bool {
 	if f.x.wanted() == 0 {
 		return false
 	}
-	f.x.readHere()
+	f.x.readLocal()
 	return f.scatter(f.x.wanted(), false)
 }
 
-// fan is one run of askOthers.
-type fan struct {
+// remoteRead is the state of one readRemote call. Only the querying goroutine uses it. RPC callbacks
+// communicate with it through replies.
+type remoteRead struct {
 	x       *Searcher
-	ctx     context.Context
-	replies chan reply
-	calls   []call
+	ctx     context.Context // ends at the request's deadline
+	replies chan reply      // its capacity is also the limit on len(calls)
+	calls   []call          // all attempts, including those that failed before sending
 	deep    shard.StripeSet // stripes that need the whole prompt
-	stale   []reply         // answers without a lease, kept as a last resort
-	busy    bool            // other questions were under way at the start
-	ending  bool            // no further owner is asked
+	stale   []reply         // responses without a lease, kept as a last resort
+	busy    bool            // other remote reads were in progress at the start
+	ending  bool            // giveUp has begun, so stale responses are accepted
 }
 
-// end cancels what still is under way.
-func (f *fan) end() {
+// end cancels the RPCs in flight. If there are any, it drops the channel, which their replies will use.
+func (f *remoteRead) end() {
 	err := context.Canceled
 	if f.ctx.Err() != nil {
 		err = f.ctx.Err()
 	}
 	for _, c := range f.calls {
-		if c.flying {
+		if c.inFlight {
 			c.cancel(err)
 			f.x.replies = nil
 		}
@@ -161,28 +161,28 @@ func (x *Searcher) context() (context.Context, context.CancelFunc) {
 	if ctx == nil {
 		ctx = context.Background()
 	}
-	if x.deadline.IsZero() { // the first call of the request: it spent no time to speak of before
+	if x.deadline.IsZero() { // start the clock at the first RPC; earlier local reads take negligible time
 		x.deadline = time.Now().Add(x.s.cfg.Deadline)
 	}
 	return context.WithDeadline(ctx, x.deadline)
 }
 
-// flying returns the stripes of calls under way.
-func (f *fan) flying() (stripes shard.StripeSet) {
+// inFlight returns the stripes of all RPCs in flight.
+func (f *remoteRead) inFlight() (stripes shard.StripeSet) {
 	for i := range f.calls {
-		if f.calls[i].flying {
+		if f.calls[i].inFlight {
 			stripes |= f.calls[i].stripes
 		}
 	}
 	return stripes
 }
 
-// scatter covers stripes with calls, greedily, and reports whether it made any.
-func (f *fan) scatter(stripes shard.StripeSet, hedge bool) (launched bool) {
+// scatter greedily covers stripes with RPCs, and reports whether it started any.
+func (f *remoteRead) scatter(stripes shard.StripeSet, hedge bool) (launched bool) {
 	s := f.x.s
 	for stripes != 0 && len(f.calls) < cap(f.replies) && f.ctx.Err() == nil {
 		plan := s.plan()
-		segment := plan.segment(f.x.question.query.Partition)
+		segment := plan.segment(f.x.req.query.Partition)
 		o := f.choose(segment.others, stripes)
 		if o.peer == nil {
 			break
@@ -194,7 +194,7 @@ func (f *fan) scatter(stripes shard.StripeSet, hedge bool) (launched bool) {
 		case !s.begin():
 			f.fail(&c, errEnded)
 		default:
-			if q := &f.x.question; segment.striped && q.kind == kindMatch && c.stripes&f.deep == 0 {
+			if q := &f.x.req; segment.striped && q.kind == kindMatch && c.stripes&f.deep == 0 {
 				c.head = s.heads.choose(&q.query, f.busy)
 			}
 			f.launch(&c)
@@ -209,13 +209,13 @@ func (f *fan) scatter(stripes shard.StripeSet, hedge bool) (launched bool) {
 	return launched
 }
 
-func (f *fan) batched() bool { return f.busy && f.x.s.deps.AskBatched != nil }
+func (f *remoteRead) batched() bool { return f.busy && f.x.s.deps.AskBatched != nil }
 
-// choose returns the best owner for some of the stripes, with those that it can still be asked for.
-func (f *fan) choose(owners []remoteOwner, stripes shard.StripeSet) (best remoteOwner) {
+// choose returns the best owner and the subset of stripes to request from it. The peer is nil if none is left.
+func (f *remoteRead) choose(owners []remoteOwner, stripes shard.StripeSet) (best remoteOwner) {
 	now := time.Now()
 	var bestRank [3]float64
-	from := int(f.x.s.turn.Add(1)) // so that equal ones take turns
+	from := int(f.x.s.rotation.Add(1)) // rotate among equally ranked owners
 	for i := range owners {
 		o := owners[(from+i)%len(owners)]
 		o.stripes &= stripes
@@ -238,14 +238,14 @@ func (f *fan) choose(owners []remoteOwner, stripes shard.StripeSet) (best remote
 	return best
 }
 
-// launch sends the call that is about to be appended to f.calls.
-func (f *fan) launch(c *call) {
-	s, p, q := f.x.s, c.peer, f.x.question
+// launch sends c. The caller must append c to f.calls next, because the reply refers to that index.
+func (f *remoteRead) launch(c *call) {
+	s, p, q := f.x.s, c.peer, f.x.req
 	q.index, q.except = c.index, ^c.stripes
 	if c.head > 0 {
 		q.query.Locals = q.query.Locals[:c.head]
 	}
-	f.x.request = appendQuestion(f.x.request[:0], &q)
+	f.x.request = appendRequest(f.x.request[:0], &q)
 	if c.hedge {
 		s.count.hedges.Add(1)
 		s.pacer.spend()
@@ -254,10 +254,10 @@ func (f *fan) launch(c *call) {
 	}
 	s.count.calls.Add(1)
 	f.x.owners++
-	p.flying.Add(1)
+	p.inFlight.Add(1)
 	start, replies, number := time.Now(), f.replies, len(f.calls)
 	deadline, _ := f.ctx.Deadline()
-	c.flying = true
+	c.inFlight = true
 	ask := s.deps.Ask
 	if f.batched() {
 		ask = s.deps.AskBatched
@@ -265,13 +265,13 @@ func (f *fan) launch(c *call) {
 	c.cancel = ask(p.name, Method, deadline.Sub(start), f.x.request, func(body []byte, err error) {
 		defer s.end()
 		end := time.Now()
-		p.flying.Add(-1)
+		p.inFlight.Add(-1)
 		took := end.Sub(start)
 		switch {
 		case err == nil:
 			s.pacer.note(took)
 			p.note(took, end)
-		case errors.Is(err, context.Canceled): // another was faster, or the client is gone
+		case errors.Is(err, context.Canceled): // another owner responded first, or the client is gone
 			p.note(took, end)
 		default:
 			p.note(s.cfg.Deadline, end)
@@ -280,24 +280,24 @@ func (f *fan) launch(c *call) {
 	})
 }
 
-// takeArrived takes the replies that a busy node finds together with an expired timer.
-func (f *fan) takeArrived() {
+// takeArrived processes queued replies. On a busy node, they may be ready together with an expired timer.
+func (f *remoteRead) takeArrived() {
 	for len(f.replies) > 0 {
 		f.take(<-f.replies)
 	}
 }
 
 // take merges a reply, or records why it cannot be used.
-func (f *fan) take(r reply) {
+func (f *remoteRead) take(r reply) {
 	x, s, c := f.x, f.x.s, &f.calls[r.call]
-	c.flying = false
+	c.inFlight = false
 	if r.err != nil {
 		s.count.failed(r.err)
 		f.fail(c, r.err)
 		return
 	}
 	a := &x.remote
-	if err := decodeAnswer(r.body, &x.question, a, &x.seen); err != nil {
+	if err := decodeResponse(r.body, &x.req, a, &x.seen); err != nil {
 		s.count.bad.Add(1)
 		f.fail(c, err)
 		return
@@ -319,7 +319,7 @@ func (f *fan) take(r reply) {
 	}
 	deep := c.head > 0 && reaches(&a.scores, c.head)
 	if c.head > 0 && f.busy {
-		s.heads.note(x.question.query.Partition, deep)
+		s.heads.note(x.req.query.Partition, deep)
 	}
 	switch {
 	case deep && f.ctx.Err() != nil:
@@ -328,7 +328,7 @@ func (f *fan) take(r reply) {
 	case deep:
 		f.deep, c.spent = f.deep|c.stripes, 0
 		return
-	case a.index < x.pin && x.pending&^a.except == 0: // of a call from before the first answer
+	case a.index < x.pin && x.pending&^a.except == 0: // the RPC was sent before the first response set the pin
 		f.fail(c, fmt.Errorf("answered at map index %d, below %d", a.index, x.pin))
 		c.spent = 0
 		return
@@ -336,7 +336,7 @@ func (f *fan) take(r reply) {
 		f.stale = append(f.stale, r)
 		return
 	}
-	if c.hedge && c.stripes&f.flying() != 0 {
+	if c.hedge && c.stripes&f.inFlight() != 0 {
 		s.count.hedgesWon.Add(1)
 	}
 	x.merge(c.peer.name, a)
@@ -349,15 +349,15 @@ func reaches(s *indexer.Scores, depth uint32) bool {
 		slices.ContainsFunc(s.Tiers, func(r indexer.TierRow) bool { return r.Depth[indexer.NumTiers-1] >= depth })
 }
 
-// replan takes note that an owner has refused stripes. If it knows a later map, this node
-// catches up with it, and all owners of that map may be asked for them.
-func (f *fan) replan(c *call, refused shard.StripeSet, a *answer) {
+// replan records that an owner has rejected stripes. If the owner has a later shard map, this node
+// catches up, and the stripes may be requested again from any owner in that map.
+func (f *remoteRead) replan(c *call, refused shard.StripeSet, a *readResponse) {
 	x, s := f.x, f.x.s
-	why := "is no owner"
+	reason := "is no owner"
 	if a.status == statusNotReady {
-		why = "has not resynced the partition yet"
+		reason = "has not resynced the partition yet"
 	}
-	x.failures = append(x.failures, failure{c.peer.name, refused, fmt.Sprintf("%s (map index %d)", why, a.index)})
+	x.failures = append(x.failures, failure{c.peer.name, refused, fmt.Sprintf("%s (map index %d)", reason, a.index)})
 	if a.index <= c.index {
 		return
 	}
@@ -367,25 +367,25 @@ func (f *fan) replan(c *call, refused shard.StripeSet, a *answer) {
 		return
 	}
 	for i := range f.calls {
-		if !f.calls[i].flying {
+		if !f.calls[i].inFlight {
 			f.calls[i].spent &^= refused
 		}
 	}
 }
 
-// timeout notes the calls that did not come back in time.
-func (f *fan) timeout() {
+// timeout records a failure for each RPC that is still in flight.
+func (f *remoteRead) timeout() {
 	for i := range f.calls {
-		if c := &f.calls[i]; c.flying {
+		if c := &f.calls[i]; c.inFlight {
 			f.x.s.count.failed(f.ctx.Err())
 			f.fail(c, f.ctx.Err())
 		}
 	}
 }
 
-// giveUp ends a question for which no other owner is left: with stale answers, or by saying
-// what is missing.
-func (f *fan) giveUp() {
+// giveUp finishes a read that has run out of owners or time. It merges the stale responses that are
+// still useful, and records what remains missing.
+func (f *remoteRead) giveUp() {
 	x := f.x
 	f.ending = true
 	for _, r := range f.stale {
@@ -401,17 +401,17 @@ func (f *fan) giveUp() {
 		x.pin = plan.view.Index
 	}
 	x.checkLease(x.pin)
-	x.lacks.stripes(x, plan)
-	x.lacks.slots(x, plan.view)
+	x.shortfall.addStripes(x, plan)
+	x.shortfall.addSlots(x, plan.view)
 }
 
-func (f *fan) fail(c *call, err error) {
-	why := err.Error()
+func (f *remoteRead) fail(c *call, err error) {
+	reason := err.Error()
 	if errors.Is(err, context.DeadlineExceeded) {
-		why = fmt.Sprintf("no answer within %v", f.x.s.cfg.Deadline)
+		reason = fmt.Sprintf("no answer within %v", f.x.s.cfg.Deadline)
 	}
-	if len(why) > maxWhy { // another node's words
-		why = why[:maxWhy] + "..."
+	if len(reason) > maxReasonBytes { // the text may come from another node
+		reason = reason[:maxReasonBytes] + "..."
 	}
-	f.x.failures = append(f.x.failures, failure{c.peer.name, c.stripes, why})
+	f.x.failures = append(f.x.failures, failure{c.peer.name, c.stripes, reason})
 }

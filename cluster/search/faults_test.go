@@ -13,21 +13,21 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// scenario is one thing that goes wrong, with what the rules want of it. Each is run with
-// all rules, and by TestMutants without one.
+// scenario injects one fault and checks the behavior that the rules require. TestFaults runs it with all
+// rules, and TestMutants with one rule disabled.
 type scenario func(t *testing.T, m mutant) *rig
 
 var scenarios = map[string]scenario{
-	"lease lost at the asker":      leaseLostAtAsker,
+	"lease lost at the asker":      leaseLostAtRequester,
 	"lease lost at the owner":      leaseLostAtOwner,
 	"paused between lease and end": pausedAfterReading,
 	"map proved while it is read":  provedWhileRead,
 	"responder behind":             responderBehind,
-	"asker behind":                 askerBehind,
-	"asker never catches up":       askerStuck,
+	"asker behind":                 requesterBehind,
+	"asker never catches up":       requesterStuck,
 	"unreadable at one owner":      unreadableAtOne,
 	"unreadable at all owners":     unreadableAtAll,
-	"filled while it is read":      filledMeanwhile,
+	"filled while it is read":      resyncedDuringRead,
 	"owner restarted":              ownerRestarted,
 	"restart not yet known":        restartUnknown,
 	"partition moved":              partitionMoved,
@@ -45,7 +45,7 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// Without its rule each scenario goes wrong.
+// Each scenario fails when the rule that it depends on is disabled.
 func TestMutants(t *testing.T) {
 	for _, c := range []struct {
 		name, scenario string
@@ -83,12 +83,12 @@ func TestMutants(t *testing.T) {
 
 func refuse(c *Config) { c.StaleReads = StaleRefuse }
 
-// A node that is cut off from the leader says so after TServe and not before, gives no
-// answer if it is to refuse, and recovers.
-func leaseLostAtAsker(t *testing.T, m mutant) *rig {
-	r := three(t, nil, m)
+// A node that is isolated from the leader marks its responses stale after TServe, not earlier, and
+// recovers when it reconnects.
+func leaseLostAtRequester(t *testing.T, m mutant) *rig {
+	r := newThreeNodeRig(t, nil, m)
 	for _, node := range []string{"c", "b"} {
-		r.cut(true, node)
+		r.isolate(true, node)
 		time.Sleep(3 * time.Second)
 		r.check(node+" within the lease", 1, r.query(node, 1))
 		time.Sleep(4 * time.Second)
@@ -96,7 +96,7 @@ func leaseLostAtAsker(t *testing.T, m mutant) *rig {
 		if !got.Stale || got.Partial || got.err != nil || got.MapAge < 5*time.Second || got.MapAge > 9*time.Second || got.depth["0"] != testBlocks {
 			r.fail("%s without a lease: %+v", node, got)
 		}
-		r.cut(false, node)
+		r.isolate(false, node)
 		time.Sleep(2 * time.Second)
 		r.check(node+" again", 1, r.query(node, 1))
 	}
@@ -106,33 +106,32 @@ func leaseLostAtAsker(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// So does an owner: its log may lack that it is none any more.
+// An owner without a lease may have lost its ownership, so StaleRefuse refuses its responses.
 func leaseLostAtOwner(t *testing.T, m mutant) *rig {
-	r := three(t, refuse, m)
-	r.cut(true, "a", "b")
+	r := newThreeNodeRig(t, refuse, m)
+	r.isolate(true, "a", "b")
 	time.Sleep(7 * time.Second)
 	got := r.query("c", 1)
 	if !errors.Is(got.err, ErrStale) || !got.Stale || got.MapAge < 5*time.Second || !strings.Contains(got.err.Error(), "cannot confirm that its shard map is current") {
 		r.fail("owners without a lease: %+v", got)
 	}
-	r.cut(false, "a", "b")
+	r.isolate(false, "a", "b")
 	time.Sleep(2 * time.Second)
 	r.check("again", 1, r.query("c", 1))
 	return r
 }
 
-// A process may stand still between any two steps. The lease counts when everything has
-// been read.
+// A process may be paused between any two steps, so the lease must be checked after the trees are read.
 func pausedAfterReading(t *testing.T, m mutant) *rig {
-	r := three(t, func(c *Config) { c.Deadline = time.Minute; c.Hedge = -1 }, m)
+	r := newThreeNodeRig(t, func(c *Config) { c.Deadline = time.Minute; c.Hedge = -1 }, m)
 	for _, node := range []string{"a", "c"} {
-		r.cut(true, "a", "b")
+		r.isolate(true, "a", "b")
 		r.nodes["a"].index.pause.Store(int64(7 * time.Second))
 		r.nodes["b"].index.pause.Store(int64(7 * time.Second))
 		if got := r.query(node, 1); !got.Stale {
 			r.fail("asked %s, and the owner stood still for longer than its lease: %+v", node, got)
 		}
-		r.cut(false, "a", "b")
+		r.isolate(false, "a", "b")
 		r.nodes["a"].index.pause.Store(0)
 		r.nodes["b"].index.pause.Store(0)
 		time.Sleep(3 * time.Second)
@@ -140,20 +139,19 @@ func pausedAfterReading(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// The map was too old when an answer was read by it. That a later one has been proved by the
-// end says nothing about what the old one did not know.
+// A read under an expired view stays stale even if a later view is confirmed before the read ends.
 func provedWhileRead(t *testing.T, m mutant) *rig {
-	r := three(t, func(c *Config) { c.Deadline = time.Minute; c.Hedge = -1 }, m)
+	r := newThreeNodeRig(t, func(c *Config) { c.Deadline = time.Minute; c.Hedge = -1 }, m)
 	for _, node := range []string{"a", "b"} {
 		r.lag(true, node)
-		r.cut(true, node)
+		r.isolate(true, node)
 		time.Sleep(7 * time.Second)
 		r.register("new at " + node)
 		r.store("new at "+node, 1, 4)
 		r.nodes[node].index.pause.Store(int64(2 * time.Second))
 		time.AfterFunc(100*time.Millisecond, func() {
 			r.lag(false, node)
-			r.cut(false, node)
+			r.isolate(false, node)
 		})
 		if got := r.query(node, 1); !got.Stale {
 			r.check("asked "+node+", whose map was old", 1, got)
@@ -163,10 +161,10 @@ func provedWhileRead(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// An owner whose log is behind the asker's does not answer before it has caught up: it may
-// not know that it is an owner, or who has which slot.
+// An owner whose log is behind the requester's catches up before it responds. Until then it may not know
+// its ownership or the slots' incarnations.
 func responderBehind(t *testing.T, m mutant) *rig {
-	r := three(t, nil, m)
+	r := newThreeNodeRig(t, nil, m)
 	r.lag(true, "a", "b")
 	r.register("new")
 	r.store("new", 1, 4)
@@ -186,9 +184,9 @@ func responderBehind(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// An asker that is behind waits until it can name every slot.
-func askerBehind(t *testing.T, m mutant) *rig {
-	r := three(t, nil, m)
+// A requester that is behind waits until it can resolve every slot.
+func requesterBehind(t *testing.T, m mutant) *rig {
+	r := newThreeNodeRig(t, nil, m)
 	r.lag(true, "c")
 	r.register("new")
 	r.store("new", 1, 4)
@@ -197,8 +195,8 @@ func askerBehind(t *testing.T, m mutant) *rig {
 	return r
 }
 
-func askerStuck(t *testing.T, m mutant) *rig {
-	r := three(t, nil, m)
+func requesterStuck(t *testing.T, m mutant) *rig {
+	r := newThreeNodeRig(t, nil, m)
 	r.lag(true, "c")
 	r.register("new")
 	r.store("new", 1, 4)
@@ -209,14 +207,14 @@ func askerStuck(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// Slots that one owner cannot read are asked of another, and of nobody else; what the first
-// has of them does not count.
+// Slots that one owner cannot read are requested from another, and the first owner's results for them are
+// discarded.
 func unreadableAtOne(t *testing.T, m mutant) *rig {
-	r := three(t, nil, m)
+	r := newThreeNodeRig(t, nil, m)
 	_, slot := r.slot("0")
 	n := 1
 	p := r.partition(1, n)
-	// The copies that are closed still show what was true once: more than is held now.
+	// The out-of-sync replica misses this removal, so it shows more blocks than the worker holds.
 	drop := func(node string) {
 		var b indexer.FrameBuilder
 		b.Reset(indexer.Header{Group: 1, Partition: p, Slot: slot, Life: 1, Tenure: 1, Sequence: 2})
@@ -229,24 +227,24 @@ func unreadableAtOne(t *testing.T, m mutant) *rig {
 	}
 	drop("b")
 	r.held[heldKey{"0", n}] = 2
-	r.close(true, "0", n, "a")
+	r.setOutOfSync(true, "0", n, "a")
 	for range 6 {
 		for _, node := range []string{"a", "b", "c"} {
 			r.check(node, n, r.query(node, n))
 		}
 	}
-	// The other kinds of questions.
+	// Check the other kinds of read.
 	for _, node := range []string{"a", "c"} {
 		x := r.nodes[node].s.NewSearcher()
 		defer x.Close()
 		for range 3 {
 			x.Begin(t.Context())
-			states := x.Explain(r.question(n), slot, nil)
+			states := x.Explain(r.pathQuery(n), slot, nil)
 			if !states[1].Tiers.Has(indexer.Device) || states[2].Tiers != 0 || !states[2].Evicted {
 				r.fail("%s explains %v", node, states)
 			}
 			_, other := r.slot("1")
-			prefixes := x.Prefixes(r.question(n), []indexer.Row{{Slot: other}, {Slot: slot}}, nil)
+			prefixes := x.Prefixes(r.pathQuery(n), []indexer.Row{{Slot: other}, {Slot: slot}}, nil)
 			if prefixes[0].Length != 3 || prefixes[1].Length != 2 {
 				r.fail("%s: prefixes %v", node, prefixes)
 			}
@@ -258,21 +256,20 @@ func unreadableAtOne(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// A copy that is opened between the reading of the tree and the look at the copies was not
-// open when it was read.
-func filledMeanwhile(t *testing.T, m mutant) *rig {
-	r := three(t, nil, m)
+// A replica that comes in sync between the tree read and the validation is unreadable for that read.
+func resyncedDuringRead(t *testing.T, m mutant) *rig {
+	r := newThreeNodeRig(t, nil, m)
 	g, slot := r.slot("0")
 	n := 1
 	for _, node := range []string{"a", "c"} {
 		if err := r.nodes["a"].index.Purge(t.Context(), g, slot); err != nil {
 			t.Fatal(err)
 		}
-		r.close(true, "0", n, "a")
+		r.setOutOfSync(true, "0", n, "a")
 		r.nodes["a"].index.pause.Store(int64(10 * time.Millisecond))
 		time.AfterFunc(5*time.Millisecond, func() {
 			r.nodes["a"].write(g, r.partition(g, n), slot, n, testBlocks)
-			r.close(false, "0", n, "a")
+			r.setOutOfSync(false, "0", n, "a")
 		})
 		r.check(node, n, r.query(node, n))
 		time.Sleep(time.Second)
@@ -282,8 +279,8 @@ func filledMeanwhile(t *testing.T, m mutant) *rig {
 }
 
 func unreadableAtAll(t *testing.T, m mutant) *rig {
-	r := three(t, nil, m)
-	r.close(true, "1", 1, "a", "b")
+	r := newThreeNodeRig(t, nil, m)
+	r.setOutOfSync(true, "1", 1, "a", "b")
 	want := fmt.Sprintf("instance 1 rank 0 in partition %d: ", r.partition(1, 1))
 	for _, node := range []string{"a", "b", "c"} {
 		got := r.query(node, 1)
@@ -298,9 +295,9 @@ func unreadableAtAll(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// A process that has just started is not asked for what the one before it held.
+// A restarted process does not serve the partitions that its predecessor owned.
 func ownerRestarted(t *testing.T, m mutant) *rig {
-	r := three(t, nil, m)
+	r := newThreeNodeRig(t, nil, m)
 	r.kill("a")
 	r.introduce("a", 11)
 	r.start("a", 11)
@@ -313,9 +310,9 @@ func ownerRestarted(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// The log does not know yet that the process is another one.
+// As ownerRestarted, but the log does not have the new boot ID yet.
 func restartUnknown(t *testing.T, m mutant) *rig {
-	r := three(t, nil, m)
+	r := newThreeNodeRig(t, nil, m)
 	r.kill("a")
 	r.start("a", 11)
 	time.Sleep(time.Second)
@@ -327,8 +324,8 @@ func restartUnknown(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// A partition moves while the asker does not know: the former owner says at which map index
-// it is none, and the asker plans again.
+// A partition moves while the requester lags. The former owner rejects the read with its map index, and
+// the requester plans again.
 func partitionMoved(t *testing.T, m mutant) *rig {
 	r := newRigBroken(t, nil, m, []string{"a", "b", "c"}, []string{"a"}, []string{"a"}, []string{"a"}, []string{"a"})
 	r.register("0")
@@ -356,17 +353,17 @@ func partitionMoved(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// The asker hears from the former owner that it is the only one itself.
+// The former owner's rejection reveals that the requester itself has become the only owner.
 func partitionMovedHere(t *testing.T, m mutant) *rig { return movedHere(t, m, "a") }
 
-// The other owner that is left answers, but not for all slots.
+// As partitionMovedHere, but a second owner remains that cannot read the slot.
 func movedHereAndUnreadableThere(t *testing.T, m mutant) *rig { return movedHere(t, m, "a", "c") }
 
 func movedHere(t *testing.T, m mutant, owners ...string) *rig {
 	r := newRigBroken(t, nil, m, []string{"a", "b", "c"}, owners, owners, owners, owners)
 	r.register("0")
 	r.store("0", 1, 4)
-	r.close(true, "0", 1, "c")
+	r.setOutOfSync(true, "0", 1, "c")
 	r.lag(true, "b")
 	p := r.partition(1, 1)
 	r.move(uint32(p), "b", "a")
@@ -377,7 +374,7 @@ func movedHere(t *testing.T, m mutant, owners ...string) *rig {
 	return r
 }
 
-// The partition leaves the asker again while the asker reads it.
+// The partition moves away from the requester again during its local read.
 func movedHereAndBack(t *testing.T, m mutant) *rig {
 	owner := []string{"a"}
 	r := newRigBroken(t, nil, m, []string{"a", "b"}, owner, owner, owner, owner)
@@ -393,9 +390,9 @@ func movedHereAndBack(t *testing.T, m mutant) *rig {
 	return r
 }
 
-// A slot changes hands while its rows are on their way: the next holder gets nothing.
+// A slot is reused while a response is in flight. The new incarnation must not be credited.
 func slotReused(t *testing.T, m mutant) *rig {
-	r := three(t, nil, m)
+	r := newThreeNodeRig(t, nil, m)
 	r.nodes["a"].index.pause.Store(int64(50 * time.Millisecond))
 	r.nodes["b"].index.pause.Store(int64(50 * time.Millisecond))
 	_, slot := r.slot("0")

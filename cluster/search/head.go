@@ -6,13 +6,13 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Most owners of a striped partition hold only the start of a prompt. So the first request to each
-// has only a head of the hashes, and owners that match all of it are sent the whole prompt.
+// Most owners of a striped partition hold only the start of a prompt. The first request to each owner
+// therefore carries only a prefix of the hashes, the head. Owners that match all of it get the whole prompt.
 const (
-	// headHashes is the longest head (16 KiB). A lone question uses it, because a second round
-	// trip would cost more time than the bytes.
+	// headHashes is the longest head (16 KiB). A read without concurrent remote reads uses it, because
+	// a second round trip would take longer than sending the extra bytes.
 	headHashes = 2048
-	// minHeadHashes is the shortest head. Fewer hashes save nothing beside the cost of a call.
+	// minHeadHashes is the shortest head. A shorter one saves little compared with the fixed cost of an RPC.
 	minHeadHashes = 128
 )
 

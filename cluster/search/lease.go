@@ -9,30 +9,30 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// lease has the proofs that the applied log is recent (rule Q3).
+// lease holds the proofs that the applied log is recent (rule Q3). Only keepLease writes to it.
 type lease struct {
-	start  time.Time
-	tserve time.Duration
-	off    bool // for tests: any map counts as current
-	// proofs are the latest ones, newest first: about as many as hold at the same time.
+	start  time.Time     // origin of all times in the lease; immutable
+	tserve time.Duration // lease duration; immutable
+	off    bool          // for tests: treat every shard map as current; immutable
+	// proofs holds the latest proofs, newest first. About four are valid at any time.
 	proofs atomic.Pointer[[4]proof]
-	// turned is when keepLease began its latest turn, as a time since start. It does that every
-	// tserve/2 at least, so when it is longer ago this process stood still.
-	turned atomic.Int64
+	// lastTick is when keepLease last began a renewal, in nanoseconds since start. Renewals begin at
+	// least every tserve/2, so an older value means that the process was paused.
+	lastTick atomic.Int64
 }
 
-// latest is the index of whatever map this node has now.
+// latest is a map index that stands for this node's current view.
 const latest = math.MaxUint64
 
-// proof says that the log had nothing behind a map index at a time, since lease.start. What
-// was read by an older map is not proved by it.
+// proof states that the view at index included everything committed before the time at. It does not
+// cover reads under an older view.
 type proof struct {
-	at    time.Duration // when the question was sent; 0 = there was none
+	at    time.Duration // when ReadIndex was called, since lease.start; 0 means no proof
 	index uint64
 }
 
 func newLease(tserve time.Duration, off bool) *lease {
-	l := &lease{start: time.Now().Add(-1), tserve: tserve, off: off} // so that a moment never is 0
+	l := &lease{start: time.Now().Add(-1), tserve: tserve, off: off} // back-dated so that now() is never 0
 	l.proofs.Store(&[4]proof{})
 	return l
 }
@@ -45,8 +45,8 @@ func (l *lease) prove(p proof) {
 	l.proofs.Store(&[...]proof{p, old[0], old[1], old[2]})
 }
 
-// proved returns when a map was last known to be the latest; 0 = never.
-func (l *lease) proved(index uint64) time.Duration {
+// provedAt returns the time of the newest proof that covers the view at index, or 0 if there is none.
+func (l *lease) provedAt(index uint64) time.Duration {
 	for _, p := range l.proofs.Load() {
 		if p.at != 0 && p.index <= index {
 			return p.at
@@ -55,43 +55,42 @@ func (l *lease) proved(index uint64) time.Duration {
 	return 0
 }
 
-// held reports whether the map with an index is proved to be at most tserve old, and this process
-// did not stand still a moment ago. Asked after the trees were read by it.
+// held reports whether the view at index is proved to be at most tserve old and the process has not
+// just been paused. Call it after reading the trees.
 func (l *lease) held(index uint64) bool {
-	at, now := l.proved(index), l.now()
-	return l.off || at != 0 && now <= at+l.tserve && !l.stood(now)
+	at, now := l.provedAt(index), l.now()
+	return l.off || at != 0 && now <= at+l.tserve && !l.wasPaused(now)
 }
 
-// stood reports whether this process stood still for more than a moment until now. What engines said
-// meanwhile is still in its sockets, and the log, where this node alone votes, has nothing to say about it.
-func (l *lease) stood(now time.Duration) bool {
-	return l.isPause(now - time.Duration(l.turned.Load()))
+// wasPaused reports whether the process is resuming from a long pause. Engine events from the pause are
+// then still queued in sockets. A proof does not rule this out: a sole voter obtains one immediately.
+func (l *lease) wasPaused(now time.Duration) bool {
+	return l.isPause(now - time.Duration(l.lastTick.Load()))
 }
 
-// isPause reports whether so long a time between two turns means that this process stood still.
+// isPause reports whether an interval of d between two ticks of keepLease indicates a pause.
 func (l *lease) isPause(d time.Duration) bool { return d > l.tserve*6/10 }
 
-// age is how old the map with an index may be; without any proof, the time since the start.
-func (l *lease) age(index uint64) time.Duration { return l.now() - l.proved(index) }
+// age returns an upper bound on the age of the view at index. Without a proof, it is the time since start.
+func (l *lease) age(index uint64) time.Duration { return l.now() - l.provedAt(index) }
 
 // Lease reports whether this node's shard map is confirmed, and how old it may be.
 func (s *Search) Lease() (held bool, age time.Duration) {
 	return s.lease.held(latest), s.lease.age(latest)
 }
 
-// catchUp is the share of tserve that ingest has to itself after the process stood still. Answers
-// are stale until then.
-const catchUp = 20
+// After a pause, responses stay stale for tserve/pauseGraceDivisor so that ingest can catch up.
+const pauseGraceDivisor = 20
 
-// keepLease asks the leader again and again. It warns once when the map may be too old,
-// which it is not yet when a node has just started, and says when it is proved again.
+// keepLease renews the lease until ctx ends. It logs one warning when the lease has expired and one
+// message on recovery. It does not warn during the first tserve after startup.
 func (s *Search) keepLease(ctx context.Context) {
 	l := s.lease
 	warned := false
-	woke := l.now() // last; later than lease.turned while ingest catches up
-	// The first questions are short: until the leader has a link to a node that has just come,
-	// its answers are lost, and nobody should wait long for that.
-	within := l.tserve / 50
+	woke := l.now() // last wake-up; later than lease.lastTick during the grace period after a pause
+	// The timeout starts short and doubles. Responses to a new node are lost until the leader has a link
+	// to it, and a long timeout would delay the first proof.
+	timeout := l.tserve / 50
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -101,15 +100,15 @@ func (s *Search) keepLease(ctx context.Context) {
 		case <-timer.C:
 		}
 		sent := l.now()
-		stood := l.isPause(sent - woke)
-		if woke = sent; stood {
-			timer.Reset(l.tserve / catchUp)
+		paused := l.isPause(sent - woke)
+		if woke = sent; paused {
+			timer.Reset(l.tserve / pauseGraceDivisor)
 			continue
 		}
-		l.turned.Store(int64(sent))
-		err := s.proveLease(ctx, sent, within)
-		if within = min(2*within, l.tserve/4); err == nil {
-			within = l.tserve / 4
+		l.lastTick.Store(int64(sent))
+		err := s.proveLease(ctx, sent, timeout)
+		if timeout = min(2*timeout, l.tserve/4); err == nil {
+			timeout = l.tserve / 4
 		}
 		switch {
 		case err == nil && warned:
@@ -119,21 +118,20 @@ func (s *Search) keepLease(ctx context.Context) {
 			s.log.Warn("cannot confirm that the shard map is current: responses are stale", "age", l.age(latest).Round(time.Millisecond), "error", err)
 			warned = true
 		}
-		// The leader needs one proof for all who ask at the same time.
+		// Align renewals across nodes, so that the leader can serve them with one proof.
 		wait := transport.UntilTogether(time.Now(), l.tserve/4)
-		if err != nil { // sooner: an election must not cost the lease
+		if err != nil { // retry sooner, so that the lease survives an election
 			wait = max(l.tserve/20-(l.now()-sent), l.tserve/100)
 		}
 		timer.Reset(wait)
 	}
 }
 
-// proveLease asks once. A question that hangs is given up, so that the next can be asked
-// while the lease still holds.
-func (s *Search) proveLease(ctx context.Context, sent, within time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, within)
+// proveLease makes one renewal attempt. The timeout leaves time for a retry while the lease still holds.
+func (s *Search) proveLease(ctx context.Context, sent, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	s.count.leaseAsked.Add(1)
+	s.count.leaseRenewals.Add(1)
 	index, err := s.deps.ReadIndex(ctx)
 	if err == nil {
 		err = s.deps.WaitApplied(ctx, index)

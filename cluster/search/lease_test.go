@@ -10,8 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// After a pause of the process the map is proved at once where this node alone votes, but what
-// engines said meanwhile is not read yet: answers are stale for a moment.
+// After a long pause the lease does not hold, even with a recent proof, because queued engine events have
+// not been read yet.
 func TestLeaseAfterAPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const tserve = 5 * time.Second
@@ -33,23 +33,23 @@ func TestLeaseAfterAPause(t *testing.T) {
 		held(false, "before the first turn")
 		run(time.Minute)
 		held(true, "after a minute")
-		time.Sleep(tserve * 2 / 5) // nothing of the process runs
+		time.Sleep(tserve * 2 / 5) // simulate a pause: keepLease is not running
 		held(true, "after a short pause")
 		time.Sleep(tserve * 2 / 5)
 		held(false, "after a long pause, the latest proof being young enough")
 	})
 }
 
-// After a pause ingest goes first: questions come at common moments, and the one after a pause later.
+// Renewals are aligned to multiples of tserve/4, except that the one after a pause waits for ingest.
 func TestLeaseWaitsForIngest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const tserve = 5 * time.Second
 		s := &Search{lease: newLease(tserve, false), log: slog.New(slog.DiscardHandler)}
-		var late []time.Duration // of each question, after the common moment
+		var late []time.Duration // each renewal's delay after the aligned time
 		s.deps.ReadIndex = func(context.Context) (uint64, error) {
 			late = append(late, time.Duration(time.Now().UnixNano())%(tserve/4))
 			if len(late) == 3 {
-				time.Sleep(tserve) // the process stands still
+				time.Sleep(tserve) // simulate a pause
 			}
 			return 1, nil
 		}
@@ -59,7 +59,7 @@ func TestLeaseWaitsForIngest(t *testing.T) {
 		defer cancel()
 		s.keepLease(ctx)
 		for i, d := range late[1:] {
-			if want := i+1 == 3; d >= tserve/catchUp != want {
+			if want := i+1 == 3; d >= tserve/pauseGraceDivisor != want {
 				t.Errorf("question %d comes %v after the common moment", i+1, d)
 			}
 		}

@@ -7,21 +7,21 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// wanted returns the stripes that still need an owner: those without an answer, and those of
-// slots that no owner could read.
-func (x *Searcher) wanted() shard.StripeSet { return x.pending | x.openStripes }
+// wanted returns the stripes that still need an owner: those without a response, and those with slots
+// that no owner has been able to read.
+func (x *Searcher) wanted() shard.StripeSet { return x.pending | x.unreadStripes }
 
-// merge adds an owner's answer to x.local. A slot's whole path is at one owner, so the merge is a
-// disjoint union: the first answer for a stripe supplies its readable slots, and later answers
-// supply those that were left open. This node's view must have reached a.index.
-func (x *Searcher) merge(owner string, a *answer) {
+// merge adds an owner's response to x.local. A slot's whole path is at one owner, so the merge is a
+// disjoint union: the first response for a stripe supplies its readable slots, and later responses
+// supply the slots in x.unread. This node's view must have reached a.index.
+func (x *Searcher) merge(owner string, a *readResponse) {
 	if !a.current {
-		x.lacks.stale(owner, a.age)
+		x.shortfall.markStale(owner, a.age)
 	}
-	answered, first := ^a.except, x.pending == shard.AllStripes
-	fresh := answered & x.pending
-	x.pending &^= answered
-	// Every life that began by the lowest map index is known to all owners that answered.
+	served, first := ^a.except, x.pending == shard.AllStripes
+	fresh := served & x.pending
+	x.pending &^= served
+	// All responding owners know every incarnation that began at or before the lowest map index.
 	if first || fresh != 0 && a.index < x.pin {
 		x.pin = a.index
 	}
@@ -33,13 +33,13 @@ func (x *Searcher) merge(owner string, a *answer) {
 		return
 	}
 
-	plan, group := x.s.plan(), x.question.query.Group
+	plan, group := x.s.plan(), x.req.query.Group
 	in := func(stripes shard.StripeSet, slot indexer.Slot) bool {
 		return stripes == shard.AllStripes || stripes != 0 && plan.stripeOf(group, slot)&stripes != 0
 	}
 	x.next.reset()
 	for _, slot := range a.unreadable {
-		if x.concerns(slot) && (x.open.has(slot) || fresh == answered || in(fresh, slot)) {
+		if x.concerns(slot) && (x.unread.has(slot) || fresh == served || in(fresh, slot)) {
 			x.next.add(slot)
 		}
 	}
@@ -50,35 +50,35 @@ func (x *Searcher) merge(owner string, a *answer) {
 		x.leaveOut(a, &x.next)
 	} else {
 		x.add(a, func(slot indexer.Slot) bool {
-			return !x.next.has(slot) && (in(fresh, slot) || x.open.has(slot) && in(answered, slot))
+			return !x.next.has(slot) && (in(fresh, slot) || x.unread.has(slot) && in(served, slot))
 		})
 	}
-	for _, slot := range x.open.list {
-		if !in(answered, slot) {
+	for _, slot := range x.unread.list {
+		if !in(served, slot) {
 			x.next.add(slot)
 		}
 	}
-	x.open, x.next = x.next, x.open
-	x.openStripes = 0
-	if len(x.open.list) > 0 && !plan.segment(x.question.query.Partition).striped {
-		x.openStripes = shard.AllStripes
+	x.unread, x.next = x.next, x.unread
+	x.unreadStripes = 0
+	if len(x.unread.list) > 0 && !plan.segment(x.req.query.Partition).striped {
+		x.unreadStripes = shard.AllStripes
 		return
 	}
-	for _, slot := range x.open.list {
-		x.openStripes |= plan.stripeOf(group, slot)
+	for _, slot := range x.unread.list {
+		x.unreadStripes |= plan.stripeOf(group, slot)
 	}
 }
 
-// add takes from a further answer what it says about the slots that supplies accepts.
-func (x *Searcher) add(a *answer, supplies func(indexer.Slot) bool) {
+// add merges a later response's results for the slots that supplies accepts.
+func (x *Searcher) add(a *readResponse, supplies func(indexer.Slot) bool) {
 	to := &x.local
-	switch x.question.kind {
+	switch x.req.kind {
 	case kindMatch:
 		to.scores.Rows = append(to.scores.Rows, keepRows(a.scores.Rows, supplies)...)
 		to.scores.Tiers = append(to.scores.Tiers, keepTiers(a.scores.Tiers, supplies)...)
 	case kindExplain:
 		to.states = append(to.states, make([]indexer.BlockState, len(a.states)-len(to.states))...)
-		own := supplies(x.question.slot)
+		own := supplies(x.req.slot)
 		for i, state := range a.states {
 			known := to.states[i].Known || state.Known
 			if own {
@@ -87,12 +87,12 @@ func (x *Searcher) add(a *answer, supplies func(indexer.Slot) bool) {
 			to.states[i].Known = known
 		}
 	case kindPath:
-		// Both begin the same sequence, so the longer one goes on where the other ends.
+		// Both are prefixes of the same sequence, so the longer one includes the other.
 		if len(a.path) > len(to.path) {
 			to.path = append(to.path[:0], a.path...)
 		}
 	case kindPrefix:
-		for i, row := range x.question.rows {
+		for i, row := range x.req.rows {
 			if supplies(row.Slot) {
 				to.prefixes[i] = a.prefixes[i]
 			}
@@ -100,20 +100,20 @@ func (x *Searcher) add(a *answer, supplies func(indexer.Slot) bool) {
 	}
 }
 
-// leaveOut takes out of an answer what it says about slots that the question concerns.
-func (x *Searcher) leaveOut(a *answer, slots *slotSet) {
+// leaveOut removes the results for slots from a response. The read must concern all of those slots.
+func (x *Searcher) leaveOut(a *readResponse, slots *slotSet) {
 	if len(slots.list) == 0 {
 		return
 	}
-	if x.question.kind == kindExplain {
+	if x.req.kind == kindExplain {
 		a.states = a.states[:0]
 		return
 	}
-	a.restrict(&x.question, func(s indexer.Slot) bool { return !slots.has(s) })
+	a.restrict(&x.req, func(s indexer.Slot) bool { return !slots.has(s) })
 }
 
-// restrict removes what an answer credits to slots that keep rejects.
-func (a *answer) restrict(q *question, keep func(indexer.Slot) bool) {
+// restrict removes the results for slots that keep rejects.
+func (a *readResponse) restrict(q *readRequest, keep func(indexer.Slot) bool) {
 	switch q.kind {
 	case kindMatch:
 		a.scores.Rows, a.scores.Tiers = keepRows(a.scores.Rows, keep), keepTiers(a.scores.Tiers, keep)
@@ -132,13 +132,13 @@ func (a *answer) restrict(q *question, keep func(indexer.Slot) bool) {
 	}
 }
 
-// concerns reports whether the question is about a slot.
+// concerns reports whether the current read involves a slot.
 func (x *Searcher) concerns(slot indexer.Slot) bool {
-	switch x.question.kind {
+	switch x.req.kind {
 	case kindExplain:
-		return slot == x.question.slot
+		return slot == x.req.slot
 	case kindPrefix:
-		return slices.ContainsFunc(x.question.rows, func(r indexer.Row) bool { return r.Slot == slot })
+		return slices.ContainsFunc(x.req.rows, func(r indexer.Row) bool { return r.Slot == slot })
 	}
 	return true
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// rigNode is one node of a rig: what a Search works with, and what the test does to it.
+// rigNode is one node of a rig. It supplies its Search's dependencies and holds the injected faults.
 type rigNode struct {
 	r     *rig
 	name  string
@@ -28,27 +28,27 @@ type rigNode struct {
 	stop  context.CancelFunc
 	done  sync.WaitGroup
 
-	// What the test does to it, under rig.mu.
-	lagging bool // gets no views
-	cut     bool // from the leader
-	dead    map[string]bool
-	closed  map[closedKey]bool
-	version uint64 // counts what opens and closes
-	changed map[closedKey]uint64
-	served  atomic.Int64
-	purged  map[catalog.Retired]bool
+	// Injected state. rig.mu guards it, except for served and purged.
+	lagging   bool            // receives no new views
+	isolated  bool            // cannot reach the leader
+	dead      map[string]bool // peers that Alive reports as dead
+	outOfSync map[replicaKey]bool
+	version   uint64                   // incremented by each toggle; the value of Mark
+	changed   map[replicaKey]uint64    // version of each replica's last toggle
+	served    atomic.Int64             // RPCs served
+	purged    map[catalog.Retired]bool // slots already purged; used only by the test goroutine
 }
 
-type closedKey struct {
+type replicaKey struct {
 	partition indexer.PartitionID
 	slot      indexer.Slot
 }
 
-// pausingIndex is an index whose readers stand still when the test wants it.
+// pausingIndex is an index with injectable delays in Match.
 type pausingIndex struct {
 	*reference.Index
-	pause atomic.Int64 // once, after a Match has read
-	hold  atomic.Int64 // each time, before a Match reads
+	pause atomic.Int64 // delay in ns after the next Match
+	hold  atomic.Int64 // delay in ns before every Match
 }
 
 type pausingReader struct {
@@ -71,9 +71,9 @@ func (n *rigNode) readIndex(ctx context.Context) (uint64, error) {
 	case <-time.After(time.Millisecond):
 	}
 	n.r.mu.Lock()
-	cut, index := n.cut, n.r.index
+	isolated, index := n.isolated, n.r.index
 	n.r.mu.Unlock()
-	if cut {
+	if isolated {
 		<-ctx.Done()
 		return 0, ctx.Err()
 	}
@@ -99,12 +99,12 @@ func (n *rigNode) Mark() uint64 {
 }
 
 // Unreadable implements Owner.
-func (n *rigNode) Unreadable(dst []indexer.Slot, since, _ uint64, _ indexer.GroupID, p indexer.PartitionID, lives iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
+func (n *rigNode) Unreadable(dst []indexer.Slot, since, _ uint64, _ indexer.GroupID, p indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
 	n.r.mu.Lock()
-	closed, changed := maps.Clone(n.closed), maps.Clone(n.changed)
+	outOfSync, changed := maps.Clone(n.outOfSync), maps.Clone(n.changed)
 	n.r.mu.Unlock()
-	for slot := range lives {
-		if k := (closedKey{p, slot}); closed[k] || changed[k] > since {
+	for slot := range incarnations {
+		if k := (replicaKey{p, slot}); outOfSync[k] || changed[k] > since {
 			dst = append(dst, slot)
 		}
 	}
@@ -120,9 +120,9 @@ func (n *rigNode) peek(ctx context.Context, peer string, g indexer.GroupID, slot
 	}
 	for _, p := range parts {
 		n.r.mu.Lock()
-		closed := o.closed[closedKey{p, slot}]
+		outOfSync := o.outOfSync[replicaKey{p, slot}]
 		n.r.mu.Unlock()
-		if closed {
+		if outOfSync {
 			return errors.New("copy is closed")
 		}
 		if err := o.index.Dump(ctx, g, p, slot, func(s indexer.Stretch) error { return visit(p, s) }); err != nil {
@@ -132,12 +132,12 @@ func (n *rigNode) peek(ctx context.Context, peer string, g indexer.GroupID, slot
 	return nil
 }
 
-// toggle closes or opens a copy, with rig.mu held.
-func (n *rigNode) toggle(k closedKey, closed bool) {
+// toggle sets whether a replica is out of sync. The caller must hold rig.mu.
+func (n *rigNode) toggle(k replicaKey, outOfSync bool) {
 	n.version++
 	n.changed[k] = n.version
-	if delete(n.closed, k); closed {
-		n.closed[k] = true
+	if delete(n.outOfSync, k); outOfSync {
+		n.outOfSync[k] = true
 	}
 }
 
@@ -163,19 +163,19 @@ func (n *rigNode) write(g indexer.GroupID, p indexer.PartitionID, slot indexer.S
 	}
 }
 
-// ignore is a link's user that sends no frames.
-type ignore struct{}
+// nopLinkHandler ignores all link events. The tests use only RPCs.
+type nopLinkHandler struct{}
 
-func (ignore) OnSession(link.Session) {}
+func (nopLinkHandler) OnSession(link.Session) {}
 
-func (ignore) OnFrame(link.Session, uint64, []byte) {}
+func (nopLinkHandler) OnFrame(link.Session, uint64, []byte) {}
 
-func (ignore) OnSilence(link.Session) {}
+func (nopLinkHandler) OnSilence(link.Session) {}
 
-func (ignore) OnResume(link.Session) {}
+func (nopLinkHandler) OnResume(link.Session) {}
 
-func (ignore) OnPeer(link.Session, bool) {}
+func (nopLinkHandler) OnPeer(link.Session, bool) {}
 
-func (ignore) OnAck(link.Session, uint64) {}
+func (nopLinkHandler) OnAck(link.Session, uint64) {}
 
-func (ignore) OnLapse(link.Session, bool) {}
+func (nopLinkHandler) OnLapse(link.Session, bool) {}

@@ -21,29 +21,29 @@ func TestPacer(t *testing.T) {
 	if d := p.delay(); d != 9*time.Millisecond {
 		t.Errorf("one of ten takes 9 ms: %v", d)
 	}
-	for range sampled {
+	for range latencySamples {
 		p.note(10 * time.Microsecond)
 	}
 	if d := p.delay(); d != time.Millisecond {
 		t.Errorf("fast calls: %v", d)
 	}
-	for range hedgeSaved {
+	for range maxHedgeBurst {
 		p.spend()
 	}
 	if d := p.delay(); d != 50*time.Millisecond {
 		t.Errorf("nothing saved: %v", d)
 	}
 	p.spend()
-	for range hedgePart {
+	for range callsPerHedge {
 		p.earn()
 	}
 	if d := p.delay(); d != time.Millisecond {
 		t.Errorf("ten calls later: %v", d)
 	}
-	for range 10 * hedgePart * hedgeSaved {
+	for range 10 * callsPerHedge * maxHedgeBurst {
 		p.earn()
 	}
-	if n := p.saved.Load(); n != hedgePart*hedgeSaved {
+	if n := p.credit.Load(); n != callsPerHedge*maxHedgeBurst {
 		t.Errorf("saved %d", n)
 	}
 }
@@ -56,11 +56,11 @@ func TestPrice(t *testing.T) {
 		if a.price(time.Now()) <= b.price(time.Now()) {
 			t.Error("a slow owner is not dearer")
 		}
-		b.flying.Store(200)
+		b.inFlight.Store(200)
 		if a.price(time.Now()) >= b.price(time.Now()) {
 			t.Error("two hundred waiting calls cost nothing")
 		}
-		b.flying.Store(0)
+		b.inFlight.Store(0)
 		dear := a.price(time.Now())
 		time.Sleep(10 * time.Second)
 		if a.price(time.Now()) > dear/100 {

@@ -18,10 +18,10 @@ const maxPause = 200 * time.Millisecond
 // pause is a handover that may have stopped its stream. Each node times it with its own clock, so
 // the mark needs neither a quorum nor either end of the handover.
 type pause struct {
-	source   catalog.Source
-	released bool
-	since    time.Time
-	until    time.Time // zero while the handover lasts
+	source   catalog.Source // the stream being handed over
+	released bool           // the outgoing node has released the stream
+	since    time.Time      // when this node first saw the handover past the offer
+	until    time.Time      // when the mark expires after a withdrawn offer; zero while the handover lasts
 }
 
 // pauseKey needs the source, because offers in one Raft entry share their ID.
@@ -65,9 +65,9 @@ func (s *Search) NoteView(v *state.View) {
 	s.pauses.Store(&next)
 }
 
-// paused notes the ranks of slow handovers, whether or not they are credited: a paused stream also
-// withholds stores. It precedes the read, because the handover may end before the response.
-func (l *lacks) paused(x *Searcher) {
+// addPaused records the ranks of slow handovers, whether or not they are credited: a paused stream also
+// withholds stores. It must precede the read, because the handover may end before the response.
+func (l *shortfall) addPaused(x *Searcher) {
 	all := x.s.pauses.Load()
 	if all == nil {
 		return
@@ -77,12 +77,12 @@ func (l *lacks) paused(x *Searcher) {
 		if p.over(now) {
 			continue
 		}
-		if left = true; now.Sub(p.since) <= maxPause || p.source.Group.ID != uint32(x.question.query.Group) {
+		if left = true; now.Sub(p.since) <= maxPause || p.source.Group.ID != uint32(x.req.query.Group) {
 			continue
 		}
 		for _, r := range p.source.Ranks {
 			if r.Standing != catalog.Dead && x.concerns(indexer.Slot(r.Slot)) && !x.s.deps.View().Catalog.Joining(p.source.Group.ID, r.Slot) {
-				l.noSlot = true
+				l.missingSlots = true
 				l.add(fmt.Sprintf("instance %s rank %d: %s", r.Instance, r.Rank, SlowHandover))
 			}
 		}

@@ -53,7 +53,7 @@ func TestSlowHandoverIsMarked(t *testing.T) {
 	// Worker 0 holds the prompt and worker 2 does not.
 	for _, instance := range []string{"0", "2"} {
 		inBubble(t, func(t *testing.T) *rig {
-			r := three(t, nil, mutant{})
+			r := newThreeNodeRig(t, nil, mutant{})
 			for _, line := range script {
 				r.handOver(instance, line.steps...)
 				time.Sleep(line.wait)
@@ -78,7 +78,7 @@ func TestSlowHandoverIsMarked(t *testing.T) {
 
 func TestSlowHandoverMarksOnlyWhatItAffects(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		r.apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
 			Instance: "other", Group: catalog.GroupKey{Model: "other", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://other:1",
 		}}})
@@ -93,7 +93,7 @@ func TestSlowHandoverMarksOnlyWhatItAffects(t *testing.T) {
 		for instance, want := range map[string]bool{"0": true, "1": false} {
 			_, slot := r.slot(instance)
 			x.Begin(t.Context())
-			x.Explain(r.question(1), slot, nil)
+			x.Explain(r.pathQuery(1), slot, nil)
 			if c, err := x.Completeness(); c.Partial != want || err != nil {
 				r.fail("explain worker %s: %+v, %v", instance, c, err)
 			}
@@ -110,7 +110,7 @@ func TestSlowHandoverMarksOnlyWhatItAffects(t *testing.T) {
 
 func TestHandoversOfOneRaftEntryAreTimedSeparately(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		var offers []state.Command
 		for id, a := range r.state.View().Assignments {
 			offers = append(offers, state.Command{Handover: &state.AdvanceHandover{Source: id, Tenure: a.Tenure, Step: state.HandoverOffer, To: "b"}})

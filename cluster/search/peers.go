@@ -9,32 +9,32 @@ import (
 )
 
 const (
-	// costHalf is after how long half of what a slow answer costs its owner is forgotten,
-	// so that an owner that was slow is tried again.
-	costHalf = time.Second
-	// probeAfter is how often a peer that is not thought to be alive is asked all the same
-	// when there is no other.
+	// costDecay is the time in which a peer's latency estimate halves. The decay ensures that a slow
+	// owner is eventually tried again.
+	costDecay = time.Second
+	// probeAfter is the minimum interval between RPCs to a peer that seems dead. Such a peer is tried
+	// only when no other owner is left.
 	probeAfter = time.Second
-	// hedgePart is how many calls pay for one hedge, hedgeSaved how many hedges may be
-	// saved up: when everything is slow, asking everything twice makes it slower.
-	hedgePart, hedgeSaved = 10, 20
-	// sampled calls are remembered for the percentile.
-	sampled = 256
+	// The hedge budget earns one hedge per callsPerHedge regular RPCs and holds at most maxHedgeBurst.
+	// Without it, hedging would double the load when all owners are slow.
+	callsPerHedge, maxHedgeBurst = 10, 20
+	// latencySamples is the number of recent latencies from which the percentile is computed.
+	latencySamples = 256
 )
 
-// peer is what is known of another node as an answerer of reads.
+// peer tracks another node's load and latency, for owner selection.
 type peer struct {
-	name   string
-	flying atomic.Int64 // calls under way
-	mu     struct {
+	name     string       // immutable
+	inFlight atomic.Int64 // number of outstanding RPCs
+	mu       struct {
 		sync.Mutex
-		cost   float64 // latency in ns: rises at once, falls slowly
-		at     time.Time
-		probed time.Time
+		cost   float64   // latency estimate in ns; rises immediately and falls slowly
+		at     time.Time // when cost was last updated
+		probed time.Time // when probe last returned true
 	}
 }
 
-// peer returns the peer of a name.
+// peer returns the record for a node, creating it if necessary.
 func (s *Search) peer(name string) *peer {
 	if p, ok := s.peers.Load(name); ok {
 		return p.(*peer)
@@ -43,7 +43,7 @@ func (s *Search) peer(name string) *peer {
 	return p.(*peer)
 }
 
-// note takes one latency; of a call that was given up, how long it had gone on.
+// note records an RPC's latency. For a cancelled RPC, took is the time until cancellation.
 func (p *peer) note(took time.Duration, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -52,17 +52,17 @@ func (p *peer) note(took time.Duration, now time.Time) {
 }
 
 func (p *peer) costLocked(now time.Time) float64 {
-	return p.mu.cost * math.Exp2(-float64(now.Sub(p.mu.at))/float64(costHalf))
+	return p.mu.cost * math.Exp2(-float64(now.Sub(p.mu.at))/float64(costDecay))
 }
 
-// price orders owners: what a call is expected to take, times those that wait already.
+// price ranks owners: the expected latency times the number of RPCs in flight, including the new one.
 func (p *peer) price(now time.Time) float64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return (p.costLocked(now) + float64(50*time.Microsecond)) * float64(1+p.flying.Load())
+	return (p.costLocked(now) + float64(50*time.Microsecond)) * float64(1+p.inFlight.Load())
 }
 
-// probe reports whether a peer that seems dead may be asked now.
+// probe reports whether a peer that seems dead may be tried now, and records the attempt if so.
 func (p *peer) probe(now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -73,37 +73,37 @@ func (p *peer) probe(now time.Time) bool {
 	return true
 }
 
-// pacer decides when to hedge.
+// pacer decides when to hedge. It is safe for concurrent use.
 type pacer struct {
-	fixed    time.Duration // 0 = by percentile, negative = never
-	deadline time.Duration
-	p95      atomic.Int64
-	saved    atomic.Int64 // calls that pay for hedges
+	fixed    time.Duration // Config.Hedge; immutable
+	deadline time.Duration // Config.Deadline; immutable
+	p95      atomic.Int64  // 95th percentile of mu.last in ns, recomputed every 32 samples
+	credit   atomic.Int64  // hedge budget, in RPCs; a hedge costs callsPerHedge
 
 	mu struct {
 		sync.Mutex
-		last []time.Duration // the latest latencies, a ring
-		next int
-		n    int
+		last []time.Duration // ring buffer of recent latencies
+		next int             // position to overwrite once last is full
+		n    int             // total number of samples
 	}
 }
 
 func newPacer(fixed, deadline time.Duration) *pacer {
 	p := &pacer{fixed: fixed, deadline: deadline}
-	p.p95.Store(int64(deadline / 4)) // until there are calls
-	p.saved.Store(hedgePart * hedgeSaved)
+	p.p95.Store(int64(deadline / 4)) // initial value, until there are samples
+	p.credit.Store(callsPerHedge * maxHedgeBurst)
 	return p
 }
 
-// note takes the latency of an answered call.
+// note records the latency of a successful RPC.
 func (p *pacer) note(took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.mu.last) < sampled {
+	if len(p.mu.last) < latencySamples {
 		p.mu.last = append(p.mu.last, took)
 	} else {
 		p.mu.last[p.mu.next] = took
-		p.mu.next = (p.mu.next + 1) % sampled
+		p.mu.next = (p.mu.next + 1) % latencySamples
 	}
 	p.mu.n++
 	if p.mu.n%32 == 0 {
@@ -113,12 +113,11 @@ func (p *pacer) note(took time.Duration) {
 	}
 }
 
-// delay returns after how long a second owner is asked: once too much has been hedged, only
-// what has waited for half of the deadline. earn is called for each first call, spend for
-// each hedge.
+// delay returns how long to wait before hedging. When the budget is exhausted, that is half of the
+// deadline. Callers call earn for each regular RPC and spend for each hedge.
 func (p *pacer) delay() time.Duration {
 	switch {
-	case p.fixed < 0 || p.saved.Load() < hedgePart:
+	case p.fixed < 0 || p.credit.Load() < callsPerHedge:
 		return p.deadline / 2
 	case p.fixed > 0:
 		return min(p.fixed, p.deadline/2)
@@ -127,13 +126,13 @@ func (p *pacer) delay() time.Duration {
 }
 
 func (p *pacer) earn() {
-	if p.saved.Load() < hedgePart*hedgeSaved {
-		p.saved.Add(1)
+	if p.credit.Load() < callsPerHedge*maxHedgeBurst {
+		p.credit.Add(1)
 	}
 }
 
 func (p *pacer) spend() {
-	if p.saved.Load() >= hedgePart {
-		p.saved.Add(-hedgePart)
+	if p.credit.Load() >= callsPerHedge {
+		p.credit.Add(-callsPerHedge)
 	}
 }

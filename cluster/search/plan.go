@@ -9,32 +9,32 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// plan is what reads need of one view.
+// plan is the routing table for reads, derived from one view. It is immutable.
 type plan struct {
 	view     *state.View
 	segments []segment                // by partition
 	stripes  func() state.SlotStripes // built on first use: only striped partitions need it
 }
 
-// segment is who may answer for a partition.
+// segment lists the ready owners of one partition.
 type segment struct {
-	here    shard.StripeSet // of which this process is a ready owner (rule Q4)
+	here    shard.StripeSet // stripes of which this process is a ready owner (rule Q4)
 	others  []remoteOwner   // the other ready owners
 	striped bool
 }
 
-// remoteOwner is another node and the stripes that it can answer for.
+// remoteOwner is another node and the stripes that it serves.
 type remoteOwner struct {
 	*peer
 	stripes shard.StripeSet
 }
 
-// stripeOf returns the set of a slot's stripe; it is empty unless the slot is live.
+// stripeOf returns a set that contains only the slot's stripe, or the empty set if the slot is not live.
 func (p *plan) stripeOf(g indexer.GroupID, s indexer.Slot) shard.StripeSet {
 	return p.stripes().Of(uint32(g), uint32(s))
 }
 
-// plan returns the plan of the present view; the same pointer while the view is the same.
+// plan returns the plan for the current view. It is cached until the view changes.
 func (s *Search) plan() *plan {
 	v := s.deps.View()
 	if p := s.current.Load(); p != nil && p.view == v {
@@ -64,13 +64,13 @@ func (s *Search) plan() *plan {
 			g.here = shard.AllStripes
 		}
 	}
-	// Racing goroutines build the same; an older view that comes late is replaced by the
-	// next call.
+	// Concurrent callers build equal plans. If a late store installs an older view's plan, the next call
+	// replaces it.
 	s.current.Store(p)
 	return p
 }
 
-// segment returns who may answer for a partition; nobody, when there is no such one.
+// segment returns the owners of a partition. An unknown partition has none.
 func (p *plan) segment(id indexer.PartitionID) segment {
 	if int(id) >= len(p.segments) {
 		return segment{}
@@ -78,18 +78,17 @@ func (p *plan) segment(id indexer.PartitionID) segment {
 	return p.segments[id]
 }
 
-// Reasons of Ready.
+// Reasons that Ready returns. NotReadyFilling means that owned partitions are still being resynced.
 const (
 	NotReadyLease   = "waiting_for_leader"
 	NotReadyJoining = "joining"
 	NotReadyFilling = "filling_partitions"
 )
 
-// Ready reports whether this node answers for its part of the index: every partition that
-// the log gave it is complete under this process's boot id, and answers are not refused
-// because it cannot prove that its map is current. One that marks them instead stays ready:
-// whoever asks ready nodes only would have none left when a majority is lost. The reason is
-// one of the constants and a detail.
+// Ready reports whether this node can serve its part of the index. It must own a partition, and all of
+// its partitions must be in sync under this process's boot ID. Under StaleRefuse it also needs a lease.
+// Under StaleMark it stays ready without one, because clients that use only ready nodes would otherwise
+// have none after a loss of quorum. reason is one of the NotReady constants.
 func (s *Search) Ready() (ok bool, reason, detail string) {
 	v := s.deps.View()
 	self, known := v.Member(s.cfg.Name)

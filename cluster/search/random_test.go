@@ -17,18 +17,18 @@ import (
 
 var randomRuns = flag.Int("search.runs", 12, "random schedules of faults")
 
-// storm is a rig in which things go wrong at random, and a judge of every answer.
-type storm struct {
+// faultRig is a rig that injects random faults and checks every response. The test goroutine owns its fields.
+type faultRig struct {
 	*rig
-	rng     *rand.Rand
-	boot    uint64
-	births  map[string]time.Time
-	gone    map[string]gone
-	names   int
-	down    map[string]bool
-	unknown map[string]time.Time      // restarted nodes of which the log hears only then
-	former  map[closedOwner]time.Time // owners that may not know that they are none
-	counts  struct{ current, partial, stale, holders int }
+	rng       *rand.Rand
+	boot      uint64                    // last boot ID issued
+	startedAt map[string]time.Time      // start of each instance's current incarnation
+	gone      map[string]gone           // unregistered instances
+	names     int                       // number of instance names issued
+	down      map[string]bool           // nodes that have restarted and are not resynced yet
+	unknown   map[string]time.Time      // when the log will learn each restarted node's boot ID
+	former    map[formerOwner]time.Time // when an owner was dropped; it may not know yet
+	counts    struct{ current, partial, stale, holders int }
 }
 
 type gone struct {
@@ -36,13 +36,13 @@ type gone struct {
 	held map[int]uint32
 }
 
-type closedOwner struct {
+type formerOwner struct {
 	partition indexer.PartitionID
 	name      string
 }
 
-// TestRandomFaults: whatever happens, an answer that claims to be current credits nobody
-// with more than it holds, and one that claims to be complete as well lacks nobody.
+// Under any faults, a response that is not stale never credits more than a worker holds. If it is not
+// partial either, it omits nothing.
 func TestRandomFaults(t *testing.T) {
 	runs := *randomRuns
 	if testing.Short() {
@@ -52,8 +52,8 @@ func TestRandomFaults(t *testing.T) {
 	for seed := range uint64(runs) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newStorm(t, seed, mutant{})
-				s.rage(250)
+				s := newFaultRig(t, seed, mutant{})
+				s.run(250)
 				s.end()
 				sum.current, sum.partial = sum.current+s.counts.current, sum.partial+s.counts.partial
 				sum.stale, sum.holders = sum.stale+s.counts.stale, sum.holders+s.counts.holders
@@ -66,9 +66,9 @@ func TestRandomFaults(t *testing.T) {
 	}
 }
 
-// TestRandomFaultsFind: the judge finds mutants within some schedules. (It grants TServe to
-// whoever has not heard of a life, so what an old view costs is up to TestMutants.)
-func TestRandomFaultsFind(t *testing.T) {
+// The checker detects these mutants within 40 schedules. It allows a node TServe to learn of a new
+// incarnation, so mutants that use an old view are left to TestMutants.
+func TestRandomFaultsDetectMutants(t *testing.T) {
 	for name, m := range map[string]mutant{
 		"unreadable": {unreadable: true}, "any owner": {anyOwner: true}, "other boot": {otherBoot: true},
 	} {
@@ -76,8 +76,8 @@ func TestRandomFaultsFind(t *testing.T) {
 			for seed := range uint64(40) {
 				found := 0
 				synctest.Test(t, func(t *testing.T) {
-					s := newStorm(t, seed, m)
-					s.rage(250)
+					s := newFaultRig(t, seed, m)
+					s.run(250)
 					found, s.bad = len(s.bad), nil
 					s.end()
 				})
@@ -91,12 +91,12 @@ func TestRandomFaultsFind(t *testing.T) {
 	}
 }
 
-func newStorm(t testing.TB, seed uint64, m mutant) *storm {
+func newFaultRig(t testing.TB, seed uint64, m mutant) *faultRig {
 	owners := [][]string{{"a", "b"}, {"b", "c"}, {"c", "d"}, {"d", "a"}}
-	s := &storm{
+	s := &faultRig{
 		rig: newRigBroken(t, nil, m, []string{"a", "b", "c", "d"}, owners...),
 		rng: rand.New(rand.NewPCG(seed, 9)), boot: 100,
-		births: map[string]time.Time{}, gone: map[string]gone{}, down: map[string]bool{}, unknown: map[string]time.Time{}, former: map[closedOwner]time.Time{},
+		startedAt: map[string]time.Time{}, gone: map[string]gone{}, down: map[string]bool{}, unknown: map[string]time.Time{}, former: map[formerOwner]time.Time{},
 	}
 	for range 4 {
 		s.add()
@@ -104,55 +104,55 @@ func newStorm(t testing.TB, seed uint64, m mutant) *storm {
 	return s
 }
 
-func (s *storm) rage(steps int) {
+func (s *faultRig) run(steps int) {
 	for range steps {
 		s.step()
 		time.Sleep(time.Duration(s.rng.IntN(800)) * time.Millisecond)
 		for range 2 {
-			s.judge()
+			s.checkRandomQuery()
 		}
 	}
 }
 
-func (s *storm) node() string { return []string{"a", "b", "c", "d"}[s.rng.IntN(4)] }
+func (s *faultRig) node() string { return []string{"a", "b", "c", "d"}[s.rng.IntN(4)] }
 
-func (s *storm) someone() string {
-	names := slices.Sorted(maps.Keys(s.births))
+func (s *faultRig) randomInstance() string {
+	names := slices.Sorted(maps.Keys(s.startedAt))
 	return names[s.rng.IntN(len(names))]
 }
 
-func (s *storm) add() string {
+func (s *faultRig) add() string {
 	s.names++
 	name := fmt.Sprint("i", s.names)
 	s.register(name)
-	s.births[name] = time.Now()
+	s.startedAt[name] = time.Now()
 	return name
 }
 
-func (s *storm) step() {
+func (s *faultRig) step() {
 	node := s.node()
 	switch s.rng.IntN(16) {
 	case 0:
-		if len(s.births) < 8 {
+		if len(s.startedAt) < 8 {
 			s.add()
 		}
 	case 1:
-		if len(s.births) > 1 { // the last one would take its group with it
-			s.remove(s.someone())
+		if len(s.startedAt) > 1 { // removing the last instance would delete the group
+			s.remove(s.randomInstance())
 		}
 	case 2, 3, 4, 5:
-		s.hold(s.someone(), s.rng.IntN(6), uint32(1+s.rng.IntN(testBlocks)))
+		s.hold(s.randomInstance(), s.rng.IntN(6), uint32(1+s.rng.IntN(testBlocks)))
 	case 6:
-		s.hold(s.someone(), s.rng.IntN(6), 0)
+		s.hold(s.randomInstance(), s.rng.IntN(6), 0)
 	case 7:
-		s.restartEngine(s.someone())
+		s.restartEngine(s.randomInstance())
 	case 8:
 		if !s.down[node] {
 			s.lag(s.rng.IntN(2) == 0, node)
 		}
 	case 9:
 		if !s.down[node] {
-			s.cut(s.rng.IntN(3) == 0, node)
+			s.isolate(s.rng.IntN(3) == 0, node)
 		}
 	case 10:
 		if other := s.node(); s.rng.IntN(2) == 0 {
@@ -162,11 +162,11 @@ func (s *storm) step() {
 			s.net.HealMesh(other, node)
 		}
 	case 11, 12:
-		s.toggle(s.someone(), indexer.PartitionID(s.rng.IntN(testParts)), node)
+		s.toggle(s.randomInstance(), indexer.PartitionID(s.rng.IntN(testParts)), node)
 	case 13:
 		s.crash(node)
 	case 14:
-		s.refill(node)
+		s.resyncNode(node)
 	case 15:
 		s.layout()
 	}
@@ -179,11 +179,11 @@ func (s *storm) step() {
 	s.purge()
 }
 
-// receivers are the nodes that a frame goes to: owners, and former ones that may not know.
-func (s *storm) receivers(p indexer.PartitionID) []*rigNode {
+// receivers returns the nodes that get a partition's frames: its owners and recent former owners.
+func (s *faultRig) receivers(p indexer.PartitionID) []*rigNode {
 	var out []*rigNode
 	for name, n := range s.nodes {
-		at, was := s.former[closedOwner{p, name}]
+		at, was := s.former[formerOwner{p, name}]
 		if slices.Contains(s.state.View().Receivers(uint32(p)), name) || was && time.Since(at) < 7*time.Second {
 			out = append(out, n)
 		}
@@ -191,19 +191,19 @@ func (s *storm) receivers(p indexer.PartitionID) []*rigNode {
 	return out
 }
 
-// hold makes a slot hold the first depth blocks of a path at all its open copies.
-func (s *storm) hold(instance string, n int, depth uint32) {
+// hold makes a slot hold the first depth blocks of a path in all its in-sync replicas.
+func (s *faultRig) hold(instance string, n int, depth uint32) {
 	g, slot := s.slot(instance)
 	p := s.partition(g, n)
 	s.held[heldKey{instance, n}] = depth
 	for _, node := range s.receivers(p) {
-		if !node.closed[closedKey{p, slot}] {
+		if !node.outOfSync[replicaKey{p, slot}] {
 			s.set(node, g, p, slot, n, depth)
 		}
 	}
 }
 
-func (s *storm) set(node *rigNode, g indexer.GroupID, p indexer.PartitionID, slot indexer.Slot, n int, depth uint32) {
+func (s *faultRig) set(node *rigNode, g indexer.GroupID, p indexer.PartitionID, slot indexer.Slot, n int, depth uint32) {
 	var b indexer.FrameBuilder
 	b.Reset(indexer.Header{Group: g, Partition: p, Slot: slot, Life: 1, Tenure: 1, Sequence: 1})
 	b.Clear(indexer.AllTiers)
@@ -226,7 +226,7 @@ func (s *storm) set(node *rigNode, g indexer.GroupID, p indexer.PartitionID, slo
 	}
 }
 
-func (s *storm) nameOf(g indexer.GroupID, slot indexer.Slot) string {
+func (s *faultRig) nameOf(g indexer.GroupID, slot indexer.Slot) string {
 	group, ok := s.state.View().Catalog.GroupByID(uint32(g))
 	if !ok {
 		return ""
@@ -235,39 +235,39 @@ func (s *storm) nameOf(g indexer.GroupID, slot indexer.Slot) string {
 	return h.Instance
 }
 
-// toggle closes a copy, which then misses what comes, or fills and opens it.
-func (s *storm) toggle(instance string, p indexer.PartitionID, name string) {
+// toggle takes a replica out of sync, so that it misses later writes, or resyncs it if it is out of sync.
+func (s *faultRig) toggle(instance string, p indexer.PartitionID, name string) {
 	node := s.nodes[name]
 	if node == nil {
 		return
 	}
 	g, slot := s.slot(instance)
-	k := closedKey{p, slot}
+	k := replicaKey{p, slot}
 	s.mu.Lock()
-	closed := node.closed[k]
+	outOfSync := node.outOfSync[k]
 	s.mu.Unlock()
-	if closed {
+	if outOfSync {
 		s.set(node, g, p, slot, -1, 0)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	node.toggle(k, !closed)
+	node.toggle(k, !outOfSync)
 }
 
 // remove unregisters an instance.
-func (s *storm) remove(instance string) {
+func (s *faultRig) remove(instance string) {
 	held := map[int]uint32{}
 	for n := range 6 {
 		held[n] = s.held[heldKey{instance, n}]
 		delete(s.held, heldKey{instance, n})
 	}
 	s.gone[instance] = gone{time.Now(), held}
-	delete(s.births, instance)
+	delete(s.startedAt, instance)
 	s.apply(state.Command{Unregister: &state.Unregister{Unregistration: catalog.Unregistration{Instance: instance, Model: "m"}}})
 }
 
-// restartEngine begins a life: the old slot is cleared at once, where a frame reaches.
-func (s *storm) restartEngine(instance string) {
+// restartEngine begins a new incarnation, and first clears the old slot in all in-sync replicas.
+func (s *faultRig) restartEngine(instance string) {
 	g, slot := s.slot(instance)
 	w, _ := s.state.View().Catalog.Worker(instance)
 	for p := range indexer.PartitionID(testParts) {
@@ -275,20 +275,20 @@ func (s *storm) restartEngine(instance string) {
 			delete(s.held, heldKey{instance, n})
 		}
 		for _, node := range s.receivers(p) {
-			if !node.closed[closedKey{p, slot}] {
+			if !node.outOfSync[replicaKey{p, slot}] {
 				s.set(node, g, p, slot, -1, 0)
 			}
 		}
 	}
-	s.births[instance] = time.Now() // its next content may be late where the life is not known
+	s.startedAt[instance] = time.Now() // nodes that lag may omit the new incarnation's blocks
 	s.apply(state.Command{NewLife: &state.NewLife{Instance: instance, Rank: 0, Life: w.Ranks[0].Life}})
 }
 
-// purge does on every node what the log asks of it.
-func (s *storm) purge() {
+// purge makes each node purge the retired slots in its view.
+func (s *faultRig) purge() {
 	for name, n := range s.nodes {
 		for _, r := range n.view.Load().ToPurge[name] {
-			if n.purged[r] { // once: a node that lags does not forget what it did
+			if n.purged[r] { // a lagging node's view still lists slots that it has purged
 				continue
 			}
 			n.purged[r] = true
@@ -296,7 +296,7 @@ func (s *storm) purge() {
 				s.t.Error(err)
 			}
 			s.mu.Lock()
-			maps.DeleteFunc(n.closed, func(k closedKey, _ bool) bool { return k.slot == indexer.Slot(r.Slot) })
+			maps.DeleteFunc(n.outOfSync, func(k replicaKey, _ bool) bool { return k.slot == indexer.Slot(r.Slot) })
 			s.mu.Unlock()
 			if slices.Contains(s.state.View().ToPurge[name], r) {
 				s.apply(state.Command{Purged: &state.Purged{Member: name, Slot: r}})
@@ -305,9 +305,8 @@ func (s *storm) purge() {
 	}
 }
 
-// crash ends a process; the next one of the same name begins empty, and the log hears of
-// it at once or later.
-func (s *storm) crash(name string) {
+// crash replaces a node with an empty process. The log learns its boot ID immediately or after a delay.
+func (s *faultRig) crash(name string) {
 	if len(s.down) > 0 || s.nodes[name] == nil {
 		return
 	}
@@ -324,8 +323,8 @@ func (s *storm) crash(name string) {
 	}
 }
 
-// refill makes a restarted node a complete owner again.
-func (s *storm) refill(name string) {
+// resyncNode makes a restarted node a ready owner again.
+func (s *faultRig) resyncNode(name string) {
 	n := s.nodes[name]
 	v := s.state.View()
 	m, ok := v.Member(name)
@@ -336,42 +335,42 @@ func (s *storm) refill(name string) {
 	s.lag(false, name)
 	for p := range uint32(testParts) {
 		if slices.ContainsFunc(v.Owners[p], func(o state.Owner) bool { return o.Name == name && o.Boot != n.boot }) {
-			s.fill(n, indexer.PartitionID(p))
+			s.resyncPartition(n, indexer.PartitionID(p))
 			s.move(p, name, "")
 		}
 	}
 }
 
-func (s *storm) fill(n *rigNode, p indexer.PartitionID) {
-	for instance := range s.births {
+func (s *faultRig) resyncPartition(n *rigNode, p indexer.PartitionID) {
+	for instance := range s.startedAt {
 		g, slot := s.slot(instance)
 		s.set(n, g, p, slot, -1, 0)
 		s.mu.Lock()
-		delete(n.closed, closedKey{p, slot})
+		delete(n.outOfSync, replicaKey{p, slot})
 		s.mu.Unlock()
 	}
 }
 
 // layout moves a partition from one owner to another node.
-func (s *storm) layout() {
+func (s *faultRig) layout() {
 	p := uint32(s.rng.IntN(testParts))
 	v := s.state.View()
 	to, drop := s.node(), v.Owners[p][s.rng.IntN(len(v.Owners[p]))].Name
 	if s.down[to] || slices.ContainsFunc(v.Owners[p], func(o state.Owner) bool { return o.Name == to }) {
 		return
 	}
-	delete(s.former, closedOwner{indexer.PartitionID(p), to})
-	s.fill(s.nodes[to], indexer.PartitionID(p))
+	delete(s.former, formerOwner{indexer.PartitionID(p), to})
+	s.resyncPartition(s.nodes[to], indexer.PartitionID(p))
 	s.move(p, to, drop)
-	s.former[closedOwner{indexer.PartitionID(p), drop}] = time.Now()
+	s.former[formerOwner{indexer.PartitionID(p), drop}] = time.Now()
 }
 
-// judge asks some node about some path, and judges the answer.
-func (s *storm) judge() {
+// checkRandomQuery queries a random node for a random path and checks the response.
+func (s *faultRig) checkRandomQuery() {
 	name, n := s.node(), s.rng.IntN(6)
 	start := time.Now()
 	got := s.query(name, n)
-	const slack = 5*time.Second + 200*time.Millisecond // TServe, and the time of a query
+	const slack = 5*time.Second + 200*time.Millisecond // TServe plus the duration of a query
 	s.counts.holders += len(got.depth)
 	switch {
 	case got.Stale:
@@ -393,7 +392,7 @@ func (s *storm) judge() {
 			s.fail("%s credits %s with %d blocks of path %d, it holds %d", name, instance, depth, n, held)
 		}
 	}
-	for instance, born := range s.births {
+	for instance, born := range s.startedAt {
 		if held := s.held[heldKey{instance, n}]; !got.Partial && start.Sub(born) > slack && got.depth[instance] != held {
 			s.fail("%s credits %s with %d blocks of path %d and says that it is all, it holds %d", name, instance, got.depth[instance], n, held)
 		}

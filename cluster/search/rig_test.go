@@ -27,24 +27,24 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
 	testParts  = 4
-	testBlocks = 8 // blocks of a test's path
+	testBlocks = 8 // length of each test path
 )
 
 var testGroup = catalog.GroupKey{Model: "m", RoutingGroup: "default"}
 
-// rig is a cluster of searches around one log that the test writes itself. Every node has
-// a view, a reference index and a link hub of its own; everything runs in a bubble.
+// rig is a cluster of Search nodes that share a log written by the test. Each node has its own view,
+// reference index and link hub. It runs in a synctest bubble.
 type rig struct {
 	t      testing.TB
 	net    *memory.Network
 	layout shard.Layout
 	tune   func(*Config)
-	mu     sync.Mutex
+	mu     sync.Mutex // guards state, index and nodes
 	state  *state.State
-	index  uint64
+	index  uint64 // last log index
 	nodes  map[string]*rigNode
-	held   map[heldKey]uint32 // by (instance, path): depth in the device tier
-	bad    []string
+	held   map[heldKey]uint32 // expected device-tier depth, by instance and path
+	bad    []string           // failed checks, reported by end
 }
 
 type heldKey struct {
@@ -52,7 +52,7 @@ type heldKey struct {
 	path     int
 }
 
-// newRig starts a cluster. owners says who owns each partition.
+// newRig starts a cluster. owners lists the owners of each partition.
 func newRig(t testing.TB, tune func(*Config), names []string, owners ...[]string) *rig {
 	r := &rig{
 		t: t, net: memory.New(memory.Config{}), layout: shard.Layout{Partitions: testParts}, tune: tune,
@@ -70,22 +70,22 @@ func newRig(t testing.TB, tune func(*Config), names []string, owners ...[]string
 	for i, name := range names {
 		r.start(name, uint64(i+1))
 	}
-	time.Sleep(time.Second) // sessions and leases
+	time.Sleep(time.Second) // wait for link sessions and leases
 	return r
 }
 
 func (r *rig) introduce(name string, boot uint64) {
 	r.apply(state.Command{Introduce: &state.Member{Name: name, ServerID: "id-" + name, Boot: boot}})
-	for _, w := range r.state.View().Catalog.Workers() { // what a new process reads is complete at once here
+	for _, w := range r.state.View().Catalog.Workers() { // in this rig, reassigned ranks catch up immediately
 		for _, k := range w.Ranks {
 			if k.Filling {
-				r.filled(w.Instance, k.Life)
+				r.markCaughtUp(w.Instance, k.Life)
 			}
 		}
 	}
 }
 
-// move changes the owners of a partition, reports of all ingest nodes included.
+// move changes a partition's owners, and commits the change by reporting for all ingest nodes.
 func (r *rig) move(p uint32, to, drop string) {
 	r.moveAll(state.Move{Partition: p, To: to, Drop: drop})
 }
@@ -108,11 +108,11 @@ func (r *rig) moveAll(moves ...state.Move) {
 func (r *rig) start(name string, boot uint64) *rigNode {
 	n := &rigNode{
 		r: r, name: name, boot: boot, index: &pausingIndex{Index: reference.New(reference.Config{})},
-		dead: map[string]bool{}, closed: map[closedKey]bool{}, changed: map[closedKey]uint64{}, purged: map[catalog.Retired]bool{},
+		dead: map[string]bool{}, outOfSync: map[replicaKey]bool{}, changed: map[replicaKey]uint64{}, purged: map[catalog.Retired]bool{},
 	}
 	n.view.Store(r.state.View())
 	quiet := slog.New(slog.DiscardHandler)
-	hub, err := link.New(link.Config{Name: name, Cluster: "test", Boot: boot, Bind: "mem://" + name, Logger: quiet}, r.net, ignore{})
+	hub, err := link.New(link.Config{Name: name, Cluster: "test", Boot: boot, Bind: "mem://" + name, Logger: quiet}, r.net, nopLinkHandler{})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -132,14 +132,14 @@ func (r *rig) start(name string, boot uint64) *rigNode {
 		},
 		HandleQuickly: func(method string, fn func(string, []byte) ([]byte, bool)) {
 			hub.HandleQuickly(method, func(peer string, req []byte) ([]byte, bool) {
-				if n.index.hold.Load()+n.index.pause.Load() > 0 { // the others do not wait with it
+				if n.index.hold.Load()+n.index.pause.Load() > 0 { // the non-blocking handler must not sleep
 					return nil, false
 				}
-				answer, ok := fn(peer, req)
+				response, ok := fn(peer, req)
 				if ok {
 					n.served.Add(1)
 				}
-				return answer, ok
+				return response, ok
 			})
 		},
 		Alive:     func(peer string) bool { r.mu.Lock(); defer r.mu.Unlock(); return !n.dead[peer] },
@@ -173,7 +173,7 @@ func (r *rig) start(name string, boot uint64) *rigNode {
 	return n
 }
 
-// kill ends a node as a crash does: nobody is told.
+// kill stops a node without updating the log, as in a crash.
 func (r *rig) kill(name string) {
 	n := r.nodes[name]
 	n.stop()
@@ -184,7 +184,7 @@ func (r *rig) kill(name string) {
 	r.mu.Unlock()
 }
 
-// end stops everything and reports what the judge found.
+// end stops all nodes and reports the failed checks.
 func (r *rig) end() {
 	for _, name := range slices.Collect(maps.Keys(r.nodes)) {
 		r.kill(name)
@@ -194,7 +194,7 @@ func (r *rig) end() {
 	}
 }
 
-// apply writes an entry and shows it to every node that does not lag.
+// apply applies a command and publishes the view to every node that does not lag.
 func (r *rig) apply(c state.Command) state.Result {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -217,7 +217,7 @@ func (r *rig) showLocked() {
 	}
 }
 
-// lag makes nodes miss what is written from now on, or catch up.
+// lag sets whether nodes stop receiving views. Nodes that stop lagging catch up immediately.
 func (r *rig) lag(on bool, names ...string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -227,21 +227,21 @@ func (r *rig) lag(on bool, names ...string) {
 	r.showLocked()
 }
 
-func (r *rig) cut(on bool, names ...string) {
+func (r *rig) isolate(on bool, names ...string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range names {
-		r.nodes[name].cut = on
+		r.nodes[name].isolated = on
 	}
 }
 
-// close makes the copy of an instance's slot unreadable at nodes, for a path's partition.
-func (r *rig) close(on bool, instance string, path int, names ...string) {
+// setOutOfSync sets whether an instance's replica of a path's partition is out of sync on the named nodes.
+func (r *rig) setOutOfSync(on bool, instance string, path int, names ...string) {
 	g, slot := r.slot(instance)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range names {
-		k := closedKey{r.partition(g, path), slot}
+		k := replicaKey{r.partition(g, path), slot}
 		r.nodes[name].toggle(k, on)
 	}
 }
@@ -263,15 +263,15 @@ func (r *rig) slot(instance string) (indexer.GroupID, indexer.Slot) {
 	return indexer.GroupID(w.Group.ID), indexer.Slot(w.Ranks[0].Slot)
 }
 
-// life returns the life that an instance has now.
-func (r *rig) life(instance string) uint64 {
+// incarnation returns an instance's current incarnation.
+func (r *rig) incarnation(instance string) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	w, _ := r.state.View().Catalog.Worker(instance)
 	return w.Ranks[0].Life
 }
 
-// path returns the n-th test path: paths share nothing.
+// path returns the n-th test path. Different paths share no blocks.
 func path(n int) []uint64 {
 	out := make([]uint64, testBlocks)
 	for i := range out {
@@ -296,7 +296,7 @@ func (r *rig) pathIn(p indexer.PartitionID, nth int) int {
 	panic("no path in partition")
 }
 
-// store lets an instance hold the first depth blocks of a path in tiers, at every owner.
+// store writes the first depth blocks of a path for an instance, in the given tiers, at every owner.
 func (r *rig) store(instance string, n, depth int, tiers ...indexer.Tier) {
 	g, slot := r.slot(instance)
 	p := r.partition(g, n)
@@ -312,8 +312,8 @@ func (r *rig) store(instance string, n, depth int, tiers ...indexer.Tier) {
 	}
 }
 
-// asked is what a query brings, by instance.
-type asked struct {
+// queryResult is the outcome of a query, keyed by instance.
+type queryResult struct {
 	depth map[string]uint32
 	tiers map[string]indexer.TierRow
 	Completeness
@@ -321,8 +321,8 @@ type asked struct {
 	took time.Duration
 }
 
-// query asks a node for the holders of a path and names them as the router does.
-func (r *rig) query(node string, n int) asked {
+// query matches a path on a node and resolves the slots to instances, as the router does.
+func (r *rig) query(node string, n int) queryResult {
 	r.mu.Lock()
 	at := r.nodes[node]
 	r.mu.Unlock()
@@ -331,11 +331,11 @@ func (r *rig) query(node string, n int) asked {
 	return r.queryWith(x, at, n)
 }
 
-func (r *rig) queryWith(x *Searcher, at *rigNode, n int) (out asked) {
+func (r *rig) queryWith(x *Searcher, at *rigNode, n int) (out queryResult) {
 	start := time.Now()
 	x.Begin(r.t.Context())
 	var scores indexer.Scores
-	x.Match(r.question(n), &scores)
+	x.Match(r.pathQuery(n), &scores)
 	pin := x.Pin()
 	view := at.view.Load()
 	out.Completeness, out.err = x.Completeness()
@@ -361,11 +361,11 @@ func (r *rig) queryWith(x *Searcher, at *rigNode, n int) (out asked) {
 	return out
 }
 
-func (r *rig) question(n int) indexer.Query {
+func (r *rig) pathQuery(n int) indexer.Query {
 	return indexer.Query{Group: 1, Partition: r.partition(1, n), Locals: path(n)}
 }
 
-// want says what a path's holders are.
+// want returns the expected depth of each instance for a path.
 func (r *rig) want(n int) map[string]uint32 {
 	out := map[string]uint32{}
 	for k, d := range r.held {
@@ -376,8 +376,8 @@ func (r *rig) want(n int) map[string]uint32 {
 	return out
 }
 
-// check compares an answer with what is held; it must claim to be complete and current.
-func (r *rig) check(where string, n int, got asked) {
+// check requires a complete, current result that equals the expected depths.
+func (r *rig) check(where string, n int, got queryResult) {
 	r.t.Helper()
 	if got.err != nil || got.Partial || got.Stale || !maps.Equal(got.depth, r.want(n)) {
 		r.fail("%s: %v %+v %v, want %v", where, got.depth, got.Completeness, got.err, r.want(n))
@@ -389,7 +389,7 @@ func (r *rig) fail(format string, args ...any) {
 	r.bad = append(r.bad, fmt.Sprintf(format, args...))
 }
 
-// inBubble runs a scenario and reports what it found.
+// inBubble runs a scenario in a synctest bubble and reports its failed checks.
 func inBubble(t *testing.T, scenario func(t *testing.T) *rig) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -398,8 +398,8 @@ func inBubble(t *testing.T, scenario func(t *testing.T) *rig) {
 	})
 }
 
-// three nodes; a and b own every partition, c none.
-func three(t testing.TB, tune func(*Config), m mutant) *rig {
+// newThreeNodeRig starts nodes a and b, which own every partition, and c, which owns none.
+func newThreeNodeRig(t testing.TB, tune func(*Config), m mutant) *rig {
 	both := []string{"a", "b"}
 	r := newRigBroken(t, tune, m, []string{"a", "b", "c"}, both, both, both, both)
 	for i := range 3 {

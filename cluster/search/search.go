@@ -12,36 +12,36 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// viewPause is how long to wait for a view whose log entry is applied.
-const viewPause = time.Millisecond
+// viewPollInterval is the delay between checks for a view that is applied but not yet published.
+const viewPollInterval = time.Millisecond
 
-// Search answers questions about the whole cluster. All methods may be called from any
-// goroutine.
+// Search serves reads of the whole cluster's index. It is safe for concurrent use.
 type Search struct {
-	cfg     Config
-	deps    Deps
-	log     *slog.Logger
-	lease   *lease
-	pacer   *pacer
-	current atomic.Pointer[plan]
-	pauses  atomic.Pointer[map[pauseKey]pause] // nil = none
-	peers   sync.Map                           // name to *peer
-	servers chan *server
-	turn    atomic.Uint32 // of owners that cost the same
-	asking  atomic.Int32  // questions that wait for other nodes
-	heads   headSizes
-	count   counters
+	// The first five fields are immutable after New. The others synchronize themselves.
+	cfg         Config
+	deps        Deps
+	log         *slog.Logger
+	lease       *lease
+	pacer       *pacer
+	current     atomic.Pointer[plan]               // cached plan of the latest view
+	pauses      atomic.Pointer[map[pauseKey]pause] // handovers being timed; nil if there are none
+	peers       sync.Map                           // node name to *peer
+	servers     chan *server                       // pool of idle servers
+	rotation    atomic.Uint32                      // rotates the choice among equally ranked owners
+	remoteReads atomic.Int32                       // number of reads that are waiting for other nodes
+	heads       headSizes                          // adaptive head length per partition
+	count       counters
 
-	calls struct { // goroutines of calls
+	calls struct { // outgoing RPCs; guarded by the embedded mutex
 		sync.Mutex
-		n     int
-		ended bool
+		n     int           // RPCs whose callback has not finished
+		ended bool          // Run is stopping; no RPC may start
 		idle  chan struct{} // closed when ended and n is 0
 	}
 }
 
-// New returns a search that serves other nodes from now on, and answers by itself; until
-// Run has renewed the lease all answers are stale.
+// New returns a Search and registers its RPC handlers. The Search is usable immediately, but all
+// responses are stale until Run has obtained a lease.
 func New(cfg Config, deps Deps) (*Search, error) {
 	cfg.applyDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -63,8 +63,8 @@ func New(cfg Config, deps Deps) (*Search, error) {
 	return s, nil
 }
 
-// Run keeps the lease until ctx is done, and returns when no call is under way any more
-// and none can begin. Searchers and Close come after.
+// Run renews the lease until ctx is done. It then rejects new outgoing RPCs and waits for those in
+// flight. Close the Searchers and the Search afterwards.
 func (s *Search) Run(ctx context.Context) error {
 	s.keepLease(ctx)
 	s.calls.Lock()
@@ -77,7 +77,7 @@ func (s *Search) Run(ctx context.Context) error {
 	return nil
 }
 
-// begin accounts for a goroutine of a call; false when the search has ended.
+// begin registers an outgoing RPC, which must later call end. It returns false once Run is stopping.
 func (s *Search) begin() bool {
 	s.calls.Lock()
 	defer s.calls.Unlock()
@@ -96,7 +96,7 @@ func (s *Search) end() {
 	}
 }
 
-// Close gives back the handles on the index. No call may be served any more.
+// Close releases the pooled index readers. Incoming RPCs must have stopped.
 func (s *Search) Close() {
 	for {
 		select {
@@ -112,11 +112,11 @@ func (s *Search) Close() {
 func (s *Search) catchUp(ctx context.Context, index uint64) error {
 	for s.deps.View().Index < index {
 		err := s.deps.WaitApplied(ctx, index)
-		if err == nil && s.deps.View().Index < index { // applied, but its view is not out yet
+		if err == nil && s.deps.View().Index < index { // applied, but the view is not published yet
 			select {
 			case <-ctx.Done():
 				err = ctx.Err()
-			case <-time.After(viewPause):
+			case <-time.After(viewPollInterval):
 			}
 		}
 		if err != nil {
@@ -126,9 +126,9 @@ func (s *Search) catchUp(ctx context.Context, index uint64) error {
 	return nil
 }
 
-// read answers a question from the trees of this node. Everything that justifies the
-// answer is checked after they were read.
-func (s *Search) read(r indexer.Reader, scratch *scratch, q *question, a *answer) {
+// read serves q from the local trees, and validates the response after reading them. It retries a read
+// that raced with a handover.
+func (s *Search) read(r indexer.Reader, scratch *scratch, q *readRequest, a *readResponse) {
 	for range maxReads {
 		if raced := s.readOnce(r, scratch, q, a); !raced {
 			return
@@ -136,12 +136,12 @@ func (s *Search) read(r indexer.Reader, scratch *scratch, q *question, a *answer
 	}
 }
 
-// maxReads bounds the reads of one question that race with replicas changing their writer.
+// maxReads limits the attempts of a local read that races with replicas changing their ingest node.
 const maxReads = 3
 
-// readOnce reports whether slots were unreadable while the map changed or a replica opened,
-// as happens in a handover. The answer is valid either way.
-func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *question, a *answer) (raced bool) {
+// readOnce makes one attempt. It reports whether slots were unreadable while the shard map changed or a
+// replica came in sync, as happens in a handover. The response is valid either way.
+func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a *readResponse) (raced bool) {
 	before := s.plan()
 	a.index, a.unreadable, a.current, a.age = before.view.Index, a.unreadable[:0], false, 0
 	a.except = q.except
@@ -167,7 +167,7 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *question, a *an
 	}
 	if !s.cfg.broken.unreadable {
 		scratch.plan, scratch.group, scratch.except = before, q.query.Group, a.except
-		a.unreadable = s.deps.Owner.Unreadable(a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.lives)
+		a.unreadable = s.deps.Owner.Unreadable(a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.incarnations)
 	}
 	if after, except := s.plan(), a.except; after != before {
 		if !s.owns(after, q.query.Partition, a) {
@@ -195,15 +195,15 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *question, a *an
 	return len(a.unreadable) > 0 && (s.deps.Owner.Mark() != mark || s.plan() != before)
 }
 
-// owns narrows an answer to the stripes that this process may answer for (rule Q4), sets its
-// status, and reports whether any stripe is left.
-func (s *Search) owns(p *plan, id indexer.PartitionID, a *answer) bool {
-	asked := ^a.except
+// owns narrows a response to the stripes that this process may serve (rule Q4), sets its status, and
+// reports whether any stripe is left.
+func (s *Search) owns(p *plan, id indexer.PartitionID, a *readResponse) bool {
+	requested := ^a.except
 	a.except |= ^p.segment(id).here
 	switch {
 	case a.except != shard.AllStripes:
 		a.status = statusOK
-	case p.view.Owned(uint32(id), s.cfg.Name)&asked != 0:
+	case p.view.Owned(uint32(id), s.cfg.Name)&requested != 0:
 		a.status = statusNotReady
 	default:
 		a.status = statusNotOwner
@@ -211,23 +211,25 @@ func (s *Search) owns(p *plan, id indexer.PartitionID, a *answer) bool {
 	return a.status == statusOK
 }
 
-// scratch is memory for read.
+// scratch holds reusable state for read, so that reads do not allocate. One goroutine uses it at a time.
 type scratch struct {
 	prefixes indexer.PrefixReader
 	selector indexer.Selector
-	plan     *plan
-	group    indexer.GroupID
-	except   shard.StripeSet
-	lives    func(yield func(indexer.Slot, uint64) bool) // the live slots of group in plan, outside except
+	// incarnations is yieldIncarnations, bound once. It yields the live slots of group in plan, apart
+	// from those in the except stripes.
+	plan         *plan
+	group        indexer.GroupID
+	except       shard.StripeSet
+	incarnations func(yield func(indexer.Slot, uint64) bool)
 }
 
 func newScratch() *scratch {
 	s := &scratch{}
-	s.lives = s.yieldLives
+	s.incarnations = s.yieldIncarnations
 	return s
 }
 
-func (s *scratch) yieldLives(yield func(indexer.Slot, uint64) bool) {
+func (s *scratch) yieldIncarnations(yield func(indexer.Slot, uint64) bool) {
 	g, ok := s.plan.view.Catalog.GroupByID(uint32(s.group))
 	if !ok {
 		return

@@ -17,10 +17,10 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Every node gives the same answer, an owner without a call, any other with one.
-func TestAnyNodeAnswers(t *testing.T) {
+// All nodes return the same result: an owner without an RPC, any other node with one.
+func TestAnyNodeServesReads(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		r.store("2", 1, 5, indexer.Host, indexer.Disk)
 		for n := range 6 {
 			for _, node := range []string{"a", "b", "c"} {
@@ -42,15 +42,15 @@ func TestAnyNodeAnswers(t *testing.T) {
 	})
 }
 
-// Explanations, paths and prefixes over a call are those of an owner's own trees.
-func TestKindsOverACall(t *testing.T) {
+// Explain, AppendPath and Prefixes return the same results over RPC as locally.
+func TestReadKindsOverRPC(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		r.store("2", 1, 5, indexer.Host, indexer.Disk)
 		here, there := r.nodes["a"].s.NewSearcher(), r.nodes["c"].s.NewSearcher()
 		defer here.Close()
 		defer there.Close()
-		q := r.question(1)
+		q := r.pathQuery(1)
 		for _, instance := range []string{"0", "1", "2"} {
 			_, slot := r.slot(instance)
 			there.Begin(t.Context())
@@ -86,10 +86,10 @@ func TestKindsOverACall(t *testing.T) {
 	})
 }
 
-// An owner that dies costs nothing but the calls under way.
+// After an owner dies, all reads succeed and only a few RPCs fail.
 func TestOwnerDies(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		r.kill("a")
 		for n := range 40 {
 			r.check("a gone", n%6, r.query("c", n%6))
@@ -101,11 +101,10 @@ func TestOwnerDies(t *testing.T) {
 	})
 }
 
-// A machine that is cut off swallows calls: the other owner is asked after the delay, and
-// then preferred.
+// A network partition drops the RPCs to one owner. The requester hedges to the other, and then prefers it.
 func TestOwnerSilent(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		r.net.CutMesh("c", "a")
 		slow := 0
 		for n := range 100 {
@@ -127,11 +126,11 @@ func TestOwnerSilent(t *testing.T) {
 	})
 }
 
-// A slow owner is hedged; what it says too late goes nowhere, and its work is cancelled.
+// RPCs to a slow owner are hedged and cancelled, and its late responses are discarded.
 func TestSlowOwner(t *testing.T) {
 	for _, hedge := range []time.Duration{0, 3 * time.Millisecond, -1} {
 		inBubble(t, func(t *testing.T) *rig {
-			r := three(t, func(c *Config) { c.Hedge = hedge }, mutant{})
+			r := newThreeNodeRig(t, func(c *Config) { c.Hedge = hedge }, mutant{})
 			r.nodes["a"].index.hold.Store(int64(80 * time.Millisecond))
 			var longest time.Duration
 			for n := range 60 {
@@ -153,11 +152,11 @@ func TestSlowOwner(t *testing.T) {
 	}
 }
 
-// Without owners an answer says so: at once when they are known to be gone, at the deadline
-// when they are silent.
+// Without owners, a response is partial: immediately if they are known to be dead, and at the deadline if
+// they are unresponsive.
 func TestAllOwnersGone(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		r.net.CutMesh("c", "a")
 		r.net.CutMesh("c", "b")
 		got := r.query("c", 1)
@@ -171,7 +170,7 @@ func TestAllOwnersGone(t *testing.T) {
 		r.mu.Unlock()
 		r.kill("a")
 		r.kill("b")
-		for i := range 10 { // each of them is tried once a second
+		for i := range 10 { // each dead owner is probed once a second
 			if got = r.query("c", 1); !got.Partial || i > 0 && got.took > 0 {
 				t.Errorf("dead owners: %+v after %v", got, got.took)
 			}
@@ -186,10 +185,10 @@ func TestAllOwnersGone(t *testing.T) {
 	})
 }
 
-// An owner that only seems dead is found out.
+// An owner that is wrongly reported dead is still probed once a second.
 func TestAliveIsAHint(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		r.mu.Lock()
 		r.nodes["c"].dead = map[string]bool{"a": true, "b": true}
 		r.mu.Unlock()
@@ -204,11 +203,11 @@ func TestAliveIsAHint(t *testing.T) {
 	})
 }
 
-// A partition that no live process may be read for.
+// A partition without a ready owner yields a partial response.
 func TestNoReadyOwner(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
-		r.introduce("a", 11) // both restarted: their copies are those of processes that are gone
+		r := newThreeNodeRig(t, nil, mutant{})
+		r.introduce("a", 11) // both have restarted, so their ownership is recorded under old boot IDs
 		r.introduce("b", 12)
 		got := r.query("c", 1)
 		if want := fmt.Sprintf("partition %d: no ready owner", r.partition(1, 1)); !got.Partial || !slices.Equal(got.Missing, []string{want}) || len(got.depth) != 0 {
@@ -218,19 +217,19 @@ func TestNoReadyOwner(t *testing.T) {
 	})
 }
 
-// Parts that a request lacks are named once, and not without end.
+// Completeness.Missing has no duplicates and a bounded length.
 func TestMissingIsBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		for i := range 40 {
 			name := fmt.Sprint("x", i)
 			r.register(name)
-			r.close(true, name, 1, "a", "b")
+			r.setOutOfSync(true, name, 1, "a", "b")
 		}
 		x := r.nodes["a"].s.NewSearcher()
 		defer x.Close()
-		var got asked
-		for range 2 { // a request may ask twice about a path
+		var got queryResult
+		for range 2 { // reuse the Searcher for a second request
 			got = r.queryWith(x, r.nodes["a"], 1)
 		}
 		if !got.Partial || len(got.Missing) != maxMissing+1 || got.Missing[maxMissing] != fmt.Sprintf("and %d more", 40-maxMissing) {
@@ -240,17 +239,17 @@ func TestMissingIsBounded(t *testing.T) {
 	})
 }
 
-// A node that is cut off is ready as long as it answers.
-func TestReadyIsWhoAnswers(t *testing.T) {
+// A node that is isolated from the leader stays ready unless it refuses stale reads.
+func TestReadyWhileServingReads(t *testing.T) {
 	for name, tune := range map[string]func(*Config){"mark": nil, "refuse": refuse} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) *rig {
-				r := three(t, tune, mutant{})
-				r.cut(true, "a")
+				r := newThreeNodeRig(t, tune, mutant{})
+				r.isolate(true, "a")
 				time.Sleep(6 * time.Second)
 				ready, _, _ := r.nodes["a"].s.Ready()
 				got := r.query("a", 1)
-				if answers := got.err == nil; !got.Stale || ready != answers || ready != (tune == nil) {
+				if serves := got.err == nil; !got.Stale || ready != serves || ready != (tune == nil) {
 					t.Errorf("ready %v, answer %+v", ready, got)
 				}
 				return r
@@ -259,10 +258,10 @@ func TestReadyIsWhoAnswers(t *testing.T) {
 	}
 }
 
-// Ready follows the lease, the boot id and the log.
+// Ready depends on the lease, the boot ID and the shard map.
 func TestReady(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, refuse, mutant{})
+		r := newThreeNodeRig(t, refuse, mutant{})
 		want := func(node, reason string) {
 			t.Helper()
 			if ok, got, detail := r.nodes[node].s.Ready(); got != reason || ok != (reason == "") || ok != (detail == "") {
@@ -271,11 +270,11 @@ func TestReady(t *testing.T) {
 		}
 		want("a", "")
 		want("c", NotReadyJoining)
-		r.cut(true, "a")
+		r.isolate(true, "a")
 		time.Sleep(6 * time.Second)
 		want("a", NotReadyLease)
 		want("b", "")
-		r.introduce("b", 12) // the next process of b
+		r.introduce("b", 12) // b restarts
 		want("b", NotReadyJoining)
 		r.kill("b")
 		r.start("b", 12)
@@ -289,18 +288,17 @@ func TestReady(t *testing.T) {
 	})
 }
 
-// The first answers of the leader do not come to a node that has just started: it is no
-// cause for a warning, and costs the node no more than a moment.
+// A new node may miss the leader's first responses. It obtains its lease soon afterwards, without a warning.
 func TestFirstProof(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		var log bytes.Buffer // written by one goroutine at a time, and read when the bubble stands still
-		r := three(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) }, mutant{})
+		var log bytes.Buffer // written by one goroutine at a time, and read after synctest.Wait
+		r := newThreeNodeRig(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) }, mutant{})
 		r.kill("a")
 		r.introduce("a", 12)
 		n := r.start("a", 12)
-		r.cut(true, "a")
+		r.isolate(true, "a")
 		time.Sleep(300 * time.Millisecond)
-		r.cut(false, "a")
+		r.isolate(false, "a")
 		time.Sleep(500 * time.Millisecond)
 		if !n.s.lease.held(latest) {
 			t.Error("no proof half a second after the leader can answer")
@@ -309,7 +307,7 @@ func TestFirstProof(t *testing.T) {
 		if log.Len() > 0 {
 			t.Errorf("it warns: %s", &log)
 		}
-		r.cut(true, "a")
+		r.isolate(true, "a")
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		if !strings.Contains(log.String(), "cannot confirm that the shard map is current") {
@@ -319,10 +317,10 @@ func TestFirstProof(t *testing.T) {
 	})
 }
 
-// A request ends with its client, and one after Run has ended says so.
-func TestEnds(t *testing.T) {
+// A request ends when its context is cancelled. After Run has returned, a remote read reports the shutdown.
+func TestCancellationAndShutdown(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		r.net.CutMesh("c", "a")
 		r.net.CutMesh("c", "b")
 		x := r.nodes["c"].s.NewSearcher()
@@ -332,7 +330,7 @@ func TestEnds(t *testing.T) {
 		start := time.Now()
 		x.Begin(ctx)
 		var scores indexer.Scores
-		x.Match(r.question(1), &scores)
+		x.Match(r.pathQuery(1), &scores)
 		c, err := x.Completeness()
 		if took := time.Since(start); took != 10*time.Millisecond || !c.Partial || err != nil {
 			t.Errorf("after %v: %+v %v", took, c, err)
@@ -357,14 +355,14 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// A dump is put together from owners that can be read.
+// DumpSlot combines partitions from the owners that can read them.
 func TestDumpSlot(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		g, slot := r.slot("0")
-		life := r.life("0")
+		incarnation := r.incarnation("0")
 		dump := func(node string) (n int, err error) {
-			err = r.nodes[node].s.DumpSlot(t.Context(), g, slot, life, func(s indexer.Stretch) error {
+			err = r.nodes[node].s.DumpSlot(t.Context(), g, slot, incarnation, func(s indexer.Stretch) error {
 				n += len(s.Locals)
 				return nil
 			})
@@ -376,23 +374,23 @@ func TestDumpSlot(t *testing.T) {
 				t.Errorf("%s: %d blocks of %d, %v", node, n, all, err)
 			}
 		}
-		// Of two copies each one is closed somewhere, in different partitions.
+		// Each owner has one out-of-sync replica, in different partitions.
 		one, other := r.pathIn(0, 0), r.pathIn(1, 0)
-		r.close(true, "0", one, "a")
-		r.close(true, "0", other, "b")
+		r.setOutOfSync(true, "0", one, "a")
+		r.setOutOfSync(true, "0", other, "b")
 		for _, node := range []string{"a", "b", "c"} {
 			if n, err := dump(node); n != all || err != nil {
 				t.Errorf("%s with closed copies: %d blocks of %d, %v", node, n, all, err)
 			}
 		}
-		r.close(true, "0", one, "b")
+		r.setOutOfSync(true, "0", one, "b")
 		for _, node := range []string{"a", "b", "c"} {
 			if _, err := dump(node); !errors.Is(err, ErrUnreadable) || !strings.Contains(err.Error(), "partition 0") {
 				t.Errorf("%s without a copy: %v", node, err)
 			}
 		}
 		stop := errors.New("stop")
-		if err := r.nodes["c"].s.DumpSlot(t.Context(), g, slot, life, func(indexer.Stretch) error { return stop }); err == nil {
+		if err := r.nodes["c"].s.DumpSlot(t.Context(), g, slot, incarnation, func(indexer.Stretch) error { return stop }); err == nil {
 			t.Error("the visitor's error is lost")
 		}
 		r.apply(state.Command{Unregister: &state.Unregister{Unregistration: catalog.Unregistration{Instance: "0", Model: "m"}}})

@@ -8,77 +8,77 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// Searcher is a handle for one querying goroutine at a time. It is an indexer.Reader of
-// the whole cluster:
+// Searcher implements indexer.Reader for the whole cluster. It is not safe for concurrent use: all
+// fields belong to the querying goroutine. A request has three steps:
 //
 //	Begin
-//	any questions; after each, Pin says by which map index its slots are to be read
+//	any number of reads; after each, Pin returns the map index for resolving its slots
 //	Completeness
 type Searcher struct {
 	s       *Search
-	reader  indexer.Reader
+	reader  indexer.Reader // reads the local trees
 	scratch *scratch
-	local   answer // of this node
-	remote  answer // of the last call
-	onWait  func() // nil = none
+	local   readResponse // the merged result
+	remote  readResponse // the latest response that is to be merged into local
+	onWait  func()       // see OnWait; may be nil
 
-	// The request.
+	// State of the current request, reset by Begin.
 	ctx        context.Context
-	deadline   time.Time
-	lacks      lacks
-	mostOwners int // asked for one question
+	deadline   time.Time // zero until the first remote read
+	shortfall  shortfall
+	mostOwners int // the most owners that any one read has used
 
-	// The question under way.
-	question    question
-	pending     shard.StripeSet // stripes without an answer
-	readLocally shard.StripeSet // stripes that this node has answered for
-	pin         uint64          // lowest map index of the first answers for the stripes
-	open        slotSet         // slots of answered stripes that no owner could read yet
-	openStripes shard.StripeSet // where to ask for them
-	owners      int             // asked so far
-	next        slotSet         // memory
-	seen        bitSet          // memory
-	calls       []call          // memory
-	request     []byte          // memory
-	replies     chan reply      // memory; nil once a cancelled call may still send to it
-	failures    []failure
+	// State of the current read.
+	req           readRequest
+	pending       shard.StripeSet // stripes without a response
+	readLocally   shard.StripeSet // stripes that the local trees have served
+	pin           uint64          // lowest map index among the first responses for each stripe
+	unread        slotSet         // slots in served stripes that no owner has been able to read
+	unreadStripes shard.StripeSet // stripes to request again for those slots
+	owners        int             // local reads and RPCs so far
+	next          slotSet         // scratch space
+	seen          bitSet          // scratch space for decoding
+	calls         []call          // reused as remoteRead.calls
+	request       []byte          // reused buffer for the encoded request
+	replies       chan reply      // reused; set to nil if a cancelled RPC may still send to it
+	failures      []failure       // why owners did not supply stripes
 }
 
-// NewSearcher returns a handle; Close gives it back.
+// NewSearcher returns a Searcher, which the caller must close.
 func (s *Search) NewSearcher() *Searcher {
 	return &Searcher{s: s, reader: s.deps.Index.NewReader(), scratch: newScratch()}
 }
 
-// Close gives the handle back.
+// Close releases the Searcher's index reader.
 func (x *Searcher) Close() { x.reader.Close() }
 
-// OnWait sets a function that the querying goroutine calls before a question goes to other nodes.
+// OnWait sets a function that the querying goroutine calls before a read goes to other nodes.
 func (x *Searcher) OnWait(fn func()) { x.onWait = fn }
 
-// Begin starts a request. All questions until Completeness share its deadline.
+// Begin starts a request. All reads until Completeness share one deadline.
 func (x *Searcher) Begin(ctx context.Context) {
 	x.ctx, x.deadline = ctx, time.Time{}
-	x.lacks.reset()
+	x.shortfall.reset()
 	x.mostOwners = 0
 }
 
-// Pin returns the map index under which the last question was answered. The node's view
-// is at or above it. A slot of the answer belongs to the life that has it in a view taken
-// since, if that life began at or before the pin; else to nobody.
+// Pin returns the map index of the last read. This node's view is at or above it. To resolve a slot in
+// the result, take a view after the read. Credit the slot's incarnation in that view only if it began
+// at or before the pin.
 func (x *Searcher) Pin() uint64 { return x.pin }
 
 // Match implements indexer.Reader for the whole cluster.
 func (x *Searcher) Match(q indexer.Query, out *indexer.Scores) {
-	x.question.kind, x.question.query = kindMatch, q
+	x.req.kind, x.req.query = kindMatch, q
 	x.local.scores = *out
-	x.ask()
+	x.execute()
 	*out, x.local.scores = x.local.scores, indexer.Scores{}
 }
 
 // Explain implements indexer.Reader for the whole cluster.
 func (x *Searcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState {
-	x.question.kind, x.question.query, x.question.slot = kindExplain, q, slot
-	x.ask()
+	x.req.kind, x.req.query, x.req.slot = kindExplain, q, slot
+	x.execute()
 	for i := range q.Locals {
 		var state indexer.BlockState
 		if i < len(x.local.states) {
@@ -91,17 +91,17 @@ func (x *Searcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.Blo
 
 // AppendPath implements indexer.SequenceReader for the whole cluster.
 func (x *Searcher) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
-	x.question.kind, x.question.before = kindPath, q.Before
-	x.question.query = indexer.Query{Group: q.Group, Partition: q.Partition, Anchor: q.Anchor, Locals: q.Sequence}
-	x.ask()
+	x.req.kind, x.req.before = kindPath, q.Before
+	x.req.query = indexer.Query{Group: q.Group, Partition: q.Partition, Anchor: q.Anchor, Locals: q.Sequence}
+	x.execute()
 	return append(dst, x.local.path...)
 }
 
-// Prefixes appends the prefix of every row's slot; a row's depth is how far its tier walk
-// gets, as far as that is known.
+// Prefixes appends an indexer.Prefix for each row's slot. A row's depth is the length of the slot's
+// match across tiers, as far as the caller knows it.
 func (x *Searcher) Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.Prefix) []indexer.Prefix {
-	x.question.kind, x.question.query, x.question.rows = kindPrefix, q, rows
-	x.ask()
+	x.req.kind, x.req.query, x.req.rows = kindPrefix, q, rows
+	x.execute()
 	for i := range rows {
 		var p indexer.Prefix
 		if i < len(x.local.prefixes) {
@@ -109,42 +109,42 @@ func (x *Searcher) Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.P
 		}
 		dst = append(dst, p)
 	}
-	x.question.rows = nil
+	x.req.rows = nil
 	return dst
 }
 
-// ask answers x.question into x.local: by the trees of this node when it is a ready
-// owner, and by others for what is left.
-func (x *Searcher) ask() {
-	x.lacks.paused(x)
+// execute runs x.req and leaves the result in x.local, without the ranks that are catching up.
+func (x *Searcher) execute() {
+	x.shortfall.addPaused(x)
 	x.collect()
 	x.next.reset()
-	if x.lacks.filling(x, x.s.deps.View(), &x.next); len(x.next.list) > 0 {
+	if x.shortfall.addCatchingUp(x, x.s.deps.View(), &x.next); len(x.next.list) > 0 {
 		x.leaveOut(&x.local, &x.next)
 	}
 }
 
+// collect reads the stripes that this node serves, and requests the rest from other owners.
 func (x *Searcher) collect() {
-	x.pending, x.readLocally, x.openStripes = shard.AllStripes, 0, 0
+	x.pending, x.readLocally, x.unreadStripes = shard.AllStripes, 0, 0
 	x.pin, x.owners, x.failures = 0, 0, x.failures[:0]
-	x.open.reset()
+	x.unread.reset()
 	x.local.empty()
-	x.question.index = 0
-	if x.readHere(); x.wanted() != 0 {
-		x.askOthers()
+	x.req.index = 0
+	if x.readLocal(); x.wanted() != 0 {
+		x.readRemote()
 	}
 	x.mostOwners = max(x.mostOwners, x.owners)
 }
 
-// readHere answers from the trees of this node for the wanted stripes of which it is a ready
-// owner. This node's map is at or above the pin: see fan.take.
-func (x *Searcher) readHere() {
+// readLocal reads the wanted stripes of which this node is a ready owner. This node's view is at or
+// above the pin, because remoteRead.take waits for it.
+func (x *Searcher) readLocal() {
 	s, a := x.s, &x.remote
 	if x.pending == shard.AllStripes {
 		a = &x.local
 	}
-	x.question.except = ^x.wanted() | x.readLocally
-	s.read(x.reader, x.scratch, &x.question, a)
+	x.req.except = ^x.wanted() | x.readLocally
+	s.read(x.reader, x.scratch, &x.req, a)
 	if a.status != statusOK {
 		a.empty()
 		return
@@ -155,8 +155,8 @@ func (x *Searcher) readHere() {
 	x.merge(s.cfg.Name, a)
 }
 
-// empty leaves nothing of an answer.
-func (a *answer) empty() {
+// empty clears a response's results and keeps the capacity of its slices.
+func (a *readResponse) empty() {
 	a.scores.Rows, a.scores.Tiers = a.scores.Rows[:0], a.scores.Tiers[:0]
 	a.states, a.path, a.prefixes, a.unreadable = a.states[:0], a.path[:0], a.prefixes[:0], a.unreadable[:0]
 }

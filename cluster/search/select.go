@@ -16,16 +16,16 @@ const (
 // MatchSelected is Match with the selection applied by every owner. The result is the union
 // of their selections, so the caller applies the selection once more.
 func (x *Searcher) MatchSelected(q indexer.Query, sel *indexer.Selection, out *indexer.Scores) {
-	if len(sel.Slots)+len(sel.Except) <= catalog.MaxSlots { // the most rows in a request
-		x.question.selection = *sel
+	if len(sel.Slots)+len(sel.Except) <= catalog.MaxSlots { // the limit on rows in a request
+		x.req.selection = *sel
 	}
 	x.Match(q, out)
-	x.question.selection = indexer.Selection{}
+	x.req.selection = indexer.Selection{}
 }
 
-// selectRows applies the selection at an owner. Unreadable slots go first, because their rows
-// do not count and must not displace others.
-func (s *scratch) selectRows(sel *indexer.Selection, a *answer) {
+// selectRows applies the selection at an owner. It first removes unreadable slots, because their rows
+// are invalid and must not displace others.
+func (s *scratch) selectRows(sel *indexer.Selection, a *readResponse) {
 	if sel.TopK == 0 && len(sel.Slots) == 0 {
 		return
 	}
@@ -45,7 +45,7 @@ func selectionRows(sel *indexer.Selection) []indexer.Row {
 }
 
 // takeSelectionRows moves the decoded rows of a match request into its selection.
-func (q *question) takeSelectionRows() (ok bool) {
+func (q *readRequest) takeSelectionRows() (ok bool) {
 	for _, r := range q.rows {
 		switch r.Depth {
 		case roleCandidate:

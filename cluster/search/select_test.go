@@ -17,7 +17,7 @@ func TestOwnersApplyTheSelection(t *testing.T) {
 				x := node.s.NewSearcher()
 				x.Begin(t.Context())
 				var scores indexer.Scores
-				x.MatchSelected(r.question(n), &sel, &scores)
+				x.MatchSelected(r.pathQuery(n), &sel, &scores)
 				var got []indexer.Slot
 				for _, row := range scores.Rows {
 					got = append(got, row.Slot)
@@ -32,7 +32,7 @@ func TestOwnersApplyTheSelection(t *testing.T) {
 		check(indexer.Selection{TopK: 1, Seed: 9}, 2, 3)
 		check(indexer.Selection{Slots: []indexer.Slot{0, 3}}, 0, 3)
 		check(indexer.Selection{TopK: 1, Except: []indexer.Slot{3}}, 1, 2)
-		r.close(true, "2", n, "a", "b")
+		r.setOutOfSync(true, "2", n, "a", "b")
 		check(indexer.Selection{TopK: 1}, 0, 3)
 		return r
 	})

@@ -7,56 +7,56 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// maxIdleServers bounds the handles on the index that are kept for calls of others.
+// maxIdleServers limits the index readers that are pooled for incoming RPCs.
 const maxIdleServers = 64
 
-// server is what one call of another node needs.
+// server holds the reusable state for one incoming RPC. The handler owns it until release.
 type server struct {
-	reader   indexer.Reader
-	scratch  *scratch
-	question question
-	answer   answer
+	reader  indexer.Reader
+	scratch *scratch
+	req     readRequest
+	resp    readResponse
 }
 
-// serve answers a call (rule Q2): behind the asker's map index it waits, within the time
-// of the call; ahead of it, it answers by its own map and says which that is.
+// serve handles a read RPC (rule Q2). If this node is behind the requester's map index, it waits until
+// the RPC's deadline. If it is ahead, it uses its own shard map and returns that index.
 func (s *Search) serve(ctx context.Context, peer string, request []byte) ([]byte, error) {
 	x := s.server()
 	defer s.release(x)
-	if err := decodeQuestion(request, &x.question); err != nil {
+	if err := decodeRequest(request, &x.req); err != nil {
 		s.count.served.Add(1)
 		s.count.malformed.Add(1)
 		return nil, fmt.Errorf("read for %s: %w", peer, err)
 	}
 	if !s.cfg.broken.behind {
-		if err := s.catchUp(ctx, x.question.index); err != nil {
+		if err := s.catchUp(ctx, x.req.index); err != nil {
 			s.count.served.Add(1)
 			s.count.servedBehind.Add(1)
 			return nil, fmt.Errorf("read for %s: %w", peer, err)
 		}
 	}
-	return s.answer(x), nil
+	return s.respond(x), nil
 }
 
-// serveMatch answers a match, which is a matter of microseconds, unless it has to wait for
-// the asker's map index.
-func (s *Search) serveMatch(_ string, request []byte) (answer []byte, ok bool) {
+// serveMatch is the non-blocking handler. It serves a match, which takes microseconds, if this node has
+// reached the requester's map index. It leaves all other requests to serve.
+func (s *Search) serveMatch(_ string, request []byte) (response []byte, ok bool) {
 	x := s.server()
 	defer s.release(x)
-	if decodeQuestion(request, &x.question) != nil || x.question.kind != kindMatch || s.deps.View().Index < x.question.index {
+	if decodeRequest(request, &x.req) != nil || x.req.kind != kindMatch || s.deps.View().Index < x.req.index {
 		return nil, false
 	}
-	return s.answer(x), true
+	return s.respond(x), true
 }
 
-// answer reads what the question of x asks for.
-func (s *Search) answer(x *server) []byte {
+// respond executes x.req and returns the encoded response.
+func (s *Search) respond(x *server) []byte {
 	s.count.served.Add(1)
-	s.read(x.reader, x.scratch, &x.question, &x.answer)
-	if x.answer.status != statusOK {
+	s.read(x.reader, x.scratch, &x.req, &x.resp)
+	if x.resp.status != statusOK {
 		s.count.servedNotOwner.Add(1)
 	}
-	return appendAnswer(make([]byte, 0, 64+16*len(x.answer.prefixes)+8*len(x.answer.path)+len(x.answer.states)+2*len(x.answer.scores.Rows)), x.question.kind, &x.answer)
+	return appendResponse(make([]byte, 0, 64+16*len(x.resp.prefixes)+8*len(x.resp.path)+len(x.resp.states)+2*len(x.resp.scores.Rows)), x.req.kind, &x.resp)
 }
 
 func (s *Search) server() *server {

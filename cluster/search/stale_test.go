@@ -8,13 +8,13 @@ import (
 // A response that no owner contributes to needs the lease like any other.
 func TestStaleWithoutAnOwner(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil, mutant{})
 		r.kill("a")
 		r.kill("b")
 		x := r.nodes["c"].s.NewSearcher()
 		defer x.Close()
 		for _, stale := range []bool{false, true} {
-			r.cut(stale, "c")
+			r.isolate(stale, "c")
 			time.Sleep(7 * time.Second)
 			if got := r.query("c", 1); !got.Partial || got.Stale != stale {
 				r.fail("without owners: %+v, want stale = %t", got, stale)
@@ -31,8 +31,8 @@ func TestStaleWithoutAnOwner(t *testing.T) {
 // An owner without a lease, such as one that has just restarted, marks only the responses that need it.
 func TestStaleOwnerIsTheLastResort(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := three(t, nil, mutant{})
-		r.cut(true, "a")
+		r := newThreeNodeRig(t, nil, mutant{})
+		r.isolate(true, "a")
 		time.Sleep(7 * time.Second)
 		for range 20 {
 			if got := r.query("c", 1); got.Partial || got.Stale {

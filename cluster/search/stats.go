@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// counters count since New.
+// counters holds the totals since New. Stats documents them.
 type counters struct {
 	local, calls, served                    atomic.Uint64
 	servedBehind, servedNotOwner, malformed atomic.Uint64
@@ -16,13 +16,13 @@ type counters struct {
 	timeouts, cancelled, down, notOwner     atomic.Uint64
 	behind, bad, unreadable                 atomic.Uint64
 	partialPartition, partialSlots          atomic.Uint64
-	stale, refused, answers                 atomic.Uint64
-	leaseAsked, leaseFailed                 atomic.Uint64
+	stale, refused, requests                atomic.Uint64
+	leaseRenewals, leaseFailed              atomic.Uint64
 	owners                                  atomic.Uint64
 	byOwners                                [len(ownerBounds) + 1]atomic.Uint64 // requests, by bucket
 }
 
-// failed counts a call without an answer.
+// failed counts an RPC that ended without a response.
 func (c *counters) failed(err error) {
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
@@ -34,17 +34,17 @@ func (c *counters) failed(err error) {
 	}
 }
 
-func (c *counters) answered(l *lacks, a Completeness, owners int) {
-	c.answers.Add(1)
+func (c *counters) recordRequest(l *shortfall, a Completeness, owners int) {
+	c.requests.Add(1)
 	if owners > 0 {
 		bucket, _ := slices.BinarySearch(ownerBounds[:], owners)
 		c.byOwners[bucket].Add(1)
 		c.owners.Add(uint64(owners))
 	}
-	if l.noOwner {
+	if l.missingPartition {
 		c.partialPartition.Add(1)
 	}
-	if l.noSlot {
+	if l.missingSlots {
 		c.partialSlots.Add(1)
 	}
 	if a.Stale {
@@ -52,37 +52,37 @@ func (c *counters) answered(l *lacks, a Completeness, owners int) {
 	}
 }
 
-// Stats counts what a Search has done since New, and says how its lease stands.
+// Stats holds a Search's counters since New and the state of its lease.
 type Stats struct {
-	Requests uint64 // that were completed, on this node
-	Local    uint64 // questions that this node's trees answered for its own requests
-	Calls    uint64 // made to other owners
-	Served   uint64 // calls of others
-	Hedges   uint64 // second calls because a first one was slow
-	// HedgesWon are those whose answer came first.
+	Requests uint64 // requests completed on this node
+	Local    uint64 // reads that the local trees served for this node's own requests
+	Calls    uint64 // RPCs sent to other owners
+	Served   uint64 // RPCs received from other nodes
+	Hedges   uint64 // RPCs sent because an earlier one was slow
+	// HedgesWon counts the hedges that responded before the original RPC.
 	HedgesWon uint64
-	Replans   uint64 // times that an owner knew a later layout
-	// Failed are calls without an answer that counts, by reason: timeout, cancelled (another
-	// was faster, or the client left), error, not_owner, behind, malformed.
+	Replans   uint64 // rejections by an owner that had a later shard map
+	// Failed counts outgoing RPCs without a usable response, by reason: timeout, cancelled (the client
+	// left), error, not_owner, behind, malformed.
 	Failed map[string]uint64
-	// ServedFailed are calls of others that were not answered: behind, not_owner, malformed.
+	// ServedFailed counts incoming RPCs that were rejected, by reason: behind, not_owner, malformed.
 	ServedFailed map[string]uint64
-	// Unreadable counts slots that an owner could not answer for.
+	// Unreadable counts slots that the first owner to respond could not read.
 	Unreadable uint64
 	// Partial counts requests by what was missing: partition, slots.
 	Partial map[string]uint64
-	Stale   uint64 // requests answered without proof that the map is current
-	Refused uint64 // of them, those that were refused
-	// LeaseHeld: the map is proved to be current. MapAge is how old it may be.
+	Stale   uint64 // requests whose shard map was not confirmed
+	Refused uint64 // stale requests that were refused
+	// LeaseHeld is true if the shard map is confirmed. MapAge is an upper bound on its age.
 	LeaseHeld   bool
 	MapAge      time.Duration
 	LeaseFailed uint64        // renewals that failed
-	HedgeDelay  time.Duration // at the moment
+	HedgeDelay  time.Duration // the current delay before hedging
 	// OwnersPerQuery is the mean number of owners asked, including this node.
 	OwnersPerQuery float64
 }
 
-// Stats returns counters. Safe to call at any time.
+// Stats returns the current counters. It is safe to call at any time.
 func (s *Search) Stats() Stats {
 	c, requests := &s.count, uint64(0)
 	for i := range c.byOwners {
@@ -90,7 +90,7 @@ func (s *Search) Stats() Stats {
 	}
 	return Stats{
 		OwnersPerQuery: float64(c.owners.Load()) / float64(max(requests, 1)),
-		Requests:       c.answers.Load(), Local: c.local.Load(), Calls: c.calls.Load(), Served: c.served.Load(),
+		Requests:       c.requests.Load(), Local: c.local.Load(), Calls: c.calls.Load(), Served: c.served.Load(),
 		Hedges: c.hedges.Load(), HedgesWon: c.hedgesWon.Load(), Replans: c.replans.Load(),
 		Failed: map[string]uint64{
 			"timeout": c.timeouts.Load(), "cancelled": c.cancelled.Load(), "error": c.down.Load(), "not_owner": c.notOwner.Load(),

@@ -31,7 +31,7 @@ func striped(t testing.TB) (*rig, int) {
 	for i := range 4 {
 		g, slot := r.slot(fmt.Sprint(i))
 		for name, node := range r.nodes {
-			depth := 1 // what a former owner has left must never count
+			depth := 1 // leftover blocks at a former owner must never count
 			if r.state.View().Owned(0, name).Has(shard.Stripe(i)) {
 				depth = 2*i + 2
 			}
@@ -43,7 +43,7 @@ func striped(t testing.TB) (*rig, int) {
 	return r, n
 }
 
-func TestScatterGatherAnswersEveryKindOfRead(t *testing.T) {
+func TestScatterGatherServesEveryKindOfRead(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		r, n := striped(t)
 		for name, node := range r.nodes {
@@ -51,7 +51,7 @@ func TestScatterGatherAnswersEveryKindOfRead(t *testing.T) {
 			if s := node.s.Stats(); s.Calls != 1 || s.OwnersPerQuery != 2 {
 				t.Errorf("%s: %d calls, %v owners per query, want 1 and 2", name, s.Calls, s.OwnersPerQuery)
 			}
-			x, q := node.s.NewSearcher(), r.question(n)
+			x, q := node.s.NewSearcher(), r.pathQuery(n)
 			x.Begin(t.Context())
 			if got := x.AppendPath(nil, indexer.SequenceQuery{Group: 1, Sequence: sequence(n)}); !slices.Equal(got, path(n)) {
 				t.Errorf("%s: path %v, want %v", name, got, path(n))
@@ -69,7 +69,7 @@ func TestScatterGatherAnswersEveryKindOfRead(t *testing.T) {
 					}
 				}
 				blocks := 0
-				err := node.s.DumpSlot(t.Context(), 1, row.Slot, r.life(fmt.Sprint(row.Slot)), func(s indexer.Stretch) error {
+				err := node.s.DumpSlot(t.Context(), 1, row.Slot, r.incarnation(fmt.Sprint(row.Slot)), func(s indexer.Stretch) error {
 					blocks += len(s.Locals)
 					return nil
 				})
@@ -101,16 +101,16 @@ func TestMissingStripesNameTheirWorkers(t *testing.T) {
 	})
 }
 
-func TestUnreadableSlotIsAskedOfItsStripesOtherOwner(t *testing.T) {
+func TestUnreadableSlotIsReadFromItsStripesOtherOwner(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		r, n := striped(t)
-		r.close(true, "0", n, "a")
-		r.close(true, "1", n, "c")
-		r.close(true, "3", n, "d")
+		r.setOutOfSync(true, "0", n, "a")
+		r.setOutOfSync(true, "1", n, "c")
+		r.setOutOfSync(true, "3", n, "d")
 		for name := range r.nodes {
 			r.check(name, n, r.query(name, n))
 		}
-		r.close(true, "1", n, "d")
+		r.setOutOfSync(true, "1", n, "d")
 		if got := r.query("a", n); len(got.depth) != 3 || len(got.Missing) != 1 || !strings.HasPrefix(got.Missing[0], "instance 1 ") {
 			t.Errorf("%+v", got)
 		}
@@ -155,7 +155,7 @@ func TestHeadFollowsTheDepthOfMatches(t *testing.T) {
 	}
 }
 
-// testHeads queries beside a number of other questions.
+// testHeads checks the head length while the given number of other remote reads are in progress.
 func testHeads(t *testing.T, others int32, head int) {
 	inBubble(t, func(t *testing.T) *rig {
 		r, _ := striped(t)
@@ -181,7 +181,7 @@ func testHeads(t *testing.T, others int32, head int) {
 			x, before := s.NewSearcher(), s.Stats().Calls
 			var got indexer.Scores
 			waits := 0
-			s.asking.Store(others)
+			s.remoteReads.Store(others)
 			x.OnWait(func() { waits++ })
 			x.Begin(t.Context())
 			x.Match(indexer.Query{Group: 1, Locals: long}, &got)

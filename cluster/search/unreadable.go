@@ -24,7 +24,7 @@ func (s *Search) UnreadableSlots() (n int) {
 		unreadable := make([]bool, g.NumSlots())
 		for stripes, partitions := range byStripes {
 			scan.except = ^stripes
-			for _, slot := range s.unreadableIn(view.Index, scan.group, partitions, scan.lives) {
+			for _, slot := range s.unreadableIn(view.Index, scan.group, partitions, scan.incarnations) {
 				if !unreadable[slot] {
 					unreadable[slot] = true
 					n++
@@ -37,17 +37,17 @@ func (s *Search) UnreadableSlots() (n int) {
 
 // bulkOwner is an Owner that can check many partitions at once.
 type bulkOwner interface {
-	UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, lives iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
+	UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
 }
 
 // unreadableIn may return a slot several times.
-func (s *Search) unreadableIn(index uint64, g indexer.GroupID, partitions []indexer.PartitionID, lives iter.Seq2[indexer.Slot, uint64]) (found []indexer.Slot) {
+func (s *Search) unreadableIn(index uint64, g indexer.GroupID, partitions []indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) (found []indexer.Slot) {
 	o := s.deps.Owner
 	if bulk, ok := o.(bulkOwner); ok {
-		return bulk.UnreadableIn(nil, index, g, partitions, lives)
+		return bulk.UnreadableIn(nil, index, g, partitions, incarnations)
 	}
 	for _, p := range partitions {
-		found = o.Unreadable(found, o.Mark(), index, g, p, lives)
+		found = o.Unreadable(found, o.Mark(), index, g, p, incarnations)
 	}
 	return found
 }

@@ -12,39 +12,40 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// wireVersion of both messages.
+// wireVersion is the format version of requests and responses.
 const wireVersion = 2
 
-// errWire wraps what is wrong with a message.
+// errWire is wrapped by all decoding errors.
 var errWire = errors.New("malformed message")
 
+// kind selects the operation of a read.
 type kind uint8
 
 const (
 	kindMatch   kind = iota + 1
-	kindExplain      // one slot
-	kindPath         // q.Locals are sequence hashes
-	kindPrefix       // rows
+	kindExplain      // block states of one slot
+	kindPath         // local hashes of a path; the query's Locals are sequence hashes
+	kindPrefix       // per-tier prefix lengths of the slots in rows
 	numKinds    = iota + 1
 )
 
-// question is what a request asks about one segment.
-type question struct {
+// readRequest is one read of one partition. doc.go describes its encoding.
+type readRequest struct {
 	kind   kind
-	index  uint64 // map index of the asker: the answer comes from a view at or above it
+	index  uint64 // the requester's map index; the owner must use a view at or above it
 	query  indexer.Query
-	except shard.StripeSet // stripes that are not asked for
-	before uint64          // kindPath: the sequence hash before the first
+	except shard.StripeSet // stripes that are not requested
+	before uint64          // kindPath: the sequence hash that precedes the first one in query
 	slot   indexer.Slot    // kindExplain
-	rows   []indexer.Row   // kindPrefix: the slots, and how far their tier walk gets
+	rows   []indexer.Row   // kindPrefix: the slots, and the length of their matches across tiers
 
 	selection indexer.Selection // kindMatch
 }
 
 const requestHead = 7 * 8
 
-// appendQuestion appends a request.
-func appendQuestion(b []byte, q *question) []byte {
+// appendRequest appends the encoding of q.
+func appendRequest(b []byte, q *readRequest) []byte {
 	arg, rows := q.before, q.rows
 	switch q.kind {
 	case kindExplain:
@@ -63,8 +64,8 @@ func appendQuestion(b []byte, q *question) []byte {
 	return b
 }
 
-// decodeQuestion reads a request into q, whose memory it uses again.
-func decodeQuestion(b []byte, q *question) error {
+// decodeRequest decodes a request into q, reusing q's slices.
+func decodeRequest(b []byte, q *readRequest) error {
 	if len(b) < requestHead || len(b)%8 != 0 {
 		return fmt.Errorf("%w: request of %d bytes", errWire, len(b))
 	}
@@ -124,13 +125,13 @@ func appendWords(b []byte, ws ...uint64) []byte {
 	return b
 }
 
-// reader takes words off a message. What is missing reads as 0 and sets bad.
-type reader struct {
-	b   []byte
-	bad bool
+// decoder consumes the words of a message. Reading past the end returns 0 and sets bad.
+type decoder struct {
+	b   []byte // unread input
+	bad bool   // the message is malformed
 }
 
-func (r *reader) word() uint64 {
+func (r *decoder) word() uint64 {
 	if len(r.b) < 8 {
 		r.b, r.bad = nil, true
 		return 0
@@ -140,8 +141,8 @@ func (r *reader) word() uint64 {
 	return w
 }
 
-// take returns n words as bytes; nil when there are fewer.
-func (r *reader) take(n uint64) []byte {
+// take consumes n words and returns their bytes. If fewer remain, it returns nil and sets bad.
+func (r *decoder) take(n uint64) []byte {
 	if n > uint64(len(r.b)/8) {
 		r.b, r.bad = nil, true
 		return nil
@@ -151,8 +152,8 @@ func (r *reader) take(n uint64) []byte {
 	return b
 }
 
-// appendSetHead appends the head of a set of n slots up to top, and reports in which form
-// it is shorter: bits, width words of them, or (0) a list.
+// appendSetHead appends the header for a set of n slots, of which top is the highest. It selects the
+// shorter encoding and returns the bitmap's width in words, or 0 for a list.
 func appendSetHead(b []byte, n int, top indexer.Slot) (_ []byte, width int) {
 	if width = int(top)/64 + 1; n == 0 || (n+1)/2 < width {
 		width = 0
@@ -191,8 +192,8 @@ func appendZeros(b []byte, n int) []byte {
 // setBit sets bit s of little-endian words.
 func setBit(b []byte, s indexer.Slot) { b[s/8] |= 1 << (s % 8) }
 
-// set reads a set of slots that are not in seen, and adds them to it.
-func (r *reader) set(dst []indexer.Slot, seen *bitSet) []indexer.Slot {
+// set decodes a slot set and adds it to dst and seen. A slot that is already in seen sets bad.
+func (r *decoder) set(dst []indexer.Slot, seen *bitSet) []indexer.Slot {
 	head := r.word()
 	n, width := uint64(uint32(head)), head>>32
 	if n > catalog.MaxSlots || width > catalog.MaxSlots/64 {
@@ -225,12 +226,12 @@ func (r *reader) set(dst []indexer.Slot, seen *bitSet) []indexer.Slot {
 	return dst
 }
 
-// bitSet has a bit for each slot that there can be.
+// bitSet has one bit for each possible slot.
 type bitSet [catalog.MaxSlots / 64]uint64
 
 func (s *bitSet) reset() { clear(s[:]) }
 
-// add reports whether x is a slot and new.
+// add inserts x. It returns false if x is out of range or already present.
 func (s *bitSet) add(x uint32) bool {
 	if x >= catalog.MaxSlots || s[x/64]&(1<<(x%64)) != 0 {
 		return false
@@ -239,10 +240,10 @@ func (s *bitSet) add(x uint32) bool {
 	return true
 }
 
-// slotSet is a set of slots that is emptied cheaply when it is small.
+// slotSet is a set of slots that resets in time proportional to its size.
 type slotSet struct {
-	words []uint64
-	list  []indexer.Slot // in the order in which they came
+	words []uint64       // membership bitmap
+	list  []indexer.Slot // members in insertion order
 }
 
 func (s *slotSet) reset() {

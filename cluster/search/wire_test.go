@@ -13,9 +13,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// randomQuestion and randomAnswer are what two nodes may say to each other.
-func randomQuestion(rng *rand.Rand) *question {
-	q := &question{kind: kind(1 + rng.IntN(numKinds-1)), index: rng.Uint64()}
+// randomRequest and randomResponse generate valid messages.
+func randomRequest(rng *rand.Rand) *readRequest {
+	q := &readRequest{kind: kind(1 + rng.IntN(numKinds-1)), index: rng.Uint64()}
 	q.query = indexer.Query{Group: indexer.GroupID(rng.Uint32()), Partition: indexer.PartitionID(rng.Uint32()), Anchor: rng.Uint64()}
 	for range rng.IntN(40) {
 		q.query.Locals = append(q.query.Locals, rng.Uint64())
@@ -39,8 +39,8 @@ func randomQuestion(rng *rand.Rand) *question {
 	return q
 }
 
-func randomAnswer(rng *rand.Rand, q *question) *answer {
-	a := &answer{status: status(1 + rng.IntN(numStatus-1)), current: rng.IntN(2) == 0, index: rng.Uint64(), age: time.Duration(rng.Uint32()) * time.Millisecond}
+func randomResponse(rng *rand.Rand, q *readRequest) *readResponse {
+	a := &readResponse{status: status(1 + rng.IntN(numStatus-1)), current: rng.IntN(2) == 0, index: rng.Uint64(), age: time.Duration(rng.Uint32()) * time.Millisecond}
 	if a.status != statusOK {
 		return a
 	}
@@ -98,76 +98,76 @@ func randomAnswer(rng *rand.Rand, q *question) *answer {
 }
 
 var wireOptions = cmp.Options{
-	cmp.AllowUnexported(question{}, answer{}), cmpopts.IgnoreFields(answer{}, "slots"), cmpopts.EquateEmpty(),
+	cmp.AllowUnexported(readRequest{}, readResponse{}), cmpopts.IgnoreFields(readResponse{}, "slots"), cmpopts.EquateEmpty(),
 	cmpopts.SortSlices(func(a, b indexer.Row) bool { return a.Slot < b.Slot }),
 	cmpopts.SortSlices(func(a, b indexer.Slot) bool { return a < b }),
 }
 
 func TestWireRoundTrip(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
-	var q question
-	var a answer
+	var q readRequest
+	var a readResponse
 	var seen bitSet
 	for range 600 {
-		wantQ := randomQuestion(rng)
-		raw := appendQuestion(nil, wantQ)
-		if err := decodeQuestion(raw, &q); err != nil {
+		wantQ := randomRequest(rng)
+		raw := appendRequest(nil, wantQ)
+		if err := decodeRequest(raw, &q); err != nil {
 			t.Fatalf("%+v: %v", wantQ, err)
 		}
-		// Rows of a request keep their order: the answer's prefixes are in it.
+		// A request's rows keep their order, because the response lists its prefixes in that order.
 		if !slices.Equal(q.rows, wantQ.rows) {
 			t.Fatalf("rows %v, want %v", q.rows, wantQ.rows)
 		}
 		if d := cmp.Diff(wantQ, &q, wireOptions); d != "" {
 			t.Fatal(d)
 		}
-		wantA := randomAnswer(rng, wantQ)
-		raw = appendAnswer(nil, q.kind, wantA)
+		wantA := randomResponse(rng, wantQ)
+		raw = appendResponse(nil, q.kind, wantA)
 		if len(raw)%8 != 0 {
 			t.Fatalf("answer of %d bytes", len(raw))
 		}
-		if err := decodeAnswer(raw, &q, &a, &seen); err != nil {
+		if err := decodeResponse(raw, &q, &a, &seen); err != nil {
 			t.Fatalf("%+v: %v", wantA, err)
 		}
 		if d := cmp.Diff(wantA, &a, wireOptions); d != "" {
 			t.Fatal(d)
 		}
-		// Nothing is missed when a message is cut short or goes on.
+		// Truncated messages and trailing bytes are rejected.
 		cut := raw[:8*rng.IntN(len(raw)/8)]
-		if wantA.status == statusOK && decodeAnswer(cut, &q, &a, &seen) == nil {
+		if wantA.status == statusOK && decodeResponse(cut, &q, &a, &seen) == nil {
 			t.Fatalf("an answer cut from %d to %d bytes passes", len(raw), len(cut))
 		}
-		if decodeAnswer(append(raw, 0, 0, 0, 0, 0, 0, 0, 0), &q, &a, &seen) == nil {
+		if decodeResponse(append(raw, 0, 0, 0, 0, 0, 0, 0, 0), &q, &a, &seen) == nil {
 			t.Fatal("an answer with something behind it passes")
 		}
 	}
 }
 
-// Two thousand holders of the same depth are a bit each.
+// Two thousand slots with the same depth take one bit each.
 func TestWireSize(t *testing.T) {
-	a := &answer{status: statusOK}
+	a := &readResponse{status: statusOK}
 	for s := range 2000 {
 		a.scores.Rows = append(a.scores.Rows, indexer.Row{Slot: indexer.Slot(s), Depth: 40})
 	}
-	if n := len(appendAnswer(nil, kindMatch, a)); n > 320 {
+	if n := len(appendResponse(nil, kindMatch, a)); n > 320 {
 		t.Errorf("%d bytes", n)
 	}
 	a.scores.Rows[7].Depth = 3
-	if n := len(appendAnswer(nil, kindMatch, a)); n > 330 {
+	if n := len(appendResponse(nil, kindMatch, a)); n > 330 {
 		t.Errorf("with one other depth: %d bytes", n)
 	}
 }
 
-// Values that no node sends.
+// The decoder rejects values that no correct node sends.
 func TestWireRefuses(t *testing.T) {
-	q := &question{kind: kindMatch, query: indexer.Query{Locals: []uint64{1, 2, 3}}}
-	row := func(slot, depth uint32) answer {
-		return answer{status: statusOK, scores: indexer.Scores{Rows: []indexer.Row{{Slot: indexer.Slot(slot), Depth: depth}}}}
+	q := &readRequest{kind: kindMatch, query: indexer.Query{Locals: []uint64{1, 2, 3}}}
+	row := func(slot, depth uint32) readResponse {
+		return readResponse{status: statusOK, scores: indexer.Scores{Rows: []indexer.Row{{Slot: indexer.Slot(slot), Depth: depth}}}}
 	}
-	tier := func(d ...uint32) answer {
-		return answer{status: statusOK, scores: indexer.Scores{Tiers: []indexer.TierRow{{Depth: [4]uint32(d)}}}}
+	tier := func(d ...uint32) readResponse {
+		return readResponse{status: statusOK, scores: indexer.Scores{Tiers: []indexer.TierRow{{Depth: [4]uint32(d)}}}}
 	}
-	for name, a := range map[string]answer{
+	for name, a := range map[string]readResponse{
 		"depth 0": row(1, 0), "too deep": row(1, 4), "slot": row(1<<16, 1),
 		"slot twice":          {status: statusOK, scores: indexer.Scores{Rows: []indexer.Row{{Slot: 1, Depth: 2}, {Slot: 1, Depth: 3}}}},
 		"same slot and depth": {status: statusOK, scores: indexer.Scores{Rows: []indexer.Row{{Slot: 900, Depth: 2}, {Slot: 900, Depth: 2}}}},
@@ -176,34 +176,34 @@ func TestWireRefuses(t *testing.T) {
 		"status":           {status: numStatus},
 		"no status":        {},
 	} {
-		var got answer
-		if err := decodeAnswer(appendAnswer(nil, kindMatch, &a), q, &got, &bitSet{}); err == nil {
+		var got readResponse
+		if err := decodeResponse(appendResponse(nil, kindMatch, &a), q, &got, &bitSet{}); err == nil {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
-	if err := decodeAnswer(appendAnswer(nil, kindPath, &answer{status: statusOK, path: []uint64{1, 2, 3, 4}}), &question{kind: kindPath, query: q.query}, &answer{}, &bitSet{}); err == nil {
+	if err := decodeResponse(appendResponse(nil, kindPath, &readResponse{status: statusOK, path: []uint64{1, 2, 3, 4}}), &readRequest{kind: kindPath, query: q.query}, &readResponse{}, &bitSet{}); err == nil {
 		t.Error("a path longer than the sequence")
 	}
-	prefix := &question{kind: kindPrefix, query: q.query, rows: []indexer.Row{{Slot: 1}}}
+	prefix := &readRequest{kind: kindPrefix, query: q.query, rows: []indexer.Row{{Slot: 1}}}
 	for _, p := range [][]indexer.Prefix{nil, {{Length: 4}}, {{Length: 1, Host: 2}}, {{}, {}}} {
-		if err := decodeAnswer(appendAnswer(nil, kindPrefix, &answer{status: statusOK, prefixes: p}), prefix, &answer{}, &bitSet{}); err == nil {
+		if err := decodeResponse(appendResponse(nil, kindPrefix, &readResponse{status: statusOK, prefixes: p}), prefix, &readResponse{}, &bitSet{}); err == nil {
 			t.Errorf("prefixes %v", p)
 		}
 	}
 }
 
-func FuzzQuestion(f *testing.F) {
+func FuzzRequest(f *testing.F) {
 	rng := rand.New(rand.NewPCG(3, 4))
 	for range 20 {
-		f.Add(appendQuestion(nil, randomQuestion(rng)))
+		f.Add(appendRequest(nil, randomRequest(rng)))
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		var q question
-		if err := decodeQuestion(raw, &q); err != nil {
+		var q readRequest
+		if err := decodeRequest(raw, &q); err != nil {
 			return
 		}
-		var again question
-		if err := decodeQuestion(appendQuestion(nil, &q), &again); err != nil {
+		var again readRequest
+		if err := decodeRequest(appendRequest(nil, &q), &again); err != nil {
 			t.Fatalf("%+v: %v", q, err)
 		}
 		if !reflect.DeepEqual(q, again) {
@@ -212,16 +212,16 @@ func FuzzQuestion(f *testing.F) {
 	})
 }
 
-func FuzzAnswer(f *testing.F) {
+func FuzzResponse(f *testing.F) {
 	rng := rand.New(rand.NewPCG(5, 6))
 	for range 40 {
-		q := randomQuestion(rng)
-		f.Add(appendAnswer(nil, q.kind, randomAnswer(rng, q)), byte(q.kind), uint16(len(q.query.Locals)), uint16(len(q.rows)))
+		q := randomRequest(rng)
+		f.Add(appendResponse(nil, q.kind, randomResponse(rng, q)), byte(q.kind), uint16(len(q.query.Locals)), uint16(len(q.rows)))
 	}
 	f.Fuzz(func(t *testing.T, raw []byte, k byte, blocks, rows uint16) {
-		q := &question{kind: kind(k), query: indexer.Query{Locals: make([]uint64, blocks)}, rows: make([]indexer.Row, rows)}
-		var a, again answer
-		if err := decodeAnswer(raw, q, &a, &bitSet{}); err != nil {
+		q := &readRequest{kind: kind(k), query: indexer.Query{Locals: make([]uint64, blocks)}, rows: make([]indexer.Row, rows)}
+		var a, again readResponse
+		if err := decodeResponse(raw, q, &a, &bitSet{}); err != nil {
 			return
 		}
 		for _, r := range a.scores.Rows {
@@ -229,7 +229,7 @@ func FuzzAnswer(f *testing.F) {
 				t.Fatalf("row %+v of %d blocks", r, blocks)
 			}
 		}
-		if err := decodeAnswer(appendAnswer(nil, q.kind, &a), q, &again, &bitSet{}); err != nil {
+		if err := decodeResponse(appendResponse(nil, q.kind, &a), q, &again, &bitSet{}); err != nil {
 			t.Fatalf("%+v: %v", a, err)
 		}
 		if d := cmp.Diff(&a, &again, wireOptions); d != "" {

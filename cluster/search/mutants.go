@@ -1,8 +1,7 @@
 package search
 
-// Break switches off the rule that a mutant of this package lacks, by its name, so that a
-// simulation of the whole cluster can be seen to find that out. It is not for production.
-// It reports false for a name that is none.
+// Break disables the named safety rule, so that mutation tests can show that the cluster simulation
+// detects the violation. It must not be used in production. It returns false for an unknown name.
 func (c *Config) Break(rule string) bool {
 	b := &c.broken
 	field := map[string]*bool{

@@ -15,31 +15,31 @@ type status uint8
 
 const (
 	statusOK       status = iota + 1
-	statusNotOwner        // no owner of the partition in its view, at the answer's map index
-	statusNotReady        // an owner whose copies this process has not filled yet
+	statusNotOwner        // the node does not own the requested stripes at the response's map index
+	statusNotReady        // the node is an owner, but its current process has not resynced the replicas yet
 	numStatus      = iota + 1
 )
 
-// answer is what one owner says to a question. Its memory is used again.
-type answer struct {
+// readResponse is one owner's response to a readRequest. Its slices are reused between reads.
+type readResponse struct {
 	status  status
-	current bool            // the owner proved its map after it had read
-	age     time.Duration   // of the owner's map, in ms
-	index   uint64          // map index under which it was read
-	except  shard.StripeSet // stripes that the answer does not cover
-	// unreadable are live slots of which the owner has no readable copy. Nothing that the
-	// answer says about them counts.
+	current bool            // the owner's lease confirmed its shard map after the read
+	age     time.Duration   // upper bound on the age of the owner's shard map; milliseconds on the wire
+	index   uint64          // map index of the view that the owner read under
+	except  shard.StripeSet // stripes that the response does not cover
+	// unreadable lists the live slots for which the owner has no readable replica. The requester must
+	// discard the results for them.
 	unreadable []indexer.Slot
 
 	scores   indexer.Scores       // kindMatch
-	slots    []indexer.Slot       // memory
+	slots    []indexer.Slot       // scratch space for decoding
 	states   []indexer.BlockState // kindExplain: one for each block
 	path     []uint64             // kindPath
 	prefixes []indexer.Prefix     // kindPrefix: one for each row
 }
 
-// appendAnswer appends the answer to a question of a kind.
-func appendAnswer(b []byte, k kind, a *answer) []byte {
+// appendResponse appends the encoded response to a request of kind k.
+func appendResponse(b []byte, k kind, a *readResponse) []byte {
 	head := wireVersion | uint64(k)<<8 | uint64(a.status)<<16
 	if a.current {
 		head |= 1 << 24
@@ -79,8 +79,7 @@ func appendAnswer(b []byte, k kind, a *answer) []byte {
 	return b
 }
 
-// appendScores appends rows as a set of those that share the most common depth and a
-// list of the others.
+// appendScores encodes the rows that have the most common depth as a slot set, and the others as a list.
 func appendScores(b []byte, s *indexer.Scores) []byte {
 	common := commonDepth(s.Rows)
 	shared, top := 0, indexer.Slot(0)
@@ -112,7 +111,7 @@ func appendScores(b []byte, s *indexer.Scores) []byte {
 	return b
 }
 
-// commonDepth returns the depth of most rows, if one has the majority.
+// commonDepth returns the majority depth (Boyer-Moore vote), or an arbitrary row's if there is no majority.
 func commonDepth(rows []indexer.Row) (d uint32) {
 	votes := 0
 	for _, r := range rows {
@@ -128,10 +127,10 @@ func commonDepth(rows []indexer.Row) (d uint32) {
 	return d
 }
 
-// decodeAnswer reads the answer to q into a, whose memory it uses again. seen is memory.
-// An answer that does not fit the question is an error.
-func decodeAnswer(b []byte, q *question, a *answer, seen *bitSet) error {
-	r := reader{b: b}
+// decodeResponse decodes the response to q into a, reusing a's slices. seen is scratch space.
+// It fails if the response is malformed or inconsistent with q.
+func decodeResponse(b []byte, q *readRequest, a *readResponse, seen *bitSet) error {
+	r := decoder{b: b}
 	head := r.word()
 	a.status, a.current, a.age = status(head>>16), head>>24&1 != 0, time.Duration(head>>32)*time.Millisecond
 	a.index = r.word()
@@ -181,8 +180,8 @@ func decodeAnswer(b []byte, q *question, a *answer, seen *bitSet) error {
 	return nil
 }
 
-// scores reads rows: every slot once, no depth beyond the question.
-func (r *reader) scores(q *question, a *answer, seen *bitSet) {
+// scores decodes match rows. It rejects duplicate slots and depths beyond the length of the query.
+func (r *decoder) scores(q *readRequest, a *readResponse, seen *bitSet) {
 	x, tiers := r.word(), r.word()
 	common, others := uint32(x), x>>32
 	deepest := uint32(len(q.query.Locals))
@@ -220,7 +219,7 @@ func (r *reader) scores(q *question, a *answer, seen *bitSet) {
 	}
 }
 
-func (r *reader) states(q *question, a *answer) {
+func (r *decoder) states(q *readRequest, a *readResponse) {
 	n := r.word()
 	if n != uint64(len(q.query.Locals)) {
 		r.bad = true
