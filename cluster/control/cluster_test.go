@@ -9,8 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// found begins a cluster at the first node.
-func (w *world) found(name string) *node {
+// bootstrap adds a node and bootstraps a cluster on it.
+func (w *world) bootstrap(name string) *node {
 	n := w.add(name)
 	id, err := Found(w.t.Context(), n.p().log, &testGossip{n}, Founding{First: n.member(), ClusterID: "c", Partitions: parts, Replicas: 2})
 	if err != nil {
@@ -26,9 +26,9 @@ func (w *world) join(names ...string) {
 	}
 }
 
-// cluster founds and joins n nodes n0, n1, ... and waits until all is in order.
+// cluster starts a cluster of n nodes, named n0, n1 and so on, and waits until it has settled.
 func (w *world) cluster(n int) {
-	w.found("n0")
+	w.bootstrap("n0")
 	for i := 1; i < n; i++ {
 		w.join(fmt.Sprint("n", i))
 	}
@@ -54,7 +54,7 @@ func (w *world) registerAt(at string, n int, home, endpoint string) {
 	}
 }
 
-// leader returns the node that leads and can be reached by a quorum, or nil.
+// leader returns the leader that a quorum confirms, or nil.
 func (w *world) leader() *node {
 	for _, n := range w.running() {
 		if _, err := n.p().log.ReadIndex(w.ctx); err == nil {

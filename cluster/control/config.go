@@ -16,64 +16,62 @@ import (
 
 // Errors of this package.
 var (
-	// ErrRemoved: this process was a member and has been removed. It must stop serving;
-	// its data folder may be used by another process, which joins empty.
+	// ErrRemoved means that this process has been removed from the cluster and must stop serving. A new
+	// process may use the same data directory, and joins with an empty index.
 	ErrRemoved = errors.New("this node was removed from the cluster")
-	// ErrLeft is the ErrRemoved of a member that has given away what it had, as was asked.
+	// ErrLeft wraps ErrRemoved for a member that was removed at the end of a requested leave.
 	ErrLeft = fmt.Errorf("it has left: %w", ErrRemoved)
-	// ErrRefused: the cluster does not take this node in; the text says why.
+	// ErrRefused means that the cluster does not admit this node. The wrapping error gives the reason.
 	ErrRefused = errors.New("refused by the cluster")
-	// ErrAlive: a member that is alive is not removed without force.
+	// ErrAlive means that the member is alive, so removing it requires force.
 	ErrAlive = errors.New("the member is alive")
-	// ErrDead: a member that is dead cannot leave, only be removed.
+	// ErrDead means that the member is dead, so it can be removed but cannot leave.
 	ErrDead = errors.New("the member is dead")
-	// ErrMajority: without that member less than a majority of the voters would be alive.
+	// ErrMajority means that the live voters would have no quorum without the member.
 	ErrMajority = errors.New("the remaining nodes would have no quorum")
-	// ErrNeeded: nobody else has what that member has.
+	// ErrNeeded means that the member holds the only readable replica of some data.
 	ErrNeeded = errors.New("the member is needed")
-	// ErrNotMember: there is no such member.
+	// ErrNotMember means that no member has the given name.
 	ErrNotMember = errors.New("no such member")
-	// ErrMayNotFound: this node must not found a cluster.
+	// ErrMayNotFound means that this node must not bootstrap a cluster (see Found).
 	ErrMayNotFound = errors.New("cannot bootstrap a cluster")
 )
 
-// CallErrors are the errors that calls of this package carry from node to node, for
-// link.Config.Errors.
+// CallErrors returns the sentinel errors that keep their identity across RPCs, for link.Config.Errors.
 func CallErrors() map[string]error {
 	return map[string]error{
 		"no-leader": raftlog.ErrNoLeader, "unknown-outcome": raftlog.ErrUnknownOutcome, "removed": ErrRemoved,
 	}
 }
 
-// Config of a Control. Zero durations mean their defaults.
+// Config configures a Control. Zero durations select the defaults.
 type Config struct {
-	// Self is this node as it introduces itself; Boot is its present process.
+	// Self is this node's member record. Self.Boot identifies the current process.
 	Self state.Member
-	// ClusterID is the cluster that this node belongs to; "" = not known yet (it joins).
+	// ClusterID is the cluster that this node belongs to. It is empty while a new node joins.
 	ClusterID string
 	// Protocol and MaxProtocol are the range of versions that this node supports. MaxProtocol
 	// defaults to Protocol.
 	Protocol, MaxProtocol int
-	// Grace is how long a member is dead before its copies are made elsewhere. Default
-	// 60 s: longer than a restart, shorter than what a second death may wait for.
+	// Grace is how long a member must be dead before its replicas are rebuilt elsewhere. The default
+	// of 60 s outlasts a restart, and limits the exposure to a second failure.
 	Grace time.Duration
-	// StartGrace is how long after its start a node holds members for alive that it has
-	// not met in gossip. Default 10 s: a join of gossip and a little.
+	// StartGrace is how long after startup a node assumes that members not yet seen in gossip are
+	// alive. The default of 10 s is slightly longer than joining gossip takes.
 	StartGrace time.Duration
-	// StuckAfter is how long a member that gossip hears may take no part before it counts as
-	// dead, and then has to take part before it does no more. Default 5 s: longer than an
-	// election or a pause, shorter than an operator looks.
+	// StuckAfter is how long a member that is alive in gossip must fail health checks to count as dead,
+	// and how long it must then pass them to recover. The default of 5 s is longer than an election or
+	// a short pause, and shorter than an operator's reaction time.
 	StuckAfter time.Duration
-	// Settle is how long after the last arrival of a member copies for balance begin.
-	// Default 2 s.
+	// Settle is how long rebalancing of replicas waits after a new member is admitted. Default 2 s.
 	Settle time.Duration
-	// DrainDelay is the least time between a member's leave and its removal. Default 0.
+	// DrainDelay is the minimum time between the start of a member's leave and its removal. Default 0.
 	DrainDelay time.Duration
-	// Tick is how often the duties are looked at when nothing wakes them. Default 200 ms.
+	// Tick is the interval at which the leader runs its duties if no event wakes it. Default 200 ms.
 	Tick time.Duration
 	// WeighEvery is how often the leader compares measured weights with the layout. Default 3 s.
 	WeighEvery time.Duration
-	// MaxMoves bounds the copies being made at the same time. Default plan.DefaultMaxMoves.
+	// MaxMoves limits the replicas that are built concurrently. Default plan.DefaultMaxMoves.
 	MaxMoves int
 	Logger   *slog.Logger
 }
@@ -96,7 +94,7 @@ func (c *Config) applyDefaults() {
 	}
 }
 
-// Validate reports what makes no sense.
+// Validate returns all errors in the configuration.
 func (c Config) Validate() error {
 	var errs []error
 	if c.Self.Name == "" || c.Self.ServerID == "" || c.Self.Boot == 0 || c.Self.Raft == "" {
@@ -109,27 +107,27 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Peer and Meta are those of package gossip.
+// Peer and Meta are aliases of the types in package gossip.
 type (
 	Peer = gossip.Peer
 	Meta = gossip.Meta
 )
 
-// Gossip is who is there, as a hint; *gossip.Gossip is one. Changed is read by Run alone.
+// Gossip provides liveness hints. *gossip.Gossip implements it. Only Run receives from Changed.
 type Gossip interface {
-	// Peers returns all nodes that gossip knows, also those that it holds for dead.
+	// Peers returns all nodes that gossip knows, including dead ones.
 	Peers() []gossip.Peer
-	// Changed delivers when Peers may have changed; signals are merged.
+	// Changed signals that the result of Peers may have changed. Signals are coalesced.
 	Changed() <-chan struct{}
 }
 
-// Calls are the calls of a link.Hub.
+// Calls is the RPC interface of a link.Hub.
 type Calls interface {
 	Call(ctx context.Context, peer, method string, req []byte) ([]byte, error)
 	Handle(method string, fn link.CallHandler)
 }
 
-// Deps is what a Control works with. Log, Gossip and Calls are required.
+// Deps holds the dependencies of a Control. Log, Gossip and Calls are required.
 type Deps struct {
 	Log    *raftlog.Log
 	Gossip Gossip
@@ -138,13 +136,13 @@ type Deps struct {
 	Relay func(member string) string
 	// LowSpace reports that the disk of the log is nearly full.
 	LowSpace func() bool
-	// Stalled names a lane or event loop of this node that makes no progress; nil = none ever does.
+	// Stalled names a local lane or event loop that makes no progress, or returns "". It may be nil.
 	Stalled func() string
-	// Unreached names the members that a takeover by this node would wait for; nil = none.
+	// Unreached names the members that a failover to this node would wait for. It may be nil.
 	Unreached func() []string
-	// Weights returns the measured weight of every partition, nil as long as it is not known:
-	// no copy moves for balance meanwhile. It does not block. Without it all weigh the same.
+	// Weights returns the measured weight of every partition, without blocking. While it returns nil,
+	// replicas are not rebalanced. If Weights itself is nil, all partitions have the same weight.
 	Weights func() []float64
-	// Loads returns the load of every stripe, measured with Weights. Without it nothing is striped.
+	// Loads returns the load of every stripe, measured with Weights. If it is nil, nothing is striped.
 	Loads func() *plan.Loads
 }

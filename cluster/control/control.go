@@ -16,37 +16,39 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Control is one node's part in the running of the cluster. Its exported methods may be
-// called from any goroutine, also before Run.
+// Control runs one node's share of cluster management. Its exported methods are safe for concurrent
+// use, and may be called before Run.
 type Control struct {
+	// cfg, deps and log are immutable after New. The fields from view to ending synchronize themselves.
 	cfg     Config
 	deps    Deps
 	log     *slog.Logger
-	view    atomic.Pointer[state.View]
-	wake    chan struct{} // of one: something has changed
-	changed watch.Watch   // the view, or an answer
-	removed chan struct{} // closed when this process is no member any more
-	removal sync.Once
-	leaving atomic.Bool // it was, when it last was a member, one that leaves
-	ending  atomic.Bool // see HandOver
-	tracker *tracker
-	leader  leading // what only the goroutine of Run looks at
-	vacancy vacancy // likewise
-	// handedOver, likewise, is when this node last gave the lead away. It may have it again since.
-	handedOver time.Time
-	bypassed   time.Time      // likewise: see bypassCut
-	asked      time.Time      // likewise: when this node was last led, or asked why it is not
-	asking     sync.WaitGroup // rounds of the roll; Run ends after them
-	mu         struct {
+	view    atomic.Pointer[state.View] // latest applied view
+	wake    chan struct{}              // wakes Run; capacity 1
+	changed watch.Watch                // notified when the view or mu.refusalReason changes
+	removed chan struct{}              // closed when this process has been removed
+	removal sync.Once                  // closes removed
+	leaving atomic.Bool                // this node's phase was Leaving in the last view that listed it
+	ending  atomic.Bool                // the process is shutting down; set by Drain and HandOver
+	// The fields from tracker to lastAdmissionCheck belong to the goroutine of Run.
+	tracker *tracker    // member health, derived from gossip
+	leader  leaderState // reset whenever this node is not the leader
+	vacancy vacancy     // reset whenever this node is the leader
+	// lastTransfer is when this node last tried to transfer leadership. It outlasts a term as leader.
+	lastTransfer       time.Time
+	lastBypass         time.Time      // last leadership transfer by bypassPartition
+	lastAdmissionCheck time.Time      // when this node was last a member with a leader, or last sent methodWhy
+	statusRPCs         sync.WaitGroup // background status RPCs; Run waits for them before returning
+	mu                 struct {
 		sync.Mutex
-		health  map[string]plan.Health
-		refused map[identity]string // processes: why this leader does not take them in
-		answer  string              // why this node is not taken in
-		heard   error               // why nobody could say; nil = somebody could
+		health        map[string]plan.Health // by member name; each step replaces the map, and none modifies it
+		refused       map[identity]string    // on the leader: why each refused process is not admitted
+		refusalReason string                 // why the leader refuses this node; empty if it does not
+		admissionErr  error                  // why the last admission check got no response; nil if it got one
 	}
 }
 
-// New returns a Control that does nothing until Run, except that it answers calls.
+// New returns a Control and registers its RPC handlers. Its other duties start with Run.
 func New(cfg Config, deps Deps) (*Control, error) {
 	cfg.applyDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -67,9 +69,9 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	c := &Control{
 		cfg: cfg, deps: deps, log: cfg.Logger.With("component", "control"),
 		wake: make(chan struct{}, 1), removed: make(chan struct{}),
-		tracker: newTracker(cfg, time.Now()), asked: time.Now(),
+		tracker: newTracker(cfg, time.Now()), lastAdmissionCheck: time.Now(),
 	}
-	c.mu.heard = errNotAsked
+	c.mu.admissionErr = errNoPeers
 	deps.Log.Subscribe(c.onView)
 	deps.Calls.Handle(methodReadIndex, c.serveReadIndex)
 	deps.Calls.Handle(methodStatus, c.serveStatus)
@@ -102,8 +104,8 @@ func (c *Control) poke() {
 
 func (c *Control) noteRemoved() { c.removal.Do(func() { close(c.removed) }) }
 
-// Removed is closed when this process has been removed from the cluster: it must stop
-// serving.
+// Removed returns a channel that is closed when this process has been removed from the cluster. The
+// process must then stop serving.
 func (c *Control) Removed() <-chan struct{} { return c.removed }
 
 // View returns the state as this node has applied it.
@@ -112,19 +114,19 @@ func (c *Control) View() *state.View { return c.view.Load() }
 // Subscribe implements cluster.Log.
 func (c *Control) Subscribe(fn func(*state.View)) { c.deps.Log.Subscribe(fn) }
 
-// gather is how long Run lets changes pile up before it looks at them: a burst of
-// joins or of commands is one change.
-const gather = 20 * time.Millisecond
+// debounceDelay is how long Run waits after an event, so that one step handles a burst of joins or
+// commands.
+const debounceDelay = 20 * time.Millisecond
 
-// followerTicks is how much rarer a node that does not lead looks at its duties without a
-// reason: it only judges who is alive, and whether it is still a member.
+// followerTicks is the number of ticks between the periodic steps of a follower. A follower only
+// tracks liveness and its own membership, so it can poll less often than the leader.
 const followerTicks = 4
 
-// Run does this node's duties until ctx is done, or returns ErrRemoved when the node is
-// no member any more, which is ErrLeft when that is how its leaving ended. A node that
-// still votes in the log stays until another has its vote, or none is needed.
+// Run performs this node's duties until ctx is done. It returns ErrRemoved if the node is removed, or
+// ErrLeft if the removal completes a leave. A removed node keeps running until it is no longer a Raft
+// voter. Run returns ErrProtocol if the node does not support the cluster's protocol version.
 func (c *Control) Run(ctx context.Context) error {
-	defer c.asking.Wait()
+	defer c.statusRPCs.Wait()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -135,10 +137,10 @@ func (c *Control) Run(ctx context.Context) error {
 		removed := c.removed
 		select {
 		case <-removed:
-			if c.released(ctx) {
-				return c.farewell()
+			if c.mayExit(ctx) {
+				return c.removalError()
 			}
-			removed = nil // the vote is needed until it has been taken away: look again soon
+			removed = nil // still a voter: poll until the leader has demoted this node
 		default:
 		}
 		if leads || removed == nil || !c.vacancy.since.IsZero() {
@@ -160,21 +162,21 @@ func (c *Control) Run(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(gather):
+		case <-time.After(debounceDelay):
 		}
 	}
 }
 
-// farewell is what Run ends with when this node is no member any more.
-func (c *Control) farewell() error {
+// removalError returns Run's result for a node that has been removed.
+func (c *Control) removalError() error {
 	if c.leaving.Load() {
 		return ErrLeft
 	}
 	return fmt.Errorf("node %s: %w; if restarted, it rejoins with an empty index", c.cfg.Self.Name, ErrRemoved)
 }
 
-// peers returns the other nodes by server id. Names may be taken twice, server ids are
-// not: a run that is alive counts more than one that is not.
+// peers returns the other nodes by server ID, because names need not be unique. If gossip lists a
+// server ID twice, a live entry takes precedence.
 func (c *Control) peers() map[string]gossip.Peer {
 	out := map[string]gossip.Peer{}
 	for _, p := range c.deps.Gossip.Peers() {
@@ -185,7 +187,7 @@ func (c *Control) peers() map[string]gossip.Peer {
 	return out
 }
 
-// step looks at everything once.
+// step updates member health and runs the leader's or the follower's duties once.
 func (c *Control) step(ctx context.Context) (leads bool) {
 	peers := c.peers()
 	view := c.View()
@@ -197,8 +199,8 @@ func (c *Control) step(ctx context.Context) (leads bool) {
 		c.log.Warn("cannot stay out of leadership", "error", err)
 	}
 	if !c.deps.Log.Leads(ctx) {
-		c.leader = leading{}
-		c.succeed(ctx, peers, health)
+		c.leader = leaderState{}
+		c.replaceDeadLeader(ctx, peers, health)
 		c.follow(ctx, peers)
 		return false
 	}

@@ -47,7 +47,7 @@ func TestKillLeaderAndFollowers(t *testing.T) {
 		if jobs := w.leader().p().log.View().Jobs; len(jobs) != 0 {
 			t.Errorf("copies are made within the grace period: %+v", jobs)
 		}
-		w.settle() // longer than grace: copies elsewhere
+		w.settle() // outlasts the grace period, so the replicas are rebuilt elsewhere
 		for _, n := range w.running() {
 			if n != w.leader() {
 				w.kill(n.name)
@@ -64,7 +64,7 @@ func TestKillLeaderAndFollowers(t *testing.T) {
 	})
 }
 
-// A member that restarts within the grace period keeps its partitions, refilled.
+// A member that restarts within the grace period keeps its partitions and resyncs them.
 func TestRestartInPlace(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(3)
@@ -89,7 +89,7 @@ func TestRestartInPlace(t *testing.T) {
 	})
 }
 
-// A leader in a minority decides nothing; the others go on, and it follows afterwards.
+// An isolated leader commits nothing. The other nodes continue, and it catches up after the partition heals.
 func TestMinorityLeader(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(5)
@@ -98,7 +98,7 @@ func TestMinorityLeader(t *testing.T) {
 		}
 		w.settle()
 		old := w.leader()
-		w.cut(old.name)
+		w.isolate(old.name)
 		w.await("another leads", 10*time.Second, func() bool { l := w.leader(); return l != nil && l != old })
 		ctx, cancel := context.WithTimeout(w.ctx, 5*time.Second)
 		defer cancel()
@@ -109,7 +109,7 @@ func TestMinorityLeader(t *testing.T) {
 		if _, err := old.p().ctl.ReadIndex(ctx); err == nil {
 			t.Error("a leader that is cut off answers ReadIndex")
 		}
-		w.settle() // it is gone for the others
+		w.settle() // the other nodes now consider it gone
 		for id, a := range w.leader().p().log.View().Assignments {
 			if a.Node == old.name {
 				t.Errorf("source %d is still read by %s", id, a.Node)
@@ -121,7 +121,7 @@ func TestMinorityLeader(t *testing.T) {
 	})
 }
 
-func TestLowSpaceGivesTheLeadUp(t *testing.T) {
+func TestLowSpaceTransfersLeadership(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(3)
 		old := w.leader()
@@ -134,21 +134,21 @@ func TestLowSpaceGivesTheLeadUp(t *testing.T) {
 	})
 }
 
-// The lead does not go from one full disk to the next, and stays when all are full.
+// Leadership does not move from one full disk to another, and stays put when all disks are full.
 func TestLowSpaceElsewhere(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(3)
-		fill := func(n *node) { n.set(func(p *process) { p.low = true }) }
+		fillDisk := func(n *node) { n.set(func(p *process) { p.low = true }) }
 		var left *node
-		for _, name := range []string{"n2", "n1", "n0"} { // who is first by name would be asked first
+		for _, name := range []string{"n2", "n1", "n0"} { // leave space on the node that successor would choose last
 			if n := w.node(name); n != w.leader() && left == nil {
 				left = n
 			} else {
-				fill(n)
+				fillDisk(n)
 			}
 		}
 		w.await("who has room leads", 10*time.Second, func() bool { return w.leader() == left })
-		fill(left)
+		fillDisk(left)
 		for range 60 {
 			time.Sleep(500 * time.Millisecond)
 			if w.leader() != left {
@@ -158,7 +158,7 @@ func TestLowSpaceElsewhere(t *testing.T) {
 	})
 }
 
-// A source whose engines connect to its reader waits for it, and holds nobody up.
+// A stream whose engines connect to the ingest node stays with that node while it is dead, and blocks no move.
 func TestBoundSource(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(4)
@@ -166,7 +166,7 @@ func TestBoundSource(t *testing.T) {
 		w.register("n0", 2)
 		w.settle()
 		w.kill("n2")
-		w.settle() // beyond grace: its copies are made elsewhere although it reads a source
+		w.settle() // after the grace period its replicas are rebuilt, although it still has a stream
 		for _, s := range w.leader().p().log.View().Catalog.Sources() {
 			if a := w.leader().p().log.View().Assignments[s.ID]; s.Instance == "1" && a.Node != "n2" {
 				t.Errorf("read by %q", a.Node)
@@ -186,14 +186,14 @@ func TestBoundSource(t *testing.T) {
 	})
 }
 
-// A member whose log does not follow gets no vote, also when the log is short: it would
-// count for the majority.
+// A member that does not replicate the log is not promoted, even if the log is short, because the quorum
+// would then depend on it.
 func TestNoVoteBeforeCaughtUp(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(2)
 		w.register("n0", 1000)
 		late := w.add("n2")
-		late.set(func(p *process) { p.clusterID, p.deaf = "c", true })
+		late.set(func(p *process) { p.clusterID, p.noRaft = "c", true })
 		w.connect()
 		time.Sleep(30 * time.Second)
 		voters := func() (n int) {
@@ -211,7 +211,7 @@ func TestNoVoteBeforeCaughtUp(t *testing.T) {
 		if n := voters(); n != 1 {
 			t.Errorf("%d voters while one of three members does not follow", n)
 		}
-		late.set(func(p *process) { p.deaf = false })
+		late.set(func(p *process) { p.noRaft = false })
 		w.connect()
 		w.settle()
 		if n := voters(); n != 3 {

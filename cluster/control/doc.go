@@ -1,62 +1,79 @@
-// Package control is what a node does about the cluster as a whole: the duties of the
-// leader, and the part of everybody else.
+// Package control manages the cluster as a whole: the leader's duties, and joining, leaving, removal
+// and command forwarding on every node.
 //
 //	gossip ---> tracker ---> Health --+
 //	                                  +--> plan.Next --> commands --> log (leader only)
 //	log   ----> View -----------------+
 //
-// The leader takes in members that gossip shows, keeps raft's voters in order, gives
-// sources to readers, begins and aborts copies, lets members go. Everybody else
-// forwards its commands to the leader. What may be decided is decided by the state
-// machine; a leader that is wrong or late is refused.
+// The leader admits the nodes that gossip discovers, maintains the set of Raft voters, assigns streams
+// to ingest nodes, begins and aborts replica moves, and removes members. Other nodes forward their
+// commands to it (Control.Propose, Forwarder). The state machine validates every command, so it rejects
+// a wrong or outdated plan.
 //
-// It does not copy anything (fanout does), serve reads or know what gossip is made of.
+// This package does not move data (see package fanout) or serve reads, and does not depend on how
+// gossip works.
 //
-// Rules
-//   - Gossip is a hint. A member that gossip calls dead loses its sources at once and
-//     its copies after the grace period (Dead -> Gone). A process that has just started
-//     holds nobody for dead whom it may simply not have met yet (Config.StartGrace).
-//   - A member that gossip hears and that takes no part counts as a dead one. The leader calls all
-//     of them over the links, and notes in the log who does not answer, is stalled, or does not follow the
-//     log, for Config.StuckAfter, and why; and who does again for as long. A leader that most do
-//     not answer is itself cut off: it judges nobody and gives the lead away.
-//   - Members also report which others they have no link to. A stream that must move goes to a
-//     member that lacks the fewest, and none is rebalanced while a live member lacks any.
-//   - A process is a member when the log says so under its boot id. Nodes of another
-//     cluster, protocol or data folder are refused, with a reason that they can ask for.
-//     The process of a removed member never comes back; another one of the same data
-//     folder may, empty. A removal is about the processes that were known when it was
-//     asked for: a member that has started again by the time that it is decided stays.
-//   - Nobody is taken in who has not said where its links are: it would be a member that
-//     never comes if it ends before that. A first join that somebody ends by hand is taken
-//     back (Withdraw), unless others need what the node has by then.
-//   - At most raftlog.MaxVoters vote, an odd number, spread over zones. A server is added
-//     without a vote and gets one when it has caught up: it knows that everything is
-//     committed that the leader had when it was asked. One that lags would know an older
-//     set of voters, and refuse its own vote to those that came since. For the same
-//     reason a voter that lags does not count as alive when the voters are changed. A voter that is gone is replaced
-//     as soon as another server can take its place, never before; one that leaves loses
-//     its vote before it goes, and the process of one that is removed stays until its vote
-//     is taken away: the log may need it. No step leaves less than a majority of the voters alive.
-//     With two members one votes, since with two voters the death of either would stop
-//     the log.
-//   - When gossip calls the leader dead, another voter is asked to lead: raft waits until most
-//     of them have noticed. A leader that raft has heard of just now is left alone.
-//   - Who gives the lead away gives it to a voter with the last entry of the log, and takes no
-//     commands meanwhile. A node whose disk is nearly full gives it to one that has room, or keeps it.
+// # Concurrency
+//
+// One goroutine, Run, performs all duties. It steps after a view, gossip or leadership change, and on
+// a timer. It owns the health tracker and all leader state. Control.mu guards the few results that RPC
+// handlers and exported methods read, and is not held during RPCs or proposals.
+//
+// # Health
+//
+//   - Gossip is only a hint. A member that is dead in gossip loses its streams immediately, and its
+//     replicas after Config.Grace (plan.Dead, then plan.Gone). For Config.StartGrace after startup, a
+//     node assumes that members it has not seen yet are alive.
+//   - A stuck member is alive in gossip but counts as dead. The leader polls all members over the
+//     links. If one does not respond, is stalled or does not apply the log for Config.StuckAfter, the
+//     leader commits that with the reason. It clears the mark after an equally long recovery. If most
+//     members do not respond, the leader itself is isolated: it marks no member and transfers leadership.
+//   - Members also report which others they have no link to. A stream that must move goes to a member
+//     that lacks the fewest links. No stream is rebalanced while a live member lacks any.
+//
+// # Membership
+//
+//   - A process is a member if the log lists its boot ID. A node with the wrong cluster, protocol or
+//     data directory is refused, and can request the reason.
+//   - A removed process is never admitted again. A new process on the same data directory may join with
+//     an empty index. A removal applies to the boot IDs known when it was requested, so a member that
+//     restarts before the commit stays.
+//   - A node is admitted only after it has announced its link address. Otherwise an exit during startup
+//     would leave a member that never appears. If an operator stops a node during its first join, the
+//     join is undone (Control.Withdraw), unless the node already holds data that the cluster needs.
+//   - A node never bootstraps if it has data, was started with join, or sees a node with data in gossip.
+//     Nodes that start together choose the bootstrap node beforehand (docs/decisions/0015).
+//
+// # Voters
+//
+//   - The number of voters is odd and at most raftlog.MaxVoters, and they are spread over zones. Of two
+//     members only one votes, because with two voters the failure of either would lose the quorum.
+//   - A server is added as a non-voter. It is promoted once its commit index has reached the last index
+//     that the leader had when the check began. A lagging server may know an older configuration and
+//     would not vote for newer voters. For the same reason, a lagging voter does not count as alive
+//     during a configuration change.
+//   - A voter that is gone is replaced once another server can take its place, and not before. A leaving
+//     voter is demoted before its removal. A removed voter keeps running until it is demoted, because
+//     the quorum may depend on it. No change leaves the live voters without a quorum.
+//
+// # Leadership
+//
+//   - When the leader is dead in gossip, one voter asks another to start an election, because Raft alone
+//     waits until a quorum has noticed. This does not depose a leader that Raft has heard from recently.
+//   - A leader transfers leadership only to a voter with the last log entry, and accepts no commands
+//     during the transfer.
+//   - A leaving leader transfers leadership first. A leader whose disk is nearly full transfers it to a
+//     voter with free space, if there is one.
 //   - A node that is stalled or cannot append transfers leadership and is never chosen to lead.
-//   - Copies for balance wait until no member has come in for Config.Settle. They follow what
-//     partitions weigh, in blocks. New weights are taken over only when the members are
-//     uneven by them for a while and moves would mend it (weigh.go, plan.Reweigh).
-//   - A leader that leaves, or whose disk is nearly full, gives the lead to another voter
-//     first.
-//   - A node with data never founds, one that was told to join never founds, and nobody
-//     founds while gossip shows a node with data. Who founds when several begin together is
-//     decided before (docs/decisions/0015).
-//   - A source whose engines connect to its reader (catalog.Binds) stays with the member
-//     for which it was registered, dead or alive, until that is removed; meanwhile
-//     nobody waits for it.
 //
-// Raft's log knows its servers by address. Those that have moved are found by what gossip says
-// of them (raftlog.Wire.SetFinder), also when all have moved at once and nobody leads.
+// # Placement
+//
+//   - Replicas are rebalanced only after no member has joined for Config.Settle. Partitions are weighted
+//     by their blocks. The leader adopts new weights only if they show a lasting imbalance that moves
+//     would correct (weigh.go, plan.Reweigh).
+//   - A stream whose engines connect to the ingest node (catalog.Binds) stays with the member for which
+//     it was registered until that member is removed. While the member is dead, no move waits for it.
+//
+// Raft addresses servers by their recorded address. A server that has moved is found through gossip
+// (raftlog.Wire.SetFinder), even if all servers have moved and there is no leader.
 package control

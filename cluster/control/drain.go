@@ -91,7 +91,7 @@ func (c *Control) stillServes(name string, now time.Time) bool {
 }
 
 // noteLeaving records when this leader first saw each member leave.
-func (l *leading) noteLeaving(v *state.View, now time.Time) {
+func (l *leaderState) noteLeaving(v *state.View, now time.Time) {
 	leaving := map[string]time.Time{}
 	for _, m := range v.Members {
 		if since, known := l.leaving[m.Name]; m.Phase == state.Leaving && known {

@@ -16,8 +16,8 @@ import (
 // maxPurgeBacklog is how many retired slot IDs a dead member may keep from reuse (rule G2).
 const maxPurgeBacklog = catalog.MaxSlots / 4
 
-// replaces reports whether a peer with an empty data directory has the name of a member that
-// gossip does not hear. The peer has a new server ID, so it inherits no vote.
+// replaces reports whether a peer with an empty data directory has the name of a member that is
+// dead in gossip. The peer has a new server ID, so it inherits no vote.
 func replaces(v *state.View, p gossip.Peer, peers map[string]gossip.Peer) bool {
 	m, ok := v.Member(p.Name)
 	return ok && m.ServerID != p.ServerID && p.Alive && p.Link != "" && !p.HasData && !peers[m.ServerID].Alive
@@ -28,7 +28,7 @@ func (c *Control) awaitsReplacement(p gossip.Peer, peers map[string]gossip.Peer)
 	return p.Name != c.cfg.Self.Name && replaces(c.View(), p, peers) && c.incompatible(p) == ""
 }
 
-// evict removes at most one such member.
+// evict removes at most one dead member: one that a new node replaces, or that exceeds maxPurgeBacklog.
 func (c *Control) evict(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	v, replaced := c.View(), map[string]bool{}
 	for _, p := range peers {
@@ -49,7 +49,7 @@ func (c *Control) evict(ctx context.Context, peers map[string]gossip.Peer, healt
 		c.log.Warn("removing a dead member", "member", m.Name, "reason", why)
 		ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 		defer cancel()
-		r, err := c.deps.Log.Lead(ctx, state.Command{ID: newID(), Remove: &m.Name, Boots: c.processes(m)})
+		r, err := c.deps.Log.Lead(ctx, state.Command{ID: newID(), Remove: &m.Name, Boots: c.knownBootIDs(m)})
 		if err != nil {
 			return err
 		}

@@ -25,7 +25,7 @@ func TestEmptyNodeReplacesItsDeadSelf(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(w.ctx, 10*time.Second)
 			defer cancel()
-			refused := errors.Is(n.p().ctl.WaitMember(ctx), ErrRefused) // only gossip calls it n2, so it waits in vain otherwise
+			refused := errors.Is(n.p().ctl.WaitMember(ctx), ErrRefused) // only gossip names it n2, so the wait times out unless it is refused
 			now, _ := w.ctl("n0").View().Member("n2")
 			if refused != hasData || (now == old) != hasData || (now.ServerID == n.serverID) == hasData {
 				t.Errorf("with data %t: refused %t, the member is %+v", hasData, refused, now)

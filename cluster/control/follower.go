@@ -16,76 +16,77 @@ import (
 )
 
 const (
-	// askAfter is how long a node waits to be taken in, or to hear of a leader, before it
-	// asks why it is not, and then between questions.
-	askAfter = 2 * time.Second
-	// askTimeout bounds one such question.
-	askTimeout = 500 * time.Millisecond
+	// admissionCheckInterval is how long a node waits for admission or for a leader before it requests
+	// the reason from its peers. It is also the interval between such requests.
+	admissionCheckInterval = 2 * time.Second
+	// rpcTimeout limits one RPC about this node's membership.
+	rpcTimeout = 500 * time.Millisecond
 )
 
-// follow is what everybody but the leader does: a node that is no member, or that hears
-// of no leader, asks the others why. A server that was taken out of the log while it was
-// cut off hears nothing else of it.
+// follow is the duty of every node but the leader. If this node is not a member or has no leader, it
+// requests the reason from its peers. A server that was removed during a network partition has no
+// other way to learn of its removal.
 func (c *Control) follow(ctx context.Context, peers map[string]gossip.Peer) {
 	_, led := c.deps.Log.Leader()
 	if c.isMember() {
-		c.noteAnswer("")
+		c.setRefusal("")
 	}
 	if c.isMember() && led {
-		c.asked = time.Now()
+		c.lastAdmissionCheck = time.Now()
 		return
 	}
-	if time.Since(c.asked) < askAfter {
+	if time.Since(c.lastAdmissionCheck) < admissionCheckInterval {
 		return
 	}
-	c.asked = time.Now()
-	heard := errNotAsked
+	c.lastAdmissionCheck = time.Now()
+	admissionErr := errNoPeers
 	for _, id := range slices.Sorted(maps.Keys(peers)) {
 		if !peers[id].Alive {
 			continue
 		}
-		actx, cancel := context.WithTimeout(ctx, askTimeout)
-		text, err := c.ask(actx, peers[id].Name, methodWhy)
+		actx, cancel := context.WithTimeout(ctx, rpcTimeout)
+		text, err := c.callWithIdentity(actx, peers[id].Name, methodWhy)
 		cancel()
 		switch {
 		case errors.Is(err, ErrRemoved):
 			c.noteRemoved()
 			return
 		case err == nil:
-			c.noteHeard(nil)
-			c.noteAnswer(string(text))
+			c.setAdmissionErr(nil)
+			c.setRefusal(string(text))
 			return
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		if !errors.Is(heard, raftlog.ErrNoLeader) {
-			heard = fmt.Errorf("%s: %w", peers[id].Name, cmp.Or(errors.Unwrap(err), err)) // people read it: no name of a call
+		if !errors.Is(admissionErr, raftlog.ErrNoLeader) {
+			admissionErr = fmt.Errorf("%s: %w", peers[id].Name, cmp.Or(errors.Unwrap(err), err)) // operators see this text, so omit the RPC method
 		}
 	}
-	c.noteHeard(heard)
+	c.setAdmissionErr(admissionErr)
 }
 
-// errNotAsked: this node has not met anybody whom it could ask about itself.
-var errNotAsked = errors.New("no member has been discovered yet")
+// errNoPeers means that this node has found no peer from which to request its admission status.
+var errNoPeers = errors.New("no member has been discovered yet")
 
-// noteHeard notes why nobody could say whether this node is taken in; nil = somebody could.
-func (c *Control) noteHeard(err error) {
+// setAdmissionErr records why no peer reported this node's admission status. nil means that one did.
+func (c *Control) setAdmissionErr(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.heard = err
+	c.mu.admissionErr = err
 }
 
-// isMember reports whether the log calls this very process a member.
+// isMember reports whether the log lists this process, by server ID and boot ID.
 func (c *Control) isMember() bool {
 	m, ok := c.View().Member(c.cfg.Self.Name)
 	return ok && m.ServerID == c.cfg.Self.ServerID && m.Boot == c.cfg.Self.Boot
 }
 
-func (c *Control) noteAnswer(text string) {
+// setRefusal records why this node is refused, or "", and wakes WaitMember if that has changed.
+func (c *Control) setRefusal(text string) {
 	c.mu.Lock()
-	same := c.mu.answer == text
-	c.mu.answer = text
+	same := c.mu.refusalReason == text
+	c.mu.refusalReason = text
 	c.mu.Unlock()
 	if same {
 		return
@@ -96,8 +97,8 @@ func (c *Control) noteAnswer(text string) {
 	c.changed.Notify()
 }
 
-// WaitMember returns when the log calls this process a member, with ErrRefused and the
-// reason when the cluster does not take it in, or with ctx's error.
+// WaitMember blocks until the log lists this process as a member. It fails with ErrRefused and the
+// reason if the cluster refuses the process, with ErrRemoved, or with ctx's error.
 func (c *Control) WaitMember(ctx context.Context) error {
 	for {
 		changed := c.changed.Next()
@@ -105,7 +106,7 @@ func (c *Control) WaitMember(ctx context.Context) error {
 			return nil
 		}
 		c.mu.Lock()
-		why := c.mu.answer
+		why := c.mu.refusalReason
 		c.mu.Unlock()
 		if why != "" {
 			return fmt.Errorf("%w: %s", ErrRefused, why)
@@ -121,23 +122,22 @@ func (c *Control) WaitMember(ctx context.Context) error {
 }
 
 const (
-	// attempt bounds one try of a command: a leader that hangs must not eat the time of
-	// the caller.
-	attempt = 3 * time.Second
-	// firstPause doubles up to lastPause between tries.
-	firstPause, lastPause = 20 * time.Millisecond, 500 * time.Millisecond
+	// proposeTimeout limits one attempt, so that a hung leader does not use up the caller's deadline.
+	proposeTimeout = 3 * time.Second
+	// The delay between attempts doubles from minRetryDelay to maxRetryDelay.
+	minRetryDelay, maxRetryDelay = 20 * time.Millisecond, 500 * time.Millisecond
 )
 
-// Propose implements cluster.Log: it gives the command an id if it has none, sends it
-// to whoever leads, and repeats it until its outcome is known here or ctx is done: after a pause,
-// and at once when another one leads.
+// Propose implements cluster.Log. It assigns the command an ID if it has none, sends it to the leader,
+// and retries until the outcome is known or ctx is done. It retries with exponential backoff, and
+// immediately when a new leader is elected.
 func (c *Control) Propose(ctx context.Context, cmd state.Command) (state.Result, error) {
 	if cmd.ID == ([16]byte{}) {
 		cmd.ID = newID()
 	}
-	for pause := firstPause; ; pause = min(2*pause, lastPause) {
+	for pause := minRetryDelay; ; pause = min(2*pause, maxRetryDelay) {
 		elected := c.deps.Log.NextLeader()
-		actx, cancel := context.WithTimeout(ctx, attempt)
+		actx, cancel := context.WithTimeout(ctx, proposeTimeout)
 		r, err := c.deps.Log.Propose(actx, cmd)
 		cancel()
 		if err == nil {

@@ -36,11 +36,11 @@ func offerInstead(v *state.View, health map[string]plan.Health, limit int, cmds 
 	if !v.Supports(state.Protocol8) {
 		return cmds
 	}
-	room := limit - len(v.Handovers())
+	available := limit - len(v.Handovers())
 	for _, cmd := range cmds {
 		if cmd.Assign != nil {
 			if a, ok := v.Assignments[cmd.Assign.Source]; ok && isAlive(health, a.Node) {
-				if room--; room < 0 {
+				if available--; available < 0 {
 					continue
 				}
 				cmd = state.Command{Handover: &state.AdvanceHandover{
@@ -58,7 +58,7 @@ func isAlive(health map[string]plan.Health, name string) bool {
 	return known && h == plan.Alive
 }
 
-// handoverClock is when this leader first saw each handover, by ID.
+// handoverClock records when this leader first saw each handover, by ID.
 type handoverClock map[uint64]time.Time
 
 // overdue returns the commands that end handovers which cannot complete. The planner fails

@@ -9,32 +9,30 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// tracker turns what gossip says at the moment into healths. Every node has one all the
-// time, so that a new leader knows since when somebody is dead. It belongs to the
-// goroutine of Run.
+// tracker derives member health from gossip over time. Every node runs one, so that a new leader knows
+// how long each member has been dead. It belongs to the goroutine of Run.
 type tracker struct {
-	self              string
-	grace, startGrace time.Duration
-	start             time.Time
-	dead              map[string]time.Time // by name: since when
-	met               map[string]bool      // seen alive by this process
+	self              string               // this node's name
+	grace, startGrace time.Duration        // Config.Grace and Config.StartGrace
+	start             time.Time            // when the tracker was created
+	dead              map[string]time.Time // when each member was first seen dead or stuck, by name
+	seenAlive         map[string]bool      // members that this process has seen alive, by name
 }
 
 func newTracker(cfg Config, now time.Time) *tracker {
 	return &tracker{
 		self: cfg.Self.Name, grace: cfg.Grace, startGrace: cfg.StartGrace,
-		start: now, dead: map[string]time.Time{}, met: map[string]bool{},
+		start: now, dead: map[string]time.Time{}, seenAlive: map[string]bool{},
 	}
 }
 
-// update notes who is there, by server id, and returns the health of every member. A
-// peer under the name of a member but from another data folder is somebody else. Who is there
-// and stuck counts as dead.
+// update returns the health of every member, given the peers by server ID. A peer with a member's name
+// but another server ID is a different node. A stuck member counts as dead.
 func (t *tracker) update(now time.Time, members []state.Member, peers map[string]gossip.Peer) map[string]plan.Health {
 	out := make(map[string]plan.Health, len(members))
 	for _, m := range members {
 		if p := peers[m.ServerID]; m.Name == t.self || p.Alive && p.Name == m.Name {
-			t.met[m.Name] = true
+			t.seenAlive[m.Name] = true
 			if m.Stuck == "" {
 				delete(t.dead, m.Name)
 				out[m.Name] = plan.Alive
@@ -47,16 +45,16 @@ func (t *tracker) update(now time.Time, members []state.Member, peers map[string
 			t.dead[m.Name] = now
 		}
 		switch {
-		case !t.met[m.Name] && now.Before(t.start.Add(t.startGrace)):
-			out[m.Name] = plan.Alive // it may not have been met yet
+		case !t.seenAlive[m.Name] && now.Before(t.start.Add(t.startGrace)):
+			out[m.Name] = plan.Alive // gossip may not have discovered it yet
 		case now.Sub(since) >= t.grace:
 			out[m.Name] = plan.Gone
 		default:
 			out[m.Name] = plan.Dead
 		}
 	}
-	// What is known of former members is dropped.
+	// Forget former members.
 	maps.DeleteFunc(t.dead, func(name string, _ time.Time) bool { _, member := out[name]; return !member })
-	maps.DeleteFunc(t.met, func(name string, _ bool) bool { _, member := out[name]; return !member })
+	maps.DeleteFunc(t.seenAlive, func(name string, _ bool) bool { _, member := out[name]; return !member })
 	return out
 }

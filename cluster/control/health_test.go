@@ -24,9 +24,9 @@ func TestTracker(t *testing.T) {
 			t.Errorf("after %v: %v, want a %v, b %v", after, got, a, b)
 		}
 	}
-	at(0, nil, plan.Alive, plan.Alive) // not met yet
+	at(0, nil, plan.Alive, plan.Alive) // not discovered yet
 	at(time.Second, peer("a", "1", true), plan.Alive, plan.Alive)
-	at(2*time.Second, peer("a", "1", false), plan.Dead, plan.Alive) // a was met: no grace of the start
+	at(2*time.Second, peer("a", "1", false), plan.Dead, plan.Alive) // a has been seen alive, so StartGrace no longer applies
 	at(10*time.Second, peer("a", "1", false), plan.Dead, plan.Dead)
 	at(30*time.Second, peer("b", "9", true), plan.Dead, plan.Dead) // another node under b's name
 	at(60*time.Second, peer("b", "2", true), plan.Dead, plan.Alive)
@@ -34,7 +34,7 @@ func TestTracker(t *testing.T) {
 	at(63*time.Second, peer("a", "1", true), plan.Alive, plan.Dead)
 	at(121*time.Second, peer("a", "1", false), plan.Dead, plan.Dead)
 	at(122*time.Second, nil, plan.Dead, plan.Gone)
-	// Who is heard and stuck counts as dead from then on.
+	// A stuck member counts as dead although it is alive in gossip.
 	members[1].Stuck = "its disk is full"
 	at(123*time.Second, peer("a", "1", true), plan.Dead, plan.Gone)
 	at(183*time.Second, peer("a", "1", true), plan.Gone, plan.Gone)
@@ -42,7 +42,7 @@ func TestTracker(t *testing.T) {
 	at(184*time.Second, peer("a", "1", true), plan.Alive, plan.Gone)
 	members = members[:1]
 	tr.update(start.Add(185*time.Second), members, nil)
-	if len(tr.dead)+len(tr.met) != 1 { // only itself
-		t.Errorf("still knows %v, %v", tr.dead, tr.met)
+	if len(tr.dead)+len(tr.seenAlive) != 1 { // only itself
+		t.Errorf("still knows %v, %v", tr.dead, tr.seenAlive)
 	}
 }

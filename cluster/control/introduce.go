@@ -15,17 +15,17 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// introduction is an attempt to take a peer in that did not succeed.
+// introduction records an unsuccessful attempt to admit a peer, for backoff.
 type introduction struct {
 	member state.Member
-	index  uint64 // of the view then
+	index  uint64 // index of the view at the attempt
 	when   time.Time
 }
 
-// introduce takes in peers that are alive and not, or not as they are now, members.
-// What one of them lacks keeps no other out.
+// introduce admits live peers that are not members, and updates members whose process or addresses
+// have changed. A peer that is refused does not block the others.
 func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) error {
-	if err := c.take(ctx, c.cfg.Self, c.cfg.MaxProtocol); err != nil {
+	if err := c.admit(ctx, c.cfg.Self, c.cfg.MaxProtocol); err != nil {
 		return err
 	}
 	refused := map[identity]string{}
@@ -38,16 +38,16 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 	for _, id := range slices.Sorted(maps.Keys(peers)) {
 		p := peers[id]
 		if !p.Alive || p.Link == "" {
-			continue // dead, or still starting: it says where its links are when it can be taken in
+			continue // dead, or still starting: a node announces its link address when it is ready for admission
 		}
 		if c.awaitsReplacement(p, peers) {
 			continue
 		}
-		if why := c.unfit(p); why != "" {
+		if why := c.refusalFor(p); why != "" {
 			refused[identity{p.ServerID, p.Boot}] = why
 			continue
 		}
-		err := c.take(ctx, memberOf(p), p.HighestProtocol())
+		err := c.admit(ctx, memberOf(p), p.HighestProtocol())
 		var no *refusal
 		switch {
 		case errors.As(err, &no):
@@ -61,7 +61,7 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 	return errors.Join(errs...)
 }
 
-// incompatible says why a peer cannot become a member under any name, or "".
+// incompatible returns the reason why a peer cannot become a member under any name, or "".
 func (c *Control) incompatible(p gossip.Peer) string {
 	v, mismatch := c.View(), c.protocolMismatch(p.Protocol, p.HighestProtocol())
 	switch {
@@ -77,8 +77,8 @@ func (c *Control) incompatible(p gossip.Peer) string {
 	return ""
 }
 
-// unfit says why a peer cannot become a member, or "".
-func (c *Control) unfit(p gossip.Peer) string {
+// refusalFor returns the reason why a peer cannot become a member, or "".
+func (c *Control) refusalFor(p gossip.Peer) string {
 	if why := c.incompatible(p); why != "" {
 		return why
 	}
@@ -99,21 +99,21 @@ func memberOf(p gossip.Peer) state.Member {
 	}
 }
 
+// refusal is the state machine's rejection of an Introduce command.
 type refusal struct{ text string }
 
 func (r *refusal) Error() string { return r.text }
 
-// take makes a node a server of the log and a member, or notes its new process or
-// addresses. The server comes first: the node has to read in the log that it is a
-// member.
-func (c *Control) take(ctx context.Context, m state.Member, highestProtocol int) error {
+// admit adds a node as a Raft server and a member, or records its new process or addresses. It adds
+// the server first, because the node learns of its membership from the log.
+func (c *Control) admit(ctx context.Context, m state.Member, highestProtocol int) error {
 	v := c.View()
 	old, known := v.Member(m.Name)
 	m.Phase, m.Stuck, m.Draining = old.Phase, old.Stuck, old.Draining
 	if known && old == m {
 		return nil
 	}
-	if last, tried := c.leader.introducing[m.ServerID]; tried && last.member == m && last.index == v.Index && time.Since(last.when) < backOff {
+	if last, tried := c.leader.introducing[m.ServerID]; tried && last.member == m && last.index == v.Index && time.Since(last.when) < refusalBackoff {
 		return nil
 	}
 	if c.leader.introducing == nil {
@@ -128,7 +128,7 @@ func (c *Control) take(ctx context.Context, m state.Member, highestProtocol int)
 	// The log keeps these for a known member. If a removal commits first, they must not carry over.
 	m.Stuck, m.Draining = "", false
 	cmd := state.Command{Introduce: &m, Protocol: highestProtocol}
-	if err := identify(v.Index, &cmd); err != nil {
+	if err := setPlannedID(v.Index, &cmd); err != nil {
 		return err
 	}
 	r, err := c.deps.Log.Lead(ctx, cmd)

@@ -19,55 +19,54 @@ import (
 )
 
 const (
-	// handOver is the least time between two attempts to give the lead away: each is an election,
-	// and who gets it may not be reached by enough voters.
-	handOver = 5 * time.Second
-	// lastWords is how long a server that was removed is kept in the log, so that it
-	// hears of its removal; halfJoined how long one that never became a member is.
-	lastWords, halfJoined = 3 * time.Second, 30 * time.Second
-	// backOff is how long the leader waits after the state machine refused its plan.
-	backOff = time.Second
+	// minTransferInterval is the minimum time between two attempts to transfer leadership. Each causes
+	// an election, which the successor may lose if it cannot reach a quorum.
+	minTransferInterval = 5 * time.Second
+	// removedServerGrace is how long a removed member stays a Raft server, so that it learns of its
+	// removal. unadmittedServerGrace is how long a dead server that never became a member stays.
+	removedServerGrace, unadmittedServerGrace = 3 * time.Second, 30 * time.Second
+	// refusalBackoff is how long the leader waits after a plan or an admission has failed.
+	refusalBackoff = time.Second
 )
 
-// leading is what a leader remembers between steps. It is empty in the beginning of
-// every time in office.
-type leading struct {
-	arrival     time.Time // of the last new member
-	orphans     map[raft.ServerID]time.Time
-	planned     *planInput // nothing was to do with it
-	rebalanced  time.Time
+// leaderState is the leader's memory between steps. It belongs to the goroutine of Run, and is reset
+// by any step in which this node is not the leader.
+type leaderState struct {
+	arrival     time.Time                   // when the latest new member was admitted
+	orphans     map[raft.ServerID]time.Time // when each Raft server was first seen without a member
+	planned     *planInput                  // the last input for which the planner had no commands
+	rebalanced  time.Time                   // when streams were last rebalanced; in the future after a cancelled handover
 	reroutes    reroutes
 	weights     weighing
-	planAgain   time.Time // not before
-	introducing map[string]introduction
-	recoveries  []*recovery
-	roll        roll
+	planAgain   time.Time               // earliest time for the next plan
+	introducing map[string]introduction // failed admissions, by server ID
+	recoveries  []*recovery             // failovers in progress, for logging
+	healthCheck healthCheck
 	handovers   handoverClock
-	leaving     map[string]time.Time // by member: since when
+	leaving     map[string]time.Time // when each member was first seen leaving, by name
 }
 
-// lead does the duties of the leader, the urgent ones first. Each returns early when
-// this node turns out to lead no more.
+// lead runs the leader's duties, the most urgent first. It stops early if leadership is lost.
 func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	if c.View().Cluster.ClusterID == "" {
-		return nil // the founding is under way
+		return nil // the bootstrap is in progress
 	}
 	if c.checkOwnProtocol(true) != nil {
 		return nil // Run returns the error
 	}
-	c.tellRecovered()
-	// What one duty cannot do must not keep the others from being done.
+	c.logRecoveries()
+	// A failed duty must not block the others.
 	var errs []error
 	for _, duty := range []func() error{
 		func() error { return c.introduce(ctx, peers) },
 		func() error { return c.raiseProtocol(ctx, peers) },
 		func() error { return c.evict(ctx, peers, health) },
-		func() error { return c.callRoll(ctx, peers) },
-		func() error { return c.giveLead(ctx, peers, health) },
-		func() error { return c.bypassCut(ctx, peers, health) },
+		func() error { return c.checkMembers(ctx, peers) },
+		func() error { return c.transferLeadership(ctx, peers, health) },
+		func() error { return c.bypassPartition(ctx, peers, health) },
 		func() error { return c.resignUnheard(ctx, peers, health) },
 		func() error { return c.plan(ctx, peers, health) },
-		func() error { return c.servers(ctx, peers, health) },
+		func() error { return c.reconcileServers(ctx, peers, health) },
 	} {
 		err := duty()
 		if errors.Is(err, raftlog.ErrNoLeader) || errors.Is(err, raftlog.ErrUnknownOutcome) || ctx.Err() != nil {
@@ -78,8 +77,8 @@ func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health
 	return errors.Join(errs...)
 }
 
-// seats returns raft's servers with what is known of them. Those that are alive and fit
-// count as caught up.
+// seats returns the Raft servers as seats and by ID, and the number of members that are not leaving.
+// It assumes that live, fit servers are caught up; checkCaughtUp verifies that.
 func (c *Control) seats(peers map[string]gossip.Peer, health map[string]plan.Health) (seats []seat, servers map[string]raftlog.Server, staying int, err error) {
 	list, err := c.deps.Log.Servers()
 	if err != nil {
@@ -107,8 +106,8 @@ func (c *Control) seats(peers map[string]gossip.Peer, health map[string]plan.Hea
 	return seats, servers, staying, nil
 }
 
-// servers keeps raft's configuration in order: one change at a time.
-func (c *Control) servers(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+// reconcileServers removes orphaned Raft servers, and promotes or demotes at most one server.
+func (c *Control) reconcileServers(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	members := c.View().Members
 	seats, _, staying, err := c.seats(peers, health)
 	if err != nil {
@@ -120,9 +119,9 @@ func (c *Control) servers(ctx context.Context, peers map[string]gossip.Peer, hea
 	if promote, demote := nextVoter(seats, staying); promote == nil && demote == nil {
 		return nil
 	}
-	c.askFollowing(ctx, seats)
+	c.checkCaughtUp(ctx, seats)
 	if !slices.Equal(members, c.View().Members) {
-		return nil // who was removed meanwhile has perhaps answered, and does not come back: the next step asks anew
+		return nil // a server that responded may have been removed since; the next step checks again
 	}
 	promote, demote := nextVoter(seats, staying)
 	switch {
@@ -145,46 +144,46 @@ func (c *Control) resign(ctx context.Context, peers map[string]gossip.Peer, heal
 	if id, _ := c.deps.Log.Leader(); string(id) != c.cfg.Self.ServerID || !c.deps.Log.Abstains() {
 		return nil
 	}
-	return c.giveLead(ctx, peers, health)
+	return c.transferLeadership(ctx, peers, health)
 }
 
-// giveLead transfers the leadership when this node leaves, is no member any more, ends, abstains, has a
-// disk that is nearly full or is cut off but for raft: to a voter that has the whole log, or
-// nobody would elect it.
-func (c *Control) giveLead(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+// transferLeadership transfers leadership if this node is leaving, removed, shutting down, abstaining,
+// low on disk space, or isolated from everything but Raft. The successor must have the whole log, or it
+// could not win the election.
+func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	m, member := c.View().Member(c.cfg.Self.Name)
 	leaving, low := !member || m.Phase == state.Leaving, c.deps.LowSpace()
-	deaf, ending := c.leader.roll.deaf >= patience, c.ending.Load()
+	isolated, ending := c.leader.healthCheck.isolatedRounds >= stuckRounds, c.ending.Load()
 	unfit := c.deps.Log.Abstains()
-	if !leaving && !low && !deaf && !ending && !unfit || time.Since(c.handedOver) < handOver {
+	if !leaving && !low && !isolated && !ending && !unfit || time.Since(c.lastTransfer) < minTransferInterval {
 		return nil
 	}
 	seats, servers, _, err := c.seats(peers, health)
 	if err != nil {
 		return err
 	}
-	orFull := leaving || ending || deaf || unfit // not from one full disk to the next
+	orFull := leaving || ending || isolated || unfit // low disk space alone does not justify moving to another full disk
 	if successor(seats, orFull) != nil {
-		c.handedOver = time.Now()
-		if !deaf { // nobody could tell: raft finds out
-			c.askFollowing(ctx, seats)
+		c.lastTransfer = time.Now()
+		if !isolated { // an isolated leader cannot poll the servers, so it relies on Raft's own check
+			c.checkCaughtUp(ctx, seats)
 		}
 	}
 	to := successor(seats, orFull)
 	if to == nil {
 		if low {
-			c.handedOver = time.Now()
+			c.lastTransfer = time.Now()
 			c.log.Warn("the disk is nearly full, but no other live voter has enough disk space to take over leadership")
 		}
 		return nil
 	}
 	defer c.deps.Log.Hold()()
-	if !deaf { // it has followed this leader, so whatever it has is of the same log
+	if !isolated { // the successor has followed this leader, so its last index refers to the same log
 		if _, has := c.awaitStatus(ctx, to, func(st *status) bool { return st.Last >= c.deps.Log.LastIndex() }); !has {
 			return nil
 		}
 	}
-	c.log.Info("transferring leadership", "to", to.name, "leaving", leaving, "ending", ending, "low_space", low, "unanswered", deaf, "unfit", unfit)
+	c.log.Info("transferring leadership", "to", to.name, "leaving", leaving, "ending", ending, "low_space", low, "unanswered", isolated, "unfit", unfit)
 	if err := c.deps.Log.TransferLeadership(servers[to.id]); err != nil {
 		return err
 	}
@@ -192,54 +191,54 @@ func (c *Control) giveLead(ctx context.Context, peers map[string]gossip.Peer, he
 }
 
 const (
-	// followWithin is how long the servers have to show that they have all that the leader
-	// has; followPoll is how often they are asked.
-	followWithin, followPoll = 500 * time.Millisecond, 20 * time.Millisecond
+	// catchUpTimeout is how long a server has to show that it has the leader's whole log.
+	// catchUpPollInterval is the delay between status requests.
+	catchUpTimeout, catchUpPollInterval = 500 * time.Millisecond, 20 * time.Millisecond
 )
 
-// askFollowing finds out who has the whole log of this leader as it is now, before the
-// voters are changed: a server that gets a vote must have, and a voter that has not does
-// not count as alive. Whoever lags may know of an older configuration: it would not vote
-// for a server that has got its vote since, and nobody would lead when this leader is gone.
-// That a server hears of the log from this leader is seen in what it knows to be
-// committed: what it has stored may be the rest of an older term.
-func (c *Control) askFollowing(ctx context.Context, seats []seat) {
+// checkCaughtUp polls the servers and updates seats before a change of voters or leadership. A non-voter
+// that lacks part of this leader's log is not ready, and such a voter does not count as alive. A lagging
+// server may know an older configuration. It would not vote for a server promoted since, so the cluster
+// might be unable to elect the next leader.
+//
+// The check uses the commit index, because stored entries may be left over from an older term.
+func (c *Control) checkCaughtUp(ctx context.Context, seats []seat) {
 	all := c.deps.Log.LastIndex()
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range seats {
 		s := &seats[i]
 		if s.self || !s.alive || !s.voter && !s.ready {
 			continue
 		}
-		asking.Go(func() {
+		wg.Go(func() {
 			st, follows := c.awaitStatus(ctx, s, func(st *status) bool { return st.Committed >= all })
 			s.full, s.abstains = st.LowSpace, st.Abstains
 			s.ready = s.ready && follows
 			s.alive = s.alive && (follows || !s.voter)
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 }
 
-// awaitStatus asks a server until what it says of itself is good.
+// awaitStatus polls a server until good accepts its status, for at most catchUpTimeout.
 func (c *Control) awaitStatus(ctx context.Context, s *seat, good func(*status) bool) (st status, ok bool) {
-	ctx, cancel := context.WithTimeout(ctx, followWithin)
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	for {
-		if st, err := c.askStatus(ctx, s.name); err == nil && st.ServerID == s.id && good(&st) {
+		if st, err := c.fetchStatus(ctx, s.name); err == nil && st.ServerID == s.id && good(&st) {
 			return st, true
 		}
 		select {
 		case <-ctx.Done():
 			return status{}, false
-		case <-time.After(followPoll):
+		case <-time.After(catchUpPollInterval):
 		}
 	}
 }
 
-// removeOrphans takes servers out of the log whose member was removed, as soon as they
-// know it or are dead, and those that never became members. Those that are alive and
-// vote have to lose their vote first.
+// removeOrphans removes Raft servers that have no member. A removed member's server goes once it knows
+// of the removal, is dead, or removedServerGrace has passed. A dead server that never became a member
+// goes after unadmittedServerGrace. A live voter must be demoted first.
 func (c *Control) removeOrphans(ctx context.Context, seats []seat, peers map[string]gossip.Peer) error {
 	view := c.View()
 	orphans := map[raft.ServerID]time.Time{}
@@ -254,14 +253,14 @@ func (c *Control) removeOrphans(ctx context.Context, seats []seat, peers map[str
 			since = time.Now()
 		}
 		orphans[id] = since
-		wait := halfJoined
+		wait := unadmittedServerGrace
 		if slices.ContainsFunc(view.Removed, func(r state.Removal) bool { return r.ServerID == s.id }) {
-			wait = lastWords
+			wait = removedServerGrace
 			if p := peers[s.id]; !p.Alive || c.knowsOfRemoval(ctx, p.Name, s.id) {
 				wait = 0
 			}
 		} else if peers[s.id].Alive {
-			continue // about to be introduced, or refused
+			continue // about to be admitted or refused
 		}
 		if time.Since(since) < wait {
 			continue
@@ -278,11 +277,11 @@ func (c *Control) removeOrphans(ctx context.Context, seats []seat, peers map[str
 func (c *Control) knowsOfRemoval(ctx context.Context, name, serverID string) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	st, err := c.askStatus(ctx, name)
+	st, err := c.fetchStatus(ctx, name)
 	return err == nil && st.ServerID == serverID && st.Removed
 }
 
-// planInput is what a plan depends on.
+// planInput holds everything that a plan depends on, so that an unchanged input can be skipped.
 type planInput struct {
 	index     uint64
 	health    map[string]plan.Health
@@ -298,13 +297,13 @@ func (p *planInput) equal(o *planInput) bool {
 }
 
 const (
-	// rebalanceEvery and rebalanceBatch pace the sources that change their reader for
-	// balance: 2,000 sources of one node go to seven others in four minutes.
+	// rebalanceEvery and rebalanceBatch limit the rate at which streams are rebalanced. Spreading one
+	// node's 2,000 streams over seven more nodes takes about four minutes.
 	rebalanceEvery, rebalanceBatch = 2 * time.Second, 16
 )
 
-// plan proposes what the planner wants. When the planner wants nothing it is not asked
-// again before something changes.
+// plan runs the planner and proposes its commands. After an empty plan, the planner does not run again
+// until its input changes.
 func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	now := time.Now()
 	input := plan.Input{View: c.View(), Health: health, MaxMoves: c.cfg.MaxMoves}
@@ -313,14 +312,14 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 		if slices.ContainsFunc(cmds, func(cmd state.Command) bool { return cmd.Handover.Step == state.HandoverCancel }) {
 			c.leader.rebalanced = now.Add(cancelledHold)
 		}
-		return c.carryOut(ctx, input.View.Index, cmds)
+		return c.proposePlan(ctx, input.View.Index, cmds)
 	}
-	input.Unready = c.leader.roll.unready(input.View, peers, health)
+	input.Unready = c.leader.healthCheck.unready(input.View, peers, health)
 	input.Hold = now.Sub(c.leader.arrival) < c.cfg.Settle
 	if c.deps.Weights != nil {
-		c.leader.weights.look(now, c.cfg.WeighEvery, &c.deps, input)
+		c.leader.weights.update(now, c.cfg.WeighEvery, &c.deps, input)
 		input.Weights, input.Loads = c.leader.weights.used, c.leader.weights.loads
-		// The leader before may have planned by weights, which is not to be undone.
+		// Wait for weights, so as not to undo a weighted placement by the previous leader.
 		input.Hold = input.Hold || input.Weights == nil
 	}
 	in := &planInput{
@@ -347,24 +346,24 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 		}
 		return nil
 	}
-	if err := c.carryOut(ctx, input.View.Index, cmds); err != nil {
-		c.leader.planAgain = now.Add(backOff)
+	if err := c.proposePlan(ctx, input.View.Index, cmds); err != nil {
+		c.leader.planAgain = now.Add(refusalBackoff)
 		return fmt.Errorf("plan: %w", err)
 	}
-	c.noteLost(input.View, health, cmds)
+	c.noteFailovers(input.View, health, cmds)
 	c.poke()
 	return nil
 }
 
-// votes reports whether a member still votes. When it is removed its process ends: a
-// voter, and the leader first of all, must have given that away before.
+// votes reports whether a member is still a voter, and returns true on an error. A removed member's
+// process exits, so a voter, and above all the leader, must be demoted before its removal.
 func (c *Control) votes(name string) bool {
 	m, ok := c.View().Member(name)
 	votes, err := c.hasVote(m.ServerID)
 	return err != nil || ok && votes
 }
 
-// hasVote reports whether a server votes, as far as this one knows.
+// hasVote reports whether a server is a voter in this node's Raft configuration.
 func (c *Control) hasVote(serverID string) (bool, error) {
 	servers, err := c.deps.Log.Servers()
 	return slices.ContainsFunc(servers, func(s raftlog.Server) bool { return s.Voter && string(s.ID) == serverID }), err

@@ -9,14 +9,14 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Progress is how much a member that leaves has yet to give away.
+// Progress counts what a leaving member has yet to transfer.
 type Progress struct {
-	Partitions int // that it owns
-	Sources    int // that it reads
+	Partitions int // partitions that it owns
+	Sources    int // streams that it ingests
 }
 
-// BeginLeave has the log note that a member leaves; the leader does the rest. One that is
-// dead can give nothing away, which is ErrDead.
+// BeginLeave commits that a member is leaving. The leader then drains and removes it. A dead member
+// cannot be drained, so BeginLeave fails with ErrDead.
 func (c *Control) BeginLeave(ctx context.Context, name string) error {
 	m, ok := c.View().Member(name)
 	if !ok {
@@ -25,13 +25,13 @@ func (c *Control) BeginLeave(ctx context.Context, name string) error {
 	if !c.seemsAlive(m) {
 		return fmt.Errorf("leave %s: %w and cannot be drained: restart it first, or run kvcluster remove %s", name, ErrDead, name)
 	}
-	if err := c.propose(ctx, state.Command{Leave: &name, Boots: c.processes(m)}); err != nil {
+	if err := c.propose(ctx, state.Command{Leave: &name, Boots: c.knownBootIDs(m)}); err != nil {
 		return fmt.Errorf("leave: %w", err)
 	}
 	return nil
 }
 
-// propose is Propose for commands whose result is no more than an error.
+// propose is Propose for commands whose only result is an error.
 func (c *Control) propose(ctx context.Context, cmd state.Command) error {
 	r, err := c.Propose(ctx, cmd)
 	if err != nil {
@@ -40,9 +40,9 @@ func (c *Control) propose(ctx context.Context, cmd state.Command) error {
 	return r.Err()
 }
 
-// Leave is BeginLeave and returns when the member is none any more. It may be called on
-// any node and again; when ctx ends the leaving goes on. progress, if not nil, is called
-// with every change, one call at a time. The last member that stays cannot leave.
+// Leave calls BeginLeave and waits until the member has left. It may be called on any node, and
+// repeated. The leave continues if ctx ends. If progress is not nil, Leave calls it on the caller's
+// goroutine after each change. The last active member cannot leave.
 func (c *Control) Leave(ctx context.Context, name string, progress func(Progress)) error {
 	if err := c.BeginLeave(ctx, name); err != nil {
 		return err
@@ -52,7 +52,7 @@ func (c *Control) Leave(ctx context.Context, name string, progress func(Progress
 		changed := c.changed.Next()
 		v := c.View()
 		if m, ok := v.Member(name); !ok || m.Phase != state.Leaving {
-			return nil // who is a member and does not leave has come back since
+			return nil // a member that is not leaving has left and rejoined
 		}
 		if p := progressOf(v, name); p != last && progress != nil {
 			last = p
@@ -86,11 +86,12 @@ func progressOf(v *state.View, name string) (p Progress) {
 	return p
 }
 
-// Remove forgets a member that does not come back: its copies and sources go to others
-// at once. A member that is alive is refused with ErrAlive unless force is set: what it
-// alone holds is lost. Its process, if it still runs, ends when it hears of it and its
-// vote is not needed; a voter that is alive is refused with ErrMajority while the log
-// needs it. A member that has started again by the time that the log decides stays.
+// Remove removes a member that will not return. Its replicas and streams are reassigned immediately.
+//
+// For a live member it fails with ErrAlive unless force is set, because data that only this member holds
+// is lost. It fails with ErrMajority if the quorum depends on the member. A process that is still
+// running exits once it has learned of the removal and is no longer a voter. A member that restarts
+// before the removal is committed stays.
 func (c *Control) Remove(ctx context.Context, name string, force bool) error {
 	m, ok := c.View().Member(name)
 	if !ok {
@@ -105,18 +106,17 @@ func (c *Control) Remove(ctx context.Context, name string, force bool) error {
 	if err := c.mayRemove(m); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
-	if err := c.propose(ctx, state.Command{Remove: &name, Boots: c.processes(m)}); err != nil {
+	if err := c.propose(ctx, state.Command{Remove: &name, Boots: c.knownBootIDs(m)}); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	return nil
 }
 
-// processes returns the boot ids of a member that are known here: of the process that the
-// log knows, and of a later one that gossip shows. A removal is about those. Without, one
-// that waits for a leader would meet a process that has come back in the meantime, and
-// that may be the very voter that the log was waiting for; and a process that gossip still
-// shows, and that was not introduced yet, would be taken in again.
-func (c *Control) processes(m state.Member) []uint64 {
+// knownBootIDs returns a member's boot ID in the log and, if different, its boot ID in gossip. A removal
+// applies only to those processes. Without that limit, a removal that waits for a leader could remove a
+// restarted process, possibly the voter that restored the quorum. Without the ID from gossip, a process
+// that was not admitted yet would be admitted after the removal.
+func (c *Control) knownBootIDs(m state.Member) []uint64 {
 	out := []uint64{m.Boot}
 	if p, ok := c.peers()[m.ServerID]; ok && p.Boot != 0 && p.Boot != m.Boot {
 		out = append(out, p.Boot)
@@ -124,6 +124,7 @@ func (c *Control) processes(m state.Member) []uint64 {
 	return out
 }
 
+// mayRemove fails with ErrMajority if m is a live voter that the quorum depends on.
 func (c *Control) mayRemove(m state.Member) error {
 	c.mu.Lock()
 	health := c.mu.health
@@ -133,7 +134,7 @@ func (c *Control) mayRemove(m state.Member) error {
 		return err
 	}
 	for _, s := range seats {
-		if s.id == m.ServerID && s.voter && s.alive && !mayGo(seats, s.id) {
+		if s.id == m.ServerID && s.voter && s.alive && !hasQuorumWithout(seats, s.id) {
 			return fmt.Errorf("%w: bring dead members back first, or remove them", ErrMajority)
 		}
 	}
@@ -156,12 +157,11 @@ func (c *Control) isRemoved() bool {
 	}
 }
 
-// released reports whether this process, which is no member any more, may end. A voter
-// that ended before its vote was taken away would count as one that is dead: with another
-// one dead, nobody could lead, and nobody could take the vote away. What this server knows
-// of the voters may be old, since nobody tells a server that was taken out of the log, so
-// the leader is asked too.
-func (c *Control) released(ctx context.Context) bool {
+// mayExit reports whether this removed process is no longer a voter. A voter that exits counts as dead
+// to Raft. One more failure could then lose the quorum that is needed to demote it. The local
+// configuration may be outdated, because a removed server receives no entries, so mayExit also asks the
+// leader.
+func (c *Control) mayExit(ctx context.Context) bool {
 	if votes, err := c.hasVote(c.cfg.Self.ServerID); err == nil && !votes {
 		return true
 	}
@@ -169,11 +169,11 @@ func (c *Control) released(ctx context.Context) bool {
 		if !p.Alive || id == c.cfg.Self.ServerID {
 			continue
 		}
-		actx, cancel := context.WithTimeout(ctx, askTimeout)
-		answer, err := c.ask(actx, p.Name, methodVotes)
+		actx, cancel := context.WithTimeout(ctx, rpcTimeout)
+		response, err := c.callWithIdentity(actx, p.Name, methodVotes)
 		cancel()
-		if err == nil && len(answer) == 1 {
-			return answer[0] == 0
+		if err == nil && len(response) == 1 {
+			return response[0] == 0
 		}
 	}
 	return false

@@ -21,7 +21,7 @@ func TestLeaveDrainsAndGoes(t *testing.T) {
 			w.register("n0", 1000+i)
 		}
 		w.settle()
-		leader := w.leader() // it leads, so it has to give the lead away too
+		leader := w.leader() // the leader must also transfer leadership
 		var seen []Progress
 		ctx, cancel := context.WithTimeout(w.ctx, 2*time.Minute)
 		defer cancel()
@@ -56,7 +56,7 @@ func TestLeaveDrainsAndGoes(t *testing.T) {
 	})
 }
 
-// Who waits for a leaving does not wait for the end of the process that comes back after it.
+// Leave returns even if the member has rejoined before Leave observes the removal.
 func TestLeaveMeetsReturn(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(4)
@@ -84,7 +84,7 @@ func TestLeaveMeetsReturn(t *testing.T) {
 	})
 }
 
-// Down to one member; the last one cannot leave.
+// Members can leave until one remains. The last one cannot leave.
 func TestLeaveToOne(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(3)
@@ -126,7 +126,7 @@ func TestRemove(t *testing.T) {
 		w.await("the removed process ends", 10*time.Second, func() bool { return errors.Is(w.node("n2").p().err, ErrRemoved) })
 		w.settle()
 		w.kill("n2")
-		w.node("n2").start() // another process of it joins, empty
+		w.node("n2").start() // a new process rejoins with an empty index
 		w.settle()
 		if _, ok := w.leader().p().log.View().Member("n2"); !ok {
 			t.Error("n2 did not come back")
@@ -134,15 +134,15 @@ func TestRemove(t *testing.T) {
 	})
 }
 
-// A member that is removed while nothing reaches it hears of it afterwards.
-func TestRemovedWhileCutOff(t *testing.T) {
+// A member that is removed during a network partition learns of it afterwards.
+func TestRemovedWhileIsolated(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(4)
 		victim := "n1"
 		if w.leader().name == victim {
 			victim = "n2"
 		}
-		w.cut(victim)
+		w.isolate(victim)
 		time.Sleep(detect + time.Second)
 		ctx, cancel := context.WithTimeout(w.ctx, 5*time.Minute)
 		defer cancel()
@@ -159,7 +159,7 @@ func TestRemovedWhileCutOff(t *testing.T) {
 	})
 }
 
-// Force does not go as far as to stop the log.
+// A forced removal is refused if it would lose the quorum.
 func TestRemoveKeepsTheMajority(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(3)
@@ -172,7 +172,7 @@ func TestRemoveKeepsTheMajority(t *testing.T) {
 		if err := leader.p().ctl.Remove(ctx, others[1], true); !errors.Is(err, ErrMajority) {
 			t.Errorf("removal of the second of three voters: %v", err)
 		}
-		for _, name := range others { // the dead one first, then one is enough
+		for _, name := range others { // remove the dead voter first; then one voter suffices
 			if err := leader.p().ctl.Remove(ctx, name, name == others[1]); err != nil {
 				t.Fatal(err)
 			}
@@ -181,8 +181,7 @@ func TestRemoveKeepsTheMajority(t *testing.T) {
 	})
 }
 
-// A member that is removed while it has the only vote, or one that is needed, stays until
-// somebody else can do without it.
+// A removed member that is the only voter, or that the quorum depends on, runs until it can be demoted.
 func TestRemovedVoterStaysUntilItsVoteIsTaken(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(2)
@@ -221,8 +220,7 @@ func TestRemovedVoterStaysUntilItsVoteIsTaken(t *testing.T) {
 	})
 }
 
-// The removal of a dead voter that waits for a quorum does not take the voter away that
-// has come back and is the quorum.
+// A removal that waits for a quorum does not apply to the restarted voter that restores the quorum.
 func TestRemovalMeetsReturn(t *testing.T) {
 	for _, after := range []time.Duration{0, time.Millisecond, 100 * time.Millisecond, 2 * time.Second} {
 		inWorld(t, func(w *world) {
@@ -252,8 +250,7 @@ func TestRemovalMeetsReturn(t *testing.T) {
 	}
 }
 
-// A process that gossip still shows, and that was not introduced before its node was
-// removed, is not taken in after that.
+// A process that appeared in gossip before its node was removed is not admitted after the removal.
 func TestRemovedProcessIsNotTakenIn(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(4)
@@ -264,7 +261,7 @@ func TestRemovedProcessIsNotTakenIn(t *testing.T) {
 		}
 		w.kill(victim)
 		w.node(victim).start()
-		w.kill(victim) // before the leader has looked
+		w.kill(victim) // before the leader has admitted the new process
 		if m, _ := leader.p().log.View().Member(victim); m.Boot != 1 {
 			t.Fatalf("introduced already: %+v", m)
 		}
@@ -282,20 +279,20 @@ func TestRemovedProcessIsNotTakenIn(t *testing.T) {
 	})
 }
 
-// A voter that gossip shows and that does not follow the log is not counted on: no change
-// of the voters makes it the one that is needed.
+// No configuration change makes the quorum depend on a voter that is alive in gossip but does not
+// replicate the log.
 func TestVotersThatFollowAreKept(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(3)
 		leader := w.leader()
 		others := w.others(leader)
-		w.node(others[0]).set(func(p *process) { p.deaf = true })
+		w.node(others[0]).set(func(p *process) { p.noRaft = true })
 		w.connect()
 		var leaving sync.WaitGroup
 		leaving.Go(func() {
 			ctx, cancel := context.WithTimeout(w.ctx, 30*time.Second)
 			defer cancel()
-			_ = leader.p().ctl.Leave(ctx, others[1], nil) // how far it comes does not matter
+			_ = leader.p().ctl.Leave(ctx, others[1], nil) // the leave need not complete
 		})
 		for range 300 {
 			time.Sleep(100 * time.Millisecond)
@@ -304,16 +301,16 @@ func TestVotersThatFollowAreKept(t *testing.T) {
 			}
 		}
 		leaving.Wait()
-		w.node(others[0]).set(func(p *process) { p.deaf = false })
+		w.node(others[0]).set(func(p *process) { p.noRaft = false })
 		w.connect()
 		w.settle()
 	})
 }
 
-// A voter that is killed and removed while the leader finds out who follows is not counted
-// on either: it has answered, and does not come back.
-func TestRemovalWhileVotersAreAsked(t *testing.T) {
-	for after := time.Duration(0); after < followWithin+200*time.Millisecond; after += 50 * time.Millisecond {
+// The leader does not rely on a voter that responds to checkCaughtUp and is then killed and removed
+// before the check ends.
+func TestRemovalDuringCatchUpCheck(t *testing.T) {
+	for after := time.Duration(0); after < catchUpTimeout+200*time.Millisecond; after += 50 * time.Millisecond {
 		inWorld(t, func(w *world) {
 			w.cluster(4) // three of them vote
 			leader := w.leader()
@@ -323,12 +320,12 @@ func TestRemovalWhileVotersAreAsked(t *testing.T) {
 					t.Fatal(err)
 				} else if votes {
 					voters = append(voters, name)
-				} else { // who is waited for
-					w.node(name).set(func(p *process) { p.deaf = true })
+				} else { // the check waits for this non-voter until it times out
+					w.node(name).set(func(p *process) { p.noRaft = true })
 				}
 			}
 			w.connect()
-			slices.Sort(voters) // the last one would be the first to lose its vote
+			slices.Sort(voters) // worstVoter prefers the last name
 			ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
 			defer cancel()
 			if r, err := leader.p().ctl.Propose(ctx, state.Command{Leave: &voters[1]}); err != nil || r.Err() != nil {
@@ -338,7 +335,7 @@ func TestRemovalWhileVotersAreAsked(t *testing.T) {
 			w.kill(voters[0])
 			if err := leader.p().ctl.Remove(ctx, voters[0], true); err == nil {
 				w.forget(voters[0])
-			} else { // it was counted on already, so it is still a member
+			} else { // the quorum already depends on it, so it is still a member
 				w.node(voters[0]).start()
 			}
 			time.Sleep(10 * time.Second)
@@ -349,7 +346,7 @@ func TestRemovalWhileVotersAreAsked(t *testing.T) {
 	}
 }
 
-// others are the names of all nodes but one.
+// others returns the names of all nodes but one.
 func (w *world) others(but *node) (out []string) {
 	for name := range w.all() {
 		if name != but.name {
@@ -359,10 +356,9 @@ func (w *world) others(but *node) (out []string) {
 	return out
 }
 
-// A leader that is to leave while nobody else reaches enough voters to lead goes on leading: it
-// does not give the lead away all the time, which would leave the cluster without one as often. It
-// leaves when another can lead.
-func TestLeaderLeavesAndNobodyElseCanLead(t *testing.T) {
+// A leaving leader stays while no other node can reach a quorum. It limits its transfer attempts, because
+// each leaves the cluster without a leader for a while. It leaves once another node can lead.
+func TestLeavingLeaderWithoutSuccessor(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.heartbeat = 200 * time.Millisecond
 		w.cluster(5)
@@ -387,7 +383,7 @@ func TestLeaderLeavesAndNobodyElseCanLead(t *testing.T) {
 				changes, was = changes+1, now
 			}
 		}
-		if most := int(2 * (30*time.Second/handOver + 1)); changes > most {
+		if most := int(2 * (30*time.Second/minTransferInterval + 1)); changes > most {
 			t.Errorf("the lead has gone or come %d times in 30 s, at most %d are expected", changes, most)
 		}
 		w.connect()

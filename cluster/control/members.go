@@ -9,48 +9,48 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Standing is what a node is at the moment.
+// Standing is a node's current membership and health state.
 type Standing string
 
-// The standings.
+// Values of Standing.
 const (
 	StandingAlive   Standing = "alive"
-	StandingStuck   Standing = "stuck"   // heard by gossip, and takes no part; Reason says why
-	StandingDead    Standing = "dead"    // may come back; its copies wait
+	StandingStuck   Standing = "stuck"   // alive in gossip, but fails health checks; see Reason
+	StandingDead    Standing = "dead"    // may return; its replicas are not rebuilt yet
 	StandingGone    Standing = "gone"    // dead for longer than the grace period
-	StandingLeaving Standing = "leaving" // gives away what it holds
-	StandingJoining Standing = "joining" // seen in gossip, no member yet
-	StandingRefused Standing = "refused" // not taken in; Reason says why
+	StandingLeaving Standing = "leaving" // transferring its partitions and streams
+	StandingJoining Standing = "joining" // seen in gossip, not admitted yet
+	StandingRefused Standing = "refused" // not admitted; see Reason
 )
 
-// Role is a server's part in the log.
+// Role is a node's role in Raft.
 type Role string
 
-// The roles.
+// Values of Role.
 const (
 	RoleLeader   Role = "leader"
 	RoleVoter    Role = "voter"
-	RoleFollower Role = "follower" // has no vote
-	RoleNone     Role = "none"     // not in the log
+	RoleFollower Role = "follower" // a non-voter
+	RoleNone     Role = "none"     // not a Raft server
 )
 
-// MemberInfo is one line of `kvcluster members`: log, gossip and raft together.
+// MemberInfo is one line of `kvcluster members`. It combines the log, gossip and Raft's configuration.
 type MemberInfo struct {
 	state.Member
 	Standing Standing
-	Reason   string    // why it is stuck, or refused as far as this node knows
-	Since    time.Time // when gossip last saw it come or go; zero = not known
-	Address  string    // of its gossip
+	Reason   string    // why it is stuck or refused, if this node knows
+	Since    time.Time // when gossip last saw it join or fail; zero if unknown
+	Address  string    // its gossip address
 	Role     Role
 	Self     bool
 	Owned    int // partitions that it owns
-	Ready    int // of them, those that may be read there
-	Filling  int // copies that are being made at it
-	Sources  int // that it reads
+	Ready    int // owned partitions that are readable there
+	Filling  int // moves in progress that resync a replica to it
+	Sources  int // streams that it ingests
 }
 
-// Members returns the nodes of the cluster and those that want to join, by name. It is
-// this node's picture: only the leader knows why somebody is refused.
+// Members returns the members and the joining nodes as this node sees them, sorted by name. Only the
+// leader knows which nodes are refused, and why.
 func (c *Control) Members() []MemberInfo {
 	v := c.View()
 	peers := c.peers()
@@ -72,7 +72,7 @@ func (c *Control) Members() []MemberInfo {
 	}
 	for _, p := range peers {
 		if m, ok := v.Member(p.Name); ok && m.ServerID == p.ServerID || !p.Alive || v.WasRemoved(p.ServerID, p.Boot) {
-			continue // a process that has left, or was removed, is about to end
+			continue // already listed, dead, or removed and about to exit
 		}
 		i := MemberInfo{Member: memberOf(p), Standing: StandingJoining, Since: p.Since, Address: p.Address, Role: cmp.Or(roles[p.ServerID], RoleNone)}
 		if i.Reason = c.mu.refused[identity{p.ServerID, p.Boot}]; i.Reason != "" {
@@ -98,7 +98,7 @@ func standing(m state.Member, h plan.Health) Standing {
 	return StandingAlive
 }
 
-// roles by server id; empty when raft does not answer.
+// roles returns the Raft roles by server ID. The map is empty if the configuration is unavailable.
 func (c *Control) roles() map[string]Role {
 	out := map[string]Role{}
 	servers, err := c.deps.Log.Servers()

@@ -62,7 +62,7 @@ func (c *Control) raiseProtocol(ctx context.Context, peers map[string]gossip.Pee
 	if to <= from {
 		return nil
 	}
-	if err := c.carryOut(ctx, view.Index, []state.Command{{RaiseProtocol: &to, Boots: boots}}); err != nil {
+	if err := c.proposePlan(ctx, view.Index, []state.Command{{RaiseProtocol: &to, Boots: boots}}); err != nil {
 		return fmt.Errorf("raise the protocol version to %d: %w", to, err)
 	}
 	c.log.Info("raised the cluster's protocol version", "from", from, "to", to)

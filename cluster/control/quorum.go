@@ -11,22 +11,22 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Quorum is what the log needs in order to decide anything, as this node sees it.
+// Quorum describes whether Raft can commit, as this node sees it.
 type Quorum struct {
-	Voters, Alive, Needed int
-	Led                   bool
-	// Missing are the voters that gossip does not hear, by name. Of one that only raft's
-	// own configuration knows, the name is the server id.
+	Voters, Alive, Needed int  // all voters, live voters, and the size of a quorum
+	Led                   bool // a leader is known
+	// Missing lists the voters that are not alive in gossip, sorted by name. A voter that is known only
+	// from Raft's configuration has its server ID as its name.
 	Missing []state.Member
 }
 
-// Quorum returns who votes and who of them is there. It also works before this process is
-// a member, when nothing of its log is known to be decided yet.
+// Quorum returns the state of the voters. It also works during startup, before this process is a member
+// or knows any entry to be committed.
 func (c *Control) Quorum() Quorum {
 	var q Quorum
 	servers, err := c.deps.Log.Servers()
 	if err != nil {
-		return q // raft has ended
+		return q // Raft has shut down
 	}
 	_, q.Led = c.deps.Log.Leader()
 	peers := c.peers()
@@ -58,7 +58,7 @@ func (c *Control) Quorum() Quorum {
 	return q
 }
 
-// Lack says what is missing for a decision, "" = nothing that is known.
+// Lack explains why Raft cannot commit, or returns "" if no cause is known.
 func (q Quorum) Lack() string {
 	switch {
 	case q.Alive < q.Needed:
@@ -77,7 +77,7 @@ func (q Quorum) Lack() string {
 	return ""
 }
 
-// Why a process is no member yet, in a word.
+// Reasons that Waiting returns.
 const (
 	WaitingForMajority = "waiting_for_majority"
 	WaitingForLeader   = "waiting_for_leader"
@@ -85,11 +85,11 @@ const (
 	WaitingForDisk     = "disk_full"
 )
 
-// Waiting says what this process waits for before the log calls it a member.
+// Waiting explains why this process is not a member yet. It lists the missing voters if there is no quorum.
 func (c *Control) Waiting() (reason, text string, missing []state.Member) {
 	q := c.Quorum()
 	c.mu.Lock()
-	heard := c.mu.heard
+	heard := c.mu.admissionErr
 	c.mu.Unlock()
 	switch {
 	case c.deps.Log.Full():

@@ -32,9 +32,9 @@ func TestLack(t *testing.T) {
 	}
 }
 
-// One of three voters starts alone: nothing of its log is known to be decided, and it
-// still names whom it waits for. So does the last of three that was there all the time.
-func TestAloneNamesTheMissing(t *testing.T) {
+// A lone voter of three names the missing voters, both after a restart, when it knows no entry to be
+// committed, and after the other two have died.
+func TestLoneVoterReportsMissingVoters(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(3)
 		w.settle()
@@ -64,8 +64,8 @@ func TestAloneNamesTheMissing(t *testing.T) {
 	})
 }
 
-// What is dead cannot leave: it would look as if it had given away what it had.
-func TestLeaveOfTheDead(t *testing.T) {
+// A dead member cannot leave, because it would appear to have transferred its data.
+func TestDeadMemberCannotLeave(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(3)
 		w.settle()
@@ -82,17 +82,17 @@ func TestLeaveOfTheDead(t *testing.T) {
 	})
 }
 
-// A process that ends before it has joined leaves no member behind, wherever it was: just
-// introduced, not introduced yet, or introduced while the log does not come to it.
+// A process that withdraws leaves no member behind, whether it was admitted already or not, and whether
+// or not it receives the log.
 func TestWithdraw(t *testing.T) {
 	for name, after := range map[string]time.Duration{"at once": 0, "being introduced": 25 * time.Millisecond, "a member": 3 * time.Second} {
-		for _, deaf := range []bool{false, true} {
+		for _, noRaft := range []bool{false, true} {
 			t.Run(name, func(t *testing.T) {
 				inWorld(t, func(w *world) {
 					w.cluster(3)
 					w.settle()
 					added := w.add("n3")
-					added.set(func(p *process) { p.clusterID, p.deaf = "c", deaf })
+					added.set(func(p *process) { p.clusterID, p.noRaft = "c", noRaft })
 					w.connect()
 					time.Sleep(after)
 					ctx, cancel := context.WithTimeout(w.ctx, 5*time.Second)
@@ -100,14 +100,14 @@ func TestWithdraw(t *testing.T) {
 					if err := added.p().ctl.Withdraw(ctx); err != nil {
 						t.Fatal(err)
 					}
-					if deaf { // it does not wait for what it cannot hear
+					if noRaft { // it receives no log entries, so it exits without waiting for its removal
 						w.kill("n3")
 					}
 					w.await("it is no member", 30*time.Second, func() bool {
 						_, member := w.leader().p().ctl.View().Member("n3")
 						return !member
 					})
-					if !deaf {
+					if !noRaft {
 						w.await("it ends", 10*time.Second, func() bool { return errors.Is(added.p().err, ErrRemoved) })
 					}
 				})

@@ -16,14 +16,14 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// schedule is one random life of a cluster.
+// schedule is one random sequence of operations and faults on a cluster.
 type schedule struct {
 	*world
 	rng     *rand.Rand
-	next    int
-	sources int
-	pending sync.WaitGroup // leavings
-	events  []string
+	next    int            // number in the next node's name
+	sources int            // streams registered so far
+	pending sync.WaitGroup // Leave calls in progress
+	events  []string       // history, logged on failure
 }
 
 func (s *schedule) note(format string, args ...any) {
@@ -46,7 +46,7 @@ func (s *schedule) down() (out []*node) {
 	return out
 }
 
-// propose tries for a while; without a quorum it gives up.
+// propose tries a command for up to 10 s and ignores the outcome, because there may be no quorum.
 func (s *schedule) propose(at *node, c state.Command) {
 	ctx, cancel := context.WithTimeout(s.ctx, 10*time.Second)
 	defer cancel()
@@ -93,7 +93,7 @@ func (s *schedule) step() {
 			n = l
 		}
 		s.note("cut %s", n.name)
-		s.cut(n.name)
+		s.isolate(n.name)
 	case 8:
 		s.note("heal %s", n.name)
 		s.heal(n.name)
@@ -119,7 +119,7 @@ func (s *schedule) step() {
 		time.Sleep(pause)
 	}
 	time.Sleep(time.Duration(s.rng.IntN(3000)) * time.Millisecond)
-	// The process of a removed member ends; somebody may start another one later.
+	// A removed member's process exits. A later step may restart it.
 	for _, n := range s.running() {
 		if errors.Is(n.p().err, ErrRemoved) {
 			s.note("%s ends, removed", n.name)
@@ -134,7 +134,7 @@ func (w *world) lastChange(name string) time.Time {
 	return w.mu.changed[name]
 }
 
-// finish heals everything and starts so many of the dead that somebody leads.
+// finish heals all network partitions, and restarts dead nodes until there is a leader and all leaves end.
 func (s *schedule) finish() {
 	for name := range s.all() {
 		s.heal(name)
@@ -156,7 +156,7 @@ func (s *schedule) finish() {
 	}
 }
 
-// leaving returns a member that cannot leave as long as others are down.
+// leaving returns a member that is still leaving, or "". A leave may be blocked by dead nodes.
 func (s *schedule) leaving() string {
 	for _, m := range s.leader().p().log.View().Members {
 		if m.Phase == state.Leaving {
@@ -166,9 +166,8 @@ func (s *schedule) leaving() string {
 	return ""
 }
 
-// Whatever happens: the invariants hold all the time (see broken), and in the end
-// everybody alive is a member, every partition is complete at as many owners as it is to
-// have, every source is read, and raft's voters are as they should be.
+// Under any schedule the invariants hold throughout (see violatedInvariant). In the end, every live node
+// is a member, every partition has enough ready owners, every stream is assigned, and the voters are right.
 func TestRandomSchedules(t *testing.T) {
 	seeds := 15
 	if testing.Short() {
@@ -194,7 +193,7 @@ func runSchedule(t *testing.T, seed uint64) {
 				s.describe()
 			}
 		}()
-		s.found("n0")
+		s.bootstrap("n0")
 		for s.next = 1; s.next <= 2+s.rng.IntN(3); s.next++ {
 			s.join(fmt.Sprint("n", s.next))
 		}

@@ -9,23 +9,23 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// recovery is how far a cluster is with the death of a member. Answers lack the workers that
-// it read from the moment when the log gives them to others until those have asked the
-// engines; what each reader spends on that, it logs itself (ingest).
+// recovery times the failover of a dead member's streams, for the log. Responses omit their workers from
+// the reassignment until the new ingest nodes have caught up with the engines. Each ingest node logs its
+// own share of that time.
 //
-//	the process ends     gossip says so       others are to read     nothing is filling
+//	process exits         gossip reports it      streams reassigned     no rank is catching up
 //	---|-----------------------|----------------------|----------------------|
 //	   | gossip.Detection      | assigned             |                      |
 //	                           | complete                                    |
 type recovery struct {
 	member   string
-	dead     time.Time // when this node heard of it
-	assigned time.Time
-	sources  map[uint64]bool // that it read
+	dead     time.Time       // when this node first saw the member dead
+	assigned time.Time       // when its first stream was reassigned
+	sources  map[uint64]bool // the streams that it ingested
 }
 
-// noteLost takes note of the sources that a plan has taken from dead members.
-func (c *Control) noteLost(v *state.View, health map[string]plan.Health, cmds []state.Command) {
+// noteFailovers records the streams that a plan has reassigned from dead members.
+func (c *Control) noteFailovers(v *state.View, health map[string]plan.Health, cmds []state.Command) {
 	for _, cmd := range cmds {
 		if cmd.Assign == nil {
 			continue
@@ -45,8 +45,8 @@ func (c *Control) noteLost(v *state.View, health map[string]plan.Health, cmds []
 	}
 }
 
-// tellRecovered says which deaths have been made good, and in what time.
-func (c *Control) tellRecovered() {
+// logRecoveries logs the duration of each failover that has completed, and forgets it.
+func (c *Control) logRecoveries() {
 	if len(c.leader.recoveries) == 0 {
 		return
 	}

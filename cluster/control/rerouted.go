@@ -12,8 +12,8 @@ const rerouteHold = 10 * time.Minute
 
 // reroutes remembers the latest reroute that a leader has seen.
 type reroutes struct {
-	viewed, tenure uint64 // log indexes
-	at             time.Time
+	viewed, epoch uint64 // log indexes
+	at            time.Time
 }
 
 // recent reports whether a stream was rerouted within rerouteHold. A new leader cannot tell
@@ -22,10 +22,10 @@ func (r *reroutes) recent(v *state.View, now time.Time) bool {
 	if r.viewed != v.Index {
 		r.viewed = v.Index
 		for _, a := range v.Assignments {
-			if a.Rerouted && a.Tenure > r.tenure {
-				r.tenure, r.at = a.Tenure, now
+			if a.Rerouted && a.Tenure > r.epoch {
+				r.epoch, r.at = a.Tenure, now
 			}
 		}
 	}
-	return r.tenure > 0 && now.Sub(r.at) < rerouteHold
+	return r.epoch > 0 && now.Sub(r.at) < rerouteHold
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// watch checks all the time what must hold at every moment.
+// watch checks the invariants of all running nodes every 50 ms.
 func (w *world) watch() {
 	for w.ctx.Err() == nil {
 		for _, n := range w.running() {
-			if why := broken(n); why != "" {
+			if why := violatedInvariant(n); why != "" {
 				w.t.Errorf("%s: %s", n.name, why)
 			}
 		}
@@ -35,8 +35,8 @@ func (w *world) running() (out []*node) {
 	return out
 }
 
-// broken says which invariant a node's picture breaks.
-func broken(n *node) string {
+// violatedInvariant describes an invariant that a node's state violates, or returns "".
+func violatedInvariant(n *node) string {
 	voters := 0
 	servers, err := n.p().log.Servers()
 	if err != nil {
@@ -70,7 +70,7 @@ func broken(n *node) string {
 	return ""
 }
 
-// unsettled says what is not yet as it should be in the end, or "".
+// unsettled describes how the cluster differs from its steady state, or returns "".
 func (w *world) unsettled() string {
 	l := w.leader()
 	if l == nil {
@@ -150,7 +150,7 @@ func (w *world) votersUnsettled(l *node, v *state.View, up func(state.Member) bo
 	return ""
 }
 
-// settle waits until all is in order and stays so for a while.
+// settle waits until the cluster is in its steady state in two checks 3 s apart.
 func (w *world) settle() {
 	w.t.Helper()
 	last := ""
@@ -166,7 +166,7 @@ func (w *world) settle() {
 	w.t.Fatalf("not in order after five minutes: %s", last)
 }
 
-// await waits for something that must come true.
+// await fails the test unless cond becomes true in time.
 func (w *world) await(what string, within time.Duration, cond func() bool) {
 	w.t.Helper()
 	for end := time.Now().Add(within); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
@@ -177,7 +177,7 @@ func (w *world) await(what string, within time.Duration, cond func() bool) {
 	w.t.Fatalf("not within %v: %s", within, what)
 }
 
-// describe logs what every node knows.
+// describe logs the state of every node.
 func (w *world) describe() {
 	for name, n := range w.all() {
 		p := n.p()

@@ -15,25 +15,25 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-// vacancy is what a node that does not lead knows of the death of who did.
+// vacancy tracks the leader's death on a follower. It belongs to the goroutine of Run.
 type vacancy struct {
-	leader raft.ServerID // the last one that was alive
-	since  time.Time     // when gossip called it dead; zero = it is not
-	tries  int
+	leader raft.ServerID // the last leader that was seen alive
+	since  time.Time     // when gossip reported it dead; zero while it is alive
+	tries  int           // election attempts since then; selects the voter whose turn it is
 }
 
 const (
-	// nextTry is after what time another node sees to it: an election takes two messages and
-	// two writes to the disk.
-	nextTry = 500 * time.Millisecond
-	// askVoters bounds the question how far the voters are.
-	askVoters = 200 * time.Millisecond
-	// handOverPoll is how often it is looked whether somebody else leads.
+	// electionRetryInterval is the time before the next voter takes its turn. An election needs two
+	// messages and two disk writes.
+	electionRetryInterval = 500 * time.Millisecond
+	// voterStatusTimeout limits the status RPCs that select a candidate.
+	voterStatusTimeout = 200 * time.Millisecond
+	// handOverPoll is the interval at which HandOver checks for a new leader.
 	handOverPoll = 10 * time.Millisecond
 )
 
-// HandOver has another voter lead before this process ends. It returns when this one does not lead any
-// more, nobody else could, or ctx is done.
+// HandOver transfers leadership before this process exits. It returns when this node is not the leader,
+// no other voter is alive, or ctx is done.
 func (c *Control) HandOver(ctx context.Context) {
 	c.ending.Store(true)
 	c.poke()
@@ -50,13 +50,13 @@ func (c *Control) HandOver(ctx context.Context) {
 	}
 }
 
-// succeed sees to the election of another leader when gossip calls the present one dead. By
-// itself raft elects one when most voters have noticed: each looks at a random moment, and whoever
-// asks for votes before that is refused and waits. That takes one to three heartbeat time-outs,
-// most often longer than gossip. So one of the living voters does what the dead leader would have
-// done, had it known: it asks the one that has most of the log to lead. Gossip alone deposes
-// nobody: see raftlog.Elect.
-func (c *Control) succeed(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) {
+// replaceDeadLeader speeds up the election when gossip reports the leader dead. Raft alone elects a
+// leader only after a quorum has noticed. Each voter checks at a random time, and an earlier candidate is
+// rejected and waits. That takes one to three heartbeat timeouts, usually longer than gossip.
+//
+// The live voters therefore take turns, in name order, to do what a leadership transfer would: ask the
+// voter with the longest log to start an election. Gossip alone deposes no leader (see raftlog.Elect).
+func (c *Control) replaceDeadLeader(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) {
 	v, now := &c.vacancy, time.Now()
 	if id, led := c.deps.Log.Leader(); led && peers[string(id)].Alive {
 		*v = vacancy{leader: id}
@@ -69,7 +69,7 @@ func (c *Control) succeed(ctx context.Context, peers map[string]gossip.Peer, hea
 	if v.since.IsZero() {
 		v.since, v.tries = now, 0
 	}
-	if now.Sub(v.since) < time.Duration(v.tries)*nextTry {
+	if now.Sub(v.since) < time.Duration(v.tries)*electionRetryInterval {
 		return
 	}
 	v.tries++
@@ -80,21 +80,21 @@ func (c *Control) succeed(ctx context.Context, peers map[string]gossip.Peer, hea
 	voters := len(slices.DeleteFunc(slices.Clone(seats), func(s seat) bool { return !s.voter }))
 	living := slices.DeleteFunc(seats, func(s seat) bool { return !s.voter || !s.alive })
 	if len(living) <= voters/2 {
-		return // nobody can be elected
+		return // no quorum
 	}
 	slices.SortFunc(living, func(a, b seat) int { return cmp.Compare(a.name, b.name) })
 	if !living[(v.tries-1)%len(living)].self {
 		return
 	}
-	to, ok := c.heir(ctx, living)
+	to, ok := c.electionCandidate(ctx, living)
 	if !ok {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, nextTry)
+	ctx, cancel := context.WithTimeout(ctx, electionRetryInterval)
 	defer cancel()
 	err = c.deps.Log.Elect(ctx, servers[to.id])
 	if errors.Is(err, raftlog.ErrLed) {
-		v.tries-- // a moment too soon: again with the next step
+		v.tries-- // Raft has heard from the leader too recently; retry in the next step
 		return
 	}
 	if err != nil {
@@ -104,23 +104,23 @@ func (c *Control) succeed(ctx context.Context, peers map[string]gossip.Peer, hea
 	c.log.Info("the leader is dead: another voter was asked to lead", "leader", dead.Name, "voter", to.name)
 }
 
-// heir returns the other voter that has most of the log. One that stands for election already
-// is none: it would not hear.
-func (c *Control) heir(ctx context.Context, living []seat) (best seat, ok bool) {
-	ctx, cancel := context.WithTimeout(ctx, askVoters)
+// electionCandidate returns the other voter with the longest log. It skips voters that abstain, and
+// those that are already candidates, because they would ignore the request.
+func (c *Control) electionCandidate(ctx context.Context, living []seat) (best seat, ok bool) {
+	ctx, cancel := context.WithTimeout(ctx, voterStatusTimeout)
 	defer cancel()
 	states := make([]status, len(living))
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, s := range living {
 		if !s.self {
-			asking.Go(func() {
-				if st, err := c.askStatus(ctx, s.name); err == nil && st.ServerID == s.id {
+			wg.Go(func() {
+				if st, err := c.fetchStatus(ctx, s.name); err == nil && st.ServerID == s.id {
 					states[i] = st
 				}
 			})
 		}
 	}
-	asking.Wait()
+	wg.Wait()
 	last := uint64(0)
 	for i, st := range states {
 		if st.Follows && !st.Abstains && st.Last > last {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// When gossip calls the leader dead the others elect another one at once. How long raft
-// takes by itself is a matter of luck, and of its heartbeats, which are slow here.
+// The voters elect a new leader as soon as gossip reports the old one dead. Heartbeats are slow in this
+// test, so Raft alone would take longer.
 func TestSuccession(t *testing.T) {
 	for _, nodes := range []int{3, 5} {
 		inWorld(t, func(w *world) {
@@ -19,7 +19,7 @@ func TestSuccession(t *testing.T) {
 				w.kill(old.name)
 				dead := time.Now()
 				w.await("another leads", time.Minute, func() bool { return w.leader() != nil })
-				if took, most := time.Since(dead), detect+followerTicks*200*time.Millisecond+nextTry; took > most {
+				if took, most := time.Since(dead), detect+followerTicks*200*time.Millisecond+electionRetryInterval; took > most {
 					t.Errorf("%d nodes: another leads after %v, want at most %v", nodes, took, most)
 				}
 				old.start()
@@ -29,19 +29,19 @@ func TestSuccession(t *testing.T) {
 	}
 }
 
-// Commands that were under way to a leader when its machine ended, and those that come after, are
-// carried out as soon as there is another one: nobody waits for an answer that does not come.
+// Commands sent to a failed leader, before or after the failure, complete as soon as a new leader is
+// elected. They do not wait for their RPC to time out.
 func TestCommandsOutliveTheirLeader(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(3)
 		old := w.leader()
-		w.cut(old.name)
+		w.isolate(old.name)
 		type command struct{ begun, done time.Time }
-		var asked sync.WaitGroup
+		var proposals sync.WaitGroup
 		commands := make([]command, 20)
 		at := w.others(old)
 		for i := range commands {
-			asked.Go(func() {
+			proposals.Go(func() {
 				time.Sleep(time.Duration(i) * detect / 16)
 				commands[i].begun = time.Now()
 				w.register(at[i%2], i)
@@ -53,7 +53,7 @@ func TestCommandsOutliveTheirLeader(t *testing.T) {
 			return l != nil && l != old
 		})
 		elected := time.Now()
-		asked.Wait()
+		proposals.Wait()
 		for i, c := range commands {
 			if waited := min(c.done.Sub(elected), c.done.Sub(c.begun)); waited > 100*time.Millisecond {
 				t.Errorf("command %d, %v after the cut, took %v although another leads", i, time.Duration(i)*detect/16, waited)
@@ -64,13 +64,13 @@ func TestCommandsOutliveTheirLeader(t *testing.T) {
 	})
 }
 
-// A leader that gossip calls dead although raft hears of it goes on: one plane of the network
-// may be cut alone.
-func TestGossipAloneDeposesNobody(t *testing.T) {
+// A leader that is dead in gossip but still reachable by Raft keeps leading. A network partition may
+// affect only one port.
+func TestGossipAloneDoesNotDeposeLeader(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(5)
 		leader := w.leader()
-		leader.set(func(p *process) { p.mute = true })
+		leader.set(func(p *process) { p.seemsDead = true })
 		w.connect()
 		for end := time.Now().Add(testGrace / 2); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 			if now := w.leader(); now != leader {
@@ -80,7 +80,7 @@ func TestGossipAloneDeposesNobody(t *testing.T) {
 	})
 }
 
-// A leader that ends gives the lead away first, and is not waited for when nobody can take it.
+// HandOver transfers leadership, and returns promptly if no other voter can take over.
 func TestHandOver(t *testing.T) {
 	for _, c := range []struct {
 		nodes, dead int

@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-// leaderUnheard reports whether gossip calls this node's Raft leader dead and a quorum of voters alive.
+// leaderUnheard reports whether, in gossip, this node's Raft leader is dead and a quorum of voters is alive.
 func (c *Control) leaderUnheard() bool {
 	id, led := c.deps.Log.Leader()
 	if p, known := c.peers()[string(id)]; !led || !known || p.Alive {
@@ -21,7 +21,7 @@ func (c *Control) leaderUnheard() bool {
 	return q.Alive >= q.Needed
 }
 
-// resignUnheard stops a leader that is cut off from gossip. It sees one member after another
+// resignUnheard stops a leader that is isolated from gossip. It sees one member after another
 // die, so it would assign every stream to itself and clear the workers, whose replicas it
 // considers dead. One death cannot hide two replicas, so a single failover is not delayed.
 func (c *Control) resignUnheard(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
@@ -43,14 +43,14 @@ func (c *Control) resignUnheard(ctx context.Context, peers map[string]gossip.Pee
 		return nil
 	}
 	held := fmt.Errorf("%w: gossip does not connect the leader to %s", raftlog.ErrNoLeader, to.name)
-	if st.Abstains || time.Since(c.handedOver) < handOver {
+	if st.Abstains || time.Since(c.lastTransfer) < minTransferInterval {
 		return held
 	}
 	defer c.deps.Log.Hold()()
 	if _, has := c.awaitStatus(ctx, &to, func(st *status) bool { return st.Last >= c.deps.Log.LastIndex() }); !has {
 		return held
 	}
-	c.handedOver = time.Now()
+	c.lastTransfer = time.Now()
 	c.log.Warn("transferring leadership because the other nodes consider this one dead: check the gossip port", "to", to.name)
 	if err := c.deps.Log.TransferLeadership(servers[to.id]); err != nil {
 		c.log.Warn("cannot transfer leadership", "error", err)
@@ -60,7 +60,7 @@ func (c *Control) resignUnheard(ctx context.Context, peers map[string]gossip.Pee
 
 // firstStatus returns the first server that responds and its status, or zero values.
 func (c *Control) firstStatus(ctx context.Context, seats []seat) (seat, status) {
-	ctx, cancel := context.WithTimeout(ctx, followWithin)
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	type response struct {
 		from   seat
@@ -68,8 +68,8 @@ func (c *Control) firstStatus(ctx context.Context, seats []seat) (seat, status) 
 	}
 	responses := make(chan response, len(seats))
 	for _, s := range seats {
-		c.asking.Go(func() {
-			st, _ := c.askStatus(ctx, s.name) // a failure has no ServerID
+		c.statusRPCs.Go(func() {
+			st, _ := c.fetchStatus(ctx, s.name) // a failure has no ServerID
 			responses <- response{s, st}
 		})
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestLeaderCutFromGossipResignsAndTakesNoStream(t *testing.T) {
+func TestLeaderIsolatedFromGossipResignsAndTakesNoStream(t *testing.T) {
 	for _, nodes := range []int{3, 5} {
 		inWorld(t, func(w *world) {
 			w.cluster(nodes)

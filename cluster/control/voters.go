@@ -7,31 +7,29 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-// seat is a raft server as the choice of voters sees it.
+// seat is a Raft server with the facts that voter selection needs.
 type seat struct {
 	id, name, zone string
 	voter          bool
-	self           bool // this leader
-	alive          bool
-	removed        bool // no member: its process ends, or has, for good
-	stays          bool // a member that does not leave
-	fit            bool // stays and is not gone: it may vote
-	ready          bool // alive, fit and caught up: it may get a vote
-	full           bool // its disk is nearly full, as far as it was asked
-	abstains       bool // it does not stand for election, as far as it was asked
+	self           bool // this node
+	alive          bool // alive in gossip; checkCaughtUp clears it for a lagging voter
+	removed        bool // not a member; its process is exiting or has exited
+	stays          bool // a member that is not leaving
+	fit            bool // stays and is not plan.Gone, so it may remain a voter
+	ready          bool // alive, fit and caught up, so it may be promoted
+	full           bool // its disk is nearly full; set by checkCaughtUp
+	abstains       bool // it does not stand for election; set by checkCaughtUp
 }
 
-// wantedVoters is the largest odd number of voters for so many members that stay.
+// wantedVoters returns the largest odd number that exceeds neither members nor raftlog.MaxVoters, at least 1.
 func wantedVoters(members int) int { return max(1, min(raftlog.MaxVoters, members-1+members%2)) }
 
-// nextVoter returns the next change of the voters: the one that gets a vote, or the one
-// that loses it; none when they are as they should be or nothing helps now. Applied
-// again and again it comes to an end.
+// nextVoter returns the next server to promote or demote. It returns neither if the configuration is
+// right or no change would help. Repeated application terminates.
 //
-// staying is the number of members that stay, dead or alive: voters are not taken away
-// because somebody is dead, only replaced. A voter that leaves loses its vote in any
-// case. No step leaves less than a majority of the voters alive: it could not even be
-// carried out, since a change of the voters is decided by the new ones.
+// staying counts the members that are not leaving, dead or alive, so a dead voter is replaced and not
+// simply dropped. A leaving voter is demoted even without a replacement. No step leaves the live voters
+// without a quorum. Such a change could not commit, because it needs a quorum of the new configuration.
 func nextVoter(seats []seat, staying int) (promote, demote *seat) {
 	want, voters := wantedVoters(staying), 0
 	var unfit []*seat
@@ -40,7 +38,7 @@ func nextVoter(seats []seat, staying int) (promote, demote *seat) {
 		switch s := &seats[i]; {
 		case s.voter:
 			voters++
-			if !s.fit && !s.self { // a leader that leaves gives the lead away first
+			if !s.fit && !s.self { // a leaving leader transfers leadership first
 				unfit = append(unfit, s)
 				leaving = leaving || !s.stays
 			}
@@ -48,7 +46,7 @@ func nextVoter(seats []seat, staying int) (promote, demote *seat) {
 			ready++
 		}
 	}
-	// A leader that leaves keeps its vote until somebody else leads: one more for a while.
+	// A leaving leader votes until it has a successor, so allow one extra voter.
 	if slices.ContainsFunc(seats, func(s seat) bool { return s.self && s.voter && !s.fit }) {
 		want = min(want+1, raftlog.MaxVoters)
 	}
@@ -56,18 +54,18 @@ func nextVoter(seats []seat, staying int) (promote, demote *seat) {
 	case voters > want:
 		return nil, worstVoter(seats)
 	case len(unfit) > 0 && ready > 0 && voters < raftlog.MaxVoters:
-		return bestCandidate(seats), nil // the other one goes in the next step
+		return bestCandidate(seats), nil // the next step demotes the unfit voter
 	case len(unfit) > 0 && ready > 0:
 		return nil, worstVoter(seats)
 	case leaving:
 		return nil, worstVoter(seats)
-	case voters < want && ready > 0 && (want%2 == 0 || ready >= 1+voters%2): // not to an even number and no further
+	case voters < want && ready > 0 && (want%2 == 0 || ready >= 1+voters%2): // promote only if an odd number can be reached
 		return bestCandidate(seats), nil
 	}
 	return nil, nil
 }
 
-// zoneVoters counts the fit voters of a zone; unknown zones are all different.
+// zoneVoters counts the fit voters in a zone. It returns 0 for the empty zone name.
 func zoneVoters(seats []seat, zone string) (n int) {
 	for _, s := range seats {
 		if zone != "" && s.voter && s.fit && s.zone == zone {
@@ -77,15 +75,15 @@ func zoneVoters(seats []seat, zone string) (n int) {
 	return n
 }
 
-// bestCandidate is a ready server of the zone with the fewest voters.
+// bestCandidate returns a ready non-voter from the zone with the fewest voters.
 func bestCandidate(seats []seat) *seat {
 	return pick(seats, func(s seat) bool { return !s.voter && s.ready }, func(a, b seat) int {
 		return cmp.Or(cmp.Compare(zoneVoters(seats, a.zone), zoneVoters(seats, b.zone)), cmp.Compare(a.name, b.name))
 	})
 }
 
-// mayGo reports whether a majority of the voters is alive without that one.
-func mayGo(seats []seat, without string) bool {
+// hasQuorumWithout reports whether the live voters would have a quorum if one server were demoted.
+func hasQuorumWithout(seats []seat, without string) bool {
 	voters, alive := 0, 0
 	for _, s := range seats {
 		if s.voter && s.id != without {
@@ -98,9 +96,9 @@ func mayGo(seats []seat, without string) bool {
 	return alive > voters/2
 }
 
-// worstVoter is the voter to lose its vote: one that may not vote, a dead or a removed one
-// first, then a dead one, then one of the fullest zone; never the leader itself, and nobody
-// who is needed for a majority.
+// worstVoter returns the voter to demote. It prefers an unfit voter (dead, then removed, then any), then
+// a dead one, then one from the most represented zone. It never returns the leader or a voter that
+// the quorum depends on.
 func worstVoter(seats []seat) *seat {
 	rank := func(s seat) int {
 		switch {
@@ -115,13 +113,13 @@ func worstVoter(seats []seat) *seat {
 		}
 		return 4
 	}
-	return pick(seats, func(s seat) bool { return s.voter && !s.self && mayGo(seats, s.id) }, func(a, b seat) int {
+	return pick(seats, func(s seat) bool { return s.voter && !s.self && hasQuorumWithout(seats, s.id) }, func(a, b seat) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), -cmp.Compare(zoneVoters(seats, a.zone), zoneVoters(seats, b.zone)), -cmp.Compare(a.name, b.name))
 	})
 }
 
-// successor is the voter that a leader gives the lead to: alive, fit, and with room on its disk. With
-// none of these one without room has to do, if it may.
+// successor returns a live, fit voter with free disk space to take over leadership, or nil. If orFull is
+// set, it falls back to a voter whose disk is nearly full.
 func successor(seats []seat, orFull bool) *seat {
 	may := func(full bool) *seat {
 		return pick(seats, func(s seat) bool { return s.voter && !s.self && s.alive && s.fit && !s.abstains && s.full == full }, func(a, b seat) int { return cmp.Compare(a.name, b.name) })

@@ -17,16 +17,15 @@ func TestWantedVoters(t *testing.T) {
 	}
 }
 
-// seatsOf makes seats: a capital letter votes; L is the leader, X one that leaves, V and
-// v are well, D and d dead, G and g gone for longer than the grace period, W leaves, R was
-// removed.
+// seatsOf builds one seat per letter. Capital letters are voters. L is the leader, X a leaving leader,
+// V and v are healthy, D and d dead, G and g dead beyond the grace period, W leaving, and R removed.
 func seatsOf(spec string) (out []seat) {
 	for i, r := range spec {
 		s := seat{id: fmt.Sprint(i), name: fmt.Sprint("n", i), alive: true, stays: true, fit: true}
 		switch r {
 		case 'L':
 			s.voter, s.self = true, true
-		case 'X': // the leader, and it leaves
+		case 'X': // a leaving leader
 			s.voter, s.self, s.stays, s.fit = true, true, false, false
 		case 'V':
 			s.voter = true
@@ -34,7 +33,7 @@ func seatsOf(spec string) (out []seat) {
 			s.voter, s.alive = r == 'D', false
 		case 'G', 'g':
 			s.voter, s.alive, s.fit = r == 'G', false, false
-		case 'W', 'R': // leaves and votes
+		case 'W', 'R': // a leaving or removed voter
 			s.voter, s.stays, s.fit, s.removed = true, false, false, r == 'R'
 		}
 		s.ready = s.alive && s.fit
@@ -61,26 +60,26 @@ func TestNextVoter(t *testing.T) {
 		{"LVV", "", ""},
 		{"LVVv", "", ""},
 		{"LVVvv", "n3", ""},
-		{"LVVvd", "", ""}, // no even number
+		{"LVVvd", "", ""}, // four voters would be an even number
 		{"LVVVVvvv", "", ""},
 		{"LVD", "", ""},
-		{"LVDv", "", ""},   // it may come back
-		{"LVGv", "n3", ""}, // replaced first
-		{"LVGV", "", "n2"}, // then let go
+		{"LVDv", "", ""},   // the dead voter may return
+		{"LVGv", "n3", ""}, // promote the replacement first
+		{"LVGV", "", "n2"}, // then demote the voter that is gone
 		{"LVVVGv", "", "n4"},
 		{"LVVVv", "n4", ""},
-		{"LVG", "", ""}, // nobody to replace it
+		{"LVG", "", ""}, // no replacement is available
 		{"LV", "", "n1"},
 		{"LVWv", "n3", ""},
 		{"LVWV", "", "n2"},
 		{"LVW", "", "n2"},
-		{"LDW", "", "n1"}, // without n2 there would be no majority
-		{"LRW", "", "n1"}, // who leaves comes back if it dies now, who was removed does not
+		{"LDW", "", "n1"}, // without n2 there would be no quorum
+		{"LRW", "", "n1"}, // a leaving member may restart after a crash, but a removed one does not
 		{"LW", "", "n1"},
-		{"LVWd", "", "n2"}, // it leaves although nobody takes its place
-		{"Xv", "n1", ""},   // somebody has to be able to lead
+		{"LVWd", "", "n2"}, // demoted even without a replacement
+		{"Xv", "n1", ""},   // the leader needs a successor
 		{"XV", "", ""},
-		{"XVVV", "", ""}, // until another leads
+		{"XVVV", "", ""}, // unchanged until leadership is transferred
 		{"XVVVVv", "", ""},
 	} {
 		seats := seatsOf(c.seats)
@@ -123,8 +122,7 @@ func TestVotersSpreadOverZones(t *testing.T) {
 	}
 }
 
-// From any state the steps come to an end, never exceed the bound, and never take the
-// majority away.
+// From any state, the steps terminate, never exceed raftlog.MaxVoters, and never lose the quorum.
 func TestVoterStepsEnd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		spec := rapid.SampledFrom([]string{"L", "X"}).Draw(t, "leader")
@@ -143,20 +141,19 @@ func TestVoterStepsEnd(t *testing.T) {
 	})
 }
 
-// A leader whose only other voter that stays is dead needs the one that leaves until the dead
-// one has lost its vote.
+// With one dead and one leaving voter, the quorum needs the leaving one until the dead one is demoted.
 func TestLeavingVoterStaysForTheMajority(t *testing.T) {
 	followVoterSteps(t, "LDW")
 }
 
-// followVoterSteps takes steps until there are none.
+// followVoterSteps applies nextVoter until it returns no change, and checks each step.
 func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string) {
 	seats := seatsOf(spec)
 	for step := 0; ; step++ {
 		if step > 20 {
 			t.Fatalf("%s: no end", spec)
 		}
-		had := mayGo(seats, "")
+		had := hasQuorumWithout(seats, "")
 		p, d := nextVoter(seats, staying(seats))
 		switch {
 		case p != nil && (p.voter || !p.ready), d != nil && (!d.voter || d.self):
@@ -177,7 +174,7 @@ func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string) {
 		if n > raftlog.MaxVoters || n == 0 {
 			t.Fatalf("%s: %d voters", spec, n)
 		}
-		if had && !mayGo(seats, "") {
+		if had && !hasQuorumWithout(seats, "") {
 			t.Fatalf("%s: the majority is gone", spec)
 		}
 	}

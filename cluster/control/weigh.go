@@ -7,27 +7,27 @@ import (
 )
 
 const (
-	// weighEvery is how often measured weights are compared with those that copies are
-	// planned by; looks is how many times in a row they must call for other ones. A short burst
-	// moves nothing, and a hot prefix is striped before it fills its owners.
-	weighEvery, looks = 3 * time.Second, 3
+	// weighEvery is the interval at which measured weights are compared with the planner's. New weights
+	// are adopted after unevenChecks consecutive checks show an imbalance. A short burst therefore moves
+	// nothing, yet a hot prefix is striped before it exhausts its owners' memory.
+	weighEvery, unevenChecks = 3 * time.Second, 3
 )
 
-// weighing is by what weights of partitions a leader plans.
+// weighing holds the partition weights that the leader plans with. It belongs to the goroutine of Run.
 type weighing struct {
-	used   []float64   // nil = not known yet
-	loads  *plan.Loads // measured together with used
-	looked time.Time
-	uneven int // looks in a row
+	used    []float64   // nil until the first measurement
+	loads   *plan.Loads // measured together with used
+	checked time.Time   // time of the last check
+	uneven  int         // consecutive checks that showed an imbalance
 }
 
-// look takes over what was measured when in, which is planned by the old weights, is uneven
-// by it.
-func (w *weighing) look(now time.Time, every time.Duration, deps *Deps, in plan.Input) {
-	if w.used != nil && now.Sub(w.looked) < every {
+// update adopts the measured weights if they have shown a lasting imbalance in the placement of in. It
+// adopts the first measurement immediately.
+func (w *weighing) update(now time.Time, every time.Duration, deps *Deps, in plan.Input) {
+	if w.used != nil && now.Sub(w.checked) < every {
 		return
 	}
-	w.looked = now
+	w.checked = now
 	weights := deps.Weights()
 	in.Weights = w.used
 	if deps.Loads != nil {
@@ -37,7 +37,7 @@ func (w *weighing) look(now time.Time, every time.Duration, deps *Deps, in plan.
 		w.uneven = 0
 		return
 	}
-	if w.uneven++; w.uneven >= looks || w.used == nil {
+	if w.uneven++; w.uneven >= unevenChecks || w.used == nil {
 		w.used, w.loads, w.uneven = weights, in.Loads, 0
 	}
 }

@@ -20,8 +20,7 @@ func placed(w *world) (out shard.Placement) {
 	return out
 }
 
-// What partitions weigh moves copies when it lasts, and only then. The next leader does not
-// undo it.
+// Only a lasting change of partition weights moves replicas. The next leader does not undo the moves.
 func TestWeights(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(4)
@@ -36,21 +35,21 @@ func TestWeights(t *testing.T) {
 				weights[part] = 4
 			}
 		}
-		say := func(weights []float64) {
+		setWeights := func(weights []float64) {
 			for _, n := range w.all() {
 				n.set(func(p *process) { p.weights = weights })
 			}
 		}
-		say(weights)
-		time.Sleep((looks-1)*weighEvery + time.Second)
-		say(nil)
-		time.Sleep((looks + 1) * weighEvery)
+		setWeights(weights)
+		time.Sleep((unevenChecks-1)*weighEvery + time.Second)
+		setWeights(nil)
+		time.Sleep((unevenChecks + 1) * weighEvery)
 		w.settle()
 		if n := shard.Moves(before, placed(w)); n != 0 {
 			t.Errorf("%d copies moved for what weighed more for a moment", n)
 		}
-		say(weights)
-		time.Sleep((looks + 1) * weighEvery)
+		setWeights(weights)
+		time.Sleep((unevenChecks + 1) * weighEvery)
 		w.settle()
 		even := placed(w)
 		if was, is := before.Balance(weights, members), even.Balance(weights, members); is >= was || is > 1.3 {

@@ -9,13 +9,16 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// withdrawEvery is how often a process that ends before it has joined tells the others.
+// withdrawEvery is the delay between Withdraw's attempts.
 const withdrawEvery = 100 * time.Millisecond
 
-// Withdraw takes back the joining of this process: if the log calls it a member, it is
-// removed, unless others need it (ErrNeeded, ErrMajority). It returns when the cluster knows.
-// It asks other nodes, since the log may never have come here, and again while none of them
-// knows of a member: the leader may be about to take it in.
+// Withdraw undoes this process's join. If the log lists it as a member, it is removed, unless the cluster
+// needs it. Withdraw returns once the removal is committed. It works through other nodes, because this
+// node may never have received the log. It retries while they do not know the member, because the leader
+// may be about to admit it.
+//
+// A peer refuses with ErrNeeded or ErrMajority. CallErrors does not list those errors, so over a link hub
+// Withdraw does not recognize a refusal and retries until ctx ends.
 func (c *Control) Withdraw(ctx context.Context) error {
 	for {
 		var err error
@@ -23,11 +26,11 @@ func (c *Control) Withdraw(ctx context.Context) error {
 			if !p.Alive || id == c.cfg.Self.ServerID {
 				continue
 			}
-			var answer []byte
-			actx, cancel := context.WithTimeout(ctx, askTimeout) // the first answer may be lost
-			answer, err = c.ask(actx, p.Name, methodWithdraw)
+			var response []byte
+			actx, cancel := context.WithTimeout(ctx, rpcTimeout) // the first response may be lost
+			response, err = c.callWithIdentity(actx, p.Name, methodWithdraw)
 			cancel()
-			if err == nil && len(answer) > 0 {
+			if err == nil && len(response) > 0 {
 				return nil
 			}
 		}
@@ -44,30 +47,30 @@ func (c *Control) Withdraw(ctx context.Context) error {
 	}
 }
 
-// serveWithdraw removes a process that ends before it has joined.
+// serveWithdraw removes a process that is exiting before it has finished joining.
 func (c *Control) serveWithdraw(ctx context.Context, _ string, req []byte) ([]byte, error) {
-	var who identity
-	if err := state.Unmarshal(req, &who); err != nil {
+	var requester identity
+	if err := state.Unmarshal(req, &requester); err != nil {
 		return nil, err
 	}
 	v := c.View()
 	for _, m := range v.Members {
-		if m.ServerID != who.ServerID || m.Boot != who.Boot {
+		if m.ServerID != requester.ServerID || m.Boot != requester.Boot {
 			continue
 		}
-		if p, alone := c.alone(m.Name); alone {
+		if p, alone := c.soleOwnedPartition(m.Name); alone {
 			return nil, fmt.Errorf("%w: only %s has partition %d", ErrNeeded, m.Name, p)
 		}
 		return []byte{1}, c.Remove(ctx, m.Name, true)
 	}
-	if v.WasRemoved(who.ServerID, who.Boot) {
+	if v.WasRemoved(requester.ServerID, requester.Boot) {
 		return []byte{1}, nil
 	}
 	return nil, nil
 }
 
-// alone returns a partition with a stripe that can be read at one member and nowhere else.
-func (c *Control) alone(name string) (partition uint32, alone bool) {
+// soleOwnedPartition returns a partition in which a member owns a stripe that no other live member serves.
+func (c *Control) soleOwnedPartition(name string) (partition uint32, soleOwnedPartition bool) {
 	v := c.View()
 	for p, owners := range v.Owners {
 		unique := v.Owned(uint32(p), name)

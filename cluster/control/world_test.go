@@ -21,23 +21,23 @@ import (
 )
 
 const (
-	detect    = 2 * time.Second // until gossip calls somebody dead
+	detect    = 2 * time.Second // time until gossip reports a node dead
 	testGrace = 20 * time.Second
 	moveBound = 6
 	parts     = 16
 )
 
-// world is a cluster in memory and in virtual time: raft in memory, a gossip that sees
-// what is reachable, calls as function calls, and on every node a stand-in for the fanout
-// that reports every job a little after it began.
+// world is a cluster in memory and virtual time. It has in-memory Raft, a fake gossip based on
+// reachability, and RPCs as function calls. A fake fanout on each node reports every job complete
+// shortly after it begins.
 type world struct {
 	t         *testing.T
-	heartbeat time.Duration // of raft; 0 = its default
+	heartbeat time.Duration // Raft's heartbeat timeout; 0 selects the default
 	mu        struct {
 		sync.Mutex
-		nodes   map[string]*node     // by name; a node keeps its stores over its processes
-		cut     map[string]bool      // by name: reaches nobody
-		changed map[string]time.Time // by name: when it was last killed, cut off or healed
+		nodes    map[string]*node     // by name; a node keeps its stores across restarts
+		isolated map[string]bool      // by name: partitioned from all other nodes
+		changed  map[string]time.Time // by name: when it was last killed, isolated or healed
 	}
 	stop   context.CancelFunc
 	ctx    context.Context
@@ -57,27 +57,27 @@ type node struct {
 	}
 }
 
-// process is what changes when a node starts again, and what it says of itself.
+// process is the state of a node's current process, including its gossip metadata and injected faults.
 type process struct {
 	clusterID, zone string
 	protocol        int
 	maxProtocol     int
 	boot            uint64
 	low             bool // its disk is nearly full
-	deaf            bool // raft's packets do not come and go
-	mute            bool // gossip's do not
-	noGossip        bool // gossip is cut both ways
+	noRaft          bool // Raft traffic is dropped in both directions
+	seemsDead       bool // other nodes see it as dead in gossip
+	noGossip        bool // gossip is dropped in both directions
 	weights         []float64
 	running         bool
 	trans           *raft.InmemTransport
 	log             *raftlog.Log
 	ctl             *Control
-	err             error // of Run
+	err             error // result of Run
 	done            chan struct{}
 	stop            context.CancelFunc
 }
 
-// p returns the present process.
+// p returns a snapshot of the current process.
 func (n *node) p() process {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -92,7 +92,7 @@ func (n *node) set(fn func(p *process)) {
 
 func newWorld(t *testing.T) *world {
 	w := &world{t: t}
-	w.mu.nodes, w.mu.cut, w.mu.changed = map[string]*node{}, map[string]bool{}, map[string]time.Time{}
+	w.mu.nodes, w.mu.isolated, w.mu.changed = map[string]*node{}, map[string]bool{}, map[string]time.Time{}
 	w.ctx, w.stop = context.WithCancel(context.Background())
 	w.checks.Go(w.watch)
 	return w
@@ -124,10 +124,10 @@ func (w *world) close() {
 			w.kill(name)
 		}
 	}
-	time.Sleep(time.Minute) // raft's last timers
+	time.Sleep(time.Minute) // let Raft's remaining timers expire
 }
 
-// add makes a node with an empty data folder and starts its first process.
+// add creates a node with an empty data directory and starts its first process.
 func (w *world) add(name string) *node {
 	n := &node{w: w, name: name, serverID: fmt.Sprintf("id-%s-%d", name, len(w.all())), poke: make(chan struct{}, 1)}
 	n.mu.protocol = 1
@@ -140,7 +140,7 @@ func (w *world) add(name string) *node {
 	return n
 }
 
-// start begins another process of a node.
+// start starts a new process for the node.
 func (n *node) start() {
 	n.mu.Lock()
 	n.mu.handlers = map[string]link.CallHandler{}
@@ -180,7 +180,7 @@ func (n *node) start() {
 	n.w.connect()
 }
 
-// weights are those that a test says, else all partitions weigh the same.
+// weights returns the weights that the test has set, or equal weights.
 func (n *node) weights() []float64 {
 	if w := n.p().weights; w != nil {
 		return w
@@ -212,8 +212,7 @@ func (o testOutput) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// report plays the fanout: it says that the targets of a job are filled when they can
-// be reached and are still the same processes.
+// report is the fake fanout. It reports a job complete if its targets are reachable and have not restarted.
 func (n *node) report(ctx context.Context, ctl *Control) {
 	ticker := time.NewTicker(150 * time.Millisecond)
 	defer ticker.Stop()
@@ -225,7 +224,7 @@ func (n *node) report(ctx context.Context, ctl *Control) {
 		}
 		v := ctl.View()
 		for _, j := range v.Jobs {
-			if !j.Waiting[n.name] || !n.w.fillable(n.name, j) {
+			if !j.Waiting[n.name] || !n.w.canResync(n.name, j) {
 				continue
 			}
 			actx, cancel := context.WithTimeout(ctx, 3*time.Second)
@@ -235,7 +234,7 @@ func (n *node) report(ctx context.Context, ctl *Control) {
 	}
 }
 
-func (w *world) fillable(from string, j state.Job) bool {
+func (w *world) canResync(from string, j state.Job) bool {
 	for to, boot := range j.Boots {
 		if t := w.node(to); t == nil || t.p().boot != boot || !w.reach(from, to) {
 			return false
@@ -244,7 +243,7 @@ func (w *world) fillable(from string, j state.Job) bool {
 	return true
 }
 
-// kill ends a process without a word.
+// kill stops a process without notice, as in a crash.
 func (w *world) kill(name string) {
 	n := w.node(name)
 	w.mu.Lock()
@@ -260,27 +259,27 @@ func (w *world) kill(name string) {
 	}
 }
 
-// cut separates a node from all others, heal ends that.
-func (w *world) cut(name string)  { w.setCut(name, true) }
-func (w *world) heal(name string) { w.setCut(name, false) }
+// isolate partitions a node from all others, and heal reconnects it.
+func (w *world) isolate(name string) { w.setIsolated(name, true) }
+func (w *world) heal(name string)    { w.setIsolated(name, false) }
 
-func (w *world) setCut(name string, cut bool) {
+func (w *world) setIsolated(name string, isolated bool) {
 	w.mu.Lock()
-	w.mu.cut[name] = cut
+	w.mu.isolated[name] = isolated
 	w.mu.changed[name] = time.Now()
 	w.mu.Unlock()
 	w.connect()
 }
 
-// reach reports whether a packet from one node comes to another.
+// reach reports whether one node can send to another.
 func (w *world) reach(from, to string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := w.mu.nodes[to]
-	return from == to || n != nil && n.p().running && !w.mu.cut[from] && !w.mu.cut[to]
+	return from == to || n != nil && n.p().running && !w.mu.isolated[from] && !w.mu.isolated[to]
 }
 
-// connect makes raft's transports as reachable as their nodes.
+// connect updates the Raft transports to match reachability, and signals a gossip change on every node.
 func (w *world) connect() {
 	nodes := w.all()
 	for a, na := range nodes {
@@ -288,7 +287,7 @@ func (w *world) connect() {
 			pa, pb := na.p(), nb.p()
 			switch {
 			case a == b || pa.trans == nil || pb.trans == nil:
-			case pa.running && w.reach(a, b) && !pa.deaf && !pb.deaf:
+			case pa.running && w.reach(a, b) && !pa.noRaft && !pb.noRaft:
 				pa.trans.Connect(raft.ServerAddress(b), pb.trans)
 			default:
 				pa.trans.Disconnect(raft.ServerAddress(b))
@@ -303,7 +302,7 @@ func (w *world) connect() {
 	}
 }
 
-// testGossip sees who can be reached, and who cannot after a while.
+// testGossip reports reachable nodes as alive, and unreachable ones as dead after the detect delay.
 type testGossip struct{ n *node }
 
 func (g *testGossip) Changed() <-chan struct{} { return g.n.poke }
@@ -321,7 +320,7 @@ func (g *testGossip) Peers() (out []gossip.Peer) {
 			alive = true
 		}
 		w.mu.Unlock()
-		alive = alive && !p.mute && !p.noGossip && !g.n.p().noGossip
+		alive = alive && !p.seemsDead && !p.noGossip && !g.n.p().noGossip
 		out = append(out, gossip.Peer{Alive: alive, Address: name + ":7946", Meta: gossip.Meta{
 			Name: strings.TrimSuffix(name, "'"), ServerID: n.serverID, ClusterID: p.clusterID, Boot: p.boot, Raft: n.name, Link: n.name, Protocol: p.protocol, MaxProtocol: p.maxProtocol, Zone: p.zone,
 			HasData: p.clusterID != "",
@@ -346,11 +345,11 @@ func (n *node) Call(ctx context.Context, peer, method string, req []byte) ([]byt
 	if !to.p().running {
 		return nil, link.ErrDown
 	}
-	type answer struct {
+	type response struct {
 		body []byte
 		err  error
 	}
-	got := make(chan answer, 1)
+	got := make(chan response, 1)
 	if n.w.reach(n.name, peer) {
 		to.mu.Lock()
 		fn := to.mu.handlers[method]
@@ -358,7 +357,7 @@ func (n *node) Call(ctx context.Context, peer, method string, req []byte) ([]byt
 		go func() {
 			body, err := fn(ctx, n.name, slices.Clone(req))
 			if n.w.reach(peer, n.name) {
-				got <- answer{body, err}
+				got <- response{body, err}
 			}
 		}()
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-func TestFoundAndJoinUpToEight(t *testing.T) {
+func TestBootstrapAndJoinUpToEight(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(1)
 		for _, name := range []string{"n1", "n2", "n3", "n4", "n5", "n6", "n7"} {
@@ -23,7 +23,7 @@ func TestFoundAndJoinUpToEight(t *testing.T) {
 			}
 		}
 		for i := range 20 {
-			w.register([]string{"n0", "n3", "n7"}[i%3], 1000+i) // leader, followers, a server without a vote
+			w.register([]string{"n0", "n3", "n7"}[i%3], 1000+i) // the leader, a voter and a non-voter
 		}
 		w.settle()
 		infos := w.ctl("n5").Members()
@@ -40,10 +40,10 @@ func TestFoundAndJoinUpToEight(t *testing.T) {
 	})
 }
 
-// Eight nodes that come at once are one change, not seven.
+// A cluster settles after seven nodes join at once.
 func TestBurstOfJoins(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.found("n0")
+		w.bootstrap("n0")
 		w.register("n0", 1)
 		w.join("n1", "n2", "n3", "n4", "n5", "n6", "n7")
 		w.settle()
@@ -76,7 +76,7 @@ func TestRefusals(t *testing.T) {
 	})
 }
 
-func TestWhoMayFound(t *testing.T) {
+func TestBootstrapPreconditions(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(1)
 		first := w.node("n0")
@@ -94,7 +94,7 @@ func TestWhoMayFound(t *testing.T) {
 		if _, err := Found(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, ErrMayNotFound) {
 			t.Errorf("a member that was told to join founds: %v", err)
 		}
-		f.Join = false // as it was started when it founded, beside others with data
+		f.Join = false // the bootstrap node's flags, on a restart beside other nodes with data
 		if _, err := Found(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, raftlog.ErrFounded) {
 			t.Errorf("a member founds: %v", err)
 		}
@@ -114,9 +114,9 @@ func TestWhoMayFound(t *testing.T) {
 	})
 }
 
-// A process that dies between raft's bootstrap and the first entry leaves a folder with
-// data and no cluster: the founding is completed by the next one.
-func TestFoundingCutShort(t *testing.T) {
+// A crash between Raft's bootstrap and the first entry leaves a used data directory without a cluster.
+// The next process completes the bootstrap.
+func TestInterruptedBootstrap(t *testing.T) {
 	inWorld(t, func(w *world) {
 		n := w.add("n0")
 		if err := n.p().log.Found(w.ctx, "n0"); err != nil { // no entries
@@ -139,8 +139,8 @@ func TestFoundingCutShort(t *testing.T) {
 	})
 }
 
-// All processes end and come back: nobody loses partitions or sources for not having
-// been met yet.
+// After a restart of the whole cluster, no node loses partitions or streams because gossip had not
+// discovered it yet.
 func TestWholeClusterRestarts(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(5)
@@ -174,8 +174,8 @@ func TestWholeClusterRestarts(t *testing.T) {
 	})
 }
 
-// What is said of one process of a node is not said of the next, which may be taken in.
-func TestRefusalsAreOfProcesses(t *testing.T) {
+// A refusal applies to one process. The node's next process may be admitted.
+func TestRefusalsArePerProcess(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(1)
 		ctl := w.ctl("n0")
@@ -183,11 +183,11 @@ func TestRefusalsAreOfProcesses(t *testing.T) {
 			ctl.mu.Lock()
 			ctl.mu.refused = map[identity]string{{"x", 7}: "it was removed"}
 			ctl.mu.Unlock()
-			who, err := msgpack.Marshal(&identity{"x", boot})
+			requester, err := msgpack.Marshal(&identity{"x", boot})
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got, err := ctl.serveWhy(w.ctx, "x", who); string(got) != want || err != nil {
+			if got, err := ctl.serveWhy(w.ctx, "x", requester); string(got) != want || err != nil {
 				t.Errorf("process %d hears %q, %v; want %q", boot, got, err, want)
 			}
 		}

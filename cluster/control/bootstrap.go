@@ -11,28 +11,28 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Founding is how a cluster begins.
+// Founding holds the parameters for bootstrapping a cluster.
 type Founding struct {
 	First      state.Member // this node
-	ClusterID  string       // "" = a random one
+	ClusterID  string       // empty selects a random ID
 	Partitions uint32
 	Replicas   int
 	Protocol   int // the cluster's first protocol version
-	// Join: this node was told to join a cluster. It never founds one.
+	// Join is set if this node was started to join a cluster. Such a node never bootstraps.
 	Join bool
 }
 
-// Found begins a cluster of one: this node votes, is a member and owns every partition.
-// It returns the id of the cluster. It fails with ErrMayNotFound on a node that was told
-// to join and while gossip shows a node with data (its cluster is to be joined), and
-// with raftlog.ErrFounded on a data folder that belongs to a cluster; a founding that
-// was cut short is completed.
+// Found bootstraps a one-node cluster and returns its ID. This node becomes the only voter and member,
+// and owns every partition. Found completes an interrupted bootstrap.
+//
+// It fails with ErrMayNotFound if f.Join is set, or if gossip shows a node with data, whose cluster
+// this node should join. It fails with raftlog.ErrFounded if the data directory belongs to a cluster.
 func Found(ctx context.Context, log *raftlog.Log, gossip Gossip, f Founding) (string, error) {
 	if f.Join {
 		return "", fmt.Errorf("%w: this node was started with join", ErrMayNotFound)
 	}
 	for _, p := range gossip.Peers() {
-		// A folder that has been used is judged by what is in it, whoever is around.
+		// If the log has been used, its content decides, regardless of the peers.
 		if !log.Used() && p.ServerID != f.First.ServerID && p.HasData {
 			return "", fmt.Errorf("%w: node %s (%s) already belongs to cluster %s: join it", ErrMayNotFound, p.Name, p.Address, p.ClusterID)
 		}

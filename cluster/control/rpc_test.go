@@ -11,8 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// A command whose fate is not known is never called refused, and one that nobody took is
-// tried again.
+// A command with an unknown outcome is never reported as refused, and one that was not delivered is retried.
 func TestForwardErrors(t *testing.T) {
 	final := &link.CallError{Message: "decode command"}
 	for _, c := range []struct{ err, want error }{
@@ -37,11 +36,11 @@ func TestForwardErrors(t *testing.T) {
 	}
 }
 
-// The same plan has the same ids, another index or command has others.
+// The same command and index yield the same ID. A different command or index yields another.
 func TestPlannedCommandsAreIdempotent(t *testing.T) {
 	id := func(index uint64, node string) [16]byte {
 		c := state.Command{Assign: &state.Assign{Source: 7, Node: node}}
-		if err := identify(index, &c); err != nil {
+		if err := setPlannedID(index, &c); err != nil {
 			t.Fatal(err)
 		}
 		return c.ID

@@ -13,31 +13,31 @@ import (
 )
 
 const (
-	// commandTimeout bounds one command of the leader.
+	// commandTimeout limits the time for the leader to commit a command or a plan.
 	commandTimeout = 10 * time.Second
-	// together bounds the commands of one entry: the sources of a dead reader get new ones
-	// in one write to the disks.
-	together = 1024
-	// restPerSource, times the number of sources, is the delay after a plan that assigns some.
-	// Such a plan and its entry cost time linear in the fleet.
-	restPerSource = 5 * time.Microsecond
+	// maxBatchCommands limits the commands in one log entry. Batching reassigns a dead ingest node's
+	// streams in one disk write.
+	maxBatchCommands = 1024
+	// planDelayPerSource, times the number of sources, is the delay after a plan that assigns some.
+	// Such a plan and its entry take time linear in the size of the fleet.
+	planDelayPerSource = 5 * time.Microsecond
 )
 
-// carryOut proposes the commands of a plan, one after the other; those that may be one entry
-// are. An error of the first that fails is returned; the rest of its entry is applied all
-// the same.
-func (c *Control) carryOut(ctx context.Context, index uint64, cmds []state.Command) error {
+// proposePlan proposes, in order, the commands planned from the view at index. Adjacent commands share
+// a log entry where possible. It stops after the first entry in which a command fails; the other
+// commands in that entry are still applied.
+func (c *Control) proposePlan(ctx context.Context, index uint64, cmds []state.Command) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	if slices.ContainsFunc(cmds, func(cmd state.Command) bool { return cmd.Assign != nil }) {
-		c.leader.planAgain = time.Now().Add(time.Duration(c.View().Catalog.NumSources()) * restPerSource)
+		c.leader.planAgain = time.Now().Add(time.Duration(c.View().Catalog.NumSources()) * planDelayPerSource)
 	}
 	for len(cmds) > 0 {
 		n := 1
-		for n < min(len(cmds), together) && cmds[0].Joins() && cmds[n].Joins() {
+		for n < min(len(cmds), maxBatchCommands) && cmds[0].Joins() && cmds[n].Joins() {
 			n++
 		}
-		if err := c.carryTogether(ctx, index, cmds[:n]); err != nil {
+		if err := c.proposeBatch(ctx, index, cmds[:n]); err != nil {
 			return err
 		}
 		cmds = cmds[n:]
@@ -45,9 +45,10 @@ func (c *Control) carryOut(ctx context.Context, index uint64, cmds []state.Comma
 	return nil
 }
 
-func (c *Control) carryTogether(ctx context.Context, index uint64, cmds []state.Command) error {
+// proposeBatch commits cmds as one log entry and returns their errors.
+func (c *Control) proposeBatch(ctx context.Context, index uint64, cmds []state.Command) error {
 	for i := range cmds {
-		if err := identify(index, &cmds[i]); err != nil {
+		if err := setPlannedID(index, &cmds[i]); err != nil {
 			return err
 		}
 	}
@@ -70,10 +71,9 @@ func (c *Control) carryTogether(ctx context.Context, index uint64, cmds []state.
 	return errors.Join(errs...)
 }
 
-// identify gives a planned command its id. It is a function of the command and of the
-// log index that it was planned from, so that the same plan, made twice, is carried out
-// once.
-func identify(index uint64, cmd *state.Command) error {
+// setPlannedID derives a command's ID from its content and the log index that it was planned from.
+// The state machine therefore applies a repeated plan only once.
+func setPlannedID(index uint64, cmd *state.Command) error {
 	raw, err := cmd.Encode()
 	if err != nil {
 		return err

@@ -13,11 +13,11 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// rounds plays a leader "a" whose members answer as they are told to.
+// rounds drives the health check of leader "a" with scripted responses.
 type rounds struct {
 	t *testing.T
 	s *state.State
-	r roll
+	r healthCheck
 }
 
 func newRounds(t *testing.T, members ...string) *rounds {
@@ -38,19 +38,19 @@ func (r *rounds) do(c state.Command) {
 
 var errSilent = errors.New("silent")
 
-// stuckAfter returns after how many rounds the members that are stuck are others than
-// before, and who they are; answer says how far a member is, or that it is silent.
-func (r *rounds) stuckAfter(answer func(m state.Member) (status, error)) (n int, who string) {
+// stuckAfter runs rounds until the set of stuck members changes. It returns the number of rounds and the
+// stuck members' names. respond supplies each member's status or RPC error.
+func (r *rounds) stuckAfter(respond func(m state.Member) (status, error)) (n int, requester string) {
 	r.t.Helper()
-	for n = 1; n <= 10*patience; n++ {
-		r.r.decided = r.s.Index()
-		var answers []reply
+	for n = 1; n <= 10*stuckRounds; n++ {
+		r.r.commitIndex = r.s.Index()
+		var replies []reply
 		for _, m := range r.s.View().Members {
-			st, err := answer(m)
+			st, err := respond(m)
 			st.ServerID = m.ServerID
-			answers = append(answers, reply{m, st, err})
+			replies = append(replies, reply{m, st, err})
 		}
-		cmds := r.r.judge(answers, r.s.View())
+		cmds := r.r.evaluate(replies, r.s.View())
 		for _, c := range cmds {
 			r.do(c)
 		}
@@ -60,13 +60,13 @@ func (r *rounds) stuckAfter(answer func(m state.Member) (status, error)) (n int,
 	}
 	for _, m := range r.s.View().Members {
 		if m.Stuck != "" {
-			who += m.Name
+			requester += m.Name
 		}
 	}
-	return n, who
+	return n, requester
 }
 
-func TestRoll(t *testing.T) {
+func TestHealthCheck(t *testing.T) {
 	r := newRounds(t, "a", "b", "c")
 	well := func(state.Member) (status, error) { return status{Applied: r.s.Index(), Member: true}, nil }
 	failing := func(err error, names ...string) func(m state.Member) (status, error) {
@@ -78,7 +78,7 @@ func TestRoll(t *testing.T) {
 		}
 	}
 	silent := func(names ...string) func(m state.Member) (status, error) { return failing(errSilent, names...) }
-	// What a member has that stopped following the log when it had i entries.
+	// stopped simulates member b no longer applying the log after index i.
 	stopped := func(i uint64, knows bool) func(m state.Member) (status, error) {
 		return func(m state.Member) (status, error) {
 			if m.Name == "b" {
@@ -88,31 +88,31 @@ func TestRoll(t *testing.T) {
 		}
 	}
 	want := func(what string, rounds int, stuck string) func(int, string) {
-		return func(n int, who string) {
+		return func(n int, requester string) {
 			t.Helper()
-			if n != rounds || who != stuck {
-				t.Errorf("%s: after %d rounds %q are stuck, want %d, %q", what, n, who, rounds, stuck)
+			if n != rounds || requester != stuck {
+				t.Errorf("%s: after %d rounds %q are stuck, want %d, %q", what, n, requester, rounds, stuck)
 			}
 		}
 	}
-	never := 10*patience + 1
+	never := 10*stuckRounds + 1
 	want("all is well", never, "")(r.stuckAfter(well))
 	want("too busy to say", never, "")(r.stuckAfter(failing(fmt.Errorf("call: %w", link.ErrBusy), "b", "c")))
-	want("a blocked port", patience, "b")(r.stuckAfter(silent("b")))
-	want("an open port", patience, "")(r.stuckAfter(well))
+	want("a blocked port", stuckRounds, "b")(r.stuckAfter(silent("b")))
+	want("an open port", stuckRounds, "")(r.stuckAfter(well))
 	want("a leader that nobody answers judges nobody", never, "")(r.stuckAfter(silent("b", "c")))
-	if r.r.deaf < patience {
+	if r.r.isolatedRounds < stuckRounds {
 		t.Error("it does not know that it is cut off itself")
 	}
 	at := r.s.Index()
 	want("nothing is decided, so nobody need follow", never, "")(r.stuckAfter(stopped(at, true)))
 	r.do(state.Command{Leave: new("c")})
-	if n, who := r.stuckAfter(stopped(at, true)); who != "b" || n > patience+1 {
-		t.Errorf("a full disk: after %d rounds %q are stuck", n, who)
+	if n, requester := r.stuckAfter(stopped(at, true)); requester != "b" || n > stuckRounds+1 {
+		t.Errorf("a full disk: after %d rounds %q are stuck", n, requester)
 	}
-	want("room on the disk", patience, "")(r.stuckAfter(well))
+	want("room on the disk", stuckRounds, "")(r.stuckAfter(well))
 	r.do(state.Command{Introduce: &state.Member{Name: "b", ServerID: "id-b", Boot: 2}})
-	want("a process that has just come in and not heard of it", arriving, "b")(r.stuckAfter(stopped(0, false)))
+	want("a process that has just come in and not heard of it", joiningStuckRounds, "b")(r.stuckAfter(stopped(0, false)))
 }
 
 func TestUnready(t *testing.T) {
@@ -120,11 +120,11 @@ func TestUnready(t *testing.T) {
 	health := map[string]plan.Health{"a": plan.Alive, "b": plan.Alive, "c": plan.Alive}
 	peers := map[string]gossip.Peer{}
 	round := func(unreached map[string][]string) {
-		var answers []reply
+		var replies []reply
 		for _, m := range r.s.View().Members {
-			answers = append(answers, reply{member: m, status: status{ServerID: m.ServerID, Member: true, Unreached: unreached[m.Name]}})
+			replies = append(replies, reply{member: m, status: status{ServerID: m.ServerID, Member: true, Unreached: unreached[m.Name]}})
 		}
-		r.r.judge(answers, r.s.View())
+		r.r.evaluate(replies, r.s.View())
 	}
 	expect := func(when string, want map[string]int) {
 		t.Helper()

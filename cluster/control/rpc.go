@@ -15,16 +15,15 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// The calls between nodes.
+// RPC methods, with their requests and responses:
 //
-//	log.propose    command, encoded      -> state.Result (msgpack)
-//	log.readindex  identity (msgpack)    -> log index, 8 bytes little-endian
-//	log.status     -                     -> status (msgpack)
-//	control.why    identity (msgpack)    -> why the node is not taken in, as text, or
-//	                                        ErrRemoved
-//	control.votes  identity (msgpack)    -> one byte, 1 = that server votes in the log
-//	control.withdraw  identity (msgpack) -> one byte: that process was a member, and is none now;
-//	                                        nothing: it was none
+//	log.propose       encoded command     -> state.Result (msgpack)
+//	log.readindex     identity (msgpack)  -> log index, 8 bytes little-endian
+//	log.status        empty               -> status (msgpack)
+//	control.why       identity (msgpack)  -> why the process is not admitted, as text, or ErrRemoved
+//	control.votes     identity (msgpack)  -> one byte: 1 if that server is a Raft voter, otherwise 0
+//	control.withdraw  identity (msgpack)  -> one byte if that process was a member and has been
+//	                                         removed; empty if it was not a member
 const (
 	methodPropose   = "log.propose"
 	methodReadIndex = "log.readindex"
@@ -34,21 +33,21 @@ const (
 	methodWithdraw  = "control.withdraw"
 )
 
-// identity is a process.
+// identity identifies one process of a node.
 type identity struct {
 	ServerID string
 	Boot     uint64
 }
 
-// status is how far a node's log is.
+// status is a node's report of its Raft progress and health. The field names are part of the wire format.
 type status struct {
 	ServerID   string
-	Applied    uint64
-	Committed  uint64 // the last log index that it knows to be committed
-	Last       uint64 // the last log index that it has
-	Follows    bool   // it neither leads nor stands for election
+	Applied    uint64 // last log index that it has applied
+	Committed  uint64 // last log index that it knows to be committed
+	Last       uint64 // last log index that it has stored
+	Follows    bool   // it is neither leader nor candidate
 	Removed    bool   // it knows that it was removed
-	LowSpace   bool   // its disk is nearly full, or full
+	LowSpace   bool   // its disk is nearly full or full
 	Member     bool   // it knows that it is a member
 	Leaderless bool   // it receives nothing from a Raft leader
 	Abstains   bool   // it does not stand for election
@@ -58,21 +57,21 @@ type status struct {
 	Unreached     []string `msgpack:",omitempty"` // see Deps.Unreached; release 0.2 reports none
 }
 
-// Forwarder implements raftlog.Forwarder by calls. It exists before the log does, since
-// the log is opened with it; Serve completes it.
+// Forwarder implements raftlog.Forwarder with RPCs. It is created before the log, because opening the
+// log requires it; Serve then attaches the log. It is safe for concurrent use.
 type Forwarder struct {
 	calls  Calls
 	gossip Gossip
-	log    atomic.Pointer[raftlog.Log]
+	log    atomic.Pointer[raftlog.Log] // nil until Serve
 }
 
-// NewForwarder returns a forwarder that finds the leader's name in gossip, and in the
-// log once it has one.
+// NewForwarder returns a Forwarder. It looks up the leader's name in the log, once that is attached,
+// and otherwise in gossip.
 func NewForwarder(calls Calls, gossip Gossip) *Forwarder {
 	return &Forwarder{calls: calls, gossip: gossip}
 }
 
-// Serve answers other nodes' commands with a log.
+// Serve attaches the log and registers the handler for commands that other nodes forward.
 func (f *Forwarder) Serve(log *raftlog.Log) {
 	f.log.Store(log)
 	f.calls.Handle(methodPropose, func(ctx context.Context, _ string, req []byte) ([]byte, error) {
@@ -101,8 +100,8 @@ func (f *Forwarder) Forward(ctx context.Context, leader raft.ServerID, command [
 	return r, nil
 }
 
-// forwardError sorts the failures of a forwarded command: not carried out, outcome not
-// known, or final.
+// forwardError classifies the failure of a forwarded command: not executed (raftlog.ErrNoLeader),
+// outcome unknown (raftlog.ErrUnknownOutcome), or permanent (any other error).
 func forwardError(err error) error {
 	var remote *link.CallError
 	switch {
@@ -116,7 +115,7 @@ func forwardError(err error) error {
 	return fmt.Errorf("%w: %w", raftlog.ErrUnknownOutcome, err)
 }
 
-// nameOf finds the node that has a server id. log may be nil.
+// nameOf returns the name of the node with a Raft server ID. log may be nil.
 func nameOf(log *raftlog.Log, gossip Gossip, id raft.ServerID) (string, bool) {
 	if log != nil {
 		for _, m := range log.View().Members {
@@ -133,9 +132,9 @@ func nameOf(log *raftlog.Log, gossip Gossip, id raft.ServerID) (string, bool) {
 	return "", false
 }
 
-// ReadIndex returns a log index such that a state that has applied it is no older than
-// this call (rule Q3). It asks the leader; without one it fails with
-// raftlog.ErrNoLeader, and with ErrRemoved when this process is no member any more.
+// ReadIndex returns a log index that covers everything committed before the call (rule Q3), as
+// confirmed by the leader. It fails with raftlog.ErrNoLeader if there is no leader, and with
+// ErrRemoved if this process has been removed.
 func (c *Control) ReadIndex(ctx context.Context) (uint64, error) {
 	index, err := c.deps.Log.ReadIndex(ctx)
 	if err == nil || !errors.Is(err, raftlog.ErrNoLeader) {
@@ -145,7 +144,7 @@ func (c *Control) ReadIndex(ctx context.Context) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	body, err := c.ask(ctx, name, methodReadIndex)
+	body, err := c.callWithIdentity(ctx, name, methodReadIndex)
 	if errors.Is(err, ErrRemoved) {
 		c.noteRemoved()
 	}
@@ -158,7 +157,7 @@ func (c *Control) ReadIndex(ctx context.Context) (uint64, error) {
 	return binary.LittleEndian.Uint64(body), nil
 }
 
-// leaderName returns the name of another node that leads.
+// leaderName returns the leader's name. It fails if the leader is unknown or is this node.
 func (c *Control) leaderName() (string, error) {
 	id, ok := c.deps.Log.Leader()
 	if !ok || string(id) == c.cfg.Self.ServerID {
@@ -170,8 +169,8 @@ func (c *Control) leaderName() (string, error) {
 	return "", fmt.Errorf("%w: unknown address for server %s", raftlog.ErrNoLeader, id)
 }
 
-// ask calls a method that wants to know who asks.
-func (c *Control) ask(ctx context.Context, name, method string) ([]byte, error) {
+// callWithIdentity makes an RPC whose request is this process's identity.
+func (c *Control) callWithIdentity(ctx context.Context, name, method string) ([]byte, error) {
 	req, err := msgpack.Marshal(&identity{c.cfg.Self.ServerID, c.cfg.Self.Boot})
 	if err != nil {
 		return nil, err
@@ -180,21 +179,21 @@ func (c *Control) ask(ctx context.Context, name, method string) ([]byte, error) 
 }
 
 func (c *Control) serveReadIndex(ctx context.Context, _ string, req []byte) ([]byte, error) {
-	var who identity
-	if err := state.Unmarshal(req, &who); err != nil {
+	var requester identity
+	if err := state.Unmarshal(req, &requester); err != nil {
 		return nil, err
 	}
 	index, err := c.deps.Log.ReadIndex(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if c.View().WasRemoved(who.ServerID, who.Boot) {
+	if c.View().WasRemoved(requester.ServerID, requester.Boot) {
 		return nil, ErrRemoved
 	}
 	return binary.LittleEndian.AppendUint64(nil, index), nil
 }
 
-func (c *Control) askStatus(ctx context.Context, name string) (status, error) {
+func (c *Control) fetchStatus(ctx context.Context, name string) (status, error) {
 	body, err := c.deps.Calls.Call(ctx, name, methodStatus, nil)
 	if err != nil {
 		return status{}, err
@@ -221,14 +220,14 @@ func (c *Control) status() status {
 	}
 }
 
-// serveWhy answers with the reason, or with nothing when the node is or will be taken in.
-// Everybody knows of removals, and only the leader of the rest.
+// serveWhy returns the reason for refusing a process, or an empty response if it is or will be
+// admitted. Any node can report a removal, but only the leader knows the other reasons.
 func (c *Control) serveWhy(ctx context.Context, _ string, req []byte) ([]byte, error) {
-	var who identity
-	if err := state.Unmarshal(req, &who); err != nil {
+	var requester identity
+	if err := state.Unmarshal(req, &requester); err != nil {
 		return nil, err
 	}
-	if c.View().WasRemoved(who.ServerID, who.Boot) {
+	if c.View().WasRemoved(requester.ServerID, requester.Boot) {
 		return nil, ErrRemoved
 	}
 	if !c.deps.Log.Leads(ctx) {
@@ -236,19 +235,19 @@ func (c *Control) serveWhy(ctx context.Context, _ string, req []byte) ([]byte, e
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return []byte(c.mu.refused[who]), nil
+	return []byte(c.mu.refused[requester]), nil
 }
 
-// serveVotes says what the leader knows of the vote of a server.
+// serveVotes reports whether a server is a Raft voter. Only the leader responds.
 func (c *Control) serveVotes(ctx context.Context, _ string, req []byte) ([]byte, error) {
-	var who identity
-	if err := state.Unmarshal(req, &who); err != nil {
+	var requester identity
+	if err := state.Unmarshal(req, &requester); err != nil {
 		return nil, err
 	}
 	if !c.deps.Log.Leads(ctx) {
 		return nil, raftlog.ErrNoLeader
 	}
-	votes, err := c.hasVote(who.ServerID)
+	votes, err := c.hasVote(requester.ServerID)
 	if err != nil {
 		return nil, err
 	}

@@ -12,21 +12,21 @@ import (
 )
 
 const (
-	// leaderlessRounds of the roll call tell a network partition from a recent election.
+	// leaderlessRounds is the number of health checks that distinguishes a network partition from an election.
 	leaderlessRounds = 2
-	// bypassEvery bounds the elections if every voter is cut from some member. Those members
-	// then count as stuck.
+	// bypassEvery limits the rate of elections if every voter is partitioned from some member. Those
+	// members then count as stuck.
 	bypassEvery = 5 * time.Minute
 )
 
-// bypassCut transfers leadership if a member that this leader reaches only through a relay
-// gets no Raft messages. Raft has no relays, but the relay itself reaches both nodes.
-func (c *Control) bypassCut(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
-	if c.deps.Relay == nil || time.Since(c.bypassed) < bypassEvery || time.Since(c.handedOver) < handOver {
+// bypassPartition transfers leadership if a member that this leader reaches only through a relay gets
+// no Raft messages. Raft cannot use relays, so the preferred successor is the relay node, which reaches both.
+func (c *Control) bypassPartition(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+	if c.deps.Relay == nil || time.Since(c.lastBypass) < bypassEvery || time.Since(c.lastTransfer) < minTransferInterval {
 		return nil
 	}
 	var member, relay string
-	for name, p := range c.leader.roll.of {
+	for name, p := range c.leader.healthCheck.members {
 		if p.leaderless >= leaderlessRounds && relay == "" {
 			member, relay = name, c.deps.Relay(name)
 		}
@@ -38,9 +38,9 @@ func (c *Control) bypassCut(ctx context.Context, peers map[string]gossip.Peer, h
 	if err != nil {
 		return err
 	}
-	c.handedOver = time.Now()
+	c.lastTransfer = time.Now()
 	seats = slices.DeleteFunc(seats, func(s seat) bool { return c.deps.Relay(s.name) != "" })
-	c.askFollowing(ctx, seats)
+	c.checkCaughtUp(ctx, seats)
 	to := successor(slices.DeleteFunc(slices.Clone(seats), func(s seat) bool { return s.name != relay }), false)
 	if to == nil {
 		to = successor(seats, false)
@@ -52,7 +52,7 @@ func (c *Control) bypassCut(ctx context.Context, peers map[string]gossip.Peer, h
 	if _, has := c.awaitStatus(ctx, to, func(st *status) bool { return st.Last >= c.deps.Log.LastIndex() }); !has {
 		return nil
 	}
-	c.bypassed = time.Now()
+	c.lastBypass = time.Now()
 	c.log.Warn("transferring leadership because Raft does not reach a live member", "member", member, "to", to.name)
 	if err := c.deps.Log.TransferLeadership(servers[to.id]); err != nil {
 		return err

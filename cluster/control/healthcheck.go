@@ -1,0 +1,194 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/plan"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/transport/link"
+)
+
+// stuckRounds is the number of consecutive health checks that a member must fail to become stuck, and
+// must pass to recover. That many rounds take Config.StuckAfter.
+const stuckRounds = 5
+
+// joiningStuckRounds replaces stuckRounds for a process that does not know yet that it is a member. A
+// Raft connection attempt that began while its machine was down takes ten seconds to fail.
+const joiningStuckRounds = 4 * stuckRounds
+
+// healthCheck is the leader's periodic poll of all members over the links. Gossip, Raft and the links use
+// separate ports, so a member with a blocked link port or a full disk is alive in gossip, yet blocks
+// everything that waits for it. The leader commits such a member as stuck. The state belongs to the
+// goroutine of Run.
+type healthCheck struct {
+	started        time.Time                  // when the latest round began
+	replies        chan []reply               // delivers the result of the running round; nil if none is running
+	commitIndex    uint64                     // the leader's commit index when the latest round began
+	members        map[string]*memberProgress // members in the last evaluated round, by name
+	isolatedRounds int                        // consecutive rounds in which most members did not respond
+}
+
+// memberProgress is the health check history of one process of a member.
+type memberProgress struct {
+	boot uint64
+	goal uint64 // index that it must have applied: the commit index of the last round that it passed
+	// missed and passed count the latest consecutive failed and successful rounds.
+	missed, passed int
+	leaderless     int // consecutive rounds in which it reported no leader
+	// responds is true if it responded as a member in the latest round. unreached lists its missing links.
+	responds  bool
+	unreached []string
+}
+
+// reply is one member's result in a round.
+type reply struct {
+	member state.Member
+	status status
+	err    error
+}
+
+// checkMembers evaluates a finished round, starts the next when it is due, and commits changes of Stuck.
+func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer) error {
+	r := &c.leader.healthCheck
+	var cmds []state.Command
+	select {
+	case replies := <-r.replies:
+		r.replies, cmds = nil, r.evaluate(replies, c.View())
+	default:
+	}
+	if r.replies == nil && time.Since(r.started) >= c.cfg.StuckAfter/stuckRounds {
+		r.started, r.commitIndex, r.replies = time.Now(), c.deps.Log.CommitIndex(), make(chan []reply, 1)
+		c.pollMembers(ctx, peers, r.replies)
+	}
+	return c.proposePlan(ctx, c.View().Index, cmds)
+}
+
+// pollMembers requests the status of all live members, including this one, in the background. It sends
+// the replies to out.
+func (c *Control) pollMembers(ctx context.Context, peers map[string]gossip.Peer, out chan<- []reply) {
+	self := c.cfg.Self.ServerID
+	members := slices.DeleteFunc(slices.Clone(c.View().Members), func(m state.Member) bool {
+		return m.ServerID != self && (!peers[m.ServerID].Alive || peers[m.ServerID].Boot != m.Boot)
+	})
+	c.statusRPCs.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, c.cfg.StuckAfter/stuckRounds)
+		defer cancel()
+		replies := make([]reply, len(members))
+		var all sync.WaitGroup
+		for i, m := range members {
+			if m.ServerID == self {
+				replies[i] = reply{member: m, status: c.status()}
+				continue
+			}
+			all.Go(func() {
+				st, err := c.fetchStatus(ctx, m.Name)
+				replies[i] = reply{m, st, err}
+			})
+		}
+		all.Wait()
+		out <- replies
+		c.poke()
+	})
+}
+
+// evaluate records a round and returns the commands that set or clear Stuck. If most members did not
+// respond, the leader itself is probably isolated, so it returns no commands.
+func (r *healthCheck) evaluate(replies []reply, v *state.View) (out []state.Command) {
+	silent := 0
+	for _, a := range replies {
+		if a.err != nil && !a.busy() {
+			silent++
+		}
+	}
+	if 2*silent > len(replies) {
+		r.isolatedRounds++
+		return nil
+	}
+	r.isolatedRounds = 0
+	last := r.members
+	r.members = map[string]*memberProgress{}
+	for _, a := range replies {
+		m, _ := v.Member(a.member.Name)
+		if m.Boot != a.member.Boot {
+			continue
+		}
+		p := last[m.Name]
+		if p == nil || p.boot != m.Boot {
+			p = &memberProgress{boot: m.Boot, goal: r.commitIndex}
+		}
+		r.members[m.Name] = p
+		if a.busy() {
+			continue
+		}
+		p.responds, p.unreached = a.err == nil && a.status.Member, a.status.Unreached
+		if p.leaderless++; !a.status.Leaderless {
+			p.leaderless = 0
+		}
+		why := a.problem(p.goal)
+		if why == "" {
+			p.goal, p.missed, p.passed = r.commitIndex, 0, p.passed+1
+		} else {
+			p.missed, p.passed = p.missed+1, 0
+		}
+		limit := stuckRounds
+		if a.err == nil && !a.status.Member {
+			limit = joiningStuckRounds
+		}
+		switch {
+		case m.Stuck == "" && p.missed >= limit:
+			out = append(out, state.Command{Stuck: &state.Stuck{Member: m.Name, Boot: m.Boot, Why: why}})
+		case m.Stuck != "" && p.passed >= stuckRounds:
+			out = append(out, state.Command{Stuck: &state.Stuck{Member: m.Name, Boot: m.Boot}})
+		}
+	}
+	return out
+}
+
+// unready returns plan.Input.Unready: for each live member, how many live members it has no link to.
+// A process that has not responded counts more, and one that still loads its snapshot most: gossip
+// shows it alive before the log knows it.
+func (r *healthCheck) unready(v *state.View, peers map[string]gossip.Peer, health map[string]plan.Health) map[string]int {
+	out := map[string]int{}
+	for _, m := range v.Members {
+		switch p, peer := r.members[m.Name], peers[m.ServerID]; {
+		case !isAlive(health, m.Name):
+		case peer.Alive && peer.Boot != m.Boot:
+			out[m.Name] = len(v.Members) + 1
+		case p == nil || p.boot != m.Boot || !p.responds:
+			out[m.Name] = len(v.Members)
+		default:
+			for _, name := range p.unreached {
+				if isAlive(health, name) {
+					out[m.Name]++
+				}
+			}
+		}
+	}
+	return out
+}
+
+// busy reports whether the member rejected the RPC as overloaded. Such a round neither passes nor fails.
+func (a *reply) busy() bool { return errors.Is(a.err, link.ErrBusy) }
+
+// problem returns the reason why a member fails the health check, or "".
+func (a *reply) problem(goal uint64) string {
+	switch {
+	case a.err != nil || a.status.ServerID != a.member.ServerID:
+		return fmt.Sprintf("its link port %s does not respond: check the firewall", a.member.Link)
+	case a.status.Stalled != "":
+		return fmt.Sprintf("its index is stalled: %s makes no progress", a.status.Stalled)
+	case a.status.Leaderless && !a.status.LowSpace:
+		return fmt.Sprintf("its Raft port %s receives nothing from the leader: check the firewall", a.member.Raft)
+	case a.status.Applied >= goal:
+		return ""
+	case a.status.LowSpace:
+		return "it does not apply the Raft log: its disk is full"
+	}
+	return "it does not apply the Raft log"
+}
