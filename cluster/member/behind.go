@@ -14,43 +14,43 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// A node that is behind tells all members, so that each marks its responses. The notices bypass
-// Raft: an overloaded node cannot afford a commit for each stream. Nodes before release 0.4 refuse
-// the method, and mark nothing.
+// A node that is behind notifies all members, so that each marks its responses. The notices bypass
+// Raft, because an overloaded node cannot afford a commit for each stream. Nodes before release 0.4
+// reject the method and mark nothing.
 const (
 	methodBehind = "ingest.behind"
 	noticeEvery  = 100 * time.Millisecond
-	// noticeLife is how long a notice counts without a successor. By then the replicas that a silent
-	// node feeds are no longer read.
-	noticeLife = 3500 * time.Millisecond
+	// noticeTTL is how long a notice stays valid unless it is replaced. By then, the replicas that an
+	// unresponsive node feeds are no longer read.
+	noticeTTL = 3500 * time.Millisecond
 )
 
-// notice is the request of methodBehind. An empty one ends the previous.
+// notice is the request of methodBehind. A notice without backlogs cancels the previous one.
 type notice struct {
-	Boot, Number uint64
+	Boot, Number uint64 // the sender's boot ID, and a counter that orders its notices
 	Backlogs     []cluster.Backlog
 
-	received time.Time
+	received time.Time // set by the receiver; not encoded
 }
 
 // notices holds the latest notice of each peer.
 type notices struct {
 	mu     sync.Mutex
-	latest map[string]notice
-	active atomic.Pointer[[]notice] // those with backlogs
+	latest map[string]notice        // by peer name; guarded by mu
+	active atomic.Pointer[[]notice] // the notices with backlogs; replaced under mu, and read without it
 }
 
 func (n *notices) add(peer string, x notice) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if old := n.latest[peer]; old.Boot == x.Boot && old.Number >= x.Number {
-		return // calls are served concurrently
+		return // outdated: RPCs are served concurrently and may be reordered
 	}
 	if n.latest == nil {
 		n.latest = map[string]notice{}
 	}
 	n.latest[peer] = x
-	maps.DeleteFunc(n.latest, func(_ string, o notice) bool { return x.received.Sub(o.received) > noticeLife })
+	maps.DeleteFunc(n.latest, func(_ string, o notice) bool { return x.received.Sub(o.received) > noticeTTL })
 	var active []notice
 	for _, o := range n.latest {
 		if len(o.Backlogs) > 0 {
@@ -63,7 +63,7 @@ func (n *notices) add(peer string, x notice) {
 func (n *notices) appendTo(dst []cluster.Backlog, now time.Time) []cluster.Backlog {
 	if active := n.active.Load(); active != nil {
 		for _, x := range *active {
-			if now.Sub(x.received) <= noticeLife {
+			if now.Sub(x.received) <= noticeTTL {
 				dst = append(dst, x.Backlogs...)
 			}
 		}
@@ -71,7 +71,7 @@ func (n *notices) appendTo(dst []cluster.Backlog, now time.Time) []cluster.Backl
 	return dst
 }
 
-// AppendBacklogs appends what this node and the other members are behind with.
+// AppendBacklogs appends the current backlogs of this node and of the other members.
 func (m *Member) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
 	now := time.Now()
 	return m.notices.appendTo(m.appendOwnBacklogs(dst, now), now)
@@ -80,7 +80,7 @@ func (m *Member) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
 func (m *Member) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []cluster.Backlog {
 	// A stalled node's replicas are out of service at once, and its streams when their sessions lapse.
 	since := m.stalledSince.Load()
-	if since != nil && now.Sub(*since) > noticeLife {
+	if since != nil && now.Sub(*since) > noticeTTL {
 		return dst
 	}
 	if lag := m.hub.Lag(); since == nil && lag >= transport.LateAfter {
@@ -127,8 +127,8 @@ func (m *Member) announceBacklogs(ctx context.Context) error {
 		for _, peer := range m.control.View().Members {
 			if peer.Name != m.cfg.Self.Name {
 				// The next notice replaces one that is lost, so the response is not awaited.
-				cancel := m.hub.Ask(peer.Name, methodBehind, noticeLife, req, func([]byte, error) {})
-				time.AfterFunc(noticeLife, func() { cancel(context.DeadlineExceeded) })
+				cancel := m.hub.Ask(peer.Name, methodBehind, noticeTTL, req, func([]byte, error) {})
+				time.AfterFunc(noticeTTL, func() { cancel(context.DeadlineExceeded) })
 			}
 		}
 	}

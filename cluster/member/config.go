@@ -18,14 +18,14 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Config of a Member. Zero durations mean the defaults of the packages.
+// Config configures a Member. Zero durations select the defaults of the underlying packages.
 type Config struct {
-	// Self is this node as it introduces itself. Boot is its present process. Link is
-	// where it listens; the port may be 0.
+	// Self is this node's member record. Self.Boot identifies the current process. Self.Link is the
+	// listen address, whose port may be 0.
 	Self      state.Member
 	ClusterID string
-	// Found makes this node begin the cluster, with so many partitions and owners of each,
-	// unless that has been done.
+	// Found makes this node bootstrap a cluster with the given Partitions and Replicas, unless its log
+	// already belongs to a cluster.
 	Found      bool
 	Partitions uint32
 	Replicas   int
@@ -34,35 +34,34 @@ type Config struct {
 
 	Ingest      ingest.Config // Layout and Tenure are taken from the log
 	StaleReads  search.StaleReads
-	Deadline    time.Duration // of a query
-	TServe      time.Duration // age of the map that reads may rest on
-	LinkTimeout time.Duration // silence after which a session is not current
-	Heartbeat   time.Duration // of raft
-	Grace       time.Duration // from dead to gone
-	Settle      time.Duration // after an arrival, until copies for balance begin
-	StuckAfter  time.Duration // without taking part, until a member that gossip hears counts as dead
-	WeighEvery  time.Duration // between the leader's comparisons of load and layout
-	// DrainTimeout bounds the handover of streams at shutdown; 0 = they fail over instead.
-	// DrainDelay is the least time that a node keeps serving after it stopped being ready.
+	Deadline    time.Duration // timeout of a query
+	TServe      time.Duration // lease duration; see search.Config.TServe
+	LinkTimeout time.Duration // silence after which a link session is not current
+	Heartbeat   time.Duration // Raft's heartbeat timeout
+	Grace       time.Duration // how long a member is dead before its replicas are rebuilt
+	Settle      time.Duration // delay of rebalancing after a member joins
+	StuckAfter  time.Duration // how long a member must fail health checks to count as dead
+	WeighEvery  time.Duration // interval between the leader's comparisons of load and placement
+	// DrainTimeout limits the handover of streams at shutdown. If it is 0, they fail over instead.
+	// DrainDelay is the minimum time that a node keeps serving after it has stopped being ready.
 	DrainTimeout, DrainDelay time.Duration
 	// StripeFrom is the load, in blocks, below which a partition is never striped; 0 = plan.DefaultStripeFrom.
 	StripeFrom uint64
-	// CopyRate bounds what this node sends to fill copies elsewhere, in bytes a second; 0 =
-	// no bound.
+	// CopyRate limits this node's outgoing resync traffic, in bytes per second. 0 means unlimited.
 	CopyRate int64
-	// SnapshotEvery is how often this node's copies are written to Deps.Snapshots, 0 = at
-	// the end and when asked for.
+	// SnapshotEvery is the interval between index snapshots in Deps.Snapshots. If it is 0, snapshots are
+	// written only at shutdown and on request.
 	SnapshotEvery time.Duration
-	// Bounded: the index has a memory limit, and readers are asked for room (rule N8).
+	// Bounded is set if the index has a memory limit. The node then asks ingest nodes to drop blocks (rule N8).
 	Bounded bool
 	Logger  *slog.Logger // nil = discard
 
-	// Broken are rules to switch off, for simulations that must be able to fail: "link.",
-	// "owner.", "fanout.", "raftlog." or "search." and the name of a mutant of that package.
+	// Broken lists safety rules to disable, for mutation tests of the simulation. Each entry is "link.",
+	// "owner.", "fanout.", "raftlog." or "search." followed by the name of a mutant in that package.
 	Broken []string
 }
 
-// breakRules switches off what Broken names of a package, by its Config's Break.
+// breakRules disables the rules that Broken lists for pkg. off is that package's Config.Break.
 func (c *Config) breakRules(pkg string, off func(rule string) bool) error {
 	for _, name := range c.Broken {
 		if rule, ok := strings.CutPrefix(name, pkg+"."); ok && !off(rule) {
@@ -72,28 +71,27 @@ func (c *Config) breakRules(pkg string, off func(rule string) bool) error {
 	return nil
 }
 
-// Gossip is package gossip as far as a member needs it.
+// Gossip is the part of *gossip.Gossip that a member needs.
 type Gossip interface {
 	Peers() []gossip.Peer
-	// Watch delivers when Peers may have changed; every call gives a channel of its own.
+	// Watch returns a new channel that signals when the result of Peers may have changed.
 	Watch() <-chan struct{}
 	Meta() gossip.Meta
 	SetMeta(gossip.Meta) error
-	// Leave tells the others that this process ends. It may be called more than once.
+	// Leave announces that this process is exiting. It may be called more than once.
 	Leave(timeout time.Duration) error
 }
 
-// Deps is what a member works with. All but Snapshots and LowSpace are required.
+// Deps holds the dependencies of a Member. All but Snapshots and LowSpace are required.
 type Deps struct {
 	Links   transport.MeshNetwork // between nodes
 	Network transport.Network     // to engines
 	Raft    raft.Transport
 	Stores  raftlog.Stores
 	Gossip  Gossip
-	// OpenIndex opens the index with the fault handler of the member, which closes it at
-	// the end of Run.
+	// OpenIndex opens the index with the member's fault handler. Run closes the index before it returns.
 	OpenIndex func(onFault indexer.FaultHandler) (indexer.Index, error)
-	// Snapshots is where the snapshot of this node's copies is; nil = none is kept.
+	// Snapshots is the directory for index snapshots. nil disables them.
 	Snapshots snapshot.Folder
 	// LowSpace reports that the disk of the log is nearly full; nil = never.
 	LowSpace func() bool

@@ -1,47 +1,54 @@
-// Package member puts the parts of a node of several together: log, leader's duties,
-// links, owner, fan-out, search, and the node with its ingest. It is given sockets,
-// stores and gossip, real ones by cmd/internal/node and twins by simulations, so that
-// both run the same code.
+// Package member assembles a cluster member: the Raft log, control, links, owner, fanout, search, and
+// the cluster.Node that runs ingest. The caller supplies sockets, stores and gossip. cmd/internal/node
+// passes real ones and the simulation passes in-memory fakes, so both run the same code.
 //
-//	gossip, disk (given)
+//	gossip, disk (supplied)
 //	link.Hub ---- incoming ---> owner ----> index
 //	         <--- outgoing ---- fanout <--- ingest (cluster.Node)
-//	         ---- calls ------> control (log), owner (dumps), fanout (refill), search (reads), node (streams)
+//	         ---- RPCs -------> control (log), owner (dumps), fanout (resync), search (reads), node (streams)
 //
-// # Order
+// # Startup
 //
-//	start   load the snapshot of this node's copies, if there is one, into the index; listen, open the log, lead or follow (control), be taken in by the leader,
-//	        then search and ingest: nothing is read from an engine and nothing answered
-//	        before the log calls this process a member; then keep of what was loaded what the
-//	        log still knows, closed
-//	end     readiness fails, and the lead and the streams are handed over; then in reverse: ingest, then the farewell in gossip and a last
-//	        snapshot, fan-out, owner, search, control, log, links
+//  1. Load the index snapshot, if there is one.
+//  2. Listen on the link port, open the Raft log and start control.
+//  3. Wait until the leader admits this process. It ingests and serves nothing before then.
+//  4. Restore the loaded replicas that the log still knows. They start out of sync.
+//  5. Start search and ingest, and call the caller's serve function.
+//
+// # Shutdown
+//
+// The node reports itself not ready, and hands over its leadership and streams. It then stops ingest,
+// leaves gossip, writes a final snapshot, and stops fanout, owner, search, control, log and links.
+// A member that is removed from the cluster stops with control.ErrRemoved.
 //
 // # Restarts (rule T7)
 //
-// A process that comes back gets a new tenure for every source it reads, so each of its
-// slots is taken over like that of a dead node: all members say which copies they have and
-// with which labels, those from snapshots among them, and the highest label is continued.
-// Copies with that label are carried on, others are filled from them; what other nodes
-// read is filled by the job that makes this node a ready owner again. When all nodes are
-// started, the first waits a little for the others (absentWait, lostWait), since one of
-// them may be further, or alone have a part.
+// A restarted process gets a new assignment epoch for each of its streams, so its slots fail over like
+// those of a dead node. All members report their replicas and applied positions, including those from
+// snapshots. The replicas with the highest position are adopted, and the others are resynced from them.
+// Slots that other nodes ingest are resynced by the job that makes this node a ready owner again.
 //
-// Until keep, calls for copies wait (whenKept): nobody may be told that there are none. A
-// takeover tells the owners at once from where it goes on (retell), so that another
-// restart finds a cursor everywhere.
+// When the whole cluster restarts, the first node waits briefly for the others (absentWait, lostWait).
+// One of them may have a higher position or the only replica of a partition.
+//
+// RPCs about replicas block until step 4 is done (afterRestore), so that the node never wrongly reports
+// having none. An adoption immediately sends its cursor to the owners (publishCursor), so that all of
+// them have a cursor if there is another restart.
 //
 // # Sizes
 //
-// What partitions hold is asked of all members when somebody wants to know, and kept for a
-// while (sizes.go): the leader plans copies by it, people see it. Nothing waits for a member
-// that does not answer; its partitions have what others say, or what was known before.
+// Partition sizes are collected from all members on demand and cached (sizes.go). The leader uses them
+// for placement, and status output shows them. An unresponsive member does not block planning. Its
+// partitions get the sizes that other owners report, or their previous sizes.
 //
 // # Stalls
 //
-// A watchdog polls step counters of the lanes and loops. While one has work and takes no step, the
-// node's replicas are unreadable, its link sessions are suspended and it stays out of elections
+// A watchdog polls the step counters of the lanes and loops. While one has work and takes no step, the
+// node's replicas are unreadable, its link sessions are suspended and it abstains from elections
 // (stall.go). The leader then treats it like an unresponsive member.
 //
-// A member whose removal the log has decided ends with control.ErrRemoved.
+// # Concurrency
+//
+// Run creates the components, and runs each on its own goroutine (group.go). Member has no global lock.
+// Its shared state is atomic or lives in small structs with their own mutex.
 package member

@@ -15,8 +15,8 @@ import (
 // after it has applied the release, so that its replicas stay readable.
 const methodAdoptHandover = "member.adopt-handover"
 
-// fences returns the subscriber that gives the owner each view's fences (rules L3, H3). The new
-// ingest node's own fence is not enough: it may be cut off from this node and go on without it.
+// fences returns the subscriber that gives the owner each view's fences (rules L3, H3). The new ingest
+// node's own fence is not enough, because it may be unable to reach this node and continue without it.
 func (m *Member) fences() func(*state.View) {
 	var last *state.View
 	return func(v *state.View) {
@@ -45,8 +45,8 @@ func (m *Member) serveAdoptHandover(ctx context.Context, peer string, req []byte
 	return m.owner.Methods()[copywire.MethodAdopt](ctx, peer, req)
 }
 
-// onlyCurrent leaves the replicas that have all that the outgoing node wrote. A handover is not
-// marked in responses, so it must not continue from any other.
+// onlyCurrent keeps only the replicas that have everything that the outgoing node wrote. A handover is
+// not marked in responses, so it must not adopt any other replica.
 func onlyCurrent(l copywire.Labels) copywire.Labels {
 	if l.Copies = slices.DeleteFunc(l.Copies, func(c copywire.Label) bool { return !c.Current }); len(l.Copies) == 0 {
 		l.Cursor = copywire.Cursor{}

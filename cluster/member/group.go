@@ -7,19 +7,20 @@ import (
 	"slices"
 )
 
-// group runs the parts of a member and stops them in reverse order of their start, one
-// after the other. The first that ends takes the others with it.
+// group runs a member's components, and stops them one at a time in reverse start order. Only the
+// goroutine of Member.Run calls its methods.
 type group struct {
-	ctx    context.Context // done when the first part has ended, or the caller's is
+	ctx    context.Context // done when any component has returned, or the caller's context is done
 	cancel context.CancelFunc
-	parts  []*part
+	parts  []*part // in start order
 }
 
+// part is one component of a group.
 type part struct {
-	what  string
+	what  string // name, for error messages
 	stop  func() error
-	ended chan struct{} // nil for a part that is only closed
-	err   error         // after ended
+	ended chan struct{} // closed when the component returns; nil for one added by onStop
+	err   error         // the component's result; valid once ended is closed
 }
 
 func newGroup(ctx context.Context) *group {
@@ -28,7 +29,7 @@ func newGroup(ctx context.Context) *group {
 	return g
 }
 
-// run starts a part, which ends with its context.
+// run starts a component. Its context is cancelled only when stop reaches it.
 func (g *group) run(what string, fn func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(g.ctx))
 	p := &part{what: what, ended: make(chan struct{})}
@@ -45,12 +46,12 @@ func (g *group) run(what string, fn func(context.Context) error) {
 	}()
 }
 
-// onStop closes something when everything that was started after it has ended.
+// onStop registers fn to run after all components that are added later have stopped.
 func (g *group) onStop(what string, fn func() error) {
 	g.parts = append(g.parts, &part{what: what, stop: fn})
 }
 
-// cause returns the error of a part that has ended by itself.
+// cause returns the error of a component that has already failed, or nil.
 func (g *group) cause() error {
 	for _, p := range g.parts {
 		select {
@@ -64,7 +65,7 @@ func (g *group) cause() error {
 	return nil
 }
 
-// stop ends everything and returns what went wrong.
+// stop stops all components and returns their errors.
 func (g *group) stop() error {
 	g.cancel()
 	var errs []error

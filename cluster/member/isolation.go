@@ -21,7 +21,7 @@ const (
 	NoQuorum = "no_quorum"
 )
 
-// methodConnectivity takes nothing and returns a connectivity in msgpack.
+// methodConnectivity has an empty request. Its response is a connectivity in msgpack.
 const methodConnectivity = "member.connectivity"
 
 const (
@@ -30,7 +30,7 @@ const (
 	surveyTTL = 500 * time.Millisecond
 )
 
-// CutLink is a live member that another cannot reach directly.
+// CutLink is a broken link: member From cannot reach the live member To directly.
 type CutLink struct {
 	From, To string
 	Via      string // the relay; empty if there is none
@@ -42,14 +42,14 @@ type connectivity struct {
 	Cuts    []CutLink
 }
 
-// survey caches the connectivity of the other members.
+// survey caches the connectivity of the other members. The embedded mutex guards its fields.
 type survey struct {
 	sync.Mutex
-	at     time.Time
-	result connectivity
+	at     time.Time    // when the latest survey began
+	result connectivity // result of the latest finished survey
 }
 
-// impairment says why this node's responses are marked although its partitions are in sync.
+// impairment explains why this node's responses are marked although its partitions are in sync.
 func (m *Member) impairment() (why string, stuck bool) {
 	if self, _ := m.control.View().Member(m.cfg.Self.Name); self.Stuck != "" {
 		return "the leader has marked this node as stuck: " + self.Stuck, true
@@ -77,14 +77,14 @@ func (m *Member) Isolation() (reason, detail string) {
 	return NoQuorum, why
 }
 
-// CutLinks returns the cuts reported by this member and by those that it reaches, sorted.
+// CutLinks returns the broken links that this member and the members it reaches report, sorted.
 func (m *Member) CutLinks() []CutLink {
-	cuts := append(m.ownCuts(), m.surveyOthers().Cuts...)
+	cuts := append(m.ownBrokenLinks(), m.surveyOthers().Cuts...)
 	slices.SortFunc(cuts, func(a, b CutLink) int { return cmp.Or(cmp.Compare(a.From, b.From), cmp.Compare(a.To, b.To)) })
 	return cuts
 }
 
-func (m *Member) ownCuts() (cuts []CutLink) {
+func (m *Member) ownBrokenLinks() (cuts []CutLink) {
 	v := m.control.View()
 	for name, link := range m.hub.PeerStats() {
 		if _, member := v.Member(name); link.Cut && member && m.alive(name) {
@@ -95,7 +95,7 @@ func (m *Member) ownCuts() (cuts []CutLink) {
 }
 
 func (m *Member) serveConnectivity(context.Context, string, []byte) ([]byte, error) {
-	c := connectivity{Cuts: m.ownCuts()}
+	c := connectivity{Cuts: m.ownBrokenLinks()}
 	if why, _ := m.impairment(); why == "" && !m.draining.Load() {
 		c.Healthy = m.cfg.Self.Name
 	}
@@ -113,7 +113,7 @@ func (m *Member) surveyOthers() connectivity {
 	s.at = time.Now() // concurrent callers use the previous result instead of waiting
 	s.Unlock()
 
-	ctx, cancel := context.WithTimeout(m.life, surveyTimeout)
+	ctx, cancel := context.WithTimeout(m.runCtx, surveyTimeout)
 	defer cancel()
 	members := m.control.View().Members
 	reports := make([]connectivity, len(members))

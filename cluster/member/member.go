@@ -24,13 +24,14 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// Member is one node of several. New makes it, Run runs it; the methods that return its
-// parts may be called once serve (see Run) has been.
+// Member is one node of a cluster. New creates it and Run runs it. The methods that return or use its
+// components may be called once Run has called serve.
 type Member struct {
-	cfg  Config
+	cfg  Config // immutable once Run has set Self.Link to the listen address
 	deps Deps
 	log  *slog.Logger
 
+	// Run sets each component once, during startup.
 	index   indexer.Index
 	hub     *link.Hub
 	owner   *owner.Owner
@@ -40,24 +41,25 @@ type Member struct {
 	search  *search.Search
 	node    *cluster.Node
 
-	living       atomic.Pointer[map[string]bool] // nodes that gossip hears, by name
-	waiting      atomic.Pointer[Waiting]
-	notices      notices
-	stalled      atomic.Pointer[string]    // see Stalled
-	stalledSince atomic.Pointer[time.Time] // nil unless stalled
-	entry        atomic.Int32              // see the constants
+	liveNodes    atomic.Pointer[map[string]bool] // the set behind seemsAlive, by name; see updateLiveNodes
+	waiting      atomic.Pointer[Waiting]         // see Waiting
+	notices      notices                         // backlogs of other members
+	stalled      atomic.Pointer[string]          // see Stalled
+	stalledSince atomic.Pointer[time.Time]       // nil unless stalled
+	entry        atomic.Int32                    // outside, joining, inside or ended
 
-	// life ends with Run; pending are the goroutines that end with it.
-	life     context.Context
-	pending  sync.WaitGroup
-	saving   saving
-	shed     shedding
-	sizes    sizing
-	fenced   atomic.Uint64 // index of the latest view whose fences the owner has
-	warmUp   warmUp
-	survey   survey
-	draining atomic.Bool
-	began    time.Time // this node's part in reading and owning
+	// runCtx is cancelled when Run returns. Run then waits for the background goroutines in pending.
+	runCtx  context.Context
+	pending sync.WaitGroup
+	// The remaining fields synchronize themselves, except for began.
+	snapshots snapshotState
+	shed      shedding
+	sizes     sizing
+	fenced    atomic.Uint64 // index of the latest view whose fences the owner has
+	warmUp    warmUp
+	survey    survey
+	draining  atomic.Bool // set when the shutdown drain begins
+	began     time.Time   // when ingest and search started; written once, before fenced becomes nonzero
 }
 
 // New returns a member that does nothing until Run.
@@ -75,21 +77,21 @@ func New(cfg Config, deps Deps) (*Member, error) {
 		return nil, fmt.Errorf("member: invalid MaxProtocol %d: expected %d to %d", cfg.MaxProtocol, Protocol, MaxProtocol)
 	}
 	m := &Member{cfg: cfg, deps: deps, log: cfg.Logger.With("component", "member", "node", cfg.Self.Name)}
-	m.saving.kept = make(chan struct{})
+	m.snapshots.restored = make(chan struct{})
 	m.sizes.writes.at, m.sizes.writes.rates = time.Now(), map[stripeKey]float64{}
-	m.living.Store(&map[string]bool{})
+	m.liveNodes.Store(&map[string]bool{})
 	m.waitFor(Waiting{Reason: "starting", For: "its components to start"})
 	return m, nil
 }
 
-// handler gives what comes over links to its halves.
+// handler dispatches link events: incoming ones to the owner, and outgoing ones to the fanout.
 type handler struct {
 	*owner.Owner
 	*fanout.Fanout
 }
 
-// Run makes this process a member, calls serve while it is one, and ends everything when
-// serve has returned, ctx is done, or a part has failed.
+// Run joins the cluster and calls serve once this process is a member. It shuts everything down when
+// serve returns, ctx is done or a component fails. If ctx is the cause, it drains the node first.
 func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error) (err error) {
 	closing := func(what string, fn func() error) {
 		if cerr := fn(); cerr != nil {
@@ -101,8 +103,8 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 		return err
 	}
 	defer closing("index", m.index.Close)
-	life, end := context.WithCancel(context.Background())
-	m.life = life
+	runCtx, end := context.WithCancel(context.Background())
+	m.runCtx = runCtx
 	defer m.pending.Wait()
 	defer end()
 	if err := m.makeParts(); err != nil {
@@ -112,7 +114,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	if err := m.load(ctx); err != nil {
 		return err
 	}
-	defer m.saving.loaded.Close()
+	defer m.snapshots.loaded.Close()
 	g := newGroup(ctx)
 	defer func() { err = errors.Join(err, g.stop()) }()
 
@@ -121,11 +123,11 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	}
 	g.run("links", m.hub.Run)
 	forwarder := control.NewForwarder(m.hub, peers{g: m.deps.Gossip})
-	deciding := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, Logger: m.cfg.Logger}
-	if err := m.cfg.breakRules("raftlog", deciding.Break); err != nil {
+	raftConfig := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, Logger: m.cfg.Logger}
+	if err := m.cfg.breakRules("raftlog", raftConfig.Break); err != nil {
 		return err
 	}
-	m.raft, err = raftlog.Open(deciding, m.deps.Stores, m.deps.Raft, forwarder)
+	m.raft, err = raftlog.Open(raftConfig, m.deps.Stores, m.deps.Raft, forwarder)
 	if err != nil {
 		return err
 	}
@@ -141,7 +143,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	if !m.enter() {
 		return nil
 	}
-	// From now on the leader may take this node in.
+	// After the announcement, the leader may admit this node.
 	if err := m.announce(m.cfg.ClusterID); err != nil {
 		return err
 	}
@@ -159,7 +161,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	if err := m.awaitMembership(g.ctx); err != nil {
 		return errors.Join(g.cause(), err)
 	}
-	if err := m.keep(g.ctx); err != nil {
+	if err := m.restoreReplicas(g.ctx); err != nil {
 		return errors.Join(g.cause(), err)
 	}
 	m.began = time.Now()
@@ -175,7 +177,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	g.run("leftovers", m.sweepLeftovers)
 	g.run("snapshots", m.saveEvery)
 	if m.cfg.Bounded {
-		g.run("memory bound", m.askForRoom)
+		g.run("memory bound", m.enforceMemoryLimit)
 	}
 	g.run("serve", serve)
 	g.onStop("lead", m.handOver)
@@ -186,7 +188,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	return nil
 }
 
-// makeParts makes what needs nothing but the index.
+// makeParts creates the components that depend only on the index: the link hub, owner and fanout.
 func (m *Member) makeParts() error {
 	calls := map[string]error{}
 	maps.Copy(calls, control.CallErrors())
@@ -196,59 +198,61 @@ func (m *Member) makeParts() error {
 		Name: m.cfg.Self.Name, Cluster: m.cfg.ClusterID, Boot: m.cfg.Self.Boot, Bind: m.cfg.Self.Link,
 		Timeout: m.cfg.LinkTimeout, Errors: calls, Logger: m.cfg.Logger,
 	}
-	owning := owner.Config{
-		Name: m.cfg.Self.Name, Index: m.index, Broken: m.broken, Logger: m.cfg.Logger,
+	ownerConfig := owner.Config{
+		Name: m.cfg.Self.Name, Index: m.index, Broken: m.requestResync, Logger: m.cfg.Logger,
 		FlushLocal: func(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {
 			return m.fanout.FlushLocal(ctx, g, s)
 		},
 	}
-	sending := fanout.Config{
+	fanoutConfig := fanout.Config{
 		Name: m.cfg.Self.Name, Boot: m.cfg.Self.Boot, Index: m.index, Throttle: m.cfg.CopyRate, Logger: m.cfg.Logger,
 		Report: func(ctx context.Context, r state.Report) error {
 			res, err := m.control.Propose(ctx, state.Command{Report: &r})
 			return errors.Join(err, res.Err())
 		},
 		Alive: m.seemsAlive,
-		Renew: func(g indexer.GroupID, s indexer.Slot, life uint64) { m.renew(uint32(g), uint32(s), life) },
+		Renew: func(g indexer.GroupID, s indexer.Slot, incarnation uint64) {
+			m.renew(uint32(g), uint32(s), incarnation)
+		},
 	}
 	if m.cfg.TServe > 0 {
-		sending.Linger = m.cfg.TServe + m.cfg.TServe/5 // the margin that the default has over the default lease
+		fanoutConfig.Linger = m.cfg.TServe + m.cfg.TServe/5 // the same margin as between the default linger and the default lease
 	}
-	err := errors.Join(m.cfg.breakRules("link", links.Break), m.cfg.breakRules("owner", owning.Break), m.cfg.breakRules("fanout", sending.Break))
+	err := errors.Join(m.cfg.breakRules("link", links.Break), m.cfg.breakRules("owner", ownerConfig.Break), m.cfg.breakRules("fanout", fanoutConfig.Break))
 	if err != nil {
 		return err
 	}
 	if m.hub, err = link.New(links, m.deps.Links, h); err != nil {
 		return err
 	}
-	owning.Links = m.hub
-	if m.owner, err = owner.New(owning); err != nil {
+	ownerConfig.Links = m.hub
+	if m.owner, err = owner.New(ownerConfig); err != nil {
 		return err
 	}
-	sending.Owner, sending.Links = m.owner, m.hub
-	if m.fanout, err = fanout.New(sending); err != nil {
+	fanoutConfig.Owner, fanoutConfig.Links = m.owner, m.hub
+	if m.fanout, err = fanout.New(fanoutConfig); err != nil {
 		return err
 	}
 	h.Owner, h.Fanout = m.owner, m.fanout
 	for method, fn := range m.owner.Methods() {
-		m.hub.Handle(method, m.whenKept(fn))
+		m.hub.Handle(method, m.afterRestore(fn))
 	}
-	m.hub.Handle(methodAdoptHandover, m.whenKept(m.serveAdoptHandover))
+	m.hub.Handle(methodAdoptHandover, m.afterRestore(m.serveAdoptHandover))
 	m.hub.Handle(copywire.MethodRefill, m.fanout.ServeRefill)
 	return nil
 }
 
-// makeNode makes what needs the log's state.
+// makeNode creates the components that need the replicated state: search and the cluster.Node.
 func (m *Member) makeNode() (err error) {
 	name := m.cfg.Self.Name
-	reading := search.Config{
+	searchConfig := search.Config{
 		Name: name, Boot: m.cfg.Self.Boot, Deadline: m.cfg.Deadline, TServe: m.cfg.TServe, StaleReads: m.cfg.StaleReads, Logger: m.cfg.Logger,
 	}
-	if err := m.cfg.breakRules("search", reading.Break); err != nil {
+	if err := m.cfg.breakRules("search", searchConfig.Break); err != nil {
 		return err
 	}
 	m.control.Subscribe(m.fences())
-	m.search, err = search.New(reading, search.Deps{
+	m.search, err = search.New(searchConfig, search.Deps{
 		View: m.control.View, Index: m.index, Owner: m.owner, Ask: m.hub.Ask, AskBatched: m.hub.AskBatched, Flush: m.hub.FlushCalls,
 		Handle: func(method string, fn func(context.Context, string, []byte) ([]byte, error)) {
 			m.hub.Handle(method, fn)
@@ -268,7 +272,7 @@ func (m *Member) makeNode() (err error) {
 	m.node, err = cluster.New(cluster.Config{Name: name, Boot: m.cfg.Self.Boot, Ingest: m.cfg.Ingest}, cluster.Deps{
 		Log: m.control, Index: m.index, Network: m.deps.Network, Logger: m.cfg.Logger,
 		Spread: &cluster.Spread{
-			Fanout: m.fanout, Owner: m.owner, Takeover: &takeover{m: m, room: make(chan struct{}, adoptAtOnce)}, Quiet: m.depart,
+			Fanout: m.fanout, Owner: m.owner, Takeover: &adopter{m: m, semaphore: make(chan struct{}, maxConcurrentAdoptions)}, Quiet: m.depart,
 			Sync: m.syncLog, Ready: func() bool { return len(m.unreached()) == 0 },
 			Cursor: func(c ingest.Cursor) {
 				m.fanout.AppendCursor(copywire.Cursor{
@@ -280,7 +284,7 @@ func (m *Member) makeNode() (err error) {
 	return err
 }
 
-// announce tells the others where this node is.
+// announce publishes this node's cluster ID, addresses and highest protocol version in gossip.
 func (m *Member) announce(cluster string) error {
 	meta := m.deps.Gossip.Meta()
 	meta.ClusterID, meta.Link, meta.Raft, meta.HTTP = cluster, m.cfg.Self.Link, m.cfg.Self.Raft, m.cfg.Self.HTTP
@@ -288,9 +292,9 @@ func (m *Member) announce(cluster string) error {
 	return m.deps.Gossip.SetMeta(meta)
 }
 
-// broken tells the reader of a slot that its copy here had to be closed.
-func (m *Member) broken(ctx context.Context, peer string, h indexer.Header) error {
-	_, err := m.ask(ctx, peer, copywire.MethodRefill, m.fanout.ServeRefill, copywire.AppendRefill(nil, h))
+// requestResync notifies a slot's ingest node that the replica on this node has gone out of sync.
+func (m *Member) requestResync(ctx context.Context, peer string, h indexer.Header) error {
+	_, err := m.callMember(ctx, peer, copywire.MethodRefill, m.fanout.ServeRefill, copywire.AppendRefill(nil, h))
 	return err
 }
 
@@ -303,20 +307,20 @@ func (m *Member) syncLog(ctx context.Context) error {
 	return m.raft.WaitApplied(ctx, index)
 }
 
-// renewTimeout bounds one attempt; the fan-out asks again.
+// renewTimeout limits one attempt to renew a slot. The fanout repeats its request.
 const renewTimeout = 10 * time.Second
 
-func (m *Member) renew(group, slot uint32, life uint64) {
+func (m *Member) renew(group, slot uint32, incarnation uint64) {
 	m.pending.Go(func() {
-		ctx, cancel := context.WithTimeout(m.life, renewTimeout)
+		ctx, cancel := context.WithTimeout(m.runCtx, renewTimeout)
 		defer cancel()
-		if err := m.node.Renew(ctx, group, slot, life); err != nil && m.life.Err() == nil {
-			m.log.Warn("a slot cannot start over yet", "group", group, "slot", slot, "life", life, "error", err)
+		if err := m.node.Renew(ctx, group, slot, incarnation); err != nil && m.runCtx.Err() == nil {
+			m.log.Warn("a slot cannot start over yet", "group", group, "slot", slot, "life", incarnation, "error", err)
 		}
 	})
 }
 
-// maxDump bounds what one peer sends of one slot, in bytes.
+// maxDump limits the size of one peer's dump of one slot, in bytes.
 const maxDump = 512 << 20
 
 // caller returns a function for RPCs to one peer.
@@ -326,22 +330,22 @@ func (m *Member) caller(peer string) copywire.Caller {
 	}
 }
 
-// ask makes an RPC to a member, or calls the method's handler if the member is this node.
-func (m *Member) ask(ctx context.Context, name, method string, handler link.CallHandler, req []byte) ([]byte, error) {
+// callMember makes an RPC to a member, or calls the method's handler if the member is this node.
+func (m *Member) callMember(ctx context.Context, name, method string, handler link.CallHandler, req []byte) ([]byte, error) {
 	if name == m.cfg.Self.Name {
 		return handler(ctx, name, req)
 	}
 	return m.hub.Call(ctx, name, method, req)
 }
 
-// peek visits what another owner has of a slot.
-func (m *Member) peek(ctx context.Context, peer string, g indexer.GroupID, s indexer.Slot, life uint64, partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Stretch) error) error {
-	copies, err := copywire.Peek(ctx, m.caller(peer), copywire.PeekRequest{SlotLife: copywire.SlotLife{Group: g, Slot: s, Life: life}, Partitions: partitions}, maxDump)
+// peek implements search.Deps.Peek. It fails if the peer omits a requested partition.
+func (m *Member) peek(ctx context.Context, peer string, g indexer.GroupID, s indexer.Slot, incarnation uint64, partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Stretch) error) error {
+	replicas, err := copywire.Peek(ctx, m.caller(peer), copywire.PeekRequest{SlotLife: copywire.SlotLife{Group: g, Slot: s, Life: incarnation}, Partitions: partitions}, maxDump)
 	if err != nil {
 		return err
 	}
 	have := map[indexer.PartitionID]bool{}
-	for _, c := range copies {
+	for _, c := range replicas {
 		have[c.Partition] = true
 		for _, st := range c.Stretches {
 			if err := visit(c.Partition, st); err != nil {
@@ -357,22 +361,22 @@ func (m *Member) peek(ctx context.Context, peer string, g indexer.GroupID, s ind
 	return nil
 }
 
-// alive reports whether gossip hears of a member.
+// alive reports whether a node is alive in gossip.
 func (m *Member) alive(name string) bool {
 	return slices.ContainsFunc(m.deps.Gossip.Peers(), func(p control.Peer) bool { return p.Name == name && p.Alive })
 }
 
-// seemsAlive is alive as of the last change that gossip or the log told, and false for a member
-// that is stuck. Every read asks.
-func (m *Member) seemsAlive(name string) bool { return (*m.living.Load())[name] }
+// seemsAlive is a cached version of alive that is cheap enough for every read. It is also false for
+// another member that is stuck.
+func (m *Member) seemsAlive(name string) bool { return (*m.liveNodes.Load())[name] }
 
-// noteLiving takes note of who is alive.
-func (m *Member) noteLiving() {
-	v, living := m.control.View(), map[string]bool{}
+// updateLiveNodes recomputes the set behind seemsAlive. followPeers calls it after gossip and view changes.
+func (m *Member) updateLiveNodes() {
+	v, liveNodes := m.control.View(), map[string]bool{}
 	for _, p := range m.deps.Gossip.Peers() {
 		if x, _ := v.Member(p.Name); p.Alive && (x.Stuck == "" || p.Name == m.cfg.Self.Name) {
-			living[p.Name] = true
+			liveNodes[p.Name] = true
 		}
 	}
-	m.living.Store(&living)
+	m.liveNodes.Store(&liveNodes)
 }

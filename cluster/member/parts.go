@@ -11,34 +11,34 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// Node returns the node with its ingest.
+// Node returns the component that runs ingest.
 func (m *Member) Node() *cluster.Node { return m.node }
 
-// Search returns the reads.
+// Search returns the component that serves reads.
 func (m *Member) Search() *search.Search { return m.search }
 
-// Control returns the part in the running of the cluster.
+// Control returns the component that manages membership and leadership.
 func (m *Member) Control() *control.Control { return m.control }
 
-// Owner returns the copies that other nodes write.
+// Owner returns the component that holds this node's replicas.
 func (m *Member) Owner() *owner.Owner { return m.owner }
 
-// Fanout returns the way of frames to other nodes.
+// Fanout returns the component that sends frames to the owners.
 func (m *Member) Fanout() *fanout.Fanout { return m.fanout }
 
-// Links returns what is known of the links.
+// Links returns the statistics of the link to each peer.
 func (m *Member) Links() map[string]link.PeerStats { return m.hub.PeerStats() }
 
-// Alive reports whether gossip hears of a member.
+// Alive reports whether a member is alive in gossip.
 func (m *Member) Alive(name string) bool { return m.alive(name) }
 
-// Handle says who answers calls of other nodes.
+// Handle registers the handler for an RPC method.
 func (m *Member) Handle(method string, fn link.CallHandler) { m.hub.Handle(method, fn) }
 
-// Call asks another node.
+// Call makes an RPC to another node.
 func (m *Member) Call(ctx context.Context, peer, method string, req []byte) ([]byte, error) {
 	return m.hub.Call(ctx, peer, method, req)
 }
 
-// LogLag returns how many log entries this node knows of and has not applied.
+// LogLag returns the number of log entries that this node knows of but has not applied.
 func (m *Member) LogLag() uint64 { return m.raft.Lag() }

@@ -8,11 +8,11 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// peersEvery is how often the set of peers is looked at when nothing has changed.
+// peersEvery is the interval at which the peers are refreshed in the absence of change signals.
 const peersEvery = time.Second
 
-// followPeers keeps the links pointed at the members of the log and at those that gossip
-// shows: a node that wants to be taken in has to be talked to as well.
+// followPeers keeps the hub's peers in step with the log and gossip. Peers from gossip are included
+// because a joining node needs links before it is admitted.
 func (m *Member) followPeers(ctx context.Context) error {
 	changed := m.deps.Gossip.Watch()
 	views := m.views()
@@ -20,7 +20,7 @@ func (m *Member) followPeers(ctx context.Context) error {
 	defer t.Stop()
 	var last map[string]string
 	for {
-		m.noteLiving()
+		m.updateLiveNodes()
 		m.announceProtocols()
 		now := m.linkPeers()
 		if !maps.Equal(now, last) {
@@ -44,8 +44,8 @@ func (m *Member) followPeers(ctx context.Context) error {
 	}
 }
 
-// linkPeers returns where the links of the other nodes are. What gossip hears from a
-// living node is newer than what the log has.
+// linkPeers returns the other nodes' link addresses by name. A live node's address in gossip takes
+// precedence, because it is newer than the one in the log.
 func (m *Member) linkPeers() map[string]string {
 	out := map[string]string{}
 	for _, x := range m.control.View().Members {
@@ -64,7 +64,7 @@ func (m *Member) linkPeers() map[string]string {
 	return out
 }
 
-// views delivers when the log's state has changed; changes are merged.
+// views returns a channel that signals new views. Signals are coalesced.
 func (m *Member) views() <-chan struct{} {
 	ch := make(chan struct{}, 1)
 	m.control.Subscribe(func(*state.View) {

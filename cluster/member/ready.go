@@ -18,15 +18,15 @@ const (
 	NotReadyCatchingUp = "catching_up"
 )
 
-// maxWarmUp bounds the wait for complete responses after the partitions are in sync. Their cause
-// may be elsewhere, and then no node would ever become ready.
+// maxWarmUp limits the wait for complete responses after the partitions are in sync. The cause of
+// incomplete responses may lie on another node, and without a limit no node would become ready.
 const maxWarmUp = 15 * time.Second
 
-// warmUp is the progress of a process towards its first readiness.
+// warmUp tracks a process until it first becomes ready. The embedded mutex guards its fields.
 type warmUp struct {
 	sync.Mutex
-	since time.Time
-	done  bool
+	since time.Time // when search first reported ready
+	done  bool      // Ready has returned true
 }
 
 // Ready reports whether clients should send queries to this node. It is false during a drain or
@@ -60,8 +60,9 @@ func (m *Member) Ready() (ok bool, reason, detail string) {
 	return true, "", ""
 }
 
-// unreached names the members for which a takeover would wait because no link to their present process
-// is open. Until the snapshot is loaded and the log is followed, it names this node. It does not block.
+// unreached names the members that a failover would wait for, because no link to their current process
+// is open. Until startup has restored the snapshot and subscribed to the log, it names this node. It
+// does not block.
 func (m *Member) unreached() (names []string) {
 	if m.fenced.Load() == 0 {
 		return []string{m.cfg.Self.Name}
@@ -77,8 +78,8 @@ func (m *Member) unreached() (names []string) {
 	return names
 }
 
-// watchWarmUp ends the warm-up on a node that nothing probes. Its first probe would otherwise
-// take a later fault for an incomplete start.
+// watchWarmUp completes the warm-up even if no readiness probe arrives. A late first probe would
+// otherwise mistake an unrelated fault for an incomplete start.
 func (m *Member) watchWarmUp(ctx context.Context) error {
 	for ready := false; !ready && m.wait(ctx, untilNextPoll()); {
 		ready, _, _ = m.Ready()
@@ -87,7 +88,7 @@ func (m *Member) watchWarmUp(ctx context.Context) error {
 	return nil
 }
 
-// incomplete says why a response of this node could be partial or stale now.
+// incomplete explains why this node's responses could currently be partial or stale.
 func (m *Member) incomplete(v *state.View) (reason, detail string) {
 	if !m.search.Stats().LeaseHeld {
 		return search.NotReadyLease, "no leader has confirmed this node's shard map"

@@ -13,34 +13,33 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// Memory bound (rule N8). The index of a node only asks for room; what it lacks is asked of
-// everyone who reads sources, as a share of what is held in the partitions that this node
-// has. The translators drop that share, so that owners and translators agree on what there
-// is. The other owners of a partition lose the same blocks: they are equal.
+// Memory limit (rule N8). An index that exceeds its limit does not drop blocks itself. Its node asks every
+// ingest node to drop a fraction of the blocks in the partitions that it receives. The translators drop
+// them, so that translators and owners stay consistent. The other owners of a partition lose the same blocks.
 //
-// A request is a share (float64) and a set of partitions, one bit each, little-endian.
+// A request is the fraction (float64) followed by a bitmap of partitions, both little-endian.
 
 const (
 	methodShed = "ingest.shed"
-	// ShedPeriod is how often a node looks at its memory.
+	// ShedPeriod is the interval at which a node checks its index against the memory limit.
 	ShedPeriod = 250 * time.Millisecond
-	// shedRest is for how long nothing more is dropped of a partition: its owners are full
-	// at the same time, and each of them asks.
-	shedRest = ShedPeriod * 4 / 5
+	// shedCooldown is how long further requests for a partition are ignored. Its owners reach their
+	// limits at the same time, and each of them sends a request.
+	shedCooldown = ShedPeriod * 4 / 5
 )
 
 var errShed = errors.New("malformed request for room")
 
-// shedding is what this node's ingest has dropped for others.
+// shedding enforces shedCooldown on an ingest node.
 type shedding struct {
 	mu struct {
 		sync.Mutex
-		last []time.Time // by partition
+		last []time.Time // when blocks were last dropped, by partition
 	}
 }
 
-// askForRoom asks all readers for room whenever the index is above its bound.
-func (m *Member) askForRoom(ctx context.Context) error {
+// enforceMemoryLimit asks all ingest nodes to drop blocks whenever the index exceeds its limit.
+func (m *Member) enforceMemoryLimit(ctx context.Context) error {
 	t := time.NewTicker(ShedPeriod)
 	defer t.Stop()
 	for {
@@ -55,13 +54,13 @@ func (m *Member) askForRoom(ctx context.Context) error {
 			continue
 		}
 		v := m.control.View()
-		readers := map[string]shard.StripeSet{}
+		ingestNodes := map[string]shard.StripeSet{}
 		for source, a := range v.Assignments {
-			readers[a.Node] |= v.SourceStripe(source).Set()
+			ingestNodes[a.Node] |= v.SourceStripe(source).Set()
 		}
 		cctx, cancel := context.WithTimeout(ctx, ShedPeriod)
-		var asked sync.WaitGroup
-		for name, stripes := range readers {
+		var wg sync.WaitGroup
+		for name, stripes := range ingestNodes {
 			req := make([]byte, 8+(len(v.Owners)+7)/8)
 			binary.LittleEndian.PutUint64(req, math.Float64bits(share))
 			for p := range v.Owners {
@@ -69,21 +68,21 @@ func (m *Member) askForRoom(ctx context.Context) error {
 					req[8+p/8] |= 1 << (p % 8)
 				}
 			}
-			asked.Go(func() {
+			wg.Go(func() {
 				if name != m.cfg.Self.Name && !m.alive(name) {
 					return
 				}
-				if _, err := m.ask(cctx, name, methodShed, m.serveShed, req); err != nil {
+				if _, err := m.callMember(cctx, name, methodShed, m.serveShed, req); err != nil {
 					m.log.Debug("cannot ask an ingest node to drop blocks; retrying", "reader", name, "error", err)
 				}
 			})
 		}
-		asked.Wait()
+		wg.Wait()
 		cancel()
 	}
 }
 
-// serveShed lets this node's ingest drop what an owner has no room for.
+// serveShed makes this node's ingest drop blocks for an owner that exceeds its memory limit.
 func (m *Member) serveShed(_ context.Context, peer string, req []byte) ([]byte, error) {
 	n := len(m.control.View().Owners)
 	if len(req) != 8+(n+7)/8 {
@@ -102,8 +101,8 @@ func (m *Member) serveShed(_ context.Context, peer string, req []byte) ([]byte, 
 	return nil, nil
 }
 
-// take returns which of the partitions in a set something may be dropped of now, nil if of
-// none, and notes that it is.
+// take returns the partitions in the bitmap set that are not in their cooldown, and starts it for them.
+// It returns nil if there are none. n is the number of partitions.
 func (s *shedding) take(set []byte, n int, now time.Time) (in []bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,7 +110,7 @@ func (s *shedding) take(set []byte, n int, now time.Time) (in []bool) {
 		s.mu.last = make([]time.Time, n)
 	}
 	for p := range n {
-		if set[p/8]>>(p%8)&1 == 0 || now.Sub(s.mu.last[p]) < shedRest {
+		if set[p/8]>>(p%8)&1 == 0 || now.Sub(s.mu.last[p]) < shedCooldown {
 			continue
 		}
 		if in == nil {

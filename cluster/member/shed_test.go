@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Two owners of a partition that are full at the same time make it lose a share once.
-func TestRoomIsMadeOnce(t *testing.T) {
+// If two owners of a partition reach their limits at the same time, blocks are dropped only once.
+func TestConcurrentShedRequestsDropOnce(t *testing.T) {
 	var s shedding
 	first := time.Unix(1000, 0)
 	for _, c := range []struct {
@@ -17,8 +17,8 @@ func TestRoomIsMadeOnce(t *testing.T) {
 		want []int
 	}{
 		{"an owner", [2]byte{0b11, 1}, first, []int{0, 1, 8}},
-		{"the other owner", [2]byte{0b11, 1}, first.Add(shedRest / 2), nil},
-		{"the owner of another one too", [2]byte{0b111, 0}, first.Add(shedRest / 2), []int{2}},
+		{"the other owner", [2]byte{0b11, 1}, first.Add(shedCooldown / 2), nil},
+		{"the owner of another one too", [2]byte{0b111, 0}, first.Add(shedCooldown / 2), []int{2}},
 		{"the first a period later", [2]byte{0b11, 0}, first.Add(ShedPeriod), []int{0, 1}},
 	} {
 		var got []int

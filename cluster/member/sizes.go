@@ -9,30 +9,30 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/plan"
 )
 
-// What partitions hold, for placement and for people. Every node counts its own copies; who
-// wants to know asks all members and keeps what they said for a while.
+// Partition sizes serve placement and status output. Each node counts its own replicas. A node that
+// needs the sizes collects them from all members and caches the result.
 
 const (
 	methodSizes = "index.sizes"
-	// sizesTimeout bounds the wait for a member that does not answer.
+	// sizesTimeout limits the wait for an unresponsive member.
 	sizesTimeout = 2 * time.Second
 )
 
-// Sizes is what partitions held at some moment, in blocks: each block counts once for
-// every slot and tier. It is not changed any more.
+// Sizes is an immutable measurement of the partitions, in blocks. A block counts once for each slot and
+// tier that holds it.
 type Sizes struct {
 	At time.Time
-	// Members has what each member that answered holds of every partition.
+	// Members holds the size of each partition on each member that responded.
 	Members map[string][]uint64
-	// Partitions has the sum over its stripes of their largest replica. Of a stripe whose owners
-	// did not answer it has what was known before.
+	// Partitions holds each partition's size: the sum, over its stripes, of the largest replica. A stripe
+	// whose owners did not respond keeps its previous size.
 	Partitions []uint64
 
-	held  plan.ByStripe
-	loads *plan.Loads
+	held  plan.ByStripe // the per-stripe sizes behind Partitions
+	loads *plan.Loads   // held and the write rates, for the planner
 }
 
-// Of returns the blocks of an owner's copy of a partition, -1 if it did not say. s may be nil.
+// Of returns the blocks of a partition on one owner, or -1 if the owner did not respond. s may be nil.
 func (s *Sizes) Of(partition int, owner string) int64 {
 	if s == nil || partition >= len(s.Members[owner]) {
 		return -1
@@ -40,7 +40,7 @@ func (s *Sizes) Of(partition int, owner string) int64 {
 	return int64(s.Members[owner][partition])
 }
 
-// Held returns the blocks of a member, 0 if it did not say. s may be nil.
+// Held returns the total blocks on a member, or 0 if it did not respond. s may be nil.
 func (s *Sizes) Held(member string) (sum uint64) {
 	if s != nil {
 		for _, n := range s.Members[member] {
@@ -50,9 +50,8 @@ func (s *Sizes) Held(member string) (sum uint64) {
 	return sum
 }
 
-// Balance is the held blocks of the fullest member over its weighted share; 1 is even. An
-// empty index is judged by its number of partitions. It does not wait for sizes that are
-// older than maxAge.
+// Balance returns the fullest member's blocks divided by its weighted share; 1 is even. For an empty
+// index it counts partitions instead. Sizes older than maxAge are refreshed in the background.
 func (m *Member) Balance(maxAge time.Duration) float64 {
 	v, s := m.control.View(), m.Sizes(maxAge)
 	if s == nil || len(s.held) == 0 {
@@ -61,7 +60,7 @@ func (m *Member) Balance(maxAge time.Duration) float64 {
 	return plan.HeldBalance(v, s.held)
 }
 
-// weighed returns the sizes for the planner, nil at first.
+// weighed returns the sizes for the planner, or nil before the first measurement.
 func (m *Member) weighed() *Sizes {
 	if m.cfg.WeighEvery > 0 {
 		return m.Sizes(m.cfg.WeighEvery / 2)
@@ -69,7 +68,7 @@ func (m *Member) weighed() *Sizes {
 	return m.Sizes(time.Second)
 }
 
-// weights are the measured ones of all partitions, nil at first.
+// weights returns the weights of all partitions, or nil before the first measurement.
 func (m *Member) weights() []float64 {
 	if s := m.weighed(); s != nil {
 		return s.loads.Weights()
@@ -77,7 +76,7 @@ func (m *Member) weights() []float64 {
 	return nil
 }
 
-// loads are the measured ones of all stripes, nil at first.
+// loads returns the loads of all stripes, or nil before the first measurement.
 func (m *Member) loads() *plan.Loads {
 	if s := m.weighed(); s != nil {
 		return s.loads
@@ -85,30 +84,31 @@ func (m *Member) loads() *plan.Loads {
 	return nil
 }
 
+// sizing holds this node's write rates and its cache of the cluster's sizes.
 type sizing struct {
-	writes writeRates
+	writes writeRates // has its own mutex
 	mu     struct {
 		sync.Mutex
-		last  *Sizes
-		asked chan struct{} // closed when the members have been asked; nil = nobody asks now
+		last      *Sizes        // nil before the first measurement
+		refreshed chan struct{} // closed when the running refresh ends; nil if none is running
 	}
 }
 
-// Sizes returns what is known, nil at first. If that is older than maxAge the members are
-// asked again, which it does not wait for.
+// Sizes returns the cached sizes, or nil before the first measurement. If they are older than maxAge, it
+// starts a refresh without waiting for it.
 func (m *Member) Sizes(maxAge time.Duration) *Sizes {
-	last, _ := m.askSizes(maxAge)
+	last, _ := m.refreshSizes(maxAge)
 	return last
 }
 
-// FreshSizes is Sizes, and waits for what is not older than maxAge, as long as ctx allows.
+// FreshSizes is like Sizes, but waits for the refresh until ctx is done.
 func (m *Member) FreshSizes(ctx context.Context, maxAge time.Duration) *Sizes {
-	last, asked := m.askSizes(maxAge)
-	if asked == nil {
+	last, refreshed := m.refreshSizes(maxAge)
+	if refreshed == nil {
 		return last
 	}
 	select {
-	case <-asked:
+	case <-refreshed:
 	case <-ctx.Done():
 	}
 	m.sizes.mu.Lock()
@@ -116,44 +116,44 @@ func (m *Member) FreshSizes(ctx context.Context, maxAge time.Duration) *Sizes {
 	return m.sizes.mu.last
 }
 
-// askSizes begins to ask if need be; asked is nil if what is known is young enough.
-func (m *Member) askSizes(maxAge time.Duration) (last *Sizes, asked <-chan struct{}) {
+// refreshSizes starts a refresh if necessary. refreshed is nil if there is nothing to wait for.
+func (m *Member) refreshSizes(maxAge time.Duration) (last *Sizes, refreshed <-chan struct{}) {
 	s := &m.sizes
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	young := s.mu.last != nil && time.Since(s.mu.last.At) < maxAge
-	if young || m.life.Err() != nil || m.control.View().Cluster.ClusterID == "" {
+	fresh := s.mu.last != nil && time.Since(s.mu.last.At) < maxAge
+	if fresh || m.runCtx.Err() != nil || m.control.View().Cluster.ClusterID == "" {
 		return s.mu.last, nil
 	}
-	if s.mu.asked == nil {
+	if s.mu.refreshed == nil {
 		done := make(chan struct{})
-		s.mu.asked = done
+		s.mu.refreshed = done
 		before := s.mu.last
 		m.pending.Go(func() {
 			defer close(done)
 			now := m.collectSizes(before)
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			s.mu.last, s.mu.asked = now, nil
+			s.mu.last, s.mu.refreshed = now, nil
 		})
 	}
-	return s.mu.last, s.mu.asked
+	return s.mu.last, s.mu.refreshed
 }
 
 func (m *Member) collectSizes(before *Sizes) *Sizes {
-	ctx, cancel := context.WithTimeout(m.life, sizesTimeout)
+	ctx, cancel := context.WithTimeout(m.runCtx, sizesTimeout)
 	defer cancel()
 	v := m.control.View()
 	reports := map[string][]stripeUsage{}
 	var mu sync.Mutex
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, x := range v.Members {
-		asked.Go(func() {
+		wg.Go(func() {
 			if x.Name != m.cfg.Self.Name && !m.seemsAlive(x.Name) {
 				return
 			}
-			answer, err := m.ask(ctx, x.Name, methodSizes, m.serveSizes, nil)
-			usage, derr := decodeUsage(answer, len(v.Owners))
+			response, err := m.callMember(ctx, x.Name, methodSizes, m.serveSizes, nil)
+			usage, derr := decodeUsage(response, len(v.Owners))
 			if err = errors.Join(err, derr); err != nil {
 				m.log.Debug("a member does not say what its partitions hold", "member", x.Name, "error", err)
 				return
@@ -163,6 +163,6 @@ func (m *Member) collectSizes(before *Sizes) *Sizes {
 			reports[x.Name] = usage
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 	return sumUsage(v, reports, before, m.cfg.StripeFrom)
 }

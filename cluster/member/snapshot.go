@@ -16,39 +16,39 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// lastSave bounds the snapshot at the end of a process: who stops it waits for it.
-const lastSave = 10 * time.Second
+// finalSnapshotTimeout limits the snapshot at shutdown, because it delays the exit.
+const finalSnapshotTimeout = 10 * time.Second
 
 // Errors of Snapshot.
 var (
-	// ErrNoFolder: the node keeps nothing on disk.
+	// ErrNoFolder means that the node has no data directory.
 	ErrNoFolder = errors.New("this node has no data directory")
-	// ErrSaving: another snapshot is being written.
+	// ErrSaving means that another snapshot is being written.
 	ErrSaving = errors.New("a snapshot is being written already")
 
 	errDiskFull = errors.New("cannot write an index snapshot: no space left in the data directory; free disk space")
 )
 
-// saving is the snapshot of this node's copies (rule T7).
-type saving struct {
-	one    sync.Mutex // while one is written
-	loaded *snapshot.Loaded
-	kept   chan struct{} // closed when what was loaded is in the owner's table
+// snapshotState is the state for loading and saving this node's index snapshot (rule T7).
+type snapshotState struct {
+	writing  sync.Mutex       // held while a snapshot is being written
+	loaded   *snapshot.Loaded // the snapshot read at startup; set by load
+	restored chan struct{}    // closed when the loaded replicas are in the owner's table
 
 	mu struct {
 		sync.Mutex
-		loading bool
-		refused map[indexer.Header]bool // copies whose content the index did not take
+		loading bool                    // true from load until restoreReplicas; index faults then go to refused
+		refused map[indexer.Header]bool // replicas that the index rejected while loading, by replicaKey
 	}
 }
 
 // onFault is the fault handler of the index.
 func (m *Member) onFault(h indexer.Header, err error) {
-	s := &m.saving
+	s := &m.snapshots
 	s.mu.Lock()
 	loading := s.mu.loading
 	if loading {
-		s.mu.refused[copyOf(h)] = true
+		s.mu.refused[replicaKey(h)] = true
 	}
 	s.mu.Unlock()
 	if !loading {
@@ -56,8 +56,8 @@ func (m *Member) onFault(h indexer.Header, err error) {
 	}
 }
 
-// copyOf leaves of a header what names a copy.
-func copyOf(h indexer.Header) indexer.Header {
+// replicaKey reduces a header to the fields that identify a replica.
+func replicaKey(h indexer.Header) indexer.Header {
 	return indexer.Header{Group: h.Group, Partition: h.Partition, Slot: h.Slot, Life: h.Life}
 }
 
@@ -65,10 +65,10 @@ func (m *Member) header() snapshot.Header {
 	return snapshot.Header{ClusterID: m.cfg.ClusterID, ServerID: m.cfg.Self.ServerID}
 }
 
-// load reads what an earlier process has left into the index. Nobody knows of it before
-// keep: this node is no member yet.
+// load reads the previous process's snapshot into the index. It runs before any RPC is served. The
+// replicas stay invisible until restoreReplicas.
 func (m *Member) load(ctx context.Context) (err error) {
-	s := &m.saving
+	s := &m.snapshots
 	s.loaded = &snapshot.Loaded{}
 	if m.deps.Snapshots == nil {
 		return nil
@@ -82,33 +82,33 @@ func (m *Member) load(ctx context.Context) (err error) {
 }
 
 // DamagedSnapshot returns the path of an index snapshot that this process could not use, or "".
-func (m *Member) DamagedSnapshot() string { return m.saving.loaded.Rejected }
+func (m *Member) DamagedSnapshot() string { return m.snapshots.loaded.Rejected }
 
-// keep enters what was loaded into the owner's table, if the log still knows it. The log
-// has taken note of this process, so every life that ends from now on is purged here.
-func (m *Member) keep(ctx context.Context) error {
-	s, v := &m.saving, m.control.View()
-	lives, stripes := livesOf(v), v.SlotStripes()
-	m.owner.Enter(v.Index, maps.Keys(lives))
+// restoreReplicas adds the loaded replicas that the log still knows to the owner's table. The log must
+// already list this process, so that every incarnation that ends later is purged on this node.
+func (m *Member) restoreReplicas(ctx context.Context) error {
+	s, v := &m.snapshots, m.control.View()
+	incarnations, stripes := incarnationsOf(v), v.SlotStripes()
+	m.owner.Enter(v.Index, maps.Keys(incarnations))
 	if at := s.loaded.Header; at.Partitions != v.Cluster.Partitions && len(s.loaded.Slots) > 0 {
 		m.log.Error("ignoring the index snapshot", "partitions", at.Partitions, "of_cluster", v.Cluster.Partitions)
-		lives = nil
+		incarnations = nil
 	}
 	slots, blocks, bytes, took := s.loaded.Result.Slots, s.loaded.Result.Blocks, s.loaded.Result.Bytes, s.loaded.Result.Took
 	n, err := s.loaded.Keep(ctx, func(l copywire.SlotLife) (bool, func(indexer.PartitionID) bool) {
-		return lives[l], func(p indexer.PartitionID) bool {
+		return incarnations[l], func(p indexer.PartitionID) bool {
 			return ownerIn(v, p, stripes.Of(uint32(l.Group), uint32(l.Slot)), m.cfg.Self.Name)
 		}
 	}, func(k snapshot.Kept) bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		labels := k.Labels[:0]
+		positions := k.Labels[:0]
 		for _, x := range k.Labels {
 			if !s.mu.refused[indexer.Header{Group: k.Group, Partition: x.Partition, Slot: k.Slot, Life: k.Life}] {
-				labels = append(labels, x)
+				positions = append(positions, x)
 			}
 		}
-		return m.owner.Keep(k.SlotLife, labels, k.Empty, k.Cursor)
+		return m.owner.Keep(k.SlotLife, positions, k.Empty, k.Cursor)
 	})
 	if err != nil {
 		return fmt.Errorf("keep copies of the snapshot: %w", err)
@@ -120,12 +120,12 @@ func (m *Member) keep(ctx context.Context) error {
 		m.log.Info("loaded replicas from the index snapshot; they are served once replay confirms that their engines did not restart",
 			"slots", slots, "copies", n, "blocks", blocks, "bytes", bytes, "seconds", took.Seconds(), "log_index", s.loaded.Header.Index)
 	}
-	close(s.kept)
+	close(s.restored)
 	return nil
 }
 
-// livesOf are the lives that the log has.
-func livesOf(v *state.View) map[copywire.SlotLife]bool {
+// incarnationsOf returns the set of current slot incarnations in a view.
+func incarnationsOf(v *state.View) map[copywire.SlotLife]bool {
 	out := map[copywire.SlotLife]bool{}
 	for _, src := range v.Catalog.Sources() {
 		for _, r := range src.Ranks {
@@ -135,11 +135,11 @@ func livesOf(v *state.View) map[copywire.SlotLife]bool {
 	return out
 }
 
-// whenKept lets calls wait until the table has what was loaded.
-func (m *Member) whenKept(fn link.CallHandler) link.CallHandler {
+// afterRestore wraps an RPC handler so that it waits for restoreReplicas.
+func (m *Member) afterRestore(fn link.CallHandler) link.CallHandler {
 	return func(ctx context.Context, peer string, req []byte) ([]byte, error) {
 		select {
-		case <-m.saving.kept:
+		case <-m.snapshots.restored:
 			return fn(ctx, peer, req)
 		case <-ctx.Done():
 			return nil, ctx.Err()
@@ -167,40 +167,40 @@ func (m *Member) saveEvery(ctx context.Context) error {
 	}
 }
 
-// saveLast writes the snapshot of a process that ends in order.
-func (m *Member) saveLast() {
+// saveFinalSnapshot writes the snapshot during an orderly shutdown.
+func (m *Member) saveFinalSnapshot() {
 	if m.deps.Snapshots == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), lastSave)
+	ctx, cancel := context.WithTimeout(context.Background(), finalSnapshotTimeout)
 	defer cancel()
 	if _, err := m.Snapshot(ctx); err != nil {
 		m.log.Warn("index snapshot at shutdown failed; keeping the previous one", "error", err)
 	}
 }
 
-// Snapshot writes the copies of this node to its folder. Reading and writing go on
-// meanwhile. Errors wrap ErrNoFolder and ErrSaving, or are those of the disk.
+// Snapshot writes this node's replicas to its data directory, while reads and writes continue. It fails
+// with ErrNoFolder, ErrSaving or a disk error.
 func (m *Member) Snapshot(ctx context.Context) (snapshot.Result, error) {
 	if m.deps.Snapshots == nil {
 		return snapshot.Result{}, ErrNoFolder
 	}
-	if !m.saving.one.TryLock() {
+	if !m.snapshots.writing.TryLock() {
 		return snapshot.Result{}, ErrSaving
 	}
-	defer m.saving.one.Unlock()
+	defer m.snapshots.writing.Unlock()
 	if m.DiskFull() {
 		return snapshot.Result{}, errDiskFull
 	}
 	v := m.control.View()
-	lives, skipped, blocks := livesOf(v), 0, uint64(0)
+	incarnations, skipped, blocks := incarnationsOf(v), 0, uint64(0)
 	h := m.header()
 	h.Partitions, h.Index, h.Time = v.Cluster.Partitions, v.Index, time.Now().UnixNano()
 	var dump []byte
 	stripes := v.SlotStripes()
 	res, err := snapshot.Save(ctx, m.deps.Snapshots, h, func(emit func(snapshot.Slot) error) error {
 		for l := range m.owner.Lives {
-			if !lives[l] {
+			if !incarnations[l] {
 				continue
 			}
 			stripe := stripes.Of(uint32(l.Group), uint32(l.Slot))

@@ -24,7 +24,7 @@ func (m *Member) Stalled() string {
 // DiskFull reports whether this node cannot append to the Raft log for lack of disk space.
 func (m *Member) DiskFull() bool { return m.raft.Full() }
 
-// watchProgress makes a stalled node behave like an unresponsive one until it moves again.
+// watchProgress makes a stalled node behave like an unresponsive one until it makes progress again.
 func (m *Member) watchProgress(ctx context.Context) error {
 	defer m.setStalled("")
 	w := newWatchdog(m.index, m.node.Ingest())
@@ -62,7 +62,7 @@ func (m *Member) setStalled(part string) {
 	m.stalled.Store(&part)
 }
 
-// impaired says why other nodes would respond better than this one.
+// impaired returns the reason why other nodes would serve better than this one, or empty strings.
 func (m *Member) impaired() (reason, detail string) {
 	if part := m.Stalled(); part != "" {
 		return NotReadyStalled, part + " makes no progress"

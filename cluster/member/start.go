@@ -7,11 +7,11 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Waiting is what a member waits for that does not serve yet.
+// Waiting describes why a member is not serving yet.
 type Waiting struct {
-	Reason string // in a word
-	For    string // in a sentence
-	// Missing are the members whose return would end it.
+	Reason string // a machine-readable code
+	For    string // a description for operators
+	// Missing lists the members whose return would end the wait.
 	Missing []state.Member
 }
 
@@ -21,27 +21,27 @@ func (m *Member) Waiting() Waiting { return *m.waiting.Load() }
 func (m *Member) waitFor(w Waiting) { m.waiting.Store(&w) }
 
 const (
-	// lookEvery is how often a node that waits to become a member looks for what.
-	lookEvery = 500 * time.Millisecond
-	// firstReport is after how long it says so, and nextReport how often it does again while
-	// it waits for the same.
+	// waitPollInterval is how often a node that awaits admission updates its Waiting status.
+	waitPollInterval = 500 * time.Millisecond
+	// firstReport is the delay before the wait is logged. nextReport is the interval at which an
+	// unchanged reason is logged again.
 	firstReport, nextReport = 2 * time.Second, 30 * time.Second
 )
 
-// awaitMembership returns when the log calls this process a member.
+// awaitMembership blocks until the log lists this process as a member.
 func (m *Member) awaitMembership(ctx context.Context) error {
 	done := make(chan error, 1)
 	go func() { done <- m.control.WaitMember(ctx) }()
-	start, t := time.Now(), time.NewTicker(lookEvery)
+	start, t := time.Now(), time.NewTicker(waitPollInterval)
 	defer t.Stop()
-	var told string
+	var logged string
 	next := start.Add(firstReport)
 	for {
 		reason, text, missing := m.control.Waiting()
 		text = m.withIncompatibility(text)
 		m.waitFor(Waiting{reason, text, missing})
-		if now := time.Now(); now.Sub(start) >= firstReport && (text != told || !now.Before(next)) {
-			told, next = text, now.Add(nextReport)
+		if now := time.Now(); now.Sub(start) >= firstReport && (text != logged || !now.Before(next)) {
+			logged, next = text, now.Add(nextReport)
 			args := []any{"for", text, "since", now.Sub(start).Round(time.Second)}
 			for _, x := range missing {
 				args = append(args, x.Name, x.Raft)
@@ -56,16 +56,16 @@ func (m *Member) awaitMembership(ctx context.Context) error {
 	}
 }
 
-// How far a process has come into the cluster. Before it enters, nobody takes it in, and it
-// may end without a word.
+// Values of Member.entry, which tracks how far this process has joined the cluster. A process that is
+// outside cannot be admitted, so it may exit without notice.
 const (
 	outside int32 = iota
-	joining       // for the first time, and without its share yet; control is set
-	inside
-	ended // before it entered
+	joining       // joining for the first time, without its partitions yet; Member.control is set
+	inside        // has bootstrapped, restarted or completed its first join
+	ended         // withdrawn while still outside
 )
 
-// enter decides between this process and one that is told to end: only one of them is true.
+// enter leaves the outside state. It returns false if Withdraw came first; the process must then exit.
 func (m *Member) enter() bool {
 	if m.cfg.Found || m.raft.Used() {
 		return m.entry.CompareAndSwap(outside, inside)
@@ -77,13 +77,13 @@ func (m *Member) enter() bool {
 	return true
 }
 
-// shareEvery is how often a node that joins for the first time looks whether it has its share.
+// shareEvery is the interval at which a first join is checked for completion.
 const shareEvery = time.Second
 
-// watchFirstJoin notes when a first join is over: this node owns partitions, as many as
-// a look before, all are ready, and no more are on their way.
+// watchFirstJoin moves entry to inside when the first join is complete: this node owns partitions, their
+// number is unchanged since the last check, all are ready, and no move targets this node.
 func (m *Member) watchFirstJoin() {
-	for last := 0; m.wait(m.life, shareEvery); {
+	for last := 0; m.wait(m.runCtx, shareEvery); {
 		owned, complete := share(m.control.View(), m.cfg.Self.Name)
 		if complete && owned > 0 && owned == last {
 			m.entry.Store(inside)
@@ -93,8 +93,8 @@ func (m *Member) watchFirstJoin() {
 	}
 }
 
-// share returns how many partitions a member owns, and whether it has all of them and is
-// given no more at the moment.
+// share returns the number of partitions that a member owns. complete is true if all of them are ready
+// and no move targets the member.
 func share(v *state.View, name string) (owned int, complete bool) {
 	complete = true
 	for p, owners := range v.Owners {
@@ -113,10 +113,10 @@ func share(v *state.View, name string) (owned int, complete bool) {
 	return owned, complete
 }
 
-// Withdraw is for a process that somebody ends by hand. If it is joining for the first
-// time and does not have its share yet, it is removed from the cluster again, and Run ends
-// with control.ErrRemoved; it returns true, and Run is to be given some time. Else, and when
-// the cluster needs it already or does not answer until ctx ends, there is nothing to wait for.
+// Withdraw undoes an incomplete first join when an operator stops the process. It returns true if the
+// node has been removed from the cluster. The caller should then allow Run time to return
+// control.ErrRemoved. It returns false if no first join is in progress, the cluster already needs the
+// node, or ctx ends first.
 func (m *Member) Withdraw(ctx context.Context) bool {
 	if m.entry.CompareAndSwap(outside, ended) || m.entry.Load() != joining {
 		return false

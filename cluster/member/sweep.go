@@ -33,7 +33,7 @@ func (m *Member) sweepLeftovers(ctx context.Context) error {
 	return nil
 }
 
-// confirmedPlacement is placement by a shard map that is no older than the call.
+// confirmedPlacement returns the placement under a shard map that is no older than the call.
 func (m *Member) confirmedPlacement(ctx context.Context) (owner.Placement, error) {
 	ctx, cancel := context.WithTimeout(ctx, sweepEvery)
 	defer cancel()
@@ -53,11 +53,11 @@ func (p viewPlacement) Received(partition indexer.PartitionID) shard.StripeSet {
 	return p.view.Received(uint32(partition), p.node)
 }
 
-func (p viewPlacement) Slot(g indexer.GroupID, s indexer.Slot, life uint64) (stripe shard.Stripe, tenure uint64, ok bool) {
+func (p viewPlacement) Slot(g indexer.GroupID, s indexer.Slot, incarnation uint64) (stripe shard.Stripe, epoch uint64, ok bool) {
 	src, ok := p.view.Catalog.SlotSource(uint32(g), uint32(s))
 	if !ok {
 		return 0, 0, false
 	}
 	h, _ := src.Group.Holder(uint32(s))
-	return p.view.SourceStripe(src.ID), p.view.Assignments[src.ID].Tenure, h.Life == life
+	return p.view.SourceStripe(src.ID), p.view.Assignments[src.ID].Tenure, h.Life == incarnation
 }

@@ -42,8 +42,8 @@ const rateWindow = 30 * time.Second
 // writeRates is a moving average of what this node's ingest writes to each stripe.
 type writeRates struct {
 	mu    sync.Mutex
-	at    time.Time
-	rates map[stripeKey]float64 // words per second
+	at    time.Time             // time of the last sample; guarded by mu
+	rates map[stripeKey]float64 // words per second; guarded by mu
 }
 
 // sampleWrites folds the writes since the last call into the average, and visits the result.
@@ -70,7 +70,7 @@ func (m *Member) sampleWrites(visit func(stripeKey, uint64)) {
 	}
 }
 
-// countHeld visits the blocks that this node holds, by stripe; a stripe may come several times.
+// countHeld visits the blocks that this node holds, by stripe. It may visit a stripe several times.
 func (m *Member) countHeld(ctx context.Context, visit func(stripeKey, uint64)) error {
 	v := m.control.View()
 	if counter, ok := m.index.(indexer.ReplicaCounter); ok {
@@ -132,7 +132,7 @@ func decodeUsage(b []byte, partitions int) (out []stripeUsage, err error) {
 	return out, nil
 }
 
-// sumUsage combines the reports of the members that answered. before may be nil.
+// sumUsage combines the reports of the members that responded. before is the previous result, or nil.
 func sumUsage(v *state.View, reports map[string][]stripeUsage, before *Sizes, stripeFrom uint64) *Sizes {
 	out := &Sizes{At: time.Now(), Members: map[string][]uint64{}, Partitions: make([]uint64, len(v.Owners)), held: plan.ByStripe{}}
 	rates := plan.ByStripe{}

@@ -10,7 +10,7 @@ import (
 const (
 	// watchEvery is the interval between two polls of the lanes and loops.
 	watchEvery = time.Second
-	// stallPolls is after how many polls without a step a lane or loop counts as stalled.
+	// stallPolls is the number of polls without a step after which a lane or loop counts as stalled.
 	stallPolls = 2
 )
 
@@ -20,16 +20,16 @@ type loops interface {
 	ProbeLoop(i int)
 }
 
-// watchdog finds lanes and loops that have work and take no step. It measures neither
-// throughput nor backlog, so a slow component never counts as stalled.
+// watchdog finds lanes and loops that have work and take no step. It measures neither throughput nor
+// backlog, so a slow component never counts as stalled. It belongs to the goroutine of watchProgress.
 type watchdog struct {
 	lanes indexer.ProgressReporter // nil = the writers apply their frames themselves
 	loops loops
 
-	laneMeters, loopMeters map[int]stepMeter
-	wasLate                bool
-	progress               []indexer.Progress
-	steps                  []uint64
+	laneMeters, loopMeters map[int]stepMeter  // by lane or loop number
+	wasLate                bool               // the previous poll was late
+	progress               []indexer.Progress // reused buffer
+	steps                  []uint64           // reused buffer
 }
 
 // stepMeter counts the polls since a component's last step.

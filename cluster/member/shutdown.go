@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// handOverTimeout bounds the search for another leader.
+	// handOverTimeout limits the leadership transfer at shutdown.
 	handOverTimeout = 2 * time.Second
-	// FarewellTimeout is how long gossip may take to tell somebody that a process ends. Without that the
-	// others find out by themselves.
+	// FarewellTimeout limits the gossip announcement that a process is exiting. If the announcement
+	// fails, the other nodes rely on failure detection.
 	FarewellTimeout = time.Second
 )
 
@@ -35,8 +35,8 @@ func (m *Member) drain() {
 	}
 }
 
-// handOver follows the drain, while the process still answers: the others
-// need not elect anybody before they can take over what it does.
+// handOver transfers leadership after the drain, while this process still serves. The other nodes then
+// need no election before they take over its work.
 func (m *Member) handOver() error {
 	ctx, cancel := context.WithTimeout(context.Background(), handOverTimeout)
 	defer cancel()
@@ -44,12 +44,12 @@ func (m *Member) handOver() error {
 	return nil
 }
 
-// depart is called when this node reads no sources any more and still owns. The others must
-// know before the snapshot is written, which takes seconds: until somebody else reads the sources, answers
-// lack what their engines drop, and are partial.
+// depart runs at shutdown, after ingest has stopped and while the owner still runs. It leaves gossip
+// before it writes the final snapshot, which takes seconds. Until this node's remaining streams fail
+// over, their evictions are not applied and responses are partial.
 func (m *Member) depart() {
 	if err := m.deps.Gossip.Leave(FarewellTimeout); err != nil {
 		m.log.Warn("the others may take seconds to notice that this node ends", "error", err)
 	}
-	m.saveLast()
+	m.saveFinalSnapshot()
 }

@@ -1,0 +1,362 @@
+package member
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/cluster/owner"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
+)
+
+const (
+	// adoptTimeout limits one adoption. Ingest's own AdoptTimeout is longer.
+	adoptTimeout = 20 * time.Second
+	// fenceTimeout limits the fence RPC to one node. The node responds once it has applied the frames
+	// that it has received. A node that takes longer is skipped in this attempt.
+	fenceTimeout = 2 * time.Second
+	// alivePollInterval is how often that node's liveness is checked during the RPC.
+	alivePollInterval = 20 * time.Millisecond
+	// maxConcurrentAdoptions limits concurrent adoptions, because each holds a slot's dump in memory.
+	maxConcurrentAdoptions = 4
+)
+
+// adopter implements ingest.Takeover (rules T1, T2). To adopt a slot, it fences the owners, compares their
+// applied positions, dumps the most advanced replicas and passes them to the fanout. It is safe for
+// concurrent use.
+type adopter struct {
+	m         *Member
+	semaphore chan struct{} // capacity maxConcurrentAdoptions
+}
+
+// Adopt implements ingest.Takeover.
+func (t *adopter) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, epoch uint64, done func(ingest.Inheritance, error)) {
+	t.m.pending.Go(func() {
+		l := copywire.SlotLife{Group: group, Slot: slot, Life: incarnation}
+		var deadline time.Time
+		// The first attempt trusts gossip, so that a failover does not wait for the dead node.
+		for live := t.m.seemsAlive; ; live = t.m.reachable {
+			in, err := t.attempt(l, epoch, live, &deadline)
+			if !errors.Is(err, errAbsent) || time.Until(deadline) < adoptRetryDelay || !t.m.wait(t.m.runCtx, adoptRetryDelay) {
+				done(in, err)
+				return
+			}
+		}
+	})
+}
+
+// errAbsent means that owners which may have newer data for a slot did not respond. They may only be slow
+// or still starting, so the adoption is retried.
+var errAbsent = errors.New("owners cannot be reached")
+
+const (
+	// When the whole cluster starts, this node may be the first. For absentWait after its start it waits
+	// for all owners, because any of them may have a higher position. Until lostWait it waits for the
+	// owners of partitions that have no other replica. adoptRetryDelay is the delay between attempts.
+	absentWait      = 4 * time.Second
+	lostWait        = 15 * time.Second
+	adoptRetryDelay = 200 * time.Millisecond
+)
+
+// reachable reports whether gossip or the link shows a member alive. Gossip alone must not cause the loss
+// of a worker's blocks: this node may be isolated from gossip, and a node that returns from a network
+// partition announces healthy nodes as dead.
+func (m *Member) reachable(name string) bool {
+	x, _ := m.control.View().Member(name)
+	return m.seemsAlive(name) || x.Stuck == "" && m.fanout.Responds(name)
+}
+
+// wait sleeps for d. It returns false if ctx ends first.
+func (m *Member) wait(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// attempt makes one attempt at an adoption. The first attempt sets the deadline. Time spent waiting for the
+// semaphore extends it, because an adoption that times out loses the slot's blocks.
+func (t *adopter) attempt(l copywire.SlotLife, epoch uint64, live func(name string) bool, deadline *time.Time) (ingest.Inheritance, error) {
+	queued := time.Now()
+	if deadline.IsZero() {
+		*deadline = queued.Add(adoptTimeout)
+	}
+	select {
+	case t.semaphore <- struct{}{}:
+		defer func() { <-t.semaphore }()
+	case <-t.m.runCtx.Done():
+		return ingest.Inheritance{}, t.m.runCtx.Err()
+	}
+	*deadline = deadline.Add(time.Since(queued))
+	ctx, cancel := context.WithDeadline(t.m.runCtx, *deadline)
+	defer cancel()
+	return t.adopt(ctx, l, epoch, live)
+}
+
+func (t *adopter) adopt(ctx context.Context, l copywire.SlotLife, epoch uint64, live func(name string) bool) (in ingest.Inheritance, err error) {
+	stripe := t.m.control.View().SlotStripe(uint32(l.Group), uint32(l.Slot))
+	reports, err := t.fence(ctx, l, epoch, stripe, live)
+	if err != nil {
+		return in, err
+	}
+	best, err := t.choose(t.m.control.View(), reports, stripe, t.m.reachable)
+	if err != nil {
+		return in, err
+	}
+	if in.Parts, err = t.dump(ctx, l, reports, best); err != nil {
+		return in, err
+	}
+	have := map[string][]copywire.Label{}
+	at := make([]uint64, len(best))
+	for p, b := range best {
+		at[p] = b.position.Sequence
+	}
+	for name, f := range reports { // list every fenced node, even if it has no matching replica
+		have[name] = slices.DeleteFunc(slices.Clone(f.replicas), func(x copywire.Label) bool {
+			b := best[x.Partition].position
+			return x.Tenure != b.Tenure || x.Sequence != b.Sequence
+		})
+	}
+	t.awaitSessions(ctx, have)
+	if err := t.m.fanout.Adopt(l, epoch, have, at); err != nil {
+		return in, err
+	}
+	for p := range best {
+		in.Parts[p].Cursor = at[p]
+	}
+	// Replicas at the same applied position are equal (rule I2), so one node's cursor also holds for the
+	// other nodes' replicas at that position.
+	for name, equal := range have {
+		c := reports[name].cursor
+		if c.Life != l.Life {
+			continue
+		}
+		for _, x := range equal {
+			part := &in.Parts[x.Partition]
+			part.Cursor = max(part.Cursor, c.Sequence)
+		}
+		in.Cursors = append(in.Cursors, ingest.Cursor{Group: c.Group, Slot: c.Slot, Life: c.Life, Tenure: c.Tenure, Sequence: c.Sequence, Digest: c.Digest})
+	}
+	t.publishCursor(l, epoch, in)
+	return in, nil
+}
+
+// publishCursor sends the owners the cursor from which the slot continues. An owner that is resynced has
+// no cursor or an invalid one. It would otherwise get one only after the engine's run is proved, and
+// another restart before then would lose the slot's blocks.
+func (t *adopter) publishCursor(l copywire.SlotLife, epoch uint64, in ingest.Inheritance) {
+	if len(in.Cursors) == 0 {
+		return
+	}
+	low := slices.MinFunc(in.Cursors, func(a, b ingest.Cursor) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	for _, p := range in.Parts {
+		if p.Cursor < low.Sequence {
+			return // the cursor does not cover this partition, so the slot will start over
+		}
+	}
+	t.m.fanout.AppendCursor(copywire.Cursor{SlotLife: l, Tenure: epoch, Sequence: low.Sequence, Digest: low.Digest})
+}
+
+// ownerReport is one node's response to the fence: its cursor and replicas for a slot.
+type ownerReport struct {
+	cursor   copywire.Cursor
+	replicas []copywire.Label // applied positions, only for partitions that the node owns
+}
+
+// fence makes every live member reject the slot's frames from older epochs, and returns their reports by
+// name. It fails if a member knows a newer epoch or incarnation, or if this node's own fence fails.
+func (t *adopter) fence(ctx context.Context, l copywire.SlotLife, epoch uint64, stripe shard.StripeSet, live func(name string) bool) (map[string]ownerReport, error) {
+	m := t.m
+	reports := map[string]ownerReport{}
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	var refused error
+	v := m.control.View()
+	method, handler := copywire.MethodAdopt, m.owner.Methods()[copywire.MethodAdopt]
+	handover := transfer.Released(v, uint32(l.Group), uint32(l.Slot), epoch)
+	if handover {
+		method, handler = methodAdoptHandover, m.serveAdoptHandover
+	}
+	for _, x := range v.Members {
+		if x.Name != m.cfg.Self.Name && !m.alive(x.Name) && !live(x.Name) {
+			continue
+		}
+		wg.Go(func() {
+			cctx, cancel := context.WithTimeout(ctx, fenceTimeout)
+			defer cancel()
+			m.cancelWhenDead(cctx, x.Name, live, cancel)
+			var got copywire.Labels
+			raw, err := m.callMember(cctx, x.Name, method, handler, copywire.AdoptRequest{SlotLife: l, Tenure: epoch}.Append(nil))
+			if err == nil {
+				got, err = copywire.DecodeLabels(raw)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			switch {
+			case errors.Is(err, owner.ErrTenure), errors.Is(err, owner.ErrLife):
+				refused = err
+			case err != nil && x.Name == m.cfg.Self.Name:
+				// Frames from the previous ingest node may still be queued here. They would reach the index
+				// after this node's own writes.
+				refused = fmt.Errorf("%w: this node itself: %w", errAbsent, err)
+			case err != nil:
+				m.log.Warn("cannot get a slot's state from an owner", "owner", x.Name, "slot", l, "error", err)
+			default:
+				if handover {
+					got = onlyCurrent(got)
+				}
+				// Ignore leftover replicas at former owners. They lack the later batches that the node's
+				// cursor covers.
+				reports[x.Name] = ownerReport{got.Cursor, slices.DeleteFunc(got.Copies, func(c copywire.Label) bool {
+					return int(c.Partition) >= len(v.Owners) || !ownerIn(v, c.Partition, stripe, x.Name)
+				})}
+			}
+		})
+	}
+	wg.Wait()
+	if refused != nil {
+		return nil, refused
+	}
+	return reports, nil
+}
+
+// cancelWhenDead calls cancel if a node is found dead before ctx ends. The leader may have detected the
+// failure before this node did, and the failover should not wait fenceTimeout for a dead node.
+func (m *Member) cancelWhenDead(ctx context.Context, name string, live func(name string) bool, cancel func()) {
+	if name == m.cfg.Self.Name {
+		return
+	}
+	m.pending.Go(func() {
+		for m.wait(ctx, alivePollInterval) {
+			if !live(name) {
+				cancel()
+				return
+			}
+		}
+	})
+}
+
+// ownerIn reports whether the view lists a node as an owner of a stripe, under any boot ID. Targets of
+// moves in progress do not count, because they may hold outdated leftovers.
+func ownerIn(v *state.View, p indexer.PartitionID, stripe shard.StripeSet, name string) bool {
+	return v.Owned(uint32(p), name)&stripe != 0
+}
+
+// chosenReplica is the replica from which a partition continues.
+type chosenReplica struct {
+	node     string
+	position copywire.Label
+}
+
+// choose selects the replica with the highest applied position for each partition. It ignores whether the
+// owner is ready: a replica reports a position only if it is complete up to it, and no owner is ready
+// after a restart of the whole cluster.
+func (t *adopter) choose(v *state.View, reports map[string]ownerReport, stripe shard.StripeSet, reachable func(name string) bool) ([]chosenReplica, error) {
+	out := make([]chosenReplica, len(v.Owners))
+	uptime := time.Since(t.m.began)
+	for p := 0; uptime < absentWait && p < len(v.Owners); p++ {
+		if missing(v.Owners[p], stripe, reports, func(string) bool { return true }) {
+			return nil, fmt.Errorf("%w: partition %d", errAbsent, p)
+		}
+	}
+	names := slices.Sorted(maps.Keys(reports))
+	if i := slices.Index(names, t.m.cfg.Self.Name); i > 0 { // prefer this node on ties, because its dump needs no RPC
+		names = slices.Concat(names[i:i+1], names[:i], names[i+1:])
+	}
+	// A live owner that has not responded may only be slow.
+	expected := func(name string) bool { return uptime < lostWait || reachable(name) }
+	for _, name := range names {
+		for _, x := range reports[name].replicas {
+			if b := &out[x.Partition]; b.node == "" || x.Tenure > b.position.Tenure || x.Tenure == b.position.Tenure && x.Sequence > b.position.Sequence {
+				*b = chosenReplica{name, x}
+			}
+		}
+	}
+	for p := range out {
+		if out[p].node == "" && missing(v.Owners[p], stripe, reports, expected) {
+			return nil, fmt.Errorf("%w: partition %d", errAbsent, p)
+		}
+		if out[p].node == "" {
+			return nil, fmt.Errorf("no in-sync replica of partition %d is reachable", p)
+		}
+	}
+	return out, nil
+}
+
+// missing reports whether an owner of the stripe is expected to report and has not.
+func missing(owners []state.Owner, stripe shard.StripeSet, reports map[string]ownerReport, expected func(name string) bool) bool {
+	return slices.ContainsFunc(owners, func(o state.Owner) bool {
+		_, ok := reports[o.Name]
+		return !ok && o.Stripes()&stripe != 0 && expected(o.Name)
+	})
+}
+
+// dump fetches the blocks of the chosen replicas. It fails if one has changed since the fence.
+func (t *adopter) dump(ctx context.Context, l copywire.SlotLife, reports map[string]ownerReport, chosen []chosenReplica) ([]translate.Inherited, error) {
+	m := t.m
+	byNode := map[string][]indexer.PartitionID{}
+	for p, b := range chosen {
+		byNode[b.node] = append(byNode[b.node], indexer.PartitionID(p))
+	}
+	out := make([]translate.Inherited, len(chosen))
+	for name, parts := range byNode {
+		var replicas []copywire.Copy
+		var err error
+		if name == m.cfg.Self.Name {
+			var raw []byte
+			if raw, err = m.owner.Peek(ctx, l, parts); err == nil {
+				replicas, err = copywire.DecodeCopies(raw)
+			}
+		} else {
+			replicas, err = copywire.Peek(ctx, m.caller(name), copywire.PeekRequest{SlotLife: l, Partitions: parts}, maxDump)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("dump at %s: %w", name, err)
+		}
+		have := 0
+		for _, c := range replicas {
+			if int(c.Partition) >= len(chosen) || chosen[c.Partition].node != name {
+				continue
+			}
+			if b := chosen[c.Partition]; !c.Open || c.Tenure != b.position.Tenure || c.Sequence != b.position.Sequence {
+				return nil, fmt.Errorf("the copy of partition %d at %s has changed", c.Partition, name)
+			}
+			out[c.Partition] = translate.Inherited{Partition: c.Partition, Stretches: c.Stretches}
+			have++
+		}
+		if have != len(parts) {
+			return nil, fmt.Errorf("%s gave %d of %d partitions", name, have, len(parts))
+		}
+	}
+	return out, nil
+}
+
+// awaitSessions waits up to 3 s for link sessions to the live nodes in have. A process that has just
+// started may not have connected to them yet.
+func (t *adopter) awaitSessions(ctx context.Context, have map[string][]copywire.Label) {
+	const timeout, pollInterval = 3 * time.Second, 20 * time.Millisecond
+	for end := time.Now().Add(timeout); time.Now().Before(end) && ctx.Err() == nil; time.Sleep(pollInterval) {
+		up := true
+		for name := range have {
+			up = up && (t.m.fanout.Up(name) || !t.m.seemsAlive(name))
+		}
+		if up {
+			return
+		}
+	}
+}
