@@ -6,15 +6,14 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 )
 
-// Backlog says that a node has engine events that it has not applied in time, so scores may be
-// outdated.
+// Backlog reports that a node has not applied some engine events in time, so scores may be outdated.
 type Backlog struct {
 	Node string
-	Age  time.Duration // upper bound for the oldest event
-	// Replicas: the events come from other ingest nodes.
+	Age  time.Duration // upper bound on the age of the oldest event
+	// Replicas is set if the events are frames from other ingest nodes.
 	Replicas bool
-	// Streams is the number of late streams in Group, and Instance the latest of them. If Streams is
-	// 0, any group may be affected.
+	// Streams is the number of late streams in Group, and Instance is the worker that is furthest behind.
+	// If Streams is 0, any group may be affected.
 	Streams  int
 	Group    uint32
 	Instance string

@@ -10,16 +10,16 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// commandTimeout bounds one command of ingest; ingest repeats it with a back-off.
+// commandTimeout limits one proposal. Ingest retries a failed command with backoff.
 const commandTimeout = 10 * time.Second
 
-// commands is the log as ingest sees it: asynchronous, because in a cluster a command
-// is a Raft round trip and ingest's loops must not wait.
+// commands implements ingest.Log. It is asynchronous, because a command takes a Raft round trip and
+// ingest's loops must not block.
 type commands struct{ n *Node }
 
-// run gives fn a goroutine that ends with the node.
+// run starts fn on a goroutine whose context ends with the node.
 func (c commands) run(fn func(ctx context.Context)) {
-	c.n.pending.Go(func() { fn(c.n.life) })
+	c.n.pending.Go(func() { fn(c.n.runCtx) })
 }
 
 func (c commands) propose(cmd state.Command, done func(error)) {
@@ -31,17 +31,17 @@ func (c commands) propose(cmd state.Command, done func(error)) {
 	})
 }
 
-// tellAgain is how long a command that nobody waits for rests after a failure.
-const tellAgain = time.Second
+// retryDelay is the delay before a failed background operation is retried.
+const retryDelay = time.Second
 
-// tellBigram lets the log know that engines of a group send EAGLE pages, however long it
-// takes: queries at other nodes find none of their blocks before.
-func (n *Node) tellBigram(group indexer.GroupID) {
+// recordBigram commits that a group's engines send EAGLE pages, and retries until it succeeds. Until then,
+// queries on other nodes do not match those blocks.
+func (n *Node) recordBigram(group indexer.GroupID) {
 	id := uint32(group)
 	n.proposeUntilCommitted(state.Command{Bigram: &id})
 }
 
-func (n *Node) tellTraits(group indexer.GroupID, t catalog.Traits) {
+func (n *Node) recordTraits(group indexer.GroupID, t catalog.Traits) {
 	n.proposeUntilCommitted(state.Command{Learn: &state.Learn{Group: uint32(group), Traits: t}})
 }
 
@@ -50,7 +50,7 @@ func (n *Node) proposeUntilCommitted(cmd state.Command) {
 	n.retry("record a group's traits", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 		defer cancel()
-		if _, err := n.propose(ctx, cmd); !errors.Is(err, catalog.ErrNotFound) { // its last worker may have gone
+		if _, err := n.propose(ctx, cmd); !errors.Is(err, catalog.ErrNotFound) { // the group disappears with its last worker
 			return err
 		}
 		return nil
@@ -65,25 +65,25 @@ func (n *Node) retry(what string, attempt func(context.Context) error) {
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(tellAgain):
+			case <-time.After(retryDelay):
 			}
 		}
 	})
 }
 
 // NewLife implements ingest.Log.
-func (c commands) NewLife(instance string, rank uint32, life, tenure uint64, done func(error)) {
-	c.propose(state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: life, Tenure: tenure}}, done)
+func (c commands) NewLife(instance string, rank uint32, incarnation, epoch uint64, done func(error)) {
+	c.propose(state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch}}, done)
 }
 
 // Filled implements ingest.Log.
-func (c commands) Filled(instance string, rank uint32, life, tenure uint64, done func(error)) {
-	c.propose(state.Command{Filled: &state.Filled{Instance: instance, Rank: rank, Life: life, Tenure: tenure}}, done)
+func (c commands) Filled(instance string, rank uint32, incarnation, epoch uint64, done func(error)) {
+	c.propose(state.Command{Filled: &state.Filled{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch}}, done)
 }
 
 // setStanding is ingest.Deps.SetStanding.
-func (c commands) setStanding(instance string, rank uint32, life, tenure uint64, s catalog.Standing, done func(error)) {
-	c.propose(state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: life, Tenure: tenure, Standing: s}}, done)
+func (c commands) setStanding(instance string, rank uint32, incarnation, epoch uint64, s catalog.Standing, done func(error)) {
+	c.propose(state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch, Standing: s}}, done)
 }
 
 // advanceHandover is ingest.Deps.Handover.
@@ -96,8 +96,8 @@ func (c commands) Discover(source uint64, rank uint32, done func(error)) {
 	c.propose(state.Command{Discover: &state.Discover{Source: source, Rank: rank}}, done)
 }
 
-// Purged implements ingest.Log: the node drops what its index may still have, then
-// tells the cluster.
+// Purged implements ingest.Log. It drops the slot's remaining blocks from the index, and then commits
+// the purge.
 func (c commands) Purged(r catalog.Retired, done func(error)) {
 	c.run(func(ctx context.Context) { done(c.n.purgeSlot(ctx, r)) })
 }

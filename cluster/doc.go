@@ -1,13 +1,21 @@
-// Package cluster is a node: the replicated log's state, the ingest of the sources
-// that the log gave to this node, and the index, under one roof.
+// Package cluster provides Node, which connects the replicated state, the ingest of the streams that are
+// assigned to this node, and the local index.
 //
-//	cluster/state    what the log decides (pure)
-//	cluster/ingest   from an engine's socket to frames
+//	cluster/state    the replicated state machine (pure)
+//	cluster/ingest   turns engine events into frames
 //
-// A node of several has in addition a Spread: the way of its frames to all owners, and
-// the copies that other nodes write here. Package member puts all of that together.
+// In a multi-node cluster, a Node also has a Spread: the fanout that sends its frames to all owners, and
+// the owner that holds its replicas. Package member assembles these. A standalone node has a local log
+// (SoloLog) and no Spread. HTTP and prompt hashing belong to package router.
 //
-// It serves no HTTP and hashes no prompt (router does), and it decides nothing about
-// ownership by itself: every change is a command that goes through the Log and comes
-// back as a View. A node alone has a log of its own (SoloLog) and no Spread.
+// # Path of a command
+//
+// A Node never changes ownership by itself. Every change, such as a registration, is a command that is
+// proposed to the Log, in a batch with concurrent ones if possible. The committed result comes back as an
+// immutable state.View. The Node passes each view first to the fanout and then to ingest.
+//
+// # Concurrency
+//
+// Node is safe for concurrent use. The current view is an atomic pointer, and one mutex serializes the
+// handling of views. Commands from ingest run on background goroutines, so its loops never wait for the log.
 package cluster

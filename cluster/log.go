@@ -9,29 +9,28 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Log is the way of a command into the replicated state.
+// Log commits commands to the replicated state and publishes the resulting views.
 type Log interface {
-	// Propose applies a command and returns its outcome once this node has applied it.
-	// An error means that the outcome is not known or that nothing was applied; the
-	// command may be proposed again with the same id.
+	// Propose commits a command and returns its result once this node has applied it. After an error,
+	// the command may or may not have been applied. It is safe to propose it again with the same ID.
 	Propose(ctx context.Context, c state.Command) (state.Result, error)
-	// Subscribe calls fn with every new view, in the order of the log, one at a time,
-	// beginning with the present one. fn must not propose synchronously.
+	// Subscribe calls fn with the current view and then with every new one, in log order and one at a
+	// time. fn must not propose synchronously.
 	Subscribe(fn func(*state.View))
 }
 
-// SoloLog is the log of a node that is its whole cluster: a counter and a lock. Nothing
-// is kept on disk; engines' replays fill a restarted node.
+// SoloLog is the in-memory Log of a standalone node. It stores nothing on disk, so a restarted node
+// recovers blocks from the engines' replays. It is safe for concurrent use.
 type SoloLog struct {
 	mu struct {
 		sync.Mutex
 		state *state.State
-		index uint64
-		fns   []func(*state.View)
+		index uint64              // index of the last entry
+		fns   []func(*state.View) // subscribers; called with mu held
 	}
 }
 
-// NewSoloLog founds a cluster of one member that owns every partition.
+// NewSoloLog bootstraps a cluster with one member, which owns every partition.
 func NewSoloLog(member state.Member, partitions uint32) (*SoloLog, error) {
 	l := &SoloLog{}
 	l.mu.state = state.New()

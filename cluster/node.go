@@ -19,35 +19,35 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// purgeTimeout bounds one purge of a retired slot; it is tried again afterwards.
+// purgeTimeout limits one attempt to purge a retired slot.
 const purgeTimeout = 30 * time.Second
 
-// Config of a Node.
+// Config configures a Node.
 type Config struct {
 	Name   string        // member name
-	Boot   uint64        // this process, as the log knows it; 0 = it does not matter
+	Boot   uint64        // this process's boot ID in the log; 0 if it need not be checked
 	Ingest ingest.Config // Layout is taken from the log
 }
 
-// Deps is what a node works with.
+// Deps holds the dependencies of a Node. Log, Index and Network are required.
 type Deps struct {
 	Log     Log
 	Index   indexer.Index
 	Network transport.Network
-	Spread  *Spread      // nil = this node is its whole cluster
+	Spread  *Spread      // nil for a standalone node
 	Logger  *slog.Logger // nil = discard
 }
 
-// Spread is what a node of several has in addition: the way of frames to all owners,
-// and what comes from the ingest of other nodes. Both end after ingest has.
+// Spread holds the replication components of a node in a multi-node cluster. Run stops Fanout and Owner
+// after ingest.
 type Spread struct {
 	Fanout   Fanout
 	Owner    Owner
-	Takeover ingest.Takeover     // nil = slots that others wrote start over
-	Cursor   func(ingest.Cursor) // tells owners how far a slot has come
+	Takeover ingest.Takeover     // adopts slots from other ingest nodes; if nil, they start over
+	Cursor   func(ingest.Cursor) // sends a slot's cursor to its owners
 	Ready    func() bool         // see ingest.Deps.Ready
-	// Quiet, if set, is called at the end, when ingest has written its last frame and the
-	// fan-out and the owner still work.
+	// Quiet, if set, is called at shutdown, after ingest has written its last frame and while Fanout and
+	// Owner still run.
 	Quiet func()
 	// Sync, if set, returns once this node has applied all that Raft had committed at the call.
 	Sync func(ctx context.Context) error
@@ -61,38 +61,39 @@ type Fanout interface {
 	Run(ctx context.Context) error
 }
 
-// Owner holds copies that other nodes' ingest writes (package owner).
+// Owner holds this node's replicas (package owner).
 type Owner interface {
-	// Retire ends a life: no frame of it is taken any more and what the index has of
-	// its slot is dropped.
+	// Retire ends a slot's incarnation. The owner rejects its further frames and drops its blocks from
+	// the index.
 	Retire(r catalog.Retired, done func(error))
 	Run(ctx context.Context) error
 }
 
-// Node runs one member. Register, Unregister and the read methods may be called from
-// any goroutine, also before Run.
+// Node runs ingest and keeps it in step with the replicated state. Its methods are safe for concurrent
+// use, and may be called before Run.
 type Node struct {
+	// cfg, deps, log and ingest are immutable after New.
 	cfg    Config
 	deps   Deps
 	log    *slog.Logger
 	ingest *ingest.Manager
-	view   atomic.Pointer[state.View]
-	// following is held while a view is acted on: views may come while New is not done.
+	view   atomic.Pointer[state.View] // latest applied view
+	// following serializes follow. It guards followed, purging and, while New runs, ingest.
 	following sync.Mutex
-	followed  *state.View // the latest that was acted on
-	changed   watch.Watch
-	bundle    bundle
-	purged    purges
-	purging   map[catalog.Retired]bool // by owe
-	// pending are the goroutines that carry ingest's commands to the log; life ends
-	// when Run does.
+	followed  *state.View              // the last view passed to follow
+	changed   watch.Watch              // notified after each view
+	batcher   batcher                  // batches proposals; has its own mutex
+	purged    purges                   // has its own mutex
+	purging   map[catalog.Retired]bool // slots in followed for which purgeRetired has started a purge
+	// pending tracks the background goroutines that propose commands. When Run returns, it cancels
+	// runCtx by calling end, and waits for them.
 	pending sync.WaitGroup
-	life    context.Context
+	runCtx  context.Context
 	end     context.CancelFunc
 }
 
-// purges are slots that the index has purged and of which the log does not know yet: a
-// second purge could hit the number's next life.
+// purges is the set of slots that the index has purged but whose Purged command is unconfirmed. They must
+// not be purged again, because the slot ID may already belong to a new incarnation.
 type purges struct {
 	sync.Mutex
 	slots map[catalog.Retired]bool
@@ -126,15 +127,15 @@ func New(cfg Config, deps Deps) (*Node, error) {
 		cfg: cfg, deps: deps, log: deps.Logger.With("component", "node", "node", cfg.Name),
 	}
 	n.purged.slots = map[catalog.Retired]bool{}
-	n.life, n.end = context.WithCancel(context.Background())
-	n.bundle.propose, n.bundle.run = deps.Log.Propose, commands{n}.run
+	n.runCtx, n.end = context.WithCancel(context.Background())
+	n.batcher.propose, n.batcher.run = deps.Log.Propose, commands{n}.run
 	deps.Log.Subscribe(n.onView)
 	n.cfg.Ingest.Layout = shard.Layout{Partitions: n.View().Cluster.Partitions}
 	newWriter := deps.Index.NewWriter
 	if deps.Spread != nil {
 		newWriter = deps.Spread.Fanout.NewWriter
 	}
-	in := ingest.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.tellBigram, Traits: n.tellTraits, Logger: deps.Logger}
+	in := ingest.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.recordBigram, Traits: n.recordTraits, Logger: deps.Logger}
 	in.SetStanding, in.Handover = commands{n}.setStanding, commands{n}.advanceHandover
 	if deps.Spread != nil {
 		in.Takeover, in.Cursor, in.Ready = deps.Spread.Takeover, deps.Spread.Cursor, deps.Spread.Ready
@@ -161,11 +162,12 @@ func (n *Node) onView(v *state.View) {
 	n.changed.Notify()
 }
 
-// follow acts on a view: frames know their receivers before ingest makes any.
+// follow applies a view. The fanout gets it first, so that it knows the receivers before ingest produces
+// frames. The caller holds n.following.
 func (n *Node) follow(v *state.View) {
 	if n.deps.Spread != nil {
 		n.deps.Spread.Fanout.SetView(v)
-		n.owe(v)
+		n.purgeRetired(v)
 	}
 	n.ingest.Follow(v, n.followed, n.cfg.Name)
 	n.followed = v
@@ -174,17 +176,16 @@ func (n *Node) follow(v *state.View) {
 // View returns the replicated state as this node has applied it.
 func (n *Node) View() *state.View { return n.view.Load() }
 
-// Layout says how the key space is cut.
+// Layout returns the partitioning of the key space.
 func (n *Node) Layout() shard.Layout { return n.cfg.Ingest.Layout }
 
-// Index returns the node's own trees.
+// Index returns the node's local index.
 func (n *Node) Index() indexer.Index { return n.deps.Index }
 
-// Ingest returns the node's sources.
+// Ingest returns the manager of the node's streams.
 func (n *Node) Ingest() *ingest.Manager { return n.ingest }
 
-// Bigram reports whether engines of a group send EAGLE pages: this node has seen some, or
-// the log knows of those that other nodes have.
+// Bigram reports whether a group's engines send EAGLE pages, as seen by this node or recorded in the log.
 func (n *Node) Bigram(group uint32) bool {
 	if n.ingest.Bigram(indexer.GroupID(group)) {
 		return true
@@ -193,20 +194,20 @@ func (n *Node) Bigram(group uint32) bool {
 	return ok && g.Bigram
 }
 
-// Run works until ctx is done; it returns when every goroutine of the node is gone.
-// Ingest ends first, so that what it still sends finds its way.
+// Run runs the node until ctx is done or a component returns, and waits for all its goroutines. It stops
+// ingest first, so that the fanout can still deliver the last frames.
 func (n *Node) Run(ctx context.Context) error {
 	defer n.pending.Wait()
 	defer n.end()
-	reading, stopReading := context.WithCancel(ctx)
-	defer stopReading()
+	ingestCtx, stopIngest := context.WithCancel(ctx)
+	defer stopIngest()
 	parts, stopParts := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopParts()
 	running := 1
 	ended := make(chan error, 3)
 	go func() {
 		defer stopParts()
-		err := n.ingest.Run(reading)
+		err := n.ingest.Run(ingestCtx)
 		if sp := n.deps.Spread; sp != nil && sp.Quiet != nil {
 			sp.Quiet()
 		}
@@ -220,7 +221,7 @@ func (n *Node) Run(ctx context.Context) error {
 	var errs []error
 	for ; running > 0; running-- {
 		err := <-ended
-		stopReading() // the first to end takes the others with it
+		stopIngest() // when one component returns, stop the others
 		if err != nil && !errors.Is(err, context.Canceled) {
 			errs = append(errs, fmt.Errorf("node %s: %w", n.cfg.Name, err))
 		}
@@ -228,9 +229,9 @@ func (n *Node) Run(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// purgeSlot drops what the index may still have of a retired slot, once, and tells the
-// log, again and again if need be: when the outcome of that is not known, the number may
-// have been given out already. For one slot it is called once at a time.
+// purgeSlot drops a retired slot's remaining blocks from the index and proposes Purged. A retry after a
+// failed proposal does not purge again: the proposal may have committed, and the slot ID may have been
+// reused. Calls for the same slot must not overlap.
 func (n *Node) purgeSlot(ctx context.Context, r catalog.Retired) error {
 	pctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
@@ -247,9 +248,8 @@ func (n *Node) purgeSlot(ctx context.Context, r catalog.Retired) error {
 	return err
 }
 
-// endSlot has the index drop a slot. In a cluster its owner does that, which takes nothing
-// of the life any more from then on: a former reader that has not heard of the end may still
-// send its content here.
+// endSlot drops a slot's blocks from the index. In a cluster it does so through the owner, which then
+// rejects the incarnation's frames. A former ingest node that has not seen the retirement may still send some.
 func (n *Node) endSlot(ctx context.Context, r catalog.Retired) error {
 	if n.deps.Spread == nil {
 		return n.deps.Index.Purge(ctx, indexer.GroupID(r.Group), indexer.Slot(r.Slot))
@@ -264,12 +264,12 @@ func (n *Node) endSlot(ctx context.Context, r catalog.Retired) error {
 	}
 }
 
-// propose gives the command an id and turns its outcome into an error.
+// propose assigns the command an ID, batches it if possible, and returns a rejection as an error.
 func (n *Node) propose(ctx context.Context, c state.Command) (state.Result, error) {
 	c.ID = newCommandID()
 	propose := n.deps.Log.Propose
 	if c.Joins() {
-		propose = n.bundle.ask
+		propose = n.batcher.submit
 	}
 	r, err := propose(ctx, c)
 	if err != nil {
@@ -278,26 +278,24 @@ func (n *Node) propose(ctx context.Context, c state.Command) (state.Result, erro
 	return r, r.Err()
 }
 
-// Register adds one rank of a worker. It returns when the catalog has it, before the
-// stream is connected. In a cluster the leader gives its source to a node, unless its
-// engines connect to this one.
+// Register adds one rank of a worker. It returns once the catalog has the rank, without waiting for the
+// stream to connect. In a cluster the leader assigns the stream, unless the engines connect to this node.
 func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
 	if r.NoFullReports {
 		if err := n.View().RequireProtocol(state.Protocol9, "no_full_reports"); err != nil {
 			return fmt.Errorf("%w: %w", catalog.ErrConflict, err) // not an outage, so not retried
 		}
 	}
-	reader := n.cfg.Name
+	ingestNode := n.cfg.Name
 	if n.deps.Spread != nil && !catalog.Binds(r.Endpoint) {
-		reader = ""
+		ingestNode = ""
 	}
-	_, err := n.propose(ctx, state.Command{Register: &state.Registration{Registration: r, Node: reader, EvenStripes: true}})
+	_, err := n.propose(ctx, state.Command{Register: &state.Registration{Registration: r, Node: ingestNode, EvenStripes: true}})
 	return err
 }
 
-// Unregister removes a worker or a rank. It returns when no query sees any of its
-// blocks and their slots are free again, or with ctx's error when that takes longer
-// (the removal then goes on).
+// Unregister removes a worker or a rank. It returns once this node has purged the retired slots. If ctx
+// ends first, it returns ctx's error and the removal continues.
 func (n *Node) Unregister(ctx context.Context, u catalog.Unregistration) error {
 	r, err := n.propose(ctx, state.Command{Unregister: &state.Unregister{Unregistration: u}})
 	if err != nil {

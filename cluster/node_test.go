@@ -12,15 +12,15 @@ import (
 	"github.com/kvcluster/kvcluster/transport/memory"
 )
 
-// deafLog carries Purged out and does not say so, as long as it is told.
-type deafLog struct {
+// lossyLog applies every command, but reports an unknown outcome for Purged while loseResults is set.
+type lossyLog struct {
 	*SoloLog
-	deaf bool
+	loseResults bool
 }
 
-func (l *deafLog) Propose(ctx context.Context, c state.Command) (state.Result, error) {
+func (l *lossyLog) Propose(ctx context.Context, c state.Command) (state.Result, error) {
 	r, err := l.SoloLog.Propose(ctx, c)
-	if c.Purged != nil && l.deaf {
+	if c.Purged != nil && l.loseResults {
 		return state.Result{}, errors.New("outcome not known")
 	}
 	return r, err
@@ -36,14 +36,14 @@ func (x *countingIndex) Purge(ctx context.Context, g indexer.GroupID, s indexer.
 	return x.Index.Purge(ctx, g, s)
 }
 
-// When the outcome of "purged" is not known it is said again, but the slot is not purged
-// again: its number may have been given to another life.
+// A Purged command with an unknown outcome is proposed again, but the slot is not purged again, because
+// its ID may belong to a new incarnation.
 func TestSlotIsPurgedOnce(t *testing.T) {
 	solo, err := NewSoloLog(state.Member{Name: "n", ServerID: "s", Boot: 1}, 4)
 	if err != nil {
 		t.Fatal(err)
 	}
-	log := &deafLog{SoloLog: solo, deaf: true}
+	log := &lossyLog{SoloLog: solo, loseResults: true}
 	index := &countingIndex{Index: reference.New(reference.Config{})}
 	n, err := New(Config{Name: "n"}, Deps{Log: log, Index: index, Network: memory.New(memory.Config{})})
 	if err != nil {
@@ -53,7 +53,7 @@ func TestSlotIsPurgedOnce(t *testing.T) {
 	if err := n.purgeSlot(t.Context(), slot); err == nil {
 		t.Fatal("an unknown outcome was taken for a success")
 	}
-	log.deaf = false
+	log.loseResults = false
 	if err := n.purgeSlot(t.Context(), slot); err != nil {
 		t.Fatal(err)
 	}
@@ -62,20 +62,20 @@ func TestSlotIsPurgedOnce(t *testing.T) {
 	}
 }
 
-// endings is an owner that notes the lives that it is told to end.
-type endings struct {
+// recordingOwner records the calls of Retire.
+type recordingOwner struct {
 	Owner
 	ended []catalog.Retired
 }
 
-func (o *endings) Retire(r catalog.Retired, done func(error)) {
+func (o *recordingOwner) Retire(r catalog.Retired, done func(error)) {
 	o.ended = append(o.ended, r)
 	done(nil)
 }
 
-// The owner hears of the end of lives that this node's own ingest wrote, too: a former
-// reader that has not may still send it their content, behind the purge.
-func TestOwnerHearsOfEveryEnd(t *testing.T) {
+// The owner also retires incarnations that this node's own ingest wrote, because a former ingest node may
+// still send their frames after the purge.
+func TestOwnerRetiresEverySlot(t *testing.T) {
 	log, err := NewSoloLog(state.Member{Name: "n", ServerID: "s", Boot: 1}, 4)
 	if err != nil {
 		t.Fatal(err)
@@ -84,7 +84,7 @@ func TestOwnerHearsOfEveryEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := &endings{}
+	o := &recordingOwner{}
 	n.deps.Spread = &Spread{Owner: o}
 	slot := catalog.Retired{Group: 1, Slot: 0, Life: 9}
 	if err := n.endSlot(t.Context(), slot); err != nil {

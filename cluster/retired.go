@@ -7,9 +7,9 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// owe purges the retired slots that this node's ingest did not write. Ingest reports its own once
-// their last frame is applied. The caller holds n.following.
-func (n *Node) owe(v *state.View) {
+// purgeRetired starts purging the retired slots that this node's ingest did not write. Ingest reports its
+// own once their last frame is applied. The caller holds n.following.
+func (n *Node) purgeRetired(v *state.View) {
 	purging := map[catalog.Retired]bool{}
 	for _, r := range v.ToPurge[n.cfg.Name] {
 		if n.ingest.Reports(r) {
@@ -22,12 +22,13 @@ func (n *Node) owe(v *state.View) {
 	n.purging = purging
 }
 
-// Renew has the source of a slot begin again under a new tenure, so that the slot gets a
-// new life and is filled from the engine: a part of what it held is nowhere any more. The
-// takeover that comes with the tenure finds that out, also for a life that has been taken
-// over before. Ingest may be about to begin a new life for reasons of its own: the log
-// lets only one of the two happen, or each would undo what the other began.
-func (n *Node) Renew(ctx context.Context, group, slot uint32, life uint64) error {
+// Renew starts a slot over after some of its data has been lost on all owners. It reassigns the slot's
+// stream to this node under a new epoch. The resulting failover detects the loss, even for an incarnation
+// that was adopted before, so the slot gets a new incarnation and is rebuilt from the engine.
+//
+// Ingest may be starting a new incarnation at the same time. The state machine accepts only one of the
+// two commands, because otherwise each would undo the other.
+func (n *Node) Renew(ctx context.Context, group, slot uint32, incarnation uint64) error {
 	// With an outdated shard map, this node would take the stream back from its successor.
 	if s := n.deps.Spread; s != nil && s.Sync != nil {
 		if err := s.Sync(ctx); err != nil {
@@ -41,13 +42,13 @@ func (n *Node) Renew(ctx context.Context, group, slot uint32, life uint64) error
 			continue
 		}
 		for _, r := range src.Ranks {
-			if r.Slot == slot && r.Life == life {
-				n.log.Warn("a slot starts over: no complete copy of all it held is left", "instance", src.Instance, "rank", r.Rank, "slot", slot, "life", life)
+			if r.Slot == slot && r.Life == incarnation {
+				n.log.Warn("a slot starts over: no complete copy of all it held is left", "instance", src.Instance, "rank", r.Rank, "slot", slot, "life", incarnation)
 				_, err := n.propose(ctx, state.Command{Assign: &state.Assign{Source: src.ID, Node: n.cfg.Name, Over: a.Tenure,
-					Lost: catalog.Retired{Group: group, Slot: slot, Life: life}}})
+					Lost: catalog.Retired{Group: group, Slot: slot, Life: incarnation}}})
 				return err
 			}
 		}
 	}
-	return nil // a new life has begun already
+	return nil // the incarnation has ended, or its stream has moved to another node
 }

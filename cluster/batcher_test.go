@@ -15,7 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/memory"
 )
 
-// slowLog takes as long for an entry as a disk and a network do, and counts them.
+// slowLog counts entries, and delays each as a disk and a network would.
 type slowLog struct {
 	*SoloLog
 	entries atomic.Int64
@@ -27,8 +27,8 @@ func (l *slowLog) Propose(ctx context.Context, c state.Command) (state.Result, e
 	return l.SoloLog.Propose(ctx, c)
 }
 
-// A thousand workers that are removed at the same time cost a few entries of the log, their
-// slots another few, and each caller hears what became of his.
+// Removing a thousand workers concurrently and purging their slots takes only a few log entries. Each
+// caller gets its own result.
 func TestRemovalOfManyWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const workers = 1000
@@ -58,7 +58,7 @@ func TestRemovalOfManyWorkers(t *testing.T) {
 		}
 		before := log.entries.Load()
 		var removing sync.WaitGroup
-		for i := range workers + 1 { // the last is not there
+		for i := range workers + 1 { // the last worker is not registered
 			removing.Go(func() {
 				if err := n.Unregister(t.Context(), catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}); (err != nil) != (i == workers) {
 					t.Errorf("worker %d: %v", i, err)
@@ -75,13 +75,13 @@ func TestRemovalOfManyWorkers(t *testing.T) {
 	})
 }
 
-// A crowd that arrives over some time costs few entries also where the log is fast, and one command
-// after the other waits for nothing but the log.
-func TestCrowdOverTime(t *testing.T) {
+// A burst that is spread over time takes few entries even with a fast log. Sequential commands are not
+// delayed.
+func TestBurstOverTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var entries atomic.Int64
 		var all sync.WaitGroup
-		b := bundle{
+		b := batcher{
 			run: func(fn func(context.Context)) { all.Go(func() { fn(t.Context()) }) },
 			propose: func(_ context.Context, c state.Command) (state.Result, error) {
 				entries.Add(1)
@@ -89,13 +89,13 @@ func TestCrowdOverTime(t *testing.T) {
 				return state.Result{Parts: make([]state.Result, len(c.Batch))}, nil
 			},
 		}
-		ask := func() {
-			if _, err := b.ask(t.Context(), state.Command{}); err != nil {
+		submit := func() {
+			if _, err := b.submit(t.Context(), state.Command{}); err != nil {
 				t.Error(err)
 			}
 		}
 		for range 1000 {
-			all.Go(ask)
+			all.Go(submit)
 			time.Sleep(100 * time.Microsecond)
 		}
 		all.Wait()
@@ -104,7 +104,7 @@ func TestCrowdOverTime(t *testing.T) {
 		}
 		began := time.Now()
 		for range 10 {
-			ask()
+			submit()
 		}
 		if took := time.Since(began); took != 10*time.Millisecond {
 			t.Errorf("ten commands in turn took %v", took)
