@@ -8,14 +8,14 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// part gives a command an id, as its author does.
+// part gives a command an ID, as its proposer would.
 func part(n int, c Command) Command {
 	c.ID = [16]byte{byte(n), byte(n >> 8), 2}
 	return c
 }
 
-// A thousand workers go and are purged everywhere: an entry for the one and an entry of each
-// member for the other, with an outcome for each worker.
+// Unregistering 1,000 workers takes one entry, with a result for each worker. Purging their slots takes one
+// entry per member.
 func TestBatch(t *testing.T) {
 	const workers = 1000
 	members := []string{"a", "b", "c"}
@@ -25,7 +25,7 @@ func TestBatch(t *testing.T) {
 	}
 	before := l.Index()
 	leave := Command{Batch: make([]Command, workers+1)}
-	for i := range leave.Batch { // the last is not there
+	for i := range leave.Batch { // the last worker does not exist
 		leave.Batch[i] = part(i, Command{Unregister: &Unregister{catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}}})
 	}
 	var retired []catalog.Retired
@@ -61,9 +61,9 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-// When the outcome of a batch is not known, its commands come again, perhaps in other company:
-// they change nothing, and have the outcome that they had.
-func TestBatchAgain(t *testing.T) {
+// If the outcome of a batch is unknown, its commands are retried, possibly in a different batch. They then
+// change nothing and return their earlier results.
+func TestBatchRetry(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.register("1", "a"))
 	ok(t, l.register("2", "a"))
@@ -71,17 +71,17 @@ func TestBatchAgain(t *testing.T) {
 	wrong := part(2, Command{Assign: &Assign{Source: 99, Node: "b"}})
 	ok(t, l.do(Command{Batch: []Command{move, wrong}}))
 	ok(t, l.do(Command{Assign: &Assign{Source: source(l, "1"), Node: "a"}}))
-	tenure := l.View().Assignments[source(l, "1")]
+	assignment := l.View().Assignments[source(l, "1")]
 	r := ok(t, l.do(Command{Batch: []Command{part(3, Command{Assign: &Assign{Source: source(l, "2"), Node: "b"}}), wrong, move}}))
 	if r.Parts[0].Err() != nil || !errors.Is(r.Parts[1].Err(), ErrUnknown) || r.Parts[2].Err() != nil {
 		t.Errorf("outcomes %+v", r.Parts)
 	}
-	if got := l.View().Assignments[source(l, "1")]; got != tenure || got.Node != "a" {
-		t.Errorf("a command that came again changed %+v to %+v", tenure, got)
+	if got := l.View().Assignments[source(l, "1")]; got != assignment || got.Node != "a" {
+		t.Errorf("a command that came again changed %+v to %+v", assignment, got)
 	}
 }
 
-// What is named by the log index has an entry of its own.
+// A batch refuses nested batches and commands whose Raft index identifies what they create.
 func TestBatchRefuses(t *testing.T) {
 	l := newLog("a")
 	for name, c := range map[string]Command{
@@ -89,12 +89,12 @@ func TestBatchRefuses(t *testing.T) {
 		"begin":    {Begin: &Begin{Moves: []Move{{Partition: 1, To: "a"}}}},
 		"batch":    {Batch: []Command{{Purged: &Purged{Member: "a"}}}},
 	} {
-		before := normal(l.State)
+		before := canonical(l.State)
 		r := l.do(Command{Batch: []Command{c}})
 		if !errors.Is(r.Parts[0].Err(), ErrRefused) {
 			t.Errorf("%s: %v", name, r.Parts[0].Err())
 		}
-		if after := normal(l.State); after[2:] != before[2:] {
+		if after := canonical(l.State); after[2:] != before[2:] {
 			t.Errorf("%s changed\n%s\nto\n%s", name, before, after)
 		}
 	}

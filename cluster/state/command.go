@@ -11,20 +11,20 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Command is one log entry. Exactly one of its parts is set (Boots belongs to Leave and Remove).
+// Command is one Raft log entry. Exactly one operation is set; ID, Boots and Protocol accompany it.
 type Command struct {
-	// ID makes the command idempotent: 16 random bytes chosen by its author.
+	// ID makes the command idempotent: 16 random bytes chosen by the proposer. A zero ID is not deduplicated.
 	ID [16]byte
 
-	Found      *Founding     `msgpack:",omitempty"`
-	Introduce  *Member       `msgpack:",omitempty"`
-	Leave      *string       `msgpack:",omitempty"`
-	Remove     *string       `msgpack:",omitempty"`
-	Boots      []uint64      `msgpack:",omitempty"` // Leave, Remove: the processes that are meant; none = whichever
+	Found      *Founding     `msgpack:",omitempty"` // bootstraps the cluster
+	Introduce  *Member       `msgpack:",omitempty"` // adds a member, or records its new process
+	Leave      *string       `msgpack:",omitempty"` // name of a member that is to move its data away and leave
+	Remove     *string       `msgpack:",omitempty"` // name of a member to remove immediately
+	Boots      []uint64      `msgpack:",omitempty"` // Leave, Remove: boot IDs of the targeted processes; empty = any
 	Register   *Registration `msgpack:",omitempty"`
 	Unregister *Unregister   `msgpack:",omitempty"`
 	Discover   *Discover     `msgpack:",omitempty"`
-	Bigram     *uint32       `msgpack:",omitempty"` // a group whose engines send EAGLE pages
+	Bigram     *uint32       `msgpack:",omitempty"` // ID of a group whose engines send EAGLE pages
 	Learn      *Learn        `msgpack:",omitempty"`
 	NewLife    *NewLife      `msgpack:",omitempty"`
 	Filled     *Filled       `msgpack:",omitempty"`
@@ -32,7 +32,7 @@ type Command struct {
 	Assign     *Assign       `msgpack:",omitempty"`
 	Begin      *Begin        `msgpack:",omitempty"`
 	Report     *Report       `msgpack:",omitempty"`
-	Abort      *uint64       `msgpack:",omitempty"`
+	Abort      *uint64       `msgpack:",omitempty"` // ID of a job to abort
 	Stuck      *Stuck        `msgpack:",omitempty"`
 	Excuse     *Excuse       `msgpack:",omitempty"`
 	Standing   *SetStanding  `msgpack:",omitempty"`
@@ -51,38 +51,37 @@ type Command struct {
 	// Protocol is the highest version that the node of a Found or Introduce supports; 0 = unknown.
 	Protocol int `msgpack:",omitempty"`
 
-	// Batch are commands that are applied one after the other as one entry: what follows from
-	// all of them is worked out once, and views have all or none. Each has its own outcome and
-	// its own ID; the batch needs none. What names something by the log index, and by that
-	// alone, has to come by itself: see Joins.
+	// Batch holds commands that are applied in order as one entry. Their consequences for jobs are computed
+	// once, and a view reflects all of them or none. Each has its own ID and result; the batch needs no ID.
+	// Only commands for which Joins is true may be batched.
 	Batch []Command `msgpack:",omitempty"`
 }
 
-// Joins reports whether a command may be part of a batch.
+// Joins reports whether a command may be part of a batch. A command that creates something identified only
+// by its Raft index, such as a source or a job, may not.
 func (c *Command) Joins() bool {
 	return c.Unregister != nil || c.NewLife != nil || c.Filled != nil || c.Purged != nil || c.Assign != nil ||
 		c.Standing != nil || c.Reroute != nil || c.Handover != nil
 }
 
-// Excuse ends the waiting of a change for a node that is dead and still has sources,
-// because their engines connect to it.
+// Excuse stops a job from waiting for a dead node. Such a node still has sources if their engines connect to
+// it, because those sources cannot fail over.
 type Excuse struct {
 	Job  uint64
 	Node string
 }
 
-// Stuck says that a member takes no part although gossip hears it, and why. Why "" = it takes
-// part again. It is about the process Boot.
+// Stuck records that a member does not participate in the cluster although gossip reports it alive.
+// Why is the reason; "" clears the mark. The command applies only to the process with boot ID Boot.
 type Stuck struct {
 	Member string
 	Boot   uint64
 	Why    string
 }
 
-// Registration adds a rank of a worker; Node, if set, is where the source goes first.
-// Without it the leader chooses. A source whose endpoint binds at its reader
-// (catalog.Binds) must be given the node that its engines connect to; it stays there,
-// also when that node is dead, until the node is removed.
+// Registration adds a rank of a worker. Node, if set, is the source's first ingest node; otherwise the leader
+// chooses one. If the ingest node binds the endpoint (catalog.Binds), Node must be the node that the engines
+// connect to. Such a source stays on that node, even a dead one, until the node is removed.
 type Registration struct {
 	catalog.Registration
 	Node string
@@ -100,63 +99,62 @@ type Discover struct {
 	Rank   uint32
 }
 
-// NewLife restarts a rank in a fresh slot. It does nothing when the source has another reader
-// by now: one that was cut off may have decided it long ago.
+// NewLife begins a new incarnation of a rank in a fresh slot. It does nothing if the source has a different
+// assignment epoch, because a partitioned ingest node may have proposed it long ago.
 type NewLife struct {
 	Instance string
 	Rank     uint32
-	Life     uint64 // the life that ends
-	Tenure   uint64 // of the reader; 0 = whoever it is
+	Life     uint64 // the incarnation that ends
+	Tenure   uint64 // the proposer's assignment epoch; 0 = not checked
 }
 
-// Filled says that a slot whose source was taken over has all now that its engine can be
-// asked for.
+// Filled ends a rank's catch-up after a failover: its slot has everything that the engine can replay.
 type Filled struct {
 	Instance string
 	Rank     uint32
-	Life     uint64
-	Tenure   uint64 // as of NewLife
+	Life     uint64 // the incarnation that has caught up
+	Tenure   uint64 // the proposer's assignment epoch; 0 = not checked
 }
 
-// Purged says that a member holds nothing of a retired slot any more, and takes nothing of
-// it: its process Boot. 0 = whichever.
+// Purged reports that a member has dropped all data of a retired slot and accepts no more for it.
+// Boot is the boot ID of the process that purged it; 0 = any.
 type Purged struct {
 	Member string
 	Boot   uint64 `msgpack:",omitempty"`
 	Slot   catalog.Retired
 }
 
-// Assign gives a source to an ingest node.
+// Assign assigns a source to an ingest node.
 type Assign struct {
 	Source uint64
 	Node   string
-	// Over is the tenure that is to end, when the node that reads the source is to begin
-	// it again. 0 = giving a source to the node that has it changes nothing.
+	// Over applies when Node already ingests the source. If Over is the current assignment epoch, the source
+	// gets a new epoch on the same node. Otherwise, and for 0, the command changes nothing.
 	Over uint64
-	// Lost, if set, is the life for whose sake it is to begin again: when another one has
-	// begun already, nothing changes.
+	// Lost, if set, is the incarnation whose data was lost. The command does nothing if that incarnation has
+	// already ended.
 	Lost catalog.Retired
 }
 
-// Begin starts a layout change.
+// Begin starts a Job that changes the shard map.
 type Begin struct{ Moves []Move }
 
-// Report says that an ingest node has filled the targets of a change.
+// Report records that an ingest node has resynced its slots to the targets of a job (rule M3).
 type Report struct {
 	Job     uint64
 	Node    string
-	Version uint64
-	Boots   map[string]uint64
+	Version uint64            // the View.Versions entry of Node that the report covers
+	Boots   map[string]uint64 // boot IDs of the resynced targets, by name
 }
 
 // Result is the outcome of a command, equal on every node.
 type Result struct {
-	Index   uint64
+	Index   uint64 // Raft index at which the command was first applied
 	Code    Code
-	Text    string            // what an operator reads, when Code is not OK
+	Text    string            // error message for the operator if Code is not OK
 	Retired []catalog.Retired // slots that this command ended
-	Job     uint64            // begin: its id
-	Parts   []Result          `msgpack:",omitempty"` // of a batch, in its order
+	Job     uint64            // for Begin: the ID of the new job
+	Parts   []Result          `msgpack:",omitempty"` // for a batch: the result of each command, in order
 }
 
 // Code is the kind of outcome.
@@ -200,7 +198,7 @@ func codeOf(err error) Code {
 	return Refused
 }
 
-// Encode returns the log form of a command.
+// Encode returns the command as it is stored in the Raft log.
 func (c Command) Encode() ([]byte, error) {
 	b, err := msgpack.Marshal(&c)
 	if err != nil {
@@ -209,7 +207,7 @@ func (c Command) Encode() ([]byte, error) {
 	return b, nil
 }
 
-// DecodeCommand reads the log form.
+// DecodeCommand parses the output of Encode.
 func DecodeCommand(b []byte) (Command, error) {
 	var c Command
 	if err := Unmarshal(b, &c); err != nil {
@@ -235,8 +233,8 @@ func (s *State) Apply(index uint64, c Command) Result {
 			}
 		}
 	}
-	if s.moved {
-		s.moved = false
+	if s.sourcesMoved {
+		s.sourcesMoved = false
 		s.dropStaleAssignments()
 	}
 	return r
@@ -244,19 +242,18 @@ func (s *State) Apply(index uint64, c Command) Result {
 
 // applyOnce applies one command if its ID is new.
 func (s *State) applyOnce(c Command) Result {
-	if r, again := s.done.find(c.ID); again {
+	if r, again := s.results.find(c.ID); again {
 		return r
 	}
 	r := Result{Index: s.index}
 	if err := s.apply(c, &r); err != nil {
 		r = s.failed(err)
 	}
-	s.done.add(c.ID, r)
+	s.results.add(c.ID, r)
 	return r
 }
 
-// maxText bounds the text of an outcome: it may repeat what a client sent, and thousands of
-// outcomes are remembered.
+// maxText bounds Result.Text, in bytes. The text may quote client input, and thousands of results are cached.
 const maxText = 1 << 10
 
 func (s *State) failed(err error) Result {
@@ -266,9 +263,9 @@ func (s *State) failed(err error) Result {
 
 func (s *State) apply(c Command, r *Result) error {
 	if c.Found != nil {
-		return s.found(*c.Found, c.Protocol)
+		return s.bootstrap(*c.Found, c.Protocol)
 	}
-	if err := s.founded(); err != nil {
+	if err := s.checkBootstrapped(); err != nil {
 		return err
 	}
 	switch {
@@ -293,8 +290,8 @@ func (s *State) apply(c Command, r *Result) error {
 		}
 		r.Retired = retired
 		s.retire(retired...)
-		s.ended = append(s.ended, slices.DeleteFunc(sources, s.catalog.HasSource)...)
-		s.moved = true
+		s.removedSources = append(s.removedSources, slices.DeleteFunc(sources, s.catalog.HasSource)...)
+		s.sourcesMoved = true
 		return nil
 	case c.Learn != nil:
 		return s.catalog.Learn(s.index, c.Learn.Group, c.Learn.Traits)
@@ -303,7 +300,7 @@ func (s *State) apply(c Command, r *Result) error {
 	case c.Discover != nil:
 		return s.catalog.Discover(s.index, c.Discover.Source, c.Discover.Rank)
 	case c.NewLife != nil:
-		if !s.reads(c.NewLife.Tenure, c.NewLife.Instance, c.NewLife.Rank) {
+		if !s.isCurrentEpoch(c.NewLife.Tenure, c.NewLife.Instance, c.NewLife.Rank) {
 			return nil
 		}
 		old, err := s.catalog.NewLife(s.index, c.NewLife.Instance, c.NewLife.Rank, c.NewLife.Life)
@@ -317,7 +314,7 @@ func (s *State) apply(c Command, r *Result) error {
 		}
 		return nil
 	case c.Filled != nil:
-		if !s.reads(c.Filled.Tenure, c.Filled.Instance, c.Filled.Rank) {
+		if !s.isCurrentEpoch(c.Filled.Tenure, c.Filled.Instance, c.Filled.Rank) {
 			return nil
 		}
 		return s.catalog.Filled(s.index, c.Filled.Instance, c.Filled.Rank, c.Filled.Life)
@@ -352,7 +349,7 @@ func (s *State) apply(c Command, r *Result) error {
 	case c.Excuse != nil:
 		return s.excuse(c.Excuse.Job, c.Excuse.Node)
 	case c.Stuck != nil:
-		return s.stuck(*c.Stuck)
+		return s.setStuck(*c.Stuck)
 	}
 	return fmt.Errorf("%w: an empty command (from a newer version?)", ErrRefused)
 }
@@ -379,16 +376,17 @@ func (s *State) register(c Registration) error {
 	return nil
 }
 
-// keepResults bounds the memory of outcomes: a command that comes again after so many
-// others is taken for a new one. Authors give up on a command long before.
-const keepResults = 4096
+// maxResults bounds the result cache. A command that is retried after this many others is applied again.
+// Proposers stop retrying long before that.
+const maxResults = 4096
 
-type results struct {
-	Order []([16]byte)
+// resultCache holds the results of recent commands for deduplication. It is part of the snapshot.
+type resultCache struct {
+	Order []([16]byte) // command IDs, oldest first
 	ByID  map[[16]byte]Result
 }
 
-func (d *results) find(id [16]byte) (Result, bool) {
+func (d *resultCache) find(id [16]byte) (Result, bool) {
 	if id == ([16]byte{}) {
 		return Result{}, false
 	}
@@ -396,7 +394,7 @@ func (d *results) find(id [16]byte) (Result, bool) {
 	return r, ok
 }
 
-func (d *results) add(id [16]byte, r Result) {
+func (d *resultCache) add(id [16]byte, r Result) {
 	if id == ([16]byte{}) {
 		return
 	}
@@ -405,7 +403,7 @@ func (d *results) add(id [16]byte, r Result) {
 	}
 	d.ByID[id] = r
 	d.Order = append(d.Order, id)
-	if len(d.Order) > keepResults {
+	if len(d.Order) > maxResults {
 		delete(d.ByID, d.Order[0])
 		d.Order = d.Order[1:]
 	}

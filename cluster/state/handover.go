@@ -10,7 +10,7 @@ import (
 // A handover moves a source between two live nodes without marking it as catching up (rules H1 to H4):
 //
 //	leader      Offer        the successor subscribes and buffers
-//	successor   Subscribed   names the first batch that it has
+//	successor   Subscribed   names the first batch that it has buffered
 //	ingest node Release      has stopped at or after that batch; the successor gets a new epoch
 //	successor   Finish       has carried the replicas into its epoch
 //
@@ -35,7 +35,7 @@ type Position struct {
 	Sequence, Digest uint64
 }
 
-// Loss tells the successor what the stream lacks. It affects only status, metrics and replay
+// Loss describes the stream's event losses to the successor. It affects only status, metrics and replay
 // requests, so a node that does not know a field may drop it.
 type Loss struct {
 	// Cleared has the RankBit of each rank that lost blocks, and Age is the time since the latest
@@ -86,7 +86,7 @@ type AdvanceHandover struct {
 	Loss               Loss     `msgpack:",omitempty"`
 }
 
-// Drain says that the process Boot of a member is shutting down.
+// Drain records that a member's process, with boot ID Boot, is shutting down.
 type Drain struct {
 	Member string
 	Boot   uint64
@@ -96,7 +96,7 @@ type Drain struct {
 func (m Member) TakesStreams() bool { return m.Phase == Active && !m.Draining }
 
 func (s *State) drain(c Drain) error {
-	m, err := s.meant(c.Member, []uint64{c.Boot})
+	m, err := s.targetMember(c.Member, []uint64{c.Boot})
 	if err != nil {
 		return err
 	}
@@ -128,7 +128,7 @@ func (s *State) advanceHandover(c AdvanceHandover) error {
 		a = Assignment{Node: h.To, Tenure: s.index, Handover: h}
 		s.version[h.From], s.version[h.To] = s.index, s.index
 		s.setAssignment(c.Source, a)
-		s.moved = true
+		s.sourcesMoved = true
 		s.reopenReports(h.To)
 	case c.Step == HandoverFinish && h.Released(), c.Step == HandoverCancel && h.Offered():
 		a.Handover = Handover{}

@@ -37,7 +37,7 @@ func (r *handoverRig) do(c Command) {
 }
 
 func (r *handoverRig) assignment() Assignment { return r.View().Assignments[r.source] }
-func (r *handoverRig) filling() bool          { return r.View().Catalog.Sources()[0].Ranks[0].Filling }
+func (r *handoverRig) catchingUp() bool       { return r.View().Catalog.Sources()[0].Ranks[0].Filling }
 
 func (r *handoverRig) step(s HandoverStep) Command {
 	a := r.assignment()
@@ -50,8 +50,8 @@ func TestHandoverMovesWithoutMarking(t *testing.T) {
 	before := r.assignment()
 	r.do(r.step(HandoverRelease))
 	released := r.assignment()
-	if released.Node != "b" || released.Tenure != r.Index() || released.Handover.FromTenure != before.Tenure || r.filling() {
-		t.Fatalf("after the release: %+v, filling %t", released, r.filling())
+	if released.Node != "b" || released.Tenure != r.Index() || released.Handover.FromTenure != before.Tenure || r.catchingUp() {
+		t.Fatalf("after the release: %+v, filling %t", released, r.catchingUp())
 	}
 	image, err := r.Snapshot()
 	if err == nil {
@@ -65,8 +65,8 @@ func TestHandoverMovesWithoutMarking(t *testing.T) {
 		t.Errorf("a released handover was cancelled: %+v", r.assignment())
 	}
 	r.do(r.step(HandoverFinish))
-	if got := r.assignment(); got != (Assignment{Node: "b", Tenure: released.Tenure}) || r.filling() {
-		t.Errorf("after the finish: %+v, filling %t", got, r.filling())
+	if got := r.assignment(); got != (Assignment{Node: "b", Tenure: released.Tenure}) || r.catchingUp() {
+		t.Errorf("after the finish: %+v, filling %t", got, r.catchingUp())
 	}
 }
 
@@ -96,8 +96,8 @@ func TestForcedHandoverIsAFailover(t *testing.T) {
 		r := newHandoverRig(t)
 		r.do(r.step(last))
 		r.do(r.step(HandoverForce))
-		if a := r.assignment(); a != (Assignment{Node: "b", Tenure: r.Index()}) || !r.filling() {
-			t.Errorf("after step %d: %+v, filling %t", last, a, r.filling())
+		if a := r.assignment(); a != (Assignment{Node: "b", Tenure: r.Index()}) || !r.catchingUp() {
+			t.Errorf("after step %d: %+v, filling %t", last, a, r.catchingUp())
 		}
 	}
 }

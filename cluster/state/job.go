@@ -8,28 +8,27 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// Job is a layout change in progress: copies of partitions are being filled at new
-// owners while the old ones stay complete, current and alone readable.
+// Job is a shard map change in progress. The ingest nodes resync replicas to the new owners. Until the job
+// commits, the old owners stay in sync and only they serve reads.
 type Job struct {
-	ID    uint64 // log index of its begin
+	ID    uint64 // Raft index of the Begin command
 	Moves []Move
-	// Boots are the boot ids of the targets when the job began.
+	// Boots holds the boot IDs of the targets when the job began, by name.
 	Boots map[string]uint64
 	// Waiting are the ingest nodes that have not reported.
 	Waiting map[string]bool
 }
 
-// Move is one new copy, and the owner that it replaces.
+// Move adds a replica of a partition, drops one, or replaces one with another.
 type Move struct {
 	Partition uint32
-	To        string // "" = no new copy: Drop alone goes, others hold the partition
-	Drop      string // "" = a further copy, or a restarted owner that is filled again
+	To        string // the new owner; "" = only drop a replica, which other owners also hold
+	Drop      string // the owner to drop; "" = add a replica, or resync a restarted owner
 	// Except are the stripes that the move leaves alone; none moves the whole partition.
 	Except shard.StripeSet `msgpack:",omitempty"`
 }
 
-// begin starts a job. Without sources in the cluster it commits at once: there is
-// nothing to copy.
+// begin starts a job. If the cluster has no sources, there is nothing to resync and the job commits at once.
 func (s *State) begin(moves []Move) (*Job, error) {
 	if len(moves) == 0 {
 		return nil, fmt.Errorf("%w: a layout change without moves", ErrRefused)
@@ -83,7 +82,7 @@ func (s *State) checkMove(m Move) error {
 	return nil
 }
 
-// checkDrop refuses to drop the last owner of a stripe that may be read.
+// checkDrop refuses a move that would drop the last ready owner of a stripe.
 func (s *State) checkDrop(m Move) error {
 	orphaned := m.Stripes()
 	for _, o := range s.owners[m.Partition] {
@@ -97,9 +96,8 @@ func (s *State) checkDrop(m Move) error {
 	return fmt.Errorf("%w: %s is the last complete owner of partition %d", ErrRefused, m.Drop, m.Partition)
 }
 
-// report takes note that an ingest node has filled the targets of a job for all sources
-// that it had at version. A report for older assignments or older processes does not
-// count.
+// report records that an ingest node has resynced the job's targets for all sources that it had at version.
+// It refuses the report if the node's assignments have changed since, or a target's boot ID is not the job's.
 func (s *State) report(job uint64, node string, version uint64, boots map[string]uint64) error {
 	j := s.jobs[job]
 	if j == nil {
@@ -118,9 +116,9 @@ func (s *State) report(job uint64, node string, version uint64, boots map[string
 	return nil
 }
 
-// excuse ends the waiting of a job for a node that is dead but keeps sources, since
-// their engines connect to it. Copies of their slots cannot be read while it is gone,
-// and when it comes back it resyncs them wherever they are missing.
+// excuse stops a job from waiting for a dead node that keeps its sources because their engines connect to it.
+// The replicas of those slots are unreadable while the node is down. When it returns, it resyncs them to every
+// owner that lacks them.
 func (s *State) excuse(job uint64, node string) error {
 	j := s.jobs[job]
 	if j == nil {
@@ -131,27 +129,26 @@ func (s *State) excuse(job uint64, node string) error {
 	return nil
 }
 
-// settleJobs commits the jobs that nobody has to report for any more. Nodes that read
-// nothing are not waited for: their sources have gone to others, who are. A source that
-// nobody reads holds every job up: its next reader has to be waited for, and what an
-// owner would drop meanwhile may be the only copy.
+// settleJobs commits the jobs that need no further report. A job does not wait for a node without sources,
+// because it waits for the nodes that received them. An unassigned source blocks every job: its next ingest
+// node must report, and an owner that the job drops may hold the only replica of its slots.
 func (s *State) settleJobs() {
 	if len(s.jobs) == 0 {
 		return
 	}
-	readers, homeless := map[string]bool{}, false
+	ingestNodes, unassigned := map[string]bool{}, false
 	for _, id := range s.catalog.SourceIDs() {
 		a, ok := s.assignments[id]
-		readers[a.Node] = true
-		homeless = homeless || !ok
+		ingestNodes[a.Node] = true
+		unassigned = unassigned || !ok
 	}
 	for _, j := range s.jobs { // they touch disjoint stripes: the order does not matter
 		for node := range j.Waiting {
-			if !readers[node] {
+			if !ingestNodes[node] {
 				delete(j.Waiting, node)
 			}
 		}
-		if len(j.Waiting) == 0 && !homeless {
+		if len(j.Waiting) == 0 && !unassigned {
 			s.commit(j)
 		}
 	}
@@ -170,7 +167,7 @@ func (s *State) commit(j *Job) {
 	delete(s.jobs, j.ID)
 }
 
-// abort ends a job. Nothing is lost: the old owners never stopped being current.
+// abort cancels a job. No data is lost, because the old owners have stayed in sync.
 func (s *State) abort(job uint64) error {
 	if s.jobs[job] == nil {
 		return fmt.Errorf("%w: change %d", ErrUnknown, job)
@@ -179,9 +176,9 @@ func (s *State) abort(job uint64) error {
 	return nil
 }
 
-// abortVoid ends the jobs that cannot be carried out since a member is gone, going, or another
-// process: those that fill it, and those that would drop the last complete owner of a partition.
-func (s *State) abortVoid(member string) {
+// abortImpossibleJobs cancels the jobs that cannot finish because a member was removed, is leaving or has
+// restarted: jobs that target it, and jobs that would drop the last ready owner of a stripe.
+func (s *State) abortImpossibleJobs(member string) {
 	maps.DeleteFunc(s.jobs, func(_ uint64, j *Job) bool {
 		return slices.ContainsFunc(j.Moves, func(m Move) bool {
 			return m.To == member || m.To == "" && s.checkDrop(m) != nil
@@ -189,17 +186,17 @@ func (s *State) abortVoid(member string) {
 	})
 }
 
-// reopenReports puts a node back among those that every job waits for (rule M3).
+// reopenReports makes every job wait for a new report from node, if it ingests any source (rule M3).
 func (s *State) reopenReports(node string) {
 	if len(s.jobs) == 0 {
 		return
 	}
-	reads := false
+	ingests := false
 	for _, a := range s.assignments {
-		reads = reads || a.Node == node
+		ingests = ingests || a.Node == node
 	}
 	for _, j := range s.jobs {
-		if reads {
+		if ingests {
 			j.Waiting[node] = true
 		}
 	}

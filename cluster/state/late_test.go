@@ -2,9 +2,9 @@ package state
 
 import "testing"
 
-// A command about a member is about the processes that its author knew: one that left and came
-// back does not leave, and is not removed, a second time.
-func TestLateCommandsMeetReturn(t *testing.T) {
+// Leave and Remove target the processes that the proposer knew. A late duplicate does not affect a member
+// that has left and rejoined.
+func TestLateCommandsSpareRejoinedMember(t *testing.T) {
 	l := newLog("a", "b")
 	b, boots := "b", []uint64{1}
 	ok(t, l.do(Command{Leave: &b, Boots: boots}))

@@ -8,15 +8,15 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// maxNesting bounds how deep values lie in each other in what nodes say to each other: several
-// times what commands need.
+// maxNesting bounds the nesting depth of MessagePack values from peers. It is several times the depth of
+// any command.
 const maxNesting = 32
 
-// ErrNesting: values lie in each other deeper than any command or answer has them.
+// ErrNesting means that a message is nested more deeply than any valid command or response.
 var ErrNesting = errors.New("nested too deeply")
 
-// Unmarshal decodes what a peer sent. The library passes over unknown fields by calling itself,
-// so a few megabytes of nested lists would end the process: those are refused before.
+// Unmarshal decodes a MessagePack message from a peer. The library skips unknown fields recursively, so a few
+// megabytes of nested arrays would overflow the stack. Unmarshal rejects such input first.
 func Unmarshal(b []byte, v any) error {
 	if err := checkNesting(b); err != nil {
 		return err
@@ -24,9 +24,9 @@ func Unmarshal(b []byte, v any) error {
 	return msgpack.Unmarshal(b, v)
 }
 
-// checkNesting looks at the shape of a value. What is cut short is for the decoder to say.
+// checkNesting checks the depth of a value without decoding it. It leaves truncated input to the decoder.
 func checkNesting(b []byte) error {
-	left := make([]uint64, 1, maxNesting) // values still to come, by depth
+	left := make([]uint64, 1, maxNesting) // number of values still expected at each depth
 	left[0] = 1
 	for len(left) > 0 && len(b) > 0 {
 		top := len(left) - 1
@@ -38,7 +38,7 @@ func checkNesting(b []byte) error {
 		c := b[0]
 		b = b[1:]
 		skip, inside := uint64(0), uint64(0)
-		length := func(bytes int) uint64 { // of what follows, in so many bytes
+		length := func(bytes int) uint64 { // consumes a big-endian length prefix of that many bytes
 			if len(b) < bytes {
 				b = nil
 				return 0
@@ -49,16 +49,16 @@ func checkNesting(b []byte) error {
 			return binary.BigEndian.Uint64(w[:])
 		}
 		switch {
-		case c < 0x80 || c >= 0xe0 || c >= 0xc0 && c <= 0xc3: // small numbers, nil, false, true
+		case c < 0x80 || c >= 0xe0 || c >= 0xc0 && c <= 0xc3: // fixint, nil, false, true
 		case c < 0x90:
 			inside = 2 * uint64(c&0xf)
 		case c < 0xa0:
 			inside = uint64(c & 0xf)
 		case c < 0xc0:
 			skip = uint64(c & 0x1f)
-		case c <= 0xc6: // bytes
+		case c <= 0xc6: // bin
 			skip = length(1 << (c - 0xc4))
-		case c <= 0xc9: // extensions: with a type
+		case c <= 0xc9: // ext, which has a type byte
 			skip = length(1<<(c-0xc7)) + 1
 		case c <= 0xcb: // floats
 			skip = 4 << (c - 0xca)
@@ -68,7 +68,7 @@ func checkNesting(b []byte) error {
 			skip = 1 << (c - 0xd0)
 		case c <= 0xd8:
 			skip = 1<<(c-0xd4) + 1
-		case c <= 0xdb: // texts
+		case c <= 0xdb: // str
 			skip = length(1 << (c - 0xd9))
 		case c <= 0xdd:
 			inside = length(2 << (c - 0xdc))

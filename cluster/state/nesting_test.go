@@ -10,7 +10,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// What is nested without end is an error, where the library would end the process.
+// Input that is nested deeply enough to overflow the library's stack is rejected with an error.
 func TestNestingIsBounded(t *testing.T) {
 	for name, item := range map[string][]byte{"lists": {0x91}, "maps": {0x81, 0xa1, 'x'}, "long lists": {0xdd, 0, 0, 0, 1}, "long maps": {0xdf, 0, 0, 0, 1, 1}} {
 		b := append([]byte{0x81, 0xa1, 'x'}, bytes.Repeat(item, 6<<20/len(item))...)
@@ -20,8 +20,8 @@ func TestNestingIsBounded(t *testing.T) {
 	}
 }
 
-// Whatever the library writes is passed over as a whole: what stands behind it is seen.
-func TestNestingKnowsEveryValue(t *testing.T) {
+// checkNesting skips exactly one value of any type, so it detects deep nesting that follows the value.
+func TestNestingCheckParsesEveryType(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 3))
 	var value func(depth int) any
 	value = func(depth int) any {

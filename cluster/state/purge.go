@@ -7,15 +7,16 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// A slot whose life has ended is owed by every member until that has purged it (rule G2).
-// Members have a list each, ordered by life. Views have the same lists, so nothing in them is
-// ever changed; a member that is dead for long has a long one, and only what touches it pays.
+// When an incarnation ends, every member must purge its slot before the slot ID is reused (rule G2).
+// State.toPurge has one list of pending purges per member, ordered by incarnation. Views share these lists,
+// so elements are never modified in place. The list of a long-dead member grows, but only entries that change
+// that list pay for its length.
 
-func byLife(a, b catalog.Retired) int {
+func byIncarnation(a, b catalog.Retired) int {
 	return cmp.Or(cmp.Compare(a.Life, b.Life), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Slot, b.Slot))
 }
 
-// retire notes slots that every member has to purge before their numbers come back.
+// retire adds slots to the pending purges of every member.
 func (s *State) retire(rs ...catalog.Retired) {
 	for _, r := range rs {
 		if r == (catalog.Retired{}) {
@@ -23,56 +24,56 @@ func (s *State) retire(rs ...catalog.Retired) {
 		}
 		for name := range s.members {
 			list := s.toPurge[name]
-			if i, _ := slices.BinarySearchFunc(list, r, byLife); i < len(list) {
+			if i, _ := slices.BinarySearchFunc(list, r, byIncarnation); i < len(list) {
 				s.toPurge[name] = slices.Concat(list[:i], []catalog.Retired{r}, list[i:])
 			} else {
-				s.toPurge[name] = append(list, r) // behind what any view has
+				s.toPurge[name] = append(list, r) // writes beyond the length of any view's slice
 			}
 		}
-		s.purgedIfAll(r)
+		s.freeSlotIfPurged(r)
 	}
 }
 
 func (s *State) purged(p Purged) {
 	if m := s.members[p.Member]; m != nil && p.Boot != 0 && p.Boot != m.Boot {
-		return // an earlier process was meant
+		return // the report is from another process of the member
 	}
 	list := s.toPurge[p.Member]
-	i, owed := slices.BinarySearchFunc(list, p.Slot, byLife)
-	if !owed {
+	i, pending := slices.BinarySearchFunc(list, p.Slot, byIncarnation)
+	if !pending {
 		return
 	}
 	if s.toPurge[p.Member] = slices.Concat(list[:i], list[i+1:]); len(list) == 1 {
 		delete(s.toPurge, p.Member)
 	}
-	s.purgedIfAll(p.Slot)
+	s.freeSlotIfPurged(p.Slot)
 }
 
-// purgeAll has a member purge whatever is still owed by anybody.
-func (s *State) purgeAll(name string) {
+// inheritPendingPurges makes a member responsible for every purge that is pending at any member.
+func (s *State) inheritPendingPurges(name string) {
 	var all []catalog.Retired
 	for _, list := range s.toPurge {
 		all = append(all, list...)
 	}
 	if len(all) > 0 {
-		slices.SortFunc(all, byLife)
+		slices.SortFunc(all, byIncarnation)
 		s.toPurge[name] = slices.Compact(all)
 	}
 }
 
-// purgeNothing ends the waiting for a member.
-func (s *State) purgeNothing(name string) {
+// dropPendingPurges stops waiting for a removed member's purges.
+func (s *State) dropPendingPurges(name string) {
 	list := s.toPurge[name]
 	delete(s.toPurge, name)
 	for _, r := range list {
-		s.purgedIfAll(r)
+		s.freeSlotIfPurged(r)
 	}
 }
 
-// purgedIfAll gives the number of a slot back when nobody owes it.
-func (s *State) purgedIfAll(r catalog.Retired) {
+// freeSlotIfPurged frees a slot ID for reuse if no member still has to purge it.
+func (s *State) freeSlotIfPurged(r catalog.Retired) {
 	for _, list := range s.toPurge {
-		if _, owed := slices.BinarySearchFunc(list, r, byLife); owed {
+		if _, pending := slices.BinarySearchFunc(list, r, byIncarnation); pending {
 			return
 		}
 	}

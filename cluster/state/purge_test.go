@@ -9,11 +9,11 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// A dead member that nobody removes owes every slot whose life ends. An entry and its view cost
-// the same however many those are.
+// A dead member that is never removed accumulates pending purges. The cost of an unrelated entry and its view
+// does not depend on their number.
 func TestEntriesCostTheSameBesideADeadMember(t *testing.T) {
 	l := newLog("a", "dead")
-	owe := func(upTo int) {
+	growPending := func(upTo int) {
 		for i := len(l.View().ToPurge["dead"]); i < upTo; i++ {
 			ok(t, l.register(fmt.Sprint(i), "a"))
 			r := ok(t, l.do(Command{Unregister: &Unregister{catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}}})).Retired[0]
@@ -30,21 +30,21 @@ func TestEntriesCostTheSameBesideADeadMember(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		return after.TotalAlloc - before.TotalAlloc
 	}
-	owe(10)
+	growPending(10)
 	few := cost()
-	owe(2000)
+	growPending(2000)
 	if many := cost(); many > 2*few {
 		t.Errorf("100 entries allocate %d bytes when 10 slots are owed, and %d when it is 2,000", few, many)
 	}
 }
 
-// What a view says is owed does not change with later entries, in whatever order lives end.
-func TestViewsKeepWhatIsOwed(t *testing.T) {
+// Later entries do not change a view's pending purges, in whatever order incarnations end.
+func TestPendingPurgesInViewsAreImmutable(t *testing.T) {
 	l := newLog("a", "b")
 	var views []*View
-	var owed [][]catalog.Retired
+	var pending [][]catalog.Retired
 	take := func() {
-		views, owed = append(views, l.View()), append(owed, slices.Clone(l.View().ToPurge["b"]))
+		views, pending = append(views, l.View()), append(pending, slices.Clone(l.View().ToPurge["b"]))
 	}
 	for i := range 20 {
 		ok(t, l.register(fmt.Sprint(i), "a"))
@@ -58,8 +58,8 @@ func TestViewsKeepWhatIsOwed(t *testing.T) {
 		}
 	}
 	for i, v := range views {
-		if !slices.Equal(v.ToPurge["b"], owed[i]) {
-			t.Fatalf("view %d: owed were %v, and are %v", i, owed[i], v.ToPurge["b"])
+		if !slices.Equal(v.ToPurge["b"], pending[i]) {
+			t.Fatalf("view %d: owed were %v, and are %v", i, pending[i], v.ToPurge["b"])
 		}
 	}
 }

@@ -7,9 +7,9 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// A state that is written and read again while copies are being made and a member leaves and
-// comes back is the same, and decides the same from there on.
-func TestRestoredStateGoesOn(t *testing.T) {
+// A state that is restored from a snapshot after every entry has the same views and results as the original,
+// while jobs are running and a leaving member restarts.
+func TestRestoredStateBehavesTheSame(t *testing.T) {
 	a, b := newLog("n0", "n1", "n2"), newLog("n0", "n1", "n2")
 	leaving, unknown := "n0", catalog.Unregistration{Instance: "3", Model: "m"}
 	for step, do := range []func(*log) Result{
@@ -34,7 +34,7 @@ func TestRestoredStateGoesOn(t *testing.T) {
 		if b.State, err = Restore(raw); err != nil {
 			t.Fatal(err)
 		}
-		if va, vb := normal(a.State), normal(b.State); va != vb {
+		if va, vb := canonical(a.State), canonical(b.State); va != vb {
 			t.Fatalf("step %d: views differ\n%s\n%s", step, va, vb)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// image is the whole state as plain data.
+// image is the stored form of a State.
 type image struct {
 	Format  int
 	Index   uint64
@@ -25,7 +25,7 @@ type image struct {
 	Jobs    []Job
 	Purges  []purgeImage
 	Removed []Removal
-	Done    results
+	Done    resultCache
 
 	Protocol int `msgpack:",omitempty"`
 }
@@ -55,7 +55,7 @@ func formatOf(c catalog.Image) int {
 func (s *State) Snapshot() ([]byte, error) {
 	im := image{
 		Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(), Protocol: s.protocol,
-		Owners: s.owners, Assign: s.assignments, Stripes: s.stripes.all(), Begun: s.begun, Version: s.version, Jobs: s.View().Jobs, Removed: s.removed, Done: s.done,
+		Owners: s.owners, Assign: s.assignments, Stripes: s.stripes.all(), Begun: s.begun, Version: s.version, Jobs: s.View().Jobs, Removed: s.removed, Done: s.results,
 	}
 	im.Format = formatOf(im.Catalog)
 	for n, m := range s.members {
@@ -87,7 +87,7 @@ func Restore(b []byte) (*State, error) {
 		return nil, fmt.Errorf("decode state: format %d, this version reads 1 to %d", im.Format, imageFormat)
 	}
 	s := New()
-	s.index, s.cluster, s.owners, s.removed, s.done = im.Index, im.Cluster, im.Owners, im.Removed, im.Done
+	s.index, s.cluster, s.owners, s.removed, s.results = im.Index, im.Cluster, im.Owners, im.Removed, im.Done
 	s.catalog, s.protocol = catalog.FromImage(im.Catalog), im.Protocol
 	for n, m := range im.Members {
 		s.members[n] = &m
@@ -116,7 +116,7 @@ func Restore(b []byte) (*State, error) {
 		}
 	}
 	for _, list := range s.toPurge {
-		slices.SortFunc(list, byLife)
+		slices.SortFunc(list, byIncarnation)
 	}
 	return s, nil
 }

@@ -7,9 +7,9 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// Views share the maps by source with the state, which copies a map before its next write.
-// An entry that assigns sources therefore costs time linear in the fleet. The leader spaces
-// such entries in proportion to the fleet, so that the cost per source is constant.
+// Views share the assignments map with the state, which clones it before its next write. An entry that
+// assigns sources therefore costs time linear in the fleet. The leader spaces such entries in proportion
+// to the fleet, so that the cost per source is constant.
 
 // setAssignment and dropAssignment are the only writers of s.assignments.
 func (s *State) setAssignment(source uint64, a Assignment) {
@@ -25,6 +25,7 @@ func (s *State) dropAssignment(source uint64) {
 	delete(s.assignments, source)
 }
 
+// reassigning prepares a write to a source's assignment. It clones the map if the latest view shares it.
 func (s *State) reassigning(source uint64) {
 	delete(s.handovers, source)
 	if s.published == nil {
@@ -48,8 +49,8 @@ type sourceStripe struct {
 	stripe shard.Stripe
 }
 
-// of falls back to a hash for sources from before striping. The hash does not depend on
-// history, so a node that replays their registrations agrees with one that restores an image.
+// of returns a source's stripe. It falls back to a hash for sources from before striping. The hash does not
+// depend on history, so a node that replays their registrations agrees with one that restores an image.
 func (t *stripeTable) of(source uint64) shard.Stripe {
 	if node := t[source%stripeFanout]; node != nil {
 		for _, e := range node[source/stripeFanout%stripeFanout] {
@@ -66,7 +67,7 @@ func (t *stripeTable) set(source uint64, s shard.Stripe) {
 	*leaf = append(*leaf, sourceStripe{source, s})
 }
 
-// remove returns the source's leaf, which no snapshot shares.
+// remove deletes a source's entry and returns its leaf, which no snapshot shares.
 func (t *stripeTable) remove(source uint64) *[]sourceStripe {
 	node := new([stripeFanout][]sourceStripe)
 	if old := t[source%stripeFanout]; old != nil {
@@ -99,9 +100,9 @@ func (s *State) addSource(source uint64, even bool) {
 }
 
 // dropStaleAssignments forgets the sources that this entry removed from the catalog, and
-// settles the jobs that waited for their readers.
+// commits the jobs that need no further report.
 func (s *State) dropStaleAssignments() {
-	for _, id := range s.ended {
+	for _, id := range s.removedSources {
 		if a, ok := s.assignments[id]; ok {
 			s.dropAssignment(id)
 			s.version[a.Node] = s.index
@@ -110,7 +111,7 @@ func (s *State) dropStaleAssignments() {
 		s.stripes.remove(id)
 		delete(s.begun, id)
 	}
-	s.ended = nil
+	s.removedSources = nil
 	s.settleJobs()
 }
 

@@ -2,8 +2,8 @@ package state
 
 import "github.com/kvcluster/kvcluster/shard/catalog"
 
-// SetStanding says whether a rank's stream is behind its engine. It does nothing when the
-// source has another ingest node by now.
+// SetStanding records whether a rank's stream is behind its engine. It does nothing unless Life is the
+// current incarnation and Tenure is the current assignment epoch or 0.
 type SetStanding struct {
 	Instance string
 	Rank     uint32
@@ -13,14 +13,14 @@ type SetStanding struct {
 }
 
 func (s *State) setStanding(c SetStanding) error {
-	if !s.reads(c.Tenure, c.Instance, c.Rank) {
+	if !s.isCurrentEpoch(c.Tenure, c.Instance, c.Rank) {
 		return nil
 	}
 	return s.catalog.SetStanding(s.index, c.Instance, c.Rank, c.Life, c.Standing)
 }
 
 // Reroute moves a source from a node that cannot reach its engine to one that can. It does
-// nothing when the source has another assignment epoch than Tenure by now.
+// nothing unless Tenure is the source's current assignment epoch.
 type Reroute struct {
 	Source, Tenure uint64
 	Node           string

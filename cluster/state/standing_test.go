@@ -21,22 +21,22 @@ func TestStandingIsFencedAndStartsAsReplaying(t *testing.T) {
 		return w.Ranks[0]
 	}
 	id := source(l, "1")
-	life, tenure := want("registered", catalog.Replaying).Life, l.View().Assignments[id].Tenure
-	set := func(life uint64, s catalog.Standing) {
-		ok(t, l.do(Command{Standing: &SetStanding{Instance: "1", Life: life, Tenure: tenure, Standing: s}}))
+	incarnation, epoch := want("registered", catalog.Replaying).Life, l.View().Assignments[id].Tenure
+	set := func(incarnation uint64, s catalog.Standing) {
+		ok(t, l.do(Command{Standing: &SetStanding{Instance: "1", Life: incarnation, Tenure: epoch, Standing: s}}))
 	}
-	set(life, catalog.Current)
+	set(incarnation, catalog.Current)
 	want("caught up", catalog.Current)
-	ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: life}}))
-	set(life, catalog.Current)
-	life = want("said of the earlier life", catalog.Replaying).Life
+	ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: incarnation}}))
+	set(incarnation, catalog.Current)
+	incarnation = want("said of the earlier life", catalog.Replaying).Life
 
-	ok(t, l.do(Command{Reroute: &Reroute{Source: id, Tenure: tenure, Node: "b"}}))
-	ok(t, l.do(Command{Reroute: &Reroute{Source: id, Tenure: tenure, Node: "a"}}))
+	ok(t, l.do(Command{Reroute: &Reroute{Source: id, Tenure: epoch, Node: "b"}}))
+	ok(t, l.do(Command{Reroute: &Reroute{Source: id, Tenure: epoch, Node: "a"}}))
 	if a := l.View().Assignments[id]; a.Node != "b" || !a.Rerouted {
 		t.Errorf("assignment %+v", a)
 	}
-	set(life, catalog.Dead)
+	set(incarnation, catalog.Dead)
 	want("said by the earlier ingest node", catalog.Replaying)
 }
 

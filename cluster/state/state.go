@@ -10,41 +10,41 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Errors in results. They are part of the replicated outcome, so they travel as codes.
+// Errors of commands. Results are replicated and stored, so a Result carries a Code in their place.
 var (
-	// ErrRefused: the command contradicts the state.
+	// ErrRefused means that the command contradicts the state.
 	ErrRefused = errors.New("refused")
-	// ErrUnknown: the command names something that is not there.
+	// ErrUnknown means that the command names something that does not exist.
 	ErrUnknown = errors.New("unknown")
 )
 
-// State is the whole replicated state. It belongs to the goroutine that applies the
-// log; View gives everybody else an immutable picture.
+// State is the replicated state. It is not safe for concurrent use: all fields belong to the goroutine that
+// applies the log. Other goroutines read an immutable View.
 type State struct {
-	index   uint64
-	cluster Founding
-	members map[string]*Member
-	catalog *catalog.Catalog
-	owners  [][]Owner // by partition, ordered by name
-	// assignments are by source. Views share the map: see setAssignment.
+	index   uint64             // Raft index of the latest applied entry
+	cluster Founding           // zero until the cluster is bootstrapped
+	members map[string]*Member // by name
+	catalog *catalog.Catalog   // groups, workers, slots and sources
+	owners  [][]Owner          // the shard map: by partition, ordered by name
+	// assignments holds the ingest node of each assigned source. Views share the map: see setAssignment.
 	assignments   map[uint64]Assignment
-	handovers     map[uint64]bool // the sources that have one
-	stripes       stripeTable
-	stripeSources [shard.Stripes]int
-	// begun are the sources that somebody has read, or could have.
+	handovers     map[uint64]bool    // sources with a handover in progress
+	stripes       stripeTable        // the stripe of each source
+	stripeSources [shard.Stripes]int // number of sources in each stripe
+	// begun holds the sources that have been assigned at least once, so their slots may have data.
 	begun map[uint64]bool
-	// version counts the changes of each member's assignments (rule M3).
+	// version holds, for each member, the Raft index of the latest change to its assignments (rule M3).
 	version map[string]uint64
-	jobs    map[uint64]*Job
-	toPurge map[string][]catalog.Retired // by member: what it has yet to purge
-	removed []Removal                    // oldest first
-	done    results
-	view    *View
-	// moved: sources have other readers or are gone, and what follows from that is worked out
-	// at the end of the entry.
-	moved bool
-	// ended are the sources that this entry has removed from the catalog.
-	ended []uint64
+	jobs    map[uint64]*Job              // shard map changes in progress, by ID
+	toPurge map[string][]catalog.Retired // by member: the retired slots that it has yet to purge
+	removed []Removal                    // processes of removed members, oldest first
+	results resultCache                  // results of recent commands, by command ID
+	view    *View                        // cached result of View; nil after a change
+	// sourcesMoved is set if the current entry has reassigned or removed sources. Apply then updates the
+	// assignments and jobs once, at the end of the entry.
+	sourcesMoved bool
+	// removedSources are the sources that the current entry has removed from the catalog.
+	removedSources []uint64
 	// published is the latest view, and reassigned the sources whose assignment has changed since.
 	published  *View
 	reassigned []uint64
@@ -52,68 +52,68 @@ type State struct {
 	protocol int
 }
 
-// Founding is set by the first entry of a cluster. Only Replicas can change.
+// Founding holds the settings that the cluster's bootstrap entry fixes. Only Replicas can change later.
 type Founding struct {
 	ClusterID  string
 	Partitions uint32
 	Replicas   int
 }
 
-// Phase is where a member is in its life.
+// Phase is the stage of a node's membership.
 type Phase string
 
 // The phases of a member.
 const (
 	Active  Phase = "active"
-	Leaving Phase = "leaving" // gives its partitions and sources away, then is removed
+	Leaving Phase = "leaving" // moves its partitions and sources to other nodes, then is removed
 )
 
 // Member is a node of the cluster.
 type Member struct {
 	Name     string
-	ServerID string // Raft server id: stable for a data folder
-	Raft     string // addresses, host:port
+	ServerID string // Raft server ID; stable for a data directory
+	Raft     string // Raft, Link and HTTP are host:port addresses
 	Link     string
 	HTTP     string
 	Zone     string
 	Weight   float64
 	Version  string // software version
-	Boot     uint64 // boot id of the process that introduced itself last
+	Boot     uint64 // boot ID of the most recently introduced process
 	Phase    Phase
-	// Stuck is why it takes no part although gossip hears it; "" = it does.
+	// Stuck is the reason why the member does not participate although gossip reports it alive; "" = it does.
 	Stuck string `msgpack:",omitempty"`
-	// Draining: this process is shutting down and hands its sources over.
+	// Draining is set while this process shuts down and hands its sources over.
 	Draining bool `msgpack:",omitempty"`
 }
 
-// Removal remembers the process of a member that was removed: it does not come in
-// again by itself. Another process of the same data folder may.
+// Removal identifies a process of a removed member, which may not rejoin. A new process on the same data
+// directory may.
 type Removal struct {
 	ServerID string
 	Boot     uint64
 }
 
-// keepRemovals bounds the memory of removals. A process that was removed ends as soon
-// as it hears of it, long before so many others are.
-const keepRemovals = 1024
+// maxRemovals bounds the list of removals. A removed process exits as soon as it learns of its removal,
+// long before this many others are removed.
+const maxRemovals = 1024
 
 // Owner is a node that holds a partition.
 type Owner struct {
 	Name string
-	// Boot is the boot id under which this copy is complete; it may be read only while
-	// it is the member's present one.
+	// Boot is the boot ID of the process that has the complete replica. The replica is readable only while
+	// this is the member's current boot ID.
 	Boot uint64
 	// Except are the stripes that the node does not hold; none unless the partition is striped.
 	Except shard.StripeSet `msgpack:",omitempty"`
 }
 
-// Assignment says which node reads a source.
+// Assignment names the ingest node of a source.
 type Assignment struct {
 	Node string
-	// Tenure is the log index of the entry that made it; the first reader of a source has
-	// the index of the source itself.
+	// Tenure is the assignment epoch, a fencing token: the Raft index of the entry that made the assignment.
+	// A source's first assignment uses the source ID, which is the index of its registration.
 	Tenure uint64
-	// Rerouted: another node could not reach the engine, so rebalancing leaves the source here.
+	// Rerouted is set if another node could not reach the engine. Rebalancing then leaves the source here.
 	Rerouted bool     `msgpack:",omitempty"`
 	Handover Handover `msgpack:",omitempty"`
 }
@@ -130,15 +130,15 @@ func New() *State {
 // Index returns the log index of the last entry applied.
 func (s *State) Index() uint64 { return s.index }
 
-// founded refuses commands on a state without its first entry.
-func (s *State) founded() error {
+// checkBootstrapped returns an error until the cluster's bootstrap entry has been applied.
+func (s *State) checkBootstrapped() error {
 	if s.cluster.ClusterID == "" {
 		return fmt.Errorf("%w: the cluster has not been founded", ErrRefused)
 	}
 	return nil
 }
 
-func (s *State) found(f Founding, protocol int) error {
+func (s *State) bootstrap(f Founding, protocol int) error {
 	if s.cluster.ClusterID != "" {
 		return fmt.Errorf("%w: the cluster %s exists already", ErrRefused, s.cluster.ClusterID)
 	}
@@ -153,7 +153,7 @@ func (s *State) found(f Founding, protocol int) error {
 	return nil
 }
 
-// introduce adds a member or takes note of its new process.
+// introduce adds a member or records its new process.
 func (s *State) introduce(m Member) error {
 	if m.Name == "" || m.ServerID == "" || m.Boot == 0 {
 		return fmt.Errorf("%w: a member needs a name, a server id and a boot id", ErrRefused)
@@ -172,9 +172,9 @@ func (s *State) introduce(m Member) error {
 	}
 	m.Phase = Active
 	if old == nil || old.Boot != m.Boot {
-		// The process does not know which lives have ended, and who has not heard of that
-		// either may send it their content: it purges them too.
-		s.purgeAll(m.Name)
+		// A new process does not know which incarnations have ended, and a lagging peer may still send it
+		// their data. It must therefore purge those slots too.
+		s.inheritPendingPurges(m.Name)
 	}
 	if old == nil {
 		s.members[m.Name] = &m
@@ -191,9 +191,8 @@ func (s *State) introduce(m Member) error {
 	return nil
 }
 
-// rebooted gives the sources of a restarted node new tenures (rule T1) and aborts jobs
-// that were filling the old process. What it owned stays with it, not ready, until a
-// job fills it.
+// rebooted gives the sources of a restarted node new assignment epochs (rule T1) and aborts the jobs that
+// depended on the old process. The node keeps its partitions, but is not ready until a job has resynced it.
 func (s *State) rebooted(name string) {
 	for id, a := range s.assignments {
 		if a.Node == name {
@@ -203,14 +202,14 @@ func (s *State) rebooted(name string) {
 		}
 	}
 	s.cancelOffersTo(name)
-	s.abortVoid(name)
+	s.abortImpossibleJobs(name)
 	s.reopenReports(name)
 }
 
-// meant returns a member that a command is about. boots are the processes of it that its
-// author knew; who has started again since may have left and come back in between, and a
-// command that comes late, or a second time, is not about that.
-func (s *State) meant(name string, boots []uint64) (*Member, error) {
+// targetMember returns the member that a command targets. boots are the member's boot IDs that the proposer
+// knew; empty = any. A member with another boot ID may have left and rejoined since, so a late or repeated
+// command must not affect it.
+func (s *State) targetMember(name string, boots []uint64) (*Member, error) {
 	m := s.members[name]
 	if m == nil {
 		return nil, fmt.Errorf("%w: member %s", ErrUnknown, name)
@@ -221,9 +220,9 @@ func (s *State) meant(name string, boots []uint64) (*Member, error) {
 	return m, nil
 }
 
-// leave marks a member; the leader then gives its partitions and sources away.
+// leave marks a member as Leaving. The leader then moves its partitions and sources to other nodes.
 func (s *State) leave(name string, boots []uint64) error {
-	m, err := s.meant(name, boots)
+	m, err := s.targetMember(name, boots)
 	if err != nil {
 		return err
 	}
@@ -232,11 +231,11 @@ func (s *State) leave(name string, boots []uint64) error {
 	}
 	m.Phase = Leaving
 	s.cancelOffersTo(name)
-	s.abortVoid(name) // it is not filled any more
+	s.abortImpossibleJobs(name) // a leaving member receives no new replicas
 	return nil
 }
 
-// lastActive reports whether no other member stays.
+// lastActive reports whether no member other than name is Active.
 func (s *State) lastActive(name string) bool {
 	for _, m := range s.members {
 		if m.Name != name && m.Phase == Active {
@@ -246,12 +245,11 @@ func (s *State) lastActive(name string) bool {
 	return true
 }
 
-// remove forgets a member: it is gone for good. A node that comes back under the same
-// name starts empty. boots are the processes of it that are meant, the one that the log
-// knows and one that is seen and was not introduced yet: none of them comes in again. A
-// member that has started again since is not removed.
+// remove deletes a member permanently. A node that rejoins under the same name starts empty.
+// boots are the targeted processes: the one in the log, and possibly one that is running but has not been
+// introduced yet. None of them may rejoin. A member whose boot ID is not among them is not removed.
 func (s *State) remove(name string, boots []uint64) error {
-	m, err := s.meant(name, boots)
+	m, err := s.targetMember(name, boots)
 	if err != nil {
 		return err
 	}
@@ -265,11 +263,11 @@ func (s *State) remove(name string, boots []uint64) error {
 			s.removed = append(s.removed, Removal{m.ServerID, b})
 		}
 	}
-	s.removed = s.removed[max(0, len(s.removed)-keepRemovals):]
+	s.removed = s.removed[max(0, len(s.removed)-maxRemovals):]
 	for p := range s.owners {
 		s.owners[p] = slices.DeleteFunc(s.owners[p], func(o Owner) bool { return o.Name == name })
 	}
-	s.abortVoid(name)
+	s.abortImpossibleJobs(name)
 	for id, a := range s.assignments {
 		if a.Node == name {
 			s.dropAssignment(id)
@@ -278,12 +276,12 @@ func (s *State) remove(name string, boots []uint64) error {
 	s.cancelOffersTo(name)
 	delete(s.version, name)
 	s.settleJobs()
-	s.purgeNothing(name)
+	s.dropPendingPurges(name)
 	return nil
 }
 
-// stuck notes whether a member takes part.
-func (s *State) stuck(c Stuck) error {
+// setStuck sets or clears Member.Stuck. It ignores a command about another process of the member.
+func (s *State) setStuck(c Stuck) error {
 	m := s.members[c.Member]
 	if m == nil {
 		return fmt.Errorf("%w: member %s", ErrUnknown, c.Member)
@@ -294,27 +292,28 @@ func (s *State) stuck(c Stuck) error {
 	return nil
 }
 
-// reads reports whether what a reader said under a tenure still counts: nobody has read the
-// rank since. Tenure 0 always does.
-func (s *State) reads(tenure uint64, instance string, rank uint32) bool {
-	return tenure == 0 || s.assignments[s.catalog.SourceOf(instance, rank)].Tenure == tenure
+// isCurrentEpoch reports whether epoch is the current assignment epoch of the rank's source. It fences
+// commands from former ingest nodes. Epoch 0 always passes.
+func (s *State) isCurrentEpoch(epoch uint64, instance string, rank uint32) bool {
+	return epoch == 0 || s.assignments[s.catalog.SourceOf(instance, rank)].Tenure == epoch
 }
 
-// assignSource gives a source to an ingest node; the entry's index is the tenure.
+// assignSource assigns a source to an ingest node. Any assignment but the first is a failover: its epoch is
+// the entry's index, and the source's ranks are marked as catching up.
 func (s *State) assignSource(a Assign) error {
 	source, node := a.Source, a.Node
 	if s.members[node] == nil {
 		return fmt.Errorf("%w: member %s", ErrUnknown, node)
 	}
-	endpoint, lives := s.catalog.Feeds(source)
-	if len(lives) == 0 {
+	endpoint, incarnations := s.catalog.Feeds(source)
+	if len(incarnations) == 0 {
 		return fmt.Errorf("%w: source %d", ErrUnknown, source)
 	}
 	old, assigned := s.assignments[source]
 	if assigned && old.Node == node && (a.Over == 0 || a.Over != old.Tenure) {
 		return nil
 	}
-	if a.Lost != (catalog.Retired{}) && !slices.Contains(lives, a.Lost) {
+	if a.Lost != (catalog.Retired{}) && !slices.Contains(incarnations, a.Lost) {
 		return nil
 	}
 	if assigned && old.Node != node && catalog.Binds(endpoint) {
@@ -322,8 +321,8 @@ func (s *State) assignSource(a Assign) error {
 	}
 	s.setAssignment(source, Assignment{Node: node, Tenure: s.index})
 	if !s.begun[source] {
-		// Nobody has written anything of its lives, so its first reader continues them: the
-		// tenure is as old as the source.
+		// The slots have no data yet. An epoch as old as the source makes the first ingest node continue
+		// its incarnations instead of adopting replicas.
 		s.setAssignment(source, Assignment{Node: node, Tenure: source})
 		s.begun[source] = true
 	} else {
@@ -333,8 +332,8 @@ func (s *State) assignSource(a Assign) error {
 	if assigned && old.Node != node {
 		s.version[old.Node] = s.index
 	}
-	s.reopenReports(node) // the old node is let go at the end of the entry: the job waits for one of them
-	s.moved = true
+	s.reopenReports(node) // jobs stop waiting for the old node at the end of the entry, so they always wait for one of the two
+	s.sourcesMoved = true
 	return nil
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// log applies commands with rising indices and ids.
+// log applies commands with increasing indices and unique IDs.
 type log struct {
 	*State
 	next uint64
@@ -34,7 +34,7 @@ func (l *log) do(c Command) Result {
 	if err != nil {
 		panic(err)
 	}
-	c, err = DecodeCommand(raw) // everything passes through its log form
+	c, err = DecodeCommand(raw) // exercises the encoding of every command
 	if err != nil {
 		panic(err)
 	}
@@ -87,15 +87,14 @@ func refused(t *testing.T, r Result, sentinel error, part string) {
 	}
 }
 
-func TestFounding(t *testing.T) {
+func TestBootstrap(t *testing.T) {
 	s := New()
 	refused(t, s.Apply(1, Command{Leave: new(string)}), ErrRefused, "not been founded")
 	l := newLog()
 	refused(t, l.do(Command{Found: &Founding{ClusterID: "d", Partitions: 8, Replicas: 1}}), ErrRefused, "exists already")
 }
 
-// A job fills a new copy; the layout that may be read changes only when every ingest
-// node has reported for its present assignments.
+// A job changes the readable shard map only when every ingest node has reported for its current assignments.
 func TestJobCommitsByReports(t *testing.T) {
 	l := newLog("a", "b", "c")
 	for p := range uint32(8) {
@@ -111,7 +110,7 @@ func TestJobCommitsByReports(t *testing.T) {
 	if l.View().Ready(3, "c") {
 		t.Fatal("committed before b reported")
 	}
-	ok(t, l.register("3", "a")) // a has a source that it has not copied: it must report again
+	ok(t, l.register("3", "a")) // a's report does not cover the new source, so it must report again
 	ok(t, l.report(job, "b"))
 	if l.View().Ready(3, "c") {
 		t.Fatal("committed although a got a source after its report")
@@ -136,8 +135,8 @@ func TestReportsThatDoNotCount(t *testing.T) {
 	}
 }
 
-// A restarted owner keeps its partitions but may not be read until a job has filled
-// it; its sources get new tenures.
+// A restarted owner keeps its partitions but is not readable until a job has resynced it. Its sources get new
+// assignment epochs.
 func TestRestartedOwnerIsNotReady(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.begin(Move{Partition: 0, To: "a"}))
@@ -160,7 +159,7 @@ func TestRestartedOwnerIsNotReady(t *testing.T) {
 	}
 }
 
-// A target that restarts in mid-job loses what it got: the job is gone.
+// A target that restarts during a job loses its data, so the job is aborted.
 func TestTargetRestartAbortsJob(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.begin(Move{Partition: 0, To: "a"}))
@@ -187,7 +186,7 @@ func TestDisjointJobs(t *testing.T) {
 	refused(t, l.begin(Move{Partition: 7, Drop: "a"}), ErrRefused, "last complete owner")
 }
 
-// An owner may be dropped without a new copy as long as another one is complete.
+// An owner may be dropped without a replacement if another owner is ready.
 func TestDropOnly(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.begin(Move{Partition: 0, To: "a"}))
@@ -199,8 +198,8 @@ func TestDropOnly(t *testing.T) {
 	refused(t, l.begin(Move{Partition: 0, Drop: "b"}), ErrRefused, "last complete owner")
 }
 
-// An owner stays when the one that was to hold its partition alone restarts or goes meanwhile.
-func TestDropOnlyNeedsTheOther(t *testing.T) {
+// A job that only drops an owner is aborted if the remaining owner restarts or is removed.
+func TestDropOnlyAbortsWithoutOtherOwner(t *testing.T) {
 	for name, lose := range map[string]func(*log) Result{
 		"restart": func(l *log) Result { return l.introduce("b", 2) },
 		"removal": func(l *log) Result { return l.do(Command{Remove: new("b")}) },
@@ -220,8 +219,8 @@ func TestDropOnlyNeedsTheOther(t *testing.T) {
 	}
 }
 
-// A removal is about processes: a member that has started again since stays, and none of
-// those that were meant comes in again.
+// Remove targets processes. A member that has restarted since is not removed, and no targeted process can
+// rejoin.
 func TestRemoveMeansProcesses(t *testing.T) {
 	l := newLog("a", "b", "c")
 	b := "b"
@@ -230,7 +229,7 @@ func TestRemoveMeansProcesses(t *testing.T) {
 	if v := l.View(); len(v.Members) != 3 || v.WasRemoved("id-b", 1) {
 		t.Errorf("members %v, removed %v", v.Members, v.Removed)
 	}
-	ok(t, l.do(Command{Remove: &b, Boots: []uint64{5, 6}})) // 6 is seen, and not introduced yet
+	ok(t, l.do(Command{Remove: &b, Boots: []uint64{5, 6}})) // 6 is running but has not been introduced yet
 	for _, boot := range []uint64{5, 6} {
 		refused(t, l.introduce("b", boot), ErrRefused, "was removed")
 	}
@@ -240,7 +239,7 @@ func TestRemoveMeansProcesses(t *testing.T) {
 	}
 }
 
-// A member that is removed takes its ownership, assignments and open reports with it.
+// Removing a member drops its partitions and assignments. Jobs wait for its sources' next ingest nodes.
 func TestRemove(t *testing.T) {
 	l := newLog("a", "b", "c")
 	ok(t, l.begin(Move{Partition: 0, To: "a"}, Move{Partition: 1, To: "b"}))
@@ -254,7 +253,7 @@ func TestRemove(t *testing.T) {
 	if v.Ready(0, "c") || len(v.Owners[1]) != 0 || len(v.Assignments) != 1 {
 		t.Errorf("owners %v, assignments %v", v.Owners[:2], v.Assignments)
 	}
-	ok(t, l.do(Command{Assign: &Assign{Source: source(l, "2"), Node: "c"}})) // its next reader has to report
+	ok(t, l.do(Command{Assign: &Assign{Source: source(l, "2"), Node: "c"}})) // the new ingest node must report
 	if l.View().Ready(0, "c") {
 		t.Fatal("committed before the next reader of a source reported")
 	}
@@ -267,7 +266,7 @@ func TestRemove(t *testing.T) {
 	if v := l.View(); !v.WasRemoved("id-b", 1) || v.WasRemoved("id-b", 7) {
 		t.Errorf("removed: %v", v.Removed)
 	}
-	ok(t, l.introduce("b", 7)) // another process of it may come, empty
+	ok(t, l.introduce("b", 7)) // a new process may rejoin, empty
 	if l.View().Ready(1, "b") {
 		t.Error("a removed node came back as an owner")
 	}
@@ -281,12 +280,12 @@ func TestNames(t *testing.T) {
 	refused(t, r, ErrRefused, "data folder belongs to member a")
 }
 
-// The slot of an ended life comes back only when every member has purged it.
+// The slot of an ended incarnation is reused only after every member has purged it.
 func TestPurgeNeedsEveryMember(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.register("1", "a"))
-	life := l.View().Catalog.Workers()[0].Ranks[0].Life
-	old := ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: life}})).Retired[0]
+	incarnation := l.View().Catalog.Workers()[0].Ranks[0].Life
+	old := ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: incarnation}})).Retired[0]
 	slotOf := func(instance string) uint32 {
 		w, _ := l.View().Catalog.Worker(instance)
 		return w.Ranks[0].Slot
@@ -306,14 +305,13 @@ func TestPurgeNeedsEveryMember(t *testing.T) {
 	}
 }
 
-// A process that was started since a member purged a slot knows nothing of the life that
-// ended there and may be sent its content by one that has not heard of the end: it counts
-// only when it has purged the slot too.
+// A process that starts after its member purged a slot does not know that the incarnation has ended, and a
+// lagging peer may send it the slot's data. The slot is reused only after that process has purged it too.
 func TestPurgeNeedsThePresentProcess(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.register("1", "a"))
-	life := l.View().Catalog.Workers()[0].Ranks[0].Life
-	old := ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: life}})).Retired[0]
+	incarnation := l.View().Catalog.Workers()[0].Ranks[0].Life
+	old := ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: incarnation}})).Retired[0]
 	reused := func(instance string) bool {
 		ok(t, l.register(instance, "b"))
 		w, _ := l.View().Catalog.Worker(instance)
@@ -339,7 +337,7 @@ func TestPurgeNeedsThePresentProcess(t *testing.T) {
 	if reused("2") {
 		t.Fatal("slot reused before the new process of a purged it")
 	}
-	purged("a", 1) // was under way when the process ended
+	purged("a", 1) // was in flight when the process exited
 	if reused("3") {
 		t.Fatal("what the old process of a has done was counted for the new one")
 	}
@@ -349,8 +347,8 @@ func TestPurgeNeedsThePresentProcess(t *testing.T) {
 	}
 }
 
-// The same entry twice (a leader lost its leadership and its client asked again) has
-// one effect and one outcome.
+// A command that is committed twice, as when a client retries after a leader change, takes effect once and
+// returns the same result.
 func TestCommandsAreIdempotent(t *testing.T) {
 	l := newLog("a")
 	c := Command{ID: [16]byte{9}, Register: &Registration{Node: "a", Registration: catalog.Registration{
@@ -364,8 +362,7 @@ func TestCommandsAreIdempotent(t *testing.T) {
 	refused(t, l.Apply(102, c), catalog.ErrConflict, "already registered")
 }
 
-// Two nodes that apply the same log, one of them through a snapshot at any point, are
-// equal; and a partition never loses its last ready owner to a job.
+// Two nodes that apply the same log have equal results and views, even if one restores snapshots in between.
 func TestDeterminism(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := newLog("n0", "n1", "n2"), newLog("n0", "n1", "n2")
@@ -384,7 +381,7 @@ func TestDeterminism(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			va, vb := normal(a.State), normal(b.State)
+			va, vb := canonical(a.State), canonical(b.State)
 			if va != vb {
 				t.Fatalf("step %d (%+v): views differ\n%s\n%s", step, c, va, vb)
 			}
@@ -392,9 +389,8 @@ func TestDeterminism(t *testing.T) {
 	})
 }
 
-// normal prints a state with maps in order and without the difference between nil and
-// empty.
-func normal(s *State) string {
+// canonical formats a state for comparison. It sorts maps and does not distinguish nil from empty.
+func canonical(s *State) string {
 	v := s.View()
 	return fmt.Sprintf("%d %+v %+v %v %v %v %+v %v %+v %v", v.Index, v.Cluster, v.Members, v.Owners, v.Assignments, v.Versions, v.Jobs, v.ToPurge, s.catalog.Image(), v.Removed)
 }
@@ -440,9 +436,9 @@ func drawCommand(t *rapid.T, v *View) Command {
 	return Command{Leave: &node}
 }
 
-// The reader of a source may be told to begin it again under a new tenure, once for each
-// tenure that ends; being told what it has already changes nothing.
-func TestAssignAgain(t *testing.T) {
+// Assign with Over gives a source a new epoch on the same node, once for each epoch that it names. Without a
+// matching Over, assigning a source to its current node changes nothing.
+func TestReassignToSameNode(t *testing.T) {
 	l := newLog("a")
 	ok(t, l.register("1", "a"))
 	source := l.View().Catalog.Sources()[0].ID
@@ -461,7 +457,7 @@ func TestAssignAgain(t *testing.T) {
 	if got := l.View().Assignments[source].Tenure; got != second {
 		t.Fatalf("the same end of a tenure twice: %d after %d", got, second)
 	}
-	// Begun again for the sake of a life: not when another has begun.
+	// With Lost set, the command does nothing if that incarnation has already ended.
 	rank := l.View().Catalog.Sources()[0].Ranks[0]
 	lost := catalog.Retired{Group: 1, Slot: rank.Slot, Life: rank.Life}
 	ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Rank: rank.Rank, Life: rank.Life}}))
@@ -477,9 +473,9 @@ func TestAssignAgain(t *testing.T) {
 	}
 }
 
-// The first reader of a source continues its lives; whoever reads it later, the same
-// process again included, has a tenure younger than them.
-func TestFirstReaderContinues(t *testing.T) {
+// The first assignment epoch of a source is no newer than its incarnations, so the ingest node continues them.
+// A later assignment has a newer epoch, also after a snapshot was restored.
+func TestFirstIngestNodeContinuesIncarnations(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.register("1", ""))
 	source := l.View().Catalog.Sources()[0]

@@ -81,7 +81,7 @@ func (v *View) StripedPartitions() (n int) {
 	return n
 }
 
-// Owned returns the stripes of a partition that a node owns, under any boot id.
+// Owned returns the stripes of a partition that a node owns, under any boot ID.
 func (v *View) Owned(partition uint32, name string) shard.StripeSet {
 	if int(partition) >= len(v.Owners) {
 		return 0
@@ -90,7 +90,7 @@ func (v *View) Owned(partition uint32, name string) shard.StripeSet {
 }
 
 // Received returns the stripes of a partition whose frames go to a node: those that it owns
-// and those that a job is copying to it.
+// and those that a job is resyncing to it.
 func (v *View) Received(partition uint32, name string) shard.StripeSet {
 	stripes := v.Owned(partition, name)
 	for _, j := range v.Jobs {

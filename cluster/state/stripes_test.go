@@ -48,7 +48,7 @@ func TestMovesOfStripes(t *testing.T) {
 		{beginMove(Move{Drop: "b", Except: only(1)}), false},          // the last replica
 		{beginMove(Move{To: "c", Except: only(0)}), false},
 		{Command{Introduce: &Member{Name: "b", ServerID: "b", Boot: 2}}, true},
-		{beginMove(Move{To: "b", Except: only(1)}), false}, // stripe 1 would be called ready
+		{beginMove(Move{To: "b", Except: only(1)}), false}, // stripe 1 would become ready without a resync
 		{beginMove(Move{To: "b", Except: only(3)}), true},
 		{beginMove(Move{To: "a", Drop: "b", Except: only(3)}), true},
 	} {
@@ -74,7 +74,7 @@ func TestMovesOfStripes(t *testing.T) {
 	}
 }
 
-func TestSourcesFillStripesEvenly(t *testing.T) {
+func TestSourcesSpreadEvenlyOverStripes(t *testing.T) {
 	s, apply := stripeLog(t)
 	for n := range 2 * shard.Stripes {
 		if err := apply(registerWorker(n, true)); err != nil {

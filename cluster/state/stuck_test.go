@@ -2,8 +2,8 @@ package state
 
 import "testing"
 
-// Who is stuck stays so over a restart, until it was seen to take part; a verdict on an
-// earlier process counts no more.
+// A member stays stuck across a restart until a command clears the mark. A command about an earlier process
+// is ignored.
 func TestStuck(t *testing.T) {
 	l := newLog("a", "b")
 	why := func() string { m, _ := l.View().Member("b"); return m.Stuck }

@@ -8,32 +8,32 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// View is an immutable picture of the state at one log index: the map index of a
-// layout.
+// View is an immutable snapshot of the state. It is safe for concurrent use, and callers must not modify
+// its slices or maps.
 type View struct {
-	Index   uint64
+	Index   uint64 // Raft index of the state; the map index of this shard map
 	Cluster Founding
 	Catalog *catalog.View
 	Members []Member // ordered by name
-	// Owners by partition, ordered by name.
+	// Owners is the shard map: the owners of each partition, ordered by name.
 	Owners [][]Owner
-	// Assignments by source.
+	// Assignments holds the ingest node of each assigned source, by source ID.
 	Assignments map[uint64]Assignment
-	// Versions by member: of its assignments.
+	// Versions holds, for each member, the Raft index of the latest change to its assignments.
 	Versions map[string]uint64
-	Jobs     []Job // ordered by id
+	Jobs     []Job // ordered by ID
 	// ToPurge has, for every member, retired slots that it has yet to purge.
 	ToPurge map[string][]catalog.Retired
-	// Removed are the processes of members that were removed, the latest last.
+	// Removed lists the processes of removed members, oldest first.
 	Removed []Removal
 	// Protocol is the cluster's protocol version; 0 = Protocol7. See Supports.
 	Protocol int
 
-	stripes   stripeTable
-	handovers []uint64
+	stripes   stripeTable // the stripe of each source
+	handovers []uint64    // sources with a handover in progress, in order
 	// changed are the sources that differ from the view that this one follows.
 	changed     []uint64
-	id, follows *viewID
+	id, follows *viewID // identify this view and its predecessor; follows is nil if changed is unknown
 }
 
 // WasRemoved reports whether a process was a member and has been removed since.
@@ -50,8 +50,8 @@ func (v *View) Member(name string) (Member, bool) {
 	return v.Members[i], true
 }
 
-// Ready reports whether the log calls name a complete owner of its stripes of the partition
-// under its present boot id (rule Q4).
+// Ready reports whether the log lists the current process of member name as a complete owner of its stripes
+// of the partition (rule Q4).
 func (v *View) Ready(partition uint32, name string) bool {
 	m, ok := v.Member(name)
 	if !ok || int(partition) >= len(v.Owners) {
@@ -61,8 +61,8 @@ func (v *View) Ready(partition uint32, name string) bool {
 	return o.Stripes() != 0 && o.Boot == m.Boot
 }
 
-// Receivers returns who gets frames of a partition: its owners, and the targets of
-// jobs that are filling new copies. Ordered by name, each once.
+// Receivers returns the nodes that receive a partition's frames: its owners and the targets of jobs.
+// The names are sorted and unique.
 func (v *View) Receivers(partition uint32) []string {
 	var out []string
 	for _, o := range v.Owners[partition] {
@@ -79,7 +79,7 @@ func (v *View) Receivers(partition uint32) []string {
 	return out
 }
 
-// View returns the present picture; the same pointer until the next Apply.
+// View returns the current view. It returns the same pointer until the next Apply.
 func (s *State) View() *View {
 	if s.view != nil {
 		return s.view

@@ -6,9 +6,9 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// twoReaders returns a log in which a owns partition 0, a and b read a source each, and
-// a job copies the partition to c. a has reported.
-func twoReaders(t *testing.T) (l *log, job uint64) {
+// twoIngestNodes returns a log in which a owns partition 0, a and b ingest one source each, and a job is
+// resyncing the partition to c. Only a has reported.
+func twoIngestNodes(t *testing.T) (l *log, job uint64) {
 	l = newLog("a", "b", "c")
 	ok(t, l.begin(Move{Partition: 0, To: "a"}))
 	ok(t, l.register("1", "a"))
@@ -18,10 +18,9 @@ func twoReaders(t *testing.T) (l *log, job uint64) {
 	return l, job
 }
 
-// A dead ingest node is waited for until its sources are read elsewhere; then its
-// successors are.
+// A job waits for a dead ingest node until its sources are reassigned, and then for their new nodes.
 func TestJobFollowsItsSources(t *testing.T) {
-	l, job := twoReaders(t)
+	l, job := twoIngestNodes(t)
 	ok(t, l.register("3", "b"))
 	ok(t, l.do(Command{Assign: &Assign{Source: source(l, "2"), Node: "a"}}))
 	ok(t, l.report(job, "a"))
@@ -38,19 +37,18 @@ func TestJobFollowsItsSources(t *testing.T) {
 	}
 }
 
-// A worker that is unregistered takes the waiting for its reader with it.
+// A job stops waiting for an ingest node when that node's last worker is unregistered.
 func TestJobForgetsUnregisteredSources(t *testing.T) {
-	l, _ := twoReaders(t)
+	l, _ := twoIngestNodes(t)
 	ok(t, l.do(Command{Unregister: &Unregister{catalog.Unregistration{Instance: "2", Model: "m"}}}))
 	if !l.View().Ready(0, "c") {
 		t.Errorf("jobs %+v", l.View().Jobs)
 	}
 }
 
-// A source that nobody reads yet holds a job up: what an owner drops may be the only
-// copy of its slots.
-func TestJobWaitsForHomelessSources(t *testing.T) {
-	l, job := twoReaders(t)
+// An unassigned source blocks a job, because a dropped owner may hold the only replica of its slots.
+func TestJobWaitsForUnassignedSources(t *testing.T) {
+	l, job := twoIngestNodes(t)
 	ok(t, l.register("3", ""))
 	ok(t, l.report(job, "b"))
 	if l.View().Ready(0, "c") {
@@ -63,10 +61,10 @@ func TestJobWaitsForHomelessSources(t *testing.T) {
 	}
 }
 
-// Engines that connect to their reader keep it, dead or not, until it is removed; the
-// jobs need not wait for it.
+// A source whose engines connect to its ingest node stays there, even on a dead node, until the node is
+// removed. Excuse lets a job commit without that node.
 func TestBoundSourceStays(t *testing.T) {
-	l, job := twoReaders(t)
+	l, job := twoIngestNodes(t)
 	ok(t, l.do(Command{Register: &Registration{Node: "b", Registration: catalog.Registration{
 		Instance: "9", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://*:5557"}}}))
 	bound := source(l, "9")
@@ -84,7 +82,7 @@ func TestBoundSourceStays(t *testing.T) {
 	}
 }
 
-func TestSomebodyStays(t *testing.T) {
+func TestLastActiveMemberStays(t *testing.T) {
 	l := newLog("a", "b")
 	a, b := "a", "b"
 	ok(t, l.begin(Move{Partition: 0, To: "a"}))
@@ -100,30 +98,30 @@ func TestSomebodyStays(t *testing.T) {
 	ok(t, l.do(Command{Remove: &b}))
 }
 
-// Removals are remembered for long, not for ever.
+// The list of removals holds at most maxRemovals entries.
 func TestRemovalsAreBounded(t *testing.T) {
 	l := newLog("a", "b")
 	b := "b"
-	for boot := range uint64(keepRemovals + 10) {
+	for boot := range uint64(maxRemovals + 10) {
 		ok(t, l.do(Command{Remove: &b}))
 		ok(t, l.introduce("b", boot+2))
 	}
-	if n := len(l.View().Removed); n != 0 { // each newer process of the same folder forgets the older
+	if n := len(l.View().Removed); n != 0 { // a new process on the same data directory clears the older removals
 		t.Errorf("%d removals remembered", n)
 	}
-	for n := range keepRemovals + 10 {
+	for n := range maxRemovals + 10 {
 		name := string(rune('A'+n%26)) + string(rune('A'+n/26%26)) + string(rune('A'+n/676))
 		ok(t, l.introduce(name, 1))
 		ok(t, l.do(Command{Remove: &name}))
 	}
-	if n := len(l.View().Removed); n != keepRemovals {
-		t.Errorf("%d removals remembered, want %d", n, keepRemovals)
+	if n := len(l.View().Removed); n != maxRemovals {
+		t.Errorf("%d removals remembered, want %d", n, maxRemovals)
 	}
 }
 
-// What a reader says counts as long as it is the reader: one that was cut off may say late that
-// a life has ended, or that it is whole, which another one goes on with.
-func TestFormerReaderChangesNothing(t *testing.T) {
+// Filled and NewLife apply only in the proposer's assignment epoch. A partitioned ingest node may propose them
+// late, while another node continues the incarnation.
+func TestFormerIngestNodeChangesNothing(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.register("1", "a"))
 	id := source(l, "1")
@@ -131,20 +129,20 @@ func TestFormerReaderChangesNothing(t *testing.T) {
 		w, _ := l.View().Catalog.Worker("1")
 		return w.Ranks[0]
 	}
-	life, former := rank().Life, l.View().Assignments[id].Tenure
+	incarnation, former := rank().Life, l.View().Assignments[id].Tenure
 	ok(t, l.do(Command{Assign: &Assign{Source: id, Node: "b"}}))
 	present := l.View().Assignments[id].Tenure
 	for _, c := range []struct {
-		tenure        uint64
-		filled, ended bool
+		epoch           uint64
+		caughtUp, ended bool
 	}{{former, false, false}, {present, true, true}} {
-		ok(t, l.do(Command{Filled: &Filled{Instance: "1", Life: life, Tenure: c.tenure}}))
-		if got := !rank().Filling; got != c.filled {
-			t.Errorf("tenure %d of %d says that it is whole: %v, want %v", c.tenure, present, got, c.filled)
+		ok(t, l.do(Command{Filled: &Filled{Instance: "1", Life: incarnation, Tenure: c.epoch}}))
+		if got := !rank().Filling; got != c.caughtUp {
+			t.Errorf("tenure %d of %d says that it is whole: %v, want %v", c.epoch, present, got, c.caughtUp)
 		}
-		ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: life, Tenure: c.tenure}}))
-		if got := rank().Life != life; got != c.ended {
-			t.Errorf("tenure %d of %d ends the life: %v, want %v", c.tenure, present, got, c.ended)
+		ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: incarnation, Tenure: c.epoch}}))
+		if got := rank().Life != incarnation; got != c.ended {
+			t.Errorf("tenure %d of %d ends the life: %v, want %v", c.epoch, present, got, c.ended)
 		}
 	}
 }
