@@ -7,58 +7,61 @@ import (
 	"slices"
 )
 
-// Errors of commands; the text is what an operator reads.
+// Errors of commands. Their messages are shown to operators.
 var (
-	// ErrConflict: the command contradicts what is registered.
+	// ErrConflict means that the command contradicts an existing registration.
 	ErrConflict = errors.New("conflict")
-	// ErrNotFound: the instance, rank or group is not there.
+	// ErrNotFound means that the instance, rank, source or group does not exist.
 	ErrNotFound = errors.New("not found")
-	// ErrInvalid: the command can never be right.
+	// ErrInvalid means that the command is malformed, whatever the state.
 	ErrInvalid = errors.New("invalid")
-	// ErrExhausted: no slot is free (rule G3).
+	// ErrExhausted means that no slot (rule G3) or group ID is free.
 	ErrExhausted = errors.New("slots exhausted")
 )
 
 const (
 	// MaxSlots bounds the slots of one group.
 	MaxSlots = 65_536
-	// MaxGroups bounds the numbers of groups. A model that had no worker for a while gets
-	// another one, since somebody may still ask for the earlier: enough for one a minute for
-	// thirty years, at some words of memory each.
+	// MaxGroups bounds group IDs. A model that loses its last worker gets a new ID when it returns, because
+	// requests may still use the old one. The bound allows one new group per minute for thirty years, at a
+	// few words of memory each.
 	MaxGroups = 1 << 24
 )
 
-// Catalog is the mutable state. It belongs to one goroutine (the log's applier).
+// Catalog is the mutable state. It is not safe for concurrent use: all fields, and the groups and workers
+// that they point to, belong to the goroutine that applies the log.
 type Catalog struct {
-	view      *View // nil = must be rebuilt
-	index     uint64
-	nextGroup uint32
-	groups    map[GroupKey]*group
-	workers   map[string]*worker
-	sources   map[uint64]sourceOwner
-	bound     map[sourceKey]*worker // the sources whose engines push
-	published published
+	view      *View                  // cached result of View; nil = must be rebuilt
+	index     uint64                 // log index of the latest change
+	nextGroup uint32                 // the highest group ID allocated so far
+	groups    map[GroupKey]*group    // groups that have workers
+	workers   map[string]*worker     // by instance
+	sources   map[uint64]sourceOwner // by source ID
+	bound     map[sourceKey]*worker  // sources whose engines connect to the ingest node (Binds)
+	published published              // basis of the next incremental view
 }
 
+// sourceOwner locates a source: its worker, and its key in worker.sources.
 type sourceOwner struct {
 	worker *worker
 	key    sourceKey
 }
 
+// group is the mutable state of an index group.
 type group struct {
-	id        uint32
-	key       GroupKey
-	blockSize uint32
-	bigram    bool
-	traits    Traits
-	workers   int
-	slots     []slot
-	retired   int // slots that wait for Purged
-	firstFree int // no slot below it is free
+	id        uint32   // never reused
+	key       GroupKey // model and routing group
+	blockSize uint32   // tokens per block
+	bigram    bool     // see Group.Bigram
+	traits    Traits   // learned from events
+	workers   int      // number of workers in the group
+	slots     []slot   // by slot ID; never shrinks
+	retired   int      // number of slots that wait for Purged
+	firstFree int      // no slot below it is free
 }
 
 type slot struct {
-	holder Holder
+	holder Holder // zero if the slot is free; a retired slot keeps its last holder
 	state  slotState
 }
 
@@ -70,12 +73,13 @@ const (
 	slotRetired // waits for Purged
 )
 
+// worker is the mutable state of an instance.
 type worker struct {
-	instance string
-	group    *group
-	ranks    map[uint32]*Rank
-	sources  map[sourceKey]uint64 // to the ID
-	drainers Drainers
+	instance string               // the worker's ID
+	group    *group               // the group of all its ranks
+	ranks    map[uint32]*Rank     // by rank number; never empty
+	sources  map[sourceKey]uint64 // source IDs
+	drainers Drainers             // 0 = routable
 }
 
 type sourceKey struct{ endpoint, topic string }
@@ -85,14 +89,15 @@ func New() *Catalog {
 	return &Catalog{groups: map[GroupKey]*group{}, workers: map[string]*worker{}, sources: map[uint64]sourceOwner{}, bound: map[sourceKey]*worker{}}
 }
 
-// Retired names a slot whose content must be cleared and then reported by Purged.
+// Retired identifies a slot and its incarnation (Life). Commands return it for an incarnation that has ended:
+// the slot's data must be cleared, and Purged then frees the slot.
 type Retired struct {
 	Group, Slot uint32
 	Life        uint64
 }
 
-// Register adds one rank. index must rise with every command. Registering the same
-// thing again is a conflict (ErrConflict); it never replaces a stream.
+// Register adds one rank. index must increase with every command. Registering a rank twice returns
+// ErrConflict and never replaces its stream.
 func (c *Catalog) Register(index uint64, r Registration) error {
 	if r.Instance == "" || r.Group.Model == "" || r.BlockSize == 0 || r.Endpoint == "" {
 		return fmt.Errorf("%w: registration needs an instance, a model, a block size above 0 and an endpoint", ErrInvalid)
@@ -111,7 +116,7 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 	if err := c.checkBound(r); err != nil {
 		return err
 	}
-	if w != nil && w.ranks[r.Rank] != nil { // discovered before: keep its life when it is the same stream
+	if w != nil && w.ranks[r.Rank] != nil { // a discovered rank keeps its incarnation if the stream is the same
 		old := w.ranks[r.Rank]
 		if old.Endpoint != r.Endpoint || old.Topic != r.Topic {
 			return conflict("instance %s dp_rank %d is already fed by %s", r.Instance, r.Rank, old.Endpoint)
@@ -153,8 +158,8 @@ func (c *Catalog) addSource(w *worker, k sourceKey, id uint64) {
 	}
 }
 
-// checkBound refuses a second instance without a topic on one bound socket: their
-// messages could not be told apart.
+// checkBound refuses a second instance with the same topic on one bound socket, because their messages would
+// be indistinguishable.
 func (c *Catalog) checkBound(r Registration) error {
 	if w := c.bound[sourceKey{r.Endpoint, r.Topic}]; w != nil && w.instance != r.Instance {
 		return conflict("endpoint %s with topic %q already belongs to instance %s: give each pushing engine its own topic", r.Endpoint, r.Topic, w.instance)
@@ -162,8 +167,8 @@ func (c *Catalog) checkBound(r Registration) error {
 	return nil
 }
 
-// Discover adds a rank that a source's batches carry but nobody registered. It does
-// nothing when the rank exists.
+// Discover adds an unregistered rank that appears in a source's batches. The rank inherits the registration of
+// the source's lowest rank. Discover does nothing if the rank exists.
 func (c *Catalog) Discover(index uint64, source uint64, rank uint32) error {
 	w, k := c.findSource(source)
 	if w == nil {
@@ -172,13 +177,13 @@ func (c *Catalog) Discover(index uint64, source uint64, rank uint32) error {
 	if w.ranks[rank] != nil {
 		return nil
 	}
-	var like *Rank
+	var template *Rank
 	for _, r := range w.ranks {
-		if r.Endpoint == k.endpoint && r.Topic == k.topic && (like == nil || r.Rank < like.Rank) {
-			like = r
+		if r.Endpoint == k.endpoint && r.Topic == k.topic && (template == nil || r.Rank < template.Rank) {
+			template = r
 		}
 	}
-	reg := like.Registration
+	reg := template.Registration
 	reg.Rank = rank
 	s, err := w.group.acquire(Holder{Instance: w.instance, Rank: rank, Life: index})
 	if err != nil {
@@ -189,8 +194,7 @@ func (c *Catalog) Discover(index uint64, source uint64, rank uint32) error {
 	return nil
 }
 
-// Bigram notes that engines of a group send EAGLE pages (Group.Bigram). It does nothing
-// when that is known.
+// Bigram records that engines of a group send EAGLE pages (Group.Bigram). It is idempotent.
 func (c *Catalog) Bigram(index uint64, id uint32) error {
 	for _, g := range c.groups {
 		if g.id != id {
@@ -205,16 +209,16 @@ func (c *Catalog) Bigram(index uint64, id uint32) error {
 	return fmt.Errorf("%w: group %d", ErrNotFound, id)
 }
 
-// NewLife gives a rank a fresh slot, if its present life is the one given, and
-// returns what was retired (rule G1). With another life it does nothing: the
-// command was late or repeated. A life that follows one that is not whole is not either.
-func (c *Catalog) NewLife(index uint64, instance string, rank uint32, life uint64) (Retired, error) {
+// NewLife ends the given incarnation of a rank, begins a new one in a fresh slot (rule G1), and returns the
+// retired slot. It does nothing if the rank has another incarnation, because the command is then late or
+// repeated. A rank that is catching up after a failover continues to do so in the new incarnation.
+func (c *Catalog) NewLife(index uint64, instance string, rank uint32, incarnation uint64) (Retired, error) {
 	w := c.workers[instance]
 	if w == nil || w.ranks[rank] == nil {
 		return Retired{}, fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, instance, rank)
 	}
 	r := w.ranks[rank]
-	if r.Life != life {
+	if r.Life != incarnation {
 		return Retired{}, nil
 	}
 	h := Holder{Instance: instance, Rank: rank, Life: index}
@@ -231,8 +235,8 @@ func (c *Catalog) NewLife(index uint64, instance string, rank uint32, life uint6
 	return out, nil
 }
 
-// TakenOver says that a source has another reader: its slots may lack what only the
-// earlier one knew, and are not whole before Filled.
+// TakenOver records a failover of a source and marks its ranks as catching up (Rank.Filling) until Filled.
+// Their slots may lack events that only the previous ingest node had received.
 func (c *Catalog) TakenOver(index uint64, source uint64) {
 	w, k := c.findSource(source)
 	if w == nil {
@@ -247,15 +251,15 @@ func (c *Catalog) TakenOver(index uint64, source uint64) {
 	}
 }
 
-// Filled says that a life that was not whole is so from now on. Of another life, or a
-// second time, it says nothing.
-func (c *Catalog) Filled(index uint64, instance string, rank uint32, life uint64) error {
+// Filled records that an incarnation has caught up after a failover and is complete from index on. It does
+// nothing for another incarnation or for a rank that is not catching up.
+func (c *Catalog) Filled(index uint64, instance string, rank uint32, incarnation uint64) error {
 	w := c.workers[instance]
 	if w == nil || w.ranks[rank] == nil {
 		return fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, instance, rank)
 	}
 	r := w.ranks[rank]
-	if r.Life != life || !r.Filling {
+	if r.Life != incarnation || !r.Filling {
 		return nil
 	}
 	c.changedWorker(index, instance)
@@ -264,9 +268,9 @@ func (c *Catalog) Filled(index uint64, instance string, rank uint32, life uint64
 	return nil
 }
 
-// Unregistration says what to remove. Without Group the worker is removed wherever
-// it is inside Model and Rank is not looked at; with Group and without Rank the
-// whole worker; with both that rank, and with the last rank the worker.
+// Unregistration selects what to remove. Without Group, it removes the worker from any routing group of Model
+// and ignores Rank. With Group alone, it removes the whole worker. With Group and Rank, it removes that rank,
+// and the worker if that was its last rank.
 type Unregistration struct {
 	Instance string
 	Model    string
@@ -274,7 +278,7 @@ type Unregistration struct {
 	Rank     *uint32
 }
 
-// Unregister removes a worker or a rank and returns what was retired.
+// Unregister removes a worker or a rank and returns the retired slots.
 func (c *Catalog) Unregister(index uint64, u Unregistration) ([]Retired, error) {
 	w := c.workers[u.Instance]
 	if w == nil || w.group.key.Model != u.Model && u.Group == nil {
@@ -305,7 +309,7 @@ func (c *Catalog) Unregister(index uint64, u Unregistration) ([]Retired, error) 
 	return out, nil
 }
 
-// Purged frees a retired slot for reuse: every member has dropped its content.
+// Purged frees a retired slot for reuse. The caller must know that every member has dropped its data.
 func (c *Catalog) Purged(index uint64, r Retired) {
 	for _, g := range c.groups {
 		if g.id == r.Group && int(r.Slot) < len(g.slots) && g.slots[r.Slot].state == slotRetired && g.slots[r.Slot].holder.Life == r.Life {
@@ -318,19 +322,19 @@ func (c *Catalog) Purged(index uint64, r Retired) {
 	}
 }
 
-// Feeds returns where a source is read and the lives that it feeds; none when there is no
-// such source.
-func (c *Catalog) Feeds(source uint64) (endpoint string, lives []Retired) {
+// Feeds returns a source's endpoint and the current incarnations of the ranks that it feeds. Both are empty
+// if the source does not exist.
+func (c *Catalog) Feeds(source uint64) (endpoint string, incarnations []Retired) {
 	w, k := c.findSource(source)
 	if w == nil {
 		return "", nil
 	}
 	for _, r := range w.sorted() {
 		if r.Endpoint == k.endpoint && r.Topic == k.topic {
-			lives = append(lives, Retired{Group: w.group.id, Slot: r.Slot, Life: r.Life})
+			incarnations = append(incarnations, Retired{Group: w.group.id, Slot: r.Slot, Life: r.Life})
 		}
 	}
-	return k.endpoint, lives
+	return k.endpoint, incarnations
 }
 
 // SourceOf returns the source that feeds a rank; 0 = there is none.
@@ -369,6 +373,7 @@ func (c *Catalog) removeRank(w *worker, rank uint32) Retired {
 	return w.group.retire(r.Slot)
 }
 
+// acquire allocates the lowest free slot ID to h.
 func (g *group) acquire(h Holder) (uint32, error) {
 	for ; g.firstFree < len(g.slots); g.firstFree++ {
 		if i := g.firstFree; g.slots[i].state == slotFree {
@@ -389,8 +394,7 @@ func (g *group) retire(s uint32) Retired {
 	return Retired{Group: g.id, Slot: s, Life: g.slots[s].holder.Life}
 }
 
-// commandError carries the exact text that the HTTP contract asks for, and the
-// sentinel that says which kind it is.
+// commandError has the exact message that the HTTP contract requires, and wraps a sentinel error.
 type commandError struct {
 	kind error
 	text string

@@ -27,7 +27,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// The texts are part of the HTTP contract.
+// The error messages are part of the HTTP contract.
 func TestConflicts(t *testing.T) {
 	c := New()
 	must(t, c.Register(1, reg("7", 0)))
@@ -85,7 +85,7 @@ func TestUnregister(t *testing.T) {
 	}
 	f(Unregistration{Instance: "7", Model: "llama", Group: &model, Rank: &rank1}, 1, "")
 	f(Unregistration{Instance: "7", Model: "llama", Group: &model}, 2, "")
-	f(Unregistration{Instance: "7", Model: "llama", Rank: &rank5}, 2, "") // no group: the rank is not looked at
+	f(Unregistration{Instance: "7", Model: "llama", Rank: &rank5}, 2, "") // without a group, the rank is ignored
 	f(Unregistration{Instance: "8", Model: "llama"}, 0, "instance 8 not found")
 	f(Unregistration{Instance: "7", Model: "qwen"}, 0, "instance 7 not found")
 	f(Unregistration{Instance: "7", Model: "llama", Group: &model, Rank: &rank5}, 0, "instance 7 dp_rank 5 not found")
@@ -104,9 +104,9 @@ func TestUnregister(t *testing.T) {
 	}
 }
 
-// A restart retires the old slot; its number comes back only after Purged, and a
-// late or repeated command changes nothing.
-func TestLives(t *testing.T) {
+// A restart retires the old slot, whose ID is reused only after Purged. A late or repeated command changes
+// nothing.
+func TestIncarnations(t *testing.T) {
 	c := New()
 	must(t, c.Register(1, reg("7", 0)))
 	old, err := c.NewLife(2, "7", 0, 1)
@@ -128,7 +128,7 @@ func TestLives(t *testing.T) {
 	if w, _ := c.View().Worker("8"); w.Ranks[0].Slot != 2 {
 		t.Errorf("slot %d was given while 0 waits for its purge", w.Ranks[0].Slot)
 	}
-	c.Purged(5, Retired{Group: g.ID, Slot: 0, Life: 99}) // another life: ignored
+	c.Purged(5, Retired{Group: g.ID, Slot: 0, Life: 99}) // another incarnation: ignored
 	c.Purged(6, old)
 	must(t, c.Register(7, reg("9", 0)))
 	if w, _ := c.View().Worker("9"); w.Ranks[0].Slot != 0 {
@@ -136,9 +136,9 @@ func TestLives(t *testing.T) {
 	}
 }
 
-// The slots of a source that was taken over are not whole before Filled, and neither are
-// lives that begin until then; what was read at an index before that is not whole later.
-func TestFilling(t *testing.T) {
+// After a failover, the source's slots are incomplete until Filled, as are incarnations that begin meanwhile.
+// Unwhole still lists a slot for indices before its Filled.
+func TestCatchUpAfterFailover(t *testing.T) {
 	c := New()
 	must(t, c.Register(1, reg("7", 0)))
 	must(t, c.Register(2, reg("8", 0)))
@@ -165,11 +165,11 @@ func TestFilling(t *testing.T) {
 	_, err := c.NewLife(6, "7", 0, 1)
 	must(t, err)
 	check(1000, 0, 1)
-	must(t, c.Filled(7, "7", 0, 1)) // a life that has ended
+	must(t, c.Filled(7, "7", 0, 1)) // an incarnation that has ended
 	check(1000, 0, 1)
 	must(t, c.Filled(8, "7", 1, 3))
 	must(t, c.Filled(9, "7", 0, 6))
-	must(t, c.Filled(10, "7", 0, 6)) // again: nothing
+	must(t, c.Filled(10, "7", 0, 6)) // a duplicate changes nothing
 	check(7, 0, 1)
 	check(8, 0)
 	check(9)
@@ -185,14 +185,14 @@ func TestDiscover(t *testing.T) {
 	c := New()
 	must(t, c.Register(1, reg("7", 0, func(r *Registration) { r.ReplayEndpoint = "tcp://127.0.0.1:5558" })))
 	must(t, c.Discover(2, 1, 3))
-	must(t, c.Discover(3, 1, 3)) // again: nothing
+	must(t, c.Discover(3, 1, 3)) // a duplicate changes nothing
 	s := c.View().Sources()
 	if len(s) != 1 || len(s[0].Ranks) != 2 || !s[0].Ranks[1].Discovered || s[0].Ranks[1].Rank != 3 || s[0].ReplayEndpoint == "" {
 		t.Fatalf("sources %+v", s)
 	}
-	life := s[0].Ranks[1].Life
-	must(t, c.Register(4, reg("7", 3))) // registering it later keeps the life
-	if r := c.View().Sources()[0].Ranks[1]; r.Discovered || r.Life != life {
+	incarnation := s[0].Ranks[1].Life
+	must(t, c.Register(4, reg("7", 3))) // registering it later keeps the incarnation
+	if r := c.View().Sources()[0].Ranks[1]; r.Discovered || r.Life != incarnation {
 		t.Errorf("rank %+v", r)
 	}
 	if err := c.Register(5, reg("7", 3)); !errors.Is(err, ErrConflict) {
@@ -203,8 +203,8 @@ func TestDiscover(t *testing.T) {
 	}
 }
 
-// Whatever commands come: no two live ranks share a slot, a slot is not reused
-// before it was purged, lives never repeat, and views are immutable.
+// After any sequence of commands, no two live ranks share a slot, no slot is reused before its purge, holders
+// agree with ranks, and an image restores the same catalog.
 func TestInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := New()
@@ -266,11 +266,11 @@ func TestInvariants(t *testing.T) {
 					if !ok || h.Instance != w.Instance || h.Rank != r.Rank || h.Life != r.Life || r.Filling != (h.Whole == NotYet) {
 						t.Fatalf("holder of %v is %+v, its rank %+v", k, h, r)
 					}
-					unwhole := map[uint32]Holder{}
+					incomplete := map[uint32]Holder{}
 					for slot, h := range w.Group.Unwhole(index - 1) {
-						unwhole[slot] = h
+						incomplete[slot] = h
 					}
-					if got, listed := unwhole[r.Slot]; listed != (h.Whole > index-1) || listed && got != h {
+					if got, listed := incomplete[r.Slot]; listed != (h.Whole > index-1) || listed && got != h {
 						t.Fatalf("slot %v, not whole at %d: %v, %+v", k, index-1, listed, h)
 					}
 				}
@@ -303,7 +303,7 @@ func TestGroupsRunOut(t *testing.T) {
 	if err := c.Register(2, other); !errors.Is(err, ErrExhausted) {
 		t.Errorf("got %v", err)
 	}
-	must(t, c.Register(3, reg("9", 0))) // a model that has a number keeps it
+	must(t, c.Register(3, reg("9", 0))) // an existing group needs no new ID
 }
 
 func TestCheckEndpoint(t *testing.T) {

@@ -7,24 +7,24 @@ import (
 	"strings"
 )
 
-// ErrEndpoint is wrapped by every error of ParseEndpoint.
+// ErrEndpoint is wrapped by every error of CheckEndpoint.
 var ErrEndpoint = errors.New("invalid ZMQ endpoint")
 
-// Binds reports whether a registered endpoint means that this side binds and the
-// engines connect: a TCP host of *.
+// Binds reports whether the ingest node binds the endpoint and the engines connect to it. This is the case
+// for the TCP host *.
 func Binds(endpoint string) bool { return strings.HasPrefix(endpoint, "tcp://*:") }
 
-// CheckEndpoint checks the syntax of a ZeroMQ endpoint. tcp needs a host and a port
-// that fits 16 bits, IPv6 in brackets; host * and port 0 pass; ipc and inproc pass
-// with any address. The texts are part of the HTTP contract.
+// CheckEndpoint checks the syntax of a ZeroMQ endpoint. A tcp endpoint needs a host, with IPv6 in brackets,
+// and a 16-bit port; host * and port 0 are valid. ipc and inproc accept any non-empty address. The error
+// messages are part of the HTTP contract.
 func CheckEndpoint(endpoint string) error {
-	if reason := endpointFault(endpoint); reason != "" {
+	if reason := endpointProblem(endpoint); reason != "" {
 		return fmt.Errorf("%w `%s`: %s", ErrEndpoint, endpoint, reason)
 	}
 	return nil
 }
 
-func endpointFault(endpoint string) string {
+func endpointProblem(endpoint string) string {
 	scheme, addr, ok := strings.Cut(endpoint, "://")
 	switch {
 	case !ok:

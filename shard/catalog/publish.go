@@ -34,18 +34,18 @@ type sourceEntry struct {
 	source *Source
 }
 
-// holders are consecutive slots of a group.
+// holders is a chunk of consecutive slots of a group. It is immutable once published.
 type holders struct {
-	slots [holderChunk]Holder // Life 0 = nobody
-	whole uint64              // the highest Whole
+	slots    [holderChunk]Holder // Life 0 = the slot is not live
+	maxWhole uint64              // the highest Whole in slots
 }
 
-// published is what the latest view was made from.
+// published is the basis of the latest view. Like the Catalog, it belongs to the goroutine that applies the log.
 type published struct {
-	view    *View // nil = the next view is built from scratch
-	workers *btree.BTreeG[*workerEntry]
-	sources *btree.BTreeG[sourceEntry]
-	dirty   map[string]bool // instances that have changed since
+	view    *View                       // the latest view; nil = the next view is built from scratch
+	workers *btree.BTreeG[*workerEntry] // by instance; each view has a clone
+	sources *btree.BTreeG[sourceEntry]  // by source ID; each view has a clone
+	dirty   map[string]bool             // instances that have changed since the latest view
 }
 
 // changed records a change after which the next view is built from scratch.
@@ -59,7 +59,7 @@ func (c *Catalog) changedWorker(index uint64, instance string) {
 	}
 }
 
-// View returns the present state. Views of an unchanged catalog are the same pointer.
+// View returns the current view. It returns the same pointer until the catalog changes.
 func (c *Catalog) View() *View {
 	if c.view != nil {
 		return c.view
@@ -146,9 +146,9 @@ func (g *group) publish(old *Group, stale []uint32) *Group {
 	recount := false
 	if old != nil {
 		copy(out.holders, old.holders)
-		recount = old.whole != 0 && slices.ContainsFunc(stale, func(i uint32) bool { return out.holders[i] != nil && out.holders[i].whole == old.whole })
+		recount = old.maxWhole != 0 && slices.ContainsFunc(stale, func(i uint32) bool { return out.holders[i] != nil && out.holders[i].maxWhole == old.maxWhole })
 		if !recount {
-			out.whole = old.whole
+			out.maxWhole = old.maxWhole
 		}
 	}
 	for _, i := range stale {
@@ -159,14 +159,14 @@ func (g *group) publish(old *Group, stale []uint32) *Group {
 			chunk = new(holders)
 			for j, s := range g.slots[i*holderChunk : min((i+1)*holderChunk, len(g.slots))] {
 				if s.state == slotLive {
-					chunk.slots[j], chunk.whole = s.holder, max(chunk.whole, s.holder.Whole)
+					chunk.slots[j], chunk.maxWhole = s.holder, max(chunk.maxWhole, s.holder.Whole)
 				}
 			}
 			out.holders[i] = chunk
 		} else if !recount {
 			continue
 		}
-		out.whole = max(out.whole, chunk.whole)
+		out.maxWhole = max(out.maxWhole, chunk.maxWhole)
 	}
 	return out
 }

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// contents is everything that a view shows.
+// contents returns the visible state of a view, for comparison.
 func contents(v *View) []any { return []any{v.Index, v.Groups(), v.Workers(), v.Sources()} }
 
 // TestIncrementalViews compares views that build on each other with views built from scratch.
@@ -20,9 +20,9 @@ func TestIncrementalViews(t *testing.T) {
 	for index := uint64(1); index <= 2500; index++ {
 		n := r.IntN(150)
 		instance, model, rank := fmt.Sprint(n), fmt.Sprint("m", min(n, 2)), r.Uint32N(3)
-		var life uint64
+		var incarnation uint64
 		if w := c.workers[instance]; w != nil && w.ranks[rank] != nil {
-			life = w.ranks[rank].Life
+			incarnation = w.ranks[rank].Life
 		}
 		switch r.IntN(12) { // commands may be refused
 		case 0:
@@ -33,14 +33,14 @@ func TestIncrementalViews(t *testing.T) {
 			gone, _ := c.Unregister(index, u)
 			retired = append(retired, gone...)
 		case 1:
-			gone, _ := c.NewLife(index, instance, rank, life)
+			gone, _ := c.NewLife(index, instance, rank, incarnation)
 			retired = append(retired, gone)
 		case 2:
 			c.TakenOver(index, c.SourceOf(instance, rank))
 		case 3:
-			_ = c.Filled(index, instance, rank, life)
+			_ = c.Filled(index, instance, rank, incarnation)
 		case 4:
-			_ = c.SetStanding(index, instance, rank, life, Gap)
+			_ = c.SetStanding(index, instance, rank, incarnation, Gap)
 		case 5:
 			_ = c.Discover(index, c.SourceOf(instance, 0), rank)
 		case 6:

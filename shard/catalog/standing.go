@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Standing says whether the stream of a rank is known to be behind its engine.
+// Standing describes whether the stream of a rank is known to be behind its engine.
 type Standing uint8
 
 // The standings. Their numbers are stored in the Raft log.
@@ -41,12 +41,12 @@ func (s Standing) String() string {
 }
 
 // SetStanding records the standing of an incarnation. It does nothing for another one.
-func (c *Catalog) SetStanding(index uint64, instance string, rank uint32, life uint64, s Standing) error {
+func (c *Catalog) SetStanding(index uint64, instance string, rank uint32, incarnation uint64, s Standing) error {
 	w := c.workers[instance]
 	if w == nil || w.ranks[rank] == nil {
 		return fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, instance, rank)
 	}
-	if r := w.ranks[rank]; r.Life == life && r.Standing != s {
+	if r := w.ranks[rank]; r.Life == incarnation && r.Standing != s {
 		c.changedWorker(index, instance)
 		r.Standing, r.StandingSince = s, index
 	}

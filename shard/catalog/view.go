@@ -15,13 +15,13 @@ type GroupKey struct {
 	RoutingGroup string
 }
 
-// Registration is what an operator or an engine says about one rank.
+// Registration describes one rank, as submitted by an operator or an engine.
 type Registration struct {
 	Instance       string // identity as text; a JSON number 7 and the string "7" are one worker
 	Rank           uint32
 	Group          GroupKey
 	BlockSize      uint32 // tokens per block
-	Endpoint       string // ZMQ address of the publisher; tcp://*:port means: bind, engines push
+	Endpoint       string // ZMQ address of the publisher; with tcp://*:port, the node binds and engines connect
 	ReplayEndpoint string // "" = none
 	Topic          string // only messages with this topic belong to it; "" = all
 	Lora           string // namespace of events that carry no LoRA name
@@ -39,35 +39,35 @@ type Registration struct {
 	NoFullReports bool `msgpack:",omitempty"`
 }
 
-// Group is one index group in a View.
+// Group is one index group in a View. It is immutable.
 type Group struct {
 	ID        uint32
 	Key       GroupKey
 	BlockSize uint32
-	// Bigram: engines of the group have sent EAGLE pages, whose blocks are hashed over one
-	// token more than they have. Once true it stays so.
-	Bigram  bool
-	Traits  Traits
-	slots   int
-	holders []*holders
-	whole   uint64 // the highest Whole of holders
+	// Bigram is set once engines of the group have sent EAGLE pages, whose block hashes also cover the next
+	// token. It is never cleared.
+	Bigram   bool
+	Traits   Traits
+	slots    int        // number of slot IDs allocated so far, including free and retired ones
+	holders  []*holders // chunks of holderChunk slots, shared between views
+	maxWhole uint64     // the highest Whole of all live slots
 }
 
-// Holder is who a slot is.
+// Holder identifies the incarnation of a rank that occupies a slot.
 type Holder struct {
 	Instance string
 	Rank     uint32
-	Life     uint64 // 0 = the slot is free or retired
-	// Whole is the log index from which on the slot has all that is known of its engine.
-	// 0 = always: its reader is the first one.
+	Life     uint64 // the incarnation: the log index at which it began; 0 = the slot is free or retired
+	// Whole is the log index from which the slot is complete, having caught up after a failover. It is NotYet
+	// during the catch-up, and 0 if the incarnation has never had to catch up.
 	Whole uint64
 }
 
-// NotYet is the Whole of a slot whose source was taken over, and whose new reader still
-// asks the engine for what the earlier one may have known alone.
+// NotYet is the Whole of a slot that is catching up after a failover: its new ingest node is still replaying
+// events that only the previous one may have received.
 const NotYet = ^uint64(0)
 
-// Holder returns who the slot is; ok is false for a slot that is not live.
+// Holder returns the holder of a slot; ok is false if the slot is not live.
 func (g *Group) Holder(slot uint32) (h Holder, ok bool) {
 	if int(slot) >= g.slots {
 		return Holder{}, false
@@ -76,15 +76,15 @@ func (g *Group) Holder(slot uint32) (h Holder, ok bool) {
 	return h, h.Life != 0
 }
 
-// Unwhole yields the live slots that were not whole at a log index. It costs nothing while
-// there are none.
+// Unwhole yields the live slots that finished catching up after index, or have not finished. It returns in
+// constant time if there are none.
 func (g *Group) Unwhole(index uint64) iter.Seq2[uint32, Holder] {
 	return func(yield func(uint32, Holder) bool) {
-		if g.whole <= index {
+		if g.maxWhole <= index {
 			return
 		}
 		for i, chunk := range g.holders {
-			for j := 0; j < holderChunk && chunk.whole > index; j++ {
+			for j := 0; j < holderChunk && chunk.maxWhole > index; j++ {
 				if h := chunk.slots[j]; h.Life != 0 && h.Whole > index && !yield(uint32(i*holderChunk+j), h) {
 					return
 				}
@@ -100,10 +100,10 @@ func (g *Group) NumSlots() int { return g.slots }
 type Rank struct {
 	Registration
 	Slot       uint32
-	Life       uint64
-	Discovered bool // seen in a stream, not registered
-	Filling    bool // its holder's Whole is NotYet
-	// Standing is that of its stream, from log index StandingSince on.
+	Life       uint64 // the incarnation: the log index at which this run of the rank began
+	Discovered bool   // seen in a stream, not registered
+	Filling    bool   // catching up after a failover; its holder's Whole is NotYet
+	// Standing is the state of the rank's stream, and StandingSince the log index at which it was set.
 	Standing      Standing `msgpack:",omitempty"`
 	StandingSince uint64   `msgpack:",omitempty"`
 }
@@ -116,7 +116,7 @@ type Worker struct {
 	Drainers Drainers // 0 = routable
 }
 
-// Source is one publisher socket of one instance.
+// Source is a stream: one publisher socket of one instance.
 type Source struct {
 	ID             uint64 // log index of the registration that began it
 	Instance       string
@@ -129,23 +129,23 @@ type Source struct {
 
 // View is the catalog at one log index. It is immutable and may be shared.
 type View struct {
-	Index   uint64
-	groups  map[GroupKey]*Group
-	byID    map[uint32]*Group
+	Index   uint64                      // log index of the latest change to the catalog
+	groups  map[GroupKey]*Group         // by model and routing group
+	byID    map[uint32]*Group           // the same groups, by ID
 	workers *btree.BTreeG[*workerEntry] // nil in the zero View, as are sources and lists
 	sources *btree.BTreeG[sourceEntry]
-	lists   *lists
+	lists   *lists // cache for Workers and Sources
 	// only replaces sources in a result of WithSources.
 	only *[]Source
 
-	id, follows *viewID
+	id, follows *viewID  // identify this view and its predecessor; follows is nil if the view was built from scratch
 	changed     []uint64 // sources that differ from the view that it follows
 }
 
 // viewID identifies a view without keeping it alive.
 type viewID struct{ _ byte }
 
-// lists are built on first use, at a cost linear in the number of workers.
+// lists holds slices that are built on first use, each under its Once, in time linear in the workers.
 type lists struct {
 	workersOnce, sourcesOnce sync.Once
 	workers                  []Worker
@@ -155,7 +155,7 @@ type lists struct {
 // Group returns the group of a key.
 func (v *View) Group(k GroupKey) (*Group, bool) { g, ok := v.groups[k]; return g, ok }
 
-// GroupByID returns the group of a number.
+// GroupByID returns the group with an ID.
 func (v *View) GroupByID(id uint32) (*Group, bool) { g, ok := v.byID[id]; return g, ok }
 
 // Groups returns all groups ordered by model and routing group.
