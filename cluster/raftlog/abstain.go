@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// failureHold is for how many heartbeat timeouts a server abstains after an append failed
-	// although its store was not full: long enough for another server to win.
+	// failureHold is the number of heartbeat timeouts for which a server abstains after an append failed
+	// although its store was not full. It is long enough for another server to win an election.
 	failureHold = 10
 	// pausedTimeout is the heartbeat timeout of a sole voter that abstains.
 	pausedTimeout = 24 * time.Hour
@@ -25,8 +25,8 @@ type SpaceReporter interface {
 // win, fail to store the first entry of its term and step down, again and again. It still votes.
 type candidacy struct {
 	raft.LogStore
-	hold     time.Duration
-	failedAt atomic.Pointer[time.Time] // of the latest append, if it failed and the store was not full
+	hold     time.Duration             // how long to abstain after failedAt; immutable
+	failedAt atomic.Pointer[time.Time] // time of the latest failed append to a store that was not full; nil after a success
 	unfit    atomic.Bool               // see Log.SetUnfit
 }
 
@@ -58,7 +58,7 @@ func (c *candidacy) abstains() bool { return c.unfit.Load() || c.unwritable() }
 
 // RequestVote implements raft.Transport. An abstaining server gets here only when a leadership
 // transfer made it skip the pre-vote.
-func (t patient) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t gatedTransport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	if t.abstains() {
 		resp.Term, resp.Granted = args.Term, false
 		return nil
@@ -67,7 +67,7 @@ func (t patient) RequestVote(id raft.ServerID, target raft.ServerAddress, args *
 }
 
 // RequestPreVote implements raft.WithPreVote. A refused pre-vote leaves the term unchanged.
-func (t patientPreVote) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t gatedPreVoteTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	if t.abstains() {
 		resp.Term, resp.Granted = args.Term, false
 		return nil
@@ -85,7 +85,7 @@ func (l *Log) Abstains() bool { return l.candidacy.abstains() }
 func (l *Log) Full() bool { return l.candidacy.full() }
 
 // PaceElections stops the elections of a sole voter that cannot append, and resumes them when it
-// can. A sole voter requests no votes, so only its timeout can hold it back. One goroutine must
+// can. A sole voter requests no votes, so only a long timeout can stop its elections. One goroutine must
 // call it periodically and after a change of leadership.
 func (l *Log) PaceElections() error {
 	timeout := l.cfg.Heartbeat

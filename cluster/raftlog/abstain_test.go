@@ -10,13 +10,13 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// reporting is a store that knows when it is full.
-type reporting struct{ *small }
+// reporting is a fillableStore that implements SpaceReporter.
+type reporting struct{ *fillableStore }
 
 func (s reporting) Full() bool { return s.full.Load() }
 
-func ringWith(t *testing.T, store raft.LogStore, ids ...raft.ServerID) *ring {
-	r := newRing(t)
+func testClusterWith(t *testing.T, store raft.LogStore, ids ...raft.ServerID) *testCluster {
+	r := newTestCluster(t)
 	r.store["a"] = Stores{Log: store, Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
 	for _, id := range ids {
 		r.start(id)
@@ -28,21 +28,21 @@ func ringWith(t *testing.T, store raft.LogStore, ids ...raft.ServerID) *ring {
 func TestUnfitServerStaysOutOfElections(t *testing.T) {
 	for _, cause := range []string{"full disk", "unfit"} {
 		synctest.Test(t, func(t *testing.T) {
-			disk := reporting{&small{LogStore: raft.NewInmemStore()}}
-			r := ringWith(t, disk, "a", "b", "c")
+			disk := reporting{&fillableStore{LogStore: raft.NewInmemStore()}}
+			r := testClusterWith(t, disk, "a", "b", "c")
 			defer r.close()
-			r.found()
+			r.bootstrap()
 			a, set := r.logs["a"], disk.full.Store
 			if cause == "unfit" {
 				set = a.SetUnfit
 			}
-			r.cut("b")
+			r.isolate("b")
 			r.propose("a", register(10))
-			r.cut("c")
+			r.isolate("c")
 			set(true)
 			time.Sleep(5 * time.Second)
 			r.heal("b")
-			r.cut("c")
+			r.isolate("c")
 			term := a.raft.CurrentTerm()
 			time.Sleep(time.Minute)
 			if got := a.raft.CurrentTerm(); got != term || !a.Abstains() {
@@ -61,12 +61,12 @@ func TestUnfitServerStaysOutOfElections(t *testing.T) {
 func TestSoleVoterWaitsForItsDisk(t *testing.T) {
 	for _, knows := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
-			disk := &small{LogStore: raft.NewInmemStore()}
-			store, most := raft.LogStore(disk), uint64(60/failureHold)
+			disk := &fillableStore{LogStore: raft.NewInmemStore()}
+			store, limit := raft.LogStore(disk), uint64(60/failureHold)
 			if knows {
-				store, most = reporting{disk}, 0
+				store, limit = reporting{disk}, 0
 			}
-			r := ringWith(t, store, "a")
+			r := testClusterWith(t, store, "a")
 			defer r.close()
 			a := r.logs["a"]
 			if err := a.Found(t.Context(), "a", state.Command{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}); err != nil {
@@ -85,8 +85,8 @@ func TestSoleVoterWaitsForItsDisk(t *testing.T) {
 				t.Fatal("a command was committed on a full disk")
 			}
 			pace(time.Minute)
-			if got := a.raft.CurrentTerm() - term; got > most {
-				t.Errorf("reports full %t: %d elections in a minute, want at most %d", knows, got, most)
+			if got := a.raft.CurrentTerm() - term; got > limit {
+				t.Errorf("reports full %t: %d elections in a minute, want at most %d", knows, got, limit)
 			}
 			disk.full.Store(false)
 			pace((failureHold + 1) * time.Second)

@@ -1,14 +1,13 @@
 package raftlog
 
-// mutant has the rules of this package that can be switched off.
+// mutant selects rules of this package to disable. Production leaves it zero.
 type mutant struct {
-	ownRead bool // ReadIndex answers by what this server knows to be committed, whoever leads
-	noProof bool // a leader answers ReadIndex without asking the voters
+	ownRead bool // ReadIndex returns the local commit index, even on a follower
+	noProof bool // the leader serves ReadIndex without confirming its leadership with a quorum
 }
 
-// Break switches off the rule that a mutant of this package lacks, by its name, so that a
-// simulation of the whole cluster can be seen to find that out. It is not for production.
-// It reports false for a name that is none.
+// Break disables the named rule, so that a test can check that the cluster simulation detects the fault.
+// It is not for production. It returns false for an unknown name.
 func (c *Config) Break(rule string) bool {
 	b := &c.broken
 	field := map[string]*bool{"ownRead": &b.ownRead, "noProof": &b.noProof}[rule]

@@ -12,37 +12,37 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// MaxVoters bounds the voters: five survive two deaths, and more only slow the log down.
+// MaxVoters bounds the number of voters. Five tolerate two failures, and more would slow commits down.
 const MaxVoters = 5
 
 // Errors of the log.
 var (
-	// ErrNoLeader: nobody leads at the moment; try again.
+	// ErrNoLeader means that no leader is available to serve the request. The caller should retry.
 	ErrNoLeader = errors.New("no leader")
-	// ErrUnknownOutcome: the command may or may not be applied; propose it again with
-	// the same id.
+	// ErrUnknownOutcome means that the command may or may not be applied. The caller should propose it again
+	// with the same ID.
 	ErrUnknownOutcome = errors.New("outcome not known")
-	// ErrFounded: a node with data cannot found a cluster.
+	// ErrFounded means that a node cannot bootstrap a cluster because it already has data.
 	ErrFounded = errors.New("this data directory already belongs to a cluster")
 )
 
-// Stores are where raft keeps its things. Package cluster/disk opens them in a folder;
-// simulations use memory.
+// Stores holds Raft's persistent state. Package cluster/disk opens the stores in the data directory;
+// simulations keep them in memory.
 type Stores struct {
 	Log       raft.LogStore
 	Stable    raft.StableStore
 	Snapshots raft.SnapshotStore
 }
 
-// Forwarder carries a command of a follower to the leader and brings its result.
+// Forwarder sends a follower's command to the leader and returns its result.
 type Forwarder interface {
 	Forward(ctx context.Context, leader raft.ServerID, command []byte) (state.Result, error)
 }
 
-// Config of a Log. The zero value of every duration means its default.
+// Config configures a Log. A zero duration selects the default.
 type Config struct {
 	ServerID string
-	// Heartbeat is raft's heartbeat and election time-out. Default 1 s.
+	// Heartbeat is Raft's heartbeat timeout and election timeout. Default 1 s.
 	Heartbeat time.Duration
 	// SnapshotEvery and KeepLogs are raft's snapshot threshold and trailing logs.
 	// Defaults 1,024 and 1,024: entries are few and small.
@@ -72,7 +72,7 @@ func (c *Config) applyDefaults() {
 	}
 }
 
-// Validate reports what makes no sense.
+// Validate reports all invalid settings.
 func (c Config) Validate() error {
 	var errs []error
 	if c.ServerID == "" {

@@ -1,26 +1,37 @@
-// Package raftlog is the replicated log: hashicorp/raft around package state.
+// Package raftlog is the replicated log: it runs the state machine of package state on hashicorp/raft.
+// It knows nothing of gossip, placement or ingest. Callers propose commands and subscribe to views, and
+// provide the stores and the transport.
 //
-// It does not know gossip, placement or ingest. What is above it proposes commands and
-// subscribes to views; what is below it stores entries.
+// # Request path
 //
-// Rules
-//   - A cluster is founded once, by one node, on an empty data folder; everybody else is
-//     added by the leader. A node with data never founds.
-//   - At most MaxVoters vote; further members follow as non-voters. A new server is
-//     added as a non-voter and promoted when it has caught up.
-//   - Commands carry ids and are idempotent, so an unknown outcome may be proposed again.
-//   - A leader proposes nothing and answers no ReadIndex before a barrier of its term: its
-//     state machine may still be behind.
-//   - Followers hear that something is committed with the next entry. After commands the leader makes
-//     one, a barrier (spread): raft alone would tell them after CommitTimeout.
-//   - Entries for a server that cannot be reached wait for a heartbeat that arrives (patience): raft
-//     alone would let up to ten seconds pass after it is back.
+// Log.Propose encodes a command. A follower sends it to the leader through the Forwarder, and the leader
+// appends it in Log.Serve. Once Raft commits the entry, each server's fsm applies it and passes the new view to
+// the subscribers. Propose returns when the local server has applied the entry.
+//
+// # Locking
+//
+// Log is safe for concurrent use and has no lock of its own. fsm.mu guards the state and is held while
+// subscribers run, so a subscriber must not block or call Log.View. The other mutexes each guard one small
+// struct and are never held during I/O.
+//
+// # Rules
+//
+//   - One node bootstraps a cluster (Log.Found), once, on an empty data directory. The leader adds all other
+//     servers. A node with data never bootstraps.
+//   - At most MaxVoters servers vote; the rest are non-voters. A new server is added as a non-voter and
+//     promoted when it has caught up.
+//   - Commands carry IDs and are idempotent, so a command with an unknown outcome may be proposed again.
+//   - A leader accepts no proposal and serves no ReadIndex until a barrier of its term has been applied,
+//     because its state machine may be behind until then.
+//   - Followers learn of a commit with the next entry, or else after CommitTimeout. The leader therefore
+//     appends a barrier after commands (announceCommit).
+//   - Entries for an unreachable server wait until a heartbeat succeeds (replicationGate). Otherwise Raft's
+//     backoff would delay them by up to ten seconds after the server returns.
 //   - A server that cannot append, or is unfit to lead, votes but does not stand for election (candidacy).
-//   - What is asked of raft goes through await, so that a server that closes gets its answers first.
-//   - A server id belongs to a data folder and never changes; addresses may. So whoever
-//     connects says which cluster and which server he means, and is refused by others
-//     (Wire): raft itself takes entries from anybody, and votes of anybody. A server that
-//     is new under the address of one that was removed would vote in its place, and with
-//     others that have missed the removal elect one that has not what was committed. Every
-//     transport given to Open has to see to that.
+//   - Raft futures are awaited through await, so that Close can let them resolve before it shuts Raft down.
+//   - A server ID belongs to a data directory and never changes, but addresses may. Raft accepts entries and
+//     votes from any peer, so a new server at a removed server's address could vote in its place. Together
+//     with servers that missed the removal, it could elect a leader that lacks committed entries. Every
+//     transport given to Open must therefore verify the cluster and server that a connection is meant for,
+//     as Wire does.
 package raftlog

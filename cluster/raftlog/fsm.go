@@ -11,14 +11,14 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// fsm applies log entries to the state and hands out views. Raft calls it from one
-// goroutine.
+// fsm applies log entries to the state and publishes views. Raft calls it from one goroutine, but views are
+// read from any.
 type fsm struct {
-	log *slog.Logger
+	log *slog.Logger // immutable
 	mu  struct {
 		sync.Mutex
-		state *state.State
-		fns   []func(*state.View)
+		state       *state.State        // replaced by Restore
+		subscribers []func(*state.View) // called with the lock held, for every new view
 	}
 }
 
@@ -50,7 +50,7 @@ func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 func (f *fsm) applyLocked(l *raft.Log) state.Result {
 	c, err := state.DecodeCommand(l.Data)
 	if err != nil {
-		// Every node sees the same bytes, so all of them leave the entry out.
+		// Every node decodes the same bytes, so all of them skip the entry.
 		f.log.Error("log entry left out", "index", l.Index, "error", err)
 		c = state.Command{} // changes nothing but the index
 	}
@@ -62,11 +62,11 @@ func (f *fsm) applyLocked(l *raft.Log) state.Result {
 }
 
 func (f *fsm) publishLocked() {
-	if len(f.mu.fns) == 0 {
+	if len(f.mu.subscribers) == 0 {
 		return
 	}
 	v := f.mu.state.View()
-	for _, fn := range f.mu.fns {
+	for _, fn := range f.mu.subscribers {
 		fn(v)
 	}
 }
@@ -80,12 +80,12 @@ func (f *fsm) view() *state.View {
 func (f *fsm) subscribe(fn func(*state.View)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.mu.fns = append(f.mu.fns, fn)
+	f.mu.subscribers = append(f.mu.subscribers, fn)
 	fn(f.mu.state.View())
 }
 
-// Snapshot implements raft.FSM. The state is small (a few megabytes at 2,000 workers),
-// so it is encoded at once instead of being shared with later entries.
+// Snapshot implements raft.FSM. The state is small (a few megabytes at 2,000 workers), so it is encoded
+// immediately instead of being copied on write.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -12,37 +12,37 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// small is a store that may have no room for entries. It always has for deleting some.
-type small struct {
+// fillableStore fails appends while full is set. Deletions always succeed.
+type fillableStore struct {
 	raft.LogStore
 	full atomic.Bool
 }
 
-var errNoRoom = errors.New("no room")
+var errDiskFull = errors.New("no room")
 
-func (s *small) StoreLogs(logs []*raft.Log) error {
+func (s *fillableStore) StoreLogs(logs []*raft.Log) error {
 	if s.full.Load() {
-		return errNoRoom
+		return errDiskFull
 	}
 	return s.LogStore.StoreLogs(logs)
 }
 
-func (s *small) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
+func (s *fillableStore) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
-// A server whose disk is full while it has to replace entries that nobody else has follows the
-// log again as soon as there is room.
+// A server whose disk is full when it must replace conflicting entries follows the log again once space is
+// freed.
 func TestNoRoomToReplace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t)
-		disk := &small{LogStore: raft.NewInmemStore()}
+		r := newTestCluster(t)
+		disk := &fillableStore{LogStore: raft.NewInmemStore()}
 		r.store["a"] = Stores{Log: disk, Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
 		for _, id := range []raft.ServerID{"a", "b", "c"} {
 			r.start(id)
 		}
 		defer r.close()
-		r.found()
+		r.bootstrap()
 
-		r.cut("a")
+		r.isolate("a")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		for i := range 3 {
@@ -63,14 +63,14 @@ func TestNoRoomToReplace(t *testing.T) {
 	})
 }
 
-// Whatever raft drops, fails to replace and tries again: it finds the entries that it counts on, and
-// once something has been stored all of them are on the disk.
+// After any sequence of truncations and failed appends, tail returns the entries that Raft expects. After a
+// successful append, all of them are on disk.
 func TestTail(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		disk := &small{LogStore: raft.NewInmemStore()}
+		disk := &fillableStore{LogStore: raft.NewInmemStore()}
 		log := &tail{LogStore: disk}
-		first, terms := uint64(1), map[uint64]uint64{1: 1} // what raft counts on; the first entry stays or is compacted
+		first, terms := uint64(1), map[uint64]uint64{1: 1} // the log that Raft expects; its first entry is only ever removed by compaction
 		last := uint64(1)
 		if err := log.StoreLog(&raft.Log{Index: 1, Term: 1}); err != nil {
 			t.Fatal(err)

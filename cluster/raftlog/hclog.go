@@ -13,13 +13,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// HCLog gives raft, and what stores things for it, a logger that writes to slog.
-// Raft's INFO lines are about its own workings, so they become debug messages here. So do
-// warnings that belong to every start and every join, and those that come again and again
-// about the same peer: raft has one for each heartbeat that a dead one does not take.
+// HCLog returns a logger for Raft and its stores that writes to slog. It lowers three kinds of message to
+// debug level: Raft's INFO lines, which describe its internals; warnings that occur in every start and join;
+// and repeats about the same peer, because Raft logs every failed heartbeat to a dead server.
 func HCLog(log *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Name: "raft", Level: hclog.Debug, Output: discard{}})
-	l.RegisterSink(&sink{log: log, said: map[string]time.Time{}})
+	l.RegisterSink(&sink{log: log, lastLogged: map[string]time.Time{}})
 	return l
 }
 
@@ -27,16 +26,17 @@ type discard struct{}
 
 func (discard) Write(p []byte) (int, error) { return len(p), nil }
 
-// sayAgain is how often the same is said of the same peer.
-const sayAgain = time.Minute
+// repeatInterval is the minimum time between equal warnings about one peer.
+const repeatInterval = time.Minute
 
-// maxSaid bounds what is remembered of that.
-const maxSaid = 256
+// maxLoggedKeys bounds sink.lastLogged, which is cleared when it is full.
+const maxLoggedKeys = 256
 
+// sink forwards hclog messages to slog.
 type sink struct {
-	log  *slog.Logger
-	mu   sync.Mutex
-	said map[string]time.Time // by message and peer
+	log        *slog.Logger         // immutable
+	mu         sync.Mutex           // guards lastLogged
+	lastLogged map[string]time.Time // time of the latest warning, by message and peer
 }
 
 // Accept implements hclog.SinkAdapter.
@@ -57,7 +57,7 @@ func (s *sink) Accept(_ string, level hclog.Level, msg string, args ...any) {
 	s.log.Log(context.Background(), out, msg, args...)
 }
 
-// isNew reports whether a message has not been there for a while.
+// isNew reports whether a message was not logged for its peer within repeatInterval, and records it if so.
 func (s *sink) isNew(msg string, args []any) bool {
 	key := msg
 	for _, name := range []string{"peer", "target"} {
@@ -65,13 +65,13 @@ func (s *sink) isNew(msg string, args []any) bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if last, ok := s.said[key]; ok && time.Since(last) < sayAgain {
+	if last, ok := s.lastLogged[key]; ok && time.Since(last) < repeatInterval {
 		return false
 	}
-	if len(s.said) >= maxSaid {
-		clear(s.said)
+	if len(s.lastLogged) >= maxLoggedKeys {
+		clear(s.lastLogged)
 	}
-	s.said[key] = time.Now()
+	s.lastLogged[key] = time.Now()
 	return true
 }
 
@@ -85,24 +85,24 @@ func value(args []any, name string) any {
 	return nil
 }
 
-// routine reports whether a warning says nothing but that a node has started or joined.
+// routine reports whether a warning is expected during a normal start, join or shutdown.
 func routine(msg string, args []any) bool {
 	switch msg {
 	case "failed to decode incoming command":
-		return closing(args) // the end of every connection
+		return closing(args) // logged for every connection at shutdown
 	case "no known peers, aborting election":
-		return true // it is about to join
+		return true // the server has not joined yet
 	case "heartbeat timeout reached, starting election":
-		return fmt.Sprint(value(args, "last-leader-id")) == "" // nobody has led yet
+		return fmt.Sprint(value(args, "last-leader-id")) == "" // there has been no leader yet
 	case "failed to get previous log":
-		return fmt.Sprint(value(args, "last-index")) == "0" // of an empty one
+		return fmt.Sprint(value(args, "last-index")) == "0" // the local log is empty
 	case "appendEntries rejected, sending older logs":
-		return fmt.Sprint(value(args, "next")) == "1" // the follower's was empty
+		return fmt.Sprint(value(args, "next")) == "1" // the follower's log was empty
 	}
 	return false
 }
 
-// closing reports whether an error is that of a transport that is being closed.
+// closing reports whether args contain the error of a transport that is shutting down.
 func closing(args []any) bool {
 	for _, a := range args {
 		if err, ok := a.(error); ok && errors.Is(err, raft.ErrTransportShutdown) {

@@ -11,13 +11,12 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A dead peer is one line a minute, a start and a join are none, and what else raft warns
-// of is passed on.
+// A dead peer causes one log line per minute, and a start or join causes none. Other warnings pass through.
 func TestRaftIsQuiet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b bytes.Buffer
 		log := HCLog(slog.New(slog.NewTextHandler(&b, nil)))
-		said := func(what string, want int) {
+		expectLines := func(what string, want int) {
 			t.Helper()
 			if n := strings.Count(b.String(), "\n"); n != want {
 				t.Errorf("%s: %d lines, want %d:\n%s", what, n, want, &b)
@@ -29,15 +28,15 @@ func TestRaftIsQuiet(t *testing.T) {
 		log.Warn("failed to get previous log", "previous-index", 7, "last-index", 0, "error", "log not found")
 		log.Warn("appendEntries rejected, sending older logs", "peer", hclog.Fmt("%v", "b"), "next", 1)
 		log.Info("entering follower state")
-		said("a start and a join", 0)
+		expectLines("a start and a join", 0)
 		for range 119 {
 			log.Error("failed to heartbeat to", "peer", "b", "error", "refused")
 			log.Error("failed to heartbeat to", "peer", "c", "error", "refused")
 			time.Sleep(time.Second)
 		}
-		said("two dead peers for two minutes", 4)
+		expectLines("two dead peers for two minutes", 4)
 		log.Warn("heartbeat timeout reached, starting election", "last-leader-addr", "b", "last-leader-id", "b")
 		log.Warn("failed to get previous log", "previous-index", 7, "last-index", 5, "error", "log not found")
-		said("a leader that is lost, a log with a hole", 2)
+		expectLines("a leader that is lost, a log with a hole", 2)
 	})
 }

@@ -16,13 +16,12 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// What only a leader may decide is not forwarded, and a context that has ended proposes
-// nothing.
+// Lead does not forward a command from a follower, and proposes nothing once its context has expired.
 func TestLeadIsNotForwarded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		if _, err := r.logs["b"].Lead(t.Context(), register(40)); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("on a follower: %v", err)
 		}
@@ -40,20 +39,19 @@ func TestLeadIsNotForwarded(t *testing.T) {
 	})
 }
 
-// Who has asked a leader that died knows so as soon as another one leads, and need not wait for
-// an answer that does not come.
+// A command that was forwarded to a dead leader fails as soon as a new leader is elected, and a retry succeeds.
 func TestCommandsOutliveTheirLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		r.dead = "a"
-		r.cut("a")
+		r.isolate("a")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		var asking sync.WaitGroup
+		var callers sync.WaitGroup
 		for i, at := range []raft.ServerID{"b", "c"} {
-			asking.Go(func() {
+			callers.Go(func() {
 				_, err := r.logs[at].Propose(ctx, register(60+i))
 				if leader, led := r.logs[at].Leader(); !errors.Is(err, ErrUnknownOutcome) || !led || leader == "a" {
 					t.Errorf("%s: %v, the leader is %q", at, err, leader)
@@ -64,21 +62,21 @@ func TestCommandsOutliveTheirLeader(t *testing.T) {
 				}
 			})
 		}
-		asking.Wait()
-		time.Sleep(time.Second) // a follower hears later that an entry is committed
+		callers.Wait()
+		time.Sleep(time.Second) // let the followers learn the commit index
 		if n := r.workers("b"); n != 2 {
 			t.Errorf("%d workers", n)
 		}
 	})
 }
 
-// Many may ask a new leader at the same time, also one that is cut off before its first
-// barrier: they wait for the barrier, not for a lock.
-func TestManyAskANewLeader(t *testing.T) {
+// Concurrent ReadIndex calls all fail on a new leader that is isolated before its first barrier. They must
+// wait on a channel, because a mutex would keep synctest's clock from advancing.
+func TestConcurrentReadsOnIsolatedNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		servers, err := r.logs["a"].Servers()
 		if err != nil {
 			t.Fatal(err)
@@ -90,7 +88,7 @@ func TestManyAskANewLeader(t *testing.T) {
 		for r.logs["b"].raft.State() != raft.Leader {
 			time.Sleep(time.Millisecond)
 		}
-		r.cut("b")
+		r.isolate("b")
 		var wg sync.WaitGroup
 		for range 20 {
 			wg.Go(func() {
@@ -103,8 +101,7 @@ func TestManyAskANewLeader(t *testing.T) {
 	})
 }
 
-// silent is a transport on which entries for one server get no answer for a while, as on a
-// connection whose other end is gone.
+// silent is a transport that delays entries for one server by 10 s, like a connection to a dead host.
 type silent struct {
 	raft.Transport
 	to raft.ServerAddress
@@ -121,29 +118,29 @@ func (s silent) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft
 	return s.Transport.AppendEntries(id, to, req, resp)
 }
 
-// Attempts to give the lead to a server that does not answer leave nothing behind: when this
-// one has lost the lead and has it again, it accepts entries as before.
-func TestLeadGivenInVain(t *testing.T) {
+// Failed leadership transfers to an unresponsive server have no lasting effect. After losing and regaining
+// leadership, the server accepts entries again.
+func TestFailedTransferLeavesLeaderUsable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		if err := r.logs["a"].Close(); err != nil {
 			t.Fatal(err)
 		}
 		r.wrap = func(tr raft.Transport) raft.Transport { return silent{tr, "b"} }
 		r.start("a")
-		for i := range 10 { // in one of two raft fails to notice that it has lost the lead
+		for i := range 10 { // Raft's own transfer misses the loss of leadership in about half of the rounds
 			r.lead(t, "a")
 			r.propose("a", register(50+i))
-			r.cut("b")
+			r.isolate("b")
 			for range 2 {
 				if err := r.logs["a"].TransferLeadership(Server{ID: "b", Address: "b"}); err == nil {
 					t.Error("given to a server that is cut off")
 				}
 				time.Sleep(time.Second)
 			}
-			r.cut("a")
+			r.isolate("a")
 			time.Sleep(20 * time.Second)
 			r.heal("a")
 			r.heal("b")
@@ -152,7 +149,7 @@ func TestLeadGivenInVain(t *testing.T) {
 }
 
 // lead makes a server the leader.
-func (r *ring) lead(t *testing.T, id raft.ServerID) {
+func (r *testCluster) lead(t *testing.T, id raft.ServerID) {
 	for limit := time.Now().Add(5 * time.Minute); !r.logs[id].Leads(t.Context()); time.Sleep(time.Second) {
 		if time.Now().After(limit) {
 			t.Fatalf("%s does not get to lead; raft calls it %v", id, r.logs[id].raft.State())
@@ -169,9 +166,9 @@ func (r *ring) lead(t *testing.T, id raft.ServerID) {
 
 func TestDemoteAndRemove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		if err := r.logs["a"].Demote("c"); err != nil {
 			t.Fatal(err)
 		}
@@ -188,8 +185,7 @@ func TestDemoteAndRemove(t *testing.T) {
 	})
 }
 
-// Whether a state has all up to an index is a matter of commands alone: other entries
-// never reach it, and what is not stored any more is in a snapshot.
+// commandsIn counts only commands. Other entries never reach the state, and compacted ones are in a snapshot.
 func TestCommandsIn(t *testing.T) {
 	store := raft.NewInmemStore()
 	for i, kind := range map[uint64]raft.LogType{7: raft.LogCommand, 8: raft.LogNoop, 9: raft.LogConfiguration, 10: raft.LogBarrier} {
@@ -216,7 +212,7 @@ type brokenStore struct{ raft.LogStore }
 
 func (brokenStore) GetLog(uint64, *raft.Log) error { return errors.New("disk") }
 
-// An entry that nobody can read is left out, and the state has come past it.
+// An undecodable entry is skipped, and the state's index advances past it.
 func TestUnreadableEntry(t *testing.T) {
 	f := newFSM(slog.New(slog.DiscardHandler))
 	r, ok := f.Apply(&raft.Log{Index: 5, Data: []byte{0xc1}}).(state.Result)
@@ -225,13 +221,13 @@ func TestUnreadableEntry(t *testing.T) {
 	}
 }
 
-// The library answers a command when the state machine has it, and some futures never. What
-// is asked of a log ends with its context all the same, and says that the outcome is not known.
-func TestNoAnswerEndsWithTheContext(t *testing.T) {
+// A command's future does not resolve while the state machine is blocked. Serve still returns when its context
+// ends, with ErrUnknownOutcome.
+func TestServeReturnsWhenContextEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		stuck, first := make(chan struct{}), true
 		r.logs["a"].Subscribe(func(*state.View) {
 			if !first {
@@ -241,9 +237,9 @@ func TestNoAnswerEndsWithTheContext(t *testing.T) {
 		})
 		defer func() {
 			close(stuck)
-			time.Sleep(time.Second) // a server that stops forgets what waits for its state machine
+			time.Sleep(time.Second) // shutdown would abandon the futures that still wait for the state machine
 		}()
-		for i := range 2 { // the one that is stuck, and one behind it
+		for i := range 2 { // the blocked command, and one queued behind it
 			raw, err := register(50 + i).Encode()
 			if err != nil {
 				t.Fatal(err)
@@ -268,12 +264,12 @@ func (s slowStore) StoreLogs(logs []*raft.Log) error {
 	return s.LogStore.StoreLogs(logs)
 }
 
-// A successor is compared with LastIndex after Hold, so no entry may follow that.
-func TestHoldWaitsForEntriesOnTheirWay(t *testing.T) {
+// Callers compare a successor's log with LastIndex after Hold, so the log must not grow afterwards.
+func TestHoldWaitsForEntriesInFlight(t *testing.T) {
 	const write = 20 * time.Millisecond
 	for name, after := range map[string]time.Duration{"command": write / 2, "barrier": write + write/2} {
 		synctest.Test(t, func(t *testing.T) {
-			r := ringWith(t, slowStore{raft.NewInmemStore(), write}, "a")
+			r := testClusterWith(t, slowStore{raft.NewInmemStore(), write}, "a")
 			defer r.close()
 			a := r.logs["a"]
 			if err := a.Found(t.Context(), "a", state.Command{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}); err != nil {

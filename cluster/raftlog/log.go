@@ -14,33 +14,35 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Log is one server of the replicated log. Its methods may be called from any
-// goroutine after Open.
+// Log is one server of the replicated log. It is safe for concurrent use.
 type Log struct {
+	// These fields are immutable after Open.
 	cfg       Config
 	log       *slog.Logger
-	fsm       *fsm
-	entries   raft.LogStore
-	stable    raft.StableStore
-	candidacy *candidacy
+	fsm       *fsm             // the state machine
+	entries   raft.LogStore    // the log store as Raft sees it, including entries that tail keeps in memory
+	stable    raft.StableStore // current term and vote
+	candidacy *candidacy       // decides whether this server stands for election
 	raft      *raft.Raft
-	trans     raft.Transport
-	fwd       Forwarder
-	proofs    proofs
-	questions questions
+	trans     raft.Transport // the caller's transport, without the gatedTransport wrapper
+	fwd       Forwarder      // nil = commands are not forwarded
+	proofs    proofs         // batches ReadIndex calls; has its own mutex
+	futures   pendingFutures // unresolved Raft futures; has its own mutex
 
-	spreading atomic.Bool  // a barrier is about to be proposed, see spread
-	held      atomic.Bool  // see Hold
-	appending atomic.Int32 // entries that may have passed the check of held
-	applied   watch.Watch  // the state
-	leader    watch.Watch  // who leads, as far as this server knows
-	// lead holds the term for which a barrier has been applied here. It is a channel of
-	// one and not a lock, since whoever has it may wait for a quorum.
-	lead chan uint64
+	// These fields synchronize themselves.
+	announcing atomic.Bool  // a barrier is scheduled; see announceCommit
+	held       atomic.Bool  // proposals are refused; see Hold
+	appending  atomic.Int32 // number of appends in flight, counted before they check held
+	applied    watch.Watch  // notified for every new view
+	leader     watch.Watch  // notified when the known leader changes
+	// barrierTerm holds the latest term in which this server, as leader, has applied a barrier. Receiving the
+	// value locks it. It is a channel of capacity one instead of a mutex because the holder may wait for a
+	// quorum, and other callers must be able to give up.
+	barrierTerm chan uint64
 }
 
-// Open starts raft on its stores; it may replay a log from disk before it returns.
-// Close must be called.
+// Open starts Raft on the stores. It may restore state from disk before it returns. The caller must call
+// Close.
 func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*Log, error) {
 	cfg.applyDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -48,53 +50,53 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	}
 	candidacy := &candidacy{LogStore: stores.Log, hold: failureHold * cfg.Heartbeat}
 	entries := &tail{LogStore: candidacy}
-	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, lead: make(chan uint64, 1), entries: entries, stable: stores.Stable, candidacy: candidacy}
-	l.lead <- 0
+	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, barrierTerm: make(chan uint64, 1), entries: entries, stable: stores.Stable, candidacy: candidacy}
+	l.barrierTerm <- 0
 	l.fsm = newFSM(l.log)
 	l.fsm.subscribe(func(*state.View) { l.applied.Notify() })
 	rc := raft.DefaultConfig()
 	rc.LocalID = raft.ServerID(cfg.ServerID)
 	rc.HeartbeatTimeout, rc.ElectionTimeout = cfg.Heartbeat, cfg.Heartbeat
 	rc.LeaderLeaseTimeout = cfg.Heartbeat / 2
-	rc.CommitTimeout = cfg.Heartbeat / 4 // how soon a lost connection is found; for the rest see spread
+	rc.CommitTimeout = cfg.Heartbeat / 4 // detects lost connections; announceCommit propagates commits sooner
 	rc.SnapshotThreshold, rc.TrailingLogs = cfg.SnapshotEvery, cfg.KeepLogs
 	rc.NoLegacyTelemetry = true // peer IDs belong in labels, not in metric names
-	rc.ShutdownOnRemove = false // a process ends as a whole, when it hears of its removal
+	rc.ShutdownOnRemove = false // the whole process exits when it learns of its removal
 	rc.Logger = HCLog(l.log)
-	patience := newPatience()
-	r, err := raft.NewRaft(rc, l.fsm, entries, stores.Stable, stores.Snapshots, newPatient(transport, patience, candidacy.abstains))
+	gate := newReplicationGate()
+	r, err := raft.NewRaft(rc, l.fsm, entries, stores.Stable, stores.Snapshots, newGatedTransport(transport, gate, candidacy.abstains))
 	if err != nil {
 		return nil, fmt.Errorf("open raft log: %w", err)
 	}
 	l.raft = r
-	patience.raft.Store(r)
+	gate.raft.Store(r)
 	r.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		if _, ok := o.Data.(raft.LeaderObservation); ok {
 			l.leader.Notify()
 		}
-		return false // there is no channel: nobody has to read one
+		return false // the filter does the work, so the observer needs no channel
 	}))
 	return l, nil
 }
 
-// closeTimeout bounds the end of raft: three messages of the transport that get no answer.
+// closeTimeout bounds Raft's shutdown. It allows for three RPCs that time out.
 const closeTimeout = 30 * time.Second
 
-// Close stops raft. It does not close the stores, so it waits for everything that may use
-// them: mostly for one message of the transport at most.
+// Close stops Raft and waits for everything that may still use the stores, which usually takes at most one
+// RPC. It does not close the stores.
 func (l *Log) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
-	l.questions.close(2 * l.cfg.Heartbeat)
-	if _, err := await(ctx, new(questions), l.raft.Shutdown); err != nil {
+	l.futures.close(2 * l.cfg.Heartbeat)
+	if _, err := await(ctx, new(pendingFutures), l.raft.Shutdown); err != nil {
 		return fmt.Errorf("stop raft: %w", err)
 	}
 	return nil
 }
 
-// Found makes this server the first voter of a new cluster and applies the first
-// entries. It fails with ErrFounded on a data folder that has been used, unless all that
-// ever happened there is a founding that did not come to its first entry.
+// Found bootstraps a new cluster with this server as its only voter, and applies the commands in first.
+// It returns ErrFounded if the data directory has been used, unless it only holds an interrupted bootstrap
+// that never committed its first command.
 func (l *Log) Found(ctx context.Context, addr raft.ServerAddress, first ...state.Command) error {
 	// Raft bootstraps in two writes, the term and then the configuration, and refuses to repeat it
 	// after the first. No leader has term 1, so this server has not heard from one.
@@ -103,32 +105,32 @@ func (l *Log) Found(ctx context.Context, addr raft.ServerAddress, first ...state
 			return fmt.Errorf("found cluster: reset an interrupted bootstrap: %w", err)
 		}
 	}
-	_, err := await(ctx, &l.questions, func() raft.Future {
+	_, err := await(ctx, &l.futures, func() raft.Future {
 		return l.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 			ID: raft.ServerID(l.cfg.ServerID), Address: addr, Suffrage: raft.Voter,
 		}}})
 	})
 	if errors.Is(err, raft.ErrCantBootstrap) {
-		err = l.unfinished(ctx)
+		err = l.checkInterruptedBootstrap(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("found cluster: %w", err)
 	}
 	for _, c := range first {
-		if err := l.proposeUntilLed(ctx, c); err != nil {
+		if err := l.proposeWithRetry(ctx, c); err != nil {
 			return fmt.Errorf("found cluster: %w", err)
 		}
 	}
 	return nil
 }
 
-// Used reports whether this server's stores held anything when they were opened, or do
-// by now.
+// Used reports whether this server's stores hold any entry or term.
 func (l *Log) Used() bool { return l.raft.LastIndex() > 0 || l.raft.CurrentTerm() > 0 }
 
-// unfinished returns nil if this server is its whole group and leads it, and the log
-// does not found a cluster: the process died between the two steps of Found.
-func (l *Log) unfinished(ctx context.Context) error {
+// checkInterruptedBootstrap returns nil if the process died between the two steps of Found: this server is the
+// only one and the leader, and the state has no cluster ID. It waits for the election. In any other
+// state it returns ErrFounded.
+func (l *Log) checkInterruptedBootstrap(ctx context.Context) error {
 	for {
 		changed := l.applied.Next()
 		servers, err := l.Servers()
@@ -150,8 +152,8 @@ func (l *Log) unfinished(ctx context.Context) error {
 	}
 }
 
-// proposeUntilLed repeats a command while the first election is under way.
-func (l *Log) proposeUntilLed(ctx context.Context, c state.Command) error {
+// proposeWithRetry retries a command until its outcome is known, as is needed during the first election.
+func (l *Log) proposeWithRetry(ctx context.Context, c state.Command) error {
 	for {
 		changed := l.applied.Next()
 		r, err := l.Propose(ctx, c)
@@ -170,14 +172,14 @@ func (l *Log) proposeUntilLed(ctx context.Context, c state.Command) error {
 // View returns the state as this server has applied it.
 func (l *Log) View() *state.View { return l.fsm.view() }
 
-// Introduced returns the members that entries name which this server has stored and not
-// applied, the latest first. Without a leader nobody knows which of them are decided: it
-// is for telling people whom a server waits for.
+// Introduced returns the members in Introduce commands that this server has stored but not applied, newest
+// first. These entries may be uncommitted. Use the result only to show operators which members a server
+// without a leader is waiting for.
 func (l *Log) Introduced() (out []state.Member) {
 	for i := l.raft.LastIndex(); i > l.raft.AppliedIndex(); i-- {
 		var e raft.Log
 		if err := l.entries.GetLog(i, &e); err != nil {
-			break // older ones have gone into a snapshot
+			break // older entries have been compacted into a snapshot
 		}
 		if e.Type != raft.LogCommand {
 			continue
@@ -192,18 +194,19 @@ func (l *Log) Introduced() (out []state.Member) {
 // Subscribe implements cluster.Log.
 func (l *Log) Subscribe(fn func(*state.View)) { l.fsm.subscribe(fn) }
 
-// Leader returns the server that leads, as far as this one knows.
+// Leader returns the current leader, if this server knows one.
 func (l *Log) Leader() (raft.ServerID, bool) {
 	_, id := l.raft.LeaderWithID()
 	return id, id != ""
 }
 
-// NextLeader returns a channel that is closed when that changes. Take it before Leader.
+// NextLeader returns a channel that is closed when the known leader changes. Call it before Leader to avoid
+// missing a change.
 func (l *Log) NextLeader() <-chan struct{} { return l.leader.Next() }
 
 // Leads reports whether this server leads and its state machine has caught up with its
 // term. It may wait for the first barrier of the term.
-func (l *Log) Leads(ctx context.Context) bool { return l.current(ctx) == nil }
+func (l *Log) Leads(ctx context.Context) bool { return l.ensureCaughtUp(ctx) == nil }
 
 // Follows reports whether this server neither leads nor stands for election.
 func (l *Log) Follows() bool { return l.raft.State() == raft.Follower }

@@ -15,25 +15,25 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// ring is a group of servers on in-memory transports, in virtual time.
-type ring struct {
+// testCluster is a group of servers on in-memory transports, in virtual time.
+type testCluster struct {
 	t     *testing.T
 	logs  map[raft.ServerID]*Log
 	trans map[raft.ServerID]*raft.InmemTransport
 	store map[raft.ServerID]Stores
-	wrap  func(raft.Transport) raft.Transport // of every server's; nil = as it is
-	dead  raft.ServerID                       // takes commands and does not answer
+	wrap  func(raft.Transport) raft.Transport // wraps the transport of each server that starts; nil = none
+	dead  raft.ServerID                       // Forward to this server blocks until the context ends
 }
 
-func newRing(t *testing.T, ids ...raft.ServerID) *ring {
-	r := &ring{t: t, logs: map[raft.ServerID]*Log{}, trans: map[raft.ServerID]*raft.InmemTransport{}, store: map[raft.ServerID]Stores{}}
+func newTestCluster(t *testing.T, ids ...raft.ServerID) *testCluster {
+	r := &testCluster{t: t, logs: map[raft.ServerID]*Log{}, trans: map[raft.ServerID]*raft.InmemTransport{}, store: map[raft.ServerID]Stores{}}
 	for _, id := range ids {
 		r.start(id)
 	}
 	return r
 }
 
-func (r *ring) start(id raft.ServerID) {
+func (r *testCluster) start(id raft.ServerID) {
 	r.t.Helper()
 	if _, ok := r.store[id]; !ok {
 		r.store[id] = Stores{Log: raft.NewInmemStore(), Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
@@ -53,8 +53,8 @@ func (r *ring) start(id raft.ServerID) {
 	r.logs[id] = log
 }
 
-// Forward implements Forwarder by a call.
-func (r *ring) Forward(ctx context.Context, leader raft.ServerID, raw []byte) (state.Result, error) {
+// Forward implements Forwarder by calling the leader directly.
+func (r *testCluster) Forward(ctx context.Context, leader raft.ServerID, raw []byte) (state.Result, error) {
 	if leader == r.dead {
 		<-ctx.Done()
 		return state.Result{}, fmt.Errorf("%w: %w", ErrUnknownOutcome, ctx.Err())
@@ -62,7 +62,7 @@ func (r *ring) Forward(ctx context.Context, leader raft.ServerID, raw []byte) (s
 	return r.logs[leader].Serve(ctx, raw)
 }
 
-func (r *ring) cut(id raft.ServerID) {
+func (r *testCluster) isolate(id raft.ServerID) {
 	r.trans[id].DisconnectAll()
 	for other, o := range r.trans {
 		if other != id {
@@ -71,7 +71,7 @@ func (r *ring) cut(id raft.ServerID) {
 	}
 }
 
-func (r *ring) heal(id raft.ServerID) {
+func (r *testCluster) heal(id raft.ServerID) {
 	for other, o := range r.trans {
 		if other != id {
 			o.Connect(raft.ServerAddress(id), r.trans[id])
@@ -80,7 +80,7 @@ func (r *ring) heal(id raft.ServerID) {
 	}
 }
 
-func (r *ring) close() {
+func (r *testCluster) close() {
 	for _, l := range r.logs {
 		if err := l.Close(); err != nil {
 			r.t.Error(err)
@@ -88,7 +88,7 @@ func (r *ring) close() {
 	}
 }
 
-func (r *ring) found() {
+func (r *testCluster) bootstrap() {
 	r.t.Helper()
 	first := []state.Command{{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}}
 	if err := r.logs["a"].Found(r.t.Context(), "a", first...); err != nil {
@@ -105,7 +105,7 @@ func (r *ring) found() {
 			r.t.Fatalf("promote %s: %v, %v", other, ok, err)
 		}
 	}
-	time.Sleep(time.Second) // until they know that they vote: they may have to without the first
+	time.Sleep(time.Second) // let b and c learn that they are voters, in case a test isolates a
 }
 
 func id(n int) [16]byte { return [16]byte{byte(n), byte(n >> 8), 7} }
@@ -115,8 +115,8 @@ func register(n int) state.Command {
 		Instance: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://127.0.0.1:%d", n)}}}
 }
 
-// propose repeats a command until its outcome is known, as every author has to.
-func (r *ring) propose(at raft.ServerID, c state.Command) state.Result {
+// propose retries a command until its outcome is known, as every proposer must.
+func (r *testCluster) propose(at raft.ServerID, c state.Command) state.Result {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(r.t.Context(), time.Minute)
 	defer cancel()
@@ -132,13 +132,13 @@ func (r *ring) propose(at raft.ServerID, c state.Command) state.Result {
 	}
 }
 
-func (r *ring) workers(at raft.ServerID) int { return len(r.logs[at].View().Catalog.Workers()) }
+func (r *testCluster) workers(at raft.ServerID) int { return len(r.logs[at].View().Catalog.Workers()) }
 
 func TestProposeAnywhereReadYourWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		for i, at := range []raft.ServerID{"a", "b", "c"} {
 			if err := r.propose(at, register(10+i)).Err(); err != nil {
 				t.Fatal(err)
@@ -158,20 +158,20 @@ func TestProposeAnywhereReadYourWrite(t *testing.T) {
 	})
 }
 
-// A leader that is cut off answers no ReadIndex and accepts nothing; the others go on,
-// and after healing it has what they decided.
-func TestCutOffLeader(t *testing.T) {
+// An isolated leader serves no ReadIndex. The other servers keep committing, and it catches up after the
+// network partition heals.
+func TestIsolatedLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		if _, err := r.logs["a"].ReadIndex(t.Context()); err != nil {
 			t.Fatalf("ReadIndex on the leader: %v", err)
 		}
 		if _, err := r.logs["b"].ReadIndex(t.Context()); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("ReadIndex on a follower: %v", err)
 		}
-		r.cut("a")
+		r.isolate("a")
 		time.Sleep(10 * time.Second)
 		if _, err := r.logs["a"].ReadIndex(t.Context()); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("ReadIndex on a leader that is cut off: %v", err)
@@ -187,17 +187,16 @@ func TestCutOffLeader(t *testing.T) {
 	})
 }
 
-// A server that lost its process comes back from its stores, with a snapshot in
-// between; a server with data refuses to found.
+// A restarted server recovers its state from its stores, including a snapshot. It then refuses to bootstrap.
 func TestRestartFromSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		for i := range 60 { // beyond the snapshot threshold
 			r.propose("a", register(100+i))
 		}
-		time.Sleep(5 * time.Minute) // raft looks for a snapshot every two minutes
+		time.Sleep(5 * time.Minute) // Raft checks the snapshot threshold every two to four minutes
 		if err := r.logs["b"].Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -218,9 +217,9 @@ func TestRestartFromSnapshot(t *testing.T) {
 
 func TestVotersAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c", "d", "e", "f", "g")
+		r := newTestCluster(t, "a", "b", "c", "d", "e", "f", "g")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		for _, other := range []raft.ServerID{"d", "e", "f", "g"} {
 			if err := r.logs["a"].AddServer(other, raft.ServerAddress(other)); err != nil {
 				t.Fatal(err)
@@ -248,7 +247,7 @@ func TestVotersAreBounded(t *testing.T) {
 func TestFoundCompletesAnInterruptedBootstrap(t *testing.T) {
 	for term, want := range map[uint64]error{1: nil, 2: ErrFounded} { // 2 is a leader's
 		synctest.Test(t, func(t *testing.T) {
-			r, stable := newRing(t), raft.NewInmemStore()
+			r, stable := newTestCluster(t), raft.NewInmemStore()
 			defer r.close()
 			if err := stable.SetUint64([]byte("CurrentTerm"), term); err != nil {
 				t.Fatal(err)
@@ -256,8 +255,8 @@ func TestFoundCompletesAnInterruptedBootstrap(t *testing.T) {
 			r.store["a"] = Stores{Log: raft.NewInmemStore(), Stable: stable, Snapshots: raft.NewInmemSnapshotStore()}
 			r.start("a")
 			err := r.logs["a"].Found(t.Context(), "a", state.Command{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}})
-			if founded := r.logs["a"].View().Cluster.ClusterID == "c"; !errors.Is(err, want) || founded != (want == nil) {
-				t.Errorf("term %d: error %v, founded %t; want error %v", term, err, founded, want)
+			if bootstrapped := r.logs["a"].View().Cluster.ClusterID == "c"; !errors.Is(err, want) || bootstrapped != (want == nil) {
+				t.Errorf("term %d: error %v, founded %t; want error %v", term, err, bootstrapped, want)
 			}
 		})
 	}

@@ -12,9 +12,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Propose implements cluster.Log. On a follower the command goes to the leader. It
-// returns once this server has applied the entry, so that whoever proposed reads its
-// own write.
+// Propose implements cluster.Log. A follower forwards the command to the leader. Propose returns once this
+// server has applied the entry, so the caller can read its own write.
 func (l *Log) Propose(ctx context.Context, c state.Command) (state.Result, error) {
 	raw, err := c.Encode()
 	if err != nil {
@@ -35,16 +34,16 @@ func (l *Log) Propose(ctx context.Context, c state.Command) (state.Result, error
 	return r, l.WaitApplied(ctx, r.Index)
 }
 
-// forward has the leader of a term propose a command. It does not wait longer than until another term
-// has a leader: the earlier one is dead most often, and no answer comes.
+// forward sends a command to the leader of term. It returns ErrUnknownOutcome as soon as another term has a
+// leader, because the old leader has usually died and will not respond.
 func (l *Log) forward(ctx context.Context, term uint64, leader raft.ServerID, raw []byte) (state.Result, error) {
-	ctx, giveUp := context.WithCancelCause(ctx)
-	defer giveUp(nil)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	go func() {
 		for {
 			changed := l.NextLeader()
 			if _, led := l.Leader(); led && l.raft.CurrentTerm() != term {
-				giveUp(errReplaced)
+				cancel(errReplaced)
 				return
 			}
 			select {
@@ -61,16 +60,16 @@ func (l *Log) forward(ctx context.Context, term uint64, leader raft.ServerID, ra
 	return r, err
 }
 
-// errReplaced: who was asked does not lead any more.
+// errReplaced means that the leader changed while a forwarded command was pending.
 var errReplaced = errors.New("another leader was elected meanwhile")
 
-// Serve proposes an encoded command on the leader: it is what a forwarded command ends
-// in. On any other server it fails with ErrNoLeader.
+// Serve proposes an encoded command on the leader. It handles both local and forwarded commands. On any other
+// server it returns ErrNoLeader.
 func (l *Log) Serve(ctx context.Context, raw []byte) (state.Result, error) {
 	if _, err := state.DecodeCommand(raw); err != nil {
-		return state.Result{}, err // it would be in the log of every node
+		return state.Result{}, err // keep an undecodable entry out of every node's log
 	}
-	if err := l.current(ctx); err != nil {
+	if err := l.ensureCaughtUp(ctx); err != nil {
 		return state.Result{}, err
 	}
 	l.appending.Add(1)
@@ -82,32 +81,32 @@ func (l *Log) Serve(ctx context.Context, raw []byte) (state.Result, error) {
 	if d, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(d))
 	}
-	if err := ctx.Err(); err != nil || timeout <= 0 { // raft takes 0 for no limit
+	if err := ctx.Err(); err != nil || timeout <= 0 { // Raft treats 0 as no timeout
 		return state.Result{}, cmp.Or(err, context.DeadlineExceeded)
 	}
-	f, err := await(ctx, &l.questions, func() raft.ApplyFuture { return l.raft.Apply(raw, timeout) })
+	f, err := await(ctx, &l.futures, func() raft.ApplyFuture { return l.raft.Apply(raw, timeout) })
 	switch {
 	case err == nil:
-		l.spread()
+		l.announceCommit()
 		return f.Response().(state.Result), nil
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return state.Result{}, ErrNoLeader
-	default: // leadership lost, not enqueued or not answered in time, or the entry could not be stored
+	default: // leadership was lost, the request timed out, or the entry could not be stored
 		return state.Result{}, fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 	}
 }
 
-// spreadGather is how long the word that commands are committed waits for further ones.
-const spreadGather = 2 * time.Millisecond
+// announceDelay is how long announceCommit waits, so that one barrier covers several commands.
+const announceDelay = 2 * time.Millisecond
 
-// spread lets the followers know that what was proposed is committed. They hear of it with the
-// next entry, and raft makes none for that: it tells them after CommitTimeout. A barrier is one.
-func (l *Log) spread() {
-	if l.spreading.Swap(true) {
+// announceCommit schedules a barrier so that followers learn the new commit index promptly. Raft sends that
+// index with the next entry, or only after CommitTimeout if there is none.
+func (l *Log) announceCommit() {
+	if l.announcing.Swap(true) {
 		return
 	}
-	time.AfterFunc(spreadGather, func() {
-		l.spreading.Store(false)
+	time.AfterFunc(announceDelay, func() {
+		l.announcing.Store(false)
 		l.appending.Add(1)
 		defer l.appending.Add(-1)
 		if l.held.Load() {
@@ -115,12 +114,12 @@ func (l *Log) spread() {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), l.cfg.Heartbeat)
 		defer cancel()
-		_, _ = await(ctx, &l.questions, func() raft.Future { return l.raft.Barrier(l.cfg.ApplyTimeout) })
+		_, _ = await(ctx, &l.futures, func() raft.Future { return l.raft.Barrier(l.cfg.ApplyTimeout) })
 	})
 }
 
-// Lead proposes a command if this server leads, and never forwards it: for what only a
-// leader may decide. Otherwise it is like Propose.
+// Lead is like Propose, but returns ErrNoLeader on a follower instead of forwarding the command. It is for
+// decisions that only the leader may make.
 func (l *Log) Lead(ctx context.Context, c state.Command) (state.Result, error) {
 	raw, err := c.Encode()
 	if err != nil {
@@ -133,33 +132,33 @@ func (l *Log) Lead(ctx context.Context, c state.Command) (state.Result, error) {
 	return r, l.WaitApplied(ctx, r.Index)
 }
 
-// current makes sure, once for each term, that this leader's state machine has applied
-// everything committed before its term. On other servers it fails with ErrNoLeader.
-func (l *Log) current(ctx context.Context) error {
+// ensureCaughtUp waits until this leader's state machine has applied everything committed before its term.
+// That takes one barrier per term. On other servers it returns ErrNoLeader.
+func (l *Log) ensureCaughtUp(ctx context.Context) error {
 	if l.raft.State() != raft.Leader {
 		return ErrNoLeader
 	}
 	term := l.raft.CurrentTerm()
 	var done uint64
 	select {
-	case done = <-l.lead:
+	case done = <-l.barrierTerm:
 	case <-ctx.Done():
 		return fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
 	}
-	defer func() { l.lead <- done }()
+	defer func() { l.barrierTerm <- done }()
 	if done == term {
 		return nil
 	}
-	if _, err := await(ctx, &l.questions, func() raft.Future { return l.raft.Barrier(l.cfg.ApplyTimeout) }); err != nil {
+	if _, err := await(ctx, &l.futures, func() raft.Future { return l.raft.Barrier(l.cfg.ApplyTimeout) }); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
 	done = term
 	return nil
 }
 
-// WaitApplied returns when the state of this server has all commands up to a log index.
-// Raft's own count of applied entries only says that they are on their way to the state
-// machine; entries that are no commands never get there.
+// WaitApplied blocks until the local state includes all commands up to a log index. Neither index alone shows
+// that: Raft's applied index counts entries that are only queued for the state machine, and the view's index
+// does not advance for entries other than commands.
 func (l *Log) WaitApplied(ctx context.Context, index uint64) error {
 	for {
 		changed := l.applied.Next()
@@ -172,8 +171,8 @@ func (l *Log) WaitApplied(ctx context.Context, index uint64) error {
 	}
 }
 
-// commandsIn reports whether the log has a command between two indices. Entries that are
-// not stored any more are in a snapshot, and so in the state.
+// commandsIn reports whether the log has a command in [from, to]. Compacted entries do not count, because the
+// state already includes them. An unreadable entry counts as a command.
 func (l *Log) commandsIn(from, to uint64) bool {
 	for i := to; i >= from && i > 0; i-- {
 		var e raft.Log
@@ -187,8 +186,8 @@ func (l *Log) commandsIn(from, to uint64) bool {
 	return false
 }
 
-// lastCommand returns the last index up to one whose entry changes the state, so that nobody
-// waits for a follower to hear that a barrier is committed.
+// lastCommand returns the index of the last command at or before index, or of the first unreadable entry
+// on the way back. A follower that waits for the result need not learn that a later barrier is committed.
 func (l *Log) lastCommand(index uint64) uint64 {
 	for ; index > 0; index-- {
 		var e raft.Log
@@ -199,8 +198,8 @@ func (l *Log) lastCommand(index uint64) uint64 {
 	return index
 }
 
-// pause waits for a change of the state, or a little: entries without effect on the
-// state (barriers, configurations) wake nobody.
+// pause waits for a state change, or for 20 ms. The timeout is needed because barriers and configuration
+// changes do not signal changed.
 func (l *Log) pause(ctx context.Context, changed <-chan struct{}) error {
 	t := time.NewTimer(20 * time.Millisecond)
 	defer t.Stop()

@@ -9,28 +9,28 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// proofGather is how long a proof that this server leads waits for others who need one. All
-// nodes ask for a log index again and again, at the same time if their clocks agree, and each
-// proof takes a heartbeat to every voter.
-const proofGather = 10 * time.Millisecond
+// proofBatchDelay is how long a leadership proof waits so that more ReadIndex calls can share it. All nodes
+// request a read index periodically, at the same time if their clocks agree, and each proof costs a heartbeat
+// to every voter.
+const proofBatchDelay = 10 * time.Millisecond
 
-// proofs has the one that has not begun, which is for all who ask until then.
+// proofs holds the next proof. All ReadIndex calls that arrive before it starts share it.
 type proofs struct {
 	mu struct {
 		sync.Mutex
-		next *proof // nil = nobody has asked
+		next *proof // nil = none is scheduled
 	}
 }
 
-// proof is one question to all voters whether this server leads.
+// proof is one confirmation by a quorum that this server is the leader.
 type proof struct {
-	done  chan struct{} // closed when the others are set
-	index uint64
+	done  chan struct{} // closed after prove has set index and err, which are then immutable
+	index uint64        // the read index
 	err   error
 }
 
-// ReadIndex returns a log index such that a state that has applied it is no older than
-// this call (rule Q3). Only the leader can answer; others get ErrNoLeader.
+// ReadIndex returns a log index such that a state that has applied it is no older than this call (rule Q3).
+// On any server but the leader it returns ErrNoLeader.
 func (l *Log) ReadIndex(ctx context.Context) (uint64, error) {
 	if l.cfg.broken.ownRead {
 		return l.raft.CommitIndex(), nil
@@ -47,7 +47,7 @@ func (l *Log) ReadIndex(ctx context.Context) (uint64, error) {
 	}
 }
 
-// nextProof returns a proof that has not begun.
+// nextProof returns a proof that has not started, and schedules one if necessary.
 func (l *Log) nextProof() *proof {
 	ps := &l.proofs
 	ps.mu.Lock()
@@ -57,7 +57,7 @@ func (l *Log) nextProof() *proof {
 	}
 	p := &proof{done: make(chan struct{})}
 	ps.mu.next = p
-	time.AfterFunc(proofGather, func() { l.prove(p) })
+	time.AfterFunc(proofBatchDelay, func() { l.prove(p) })
 	return p
 }
 
@@ -69,14 +69,14 @@ func (l *Log) prove(p *proof) {
 	defer close(p.done)
 	ctx, cancel := context.WithTimeout(context.Background(), l.cfg.Heartbeat)
 	defer cancel()
-	if p.err = l.current(ctx); p.err != nil {
+	if p.err = l.ensureCaughtUp(ctx); p.err != nil {
 		return
 	}
 	p.index = l.lastCommand(l.raft.CommitIndex())
 	if l.cfg.broken.noProof {
 		return
 	}
-	if _, err := await(ctx, &l.questions, l.raft.VerifyLeader); err != nil {
+	if _, err := await(ctx, &l.futures, l.raft.VerifyLeader); err != nil {
 		p.err = fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
 }

@@ -8,20 +8,20 @@ import (
 	"time"
 )
 
-// TestProofsAreShared: one proof is for all who ask before it begins, and for nobody who
-// asks later, so no index is older than the question.
+// A proof is shared by the calls that arrive before it starts, and by no later one. The index is therefore
+// never older than the call.
 func TestProofsAreShared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		lead := r.logs["a"]
 		first := lead.nextProof()
-		time.Sleep(proofGather / 2)
+		time.Sleep(proofBatchDelay / 2)
 		if lead.nextProof() != first {
 			t.Error("two proofs for two questions at about the same time")
 		}
-		time.Sleep(proofGather / 2)
+		time.Sleep(proofBatchDelay / 2)
 		synctest.Wait()
 		if lead.nextProof() == first {
 			t.Error("a question is answered by a proof that had begun before it")
@@ -29,7 +29,7 @@ func TestProofsAreShared(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 32 {
 			wg.Go(func() {
-				time.Sleep(time.Duration(i) * proofGather / 8)
+				time.Sleep(time.Duration(i) * proofBatchDelay / 8)
 				committed := r.propose("a", register(100+i)).Index
 				index, err := lead.ReadIndex(t.Context())
 				if err != nil || index < committed {
@@ -44,16 +44,16 @@ func TestProofsAreShared(t *testing.T) {
 	})
 }
 
-// A leader that was cut off a moment ago does not know it yet, and answers no ReadIndex all the same.
+// A newly isolated leader has not stepped down yet, but ReadIndex still fails because it needs a quorum.
 func TestProofAsksTheVoters(t *testing.T) {
 	for _, broken := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			r := newRing(t, "a", "b", "c")
+			r := newTestCluster(t, "a", "b", "c")
 			defer r.close()
-			r.found()
+			r.bootstrap()
 			lead := r.logs["a"]
 			lead.cfg.broken.noProof = broken
-			r.cut("a")
+			r.isolate("a")
 			if lead.Follows() {
 				t.Fatal("it knows already")
 			}

@@ -10,19 +10,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Server is one server of raft's own configuration.
+// Server is one server in the Raft configuration.
 type Server struct {
 	ID      raft.ServerID
 	Address raft.ServerAddress
 	Voter   bool
 }
 
-// serverTimeout bounds one change of raft's configuration or of its leader.
+// serverTimeout bounds one change of the Raft configuration.
 const serverTimeout = 10 * time.Second
 
-// Servers returns raft's own configuration.
+// Servers returns the servers in the latest Raft configuration.
 func (l *Log) Servers() ([]Server, error) {
-	f := l.raft.GetConfiguration() // has its answer
+	f := l.raft.GetConfiguration() // resolves immediately, so await is not needed
 	if err := f.Error(); err != nil {
 		return nil, fmt.Errorf("raft configuration: %w", err)
 	}
@@ -33,11 +33,10 @@ func (l *Log) Servers() ([]Server, error) {
 	return out, nil
 }
 
-// AddServer adds a non-voter, or changes the address of a server that is there. Only
-// the leader can.
+// AddServer adds a non-voter, or changes the address of an existing server. It must be called on the leader.
 //
-// Raft wants each address once. Addresses change hands, though, when nodes start again on new
-// ones, also all at once: so whoever had it before has none until he says where he is.
+// Raft requires unique addresses, but restarted nodes may take over each other's, possibly all at once. The
+// previous holder of addr therefore gets a placeholder until AddServer is called with its new address.
 func (l *Log) AddServer(id raft.ServerID, addr raft.ServerAddress) error {
 	servers, err := l.Servers()
 	if err != nil {
@@ -51,30 +50,30 @@ func (l *Log) AddServer(id raft.ServerID, addr raft.ServerAddress) error {
 		case s.ID == id:
 			voter = s.Voter
 		case s.Address == addr:
-			if err := l.address(s.ID, nowhere+raft.ServerAddress(s.ID), s.Voter); err != nil {
+			if err := l.setAddress(s.ID, noAddressPrefix+raft.ServerAddress(s.ID), s.Voter); err != nil {
 				return err
 			}
 		}
 	}
-	return l.address(id, addr, voter)
+	return l.setAddress(id, addr, voter)
 }
 
-// nowhere begins what stands for the address of a server whose last one is another's now.
-const nowhere = "nowhere/"
+// noAddressPrefix begins the placeholder address of a server whose address another server has taken.
+const noAddressPrefix = "nowhere/"
 
-// Nowhere reports whether the server's last address is another's now.
-func (s Server) Nowhere() bool { return strings.HasPrefix(string(s.Address), nowhere) }
+// Nowhere reports whether the server has a placeholder address because another server has taken its own.
+func (s Server) Nowhere() bool { return strings.HasPrefix(string(s.Address), noAddressPrefix) }
 
-// address adds a server, or changes the address of one that is there.
-func (l *Log) address(id raft.ServerID, addr raft.ServerAddress, voter bool) error {
+// setAddress adds a server, or changes the address of an existing one.
+func (l *Log) setAddress(id raft.ServerID, addr raft.ServerAddress, voter bool) error {
 	if voter {
 		return l.change("change address of", id, func() raft.Future { return l.raft.AddVoter(id, addr, 0, serverTimeout) })
 	}
 	return l.change("add", id, func() raft.Future { return l.raft.AddNonvoter(id, addr, 0, serverTimeout) })
 }
 
-// Promote makes a server a voter, unless there are MaxVoters already. The caller makes
-// sure that it has caught up: a voter counts for the quorum at once.
+// Promote makes a non-voter a voter, unless there are MaxVoters already, and reports whether it tried. The
+// caller must ensure that the server has caught up, because a voter counts toward the quorum immediately.
 func (l *Log) Promote(id raft.ServerID) (bool, error) {
 	servers, err := l.Servers()
 	if err != nil {
@@ -110,9 +109,9 @@ func (l *Log) Demote(id raft.ServerID) error {
 	return l.change("demote", id, func() raft.Future { return l.raft.DemoteVoter(id, 0, serverTimeout) })
 }
 
-// Hold has this leader accept no commands until release is called; they fail with ErrNoLeader.
-// It waits for the entries that are on their way, because one that is appended later would leave
-// the successor's log too short to be elected. The wait is bounded, for a leader that is stalled.
+// Hold makes this leader refuse commands with ErrNoLeader until release is called. It waits for appends in
+// flight, because a later entry would leave the successor's log too short to win the election. The wait is
+// bounded in case the leader is stalled.
 func (l *Log) Hold() (release func()) {
 	l.held.Store(true)
 	for end := time.Now().Add(l.cfg.Heartbeat / 2); l.appending.Load() > 0 && time.Now().Before(end); {
@@ -121,14 +120,14 @@ func (l *Log) Hold() (release func()) {
 	return func() { l.held.Store(false) }
 }
 
-// TransferLeadership has another voter stand for election at once, and waits a little for it to
-// lead. It is elected if it has the whole log, which the caller makes sure of (Hold); else anybody
-// may be, this server too.
+// TransferLeadership makes another voter start an election immediately, and waits up to one heartbeat timeout
+// for this server to step down. That voter wins if it has the whole log, which the caller must ensure with
+// Hold. Otherwise any voter may win, including this one.
 //
-// That is how raft's own LeadershipTransferToServer ends, which first waits for the other
-// server, and accepts no entry meanwhile. When that one does not answer, and this server
-// loses the lead in a second attempt, it never accepts one again, not even when it leads
-// anew (v1.8.0: leadershipTransfer hands its question to a replication that has ended).
+// This is only the last step of Raft's LeadershipTransferToServer, which first waits for the target and refuses
+// entries meanwhile. In v1.8.0, if the target does not respond and this server loses leadership during a second
+// attempt, it refuses entries forever, even after it is reelected: leadershipTransfer sends its request to a
+// replication goroutine that has exited.
 func (l *Log) TransferLeadership(to Server) error {
 	ctx, cancel := context.WithTimeout(context.Background(), l.cfg.Heartbeat)
 	defer cancel()
@@ -148,13 +147,12 @@ func (l *Log) TransferLeadership(to Server) error {
 	}
 }
 
-// ErrLed: a leader has been heard of a moment ago.
+// ErrLed means that this server is the leader or has heard from one recently.
 var ErrLed = errors.New("there is a leader")
 
-// Elect asks a voter to stand for election at once, as a leader does that gives its lead
-// away. It is for those who know by other means that the leader is dead, and fails with ErrLed
-// while this server hears of one: heartbeats come after one to two tenths of the time-out, so
-// it must have missed one.
+// Elect asks a voter to start an election immediately, as in a leadership transfer. It is for callers that
+// know from another source that the leader is dead. It returns ErrLed unless this server has missed a
+// heartbeat. Heartbeats arrive every 0.1 to 0.2 heartbeat timeouts, so the threshold is 0.3.
 func (l *Log) Elect(ctx context.Context, voter Server) error {
 	if l.raft.State() == raft.Leader || time.Since(l.raft.LastContact()) < l.cfg.Heartbeat*3/10 {
 		return ErrLed
@@ -162,11 +160,11 @@ func (l *Log) Elect(ctx context.Context, voter Server) error {
 	return l.callElection(ctx, voter)
 }
 
-// callElection has a voter stand for election at once.
+// callElection sends TimeoutNow, which makes a voter start an election immediately.
 func (l *Log) callElection(ctx context.Context, voter Server) error {
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(l.cfg.ServerID), Addr: l.trans.EncodePeer(raft.ServerID(l.cfg.ServerID), l.trans.LocalAddr())}
 	done := make(chan error, 1)
-	go func() { // ends with the transport's time-out at the latest
+	go func() { // bounded by the transport's timeout
 		done <- l.trans.TimeoutNow(voter.ID, voter.Address, &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{})
 	}()
 	select {
@@ -177,11 +175,11 @@ func (l *Log) callElection(ctx context.Context, voter Server) error {
 	}
 }
 
-// change asks for a change and waits for its outcome.
-func (l *Log) change(verb string, id raft.ServerID, ask func() raft.Future) error {
+// change submits a configuration change and waits for its outcome.
+func (l *Log) change(verb string, id raft.ServerID, submit func() raft.Future) error {
 	ctx, cancel := context.WithTimeout(context.Background(), serverTimeout)
 	defer cancel()
-	if _, err := await(ctx, &l.questions, ask); err != nil {
+	if _, err := await(ctx, &l.futures, submit); err != nil {
 		return fmt.Errorf("%s raft server %s: %w", verb, id, err)
 	}
 	return nil

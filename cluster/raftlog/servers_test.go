@@ -8,14 +8,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestAddressesChangeHands: a server takes the address that another one had, voter or not, dead or
-// moved, and that one gets another when it says so.
-func TestAddressesChangeHands(t *testing.T) {
+// A server may take the address of any other server. The previous holder has a placeholder until it is added
+// with a new address.
+func TestAddressReuse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRing(t, "a", "b", "c")
+		r := newTestCluster(t, "a", "b", "c")
 		defer r.close()
-		r.found()
-		r.cut("c")
+		r.bootstrap()
+		r.isolate("c")
 		for _, s := range []struct {
 			id raft.ServerID
 			at raft.ServerAddress

@@ -9,29 +9,28 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// tail is a log store that has the end of the log until something has taken its place.
+// tail is a log store that keeps a truncated suffix readable until new entries have replaced it.
 //
-// A follower with entries that nobody else has drops them, and then stores others. When the disk
-// has no room for those, raft still counts the dropped ones as there (v1.8.0: appendEntries says
-// so itself). It would look for them in vain from then on, and never follow again, also when there
-// is room. So they stay readable, in memory, until something has been stored. A process that ends
-// before that finds the log without them, as it is on the disk.
+// A follower with conflicting entries deletes them and then stores the leader's. If that write fails on a full
+// disk, Raft still believes that the deleted entries exist (v1.8.0; a comment in appendEntries notes this).
+// It would then fail to read them and never follow the log again, even after space is freed. tail keeps them
+// in memory until a write succeeds. A process that restarts before that sees the truncated log on disk.
 type tail struct {
 	raft.LogStore
-	mu struct { // never held while the disk is at work
+	mu struct { // never held during disk I/O
 		sync.Mutex
-		dropped []*raft.Log // in order of index, and not changed; with what is stored they are the whole log
+		dropped []*raft.Log // the truncated suffix, by index; never modified in place; with the stored entries it forms the whole log
 	}
 }
 
-// dropped returns the entries that were dropped and that nothing has replaced yet.
+// dropped returns the truncated entries that have not been replaced yet.
 func (t *tail) dropped() []*raft.Log {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.dropped
 }
 
-// find returns where the first entry is that is not before index, and whether it has that index.
+// find returns the position of the first entry at or after index, and whether it has exactly that index.
 func find(logs []*raft.Log, index uint64) (int, bool) {
 	return slices.BinarySearchFunc(logs, index, func(l *raft.Log, index uint64) int { return cmp.Compare(l.Index, index) })
 }
@@ -70,8 +69,8 @@ func (t *tail) GetLog(index uint64, log *raft.Log) error {
 // StoreLog implements raft.LogStore.
 func (t *tail) StoreLog(log *raft.Log) error { return t.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs implements raft.LogStore. What was dropped and comes before the new entries belongs to the
-// log after all, and is stored with them.
+// StoreLogs implements raft.LogStore. Truncated entries that precede the new ones are still part of Raft's log,
+// so they are stored again.
 func (t *tail) StoreLogs(logs []*raft.Log) error {
 	if dropped := t.dropped(); len(dropped) > 0 && len(logs) > 0 {
 		before, _ := find(dropped, logs[0].Index)
@@ -86,8 +85,8 @@ func (t *tail) StoreLogs(logs []*raft.Log) error {
 	return nil
 }
 
-// DeleteRange implements raft.LogStore. raft drops the beginning of the log for good, when a
-// snapshot has it; it may do so while it stores entries.
+// DeleteRange implements raft.LogStore. A deleted suffix is kept in memory. A deleted prefix is not, because
+// a snapshot covers it. Raft may delete a prefix concurrently with StoreLogs.
 func (t *tail) DeleteRange(first, last uint64) error {
 	begin, err := t.FirstIndex()
 	if err != nil {

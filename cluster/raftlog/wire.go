@@ -15,26 +15,25 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// ErrStranger: what listens at a server's address is another server, perhaps of another
-// cluster.
+// ErrStranger means that the peer refused the greeting. It is not the intended server, belongs to another
+// cluster or to none, or has no protocol version in common with this server.
 var ErrStranger = errors.New("another server answers at this address")
 
-// Wire carries raft over TCP. Raft itself believes whoever connects: addresses that a
-// dead server had, and that somebody else has now, would let the leader of one cluster
-// write into the log of another, and count the answers of one server as those of two. So
-// every connection begins with who is meant.
+// Wire is a Raft transport over TCP. Raft trusts any peer, so if another server took over a dead server's
+// address, a leader could write into a foreign cluster's log or count one server's responses twice. Every
+// connection therefore begins with a greeting that names the intended cluster and server.
 //
-//	| "KVRAFT" | version u8 | cluster length u8 | server length u8 | cluster | server |     dialing side
-//	| verdict u8 |                                                                         answer
+//	| "KVRAFT" | version u8 | cluster length u8 | server length u8 | cluster | server |     greeting
+//	| verdict u8 |                                                                         response
 type Wire struct {
 	*raft.NetworkTransport
 	streams *streams
 }
 
-// WireConfig of a Wire.
+// WireConfig configures a Wire.
 type WireConfig struct {
 	ServerID string
-	Bind     string // host:port, as other servers reach it
+	Bind     string // host:port to listen on
 	Pool     int    // connections kept to each server
 	Timeout  time.Duration
 	Logger   *slog.Logger
@@ -44,7 +43,7 @@ type WireConfig struct {
 	Advertise string
 }
 
-// NewWire listens. Nobody is let in before SetCluster. Close must be called.
+// NewWire starts listening. It refuses all peers until SetCluster is called. The caller must call Close.
 func NewWire(cfg WireConfig) (*Wire, error) {
 	l, err := net.Listen("tcp", cfg.Bind)
 	if err != nil {
@@ -59,7 +58,7 @@ func NewWire(cfg WireConfig) (*Wire, error) {
 	if !ok || at.IP.IsUnspecified() {
 		return nil, errors.Join(fmt.Errorf("%s is no address that other servers reach", cfg.Bind), l.Close())
 	}
-	s := &streams{listener: l, address: at, self: cfg.ServerID, security: cfg.Security, greeted: make(chan net.Conn), done: make(chan struct{}), places: make(chan struct{}, maxGreeting)}
+	s := &streams{listener: l, address: at, self: cfg.ServerID, security: cfg.Security, greeted: make(chan net.Conn), done: make(chan struct{}), greetSlots: make(chan struct{}, maxGreeting)}
 	s.cluster.Store(new(string))
 	go s.run()
 	return &Wire{streams: s, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
@@ -67,65 +66,64 @@ func NewWire(cfg WireConfig) (*Wire, error) {
 	})}, nil
 }
 
-// SetCluster says which cluster this server belongs to.
+// SetCluster sets the ID of the cluster that this server belongs to.
 func (w *Wire) SetCluster(id string) { w.streams.cluster.Store(&id) }
 
-// SetFinder says how a server is found that has moved: find returns its present address, ""
-// = not known. The log knows servers by the address that they had when it was last written;
-// when most of them come back elsewhere at once, nobody could lead and write the new ones.
+// SetFinder sets a function that returns a server's current address, or "" if it is unknown. The result
+// overrides the address in the Raft configuration. Without it, if a quorum restarted at new addresses, no leader
+// could be elected to record them.
 func (w *Wire) SetFinder(find func(serverID string) string) { w.streams.find.Store(&find) }
 
-// to is an address with the server that is meant; Dial takes them apart.
-func to(id raft.ServerID, at raft.ServerAddress) raft.ServerAddress {
+// qualifyAddress prefixes an address with the ID of the intended server. Dial splits the two again.
+func qualifyAddress(id raft.ServerID, at raft.ServerAddress) raft.ServerAddress {
 	return raft.ServerAddress(id) + "@" + at
 }
 
 // AppendEntriesPipeline implements raft.Transport.
 func (w *Wire) AppendEntriesPipeline(id raft.ServerID, at raft.ServerAddress) (raft.AppendPipeline, error) {
-	return w.NetworkTransport.AppendEntriesPipeline(id, to(id, at))
+	return w.NetworkTransport.AppendEntriesPipeline(id, qualifyAddress(id, at))
 }
 
 // AppendEntries implements raft.Transport.
 func (w *Wire) AppendEntries(id raft.ServerID, at raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	return w.NetworkTransport.AppendEntries(id, to(id, at), req, resp)
+	return w.NetworkTransport.AppendEntries(id, qualifyAddress(id, at), req, resp)
 }
 
 // RequestVote implements raft.Transport.
 func (w *Wire) RequestVote(id raft.ServerID, at raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	return w.NetworkTransport.RequestVote(id, to(id, at), req, resp)
+	return w.NetworkTransport.RequestVote(id, qualifyAddress(id, at), req, resp)
 }
 
 // RequestPreVote implements raft.WithPreVote.
 func (w *Wire) RequestPreVote(id raft.ServerID, at raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	return w.NetworkTransport.RequestPreVote(id, to(id, at), req, resp)
+	return w.NetworkTransport.RequestPreVote(id, qualifyAddress(id, at), req, resp)
 }
 
 // InstallSnapshot implements raft.Transport.
 func (w *Wire) InstallSnapshot(id raft.ServerID, at raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	return w.NetworkTransport.InstallSnapshot(id, to(id, at), req, resp, data)
+	return w.NetworkTransport.InstallSnapshot(id, qualifyAddress(id, at), req, resp, data)
 }
 
 // TimeoutNow implements raft.Transport.
 func (w *Wire) TimeoutNow(id raft.ServerID, at raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	return w.NetworkTransport.TimeoutNow(id, to(id, at), req, resp)
+	return w.NetworkTransport.TimeoutNow(id, qualifyAddress(id, at), req, resp)
 }
 
 const (
 	wireMagic = "KVRAFT"
-	// greetTimeout bounds how long who connects may take to say whom he means, and
-	// maxGreeting how many may be at it.
+	// greetTimeout bounds the duration of a greeting, and maxGreeting the number of concurrent incoming ones.
 	greetTimeout = 5 * time.Second
 	maxGreeting  = 64
 )
 
-// verdict is the answer to a greeting.
+// verdict is the response to a greeting.
 type verdict byte
 
 const (
 	welcome verdict = iota
 	otherCluster
 	otherServer
-	notReady // it does not know yet which cluster it belongs to
+	notReady // the server does not know its cluster ID yet
 	otherVersion
 )
 
@@ -143,20 +141,21 @@ func (v verdict) String() string {
 	return fmt.Sprintf("it answers with %d", byte(v))
 }
 
-// streams is a raft.StreamLayer.
+// streams is the raft.StreamLayer of a Wire. It is safe for concurrent use: fields that are not atomic are
+// immutable after NewWire.
 type streams struct {
-	listener net.Listener
-	address  net.Addr // as other servers reach it
-	self     string
-	cluster  atomic.Pointer[string] // "" = not known
-	find     atomic.Pointer[func(serverID string) string]
-	greeted  chan net.Conn
-	places   chan struct{}
-	done     chan struct{}
-	closed   atomic.Bool
+	listener   net.Listener
+	address    net.Addr                                     // the advertised address
+	self       string                                       // this server's ID
+	cluster    atomic.Pointer[string]                       // this server's cluster ID; "" = not known yet
+	find       atomic.Pointer[func(serverID string) string] // see Wire.SetFinder; nil = none
+	greeted    chan net.Conn                                // passes admitted connections to Accept
+	greetSlots chan struct{}                                // semaphore for greetings in progress
+	done       chan struct{}                                // closed by Close
+	closed     atomic.Bool                                  // set by the first Close
 
-	security  transport.Security // nil = plain TCP
-	protocols atomic.Pointer[func() (lowest, highest int)]
+	security  transport.Security                           // nil = plain TCP
+	protocols atomic.Pointer[func() (lowest, highest int)] // see Wire.SetProtocols; nil = protocol 7 only
 }
 
 // Dial implements raft.StreamLayer.
@@ -192,20 +191,20 @@ func (s *streams) connect(at string, hello []byte, timeout time.Duration) (net.C
 			return nil, 0, err
 		}
 	}
-	answer := [1]byte{}
+	response := [1]byte{}
 	if _, err = conn.Write(hello); err == nil {
-		_, err = io.ReadFull(conn, answer[:])
+		_, err = io.ReadFull(conn, response[:])
 	}
-	if err == nil && verdict(answer[0]) != welcome {
-		err = fmt.Errorf("%w (%s): %s", ErrStranger, at, verdict(answer[0]))
+	if err == nil && verdict(response[0]) != welcome {
+		err = fmt.Errorf("%w (%s): %s", ErrStranger, at, verdict(response[0]))
 	}
 	if err != nil {
-		return nil, verdict(answer[0]), errors.Join(err, conn.Close())
+		return nil, verdict(response[0]), errors.Join(err, conn.Close())
 	}
 	return conn, welcome, conn.SetDeadline(time.Time{})
 }
 
-// run greets who connects until Close.
+// run accepts connections until Close, and admits each on its own goroutine.
 func (s *streams) run() {
 	for {
 		conn, err := s.listener.Accept()
@@ -213,18 +212,18 @@ func (s *streams) run() {
 			if s.closed.Load() {
 				return
 			}
-			time.Sleep(10 * time.Millisecond) // no descriptors, say
+			time.Sleep(10 * time.Millisecond) // for example, out of file descriptors
 			continue
 		}
 		select {
-		case s.places <- struct{}{}:
+		case s.greetSlots <- struct{}{}:
 		case <-s.done:
 			conn.Close()
 			return
 		}
 		go func() {
 			conn := s.admit(conn)
-			<-s.places
+			<-s.greetSlots
 			if conn == nil {
 				return
 			}
@@ -253,7 +252,7 @@ func (s *streams) admit(conn net.Conn) net.Conn {
 	return conn
 }
 
-// greet answers who connects and reports whether it may stay.
+// greet reads a greeting, sends the verdict, and reports whether the connection is accepted.
 func (s *streams) greet(conn net.Conn) bool {
 	var head [len(wireMagic) + 3]byte
 	if _, err := io.ReadFull(conn, head[:]); err != nil || string(head[:len(wireMagic)]) != wireMagic {

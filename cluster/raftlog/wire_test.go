@@ -12,11 +12,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// server is a wire whose calls are counted and answered.
+// server is a Wire that records incoming RPCs and responds with success.
 type server struct {
 	*Wire
-	id    raft.ServerID
-	asked chan string
+	id       raft.ServerID
+	received chan string
 }
 
 func newServer(t *testing.T, id, cluster string) *server {
@@ -28,13 +28,13 @@ func newServer(t *testing.T, id, cluster string) *server {
 	if cluster != "" {
 		w.SetCluster(cluster)
 	}
-	s := &server{Wire: w, id: raft.ServerID(id), asked: make(chan string, 100)}
+	s := &server{Wire: w, id: raft.ServerID(id), received: make(chan string, 100)}
 	done := make(chan struct{})
 	go func() {
 		for {
 			select {
 			case rpc := <-w.Consumer():
-				s.asked <- fmt.Sprintf("%T", rpc.Command)
+				s.received <- fmt.Sprintf("%T", rpc.Command)
 				switch rpc.Command.(type) {
 				case *raft.AppendEntriesRequest:
 					rpc.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
@@ -63,8 +63,7 @@ func newServer(t *testing.T, id, cluster string) *server {
 	return s
 }
 
-// everyCall makes each call of raft to a server that is thought to be at
-// an address.
+// everyCall sends each kind of Raft RPC to server id at an address, and returns the errors by kind.
 func (s *server) everyCall(id raft.ServerID, at raft.ServerAddress) map[string]error {
 	pipe, err := s.AppendEntriesPipeline(id, at)
 	if err == nil {
@@ -80,9 +79,9 @@ func (s *server) everyCall(id raft.ServerID, at raft.ServerAddress) map[string]e
 	}
 }
 
-// A server hears only those of its cluster who mean it: the address of a dead server may
-// be that of another one by now, of this cluster or another.
-func TestNobodyWritesIntoAStrangersLog(t *testing.T) {
+// A server receives only RPCs that are meant for it and its cluster. A dead server's address may have passed to
+// another server of any cluster.
+func TestWireReachesOnlyTheIntendedServer(t *testing.T) {
 	a := newServer(t, "a", "one")
 	for what, s := range map[string]*server{
 		"of another cluster":   newServer(t, "b", "two"),
@@ -96,7 +95,7 @@ func TestNobodyWritesIntoAStrangersLog(t *testing.T) {
 			}
 		}
 		select {
-		case got := <-s.asked:
+		case got := <-s.received:
 			t.Errorf("a server %s heard %s", what, got)
 		default:
 		}
@@ -107,13 +106,13 @@ func TestNobodyWritesIntoAStrangersLog(t *testing.T) {
 			t.Errorf("%s to the server that is meant: %v", call, err)
 		}
 	}
-	if len(b.asked) != 5 { // a pipeline alone says nothing
-		t.Errorf("it heard only %d calls", len(b.asked))
+	if len(b.received) != 5 { // opening a pipeline sends no RPC
+		t.Errorf("it heard only %d calls", len(b.received))
 	}
 }
 
-// A server that has moved is found where it is now. What is known of it may be wrong or
-// nothing: then its old address counts, and a stranger there hears nothing.
+// The finder's address overrides the configured one, which is used if the finder has none. If the finder's
+// address is wrong, the server there refuses the connection.
 func TestServerThatMoved(t *testing.T) {
 	a, b, c := newServer(t, "a", "one"), newServer(t, "b", "one"), newServer(t, "c", "one")
 	at := map[string]raft.ServerAddress{"b": b.LocalAddr()}
@@ -134,8 +133,8 @@ func TestServerThatMoved(t *testing.T) {
 	}
 }
 
-// Who says nothing, or nonsense, keeps nobody else out.
-func TestNonsenseAtTheWire(t *testing.T) {
+// Connections that send no greeting, or an invalid one, do not block other peers.
+func TestWireSurvivesInvalidGreetings(t *testing.T) {
 	a, b := newServer(t, "a", "one"), newServer(t, "b", "one")
 	for _, text := range []string{"", "GET / HTTP/1.1\r\n\r\n", "KVRAFT", "KVRAFT\x01\xff\xff", "KVRAFT\x02\x00\x00", "\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"} {
 		conn, err := net.Dial("tcp", string(b.LocalAddr()))

@@ -22,24 +22,24 @@ func (c counted) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *ra
 	return c.Transport.AppendEntries(id, to, args, resp)
 }
 
-// TestSpread: all others apply what a leader commits at once, though an idle one says that
-// nothing is new four times a heartbeat at most.
-func TestSpread(t *testing.T) {
+// Followers apply a command right after it commits, although an idle leader sends each at most four empty
+// AppendEntries requests per heartbeat timeout.
+func TestAnnounceCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var count atomic.Int64
-		r := &ring{t: t, logs: map[raft.ServerID]*Log{}, trans: map[raft.ServerID]*raft.InmemTransport{}, store: map[raft.ServerID]Stores{}}
+		r := &testCluster{t: t, logs: map[raft.ServerID]*Log{}, trans: map[raft.ServerID]*raft.InmemTransport{}, store: map[raft.ServerID]Stores{}}
 		r.wrap = func(tr raft.Transport) raft.Transport { return counted{tr, &count} }
 		for _, id := range []raft.ServerID{"a", "b", "c"} {
 			r.start(id)
 		}
 		defer r.close()
-		r.found()
+		r.bootstrap()
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
 		count.Store(0)
 		time.Sleep(10 * time.Second)
-		if empty, most := count.Load(), int64(2*4*10); empty > most || empty < 10 {
-			t.Errorf("%d empty entries in 10 idle seconds, want at most %d and not none", empty, most)
+		if empty, limit := count.Load(), int64(2*4*10); empty > limit || empty < 10 {
+			t.Errorf("%d empty entries in 10 idle seconds, want at most %d and not none", empty, limit)
 		}
 		const soon = 5 * time.Millisecond
 		for i := range 5 {

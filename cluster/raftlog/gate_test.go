@@ -9,24 +9,24 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A server has the whole log a moment after it can be reached again, however long it was away and
-// whoever has led meanwhile.
-func TestBackAfterLong(t *testing.T) {
+// A server catches up within 1.5 s of becoming reachable, however long it was isolated and even if the leader
+// has changed.
+func TestCatchesUpPromptlyAfterPartition(t *testing.T) {
 	for _, away := range []time.Duration{time.Second, 30 * time.Second, 10 * time.Minute} {
-		for _, cut := range []raft.ServerID{"a", "c"} { // the leader, a follower
-			t.Run(fmt.Sprint(cut, " for ", away), func(t *testing.T) {
+		for _, isolated := range []raft.ServerID{"a", "c"} { // the leader, a follower
+			t.Run(fmt.Sprint(isolated, " for ", away), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					r := newRing(t, "a", "b", "c")
+					r := newTestCluster(t, "a", "b", "c")
 					defer r.close()
-					r.found()
-					r.cut(cut)
+					r.bootstrap()
+					r.isolate(isolated)
 					time.Sleep(5 * time.Second)
 					r.propose("b", register(10))
 					time.Sleep(away)
 					r.propose("b", register(11))
-					r.heal(cut)
+					r.heal(isolated)
 					begin := time.Now()
-					for r.workers(cut) != 2 {
+					for r.workers(isolated) != 2 {
 						if time.Sleep(10 * time.Millisecond); time.Since(begin) > time.Minute {
 							t.Fatal("it never catches up")
 						}

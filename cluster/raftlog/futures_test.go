@@ -12,25 +12,24 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Who asks a server that is closed at that moment gets an answer; nothing is left that waits for
-// ever. (The bubble fails when something is.)
-func TestAskedWhileItCloses(t *testing.T) {
+// Calls that race with Close all return and leak no goroutine. synctest fails the test if one stays blocked.
+func TestCloseResolvesPendingFutures(t *testing.T) {
 	for range 300 {
 		synctest.Test(t, func(t *testing.T) {
-			r := newRing(t, "a")
+			r := newTestCluster(t, "a")
 			a := r.logs["a"]
 			if err := a.Found(t.Context(), "a", state.Command{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}); err != nil {
 				t.Fatal(err)
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			var asking sync.WaitGroup
+			var callers sync.WaitGroup
 			for i := range 20 {
-				asking.Go(func() { _, _ = a.Propose(ctx, register(100+i)) })
-				asking.Go(func() { _, _ = await(ctx, &a.questions, func() raft.Future { return a.raft.VerifyLeader() }) })
+				callers.Go(func() { _, _ = a.Propose(ctx, register(100+i)) })
+				callers.Go(func() { _, _ = await(ctx, &a.futures, func() raft.Future { return a.raft.VerifyLeader() }) })
 			}
 			r.close()
-			asking.Wait()
+			callers.Wait()
 		})
 	}
 }

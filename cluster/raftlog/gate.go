@@ -1,0 +1,109 @@
+package raftlog
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// replicationGate holds back entries for an unreachable server until a heartbeat reaches it.
+//
+// Raft backs off after each failed AppendEntries, for up to ten seconds, and a server that returns gets no
+// entries until the delay ends. Heartbeats are sent separately and are retried at least every half heartbeat
+// timeout. After a failure, the gate blocks the next request until a heartbeat succeeds, so Raft counts only one
+// failure per maxGateWait and its backoff stays short.
+type replicationGate struct {
+	raft atomic.Pointer[raft.Raft] // nil until Open has created it
+	mu   struct {
+		sync.Mutex
+		unreachable map[raft.ServerID]bool // set when a request other than a heartbeat fails; cleared by any success
+	}
+}
+
+// gatedTransport wraps the transport that Raft uses. It applies the replicationGate, suppresses the vote
+// requests of an abstaining server, and disables pipelining. Its fields are immutable.
+type gatedTransport struct {
+	raft.Transport
+	*replicationGate
+	abstains func() bool // see candidacy
+}
+
+// gatedPreVoteTransport is a gatedTransport over a transport that supports pre-votes.
+type gatedPreVoteTransport struct {
+	gatedTransport
+	raft.WithPreVote
+}
+
+func newGatedTransport(t raft.Transport, p *replicationGate, abstains func() bool) raft.Transport {
+	if v, ok := t.(raft.WithPreVote); ok {
+		return gatedPreVoteTransport{gatedTransport{t, p, abstains}, v}
+	}
+	return gatedTransport{t, p, abstains}
+}
+
+// Close implements raft.WithClose. It closes the underlying transport if that supports it.
+func (t gatedTransport) Close() error {
+	if c, ok := t.Transport.(raft.WithClose); ok {
+		return c.Close()
+	}
+	return nil
+}
+
+// AppendEntries implements raft.Transport.
+func (t gatedTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	beat := isHeartbeat(args)
+	if !beat {
+		t.waitReachable(id, args.Term)
+	}
+	err := t.Transport.AppendEntries(id, target, args, resp)
+	t.record(id, beat, err)
+	return err
+}
+
+func newReplicationGate() *replicationGate {
+	p := &replicationGate{}
+	p.mu.unreachable = map[raft.ServerID]bool{}
+	return p
+}
+
+const (
+	// gatePollInterval is how often a blocked request checks whether its server is reachable.
+	gatePollInterval = 50 * time.Millisecond
+	// maxGateWait bounds the wait, in case heartbeats fail while entries would succeed.
+	maxGateWait = time.Minute
+)
+
+// waitReachable blocks until server id is reachable, this server stops being the leader of term, or maxGateWait
+// has passed.
+func (p *replicationGate) waitReachable(id raft.ServerID, term uint64) {
+	for end := time.Now().Add(maxGateWait); p.isUnreachable(id) && time.Now().Before(end); time.Sleep(gatePollInterval) {
+		if r := p.raft.Load(); r != nil && (r.State() != raft.Leader || r.CurrentTerm() != term) {
+			return
+		}
+	}
+}
+
+func (p *replicationGate) isUnreachable(id raft.ServerID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.unreachable[id]
+}
+
+// record updates a server's reachability from the outcome of an AppendEntries.
+func (p *replicationGate) record(id raft.ServerID, heartbeat bool, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case err == nil:
+		delete(p.mu.unreachable, id)
+	case !heartbeat:
+		p.mu.unreachable[id] = true
+	}
+}
+
+// isHeartbeat recognizes a heartbeat as Raft's own transport does: it has no entries or log positions.
+func isHeartbeat(r *raft.AppendEntriesRequest) bool {
+	return len(r.Entries) == 0 && r.PrevLogEntry == 0 && r.PrevLogTerm == 0 && r.LeaderCommitIndex == 0
+}
