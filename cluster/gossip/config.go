@@ -13,74 +13,72 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Config of a Gossip. Zero means the default.
+// Config configures a Gossip. A zero field selects the default.
 type Config struct {
-	// Meta is what this node says about itself; Name, ServerID and Boot must be set.
+	// Meta is the metadata that this node advertises. Name, ServerID and Boot are required.
 	Meta Meta
-	// Bind is the host:port to listen at, with TCP and UDP. The host is an address or
-	// resolves to one of this machine; port 0 takes any. Default "0.0.0.0:7946".
+	// Bind is the host:port to listen on, with TCP and UDP. The host must be or resolve to a local address.
+	// Port 0 picks a free port. Default "0.0.0.0:7946".
 	Bind string
-	// Advertise is the host:port (or host) that others reach this node at. Default the
-	// address bound; for 0.0.0.0 a private address of this machine.
+	// Advertise is the host:port (or host) at which other nodes reach this one. The default is the bound
+	// address, or a private address of this machine if that is 0.0.0.0.
 	Advertise string
-	// Label keeps clusters apart that could reach each other: nodes of another label
-	// are not heard. It is sent in clear. At most 64 bytes. Default "kvcluster".
+	// Label separates clusters on one network: nodes with another label are ignored. It is sent unencrypted
+	// and is at most 64 bytes. Default "kvcluster".
 	Label string
-	// Key encrypts and authenticates everything (AES-GCM): 16, 24 or 32 bytes, the same
-	// on all nodes. Empty: in clear. Gossip.SetKeys rotates it.
+	// Key encrypts and authenticates gossip with AES-GCM. It has 16, 24 or 32 bytes and is the same on all
+	// nodes. An empty key disables encryption. Gossip.SetKeys rotates it.
 	Key []byte
-	// Seeds are addresses (host:port) to join, again and again while there is nobody
-	// alive at them. A name may stand for several addresses.
+	// Seeds are addresses (host:port) that Run keeps trying to join while no live peer has them. A host name
+	// may resolve to several addresses.
 	Seeds []string
-	// Rejoin is how often seeds and known nodes that are not alive are tried. memberlist
-	// forgets the dead, so that the two sides of a long cut would stay apart without it.
-	// Default 5 s.
+	// Rejoin is the interval at which Run retries seeds and dead nodes. memberlist forgets dead nodes, so
+	// without the retries a long network partition would never heal. Default 5 s.
 	Rejoin time.Duration
-	// Probe is the beat of the failure detector, and decides how soon a death is seen:
-	// see Detection. Default 400 ms.
+	// Probe is the failure detector's probe interval. It determines how soon a death is detected: see
+	// Detection. Default 400 ms.
 	Probe time.Duration
-	// ProbeTimeout is how long a probe waits for its direct answer before others are
-	// asked to probe too. Default two fifths of Probe.
+	// ProbeTimeout is how long a direct probe waits for a response before other nodes are asked to probe
+	// indirectly. Default two fifths of Probe.
 	ProbeTimeout time.Duration
-	// Coalesce is how long a burst of changes may grow before Changed tells. Default
-	// 50 ms.
+	// Coalesce is how long changes are batched before Changed is signaled. Default 50 ms.
 	Coalesce time.Duration
-	// MaxSkew is how far the clocks of two nodes may be apart at Join. Default 10 s.
+	// MaxSkew is the largest clock difference between two nodes that Join accepts. Default 10 s.
 	MaxSkew time.Duration
 	// DialTimeout bounds one attempt to reach a node. Default 2 s.
 	DialTimeout time.Duration
 	Logger      *slog.Logger
 
-	// Transport replaces sockets, for tests and simulations; Bind is not used then.
+	// Transport replaces the sockets, for tests and simulations. Nothing listens on Bind then.
 	Transport memberlist.Transport
-	// Resolve replaces the resolver of the system.
+	// Resolve replaces the system resolver.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
-	// Clock replaces the clock of the wall.
+	// Clock replaces the wall clock.
 	Clock func() time.Time
 }
 
-// DefaultPort is the port of addresses that have none.
+// DefaultPort is used for addresses without a port.
 const DefaultPort = 7946
 
-// defaultProbe is the beat of a LAN: a death is seen in two to three seconds, and a node
-// that stands still for one is not taken for dead.
+// defaultProbe is the probe interval for a LAN. A death is detected in two to three seconds, and a node that
+// pauses for one second is not declared dead.
 const defaultProbe = 400 * time.Millisecond
 
-// suspicionMult is memberlist's factor between a failed probe and the verdict, in beats:
-// the time in which a node that is only slow, or whose answer was lost, may object. Two is
-// the largest for which memberlist waits for no second witness; with three, it waits twice
-// as long for one that a cluster of two nodes does not have (measured: 2.7 s instead of
-// 1.5 s, because runs that died a moment ago are counted as witnesses).
+// suspicionMult is the number of probe intervals between a failed probe and declaring the node dead. During that
+// time, a node that is only slow, or whose response was lost, can refute the suspicion. Two is the largest value
+// for which memberlist needs no confirmation from a second node. With three, a two-node cluster waits twice as
+// long for a confirmation that cannot come, because recently dead processes count as nodes (measured: 2.7 s
+// instead of 1.5 s).
 const suspicionMult = 2
 
-// retransmitMult is how often news are passed on by each node, times the number of
-// decimal digits of the cluster. memberlist's default of 4 leaves somebody in five nodes
-// uninformed until the next exchange in about one of 200 cases.
+// retransmitMult, times the number of decimal digits of the cluster size, is how often each node retransmits an
+// update. With memberlist's default of 4, about one update in 200 misses a node of a five-node cluster until the
+// next full state exchange.
 const retransmitMult = 8
 
-// deadBeats is how long memberlist remembers the dead and tells them of their death, so
-// that they can object. Behind it, the retries of Run take over.
-const deadBeats = 25
+// deadRetentionIntervals is the number of probe intervals for which memberlist keeps gossiping to a dead node,
+// so that it can refute its death. After that, only Run's retries contact it.
+const deadRetentionIntervals = 25
 
 func (c *Config) applyDefaults() {
 	setDefault(&c.Bind, fmt.Sprintf("0.0.0.0:%d", DefaultPort))
@@ -114,7 +112,7 @@ func setDefault[T comparable](v *T, def T) {
 	}
 }
 
-// Validate reports what makes no sense. Zero values are defaults and fine.
+// Validate reports all invalid settings. Zero values of optional fields are valid.
 func (c Config) Validate() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf("gossip: "+format, args...)) }
@@ -147,37 +145,36 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Detection returns how long it takes until a node that does not answer any more is seen dead
-// by all, in a cluster of that many nodes with the given beat (0 = the default): usually, and
-// in 99 of 100 cases, when the others are well (each point of Health makes a witness's probe a
-// beat longer). A process whose machine goes on is seen dead in a moment (lifeline.go).
+// Detection returns how long all nodes take to declare an unresponsive node dead, for a cluster size and a probe
+// interval (0 = the default): the typical time and the 99th percentile. It assumes that the other nodes are
+// healthy; each point of Health lengthens a node's probes by one interval. A process exit on a running machine
+// is detected much sooner (lifeline.go).
 //
-//	the first probe that fails begins    (n-1)/n beats later on average: every node probes one other per
-//	                                     beat, all of them in turn, in an order of its own; seldom after 4,
-//	                                     and a third as often with each further beat
-//	the probe is given up                1 beat
-//	objections are heard                 2 beats x max(1, log10 n)
-//	the verdict goes round               a third of a beat; nearly always within 1
+//	first failing probe starts   after (n-1)/n intervals on average, because each node probes one peer per
+//	                             interval, round robin in its own order; rarely after more than 4, and each
+//	                             further interval is a third as likely
+//	probe times out              1 interval
+//	suspicion period             2 intervals x max(1, log10 n)
+//	death is disseminated        1/3 interval; almost always within 1
 //
-// That is 1.7 s and 3.2 s for five nodes and the default beat. Nodes that died less than
-// deadBeats ago count as nodes.
-func Detection(nodes int, beat time.Duration) (usual, seldomLater time.Duration) {
-	setDefault(&beat, defaultProbe)
+// That is 1.7 s and 3.2 s for five nodes at the default interval. Nodes that died within the last
+// deadRetentionIntervals count toward n.
+func Detection(nodes int, interval time.Duration) (usual, p99 time.Duration) {
+	setDefault(&interval, defaultProbe)
 	n := max(2, float64(nodes))
-	objections := suspicionMult * max(1, math.Log10(n))
-	beats := func(b float64) time.Duration { return time.Duration(b * float64(beat)) }
-	return beats((n-1)/n + 1 + objections + 1./3), beats(min(4, 2*n-3) + 1 + objections + 1)
+	suspicion := suspicionMult * max(1, math.Log10(n))
+	intervals := func(b float64) time.Duration { return time.Duration(b * float64(interval)) }
+	return intervals((n-1)/n + 1 + suspicion + 1./3), intervals(min(4, 2*n-3) + 1 + suspicion + 1)
 }
 
-// BeatFor returns the beat with which deaths are usually seen after d, in clusters of five to
-// ten nodes; 0 for 0.
+// BeatFor returns the probe interval at which a cluster of five to ten nodes typically detects a death after d.
+// It returns 0 for 0.
 func BeatFor(d time.Duration) time.Duration {
 	usual, _ := Detection(5, defaultProbe)
 	return time.Duration(float64(d) * float64(defaultProbe) / float64(usual)).Round(time.Millisecond)
 }
 
-// memberlist returns the configuration of memberlist. Times that are not named in
-// Config keep their proportion to the beat.
+// memberlist returns the memberlist configuration. Intervals that Config does not set scale with Probe.
 func (c Config) memberlist() *memberlist.Config {
 	m := memberlist.DefaultLANConfig()
 	m.Label = c.Label
@@ -185,12 +182,12 @@ func (c Config) memberlist() *memberlist.Config {
 	m.SuspicionMult, m.SuspicionMaxTimeoutMult = suspicionMult, 1
 	m.RetransmitMult = retransmitMult
 	m.GossipInterval = c.Probe / 3
-	m.GossipToTheDeadTime = deadBeats * c.Probe
+	m.GossipToTheDeadTime = deadRetentionIntervals * c.Probe
 	m.PushPullInterval = 25 * c.Probe
 	// Messages are small, and each compressor takes more memory than a thousand of them.
 	m.EnableCompression = false
 	m.TCPTimeout = c.DialTimeout
-	// Names hold the boot, so a name at another address is never the next run of a node.
+	// Names include the boot ID, so a restarted node never needs to reclaim a name at a new address.
 	m.DeadNodeReclaimTime = 0
 	return m
 }

@@ -9,14 +9,13 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate is what memberlist calls back, mostly under its own lock: see the package's
-// invariants.
+// delegate implements memberlist's callbacks. Most run under memberlist's lock: see the package's invariants.
 type delegate struct{ g *Gossip }
 
 // NodeMeta implements memberlist.Delegate.
 func (d *delegate) NodeMeta(int) []byte { return d.g.table.packed() }
 
-// NotifyMsg implements memberlist.Delegate: no messages of ours go through memberlist.
+// NotifyMsg implements memberlist.Delegate. No application messages use gossip.
 func (d *delegate) NotifyMsg([]byte) {}
 
 // GetBroadcasts implements memberlist.Delegate.
@@ -30,8 +29,8 @@ func (d *delegate) MergeRemoteState([]byte, bool) {}
 
 var errNotOurs = errors.New("of another cluster or version")
 
-// NotifyAlive implements memberlist.AliveDelegate: it keeps strangers out that were only
-// heard of.
+// NotifyAlive implements memberlist.AliveDelegate. It rejects nodes of another cluster or protocol that this
+// node learns of through gossip, without a greeting.
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	if n.Name == d.g.table.self {
 		return nil
@@ -66,10 +65,10 @@ func (d *delegate) NotifyUpdate(n *memberlist.Node) {
 }
 
 // NotifyLeave implements memberlist.EventDelegate.
-func (d *delegate) NotifyLeave(n *memberlist.Node) { d.g.table.kill(n.Name) }
+func (d *delegate) NotifyLeave(n *memberlist.Node) { d.g.table.markDead(n.Name) }
 
-// tellChanges wakes the watchers, once per burst.
-func (g *Gossip) tellChanges(ctx context.Context) {
+// notifyChanges signals the watchers once per batch of changes, until ctx ends.
+func (g *Gossip) notifyChanges(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -83,12 +82,12 @@ func (g *Gossip) tellChanges(ctx context.Context) {
 			return
 		case <-t.C:
 		}
-		// What came meanwhile is told with it; Peers is read after this.
+		// This signal also covers changes made during the delay, because watchers call Peers after it.
 		select {
 		case <-g.table.dirty:
 		default:
 		}
 		g.stats.changes.Add(1)
-		g.table.tell()
+		g.table.notifyWatchers()
 	}
 }

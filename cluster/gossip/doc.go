@@ -1,55 +1,52 @@
-// Package gossip tells who is alive and where: hashicorp/memberlist with names,
-// identities and errors that an operator can use.
+// Package gossip reports which nodes are alive and at which addresses. It wraps hashicorp/memberlist and adds
+// node identities, fast detection of process exits, and join errors that an operator can act on.
 //
-// What it says is a hint. Nothing may be decided by it alone: members, owners and
-// readers of sources are entries of the replicated log, and a node that gossip calls dead
-// keeps them until the log says otherwise. Gossip is for finding nodes, for introducing
-// them to the leader, for not asking a dead node, and for the leader's clock of a grace
-// period. It carries no events and no application messages.
+// Its output is only a hint. Members, owners and ingest nodes are recorded in the Raft log, and a node that
+// gossip considers dead keeps those roles until Raft commits a change. Gossip is used to discover nodes, to
+// introduce them to the leader, to avoid sending requests to dead nodes, and to start the leader's grace
+// periods. It carries no events and no application messages.
 //
 // # Names
 //
-// memberlist knows a node as ServerID@boot, so each run of a node is a node of its own
-// to it: a restart at another address is seen at once instead of after the death of the
-// old run, an old run's "alive" or "dead" can never be taken for the new one's, and a
-// wiped folder is a stranger. Peers folds the runs of one ServerID into one Peer, the
-// latest that is alive. The operator's name is only a field: two nodes of one name are
-// found here, with a clear error, and not by memberlist, which would let them take turns.
+// memberlist knows a node as ServerID@boot, so it treats every process as a separate node. A restart at another
+// address is therefore visible immediately, without waiting for the old process to be declared dead. An "alive"
+// or "dead" message about the old process cannot affect the new one, and a node with a wiped data directory is
+// a new node. Peers reports one Peer per ServerID: the latest live process, or else the latest dead one.
 //
-// # Deaths
+// The operator's name for a node is only a field of Meta. This package detects duplicate names and reports a
+// clear error; memberlist would let the two nodes alternate.
 //
-// A process that ends is seen in a moment: its system refuses what it listened to
-// (lifeline.go). A machine that is gone, a cut or a process that stands still are seen by
-// memberlist's probes, after the time that Detection says.
+// # Failure detection
+//
+// A process exit is detected almost immediately, because the operating system refuses connections to its port
+// (lifeline.go). A failed machine, a network partition or a paused process is detected by memberlist's probes,
+// after the time that Detection returns.
 //
 // # Joining
 //
-// Before memberlist exchanges anything with a seed, the two greet each other on the same
-// port (greeting.go has the format). The greeting is what finds a wrong key, another
-// label, cluster or protocol, a name or a server id that is taken, and clocks that
-// disagree, and tells them apart; memberlist would end the connection. A conflict that
-// somebody remembers is checked by greeting the other one itself, so that a node that
-// just died holds no name. Nodes of another cluster or protocol are also refused when
-// they are only heard of.
+// Join resolves the seeds, exchanges a greeting with each on the gossip port (greeting.go has the format), and
+// only then lets memberlist exchange state. The greeting distinguishes a wrong key, another label, cluster or
+// protocol, a duplicate name or server ID, and clock skew; memberlist would just close the connection. If a
+// seed reports a conflicting node, the joiner greets that node too, so that a node that has just died does not
+// block its name. Nodes of another cluster or protocol are also refused when a peer gossips about them.
 //
-// Nodes of another cluster under the same label are remembered for a while (Strangers): one of
-// the two clusters is there by mistake. A node without a cluster that finds two joins neither.
-// Survey greets without joining, for nodes that are to begin a cluster together.
+// Foreign nodes, which have the same label but another cluster ID, are remembered for a while (Strangers),
+// because one of the two clusters exists by mistake. A node without a cluster that finds two joins neither.
+// Survey greets nodes without joining them, for nodes that bootstrap a cluster together.
 //
-// Seeds, and nodes that were alive once, are tried again every Config.Rejoin while they
-// are not alive: memberlist forgets the dead after 25 beats, and after a longer
-// cut neither side would ever look for the other. Forget ends that for a node that was
-// removed.
+// Every Config.Rejoin, Run retries seeds and formerly live nodes that are not alive. memberlist forgets a dead
+// node after 25 probe intervals, so the two sides of a longer network partition would otherwise never
+// reconnect. Forget stops the retries for a removed node.
 //
-// # Invariants
+// # Locking and invariants
 //
-//   - Callbacks of memberlist come under its lock: they touch only the table, never
-//     memberlist, and never wait.
+//   - Gossip.mu guards the lifecycle and this node's settings, and table.mu the known nodes. table.mu may be
+//     taken under Gossip.mu or under memberlist's lock.
+//   - memberlist's callbacks run under its lock. They use only the table and atomic counters, never call
+//     memberlist, and never block.
 //   - Peers and Changed never wait for the network or for memberlist's lock.
-//   - A Meta is at most 512 bytes, checked before memberlist sees it: it panics on more.
-//   - memberlist's messages are warnings at most, and at most one of a kind in ten
-//     seconds.
+//   - A packed Meta is at most 512 bytes. This is checked first, because memberlist panics on a larger one.
+//   - memberlist's messages are logged at warning level or below, and each kind at most once in ten seconds.
 //
-// Package memory has a network without sockets for tests and simulations; everything
-// here runs in a testing/synctest bubble on it.
+// Package memory provides an in-memory network, on which this package runs in a testing/synctest bubble.
 package gossip

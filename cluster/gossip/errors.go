@@ -5,46 +5,46 @@ import (
 	"fmt"
 )
 
-// Kinds of errors of Join and Start. The text of such an error says in a sentence or
-// two what is wrong and what to do about it.
+// Errors that Join and Start wrap. The message of a returned error states the problem and the remedy in one or
+// two sentences.
 var (
-	// ErrUnresolved: a host name has no address.
+	// ErrUnresolved means that an address is invalid or its host name does not resolve.
 	ErrUnresolved = errors.New("host name not resolved")
-	// ErrNobody: nobody answers.
+	// ErrNobody means that no other node responds at the addresses.
 	ErrNobody = errors.New("nobody there")
-	// ErrNotGossip: what answers is no gossip port of kvcluster.
+	// ErrNotGossip means that the listener at the address is not a kvcluster gossip port.
 	ErrNotGossip = errors.New("not a gossip port")
-	// ErrOtherLabel: the node has another cluster label.
+	// ErrOtherLabel means that the peer has another cluster label.
 	ErrOtherLabel = errors.New("other cluster label")
-	// ErrWrongKey: the node has another encryption key, or only one side has one.
+	// ErrWrongKey means that the peer has another encryption key, or that only one side has a key.
 	ErrWrongKey = errors.New("wrong encryption key")
-	// ErrOtherCluster: the node belongs to another cluster.
+	// ErrOtherCluster means that the peer belongs to another cluster.
 	ErrOtherCluster = errors.New("other cluster")
-	// ErrOtherProtocol: the node speaks another version.
+	// ErrOtherProtocol means that the nodes have no protocol version in common.
 	ErrOtherProtocol = errors.New("other protocol version")
-	// ErrNameInUse: a node that is alive has this node's name.
+	// ErrNameInUse means that a live node has this node's name.
 	ErrNameInUse = errors.New("name in use")
-	// ErrIdentityInUse: another process runs with this node's server id.
+	// ErrIdentityInUse means that another process runs with this node's server ID.
 	ErrIdentityInUse = errors.New("server id in use")
-	// ErrClock: the clocks differ too much.
+	// ErrClock means that the clocks differ by more than Config.MaxSkew.
 	ErrClock = errors.New("clock off")
-	// ErrBind: the address cannot be listened at or told to others.
+	// ErrBind means that the address cannot be bound or advertised.
 	ErrBind = errors.New("address not usable")
-	// ErrTooLong: the node's names and addresses do not fit into one packet.
+	// ErrTooLong means that the node's Meta exceeds its size limit.
 	ErrTooLong = errors.New("names too long")
-	// ErrStopped: the gossip has been closed or not been started.
+	// ErrStopped means that the Gossip is closed or has not been started.
 	ErrStopped = errors.New("gossip not running")
 )
 
-// told is an error whose text is written for an operator and stands alone.
-type told struct {
+// operatorError has a self-contained message for an operator, and wraps one of the errors above.
+type operatorError struct {
 	kind error
 	text string
 }
 
-func (t *told) Error() string { return t.text }
-func (t *told) Unwrap() error { return t.kind }
+func (t *operatorError) Error() string { return t.text }
+func (t *operatorError) Unwrap() error { return t.kind }
 
 func fault(kind error, format string, args ...any) error {
-	return &told{kind: kind, text: fmt.Sprintf(format, args...)}
+	return &operatorError{kind: kind, text: fmt.Sprintf(format, args...)}
 }

@@ -14,34 +14,34 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Gossip is this node's part in the gossip. Its methods may be called from any
-// goroutine.
+// Gossip is this node's participant in the gossip protocol. It is safe for concurrent use. Fields outside mu
+// are immutable after New or synchronize themselves.
 type Gossip struct {
 	cfg   Config
-	log   *throttle
-	table *table
+	log   *throttle           // rate-limited logger
+	table *table              // all known processes
 	keys  *memberlist.Keyring // empty without Config.Key
-	wake  chan struct{}       // Meta is to be told; capacity 1
-	lines sync.WaitGroup
+	wake  chan struct{}       // signals publishMeta that Meta has changed; capacity 1
+	lines sync.WaitGroup      // lifeline goroutines
 
 	mu struct {
 		sync.Mutex
 		list    *memberlist.Memberlist // nil before Start
-		wire    *mux
-		closed  bool
-		left    bool
-		meta    Meta
-		cluster string // of this node: its Meta's, or that of the first node it joined
-		address string
-		seeds   []string
-		rivals  []Peer // confirmed, see Conflicts
+		wire    *mux                   // memberlist's transport; nil before Start
+		closed  bool                   // Close was called
+		left    bool                   // Leave was called
+		meta    Meta                   // this node's current metadata
+		cluster string                 // this node's cluster ID: from Meta, or else from the first node that it joined
+		address string                 // the advertised host:port; empty before Start
+		seeds   []string               // addresses that Run retries
+		rivals  []Peer                 // confirmed name or ID conflicts; see Conflicts
 	}
-	stats stats
+	stats stats // atomic counters
 
-	incompatible atomic.Pointer[incompatibility]
+	incompatible atomic.Pointer[incompatibility] // the latest incompatible greeting; nil = none
 }
 
-// New returns a Gossip that does nothing before Start. It fails where Validate does.
+// New returns a Gossip that does nothing until Start. It returns an error if cfg is invalid.
 func New(cfg Config) (*Gossip, error) {
 	cfg.applyDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -55,18 +55,19 @@ func New(cfg Config) (*Gossip, error) {
 	g := &Gossip{cfg: cfg, log: log, keys: keys, wake: make(chan struct{}, 1)}
 	g.table = newTable(g.nodeName())
 	g.mu.meta, g.mu.cluster, g.mu.seeds = cfg.Meta, cfg.Meta.ClusterID, append([]string(nil), cfg.Seeds...)
-	// Whoever waits at the port is answered as soon as it is open.
+	// A greeting may arrive as soon as the port is open, so the table needs the metadata before Start.
 	g.table.setMeta(g.mu.meta, g.mu.cluster)
 	return g, nil
 }
 
-// nodeName is memberlist's name for this run of this node.
+// nodeName returns memberlist's name for this process.
 func (g *Gossip) nodeName() string { return nodeName(g.cfg.Meta) }
 
 func nodeName(m Meta) string { return m.ServerID + "@" + strconv.FormatUint(m.Boot, 16) }
 
-// Start listens and answers. It knows nobody before Join, or before Run has reached a
-// seed. Errors are ErrBind and ErrTooLong. After it, Run or Close must be called.
+// Start opens the gossip port and serves peers. The node knows no peers until it joins or is joined. Start
+// returns ErrBind or ErrUnresolved for an unusable address, and ErrStopped if it was already started or closed.
+// After it succeeds, the caller must call Run or Close.
 func (g *Gossip) Start() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -77,14 +78,14 @@ func (g *Gossip) Start() error {
 	if err != nil {
 		return err
 	}
-	m := newMux(transport, g.cfg.DialTimeout, g.answer)
+	m := newMux(transport, g.cfg.DialTimeout, g.serveGreeting)
 	mc := g.cfg.memberlist()
 	mc.Name, mc.Transport, mc.Keyring = g.nodeName(), m, g.keys
 	mc.AdvertiseAddr, mc.AdvertisePort = ip, port
 	mc.Logger = log.New(g.log, "", 0)
 	d := &delegate{g}
 	mc.Delegate, mc.Events, mc.Alive = d, d, d
-	// Create calls back, under no lock of ours but this one: callbacks do not take it.
+	// Create runs callbacks while g.mu is held, which is safe because they never take it.
 	list, err := memberlist.Create(mc)
 	if err != nil {
 		_ = m.Shutdown()
@@ -94,23 +95,21 @@ func (g *Gossip) Start() error {
 	return nil
 }
 
-// Run keeps the gossip going until ctx ends: it tells about changes, tries seeds and
-// lost nodes again, and stops memberlist at the end. memberlist's last probe may outlive
-// it by as many beats as Health says, plus one.
+// Run signals changes, publishes metadata, keeps lifelines, and retries seeds and dead nodes until ctx ends.
+// It then stops memberlist, whose last probe may continue for up to Health()+1 probe intervals.
 func (g *Gossip) Run(ctx context.Context) error {
 	if _, err := g.running(); err != nil {
 		return err
 	}
 	var wg sync.WaitGroup
-	for _, loop := range []func(context.Context){g.tellChanges, g.tellMeta, g.rejoin, g.lifelines} {
+	for _, loop := range []func(context.Context){g.notifyChanges, g.publishMeta, g.rejoin, g.lifelines} {
 		wg.Go(func() { loop(ctx) })
 	}
 	wg.Wait()
 	return errors.Join(ctx.Err(), g.Close())
 }
 
-// Close stops memberlist without a word to the others; see Leave. It may be called more
-// than once.
+// Close stops memberlist without notifying the other nodes; see Leave. It is idempotent.
 func (g *Gossip) Close() error {
 	g.mu.Lock()
 	list, closed := g.mu.list, g.mu.closed
@@ -134,22 +133,22 @@ func (g *Gossip) running() (*memberlist.Memberlist, error) {
 	return g.mu.list, nil
 }
 
-// Address returns the host:port that this node tells others; empty before Start.
+// Address returns the advertised host:port. It is empty before Start.
 func (g *Gossip) Address() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.mu.address
 }
 
-// Meta returns what this node says about itself.
+// Meta returns the metadata that this node advertises.
 func (g *Gossip) Meta() Meta {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.mu.meta
 }
 
-// SetMeta changes what this node says about itself. Name, ServerID, Boot and Started
-// stay as they are. It fails with ErrTooLong and does not wait for the others to hear.
+// SetMeta changes the advertised metadata, except for Name, ServerID, Boot and Started. It returns ErrTooLong
+// if the result is too large. It does not wait for the change to propagate.
 func (g *Gossip) SetMeta(m Meta) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -180,8 +179,8 @@ func (g *Gossip) SetSeeds(addrs []string) {
 	g.mu.seeds = append([]string(nil), addrs...)
 }
 
-// tellMeta hands a changed Meta to memberlist.
-func (g *Gossip) tellMeta(ctx context.Context) {
+// publishMeta passes each change of Meta to memberlist, until ctx ends.
+func (g *Gossip) publishMeta(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -194,16 +193,16 @@ func (g *Gossip) tellMeta(ctx context.Context) {
 		if quiet {
 			continue // memberlist may have forgotten this node already
 		}
-		// The time-out is only about how long this waits: the change is queued in any case.
+		// The timeout only bounds this wait. The change is queued in any case.
 		if err := list.UpdateNode(g.cfg.DialTimeout); err != nil {
-			g.log.tell(slog.LevelDebug, "update", "gossip is slow to propagate this node's metadata", "err", err)
+			g.log.emit(slog.LevelDebug, "update", "gossip is slow to propagate this node's metadata", "err", err)
 		}
 	}
 }
 
-// Leave tells the others that this node stops, so that they need not find out. It waits
-// until one of them has it, at most for the time-out (more than 0). Run goes on until
-// its context ends, but joins nobody any more.
+// Leave announces that this node is stopping, so that the others need not detect it. It waits until the
+// announcement has been broadcast, for at most timeout (at least 1 ms). Run continues until its context ends,
+// but joins no more nodes.
 func (g *Gossip) Leave(timeout time.Duration) error {
 	g.mu.Lock()
 	list, done := g.mu.list, g.mu.closed || g.mu.left
@@ -218,9 +217,9 @@ func (g *Gossip) Leave(timeout time.Duration) error {
 	return nil
 }
 
-// Health is memberlist's awareness score: 0 is good, and each point means that this node
-// was late for its own probes or had to object to a suspicion, and makes its probes a
-// beat longer. Above 0 for long, the node has too little CPU or a bad network.
+// Health returns memberlist's awareness score; 0 is healthy. The score rises when this node's own probes fail
+// or it has to refute a suspicion, and each point lengthens its probes by one interval. A score that stays above
+// 0 indicates too little CPU or a bad network.
 func (g *Gossip) Health() int {
 	list, err := g.running()
 	if err != nil {
@@ -229,8 +228,7 @@ func (g *Gossip) Health() int {
 	return list.GetHealthScore()
 }
 
-// Detection returns how long a death stays unseen in the cluster as it is now; see the
-// function Detection.
-func (g *Gossip) Detection() (usual, seldomLater time.Duration) {
-	return Detection(g.table.counted(deadBeats*g.cfg.Probe), g.cfg.Probe)
+// Detection returns the result of the function Detection for the current cluster size and probe interval.
+func (g *Gossip) Detection() (usual, p99 time.Duration) {
+	return Detection(g.table.countRecent(deadRetentionIntervals*g.cfg.Probe), g.cfg.Probe)
 }

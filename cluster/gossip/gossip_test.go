@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// A death is seen by all as soon as Detection says. Who is probed next is chance: some deaths are
-// seen later, hardly ever three of fifteen, and none ten beats later.
+// All nodes detect a death within the time that Detection returns. Probe order is random, so two of 15 deaths
+// may be detected later, by at most ten probe intervals.
 func TestDetection(t *testing.T) {
 	for _, nodes := range []int{2, 3, 5, 12} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
@@ -20,10 +20,10 @@ func TestDetection(t *testing.T) {
 				if u, l := w.nodes["n1"].Detection(); u != usual || l != limit {
 					t.Errorf("n1 says %v, %v", u, l)
 				}
-				limit += defaultProbe // the runs that die here count for a while
+				limit += defaultProbe // the processes that this test stops count toward the cluster size for a while
 				late := 0
 				for i := range 15 {
-					time.Sleep(time.Duration(i%5) * 130 * time.Millisecond) // another phase of the beats
+					time.Sleep(time.Duration(i%5) * 130 * time.Millisecond) // vary the phase relative to the probes
 					w.stop("n2")
 					took := w.await("n2 is dead for all", limit+10*defaultProbe, func() bool { return w.allSee(nodes - 1) })
 					if all = append(all, took); took > limit {
@@ -70,8 +70,8 @@ func TestDetectionFormula(t *testing.T) {
 	}
 }
 
-// A beat that is configured is the beat.
-func TestSlowBeat(t *testing.T) {
+// A longer Config.Probe delays detection accordingly.
+func TestConfiguredProbeInterval(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		for i := 1; i <= 3; i++ {
 			cfg := w.config(i)
@@ -87,9 +87,8 @@ func TestSlowBeat(t *testing.T) {
 	})
 }
 
-// Lost packets, and a node that stands still shorter than the suspicion lasts, kill
-// nobody; the awareness score tells.
-func TestLossKillsNobody(t *testing.T) {
+// Neither 10% packet loss nor a pause shorter than the suspicion period gets a node declared dead.
+func TestPacketLossCausesNoFalseDeaths(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.cluster(5)
 		w.net.SetLoss(0.1)
@@ -119,8 +118,8 @@ func TestLossKillsNobody(t *testing.T) {
 	})
 }
 
-// A paused node is seen dead, thinks the same of the others, is poor in health, and is
-// among them soon after it goes on.
+// A paused node and its peers declare each other dead, and its health score rises. It rejoins soon after it
+// resumes.
 func TestPausedNodeComesBack(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.cluster(5)
@@ -137,9 +136,8 @@ func TestPausedNodeComesBack(t *testing.T) {
 	})
 }
 
-// After a cut that is longer than memberlist remembers the dead, both sides find each
-// other without seeds.
-func TestLongCutHeals(t *testing.T) {
+// Both sides of a network partition reconnect without seeds, even if memberlist has forgotten the dead nodes.
+func TestLongPartitionHeals(t *testing.T) {
 	for _, length := range []time.Duration{5 * time.Second, 2 * time.Minute} {
 		t.Run(length.String(), func(t *testing.T) {
 			inWorld(t, func(t *testing.T, w *world) {
@@ -169,8 +167,8 @@ func TestLongCutHeals(t *testing.T) {
 	}
 }
 
-// One direction of one link cut: the others vouch for both.
-func TestOneWayCutKillsNobody(t *testing.T) {
+// If one direction of one link fails, indirect probes keep both nodes alive.
+func TestOneWayPartitionCausesNoFalseDeaths(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.cluster(5)
 		w.net.Cut(addrOf(1), addrOf(2))
@@ -181,8 +179,7 @@ func TestOneWayCutKillsNobody(t *testing.T) {
 	})
 }
 
-// A seed that comes up later is joined by Run, whoever starts first; its name may not
-// even resolve yet.
+// Run joins a seed that starts later, so the start order does not matter.
 func TestSeedComesLater(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		cfg := w.config(2)
@@ -191,7 +188,7 @@ func TestSeedComesLater(t *testing.T) {
 		time.Sleep(time.Minute)
 		w.start(1)
 		w.await("both see both", 10*time.Second, func() bool { return w.allSee(2) })
-		// Seeds that are replaced are tried instead.
+		// Run uses the seeds from SetSeeds.
 		w.start(3)
 		n.SetSeeds([]string{addrOf(3)})
 		w.await("all see all", 10*time.Second, func() bool { return w.allSee(3) })
@@ -201,8 +198,8 @@ func TestSeedComesLater(t *testing.T) {
 	})
 }
 
-// A clock that goes wrong later keeps nobody out after a cut; it is only told.
-func TestClockThatGoesWrongLater(t *testing.T) {
+// Clock skew that arises after the first join is logged, but does not prevent rejoining.
+func TestClockSkewDoesNotBlockRejoin(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.start(1)
 		off := time.Duration(0)
@@ -221,7 +218,7 @@ func TestClockThatGoesWrongLater(t *testing.T) {
 	})
 }
 
-func TestMetaGoesRound(t *testing.T) {
+func TestMetaPropagates(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.cluster(5)
 		n := w.nodes["n2"]
@@ -245,15 +242,14 @@ func TestMetaGoesRound(t *testing.T) {
 		})
 		t.Logf("after %v", took)
 		m.Zone = strings.Repeat("z", 600)
-		wantTold(t, n.SetMeta(m), ErrTooLong, "zone")
+		wantOperatorError(t, n.SetMeta(m), ErrTooLong, "zone")
 		if n.Meta() != want {
 			t.Error("a refused change is there")
 		}
 	})
 }
 
-// A node that says that it leaves is gone at once, and nobody tries it again; Forget
-// drops it.
+// A node that leaves is marked dead promptly and does not rejoin. Forget removes it from Peers.
 func TestLeave(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.cluster(4)
@@ -275,13 +271,13 @@ func TestLeave(t *testing.T) {
 			t.Error("n3 came back")
 		}
 		m.Weight = 10
-		if err := n.SetMeta(m); err != nil { // memberlist has forgotten itself by now, and must not be asked
+		if err := n.SetMeta(m); err != nil { // memberlist has forgotten its own node by now, so it must not be updated
 			t.Error(err)
 		}
 		time.Sleep(time.Second)
 		w.stop("n3")
 		n1 := w.nodes["n1"]
-		n1.Forget("server-4") // alive: nothing happens
+		n1.Forget("server-4") // has no effect on a live node
 		n1.Forget("server-3")
 		if p := n1.Peers(); len(p) != 3 || p[2].Name != "n4" || !p[2].Alive {
 			t.Errorf("peers %+v", p)
@@ -289,7 +285,7 @@ func TestLeave(t *testing.T) {
 	})
 }
 
-// Many changes at once are one signal, or a few; each watcher has its own.
+// A burst of changes causes only a few signals, and each watcher receives its own.
 func TestChangesAreCoalesced(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		n := w.start(1)
@@ -319,13 +315,13 @@ func TestChangesAreCoalesced(t *testing.T) {
 	})
 }
 
-// A warning of memberlist comes once in ten seconds, with the number left out.
+// A repeated warning is logged once per ten seconds, with the number of suppressed messages.
 func TestLogIsThrottled(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		n := w.start(1)
-		stranger := w.config(2)
-		stranger.Label = "other"
-		s := w.startConfig(stranger, addrOf(2))
+		foreign := w.config(2)
+		foreign.Label = "other"
+		s := w.startConfig(foreign, addrOf(2))
 		for range 500 {
 			_ = s.Join(t.Context(), []string{addrOf(1)})
 			time.Sleep(100 * time.Millisecond)

@@ -11,20 +11,21 @@ import (
 	"time"
 )
 
-// A greeting and its answer are one message each, on a stream of the gossip port:
+// A greeting and its response are one message each, on a TCP stream to the gossip port:
 //
 //	| "KVGOSSIP" | version u8 | verdict u8 | flags u8 | label length u8 | body length u16 |  14 bytes
 //	| label | body | CR LF CR LF |
 //
-//	flags    bit 0: the body is sealed, bit 1: this is an answer
+//	flags    bit 0: the body is sealed, bit 1: this is a response
 //	body     nonce (12 bytes) and AES-GCM with the header and the label as additional data, if sealed;
 //	         time i64 (Unix ns) | count u8 | count x (address length u8, address, Meta length u16, Meta)
 //
-// little-endian. The first entry of the body is the sender itself, without an address;
-// the rest, in answers, are nodes that are alive under the name or the server id of the
-// one that asked. An answer with a verdict has no body. The end makes an HTTP server, whose
-// port is the one that is given by mistake, answer at once instead of waiting for more. memberlist's own streams begin
-// with a byte below 20 or with 244, so the first byte tells them apart.
+// Integers are little-endian. The first entry of the body is the sender, without an address. In a response,
+// further entries are live nodes that have the requester's name or server ID. A response whose verdict is not
+// welcome has no body.
+//
+// The trailing CR LF CR LF makes an HTTP server respond immediately, in case its port was given by mistake.
+// memberlist's own streams begin with a byte below 20 or with 244, so the first byte identifies a greeting.
 const (
 	greetingMagic   = "KVGOSSIP"
 	greetingEnd     = "\r\n\r\n"
@@ -37,51 +38,52 @@ const (
 
 const (
 	flagSealed = 1 << iota
-	flagAnswer
+	flagResponse
 )
 
-// verdict is what the answering side says instead of a body.
+// verdict is the responder's decision on a greeting.
 type verdict uint8
 
 const (
 	welcome      verdict = iota
-	otherLabel           // the answer's label is the right one
-	needsKey             // it was not sealed and must be
-	hasNoKey             // it was sealed and cannot be opened: there is no key here
-	wrongKey             // it was sealed with another key
-	malformed            // it could not be understood
-	otherVersion         // the answer's version is the one spoken here
+	otherLabel           // the labels differ; the response has the responder's
+	needsKey             // the greeting was not sealed, but the responder has a key
+	hasNoKey             // the greeting was sealed, but the responder has no key
+	wrongKey             // the greeting was sealed with another key
+	malformed            // the greeting could not be parsed
+	otherVersion         // the versions differ; the response has the responder's
 	numVerdicts  = iota
 )
 
 var errGreeting = errors.New("not a greeting")
 
-// greeting is one message, taken apart.
+// greeting is a decoded greeting or response.
 type greeting struct {
-	version uint8
-	verdict verdict
-	answer  bool
-	sealed  bool
-	label   string
-	body    []byte // as sent
+	version    uint8
+	verdict    verdict
+	isResponse bool
+	sealed     bool
+	label      string
+	body       []byte // the received header, label and body; set by readGreeting
 
+	// The contents of the body. In a received message, open sets them.
 	time   time.Time
 	self   Meta
 	rivals []rival
 }
 
-// rival is a node that is alive, as far as the sender knows, under a name or server id.
+// rival is a node that the sender believes to be alive under the requester's name or server ID.
 type rival struct {
 	address string
 	meta    Meta
 }
 
-// append packs g with the key; an answer that is no welcome has no body.
+// append encodes g, and seals it if key is not empty. Only a message with the verdict welcome has a body.
 func (g greeting) append(key []byte) ([]byte, error) {
 	var flags byte
 	var body []byte
-	if g.answer {
-		flags |= flagAnswer
+	if g.isResponse {
+		flags |= flagResponse
 	}
 	if g.verdict == welcome {
 		var err error
@@ -142,7 +144,7 @@ func (g greeting) appendBody(b []byte) ([]byte, error) {
 	return b, nil
 }
 
-// readGreeting reads one message; what is in its body is opened by open.
+// readGreeting reads one message. The caller must call open to decode its body.
 func readGreeting(r io.Reader) (g greeting, err error) {
 	var head [greetingHeader]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -164,12 +166,12 @@ func readGreeting(r io.Reader) (g greeting, err error) {
 		return g, errGreeting
 	}
 	return greeting{
-		version: head[8], verdict: verdict(head[9]), answer: flags&flagAnswer != 0, sealed: flags&flagSealed != 0,
+		version: head[8], verdict: verdict(head[9]), isResponse: flags&flagResponse != 0, sealed: flags&flagSealed != 0,
 		label: string(rest[:label]), body: append(head[:], rest...),
 	}, nil
 }
 
-// open reads the body. The verdict is what to say about it.
+// open decrypts and decodes the body. It returns welcome, or the reason for the failure.
 func (g *greeting) open(key []byte) verdict {
 	head, body := g.body[:greetingHeader+len(g.label)], g.body[greetingHeader+len(g.label):]
 	switch {

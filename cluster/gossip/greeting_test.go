@@ -18,9 +18,9 @@ func someGreeting() greeting {
 
 func TestGreeting(t *testing.T) {
 	for _, key := range [][]byte{nil, keyA, keyB} {
-		for _, answer := range []bool{false, true} {
+		for _, isResponse := range []bool{false, true} {
 			g := someGreeting()
-			g.answer = answer
+			g.isResponse = isResponse
 			raw, err := g.append(key)
 			if err != nil {
 				t.Fatal(err)
@@ -32,10 +32,10 @@ func TestGreeting(t *testing.T) {
 			if v := got.open(key); v != welcome {
 				t.Fatalf("verdict %v", v)
 			}
-			if got.label != g.label || got.answer != answer || !got.time.Equal(g.time) || got.self != g.self || !reflect.DeepEqual(got.rivals, g.rivals) {
+			if got.label != g.label || got.isResponse != isResponse || !got.time.Equal(g.time) || got.self != g.self || !reflect.DeepEqual(got.rivals, g.rivals) {
 				t.Errorf("%+v became %+v", g, got)
 			}
-			// Nobody may change a sealed one, not even its header or its label.
+			// Any change to a sealed message is detected, including its header and label.
 			for i := 8; i < len(raw) && len(key) > 0; i++ {
 				bad := bytes.Clone(raw)
 				bad[i] ^= 4
@@ -93,8 +93,8 @@ func FuzzGreeting(f *testing.F) {
 	})
 }
 
-// A node whose port has just been opened may be greeted before Start has returned, as
-// when all nodes of a cluster start at once: it says who it is.
+// A greeting may arrive before Start returns, as when all nodes start at once. The response must already have
+// the node's metadata.
 func TestGreetedBeforeStarted(t *testing.T) {
 	w := newWorld(t)
 	cfg := w.config(1)
@@ -105,13 +105,13 @@ func TestGreetedBeforeStarted(t *testing.T) {
 	near, far := net.Pipe()
 	go func() {
 		defer far.Close()
-		g.answer(far)
+		g.serveGreeting(far)
 	}()
-	ask, err := greeting{label: g.cfg.Label, time: time.Now(), self: w.config(2).Meta}.append(nil)
+	request, err := greeting{label: g.cfg.Label, time: time.Now(), self: w.config(2).Meta}.append(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := near.Write(ask); err != nil {
+	if _, err := near.Write(request); err != nil {
 		t.Fatal(err)
 	}
 	reply, err := readGreeting(near)
@@ -120,16 +120,16 @@ func TestGreetedBeforeStarted(t *testing.T) {
 	}
 }
 
-// Whatever comes on a stream, the node answers or closes, and goes on.
-func TestStrangers(t *testing.T) {
+// The node responds to invalid input on a stream or closes the stream, and keeps working.
+func TestInvalidStreams(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.cluster(2)
-		stranger, err := w.net.Transport(addrOf(66))
+		foreign, err := w.net.Transport(addrOf(66))
 		if err != nil {
 			t.Fatal(err)
 		}
-		say := func(b []byte) (reply greeting, err error) {
-			conn, err := stranger.DialTimeout(addrOf(1), time.Second)
+		send := func(b []byte) (reply greeting, err error) {
+			conn, err := foreign.DialTimeout(addrOf(1), time.Second)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -143,7 +143,7 @@ func TestStrangers(t *testing.T) {
 			t.Fatal(err)
 		}
 		change := func(i int, to byte) []byte { b := bytes.Clone(good); b[i] = to; return b }
-		if reply, err := say(good); err != nil || reply.open(nil) != welcome || reply.self.Name != "n1" {
+		if reply, err := send(good); err != nil || reply.open(nil) != welcome || reply.self.Name != "n1" {
 			t.Errorf("a good one: %+v, %v", reply, err)
 		}
 		for name, c := range map[string]struct {
@@ -151,33 +151,33 @@ func TestStrangers(t *testing.T) {
 			want verdict
 		}{
 			"version":   {change(8, 2), otherVersion},
-			"an answer": {change(10, flagAnswer), malformed},
+			"an answer": {change(10, flagResponse), malformed},
 			"end":       {change(len(good)-1, 0xff), malformed},
-			"body":      {change(greetingHeader+len("kvcluster")+8, 77), malformed}, // so many nodes are not in it
+			"body":      {change(greetingHeader+len("kvcluster")+8, 77), malformed}, // a node count that the body does not have
 			"verdict":   {change(9, 200), malformed},
 		} {
-			if reply, err := say(c.raw); err != nil || reply.verdict != c.want || !reply.answer {
+			if reply, err := send(c.raw); err != nil || reply.verdict != c.want || !reply.isResponse {
 				t.Errorf("%s: verdict %v, %v", name, reply.verdict, err)
 			}
 		}
 		begin := time.Now()
 		for _, raw := range [][]byte{nil, []byte("K"), good[:20], []byte("GET / HTTP/1.1\r\n\r\n"), {244}, {244, 200, 'x'}} {
-			if _, err := say(raw); err == nil {
+			if _, err := send(raw); err == nil {
 				t.Errorf("%q got an answer", raw)
 			}
 		}
 		if took := time.Since(begin); took > 30*time.Second {
 			t.Errorf("strangers held streams for %v", took)
 		}
-		for range 300 { // more than may be pending
-			conn, err := stranger.DialTimeout(addrOf(1), time.Second)
+		for range 300 { // more than maxPending
+			conn, err := foreign.DialTimeout(addrOf(1), time.Second)
 			if err == nil {
 				defer conn.Close()
 			}
 			time.Sleep(time.Millisecond)
 		}
 		time.Sleep(5 * time.Second)
-		if reply, err := say(good); err != nil || reply.open(nil) != welcome {
+		if reply, err := send(good); err != nil || reply.open(nil) != welcome {
 			t.Errorf("a good one after all that: %+v, %v", reply, err)
 		}
 		if !w.allSee(2) {
@@ -186,9 +186,9 @@ func TestStrangers(t *testing.T) {
 	})
 }
 
-// A conflict with somebody who lies about an address of this node itself, or of nobody,
-// is none.
-func TestConfirmAsksTheRival(t *testing.T) {
+// A reported rival is no conflict if its address is empty, invalid, unreachable, this node's own, or that of an
+// unrelated node.
+func TestUnconfirmedRivalIsNoConflict(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		n := w.start(1)
 		w.start(2)
@@ -196,7 +196,7 @@ func TestConfirmAsksTheRival(t *testing.T) {
 		same := own
 		same.ServerID = "another"
 		for _, address := range []string{"", addrOf(1), addrOf(2), addrOf(9), "nonsense"} {
-			if err := n.confirm(own, rival{address, same}); err != nil {
+			if err := n.confirmRival(own, rival{address, same}); err != nil {
 				t.Errorf("rival at %q: %v", address, err)
 			}
 		}
@@ -215,7 +215,7 @@ func TestMuxStops(t *testing.T) {
 		}
 		m := newMux(tr, time.Hour, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
 		var conns []net.Conn
-		for range 3 { // one says nothing, one greets for ever, one is for memberlist, which does not take it
+		for range 3 { // one stays silent, one never ends its greeting, and one waits for memberlist to accept it
 			c, err := other.DialTimeout(addrOf(1), time.Second)
 			if err != nil {
 				t.Fatal(err)

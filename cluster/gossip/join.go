@@ -14,21 +14,22 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// maxGreetings bounds the greetings that are under way at once.
+// maxGreetings bounds the concurrent greetings of one Join or Survey.
 const maxGreetings = 8
 
-// Join greets the nodes at the addresses (host:port) and becomes one of them. It
-// succeeds when it has joined at one of the addresses; nobody need answer at the others.
-// It fails, and joins nobody, when it finds ErrNameInUse or ErrIdentityInUse, and when it has
-// no cluster and finds two, with ErrOtherCluster; otherwise with all that it found, one
-// sentence each: ErrUnresolved, ErrNobody, ErrNotGossip, ErrOtherLabel, ErrWrongKey,
-// ErrOtherCluster, ErrOtherProtocol, ErrClock. An address of this node itself is passed over.
+// Join greets the nodes at the addresses (host:port) and joins their gossip. It succeeds if it joins at least
+// one, and skips this node's own address.
+//
+// Join joins no node if any address yields ErrNameInUse or ErrIdentityInUse. If this node has no cluster and
+// finds two, it joins none and returns ErrOtherCluster. If no address can be joined, it returns the errors of
+// all of them: ErrUnresolved, ErrNobody, ErrNotGossip, ErrOtherLabel, ErrWrongKey, ErrOtherCluster,
+// ErrOtherProtocol or ErrClock.
 func (g *Gossip) Join(ctx context.Context, addrs []string) error {
 	_, err := g.join(ctx, addrs, true)
 	return err
 }
 
-// join returns how many nodes it joined. Clocks count only when strict.
+// join returns the number of nodes that it joined. Clock skew is an error if strict, and otherwise a warning.
 func (g *Gossip) join(ctx context.Context, addrs []string, strict bool) (int, error) {
 	list, err := g.running()
 	if err != nil {
@@ -65,9 +66,9 @@ func (g *Gossip) join(ctx context.Context, addrs []string, strict bool) (int, er
 		return 0, err
 	}
 	for _, err := range errs {
-		g.log.tell(slog.LevelWarn, "seed "+err.Error(), "a node was not joined", "err", err)
+		g.log.emit(slog.LevelWarn, "seed "+err.Error(), "a node was not joined", "err", err)
 	}
-	return g.enter(ctx, list, found)
+	return g.joinMemberlist(ctx, list, found)
 }
 
 // oneCluster fails when a node without a cluster would have to choose between two.
@@ -87,12 +88,12 @@ func (g *Gossip) oneCluster(found []target) error {
 	return nil
 }
 
-// enter lets memberlist exchange everything with the nodes that were greeted.
-func (g *Gossip) enter(ctx context.Context, list *memberlist.Memberlist, found []target) (int, error) {
+// joinMemberlist makes memberlist exchange its full state with the greeted nodes.
+func (g *Gossip) joinMemberlist(ctx context.Context, list *memberlist.Memberlist, found []target) (int, error) {
 	var at []string
 	for _, r := range found {
 		if id := r.meta.ClusterID; id != "" && !g.adopt(id) {
-			g.log.tell(slog.LevelWarn, "two clusters", "a node was not joined: it belongs to another cluster than one that was joined a moment ago", "at", r.address, "cluster", id)
+			g.log.emit(slog.LevelWarn, "two clusters", "a node was not joined: it belongs to another cluster than one that was joined a moment ago", "at", r.address, "cluster", id)
 			continue
 		}
 		at = append(at, r.address)
@@ -102,14 +103,14 @@ func (g *Gossip) enter(ctx context.Context, list *memberlist.Memberlist, found [
 		err error
 	}
 	done := make(chan outcome, 1)
-	go func() { // ends within DialTimeout per address, as memberlist's time-outs say
+	go func() { // memberlist's timeouts bound this to DialTimeout per address
 		n, err := list.Join(at)
 		done <- outcome{n, err}
 	}()
 	select {
 	case o := <-done:
 		if o.n == 0 {
-			return 0, fault(ErrNobody, "The nodes at %s answered and then could not be joined (%v). Try again.", strings.Join(at, ", "), flat(o.err))
+			return 0, fault(ErrNobody, "The nodes at %s answered and then could not be joined (%v). Try again.", strings.Join(at, ", "), singleLine(o.err))
 		}
 		return o.n, nil
 	case <-ctx.Done():
@@ -117,16 +118,16 @@ func (g *Gossip) enter(ctx context.Context, list *memberlist.Memberlist, found [
 	}
 }
 
-// flat is a text of several lines in one.
-func flat(err error) string {
+// singleLine returns an error's message on one line.
+func singleLine(err error) string {
 	if err == nil {
 		return "no reason given"
 	}
 	return strings.Join(strings.Fields(err.Error()), " ")
 }
 
-// adopt notes the cluster of the first node that was joined: a node without a cluster
-// of its own must not become the bridge between two. It reports whether id is the one.
+// adopt records id as this node's cluster if it has none, so that the node cannot bridge two clusters.
+// It reports whether id is this node's cluster.
 func (g *Gossip) adopt(id string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -137,11 +138,11 @@ func (g *Gossip) adopt(id string) bool {
 	return g.mu.cluster == id
 }
 
-// target is an address to greet, and what came of it.
+// target is an address to greet, and the outcome of the greeting.
 type target struct {
 	address string // IP:port
-	given   string // what it was resolved from
-	meta    Meta   // of who answers
+	given   string // the address before resolution
+	meta    Meta   // the responder's metadata
 	err     error
 }
 
@@ -152,7 +153,7 @@ func (t target) String() string {
 	return t.given + " (" + t.address + ")"
 }
 
-// targets resolves addresses; each is in the result once.
+// targets resolves addresses and removes duplicates.
 func (g *Gossip) targets(ctx context.Context, addrs []string) (out []target, errs []error) {
 	for _, addr := range addrs {
 		resolved, err := g.cfg.resolve(ctx, strings.TrimSpace(addr))
@@ -189,7 +190,7 @@ func (g *Gossip) greetAll(ctx context.Context, targets []target, strict bool) []
 
 var errSelf = errors.New("this node itself")
 
-// examine greets a node and finds out whether this node may join it.
+// examine greets a node and checks whether this node may join it.
 func (g *Gossip) examine(t target, strict bool) (Meta, error) {
 	before := time.Now()
 	reply, err := g.greet(t)
@@ -199,12 +200,12 @@ func (g *Gossip) examine(t target, strict bool) (Meta, error) {
 	trip := time.Since(before)
 	own, cluster := g.table.own()
 	other := reply.self
-	if otherCluster(cluster, other) { // where a name that is taken is no matter of this one
-		g.noteStranger(other)
+	if otherCluster(cluster, other) { // checked first, because names need not be unique across clusters
+		g.noteForeignNode(other)
 		return other, fault(ErrOtherCluster, "The node %q at %s belongs to the cluster %s, and this node to %s. Use an empty data directory, or join a member of this node's cluster.",
 			other.Name, t, other.ClusterID, cluster)
 	}
-	if err := rivalry(own, other, t.String()); err != nil {
+	if err := checkConflict(own, other, t.String()); err != nil {
 		return other, err
 	}
 	if !own.sharesProtocol(other) {
@@ -212,11 +213,11 @@ func (g *Gossip) examine(t target, strict bool) (Meta, error) {
 			other.Name, t, other.protocols(), orUnknown(other.Version), own.protocols(), orUnknown(own.Version))
 	}
 	for _, r := range reply.rivals {
-		if err := g.confirm(own, r); err != nil {
+		if err := g.confirmRival(own, r); err != nil {
 			return other, err
 		}
 	}
-	// The answer was written about half a trip ago.
+	// The response was written about half a round trip ago.
 	skew := g.cfg.Clock().Add(-trip / 2).Sub(reply.time)
 	if skew.Abs() > g.cfg.MaxSkew+trip/2 {
 		word := "ahead of"
@@ -228,7 +229,7 @@ func (g *Gossip) examine(t target, strict bool) (Meta, error) {
 		if strict {
 			return other, err
 		}
-		g.log.tell(slog.LevelWarn, "clock "+other.ServerID, err.Error())
+		g.log.emit(slog.LevelWarn, "clock "+other.ServerID, err.Error())
 	}
 	return other, nil
 }
@@ -245,8 +246,9 @@ func orUnknown(version string) string {
 	return version
 }
 
-// rivalry judges a node that answered just now.
-func rivalry(own, other Meta, at string) error {
+// checkConflict compares this node with another. It returns errSelf for the same process, and an error for a
+// duplicate server ID or name.
+func checkConflict(own, other Meta, at string) error {
 	switch {
 	case other.ServerID == own.ServerID && other.Boot == own.Boot:
 		return errSelf
@@ -259,23 +261,23 @@ func rivalry(own, other Meta, at string) error {
 	return nil
 }
 
-// confirm asks a rival that somebody remembers whether it is still there: one that has
-// just died or been stopped holds no name.
-func (g *Gossip) confirm(own Meta, r rival) error {
-	if r.address == "" || rivalry(own, r.meta, "") == nil {
+// confirmRival greets a reported rival and returns an error if the node at its address conflicts with this one.
+// A rival that does not respond is no conflict, because it may have just died or been stopped.
+func (g *Gossip) confirmRival(own Meta, r rival) error {
+	if r.address == "" || checkConflict(own, r.meta, "") == nil {
 		return nil
 	}
 	reply, err := g.greet(target{address: r.address})
 	if err != nil {
 		return nil
 	}
-	if err := rivalry(own, reply.self, r.address); err != nil && !errors.Is(err, errSelf) {
+	if err := checkConflict(own, reply.self, r.address); err != nil && !errors.Is(err, errSelf) {
 		return err
 	}
 	return nil
 }
 
-// greet sends a greeting and reads the answer.
+// greet sends a greeting and reads the response.
 func (g *Gossip) greet(t target) (greeting, error) {
 	conn, err := g.dial(t.address)
 	if errors.Is(err, ErrStopped) {
@@ -294,7 +296,7 @@ func (g *Gossip) greet(t target) (greeting, error) {
 	if _, err = conn.Write(raw); err == nil {
 		var reply greeting
 		if reply, err = readGreeting(conn); err == nil {
-			return reply, g.judge(t, &reply)
+			return reply, g.checkResponse(t, &reply)
 		}
 	}
 	var timeout net.Error
@@ -312,12 +314,12 @@ func unreachable(t target, err error, waited time.Duration) error {
 	return fault(ErrNobody, "Cannot connect to %s (%v). Check that the node is running and that this is its gossip port.", t, reason(err))
 }
 
-// judge turns an answer that is no welcome into an error.
-func (g *Gossip) judge(t target, reply *greeting) error {
+// checkResponse decodes the body of a response, or converts a refusal into an error.
+func (g *Gossip) checkResponse(t target, reply *greeting) error {
 	if reply.version != greetingVersion || reply.verdict == otherVersion {
 		return fault(ErrOtherProtocol, "The node at %s speaks version %d of the gossip, and this node %d. Run the same release on all nodes.", t, reply.version, greetingVersion)
 	}
-	if !reply.answer {
+	if !reply.isResponse {
 		return fault(ErrNotGossip, "%s is not a kvcluster gossip port. Use the node's --gossip port (default 7946), not its HTTP, link or Raft port.", t)
 	}
 	v := reply.verdict
@@ -325,7 +327,7 @@ func (g *Gossip) judge(t target, reply *greeting) error {
 		v = otherLabel
 	}
 	if v == welcome {
-		// The other side has opened ours. It may still reply with a newer key that this node lacks.
+		// The peer could decrypt the greeting, but may have replied with a newer key that this node lacks.
 		if v = g.open(reply); v != welcome && v != wrongKey {
 			v = malformed
 		}

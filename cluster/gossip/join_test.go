@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// wantTold checks the kind of an error and that its text is one or two plain sentences.
-func wantTold(t *testing.T, err, kind error, words ...string) {
+// wantOperatorError checks an error's kind, and that its message is one or two sentences with the given words.
+func wantOperatorError(t *testing.T, err, kind error, words ...string) {
 	t.Helper()
 	if !errors.Is(err, kind) {
 		t.Fatalf("error is %v, want kind %v", err, kind)
@@ -32,8 +32,8 @@ var (
 	keyB = []byte("0123456789abcdefghijklmnopqrstuv")
 )
 
-// Every reason for which a node cannot join is told apart and in words, and after it
-// neither side has the other among its peers.
+// Each reason for refusing a join has its own error and message. Afterwards, neither side lists the other as
+// alive.
 func TestJoinRefused(t *testing.T) {
 	for name, c := range map[string]struct {
 		member, joiner func(*Config)
@@ -73,7 +73,7 @@ func TestJoinRefused(t *testing.T) {
 					t.Fatal(err)
 				}
 				err = joiner.Join(t.Context(), []string{addrOf(1)})
-				wantTold(t, err, c.kind, c.words...)
+				wantOperatorError(t, err, c.kind, c.words...)
 				t.Log(err)
 				time.Sleep(20 * time.Second)
 				for name, n := range w.nodes {
@@ -89,7 +89,7 @@ func TestJoinRefused(t *testing.T) {
 	}
 }
 
-// seedFor is the first node, except for itself.
+// seedFor returns node 1's address as the seed of node i, or none for node 1.
 func seedFor(i int) []string {
 	if i == 1 {
 		return nil
@@ -99,7 +99,7 @@ func seedFor(i int) []string {
 
 func clockOff(d time.Duration) func() time.Time { return func() time.Time { return time.Now().Add(d) } }
 
-func TestJoinAlmostRefused(t *testing.T) {
+func TestJoinToleratesDifferences(t *testing.T) {
 	for name, change := range map[string]func(*Config){
 		"nothing":                  func(*Config) {},
 		"clock a little off":       func(c *Config) { c.Clock = clockOff(9 * time.Second) },
@@ -133,21 +133,21 @@ func TestJoinEncrypted(t *testing.T) {
 	})
 }
 
-func TestJoinNobody(t *testing.T) {
+func TestJoinUnreachable(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		n := w.start(1)
 		join := func(addrs ...string) error { return n.Join(t.Context(), addrs) }
-		wantTold(t, join(addrOf(9)), ErrNobody, addrOf(9), "Cannot connect", "refused")
-		wantTold(t, join(), ErrNobody, "No address")
-		wantTold(t, join(addrOf(1)), ErrNobody, "Only this node", addrOf(1))
+		wantOperatorError(t, join(addrOf(9)), ErrNobody, addrOf(9), "Cannot connect", "refused")
+		wantOperatorError(t, join(), ErrNobody, "No address")
+		wantOperatorError(t, join(addrOf(1)), ErrNobody, "Only this node", addrOf(1))
 		w.net.Cut(addrOf(1), addrOf(8))
 		begin := time.Now()
-		wantTold(t, join(addrOf(8)), ErrNobody, addrOf(8), "does not answer within 2s", "firewall")
+		wantOperatorError(t, join(addrOf(8)), ErrNobody, addrOf(8), "does not answer within 2s", "firewall")
 		if took := time.Since(begin); took != 2*time.Second {
 			t.Errorf("gave up after %v", took)
 		}
 		for _, bad := range []string{"10.0.0.1:seven", "10.0.0.1:70000", ":7946", "a:b:c"} {
-			wantTold(t, join(bad), ErrUnresolved, "host:port")
+			wantOperatorError(t, join(bad), ErrUnresolved, "host:port")
 		}
 		both := join(addrOf(9), addrOf(8))
 		if !errors.Is(both, ErrNobody) || !strings.Contains(both.Error(), addrOf(8)) || !strings.Contains(both.Error(), addrOf(9)) {
@@ -158,7 +158,7 @@ func TestJoinNobody(t *testing.T) {
 		if err := n.Join(ctx, []string{addrOf(8)}); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("with a context that ends: %v", err)
 		}
-		// One of several is enough, wherever it stands.
+		// One reachable address is enough, at any position.
 		w.start(2)
 		if err := join(addrOf(9), addrOf(1), addrOf(2)); err != nil {
 			t.Errorf("one of three: %v", err)
@@ -180,9 +180,9 @@ func TestJoinByName(t *testing.T) {
 			return nil, errors.New("no such host")
 		}
 		n := w.startConfig(cfg, addrOf(2))
-		wantTold(t, n.Join(t.Context(), []string{"typo.example:7946"}), ErrUnresolved, `"typo.example"`, "no such host")
-		wantTold(t, n.Join(t.Context(), []string{"empty.example"}), ErrUnresolved, `"empty.example"`)
-		// The name stands for this node, for one that answers and for one that does not.
+		wantOperatorError(t, n.Join(t.Context(), []string{"typo.example:7946"}), ErrUnresolved, `"typo.example"`, "no such host")
+		wantOperatorError(t, n.Join(t.Context(), []string{"empty.example"}), ErrUnresolved, `"empty.example"`)
+		// The name resolves to this node, a live node and an unreachable address.
 		if err := n.Join(t.Context(), []string{"typo.example", "nodes.example"}); err != nil {
 			t.Fatal(err)
 		}
@@ -190,7 +190,7 @@ func TestJoinByName(t *testing.T) {
 	})
 }
 
-// What listens there is something else.
+// Join reports a listener that is not a gossip port.
 func TestJoinNoGossipPort(t *testing.T) {
 	for name, serve := range map[string]string{
 		"http":    "HTTP/1.1 400 Bad Request\r\n\r\n",
@@ -212,22 +212,21 @@ func TestJoinNoGossipPort(t *testing.T) {
 					_, _ = conn.Write([]byte(serve))
 					conn.Close()
 				}()
-				wantTold(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNotGossip, addrOf(5), "not its HTTP")
-				go func() { // takes the stream and says nothing
+				wantOperatorError(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNotGossip, addrOf(5), "not its HTTP")
+				go func() { // accepts the stream and never responds
 					conn := <-other.StreamCh()
 					buf := make([]byte, 1024)
 					for err == nil {
 						_, err = conn.Read(buf)
 					}
 				}()
-				wantTold(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNobody, addrOf(5), "did not respond")
+				wantOperatorError(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNobody, addrOf(5), "did not respond")
 			})
 		})
 	}
 }
 
-// A node that died a moment ago holds neither its name nor its identity, although the
-// others still take it for alive.
+// A node that has just died does not block its name or server ID, although its peers still consider it alive.
 func TestDeadNodeHoldsNoName(t *testing.T) {
 	for name, change := range map[string]func(*Config){
 		"restart, same address":  func(*Config) {},
@@ -269,8 +268,8 @@ func TestDeadNodeHoldsNoName(t *testing.T) {
 	}
 }
 
-// Two nodes of one name join at different ends in the same moment: neither can be
-// refused, and both learn of it.
+// If two nodes with the same name or server ID join concurrently, neither is refused, but both detect the
+// conflict.
 func TestConflictIsFound(t *testing.T) {
 	for name, change := range map[string]func(*Config){
 		"name":      func(c *Config) { c.Meta.Name = "n2" },
@@ -289,7 +288,7 @@ func TestConflictIsFound(t *testing.T) {
 				if err := n2.Join(t.Context(), []string{addrOf(1)}); err != nil {
 					t.Fatal(err)
 				}
-				// n3 enters behind the back of the greeting.
+				// n3 bypasses the greeting.
 				if _, err := n3.mu.list.Join([]string{addrOf(1)}); err != nil {
 					t.Fatal(err)
 				}
@@ -314,7 +313,7 @@ func TestConflictIsFound(t *testing.T) {
 	}
 }
 
-// A node without a cluster does not become the bridge between two.
+// A node without a cluster does not bridge two clusters.
 func TestNoBridge(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.start(1)
@@ -324,8 +323,8 @@ func TestNoBridge(t *testing.T) {
 		fresh := w.config(3)
 		fresh.Meta.ClusterID = ""
 		n := w.startConfig(fresh, addrOf(3), addrOf(1))
-		wantTold(t, n.Join(t.Context(), []string{addrOf(2)}), ErrOtherCluster, "c1", "c2")
-		// Even where memberlist is made to merge, nobody takes the stranger.
+		wantOperatorError(t, n.Join(t.Context(), []string{addrOf(2)}), ErrOtherCluster, "c1", "c2")
+		// Even a forced memberlist join does not admit the foreign node.
 		_, _ = n.mu.list.Join([]string{addrOf(2)})
 		time.Sleep(30 * time.Second)
 		if got := w.nodes["n1"].alive(); got != 2 {
@@ -397,5 +396,5 @@ func TestConfigValidate(t *testing.T) {
 	long.Meta.Name, long.Meta.Zone = strings.Repeat("n", 100), strings.Repeat("z", 250)
 	long.Meta.Raft, long.Meta.Link, long.Meta.HTTP = strings.Repeat("r", 80), "l", "h"
 	long.Meta.Version = strings.Repeat("v", 200)
-	wantTold(t, long.Validate(), ErrTooLong, "zone", "250 bytes", fmt.Sprint(MetaMaxSize))
+	wantOperatorError(t, long.Validate(), ErrTooLong, "zone", "250 bytes", fmt.Sprint(MetaMaxSize))
 }

@@ -26,7 +26,7 @@ func (g *Gossip) SetKeys(keys [][]byte) error {
 		errs = append(errs, g.keys.AddKey(key))
 	}
 	errs = append(errs, g.keys.UseKey(keys[0]))
-	// RemoveKey shifts later keys in a slice that readers hold, so start at the end.
+	// RemoveKey shifts later keys in a slice that other goroutines may be reading, so start at the end.
 	for _, old := range slices.Backward(slices.Clone(g.keys.GetKeys())) {
 		if !slices.ContainsFunc(keys, func(key []byte) bool { return bytes.Equal(key, old) }) {
 			errs = append(errs, g.keys.RemoveKey(old))

@@ -9,43 +9,43 @@ import (
 	"time"
 )
 
-// A lifeline is a stream to the gossip port of another node on which nothing is said. When
-// the process there ends, for whatever reason, its system ends the stream at once, and refuses
-// the next one: so the death of a process is seen in a moment. A machine that is gone, a cut of
-// the network or a process that stands still refuse nothing; those are left to memberlist.
+// A lifeline is an idle TCP stream to another node's gossip port. When that process exits for any reason, its
+// operating system closes the stream and refuses the next connection, so the exit is detected almost
+// immediately. A failed machine, a network partition or a paused process refuses nothing, and is left to
+// memberlist's probes.
 //
 //	| 'L' |    then nothing, from either side
 //
-// What a firewall refuses is no death. So only a node counts that had a lifeline before, and
-// whom memberlist hears all the same is alive again after a while (revive).
+// A firewall can also refuse connections. Refusals therefore count only after a lifeline was established, and
+// a node that memberlist still considers alive is later marked alive again (revive).
 
 const (
 	// lifelineByte begins the stream; see mux.
 	lifelineByte = 'L'
-	// lineRest is the pause before a stream that ended is tried again. It doubles as long as
-	// streams end at once.
-	lineRest = 20 * time.Millisecond
-	// refusals make a death.
-	refusals = 2
+	// lifelineRetryDelay is the initial delay before a reconnection. It doubles, up to Config.Rejoin, while
+	// streams keep closing early.
+	lifelineRetryDelay = 20 * time.Millisecond
+	// refusalsUntilDead is the number of refused connections after which a process is marked dead.
+	refusalsUntilDead = 2
 )
 
-// lifelines keeps one to every node that is alive.
+// lifelines keeps a lifeline to every live peer until ctx ends.
 func (g *Gossip) lifelines(ctx context.Context) {
 	changed := g.table.watch()
-	lines := map[string]context.CancelFunc{} // by run
+	lines := map[string]context.CancelFunc{} // by memberlist name
 	for {
 		living := g.table.living()
-		for run, end := range lines {
-			if _, ok := living[run]; !ok {
+		for process, end := range lines {
+			if _, ok := living[process]; !ok {
 				end()
-				delete(lines, run)
+				delete(lines, process)
 			}
 		}
-		for run, address := range living {
-			if lines[run] == nil {
+		for process, address := range living {
+			if lines[process] == nil {
 				var line context.Context
-				line, lines[run] = context.WithCancel(ctx)
-				g.lines.Go(func() { g.lifeline(line, run, address) })
+				line, lines[process] = context.WithCancel(ctx)
+				g.lines.Go(func() { g.lifeline(line, process, address) })
 			}
 		}
 		select {
@@ -57,37 +57,37 @@ func (g *Gossip) lifelines(ctx context.Context) {
 	}
 }
 
-// lifeline looks after one run of a node until that is dead or ctx is done.
-func (g *Gossip) lifeline(ctx context.Context, run, address string) {
-	stood, refused, rest := false, 0, lineRest
+// lifeline monitors one process until it is marked dead or ctx ends.
+func (g *Gossip) lifeline(ctx context.Context, process, address string) {
+	connected, refused, delay := false, 0, lifelineRetryDelay
 	for ctx.Err() == nil {
 		conn, err := g.dial(address)
 		switch {
 		case err == nil:
-			refused, stood = 0, true
+			refused, connected = 0, true
 			if hold(ctx, conn) > g.cfg.Rejoin {
-				rest = lineRest
+				delay = lifelineRetryDelay
 			} else {
-				rest = min(2*rest, g.cfg.Rejoin)
+				delay = min(2*delay, g.cfg.Rejoin)
 			}
-		case stood && errors.Is(err, syscall.ECONNREFUSED):
-			if refused++; refused == refusals {
-				g.log.tell(slog.LevelInfo, "ended "+run, "the process of a node has ended", "at", address)
-				g.table.kill(run)
+		case connected && errors.Is(err, syscall.ECONNREFUSED):
+			if refused++; refused == refusalsUntilDead {
+				g.log.emit(slog.LevelInfo, "ended "+process, "the process of a node has ended", "at", address)
+				g.table.markDead(process)
 				return
 			}
-			rest = lineRest
+			delay = lifelineRetryDelay
 		default:
-			rest = g.cfg.Rejoin
+			delay = g.cfg.Rejoin
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(rest):
+		case <-time.After(delay):
 		}
 	}
 }
 
-// hold returns when the stream has ended, and how long it stood.
+// hold keeps a lifeline open until the stream or ctx ends, and returns how long that took.
 func hold(ctx context.Context, conn net.Conn) time.Duration {
 	start := time.Now()
 	defer conn.Close()
@@ -98,8 +98,8 @@ func hold(ctx context.Context, conn net.Conn) time.Duration {
 	return time.Since(start)
 }
 
-// revive takes back a death that only a lifeline has seen: memberlist would have found out by
-// now.
+// revive marks a node alive again if only its lifeline reported it dead, and memberlist has not confirmed that
+// within twice the detection time.
 func (g *Gossip) revive() {
 	list, err := g.running()
 	if err != nil {
@@ -108,7 +108,7 @@ func (g *Gossip) revive() {
 	_, limit := g.Detection()
 	for _, n := range list.Members() {
 		if g.table.deadFor(n.Name) > 2*limit {
-			g.log.tell(slog.LevelWarn, "revived "+n.Name, "a live node refuses connections; check that the firewall allows its gossip port", "at", n.Address())
+			g.log.emit(slog.LevelWarn, "revived "+n.Name, "a live node refuses connections; check that the firewall allows its gossip port", "at", n.Address())
 			(&delegate{g}).NotifyUpdate(n)
 		}
 	}

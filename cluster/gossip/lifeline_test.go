@@ -5,13 +5,12 @@ import (
 	"time"
 )
 
-// The death of a process is seen by all in a moment, however slow memberlist's beat is, and
-// its next run too.
+// All nodes detect a process exit within 100 ms, less than a probe interval. They also see its restart.
 func TestProcessDeath(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.cluster(5)
 		for range 5 {
-			time.Sleep(100 * time.Millisecond) // there are lifelines
+			time.Sleep(100 * time.Millisecond) // let the lifelines connect
 			w.kill("n2")
 			w.await("n2 is dead for all", 100*time.Millisecond, func() bool { return w.allSee(4) })
 			w.start(2, addrOf(1))
@@ -20,7 +19,7 @@ func TestProcessDeath(t *testing.T) {
 	})
 }
 
-// A firewall that begins to refuse streams kills nobody for good, and nobody twice.
+// A node behind a firewall that starts refusing connections is marked dead only once, and is then revived.
 func TestRefusedAndAlive(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.cluster(3)
@@ -37,13 +36,13 @@ func TestRefusedAndAlive(t *testing.T) {
 			}
 		}
 		w.net.Accept(addrOf(3))
-		time.Sleep(2 * n1.cfg.Rejoin) // there is a lifeline again
+		time.Sleep(2 * n1.cfg.Rejoin) // let the lifeline reconnect
 		w.kill("n3")
 		w.await("n3 is dead", time.Second, func() bool { return n1.alive() == 2 })
 	})
 }
 
-// The system refuses what a dead process listened to.
+// Lifelines work on real sockets, where the operating system refuses connections to an exited process.
 func TestProcessDeathOnSockets(t *testing.T) {
 	slow := func(c *Config) { c.Probe, c.ProbeTimeout = time.Minute, time.Second }
 	a := onLoopback(t, "a", slow)

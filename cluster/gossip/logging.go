@@ -11,23 +11,24 @@ import (
 
 const (
 	logEvery = 10 * time.Second
-	// logKinds bounds the kinds of messages that are told apart.
+	// logKinds bounds the number of message kinds that the throttle tracks.
 	logKinds = 128
 )
 
-// throttle passes one message of a kind in logEvery and counts the rest. It is also the
+// throttle logs at most one message of each kind per logEvery, and counts the suppressed ones. It is also the
 // io.Writer behind memberlist's logger.
 type throttle struct {
-	log *slog.Logger
+	log *slog.Logger // immutable
 	mu  struct {
 		sync.Mutex
-		kinds map[string]*kind
+		kinds map[string]*kind // cleared when it reaches logKinds
 	}
 }
 
+// kind is the throttle's state for one kind of message. throttle.mu guards it.
 type kind struct {
-	last    time.Time
-	dropped int
+	last    time.Time // when a message was last logged
+	dropped int       // messages suppressed since then
 }
 
 func newThrottle(log *slog.Logger) *throttle {
@@ -36,8 +37,8 @@ func newThrottle(log *slog.Logger) *throttle {
 	return t
 }
 
-// tell logs a message unless one of its kind was logged a moment ago.
-func (t *throttle) tell(level slog.Level, kind, msg string, args ...any) {
+// emit logs a message unless one of the same kind was logged within logEvery.
+func (t *throttle) emit(level slog.Level, kind, msg string, args ...any) {
 	if !t.log.Enabled(context.Background(), level) {
 		return
 	}
@@ -72,27 +73,27 @@ func (t *throttle) pass(name string) (dropped int, ok bool) {
 	return dropped, true
 }
 
-// Write takes one line of memberlist, "[LEVEL] memberlist: text". Its errors are about
-// single packets and streams, which it repeats, so they are warnings here; its
-// information is about its own workings.
+// Write logs one line from memberlist, in the form "[LEVEL] memberlist: text". Errors become warnings, because
+// they concern single packets and streams, which memberlist retries. INFO lines describe its internals and
+// become debug messages.
 func (t *throttle) Write(line []byte) (int, error) {
 	text := strings.TrimSpace(string(line))
 	level := slog.LevelWarn
 	if rest, ok := strings.CutPrefix(text, "["); ok {
 		if name, rest, ok := strings.Cut(rest, "] "); ok {
 			text = rest
-			if name == "DEBUG" || name == "INFO" || strings.HasSuffix(rest, net.ErrClosed.Error()) { // the last: this node ends
+			if name == "DEBUG" || name == "INFO" || strings.HasSuffix(rest, net.ErrClosed.Error()) { // ErrClosed is expected at shutdown
 				level = slog.LevelDebug
 			}
 		}
 	}
 	text = strings.TrimPrefix(text, "memberlist: ")
-	t.tell(level, "memberlist "+kindOf(text), "memberlist: "+text)
+	t.emit(level, "memberlist "+kindOf(text), "memberlist: "+text)
 	return len(line), nil
 }
 
-// kindOf is a message without what differs from case to case: the words before the
-// first that has a digit, a quote or a colon in it.
+// kindOf returns the constant prefix of a message: the words before the first one that contains a digit, a
+// quote, a colon, "=" or "%".
 func kindOf(text string) string {
 	end := 0
 	for _, word := range strings.SplitAfter(text, " ") {

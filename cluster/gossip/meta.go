@@ -10,37 +10,36 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Meta is what a node says about itself to everybody. It changes rarely.
+// Meta is the metadata that a node advertises to all others. It changes rarely.
 type Meta struct {
 	Name      string // the operator's name for the node
-	ServerID  string // of its data folder
-	ClusterID string // empty until it has founded or joined a cluster
-	Boot      uint64 // differs in every run of the node; not 0
+	ServerID  string // identifies the node's data directory
+	ClusterID string // empty until the node has bootstrapped or joined a cluster
+	Boot      uint64 // boot ID, different for every process; never 0
 
 	Raft, Link, HTTP string // addresses, host:port
 
 	Zone    string
 	Weight  float64
-	Version string // of the software, for people
+	Version string // software version, for display only
 	// Protocol and MaxProtocol are the range of protocol versions that the node accepts. Nodes
 	// whose ranges do not overlap refuse each other. MaxProtocol 0 means Protocol.
 	Protocol, MaxProtocol int
-	// Started is when the node started by its own clock, in Unix milliseconds. Of two
-	// runs with the same ServerID the later one counts. Default now.
+	// Started is the process's start time by its own clock, in Unix milliseconds. Of two live processes with
+	// the same ServerID, Peers reports the later one. It defaults to the time of New.
 	Started int64
-	// HasData: the node's log is not empty. Nobody founds a cluster beside such a node.
+	// HasData is set if the node's Raft log is not empty. A node that sees such a peer does not bootstrap.
 	HasData bool
 }
 
-// MetaMaxSize bounds a packed Meta, in bytes: memberlist sends it in one packet with
-// others of its kind.
+// MetaMaxSize bounds a packed Meta, in bytes. memberlist sends several of them in one packet.
 const MetaMaxSize = memberlist.MetaMaxSize
 
-// metaVersion begins a packed Meta. Later versions append fields at the end and keep
-// the number; a number that is not known is an error.
+// metaVersion is the first byte of a packed Meta. New fields are appended without changing it. An unknown
+// version is an error.
 const metaVersion = 1
 
-// ErrMeta: a packed Meta is not one.
+// ErrMeta means that a packed Meta is invalid.
 var ErrMeta = errors.New("gossip meta damaged")
 
 // Pack returns the wire form, at most MetaMaxSize bytes:
@@ -78,7 +77,7 @@ func (m *Meta) strings() [8]*string {
 	return [8]*string{&m.Name, &m.ServerID, &m.ClusterID, &m.Raft, &m.Link, &m.HTTP, &m.Zone, &m.Version}
 }
 
-// tooLong names what takes the most room of what an operator can shorten.
+// tooLong returns an ErrTooLong that names the longest field that an operator can shorten.
 func (m Meta) tooLong(size int) error {
 	longest, what := -1, ""
 	for _, c := range []struct {
@@ -100,8 +99,8 @@ func shorten(s string) string {
 	return fmt.Sprintf("%q", s)
 }
 
-// UnpackMeta reads the wire form; what is behind the known fields is from a later
-// version and passed over. A bad one is ErrMeta.
+// UnpackMeta decodes the output of Pack. It ignores trailing bytes, which a later version may add. It returns
+// ErrMeta for invalid input.
 func UnpackMeta(b []byte) (Meta, error) {
 	bad := func(what string) (Meta, error) { return Meta{}, fmt.Errorf("%w: %s", ErrMeta, what) }
 	if len(b) < 2 {

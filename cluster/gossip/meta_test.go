@@ -67,7 +67,7 @@ func TestMetaLimits(t *testing.T) {
 	m = someMeta()
 	m.HTTP = strings.Repeat("h", 256)
 	_, err = m.Pack()
-	wantTold(t, err, ErrTooLong, "HTTP address", "256 bytes")
+	wantOperatorError(t, err, ErrTooLong, "HTTP address", "256 bytes")
 }
 
 func TestMetaBad(t *testing.T) {

@@ -9,26 +9,26 @@ import (
 )
 
 const (
-	// maxPending bounds the streams whose first byte has not come yet.
+	// maxPending bounds the incoming streams that route is handling, apart from lifelines.
 	maxPending = 128
-	// maxLines bounds the lifelines of others: one of each node.
+	// maxLines bounds the incoming lifelines. Each peer opens one.
 	maxLines = 1024
 )
 
-// mux stands between memberlist and its transport and takes the greetings and lifelines out
-// of the incoming streams. Packets pass by.
+// mux wraps memberlist's transport. It handles incoming greetings and lifelines itself, and passes all other
+// streams and all packets to memberlist. Fields outside mu are immutable or synchronize themselves.
 type mux struct {
 	memberlist.NodeAwareTransport
-	greet   func(net.Conn) // gets the whole stream; closes nothing
-	timeout time.Duration
-	streams chan net.Conn
-	stop    chan struct{}
-	once    sync.Once
-	wg      sync.WaitGroup
+	greet   func(net.Conn) // serves a greeting from its first byte; does not close the stream
+	timeout time.Duration  // deadline for a new stream's first byte
+	streams chan net.Conn  // streams for memberlist
+	stop    chan struct{}  // closed by Shutdown
+	once    sync.Once      // closes stop
+	wg      sync.WaitGroup // the accept and route goroutines
 
 	mu struct {
 		sync.Mutex
-		pending, lines map[net.Conn]struct{}
+		pending, lines map[net.Conn]struct{} // streams being routed, and lifelines; Shutdown closes both
 	}
 }
 
@@ -47,18 +47,18 @@ func (m *mux) accept() {
 	for {
 		select {
 		case c := <-m.NodeAwareTransport.StreamCh():
-			if !m.note(c) {
+			if !m.addPending(c) {
 				_ = c.Close()
 				continue
 			}
-			m.wg.Go(func() { m.sort(c) })
+			m.wg.Go(func() { m.route(c) })
 		case <-m.stop:
 			return
 		}
 	}
 }
 
-func (m *mux) note(c net.Conn) bool {
+func (m *mux) addPending(c net.Conn) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.mu.pending) >= maxPending {
@@ -75,8 +75,8 @@ func (m *mux) forget(c net.Conn) {
 	delete(m.mu.lines, c)
 }
 
-// keep makes a stream a lifeline.
-func (m *mux) keep(c net.Conn) bool {
+// promoteToLifeline moves a stream from pending to lines. It fails after Shutdown or at maxLines.
+func (m *mux) promoteToLifeline(c net.Conn) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if _, open := m.mu.pending[c]; !open || len(m.mu.lines) >= maxLines {
@@ -87,8 +87,8 @@ func (m *mux) keep(c net.Conn) bool {
 	return true
 }
 
-// sort looks at the first byte of a stream.
-func (m *mux) sort(c net.Conn) {
+// route dispatches a stream by its first byte: a lifeline, a greeting, or a stream for memberlist.
+func (m *mux) route(c net.Conn) {
 	defer m.forget(c)
 	var first [1]byte
 	_ = c.SetDeadline(time.Now().Add(m.timeout))
@@ -97,7 +97,7 @@ func (m *mux) sort(c net.Conn) {
 		return
 	}
 	if first[0] == lifelineByte {
-		if m.keep(c) {
+		if m.promoteToLifeline(c) {
 			_ = c.SetDeadline(time.Time{})
 			_, _ = c.Read(first[:])
 		}
@@ -117,8 +117,8 @@ func (m *mux) sort(c net.Conn) {
 	}
 }
 
-// Shutdown implements memberlist.Transport. Streams are taken until the inner transport
-// has stopped, because it waits to hand them over.
+// Shutdown implements memberlist.Transport. It keeps accepting streams until the inner transport has stopped,
+// because that transport blocks while it delivers one.
 func (m *mux) Shutdown() error {
 	err := m.NodeAwareTransport.Shutdown()
 	m.once.Do(func() { close(m.stop) })
@@ -149,13 +149,13 @@ func (p *peeked) Read(b []byte) (int, error) {
 	return p.Conn.Read(b)
 }
 
-// plain makes a transport that knows no node names one that does.
-type plain struct{ memberlist.Transport }
+// nodeAwareAdapter adapts a Transport to NodeAwareTransport by ignoring node names.
+type nodeAwareAdapter struct{ memberlist.Transport }
 
-func (t plain) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
+func (t nodeAwareAdapter) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
 	return t.WriteTo(b, a.Addr)
 }
 
-func (t plain) DialAddressTimeout(a memberlist.Address, d time.Duration) (net.Conn, error) {
+func (t nodeAwareAdapter) DialAddressTimeout(a memberlist.Address, d time.Duration) (net.Conn, error) {
 	return t.DialTimeout(a.Addr, d)
 }

@@ -40,7 +40,7 @@ func (g *Gossip) noteIncompatibility(err error) {
 // Incompatibility returns the ErrOtherProtocol or ErrWrongKey of a recent greeting, or nil.
 // Such a peer looks dead, although restarting it would not help.
 func (g *Gossip) Incompatibility() error {
-	if last := g.incompatible.Load(); last != nil && time.Since(last.at) <= strangerRounds*g.cfg.Rejoin {
+	if last := g.incompatible.Load(); last != nil && time.Since(last.at) <= foreignNodeRounds*g.cfg.Rejoin {
 		return last.err
 	}
 	return nil

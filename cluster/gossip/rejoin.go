@@ -9,12 +9,12 @@ import (
 	"time"
 )
 
-// maxRetries bounds the lost nodes that are tried in one round, besides the seeds.
+// maxRetries bounds the dead nodes that one round retries, in addition to the seeds.
 const maxRetries = 4
 
-// rejoin looks again and again for seeds and lost nodes, and for rivals.
+// rejoin periodically retries seeds and dead nodes and checks for conflicts, until ctx ends.
 func (g *Gossip) rejoin(ctx context.Context) {
-	next := time.Duration(0) // the seeds at once
+	next := time.Duration(0) // the first round runs immediately
 	for {
 		t := time.NewTimer(next)
 		select {
@@ -23,7 +23,7 @@ func (g *Gossip) rejoin(ctx context.Context) {
 			return
 		case <-t.C:
 		}
-		// Up to a quarter earlier or later: the two sides of a cut need not meet head on.
+		// A jitter of 25% keeps the two sides of a network partition from retrying in lockstep.
 		next = g.cfg.Rejoin*3/4 + rand.N(g.cfg.Rejoin/2+1)
 		g.mu.Lock()
 		left := g.mu.left
@@ -37,7 +37,7 @@ func (g *Gossip) rejoin(ctx context.Context) {
 	}
 }
 
-// tryLost joins at seeds that nobody alive has, and at some nodes that died.
+// tryLost tries to join the seeds and a random sample of dead nodes. It skips the addresses of live peers.
 func (g *Gossip) tryLost(ctx context.Context) {
 	alive := map[string]bool{}
 	var lost []string
@@ -55,7 +55,7 @@ func (g *Gossip) tryLost(ctx context.Context) {
 	g.mu.Unlock()
 	targets, errs := g.targets(ctx, append(seeds, lost...))
 	for _, err := range errs {
-		g.log.tell(slog.LevelWarn, "seed "+err.Error(), "a seed cannot be used", "err", err)
+		g.log.emit(slog.LevelWarn, "seed "+err.Error(), "a seed cannot be used", "err", err)
 	}
 	var addrs []string
 	for _, t := range targets {
@@ -72,22 +72,22 @@ func (g *Gossip) tryLost(ctx context.Context) {
 		return
 	}
 	g.stats.rejoinFailed.Add(1)
-	level := slog.LevelDebug // a node that is down is no news, and strangers are told of elsewhere
+	level := slog.LevelDebug // unreachable nodes are expected, and noteForeignNode logs foreign ones
 	if !errors.Is(err, ErrNobody) && !errors.Is(err, ErrOtherCluster) {
 		level = slog.LevelWarn
 	}
-	g.log.tell(level, "rejoin "+err.Error(), "seeds or lost nodes were not joined", "err", flat(err))
+	g.log.emit(level, "rejoin "+err.Error(), "seeds or lost nodes were not joined", "err", singleLine(err))
 }
 
-// checkRivals greets those who are alive under this node's name or server id. Two nodes
-// that joined at different ends at the same moment are found here.
+// checkRivals greets the live processes that have this node's name or server ID. It detects duplicates that
+// joined through different seeds at the same time, which Join cannot.
 func (g *Gossip) checkRivals() {
 	own, _ := g.table.own()
 	var found []Peer
 	for _, p := range g.table.rivals(own) {
-		if err := g.confirm(own, rival{p.Address, p.Meta}); err != nil {
+		if err := g.confirmRival(own, rival{p.Address, p.Meta}); err != nil {
 			found = append(found, p)
-			g.log.tell(slog.LevelError, "rival "+p.Address, err.Error())
+			g.log.emit(slog.LevelError, "rival "+p.Address, err.Error())
 		}
 	}
 	g.mu.Lock()
@@ -95,13 +95,12 @@ func (g *Gossip) checkRivals() {
 	g.mu.rivals = found
 	g.mu.Unlock()
 	if changed {
-		g.table.poke()
+		g.table.markDirty()
 	}
 }
 
-// Conflicts returns the nodes that run under this node's name or server id at the same
-// time, as they were found at the last round of Run (every Config.Rejoin); each has
-// answered then. Join finds them earlier where it can.
+// Conflicts returns the other running nodes that have this node's name or server ID. Each of them responded in
+// the latest round of Run (every Config.Rejoin). Join detects most conflicts earlier.
 func (g *Gossip) Conflicts() []Peer {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -17,8 +17,7 @@ import (
 // resolveTimeout bounds the resolution of one name.
 const resolveTimeout = 5 * time.Second
 
-// splitAddress takes host, host:port, [v6] and [v6]:port; the port is DefaultPort where
-// there is none.
+// splitAddress parses host, host:port, [v6] or [v6]:port. The port defaults to DefaultPort.
 func splitAddress(addr string) (host string, port uint16, err error) {
 	host, text, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -59,7 +58,7 @@ func (c Config) resolve(ctx context.Context, addr string) ([]string, error) {
 	return out, nil
 }
 
-// reason is an error of the network without what the sentence around it says already.
+// reason returns the cause of a network error, without the operation and address that the caller reports.
 func reason(err error) string {
 	var d *net.DNSError
 	if errors.As(err, &d) {
@@ -72,8 +71,8 @@ func reason(err error) string {
 	return err.Error()
 }
 
-// listen opens the sockets. memberlist takes a host that is no IP address for "all
-// interfaces", so names are resolved before it sees them.
+// listen opens the sockets and returns the address to advertise. It resolves host names first, because
+// memberlist binds to all interfaces if the host is not an IP address.
 func (c Config) listen(logger *log.Logger) (t memberlist.NodeAwareTransport, ip string, port int, err error) {
 	if ip, port, err = c.advertise(); err != nil {
 		return nil, "", 0, err
@@ -82,9 +81,9 @@ func (c Config) listen(logger *log.Logger) (t memberlist.NodeAwareTransport, ip 
 		if t, ok := c.Transport.(memberlist.NodeAwareTransport); ok {
 			return t, ip, port, nil
 		}
-		return plain{c.Transport}, ip, port, nil
+		return nodeAwareAdapter{c.Transport}, ip, port, nil
 	}
-	bind, err := c.one(c.Bind)
+	bind, err := c.resolveOne(c.Bind)
 	if err != nil {
 		return nil, "", 0, err
 	}
@@ -111,7 +110,7 @@ func (c Config) listen(logger *log.Logger) (t memberlist.NodeAwareTransport, ip 
 	return nt, ip, port, nil
 }
 
-// bindReason is the end of memberlist's chain of texts: it does not wrap.
+// bindReason returns the last part of a memberlist error's message, because memberlist does not wrap errors.
 func bindReason(err error) string {
 	text := err.Error()
 	if i := strings.LastIndex(text, ": "); i >= 0 {
@@ -120,8 +119,7 @@ func bindReason(err error) string {
 	return text
 }
 
-// advertise returns what Advertise says as an IP address; empty where it says nothing,
-// and port 0 for the one that is bound.
+// advertise resolves Advertise. ip is empty if Advertise is unset, and port 0 means the port that gets bound.
 func (c Config) advertise() (ip string, port int, err error) {
 	if c.Advertise == "" {
 		return "", 0, nil
@@ -134,7 +132,7 @@ func (c Config) advertise() (ip string, port int, err error) {
 	if _, _, err := net.SplitHostPort(addr); err != nil {
 		addr = net.JoinHostPort(strings.Trim(addr, "[]"), strconv.Itoa(int(bindPort)))
 	}
-	a, err := c.one(addr)
+	a, err := c.resolveOne(addr)
 	if err != nil {
 		return "", 0, err
 	}
@@ -144,12 +142,12 @@ func (c Config) advertise() (ip string, port int, err error) {
 	return a.Addr().String(), int(a.Port()), nil
 }
 
-func (c Config) one(addr string) (netip.AddrPort, error) {
+func (c Config) resolveOne(addr string) (netip.AddrPort, error) {
 	all, err := c.resolve(context.Background(), addr)
 	if err != nil {
 		return netip.AddrPort{}, err
 	}
-	// IPv4 first: it is what the others most likely have too.
+	// Prefer IPv4, which the other nodes are most likely to support.
 	for _, a := range all {
 		if p := netip.MustParseAddrPort(a); p.Addr().Is4() {
 			return p, nil

@@ -60,9 +60,9 @@ func living(g *Gossip) (n int) {
 	return n
 }
 
-// Three nodes on sockets, encrypted, one of them known by name only.
+// Three nodes join over real sockets with encryption. One binds and finds its seed by host name.
 func TestSockets(t *testing.T) {
-	t.Cleanup(func() { goleak.VerifyNone(t) }) // last: it waits a little for the last probes
+	t.Cleanup(func() { goleak.VerifyNone(t) }) // runs last; it retries until the last probes have ended
 	secret := func(c *Config) { c.Key, c.Label = keyB, "prod" }
 	a, b := onLoopback(t, "a", secret), onLoopback(t, "b", secret)
 	if err := b.Join(t.Context(), []string{a.Address()}); err != nil {
@@ -83,30 +83,30 @@ func TestSockets(t *testing.T) {
 	if host, _, _ := net.SplitHostPort(c.Address()); host != "127.0.0.1" {
 		t.Errorf("c is bound to %s", c.Address())
 	}
-	stranger := onLoopback(t, "d", func(c *Config) { c.Label, c.Key = "prod", keyA })
-	wantTold(t, stranger.Join(t.Context(), []string{a.Address()}), ErrWrongKey, a.Address())
+	foreign := onLoopback(t, "d", func(c *Config) { c.Label, c.Key = "prod", keyA })
+	wantOperatorError(t, foreign.Join(t.Context(), []string{a.Address()}), ErrWrongKey, a.Address())
 	if err := c.Leave(time.Second); err != nil {
 		t.Fatal(err)
 	}
 	await(t, "c has left", func() bool { return living(a) == 2 && living(b) == 2 })
 }
 
-func TestSocketsThatAreNone(t *testing.T) {
+func TestJoinErrorsOnSockets(t *testing.T) {
 	g := onLoopback(t, "a", nil)
 	web := httptest.NewServer(http.NotFoundHandler())
 	defer web.Close()
-	wantTold(t, g.Join(t.Context(), []string{web.Listener.Addr().String()}), ErrNotGossip, web.Listener.Addr().String())
-	free, err := net.Listen("tcp", "127.0.0.64:0") // an address on which no other server takes the port
+	wantOperatorError(t, g.Join(t.Context(), []string{web.Listener.Addr().String()}), ErrNotGossip, web.Listener.Addr().String())
+	free, err := net.Listen("tcp", "127.0.0.64:0") // a loopback address on which no other test will reuse the port
 	if err != nil {
 		t.Fatal(err)
 	}
 	address := free.Addr().String()
 	free.Close()
-	wantTold(t, g.Join(t.Context(), []string{address}), ErrNobody, address, "refused")
-	// The resolver of the system, with a name that cannot exist (RFC 2606).
+	wantOperatorError(t, g.Join(t.Context(), []string{address}), ErrNobody, address, "refused")
+	// Use the system resolver with a name that cannot exist (RFC 2606).
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	wantTold(t, g.Join(ctx, []string{"nobody.invalid:1"}), ErrUnresolved, `"nobody.invalid"`)
+	wantOperatorError(t, g.Join(ctx, []string{"nobody.invalid:1"}), ErrUnresolved, `"nobody.invalid"`)
 }
 
 func TestBindErrors(t *testing.T) {
@@ -130,7 +130,7 @@ func TestBindErrors(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			wantTold(t, g.Start(), c.kind, c.words...)
+			wantOperatorError(t, g.Start(), c.kind, c.words...)
 			if err := g.Close(); err != nil {
 				t.Error(err)
 			}

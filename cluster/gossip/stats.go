@@ -6,19 +6,19 @@ type stats struct {
 	changes, greetings, refused, rejoins, rejoinFailed atomic.Uint64
 }
 
-// Stats are counters since New and gauges of now, for metrics.
+// Stats holds counters since New and current gauges, for metrics.
 type Stats struct {
 	Alive, Known int    // nodes, this one included; Known counts the dead too
 	Health       int    // see Gossip.Health
 	Conflicts    int    // see Gossip.Conflicts
-	Changes      uint64 // bursts that were told
-	Greetings    uint64 // that were answered
-	Refused      uint64 // greetings and news of nodes that do not belong here
+	Changes      uint64 // batches of changes signaled to watchers
+	Greetings    uint64 // greetings served
+	Refused      uint64 // refused greetings, and refused announcements of foreign nodes
 	Rejoins      uint64 // nodes that were reached again by Run
-	RejoinFailed uint64 // attempts of Run that reached nobody
+	RejoinFailed uint64 // rejoin attempts that joined no node
 }
 
-// Stats returns what there is to measure.
+// Stats returns the current counters and gauges.
 func (g *Gossip) Stats() Stats {
 	s := Stats{Health: g.Health(), Conflicts: len(g.Conflicts()),
 		Changes: g.stats.changes.Load(), Greetings: g.stats.greetings.Load(), Refused: g.stats.refused.Load(),

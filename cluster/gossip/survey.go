@@ -8,10 +8,9 @@ import (
 	"strings"
 )
 
-// Survey greets the nodes at the addresses, joins none, and returns what they say about
-// themselves; this node is not among them. Each address has to stand for one node. The error
-// tells of every address at which no node has answered that this one could work with; nil:
-// the nodes returned, and this one, are all that the addresses stand for.
+// Survey greets the nodes at the addresses without joining them, and returns their metadata, except for this
+// node's. Each address must resolve to one node. The error covers every address without a compatible node.
+// If it is nil, the returned nodes and this one account for all addresses.
 func (g *Gossip) Survey(ctx context.Context, addrs []string) (found []Meta, err error) {
 	if _, err := g.running(); err != nil {
 		return nil, err
@@ -45,7 +44,7 @@ func (g *Gossip) Survey(ctx context.Context, addrs []string) (found []Meta, err 
 	return found, errors.Join(errs...)
 }
 
-// sameFamily leaves the IPv4 addresses of a host that has both kinds: nodes listen at one.
+// sameFamily returns only the IPv4 addresses if there are any, because a node listens on one address family.
 func sameFamily(addrs []string) []string {
 	four := slices.DeleteFunc(slices.Clone(addrs), func(a string) bool { return !netip.MustParseAddrPort(a).Addr().Is4() })
 	if len(four) > 0 {
@@ -54,8 +53,8 @@ func sameFamily(addrs []string) []string {
 	return addrs
 }
 
-// isOwn reports whether an address is this node's for sure. Many machines resolve their own
-// name to an address of the loopback at which this node may not listen.
+// isOwn reports whether an address refers to this node. A loopback address with this node's port counts too,
+// because many machines resolve their own name to one on which the node may not listen.
 func (g *Gossip) isOwn(address string) bool {
 	own, err := netip.ParseAddrPort(g.Address())
 	if err != nil {

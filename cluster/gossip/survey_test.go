@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// A survey says who is there without joining anybody, and is complete only when every
-// address has answered.
+// Survey returns the nodes that respond without joining them. It returns an error unless every address responds.
 func TestSurvey(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		fresh := func(i int) *node {
@@ -63,13 +62,13 @@ func TestSurvey(t *testing.T) {
 	})
 }
 
-// Two clusters under one label hear of each other, whichever of them looks for the other, and
-// forget it when that is over. A node without a cluster chooses neither.
+// Two clusters with one label both report the other's nodes, whichever side sends the greeting, and forget them
+// once they are gone. A node without a cluster joins neither.
 func TestTwoClustersOfOneLabel(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.cluster(2)
 		w.kill("n1")
-		again := w.config(1) // its folder was lost, and it has founded a cluster
+		again := w.config(1) // n1 lost its data directory and bootstrapped a new cluster
 		again.Meta.ServerID, again.Meta.ClusterID = "server-new", "c2"
 		w.startConfig(again, addrOf(1))
 		w.await("both know", 10*time.Second, func() bool {
@@ -85,7 +84,7 @@ func TestTwoClustersOfOneLabel(t *testing.T) {
 		fresh := w.config(3)
 		fresh.Meta.ClusterID = ""
 		n := w.startConfig(fresh, addrOf(3))
-		wantTold(t, n.Join(t.Context(), []string{addrOf(1), addrOf(2)}), ErrOtherCluster, "c1", "c2", addrOf(1), addrOf(2))
+		wantOperatorError(t, n.Join(t.Context(), []string{addrOf(1), addrOf(2)}), ErrOtherCluster, "c1", "c2", addrOf(1), addrOf(2))
 		w.kill("n1")
 		w.await("it is forgotten", time.Minute, func() bool { return len(w.nodes["n2"].Strangers()) == 0 })
 	})

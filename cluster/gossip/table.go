@@ -11,35 +11,35 @@ import (
 // Peer is a node as gossip sees it.
 type Peer struct {
 	Meta
-	Address string // host:port of its gossip
+	Address string // host:port of its gossip port
 	Alive   bool
-	Since   time.Time // of the last change of Alive
+	Since   time.Time // when Alive last changed
 }
 
 // maxDead bounds the dead nodes that are remembered.
 const maxDead = 1024
 
-// table holds every run of every node that was heard of. Its lock is taken under
-// memberlist's, and nothing is waited for under it.
+// table holds the known processes of all nodes. Its lock is taken under memberlist's, so nothing may block
+// while holding it.
 type table struct {
-	self  string // memberlist's name of this node
-	dirty chan struct{}
+	self  string        // memberlist's name for this process; immutable
+	dirty chan struct{} // signals notifyChanges that the table has changed; capacity 1
 
 	mu struct {
 		sync.Mutex
-		meta     Meta // of this node
-		packed   []byte
-		cluster  string
-		runs     map[string]*Peer    // by memberlist's name
-		met      map[string]Stranger // by server id
-		watchers []chan struct{}
+		meta      Meta                // this node's metadata
+		packed    []byte              // meta in wire form
+		cluster   string              // this node's cluster ID; "" = none yet
+		processes map[string]*Peer    // live and dead processes, by memberlist name
+		foreign   map[string]Stranger // foreign nodes, by server ID
+		watchers  []chan struct{}     // signaled after each batch of changes; capacity 1 each
 	}
-	changed chan struct{}
+	changed chan struct{} // the watcher that Gossip.Changed returns; immutable
 }
 
 func newTable(self string) *table {
 	t := &table{self: self, dirty: make(chan struct{}, 1)}
-	t.mu.runs, t.mu.met = map[string]*Peer{}, map[string]Stranger{}
+	t.mu.processes, t.mu.foreign = map[string]*Peer{}, map[string]Stranger{}
 	t.changed = t.watch()
 	return t
 }
@@ -74,41 +74,41 @@ func (t *table) own() (m Meta, cluster string) {
 	return t.mu.meta, t.mu.cluster
 }
 
-// set notes a run that is alive.
+// set records a process as alive.
 func (t *table) set(name string, m Meta, address string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := t.mu.runs[name]
+	p := t.mu.processes[name]
 	if p == nil || !p.Alive {
 		p = &Peer{Since: time.Now()}
-		t.mu.runs[name] = p
+		t.mu.processes[name] = p
 	}
 	p.Meta, p.Address, p.Alive = m, address, true
 	t.trimLocked()
-	t.poke()
+	t.markDirty()
 }
 
-// kill notes that a run is dead or has left.
-func (t *table) kill(name string) {
+// markDead records that a process has died or left.
+func (t *table) markDead(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if p := t.mu.runs[name]; p != nil && p.Alive {
+	if p := t.mu.processes[name]; p != nil && p.Alive {
 		p.Alive, p.Since = false, time.Now()
 		t.trimLocked()
-		t.poke()
+		t.markDirty()
 	}
 }
 
-// poke says that something has changed; the teller of changes waits for more of it.
-func (t *table) poke() {
+// markDirty schedules a notification of the watchers. notifyChanges batches these.
+func (t *table) markDirty() {
 	select {
 	case t.dirty <- struct{}{}:
 	default:
 	}
 }
 
-// tell wakes who watches.
-func (t *table) tell() {
+// notifyWatchers signals every watcher without blocking.
+func (t *table) notifyWatchers() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, ch := range t.mu.watchers {
@@ -119,16 +119,16 @@ func (t *table) tell() {
 	}
 }
 
-// trimLocked forgets dead runs of nodes that have a better one, and the longest dead
+// trimLocked deletes dead processes that another process of the same node supersedes, and the oldest dead ones
 // beyond maxDead.
 func (t *table) trimLocked() {
 	best := t.bestLocked()
 	var dead []string
-	for name, p := range t.mu.runs {
+	for name, p := range t.mu.processes {
 		switch {
 		case p.Alive:
 		case best[p.ServerID] != p:
-			delete(t.mu.runs, name)
+			delete(t.mu.processes, name)
 		default:
 			dead = append(dead, name)
 		}
@@ -136,16 +136,16 @@ func (t *table) trimLocked() {
 	if len(dead) <= maxDead {
 		return
 	}
-	slices.SortFunc(dead, func(a, b string) int { return t.mu.runs[a].Since.Compare(t.mu.runs[b].Since) })
+	slices.SortFunc(dead, func(a, b string) int { return t.mu.processes[a].Since.Compare(t.mu.processes[b].Since) })
 	for _, name := range dead[:len(dead)-maxDead] {
-		delete(t.mu.runs, name)
+		delete(t.mu.processes, name)
 	}
 }
 
-// bestLocked returns the run that counts, by server id.
+// bestLocked returns the process that represents each server ID: a live one if possible, then the newest.
 func (t *table) bestLocked() map[string]*Peer {
 	best := map[string]*Peer{}
-	for _, p := range t.mu.runs {
+	for _, p := range t.mu.processes {
 		if b := best[p.ServerID]; b == nil || better(p, b) {
 			best[p.ServerID] = p
 		}
@@ -166,7 +166,7 @@ func better(a, b *Peer) bool {
 	return a.Boot > b.Boot
 }
 
-// peers returns one Peer per server id, by name.
+// peers returns one Peer per server ID, sorted by name.
 func (t *table) peers() []Peer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -180,12 +180,12 @@ func (t *table) peers() []Peer {
 	return out
 }
 
-// living returns the addresses of the other runs that are alive, by memberlist's name.
+// living returns the addresses of all other live processes, by memberlist name.
 func (t *table) living() map[string]string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	out := map[string]string{}
-	for name, p := range t.mu.runs {
+	for name, p := range t.mu.processes {
 		if p.Alive && name != t.self {
 			out[name] = p.Address
 		}
@@ -193,21 +193,21 @@ func (t *table) living() map[string]string {
 	return out
 }
 
-// deadFor returns for how long a run has been dead; 0 when it is not, or not known.
+// deadFor returns how long a process has been dead, or 0 if it is alive or unknown.
 func (t *table) deadFor(name string) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if p := t.mu.runs[name]; p != nil && !p.Alive {
+	if p := t.mu.processes[name]; p != nil && !p.Alive {
 		return time.Since(p.Since)
 	}
 	return 0
 }
 
-// counted returns the runs that memberlist counts: those that are alive or died within d.
-func (t *table) counted(d time.Duration) (n int) {
+// countRecent returns the cluster size as memberlist counts it: processes that are alive or died within d.
+func (t *table) countRecent(d time.Duration) (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, p := range t.mu.runs {
+	for _, p := range t.mu.processes {
 		if p.Alive || time.Since(p.Since) < d {
 			n++
 		}
@@ -215,12 +215,12 @@ func (t *table) counted(d time.Duration) (n int) {
 	return n
 }
 
-// rivals returns the runs that are alive under m's name or server id without being m.
+// rivals returns the live processes other than m that have m's name or server ID.
 func (t *table) rivals(m Meta) []Peer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var out []Peer
-	for _, p := range t.mu.runs {
+	for _, p := range t.mu.processes {
 		sameNode := p.ServerID == m.ServerID
 		if p.Alive && (sameNode && p.Boot != m.Boot || !sameNode && p.Name == m.Name) {
 			out = append(out, *p)
@@ -233,23 +233,23 @@ func (t *table) rivals(m Meta) []Peer {
 func (t *table) forget(serverID string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for name, p := range t.mu.runs {
+	for name, p := range t.mu.processes {
 		if p.ServerID == serverID && !p.Alive {
-			delete(t.mu.runs, name)
-			t.poke()
+			delete(t.mu.processes, name)
+			t.markDirty()
 		}
 	}
 }
 
-// Peers returns every node that was heard of, this one included, by name: one Peer per
-// ServerID. Nodes that died are in it until Forget, a bounded number of them.
+// Peers returns all known nodes, including this one, sorted by name, with one Peer per ServerID. Up to maxDead
+// dead nodes stay in the list until Forget.
 func (g *Gossip) Peers() []Peer { return g.table.peers() }
 
-// Changed returns a channel that gets a value after Peers has changed; a burst of
-// changes is one value. It is one channel for one reader; others take Watch.
+// Changed returns a channel that receives a value after each batch of changes to Peers. Every call returns the
+// same channel, so it serves one consumer. Others must use Watch.
 func (g *Gossip) Changed() <-chan struct{} { return g.table.changed }
 
-// Watch returns a further channel like that of Changed. It lives as long as the Gossip.
+// Watch returns a new channel that behaves like Changed. It lasts as long as the Gossip.
 func (g *Gossip) Watch() <-chan struct{} { return g.table.watch() }
 
 // Forget drops a node that is not alive, so that it is neither reported nor tried again.

@@ -15,13 +15,13 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/gossip/memory"
 )
 
-// world is some nodes on a network in memory, in virtual time.
+// world is a set of nodes on an in-memory network, in virtual time. The test goroutine owns it.
 type world struct {
 	t     *testing.T
 	net   *memory.Network
-	nodes map[string]*node // that have not been stopped
-	all   []*node
-	boot  uint64
+	nodes map[string]*node // running nodes, by name
+	all   []*node          // every node that was started, for cleanup
+	boot  uint64           // the latest boot ID
 }
 
 type node struct {
@@ -32,7 +32,7 @@ type node struct {
 	log        *logBuffer
 }
 
-// logBuffer is where a node's log goes.
+// logBuffer collects a node's log. It is safe for concurrent use.
 type logBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -54,7 +54,7 @@ func newWorld(t *testing.T) *world {
 	return &world{t: t, net: memory.New(1), nodes: map[string]*node{}}
 }
 
-// inWorld runs fn in virtual time and stops all nodes behind it.
+// inWorld runs fn in virtual time and then stops all nodes.
 func inWorld(t *testing.T, fn func(t *testing.T, w *world)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -71,7 +71,7 @@ func inWorld(t *testing.T, fn func(t *testing.T, w *world)) {
 
 func addrOf(i int) string { return fmt.Sprintf("10.0.0.%d:7946", i) }
 
-// config is that of node number i.
+// config returns the configuration of node i, with a new boot ID.
 func (w *world) config(i int) Config {
 	w.boot++
 	return Config{
@@ -80,7 +80,7 @@ func (w *world) config(i int) Config {
 	}
 }
 
-// tryStart starts a node that runs at an address.
+// tryStart starts a node at an address, without joining or adding it to w.nodes.
 func (w *world) tryStart(cfg Config, addr string) (*node, error) {
 	w.net.Resume(addr)
 	tr, err := w.net.Transport(addr)
@@ -103,7 +103,7 @@ func (w *world) tryStart(cfg Config, addr string) (*node, error) {
 	return n, nil
 }
 
-// start starts node number i and lets it join at the seeds.
+// start starts node i and joins the seeds.
 func (w *world) start(i int, seeds ...string) *node {
 	w.t.Helper()
 	return w.startConfig(w.config(i), addrOf(i), seeds...)
@@ -155,7 +155,7 @@ func (n *node) alive() (count int) {
 	return count
 }
 
-// peer returns the node of a name, one that is alive rather than one that is dead.
+// peer returns the peer with a name, preferring a live one.
 func (n *node) peer(name string) (found Peer) {
 	for _, p := range n.Peers() {
 		if p.Name == name && (p.Alive || found.Name == "") {
@@ -165,14 +165,14 @@ func (n *node) peer(name string) (found Peer) {
 	return found
 }
 
-// stop ends a node without a word: for the others its machine dies.
+// stop simulates a machine failure: the node ends, and its address stops responding.
 func (w *world) stop(name string) {
 	w.t.Helper()
 	w.net.Pause(w.nodes[name].addr)
 	w.kill(name)
 }
 
-// kill ends the process of a node; its machine goes on.
+// kill simulates a process exit: the node ends, and connections to its address are refused.
 func (w *world) kill(name string) {
 	w.t.Helper()
 	w.end(w.nodes[name])
@@ -190,7 +190,7 @@ func (w *world) end(n *node) {
 	}
 }
 
-// await lets virtual time pass until ok, and returns how much it took.
+// await advances virtual time until ok returns true, and returns the elapsed time.
 func (w *world) await(what string, limit time.Duration, ok func() bool) time.Duration {
 	w.t.Helper()
 	begin := time.Now()

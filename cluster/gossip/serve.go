@@ -7,38 +7,38 @@ import (
 	"time"
 )
 
-// answer serves one greeting.
-func (g *Gossip) answer(conn net.Conn) {
+// serveGreeting reads one greeting from conn and writes the response.
+func (g *Gossip) serveGreeting(conn net.Conn) {
 	_ = conn.SetDeadline(time.Now().Add(g.cfg.DialTimeout))
-	ask, err := readGreeting(conn)
+	request, err := readGreeting(conn)
 	if err != nil && !errors.Is(err, errGreeting) {
 		return
 	}
 	g.stats.greetings.Add(1)
-	reply := greeting{answer: true, label: g.cfg.Label, time: g.cfg.Clock(), verdict: malformed}
+	reply := greeting{isResponse: true, label: g.cfg.Label, time: g.cfg.Clock(), verdict: malformed}
 	switch {
-	case err != nil || ask.answer:
-	case ask.version != greetingVersion:
+	case err != nil || request.isResponse:
+	case request.version != greetingVersion:
 		reply.verdict = otherVersion
-	case ask.label != g.cfg.Label:
+	case request.label != g.cfg.Label:
 		reply.verdict = otherLabel
 	default:
-		reply.verdict = g.open(&ask)
+		reply.verdict = g.open(&request)
 	}
 	if reply.verdict == welcome {
 		var cluster string
-		if reply.self, cluster = g.table.own(); otherCluster(cluster, ask.self) {
-			g.noteStranger(ask.self)
+		if reply.self, cluster = g.table.own(); otherCluster(cluster, request.self) {
+			g.noteForeignNode(request.self)
 		}
-		for _, p := range g.table.rivals(ask.self) {
+		for _, p := range g.table.rivals(request.self) {
 			if len(reply.rivals) < maxRivals {
 				reply.rivals = append(reply.rivals, rival{p.Address, p.Meta})
 			}
 		}
 	} else {
 		g.stats.refused.Add(1)
-		g.log.tell(slog.LevelWarn, "refused "+reply.verdict.String(), "join request rejected",
-			"from", conn.RemoteAddr().String(), "reason", reply.verdict.String(), "its_label", ask.label)
+		g.log.emit(slog.LevelWarn, "refused "+reply.verdict.String(), "join request rejected",
+			"from", conn.RemoteAddr().String(), "reason", reply.verdict.String(), "its_label", request.label)
 	}
 	if raw, err := reply.append(g.keys.GetPrimaryKey()); err == nil {
 		_, _ = conn.Write(raw)
