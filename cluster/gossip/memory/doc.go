@@ -1,20 +1,18 @@
-// Package memory is a network without sockets for memberlist: packets that may be lost
-// and late, streams, cuts between nodes and nodes that die. It waits on channels and
-// timers only, so it runs in a testing/synctest bubble; memberlist's own mock network
-// does not, because its channels are unbuffered and nobody can leave it.
+// Package memory is an in-memory network for memberlist, with packet loss and delay, streams, network
+// partitions and node failures. It blocks only on channels and timers, so it runs in a testing/synctest bubble.
+// memberlist's own mock network does not, because its channels are unbuffered and nodes cannot leave it.
 //
-// A Network is a value. Addresses are IP:port texts, as memberlist wants them; they need
-// not exist. A Transport belongs to an address until Shutdown or Kill; then the address
-// can be taken again, as by the next run of a node.
+// Networks share no global state. Addresses are IP:port strings, as memberlist requires, and need not exist.
+// A Transport holds its address until Shutdown or Kill. A restarted node can then take the address again.
+// One mutex per Network guards all mutable state.
 //
-// # What it does as a network does
+// # Simulated behavior
 //
-//   - Packets may overtake each other when they are delayed, and are lost without a word
-//     when nobody is there, on a cut, by Loss, or when the receiver is behind by 256.
-//   - A stream to an address that nobody has is refused at once; across a cut or to a
-//     paused node it waits for the time-out. A cut breaks streams.
-//   - A node that is paused gets nothing and sends nothing, and does not know.
+//   - Delayed packets may be reordered. A packet is dropped silently if its address has no transport, the
+//     direction is blocked (Cut), SetLoss selects it, or the receiver has 256 packets queued.
+//   - A dial to an unused address is refused immediately. A dial across a network partition or to a paused node
+//     times out. A network partition breaks existing streams.
+//   - A paused node keeps running, but neither sends nor receives anything.
 //
-// Sockets differ in that a stream has buffers; here a write waits for its reader
-// (net.Pipe).
+// Unlike sockets, streams are unbuffered: a write blocks until the other end reads (net.Pipe).
 package memory

@@ -16,10 +16,10 @@ const a, b = "10.0.0.1:1", "10.0.0.2:1"
 func pairOf(t *testing.T) (*Network, *Transport, *Transport) {
 	t.Helper()
 	n := New(1)
-	return n, take(t, n, a), take(t, n, b)
+	return n, mustTransport(t, n, a), mustTransport(t, n, b)
 }
 
-func take(t *testing.T, n *Network, address string) *Transport {
+func mustTransport(t *testing.T, n *Network, address string) *Transport {
 	t.Helper()
 	tr, err := n.Transport(address)
 	if err != nil {
@@ -46,7 +46,7 @@ func send(t *testing.T, from *Transport, to, text string) {
 	if _, err := from.WriteTo(buf, to); err != nil {
 		t.Fatal(err)
 	}
-	clear(buf) // the sender may use it again
+	clear(buf) // the sender may reuse its buffer
 }
 
 func want(t *testing.T, tr *Transport, packets ...string) {
@@ -197,8 +197,8 @@ func TestAddresses(t *testing.T) {
 		t.Errorf("%v:%d, %v", ip, port, err)
 	}
 	n.Kill(a)
-	again := take(t, n, a)
-	if err := errors.Join(x.Shutdown(), x.Shutdown()); err != nil { // must not take the successor away
+	again := mustTransport(t, n, a)
+	if err := errors.Join(x.Shutdown(), x.Shutdown()); err != nil { // must not release the new transport's address
 		t.Error(err)
 	}
 	if _, err := n.Transport(a); !errors.Is(err, syscall.EADDRINUSE) {
@@ -207,10 +207,10 @@ func TestAddresses(t *testing.T) {
 	if err := again.Shutdown(); err != nil {
 		t.Error(err)
 	}
-	take(t, n, a)
+	mustTransport(t, n, a)
 }
 
-// A dial into a hole ends with its transport.
+// Shutdown aborts a dial that is blocked by a network partition.
 func TestShutdownEndsDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, x, _ := pairOf(t)

@@ -11,40 +11,40 @@ import (
 	"time"
 )
 
-// Network connects transports. Its methods may be called from any goroutine.
+// Network connects transports. It is safe for concurrent use.
 type Network struct {
 	mu struct {
 		sync.Mutex
-		rng     *rand.Rand
-		nodes   map[string]*Transport
-		cut     map[pair]bool // one direction
-		paused  map[string]bool
-		refuses map[string]bool
-		loss    float64
-		delay   func(from, to string) time.Duration
-		streams map[*stream]struct{}
+		rng     *rand.Rand                          // selects the lost packets
+		nodes   map[string]*Transport               // by address
+		blocked map[pair]bool                       // directions blocked by Cut
+		paused  map[string]bool                     // addresses under Pause
+		refuses map[string]bool                     // addresses under Refuse
+		loss    float64                             // probability that a packet is dropped
+		delay   func(from, to string) time.Duration // packet delay; nil = none
+		streams map[*stream]struct{}                // open streams, so that faults can break them
 		stats   Stats
 	}
 }
 
 type pair struct{ from, to string }
 
-// Stats count what happened on a Network.
+// Stats counts the traffic of a Network.
 type Stats struct{ Packets, Lost, Streams, Refused int }
 
-// New returns a perfect network. The seed decides which packets Loss takes; the order of
-// goroutines decides too, so a run cannot be repeated exactly.
+// New returns a network without faults. The seed determines which packets SetLoss drops, but goroutine
+// scheduling does too, so runs are not exactly reproducible.
 func New(seed uint64) *Network {
 	n := &Network{}
 	n.mu.rng = rand.New(rand.NewPCG(seed, 0))
 	n.mu.nodes = map[string]*Transport{}
-	n.mu.cut = map[pair]bool{}
+	n.mu.blocked = map[pair]bool{}
 	n.mu.paused, n.mu.refuses = map[string]bool{}, map[string]bool{}
 	n.mu.streams = map[*stream]struct{}{}
 	return n
 }
 
-// Transport takes an address, IP:port. It fails when somebody has it.
+// Transport returns a transport at an address, IP:port. It fails with EADDRINUSE if the address is taken.
 func (n *Network) Transport(address string) (*Transport, error) {
 	ap, err := netip.ParseAddrPort(address)
 	if err != nil {
@@ -60,37 +60,37 @@ func (n *Network) Transport(address string) (*Transport, error) {
 	return t, nil
 }
 
-// Stats returns what has happened so far.
+// Stats returns the counts so far.
 func (n *Network) Stats() Stats {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.mu.stats
 }
 
-// SetLoss makes packets get lost with a probability.
+// SetLoss drops each packet with probability p.
 func (n *Network) SetLoss(p float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.loss = p
 }
 
-// SetDelay gives every packet a delay; nil ends that. The function is called under the
-// network's lock.
+// SetDelay sets the function that returns each packet's delay; nil disables delays. The function is called with
+// the network's lock held.
 func (n *Network) SetDelay(delay func(from, to string) time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.delay = delay
 }
 
-// Cut stops everything from one address to another; see CutBoth.
+// Cut drops packets in one direction and breaks the streams between the two addresses; see CutBoth.
 func (n *Network) Cut(from, to string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.mu.cut[pair{from, to}] = true
+	n.mu.blocked[pair{from, to}] = true
 	n.breakLocked(func(s *stream) bool { return s.joins(from, to) })
 }
 
-// CutBoth cuts every address of one side from every one of the other.
+// CutBoth creates a network partition: it blocks both directions between every left and every right address.
 func (n *Network) CutBoth(left, right []string) {
 	for _, l := range left {
 		for _, r := range right {
@@ -100,15 +100,15 @@ func (n *Network) CutBoth(left, right []string) {
 	}
 }
 
-// Heal ends all cuts.
+// Heal undoes every Cut.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	clear(n.mu.cut)
+	clear(n.mu.blocked)
 }
 
-// Pause keeps everything from and to an address, as if its machine stood still for the
-// others. Resume ends that; what was sent meanwhile is lost.
+// Pause drops all traffic to and from an address and breaks its streams, so that its machine appears frozen
+// until Resume. Packets that are sent meanwhile are lost.
 func (n *Network) Pause(address string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -123,8 +123,8 @@ func (n *Network) Resume(address string) {
 	delete(n.mu.paused, address)
 }
 
-// Refuse breaks the streams to an address and refuses new ones, while packets come and go: a
-// firewall that says no. Accept ends that.
+// Refuse simulates a firewall that rejects TCP: it breaks the streams to an address and refuses new ones until
+// Accept. Packets are not affected.
 func (n *Network) Refuse(address string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -139,9 +139,8 @@ func (n *Network) Accept(address string) {
 	delete(n.mu.refuses, address)
 }
 
-// Kill takes an address away from its transport, as the death of a process does: its
-// streams break and new ones are refused. The address can be taken again. The owner of
-// the transport has to be stopped too.
+// Kill simulates a process exit: it releases the address, breaks its streams and refuses new ones. The caller
+// must also stop the node that uses the transport.
 func (n *Network) Kill(address string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -166,16 +165,16 @@ func (n *Network) breakLocked(hit func(*stream) bool) {
 	}
 }
 
-func (n *Network) openLocked(from, to string) bool {
-	return !n.mu.cut[pair{from, to}] && !n.mu.paused[from] && !n.mu.paused[to]
+func (n *Network) reachableLocked(from, to string) bool {
+	return !n.mu.blocked[pair{from, to}] && !n.mu.paused[from] && !n.mu.paused[to]
 }
 
-// send carries a packet, or loses it.
+// send delivers a packet, possibly after a delay, or drops it.
 func (n *Network) send(from *Transport, to string, b []byte) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.stats.Packets++
-	if n.mu.nodes[from.address] != from || !n.openLocked(from.address, to) ||
+	if n.mu.nodes[from.address] != from || !n.reachableLocked(from.address, to) ||
 		n.mu.loss > 0 && n.mu.rng.Float64() < n.mu.loss {
 		n.mu.stats.Lost++
 		return
@@ -198,18 +197,18 @@ func (n *Network) send(from *Transport, to string, b []byte) {
 
 func (n *Network) deliverLocked(from, to string, packet []byte) {
 	t := n.mu.nodes[to]
-	if t == nil || !n.openLocked(from, to) || !t.take(from, packet) {
+	if t == nil || !n.reachableLocked(from, to) || !t.enqueue(from, packet) {
 		n.mu.stats.Lost++
 	}
 }
 
-// dial opens a stream, or waits for the time-out as a dial into a hole does.
+// dial opens a stream. If the destination is unreachable, it blocks until the timeout.
 func (n *Network) dial(from *Transport, to string, timeout time.Duration) (net.Conn, error) {
 	fail := func(err error) (net.Conn, error) {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: addr(to), Err: err}
 	}
 	n.mu.Lock()
-	open := n.openLocked(from.address, to) && n.openLocked(to, from.address)
+	open := n.reachableLocked(from.address, to) && n.reachableLocked(to, from.address)
 	switch t := n.mu.nodes[to]; {
 	case n.mu.nodes[from.address] != from:
 		n.mu.Unlock()

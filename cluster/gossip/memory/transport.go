@@ -14,15 +14,16 @@ const (
 	streamBacklog = 64
 )
 
-// Transport is one node's end of a Network. It implements memberlist.NodeAwareTransport.
+// Transport is one node's end of a Network. It implements memberlist.NodeAwareTransport and is safe for
+// concurrent use: its fields are immutable or synchronize themselves.
 type Transport struct {
 	net     *Network
-	address string
+	address string // at as a string; the key in the network's maps
 	at      netip.AddrPort
-	packets chan *memberlist.Packet
-	streams chan net.Conn
-	done    chan struct{}
-	once    sync.Once
+	packets chan *memberlist.Packet // received packets
+	streams chan net.Conn           // incoming streams that have not been accepted
+	done    chan struct{}           // closed by Shutdown
+	once    sync.Once               // makes Shutdown idempotent
 }
 
 var _ memberlist.NodeAwareTransport = (*Transport)(nil)
@@ -32,8 +33,8 @@ func newTransport(n *Network, at netip.AddrPort) *Transport {
 		packets: make(chan *memberlist.Packet, packetBacklog), streams: make(chan net.Conn, streamBacklog)}
 }
 
-// FinalAdvertiseAddr implements memberlist.Transport: the address that was taken,
-// whatever the configuration says.
+// FinalAdvertiseAddr implements memberlist.Transport. It returns the transport's address and ignores the
+// configured one.
 func (t *Transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return t.at.Addr().AsSlice(), int(t.at.Port()), nil
 }
@@ -65,7 +66,7 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 // StreamCh implements memberlist.Transport.
 func (t *Transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// Shutdown implements memberlist.Transport and gives the address free.
+// Shutdown implements memberlist.Transport. It releases the address.
 func (t *Transport) Shutdown() error {
 	t.once.Do(func() {
 		close(t.done)
@@ -76,8 +77,8 @@ func (t *Transport) Shutdown() error {
 	return nil
 }
 
-// take queues a packet; it does not wait.
-func (t *Transport) take(from string, b []byte) bool {
+// enqueue queues a received packet without blocking. It returns false if the queue is full.
+func (t *Transport) enqueue(from string, b []byte) bool {
 	select {
 	case t.packets <- &memberlist.Packet{Buf: b, From: addr(from), Timestamp: time.Now()}:
 		return true
@@ -101,6 +102,7 @@ func (s *stream) joins(a, b string) bool {
 	return s.from == a && s.to == b || s.from == b && s.to == a
 }
 
+// end is one end of a stream. Its fields are immutable.
 type end struct {
 	net.Conn
 	stream *stream
