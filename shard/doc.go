@@ -1,15 +1,13 @@
-// Package shard is pure placement: which partition a chain belongs to, and which nodes
-// own a partition. It does no I/O and holds no state; what it computes depends on its arguments only, so every
-// node computes the same.
+// Package shard computes placement: which partition a chain belongs to, and which nodes own a partition.
+// It is pure: it has no I/O, locks or state between calls, so every node computes the same result from the same
+// arguments. The subpackage catalog tracks index groups, workers, incarnations and slots.
 //
-//	shard/catalog   who the workers are: index groups, lives, slots, endpoints
+// Place improves the current owners in three phases. It adds missing replicas and drops surplus ones (repair.go),
+// separates replicas that needlessly share a zone, and evens out the members' load relative to their weights
+// (both in balance.go). All three prefer a partition's owner on the consistent hash ring (ring.go).
 //
-// Place goes from the owners of today to better ones, in three parts: copies that are missing
-// or too many (mend.go), copies that share a zone without need, and
-// members that carry too much or too little for their weight (both balance.go). Whoever makes
-// the copies asks for steps (PlaceConfig.MaxMoves) and carries each out whole before the next.
-// All three prefer the owner on the consistent hash ring (ring.go). Decision 16 says
-// why that comes to rest.
+// The caller requests one step at a time (PlaceConfig.MaxMoves) and must complete each before the next.
+// docs/decisions/0016-placement-comes-to-rest.md explains why the steps converge.
 //
-// Spread (spread.go) gives the stripes of hot partitions their owners; docs/scaling.md explains it.
+// Spread (spread.go) assigns owners to the stripes of hot partitions; docs/scaling.md explains it.
 package shard

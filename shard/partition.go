@@ -1,18 +1,16 @@
 package shard
 
-// DefaultPartitions is the number of partitions of a new cluster: about 64 for
-// each of four nodes (rule 25 of protocol.md keeps it near 64 a node, since a
-// (slot, partition) pair costs about 32 bytes).
+// DefaultPartitions is the number of partitions of a new cluster: 64 for each of four nodes. About 64 per node is
+// the target; more would cost memory, about 32 bytes per (slot, partition) pair.
 const DefaultPartitions = 256
 
-// Layout says how the key space is cut. It is fixed when a cluster is founded.
+// Layout defines how the key space is partitioned. It is fixed when a cluster is bootstrapped.
 type Layout struct {
 	Partitions uint32
 }
 
-// Partition returns the partition of a chain: a function of the group, the chain's
-// first local hash and the slot. The slot has no influence: a hot partition is divided
-// by stripes, which change its owners and not its number.
+// Partition returns the partition of a chain, from its group and its first local hash. It ignores slot: a hot
+// partition is divided into stripes, which change its owners but not its number.
 func (l Layout) Partition(group uint32, first uint64, slot uint32) uint32 {
 	h := mix(first ^ mix(uint64(group)))
 	// Multiply-high maps the hash evenly to any number of partitions.

@@ -2,8 +2,8 @@ package shard
 
 import "testing"
 
-// A thousand chains in each of two groups: every partition gets its share within
-// the noise of a binomial draw (five standard deviations), for any P.
+// For any number of partitions, each gets its share of 200,000 chains, within five standard deviations of a
+// binomial draw.
 func TestPartitionIsEven(t *testing.T) {
 	const chains = 200_000
 	for _, p := range []uint32{1, 2, 7, 256, 1000} {
@@ -21,8 +21,7 @@ func TestPartitionIsEven(t *testing.T) {
 	}
 }
 
-// Placement is stored in logs and snapshots: a change of the function must be a
-// decision, not an accident.
+// Logs and snapshots depend on the partition function, so it must not change by accident.
 func TestPartitionIsPinned(t *testing.T) {
 	l := Layout{Partitions: 256}
 	got := [4]uint32{l.Partition(1, 0, 0), l.Partition(1, 1, 0), l.Partition(2, 0, 0), l.Partition(1, ^uint64(0), 9)}

@@ -16,8 +16,8 @@ type Member struct {
 	Name   string
 	Zone   string  // "" = no zone known
 	Weight float64 // share relative to others; 0 = 1
-	// Away members keep what they own. They get nothing, and nothing moves away from them
-	// for balance.
+	// Away marks a member that is temporarily unavailable. It receives no replicas, and none moves off it for
+	// zones or balance.
 	Away bool
 }
 
@@ -28,48 +28,44 @@ func (m Member) weight() float64 {
 	return m.Weight
 }
 
-// Placement says who owns every partition: Owners[p] are the names of its equal
-// owners in order of name.
+// Placement lists the owners of every partition. Owners[p] has their names, sorted; there is no primary.
 type Placement struct {
 	Owners [][]string
 }
 
-// PlaceConfig says what to place.
+// PlaceConfig is the input of Place.
 type PlaceConfig struct {
 	Partitions uint32
-	// Replicas is the number of owners of a partition; members fewer than that own
-	// all partitions.
+	// Replicas is the number of owners per partition. If there are fewer members, each owns every partition.
 	Replicas int
-	// Weights is the measured weight of each partition (blocks, writes, reads in one
-	// number); nil means that all weigh the same. None counts less than a hundredth of
-	// the mean, so that empty ones are spread too.
+	// Weights is the measured load of each partition, as one number; nil means that all are equal. Each counts
+	// as at least a hundredth of the mean, so that empty partitions are spread too.
 	Weights []float64
-	// Tolerance is how far a member may be from its share before copies move; 0 = 0.10.
+	// Tolerance is the fraction by which a member may deviate from its share before replicas move; 0 = 0.10.
 	Tolerance float64
-	// Fixed keeps copies where they are: only missing ones are placed, and only those
-	// that are too many go.
+	// Fixed disables moves for zones and balance. Place only adds missing replicas and drops surplus ones.
 	Fixed bool
-	// Pinned partitions get missing copies and lose surplus ones, but do not move for zones or
+	// Pinned partitions get missing replicas and lose surplus ones, but do not move for zones or
 	// balance. nil pins none.
 	Pinned []bool
-	// Light partitions weigh too little to matter. They are spread by number, apart from the
-	// others, so that an overloaded member does not lose them all for nothing. nil marks none.
+	// Light partitions have negligible weight. They are balanced separately, by count, so that an overloaded
+	// member does not lose them all without being relieved. nil marks none.
 	Light []bool
-	// MaxMoves asks for the next step instead of the end: either copies that are missing
-	// or too many, or else at most so many moves for zones and balance, one for each
-	// partition at most. 0 = the end. Steps that are carried out whole come to rest.
+	// MaxMoves requests the next step instead of the final placement (0). A step either repairs missing and
+	// surplus replicas, or makes at most MaxMoves moves for zones and balance, at most one per partition.
+	// Steps converge if each is carried out completely.
 	MaxMoves int
 }
 
-// Place computes owners. It is a pure function: equal arguments give an equal
-// result on every node. With a previous placement it moves as little as it can:
-// copies of members that are gone are placed again, then copies move out of zones that
-// have another one, then from members above their share to members below, until everyone
-// is within the tolerance or no move helps. A placement that it returns as the end
-// stays as it is when it is placed again.
+// Place computes the owners of all partitions. It is pure: equal arguments give an equal result on every node.
 //
-// Owners of one partition lie in different zones as far as there are zones. Every choice
-// prefers the partition's owner on the consistent hash ring, but that alone moves nothing.
+// It changes the previous placement, if any, as little as possible. It first replaces the replicas of departed
+// members, then separates replicas that share a zone, and then moves replicas from members above their share to
+// members below it, until all are within the tolerance or no move helps. Placing a final placement again does
+// not change it.
+//
+// The owners of a partition are in different zones if there are enough zones. Every choice prefers the
+// partition's owner on the consistent hash ring, but that preference alone moves nothing.
 func Place(cfg PlaceConfig, members []Member, previous *Placement) (Placement, error) {
 	if cfg.Partitions == 0 || cfg.Replicas < 1 || len(members) == 0 {
 		return Placement{}, fmt.Errorf("%w: %d partitions, %d replicas, %d members", ErrPlacement, cfg.Partitions, cfg.Replicas, len(members))
@@ -89,21 +85,21 @@ func Place(cfg PlaceConfig, members []Member, previous *Placement) (Placement, e
 	if slices.Contains(cfg.Light, true) {
 		classes = append(classes, newPlacer(cfg, members, ring, true))
 	}
-	mended := false
+	repaired := false
 	for _, p := range classes {
-		p.keep(previous)
-		p.mend()
-		mended = mended || p.mended
+		p.keepPrevious(previous)
+		p.repair()
+		repaired = repaired || p.repaired
 	}
-	out, room := Placement{Owners: make([][]string, cfg.Partitions)}, cfg.MaxMoves
+	out, budget := Placement{Owners: make([][]string, cfg.Partitions)}, cfg.MaxMoves
 	for _, p := range classes {
 		switch {
 		case cfg.Fixed:
 		case cfg.MaxMoves == 0:
 			for p.step(math.MaxInt) > 0 {
 			}
-		case !mended:
-			room -= p.step(room)
+		case !repaired:
+			budget -= p.step(budget)
 		}
 		p.report(out)
 	}
@@ -113,19 +109,19 @@ func Place(cfg PlaceConfig, members []Member, previous *Placement) (Placement, e
 	return out, nil
 }
 
-// placer places either the light partitions or the others.
+// placer places either the light partitions or the others. It belongs to one call of Place.
 type placer struct {
 	cfg      PlaceConfig
-	members  []Member // in order of name
-	zones    []int    // of members; one without a zone has one of its own
-	ring     *ring
-	parts    []int // the partitions to place; the others have no weight and no owners here
-	replicas int
-	weights  []float64 // of partitions
+	members  []Member  // sorted by name; other fields refer to members by index
+	zones    []int     // zone number by member; a member without a zone gets a unique one
+	ring     *ring     // shared by both placers
+	parts    []int     // the partitions to place; the others have no weight and no owners here
+	replicas int       // owners per partition, at most the number of members
+	weights  []float64 // by partition
 	owners   [][]int   // partition -> indices of members
-	load     []float64 // member -> weight of its copies
-	mean     float64   // load for each unit of member weight when no copy is missing
-	mended   bool      // copies are missing in the previous placement, or too many
+	load     []float64 // member -> total weight of its replicas
+	mean     float64   // load per unit of member weight when no replica is missing
+	repaired bool      // the previous placement had missing or surplus replicas
 }
 
 func newPlacer(cfg PlaceConfig, members []Member, ring *ring, light bool) *placer {
@@ -136,7 +132,7 @@ func newPlacer(cfg PlaceConfig, members []Member, ring *ring, light bool) *place
 	if p.cfg.Tolerance == 0 {
 		p.cfg.Tolerance = 0.10
 	}
-	if light { // which partitions are light changes, and that alone should not move them
+	if light { // the set of light partitions changes, and that alone should not move them
 		p.cfg.Tolerance *= 1.5
 	}
 	var shares, total float64
@@ -153,15 +149,15 @@ func newPlacer(cfg PlaceConfig, members []Member, ring *ring, light bool) *place
 	for _, w := range cfg.Weights {
 		total += w
 	}
-	room := p.replicas + 1 // more owners are rare: one allocation for nearly all
-	all := make([]int, len(p.owners)*room)
+	ownersCap := p.replicas + 1 // more owners are rare, so one allocation serves nearly all partitions
+	all := make([]int, len(p.owners)*ownersCap)
 	least := total / float64(cfg.Partitions) / 100
 	for part := range p.weights {
 		if light != (part < len(cfg.Light) && cfg.Light[part]) {
 			continue
 		}
 		p.parts = append(p.parts, part)
-		p.owners[part] = all[part*room : part*room : (part+1)*room]
+		p.owners[part] = all[part*ownersCap : part*ownersCap : (part+1)*ownersCap]
 		p.weights[part] = 1
 		if total > 0 && !light {
 			p.weights[part] = max(least, cfg.Weights[part])
@@ -171,8 +167,8 @@ func newPlacer(cfg PlaceConfig, members []Member, ring *ring, light bool) *place
 	return p
 }
 
-// keep takes over the previous owners that still are members.
-func (p *placer) keep(previous *Placement) {
+// keepPrevious starts from the previous owners that are still members.
+func (p *placer) keepPrevious(previous *Placement) {
 	if previous == nil {
 		return
 	}
@@ -188,7 +184,7 @@ func (p *placer) keep(previous *Placement) {
 			if i, ok := index[name]; ok {
 				p.add(part, i)
 			} else {
-				p.mended = true
+				p.repaired = true
 			}
 		}
 	}
@@ -205,8 +201,8 @@ func (p *placer) drop(part, member int) {
 	p.load[member] -= p.weights[part]
 }
 
-// clashes reports whether an owner of part other than except lies in member's zone.
-func (p *placer) clashes(part, member, except int) bool {
+// sharesZone reports whether an owner of part, other than except, is in member's zone.
+func (p *placer) sharesZone(part, member, except int) bool {
 	for _, o := range p.owners[part] {
 		if o != except && p.zones[o] == p.zones[member] {
 			return true
@@ -215,11 +211,11 @@ func (p *placer) clashes(part, member, except int) bool {
 	return false
 }
 
-// ratio is what a member carries for each unit of its weight.
+// ratio returns a member's load per unit of its weight.
 func (p *placer) ratio(member int) float64 { return p.load[member] / p.members[member].weight() }
 
-// with is its ratio with one more copy.
-func (p *placer) with(part, member int) float64 {
+// ratioWith returns the ratio that a member would have with an additional replica of part.
+func (p *placer) ratioWith(part, member int) float64 {
 	return p.ratio(member) + p.weights[part]/p.members[member].weight()
 }
 
@@ -235,7 +231,7 @@ func (p *placer) report(out Placement) {
 	}
 }
 
-// Moves counts the copies that are in b but not in a.
+// Moves counts the replicas that are in b but not in a.
 func Moves(a, b Placement) int {
 	n := 0
 	for part, owners := range b.Owners {

@@ -13,7 +13,7 @@ import (
 func nodes(n int) []Member {
 	ms := make([]Member, n)
 	for i := range ms {
-		ms[i] = Member{Name: fmt.Sprintf("127.0.0.1:%d", i+1)} // digits at the end: the ring's old trap
+		ms[i] = Member{Name: fmt.Sprintf("127.0.0.1:%d", i+1)} // names that end in digits would collide on the ring without ringOwners' suffix
 	}
 	return ms
 }
@@ -26,9 +26,8 @@ func place(t interface{ Fatal(...any) }, cfg PlaceConfig, ms []Member, prev *Pla
 	return p
 }
 
-// Whatever the members: every partition has its owners, all different, in different
-// zones where there are enough; loads are within the tolerance plus one partition;
-// the order of the members does not matter.
+// For any members, every partition has distinct owners, in different zones if there are enough. Without zones,
+// loads are within the tolerance plus one partition. The order of the members does not matter.
 func TestPlaceProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 20).Draw(t, "members")
@@ -54,8 +53,7 @@ func TestPlaceProperties(t *testing.T) {
 	})
 }
 
-// checkOwners wants different owners for each partition, in different zones as far as there are
-// zones.
+// checkOwners checks that each partition has distinct owners, in as many zones as possible.
 func checkOwners(t interface{ Fatalf(string, ...any) }, cfg PlaceConfig, ms []Member, p Placement) {
 	want, zoneOf, zones := min(cfg.Replicas, len(ms)), map[string]string{}, map[string]bool{}
 	for _, m := range ms {
@@ -75,8 +73,8 @@ func checkOwners(t interface{ Fatalf(string, ...any) }, cfg PlaceConfig, ms []Me
 	}
 }
 
-// sharesOf says what each member should carry. A member cannot own a partition twice: who is
-// heavier than that carries all partitions once, and the others share the rest.
+// sharesOf returns each member's expected load. A member cannot own a partition twice, so its share is capped at
+// most, the weight of all partitions. The other members divide the remainder.
 func sharesOf(ms []Member, total, most float64) map[string]float64 {
 	shares, rest := map[string]float64{}, total
 	for again := true; again; {
@@ -121,7 +119,7 @@ func checkBalance(t interface{ Fatalf(string, ...any) }, cfg PlaceConfig, ms []M
 	}
 }
 
-// A join moves copies only to the new member, a leave only those of the one that left.
+// A join moves replicas only to the new member. A leave moves only the departing member's replicas.
 func TestMinimalMovement(t *testing.T) {
 	for _, n := range []int{1, 2, 3, 7, 15} {
 		for _, r := range []int{1, 2, 3} {
@@ -155,7 +153,7 @@ func TestMinimalMovement(t *testing.T) {
 	}
 }
 
-// Measured weight moves copies until the heaviest member is near its share.
+// With measured weights, replicas move until the most loaded member is near its share.
 func TestMeasuredWeight(t *testing.T) {
 	cfg := PlaceConfig{Partitions: 256, Replicas: 2, Weights: make([]float64, 256)}
 	for i := range cfg.Weights {
@@ -183,7 +181,7 @@ func TestPlaceRefuses(t *testing.T) {
 	f(PlaceConfig{Partitions: 8, Replicas: 1}, []Member{{Name: "a"}, {Name: "a"}})
 }
 
-// More members than partitions: some own nothing, nobody owns twice.
+// With more members than partitions, some members own nothing, and none owns a partition twice.
 func TestMoreMembersThanPartitions(t *testing.T) {
 	p := place(t, PlaceConfig{Partitions: 4, Replicas: 2}, nodes(9), nil)
 	checkBalance(t, PlaceConfig{Partitions: 4, Replicas: 2}, nodes(9), p, 0.10)
@@ -194,7 +192,7 @@ func TestMoreMembersThanPartitions(t *testing.T) {
 	}
 }
 
-// A member that is away keeps its copies and gets no others, whatever else changes.
+// An Away member keeps its replicas and receives no new ones while other members join and leave.
 func TestAwayMemberStaysAsItIs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cfg := PlaceConfig{Partitions: 64, Replicas: rapid.IntRange(1, 3).Draw(t, "replicas")}
@@ -214,7 +212,7 @@ func TestAwayMemberStaysAsItIs(t *testing.T) {
 	})
 }
 
-// A fixed placement changes where copies are missing or too many, and nowhere else.
+// A Fixed placement changes only the partitions with missing or surplus replicas.
 func TestFixed(t *testing.T) {
 	cfg := PlaceConfig{Partitions: 64, Replicas: 2, Fixed: true}
 	before := place(t, cfg, nodes(3), nil)

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// replicaSet is a stretch of the unit line and the members that hold it.
+// replicaSet is an interval of the unit line and the members that hold it.
 type replicaSet struct {
 	from, to float64
 	members  []int
@@ -19,15 +19,15 @@ type replicaSet struct {
 //	n1----|n2----|n3----|n4----      n1--------------|n2------
 //	n5----|n6----|n7----|n8----      n2------|n3--------------
 func replicaSets(shares []float64, replicas int) (sets []*replicaSet) {
-	const minWidth = 1e-6 // narrower stretches are rounding errors
-	cuts, ends, end := []float64{0, 1}, make([]float64, len(shares)), 0.0
+	const minWidth = 1e-6 // narrower intervals are rounding errors
+	boundaries, ends, end := []float64{0, 1}, make([]float64, len(shares)), 0.0
 	for i, share := range shares {
 		end += share
-		ends[i], cuts = end, append(cuts, math.Mod(end, 1))
+		ends[i], boundaries = end, append(boundaries, math.Mod(end, 1))
 	}
-	slices.Sort(cuts)
-	for i, to := range cuts[1:] {
-		if set := (&replicaSet{from: cuts[i], to: to}); set.to-set.from > minWidth {
+	slices.Sort(boundaries)
+	for i, to := range boundaries[1:] {
+		if set := (&replicaSet{from: boundaries[i], to: to}); set.to-set.from > minWidth {
 			for lap := range replicas {
 				member, _ := slices.BinarySearch(ends, float64(lap)+(set.from+set.to)/2)
 				set.members = append(set.members, member)

@@ -18,9 +18,9 @@ const (
 // placement needs none.
 type ring struct {
 	partitions uint32
-	members    []Member
-	owners     []int
-	err        error
+	members    []Member // sorted by name
+	owners     []int    // member index by partition; nil until first use
+	err        error    // the error from building the ring
 }
 
 // owner returns the index of a partition's preferred member, or -1.
@@ -34,19 +34,17 @@ func (r *ring) owner(part int) int {
 	return r.owners[part]
 }
 
-// ringOwners gives every partition a preferred member with bounded load, as an index of
-// members; -1 if there are more members than the ring has room for. It wraps
-// buraksezer/consistent against what was found there:
+// ringOwners returns each partition's preferred member, as an index into members, by consistent hashing with
+// bounded loads. All entries are -1 if there are more members than partitions. It works around these
+// limitations of buraksezer/consistent:
 //
-//   - virtual node keys are name plus decimal index without a separator, so names
-//     that end in digits collide: ring names end in '#';
-//   - a full ring panics under its lock after the member was added: a fresh ring is
-//     built each time from sorted members, sizes are checked before, and a panic
-//     that comes all the same becomes an error;
-//   - each member that is added sorts all virtual nodes again, which takes seconds when
-//     heavy members enter several times: each enters once, and the caller sees to weights;
-//   - its replica choice gives every partition of one member the same backup: only
-//     the first owner is taken from it.
+//   - A virtual node's key is the name plus a decimal index without a separator, so names that end in digits
+//     collide. Ring names therefore end in '#'.
+//   - A full ring panics while holding its lock, after the member was added. This function builds a new ring
+//     from the sorted members each time, checks the sizes first, and converts any panic into an error.
+//   - Adding a member re-sorts all virtual nodes, which takes seconds if heavy members are added several times.
+//     Each member is added once, and the caller handles weights.
+//   - The library gives all partitions of a member the same backup, so only its first owner is used.
 func ringOwners(partitions uint32, members []Member) (owners []int, err error) {
 	defer func() {
 		if r := recover(); r != nil {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// atRing returns the part of the partitions that have the ring's owner.
+// atRing returns the fraction of the partitions whose owners include the ring's owner.
 func atRing(t *testing.T, members []Member, p Placement) float64 {
 	members = slices.SortedFunc(slices.Values(members), func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 	ring, err := ringOwners(uint32(len(p.Owners)), members)

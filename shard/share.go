@@ -1,7 +1,7 @@
 package shard
 
-// Balance is how much the fullest member has over its share, which follows its weight: 1 is
-// even. Weights are those of partitions, nil = all the same. Without copies at members it is 0.
+// Balance returns the fullest member's load over its weighted share; 1 is even. It returns 0 if the members hold
+// no replicas. weights has one entry per partition; nil = all equal.
 func (p Placement) Balance(weights []float64, members []Member) (most float64) {
 	load, total, shares := map[string]float64{}, 0.0, 0.0
 	for _, m := range members {

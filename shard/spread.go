@@ -12,7 +12,7 @@ type StripeOwners [Stripes][]string
 // HotPartition is a partition that is too heavy to be placed whole.
 type HotPartition struct {
 	Loads  [Stripes]float64
-	Owners StripeOwners // at present; all must be members
+	Owners StripeOwners // the current owners; all must be members
 }
 
 // SpreadConfig is the input of Spread.
@@ -20,7 +20,7 @@ type SpreadConfig struct {
 	Replicas int
 	Total    float64 // load of all partitions, hot or not, counted once
 	Hot      []HotPartition
-	Ingest   [Stripes]string // the node that reads most of a stripe's sources, if any
+	Ingest   [Stripes]string // the node that ingests the most of a stripe's sources, if any
 }
 
 // The cost of a layout is the fullest member's load over its share, plus these terms.
@@ -29,14 +29,14 @@ const (
 	remoteCost = 0.10 // if no stripe is owned by its ingest node
 	zoneCost   = 1000 // if a stripe could use more zones: zones outrank balance
 	// minGain is how much cheaper a layout must be to replace the present one. Every change
-	// lowers the cost, so planning comes to rest.
+	// lowers the cost, so planning converges.
 	minGain = 0.04
 )
 
 const (
 	// slack is how far a member may exceed its share for the sake of fewer moves and owners.
 	slack = 1.02
-	// sliver is the part of a mean share that does not justify another replica set.
+	// sliver is the fraction of a mean share below which a partition does not use another replica set.
 	sliver = 0.04
 )
 
@@ -51,7 +51,7 @@ func Spread(cfg SpreadConfig, members []Member) []StripeOwners {
 		return nil
 	}
 	s := newSpreader(cfg, members)
-	s.fill()
+	s.placeStripes()
 	s.refine()
 	wanted, present := make([]StripeOwners, len(cfg.Hot)), make([]StripeOwners, len(cfg.Hot))
 	for p, h := range cfg.Hot {
@@ -68,23 +68,23 @@ func Spread(cfg SpreadConfig, members []Member) []StripeOwners {
 	return wanted
 }
 
-// spreader measures loads as fractions of SpreadConfig.Total.
+// spreader holds the working state of one call of Spread. Its loads are fractions of SpreadConfig.Total.
 type spreader struct {
 	SpreadConfig
-	members []Member // ordered by zone and name
-	number  map[string]int
-	zone    []int
-	shares  []float64
-	sets    []*replicaSet
-	cold    float64 // load of the other partitions
+	members     []Member       // ordered by zone and name
+	memberIndex map[string]int // index into members, by name
+	zone        []int          // zone number by member
+	shares      []float64      // by member; see feasibleShares
+	sets        []*replicaSet  // in order along the unit line
+	cold        float64        // load of the partitions that are not hot
 
-	load    []float64              // by member, of the stripes placed
-	allowed [][]*replicaSet        // by hot partition
-	placed  [][Stripes]*replicaSet // by hot partition
+	load    []float64              // by member: load of the stripes placed so far
+	allowed [][]*replicaSet        // by hot partition: the sets that it may use
+	placed  [][Stripes]*replicaSet // by hot partition: the set of each stripe; nil = not placed yet
 }
 
 func newSpreader(cfg SpreadConfig, members []Member) *spreader {
-	s := &spreader{SpreadConfig: cfg, members: slices.Clone(members), number: map[string]int{}, cold: 1, load: make([]float64, len(members))}
+	s := &spreader{SpreadConfig: cfg, members: slices.Clone(members), memberIndex: map[string]int{}, cold: 1, load: make([]float64, len(members))}
 	s.Replicas = min(s.Replicas, len(members))
 	slices.SortFunc(s.members, func(a, b Member) int { return cmp.Or(cmp.Compare(a.Zone, b.Zone), cmp.Compare(a.Name, b.Name)) })
 	zone := -1
@@ -92,7 +92,7 @@ func newSpreader(cfg SpreadConfig, members []Member) *spreader {
 		if i == 0 || m.Zone == "" || m.Zone != s.members[i-1].Zone {
 			zone++
 		}
-		s.number[m.Name], s.zone = i, append(s.zone, zone)
+		s.memberIndex[m.Name], s.zone = i, append(s.zone, zone)
 	}
 	s.shares = feasibleShares(s.members, s.zone, s.Replicas)
 	s.sets = replicaSets(s.shares, s.Replicas)
@@ -111,33 +111,33 @@ func (s *spreader) partitionLoad(p int) (sum float64) {
 	return sum
 }
 
-// fill gives each partition its stretch of the line and puts its stripes there.
-func (s *spreader) fill() {
+// placeStripes gives each hot partition an interval of the line and places its stripes there.
+func (s *spreader) placeStripes() {
 	s.allowed, s.placed = make([][]*replicaSet, len(s.Hot)), make([][Stripes]*replicaSet, len(s.Hot))
 	share := float64(s.Replicas) / float64(len(s.members))
 	at, spare := 0.0, s.cold
 	for p := range s.Hot {
 		load := s.partitionLoad(p)
-		// Leaving the rest of a set to cold partitions may save this one a set.
+		// Skipping to the next set, and leaving the gap to cold partitions, may let this partition fit in one set.
 		if i := slices.IndexFunc(s.sets, func(r *replicaSet) bool { return r.from >= at }); i >= 0 {
 			if next := s.sets[i]; next.from-at < load && next.from-at <= spare && load <= next.to-next.from {
 				at, spare = next.from, spare-(next.from-at)
 			}
 		}
-		room := map[*replicaSet]float64{}
+		capacity := map[*replicaSet]float64{}
 		for _, set := range s.sets {
-			room[set] = min(set.to, at+load) - max(set.from, at)
+			capacity[set] = min(set.to, at+load) - max(set.from, at)
 		}
-		widest := slices.MaxFunc(s.sets, func(a, b *replicaSet) int { return cmp.Compare(room[a], room[b]) })
-		s.allowed[p] = slices.DeleteFunc(slices.Clone(s.sets), func(r *replicaSet) bool { return r != widest && room[r] < sliver*share })
-		s.fillPartition(p, room)
+		widest := slices.MaxFunc(s.sets, func(a, b *replicaSet) int { return cmp.Compare(capacity[a], capacity[b]) })
+		s.allowed[p] = slices.DeleteFunc(slices.Clone(s.sets), func(r *replicaSet) bool { return r != widest && capacity[r] < sliver*share })
+		s.placePartition(p, capacity)
 		at += load
 	}
 }
 
-// fillPartition places the heaviest stripes first, each where its affinity is highest and it
-// fits. Those that fit nowhere go to the set with the most room.
-func (s *spreader) fillPartition(p int, room map[*replicaSet]float64) {
+// placePartition places the heaviest stripes first, each in the set with the highest affinity in which it fits.
+// A stripe that fits nowhere goes to the set with the most remaining capacity.
+func (s *spreader) placePartition(p int, capacity map[*replicaSet]float64) {
 	stripes := slices.Collect(AllStripes.All())
 	slices.SortStableFunc(stripes, func(a, b Stripe) int { return cmp.Compare(s.stripeLoad(p, b), s.stripeLoad(p, a)) })
 	for least := 2*s.Replicas + 1; least >= -1; least-- {
@@ -148,20 +148,21 @@ func (s *spreader) fillPartition(p int, room map[*replicaSet]float64) {
 			load := s.stripeLoad(p, stripe)
 			var best *replicaSet
 			for _, set := range s.allowed[p] {
-				fits := room[set] >= load/2 || load == 0
-				if (least < 0 || fits && s.affinity(p, stripe, set) >= least) && (best == nil || room[set] > room[best]) {
+				fits := capacity[set] >= load/2 || load == 0
+				if (least < 0 || fits && s.affinity(p, stripe, set) >= least) && (best == nil || capacity[set] > capacity[best]) {
 					best = set
 				}
 			}
 			if best != nil {
-				room[best] -= load
+				capacity[best] -= load
 				s.put(p, stripe, best)
 			}
 		}
 	}
 }
 
-// affinity counts the replicas that a set holds already; owning the ingest node outweighs them all.
+// affinity counts the members of a set that already own the stripe. Containing the stripe's ingest node
+// outweighs all of them.
 func (s *spreader) affinity(p int, stripe Stripe, set *replicaSet) (score int) {
 	for _, m := range set.members {
 		if s.members[m].Name == s.Ingest[stripe] {
@@ -233,7 +234,7 @@ func (s *spreader) cost(layout []StripeOwners) float64 {
 		for stripe := range AllStripes.All() {
 			zones := map[int]bool{}
 			for _, name := range owners[stripe] {
-				m := s.number[name]
+				m := s.memberIndex[name]
 				load[m] += s.stripeLoad(p, stripe)
 				held[m] |= stripe.Set()
 				zones[s.zone[m]] = true
@@ -251,8 +252,8 @@ func (s *spreader) cost(layout []StripeOwners) float64 {
 	return s.fullest(load) + clash + extra/hot
 }
 
-// fullest returns the highest load over share once the cold partitions have filled the gaps. No
-// member can take more than one replica of all of them.
+// fullest returns the highest load over share after the cold partitions are distributed to the least loaded
+// members. No member can take more than one replica of each cold partition.
 func (s *spreader) fullest(load []float64) float64 {
 	level := solve(float64(s.Replicas)*s.cold, func(level float64) (sum float64) {
 		for m, share := range s.shares {

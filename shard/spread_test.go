@@ -102,7 +102,7 @@ func TestSpreadFollowsWeights(t *testing.T) {
 	}
 }
 
-func TestSpreadUsesZonesAndComesToRest(t *testing.T) {
+func TestSpreadUsesZonesAndConverges(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 2))
 		members, zones, zoneOf := equalMembers(1+rng.IntN(12)), 1+rng.IntN(4), map[string]string{}

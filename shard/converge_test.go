@@ -9,35 +9,34 @@ import (
 	"pgregory.net/rapid"
 )
 
-// rest carries steps out until there are none, and returns how many copies were made. Moves
-// for balance never make the fullest member fuller.
-func rest(t *rapid.T, cfg PlaceConfig, ms []Member, now Placement) (Placement, int) {
-	copies := 0
+// converge applies steps until none is left, and returns the placement and the number of moves. It checks that
+// balancing never makes the fullest member fuller.
+func converge(t *rapid.T, cfg PlaceConfig, ms []Member, now Placement) (Placement, int) {
+	moves := 0
 	for {
 		next := place(t, cfg, ms, &now)
 		if reflect.DeepEqual(next, now) {
-			return now, copies
+			return now, moves
 		}
 		fixed := cfg
 		fixed.Fixed = true
-		mended := place(t, fixed, ms, &now)
-		if was, is := now.Balance(cfg.Weights, ms), next.Balance(cfg.Weights, ms); ms[0].Zone == "" && reflect.DeepEqual(mended, now) && is > was+1e-9 {
+		repaired := place(t, fixed, ms, &now)
+		if was, is := now.Balance(cfg.Weights, ms), next.Balance(cfg.Weights, ms); ms[0].Zone == "" && reflect.DeepEqual(repaired, now) && is > was+1e-9 {
 			t.Fatalf("the fullest member had %g times its share and has %g", was, is)
 		}
-		copies += Moves(now, next)
+		moves += Moves(now, next)
 		now = next
-		if most := 2 * int(cfg.Partitions) * min(cfg.Replicas, len(ms)); copies > most {
-			t.Fatalf("%d copies were made, no more than %d expected", copies, most)
+		if most := 2 * int(cfg.Partitions) * min(cfg.Replicas, len(ms)); moves > most {
+			t.Fatalf("%d copies were made, no more than %d expected", moves, most)
 		}
 	}
 }
 
-// Whatever the members, their weights, their zones and what partitions weigh: after each join
-// and each leave, steps come to rest. Then owners are different, in different zones if there
-// are, and loads are even. A join makes about as many copies as the new member should have, a
-// leave as many as the old one had, and some more where the only members that could take them
-// had their share.
-func TestStepsComeToRest(t *testing.T) {
+// For any members, weights, zones and partition weights, steps converge after each join and leave. Owners are
+// then distinct and in different zones where possible, and loads are even. A join moves about as many replicas as
+// the new member should have. A leave moves as many as the old member had, plus some if the only members that
+// could take them already had their share.
+func TestStepsConverge(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cfg := PlaceConfig{
 			Partitions: uint32(rapid.SampledFrom([]int{4, 5, 8, 16, 31, 64, 128, 512}).Draw(t, "partitions")),
@@ -67,8 +66,8 @@ func TestStepsComeToRest(t *testing.T) {
 				ms = append(ms, changed)
 			}
 			before := now
-			var copies int
-			now, copies = rest(t, cfg, ms, now)
+			var moves int
+			now, moves = converge(t, cfg, ms, now)
 			checkOwners(t, cfg, ms, now)
 			if end := cfg; end.MaxMoves > 0 {
 				end.MaxMoves = 0
@@ -90,8 +89,8 @@ func TestStepsComeToRest(t *testing.T) {
 					ideal++
 				}
 			}
-			if float64(copies) > ideal+all/8+3 {
-				t.Fatalf("%+v, leaves %v: %d copies were made, ideal %.1f", changed, leaves, copies, ideal)
+			if float64(moves) > ideal+all/8+3 {
+				t.Fatalf("%+v, leaves %v: %d copies were made, ideal %.1f", changed, leaves, moves, ideal)
 			}
 		}
 	})
