@@ -11,8 +11,8 @@ const (
 	// DefaultStripeFrom is the load, in blocks, below which a partition is not worth the
 	// query fan-out of stripes.
 	DefaultStripeFrom = 50_000
-	// busyRate is the cluster's write rate, in words of frames per second, from which writes
-	// count as much as held blocks. A stored block is two words.
+	// busyRate is the cluster's write rate, in frame words per second, at and above which writes count as
+	// much as held blocks. A stored block is two words.
 	busyRate = 2_000_000
 )
 
@@ -38,10 +38,10 @@ func (b ByStripe) total() (sum float64) {
 
 // Loads is the load of every stripe, in blocks. It is immutable.
 type Loads struct {
-	stripes    map[uint32]*[shard.Stripes]float64
-	partitions []float64
-	total      float64
-	stripeFrom float64
+	stripes    map[uint32]*[shard.Stripes]float64 // by partition and stripe
+	partitions []float64                          // sum over each partition's stripes
+	total      float64                            // sum over all partitions; equals the held blocks
+	stripeFrom float64                            // minimum load at which a partition becomes hot
 }
 
 // NewLoads blends held blocks and write rates. Up to half of the total load is distributed by

@@ -1,11 +1,13 @@
-// Package plan decides what the leader proposes next: where sources are read, which
-// copies are made and which members go. It is a pure function of the replicated state
-// and of what gossip says; it proposes nothing itself, and every proposal is checked
-// again by the state machine.
+// Package plan decides what the leader proposes next: which node ingests each source, which replicas move, and
+// which members are removed. ARCHITECTURE.md defines the terms.
 //
-// It plans a step at a time: as long as a step is under way (a job, an assignment that
-// is not applied), the same inputs give nothing new. So it may be called again after
-// every change and by a new leader without knowing what the old one wanted.
+// The leader calls Next with the current view and the members' health, and proposes the commands that it
+// returns. Next aborts jobs that cannot finish, excuses dead nodes from jobs, assigns sources, begins jobs that
+// move replicas, and removes members that have finished leaving. The state machine validates every command again.
+//
+// The package is pure: it has no I/O, locks or state between calls. It plans one step at a time, and does not
+// repeat work that the view shows in progress. It may therefore be called after every change, and by a new
+// leader that does not know the old leader's plan.
 package plan
 
 import (
@@ -15,50 +17,48 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Health is what is known of a member's being there.
+// Health is the leader's assessment of a member's liveness.
 type Health uint8
 
-// The healths.
+// The values of Health.
 const (
 	Alive Health = iota
-	Dead         // gossip calls it dead, or it takes no part: its sources are read elsewhere at once
-	Gone         // dead for longer than the grace period: its copies are made elsewhere
+	Dead         // dead according to gossip, or stuck; its sources fail over immediately
+	Gone         // dead for longer than the grace period; its replicas are rebuilt on other nodes
 )
 
 // Input is everything that a plan depends on.
 type Input struct {
 	View   *state.View
 	Health map[string]Health // members that are missing count as Dead
-	// Unready is how far members are from being able to continue a stream; missing = ready. A source
-	// that has had an ingest node goes to a member with the lowest value.
+	// Unready ranks how far each member is from being able to continue a stream; 0 or missing = ready.
+	// A source that already has an assignment moves to a member with the lowest value.
 	Unready map[string]int
 	// Weights is the measured weight of each partition; nil = all the same.
 	Weights []float64
 	// Loads is the measured load of each stripe, from which hot partitions are striped; nil
 	// leaves stripes where they are.
 	Loads *Loads
-	// MaxMoves bounds the copies that are being made at the same time; 0 = 32. Without
-	// sources there is nothing to copy: then a plan has up to 1,024 moves.
+	// MaxMoves bounds the replica moves in progress; 0 = DefaultMaxMoves. A cluster without sources has
+	// nothing to resync, so its bound is at least emptyMoves.
 	MaxMoves int
-	// Hold keeps copies that only improve the balance back: members are coming in at the
-	// moment, and each of them would change where such copies should go. Copies that are
-	// missing are made all the same.
+	// Hold postpones moves that only improve the balance. The caller sets it while members are joining,
+	// because each join would change the targets. Missing replicas are still created.
 	Hold bool
-	// MaxRebalanced bounds the sources that change their reader for balance in one plan;
-	// 0 = none. The caller paces them: a takeover is not over when its entry is applied.
+	// MaxRebalanced bounds the sources that one plan reassigns for balance; 0 = none. The caller must pace
+	// them, because a reassignment continues after its entry is applied.
 	MaxRebalanced int
 }
 
-// DefaultMaxMoves is how many copies are made at the same time: enough for all ingest
-// nodes to be busy, few enough that a job is done in seconds and an abort loses little.
+// DefaultMaxMoves is the default number of concurrent replica moves. It is enough to keep all ingest nodes busy,
+// and small enough that a job finishes in seconds and an abort wastes little work.
 const DefaultMaxMoves = 32
 
-// emptyMoves bounds the moves of a plan that has nothing to copy, and so the size of an
-// entry in the log.
+// emptyMoves bounds the moves of a plan for a cluster without sources, and thus the size of a Raft entry.
 const emptyMoves = 1024
 
-// Next returns the commands to propose now, in order; none when all is well or a step
-// is under way. Their ids are empty.
+// Next returns the commands to propose now, in order. It returns none if nothing needs to change or the next
+// step must wait for the current one. The caller must set the commands' IDs.
 func Next(in Input) []state.Command {
 	if in.View == nil || in.View.Cluster.ClusterID == "" {
 		return nil
@@ -76,10 +76,11 @@ func Next(in Input) []state.Command {
 	return append(out, p.removals()...)
 }
 
+// planner holds the working state of one call. It is not shared between goroutines.
 type planner struct {
 	Input
-	keep  bool // nothing may be dropped now, see awaited
-	units []unit
+	noDrops bool   // no replica may be dropped; set by moves, see mayReturnWithBoundSources
+	units   []unit // the placement units of Input.View
 }
 
 func newPlanner(in Input) *planner {
@@ -94,11 +95,11 @@ func (p *planner) health(name string) Health {
 	return h
 }
 
-// removals lets members go that leave and have nothing left but sources whose engines
-// connect to them: those go to others when their node is no member any more.
+// removals removes leaving members that own no partition and ingest no movable source. Sources whose engines
+// connect to such a member are reassigned after its removal.
 func (p *planner) removals() (out []state.Command) {
 	for _, m := range p.View.Members {
-		if m.Phase != state.Leaving || p.owns(m.Name) || p.reads(m.Name) {
+		if m.Phase != state.Leaving || p.owns(m.Name) || p.ingestsMovableSource(m.Name) {
 			continue
 		}
 		out = append(out, state.Command{Remove: &m.Name, Boots: []uint64{m.Boot}})
@@ -115,7 +116,8 @@ func (p *planner) owns(name string) bool {
 	return false
 }
 
-func (p *planner) reads(name string) bool {
+// ingestsMovableSource reports whether a member ingests a source that another node could take over.
+func (p *planner) ingestsMovableSource(name string) bool {
 	return slices.ContainsFunc(p.View.Catalog.Sources(), func(s catalog.Source) bool {
 		return p.View.Assignments[s.ID].Node == name && !catalog.Binds(s.Endpoint)
 	})

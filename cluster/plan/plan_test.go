@@ -10,23 +10,23 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// reporter is what a test and a rapid check have in common.
+// reporter is the part of testing.T that rapid.T also implements.
 type reporter interface {
 	Fatalf(format string, args ...any)
 	Fatal(args ...any)
 }
 
-// world applies what is planned, as the log would, with every ingest node reporting.
+// world applies plans to a state machine as Raft would, and reports for every live ingest node.
 type world struct {
 	t      reporter
 	s      *state.State
 	index  uint64
 	health map[string]Health
 	boots  map[string]uint64
-	// weights are those of partitions that copies are planned by, nil = all the same.
-	weights []float64
-	loads   *Loads
-	copies  int // begun
+	// weights is passed as Input.Weights; nil = all equal.
+	weights    []float64
+	loads      *Loads
+	movesBegun int // number of moves in all Begin commands so far
 }
 
 func newWorld(t reporter, partitions uint32, replicas int) *world {
@@ -43,7 +43,7 @@ func (w *world) do(c state.Command) state.Result {
 
 func (w *world) must(c state.Command) {
 	if c.Begin != nil {
-		w.copies += len(c.Begin.Moves)
+		w.movesBegun += len(c.Begin.Moves)
 	}
 	if err := w.do(c).Err(); err != nil {
 		w.t.Fatalf("%+v: %v", c, err)
@@ -71,7 +71,7 @@ func (w *world) bind(n int, node string) {
 		Instance: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://*:%d", n)}}})
 }
 
-// served are the partitions that somebody alive can answer for.
+// served returns the partitions that have a live, ready owner.
 func (w *world) served() map[uint32]bool {
 	v, out := w.s.View(), map[uint32]bool{}
 	for part, owners := range v.Owners {
@@ -84,8 +84,8 @@ func (w *world) served() map[uint32]bool {
 	return out
 }
 
-// keepsServing runs one step of the cluster itself and checks that it takes no
-// partition away from those who ask, and that no more copies than allowed are under way.
+// keepsServing runs one step and checks that every served partition stays served, and that at most maxMoves
+// moves are in progress.
 func (w *world) keepsServing(step func()) {
 	before := w.served()
 	step()
@@ -137,7 +137,7 @@ func (w *world) settle() {
 
 func (w *world) check() {
 	v := w.s.View()
-	staying, alive, dead := 0, 0, 0 // dead ones may come back: nothing is done for them yet
+	staying, alive, dead := 0, 0, 0 // dead members may return, so their replicas are not replaced yet
 	for _, m := range v.Members {
 		switch w.health[m.Name] {
 		case Alive:
@@ -179,9 +179,8 @@ func (w *world) check() {
 	}
 }
 
-// Whatever happens to members and workers: what is planned is accepted, comes to an
-// end, and then every source is read by somebody alive and every partition has its
-// ready owners.
+// After any sequence of member and worker changes, the state machine accepts every planned command and planning
+// converges. Every movable source then has a live ingest node, and every partition has its ready owners.
 func TestPlansConverge(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t, 8, rapid.IntRange(1, 3).Draw(t, "replicas"))
@@ -234,7 +233,7 @@ func TestPlansConverge(t *testing.T) {
 	})
 }
 
-// aliveBut reports whether a member that stays is alive besides name.
+// aliveBut reports whether an active member other than name is alive.
 func aliveBut(w *world, name string) bool {
 	for _, m := range w.s.View().Members {
 		if m.Name != name && m.Phase == state.Active && w.health[m.Name] == Alive {
@@ -244,7 +243,7 @@ func aliveBut(w *world, name string) bool {
 	return false
 }
 
-// A join moves about its share and nothing between the others, a few copies at a time.
+// After a join, at most MaxMoves replicas move at a time, all of them to the new member.
 func TestJoinIsThrottled(t *testing.T) {
 	w := newWorld(t, 64, 1)
 	w.join("a")
@@ -268,7 +267,7 @@ func TestJoinIsThrottled(t *testing.T) {
 	}
 }
 
-// Many sources spread by weight, and a dead reader's go to the others.
+// Sources are spread within the load limit. When an ingest node dies, only its sources move.
 func TestSourcesSpread(t *testing.T) {
 	w := newWorld(t, 16, 1)
 	for i := range 4 {

@@ -10,8 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// scenario runs a fixed sequence in a world with two replicas, three workers and the
-// given number of members, settled.
+// scenario calls run on a settled world with two replicas, three workers and the given number of members.
 func scenario(t *testing.T, members int, run func(w *world)) {
 	t.Helper()
 	w := newWorld(t, 8, 2)
@@ -27,8 +26,8 @@ func scenario(t *testing.T, members int, run func(w *world)) {
 	run(w)
 }
 
-// copiesAt counts the partitions that a member owns, and those that it is ready for.
-func (w *world) copiesAt(name string) (owned, ready int) {
+// replicasAt counts the partitions that a member owns, and those for which it is ready.
+func (w *world) replicasAt(name string) (owned, ready int) {
 	v := w.s.View()
 	for part, owners := range v.Owners {
 		for _, o := range owners {
@@ -43,50 +42,50 @@ func (w *world) copiesAt(name string) (owned, ready int) {
 	return owned, ready
 }
 
-// Two replicas are as many as there are members, up to two.
+// With a replication factor of two, each partition has min(2, members) replicas.
 func TestTwoReplicas(t *testing.T) {
 	for _, members := range []int{1, 2, 3, 5} {
 		scenario(t, members, func(w *world) {
-			copies := 0
+			replicas := 0
 			for n := range members {
-				owned, ready := w.copiesAt(fmt.Sprint("n", n))
+				owned, ready := w.replicasAt(fmt.Sprint("n", n))
 				if owned != ready || owned == 0 {
 					w.t.Fatalf("%d members: n%d owns %d partitions and is ready for %d", members, n, owned, ready)
 				}
-				copies += owned
+				replicas += owned
 			}
-			if want := 8 * min(2, members); copies != want {
-				w.t.Fatalf("%d members: %d copies, want %d", members, copies, want)
+			if want := 8 * min(2, members); replicas != want {
+				w.t.Fatalf("%d members: %d copies, want %d", members, replicas, want)
 			}
 		})
 	}
 }
 
-// A dead owner's copies wait for it; when it is gone for good, others get them.
-func TestKilledForGood(t *testing.T) {
+// A dead owner keeps its replicas during the grace period. They move to other members once it is Gone.
+func TestReplicasMoveAfterGracePeriod(t *testing.T) {
 	scenario(t, 3, func(w *world) {
 		w.health["n1"] = Dead
 		w.settle()
-		if owned, _ := w.copiesAt("n1"); owned == 0 || len(w.s.View().Jobs) != 0 {
+		if owned, _ := w.replicasAt("n1"); owned == 0 || len(w.s.View().Jobs) != 0 {
 			w.t.Fatalf("within the grace period: n1 owns %d, jobs %+v", owned, w.s.View().Jobs)
 		}
 		w.health["n1"] = Gone
 		w.settle()
 		w.check()
-		if owned, _ := w.copiesAt("n1"); owned != 0 {
+		if owned, _ := w.replicasAt("n1"); owned != 0 {
 			w.t.Fatalf("n1 still owns %d partitions", owned)
 		}
 	})
 }
 
-// A restarted owner is filled again where it is.
-func TestRefilledInPlace(t *testing.T) {
+// A restarted owner is resynced in place.
+func TestRestartedOwnerIsResyncedInPlace(t *testing.T) {
 	scenario(t, 3, func(w *world) {
-		before, _ := w.copiesAt("n1")
+		before, _ := w.replicasAt("n1")
 		w.health["n1"] = Dead
 		w.settle()
 		w.join("n1")
-		if _, ready := w.copiesAt("n1"); ready != 0 {
+		if _, ready := w.replicasAt("n1"); ready != 0 {
 			w.t.Fatalf("ready for %d partitions with an empty index", ready)
 		}
 		for _, c := range Next(Input{View: w.s.View(), Health: w.health}) {
@@ -96,15 +95,15 @@ func TestRefilledInPlace(t *testing.T) {
 		}
 		w.settle()
 		w.check()
-		if owned, ready := w.copiesAt("n1"); owned != before || ready != before {
+		if owned, ready := w.replicasAt("n1"); owned != before || ready != before {
 			w.t.Fatalf("owned %d before, now owns %d and is ready for %d", before, owned, ready)
 		}
 	})
 }
 
-// The removal that ends a leave is about the process that left: planned from an old view, or
-// twice, it does nothing to one that has come back since.
-func TestLateRemovalMeetsReturn(t *testing.T) {
+// The Remove that completes a leave targets the process that left. A late or repeated one does not affect a
+// member that has rejoined.
+func TestLateRemovalSparesRejoinedMember(t *testing.T) {
 	scenario(t, 3, func(w *world) {
 		w.must(state.Command{Leave: new("n0")})
 		var last []state.Command
@@ -121,7 +120,7 @@ func TestLateRemovalMeetsReturn(t *testing.T) {
 		}
 		w.join("n0")
 		for _, c := range last {
-			w.do(c) // under another id, as another leader would
+			w.do(c) // with a new command ID, as from another leader
 		}
 		if _, still := w.s.View().Member("n0"); !still {
 			t.Fatal("n0 left, came back and was removed again")
@@ -142,7 +141,7 @@ func TestLeaveDrains(t *testing.T) {
 	}
 }
 
-// A target that dies in mid-job loses its job at once, and the others keep theirs.
+// The job of a target that dies is aborted immediately. The jobs of other targets continue.
 func TestDeadTargetCostsOthersNothing(t *testing.T) {
 	scenario(t, 3, func(w *world) {
 		w.join("n3")
@@ -169,10 +168,10 @@ func TestDeadTargetCostsOthersNothing(t *testing.T) {
 	})
 }
 
-// An owner is not dropped while one of those that are wanted cannot be read.
-func TestNoDropForTheDead(t *testing.T) {
+// A surplus owner is not dropped while a wanted owner is unreadable.
+func TestNoDropWhileWantedOwnersAreDead(t *testing.T) {
 	scenario(t, 2, func(w *world) {
-		for part := range uint32(8) { // n2 is a further owner of everything
+		for part := range uint32(8) { // make n2 an additional owner of every partition
 			if part == 0 {
 				w.join("n2")
 			}
@@ -185,15 +184,14 @@ func TestNoDropForTheDead(t *testing.T) {
 		}
 		w.health["n0"], w.health["n1"] = Dead, Dead
 		w.settle() // checks that what is served stays served
-		if owned, ready := w.copiesAt("n2"); owned != 8 || ready != 8 {
+		if owned, ready := w.replicasAt("n2"); owned != 8 || ready != 8 {
 			w.t.Fatalf("n2 owns %d partitions and is ready for %d, alone alive", owned, ready)
 		}
 	})
 }
 
-// While a node may come back whose engines connect to it, missing copies are made and
-// nothing is dropped: only from what is there can it continue. When it is gone, nobody
-// waits for it.
+// While a dead node with bound sources may return, missing replicas are created but none is dropped, because
+// the node can only continue from existing replicas. Once it is Gone, planning stops waiting for it.
 func TestGoneNodeWithBoundSources(t *testing.T) {
 	scenario(t, 3, func(w *world) {
 		w.bind(900, "n1")
@@ -201,12 +199,12 @@ func TestGoneNodeWithBoundSources(t *testing.T) {
 		before := w.s.View().Owners
 		w.join("n3")
 		for _, c := range Next(Input{View: w.s.View(), Health: w.health}) {
-			w.must(c) // copies for n3 that replace others are under way
+			w.must(c) // starts the moves that replace other owners with n3
 		}
 		w.health["n1"] = Dead
 		w.join("n0")
 		w.settle()
-		if _, ready := w.copiesAt("n0"); ready == 0 {
+		if _, ready := w.replicasAt("n0"); ready == 0 {
 			w.t.Fatal("n0 restarted and is not filled")
 		}
 		after := w.s.View().Owners
@@ -234,7 +232,7 @@ func TestGoneNodeWithBoundSources(t *testing.T) {
 	})
 }
 
-// While members come in, only what is missing is copied.
+// Under Hold, only missing replicas are created.
 func TestHold(t *testing.T) {
 	scenario(t, 3, func(w *world) {
 		w.join("n3")
@@ -255,13 +253,13 @@ func TestHold(t *testing.T) {
 	})
 }
 
-// Sources go slowly to members that joined after them, as far as the engine can replay.
+// Sources are gradually rebalanced to new members, but only if their engine supports replay.
 func TestSourcesAreRebalanced(t *testing.T) {
 	w := newWorld(t, 8, 1)
 	w.join("n0")
 	w.settle()
 	w.bind(5000, "n0")
-	w.do(state.Command{Register: &state.Registration{Registration: catalog.Registration{ // it cannot replay
+	w.do(state.Command{Register: &state.Registration{Registration: catalog.Registration{ // a worker without replay
 		Instance: "6000", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1"}}})
 	for n := range 79 {
 		w.register(10 * (n + 1))

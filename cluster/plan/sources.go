@@ -12,11 +12,11 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// sourceLoad is how far above its share a member's number of sources may be.
+// sourceLoad is the factor by which a member's number of sources may exceed its share.
 const sourceLoad = 1.25
 
-// readers are the members that may read sources: those that stay and are alive.
-func (p *planner) readers() (out []shard.Member) {
+// candidates returns the members that may ingest sources: alive, active and not draining.
+func (p *planner) candidates() (out []shard.Member) {
 	for _, m := range p.View.Members {
 		if m.TakesStreams() && p.health(m.Name) == Alive {
 			out = append(out, shard.Member{Name: m.Name, Zone: m.Zone, Weight: m.Weight})
@@ -25,19 +25,19 @@ func (p *planner) readers() (out []shard.Member) {
 	return out
 }
 
-// assignments gives every source that nobody alive reads to a member: one that reads its
-// stripe and is not above its share, or else the least loaded. A source that is read stays
-// where it is, unless its reader has far more than its share, the engine can replay
-// what was missed (without that a takeover may cost the slot's content) and nothing
-// else is going on. A source whose engines connect to its reader stays with it, dead
-// or not, as long as that is a member.
+// assignments assigns every source that has no ingest node, or whose node is dead, leaving or draining.
+// balance.place chooses the node.
+//
+// Other sources move only for balance: if their node is above its limit, no other work is in progress, and the
+// engine supports replay, without which a reassignment may lose the slot's blocks. A source whose engines
+// connect to its ingest node stays there, even on a dead node, while that node is a member.
 func (p *planner) assignments() (out []state.Command) {
-	readers := p.readers()
-	b := p.newBalance(readers)
-	if len(readers) == 0 || p.allPlaced(&b) {
+	candidates := p.candidates()
+	b := p.newBalance(candidates)
+	if len(candidates) == 0 || p.allPlaced(&b) {
 		return nil
 	}
-	var homeless, movable []catalog.Source
+	var unplaced, movable []catalog.Source
 	for _, s := range p.View.Catalog.Sources() {
 		a, assigned := p.View.Assignments[s.ID]
 		m, member := p.View.Member(a.Node)
@@ -52,21 +52,21 @@ func (p *planner) assignments() (out []state.Command) {
 				movable = append(movable, s)
 			}
 		default:
-			homeless = append(homeless, s)
+			unplaced = append(unplaced, s)
 		}
 	}
 	give := func(s catalog.Source, to string) {
 		b.add(s, to, 1)
 		out = append(out, state.Command{Assign: &state.Assign{Source: s.ID, Node: to}})
 	}
-	for _, s := range homeless {
+	for _, s := range unplaced {
 		unready := p.Unready
 		if _, moves := p.View.Assignments[s.ID]; !moves {
 			unready = nil // a new source has nothing to continue, and may never be rebalanced
 		}
 		give(s, b.place(s.ID, unready))
 	}
-	if len(homeless) > 0 || len(p.View.Jobs) > 0 || p.Hold {
+	if len(unplaced) > 0 || len(p.View.Jobs) > 0 || p.Hold {
 		return out
 	}
 	// In order of stripes, so that the sources of a stripe move together.
@@ -89,15 +89,15 @@ func (p *planner) allPlaced(b *balance) bool {
 	if len(p.View.Assignments) != b.sources {
 		return false
 	}
-	loads := make([]float64, len(b.readers))
+	loads := make([]float64, len(b.candidates))
 	for _, a := range p.View.Assignments {
-		i := slices.IndexFunc(b.readers, func(r shard.Member) bool { return r.Name == a.Node })
+		i := slices.IndexFunc(b.candidates, func(r shard.Member) bool { return r.Name == a.Node })
 		if i < 0 || a.Handover.ID != 0 {
 			return false
 		}
 		loads[i]++
 	}
-	for i, r := range b.readers {
+	for i, r := range b.candidates {
 		if p.MaxRebalanced > 0 && loads[i] > b.limit(r.Name) {
 			return false
 		}
@@ -105,14 +105,14 @@ func (p *planner) allPlaced(b *balance) bool {
 	return true
 }
 
-// balance is the bounded load of sources over readers.
+// balance counts the sources per candidate during one plan, to bound each candidate's load.
 type balance struct {
-	readers  []shard.Member
-	sources  int
-	weights  float64
-	load     map[string]float64
-	stripe   func(source uint64) shard.Stripe
-	byStripe [shard.Stripes]map[string]float64 // load
+	candidates []shard.Member                    // members that may receive sources
+	sources    int                               // number of sources in the cluster
+	weights    float64                           // sum of the candidates' weights
+	load       map[string]float64                // number of sources, by node
+	stripe     func(source uint64) shard.Stripe  // returns a source's stripe
+	byStripe   [shard.Stripes]map[string]float64 // load, for each stripe separately
 }
 
 func (b *balance) add(s catalog.Source, node string, n float64) {
@@ -124,28 +124,29 @@ func (b *balance) add(s catalog.Source, node string, n float64) {
 	b.byStripe[stripe][node] += n
 }
 
-func (p *planner) newBalance(readers []shard.Member) balance {
-	b := balance{readers: readers, sources: p.View.Catalog.NumSources(), load: map[string]float64{}, stripe: p.View.SourceStripe}
-	for _, r := range readers {
+func (p *planner) newBalance(candidates []shard.Member) balance {
+	b := balance{candidates: candidates, sources: p.View.Catalog.NumSources(), load: map[string]float64{}, stripe: p.View.SourceStripe}
+	for _, r := range candidates {
 		b.weights += weightOf(r)
 	}
 	return b
 }
 
-// limit is how many sources a reader may have.
+// limit returns the maximum number of sources for a candidate.
 func (b *balance) limit(name string) float64 {
-	i := slices.IndexFunc(b.readers, func(r shard.Member) bool { return r.Name == name })
-	return math.Ceil(float64(b.sources) * weightOf(b.readers[i]) / b.weights * sourceLoad)
+	i := slices.IndexFunc(b.candidates, func(r shard.Member) bool { return r.Name == name })
+	return math.Ceil(float64(b.sources) * weightOf(b.candidates[i]) / b.weights * sourceLoad)
 }
 
-// place returns the reader for a source. Sources of a stripe share a reader, so that this node
-// can be an owner of the stripe and their frames cross the network once less.
+// place chooses the ingest node for a source. It prefers, in order: the lowest unready value, the least excess
+// over the limit, the most sources of the same stripe, the lowest load, and the highest rendezvous score.
+// Keeping a stripe's sources together lets their ingest node also own the stripe, which saves a network hop.
 func (b *balance) place(id uint64, unready map[string]int) string {
 	rank := func(r shard.Member) []float64 { // the lowest wins
 		over := max(0, b.load[r.Name]+1-b.limit(r.Name))
 		return []float64{float64(unready[r.Name]), over, -b.byStripe[b.stripe(id)][r.Name], (b.load[r.Name] + 0.5) / weightOf(r), -score(r, id)}
 	}
-	return slices.MinFunc(b.readers, func(x, y shard.Member) int { return slices.Compare(rank(x), rank(y)) }).Name
+	return slices.MinFunc(b.candidates, func(x, y shard.Member) int { return slices.Compare(rank(x), rank(y)) }).Name
 }
 
 // score is the weighted rendezvous score of a member for a source.

@@ -8,8 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// hotShare is the part of a node's share above which a partition is hot. A striped partition
-// stays hot down to half of this and of Loads.stripeFrom.
+// hotShare is the fraction of a node's share of the load at which a partition becomes hot. For a partition that
+// is already striped, both this threshold and Loads.stripeFrom are halved, as hysteresis.
 const hotShare = 0.25
 
 // hot reports whether shard.Spread places a partition instead of shard.Place.
@@ -50,7 +50,7 @@ func (p *planner) restripe() (out []state.Command) {
 }
 
 // complete reports whether all members are alive and every unit has its replicas ready on them.
-// Repairs come first otherwise.
+// Otherwise repairs take priority over striping.
 func (p *planner) complete(members []shard.Member) bool {
 	staying := map[string]bool{}
 	for _, m := range members {
@@ -65,16 +65,16 @@ func (p *planner) complete(members []shard.Member) bool {
 	})
 }
 
-// ingestNodes returns the node that reads most sources of each stripe.
+// ingestNodes returns, for each stripe, the node that ingests the most of its sources.
 func (p *planner) ingestNodes() (nodes [shard.Stripes]string) {
-	type reader struct {
+	type stripeNode struct {
 		stripe shard.Stripe
 		node   string
 	}
-	sources := map[reader]int{}
+	sources := map[stripeNode]int{}
 	for _, src := range p.View.Catalog.Sources() {
-		r := reader{p.View.SourceStripe(src.ID), p.View.Assignments[src.ID].Node}
-		if sources[r]++; sources[r] > sources[reader{r.stripe, nodes[r.stripe]}] {
+		r := stripeNode{p.View.SourceStripe(src.ID), p.View.Assignments[src.ID].Node}
+		if sources[r]++; sources[r] > sources[stripeNode{r.stripe, nodes[r.stripe]}] {
 			nodes[r.stripe] = r.node
 		}
 	}

@@ -27,12 +27,12 @@ func stripedWorld(t *testing.T, nodes int) *world {
 	return w
 }
 
-// perStripe gives each stripe of the first partitions the listed values, and all others rest.
-func perStripe(rest uint64, first ...uint64) ByStripe {
+// perStripe sets every stripe of partition p to first[p], and those of the remaining partitions to others.
+func perStripe(others uint64, first ...uint64) ByStripe {
 	out := ByStripe{}
 	for p := range uint32(stripedPartitions) {
 		for s := range shard.Stripes {
-			if out.Of(p)[s] = rest; int(p) < len(first) {
+			if out.Of(p)[s] = others; int(p) < len(first) {
 				out[p][s] = first[p]
 			}
 		}
@@ -99,12 +99,12 @@ func TestStripingHasHysteresis(t *testing.T) {
 	}
 	held := perStripe(0, 40_000)
 	w.measure(held, nil)
-	before := w.copies
+	before := w.movesBegun
 	for s := range shard.Stripes {
 		held[0][s] += uint64(s*s%7) * 500
 	}
-	if w.measure(held, nil); w.copies != before {
-		t.Errorf("noise moved %d replicas", w.copies-before)
+	if w.measure(held, nil); w.movesBegun != before {
+		t.Errorf("noise moved %d replicas", w.movesBegun-before)
 	}
 }
 
@@ -149,7 +149,7 @@ func TestEmptyPartitionsStaySpreadBesideAHotOne(t *testing.T) {
 		w.join("n1") // a restart
 		w.measure(held, nil)
 		for _, m := range w.s.View().Members {
-			if owned, _ := w.copiesAt(m.Name); owned < 18 || owned > 24 || !w.s.View().Striped(0) {
+			if owned, _ := w.replicasAt(m.Name); owned < 18 || owned > 24 || !w.s.View().Striped(0) {
 				t.Errorf("%+v: %s owns %d of %d partitions", c, m.Name, owned, stripedPartitions)
 			}
 		}

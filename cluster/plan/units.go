@@ -41,7 +41,7 @@ func newUnit(v *state.View, partition uint32, stripes shard.StripeSet) unit {
 	return u
 }
 
-// owners is the placement of the units as it is.
+// owners returns the current placement of the units.
 func (p *planner) owners() shard.Placement {
 	now := shard.Placement{Owners: make([][]string, len(p.units))}
 	for i, u := range p.units {
@@ -59,7 +59,7 @@ func (p *planner) pinned() []bool {
 	return out
 }
 
-// lightShare bounds the part of the load that light partitions have together.
+// lightShare bounds the fraction of the total load that all light partitions have together.
 const lightShare = 0.05
 
 // light marks the nearly empty partitions beside a hot one. Their true loads would let a slight
@@ -81,7 +81,7 @@ func (p *planner) anyHot() bool {
 }
 
 // unitWeights returns the weights for shard.Place. Beside a hot partition they are the true
-// loads: emptyWeight would move cold partitions onto nodes that its stripes have filled.
+// loads, because emptyWeight would move cold partitions onto nodes that its stripes already load fully.
 func (p *planner) unitWeights() []float64 {
 	if p.anyHot() {
 		return p.unitLoads()

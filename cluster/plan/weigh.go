@@ -6,17 +6,17 @@ import (
 )
 
 const (
-	// emptyWeight is what a partition weighs that holds nothing, in blocks. So an index that
-	// is nearly empty is spread by number, and what a few blocks more or less weigh moves nothing.
+	// emptyWeight is the weight of an empty partition, in blocks. A nearly empty index is therefore balanced by
+	// partition count, and a difference of a few blocks moves nothing.
 	emptyWeight = 10_000
-	// unevenFrom is how full the fullest member must be, over its share, before copies move
-	// for what they weigh: a move costs as much as it brings soon after.
-	unevenFrom = 1.2
-	// worthMoving is by how much of that the moves must lower it.
-	worthMoving = 0.1
+	// minImbalance is the fullest member's load over its share at which new weights are considered. Below it,
+	// moves would cost as much as they gain.
+	minImbalance = 1.2
+	// minImprovement is the fraction by which the moves must reduce that imbalance.
+	minImprovement = 0.1
 )
 
-// PartitionWeights turns the blocks that partitions hold into their weights.
+// PartitionWeights converts the partitions' block counts into placement weights.
 func PartitionWeights(blocks []uint64) []float64 {
 	out := make([]float64, len(blocks))
 	for p, n := range blocks {
@@ -25,11 +25,10 @@ func PartitionWeights(blocks []uint64) []float64 {
 	return out
 }
 
-// Reweigh reports whether weights that have been measured should take the place of
-// in.Weights: the owners are uneven by them, and moving copies would mend enough of it,
-// or in.Loads, which were measured with them, call for other stripes.
-// Otherwise planning goes on by the old ones, which what comes and goes every second does
-// not change. Without old ones the new ones are taken.
+// Reweigh reports whether the measured weights should replace in.Weights. They should if there are no weights
+// yet, if in.Loads from the same measurement require restriping, or if they show an imbalance that moving
+// replicas would reduce enough. Otherwise the caller keeps the old weights, so that short-term fluctuations
+// move nothing.
 func Reweigh(in Input, measured []float64) bool {
 	if in.Weights == nil {
 		return true
@@ -42,15 +41,15 @@ func Reweigh(in Input, measured []float64) bool {
 	measured = p.unitWeights()
 	members, now := p.members(), p.owners()
 	uneven := now.Balance(measured, members)
-	if uneven < unevenFrom {
+	if uneven < minImbalance {
 		return false
 	}
 	wanted, err := p.placement(false, 0)
-	return err == nil && wanted.Balance(measured, members) < uneven*(1-worthMoving)
+	return err == nil && wanted.Balance(measured, members) < uneven*(1-minImprovement)
 }
 
-// Balance is how much the fullest member has over its share of all copies, which follows its
-// weight: 1 is even, 0 without copies. Weights are those of partitions, nil = all the same.
+// Balance returns the fullest member's load over its weighted share of all replicas: 1 is even, and 0 means that
+// there are no replicas. weights has one entry per partition; nil = all equal.
 func Balance(v *state.View, weights []float64) float64 {
 	p := newPlanner(Input{View: v, Weights: weights})
 	return p.owners().Balance(p.unitWeights(), allMembers(v))
@@ -63,7 +62,7 @@ func allMembers(v *state.View) (out []shard.Member) {
 	return out
 }
 
-// members are those that may own something: they stay and are not gone.
+// members returns the members that may own partitions: those that are active and not Gone.
 func (p *planner) members() (out []shard.Member) {
 	for _, m := range p.View.Members {
 		if m.Phase == state.Active && p.health(m.Name) != Gone {

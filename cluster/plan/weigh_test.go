@@ -8,9 +8,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Whatever partitions hold, few adoptions of their weight make the members as even as moves
-// can, and then blocks that come and go move nothing.
-func TestWeightsComeToRest(t *testing.T) {
+// For any skewed load with 10% noise, new weights are adopted at most four times, and adopting them never
+// worsens the balance.
+func TestWeightsConverge(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t, 64, rapid.IntRange(1, 3).Draw(t, "replicas"))
 		members := rapid.IntRange(1, 8).Draw(t, "members")
@@ -54,7 +54,7 @@ func ranks(n int) (out []int) {
 	return out
 }
 
-// A cluster that holds nearly nothing stays as it is, whatever that is.
+// A nearly empty cluster does not rebalance, however unevenly its few blocks are distributed.
 func TestFewBlocksMoveNothing(t *testing.T) {
 	w := newWorld(t, 64, 2)
 	for i := range 4 {

@@ -10,22 +10,23 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// aborts ends jobs whose target is dead or leaves, and those that would wait for the
-// return of somebody (see awaited). What a dead target got is closed anyway by the time it
-// is back, and the job would keep others from being filled.
+// aborts cancels the jobs that shouldAbort selects. A dead target's new replicas would be out of sync when it
+// returns anyway, and its job would block resyncs to other nodes.
 func (p *planner) aborts() (out []state.Command) {
 	for _, j := range p.View.Jobs {
-		if p.hopeless(j) {
+		if p.shouldAbort(j) {
 			out = append(out, state.Command{Abort: &j.ID})
 		}
 	}
 	return out
 }
 
-func (p *planner) hopeless(j state.Job) bool {
+// shouldAbort reports whether a job has a target that is dead, leaving or removed, or would drop a replica
+// while it waits for a node for which mayReturnWithBoundSources is true.
+func (p *planner) shouldAbort(j state.Job) bool {
 	if drops(j) {
 		for node := range j.Waiting {
-			if p.awaited(node) {
+			if p.mayReturnWithBoundSources(node) {
 				return true
 			}
 		}
@@ -40,10 +41,10 @@ func drops(j state.Job) bool {
 	return slices.ContainsFunc(j.Moves, func(m state.Move) bool { return m.Drop != "" })
 }
 
-// awaited reports whether a node is dead, may come back, and has sources that nobody
-// else can read. Nothing is dropped meanwhile: it may be the only copy from which that
-// node could continue them.
-func (p *planner) awaited(node string) bool {
+// mayReturnWithBoundSources reports whether a node is dead within its grace period and has sources that no other
+// node can ingest (catalog.Binds). No replica is dropped during that time, because it may be the only one from
+// which that node could continue them.
+func (p *planner) mayReturnWithBoundSources(node string) bool {
 	if p.health(node) != Dead {
 		return false
 	}
@@ -58,12 +59,11 @@ func (p *planner) awaited(node string) bool {
 	return false
 }
 
-// excuses keeps jobs from waiting for a dead node that has only sources that nobody
-// else can read.
+// excuses stops jobs from waiting for a dead node that has no movable sources.
 func (p *planner) excuses() (out []state.Command) {
 	for _, j := range p.View.Jobs {
 		for _, node := range slices.Sorted(maps.Keys(j.Waiting)) {
-			if p.health(node) != Alive && !p.reads(node) && !p.hopeless(j) {
+			if p.health(node) != Alive && !p.ingestsMovableSource(node) && !p.shouldAbort(j) {
 				out = append(out, state.Command{Excuse: &state.Excuse{Job: j.ID, Node: node}})
 			}
 		}
@@ -71,27 +71,26 @@ func (p *planner) excuses() (out []state.Command) {
 	return out
 }
 
-// moves plans copies, the most urgent first: owners that restarted are filled again
-// where they are, then partitions with too few complete owners alive get new copies,
-// then hot partitions are striped, then copies move for zones and balance. There is one job for each target,
-// so that the death of one costs the others nothing, and one for its copies that replace
-// others, so that an abort of those costs the rest nothing.
+// moves plans jobs in order of urgency: resync restarted owners in place, add replicas to partitions with too
+// few ready live owners, stripe hot partitions, and finally move replicas for zones and balance.
+//
+// Except for striping, each target has its own jobs, so its death does not abort the work for other targets.
+// Moves that drop a replica are in a separate job from those that only add one, because they may be aborted alone.
 func (p *planner) moves() (out []state.Command) {
-	p.keep = slices.ContainsFunc(p.View.Members, func(m state.Member) bool { return p.awaited(m.Name) })
-	m := moveList{room: p.MaxMoves, busy: map[uint32]shard.StripeSet{}, jobs: map[jobKey][]state.Move{}}
+	p.noDrops = slices.ContainsFunc(p.View.Members, func(m state.Member) bool { return p.mayReturnWithBoundSources(m.Name) })
+	m := moveList{budget: p.MaxMoves, busy: map[uint32]shard.StripeSet{}, jobs: map[jobKey][]state.Move{}}
 	for _, j := range p.View.Jobs {
-		if !p.hopeless(j) { // those have been aborted when the moves of this plan begin
-			m.room -= len(j.Moves)
+		if !p.shouldAbort(j) { // aborted jobs do not count: their Abort precedes this plan's moves
+			m.budget -= len(j.Moves)
 		}
 		for _, move := range j.Moves {
 			m.busy[move.Partition] |= move.Stripes()
 		}
 	}
-	p.refills(&m)
-	// Copies that only improve the balance move when nothing else is under way, and all that
-	// belong to one step begin together. So each step starts from what the one before has led
-	// to: by that, planning comes to rest.
-	fixed := p.Hold || p.keep || len(p.View.Jobs) > 0 || len(m.jobs) > 0
+	p.resyncRestarted(&m)
+	// Moves that only improve the balance wait until nothing else is in progress, and all moves of a step begin
+	// together. Each step therefore starts from the result of the previous one, which makes planning converge.
+	fixed := p.Hold || p.noDrops || len(p.View.Jobs) > 0 || len(m.jobs) > 0
 	if !fixed {
 		if out = p.restripe(); len(out) > 0 {
 			return out
@@ -109,15 +108,16 @@ func (p *planner) moves() (out []state.Command) {
 	return out
 }
 
+// moveList collects the moves of one plan into jobs.
 type moveList struct {
-	room int
-	busy map[uint32]shard.StripeSet // by partition: stripes that are part of a change already
-	jobs map[jobKey][]state.Move
+	budget int                        // number of moves that may still be added
+	busy   map[uint32]shard.StripeSet // by partition: stripes that a running or planned job changes
+	jobs   map[jobKey][]state.Move    // the planned jobs
 }
 
 type jobKey struct {
 	to    string
-	drops int // 1 = copies that replace others
+	drops int // 1 = the moves drop a replica
 }
 
 func (l *moveList) add(m state.Move) {
@@ -129,11 +129,11 @@ func (l *moveList) add(m state.Move) {
 		k.drops = 1
 	}
 	if !joinMove(l.jobs[k], m) {
-		if l.room <= 0 {
+		if l.budget <= 0 {
 			return
 		}
 		l.jobs[k] = append(l.jobs[k], m)
-		l.room--
+		l.budget--
 	}
 	l.busy[m.Partition] |= m.Stripes()
 }
@@ -147,7 +147,8 @@ func joinMove(moves []state.Move, m state.Move) bool {
 	return i >= 0
 }
 
-func (p *planner) refills(l *moveList) {
+// resyncRestarted plans an in-place resync for every live, active owner that has restarted.
+func (p *planner) resyncRestarted(l *moveList) {
 	for part, owners := range p.View.Owners {
 		for _, o := range owners {
 			m, ok := p.View.Member(o.Name)
@@ -158,8 +159,8 @@ func (p *planner) refills(l *moveList) {
 	}
 }
 
-// approachAll goes through the units, those with the fewest complete owners alive
-// first. On hold, and while nothing may be dropped, it leaves out those that have enough.
+// approachAll plans the next move of each unit, starting with those that have the fewest ready live owners.
+// Under Hold or noDrops, it skips units that have enough of them.
 func (p *planner) approachAll(l *moveList, wanted shard.Placement) {
 	order := make([]uint32, len(wanted.Owners))
 	ready := make([]int, len(wanted.Owners))
@@ -173,25 +174,25 @@ func (p *planner) approachAll(l *moveList, wanted shard.Placement) {
 	}
 	slices.SortStableFunc(order, func(a, b uint32) int { return cmp.Compare(ready[a], ready[b]) })
 	for _, part := range order {
-		if (p.Hold || p.keep) && ready[part] > 0 && ready[part] >= len(wanted.Owners[part]) {
+		if (p.Hold || p.noDrops) && ready[part] > 0 && ready[part] >= len(wanted.Owners[part]) {
 			continue
 		}
 		p.approach(p.units[part], wanted.Owners[part], l)
 	}
 }
 
-// serves reports whether a member's copy of a partition can be read.
+// serves reports whether a member is alive and its replica of a partition is ready.
 func (p *planner) serves(part uint32, name string) bool {
 	return p.health(name) == Alive && p.View.Ready(part, name)
 }
 
-// placement is where copies should be, on members that stay and are not gone, once the
-// present jobs are done: after the next step of at most maxMoves, or in the end (0). Fixed
-// keeps those that only improve the balance where they are.
+// placement returns the wanted owners of the units among the active members that are not Gone. It assumes that
+// the running jobs commit. The result is the next step of at most maxMoves, or the final placement for 0.
+// If fixed is set, no replica moves only for zones or balance.
 func (p *planner) placement(fixed bool, maxMoves int) (shard.Placement, error) {
 	now := p.owners()
 	for _, j := range p.View.Jobs {
-		if p.hopeless(j) {
+		if p.shouldAbort(j) {
 			continue
 		}
 		for _, m := range j.Moves {
@@ -212,13 +213,12 @@ func (p *planner) placement(fixed bool, maxMoves int) (shard.Placement, error) {
 	}, p.members(), &now)
 }
 
-// approach plans the next copy of a unit: a wanted owner that is missing replaces
-// one that is not wanted, one that cannot be read first. Once all wanted owners are
-// alive and complete, the others are dropped.
+// approach plans a unit's next move toward the wanted owners. A missing wanted owner replaces a surplus one,
+// preferably one that is unreadable. Once all wanted owners are alive and ready, a surplus owner is dropped.
 func (p *planner) approach(u unit, wanted []string, l *moveList) {
 	part := u.partition
 	surplus := slices.DeleteFunc(slices.Clone(u.owners), func(name string) bool { return slices.Contains(wanted, name) })
-	slices.SortStableFunc(surplus, func(a, b string) int { return cmp.Compare(p.worth(part, a), p.worth(part, b)) })
+	slices.SortStableFunc(surplus, func(a, b string) int { return cmp.Compare(p.keepPriority(part, a), p.keepPriority(part, b)) })
 	complete := true
 	for _, w := range wanted {
 		if slices.Contains(u.owners, w) {
@@ -226,25 +226,24 @@ func (p *planner) approach(u unit, wanted []string, l *moveList) {
 			continue
 		}
 		complete = false
-		restarted := p.View.Owned(part, w) != 0 && !p.View.Ready(part, w) // its own stripes come first
+		restarted := p.View.Owned(part, w) != 0 && !p.View.Ready(part, w) // its own stripes must be resynced first
 		if p.health(w) != Alive || restarted {
 			continue
 		}
 		m := state.Move{Partition: part, To: w, Except: ^u.stripes}
-		if len(surplus) > 0 && !p.keep {
+		if len(surplus) > 0 && !p.noDrops {
 			m.Drop = surplus[0]
 		}
 		l.add(m)
 		return
 	}
-	if complete && len(surplus) > 0 && !p.keep {
+	if complete && len(surplus) > 0 && !p.noDrops {
 		l.add(state.Move{Partition: part, Drop: surplus[0], Except: ^u.stripes})
 	}
 }
 
-// worth orders owners that are not wanted: gone ones are dropped first, then those that
-// cannot be read.
-func (p *planner) worth(part uint32, name string) int {
+// keepPriority ranks surplus owners, and the lowest is dropped first: Gone owners, then other unreadable ones.
+func (p *planner) keepPriority(part uint32, name string) int {
 	switch {
 	case p.health(name) == Gone:
 		return 0

@@ -9,9 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Few partitions and members of different weights leave no way to an even balance. Copies must
-// not move for ever in search of it.
-func TestPlansComeToRest(t *testing.T) {
+// With few partitions and unequal member weights, no placement is even. Planning must still converge.
+func TestPlansConvergeWithUnevenWeights(t *testing.T) {
 	for seed := range uint64(400) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		partitions, replicas := 4<<rng.IntN(5), 1+rng.IntN(3)
@@ -30,17 +29,17 @@ func TestPlansComeToRest(t *testing.T) {
 				w.joinAs(state.Member{Name: fmt.Sprint("n", n+1), Weight: float64(1 + rng.IntN(4))})
 			}
 			w.weights = weights
-			before := w.copies
+			before := w.movesBegun
 			w.settle()
 			w.check()
-			if copies := w.copies - before; copies > 2*partitions*replicas {
-				t.Fatalf("seed %d: %d copies were made for %d partitions", seed, copies, partitions)
+			if moves := w.movesBegun - before; moves > 2*partitions*replicas {
+				t.Fatalf("seed %d: %d copies were made for %d partitions", seed, moves, partitions)
 			}
 		}
 	}
 }
 
-// BenchmarkNext plans for clusters at rest, after a join and after a death.
+// BenchmarkNext plans for a balanced cluster, after a join, and after a death.
 func BenchmarkNext(b *testing.B) {
 	for _, partitions := range []int{256, 4096, 65536} {
 		for _, c := range []struct {
