@@ -9,17 +9,17 @@ import (
 	"time"
 )
 
-// accessLog writes one JSON object a line and request. A nil *accessLog is a log that
-// is off.
+// accessLog writes one line of JSON per request. A nil *accessLog is disabled. The fields outside mu are
+// immutable after construction.
 type accessLog struct {
-	path    string
-	traceID string // header
-	local   bool
+	path    string // of the log file
+	traceID string // name of the request header that carries the trace ID
+	local   bool   // timestamps are in local time instead of UTC
 	mu      struct {
 		sync.Mutex
-		file *os.File // nil until the first record or Open
-		buf  []byte
-		lost uint64 // records that could not be written
+		file *os.File // nil before reopen and after close
+		buf  []byte   // reused for each line
+		lost uint64   // records that could not be written
 	}
 }
 
@@ -107,7 +107,7 @@ func (l *accessLog) lost() uint64 {
 	return l.mu.lost
 }
 
-// reopenLogs serves POST /reopen_logs. It looks at no body.
+// reopenLogs serves POST /reopen_logs. It ignores the request body.
 func (c *call) reopenLogs() error {
 	if err := c.router.access.reopen(); err != nil {
 		return &apiError{status: http.StatusInternalServerError, text: err.Error()}

@@ -14,7 +14,7 @@ import (
 )
 
 // AllowList limits the addresses that registrations may name. Host names are matched as text
-// and never resolved, because DNS could answer differently when a node connects.
+// and never resolved, because DNS could return another address when a node connects. It is immutable.
 type AllowList struct {
 	networks []netip.Prefix
 	names    []string // exact, or a suffix that starts with a dot

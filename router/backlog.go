@@ -6,10 +6,10 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// Backlog says that a node has not applied engine events within the staleness bound.
+// Backlog reports that a node has not applied engine events within the staleness bound.
 type Backlog struct {
 	api.Backlog
-	// Group is the index group of the streams. It counts only if Streams is not 0.
+	// Group is the index group of the streams. It is valid only if Streams is not 0.
 	Group uint32
 }
 
@@ -26,8 +26,9 @@ func (r *Router) backlogs() []Backlog {
 	return nil
 }
 
-// begin starts a request of s on an index group. It notes backlogs before the read, because they may
-// end before the response. They mark it whomever it credits: unread events include stores.
+// begin starts a request of s on an index group. It records backlogs before the read, because they may end
+// before the response. A backlog marks the response whichever ranks it credits, because the unapplied events
+// include stores.
 func (c *call) begin(s *searcher, group uint32) {
 	for _, b := range c.router.backlogs() {
 		if (b.Streams == 0 || b.Group == group) && len(s.behind.backlogs) < maxBehind {

@@ -14,8 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// quietSearcher answers every match with the same rows, at no cost: what is left is the
-// router's own.
+// quietSearcher returns the same rows for every match at almost no cost, so benchmarks measure only the router.
 type quietSearcher struct {
 	fakeSearcher
 	rows []indexer.Row
@@ -68,7 +67,7 @@ func benchBody(n int) []byte {
 	return append(text, "]}"...)
 }
 
-// sink is a response writer that keeps nothing.
+// sink is a response writer that discards the body.
 type sink struct {
 	header http.Header
 	status int
@@ -139,15 +138,15 @@ func BenchmarkQuery(b *testing.B) {
 	}
 }
 
-// A query allocates a fixed handful of small things, whatever the prompt and the number
-// of holders: the pools hold everything that grows.
+// A query makes a small, fixed number of allocations, whatever the prompt length and the number of holders,
+// because all growing buffers are pooled.
 func TestQueryAllocations(t *testing.T) {
 	for _, tokens := range []int{64, 8000} {
 		for _, workers := range []int{2, 500} {
 			r := benchRouter(t, workers)
 			o := newOnce(r, benchBody(tokens))
 			o.run(t)
-			// The fewest of many runs: under the race detector pools lose things on purpose.
+			// Take the minimum of many runs, because sync.Pool drops items at random under the race detector.
 			least := testing.AllocsPerRun(1, func() { o.run(t) })
 			for range 60 {
 				least = min(least, testing.AllocsPerRun(1, func() { o.run(t) }))

@@ -6,20 +6,17 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// depths is how far the tier walk of one rank gets in each tier, in blocks.
+// depths holds, for each tier, the number of leading blocks that a rank's tier walk has covered after that tier.
 type depths [indexer.NumTiers]uint32
 
-// board collects the depths of a query's ranks by place, so that answers come out in
-// order without sorting. Only the marks are cleared between queries.
-//
-//	marks   bit p = place p has a score
-//	depth   [p] valid where the mark is set
+// board collects the depths of a query's ranks, indexed by place, so that responses are written in order
+// without sorting. Only marks is cleared between queries. A board belongs to one searcher.
 type board struct {
-	marks []uint64
-	depth []depths
+	marks []uint64 // bit p is set if place p has a score
+	depth []depths // by place; valid only where the mark is set
 }
 
-// reset makes the board empty, for n places.
+// reset empties the board and sizes it for n places.
 func (b *board) reset(n int) {
 	words := (n + 63) / 64
 	if cap(b.marks) < words {
@@ -31,7 +28,7 @@ func (b *board) reset(n int) {
 	b.depth = b.depth[:cap(b.depth)]
 }
 
-// raise sets the depths of a place, or raises them tier by tier when it has some.
+// raise sets the depths of a place. If the place already has a score, it keeps the maximum of each tier.
 func (b *board) raise(p place, d depths) {
 	bit := uint64(1) << (p & 63)
 	if b.marks[p>>6]&bit == 0 {

@@ -22,7 +22,7 @@ const (
 	formatOther
 )
 
-// bodyFormat tells the format of a body from its content type.
+// bodyFormat returns the body format for a content type.
 func bodyFormat(contentType string) int {
 	switch contentType { // ParseMediaType allocates
 	case "application/json":
@@ -48,8 +48,8 @@ func bodyFormat(contentType string) int {
 	return formatOther
 }
 
-// parse reads the body of the request, which must have the shape b, into c.req, and
-// decides the dialect. msgpack is taken where the Mooncake conductor takes it.
+// parse reads the request body into c.req, using the fields that b accepts, and determines the dialect.
+// msgpack is true for the routes on which the Mooncake conductor accepts msgpack.
 func (c *call) parse(b body, msgpack bool) (*request, error) {
 	format := bodyFormat(c.r.Header.Get("Content-Type"))
 	if b.packed != 0 {
@@ -108,10 +108,10 @@ func (c *call) bodyValue() wire.Value {
 	return wire.NewJSON(bytes.TrimPrefix(c.body.raw, []byte("\ufeff"))) // curl sends a file's byte-order mark
 }
 
-// largeBody is the size in bytes from which bodies are counted and bounded in number.
+// largeBody is the size in bytes from which a body counts against Config.MaxLargeBodies.
 const largeBody = 256 << 10
 
-// acquireLarge waits for the right to hold a large body.
+// acquireLarge takes a token of Router.large, waiting at most Config.QueueTimeout.
 func (c *call) acquireLarge() error {
 	select {
 	case c.router.large <- struct{}{}:
@@ -138,29 +138,29 @@ func (c *call) releaseLarge() {
 	}
 }
 
-// Who has the place of a large body sends at least paceBytes a second after paceGrace, or
-// loses it: a few slow clients would keep out everybody else's large queries.
+// After largeBodyGrace, a request that holds a large-body token must average minLargeBodyRate bytes per second,
+// or it fails with 408. Otherwise a few slow clients could block all other large queries.
 const (
-	paceBytes = 256 << 10
-	paceGrace = time.Second
+	minLargeBodyRate = 256 << 10
+	largeBodyGrace   = time.Second
 )
 
-// readUntil sets when reading the body fails. A connection that has no such limit, which
-// only tests have, goes on without.
+// readUntil sets the deadline for reading the body. It does nothing on a connection without deadlines, which
+// only tests have.
 func (c *call) readUntil(t time.Time) { _ = http.NewResponseController(c.w).SetReadDeadline(t) }
 
-// passBytes and passTime bound what is read of a body that is refused for its size.
+// maxDiscardBytes and discardTimeout bound how much of an oversized body is read and discarded.
 const (
-	passBytes = 64 << 20
-	passTime  = 5 * time.Second
+	maxDiscardBytes = 64 << 20
+	discardTimeout  = 5 * time.Second
 )
 
-// tooLarge refuses a body for its size. Many clients look for the answer only when they have
-// sent everything, and would find a broken connection: so the rest is passed over first.
+// tooLarge rejects an oversized body. It discards the rest of the body first, because many clients read the
+// response only after sending everything, and would otherwise see a broken connection.
 func (c *call) tooLarge() error {
 	c.releaseLarge()
-	c.readUntil(time.Now().Add(passTime))
-	_, _ = io.CopyN(io.Discard, c.r.Body, passBytes) // what matters is the answer
+	c.readUntil(time.Now().Add(discardTimeout))
+	_, _ = io.CopyN(io.Discard, c.r.Body, maxDiscardBytes) // the response is the same if this fails
 	c.w.Header().Set("Connection", "close")
 	return c.sizeError()
 }
@@ -172,8 +172,8 @@ func (c *call) sizeError() error {
 // bodyMemory holds the large parts of a request. It is pooled apart from calls, so that queries
 // that wait for other nodes do not each keep one, and the few in use stay in the CPU caches.
 type bodyMemory struct {
-	raw    []byte
-	tokens []uint32
+	raw    []byte   // the body as received
+	tokens []uint32 // backs request.tokens
 }
 
 // releaseBody invalidates the body's bytes and tokens. It may be called again.
@@ -193,27 +193,27 @@ func (c *call) readBody() error {
 	limit := c.route.maxBody
 	if c.r.ContentLength > limit {
 		if c.r.Header.Get("Expect") != "" {
-			return c.sizeError() // the client waits for leave to send
+			return c.sizeError() // the client waits for 100 Continue, so there is nothing to discard
 		}
 		return c.tooLarge()
 	}
 	end := time.Now().Add(c.router.cfg.ReadTimeout)
-	var due time.Time // of a large body: when the next bytes must be here
+	var due time.Time // for a large body, the deadline of the next read
 	if c.body, _ = c.router.memory.Get().(*bodyMemory); c.body == nil {
 		c.body = &bodyMemory{}
 	}
 	buf := c.body.raw[:0]
 	if n := c.r.ContentLength; n > 0 && int64(cap(buf)) < n+1 {
-		// What a header claims is not trusted with more than a step of memory at a time.
+		// Content-Length is untrusted, so at most largeBody bytes are allocated before data arrives.
 		buf = make([]byte, 0, min(max(n+1, 2*int64(cap(buf))), largeBody))
 	}
 	in := http.MaxBytesReader(c.w, c.r.Body, limit)
 	for {
-		if !c.large && len(buf) >= largeBody { // that many have come: a claim alone takes no place from others
+		if !c.large && len(buf) >= largeBody { // received bytes count, so a header alone takes no token
 			if err := c.acquireLarge(); err != nil {
 				return err
 			}
-			due = time.Now().Add(paceGrace)
+			due = time.Now().Add(largeBodyGrace)
 		}
 		if c.large && due.Before(end) {
 			c.readUntil(due)
@@ -223,7 +223,7 @@ func (c *call) readBody() error {
 		}
 		n, err := in.Read(buf[len(buf):cap(buf)])
 		buf = buf[:len(buf)+n]
-		due = due.Add(time.Duration(n) * time.Second / paceBytes)
+		due = due.Add(time.Duration(n) * time.Second / minLargeBodyRate)
 		if err == nil {
 			continue
 		}
@@ -232,7 +232,7 @@ func (c *call) readBody() error {
 		switch {
 		case err == io.EOF:
 			if c.large {
-				c.readUntil(end) // net/http goes on reading, to see whether the client goes
+				c.readUntil(end) // net/http keeps reading to detect a disconnect
 			}
 			return nil
 		case errors.As(err, &large):

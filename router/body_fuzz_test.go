@@ -9,8 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/internal/wire"
 )
 
-// FuzzQueryBody compares the reader of /query bodies with encoding/json: whatever both
-// take must mean the same, and what one refuses for its shape the other must not take.
+// FuzzQueryBody compares the parser of /query bodies with encoding/json. Every body that the parser accepts must
+// be a JSON object with the same field values.
 func FuzzQueryBody(f *testing.F) {
 	for _, s := range []string{
 		`{"token_ids":[1,2,3],"model_name":"m","routing_group":"g","lora_name":null,"cache_salt":"s"}`,
@@ -25,7 +25,7 @@ func FuzzQueryBody(f *testing.F) {
 		var fields map[string]json.RawMessage
 		stdErr := json.Unmarshal(data, &fields)
 		if err != nil {
-			return // that errors are right is what the tables say; here only that nothing wrong is taken
+			return // table tests cover the errors; this checks only accepted bodies
 		}
 		if stdErr != nil || fields == nil {
 			t.Fatalf("%q: taken, encoding/json says %v", data, stdErr)

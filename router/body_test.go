@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// dial opens a connection on which a test writes a request by hand.
+// dial opens a connection for writing raw HTTP requests.
 func dial(t *testing.T, address string) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("tcp", address)
@@ -24,12 +24,12 @@ func dial(t *testing.T, address string) net.Conn {
 	return conn
 }
 
-// head is the beginning of a request with a JSON body.
+// head returns the request line and headers of a POST with a JSON body.
 func head(path, more string) string {
 	return "POST " + path + " HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n" + more + "\r\n\r\n"
 }
 
-// status reads an answer.
+// status reads a response and returns its status code.
 func status(t *testing.T, conn net.Conn) int {
 	t.Helper()
 	res, err := http.ReadResponse(bufio.NewReader(conn), nil)
@@ -40,9 +40,9 @@ func status(t *testing.T, conn net.Conn) int {
 	return res.StatusCode
 }
 
-// A client that sends a part of a large body and then nothing loses its place to the next
-// one; a client that was fast before may pause.
-func TestLargeBodiesKeepPace(t *testing.T) {
+// A client that stalls in a large body gets 408 and releases its token to the next client. A client that has sent
+// faster than the minimum rate may pause.
+func TestLargeBodyNeedsMinimumRate(t *testing.T) {
 	_, address, _ := run(t, Config{MaxLargeBodies: 1, QueueTimeout: deadline})
 	const size = MaxQueryBody / 2
 	query := append(bytes.Repeat([]byte(" "), size), `{"token_ids":[1],"model_name":"m"}`...)
@@ -62,7 +62,7 @@ func TestLargeBodiesKeepPace(t *testing.T) {
 	if _, err := pausing.Write(query[:size]); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(paceGrace + paceGrace/2)
+	time.Sleep(largeBodyGrace + largeBodyGrace/2)
 	if _, err := pausing.Write(query[size:]); err != nil {
 		t.Fatal(err)
 	}
@@ -71,11 +71,11 @@ func TestLargeBodiesKeepPace(t *testing.T) {
 	}
 }
 
-// A client that reads the answer only when it has sent everything learns that its body is too
-// large, and one that asks before it sends need not send.
-func TestTooLargeBodyIsAnswered(t *testing.T) {
+// A client that reads the response only after sending an oversized body still receives 413. A client that sends
+// Expect: 100-continue receives it without sending the body.
+func TestOversizedBodyGets413(t *testing.T) {
 	_, address, _ := run(t, Config{})
-	body := bytes.Repeat([]byte(" "), 40<<20) // more than the sockets' buffers have room for
+	body := bytes.Repeat([]byte(" "), 40<<20) // more than the socket buffers hold
 	for _, path := range []string{"/query", "/register", "/register_peer"} {
 		for name, more := range map[string]string{
 			"announced": fmt.Sprint("Content-Length: ", len(body)),

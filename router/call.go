@@ -10,25 +10,26 @@ import (
 	"github.com/kvcluster/kvcluster/router/internal/ui"
 )
 
-// call is one request being served. Calls are pooled with their buffers.
+// call is the state of one HTTP request. It belongs to the request's goroutine. Calls are pooled with their
+// buffers.
 type call struct {
 	router *Router
 	route  *route
 	w      http.ResponseWriter
 	r      *http.Request
-	req    *request    // parsed body, nil before and on routes without one
+	req    *request    // parsed body; nil before parsing and on routes without a body
 	body   *bodyMemory // nil before the body is read and after releaseBody
-	out    []byte      // answer under construction
-	code   int         // answered with, 0 = nothing written yet
+	out    []byte      // response under construction
+	code   int         // status of the response; 0 = nothing written yet
 	model  string      // for the access log
-	member string      // named in the path
+	member string      // member name from the URL path
 	large  bool        // holds a token of Router.large
-	search *searcher   // in use, nil = none
+	search *searcher   // borrowed from Router.pool; nil = none
 }
 
 var unknownRoute = route{path: "unknown"}
 
-// serve is the handler: it finds the route, and counts and logs whatever comes of it.
+// serve is the API's HTTP handler. It finds the route, runs it, and records metrics and the access log.
 func (r *Router) serve(w http.ResponseWriter, req *http.Request) {
 	r.running.Add(1)
 	defer r.running.Done()
@@ -50,7 +51,7 @@ func (r *Router) serve(w http.ResponseWriter, req *http.Request) {
 	}
 	finished := false
 	defer func() {
-		c.giveBack()
+		c.releaseLimits()
 		if !finished { // a panic: the call's memory is not reused
 			cause := recover()
 			if cause == http.ErrAbortHandler {
@@ -105,8 +106,8 @@ func (c *call) dispatch() {
 	c.empty(http.StatusMethodNotAllowed)
 }
 
-// giveBack gives back what others may wait for. It may be called again.
-func (c *call) giveBack() {
+// releaseLimits returns the large-body token and the searcher, for which other requests may wait. It is idempotent.
+func (c *call) releaseLimits() {
 	c.releaseLarge()
 	if c.search != nil {
 		c.router.pool.release(c.search)
@@ -114,7 +115,7 @@ func (c *call) giveBack() {
 	}
 }
 
-// account puts the finished request into metrics and access log.
+// account records the finished request in the metrics and the access log.
 func (c *call) account(start time.Time) {
 	took := time.Since(start)
 	if !c.route.uncounted {
@@ -123,7 +124,7 @@ func (c *call) account(start time.Time) {
 	c.router.access.record(c, start, took)
 }
 
-// release puts the memory of a call back for the next one.
+// release returns a call and its buffers to their pools.
 func (r *Router) release(c *call) {
 	c.releaseBody()
 	if c.req != nil {
@@ -133,10 +134,10 @@ func (r *Router) release(c *call) {
 	r.calls.Put(c)
 }
 
-// json answers with a JSON body, which may be c.out.
+// json responds with a JSON body, which may be c.out.
 func (c *call) json(status int, body []byte) { c.send(status, "application/json", body) }
 
-// text answers with a plain text.
+// text responds with plain text.
 func (c *call) text(status int, body string) {
 	c.send(status, "text/plain; charset=utf-8", []byte(body))
 }
@@ -148,16 +149,16 @@ func (c *call) empty(status int) {
 }
 
 func (c *call) send(status int, contentType string, body []byte) {
-	c.giveBack() // a client that reads slowly keeps nobody else from asking
+	c.releaseLimits() // so that a client that reads slowly does not block other requests
 	c.code = status
 	h := c.w.Header()
 	h.Set("Content-Type", contentType)
 	h.Set("Content-Length", strconv.Itoa(len(body)))
 	c.w.WriteHeader(status)
-	c.w.Write(body) // an error means that the client is gone: nobody to tell
+	c.w.Write(body) // fails only if the client has disconnected
 }
 
-// ok answers with the body that every successful command has.
+// ok responds with the standard body of a successful command.
 func (c *call) ok(status int) error {
 	c.json(status, []byte(`{"status":"ok"}`))
 	return nil

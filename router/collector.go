@@ -8,8 +8,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// collector turns the cluster's snapshots into metrics at scrape time. Names that
-// Dynamo's indexer has are kept exactly; what it lacks is called kvcluster_.
+// collector turns the cluster's status into metrics at scrape time. Metrics that Dynamo's indexer also has
+// keep its exact names. All others have the prefix kvcluster_.
 //
 // It covers what the Cluster interface reports. A component adds a metric in its own
 // CollectMetrics method instead (package indexer/metric).
@@ -80,7 +80,7 @@ func (c *collector) collect(e emitter) {
 }
 
 func (c *collector) events(e emitter, n EventCounts) {
-	for _, typ := range []string{"stored", "removed", "cleared"} { // always there, even at 0
+	for _, typ := range []string{"stored", "removed", "cleared"} { // exported even at 0
 		e.counter(descApplied, n.Applied[EventResult{typ, "ok"}], typ, "ok")
 	}
 	for r, count := range n.Applied {
@@ -160,7 +160,7 @@ func (e emitter) seconds(d *prometheus.Desc, v time.Duration, labels ...string) 
 	e.sample(d, prometheus.CounterValue, v.Seconds(), labels)
 }
 
-// histogram sends nothing for one that has no buckets.
+// histogram emits h, unless it has no buckets.
 func (e emitter) histogram(d *prometheus.Desc, h indexer.Histogram, labels ...string) {
 	if len(h.Bounds) == 0 {
 		return

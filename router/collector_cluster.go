@@ -1,20 +1,20 @@
 package router
 
 var (
-	descMembers    = desc("kvcluster_members", "Members of the cluster.", "state")
-	descLeader     = desc("kvcluster_has_leader", "1 when this node knows a leader.")
-	descMapIndex   = desc("kvcluster_map_index", "Raft index of this node's shard map.")
-	descLease      = desc("kvcluster_lease_held", "1 when the leader has recently confirmed this node's shard map.")
-	descMapAge     = desc("kvcluster_map_age_seconds", "Upper bound on the age of this node's shard map.")
-	descLeaseFail  = desc("kvcluster_lease_failures_total", "Renewals of the lease that failed.")
-	descBalance    = desc("kvcluster_balance_ratio", "Held blocks of the fullest member over its share; shares follow --weight.")
-	descLogLag     = desc("kvcluster_log_lag_entries", "Raft entries stored on this node and not yet applied.")
-	descPartitions = desc("kvcluster_partitions", "Partitions with too few in-sync replicas (unready) or with none (unowned).", "state")
-	descSlots      = desc("kvcluster_slots", "Slots that lost events (degraded) or are out of sync on this node (unreadable).", "state")
-	descChanges    = desc("kvcluster_layout_changes", "Shard map changes in progress.")
-	descStrangers  = desc("kvcluster_strangers", "Foreign nodes that use this cluster's name.")
-	descDiskFree   = desc("kvcluster_disk_free_bytes", "Free bytes on the file system of the data directory.")
-	descDiskLow    = desc("kvcluster_disk_low", "1 when disk space is so low that this node avoids leadership.")
+	descMembers      = desc("kvcluster_members", "Members of the cluster.", "state")
+	descLeader       = desc("kvcluster_has_leader", "1 when this node knows a leader.")
+	descMapIndex     = desc("kvcluster_map_index", "Raft index of this node's shard map.")
+	descLease        = desc("kvcluster_lease_held", "1 when the leader has recently confirmed this node's shard map.")
+	descMapAge       = desc("kvcluster_map_age_seconds", "Upper bound on the age of this node's shard map.")
+	descLeaseFail    = desc("kvcluster_lease_failures_total", "Renewals of the lease that failed.")
+	descBalance      = desc("kvcluster_balance_ratio", "Held blocks of the fullest member over its share; shares follow --weight.")
+	descLogLag       = desc("kvcluster_log_lag_entries", "Raft entries stored on this node and not yet applied.")
+	descPartitions   = desc("kvcluster_partitions", "Partitions with too few in-sync replicas (unready) or with none (unowned).", "state")
+	descSlots        = desc("kvcluster_slots", "Slots that lost events (degraded) or are out of sync on this node (unreadable).", "state")
+	descChanges      = desc("kvcluster_layout_changes", "Shard map changes in progress.")
+	descForeignNodes = desc("kvcluster_strangers", "Foreign nodes that use this cluster's name.")
+	descDiskFree     = desc("kvcluster_disk_free_bytes", "Free bytes on the file system of the data directory.")
+	descDiskLow      = desc("kvcluster_disk_low", "1 when disk space is so low that this node avoids leadership.")
 
 	descLinkUp      = desc("kvcluster_link_up", "1 when frames can be sent to the peer.", "peer")
 	descLinkBytes   = desc("kvcluster_link_bytes_total", "Payload bytes of the link but calls: frames, fills and control, without what link and TCP add.", "peer", "direction")
@@ -23,7 +23,7 @@ var (
 	descFwdBlocks   = desc("kvcluster_forwarded_blocks_total", "Blocks that stores in these frames have.", "peer")
 	descFwdBytes    = desc("kvcluster_forwarded_bytes_total", "Bytes of these frames, removals included; over the blocks: what a new block costs.", "peer")
 	descFwdKnown    = desc("kvcluster_forwarded_known_blocks_total", "Those of these blocks that the session had carried before, so that they were named instead of sent: each saved 16 bytes.", "peer")
-	descFilledBytes = desc("kvcluster_fill_bytes_total", "Bytes sent to resync the peer's replicas.", "peer")
+	descResyncBytes = desc("kvcluster_fill_bytes_total", "Bytes sent to resync the peer's replicas.", "peer")
 
 	descReads        = desc("kvcluster_reads_total", "Index reads: local, sent to other nodes (remote), or served for other nodes.", "where")
 	descReadsFailed  = desc("kvcluster_read_calls_failed_total", "Read RPCs to other owners that failed.", "reason")
@@ -36,7 +36,7 @@ var (
 	descStale        = desc("kvcluster_stale_reads_total", "Requests that were marked stale or refused because the shard map was unconfirmed.", "outcome")
 )
 
-// cluster emits what only a node of a cluster has.
+// cluster emits the metrics that a standalone node does not have.
 func (c *collector) cluster(e emitter, node NodeStatus) {
 	s, r := &node.Cluster, &node.Search
 	e.gauge(descMembers, float64(s.Alive), "alive")
@@ -55,7 +55,7 @@ func (c *collector) cluster(e emitter, node NodeStatus) {
 	e.gauge(descSlots, float64(s.DegradedSlots), "degraded")
 	e.gauge(descSlots, float64(s.UnreadableSlots), "unreadable")
 	e.gauge(descChanges, float64(s.Changes))
-	e.gauge(descStrangers, float64(len(s.Strangers)))
+	e.gauge(descForeignNodes, float64(len(s.Strangers)))
 	if s.Disk.Known {
 		e.gauge(descDiskFree, float64(s.Disk.Free))
 		e.gauge(descDiskLow, boolValue(s.Disk.Low))
@@ -72,7 +72,7 @@ func (c *collector) cluster(e emitter, node NodeStatus) {
 		e.counter(descFwdBlocks, p.Blocks, p.Peer)
 		e.counter(descFwdBytes, p.Bytes, p.Peer)
 		e.counter(descFwdKnown, p.Known, p.Peer)
-		e.counter(descFilledBytes, p.FillBytes, p.Peer)
+		e.counter(descResyncBytes, p.FillBytes, p.Peer)
 	}
 
 	e.counter(descReads, r.Local, "local")

@@ -7,8 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// streamLabels say instance_id: a label called instance is Prometheus's own name for the
-// scraped node.
+// streamLabels uses instance_id because Prometheus reserves the label "instance" for the scraped node.
 var streamLabels = []string{"instance_id", "dp_rank", "model", "routing_group"}
 
 func streamDesc(name, help string, more ...string) *prometheus.Desc {
@@ -16,32 +15,32 @@ func streamDesc(name, help string, more ...string) *prometheus.Desc {
 }
 
 var (
-	descAge        = streamDesc("last_event_age_seconds", "Time since the last batch of the rank; since its registration when there was none.")
-	descBatches    = streamDesc("batches_total", "Batches of the rank.")
-	descEvents     = streamDesc("events_total", "Events of the rank.")
-	descGaps       = streamDesc("sequence_gaps_total", "Gaps in the sequence.")
-	descLosses     = streamDesc("losses_total", "Times that batches were missing and did not come back by replay.")
-	descReplays    = streamDesc("replays_total", "Replays asked for.")
-	descLives      = streamDesc("lives_total", "Incarnations of the rank; a restart or unrecovered loss starts a new one.")
-	descInherited  = streamDesc("inherited_blocks_total", "Blocks inherited from the previous ingest node.", "kind")
-	descFilling    = streamDesc("filling", "1 while the rank catches up after reassignment; responses are partial meanwhile.")
-	descBehind     = streamDesc("behind", "1 while the stream is behind its engine; responses that credit the rank are partial meanwhile.")
-	descDead       = streamDesc("dead", "1 while the rank is not credited because its engine has been disconnected for too long.")
-	descHealed     = streamDesc("healed_blocks_total", "Blocks claimed from proof because their announcement was missed or had no tokens.")
-	descUnacked    = streamDesc("unacknowledged_batches", "Batches that not all owners are known to have applied.")
-	descRejected   = streamDesc("rejected_events_total", "Events left out.", "reason")
-	descRejBlocks  = streamDesc("rejected_blocks_total", "Blocks in events left out.", "reason")
-	descOrphans    = streamDesc("orphan_blocks", "Blocks that wait for their parent.")
-	descOrphBytes  = streamDesc("orphan_bytes", "Memory of blocks that wait for their parent.")
-	descOrphLost   = streamDesc("orphan_blocks_lost_total", "Blocks that fell out of the full pool.")
-	descMismatch   = streamDesc("block_size_mismatches_total", "Stores with another block size than registered.")
-	descStreamHeld = streamDesc("held_blocks", "Blocks held by the rank.", "tier")
-	descStreamDeg  = streamDesc("degraded", "1 when lost events did not come back.")
-	descStreamLag  = streamDesc("lag_seconds", "Lag of the last batch.")
+	descAge          = streamDesc("last_event_age_seconds", "Time since the last batch of the rank; since its registration when there was none.")
+	descBatches      = streamDesc("batches_total", "Batches of the rank.")
+	descEvents       = streamDesc("events_total", "Events of the rank.")
+	descGaps         = streamDesc("sequence_gaps_total", "Gaps in the sequence.")
+	descLosses       = streamDesc("losses_total", "Times that batches were missing and did not come back by replay.")
+	descReplays      = streamDesc("replays_total", "Replays asked for.")
+	descIncarnations = streamDesc("lives_total", "Incarnations of the rank; a restart or unrecovered loss starts a new one.")
+	descInherited    = streamDesc("inherited_blocks_total", "Blocks inherited from the previous ingest node.", "kind")
+	descCatchUp      = streamDesc("filling", "1 while the rank catches up after reassignment; responses are partial meanwhile.")
+	descBehind       = streamDesc("behind", "1 while the stream is behind its engine; responses that credit the rank are partial meanwhile.")
+	descDead         = streamDesc("dead", "1 while the rank is not credited because its engine has been disconnected for too long.")
+	descHealed       = streamDesc("healed_blocks_total", "Blocks claimed from proof because their announcement was missed or had no tokens.")
+	descUnacked      = streamDesc("unacknowledged_batches", "Batches that not all owners are known to have applied.")
+	descRejected     = streamDesc("rejected_events_total", "Events left out.", "reason")
+	descRejBlocks    = streamDesc("rejected_blocks_total", "Blocks in events left out.", "reason")
+	descOrphans      = streamDesc("orphan_blocks", "Blocks that wait for their parent.")
+	descOrphBytes    = streamDesc("orphan_bytes", "Memory of blocks that wait for their parent.")
+	descOrphLost     = streamDesc("orphan_blocks_lost_total", "Blocks that fell out of the full pool.")
+	descMismatch     = streamDesc("block_size_mismatches_total", "Stores with another block size than registered.")
+	descStreamHeld   = streamDesc("held_blocks", "Blocks held by the rank.", "tier")
+	descStreamDeg    = streamDesc("degraded", "1 when lost events did not come back.")
+	descStreamLag    = streamDesc("lag_seconds", "Lag of the last batch.")
 )
 
-// streams emits the gauges over all streams and, unless they are turned off, the metrics
-// of each that this node reads: the others are the metrics of their readers.
+// streams emits the gauges over all streams. Unless Config.NoStreamMetrics is set, it also emits the metrics of
+// each stream that this node ingests. Other streams are exported by their own ingest nodes.
 func (c *collector) streams(e emitter, self string) {
 	r := c.router
 	streams := r.streamsByRank()
@@ -87,10 +86,10 @@ func emitStream(e emitter, w catalog.Worker, rank catalog.Rank, s *StreamStatus)
 	e.counter(descGaps, s.Gaps, id...)
 	e.counter(descLosses, s.Losses, id...)
 	e.counter(descReplays, s.Replays, id...)
-	e.counter(descLives, s.Lives, id...)
+	e.counter(descIncarnations, s.Lives, id...)
 	e.counter(descInherited, s.Inherited-s.Loose, with("checked")...)
 	e.counter(descInherited, s.Loose, with("loose")...)
-	e.gauge(descFilling, boolValue(rank.Filling), id...)
+	e.gauge(descCatchUp, boolValue(rank.Filling), id...)
 	e.gauge(descBehind, boolValue(rank.Standing != catalog.Current && rank.Standing != catalog.Dead && rank.Standing != catalog.Untracked), id...)
 	e.gauge(descDead, boolValue(rank.Standing == catalog.Dead), id...)
 	e.counter(descHealed, s.Healed, id...)

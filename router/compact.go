@@ -12,8 +12,8 @@ func wantsCompact(r *http.Request) bool {
 	return strings.Contains(r.Header.Get("Accept"), api.CompactScores)
 }
 
-// answerCompact responds with api.CompactScores. A rank's number is its place.
-func (c *call) answerCompact(s *searcher, found *scores) {
+// respondCompact responds with api.CompactScores. A rank's number is its place.
+func (c *call) respondCompact(s *searcher, found *scores) {
 	runs, last := s.runs[:0], depths{}
 	for p, d := range found.board.all {
 		if n := len(runs) - 1; n >= 0 && runs[n].End == int(p) && *d == last {
@@ -26,7 +26,7 @@ func (c *call) answerCompact(s *searcher, found *scores) {
 		runs = append(runs, api.Run{First: int(p), End: int(p) + 1, Tiers: api.Tiers{GPU: gpu, CPU: cpu, Disk: max(cpu, found.tokens(d[len(d)-1]))}})
 	}
 	s.runs = runs
-	known, _ := strconv.ParseUint(c.r.Header.Get(api.RankTableHeader), 10, 64) // anything else names no table
+	known, _ := strconv.ParseUint(c.r.Header.Get(api.RankTableHeader), 10, 64) // an invalid header names no table
 	out := api.RankScores{Table: found.names.rankTable(), Runs: runs, Partial: found.Partial, Stale: found.Stale}
 	c.out = out.AppendCompact(c.out[:0], known)
 	c.send(http.StatusOK, api.CompactScores, c.out)

@@ -88,15 +88,15 @@ func TestCompactScoresOfASharedPrefixDoNotGrowWithTheFleet(t *testing.T) {
 		f.fake.hold(strconv.Itoa(i), 0, indexer.Device, 0, 1)
 	}
 	f.fake.hold("77", 0, indexer.Device, 0, 1, 2)
-	ask := func(table uint64) []byte {
+	request := func(table uint64) []byte {
 		return []byte(f.do("POST", "/query_by_hash", "application/json", `{"model_name":"m","block_hashes":[1,2]}`,
 			"Accept", api.CompactScores, api.RankTableHeader, fmt.Sprint(table)).body)
 	}
-	first, err := api.ParseCompactScores(ask(0), nil)
+	first, err := api.ParseCompactScores(request(0), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if size := len(ask(first.Table.ID)); size > 32 || len(first.Runs) != 3 {
+	if size := len(request(first.Table.ID)); size > 32 || len(first.Runs) != 3 {
 		t.Errorf("%d bytes for the runs %v", size, first.Runs)
 	}
 }

@@ -95,8 +95,8 @@ func (e conductorEncoder) instance(h *instanceHits) {
 	})
 }
 
-// answerInstances responds in the msgpack generation.
-func (c *call) answerInstances(list []instanceHits, found *scores) error {
+// respondInstances responds in Mooncake's msgpack dialect.
+func (c *call) respondInstances(list []instanceHits, found *scores) error {
 	marks := map[string]any{}
 	if found.Partial {
 		marks["partial"], marks["missing"] = true, found.Missing

@@ -9,8 +9,7 @@ import (
 	"time"
 )
 
-// Body limits in bytes: what Dynamo's indexer accepts. 8 MiB fit a million tokens as
-// JSON text.
+// Body limits in bytes, equal to those of Dynamo's indexer. 8 MiB holds a million tokens as JSON text.
 const (
 	MaxQueryBody = 8 << 20
 	MaxBody      = 2 << 20
@@ -18,31 +17,25 @@ const (
 
 // Config is the configuration of a Router. The zero value of a field means its default.
 type Config struct {
-	// Address to serve on. Default 127.0.0.1:8090; 0.0.0.0:8090 serves everybody
-	// that Access admits.
+	// Address is the listen address. Default 127.0.0.1:8090; 0.0.0.0:8090 serves every client that Access admits.
 	Address string
 	Access  Access
-	// DebugAddress serves pprof, on a loopback address only. "" = not at all.
+	// DebugAddress serves pprof and must be a loopback address. "" disables it.
 	DebugAddress string
-	// Time limits of a connection. ReadTimeout is for a whole request, WriteTimeout for
-	// an answer (a dump renews it as long as the client reads), IdleTimeout between
-	// requests. Defaults 5 s, 30 s, 60 s, 120 s.
+	// Connection timeouts. ReadTimeout covers a whole request, WriteTimeout a response (a dump renews it while
+	// the client reads), and IdleTimeout the time between requests. Defaults 5 s, 30 s, 60 s, 120 s.
 	ReadHeaderTimeout, ReadTimeout, WriteTimeout, IdleTimeout time.Duration
-	// MaxConcurrentQueries bounds the queries that are worked on at the same time; others
-	// wait up to QueueTimeout and are then refused with 503. Up to 512 queries that wait for
-	// other nodes do not count.
-	// Defaults 4 x GOMAXPROCS, 1 s.
+	// MaxConcurrentQueries bounds the queries that run at the same time. Further ones wait up to QueueTimeout
+	// and then get 503. Up to 512 queries that wait for other nodes do not count. Defaults 4 x GOMAXPROCS, 1 s.
 	MaxConcurrentQueries int
 	QueueTimeout         time.Duration
-	// MaxLargeBodies bounds the bodies above 256 KiB that are in memory at the same time,
-	// about 12 MiB each at most; further ones wait like queries. Who has such a place sends
-	// 256 KiB a second on average, or loses it. Default 64.
+	// MaxLargeBodies bounds the bodies above 256 KiB that are in memory at the same time. Each takes at most about
+	// 12 MiB. Further ones wait up to QueueTimeout. An admitted body must arrive at 256 KiB per second on
+	// average, or the request fails. Default 64.
 	MaxLargeBodies int
-	// SilentAfter is how long a registered stream may send nothing before it is called
-	// out. Default 60 s.
+	// SilentAfter is how long a registered stream may send nothing before it gets a warning. Default 60 s.
 	SilentAfter time.Duration
-	// ShutdownTimeout is how long requests may run on after the end of Run's context.
-	// Default 5 s.
+	// ShutdownTimeout is how long running requests may continue after Run's context ends. Default 5 s.
 	ShutdownTimeout time.Duration
 
 	// AccessLog is the path of a JSON access log, "" = none. TraceIDHeader names the
@@ -57,8 +50,8 @@ type Config struct {
 	// returns, and credit its blocks in stale responses for PeerHintTTL (default 10 min).
 	Peers       []string
 	PeerHintTTL time.Duration
-	// NoStreamMetrics leaves out the metrics labelled by instance and rank, for many
-	// thousand streams.
+	// NoStreamMetrics omits the metrics that are labelled by instance and rank. It is meant for fleets with many
+	// thousands of streams.
 	NoStreamMetrics bool
 
 	// OnPrompt, when set, is called with the prompt of every query by tokens, up to its first

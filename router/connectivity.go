@@ -67,7 +67,7 @@ func (c *call) checkReady() (api.Readiness, error) {
 	return readiness(ready, wait), nil
 }
 
-// describeConnectivity adds cuts and isolation to the status of a cluster.
+// describeConnectivity adds the cut links and this node's isolation to the status of a cluster.
 func (r *Router) describeConnectivity(out *api.Cluster) {
 	if c, ok := r.cluster.(Connectivity); ok && out != nil {
 		out.CutLinks = c.CutLinks()

@@ -72,7 +72,7 @@ func TestImpairedNodeShedsConnections(t *testing.T) {
 	})
 }
 
-func TestStatusNamesCutsAndIsolation(t *testing.T) {
+func TestStatusReportsCutLinksAndIsolation(t *testing.T) {
 	f, d := setupDivided(t)
 	f.fake.status.Cluster = ClusterStatus{ID: "c", Leader: "n1", LeaseHeld: true}
 	d.isolation = Wait{Reason: ReasonIsolated, For: "stuck"}
@@ -92,14 +92,14 @@ func TestStatusNamesCutsAndIsolation(t *testing.T) {
 
 func TestEveryReadIsMarkedStale(t *testing.T) {
 	f, _ := setupDivided(t)
-	asMsgpack := func(model string, blockSize int) answer {
+	asMsgpack := func(model string, blockSize int) response {
 		body, err := msgpack.Marshal(map[string]any{"model": model, "block_size": blockSize, "token_ids": []int{1, 2, 3, 4}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return f.do("POST", "/query", "application/msgpack", string(body))
 	}
-	queries := func() (all []answer) {
+	queries := func() (all []response) {
 		for _, model := range []string{"m", "unknown"} {
 			for _, q := range [][2]string{
 				{"/query", `"model_name":%q,"token_ids":[1,2,3,4]`},
@@ -117,7 +117,7 @@ func TestEveryReadIsMarkedStale(t *testing.T) {
 		}
 		return all
 	}
-	lists := func() (all []answer) {
+	lists := func() (all []response) {
 		for _, path := range []string{"/workers", "/dump", "/members", "/shards", "/replicas", "/services", "/global_view"} {
 			all = append(all, f.get(path))
 		}
@@ -136,7 +136,7 @@ func TestEveryReadIsMarkedStale(t *testing.T) {
 		t.Errorf("msgpack response for an unknown model: %v, %v", empty, err)
 	}
 	f.fake.refuse = ErrUnavailable
-	for want, all := range map[int][]answer{503: queries(), 200: lists()} {
+	for want, all := range map[int][]response{503: queries(), 200: lists()} {
 		for i, a := range all {
 			if a.status != want {
 				t.Errorf("read %d with --stale-reads=refuse: %d %q, want %d", i, a.status, a.body, want)

@@ -9,8 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/contract"
 )
 
-// The HTTP contract over a node made of plain maps. cmd/internal/suite/e2e runs the same table
-// on a node and on a cluster of five.
+// TestContract runs the HTTP contract against fakeCluster. cmd/internal/suite/e2e runs it against a standalone
+// node and a five-node cluster.
 func TestContract(t *testing.T) {
 	f := setup(t, Config{TestEndpoints: true})
 	ports := map[streamKey]uint32{}
@@ -42,7 +42,7 @@ func TestContract(t *testing.T) {
 	})
 }
 
-// drop ends what a rank holds of blocks in a tier.
+// drop removes blocks of a rank from one tier.
 func (f *fakeCluster) drop(b contract.Blocks) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

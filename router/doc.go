@@ -1,20 +1,25 @@
-// Package router is what clients see of a node: the HTTP API.
+// Package router serves a node's HTTP API.
 //
-// One server speaks the API of NVIDIA Dynamo's standalone KV indexer and the three
-// generations of Mooncake's KV-indexer API, so that a client written for either works
-// unchanged. The request decides: model_name asks for Dynamo's answer, model or modelname
-// for Mooncake's, a msgpack body for that of Mooncake's newest conductor. docs/api.md has
-// the rules, and what was decided where the originals leave a choice.
+// One server implements the API of NVIDIA Dynamo's standalone KV indexer and the three generations of
+// Mooncake's KV-indexer API, so that clients of either work unchanged. The request selects the dialect:
+// model_name selects Dynamo's, model or modelname selects Mooncake's, and a msgpack body selects that of
+// Mooncake's newest conductor. docs/api.md has the rules, including the cases that the originals leave open.
 //
-// The router holds no state of the index. Of its node it needs what the interface Cluster
-// says: the worker catalog, searchers, commands, and snapshots to show. It does not know
-// how these come about, and never opens an engine's socket.
+// The router holds no index state and never opens an engine's socket. It reaches its node only through the
+// Cluster interface, which provides the worker catalog, searchers, commands and status.
 //
-// A query's way: scan the body (internal/wire), hash the tokens, ask the index, put the
-// rows on a board in the order of the answer, write it. Nothing of it allocates in
-// proportion to the prompt once the pools are warm.
+// # Query path
 //
-// Files are split by route; call.go, body.go, fields.go and request.go are the way in,
-// score.go, searcher.go, board.go and names.go the way through the index, dynamo.go and
-// mooncake.go the way out.
+//  1. The body is read and parsed (call.go, body.go, fields.go, request.go, internal/wire).
+//  2. The request borrows a searcher, hashes the tokens and reads the index (searcher.go, score.go).
+//  3. The result's slots are mapped to ranks and collected in response order (names.go, board.go).
+//  4. The response is written in the request's dialect (dynamo.go, compact.go, mooncake.go, conductor.go).
+//
+// Once the pools are warm, no step allocates in proportion to the prompt. The other files are split by route.
+//
+// # Concurrency
+//
+// Each request runs on its own net/http goroutine, which owns the pooled call, request and searcher. Two
+// semaphores bound the running queries (searcherPool) and the large bodies in memory (Router.large). Queries
+// read an immutable catalog view. Each mutable part of a Router has its own mutex or is atomic.
 package router

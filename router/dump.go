@@ -12,15 +12,14 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// dumpChunk is how much of a dump is put together before it is sent.
+// dumpChunk is the number of bytes that a dump buffers before it writes to the client.
 const dumpChunk = 64 << 10
 
-// dump serves GET /dump: the whole index as Dynamo's router events, streamed. As one
-// object by default; as NDJSON, one event a line, with ?format=ndjson or Accept:
-// application/x-ndjson. model_name and routing_group select groups, as for /workers.
+// dump serves GET /dump. It streams the whole index as Dynamo's router events: as one JSON object by default,
+// or as one event per line with ?format=ndjson or Accept: application/x-ndjson. model_name and routing_group
+// select groups, as for /workers.
 //
-// Each slot's blocks of one partition and tier are one consistent state; different ones
-// are read one after the other.
+// The blocks of one slot, partition and tier are a consistent snapshot. The dump as a whole is not.
 func (c *call) dump() error {
 	params, err := c.params()
 	if err != nil {
@@ -44,15 +43,15 @@ func (c *call) dump() error {
 	c.code = http.StatusOK
 	err = d.run(groups)
 	c.out = d.buf
-	if err != nil { // the client is gone, or half an event is out: only an abort tells it
+	if err != nil { // the status may be sent already, so only an abort can signal the failure
 		c.router.log.Warn("dump aborted", "error", err)
 		panic(http.ErrAbortHandler)
 	}
 	return nil
 }
 
-// dumpKeys names the groups as "<model>:<group>". Where two groups would share a name,
-// because names may have colons themselves, those of their models are written %3A.
+// dumpKeys returns the key "<model>:<group>" of each group. Names may contain colons, so two groups could get
+// the same key. The model names of such groups are escaped (":" as %3A, "%" as %25).
 func dumpKeys(groups []*catalog.Group) map[uint32]string {
 	count := map[string]int{}
 	key := func(g *catalog.Group) string { return g.Key.Model + ":" + g.Key.RoutingGroup }
@@ -68,22 +67,22 @@ func dumpKeys(groups []*catalog.Group) map[uint32]string {
 	return out
 }
 
-// errClient wraps a failure to write: nobody is there to be told.
+// errClient wraps a failure to write to the client, which therefore cannot be reported in the dump.
 var errClient = errors.New("client is gone")
 
-// dumper writes one dump.
+// dumper writes one dump. It belongs to the request's goroutine.
 type dumper struct {
 	c     *call
-	view  *catalog.View
-	keys  map[uint32]string
-	lines bool // NDJSON
-	buf   []byte
-	flow  *http.ResponseController
+	view  *catalog.View            // the catalog when the dump began
+	keys  map[uint32]string        // by group ID; see dumpKeys
+	lines bool                     // NDJSON
+	buf   []byte                   // output that is not yet sent
+	flow  *http.ResponseController // renews the write deadline
 
 	// The group being dumped.
 	group  *catalog.Group
-	opened bool // its object, in the one-object form
-	event  uint64
+	opened bool   // the group's JSON object has begun; unused for NDJSON
+	event  uint64 // next event_id; restarts for each slot and tier
 }
 
 func (d *dumper) run(groups []*catalog.Group) error {
@@ -101,8 +100,8 @@ func (d *dumper) run(groups []*catalog.Group) error {
 	return d.flush(0)
 }
 
-// dumpGroup writes one group: a device pass over its slots, then a pass for each lower
-// tier that the first pass saw. A group that cannot be read says so in its place.
+// dumpGroup writes one group: a pass over its slots for the device tier, then a pass for each lower tier that
+// the first pass saw. A read error is written into the dump as the group's "error" field.
 func (d *dumper) dumpGroup(g *catalog.Group) error {
 	d.group, d.opened = g, false
 	err := d.passes()
@@ -222,7 +221,7 @@ func (d *dumper) open() {
 	d.buf = append(d.buf, `,"events":[`...)
 }
 
-// head appends what every line says about its group.
+// head appends the group fields that every NDJSON line has.
 func (d *dumper) head(b []byte) []byte {
 	b = appendStringField(b, "key", d.keys[d.group.ID])
 	b = appendUintField(b, "block_size", uint64(d.group.BlockSize))
@@ -230,10 +229,10 @@ func (d *dumper) head(b []byte) []byte {
 	return appendStringField(b, "routing_group", d.group.Key.RoutingGroup)
 }
 
-// flush sends all but the last keep bytes, which tell comma what came before. A client
-// that goes on reading may take as long as it needs.
+// flush sends all but the last keep bytes of the buffer; comma needs the last byte. It renews the write
+// deadline, so a dump has no time limit while the client keeps reading.
 func (d *dumper) flush(keep int) error {
-	// An unsupported deadline (a test's recorder) is no reason not to write.
+	// The error is ignored, because a test's recorder supports no deadlines.
 	_ = d.flow.SetWriteDeadline(time.Now().Add(d.c.router.cfg.WriteTimeout))
 	n := len(d.buf) - keep
 	if _, err := d.c.w.Write(d.buf[:n]); err != nil {

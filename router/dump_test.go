@@ -42,8 +42,7 @@ func (e dumpedEvent) String() string {
 	return fmt.Sprintf("%s/%d %s %s %v", e.WorkerID, e.Event.Rank, e.Tier, parent, e.Event.Data.Stored.Blocks)
 }
 
-// dumpFixture has a model with every awkward character, a rank in two tiers, and a
-// second group.
+// dumpFixture has a model name with characters that need escaping, a rank with two tiers, and a second group.
 func dumpFixture(t *testing.T) *fixture {
 	f := setup(t, Config{})
 	f.mustPost("/register", `{"instance_id":1,"dp_rank":2,"endpoint":"tcp://h:1","model_name":"org/model:v1\n\"x\"","routing_group":"g:h","block_size":16}`, 201)
@@ -105,7 +104,7 @@ func TestDumpObject(t *testing.T) {
 
 func TestDumpLines(t *testing.T) {
 	f := dumpFixture(t)
-	for _, a := range []answer{f.get("/dump?format=ndjson"), f.do("GET", "/dump", "", "", "Accept", "application/x-ndjson")} {
+	for _, a := range []response{f.get("/dump?format=ndjson"), f.do("GET", "/dump", "", "", "Accept", "application/x-ndjson")} {
 		if ct := a.header.Get("Content-Type"); ct != "application/x-ndjson" {
 			t.Errorf("content type %q", ct)
 		}
@@ -141,14 +140,14 @@ func TestDumpFaults(t *testing.T) {
 	if got := f.get("/dump?format=ndjson").body; got != `{"key":"m:default","block_size":4,"model_name":"m","routing_group":"default","error":"copy is closed"}`+"\n" {
 		t.Errorf("lines: %s", got)
 	}
-	f.fake.hold("1", 0, indexer.Device, 0, 5) // the fault comes after an event
+	f.fake.hold("1", 0, indexer.Device, 0, 5) // the error now follows an event
 	m := decode(t, f.get("/dump").body).(map[string]any)["m:default"].(map[string]any)
 	if m["error"] != "copy is closed" || len(m["events"].([]any)) != 1 {
 		t.Errorf("half a dump: %v", m)
 	}
 }
 
-// Two groups whose names would be one key stay two.
+// Two groups whose "<model>:<group>" would be equal get distinct keys.
 func TestDumpKeysAreUnique(t *testing.T) {
 	f := setup(t, Config{})
 	f.mustPost("/register", `{"instance_id":1,"endpoint":"tcp://h:1","model_name":"a:b","routing_group":"c","block_size":16}`, 201)
@@ -159,7 +158,7 @@ func TestDumpKeysAreUnique(t *testing.T) {
 	}
 }
 
-// A dump longer than its buffer is flushed on the way and comes out whole.
+// A dump that is larger than its buffer is flushed in chunks and arrives complete.
 func TestDumpLong(t *testing.T) {
 	f := setup(t, Config{})
 	f.register("1", 0)
@@ -178,8 +177,8 @@ func TestDumpLong(t *testing.T) {
 	}
 }
 
-// A client that goes away in the middle of a dump costs nobody else anything.
-func TestDumpClientGoesAway(t *testing.T) {
+// A client that disconnects during a dump does not affect later dumps.
+func TestDumpClientDisconnects(t *testing.T) {
 	fake, address, _ := run(t, Config{})
 	client := http.Client{Timeout: deadline}
 	defer client.CloseIdleConnections()
@@ -193,7 +192,7 @@ func TestDumpClientGoesAway(t *testing.T) {
 	for i := range uint64(blocks) {
 		fake.held[heldKey{group.ID, slot, pathKey([]uint64{i})}] = indexer.Device.Mask()
 	}
-	for range 3 { // read a little and go
+	for range 3 { // read a little, then disconnect
 		res, err := client.Get("http://" + address + "/dump?format=ndjson")
 		if err != nil {
 			t.Fatal(err)
@@ -218,7 +217,7 @@ func TestDumpClientGoesAway(t *testing.T) {
 	}
 }
 
-// deadlineRecorder notes when a handler moves its write deadline.
+// deadlineRecorder records each write deadline that a handler sets.
 type deadlineRecorder struct {
 	*httptest.ResponseRecorder
 	moved  []time.Time
@@ -235,9 +234,8 @@ func (d *deadlineRecorder) Write(b []byte) (int, error) {
 	return d.ResponseRecorder.Write(b)
 }
 
-// A dump may take longer than an ordinary answer: every piece has the whole write
-// time-out for itself.
-func TestDumpMovesItsDeadline(t *testing.T) {
+// A dump may outlast Config.WriteTimeout, because each chunk gets the full timeout.
+func TestDumpRenewsWriteDeadline(t *testing.T) {
 	f := setup(t, Config{WriteTimeout: time.Hour})
 	f.register("1", 0)
 	for i := range uint64(3000) {

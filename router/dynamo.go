@@ -1,11 +1,11 @@
 package router
 
-// noWorker is no rankName.worker.
+// noWorker differs from every rankName.worker.
 const noWorker = -1
 
-// appendDynamoScores appends the score response of Dynamo's indexer. All numbers are
-// tokens. scores and dp look at the device tier only; cpu and disk add up along the tier
-// walk; the numbers of an instance are the maximum over its ranks.
+// appendDynamoScores appends the score response of Dynamo's indexer. All numbers are tokens. "scores" and "dp"
+// count only the device tier. "cpu" and "disk" are cumulative along the tier walk. An instance's numbers are
+// the maximum over its ranks.
 func appendDynamoScores(b []byte, s *scores) []byte {
 	b = append(b, `{"scores":{`...)
 	open := noWorker
@@ -33,7 +33,7 @@ func appendDynamoScores(b []byte, s *scores) []byte {
 }
 
 func appendDynamoInstances(b []byte, s *scores) []byte {
-	var best depths // of the open instance
+	var best depths // of the instance being written
 	open := noWorker
 	dp := make([]byte, 0, 64)
 	flush := func() {
@@ -70,7 +70,7 @@ func appendDynamoInstances(b []byte, s *scores) []byte {
 	return b
 }
 
-// appendRank appends one rank of a map by ranks.
+// appendRank appends one entry of a JSON object that is keyed by rank.
 func appendRank(b []byte, rank uint32, tokens uint64) []byte {
 	b = append(comma(b), '"')
 	b = appendUint(b, uint64(rank))
@@ -78,7 +78,7 @@ func appendRank(b []byte, rank uint32, tokens uint64) []byte {
 	return appendUint(b, tokens)
 }
 
-// appendCompleteness appends the fields that say what is missing, if anything is.
+// appendCompleteness appends the fields that mark a partial or stale response.
 func appendCompleteness(b []byte, m Completeness) []byte {
 	if m.Partial {
 		b = append(appendKey(b, "partial"), "true"...)

@@ -10,12 +10,12 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// apiError is an answer of a handler: JSON, {"error": text}.
+// apiError is an error that is sent as {"error": text}, in JSON or, to msgpack clients, in msgpack.
 type apiError struct {
 	status int
 	text   string
-	field  string // for Mooncake clients: the field at fault
-	index  int    // and the element of it plus one, 0 = none
+	field  string // for Mooncake clients: the invalid field
+	index  int    // 1 + the index of the field's invalid element; 0 = none
 	reason string // code for msgpack clients; "" = derived from the status
 }
 
@@ -43,8 +43,8 @@ func (e *apiError) reasonCode() string {
 
 func (e *apiError) Error() string { return e.text }
 
-// shapeError is a body that is well-formed and lacks something: 422 in plain text, as
-// the framework of Dynamo's server answers before its handlers run.
+// shapeError reports a well-formed body with a missing or unacceptable value. It is sent as 422 in plain text,
+// as the web framework of Dynamo's server does.
 type shapeError struct{ text string }
 
 func (e *shapeError) Error() string { return e.text }
@@ -55,7 +55,7 @@ type missingError struct{ field string }
 func (e *missingError) Error() string { return "missing field `" + e.field + "`" }
 func (e *missingError) Unwrap() error { return &shapeError{e.Error()} }
 
-// plainError is any other answer that is plain text.
+// plainError is any other error that is sent as plain text.
 type plainError struct {
 	status int
 	text   string
@@ -63,8 +63,8 @@ type plainError struct {
 
 func (e *plainError) Error() string { return e.text }
 
-// writeError answers with an error. A cluster's error becomes a status by its sentinel
-// and keeps its text, which is part of the contract.
+// writeError sends the response for err. An error from the Cluster is mapped to a status by its sentinel. Its
+// text is sent unchanged, because it is part of the HTTP contract.
 func (c *call) writeError(err error) {
 	var (
 		api   *apiError
@@ -120,8 +120,8 @@ func (c *call) writeAPIError(e *apiError) {
 	c.json(e.status, c.out)
 }
 
-// writeMsgpackFault answers a Mooncake client's malformed body: plain text where that
-// conductor answers so, else reason, field and index.
+// writeMsgpackFault responds to a malformed msgpack body. Like Mooncake's conductor, it uses plain text for
+// /register and /unregister, and otherwise a map with reason, field and index.
 func (c *call) writeMsgpackFault(err error, body *wire.Error) {
 	if c.route.path == "/register" || c.route.path == "/unregister" {
 		c.text(http.StatusBadRequest, "bad msgpack body: "+err.Error())

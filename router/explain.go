@@ -10,21 +10,21 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// explanation says what one rank holds of a prompt and why its score is what it is.
+// explanation describes which blocks of a prompt one rank holds, and why its score ends where it does.
 type explanation struct {
 	group    *catalog.Group
 	instance string
 	rank     uint32
-	tokens   int // of the prompt, 0 when it came as hashes
-	locals   []uint64
-	states   []indexer.BlockState
-	walk     depths
-	limit    *cause // why the walk ends at a block that is held, if it does
+	tokens   int                  // of the prompt, 0 when it came as hashes
+	locals   []uint64             // local hash of each block
+	states   []indexer.BlockState // of each block
+	walk     depths               // the score
+	limit    *cause               // why the walk ends at a block that is held, if it does
 	stops    []stop
 	complete Completeness
 }
 
-// stop is a place where a count ends before the prompt does.
+// stop is a block at which a score ends before the end of the prompt.
 type stop struct {
 	count  string // "device" or "all tiers"
 	block  int
@@ -34,11 +34,10 @@ type stop struct {
 // cause is one reason, possible or certain.
 type cause struct{ reason, text string }
 
-// maxExplained bounds the blocks of a prompt that is explained: each has some 70 bytes in the
-// answer.
+// maxExplained bounds the blocks of an explained prompt. Each takes about 70 bytes in the response.
 const maxExplained = 1 << 16
 
-// explain serves both methods of /explain once the question is known.
+// explain serves GET and POST /explain once the request is parsed.
 func (c *call) explain(q *request, p prompt) error {
 	r := c.router
 	view := r.cluster.View()
@@ -77,7 +76,7 @@ func (c *call) explain(q *request, p prompt) error {
 	return c.respond(http.StatusOK, e.response())
 }
 
-// findRank returns the rank that is asked about, the first of its worker when none is named.
+// findRank returns the requested rank, or the worker's first rank if the request names none.
 func findRank(view *catalog.View, g *catalog.Group, q *request) (w catalog.Worker, rank catalog.Rank, err error) {
 	missing := func(format string, args ...any) error {
 		return &apiError{status: http.StatusNotFound, text: fmt.Sprintf(format, args...)}
@@ -113,7 +112,7 @@ func (r *Router) explanation(s *searcher, g *catalog.Group, w catalog.Worker, ra
 			e.locals, e.states, e.walk, e.limit = locals, states, walk, limit
 		}
 	}
-	if p.kind == promptSequence && len(e.states) < blocks { // nobody stored what follows
+	if p.kind == promptSequence && len(e.states) < blocks { // no rank stored the remaining blocks
 		e.locals = append(slices.Clone(paths[0]), make([]uint64, blocks-len(paths[0]))...)
 		e.states = append(e.states, make([]indexer.BlockState, blocks-len(e.states))...)
 	}
@@ -121,8 +120,8 @@ func (r *Router) explanation(s *searcher, g *catalog.Group, w catalog.Worker, ra
 	return e
 }
 
-// explainRank explains a path for one life. Nothing is credited to it once another life has
-// its slot, here or where the question was answered.
+// explainRank returns the block states of a path for the rank's incarnation. It reports no block as held or
+// evicted unless that incarnation holds the slot both in the current view and at the read's pin.
 func (r *Router) explainRank(s *searcher, q indexer.Query, rank catalog.Rank) []indexer.BlockState {
 	states := s.Explain(q, indexer.Slot(rank.Slot), nil)
 	g, ok := r.cluster.View().GroupByID(uint32(q.Group))
@@ -137,7 +136,7 @@ func (r *Router) explainRank(s *searcher, q indexer.Query, rank catalog.Rank) []
 	return states
 }
 
-// tierWalk returns how far each tier gets when it continues where the one before ended.
+// tierWalk returns the depth that each tier reaches when it continues where the previous tier ended.
 func tierWalk(states []indexer.BlockState) (d depths) {
 	at := 0
 	for t := range d {
@@ -177,7 +176,7 @@ func (r *Router) explainStops(s *searcher, e *explanation, w catalog.Worker, ran
 	e.stops = append(e.stops, stop{"all tiers", all, causes})
 }
 
-// causes lists why a rank may lack a block, what is certain first.
+// causes lists the reasons why a rank may lack a block, most certain first.
 func (r *Router) causes(s *searcher, e *explanation, w catalog.Worker, rank catalog.Rank, p prompt, block int) (out []cause) {
 	add := func(reason, format string, a ...any) { out = append(out, cause{reason, fmt.Sprintf(format, a...)}) }
 	st := r.streamsByRank()[streamKey{w.Instance, rank.Rank}]
@@ -229,8 +228,8 @@ func (r *Router) causes(s *searcher, e *explanation, w catalog.Worker, rank cata
 	return out
 }
 
-// otherNamespace looks for the first block under the namespaces that the group's ranks
-// are registered with, and under none.
+// otherNamespace looks for the prompt's first block in the default namespace and in those that the group's
+// ranks are registered with. It describes the namespace in which the rank holds the block, or returns "".
 func (r *Router) otherNamespace(s *searcher, e *explanation, rank catalog.Rank, p prompt) string {
 	tried := map[uint64]bool{p.seed: true}
 	try := func(lora, salt string) bool {

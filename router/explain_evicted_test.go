@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
-// drop ends what the only run of a rank names of a path, from one block to another.
+// drop removes blocks [from, to) of path from rank 0 of an instance. The path must be the rank's first run.
 func (c *indexedCluster) drop(t *testing.T, instance string, path []uint64, from, to int) {
 	t.Helper()
 	g, s := c.rank(instance, 0)
@@ -27,7 +27,7 @@ func (c *indexedCluster) drop(t *testing.T, instance string, path []uint64, from
 	}
 }
 
-// A worker that was the only one with a block and removed it is told so, and only it.
+// When the only holder of a block removes it, /explain reports "evicted" for that worker and for no other.
 func TestExplainEvictedByTheOnlyHolder(t *testing.T) {
 	for name, open := range map[string]func() (indexer.Index, error){
 		"reference": func() (indexer.Index, error) { return reference.New(reference.Config{}), nil },

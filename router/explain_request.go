@@ -16,8 +16,7 @@ func (c *call) explainPost() error {
 	return c.explainRequest(q)
 }
 
-// explainGet serves GET /explain: the fields as query parameters, arrays as numbers with
-// commas between.
+// explainGet serves GET /explain. The fields are query parameters, and arrays are comma-separated numbers.
 func (c *call) explainGet() error {
 	q, _ := c.router.bodies.Get().(*request)
 	if q == nil {

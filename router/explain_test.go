@@ -11,7 +11,7 @@ import (
 )
 
 // stopsOf returns "count@block reason" of every stop of an explanation.
-func stopsOf(t *testing.T, a answer) (out []string) {
+func stopsOf(t *testing.T, a response) (out []string) {
 	t.Helper()
 	if a.status != 200 {
 		t.Fatalf("%d %s", a.status, a.body)
@@ -32,7 +32,7 @@ func TestExplain(t *testing.T) {
 	f.mustPost("/register", `{"instance_id":4,"endpoint":"tcp://h:1","model_name":"m","block_size":4,"lora_name":"sql"}`, 201)
 	list, ids, p := tokens(22) // five blocks and two tokens
 	all := func(instance string) *StreamStatus { return f.fake.stream(instance, 0) }
-	ask := func(fields string) answer {
+	ask := func(fields string) response {
 		return f.post("/explain", `{"model_name":"m","token_ids":[`+list+`],`+fields+`}`)
 	}
 	check := func(name, fields string, want ...string) {

@@ -12,25 +12,25 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// fakeCluster is a node made of plain maps: a catalog, and for every slot and tier the
-// set of paths that it holds. It shares no code with an index.
+// fakeCluster is an in-memory fake of Cluster: a catalog, and a map of the paths that each slot holds in each
+// tier. It shares no code with an index.
 type fakeCluster struct {
-	mu       sync.Mutex
+	mu       sync.Mutex // guards catalog, index, held, children, streams and live; tests set the rest between requests
 	catalog  *catalog.Catalog
-	index    uint64
+	index    uint64                       // simulated Raft index
 	held     map[heldKey]indexer.TierMask // by path
 	evicted  map[heldKey]bool
-	children map[string]map[uint64]bool // path to the local hashes that follow, group in front
+	children map[string]map[uint64]bool // group ID + path to the local hashes that follow
 	streams  map[streamKey]*StreamStatus
 	bigram   map[uint32]bool
-	notReady string
-	lacks    Completeness
-	refuse   error
+	notReady string       // Wait.Reason; "" = ready
+	lacks    Completeness // returned by Completeness
+	refuse   error        // the error of Completeness
 	members  []MemberStatus
 	shards   ShardsStatus
 	snapshot SnapshotResult
 	removed  []string // "leave a", "remove b", "force b"
-	member   error    // returned by Leave and Remove
+	member   error    // returned by Leave, Remove and Snapshot
 	status   NodeStatus
 	layout   shard.Layout
 	// onMatch runs at the beginning of every match, with the lock held.
@@ -162,7 +162,7 @@ func (f *fakeCluster) Remove(_ context.Context, name string, force bool) error {
 	return f.member
 }
 
-// DumpSlot gives every block as a stretch of its own.
+// DumpSlot visits every block as a separate stretch.
 func (f *fakeCluster) DumpSlot(_ context.Context, g indexer.GroupID, slot indexer.Slot, _ uint64, visit func(indexer.Stretch) error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -187,7 +187,7 @@ func (f *fakeCluster) DumpSlot(_ context.Context, g indexer.GroupID, slot indexe
 	return f.dumpErr
 }
 
-// engineHash is what the fake's engines call a path.
+// engineHash returns the fake engine hash of a path's last block.
 func engineHash(locals []uint64) uint64 {
 	h := uint64(1) << 63
 	for _, l := range locals {
@@ -222,7 +222,7 @@ func (f *fakeCluster) rank(instance string, rank uint32) (group *catalog.Group, 
 	panic("no rank " + instance)
 }
 
-// hold lets a rank hold blocks from..len(locals)-1 of a path in a tier.
+// hold stores the blocks locals[from:] of a path for a rank, in one tier.
 func (f *fakeCluster) hold(instance string, rank uint32, tier indexer.Tier, from int, locals ...uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -244,7 +244,7 @@ func (f *fakeCluster) holdSlot(group, slot uint32, tier indexer.Tier, from int, 
 	}
 }
 
-// evict ends what a rank holds of the last block of a path, in every tier.
+// evict removes the last block of a path from a rank, in every tier.
 func (f *fakeCluster) evict(instance string, rank uint32, locals ...uint64) {
 	g, slot := f.rank(instance, rank)
 	k := heldKey{g.ID, slot, pathKey(locals)}

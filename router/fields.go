@@ -8,8 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/internal/wire"
 )
 
-// field is one name that a request body may have. Names of one thing in different
-// dialects are different fields here; merging them is request.resolve's work.
+// field is a field name that a request body may have. Synonyms from different dialects are separate fields,
+// and request.resolve checks that they agree.
 type field uint
 
 const (
@@ -77,17 +77,15 @@ func set(fs ...field) (s fieldSet) {
 
 func (s fieldSet) has(f field) bool { return s>>f&1 == 1 }
 
-// body says which fields a route looks at; everything else is ignored, whatever its
-// value.
+// body describes the fields that a route accepts. All other fields are ignored, whatever their values.
 type body struct {
 	accept fieldSet
-	// nullable fields take null as absent; the others refuse it.
+	// nullable fields treat null as absent. The other fields reject null.
 	nullable fieldSet
-	// mooncake fields exist in the Mooncake dialect only: a Dynamo client's field of that
-	// name is an unknown one, so a wrong type of it counts only when the request turns out
-	// to be Mooncake's.
+	// mooncake fields exist only in the Mooncake dialect. In a Dynamo request they are unknown fields, so a value
+	// of the wrong type is an error only if the request turns out not to be Dynamo's.
 	mooncake fieldSet
-	// packed is the field that a body of type api.PackedQuery has in binary; empty refuses the type.
+	// packed is the field that an api.PackedQuery body carries in binary. If empty, the route rejects that type.
 	packed fieldSet
 }
 
@@ -128,11 +126,10 @@ var (
 	peerBody     = body{accept: set(fURL)}
 )
 
-// parse reads a whole body into q. Fields are read in the order of the text, so the
-// first fault of the text is the one reported; a repeated field counts as its last
-// occurrence.
+// parse reads a whole body into q. Fields are read in document order, so the first error in the body is the one
+// reported. If a field is repeated, its last occurrence wins.
 func (b body) parse(v wire.Value, q *request) error {
-	var deferred error // first fault of a field that may turn out to be nobody's
+	var deferred error // first type error in a Mooncake-only field
 	err := v.Object(func(key []byte) error {
 		f, known := fieldByName[string(key)]
 		if !known || !b.accept.has(f) {
@@ -236,7 +233,7 @@ func uint32Value(v wire.Value) (uint32, error) {
 	return uint32(n), err
 }
 
-// fieldError adds the name of the field to a fault of its value.
+// fieldError adds the field's name to an error in its value.
 type fieldError struct {
 	field string
 	err   error

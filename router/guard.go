@@ -14,7 +14,7 @@ import (
 // refusalLogInterval keeps a client without credentials from flooding the log.
 const refusalLogInterval = time.Second
 
-// guard enforces Access, and logs admin calls and refusals.
+// guard enforces Access, and logs admin calls and refusals. The fields outside mu are immutable.
 type guard struct {
 	access Access
 	log    *slog.Logger
@@ -24,8 +24,9 @@ type guard struct {
 	}
 }
 
+// refusals counts the refused requests of one role.
 type refusals struct {
-	total, logged uint64
+	total, logged uint64 // logged is total as of the latest log line
 	lastLog       time.Time
 }
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-// What every node answers is in package contract; here is what a Site cannot bring about.
+// Package contract covers the behavior common to all nodes. This file covers states that a Site cannot produce.
 func TestTestRoutesAreNotMounted(t *testing.T) {
 	f := setup(t, Config{})
 	for _, path := range []string{"/test/pause_listener", "/test/resume_listener"} {

@@ -67,8 +67,8 @@ func (c *indexedCluster) store(t *testing.T, instance string, rank uint32, path 
 	}
 }
 
-// The answers over a real index equal those over plain maps, for prompts and for both
-// kinds of hashes, in both dialects, and in explanations and dumps.
+// Responses from a real index equal those from fakeCluster: for tokens and both kinds of hashes, in both
+// dialects, and for /explain and /dump.
 func TestAgainstIndex(t *testing.T) {
 	t.Run("reference", func(t *testing.T) { compareWithIndex(t, reference.New(reference.Config{})) })
 	t.Run("tree", func(t *testing.T) {
@@ -179,8 +179,8 @@ func compareDumps(t *testing.T, real, plain *fixture) {
 	}
 }
 
-// While workers come and go and slots are reused, an answer never names an instance for
-// what another one holds. Every instance holds its own prompt only.
+// While workers are registered and unregistered and slots are reused, a response never credits an instance with
+// another's blocks. Each instance holds only its own prompt.
 func TestQueriesWhileWorkersChange(t *testing.T) {
 	f := setup(t, Config{})
 	f.register("keeper", 0)
@@ -197,14 +197,14 @@ func TestQueriesWhileWorkersChange(t *testing.T) {
 				}
 				name := strconv.Itoa(i % names)
 				a := f.post("/query_by_hash", fmt.Sprintf(`{"block_hashes":[%d,5],"model_name":"m"}`, 1000+i%names))
-				var answer struct {
+				var parsed struct {
 					Scores map[string]map[string]int `json:"scores"`
 				}
-				if err := json.Unmarshal([]byte(a.body), &answer); err != nil || a.status != 200 {
+				if err := json.Unmarshal([]byte(a.body), &parsed); err != nil || a.status != 200 {
 					t.Errorf("%d %s", a.status, a.body)
 					return
 				}
-				for who := range answer.Scores {
+				for who := range parsed.Scores {
 					if who != name {
 						t.Errorf("prompt of %s is credited to %s", name, who)
 						return

@@ -33,7 +33,7 @@ func (f *fixture) setStanding(s catalog.Standing) {
 }
 
 func TestJoiningWorkerIsNeitherCreditedNorMarked(t *testing.T) {
-	newLife := func(f *fixture) {
+	newIncarnation := func(f *fixture) {
 		w, _ := f.fake.catalog.View().Worker("2")
 		f.fake.index++
 		old, err := f.fake.catalog.NewLife(f.fake.index, "2", 0, w.Ranks[0].Life)
@@ -51,7 +51,7 @@ func TestJoiningWorkerIsNeitherCreditedNorMarked(t *testing.T) {
 	}{
 		"first replay":   {func(*fixture) {}, false, false},
 		"current":        {func(f *fixture) { f.setStanding(catalog.Current) }, true, false},
-		"engine restart": {func(f *fixture) { f.setStanding(catalog.Current); newLife(f) }, false, false},
+		"engine restart": {func(f *fixture) { f.setStanding(catalog.Current); newIncarnation(f) }, false, false},
 		"later replay":   {func(f *fixture) { f.setStanding(catalog.Current); f.setStanding(catalog.Replaying) }, true, true},
 		"current only after the match": {func(f *fixture) {
 			f.fake.onMatch = func(*fakeCluster) { f.setStanding(catalog.Current) }
@@ -59,7 +59,7 @@ func TestJoiningWorkerIsNeitherCreditedNorMarked(t *testing.T) {
 		"started over in a failover": {func(f *fixture) {
 			f.fake.index++
 			f.fake.catalog.TakenOver(f.fake.index, f.fake.catalog.SourceOf("2", 0))
-			newLife(f)
+			newIncarnation(f)
 			w, _ := f.fake.catalog.View().Worker("2")
 			f.fake.index++
 			if err := f.fake.catalog.Filled(f.fake.index, "2", 0, w.Ranks[0].Life); err != nil {
@@ -89,7 +89,7 @@ func TestJoiningWorkerIsReported(t *testing.T) {
 		f, prompt := joiningFixture(t)
 		s := f.fake.stream("2", 0)
 		s.Life, s.Batches, s.Events, s.Sequence, s.Acknowledged = f.fake.index, 8, 8, 7, 7
-		shows := func(a answer, text string, want bool) {
+		shows := func(a response, text string, want bool) {
 			t.Helper()
 			if strings.Contains(a.body, text) != want {
 				t.Errorf("%q is shown: %t, want %t: %s", text, !want, want, a.body)

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// slowWriter is a client that does not read its answer.
+// slowWriter simulates a client that does not read its response.
 type slowWriter struct {
 	*httptest.ResponseRecorder
 	reads chan struct{}
@@ -23,8 +23,8 @@ func (w *slowWriter) Write(b []byte) (int, error) {
 	return w.ResponseRecorder.Write(b)
 }
 
-// Whoever does not read an answer keeps nobody else from asking.
-func TestUnreadAnswersHoldNothing(t *testing.T) {
+// A client that does not read its response does not block other queries.
+func TestUnreadResponseDoesNotBlockQueries(t *testing.T) {
 	for _, path := range []string{"/query", "/explain"} {
 		s := setup(t, Config{MaxConcurrentQueries: 1, QueueTimeout: 50 * time.Millisecond})
 		s.register("1", 0)
@@ -46,8 +46,8 @@ func TestUnreadAnswersHoldNothing(t *testing.T) {
 	}
 }
 
-// Faults that are passed over, one for each field of a large body, cost a look each.
-func TestManyFaultsInABody(t *testing.T) {
+// Ignored type errors cost constant time each, even if every field of a large body has one.
+func TestIgnoredTypeErrorsTakeLinearTime(t *testing.T) {
 	s := setup(t, Config{})
 	s.register("1", 0)
 	took := func(n int) time.Duration {
@@ -57,12 +57,12 @@ func TestManyFaultsInABody(t *testing.T) {
 		return processCPU(t) - start
 	}
 	took(1000)
-	if d := took(80_000); d > 2*time.Second { // 1 MiB; counted anew each time: a minute
+	if d := took(80_000); d > 2*time.Second { // 1 MiB; rescanning the body for each error would take a minute
 		t.Errorf("%v for 80,000 faults", d)
 	}
 }
 
-// What a peer route keeps is bounded.
+// /register_peer bounds the length and the number of peer URLs.
 func TestPeersAreBounded(t *testing.T) {
 	s := setup(t, Config{})
 	post := func(url string) int { return s.post("/register_peer", `{"url":"`+url+`"}`).status }

@@ -17,7 +17,8 @@ func (c *call) resumeListener() error {
 	return c.control("resumed", c.router.cluster.ResumeStream, StreamPaused, StreamFailed)
 }
 
-// control does something to a stream that is in one of the given states.
+// control applies do to the requested stream if it is in one of the states from. done is the action's past
+// participle, for the error text.
 func (c *call) control(done string, do func(context.Context, string, uint32) error, from ...StreamState) error {
 	q, err := c.parse(listenerBody, false)
 	if err != nil {

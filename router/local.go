@@ -6,17 +6,17 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// NewLocalSearcher returns the searcher of a node that is its whole cluster: it asks its
-// own trees, makes no calls, and its answers lack nothing. mapIndex returns the map index
-// of the node's view.
+// NewLocalSearcher returns the Searcher of a standalone node. It reads the local trees without RPCs, and its
+// results are always complete. mapIndex returns the shard map index of the node's view.
 func NewLocalSearcher(r indexer.Reader, mapIndex func() uint64) Searcher {
 	return &localSearcher{Reader: r, mapIndex: mapIndex}
 }
 
+// localSearcher is used by one goroutine at a time.
 type localSearcher struct {
 	indexer.Reader
 	mapIndex func() uint64
-	pin      uint64
+	pin      uint64 // mapIndex before the latest read
 	prefixes indexer.PrefixReader
 }
 
@@ -26,8 +26,8 @@ func (s *localSearcher) Pin() uint64 { return s.pin }
 
 func (*localSearcher) Completeness() (Completeness, error) { return Completeness{}, nil }
 
-// Match implements indexer.Reader. The pin is taken before the trees are read: rows of a slot
-// that changes hands meanwhile may be those of its next life.
+// Match implements indexer.Reader. It takes the pin before it reads the trees, because the rows of a slot that
+// is reused during the read may belong to the next incarnation.
 func (s *localSearcher) Match(q indexer.Query, out *indexer.Scores) {
 	s.pin = s.mapIndex()
 	s.Reader.Match(q, out)

@@ -59,7 +59,7 @@ func stripeList(except shard.StripeSet) (out []int) {
 	return out
 }
 
-// leaveMember serves POST /members/{name}/leave: accepted, not done.
+// leaveMember serves POST /members/{name}/leave. It responds with 202 before the member has left.
 func (c *call) leaveMember() error {
 	if err := c.router.cluster.Leave(c.r.Context(), c.member); err != nil {
 		return err
@@ -68,7 +68,7 @@ func (c *call) leaveMember() error {
 	return nil
 }
 
-// removeMember serves DELETE /members/{name}, with ?force=true for one that is alive.
+// removeMember serves DELETE /members/{name}. A live member requires ?force=true.
 func (c *call) removeMember() error {
 	params, err := c.params()
 	if err != nil {
@@ -90,15 +90,15 @@ func (c *call) snapshot() error {
 	if err != nil {
 		return err
 	}
-	// It may have taken longer than an answer may.
+	// The snapshot may have outlasted the write deadline.
 	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.router.cfg.WriteTimeout))
 	return c.respond(http.StatusOK, api.Snapshot{
 		Path: res.Path, Bytes: res.Bytes, Slots: res.Slots, Copies: res.Copies, Blocks: res.Blocks, Seconds: fourDigits(res.Took.Seconds()),
 	})
 }
 
-// params returns the query parameters. net/http leaves out those that it cannot decode: a salt or a
-// filter would not count then, without a word.
+// params returns the query parameters, or 400 if one cannot be decoded. URL.Query would silently drop such a
+// parameter, and with it a salt or a filter.
 func (c *call) params() (url.Values, error) {
 	v, err := url.ParseQuery(c.r.URL.RawQuery)
 	if err != nil {

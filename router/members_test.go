@@ -68,7 +68,7 @@ func TestLeaveAndRemove(t *testing.T) {
 		fmt.Errorf("%w: no leader", ErrUnavailable):                              503,
 	} {
 		f.fake.member = err
-		for _, a := range []answer{f.do("POST", "/members/x/leave", "", ""), f.do("DELETE", "/members/x", "", "")} {
+		for _, a := range []response{f.do("POST", "/members/x/leave", "", ""), f.do("DELETE", "/members/x", "", "")} {
 			if a.status != status || !strings.Contains(a.body, err.Error()) {
 				t.Errorf("%v: %d %s", err, a.status, a.body)
 			}

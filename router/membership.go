@@ -11,30 +11,29 @@ type MemberStatus struct {
 	Name    string
 	Address string // for links between nodes
 	HTTP    string // address of its API
-	// Role is its part in the log: "leader", "voter", "follower" (has no vote), or
-	// "unknown".
+	// Role is its Raft role: "leader", "voter", "follower" (a non-voter) or "unknown".
 	Role string
-	// Phase is "active" or "leaving"; "joining" for one that the log does not know yet, "refused"
-	// for one that is not taken in, and "stuck" for one that gossip hears and that takes no part.
+	// Phase is "active", "leaving", "joining" (not yet in the Raft log), "refused" (not admitted), or "stuck"
+	// (visible in gossip but not participating).
 	Phase string
-	// Reason says why it is refused or stuck.
+	// Reason explains the phases "refused" and "stuck".
 	Reason string
-	// Alive: gossip hears of it. Since says for how long that has been so, 0 = not known.
+	// Alive is its liveness according to gossip. Since is how long it has been in that state; 0 = unknown.
 	Alive   bool
 	Since   time.Duration
-	Boot    uint64 // boot id of the process that the log knows
+	Boot    uint64 // boot ID of the process that the Raft log lists
 	Zone    string
 	Weight  float64
 	Version string
 	// MaxProtocol is the highest protocol version that it announces; 0 = not known.
 	MaxProtocol int
-	// Partitions that it owns, and those of them that it may be read for: none when it is dead.
+	// Partitions counts the partitions that it owns, and Ready those that it can serve. A dead member has Ready 0.
 	Partitions, Ready int
-	Sources           int    // that it reads
+	Sources           int    // streams that it ingests
 	Blocks            uint64 // that it holds; 0 if it did not report
 }
 
-// ShardsStatus says who has what.
+// ShardsStatus describes the shard map and its changes in progress.
 type ShardsStatus struct {
 	Partitions []PartitionStatus // by number
 	Changes    []ChangeStatus    // ordered by id
@@ -44,64 +43,63 @@ type ShardsStatus struct {
 type PartitionStatus struct {
 	Blocks    uint64 // held, counted at one replica of each stripe
 	Owners    []OwnerStatus
-	Receivers []string // that are being filled
+	Receivers []string // new owners that are being resynced
 }
 
 // OwnerStatus is one owner of a partition.
 type OwnerStatus struct {
 	Name  string
 	Alive bool
-	Ready bool // may be read for it; never one that is dead
-	// Blocks that its copy holds, one for each slot and tier that has it; -1 = it did not say.
+	Ready bool // it can serve reads of the partition; false if it is dead
+	// Blocks counts the blocks in its replicas, once per slot and tier; -1 = not reported.
 	Blocks int64
 	// Except are the stripes of the partition that it does not own.
 	Except shard.StripeSet
 }
 
-// ChangeStatus is a layout change under way.
+// ChangeStatus is a shard map change in progress.
 type ChangeStatus struct {
 	ID    uint64
 	Moves []MoveStatus
-	// Waiting are the nodes that have not reported that the new copies are complete.
+	// Waiting lists the nodes that have not yet reported their resyncs for this change as complete.
 	Waiting []string
-	// Copies of ranks' partitions that this node has filled for it, of all that it has to
-	// fill; what it sent for that, and how fast. Other nodes have their own.
+	// Done and Total count the replicas that this node has resynced and must resync for the change. Bytes and
+	// Rate describe the data that it sent for them. The resyncs of other nodes are not included.
 	Done, Total int
 	Bytes       uint64
-	Rate        float64 // bytes a second
+	Rate        float64 // bytes per second
 }
 
-// MoveStatus is one new copy of a change.
+// MoveStatus is one move of a shard map change.
 type MoveStatus struct {
 	Partition uint32
-	To        string          // "" = no new copy
-	Drop      string          // "" = nobody goes
+	To        string          // the new owner; "" = none is added
+	Drop      string          // the owner that is removed; "" = none
 	Except    shard.StripeSet // stripes that stay where they are
 }
 
-// PeerTraffic counts what goes between this node and another since this one began. Bytes
-// are payloads, without what link and TCP add and without repetitions, but where it is said.
+// PeerTraffic counts the traffic between this node and a peer since this node started. Unless noted, bytes are
+// payload bytes, without link and TCP overhead and without resends.
 type PeerTraffic struct {
 	Peer string
-	Up   bool // something can be sent to it now
-	// All payloads of the link but calls: frames, fills and control, and the same of the
-	// other direction.
+	Up   bool // frames can currently be sent to the peer
+	// BytesOut and BytesIn count frames, resyncs and control messages, but not RPCs.
 	BytesOut, BytesIn uint64
-	// What went out in all, without TCP: messages of sessions with their headers,
-	// acknowledgements, heartbeats and repetitions; and calls with their answers.
+	// WireOut counts all session bytes sent, including headers, acknowledgements, heartbeats and resends.
+	// CallsOut counts the bytes sent for RPC requests and responses. Neither includes TCP overhead.
 	WireOut, CallsOut uint64
-	// Frames of streams, for copies that are open there, the blocks that stores in them
-	// have, and their bytes, removals included: Bytes/Blocks is the cost of a new block.
+	// Frames counts the frames sent to the peer's in-sync replicas, Blocks the blocks that they store, and Bytes
+	// their size, including removals. Bytes/Blocks is the cost of a new block.
 	Frames, Blocks, Bytes uint64
-	// Blocks that were named in frames, 16 bytes each saved: the session had them before.
+	// Known counts the blocks sent as references because the session had carried them before. Each saves 16 bytes.
 	Known     uint64
-	FillBytes uint64 // of copies that were filled
+	FillBytes uint64 // bytes sent for resyncs
 }
 
-// DiskStatus is the disk of a node's data folder.
+// DiskStatus describes the file system of a node's data directory.
 type DiskStatus struct {
-	Free int64 // bytes that may still be written; 0 with Known unset
-	// Low: so little that this node does not lead while another one can.
+	Free int64 // available bytes; 0 unless Known
+	// Low is set if space is so short that this node avoids leadership while another node can lead.
 	Low   bool
 	Known bool
 	Full  bool // Raft entries cannot be stored
@@ -109,13 +107,13 @@ type DiskStatus struct {
 	DamagedSnapshot string
 }
 
-// ClusterStatus is the state of the cluster in short, for /status and /metrics. The zero
-// value is that of a node that is its whole cluster.
+// ClusterStatus summarizes the state of the cluster for /status and /metrics. A standalone node has the zero
+// value.
 type ClusterStatus struct {
-	ID       string // of the cluster, "" = a node alone
+	ID       string // of the cluster; "" on a standalone node
 	Leader   string // "" = none is known
-	MapIndex uint64 // log index of the layout that this node works with
-	// LeaseHeld: the map is proved to be current; MapAge is how old it may be.
+	MapIndex uint64 // Raft index of this node's shard map
+	// LeaseHeld is set while a lease confirms the shard map. MapAge is an upper bound on the map's age.
 	LeaseHeld bool
 	MapAge    time.Duration
 	Members   int
@@ -127,50 +125,50 @@ type ClusterStatus struct {
 	Balance float64
 	// Striped counts the partitions whose stripes have different owners.
 	Striped int
-	// OwnersPerQuery is the mean number of owners that this node has asked for a query.
+	// OwnersPerQuery is the mean number of owners that this node has read from per query.
 	OwnersPerQuery float64
-	// LogLag is how many log entries are known and not applied here.
+	// LogLag counts the Raft entries that this node has stored and not yet applied.
 	LogLag uint64
-	// Unready are partitions with fewer ready owners than the cluster wants, Unowned those
-	// that nobody may be read for. Who is dead is not ready.
+	// Unready counts the partitions with fewer ready owners than required, and Unowned those with none. A dead
+	// owner is not ready.
 	Unready, Unowned int
-	// DegradedSlots lost events; UnreadableSlots have a copy on this node that may not be
-	// read now.
+	// DegradedSlots counts the slots that lost events, and UnreadableSlots those with an out-of-sync replica on
+	// this node.
 	DegradedSlots, UnreadableSlots int
-	Changes                        int // under way
-	// Grace is how long a member is dead before its copies are made elsewhere.
+	Changes                        int // shard map changes in progress
+	// Grace is how long a member may be dead before its replicas are rebuilt on other nodes.
 	Grace time.Duration
 	Disk  DiskStatus
 	// Stalled names a lane or event loop of this node that makes no progress.
 	Stalled string
-	// Strangers are nodes of other clusters that run under this one's name, each with its
-	// address and cluster.
+	// Strangers lists the foreign nodes, which belong to another cluster with this cluster's name. Each entry
+	// includes the node's address and cluster.
 	Strangers []string
 }
 
-// SearchStatus counts how a node's queries were answered by the cluster.
+// SearchStatus counts a node's index reads and their outcomes.
 type SearchStatus struct {
-	Local     uint64 // questions answered from this node's own trees
-	Calls     uint64 // to other owners
-	Served    uint64 // calls of others
-	Hedges    uint64 // second calls because a first one was slow
-	HedgesWon uint64 // whose answer came first
-	Replans   uint64 // times that an owner knew a later layout
-	// Failed are calls without a usable answer, ServedFailed calls of others that were not
-	// answered, Partial requests that lacked something: by reason.
+	Local     uint64 // reads served from this node's own trees
+	Calls     uint64 // read RPCs sent to other owners
+	Served    uint64 // read RPCs served for other nodes
+	Hedges    uint64 // second RPCs sent because the first was slow
+	HedgesWon uint64 // hedged RPCs that responded first
+	Replans   uint64 // reads planned again because an owner had a newer shard map
+	// These are keyed by reason. Failed counts sent RPCs without a usable response, ServedFailed the RPCs from
+	// other nodes that this node rejected, and Partial the requests with a partial response.
 	Failed, ServedFailed, Partial map[string]uint64
-	Unreadable                    uint64 // slots that an owner could not answer for
-	Stale, Refused                uint64 // requests without proof of a current map; those refused
+	Unreadable                    uint64 // slots that an owner reported as out of sync
+	Stale, Refused                uint64 // requests with an unconfirmed shard map, and those of them that were refused
 	LeaseFailed                   uint64 // renewals of the lease that failed
 	HedgeDelay                    time.Duration
 }
 
-// SnapshotResult says what Cluster.Snapshot has written.
+// SnapshotResult describes the snapshot that Cluster.Snapshot wrote.
 type SnapshotResult struct {
 	Path   string
 	Bytes  int64
 	Slots  int
-	Copies int    // of slots' partitions
-	Blocks uint64 // held in them, once for every copy
+	Copies int    // replicas, one per slot and partition
+	Blocks uint64 // held blocks, summed over the replicas
 	Took   time.Duration
 }

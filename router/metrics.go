@@ -13,24 +13,24 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// metrics is what the router counts itself. Everything about streams and the index is
-// read from the cluster at scrape time (see collector).
+// metrics holds the router's own metrics. Stream and index metrics are read from the cluster at scrape time
+// (see collector). All fields but handler and export are immutable after newMetrics.
 type metrics struct {
 	registry  *prometheus.Registry
 	collector *collector
 	// handler replaces serveText once Registry has put the collector into the registry.
 	handler atomic.Pointer[http.Handler]
-	export  sync.Once
+	export  sync.Once // guards that registration
 
 	duration *prometheus.HistogramVec
 	requests *prometheus.CounterVec
 	errors   *prometheus.CounterVec
 	unknown  route // stands for every path that is not served
 
-	complete, partial, stale, partialStale, refused prometheus.Counter // answers to queries
+	complete, partial, stale, partialStale, refused prometheus.Counter // query responses by completeness
 }
 
-// routeStats are the children of one route, resolved once: a request looks up no label.
+// routeStats holds one route's metric children. They are resolved once, so usual requests look up no labels.
 type routeStats struct {
 	duration prometheus.Observer
 	get      prometheus.Counter
@@ -57,21 +57,21 @@ func newMetrics(r *Router) *metrics {
 			Name: "dynamo_kvindexer_errors_total", Help: "Requests answered with an error.",
 		}, []string{"endpoint", "status_class"}),
 	}
-	answers := prometheus.NewCounterVec(prometheus.CounterOpts{
+	responses := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "kvcluster_answers_total", Help: "Answers to queries, by what they claim.",
 	}, []string{"completeness"})
-	m.complete, m.partial = answers.WithLabelValues("complete"), answers.WithLabelValues("partial")
-	m.stale, m.partialStale = answers.WithLabelValues("stale"), answers.WithLabelValues("partial_stale")
-	m.refused = answers.WithLabelValues("refused")
-	m.registry.MustRegister(m.duration, m.requests, m.errors, answers,
+	m.complete, m.partial = responses.WithLabelValues("complete"), responses.WithLabelValues("partial")
+	m.stale, m.partialStale = responses.WithLabelValues("stale"), responses.WithLabelValues("partial_stale")
+	m.refused = responses.WithLabelValues("refused")
+	m.registry.MustRegister(m.duration, m.requests, m.errors, responses,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	m.unknown = unknownRoute
 	m.unknown.stats = m.forRoute(&m.unknown)
 	return m
 }
 
-// answered counts an answer by what it claims.
-func (m *metrics) answered(c Completeness) {
+// countResponse counts a query response by its completeness.
+func (m *metrics) countResponse(c Completeness) {
 	switch {
 	case c.Partial && c.Stale:
 		m.partialStale.Inc()
@@ -84,8 +84,8 @@ func (m *metrics) answered(c Completeness) {
 	}
 }
 
-// forRoute resolves the children of a route. Only what the route answers to exists from
-// the start, so that zero series are those that can become more.
+// forRoute resolves a route's metric children. It creates request counters only for the route's own GET and
+// POST handlers, to avoid series that always stay at zero.
 func (m *metrics) forRoute(rt *route) routeStats {
 	if rt.uncounted {
 		return routeStats{}
@@ -105,7 +105,7 @@ func (m *metrics) forRoute(rt *route) routeStats {
 	return s
 }
 
-// methods that get a label value of their own; a client must not invent series.
+// methods lists the HTTP methods with their own label value, so that a client cannot create arbitrary series.
 var methods = map[string]bool{
 	"GET": true, "HEAD": true, "POST": true, "PUT": true, "PATCH": true, "DELETE": true, "OPTIONS": true,
 }

@@ -118,8 +118,8 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-// What never reaches an index although a worker is registered is called out, in
-// /workers and in a metric.
+// Conditions that keep a registered worker's blocks out of the scores produce a warning in /workers and in the
+// metrics.
 func TestWarnings(t *testing.T) {
 	f := setup(t, Config{SilentAfter: time.Minute})
 	f.register("1", 0)
@@ -160,7 +160,7 @@ func TestWarnings(t *testing.T) {
 	check("remark of the stream", "stream", "two publishers", func() { s.Warnings = []string{"two publishers"} })
 
 	f.fake.hold("1", 0, indexer.Device, 0, 1, 2)
-	for range 2 * queriesBeforeNeverMatched { // before it holds anything they do not count
+	for range 2 * queriesBeforeNeverMatched { // queries before the rank is seen to hold blocks do not count
 		f.mustPost("/query_by_hash", `{"block_hashes":[5],"model_name":"m"}`, 200)
 	}
 	check("just holding", "", "", func() { s.Held[0] = 2 })
@@ -178,8 +178,8 @@ func TestWarnings(t *testing.T) {
 	check("idle since it was taken over", "silent", "nothing arrived since this node reads the stream", func() { s.LastEvent, s.Held[0] = -1, 2 })
 }
 
-// Two workers at one publisher are nearly always a slip: each is credited with what the
-// other holds.
+// Two workers with the same endpoint and topic get a warning. It is almost always a mistake, because each is
+// credited with the other's blocks.
 func TestSharedEndpoint(t *testing.T) {
 	f := setup(t, Config{})
 	for i, rank := range []struct{ instance, at, topic string }{
@@ -200,8 +200,8 @@ func TestSharedEndpoint(t *testing.T) {
 	}
 }
 
-// So it is with the replay endpoint of another worker, which tells what that one holds. Topics of one
-// publisher share theirs.
+// Using another worker's replay endpoint gets a warning, because it replays that worker's blocks. Different
+// topics of one publisher may share a replay endpoint.
 func TestSharedReplay(t *testing.T) {
 	f := setup(t, Config{})
 	for _, w := range []struct{ instance, at, replay, topic, want string }{

@@ -25,7 +25,7 @@ type definition struct {
 	order      []int // of the labels, by name
 }
 
-// definitions is filled by desc during package initialization.
+// definitions is written by desc during package initialization, and read-only afterwards.
 var definitions = map[*prometheus.Desc]*definition{}
 
 func desc(name, help string, labels ...string) *prometheus.Desc {

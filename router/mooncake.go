@@ -8,8 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// instanceHits is what they say about one instance: the maximum over its ranks. Blocks
-// of different ranks are never put together to one prefix, since no rank could use it.
+// instanceHits is one instance's entry in a Mooncake response. total is the maximum over its ranks. Blocks of
+// different ranks are never combined into one prefix, because no rank could use it.
 type instanceHits struct {
 	name  string
 	total indexer.Prefix
@@ -22,8 +22,8 @@ type rankHits struct {
 	walk depths
 }
 
-// draftOrCurrent tells the first draft from the current JSON dialect: the draft knows
-// neither tenants nor block sizes, the current one demands a block size.
+// draftOrCurrent distinguishes Mooncake's first draft from its current JSON dialect. The draft has neither
+// tenants nor block sizes, and the current dialect requires a block size.
 func (q *request) draftOrCurrent() error {
 	if q.present&set(fBlockSize, fTenant, fInstance, fCacheSalt) == 0 {
 		q.dialect = mooncakeA
@@ -32,9 +32,9 @@ func (q *request) draftOrCurrent() error {
 	return q.require(fBlockSize)
 }
 
-// outOfScope answers a query whose scope has no index. The JSON dialects leave open
-// how, so a wrong model or block size is an error there; the msgpack one asks for an
-// empty answer.
+// outOfScope handles a Mooncake query whose model, tenant or block size matches no index group. The JSON
+// dialects leave this case unspecified, so it is an error there. The msgpack dialect requires an empty
+// response. done reports that a response was sent.
 func (c *call) outOfScope(g *catalog.Group, known bool) (done bool, err error) {
 	q := c.req
 	if q.dialect == mooncakeC {
@@ -54,7 +54,7 @@ func (c *call) outOfScope(g *catalog.Group, known bool) (done bool, err error) {
 	case err != nil:
 		return false, err
 	case q.dialect == mooncakeC:
-		return true, c.answerInstances(nil, &scores{Completeness: marks})
+		return true, c.respondInstances(nil, &scores{Completeness: marks})
 	case !known:
 		return false, &apiError{status: http.StatusNotFound, text: fmt.Sprintf("no indexer for model=%s tenant_id=%s", k.Model, k.RoutingGroup), field: "model"}
 	}
@@ -64,8 +64,8 @@ func (c *call) outOfScope(g *catalog.Group, known bool) (done bool, err error) {
 	}
 }
 
-// answerMooncake answers in one of the three generations.
-func (c *call) answerMooncake(s *searcher, found *scores, l *limits) (err error) {
+// respondMooncake responds in one of Mooncake's three dialects.
+func (c *call) respondMooncake(s *searcher, found *scores, l *limits) (err error) {
 	list := c.router.countHits(s, found)
 	if l.topK == 0 && c.req.dialect != mooncakeA {
 		list = withMisses(list, found.names, l, c.req.dialect == mooncakeC)
@@ -74,7 +74,7 @@ func (c *call) answerMooncake(s *searcher, found *scores, l *limits) (err error)
 		return err
 	}
 	if c.req.dialect == mooncakeC {
-		return c.answerInstances(list, found)
+		return c.respondInstances(list, found)
 	}
 	key, inside := "data", found.Completeness
 	if c.req.dialect == mooncakeB {
@@ -85,7 +85,7 @@ func (c *call) answerMooncake(s *searcher, found *scores, l *limits) (err error)
 	for i := range list {
 		b = append(appendKey(b, list[i].name), '{')
 		b = appendInstanceHits(b, &list[i], found)
-		if c.req.dialect == mooncakeB { // its top level has tenants only
+		if c.req.dialect == mooncakeB { // the top level may hold only tenants
 			b = appendCompleteness(b, inside)
 		}
 		b = append(b, '}')
@@ -127,7 +127,7 @@ func (r *Router) countHits(s *searcher, found *scores) []instanceHits {
 			}
 		}
 	}
-	still := r.holders(found.names)
+	still := r.slotCheck(found.names)
 	var out []instanceHits
 	i := -1
 	for p, d := range found.board.all {

@@ -28,7 +28,7 @@ func TestMooncakeLongPrefix(t *testing.T) {
 	f.post("/query_by_hash", `{"model":"m","block_hashes":[`+list+`,7,8]}`).want(t, 200, `{"data":{"1":{"longest_matched":1200,"GPU":600,"DP":{"0":600},"CPU":600,"DISK":0}}}`)
 }
 
-// What a Mooncake client registers is all in the catalog, which every node has.
+// Every field of a Mooncake registration is stored in the catalog, and so reaches every node.
 func TestMooncakeRegistration(t *testing.T) {
 	f := setup(t, Config{})
 	f.mustPost("/register", `{"endpoint":"tcp://1.1.1.1:5557","replay_endpoint":"tcp://1.1.1.1:5558","modelname":"deepseek","block_size":4,

@@ -7,7 +7,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// msgpack answers with a msgpack body, keys sorted.
+// msgpack responds with a msgpack body whose keys are sorted.
 func (c *call) msgpack(status int, v any) error {
 	var buf bytes.Buffer
 	enc := msgpack.NewEncoder(&buf)

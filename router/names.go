@@ -12,46 +12,45 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// place is the position of a rank in the order of answers: by instance, then by rank.
+// place is a rank's position in response order: by instance, then by rank.
 type place int32
 
-// rankName is what an answer says about one rank.
+// rankName holds what a response needs to know about one rank. It is immutable.
 type rankName struct {
-	instance string
-	key      []byte // the instance as a JSON key, with the colon
-	rank     uint32
-	slot     indexer.Slot
-	life     uint64
-	worker   int // equal for the ranks of one instance; cheaper to compare than the name
-	usage    *usage
+	instance    string
+	key         []byte // the instance as a JSON key, with the colon
+	rank        uint32
+	slot        indexer.Slot
+	incarnation uint64 // catalog.Rank.Life
+	worker      int    // equal for the ranks of one instance; cheaper to compare than the name
+	usage       *usage
 
 	standing      catalog.Standing
-	standingSince uint64
-	joining       bool // see catalog.View.Joining
+	standingSince uint64 // Raft index at which standing was set
+	joining       bool   // see catalog.View.Joining
 }
 
-// usage is what queries have made of one life.
+// usage records whether queries match one incarnation. It feeds the never_matched and slow_replay warnings.
 type usage struct {
-	seen    time.Time   // when a request first met it
-	matched atomic.Bool // some query found a block of it
-	// holding is the number of queries of the group when the life was first seen to hold
-	// something, plus one; 0 = it was not.
+	seen    time.Time   // when the router first saw the incarnation; immutable
+	matched atomic.Bool // a query has matched one of its blocks
+	// holding is 1 + the group's query count when the incarnation was first seen to hold blocks, or 0 before.
 	holding atomic.Uint64
 }
 
-// groupNames translates the slots of one group at one catalog index. It is immutable
-// but for the usage counters that it points to.
+// groupNames maps the slots of one group to ranks, at one catalog index. It is immutable except for the atomic
+// counters and flags, and table.
 type groupNames struct {
 	group      *catalog.Group
-	places     []place // by slot, -1 = nobody's
-	ranks      []rankName
-	settled    []uint64       // by place: the pin from which the rank counts without any remark
+	places     []place        // by slot; -1 = unassigned
+	ranks      []rankName     // by place
+	settled    []uint64       // by place: the lowest pin at which the rank is credited without a mark
 	uncredited []indexer.Slot // dead or joining
 	matched    []atomic.Bool  // by place: usage.matched is known to be set
-	queries    *atomic.Uint64 // of this group, since its number was given
+	queries    *atomic.Uint64 // the group's queries without top_k or candidates; shared across views
 
 	tableOnce sync.Once
-	table     *api.RankTable // see rankTable
+	table     *api.RankTable // guarded by tableOnce; see rankTable
 }
 
 // noteMatch records that a query found a block of a rank. Under a shared prefix every query does
@@ -63,14 +62,15 @@ func (g *groupNames) noteMatch(p place) {
 	}
 }
 
-// nameCache keeps the names of the latest view that was asked for, and what queries have
-// matched.
+// nameCache caches the groupNames of the newest view that a query has used, and keeps the usage counters, which
+// outlive views. It is safe for concurrent use.
 type nameCache struct {
-	current atomic.Pointer[viewNames]
-	lives   sync.Map // life to *usage
-	queries sync.Map // group ID to *atomic.Uint64
+	current      atomic.Pointer[viewNames]
+	incarnations sync.Map // incarnation to *usage
+	queries      sync.Map // group ID to *atomic.Uint64
 }
 
+// viewNames holds the groupNames of one view, which are built on demand.
 type viewNames struct {
 	view   *catalog.View
 	groups sync.Map // group ID to *groupNames
@@ -84,7 +84,7 @@ func (n *nameCache) of(v *catalog.View, g *catalog.Group) *groupNames {
 		if cur != nil && cur.view.Index > v.Index { // a slow query with an old view
 			return n.build(v, g)
 		}
-		n.current.CompareAndSwap(cur, next) // the loser of a race uses its own once
+		n.current.CompareAndSwap(cur, next) // after a lost race, next serves only this call
 		cur = next
 	}
 	if g, ok := cur.groups.Load(g.ID); ok {
@@ -120,7 +120,7 @@ func (n *nameCache) build(v *catalog.View, g *catalog.Group) *groupNames {
 			out.settled = append(out.settled, settled)
 			out.places[r.Slot] = place(len(out.ranks))
 			out.ranks = append(out.ranks, rankName{
-				instance: w.Instance, key: key, rank: r.Rank, slot: indexer.Slot(r.Slot), life: r.Life, worker: worker,
+				instance: w.Instance, key: key, rank: r.Rank, slot: indexer.Slot(r.Slot), incarnation: r.Life, worker: worker,
 				usage: n.usageOf(r.Life), standing: r.Standing, standingSince: r.StandingSince, joining: joining,
 			})
 		}
@@ -129,19 +129,19 @@ func (n *nameCache) build(v *catalog.View, g *catalog.Group) *groupNames {
 	return out
 }
 
-func (n *nameCache) usageOf(life uint64) *usage {
-	u, ok := n.lives.Load(life)
+func (n *nameCache) usageOf(incarnation uint64) *usage {
+	u, ok := n.incarnations.Load(incarnation)
 	if !ok {
-		u, _ = n.lives.LoadOrStore(life, &usage{seen: time.Now()})
+		u, _ = n.incarnations.LoadOrStore(incarnation, &usage{seen: time.Now()})
 	}
 	return u.(*usage)
 }
 
-// missed returns how many queries of its group a life has missed while it held blocks;
-// 0 when one of them matched it. It is called when the life holds something.
-func (n *nameCache) missed(group uint32, life uint64) uint64 {
+// missedQueries returns the number of queries on the group since the incarnation was first seen to hold blocks,
+// or 0 if any query has matched it. Call it only while the incarnation holds blocks.
+func (n *nameCache) missedQueries(group uint32, incarnation uint64) uint64 {
 	count, _ := n.queries.LoadOrStore(group, new(atomic.Uint64))
-	u, queries := n.usageOf(life), count.(*atomic.Uint64).Load()
+	u, queries := n.usageOf(incarnation), count.(*atomic.Uint64).Load()
 	u.holding.CompareAndSwap(0, queries+1)
 	if u.matched.Load() {
 		return 0
@@ -149,18 +149,18 @@ func (n *nameCache) missed(group uint32, life uint64) uint64 {
 	return queries + 1 - u.holding.Load()
 }
 
-// prune forgets lives and groups that the view no longer has. Those that are newer than
-// the view stay: somebody counts in them already.
+// prune drops the counters of incarnations and groups that are no longer in the view. It keeps those that are
+// newer than the view, because queries with a newer view already update them.
 func (n *nameCache) prune(v *catalog.View) {
-	lives := map[uint64]bool{}
+	incarnations := map[uint64]bool{}
 	for _, w := range v.Workers() {
 		for _, r := range w.Ranks {
-			lives[r.Life] = true
+			incarnations[r.Life] = true
 		}
 	}
-	n.lives.Range(func(life, _ any) bool {
-		if l := life.(uint64); l <= v.Index && !lives[l] {
-			n.lives.Delete(life)
+	n.incarnations.Range(func(incarnation, _ any) bool {
+		if l := incarnation.(uint64); l <= v.Index && !incarnations[l] {
+			n.incarnations.Delete(incarnation)
 		}
 		return true
 	})

@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Names follow the view, and a query that still has an older view gets that one's.
+// The cached names follow the newest view, and a query with an older view gets the names of its own view.
 func TestNamesFollowTheView(t *testing.T) {
 	f := newFake()
 	reg := func(instance string, rank uint32) *catalog.View {
@@ -51,15 +51,15 @@ func TestNamesFollowTheView(t *testing.T) {
 	}
 }
 
-// Pruning with an old view keeps what newer lives have counted.
-func TestPruneKeepsNewerLives(t *testing.T) {
+// Pruning with an old view keeps the usage of newer incarnations.
+func TestPruneKeepsNewerIncarnations(t *testing.T) {
 	f := setup(t, Config{})
 	f.register("1", 0)
 	old := f.fake.View()
 	f.register("2", 0)
 	f.post("/query_by_hash", `{"block_hashes":[1],"model_name":"m"}`)
 	count := func() (n int) {
-		f.router.names.lives.Range(func(_, _ any) bool { n++; return true })
+		f.router.names.incarnations.Range(func(_, _ any) bool { n++; return true })
 		return n
 	}
 	f.router.names.prune(old)

@@ -26,7 +26,7 @@ func TestPeerDumpIsCreditedAsStaleUntilConfirmed(t *testing.T) {
 	f.register("1", 0)
 	f.register("2", 0)
 	f.router.hints.Store(new(f.router.loadHints(t.Context())))
-	query := func(more string) answer {
+	query := func(more string) response {
 		return f.post("/query_by_hash", `{"model_name":"m","block_hashes":[7,8,9,10]`+more+`}`)
 	}
 	const scores = `{"scores":{"1":{"0":8}},"frequencies":[],"instances":{"1":{"longest_matched":12,"gpu":8,"dp":{"0":8},"cpu":12,"disk":12}}`

@@ -14,14 +14,14 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// hashProfile is how an engine makes its block hashes, as Mooncake's msgpack clients
-// register it. The index does not need it (it hashes tokens itself); it is checked, kept
-// with the registration and shown, so that such clients find what they expect.
+// hashProfile describes how an engine computes its block hashes, as registered by Mooncake's msgpack clients.
+// The index hashes tokens itself and does not use it. It is validated, stored with the registration and
+// returned only because those clients expect it.
 type hashProfile struct {
 	strategy, algorithm, seed, projection string
 }
 
-// A catalog.Registration leaves these two out.
+// A catalog.Registration stores these two defaults as empty strings.
 const defaultStrategy, defaultAlgorithm = "vllm_v1", "sha256_cbor"
 
 // strategies lists what each strategy allows. Only vLLM's has a seed.

@@ -23,7 +23,7 @@ func (c *call) query() error {
 	if err != nil {
 		return err
 	}
-	return c.answerScores(prompt{kind: promptTokens, tokens: q.tokens, spans: q.multimodal(), seed: seed})
+	return c.respondScores(prompt{kind: promptTokens, tokens: q.tokens, spans: q.multimodal(), seed: seed})
 }
 
 // queryByHash serves POST /query_by_hash: scores of a prompt given as hashes.
@@ -45,10 +45,10 @@ func (c *call) queryByHash() error {
 	if _, err := q.seed(); err != nil { // the LoRA fields may contradict each other here too
 		return err
 	}
-	return c.answerScores(p)
+	return c.respondScores(p)
 }
 
-// hashPrompt returns the prompt under whichever name its hashes came.
+// hashPrompt returns the prompt from whichever hash field the request has.
 func (q *request) hashPrompt() (prompt, error) {
 	sequence := fSeqHashes
 	switch local, seq, old := q.has(fBlockHashes), q.has(fSeqHashes), q.has(fBlockHash); {
@@ -82,8 +82,8 @@ func equalHashes(a, b []uint64) bool {
 	return true
 }
 
-// answerScores searches and answers in the request's dialect.
-func (c *call) answerScores(p prompt) error {
+// respondScores scores the prompt and responds in the request's dialect.
+func (c *call) respondScores(p prompt) error {
 	r, q := c.router, c.req
 	if q.dialect == mooncakeB {
 		if err := q.draftOrCurrent(); err != nil {
@@ -118,13 +118,13 @@ func (c *call) answerScores(p prompt) error {
 	c.begin(s, g.ID)
 	found := r.search(s, g, p)
 	if q.dialect != dynamo {
-		return c.answerMooncake(s, &found, &p.limits)
+		return c.respondMooncake(s, &found, &p.limits)
 	}
 	if found.Completeness, err = c.completeWith(s, found.hinted); err != nil {
 		return err
 	}
 	if wantsCompact(c.r) {
-		c.answerCompact(s, &found)
+		c.respondCompact(s, &found)
 		return nil
 	}
 	c.out = appendDynamoScores(c.out[:0], &found)
@@ -141,7 +141,7 @@ func (p *prompt) leadingText() []uint32 {
 	return p.tokens[:end]
 }
 
-// complete ends the searcher's request and announces what its answers lack.
+// complete ends the searcher's request, counts the response, and sets the headers for a partial or stale one.
 func (c *call) complete(s *searcher) (Completeness, error) { return c.completeWith(s, false) }
 
 // completeWith is complete for a response that may use unconfirmed blocks of a peer's dump.
@@ -152,7 +152,7 @@ func (c *call) completeWith(s *searcher, hinted bool) (Completeness, error) {
 		return m, err
 	}
 	s.behind.mark(&m)
-	c.router.metrics.answered(m)
+	c.router.metrics.countResponse(m)
 	m.Stale = m.Stale || hinted // not in the metric, whose alert means an outdated shard map
 	c.announce(m)
 	return m, nil
@@ -162,10 +162,10 @@ func noIndexer(k catalog.GroupKey) error {
 	return &apiError{status: http.StatusNotFound, text: fmt.Sprintf("no indexer for model=%s routing_group=%s", k.Model, k.RoutingGroup)}
 }
 
-// maxHeader bounds a header's text: proxies refuse long ones.
+// maxHeader bounds a header value in bytes, because proxies reject long headers.
 const maxHeader = 1024
 
-// headerText makes a text fit for a header.
+// headerText replaces all but printable ASCII in s, and truncates it to maxHeader bytes.
 func headerText(s string) string {
 	s = strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
@@ -179,8 +179,8 @@ func headerText(s string) string {
 	return s
 }
 
-// announce says in a header that an answer is not complete: for the dialects whose
-// bodies have no room for it, and for proxies.
+// announce sets the headers that mark a partial or stale response. They serve proxies, and dialects whose bodies
+// have no field for the marks. On an impaired node it may also close the connection (see shedder).
 func (c *call) announce(m Completeness) {
 	if (m.Partial || m.Stale) && c.router.shed.due() {
 		c.w.Header().Set("Connection", "close")

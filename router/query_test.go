@@ -80,8 +80,7 @@ func TestQueryByHashValues(t *testing.T) {
 	}
 }
 
-// Where engines send EAGLE pages a slot's chain is of one kind or the other; the larger
-// depth counts for each slot.
+// In a group with EAGLE pages, each slot's chain is either plain or bigram. Each slot gets the larger depth.
 func TestQueryBigram(t *testing.T) {
 	f := setup(t, Config{})
 	f.register("1", 0)
@@ -98,9 +97,8 @@ func TestQueryBigram(t *testing.T) {
 	  "1":{"longest_matched":8,"gpu":8,"dp":{"0":8},"cpu":8,"disk":8},"2":{"longest_matched":12,"gpu":12,"dp":{"0":12},"cpu":12,"disk":12}}}`)
 }
 
-// A slot that changes hands while a query runs is credited to nobody: neither to the one
-// who had it nor to the one who gets it.
-func TestSlotChangesHands(t *testing.T) {
+// A slot that is retired or reused during a query is credited to neither its old nor its new holder.
+func TestSlotReusedDuringQuery(t *testing.T) {
 	empty := `{"scores":{},"frequencies":[],"instances":{}}`
 	for _, purged := range []bool{false, true} {
 		f := setup(t, Config{})
@@ -115,7 +113,7 @@ func TestSlotChangesHands(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if !purged { // the blocks are still seen, the slot belongs to nobody
+			if !purged { // the blocks are still in the index, and the slot is unassigned
 				return
 			}
 			f.purge(retired[0])
@@ -130,14 +128,14 @@ func TestSlotChangesHands(t *testing.T) {
 			f.holdSlot(g.ID, again, indexer.Device, 0, []uint64{1, 2})
 		}
 		f.post("/query_by_hash", `{"block_hashes":[1,2],"model_name":"m"}`).want(t, 200, empty)
-		if purged { // the next query knows the new holder
+		if purged { // the next query credits the new holder
 			f.post("/query_by_hash", `{"block_hashes":[1,2],"model_name":"m"}`).want(t, 200,
 				`{"scores":{"new":{"0":8}},"frequencies":[],"instances":{"new":{"longest_matched":8,"gpu":8,"dp":{"0":8},"cpu":8,"disk":8}}}`)
 		}
 	}
 }
 
-func TestIncompleteAnswers(t *testing.T) {
+func TestIncompleteResponses(t *testing.T) {
 	f := setup(t, Config{})
 	f.register("1", 0)
 	f.fake.hold("1", 0, indexer.Device, 0, 1)
@@ -151,8 +149,7 @@ func TestIncompleteAnswers(t *testing.T) {
 		`{"default":{"1":{"longest_matched":4,"GPU":4,"DP":{"0":4},"CPU":0,"DISK":0,"partial":true,"missing":["partition 5"],"stale":true}}}`)
 }
 
-// Every query route in every dialect says what is missing and how old the map may be, also
-// when nobody holds anything.
+// Every query route in every dialect reports the missing parts and the shard map's age, even if no rank matches.
 func TestIncompleteInEveryDialect(t *testing.T) {
 	f := setup(t, Config{})
 	f.register("1", 0)
@@ -198,8 +195,8 @@ func TestIncompleteInEveryDialect(t *testing.T) {
 	}
 }
 
-// With stale answers refused a query is a 503 that says why, in every dialect.
-func TestRefusedAnswers(t *testing.T) {
+// When stale reads are refused, a query gets 503 with the reason, in every dialect.
+func TestRefusedStaleReads(t *testing.T) {
 	f := setup(t, Config{})
 	f.register("1", 0)
 	f.fake.lacks = Completeness{Stale: true}
@@ -224,8 +221,7 @@ func TestRefusedAnswers(t *testing.T) {
 	}
 }
 
-// A slot is read by the map of the answer: a life that began after it gets nothing, however
-// new the router's own view is.
+// An incarnation that began after the read's pin is not credited, even if the router's view already has it.
 func TestPin(t *testing.T) {
 	f := setup(t, Config{})
 	f.register("1", 0)

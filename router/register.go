@@ -13,8 +13,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// register serves POST /register in both dialects. The checks come in the order of
-// Dynamo's: shape, endpoints, then what is registered already.
+// register serves POST /register in all dialects. It validates in the same order as Dynamo: the body's shape,
+// the endpoints, then conflicts with existing registrations.
 func (c *call) register() error {
 	q, err := c.parse(registerBody, true)
 	if err != nil {
@@ -85,7 +85,7 @@ func (r *Router) repeats(reg catalog.Registration, err error) bool {
 	return errors.Is(err, catalog.ErrConflict) && slices.ContainsFunc(w.Ranks, func(have catalog.Rank) bool { return have.Registration == reg })
 }
 
-// requireRegistration is require, but any name of the model will do.
+// requireRegistration is like require, but accepts any of the fields that name the model.
 func (q *request) requireRegistration(fs []field) error {
 	for _, f := range fs {
 		if f <= fModel && q.present&modelFields != 0 {
@@ -102,11 +102,11 @@ func (q *request) requireRegistration(fs []field) error {
 // decoder does not depend on it.
 var engineTypes = []string{"vllm", "sglang", "mooncake", "tensorrt-llm", "trtllm"}
 
-// maxName bounds each text of a registration, in bytes. Every node keeps it in the log, and
-// shows it in lists and labels; the longest model names are paths of a few hundred.
+// maxName bounds each string of a registration, in bytes. Every node stores these strings in its Raft log and
+// shows them in lists and metric labels. The longest real model names are paths of a few hundred bytes.
 const maxName = 4096
 
-// checkNames refuses texts that are no names.
+// checkNames rejects strings that are longer than maxName.
 func checkNames(r *catalog.Registration) error {
 	for _, x := range []struct{ field, text string }{
 		{"instance_id", r.Instance}, {"model_name", r.Group.Model}, {"routing_group", r.Group.RoutingGroup}, {"endpoint", r.Endpoint},
@@ -120,7 +120,7 @@ func checkNames(r *catalog.Registration) error {
 	return nil
 }
 
-// checkRegistration refuses what could only lose data silently.
+// checkRegistration rejects invalid or unsupported values, which would otherwise lose data silently.
 func (q *request) checkRegistration() error {
 	if q.blockSize == 0 {
 		return &apiError{status: http.StatusBadRequest, text: "block_size must be above 0", field: "block_size"}
@@ -146,8 +146,7 @@ func (q *request) checkRegistration() error {
 	return q.profile.check()
 }
 
-// checkService refuses an endpoint that another instance has, as Mooncake's msgpack
-// conductor does.
+// checkService rejects an endpoint and topic that another instance uses, as Mooncake's msgpack conductor does.
 func (r *Router) checkService(q *request) error {
 	for _, s := range r.cluster.View().Sources() {
 		if s.Endpoint == q.endpoint && s.Instance != q.instance && s.Topic == q.topic {
@@ -157,9 +156,9 @@ func (r *Router) checkService(q *request) error {
 	return nil
 }
 
-// registration translates the request for the catalog. LoRA name and salt are the namespace
-// of events that name none. Dynamo's clients send their additional salt for nothing, and
-// would get another namespace from it; cache_salt none of them sends.
+// registration converts the request for the catalog. The LoRA name and salt are the namespace of events that
+// carry none. A Dynamo client's additional salt is ignored: it has no effect in Dynamo, and here it would put
+// the blocks in another namespace. cache_salt applies in every dialect, because Dynamo's clients never send it.
 func (q *request) registration() catalog.Registration {
 	reg := catalog.Registration{
 		Instance: q.instance, Rank: q.rank, Group: q.group(), BlockSize: q.blockSize,
@@ -181,7 +180,7 @@ func (q *request) registration() catalog.Registration {
 	return reg
 }
 
-// unregister serves POST /unregister in both dialects.
+// unregister serves POST /unregister in all dialects.
 func (c *call) unregister() error {
 	q, err := c.parse(unregisterBody, true)
 	if err != nil {
@@ -244,7 +243,7 @@ func (c *call) unregisterService() error {
 	return c.reply(http.StatusOK, map[string]any{"status": "unregistered successfully", "removed_instances": removed})
 }
 
-// reply answers a Mooncake client in the encoding that it used.
+// reply responds to a Mooncake client in the encoding of its request.
 func (c *call) reply(status int, v map[string]any) error {
 	if c.req != nil && c.req.msgpack {
 		return c.msgpack(status, v)

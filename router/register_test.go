@@ -12,7 +12,7 @@ import (
 
 func TestRegister(t *testing.T) {
 	f := setup(t, Config{})
-	reg := func(fields string) answer {
+	reg := func(fields string) response {
 		return f.post("/register", `{"endpoint":"tcp://127.0.0.1:5557","model_name":"m","block_size":16,`+fields+`}`)
 	}
 	reg(`"instance_id":1`).want(t, 201, `{"status":"ok"}`)
@@ -49,8 +49,7 @@ func TestRegister(t *testing.T) {
 	}
 }
 
-// What a rank was registered with is in the list, so that a slip can be seen, and nothing
-// that the command line sends is dropped.
+// /workers lists every registration field that the command line sends, so that operators can spot mistakes.
 func TestRegistrationIsListed(t *testing.T) {
 	f := setup(t, Config{})
 	fields := map[string]any{"replay_endpoint": "tcp://h:2", "topic": "t", "lora_name": "l", "cache_salt": "s", "count_copies": true, "no_full_reports": true}

@@ -7,14 +7,14 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// dialect is the API that a client was written for. The request decides it.
+// dialect is the API that a client was written for. It is derived from each request.
 type dialect uint8
 
 const (
 	dynamo       dialect = iota // model_name
-	mooncakeA                   // model, first draft: answers under "data"
-	mooncakeB                   // model or modelname: answers under the tenant
-	mooncakeC                   // msgpack body: answers under "instances", in msgpack
+	mooncakeA                   // model, first draft: results under "data"
+	mooncakeB                   // model or modelname: results under the tenant
+	mooncakeC                   // msgpack body: results under "instances", in msgpack
 	numDialects  = iota
 	noLora       = -1 // lora_id of the base model
 	defaultGroup = "default"
@@ -22,11 +22,11 @@ const (
 
 func (d dialect) mooncake() bool { return d != dynamo }
 
-// request is the union of all request bodies. It is pooled with its slices.
+// request is the union of all request bodies. It belongs to one call, and is pooled with its slices.
 type request struct {
-	present fieldSet
-	msgpack bool
-	dialect dialect
+	present fieldSet // the fields that the body has
+	msgpack bool     // the body is msgpack
+	dialect dialect  // set by resolve
 
 	models       [3]string // model_name, modelname, model
 	routingGroup string
@@ -60,12 +60,12 @@ type request struct {
 
 func (q *request) has(f field) bool { return q.present.has(f) }
 
-// reset makes the request empty and keeps the memory of its slices.
+// reset empties the request but keeps the memory of its token and hash slices.
 func (q *request) reset() {
 	*q = request{tokens: q.tokens[:0], hashes: [3][]uint64{q.hashes[0][:0], q.hashes[1][:0], q.hashes[2][:0]}}
 }
 
-// resolve decides the dialect and refuses one thing said twice with different values.
+// resolve determines the dialect, and rejects synonymous fields with different values.
 func (q *request) resolve() error {
 	for f := fModelName; f <= fModel; f++ {
 		for g := f + 1; g <= fModel; g++ {
@@ -95,7 +95,7 @@ func ambiguous(f, g field) error {
 	return &apiError{status: 400, text: fmt.Sprintf("`%s` and `%s` say different things", fieldNames[f], fieldNames[g]), field: fieldNames[g]}
 }
 
-// model returns the model's name under whichever field it came.
+// model returns the model name from whichever field carries it.
 func (q *request) model() string {
 	for f := fModelName; f <= fModel; f++ {
 		if q.has(f) {
@@ -133,7 +133,7 @@ func (q *request) seed() (uint64, error) {
 	return blockhash.NamespaceSeed(lora, q.cacheSalt), nil
 }
 
-// require refuses a request that lacks a field, in the order of the fields.
+// require returns an error for the first of fs that is absent. Any model field satisfies fModelName.
 func (q *request) require(fs ...field) error {
 	for _, f := range fs {
 		if f == fModelName && q.present&modelFields != 0 {

@@ -11,43 +11,44 @@ import (
 	"github.com/kvcluster/kvcluster/router/internal/ui"
 )
 
-// Router serves the HTTP API of one node.
+// Router serves the HTTP API of one node. It is safe for concurrent use: each field is either immutable after
+// New or synchronizes itself.
 type Router struct {
 	cfg     Config
 	cluster Cluster
 	log     *slog.Logger
 	routes  map[string]*route // by path
 	metrics *metrics
-	access  *accessLog
-	guard   *guard
-	names   nameCache
-	pool    searcherPool
-	large   chan struct{} // a token for every large body in memory
-	calls   sync.Pool     // *call
-	bodies  sync.Pool     // *request
-	memory  sync.Pool     // *bodyMemory
-	peers   peerSet
-	hints   atomic.Pointer[peerHints]
-	shed    shedder
+	access  *accessLog                // nil if disabled
+	guard   *guard                    // checks tokens and origins
+	names   nameCache                 // maps slots to ranks
+	pool    searcherPool              // searchers, and the bound on concurrent queries
+	large   chan struct{}             // semaphore: one token per large body in memory
+	calls   sync.Pool                 // *call
+	bodies  sync.Pool                 // *request
+	memory  sync.Pool                 // *bodyMemory
+	peers   peerSet                   // listed by /peers
+	hints   atomic.Pointer[peerHints] // from a peer's dump; nil = none
+	shed    shedder                   // closes client connections while the node is impaired
 	started time.Time
-	running sync.WaitGroup // requests
+	running sync.WaitGroup // requests in progress, and recoverFromPeers
 
 	streamHealth streamHealthCache
 }
 
-// route is what is served under one path.
+// route holds the handlers of one path; a nil handler means that the method is not allowed. It is immutable.
 type route struct {
 	path      string // as in metrics and the access log
 	get       func(*call) error
 	post      func(*call) error
 	delete    func(*call) error
-	maxBody   int64
-	uncounted bool // not in the metrics
+	maxBody   int64 // in bytes
+	uncounted bool  // not in the metrics
 	stats     routeStats
 }
 
-// New returns a router for a cluster. It opens nothing; the configuration must be valid.
-// Close gives its searchers back once nothing is served any more; Run does so itself.
+// New returns a router for a cluster. It opens no files or ports, and cfg must be valid. Call Close after the
+// last request; Run and Serve do so themselves.
 func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	cfg.applyDefaults()
 	r := &Router{cfg: cfg, cluster: cluster, log: logger, routes: map[string]*route{}, started: time.Now()}
@@ -64,7 +65,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	return r
 }
 
-// mount fills the route table.
+// mount builds the route table.
 func (r *Router) mount() {
 	add := func(rt route) {
 		if rt.maxBody == 0 {
@@ -108,7 +109,7 @@ func (r *Router) mount() {
 // Handler returns the handler of the whole API.
 func (r *Router) Handler() http.Handler { return http.HandlerFunc(r.serve) }
 
-// Close gives the searchers back. No request may be running.
+// Close closes the searchers and the access log. No request may be running.
 func (r *Router) Close() error {
 	r.pool.close()
 	return r.access.close()

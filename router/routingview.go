@@ -24,10 +24,10 @@ type streamHealth struct {
 
 // streamHealthCache shares one collection of the streams' states among all polling routers.
 type streamHealthCache struct {
-	mu      sync.Mutex
-	index   uint64 // of the catalog
+	mu      sync.Mutex // guards the fields below
+	index   uint64     // catalog index of the cached collection
 	expires time.Time
-	streams map[streamKey]streamHealth
+	streams map[streamKey]streamHealth // replaced as a whole, never modified
 }
 
 func (h *streamHealthCache) get(cluster Cluster, view *catalog.View) map[streamKey]streamHealth {

@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// prompt is what a query asks about, in the form in which it came.
+// prompt is the subject of a query. kind selects whether tokens, locals or sequence holds it.
 type prompt struct {
 	tokens   []uint32
 	spans    []blockhash.Span // multimodal items among the tokens
@@ -28,7 +28,7 @@ const (
 	promptSequence
 )
 
-// scores is the answer to a prompt: the searcher's board, read through names.
+// scores is the result of a search: the searcher's board, and the names of its places.
 type scores struct {
 	names  *groupNames
 	board  *board
@@ -43,12 +43,12 @@ func (s *scores) tokens(depth uint32) uint64 {
 	return uint64(depth) * uint64(s.names.group.BlockSize)
 }
 
-// search scores a prompt in a group. The answer is valid until the next search of s; the
-// request's Completeness is asked by whoever asks the last question.
+// search scores a prompt in a group. The result is valid until the next search on s. Its Completeness is not
+// set: the caller obtains that after the request's last index read.
 //
-// A slot may change hands while the query runs, and nodes do not apply the log at the same
-// time. So slots are read by a view that was taken after the search, and of its lives only
-// those are credited that the answer's own map already had (see Searcher.Pin).
+// A slot may be reused while the query runs, and nodes apply the Raft log at different times. Slots are
+// therefore resolved in a view taken after the search, and only incarnations that began at or before the
+// read's pin are credited (see Searcher.Pin).
 func (r *Router) search(s *searcher, g *catalog.Group, p prompt) scores {
 	out, before := scores{board: &s.board}, r.cluster.View()
 	out.paths = r.hashings(s, g, p, &out.blocks)
@@ -68,13 +68,13 @@ func (r *Router) search(s *searcher, g *catalog.Group, p prompt) scores {
 	}
 	view := r.cluster.View()
 	now, ok := view.GroupByID(g.ID)
-	if !ok { // the group is gone, and with it every slot
+	if !ok { // the group and all its slots were removed
 		out.names = &groupNames{group: g}
 		s.board.reset(0)
 		return out
 	}
 	out.names = r.names.of(view, now)
-	if p.limits.none() { // a limited query says nothing about the ranks that it drops
+	if p.limits.none() { // a limited query is no evidence about the ranks that it drops
 		out.names.queries.Add(1)
 	}
 	s.board.reset(len(out.names.ranks))
@@ -91,7 +91,7 @@ func (r *Router) search(s *searcher, g *catalog.Group, p prompt) scores {
 	return out
 }
 
-// query returns the index's question for a path of local hashes.
+// query returns the index query for a path of local hashes.
 func (r *Router) query(g *catalog.Group, locals []uint64) indexer.Query {
 	return indexer.Query{
 		Group: indexer.GroupID(g.ID), Locals: locals,
@@ -99,9 +99,9 @@ func (r *Router) query(g *catalog.Group, locals []uint64) indexer.Query {
 	}
 }
 
-// hashings returns the paths of local hashes that the prompt may have in the group: one,
-// or two where engines send EAGLE pages, since the chains of a slot may be of either
-// kind. They are valid until the next call.
+// hashings returns the paths of local hashes to search for the prompt, and sets blocks to its number of complete
+// blocks. There are two paths if the group's engines send EAGLE pages, because a slot's chains may be of either
+// kind. The paths are valid until the next call.
 func (r *Router) hashings(s *searcher, g *catalog.Group, p prompt, blocks *int) (paths [2][]uint64) {
 	size := int(g.BlockSize)
 	switch p.kind {
@@ -110,7 +110,7 @@ func (r *Router) hashings(s *searcher, g *catalog.Group, p prompt, blocks *int) 
 		paths[0] = p.locals
 	case promptSequence:
 		*blocks = len(p.sequence)
-		paths[0] = r.follow(s, g, p.sequence)
+		paths[0] = r.localsFromSequence(s, g, p.sequence)
 	case promptTokens:
 		*blocks = len(p.tokens) / size
 		content := blockhash.Content{Tokens: p.tokens, BlockSize: size, Window: size}
@@ -126,8 +126,8 @@ func (r *Router) hashings(s *searcher, g *catalog.Group, p prompt, blocks *int) 
 	return paths
 }
 
-// follow turns sequence hashes into local ones, as far as anybody stored their path.
-func (r *Router) follow(s *searcher, g *catalog.Group, sequence []uint64) []uint64 {
+// localsFromSequence converts sequence hashes to local hashes, for as many blocks as the index has on that path.
+func (r *Router) localsFromSequence(s *searcher, g *catalog.Group, sequence []uint64) []uint64 {
 	if len(sequence) == 0 {
 		return nil
 	}
@@ -163,7 +163,7 @@ func (s *searcher) collect(names *groupNames, path int, before *catalog.View) {
 // credits reports whether a rank that is not settled at the pin counts, and notes it as behind if so.
 func (s *searcher) credits(names *groupNames, p place, pin uint64, before *catalog.View) bool {
 	n := &names.ranks[p]
-	if n.life > pin || n.standing == catalog.Dead || n.joining {
+	if n.incarnation > pin || n.standing == catalog.Dead || n.joining {
 		return false
 	}
 	if n.standingSince > pin && before.Joining(names.group.ID, uint32(n.slot)) {
@@ -173,17 +173,17 @@ func (s *searcher) credits(names *groupNames, p place, pin uint64, before *catal
 	return true
 }
 
-// holders returns a test whether a rank still has its slot in the view of now.
-func (r *Router) holders(names *groupNames) func(*rankName) bool {
+// slotCheck returns a predicate that reports whether a rank still holds its slot in the current view.
+func (r *Router) slotCheck(names *groupNames) func(*rankName) bool {
 	now, ok := r.cluster.View().GroupByID(names.group.ID)
 	return func(n *rankName) bool {
 		if now == names.group {
 			return true
 		}
-		if !ok { // the group is gone, and with it every slot
+		if !ok { // the group and all its slots were removed
 			return false
 		}
 		h, live := now.Holder(uint32(n.slot))
-		return live && h.Life == n.life
+		return live && h.Life == n.incarnation
 	}
 }

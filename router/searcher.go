@@ -9,23 +9,23 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// searcher is what one query needs besides its request: a handle on the index and
-// memory for everything on the way to the answer.
+// searcher is a Searcher with the scratch memory of one query. Between searcherPool.acquire and release it
+// belongs to that query's goroutine.
 type searcher struct {
 	Searcher
 	scores   [2]indexer.Scores // of each path
-	pins     [2]uint64
+	pins     [2]uint64         // of each path; see Searcher.Pin
 	board    board
-	behind   behind
-	locals   []uint64
-	rows     []indexer.Row
-	prefixes []indexer.Prefix
-	runs     []api.Run
+	behind   behind           // reasons to mark the response partial
+	locals   []uint64         // backs the prompt's paths
+	rows     []indexer.Row    // input of Prefixes
+	prefixes []indexer.Prefix // output of Prefixes
+	runs     []api.Run        // of a compact response
 
-	selection indexer.Selection
+	selection indexer.Selection // top_k and candidates, as slots
 	selector  indexer.Selector
-	keys      []uint64
-	hinted    []place
+	keys      []uint64 // scratch for sequence hashes and selection keys
+	hinted    []place  // ranks whose scores a peer's dump raised
 
 	holds   chan struct{} // where the query has its token: searcherPool.slots or waiting
 	scoring *call         // a call that needs its body only until the prompt is hashed, or nil
@@ -45,11 +45,12 @@ const (
 	maxSpareHashes = 16 << 10
 )
 
-// searcherPool hands out searchers, and bounds the queries that use the CPU at the same time.
+// searcherPool lends searchers, and bounds the queries that use the CPU at the same time. A slot here is a token
+// of that bound, not an index slot. The fields outside mu are immutable after init.
 type searcherPool struct {
 	cluster Cluster
-	wait    time.Duration
-	slots   chan struct{} // a token for each query at work
+	wait    time.Duration // Config.QueueTimeout
+	slots   chan struct{} // a token for each running query
 	waiting chan struct{} // a token for each query that has given up its slot
 
 	mu struct {
@@ -63,7 +64,7 @@ func (p *searcherPool) init(c Cluster, n int, wait time.Duration) {
 	p.slots, p.waiting = make(chan struct{}, n), make(chan struct{}, maxWaiting)
 }
 
-// acquire returns a searcher, waiting for a slot at most the queue time.
+// acquire returns a searcher, waiting at most Config.QueueTimeout for a slot.
 func (p *searcherPool) acquire(ctx context.Context) (*searcher, error) {
 	select {
 	case p.slots <- struct{}{}:
@@ -104,14 +105,14 @@ func (p *searcherPool) take() (s *searcher) {
 func (p *searcherPool) newSearcher() *searcher {
 	s := &searcher{Searcher: p.cluster.NewSearcher()}
 	if w, ok := s.Searcher.(waitingSearcher); ok {
-		w.OnWait(func() { p.stepAside(s) })
+		w.OnWait(func() { p.yieldSlot(s) })
 	}
 	return s
 }
 
-// stepAside frees the slot of a query that is about to wait for other nodes. The query does not
-// take a slot again: merging the responses is short, and must not fail for lack of one.
-func (p *searcherPool) stepAside(s *searcher) {
+// yieldSlot frees the slot of a query that is about to wait for other nodes. The query does not take a slot
+// again: merging the responses is short, and must not fail for lack of one.
+func (p *searcherPool) yieldSlot(s *searcher) {
 	if s.scoring != nil {
 		s.scoring.releaseBody()
 	}

@@ -12,14 +12,13 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// panicking is a cluster that cannot make a searcher.
+// panicking is a Cluster whose NewSearcher panics.
 type panicking struct{ Cluster }
 
 func (panicking) NewSearcher() Searcher { panic("no searcher today") }
 
-// A panic while a searcher is made loses neither its place nor the end: the next
-// request finds one, and close does not wait for one that never was.
-func TestPanicWhileSearcherIsMade(t *testing.T) {
+// A panic in NewSearcher does not leak a pool slot: later requests still get one, and close does not block.
+func TestPanicInNewSearcher(t *testing.T) {
 	var p searcherPool
 	p.init(panicking{}, 2, time.Millisecond)
 	for range 5 {
@@ -48,7 +47,7 @@ func TestPanicWhileSearcherIsMade(t *testing.T) {
 // remoteCluster has searchers whose matches wait for another node.
 type remoteCluster struct {
 	*fakeCluster
-	asked, answered chan struct{}
+	requested, responded chan struct{}
 }
 
 type remoteSearcher struct {
@@ -65,9 +64,9 @@ func (s *remoteSearcher) OnWait(fn func()) { s.onWait = fn }
 
 func (s *remoteSearcher) Match(q indexer.Query, out *indexer.Scores) {
 	s.onWait()
-	s.onWait() // as with a second question
-	s.cluster.asked <- struct{}{}
-	<-s.cluster.answered
+	s.onWait() // as for a second RPC
+	s.cluster.requested <- struct{}{}
+	<-s.cluster.responded
 	s.Searcher.Match(q, out)
 }
 
@@ -82,13 +81,13 @@ func TestWaitingQueriesHoldNoSlotUpToALimit(t *testing.T) {
 			a := f.post("/query", fmt.Sprintf(`{"model_name":"m","token_ids":[1,2,3,%d]}`, 4+i%2))
 			if a.status != 200 || strings.Contains(a.body, `"1":{"0":4}`) != (i%2 == 0) {
 				t.Errorf("query %d: %d %s", i, a.status, a.body)
-				c.asked <- struct{}{}
+				c.requested <- struct{}{}
 			}
 		})
-		<-c.asked
+		<-c.requested
 	}
 	f.mustPost("/query", `{"model_name":"m","token_ids":[1,2,3,4]}`, 503)
-	close(c.answered)
+	close(c.responded)
 	queries.Wait()
 	if err := f.router.Close(); err != nil || c.live != 0 {
 		t.Errorf("close: %v, %d searchers left open", err, c.live)

@@ -98,8 +98,8 @@ func (s *searcher) matchSelected(q indexer.Query, out *indexer.Scores) {
 	s.selector.Apply(&s.selection, out)
 }
 
-// limitBoard applies the limits to the merged scores, by name: a slot may have changed
-// hands since prepareSelection.
+// limitBoard applies the limits to the merged scores. It matches candidates by name, because a slot may have
+// been reused since prepareSelection.
 func (s *searcher) limitBoard(names *groupNames, l *limits) {
 	if l.none() {
 		return

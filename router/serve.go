@@ -14,28 +14,29 @@ import (
 	"syscall"
 )
 
-// ErrAddressInUse is wrapped by Run's error when something else listens on the port.
+// ErrAddressInUse is wrapped by the error of Run and Listen when another process listens on the port.
 var ErrAddressInUse = errors.New("port in use")
 
-// Server is the open ports of a node. It serves from the beginning: as long as there is no
-// Router, which may take until others have started, it says what the node waits for.
+// Server holds a node's open HTTP ports. It serves before the node has a Router, which may have to wait for
+// other nodes to start, and meanwhile reports what the node is waiting for.
+//
+// Each field is either immutable after Listen or synchronizes itself.
 type Server struct {
-	cfg     Config
-	log     *slog.Logger
-	main    net.Addr
-	servers []*http.Server
-	serving sync.WaitGroup
-	ended   chan error   // of each server, once
-	handler atomic.Value // http.HandlerFunc
-	giveUp  func()       // tells requests that still wait for something
-	closing sync.Once
+	cfg            Config
+	log            *slog.Logger
+	main           net.Addr       // the API's listen address
+	servers        []*http.Server // the API and, if configured, pprof
+	serving        sync.WaitGroup // one goroutine per server
+	ended          chan error     // receives each server's Serve error
+	handler        atomic.Value   // http.HandlerFunc: the starting handler, then the Router's
+	cancelRequests func()         // cancels the contexts of all running requests
+	closing        sync.Once
 }
 
-// Listen opens the ports and sees whether the access log can be written, so that a node
-// finds out what it lacks before it becomes a member of a cluster. waits, which may be
-// called from any goroutine, is what the node says of itself until a Router serves. Close
-// must be called.
-func Listen(ctx context.Context, cfg Config, waits func() Starting, logger *slog.Logger) (*Server, error) {
+// Listen opens the ports and checks that the access log is writable, so that a misconfigured node fails before
+// it joins a cluster. starting returns the status to report until a Router serves, and must be safe for
+// concurrent use. The caller must call Close.
+func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *slog.Logger) (*Server, error) {
 	cfg.applyDefaults()
 	access := newAccessLog(cfg)
 	if err := errors.Join(access.reopen(), access.close()); err != nil {
@@ -45,11 +46,11 @@ func Listen(ctx context.Context, cfg Config, waits func() Starting, logger *slog
 	if err != nil {
 		return nil, err
 	}
-	requests, giveUp := context.WithCancel(context.WithoutCancel(ctx))
-	s := &Server{cfg: cfg, log: logger, main: main.Addr(), giveUp: giveUp}
+	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
+	s := &Server{cfg: cfg, log: logger, main: main.Addr(), cancelRequests: cancelRequests}
 	g := &guard{access: cfg.Access, log: logger}
 	g.warnIfExposed(main.Addr())
-	s.handler.Store(g.protectStarting(startingHandler(waits)))
+	s.handler.Store(g.protectStarting(startingHandler(starting)))
 	if cfg.Access.TLS != nil {
 		main = tls.NewListener(main, cfg.Access.TLS)
 	}
@@ -62,7 +63,7 @@ func Listen(ctx context.Context, cfg Config, waits func() Starting, logger *slog
 			return nil, fmt.Errorf("pprof: %w", err)
 		}
 		pprofServer := s.server(requests, g.protect("/debug/pprof", roleAdmin, pprofHandler()))
-		pprofServer.WriteTimeout = 0 // a profile takes as long as it is asked to
+		pprofServer.WriteTimeout = 0 // the client chooses a profile's duration
 		s.servers, listeners = append(s.servers, pprofServer), append(listeners, debug)
 	}
 	s.ended = make(chan error, len(s.servers))
@@ -72,23 +73,23 @@ func Listen(ctx context.Context, cfg Config, waits func() Starting, logger *slog
 	return s, nil
 }
 
-// Address returns where it listens, with the port that the system chose.
+// Address returns the listen address, including the port that the system chose.
 func (s *Server) Address() net.Addr { return s.main }
 
 func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	s.handler.Load().(http.HandlerFunc)(w, r)
 }
 
-// Close lets requests that are running finish for a while and closes everything.
+// Close waits up to Config.ShutdownTimeout for running requests, then closes all ports and connections.
 func (s *Server) Close() {
 	s.closing.Do(func() {
 		grace, cancel := context.WithTimeout(context.Background(), s.cfg.ShutdownTimeout)
 		defer cancel()
-		defer s.giveUp()
+		defer s.cancelRequests()
 		for _, x := range s.servers {
-			if err := x.Shutdown(grace); err != nil { // cut off what is still running
+			if err := x.Shutdown(grace); err != nil { // abort the remaining requests
 				s.log.Warn("requests cut off at shutdown", "error", err)
-				s.giveUp()
+				s.cancelRequests()
 				x.Close()
 			}
 		}
@@ -96,8 +97,8 @@ func (s *Server) Close() {
 	})
 }
 
-// Run opens the ports and serves until ctx is done, then lets requests that are running
-// finish for a while and closes everything. It returns nil after an orderly end.
+// Run opens the ports and serves until ctx is done. It then waits up to Config.ShutdownTimeout for running
+// requests, and closes the ports and the router. It returns nil after an orderly shutdown.
 func (r *Router) Run(ctx context.Context) error {
 	s, err := Listen(ctx, r.cfg, func() Starting { return Starting{} }, r.log)
 	if err != nil {
@@ -106,7 +107,7 @@ func (r *Router) Run(ctx context.Context) error {
 	return r.Serve(ctx, s)
 }
 
-// Serve is Run at ports that are open.
+// Serve is like Run, but uses ports that Listen has already opened.
 func (r *Router) Serve(ctx context.Context, s *Server) error {
 	defer r.Close()
 	defer r.running.Wait()
@@ -143,7 +144,7 @@ func (s *Server) server(requests context.Context, h http.Handler) *http.Server {
 	}
 }
 
-// listen opens a port; the error says what an operator can do about it.
+// listen opens a TCP port. Errors with a known cause include the remedy.
 func listen(ctx context.Context, address string) (net.Listener, error) {
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", address)

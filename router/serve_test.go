@@ -26,11 +26,10 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// deadline bounds every wait of these tests; nothing sleeps.
+// deadline bounds every wait in these tests.
 const deadline = 20 * time.Second
 
-// run starts a router on a free port and returns its address and a function that ends
-// it and returns Run's error.
+// run starts a router on a free port. stop shuts it down and returns Run's error.
 func run(t *testing.T, cfg Config) (fake *fakeCluster, address string, stop func() error) {
 	t.Helper()
 	listening := make(chan net.Addr, 1)
@@ -83,7 +82,7 @@ func TestRun(t *testing.T) {
 		t.Errorf("health: %d", res.StatusCode)
 	}
 
-	// The port is taken now: the next one says so.
+	// A second router on the same port fails with ErrAddressInUse.
 	r := New(Config{Address: address}, newFake(), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	err = r.Run(t.Context())
 	if !errors.Is(err, ErrAddressInUse) || !strings.Contains(err.Error(), address) || !strings.Contains(err.Error(), "another process") {
@@ -120,7 +119,7 @@ func TestPprofIsOnItsOwnPort(t *testing.T) {
 	}
 }
 
-// A client that sends its body too slowly is cut off, and the next one is served.
+// A client that sends its body too slowly gets 408, and its connection is closed.
 func TestSlowBody(t *testing.T) {
 	_, address, _ := run(t, Config{ReadTimeout: 50 * time.Millisecond})
 	conn, err := net.Dial("tcp", address)
@@ -143,7 +142,7 @@ func TestSlowBody(t *testing.T) {
 	}
 }
 
-// A client that sends less than it announced gets no query run on half a body.
+// A body that is shorter than its Content-Length gets 400.
 func TestShortBody(t *testing.T) {
 	_, address, _ := run(t, Config{})
 	conn, err := net.Dial("tcp", address)
@@ -189,14 +188,14 @@ func (endless) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// When every searcher is busy a query waits its turn, and is refused after a while.
+// When every searcher is busy, a query waits for Config.QueueTimeout and then gets 503.
 func TestTooManyQueries(t *testing.T) {
 	f := setup(t, Config{MaxConcurrentQueries: 1, QueueTimeout: time.Millisecond})
 	f.register("1", 0)
 	f.fake.hold("1", 0, indexer.Device, 0, 1)
 	f.fake.block = make(chan struct{})
 	query := `{"block_hashes":[1],"model_name":"m"}`
-	first := make(chan answer, 1)
+	first := make(chan response, 1)
 	go func() { first <- f.post("/query_by_hash", query) }()
 	for wait := time.Now(); ; { // until the first one has the only searcher
 		if len(f.router.pool.slots) == 1 {
@@ -216,8 +215,8 @@ func TestTooManyQueries(t *testing.T) {
 	f.mustPost("/query_by_hash", query, 200)
 }
 
-// Clients that announce large bodies and send nothing keep no large body of others out.
-func TestAnnouncedBodiesHoldNoPlace(t *testing.T) {
+// Clients that announce large bodies but do not send them do not block other large bodies.
+func TestAnnouncedBodiesHoldNoToken(t *testing.T) {
 	f := setup(t, Config{MaxLargeBodies: 1, QueueTimeout: time.Millisecond})
 	f.register("1", 0)
 	var slow []*io.PipeWriter
@@ -240,22 +239,22 @@ func TestAnnouncedBodiesHoldNoPlace(t *testing.T) {
 	ended.Wait()
 }
 
-// Large bodies in memory are bounded in number; small ones go past them.
+// The number of large bodies in memory is bounded. Small bodies are not affected.
 func TestTooManyLargeBodies(t *testing.T) {
 	f := setup(t, Config{MaxLargeBodies: 1, QueueTimeout: time.Millisecond})
 	f.register("1", 0)
-	f.router.large <- struct{}{} // somebody holds the only place
+	f.router.large <- struct{}{} // take the only token
 	pad := strings.Repeat(" ", largeBody)
 	f.post("/query", pad+`{"token_ids":[1],"model_name":"m"}`).want(t, 503, `{"error":"too many large requests at the same time, try again"}`)
 	f.mustPost("/query", `{"token_ids":[1],"model_name":"m"}`, 200)
 	<-f.router.large
-	for range 3 { // the place is given back, errors included
+	for range 3 { // the token is released, also after an error
 		f.mustPost("/query", pad+`{"token_ids":[1],"model_name":"m"}`, 200)
 		f.mustPost("/query", pad+`{"token_ids":`, 400)
 	}
 }
 
-// A handler that panics costs its own request only.
+// A handler's panic fails only its own request.
 func TestPanicIsContained(t *testing.T) {
 	f := setup(t, Config{MaxConcurrentQueries: 1})
 	f.register("1", 0)
@@ -340,15 +339,14 @@ func TestConfigValidate(t *testing.T) {
 	}
 }
 
-// A request that waits for something when the router is told to end is given up, so that
-// the process ends.
-func TestEndWithARequestThatWaits(t *testing.T) {
-	waiting, gaveUp := make(chan struct{}), make(chan error, 1)
+// Shutdown cancels a blocked request after Config.ShutdownTimeout, so that the process can exit.
+func TestShutdownCancelsBlockedRequest(t *testing.T) {
+	waiting, canceled := make(chan struct{}), make(chan error, 1)
 	f := &fakeCluster{}
 	c := &waitingCluster{fakeCluster: f, leave: func(ctx context.Context) error {
 		close(waiting)
 		<-ctx.Done()
-		gaveUp <- ctx.Err()
+		canceled <- ctx.Err()
 		return ctx.Err()
 	}}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -372,13 +370,13 @@ func TestEndWithARequestThatWaits(t *testing.T) {
 	case <-time.After(20 * time.Second):
 		t.Fatal("the router does not end")
 	}
-	if err := <-gaveUp; !errors.Is(err, context.Canceled) {
+	if err := <-canceled; !errors.Is(err, context.Canceled) {
 		t.Errorf("the request ended with %v", err)
 	}
 	http.DefaultClient.CloseIdleConnections()
 }
 
-// waitingCluster does something else for a leave.
+// waitingCluster replaces Leave with a function.
 type waitingCluster struct {
 	*fakeCluster
 	leave func(context.Context) error
@@ -386,7 +384,7 @@ type waitingCluster struct {
 
 func (c *waitingCluster) Leave(ctx context.Context, _ string) error { return c.leave(ctx) }
 
-// Listen finds what Run would fail with, and leaves nothing open.
+// Listen reports the errors that would make Run fail, and leaves no port open.
 func TestListen(t *testing.T) {
 	starting := func() Starting { return Starting{} }
 
@@ -422,13 +420,13 @@ func TestListen(t *testing.T) {
 	}
 }
 
-// A node that waits for others says so to probes and operators from the first moment, and
-// refuses the rest with the same words. Then a Router serves at the same port.
+// A starting node reports what it is waiting for on /health and /status, and rejects other requests with the same
+// details. A Router then takes over the same port.
 func TestStarting(t *testing.T) {
-	said := Starting{Node: "n1", Version: "v1", Since: time.Now().Add(-time.Minute), Wait: Wait{
+	starting := Starting{Node: "n1", Version: "v1", Since: time.Now().Add(-time.Minute), Wait: Wait{
 		Reason: "waiting_for_majority", For: "2 of 3 voters are missing", Unreachable: []string{"n2 (10.0.0.2:7947)", "n3 (10.0.0.3:7947)"},
 	}}
-	s, err := Listen(t.Context(), Config{Address: "127.0.0.1:0"}, func() Starting { return said }, slog.New(slog.DiscardHandler))
+	s, err := Listen(t.Context(), Config{Address: "127.0.0.1:0"}, func() Starting { return starting }, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -451,8 +449,8 @@ func TestStarting(t *testing.T) {
 		if status != want || header.Get(startingHeader) == "" || (want == 503) != (header.Get("Retry-After") != "") {
 			t.Errorf("%s: HTTP %d, %v", path, status, header)
 		}
-		if body["ready"] != false || body["reason"] != said.Reason || body["waiting_for"] != said.For || body["node"] != "n1" || body["waiting_seconds"] != 60.0 ||
-			fmt.Sprint(body["unreachable"]) != fmt.Sprint(said.Unreachable) || (want == 503) != (body["error"] == "the node is starting and waits for: "+said.For) {
+		if body["ready"] != false || body["reason"] != starting.Reason || body["waiting_for"] != starting.For || body["node"] != "n1" || body["waiting_seconds"] != 60.0 ||
+			fmt.Sprint(body["unreachable"]) != fmt.Sprint(starting.Unreachable) || (want == 503) != (body["error"] == "the node is starting and waits for: "+starting.For) {
 			t.Errorf("%s: %v", path, body)
 		}
 	}

@@ -25,8 +25,8 @@ func (c *call) services() error {
 	return c.mooncakeView(map[string]any{"count": len(list), "services": list})
 }
 
-// globalView serves GET /global_view: Mooncake's list of contexts. A context of its is
-// one index group here; prefix_count is the number of blocks that its ranks hold.
+// globalView serves GET /global_view: Mooncake's list of contexts. Each index group is one context, and
+// prefix_count is the number of blocks that its ranks hold.
 func (c *call) globalView() error {
 	held := map[uint32]uint64{}
 	for _, s := range c.router.cluster.Streams() {
@@ -61,7 +61,7 @@ func (c *call) globalView() error {
 	return c.mooncakeView(map[string]any{"context_count": len(contexts), "contexts": contexts})
 }
 
-// mooncakeView answers in msgpack, or in JSON for a client that asks for it.
+// mooncakeView responds in msgpack, or in JSON if the client requests it.
 func (c *call) mooncakeView(v map[string]any) error {
 	if !strings.Contains(c.r.Header.Get("Accept"), "json") && c.r.URL.Query().Get("format") != "json" {
 		return c.msgpack(http.StatusOK, v)

@@ -10,19 +10,19 @@ import (
 // joiningText describes a rank for which catalog.View.Joining holds.
 const joiningText = "not credited until its engine's history has been replayed"
 
-// isJoining spares the lookup for the ranks that are not replaying.
+// isJoining is catalog.View.Joining, but skips the lookup for ranks that are not replaying.
 func isJoining(v *catalog.View, group uint32, r catalog.Rank) bool {
 	return r.Standing == catalog.Replaying && v.Joining(group, r.Slot)
 }
 
-// maxBehind bounds the ranks that a response names as behind; more are counted.
+// maxBehind bounds the ranks, and separately the backlogs, that a response lists as behind.
 const maxBehind = 16
 
-// behind collects the credited ranks whose streams are behind their engines.
+// behind collects the credited ranks whose streams are behind their engines. It belongs to one searcher.
 type behind struct {
-	named    []laggard
-	more     bool
-	backlogs []string // entries of Missing; see call.begin
+	named    []laggard // at most maxBehind
+	more     bool      // further ranks were omitted
+	backlogs []string  // entries of Missing; see call.begin
 }
 
 type laggard struct {

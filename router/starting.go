@@ -12,15 +12,15 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Wait says what a node waits for before it answers for its part of the index.
+// Wait describes what a node is waiting for before it can serve its part of the index.
 type Wait struct {
-	Reason string // a word for probes, such as ReasonInitialWorkers
-	For    string // the same for people; "" = the word says it all
-	// Unreachable are the members that are waited for, each with its address.
+	Reason string // machine-readable code, such as ReasonInitialWorkers
+	For    string // human-readable description; "" if Reason suffices
+	// Unreachable lists the members that the node is waiting for, each with its address.
 	Unreachable []string
 }
 
-// Starting is a node that has no Router yet.
+// Starting is the status of a node that has no Router yet.
 type Starting struct {
 	Node, Version string
 	Since         time.Time
@@ -29,11 +29,12 @@ type Starting struct {
 	StoredWorkers func() *catalog.View
 }
 
-// startingHeader marks the answers of a node that has no Router yet, whatever their status.
+// startingHeader marks the status and error responses of a node that has no Router yet.
 const startingHeader = "X-Kvcluster-Starting"
 
-// startingHandler answers who looks after the node, with what it waits for; everybody else
-// is refused with the same. The process is healthy, so that nobody ends it for waiting.
+// startingHandler serves a node that has no Router yet. /health and /status return 200 with what the node is
+// waiting for, so that a supervisor does not restart it. The dashboard, the stored workers and a minimal
+// /metrics are also served. Every other route returns 503 with the same status.
 func startingHandler(now func() Starting) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet && ui.Owns(r.URL.Path) {
@@ -48,7 +49,7 @@ func startingHandler(now func() Starting) http.HandlerFunc {
 		status := http.StatusOK
 		switch r.URL.Path {
 		case "/health", "/status":
-		case "/metrics": // the alert of a node that is not ready is this one's too
+		case "/metrics": // so that the not-ready alert also fires for a starting node
 			w.Header().Set("Content-Type", "text/plain; version=0.0.4")
 			_, _ = io.WriteString(w, "# TYPE kvcluster_ready gauge\nkvcluster_ready 0\n")
 			return
@@ -61,6 +62,6 @@ func startingHandler(now func() Starting) http.HandlerFunc {
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(status)
 		b, _ := json.Marshal(out) // strings and integers always encode
-		_, _ = w.Write(b)         // who has gone needs no answer
+		_, _ = w.Write(b)         // fails only if the client has disconnected
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// health serves GET /health: the process answers, nothing more.
+// health serves GET /health. It shows only that the process responds.
 func (c *call) health() error {
 	c.empty(http.StatusOK)
 	return nil
@@ -33,7 +33,7 @@ func readiness(ready bool, w Wait) api.Readiness {
 	return api.Readiness{Reason: w.Reason, WaitingFor: w.For, Unreachable: w.Unreachable}
 }
 
-// status serves GET /status: the node at a glance. The ranks are in /workers.
+// status serves GET /status, a summary of the node. /workers has the details of each rank.
 func (c *call) status() error {
 	r := c.router
 	workers, node := r.describeWorkers(), r.cluster.Status()

@@ -20,11 +20,10 @@ const (
 	StreamFailed     StreamState = "failed"
 )
 
-// RejectedShed is the reason of blocks that were dropped to stay within the memory limit.
+// RejectedShed is the StreamStatus.RejectedBlocks key for blocks dropped to stay within the memory limit.
 const RejectedShed = "shed"
 
-// streamStates is every state, in the order in which one of them decides the state of
-// a whole worker.
+// streamStates lists every state by precedence: a worker has the first state that any of its ranks has.
 var streamStates = []StreamState{
 	StreamFailed, StreamPending, StreamBuffering, StreamCatchingUp, StreamActive, StreamPaused,
 }
@@ -41,74 +40,74 @@ func aggregate(states []StreamState) StreamState {
 	return StreamPending
 }
 
-// StreamStatus describes the stream of one rank. Counters run since this rank was
-// registered, over all its lives.
+// StreamStatus describes the stream of one rank. Counters start when the current ingest node opens the stream,
+// and span the rank's incarnations since then.
 type StreamStatus struct {
 	Instance string
 	Rank     uint32
 	Group    uint32
-	Reader   string // node that reads it; "" = this one, which is alone
+	Reader   string // the ingest node; "" on a standalone node
 	State    StreamState
-	// LastError is the last thing that went wrong, "" for nothing.
+	// LastError is the stream's latest error, or "".
 	LastError string
-	// Registered is the time since the registration; LastEvent since the last batch
-	// that carried this rank, negative when there was none yet.
+	// Registered is the time since the current ingest node opened the stream. LastEvent is the time since the
+	// rank's last batch, or negative if there was none yet.
 	Registered time.Duration
 	LastEvent  time.Duration
 
-	Life uint64 // that the reader writes; 0 = none yet
-	// Sequence is the latest batch, and Acknowledged the latest one that every owner of its
-	// blocks has applied, with all before it; -1 = none.
+	Life uint64 // the incarnation that the ingest node writes; 0 = none yet
+	// Sequence is the latest batch. Acknowledged is the latest batch that all owners have applied, along with
+	// all earlier ones. -1 = none.
 	Sequence, Acknowledged int64
 
 	Batches uint64
 	Events  uint64
 	Gaps    uint64 // sequence gaps seen
-	Losses  uint64 // times that batches were missing and did not come back by replay
-	Replays uint64 // replays asked for
-	Lives   uint64 // lives of this rank so far; 1 = never restarted
-	// Inherited are the blocks that came with a life of another reader; Loose are those of
-	// them below a block that is gone, whose names cannot be checked.
+	Losses  uint64 // gaps that replay did not recover
+	Replays uint64 // replay requests sent
+	Lives   uint64 // incarnations of this rank at this ingest node; 1 = no restart
+	// Inherited counts the blocks taken over from a previous ingest node. Loose counts those of them that lie
+	// below a removed block, so that their engine hashes cannot be checked.
 	Inherited, Loose uint64
 
-	// Rejected counts events left out, and RejectedBlocks the blocks in them, by reason
+	// Rejected counts the rejected events, and RejectedBlocks the blocks in them, by reason
 	// ("malformed", "unknown_tag", "token_count", "block_size", "contradiction", ...).
 	Rejected       map[string]uint64
 	RejectedBlocks map[string]uint64
-	Orphans        uint64 // blocks that wait for their parent, now
+	Orphans        uint64 // blocks currently waiting for their parent
 	OrphanBytes    uint64 // memory that they take
-	OrphansLost    uint64 // blocks that fell out of the full pool
-	Healed         uint64 // blocks claimed from proof instead of their own store
-	Unresolved     uint64 // hashes of a pool whose tokens are not known
-	Unhealed       string // why orphans or such hashes remain, and what helps
-	// CanReplay: a replay endpoint is registered. ReplayDepth is the number of batches that
-	// it was seen to keep; 0 = not known.
+	OrphansLost    uint64 // orphans dropped because the orphan pool was full
+	Healed         uint64 // blocks credited by healing, without their own store event
+	Unresolved     uint64 // hashes that a shared pool announced and whose tokens are unknown
+	Unhealed       string // why orphans or unresolved hashes remain, and the remedy
+	// CanReplay is set if a replay endpoint is registered. ReplayDepth is the observed number of batches that
+	// the endpoint retains; 0 = unknown.
 	CanReplay   bool
 	ReplayDepth uint64
-	// BlockSizeMismatches counts stores whose blocks have another size than registered;
+	// BlockSizeMismatches counts stores whose block size differs from the registered one;
 	// SeenBlockSize is the last such size.
 	BlockSizeMismatches uint64
 	SeenBlockSize       uint32
 
 	Held [indexer.NumTiers]uint64 // blocks held now, per tier
-	// Degraded says why the content is known to be incomplete, "" when it is sound. Scores
-	// may be too high or too low until the stream is rebuilt.
+	// Degraded is the reason why the rank's blocks are known to be inaccurate, or "". Scores may be too high or
+	// too low until the stream is rebuilt.
 	Degraded string
 	// SinceCleared is the time since lost events cleared the rank, and SinceShed since a memory
 	// limit dropped some of its blocks; 0 = never.
 	SinceCleared, SinceShed time.Duration
-	// Refused: the engine's hashes do not name prefixes, nothing of it is credited.
+	// Refused is set if the engine's hashes do not identify prefixes. None of its blocks are credited then.
 	Refused bool
 	Lag     time.Duration // of the last batch, from the engine's clock to applied; 0 = not known
-	// Warnings are further remarks of whoever reads the stream.
+	// Warnings are further warnings from the ingest node.
 	Warnings []string
-	// ReplaySilent and Oversized are those of them that report a silent replay endpoint and a
-	// batch above the message limit.
+	// ReplaySilent and Oversized repeat the entries of Warnings, if any, that report a silent replay endpoint
+	// and a batch above the message limit.
 	ReplaySilent, Oversized string
 	// Notes are recent events that need no action, such as a completed failover.
 	Notes []string
 
-	shares  string // a remark on another worker with the same endpoint or replay endpoint; "" = none
+	shares  string // warning about another worker with the same endpoint or replay endpoint; "" = none
 	joining bool   // its first replay is under way
 }
 

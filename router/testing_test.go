@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// fixture is a router over a fake cluster, asked through its handler.
+// fixture is a router over a fake cluster. Tests call its handler directly.
 type fixture struct {
 	t      testing.TB
 	fake   *fakeCluster
@@ -38,14 +38,14 @@ func setup(t testing.TB, cfg Config) *fixture {
 	return f
 }
 
-// answer is what a test looks at.
-type answer struct {
+// response is a recorded HTTP response.
+type response struct {
 	status int
 	header http.Header
 	body   string
 }
 
-func (f *fixture) do(method, path, contentType, body string, header ...string) answer {
+func (f *fixture) do(method, path, contentType, body string, header ...string) response {
 	f.t.Helper()
 	req := httptest.NewRequest(method, path, strings.NewReader(body))
 	if contentType != "" {
@@ -56,15 +56,17 @@ func (f *fixture) do(method, path, contentType, body string, header ...string) a
 	}
 	w := httptest.NewRecorder()
 	f.router.Handler().ServeHTTP(w, req)
-	return answer{w.Code, w.Header(), w.Body.String()}
+	return response{w.Code, w.Header(), w.Body.String()}
 }
 
-func (f *fixture) get(path string) answer { return f.do("GET", path, "", "") }
+func (f *fixture) get(path string) response { return f.do("GET", path, "", "") }
 
-func (f *fixture) post(path, body string) answer { return f.do("POST", path, "application/json", body) }
+func (f *fixture) post(path, body string) response {
+	return f.do("POST", path, "application/json", body)
+}
 
-// mustPost posts and wants a status.
-func (f *fixture) mustPost(path, body string, status int) answer {
+// mustPost posts a JSON body and fails the test unless the response has the given status.
+func (f *fixture) mustPost(path, body string, status int) response {
 	f.t.Helper()
 	a := f.post(path, body)
 	if a.status != status {
@@ -87,7 +89,7 @@ func (f *fixture) register(instance string, rank int) {
 }
 
 // want compares status and body; a body that begins with { or [ is compared as JSON.
-func (a answer) want(t testing.TB, status int, body string) {
+func (a response) want(t testing.TB, status int, body string) {
 	t.Helper()
 	if a.status != status {
 		t.Errorf("status %d, want %d: %s", a.status, status, a.body)
@@ -107,7 +109,7 @@ func (a answer) want(t testing.TB, status int, body string) {
 	}
 }
 
-// decode keeps numbers as texts, so that u64 values compare exactly.
+// decode parses JSON and keeps numbers as text, so that uint64 values compare exactly.
 func decode(t testing.TB, text string) any {
 	t.Helper()
 	dec := json.NewDecoder(bytes.NewReader([]byte(text)))

@@ -19,7 +19,7 @@ func (s *searcher) applyTraits(t catalog.Traits, q indexer.Query, out *indexer.S
 	if !t.Hybrid {
 		return
 	}
-	// Match finds the candidates. Only the checkpoints on their paths tell how much is reusable.
+	// Match finds the candidates. The checkpoints on their paths determine how much is reusable.
 	q.Anchor = indexer.HybridAnchor
 	var held indexer.Scores
 	s.Match(q, &held)
@@ -86,7 +86,7 @@ func (r *Router) queries(g *catalog.Group, locals []uint64) []indexer.Query {
 }
 
 // explainPath returns the states of a path and the score that /query gives it. If the score
-// ends before the held blocks do, limit says why.
+// ends before the held blocks do, limit is the cause.
 func (r *Router) explainPath(s *searcher, g *catalog.Group, locals []uint64, rank catalog.Rank) (states []indexer.BlockState, walk depths, limit *cause) {
 	for _, q := range r.queries(g, locals) {
 		found := r.explainRank(s, q, rank)

@@ -9,27 +9,26 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// tierNames are the names of the tiers in our own answers, as in Dynamo's dumps.
+// tierNames are the tier names in responses and metrics. They match those in Dynamo's dumps.
 var tierNames = [indexer.NumTiers]string{"device", "host_pinned", "disk", "external"}
 
 func rankKey(rank uint32) string { return strconv.FormatUint(uint64(rank), 10) }
 
-// warning is something about a stream that an operator should look at, although
-// nothing has failed.
+// warning is a condition of a stream that needs an operator's attention, although the stream has not failed.
 type warning struct{ kind, text string }
 
-// The kinds of warning, for the metric.
+// warningKinds lists the values of the "kind" label of kvcluster_stream_warnings.
 var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "memory_limit", "slow_replay", "replay_silent", "oversized_batch", "stream"}
 
-// orphansAfter is how long a stream is read before blocks that wait for their parent are
-// called out: healing needs a few queries or a dump of another worker.
+// orphansAfter is how long a stream is ingested before orphan blocks cause a warning. Healing needs a few
+// queries or another worker's dump.
 const orphansAfter = 5 * time.Second
 
 // slowJoin is how long a first replay may keep a rank out of responses without a warning.
 const slowJoin = 10 * time.Second
 
-// queriesBeforeNeverMatched is how many queries of its group a rank with blocks may miss
-// before it is called out: enough that a rank with traffic of its own is among the hits.
+// queriesBeforeNeverMatched is how many queries of its group may miss a rank that holds blocks before the rank
+// gets a warning. It is large enough that a rank that receives traffic is matched at least once.
 const queriesBeforeNeverMatched = 1000
 
 // lossReportedFor is how long dropped blocks count as a problem. The index cannot tell when
@@ -38,7 +37,7 @@ const lossReportedFor = 10 * time.Minute
 
 func recent(age time.Duration) bool { return age > 0 && age < lossReportedFor }
 
-// warnings returns what is odd about a stream.
+// warnings returns the warnings for a stream.
 func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) (out []warning) {
 	add := func(kind, format string, a ...any) { out = append(out, warning{kind, fmt.Sprintf(format, a...)}) }
 	var held uint64
@@ -50,7 +49,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 	case s.Batches > 0 && s.Events == 0 && s.Registered > r.cfg.SilentAfter:
 		add("idle_rank", "registered for %s, its endpoint sends batches, but none with an event of this rank", round(s.Registered))
 	case serving && s.LastEvent < 0 && s.Registered > r.cfg.SilentAfter && held > 0:
-		// Taken over from another node or restored: its publisher is known to be right.
+		// The blocks were inherited or restored, so the endpoint is known to be right.
 		add("silent", "nothing arrived since this node reads the stream; its blocks are from before")
 	case serving && s.LastEvent < 0 && s.Registered > r.cfg.SilentAfter:
 		add("silent", "registered for %s and nothing arrived: are KV events enabled on the engine, and is %s its publisher?", round(s.Registered), rank.Endpoint)
@@ -81,7 +80,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		add("orphans", "no score: the pool announces %d hashes without tokens: %s", s.Unresolved, s.Unhealed)
 	}
 	if held > 0 && !s.joining {
-		if n := r.names.missed(w.Group.ID, rank.Life); n >= queriesBeforeNeverMatched {
+		if n := r.names.missedQueries(w.Group.ID, rank.Life); n >= queriesBeforeNeverMatched {
 			add("never_matched", "%d blocks held and none of %d queries matched one: other tokens, LoRA or salt than the queries have?", held, n)
 		}
 	}

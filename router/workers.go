@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// streamKey finds the status of a rank.
+// streamKey identifies a rank in maps of stream status.
 type streamKey struct {
 	instance string
 	rank     uint32
@@ -47,8 +47,8 @@ func (r *Router) streamsByRank() map[streamKey]*StreamStatus {
 	return m
 }
 
-// workers serves GET /workers. Dynamo's fields come first and in its order; what it
-// lacks follows in the listeners.
+// workers serves GET /workers. Dynamo's fields come first, in Dynamo's order. Additional fields follow, mostly
+// in the listeners.
 func (c *call) workers() error {
 	params, err := c.params()
 	if err != nil {
@@ -117,7 +117,7 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 	return l
 }
 
-// stateOf returns the state of a rank; one that no ingest has taken up yet is pending.
+// stateOf returns the state of a rank's stream. It is pending until an ingest node reports it.
 func stateOf(streams map[streamKey]*StreamStatus, rank catalog.Rank, w catalog.Worker) StreamState {
 	if s := streams[streamKey{w.Instance, rank.Rank}]; s != nil {
 		return s.State

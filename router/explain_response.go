@@ -49,7 +49,7 @@ func (e *explanation) response() api.Explanation {
 	return out
 }
 
-// appendText appends the explanation for a person; blocks in the same state share a line.
+// appendText appends the explanation as readable text. Consecutive blocks in the same state share a line.
 func (e *explanation) appendText(b []byte) []byte {
 	size := int(e.group.BlockSize)
 	b = fmt.Appendf(b, "worker %s rank %d, model %s, routing group %s, blocks of %d tokens\n",
