@@ -21,7 +21,7 @@ type Member struct {
 	Version    string  `json:"version"`
 	Partitions int     `json:"partitions"`
 	Ready      int     `json:"ready_partitions"`
-	Sources    int     `json:"sources"`
+	Sources    int     `json:"sources"`               // streams that it ingests
 	Blocks     uint64  `json:"held_blocks,omitempty"` // absent if none, or if the node did not report
 
 	MaxProtocol int `json:"max_protocol,omitempty"` // highest supported version; absent if unknown
@@ -99,7 +99,7 @@ type Snapshot struct {
 	Path    string  `json:"path"`
 	Bytes   int64   `json:"bytes"`
 	Slots   int     `json:"slots"`
-	Copies  int     `json:"copies"`
+	Copies  int     `json:"copies"` // replicas, one per slot and partition
 	Blocks  uint64  `json:"held_blocks"`
 	Seconds float64 `json:"seconds"`
 }

@@ -105,7 +105,7 @@ func (s *RankScores) AppendCompact(b []byte, known uint64) []byte {
 
 var errCompact = errors.New("malformed compact scores: check that the address belongs to a kvcluster node")
 
-// varints reads a body. After the first fault, bad is set and every value is 0.
+// varints decodes a body. After the first error, bad is set and every value is 0.
 type varints struct {
 	rest []byte
 	bad  bool

@@ -63,7 +63,7 @@ func (d *diagnosis) cluster(c *Cluster, members []Member) {
 		d.add("isolated", Critical, "this node is isolated, so send queries to another: %s", c.Isolated)
 	}
 	if len(c.CutLinks) > 0 {
-		d.add("link_cut", Warning, "no direct link between %s: check the network and the link port", describeCuts(c.CutLinks))
+		d.add("link_cut", Warning, "no direct link between %s: check the network and the link port", describeCutLinks(c.CutLinks))
 	}
 	for _, node := range c.Strangers {
 		d.add("foreign_node", Critical, "another cluster uses this cluster's name: %s", node)
@@ -111,8 +111,8 @@ func quorumRemedy(members []Member) string {
 	return "; restart the dead voters, or see kvcluster recover --help if their disks are lost"
 }
 
-// repairOutlook says when missing replicas are rebuilt. It promises nothing without a
-// leader and a second live node.
+// repairOutlook describes when missing replicas will be rebuilt. It predicts no resync without a leader and a
+// second live node.
 func repairOutlook(c *Cluster, members []Member) string {
 	if c.Changes > 0 {
 		return ": resync in progress"

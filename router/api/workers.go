@@ -76,7 +76,7 @@ type Listener struct {
 	HashProfile HashProfile `json:"hash_profile,omitzero"`
 }
 
-// HashProfile says how an engine computes its block hashes.
+// HashProfile describes how an engine computes its block hashes.
 type HashProfile struct {
 	Strategy   string `json:"strategy"`
 	Algorithm  string `json:"algorithm"`
@@ -102,7 +102,7 @@ type Stream struct {
 	Gaps           uint64            `json:"gaps"`
 	Losses         uint64            `json:"losses"`
 	Replays        uint64            `json:"replays"`
-	Lives          uint64            `json:"lives"`
+	Lives          uint64            `json:"lives"` // incarnations of the rank
 	Orphans        uint64            `json:"orphan_blocks"`
 	OrphanBytes    uint64            `json:"orphan_bytes"`
 	Mismatches     uint64            `json:"block_size_mismatches"`

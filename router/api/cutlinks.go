@@ -12,11 +12,11 @@ type CutLink struct {
 	Via  string `json:"via,omitempty"` // the node that relays; absent if none does
 }
 
-// maxCutsNamed bounds the pairs in the text of a problem.
-const maxCutsNamed = 4
+// maxCutLinksNamed bounds the pairs in the text of a problem.
+const maxCutLinksNamed = 4
 
-// describeCuts names each pair once, although both ends report it.
-func describeCuts(cuts []CutLink) string {
+// describeCutLinks names each pair once, although both ends report it.
+func describeCutLinks(cuts []CutLink) string {
 	var pairs []string
 	seen := map[[2]string]bool{}
 	for _, c := range cuts {
@@ -31,8 +31,8 @@ func describeCuts(cuts []CutLink) string {
 		}
 		pairs = append(pairs, fmt.Sprintf("%s and %s (%s)", key[0], key[1], relay))
 	}
-	if more := len(pairs) - maxCutsNamed; more > 0 {
-		pairs = append(pairs[:maxCutsNamed], fmt.Sprintf("and %d more", more))
+	if more := len(pairs) - maxCutLinksNamed; more > 0 {
+		pairs = append(pairs[:maxCutLinksNamed], fmt.Sprintf("and %d more", more))
 	}
 	return strings.Join(pairs, ", ")
 }
