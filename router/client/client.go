@@ -3,7 +3,7 @@
 // A Client holds the addresses of several nodes of one cluster. It uses one node until that
 // node fails, then retries on the next and stays there. The timeout given to New limits each
 // attempt; the context limits the whole call. After a partial or stale response, it also leaves
-// a node that is cut off from the cluster if another node is healthy.
+// a node that is isolated from the cluster if another node is healthy.
 //
 // Query, QueryRanks, Workers, RoutingWorkers, Register, Unregister, Drain and Undrain are typed.
 // Get, Post and Delete reach every other route.
@@ -44,21 +44,22 @@ var (
 	ErrRefused = errors.New("the node refused")
 )
 
-// Client calls the nodes of one cluster. It is safe for concurrent use.
+// Client calls the nodes of one cluster. It is safe for concurrent use: each field is either immutable after
+// construction or synchronizes itself.
 type Client struct {
-	features sync.Map // confirmed by RequireFeature
+	features sync.Map // the features that RequireFeature has confirmed
 
-	bases []string
-	at    atomic.Uint32 // the one in use
+	bases []string      // base URL of each node
+	at    atomic.Uint32 // index in bases of the node in use
 	http  *http.Client
 	token func() string // nil = none
 
-	checking atomic.Bool // see avoidIsolated
-	packing  []packing   // of each base
-	tables   rankTables
+	checking atomic.Bool // an isolation check is running or has just run; see avoidIsolated
+	packing  []packing   // parallel to bases
+	tables   rankTables  // cache of QueryRanks
 }
 
-// defaultPort is where a node serves unless it is told otherwise.
+// defaultPort is a node's default HTTP port.
 const defaultPort = "8090"
 
 // NewWithOptions returns a client for comma-separated node addresses, such as
@@ -120,8 +121,8 @@ func (c *Client) Post(ctx context.Context, path string, body, out any) error {
 	return c.PostAccept(ctx, path, "application/json", body, out)
 }
 
-// PostAccept sends body as JSON, a json.RawMessage as it is, and asks for an answer of a media
-// type; out is then usually a *[]byte.
+// PostAccept is like Post, but requests a response of the media type accept; out is then usually a *[]byte.
+// A json.RawMessage body is sent unchanged.
 func (c *Client) PostAccept(ctx context.Context, path, accept string, body, out any) error {
 	raw, ready := body.(json.RawMessage)
 	if !ready {
@@ -164,8 +165,8 @@ func (r call) retriable(err error) bool {
 	return errors.Is(err, ErrNoServer) || r.readOnly && (errors.Is(err, errTruncated) || errors.As(err, &status) && status.Status >= 500)
 }
 
-// do tries each node at most once, starting with the one in use. out may be nil, a *[]byte
-// for the raw body, or anything that encoding/json can fill.
+// do tries each node at most once, starting with the one in use. out may be nil, a *[]byte for the raw body,
+// a *response, or any destination for json.Unmarshal.
 func (c *Client) do(ctx context.Context, r call, out any) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -221,7 +222,7 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 	}
 	if resp.Header.Get("X-Kvcluster-Starting") != "" {
 		s := &Starting{Base: base, Body: raw}
-		_ = json.Unmarshal(raw, s) // what is missing then is said to be empty
+		_ = json.Unmarshal(raw, s) // fields that cannot be decoded stay empty
 		return s
 	}
 	if whole, ok := out.(*response); ok && (resp.StatusCode/100 == 2 || resp.StatusCode == http.StatusNotModified) {
@@ -248,7 +249,7 @@ func decode(path string, body []byte, out any) error {
 	return nil
 }
 
-// noServer says what a connection without an answer means.
+// noServer wraps a transport error in ErrNoServer, and adds its likely cause or remedy.
 func noServer(base string, err error, timeout time.Duration) error {
 	var late net.Error
 	var untrusted *tls.CertificateVerificationError
@@ -263,15 +264,14 @@ func noServer(base string, err error, timeout time.Duration) error {
 	return fmt.Errorf("%w at %s: %w (is that the HTTP address of a node?)", ErrNoServer, base, err)
 }
 
-// Starting is the error of a node that does not serve yet, whatever it was asked. It is an
-// ErrNoServer.
+// Starting is the error for any request to a node that is still starting. It wraps ErrNoServer.
 type Starting struct {
 	Base string `json:"-"`
 	api.Starting
 	Body []byte `json:"-"` // as the node sent it
 }
 
-// Waits says for what, since when, and whom it misses.
+// Waits describes what the node is waiting for, for how long, and which members it cannot reach.
 func (s *Starting) Waits() string {
 	text := fmt.Sprintf("node %s has been starting for %v and waits for: %s", s.Node, time.Duration(s.WaitingSeconds)*time.Second, s.WaitingFor)
 	if len(s.Unreachable) > 0 {
@@ -309,14 +309,14 @@ func statusError(code int, body []byte, at *url.URL) error {
 	return &Error{Status: code, Text: PrintableLines(text), kind: kind}
 }
 
-// Error is an answer with an error status.
+// Error is a response with an error status.
 type Error struct {
 	Status int
 	Text   string
 	kind   error
 }
 
-// Error returns what the node said, with the status.
+// Error returns the node's error text and the HTTP status.
 func (e *Error) Error() string { return fmt.Sprintf("%s (HTTP %d)", e.Text, e.Status) }
 
 // Unwrap returns ErrNotFound, ErrBadRequest or ErrRefused.

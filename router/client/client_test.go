@@ -11,8 +11,7 @@ import (
 	"time"
 )
 
-// The next node is asked when one does not answer, and asked first from then on; an
-// answer with an error status is an answer.
+// When a node does not respond, the client retries on the next one and stays there. A 404 is not retried.
 func TestNextNode(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.63:0") // an address on which no other server takes the port
 	if err != nil {
@@ -20,9 +19,9 @@ func TestNextNode(t *testing.T) {
 	}
 	gone := l.Addr().String()
 	l.Close()
-	asked := 0
+	requests := 0
 	live := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		asked++
+		requests++
 		if r.URL.Path == "/missing" {
 			http.Error(w, `{"error":"no such thing"}`, http.StatusNotFound)
 			return
@@ -44,14 +43,14 @@ func TestNextNode(t *testing.T) {
 	if err := c.Get(context.Background(), "/missing", nil, nil); !errors.Is(err, ErrNotFound) || !strings.Contains(err.Error(), "no such thing") {
 		t.Errorf("%v", err)
 	}
-	if asked != 2 {
-		t.Errorf("asked %d times, want 2", asked)
+	if requests != 2 {
+		t.Errorf("asked %d times, want 2", requests)
 	}
-	nobody, err := New(gone+", "+gone, time.Second)
+	unreachable, err := New(gone+", "+gone, time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := nobody.Delete(context.Background(), "/x", nil); !errors.Is(err, ErrNoServer) {
+	if err := unreachable.Delete(context.Background(), "/x", nil); !errors.Is(err, ErrNoServer) {
 		t.Errorf("%v", err)
 	}
 	if _, err := New("http://a, ::", time.Second); err == nil {
@@ -59,7 +58,7 @@ func TestNextNode(t *testing.T) {
 	}
 }
 
-// An address without a port is that of a node, a whole URL is taken as it is.
+// An address without a scheme and port gets the default port. A full URL is used as given.
 func TestAddresses(t *testing.T) {
 	for address, want := range map[string]string{
 		"127.0.0.1": "http://127.0.0.1:8090", "n1:81": "http://n1:81", "[::1]": "http://[::1]:8090", "n1/prefix/": "http://n1:8090/prefix",
@@ -72,21 +71,21 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-// What a connection without an answer means is said, whatever way there is none.
-func TestNoAnswer(t *testing.T) {
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts in the kernel, says nothing
+// The error gives the likely cause for a timeout, a closed connection and a refused connection.
+func TestNoResponse(t *testing.T) {
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections, and they get no response
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	rude, err := net.Listen("tcp", "127.0.0.1:0")
+	closing, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer rude.Close()
+	defer closing.Close()
 	go func() {
 		for {
-			c, err := rude.Accept()
+			c, err := closing.Accept()
 			if err != nil {
 				return
 			}
@@ -99,7 +98,7 @@ func TestNoAnswer(t *testing.T) {
 	}
 	gone.Close()
 	for address, want := range map[string]string{
-		silent.Addr().String(): "within 50ms", rude.Addr().String(): "is that the HTTP address", gone.Addr().String(): "start one with",
+		silent.Addr().String(): "within 50ms", closing.Addr().String(): "is that the HTTP address", gone.Addr().String(): "start one with",
 	} {
 		c, err := New(address, 50*time.Millisecond)
 		if err != nil {
@@ -111,8 +110,8 @@ func TestNoAnswer(t *testing.T) {
 	}
 }
 
-// A node that is starting is none that answers: another one is asked, and without one it
-// is said what it waits for.
+// A starting node counts as unavailable, so the client tries the next. If there is none, the error reports what
+// the node is waiting for.
 func TestStartingNode(t *testing.T) {
 	starting := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("X-Kvcluster-Starting", "true")

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// checkEvery is both the least time between two checks and the timeout of each probe.
+// checkEvery is both the minimum time between two checks and the timeout of each probe.
 const checkEvery = time.Second
 
-// avoidIsolated reacts to a partial or stale response of a node. If that node is cut off and
+// avoidIsolated reacts to a partial or stale response of a node. If that node is isolated and
 // another is healthy, later calls go to the other. The check runs in the background, because
 // the other nodes may be dead and a marked response is better than a late one.
 func (c *Client) avoidIsolated(at uint32, response http.Header) {

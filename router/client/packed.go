@@ -15,13 +15,13 @@ import (
 // balancer, old and new nodes share an address during an upgrade.
 const packedPause = 30 * time.Second
 
-// packing records whether an address accepts api.PackedQuery. It gets JSON until it says so.
+// packing records whether an address accepts api.PackedQuery. The address gets JSON until it offers that type.
 type packing struct {
-	accepted atomic.Bool
-	refused  atomic.Pointer[time.Time]
+	accepted atomic.Bool               // the next query is packed
+	refused  atomic.Pointer[time.Time] // time of the latest 415; nil = never
 }
 
-// observe takes note of the response to a query.
+// observe updates accepted from the Accept-Post header of a query response.
 func (p *packing) observe(response http.Header) {
 	offered := strings.Contains(response.Get("Accept-Post"), api.PackedQuery)
 	if at := p.refused.Load(); at != nil && time.Since(*at) < packedPause {

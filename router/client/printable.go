@@ -6,9 +6,9 @@ import (
 	"unicode/utf8"
 )
 
-// Printable returns a text as a terminal can take it: quoted if there is anything in it that is
-// not to be seen, which would move the cursor or break a table. Names come from whoever may
-// register a worker.
+// Printable returns s in a form that is safe for a terminal. It quotes s if it has invalid UTF-8 or non-graphic
+// characters, which could move the cursor or break a table. Use it for names, which any client that may register
+// a worker can choose.
 func Printable(s string) string {
 	if !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !strconv.IsGraphic(r) }) {
 		return strconv.Quote(s)

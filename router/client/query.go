@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// Query asks how much of a prompt each worker holds.
+// Query is a request for the number of leading prompt tokens that each worker holds.
 type Query struct {
 	Model string `json:"model_name"`
 	Group string `json:"routing_group,omitempty"` // "" = default

@@ -48,7 +48,7 @@ const maxTables = 1024
 
 // rankTables holds the last table of each index group.
 type rankTables struct {
-	mu     sync.Mutex
+	mu     sync.Mutex // guards tables
 	tables map[indexGroup]*api.RankTable
 }
 
