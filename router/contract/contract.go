@@ -1,27 +1,27 @@
-// Package contract is the HTTP contract as a test suite: one table of requests and
-// expected answers, for every server that claims to keep it.
+// Package contract defines the HTTP contract as a test suite: a table of requests and expected responses that
+// every server must pass.
 //
 //	func TestContract(t *testing.T) { contract.Run(t, site) }
 //
-// A Site is one node or several that are one index. The suite knows it through HTTP and
-// through engines that it lets store and remove blocks. What changes nothing, refusals
-// included, is asked of every node, and all have to answer alike; what changes something
-// is sent to the nodes in turn. The fake of package router, a node alone, and a cluster
-// of five run the same table.
+// A Site is one node, or several nodes that form one index. The suite drives it through HTTP and through mock
+// engines that store and remove blocks. Requests that change no shared state, including rejected ones, go to
+// every node, and every response must pass the same checks. Requests that change it go to the nodes in round-robin
+// order. Package router's in-memory fake, a standalone node and a five-node cluster all run the same table. The
+// subtests run sequentially.
 //
 // # What it covers
 //
-//	framework.go   what a server answers before a handler looks at anything; limits of bodies
+//	framework.go   errors in routing and body parsing; body limits; health; peers
 //	register.go    registering, unregistering, listing, pausing workers
 //	query.go       scores by tokens and by hashes, namespaces, bigram pages, ranks and tiers
-//	mooncake.go    the other dialect, in JSON and msgpack
+//	mooncake.go    Mooncake's dialects, in JSON and msgpack
 //	gateways.go    the request sequences of known gateways; top_k and candidates
 //	explain.go     explanations and dumps
 //
-// # What it does not do
+// # What it does not cover
 //
-// It does not judge an index under traffic (chaos does), nor what a node answers about
-// itself (/metrics, /status, /members, /shards).
+// It does not check an index under load (package chaos does), or a node's reports about itself (/metrics,
+// /status, /members, /shards).
 package contract
 
 import (
@@ -39,17 +39,17 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// Site is what is judged. It is empty in the beginning, and mounts the test routes.
+// Site is the system under test. It must start empty and serve the /test/ routes.
 type Site struct {
 	Nodes int
 	// Do sends a request to a node, 0 to Nodes-1.
 	Do func(t testing.TB, node int, r Request) Answer
-	// Endpoint is where the engine of a rank publishes, and where it replays ("" = nowhere).
+	// Endpoint returns the event endpoint of a rank's engine, and its replay endpoint ("" = none).
 	Endpoint func(t testing.TB, instance string, rank uint32) (endpoint, replay string)
-	// Store lets an engine, registered before, say that it stores blocks, and Remove that it
-	// has them no longer. Both return when every node knows.
+	// Store makes a registered engine announce that it stored blocks, and Remove that it removed them. Both
+	// return once the change is visible on every node.
 	Store, Remove func(t testing.TB, b Blocks)
-	// Patience is how long a node may take to see what another one was told; 0 = no time.
+	// Patience is how long a node may take to reflect a change made through another node; 0 = immediately.
 	Patience time.Duration
 }
 
@@ -59,15 +59,15 @@ type Request struct {
 	Header                          [2]string // one more header, name and value
 }
 
-// Answer is what came back.
+// Answer is an HTTP response.
 type Answer struct {
 	Status int
 	Header http.Header
 	Body   string
 }
 
-// Blocks are blocks [From, To) of a prompt, which an engine has in a tier. What is before
-// From the engine has stored before, in any tier.
+// Blocks describes the blocks [From, To) of a prompt in one tier of an engine. The engine must already have
+// stored the blocks before From, in any tier.
 type Blocks struct {
 	Instance   string
 	Rank       uint32
@@ -76,7 +76,7 @@ type Blocks struct {
 	From, To   int
 	Tokens     []uint32
 	Lora, Salt string
-	Bigram     bool // EAGLE pages, each with one token of the next
+	Bigram     bool // EAGLE pages, which each include the first token of the next page
 }
 
 // Group is an index group.
@@ -85,7 +85,7 @@ type Group struct {
 	BlockSize           int
 }
 
-// Locals are the local hashes of the prompt's first To blocks.
+// Locals returns the local hashes of the prompt's first To blocks.
 func (b *Blocks) Locals() []uint64 {
 	seed := blockhash.NamespaceSeed(b.Lora, b.Salt)
 	if b.Bigram {
@@ -118,17 +118,18 @@ func Run(t *testing.T, site Site) {
 	}
 }
 
+// suite is the state of one Run.
 type suite struct {
 	Site
-	*testing.T
-	turn int
+	*testing.T     // the running subtest
+	turn       int // counts changes, to choose the node for the next one
 }
 
-// check judges an answer; "" is right.
+// check validates a response. It describes the mismatch, or returns "" if there is none.
 type check func(a Answer) string
 
-// ask sends a request that changes nothing to every node.
-func (s *suite) ask(r Request, checks ...check) {
+// expectAll sends a request that changes no shared state to every node. It retries each for up to Site.Patience.
+func (s *suite) expectAll(r Request, checks ...check) {
 	s.Helper()
 	for node := range s.Nodes {
 		deadline := time.Now().Add(s.Patience)
@@ -146,7 +147,7 @@ func (s *suite) ask(r Request, checks ...check) {
 	}
 }
 
-// change sends a request once, to the node whose turn it is.
+// change sends a request once, to the next node in round-robin order.
 func (s *suite) change(r Request, checks ...check) {
 	s.Helper()
 	node := s.turn % s.Nodes
@@ -172,7 +173,7 @@ func post(path, body string) Request {
 	return Request{Method: "POST", Path: path, ContentType: "application/json", Body: body}
 }
 
-// status wants a status and a part of the body.
+// status expects a status code and a substring of the body.
 func status(code int, part string) check {
 	return func(a Answer) string {
 		if a.Status != code || !strings.Contains(a.Body, part) {
@@ -182,7 +183,7 @@ func status(code int, part string) check {
 	}
 }
 
-// is wants a status and a body; one that begins with { or [ is compared as JSON.
+// is expects a status code and a whole body. A body that begins with { or [ is compared as JSON.
 func is(code int, body string) check {
 	return func(a Answer) string {
 		switch {
@@ -205,8 +206,8 @@ func is(code int, body string) check {
 	}
 }
 
-// has wants a status and a JSON object that has at least these fields: of objects in it
-// too, and of lists the same number of elements.
+// has expects a status code and a JSON body with at least the given fields, recursively. Arrays must have the
+// same length.
 func has(code int, body string) check {
 	return func(a Answer) string {
 		if a.Status != code {
@@ -216,7 +217,7 @@ func has(code int, body string) check {
 	}
 }
 
-// decoded compares two bodies as values.
+// decoded parses two JSON bodies and passes them to compare.
 func decoded(want, got string, compare func(want, got any) string) string {
 	w, err := decode(want)
 	if err != nil {
@@ -263,7 +264,7 @@ func lacks(at string, want, got any) string {
 	return ""
 }
 
-// decode keeps numbers as texts, so that u64 values compare exactly.
+// decode parses JSON and keeps numbers as text, so that uint64 values compare exactly.
 func decode(text string) (any, error) {
 	dec := json.NewDecoder(bytes.NewReader([]byte(text)))
 	dec.UseNumber()
@@ -274,12 +275,12 @@ func decode(text string) (any, error) {
 	return v, nil
 }
 
-// list writes numbers as the inside of a JSON list.
+// list formats numbers as a JSON array without the brackets.
 func list[N uint32 | uint64 | int64](v []N) string {
 	return strings.Trim(strings.ReplaceAll(fmt.Sprint(v), " ", ","), "[]")
 }
 
-// prompt makes n tokens that no other prompt has: the hash of their first block is theirs.
+// prompt returns n tokens. Prompts with different values of first differ in their first block.
 func prompt(first uint32, n int) []uint32 {
 	out := make([]uint32, n)
 	for i := range out {
@@ -306,7 +307,7 @@ func (s *suite) worker(g Group, instance string, rank uint32) {
 	s.change(post("/register", string(raw)), is(201, `{"status":"ok"}`))
 }
 
-// store lets an engine store blocks of a prompt.
+// store makes an engine store the blocks [from, to) of a prompt.
 func (s *suite) store(g Group, instance string, rank uint32, tier indexer.Tier, tokens []uint32, from, to int) {
 	s.Helper()
 	s.Store(s.T, Blocks{Instance: instance, Rank: rank, Group: g, Tier: tier, Tokens: tokens, From: from, To: to})

@@ -11,10 +11,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// stops wants an explanation with these stops, each "count@block reason".
+// stops expects an explanation with these stops, each written as "count@block reason".
 func stops(want ...string) check {
 	return func(a Answer) string {
-		var ans struct {
+		var parsed struct {
 			Stops []struct {
 				Count  string
 				Block  int
@@ -24,11 +24,11 @@ func stops(want ...string) check {
 		if a.Status != 200 {
 			return "want 200"
 		}
-		if err := json.Unmarshal([]byte(a.Body), &ans); err != nil {
+		if err := json.Unmarshal([]byte(a.Body), &parsed); err != nil {
 			return err.Error()
 		}
 		var got []string
-		for _, x := range ans.Stops {
+		for _, x := range parsed.Stops {
 			got = append(got, fmt.Sprintf("%s@%d %s", x.Count, x.Block, x.Reason))
 		}
 		if !slices.Equal(got, want) {
@@ -47,29 +47,29 @@ func (s *suite) explain() {
 	s.worker(g, "604", 0)
 	p := prompt(10, 22) // five blocks and two tokens
 	b := Blocks{Group: g, Tokens: p, To: 5}
-	ask := func(fields string) Request {
+	request := func(fields string) Request {
 		return post("/explain", `{"model_name":"explained","token_ids":[`+list(p)+`],`+fields+`}`)
 	}
-	s.ask(ask(`"instance_id":601,"dp_rank":3`), stops("all tiers@0 no_events"))
+	s.expectAll(request(`"instance_id":601,"dp_rank":3`), stops("all tiers@0 no_events"))
 	other := prompt(11, 4)
 	s.store(g, "601", 0, indexer.Device, other, 0, 1)
-	s.ask(ask(`"instance_id":601`), stops("all tiers@0 never_announced"))
+	s.expectAll(request(`"instance_id":601`), stops("all tiers@0 never_announced"))
 	s.store(g, "602", 0, indexer.Device, p, 0, 5)
-	s.ask(ask(`"instance_id":"602"`), stops())
+	s.expectAll(request(`"instance_id":"602"`), stops())
 	s.store(g, "601", 0, indexer.Device, p, 0, 2)
 	s.store(g, "601", 0, indexer.Host, p, 2, 3)
 	s.store(g, "601", 0, indexer.Device, p, 3, 4)
-	s.ask(ask(`"instance_id":601,"dp_rank":0`), stops("device@2 lower_tier", "all tiers@3 tier_order"))
-	s.ask(ask(`"instance_id":601,"dp_rank":null`), stops("device@2 lower_tier", "all tiers@3 tier_order"))
+	s.expectAll(request(`"instance_id":601,"dp_rank":0`), stops("device@2 lower_tier", "all tiers@3 tier_order"))
+	s.expectAll(request(`"instance_id":601,"dp_rank":null`), stops("device@2 lower_tier", "all tiers@3 tier_order"))
 	s.Remove(s.T, Blocks{Instance: "601", Group: g, Tier: indexer.Device, Tokens: p, From: 3, To: 4})
-	s.ask(ask(`"instance_id":601,"dp_rank":0`), stops("device@2 lower_tier", "all tiers@3 evicted"))
-	s.ask(ask(`"instance_id":601,"dp_rank":0`), has(200, fmt.Sprintf(`{"gpu":8,"cpu":12,"disk":12,"blocks":5,"tokens":22,
+	s.expectAll(request(`"instance_id":601,"dp_rank":0`), stops("device@2 lower_tier", "all tiers@3 evicted"))
+	s.expectAll(request(`"instance_id":601,"dp_rank":0`), has(200, fmt.Sprintf(`{"gpu":8,"cpu":12,"disk":12,"blocks":5,"tokens":22,
 	  "path":[{},{},{"tiers":["host_pinned"],"known":true,"tokens_hash":%d},{"tiers":[],"evicted":true},{}]}`, b.Locals()[2])))
-	s.ask(ask(`"instance_id":601,"dp_rank":9`), status(404, "dp_rank 9 not found"))
-	s.ask(ask(`"instance_id":"x"`), status(404, "instance x not found"))
-	s.ask(ask(`"instance_id":603`), status(404, "model=elsewhere"))
+	s.expectAll(request(`"instance_id":601,"dp_rank":9`), status(404, "dp_rank 9 not found"))
+	s.expectAll(request(`"instance_id":"x"`), status(404, "instance x not found"))
+	s.expectAll(request(`"instance_id":603`), status(404, "model=elsewhere"))
 	// A score and its explanation agree.
-	s.ask(post("/query", `{"model_name":"explained","token_ids":[`+list(p)+`]}`), has(200, `{"instances":{"601":{"gpu":8,"cpu":12,"disk":12}}}`))
+	s.expectAll(post("/query", `{"model_name":"explained","token_ids":[`+list(p)+`]}`), has(200, `{"instances":{"601":{"gpu":8,"cpu":12,"disk":12}}}`))
 }
 
 func (s *suite) explainForms() {
@@ -80,7 +80,7 @@ func (s *suite) explainForms() {
 	tokens, l := list(b.Tokens), b.Locals()
 	seq := blockhash.AppendSequence(nil, l)
 	for _, query := range []string{"token_ids=" + tokens, "block_hashes=" + list(l), "seq_hashes=" + list(seq)} {
-		s.ask(get("/explain?model_name=forms&instance_id=611&dp_rank=0&"+query), stops("all tiers@1 never_announced"))
+		s.expectAll(get("/explain?model_name=forms&instance_id=611&dp_rank=0&"+query), stops("all tiers@1 never_announced"))
 	}
 	text := func(a Answer) string {
 		for _, part := range []string{"worker 611 rank 0", "9 tokens (1 in an incomplete block", "4 tokens on the device", "0-3", "not held by any rank", "never_announced"} {
@@ -90,8 +90,8 @@ func (s *suite) explainForms() {
 		}
 		return ""
 	}
-	s.ask(get("/explain?format=text&model_name=forms&instance_id=611&token_ids="+tokens), status(200, ""), text)
-	s.ask(Request{Method: "GET", Path: "/explain?model_name=forms&instance_id=611&token_ids=" + tokens, Header: [2]string{"Accept", "text/plain"}}, status(200, ""), text)
+	s.expectAll(get("/explain?format=text&model_name=forms&instance_id=611&token_ids="+tokens), status(200, ""), text)
+	s.expectAll(Request{Method: "GET", Path: "/explain?model_name=forms&instance_id=611&token_ids=" + tokens, Header: [2]string{"Accept", "text/plain"}}, status(200, ""), text)
 	for query, want := range map[string]check{
 		"instance_id=611&token_ids=1":                                            status(422, "model_name"),
 		"model_name=forms&token_ids=1":                                           status(422, "instance_id"),
@@ -104,11 +104,11 @@ func (s *suite) explainForms() {
 		"model_name=" + url.QueryEscape("\xff") + "&instance_id=611&token_ids=1": status(404, "no indexer"),
 		"model_name=forms&instance_id=611&token_ids=1,2,3":                       stops("all tiers@0 prompt_too_short"),
 	} {
-		s.ask(get("/explain?"+query), want)
+		s.expectAll(get("/explain?"+query), want)
 	}
 }
 
-// dump: every block with its tier, rank and parent, whatever the model's name has in it.
+// dump checks that /dump lists every block with its tier, rank and parent, for a model name that needs escaping.
 func (s *suite) dump() {
 	g := Group{Model: "org/model:v1\n\"x\"", RoutingGroup: "g:h", BlockSize: 16}
 	s.worker(g, "701", 2)
@@ -134,7 +134,7 @@ func (s *suite) dump() {
 			}
 		}
 	}
-	// blocks says of every block of the events by whom it is held, where, and below what.
+	// blocks returns one line per block of the events: its worker, rank, tier, parent and local hash.
 	blocks := func(events []event) (out []string) {
 		names := map[uint64]uint64{} // engine hash -> local hash
 		for _, e := range events {
@@ -159,7 +159,7 @@ func (s *suite) dump() {
 		fmt.Sprintf("701/2 device %d %d", l[0], l[1]), fmt.Sprintf("701/2 device root %d", l[0]), fmt.Sprintf("701/2 disk %d %d", l[0], l[1]),
 	}
 	slices.Sort(want)
-	s.ask(get("/dump?model_name="+url.QueryEscape(g.Model)), func(a Answer) string {
+	s.expectAll(get("/dump?model_name="+url.QueryEscape(g.Model)), func(a Answer) string {
 		var groups map[string]struct {
 			BlockSize int    `json:"block_size"`
 			Model     string `json:"model_name"`
@@ -181,7 +181,7 @@ func (s *suite) dump() {
 		}
 		return ""
 	})
-	s.ask(get("/dump?format=ndjson&model_name="+url.QueryEscape(g.Model)), func(a Answer) string {
+	s.expectAll(get("/dump?format=ndjson&model_name="+url.QueryEscape(g.Model)), func(a Answer) string {
 		if ct := a.Header.Get("Content-Type"); ct != "application/x-ndjson" {
 			return "content type " + ct
 		}
@@ -203,5 +203,5 @@ func (s *suite) dump() {
 	})
 	empty := Group{Model: "empty", BlockSize: 4}
 	s.worker(empty, "702", 0)
-	s.ask(get("/dump?model_name=empty"), is(200, `{"empty:default":{"block_size":4,"model_name":"empty","routing_group":"default","events":[]}}`))
+	s.expectAll(get("/dump?model_name=empty"), is(200, `{"empty:default":{"block_size":4,"model_name":"empty","routing_group":"default","events":[]}}`))
 }

@@ -4,13 +4,13 @@ import (
 	"strings"
 )
 
-// Sizes of bodies: that of a prompt of a million tokens, and of everything else.
+// Body limits in bytes: for queries, where a million tokens must fit, and for all other routes.
 const (
 	maxQueryBody = 8 << 20
 	maxBody      = 2 << 20
 )
 
-// framework: what the server answers before a handler looks at anything.
+// framework checks the responses that depend only on the path, method, content type and body syntax.
 func (s *suite) framework() {
 	s.worker(Group{Model: "m", BlockSize: 4}, "1", 0)
 	deep := strings.Repeat("[", 5000)
@@ -68,7 +68,7 @@ func (s *suite) framework() {
 		{"escaped key and value", "POST", "/query", js, `{"\u006dodel_name":"\u006d","token_ids":[]}`, 200, `"scores":{}`},
 		{"unknown query parameter", "GET", "/workers?x=1", "", "", 200, `"instance_id":1`},
 	} {
-		s.ask(Request{Method: c.method, Path: c.path, ContentType: c.contentType, Body: c.body}, status(c.status, c.contains), func(a Answer) string {
+		s.expectAll(Request{Method: c.method, Path: c.path, ContentType: c.contentType, Body: c.body}, status(c.status, c.contains), func(a Answer) string {
 			switch a.Status {
 			case 404, 405:
 				if a.Body != "" {
@@ -82,7 +82,7 @@ func (s *suite) framework() {
 			return ""
 		})
 	}
-	s.ask(get("/query"), func(a Answer) string {
+	s.expectAll(get("/query"), func(a Answer) string {
 		if got := a.Header.Get("Allow"); got != "POST" {
 			return "Allow: " + got
 		}
@@ -92,7 +92,7 @@ func (s *suite) framework() {
 
 func (s *suite) limits() {
 	s.worker(Group{Model: "limits", BlockSize: 4}, "2", 0)
-	fill := func(size int, rest string) string {
+	padded := func(size int, rest string) string {
 		head, tail := `{"x":"`, `",`+rest+`}`
 		return head + strings.Repeat("a", size-len(head)-len(tail)) + tail
 	}
@@ -108,29 +108,29 @@ func (s *suite) limits() {
 		{"/register_peer", peer, maxBody, 201},
 		{"/register_peer", peer, maxBody + 1, 413},
 	} {
-		s.ask(post(c.path, fill(c.size, c.rest)), status(c.status, ""))
+		s.expectAll(post(c.path, padded(c.size, c.rest)), status(c.status, ""))
 	}
-	s.ask(post("/deregister_peer", `{"url":"http://p"}`), is(200, `{"status":"ok"}`))
+	s.expectAll(post("/deregister_peer", `{"url":"http://p"}`), is(200, `{"status":"ok"}`))
 }
 
 func (s *suite) health() {
-	s.ask(get("/health"), is(200, ""))
-	s.ask(get("/ready"), is(200, `{"ready":true}`))
-	s.ask(get("/status"), has(200, `{"ready":true}`))
-	s.ask(post("/reopen_logs", ""), is(200, `{"status":"ok"}`))
+	s.expectAll(get("/health"), is(200, ""))
+	s.expectAll(get("/ready"), is(200, `{"ready":true}`))
+	s.expectAll(get("/status"), has(200, `{"ready":true}`))
+	s.expectAll(post("/reopen_logs", ""), is(200, `{"status":"ok"}`))
 }
 
-// Every node has peers of its own.
+// peers checks the peer list, which each node keeps separately.
 func (s *suite) peers() {
-	s.ask(get("/peers"), is(200, `[]`))
-	s.ask(post("/register_peer", `{"url":"http://first:8090"}`), is(201, `{"status":"ok"}`))
+	s.expectAll(get("/peers"), is(200, `[]`))
+	s.expectAll(post("/register_peer", `{"url":"http://first:8090"}`), is(201, `{"status":"ok"}`))
 	for range 2 {
-		s.ask(post("/register_peer", `{"url":"http://second:8090"}`), is(201, `{"status":"ok"}`))
+		s.expectAll(post("/register_peer", `{"url":"http://second:8090"}`), is(201, `{"status":"ok"}`))
 	}
-	s.ask(get("/peers"), is(200, `["http://first:8090","http://second:8090"]`))
-	s.ask(post("/deregister_peer", `{"url":"http://first:8090"}`), is(200, `{"status":"ok"}`))
-	s.ask(get("/peers"), is(200, `["http://second:8090"]`))
-	s.ask(post("/deregister_peer", `{"url":"http://first:8090"}`), is(404, `{"error":"peer not found"}`))
-	s.ask(post("/register_peer", `{}`), status(422, "url"))
-	s.ask(post("/deregister_peer", `{"url":"http://second:8090"}`), is(200, `{"status":"ok"}`))
+	s.expectAll(get("/peers"), is(200, `["http://first:8090","http://second:8090"]`))
+	s.expectAll(post("/deregister_peer", `{"url":"http://first:8090"}`), is(200, `{"status":"ok"}`))
+	s.expectAll(get("/peers"), is(200, `["http://second:8090"]`))
+	s.expectAll(post("/deregister_peer", `{"url":"http://first:8090"}`), is(404, `{"error":"peer not found"}`))
+	s.expectAll(post("/register_peer", `{}`), status(422, "url"))
+	s.expectAll(post("/deregister_peer", `{"url":"http://second:8090"}`), is(200, `{"status":"ok"}`))
 }

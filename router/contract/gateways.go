@@ -38,7 +38,7 @@ func (s *suite) conductorClients() {
 	for id, profile := range profiles {
 		register := s.pack("/register", s.service(g.Model, id, profile))
 		s.change(register, status(200, "registered successfully"))
-		s.ask(register, status(200, "registered successfully"))
+		s.expectAll(register, status(200, "registered successfully"))
 	}
 	query := s.pack("/query", object{"model": g.Model, "tenant_id": "default", "lora_name": "", "block_size": 4, "token_ids": tokens})
 	matches := func(want map[string]object) check {
@@ -54,9 +54,9 @@ func (s *suite) conductorClients() {
 		})
 	}
 	none := cumulative(0, 0, 0, 0)
-	s.ask(query, matches(map[string]object{"gw-disk": none, "gw-pool": none, "gw-cold": none}))
+	s.expectAll(query, matches(map[string]object{"gw-disk": none, "gw-pool": none, "gw-cold": none}))
 	const miss = `{"longest_matched":0,"GPU":0,"DP":{},"CPU":0,"DISK":0}`
-	s.ask(post("/query", `{"model":"gateway","tenant_id":"default","block_size":4,"token_ids":[`+list(tokens)+`]}`),
+	s.expectAll(post("/query", `{"model":"gateway","tenant_id":"default","block_size":4,"token_ids":[`+list(tokens)+`]}`),
 		is(200, `{"default":{"gw-disk":`+miss+`,"gw-pool":`+miss+`,"gw-cold":`+miss+`}}`))
 
 	for id, last := range map[string]indexer.Tier{"gw-disk": indexer.Disk, "gw-pool": indexer.External} {
@@ -64,10 +64,10 @@ func (s *suite) conductorClients() {
 			s.store(g, id, 0, tier, tokens, block, block+1)
 		}
 	}
-	s.ask(query, matches(map[string]object{"gw-disk": cumulative(4, 8, 8, 12), "gw-pool": cumulative(4, 8, 12, 12), "gw-cold": none}))
+	s.expectAll(query, matches(map[string]object{"gw-disk": cumulative(4, 8, 8, 12), "gw-pool": cumulative(4, 8, 12, 12), "gw-cold": none}))
 
 	profiles["gw-disk"]["root_digest"] = "1973e23848344dc43a988a9b478663803cfffe1243480253f9a3cf004b14aa7c" // SHA-256 of pickle.dumps("0", 5)
-	s.ask(get("/services"), unpacked(200, func(m object) string {
+	s.expectAll(get("/services"), unpacked(200, func(m object) string {
 		for id, profile := range profiles {
 			delete(profile, "python_hash_seed")
 			if !slices.ContainsFunc(m["services"].([]any), func(x any) bool {
@@ -78,7 +78,7 @@ func (s *suite) conductorClients() {
 		}
 		return ""
 	}))
-	s.ask(get("/global_view"), unpacked(200, func(m object) string {
+	s.expectAll(get("/global_view"), unpacked(200, func(m object) string {
 		if !slices.ContainsFunc(m["contexts"].([]any), func(x any) bool {
 			return lacks("", object{"model_name": g.Model, "hash_profile": object{"index_projection": "first64_be"}}, x) == ""
 		}) {
@@ -95,13 +95,13 @@ func (s *suite) conductorReasons() {
 	query := func(tokens, blockSize any) Request {
 		return s.pack("/query", object{"model": "gateway", "block_size": blockSize, "token_ids": tokens})
 	}
-	s.ask(s.pack("/query", object{"model": "gateway"}), reason(400, "missing"))
-	s.ask(query([]any{"x"}, 4), reason(400, "invalid_type"))
-	s.ask(query([]any{-1}, 4), reason(400, "out_of_range"))
-	s.ask(query([]any{1}, 0), reason(400, "invalid_value"))
-	s.ask(Request{Method: "POST", Path: "/query", ContentType: "application/msgpack", Body: "\xc1"}, reason(400, "invalid_msgpack"))
-	s.ask(s.pack("/register", s.service("gateway", "gw-disk", hashProfile("sglang", "sha256", "first64_be"))), reason(400, "unsupported"))
-	s.ask(s.pack("/register", s.service("gateway", "gw-disk", hashProfile("vllm_v1", "sha256_cbor", "low64_be"))), reason(409, "invalid_registration"))
+	s.expectAll(s.pack("/query", object{"model": "gateway"}), reason(400, "missing"))
+	s.expectAll(query([]any{"x"}, 4), reason(400, "invalid_type"))
+	s.expectAll(query([]any{-1}, 4), reason(400, "out_of_range"))
+	s.expectAll(query([]any{1}, 0), reason(400, "invalid_value"))
+	s.expectAll(Request{Method: "POST", Path: "/query", ContentType: "application/msgpack", Body: "\xc1"}, reason(400, "invalid_msgpack"))
+	s.expectAll(s.pack("/register", s.service("gateway", "gw-disk", hashProfile("sglang", "sha256", "first64_be"))), reason(400, "unsupported"))
+	s.expectAll(s.pack("/register", s.service("gateway", "gw-disk", hashProfile("vllm_v1", "sha256_cbor", "low64_be"))), reason(409, "invalid_registration"))
 }
 
 // limitedQueries: worker 82n holds n blocks on the device, and 821 holds five with its host tier.
@@ -135,12 +135,12 @@ func (s *suite) limitedQueries() {
 		`"candidates":[]`:                         nil,
 		`"top_k":1,"candidates":["not-a-worker"]`: nil,
 	} {
-		s.ask(query(`"model_name":"limited",`+fields), listed("instances", want...), listed("scores", want...))
-		s.ask(post("/query_by_hash", `{"model_name":"limited","block_hashes":[`+list(b.Locals())+`],`+fields+`}`), listed("instances", want...))
+		s.expectAll(query(`"model_name":"limited",`+fields), listed("instances", want...), listed("scores", want...))
+		s.expectAll(post("/query_by_hash", `{"model_name":"limited","block_hashes":[`+list(b.Locals())+`],`+fields+`}`), listed("instances", want...))
 	}
-	s.ask(query(`"model":"limited","block_size":4,"top_k":1`), listed("default", "821"))
-	s.ask(query(`"model":"limited","block_size":4,"candidates":[820,822]`), listed("default", "820", "822"))
-	s.ask(query(`"model_name":"limited","top_k":0`), status(400, "top_k must be above 0"))
-	s.ask(query(`"model_name":"limited","top_k":-1`), status(422, "top_k"))
-	s.ask(query(`"model_name":"limited","candidates":[1.5]`), status(422, "candidates"))
+	s.expectAll(query(`"model":"limited","block_size":4,"top_k":1`), listed("default", "821"))
+	s.expectAll(query(`"model":"limited","block_size":4,"candidates":[820,822]`), listed("default", "820", "822"))
+	s.expectAll(query(`"model_name":"limited","top_k":0`), status(400, "top_k must be above 0"))
+	s.expectAll(query(`"model_name":"limited","top_k":-1`), status(422, "top_k"))
+	s.expectAll(query(`"model_name":"limited","candidates":[1.5]`), status(422, "candidates"))
 }

@@ -28,16 +28,16 @@ func (s *suite) mooncakeDraft() {
 	s.store(g, "engine", 0, indexer.Disk, b.Tokens, 2, 3)
 	want := is(200, `{"data":{"engine":{"longest_matched":6,"GPU":4,"DP":{"0":4,"1":2},"CPU":4,"DISK":4}}}`)
 	tokens := list(b.Tokens)
-	s.ask(post("/query", `{"model":"draft","token_ids":[`+tokens+`]}`), want)
-	s.ask(post("/query", `{"model":"draft","lora_id":-1,"token_ids":[`+tokens+`],"medium":["L1","L2","L3"]}`), want)
-	s.ask(post("/query_by_hash", `{"model":"draft","block_hash":[`+list(blockhash.AppendSequence(nil, b.Locals()))+`]}`), want)
+	s.expectAll(post("/query", `{"model":"draft","token_ids":[`+tokens+`]}`), want)
+	s.expectAll(post("/query", `{"model":"draft","lora_id":-1,"token_ids":[`+tokens+`],"medium":["L1","L2","L3"]}`), want)
+	s.expectAll(post("/query_by_hash", `{"model":"draft","block_hash":[`+list(blockhash.AppendSequence(nil, b.Locals()))+`]}`), want)
 	// The same data in Dynamo's way of counting.
-	s.ask(post("/query", `{"model_name":"draft","token_ids":[`+tokens+`]}`), is(200,
+	s.expectAll(post("/query", `{"model_name":"draft","token_ids":[`+tokens+`]}`), is(200,
 		`{"scores":{"engine":{"0":4,"1":2}},"frequencies":[],"instances":{"engine":{"longest_matched":6,"gpu":4,"dp":{"0":4,"1":2},"cpu":4,"disk":6}}}`))
-	s.ask(post("/query", `{"model":"draft","token_ids":[9,9]}`), is(200, `{"data":{}}`))
+	s.expectAll(post("/query", `{"model":"draft","token_ids":[9,9]}`), is(200, `{"data":{}}`))
 }
 
-// A prefix held partly by one rank and partly by another is held by none.
+// mooncakeRanks checks that blocks of different ranks are not combined into one prefix.
 func (s *suite) mooncakeRanks() {
 	g := Group{Model: "ranks", BlockSize: 4}
 	s.worker(g, "501", 0)
@@ -46,10 +46,10 @@ func (s *suite) mooncakeRanks() {
 	s.store(g, "501", 0, indexer.Device, b.Tokens, 0, 1)
 	s.store(g, "501", 1, indexer.Device, b.Tokens, 0, 2)
 	s.Remove(s.T, Blocks{Instance: "501", Rank: 1, Group: g, Tier: indexer.Device, Tokens: b.Tokens, To: 1})
-	s.ask(post("/query_by_hash", `{"model":"ranks","block_hashes":[`+list(b.Locals())+`]}`), is(200, `{"data":{"501":{"longest_matched":4,"GPU":4,"DP":{"0":4},"CPU":0,"DISK":0}}}`))
+	s.expectAll(post("/query_by_hash", `{"model":"ranks","block_hashes":[`+list(b.Locals())+`]}`), is(200, `{"data":{"501":{"longest_matched":4,"GPU":4,"DP":{"0":4},"CPU":0,"DISK":0}}}`))
 }
 
-// A long prefix whose blocks are in turn on the device and in the host's memory.
+// mooncakeLong checks a long prefix whose last blocks alternate between device and host memory.
 func (s *suite) mooncakeLong() {
 	const blocks = 300
 	g := Group{Model: "long", BlockSize: 4}
@@ -62,11 +62,11 @@ func (s *suite) mooncakeLong() {
 		if i%2 == 1 {
 			gone.Tier = indexer.Device
 		}
-		if i >= blocks-20 { // the last ones are enough; the rest has both
+		if i >= blocks-20 { // the last 20 suffice; earlier blocks stay in both tiers
 			s.Remove(s.T, gone)
 		}
 	}
-	s.ask(post("/query_by_hash", `{"model":"long","block_hashes":[`+list(b.Locals())+`,7,8]}`), is(200, `{"data":{"502":{"longest_matched":1200,"GPU":1160,"DP":{"0":1160},"CPU":1160,"DISK":0}}}`))
+	s.expectAll(post("/query_by_hash", `{"model":"long","block_hashes":[`+list(b.Locals())+`,7,8]}`), is(200, `{"data":{"502":{"longest_matched":1200,"GPU":1160,"DP":{"0":1160},"CPU":1160,"DISK":0}}}`))
 }
 
 func (s *suite) mooncakeJSON() {
@@ -77,8 +77,8 @@ func (s *suite) mooncakeJSON() {
 	s.change(reg("node1", 0, `"type":"SGLang","instance_id":"node1","dp_rank":0,"tenant_id":"default","lora_name":""`), is(200, `{"status":"registered successfully","instance_id":"node1"}`))
 	s.change(reg("node2", 0, `"type":"SGLang","instance_id":"node2","dp_rank":0,"tenant_id":"default","lora_name":"sql","additionalsalt":"w8a8"`), is(200, `{"status":"registered successfully","instance_id":"node2"}`))
 	s.change(reg("507", 3, `"type":"Mooncake","instance_id":507,"dp_rank":3,"tenant_id":"tenant"`), is(200, `{"status":"registered successfully","instance_id":"507"}`))
-	s.ask(reg("node1", 0, `"type":"SGLang","instance_id":"node1","dp_rank":0`), status(200, "registered successfully"))
-	s.ask(reg("node1", 0, `"type":"vLLM","instance_id":"node1","dp_rank":0`), is(409, `{"error":"instance node1 dp_rank 0 already registered","reason":"instance node1 dp_rank 0 already registered"}`))
+	s.expectAll(reg("node1", 0, `"type":"SGLang","instance_id":"node1","dp_rank":0`), status(200, "registered successfully"))
+	s.expectAll(reg("node1", 0, `"type":"vLLM","instance_id":"node1","dp_rank":0`), is(409, `{"error":"instance node1 dp_rank 0 already registered","reason":"instance node1 dp_rank 0 already registered"}`))
 	for _, c := range []struct {
 		fields string
 		status int
@@ -93,7 +93,7 @@ func (s *suite) mooncakeJSON() {
 		{`"type":"vLLM","instance_id":"x","dp_rank":0,"cache_group":1`, 400, `"field":"cache_group"`},
 		{`"type":"vLLM","instance_id":"x","dp_rank":0,"tenant_id":"a","routing_group":"b"`, 400, "different"},
 	} {
-		s.ask(post("/register", `{"endpoint":"tcp://1.1.1.1:5557","modelname":"deepseek","block_size":4,`+c.fields+`}`), status(c.status, c.part))
+		s.expectAll(post("/register", `{"endpoint":"tcp://1.1.1.1:5557","modelname":"deepseek","block_size":4,`+c.fields+`}`), status(c.status, c.part))
 	}
 
 	g := Group{Model: "deepseek", BlockSize: 4}
@@ -108,12 +108,12 @@ func (s *suite) mooncakeJSON() {
 	}
 	const node1 = `"node1":{"longest_matched":12,"GPU":8,"DP":{"0":8},"CPU":12,"DISK":0}`
 	const miss = `{"longest_matched":0,"GPU":0,"DP":{},"CPU":0,"DISK":0}`
-	s.ask(query(`"block_size":4`), is(200, `{"default":{`+node1+`,"node2":`+miss+`}}`))
-	s.ask(query(`"block_size":4,"instance_id":"node2"`), is(200, `{"default":{"node2":`+miss+`}}`))
-	s.ask(query(`"block_size":4,"instance_id":"node1","tenant_id":"default"`), is(200, `{"default":{`+node1+`}}`))
-	s.ask(query(`"block_size":4,"lora_name":"sql","cache_salt":"w8a8"`), is(200, `{"default":{"node1":`+miss+`,"node2":{"longest_matched":12,"GPU":12,"DP":{"0":12},"CPU":0,"DISK":0}}}`))
-	s.ask(query(`"block_size":4,"tenant_id":"tenant"`), is(200, `{"tenant":{"507":{"longest_matched":4,"GPU":0,"DP":{"3":0},"CPU":0,"DISK":4}}}`))
-	s.ask(post("/query_by_hash", `{"model":"deepseek","block_size":4,"cache_salt":"any","seq_hashes":[`+list(blockhash.AppendSequence(nil, b.Locals()))+`,5]}`), is(200, `{"default":{`+node1+`,"node2":`+miss+`}}`))
+	s.expectAll(query(`"block_size":4`), is(200, `{"default":{`+node1+`,"node2":`+miss+`}}`))
+	s.expectAll(query(`"block_size":4,"instance_id":"node2"`), is(200, `{"default":{"node2":`+miss+`}}`))
+	s.expectAll(query(`"block_size":4,"instance_id":"node1","tenant_id":"default"`), is(200, `{"default":{`+node1+`}}`))
+	s.expectAll(query(`"block_size":4,"lora_name":"sql","cache_salt":"w8a8"`), is(200, `{"default":{"node1":`+miss+`,"node2":{"longest_matched":12,"GPU":12,"DP":{"0":12},"CPU":0,"DISK":0}}}`))
+	s.expectAll(query(`"block_size":4,"tenant_id":"tenant"`), is(200, `{"tenant":{"507":{"longest_matched":4,"GPU":0,"DP":{"3":0},"CPU":0,"DISK":4}}}`))
+	s.expectAll(post("/query_by_hash", `{"model":"deepseek","block_size":4,"cache_salt":"any","seq_hashes":[`+list(blockhash.AppendSequence(nil, b.Locals()))+`,5]}`), is(200, `{"default":{`+node1+`,"node2":`+miss+`}}`))
 	for _, c := range []struct {
 		fields string
 		status int
@@ -128,20 +128,20 @@ func (s *suite) mooncakeJSON() {
 		{`"block_size":"4"`, 422, "block_size"},
 		{`"block_size":4,"modelname":"other"`, 400, "different"},
 	} {
-		s.ask(query(c.fields), status(c.status, c.part))
+		s.expectAll(query(c.fields), status(c.status, c.part))
 	}
 
 	s.change(post("/unregister", `{"type":"vLLM","modelname":"deepseek","tenant_id":"default","instance_id":"node1","block_size":4,"dp_rank":0}`), is(200,
 		`{"status":"unregistered successfully","removed_instances":["node1|default|0"]}`))
-	s.ask(query(`"block_size":4`), is(200, `{"default":{"node2":`+miss+`}}`))
-	s.ask(post("/unregister", `{"modelname":"deepseek","instance_id":"node1","dp_rank":0}`), status(404, ""))
-	s.ask(post("/unregister", `{"modelname":"deepseek","instance_id":"507","dp_rank":3}`), status(404, "")) // registered for another tenant
+	s.expectAll(query(`"block_size":4`), is(200, `{"default":{"node2":`+miss+`}}`))
+	s.expectAll(post("/unregister", `{"modelname":"deepseek","instance_id":"node1","dp_rank":0}`), status(404, ""))
+	s.expectAll(post("/unregister", `{"modelname":"deepseek","instance_id":"507","dp_rank":3}`), status(404, "")) // registered for another tenant
 	s.change(post("/unregister", `{"type":"Mooncake","tenant_id":"tenant","instance_id":507}`), is(200, `{"status":"unregistered successfully","removed_instances":["507|tenant|3"]}`))
 }
 
 type object = map[string]any
 
-// pack makes a request in msgpack.
+// pack returns a POST request with a msgpack body.
 func (s *suite) pack(path string, v any) Request {
 	b, err := msgpack.Marshal(v)
 	if err != nil {
@@ -150,8 +150,8 @@ func (s *suite) pack(path string, v any) Request {
 	return Request{Method: "POST", Path: path, ContentType: "application/msgpack", Body: string(b)}
 }
 
-// unpacked wants a status and judges an answer in msgpack.
-func unpacked(code int, judge func(object) string) check {
+// unpacked expects a status code and a msgpack body, which it passes to verify.
+func unpacked(code int, verify func(object) string) check {
 	return func(a Answer) string {
 		if ct := a.Header.Get("Content-Type"); ct != "application/msgpack" || a.Status != code {
 			return fmt.Sprintf("%d of type %q, want %d", a.Status, ct, code)
@@ -162,7 +162,7 @@ func unpacked(code int, judge func(object) string) check {
 		if err := dec.Decode(&m); err != nil {
 			return err.Error()
 		}
-		return judge(m)
+		return verify(m)
 	}
 }
 
@@ -189,7 +189,7 @@ func (s *suite) mooncakeMsgpack() {
 	for field, bad := range map[string]any{
 		"type": "Other", "cache_group": 2, "hash_profile": object{"strategy": "vllm_v1", "algorithm": "md5", "python_hash_seed": "0", "index_projection": "low64_be"},
 	} {
-		s.ask(reg(5, object{field: bad}), unpacked(400, func(m object) string {
+		s.expectAll(reg(5, object{field: bad}), unpacked(400, func(m object) string {
 			if m["reason"] == nil || !strings.HasPrefix(fmt.Sprint(m["field"]), field) {
 				return fmt.Sprintf("want field %s: %v", field, m)
 			}
@@ -197,7 +197,7 @@ func (s *suite) mooncakeMsgpack() {
 		}))
 	}
 	numericSeed := object{"strategy": "vllm_v1", "algorithm": "sha256_cbor", "python_hash_seed": 0, "index_projection": "low64_be"}
-	s.ask(reg(5, object{"hash_profile": numericSeed}), status(400, "python_hash_seed"))
+	s.expectAll(reg(5, object{"hash_profile": numericSeed}), status(400, "python_hash_seed"))
 	field := func(name string, index any) func(object) string {
 		return func(m object) string {
 			if m["field"] != name || m["index"] != index {
@@ -206,8 +206,8 @@ func (s *suite) mooncakeMsgpack() {
 			return ""
 		}
 	}
-	s.ask(reg(0, object{"instance_id": "engine-b"}), unpacked(409, field("endpoint", nil)))
-	s.ask(Request{Method: "POST", Path: "/register", ContentType: "application/msgpack", Body: "\xc1"}, status(400, ""), func(a Answer) string {
+	s.expectAll(reg(0, object{"instance_id": "engine-b"}), unpacked(409, field("endpoint", nil)))
+	s.expectAll(Request{Method: "POST", Path: "/register", ContentType: "application/msgpack", Body: "\xc1"}, status(400, ""), func(a Answer) string {
 		if !strings.HasPrefix(a.Header.Get("Content-Type"), "text/plain") {
 			return "want plain text"
 		}
@@ -230,20 +230,20 @@ func (s *suite) mooncakeMsgpack() {
 		bin = append(bin, byte(id), byte(id>>8), byte(id>>16), byte(id>>24))
 	}
 	for _, tokens := range []any{ids, bin} {
-		s.ask(s.pack("/query", object{"model": "test-model", "lora_name": "", "tenant_id": "default", "block_size": 4, "token_ids": tokens}), unpacked(200, same(want)))
+		s.expectAll(s.pack("/query", object{"model": "test-model", "lora_name": "", "tenant_id": "default", "block_size": 4, "token_ids": tokens}), unpacked(200, same(want)))
 	}
 	for _, v := range []object{
 		{"model": "nobody's", "block_size": 4, "token_ids": ids}, {"model": "test-model", "block_size": 8, "token_ids": ids},
 		{"model": "test-model", "block_size": 4, "token_ids": ids, "instance_id": "other"},
 	} {
-		s.ask(s.pack("/query", v), unpacked(200, same(object{"instances": object{}})))
+		s.expectAll(s.pack("/query", v), unpacked(200, same(object{"instances": object{}})))
 	}
-	s.ask(s.pack("/query", object{"model": "test-model", "block_size": 4, "token_ids": []any{1, 2, -3}}), unpacked(400, field("token_ids", int64(2))))
-	s.ask(s.pack("/query", object{"model": "test-model", "block_size": 4, "token_ids": []byte{1, 0, 0}}), unpacked(400, func(m object) string {
+	s.expectAll(s.pack("/query", object{"model": "test-model", "block_size": 4, "token_ids": []any{1, 2, -3}}), unpacked(400, field("token_ids", int64(2))))
+	s.expectAll(s.pack("/query", object{"model": "test-model", "block_size": 4, "token_ids": []byte{1, 0, 0}}), unpacked(400, func(m object) string {
 		return field("token_ids", m["index"])(m)
 	}))
 
-	s.ask(get("/services"), unpacked(200, func(m object) string {
+	s.expectAll(get("/services"), unpacked(200, func(m object) string {
 		for _, x := range m["services"].([]any) {
 			one := x.(object)
 			if one["InstanceID"] == "engine-a" && one["DPRank"] == int64(1) {
@@ -255,7 +255,7 @@ func (s *suite) mooncakeMsgpack() {
 		}
 		return fmt.Sprintf("no rank 1 of engine-a in %v", m)
 	}))
-	s.ask(get("/global_view"), unpacked(200, func(m object) string {
+	s.expectAll(get("/global_view"), unpacked(200, func(m object) string {
 		for _, c := range m["contexts"].([]any) {
 			if in := c.(object)["instances"].(object); in["engine-a"] != nil {
 				return cmp.Diff(object{"engine-a": []any{int64(0), int64(1)}}, in)
@@ -263,7 +263,7 @@ func (s *suite) mooncakeMsgpack() {
 		}
 		return fmt.Sprintf("no engine-a in %v", m)
 	}))
-	s.ask(Request{Method: "GET", Path: "/services", Header: [2]string{"Accept", "application/json"}}, status(200, ""), func(a Answer) string {
+	s.expectAll(Request{Method: "GET", Path: "/services", Header: [2]string{"Accept", "application/json"}}, status(200, ""), func(a Answer) string {
 		if ct := a.Header.Get("Content-Type"); ct != "application/json" {
 			return "services in JSON: " + ct
 		}
@@ -272,7 +272,7 @@ func (s *suite) mooncakeMsgpack() {
 
 	un := s.pack("/unregister", object{"instance_id": "engine-a", "tenant_id": "default", "dp_rank": 1})
 	s.change(un, unpacked(200, same(object{"status": "unregistered successfully", "removed_instances": []any{"engine-a|default|1"}})))
-	s.ask(un, unpacked(404, func(m object) string {
+	s.expectAll(un, unpacked(404, func(m object) string {
 		if m["reason"] == nil {
 			return fmt.Sprintf("no reason in %v", m)
 		}
