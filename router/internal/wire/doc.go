@@ -1,12 +1,10 @@
-// Package wire walks request bodies, JSON and msgpack, value by value, without
-// building a tree of them. It exists because a prompt of a million tokens arrives as
-// one integer array: the walkers read it straight into a slice.
+// Package wire parses JSON and msgpack request bodies one value at a time, without building a tree. A prompt of
+// a million tokens arrives as one integer array, and the parsers read it directly into a slice.
 //
-// Both walkers have the shape of Value. They check everything they pass over, skipped
-// values included, bound the nesting, and allocate in proportion to the bytes that are
-// really there, whatever lengths a body claims.
+// Both parsers, JSON and Msgpack, implement Value. They validate the syntax of everything that they read,
+// including skipped values, and bound the nesting depth. They allocate in proportion to the bytes present, not
+// to the lengths that a body declares. A parser belongs to one goroutine and needs no locks.
 //
-// What a body may contain is the caller's business: field names, required fields, and
-// what becomes of an error. A Walker tells only apart a body that is no JSON or msgpack
-// at all (Syntax) from one whose value has another type or range than asked for (Shape).
+// The caller decides on field names, required fields and error responses. An Error only distinguishes a body
+// that is not valid JSON or msgpack from a value of an unexpected type or range (Error.Shape).
 package wire

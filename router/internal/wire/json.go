@@ -7,20 +7,20 @@ import (
 	"unicode/utf8"
 )
 
-// JSON walks a JSON text. The grammar is RFC 8259, strictly: no comments, no trailing
+// JSON parses a JSON text. The grammar is RFC 8259, strictly: no comments, no trailing
 // commas, no numbers with leading zeros, no control characters in strings, no bytes
 // that are not UTF-8, no lone surrogates. It belongs to one goroutine.
 type JSON struct {
-	data  []byte
-	pos   int
-	depth int
-	key   []byte                          // unescaped key, when it had escapes
-	told  struct{ pos, lines, start int } // up to where lines have been counted for errors, and where the last begins
+	data      []byte
+	pos       int                             // offset of the next byte
+	depth     int                             // open arrays and objects
+	key       []byte                          // unescaped key, when it had escapes
+	lineCache struct{ pos, lines, start int } // cache of where: bytes scanned, newlines in them, and the last line's offset
 }
 
 var _ Value = (*JSON)(nil)
 
-// NewJSON returns a walker at the beginning of data, which must not change meanwhile.
+// NewJSON returns a parser at the beginning of data, which must not change while the parser is in use.
 func NewJSON(data []byte) *JSON { return &JSON{data: data} }
 
 // Mark implements Value.
@@ -73,7 +73,7 @@ func (j *JSON) Object(field func(key []byte) error) error {
 // rawKey returns the key at the position, unescaped.
 func (j *JSON) rawKey() ([]byte, error) {
 	start := j.pos + 1
-	plain, err := j.passString()
+	plain, err := j.skipString()
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +101,7 @@ func (j *JSON) String() (string, error) {
 		return "", j.mistyped("a string")
 	}
 	start := j.pos + 1
-	plain, err := j.passString()
+	plain, err := j.skipString()
 	if err != nil {
 		return "", err
 	}
@@ -175,8 +175,7 @@ func (j *JSON) End() error {
 	return nil
 }
 
-// number passes over a number and returns its text; integer means without fraction
-// and exponent.
+// number consumes a number and returns its text. integer is true if it has neither a fraction nor an exponent.
 func (j *JSON) number(want string) (text []byte, integer bool, err error) {
 	c := j.peek()
 	if c != '-' && (c < '0' || c > '9') {
@@ -219,7 +218,7 @@ func (j *JSON) digits() int {
 	return j.pos - start
 }
 
-// at returns a byte, or 0 behind the end (0 is never valid outside strings).
+// at returns the byte at i, or 0 past the end. 0 is never valid outside strings.
 func (j *JSON) at(i int) byte {
 	if i < len(j.data) {
 		return j.data[i]
@@ -255,8 +254,8 @@ func (j *JSON) enter() error {
 	return nil
 }
 
-// mistyped is the error for a value of another type: Shape when some value begins
-// here, else Syntax.
+// mistyped returns the error for a value of the wrong type: a shape error if a value begins at the position,
+// and otherwise a syntax error.
 func (j *JSON) mistyped(want string) error {
 	got := ""
 	switch c := j.at(j.pos); {
@@ -302,8 +301,8 @@ func (j *JSON) shape(pos int, text string) *Error {
 }
 
 func (j *JSON) where(pos int) string {
-	// Errors that are passed over may be as many as fields: none counts again what another has.
-	t := &j.told
+	// A body can have one ignored error per field, so line counting resumes where the previous call ended.
+	t := &j.lineCache
 	if pos < t.pos {
 		*t = struct{ pos, lines, start int }{}
 	}

@@ -13,9 +13,9 @@ import (
 // may read before its position.
 const kernelPause = 128
 
-// Tokens implements Value. Beside the kernel, a fast path reads up to seven digits with one eight-byte
-// load; whatever it does not know (longer numbers, odd white space, the last bytes of
-// the text, anything wrong) goes to element, which knows the whole grammar.
+// Tokens implements Value. Where the vector kernel does not apply, a fast path reads up to seven digits with one
+// eight-byte load. Everything else (longer numbers, unusual white space, the last bytes of the text, errors) falls
+// back to element, which implements the full grammar.
 func (j *JSON) Tokens(dst []uint32) ([]uint32, error) {
 	if done, err := j.beginArray(); done || err != nil {
 		return dst, err
@@ -29,14 +29,13 @@ func (j *JSON) Tokens(dst []uint32) ([]uint32, error) {
 		}
 		if pos+9 <= len(data) {
 			v, n := leadingDigits(binary.LittleEndian.Uint64(data[pos:]))
-			// n is 1..7 and not a leading zero: one number of this length, if a
-			// separator follows.
+			// With 1 to 7 digits and no leading zero, v is a complete number if a separator follows.
 			if uint(n-1) < 7 && (n == 1 || data[pos] != '0') {
 				next := data[pos+n]
 				if next == ',' {
 					dst = append(dst, v)
 					pos += n + 1
-					if data[pos] == ' ' { // pos+9 <= len held, n <= 7: in range
+					if data[pos] == ' ' { // in range, because pos+9 <= len held before the step and n <= 7
 						pos++
 					}
 					continue
@@ -62,9 +61,8 @@ func (j *JSON) Tokens(dst []uint32) ([]uint32, error) {
 	}
 }
 
-// leadingDigits reads the decimal digits at the beginning of eight bytes of text (the
-// first byte is the lowest): their value, and how many they are. The value is right
-// for n < 8 only.
+// leadingDigits returns the value and the number of the decimal digits at the start of eight bytes of text,
+// loaded little-endian. The value is valid only for n < 8.
 func leadingDigits(text uint64) (value uint32, n int) {
 	x := text ^ 0x3030303030303030 // digits become 0..9
 	other := ((x + 0x7676767676767676) | x) & 0x8080808080808080
@@ -76,7 +74,7 @@ func leadingDigits(text uint64) (value uint32, n int) {
 	return uint32(eightDigits(x << ((8 - n) * 8))), n
 }
 
-// Hashes implements Value. Whatever the kernel and fullHash do not take goes to element.
+// Hashes implements Value. Elements that the kernel and fullHash decline fall back to element.
 func (j *JSON) Hashes(dst []uint64) ([]uint64, error) {
 	if done, err := j.beginArray(); done || err != nil {
 		return dst, err
@@ -177,7 +175,7 @@ func (j *JSON) element(limit uint64, signed bool, i int) (uint64, error) {
 	return 0, e
 }
 
-// beginArray passes over the bracket; done means that the array is empty and behind.
+// beginArray consumes the opening bracket. done means that the array is empty and has been consumed entirely.
 func (j *JSON) beginArray() (done bool, err error) {
 	if err := j.expect('[', "an array of integers"); err != nil {
 		return false, err
@@ -197,8 +195,8 @@ func (j *JSON) endArray() error {
 	return nil
 }
 
-// nextElement passes over what follows an element; more is false at the end of the
-// array or on an error.
+// nextElement consumes the comma or bracket after an element. more is false at the end of the array or on an
+// error.
 func (j *JSON) nextElement() (more bool, err error) {
 	switch j.peek() {
 	case ',':
@@ -215,7 +213,7 @@ func (j *JSON) nextElement() (more bool, err error) {
 func (j *JSON) Skip() error {
 	switch c := j.peek(); {
 	case c == '"':
-		_, err := j.passString()
+		_, err := j.skipString()
 		return err
 	case c == '{':
 		return j.Object(func([]byte) error { return j.Skip() })

@@ -5,9 +5,8 @@ import (
 	"unicode/utf8"
 )
 
-// passString passes over the string at the position and checks it; plain means that
-// it has no escapes.
-func (j *JSON) passString() (plain bool, err error) {
+// skipString validates and consumes the string at the position. plain means that it has no escapes.
+func (j *JSON) skipString() (plain bool, err error) {
 	start := j.pos
 	plain, ascii := true, true
 	i := start + 1
@@ -18,7 +17,7 @@ func (j *JSON) passString() (plain bool, err error) {
 			if !ascii && !utf8.Valid(j.data[start+1:i]) {
 				return false, j.syntax(start, "string is not UTF-8")
 			}
-			if !plain { // the escapes must be right even where nobody looks
+			if !plain { // validate the escapes even if the string is skipped
 				_, err = j.unescape(nil, j.data[start+1:i], start+1)
 			}
 			return plain, err
@@ -73,7 +72,7 @@ func (j *JSON) unescape(dst, raw []byte, pos int) ([]byte, error) {
 	return dst, nil
 }
 
-// hexRune reads the four digits behind \u, and a second escape when they are a high
+// hexRune reads the four digits after \u, and a second escape when they are a high
 // surrogate. n is the number of bytes read, 0 on an error.
 func hexRune(b []byte) (r rune, n int) {
 	hi, ok := hex4(b)

@@ -52,7 +52,7 @@ func TestTokens(t *testing.T) {
 	}
 }
 
-// Every number of digits in every position relative to the end of the text.
+// Covers numbers of every length at every distance from the end of the text.
 func TestTokensAgainstStandard(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for n := range 300 {
@@ -121,7 +121,7 @@ func TestNesting(t *testing.T) {
 	}
 }
 
-// After a fault of shape the position can be restored and the value passed over.
+// After a shape error, Reset restores the position, and the value can be skipped.
 func TestResetAfterShapeError(t *testing.T) {
 	j := NewJSON([]byte(`{"a":[1,[2]],"b":3}`))
 	var b uint64
@@ -143,8 +143,7 @@ func TestResetAfterShapeError(t *testing.T) {
 	}
 }
 
-// decodeAll reads any value with the walker into what encoding/json would make of it,
-// with numbers as texts.
+// decodeAll parses any value into the types that encoding/json produces with UseNumber.
 func decodeAll(j *JSON) (any, error) {
 	switch j.peek() {
 	case '{':
@@ -182,8 +181,8 @@ func decodeAll(j *JSON) (any, error) {
 	return nil, j.Skip()
 }
 
-// strict reports whether encoding/json takes more than it should: it replaces bytes that
-// are not UTF-8 and lone surrogates.
+// strict reports whether encoding/json's result for data is comparable. It is false if encoding/json may have
+// replaced invalid UTF-8 or a lone surrogate, which this package rejects.
 func strict(data []byte) bool {
 	if !utf8.Valid(data) {
 		return false
@@ -252,7 +251,7 @@ func FuzzTokens(f *testing.F) {
 			err = j.End()
 		}
 		if wantErr == nil && strings.Contains(string(data), "null") {
-			return // encoding/json takes null for anything
+			return // encoding/json accepts null for any type
 		}
 		if (err == nil) != (wantErr == nil) {
 			t.Fatalf("%q: %v, encoding/json %v", data, err, wantErr)

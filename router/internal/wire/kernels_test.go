@@ -53,18 +53,18 @@ func guarded(t testing.TB, size int) []byte {
 
 // compareKernels checks that values, errors and positions do not depend on the kernels, and that
 // nothing is written beyond the capacity of dst.
-func compareKernels[T uint32 | uint64](t *testing.T, text []byte, room int, parse func(*JSON, []T) ([]T, error)) {
+func compareKernels[T uint32 | uint64](t *testing.T, text []byte, capacity int, parse func(*JSON, []T) ([]T, error)) {
 	defer func(was bool) { useKernels = was }(useKernels)
-	memory := make([]T, room+8)
+	memory := make([]T, capacity+8)
 	vector, portable := NewJSON(text), NewJSON(text)
-	got, gotErr := parse(vector, memory[:0:room])
+	got, gotErr := parse(vector, memory[:0:capacity])
 	useKernels = false
 	want, wantErr := parse(portable, []T{})
 	if !reflect.DeepEqual(got, want) || !reflect.DeepEqual(gotErr, wantErr) || vector.Mark() != portable.Mark() {
 		t.Fatalf("%q:\nkernel   %v, %v\nportable %v, %v", text, got, gotErr, want, wantErr)
 	}
-	if !reflect.DeepEqual(memory[room:], make([]T, 8)) {
-		t.Fatalf("wrote beyond a capacity of %d: %v", room, memory[room:])
+	if !reflect.DeepEqual(memory[capacity:], make([]T, 8)) {
+		t.Fatalf("wrote beyond a capacity of %d: %v", capacity, memory[capacity:])
 	}
 }
 

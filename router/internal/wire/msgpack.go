@@ -8,20 +8,20 @@ import (
 	"unicode/utf8"
 )
 
-// Msgpack walks a msgpack body. Texts may be str or bin; extension types are passed
-// over. It belongs to one goroutine.
+// Msgpack parses a msgpack body. Strings may be str or bin. Extension types can only be skipped. It belongs to
+// one goroutine.
 type Msgpack struct {
 	data  []byte
-	pos   int
-	depth int
+	pos   int // offset of the next byte
+	depth int // open arrays and maps
 }
 
 var _ Value = (*Msgpack)(nil)
 
-// NewMsgpack returns a walker at the beginning of data, which must not change meanwhile.
+// NewMsgpack returns a parser at the beginning of data, which must not change while the parser is in use.
 func NewMsgpack(data []byte) *Msgpack { return &Msgpack{data: data} }
 
-// kind is what a head announces.
+// kind is the type of a msgpack value.
 type kind uint8
 
 const (
@@ -39,6 +39,7 @@ const (
 
 var kindNames = [...]string{"nil", "boolean", "integer", "integer", "float", "string", "binary", "extension", "array", "map"}
 
+// head is the decoded header of a value: its type, and its integer value or length.
 type head struct {
 	kind   kind
 	int    int64

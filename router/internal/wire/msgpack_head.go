@@ -28,9 +28,8 @@ func (h head) String() string {
 	return kindNames[h.kind]
 }
 
-// head reads the head at the position. The bytes that it announces are there: a length
-// is never believed before it was compared with what is left, so callers may slice and
-// loop by it. (A pair of a map has at least two bytes, an element of an array one.)
+// head reads the header at the position. It checks the declared length against the remaining bytes, so callers
+// may slice and loop by that length. A map pair takes at least two bytes, and an array element at least one.
 func (m *Msgpack) head() (head, error) {
 	if m.pos >= len(m.data) {
 		return head{}, m.syntax(m.pos, "unexpected end of the body")
@@ -96,7 +95,7 @@ func (m *Msgpack) lengthPrefixed(k kind, size int) (head, error) {
 	return m.sized(k, int(n))
 }
 
-// sized checks that n bytes, elements or pairs can be in what is left of the body.
+// sized checks that n bytes, elements or pairs can fit in the remaining body.
 func (m *Msgpack) sized(k kind, n int) (head, error) {
 	least := n
 	if k == kindMap {
@@ -152,7 +151,7 @@ func (m *Msgpack) shape(pos int, text string) *Error {
 	return e
 }
 
-// outOfRange marks the refusal of an integer.
+// outOfRange sets Error.Range if the rejected value is an integer.
 func (h head) outOfRange(err error) error {
 	if e, ok := err.(*Error); ok {
 		e.Range = h.kind == kindInt || h.kind == kindUint

@@ -98,8 +98,7 @@ func TestMsgpackFaults(t *testing.T) {
 	}
 }
 
-// Whatever the bytes are, the walker agrees with the library on whether a value is
-// there and where it ends, and never runs away.
+// For any input, the parser terminates and agrees with the library on whether there is a value and where it ends.
 func FuzzMsgpack(f *testing.F) {
 	f.Add(pack(f, map[string]any{"model": "m", "token_ids": []int{1, 2, 300, 70000}, "x": []any{nil, true, 1.5, []byte{1}}}))
 	f.Add([]byte("\xdf\xff\xff\xff\xff"))

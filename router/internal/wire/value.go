@@ -7,7 +7,7 @@ const MaxDepth = 128
 
 // Value is a position in a body at which a value begins. Every method but Null, Mark
 // and Reset consumes the value or returns an *Error and leaves the position undefined
-// (use Reset to go on after a Shape error).
+// (use Reset to continue after a Shape error).
 type Value interface {
 	// Object calls field for every key, positioned at its value, which field must
 	// consume. The key is valid during the call. Keys are compared by bytes.
@@ -16,39 +16,39 @@ type Value interface {
 	Array(element func() error) error
 	// Null consumes a null and reports whether there was one.
 	Null() bool
-	// String returns a text. It must be UTF-8.
+	// String returns a string, which must be valid UTF-8.
 	String() (string, error)
 	// Uint returns an integer from 0 to limit.
 	Uint(limit uint64) (uint64, error)
 	// Int returns any 64-bit integer.
 	Int() (int64, error)
-	// Bool returns a truth value.
+	// Bool returns a boolean.
 	Bool() (bool, error)
-	// ID returns an identity given as a text or as an integer from 0 to 2^64-1, as text.
+	// ID returns an identifier as a string. The body may have a string or an integer from 0 to 2^64-1.
 	ID() (string, error)
 	// Tokens appends an array of integers from 0 to 2^32-1.
 	Tokens(dst []uint32) ([]uint32, error)
 	// Hashes appends an array of integers from -2^63 to 2^64-1, bit-cast to u64.
 	Hashes(dst []uint64) ([]uint64, error)
-	// Skip passes over any value.
+	// Skip consumes any value.
 	Skip() error
-	// Mark returns the position, Reset goes back to it.
+	// Mark returns the current position, and Reset restores it.
 	Mark() Mark
 	Reset(m Mark)
 	// End checks that nothing follows the body's one value.
 	End() error
 }
 
-// Mark is a position to go back to.
+// Mark is a saved position.
 type Mark struct{ pos, depth int }
 
-// Error says what is wrong with a body and where.
+// Error describes a defect in a body and its position.
 type Error struct {
-	Shape bool   // well-formed, but another type or range than asked for
+	Shape bool   // well-formed, but of an unexpected type or range
 	Range bool   // a Shape error of a msgpack integer that is out of range
 	Text  string // without the position
 	Index int    // element of the array, -1 = not in an array
-	At    string // position, for people
+	At    string // human-readable position
 }
 
 // Error returns the text with the element and the position.
