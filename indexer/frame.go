@@ -5,17 +5,16 @@ import (
 	"fmt"
 )
 
-// Frame is all operations of one engine batch for one (slot, partition), in one
-// flat piece of memory. It is applied atomically with respect to failure: all of it or nothing.
-// The translator writes it and a lane reads it in place, so the local path has no encoding step and
-// no pointers for the garbage collector. Links carry a packed form (cluster/copywire), and both
-// formats need validation and fuzz tests.
+// Frame holds all operations of one engine batch for one slot and partition in a flat slice. It is atomic
+// with respect to failure: it is applied completely or not at all. The translator writes it and a lane reads
+// it in place, so the local path has no encoding step and no pointers for the garbage collector. Links carry
+// a packed form (cluster/copywire), and both formats need validation and fuzz tests.
 //
 //	word 0   words (32) | operations (32)         low half first
 //	word 1   group (32) | partition (32)
 //	word 2   slot (32) | format version (32)
-//	word 3   life
-//	word 4   tenure
+//	word 3   incarnation (Life)
+//	word 4   assignment epoch (Tenure)
 //	word 5   sequence
 //	then the operations, each one head word and its body:
 //
@@ -37,7 +36,7 @@ const (
 	frameHeaderWords = 6
 	// FrameVersion is the version of the frame format, in word 2.
 	FrameVersion = 1
-	// MaxFrameWords bounds a frame from outside: 64 MiB.
+	// MaxFrameWords limits the size of a frame that Validate accepts: 64 MiB.
 	MaxFrameWords = 8 << 20
 
 	markTag   = 1 // in the mark byte of a store
@@ -45,15 +44,15 @@ const (
 	noteWords = 2
 )
 
-// Mark is what whoever names a run wants back with its dump. It is opaque to an index,
-// which keeps it with the run and looks at nothing of it.
+// Mark is metadata that the translator attaches to a run and gets back in a dump. The index stores it with
+// the run and does not interpret it.
 type Mark struct {
-	Set  bool
+	Set  bool // the run has a mark; Tag and Note are ignored otherwise
 	Tag  uint16
-	Note [2]uint64 // zero = none, which costs nothing
+	Note [2]uint64 // zero means no note, which takes no space in a frame
 }
 
-// ErrFrame is wrapped by every error about a frame that breaks the format.
+// ErrFrame is wrapped by every error about a malformed frame.
 var ErrFrame = errors.New("malformed frame")
 
 // OpKind is the kind of a canonical operation.
@@ -62,9 +61,9 @@ type OpKind uint8
 // The canonical operations.
 const (
 	OpStore OpKind = 1 + iota // new or extended run: blocks with their hashes
-	OpClaim                   // a further tier of blocks already stored
-	OpDrop                    // one tier of blocks gone
-	OpClear                   // everything of the slot in this partition, one tier or all
+	OpClaim                   // adds a tier to blocks that are already stored
+	OpDrop                    // removes one tier from blocks
+	OpClear                   // removes one tier, or all tiers, from every block of the replica
 )
 
 // Op is a view of one operation; its slices point into the frame.
@@ -100,33 +99,33 @@ func (o *Op) NumRanges() int { return len(o.ranges) }
 // Range returns range i of a claim or drop.
 func (o *Op) Range(i int) Range { return Range(o.ranges[i]) }
 
-// Header is the identity of a frame.
+// Header identifies a frame's replica and the frame's position in the slot's stream.
 type Header struct {
 	Group     GroupID
 	Partition PartitionID
 	Slot      Slot
-	Life      uint64
-	Tenure    uint64
+	Life      uint64 // the slot's incarnation: one run of a rank, ended by a restart or unrecovered loss
+	Tenure    uint64 // the assignment epoch: the Raft index that assigned the stream; a fencing token
 	Sequence  uint64 // see Sequence
 }
 
-// SinceBits are those of a sequence that count frames behind a batch.
+// SinceBits is the number of low bits of a sequence that count the frames since the latest batch.
 const (
 	SinceBits = 3
 	MaxSince  = 1<<SinceBits - 1
 )
 
-// Sequence is where in the stream of its slot a frame comes: behind how many batches, and
-// behind how many frames since that no batch caused. Both count, since two copies are taken
-// for equal when their last frames are the same:
+// Sequence returns a frame's position in the stream of its slot. It combines the number of the latest batch
+// with the number of later frames that no batch caused. Both parts are needed, because two replicas are
+// considered equal when their last frames have the same position:
 //
 //	number of the latest batch, plus 1: 61 bits | frames since then, at most MaxSince: 3 bits
 //
-// So what has had no frame yet is at 0, and is not taken for what has had batch 0. There is
-// room for engines that number their batches by nanoseconds.
+// Adding 1 reserves sequence 0 for a replica without frames, which differs from one that has applied
+// batch 0. 61 bits are enough for engines that use nanosecond timestamps as batch numbers.
 func Sequence(batch, since uint64) uint64 { return (batch+1)<<SinceBits | since }
 
-// LastBatch is the number of the latest batch up to a sequence, -1 before the first.
+// LastBatch returns the batch number in a sequence, or -1 if the sequence precedes the first batch.
 func LastBatch(sequence uint64) int64 { return int64(sequence>>SinceBits) - 1 }
 
 // Header returns the frame's identity. The frame must have a header.
@@ -184,8 +183,8 @@ func unpackParent(k ParentKind, w uint64) Parent {
 	return Parent{Kind: ParentRoot, Anchor: w}
 }
 
-// Validate checks a frame that came from outside: lengths, kinds, tiers, ranges.
-// It does not know which runs exist. Errors wrap ErrFrame.
+// Validate checks the structure of an untrusted frame: lengths, kinds, tiers and ranges. It does not check
+// that the runs exist. Errors wrap ErrFrame.
 func (f Frame) Validate() error {
 	if len(f) < frameHeaderWords || len(f) > MaxFrameWords {
 		return fmt.Errorf("%w: %d words", ErrFrame, len(f))
@@ -270,13 +269,12 @@ func (f Frame) validateOp(off int) (next int, err error) {
 	return 0, fmt.Errorf("kind %d", kind)
 }
 
-// FrameBuilder assembles one frame at a time in memory that it reuses. It belongs
-// to one goroutine.
+// FrameBuilder assembles one frame at a time in a buffer that it reuses. It is not safe for concurrent use.
 type FrameBuilder struct {
-	words []uint64
-	ops   int
-	open  int // offset of the head word of an open claim or drop, 0 = none
-	store int // offset of the head word of the latest store
+	words []uint64 // the frame so far; Frame sets word 0
+	ops   int      // number of operations in words
+	open  int      // offset of the head word of the claim or drop that can take more ranges; 0 = none
+	store int      // offset of the head word of the latest store
 }
 
 // Reset starts a new frame.
@@ -318,8 +316,8 @@ func (b *FrameBuilder) Store(tier Tier, run Run, start uint32, parent Parent, n 
 	return b.words[at+3 : at+3+n : at+3+n], b.words[at+3+n : at+3+2*n : at+3+2*n]
 }
 
-// Mark marks the run that the latest Store began. It comes right after it, when the
-// columns have been filled.
+// Mark attaches m to the run that the latest Store began. Call it directly after that Store, once the
+// columns have been written.
 func (b *FrameBuilder) Mark(m Mark) {
 	if !m.Set {
 		return

@@ -49,7 +49,7 @@ func randomFrame(rng *rand.Rand, b *FrameBuilder) (Frame, Header, []Op) {
 				from := rng.IntN(MaxRunLength)
 				r := MakeRange(Run(rng.Uint32()), from, 1+rng.IntN(MaxRunLength-from))
 				add(tier, r)
-				// Neighbours of one kind and tier are one operation.
+				// The builder merges adjacent ranges of the same kind and tier into one operation.
 				if last := len(want) - 1; last >= 0 && want[last].Kind == kind && want[last].Tier == tier {
 					want[last].ranges = append(want[last].ranges, uint64(r))
 				} else {
@@ -125,8 +125,8 @@ func TestTierNames(t *testing.T) {
 	}
 }
 
-// use reads everything that a valid frame has; it must not go out of bounds.
-func use(t *testing.T, f Frame) {
+// readAllOps decodes every operation of a valid frame and checks that all of them stay within bounds.
+func readAllOps(t *testing.T, f Frame) {
 	t.Helper()
 	words, ops := frameHeaderWords, 0
 	var op Op
@@ -150,8 +150,8 @@ func use(t *testing.T, f Frame) {
 	}
 }
 
-// TestFrameCorrupted changes valid frames at random: Validate must either refuse the
-// result or let through only what can be read.
+// TestFrameCorrupted corrupts valid frames at random. Validate must reject each result that cannot be
+// decoded safely.
 func TestFrameCorrupted(t *testing.T) {
 	rng := rand.New(rand.NewPCG(2, 2))
 	var b FrameBuilder
@@ -172,13 +172,13 @@ func TestFrameCorrupted(t *testing.T) {
 			i := rng.IntN(len(f))
 			f = slices.Insert(f, i, f[i])
 		}
-		if rng.IntN(2) == 0 && len(f) > 0 { // as if the length had been repaired
+		if rng.IntN(2) == 0 && len(f) > 0 { // repair the length, so that later checks are reached
 			f[0] = f[0]&^0xffffffff | uint64(len(f))
 		}
 		err := f.Validate()
 		if err == nil {
 			passed++
-			use(t, f)
+			readAllOps(t, f)
 			continue
 		}
 		refused++
@@ -191,7 +191,7 @@ func TestFrameCorrupted(t *testing.T) {
 	}
 }
 
-// TestFrameRefusals has one frame for each reason to refuse one.
+// TestFrameRefusals has one frame for each reason for which Validate rejects a frame.
 func TestFrameRefusals(t *testing.T) {
 	build := func(ops func(b *FrameBuilder)) Frame {
 		var b FrameBuilder
@@ -257,7 +257,7 @@ func TestFrameRefusals(t *testing.T) {
 		"store":         store(2),
 		"longest store": store(MaxRunLength),
 		"extension to the end of a run": build(func(b *FrameBuilder) {
-			b.Store(Device, 1, MaxRunLength-2, Parent{Anchor: 9}, 2) // the anchor is left out
+			b.Store(Device, 1, MaxRunLength-2, Parent{Anchor: 9}, 2) // the builder ignores the parent of an extension
 		}),
 		"drop":  drop,
 		"clear": build(func(b *FrameBuilder) { b.Clear(AllTiers) }),
@@ -267,11 +267,11 @@ func TestFrameRefusals(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		use(t, f)
+		readAllOps(t, f)
 	}
 }
 
-// TestFrameBuilderReuse: a frame does not depend on what was built before it.
+// TestFrameBuilderReuse checks that a frame does not depend on the builder's earlier frames.
 func TestFrameBuilderReuse(t *testing.T) {
 	var used FrameBuilder
 	rng := rand.New(rand.NewPCG(3, 3))
@@ -303,12 +303,12 @@ func FuzzFrameValidate(f *testing.F) {
 		for i := range fr {
 			fr[i] = binary.LittleEndian.Uint64(raw[8*i:])
 		}
-		if repair && len(fr) >= frameHeaderWords { // else most inputs fail at once
+		if repair && len(fr) >= frameHeaderWords { // otherwise most inputs fail the header checks
 			fr[0] = fr[0]&^0xffffffff | uint64(len(fr))
 			fr[2] = fr[2]&0xffffffff | FrameVersion<<32
 		}
 		if err := fr.Validate(); err == nil {
-			use(t, fr)
+			readAllOps(t, fr)
 		} else if !errors.Is(err, ErrFrame) {
 			t.Fatalf("%v does not wrap %v", err, ErrFrame)
 		}

@@ -8,36 +8,33 @@ import (
 
 // Errors of the index.
 var (
-	// ErrUnknownName reports an operation on a run or position that this index
-	// does not have: a broken invariant of the stream (rule N7), never bad input.
+	// ErrUnknownName reports an operation on a run or position that the index does not have. It indicates a
+	// broken invariant of the frame stream (rule N7), never bad engine input.
 	ErrUnknownName = errors.New("unknown run or position")
 	// ErrClosed is returned by calls on a closed index.
 	ErrClosed = errors.New("index closed")
 )
 
-// Index is the set of trees that one node holds. Frames go in through writers,
-// questions are asked through readers; both may be used at the same time.
+// Index is the set of trees that one node holds. Writers apply frames and Readers serve queries; both may
+// be used concurrently.
 type Index interface {
-	// NewWriter returns a handle for one writing thread. All frames of one slot
-	// must pass through one writer, or be separated by Flush.
+	// NewWriter returns a handle for one writing goroutine. All frames of a slot must go through the same
+	// Writer, unless the previous Writer is flushed first.
 	NewWriter() Writer
 	// NewReader returns a handle for one querying goroutine at a time.
 	NewReader() Reader
-	// Purge drops everything that the slot holds in every partition and forgets
-	// its runs, and returns when readers no longer see any of it. The caller
-	// guarantees that no further frame for the slot will come.
+	// Purge removes the slot's blocks and runs from every partition. It returns once Readers can no longer
+	// see them. The caller must guarantee that no more frames arrive for the slot.
 	Purge(ctx context.Context, g GroupID, s Slot) error
-	// Dump calls visit for every stretch of live names that the slot holds in a
-	// partition. The stretches of one partition are one consistent state, taken
-	// between two frames; visit must not keep the slices.
+	// Dump calls visit for every stretch of live names that the slot holds in a partition. The stretches
+	// form a consistent snapshot, taken between two frames. visit must not retain the slices.
 	Dump(ctx context.Context, g GroupID, p PartitionID, s Slot, visit func(Stretch) error) error
 	// Stats returns a snapshot of the counters. Safe to call at any time.
 	Stats() Stats
-	// PartitionBlocks adds to blocks[p] what all slots hold in partition p, over all groups
-	// and tiers. Partitions beyond len(blocks) are left out.
+	// PartitionBlocks adds to blocks[p] the number of blocks held in partition p, summed over all slots,
+	// groups and tiers. Partitions beyond len(blocks) are skipped.
 	PartitionBlocks(ctx context.Context, blocks []uint64) error
-	// Close stops the lanes and gives all memory back. No writer or reader may be
-	// in use.
+	// Close stops the lanes and releases all memory. No Writer or Reader may be in use.
 	Close() error
 }
 
@@ -56,36 +53,35 @@ type ReplicaSize struct {
 	Blocks    uint32
 }
 
-// Writer is the way in for the frames of one thread. Not safe for concurrent use.
+// Writer submits frames to an index. It is not safe for concurrent use.
 type Writer interface {
-	// Write takes over one frame: its contents are copied or applied before it
-	// returns. It waits while the lane's ring is full (back-pressure).
+	// Write submits one frame. The frame is copied or applied before Write returns, so the caller may reuse
+	// it. Write blocks while the lane's ring is full (back-pressure).
 	//
-	// Errors are reported late, through the index's fault handler: a frame that
-	// names unknown runs closes that copy and is counted, it does not stop others.
-	// A closed copy holds nothing, is credited with nothing, and ignores frames
-	// until one whose first operation clears all tiers: from there on its content
-	// is known again (that is how a resync begins). Purge forgets it as well.
+	// Errors in applying a frame are reported asynchronously to the index's FaultHandler. A frame with an
+	// unknown name counts as a fault and closes its replica, which takes it out of sync. Other replicas are
+	// not affected. A closed replica is empty and scores 0. It ignores frames until one begins with a clear
+	// of all tiers, which makes its contents known again; a resync starts that way. Purge also resets it.
 	//
-	// A frame that breaks the format is refused: Write returns an error that wraps
-	// ErrFrame and counts a fault, or counts the fault late; nothing is applied.
+	// A malformed frame is rejected as a whole and counts as a fault. Write either returns an error that
+	// wraps ErrFrame, or returns nil and the fault is counted later.
 	Write(f Frame) error
-	// Written and Applied count frames. Applied may be read from any goroutine
-	// and never exceeds Written; when they are equal, readers see everything.
+	// Written and Applied count frames. Applied may be called from any goroutine and never exceeds Written.
+	// When they are equal, Readers see the effect of every frame.
 	Written() uint64
 	Applied() uint64
-	// Flush waits until Applied has reached the value that Written has now.
+	// Flush waits until Applied reaches the value that Written had when Flush was called.
 	Flush(ctx context.Context) error
-	// Close releases the handle after a Flush.
+	// Close flushes pending frames and releases the handle.
 	Close()
 }
 
-// Query asks for the holders of a prefix in one tree.
+// Query selects a path in one tree, to find the slots that hold a prefix of it.
 type Query struct {
 	Group     GroupID
 	Partition PartitionID
-	Anchor    uint64   // root key of a branch, 0 for the group's own root
-	Locals    []uint64 // local hashes of the complete blocks, from the root (or anchor) on
+	Anchor    uint64   // root key of a branch (rule M6), 0 for the group's own root
+	Locals    []uint64 // local hashes of the complete blocks, starting at the root or anchor
 }
 
 // Row is the score of one slot in the device tier: the number of leading blocks
@@ -95,121 +91,112 @@ type Row struct {
 	Depth uint32 // blocks, at least 1
 }
 
-// TierRow is the tier walk of one slot: Depth[Device] is the device score, and
-// Depth[t] how far the walk gets when tier t continues where tier t-1 ended.
-// Depth never falls from one tier to the next.
+// TierRow is the result of one slot's tier walk. Depth[Device] is the device score. Depth[t] is the depth
+// reached when tier t continues from where tier t-1 ended, so Depth never decreases from tier to tier.
 type TierRow struct {
 	Slot  Slot
 	Depth [NumTiers]uint32 // blocks
 }
 
-// Scores is the answer to a query; its slices are reused by the next Match.
+// Scores is the result of a query. The next Match reuses its slices.
 type Scores struct {
-	// Rows has every slot with a device score above 0, once, in no order.
+	// Rows has one entry for each slot with a device score above 0, in no particular order.
 	Rows []Row
-	// Tiers has every slot for which a lower tier adds something to the device
-	// score (or which has no device score and a lower-tier one), once.
+	// Tiers has one entry for each slot whose lower tiers extend the match beyond its device score, which
+	// may be 0.
 	Tiers []TierRow
 }
 
-// BlockState explains one block of a query for one slot.
+// BlockState describes one block of a query for one slot.
 type BlockState struct {
-	Tiers TierMask // tiers in which the slot holds the block at this place of the path
-	Known bool     // some slot has stored the block here, and the tree still has it
-	// Evicted: the slot held it here and dropped it, and holds it no more; whether
-	// anybody holds it now does not matter. It is told as far as a bounded log remembers,
-	// which are the last 500 blocks at least, and never of a path that the slot did not
-	// hold. What a clear took is told or not; a purge is forgotten.
+	Tiers TierMask // tiers in which the slot holds the block at this position
+	Known bool     // some slot stored the block at this position, and the tree still has the position
+	// Evicted means that the slot dropped the block from this position and no longer holds it. Other slots
+	// do not affect it. It comes from a bounded log that covers at least the last 500 evicted blocks, and is
+	// never set for a path that the slot did not hold. A clear may or may not set it. A purge resets it.
 	Evicted bool
 }
 
-// Reader answers queries without locks. One goroutine at a time may use it.
+// Reader serves queries without locks. Only one goroutine at a time may use it.
 type Reader interface {
 	SequenceReader
-	// Match writes the scores of the query into out. The score of a slot is exact
-	// ("held") with respect to the frames applied before the call, and never more
-	// than what was held at some moment during the call, claim by claim; a moment
-	// between two operations of one frame is one. A claim that was held all the time
-	// counts, whatever is under way beside it.
+	// Match writes the scores of the query into out. A slot's score is exact for the frames that were
+	// applied before the call. With concurrent writes, each counted claim was held at some moment during the
+	// call, possibly between two operations of one frame. A prefix whose claims were held throughout the
+	// call is always counted, regardless of other writes.
 	Match(q Query, out *Scores)
 	// Explain appends the state of every block of the query for one slot.
 	Explain(q Query, s Slot, dst []BlockState) []BlockState
-	// Close gives the handle back.
+	// Close releases the handle.
 	Close()
 }
 
-// FaultHandler is told of a frame that was refused, with the identity of the frame
-// and an error that wraps ErrUnknownName or ErrFrame, or says that memory is used up
-// (the copy is closed then, too). It is called by the goroutine
-// that applies frames and must not block.
+// FaultHandler receives the header of a rejected frame and the reason. The error wraps ErrUnknownName or
+// ErrFrame, or reports that memory is exhausted, which also closes the replica. The handler runs on the
+// goroutine that applies frames and must not block.
 type FaultHandler func(h Header, err error)
 
-// SequenceQuery asks for the path whose rolling sequence hashes are given.
+// SequenceQuery selects a path by its rolling sequence hashes instead of its local hashes.
 type SequenceQuery struct {
 	Group     GroupID
 	Partition PartitionID
 	Anchor    uint64 // as in Query
-	// Before is the sequence hash of the block before the first; it counts only with
-	// an anchor. Without one the first block's sequence hash is its local hash.
+	// Before is the sequence hash of the block that precedes Sequence[0]. It is used only with an anchor.
+	// Without one, the first block's sequence hash is its local hash.
 	Before   uint64
 	Sequence []uint64
 }
 
-// SequenceReader is kept by readers that can answer for clients that send sequence
-// hashes (blockhash.NextSequence) instead of local ones. A sequence hash cannot be
-// turned back into a local one, so the tree is walked: of the positions that may follow,
-// the one whose local hash continues the sequence.
+// SequenceReader serves clients that send sequence hashes (blockhash.NextSequence) instead of local hashes.
+// A sequence hash cannot be inverted, so the implementation walks the tree. At each step it picks the child
+// whose local hash produces the next sequence hash.
 type SequenceReader interface {
-	// AppendPath appends the local hashes of the longest path of the tree whose sequence
-	// hashes begin q.Sequence. Nobody stored a deeper block of it, so the scores of the
-	// appended path are those of the whole sequence.
+	// AppendPath appends the local hashes of the longest path in the tree whose sequence hashes are a prefix
+	// of q.Sequence. No slot holds a deeper block, so that path has the same scores as the whole sequence.
 	AppendPath(dst []uint64, q SequenceQuery) []uint64
 }
 
-// Stretch is a piece of a run whose names are live in the same tiers. Stretches
-// come run by run, and within a run by position.
+// Stretch is a contiguous part of a run whose names are live in the same tiers. Dump delivers stretches
+// grouped by run, and ordered by position within a run.
 type Stretch struct {
 	Run    Run
 	Start  uint32 // first position
 	Tiers  TierMask
 	Anchor uint64 // root key of the tree (Parent.Anchor of the store), 0 for the group's own root
-	// Path has the local hashes of all blocks above the stretch, from the root on.
-	// A stretch can lie below blocks that its slot no longer holds and that no name
-	// of it reaches; the path is what puts it back in its place. The last Start
-	// entries are the positions of the run itself that come before the stretch. Unlike
-	// the other slices it may be kept.
+	// Path holds the local hashes of all blocks above the stretch, starting at the root. A stretch can lie
+	// below blocks that its slot no longer holds or names, so a restore needs the path to place it. The last
+	// Start entries are the earlier positions of the same run. Unlike the slices, Path may be retained.
 	Path   *Path
 	Parent struct {
 		Root bool // the stretch begins at the root of its tree: Path is empty
-		// Engine is otherwise an engine hash of the block before it: of a live name
-		// of the slot if the parent's name is live, else of any name that was there.
+		// Engine is set if Root is false. It is an engine hash of the preceding block. If the parent's name
+		// is live, the hash belongs to a live name of the slot; otherwise, to any name that was there.
 		Engine uint64
 	}
 	Locals  []uint64
 	Engines []uint64
-	Mark    Mark // of the run
+	Mark    Mark // the run's mark
 }
 
-// Stats counts what an index holds and has done.
+// Stats describes the contents and the activity of an index.
 type Stats struct {
 	Held     [NumTiers]uint64  // (slot, position) pairs covered, per tier
 	Distinct uint64            // positions covered by at least one slot, summed over lanes
 	Stored   uint64            // positions that have storage, covered or not
 	Chains   uint64            // chains (or whatever unit of storage the implementation has)
-	Slots    uint64            // (slot, partition) copies that hold anything
+	Slots    uint64            // replicas (slot and partition) that hold at least one block
 	Frames   uint64            // frames applied
-	Faults   uint64            // frames refused because of ErrUnknownName or ErrFrame
+	Faults   uint64            // frames rejected because of ErrUnknownName or ErrFrame
 	Bytes    map[string]uint64 // live bytes by purpose
 	Reserved uint64            // bytes taken from the operating system
-	Limbo    uint64            // bytes waiting for readers before they can be reused
-	// OldestPin is for how long some reader has been in one query, as far as calls of
-	// Stats have seen; a stalled reader shows here and in Limbo.
+	Limbo    uint64            // freed bytes that cannot be reused until concurrent queries finish
+	// OldestPin is how long the oldest running query has been in progress, as observed by successive calls
+	// of Stats. A stalled Reader raises it and Limbo.
 	OldestPin time.Duration
-	// Revoked counts queries that had to start again because their reader stalled
-	// while memory ran short.
+	// Revoked counts queries that were restarted because their Reader stalled while memory was short.
 	Revoked uint64
-	// WantShed is the number of blocks that the slots' owners should drop to come
-	// below the configured memory limit (rule N8); the index itself drops nothing.
+	// WantShed is the number of blocks that translators should drop to bring the index below its memory
+	// limit (rule N8). The index never drops blocks itself.
 	WantShed uint64
 	Lanes    []LaneStats
 }
@@ -220,7 +207,7 @@ func (s *Stats) CountsDistinct(n uint64) bool {
 	return n <= s.Distinct && s.Distinct <= n*uint64(max(1, len(s.Lanes)))
 }
 
-// ShedShare is WantShed as a share of what is held, 0 to 1.
+// ShedShare returns WantShed as a fraction of the held blocks, from 0 to 1.
 func (s *Stats) ShedShare() float64 {
 	held := uint64(0)
 	for _, n := range s.Held {
@@ -234,19 +221,19 @@ func (s *Stats) ShedShare() float64 {
 
 // LaneStats describes one lane.
 type LaneStats struct {
-	CPU     int           // core that it is pinned to, -1 = none
+	CPU     int           // core that the lane is pinned to, -1 = none
 	Queued  uint64        // frames waiting
-	Busy    time.Duration // wall time in which it had work, since it began
+	Busy    time.Duration // total wall time during which the lane had work
 	Frames  uint64
-	Stalled uint64 // times a writer had to wait for room
-	// Apply is the time from a frame's being written into the lane's ring until it was
-	// applied, of one frame in 64, since the lane began.
+	Stalled uint64 // times a writer blocked on a full ring
+	// Apply is the time from enqueuing a frame in the lane's ring until it is applied. It samples one frame
+	// in 64 and accumulates over the lane's lifetime.
 	Apply Histogram
 }
 
-// Histogram counts durations by size.
+// Histogram is a distribution of durations.
 type Histogram struct {
-	Bounds []time.Duration // upper bounds of the buckets, ascending; not to be changed
-	Counts []uint64        // by bucket, not cumulative; the last is everything above
+	Bounds []time.Duration // upper bounds of the buckets, ascending; must not be modified
+	Counts []uint64        // per bucket, not cumulative; the last counts values above all bounds
 	Sum    time.Duration
 }

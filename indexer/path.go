@@ -2,17 +2,16 @@ package indexer
 
 import "slices"
 
-// Path is the local hashes of the blocks from the root of a tree to some point, in pieces
-// that many paths share: so the paths of all runs of a slot take no more room than its blocks.
-// nil is the root. A Path never changes.
+// Path is the sequence of local hashes from the root of a tree to some position. It is a linked list of
+// pieces that paths share, so the paths of all runs of a slot take no more memory than its blocks. A nil
+// Path is the root. A Path is immutable.
 type Path struct {
-	above  *Path
-	blocks []uint64 // not empty
-	length int
+	above  *Path    // the preceding pieces; nil if this piece starts at the root
+	blocks []uint64 // the last piece; never empty
+	length int      // number of blocks in all pieces
 }
 
-// NewPath returns the path that goes on behind another one. The blocks must not change any
-// more.
+// NewPath returns above extended by blocks. The caller must not modify blocks afterwards.
 func NewPath(above *Path, blocks []uint64) *Path {
 	if len(blocks) == 0 {
 		return above
@@ -28,7 +27,7 @@ func (p *Path) Len() int {
 	return p.length
 }
 
-// Piece returns the last piece of a path, and what lies above it. p must not be nil.
+// Piece returns the last piece of the path and the path above that piece. p must not be nil.
 func (p *Path) Piece() (above *Path, blocks []uint64) { return p.above, p.blocks }
 
 // First returns the first block. p must not be nil.
@@ -50,7 +49,7 @@ func (p *Path) Cut(n int) *Path {
 	return &Path{p.above, p.blocks[:n-p.above.Len()], n}
 }
 
-// Last returns the last n blocks, in memory that the path may share.
+// Last returns the last n blocks. The result may alias the path's memory.
 func (p *Path) Last(n int) []uint64 {
 	if p == nil || n <= len(p.blocks) {
 		if n == 0 {
@@ -67,15 +66,15 @@ func (p *Path) Last(n int) []uint64 {
 	return out
 }
 
-// All returns all blocks, in memory of their own.
+// All returns all blocks in a new slice.
 func (p *Path) All() []uint64 { return slices.Clone(p.Last(p.Len())) }
 
-// Equal reports whether two paths have the same blocks. What they share is not compared.
+// Equal reports whether two paths have the same blocks. It skips pieces that they share.
 func (p *Path) Equal(q *Path) bool {
 	if p.Len() != q.Len() {
 		return false
 	}
-	var a, b []uint64 // what is left of the pieces in hand
+	var a, b []uint64 // the parts of the current pieces that are not yet compared
 	for left := p.Len(); left > 0; {
 		if len(a) == 0 {
 			a, p = p.blocks, p.above

@@ -6,14 +6,14 @@ import (
 	"testing"
 )
 
-// Paths that were put together and cut in any way are the blocks that a plain slice has.
+// A Path must behave like a plain slice under any sequence of NewPath and Cut.
 func TestPathIsASlice(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
-	type both struct {
+	type pathAndSlice struct {
 		path  *Path
 		plain []uint64
 	}
-	all := []both{{}}
+	all := []pathAndSlice{{}}
 	for range 3000 {
 		x := all[rng.IntN(len(all))]
 		switch rng.IntN(3) {
@@ -22,10 +22,10 @@ func TestPathIsASlice(t *testing.T) {
 			for i := range more {
 				more[i] = rng.Uint64N(3)
 			}
-			x = both{NewPath(x.path, more), slices.Concat(x.plain, more)}
+			x = pathAndSlice{NewPath(x.path, more), slices.Concat(x.plain, more)}
 		case 2:
 			n := rng.IntN(len(x.plain) + 1)
-			x = both{x.path.Cut(n), x.plain[:n]}
+			x = pathAndSlice{x.path.Cut(n), x.plain[:n]}
 		}
 		all = append(all, x)
 		if x.path.Len() != len(x.plain) || !slices.Equal(x.path.All(), x.plain) {

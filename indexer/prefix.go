@@ -1,24 +1,23 @@
 package indexer
 
-// Prefix says what one slot holds of a query's path however its tiers are mixed: the
-// longest run of leading blocks that are in one tier or another, and how many of these
-// are in which.
+// Prefix describes the longest prefix of a query's path that one slot holds in any mix of tiers. A block
+// that is in several tiers counts in each of the corresponding fields.
 type Prefix struct {
 	Length uint32 // blocks
-	Device uint32 // of them on the device
-	Host   uint32 // in host memory
-	Lower  uint32 // on disk or external
+	Device uint32 // blocks of the prefix that are on the device
+	Host   uint32 // blocks of the prefix that are in host memory
+	Lower  uint32 // blocks of the prefix that are on disk or external
 }
 
-// Raise makes every number of p at least that of o.
+// Raise sets each field of p to the maximum of its value in p and in o.
 func (p *Prefix) Raise(o Prefix) {
 	p.Length, p.Device = max(p.Length, o.Length), max(p.Device, o.Device)
 	p.Host, p.Lower = max(p.Host, o.Host), max(p.Lower, o.Lower)
 }
 
-// ReadPrefix counts the prefix of a slot. depth is how far its tier walk gets, as far
-// as that is known: the prefix may reach further, so what is looked at grows as long as
-// it is full. Below HybridAnchor it returns Resumable. buf is memory that may be used; it comes back, perhaps larger.
+// ReadPrefix returns the Prefix of slot s. depth is the known depth of the slot's tier walk and serves as a
+// hint. The prefix may be longer, so ReadPrefix doubles the examined range until it finds the end. Below
+// HybridAnchor it returns Resumable. buf is scratch space and is returned, possibly grown.
 func ReadPrefix(r Reader, q Query, s Slot, depth uint32, buf []BlockState) (Prefix, []BlockState) {
 	locals := q.Locals
 	for n := min(int(depth)+32, len(locals)); ; n = min(2*n, len(locals)) {

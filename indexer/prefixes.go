@@ -1,17 +1,18 @@
 package indexer
 
-// DeviceMatcher is a Reader that can tell when lower tiers play no part in a query.
+// DeviceMatcher is implemented by Readers that can detect when no lower tier affects a query.
 type DeviceMatcher interface {
 	// MatchDeviceOnly is Match. It reports true only if no slot holds a block of the
 	// matched path in a lower tier.
 	MatchDeviceOnly(q Query, out *Scores) bool
 }
 
-// PrefixReader reads the prefixes of many slots and reuses its memory. The zero value is ready.
+// PrefixReader reads the prefixes of many slots and reuses its memory. The zero value is ready to use.
+// It is not safe for concurrent use.
 type PrefixReader struct {
-	states []BlockState
-	scores Scores
-	depths []uint32 // by slot
+	states []BlockState // scratch space for ReadPrefix
+	scores Scores       // result of the latest MatchDeviceOnly
+	depths []uint32     // device depths from scores, indexed by slot
 }
 
 // Append appends ReadPrefix of every row. Without lower tiers, one match replaces the

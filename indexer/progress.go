@@ -6,7 +6,7 @@ type ProgressReporter interface {
 	AppendProgress(dst []Progress) []Progress
 }
 
-// Progress tells a busy lane from a hung one: a hung lane is not idle, and its Steps do not change.
+// Progress distinguishes a busy lane from a hung one: a hung lane is not idle, and its Steps do not change.
 type Progress struct {
 	Steps uint64 // rises with every batch of frames and every request
 	Idle  bool   // the lane has no work

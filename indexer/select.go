@@ -21,10 +21,11 @@ func (s *Selection) Key(slot Slot, device, longest uint32) uint64 {
 	return uint64(min(longest, maxDepth))<<40 | uint64(min(device, maxDepth))<<16 | uint64(tie)
 }
 
-// Selector applies selections and reuses its memory. The zero value is ready.
+// Selector applies selections and reuses its memory. The zero value is ready to use. It is not safe for
+// concurrent use.
 type Selector struct {
-	marks []bool // by slot; all false between calls
-	keys  []uint64
+	marks []bool   // by slot; all false between calls
+	keys  []uint64 // scratch space for the TopK keys
 }
 
 // Apply removes the slots that sel does not keep.

@@ -8,12 +8,11 @@ type GroupID uint32
 // PartitionID is one of the P fixed pieces of a group's key space.
 type PartitionID uint32
 
-// Slot is the dense number, within its group, of one (instance, rank) in one life.
+// Slot is the dense ID, within its group, of one incarnation of a worker's rank.
 type Slot uint32
 
-// Run names consecutive blocks that one slot stored in one partition. Numbers are
-// dense per (slot, partition) and reused only after the frame that emptied the
-// run has been applied (rule N4).
+// Run identifies consecutive blocks that one slot stored in one partition. Numbers are dense per slot and
+// partition. A number is reused only in a frame that follows the one that emptied the run (rule N4).
 type Run uint32
 
 // MaxRunLength is the largest number of positions in a run (rule N3).
@@ -85,15 +84,15 @@ func (r Range) From() int { return int(uint16(r >> 16)) }
 // Len returns the number of positions, at least 1.
 func (r Range) Len() int { return int(uint16(r)) + 1 }
 
-// ParentKind says what the first block of a new run hangs below.
+// ParentKind selects how a new run specifies the parent of its first block.
 type ParentKind uint8
 
 // The kinds of parent.
 const (
 	// ParentRoot: the run begins at the root of its tree (or at an anchor).
 	ParentRoot ParentKind = iota
-	// ParentName: the run begins below position Pos of run Run of the same slot
-	// and partition. The name may be dead; its position in the tree is not.
+	// ParentName: the run begins below position Pos of run Run in the same slot and partition. That name
+	// may be dead, but its position must still be in the tree.
 	ParentName
 )
 
