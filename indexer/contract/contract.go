@@ -1,30 +1,32 @@
-// Package contract is the test suite that every indexer.Index passes.
+// Package contract is the test suite that every indexer.Index must pass.
 //
 //	func TestContract(t *testing.T) {
 //		contract.Run(t, func(t *testing.T) indexer.Index { return tree.New(...) })
 //	}
 //
-// It knows the index through its interface only. Fixed sequences state the right
-// values in the test; random ones are compared with a model of sets that lives
-// here, shares no code with any index, and is itself compared with the reference.
+// The suite uses only the index's interface. Fixed scenarios state their expected values. Random frame
+// streams are checked against a set-based model, which shares no code with any index and is itself compared
+// with indexer/reference. Each test opens its own index, and only the race tests use several goroutines.
 //
 // # What it covers
 //
-//	held.go        the held score: holes and refills, forks, published faults of others
+//	held.go        scores: holes, re-stored blocks, forks, known bugs of other indexes
 //	tiers.go       tier walks, claims and clears of one tier
-//	names.go       aliases, extensions, dead parents, unknown names, closed copies
+//	names.go       aliases, extensions, dead parents, unknown names, closed replicas
 //	isolation.go   groups, partitions, anchors, slots
 //	size.go        the longest runs, many holders
-//	dump.go        dumps and what can be rebuilt from them
+//	dump.go        dumps, and restoring an index from them
 //	lifecycle.go   flush, purge, statistics, memory, close
-//	race.go        readers during writes; raceorder.go: clears, dumps and purges among them
+//	evicted.go     evictions reported by Explain
+//	race.go        queries during writes
+//	raceorder.go   clears, dumps and purges during queries and writes
 //	random.go      random streams against the model, shrunk when they fail
 //
-// # What it does not do
+// # What it does not cover
 //
-// It measures no speed, and it asks for nothing that a correct stream cannot
-// contain: whether an index notices a claim that a name already has, for example,
-// is its own affair.
+// The suite does not measure speed. Apart from unknown names and malformed frames, it sends only what a
+// correct stream can contain. For example, an index need not detect a claim of a tier that the name already
+// has.
 package contract
 
 import (
@@ -33,7 +35,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Open returns a new and empty index. The suite closes it.
+// Open returns a new, empty index. The suite closes it.
 type Open func(t *testing.T) indexer.Index
 
 // Run runs the whole suite.
@@ -65,10 +67,10 @@ type test struct {
 	run  func(t *testing.T, open Open)
 }
 
-// on makes a test of a function that needs one bench.
-func on(name string, run func(b *bench)) test {
+// withHarness returns a test that runs the function on a new harness.
+func withHarness(name string, run func(b *harness)) test {
 	return test{name, func(t *testing.T, open Open) {
-		b := newBench(t, open)
+		b := newHarness(t, open)
 		defer b.close()
 		run(b)
 	}}

@@ -13,25 +13,25 @@ import (
 
 func dumpTests() []test {
 	return []test{
-		on("one run", dumpRun),
-		on("names, not positions", dumpNames),
-		on("two engines disagree on hashes", dumpEngines),
-		on("marks", dumpMarks),
-		on("nothing", dumpNothing),
+		withHarness("one run", dumpRun),
+		withHarness("names, not positions", dumpNames),
+		withHarness("two engines disagree on hashes", dumpEngines),
+		withHarness("marks", dumpMarks),
+		withHarness("nothing", dumpNothing),
 		{"round trip", dumpRoundTrip},
 		{"round trip below a hole that nobody holds", dumpBelowHole},
 	}
 }
 
-// clone copies a stretch out of the index's memory.
+// clone copies a stretch's slices, which are valid only during the visit callback.
 func clone(s indexer.Stretch) indexer.Stretch {
 	s.Locals, s.Engines = slices.Clone(s.Locals), slices.Clone(s.Engines)
 	return s
 }
 
-// dump returns the stretches of a copy after it has checked their form.
+// dump returns the stretches of a replica and checks that they are well-formed and in order.
 func dump(x indexer.Index, a at) (out []indexer.Stretch, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	err = x.Dump(ctx, a.g, a.p, a.s, func(s indexer.Stretch) error {
 		n := len(s.Locals)
@@ -53,18 +53,18 @@ func dump(x indexer.Index, a at) (out []indexer.Stretch, err error) {
 	return out, err
 }
 
-// name is one live name as a dump gives it.
+// name is one live name in a dump.
 type name struct {
 	run    indexer.Run
 	pos    uint32
 	tiers  indexer.TierMask
 	engine uint64
 	anchor uint64
-	path   string // the block's own local hash included
+	path   string // includes the block's own local hash
 	depth  int
 }
 
-// names takes a dump apart, in the order of runs and positions.
+// names expands a dump into single names, sorted by run and position.
 func names(stretches []indexer.Stretch) (out []name) {
 	for _, s := range stretches {
 		path := s.Path.All()
@@ -87,7 +87,7 @@ func pathString(path []uint64) string {
 	return string(b)
 }
 
-func dumpRun(b *bench) {
+func dumpRun(b *harness) {
 	b.do(slot(1), func(o ops) {
 		o.store(0, root(), 1, 2, 3, 4, 5)
 		o.claim(host, 0, 1, 2)
@@ -119,8 +119,8 @@ func dumpRun(b *bench) {
 	}
 }
 
-// dumpNames: two names on one position are both in a dump, a dead one is not.
-func dumpNames(b *bench) {
+// dumpNames checks that a dump has both names of an aliased position, and no dead names.
+func dumpNames(b *harness) {
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2); o.store(1, root(), 1, 2); o.store(2, under(1, 1), 3) })
 	b.do(slot(2), func(o ops) { o.store(0, root(), 1, 2, 3, 4) })
 	b.do(slot(1), func(o ops) { o.drop(0, 1, 1) })
@@ -137,8 +137,8 @@ func dumpNames(b *bench) {
 	}
 }
 
-// dumpEngines: the hashes of each holder come back as it stored them.
-func dumpEngines(b *bench) {
+// dumpEngines checks that each slot's dump has the engine hashes that this slot stored.
+func dumpEngines(b *harness) {
 	for s := range indexer.Slot(4) {
 		b.do(slot(s), func(o ops) {
 			l, e := o.Store(device, 0, 0, root(), 20)
@@ -176,8 +176,8 @@ func dumpEngines(b *bench) {
 	}
 }
 
-// dumpMarks: a run's mark comes back with each of its stretches, as long as it lives.
-func dumpMarks(b *bench) {
+// dumpMarks checks that each stretch carries its run's mark for as long as the run exists.
+func dumpMarks(b *harness) {
 	marks := map[indexer.Run]indexer.Mark{
 		1: {Set: true, Tag: 0xffff}, 2: {Set: true}, 3: {Set: true, Tag: 5, Note: [2]uint64{0, 9}}, 40: {Set: true, Note: [2]uint64{7, 8}},
 	}
@@ -207,11 +207,11 @@ func dumpMarks(b *bench) {
 		for r := range marks {
 			o.drop(r, 1, 1)
 		}
-		o.extend(3, 7, 100, 101) // an extension changes no mark
+		o.extend(3, 7, 100, 101) // an extension does not change the mark
 		o.claim(host, 40, 2, 2)
 	})
 	check("with holes", 10)
-	b.do(slot(1), func(o ops) { // runs that begin again begin without
+	b.do(slot(1), func(o ops) { // a reused run number does not inherit the mark
 		o.drop(3, 0, 1)
 		o.drop(3, 2, 7)
 		o.store(3, root(), 1, 2)
@@ -231,7 +231,7 @@ func dumpMarks(b *bench) {
 	}
 }
 
-func dumpNothing(b *bench) {
+func dumpNothing(b *harness) {
 	for _, a := range []at{slot(1), {99, 0, 0}} {
 		if got, err := dump(b.x, a); err != nil || len(got) != 0 {
 			b.Errorf("dump of nothing: %v, %v", got, err)
@@ -248,11 +248,10 @@ func dumpNothing(b *bench) {
 	}
 }
 
-// restore sends a dump to another index as ordinary operations under the same
-// names. A run whose head is gone is stored whole, below a run that stands for its
-// path, and then cut to what is live: the frames say nothing that a stream of an
-// engine could not say.
-func restore(b *bench, a at, stretches []indexer.Stretch) {
+// restore writes a dump to another index as ordinary operations, with the same names. It stores each run
+// from position 0, below a helper run that provides its path. It then drops the dead positions and the
+// helper. The frames therefore contain only operations that a real stream could contain.
+func restore(b *harness, a at, stretches []indexer.Stretch) {
 	b.Helper()
 	free := indexer.Run(0)
 	for _, s := range stretches {
@@ -307,13 +306,13 @@ func restoreRun(o ops, of []indexer.Stretch, helper indexer.Run) {
 	}
 }
 
-// dumpRoundTrip moves a random state to a second index, copy by copy, and wants the
-// same answers, the same names, and the same answers after more of the stream.
+// dumpRoundTrip moves a random state to a second index, one replica at a time. The second index must have
+// the same scores and names, both immediately and after the stream has continued.
 func dumpRoundTrip(t *testing.T, open Open) {
 	for seed := range int64(6) {
 		s := newStream(seed, mixFork)
 		m := newModel()
-		from, to := newBench(t, open), newBench(t, open)
+		from, to := newHarness(t, open), newHarness(t, open)
 		to.restored = true
 		for range 300 {
 			f := s.next()
@@ -321,7 +320,7 @@ func dumpRoundTrip(t *testing.T, open Open) {
 			f.send(from)
 		}
 		from.flush()
-		for _, a := range m.places() {
+		for _, a := range m.replicaKeys() {
 			stretches, err := dump(from.x, a)
 			if err != nil {
 				t.Fatal(err)
@@ -334,7 +333,7 @@ func dumpRoundTrip(t *testing.T, open Open) {
 		if err := checkAll(to, m, s.paths()); err != nil {
 			t.Errorf("seed %d: restored: %v", seed, err)
 		}
-		// Run numbers are the same, so the stream can go on at the new place.
+		// The run numbers are preserved, so the stream can continue on the second index.
 		for range 200 {
 			f := s.next()
 			m.apply(f)
@@ -349,10 +348,10 @@ func dumpRoundTrip(t *testing.T, open Open) {
 	}
 }
 
-// dumpBelowHole: the claims below a hole come back to life at the new place when the
-// hole is filled there.
+// dumpBelowHole checks that claims below a hole survive a restore. They must count again once the missing
+// blocks are stored in the second index.
 func dumpBelowHole(t *testing.T, open Open) {
-	from, to := newBench(t, open), newBench(t, open)
+	from, to := newHarness(t, open), newHarness(t, open)
 	defer from.close()
 	defer to.close()
 	from.do(slot(1), func(o ops) {
@@ -367,7 +366,7 @@ func dumpBelowHole(t *testing.T, open Open) {
 	}
 	restore(to, slot(1), stretches)
 	to.want("restored", seq(1, 5), nil)
-	for _, b := range []*bench{from, to} {
+	for _, b := range []*harness{from, to} {
 		b.do(slot(1), func(o ops) { o.store(9, root(), 1, 2, 3, 4); o.storeIn(host, 10, 0, anchor(7), 1) })
 		b.want("hole filled", seq(1, 5), rows{1: 5})
 		b.wantAt("hole of the branch filled", indexer.Query{Group: group, Partition: partition, Anchor: 7, Locals: seq(1, 2)},

@@ -7,14 +7,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// wantEvicted checks what Explain says of a path at the usual place: one letter for each
-// block, h held, e evicted, - neither, and in capitals where somebody holds it.
-func (b *bench) wantEvicted(name string, s indexer.Slot, locals []uint64, want string) {
+// wantEvicted checks the result of Explain for a path in the default group and partition. want has one
+// character per block: h if slot s holds it, e if s evicted it, and - otherwise. If any slot holds the block,
+// these become H, E and _.
+func (b *harness) wantEvicted(name string, s indexer.Slot, locals []uint64, want string) {
 	b.Helper()
 	b.wantEvictedAt(name, s, indexer.Query{Group: group, Partition: partition, Locals: locals}, want)
 }
 
-func (b *bench) wantEvictedAt(name string, s indexer.Slot, q indexer.Query, want string) {
+func (b *harness) wantEvictedAt(name string, s indexer.Slot, q indexer.Query, want string) {
 	b.Helper()
 	var got strings.Builder
 	for _, state := range b.r.Explain(q, s, nil) {
@@ -27,7 +28,7 @@ func (b *bench) wantEvictedAt(name string, s indexer.Slot, q indexer.Query, want
 		case state.Evicted:
 			c = "e"
 		}
-		// A position that nobody covers may still be in the tree, above others.
+		// Known is not enough: an uncovered position may remain in the tree as an ancestor of others.
 		if state.Known && b.covered(q, got.Len()) {
 			c = strings.ToUpper(strings.ReplaceAll(c, "-", "_"))
 		}
@@ -38,8 +39,8 @@ func (b *bench) wantEvictedAt(name string, s indexer.Slot, q indexer.Query, want
 	}
 }
 
-// covered reports whether any of the slots of these tests holds a block of a query.
-func (b *bench) covered(q indexer.Query, block int) bool {
+// covered reports whether any slot that these tests use holds the given block of the query.
+func (b *harness) covered(q indexer.Query, block int) bool {
 	for s := range indexer.Slot(8) {
 		if b.r.Explain(q, s, nil)[block].Tiers != 0 {
 			return true
@@ -48,12 +49,12 @@ func (b *bench) covered(q indexer.Query, block int) bool {
 	return false
 }
 
-func of(parts ...string) string { return strings.Join(parts, "") }
+func concat(parts ...string) string { return strings.Join(parts, "") }
 
 func times(c string, n int) string { return strings.Repeat(c, n) }
 
-func lifeEvicted(b *bench) {
-	// The sole holder drops a path at once, from the leaf up, from the head down.
+func explainEvicted(b *harness) {
+	// The only holder drops a path in three ways: at once, from the leaf up, and from the head down.
 	for i, drop := range []func(s indexer.Slot){
 		func(s indexer.Slot) { b.do(slot(s), func(o ops) { o.drop(0, 0, 40) }) },
 		func(s indexer.Slot) {
@@ -74,8 +75,8 @@ func lifeEvicted(b *bench) {
 		drop(s)
 		b.wantEvicted("dropped by the only holder", s, path, times("e", 40))
 		b.wantEvicted("another slot", s+1, path, times("-", 40))
-		b.wantEvicted("a path that leaves it", s, append(seq(first, 15), seq(1, 5)...), of(times("e", 15), times("-", 5)))
-		b.wantEvicted("a path that goes on", s, append(seq(first, 40), 1), of(times("e", 40), "-"))
+		b.wantEvicted("a path that leaves it", s, append(seq(first, 15), seq(1, 5)...), concat(times("e", 15), times("-", 5)))
+		b.wantEvicted("a path that goes on", s, append(seq(first, 40), 1), concat(times("e", 40), "-"))
 		b.wantEvicted("the same blocks lower down", s, append([]uint64{1}, path...), times("-", 41))
 		b.wantEvicted("without the first block", s, path[1:], times("-", 39))
 		for name, q := range map[string]indexer.Query{
@@ -86,26 +87,26 @@ func lifeEvicted(b *bench) {
 			b.wantEvictedAt(name, s, q, times("-", 40))
 		}
 	}
-	lifeEvictedTails(b)
-	lifeEvictedBranches(b)
-	lifeEvictedTiers(b)
+	explainEvictedTails(b)
+	explainEvictedBranches(b)
+	explainEvictedTiers(b)
 }
 
-// lifeEvictedTails: a tail goes and other blocks come in its place.
-func lifeEvictedTails(b *bench) {
+// explainEvictedTails repeatedly evicts a path's tail and stores other blocks in its place.
+func explainEvictedTails(b *harness) {
 	head, old := seq(5000, 20), seq(5100, 20)
 	b.do(slot(1), func(o ops) { o.store(0, root(), append(head, old...)...) })
 	for round := range 6 {
 		b.do(slot(1), func(o ops) { o.drop(indexer.Run(round), 20, 20) })
-		b.wantEvicted("tail", 1, append(head, old...), of(times("H", 20), times("e", 20)))
+		b.wantEvicted("tail", 1, append(head, old...), concat(times("H", 20), times("e", 20)))
 		next := seq(5200+100*round, 20)
 		b.do(slot(1), func(o ops) {
 			o.store(indexer.Run(round+1), root(), append(head, next...)...)
 			o.drop(indexer.Run(round), 0, 20)
 		})
 		b.wantEvicted("in its place", 1, append(head, next...), times("H", 40))
-		b.wantEvicted("not in its place", 1, append(head, old...), of(times("H", 20), times("e", 20)))
-		b.wantEvicted("of both", 1, append(append(head, next[:7]...), old...), of(times("H", 27), times("-", 20)))
+		b.wantEvicted("not in its place", 1, append(head, old...), concat(times("H", 20), times("e", 20)))
+		b.wantEvicted("of both", 1, append(append(head, next[:7]...), old...), concat(times("H", 27), times("-", 20)))
 		old = next
 	}
 	b.do(slot(1), func(o ops) { o.drop(6, 0, 40) })
@@ -114,17 +115,16 @@ func lifeEvictedTails(b *bench) {
 	}
 	b.do(slot(1), func(o ops) { o.store(6, root(), append(head, old...)...) })
 	b.wantEvicted("back", 1, append(head, old...), times("H", 40))
-	b.wantEvicted("another tail", 1, append(head, seq(5200, 20)...), of(times("H", 20), times("e", 20)))
+	b.wantEvicted("another tail", 1, append(head, seq(5200, 20)...), concat(times("H", 20), times("e", 20)))
 	b.purge(group, 1)
 	b.wantEvicted("purged", 1, append(head, old...), times("-", 40))
 	b.do(slot(1), func(o ops) { o.store(0, root(), head...); o.drop(0, 0, 1) })
-	b.wantEvicted("the next life", 1, append(head, old...), of("e", times("H", 19), times("-", 20)))
+	b.wantEvicted("the next life", 1, append(head, old...), concat("e", times("H", 19), times("-", 20)))
 	b.purge(group, 1)
 }
 
-// lifeEvictedBranches: what hung below goes before and after what it hung below, and
-// two holders go one after the other.
-func lifeEvictedBranches(b *bench) {
+// explainEvictedBranches evicts branches both before and after their trunk, for two holders in turn.
+func explainEvictedBranches(b *harness) {
 	trunk, one, two := seq(7000, 10), seq(7100, 10), seq(7200, 10)
 	tree := func(s indexer.Slot) {
 		b.do(slot(s), func(o ops) {
@@ -147,18 +147,18 @@ func lifeEvictedBranches(b *bench) {
 	b.wantEvicted("held by another now", 2, left, times("E", 20))
 	b.do(slot(4), func(o ops) { o.drop(1, 3, 7) })
 	b.do(slot(4), func(o ops) { o.drop(0, 5, 5) })
-	b.wantEvicted("the trunk ends above", 4, left, of(times("H", 5), times("e", 5), times("H", 3), times("e", 7)))
+	b.wantEvicted("the trunk ends above", 4, left, concat(times("H", 5), times("e", 5), times("H", 3), times("e", 7)))
 	b.do(slot(4), func(o ops) { o.drop(1, 0, 3) })
 	b.do(slot(4), func(o ops) { o.store(1, under(2, 0), 7300) })
-	b.wantEvicted("the trunk was cut", 4, left, of(times("H", 5), times("e", 15)))
-	b.wantEvicted("the trunk was cut, of another", 2, left, of(times("E", 5), times("e", 15)))
+	b.wantEvicted("the trunk was cut", 4, left, concat(times("H", 5), times("e", 15)))
+	b.wantEvicted("the trunk was cut, of another", 2, left, concat(times("E", 5), times("e", 15)))
 	for s := indexer.Slot(2); s <= 4; s++ {
 		b.purge(group, s)
 	}
 }
 
-// lifeEvictedTiers: a block is evicted when its last tier is.
-func lifeEvictedTiers(b *bench) {
+// explainEvictedTiers checks that a block counts as evicted only when its last tier is dropped.
+func explainEvictedTiers(b *harness) {
 	path := seq(8000, 6)
 	b.do(slot(5), func(o ops) { o.store(0, root(), path...); o.claim(host, 0, 0, 4) })
 	b.do(slot(5), func(o ops) { o.drop(0, 0, 6) })
@@ -169,7 +169,7 @@ func lifeEvictedTiers(b *bench) {
 	b.wantEvicted("nowhere", 5, path, "eeeeee")
 	b.do(slot(5), func(o ops) { o.storeIn(disk, 1, 0, root(), path[:2]...) })
 	b.wantEvicted("stored again in a lower tier", 5, path, "HHeeee")
-	// Under two names a block goes with the second.
+	// A block with two names is evicted only when the second one is dropped.
 	b.do(slot(5), func(o ops) { o.store(2, root(), path[:3]...); o.store(3, root(), path[:3]...) })
 	b.do(slot(5), func(o ops) { o.drop(2, 0, 3) })
 	b.wantEvicted("one name of two", 5, path, "HHHeee")

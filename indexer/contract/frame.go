@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// frame is a frame before it is packed, or a purge.
+// frame is one step of a stream: the unpacked form of an indexer.Frame, or a purge of the slot.
 type frame struct {
 	at    at
 	purge bool
@@ -23,11 +23,11 @@ type op struct {
 	locals  []uint64
 	engines []uint64
 	ranges  []indexer.Range
-	fault   bool // names what cannot exist
+	fault   bool // refers to a name that cannot exist, to provoke a fault
 }
 
-// send writes the frame to the bench's index.
-func (f *frame) send(b *bench) {
+// send writes the frame to the harness's index, or performs the purge.
+func (f *frame) send(b *harness) {
 	b.Helper()
 	if f.purge {
 		b.flush()
@@ -59,7 +59,7 @@ func (f *frame) pack(b *indexer.FrameBuilder) {
 	}
 }
 
-// String is the frame as the text of a test.
+// String returns the frame as Go code that can be pasted into a test.
 func (f *frame) String() string {
 	if f.purge {
 		return fmt.Sprintf("b.purge(%d, %d)", f.at.g, f.at.s)

@@ -8,26 +8,26 @@ import (
 
 func heldTests() []test {
 	return []test{
-		on("table", heldTable),
-		on("nothing", heldNothing),
-		on("fork at every offset", heldForks),
-		on("equal sizes, other members", heldEqualSizes),
-		on("every claim stays removable", heldRemovable),
-		on("every claim stays removable, six events", heldRemovableSix),
-		on("hole in the middle leaves no ghost", heldMiddle),
-		on("drop after a split by another slot", heldAfterSplit),
-		on("tail becomes interior", heldStaleTail),
-		on("eviction from the leaf up", heldLeafUp),
-		on("eviction from the head down", heldHeadDown),
-		on("every block alone", heldEveryHole),
-		on("storage reused", heldReuse),
-		on("blocks of each partition", heldPartitions),
+		withHarness("table", heldTable),
+		withHarness("nothing", heldNothing),
+		withHarness("fork at every offset", heldForks),
+		withHarness("equal sizes, other members", heldEqualSizes),
+		withHarness("every claim stays removable", heldRemovable),
+		withHarness("every claim stays removable, six events", heldRemovableSix),
+		withHarness("hole in the middle leaves no ghost", heldMiddle),
+		withHarness("drop after a split by another slot", heldAfterSplit),
+		withHarness("tail becomes interior", heldStaleTail),
+		withHarness("eviction from the leaf up", heldLeafUp),
+		withHarness("eviction from the head down", heldHeadDown),
+		withHarness("every block alone", heldEveryHole),
+		withHarness("storage reused", heldReuse),
+		withHarness("blocks of each partition", heldPartitions),
 	}
 }
 
-// heldTable is the worked table of the held score: a hole ends the prefix, a refill
-// brings back everything that is still held below it.
-func heldTable(b *bench) {
+// heldTable is the basic example of scoring. A hole ends the matched prefix. Storing the missing block again
+// makes the blocks below it count again.
+func heldTable(b *harness) {
 	q := []uint64{1, 2, 3, 4, 5}
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3, 4) })
 	b.want("store 1 2 3 4", q, rows{1: 4})
@@ -42,7 +42,7 @@ func heldTable(b *bench) {
 	b.want("another continuation", []uint64{1, 2, 9}, rows{1: 2})
 }
 
-func heldNothing(b *bench) {
+func heldNothing(b *harness) {
 	b.want("empty index", []uint64{1, 2}, nil)
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2) })
 	b.want("no blocks", nil, nil)
@@ -56,8 +56,8 @@ func heldNothing(b *bench) {
 	b.want("the hashes 0 and all ones", []uint64{0, ^uint64(0)}, rows{2: 2})
 }
 
-// heldForks has one long chain and a slot that leaves it at every offset.
-func heldForks(b *bench) {
+// heldForks stores one long chain and, for each offset, a slot that forks from it there.
+func heldForks(b *harness) {
 	const n = 40
 	trunk := seq(100, n)
 	b.do(slot(0), func(o ops) { o.store(0, root(), trunk...) })
@@ -92,13 +92,13 @@ func heldForks(b *bench) {
 	}
 }
 
-// heldEqualSizes hides different members behind equal sizes: slots 1 and 2 hold the
-// chain, 2 and 3 its child, so both sets have two members and only 2 is in both.
-func heldEqualSizes(b *bench) {
+// heldEqualSizes catches an index that compares holder sets only by size. Slots 1 and 2 hold the chain, and
+// slots 2 and 3 hold its child. Both sets have two members, but only slot 2 is in both.
+func heldEqualSizes(b *harness) {
 	for s := indexer.Slot(1); s <= 3; s++ {
 		b.do(slot(s), func(o ops) { o.store(0, root(), 1, 2, 3, 4) })
 	}
-	b.do(slot(9), func(o ops) { o.store(0, root(), 1, 2, 7) }) // divides [1 2] from [3 4]
+	b.do(slot(9), func(o ops) { o.store(0, root(), 1, 2, 7) }) // splits the chain into [1 2] and [3 4]
 	b.do(slot(1), func(o ops) { o.drop(0, 2, 2) })
 	b.do(slot(3), func(o ops) { o.drop(0, 0, 1) })
 	b.want("one missing at each end", []uint64{1, 2, 3, 4}, rows{1: 2, 2: 4, 9: 2})
@@ -110,9 +110,10 @@ func heldEqualSizes(b *bench) {
 	b.want("a whole refill", []uint64{1, 2, 3, 4}, rows{1: 2, 2: 4, 3: 4, 9: 2})
 }
 
-// heldRemovable: store [1 2 3]; [4] under 1; remove 1; store [1 2], of which 2 is
-// held already; remove 3 and 2; the query [1 2] gives 1.
-func heldRemovable(b *bench) {
+// heldRemovable checks that claims stay removable after their ancestor is removed and stored again. The
+// engine's events are: store [1 2 3]; store [4] under 1; remove 1; store [1 2], where 2 is already held;
+// remove 3 and 2. The query [1 2] must then score 1.
+func heldRemovable(b *harness) {
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3) })
 	b.do(slot(1), func(o ops) { o.store(1, under(0, 0), 4) })
 	b.do(slot(1), func(o ops) { o.drop(0, 0, 1) })
@@ -124,9 +125,9 @@ func heldRemovable(b *bench) {
 	b.want("the other branch", []uint64{1, 4}, rows{1: 2})
 }
 
-// heldRemovableSix: store [1 30]; [2 20 21] under 1; remove 1; store 1; the store of
-// [2 20] under 1 says nothing new; remove 21 and 20; the query [1 2 20] gives 2.
-func heldRemovableSix(b *bench) {
+// heldRemovableSix is a variant with six events: store [1 30]; store [2 20 21] under 1; remove 1; store 1;
+// store [2 20] under 1, which needs no frame; remove 21 and 20. The query [1 2 20] must then score 2.
+func heldRemovableSix(b *harness) {
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 30) })
 	b.do(slot(1), func(o ops) { o.store(1, under(0, 0), 2, 20, 21) })
 	b.do(slot(1), func(o ops) { o.drop(0, 0, 1) })
@@ -137,9 +138,8 @@ func heldRemovableSix(b *bench) {
 	b.want("the other branch", []uint64{1, 30}, rows{1: 2})
 }
 
-// heldMiddle: a block gone from the middle of an edge leaves nothing behind once
-// the rest goes as well.
-func heldMiddle(b *bench) {
+// heldMiddle removes a block from the middle of a chain, then all other blocks. No state may remain.
+func heldMiddle(b *harness) {
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3, 4, 5, 6) })
 	b.do(slot(2), func(o ops) { o.store(0, root(), 1, 2, 3, 4, 5, 6) })
 	b.do(slot(1), func(o ops) { o.drop(0, 2, 1) })
@@ -155,8 +155,8 @@ func heldMiddle(b *bench) {
 	b.want("stored anew", []uint64{1, 2, 3, 4}, rows{1: 2})
 }
 
-// heldAfterSplit: names stay what they were when another slot forks the chain.
-func heldAfterSplit(b *bench) {
+// heldAfterSplit checks that names stay valid when another slot forks the chain.
+func heldAfterSplit(b *harness) {
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3, 4, 5, 6) })
 	b.do(slot(2), func(o ops) { o.store(0, root(), 1, 2, 3, 7, 8) })
 	b.do(slot(1), func(o ops) { o.drop(0, 4, 1) })
@@ -173,9 +173,9 @@ func heldAfterSplit(b *bench) {
 	b.want("a removed branch", []uint64{1, 2, 3, 7, 8}, rows{1: 3, 3: 1})
 }
 
-// heldStaleTail: the block after a run's end is stored by another slot first, with
-// the same hash and with another one, and the hash repeats further down.
-func heldStaleTail(b *bench) {
+// heldStaleTail extends a run after another slot has already stored blocks beyond its end. It extends once
+// with the same hash and once with a different one. Both hashes occur again deeper in the chain.
+func heldStaleTail(b *harness) {
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2) })
 	b.do(slot(2), func(o ops) { o.store(0, root(), 1, 2, 3, 4, 3, 5) })
 	b.do(slot(1), func(o ops) { o.extend(0, 2, 3) })
@@ -187,7 +187,7 @@ func heldStaleTail(b *bench) {
 	b.want("under an inner position", []uint64{1, 2, 9, 3}, rows{1: 4, 2: 2})
 }
 
-func heldLeafUp(b *bench) {
+func heldLeafUp(b *harness) {
 	const n = 1500
 	path := seq(1, n)
 	for s := indexer.Slot(1); s <= 2; s++ {
@@ -205,7 +205,7 @@ func heldLeafUp(b *bench) {
 	}
 }
 
-func heldHeadDown(b *bench) {
+func heldHeadDown(b *harness) {
 	const n = 600
 	path := seq(1, n)
 	b.do(slot(2), func(o ops) { o.store(0, root(), path...) })
@@ -220,8 +220,8 @@ func heldHeadDown(b *bench) {
 	b.want("refilled", path, rows{1: n, 2: n})
 }
 
-// heldEveryHole makes each hole of a short chain, alone and with each second one.
-func heldEveryHole(b *bench) {
+// heldEveryHole tests every single hole and every pair of holes in a short chain, one slot per case.
+func heldEveryHole(b *harness) {
 	const n = 9
 	path := seq(1, n)
 	s := indexer.Slot(0)
@@ -243,7 +243,7 @@ func heldEveryHole(b *bench) {
 	}
 	b.flush()
 	b.want("holes", path, want)
-	// The outer hole is filled: the depth is then the inner one.
+	// Store the block of the first hole again. The match then ends at the second hole, if there is one.
 	s, want = 0, rows{}
 	for i := 0; i < n; i++ {
 		for j := i; j < n; j++ {
@@ -263,9 +263,8 @@ func heldEveryHole(b *bench) {
 	b.want("refilled", path, want)
 }
 
-// heldReuse goes through stores and clears of changing shapes, so that freed storage
-// comes back as something else.
-func heldReuse(b *bench) {
+// heldReuse alternates stores and clears of varying sizes, so that freed storage is reused for other chains.
+func heldReuse(b *harness) {
 	for round := range 60 {
 		base := round * 1000
 		path := seq(base, 10+round%23)
@@ -284,8 +283,8 @@ func heldReuse(b *bench) {
 	}
 }
 
-// heldPartitions counts what all slots hold in a partition, over groups and tiers.
-func heldPartitions(b *bench) {
+// heldPartitions checks that PartitionBlocks sums over slots, groups and tiers.
+func heldPartitions(b *harness) {
 	want := func(name string, want ...uint64) {
 		b.Helper()
 		got := make([]uint64, len(want))

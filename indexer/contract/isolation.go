@@ -4,15 +4,15 @@ import "github.com/kvcluster/kvcluster/indexer"
 
 func isolationTests() []test {
 	return []test{
-		on("groups, partitions and anchors", isolatedTrees),
-		on("one content under many anchors", isolatedAnchors),
-		on("runs of different copies", isolatedRuns),
-		on("parents keep their anchor", isolatedParents),
+		withHarness("groups, partitions and anchors", isolatedTrees),
+		withHarness("one content under many anchors", isolatedAnchors),
+		withHarness("runs of different copies", isolatedRuns),
+		withHarness("parents keep their anchor", isolatedParents),
 	}
 }
 
-// isolatedTrees stores one path at places that differ in one respect each.
-func isolatedTrees(b *bench) {
+// isolatedTrees stores the same path in trees that differ only in group, partition or anchor.
+func isolatedTrees(b *harness) {
 	type place struct {
 		g indexer.GroupID
 		p indexer.PartitionID
@@ -21,7 +21,7 @@ func isolatedTrees(b *bench) {
 	places := []place{{1, 1, 0}, {2, 1, 0}, {1, 2, 0}, {1, 1, 8}, {1, 1, 1}, {0, 0, 0}, {1, 1, ^uint64(0)}, {2, 2, 8}}
 	path := seq(1, 4)
 	for i, at := range places {
-		b.do(atPlace(at.g, at.p, indexer.Slot(i)), func(o ops) { o.store(0, anchor(at.a), path[:i%4+1]...) })
+		b.do(replicaAt(at.g, at.p, indexer.Slot(i)), func(o ops) { o.store(0, anchor(at.a), path[:i%4+1]...) })
 	}
 	check := func(name string, gone int) {
 		b.Helper()
@@ -35,7 +35,7 @@ func isolatedTrees(b *bench) {
 	}
 	check("stored", -1)
 	for i, at := range places {
-		a := atPlace(at.g, at.p, indexer.Slot(i))
+		a := replicaAt(at.g, at.p, indexer.Slot(i))
 		b.do(a, func(o ops) { o.drop(0, 0, 1) })
 		check("one dropped", i)
 		b.do(a, func(o ops) { o.Clear(indexer.AllTiers); o.store(1, anchor(at.a), path[:i%4+1]...) })
@@ -46,10 +46,12 @@ func isolatedTrees(b *bench) {
 	}
 }
 
-func atPlace(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot) at { return at{g, p, s} }
+func replicaAt(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot) at {
+	return at{g, p, s}
+}
 
-// isolatedAnchors has the children of many split points in one partition.
-func isolatedAnchors(b *bench) {
+// isolatedAnchors stores the same prefix under many anchors in one partition.
+func isolatedAnchors(b *harness) {
 	const n = 200
 	for i := range uint64(n) {
 		b.write(slot(indexer.Slot(i%7)), func(o ops) { o.store(indexer.Run(i), anchor(i), 1, 2, 3, i) })
@@ -75,8 +77,8 @@ func isolatedAnchors(b *bench) {
 	}
 }
 
-// isolatedRuns: a run number means something within one copy only.
-func isolatedRuns(b *bench) {
+// isolatedRuns checks that run numbers are scoped to one replica.
+func isolatedRuns(b *harness) {
 	places := []at{{1, 1, 1}, {1, 1, 2}, {1, 2, 1}, {2, 1, 1}}
 	for i, a := range places {
 		b.do(a, func(o ops) { o.store(0, root(), uint64(10*i), uint64(10*i+1)) })
@@ -96,8 +98,8 @@ func isolatedRuns(b *bench) {
 	b.wantAt("untouched", indexer.Query{Group: 1, Partition: 1, Locals: seq(10, 2)}, rows{2: 2}, nil)
 }
 
-// isolatedParents: a run below a run of a branch lies in that branch.
-func isolatedParents(b *bench) {
+// isolatedParents checks that a run inherits the anchor of its parent run.
+func isolatedParents(b *harness) {
 	b.do(slot(1), func(o ops) {
 		o.store(0, anchor(4), 1, 2)
 		o.store(1, root(), 1, 2)

@@ -10,20 +10,20 @@ import (
 
 func lifecycleTests() []test {
 	return []test{
-		on("written and applied", lifeCounts),
-		on("several writers", lifeWriters),
-		on("purge", lifePurge),
-		on("purge of all partitions of a slot", lifePurgeAll),
-		on("a slot used again inherits nothing", lifeReuse),
-		on("statistics", lifeStats),
-		on("explain", lifeExplain),
-		on("explain what nobody holds any more", lifeEvicted),
-		on("memory follows what is held", lifeMemory),
-		{"close", lifeClose},
+		withHarness("written and applied", lifecycleCounts),
+		withHarness("several writers", lifecycleWriters),
+		withHarness("purge", lifecyclePurge),
+		withHarness("purge of all partitions of a slot", lifecyclePurgeAll),
+		withHarness("a slot used again inherits nothing", lifecycleReuse),
+		withHarness("statistics", lifecycleStats),
+		withHarness("explain", lifecycleExplain),
+		withHarness("explain what nobody holds any more", explainEvicted),
+		withHarness("memory follows what is held", lifecycleMemory),
+		{"close", lifecycleClose},
 	}
 }
 
-func lifeCounts(b *bench) {
+func lifecycleCounts(b *harness) {
 	if b.w.Written() != 0 || b.w.Applied() != 0 {
 		b.Errorf("a new writer has written %d, applied %d", b.w.Written(), b.w.Applied())
 	}
@@ -39,7 +39,7 @@ func lifeCounts(b *bench) {
 	if a, w := b.w.Applied(), b.w.Written(); a != n || w != n {
 		b.Errorf("flushed: written %d, applied %d, want %d", w, a, n)
 	}
-	// A frame that is refused late is done with as well: a flush must not wait for it.
+	// A frame that is rejected asynchronously also counts as applied, so Flush must not block on it.
 	b.do(slot(1), func(o ops) { o.drop(n+1, 0, 1) })
 	if a, w := b.w.Applied(), b.w.Written(); a != w || w != n+1 {
 		b.Errorf("after a fault: written %d, applied %d, want %d", w, a, n+1)
@@ -51,7 +51,7 @@ func lifeCounts(b *bench) {
 	}
 }
 
-func lifeWriters(b *bench) {
+func lifecycleWriters(b *harness) {
 	const n = 5
 	var all []indexer.Writer
 	for range n {
@@ -92,7 +92,7 @@ func lifeWriters(b *bench) {
 	})
 }
 
-func lifePurge(b *bench) {
+func lifecyclePurge(b *harness) {
 	q := seq(1, 3)
 	for s := indexer.Slot(1); s <= 3; s++ {
 		b.do(slot(s), func(o ops) { o.store(0, root(), 1, 2, 3); o.claim(host, 0, 0, 3) })
@@ -112,7 +112,7 @@ func lifePurge(b *bench) {
 	}
 }
 
-func lifePurgeAll(b *bench) {
+func lifecyclePurgeAll(b *harness) {
 	for p := range indexer.PartitionID(20) {
 		b.write(at{group, p, 1}, func(o ops) { o.store(0, root(), 1, 2); o.store(1, anchor(9), 1, 2) })
 		b.write(at{group, p, 2}, func(o ops) { o.store(0, root(), 1, 2) })
@@ -127,9 +127,9 @@ func lifePurgeAll(b *bench) {
 	}
 }
 
-// lifeReuse: whoever gets a number after a purge has none of its former names,
-// claims, tiers or faults.
-func lifeReuse(b *bench) {
+// lifecycleReuse checks that a slot ID that is reused after a purge inherits no names, claims, tiers or
+// faults.
+func lifecycleReuse(b *harness) {
 	path := seq(1, 8)
 	for round := range 30 {
 		b.do(slot(2), func(o ops) { o.store(indexer.Run(round), root(), path...) })
@@ -152,12 +152,12 @@ func lifeReuse(b *bench) {
 	}
 }
 
-func lifeStats(b *bench) {
-	held := func(name string, want [indexer.NumTiers]uint64, distinct, copies uint64) {
+func lifecycleStats(b *harness) {
+	held := func(name string, want [indexer.NumTiers]uint64, distinct, replicas uint64) {
 		b.Helper()
 		s := b.x.Stats()
-		if s.Held != want || !s.CountsDistinct(distinct) || s.Slots != copies || s.Stored < distinct || s.Faults != 0 {
-			b.Errorf("%s: %+v, want held %v, distinct %d, slots %d", name, s, want, distinct, copies)
+		if s.Held != want || !s.CountsDistinct(distinct) || s.Slots != replicas || s.Stored < distinct || s.Faults != 0 {
+			b.Errorf("%s: %+v, want held %v, distinct %d, slots %d", name, s, want, distinct, replicas)
 		}
 	}
 	held("empty", [4]uint64{}, 0, 0)
@@ -186,7 +186,7 @@ func lifeStats(b *bench) {
 	}
 }
 
-func lifeExplain(b *bench) {
+func lifecycleExplain(b *harness) {
 	q := indexer.Query{Group: group, Partition: partition, Locals: seq(1, 5)}
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3); o.claim(host, 0, 1, 1) })
 	b.do(slot(2), func(o ops) { o.store(0, root(), 1, 2, 3, 4) })
@@ -215,19 +215,19 @@ func lifeExplain(b *bench) {
 	}
 }
 
-// lifeMemory fills and empties an index by every way there is, several times, and
-// wants the storage back each time.
-func lifeMemory(b *bench) {
+// lifecycleMemory repeatedly populates an index and empties it, each time in a different way. The index must
+// release its storage every time.
+func lifecycleMemory(b *harness) {
 	const slots, chains, n = 20, 30, 60
 	total := func() (sum uint64) {
 		for purpose, v := range b.x.Stats().Bytes {
-			if purpose != "evicted" { // for Explain: bounded, whatever is held
+			if purpose != "evicted" { // the eviction log is bounded and independent of the held blocks
 				sum += v
 			}
 		}
 		return sum
 	}
-	fill := func() {
+	populate := func() {
 		for s := range indexer.Slot(slots) {
 			for c := range chains {
 				path := append(seq(c*1000, n/2), seq(c*1000+int(s)*100+500, n/2)...)
@@ -260,7 +260,7 @@ func lifeMemory(b *bench) {
 			}
 		},
 	} {
-		fill()
+		populate()
 		if s := b.x.Stats(); s.Held[device] != slots*chains*n || !s.CountsDistinct(chains*n/2*(slots+1)) {
 			b.Fatalf("%s: filled to %+v", name, s)
 		}
@@ -270,7 +270,7 @@ func lifeMemory(b *bench) {
 		}
 		b.flush()
 		b.await(name+": storage given back", func() (bool, any) {
-			// Limbo may need a further frame to move on.
+			// The index may need another frame before it reclaims the bytes in Stats.Limbo.
 			b.do(slot(0), func(o ops) { o.Clear(indexer.AllTiers) })
 			s := b.x.Stats()
 			return s.Held == [4]uint64{} && s.Distinct == 0 && s.Slots == 0 && s.Stored == 0 && s.Chains == 0 &&
@@ -279,14 +279,14 @@ func lifeMemory(b *bench) {
 	}
 }
 
-func lifeClose(t *testing.T, open Open) {
-	b := newBench(t, open)
+func lifecycleClose(t *testing.T, open Open) {
+	b := newHarness(t, open)
 	b.do(slot(1), func(o ops) { o.store(0, root(), seq(1, 5000)...) })
 	b.close()
 	if s := b.x.Stats(); s.Reserved != 0 {
 		t.Errorf("closed, but %d bytes are reserved: %+v", s.Reserved, s)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	if err := b.x.Purge(ctx, group, 1); !errors.Is(err, indexer.ErrClosed) {
 		t.Errorf("purge of a closed index: %v, want %v", err, indexer.ErrClosed)

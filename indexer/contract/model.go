@@ -9,22 +9,22 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// remembered is how many blocks that were given up an eviction log remembers at least.
-const remembered = 500
+// minEvictionLog is the number of recent evictions that every index must remember.
+const minEvictionLog = 500
 
-// model answers by sets alone: a live name is an entry, a position is a string, and
-// a block is held if some live name has its position.
+// model is the test oracle. It uses only sets: each name is a map entry, and each position is keyed by its
+// path as a string. A block is held if some live name maps to its position. It is not safe for concurrent use.
 type model struct {
-	copies map[at]map[namePos]*named
-	closed map[at]bool
-	// count[place][slot][tier] is the number of live names: an index over copies.
+	replicas map[at]map[namePos]*nameState // the names of each replica, live or dead
+	closed   map[at]bool                   // replicas that ignore frames after a fault
+	// count[position][slot][tier] is the number of live names. It is derived from replicas.
 	count map[position]map[indexer.Slot]*[indexer.NumTiers]int
-	ever  map[position]map[indexer.Slot]bool
-	// dropped says when a slot dropped the last of a position, as the number of names
-	// that were given up by then, and released that of all until now.
+	ever  map[position]map[indexer.Slot]bool // the slot has held the position at some time
+	// dropped has the value of released at the time when a drop removed the slot's last claim on the
+	// position. released counts all claims removed so far, so the difference is the eviction's age.
 	dropped  map[position]map[indexer.Slot]int
 	released int
-	// parents has the name above the first position of a run that hangs below one.
+	// parents has the parent name of each run that began below a name.
 	parents map[at]map[indexer.Run]namePos
 }
 
@@ -33,13 +33,13 @@ type namePos struct {
 	pos uint32
 }
 
-type named struct {
+type nameState struct {
 	where  position
 	engine uint64
 	tiers  indexer.TierMask // 0 = dead
 }
 
-// position is a place of a tree.
+// position identifies a position in a tree.
 type position struct {
 	g      indexer.GroupID
 	p      indexer.PartitionID
@@ -49,29 +49,29 @@ type position struct {
 
 func newModel() *model {
 	return &model{
-		copies: map[at]map[namePos]*named{}, closed: map[at]bool{},
+		replicas: map[at]map[namePos]*nameState{}, closed: map[at]bool{},
 		count: map[position]map[indexer.Slot]*[indexer.NumTiers]int{},
 		ever:  map[position]map[indexer.Slot]bool{}, dropped: map[position]map[indexer.Slot]int{}, parents: map[at]map[indexer.Run]namePos{},
 	}
 }
 
-// apply takes a frame of a valid stream; only the frames that are meant to be faults
-// are marked so.
+// apply applies a frame of a valid stream. It does not detect unknown names: an operation that should cause
+// a fault must have op.fault set.
 func (m *model) apply(f *frame) {
 	if f.purge {
-		for a := range m.copies {
+		for a := range m.replicas {
 			if a.g == f.at.g && a.s == f.at.s {
 				m.clear(a, indexer.AllTiers.Mask())
 				delete(m.closed, a)
 			}
 		}
-		for _, of := range m.dropped { // a log may forget the number in whatever group
+		for _, of := range m.dropped { // an eviction log may forget this slot ID in every group
 			delete(of, f.at.s)
 		}
 		return
 	}
-	if m.copies[f.at] == nil {
-		m.copies[f.at] = map[namePos]*named{}
+	if m.replicas[f.at] == nil {
+		m.replicas[f.at] = map[namePos]*nameState{}
 	}
 	for i := range f.ops {
 		o := &f.ops[i]
@@ -91,7 +91,7 @@ func (m *model) apply(f *frame) {
 }
 
 func (m *model) applyOp(a at, o *op) {
-	c := m.copies[a]
+	c := m.replicas[a]
 	switch o.kind {
 	case indexer.OpClear:
 		m.clear(a, o.tier.Mask())
@@ -114,7 +114,7 @@ func (m *model) applyOp(a at, o *op) {
 			}
 			delete(m.parents[a], o.run)
 			for below, above := range m.parents[a] {
-				if above.run == o.run { // the number stands for another run from now on
+				if above.run == o.run { // the number now refers to a different run
 					delete(m.parents[a], below)
 				}
 			}
@@ -124,7 +124,7 @@ func (m *model) applyOp(a at, o *op) {
 		}
 		for i, l := range o.locals {
 			where.path += pathString([]uint64{l})
-			n := &named{where: where, engine: o.engines[i]}
+			n := &nameState{where: where, engine: o.engines[i]}
 			c[namePos{o.run, o.start + uint32(i)}] = n
 			m.set(a.s, n, o.tier, true)
 		}
@@ -141,7 +141,7 @@ func (m *model) applyOp(a at, o *op) {
 	}
 }
 
-func (m *model) set(s indexer.Slot, n *named, t indexer.Tier, on bool) {
+func (m *model) set(s indexer.Slot, n *nameState, t indexer.Tier, on bool) {
 	if m.count[n.where] == nil {
 		m.count[n.where] = map[indexer.Slot]*[indexer.NumTiers]int{}
 		m.ever[n.where] = map[indexer.Slot]bool{}
@@ -163,7 +163,7 @@ func (m *model) set(s indexer.Slot, n *named, t indexer.Tier, on bool) {
 }
 
 func (m *model) clear(a at, which indexer.TierMask) {
-	for _, n := range m.copies[a] {
+	for _, n := range m.replicas[a] {
 		for t := range indexer.Tier(indexer.NumTiers) {
 			if which.Has(t) && n.tiers.Has(t) {
 				m.set(a.s, n, t, false)
@@ -171,11 +171,11 @@ func (m *model) clear(a at, which indexer.TierMask) {
 		}
 	}
 	if which == indexer.AllTiers.Mask() {
-		clear(m.copies[a])
+		clear(m.replicas[a])
 	}
 }
 
-// mask is the tiers in which a slot holds a position.
+// mask returns the tiers in which a slot holds a position.
 func (m *model) mask(w position, s indexer.Slot) (mask indexer.TierMask) {
 	if c := m.count[w][s]; c != nil {
 		for t, n := range c {
@@ -187,7 +187,7 @@ func (m *model) mask(w position, s indexer.Slot) (mask indexer.TierMask) {
 	return mask
 }
 
-// match is the right answer to a query.
+// match returns the expected scores of a query.
 func (m *model) match(q indexer.Query) (rows, tiers) {
 	got, lower := rows{}, tiers{}
 	if len(q.Locals) == 0 {
@@ -219,9 +219,9 @@ func positions(q indexer.Query) []position {
 	return out
 }
 
-// places are the copies that ever were, in order.
-func (m *model) places() (out []at) {
-	for a := range m.copies {
+// replicaKeys returns all replicas that ever received a frame, sorted.
+func (m *model) replicaKeys() (out []at) {
+	for a := range m.replicas {
 		out = append(out, a)
 	}
 	slices.SortFunc(out, func(a, b at) int {
@@ -230,8 +230,8 @@ func (m *model) places() (out []at) {
 	return out
 }
 
-// checkAll compares scores, explanations, names and statistics.
-func checkAll(b *bench, m *model, paths []indexer.Query) error {
+// checkAll compares the index's scores, explanations, dumps and statistics with the model.
+func checkAll(b *harness, m *model, paths []indexer.Query) error {
 	var errs []error
 	for _, q := range paths {
 		errs = append(errs, checkQuery(b.r, m, q))
@@ -241,7 +241,7 @@ func checkAll(b *bench, m *model, paths []indexer.Query) error {
 			errs = append(errs, checkExplain(b, m, q))
 		}
 	}
-	for _, a := range m.places() {
+	for _, a := range m.replicaKeys() {
 		errs = append(errs, checkDump(b, m, a))
 	}
 	errs = append(errs, checkStats(b, m))
@@ -257,7 +257,7 @@ func checkQuery(r indexer.Reader, m *model, q indexer.Query) error {
 	return nil
 }
 
-func checkExplain(b *bench, m *model, q indexer.Query) error {
+func checkExplain(b *harness, m *model, q indexer.Query) error {
 	places := positions(q)
 	for s := range indexer.Slot(4) {
 		states := b.r.Explain(q, s, nil)
@@ -275,7 +275,7 @@ func checkExplain(b *bench, m *model, q indexer.Query) error {
 				return fmt.Errorf("explain slot %d, block %d of %d: %+v; held %04b, covered %t, ever %t",
 					s, i, q.Locals, got, mask, covered, m.ever[w][s])
 			}
-			if at, was := m.dropped[w][s]; was && !got.Evicted && m.released-at < remembered && !b.restored {
+			if at, was := m.dropped[w][s]; was && !got.Evicted && m.released-at < minEvictionLog && !b.restored {
 				return fmt.Errorf("explain slot %d, block %d of %d: %+v, but it was dropped %d blocks ago",
 					s, i, q.Locals, got, m.released-at)
 			}
@@ -284,13 +284,13 @@ func checkExplain(b *bench, m *model, q indexer.Query) error {
 	return nil
 }
 
-func checkDump(b *bench, m *model, a at) error {
+func checkDump(b *harness, m *model, a at) error {
 	got, err := dump(b.x, a)
 	if err != nil {
 		return fmt.Errorf("dump %+v: %w", a, err)
 	}
 	var want []name
-	for k, n := range m.copies[a] {
+	for k, n := range m.replicas[a] {
 		if n.tiers != 0 {
 			want = append(want, name{k.run, k.pos, n.tiers, n.engine, n.where.anchor, n.where.path, len(n.where.path) / 8})
 		}
@@ -300,7 +300,7 @@ func checkDump(b *bench, m *model, a at) error {
 		return fmt.Errorf("dump of %+v: %s", a, difference(have, want))
 	}
 	for _, s := range got {
-		if b.restored { // below helper runs: the parents of before are not known there
+		if b.restored { // restored runs lie below helper runs, so their original parents are unknown
 			break
 		}
 		if err := checkParent(m, a, s); err != nil {
@@ -310,8 +310,8 @@ func checkDump(b *bench, m *model, a at) error {
 	return nil
 }
 
-// checkParent: while the name of the parent is live, its engine hash, or that of
-// another live name on the same position, must come with the stretch.
+// checkParent checks Stretch.Parent.Engine. If the parent's name is live, the value must be the engine hash
+// of a live name on the parent's position.
 func checkParent(m *model, a at, s indexer.Stretch) error {
 	if s.Parent.Root {
 		return nil
@@ -320,12 +320,12 @@ func checkParent(m *model, a at, s indexer.Stretch) error {
 	if s.Start > 0 {
 		parent, ok = namePos{s.Run, s.Start - 1}, true
 	}
-	p := m.copies[a][parent]
+	p := m.replicas[a][parent]
 	above := position{a.g, a.p, s.Anchor, pathString(s.Path.All())}
 	if !ok || p == nil || p.tiers == 0 || p.where != above {
 		return nil
 	}
-	for _, n := range m.copies[a] {
+	for _, n := range m.replicas[a] {
 		if n.tiers != 0 && n.where == above && n.engine == s.Parent.Engine {
 			return nil
 		}
@@ -347,7 +347,7 @@ func difference(have, want []name) string {
 	return "equal"
 }
 
-func checkStats(b *bench, m *model) error {
+func checkStats(b *harness, m *model) error {
 	s := b.x.Stats()
 	var held [indexer.NumTiers]uint64
 	distinct := uint64(0)
@@ -366,17 +366,17 @@ func checkStats(b *bench, m *model) error {
 			distinct++
 		}
 	}
-	copies := uint64(0)
-	for _, c := range m.copies {
+	replicas := uint64(0)
+	for _, c := range m.replicas {
 		for _, n := range c {
 			if n.tiers != 0 {
-				copies++
+				replicas++
 				break
 			}
 		}
 	}
-	if s.Held != held || !s.CountsDistinct(distinct) || s.Slots != copies {
-		return fmt.Errorf("statistics say held %v, distinct %d, slots %d; want %v, %d, %d", s.Held, s.Distinct, s.Slots, held, distinct, copies)
+	if s.Held != held || !s.CountsDistinct(distinct) || s.Slots != replicas {
+		return fmt.Errorf("statistics say held %v, distinct %d, slots %d; want %v, %d, %d", s.Held, s.Distinct, s.Slots, held, distinct, replicas)
 	}
 	return nil
 }

@@ -10,16 +10,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
-// mutant is a reference index with one fault built in. Its hooks are nil where it
-// behaves.
+// mutant is a reference index with one injected bug. A nil hook leaves that behavior unchanged.
 type mutant struct {
 	indexer.Index
-	op    func(h *indexer.Header, o *op, n int) bool // changes an operation, or leaves it out
+	op    func(h *indexer.Header, o *op, n int) bool // changes the nth operation; false omits it
 	match func(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores)
-	purge func(g indexer.GroupID, s indexer.Slot) bool // false: forget to
-	visit func() func(s indexer.Stretch) bool          // false: leave the stretch out
-	state func(b *indexer.BlockState)                  // changes an explanation
-	late  bool                                         // each frame is applied with the next one
+	purge func(g indexer.GroupID, s indexer.Slot) bool // false skips the purge
+	visit func() func(s indexer.Stretch) bool          // false omits the stretch from a dump
+	state func(b *indexer.BlockState)                  // changes a result of Explain
+	late  bool                                         // delays each frame until the next one is written
 }
 
 func (m *mutant) NewWriter() indexer.Writer { return &mutantWriter{Writer: m.Index.NewWriter(), m: m} }
@@ -157,7 +156,7 @@ var mutants = map[string]func() *mutant{
 	},
 	"partitions are one tree": func() *mutant {
 		return &mutant{op: func(h *indexer.Header, o *op, _ int) bool {
-			if h.Partition == 1 { // other runs of one copy now
+			if h.Partition == 1 { // merge into partition 0, with run numbers that do not collide
 				h.Partition = 0
 				o.run += 1 << 16
 				if o.parent.Kind == indexer.ParentName {
@@ -179,7 +178,7 @@ var mutants = map[string]func() *mutant{
 	"equal sizes stand for equal sets": func() *mutant { return &mutant{match: equalSizes} },
 	"holes cut off what is below": func() *mutant {
 		return &mutant{op: func(_ *indexer.Header, o *op, _ int) bool {
-			// A block of the middle takes the rest of its run along.
+			// A drop in the middle of a run also removes the next block.
 			for i, r := range o.ranges {
 				if o.kind == indexer.OpDrop && r.From() > 0 {
 					o.ranges[i] = indexer.MakeRange(r.Run(), r.From(), r.Len()+1)
@@ -238,7 +237,7 @@ var mutants = map[string]func() *mutant{
 	},
 }
 
-// equalSizes walks with sets of slots but takes two sets of one size for equal.
+// equalSizes walks the path with sets of slots, but wrongly treats sets of the same size as equal.
 func equalSizes(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores) {
 	r.Match(q, out)
 	out.Rows = out.Rows[:0]
@@ -273,8 +272,7 @@ func equalSizes(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Score
 	}
 }
 
-// walkFromRoot adds up what each tier holds from the root on, as if tiers were
-// separate indexes.
+// walkFromRoot wrongly restarts the walk at the root for each tier, as if the tiers were separate indexes.
 func walkFromRoot(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores) {
 	r.Match(q, out)
 	out.Tiers = out.Tiers[:0]
@@ -297,8 +295,8 @@ func walkFromRoot(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Sco
 	}
 }
 
-// TestMutantsAreFound: the random streams must fail on every mutant, and the stream
-// that they are shrunk to must be short, valid and printable.
+// TestMutantsAreFound checks that the random streams detect every mutant. The shrunk stream must be short,
+// valid and printable.
 func TestMutantsAreFound(t *testing.T) {
 	for name, build := range mutants {
 		t.Run(name, func(t *testing.T) {
@@ -322,7 +320,7 @@ func TestMutantsAreFound(t *testing.T) {
 					if replay(t, func(*testing.T) indexer.Index { return reference.New(reference.Config{}) }, small, queriesOf(small), 1) != nil {
 						t.Errorf("the shrunk stream is not valid:\n%s", text(small))
 					}
-					// A fault that only every fiftieth operation shows cannot be short.
+					// A bug that affects only every fiftieth operation has no short reproduction.
 					if limit := 8; len(small) > limit && !strings.Contains(name, "fifty") {
 						t.Errorf("shrunk to %d frames only:\n%s", len(small), text(small))
 					}
@@ -334,7 +332,7 @@ func TestMutantsAreFound(t *testing.T) {
 	}
 }
 
-// TestRaceFindsMutants: what only shows while frames are under way must be seen.
+// TestRaceFindsMutants checks that the race test detects mutants while frames are being applied.
 func TestRaceFindsMutants(t *testing.T) {
 	for _, name := range []string{"one removal in fifty is lost", "equal sizes stand for equal sets", "a row twice", "the last frame is late"} {
 		t.Run(name, func(t *testing.T) {
@@ -343,7 +341,7 @@ func TestRaceFindsMutants(t *testing.T) {
 				m.Index = reference.New(reference.Config{})
 				return m
 			}
-			err := race(t, open, 20*time.Second) // ends with the first finding
+			err := race(t, open, 20*time.Second) // returns at the first violation
 			if err == nil {
 				t.Error("not found")
 			}
@@ -352,8 +350,8 @@ func TestRaceFindsMutants(t *testing.T) {
 	}
 }
 
-// TestModelTable holds the model itself to the worked table, so that it does not
-// share an error with the reference.
+// TestModelTable checks the model against the fixed example of heldTable, so that the model and the
+// reference cannot share a bug unnoticed.
 func TestModelTable(t *testing.T) {
 	m := newModel()
 	q := indexer.Query{Locals: seq(1, 5)}

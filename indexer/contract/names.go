@@ -8,37 +8,37 @@ import (
 
 func nameTests() []test {
 	return []test{
-		on("two names on one position", nameAlias),
-		on("aliases by tier", nameAliasTiers),
-		on("many names on one position", nameAliasMany),
-		on("alias across an extension", nameAliasExtension),
-		on("extension", nameExtension),
-		on("extension around other slots", nameExtensionShared),
-		on("parent with a dead name", nameDeadParent),
-		on("run number used again", nameReuse),
-		on("store and drop in one frame", nameOneFrame),
-		on("unknown run", func(b *bench) { nameUnknown(b, func(o ops) { o.drop(9, 0, 1) }) }),
-		on("unknown run of a claim", func(b *bench) { nameUnknown(b, func(o ops) { o.claim(host, 9, 0, 1) }) }),
-		on("position beyond the run", func(b *bench) { nameUnknown(b, func(o ops) { o.drop(0, 2, 2) }) }),
-		on("dead position", func(b *bench) { nameUnknown(b, func(o ops) { o.drop(0, 1, 1); o.drop(0, 0, 3) }) }),
-		on("claim of a dead position", func(b *bench) { nameUnknown(b, func(o ops) { o.drop(0, 1, 1); o.claim(host, 0, 1, 1) }) }),
-		on("unknown parent", func(b *bench) { nameUnknown(b, func(o ops) { o.store(1, under(9, 0), 9) }) }),
-		on("parent beyond the run", func(b *bench) { nameUnknown(b, func(o ops) { o.store(1, under(0, 3), 9) }) }),
-		on("extension of an unknown run", func(b *bench) { nameUnknown(b, func(o ops) { o.extend(9, 3, 9) }) }),
-		on("extension with a gap", func(b *bench) { nameUnknown(b, func(o ops) { o.extend(0, 4, 9) }) }),
-		on("fault after good operations", func(b *bench) {
+		withHarness("two names on one position", nameAlias),
+		withHarness("aliases by tier", nameAliasTiers),
+		withHarness("many names on one position", nameAliasMany),
+		withHarness("alias across an extension", nameAliasExtension),
+		withHarness("extension", nameExtension),
+		withHarness("extension around other slots", nameExtensionShared),
+		withHarness("parent with a dead name", nameDeadParent),
+		withHarness("run number used again", nameReuse),
+		withHarness("store and drop in one frame", nameOneFrame),
+		withHarness("unknown run", func(b *harness) { nameUnknown(b, func(o ops) { o.drop(9, 0, 1) }) }),
+		withHarness("unknown run of a claim", func(b *harness) { nameUnknown(b, func(o ops) { o.claim(host, 9, 0, 1) }) }),
+		withHarness("position beyond the run", func(b *harness) { nameUnknown(b, func(o ops) { o.drop(0, 2, 2) }) }),
+		withHarness("dead position", func(b *harness) { nameUnknown(b, func(o ops) { o.drop(0, 1, 1); o.drop(0, 0, 3) }) }),
+		withHarness("claim of a dead position", func(b *harness) { nameUnknown(b, func(o ops) { o.drop(0, 1, 1); o.claim(host, 0, 1, 1) }) }),
+		withHarness("unknown parent", func(b *harness) { nameUnknown(b, func(o ops) { o.store(1, under(9, 0), 9) }) }),
+		withHarness("parent beyond the run", func(b *harness) { nameUnknown(b, func(o ops) { o.store(1, under(0, 3), 9) }) }),
+		withHarness("extension of an unknown run", func(b *harness) { nameUnknown(b, func(o ops) { o.extend(9, 3, 9) }) }),
+		withHarness("extension with a gap", func(b *harness) { nameUnknown(b, func(o ops) { o.extend(0, 4, 9) }) }),
+		withHarness("fault after good operations", func(b *harness) {
 			nameUnknown(b, func(o ops) { o.store(1, under(0, 2), 4, 5); o.claim(host, 0, 0, 3); o.drop(1, 0, 9) })
 		}),
-		on("name from before a clear", func(b *bench) {
+		withHarness("name from before a clear", func(b *harness) {
 			nameUnknown(b, func(o ops) { o.Clear(indexer.AllTiers); o.store(1, root(), 1); o.drop(0, 0, 1) })
 		}),
-		on("closed copy", nameClosed),
-		on("malformed frame", nameMalformed),
+		withHarness("closed copy", nameClosed),
+		withHarness("malformed frame", nameMalformed),
 	}
 }
 
-// nameAlias: a position is covered while one name is left on it.
-func nameAlias(b *bench) {
+// nameAlias checks that a position stays covered while at least one of its names is live.
+func nameAlias(b *harness) {
 	q := []uint64{1, 2, 3}
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3) })
 	b.do(slot(1), func(o ops) { o.store(1, root(), 1, 2) })
@@ -58,7 +58,7 @@ func nameAlias(b *bench) {
 	}
 }
 
-func nameAliasTiers(b *bench) {
+func nameAliasTiers(b *harness) {
 	q := indexer.Query{Group: group, Partition: partition, Locals: []uint64{1, 2}}
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2) })
 	b.do(slot(1), func(o ops) { o.storeIn(host, 1, 0, root(), 1, 2) })
@@ -78,7 +78,7 @@ func nameAliasTiers(b *bench) {
 	}
 }
 
-func nameAliasMany(b *bench) {
+func nameAliasMany(b *harness) {
 	const n = 700
 	q := []uint64{1, 2, 3}
 	for r := range indexer.Run(n) {
@@ -100,7 +100,7 @@ func nameAliasMany(b *bench) {
 	b.want("none", q, nil)
 }
 
-func nameAliasExtension(b *bench) {
+func nameAliasExtension(b *harness) {
 	q := seq(1, 6)
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3) })
 	b.do(slot(1), func(o ops) { o.store(1, under(0, 1), 3, 4) })
@@ -113,7 +113,7 @@ func nameAliasExtension(b *bench) {
 	b.want("4 gone", q, rows{1: 3})
 }
 
-func nameExtension(b *bench) {
+func nameExtension(b *harness) {
 	const n = 300
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1) })
 	for i := 1; i < n; i++ {
@@ -128,9 +128,8 @@ func nameExtension(b *bench) {
 	b.want("refilled", seq(1, n+50), rows{1: n + 50})
 }
 
-// nameExtensionShared extends one run while others end at the same tail, hold more,
-// or go on differently.
-func nameExtensionShared(b *bench) {
+// nameExtensionShared extends one run while other slots end at the same block, hold more, or diverge.
+func nameExtensionShared(b *harness) {
 	for s := indexer.Slot(1); s <= 4; s++ {
 		b.do(slot(s), func(o ops) { o.store(0, root(), 1, 2) })
 	}
@@ -147,9 +146,9 @@ func nameExtensionShared(b *bench) {
 	b.want("the other way", []uint64{1, 2, 7}, rows{1: 2, 2: 1, 3: 3})
 }
 
-// nameDeadParent: the name of a parent may be dead, its position is not, as long as
-// the run has a live name at or below it.
-func nameDeadParent(b *bench) {
+// nameDeadParent stores runs below dead names. That is valid while the parent run has a live name at or
+// below the parent's position.
+func nameDeadParent(b *harness) {
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3, 4) })
 	b.do(slot(1), func(o ops) { o.drop(0, 1, 1) })
 	b.do(slot(1), func(o ops) { o.store(1, under(0, 1), 9) })
@@ -157,7 +156,7 @@ func nameDeadParent(b *bench) {
 	b.do(slot(1), func(o ops) { o.store(2, under(0, 0), 2) })
 	b.want("hole refilled", []uint64{1, 2, 9}, rows{1: 3})
 	b.want("the run itself", seq(1, 4), rows{1: 4})
-	// Nobody else holds the path, and the run loses all but its last block.
+	// No other slot holds this path, and the run loses all but its last block.
 	b.do(slot(2), func(o ops) { o.store(0, root(), 21, 22, 23, 24) })
 	b.do(slot(2), func(o ops) { o.drop(0, 0, 3) })
 	b.do(slot(2), func(o ops) { o.store(1, under(0, 0), 30); o.store(2, under(0, 2), 31) })
@@ -171,8 +170,8 @@ func nameDeadParent(b *bench) {
 	}
 }
 
-// nameReuse: a run number whose names are all dead stands for something else.
-func nameReuse(b *bench) {
+// nameReuse checks that a run number can be reused once all its names are dead.
+func nameReuse(b *harness) {
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2); o.store(1, under(0, 1), 3) })
 	b.do(slot(1), func(o ops) { o.drop(0, 0, 2) })
 	b.do(slot(1), func(o ops) { o.store(0, root(), 7, 8) })
@@ -189,7 +188,7 @@ func nameReuse(b *bench) {
 	}
 }
 
-func nameOneFrame(b *bench) {
+func nameOneFrame(b *harness) {
 	b.do(slot(1), func(o ops) {
 		o.store(0, root(), 1, 2, 3)
 		o.drop(0, 2, 1)
@@ -211,9 +210,9 @@ func nameOneFrame(b *bench) {
 	}
 }
 
-// nameUnknown writes a frame that names what does not exist: the copy is closed and
-// credited with nothing, all others go on.
-func nameUnknown(b *bench, build func(o ops)) {
+// nameUnknown writes a frame with an unknown name. That replica must close and score 0, and other replicas
+// must be unaffected.
+func nameUnknown(b *harness, build func(o ops)) {
 	q := seq(1, 3)
 	other := at{group, partition + 1, 1}
 	for _, a := range []at{slot(1), slot(2), other} {
@@ -232,9 +231,9 @@ func nameUnknown(b *bench, build func(o ops)) {
 	b.wantAt("another copy goes on", indexer.Query{Group: group, Partition: partition + 1, Locals: q}, rows{1: 2}, nil)
 }
 
-// nameClosed: a closed copy ignores frames until one begins with a clear of all
-// tiers; then it is as good as new.
-func nameClosed(b *bench) {
+// nameClosed checks that a closed replica ignores frames until one begins with a clear of all tiers. It then
+// behaves like a new replica.
+func nameClosed(b *harness) {
 	q := seq(1, 3)
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3) })
 	b.do(slot(2), func(o ops) { o.store(0, root(), 1, 2) })
@@ -263,8 +262,8 @@ func nameClosed(b *bench) {
 	b.want("a purge forgets it", q, rows{1: 3, 2: 2})
 }
 
-// nameMalformed: such a frame is refused at once or late, and changes nothing.
-func nameMalformed(b *bench) {
+// nameMalformed checks that a malformed frame is rejected, by Write or later, and changes nothing.
+func nameMalformed(b *harness) {
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3) })
 	var good indexer.FrameBuilder
 	good.Reset(indexer.Header{Group: group, Partition: partition, Slot: 2})

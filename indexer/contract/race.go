@@ -23,19 +23,19 @@ func raceTests() []test {
 	}
 }
 
-// Race runs only the test of scores during writes, for as long as told.
+// Race runs only the test of scores during concurrent writes, for at most d.
 func Race(t *testing.T, open func(t *testing.T) indexer.Index, d time.Duration) {
 	raceScores(t, open, d)
 }
 
 const (
-	racePaths = 6  // prompts
-	raceLen   = 48 // blocks of a prompt: one word of bits
+	racePaths = 6  // number of prompts
+	raceLen   = 48 // blocks per prompt; a bitmap of them fits in one word
 	raceFull  = 1<<raceLen - 1
 )
 
-// racePath gives prompts that share the first half, a quarter more in pairs, and
-// then nothing.
+// racePath returns prompt p. All prompts share their first half, pairs of prompts share the third quarter,
+// and the last quarter is unique.
 func racePath(p int) []uint64 {
 	out := make([]uint64, raceLen)
 	for i := range out {
@@ -51,16 +51,16 @@ func racePath(p int) []uint64 {
 	return out
 }
 
-// history is what one slot held of each prompt after each of its frames: bit i for
-// block i. The writer fills an entry before it publishes its number.
+// history records which blocks one slot held after each of its frames. The slot's writer goroutine sets an
+// entry of states before it publishes the index in begun, so readers need no lock.
 type history struct {
-	states [][racePaths]uint64
-	begun  atomic.Int64 // last state that a frame under way may have brought about
-	acked  atomic.Int64 // last state that is surely applied
+	states [][racePaths]uint64 // per frame and prompt, a bitmap with bit i for block i
+	begun  atomic.Int64        // latest state whose frame may have been applied
+	acked  atomic.Int64        // latest state whose frame is known to be applied
 }
 
-// bounds returns, for a reader that asked between from and to, the longest prefix
-// that was held all the time and the longest whose every block was held at some time.
+// bounds returns the valid scores of prompt p for a query that overlapped the states [from, to]. lower is the
+// longest prefix that was held throughout. upper is the longest whose every block was held at some time.
 func (h *history) bounds(p int, from, to int64) (lower, upper uint32) {
 	all, some := uint64(raceFull), uint64(0)
 	for i := from; i <= to; i++ {
@@ -70,9 +70,8 @@ func (h *history) bounds(p int, from, to int64) (lower, upper uint32) {
 	return uint32(bits.TrailingZeros64(^all)), uint32(bits.TrailingZeros64(^some))
 }
 
-// raceScores has 4 writers of 4 slots each and 3 readers. A score must lie between
-// what was held during the whole query and what was held at some moment of it, claim
-// by claim; when all is quiet it must be what is held.
+// raceScores runs 4 writers, with 4 slots each, against 3 readers. Each score must lie within history.bounds.
+// After the writers have stopped, scores must be exact.
 func raceScores(t *testing.T, open Open, d time.Duration) {
 	if err := race(t, open, d); err != nil {
 		t.Error(err)
@@ -81,7 +80,7 @@ func raceScores(t *testing.T, open Open, d time.Duration) {
 
 func race(t *testing.T, open Open, d time.Duration) error {
 	const writers, slots, frames = 4, 4, 20_000
-	b := newBench(t, open)
+	b := newHarness(t, open)
 	defer b.close()
 	all := make([]*history, writers*slots)
 	for i := range all {
@@ -99,10 +98,10 @@ func race(t *testing.T, open Open, d time.Duration) error {
 			}
 		})
 	}
-	var answers, moving atomic.Int64
+	var responses, overlapping atomic.Int64
 	for i := range 3 {
 		reading.Go(func() {
-			if err := raceReader(ctx, b.x, all, int64(i), &answers, &moving); err != nil {
+			if err := raceReader(ctx, b.x, all, int64(i), &responses, &overlapping); err != nil {
 				failed <- err
 				cancel()
 			}
@@ -128,8 +127,8 @@ func race(t *testing.T, open Open, d time.Duration) error {
 			errs = append(errs, fmt.Errorf("prompt %d when all is quiet: %w", p, err))
 		}
 	}
-	if len(errs) == 0 && (answers.Load() == 0 || moving.Load() == 0) {
-		errs = append(errs, fmt.Errorf("%d answers, %d of them during a write: the test has seen nothing", answers.Load(), moving.Load()))
+	if len(errs) == 0 && (responses.Load() == 0 || overlapping.Load() == 0) {
+		errs = append(errs, fmt.Errorf("%d answers, %d of them during a write: the test has seen nothing", responses.Load(), overlapping.Load()))
 	}
 	if n := b.faults(); n != 0 {
 		errs = append(errs, fmt.Errorf("%d faults", n))
@@ -137,12 +136,11 @@ func race(t *testing.T, open Open, d time.Duration) error {
 	return errors.Join(errs...)
 }
 
-// raceSlot is a slot as its writer knows it: for each prompt the run that names each
-// block, or none.
+// raceSlot is a writer goroutine's state for one slot.
 type raceSlot struct {
 	at    at
-	track *tracker
-	hist  *history
+	track *tracker // the slot's runs; used only by the writer goroutine
+	hist  *history // shared with the readers
 }
 
 func raceWriter(ctx context.Context, x indexer.Index, hist []*history, first, frames int, seed int64) error {
@@ -170,7 +168,7 @@ func raceWriter(ctx context.Context, x indexer.Index, hist []*history, first, fr
 				return fmt.Errorf("write: %w", err)
 			}
 		}
-		fctx, cancel := context.WithTimeout(context.Background(), patience)
+		fctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		err := w.Flush(fctx)
 		cancel()
 		if err != nil {
@@ -183,14 +181,14 @@ func raceWriter(ctx context.Context, x indexer.Index, hist []*history, first, fr
 	return nil
 }
 
-// raceFrame draws one frame: a store along a prompt from some held block on, a drop
-// of a stretch, or seldom a clear.
+// raceFrame generates one random frame: a store, usually along a prompt, a drop of some ranges, or rarely a
+// clear.
 func raceFrame(rng *rand.Rand, s *raceSlot) *frame {
 	st := stream{mix: mix{length: raceLen, longest: 20, slots: 1, symbols: 3}, rng: rng, track: s.track, seen: map[string]indexer.Query{}}
 	for p := range racePaths {
 		st.prompts = append(st.prompts, racePath(p))
 	}
-	c := s.track.copyOf(s.at)
+	c := s.track.replicaOf(s.at)
 	for {
 		f := &frame{at: s.at}
 		switch v := rng.IntN(100); {
@@ -215,11 +213,11 @@ func raceFrame(rng *rand.Rand, s *raceSlot) *frame {
 	}
 }
 
-// raceState is the blocks of each prompt that the slot holds by what its runs say.
+// raceState returns, for each prompt, the bitmap of blocks that the slot's tracked runs hold.
 func raceState(s *raceSlot) (state [racePaths]uint64) {
 	for p := range racePaths {
 		path := racePath(p)
-		for _, r := range s.track.copyOf(s.at).runs {
+		for _, r := range s.track.replicaOf(s.at).runs {
 			if r.live == 0 {
 				continue
 			}
@@ -234,7 +232,7 @@ func raceState(s *raceSlot) (state [racePaths]uint64) {
 	return state
 }
 
-func raceReader(ctx context.Context, x indexer.Index, all []*history, seed int64, answers, moving *atomic.Int64) error {
+func raceReader(ctx context.Context, x indexer.Index, all []*history, seed int64, responses, overlapping *atomic.Int64) error {
 	rng := rand.New(rand.NewPCG(uint64(seed), 8))
 	r := x.NewReader()
 	defer r.Close()
@@ -257,7 +255,7 @@ func raceReader(ctx context.Context, x indexer.Index, all []*history, seed int64
 		for s, h := range all {
 			to := h.begun.Load()
 			if to > from[s] {
-				moving.Add(1)
+				overlapping.Add(1)
 			}
 			lo, hi := h.bounds(p, from[s], to)
 			n := uint32(len(path))
@@ -270,7 +268,7 @@ func raceReader(ctx context.Context, x indexer.Index, all []*history, seed int64
 		if len(got) > 0 {
 			return fmt.Errorf("rows of slots that do not exist: %v", got)
 		}
-		answers.Add(1)
+		responses.Add(1)
 	}
 	return nil
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// raceClear: whoever asks after a flushed clear sees none of what was cleared, and
-// whoever asks after a flushed store sees all of it.
+// raceClear checks that a query after a flushed clear sees none of the blocks, and that a query after a
+// flushed store sees all of them.
 func raceClear(t *testing.T, open Open) {
-	b := newBench(t, open)
+	b := newHarness(t, open)
 	defer b.close()
 	var wg sync.WaitGroup
 	failed := make(chan error, 4)
@@ -24,7 +24,7 @@ func raceClear(t *testing.T, open Open) {
 				w, r := b.x.NewWriter(), b.x.NewReader()
 				defer w.Close()
 				defer r.Close()
-				ctx, cancel := context.WithTimeout(context.Background(), patience)
+				ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 				defer cancel()
 				var builder indexer.FrameBuilder
 				for round := range 400 {
@@ -59,10 +59,10 @@ func raceClear(t *testing.T, open Open) {
 	}
 }
 
-// raceDump: each frame replaces all that a slot holds, so a dump between two frames
-// has one run and one number in every block.
+// raceDump checks that a dump is a consistent snapshot. Each frame replaces all of the slot's blocks, so a
+// dump must contain one run, with the same round number in every engine hash.
 func raceDump(t *testing.T, open Open) {
-	b := newBench(t, open)
+	b := newHarness(t, open)
 	defer b.close()
 	done := make(chan struct{})
 	failed := make(chan error, 1)
@@ -98,7 +98,7 @@ func raceDump(t *testing.T, open Open) {
 				l[i], e[i] = uint64(i+round%3), uint64(round)<<32|uint64(i)
 			}
 		})
-		// Another slot forks off, so that storage is divided and freed meanwhile.
+		// Another slot forks from the path, so that storage is split and freed during the dumps.
 		b.write(slot(2), func(o ops) {
 			o.Clear(indexer.AllTiers)
 			o.store(0, root(), append(seq(round%3, round%40), 7777)...)
@@ -111,10 +111,10 @@ func raceDump(t *testing.T, open Open) {
 	}
 }
 
-// racePurge: after a purge has returned no reader sees anything of the slot, while
-// other readers and a writer of the same path are at work.
+// racePurge checks that a slot is invisible once Purge has returned, while other readers and a writer use
+// the same path.
 func racePurge(t *testing.T, open Open) {
-	b := newBench(t, open)
+	b := newHarness(t, open)
 	defer b.close()
 	path := seq(1, 40)
 	ctx, cancel := context.WithCancel(context.Background())

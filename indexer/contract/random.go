@@ -20,10 +20,9 @@ func randomTests() []test {
 	return tests
 }
 
-// Differential compares the index with the model of sets on random valid streams of
-// frames: seeds first, first+1, ..., n of them in each of the four mixes, each of so
-// many frames. A seed that fails is shrunk to a minimal valid stream and printed as
-// the text of a test.
+// Differential compares the index with the set-based model on random valid frame streams. For each of the
+// four workload mixes, it runs n seeds, starting at first, with the given number of frames. A failing stream
+// is shrunk to a minimal valid one and printed as test code.
 func Differential(t *testing.T, open func(t *testing.T) indexer.Index, first int64, n, frames int) {
 	for _, m := range []mix{mixFork, mixLong, mixFew, mixBad} {
 		t.Run(m.name, func(t *testing.T) { differential(t, open, m, first, n, frames) })
@@ -37,7 +36,7 @@ func differential(t *testing.T, open Open, m mix, first int64, n, frames int) {
 		for i := range all {
 			all[i] = s.next()
 		}
-		// Half of the seeds ask after every frame, the others at quiet points only.
+		// Odd seeds query after every frame. Even seeds flush and query only every 40 frames.
 		every := 1
 		if seed%2 == 0 {
 			every = 40
@@ -63,10 +62,11 @@ func text(frames []*frame) string {
 	return s.String()
 }
 
-// replay runs the frames on a new index; it compares a few answers after every
-// so-many frames and everything at the end.
+// replay applies the frames to a new index and compares it with the model. The parameter every is the number
+// of frames between checks. A check runs a few queries, and also compares the whole state if every is above 1.
+// The whole state is always compared at the end.
 func replay(t *testing.T, open Open, frames []*frame, queries []indexer.Query, every int) (err error) {
-	b := newBench(t, open)
+	b := newHarness(t, open)
 	defer b.close()
 	defer func() {
 		if p := recover(); p != nil {
@@ -82,8 +82,8 @@ func replay(t *testing.T, open Open, frames []*frame, queries []indexer.Query, e
 		}
 		b.flush()
 		for j := range min(12, len(queries)) {
-			// Steps that have no factor with the number of queries would be better
-			// still; these meet all of them over a stream.
+			// The window of queries moves with the frame number. If its step shares a factor with the
+			// number of queries, it may miss some; the final checkAll covers them all.
 			if err := checkQuery(b.r, m, queries[(i*12+j)%len(queries)]); err != nil {
 				return fmt.Errorf("after frame %d: %w", i, err)
 			}
@@ -98,14 +98,14 @@ func replay(t *testing.T, open Open, frames []*frame, queries []indexer.Query, e
 	return checkAll(b, m, queries)
 }
 
-// queriesOf are the paths that a short stream stores.
+// queriesOf returns a query for each path that the frames store.
 func queriesOf(frames []*frame) (out []indexer.Query) {
 	k := newTracker()
-	for _, f := range copyFrames(frames) {
+	for _, f := range cloneFrames(frames) {
 		if !k.accept(f) || f.purge {
 			continue
 		}
-		for _, r := range k.copies[f.at].runs {
+		for _, r := range k.replicas[f.at].runs {
 			out = append(out, indexer.Query{Group: f.at.g, Partition: f.at.p, Anchor: r.anchor, Locals: r.path(len(r.locals))})
 		}
 	}
@@ -113,7 +113,7 @@ func queriesOf(frames []*frame) (out []indexer.Query) {
 	return slices.CompactFunc(out, func(a, b indexer.Query) bool { return fmt.Sprint(a) == fmt.Sprint(b) })
 }
 
-func copyFrames(frames []*frame) []*frame {
+func cloneFrames(frames []*frame) []*frame {
 	out := make([]*frame, len(frames))
 	for i, f := range frames {
 		out[i] = &frame{f.at, f.purge, slices.Clone(f.ops)}
@@ -121,10 +121,10 @@ func copyFrames(frames []*frame) []*frame {
 	return out
 }
 
-// valid leaves out of the frames what their predecessors no longer allow.
+// valid returns the frames without the operations that are invalid after the preceding frames.
 func valid(frames []*frame) (out []*frame) {
 	k := newTracker()
-	for _, f := range copyFrames(frames) {
+	for _, f := range cloneFrames(frames) {
 		if k.accept(f) {
 			out = append(out, f)
 		}
@@ -135,8 +135,8 @@ func valid(frames []*frame) (out []*frame) {
 // maxShrink bounds the replays spent on one failing seed.
 const maxShrink = 3000
 
-// shrink looks for a smaller valid stream that fails as well: fewer frames, fewer
-// operations, fewer blocks, fewer ranges, until nothing more can go.
+// shrink searches for a smaller valid stream that still fails. It removes frames, operations, blocks and
+// ranges until no removal keeps the failure or maxShrink is reached.
 func shrink(t *testing.T, open Open, frames []*frame, queries []indexer.Query) []*frame {
 	tries := 0
 	fails := func(c []*frame) bool {
@@ -169,7 +169,7 @@ func shrink(t *testing.T, open Open, frames []*frame, queries []indexer.Query) [
 	return frames
 }
 
-// shrinkOp tries to make one operation smaller, or to do without it.
+// shrinkOp tries to remove operation j of frame i, or to make it smaller.
 func shrinkOp(frames []*frame, i, j int, fails func([]*frame) bool) ([]*frame, bool) {
 	for _, change := range []func(o *op) bool{
 		func(o *op) bool { o.kind = 0; return true },
@@ -198,7 +198,7 @@ func shrinkOp(frames []*frame, i, j int, fails func([]*frame) bool) ([]*frame, b
 			return n > 0
 		},
 	} {
-		c := copyFrames(frames)
+		c := cloneFrames(frames)
 		if !change(&c[i].ops[j]) {
 			continue
 		}

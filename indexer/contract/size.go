@@ -8,21 +8,21 @@ import (
 
 func sizeTests() []test {
 	tests := []test{
-		on("the longest run in one store", sizeLongest),
-		on("the longest run in many extensions", sizeGrown),
-		on("a chain of many runs", sizeDeep),
-		on("many children of one position", sizeChildren),
-		on("many operations in a frame", sizeFrame),
-		on("high slot, run and group numbers", sizeNumbers),
+		withHarness("the longest run in one store", sizeLongest),
+		withHarness("the longest run in many extensions", sizeGrown),
+		withHarness("a chain of many runs", sizeDeep),
+		withHarness("many children of one position", sizeChildren),
+		withHarness("many operations in a frame", sizeFrame),
+		withHarness("high slot, run and group numbers", sizeNumbers),
 	}
 	for _, n := range []int{1, 64, 8192} {
-		tests = append(tests, on(fmt.Sprintf("one path held by %d slots", n), func(b *bench) { sizeHolders(b, n) }))
+		tests = append(tests, withHarness(fmt.Sprintf("one path held by %d slots", n), func(b *harness) { sizeHolders(b, n) }))
 	}
 	return tests
 }
 
-// cutAt checks a path that slot 1 holds up to depth.
-func (b *bench) cutAt(name string, path []uint64, depth int) {
+// wantDepth checks that slot 1 scores depth on the path, and that no other slot scores.
+func (b *harness) wantDepth(name string, path []uint64, depth int) {
 	b.Helper()
 	want := rows{}
 	if depth > 0 {
@@ -31,13 +31,13 @@ func (b *bench) cutAt(name string, path []uint64, depth int) {
 	b.want(name, path, want)
 }
 
-func sizeLongest(b *bench) {
+func sizeLongest(b *harness) {
 	path := seq(1, indexer.MaxRunLength)
 	b.do(slot(1), func(o ops) { o.store(0, root(), path...) })
-	sizeCuts(b, path)
+	sizeHoles(b, path)
 }
 
-func sizeGrown(b *bench) {
+func sizeGrown(b *harness) {
 	path := seq(1, indexer.MaxRunLength)
 	b.do(slot(1), func(o ops) { o.store(0, root(), path[:1]...) })
 	for from, n := 1, 1; from < len(path); from, n = from+n, min(2*n, 4999) {
@@ -45,32 +45,32 @@ func sizeGrown(b *bench) {
 		b.write(slot(1), func(o ops) { o.extend(0, uint32(from), path[from:to]...) })
 	}
 	b.flush()
-	sizeCuts(b, path)
+	sizeHoles(b, path)
 }
 
-func sizeCuts(b *bench, path []uint64) {
+func sizeHoles(b *harness, path []uint64) {
 	b.Helper()
 	n := len(path)
-	b.cutAt("whole", path, n)
+	b.wantDepth("whole", path, n)
 	b.do(slot(1), func(o ops) { o.store(1, under(0, uint32(n-1)), 7, 8) })
 	longer := append(append([]uint64{}, path...), 7, 8, 9)
-	b.cutAt("below the last position", longer, n+2)
+	b.wantDepth("below the last position", longer, n+2)
 	b.do(slot(1), func(o ops) { o.drop(0, n-1, 1) })
-	b.cutAt("last gone", longer, n-1)
+	b.wantDepth("last gone", longer, n-1)
 	b.do(slot(1), func(o ops) { o.store(2, under(0, uint32(n-2)), path[n-1]) })
-	b.cutAt("last back", longer, n+2)
+	b.wantDepth("last back", longer, n+2)
 	b.do(slot(1), func(o ops) { o.drop(0, 40000, 3) })
-	b.cutAt("hole", longer, 40000)
+	b.wantDepth("hole", longer, 40000)
 	b.do(slot(1), func(o ops) { o.drop(0, 0, 40000) })
-	b.cutAt("head gone", longer, 0)
+	b.wantDepth("head gone", longer, 0)
 	b.do(slot(1), func(o ops) { o.store(3, root(), path[:40003]...) })
-	b.cutAt("head back", longer, n+2)
+	b.wantDepth("head back", longer, n+2)
 	b.do(slot(1), func(o ops) { o.Clear(indexer.AllTiers) })
-	b.cutAt("cleared", longer, 0)
+	b.wantDepth("cleared", longer, 0)
 }
 
-// sizeDeep hangs 3,000 runs of 5 one below the other.
-func sizeDeep(b *bench) {
+// sizeDeep chains 3,000 runs of 5 blocks, each below the previous one.
+func sizeDeep(b *harness) {
 	const runs, n = 3000, 5
 	path := seq(1, runs*n)
 	for r := range runs {
@@ -87,7 +87,7 @@ func sizeDeep(b *bench) {
 	b.want("hole", path, rows{1: 1500*n + 2, 2: runs * n})
 	b.do(slot(2), func(o ops) { o.Clear(indexer.AllTiers) })
 	b.want("the other gone", path, rows{1: 1500*n + 2})
-	for r := range runs - 1 { // from the head down: the paths of the rest stay
+	for r := range runs - 1 { // drop from the head down; the remaining runs must keep their paths
 		if r == 1500 {
 			b.write(slot(1), func(o ops) { o.drop(1500, 0, 2); o.drop(1500, 3, 2) })
 			continue
@@ -100,8 +100,8 @@ func sizeDeep(b *bench) {
 	b.want("refilled", path, rows{1: runs * n})
 }
 
-// sizeChildren: thousands of prompts that differ in one block.
-func sizeChildren(b *bench) {
+// sizeChildren stores thousands of prompts that diverge at the same position.
+func sizeChildren(b *harness) {
 	const n = 5000
 	trunk := seq(1, 3)
 	b.write(slot(1), func(o ops) { o.store(0, root(), trunk...) })
@@ -124,8 +124,8 @@ func sizeChildren(b *bench) {
 	}
 }
 
-// sizeFrame is one frame with thousands of operations of all kinds.
-func sizeFrame(b *bench) {
+// sizeFrame writes one frame with thousands of stores, claims and drops.
+func sizeFrame(b *harness) {
 	const n = 4000
 	b.do(slot(1), func(o ops) {
 		for i := range n {
@@ -152,7 +152,7 @@ func sizeFrame(b *bench) {
 	}
 }
 
-func sizeNumbers(b *bench) {
+func sizeNumbers(b *harness) {
 	a := at{1 << 20, 1023, 65535}
 	b.do(a, func(o ops) { o.store(100_000, root(), 1, 2); o.store(7, under(100_000, 0), 3) })
 	in := func(locals ...uint64) indexer.Query {
@@ -164,8 +164,8 @@ func sizeNumbers(b *bench) {
 	b.wantAt("dropped", in(1, 3), nil, nil)
 }
 
-// sizeHolders: n slots hold one path, many of them in part.
-func sizeHolders(b *bench, n int) {
+// sizeHolders makes n slots hold one path, many of them only partially.
+func sizeHolders(b *harness, n int) {
 	path := seq(1, 30)
 	held := make([]int, n)
 	for s := range n {

@@ -8,15 +8,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// mix says how often a stream does what.
+// mix configures the workload of a random stream.
 type mix struct {
 	name               string
 	slots              int
-	symbols            uint64 // different blocks outside of prompts
-	prompts, length    int
-	longest            int // of one store
-	faults             bool
-	store, drop, claim int // weights; the rest are clears and purges
+	symbols            uint64 // number of distinct hashes for blocks outside the prompts
+	prompts, length    int    // number of prompts, and blocks per prompt
+	longest            int    // maximum blocks in one store
+	faults             bool   // include operations with unknown names
+	store, drop, claim int    // percentages of operations; the remainder are clears
 }
 
 var (
@@ -26,13 +26,13 @@ var (
 	mixBad  = mix{name: "faults", slots: 4, symbols: 3, prompts: 8, length: 20, longest: 8, faults: true, store: 45, drop: 36, claim: 12}
 )
 
-// stream makes random valid frames.
+// stream generates random valid frames. It is not safe for concurrent use.
 type stream struct {
 	mix
 	rng     *rand.Rand
-	track   *tracker
-	prompts [][]uint64
-	seen    map[string]indexer.Query
+	track   *tracker                 // state after the frames generated so far
+	prompts [][]uint64               // paths that stores prefer to follow
+	seen    map[string]indexer.Query // a query for every path that a generated store reached
 }
 
 func newStream(seed int64, m mix) *stream {
@@ -40,7 +40,8 @@ func newStream(seed int64, m mix) *stream {
 	for i := range m.prompts {
 		p := make([]uint64, m.length)
 		for d := range p {
-			// Prompts share their first quarter in threes, their first half in pairs.
+			// All prompts share the first quarter, and pairs share the second. Every third prompt then gets a
+			// different first block.
 			switch {
 			case d < m.length/4:
 				p[d] = uint64(10 + d)
@@ -58,7 +59,7 @@ func newStream(seed int64, m mix) *stream {
 	return s
 }
 
-// next returns a frame that is valid after all before it.
+// next returns a frame that is valid after all previous frames.
 func (s *stream) next() *frame {
 	for {
 		f := s.draw()
@@ -70,31 +71,31 @@ func (s *stream) next() *frame {
 
 func (s *stream) draw() *frame {
 	a := at{indexer.GroupID(s.rng.IntN(2)), indexer.PartitionID(s.rng.IntN(2)), indexer.Slot(s.rng.IntN(s.slots))}
-	if s.rng.IntN(100) < 50 { // most of the traffic meets in one tree
+	if s.rng.IntN(100) < 50 { // concentrate most of the traffic in one tree
 		a.g, a.p = 0, 0
 	}
 	if s.rng.IntN(150) == 0 {
 		return &frame{at: a, purge: true}
 	}
 	f := &frame{at: a}
-	// The operations of a frame build on each other: draw them on a copy of the state.
-	c := s.track.copyOf(a)
-	scratch := &tracker{copies: map[at]*tracked{a: c.clone()}, now: s.track.now + 1}
+	// The operations of a frame depend on each other, so generate them against a clone of the state.
+	c := s.track.replicaOf(a)
+	scratch := &tracker{replicas: map[at]*trackedReplica{a: c.clone()}, now: s.track.now + 1}
 	if c.closed && s.rng.IntN(2) == 0 {
 		f.ops = append(f.ops, op{kind: indexer.OpClear, tier: indexer.AllTiers})
-		scratch.acceptOp(scratch.copies[a], &f.ops[0])
+		scratch.acceptOp(scratch.replicas[a], &f.ops[0])
 	}
 	for n := 1 + s.rng.IntN(3)*s.rng.IntN(2); n > 0; n-- {
-		o := s.drawOp(a, scratch.copies[a], s.track.now+1)
-		if o.kind != 0 && (o.fault || scratch.acceptOp(scratch.copies[a], &o)) {
+		o := s.drawOp(a, scratch.replicas[a], s.track.now+1)
+		if o.kind != 0 && (o.fault || scratch.acceptOp(scratch.replicas[a], &o)) {
 			f.ops = append(f.ops, o)
 		}
 	}
 	return f
 }
 
-func (c *tracked) clone() *tracked {
-	d := &tracked{runs: map[indexer.Run]*trackedRun{}, closed: c.closed}
+func (c *trackedReplica) clone() *trackedReplica {
+	d := &trackedReplica{runs: map[indexer.Run]*trackedRun{}, closed: c.closed}
 	for k, r := range c.runs {
 		e := *r
 		e.tiers, e.locals = slices.Clone(r.tiers), slices.Clone(r.locals)
@@ -110,7 +111,7 @@ func (s *stream) tier() indexer.Tier {
 	return indexer.Tier(s.rng.IntN(indexer.NumTiers))
 }
 
-func (s *stream) drawOp(a at, c *tracked, now int) op {
+func (s *stream) drawOp(a at, c *trackedReplica, now int) op {
 	switch v := s.rng.IntN(100); {
 	case s.faults && s.rng.IntN(60) == 0:
 		return op{kind: indexer.OpDrop, tier: s.tier(), ranges: []indexer.Range{indexer.MakeRange(1<<20, 0, 1)}, fault: true}
@@ -127,8 +128,8 @@ func (s *stream) drawOp(a at, c *tracked, now int) op {
 	}
 }
 
-// pick returns a run with live names, in an order that does not depend on the map.
-func (s *stream) pick(c *tracked) (indexer.Run, *trackedRun) {
+// pick returns a random run with live names. The choice does not depend on map iteration order.
+func (s *stream) pick(c *trackedReplica) (indexer.Run, *trackedRun) {
 	var live []indexer.Run
 	for k, r := range c.runs {
 		if r.live > 0 {
@@ -143,7 +144,7 @@ func (s *stream) pick(c *tracked) (indexer.Run, *trackedRun) {
 	return k, c.runs[k]
 }
 
-func (s *stream) drawStore(a at, c *tracked, now int) op {
+func (s *stream) drawStore(a at, c *trackedReplica, now int) op {
 	o := op{kind: indexer.OpStore, tier: s.tier()}
 	k, r := s.pick(c)
 	var path []uint64
@@ -180,9 +181,9 @@ func (s *stream) drawStore(a at, c *tracked, now int) op {
 	for i := range o.locals {
 		e := uint64(len(full)-len(o.locals)+i)<<32 ^ o.locals[i]*0x9e3779b97f4a7c15
 		switch {
-		case a.s%3 == 2: // an engine of another kind
+		case a.s%3 == 2: // this slot's engine hashes differently
 			e ^= uint64(a.s) << 20
-		case s.rng.IntN(20) == 0: // another hash for the same blocks
+		case s.rng.IntN(20) == 0: // a different engine hash for the same block
 			e ^= s.rng.Uint64() &^ 0xff
 		}
 		o.engines = append(o.engines, e)
@@ -193,7 +194,7 @@ func (s *stream) drawStore(a at, c *tracked, now int) op {
 	return o
 }
 
-// content continues a path, along a prompt if it lies on one.
+// content returns blocks that continue a path. It usually follows a prompt if the path is a prefix of one.
 func (s *stream) content(path []uint64) []uint64 {
 	n := 1 + s.rng.IntN(s.longest)
 	if s.rng.IntN(5) > 0 {
@@ -212,9 +213,9 @@ func (s *stream) content(path []uint64) []uint64 {
 	return out
 }
 
-// drawRanges takes stretches of one to three runs: a tail, a head, one block, or all
-// that fits.
-func (s *stream) drawRanges(c *tracked, kind indexer.OpKind) op {
+// drawRanges generates a drop or claim over one to three runs. For each run it picks a tail, a head, one
+// block, an inner range or the whole run, and keeps the positions for which the operation is valid.
+func (s *stream) drawRanges(c *trackedReplica, kind indexer.OpKind) op {
 	o := op{kind: kind, tier: s.tier()}
 	for n := 1 + s.rng.IntN(3)*s.rng.IntN(2); n > 0; n-- {
 		k, r := s.pick(c)
@@ -234,7 +235,7 @@ func (s *stream) drawRanges(c *tracked, kind indexer.OpKind) op {
 			from = s.rng.IntN(to)
 			to = from + 1 + s.rng.IntN(to-from)
 		}
-		one := s.rng.IntN(4) == 0 // block by block, last first
+		one := s.rng.IntN(4) == 0 // one range per block, in reverse order
 		var got []indexer.Range
 		for pos := from; pos < to; pos++ {
 			if r.tiers[pos] == 0 || r.tiers[pos].Has(o.tier) != (kind == indexer.OpDrop) {
@@ -257,7 +258,7 @@ func (s *stream) drawRanges(c *tracked, kind indexer.OpKind) op {
 	return o
 }
 
-// paths are the queries worth asking: every path ever stored, and the prompts.
+// paths returns the queries to check: every path that was ever stored, and the prompts.
 func (s *stream) paths() (out []indexer.Query) {
 	keys := make([]string, 0, len(s.seen))
 	for k := range s.seen {

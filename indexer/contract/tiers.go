@@ -15,21 +15,21 @@ const (
 
 func tierTests() []test {
 	return []test{
-		on("every pattern of device, host, disk", func(b *bench) { tierPatterns(b, device, host, disk) }),
-		on("every pattern of host, disk, external", func(b *bench) { tierPatterns(b, host, disk, external) }),
-		on("every pattern of device, disk, external", func(b *bench) { tierPatterns(b, device, disk, external) }),
-		on("published example", tierExample),
-		on("life of a block", tierLife),
-		on("demotion keeps the host copy", tierDemotion),
-		on("stores into lower tiers", tierLowerStores),
-		on("clear of one tier", tierClear),
-		on("clear of all tiers", tierClearAll),
-		on("no walk back", tierNoWalkBack),
+		withHarness("every pattern of device, host, disk", func(b *harness) { tierPatterns(b, device, host, disk) }),
+		withHarness("every pattern of host, disk, external", func(b *harness) { tierPatterns(b, host, disk, external) }),
+		withHarness("every pattern of device, disk, external", func(b *harness) { tierPatterns(b, device, disk, external) }),
+		withHarness("published example", tierExample),
+		withHarness("life of a block", tierLifecycle),
+		withHarness("demotion keeps the host copy", tierDemotion),
+		withHarness("stores into lower tiers", tierLowerStores),
+		withHarness("clear of one tier", tierClear),
+		withHarness("clear of all tiers", tierClearAll),
+		withHarness("no walk back", tierNoWalkBack),
 	}
 }
 
-// walk is the tier walk over the masks of consecutive blocks, from the text of the
-// rule: each tier continues where the one before ended.
+// walk computes the tier walk directly from its definition: each tier continues where the previous one
+// ended. blocks has the tiers of consecutive blocks.
 func walk(blocks []indexer.TierMask) (depth [indexer.NumTiers]uint32) {
 	pos := uint32(0)
 	for t := range depth {
@@ -41,9 +41,9 @@ func walk(blocks []indexer.TierMask) (depth [indexer.NumTiers]uint32) {
 	return depth
 }
 
-// tierPatterns gives each of 4,096 slots one of the patterns that three tiers and
-// four blocks can have, all on one path, and asks for all of them at once.
-func tierPatterns(b *bench, three ...indexer.Tier) {
+// tierPatterns tests all 4,096 combinations of three tiers and four blocks. Each slot holds one combination
+// on the same path, so that one query checks them all.
+func tierPatterns(b *harness, three ...indexer.Tier) {
 	path := seq(11, 4)
 	masks := func(s int) [4]indexer.TierMask {
 		var m [4]indexer.TierMask
@@ -102,9 +102,9 @@ func tierPatterns(b *bench, three ...indexer.Tier) {
 	}
 }
 
-// tierExample: rank 0 holds two blocks, one more on the host and two more on disk;
-// rank 1 holds one, and one more on disk.
-func tierExample(b *bench) {
+// tierExample checks a fixed example. Slot 0 holds two blocks on the device, the next on the host and two
+// more on disk. Slot 1 holds one block on the device and the next on disk.
+func tierExample(b *harness) {
 	path := seq(1, 6)
 	b.do(slot(0), func(o ops) {
 		o.store(0, root(), path[:2]...)
@@ -119,7 +119,7 @@ func tierExample(b *bench) {
 		rows{0: 2, 1: 1}, tiers{0: {2, 3, 5, 5}, 1: {1, 1, 2, 2}})
 }
 
-func tierLife(b *bench) {
+func tierLifecycle(b *harness) {
 	q := indexer.Query{Group: group, Partition: partition, Locals: seq(1, 3)}
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3) })
 	b.wantAt("device", q, rows{1: 3}, nil)
@@ -138,9 +138,8 @@ func tierLife(b *bench) {
 	}
 }
 
-// tierDemotion: store in device, store in host, remove from device: the host hit
-// stays.
-func tierDemotion(b *bench) {
+// tierDemotion checks that blocks still match in the host tier after they are removed from the device.
+func tierDemotion(b *harness) {
 	q := indexer.Query{Group: group, Partition: partition, Locals: seq(1, 4)}
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1, 2, 3, 4) })
 	b.do(slot(2), func(o ops) { o.store(0, root(), 1, 2, 3, 4) })
@@ -148,11 +147,11 @@ func tierDemotion(b *bench) {
 	b.do(slot(1), func(o ops) { o.drop(0, 0, 4) })
 	b.wantAt("demoted", q, rows{2: 4}, tiers{1: {0, 4, 4, 4}})
 	b.do(slot(1), func(o ops) { o.store(1, root(), 1) })
-	// A name was live there already, in another tier: two names, each with its own.
+	// The first position has two names: one in the host tier and one on the device.
 	b.wantAt("head back on the device", q, rows{1: 1, 2: 4}, tiers{1: {1, 4, 4, 4}})
 }
 
-func tierLowerStores(b *bench) {
+func tierLowerStores(b *harness) {
 	q := indexer.Query{Group: group, Partition: partition, Locals: seq(1, 4)}
 	b.do(slot(1), func(o ops) { o.storeIn(host, 0, 0, root(), 1, 2) })
 	b.wantAt("host alone", q, nil, tiers{1: {0, 2, 2, 2}})
@@ -167,7 +166,7 @@ func tierLowerStores(b *bench) {
 		rows{1: 1}, tiers{1: {1, 1, 2, 2}})
 }
 
-func tierClear(b *bench) {
+func tierClear(b *harness) {
 	q := indexer.Query{Group: group, Partition: partition, Locals: seq(1, 4)}
 	build := func(o ops) {
 		o.store(0, root(), 1, 2, 3)
@@ -183,7 +182,7 @@ func tierClear(b *bench) {
 	b.wantAt("after one clear each", q,
 		rows{1: 3, 2: 3, 3: 3, 9: 3},
 		tiers{2: {3, 4, 4, 4}, 3: {3, 4, 4, 4}, 9: {3, 4, 4, 4}})
-	// Slot 0 has lost the device only: from the second block on it is on the host.
+	// Slot 0 lost only its device tier. It still holds the blocks after the first on the host.
 	b.do(slot(0), func(o ops) { o.store(2, root(), 1) })
 	b.wantAt("head of slot 0 refilled", q,
 		rows{0: 1, 1: 3, 2: 3, 3: 3, 9: 3},
@@ -198,7 +197,7 @@ func tierClear(b *bench) {
 	}
 }
 
-func tierClearAll(b *bench) {
+func tierClearAll(b *harness) {
 	q := indexer.Query{Group: group, Partition: partition, Locals: seq(1, 3)}
 	for s := indexer.Slot(1); s <= 2; s++ {
 		b.do(slot(s), func(o ops) {
@@ -209,7 +208,7 @@ func tierClearAll(b *bench) {
 	}
 	b.do(slot(1), func(o ops) { o.Clear(indexer.AllTiers) })
 	b.wantAt("cleared", q, rows{2: 3}, nil)
-	// What follows a clear in its own frame belongs to the new, empty cache.
+	// Operations that follow a clear in the same frame apply to the emptied replica.
 	b.do(slot(2), func(o ops) { o.Clear(indexer.AllTiers); o.store(1, root(), 1) })
 	b.wantAt("cleared and stored", q, rows{2: 1}, nil)
 	b.do(slot(1), func(o ops) { o.Clear(indexer.AllTiers); o.Clear(host) })
@@ -221,8 +220,8 @@ func tierClearAll(b *bench) {
 	}
 }
 
-// tierNoWalkBack: a block that is only in a tier already left ends the walk.
-func tierNoWalkBack(b *bench) {
+// tierNoWalkBack checks that the walk ends at a block that is only in a tier that the walk has passed.
+func tierNoWalkBack(b *harness) {
 	b.do(slot(1), func(o ops) {
 		o.store(0, root(), 1)
 		o.storeIn(disk, 1, 0, under(0, 0), 2)

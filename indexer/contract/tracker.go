@@ -6,50 +6,51 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// tracker knows which names a stream has made, and so which operations are valid.
+// tracker follows the names that a stream has created, to decide which operations are valid. It is not safe
+// for concurrent use.
 type tracker struct {
-	copies map[at]*tracked
-	now    int // number of the frame
+	replicas map[at]*trackedReplica
+	now      int // number of the current frame
 }
 
-type tracked struct {
-	runs   map[indexer.Run]*trackedRun
-	closed bool
+type trackedReplica struct {
+	runs   map[indexer.Run]*trackedRun // by number, including emptied runs
+	closed bool                        // the replica ignores frames after a fault
 }
 
 type trackedRun struct {
-	anchor  uint64
-	above   []uint64 // path of the position above the run
-	locals  []uint64
-	tiers   []indexer.TierMask
-	live    int
-	emptied int // number of the frame that emptied it
+	anchor  uint64             // anchor of the run's root
+	above   []uint64           // path from the root to the run's parent
+	locals  []uint64           // local hash of each position
+	tiers   []indexer.TierMask // tiers of each position; 0 = dead
+	live    int                // number of live names
+	emptied int                // number of the frame that emptied the run; only later frames may reuse it (N4)
 }
 
-func newTracker() *tracker { return &tracker{copies: map[at]*tracked{}} }
+func newTracker() *tracker { return &tracker{replicas: map[at]*trackedReplica{}} }
 
-func (k *tracker) copyOf(a at) *tracked {
-	c := k.copies[a]
+func (k *tracker) replicaOf(a at) *trackedReplica {
+	c := k.replicas[a]
 	if c == nil {
-		c = &tracked{runs: map[indexer.Run]*trackedRun{}}
-		k.copies[a] = c
+		c = &trackedReplica{runs: map[indexer.Run]*trackedRun{}}
+		k.replicas[a] = c
 	}
 	return c
 }
 
-// accept leaves out of the frame what is not valid here, notes the rest, and reports
-// whether anything is left.
+// accept removes the invalid operations from the frame and records the effect of the others. It reports
+// whether anything remains to be sent.
 func (k *tracker) accept(f *frame) bool {
 	k.now++
 	if f.purge {
-		for a := range k.copies {
+		for a := range k.replicas {
 			if a.g == f.at.g && a.s == f.at.s {
-				delete(k.copies, a)
+				delete(k.replicas, a)
 			}
 		}
 		return true
 	}
-	c := k.copyOf(f.at)
+	c := k.replicaOf(f.at)
 	f.ops = slices.DeleteFunc(f.ops, func(o op) bool { return o.kind == 0 })
 	kept := f.ops[:0]
 	for i := range f.ops {
@@ -69,7 +70,7 @@ func (k *tracker) accept(f *frame) bool {
 	return len(kept) > 0
 }
 
-func (k *tracker) acceptOp(c *tracked, o *op) bool {
+func (k *tracker) acceptOp(c *trackedReplica, o *op) bool {
 	if o.fault {
 		return true
 	}
@@ -107,13 +108,13 @@ func (k *tracker) acceptOp(c *tracked, o *op) bool {
 	return len(o.ranges) > 0
 }
 
-func (k *tracker) acceptStore(c *tracked, o *op) bool {
+func (k *tracker) acceptStore(c *trackedReplica, o *op) bool {
 	r := c.runs[o.run]
 	if len(o.locals) == 0 {
 		return false
 	}
 	if o.start > 0 {
-		// A tip that is dead may be gone from the tree: a stream never extends there.
+		// A dead last position may have left the tree, so a stream never extends such a run.
 		if r == nil || int(o.start) != len(r.locals) || r.tiers[len(r.tiers)-1] == 0 {
 			return false
 		}
@@ -150,7 +151,7 @@ func (r *trackedRun) liveFrom(pos int) bool {
 	return false
 }
 
-// path is the path of the first n blocks of the run.
+// path returns the path from the root through the first n blocks of the run.
 func (r *trackedRun) path(n int) []uint64 { return append(slices.Clone(r.above), r.locals[:n]...) }
 
 func (k *tracker) set(r *trackedRun, pos int, t indexer.Tier, on bool) {
@@ -167,7 +168,7 @@ func (k *tracker) set(r *trackedRun, pos int, t indexer.Tier, on bool) {
 	}
 }
 
-func (k *tracker) wipe(c *tracked) {
+func (k *tracker) wipe(c *trackedReplica) {
 	for _, r := range c.runs {
 		if r.live > 0 {
 			r.emptied = k.now

@@ -11,34 +11,34 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// patience bounds every wait of the suite; nothing that works comes near it.
-const patience = 30 * time.Second
+// waitTimeout bounds every wait in the suite. A correct index never comes close to it.
+const waitTimeout = 30 * time.Second
 
-// The place that fixed sequences use unless they say otherwise.
+// The default group and partition of the fixed scenarios.
 const (
 	group     indexer.GroupID     = 3
 	partition indexer.PartitionID = 5
 )
 
-// bench is one index with one writer and one reader.
-type bench struct {
+// harness is one index under test with one Writer and one Reader. Only the test's goroutine uses it.
+type harness struct {
 	*testing.T
 	x       indexer.Index
 	w       indexer.Writer
 	r       indexer.Reader
 	builder indexer.FrameBuilder
-	seq     uint64
-	closed  bool
-	// restored: what the index has came out of a dump.
+	seq     uint64 // sequence of the latest frame
+	closed  bool   // close was called
+	// restored means that the contents came from a dump. Checks of evictions and parent hashes are relaxed.
 	restored bool
 }
 
-func newBench(t *testing.T, open Open) *bench {
+func newHarness(t *testing.T, open Open) *harness {
 	x := open(t)
-	return &bench{T: t, x: x, w: x.NewWriter(), r: x.NewReader()}
+	return &harness{T: t, x: x, w: x.NewWriter(), r: x.NewReader()}
 }
 
-func (b *bench) close() {
+func (b *harness) close() {
 	if b.closed {
 		return
 	}
@@ -50,7 +50,7 @@ func (b *bench) close() {
 	}
 }
 
-// at names the place that a frame goes to.
+// at identifies a replica by group, partition and slot. frame.String prints this type's name.
 type at struct {
 	g indexer.GroupID
 	p indexer.PartitionID
@@ -64,8 +64,8 @@ type ops struct {
 	*indexer.FrameBuilder
 }
 
-// write sends one frame without waiting for it.
-func (b *bench) write(a at, build func(o ops)) {
+// write submits one frame without waiting for it to be applied.
+func (b *harness) write(a at, build func(o ops)) {
 	b.Helper()
 	b.seq++
 	b.builder.Reset(indexer.Header{Group: a.g, Partition: a.p, Slot: a.s, Life: 1, Tenure: 1, Sequence: b.seq})
@@ -76,31 +76,31 @@ func (b *bench) write(a at, build func(o ops)) {
 }
 
 // do sends one frame and waits until it is applied.
-func (b *bench) do(a at, build func(o ops)) {
+func (b *harness) do(a at, build func(o ops)) {
 	b.Helper()
 	b.write(a, build)
 	b.flush()
 }
 
-func (b *bench) flush() {
+func (b *harness) flush() {
 	b.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	if err := b.w.Flush(ctx); err != nil {
 		b.Fatalf("flush: %v (written %d, applied %d)", err, b.w.Written(), b.w.Applied())
 	}
 }
 
-func (b *bench) purge(g indexer.GroupID, s indexer.Slot) {
+func (b *harness) purge(g indexer.GroupID, s indexer.Slot) {
 	b.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	if err := b.x.Purge(ctx, g, s); err != nil {
 		b.Fatalf("purge: %v", err)
 	}
 }
 
-// store appends a device store whose engine hashes are made from the local ones.
+// store appends a device store whose engine hashes are derived from the local hashes.
 func (o ops) store(run indexer.Run, parent indexer.Parent, locals ...uint64) {
 	o.storeIn(indexer.Device, run, 0, parent, locals...)
 }
@@ -137,7 +137,7 @@ func under(run indexer.Run, pos uint32) indexer.Parent {
 	return indexer.Parent{Kind: indexer.ParentName, Run: run, Pos: pos}
 }
 
-// seq returns n numbers from first on.
+// seq returns n consecutive numbers, starting at first.
 func seq(first, n int) []uint64 {
 	s := make([]uint64, n)
 	for i := range s {
@@ -146,21 +146,20 @@ func seq(first, n int) []uint64 {
 	return s
 }
 
-// rows is device depths by slot.
+// rows maps slots to device depths.
 type rows map[indexer.Slot]uint32
 
-// want checks the device scores of a query at the usual place; tier rows must be
-// absent.
-func (b *bench) want(name string, locals []uint64, want rows) {
+// want checks the device scores of a query in the default group and partition. It expects no tier rows.
+func (b *harness) want(name string, locals []uint64, want rows) {
 	b.Helper()
 	b.wantAt(name, indexer.Query{Group: group, Partition: partition, Locals: locals}, want, nil)
 }
 
-// tiers is tier walks by slot.
+// tiers maps slots to the results of their tier walks.
 type tiers map[indexer.Slot][indexer.NumTiers]uint32
 
-// wantAt checks both lists of the scores of a query.
-func (b *bench) wantAt(name string, q indexer.Query, want rows, lower tiers) {
+// wantAt checks the device rows and the tier rows of a query.
+func (b *harness) wantAt(name string, q indexer.Query, want rows, lower tiers) {
 	b.Helper()
 	got, gotTiers := b.match(name, q)
 	if err := sameScores(got, gotTiers, want, lower); err != nil {
@@ -168,7 +167,7 @@ func (b *bench) wantAt(name string, q indexer.Query, want rows, lower tiers) {
 	}
 }
 
-func (b *bench) match(name string, q indexer.Query) (rows, tiers) {
+func (b *harness) match(name string, q indexer.Query) (rows, tiers) {
 	b.Helper()
 	got, lower, err := match(b.r, q)
 	if err != nil {
@@ -177,9 +176,9 @@ func (b *bench) match(name string, q indexer.Query) (rows, tiers) {
 	return got, lower
 }
 
-// match asks and brings the answer into maps; it refuses what the contract does.
+// match runs a query and returns the scores as maps. It fails on rows that violate the contract.
 func match(r indexer.Reader, q indexer.Query) (rows, tiers, error) {
-	// What was in the slices before must not matter.
+	// Match must discard the previous contents of the slices.
 	out := indexer.Scores{Rows: []indexer.Row{{Slot: 1 << 30, Depth: 9}}, Tiers: []indexer.TierRow{{Slot: 1 << 30}}}
 	r.Match(q, &out)
 	return collect(&out, len(q.Locals))
@@ -232,20 +231,20 @@ func sameScores(got rows, gotTiers tiers, want rows, wantTiers tiers) error {
 	return errors.Join(errs...)
 }
 
-// await waits until ok, which returns the state that it saw.
-func (b *bench) await(what string, ok func() (bool, any)) {
+// await polls ok until it returns true. ok also returns the observed state, for the timeout message.
+func (b *harness) await(what string, ok func() (bool, any)) {
 	b.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	for {
 		done, seen := ok()
 		if done {
 			return
 		}
 		if time.Now().After(deadline) {
-			b.Fatalf("%s: not within %v; last seen: %+v", what, patience, seen)
+			b.Fatalf("%s: not within %v; last seen: %+v", what, waitTimeout, seen)
 		}
 		time.Sleep(time.Millisecond)
 	}
 }
 
-func (b *bench) faults() uint64 { return b.x.Stats().Faults }
+func (b *harness) faults() uint64 { return b.x.Stats().Faults }
