@@ -6,24 +6,24 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// copyState is what one slot holds in one partition.
-type copyState struct {
+// replica holds the runs of one slot in one partition. Index.mu guards it.
+type replica struct {
 	slot   indexer.Slot
-	tree   treeKey
-	runs   map[indexer.Run]*run
-	closed bool
+	tree   treeKey              // the replica's group and partition
+	runs   map[indexer.Run]*run // runs with at least one live name, by number
+	closed bool                 // out of sync after a fault, until a frame begins with a clear of all tiers
 }
 
-// run is the positions that one run number names.
+// run holds the positions of one run number. Index.mu guards it.
 type run struct {
-	anchor       uint64
-	mark         indexer.Mark
-	parent       *node // the root or the position above nodes[0]
-	parentEngine uint64
-	nodes        []*node
-	engines      []uint64
-	tiers        []indexer.TierMask // of the names; 0 = dead
-	live         int                // names that are not dead
+	anchor       uint64             // anchor of the root that the run lies under
+	mark         indexer.Mark       // from the store that began the run
+	parent       *node              // the root or the position above nodes[0]
+	parentEngine uint64             // engine hash of the parent name; 0 if parent is a root
+	nodes        []*node            // tree node of each position
+	engines      []uint64           // engine hash of each position
+	tiers        []indexer.TierMask // tiers of each position's name; 0 = dead
+	live         int                // number of live names
 }
 
 func (x *Index) write(f indexer.Frame) error {
@@ -38,7 +38,7 @@ func (x *Index) write(f indexer.Frame) error {
 		return fmt.Errorf("write frame: %w", err)
 	}
 	h := f.Header()
-	c := x.copyOf(h)
+	c := x.replicaOf(h)
 	var op indexer.Op
 	for off := f.Next(0, &op); off != 0; off = f.Next(off, &op) {
 		if op.Kind == indexer.OpClear && op.Tier == indexer.AllTiers {
@@ -49,7 +49,7 @@ func (x *Index) write(f indexer.Frame) error {
 			return nil
 		}
 		if err := x.applyOp(c, &op); err != nil {
-			x.empty(c)
+			x.clearAll(c)
 			c.closed = true
 			x.mu.faults++
 			if x.onFault != nil {
@@ -63,15 +63,15 @@ func (x *Index) write(f indexer.Frame) error {
 	return nil
 }
 
-func (x *Index) copyOf(h indexer.Header) *copyState {
-	k := copyKey{treeKey{h.Group, h.Partition}, h.Slot}
-	c := x.mu.copies[k]
+func (x *Index) replicaOf(h indexer.Header) *replica {
+	k := replicaKey{treeKey{h.Group, h.Partition}, h.Slot}
+	c := x.mu.replicas[k]
 	if c == nil {
-		c = &copyState{slot: h.Slot, tree: k.treeKey, runs: map[indexer.Run]*run{}}
-		x.mu.copies[k] = c
+		c = &replica{slot: h.Slot, tree: k.treeKey, runs: map[indexer.Run]*run{}}
+		x.mu.replicas[k] = c
 		of := x.mu.bySlot[slotKey{h.Group, h.Slot}]
 		if of == nil {
-			of = map[indexer.PartitionID]*copyState{}
+			of = map[indexer.PartitionID]*replica{}
 			x.mu.bySlot[slotKey{h.Group, h.Slot}] = of
 		}
 		of[h.Partition] = c
@@ -79,7 +79,7 @@ func (x *Index) copyOf(h indexer.Header) *copyState {
 	return c
 }
 
-func (x *Index) applyOp(c *copyState, op *indexer.Op) error {
+func (x *Index) applyOp(c *replica, op *indexer.Op) error {
 	switch op.Kind {
 	case indexer.OpStore:
 		return x.store(c, op)
@@ -110,12 +110,12 @@ func (x *Index) applyOp(c *copyState, op *indexer.Op) error {
 				x.drop(c, r, pos, op.Tier)
 			}
 		}
-		x.settle(c, g.Run(), r)
+		x.releaseIfDead(c, g.Run(), r)
 	}
 	return nil
 }
 
-func (x *Index) store(c *copyState, op *indexer.Op) error {
+func (x *Index) store(c *replica, op *indexer.Op) error {
 	r := c.runs[op.Run]
 	if op.Start == 0 {
 		if r != nil {
@@ -149,15 +149,15 @@ func (x *Index) store(c *copyState, op *indexer.Op) error {
 		r.nodes = append(r.nodes, at)
 		r.engines = append(r.engines, op.Engines[i])
 		r.tiers = append(r.tiers, op.Tier.Mask())
-		x.mu.evictions.refill(evicted{c.tree.group, c.tree.partition, c.slot, at.path})
+		x.mu.evictions.forgetPosition(evicted{c.tree.group, c.tree.partition, c.slot, at.path})
 	}
 	r.live += len(op.Locals)
 	x.mu.names += uint64(len(op.Locals))
 	return nil
 }
 
-// drop takes one tier from a name that has it.
-func (x *Index) drop(c *copyState, r *run, pos int, t indexer.Tier) {
+// drop removes tier t from the name at pos, which must have that tier.
+func (x *Index) drop(c *replica, r *run, pos int, t indexer.Tier) {
 	n := r.nodes[pos]
 	if x.remove(n, c.slot, t) && n.tiers(c.slot) == 0 {
 		x.mu.evictions.add(evicted{c.tree.group, c.tree.partition, c.slot, n.path})
@@ -168,8 +168,8 @@ func (x *Index) drop(c *copyState, r *run, pos int, t indexer.Tier) {
 	}
 }
 
-// settle forgets a run without live names.
-func (x *Index) settle(c *copyState, number indexer.Run, r *run) {
+// releaseIfDead deletes a run that has no live names, and frees the nodes that nothing else needs.
+func (x *Index) releaseIfDead(c *replica, number indexer.Run, r *run) {
 	if r.live > 0 {
 		return
 	}
@@ -177,11 +177,11 @@ func (x *Index) settle(c *copyState, number indexer.Run, r *run) {
 	for _, n := range r.nodes {
 		n.runs--
 	}
-	// What is above the last position goes with it, or has something else below.
+	// Releasing the last node is enough: release continues upward until it meets a node that is still in use.
 	x.release(r.nodes[len(r.nodes)-1])
 }
 
-func (x *Index) clear(c *copyState, tier indexer.Tier) {
+func (x *Index) clear(c *replica, tier indexer.Tier) {
 	for number, r := range c.runs {
 		for pos, has := range r.tiers {
 			for t := range indexer.Tier(indexer.NumTiers) {
@@ -190,9 +190,9 @@ func (x *Index) clear(c *copyState, tier indexer.Tier) {
 				}
 			}
 		}
-		x.settle(c, number, r)
+		x.releaseIfDead(c, number, r)
 	}
 }
 
-// empty drops everything that the copy holds.
-func (x *Index) empty(c *copyState) { x.clear(c, indexer.AllTiers) }
+// clearAll drops all blocks of the replica.
+func (x *Index) clearAll(c *replica) { x.clear(c, indexer.AllTiers) }

@@ -1,15 +1,15 @@
-// Package reference is an indexer.Index made of plain maps: the answer that every
-// other index is compared with.
+// Package reference implements indexer.Index with plain maps. Other implementations are tested against it.
 //
-// It is written to be obviously right and shares no storage, traversal or
-// algorithm with the real tree. One lock guards everything: a frame is applied
-// inside one critical section, a query is answered inside another, so every answer
-// is that of one moment. It is complete: a node can run on it.
+// It is written to be easy to verify and shares no storage, traversal or algorithm with indexer/tree. It is
+// complete enough to run a node.
 //
-// # What it does not do
+// One RWMutex guards all state. Write validates a frame and applies it synchronously under the write lock.
+// A query walks the tree under the read lock, so every result is a consistent snapshot.
 //
-// No lanes, no back-pressure, no memory off the garbage collector's heap, and no
-// speed: a query looks into one map for each block and slot.
+// # Limitations
+//
+// There are no lanes, no back-pressure and no off-heap memory. Queries are slow: they do one map lookup per
+// block and slot.
 //
 // # Storage
 //
@@ -19,7 +19,7 @@
 //	  children: local hash -> node
 //	  cover[tier]: slot -> number of live names of the slot on this position
 //	  runs: how many runs, of any slot, have this position
-//	copy (group, partition, slot)
+//	replica (group, partition, slot)
 //	  runs: number -> run
 //	run
 //	  nodes[pos], engines[pos], tiers[pos]   one entry for each position
@@ -29,14 +29,15 @@
 //   - cover[t][s] counts the names (run, pos) of s with tier t in tiers[pos] and
 //     nodes[pos] = this node; an entry of 0 is removed. A position is covered if
 //     and only if there is an entry (rule N6).
-//   - A run lives until its last name is dead. Until then all its positions are in
-//     the tree, dead ones too, so that every parent and every path can be named.
-//   - A node without children that no run has is removed, and then its parent.
-//   - A copy is open or closed; a closed copy has no runs.
+//   - A run exists until its last name is dead. Until then all its positions stay in
+//     the tree, including dead ones, so that every parent and path can be resolved.
+//   - A node that has no children and belongs to no run is removed. The same check
+//     then applies to its parent.
+//   - A closed (out-of-sync) replica has no runs.
 //
 // # Strictness
 //
-// The reference refuses whatever a correct stream never contains, so that it also
-// judges what feeds it: a drop in a tier that the name does not have, a claim that
-// the name has already, a store over a live run, a gap in a run.
+// The reference rejects operations that a correct stream never contains, so it also checks the producer of
+// its frames. Examples are a drop of a tier that the name lacks, a claim of a tier that the name already
+// has, a store over a live run, and a gap in a run.
 package reference

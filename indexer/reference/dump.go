@@ -9,10 +9,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Dump implements indexer.Index. The copy is taken at once; visit is called with
-// the index unlocked.
+// Dump implements indexer.Index. It snapshots the replica under the lock and calls visit without the lock.
 func (x *Index) Dump(ctx context.Context, g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, visit func(indexer.Stretch) error) error {
-	stretches, err := x.stretches(copyKey{treeKey{g, p}, s})
+	stretches, err := x.stretches(replicaKey{treeKey{g, p}, s})
 	if err != nil {
 		return fmt.Errorf("dump slot %d of group %d, partition %d: %w", s, g, p, err)
 	}
@@ -27,13 +26,13 @@ func (x *Index) Dump(ctx context.Context, g indexer.GroupID, p indexer.Partition
 	return nil
 }
 
-func (x *Index) stretches(k copyKey) ([]indexer.Stretch, error) {
+func (x *Index) stretches(k replicaKey) ([]indexer.Stretch, error) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	if x.mu.closed {
 		return nil, indexer.ErrClosed
 	}
-	c := x.mu.copies[k]
+	c := x.mu.replicas[k]
 	if c == nil {
 		return nil, nil
 	}

@@ -2,8 +2,8 @@ package reference
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// pathKey names a path of local hashes. It is only ever used for the eviction log:
-// coverage never depends on a hash of a path.
+// pathKey is a hash of a path of local hashes. Only the eviction log uses it, so a collision cannot affect
+// coverage.
 type pathKey uint64
 
 func rootPath(anchor uint64) pathKey { return pathKey(anchor ^ 0x9e3779b97f4a7c15) }
@@ -16,7 +16,7 @@ func (k pathKey) next(local uint64) pathKey {
 	return pathKey(z ^ z>>31)
 }
 
-// evicted names a position that a slot held and dropped.
+// evicted identifies a position that a slot held and dropped.
 type evicted struct {
 	group     indexer.GroupID
 	partition indexer.PartitionID
@@ -24,12 +24,12 @@ type evicted struct {
 	path      pathKey
 }
 
-// evictionLog remembers the last evictions, oldest forgotten first.
+// evictionLog is a bounded log of recent evictions that discards the oldest first. Index.mu guards it.
 type evictionLog struct {
-	limit int
-	ring  []evicted
-	next  int
-	in    map[evicted]int // how often it is in the ring
+	limit int             // capacity of ring; 0 disables the log
+	ring  []evicted       // grows to limit entries, then wraps around
+	next  int             // index of the oldest entry once ring is full
+	in    map[evicted]int // occurrences in ring, except for those that were forgotten
 }
 
 func (l *evictionLog) reset() { l.ring, l.next, l.in = nil, 0, map[evicted]int{} }
@@ -56,12 +56,12 @@ func (l *evictionLog) uncount(e evicted) {
 	}
 }
 
-// refill takes back what the log says of a position that is stored again. Its
-// entries stay in the ring, where they count for nothing.
-func (l *evictionLog) refill(e evicted) { delete(l.in, e) }
+// forgetPosition invalidates the evictions of a position that is stored again. The entries stay in the ring
+// until they are overwritten.
+func (l *evictionLog) forgetPosition(e evicted) { delete(l.in, e) }
 
-// forget takes back what the log says of a slot.
-func (l *evictionLog) forget(g indexer.GroupID, s indexer.Slot) {
+// forgetSlot invalidates all evictions of a slot.
+func (l *evictionLog) forgetSlot(g indexer.GroupID, s indexer.Slot) {
 	for e := range l.in {
 		if e.group == g && e.slot == s {
 			delete(l.in, e)

@@ -12,33 +12,34 @@ import (
 // DefaultEvictionLog is the default of Config.EvictionLog.
 const DefaultEvictionLog = 1 << 16
 
-// Config has the few choices there are; the zero value is good.
+// Config configures an Index. The zero value is valid.
 type Config struct {
-	// EvictionLog is the number of dropped blocks that Explain remembers; 0 means
-	// DefaultEvictionLog, a negative number none.
+	// EvictionLog is the number of dropped blocks that Explain remembers. 0 selects DefaultEvictionLog, and
+	// a negative number disables the log.
 	EvictionLog int
-	// OnFault, if set, is told of every refused frame. It is called with the index
-	// locked: it must neither block nor call back.
+	// OnFault, if set, is called for every frame that closes a replica. It runs with the index locked, so it
+	// must not block or call the index. Malformed frames are reported only by Write's error.
 	OnFault indexer.FaultHandler
 }
 
 // Index is the reference index. All methods may be called from any goroutine.
 type Index struct {
-	onFault indexer.FaultHandler
+	onFault indexer.FaultHandler // immutable after New; may be nil
 
+	// mu guards the fields inside it and everything that they point to.
 	mu struct {
 		sync.RWMutex
-		closed    bool
-		trees     map[treeKey]*tree
-		copies    map[copyKey]*copyState
-		bySlot    map[slotKey]map[indexer.PartitionID]*copyState
-		evictions evictionLog
-		held      [indexer.NumTiers]uint64
-		distinct  uint64
-		nodes     uint64
-		names     uint64
-		frames    uint64
-		faults    uint64
+		closed    bool                                         // Close was called
+		trees     map[treeKey]*tree                            // trees that have at least one node
+		replicas  map[replicaKey]*replica                      // created by their first frame, deleted by Purge
+		bySlot    map[slotKey]map[indexer.PartitionID]*replica // the same replicas, indexed for Purge
+		evictions evictionLog                                  // recent evictions, for Explain
+		held      [indexer.NumTiers]uint64                     // covered (slot, position) pairs per tier
+		distinct  uint64                                       // positions that at least one slot covers
+		nodes     uint64                                       // nodes in all trees, without roots
+		names     uint64                                       // live names in all replicas
+		frames    uint64                                       // frames applied without a fault
+		faults    uint64                                       // malformed, faulty and ignored frames
 	}
 }
 
@@ -49,7 +50,7 @@ type treeKey struct {
 	partition indexer.PartitionID
 }
 
-type copyKey struct {
+type replicaKey struct {
 	treeKey
 	slot indexer.Slot
 }
@@ -73,8 +74,8 @@ func New(c Config) *Index {
 
 func (x *Index) reset() {
 	x.mu.trees = map[treeKey]*tree{}
-	x.mu.copies = map[copyKey]*copyState{}
-	x.mu.bySlot = map[slotKey]map[indexer.PartitionID]*copyState{}
+	x.mu.replicas = map[replicaKey]*replica{}
+	x.mu.bySlot = map[slotKey]map[indexer.PartitionID]*replica{}
 	x.mu.evictions.reset()
 	x.mu.held = [indexer.NumTiers]uint64{}
 	x.mu.distinct, x.mu.nodes, x.mu.names = 0, 0, 0
@@ -97,11 +98,11 @@ func (x *Index) Purge(ctx context.Context, g indexer.GroupID, s indexer.Slot) er
 		return fmt.Errorf("purge slot %d of group %d: %w", s, g, indexer.ErrClosed)
 	}
 	for p, c := range x.mu.bySlot[slotKey{g, s}] {
-		x.empty(c)
-		delete(x.mu.copies, copyKey{treeKey{g, p}, s})
+		x.clearAll(c)
+		delete(x.mu.replicas, replicaKey{treeKey{g, p}, s})
 	}
 	delete(x.mu.bySlot, slotKey{g, s})
-	x.mu.evictions.forget(g, s)
+	x.mu.evictions.forgetSlot(g, s)
 	return nil
 }
 
@@ -112,11 +113,11 @@ func (x *Index) Stats() indexer.Stats {
 	s := indexer.Stats{
 		Held: x.mu.held, Distinct: x.mu.distinct, Stored: x.mu.nodes, Chains: x.mu.nodes,
 		Frames: x.mu.frames, Faults: x.mu.faults,
-		// Estimates: the collector's heap cannot be asked for a share.
+		// Bytes are estimates, because the Go runtime does not report heap usage per data structure.
 		Bytes: map[string]uint64{"nodes": 200 * x.mu.nodes, "names": 17 * x.mu.names},
 		Lanes: []indexer.LaneStats{{CPU: -1, Frames: x.mu.frames}},
 	}
-	for _, c := range x.mu.copies {
+	for _, c := range x.mu.replicas {
 		if len(c.runs) > 0 {
 			s.Slots++
 		}
@@ -151,10 +152,10 @@ func (x *Index) Close() error {
 	return nil
 }
 
-// writer applies each frame before Write returns, so Applied is always Written.
+// writer applies each frame before Write returns, so Applied always equals Written.
 type writer struct {
 	index   *Index
-	written atomic.Uint64
+	written atomic.Uint64 // frames for which Write returned nil
 }
 
 // Write implements indexer.Writer.

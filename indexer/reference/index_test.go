@@ -6,8 +6,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// feed builds one frame of slot 1 and writes it.
-func feed(t *testing.T, w indexer.Writer, build func(b *indexer.FrameBuilder)) {
+// writeFrame builds one frame for slot 1 and writes it.
+func writeFrame(t *testing.T, w indexer.Writer, build func(b *indexer.FrameBuilder)) {
 	t.Helper()
 	var b indexer.FrameBuilder
 	b.Reset(indexer.Header{Group: 3, Partition: 5, Slot: 1})
@@ -27,8 +27,7 @@ func below(run indexer.Run, pos uint32) indexer.Parent {
 	return indexer.Parent{Kind: indexer.ParentName, Run: run, Pos: pos}
 }
 
-// The worked table of the held score: holes end a prefix, a refill brings back all
-// that is still held below.
+// A hole ends the matched prefix. Storing the missing block again makes the blocks below it count again.
 func TestHeldTable(t *testing.T) {
 	x := New(Config{})
 	w, r := x.NewWriter(), x.NewReader()
@@ -43,7 +42,7 @@ func TestHeldTable(t *testing.T) {
 		{"store 5 under 4", func(b *indexer.FrameBuilder) { store(b, 0, 4, indexer.Parent{}, 5) }, 5},
 		{"clear", func(b *indexer.FrameBuilder) { b.Clear(indexer.AllTiers) }, 0},
 	} {
-		feed(t, w, step.build)
+		writeFrame(t, w, step.build)
 		var out indexer.Scores
 		r.Match(indexer.Query{Group: 3, Partition: 5, Locals: []uint64{1, 2, 3, 4, 5}}, &out)
 		var got uint32
@@ -59,13 +58,13 @@ func TestHeldTable(t *testing.T) {
 	}
 }
 
-// The eviction log is bounded and forgets the oldest.
+// The eviction log is bounded and discards its oldest entries.
 func TestEvictionLogBound(t *testing.T) {
 	x := New(Config{EvictionLog: 2})
 	w, r := x.NewWriter(), x.NewReader()
-	feed(t, w, func(b *indexer.FrameBuilder) { store(b, 0, 0, indexer.Parent{}, 1, 2, 3, 4) })
+	writeFrame(t, w, func(b *indexer.FrameBuilder) { store(b, 0, 0, indexer.Parent{}, 1, 2, 3, 4) })
 	for pos := 3; pos > 0; pos-- {
-		feed(t, w, func(b *indexer.FrameBuilder) { b.Drop(indexer.Device, indexer.MakeRange(0, pos, 1)) })
+		writeFrame(t, w, func(b *indexer.FrameBuilder) { b.Drop(indexer.Device, indexer.MakeRange(0, pos, 1)) })
 	}
 	states := r.Explain(indexer.Query{Group: 3, Partition: 5, Locals: []uint64{1, 2, 3, 4}}, 1, nil)
 	want := []indexer.BlockState{

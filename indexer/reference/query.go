@@ -33,8 +33,8 @@ func (r *reader) Match(q indexer.Query, out *indexer.Scores) {
 	}
 }
 
-// tierWalk returns how far s holds the path, each tier continuing where the one
-// before ended.
+// tierWalk returns the depth that s reaches on the path in each tier. Each tier continues where the previous
+// one ended.
 func tierWalk(path []*node, s indexer.Slot) (depth [indexer.NumTiers]uint32) {
 	pos := 0
 	for t := range depth {
@@ -46,7 +46,7 @@ func tierWalk(path []*node, s indexer.Slot) (depth [indexer.NumTiers]uint32) {
 	return depth
 }
 
-// walk returns the positions of the query that the tree has.
+// walk returns the nodes of the longest prefix of the query that is in the tree.
 func (x *Index) walk(q indexer.Query) []*node {
 	t := x.mu.trees[treeKey{q.Group, q.Partition}]
 	if t == nil {

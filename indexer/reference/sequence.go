@@ -5,8 +5,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// AppendPath implements indexer.SequenceReader: of the blocks that follow, the one
-// whose local hash continues the sequence.
+// AppendPath implements indexer.SequenceReader. At each step it searches the children for the local hash
+// that produces the next sequence hash.
 func (r *reader) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
 	x := r.index
 	x.mu.RLock()

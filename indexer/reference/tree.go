@@ -2,24 +2,24 @@ package reference
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// tree holds the positions of one (group, partition).
+// tree holds the positions of one group and partition. Index.mu guards it.
 type tree struct {
-	key   treeKey
+	key   treeKey          // its key in Index.mu.trees
 	roots map[uint64]*node // by anchor
-	held  uint64           // blocks, of all slots in all tiers
+	held  uint64           // held blocks, summed over all slots and tiers
 }
 
-// node is one position of a tree: the block that its path of local hashes ends in.
-// A root is a node without a block.
+// node is one position of a tree: the block at the end of a path of local hashes. A root is a node without a
+// block. Index.mu guards all nodes.
 type node struct {
 	tree     *tree
-	parent   *node // nil for a root
-	local    uint64
-	anchor   uint64
-	path     pathKey
-	children map[uint64]*node
-	runs     int                                       // positions of runs that lie here
-	cover    [indexer.NumTiers]map[indexer.Slot]uint32 // live names of the slot, never 0
+	parent   *node                                     // nil for a root
+	local    uint64                                    // local hash of the block; its key in parent.children
+	anchor   uint64                                    // anchor of the root above the node
+	path     pathKey                                   // hash of the path from the root, for the eviction log
+	children map[uint64]*node                          // by local hash
+	runs     int                                       // runs with a name here, live or dead
+	cover    [indexer.NumTiers]map[indexer.Slot]uint32 // live names per tier and slot; entries are never 0
 }
 
 func (x *Index) tree(k treeKey) *tree {
@@ -40,7 +40,7 @@ func (t *tree) root(anchor uint64) *node {
 	return r
 }
 
-// child returns the position below n with the given block, making it if needed.
+// child returns the child of n with the given local hash, creating it if needed.
 func (x *Index) child(n *node, local uint64) *node {
 	c := n.children[local]
 	if c == nil {
@@ -54,7 +54,7 @@ func (x *Index) child(n *node, local uint64) *node {
 	return c
 }
 
-// release removes n, and what is above it, as far as nothing is left of it.
+// release removes n and then its ancestors, as long as they have no children and belong to no run.
 func (x *Index) release(n *node) {
 	for n.parent != nil && n.runs == 0 && len(n.children) == 0 {
 		delete(n.parent.children, n.local)
@@ -98,7 +98,7 @@ func (x *Index) add(n *node, s indexer.Slot, t indexer.Tier) {
 	n.cover[t][s]++
 }
 
-// remove counts one name less; it reports whether that was the last one of s there.
+// remove reverses add. It reports whether the name was the last one of s on n in tier t.
 func (x *Index) remove(n *node, s indexer.Slot, t indexer.Tier) (last bool) {
 	if n.cover[t][s] > 1 {
 		n.cover[t][s]--
