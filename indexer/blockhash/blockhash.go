@@ -1,9 +1,9 @@
-// Package blockhash computes local block hashes and namespace seeds: XXH3-64 over
-// the tokens of one block, by the rule that NVIDIA Dynamo's routers use, so that
-// events and queries of any engine meet at the same value.
+// Package blockhash computes local block hashes and namespace seeds. A local hash is XXH3-64 over the tokens
+// of one block, as in NVIDIA Dynamo's routers. Events and queries therefore produce the same value for every
+// engine.
 //
-// A local hash covers one block's own tokens, not its prefix. Functions are pure
-// and allocate only to grow dst.
+// A local hash covers only the block's own tokens, not its prefix. All functions are pure. Hashing a
+// text-only prompt allocates only to grow dst.
 package blockhash
 
 import (
@@ -24,7 +24,7 @@ func NamespaceSeed(lora, salt string) uint64 {
 	return Seed + l + x
 }
 
-// Namespace returns the two hashes that make a namespace: of an absent name, 0.
+// Namespace returns the hashes of the LoRA name and the salt. An empty string hashes to 0.
 func Namespace(lora, salt string) (l, s uint64) {
 	if lora != "" {
 		l = xxh3.HashString(lora)
@@ -42,11 +42,10 @@ type Content struct {
 	// Window is the number of tokens hashed for each block: BlockSize, or
 	// BlockSize+1 for EAGLE pages, whose neighbours overlap by one token.
 	Window int
-	// Multimodal has the hashes of the items in a block, ordered by block; nil when there
-	// are none.
+	// Multimodal lists the multimodal items of all blocks, ordered by block. It is nil if there are none.
 	Multimodal []Item
-	// Locals, when set, are the local hashes themselves and the rest is not used:
-	// for workloads whose tokens are not known.
+	// Locals, if set, holds precomputed local hashes, and the other fields are ignored. It serves workloads
+	// whose tokens are unknown.
 	Locals []uint64
 }
 
@@ -144,8 +143,8 @@ func NextSequence(prev, local uint64, first bool) uint64 {
 	return xxh3.HashSeed(b[:], Seed)
 }
 
-// ItemHash maps a multimodal identifier to its hash: a text of 64 hex digits gives
-// its first 16 digits, anything else XXH3 of the bytes.
+// ItemHash maps a multimodal identifier to its hash. For an identifier of 64 hex digits, that is the value
+// of the first 16 digits. For any other, it is the XXH3 of the bytes.
 func ItemHash(id []byte) uint64 {
 	if len(id) == 64 {
 		var v uint64

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// An event may have an item in each of its blocks: each costs a look, not one at all the others.
+// An event may have an item in every block. Hashing must take linear time in the number of items.
 func TestManyItems(t *testing.T) {
 	const n = 60_000
 	c := Content{Tokens: make([]uint32, 4*n), BlockSize: 4, Window: 4}
@@ -15,7 +15,7 @@ func TestManyItems(t *testing.T) {
 	}
 	start := processCPU(t)
 	got := c.AppendLocals(nil, Seed)
-	if took := processCPU(t) - start; took > 2*time.Second { // all items for each block: 6 s
+	if took := processCPU(t) - start; took > 2*time.Second { // a quadratic scan takes about 6 s
 		t.Errorf("%v for %d blocks", took, n)
 	}
 	for i := range got {

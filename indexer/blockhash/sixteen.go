@@ -5,8 +5,8 @@ import (
 	"math/bits"
 )
 
-// hashSixteens sets each of dst to the XXH3 of 16 tokens, vLLM's default block size. It is the
-// algorithm's case for 64 bytes, without the library's dispatch on the length for every block.
+// hashSixteens sets each element of dst to the XXH3 of 16 tokens, vLLM's default block size. It inlines the
+// algorithm's 64-byte case, which avoids the library's dispatch on the length for every block.
 func hashSixteens(dst []uint64, tokens []uint32, seed uint64) {
 	const length, prime, mixer = 64, 0x9e3779b185ebca87, 0x165667919e3779f9
 	key := [8]uint64{ // the start of XXH3's secret
