@@ -57,7 +57,7 @@ func (s Sink) send(name, help string, kind prometheus.ValueType, value float64, 
 // Collector returns a Prometheus collector for the components; see Sink.Include.
 func Collector(components ...any) prometheus.Collector { return collector(components) }
 
-// collector is unchecked, because its series come and go with peers.
+// collector is an unchecked collector (it describes no metrics), because its series vary with the peers.
 type collector []any
 
 func (collector) Describe(chan<- *prometheus.Desc)       {}
