@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// Stores are announced before their tokens are read, removals too, once each, in order.
+// Each store and removal is announced once, in order. A store is announced before its tokens are read.
 func TestAnnounce(t *testing.T) {
 	type event struct {
 		hasParent bool
@@ -42,7 +42,7 @@ func TestAnnounce(t *testing.T) {
 		if len(want) != 4 || !slices.EqualFunc(got, want, same) {
 			t.Errorf("%v: announced %v, the batch has %v", f, got, want)
 		}
-		// A store of 100 tokens is known before they are: wherever they are cut off.
+		// A store of 100 tokens must be announced even if the payload is truncated anywhere in its tokens.
 		payload = encode.Append(nil, f, &encode.Batch{Time: 1.7e9, Events: []encode.Event{store(1, 100, 100)}})
 		early := 0
 		for n := range payload {

@@ -1,16 +1,17 @@
 package engine
 
-// arena is memory that the events of a batch point into. When it is full a larger one
-// begins, and what was taken before stays in the old one.
+// arena provides the memory that the events of a batch point into. When its buffer is full, it allocates a
+// larger one. Slices that were already committed keep pointing into the old buffer. An arena belongs to one
+// Decoder and has no lock.
 type arena[T any] struct {
-	list []T // what is taken of the present one
-	old  int // what this batch has taken of earlier ones
-	max  int // of one batch
+	list []T // the current buffer; its length is the committed part
+	old  int // elements that this batch committed in earlier buffers
+	max  int // limit on the elements of one batch, checked when the buffer must grow
 }
 
-// room returns n elements, which are not cleared; take keeps them. It returns false when
-// the batch would have more than it may.
-func (a *arena[T]) room(n int) ([]T, bool) {
+// reserve returns space for n elements without zeroing it. The next reserve returns the same space unless
+// commit is called first. reserve returns false if growing the buffer would exceed the batch's limit.
+func (a *arena[T]) reserve(n int) ([]T, bool) {
 	used := len(a.list)
 	if cap(a.list)-used < n {
 		left := a.max - a.old - used
@@ -23,10 +24,10 @@ func (a *arena[T]) room(n int) ([]T, bool) {
 	return a.list[used : used+n : used+n], true
 }
 
-func (a *arena[T]) take(n int) { a.list = a.list[:len(a.list)+n] }
+func (a *arena[T]) commit(n int) { a.list = a.list[:len(a.list)+n] }
 
-// back gives back what was taken since the list had n elements. What lies in an arena that
-// has since been replaced is garbage.
-func (a *arena[T]) back(n int) { a.list = a.list[:min(n, len(a.list))] }
+// rollback truncates the current buffer to at most n elements. Space in replaced buffers is left to the
+// garbage collector.
+func (a *arena[T]) rollback(n int) { a.list = a.list[:min(n, len(a.list))] }
 
 func (a *arena[T]) reset() { a.list, a.old = a.list[:0], 0 }

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// raw builds msgpack by hand, so that these benchmarks and gates depend on no
-// encoder but this one; integers are minimal unless fixed is set.
+// raw builds msgpack by hand, so that benchmarks and allocation tests do not depend on package encode.
+// Integers have minimal width unless fixed is set.
 type raw struct {
 	b     []byte
 	fixed bool
@@ -105,7 +105,7 @@ func (r *raw) remove(rng *rand.Rand, hashes int) {
 	r.b = append(r.b, 0)
 }
 
-// textTokens draws ids as text does: mostly two bytes, some one, some four.
+// textTokens generates token IDs with widths typical of text: mostly two bytes, sometimes one or four.
 func textTokens(rng *rand.Rand) func() uint32 {
 	return func() uint32 {
 		switch x := rng.IntN(100); {
@@ -122,7 +122,7 @@ func textTokens(rng *rand.Rand) func() uint32 {
 
 type benchCase struct {
 	name     string
-	payloads [][]byte // different ones: a branch predictor learns a single one by heart
+	payloads [][]byte // several, because the branch predictor would memorize a single payload
 	events   int
 }
 
@@ -190,7 +190,7 @@ func BenchmarkDecode(b *testing.B) {
 	}
 }
 
-// threadTime is the CPU time of this thread in nanoseconds: the machine is shared.
+// threadTime returns this thread's CPU time in nanoseconds. Wall time is unreliable on a shared machine.
 func threadTime(tb testing.TB) int64 {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts); err != nil {

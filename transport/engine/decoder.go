@@ -7,24 +7,23 @@ import (
 	"unsafe"
 )
 
-// DecoderConfig bounds what one payload may cost. Zero values mean the defaults.
+// DecoderConfig limits the resources that one payload may use. Zero values select the defaults.
 type DecoderConfig struct {
-	// MaxPayload is the largest payload in bytes; 0 = 64 MiB, as the transport's.
+	// MaxPayload is the largest payload in bytes; 0 = 64 MiB, the same as the transport's limit.
 	MaxPayload int
-	// MaxEvents, MaxHashes, MaxTokens bound one batch; 0 = 1 Mi, 4 Mi, 16 Mi. They
-	// cap memory at 192, 32 and 64 MiB whatever a payload says; keys beside the tokens
-	// take 40 MiB at most. A page size of 1 makes an event of each token, so that an engine
-	// that evicts one prompt of a million tokens comes near.
+	// MaxEvents, MaxHashes and MaxTokens limit one batch; 0 = 1 Mi, 4 Mi and 16 Mi. The defaults cap memory
+	// at 192, 32 and 64 MiB for any payload. Extra keys take at most another 40 MiB. With a page size of 1,
+	// each token can be an event, so evicting a prompt of a million tokens comes close to MaxEvents.
 	MaxEvents, MaxHashes, MaxTokens int
 	// MaxStrings bounds each of the two tables of interned strings (namespaces, and
 	// everything else); 0 = 4,096.
 	MaxStrings int
-	// Retain is how many bytes of scratch memory a decoder keeps from one batch to
-	// the next, and when it rests; 0 = 4 MiB.
+	// Retain is the most scratch memory, in bytes, that a decoder keeps between batches and after Rest;
+	// 0 = 4 MiB.
 	Retain int
 }
 
-// Validate reports limits that make no sense.
+// Validate rejects negative limits.
 func (c DecoderConfig) Validate() error {
 	for _, l := range []struct {
 		name  string
@@ -47,28 +46,27 @@ func orDefault(v, def int) int {
 	return v
 }
 
-// Decoder turns payloads into batches. It keeps its memory, so one decoder for each
-// loop, shared by all streams of that loop, is the right number. It belongs to one
-// goroutine at a time.
+// Decoder turns payloads into batches. It reuses its memory, so the streams of one loop should share one
+// Decoder. It is not safe for concurrent use: all fields belong to the calling goroutine.
 type Decoder struct {
-	cfg   DecoderConfig
-	batch Batch
+	cfg   DecoderConfig // with defaults applied; immutable after NewDecoder
+	batch Batch         // the result of the latest Decode
 
 	// Arenas that the events of the batch point into.
-	events []Event
-	hashes arena[uint64]
-	tokens arena[uint32]
-	extra  []ExtraKey
-	given  int // bytes given back since Rest
-	// early, if set, is told of events before they are whole: see Announce.
-	early func(hasParent bool, parent uint64, hashes []uint64)
+	events   []Event
+	hashes   arena[uint64]
+	tokens   arena[uint32]
+	extra    []ExtraKey
+	released int // bytes released to the garbage collector since the last Rest
+	// announce, if set, is called for events before their batch is fully decoded; see Announce.
+	announce func(hasParent bool, parent uint64, hashes []uint64)
 
 	keys  interner // keys of map events
-	names interner // LoRA names, salts, backends: few, and asked for in every event
-	other interner // sessions, multimodal identifiers: ever new ones
-	// follow[t][k] is the key that came after key k of an event of type t lately, as
-	// its bytes on the wire: engines write the keys of a map event in one order.
-	follow [numTags][numFields + 1]wireKey
+	names interner // LoRA names, salts and backends: few distinct values, used by most events
+	other interner // sessions and multimodal identifiers: an unbounded set of values
+	// nextKey[t][k] caches the wire bytes of the key that last followed key k in a map event of type t.
+	// Engines write keys in a fixed order, so one comparison usually replaces parsing the key.
+	nextKey [numTags][numFields + 1]wireKey
 }
 
 // NewDecoder returns a decoder; negative limits count as zero.
@@ -87,18 +85,18 @@ func NewDecoder(cfg DecoderConfig) *Decoder {
 	return d
 }
 
-// Announce has f told of the events of a batch while Decode still reads it: of a store when
-// its hashes and its parent are known and its tokens, the bulk of it, are not; of a removal at
-// its end. Whoever has to look the hashes up can ask for the memory meanwhile. The batch may
-// still turn out not to be sound, and an event not to be used. The hashes are valid until f
-// returns.
-func (d *Decoder) Announce(f func(hasParent bool, parent uint64, hashes []uint64)) { d.early = f }
+// Announce registers f to be called for events while Decode is still reading their batch. For a store, f is
+// called before the tokens, which are most of its bytes, with the hashes and the parent read so far. For a
+// removal, f is called at the end of the event. The caller can use this to prefetch the memory for its hash
+// lookups. The batch may still be rejected, and the store skipped. hashes is valid only until f returns.
+func (d *Decoder) Announce(f func(hasParent bool, parent uint64, hashes []uint64)) { d.announce = f }
 
-// Decode reads one payload. The batch is valid until the next Decode, except for
-// its strings, which may be kept; it does not alias payload. An error means that
-// the payload is not a sound event batch and nothing of it may be applied; it
-// wraps one of ErrTruncated, ErrSyntax, ErrDepth, ErrEnvelope, ErrTooLarge.
-// Events that are sound but cannot be used are left out and counted in Skipped.
+// Decode decodes one payload. The batch is valid until the next Decode or Rest, but its strings may be
+// retained. It does not alias payload.
+//
+// An error means that the payload is not a well-formed event batch, and none of it may be applied. The error
+// wraps ErrTruncated, ErrSyntax, ErrDepth, ErrEnvelope or ErrTooLarge. Events that are well-formed msgpack but
+// unusable are omitted and counted in Skipped.
 func (d *Decoder) Decode(payload []byte) (*Batch, error) {
 	if err := d.decode(payload); err != nil {
 		return nil, fmt.Errorf("decode payload of %d bytes: %w", len(payload), err)
@@ -119,7 +117,7 @@ func (d *Decoder) decode(b []byte) error {
 	} else if n, next, ok := mapHeader(b, 0); ok {
 		i, err = d.mapEnvelope(b, next, n)
 	} else if _, err = skip(b, 0); err == nil {
-		err = at(ErrEnvelope, 0)
+		err = errAt(ErrEnvelope, 0)
 	}
 	if err != nil {
 		return err
@@ -137,28 +135,28 @@ func (d *Decoder) reset() {
 	d.tokens.reset()
 }
 
-// shrink gives the arenas back that a rare huge batch has left.
+// shrink releases the arenas if a large batch has grown them beyond cfg.Retain.
 func (d *Decoder) shrink() {
 	const event, extra = int(unsafe.Sizeof(Event{})), int(unsafe.Sizeof(ExtraKey{}))
 	if n := cap(d.events)*event + cap(d.hashes.list)*8 + cap(d.tokens.list)*4 + cap(d.extra)*extra; n > d.cfg.Retain {
 		d.events, d.hashes.list, d.tokens.list, d.extra = nil, nil, nil, nil
-		d.given += n
+		d.released += n
 	}
 }
 
-// Rest ends the use of the latest batch, so that what a huge one took is not kept until the
-// next comes. It returns how many bytes were left to the garbage collector since the last
-// Rest.
-func (d *Decoder) Rest() (given int) {
+// Rest invalidates the latest batch and releases scratch memory beyond Retain, so that an idle decoder does
+// not hold the memory of a large batch. It returns the number of bytes released to the garbage collector
+// since the previous Rest.
+func (d *Decoder) Rest() (released int) {
 	if len(d.batch.Events) > 0 {
 		d.batch = Batch{Rank: -1}
 	}
 	d.shrink()
-	given, d.given = d.given, 0
-	return given
+	released, d.released = d.released, 0
+	return released
 }
 
-// arrayEnvelope reads [ts, events, rank, ...]: n slots from i on.
+// arrayEnvelope reads the n elements of [ts, events, rank, ...], starting at offset i.
 func (d *Decoder) arrayEnvelope(b []byte, i, n int) (int, error) {
 	if n < 2 {
 		if _, err := skip(b, 0); err != nil {
@@ -186,7 +184,7 @@ func (d *Decoder) arrayEnvelope(b []byte, i, n int) (int, error) {
 	return i, nil
 }
 
-// mapEnvelope reads the same as a map of n pairs from i on.
+// mapEnvelope reads the n pairs of an envelope in map form, starting at offset i.
 func (d *Decoder) mapEnvelope(b []byte, i, n int) (int, error) {
 	var err error
 	seen := false
@@ -222,7 +220,8 @@ func (d *Decoder) mapEnvelope(b []byte, i, n int) (int, error) {
 	return i, nil
 }
 
-// mismatch says why the value at i is not what the envelope has there.
+// mismatch returns the error for an unexpected value at offset i of the envelope: the structural error if the
+// value is malformed, and ErrEnvelope otherwise.
 func mismatch(b []byte, i int, what string) error {
 	if _, err := skip(b, i); err != nil {
 		return err
@@ -230,8 +229,8 @@ func mismatch(b []byte, i int, what string) error {
 	return fmt.Errorf("%w: %s at byte %d", ErrEnvelope, what, i)
 }
 
-// time reads the timestamp and brings it to seconds: numbers of the size of
-// milliseconds, microseconds or nanoseconds since 1970 are taken as such.
+// time reads the timestamp and converts it to seconds. It infers milliseconds, microseconds or nanoseconds
+// since 1970 from the magnitude.
 func (d *Decoder) time(b []byte, i int) (int, error) {
 	if isNil(b, i) {
 		return i + 1, nil
@@ -266,7 +265,7 @@ func (d *Decoder) rank(b []byte, i int) (int, error) {
 	return next, nil
 }
 
-// minEvent is the size of the smallest event that is of use: ["BlockStored", []].
+// minEvent is the size in bytes of the smallest usable event: ["BlockStored", []].
 const minEvent = 14
 
 // list reads the events.
@@ -279,8 +278,8 @@ func (d *Decoder) list(b []byte, i int) (int, error) {
 	if n > d.cfg.MaxEvents {
 		return i, fmt.Errorf("%w: %d events, at most %d can be in one batch", ErrTooLarge, n, d.cfg.MaxEvents)
 	}
-	// At once, since a list that grows leaves several times its size behind. One more: an
-	// event is read in place before it is known to be of use.
+	// Allocate once, because repeated growth would leave several times the final size as garbage. The extra
+	// element is needed because an event is decoded in place before it is known to be usable.
 	if most := 1 + min(n, (len(b)-i)/minEvent); most > cap(d.events) {
 		d.events = make([]Event, 0, max(most, 16))
 	}
@@ -293,11 +292,11 @@ func (d *Decoder) list(b []byte, i int) (int, error) {
 	return i, nil
 }
 
-// errShape: a field does not have the type or shape it should have. The event is
-// skipped, the batch is not.
+// errShape means that a field has the wrong type or shape. It causes the event to be skipped, but does not
+// reject the batch.
 var errShape = errors.New("unexpected shape")
 
-// event reads one event and keeps it or counts why not.
+// event decodes one event. It appends the event to the batch or counts the reason for skipping it.
 func (d *Decoder) event(b []byte, i int) (int, error) {
 	if len(d.events) == cap(d.events) {
 		d.events = append(d.events, Event{})[:len(d.events)]
@@ -323,17 +322,17 @@ func (d *Decoder) event(b []byte, i int) (int, error) {
 	reason, use := d.finish(b, ev, &f)
 	if !use {
 		d.batch.Skipped[reason]++
-		if reason == SkipMalformed && f.tag != tagStored || reason == SkipMedium && f.tag == tagTierCleared && !f.mediumSaid {
+		if reason == SkipMalformed && f.tag != tagStored || reason == SkipMedium && f.tag == tagTierCleared && !f.hasMedium {
 			d.batch.LostRemovals++
 		}
-		d.hashes.back(hashes)
-		d.tokens.back(tokens)
+		d.hashes.rollback(hashes)
+		d.tokens.rollback(tokens)
 		d.extra = d.extra[:extra]
 		return next, nil
 	}
 	d.events = d.events[:len(d.events)+1]
-	if ev.Kind == Removed && d.early != nil {
-		d.early(false, 0, ev.Hashes)
+	if ev.Kind == Removed && d.announce != nil {
+		d.announce(false, 0, ev.Hashes)
 	}
 	return next, nil
 }

@@ -1,19 +1,20 @@
-// Package engine knows what inference engines put into a batch of KV-cache
-// events: vLLM (array and map events), SGLang (arrays, maps, bigrams), TensorRT-LLM
-// streaming and the Mooncake master. It decodes all of them into one normalised
-// form; package encode writes every format for mock engines, package enginehash
-// computes the block hashes that engines send.
+// Package engine decodes the KV-cache event batches of inference engines into one normalised form. It
+// supports vLLM (array and map events), SGLang (arrays, maps, bigrams), TensorRT-LLM streaming and the
+// Mooncake master. Package encode writes the same formats for mock engines, and package enginehash computes
+// the block hashes that engines send.
 //
-// It knows no sockets, no sequences and no trees; it does not judge streams, and
-// it does not hash tokens.
+// ParseLive or ParseReplay extracts the payload from a message. Decoder.Decode then reads the envelope,
+// collects the fields of each event, and finally validates and normalises the event. The package does not
+// open sockets, check the order of batches or hash tokens. It has no locks: one goroutine at a time may use
+// a Decoder.
 //
 // # Wire
 //
 //	live message    [topic][sequence, 8 bytes big-endian][payload]        ParseLive
 //	replay reply    the same, or without the topic; end: empty payload    ParseReplay
 //	payload         msgpack array [ts, [event, ...], rank], or a map of the same
-//	event           array [tag, block_hashes, ...] or map {"type": tag, ...}, mixed
-//	                as the sender likes
+//	event           array [tag, block_hashes, ...] or map {"type": tag, ...}; a batch
+//	                may mix both forms
 //
 // # Memory
 //
@@ -24,22 +25,22 @@
 //	hashes  |h h h h|h|h h h ...
 //	tokens  |t t t t t t t t t|t t t ...
 //
-// When an arena is full a larger one begins, and what was handed out stays in the
-// old one; so after a few batches nothing is allocated any more. Strings are
-// interned in bounded tables and may be kept.
+// When an arena is full, it allocates a larger buffer, and earlier slices keep pointing into the old one.
+// After a few batches, decoding no longer allocates. Strings are interned in bounded tables and may be
+// retained.
 //
-// Announce tells of events while their batch is still being read: tokens are most of it, and
-// whoever looks the hashes up can ask for the memory meanwhile.
+// Decoder.Announce reports an event's hashes before the batch is fully decoded. Tokens are most of a batch,
+// so the caller has time to prefetch the memory for its hash lookups.
 //
 // # Rules
 //
-//   - A length is compared with the bytes that are left before anything is
-//     allocated or looped over; nesting is bounded; walking uses no recursion.
-//   - A payload whose bytes are not sound is rejected whole, wherever it breaks.
-//   - An event that is sound but cannot be used (wrong type of a field, unknown tag,
-//     foreign, ...) is skipped and counted by reason; its neighbours do not suffer.
-//   - nil is the same as absent, for every field.
-//   - Readers of single fields only say "not what I expected"; then skip, the one
-//     judge of structure, passes over the value. So there is one place that decides
-//     between "reject" and "skip".
+//   - Each length is checked against the remaining bytes before any allocation or loop.
+//     Nesting is bounded, and the decoder does not recurse.
+//   - A payload with malformed msgpack is rejected as a whole, wherever the error is.
+//   - A well-formed but unusable event (wrong field type, unknown tag, foreign owner, ...)
+//     is skipped and counted by reason. Other events in the batch are unaffected.
+//   - For every field, nil is equivalent to absent.
+//   - The functions that read a single field report only that the value was unexpected.
+//     The function skip then checks the value's structure, so one place decides between
+//     rejecting the payload and skipping the event.
 package engine

@@ -12,9 +12,9 @@ import (
 // saltPrefix marks a salt among extra keys, by Dynamo's convention.
 var saltPrefix = []byte("dynamo-cache-salt:")
 
-// perBlock passes over a list that has something for each block and remembers where
-// it is if it says anything: text-only stores send a list of nils, and what is in the
-// others can be told only when the rest of the event is known.
+// perBlock skips a list with one entry per block. If any entry is not nil, it saves the list's offset in
+// *where, because the entries can be interpreted only after the other fields are known. Text-only stores
+// send a list of nils, which takes the fast path.
 func perBlock(b []byte, i int, where *int) (int, error) {
 	n, p, ok := arrayHeader(b, i)
 	if !ok {
@@ -35,7 +35,7 @@ func perBlock(b []byte, i int, where *int) (int, error) {
 	return skip(b, i)
 }
 
-// extras fills ev.Extra, ordered by block.
+// extras sets ev.Extra, ordered by block. It returns false if the event is malformed.
 func (d *Decoder) extras(b []byte, ev *Event, f *fields) bool {
 	from := len(d.extra)
 	if f.extraAt != 0 && !d.eachBlock(b, f.extraAt, ev, (*Decoder).blockKeys) {
@@ -55,13 +55,11 @@ func (d *Decoder) extras(b []byte, ev *Event, f *fields) bool {
 	return true
 }
 
-// eachBlock calls read for the entry of every block. The bytes from i on are known
-// to be sound.
+// eachBlock calls read for each block's entry in the list at offset i. The list must be well-formed msgpack.
 func (d *Decoder) eachBlock(b []byte, i int, ev *Event, read func(d *Decoder, b []byte, i, block int, ev *Event) (int, bool)) bool {
 	n, i, _ := arrayHeader(b, i)
 	if n != len(ev.Hashes) {
-		// Which entry belongs to which block is anyone's guess; it matters only if
-		// the blocks can be indexed.
+		// The entries cannot be assigned to blocks. That is an error unless the group is not indexed anyway.
 		return ev.SpecKind == SpecOther
 	}
 	for block := range n {
@@ -73,9 +71,8 @@ func (d *Decoder) eachBlock(b []byte, i int, ev *Event, read func(d *Decoder, b 
 	return true
 }
 
-// blockKeys sorts the extra keys of one block, which come as nil, a list of keys or
-// a single key: the LoRA name and nils are dropped, a tagged salt in the first block
-// becomes the event's salt, the rest is Extra.
+// blockKeys classifies the extra keys of one block, which are nil, a list or a single key. It drops nils and
+// the LoRA name. A tagged salt in the first block becomes the event's salt. All other keys go to Extra.
 func (d *Decoder) blockKeys(b []byte, i, block int, ev *Event) (int, bool) {
 	if isNil(b, i) {
 		return i + 1, true
@@ -119,8 +116,8 @@ func (d *Decoder) blockKeys(b []byte, i, block int, ev *Event) (int, bool) {
 	return i, true
 }
 
-// maxExtra bounds the extra keys of one batch, 40 MiB of them. Engines send a few for each
-// block with an image; an event that has more is malformed.
+// maxExtra limits the extra keys of one batch to 40 MiB. Engines send only a few per block with an image. An
+// event that would exceed the limit is skipped as malformed.
 const maxExtra = 1 << 20
 
 func (d *Decoder) addExtra(k ExtraKey) bool {
@@ -134,8 +131,8 @@ func (d *Decoder) addExtra(k ExtraKey) bool {
 	return true
 }
 
-// otherKey reads a key that is no text: a digest, [identifier, offset], or a shape
-// that no engine has yet, which still makes the block unlike all others.
+// otherKey reads a key that is not a string: a digest, [identifier, offset], or an unknown shape. An unknown
+// shape is hashed as raw bytes, so that it still distinguishes its block.
 func (d *Decoder) otherKey(raw []byte, k *ExtraKey) {
 	if digest, _, ok := readBin(raw, 0); ok {
 		k.Digest = blockhash.ItemHash(digest)
@@ -155,8 +152,8 @@ func (d *Decoder) otherKey(raw []byte, k *ExtraKey) {
 	k.Digest = blockhash.ItemHash(raw)
 }
 
-// blockItems reads Dynamo's multimodal info of one block, {mm_objects: [{mm_hash: h}]}
-// or the same as arrays. Whatever else it is still makes the block unlike others.
+// blockItems reads Dynamo's multimodal info for one block: {mm_objects: [{mm_hash: h}]}, or its array form.
+// An unknown shape is hashed as raw bytes, so that it still distinguishes its block.
 func (d *Decoder) blockItems(b []byte, i, block int, ev *Event) (int, bool) {
 	next, _ := skip(b, i)
 	if isNil(b, i) {
@@ -186,8 +183,9 @@ func (d *Decoder) blockItems(b []byte, i, block int, ev *Event) (int, bool) {
 	return next, true
 }
 
-// member is the offset of a named member of the map at i, or of the first element
-// when an array is there (a struct without names), or 0. The bytes are sound.
+// member returns the offset of the named value in the map at offset i. If an array is there instead (a struct
+// without field names), it returns the offset of the first element. Otherwise it returns 0. The value at i
+// must be well-formed msgpack.
 func member(b []byte, i int, name string) int {
 	if n, at, ok := arrayHeader(b, i); ok && n > 0 {
 		return at

@@ -1,6 +1,6 @@
 package engine
 
-// field names what a slot of an array event or a key of a map event holds.
+// field identifies an element of an array event or a key of a map event.
 type field uint8
 
 const (
@@ -23,7 +23,7 @@ const (
 	fieldOwner
 	fieldSession
 	fieldMultimodal // Dynamo's block_mm_infos
-	// Mooncake's own.
+	// Fields that only Mooncake sends.
 	fieldEventType
 	fieldSeqHashes
 	fieldParentHash
@@ -88,35 +88,35 @@ func parseField(key []byte) field {
 	return fieldUnknown
 }
 
-// fields is what is known of an event while it is read, beside the Event itself.
-// Keys of a map come in any order, so nothing is judged before the end.
+// fields holds the parse state of one event that is not part of Event. Map keys can come in any order, so
+// the event is validated only after all fields are read (see finish).
 type fields struct {
-	tag       tag
-	eventType tag
+	tag       tag  // from the type field or the first array element
+	eventType tag  // from Mooncake's event_type; used if there is no tag
 	bad       bool // some field has a wrong type or shape
 
-	mediumSaid  bool
-	mediumKnown bool
-	foreign     bool
+	hasMedium   bool // the event has a medium
+	mediumKnown bool // ParseMedium recognized it
+	foreign     bool // ownership names an unknown backend
 	hasHashes   bool // block_hashes is a list
-	inMiddle    bool // base_block_idx > 0: not a root even without a parent
+	inMiddle    bool // base_block_idx is not 0, so the blocks are not at the root even without a parent
 	locality    locality
 	blockSize   uint64
 
 	seqHashes []uint64 // used when there are no block_hashes
-	hasSeq    bool
-	objectKey []byte
+	hasSeq    bool     // seq_hashes is present
+	objectKey []byte   // Mooncake's object_key; aliases the payload
 
 	hasExtra bool // extra_keys is a list
-	// Offsets of the lists with an entry for each block when they may say something, else 0.
+	// Offsets of the per-block lists, or 0 if a list is absent or has only nils.
 	extraAt, multimodalAt, lookaheadAt int
 }
 
-// field reads the value of one field at i. errShape: it is not what the field
-// should hold; the caller then skips the value.
+// field decodes the value of one field at offset i. It returns errShape if the value has the wrong type or
+// shape, and the caller must then skip the value.
 func (d *Decoder) field(b []byte, i int, id field, ev *Event, f *fields) (next int, err error) {
 	if isNil(b, i) {
-		return i + 1, nil // as if absent, whatever the field
+		return i + 1, nil // nil is equivalent to absent for every field
 	}
 	var ok bool
 	var text []byte
@@ -144,8 +144,8 @@ func (d *Decoder) field(b []byte, i int, id field, ev *Event, f *fields) (next i
 			ev.Parent, ev.HasParent = h, true
 		}
 	case fieldTokens:
-		if d.early != nil && len(ev.Hashes) > 0 {
-			d.early(ev.HasParent, ev.Parent, ev.Hashes)
+		if d.announce != nil && len(ev.Hashes) > 0 {
+			d.announce(ev.HasParent, ev.Parent, ev.Hashes)
 		}
 		ev.Tokens, ev.Bigram, next, err = d.tokenList(b, i)
 		return next, err
@@ -159,7 +159,7 @@ func (d *Decoder) field(b []byte, i int, id field, ev *Event, f *fields) (next i
 		ev.LoraID = int64(v)
 	case fieldMedium:
 		if text, next, ok = readStr(b, i); ok {
-			f.mediumSaid = true
+			f.hasMedium = true
 			ev.Tier, f.mediumKnown = ParseMedium(text)
 		}
 	case fieldLora:
@@ -236,7 +236,7 @@ const maxWindow = 1 << 31
 // host and sends one removal for each store.
 const ownerKVCR = "kvcr"
 
-// read is field, with the value skipped and the event marked when it does not fit.
+// read calls field. If the value has the wrong shape, it skips the value and marks the event as bad.
 func (d *Decoder) read(b []byte, i int, id field, ev *Event, f *fields) (int, error) {
 	next, err := d.field(b, i, id, ev, f)
 	if err == errShape {
@@ -261,7 +261,7 @@ func (d *Decoder) metadata(b []byte, i, n int, ev *Event, f *fields) (int, error
 		case "cache_salt":
 			id = fieldSalt
 		case "lora_name":
-			// Only a name: a map inside the map would recurse.
+			// Accept only a name: a nested map would cause recursion.
 			if _, _, isMap := mapHeader(b, next); !isMap {
 				id = fieldLora
 			}

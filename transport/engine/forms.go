@@ -1,18 +1,18 @@
 package engine
 
-// wireKey is a key of a map event as it was seen on the wire.
+// wireKey is a map event's key in its wire encoding.
 type wireKey struct {
 	raw string // header and text
 	id  field
 }
 
-// mapEvent reads the n pairs of a map event from i on.
+// mapEvent reads the n pairs of a map event, starting at offset i.
 func (d *Decoder) mapEvent(b []byte, i, n int, ev *Event, f *fields) (int, error) {
 	id := numFields // before the first key
 	for range n {
 		var err error
 		prev, under := id, f.tag
-		if k := &d.follow[under][prev]; len(k.raw) != 0 && len(b)-i >= len(k.raw) && string(b[i:i+len(k.raw)]) == k.raw {
+		if k := &d.nextKey[under][prev]; len(k.raw) != 0 && len(b)-i >= len(k.raw) && string(b[i:i+len(k.raw)]) == k.raw {
 			id = k.id
 			i += len(k.raw)
 		} else {
@@ -29,7 +29,7 @@ func (d *Decoder) mapEvent(b []byte, i, n int, ev *Event, f *fields) (int, error
 			}
 			id, i = parseField(key), next
 			if id != fieldUnknown {
-				d.follow[under][prev] = wireKey{raw: d.keys.get(b[start:next]), id: id}
+				d.nextKey[under][prev] = wireKey{raw: d.keys.get(b[start:next]), id: id}
 			}
 		}
 		if i, err = d.read(b, i, id, ev, f); err != nil {
@@ -39,8 +39,8 @@ func (d *Decoder) mapEvent(b []byte, i, n int, ev *Event, f *fields) (int, error
 	return i, nil
 }
 
-// storedSlots are the fields of an array store, tag first; SGLang's and vLLM's
-// orders agree. What follows is read by tail.
+// storedSlots lists the elements of an array store, starting with the tag. SGLang and vLLM use the same
+// order. Decoder.tail reads any further elements.
 var storedSlots = [...]field{
 	fieldType, fieldHashes, fieldParent, fieldTokens, fieldBlockSize, fieldLoraID,
 	fieldMedium, fieldLora, fieldExtra,
@@ -48,7 +48,7 @@ var storedSlots = [...]field{
 
 var removedSlots = [...]field{fieldType, fieldHashes, fieldMedium}
 
-// arrayEvent reads the n slots of an array event from i on.
+// arrayEvent reads the n elements of an array event, starting at offset i.
 func (d *Decoder) arrayEvent(b []byte, i, n int, ev *Event, f *fields) (int, error) {
 	name, next, ok := readStr(b, i)
 	if n == 0 || !ok {
@@ -97,12 +97,15 @@ func skipValues(b []byte, i, n int) (int, error) {
 	return i, nil
 }
 
-// tail reads what follows the common slots of an array event, from slot on. vLLM
-// has group_idx, kv_cache_spec_kind, kv_cache_spec_sliding_window there; Dynamo has
-// multimodal infos before them, and locality and source_kind behind. Both are told
-// apart by type: the first integer is the group (unless it stands where only a
-// window can), the first text in reach of a kind is the kind, an integer right after it
-// is the window, and LOCAL and REMOTE are localities wherever they are.
+// tail reads the elements of an array event from index slot on, after those that all engines share. vLLM sends
+// group_idx, kv_cache_spec_kind and kv_cache_spec_sliding_window there. Dynamo adds multimodal infos before
+// them, and locality and source_kind after them. tail therefore identifies the elements by type:
+//
+//   - In a store, an array in the first position holds the multimodal infos.
+//   - The first integer in the first two positions is the group, unless the kind precedes it.
+//   - "LOCAL" and "REMOTE" are localities in any position.
+//   - The first other string in the first three positions is the kind.
+//   - In a store, an integer directly after the kind is the window.
 func (d *Decoder) tail(b []byte, i, slot, n int, ev *Event, f *fields) (int, error) {
 	base := slot
 	var err error

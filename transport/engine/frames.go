@@ -6,17 +6,15 @@ import (
 	"fmt"
 )
 
-// ErrFrames: the frames of a message are not those of an event batch.
+// ErrFrames reports that the ZMQ frames of a message do not form an event batch.
 var ErrFrames = errors.New("bad frames")
 
-// maxSequence bounds the numbers of batches: frames carry them in 61 bits
-// (indexer.Sequence). Even nanoseconds do not count that far; the highest number of all marks the end of
-// a replay.
+// maxSequence is the highest valid batch number, because indexer.Sequence stores the number plus 1 in 61 bits.
+// Nanosecond timestamps still fit. Engines use 2^64-1 to mark the end of a replay.
 const maxSequence = 1<<61 - 2
 
-// ParseLive takes a message of a publisher apart: [topic][sequence][payload]. All
-// known engines send three frames; with more, payload and sequence are the last
-// two. The results alias frames.
+// ParseLive parses a publisher's message: [topic][sequence][payload]. All known engines send three frames. If
+// there are more, the last two are the sequence and the payload. The results alias frames.
 func ParseLive(frames [][]byte) (topic []byte, seq uint64, payload []byte, err error) {
 	n := len(frames)
 	if n < 3 {
@@ -31,10 +29,9 @@ func ParseLive(frames [][]byte) (topic []byte, seq uint64, payload []byte, err e
 	return frames[0], seq, frames[n-1], nil
 }
 
-// ParseReplay takes a reply of a replay socket apart: [topic][sequence][payload],
-// or without the topic (vLLM before 0.26, SGLang); a leading empty delimiter does
-// not matter. An empty last frame is the end of the replay. The results alias
-// frames.
+// ParseReplay parses a reply from a replay socket: [topic][sequence][payload]. vLLM before 0.26 and SGLang
+// omit the topic. A leading empty delimiter is ignored. An empty payload marks the end of the replay. The
+// results alias frames.
 func ParseReplay(frames [][]byte) (topic []byte, seq uint64, payload []byte, end bool, err error) {
 	n := len(frames)
 	if n < 2 {

@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 )
 
-// equalBatch ignores nil against empty, and the digests of keys of unknown shape.
+// equalBatch treats nil and empty slices as equal, and ignores the digests of keys of unknown shape.
 var equalBatch = cmp.Options{
 	cmpopts.EquateEmpty(),
 	cmp.Comparer(func(a, b ExtraKey) bool {
@@ -42,7 +42,7 @@ func agree(d *Decoder, payload []byte) error {
 	return nil
 }
 
-// seeds are the payloads to start from.
+// seeds returns the initial corpus of payloads.
 func seeds(t testing.TB) [][]byte {
 	var all [][]byte
 	v := loadVectors(t)
@@ -57,7 +57,7 @@ func seeds(t testing.TB) [][]byte {
 	return append(all, crafted()...)
 }
 
-// crafted are shapes that the vectors do not have.
+// crafted returns payloads with shapes that the wire vectors lack.
 func crafted() [][]byte {
 	build := func(events int, f func(r *raw)) []byte {
 		r := &raw{}
@@ -200,14 +200,13 @@ func FuzzDecode(f *testing.F) {
 		if limit := 64<<10 + 64*len(payload); held > limit {
 			t.Fatalf("%d bytes held after a payload of %d", held, len(payload))
 		}
-		if err := agree(d, payload); err != nil { // now with keys and arenas known
+		if err := agree(d, payload); err != nil { // again, with cached keys and grown arenas
 			t.Fatalf("second time: %v\n%x", err, payload)
 		}
 	})
 }
 
-// TestMutations is a small fuzz with a fixed seed, so that every test run crosses
-// the error paths.
+// TestMutations is a short fuzz run with a fixed seed, so that every test run covers the error paths.
 func TestMutations(t *testing.T) {
 	rng := rand.New(rand.NewPCG(7, 11))
 	all := seeds(t)
@@ -231,7 +230,7 @@ func TestMutations(t *testing.T) {
 				p = append(p[:at], append([]byte{tags[rng.IntN(len(tags))]}, p[at:]...)...)
 			case 3:
 				p = append(p[:at], p[at+1:]...)
-			case 4: // one value in the place of another
+			case 4: // insert a fragment of another payload
 				q := all[rng.IntN(len(all))]
 				from := rng.IntN(len(q) + 1)
 				p = append(p[:at], append(append([]byte(nil), q[from:min(len(q), from+rng.IntN(30))]...), p[at:]...)...)
@@ -249,7 +248,7 @@ func TestMutations(t *testing.T) {
 	}
 }
 
-// TestTruncation: no strict prefix of a sound payload is accepted.
+// TestTruncation checks that every strict prefix of a valid payload is rejected.
 func TestTruncation(t *testing.T) {
 	d := NewDecoder(DecoderConfig{})
 	for _, s := range seeds(t) {

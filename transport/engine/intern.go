@@ -1,15 +1,15 @@
 package engine
 
-// interner keeps one copy of strings that come again and again. It holds at most
-// 2 x max strings: when the young generation is full it becomes the old one, and
-// what is then asked for moves back, so names in use survive a flood of others.
+// interner deduplicates recurring strings. It holds at most 2 x max strings in two generations. When the young
+// generation is full, it replaces the old one. A lookup promotes a string back to the young generation, so
+// strings in use survive a flood of new ones. An interner belongs to one Decoder and has no lock.
 type interner struct {
-	max        int
-	last       string
-	young, old map[string]string
+	max        int               // capacity of each generation
+	last       string            // the most recently interned string, checked before the maps
+	young, old map[string]string // the two generations; each key maps to itself
 }
 
-// maxInterned is the longest string worth keeping.
+// maxInterned is the length in bytes of the longest string that is interned.
 const maxInterned = 512
 
 func (t *interner) get(b []byte) string {

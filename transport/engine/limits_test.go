@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// allocated is the memory that fn asked for.
+// allocated returns the number of bytes that fn allocated.
 func allocated(fn func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -20,8 +20,8 @@ func allocated(fn func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// TestLengthBombs puts a length header that promises gigabytes in every place where
-// a value can stand. None may be believed.
+// TestLengthBombs puts an oversized length header in every place that can hold a value. The decoder must
+// reject the payload without allocating for the claimed length.
 func TestLengthBombs(t *testing.T) {
 	bombs := map[string]string{
 		"array16": "\xdc\xff\xff", "array32": "\xdd\xff\xff\xff\xff", "map16": "\xde\xff\xff", "map32": "\xdf\xff\xff\xff\xff",
@@ -56,7 +56,7 @@ func TestLengthBombs(t *testing.T) {
 		for what, bomb := range bombs {
 			for _, tail := range []string{"", "\x00", strings.Repeat("\x01", 300)} {
 				if len(tail) > 250 && strings.Contains(what, "8") {
-					continue // that many bytes are really there
+					continue // the tail is long enough for an 8-bit length
 				}
 				payload := []byte(head + bomb + tail)
 				var err error
@@ -71,7 +71,7 @@ func TestLengthBombs(t *testing.T) {
 	}
 }
 
-// fieldNames are the keys that lead to a field.
+// fieldNames returns the map keys that parse to a field.
 func fieldNames(id field) []string {
 	all := []string{"type", "block_hashes", "parent_block_hash", "token_ids", "block_size", "lora_id", "medium", "lora_name", "extra_keys", "group_idx",
 		"kv_cache_spec_kind", "kv_cache_spec_sliding_window", "lookahead_token_ids", "cache_salt", "additional_salt", "locality", "ownership", "session_id", "event_type", "seq_hashes", "parent_hash",
@@ -110,8 +110,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// TestNoAllocations is the gate: nothing is allocated for an event once the arenas
-// have grown.
+// TestNoAllocations checks that decoding allocates nothing once the arenas have grown.
 func TestNoAllocations(t *testing.T) {
 	decode := func(name string, d *Decoder, payloads [][]byte) {
 		t.Helper()
@@ -122,7 +121,7 @@ func TestNoAllocations(t *testing.T) {
 				}
 			}
 		}
-		for range 6 { // arenas double until all fits into one
+		for range 6 { // the arenas double until a whole batch fits in one buffer
 			run()
 		}
 		if n := testing.AllocsPerRun(10, run); n != 0 {
@@ -132,7 +131,7 @@ func TestNoAllocations(t *testing.T) {
 	for _, c := range benchCases() {
 		decode(c.name, NewDecoder(DecoderConfig{}), c.payloads)
 	}
-	// All formats through one decoder, names and sessions and garbage included.
+	// Run all formats through one decoder, including names, sessions and malformed events.
 	var mixed [][]byte
 	for _, s := range seeds(t) {
 		if _, err := NewDecoder(DecoderConfig{}).Decode(s); err == nil {
@@ -142,9 +141,9 @@ func TestNoAllocations(t *testing.T) {
 	decode("all vectors", NewDecoder(DecoderConfig{}), mixed)
 }
 
-// TestBatchesAreKept: what a batch points to is not touched by decoding its later
-// events, and not by the payload's owner.
-func TestBatchesAreKept(t *testing.T) {
+// TestBatchMemoryIsStable checks that an event's slices are not changed by decoding later events or by
+// overwriting the payload.
+func TestBatchMemoryIsStable(t *testing.T) {
 	rng := newRand()
 	r := &raw{}
 	r.batch(200)
@@ -178,7 +177,7 @@ func TestBatchesAreKept(t *testing.T) {
 	}
 }
 
-// TestRetain: a rare huge batch does not stay in memory.
+// TestRetain checks that the decoder releases the memory of an unusually large batch.
 func TestRetain(t *testing.T) {
 	rng := newRand()
 	big, small := &raw{}, &raw{}
@@ -199,19 +198,19 @@ func TestRetain(t *testing.T) {
 	}
 }
 
-// TestMemoryIsBounded: however many events, hashes, tokens or keys a payload has, reading it
-// takes no more than the limits say, and all of it is given back when the decoder rests.
+// TestMemoryIsBounded checks that decoding stays within the documented limits for any number of events,
+// hashes, tokens or keys, and that Rest releases the memory.
 func TestMemoryIsBounded(t *testing.T) {
 	const mib = 1 << 20
-	// events is a batch of as many events as the decoder takes at most.
+	// events returns a batch with the event repeated n times.
 	events := func(n int, event ...byte) []byte {
 		r := &raw{}
 		r.batch(n)
 		r.b = append(r.b, bytes.Repeat(event, n)...)
 		return append(r.b, 0)
 	}
-	// store is one event with n blocks; the fields after the block size are given.
-	store := func(blocks, tokens int, rest ...byte) []byte {
+	// store returns one store event. trailing has the encoded fields that follow lora_name.
+	store := func(blocks, tokens int, trailing ...byte) []byte {
 		r := &raw{}
 		r.b = append(r.b, 0x99)
 		r.str("BlockStored")
@@ -220,7 +219,7 @@ func TestMemoryIsBounded(t *testing.T) {
 		r.b = append(r.b, 0xc0)
 		r.arr(tokens)
 		r.b = append(r.b, make([]byte, tokens)...)
-		return append(append(r.b, 1, 0xc0, 0xc0, 0xc0), rest...)
+		return append(append(r.b, 1, 0xc0, 0xc0, 0xc0), trailing...)
 	}
 	keys := &raw{}
 	keys.arr(1)
@@ -271,8 +270,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 }
 
-// TestStringsAreBounded: ever new sessions and salts do not pile up, and a name in
-// use is kept.
+// TestStringsAreBounded checks that a flood of new strings does not grow the interner or evict a name in use.
 func TestStringsAreBounded(t *testing.T) {
 	in := interner{max: 100}
 	for i := range 10000 {

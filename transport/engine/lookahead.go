@@ -15,14 +15,14 @@ func (d *Decoder) lookahead(b []byte, i int, ev *Event) bool {
 	if !ok || n > maxLookahead {
 		return false
 	}
-	tokens, ok := d.tokens.room(len(ev.Tokens) + n)
+	tokens, ok := d.tokens.reserve(len(ev.Tokens) + n)
 	if !ok {
 		return false
 	}
 	if _, ok = decodeTokens(tokens[copy(tokens, ev.Tokens):], b, i); !ok {
 		return false
 	}
-	d.tokens.take(len(tokens))
+	d.tokens.commit(len(tokens))
 	ev.Tokens, ev.Lookahead = tokens, uint32(n)
 	return true
 }

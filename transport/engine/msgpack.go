@@ -7,18 +7,17 @@ import (
 	"math"
 )
 
-// Reasons to refuse a payload whole. They are wrapped with the offset.
+// Reasons for rejecting a whole payload. Decode wraps them with details, such as the byte offset.
 var (
-	// ErrTruncated: the payload ends inside a value, or a length says more than
-	// the bytes that are left.
+	// ErrTruncated: the payload ends inside a value, or a length exceeds the remaining bytes.
 	ErrTruncated = errors.New("truncated")
 	// ErrSyntax: a byte that starts no msgpack value.
 	ErrSyntax = errors.New("not msgpack")
-	// ErrDepth: containers nested deeper than any engine's.
+	// ErrDepth: containers are nested far deeper than any engine nests them.
 	ErrDepth = errors.New("nested too deeply")
 	// ErrEnvelope: well-formed msgpack, but not an event batch.
 	ErrEnvelope = errors.New("not an event batch")
-	// ErrTooLarge: beyond a limit of the DecoderConfig.
+	// ErrTooLarge: the payload exceeds a limit of the DecoderConfig.
 	ErrTooLarge = errors.New("too large")
 )
 
@@ -50,8 +49,8 @@ const (
 	tagMap32   = 0xdf
 )
 
-// fixedSize has the whole size of values whose first byte alone tells it (fixstr
-// included), and 0 for containers, values with a length header, and 0xc1.
+// fixedSize maps a first byte to the total size of its value, for types whose size that byte determines
+// (including fixstr). It is 0 for containers, for values with a length header, and for 0xc1.
 var fixedSize = func() (t [256]uint8) {
 	for c := range t {
 		switch {
@@ -73,16 +72,15 @@ var fixedSize = func() (t [256]uint8) {
 	return t
 }()
 
-func at(err error, i int) error { return fmt.Errorf("%w at byte %d", err, i) }
+func errAt(err error, i int) error { return fmt.Errorf("%w at byte %d", err, i) }
 
-// skip returns the offset behind the value at i. It is the judge of structure:
-// typed readers only say "not what I expected", then skip tells whether the bytes
-// are sound.
+// skip returns the offset after the value at i, or an error if the value is not well-formed msgpack. The typed
+// read functions report only a mismatch, so their callers use skip to distinguish a wrong type from corruption.
 func skip(b []byte, i int) (int, error) {
 	if i < len(b) {
 		if n := int(fixedSize[b[i]]); n != 0 {
 			if n > len(b)-i {
-				return i, at(ErrTruncated, i)
+				return i, errAt(ErrTruncated, i)
 			}
 			return i + n, nil
 		}
@@ -91,7 +89,7 @@ func skip(b []byte, i int) (int, error) {
 }
 
 func skipAny(b []byte, i int) (int, error) {
-	var open [maxDepth]int // values still to come in the containers around this one
+	var open [maxDepth]int // for each enclosing container, the number of values still to read
 	depth, need := 0, 1
 	for {
 		for need == 0 {
@@ -102,20 +100,20 @@ func skipAny(b []byte, i int) (int, error) {
 			need = open[depth]
 		}
 		if i >= len(b) {
-			return i, at(ErrTruncated, i)
+			return i, errAt(ErrTruncated, i)
 		}
 		need--
 		c := b[i]
 		if n := int(fixedSize[c]); n != 0 {
 			if n > len(b)-i {
-				return i, at(ErrTruncated, i)
+				return i, errAt(ErrTruncated, i)
 			}
 			i += n
 			continue
 		}
 		if n, next, ok := arrayHeader(b, i); ok {
 			if depth == maxDepth {
-				return i, at(ErrDepth, i)
+				return i, errAt(ErrDepth, i)
 			}
 			open[depth] = need
 			depth, need, i = depth+1, n, next
@@ -123,7 +121,7 @@ func skipAny(b []byte, i int) (int, error) {
 		}
 		if n, next, ok := mapHeader(b, i); ok {
 			if depth == maxDepth {
-				return i, at(ErrDepth, i)
+				return i, errAt(ErrDepth, i)
 			}
 			open[depth] = need
 			depth, need, i = depth+1, 2*n, next
@@ -138,20 +136,20 @@ func skipAny(b []byte, i int) (int, error) {
 		case tagBin32, tagStr32, 0xc9:
 			n, head = lengthHeader(b, i, 4)
 		case 0xc1:
-			return i, at(ErrSyntax, i)
+			return i, errAt(ErrSyntax, i)
 		}
 		if c >= 0xc7 && c <= 0xc9 {
 			head++ // the type byte of an ext
 		}
 		if head <= 1 || n > len(b)-i-head {
-			return i, at(ErrTruncated, i) // also containers longer than the rest
+			return i, errAt(ErrTruncated, i) // also reached by a container that is longer than the remaining bytes
 		}
 		i += head + n
 	}
 }
 
-// lengthHeader reads a big-endian length of size bytes behind the type byte at i.
-// head is 0 when the bytes are not there.
+// lengthHeader reads a big-endian length of size bytes after the type byte at i. head is the size of the whole
+// header, or 0 if the header is truncated.
 func lengthHeader(b []byte, i, size int) (n, head int) {
 	if len(b)-i <= size {
 		return 0, 0
@@ -165,8 +163,8 @@ func lengthHeader(b []byte, i, size int) (n, head int) {
 	return int(binary.BigEndian.Uint32(b[i+1:])), 5
 }
 
-// arrayHeader reads the head of an array. ok is false when the value is no array,
-// or when it claims more elements than there are bytes left.
+// arrayHeader reads an array's header. ok is false if the value is not an array, or if it claims more
+// elements than there are bytes left.
 func arrayHeader(b []byte, i int) (n, next int, ok bool) {
 	if i >= len(b) {
 		return 0, i, false
@@ -254,8 +252,7 @@ func span(b []byte, i, n, head int) ([]byte, int, bool) {
 	return b[from : from+n : from+n], from + n, true
 }
 
-// readInt reads an integer of any width. A negative one comes as its two's
-// complement with neg set.
+// readInt reads an integer of any width. A negative value is returned in two's complement, with neg set.
 func readInt(b []byte, i int) (v uint64, neg bool, next int, ok bool) {
 	if i >= len(b) {
 		return 0, false, i, false

@@ -2,7 +2,8 @@ package engine
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// finish judges an event whose bytes have all been read.
+// finish validates and normalises an event after all its fields are read. It reports whether the event is
+// usable and, if not, the reason.
 func (d *Decoder) finish(b []byte, ev *Event, f *fields) (SkipReason, bool) {
 	if f.tag == tagNone {
 		f.tag = f.eventType
@@ -13,14 +14,14 @@ func (d *Decoder) finish(b []byte, ev *Event, f *fields) (SkipReason, bool) {
 	case f.tag == tagUnknown:
 		return SkipUnknownTag, false
 	case f.tag == tagNone || f.bad && f.tag != tagCleared:
-		// A clear is a clear whatever else it says: to drop it would overcount.
+		// A clear of all blocks applies even with malformed fields: skipping it would leave scores too high.
 		return SkipMalformed, false
 	case f.foreign || ev.Owned && (ev.Tier == indexer.Device || f.tag == tagCleared || f.tag == tagTierCleared):
-		// A backend neither holds device blocks nor clears the engine's own.
+		// A storage backend holds no device blocks and must not clear the engine's own blocks.
 		return SkipForeign, false
 	case f.locality == localityElsewhere:
 		return SkipNotLocal, false
-	case f.mediumSaid && !f.mediumKnown && f.tag != tagCleared:
+	case f.hasMedium && !f.mediumKnown && f.tag != tagCleared:
 		return SkipMedium, false
 	}
 	switch f.tag {
@@ -28,8 +29,8 @@ func (d *Decoder) finish(b []byte, ev *Event, f *fields) (SkipReason, bool) {
 		*ev = Event{Kind: Cleared, Tier: indexer.AllTiers, Group: ev.Group}
 		return 0, true
 	case tagTierCleared:
-		if !f.mediumSaid {
-			return SkipMedium, false // which tier is not for us to guess
+		if !f.hasMedium {
+			return SkipMedium, false // do not guess which tier to clear
 		}
 		*ev = Event{Kind: Cleared, Tier: ev.Tier, Group: ev.Group}
 		return 0, true
@@ -41,7 +42,7 @@ func (d *Decoder) finish(b []byte, ev *Event, f *fields) (SkipReason, bool) {
 	if f.tag == tagRemoved {
 		ev.Kind = Removed
 		if ev.HasParent || ev.Tokens != nil || ev.Recurrent || ev.SlidingWindow != 0 || ev.LoraID|int64(len(ev.LoraName)+len(ev.Salt)+len(ev.Session)) != 0 {
-			// What only stores have; no engine sends it.
+			// Discard fields that belong only to stores. No known engine sends them in a removal.
 			*ev = Event{Kind: Removed, Tier: ev.Tier, Hashes: ev.Hashes, Group: ev.Group, SpecKind: ev.SpecKind, Owned: ev.Owned, Backend: ev.Backend}
 		}
 		return 0, true
@@ -49,7 +50,8 @@ func (d *Decoder) finish(b []byte, ev *Event, f *fields) (SkipReason, bool) {
 	return d.finishStore(b, ev, f)
 }
 
-// pooledHashes takes Mooncake's seq_hashes, or the hash that an object key spells.
+// pooledHashes sets ev.Hashes from Mooncake's seq_hashes, or else from the hash in the object key. It reports
+// whether either was available.
 func (d *Decoder) pooledHashes(ev *Event, f *fields) bool {
 	h, ok := parseObjectKey(f.objectKey)
 	if f.hasSeq && (len(f.seqHashes) > 0 || !ok) {
@@ -59,8 +61,8 @@ func (d *Decoder) pooledHashes(ev *Event, f *fields) bool {
 	if !ok {
 		return false
 	}
-	if ev.Hashes, ok = d.hashes.room(1); ok {
-		d.hashes.take(1)
+	if ev.Hashes, ok = d.hashes.reserve(1); ok {
+		d.hashes.commit(1)
 		ev.Hashes[0] = h
 	}
 	return ok
@@ -80,7 +82,7 @@ func (d *Decoder) finishStore(b []byte, ev *Event, f *fields) (SkipReason, bool)
 		ev.Placeholder = true
 	case fits:
 	case tokens == 0 && ev.Tier != indexer.Device:
-		ev.Placeholder = true // vLLM's simple offload names a block size without tokens
+		ev.Placeholder = true // vLLM's simple offload sends a block size without tokens
 	case ev.SpecKind == SpecOther:
 		ev.Tokens, ev.Bigram = nil, false
 	default:
@@ -88,7 +90,7 @@ func (d *Decoder) finishStore(b []byte, ev *Event, f *fields) (SkipReason, bool)
 	}
 	ev.BlockSize = uint32(min(f.blockSize, 1<<31))
 	if f.inMiddle && !ev.HasParent {
-		// Somewhere below the root, and not said below what.
+		// The blocks are not at the root, but their parent is unknown, so they cannot be placed.
 		ev.Placeholder, ev.Tokens, ev.Bigram, ev.BlockSize = true, nil, false, 0
 	}
 	if f.extraAt|f.multimodalAt != 0 && !d.extras(b, ev, f) {

@@ -17,17 +17,16 @@ import (
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 )
 
-// This file decodes the slow way: msgpack/v5 into a tree of values, then one plain
-// reading of the rules over the tree. It shares no code with the decoder, only the
-// types (and blockhash.ItemHash).
+// This file is a slow reference decoder. It parses a payload into a tree of values with msgpack/v5, then
+// applies the decoding rules to the tree. It shares only the types and blockhash.ItemHash with the real decoder.
 
 type (
 	pair  struct{ key, value any }
-	table []pair // a map, with its order and its duplicates
+	table []pair // a msgpack map that preserves order and duplicate keys
 	ext   struct{}
 )
 
-// maxCompared is the depth up to which both must agree.
+// maxCompared is the nesting depth up to which the two decoders must agree.
 const maxCompared = 16
 
 var errDeep = errors.New("deeper than compared")
@@ -81,7 +80,7 @@ func tree(d *msgpack.Decoder, r *bytes.Reader, depth int) (any, error) {
 		_, err = take(r, n)
 		return ext{}, err
 	case msgpcode.IsString(c) || msgpcode.IsBin(c):
-		// Not DecodeInterface: v5.4.1 spins for ever on a length of 2^32-1.
+		// Avoid DecodeInterface: v5.4.1 loops forever on a length of 2^32-1.
 		n, err := d.DecodeBytesLen()
 		if err != nil {
 			return nil, err
@@ -104,7 +103,7 @@ func take(r *bytes.Reader, n int) ([]byte, error) {
 	return b, err
 }
 
-// integer reads any of the Go types that msgpack/v5 gives.
+// integer converts any of the Go integer types that msgpack/v5 returns.
 func integer(v any) (u uint64, neg, ok bool) {
 	switch r := reflect.ValueOf(v); r.Kind() {
 	case reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
@@ -122,8 +121,8 @@ func natural(v any, limit uint64) (uint64, bool) {
 
 var errReject = errors.New("rejected")
 
-// reference decodes a payload; errReject (or a msgpack error) means reject,
-// errDeep that this payload is not compared.
+// reference decodes a payload. errDeep means that the payload is too deeply nested to compare. Any other
+// error means that the payload must be rejected.
 func reference(payload []byte) (*Batch, error) {
 	r := bytes.NewReader(payload)
 	root, err := tree(msgpack.NewDecoder(r), r, 0)
@@ -233,7 +232,7 @@ func referenceRank(b *Batch, v any) error {
 	return nil
 }
 
-// verdict is what becomes of an event.
+// verdict is the result of decoding one event.
 type verdict struct {
 	event  Event
 	use    bool
@@ -241,7 +240,7 @@ type verdict struct {
 	lost   bool // may have been a removal
 }
 
-// referenceEvent names the fields of an event, whatever its form, then judges them.
+// referenceEvent converts an event of either form to named fields and normalises them.
 func referenceEvent(e any) verdict {
 	var named table
 	switch e := e.(type) {
@@ -288,10 +287,10 @@ func referenceEvent(e any) verdict {
 	default:
 		return verdict{reason: SkipMalformed, lost: true}
 	}
-	return judge(named)
+	return referenceNormalise(named)
 }
 
-func judge(named table) verdict {
+func referenceNormalise(named table) verdict {
 	ev := Event{Group: -1}
 	var typ, eventType, medium, objectKey, place string
 	var hashes, seq []uint64
@@ -487,7 +486,7 @@ func judge(named table) verdict {
 	if ev.Bigram {
 		units--
 	}
-	count := func() bool { // without overflow: sizes are as large as the sender likes
+	count := func() bool { // the size is untrusted, so guard against overflow
 		return size < 1<<32 && uint64(len(ev.Hashes))*size == uint64(units)
 	}
 	empty := units == 0 && len(ev.Hashes) == 0
@@ -562,7 +561,7 @@ func judge(named table) verdict {
 						}
 					}
 				}
-				ev.Extra = append(ev.Extra, x) // other shapes: some digest, see equalExtra
+				ev.Extra = append(ev.Extra, x) // unknown shapes keep Digest 0, which equalBatch ignores
 			}
 		}
 	}
@@ -607,7 +606,7 @@ func hashOf(v any) (uint64, bool) {
 	if b, ok := v.([]byte); ok {
 		var h uint64
 		for _, c := range b {
-			h = h<<8 + uint64(c) // what does not fit falls out at the top
+			h = h<<8 + uint64(c) // only the last 8 bytes remain
 		}
 		return h, len(b) > 0
 	}

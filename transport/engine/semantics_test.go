@@ -44,7 +44,7 @@ func TestSkippedEvents(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		event  encode.Event
-		reason engine.SkipReason // NumSkipReasons: used
+		reason engine.SkipReason // NumSkipReasons means that the event is not skipped
 		lost   uint32
 	}{
 		{"good store", store(2, 8, 4), engine.NumSkipReasons, 0},
@@ -97,7 +97,7 @@ func TestSkippedEvents(t *testing.T) {
 		if b.Skipped != want || len(b.Events) != events || b.LostRemovals != c.lost {
 			t.Errorf("%s: %d events, skipped %v, %d lost removals", c.name, len(b.Events), b.Skipped, b.LostRemovals)
 		}
-		// Its neighbours do not suffer.
+		// The adjacent events must be unaffected.
 		for _, ev := range []engine.Event{b.Events[0], b.Events[len(b.Events)-1]} {
 			if ev.Kind != engine.Stored || !slices.Equal(ev.Tokens, good.Tokens) || !slices.Equal(ev.Hashes, good.Hashes) {
 				t.Errorf("%s: neighbour is %+v", c.name, ev)
@@ -106,8 +106,8 @@ func TestSkippedEvents(t *testing.T) {
 	}
 }
 
-// TestHybridModels: groups that are not prefix-indexable announce few hashes for
-// many tokens. Their kind must still be learned.
+// Groups that are not prefix-indexable send few hashes for many tokens. The decoder must still report their
+// kind.
 func TestHybridModels(t *testing.T) {
 	mamba := with(store(1, 3840, 768), func(e *encode.Event) { e.Group, e.SpecKind = 0, "mamba" })
 	mla := with(store(5, 3840, 768), func(e *encode.Event) { e.Group, e.SpecKind = 3, "mla_attention" })
@@ -137,7 +137,7 @@ func TestNamespaces(t *testing.T) {
 		e.ExtraKeys = [][]encode.Key{{{Text: "adp"}, {Text: "dynamo-cache-salt:tenant"}}, {{Text: "adp"}}}
 	})
 	untagged := with(store(1, 4, 4), func(e *encode.Event) { e.ExtraKeys = [][]encode.Key{{{Text: "tenant"}}} })
-	both := with(store(1, 4, 4), func(e *encode.Event) { // a salt that is called like the adapter
+	both := with(store(1, 4, 4), func(e *encode.Event) { // a salt with the same name as the adapter
 		e.LoraName, e.ExtraKeys = "adp", [][]encode.Key{{{Text: "adp"}, {Text: "adp"}}}
 	})
 	b := decode(t, encode.VLLMMap, salted, untagged, both)
@@ -170,7 +170,7 @@ func TestClears(t *testing.T) {
 	}
 }
 
-func TestClocks(t *testing.T) {
+func TestTimestamps(t *testing.T) {
 	for _, c := range []struct {
 		ts   string
 		want float64
@@ -191,7 +191,7 @@ func TestClocks(t *testing.T) {
 	}
 }
 
-// TestMultimodalInfos: the items of Dynamo's publishers reach Extra by their hashes.
+// TestMultimodalInfos checks that the hashes of Dynamo's multimodal items appear in Extra.
 func TestMultimodalInfos(t *testing.T) {
 	head := "\x9c\xabBlockStored\x92\x01\x02\xc0\x92\x05\x06\x01\xc0\xa3GPU\xc0\xc0"
 	infos := "\x92\xc0\x81\xaamm_objects\x92\x82\xa7mm_hash\x2a\xa7offsets\x91\x92\x00\x01\x81\xa7mm_hash\x2b"

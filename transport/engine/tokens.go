@@ -20,7 +20,7 @@ func (d *Decoder) tokenList(b []byte, i int) (tokens []uint32, pairs bool, next 
 		pairs = true
 		n++
 	}
-	dst, ok := d.tokens.room(n)
+	dst, ok := d.tokens.reserve(n)
 	if !ok {
 		return nil, false, i, fmt.Errorf("%w: more than %d tokens", ErrTooLarge, d.cfg.MaxTokens)
 	}
@@ -32,22 +32,22 @@ func (d *Decoder) tokenList(b []byte, i int) (tokens []uint32, pairs bool, next 
 	if !ok {
 		return nil, false, i, errShape
 	}
-	d.tokens.take(n)
+	d.tokens.commit(n)
 	return dst, pairs, i, nil
 }
 
-// tokenStretch is the number of tokens after which the way of reading is chosen anew.
+// tokenStretch is the number of tokens after which the decoding strategy is chosen again.
 const tokenStretch = 64
 
 // kernelTokens is the most tokens in one step of tokenKernel.
 const kernelTokens = 32
 
-// decodeTokens fills dst with the integers from i on.
+// decodeTokens decodes len(dst) tokens, starting at offset i.
 func decodeTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
 	for useKernel && len(dst) >= kernelTokens {
 		n, at := tokenKernel(dst, b, i)
-		end := min(n+tokenStretch, len(dst)) // passes whatever stopped the kernel
-		if i, ok = computeTokens(dst[n:end], b, at); !ok {
+		end := min(n+tokenStretch, len(dst)) // decode past the token that stopped the kernel
+		if i, ok = branchlessTokens(dst[n:end], b, at); !ok {
 			return i, false
 		}
 		dst = dst[end:]
@@ -57,27 +57,27 @@ func decodeTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
 
 // portableTokens is decodeTokens without the vector kernel.
 //
-// Where each token begins depends on the width of the one before. There are two
-// ways through that chain: to let the branch predictor guess the width, which is
-// the fastest when nearly all are alike (1.2-1.5 ns each) and the slowest when not
-// (3-5 ns), or to compute the next offset without a branch (2.6 ns always). Ids of
-// text are mixed: three bytes mostly, one and five every fourth time. So a stretch
-// is computed unless the one before was all of one width. Long lists of mixed widths go to speculateTokens.
+// Each token's offset depends on the width of the previous token. branchingTokens lets the branch predictor
+// guess the width. That is fastest when nearly all widths are equal (1.2-1.5 ns per token) and slowest
+// otherwise (3-5 ns). branchlessTokens computes the next offset and always takes 2.6 ns. Text has mixed
+// widths: mostly three bytes, with one or five for about every fourth token. A stretch is therefore decoded
+// without branches unless the previous one appeared to have a uniform width. Long lists of mixed widths go to
+// speculateTokens.
 func portableTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
-	alike := false
+	uniform := false
 	for len(dst) > tokenStretch {
 		from := i
-		if alike {
-			i, ok = guessTokens(dst[:tokenStretch], b, i)
+		if uniform {
+			i, ok = branchingTokens(dst[:tokenStretch], b, i)
 		} else {
-			i, ok = computeTokens(dst[:tokenStretch], b, i)
+			i, ok = branchlessTokens(dst[:tokenStretch], b, i)
 		}
 		if !ok {
 			return i, false
 		}
-		alike = (i-from)%tokenStretch == 0
+		uniform = (i-from)%tokenStretch == 0
 		dst = dst[tokenStretch:]
-		for span := (i - from) * (chainTokens / tokenStretch); !alike; {
+		for span := (i - from) * (chainTokens / tokenStretch); !uniform; {
 			n, next := speculateTokens(dst, b, i, span)
 			if n == 0 {
 				break
@@ -85,18 +85,18 @@ func portableTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
 			dst, i, span = dst[n:], next, (next-i)*chainTokens/n
 		}
 	}
-	if alike {
-		return guessTokens(dst, b, i)
+	if uniform {
+		return branchingTokens(dst, b, i)
 	}
-	return computeTokens(dst, b, i)
+	return branchlessTokens(dst, b, i)
 }
 
-// width of an unsigned integer by its first byte: where its value lies in the
-// eight bytes that begin there.
+// width describes how to extract an unsigned integer from the eight big-endian bytes that start at its type
+// byte.
 type width struct {
 	mask  uint32
 	shift uint8
-	other bool // no token, or one that needs a closer look
+	other bool // not a fixint, u8, u16 or u32; needs the slow path
 }
 
 var widths = func() (t [256]width) {
@@ -117,27 +117,27 @@ var widths = func() (t [256]width) {
 	return t
 }()
 
-// computeTokens has no branch that depends on widths.
-func computeTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
+// branchlessTokens decodes tokens without branching on their widths.
+func branchlessTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
 	for k := range dst {
 		if uint(i)+8 > uint(len(b)) {
-			return guessTokens(dst[k:], b, i)
+			return branchingTokens(dst[k:], b, i)
 		}
 		c := b[i]
 		w := &widths[c]
 		if w.other {
-			return guessTokens(dst[k:], b, i)
+			return branchingTokens(dst[k:], b, i)
 		}
 		dst[k] = uint32(binary.BigEndian.Uint64(b[i:i+8])>>(w.shift&63)) & w.mask
-		// 1 for a fixint; 2, 3, 5 for u8, u16, u32 (0xcc, 0xcd, 0xce). Arithmetic
-		// takes fewer cycles than a table, and the loop is as slow as this chain.
+		// The size is 1 for a fixint, and 2, 3 or 5 for u8, u16 or u32 (0xcc, 0xcd, 0xce). Arithmetic has a
+		// lower latency than a table lookup, and this dependency chain limits the loop's speed.
 		i += 1 + int(c>>7)<<(c&3)
 	}
 	return i, true
 }
 
-// guessTokens branches on the width.
-func guessTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
+// branchingTokens decodes tokens with a branch on each width.
+func branchingTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
 	for k := range dst {
 		if i >= len(b) {
 			return i, false
@@ -170,8 +170,8 @@ func readToken(b []byte, i int) (uint32, int, bool) {
 	return uint32(v), next, true
 }
 
-// decodePairs folds len(dst)-1 pairs (t0,t1)(t1,t2).. to t0 t1 t2 .. . Pairs that do
-// not continue each other cannot be folded.
+// decodePairs folds len(dst)-1 pairs (t0,t1)(t1,t2).. to t0 t1 t2 ... It fails if a pair does not start with
+// the second token of the previous pair.
 func decodePairs(dst []uint32, b []byte, i int) (next int, ok bool) {
 	var first, second uint32
 	for k := range len(dst) - 1 {

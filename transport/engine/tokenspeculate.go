@@ -5,11 +5,11 @@ import "encoding/binary"
 const (
 	// chainTokens is how many tokens each of two chains decodes in one round.
 	chainTokens = 256
-	// syncTokens is how many tokens the second chain skips to fall into step.
+	// syncTokens is how many tokens the second chain skips in order to align with a token boundary.
 	syncTokens = 16
 )
 
-// tokenSizes has the encoded size of a token by its first byte, and 1 where widths says other.
+// tokenSizes maps a token's first byte to its encoded size, or to 1 if width.other is set.
 var tokenSizes = func() (t [256]uint8) {
 	for c, w := range widths {
 		if t[c] = 1; !w.other {
@@ -42,7 +42,7 @@ func speculateTokens(dst []uint32, b []byte, i, span int) (n, next int) {
 	}
 	for n = chainTokens; next < start && n < 2*chainTokens; n++ {
 		var ok bool
-		if next, ok = computeTokens(dst[n:n+1], b, next); !ok {
+		if next, ok = branchlessTokens(dst[n:n+1], b, next); !ok {
 			return 0, i
 		}
 	}

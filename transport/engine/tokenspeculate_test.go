@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mixedTokens encodes tokens whose widths change in phases. Some phases have bodies that look
-// like tags, so that a chain at a wrong offset stays out of step.
+// mixedTokens encodes tokens whose widths change in phases. In some phases the value bytes equal type bytes,
+// so a chain that starts at a wrong offset never realigns.
 func mixedTokens(r *rand.Rand, n int) (b []byte) {
 	var phase int
 	for k := range n {

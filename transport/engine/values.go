@@ -40,7 +40,7 @@ func (d *Decoder) hashList(b []byte, i int) ([]uint64, int, error) {
 	if !ok {
 		return nil, i, errShape
 	}
-	dst, ok := d.hashes.room(n)
+	dst, ok := d.hashes.reserve(n)
 	if !ok {
 		return nil, i, fmt.Errorf("%w: more than %d hashes", ErrTooLarge, d.cfg.MaxHashes)
 	}
@@ -55,12 +55,12 @@ func (d *Decoder) hashList(b []byte, i int) ([]uint64, int, error) {
 			return nil, i, errShape
 		}
 	}
-	d.hashes.take(n)
+	d.hashes.commit(n)
 	return dst, i, nil
 }
 
-// parseObjectKey reads the decimal or 0x number that names a block in a pool, or vLLM's
-// prefix@digest, whose hexadecimal digest is folded to its last 8 bytes.
+// parseObjectKey extracts a block hash from a Mooncake object key. The key is a decimal or 0x number, or
+// vLLM's prefix@digest, whose hexadecimal digest is folded to its last 8 bytes.
 func parseObjectKey(key []byte) (h uint64, ok bool) {
 	if at := bytes.LastIndexByte(key, '@'); at >= 0 {
 		var digest [64]byte

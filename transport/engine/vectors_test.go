@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// vectors is testdata/wire-vectors.json, as far as decoding goes.
+// vectors holds the parts of testdata/wire-vectors.json that concern decoding.
 type vectors struct {
 	Payloads []struct {
 		Name, Hex string
@@ -189,7 +189,7 @@ func TestMalformedVectors(t *testing.T) {
 			if err == nil {
 				t.Errorf("%s (%s): accepted", v.Name, v.Description)
 			}
-		case "no_crash": // our rule: trailing bytes are accepted and flagged
+		case "no_crash": // this decoder accepts trailing bytes and flags them
 			if err != nil || !b.Trailing {
 				t.Errorf("%s (%s): %v", v.Name, v.Description, err)
 			}

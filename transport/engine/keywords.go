@@ -6,8 +6,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// ParseMedium maps an engine's name of a storage medium to its tier. Case does not
-// matter; ok is false for a name that is in no table.
+// ParseMedium maps an engine's name for a storage medium to its tier, ignoring case. ok is false for an
+// unknown name.
 func ParseMedium(name []byte) (tier indexer.Tier, ok bool) {
 	if string(name) == "GPU" {
 		return indexer.Device, true
@@ -35,7 +35,7 @@ func ParseMedium(name []byte) (tier indexer.Tier, ok bool) {
 	return 0, false
 }
 
-// parseSpecKind: a kind that is not known to form prefixes is SpecOther.
+// parseSpecKind returns SpecOther for every kind that is not known to be prefix-indexable.
 func parseSpecKind(name []byte) SpecKind {
 	switch string(name) {
 	case "full_attention":
@@ -48,13 +48,13 @@ func parseSpecKind(name []byte) SpecKind {
 	return SpecOther
 }
 
-// locality is what an event says about where the block lies.
+// locality is an event's locality field: whether the blocks are local to the engine.
 type locality uint8
 
 const (
-	localityUnsaid locality = iota
+	localityAbsent locality = iota
 	localityLocal
-	localityElsewhere // REMOTE, or a word that is not known
+	localityElsewhere // REMOTE or an unknown value
 )
 
 var local = []byte("LOCAL")
@@ -70,7 +70,7 @@ func parseLocality(name []byte) locality {
 type tag uint8
 
 const (
-	tagNone tag = iota // not said
+	tagNone tag = iota // the event has no type
 	tagUnknown
 	tagStored
 	tagRemoved
@@ -97,7 +97,7 @@ func parseTag(name []byte) tag {
 	return tagUnknown
 }
 
-// parseEventType reads the word that Mooncake's master uses instead of a tag.
+// parseEventType parses event_type, which Mooncake's master sends instead of a tag.
 func parseEventType(name []byte) tag {
 	switch string(name) {
 	case "stored":
