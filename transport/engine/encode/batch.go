@@ -2,32 +2,32 @@ package encode
 
 import "github.com/kvcluster/kvcluster/transport/engine"
 
-// Batch is what a mock engine wants to send in one message.
+// Batch is the content of one message from a mock engine.
 type Batch struct {
 	Time float64 // seconds since 1970; Mooncake's format writes milliseconds
 	Rank int64   // -1 = nil
 	// Events in order.
 	Events []Event
-	// FirstID numbers Mooncake's events.
+	// FirstID is the event_id of the first event in Mooncake's format. Later events count up from it.
 	FirstID uint64
 }
 
-// Event is one event with everything that some format can say.
+// Event has the fields of all formats. Each format writes only those that it supports.
 type Event struct {
 	Kind engine.Kind
-	// Hashes of the blocks. With Digests set, those are written instead, as bin.
+	// Hashes are the blocks' engine hashes. If Digests is set, it is written instead, as msgpack bin values.
 	Hashes  []uint64
 	Digests [][]byte
-	// Medium as the engine spells it, see Format.Medium; "" = nil. A clear with a
-	// medium becomes TierBlocksCleared.
+	// Medium is the engine's name for the tier (see Format.Medium); "" = nil. A clear with a medium becomes
+	// TierBlocksCleared.
 	Medium string
 	Group  int64 // group_idx; -1 = nil
 
 	HasParent    bool
 	Parent       uint64
-	ParentDigest []byte // written instead of Parent when the event has Digests
+	ParentDigest []byte // if set, written instead of Parent
 
-	Tokens    []uint32 // one more than hashes x block size with Bigram
+	Tokens    []uint32 // hashes x block size, plus one with Bigram
 	BlockSize uint32
 	Bigram    bool // write tokens as pairs; see Format.Bigrams
 
@@ -46,7 +46,7 @@ type Event struct {
 	Session       string
 	Backend       string // Mooncake's backend_id
 
-	// Raw, when set, is written instead of the event: for garbage.
+	// Raw, if set, is written verbatim instead of the event. Tests use it for malformed events.
 	Raw []byte
 }
 

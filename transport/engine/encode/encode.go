@@ -67,7 +67,7 @@ func appendNonZero(b []byte, v int64) []byte {
 	return appendInt(b, v)
 }
 
-// tagOf is the event's name on the wire.
+// tagOf returns the event's type name on the wire.
 func tagOf(ev *Event) string {
 	switch ev.Kind {
 	case engine.Stored:
@@ -81,7 +81,7 @@ func tagOf(ev *Event) string {
 	return "AllBlocksCleared"
 }
 
-// appendArrayEvent writes all slots of the format's generation.
+// appendArrayEvent writes an event as an array, with all elements that the format has.
 func appendArrayEvent(b []byte, s *spec, f Format, ev *Event) []byte {
 	switch ev.Kind {
 	case engine.Stored:

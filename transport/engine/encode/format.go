@@ -7,10 +7,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Format is what one generation of an engine puts on the wire.
+// Format is the wire format of one range of an engine's releases.
 type Format uint8
 
-// The formats. Numbers are the releases from which an engine sends them.
+// The formats. The number in a name is the first release that sends the format.
 const (
 	VLLM090         Format = iota // two-slot envelope, arrays of 5 fields, signed hashes
 	VLLM091                       // + rank
@@ -44,16 +44,16 @@ const (
 // spec has the properties of a format.
 type spec struct {
 	name        string
-	stored      int // slots of a store after the tag (arrays)
-	removed     int // slots of a removal after the tag (arrays)
-	maps        bool
-	mapEnvelope bool
-	noRank      bool
+	stored      int  // elements of an array store after the tag
+	removed     int  // elements of an array removal after the tag
+	maps        bool // events are maps
+	mapEnvelope bool // the envelope is a map
+	noRank      bool // the envelope has no rank
 	signed      bool // hashes are int64
 	sglang      bool
-	locality    bool // map keys
-	ownership   bool
-	session     bool
+	locality    bool // map events have locality
+	ownership   bool // map events have ownership
+	session     bool // map events have session_id
 	vllmKeys    bool // lora_name, extra_keys, group_idx, kv_cache_spec_*
 	mooncake    bool
 }
@@ -110,7 +110,7 @@ func ParseFormat(name string) (Format, error) {
 // Bigrams reports whether the format can carry EAGLE pairs.
 func (f Format) Bigrams() bool { return specs[f].sglang }
 
-// Medium is the engine's word for a tier, "" where the format has no medium.
+// Medium returns the engine's name for a tier, or "" if the format has no medium.
 func (f Format) Medium(t indexer.Tier) string {
 	s := &specs[f]
 	if !s.maps && s.removed < 2 {

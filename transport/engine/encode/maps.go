@@ -6,39 +6,39 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// pairs writes a map whose number of pairs is known only at its end. The head is
-// one byte; finish makes room when it needs three.
-type pairs struct {
-	b    []byte
-	head int
-	n    int
+// mapWriter writes a map whose size is not known in advance. It reserves one byte for the header, and finish
+// shifts the contents if the header needs three.
+type mapWriter struct {
+	b    []byte // the output so far
+	head int    // offset of the map's header in b
+	n    int    // pairs written so far
 }
 
-func beginMap(b []byte) pairs { return pairs{b: append(b, 0x80), head: len(b)} }
+func beginMap(b []byte) mapWriter { return mapWriter{b: append(b, 0x80), head: len(b)} }
 
-func (p *pairs) key(k string) {
+func (p *mapWriter) key(k string) {
 	p.b = appendStr(p.b, k)
 	p.n++
 }
 
-func (p *pairs) text(k, v string) {
+func (p *mapWriter) text(k, v string) {
 	p.key(k)
 	p.b = appendText(p.b, v)
 }
 
 // optional leaves a pair out when its text is empty.
-func (p *pairs) optional(k, v string) {
+func (p *mapWriter) optional(k, v string) {
 	if v != "" {
 		p.text(k, v)
 	}
 }
 
-func (p *pairs) null(k string) {
+func (p *mapWriter) null(k string) {
 	p.key(k)
 	p.b = appendNil(p.b)
 }
 
-func (p *pairs) finish() []byte {
+func (p *mapWriter) finish() []byte {
 	if p.n < 16 {
 		p.b[p.head] |= byte(p.n)
 		return p.b
@@ -50,8 +50,8 @@ func (p *pairs) finish() []byte {
 	return p.b
 }
 
-// appendMapEvent writes the map events of vLLM, SGLang and TensorRT-LLM. Keys come
-// in the order of their declaration; those without a default are always there.
+// appendMapEvent writes a map event of vLLM, SGLang or TensorRT-LLM. Keys follow the engine's declaration
+// order, and keys without a default value are always written.
 func appendMapEvent(b []byte, s *spec, ev *Event) []byte {
 	p := beginMap(b)
 	p.text("type", tagOf(ev))
@@ -85,7 +85,7 @@ func appendMapEvent(b []byte, s *spec, ev *Event) []byte {
 			p.key("kv_cache_spec_sliding_window")
 			p.b = appendUint(p.b, uint64(ev.SlidingWindow))
 		}
-		p.where(s, ev)
+		p.localityAndOwner(s, ev)
 		if s.session {
 			p.optional("session_id", ev.Session)
 		}
@@ -105,21 +105,21 @@ func appendMapEvent(b []byte, s *spec, ev *Event) []byte {
 		}
 		p.text("medium", ev.Medium)
 		p.group(ev)
-		p.where(s, ev)
+		p.localityAndOwner(s, ev)
 	default:
 		p.optional("medium", ev.Medium)
 	}
 	return p.finish()
 }
 
-func (p *pairs) group(ev *Event) {
+func (p *mapWriter) group(ev *Event) {
 	if ev.Group >= 0 {
 		p.key("group_idx")
 		p.b = appendInt(p.b, ev.Group)
 	}
 }
 
-func (p *pairs) where(s *spec, ev *Event) {
+func (p *mapWriter) localityAndOwner(s *spec, ev *Event) {
 	if s.locality {
 		p.optional("locality", ev.Locality)
 	}
@@ -128,8 +128,8 @@ func (p *pairs) where(s *spec, ev *Event) {
 	}
 }
 
-// appendPooled writes an event of the Mooncake master, legacy aliases and object
-// key included. It has no clear: such an event is written as one of its RFC.
+// appendPooled writes an event of the Mooncake master, including the legacy aliases and the object key. The
+// master sends no clears, so a clear is written in the form that Mooncake's RFC specifies.
 func appendPooled(b []byte, ev *Event, id uint64, ms int64) []byte {
 	words := [...]string{engine.Stored: "stored", engine.Removed: "removed", engine.Cleared: "cleared"}
 	p := beginMap(b)
@@ -167,7 +167,7 @@ func appendPooled(b []byte, ev *Event, id uint64, ms int64) []byte {
 	return p.finish()
 }
 
-// appendObjectKey spells the first hash in hex, without leading zeros.
+// appendObjectKey writes the first hash in hex, without leading zeros.
 func appendObjectKey(b []byte, hashes []uint64) []byte {
 	if len(hashes) == 0 {
 		return appendStr(b, "object")

@@ -13,11 +13,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestRoundTrip: what any format can say of a random batch comes back the same.
+// TestRoundTrip encodes and decodes random batches. Every field that the format supports must be preserved.
 func TestRoundTrip(t *testing.T) {
 	for _, f := range Formats() {
 		t.Run(f.String(), func(t *testing.T) {
-			d := engine.NewDecoder(engine.DecoderConfig{}) // one for all: state must not leak
+			d := engine.NewDecoder(engine.DecoderConfig{}) // shared by all batches, to detect leaked state
 			rapid.Check(t, func(t *rapid.T) {
 				b := &Batch{
 					Time: float64(rapid.Int64Range(1e9, 4e9).Draw(t, "seconds")) + 0.25,
@@ -60,7 +60,7 @@ func TestRoundTrip(t *testing.T) {
 var words = []string{"", "adapter-a", "t", "a-name-that-is-longer-than-thirty-one-bytes", "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"}
 
 func drawHash(t *rapid.T) uint64 {
-	// All widths: a random number shifted right by a random amount, either sign.
+	// Cover all widths and both signs by shifting a random number by a random amount.
 	h := rapid.Uint64().Draw(t, "hash") >> rapid.IntRange(0, 63).Draw(t, "shift")
 	if rapid.Bool().Draw(t, "negative") {
 		h = -h
@@ -172,7 +172,7 @@ func drawKeys(t *rapid.T, lora string) []Key {
 	return keys
 }
 
-// expectSkip says which events are left out on purpose.
+// expectSkip reports whether the decoder must skip the event, and for which reason.
 func expectSkip(f Format, ev *Event) (engine.SkipReason, bool) {
 	s := &specs[f]
 	if ev.Kind == engine.Cleared {
@@ -187,7 +187,7 @@ func expectSkip(f Format, ev *Event) (engine.SkipReason, bool) {
 	return 0, false
 }
 
-// expect is the normalised form of an event, from what its format can carry.
+// expect returns the normalised form of an event, limited to the fields that its format carries.
 func expect(f Format, ev *Event) engine.Event {
 	s := &specs[f]
 	tierOf := map[string]indexer.Tier{

@@ -80,8 +80,8 @@ func appendBin(b, data []byte) []byte {
 func appendArray(b []byte, n int) []byte { return appendContainer(b, n, 0x90, 0xdc) }
 func appendMap(b []byte, n int) []byte   { return appendContainer(b, n, 0x80, 0xde) }
 
-// appendContainer: fix is the first byte of the short form, long that of the form
-// with a 16-bit length, which the one with 32 bits follows.
+// appendContainer writes an array or map header. fix is the type byte of the short form, and long that of the
+// form with a 16-bit length. The 32-bit form has the type byte long+1.
 func appendContainer(b []byte, n int, fix, long byte) []byte {
 	switch {
 	case n < 16:
