@@ -151,7 +151,7 @@ func parseAll(t *testing.T, texts []string) []uint64 {
 	return all
 }
 
-// TestCaptures recomputes the hashes of real vLLM events, where they are at hand.
+// TestCaptures recomputes the hashes of captured vLLM events, if the capture files exist.
 func TestCaptures(t *testing.T) {
 	files, _ := filepath.Glob("../../../../shared/reference/captures/vllm-kv-event-*.json")
 	total := 0
@@ -185,7 +185,7 @@ func TestCaptures(t *testing.T) {
 	t.Logf("%d hashes of %d captures", total, len(files))
 }
 
-// TestChains: what the wire promises about hashes, on any tokens.
+// TestChains checks that hashes chain across calls and depend on the prefix and on the extra keys.
 func TestChains(t *testing.T) {
 	a := []uint32{1, 2, 3, 4, 5, 6, 7, 8, 9}
 	v := NewVLLM(DefaultSeed)

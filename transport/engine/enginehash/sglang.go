@@ -8,20 +8,20 @@ import (
 // saltDomain separates salts from pages, since SGLang 0.5.18.
 const saltDomain = "sglang-cache-salt-v1\x00"
 
-// SGLang computes the page hashes of an SGLang engine. It keeps a buffer: one
-// goroutine at a time. The zero value is ready.
+// SGLang computes the page hashes of an SGLang engine. It reuses a buffer, so it is not safe for concurrent
+// use. The zero value is ready to use.
 type SGLang struct {
 	// Bigram hashes the pairs (t0,t1)(t1,t2).. of EAGLE models; a page then covers
 	// one token more than its size.
 	Bigram bool
-	// PageOnly leaves the prior out, as before November 2025: such hashes do not
-	// name a prefix.
+	// PageOnly omits the prior digest, as SGLang did before November 2025. Such hashes do not identify a
+	// prefix.
 	PageOnly bool
 
-	buf []byte
+	buf []byte // scratch space for the hash input
 }
 
-// SaltDigest is the prior of the first page under a cache salt.
+// SaltDigest returns the prior digest of the first page under a cache salt.
 func SaltDigest(salt string) Digest {
 	return sha256.Sum256(append([]byte(saltDomain), salt...))
 }
@@ -47,9 +47,9 @@ func (s *SGLang) Page(prior *Digest, tokens []uint32) Digest {
 	return sha256.Sum256(b)
 }
 
-// Append appends the hashes (int64 bit-cast to u64) of the complete pages of tokens
-// below prior, and returns the last digest, nil when there is none. prior may be
-// nil, a page's digest, or SaltDigest's.
+// Append appends the hashes (int64 bit-cast to u64) of the complete pages of tokens that follow prior. It
+// returns the last page's digest, or prior if there is no complete page. prior may be nil, a page's digest,
+// or the result of SaltDigest.
 func (s *SGLang) Append(dst []uint64, prior *Digest, tokens []uint32, pageSize int) ([]uint64, *Digest) {
 	window := pageSize
 	if s.Bigram {

@@ -24,11 +24,11 @@ type Key struct {
 // SaltKey is the key of a cache salt in vLLM 0.35.
 func SaltKey(salt string) Key { return Key{Tag: saltTag, Text: salt} }
 
-// VLLM computes the hashes of a vLLM engine that runs with sha256_cbor. It keeps a
-// buffer: one goroutine at a time.
+// VLLM computes the hashes of a vLLM engine that runs with sha256_cbor. It reuses a buffer, so it is not safe
+// for concurrent use.
 type VLLM struct {
-	root Digest
-	buf  []byte
+	root Digest // NONE_HASH; immutable after NewVLLM
+	buf  []byte // scratch space for the hash input
 }
 
 // NewVLLM returns a hasher for the given PYTHONHASHSEED.
