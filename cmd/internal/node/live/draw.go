@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// memberText says what a node is and has.
+// memberText summarizes a member's role, partitions, streams and blocks.
 func memberText(n api.Member) string {
 	state := Role(n)
 	switch {
@@ -32,7 +32,7 @@ func memberText(n api.Member) string {
 	return text
 }
 
-// problems are what is wrong, the worst first; none when all is well.
+// problems returns the texts of the problems, most severe first. It is empty for a healthy node.
 func (s *Snapshot) problems() []string {
 	out := []string{}
 	for _, p := range s.Problems {
@@ -41,7 +41,7 @@ func (s *Snapshot) problems() []string {
 	return out
 }
 
-// rate returns the growth a second between two snapshots.
+// rate returns a counter's increase per second between two snapshots, or 0 if the counter fell.
 func rate(prev, now *Snapshot, get func(*Snapshot) uint64) float64 {
 	if prev == nil || get(now) < get(prev) {
 		return 0
@@ -66,7 +66,7 @@ func (s *Snapshot) sharding() string {
 
 func (s *Snapshot) events() uint64 { return s.Events }
 
-// busy is for how many ms a lane has had work.
+// busy returns a lane's total busy time in milliseconds.
 func (s *Snapshot) busy(lane int) uint64 {
 	if lane >= len(s.Lanes) {
 		return 0
@@ -81,10 +81,10 @@ func (s *Snapshot) held() (n uint64) {
 	return n
 }
 
-// maxNodes and maxLanes bound the lines of a page, so that it stays one.
+// maxNodes and maxLanes limit the rows for nodes and lanes, so that the table fits on one screen.
 const maxNodes, maxLanes = 8, 4
 
-// Table writes a full screen; top limits the workers shown, 0 = none and no word of them.
+// Table writes a full screen. top limits the number of workers shown; 0 omits the workers section.
 func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 	const indent = "\n            "
 	ready := "ready"

@@ -54,7 +54,7 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// A counter that fell (the node restarted) is no negative rate.
+// A counter that fell because the node restarted does not yield a negative rate.
 func TestRateAfterRestart(t *testing.T) {
 	prev, now := snapshots()
 	if r := rate(now, &Snapshot{At: now.At.Add(time.Second), Events: prev.Events}, (*Snapshot).events); r != 0 {
@@ -78,8 +78,7 @@ func TestLag(t *testing.T) {
 	}
 }
 
-// A page stays one, whatever the size of the cluster, and its first line after the title
-// says what is wrong.
+// The table fits on one screen for any cluster size, and its first line after the title shows the problems.
 func TestOnePage(t *testing.T) {
 	prev, now := snapshots()
 	for i := range 200 {
@@ -104,8 +103,7 @@ func TestOnePage(t *testing.T) {
 	}
 }
 
-// What is wrong stays on the screen, however small that is and whatever stands below, and a
-// large one is used.
+// Problems stay visible on any screen size and with any footer. A large screen shows all workers.
 func TestPageFits(t *testing.T) {
 	prev, now := snapshots()
 	for i := range 30 {
@@ -135,8 +133,8 @@ func TestPageFits(t *testing.T) {
 	}
 }
 
-// Health that hangs on one node is said to.
-func TestFrail(t *testing.T) {
+// The health line names a node that the cluster cannot lose.
+func TestHealthShowsCannotLose(t *testing.T) {
 	for want, s := range map[string]*Snapshot{
 		"  health    good\n": {Ready: true},
 		"  health    good; cannot lose n1: it alone votes\n":              {Ready: true, Frail: "n1: it alone votes"},

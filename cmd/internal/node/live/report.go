@@ -6,10 +6,10 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// Report is a snapshot as one JSON object, with what has changed since an earlier one.
+// Report is a snapshot as one JSON object, with rates since an earlier snapshot.
 type Report struct {
 	Time      time.Time      `json:"time"`
-	Node      string         `json:"node"` // that was asked
+	Node      string         `json:"node"` // the queried node
 	Ready     bool           `json:"ready"`
 	Problems  []string       `json:"problems"`
 	Frail     string         `json:"cannot_lose"`
@@ -23,12 +23,12 @@ type Report struct {
 	Gaps      uint64         `json:"gaps"`
 	Orphans   uint64         `json:"orphan_blocks"`
 	Degraded  int            `json:"degraded_streams"`
-	IndexSize uint64         `json:"index_bytes"` // of the node that was asked
+	IndexSize uint64         `json:"index_bytes"` // of the queried node
 	Process   *api.Process   `json:"process,omitempty"`
 	Cluster   *api.Cluster   `json:"cluster,omitempty"`
 }
 
-// Report returns a snapshot for programs; prev is an earlier one.
+// Report returns the machine-readable form of s. Rates are relative to the earlier snapshot prev.
 func (s *Snapshot) Report(prev *Snapshot) Report {
 	return Report{
 		Time: s.At, Node: s.Node, Ready: s.Ready, Problems: s.problems(), Frail: s.Frail, Members: len(s.Nodes), Alive: s.alive(), Streams: s.Streams,

@@ -1,5 +1,8 @@
-// Package live watches a node over HTTP and draws what it sees: a table that redraws
-// itself on a terminal, one plain line a period elsewhere.
+// Package live polls a node over HTTP and displays its state: on a terminal as a table that is redrawn in
+// place, elsewhere as one line per period.
+//
+// Take builds a Snapshot from /status, /workers and /members. Watch passes consecutive snapshots to a Draw
+// function, which derives rates from them. Everything runs on the caller's goroutine, without locks.
 package live
 
 import (
@@ -12,29 +15,29 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// Snapshot is a node at one moment.
+// Snapshot is the state of a node at one moment.
 type Snapshot struct {
 	At       time.Time
 	Node     string
 	Ready    bool
 	Problems []api.Problem
-	Frail    string // whose death could not be made good, and why
+	Frail    string // the node whose failure the cluster could not recover from, and why; "" = none
 	Models   int
 	Streams  map[string]int // by state
 	Degraded int
-	Held     [4]uint64 // blocks by tier, in the order of Tiers
-	Distinct uint64
-	Reserved uint64
+	Held     [4]uint64    // blocks by tier, in the order of Tiers
+	Distinct uint64       // distinct blocks in this node's index
+	Reserved uint64       // bytes of this node's index and translators
 	Process  *api.Process // nil if the node does not report it
 	Lanes    []api.Lane
-	Events   uint64 // since the node began
+	Events   uint64 // total over the current streams, like Batches, Gaps and Orphans
 	Batches  uint64
 	Gaps     uint64
 	Orphans  uint64
 	Lag      time.Duration // largest among the streams
 	Workers  []Worker      // by held blocks, most first
 	Nodes    []api.Member  // of the cluster, by name
-	Cluster  *api.Cluster  // nil = a node alone
+	Cluster  *api.Cluster  // nil for a standalone node
 }
 
 // Tiers are the names of the tiers in the order of Held.
@@ -49,7 +52,7 @@ type Worker struct {
 	Remark                string
 }
 
-// Take asks a node for its state.
+// Take fetches a snapshot from a node.
 func Take(ctx context.Context, c *client.Client) (*Snapshot, error) {
 	var st api.Status
 	if err := c.Get(ctx, "/status", nil, &st); err != nil {
@@ -71,7 +74,7 @@ func Take(ctx context.Context, c *client.Client) (*Snapshot, error) {
 		At: time.Now(), Node: st.Node, Ready: st.Ready, Problems: st.Problems, Frail: st.CannotLose, Models: st.Models, Streams: st.Listeners, Degraded: st.Degraded,
 		Distinct: st.Index.Distinct, Reserved: st.Index.Reserved + st.Index.Translators, Lanes: st.Index.Lanes, Process: st.Process,
 	}
-	if len(nodes) < 2 { // of several nodes each holds a part: the streams know the whole
+	if len(nodes) < 2 { // in a cluster the index holds only a part, so the streams are summed instead
 		for i, t := range Tiers {
 			s.Held[i] = st.Index.Held[t]
 		}

@@ -12,11 +12,11 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// patience is how long a cluster may go without an answer while it is watched.
-const patience = 15 * time.Second
+// retryTimeout is how long Watch retries after its latest successful snapshot.
+const retryTimeout = 15 * time.Second
 
-// apart is how far apart two looks are that make the first rates.
-const apart = 500 * time.Millisecond
+// firstRateInterval is the time between the two snapshots that give the first rates.
+const firstRateInterval = 500 * time.Millisecond
 
 // Look returns two snapshots of a node, since rates need two.
 func Look(ctx context.Context, c *client.Client) (before, now *Snapshot, err error) {
@@ -26,7 +26,7 @@ func Look(ctx context.Context, c *client.Client) (before, now *Snapshot, err err
 	select {
 	case <-ctx.Done():
 		return nil, nil, ctx.Err()
-	case <-time.After(apart):
+	case <-time.After(firstRateInterval):
 	}
 	now, err = Take(ctx, c)
 	return before, now, err
@@ -56,8 +56,8 @@ func Watch(ctx context.Context, c *client.Client, period time.Duration, count in
 		}
 		prev = now
 		now, err = Take(ctx, c)
-		for err != nil && ctx.Err() == nil && time.Since(prev.At) < patience {
-			select { // a node that ends is replaced by another
+		for err != nil && ctx.Err() == nil && time.Since(prev.At) < retryTimeout {
+			select { // the client fails over to another node if this one has stopped
 			case <-ctx.Done():
 			case <-time.After(min(period, time.Second)):
 				now, err = Take(ctx, c)
@@ -66,7 +66,7 @@ func Watch(ctx context.Context, c *client.Client, period time.Duration, count in
 	}
 }
 
-// Footer returns what to draw below the table, in at most so many lines.
+// Footer returns the text below the table, in at most the given number of lines.
 type Footer func(lines int) string
 
 // Screen draws on out: on a terminal a table in place, elsewhere a line. footer may be nil.
@@ -80,9 +80,9 @@ func Screen(out io.Writer, c *client.Client, footer Footer) Draw {
 	}
 }
 
-// redraw writes a whole screen at once: home, every line cleared to its end, the rest
-// cleared. So nothing flickers. Lines are not wrapped and never more than the screen has,
-// since the first ones, which say what is wrong, would scroll away.
+// redraw writes a whole screen in one write, to avoid flicker: it moves the cursor home, clears each line to
+// its end, and clears the rest. Lines are not wrapped and never exceed the screen's rows, because the first
+// ones, which show the problems, would scroll away.
 func redraw(out io.Writer, title string, prev, now *Snapshot, rows int, footer Footer) error {
 	text, err := page(title, prev, now, rows-1, footer)
 	if err != nil {
@@ -93,11 +93,11 @@ func redraw(out io.Writer, title string, prev, now *Snapshot, rows int, footer F
 	return err
 }
 
-// fewLines is what a footer gets of a small screen before workers are shown.
-const fewLines = 12
+// smallScreenFooterLines is the number of lines offered to the footer before any worker is shown.
+const smallScreenFooterLines = 12
 
-// page returns at most so many lines: the state of the cluster, and below it workers and
-// footer, as much of them as there is room for.
+// page returns at most the given number of lines: the cluster's state, then as many workers and as much of
+// the footer as fit.
 func page(title string, prev, now *Snapshot, lines int, footer Footer) (string, error) {
 	var b strings.Builder
 	if err := Table(&b, title, prev, now, 0); err != nil {
@@ -105,10 +105,10 @@ func page(title string, prev, now *Snapshot, lines int, footer Footer) (string, 
 	}
 	left, foot := lines-strings.Count(b.String(), "\n"), ""
 	if footer != nil {
-		foot = "\n" + footer(max(left*2/3, min(left, fewLines))-1)
+		foot = "\n" + footer(max(left*2/3, min(left, smallScreenFooterLines))-1)
 		left -= strings.Count(foot, "\n")
 	}
-	if top := left - 3; top > 0 { // a blank line, the header, and how many more there are
+	if top := left - 3; top > 0 { // 3 lines: a blank one, the header, and "and N more"
 		b.Reset()
 		if err := Table(&b, title, prev, now, top); err != nil {
 			return "", err
