@@ -15,13 +15,13 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 )
 
-// addresses are those at which other nodes reach this one. They are kept in the data
-// folder: when all nodes start again, each looks for the others where they were.
+// addresses are the addresses on which this node listens for other nodes. They are saved in the data
+// directory, because after a restart of the whole cluster each node looks for its peers at their old ones.
 type addresses struct {
 	Gossip string `json:"gossip"`
 	Raft   string `json:"raft"`
 	Link   string `json:"link"`
-	Label  string `json:"cluster,omitempty"` // that gossip had there
+	Label  string `json:"cluster,omitempty"` // the --cluster value that gossip used with them
 }
 
 const addressesFile = "addresses.json"
@@ -37,11 +37,11 @@ func lastAddresses(data string) (a addresses, err error) {
 	return a, err
 }
 
-// chooseAddresses takes what the configuration says, else what was used last time, else
-// the default ports, else (when joining on a machine where these are taken) free ones.
-// Those of last time count only for a node of a cluster: of a join that came to nothing they
-// may be the reason.
-func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, waits func(string)) (addresses, error) {
+// chooseAddresses picks each address from, in order: the configuration, the saved addresses (unless --host
+// is set), the default port, and any free port. Only a joining node falls back to a free port.
+// Saved addresses count only for a member, because they may be the reason that an earlier join failed.
+// reportWait receives a description of what the call is waiting for.
+func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, reportWait func(string)) (addresses, error) {
 	last, err := lastAddresses(cfg.Data)
 	if err != nil && (cfg.Gossip == "" || cfg.Raft == "" || cfg.Link == "") {
 		return addresses{}, fmt.Errorf("read saved addresses: %w (delete %s to choose new ones)", err, filepath.Join(cfg.Data, addressesFile))
@@ -49,7 +49,7 @@ func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, waits
 	if !member {
 		last = addresses{}
 	}
-	host := "" // asked for only where it is needed: a member that starts again may find no seed
+	host := "" // resolved only if needed, because a restarting member may have no route to a seed
 	out := addresses{Label: cfg.Label}
 	for _, a := range []struct {
 		to           *string
@@ -63,14 +63,14 @@ func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, waits
 	} {
 		switch {
 		case a.given != "":
-			*a.to, err = usable(a.given, a.alsoDatagram)
+			*a.to, err = probeListen(a.given, a.alsoDatagram)
 		case a.last != "" && cfg.Host == "":
-			if *a.to, err = usable(a.last, a.alsoDatagram); err != nil {
+			if *a.to, err = probeListen(a.last, a.alsoDatagram); err != nil {
 				err = fmt.Errorf("%w. This address is saved in the data directory; stop the process that uses it, or set another address", err)
 			}
 		default:
 			if host == "" {
-				if host, err = ownHost(ctx, cfg, waits); err != nil {
+				if host, err = ownHost(ctx, cfg, reportWait); err != nil {
 					return addresses{}, err
 				}
 			}
@@ -78,8 +78,8 @@ func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, waits
 			if joining && seedOwnsDefaults(cfg.Seeds, host) {
 				port = "0"
 			}
-			if *a.to, err = usable(net.JoinHostPort(host, port), a.alsoDatagram); err != nil && joining {
-				*a.to, err = usable(net.JoinHostPort(host, "0"), a.alsoDatagram)
+			if *a.to, err = probeListen(net.JoinHostPort(host, port), a.alsoDatagram); err != nil && joining {
+				*a.to, err = probeListen(net.JoinHostPort(host, "0"), a.alsoDatagram)
 			}
 		}
 		if err != nil {
@@ -96,7 +96,7 @@ func seedOwnsDefaults(seeds []string, host string) bool {
 		slices.Contains(seeds, net.JoinHostPort("localhost", DefaultGossipPort))
 }
 
-// save writes them if they are others than last time: a node starts again on a full disk, too.
+// save writes the addresses only if they have changed, so that a node can restart on a full disk.
 func (a addresses) save(dir string) error {
 	if last, err := lastAddresses(dir); err == nil && last == a {
 		return nil
@@ -111,8 +111,8 @@ func (a addresses) save(dir string) error {
 	return nil
 }
 
-// usable opens the address for a moment and returns it with its port.
-func usable(addr string, datagrams bool) (string, error) {
+// probeListen listens on addr briefly, also on UDP if datagrams is set, and returns it with the bound port.
+func probeListen(addr string, datagrams bool) (string, error) {
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		return "", fmt.Errorf("cannot listen on %s: %w", addr, err)
@@ -138,8 +138,8 @@ func usable(addr string, datagrams bool) (string, error) {
 	return at, nil
 }
 
-// raftAddress is where a server's log is reached by what gossip has heard of it last; "" =
-// nothing.
+// raftAddress returns the Raft address of the live gossip peer with this server ID, or "" if there is none.
+// Among several such peers it takes the one with the latest Since.
 func raftAddress(peers []gossip.Peer, serverID string) (at string) {
 	var since time.Time
 	for _, p := range peers {
@@ -150,10 +150,10 @@ func raftAddress(peers []gossip.Peer, serverID string) (at string) {
 	return at
 }
 
-// ownHost returns where others reach this machine: what --host says, or the address on the way
-// to the seeds. Nodes that found a cluster wait until these can be found, as they wait for
-// their answers.
-func ownHost(ctx context.Context, cfg *ClusterConfig, waits func(string)) (string, error) {
+// ownHost returns the host at which other nodes reach this machine: --host, or else the local address on the
+// route to the seeds. With Founders it retries until that route is known, because bootstrap waits for all
+// seeds anyway.
+func ownHost(ctx context.Context, cfg *ClusterConfig, reportWait func(string)) (string, error) {
 	if cfg.Host != "" {
 		return cfg.Host, nil
 	}
@@ -165,18 +165,18 @@ func ownHost(ctx context.Context, cfg *ClusterConfig, waits func(string)) (strin
 		case !cfg.Founders:
 			return "", fmt.Errorf("%w. Check the addresses; --host says how others reach this node", err)
 		}
-		waits(fmt.Sprintf("a network route to the nodes in --seeds (set --host to skip this check): %v", err))
+		reportWait(fmt.Sprintf("a network route to the nodes in --seeds (set --host to skip this check): %v", err))
 		select {
 		case <-ctx.Done():
 			return "", ctx.Err()
-		case <-time.After(surveyEvery):
+		case <-time.After(surveyInterval):
 		}
 	}
 }
 
-// hostTowards returns the address of this machine on the way to the first seed that is on
-// another one, or the loopback when all are on this one. With an error it is what the seeds
-// say that were found, or "". Nothing is sent.
+// hostTowards returns the local IP address on the route to the first seed that is not on loopback, or a
+// loopback address if there is no such seed. With an error, host is the loopback address of the seeds that
+// have a route, or "" if none has. No packet is sent to a seed.
 func hostTowards(ctx context.Context, seeds []string) (host string, err error) {
 	var dialer net.Dialer
 	for _, seed := range seeds {
@@ -190,7 +190,7 @@ func hostTowards(ctx context.Context, seeds []string) (host string, err error) {
 		if !from.IsLoopback() {
 			return from.String(), nil
 		}
-		host = from.String() // machines often find themselves here by their own name
+		host = from.String() // a machine's own name often resolves to loopback, so try the other seeds
 	}
 	if len(seeds) == 0 {
 		host = "127.0.0.1"

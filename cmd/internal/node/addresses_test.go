@@ -12,24 +12,24 @@ import (
 	"time"
 )
 
-// nowhere is a name that no machine has (RFC 2606).
-const nowhere = "gone.invalid:7946"
+// unresolvable is an address whose name never resolves (RFC 2606).
+const unresolvable = "gone.invalid:7946"
 
 func free(t *testing.T) string {
 	t.Helper()
-	at, err := usable("127.0.0.1:0", true)
+	at, err := probeListen("127.0.0.1:0", true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return at
 }
 
-// A member starts where it was, whatever has become of its seeds.
+// A member restarts on its saved addresses even if its seeds no longer resolve.
 func TestAddressesOfAMember(t *testing.T) {
 	was := addresses{Gossip: free(t), Raft: free(t), Link: free(t), Label: "kvcluster"}
 	for name, cfg := range map[string]ClusterConfig{
-		"serve": {Seeds: []string{nowhere}, Founders: true},
-		"join":  {Seeds: []string{nowhere}},
+		"serve": {Seeds: []string{unresolvable}, Founders: true},
+		"join":  {Seeds: []string{unresolvable}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg.Data, cfg.Label = t.TempDir(), was.Label
@@ -55,7 +55,7 @@ func TestJoinLeavesDefaultPortsToALocalSeed(t *testing.T) {
 	}
 }
 
-// A damaged file of addresses is in the way only of who needs it, and says how to go on.
+// A damaged addresses file fails only a start that needs it, and the error gives the remedy.
 func TestDamagedAddresses(t *testing.T) {
 	cfg := ClusterConfig{Data: t.TempDir(), Gossip: free(t), Raft: free(t), Link: free(t)}
 	if err := os.WriteFile(filepath.Join(cfg.Data, addressesFile), nil, 0o600); err != nil {
@@ -79,12 +79,12 @@ func TestDamagedAddresses(t *testing.T) {
 	}
 }
 
-// A member that was given another --cluster says so where it says that it misses the others.
-func TestOtherLabel(t *testing.T) {
+// A member that restarts with a different --cluster reports that while it waits for the other nodes.
+func TestChangedClusterNameIsReported(t *testing.T) {
 	for _, c := range []struct {
 		last, now string
 		member    bool
-		said      bool
+		reported  bool
 	}{{"a", "b", true, true}, {"a", "a", true, false}, {"", "b", true, false}, {"a", "b", false, false}} {
 		dir := t.TempDir()
 		if err := (addresses{Label: c.last}).save(dir); err != nil {
@@ -92,14 +92,14 @@ func TestOtherLabel(t *testing.T) {
 		}
 		s := &startup{}
 		s.noteLabel(&ClusterConfig{Data: dir, Label: c.now}, c.member, slog.New(slog.DiscardHandler))
-		if said := strings.Contains(s.waits().For, `"b" now and was "a"`); said != c.said {
+		if reported := strings.Contains(s.waits().For, `"b" now and was "a"`); reported != c.reported {
 			t.Errorf("%+v: it waits for %s", c, s.waits().For)
 		}
 	}
 }
 
-// A node without an address finds its own on the way to any seed; one that founds waits for
-// the names of the others, one that joins says what is wrong.
+// Without --host, a node uses its address on the route to a seed. If the seeds do not resolve, a
+// bootstrapping node waits and a joining node returns an error.
 func TestOwnHost(t *testing.T) {
 	for _, c := range []struct {
 		cfg         ClusterConfig
@@ -107,12 +107,12 @@ func TestOwnHost(t *testing.T) {
 		waits       bool
 	}{
 		{ClusterConfig{}, "127.0.0.1", "", false},
-		{ClusterConfig{Host: "10.1.2.3", Seeds: []string{nowhere}}, "10.1.2.3", "", false},
-		{ClusterConfig{Seeds: []string{nowhere, "127.0.0.1:7946"}}, "127.0.0.1", "", false},
-		{ClusterConfig{Seeds: []string{nowhere}}, "", "--host", false},
-		{ClusterConfig{Seeds: []string{nowhere}, Founders: true}, "", "", true},
-		// Its own name is often an address of the loopback, where nobody else finds it.
-		{ClusterConfig{Seeds: []string{"127.0.0.1:7946", nowhere}, Founders: true}, "", "", true},
+		{ClusterConfig{Host: "10.1.2.3", Seeds: []string{unresolvable}}, "10.1.2.3", "", false},
+		{ClusterConfig{Seeds: []string{unresolvable, "127.0.0.1:7946"}}, "127.0.0.1", "", false},
+		{ClusterConfig{Seeds: []string{unresolvable}}, "", "--host", false},
+		{ClusterConfig{Seeds: []string{unresolvable}, Founders: true}, "", "", true},
+		// A machine's own name often resolves to loopback, where no other node can reach it.
+		{ClusterConfig{Seeds: []string{"127.0.0.1:7946", unresolvable}, Founders: true}, "", "", true},
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		waited := false
@@ -129,14 +129,14 @@ func TestOwnHost(t *testing.T) {
 	}
 }
 
-// What another machine can reach goes before the loopback, if this one has a way out.
+// An externally reachable address is preferred to loopback, if this machine has an outbound route.
 func TestHostTowardsOthers(t *testing.T) {
 	want, alone := "127.0.0.1", true
 	if c, err := net.Dial("udp", "192.0.2.1:9"); err == nil { // sends nothing
 		want, alone = c.LocalAddr().(*net.UDPAddr).IP.String(), false
 		c.Close()
 	}
-	if got, err := hostTowards(t.Context(), []string{"127.0.0.1:7946", "192.0.2.1:7946", nowhere}); got != want || (err != nil) != alone {
+	if got, err := hostTowards(t.Context(), []string{"127.0.0.1:7946", "192.0.2.1:7946", unresolvable}); got != want || (err != nil) != alone {
 		t.Errorf("%q, %v; want %s", got, err, want)
 	}
 }

@@ -48,7 +48,7 @@ func (a addresses) advertised(host string) addresses {
 	return a
 }
 
-// translatedNetwork makes a mesh that listens at bind, and reports the configured endpoint to its peers.
+// translatedNetwork creates a mesh that listens at bind but reports the configured endpoint to its peers.
 type translatedNetwork struct {
 	transport.MeshNetwork
 	bind string

@@ -17,7 +17,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// backend is a node as the router sees it.
+// backend implements the router's interfaces for a standalone node. Its fields are immutable after
+// construction.
 type backend struct {
 	node *cluster.Node
 	cfg  Config
@@ -46,11 +47,12 @@ func (b *backend) ResumeStream(ctx context.Context, instance string, rank uint32
 	return b.node.Ingest().Resume(ctx, instance, rank)
 }
 
-func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, life uint64, visit func(indexer.Stretch) error) error {
-	// What is visited was copied before: if the life still has the slot, it is its own.
+func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error {
+	// The index copies a stretch before the callback runs. If the incarnation still holds the slot at that
+	// point, the stretch belongs to it and not to a later user of the slot ID.
 	own := func(x indexer.Stretch) error {
 		if group, ok := b.View().GroupByID(uint32(g)); ok {
-			if h, _ := group.Holder(uint32(s)); h.Life == life {
+			if h, _ := group.Holder(uint32(s)); h.Life == incarnation {
 				return visit(x)
 			}
 		}
@@ -114,7 +116,8 @@ func (b *backend) Shards(ctx context.Context) router.ShardsStatus {
 	})
 }
 
-// shards says who has what; held are the blocks of an owner's copy, -1 = not known.
+// shards lists the owners of each partition. held returns the number of blocks in an owner's replica, or -1
+// if that is unknown.
 func shards(v *state.View, held func(partition int, owner string) int64) router.ShardsStatus {
 	out := router.ShardsStatus{Partitions: make([]router.PartitionStatus, len(v.Owners))}
 	for p, owners := range v.Owners {
@@ -210,7 +213,7 @@ func (b *backend) status(index indexer.Stats) router.NodeStatus {
 	out := router.NodeStatus{
 		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: index,
 		Events: router.EventCounts{Applied: map[router.EventResult]uint64{}}, Lag: b.node.Ingest().Lag().Histogram,
-		CannotLose: alone, Resident: resources.Resident(), MemoryLimit: resources.MemoryLimit(),
+		CannotLose: cannotLoseOnlyNode, Resident: resources.Resident(), MemoryLimit: resources.MemoryLimit(),
 	}
 	out.Translators, _ = b.node.Ingest().Memory()
 	kinds := map[engine.Kind]string{engine.Stored: "stored", engine.Removed: "removed", engine.Cleared: "cleared"}

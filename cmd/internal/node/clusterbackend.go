@@ -20,20 +20,20 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// clusterBackend is a member of a cluster as the router sees it: what is local comes
-// from the node, the rest from the others.
+// clusterBackend implements the router's interfaces for a cluster member. The embedded backend serves local
+// state, and the rest comes from other nodes. All fields except counters are immutable after construction.
 type clusterBackend struct {
 	backend
 	m        *member.Member
-	disk     *disk.Folder
+	disk     *disk.Folder // the data directory
 	gossip   *gossip.Gossip
-	streams  *streams
-	began    time.Time
-	counters atomic.Pointer[blockingCounters] // the latest ones
+	streams  *streams                         // the stream status of the whole cluster
+	began    time.Time                        // when the node began to serve
+	counters atomic.Pointer[blockingCounters] // the latest result of readCounters
 }
 
-func newClusterBackend(cfg Config, m *member.Member, folder *disk.Folder, g *gossip.Gossip) *clusterBackend {
-	b := &clusterBackend{backend: backend{node: m.Node(), cfg: cfg}, m: m, disk: folder, gossip: g, began: time.Now()}
+func newClusterBackend(cfg Config, m *member.Member, dataDir *disk.Folder, g *gossip.Gossip) *clusterBackend {
+	b := &clusterBackend{backend: backend{node: m.Node(), cfg: cfg}, m: m, disk: dataDir, gossip: g, began: time.Now()}
 	b.streams = newStreams(cfg.Name, m, b.backend.Streams)
 	return b
 }
@@ -55,8 +55,8 @@ func (s clusterSearcher) Completeness() (router.Completeness, error) {
 }
 
 // DumpSlot implements router.Cluster.
-func (b *clusterBackend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, life uint64, visit func(indexer.Stretch) error) error {
-	return b.m.Search().DumpSlot(ctx, g, s, life, visit)
+func (b *clusterBackend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error {
+	return b.m.Search().DumpSlot(ctx, g, s, incarnation, visit)
 }
 
 // Ready implements router.Cluster.
@@ -68,7 +68,7 @@ func (b *clusterBackend) Ready() (bool, router.Wait) {
 	wait := router.Wait{Reason: reason, For: detail}
 	if reason == search.NotReadyLease {
 		if q := b.m.Control().Quorum(); q.Lack() != "" {
-			wait.For, wait.Unreachable = q.Lack(), named(q.Missing)
+			wait.For, wait.Unreachable = q.Lack(), withRaftAddresses(q.Missing)
 		}
 	}
 	return false, wait
@@ -89,15 +89,16 @@ func (b *clusterBackend) ResumeStream(ctx context.Context, instance string, rank
 
 // Register implements router.Cluster.
 func (b *clusterBackend) Register(ctx context.Context, r catalog.Registration) error {
-	return decide(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.Register(ctx, r)) })
+	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.Register(ctx, r)) })
 }
 
 // Unregister implements router.Cluster.
 func (b *clusterBackend) Unregister(ctx context.Context, u catalog.Unregistration) error {
-	return decide(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.Unregister(ctx, u)) })
+	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.Unregister(ctx, u)) })
 }
 
-// unavailable marks errors of a log that has no leader or no quorum at the moment.
+// unavailable wraps every error except the catalog's rejections in router.ErrUnavailable. Such errors come
+// from a Raft log that has no leader or no quorum.
 func unavailable(err error) error {
 	if err == nil || errors.Is(err, catalog.ErrConflict) || errors.Is(err, catalog.ErrNotFound) || errors.Is(err, catalog.ErrInvalid) || errors.Is(err, catalog.ErrExhausted) {
 		return err
@@ -105,8 +106,8 @@ func unavailable(err error) error {
 	return fmt.Errorf("%w: %w", router.ErrUnavailable, err)
 }
 
-// living are the members that may answer, as far as this node knows.
-func living(members []control.MemberInfo) map[string]bool {
+// aliveMembers reports, by name, whether this node considers a member able to respond.
+func aliveMembers(members []control.MemberInfo) map[string]bool {
 	out := map[string]bool{}
 	for _, m := range members {
 		out[m.Name] = out[m.Name] || m.Standing == control.StandingAlive || m.Standing == control.StandingLeaving
@@ -118,7 +119,7 @@ func living(members []control.MemberInfo) map[string]bool {
 func (b *clusterBackend) Members() []router.MemberStatus {
 	var out []router.MemberStatus
 	members := b.m.Control().Members()
-	alive, sizes := living(members), b.recentSizes()
+	alive, sizes := aliveMembers(members), b.recentSizes()
 	protocols := map[string]int{}
 	for _, p := range b.gossip.Peers() {
 		protocols[p.ServerID] = p.HighestProtocol()
@@ -148,30 +149,30 @@ func (b *clusterBackend) Members() []router.MemberStatus {
 }
 
 const (
-	// sizesWithin bounds the wait for members that do not say what they hold; sizesAge is how
-	// old that may be.
-	sizesWithin, sizesAge = 500 * time.Millisecond, time.Second
-	// balanceAge is how old the sizes may be from which the balance follows.
+	// sizesTimeout bounds the wait in Shards for the members' block counts. sizesAge is the maximum age of
+	// cached counts.
+	sizesTimeout, sizesAge = 500 * time.Millisecond, time.Second
+	// balanceAge is the maximum age of the block counts from which the balance is computed.
 	balanceAge = 5 * time.Second
-	// balanceWithin bounds the wait for newer sizes, so that a hung member cannot delay a scrape.
-	balanceWithin = 100 * time.Millisecond
+	// balanceTimeout bounds the wait for newer counts, so that a hung member cannot delay a scrape.
+	balanceTimeout = 100 * time.Millisecond
 )
 
-// recentSizes returns what the members hold, nil if that is not known yet.
+// recentSizes returns the members' block counts, or nil if they are not known yet.
 func (b *clusterBackend) recentSizes() *member.Sizes {
-	ctx, cancel := context.WithTimeout(context.Background(), balanceWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), balanceTimeout)
 	defer cancel()
 	return b.m.FreshSizes(ctx, balanceAge)
 }
 
 // Shards implements router.Cluster.
 func (b *clusterBackend) Shards(ctx context.Context) router.ShardsStatus {
-	ctx, cancel := context.WithTimeout(ctx, sizesWithin)
+	ctx, cancel := context.WithTimeout(ctx, sizesTimeout)
 	defer cancel()
 	sizes := b.m.FreshSizes(ctx, sizesAge)
 	v := b.node.View()
 	out := shards(v, sizes.Of)
-	alive := living(b.m.Control().Members())
+	alive := aliveMembers(b.m.Control().Members())
 	for p := range out.Partitions {
 		if sizes != nil && p < len(sizes.Partitions) {
 			out.Partitions[p].Blocks = sizes.Partitions[p]
@@ -205,12 +206,12 @@ func (b *clusterBackend) Shards(ctx context.Context) router.ShardsStatus {
 
 // Leave implements router.Cluster.
 func (b *clusterBackend) Leave(ctx context.Context, name string) error {
-	return decide(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return memberError(b.m.Control().BeginLeave(ctx, name)) })
+	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return memberError(b.m.Control().BeginLeave(ctx, name)) })
 }
 
 // Remove implements router.Cluster.
 func (b *clusterBackend) Remove(ctx context.Context, name string, force bool) error {
-	return decide(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return memberError(b.m.Control().Remove(ctx, name, force)) })
+	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return memberError(b.m.Control().Remove(ctx, name, force)) })
 }
 
 // Snapshot implements router.Cluster.
@@ -222,20 +223,20 @@ func (b *clusterBackend) Snapshot(ctx context.Context) (router.SnapshotResult, e
 	return router.SnapshotResult{Path: r.Path, Bytes: r.Bytes, Slots: r.Slots, Copies: r.Copies, Blocks: r.Blocks, Took: r.Took}, err
 }
 
-// kindOf gives an error whose text stands for itself a kind that the router knows.
-type kindOf struct{ kind, error error }
+// kindError adds a sentinel that the router recognizes to an error, without changing the error's text.
+type kindError struct{ kind, error error }
 
-func (k kindOf) Error() string   { return k.error.Error() }
-func (k kindOf) Unwrap() []error { return []error{k.kind, k.error} }
+func (k kindError) Error() string   { return k.error.Error() }
+func (k kindError) Unwrap() []error { return []error{k.kind, k.error} }
 
 func memberError(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, control.ErrNotMember):
-		return kindOf{catalog.ErrNotFound, err}
+		return kindError{catalog.ErrNotFound, err}
 	case errors.Is(err, control.ErrAlive), errors.Is(err, control.ErrDead), errors.Is(err, control.ErrMajority), errors.Is(err, state.ErrRefused):
-		return kindOf{catalog.ErrConflict, err}
+		return kindError{catalog.ErrConflict, err}
 	}
 	return fmt.Errorf("%w: %w", router.ErrUnavailable, err)
 }
@@ -250,7 +251,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 		ServedFailed: s.ServedFailed, Partial: s.Partial, Unreadable: s.Unreadable, Stale: s.Stale, Refused: s.Refused, LeaseFailed: s.LeaseFailed, HedgeDelay: s.HedgeDelay,
 	}
 	if b.cfg.Cluster.RefuseStale {
-		// The two counters rise one after the other, and their difference is exported as a counter.
+		// Stale and Refused are not incremented atomically together, and their difference is exported as a counter.
 		out.Search.Stale = s.Refused
 	}
 	v := b.node.View()
@@ -263,7 +264,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 		c.Strangers = append(c.Strangers, fmt.Sprintf("%s (%s) of cluster %s", s.Name, s.HTTP, s.ClusterID))
 	}
 	members := b.m.Control().Members()
-	alive := living(members)
+	alive := aliveMembers(members)
 	for _, m := range members {
 		if m.Role == control.RoleLeader {
 			c.Leader = m.Name
@@ -288,12 +289,12 @@ func (b *clusterBackend) Status() router.NodeStatus {
 	c.DegradedSlots = b.streams.degraded()
 	c.UnreadableSlots = b.m.Search().UnreadableSlots()
 	c.ID = cmp.Or(c.ID, "-")
-	out.CannotLose = frail(b.m.Control().Quorum(), members, c.Replicas)
+	out.CannotLose = cannotLose(b.m.Control().Quorum(), members, c.Replicas)
 	out.Cluster, out.Peers = c, counters.peers
 	return out
 }
 
-// peers joins what fan-out and links count of the same peers.
+// peers merges the fan-out and link counters of each peer.
 func (b *clusterBackend) peers() (out []router.PeerTraffic) {
 	sent := b.m.Fanout().Stats().Peers
 	for name, l := range b.m.Links() {

@@ -1,5 +1,16 @@
-// Package node assembles a node from its parts: network, index, log, cluster node,
-// router. It is the one place that knows them all; it decides nothing.
+// Package node assembles a kvcluster process from its parts: engine sockets, index, Raft log, gossip, links
+// between nodes and the HTTP router. It is the only package that knows all of them.
+//
+// Run starts a standalone node or, with Config.Cluster, a cluster member. A member opens its data directory
+// and HTTP port, chooses its addresses, starts gossip, joins or bootstraps a cluster, and then runs
+// member.Member. Until the member serves, startup supplies the status that the HTTP port reports.
+//
+// An HTTP request goes from the router to backend (standalone) or clusterBackend (member). They translate it
+// into calls on the cluster packages: reads go to the index or to cluster/search, changes to the Raft log, and
+// requests about another node's streams to that node by RPC.
+//
+// The router calls the backends concurrently. They have no lock of their own: the stream cache (streams) and
+// the prompt sampler (sampler) each have a mutex, and all other shared state is atomic or immutable.
 package node
 
 import (
@@ -22,7 +33,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// Config of a whole node.
+// Config configures a node.
 type Config struct {
 	Name       string
 	Version    string
@@ -31,64 +42,63 @@ type Config struct {
 	Ingest     ingest.Config
 	ZMQ        zmq.Config
 	Index      IndexConfig
-	// Cluster makes the node a member of a cluster with a log on disk; nil = alone.
+	// Cluster makes the node a cluster member with a Raft log on disk; nil = standalone.
 	Cluster *ClusterConfig
-	// Workers are registered at the start.
+	// Workers are registered at startup.
 	Workers []catalog.Registration
-	// MinWorkers keeps the node from being ready until so many workers are registered.
+	// MinWorkers is the number of workers that must be registered before the node is ready.
 	MinWorkers int
-	// WrapIndex and WrapNetwork, when set, put something around these parts: tests
-	// break them on purpose and see that it is noticed.
+	// WrapIndex and WrapNetwork, if set, wrap the index and the engine network. Tests use them to inject
+	// faults and check that these are detected.
 	WrapIndex   func(indexer.Index) indexer.Index
 	WrapNetwork func(transport.Network) transport.Network
 }
 
-// The ports of membership, log and links where nothing else is said.
+// Default ports for gossip, Raft and the links between nodes.
 const (
 	DefaultGossipPort = "7946"
 	DefaultRaftPort   = "7947"
 	DefaultLinkPort   = "7948"
 )
 
-// DefaultReplicas is how many owners a partition has where nothing else is said.
+// DefaultReplicas is the default number of owners of a partition.
 const DefaultReplicas = 2
 
-// ClusterConfig is what a member of a cluster needs. Addresses are host:port; "" means
-// Host with the port of last time, or the default port when the cluster is founded
-// here, or any free port.
+// ClusterConfig configures a cluster member. Gossip, Raft and Link are host:port addresses. For "",
+// chooseAddresses picks the saved address, the default port or a free port.
 type ClusterConfig struct {
-	Data                     string // folder
-	Label                    string // name of the cluster
-	Host                     string
+	Data                     string // data directory
+	Label                    string // cluster name (--cluster)
+	Host                     string // host to listen on; "" = the local address on the route to the seeds
 	Advertise                string // host that other nodes connect to; "" = the one listened on
 	Gossip, Raft, Link       string
-	Seeds                    []string // membership addresses of members; empty = found, or go on
-	Founders                 bool     // Seeds are the nodes that the cluster begins with: see agree
+	Seeds                    []string // gossip addresses of members; empty = bootstrap, or resume from Data
+	Founders                 bool     // Seeds are the cluster's initial members: see joinOrBootstrap
 	Zone                     string
 	Weight                   float64
 	Replicas                 int
-	RefuseStale              bool
-	QueryDeadline            time.Duration // for what other nodes are asked; 0 = the default of search
-	Grace                    time.Duration // from dead to gone
+	RefuseStale              bool          // fail reads without a lease instead of marking them stale
+	QueryDeadline            time.Duration // for RPCs to other nodes; 0 = the default of package search
+	Grace                    time.Duration // how long a dead node keeps its replicas
 	StripeFrom               uint64        // blocks; see member.Config
-	CopyRate                 int64         // bytes a second for filling copies elsewhere; 0 = no bound
-	SnapshotEvery            time.Duration // 0 = only at the end and when asked for
-	Detection                time.Duration // usual, of a death; 0 = the default of gossip
+	CopyRate                 int64         // limit on outgoing resync traffic, in bytes per second; 0 = unlimited
+	SnapshotEvery            time.Duration // 0 = only at shutdown and on request
+	Detection                time.Duration // typical time to detect a dead node; 0 = the default of package gossip
 	DrainTimeout, DrainDelay time.Duration // see member.Config
 	// Keys authenticate and encrypt all traffic between nodes; nil = none.
 	Keys *keyring.Keyring
 	// MaxProtocol caps the protocol version that this node announces; 0 = member.MaxProtocol.
 	MaxProtocol int
-	// Lease and time-outs, for tests; 0 = the defaults of the packages.
+	// The lease duration and timeouts, for tests; 0 = the defaults of the packages that use them.
 	TServe, LinkTimeout, Heartbeat time.Duration
 }
 
-// minDetection is a beat of 120 ms, below which a pause of a process or of the scheduler
-// passes for a death.
+// minDetection corresponds to a gossip probe interval of 120 ms. With a shorter one, a process pause or a
+// scheduling delay is mistaken for a failure.
 const minDetection = 500 * time.Millisecond
 
-// maxLabel is gossip's bound. maxZone leaves room for the rest of what a node says about
-// itself in one packet.
+// maxLabel is gossip's limit on the cluster name, in bytes. maxZone leaves space for the rest of a node's
+// metadata in one gossip packet.
 const (
 	maxLabel = 64
 	maxZone  = 100
@@ -146,24 +156,24 @@ func (c *ClusterConfig) validate() error {
 	return errors.Join(errs...)
 }
 
-// IndexConfig says how the index uses the machine.
+// IndexConfig selects the index implementation and its CPU and memory resources.
 type IndexConfig struct {
-	Kind        string // "tree", or "reference": the plain model, for judging
-	Lanes       int    // 0 = by the machine
+	Kind        string // "tree", or "reference": the simple model that tests use as an oracle
+	Lanes       int    // 0 = chosen automatically
 	CPUs        string // cores for lanes as in taskset ("2-5,8"); "" = not pinned
 	NUMANode    int    // lanes are pinned to cores of this NUMA node; -1 = not pinned
-	MemoryLimit uint64 // bytes of blocks; 0 = no bound
+	MemoryLimit uint64 // bytes for blocks; 0 = unlimited
 }
 
-// Defaults returns the configuration of a node that was told nothing.
+// Defaults returns the default configuration of a standalone node.
 func Defaults() Config {
 	return Config{Name: "node", Partitions: shard.DefaultPartitions, Index: IndexConfig{Kind: "tree", NUMANode: -1}}
 }
 
-// leastMemory is the smallest limit that makes sense, in bytes.
-const leastMemory = 1 << 20
+// minMemoryLimit is the smallest accepted memory limit, in bytes.
+const minMemoryLimit = 1 << 20
 
-// Validate reports everything that is wrong.
+// Validate returns all configuration errors, joined.
 func (c Config) Validate() error {
 	var errs []error
 	if c.Name == "" {
@@ -175,7 +185,7 @@ func (c Config) Validate() error {
 	if c.Index.Lanes < 0 || c.Index.Lanes > 256 {
 		errs = append(errs, fmt.Errorf("lanes is %d, must be 1 to 256, or 0 for automatic", c.Index.Lanes))
 	}
-	if m := c.Index.MemoryLimit; m > 0 && m < leastMemory {
+	if m := c.Index.MemoryLimit; m > 0 && m < minMemoryLimit {
 		errs = append(errs, fmt.Errorf("a memory limit of %d bytes is too small: add a unit, as in 24G", m))
 	}
 	if c.MinWorkers < 0 {
@@ -206,5 +216,5 @@ func (c Config) Validate() error {
 	return errors.Join(append(errs, in.Validate(), c.Router.Validate(), c.ZMQ.Validate())...)
 }
 
-// shedPeriod is how often the memory bound is looked at.
+// shedPeriod is how often a standalone node checks the memory limit.
 const shedPeriod = member.ShedPeriod

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A name has to fit into the paths of requests, or the member can never be removed.
+// A node name must be usable in a URL path, or the member could never be removed.
 func TestNodeNames(t *testing.T) {
 	for name, ok := range map[string]bool{"n1": true, "näme:7.x%2F": true, "a/b": false, "/": false, "a b": false, "": false} {
 		cfg := Defaults()

@@ -21,10 +21,10 @@ func checkDescriptors(logger *slog.Logger) error {
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		return fmt.Errorf("read the limit on open files: %w", err)
 	}
-	return judgeDescriptors(limit.Cur, logger)
+	return checkDescriptorLimit(limit.Cur, logger)
 }
 
-func judgeDescriptors(limit uint64, logger *slog.Logger) error {
+func checkDescriptorLimit(limit uint64, logger *slog.Logger) error {
 	const remedy = "raise it with ulimit -n 65536 or LimitNOFILE=65536"
 	if least := uint64(reservedDescriptors + streamDescriptors); limit < least {
 		return fmt.Errorf("the limit on open files is %d, but a node needs at least %d; %s", limit, least, remedy)

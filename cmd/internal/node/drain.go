@@ -15,12 +15,12 @@ var _ router.Drainer = (*backend)(nil)
 func (b *backend) DrainWorker(ctx context.Context, d catalog.Drain) error {
 	err := b.node.DrainWorker(ctx, d)
 	if errors.Is(err, state.ErrRefused) {
-		return kindOf{catalog.ErrConflict, err}
+		return kindError{catalog.ErrConflict, err}
 	}
 	return err
 }
 
 // DrainWorker implements router.Drainer.
 func (b *clusterBackend) DrainWorker(ctx context.Context, d catalog.Drain) error {
-	return decide(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.DrainWorker(ctx, d)) })
+	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.DrainWorker(ctx, d)) })
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // --numa-node and --cpus reach the lanes; without them no core is chosen.
-func TestLanesArePinnedWhenTold(t *testing.T) {
+func TestLanesArePinnedOnlyWhenConfigured(t *testing.T) {
 	lane := func(cfg IndexConfig) indexer.LaneStats {
 		cfg.Kind, cfg.Lanes = "tree", 1
 		x, err := newIndex(cfg, nil)

@@ -12,32 +12,32 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 )
 
-// findCluster returns the cluster that this node belongs to, and whether it is to found
-// it, if that has not been done. A node that has one goes on with it, whoever answers; one
-// that has none waits for those that it was told of, and founds where that cannot be a
-// second cluster. waits is told for what.
-func findCluster(ctx context.Context, c *ClusterConfig, folder *disk.Folder, g *gossip.Gossip, waits func(string), logger *slog.Logger) (id string, found bool, err error) {
-	founds := c.Founders || len(c.Seeds) == 0
-	switch id = folder.Identity().ClusterID; {
-	case id != "" && folder.HasData():
-		return id, founds, goOn(ctx, c.Seeds, folder, g, logger) // a founding that was cut short is completed
+// findCluster returns the ID of this node's cluster, and whether the node should bootstrap that cluster
+// unless this has already happened. A node with data stays in its cluster regardless of which seeds respond.
+// A node without data waits for its seeds, and bootstraps only if that cannot create a second cluster.
+// reportWait receives a description of what the call is waiting for.
+func findCluster(ctx context.Context, c *ClusterConfig, dataDir *disk.Folder, g *gossip.Gossip, reportWait func(string), logger *slog.Logger) (id string, bootstrap bool, err error) {
+	mayBootstrap := c.Founders || len(c.Seeds) == 0
+	switch id = dataDir.Identity().ClusterID; {
+	case id != "" && dataDir.HasData():
+		return id, mayBootstrap, rejoin(ctx, c.Seeds, dataDir, g, logger) // completes an interrupted bootstrap
 	case len(c.Seeds) == 0:
-		id, found = rand.Text(), true
+		id, bootstrap = rand.Text(), true
 	case c.Founders:
-		id, found, err = agree(ctx, c.Seeds, g, waits, logger)
+		id, bootstrap, err = joinOrBootstrap(ctx, c.Seeds, g, reportWait, logger)
 	default:
 		id, err = join(ctx, c.Seeds, g, logger)
 	}
 	if err != nil {
 		return "", false, err
 	}
-	return id, found, folder.SetClusterID(id)
+	return id, bootstrap, dataDir.SetClusterID(id)
 }
 
-// goOn looks for the cluster of a node that has one at its seeds. The cluster may need this
-// node, so a seed that does not answer, or that belongs to another one by now, is no reason to
-// end: gossip tries the nodes that the folder remembers as well.
-func goOn(ctx context.Context, seeds []string, folder *disk.Folder, g *gossip.Gossip, logger *slog.Logger) error {
+// rejoin contacts the seeds of a node that already belongs to a cluster. The cluster may need this node, so
+// it starts even if a seed is unreachable or has moved to another cluster. Gossip also tries the peers that
+// are saved in the data directory.
+func rejoin(ctx context.Context, seeds []string, dataDir *disk.Folder, g *gossip.Gossip, logger *slog.Logger) error {
 	if len(seeds) == 0 {
 		return nil
 	}
@@ -46,8 +46,8 @@ func goOn(ctx context.Context, seeds []string, folder *disk.Folder, g *gossip.Go
 	err := g.Join(ctx, seeds)
 	switch {
 	case errors.Is(err, gossip.ErrOtherCluster):
-		if len(folder.Peers()) == 0 {
-			return err // it is its whole cluster, and was told to leave it for another one
+		if len(dataDir.Peers()) == 0 {
+			return err // the node is a one-node cluster, and its seeds belong to a different one
 		}
 		logger.Warn("a seed belongs to another cluster and is ignored; check whether it bootstrapped again after losing its data directory", "error", err)
 	case errors.Is(err, gossip.ErrNobody), errors.Is(err, gossip.ErrUnresolved):
@@ -58,27 +58,27 @@ func goOn(ctx context.Context, seeds []string, folder *disk.Folder, g *gossip.Go
 	return nil
 }
 
-// join returns the cluster of the seeds, and never founds one.
+// join returns the ID of the seeds' cluster. It never bootstraps.
 func join(ctx context.Context, seeds []string, g *gossip.Gossip, logger *slog.Logger) (id string, err error) {
 	logger.Info("joining", "seeds", seeds)
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	if err := joinStarting(ctx, seeds, g); err != nil {
-		if errors.Is(err, gossip.ErrNobody) { // what the other side lacks is seen on this one only
+		if errors.Is(err, gossip.ErrNobody) { // a misconfigured seed shows no error, so give the hint here
 			err = fmt.Errorf("%w A node needs --data to accept members, and --host to accept them from other machines", err)
 		}
 		return "", err
 	}
-	if id, err = meetCluster(ctx, g); err != nil {
+	if id, err = awaitClusterID(ctx, g); err != nil {
 		return "", fmt.Errorf("no node at %v belongs to a cluster: start one node with `kvcluster serve --data DIR`, then join it", seeds)
 	}
 	return id, nil
 }
 
-// joinStarting retries for foundingTime while no seed listens: a script may start the seed
+// joinStarting retries for seedStartupWait while no seed listens: a script may start the seed
 // and this node at the same moment.
 func joinStarting(ctx context.Context, seeds []string, g *gossip.Gossip) error {
-	deadline := time.Now().Add(foundingTime)
+	deadline := time.Now().Add(seedStartupWait)
 	for {
 		err := g.Join(ctx, seeds)
 		if !errors.Is(err, gossip.ErrNobody) || time.Now().After(deadline) {
@@ -92,14 +92,14 @@ func joinStarting(ctx context.Context, seeds []string, g *gossip.Gossip) error {
 	}
 }
 
-// foundingTime is how long a node that joins waits for the seed to found its cluster, if that
-// has only just been started.
-const foundingTime = 5 * time.Second
+// seedStartupWait is how long a joining node waits for a seed that has just started: once for it to listen,
+// and once more for it to bootstrap.
+const seedStartupWait = 5 * time.Second
 
-// meetCluster returns the cluster of the nodes that gossip has met.
-func meetCluster(ctx context.Context, g *gossip.Gossip) (string, error) {
+// awaitClusterID waits until a live gossip peer announces a cluster ID, and returns that ID.
+func awaitClusterID(ctx context.Context, g *gossip.Gossip) (string, error) {
 	self := g.Meta().ServerID
-	ctx, cancel := context.WithTimeout(ctx, foundingTime)
+	ctx, cancel := context.WithTimeout(ctx, seedStartupWait)
 	defer cancel()
 	changed := g.Watch()
 	for {
@@ -116,19 +116,19 @@ func meetCluster(ctx context.Context, g *gossip.Gossip) (string, error) {
 	}
 }
 
-// rememberPeers keeps the addresses of living nodes on disk, so that this one finds them
-// after a restart without a seed.
-func rememberPeers(ctx context.Context, folder *disk.Folder, g *gossip.Gossip) {
+// rememberPeers saves the gossip addresses of live peers whenever the membership changes, so that this node
+// finds them after a restart without a seed.
+func rememberPeers(ctx context.Context, dataDir *disk.Folder, g *gossip.Gossip) {
 	changed := g.Watch()
 	for {
 		var addrs []string
 		for _, p := range g.Peers() {
-			if p.Alive && p.ServerID != folder.Identity().ServerID {
+			if p.Alive && p.ServerID != dataDir.Identity().ServerID {
 				addrs = append(addrs, p.Address)
 			}
 		}
 		if len(addrs) > 0 {
-			_ = folder.SavePeers(addrs) // a hint; a disk that is full is reported by its watcher
+			_ = dataDir.SavePeers(addrs) // only a hint; the disk monitor reports a full disk
 		}
 		select {
 		case <-ctx.Done():

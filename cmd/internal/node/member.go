@@ -31,7 +31,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmtp"
 )
 
-// raftConnections to each server are kept, and raftTimeout bounds one message of raft.
+// raftConnections is the size of the connection pool per Raft server. raftTimeout bounds one Raft RPC.
 const (
 	raftConnections = 3
 	raftTimeout     = 10 * time.Second
@@ -40,29 +40,29 @@ const (
 // joinTimeout bounds the first contact with a cluster.
 const joinTimeout = 30 * time.Second
 
-// runMember runs a member of a cluster: what it has on disk and on the wire is opened
-// here, the rest is package member's.
+// runMember runs a cluster member. It opens the data directory and the sockets, and leaves the rest to
+// package member.
 func runMember(ctx context.Context, cfg Config, sockets transport.Network, logger *slog.Logger) (err error) {
 	c := cfg.Cluster
 	libraries, err := libraryMetrics()
 	if err != nil {
 		return fmt.Errorf("set up Raft and gossip metrics: %w", err)
 	}
-	folder, err := disk.Open(c.Data, logger)
+	dataDir, err := disk.Open(c.Data, logger)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, folder.Close()) }()
-	stores, err := folder.Stores()
+	defer func() { err = errors.Join(err, dataDir.Close()) }()
+	stores, err := dataDir.Stores()
 	if err != nil {
 		return err
 	}
-	if err := folder.SetName(cfg.Name); err != nil {
+	if err := dataDir.SetName(cfg.Name); err != nil {
 		return err
 	}
-	// Whoever joins gets partitions: what would end this process soon is found out before.
+	// A node receives partitions when it joins, so the steps that can fail at startup come before the join.
 	start := &startup{cfg: cfg, began: time.Now(), stored: storedWorkers(stores, logger)}
-	start.noteLabel(c, folder.HasData(), logger)
+	start.noteLabel(c, dataDir.HasData(), logger)
 	server, err := router.Listen(ctx, cfg.Router, start.waits, logger)
 	if err != nil {
 		return err
@@ -72,7 +72,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if err != nil {
 		return err
 	}
-	taken := false // by the member, which closes it
+	taken := false // true once the member owns the index and will close it
 	defer func() {
 		if !taken {
 			err = errors.Join(err, idx.Close())
@@ -82,7 +82,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if err != nil {
 		return err
 	}
-	bound, err := chooseAddresses(ctx, c, folder.HasData(), start.waitsFor(logger))
+	bound, err := chooseAddresses(ctx, c, dataDir.HasData(), start.waitReporter(logger))
 	if err != nil {
 		return err
 	}
@@ -92,7 +92,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	c.warnIfExposed(logger, bound.Gossip, bound.Raft, bound.Link)
 	at := bound.advertised(advertise)
 	self := state.Member{
-		Name: cfg.Name, ServerID: folder.Identity().ServerID, Raft: at.Raft, Link: "tcp://" + at.Link, HTTP: reachable(server.Address(), at.Gossip),
+		Name: cfg.Name, ServerID: dataDir.Identity().ServerID, Raft: at.Raft, Link: "tcp://" + at.Link, HTTP: advertisedHTTP(server.Address(), at.Gossip),
 		Zone: c.Zone, Weight: c.Weight, Version: cfg.Version, Boot: newBoot(),
 	}
 	raftNet, err := raftlog.NewWire(raftlog.WireConfig{ServerID: self.ServerID, Bind: bound.Raft, Advertise: at.Raft, Pool: raftConnections, Timeout: raftTimeout, Logger: logger, Security: c.security()})
@@ -101,14 +101,14 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	}
 	defer func() { err = errors.Join(err, raftNet.Close()) }()
 
-	identity, seeds := folder.Identity(), slices.Clone(c.Seeds)
-	if folder.HasData() {
-		seeds = append(seeds, folder.Peers()...)
+	identity, seeds := dataDir.Identity(), slices.Clone(c.Seeds)
+	if dataDir.HasData() {
+		seeds = append(seeds, dataDir.Peers()...)
 	}
 	g, err := c.newGossip(gossip.Config{
 		Meta: gossip.Meta{
 			Name: self.Name, ServerID: self.ServerID, ClusterID: identity.ClusterID, Boot: self.Boot, Raft: self.Raft, HTTP: self.HTTP,
-			Zone: self.Zone, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: folder.HasData(),
+			Zone: self.Zone, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: dataDir.HasData(),
 		},
 		Bind: bound.Gossip, Advertise: at.Gossip, Label: c.Label, Seeds: seeds,
 		Probe: gossip.BeatFor(c.Detection), Logger: logger,
@@ -125,33 +125,33 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	gossipEnded := make(chan error, 1)
 	go func() { gossipEnded <- g.Run(gossiping) }()
 	defer func() {
-		_ = g.Leave(member.FarewellTimeout) // if it ends before it was a member
+		_ = g.Leave(member.FarewellTimeout) // in case the node exits before it became a member
 		stopGossip()
 		if gerr := <-gossipEnded; gerr != nil && !errors.Is(gerr, context.Canceled) {
 			err = errors.Join(err, gerr)
 		}
 	}()
-	go func() { _ = folder.Run(gossiping) }() // ends with the gossip
+	go func() { _ = dataDir.Run(gossiping) }() // stops together with gossip
 
-	id, found, err := findCluster(ctx, c, folder, g, start.waitsFor(logger), logger)
+	id, bootstrap, err := findCluster(ctx, c, dataDir, g, start.waitReporter(logger), logger)
 	if err != nil {
 		return err
 	}
 	raftNet.SetCluster(id)
-	go rememberPeers(gossiping, folder, g)
+	go rememberPeers(gossiping, dataDir, g)
 
 	staleReads := search.StaleMark
 	if c.RefuseStale {
 		staleReads = search.StaleRefuse
 	}
 	m, err := member.New(member.Config{
-		Self: self, ClusterID: id, Found: found, Partitions: cfg.Partitions, Replicas: c.Replicas, MaxProtocol: c.MaxProtocol,
+		Self: self, ClusterID: id, Found: bootstrap, Partitions: cfg.Partitions, Replicas: c.Replicas, MaxProtocol: c.MaxProtocol,
 		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logger,
 		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay,
 		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: cfg.Index.MemoryLimit > 0,
 	}, member.Deps{
-		Links: translatedNetwork{zmtp.Network{Security: c.security()}, "tcp://" + bound.Link}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: folder.LowSpace,
-		Snapshots: snapshot.Dir(folder.Dir()),
+		Links: translatedNetwork{zmtp.Network{Security: c.security()}, "tcp://" + bound.Link}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: dataDir.LowSpace,
+		Snapshots: snapshot.Dir(dataDir.Dir()),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			taken = true
 			faults.Store(&onFault)
@@ -162,11 +162,11 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		return err
 	}
 	start.member.Store(m)
-	running, withdrawn, stop := lifetime(ctx, m)
+	running, withdrawn, stop := memberContext(ctx, m)
 	defer stop()
 	err = m.Run(running, func(ctx context.Context) error {
-		warnOfFounding(cfg, m.Node().View(), logger)
-		b := newClusterBackend(cfg, m, folder, g)
+		warnOfIgnoredFlags(cfg, m.Node().View(), logger)
+		b := newClusterBackend(cfg, m, dataDir, g)
 		var prompts sampler
 		cfg.Router.OnPrompt = prompts.offer
 		heal := ingest.HealDeps{Prompts: prompts.shared(m, cfg.Name), DumpSlot: b.DumpSlot}
@@ -179,33 +179,33 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			return err
 		}
 		r := router.New(cfg.Router, b, logger)
-		r.RegisterMetrics(metric.Collector(m, g, folder, c.Keys), libraries)
+		r.RegisterMetrics(metric.Collector(m, g, dataDir, c.Keys), libraries)
 		return r.Serve(ctx, server)
 	})
 	switch {
 	case withdrawn.Load() && (err == nil || errors.Is(err, control.ErrRemoved)):
 		return nil
 	case errors.Is(err, control.ErrLeft):
-		// A clean end: what watches over the process must not start it again.
-		logger.Info("this node has left the cluster", "data", folder.Dir())
+		// Exit successfully, so that a service manager does not restart the process.
+		logger.Info("this node has left the cluster", "data", dataDir.Dir())
 		return nil
 	case err == nil && len(m.Control().View().Members) > 1:
-		logger.Info("this node is still a member: restart it with the same data directory, or run kvcluster remove", "name", cfg.Name, "data", folder.Dir())
+		logger.Info("this node is still a member: restart it with the same data directory, or run kvcluster remove", "name", cfg.Name, "data", dataDir.Dir())
 	}
 	return err
 }
 
-// openIndexEarly opens the index before there is who handles its faults: he is stored
-// later, and before anything is written.
+// openIndexEarly opens the index before its fault handler exists. The caller must store the handler in the
+// returned pointer before the first write.
 func openIndexEarly(cfg Config, logger *slog.Logger) (indexer.Index, *atomic.Pointer[indexer.FaultHandler], error) {
 	faults := &atomic.Pointer[indexer.FaultHandler]{}
 	idx, err := openIndex(cfg, logger, func(h indexer.Header, err error) { (*faults.Load())(h, err) })
 	return idx, faults, err
 }
 
-// reachable is where others reach what listens at an address: one that is every address
-// of the machine is none that helps them.
-func reachable(listening net.Addr, gossip string) string {
+// advertisedHTTP returns the address at which other nodes and clients reach a listener. A wildcard host is
+// of no use to them, so it is replaced by the host of the gossip address.
+func advertisedHTTP(listening net.Addr, gossip string) string {
 	at := listening.String()
 	host, port, err := net.SplitHostPort(at)
 	if err != nil {
@@ -220,8 +220,8 @@ func reachable(listening net.Addr, gossip string) string {
 	return at
 }
 
-// registerWorkers tells the cluster about the workers that this node was started with.
-// What the cluster knows better is no reason to end: partitions were given to this node.
+// registerWorkers registers the workers of --workers, and retries while the cluster is unavailable. A
+// rejected registration is only logged: the node already owns partitions and must keep running.
 func registerWorkers(ctx context.Context, b *clusterBackend, workers []catalog.Registration, logger *slog.Logger) error {
 	for _, r := range workers {
 		for {
@@ -242,9 +242,9 @@ func registerWorkers(ctx context.Context, b *clusterBackend, workers []catalog.R
 	return nil
 }
 
-// warnOfFounding says which flags are not what the cluster was founded with: they are
-// fixed for its life. A flag that has its default was probably not given.
-func warnOfFounding(cfg Config, v *state.View, logger *slog.Logger) {
+// warnOfIgnoredFlags warns of flags that apply only at bootstrap and differ from the cluster's values. A flag
+// at its default was probably not given, and is skipped.
+func warnOfIgnoredFlags(cfg Config, v *state.View, logger *slog.Logger) {
 	if cfg.Partitions != shard.DefaultPartitions && cfg.Partitions != v.Cluster.Partitions {
 		logger.Warn("--partitions is ignored: it was fixed at bootstrap", "given", cfg.Partitions, "cluster_has", v.Cluster.Partitions)
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// The mock engine's duplicates, hash-only offload and sliding window score as its caches say.
+// Scores match the mock engine's caches with duplicate blocks, hash-only offload and a sliding window.
 func TestMockEngineCaches(t *testing.T) {
 	traffic := trace.DefaultGenerate(300)
 	traffic.UserTokens.Median, traffic.SystemPrompts, traffic.MaxTokens, traffic.TurnsMean = 300, 4, 4096, 3

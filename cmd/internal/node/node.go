@@ -17,11 +17,10 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// Run runs a node until ctx is done. It returns nil after a clean end.
+// Run runs a node until ctx is done. It returns nil after a clean shutdown.
 //
-// Start order: index, network, node, HTTP. Stop order is the reverse: no new query,
-// then no new event, then the sockets, then the trees, so that nothing uses what is
-// already gone.
+// A standalone node starts the engine sockets, the index, ingest and HTTP, in that order. It stops them in
+// reverse order, so that no component uses one that is already closed.
 func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	if err := cfg.Validate(); err != nil {
 		return err
@@ -97,7 +96,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	}
 }
 
-// shedLoop tells the translators how much the index wants to be rid of (rule N8).
+// shedLoop periodically passes the translators the share of blocks that the index needs dropped (N8).
 func shedLoop(ctx context.Context, n *cluster.Node) {
 	t := time.NewTicker(shedPeriod)
 	defer t.Stop()

@@ -39,16 +39,16 @@ const (
 // sampler keeps recent query prompts of the groups in which some stream is healing. While
 // none is, a query costs it one atomic load.
 type sampler struct {
-	armed atomic.Bool
+	armed atomic.Bool // false while no group is sampled; written under mu
 	mu    struct {
-		sync.Mutex
-		until   map[indexer.GroupID]time.Time
-		recent  []ingest.Prompt // oldest first
-		tokens  int             // cost of recent
-		count   uint64          // of prompts ever kept
-		cursors map[string]uint64
-		window  time.Time
-		spent   int // in the window
+		sync.Mutex                               // guards the fields below
+		until      map[indexer.GroupID]time.Time // when sampling ends, per group
+		recent     []ingest.Prompt               // oldest first
+		tokens     int                           // total sampleCost of recent
+		count      uint64                        // number of prompts ever kept
+		cursors    map[string]uint64             // per requesting node, count at its previous take
+		window     time.Time                     // start of the current sampleWindow
+		spent      int                           // sampleCost charged in the current window
 	}
 }
 

@@ -28,19 +28,19 @@ type Recovery struct {
 // Recover makes the stopped node of a data directory the only member of a new cluster that has
 // the old one's workers. Without write it only inspects. It may be repeated after a failure.
 func Recover(dir string, write bool, logger *slog.Logger) (r Recovery, err error) {
-	folder, err := disk.OpenExisting(dir, logger)
+	dataDir, err := disk.OpenExisting(dir, logger)
 	if err != nil {
 		return r, err
 	}
-	defer func() { err = errors.Join(err, folder.Close()) }()
-	stores, err := folder.Stores()
+	defer func() { err = errors.Join(err, dataDir.Close()) }()
+	stores, err := dataDir.Stores()
 	if err != nil {
 		return r, err
 	}
 	if r.View, err = raftlog.Stored(stores); err != nil {
 		return r, err
 	}
-	id := folder.Identity()
+	id := dataDir.Identity()
 	self, ok := r.View.Member(id.Name)
 	if !ok || self.ServerID != id.ServerID {
 		return r, fmt.Errorf("the node in %s never joined a cluster or was removed from it; use the data directory of a member", dir)
@@ -55,7 +55,7 @@ func Recover(dir string, write bool, logger *slog.Logger) (r Recovery, err error
 	clusterID := rand.Text()
 	err = raftlog.Recover(stores, raftlog.Server{ID: raft.ServerID(self.ServerID), Address: raft.ServerAddress(self.Raft)}, clusterID, logger)
 	if err == nil {
-		err = folder.ReplaceClusterID(clusterID)
+		err = dataDir.ReplaceClusterID(clusterID)
 	}
 	if err != nil {
 		return r, fmt.Errorf("%w; fix the cause and run recover again before starting the node", err)
@@ -73,7 +73,7 @@ func storedWorkers(stores raftlog.Stores, logger *slog.Logger) func() *catalog.V
 			return nil
 		}
 		if v.Cluster.ClusterID == "" {
-			return nil // it has not received the log yet
+			return nil // the node has not received the log yet
 		}
 		return v.Catalog
 	})

@@ -13,5 +13,5 @@ func (b *clusterBackend) Replicas() int { return b.node.View().Cluster.Replicas 
 
 // SetReplicas implements router.Replicator.
 func (b *clusterBackend) SetReplicas(ctx context.Context, n int) error {
-	return decide(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return memberError(b.m.Control().SetReplicas(ctx, n)) })
+	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return memberError(b.m.Control().SetReplicas(ctx, n)) })
 }

@@ -60,7 +60,7 @@ func (b *clusterBackend) serveReach(ctx context.Context, _ string, req []byte) (
 
 // rerouteAttempt paces the attempts for one disconnected source.
 type rerouteAttempt struct {
-	at    time.Time
+	at    time.Time // time of the next attempt
 	delay time.Duration
 }
 
@@ -112,7 +112,7 @@ func (b *clusterBackend) reroute(ctx context.Context, ids []uint64, logger *slog
 		}
 	}
 	ids = slices.DeleteFunc(ids, func(id uint64) bool { return len(candidates[id]) == 0 })
-	back := b.reachable(ctx, ids) // an engine that has just started answers this node too
+	back := b.reachable(ctx, ids) // this node, too, reaches an engine that has just started
 	var batch []state.Command
 	for i, id := range ids {
 		if a := assignments[id]; a.Node == b.cfg.Name && !slices.Contains(back, id) {

@@ -24,15 +24,16 @@ const (
 )
 
 // snapshotPacer decides when a snapshot is due. A snapshot is only of use while every engine
-// can still replay the batch at which it was taken.
+// can still replay the batch at which it was taken. The paceSnapshots goroutine owns the pacer.
 type snapshotPacer struct {
-	streams map[streamLife]streamProgress
+	streams map[streamIncarnation]streamProgress
 }
 
-type streamLife struct {
-	instance string
-	rank     uint32
-	life     uint64
+// streamIncarnation identifies one incarnation of a rank.
+type streamIncarnation struct {
+	instance    string
+	rank        uint32
+	incarnation uint64
 }
 
 // streamProgress has a stream's sequence at the latest snapshot and at the latest poll.
@@ -41,12 +42,12 @@ type streamProgress struct{ saved, seen int64 }
 // due reports whether, at its present rate, a stream will have used half of its engine's
 // replay buffer by the next poll. The other half is for the time that a node is down.
 func (p *snapshotPacer) due(streams []router.StreamStatus) (due bool) {
-	next := make(map[streamLife]streamProgress, len(streams))
+	next := make(map[streamIncarnation]streamProgress, len(streams))
 	for _, s := range streams {
 		if !s.CanReplay || s.Sequence < 0 {
 			continue
 		}
-		key, depth := streamLife{s.Instance, s.Rank, s.Life}, int64(cmp.Or(s.ReplayDepth, defaultReplayDepth))
+		key, depth := streamIncarnation{s.Instance, s.Rank, s.Life}, int64(cmp.Or(s.ReplayDepth, defaultReplayDepth))
 		was, known := p.streams[key]
 		if !known { // no snapshot has this incarnation, so it needs the engine's whole history
 			was.seen = s.Sequence

@@ -16,20 +16,20 @@ import (
 	"github.com/kvcluster/kvcluster/router"
 )
 
-// streams knows the streams of all nodes: each is read by one of them, and any of them
-// is asked for all.
+// streams reports and controls the streams of the whole cluster. Each stream has one ingest node, but any
+// node may receive a request about it. The fields outside mu are immutable after construction.
 type streams struct {
-	name string
+	name string // this node
 	m    *member.Member
-	own  func() []router.StreamStatus
+	own  func() []router.StreamStatus // returns the streams that this node ingests
 	mu   struct {
-		sync.Mutex
-		last []router.StreamStatus
-		at   time.Time
+		sync.Mutex                       // guards last and at; not held during RPCs
+		last       []router.StreamStatus // cached result of remote
+		at         time.Time             // when last was fetched
 	}
 }
 
-// The calls between nodes about streams, in msgpack.
+// RPC methods for streams. Requests and responses are msgpack.
 const (
 	methodStreams   = "node.streams"   // nothing -> []router.StreamStatus
 	methodPositions = "node.positions" // nothing -> []streamPosition
@@ -43,8 +43,8 @@ type streamControl struct {
 }
 
 const (
-	// streamsFor is how long an answer is good enough.
-	streamsFor = 250 * time.Millisecond
+	// streamsCacheTTL is how long the streams of other nodes are cached.
+	streamsCacheTTL = 250 * time.Millisecond
 	// streamsTimeout bounds the wait for another node.
 	streamsTimeout = time.Second
 )
@@ -52,7 +52,7 @@ const (
 func newStreams(name string, m *member.Member, own func() []router.StreamStatus) *streams {
 	s := &streams{name: name, m: m, own: own}
 	m.Handle(methodStreams, func(context.Context, string, []byte) ([]byte, error) {
-		return encodeStreams(s.mine())
+		return encodeStreams(s.local())
 	})
 	m.Handle(methodPositions, func(context.Context, string, []byte) ([]byte, error) { return msgpack.Marshal(s.ownPositions()) })
 	m.Handle(methodControl, func(ctx context.Context, _ string, req []byte) ([]byte, error) {
@@ -60,12 +60,12 @@ func newStreams(name string, m *member.Member, own func() []router.StreamStatus)
 		if err := msgpack.Unmarshal(req, &c); err != nil {
 			return nil, fmt.Errorf("decode: %w", err)
 		}
-		return nil, s.here(ctx, c)
+		return nil, s.controlLocal(ctx, c)
 	})
 	return s
 }
 
-func (s *streams) mine() []router.StreamStatus {
+func (s *streams) local() []router.StreamStatus {
 	own := s.own()
 	for i := range own {
 		own[i].Reader = s.name
@@ -73,39 +73,39 @@ func (s *streams) mine() []router.StreamStatus {
 	return own
 }
 
-func (s *streams) here(ctx context.Context, c streamControl) error {
+func (s *streams) controlLocal(ctx context.Context, c streamControl) error {
 	if c.Pause {
 		return s.m.Node().Ingest().Pause(ctx, c.Instance, c.Rank)
 	}
 	return s.m.Node().Ingest().Resume(ctx, c.Instance, c.Rank)
 }
 
-// control pauses or resumes a stream wherever it is read.
+// control pauses or resumes a stream at its ingest node.
 func (s *streams) control(ctx context.Context, instance string, rank uint32, pause bool) error {
 	c := streamControl{instance, rank, pause}
-	reader := s.name
+	ingestNode := s.name
 	v := s.m.Node().View()
 	for _, src := range v.Catalog.Sources() {
 		for _, r := range src.Ranks {
 			if src.Instance == instance && r.Rank == rank {
-				reader = v.Assignments[src.ID].Node
+				ingestNode = v.Assignments[src.ID].Node
 			}
 		}
 	}
-	if reader == s.name {
-		return s.here(ctx, c)
+	if ingestNode == s.name {
+		return s.controlLocal(ctx, c)
 	}
 	req, err := msgpack.Marshal(c)
 	if err != nil {
 		return err
 	}
-	_, err = s.m.Call(ctx, reader, methodControl, req)
+	_, err = s.m.Call(ctx, ingestNode, methodControl, req)
 	return err
 }
 
 // all returns the streams of every node. Local ones are never cached: they feed counters, and
 // a slow refresh could replace newer values with older ones.
-func (s *streams) all() []router.StreamStatus { return slices.Concat(s.remote(), s.mine()) }
+func (s *streams) all() []router.StreamStatus { return slices.Concat(s.remote(), s.local()) }
 
 // degraded counts the ranks in all that lost events and kept their blocks.
 func (s *streams) degraded() (n int) {
@@ -129,28 +129,28 @@ func (s *streams) degraded() (n int) {
 // that does not respond in time are missing, and are shown as pending.
 func (s *streams) remote() []router.StreamStatus {
 	s.mu.Lock()
-	if time.Since(s.mu.at) < streamsFor {
+	if time.Since(s.mu.at) < streamsCacheTTL {
 		defer s.mu.Unlock()
 		return s.mu.last
 	}
 	s.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), streamsTimeout)
 	defer cancel()
-	out := slices.Concat(slices.Collect(maps.Values(callAll[[]router.StreamStatus](ctx, s.m, s.readers(), methodStreams, nil)))...)
+	out := slices.Concat(slices.Collect(maps.Values(callAll[[]router.StreamStatus](ctx, s.m, s.ingestPeers(), methodStreams, nil)))...)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.last, s.mu.at = out, time.Now()
 	return out
 }
 
-// readers returns the other live ingest nodes.
-func (s *streams) readers() []string {
-	readers := map[string]bool{}
+// ingestPeers returns the other live ingest nodes.
+func (s *streams) ingestPeers() []string {
+	ingestPeers := map[string]bool{}
 	for _, a := range s.m.Node().View().Assignments {
-		readers[a.Node] = true
+		ingestPeers[a.Node] = true
 	}
-	delete(readers, s.name)
-	return slices.DeleteFunc(slices.Collect(maps.Keys(readers)), func(name string) bool { return !s.m.Alive(name) })
+	delete(ingestPeers, s.name)
+	return slices.DeleteFunc(slices.Collect(maps.Keys(ingestPeers)), func(name string) bool { return !s.m.Alive(name) })
 }
 
 // streamPosition is how far a rank with a replay endpoint has been read.
@@ -172,7 +172,7 @@ func (s *streams) ownPositions() (out []streamPosition) {
 	return out
 }
 
-// positions is all with only the fields that pace snapshots, and cheap enough to poll.
+// positions is like all, but sets only the fields that pace snapshots and is cheap enough to poll.
 func (s *streams) positions(ctx context.Context) []router.StreamStatus {
 	if !s.m.Node().View().Supports(state.Protocol8) {
 		return s.all()
@@ -180,7 +180,7 @@ func (s *streams) positions(ctx context.Context) []router.StreamStatus {
 	ctx, cancel := context.WithTimeout(ctx, streamsTimeout)
 	defer cancel()
 	all := s.ownPositions()
-	for _, theirs := range callAll[[]streamPosition](ctx, s.m, s.readers(), methodPositions, nil) {
+	for _, theirs := range callAll[[]streamPosition](ctx, s.m, s.ingestPeers(), methodPositions, nil) {
 		all = append(all, theirs...)
 	}
 	out := make([]router.StreamStatus, len(all))

@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-func TestWarnOfFounding(t *testing.T) {
+func TestWarnOfIgnoredFlags(t *testing.T) {
 	v := &state.View{}
 	v.Cluster.Partitions, v.Cluster.Replicas = 256, 2
 	for _, c := range []struct {
@@ -23,7 +23,7 @@ func TestWarnOfFounding(t *testing.T) {
 		{256, 3, []string{"--replicas", "given=3", "cluster_has=2"}},
 	} {
 		var log bytes.Buffer
-		warnOfFounding(Config{Partitions: c.partitions, Cluster: &ClusterConfig{Replicas: c.replicas}}, v, slog.New(slog.NewTextHandler(&log, nil)))
+		warnOfIgnoredFlags(Config{Partitions: c.partitions, Cluster: &ClusterConfig{Replicas: c.replicas}}, v, slog.New(slog.NewTextHandler(&log, nil)))
 		for _, want := range c.want {
 			if !strings.Contains(log.String(), want) {
 				t.Errorf("%d, %d: %q does not say %q", c.partitions, c.replicas, &log, want)
@@ -35,7 +35,7 @@ func TestWarnOfFounding(t *testing.T) {
 	}
 }
 
-func TestReachable(t *testing.T) {
+func TestAdvertisedHTTP(t *testing.T) {
 	for _, c := range [][3]string{
 		{"0.0.0.0:8090", "10.0.0.1:7946", "10.0.0.1:8090"},
 		{"[::]:8090", "10.0.0.1:7946", "10.0.0.1:8090"},
@@ -46,7 +46,7 @@ func TestReachable(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := reachable(at, c[1]); got != c[2] {
+		if got := advertisedHTTP(at, c[1]); got != c[2] {
 			t.Errorf("%s with gossip at %s: %s, want %s", c[0], c[1], got, c[2])
 		}
 	}

@@ -6,9 +6,10 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/control"
 )
 
-// frail says whose death the cluster could not make good by itself, and why; "" when any one
-// node may die, or when too many have already. copies is how many the partitions have.
-func frail(q control.Quorum, members []control.MemberInfo, copies int) string {
+// cannotLose names the node whose failure the cluster could not recover from by itself, and the reason. It
+// returns "" if any one node may fail. A quorum that is already lost is not reported here. replicas is the
+// number of replicas per partition.
+func cannotLose(q control.Quorum, members []control.MemberInfo, replicas int) string {
 	var votes string
 	nodes := 0
 	for _, m := range members {
@@ -22,16 +23,16 @@ func frail(q control.Quorum, members []control.MemberInfo, copies int) string {
 	}
 	switch {
 	case nodes == 1:
-		return alone
+		return cannotLoseOnlyNode
 	case q.Voters == 1 && q.Alive == 1:
 		return fmt.Sprintf("%s: it is the only voter among %d nodes", votes, nodes)
 	case q.Voters > 0 && q.Alive == q.Needed:
 		return fmt.Sprintf("another voter: %d of %d are left, and %d are needed", q.Alive, q.Voters, q.Needed)
-	case copies == 1:
+	case replicas == 1:
 		return "a node: each partition has one replica (bootstrapped with --replicas 1)"
 	}
 	return ""
 }
 
-// alone is what frail says of a node without others.
-const alone = "this node: there is no other"
+// cannotLoseOnlyNode is the result of cannotLose for a single node.
+const cannotLoseOnlyNode = "this node: there is no other"

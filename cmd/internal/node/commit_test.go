@@ -13,18 +13,17 @@ import (
 	"github.com/kvcluster/kvcluster/router"
 )
 
-// Who waits for a decision that cannot come hears so soon, and who is missing; an election is
-// waited for.
-func TestDecideWithoutMajority(t *testing.T) {
+// Without a quorum, awaitCommit fails early and names the missing voters. It waits out an election.
+func TestAwaitCommitWithoutQuorum(t *testing.T) {
 	good := control.Quorum{Voters: 3, Alive: 3, Needed: 2, Led: true}
 	voting := control.Quorum{Voters: 3, Alive: 2, Needed: 2, Missing: []state.Member{{Name: "n3"}}}
 	lost := control.Quorum{Voters: 3, Alive: 1, Needed: 2, Missing: []state.Member{{Name: "n2"}, {Name: "n3"}}}
 	for _, c := range []struct {
 		name    string
 		before  control.Quorum
-		after   control.Quorum // what is known after changes
+		after   control.Quorum // the quorum once the time in changes has passed
 		changes time.Duration
-		decided time.Duration // 0 = never
+		decided time.Duration // when the commit succeeds; 0 = never
 		want    string
 		within  time.Duration
 	}{
@@ -33,7 +32,7 @@ func TestDecideWithoutMajority(t *testing.T) {
 		{"lost, and not seen at once", good, lost, 5 * time.Second, 0, "n2, n3", 6 * time.Second},
 		{"back in time", lost, good, time.Second, 3 * time.Second, "", 3 * time.Second},
 		{"an election", voting, good, 4 * time.Second, 4 * time.Second, "", 4 * time.Second},
-		{"nobody is elected", voting, voting, 0, 0, "no Raft leader", decideTimeout},
+		{"nobody is elected", voting, voting, 0, 0, "no Raft leader", commitTimeout},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -44,7 +43,7 @@ func TestDecideWithoutMajority(t *testing.T) {
 					}
 					return c.after
 				}
-				err := decide(t.Context(), quorum, func(ctx context.Context) error {
+				err := awaitCommit(t.Context(), quorum, func(ctx context.Context) error {
 					decided := make(<-chan time.Time)
 					if c.decided > 0 {
 						decided = time.After(c.decided)
