@@ -153,13 +153,13 @@ func TestAlertsAndCountersUnderFaults(t *testing.T) {
 	overlap(t, mostlyIdle)
 	flags := []string{"--memory-limit", "2M"}
 	c := startCluster(t, 3, flags...)
-	c.awaitSpare()
+	c.awaitFaultTolerant()
 	counters := watchCounters(t, c.urls())
 	urls, n1, sockets := c.urls(), c.nodes["n1"].url, newSockets(t)
 	prompt := makePrompt(1, 0, 8, 0)
-	var engines []*handDriven
+	var engines []*manualEngine
 	for id := range 6 {
-		e := newHandDriven(t, sockets, n1, "m", id+1, func(e *handDriven) { e.noReplay = id == 0 })
+		e := newManualEngine(t, sockets, n1, "m", id+1, func(e *manualEngine) { e.noReplay = id == 0 })
 		e.store(prompt, 0, 8, indexer.Device)
 		e.settle(prompt)
 		engines = append(engines, e)
@@ -227,7 +227,7 @@ func TestAlertsAndCountersUnderFaults(t *testing.T) {
 	family := 0
 	fired(func() {
 		family = (family + 1) % 1000
-		if _, err := tryAsk(n1, "m", makePrompt(family, 0, 1, 0)); err != nil {
+		if _, err := tryQuery(n1, "m", makePrompt(family, 0, 1, 0)); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -236,7 +236,7 @@ func TestAlertsAndCountersUnderFaults(t *testing.T) {
 }
 
 // encodeStore returns the events that store a one-block prompt, without queueing them.
-func encodeStore(e *handDriven, prompt []uint32) []encode.Event {
+func encodeStore(e *manualEngine, prompt []uint32) []encode.Event {
 	e.store(prompt, 0, 1, indexer.Device)
 	events := e.pending
 	e.pending, e.events = nil, nil
@@ -247,9 +247,9 @@ func encodeStore(e *handDriven, prompt []uint32) []encode.Event {
 func TestAlertsWithOtherPolicies(t *testing.T) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3, "--on-loss", "keep", "--stale-reads", "refuse", "--partitions", "3")
-	c.awaitSpare()
+	c.awaitFaultTolerant()
 	n1 := c.nodes["n1"].url
-	e := newHandDriven(t, newSockets(t), n1, "m", 1, func(e *handDriven) { e.noReplay = true })
+	e := newManualEngine(t, newSockets(t), n1, "m", 1, func(e *manualEngine) { e.noReplay = true })
 
 	// Short prompts with one first block fill a single partition.
 	fired := expectAlerts(t, c.urls(), "KVClusterStreamDegraded", "KVClusterOutOfBalance")
@@ -267,7 +267,7 @@ func TestAlertsWithOtherPolicies(t *testing.T) {
 
 	// The survivor has lost the stream's ingest node, and cannot replace it without a quorum.
 	ingest := listenerOf(t, n1, e.id).Reader
-	survivor := c.nodes[c.holder(func(m memberView) bool { return m.Name != ingest })]
+	survivor := c.nodes[c.findMember(func(m memberView) bool { return m.Name != ingest })]
 	unreadable := func(want float64) {
 		t.Helper()
 		await(t, 30*time.Second, func() string {
@@ -300,7 +300,7 @@ func TestAlertsOfTheIndex(t *testing.T) {
 	var corrupt, stall atomic.Bool
 	urls := startNodes(t, 3, func(c *node.Config) {
 		c.WrapIndex = func(x indexer.Index) indexer.Index {
-			return &broken{
+			return &brokenIndex{
 				Index: x,
 				write: func(w indexer.Writer, f indexer.Frame) error {
 					if !corrupt.CompareAndSwap(true, false) {
@@ -320,7 +320,7 @@ func TestAlertsOfTheIndex(t *testing.T) {
 			}
 		}
 	})
-	e := newHandDriven(t, newSockets(t), urls[0], "m", 1, nil)
+	e := newManualEngine(t, newSockets(t), urls[0], "m", 1, nil)
 	prompt := makePrompt(1, 0, 8, 0)
 	e.store(prompt, 0, 4, indexer.Device)
 	e.settle(prompt)

@@ -15,9 +15,9 @@ import (
 )
 
 // awaitCurrent polls until a response is unmarked, and requires that one to have the final score.
-func awaitCurrent(t *testing.T, url string, e *handDriven, prompt []uint32, blocks int) {
+func awaitCurrent(t *testing.T, url string, e *manualEngine, prompt []uint32, blocks int) {
 	t.Helper()
-	if got := ask(t, url, e.model, prompt).Scores[e.id]["0"] / blockTokens; got != blocks {
+	if got := queryPrompt(t, url, e.model, prompt).Scores[e.id]["0"] / blockTokens; got != blocks {
 		t.Errorf("%s: the first unmarked response credits %d blocks, want %d", url, got, blocks)
 	}
 }
@@ -43,7 +43,7 @@ func TestBacklogMarksResponses(t *testing.T) {
 				name := cfg.Name
 				names, cfg.Partitions = append(names, name), 4
 				cfg.WrapIndex = func(x indexer.Index) indexer.Index {
-					return &broken{Index: x, write: func(w indexer.Writer, f indexer.Frame) error {
+					return &brokenIndex{Index: x, write: func(w indexer.Writer, f indexer.Frame) error {
 						if slow.Load() == name {
 							time.Sleep(2 * time.Millisecond)
 						}
@@ -51,7 +51,7 @@ func TestBacklogMarksResponses(t *testing.T) {
 					}}
 				}
 			})
-			e := newHandDriven(t, newSockets(t), urls[0], "m", 1, nil)
+			e := newManualEngine(t, newSockets(t), urls[0], "m", 1, nil)
 			last := makePrompt(1, 0, 8, 0)
 			e.settle(last)
 			var members []api.Member
@@ -68,7 +68,7 @@ func TestBacklogMarksResponses(t *testing.T) {
 			e.send()
 			for _, url := range urls {
 				await(t, 30*time.Second, func() string {
-					ans, err := tryAsk(url, "m", last)
+					ans, err := tryQuery(url, "m", last)
 					if err != nil || !ans.Partial || !strings.Contains(strings.Join(ans.Missing, ";"), "instance") ||
 						!slices.ContainsFunc(ans.Missing, func(m string) bool { return api.IsBacklog(m) && strings.Contains(m, c.reason) }) {
 						return fmt.Sprintf("%s: error %v, missing %q", url, err, ans.Missing)
@@ -97,7 +97,7 @@ func TestBacklogAfterAPause(t *testing.T) {
 	overlap(t, cpuBound)
 	c := startCluster(t, 1)
 	url := c.anyURL()
-	e := newHandDriven(t, newSockets(t), url, "m", 1, func(e *handDriven) { e.noReplay = true })
+	e := newManualEngine(t, newSockets(t), url, "m", 1, func(e *manualEngine) { e.noReplay = true })
 	evicted, filler := makePrompt(1, 0, 8, 0), makePrompt(2, 0, 512, 0)
 	e.store(evicted, 0, 8, indexer.Device)
 	e.settle(evicted)

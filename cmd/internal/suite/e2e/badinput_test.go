@@ -17,15 +17,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// healthy is a worker that must notice nothing of what others do wrong.
-type healthy struct {
-	*handDriven
+// healthyWorker is a well-behaved worker that bad input from other clients and engines must not affect.
+type healthyWorker struct {
+	*manualEngine
 	prompts [][]uint32
 }
 
-func newHealthy(tb testing.TB, url, name string) *healthy {
-	h := &healthy{}
-	h.handDriven = newHandDriven(tb, newSockets(tb), url, name, 81, func(e *handDriven) { e.told = model.New[string](model.Config{}) })
+func newHealthy(tb testing.TB, url, name string) *healthyWorker {
+	h := &healthyWorker{}
+	h.manualEngine = newManualEngine(tb, newSockets(tb), url, name, 81, func(e *manualEngine) { e.oracle = model.New[string](model.Config{}) })
 	for branch := range 3 {
 		p := makePrompt(1, branch, 12, 6)
 		h.prompts = append(h.prompts, p)
@@ -33,16 +33,16 @@ func newHealthy(tb testing.TB, url, name string) *healthy {
 	}
 	h.remove(h.prompts[1], indexer.Device, 8)
 	h.settle(h.prompts...)
-	h.unharmed("at the beginning")
+	h.checkUnaffected("at the beginning")
 	return h
 }
 
-// unharmed compares all answers with what the worker said, before and after it goes on.
-func (h *healthy) unharmed(when string) {
+// checkUnaffected compares the worker's scores with its oracle, before and after it publishes more batches.
+func (h *healthyWorker) checkUnaffected(when string) {
 	h.tb.Helper()
 	for range 2 {
 		for _, p := range h.prompts {
-			if diff := difference(h.tb, h.url, h.model, h.told, []*handDriven{h.handDriven}, p); diff != "" {
+			if diff := difference(h.tb, h.url, h.model, h.oracle, []*manualEngine{h.manualEngine}, p); diff != "" {
 				h.tb.Errorf("%s: the healthy worker: %s", when, diff)
 			}
 		}
@@ -56,7 +56,7 @@ func (h *healthy) unharmed(when string) {
 	}
 }
 
-// post sends bytes as JSON and returns what came back.
+// post sends a raw body and returns the response's status and body.
 func post(tb testing.TB, url, contentType string, body []byte) (int, string) {
 	tb.Helper()
 	resp, err := http.Post(url, contentType, bytes.NewReader(body))
@@ -71,8 +71,7 @@ func post(tb testing.TB, url, contentType string, body []byte) (int, string) {
 	return resp.StatusCode, string(ans)
 }
 
-// Bad requests: each has its status and a text that says what is wrong, and none costs
-// anybody anything.
+// Each bad request gets the expected status and a message that names the error. None affects a healthy worker.
 func TestBadRequests(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
@@ -81,7 +80,7 @@ func TestBadRequests(t *testing.T) {
 	for _, c := range []struct {
 		name, path, body string
 		status           int
-		says             string
+		wantText         string
 	}{
 		{"no JSON", "/query", `{"model_name":"good","token_ids":[1,2`, 400, "JSON"},
 		{"text instead of JSON", "/query", `give me everything`, 400, "JSON"},
@@ -138,8 +137,8 @@ func TestBadRequests(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			status, ans := post(t, url+c.path, "application/json", []byte(c.body))
-			if status != c.status || !strings.Contains(ans, c.says) || ans == "" {
-				t.Errorf("HTTP %d %.300q, want %d with %q", status, ans, c.status, c.says)
+			if status != c.status || !strings.Contains(ans, c.wantText) || ans == "" {
+				t.Errorf("HTTP %d %.300q, want %d with %q", status, ans, c.status, c.wantText)
 			}
 			if status == 409 || status == 404 {
 				var e struct{ Error string }
@@ -177,7 +176,7 @@ func TestBadRequests(t *testing.T) {
 			}
 		})
 	}
-	h.unharmed("after all bad requests")
+	h.checkUnaffected("after all bad requests")
 	if n := len(listWorkers(t, url)); n != 1 {
 		t.Errorf("%d workers are registered, want 1: a refused registration has left something", n)
 	}
@@ -189,7 +188,7 @@ func listWorkers(tb testing.TB, url string) (ws []map[string]any) {
 	return ws
 }
 
-// Fields that nobody knows are no error: clients of all dialects send some.
+// Unknown fields are ignored, because clients of every dialect send some.
 func TestUnknownFieldsAreIgnored(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
@@ -197,10 +196,10 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 	if status, ans := post(t, url+"/query", "application/json", []byte(body)); status != 200 {
 		t.Errorf("HTTP %d %s", status, ans)
 	}
-	h.unharmed("after unknown fields")
+	h.checkUnaffected("after unknown fields")
 }
 
-// Sizes at the edge of what a number may be are either refused or do no harm.
+// Extreme sizes and numbers are either rejected or harmless.
 func TestAbsurdSizes(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
@@ -219,29 +218,29 @@ func TestAbsurdSizes(t *testing.T) {
 		t.Errorf("a model name of a megabyte: HTTP %d %.100s", status, ans)
 	}
 	million := make([]uint32, 1_000_000)
-	if ans := ask(t, url, "good", million); len(ans.Scores) != 0 {
+	if ans := queryPrompt(t, url, "good", million); len(ans.Scores) != 0 {
 		t.Errorf("a million zeros score %v", ans.Scores)
 	}
-	// Many ranks of one worker, most of them on one endpoint.
+	// One worker with many ranks, all on one endpoint.
 	const ranks = 1000
 	for rank := range uint32(ranks) {
 		if status, ans := register("many", rank*100, "good", blockTokens); status != 201 {
 			t.Fatalf("rank %d: HTTP %d %s", rank*100, status, ans)
 		}
 	}
-	h.unharmed("with a worker of many ranks")
+	h.checkUnaffected("with a worker of many ranks")
 	if status, ans := call(t, "POST", url+"/unregister", map[string]any{"instance_id": "many", "model_name": "good"}, nil); status != 200 {
 		t.Errorf("unregister %d ranks: HTTP %d %s", ranks, status, ans)
 	}
-	h.unharmed("after the worker of many ranks has gone")
+	h.checkUnaffected("after the worker of many ranks has gone")
 }
 
-// A stream that cannot be had says so, and others go on.
+// A stream with an unreachable endpoint reports the error, and other streams continue.
 func TestUnreachableEndpoint(t *testing.T) {
 	overlap(t, mostlyIdle)
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
-	unreachable := []string{"tcp://127.0.0.1:1", "tcp://nowhere.invalid:5557", "tcp://" + listenDeaf(t), "ipc:///nonexistent/socket"}
+	unreachable := []string{"tcp://127.0.0.1:1", "tcp://nowhere.invalid:5557", "tcp://" + listenSilent(t), "ipc:///nonexistent/socket"}
 	for i, endpoint := range unreachable {
 		id := 200 + i
 		if status, ans := call(t, "POST", url+"/register", map[string]any{"instance_id": id, "endpoint": endpoint, "model_name": "good", "block_size": blockTokens}, nil); status != 201 {
@@ -257,13 +256,13 @@ func TestUnreachableEndpoint(t *testing.T) {
 			return fmt.Sprintf("%s is shown as %+v", endpoint, l)
 		})
 	}
-	h.unharmed("beside streams that cannot be had")
+	h.checkUnaffected("beside streams that cannot be had")
 	if n := metricAt(t, url, "dynamo_kvindexer_listeners", `status="pending"`) + metricAt(t, url, "dynamo_kvindexer_listeners", `status="failed"`); n != 4 {
 		t.Errorf("%v streams are counted as pending or failed, want 4", n)
 	}
 }
 
-// Two sources cannot bind one port: the second says so.
+// A source that cannot bind its port reports the error.
 func TestBoundPortInUse(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
@@ -282,14 +281,14 @@ func TestBoundPortInUse(t *testing.T) {
 		}
 		return ""
 	})
-	h.unharmed("beside a port in use")
+	h.checkUnaffected("beside a port in use")
 }
 
-// Blocks of another size than registered are not indexed, and it can be seen.
+// Blocks whose size differs from the registered one are not indexed, and the mismatch is reported.
 func TestBlockSizeMismatch(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
-	e := newHandDriven(t, h.net, url, "good", 220, nil)
+	e := newManualEngine(t, h.net, url, "good", 220, nil)
 	p := makePrompt(3, 0, 8, 0)
 	e.store(p, 0, 8, indexer.Device)
 	for i := range e.pending { // the same tokens in blocks of twice the size
@@ -320,10 +319,10 @@ func TestBlockSizeMismatch(t *testing.T) {
 	if n := e.score(p); n != 3 {
 		t.Errorf("blocks of the right size score %d behind the wrong ones, want 3", n)
 	}
-	h.unharmed("beside blocks of another size")
+	h.checkUnaffected("beside blocks of another size")
 }
 
-// A node on a port that is taken does not start, and says what to do.
+// A node whose HTTP port is in use fails to start, and the error gives the remedy.
 func TestTwoNodesOnOnePort(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
@@ -333,5 +332,5 @@ func TestTwoNodesOnOnePort(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "port in use") || !strings.Contains(err.Error(), "choose another port") {
 		t.Errorf("a second node on %s: %v", cfg.Router.Address, err)
 	}
-	h.unharmed("beside a second node")
+	h.checkUnaffected("beside a second node")
 }

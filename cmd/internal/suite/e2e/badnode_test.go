@@ -19,9 +19,9 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/member"
 )
 
-// runs runs the command until it ends by itself and returns its exit code and what it
-// said.
-func (c *processes) runs(args ...string) (code int, said string) {
+// runCommand runs kvcluster to completion and returns its exit code and combined output. After 45 s it kills
+// the command and returns -1.
+func (c *processes) runCommand(args ...string) (code int, output string) {
 	c.tb.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 45*time.Second)
 	defer cancel()
@@ -41,34 +41,34 @@ func (c *processes) runs(args ...string) (code int, said string) {
 	return 0, out.String()
 }
 
-// lastLine is what a command ends with: the error.
-func lastLine(said string) string {
-	lines := strings.Split(strings.TrimSpace(said), "\n")
+// lastLine returns the last line of a command's output, which is the error if the command failed.
+func lastLine(output string) string {
+	lines := strings.Split(strings.TrimSpace(output), "\n")
 	return lines[len(lines)-1]
 }
 
-// refused runs a command that must fail with a code, and whose last line must have all
-// that is wanted.
-func (c *processes) refused(what string, code int, wants []string, args ...string) {
+// expectFailure runs a command that must exit with code, and whose last line must contain all of wants.
+func (c *processes) expectFailure(what string, code int, wants []string, args ...string) {
 	c.tb.Helper()
-	got, said := c.runs(args...)
-	last := lastLine(said)
+	got, output := c.runCommand(args...)
+	last := lastLine(output)
 	if got != code {
-		c.tb.Errorf("%s: exit code %d, want %d\n%s", what, got, code, said)
+		c.tb.Errorf("%s: exit code %d, want %d\n%s", what, got, code, output)
 	}
 	for _, want := range wants {
 		if !strings.Contains(last, want) {
 			c.tb.Errorf("%s: says %q, want %q in it", what, last, want)
 		}
 	}
-	if strings.Contains(said, "panic:") || strings.Contains(said, "goroutine ") {
-		c.tb.Errorf("%s: a panic\n%s", what, said)
+	if strings.Contains(output, "panic:") || strings.Contains(output, "goroutine ") {
+		c.tb.Errorf("%s: a panic\n%s", what, output)
 	}
 	c.tb.Logf("%s: %s", what, last)
 }
 
-// answersAll waits until every node answers some prompts completely, and compares them.
-func (x *clusterTraffic) answersAll(when string) {
+// checkAllNodes waits for unmarked responses to a sample of prompts at every node, and compares them with
+// the oracle.
+func (x *clusterTraffic) checkAllNodes(when string) {
 	x.t.Helper()
 	n := len(x.fleet.Plan().Trace().Requests)
 	for _, url := range x.c.urls() {
@@ -87,8 +87,8 @@ func (x *clusterTraffic) answersAll(when string) {
 	}
 }
 
-// onlyMembers fails unless these are the members and nobody else is even seen.
-func (c *processes) onlyMembers(when string, names ...string) {
+// expectMembers fails unless /members lists exactly these nodes, with no joining or refused one beside them.
+func (c *processes) expectMembers(when string, names ...string) {
 	c.tb.Helper()
 	ms := c.members()
 	if got := sortedNames(ms); fmt.Sprint(got) != fmt.Sprint(names) {
@@ -96,8 +96,8 @@ func (c *processes) onlyMembers(when string, names ...string) {
 	}
 }
 
-// outsider is a node in this process that speaks to a cluster's membership.
-func outsider(t *testing.T, edit func(*gossip.Config)) *gossip.Gossip {
+// startForeignGossip starts a gossip node in this process that does not belong to the cluster.
+func startForeignGossip(t *testing.T, edit func(*gossip.Config)) *gossip.Gossip {
 	t.Helper()
 	cfg := gossip.Config{
 		Meta: gossip.Meta{
@@ -118,7 +118,7 @@ func outsider(t *testing.T, edit func(*gossip.Config)) *gossip.Gossip {
 	return g
 }
 
-// closedPort is an address where nobody listens.
+// closedPort returns an address on which nothing listens.
 func closedPort(t *testing.T) string {
 	free, err := freeAddresses(1)
 	if err != nil {
@@ -127,16 +127,15 @@ func closedPort(t *testing.T) string {
 	return free[0]
 }
 
-// What an operator can do wrong costs nobody anything and is answered in words: three
-// nodes hold what a fleet has told them, and after each attempt they are the members that
-// they were, nobody else is, and every answer is complete and exact.
-func TestClusterBadDays(t *testing.T) {
+// Operator mistakes are rejected with an explanation and do no harm. Three nodes index a fleet. After each
+// mistake the membership is unchanged, and every response is complete and exact.
+func TestClusterOperatorMistakes(t *testing.T) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	x := startTraffic(t, c, requests(60), 60)
 	x.settle()
 	members := []string{"n1", "n2", "n3"}
-	await(t, 10*time.Second, func() string { // the port that the system chose, of the founder too
+	await(t, 10*time.Second, func() string { // every node, including the bootstrap node, announces the port that the kernel chose
 		for name, m := range c.members() {
 			if "http://"+m.HTTP != c.nodes[name].url {
 				return fmt.Sprintf("%s serves at %s, members are told %s", name, c.nodes[name].url, m.HTTP)
@@ -155,11 +154,11 @@ func TestClusterBadDays(t *testing.T) {
 	join := func(seed, name string, flags ...string) []string {
 		return append([]string{"join", seed, "--name", name, "--data", in(name), "--listen", "127.0.0.1:0", "--lanes", "1", "--io-threads", "1"}, flags...)
 	}
-	// A folder of another cluster, which has ended, and a copy of a member's.
+	// Prepare the data directory of another, stopped cluster, and a copy of a member's directory.
 	other := &processes{tb: t, dir: t.TempDir(), bin: c.bin, nodes: map[string]*nodeProcess{}}
 	other.start("m1")
 	foreign := filepath.Join(other.dir, "m1")
-	other.endAll()
+	other.stopAll()
 	if err := os.CopyFS(in("copy"), os.DirFS(in("n2"))); err != nil {
 		t.Fatal(err)
 	}
@@ -167,9 +166,9 @@ func TestClusterBadDays(t *testing.T) {
 		t.Fatal(err)
 	}
 	serves := strings.TrimPrefix(c.nodes["n1"].url, "http://")
-	nobody := closedPort(t)
-	later := outsider(t, func(g *gossip.Config) { g.Meta.Protocol = member.MaxProtocol + 1 }).Address()
-	ahead := outsider(t, func(g *gossip.Config) { g.Clock = func() time.Time { return time.Now().Add(time.Hour) } }).Address()
+	closedAddress := closedPort(t)
+	later := startForeignGossip(t, func(g *gossip.Config) { g.Meta.Protocol = member.MaxProtocol + 1 }).Address()
+	ahead := startForeignGossip(t, func(g *gossip.Config) { g.Clock = func() time.Time { return time.Now().Add(time.Hour) } }).Address()
 
 	for _, bad := range []struct {
 		what  string
@@ -182,7 +181,7 @@ func TestClusterBadDays(t *testing.T) {
 		{"the name of a member", 1, []string{`"n2"`, "another name"}, join(c.seed, "s3", "--name", "n2")},
 		{"the folder of that attempt, under a name that is free, and another mistake", 1, []string{"label", `"other"`}, join(c.seed, "s3", "--cluster", "other")},
 		{"an address that resolves to nothing", 1, []string{"no-such-host.invalid"}, join("no-such-host.invalid:7946", "s4")},
-		{"an address where nobody is", 1, []string{nobody, "Cannot connect"}, join(nobody, "s5")},
+		{"an address where nobody is", 1, []string{closedAddress, "Cannot connect"}, join(closedAddress, "s5")},
 		{"the HTTP port instead of that of the membership", 1, []string{"not a kvcluster gossip port"}, join(serves, "s6")},
 		{"nodes of another version", 1, []string{fmt.Sprint("protocol version ", member.MaxProtocol+1), "v9.9.9", "same release"}, join(later, "s7")},
 		{"nodes whose clock is an hour ahead", 1, []string{"clock", "behind", "NTP"}, join(ahead, "s8")},
@@ -204,12 +203,12 @@ func TestClusterBadDays(t *testing.T) {
 			return join(c.seed, "s16")
 		}()},
 	} {
-		c.refused(bad.what, bad.code, bad.wants, bad.args...)
-		c.onlyMembers(bad.what, members...)
-		x.answersAll(bad.what)
+		c.expectFailure(bad.what, bad.code, bad.wants, bad.args...)
+		c.expectMembers(bad.what, members...)
+		x.checkAllNodes(bad.what)
 	}
 
-	// The same, from the side of those who come.
+	// The protocol and clock checks again, with the incompatible node as the one that joins.
 	for _, come := range []struct {
 		what string
 		want error
@@ -220,54 +219,53 @@ func TestClusterBadDays(t *testing.T) {
 			g.Meta.ClusterID, g.Clock = "", func() time.Time { return time.Now().Add(-time.Hour) }
 		}},
 	} {
-		g := outsider(t, come.edit)
+		g := startForeignGossip(t, come.edit)
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		err := g.Join(ctx, []string{c.seed})
 		cancel()
 		if !errors.Is(err, come.want) {
 			t.Errorf("%s: %v", come.what, err)
 		}
-		c.onlyMembers(come.what, members...)
-		x.answersAll(come.what)
+		c.expectMembers(come.what, members...)
+		x.checkAllNodes(come.what)
 	}
 
-	// What may not be asked of members.
+	// Invalid membership commands.
 	url := c.nodes["n1"].url
-	c.refused("removal of a member that is alive", 1, []string{"n2", "alive", "--force"}, "remove", "n2", "--server", url)
-	c.refused("removal of oneself", 1, []string{"n1", "alive"}, "remove", "n1", "--server", url)
-	c.refused("removal of nobody", 3, []string{"no such member"}, "remove", "n7", "--server", url)
-	c.refused("leave of nobody", 3, []string{"no such member"}, "leave", "n7", "--server", url)
-	c.refused("members of a port that is none of HTTP", 4, []string{"HTTP address"}, "members", "--server", c.seed)
-	c.onlyMembers("at the end", members...)
-	x.answersAll("at the end")
+	c.expectFailure("removal of a member that is alive", 1, []string{"n2", "alive", "--force"}, "remove", "n2", "--server", url)
+	c.expectFailure("removal of oneself", 1, []string{"n1", "alive"}, "remove", "n1", "--server", url)
+	c.expectFailure("removal of nobody", 3, []string{"no such member"}, "remove", "n7", "--server", url)
+	c.expectFailure("leave of nobody", 3, []string{"no such member"}, "leave", "n7", "--server", url)
+	c.expectFailure("members of a port that is none of HTTP", 4, []string{"HTTP address"}, "members", "--server", c.seed)
+	c.expectMembers("at the end", members...)
+	x.checkAllNodes("at the end")
 	c.awaitBalanced(3)
 }
 
-// A node whose disk has damaged what it keeps does not start, says which file and what to
-// do, and the others answer all the while. After what it says has been done, it is back
-// and has its share.
-func TestClusterDamagedFolder(t *testing.T) {
+// A node with a damaged data directory does not start, and its error names the file and the remedy. The other
+// nodes keep serving. After the remedy the node rejoins and owns partitions again.
+func TestClusterDamagedDataDir(t *testing.T) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	x := startTraffic(t, c, requests(60), 60)
 	x.settle()
-	victim := c.holder(func(m memberView) bool { return m.Role != "leader" })
-	folder := filepath.Join(c.dir, victim)
+	victim := c.findMember(func(m memberView) bool { return m.Role != "leader" })
+	dataDir := filepath.Join(c.dir, victim)
 	c.kill(victim)
 	whole := filepath.Join(c.dir, "whole")
-	if err := os.CopyFS(whole, os.DirFS(folder)); err != nil {
+	if err := os.CopyFS(whole, os.DirFS(dataDir)); err != nil {
 		t.Fatal(err)
 	}
-	args := []string{"serve", "--name", victim, "--data", folder, "--listen", "127.0.0.1:0", "--lanes", "1", "--io-threads", "1"}
+	args := []string{"serve", "--name", victim, "--data", dataDir, "--listen", "127.0.0.1:0", "--lanes", "1", "--io-threads", "1"}
 	damage := func(file string, change func([]byte) []byte) {
 		t.Helper()
-		if err := os.RemoveAll(folder); err != nil {
+		if err := os.RemoveAll(dataDir); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.CopyFS(folder, os.DirFS(whole)); err != nil {
+		if err := os.CopyFS(dataDir, os.DirFS(whole)); err != nil {
 			t.Fatal(err)
 		}
-		path := filepath.Join(folder, file)
+		path := filepath.Join(dataDir, file)
 		raw, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -284,7 +282,7 @@ func TestClusterDamagedFolder(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Everywhere: raft.db also has pages that are free, and what was in them.
+	// Flip every occurrence, because free pages of raft.db may hold old versions of the data.
 	flipIn := func(what string) func([]byte) []byte {
 		flipped := []byte(what)
 		flipped[len(what)/2] ^= 0x10
@@ -310,13 +308,13 @@ func TestClusterDamagedFolder(t *testing.T) {
 		{"no identity", "identity.json", gone},
 	} {
 		damage(bad.file, bad.change)
-		wants := []string{filepath.Join(folder, bad.file), "Move the directory", "kvcluster remove", "join"}
-		c.refused(bad.what, 1, wants, args...)
-		x.answersAll(bad.what)
+		wants := []string{filepath.Join(dataDir, bad.file), "Move the directory", "kvcluster remove", "join"}
+		c.expectFailure(bad.what, 1, wants, args...)
+		x.checkAllNodes(bad.what)
 	}
 
-	// What the message says.
-	if err := os.Rename(folder, folder+".damaged"); err != nil {
+	// Apply the remedy from the error message.
+	if err := os.Rename(dataDir, dataDir+".damaged"); err != nil {
 		t.Fatal(err)
 	}
 	await(t, 20*time.Second, func() string {
@@ -325,21 +323,21 @@ func TestClusterDamagedFolder(t *testing.T) {
 		}
 		return ""
 	})
-	if code, said := c.runs("remove", victim, "--server", c.anyURL()); code != 0 {
-		t.Fatalf("remove: exit code %d: %s", code, said)
+	if code, output := c.runCommand("remove", victim, "--server", c.anyURL()); code != 0 {
+		t.Fatalf("remove: exit code %d: %s", code, output)
 	}
 	c.start(victim)
 	c.awaitBalanced(3)
 	if m := c.members()[victim]; m.Ready == 0 {
 		t.Errorf("it has no share: %+v", m)
 	}
-	x.answersAll("afterwards")
+	x.checkAllNodes("afterwards")
 	x.settle()
 }
 
-// Two of three nodes are dead, so the log decides nothing: whoever asks for a decision is
-// told what is missing, the last node ends when it is told to although somebody waits, and
-// one that starts alone says what it waits for and ends too. Then all come back.
+// Two of three nodes are dead, so Raft commits nothing. A write fails with an error that names the missing
+// voters. The last node shuts down on SIGTERM although a request is pending. A node that starts alone reports
+// what it waits for, and also shuts down. Then all nodes return.
 func TestClusterWithoutQuorum(t *testing.T) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
@@ -349,15 +347,15 @@ func TestClusterWithoutQuorum(t *testing.T) {
 	c.kill("n3")
 	n1 := c.nodes["n1"]
 	lacks := []string{"cannot confirm Raft commit", "1 of 3 voters", "2 are needed", "n2, n3"}
-	// No leave and no removal here: what is refused now may still be done when the others are back.
-	c.refused("a registration", 1, lacks, "register", "77", "tcp://127.0.0.1:9", "--model", "m", "--block-size", "16", "--server", n1.url)
-	for _, look := range []string{"members", "shards", "status"} {
-		if code, said := c.runs(look, "--server", n1.url); code != 0 {
-			t.Errorf("%s: exit code %d: %s", look, code, said)
+	// Leave and remove are not tried, because a command that fails here may still commit once a quorum returns.
+	c.expectFailure("a registration", 1, lacks, "register", "77", "tcp://127.0.0.1:9", "--model", "m", "--block-size", "16", "--server", n1.url)
+	for _, subcommand := range []string{"members", "shards", "status"} {
+		if code, output := c.runCommand(subcommand, "--server", n1.url); code != 0 {
+			t.Errorf("%s: exit code %d: %s", subcommand, code, output)
 		}
 	}
 
-	sent, told := make(chan struct{}), make(chan string, 1)
+	sent, result := make(chan struct{}), make(chan string, 1)
 	go func() {
 		trace := httptrace.WithClientTrace(context.Background(), &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { close(sent) }})
 		body := strings.NewReader(`{"instance_id":78,"endpoint":"tcp://127.0.0.1:9","model_name":"m","block_size":16}`)
@@ -370,11 +368,11 @@ func TestClusterWithoutQuorum(t *testing.T) {
 				err = errors.New(resp.Status)
 			}
 		}
-		told <- err.Error()
+		result <- err.Error()
 	}()
 	<-sent
-	c.end("n1", 15*time.Second)
-	t.Logf("who waited was told: %s", <-told)
+	c.stopNode("n1", 15*time.Second)
+	t.Logf("who waited was told: %s", <-result)
 
 	free, err := freeAddresses(1)
 	if err != nil {
@@ -385,9 +383,9 @@ func TestClusterWithoutQuorum(t *testing.T) {
 		t.Fatal(err)
 	}
 	missing := []string{"1 of 3 voters", "2 are needed", "n2", "n3"}
-	lacking := func(said string, wants ...string) string {
+	lacking := func(output string, wants ...string) string {
 		for _, want := range wants {
-			if !strings.Contains(said, want) {
+			if !strings.Contains(output, want) {
 				return want
 			}
 		}
@@ -395,8 +393,8 @@ func TestClusterWithoutQuorum(t *testing.T) {
 	}
 	await(t, 20*time.Second, func() string {
 		raw, _ := os.ReadFile(alone.log)
-		_, said, _ := strings.Cut(string(raw), "does not serve yet")
-		if want := lacking(said, missing...); want != "" {
+		_, output, _ := strings.Cut(string(raw), "does not serve yet")
+		if want := lacking(output, missing...); want != "" {
 			return fmt.Sprintf("it does not say %q: %s", want, lastLines(alone.log, 3))
 		}
 		return ""
@@ -406,26 +404,26 @@ func TestClusterWithoutQuorum(t *testing.T) {
 			t.Errorf("%s of a node that waits: HTTP %d %s", path, status, body)
 		}
 	}
-	c.refused("members of a node that waits", 4, append(missing, "no node serves yet", "starting"), "members", "--server", free[0])
-	for _, args := range [][]string{{"status"}, {"status", "--json"}} { // alive is healthy: others may wait for that to start
-		if code, said := c.runs(append(args, "--server", free[0])...); code != 0 || lacking(said, missing...) != "" {
-			t.Errorf("%v of a node that waits: exit code %d\n%s", args, code, said)
+	c.expectFailure("members of a node that waits", 4, append(missing, "no node serves yet", "starting"), "members", "--server", free[0])
+	for _, args := range [][]string{{"status"}, {"status", "--json"}} { // a live node counts as healthy, because starting the others may depend on that
+		if code, output := c.runCommand(append(args, "--server", free[0])...); code != 0 || lacking(output, missing...) != "" {
+			t.Errorf("%v of a node that waits: exit code %d\n%s", args, code, output)
 		}
 	}
 	c.nodes["n1"] = alone
-	c.end("n1", 15*time.Second)
+	c.stopNode("n1", 15*time.Second)
 
 	c.startAll(nil, "n1", "n2", "n3")
 	x.settle()
 }
 
-// end ends a node in order, which must not take longer than limit.
-func (c *processes) end(name string, limit time.Duration) {
+// stopNode sends a node SIGTERM and requires it to exit within limit.
+func (c *processes) stopNode(name string, limit time.Duration) {
 	c.tb.Helper()
-	c.endWith(name, syscall.SIGTERM, limit)
+	c.stopNodeWith(name, syscall.SIGTERM, limit)
 }
 
-func (c *processes) endWith(name string, s os.Signal, limit time.Duration) {
+func (c *processes) stopNodeWith(name string, s os.Signal, limit time.Duration) {
 	c.tb.Helper()
 	p := c.nodes[name]
 	c.signal(name, s)
@@ -435,9 +433,8 @@ func (c *processes) endWith(name string, s os.Signal, limit time.Duration) {
 	delete(c.nodes, name)
 }
 
-// A founder that dies while it founds its cluster, in whatever moment, does so when it is
-// started again.
-func TestClusterFoundingCutShort(t *testing.T) {
+// A node that is killed at any point of its bootstrap completes the bootstrap after a restart.
+func TestClusterInterruptedBootstrap(t *testing.T) {
 	overlap(t, mostlyIdle)
 	bin, err := buildOnce()
 	if err != nil {
@@ -452,12 +449,12 @@ func TestClusterFoundingCutShort(t *testing.T) {
 		time.Sleep(after)
 		p.Kill()
 		c.start("n1")
-		c.end("n1", 15*time.Second)
+		c.stopNode("n1", 15*time.Second)
 	}
 }
 
-// Whoever gives up a first join, in whatever moment, leaves no member behind; a node that
-// has its share and is stopped is one that may come back.
+// An interrupt at any point of a first join leaves no member behind. A node that is interrupted after it has
+// received its partitions stays a member.
 func TestClusterInterruptedJoin(t *testing.T) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 2)
@@ -475,7 +472,7 @@ func TestClusterInterruptedJoin(t *testing.T) {
 		})
 		time.Sleep(after)
 		c.nodes[name] = p
-		c.endWith(name, os.Interrupt, 15*time.Second)
+		c.stopNodeWith(name, os.Interrupt, 15*time.Second)
 		await(t, 20*time.Second, func() string {
 			if m, there := c.members()[name]; there && m.Phase != "joining" {
 				return fmt.Sprintf("interrupted after %v it is a member: %+v\n%s", after, m, lastLines(p.log, 10))
@@ -486,15 +483,15 @@ func TestClusterInterruptedJoin(t *testing.T) {
 	c.awaitBalanced(2)
 	c.start("n3")
 	c.awaitBalanced(3)
-	time.Sleep(3 * time.Second) // two looks at its share
-	c.endWith("n3", os.Interrupt, 15*time.Second)
+	time.Sleep(3 * time.Second) // long enough for the node to poll its share of partitions twice
+	c.stopNodeWith("n3", os.Interrupt, 15*time.Second)
 	if _, there := c.members()["n3"]; !there {
 		t.Error("n3 was stopped, and is no member any more")
 	}
 }
 
-// A member that has died is shown as such wherever one looks, cannot leave, and is removed;
-// one that is alive leaves. Programs are told in JSON what has become of both.
+// Every command shows a dead member as dead. It cannot leave but can be removed, and a live member can leave.
+// With --json, both commands report their result.
 func TestClusterDeadMember(t *testing.T) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
@@ -509,18 +506,18 @@ func TestClusterDeadMember(t *testing.T) {
 	for what, wants := range map[string][]string{
 		"shards": {"n3    DEAD", "0 unavailable"}, "status": {"n3 is dead", "partitions under-replicated", "DEAD"}, "members": {"dead"}, "shards --all": {"n3 (dead)"},
 	} {
-		code, said := c.runs(append(strings.Fields(what), server...)...)
+		code, output := c.runCommand(append(strings.Fields(what), server...)...)
 		for _, want := range wants {
-			if code != 0 || !strings.Contains(said, want) {
-				t.Errorf("%s: exit code %d, want %q in\n%s", what, code, want, said)
+			if code != 0 || !strings.Contains(output, want) {
+				t.Errorf("%s: exit code %d, want %q in\n%s", what, code, want, output)
 			}
 		}
 	}
-	c.refused("leave of a dead member", 1, []string{"dead", "kvcluster remove n3"}, append([]string{"leave", "n3"}, server...)...)
+	c.expectFailure("leave of a dead member", 1, []string{"dead", "kvcluster remove n3"}, append([]string{"leave", "n3"}, server...)...)
 	for _, x := range [][3]string{{"remove", "n3", "removed"}, {"leave", "n2", "left"}} {
-		code, said := c.runs(append([]string{x[0], x[1], "--json"}, server...)...)
-		if want := fmt.Sprintf(`{"member":%q,"status":%q}`, x[1], x[2]); code != 0 || lastLine(said) != want {
-			t.Errorf("%s: exit code %d, want %s\n%s", x[0], code, want, said)
+		code, output := c.runCommand(append([]string{x[0], x[1], "--json"}, server...)...)
+		if want := fmt.Sprintf(`{"member":%q,"status":%q}`, x[1], x[2]); code != 0 || lastLine(output) != want {
+			t.Errorf("%s: exit code %d, want %s\n%s", x[0], code, want, output)
 		}
 	}
 }

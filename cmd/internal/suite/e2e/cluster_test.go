@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// awaitSources waits until every source has a reader.
+// awaitSources waits until n sources have an ingest node.
 func (c *processes) awaitSources(n int) {
 	c.tb.Helper()
 	await(c.tb, 30*time.Second, func() string {
@@ -21,7 +21,7 @@ func (c *processes) awaitSources(n int) {
 	})
 }
 
-// awaitGone waits until a node has left: no member any more, its process ended.
+// awaitGone waits until a node has left: it is no longer a member, and its process has exited.
 func (c *processes) awaitGone(name string) {
 	c.tb.Helper()
 	p := c.nodes[name]
@@ -32,7 +32,7 @@ func (c *processes) awaitGone(name string) {
 		}
 		return ""
 	})
-	if err := p.Wait(20 * time.Second); err != nil { // a supervisor would restart it
+	if err := p.Wait(20 * time.Second); err != nil { // after a non-zero exit a supervisor would restart it
 		c.tb.Errorf("the process of %s, which left, %v", name, err)
 	}
 }

@@ -20,7 +20,7 @@ import (
 
 // buildOnce builds the command once for all tests that need processes.
 var buildOnce = sync.OnceValues(func() (string, error) {
-	dir, err := folderOfProcess()
+	dir, err := processTempDir()
 	if err != nil {
 		return "", err
 	}
@@ -32,45 +32,44 @@ var buildOnce = sync.OnceValues(func() (string, error) {
 	return out, nil
 })
 
-// folderOfProcess makes a folder that goes when this process ends, whatever ends it: a test
-// that takes too long, or an interrupt, runs no clean-up. So another process waits for that.
-func folderOfProcess() (string, error) {
+// processTempDir creates a directory that is deleted however this process ends. A test timeout or an interrupt
+// runs no cleanup functions, so a child process waits for the exit and deletes it.
+func processTempDir() (string, error) {
 	dir, err := os.MkdirTemp("", "kvcluster-e2e-")
 	if err != nil {
 		return "", err
 	}
 	after := exec.Command("sh", "-c", `cat; rm -rf "$0"`, dir)
-	after.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // an interrupt is not for it
-	if _, err = after.StdinPipe(); err == nil {             // ends with this process
+	after.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // keeps a terminal interrupt from reaching the child
+	if _, err = after.StdinPipe(); err == nil {             // the pipe closes when this process exits
 		err = after.Start()
 	}
 	if err != nil {
 		return "", errors.Join(err, os.RemoveAll(dir))
 	}
-	go func() { _ = after.Wait() }() // and has the pipe until then
+	go func() { _ = after.Wait() }() // also keeps the pipe referenced until then
 	return dir, nil
 }
 
-// processes is a cluster of real node processes on loopback.
+// processes is a cluster of real node processes on loopback. It has no lock: the test goroutine changes it.
 type processes struct {
 	tb    testing.TB
-	dir   string
-	bin   string
-	nodes map[string]*nodeProcess
-	seed  string // membership address of the first node
-	// founders have the membership addresses of nodes that are all started with the same
-	// command: serve, with those of all as seeds. Without them the first founds, others join.
-	founders map[string][3]string // membership, log, links
+	dir   string                  // holds each node's data directory and log
+	bin   string                  // the binary for the next node that starts
+	nodes map[string]*nodeProcess // the running nodes, by name
+	seed  string                  // gossip address of the first node
+	// initialMembers holds the addresses of nodes that all start with the same command: serve, with all of them
+	// as seeds. If it is empty, the first node bootstraps and the others join it.
+	initialMembers map[string][3]string // gossip, Raft, link
 }
 
 type nodeProcess struct {
 	*rig.Node
 	name, url, log string
-	gone           bool // ended on purpose
+	gone           bool // killed on purpose
 }
 
-// startCluster starts n nodes, the first of which founds the cluster, and waits until
-// all are ready.
+// startCluster starts n nodes, the first of which bootstraps the cluster, and waits until all are ready.
 func startCluster(tb testing.TB, n int, flags ...string) *processes {
 	tb.Helper()
 	bin, err := buildOnce()
@@ -86,7 +85,7 @@ func startCluster(tb testing.TB, n int, flags ...string) *processes {
 	return c
 }
 
-// start starts a node, anew or with the folder that it had, and waits until it serves.
+// start starts a node, with its earlier data directory if it has one, and waits until it serves.
 func (c *processes) start(name string, flags ...string) *nodeProcess {
 	c.tb.Helper()
 	p, err := c.tryStart(name, flags...)
@@ -104,15 +103,15 @@ func (c *processes) tryStart(name string, flags ...string) (*nodeProcess, error)
 	return p, err
 }
 
-// begin starts a node's process.
+// begin starts a node's process without waiting for it.
 func (c *processes) begin(name string, flags ...string) (*nodeProcess, error) {
 	l := rig.Launcher{Command: []string{c.bin}, Dir: c.dir, Seed: c.seed}
 	l.Env = []string{"KVCLUSTER_DRAIN_DELAY=0"} // not a flag, which an older binary would refuse
 	args := []string{"--probe-after", "300ms", "--restart-gap", "5ms", "--restart-gap-max", "20ms", "--lanes", "1", "--io-threads", "1", "--query-deadline", "1s"}
-	if len(c.founders) > 0 {
+	if len(c.initialMembers) > 0 {
 		l.Seed, args = "", append(args, "--seeds", strings.Join(c.seedsOf(name), ","))
 	}
-	if a, ok := c.founders[name]; ok {
+	if a, ok := c.initialMembers[name]; ok {
 		args = append(args, "--gossip", a[0], "--raft", a[1], "--link", a[2])
 	}
 	n, err := l.Begin(name, append(args, flags...)...)
@@ -133,13 +132,13 @@ func (c *processes) launch(name string, flags ...string) (*nodeProcess, error) {
 		return nil, err
 	}
 	p.url = p.URL
-	if c.seed == "" && len(c.founders) == 0 {
+	if c.seed == "" && len(c.initialMembers) == 0 {
 		c.seed, err = rig.GossipAddress(filepath.Join(c.dir, name))
 	}
 	return p, err
 }
 
-// kill ends a node without a word, as a power cut would.
+// kill stops a node with SIGKILL, like a power failure.
 func (c *processes) kill(name string) {
 	p := c.nodes[name]
 	p.gone = true
@@ -153,7 +152,7 @@ func (c *processes) signal(name string, s os.Signal) {
 	}
 }
 
-// urls are those of the nodes that should answer.
+// urls returns the URLs of the running nodes.
 func (c *processes) urls() (out []string) {
 	for _, p := range c.nodes {
 		out = append(out, p.url)
@@ -189,7 +188,7 @@ var lastLines, freeAddresses = rig.LastLines, rig.FreeAddresses
 // memberView is a member as /members shows it.
 type memberView = api.Member
 
-// members asks any node.
+// members returns the members as an arbitrary node lists them.
 func (c *processes) members() map[string]memberView {
 	var list []memberView
 	call(c.tb, "GET", c.anyURL()+"/members", nil, &list)
@@ -200,7 +199,7 @@ func (c *processes) members() map[string]memberView {
 	return out
 }
 
-// anyURL is that of a node that should answer.
+// anyURL returns the URL of an arbitrary running node.
 func (c *processes) anyURL() string {
 	for _, p := range c.nodes {
 		return p.url
@@ -209,8 +208,8 @@ func (c *processes) anyURL() string {
 	return ""
 }
 
-// awaitBalanced waits until so many members have every partition with all its owners
-// ready, and no change is under way, as every node sees it.
+// awaitBalanced waits until every node reports the given number of members, all owners of every partition
+// ready, and no shard map change in progress.
 func (c *processes) awaitBalanced(members int) {
 	c.tb.Helper()
 	await(c.tb, 60*time.Second, func() string {
@@ -223,8 +222,8 @@ func (c *processes) awaitBalanced(members int) {
 	})
 }
 
-// holder returns a member for which want is true, the first by name.
-func (c *processes) holder(want func(memberView) bool) string {
+// findMember returns the first running member, by name, that satisfies want.
+func (c *processes) findMember(want func(memberView) bool) string {
 	ms := c.members()
 	for _, name := range sortedNames(ms) {
 		if _, running := c.nodes[name]; running && want(ms[name]) {

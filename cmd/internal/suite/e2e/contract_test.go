@@ -16,8 +16,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// The HTTP contract, the same table as package router runs over plain maps: on a node
-// alone, and at every node of a cluster of five.
+// TestContract runs the HTTP contract, which package router runs against an in-memory fake, on a standalone
+// node and on every node of a five-node cluster.
 func TestContract(t *testing.T) {
 	overlap(t, mostlyIdle)
 	for _, nodes := range []int{1, 5} {
@@ -32,7 +32,7 @@ func TestContract(t *testing.T) {
 	}
 }
 
-// contractSite is nodes and the engines that publish to them.
+// contractSite holds the nodes under test and the engines that publish to them.
 type contractSite struct {
 	urls    []string
 	net     transport.Network
@@ -89,8 +89,8 @@ func (s *contractSite) endpoint(t testing.TB, instance string, rank uint32) (str
 	return e.pub.Endpoint(), e.pub.ReplayEndpoint()
 }
 
-// names are an engine's names of blocks: of their prefixes, namespace included.
-func names(b contract.Blocks) (out []uint64) {
+// contractHashes returns the engine hashes of the blocks. Each covers the block's prefix and namespace.
+func contractHashes(b contract.Blocks) (out []uint64) {
 	h := uint64(0x9e3779b97f4a7c15)
 	for _, l := range b.Locals() {
 		h = (h ^ l) * 0xff51afd7ed558ccd
@@ -103,7 +103,7 @@ func names(b contract.Blocks) (out []uint64) {
 func (s *contractSite) store(t testing.TB, b contract.Blocks) {
 	t.Helper()
 	format, size := encode.VLLMMap, b.Group.BlockSize
-	ev := encode.Event{Kind: engine.Stored, Hashes: names(b)[b.From:], Group: -1, SpecKind: "full_attention", BlockSize: uint32(size), LoraName: b.Lora, Bigram: b.Bigram}
+	ev := encode.Event{Kind: engine.Stored, Hashes: contractHashes(b)[b.From:], Group: -1, SpecKind: "full_attention", BlockSize: uint32(size), LoraName: b.Lora, Bigram: b.Bigram}
 	end := b.To * size
 	if b.Bigram {
 		format, ev.SpecKind = encode.SGLangMap, ""
@@ -111,7 +111,7 @@ func (s *contractSite) store(t testing.TB, b contract.Blocks) {
 	}
 	ev.Tokens, ev.Medium = b.Tokens[b.From*size:end], format.Medium(b.Tier)
 	if b.From > 0 {
-		ev.HasParent, ev.Parent = true, names(b)[b.From-1]
+		ev.HasParent, ev.Parent = true, contractHashes(b)[b.From-1]
 	}
 	if b.Lora != "" || b.Salt != "" {
 		for i := b.From; i < b.To; i++ {
@@ -131,7 +131,7 @@ func (s *contractSite) store(t testing.TB, b contract.Blocks) {
 
 func (s *contractSite) remove(t testing.TB, b contract.Blocks) {
 	t.Helper()
-	s.publish(t, b, encode.VLLMMap, encode.Event{Kind: engine.Removed, Hashes: names(b)[b.From:], Medium: encode.VLLMMap.Medium(b.Tier), Group: -1})
+	s.publish(t, b, encode.VLLMMap, encode.Event{Kind: engine.Removed, Hashes: contractHashes(b)[b.From:], Medium: encode.VLLMMap.Medium(b.Tier), Group: -1})
 	s.await(t, b, false)
 }
 
@@ -145,8 +145,7 @@ func (s *contractSite) publish(t testing.TB, b contract.Blocks, format encode.Fo
 	e.seq++
 }
 
-// await returns when every node says of every one of the blocks that it is held in the
-// tier, or that it is not.
+// await waits until /explain at every node shows all of the blocks in the tier (held), or none of them.
 func (s *contractSite) await(t testing.TB, b contract.Blocks, held bool) {
 	t.Helper()
 	tier := [indexer.NumTiers]string{"device", "host_pinned", "disk", "external"}[b.Tier]

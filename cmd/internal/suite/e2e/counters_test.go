@@ -15,7 +15,7 @@ type counterWatch struct {
 	t    *testing.T
 	stop func()
 
-	mu       sync.Mutex
+	mu       sync.Mutex                    // guards last and compared
 	last     map[string]map[string]float64 // by node and series
 	compared int
 }

@@ -14,11 +14,11 @@ import (
 // succeeds runs a command that must exit with 0, and returns its output.
 func (c *processes) succeeds(args ...string) string {
 	c.tb.Helper()
-	code, said := c.runs(args...)
+	code, output := c.runCommand(args...)
 	if code != 0 {
-		c.tb.Fatalf("%q: exit code %d: %s", args, code, said)
+		c.tb.Fatalf("%q: exit code %d: %s", args, code, output)
 	}
-	return said
+	return output
 }
 
 // The procedures of docs/operating.md, one after the other on one fleet: a change of the replica
@@ -27,11 +27,11 @@ func TestDisasterRecovery(t *testing.T) {
 	overlap(t, mostlyIdle)
 	const engines = 3
 	names := []string{"n1", "n2", "n3"}
-	c := newFounders(t, len(names))
+	c := newInitialMembers(t, len(names))
 	c.startAll(nil, names...)
 	net := newSockets(t)
 	for i := range engines {
-		e := newHandDriven(t, net, c.anyURL(), chatModel, i, nil)
+		e := newManualEngine(t, net, c.anyURL(), chatModel, i, nil)
 		e.store(chat(0), 0, i+1, indexer.Device)
 		e.send()
 	}
@@ -39,7 +39,7 @@ func TestDisasterRecovery(t *testing.T) {
 		t.Helper()
 		for _, url := range c.urls() {
 			await(t, 60*time.Second, func() string {
-				ans, err := tryAsk(url, chatModel, chat(0))
+				ans, err := tryQuery(url, chatModel, chat(0))
 				for i := range engines {
 					if err != nil || ans.Partial || ans.Stale || ans.Scores[fmt.Sprint(i)]["0"] != (i+1)*blockTokens {
 						return fmt.Sprintf("%s: %+v, %v", url, ans, err)
@@ -59,7 +59,7 @@ func TestDisasterRecovery(t *testing.T) {
 	}
 
 	// Two disks are lost, and the survivor restarts without a quorum.
-	c.awaitSpare()
+	c.awaitFaultTolerant()
 	oldID, _ := clusterOf(t, c.anyURL())
 	for _, name := range names {
 		c.kill(name)
@@ -74,15 +74,15 @@ func TestDisasterRecovery(t *testing.T) {
 		t.Fatal(err)
 	}
 	await(t, 60*time.Second, func() string {
-		if _, said := c.runs("export", "--server", listen[0]); strings.TrimSpace(said) != strings.TrimSpace(string(exported)) {
-			return "export without a quorum: " + said
+		if _, output := c.runCommand("export", "--server", listen[0]); strings.TrimSpace(output) != strings.TrimSpace(string(exported)) {
+			return "export without a quorum: " + output
 		}
 		return ""
 	})
-	c.refused("recover of a running node", 1, []string{"in use"}, "recover", survivor, "--write")
+	c.expectFailure("recover of a running node", 1, []string{"in use"}, "recover", survivor, "--write")
 	c.kill("n1")
-	if said := c.succeeds("recover", survivor); !strings.Contains(said, "3 workers, members n1, n2, n3") {
-		t.Errorf("recover shows %s", said)
+	if output := c.succeeds("recover", survivor); !strings.Contains(output, "3 workers, members n1, n2, n3") {
+		t.Errorf("recover shows %s", output)
 	}
 	for range 2 { // as after an interruption
 		c.succeeds("recover", survivor, "--write")

@@ -1,25 +1,26 @@
-// Package e2e has the tests of a whole node from outside: real sockets, real HTTP,
-// mock engines, and chaos/model as the judge. There is no code but tests.
+// Package e2e tests whole nodes from the outside, with real sockets, real HTTP and mock engines. The oracle
+// is chaos/model. The package contains only tests.
 //
-// The promises of a node (1 exact, 2 never more, 6 restarts, 7 memory, 8 nothing waits)
-// each have a test of that name. A test of a promise is a check that takes a
-// testing.TB; it is run on the node as it is, and then on nodes that break the promise
-// on purpose (mutants_test.go), where it has to fail. To know that a batch is applied
-// without looking inside, engines store a marker in the same partition and wait until a
-// query finds it.
+// Promises 1 (exact), 2 (never more), 6 (restarts), 7 (memory), 8 (nothing waits) and 9 (maintenance) of
+// docs/guarantees.md have tests named TestPromiseN. Most are built on a check that takes a testing.TB. The
+// check runs on the real node, and then on nodes that break the promise on purpose (mutants_test.go), where it
+// must fail. To detect from the outside that a batch is applied, an engine stores a marker block in the same
+// partition and waits until a query finds it.
 //
-// TestContract runs the table of router/contract on a node and on a cluster of five,
-// TestOpList a list whose answers are known (make oplist: the published ones, whole).
-// TestClusterSurvives and its like run node processes: that one has promises 2 and 5 and parity
-// judged at once while nodes join, leave and are killed.
+// TestContract runs the table of router/contract on a standalone node and on a cluster of five. TestOpList
+// replays an operation list with known results (make oplist: the complete published lists).
+// TestClusterSurvives and most other TestCluster tests run node processes. TestClusterSurvives checks
+// promises 2 and 5 and parity while nodes join, leave and are killed.
 //
-// Other tests: a trace through mock engines in every format with every prompt compared
-// (parity), bad input with a healthy worker beside it that must notice nothing, metrics,
-// five hundred publishers.
+// Other tests cover parity (a trace through mock engines in every format, with every prompt compared), bad
+// input beside a healthy worker that must be unaffected, metrics, and five hundred publishers.
 //
-// Flags: -parity.requests=-1 plays the whole trace (make parity), -soak=5m watches
-// promise 2 for longer (make soak) and repeats the faults of TestClusterSurvives,
-// -survive.nodes=5 kills nodes of a larger cluster (make survive). KVCLUSTER_TEST_NODES=3 puts a cluster where the tests speak of a node,
-// KVCLUSTER_TEST_INDEX=reference runs everything on the plain index,
-// KVCLUSTER_TEST_DEBUG=1 logs what the nodes log.
+// Flags and environment variables:
+//
+//	-parity.requests=-1             play the whole trace (make parity)
+//	-soak=5m                        check promise 2 and repeat the faults of TestClusterSurvives this long (make soak)
+//	-survive.nodes=5                kill nodes of a larger cluster (make survive)
+//	KVCLUSTER_TEST_NODES=3          use a cluster wherever a test starts one in-process node
+//	KVCLUSTER_TEST_INDEX=reference  run in-process nodes on the reference index
+//	KVCLUSTER_TEST_DEBUG=1          show the debug log of in-process nodes
 package e2e

@@ -26,8 +26,8 @@ import (
 // blockTokens is the block size of the prompts below.
 const blockTokens = 4
 
-// makePrompt makes a prompt of so many blocks; equal arguments make equal prompts.
-// A branch shares the first `shared` blocks with the family's other branches.
+// makePrompt returns a deterministic prompt with the given number of blocks. The branches of one family have
+// their first `shared` blocks in common.
 func makePrompt(family, branch, blocks, shared int) []uint32 {
 	p := make([]uint32, 0, blocks*blockTokens)
 	for b := range blocks {
@@ -44,7 +44,7 @@ func makePrompt(family, branch, blocks, shared int) []uint32 {
 
 func localsOf(prompt []uint32) []uint64 { return model.LocalHashes(prompt, blockTokens, "", "") }
 
-// engineHashes names the blocks of a prompt as an engine would: by their prefix.
+// engineHashes returns the engine hashes of a prompt's blocks. As in an engine, each covers the prefix.
 func engineHashes(prompt []uint32) []uint64 {
 	h := uint64(0x9e3779b97f4a7c15)
 	var out []uint64
@@ -56,30 +56,30 @@ func engineHashes(prompt []uint32) []uint64 {
 	return out
 }
 
-// handDriven is an engine whose every batch a test decides. What it publishes goes to
-// its judge first. One goroutine uses it.
-type handDriven struct {
+// manualEngine is an engine whose batches the test composes event by event. It applies each batch to its
+// oracle before publishing it. It is not safe for concurrent use.
+type manualEngine struct {
 	tb  testing.TB
 	net transport.Network
-	id  string
-	url string // of the node that it registers at
-	// owners are the nodes at each of which a batch must be seen to be applied; nil = all
-	// of the cluster that url belongs to: any of the owners may answer the next query.
+	id  string // instance ID
+	url string // of the node at which it registers
+	// owners returns the nodes at which a batch must be visible to count as applied. nil means all nodes of
+	// url's cluster, because any owner may serve the next query.
 	owners   func() []string
 	model    string
 	format   encode.Format
 	noReplay bool
 	pub      transport.Publisher
-	seq      uint64
-	told     *model.Model[string] // what it said so far; nil = nobody asks
-	pending  []encode.Event
-	events   []model.Event
-	markers  [][]uint32 // held only to see that batches were applied
-	marked   uint32
-	// replicated: every owner has acknowledged a batch of this engine run.
+	seq      uint64               // sequence of the next batch
+	oracle   *model.Model[string] // the model of all events so far; nil = none
+	pending  []encode.Event       // the batch under construction
+	events   []model.Event        // the same batch, for the oracle
+	markers  [][]uint32           // blocks that are stored only to detect that batches were applied
+	marked   uint32               // counter that makes each marker unique
+	// replicated is true once every owner has acknowledged a batch of this engine run.
 	replicated bool
-	// before is called with each event that the judge takes in, before the batch of it is
-	// published: a reader may meet the node in the middle of a batch.
+	// before, if set, is called after each change of the oracle, before the batch is published. It runs per
+	// event, because a query may see the node in the middle of a batch.
 	before func()
 }
 
@@ -98,10 +98,10 @@ func newSockets(tb testing.TB) transport.Network {
 	return network
 }
 
-// newHandDriven opens an engine and registers it; it returns once the node listens.
-func newHandDriven(tb testing.TB, net transport.Network, url, model string, id int, edit func(*handDriven)) *handDriven {
+// newManualEngine opens an engine and registers it. It returns once the stream is active.
+func newManualEngine(tb testing.TB, net transport.Network, url, model string, id int, edit func(*manualEngine)) *manualEngine {
 	tb.Helper()
-	e := &handDriven{tb: tb, net: net, id: strconv.Itoa(id), url: url, model: model, format: encode.VLLMMap}
+	e := &manualEngine{tb: tb, net: net, id: strconv.Itoa(id), url: url, model: model, format: encode.VLLMMap}
 	if edit != nil {
 		edit(e)
 	}
@@ -111,7 +111,7 @@ func newHandDriven(tb testing.TB, net transport.Network, url, model string, id i
 	return e
 }
 
-func (e *handDriven) open(endpoint, replay string) {
+func (e *manualEngine) open(endpoint, replay string) {
 	e.tb.Helper()
 	if e.noReplay {
 		replay = ""
@@ -123,7 +123,7 @@ func (e *handDriven) open(endpoint, replay string) {
 	e.pub = pub
 }
 
-func (e *handDriven) close() {
+func (e *manualEngine) close() {
 	if e.pub == nil {
 		return
 	}
@@ -133,7 +133,7 @@ func (e *handDriven) close() {
 	e.pub = nil
 }
 
-func (e *handDriven) register() {
+func (e *manualEngine) register() {
 	e.tb.Helper()
 	body := map[string]any{"instance_id": e.id, "endpoint": e.pub.Endpoint(), "model_name": e.model, "block_size": blockTokens}
 	if r := e.pub.ReplayEndpoint(); r != "" {
@@ -145,7 +145,7 @@ func (e *handDriven) register() {
 	e.awaitStatus("active")
 }
 
-func (e *handDriven) awaitStatus(want string) {
+func (e *manualEngine) awaitStatus(want string) {
 	e.tb.Helper()
 	await(e.tb, 20*time.Second, func() string {
 		if l := listenerOf(e.tb, e.url, e.id); l.Status != want {
@@ -171,22 +171,22 @@ func listenerOf(tb testing.TB, url, id string) api.Listener {
 }
 
 // store adds a store of blocks [from, to) of a prompt to the batch.
-func (e *handDriven) store(prompt []uint32, from, to int, tier indexer.Tier) {
+func (e *manualEngine) store(prompt []uint32, from, to int, tier indexer.Tier) {
 	names, locals := engineHashes(prompt), localsOf(prompt)
 	ev := encode.Event{
 		Kind: engine.Stored, Hashes: names[from:to], Medium: e.format.Medium(tier), Group: -1, SpecKind: "full_attention",
 		Tokens: prompt[from*blockTokens : to*blockTokens], BlockSize: blockTokens,
 	}
-	told := model.Event{Kind: model.Stored, Tier: int(tier), Engines: names[from:to], Locals: locals[from:to]}
+	modelEvent := model.Event{Kind: model.Stored, Tier: int(tier), Engines: names[from:to], Locals: locals[from:to]}
 	if from > 0 {
 		ev.HasParent, ev.Parent = true, names[from-1]
-		told.HasParent, told.Parent = true, names[from-1]
+		modelEvent.HasParent, modelEvent.Parent = true, names[from-1]
 	}
-	e.pending, e.events = append(e.pending, ev), append(e.events, told)
+	e.pending, e.events = append(e.pending, ev), append(e.events, modelEvent)
 }
 
 // remove adds a removal of blocks of a prompt to the batch.
-func (e *handDriven) remove(prompt []uint32, tier indexer.Tier, blocks ...int) {
+func (e *manualEngine) remove(prompt []uint32, tier indexer.Tier, blocks ...int) {
 	names := engineHashes(prompt)
 	var gone []uint64
 	for _, b := range blocks {
@@ -196,18 +196,18 @@ func (e *handDriven) remove(prompt []uint32, tier indexer.Tier, blocks ...int) {
 	e.events = append(e.events, model.Event{Kind: model.Removed, Tier: int(tier), Engines: gone})
 }
 
-// clear adds the end of everything to the batch.
-func (e *handDriven) clear() {
+// clear adds an event that clears all tiers to the batch.
+func (e *manualEngine) clear() {
 	e.pending = append(e.pending, encode.Event{Kind: engine.Cleared, Group: -1})
 	e.events = append(e.events, model.Event{Kind: model.Cleared, Tier: model.AllTiers})
 	e.markers = nil
 }
 
-// payload ends the batch and tells the judge.
-func (e *handDriven) payload() []byte {
-	if e.told != nil {
+// payload ends the batch, applies it to the oracle and returns its encoding.
+func (e *manualEngine) payload() []byte {
+	if e.oracle != nil {
 		for _, ev := range e.events {
-			e.told.Apply(e.id, ev)
+			e.oracle.Apply(e.id, ev)
 			if e.before != nil {
 				e.before()
 			}
@@ -219,7 +219,7 @@ func (e *handDriven) payload() []byte {
 }
 
 // send publishes the batch.
-func (e *handDriven) send() {
+func (e *manualEngine) send() {
 	if err := e.pub.Publish("", e.seq, e.payload()); err != nil {
 		e.tb.Errorf("engine %s: publish: %v", e.id, err)
 	}
@@ -227,45 +227,45 @@ func (e *handDriven) send() {
 }
 
 // withhold keeps the batch for replay and does not send it.
-func (e *handDriven) withhold() {
+func (e *manualEngine) withhold() {
 	if err := e.pub.Record("", e.seq, e.payload()); err != nil {
 		e.tb.Errorf("engine %s: record: %v", e.id, err)
 	}
 	e.seq++
 }
 
-// forget makes the engine a new one: nothing held, nothing to replay.
-func (e *handDriven) forget() {
+// forget resets the engine's state as a restart does: it holds no blocks, and its sequence is 0.
+func (e *manualEngine) forget() {
 	e.markers, e.pending, e.events = nil, nil, nil
 	e.seq, e.replicated = 0, false
-	if e.told != nil {
-		e.told.Remove(e.id)
+	if e.oracle != nil {
+		e.oracle.Remove(e.id)
 	}
 	if e.before != nil {
 		e.before()
 	}
 }
 
-// restartInPlace is a restart that nobody can see at the sockets.
-func (e *handDriven) restartInPlace() {
+// restartInPlace restarts the engine without closing its sockets.
+func (e *manualEngine) restartInPlace() {
 	e.forget()
 	if err := e.pub.ForgetReplay(); err != nil {
 		e.tb.Errorf("engine %s: %v", e.id, err)
 	}
 }
 
-// die closes the sockets; comeBack opens new ones on the same ports.
-func (e *handDriven) die() (endpoint, replay string) {
+// die closes the sockets and resets the engine. It returns the endpoints, which open can bind again.
+func (e *manualEngine) die() (endpoint, replay string) {
 	endpoint, replay = e.pub.Endpoint(), e.pub.ReplayEndpoint()
 	e.close()
 	e.forget()
 	return endpoint, replay
 }
 
-// mark adds to the batch, for each prompt, the store of a block that lies in the same
-// partition as the prompt, so that frames reach it in the same order; earlier ones go.
-// The function that it returns says whether all of them can be seen.
-func (e *handDriven) mark(prompts ...[]uint32) (missing func() string) {
+// mark adds one marker block to the batch for each partition of the prompts, and removes the earlier markers.
+// Frames of one partition are applied in order, so a visible marker proves that the earlier batches are
+// applied there. The returned function returns "" once all markers are visible.
+func (e *manualEngine) mark(prompts ...[]uint32) (missing func() string) {
 	for _, m := range e.markers {
 		e.remove(m, indexer.Device, 0)
 	}
@@ -291,15 +291,15 @@ func (e *handDriven) mark(prompts ...[]uint32) (missing func() string) {
 	return func() string {
 		for len(markers) > 0 {
 			for _, url := range e.everywhere() {
-				ans, err := tryAsk(url, e.model, markers[0])
+				ans, err := tryQuery(url, e.model, markers[0])
 				if err != nil || ans.Scores[e.id]["0"] != blockTokens {
 					return fmt.Sprintf("the last batch of engine %s, number %d, is not applied at %s (%v)", e.id, e.seq-1, url, err)
 				}
 			}
 			markers = markers[1:]
 		}
-		// An owner whose replica is not open yet forwards the query, so a marker seen there
-		// does not show that it has applied the batch.
+		// An owner whose replica is not in sync yet forwards the query, so a marker that is visible there does
+		// not prove that this owner has applied the batch.
 		if !e.replicated && len(nodesOf(e.url)) > 1 {
 			if what := e.unacknowledged(); what != "" {
 				return what
@@ -311,7 +311,7 @@ func (e *handDriven) mark(prompts ...[]uint32) (missing func() string) {
 }
 
 // unacknowledged returns "" once every owner has confirmed the last batch.
-func (e *handDriven) unacknowledged() string {
+func (e *manualEngine) unacknowledged() string {
 	l := listenerOf(e.tb, e.url, e.id)
 	if l.Acknowledged == nil || *l.Acknowledged != e.seq-1 {
 		return fmt.Sprintf("batch %d of engine %s is not acknowledged: %+v", e.seq-1, e.id, l)
@@ -319,31 +319,31 @@ func (e *handDriven) unacknowledged() string {
 	return ""
 }
 
-func (e *handDriven) everywhere() []string {
+func (e *manualEngine) everywhere() []string {
 	if e.owners == nil {
 		return nodesOf(e.url)
 	}
 	return e.owners()
 }
 
-// partitionOf is where a chain of the first registered model lives.
+// partitionOf returns the partition of a prompt of the first registered model.
 func partitionOf(prompt []uint32) uint32 {
 	const firstGroup = 1
 	return shard.Layout{Partitions: shard.DefaultPartitions}.Partition(firstGroup, localsOf(prompt[:blockTokens])[0], 0)
 }
 
-// settle publishes what is pending and returns when it and all before is applied in
-// the partitions of the prompts.
-func (e *handDriven) settle(prompts ...[]uint32) {
+// settle publishes the pending batch and waits until it and all earlier ones are applied in the partitions of
+// the prompts.
+func (e *manualEngine) settle(prompts ...[]uint32) {
 	e.tb.Helper()
 	missing := e.mark(prompts...)
 	e.send()
 	await(e.tb, 20*time.Second, missing)
 }
 
-// awaitBatches returns when all batches of an engine that never restarted have been
-// translated: for tests in which blocks may go by themselves, markers included.
-func (e *handDriven) awaitBatches() {
+// awaitBatches waits until ingest has translated all batches of an engine that never restarted. It replaces
+// settle in tests where the node may drop blocks, including markers.
+func (e *manualEngine) awaitBatches() {
 	e.tb.Helper()
 	await(e.tb, 20*time.Second, func() string {
 		if l := listenerOf(e.tb, e.url, e.id); l.Batches < e.seq {
@@ -353,25 +353,25 @@ func (e *handDriven) awaitBatches() {
 	})
 }
 
-// score asks the node how many leading blocks of a prompt the engine holds.
-func (e *handDriven) score(prompt []uint32) int {
+// score returns the number of leading blocks of a prompt that the node credits to the engine.
+func (e *manualEngine) score(prompt []uint32) int {
 	e.tb.Helper()
-	return ask(e.tb, e.url, e.model, prompt).Scores[e.id]["0"] / blockTokens
+	return queryPrompt(e.tb, e.url, e.model, prompt).Scores[e.id]["0"] / blockTokens
 }
 
-// ask queries a prompt of plain tokens. An answer that says it lacks something, as a
-// cluster on a busy machine may for a moment, is asked for again.
-func ask(tb testing.TB, url, model string, prompt []uint32) answer {
+// queryPrompt queries a prompt without adapter or salt. It retries a marked response, which a cluster on a busy
+// machine may give briefly.
+func queryPrompt(tb testing.TB, url, model string, prompt []uint32) queryResponse {
 	tb.Helper()
-	return askAccepting(tb, url, model, prompt, func([]string) bool { return false })
+	return queryAccepting(tb, url, model, prompt, func([]string) bool { return false })
 }
 
-// askAccepting is ask for a test whose own load causes some marks.
-func askAccepting(tb testing.TB, url, model string, prompt []uint32, expected func(missing []string) bool) (ans answer) {
+// queryAccepting is queryPrompt for a test whose own load causes some marks.
+func queryAccepting(tb testing.TB, url, model string, prompt []uint32, expected func(missing []string) bool) (ans queryResponse) {
 	tb.Helper()
 	await(tb, 10*time.Second, func() string {
 		var err error
-		if ans, err = tryAsk(url, model, prompt); err != nil {
+		if ans, err = tryQuery(url, model, prompt); err != nil {
 			tb.Fatalf("query: %v", err)
 		}
 		if ans.Partial && !expected(ans.Missing) || ans.Stale {
@@ -382,8 +382,8 @@ func askAccepting(tb testing.TB, url, model string, prompt []uint32, expected fu
 	return ans
 }
 
-// tryAsk is ask where a node may have been killed.
-func tryAsk(url, model string, prompt []uint32) (ans answer, err error) {
+// tryQuery sends one query and returns errors instead of failing, because the node may have been killed.
+func tryQuery(url, model string, prompt []uint32) (ans queryResponse, err error) {
 	resp, err := http.Post(url+"/query", "application/json", bytes.NewReader(promptBody(model, prompt)))
 	if err != nil {
 		return ans, err

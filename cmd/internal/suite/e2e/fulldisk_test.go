@@ -16,8 +16,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// withMounts runs fn where file systems can be mounted: here, when this process may, else
-// in a process that has a user and a mount namespace of its own.
+// withMounts runs fn where it can mount file systems: in this process if that is permitted, and otherwise in
+// a child process with its own user and mount namespaces.
 func withMounts(t *testing.T, fn func()) {
 	t.Helper()
 	const inside = "KVCLUSTER_TEST_MOUNTS"
@@ -53,15 +53,14 @@ func withMounts(t *testing.T, fn func()) {
 	case err == nil && !bytes.Contains(out, []byte("--- PASS: "+t.Name())):
 		t.Fatalf("it did not run in a namespace of its own:\n%s", out)
 	case err != nil && (cmd.ProcessState == nil || bytes.Contains(out, []byte(refused))):
-		// What a node does then is tested in cluster/disk too, with a system that only says
-		// that it is full.
+		// The tests of cluster/disk also cover this behavior, with a file system that only reports being full.
 		t.Logf("nothing was tested: this machine allows neither mounts (not root) nor user namespaces with mounts: %v", err)
 	case err != nil:
 		t.Fatalf("in a namespace of its own: %v\n%s", err, out)
 	}
 }
 
-// tinyDisk is a file system whose size changes at will.
+// tinyDisk is a tmpfs that a test can resize.
 type tinyDisk struct {
 	t   *testing.T
 	dir string
@@ -83,8 +82,8 @@ func newTinyDisk(t *testing.T, dir, size string) *tinyDisk {
 	return &tinyDisk{t, dir}
 }
 
-// leave makes the disk so large that so many bytes are free.
-func (d *tinyDisk) leave(free int64) {
+// setFree resizes the disk so that the given number of bytes is free.
+func (d *tinyDisk) setFree(free int64) {
 	d.t.Helper()
 	var st unix.Statfs_t
 	if err := unix.Statfs(d.dir, &st); err != nil {
@@ -101,7 +100,7 @@ func (d *tinyDisk) remount(flags uintptr, options string) {
 	}
 }
 
-// diskOf is what a node says of its disk.
+// diskOf returns whether a node reports low disk space, and the leader that it sees.
 func diskOf(t *testing.T, url string) (low bool, leader string) {
 	t.Helper()
 	var s api.Status
@@ -111,9 +110,9 @@ func diskOf(t *testing.T, url string) (low bool, leader string) {
 	return s.Cluster.Disk.Low, s.Cluster.Leader
 }
 
-// The disk of the leader fills up while it works: it gives the lead away, and says so
-// everywhere; when nothing can be written any more, the others decide without it and
-// answer completely; when there is room again, it goes on by itself.
+// The leader's disk fills up. It transfers leadership and reports the condition in its log, status and
+// metrics. Once it can write nothing, the other nodes commit without it and respond completely. When space is
+// freed, it recovers without an operator.
 func TestClusterFullDisk(t *testing.T) {
 	overlap(t, mostlyIdle)
 	withMounts(t, func() {
@@ -137,7 +136,7 @@ func TestClusterFullDisk(t *testing.T) {
 		}
 
 		fired := expectAlerts(t, []string{n1.url}, "KVClusterDiskNearlyFull")
-		disk.leave(100 << 20)
+		disk.setFree(100 << 20)
 		await(t, 20*time.Second, func() string {
 			low, leader := diskOf(t, n1.url)
 			if !low || leader == "n1" || leader == "" {
@@ -149,33 +148,33 @@ func TestClusterFullDisk(t *testing.T) {
 		if raw, _ := os.ReadFile(n1.log); !bytes.Contains(raw, []byte("disk space is low")) {
 			t.Error("the log does not say that the disk is low")
 		}
-		if code, said := c.runs("status", "--server", n1.url); code != 0 || !strings.Contains(said, "disk is nearly full") {
-			t.Errorf("status: exit code %d, %s", code, said)
+		if code, output := c.runCommand("status", "--server", n1.url); code != 0 || !strings.Contains(output, "disk is nearly full") {
+			t.Errorf("status: exit code %d, %s", code, output)
 		}
-		x.answersAll("little space")
+		x.checkAllNodes("little space")
 
 		fired = expectAlerts(t, []string{n1.url}, "KVClusterDiskFull")
-		disk.leave(0)
+		disk.setFree(0)
 		fired()
 		if problem := lacksProblem(t, n1.url, "disk_full", "free disk space"); problem != "" {
 			t.Error(problem)
 		}
-		for i := range 20 { // more than n1's log has room for
+		for i := range 20 { // more entries than fit in n1's log file
 			id := fmt.Sprintf("late-%d", i)
-			if code, said := c.runs("register", id, "tcp://"+closedPort(t), "--model", "late"+strings.Repeat("x", 200), "--block-size", "16", "--server", n2.url); code != 0 {
-				t.Fatalf("register %s with the disk of one node full: exit code %d, %s", id, code, said)
+			if code, output := c.runCommand("register", id, "tcp://"+closedPort(t), "--model", "late"+strings.Repeat("x", 200), "--block-size", "16", "--server", n2.url); code != 0 {
+				t.Fatalf("register %s with the disk of one node full: exit code %d, %s", id, code, output)
 			}
 		}
 		await(t, 30*time.Second, func() string {
-			if code, said := c.runs("members", "--server", n2.url); code != 0 || !strings.Contains(said, "n1 is stuck: it does not apply the Raft log: its disk is full") {
-				return fmt.Sprintf("members: exit code %d, %s", code, said)
+			if code, output := c.runCommand("members", "--server", n2.url); code != 0 || !strings.Contains(output, "n1 is stuck: it does not apply the Raft log: its disk is full") {
+				return fmt.Sprintf("members: exit code %d, %s", code, output)
 			}
 			return ""
 		})
 		if committed, applied := metricAt(t, n2.url, "kvcluster_raft_commit_index"), metricAt(t, n1.url, "kvcluster_raft_applied_index"); applied >= committed {
 			t.Errorf("%s cannot fire: n1 applied entry %v, n2 committed %v", "KVClusterLogLags", applied, committed)
 		}
-		c.refused("a snapshot on a full disk", 1, []string{"no space"}, "snapshot", "--server", n1.url)
+		c.expectFailure("a snapshot on a full disk", 1, []string{"no space"}, "snapshot", "--server", n1.url)
 		select {
 		case err := <-n1.Ended():
 			t.Fatalf("n1 ended: %v\n%s", err, lastLines(n1.log, 20))
@@ -183,7 +182,7 @@ func TestClusterFullDisk(t *testing.T) {
 		}
 		for name, p := range c.nodes {
 			if name == "n1" {
-				continue // it may be behind, and says so
+				continue // it may be behind, and then marks its responses
 			}
 			for i := range 12 {
 				await(t, 30*time.Second, func() string {
@@ -195,12 +194,12 @@ func TestClusterFullDisk(t *testing.T) {
 				})
 			}
 		}
-		// One that is started on it says what is wrong.
-		c.refused("a node on a full disk", 1, []string{"No space is left", filepath.Join(c.dir, "n1", "other"), "Free disk space"},
+		// A node that starts on the full disk reports the cause.
+		c.expectFailure("a node on a full disk", 1, []string{"No space is left", filepath.Join(c.dir, "n1", "other"), "Free disk space"},
 			"join", c.seed, "--name", "other", "--data", filepath.Join(c.dir, "n1", "other"), "--listen", "127.0.0.1:0",
 			"--gossip", closedPort(t), "--raft", closedPort(t), "--link", closedPort(t))
 
-		disk.leave(800 << 20)
+		disk.setFree(800 << 20)
 		await(t, 30*time.Second, func() string {
 			if low, _ := diskOf(t, n1.url); low {
 				return "n1 does not see that there is room again"
@@ -208,30 +207,30 @@ func TestClusterFullDisk(t *testing.T) {
 			return ""
 		})
 		c.awaitBalanced(3)
-		x.answersAll("room again")
+		x.checkAllNodes("room again")
 		await(t, 30*time.Second, func() string {
-			if _, said := c.runs("members", "--server", n2.url); strings.Contains(said, "stuck") {
-				return said
+			if _, output := c.runCommand("members", "--server", n2.url); strings.Contains(output, "stuck") {
+				return output
 			}
 			return ""
 		})
-		if code, said := c.runs("snapshot", "--server", n1.url); code != 0 {
-			t.Errorf("snapshot: exit code %d, %s", code, said)
+		if code, output := c.runCommand("snapshot", "--server", n1.url); code != 0 {
+			t.Errorf("snapshot: exit code %d, %s", code, output)
 		}
 
-		// A disk that the system has made read-only.
+		// The kernel has remounted the disk read-only.
 		c.kill("n1")
 		disk.remount(unix.MS_RDONLY, "")
-		c.refused("a read-only disk", 1, []string{"read-only", filepath.Join(c.dir, "n1"), "write permission"},
+		c.expectFailure("a read-only disk", 1, []string{"read-only", filepath.Join(c.dir, "n1"), "write permission"},
 			"serve", "--name", "n1", "--data", filepath.Join(c.dir, "n1"), "--listen", "127.0.0.1:0")
-		x.answersAll("read-only disk at n1")
+		x.checkAllNodes("read-only disk at n1")
 		disk.remount(0, "")
 		c.start("n1")
 		c.awaitBalanced(3)
-		x.answersAll("afterwards")
+		x.checkAllNodes("afterwards")
 		for i := range 20 {
-			if code, said := c.runs("unregister", fmt.Sprintf("late-%d", i), "--model", "late"+strings.Repeat("x", 200), "--server", c.anyURL()); code != 0 {
-				t.Errorf("unregister: exit code %d, %s", code, said)
+			if code, output := c.runCommand("unregister", fmt.Sprintf("late-%d", i), "--model", "late"+strings.Repeat("x", 200), "--server", c.anyURL()); code != 0 {
+				t.Errorf("unregister: exit code %d, %s", code, output)
 			}
 		}
 	})

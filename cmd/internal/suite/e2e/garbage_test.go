@@ -15,12 +15,12 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// A publisher that sends garbage is counted and named; its good batches count, and
-// nobody else notices.
+// Garbage from a publisher is counted and reported. The publisher's valid batches are applied, and other
+// workers are unaffected.
 func TestPublisherOfGarbage(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
-	e := newHandDriven(t, h.net, url, "good", 91, nil)
+	e := newManualEngine(t, h.net, url, "good", 91, nil)
 	p := makePrompt(2, 0, 8, 0)
 	rng := rand.New(rand.NewPCG(3, 3))
 	noise := func(n int) []byte {
@@ -36,13 +36,13 @@ func TestPublisherOfGarbage(t *testing.T) {
 		}
 	}
 	malformed := 0
-	for range 20 { // frames that are no message
+	for range 20 { // frames that do not form a message
 		raw(noise(rng.IntN(50)))
 		raw(noise(3), noise(5))
 		raw(noise(3), noise(7), noise(20)) // a sequence of 7 bytes
 		malformed += 3
 	}
-	for range 20 { // messages whose payload is no batch
+	for range 20 { // messages whose payload is not a batch
 		payload := noise(1 + rng.IntN(300))
 		payload[0] = 0xc1 // never used in msgpack
 		if err := e.pub.Publish("", e.seq, payload); err != nil {
@@ -55,7 +55,7 @@ func TestPublisherOfGarbage(t *testing.T) {
 	if n := e.score(p); n != 8 {
 		t.Errorf("a good batch behind the garbage scores %d blocks, want 8", n)
 	}
-	h.unharmed("beside garbage")
+	h.checkUnaffected("beside garbage")
 	await(t, 10*time.Second, func() string {
 		if l := listenerOf(t, url, "91"); l.LastError == "" {
 			return fmt.Sprintf("nothing is said of the garbage: %+v", l)
@@ -63,7 +63,7 @@ func TestPublisherOfGarbage(t *testing.T) {
 		return ""
 	})
 
-	// Events that are none, between good ones.
+	// Malformed and unknown events around a valid one.
 	good := makePrompt(4, 0, 3, 0)
 	e.pending = append(e.pending, encode.Event{Raw: []byte("\x92\xabBlockStored\xa3abc")}, encode.Event{Raw: []byte("\x91\xabFutureEvent")})
 	e.store(good, 0, 3, indexer.Device)
@@ -79,8 +79,8 @@ func TestPublisherOfGarbage(t *testing.T) {
 	if n := e.score(good); n != 3 {
 		t.Errorf("the good event of the batch scores %d blocks, want 3", n)
 	}
-	// An event that may have been a removal: what it removed is not known, so nothing of
-	// the worker is credited until it says it again (rule T6).
+	// An undecodable event may have been a removal of any block. The worker's blocks are therefore not credited
+	// until it stores them again (T6).
 	e.pending = append(e.pending, encode.Event{Raw: []byte("\x91\x05")})
 	e.send()
 	await(t, 10*time.Second, func() string {
@@ -95,14 +95,14 @@ func TestPublisherOfGarbage(t *testing.T) {
 	if n := e.score(p); n != 5 {
 		t.Errorf("said again, the prompt scores %d blocks, want 5", n)
 	}
-	h.unharmed("beside events that are none")
+	h.checkUnaffected("beside events that are none")
 }
 
-// A publisher that names a hundred thousand ranks gets as many as a source may have.
+// A publisher that uses 1,500 ranks gets only the maximum for one source.
 func TestPublisherOfManyRanks(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
-	e := newHandDriven(t, h.net, url, "good", 92, nil)
+	e := newManualEngine(t, h.net, url, "good", 92, nil)
 	store := encode.Event{Kind: engine.Stored, Hashes: []uint64{7}, Medium: "GPU", Group: -1, Tokens: []uint32{1, 2, 3, 4}, BlockSize: blockTokens}
 	for rank := range int64(1500) {
 		payload := encode.Append(nil, e.format, &encode.Batch{Rank: rank * 1_000_000, Events: []encode.Event{store}})
@@ -118,17 +118,17 @@ func TestPublisherOfManyRanks(t *testing.T) {
 		}
 		return ""
 	})
-	h.unharmed("beside a worker of many ranks")
+	h.checkUnaffected("beside a worker of many ranks")
 	if n := metricAt(t, url, "dynamo_kvindexer_listeners"); n > 1026 {
 		t.Errorf("%v streams, a source may have 1024 ranks", n)
 	}
 	if status, ans := call(t, "POST", url+"/unregister", map[string]any{"instance_id": 92, "model_name": "good"}, nil); status != 200 {
 		t.Errorf("unregister: HTTP %d %s", status, ans)
 	}
-	h.unharmed("after it has gone")
+	h.checkUnaffected("after it has gone")
 }
 
-// Random bytes on a port where engines push do no harm to the engines that do.
+// Random bytes on a port to which engines push do not affect those engines.
 func TestNoiseOnABoundPort(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
@@ -161,7 +161,7 @@ func TestNoiseOnABoundPort(t *testing.T) {
 		for k := range noise {
 			noise[k] = byte(rng.Uint32())
 		}
-		if i%3 == 0 { // as if it spoke the protocol, up to a point
+		if i%3 == 0 { // begin with a valid ZMTP greeting
 			copy(noise, "\xff\x00\x00\x00\x00\x00\x00\x00\x01\x7f\x03\x00NULL")
 		}
 		c.Write(noise)
@@ -177,12 +177,12 @@ func TestNoiseOnABoundPort(t *testing.T) {
 	}
 	t.Cleanup(func() { pub.Close() })
 	p := makePrompt(5, 0, 4, 0)
-	e := &handDriven{tb: t, net: h.net, id: "93", url: url, model: "good", format: encode.VLLMMap}
+	e := &manualEngine{tb: t, net: h.net, id: "93", url: url, model: "good", format: encode.VLLMMap}
 	e.store(p, 0, 4, indexer.Device)
 	payload := e.payload()
 	sent := uint64(0)
 	await(t, 20*time.Second, func() string {
-		// What is published before the connection stands is lost: say it again.
+		// A batch that is published before the connection is up is lost, so publish it again.
 		if err := pub.Publish("kv@93@good", sent, payload); err != nil {
 			return err.Error()
 		}
@@ -192,5 +192,5 @@ func TestNoiseOnABoundPort(t *testing.T) {
 		}
 		return ""
 	})
-	h.unharmed("beside noise on a port")
+	h.checkUnaffected("beside noise on a port")
 }

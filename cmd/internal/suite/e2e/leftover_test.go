@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// Tests leave no folder behind, not even when they are ended without a clean-up.
+// Tests leave no temporary directory behind, even if they end without running their cleanups.
 func TestNothingIsLeftOver(t *testing.T) {
 	const child = "KVCLUSTER_TEST_LEFTOVER"
 	if os.Getenv(child) != "" {
-		dir, err := folderOfProcess()
+		dir, err := processTempDir()
 		if err == nil {
 			err = os.WriteFile(filepath.Join(dir, "there"), nil, 0o644)
 		}

@@ -54,7 +54,7 @@ func (f *linkFilter) forward(in net.Conn) {
 	}
 }
 
-// n2 cannot connect to the link port of n3. The relay is reported while the cut lasts.
+// n2 cannot connect to the link port of n3. The relay is reported while the network partition lasts.
 func TestClusterLinkCut(t *testing.T) {
 	overlap(t, mostlyIdle)
 	filter := &linkFilter{peer: "n2"}

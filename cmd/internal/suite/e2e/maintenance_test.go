@@ -31,7 +31,7 @@ func chat(k int) []uint32 { return makePrompt(0, k, chatBlocks, systemBlocks) }
 
 // chatEngine stores chat k in batch k. It keeps the even chats and evicts the odd ones.
 type chatEngine struct {
-	*handDriven
+	*manualEngine
 	batches     int          // after which it falls silent
 	sent, acked atomic.Int64 // numbers of batches
 }
@@ -74,8 +74,8 @@ func startChats(t *testing.T, c *processes) *chatTraffic {
 	x, net := &chatTraffic{t: t}, newSockets(t)
 	x.follow(c)
 	for i, batches := range []int{1 << 16, 1 << 16, 1 << 16, 1 << 16, 1 << 16, 1 << 16, 20, 20, 0, 0} {
-		e := newHandDriven(t, net, c.anyURL(), chatModel, i, func(e *handDriven) { e.noReplay = i%2 == 0 })
-		x.engines = append(x.engines, &chatEngine{handDriven: e, batches: batches})
+		e := newManualEngine(t, net, c.anyURL(), chatModel, i, func(e *manualEngine) { e.noReplay = i%2 == 0 })
+		x.engines = append(x.engines, &chatEngine{manualEngine: e, batches: batches})
 	}
 	time.Sleep(500 * time.Millisecond) // the last subscription is still on its way to the publisher
 	for _, e := range x.engines {
@@ -87,11 +87,11 @@ func startChats(t *testing.T, c *processes) *chatTraffic {
 
 // addDeadWorker leaves a registration whose engine has gone. Its stream has to move like the others.
 func (x *chatTraffic) addDeadWorker() (id string) {
-	e := newHandDriven(x.t, newSockets(x.t), x.readyNode(), chatModel, len(x.engines), nil)
+	e := newManualEngine(x.t, newSockets(x.t), x.readyNode(), chatModel, len(x.engines), nil)
 	awaitScore := func(blocks int) {
 		for _, url := range *x.urls.Load() {
 			await(x.t, 30*time.Second, func() string {
-				if ans, err := tryAsk(url, chatModel, chat(0)); err != nil || ans.Partial || ans.Scores[e.id]["0"] != blocks*blockTokens {
+				if ans, err := tryQuery(url, chatModel, chat(0)); err != nil || ans.Partial || ans.Scores[e.id]["0"] != blocks*blockTokens {
 					return fmt.Sprintf("want %d blocks of worker %s: %+v, %v", blocks, e.id, ans, err)
 				}
 				return ""
@@ -162,7 +162,7 @@ func (x *chatTraffic) check(url string, k int) {
 			x.t.Errorf("%s %s, chat %d: %s", time.Now().Format("15:04:05.000"), url, k, fmt.Sprintf(format, args...))
 		}
 	}
-	ans, err := tryAsk(url, chatModel, chat(k))
+	ans, err := tryQuery(url, chatModel, chat(k))
 	if err != nil || ans.Stale || ans.Partial && !onlyDelays(ans.Missing) {
 		fail("error %v, stale %t, missing %q", err, ans.Stale, ans.Missing)
 		return
@@ -234,7 +234,7 @@ func TestPromise9Maintenance(t *testing.T) {
 	flags := []string{"--drain-delay", "1s", "--stripe-from", "1000", "--detection", "5s", "--dead-worker-after", "300ms"}
 	c := startCluster(t, 3, flags...)
 	x := startChats(t, c)
-	lives, _ := c.workerLives(len(x.engines))
+	incarnations, _ := c.workerIncarnations(len(x.engines))
 	dead := x.addDeadWorker()
 	stop := x.run()
 
@@ -248,7 +248,7 @@ func TestPromise9Maintenance(t *testing.T) {
 	c.start("n4", flags...)
 	x.follow(c)
 	c.awaitReady("n4")
-	leaver := c.holder(func(m memberView) bool { return m.Sources > 2 })
+	leaver := c.findMember(func(m memberView) bool { return m.Sources > 2 })
 	if status, body := call(t, "POST", x.readyNode()+"/members/"+leaver+"/leave", nil, nil); status != http.StatusAccepted {
 		t.Fatalf("leave: HTTP %d %s", status, body)
 	}
@@ -263,15 +263,15 @@ func TestPromise9Maintenance(t *testing.T) {
 	if status, body := call(t, "POST", x.readyNode()+"/unregister", map[string]any{"instance_id": dead, "model_name": chatModel}, nil); status != http.StatusOK {
 		t.Fatalf("unregister: HTTP %d %s", status, body)
 	}
-	after, _ := c.workerLives(len(x.engines))
-	if fmt.Sprint(after) != fmt.Sprint(lives) {
-		t.Errorf("incarnations changed from %v to %v", lives, after)
+	after, _ := c.workerIncarnations(len(x.engines))
+	if fmt.Sprint(after) != fmt.Sprint(incarnations) {
+		t.Errorf("incarnations changed from %v to %v", incarnations, after)
 	}
 	t.Logf("%d batches per busy engine; %d scores had one right value; %d responses met a slow handover; %d checks failed",
 		x.engines[0].sent.Load(), x.exact.Load(), x.slow.Load(), x.bad.Load())
 
 	names := sortedNames(c.nodes)
-	c.endAll()
+	c.stopAll()
 	for _, name := range names {
 		if files, _ := filepath.Glob(filepath.Join(c.dir, name, "*.snap*")); len(files) == 0 {
 			t.Errorf("%s wrote no snapshot", name)

@@ -18,12 +18,12 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// expectedMetrics are names with labels that have to be there after traffic: those of
-// Dynamo's indexer, so that its dashboards work, and ours for what it lacks.
+// expectedMetrics lists the series that must exist after traffic: those of Dynamo's indexer, so that its
+// dashboards work, and kvcluster's own.
 var expectedMetrics = []struct {
 	name, kind string
 	labels     []string
-	above      float64 // at least, -1 = any value
+	above      float64 // minimum value; -1 = any
 }{
 	{"dynamo_kvindexer_request_duration_seconds_bucket", "", []string{`endpoint="/query"`, `le="0.0001"`}, 0},
 	{"dynamo_kvindexer_request_duration_seconds_bucket", "", []string{`endpoint="/query"`, `le="52.4288"`}, 1},
@@ -94,8 +94,8 @@ var expectedMetrics = []struct {
 	{"process_resident_memory_bytes", "gauge", nil, 1},
 }
 
-// Every metric of the HTTP contract, and ours, is there after traffic and has counted
-// it. pprof answers on a port of its own, the access log has a line for each request.
+// After traffic, every expected metric exists and has counted it. pprof is served only on its own port, and
+// the access log records the requests.
 func TestMetricsAfterTraffic(t *testing.T) {
 	debug, err := net.Listen("tcp", "127.0.0.65:0") // an address on which no other socket takes the port
 	if err != nil {
@@ -104,20 +104,20 @@ func TestMetricsAfterTraffic(t *testing.T) {
 	debug.Close()
 	log := filepath.Join(t.TempDir(), "access.log")
 	url := startNode(t, func(c *node.Config) {
-		if isAsked(t, c) {
+		if isQueriedNode(t, c) {
 			c.Router.DebugAddress, c.Router.AccessLog = debug.Addr().String(), log
 		}
 	})
 	network := newSockets(t)
-	e := newHandDriven(t, network, url, "metrics", 95, nil)
-	newHandDriven(t, network, url, "metrics", 96, nil)
+	e := newManualEngine(t, network, url, "metrics", 95, nil)
+	newManualEngine(t, network, url, "metrics", 96, nil)
 	p, orphan := makePrompt(1, 0, 8, 0), makePrompt(2, 0, 4, 0)
 	e.store(p, 0, 8, indexer.Device)
 	e.settle(p)
-	e.store(p, 0, 8, indexer.Device) // nothing new
+	e.store(p, 0, 8, indexer.Device) // a duplicate store
 	e.store(p, 0, 4, indexer.Host)
 	e.remove(p, indexer.Device, 7)
-	e.remove(orphan, indexer.Device, 1) // nobody has it
+	e.remove(orphan, indexer.Device, 1) // an unknown block
 	e.store(orphan, 2, 4, indexer.Device)
 	e.pending = append(e.pending, encode.Event{Raw: []byte("\x92\xabBlockStored\xa3abc")})
 	e.store(makePrompt(3, 0, 4, 0), 0, 4, indexer.Device)
@@ -127,7 +127,7 @@ func TestMetricsAfterTraffic(t *testing.T) {
 	e.remove(p, indexer.Device, 6)
 	e.withhold() // a gap, closed by replay
 	e.settle(p)
-	other := newHandDriven(t, network, url, "cleared", 97, nil)
+	other := newManualEngine(t, network, url, "cleared", 97, nil)
 	other.store(p, 0, 1, indexer.Device)
 	other.clear()
 	other.send()
@@ -206,8 +206,8 @@ func containsAll(line string, parts []string) bool {
 	return true
 }
 
-// scrape returns the metrics of a node, and of all others of its cluster: what a node
-// counts is in its own only.
+// scrape returns the concatenated metrics of all nodes of url's cluster, because each node exports only its
+// own counts.
 func scrape(tb testing.TB, url string) (text string) {
 	tb.Helper()
 	for _, at := range nodesOf(url) {
@@ -224,7 +224,7 @@ func metric(tb testing.TB, url, name string, labels ...string) float64 {
 	return sumSeries(tb, scrape(tb, url), name, labels)
 }
 
-// metricAt is metric of one node: for what it says about all.
+// metricAt is like metric for a single node. Use it for values that describe the whole cluster.
 func metricAt(tb testing.TB, url, name string, labels ...string) float64 {
 	tb.Helper()
 	_, text := call(tb, "GET", url+"/metrics", nil, nil)

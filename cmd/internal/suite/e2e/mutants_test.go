@@ -13,11 +13,11 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// mustFail runs a check against something that breaks a promise; the check has to
-// notice. A check that cannot fail proves nothing.
+// mustFail runs a check against a node that breaks a promise, and requires the check to fail. A check that
+// cannot fail proves nothing.
 func mustFail(t *testing.T, broken string, edit func(*node.Config), check func(testing.TB, func(*node.Config))) {
 	t.Run("mutant: "+broken, func(t *testing.T) {
-		a := &attempt{TB: t}
+		a := &failureRecorder{TB: t}
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
@@ -34,8 +34,8 @@ func mustFail(t *testing.T, broken string, edit func(*node.Config), check func(t
 	})
 }
 
-// attempt is a testing.TB that keeps failures instead of failing the test.
-type attempt struct {
+// failureRecorder is a testing.TB that records failures instead of failing the test.
+type failureRecorder struct {
 	testing.TB
 	mu struct {
 		sync.Mutex
@@ -43,54 +43,54 @@ type attempt struct {
 	}
 }
 
-func (a *attempt) Fail() { a.Error("failed") }
+func (a *failureRecorder) Fail() { a.Error("failed") }
 
-func (a *attempt) FailNow() { a.Fatal("failed") }
+func (a *failureRecorder) FailNow() { a.Fatal("failed") }
 
-func (a *attempt) Failed() bool {
+func (a *failureRecorder) Failed() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return len(a.mu.failures) > 0
 }
 
-func (a *attempt) Error(args ...any) {
+func (a *failureRecorder) Error(args ...any) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.mu.failures = append(a.mu.failures, fmt.Sprint(args...))
 }
 
-func (a *attempt) Errorf(format string, args ...any) { a.Error(fmt.Sprintf(format, args...)) }
+func (a *failureRecorder) Errorf(format string, args ...any) { a.Error(fmt.Sprintf(format, args...)) }
 
-func (a *attempt) Fatal(args ...any) {
+func (a *failureRecorder) Fatal(args ...any) {
 	a.Error(args...)
 	runtime.Goexit()
 }
 
-func (a *attempt) Fatalf(format string, args ...any) { a.Fatal(fmt.Sprintf(format, args...)) }
+func (a *failureRecorder) Fatalf(format string, args ...any) { a.Fatal(fmt.Sprintf(format, args...)) }
 
-// broken is an index that does something wrong on the way in or out. Its functions are
-// shared by the nodes of a cluster and called by several goroutines at a time.
-type broken struct {
+// brokenIndex wraps an index and injects faults into writes, reads or purges. Its functions are shared by the
+// nodes of a cluster and are called concurrently.
+type brokenIndex struct {
 	indexer.Index
 	write func(indexer.Writer, indexer.Frame) error
 	match func(indexer.Reader, indexer.Query, *indexer.Scores)
-	purge func(indexer.GroupID, indexer.Slot) bool // false = not done
+	purge func(indexer.GroupID, indexer.Slot) bool // false = skip the purge
 }
 
-func breakIndex(b broken) func(*node.Config) {
+func breakIndex(b brokenIndex) func(*node.Config) {
 	return func(c *node.Config) {
 		c.WrapIndex = func(x indexer.Index) indexer.Index {
-			own := b // of each node its own index; what is broken is shared
+			own := b // each node has its own index, and all share the fault functions
 			own.Index = x
 			return &own
 		}
 	}
 }
 
-func (b *broken) NewWriter() indexer.Writer { return brokenWriter{b.Index.NewWriter(), b} }
-func (b *broken) NewReader() indexer.Reader { return brokenReader{b.Index.NewReader(), b} }
+func (b *brokenIndex) NewWriter() indexer.Writer { return brokenWriter{b.Index.NewWriter(), b} }
+func (b *brokenIndex) NewReader() indexer.Reader { return brokenReader{b.Index.NewReader(), b} }
 
-func (b *broken) Purge(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {
+func (b *brokenIndex) Purge(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {
 	if b.purge != nil && !b.purge(g, s) {
 		return nil
 	}
@@ -99,7 +99,7 @@ func (b *broken) Purge(ctx context.Context, g indexer.GroupID, s indexer.Slot) e
 
 type brokenWriter struct {
 	indexer.Writer
-	b *broken
+	b *brokenIndex
 }
 
 func (w brokenWriter) Write(f indexer.Frame) error {
@@ -111,7 +111,7 @@ func (w brokenWriter) Write(f indexer.Frame) error {
 
 type brokenReader struct {
 	indexer.Reader
-	b *broken
+	b *brokenIndex
 }
 
 func (r brokenReader) Match(q indexer.Query, out *indexer.Scores) {
@@ -122,14 +122,14 @@ func (r brokenReader) Match(q indexer.Query, out *indexer.Scores) {
 	r.b.match(r.Reader, q, out)
 }
 
-// without returns a write that leaves out operations.
+// without returns a write function that omits the operations selected by drop.
 func without(drop func(f indexer.Frame, op *indexer.Op) bool) func(indexer.Writer, indexer.Frame) error {
 	return func(w indexer.Writer, f indexer.Frame) error {
 		return w.Write(filter(f, func(op *indexer.Op) bool { return !drop(f, op) }))
 	}
 }
 
-// filter copies the operations of a frame that are kept.
+// filter returns a frame with only the operations selected by keep.
 func filter(f indexer.Frame, keep func(*indexer.Op) bool) indexer.Frame {
 	var b indexer.FrameBuilder
 	b.Reset(f.Header())
@@ -161,9 +161,9 @@ func appendOp(b *indexer.FrameBuilder, op *indexer.Op) {
 	}
 }
 
-// lateDrops writes what is dropped only after so many further frames of its copy.
+// lateDrops delays each removal by the given number of frames of its replica.
 func lateDrops(frames int) func(indexer.Writer, indexer.Frame) error {
-	type copyKey struct {
+	type replicaKey struct {
 		writer    indexer.Writer
 		group     indexer.GroupID
 		partition indexer.PartitionID
@@ -174,13 +174,13 @@ func lateDrops(frames int) func(indexer.Writer, indexer.Frame) error {
 		frame indexer.Frame
 	}
 	var mu sync.Mutex
-	seen := map[copyKey]int{}
-	waiting := map[copyKey][]late{}
+	seen := map[replicaKey]int{}
+	waiting := map[replicaKey][]late{}
 	return func(w indexer.Writer, f indexer.Frame) error {
 		mu.Lock()
 		defer mu.Unlock()
 		h := f.Header()
-		k := copyKey{w, h.Group, h.Partition, h.Slot}
+		k := replicaKey{w, h.Group, h.Partition, h.Slot}
 		seen[k]++
 		drops := append(indexer.Frame(nil), filter(f, func(op *indexer.Op) bool { return op.Kind == indexer.OpDrop })...)
 		if err := w.Write(filter(f, func(op *indexer.Op) bool { return op.Kind != indexer.OpDrop })); err != nil {
@@ -199,7 +199,7 @@ func lateDrops(frames int) func(indexer.Writer, indexer.Frame) error {
 	}
 }
 
-// neverFalling answers with the best score that a slot ever had for a prompt.
+// neverFalling returns the highest score that a slot has ever had for a prompt.
 func neverFalling() func(indexer.Reader, indexer.Query, *indexer.Scores) {
 	type key struct {
 		slot indexer.Slot
@@ -219,12 +219,12 @@ func neverFalling() func(indexer.Reader, indexer.Query, *indexer.Scores) {
 	}
 }
 
-// heir is an index in which a slot inherits what the slots before it held; with one
-// engine in a group, every life inherits the claims of the earlier ones.
-func heir() func(*node.Config) {
+// inheritClaims makes a slot inherit the blocks of earlier slots. With one engine per group, each incarnation
+// inherits the claims of the earlier ones.
+func inheritClaims() func(*node.Config) {
 	var mu sync.Mutex
 	newest := map[indexer.GroupID]indexer.Slot{}
-	return breakIndex(broken{
+	return breakIndex(brokenIndex{
 		write: func(w indexer.Writer, f indexer.Frame) error {
 			h := f.Header()
 			mu.Lock()
@@ -248,8 +248,7 @@ func heir() func(*node.Config) {
 	})
 }
 
-// seamless is a network on which no restart can be seen: sequences never go back and
-// connections never break.
+// seamless installs a network that hides engine restarts: sequences never go back and connections never break.
 func seamless(c *node.Config) {
 	c.WrapNetwork = func(n transport.Network) transport.Network { return seamlessNetwork{n} }
 }
@@ -290,7 +289,7 @@ func (h *seamlessHandler) OnConnect() {
 
 func (h *seamlessHandler) OnDisconnect() {}
 
-// lossy is a network that loses every 15th batch and hides the gap.
+// lossy installs a network that loses every 15th batch and hides the gap.
 func lossy(c *node.Config) {
 	c.WrapNetwork = func(n transport.Network) transport.Network { return lossyNetwork{n} }
 }

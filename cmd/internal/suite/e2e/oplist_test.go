@@ -23,12 +23,12 @@ import (
 
 var fullLists = flag.Bool("oplist.full", false, "play the whole op lists of the public trace, not the beginning of one")
 
-// The common op list, whose answers are known: through engines' sockets, ingest, fan-out,
-// links, owners, search and HTTP. A node alone and every node of a cluster of five give
+// TestOpList plays the common operation list, whose results are known, through engine sockets, ingest,
+// fan-out, links, owners, search and HTTP. A standalone node and every node of a five-node cluster must give
 // the same rows, depths and row hash, and hold the same blocks at the end.
 //
-// Blocks are of one token, which is the block's number in the list; so contents hash to
-// something else than the list says, and which are equal is the same.
+// Each block is one token: its number in the list. The local hashes therefore differ from those in the list,
+// but the same blocks are equal.
 func TestOpList(t *testing.T) {
 	overlap(t, mostlyIdle)
 	tr, err := trace.ReadFile(filepath.Join("..", "..", "..", "..", "..", "shared", "traces", oplist.Conversation))
@@ -65,8 +65,8 @@ func TestOpList(t *testing.T) {
 type listEngine struct {
 	pub    transport.Publisher
 	seq    uint64
-	marks  map[uint32]uint32 // by partition, the token of the block that marks how far it is
-	marked uint32
+	marks  map[uint32]uint32 // by partition, the token of the latest marker block
+	marked uint32            // the latest token used for a marker
 }
 
 const (
@@ -121,7 +121,7 @@ func play(t *testing.T, l *oplist.List, nodes int, want oplist.Answers, held, di
 			flush()
 			tokens = oplist.AppendBlocks(tokens[:0], o.Contents)
 			for at, url := range urls {
-				ans, marks := askBody(t, url, promptBody(listModel, tokens))
+				ans, marks := queryUntilUnmarked(t, url, promptBody(listModel, tokens))
 				marked += marks
 				for instance, ranks := range ans.Scores {
 					w, err := strconv.ParseUint(instance, 10, 16)
@@ -148,7 +148,7 @@ func play(t *testing.T, l *oplist.List, nodes int, want oplist.Answers, held, di
 			t.Errorf("node %d of %d answers %+v, want %+v", at, nodes, a, want)
 		}
 	}
-	for w, e := range engines { // the marks are not of the list
+	for w, e := range engines { // the markers are not part of the list
 		e.unmark(t, uint32(w))
 	}
 	await(t, 20*time.Second, func() string {
@@ -162,8 +162,8 @@ func play(t *testing.T, l *oplist.List, nodes int, want oplist.Answers, held, di
 	t.Logf("%d queries at each of %d nodes: %+v; %d held, %d distinct; %d answers were marked and asked again", l.Totals().Queries, nodes, want, held, distinct, marked)
 }
 
-// publish sends a batch, with a new mark in the partition of the prompt that it is about,
-// and returns when every node sees the mark, so everything before it.
+// publish sends a batch with a new marker in the prompt's partition. It returns when every node sees the
+// marker, and therefore everything before it.
 func (e *listEngine) publish(t *testing.T, worker uint32, prompt []uint32, batch []encode.Event, urls []string) {
 	t.Helper()
 	p := partitionOfToken(prompt[0])
@@ -183,7 +183,7 @@ func (e *listEngine) publish(t *testing.T, worker uint32, prompt []uint32, batch
 	for _, url := range urls {
 		deadline := time.Now().Add(20 * time.Second)
 		for {
-			ans, err := tryAsk(url, listModel, []uint32{e.marked})
+			ans, err := tryQuery(url, listModel, []uint32{e.marked})
 			if err == nil && ans.Scores[instance]["0"] == 1 {
 				break
 			}
@@ -217,7 +217,7 @@ func (e *listEngine) send(t *testing.T, batch []encode.Event) {
 	e.seq++
 }
 
-// partitionOfToken is where a chain that begins with a block of one token lives.
+// partitionOfToken returns the partition of a prompt whose first block is this one token.
 func partitionOfToken(token uint32) uint32 {
 	const firstGroup = 1
 	l := blockhash.AppendTokens(nil, []uint32{token}, 1, blockhash.Seed)

@@ -48,8 +48,7 @@ func TestParityPageSizeOne(t *testing.T) {
 	parity(t, 60, mockengine.Config{Workers: 4, Formats: []mockengine.Format{mockengine.SGLangMap, mockengine.SGLangArray}, BlockSize: 1, Capacity: 40_000, Hash: mockengine.HashFast})
 }
 
-// Batches that were lost on the way come back by replay, also the last ones of a
-// stream, and nothing is counted twice.
+// Lost batches are recovered by replay, including the last ones of a stream, and nothing is counted twice.
 func TestParityLostBatches(t *testing.T) {
 	var faults []mockengine.Fault
 	for _, at := range []uint64{0, 7, 50, 51, 120, 300} {
@@ -61,7 +60,7 @@ func TestParityLostBatches(t *testing.T) {
 	})
 }
 
-// LoRA adapters and cache salts on a part of the sessions.
+// Some sessions use LoRA adapters and cache salts.
 func TestParityNamespaces(t *testing.T) {
 	parity(t, requests(600), mockengine.Config{
 		Workers: 8, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.VLLMArray}, BlockSize: 16, Capacity: 4096,
@@ -76,7 +75,7 @@ func TestParityHostTier(t *testing.T) {
 	})
 }
 
-// Engines that die and come back, or start over in place, with and without a word.
+// Engines restart with new sockets, restart in place, and clear their caches.
 func TestParityRestarts(t *testing.T) {
 	parity(t, requests(600), mockengine.Config{
 		Workers: 10, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.SGLangMap, mockengine.TRTLLM}, BlockSize: 16, Capacity: 4096,
@@ -99,8 +98,8 @@ func parity(t *testing.T, n int, cfg mockengine.Config) {
 	comparePrompts(t, url, f, tr, cfg.BlockSize)
 }
 
-// comparePrompts asks for every prompt of the plan and compares every worker's scores.
-func comparePrompts(t *testing.T, url string, f *mockengine.Fleet, tr *truth, blockSize int) {
+// comparePrompts queries every prompt of the plan and compares every worker's scores.
+func comparePrompts(t *testing.T, url string, f *mockengine.Fleet, tr *fleetOracle, blockSize int) {
 	plan := f.Plan()
 	bigram := map[string]bool{}
 	for _, e := range f.Endpoints() {
@@ -116,7 +115,7 @@ func comparePrompts(t *testing.T, url string, f *mockengine.Fleet, tr *truth, bl
 			var locals, window []uint64
 			for i := w; i < len(plan.Trace().Requests); i += 2 {
 				p := plan.Prompt(i)
-				got, marks := askBody(t, url, queryBody("parity", p))
+				got, marks := queryUntilUnmarked(t, url, queryBody("parity", p))
 				locals = plan.AppendLocals(locals[:0], i, blockSize)
 				window = appendWindowLocals(window[:0], p, blockSize)
 				mu.Lock()
@@ -144,12 +143,12 @@ func comparePrompts(t *testing.T, url string, f *mockengine.Fleet, tr *truth, bl
 	t.Logf("%d prompts, %d scores compared; %d answers were marked and asked for again", len(plan.Trace().Requests), rows, marked)
 }
 
-// askBody asks until an answer is complete and current, and counts those that say they
-// are not, as a cluster on a busy machine may for a moment.
-func askBody(t *testing.T, url string, body []byte) (ans answer, marked int) {
+// queryUntilUnmarked repeats a query until the response is unmarked. It also returns the number of marked
+// responses, which a cluster on a busy machine may give briefly.
+func queryUntilUnmarked(t *testing.T, url string, body []byte) (ans queryResponse, marked int) {
 	t.Helper()
 	await(t, 20*time.Second, func() string {
-		ans = answer{}
+		ans = queryResponse{}
 		status, text := call(t, "POST", url+"/query", body, &ans)
 		if status != 200 {
 			t.Errorf("HTTP %d %s", status, text)
@@ -164,19 +163,19 @@ func askBody(t *testing.T, url string, body []byte) (ans answer, marked int) {
 	return ans, marked
 }
 
-// promptDiff asks for one prompt of the plan and compares every worker's scores.
-func promptDiff(t *testing.T, url string, f *mockengine.Fleet, tr *truth, request, blockSize int) string {
+// promptDiff queries one prompt of the plan and compares every worker's scores.
+func promptDiff(t *testing.T, url string, f *mockengine.Fleet, tr *fleetOracle, request, blockSize int) string {
 	t.Helper()
 	p := f.Plan().Prompt(request)
-	got, _ := askBody(t, url, queryBody("parity", p))
+	got, _ := queryUntilUnmarked(t, url, queryBody("parity", p))
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	diff, _ := compare(tr, got, f.Plan().AppendLocals(nil, request, blockSize), nil, nil, blockSize)
 	return diff
 }
 
-// compare returns the first difference, and how many scores above 0 there are.
-func compare(tr *truth, got answer, locals, window []uint64, bigram map[string]bool, blockSize int) (string, int) {
+// compare returns the first difference from the oracle, and the number of non-zero scores.
+func compare(tr *fleetOracle, got queryResponse, locals, window []uint64, bigram map[string]bool, blockSize int) (string, int) {
 	rows := 0
 	for p := range tr.at {
 		w := tr.worker(p)
@@ -215,7 +214,7 @@ func compare(tr *truth, got answer, locals, window []uint64, bigram map[string]b
 	return "", rows
 }
 
-// queryBody is the JSON of a query, made without reflection: prompts are long.
+// queryBody encodes a query as JSON. It avoids reflection, because prompts are long.
 func queryBody(model string, p driver.Prompt) []byte {
 	b := append(make([]byte, 0, 8*len(p.Tokens)+128), `{"model_name":"`...)
 	b = append(append(b, model...), `","lora_name":"`...)
@@ -230,8 +229,8 @@ func queryBody(model string, p driver.Prompt) []byte {
 	return append(b, "]}"...)
 }
 
-// appendWindowLocals appends the hashes of the pages that an EAGLE engine would make
-// of a prompt: one token more than a block each.
+// appendWindowLocals appends the local hashes of a prompt as an EAGLE engine pages it: each page covers one
+// token more than a block.
 func appendWindowLocals(dst []uint64, p driver.Prompt, blockSize int) []uint64 {
 	return blockhash.Content{Tokens: p.Tokens, BlockSize: blockSize, Window: blockSize + 1}.AppendLocals(dst, p.Seed())
 }

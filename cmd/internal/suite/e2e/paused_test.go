@@ -12,17 +12,17 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// An owner that stands still for ten seconds costs no stream a gap, at any time, and is
-// caught up afterwards without an operator.
+// An owner that is paused for ten seconds causes no sequence gap in any stream, and catches up afterwards
+// without an operator.
 func TestClusterPausedOwner(t *testing.T) {
 	overlap(t, mostlyIdle)
 	n := *surviveNodes
 	c := startCluster(t, n)
 	x := startTraffic(t, c, requests(300), 6)
 	c.awaitSources(16)
-	name := c.most(func(m memberView) int { return m.Partitions })
+	name := c.maxNonLeader(func(m memberView) int { return m.Partitions })
 	paused := c.nodes[name]
-	delete(c.nodes, name) // it is not asked meanwhile
+	delete(c.nodes, name) // send it no requests meanwhile
 	gaps := c.watchGaps()
 	_ = paused.Signal(syscall.SIGSTOP)
 	time.Sleep(10 * time.Second) // the fault itself
@@ -35,12 +35,12 @@ func TestClusterPausedOwner(t *testing.T) {
 	}
 }
 
-// watchGaps looks for gaps of any stream, as the nodes that run now tell of them. The function
-// that it returns ends that and says what was seen.
+// watchGaps polls the currently running nodes for sequence gaps in any stream. The returned function stops the
+// polling and returns the gaps that were seen.
 func (c *processes) watchGaps() (end func() []string) {
 	urls, seen := c.urls(), map[string]bool{}
-	stop, looks, answered := make(chan struct{}), sync.WaitGroup{}, 0
-	looks.Go(func() {
+	stop, poller, samples := make(chan struct{}), sync.WaitGroup{}, 0
+	poller.Go(func() {
 		for i := 0; ; i++ {
 			select {
 			case <-stop:
@@ -58,7 +58,7 @@ func (c *processes) watchGaps() (end func() []string) {
 			}
 			for _, w := range ws {
 				for rank, l := range w.Listeners {
-					answered++
+					samples++
 					if l.Stats().Gaps > 0 {
 						seen[fmt.Sprintf("rank %s at %s has %d gaps", rank, l.Endpoint, l.Stats().Gaps)] = true
 					}
@@ -68,8 +68,8 @@ func (c *processes) watchGaps() (end func() []string) {
 	})
 	return func() []string {
 		close(stop)
-		looks.Wait()
-		if answered == 0 {
+		poller.Wait()
+		if samples == 0 {
 			return []string{"no node told of any stream"}
 		}
 		return sortedNames(seen)

@@ -22,33 +22,32 @@ import (
 
 var soakTime = flag.Duration("soak", 4*time.Second, "how long promise 2 is watched under traffic")
 
-// Promise 2: at no time does an answer exceed what acknowledged events justify, claim
-// by claim. Engines store, remove, clear, lose batches, restart and are registered anew
-// while queries run; every answer must lie between what its worker held during the
-// whole query and what it held at some moment of it.
+// Promise 2: a response never exceeds what acknowledged events justify, claim by claim. Engines store, remove,
+// clear, lose batches, restart and register again while queries run. Every score must lie between what its
+// worker held throughout the query and what it held at some moment of the query.
 func TestPromise2NeverMore(t *testing.T) {
 	neverMore(t, nil)
-	mustFail(t, "removals are applied late", breakIndex(broken{write: lateDrops(12)}), neverMore)
-	mustFail(t, "a score never falls", breakIndex(broken{match: neverFalling()}), neverMore)
+	mustFail(t, "removals are applied late", breakIndex(brokenIndex{write: lateDrops(12)}), neverMore)
+	mustFail(t, "a score never falls", breakIndex(brokenIndex{match: neverFalling()}), neverMore)
 	mustFail(t, "lost batches are not noticed", lossy, neverMore)
 }
 
 const (
 	envelopePrompts = 12 // of 12 blocks each, in four families
 	branches        = envelopePrompts / 4
-	sharedBlocks    = 5 // of the branches of a family
+	sharedBlocks    = 5 // common to the branches of a family
 )
 
-// held has, for every prompt, a bit for each block in the device and the host tier.
+// held is one state of an engine: for every prompt, a bit per block in the device tier and in the host tier.
 type held [envelopePrompts][2]uint64
 
-// history is what one engine held, state by state. Its engine appends a state before
-// it publishes what brings it about.
+// history is the sequence of an engine's states. The engine appends a state before it publishes the event
+// that causes it. The queries read it concurrently.
 type history struct {
 	mu struct {
 		sync.Mutex
 		states []held
-		acked  int // last state that is surely applied
+		acked  int // index of the latest state known to be applied
 	}
 }
 
@@ -58,7 +57,7 @@ func (h *history) begin(s held) {
 	h.mu.states = append(h.mu.states, s)
 }
 
-// ack says that everything up to state n has been seen to be applied.
+// ack records that all states up to n are applied.
 func (h *history) ack(n int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -78,8 +77,8 @@ func (h *history) last() int {
 	return len(h.mu.states) - 1
 }
 
-// bounds returns the tier walk (device, then host) of a prompt at least and at most,
-// for a query that began when `from` was the last state surely applied and has ended.
+// bounds returns the lowest and highest justified scores (device, host) of a prompt, for a finished query that
+// began when state `from` was the latest acknowledged one. moving reports that later states exist.
 func (h *history) bounds(from, prompt int) (least, most [2]int, moving bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -93,46 +92,48 @@ func (h *history) bounds(from, prompt int) (least, most [2]int, moving bool) {
 	return least, most, len(h.mu.states)-from > 1
 }
 
+// envelopeCheck checks promise 2 with concurrent engines and clients. Apart from the mutex and the atomics,
+// its fields are set before those goroutines start.
 type envelopeCheck struct {
-	away sync.Mutex // held while a worker is not registered: without any, the model is unknown and queries are refused
+	unregistered sync.Mutex // held while a worker is unregistered: with no worker left, the model is unknown and queries fail
 
-	tb      testing.TB
-	url     string          // where engines register
-	nodes   func() []string // that are asked
-	prompts [][]uint32
-	engines []*envelopeEngine
-	rough   bool // nodes are killed meanwhile
-	// registered is when an engine was registered anew last, in Unix nanoseconds.
+	tb         testing.TB
+	url        string          // where engines register
+	nodes      func() []string // the nodes to query
+	prompts    [][]uint32
+	engines    []*envelopeEngine
+	nodeFaults bool // nodes are killed during the check
+	// registered is the time of the latest re-registration, in Unix nanoseconds.
 	registered atomic.Int64
 	counts     struct {
-		marked                                                       atomic.Int64
-		batches, restarts, clears, lost, anew, answers, moving, rows atomic.Int64
+		marked                                                                    atomic.Int64
+		batches, restarts, clears, lost, reregistrations, responses, moving, rows atomic.Int64
 	}
 }
 
 type envelopeEngine struct {
-	*handDriven
+	*manualEngine
 	v   *envelopeCheck
 	rng *rand.Rand
 	history
-	did struct { // latest, for who reads a failure
+	actions struct { // the latest actions, for failure messages
 		sync.Mutex
 		list []string
 	}
 }
 
-// note keeps what the engine did, before which state.
+// note records an action of the engine, with the number of the state that follows it.
 func (e *envelopeEngine) note(format string, args ...any) {
-	e.did.Lock()
-	defer e.did.Unlock()
-	e.did.list = append(e.did.list, fmt.Sprintf("%s %d: ", time.Now().Format("05.000"), e.last()+1)+fmt.Sprintf(format, args...))
-	e.did.list = e.did.list[max(0, len(e.did.list)-40):]
+	e.actions.Lock()
+	defer e.actions.Unlock()
+	e.actions.list = append(e.actions.list, fmt.Sprintf("%s %d: ", time.Now().Format("05.000"), e.last()+1)+fmt.Sprintf(format, args...))
+	e.actions.list = e.actions.list[max(0, len(e.actions.list)-40):]
 }
 
 func (e *envelopeEngine) latest() []string {
-	e.did.Lock()
-	defer e.did.Unlock()
-	return slices.Clone(e.did.list)
+	e.actions.Lock()
+	defer e.actions.Unlock()
+	return slices.Clone(e.actions.list)
 }
 
 func neverMore(tb testing.TB, edit func(*node.Config)) {
@@ -146,7 +147,7 @@ func neverMore(tb testing.TB, edit func(*node.Config)) {
 			edit(c)
 		}
 	})
-	// Any owner may answer a query, so a batch counts as applied only when all nodes show it.
+	// Any owner may serve a query, so a batch counts as applied only when all nodes show it.
 	v.nodes = func() []string { return nodesOf(v.url) }
 	deadline := time.Now().Add(*soakTime)
 	v.start(func() bool { // a slow machine needs longer to cover every case
@@ -155,8 +156,8 @@ func neverMore(tb testing.TB, edit func(*node.Config)) {
 	})()
 }
 
-// start has engines publish and clients ask for as long as `on` says. The function that it
-// returns waits for the end of that and says what was seen.
+// start runs engines and clients for as long as on returns true. The returned function waits for them to
+// finish and reports the counts.
 func (v *envelopeCheck) start(on func() bool) (wait func()) {
 	const name = "envelope"
 	tb := v.tb
@@ -168,8 +169,8 @@ func (v *envelopeCheck) start(on func() bool) (wait func()) {
 	net := newSockets(tb)
 	for i, format := range []encode.Format{encode.VLLMMap, encode.SGLangMap, encode.VLLMArray, encode.SGLangArray} {
 		e := &envelopeEngine{v: v, rng: rand.New(rand.NewPCG(11, uint64(i)))}
-		e.handDriven = newHandDriven(tb, net, v.url, name, 21+i, func(d *handDriven) {
-			d.format, d.told = format, model.New[string](model.Config{})
+		e.manualEngine = newManualEngine(tb, net, v.url, name, 21+i, func(d *manualEngine) {
+			d.format, d.oracle = format, model.New[string](model.Config{})
 			d.owners = v.nodes
 		})
 		e.before = func() { e.begin(e.state()) }
@@ -188,7 +189,7 @@ func (v *envelopeCheck) start(on func() bool) (wait func()) {
 	for i := range 3 {
 		wg.Go(func() {
 			for rng := rand.New(rand.NewPCG(12, uint64(i))); running(); {
-				if v.rough {
+				if v.nodeFaults {
 					time.Sleep(pace)
 				}
 				nodes := v.nodes()
@@ -204,12 +205,12 @@ func (v *envelopeCheck) start(on func() bool) (wait func()) {
 	})
 }
 
-// report says what was seen, and fails when that was too little.
+// report logs the counts, and fails if a case occurred too rarely.
 func (v *envelopeCheck) report() {
 	tb, c := v.tb, &v.counts
 	tb.Logf("%d answers were none, partial or stale and said so", c.marked.Load())
 	tb.Logf("%d batches, %d restarts, %d clears, %d lost batches, %d registered anew; %d answers, %d of them while batches were under way, %d scores of those above 0",
-		c.batches.Load(), c.restarts.Load(), c.clears.Load(), c.lost.Load(), c.anew.Load(), c.answers.Load(), c.moving.Load(), c.rows.Load())
+		c.batches.Load(), c.restarts.Load(), c.clears.Load(), c.lost.Load(), c.reregistrations.Load(), c.responses.Load(), c.moving.Load(), c.rows.Load())
 	for _, what := range v.tooFew() {
 		tb.Errorf("too few %s: the check saw nothing", what)
 	}
@@ -220,7 +221,7 @@ func (v *envelopeCheck) tooFew() (cases []string) {
 	c := &v.counts
 	for what, n := range map[string]int64{
 		"batches": c.batches.Load() / 20, "restarts": c.restarts.Load(), "clears": c.clears.Load(), "lost batches": c.lost.Load(),
-		"registrations": c.anew.Load(), "answers": c.answers.Load() / 50, "answers under way": c.moving.Load() / 10, "scores under way": c.rows.Load() / 10,
+		"registrations": c.reregistrations.Load(), "answers": c.responses.Load() / 50, "answers under way": c.moving.Load() / 10, "scores under way": c.rows.Load() / 10,
 	} {
 		if n == 0 {
 			cases = append(cases, what)
@@ -229,10 +230,10 @@ func (v *envelopeCheck) tooFew() (cases []string) {
 	return cases
 }
 
-// state is what the engine has said that it holds.
+// state returns the blocks that the engine holds according to its oracle.
 func (e *envelopeEngine) state() (s held) {
 	for i, p := range e.v.prompts {
-		for b, tiers := range e.told.Tiers(e.id, localsOf(p)) {
+		for b, tiers := range e.oracle.Tiers(e.id, localsOf(p)) {
 			s[i][0] |= uint64(tiers>>indexer.Device&1) << b
 			s[i][1] |= uint64(tiers>>indexer.Host&1) << b
 		}
@@ -256,9 +257,9 @@ func (e *envelopeEngine) burst() {
 				e.open(endpoint, replay)
 			}
 		case n < 6 && e.v.mayRegister():
-			c.anew.Add(1)
+			c.reregistrations.Add(1)
 			e.note("registered anew")
-			e.registerAnew()
+			e.reregister()
 			e.note("was registered anew")
 		case n < 9:
 			c.clears.Add(1)
@@ -267,19 +268,19 @@ func (e *envelopeEngine) burst() {
 			e.send()
 		}
 		steps := 1
-		if !e.v.rough {
+		if !e.v.nodeFaults {
 			steps += e.rng.IntN(4)
 		}
 		for range steps {
-			if i := e.rng.IntN(len(e.v.prompts)); !e.v.rough {
-				randomStep(e.rng, e.handDriven, e.v.prompts[i])
+			if i := e.rng.IntN(len(e.v.prompts)); !e.v.nodeFaults {
+				randomStep(e.rng, e.manualEngine, e.v.prompts[i])
 			} else {
 				e.orderlyStep(i)
 			}
 		}
 		c.batches.Add(1)
-		// The first batch of a run is not lost: after a restart that no connection shows, and
-		// whose first number nobody saw, the next one continues the run before.
+		// Never lose the first batch of a run. After a restart in place whose first sequence is lost, the next
+		// batch can look like a continuation of the previous run.
 		if e.rng.IntN(20) == 0 && e.seq > 0 {
 			c.lost.Add(1)
 			e.note("lost batch %d", e.seq)
@@ -293,7 +294,7 @@ func (e *envelopeEngine) burst() {
 	e.send()
 	last := e.last()
 	e.v.await(missing)
-	if e.v.rough { // the owner that survives may not be one that showed the markers
+	if e.v.nodeFaults { // the owner that survives may not be one that showed the markers
 		e.v.await(e.unacknowledged)
 	}
 	if !e.v.tb.Failed() {
@@ -302,18 +303,17 @@ func (e *envelopeEngine) burst() {
 	}
 }
 
-// mayRegister bounds registrations where nodes are killed: each may have a stream of others
-// moved for balance, whose answers are incomplete for a moment.
+// mayRegister limits the rate of registrations while nodes are killed. Each may rebalance another worker's
+// stream, which makes responses partial for a moment.
 func (v *envelopeCheck) mayRegister() bool {
 	const apart = 8 * time.Second
 	last, now := v.registered.Load(), time.Now().UnixNano()
-	return !v.rough || now-last > int64(apart) && v.registered.CompareAndSwap(last, now)
+	return !v.nodeFaults || now-last > int64(apart) && v.registered.CompareAndSwap(last, now)
 }
 
-// orderlyStep does what engines do: a block is stored behind a block that is held, and
-// removed when nothing behind it is. With others a takeover may lower a score for good
-// (docs/decisions, on what a dump carries), which the judge of this test cannot tell. The
-// batch at hand must be empty.
+// orderlyStep changes the cache as real engines do: it stores a block only after a held block, and removes
+// one only if no held block follows it. With other sequences a failover may lower a score permanently
+// (decision 7), which this test's oracle does not model. The pending batch must be empty.
 func (e *envelopeEngine) orderlyStep(i int) {
 	tier := indexer.Device
 	if e.rng.IntN(4) == 0 {
@@ -326,7 +326,7 @@ func (e *envelopeEngine) orderlyStep(i int) {
 	family := i / branches * branches
 	for k := family; last >= 0 && last < sharedBlocks && k < family+branches; k++ {
 		if any(k)>>(last+1) != 0 {
-			last = -1 // another branch goes on from there
+			last = -1 // another branch continues from this block
 		}
 	}
 	switch blocks := len(p) / blockTokens; {
@@ -338,13 +338,13 @@ func (e *envelopeEngine) orderlyStep(i int) {
 	}
 }
 
-// registerAnew takes the worker out; when that returns nothing of it may be credited.
-// Then a new engine comes under the same name.
-func (e *envelopeEngine) registerAnew() {
-	e.v.away.Lock()
-	defer e.v.away.Unlock()
-	// Sockets send when they come to it: what is still under way when others listen would be heard as
-	// something that the new engine says.
+// reregister unregisters the worker, after which none of its blocks may be credited. It then registers a new
+// engine with the same ID.
+func (e *envelopeEngine) reregister() {
+	e.v.unregistered.Lock()
+	defer e.v.unregistered.Unlock()
+	// Sockets send asynchronously. Reopen them, or a batch still in flight could reach the new subscription and
+	// be attributed to the new engine.
 	endpoint, replay := e.die()
 	e.open(endpoint, replay)
 	last := e.last()
@@ -352,12 +352,12 @@ func (e *envelopeEngine) registerAnew() {
 		e.tb.Errorf("unregister %s: HTTP %d %s", e.id, status, ans)
 		return
 	}
-	e.v.await(e.listedAnywhere) // the log is ahead of nodes that follow it (rule G3)
+	e.v.await(e.listedAnywhere) // followers apply the entry later than the leader (G3)
 	e.ack(last)
 	e.register()
 }
 
-// listedAnywhere says which living node still lists the worker.
+// listedAnywhere names a live node that still lists the worker, or returns "".
 func (e *envelopeEngine) listedAnywhere() string {
 	for _, url := range e.everywhere() {
 		resp, err := http.Get(url + "/workers")
@@ -381,7 +381,7 @@ func (e *envelopeEngine) listedAnywhere() string {
 	return ""
 }
 
-// await is like the function of that name, but gives up as soon as the check failed.
+// await is like the package-level await, but returns as soon as the check has failed.
 func (v *envelopeCheck) await(done func() string) {
 	deadline := time.Now().Add(30 * time.Second)
 	for !v.tb.Failed() {
@@ -397,9 +397,9 @@ func (v *envelopeCheck) await(done func() string) {
 	}
 }
 
-// settled asks every node for every prompt once all engines are silent and all that they said
-// has been applied: a score is justified then by one state alone.
-func (v *envelopeCheck) settled() {
+// checkFinalState queries every prompt at every node. The engines must have stopped and all their batches
+// must be applied, so only one state justifies a score.
+func (v *envelopeCheck) checkFinalState() {
 	v.tb.Helper()
 	for _, at := range v.nodes() {
 		for i := range v.prompts {
@@ -408,22 +408,22 @@ func (v *envelopeCheck) settled() {
 	}
 }
 
-// query asks a node for a prompt and judges the answer. It returns in what that is not a
-// complete and current one.
+// query queries prompt i at a node and checks the scores against their bounds. It returns the error or the
+// marks of the response, or "" for an unmarked one.
 func (v *envelopeCheck) query(at string, i int) (marked string) {
 	from := make([]int, len(v.engines))
 	for k, e := range v.engines {
 		from[k] = e.acked()
 	}
-	ans, err := tryAsk(at, v.engines[0].model, v.prompts[i])
+	ans, err := tryQuery(at, v.engines[0].model, v.prompts[i])
 	if err != nil {
-		if !v.rough {
+		if !v.nodeFaults {
 			v.tb.Errorf("query: %v", err)
 		}
 		v.counts.marked.Add(1)
 		return err.Error()
 	}
-	v.counts.answers.Add(1)
+	v.counts.responses.Add(1)
 	if ans.Partial || ans.Stale {
 		v.counts.marked.Add(1)
 		marked = fmt.Sprintf("%s, prompt %d: partial %t, stale %t, missing %q", at, i, ans.Partial, ans.Stale, ans.Missing)

@@ -16,14 +16,14 @@ import (
 // number of leading blocks that it holds, holes included, in every tier.
 func TestPromise1Exact(t *testing.T) {
 	exact(t, nil)
-	mustFail(t, "holes are not seen", breakIndex(broken{write: withoutInnerDrops()}), exact)
-	mustFail(t, "a refilled hole stays empty", breakIndex(broken{write: without(func(_ indexer.Frame, op *indexer.Op) bool {
+	mustFail(t, "holes are not seen", breakIndex(brokenIndex{write: withoutInnerDrops()}), exact)
+	mustFail(t, "a refilled hole stays empty", breakIndex(brokenIndex{write: without(func(_ indexer.Frame, op *indexer.Op) bool {
 		return op.Kind == indexer.OpStore && len(op.Locals) == 1 && op.Parent.Kind == indexer.ParentName
 	})}), exact)
-	mustFail(t, "further tiers are not credited", breakIndex(broken{write: without(func(_ indexer.Frame, op *indexer.Op) bool {
+	mustFail(t, "further tiers are not credited", breakIndex(brokenIndex{write: without(func(_ indexer.Frame, op *indexer.Op) bool {
 		return op.Kind == indexer.OpClaim
 	})}), exact)
-	mustFail(t, "all holders of the first block get the best score", breakIndex(broken{match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
+	mustFail(t, "all holders of the first block get the best score", breakIndex(brokenIndex{match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
 		r.Match(q, out)
 		var most uint32
 		for _, row := range out.Rows {
@@ -66,10 +66,10 @@ func exact(tb testing.TB, edit func(*node.Config)) {
 	const name = "exact"
 	url := startNode(tb, edit)
 	net := newSockets(tb)
-	told := model.New[string](model.Config{})
-	var engines []*handDriven
+	oracle := model.New[string](model.Config{})
+	var engines []*manualEngine
 	for i, format := range []encode.Format{encode.VLLMMap, encode.SGLangMap, encode.VLLMArray} {
-		engines = append(engines, newHandDriven(tb, net, url, name, 11+i, func(e *handDriven) { e.format, e.told = format, told }))
+		engines = append(engines, newManualEngine(tb, net, url, name, 11+i, func(e *manualEngine) { e.format, e.oracle = format, oracle }))
 	}
 	var prompts [][]uint32
 	for family := range 4 {
@@ -80,7 +80,7 @@ func exact(tb testing.TB, edit func(*node.Config)) {
 	check := func(when string, prompts ...[]uint32) {
 		tb.Helper()
 		for _, p := range prompts {
-			if diff := difference(tb, url, name, told, engines, p); diff != "" {
+			if diff := difference(tb, url, name, oracle, engines, p); diff != "" {
 				tb.Fatalf("%s: %s", when, diff)
 			}
 		}
@@ -102,8 +102,8 @@ func exact(tb testing.TB, edit func(*node.Config)) {
 	check("at the end", prompts...)
 }
 
-// holes walks through the cases of promise 1 by name.
-func holes(e *handDriven, p []uint32, check func(string)) {
+// holes runs named cases of promise 1: holes in a prompt, and tiers.
+func holes(e *manualEngine, p []uint32, check func(string)) {
 	step := func(when string, do func()) {
 		e.tb.Helper()
 		do()
@@ -126,8 +126,8 @@ func holes(e *handDriven, p []uint32, check func(string)) {
 	step("a part of it again", func() { e.store(p, 0, 5, device) })
 }
 
-// randomStep adds something that an engine could do to its batch.
-func randomStep(rng *rand.Rand, e *handDriven, p []uint32) {
+// randomStep adds a random store, removal or clear to the engine's batch.
+func randomStep(rng *rand.Rand, e *manualEngine, p []uint32) {
 	tier := indexer.Device
 	if rng.IntN(4) == 0 {
 		tier = indexer.Host
@@ -151,12 +151,12 @@ func randomStep(rng *rand.Rand, e *handDriven, p []uint32) {
 	}
 }
 
-// difference compares the answer for a prompt with what the engines said.
-func difference(tb testing.TB, url, name string, told *model.Model[string], engines []*handDriven, p []uint32) string {
+// difference describes how the response for a prompt differs from the oracle, or returns "".
+func difference(tb testing.TB, url, name string, oracle *model.Model[string], engines []*manualEngine, p []uint32) string {
 	tb.Helper()
-	ans, locals := ask(tb, url, name, p), localsOf(p)
+	ans, locals := queryPrompt(tb, url, name, p), localsOf(p)
 	for _, e := range engines {
-		w := told.Walk(e.id, locals)
+		w := oracle.Walk(e.id, locals)
 		if got := ans.Scores[e.id]["0"]; got != w[indexer.Device]*blockTokens {
 			return fmt.Sprintf("prompt %d: engine %s scores %d tokens, holds %d", p[0], e.id, got, w[indexer.Device]*blockTokens)
 		}

@@ -14,10 +14,10 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// nodeStatus is what /status says about the index.
+// nodeStatus is the /status response, with helpers for its index figures.
 type nodeStatus api.Status
 
-// statusAt is what one node says of its own index.
+// statusAt returns the status of one node.
 func statusAt(tb testing.TB, url string) (st nodeStatus) {
 	tb.Helper()
 	if code, body := call(tb, "GET", url+"/status", nil, &st); code != 200 {
@@ -26,8 +26,8 @@ func statusAt(tb testing.TB, url string) (st nodeStatus) {
 	return st
 }
 
-// statusOf adds up the nodes of a cluster. Blocks count once, however many replicas hold
-// them; while these do not agree, or not all partitions have all of them, it is more or less.
+// statusOf sums the index figures of a cluster's nodes. Block counts are divided by the number of replicas,
+// so they are exact only while all replicas exist and agree.
 func statusOf(tb testing.TB, url string) (sum nodeStatus) {
 	tb.Helper()
 	sum.Index.Held, sum.Index.Bytes = map[string]uint64{}, map[string]uint64{}
@@ -52,7 +52,7 @@ func statusOf(tb testing.TB, url string) (sum nodeStatus) {
 	return sum
 }
 
-// live is what the index uses now.
+// live returns the bytes that the index uses, without those that await reclamation.
 func (s nodeStatus) live() (n uint64) {
 	for purpose, b := range s.Index.Bytes {
 		if purpose != "limbo" {
@@ -62,7 +62,7 @@ func (s nodeStatus) live() (n uint64) {
 	return n
 }
 
-// used is what counts against a memory limit.
+// used returns the bytes that count against the memory limit.
 func (s nodeStatus) used() uint64 { return s.Index.Reserved - min(s.Index.Reserved, s.Index.Limbo) }
 
 // resident is the resident memory of this process, the node included.
@@ -83,14 +83,14 @@ func resident(tb testing.TB) uint64 {
 	return 0
 }
 
-// Promise 7: memory follows the blocks that are live, and comes back after a churn.
+// Promise 7: memory follows the live blocks, and is returned after churn.
 func TestPromise7MemoryFollowsLiveBlocks(t *testing.T) {
 	churn(t, nil)
-	mustFail(t, "what is stored leaves a copy behind", breakIndex(broken{write: hoard()}), churn)
+	mustFail(t, "what is stored leaves a copy behind", breakIndex(brokenIndex{write: leakPrompts()}), churn)
 }
 
-// hoard writes every prompt once more, for a slot that nobody ever clears.
-func hoard() func(indexer.Writer, indexer.Frame) error {
+// leakPrompts writes every prompt a second time, to a slot that is never cleared.
+func leakPrompts() func(indexer.Writer, indexer.Frame) error {
 	var ghost atomic.Uint32
 	ghost.Store(1 << 14)
 	return func(w indexer.Writer, f indexer.Frame) error {
@@ -117,7 +117,7 @@ func churn(tb testing.TB, edit func(*node.Config)) {
 		}
 	})
 	nodes := uint64(len(nodesOf(url)))
-	e := newHandDriven(tb, newSockets(tb), url, "churn", 51, nil)
+	e := newManualEngine(tb, newSockets(tb), url, "churn", 51, nil)
 	empty := statusOf(tb, url)
 	var alive [][]uint32
 	next := 0
@@ -170,7 +170,7 @@ func churn(tb testing.TB, edit func(*node.Config)) {
 		tb.Errorf("resident memory grew from %d to %d MiB in %d rounds with as many live blocks", residentBefore>>20, now>>20, rounds-warm)
 	}
 	tb.Logf("%d blocks live, %d stored in all: %d bytes live, %d reserved", want, next*blocks, after.live(), after.Index.Reserved)
-	// A peak, and then nothing.
+	// Store a peak of blocks, then remove everything.
 	for range 25 * prompts {
 		if grow(); len(alive)%100 == 0 {
 			e.send()
@@ -186,7 +186,7 @@ func churn(tb testing.TB, edit func(*node.Config)) {
 	e.settle(alive[:prompts]...)
 	e.clear()
 	e.send()
-	// A lane keeps up to 3 MiB to go on with.
+	// A lane keeps up to 3 MiB for reuse.
 	kept := empty.Index.Reserved + peak.Index.Reserved/50 + nodes*3<<20
 	if peak.Index.Reserved < 2*kept {
 		tb.Errorf("the peak of %d bytes shows nothing: %d may be kept", peak.Index.Reserved, kept)
@@ -202,12 +202,12 @@ func churn(tb testing.TB, edit func(*node.Config)) {
 	})
 }
 
-// Promise 7: a memory limit holds. What is shed for it is not credited, is reported,
-// and index and translator agree on what is left.
+// Promise 7: the memory limit holds. Blocks that are dropped for it are reported and not credited, and the
+// index and the translator agree on the remaining ones.
 func TestPromise7MemoryLimit(t *testing.T) {
 	limited(t, nil)
 	mustFail(t, "there is no limit", func(c *node.Config) { c.Index.MemoryLimit = 0 }, limited)
-	mustFail(t, "what is shed stays in the index", breakIndex(broken{write: without(func(_ indexer.Frame, op *indexer.Op) bool {
+	mustFail(t, "what is shed stays in the index", breakIndex(brokenIndex{write: without(func(_ indexer.Frame, op *indexer.Op) bool {
 		return op.Kind == indexer.OpDrop
 	})}), limited)
 }
@@ -220,9 +220,9 @@ func limited(tb testing.TB, edit func(*node.Config)) {
 			edit(c)
 		}
 	})
-	// Each of several nodes has the limit, and a part of the blocks, once for each replica.
+	// The limit applies per node, so scale the load by the number of nodes per replica.
 	prompts := 1200 * len(nodesOf(url)) / replicasOf(url)
-	e := newHandDriven(tb, newSockets(tb), url, "limited", 61, nil)
+	e := newManualEngine(tb, newSockets(tb), url, "limited", 61, nil)
 	highest := uint64(0)
 	prompt := func(i int) []uint32 { return makePrompt(100+i/100, i%100, blocks, 0) }
 	for i := range prompts {
@@ -235,8 +235,8 @@ func limited(tb testing.TB, edit func(*node.Config)) {
 			}
 		}
 	}
-	// A node goes on shedding until it is below its limit: what is left and what was shed are
-	// counted while neither changes.
+	// A node keeps dropping blocks until it is below its limit. Poll until the remaining and the dropped blocks
+	// add up.
 	var left uint64
 	var shed float64
 	await(tb, 10*time.Second, func() string {
@@ -257,8 +257,7 @@ func limited(tb testing.TB, edit func(*node.Config)) {
 		return ""
 	})
 	tb.Logf("limit %d: at most %d used while %d blocks were stored; %d blocks left, %v shed", limit, highest, prompts*blocks, left, shed)
-	// What is credited is there: the leading blocks of all prompts are not more than
-	// what is held, and many are not credited at all.
+	// Only held blocks are credited: the scores of all prompts sum to at most the held blocks, and some are 0.
 	credited, without := 0, 0
 	for i := range prompts {
 		n := e.score(prompt(i))
@@ -269,7 +268,7 @@ func limited(tb testing.TB, edit func(*node.Config)) {
 	if uint64(credited) > left || without == 0 {
 		tb.Errorf("%d leading blocks are credited (%d prompts without any) and only %d held", credited, without, left)
 	}
-	// The engine removes everything; what was shed before is gone already.
+	// The engine removes everything, including blocks that the node has already dropped.
 	all := make([]int, blocks)
 	for i := range all {
 		all[i] = i
@@ -285,7 +284,7 @@ func limited(tb testing.TB, edit func(*node.Config)) {
 		}
 		return ""
 	})
-	// And it goes on as ever.
+	// New blocks are indexed as usual afterwards.
 	fresh := makePrompt(900, 0, blocks, 0)
 	e.store(fresh, 0, blocks, indexer.Device)
 	e.settle(fresh)

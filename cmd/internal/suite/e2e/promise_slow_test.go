@@ -17,8 +17,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// tooSlow is when something has waited for something else, on a stopwatch. Undisturbed, an event
-// can be seen after milliseconds.
+// tooSlow is the stopwatch time after which an operation counts as blocked by another. Normally an event is
+// visible within milliseconds.
 const tooSlow = 2 * time.Second
 
 // stopwatch returns a function that reports the wall time since this call, or the CPU time of the
@@ -34,12 +34,11 @@ func stopwatch() func() time.Duration {
 	return func() time.Duration { return min(time.Since(wall), cpu()-used) }
 }
 
-// enough batches and queries say something.
-const enough = 5
+// minSamples is the minimum number of batches and queries to measure.
+const minSamples = 5
 
-// Promise 8: nothing waits for a slow one. Beside a stream that stalls, replay peers
-// that hang, names that do not resolve, a flood and clients that neither send nor read,
-// another stream's events and queries are as prompt as ever.
+// Promise 8: a slow component delays no other. A healthy stream's events and queries stay fast beside stalled
+// streams, hung replay endpoints, unresolvable names, a flood, and clients that send slowly or never read.
 func TestPromise8NothingWaits(t *testing.T) {
 	var measuring atomic.Bool
 	check := func(tb testing.TB, edit func(*node.Config)) { nothingWaits(tb, edit, &measuring) }
@@ -49,14 +48,14 @@ func TestPromise8NothingWaits(t *testing.T) {
 		}
 	}
 	check(t, nil)
-	mustFail(t, "an ingest loop waits for one slot's lane", breakIndex(broken{write: func(w indexer.Writer, f indexer.Frame) error {
-		if f.Header().Slot != 0 { // the prompt engine registers first
+	mustFail(t, "an ingest loop waits for one slot's lane", breakIndex(brokenIndex{write: func(w indexer.Writer, f indexer.Frame) error {
+		if f.Header().Slot != 0 { // the healthy engine registers first and has slot 0
 			stall()
 		}
 		return w.Write(f)
 	}}), check)
 	var mu sync.Mutex
-	mustFail(t, "queries wait for a long one", breakIndex(broken{match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
+	mustFail(t, "queries wait for a long one", breakIndex(brokenIndex{match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
 		mu.Lock()
 		defer mu.Unlock()
 		if len(q.Locals) > 1000 {
@@ -76,7 +75,7 @@ func nothingWaits(tb testing.TB, edit func(*node.Config), measuring *atomic.Bool
 		}
 	})
 	net := newSockets(tb)
-	prompt := newHandDriven(tb, net, url, name, 71, nil)
+	prompt := newManualEngine(tb, net, url, name, 71, nil)
 	p := makePrompt(1, 0, 12, 6)
 	prompt.store(p, 0, 12, indexer.Device)
 	prompt.settle(p)
@@ -85,8 +84,8 @@ func nothingWaits(tb testing.TB, edit func(*node.Config), measuring *atomic.Bool
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop()
-	deaf := listenDeaf(tb)
-	for i := range 5 { // streams that stall, dead ports, a name that is none
+	deaf := listenSilent(tb)
+	for i := range 5 { // stalled streams, closed ports and unresolvable names
 		for k, endpoint := range []string{"tcp://" + deaf, "tcp://127.0.0.1:1", fmt.Sprintf("tcp://nowhere%d.invalid:5557", i)} {
 			body := map[string]any{"instance_id": 1000 + 10*i + k, "endpoint": endpoint, "replay_endpoint": endpoint, "model_name": name, "block_size": blockTokens}
 			if status, ans := call(tb, "POST", url+"/register", body, nil); status != 201 {
@@ -95,7 +94,7 @@ func nothingWaits(tb testing.TB, edit func(*node.Config), measuring *atomic.Bool
 		}
 	}
 	hung := newHung(tb, net, url, name, 72, deaf)
-	flood := newHandDriven(tb, net, url, name, 73, nil)
+	flood := newManualEngine(tb, net, url, name, 73, nil)
 	wg.Go(func() {
 		long := makePrompt(500, 0, 2000, 0)
 		all := make([]int, 2000)
@@ -108,7 +107,7 @@ func nothingWaits(tb testing.TB, edit func(*node.Config), measuring *atomic.Bool
 			flood.send()
 			hung.store(long, 0, 10, indexer.Device)
 			hung.send()
-			hung.seq++ // gap after gap, and nobody to ask
+			hung.seq++ // a gap after every batch, with a hung replay endpoint
 		}
 	})
 	for range 20 {
@@ -119,14 +118,14 @@ func nothingWaits(tb testing.TB, edit func(*node.Config), measuring *atomic.Bool
 	huge := makePrompt(600, 0, 8000, 0)
 	wg.Go(func() {
 		for ctx.Err() == nil {
-			askAccepting(tb, url, name, huge, onlyDelays)
+			queryAccepting(tb, url, name, huge, onlyDelays)
 		}
 	})
 
 	var events, queries latencies
 	measuring.Store(true)
 	defer measuring.Store(false)
-	for total := stopwatch(); (total() < 3*time.Second || events.n < enough) && max(events.worst, queries.worst) <= tooSlow && !tb.Failed(); {
+	for total := stopwatch(); (total() < 3*time.Second || events.n < minSamples) && max(events.worst, queries.worst) <= tooSlow && !tb.Failed(); {
 		elapsed := stopwatch()
 		missing := prompt.mark(p)
 		prompt.send()
@@ -138,7 +137,7 @@ func nothingWaits(tb testing.TB, edit func(*node.Config), measuring *atomic.Bool
 		}
 		events.add(elapsed())
 		elapsed = stopwatch()
-		if n := askAccepting(tb, url, name, p, onlyDelays).Scores[prompt.id]["0"] / blockTokens; n != 12 {
+		if n := queryAccepting(tb, url, name, p, onlyDelays).Scores[prompt.id]["0"] / blockTokens; n != 12 {
 			tb.Errorf("the healthy stream scores %d blocks, want 12", n)
 		}
 		queries.add(elapsed())
@@ -164,8 +163,8 @@ func (l *latencies) String() string {
 	return fmt.Sprintf("%v on average, %v at worst of %d", (l.sum / time.Duration(max(1, l.n))).Round(time.Microsecond), l.worst.Round(time.Microsecond), l.n)
 }
 
-// listenDeaf accepts connections and never says a word.
-func listenDeaf(tb testing.TB) string {
+// listenSilent returns the address of a listener that accepts connections and never responds.
+func listenSilent(tb testing.TB) string {
 	tb.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -192,10 +191,10 @@ func listenDeaf(tb testing.TB) string {
 	return l.Addr().String()
 }
 
-// newHung is an engine whose replay socket accepts and never answers.
-func newHung(tb testing.TB, network transport.Network, url, model string, id int, deaf string) *handDriven {
+// newHung registers an engine whose replay endpoint accepts connections and never responds.
+func newHung(tb testing.TB, network transport.Network, url, model string, id int, deaf string) *manualEngine {
 	tb.Helper()
-	e := &handDriven{tb: tb, net: network, id: fmt.Sprint(id), url: url, model: model, noReplay: true}
+	e := &manualEngine{tb: tb, net: network, id: fmt.Sprint(id), url: url, model: model, noReplay: true}
 	e.open("tcp://127.0.0.1:0", "")
 	tb.Cleanup(e.close)
 	body := map[string]any{"instance_id": id, "endpoint": e.pub.Endpoint(), "replay_endpoint": "tcp://" + deaf, "model_name": model, "block_size": blockTokens}
@@ -221,12 +220,12 @@ func trickle(ctx context.Context, tb testing.TB, url string) {
 		case <-time.After(50 * time.Millisecond):
 		}
 		if _, err := io.WriteString(c, "{"); err != nil {
-			return // given up by the node: also fine
+			return // the node closed the connection, which is also correct
 		}
 	}
 }
 
-// refuseToRead asks for dumps and reads none of them.
+// refuseToRead requests a dump and never reads it.
 func refuseToRead(ctx context.Context, tb testing.TB, url string) {
 	c, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
 	if err != nil {

@@ -46,20 +46,21 @@ func TestClusterStreamsRecover(t *testing.T) {
 		}
 	})
 	net := newSockets(t)
-	var engines []*handDriven
+	var engines []*manualEngine
 	for id := range 3 {
-		e := newHandDriven(t, net, urls[0], model, id, func(e *handDriven) { e.seq = 100 })
-		if reader := listenerOf(t, urls[0], e.id).Reader; reader != "n3" {
-			t.Errorf("engine %s is read by %s", e.id, reader)
+		e := newManualEngine(t, net, urls[0], model, id, func(e *manualEngine) { e.seq = 100 })
+		if ingestNode := listenerOf(t, urls[0], e.id).Reader; ingestNode != "n3" {
+			t.Errorf("engine %s is read by %s", e.id, ingestNode)
 		}
 		engines = append(engines, e)
 	}
 	late, peer, copied := engines[0], engines[1], engines[2]
-	// expect polls until the node credits the engine with so many blocks, marked for the reason or not at all.
-	expect := func(url string, e *handDriven, prompt []uint32, blocks int, reason string) {
+	// expect polls until the node credits the engine with the given blocks. The response must be marked for
+	// reason, or unmarked if reason is "".
+	expect := func(url string, e *manualEngine, prompt []uint32, blocks int, reason string) {
 		t.Helper()
 		await(t, 60*time.Second, func() string {
-			ans, err := tryAsk(url, model, prompt)
+			ans, err := tryQuery(url, model, prompt)
 			missing := strings.Join(ans.Missing, ", ")
 			if err != nil || ans.Scores[e.id]["0"] != blocks*blockTokens || ans.Partial != (reason != "") || !strings.Contains(missing, reason) {
 				return fmt.Sprintf("engine %s: want %d blocks and mark %q, got %+v, %v", e.id, blocks, reason, ans, err)

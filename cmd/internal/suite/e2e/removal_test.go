@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// A thousand ranks that are unregistered at the same time, on any node, cost a cluster a few
-// entries of its log, not one for each slot and node. Entries are counted, not seconds.
+// Unregistering a thousand ranks at once, at any nodes, takes few Raft entries and not one per slot and node.
+// The test counts entries, not time.
 func TestClusterForgetsManyWorkers(t *testing.T) {
 	const workers, ranks, most = 100, 10, 60
 	c := startCluster(t, 3)
 	urls := c.urls()
 	everyWorker := func(do func(url string, id int)) {
-		var doing sync.WaitGroup
+		var inFlight sync.WaitGroup
 		for id := range workers {
-			doing.Go(func() { do(urls[id%len(urls)], id+1) })
+			inFlight.Go(func() { do(urls[id%len(urls)], id+1) })
 		}
-		doing.Wait()
+		inFlight.Wait()
 	}
 	post := func(url string, body map[string]any) {
 		if status, ans := call(t, "POST", url, body, nil); status/100 != 2 {
@@ -30,19 +30,19 @@ func TestClusterForgetsManyWorkers(t *testing.T) {
 		}
 	})
 	index := func() float64 { return metric(t, urls[0], "kvcluster_map_index") }
-	before := c.calm(index)
+	before := c.awaitStable(index)
 	everyWorker(func(url string, id int) {
 		post(url+"/unregister", map[string]any{"instance_id": id, "model_name": "m"})
 	})
-	if entries := c.calm(index) - before; entries > most {
+	if entries := c.awaitStable(index) - before; entries > most {
 		t.Errorf("%v entries of the log for the removal of %d ranks, at most %d", entries, workers*ranks, most)
 	} else {
 		t.Logf("%v entries of the log for the removal of %d ranks", entries, workers*ranks)
 	}
 }
 
-// calm waits until a number has been the same for a while, and returns it.
-func (c *processes) calm(number func() float64) float64 {
+// awaitStable waits until a value has not changed for 3 s, and returns it.
+func (c *processes) awaitStable(number func() float64) float64 {
 	c.tb.Helper()
 	last, since := number(), time.Now()
 	for end := since.Add(time.Minute); time.Since(since) < 3*time.Second; time.Sleep(100 * time.Millisecond) {
@@ -56,17 +56,17 @@ func (c *processes) calm(number func() float64) float64 {
 	return last
 }
 
-// A leave that is asked for at the node that leaves, whoever that is, is followed to its end at
-// the others.
-func TestClusterLeaveAskedThere(t *testing.T) {
+// If the leave command is sent to the leaving node itself, leader or not, it follows the progress to the end
+// through the other nodes.
+func TestClusterLeaveSentToLeavingNode(t *testing.T) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
-	leader := c.holder(func(m memberView) bool { return m.Role == "leader" })
-	other := c.holder(func(m memberView) bool { return m.Role != "leader" })
+	leader := c.findMember(func(m memberView) bool { return m.Role == "leader" })
+	other := c.findMember(func(m memberView) bool { return m.Role != "leader" })
 	for _, name := range []string{other, leader} {
-		code, said := c.runs("leave", name, "--server", c.nodes[name].url)
-		if code != 0 || lastLine(said) != name+" has left" {
-			t.Errorf("leave of %s: exit code %d\n%s", name, code, said)
+		code, output := c.runCommand("leave", name, "--server", c.nodes[name].url)
+		if code != 0 || lastLine(output) != name+" has left" {
+			t.Errorf("leave of %s: exit code %d\n%s", name, code, output)
 		}
 		c.awaitGone(name)
 	}

@@ -27,9 +27,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// clusterNodes is how many nodes stand where these tests speak of a node: with more than
-// one they are a cluster in this process, and the one that is asked is the last to join,
-// so that most of what it answers is elsewhere.
+// clusterNodes returns the number of nodes that startNode runs. Several nodes form an in-process cluster.
+// Tests then query the node that joined last, so that most responses involve other nodes.
 func clusterNodes(t testing.TB) int {
 	text := os.Getenv("KVCLUSTER_TEST_NODES")
 	if text == "" {
@@ -42,21 +41,21 @@ func clusterNodes(t testing.TB) int {
 	return n
 }
 
-// startNode runs a node, or a cluster of them, on free ports until the test ends and
-// returns the URL of one: of a cluster that of the node which joined last.
+// startNode runs a node or a cluster on free ports until the test ends. It returns the URL of the node that
+// started last.
 func startNode(t testing.TB, edit func(*node.Config)) string {
 	t.Helper()
 	urls := startNodes(t, clusterNodes(t), edit)
 	return urls[len(urls)-1]
 }
 
-// isAsked reports whether a configuration is that of the node whose URL startNode returns.
-func isAsked(t testing.TB, c *node.Config) bool {
+// isQueriedNode reports whether c configures the node whose URL startNode returns.
+func isQueriedNode(t testing.TB, c *node.Config) bool {
 	n := clusterNodes(t)
 	return n == 1 || c.Name == fmt.Sprintf("n%d", n)
 }
 
-// clusters has, for every URL of a cluster in this process, those of all its nodes.
+// clusters maps the URL of each in-process cluster node to the URLs of all nodes of its cluster.
 var clusters sync.Map
 
 // nodesOf returns the URLs of all nodes of the cluster that a node belongs to.
@@ -67,13 +66,12 @@ func nodesOf(url string) []string {
 	return []string{url}
 }
 
-// replicasOf is how many nodes have each partition.
+// replicasOf returns the number of replicas per partition in url's cluster.
 func replicasOf(url string) int { return min(replicas, len(nodesOf(url))) }
 
 const replicas = 2
 
-// startNodes runs so many nodes, as one cluster if there are several, and returns when
-// every partition has its owners.
+// startNodes runs n nodes, as one cluster if n > 1, and returns when every partition has its owners.
 func startNodes(t testing.TB, n int, edit func(*node.Config)) (urls []string) {
 	t.Helper()
 	if n == 1 {
@@ -120,8 +118,8 @@ func startNodes(t testing.TB, n int, edit func(*node.Config)) (urls []string) {
 	return urls
 }
 
-// unbalanced says what is missing until so many members have every partition with all its
-// owners ready, as a node sees it.
+// unbalanced returns "" if the node is ready and sees the given number of members, with all owners of every
+// partition ready. Otherwise it describes what is missing.
 func unbalanced(t testing.TB, url string, members, replicas int) string {
 	var shards api.Shards
 	if status, body := call(t, "GET", url+"/shards", nil, &shards); status != 200 {
@@ -188,7 +186,7 @@ func (w testWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// call sends a request and fills out from a 2xx answer; it returns the status and body.
+// call sends a request and decodes a 2xx response into out. It returns the status and body.
 func call(t testing.TB, method, url string, body, out any) (int, string) {
 	t.Helper()
 	raw, ok := body.([]byte)
@@ -220,11 +218,11 @@ func call(t testing.TB, method, url string, body, out any) (int, string) {
 	return resp.StatusCode, string(ans)
 }
 
-// await polls until done returns "", and fails with its last word after a time.
+// await polls until done returns "". After limit it fails the test with the latest result of done.
 func await(t testing.TB, limit time.Duration, done func() string) {
 	t.Helper()
-	if _, ok := t.(*attempt); ok {
-		limit = min(limit, 5*time.Second) // it is to fail
+	if _, ok := t.(*failureRecorder); ok {
+		limit = min(limit, 5*time.Second) // a mutant's check is expected to time out
 	}
 	deadline := time.Now().Add(limit)
 	for {
@@ -239,31 +237,31 @@ func await(t testing.TB, limit time.Duration, done func() string) {
 	}
 }
 
-// workerID is (instance, rank) as answers name it.
+// workerID is an instance and rank as they appear in responses.
 type workerID struct{ instance, rank string }
 
-// truth feeds a model from what mock engines say they publish.
-type truth struct {
-	at []mockengine.Endpoint
+// fleetOracle builds a model from the mock engines' own record of what they publish.
+type fleetOracle struct {
+	at []mockengine.Endpoint // by publisher; set before the fleet runs
 	mu struct {
 		sync.Mutex
 		model *model.Model[workerID]
 	}
 }
 
-func newTruth() *truth {
-	tr := &truth{}
+func newFleetOracle() *fleetOracle {
+	tr := &fleetOracle{}
 	tr.mu.model = model.New[workerID](model.Config{})
 	return tr
 }
 
-func (tr *truth) worker(publisher int) workerID {
+func (tr *fleetOracle) worker(publisher int) workerID {
 	e := tr.at[publisher]
 	return workerID{strconv.FormatUint(e.Instance, 10), strconv.FormatUint(uint64(e.Rank), 10)}
 }
 
 // Append implements mockengine.Sink.
-func (tr *truth) Append(r mockengine.Record) {
+func (tr *fleetOracle) Append(r mockengine.Record) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	h := tr.worker(r.Publisher)
@@ -282,10 +280,10 @@ func (tr *truth) Append(r mockengine.Record) {
 	}
 }
 
-// fleet opens mock engines that register at a node and record into a truth.
-func startFleet(t *testing.T, url string, cfg mockengine.Config) (*mockengine.Fleet, *truth, <-chan error) {
+// startFleet runs mock engines that register at a node and record into an oracle.
+func startFleet(t *testing.T, url string, cfg mockengine.Config) (*mockengine.Fleet, *fleetOracle, <-chan error) {
 	t.Helper()
-	tr := newTruth()
+	tr := newFleetOracle()
 	cfg.Sink, cfg.Register, cfg.Model, cfg.Stay = tr, url, "parity", true
 	f, err := mockengine.New(cfg)
 	if err != nil {
@@ -334,8 +332,8 @@ func settle(t *testing.T, url string, f *mockengine.Fleet, limit time.Duration) 
 	})
 }
 
-// answer is the part of a score response that is judged, in tokens.
-type answer struct {
+// queryResponse is the part of a /query response that the tests check. Scores are in tokens.
+type queryResponse struct {
 	Scores    map[string]map[string]int `json:"scores"`
 	Instances map[string]struct {
 		Longest int            `json:"longest_matched"`
@@ -348,8 +346,8 @@ type answer struct {
 	Missing        []string
 }
 
-// traceOf returns the first n requests of a public trace when it is there, and a
-// generated one of the same shape otherwise.
+// traceOf returns the first n requests of a public trace, or a generated trace of the same shape if the file
+// does not exist.
 func traceOf(t *testing.T, name string, n int) *trace.Trace {
 	t.Helper()
 	path := filepath.Join("..", "..", "..", "..", "..", "shared", "traces", name)

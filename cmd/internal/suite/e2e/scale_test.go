@@ -12,13 +12,13 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 )
 
-// Five hundred publishers on one node, with replay sockets: all become active, what
-// they say is there, and none of them costs a thread.
+// One node ingests five hundred publishers with replay sockets. All streams become active, their blocks are
+// indexed, and no stream needs its own thread.
 func TestFiveHundredPublishers(t *testing.T) {
 	const workers = 500
 	before := threads(t)
 	url := startNode(t, func(c *node.Config) {
-		// Probes of five hundred streams three times a second are not what this is about.
+		// Probe less often: the test does not measure 500 streams probed three times a second.
 		c.Ingest.ProbeAfter, c.Ingest.ProbeMax = 2*time.Second, 10*time.Second
 	})
 	start := time.Now()

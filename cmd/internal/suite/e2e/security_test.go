@@ -15,7 +15,7 @@ import (
 )
 
 // storeAndFind publishes a new prompt and waits until every node scores it and the earlier ones in full.
-func (c *processes) storeAndFind(e *handDriven, stored *[][]uint32) {
+func (c *processes) storeAndFind(e *manualEngine, stored *[][]uint32) {
 	c.tb.Helper()
 	const blocks = 4
 	for range 8 { // prompts, so that every node owns some
@@ -27,7 +27,7 @@ func (c *processes) storeAndFind(e *handDriven, stored *[][]uint32) {
 	await(c.tb, time.Minute, func() string {
 		for _, url := range c.urls() {
 			for i, p := range *stored {
-				a, err := tryAsk(url, e.model, p)
+				a, err := tryQuery(url, e.model, p)
 				if err != nil || a.Partial || a.Scores["1"]["0"] != blocks*blockTokens {
 					return fmt.Sprintf("prompt %d at %s: %+v, %v", i, url, a, err)
 				}
@@ -51,7 +51,7 @@ func TestClusterKeyRotation(t *testing.T) {
 	c := startCluster(t, 2, "--key-file", write("first", oldKey))
 	c.start("n3", "--key-file", write("second", oldKey))
 	c.awaitBalanced(3)
-	e := newHandDriven(t, newSockets(t), c.nodes["n1"].url, "keys", 1, nil)
+	e := newManualEngine(t, newSockets(t), c.nodes["n1"].url, "keys", 1, nil)
 	var stored [][]uint32
 	c.storeAndFind(e, &stored)
 

@@ -15,8 +15,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// endAll ends all nodes in order and waits until they are gone.
-func (c *processes) endAll() {
+// stopAll sends all nodes SIGTERM and waits until they have exited.
+func (c *processes) stopAll() {
 	c.tb.Helper()
 	for name := range c.nodes {
 		c.signal(name, syscall.SIGTERM)
@@ -29,14 +29,14 @@ func (c *processes) endAll() {
 	}
 }
 
-// startAll starts nodes at the same time, and returns when they have shared everything.
+// startAll starts nodes concurrently and waits until the cluster is balanced.
 func (c *processes) startAll(flags []string, names ...string) {
 	c.tb.Helper()
 	c.launchAll(flags, names...)
 	c.awaitBalanced(len(names))
 }
 
-// launchAll starts nodes at the same time: none serves before most of them are there.
+// launchAll starts nodes concurrently, because none serves before a quorum is up.
 func (c *processes) launchAll(flags []string, names ...string) {
 	c.tb.Helper()
 	var mu sync.Mutex
@@ -59,35 +59,36 @@ func (c *processes) launchAll(flags []string, names ...string) {
 	}
 }
 
-// workerLives returns how many lives every worker has had since its reader was started.
-func (c *processes) workerLives(want int) (lives map[string]uint64, held uint64) {
+// workerIncarnations waits for want active ranks. It returns the number of incarnations of each since its
+// ingest node started, and the blocks that they hold in total.
+func (c *processes) workerIncarnations(want int) (incarnations map[string]uint64, held uint64) {
 	c.tb.Helper()
 	await(c.tb, 60*time.Second, func() string {
 		var ws []api.Worker
 		_, body := call(c.tb, "GET", c.anyURL()+"/workers", nil, &ws)
-		lives, held = map[string]uint64{}, 0
+		incarnations, held = map[string]uint64{}, 0
 		for _, w := range ws {
 			for rank, l := range w.Listeners {
 				if l.Status != "active" || l.Lives == 0 {
 					return fmt.Sprintf("worker %v is not read: %s", w.Instance, body)
 				}
-				lives[fmt.Sprint(w.Instance, "/", rank)] = l.Lives
+				incarnations[fmt.Sprint(w.Instance, "/", rank)] = l.Lives
 				for _, n := range l.Held {
 					held += n
 				}
 			}
 		}
-		if len(lives) != want {
-			return fmt.Sprintf("%d of %d workers: %s", len(lives), want, body)
+		if len(incarnations) != want {
+			return fmt.Sprintf("%d of %d workers: %s", len(incarnations), want, body)
 		}
 		return ""
 	})
-	return lives, held
+	return incarnations, held
 }
 
-// Three nodes are all ended and started again. The engines can replay only their last
-// batches, so what they hold is known from nowhere but the nodes' disks: every answer is
-// exact, and no worker has begun a new life. The same with a file that was damaged.
+// All three nodes stop and restart. The engines can replay only their last batches, so the blocks must come
+// from the index snapshots. Every response is exact, and no worker begins a new incarnation, even if one
+// snapshot is damaged.
 func TestSnapshotRestartOfAllNodes(t *testing.T) {
 	overlap(t, mostlyIdle)
 	const workers, buffer = 8, 24
@@ -97,19 +98,19 @@ func TestSnapshotRestartOfAllNodes(t *testing.T) {
 		BlockSize: 16, Capacity: 4096, Trace: traceOf(t, "conversation_trace.jsonl", requests(300)), Speedup: 60, Buffer: buffer,
 	})
 	x.settle()
-	_, before := c.workerLives(workers)
+	_, before := c.workerIncarnations(workers)
 	if before < 10_000 {
 		t.Fatalf("only %d blocks are held", before)
 	}
 
 	restart := func(what string, between func(), flags ...string) {
 		t.Helper()
-		c.endAll()
+		c.stopAll()
 		between()
 		begin := time.Now()
 		c.startAll(flags, "n1", "n2", "n3")
-		lives, held := c.workerLives(workers)
-		for w, n := range lives {
+		incarnations, held := c.workerIncarnations(workers)
+		for w, n := range incarnations {
 			if n != 1 {
 				t.Errorf("%s: worker %s has begun %d new lives", what, w, n-1)
 			}
@@ -130,7 +131,7 @@ func TestSnapshotRestartOfAllNodes(t *testing.T) {
 		}
 	})
 
-	// One that has many of the blocks: most prompts lie in one partition.
+	// Damage the node with the most blocks, because most prompts lie in one partition.
 	largest, most := "", uint64(0)
 	for name, p := range c.nodes {
 		var res api.Snapshot
@@ -167,22 +168,21 @@ func TestSnapshotRestartOfAllNodes(t *testing.T) {
 		t.Errorf("the log says nothing of the damaged file: %v", err)
 	}
 
-	// That the engines could not have told it all again: without files it is lost.
-	c.endAll()
+	// Control: without the snapshots blocks are lost, so replay alone could not have restored them.
+	c.stopAll()
 	for _, name := range []string{"n1", "n2", "n3"} {
 		if err := os.Remove(filepath.Join(c.dir, name, "copies.snap")); err != nil {
 			t.Error(err)
 		}
 	}
 	c.startAll(nil, "n1", "n2", "n3")
-	if _, held := c.workerLives(workers); held >= before {
+	if _, held := c.workerIncarnations(workers); held >= before {
 		t.Errorf("%d blocks are held without any file: the engines' replay reaches too far for this test", held)
 	}
 }
 
-// The power of all nodes fails while the workers go on. What was written last, a second
-// or so before, is the beginning; the engines' replay has what came since: every answer is
-// exact, and no worker has begun a new life.
+// All nodes lose power while the workers continue. The nodes restore snapshots that are about a second old
+// and replay the later batches. Every response is exact, and no worker begins a new incarnation.
 func TestSnapshotPowerCut(t *testing.T) {
 	overlap(t, mostlyIdle)
 	const workers = 8
@@ -193,12 +193,12 @@ func TestSnapshotPowerCut(t *testing.T) {
 		BlockSize: 16, Capacity: 2048, Trace: traceOf(t, "conversation_trace.jsonl", requests(300)), Speedup: 6,
 	})
 	await(t, 60*time.Second, func() string {
-		if _, held := c.workerLives(workers); held < 6000 {
+		if _, held := c.workerIncarnations(workers); held < 6000 {
 			return fmt.Sprintf("%d blocks are held", held)
 		}
 		return ""
 	})
-	// Owners are told once a second how far the workers are.
+	// Owners receive each slot's cursor once a second.
 	mark := time.Now().Add(2 * time.Second)
 	await(t, 60*time.Second, func() string {
 		for name := range c.nodes {
@@ -218,8 +218,8 @@ func TestSnapshotPowerCut(t *testing.T) {
 	default:
 	}
 	c.startAll(flags, "n1", "n2", "n3")
-	lives, _ := c.workerLives(workers)
-	for w, n := range lives {
+	incarnations, _ := c.workerIncarnations(workers)
+	for w, n := range incarnations {
 		if n != 1 {
 			t.Errorf("worker %s has begun %d new lives", w, n-1)
 		}

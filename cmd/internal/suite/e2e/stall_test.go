@@ -14,7 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// lacksProblem says so unless the node's status has a problem of the kind that mentions text.
+// lacksProblem returns "" if the node's status has a problem of this kind that mentions text, else a message.
 func lacksProblem(t *testing.T, url, kind, text string) string {
 	var s api.Status
 	status, body := call(t, "GET", url+"/status", nil, &s)
@@ -35,7 +35,7 @@ func TestClusterHungIndex(t *testing.T) {
 		name := c.Name
 		c.Partitions = 8
 		c.WrapIndex = func(x indexer.Index) indexer.Index {
-			return &broken{Index: x, write: func(w indexer.Writer, f indexer.Frame) error {
+			return &brokenIndex{Index: x, write: func(w indexer.Writer, f indexer.Frame) error {
 				if hung.Load() == name {
 					<-released
 				}
@@ -43,7 +43,7 @@ func TestClusterHungIndex(t *testing.T) {
 			}}
 		}
 	})
-	e := newHandDriven(t, newSockets(t), urls[0], "m", 1, nil)
+	e := newManualEngine(t, newSockets(t), urls[0], "m", 1, nil)
 	prompt := makePrompt(1, 0, 8, 0)
 	e.store(prompt, 0, 4, indexer.Device)
 	e.settle(prompt)
@@ -68,7 +68,7 @@ func TestClusterHungIndex(t *testing.T) {
 	// From the first mark on, through the stall and the failover, no unmarked response lacks the batch.
 	await(t, 30*time.Second, func() string { return lacksProblem(t, other, "behind", "") })
 	await(t, time.Minute, func() string {
-		ans, err := tryAsk(other, "m", prompt)
+		ans, err := tryQuery(other, "m", prompt)
 		if err != nil || ans.Partial || ans.Stale {
 			return fmt.Sprintf("error %v, missing %q", err, ans.Missing)
 		}

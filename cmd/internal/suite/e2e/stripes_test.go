@@ -58,9 +58,9 @@ func TestStripingSurvivesKills(t *testing.T) {
 		}
 		return ""
 	})
-	restart(c.holder(func(m memberView) bool { return m.Role == "leader" }))
+	restart(c.findMember(func(m memberView) bool { return m.Role == "leader" }))
 	awaitSpread()
-	restart(c.most(func(m memberView) int { return m.Sources }))
+	restart(c.maxNonLeader(func(m memberView) int { return m.Sources }))
 	x.fleet.Finish()
 	awaitSpread()
 	x.settle()

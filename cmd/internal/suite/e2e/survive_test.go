@@ -23,14 +23,14 @@ import (
 
 var surviveNodes = flag.Int("survive.nodes", 3, "nodes of the cluster in TestClusterSurvives")
 
-// clusterTraffic is a fleet of mock workers that plays a trace against a cluster, and
-// queries beside it.
+// clusterTraffic is a fleet of mock workers that plays a trace against a cluster, with the oracle for its
+// scores.
 type clusterTraffic struct {
-	t     *testing.T
-	c     *processes
-	cfg   mockengine.Config
-	fleet *mockengine.Fleet
-	truth *truth
+	t      *testing.T
+	c      *processes
+	cfg    mockengine.Config
+	fleet  *mockengine.Fleet
+	oracle *fleetOracle
 }
 
 func startTraffic(t *testing.T, c *processes, requests int, speedup float64) *clusterTraffic {
@@ -43,12 +43,12 @@ func startTraffic(t *testing.T, c *processes, requests int, speedup float64) *cl
 func feed(t *testing.T, c *processes, cfg mockengine.Config) *clusterTraffic {
 	cfg.Recorder = &driver.Recorder{}
 	x := &clusterTraffic{t: t, c: c, cfg: cfg}
-	x.fleet, x.truth, _ = startFleet(t, c.anyURL(), cfg)
+	x.fleet, x.oracle, _ = startFleet(t, c.anyURL(), cfg)
 	return x
 }
 
-// settle waits until the traffic has been applied, and then asks every node for every
-// prompt: answers that are complete and current must be exact, and all must become so.
+// settle waits until the traffic has been applied, and then queries every prompt at every node. Each response
+// must eventually be unmarked, and must then be exact.
 func (x *clusterTraffic) settle() {
 	x.t.Helper()
 	select {
@@ -56,7 +56,7 @@ func (x *clusterTraffic) settle() {
 	case <-time.After(5 * time.Minute):
 		x.t.Fatalf("the fleet did not finish:\n%s", x.fleet.Stats())
 	}
-	n := 1 + int(slices.Max(x.cfg.Recorder.Issued())) // the fleet may have been told to finish
+	n := 1 + int(slices.Max(x.cfg.Recorder.Issued())) // Finish may have ended the trace early
 	for _, url := range x.c.urls() {
 		await(x.t, 60*time.Second, func() string {
 			for i := 0; i < n; i += 1 + n/40 {
@@ -91,12 +91,12 @@ func (x *clusterTraffic) compareAll(url string, n int) {
 	x.t.Logf("%s: %d prompts compared, %d wrong; %d answers were marked and asked again", url, n, wrong, marks)
 }
 
-// compareOne asks for a prompt. marked says how the answer calls itself incomplete or not
-// current; otherwise diff is how it differs from the truth.
+// compareOne queries prompt i. marked describes an HTTP error or the marks of the response. Otherwise diff is
+// its difference from the oracle.
 func (x *clusterTraffic) compareOne(url string, i int) (diff, marked string) {
 	plan := x.fleet.Plan()
 	p := plan.Prompt(i)
-	var got answer
+	var got queryResponse
 	status, body := call(x.t, "POST", url+"/query", queryBody("parity", p), &got)
 	if status != 200 {
 		return "", fmt.Sprintf("HTTP %d %s", status, body)
@@ -105,58 +105,58 @@ func (x *clusterTraffic) compareOne(url string, i int) (diff, marked string) {
 		return "", fmt.Sprintf("partial %v, stale %v: %s", got.Partial, got.Stale, body[max(0, len(body)-300):])
 	}
 	locals := plan.AppendLocals(nil, i, x.cfg.BlockSize)
-	x.truth.mu.Lock()
-	defer x.truth.mu.Unlock()
-	diff, _ = compare(x.truth, got, locals, appendWindowLocals(nil, p, x.cfg.BlockSize), map[string]bool{}, x.cfg.BlockSize)
+	x.oracle.mu.Lock()
+	defer x.oracle.mu.Unlock()
+	diff, _ = compare(x.oracle, got, locals, appendWindowLocals(nil, p, x.cfg.BlockSize), map[string]bool{}, x.cfg.BlockSize)
 	return diff, ""
 }
 
-// watcher asks all nodes that should answer, all the time from its start to its end,
-// and remembers when an answer was none, incomplete or not current.
+// watcher continuously queries the nodes that should be serving, and records the latest failed or marked
+// response. Its methods also inject the faults. Only the test goroutine changes the fields outside mu.
 type watcher struct {
-	x      *clusterTraffic
-	judged *reach // where scores are judged meanwhile
-	bodies [][]byte
-	halted *nodeProcess // see halt
-	mu     struct {
-		sync.Mutex
-		urls  []string
-		asked int
-		bad   int
-		last  time.Time // when the latest of them was asked for
-		why   string
+	x       *clusterTraffic
+	checked *frontend    // the nodes at which envelopeCheck checks scores meanwhile
+	bodies  [][]byte     // the queries; immutable once the query goroutines run
+	halted  *nodeProcess // see halt
+	mu      struct {
+		sync.Mutex           // guards the fields below
+		urls       []string  // the nodes that must give unmarked responses
+		queries    int       // number of queries
+		bad        int       // number of failed or marked responses
+		last       time.Time // when the latest bad query was sent
+		why        string    // what was wrong with its response
 	}
 }
 
-// watch begins to ask.
-func (x *clusterTraffic) watch(judged *reach) *watcher {
-	w := &watcher{x: x, judged: judged}
+// watch starts the queries, which run until the test ends.
+func (x *clusterTraffic) watch(checked *frontend) *watcher {
+	w := &watcher{x: x, checked: checked}
 	plan := x.fleet.Plan()
 	for i := 0; i < len(plan.Trace().Requests); i += 7 {
 		w.bodies = append(w.bodies, queryBody("parity", plan.Prompt(i)))
 	}
-	w.see()
+	w.includeAll()
 	ctx, stop := context.WithCancel(context.Background())
-	var asking sync.WaitGroup
+	var clients sync.WaitGroup
 	for k := range 2 {
-		asking.Go(func() {
+		clients.Go(func() {
 			for i := k; ctx.Err() == nil; i++ {
 				time.Sleep(pace)
-				w.ask(ctx, w.bodies[(i*37)%len(w.bodies)], i)
+				w.query(ctx, w.bodies[(i*37)%len(w.bodies)], i)
 			}
 		})
 	}
-	x.t.Cleanup(func() { stop(); asking.Wait() })
+	x.t.Cleanup(func() { stop(); clients.Wait() })
 	return w
 }
 
-// see makes the nodes that run now those that are asked.
-func (w *watcher) see() { w.leaveOut("") }
+// includeAll directs queries to all running nodes.
+func (w *watcher) includeAll() { w.leaveOut("") }
 
-// leaveOut makes those that run now, but one, the nodes that are asked.
+// leaveOut directs queries to all running nodes except the named one.
 func (w *watcher) leaveOut(name string) {
 	urls := w.without(name)
-	w.judged.set(urls)
+	w.checked.set(urls)
 	w.expect(urls)
 }
 
@@ -164,21 +164,20 @@ func (w *watcher) without(name string) []string {
 	return slices.DeleteFunc(w.x.c.urls(), func(u string) bool { return name != "" && u == w.x.c.nodes[name].url })
 }
 
-// expect makes nodes those that should give complete and current answers.
+// expect sets the nodes that must give unmarked responses.
 func (w *watcher) expect(urls []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.mu.urls = urls
 }
 
-// ask sends one query. What was asked of a node that is no longer one that should answer
-// does not count.
-func (w *watcher) ask(ctx context.Context, body []byte, i int) {
+// query sends one query. The result is ignored if the node was left out in the meantime.
+func (w *watcher) query(ctx context.Context, body []byte, i int) {
 	w.mu.Lock()
 	url := w.mu.urls[i%len(w.mu.urls)]
 	w.mu.Unlock()
 	at := time.Now()
-	problem := askOnce(ctx, url, body)
+	problem := queryProblem(ctx, url, body)
 	if ctx.Err() != nil {
 		return
 	}
@@ -187,7 +186,7 @@ func (w *watcher) ask(ctx context.Context, body []byte, i int) {
 	if !slices.Contains(w.mu.urls, url) {
 		return
 	}
-	w.mu.asked++
+	w.mu.queries++
 	if problem != "" {
 		w.mu.bad++
 		if at.After(w.mu.last) {
@@ -196,8 +195,8 @@ func (w *watcher) ask(ctx context.Context, body []byte, i int) {
 	}
 }
 
-// askOnce returns in what an answer is no complete and current one.
-func askOnce(ctx context.Context, url string, body []byte) string {
+// queryProblem sends a query and returns its error or marks, or "" for an unmarked response.
+func queryProblem(ctx context.Context, url string, body []byte) string {
 	req, err := http.NewRequestWithContext(ctx, "POST", url+"/query", bytes.NewReader(body))
 	if err != nil {
 		return err.Error()
@@ -228,18 +227,17 @@ func askOnce(ctx context.Context, url string, body []byte) string {
 	return ""
 }
 
-// pace leaves the machine, which has all nodes and all engines, time for something else.
+// pace is the delay between queries. It leaves CPU time for the nodes and engines on this machine.
 const pace = 2 * time.Millisecond
 
 const (
-	// quiet is for how long every answer must have been complete and current for a fault to
-	// be over.
-	quiet = 3 * time.Second
-	// hung ends the wait for that. It is no promise: chaos/sim bounds failover in virtual time.
-	hung = time.Minute
+	// quietPeriod is how long all responses must be unmarked before a fault counts as over.
+	quietPeriod = 3 * time.Second
+	// recoveryTimeout bounds the wait for that. It is not a guarantee: chaos/sim bounds failover in virtual time.
+	recoveryTimeout = time.Minute
 )
 
-// fault does something to the cluster, and waits until all answers are complete and current again.
+// fault injects a fault, and waits until all responses are unmarked again.
 func (w *watcher) fault(what string, do func()) {
 	t := w.x.t
 	t.Helper()
@@ -250,7 +248,7 @@ func (w *watcher) fault(what string, do func()) {
 	}
 	start := time.Now()
 	w.mu.Lock()
-	asked, bad := w.mu.asked, w.mu.bad
+	queries, bad := w.mu.queries, w.mu.bad
 	w.mu.last, w.mu.why = start, "no answer was bad"
 	w.mu.Unlock()
 	do()
@@ -259,24 +257,24 @@ func (w *watcher) fault(what string, do func()) {
 		time.Sleep(20 * time.Millisecond)
 		w.mu.Lock()
 		last, why := w.mu.last, w.mu.why
-		asked, bad := w.mu.asked-asked, w.mu.bad-bad
+		queries, bad := w.mu.queries-queries, w.mu.bad-bad
 		w.mu.Unlock()
-		if last.Sub(done) > hung {
-			t.Fatalf("%s: answers are still incomplete after %v: %s%s", what, hung, why, w.x.c.explain(start))
+		if last.Sub(done) > recoveryTimeout {
+			t.Fatalf("%s: answers are still incomplete after %v: %s%s", what, recoveryTimeout, why, w.x.c.explain(start))
 		}
-		if now := time.Now(); now.Sub(last) > quiet && now.Sub(done) > quiet {
+		if now := time.Now(); now.Sub(last) > quietPeriod && now.Sub(done) > quietPeriod {
 			t.Logf("%s: complete answers after %v (%d of %d answers until then were marked; the last: %s)",
-				what, last.Sub(start).Round(10*time.Millisecond), bad, asked, why)
+				what, last.Sub(start).Round(10*time.Millisecond), bad, queries, why)
 			return
 		}
 	}
 }
 
-// kill is a fault: the process of a node ends without a word.
+// kill injects a fault: a node's process is killed with SIGKILL.
 func (w *watcher) kill(what, name string) { w.lose("kill -9 of "+what, name, w.x.c.kill) }
 
-// halt is a fault: a node does not answer any more, and nothing refuses to talk for it, as
-// when a machine loses its power.
+// halt injects a fault: a node stops responding without resetting its connections, as when its machine loses
+// power.
 func (w *watcher) halt(what, name string) {
 	c := w.x.c
 	w.lose("end of the machine of "+what, name, func(name string) {
@@ -287,8 +285,8 @@ func (w *watcher) halt(what, name string) {
 	})
 }
 
-// lose has a node go, and starts it again once answers are complete. Failover alone must achieve
-// that, before the node's replicas are rebuilt elsewhere.
+// lose takes a node down, and restarts it once responses are complete. Failover alone must achieve that,
+// before the node's replicas are rebuilt elsewhere.
 func (w *watcher) lose(what, name string, how func(name string)) {
 	t, c, members := w.x.t, w.x.c, len(w.x.c.nodes)
 	t.Helper()
@@ -296,7 +294,7 @@ func (w *watcher) lose(what, name string, how func(name string)) {
 	w.fault(what+" ("+name+")", func() {
 		w.leaveOut(name)
 		how(name)
-		await(t, hung, func() string {
+		await(t, recoveryTimeout, func() string {
 			if n := c.members()[name].Sources; n > 0 {
 				return fmt.Sprintf("%s still has %d streams", name, n)
 			}
@@ -316,23 +314,23 @@ func (w *watcher) lose(what, name string, how func(name string)) {
 	w.start(name, members)
 }
 
-// start starts a node and waits until it has its part.
+// start starts a node and waits until it owns its share of the partitions.
 func (w *watcher) start(name string, members int) {
 	c := w.x.c
 	w.fault("start of "+name, func() {
 		c.start(name)
-		w.judged.set(c.urls()) // from the first moment
+		w.checked.set(c.urls()) // check its scores from the start
 		c.awaitBalanced(members)
-		w.see()
+		w.includeAll()
 	})
 }
 
-// leave is a fault: a node gives away what it has and goes.
+// leave injects a fault: a node leaves the cluster gracefully.
 func (w *watcher) leave(name string, members int) {
 	c, t := w.x.c, w.x.t
 	w.fault("leave of "+name, func() {
 		w.leaveOut(name)
-		if status, body := call(t, "POST", w.judged.url+"/members/"+name+"/leave", nil, nil); status != 202 {
+		if status, body := call(t, "POST", w.checked.url+"/members/"+name+"/leave", nil, nil); status != 202 {
 			t.Fatalf("leave: HTTP %d %s", status, body)
 		}
 		c.awaitGone(name)
@@ -340,8 +338,8 @@ func (w *watcher) leave(name string, members int) {
 	})
 }
 
-// pause is a fault: a node stands still for longer than it takes to be taken for dead, and goes
-// on as if nothing had been. Its scores are judged all the while.
+// pause injects a fault: a node is paused for longer than the failure detection time, and then resumes. Its
+// scores are checked throughout.
 func (w *watcher) pause(what, name string) {
 	c, members := w.x.c, len(w.x.c.nodes)
 	w.fault("pause of "+what+" ("+name+")", func() {
@@ -350,29 +348,29 @@ func (w *watcher) pause(what, name string) {
 		time.Sleep(5 * time.Second) // the fault itself
 		c.signal(name, syscall.SIGCONT)
 		c.awaitBalanced(members)
-		w.see()
+		w.includeAll()
 	})
 }
 
-// Three nodes (-survive.nodes=5: five) under queries all the time. A node joins and one leaves;
-// a reader of streams, an owner that reads none or fewest, the leader and the founder are killed
-// and come back; the machine of a reader ends; a node stands still. Meanwhile
+// Three nodes (or -survive.nodes) are queried continuously. A node joins and leaves. An ingest node, the owner
+// with the fewest streams, the leader and the bootstrap node are killed and restarted. An ingest node's machine
+// halts, and an owner is paused. Throughout:
 //
-//   - no answer that is not marked stale is above what its workers have justified, and none
-//     that is complete and current below what was acknowledged (promise 2);
-//   - answers become complete again after each of these (promise 5).
+//   - no response exceeds what the workers' events justify unless it is marked stale, and no unmarked response
+//     is below what was acknowledged (promise 2);
+//   - responses become complete again after each fault (promise 5).
 //
-// When the traffic has ended, every answer of every node is exact.
+// After the traffic has ended, every response of every node is exact.
 func TestClusterSurvives(t *testing.T) {
 	n := *surviveNodes
 	c := startCluster(t, n)
-	at := newReach(t, c.urls())
-	v := &envelopeCheck{tb: t, url: at.url, nodes: at.nodes, rough: true}
+	at := newFrontend(t, c.urls())
+	v := &envelopeCheck{tb: t, url: at.url, nodes: at.nodes, nodeFaults: true}
 	var over atomic.Bool
 	wait := v.start(func() bool { return !over.Load() })
 	defer wait()
 	defer over.Store(true)
-	x := startTraffic(t, c, requests(2500+10*int(soakTime.Seconds())), 2) // minutes more than are needed
+	x := startTraffic(t, c, requests(2500+10*int(soakTime.Seconds())), 2) // several minutes more traffic than needed
 	c.awaitSources(16 + len(v.engines))
 	w, start := x.watch(at), time.Now()
 
@@ -380,11 +378,11 @@ func TestClusterSurvives(t *testing.T) {
 		newcomer := fmt.Sprintf("n%d", n+1+round)
 		w.start(newcomer, n+1)
 		w.leave(newcomer, n)
-		w.kill("a reader of streams", c.most(func(m memberView) int { return m.Sources }))
-		w.kill("an owner", c.most(func(m memberView) int { return -m.Sources }))
-		w.halt("a reader of streams", c.most(func(m memberView) int { return m.Sources }))
-		w.pause("an owner", c.most(func(m memberView) int { return m.Partitions }))
-		leader := c.holder(func(m memberView) bool { return m.Role == "leader" })
+		w.kill("a reader of streams", c.maxNonLeader(func(m memberView) int { return m.Sources }))
+		w.kill("an owner", c.maxNonLeader(func(m memberView) int { return -m.Sources }))
+		w.halt("a reader of streams", c.maxNonLeader(func(m memberView) int { return m.Sources }))
+		w.pause("an owner", c.maxNonLeader(func(m memberView) int { return m.Partitions }))
+		leader := c.findMember(func(m memberView) bool { return m.Role == "leader" })
 		w.kill("the leader", leader)
 		if leader != "n1" {
 			w.kill("the founder", "n1")
@@ -395,11 +393,11 @@ func TestClusterSurvives(t *testing.T) {
 	wait()
 	x.fleet.Finish()
 	x.settle()
-	v.settled()
+	v.checkFinalState()
 }
 
-// most returns the running member that is not the leader for which n is largest.
-func (c *processes) most(n func(memberView) int) string {
+// maxNonLeader returns the running member, other than the leader, for which n is largest.
+func (c *processes) maxNonLeader(n func(memberView) int) string {
 	ms := c.members()
 	best := ""
 	for _, name := range sortedNames(ms) {

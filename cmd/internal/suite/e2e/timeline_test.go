@@ -10,12 +10,12 @@ import (
 	"time"
 )
 
-// timeline is what the nodes' logs say of a death: see control.recovery.
+// timeline is the course of a failover according to the nodes' logs: see control.recovery.
 type timeline struct {
-	detected time.Duration // from the end of the process
-	assigned time.Duration // from there on
-	complete time.Duration // likewise
-	sources  []string      // what each of its readers spent on which part of it
+	detected time.Duration // from the kill to its detection
+	assigned time.Duration // from detection to the reassignment of the streams
+	complete time.Duration // from detection to complete responses
+	sources  []string      // the time per phase, as each new ingest node logged it
 }
 
 func (t timeline) String() string {
@@ -28,7 +28,7 @@ var (
 	logField = regexp.MustCompile(`(\w+)=(\S+)`)
 )
 
-// logged returns what the nodes have logged since a moment, in the order of time.
+// logged returns the log records of all nodes since a given time, oldest first.
 func (c *processes) logged(since time.Time) (out []record) {
 	logs, err := filepath.Glob(filepath.Join(c.dir, "*.log"))
 	if err != nil {
@@ -58,7 +58,7 @@ type record struct {
 	node, text, fields string
 }
 
-// timeline reads what became of the sources of a member that was killed; false if it had none.
+// timeline extracts the failover of a killed member from the logs. ok is false if it had no streams.
 func (c *processes) timeline(member string, killed time.Time) (t timeline, ok bool) {
 	for _, r := range c.logged(killed) {
 		switch r.text {
@@ -81,8 +81,8 @@ func (c *processes) timeline(member string, killed time.Time) (t timeline, ok bo
 	return t, ok
 }
 
-// explain tells what the nodes had to say in a time in which answers were incomplete for
-// longer than they should be, but not what raft says of servers that do not answer.
+// explain formats the nodes' logs since a given time, for a failure message about slow recovery. It omits
+// Raft's messages about unreachable servers.
 func (c *processes) explain(since time.Time) string {
 	var b strings.Builder
 	for _, r := range c.logged(since) {

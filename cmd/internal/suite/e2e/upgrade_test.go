@@ -50,7 +50,7 @@ func testRollingUpgrade(t *testing.T, from release) {
 		}
 	}
 	c.awaitBalanced(3)
-	e := newHandDriven(t, newSockets(t), c.anyURL(), "upgrade", 1, nil)
+	e := newManualEngine(t, newSockets(t), c.anyURL(), "upgrade", 1, nil)
 	var stored [][]uint32
 	check := func(protocol int) {
 		t.Helper()

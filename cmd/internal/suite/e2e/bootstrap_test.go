@@ -13,19 +13,19 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// seedsOf returns the addresses of the founders. Each node has them in another order, so that
-// each would be first if the order counted.
+// seedsOf returns the gossip addresses of the initial members. Each node gets them in a different order, so
+// that each would bootstrap if the order mattered.
 func (c *processes) seedsOf(name string) (out []string) {
-	names := sortedNames(c.founders)
+	names := sortedNames(c.initialMembers)
 	i := max(0, slices.Index(names, name))
 	for _, n := range slices.Concat(names[i:], names[:i]) {
-		out = append(out, c.founders[n][0])
+		out = append(out, c.initialMembers[n][0])
 	}
 	return out
 }
 
-// newFounders has addresses for n nodes that are going to found a cluster together.
-func newFounders(t *testing.T, n int) *processes {
+// newInitialMembers reserves addresses for n nodes that will bootstrap a cluster together.
+func newInitialMembers(t *testing.T, n int) *processes {
 	t.Helper()
 	bin, err := buildOnce()
 	if err != nil {
@@ -35,15 +35,15 @@ func newFounders(t *testing.T, n int) *processes {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &processes{tb: t, dir: t.TempDir(), bin: bin, nodes: map[string]*nodeProcess{}, founders: map[string][3]string{}}
+	c := &processes{tb: t, dir: t.TempDir(), bin: bin, nodes: map[string]*nodeProcess{}, initialMembers: map[string][3]string{}}
 	t.Cleanup(c.stop)
 	for i := range n {
-		c.founders[fmt.Sprintf("n%d", i+1)] = [3]string(at[3*i:])
+		c.initialMembers[fmt.Sprintf("n%d", i+1)] = [3]string(at[3*i:])
 	}
 	return c
 }
 
-// wipe takes a node's disk away.
+// wipe deletes a node's data directory.
 func (c *processes) wipe(name string) {
 	c.tb.Helper()
 	if err := os.RemoveAll(filepath.Join(c.dir, name)); err != nil {
@@ -51,8 +51,8 @@ func (c *processes) wipe(name string) {
 	}
 }
 
-// clusterOf returns the id of the cluster that a node is in, and the strangers that it has met.
-func clusterOf(t *testing.T, url string) (id, strangers string) {
+// clusterOf returns a node's cluster ID and the foreign nodes that it has seen.
+func clusterOf(t *testing.T, url string) (id, foreignNodes string) {
 	t.Helper()
 	var s struct {
 		Cluster struct {
@@ -66,9 +66,9 @@ func clusterOf(t *testing.T, url string) (id, strangers string) {
 	return s.Cluster.ID, strings.Join(s.Cluster.Strangers, "; ")
 }
 
-// awaitSpare waits until the cluster can lose any one node: the last voters get their votes
-// after everything has been shared.
-func (c *processes) awaitSpare() {
+// awaitFaultTolerant waits until the cluster can lose any one node. The last voters are promoted only after
+// the partitions have been distributed.
+func (c *processes) awaitFaultTolerant() {
 	c.tb.Helper()
 	await(c.tb, 30*time.Second, func() string {
 		var s api.Status
@@ -79,8 +79,8 @@ func (c *processes) awaitSpare() {
 	})
 }
 
-// says waits until a node that does not serve logs something.
-func (c *processes) says(p *nodeProcess, what string) {
+// awaitLog waits until a node's log contains a text. It works before the node serves.
+func (c *processes) awaitLog(p *nodeProcess, what string) {
 	c.tb.Helper()
 	await(c.tb, 30*time.Second, func() string {
 		if raw, _ := os.ReadFile(p.log); !strings.Contains(string(raw), what) {
@@ -90,24 +90,24 @@ func (c *processes) says(p *nodeProcess, what string) {
 	})
 }
 
-// Three nodes are started with the same command and list of seeds, at once and with empty
-// disks: they are one cluster. Whichever of them then comes back with an empty disk, be it
-// the founder, and whoever runs beside it, never founds a second one.
-func TestClusterFoundersTogether(t *testing.T) {
+// Three nodes that start together with the same command, the same seeds and empty disks form one cluster. The
+// bootstrap node then returns with an empty disk and does not create a second cluster, whether or not the
+// others are running.
+func TestClusterJointBootstrap(t *testing.T) {
 	overlap(t, mostlyIdle)
-	c := newFounders(t, 3)
+	c := newInitialMembers(t, 3)
 	c.startAll(nil, "n3", "n1", "n2")
 	cluster, _ := clusterOf(t, c.nodes["n1"].url)
 
-	// The founder loses its disk and is started again as it was. It replaces its dead self.
-	c.awaitSpare()
+	// The bootstrap node loses its disk and restarts with the same command. It replaces its dead member.
+	c.awaitFaultTolerant()
 	c.kill("n1")
 	c.wipe("n1")
 	c.start("n1")
 	c.awaitBalanced(3)
 
-	// All have ended, and it comes back alone and empty: it waits for the others.
-	c.awaitSpare()
+	// All nodes stop, and the bootstrap node returns alone with an empty disk. It must wait for the others.
+	c.awaitFaultTolerant()
 	for _, name := range []string{"n1", "n2", "n3"} {
 		c.kill(name)
 	}
@@ -116,7 +116,7 @@ func TestClusterFoundersTogether(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.says(lone, "an unreachable seed may already have a cluster")
+	c.awaitLog(lone, "an unreachable seed may already have a cluster")
 	c.nodes["n1"] = lone
 	c.kill("n1")
 	c.launchAll(nil, "n2", "n3")
@@ -130,14 +130,14 @@ func TestClusterFoundersTogether(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.refused("seeds that name nobody else", 2, []string{"lists only this node"},
+	c.expectFailure("seeds that name nobody else", 2, []string{"lists only this node"},
 		"serve", "--seeds", own[0], "--gossip", own[0], "--raft", "127.0.0.1:0", "--link", "127.0.0.1:0", "--name", "s1", "--data", filepath.Join(c.dir, "s1"), "--listen", "127.0.0.1:0")
 }
 
 // A node may be started with join before its seed listens.
 func TestClusterJoinBeforeTheSeed(t *testing.T) {
 	overlap(t, mostlyIdle)
-	c := newFounders(t, 0)
+	c := newInitialMembers(t, 0)
 	seed := closedPort(t)
 	c.seed = seed
 	early, err := c.begin("n2")
@@ -145,18 +145,18 @@ func TestClusterJoinBeforeTheSeed(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nodes["n2"] = early
-	c.says(early, "msg=joining")
+	c.awaitLog(early, "msg=joining")
 	c.seed = ""
 	c.start("n1", "--gossip", seed)
-	c.says(early, "msg=serving")
+	c.awaitLog(early, "msg=serving")
 }
 
-// The founder dies while nodes begin a cluster together, in whatever moment: it is begun when it
-// is started again, and there is one.
-func TestClusterFoundersCutShort(t *testing.T) {
+// The bootstrap node is killed at any point while two nodes form a cluster. After its restart there is exactly
+// one cluster.
+func TestClusterInterruptedJointBootstrap(t *testing.T) {
 	overlap(t, mostlyIdle)
 	for _, after := range []time.Duration{50 * time.Millisecond, 300 * time.Millisecond, 500 * time.Millisecond, 800 * time.Millisecond} {
-		c := newFounders(t, 2)
+		c := newInitialMembers(t, 2)
 		p, err := c.begin("n1")
 		if err != nil {
 			t.Fatal(err)
@@ -178,43 +178,43 @@ func TestClusterFoundersCutShort(t *testing.T) {
 			return ""
 		})
 		c.awaitBalanced(2)
-		c.endAll()
+		c.stopAll()
 	}
 }
 
-// A founder that was started alone (serve without seeds) and has lost its disk founds a second
-// cluster when it is started again: nothing tells it of the first. The members of the first
-// one go on without it, also when they are started again and told to join at it.
-func TestClusterSecondFounder(t *testing.T) {
+// A node that bootstrapped without seeds and lost its disk bootstraps a second cluster when it restarts,
+// because it has no record of the first. The members of the first cluster continue without it, even if they
+// restart with it as their seed.
+func TestClusterSecondBootstrap(t *testing.T) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	cluster, _ := clusterOf(t, c.nodes["n2"].url)
-	founder := c.seed
-	c.awaitSpare()
+	bootstrapAddress := c.seed
+	c.awaitFaultTolerant()
 	fired := expectAlerts(t, []string{c.nodes["n3"].url}, "KVClusterTwoClusters")
 	c.kill("n1")
 	c.wipe("n1")
 	c.seed = ""
-	c.start("n1", "--gossip", founder)
+	c.start("n1", "--gossip", bootstrapAddress)
 	second, _ := clusterOf(t, c.nodes["n1"].url)
 	if second == cluster {
 		t.Fatal("an empty folder has made the same cluster again")
 	}
-	c.seed = founder
+	c.seed = bootstrapAddress
 	c.kill("n2")
 	c.start("n2")
 	for _, name := range []string{"n2", "n3"} {
 		await(t, 30*time.Second, func() string {
-			id, strangers := clusterOf(t, c.nodes[name].url)
-			if id != cluster || !strings.Contains(strangers, "n1 (") || !strings.Contains(strangers, second) {
-				return fmt.Sprintf("%s is in cluster %s and has met %q; the clusters are %s and %s", name, id, strangers, cluster, second)
+			id, foreignNodes := clusterOf(t, c.nodes[name].url)
+			if id != cluster || !strings.Contains(foreignNodes, "n1 (") || !strings.Contains(foreignNodes, second) {
+				return fmt.Sprintf("%s is in cluster %s and has met %q; the clusters are %s and %s", name, id, foreignNodes, cluster, second)
 			}
 			return ""
 		})
-		if code, said := c.runs("status", "--server", c.nodes[name].url); code != 0 || !strings.Contains(said, "another cluster uses this cluster's name: n1 (") {
-			t.Errorf("status: exit code %d\n%s", code, said)
+		if code, output := c.runCommand("status", "--server", c.nodes[name].url); code != 0 || !strings.Contains(output, "another cluster uses this cluster's name: n1 (") {
+			t.Errorf("status: exit code %d\n%s", code, output)
 		}
-		// The log decides there: it has a majority.
+		// The first cluster still has a quorum and can commit.
 		body := map[string]any{"instance_id": name, "endpoint": "tcp://127.0.0.1:9", "model_name": "m", "block_size": 16}
 		if status, ans := call(t, "POST", c.nodes[name].url+"/register", body, nil); status/100 != 2 {
 			t.Errorf("register at %s: HTTP %d %s", name, status, ans)
@@ -225,12 +225,12 @@ func TestClusterSecondFounder(t *testing.T) {
 		t.Error("n2 does not warn of its seed")
 	}
 
-	// A new node that is told of both clusters joins neither.
+	// A new node with seeds in both clusters joins neither.
 	of3, err := rig.GossipAddress(filepath.Join(c.dir, "n3"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.refused("a node between two clusters", 1, []string{cluster, second, "Stop the nodes"},
-		"join", founder, "--seeds", of3, "--name", "n4", "--data", filepath.Join(c.dir, "n4"), "--listen", "127.0.0.1:0",
+	c.expectFailure("a node between two clusters", 1, []string{cluster, second, "Stop the nodes"},
+		"join", bootstrapAddress, "--seeds", of3, "--name", "n4", "--data", filepath.Join(c.dir, "n4"), "--listen", "127.0.0.1:0",
 		"--gossip", closedPort(t), "--raft", closedPort(t), "--link", closedPort(t))
 }
