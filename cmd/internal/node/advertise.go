@@ -42,7 +42,7 @@ func (a addresses) advertised(host string) addresses {
 		return a
 	}
 	for _, address := range []*string{&a.Gossip, &a.Raft, &a.Link} {
-		_, port, _ := net.SplitHostPort(*address) // checked by usable
+		_, port, _ := net.SplitHostPort(*address) // checked by probeListen
 		*address = net.JoinHostPort(host, port)
 	}
 	return a

@@ -51,7 +51,8 @@ func processTempDir() (string, error) {
 	return dir, nil
 }
 
-// processes is a cluster of real node processes on loopback. It has no lock: the test goroutine changes it.
+// processes is a cluster of real node processes on loopback. It has no lock: only the test goroutine changes
+// it, except in launchAll, which has its own mutex.
 type processes struct {
 	tb    testing.TB
 	dir   string                  // holds each node's data directory and log
