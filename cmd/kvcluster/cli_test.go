@@ -14,7 +14,7 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// kvcluster runs the command line and returns what it did.
+// kvcluster runs a command line in this process and returns its exit code and output.
 func kvcluster(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer
@@ -22,18 +22,18 @@ func kvcluster(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	return code, out.String(), errs.String()
 }
 
-// cleanEnvironment removes what would change the meaning of a command line.
+// cleanEnvironment unsets the variables that would change the meaning of a command line.
 func cleanEnvironment(t *testing.T) {
 	t.Helper()
 	for _, kv := range os.Environ() {
 		if name, _, _ := strings.Cut(kv, "="); strings.HasPrefix(name, "KVCLUSTER_") || strings.HasPrefix(name, "DYN_") {
-			t.Setenv(name, "") // so that it is put back
+			t.Setenv(name, "") // so that the test restores it
 			os.Unsetenv(name)
 		}
 	}
 }
 
-// leaves returns every command that can be run, as words.
+// leaves returns every runnable command, as its words.
 func leaves(t *testing.T) (paths [][]string) {
 	t.Helper()
 	k, err := kong.New(&commands{}, kong.Name("kvcluster"), kong.DefaultEnvars("KVCLUSTER"))
@@ -127,12 +127,12 @@ func TestExitCodes(t *testing.T) {
 		}
 		return path
 	}
-	nobody := "http://127.0.0.1:1"
+	noServer := "http://127.0.0.1:1"
 	for _, c := range []struct {
-		name string
-		args []string
-		code int
-		says string // in what it writes
+		name     string
+		args     []string
+		code     int
+		wantText string // expected in stdout or stderr
 	}{
 		{"nothing", nil, exitOK, "Usage: kvcluster"},
 		{"version", []string{"version"}, exitOK, "kvcluster "},
@@ -179,11 +179,11 @@ func TestExitCodes(t *testing.T) {
 		{"a key file that is a folder", []string{"join", "h", "--key-file", dir}, exitUsage, "directory"},
 		{"a seed that resolves to nothing", []string{"join", "no-such-host.invalid", "--data", filepath.Join(dir, "lost"), "--listen", "127.0.0.1:0"}, exitFailed, "no-such-host.invalid"},
 		{"a join where nobody takes members", []string{"join", "127.0.0.1:1", "--data", filepath.Join(dir, "lonely"), "--listen", "127.0.0.1:0"}, exitFailed, "needs --data to accept members"},
-		{"members of nobody", []string{"members", "--server", nobody}, exitNoServer, nobody},
-		{"shards of nobody", []string{"shards", "--server", nobody}, exitNoServer, nobody},
-		{"a leave at nobody", []string{"leave", "n1", "--server", nobody}, exitNoServer, nobody},
-		{"a removal at nobody", []string{"remove", "n1", "--server", nobody}, exitNoServer, nobody},
-		{"a snapshot of nobody", []string{"snapshot", "--server", nobody}, exitNoServer, nobody},
+		{"members of nobody", []string{"members", "--server", noServer}, exitNoServer, noServer},
+		{"shards of nobody", []string{"shards", "--server", noServer}, exitNoServer, noServer},
+		{"a leave at nobody", []string{"leave", "n1", "--server", noServer}, exitNoServer, noServer},
+		{"a removal at nobody", []string{"remove", "n1", "--server", noServer}, exitNoServer, noServer},
+		{"a snapshot of nobody", []string{"snapshot", "--server", noServer}, exitNoServer, noServer},
 		{"an access log that cannot be written", []string{"serve", "--listen", "127.0.0.1:0", "--access-log", filepath.Join(dir, "no", "such.log")}, exitFailed, "access log"},
 		{"a configuration file that is not there", []string{"--config", filepath.Join(dir, "none.yaml"), "status"}, exitUsage, "does not exist"},
 		{"a configuration file with an unknown key", []string{"-c", file("unknown.yaml", "lisen: x\nloops: 1\n"), "serve"}, exitUsage, "lisen"},
@@ -193,22 +193,22 @@ func TestExitCodes(t *testing.T) {
 		{"a configuration file that is no text", []string{"-c", file("bytes.yaml", "loops: \"\xff\xfe\"\n"), "serve"}, exitUsage, "not a YAML map"},
 		{"a configuration file with a key twice", []string{"-c", file("twice.yaml", "loops: 1\nloops: 2\n"), "serve"}, exitUsage, "already defined"},
 		{"a server that is no URL", []string{"status", "--server", "http://"}, exitUsage, "not a URL"},
-		{"a node that does not answer", []string{"status", "--server", nobody}, exitNoServer, "no node answers at " + nobody},
-		{"workers of nobody", []string{"workers", "--server", nobody}, exitNoServer, nobody},
-		{"a query of nobody", []string{"query", "-s", nobody, "-m", "m", "-t", "1"}, exitNoServer, nobody},
-		{"a registration at nobody", []string{"register", "-s", nobody, "7", "tcp://h:1", "-m", "m", "-b", "16"}, exitNoServer, nobody},
-		{"top of nobody", []string{"top", "-s", nobody, "--count", "1"}, exitNoServer, nobody},
-		{"a query without a prompt", []string{"query", "-s", nobody, "-m", "m"}, exitUsage, "--tokens or --file"},
-		{"a query with two prompts", []string{"query", "-s", nobody, "-m", "m", "-t", "1", "-f", "x"}, exitUsage, "--tokens or --file"},
-		{"a query with an empty file", []string{"query", "-s", nobody, "-m", "m", "-f", file("empty.json", "\n")}, exitUsage, "the prompt is empty"},
-		{"no time at all", []string{"status", "-s", nobody, "--timeout=-1s"}, exitUsage, "--timeout"},
+		{"a node that does not answer", []string{"status", "--server", noServer}, exitNoServer, "no node answers at " + noServer},
+		{"workers of nobody", []string{"workers", "--server", noServer}, exitNoServer, noServer},
+		{"a query of nobody", []string{"query", "-s", noServer, "-m", "m", "-t", "1"}, exitNoServer, noServer},
+		{"a registration at nobody", []string{"register", "-s", noServer, "7", "tcp://h:1", "-m", "m", "-b", "16"}, exitNoServer, noServer},
+		{"top of nobody", []string{"top", "-s", noServer, "--count", "1"}, exitNoServer, noServer},
+		{"a query without a prompt", []string{"query", "-s", noServer, "-m", "m"}, exitUsage, "--tokens or --file"},
+		{"a query with two prompts", []string{"query", "-s", noServer, "-m", "m", "-t", "1", "-f", "x"}, exitUsage, "--tokens or --file"},
+		{"a query with an empty file", []string{"query", "-s", noServer, "-m", "m", "-f", file("empty.json", "\n")}, exitUsage, "the prompt is empty"},
+		{"no time at all", []string{"status", "-s", noServer, "--timeout=-1s"}, exitUsage, "--timeout"},
 		{"a memory limit without its unit", []string{"serve", "--listen", "127.0.0.1:0", "--memory-limit", "24"}, exitUsage, "24G"},
-		{"a query with words", []string{"query", "-s", nobody, "-m", "m", "-t", "1,two"}, exitUsage, `"two"`},
-		{"a query without a model", []string{"query", "-s", nobody, "-t", "1"}, exitUsage, "--model"},
-		{"a query from a file that is not there", []string{"query", "-s", nobody, "-m", "m", "-f", filepath.Join(dir, "none")}, exitUsage, "no such file"},
-		{"an explanation of nobody", []string{"query", "-s", nobody, "-m", "m", "-t", "1", "--explain"}, exitUsage, "--instance"},
-		{"a rank without its group", []string{"unregister", "-s", nobody, "7", "-m", "m", "-r", "1"}, exitUsage, "--group"},
-		{"a look that never comes", []string{"top", "-s", nobody, "--period", "0s"}, exitUsage, "--period"},
+		{"a query with words", []string{"query", "-s", noServer, "-m", "m", "-t", "1,two"}, exitUsage, `"two"`},
+		{"a query without a model", []string{"query", "-s", noServer, "-t", "1"}, exitUsage, "--model"},
+		{"a query from a file that is not there", []string{"query", "-s", noServer, "-m", "m", "-f", filepath.Join(dir, "none")}, exitUsage, "no such file"},
+		{"an explanation of nobody", []string{"query", "-s", noServer, "-m", "m", "-t", "1", "--explain"}, exitUsage, "--instance"},
+		{"a rank without its group", []string{"unregister", "-s", noServer, "7", "-m", "m", "-r", "1"}, exitUsage, "--group"},
+		{"a look that never comes", []string{"top", "-s", noServer, "--period", "0s"}, exitUsage, "--period"},
 		{"mock workers of an unknown format", []string{"mock", "--format", "vllm-yaml"}, exitUsage, "vllm-yaml"},
 		{"mock workers with an unknown fault", []string{"mock", "--fault", "explode@3"}, exitUsage, "explode"},
 		{"no mock workers", []string{"mock", "--workers=-1"}, exitUsage, "workers"},
@@ -218,8 +218,8 @@ func TestExitCodes(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			code, out, errs := kvcluster(t, c.args...)
-			if code != c.code || !strings.Contains(out+errs, c.says) {
-				t.Errorf("kvcluster %s: exit code %d, want %d with %q\nstdout: %s\nstderr: %s", strings.Join(c.args, " "), code, c.code, c.says, out, errs)
+			if code != c.code || !strings.Contains(out+errs, c.wantText) {
+				t.Errorf("kvcluster %s: exit code %d, want %d with %q\nstdout: %s\nstderr: %s", strings.Join(c.args, " "), code, c.code, c.wantText, out, errs)
 			}
 			if c.code != exitOK && out != "" {
 				t.Errorf("an error goes to stderr, stdout has %q", out)
@@ -244,7 +244,7 @@ func TestWrongEnvironment(t *testing.T) {
 	}
 }
 
-// Every flag of a node has a variable of its name, also those that have one of another program.
+// Every flag of serve and join has a KVCLUSTER_ variable, even if it also has one of Dynamo's.
 func TestEveryFlagOfANodeHasItsVariable(t *testing.T) {
 	k, err := kong.New(&commands{}, kong.Name("kvcluster"), kong.DefaultEnvars("KVCLUSTER"), kong.PostBuild(onlyNodesByEnvironment))
 	if err != nil {
@@ -265,8 +265,8 @@ func TestEveryFlagOfANodeHasItsVariable(t *testing.T) {
 	}
 }
 
-// What is asked once is not taken from the environment: a variable of a node, or one that is
-// left from another command, would change its meaning.
+// One-off commands take their arguments only from the command line. A variable that is meant for a node, or is
+// left over from another command, would otherwise change their meaning.
 func TestCommandsIgnoreVariablesOfOthers(t *testing.T) {
 	cleanEnvironment(t)
 	for _, v := range []string{"FORCE", "JSON", "WORKERS", "MODEL", "NO_WAIT", "COUNT"} {
@@ -285,7 +285,7 @@ func TestCommandsIgnoreVariablesOfOthers(t *testing.T) {
 	}
 }
 
-// A variable or a flag without a value says nothing: no folder is used that nobody named.
+// An empty variable or flag counts as unset, so it does not select the working directory.
 func TestEmptyValues(t *testing.T) {
 	cleanEnvironment(t)
 	here := t.TempDir()
@@ -301,14 +301,14 @@ func TestEmptyValues(t *testing.T) {
 	}
 }
 
-// A flag wins over the environment, and that over the file.
+// A flag overrides the environment, which overrides the configuration file.
 func TestPrecedence(t *testing.T) {
 	cleanEnvironment(t)
 	path := filepath.Join(t.TempDir(), "c.yaml")
 	if err := os.WriteFile(path, []byte("server: http://127.0.0.1:2\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	asked := func(args ...string) string {
+	serverUsed := func(args ...string) string {
 		t.Helper()
 		code, _, errs := kvcluster(t, args...)
 		if code != exitNoServer {
@@ -327,16 +327,16 @@ func TestPrecedence(t *testing.T) {
 			t.Errorf("%s: asked %s, want %s", what, got, want)
 		}
 	}
-	check("file", asked("-c", path, "status"), "http://127.0.0.1:2")
-	check("file, behind the command", asked("status", "--config="+path), "http://127.0.0.1:2")
-	check("flag over file", asked("-c", path, "status", "--server", "http://127.0.0.1:4"), "http://127.0.0.1:4")
+	check("file", serverUsed("-c", path, "status"), "http://127.0.0.1:2")
+	check("file, behind the command", serverUsed("status", "--config="+path), "http://127.0.0.1:2")
+	check("flag over file", serverUsed("-c", path, "status", "--server", "http://127.0.0.1:4"), "http://127.0.0.1:4")
 	t.Setenv("KVCLUSTER_SERVER", "http://127.0.0.1:3")
-	check("environment", asked("status"), "http://127.0.0.1:3")
-	check("environment over file", asked("-c", path, "status"), "http://127.0.0.1:3")
-	check("flag over environment and file", asked("-c", path, "status", "-s", "127.0.0.1:4"), "http://127.0.0.1:4")
+	check("environment", serverUsed("status"), "http://127.0.0.1:3")
+	check("environment over file", serverUsed("-c", path, "status"), "http://127.0.0.1:3")
+	check("flag over environment and file", serverUsed("-c", path, "status", "-s", "127.0.0.1:4"), "http://127.0.0.1:4")
 	os.Unsetenv("KVCLUSTER_SERVER")
 	t.Setenv("KVCLUSTER_CONFIG", path)
-	check("file named by the environment", asked("status"), "http://127.0.0.1:2")
+	check("file named by the environment", serverUsed("status"), "http://127.0.0.1:2")
 }
 
 func TestVersionAsJSON(t *testing.T) {
@@ -348,7 +348,7 @@ func TestVersionAsJSON(t *testing.T) {
 	}
 }
 
-// An interrupt is a clean end.
+// An interrupt causes a clean exit.
 func TestInterruptedCommandEndsCleanly(t *testing.T) {
 	cleanEnvironment(t)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/node/keyring"
 )
 
-// clusterFlags make a node a member of a cluster; without a data folder it is alone.
+// clusterFlags make a node a cluster member. Without a data directory it is standalone.
 type clusterFlags struct {
 	Data          string        `help:"Data directory for Raft state and index snapshots. With an empty directory and no --seeds, serve bootstraps a new cluster. Default for join: kvcluster-data/NAME." type:"path" group:"cluster"`
 	Cluster       string        `help:"Cluster name. Must be the same on all nodes." default:"kvcluster" group:"cluster"`
@@ -40,7 +40,7 @@ type clusterFlags struct {
 	MaxProtocol   int           `help:"Highest node protocol version to announce. Set it to the cluster's current version to keep a rollback possible; 0 = the latest." default:"0" placeholder:"VERSION" group:"cluster"`
 }
 
-// apply fills the node's configuration; join is a member to join, "" = none was named.
+// apply sets cfg.Cluster from the flags. join is the seed of the join command, or "" for serve.
 func (f *clusterFlags) apply(cfg *node.Config, join string) error {
 	var seeds []string
 	for _, s := range append([]string{join}, f.Seeds...) {
@@ -69,7 +69,7 @@ func (f *clusterFlags) apply(cfg *node.Config, join string) error {
 	return nil
 }
 
-// withPort adds the port of membership to an address that has none.
+// withPort adds the default gossip port to an address that has none.
 func withPort(addr string) string {
 	if _, _, err := net.SplitHostPort(addr); err != nil {
 		return net.JoinHostPort(strings.Trim(addr, "[]"), node.DefaultGossipPort)
@@ -102,7 +102,7 @@ type joinCmd struct {
 	serveCmd
 }
 
-// Help shows the common starts.
+// Help shows common invocations.
 func (joinCmd) Help() string {
 	return `The cluster rebalances partitions and streams onto the new node. The flags are those of serve.
 Ctrl-C during the first rebalance rolls the join back. After that, a stopped node remains a

@@ -33,8 +33,8 @@ func configFile(args []string) string {
 	return os.Getenv("KVCLUSTER_CONFIG")
 }
 
-// fileResolver gives flags their value from a YAML file. Keys are flag names
-// without dashes in front; a key that is no flag of any command is an error.
+// fileResolver supplies flag values from a YAML file. Keys are flag names without the leading dashes. A key
+// that is not a flag of any command is an error.
 type fileResolver struct {
 	path   string
 	values map[string]yaml.Node

@@ -32,7 +32,7 @@ type demoCmd struct {
 	Period   time.Duration `help:"Refresh interval." default:"1s"`
 }
 
-// Help says what will be seen.
+// Help describes the demo.
 func (demoCmd) Help() string {
 	return `Starts a cluster of nodes and mock workers in mixed formats as processes of their own,
 shows what they see, the answer to a sample query, and a curl command that chats through the
@@ -47,7 +47,7 @@ Examples:
 // sampleRequests is the length of the generated trace.
 const sampleRequests = 2000
 
-// Run starts the processes and watches them until interrupted, or until one ends.
+// Run starts the processes and displays them until interrupted, or until all nodes or the workers exit.
 func (c *demoCmd) Run(a *app) error {
 	if c.Nodes < 1 || c.Workers < 1 || c.Speedup < 0 || c.Period <= 0 {
 		return fmt.Errorf("%w: --nodes and --workers must be at least 1, --period above 0 and --speedup not below", errUsage)
@@ -105,7 +105,7 @@ func (c *demoCmd) Run(a *app) error {
 	return c.watch(ctx, a, urls, s, chat, nodes, mock)
 }
 
-// startNodes starts the cluster: the first node founds it, the others join.
+// startNodes starts the cluster: the first node bootstraps it, and the others join.
 func (c *demoCmd) startNodes(ctx context.Context, a *app, l rig.Launcher) (nodes []*rig.Node, err error) {
 	host, port, err := net.SplitHostPort(c.Listen)
 	if err != nil {
@@ -115,7 +115,7 @@ func (c *demoCmd) startNodes(ctx context.Context, a *app, l rig.Launcher) (nodes
 	if err != nil {
 		return nil, fmt.Errorf("%w: --listen: port %q is not a number", errUsage, port)
 	}
-	// The nodes share the machine, where more threads cost more than they give.
+	// The nodes share this machine, so divide its cores among them. More threads would only add overhead.
 	l.Env = []string{fmt.Sprint("GOMAXPROCS=", max(1, runtime.NumCPU()/c.Nodes))}
 	for i := range c.Nodes {
 		name := fmt.Sprintf("n%d", i+1)
@@ -136,8 +136,8 @@ func (c *demoCmd) startNodes(ctx context.Context, a *app, l rig.Launcher) (nodes
 	return nodes, nil
 }
 
-// watch draws until ctx is done. A node that ends is the point of a demo of several; when
-// all have, or the workers have, that is the error.
+// watch draws until ctx is done. The demo invites killing nodes, so it fails only if all nodes or the mock
+// workers have exited.
 func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, chat *demoChat, nodes []*rig.Node, mock *rig.Process) error {
 	cl, err := client.New(strings.Join(urls, ","), 10*time.Second)
 	if err != nil {
@@ -164,10 +164,10 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, c
 	onScreen := false
 	err = live.Watch(ctx, cl, c.Period, 0, live.Screen(a.stdout, cl, func(lines int) string {
 		onScreen = true
-		head := processLines(nodes, lines < roomyFooter) + chat.text()
+		head := processLines(nodes, lines < fullFooterLines) + chat.text()
 		return head + s.text(lines-strings.Count(head, "\n"))
 	}))
-	if !onScreen && (err == nil || ctx.Err() != nil) { // on a screen it would push the health lines off
+	if !onScreen && (err == nil || ctx.Err() != nil) { // on a terminal it would scroll the health lines away
 		fmt.Fprintln(a.stdout)
 		fmt.Fprint(a.stdout, s.text(math.MaxInt))
 	}
@@ -184,10 +184,10 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, c
 	return err
 }
 
-// roomyFooter is the number of lines from which each node gets its own.
-const roomyFooter = 16
+// fullFooterLines is the footer height from which each node gets its own line.
+const fullFooterLines = 16
 
-// processLines tells which process is which node. The brief form names only the last live node.
+// processLines lists the nodes' process IDs. The brief form names only the last live node.
 func processLines(nodes []*rig.Node, brief bool) string {
 	if up := slices.DeleteFunc(slices.Clone(nodes), func(n *rig.Node) bool { return !n.Running() }); brief && len(up) > 0 {
 		last := up[len(up)-1]
@@ -204,8 +204,8 @@ func processLines(nodes []*rig.Node, brief bool) string {
 	return b.String() + "\n"
 }
 
-// load returns the trace to play. All generated prompts begin alike, so the cluster has to
-// stripe their partition.
+// load returns the trace to play. All generated prompts share a prefix, so the cluster has to stripe their
+// partition.
 func (c *demoCmd) load() (*trace.Trace, error) {
 	if c.Trace != "" {
 		return trace.ReadFile(c.Trace)

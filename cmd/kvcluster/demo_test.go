@@ -8,8 +8,7 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// The sample query of a demo can be pasted: no line is longer than a terminal is wide, and a
-// shell takes them for one command.
+// The demo's sample query can be pasted: its lines fit a terminal, and a shell reads them as one command.
 func TestSampleCommand(t *testing.T) {
 	urls := []string{"http://127.0.0.1:18090", "http://127.0.0.1:18091", "http://127.0.0.1:18092", "http://127.0.0.1:18093"}
 	got := sampleCommand("bin/kvcluster", "/tmp/kvcluster-demo-4294967295/prompt.json", urls)
@@ -33,11 +32,11 @@ func TestSampleCommand(t *testing.T) {
 	}
 }
 
-// The answer of the sample query fits into what is left of the screen, its best rows first.
+// The sample query's response fits the remaining screen lines, with the best rows first.
 func TestSampleFits(t *testing.T) {
 	s := &sample{command: "  kvcluster query \\\n    -s x"}
-	answer := "INSTANCE\n" + strings.Repeat("row\n", 8) + "numbers are tokens\n"
-	s.answer.Store(&sampleAnswer{16, answer})
+	response := "INSTANCE\n" + strings.Repeat("row\n", 8) + "numbers are tokens\n"
+	s.response.Store(&sampleResponse{16, response})
 	for lines, want := range map[int]string{
 		100: "kvcluster query", 13: "numbers are", 12: "and 2 more lines", 7: "-s x", 6: "and 6 more lines", 2: "and 10 more lines",
 	} {
@@ -48,8 +47,8 @@ func TestSampleFits(t *testing.T) {
 	}
 }
 
-// The demo's prompts share one beginning, which the cluster must stripe. The samples are prompts that
-// a worker was given just before, one after the other, also when the trace begins again.
+// The demo's prompts share a prefix, which the cluster must stripe. Each sample is a prompt that a worker
+// received recently, also after the trace restarts.
 func TestDemoTrace(t *testing.T) {
 	tr, err := (&demoCmd{}).load()
 	if err != nil {
@@ -63,7 +62,7 @@ func TestDemoTrace(t *testing.T) {
 		t.Errorf("the prompts have %d beginnings, want one", len(first))
 	}
 	s, seen := &sample{trace: tr, speedup: 20}, map[int]bool{}
-	for elapsed := time.Duration(0); elapsed < 5*time.Minute; elapsed += sampleFor {
+	for elapsed := time.Duration(0); elapsed < 5*time.Minute; elapsed += sampleInterval {
 		i := s.request(elapsed)
 		seen[i] = true
 		given := time.Duration(float64(tr.Requests[i].Time) / s.speedup)

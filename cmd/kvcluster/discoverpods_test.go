@@ -175,23 +175,23 @@ func TestDiscoverFollowsPodEvents(t *testing.T) {
 	cleanEnvironment(t)
 	node, kube := serve(t), newFakeAPIServer(t)
 	one := fakePod{namespace: "a", name: "e", uid: "1", ip: "127.0.0.11"}
-	twin := fakePod{namespace: "b", name: "e", uid: "2", ip: "::1", annotations: map[string]string{"kvcluster/ranks": "2", "kvcluster/replay-port": "3"}}
+	namesake := fakePod{namespace: "b", name: "e", uid: "2", ip: "::1", annotations: map[string]string{"kvcluster/ranks": "2", "kvcluster/replay-port": "3"}}
 	kube.apply("ADDED", one)
-	kube.apply("ADDED", twin)
+	kube.apply("ADDED", namesake)
 	kube.apply("ADDED", fakePod{namespace: "a", name: "pending", uid: "3"})
 	kube.apply("ADDED", fakePod{namespace: "a", name: "refused", uid: "4", ip: "127.0.0.14", annotations: map[string]string{"kvcluster/model": strings.Repeat("m", 5000)}})
 	log := kube.discover(t, node, append(staticEngines, "-A", "--resync", "1h")...)
 	awaitRanks(t, node, "k8s/a/e/1 0 m 16 tcp://127.0.0.11:1", "k8s/b/e/2 0 m 16 tcp://[::1]:1 tcp://[::1]:3", "k8s/b/e/2 1 m 16 tcp://[::1]:2 tcp://[::1]:4")
 	awaitLog(t, log, "register k8s/a/refused/4")
 
-	one.ip, twin.annotations = "127.0.0.12", map[string]string{"kvcluster/model": "other"}
+	one.ip, namesake.annotations = "127.0.0.12", map[string]string{"kvcluster/model": "other"}
 	kube.apply("MODIFIED", one)
-	kube.apply("MODIFIED", twin)
+	kube.apply("MODIFIED", namesake)
 	awaitRanks(t, node, "k8s/a/e/1 0 m 16 tcp://127.0.0.12:1", "k8s/b/e/2 0 other 16 tcp://[::1]:1")
 
 	// A new pod with the same name and IP is a new worker. A bad annotation keeps the old registration.
-	twin.annotations = map[string]string{"kvcluster/ranks": "many"}
-	kube.apply("MODIFIED", twin)
+	namesake.annotations = map[string]string{"kvcluster/ranks": "many"}
+	kube.apply("MODIFIED", namesake)
 	kube.apply("DELETED", one)
 	one.uid = "5"
 	kube.apply("ADDED", one)
@@ -200,7 +200,7 @@ func TestDiscoverFollowsPodEvents(t *testing.T) {
 
 	one.phase = "Failed"
 	kube.apply("MODIFIED", one)
-	kube.apply("DELETED", twin)
+	kube.apply("DELETED", namesake)
 	awaitRanks(t, node)
 }
 

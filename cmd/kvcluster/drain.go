@@ -17,7 +17,7 @@ type drainCmd struct {
 	JSON     bool   `help:"Print the response as JSON." name:"json"`
 }
 
-// Help says what a drain changes.
+// Help explains what a drain changes.
 func (drainCmd) Help() string {
 	return `The proxy and the picker stop sending the worker new requests at their next refresh, and requests
 in flight finish. The worker keeps its blocks, its stream and its scores. A drain lasts until it

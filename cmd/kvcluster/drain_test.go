@@ -35,7 +35,7 @@ func TestDrain(t *testing.T) {
 	for _, id := range []string{"7", "8"} {
 		ok(t, "register", id, "ipc:///nonexistent/"+id, "-m", "m", "-b", "16", "-s", node)
 	}
-	for _, step := range []struct{ command, says, drains string }{
+	for _, step := range []struct{ command, wantText, drains string }{
 		{"drain 7", "7 is drained by operator", "7:operator 8:"},
 		{"drain 7 --json", `{"instance_id":7,"draining":true,"drained_by":["operator"]}`, "7:operator 8:"},
 		{"drain 7 --by discovery", "by operator and discovery", "7:operator+discovery 8:"},
@@ -46,8 +46,8 @@ func TestDrain(t *testing.T) {
 		{"drain --undo 8", "8 is routable", "7: 8:"},
 		{"import " + file, "2 were already registered", "7:operator 8:"},
 	} {
-		if out := ok(t, append(strings.Fields(step.command), "-s", node)...); !strings.Contains(out, step.says) {
-			t.Errorf("%s: %q, want %q", step.command, out, step.says)
+		if out := ok(t, append(strings.Fields(step.command), "-s", node)...); !strings.Contains(out, step.wantText) {
+			t.Errorf("%s: %q, want %q", step.command, out, step.wantText)
 		}
 		awaitDrains(t, node, step.drains)
 	}

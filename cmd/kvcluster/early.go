@@ -1,11 +1,10 @@
 package main
 
-// What has to be said before Go's runtime starts, whose threads inherit it.
+// This file sets the timer slack before the Go runtime starts, so that all of its threads inherit it.
 //
-// Timers of this program may be late by a millisecond, not by the usual 50 us. The monitor of Go's
-// runtime sleeps for 20 us at a time while anything is awake, which took a sixth of the CPU of nodes
-// that answered queries. The short sleeps of the write path, which wait for a lane, can
-// also last a millisecond longer.
+// Timers may fire up to 1 ms late, instead of the default 50 us. The runtime's monitor thread sleeps for 20 us
+// at a time while any goroutine runs. With the default slack, that costs a node that serves queries a sixth of
+// its CPU time. In return, the short sleeps in which the write path waits for a lane can last 1 ms longer.
 
 /*
 #include <sys/prctl.h>

@@ -20,8 +20,8 @@ func engineEndpoint(address string) string {
 	return address
 }
 
-// checkDialled refuses port 0 of an engine, to which no node can connect. POST /register takes
-// it, as Dynamo's does, and says in /workers why the stream has failed.
+// checkDialled rejects an engine endpoint with port 0, to which no node can connect. POST /register accepts
+// it, as Dynamo's does, and reports the failed stream in /workers.
 func checkDialled(endpoint string) error {
 	port := endpoint[strings.LastIndexByte(endpoint, ':')+1:]
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n != 0 || !strings.HasPrefix(endpoint, "tcp://") || catalog.Binds(endpoint) {

@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// errUsage marks faults of the command line that only the command can see.
+// errUsage marks command-line errors that a command detects after parsing.
 var errUsage = errors.New("invalid usage")
 
 func exitCode(err error) int {

@@ -18,7 +18,7 @@ type exportCmd struct {
 	File string `arg:"" optional:"" default:"-" help:"File to replace atomically. Default: standard output."`
 }
 
-// Help says what the file is for.
+// Help explains the purpose of the file.
 func (exportCmd) Help() string {
 	return `Writes a JSON array with one entry per registered rank, for kvcluster import. It works without
 a quorum. The file contains cache salts, so protect it like a secret.
@@ -65,7 +65,7 @@ type importCmd struct {
 	DryRun bool   `help:"Check the file and print its registrations, without contacting a node."`
 }
 
-// Help says what happens to existing workers.
+// Help explains what happens to existing workers.
 func (importCmd) Help() string {
 	return `The whole file is checked first. Ranks that are already registered with the same settings are
 skipped, so an import can be repeated. It never changes or removes a registration. Workers that
@@ -102,7 +102,7 @@ func (c *importCmd) Run(a *app) error {
 	for _, r := range ranks {
 		name := fmt.Sprintf("worker %s rank %d", client.Printable(string(r.Instance)), r.Rank)
 		drain := r.Draining
-		r.Draining = false // no part of the registration
+		r.Draining = false // not part of the registration
 		var err error
 		if r.NoFullReports {
 			err = cl.RequireFeature(a.ctx, api.FeatureNoFullReports)

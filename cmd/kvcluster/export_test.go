@@ -30,20 +30,20 @@ func TestExportRestoresEveryField(t *testing.T) {
 		code, out, errs := kvcluster(t, "import", file, "-s", url)
 		return code, out + errs
 	}
-	if code, said := importText(workerFile); code != exitOK || !strings.Contains(said, "imported 2 ranks") {
-		t.Fatalf("exit code %d: %s", code, said)
+	if code, output := importText(workerFile); code != exitOK || !strings.Contains(output, "imported 2 ranks") {
+		t.Fatalf("exit code %d: %s", code, output)
 	}
 	for _, text := range []string{ok(t, "export", "-s", url), ok(t, "workers", "--json", "-s", url)} {
 		if got, err := parseWorkerFile([]byte(text)); err != nil || !slices.Equal(got, want) {
 			t.Errorf("%s reads as %+v: %v", text, got, err)
 		}
-		if code, said := importText(text); code != exitOK || !strings.Contains(said, "2 were already registered") {
-			t.Errorf("exit code %d: %s", code, said)
+		if code, output := importText(text); code != exitOK || !strings.Contains(output, "2 were already registered") {
+			t.Errorf("exit code %d: %s", code, output)
 		}
 	}
 	changed := strings.NewReplacer(`"topic":"t"`, `"topic":"u"`, `"pool"`, `"other"`).Replace(workerFile)
-	if code, said := importText(changed); code != exitFailed || !strings.Contains(said, "worker 7 rank 1") || !strings.Contains(said, "imported 1 ranks") {
-		t.Errorf("a conflict must be named and not stop the rest; exit code %d: %s", code, said)
+	if code, output := importText(changed); code != exitFailed || !strings.Contains(output, "worker 7 rank 1") || !strings.Contains(output, "imported 1 ranks") {
+		t.Errorf("a conflict must be named and not stop the rest; exit code %d: %s", code, output)
 	}
 	if code, _, errs := kvcluster(t, "export", t.TempDir(), "-s", url); code != exitUsage {
 		t.Errorf("export to a directory: exit code %d: %s", code, errs)

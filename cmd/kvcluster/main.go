@@ -1,4 +1,9 @@
 // Command kvcluster runs and operates a sharded index of LLM KV caches.
+//
+// run parses the command line with kong. A flag overrides the environment, which overrides the --config file.
+// Each subcommand is a struct whose fields are its flags and whose Run method receives an app. serve and join
+// run a node through cmd/internal/node. The operator commands call a node's HTTP API through router/client.
+// exitCode maps the error of Run to the exit code.
 package main
 
 import (
@@ -23,13 +28,13 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 )
 
-// Exit codes, so that scripts can tell what happened.
+// Exit codes, for scripts.
 const (
 	exitOK       = 0
 	exitFailed   = 1 // the command ran and failed
 	exitUsage    = 2 // the command line, environment or file is wrong
-	exitNotFound = 3 // what was asked for is not there (worker, model)
-	exitNoServer = 4 // no node answers at the given address
+	exitNotFound = 3 // the requested worker, model or member does not exist
+	exitNoServer = 4 // no node responds at the given address
 )
 
 // commands is the whole command line.
@@ -66,7 +71,7 @@ type commands struct {
 	Version    versionCmd    `cmd:"" help:"Print the version."`
 }
 
-// app is what every command gets besides its own flags.
+// app is the environment that every command's Run receives. It is immutable.
 type app struct {
 	ctx    context.Context
 	stdout io.Writer
@@ -79,26 +84,26 @@ type app struct {
 // (docs/benchmarks.md). GOGC in the environment wins.
 const gcPercent = 400
 
-// onceMore is after how long a second signal ends the process at once. Earlier ones are
-// copies of the first: timeout(1) sends one to the process and one to its group.
-const onceMore = time.Second
+// secondSignalDelay is the time after which a second signal terminates the process immediately. An earlier one
+// may duplicate the first: timeout(1) signals both the process and its group.
+const secondSignalDelay = time.Second
 
-// signals returns a context that ends with the first signal that asks the process to end. A
-// terminal that is closed asks so too, unless nohup(1) says otherwise.
+// signals returns a context that is canceled by the first SIGINT, SIGTERM or SIGHUP. SIGHUP is left out if it
+// is ignored, as under nohup(1). For SIGINT the cause is node.ErrInterrupted.
 func signals() context.Context {
 	ctx, end := context.WithCancelCause(context.Background())
-	come := make(chan os.Signal, 1)
+	received := make(chan os.Signal, 1)
 	all := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	if !signal.Ignored(syscall.SIGHUP) {
 		all = append(all, syscall.SIGHUP)
 	}
-	signal.Notify(come, all...)
+	signal.Notify(received, all...)
 	go func() {
-		if s := <-come; s == os.Interrupt {
+		if s := <-received; s == os.Interrupt {
 			end(node.ErrInterrupted)
 		}
 		end(nil)
-		time.Sleep(onceMore)
+		time.Sleep(secondSignalDelay)
 		signal.Reset(all...)
 	}()
 	return ctx
@@ -182,9 +187,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return exitCode(err)
 }
 
-// onlyNodesByEnvironment leaves variables to what is set up once: the flags of a node, and
-// where the other commands find one. What is asked on a command line, a removal by force
-// for one, must not come out of the environment.
+// onlyNodesByEnvironment restricts environment variables to long-lived settings: the flags of serve and join,
+// and the connection flags of the other commands. One-off arguments, such as remove --force, must not come
+// from the environment.
 func onlyNodesByEnvironment(k *kong.Kong) error {
 	for _, c := range k.Model.Leaves(false) {
 		if c.Name == "serve" || c.Name == "join" {
@@ -199,8 +204,8 @@ func onlyNodesByEnvironment(k *kong.Kong) error {
 	return nil
 }
 
-// decodePath makes a path absolute. An empty one stays empty, so that KVCLUSTER_DATA=
-// means no data folder and not the one that the command was started in.
+// decodePath makes a path absolute. An empty path stays empty, so that KVCLUSTER_DATA= means no data
+// directory and not the working directory.
 func decodePath(ctx *kong.DecodeContext, target reflect.Value) error {
 	var path string
 	if err := ctx.Scan.PopValueInto("path", &path); err != nil {
@@ -213,7 +218,7 @@ func decodePath(ctx *kong.DecodeContext, target reflect.Value) error {
 	return nil
 }
 
-// decodeExistingFile is decodePath for a file that must be there.
+// decodeExistingFile is decodePath for a file that must exist.
 func decodeExistingFile(ctx *kong.DecodeContext, target reflect.Value) error {
 	if err := decodePath(ctx, target); err != nil {
 		return err
@@ -232,18 +237,18 @@ func decodeExistingFile(ctx *kong.DecodeContext, target reflect.Value) error {
 	return nil
 }
 
-// dropEmpty forgets environment variables of this program without a value, as compose
-// files and units leave them: they mean that nothing is said.
+// dropEmpty unsets the KVCLUSTER_ variables that are empty. Compose files and systemd units leave them that
+// way to mean "not set".
 func dropEmpty() {
 	for _, v := range os.Environ() {
 		if name, value, _ := strings.Cut(v, "="); value == "" && strings.HasPrefix(name, "KVCLUSTER_") {
-			_ = os.Unsetenv(name) // fails for names that cannot be in the environment
+			_ = os.Unsetenv(name) // fails only for names that cannot be in the environment
 		}
 	}
 }
 
-// joinNegatives writes "--flag -1" as "--flag=-1", since the parser takes a word that
-// begins with a dash for a flag.
+// joinNegatives rewrites "--flag -1" as "--flag=-1", because the parser treats a word that begins with a dash
+// as a flag.
 func joinNegatives(args []string) []string {
 	var out []string
 	for i := 0; i < len(args); i++ {
@@ -260,10 +265,10 @@ func joinNegatives(args []string) []string {
 	return out
 }
 
-// negative is a number, size or duration below zero.
+// negative matches a negative number, size or duration.
 var negative = regexp.MustCompile(`^-[0-9.]`)
 
-// helpFor names the help that fits a fault of the command line.
+// helpFor returns the help arguments to suggest after a parse error.
 func helpFor(err error) string {
 	var pe *kong.ParseError
 	if errors.As(err, &pe) && pe.Context != nil && pe.Context.Selected() != nil {

@@ -29,7 +29,7 @@ Examples:
   kvcluster members --json | jq -r '.[] | select(.alive | not) | .name'`
 }
 
-// Run prints one line a member.
+// Run prints one line per member.
 func (c *membersCmd) Run(a *app) error {
 	cl, err := c.client()
 	if err != nil {
@@ -85,7 +85,7 @@ type leaveCmd struct {
 	JSON   bool          `help:"Print the outcome as JSON. Progress goes to standard error." name:"json"`
 }
 
-// Help says what happens.
+// Help describes a leave.
 func (leaveCmd) Help() string {
 	return `The node's process exits once it is drained. Its streams are handed over, so no data is lost.
 For a dead node, use remove.
@@ -95,7 +95,7 @@ Examples:
   kvcluster leave n3 --no-wait && kvcluster shards`
 }
 
-// Run asks for it and shows how far it is.
+// Run requests the leave and shows its progress.
 func (c *leaveCmd) Run(a *app) error {
 	path, err := memberPath(c.Name)
 	if err != nil {
@@ -105,15 +105,15 @@ func (c *leaveCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	if cl, err = c.outliving(a, cl); err != nil {
-		return about("leave of "+c.Name, err)
+	if cl, err = c.failoverClient(a, cl); err != nil {
+		return withOperation("leave of "+c.Name, err)
 	}
 	before, err := findMember(a, cl, c.Name)
 	if err == nil {
 		err = cl.Post(a.ctx, path+"/leave", struct{}{}, nil)
 	}
 	if err != nil {
-		return about("leave of "+c.Name, err)
+		return withOperation("leave of "+c.Name, err)
 	}
 	if c.NoWait {
 		return c.outcome(a, "leaving", c.Name+" is leaving; kvcluster members shows the progress")
@@ -126,7 +126,7 @@ func (c *leaveCmd) Run(a *app) error {
 	for end := time.Now().Add(c.Wait); ; {
 		m, err := findMember(a, cl, c.Name)
 		switch {
-		case err == nil && (m == nil || before != nil && m.Boot != before.Boot && m.Phase == "active"): // then it has come back
+		case err == nil && (m == nil || before != nil && m.Boot != before.Boot && m.Phase == "active"): // an active member with a new boot ID has left and rejoined
 			return c.outcome(a, "left", c.Name+" has left")
 		case err == nil:
 			line := fmt.Sprintf("%s still has %d partitions and %d streams", c.Name, m.Partitions, m.Sources)
@@ -153,9 +153,9 @@ func (c *leaveCmd) Run(a *app) error {
 	}
 }
 
-// outliving returns a client that goes on with the other members when the node that is asked
-// is the one that leaves.
-func (c *leaveCmd) outliving(a *app, cl *client.Client) (*client.Client, error) {
+// failoverClient returns a client that falls back to the other members, because the node of --server may be
+// the one that leaves.
+func (c *leaveCmd) failoverClient(a *app, cl *client.Client) (*client.Client, error) {
 	var ms []api.Member
 	if err := cl.Get(a.ctx, "/members", nil, &ms); err != nil {
 		return nil, err
@@ -174,7 +174,7 @@ func (c *leaveCmd) outcome(a *app, status, text string) error {
 	return memberOutcome(a, c.JSON, c.Name, status, text)
 }
 
-// memberOutcome prints what has become of a member, for programs or for people.
+// memberOutcome prints the result of a leave or removal, as JSON or as text.
 func memberOutcome(a *app, asJSON bool, name, status, text string) error {
 	if asJSON {
 		return json.NewEncoder(a.stdout).Encode(map[string]string{"member": name, "status": status})
@@ -183,16 +183,16 @@ func memberOutcome(a *app, asJSON bool, name, status, text string) error {
 	return err
 }
 
-// about says what an error is about, unless the node's answer does so itself.
-func about(what string, err error) error {
-	var answer *client.Error
-	if errors.As(err, &answer) {
+// withOperation prefixes an error with the operation, unless it is a node's response, which already names it.
+func withOperation(what string, err error) error {
+	var response *client.Error
+	if errors.As(err, &response) {
 		return err
 	}
 	return fmt.Errorf("%s: %w", what, err)
 }
 
-// findMember returns a member, or nil when the cluster has none of that name.
+// findMember returns the named member, or nil if there is none. A joining node does not count.
 func findMember(a *app, cl *client.Client, name string) (*api.Member, error) {
 	var ms []api.Member
 	if err := cl.Get(a.ctx, "/members", nil, &ms); err != nil {
@@ -206,7 +206,7 @@ func findMember(a *app, cl *client.Client, name string) (*api.Member, error) {
 	return nil, nil
 }
 
-// memberPath is where a member is addressed. In scripts its name may come out empty.
+// memberPath returns a member's API path. It rejects an empty name, as from an unset variable in a script.
 func memberPath(name string) (string, error) {
 	if name == "" {
 		return "", fmt.Errorf("%w: the name of the member is empty (kvcluster members lists them)", errUsage)
@@ -221,7 +221,7 @@ type removeCmd struct {
 	JSON  bool   `help:"Print the outcome as JSON." name:"json"`
 }
 
-// Help says when to use it.
+// Help explains when to use remove.
 func (removeCmd) Help() string {
 	return `Rebuilds a dead node's replicas on other nodes without waiting for the grace period. For a
 live node, use leave.
@@ -232,7 +232,7 @@ Examples:
   kvcluster remove n3`
 }
 
-// Run removes it.
+// Run removes the member.
 func (c *removeCmd) Run(a *app) error {
 	path, err := memberPath(c.Name)
 	if err != nil {
@@ -246,7 +246,7 @@ func (c *removeCmd) Run(a *app) error {
 		path += "?force=true"
 	}
 	if err := cl.Delete(a.ctx, path, nil); err != nil {
-		return about("remove "+c.Name, err)
+		return withOperation("remove "+c.Name, err)
 	}
 	return memberOutcome(a, c.JSON, c.Name, "removed", c.Name+" was removed; its replicas are being rebuilt on other nodes (see kvcluster shards)")
 }

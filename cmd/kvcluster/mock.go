@@ -62,7 +62,7 @@ func (c *mockCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	if c.Register != "" { // say at once when nobody is there
+	if c.Register != "" { // fail early if no node responds
 		opts, err := c.clientOptions(10 * time.Second)
 		if err != nil {
 			return err

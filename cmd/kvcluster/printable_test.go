@@ -7,7 +7,7 @@ import (
 	"unicode"
 )
 
-// Whoever may register a worker does not get to the terminals of those who look at it.
+// Control characters in a worker's registration never reach an operator's terminal.
 func TestNamesDoNotReachTheTerminalRaw(t *testing.T) {
 	url := serve(t)
 	res, err := http.Post(url+"/register", "application/json", strings.NewReader(

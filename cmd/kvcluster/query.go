@@ -41,7 +41,7 @@ Examples:
   kvcluster query -m llama-3 -f prompt.json --explain --instance 7`
 }
 
-// Run asks and prints a table, best worker first.
+// Run sends the query and prints a table, best worker first.
 func (c *queryCmd) Run(a *app) error {
 	cl, err := c.client()
 	if err != nil {
@@ -64,7 +64,7 @@ func (c *queryCmd) Run(a *app) error {
 	var raw json.RawMessage
 	if err := cl.Post(a.ctx, path, body, &raw); err != nil {
 		if errors.Is(err, client.ErrNotFound) {
-			err = fmt.Errorf("%w; %s", err, known(a, cl))
+			err = fmt.Errorf("%w; %s", err, registeredModels(a, cl))
 		}
 		return fmt.Errorf("query: %w", err)
 	}
@@ -79,8 +79,8 @@ func (c *queryCmd) Run(a *app) error {
 	return printScores(a.stdout, ans, p.length)
 }
 
-// known says which models have workers.
-func known(a *app, cl *client.Client) string {
+// registeredModels returns a hint that lists the models with workers.
+func registeredModels(a *app, cl *client.Client) string {
 	var ws []workerEntry
 	if err := cl.Get(a.ctx, "/workers", nil, &ws); err != nil {
 		return "see kvcluster workers"
@@ -154,10 +154,10 @@ func (c *queryCmd) prompt() (prompt, error) {
 	return p, nil
 }
 
-// maxMissing is how many missing parts a table names; --json has more.
+// maxMissing is the number of missing parts or models that text output lists.
 const maxMissing = 5
 
-// printMissing names some of what an answer lacks, and counts the others.
+// printMissing lists the first missing parts of a partial response, and counts the others.
 func printMissing(w io.Writer, missing []string) {
 	more := 0
 	if n := len(missing); n > 0 {

@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// An answer that lacks something says what and why: a few by name, the others as a number.
+// For a partial response, the output lists the first missing parts with their reasons and counts the others.
 func TestPartialNamesWhatIsMissing(t *testing.T) {
 	lacks := func(n int, more ...string) (out []string) {
 		for i := range n {

@@ -92,7 +92,7 @@ func (c *registerCmd) register(a *app, cl *client.Client, r client.Registration)
 
 // explainConflict adds the command that removes the conflicting registration.
 func explainConflict(a *app, cl *client.Client, r client.Registration, refusal error) error {
-	workers, _ := cl.Workers(a.ctx) // without the list, the refusal stands alone
+	workers, _ := cl.Workers(a.ctx) // without the list, the error is returned unchanged
 	for _, w := range workers {
 		if w.Instance != r.Instance {
 			continue
@@ -106,34 +106,33 @@ func explainConflict(a *app, cl *client.Client, r client.Registration, refusal e
 	return refusal
 }
 
-// startPatience is how long a port may take to open, and lookAgain how often a node that is
-// starting is asked.
-const startPatience, lookAgain = 2 * time.Second, 200 * time.Millisecond
+// portOpenTimeout is how long a refused connection is retried. startPoll is the interval between retries.
+const portOpenTimeout, startPoll = 2 * time.Second, 200 * time.Millisecond
 
-// whenStarted repeats a call while the node that it goes to is starting, as one that a script
-// has started a moment ago.
+// whenStarted retries a call while the node is starting, because a script may have just launched it. It waits
+// portOpenTimeout for the port to open, and timeout for a node that reports that it is starting.
 func whenStarted(a *app, timeout time.Duration, call func() error) error {
 	began := time.Now()
-	for told := false; ; {
+	for reported := false; ; {
 		err := call()
 		var starting *client.Starting
-		patience := startPatience
+		limit := portOpenTimeout
 		if errors.As(err, &starting) {
-			patience = timeout
+			limit = timeout
 		} else if !errors.Is(err, syscall.ECONNREFUSED) {
 			return err
 		}
-		if time.Since(began)+lookAgain > patience {
+		if time.Since(began)+startPoll > limit {
 			return err
 		}
-		if starting != nil && !told {
+		if starting != nil && !reported {
 			fmt.Fprintln(a.stderr, "waiting:", starting.Waits())
-			told = true
+			reported = true
 		}
 		select {
 		case <-a.ctx.Done():
 			return a.ctx.Err()
-		case <-time.After(lookAgain):
+		case <-time.After(startPoll):
 		}
 	}
 }

@@ -8,14 +8,14 @@ import (
 	"testing"
 )
 
-// A worker can be registered right after its node was started: the command waits for it, but
-// not longer than it was told to.
+// A worker can be registered right after its node was launched. The command waits for the node, up to
+// --timeout.
 func TestRegisterAtStartingNode(t *testing.T) {
 	cleanEnvironment(t)
-	var asked atomic.Int32
+	var requests atomic.Int32
 	serves := int32(3)
 	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		if asked.Add(1) < serves {
+		if requests.Add(1) < serves {
 			w.Header().Set("X-Kvcluster-Starting", "true")
 			w.WriteHeader(http.StatusServiceUnavailable)
 			_, _ = w.Write([]byte(`{"node":"n1","waiting_for":"two voters"}`))

@@ -58,7 +58,7 @@ func (c *replayCmd) Run(a *app) error {
 	return errors.Join(err, network.Close())
 }
 
-var errNobodyPublishes = errors.New("no publisher found")
+var errNoPublisher = errors.New("no publisher found")
 
 func (c *replayCmd) record(a *app, network transport.Network) (err error) {
 	f, err := os.Create(c.File)
@@ -77,18 +77,18 @@ func (c *replayCmd) record(a *app, network transport.Network) (err error) {
 	defer progress(a.stderr, line)()
 	ctx, cancel := context.WithCancelCause(a.ctx)
 	defer cancel(nil)
-	if !strings.Contains(c.Record, "*") { // else the publisher comes to us, whenever it wants
+	if !strings.Contains(c.Record, "*") { // with a wildcard the publisher connects to this process, at any time
 		defer time.AfterFunc(c.Timeout, func() {
 			if rec.Stats().Connects == 0 {
-				cancel(errNobodyPublishes)
+				cancel(errNoPublisher)
 			}
 		}).Stop()
 	}
 	if err := rec.Run(ctx, network); err != nil {
 		return err
 	}
-	if errors.Is(context.Cause(ctx), errNobodyPublishes) {
-		return fmt.Errorf("%w at %s within %v: is the engine running, with KV events on and that port? (--timeout waits longer)", errNobodyPublishes, c.Record, c.Timeout)
+	if errors.Is(context.Cause(ctx), errNoPublisher) {
+		return fmt.Errorf("%w at %s within %v: is the engine running, with KV events on and that port? (--timeout waits longer)", errNoPublisher, c.Record, c.Timeout)
 	}
 	_, err = fmt.Fprintln(a.stdout, line())
 	return err
@@ -113,14 +113,14 @@ func (c *replayCmd) publish(a *app, network transport.Network) error {
 	}
 	fmt.Fprintf(a.stderr, "publishing at %s, replays at %s\n", p.Endpoint(), p.ReplayEndpoint())
 	if c.Register != "" {
-		leave, err := c.register(a, p)
+		unregister, err := c.register(a, p)
 		if err != nil {
 			ctx, cancel := context.WithCancel(a.ctx)
 			cancel()
-			return errors.Join(err, p.Run(ctx)) // a run that is over at once closes the sockets
+			return errors.Join(err, p.Run(ctx)) // a run with a canceled context only closes the sockets
 		}
 		if !c.Keep {
-			defer leave()
+			defer unregister()
 		}
 	}
 	line := func() string {
@@ -139,8 +139,8 @@ func (c *replayCmd) publish(a *app, network transport.Network) error {
 	return err
 }
 
-// register tells the node of the publisher; leave takes that back.
-func (c *replayCmd) register(a *app, p *recording.Player) (leave func(), err error) {
+// register registers the publisher as a worker. The returned function unregisters it.
+func (c *replayCmd) register(a *app, p *recording.Player) (unregister func(), err error) {
 	cl, err := c.client()
 	if err != nil {
 		return nil, err
@@ -166,7 +166,7 @@ func progress(w io.Writer, line func() string) (stop func()) {
 	return progressUntil(nil, w, line, "")
 }
 
-// progressUntil is progress that ends by itself when all is done, with a word of what comes then.
+// progressUntil is like progress, but when done is closed it prints a last line and then, and stops.
 func progressUntil(done <-chan struct{}, w io.Writer, line func() string, then string) (stop func()) {
 	end, ended := make(chan struct{}), make(chan struct{})
 	go func() {

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// awaitFile returns the content of a file once it is there.
+// awaitFile returns the content of a file once it exists.
 func awaitFile(t *testing.T, path string) string {
 	t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
@@ -30,7 +30,7 @@ func awaitFile(t *testing.T, path string) string {
 	}
 }
 
-// lockedBuffer is written by a command that runs beside the test.
+// lockedBuffer collects the output of a command that runs concurrently with the test.
 type lockedBuffer struct {
 	mu struct {
 		sync.Mutex
@@ -50,7 +50,7 @@ func (l *lockedBuffer) String() string {
 	return l.mu.b.String()
 }
 
-// beside runs a command until the test ends and returns what it writes.
+// beside runs a command in the background until the test ends, and returns its output buffers.
 func beside(t *testing.T, args ...string) (stdout, stderr *lockedBuffer) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -107,7 +107,7 @@ func awaitTrue(t *testing.T, done func() string) {
 	}
 }
 
-// Every command against a node, as a user or a script would call them.
+// TestRoundTrip runs the client commands against a node, as a user or a script would.
 func TestRoundTrip(t *testing.T) {
 	cleanEnvironment(t)
 	url := serve(t)
@@ -153,7 +153,7 @@ func TestRoundTrip(t *testing.T) {
 		t.Errorf("two looks that are no terminal's:\n%q", lines)
 	}
 
-	// A worker of our own, with an id beyond what a float can hold.
+	// Register a worker whose ID does not fit a float64 exactly.
 	const id = "18446744073709551615"
 	if out := ok(t, "register", id, "tcp://127.0.0.1:1", "--model", "trip", "--block-size", "16", "--json"); parsed[map[string]string](t, out)["status"] != "ok" {
 		t.Errorf("register: %q", out)
@@ -198,21 +198,21 @@ func TestRecordReplayQueryExplain(t *testing.T) {
 	dir := t.TempDir()
 	rec := filepath.Join(dir, "worker.rec")
 
-	// Record a mock worker that publishes while we look.
+	// Record a mock worker that keeps publishing.
 	_, log := beside(t, "--verbose", "mock", "--workers", "1", "--format", "vllm-map", "--repeat=-1", "--requests", "40", "--speedup", "50", "--quiet", "--model", "live", "--register", url)
 	endpoint := published(t, log)
 	if out := ok(t, "replay", "--record", endpoint, "--batches", "40", rec); !strings.Contains(out, "recorded 40 batches") {
 		t.Fatalf("record: %q", out)
 	}
-	// One look is enough for a rate.
+	// A single refresh of top already has a rate.
 	awaitTrue(t, func() string {
 		out := ok(t, "top", "--count", "1", "--json")
-		if look := parsed[map[string]any](t, out); look["events_per_second"].(float64) > 0 && look["ready"] == true {
+		if report := parsed[map[string]any](t, out); report["events_per_second"].(float64) > 0 && report["ready"] == true {
 			return ""
 		}
 		return "one look at a busy node: " + out
 	})
-	// A prompt of tokens that nobody has, and a recording that replays as another worker.
+	// Replay the recording as another worker.
 	_, played := beside(t, "replay", rec, "--rate", "1000", "--register", "77", "--model", "again", "--block-size", "16", "--settle", "1s", "--stay")
 	type workers []struct {
 		Instance  any `json:"instance_id"`
@@ -238,10 +238,10 @@ func TestRecordReplayQueryExplain(t *testing.T) {
 		}
 		return "the block is not found: " + out
 	})
-	type answer struct {
+	type response struct {
 		Scores map[string]map[string]int
 	}
-	if a := parsed[answer](t, ok(t, "query", "--model", "again", "--hashes", "--tokens", hash, "--json")); a.Scores["77"]["0"] != 16 {
+	if a := parsed[response](t, ok(t, "query", "--model", "again", "--hashes", "--tokens", hash, "--json")); a.Scores["77"]["0"] != 16 {
 		t.Errorf("query as JSON: %+v", a)
 	}
 	text := ok(t, "query", "--model", "again", "--hashes", "--tokens", hash, "--explain", "--instance", "77")
@@ -259,12 +259,12 @@ func TestRecordReplayQueryExplain(t *testing.T) {
 	ok(t, "unregister", "77", "--model", "again")
 }
 
-// Whoever keeps workers up says once that there is nothing more to come.
-func TestStaySaysThatAllWasPlayed(t *testing.T) {
+// With --stay, mock and replay report once that they have published everything.
+func TestStayReportsTheEndOnce(t *testing.T) {
 	cleanEnvironment(t)
 	rec := filepath.Join(t.TempDir(), "worker.rec")
 	_, mock := beside(t, "mock", "--workers", "1", "--requests", "5", "--speedup", "0", "--stay")
-	said := func(log *lockedBuffer, what string) {
+	awaitMessage := func(log *lockedBuffer, what string) {
 		t.Helper()
 		awaitTrue(t, func() string {
 			if n := strings.Count(log.String(), what+"; "); n != 1 {
@@ -273,13 +273,13 @@ func TestStaySaysThatAllWasPlayed(t *testing.T) {
 			return ""
 		})
 	}
-	said(mock, "The trace has ended")
+	awaitMessage(mock, "The trace has ended")
 
 	_, log := beside(t, "--verbose", "mock", "--workers", "1", "--requests", "40", "--repeat=-1", "--speedup", "50", "--quiet")
 	endpoint := published(t, log)
 	ok(t, "replay", "--record", endpoint, "--batches", "3", rec)
 	_, replay := beside(t, "replay", rec, "--rate", "1000", "--settle", "1ms", "--stay")
-	said(replay, "That was the whole recording")
+	awaitMessage(replay, "That was the whole recording")
 }
 
 // published returns the address of the first mock worker that a verbose log names.

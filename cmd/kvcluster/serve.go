@@ -64,7 +64,7 @@ type serveCmd struct {
 	dynamoFlags
 }
 
-// Help shows the common starts.
+// Help shows common invocations.
 func (serveCmd) Help() string {
 	return `Without --data, the node is standalone and persists nothing. With --data, it is a cluster
 member; set --host so that nodes on other machines can reach it.
@@ -85,7 +85,7 @@ Examples:
 // Run serves until interrupted.
 func (c *serveCmd) Run(a *app) error { return c.serve(a, "") }
 
-// serve runs the node; join is a member of a cluster that it is to join, "" = none was named.
+// serve runs the node. join is the seed of the join command, or "" for serve.
 func (c *serveCmd) serve(a *app, join string) error {
 	cfg, err := c.config(join)
 	if err != nil {

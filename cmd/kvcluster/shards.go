@@ -33,7 +33,7 @@ Examples:
 // shardsBody prints the response of GET /shards.
 type shardsBody api.Shards
 
-// Run prints the map.
+// Run prints the shard map.
 func (c *shardsCmd) Run(a *app) error {
 	cl, err := c.client()
 	if err != nil {
@@ -57,12 +57,12 @@ func (c *shardsCmd) Run(a *app) error {
 	return s.print(a.stdout)
 }
 
-// print draws how the partitions lie on the nodes.
+// print summarizes how the partitions are distributed over the nodes.
 func (s *shardsBody) print(w io.Writer) error {
 	type share struct {
-		owned, ready, filling int
-		blocks                uint64
-		counted, dead         bool
+		owned, ready, resyncing int
+		blocks                  uint64
+		counted, dead           bool
 	}
 	nodes := map[string]*share{}
 	of := func(name string) *share {
@@ -93,7 +93,7 @@ func (s *shardsBody) print(w io.Writer) error {
 			}
 		}
 		for _, r := range p.Receivers {
-			of(r).filling++
+			of(r).resyncing++
 		}
 		if ready == len(p.Owners) && ready > 0 {
 			complete++
@@ -127,7 +127,7 @@ func (s *shardsBody) print(w io.Writer) error {
 		if n.dead {
 			state = "DEAD"
 		}
-		fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%d\t%s\t%s\n", name, state, n.owned, n.ready, n.filling, blocks, strings.Repeat("█", int(n.blocks*32/most)))
+		fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%d\t%s\t%s\n", name, state, n.owned, n.ready, n.resyncing, blocks, strings.Repeat("█", int(n.blocks*32/most)))
 	}
 	if err := t.Flush(); err != nil {
 		return err
@@ -162,7 +162,7 @@ func blocksOf(p api.Partition) uint64 {
 	return blocks
 }
 
-// printAll writes one line a partition.
+// printAll writes one line per partition.
 func (s *shardsBody) printAll(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "PARTITION\tBLOCKS\tOWNERS\tRESYNCING")

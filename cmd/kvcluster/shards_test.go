@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// Who looks at the map sees what is large, and is not told that a dead node holds nothing of
-// what only its other owners can count.
+// The output shows the sizes of nodes and partitions. A dead node's block count is unknown, not zero.
 func TestShardsShowSizes(t *testing.T) {
 	var s shardsBody
 	if err := json.Unmarshal([]byte(`{"partitions":[

@@ -13,7 +13,7 @@ type snapshotCmd struct {
 	JSON bool `help:"Print the response of POST /snapshot." name:"json"`
 }
 
-// Help says what a snapshot is for.
+// Help explains the purpose of snapshots.
 func (snapshotCmd) Help() string {
 	return `Nodes also write a snapshot every --snapshot-every and at shutdown. After a full restart,
 the cluster loads its snapshots and replays newer events from the engines.
@@ -24,7 +24,7 @@ Examples:
   kvcluster snapshot --json | jq '.bytes / .held_blocks'`
 }
 
-// Run asks for it and prints what it cost.
+// Run requests a snapshot and prints its size and duration.
 func (c *snapshotCmd) Run(a *app) error {
 	cl, err := c.client()
 	if err != nil {

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// A node with a data folder writes what it holds and says what that costs; one without
-// says what to do.
+// With a data directory, snapshot writes the index and reports its size. Without one, the error gives the
+// remedy.
 func TestSnapshot(t *testing.T) {
 	cleanEnvironment(t)
 	alone := serve(t)

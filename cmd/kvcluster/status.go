@@ -43,7 +43,7 @@ func (c *statusCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	var starting *client.Starting // has a status, if nothing else
+	var starting *client.Starting // a starting node serves its status, but nothing else
 	if c.JSON {
 		var raw json.RawMessage
 		err := cl.Get(a.ctx, "/status", nil, &raw)

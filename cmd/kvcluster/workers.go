@@ -112,7 +112,7 @@ Examples:
 
 type workerEntry = api.Worker
 
-// Run prints one line a rank.
+// Run prints one line per rank.
 func (c *workersCmd) Run(a *app) error {
 	cl, err := c.client()
 	if err != nil {
