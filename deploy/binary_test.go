@@ -17,20 +17,20 @@ import (
 	"time"
 )
 
-// binary is what the built command says of itself.
+// binary describes the built command: its help, its metrics and its exit code for invalid usage.
 type binary struct {
-	path     string
-	commands map[string]command
-	samples  []string // of a node's /metrics, name and labels
-	wrongUse int      // exit code
+	path          string
+	commands      map[string]command
+	samples       []string // of a node's /metrics, name and labels
+	usageExitCode int      // exit code for invalid usage
 }
 
-// command is what the help of one command has.
+// command is the parsed help of one subcommand.
 type command struct {
-	flags       map[string]bool // with a value?
+	flags       map[string]bool // true if the flag takes a value
 	variables   map[string]bool
 	positionals int
-	optional    int // of the positionals
+	optional    int // how many of the positionals are optional
 }
 
 var (
@@ -40,8 +40,8 @@ var (
 	usageLine   = regexp.MustCompile(`(?m)^Usage: .*$`)
 )
 
-// build makes the binary, reads its help and the metrics of a node of a cluster of one
-// that a worker is registered with.
+// build builds the binary and parses its help. It also scrapes the metrics of a one-node cluster with one
+// registered worker.
 func build(t *testing.T) *binary {
 	t.Helper()
 	b := &binary{path: filepath.Join(t.TempDir(), "kvcluster"), commands: map[string]command{}}
@@ -60,7 +60,7 @@ func build(t *testing.T) *binary {
 	if err := exec.Command(b.path, "serve", "--no-such-flag").Run(); !errors.As(err, &exit) {
 		t.Fatalf("wrong use: %v", err)
 	}
-	b.wrongUse = exit.ExitCode()
+	b.usageExitCode = exit.ExitCode()
 	b.samples = b.scrape(t)
 	return b
 }
@@ -90,7 +90,7 @@ func parseHelp(help string) command {
 	return c
 }
 
-// check reports what is wrong with a command line, the program's name left out.
+// check validates a command line, given without the program name.
 func (b *binary) check(args []string) error {
 	if len(args) == 0 {
 		return errors.New("no command")
@@ -126,7 +126,7 @@ func (b *binary) check(args []string) error {
 	return nil
 }
 
-// scrape runs a node for a moment and returns the samples of its metrics.
+// scrape runs a node briefly and returns the samples of its metrics.
 func (b *binary) scrape(t *testing.T) (samples []string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -144,9 +144,9 @@ func (b *binary) scrape(t *testing.T) (samples []string) {
 	if err := node.Start(); err != nil {
 		t.Fatal(err)
 	}
-	var wanting string
+	var problem string
 	for ctx.Err() == nil {
-		if samples, wanting = metricsOf(address); wanting == "" {
+		if samples, problem = metricsOf(address); problem == "" {
 			break
 		}
 		select {
@@ -155,24 +155,24 @@ func (b *binary) scrape(t *testing.T) (samples []string) {
 		}
 	}
 	stopped := node.Process.Signal(syscall.SIGTERM)
-	if err := node.Wait(); wanting != "" || stopped != nil || err != nil {
-		t.Fatalf("node: %s; signal: %v, end: %v; its log:\n%s", wanting, stopped, err, log.String())
+	if err := node.Wait(); problem != "" || stopped != nil || err != nil {
+		t.Fatalf("node: %s; signal: %v, end: %v; its log:\n%s", problem, stopped, err, log.String())
 	}
 	return samples
 }
 
-// metricsOf asks the node whose address is in a file; wanting is what is still missing.
-func metricsOf(file string) (samples []string, wanting string) {
+// metricsOf scrapes the node whose address is in a file. problem is "" once the metrics include a stream.
+func metricsOf(file string) (samples []string, problem string) {
 	at, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err.Error()
 	}
-	answer, err := http.Get("http://" + string(at) + "/metrics")
+	resp, err := http.Get("http://" + string(at) + "/metrics")
 	if err != nil {
 		return nil, err.Error()
 	}
-	defer answer.Body.Close()
-	lines := bufio.NewScanner(io.LimitReader(answer.Body, 8<<20))
+	defer resp.Body.Close()
+	lines := bufio.NewScanner(io.LimitReader(resp.Body, 8<<20))
 	stream := false
 	for lines.Scan() {
 		if line := lines.Text(); !strings.HasPrefix(line, "#") {

@@ -42,7 +42,7 @@ type service struct {
 
 func (s service) address() string { return s.Networks["kv"].Address }
 
-// value returns what follows a flag.
+// value returns the argument that follows a flag.
 func (s service) value(flag string) string {
 	if i := slices.Index(s.Command, flag); i >= 0 && i+1 < len(s.Command) {
 		return s.Command[i+1]

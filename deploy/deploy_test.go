@@ -9,8 +9,7 @@ import (
 	"testing"
 )
 
-// TestFiles holds every file against the binary, and has whatever tool of the trade is
-// installed look at it as well.
+// TestFiles checks every deployment file against the binary, and with the standard tools that are installed.
 func TestFiles(t *testing.T) {
 	b := build(t)
 	f, err := load()
@@ -20,14 +19,14 @@ func TestFiles(t *testing.T) {
 	for _, err := range problems(f, b) {
 		t.Error(err)
 	}
-	t.Run("damage is seen", func(t *testing.T) { damage(t, f, b) })
-	t.Run("tools", func(t *testing.T) { tools(t, f, b) })
+	t.Run("damage is seen", func(t *testing.T) { checkDamageIsDetected(t, f, b) })
+	t.Run("tools", func(t *testing.T) { checkWithTools(t, f, b) })
 	t.Run("chart flags", func(t *testing.T) { checkChartFlags(t, b) })
 	t.Run("compose up", func(t *testing.T) { composeUp(t, f, b.path) })
 }
 
-// damage makes mistakes that happen: each must be an error that names it.
-func damage(t *testing.T, f files, b *binary) {
+// checkDamageIsDetected introduces typical mistakes. Each must cause an error that names it.
+func checkDamageIsDetected(t *testing.T, f files, b *binary) {
 	for _, d := range []struct{ file, old, new, want string }{
 		{"Dockerfile", "USER kvcluster", "USER root", "runs as"},
 		{"Dockerfile", "golang:1.", "golang:1.1", "Go 1.1"},
@@ -89,8 +88,8 @@ func damage(t *testing.T, f files, b *binary) {
 	}
 }
 
-// tools has the files judged by what would use them, as far as that is installed.
-func tools(t *testing.T, f files, b *binary) {
+// checkWithTools validates the files with docker compose and systemd-analyze, if these are installed.
+func checkWithTools(t *testing.T, f files, b *binary) {
 	run := func(name string, args ...string) {
 		t.Helper()
 		if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
@@ -106,7 +105,7 @@ func tools(t *testing.T, f files, b *binary) {
 		t.Log("systemd-analyze is not installed")
 		return
 	}
-	// It wants to see the program and the user.
+	// systemd-analyze requires the program and the user to exist.
 	unit := filepath.Join(t.TempDir(), "kvcluster.service")
 	text := strings.NewReplacer("/usr/local/bin/kvcluster", b.path, "User=kvcluster", "User=root", "Group=kvcluster", "Group=root").Replace(f["kvcluster.service"])
 	if err := os.WriteFile(unit, []byte(text), 0o644); err != nil {

@@ -1,5 +1,6 @@
-// Package deploy is for running kvcluster: image, compose file, systemd unit, settings of
-// the engines, alert rules; README.md says how to use each. The package has no code, only
-// the test that holds these files against the binary: a command, flag, variable, metric,
-// port or address that does not exist, or that two files disagree on, is an error.
+// Package deploy holds the files for running kvcluster: the image, the compose file, the Helm chart, the
+// systemd unit, engine settings and alert rules. README.md explains how to use each.
+//
+// The package contains only tests, which check these files against the binary. They fail if a command, flag,
+// variable, metric, port or address does not exist, or if two files disagree on one.
 package deploy

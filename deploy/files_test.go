@@ -13,7 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// files are the contents of this folder's files by name, and of go.mod.
+// files maps a path to its content: this directory's files, go.mod and the pages that contain commands.
 type files map[string]string
 
 func load() (files, error) {
@@ -30,7 +30,7 @@ func load() (files, error) {
 	return f, nil
 }
 
-// problems holds the files against the binary and each other.
+// problems checks the files against the binary and against each other.
 func problems(f files, b *binary) (all []error) {
 	for name, check := range map[string]func(files, *binary) []error{
 		"Dockerfile": checkImage, "compose.yaml": checkCompose, "alerts.yml": checkAlerts, "grafana.json": checkGrafana,
@@ -44,7 +44,7 @@ func problems(f files, b *binary) (all []error) {
 	return all
 }
 
-// fromYAML refuses keys that the target does not have.
+// fromYAML decodes YAML and rejects keys that the target does not have.
 func fromYAML(text string, to any) error {
 	d := yaml.NewDecoder(strings.NewReader(text))
 	d.KnownFields(true)
@@ -136,7 +136,7 @@ func checkUnit(f files, b *binary) (errs []error) {
 	}
 	for name, want := range map[string]string{
 		"ExecStart": "/usr/local/bin/kvcluster $COMMAND", "EnvironmentFile": "/etc/kvcluster/node.env", "User": "kvcluster",
-		"StateDirectory": "kvcluster", "RestartPreventExitStatus": fmt.Sprint(b.wrongUse), "NoNewPrivileges": "yes",
+		"StateDirectory": "kvcluster", "RestartPreventExitStatus": fmt.Sprint(b.usageExitCode), "NoNewPrivileges": "yes",
 		"ProtectSystem": "strict", "CapabilityBoundingSet": "",
 	} {
 		if got, ok := set["[Service]"+name]; !ok || got != want {
@@ -163,7 +163,7 @@ func checkEngines(f files, _ *binary) (errs []error) {
 			return []error{fmt.Errorf("%s: %w", name, err)}
 		}
 	}
-	// vLLM has one switch more; else the two take the same names.
+	// vLLM has one additional switch. Otherwise both engines take the same settings.
 	if vllm["enable_kv_cache_events"] != true {
 		errs = append(errs, fmt.Errorf("vLLM publishes nothing: %v", vllm))
 	}
@@ -186,7 +186,7 @@ func checkEngines(f files, _ *binary) (errs []error) {
 	return errs
 }
 
-// checkReadme checks every command of the text, and that it names every file.
+// checkReadme checks that the README names every file, and checks the commands in it and in the manual.
 func checkReadme(f files, b *binary) (errs []error) {
 	text := f["README.md"]
 	for name := range f {
@@ -204,7 +204,7 @@ func checkReadme(f files, b *binary) (errs []error) {
 
 var background = regexp.MustCompile(`( 2>\S+)? &$`)
 
-// checkCommands checks the commands of a text, those in code blocks and those in passing.
+// checkCommands checks the commands of a text, both in code blocks and inline.
 func checkCommands(text string, b *binary) (errs []error) {
 	lines := 0
 	parts := strings.Split(text, "```")
@@ -216,7 +216,7 @@ func checkCommands(text string, b *binary) (errs []error) {
 		lines++
 		words := shellWords(background.ReplaceAllString(m[1]+m[2], ""))
 		if _, ok := b.commands[m[2]]; ok {
-			continue // spoken of, not called
+			continue // names a command without invoking it
 		}
 		if err := b.check(words); err != nil {
 			errs = append(errs, err)
@@ -228,7 +228,7 @@ func checkCommands(text string, b *binary) (errs []error) {
 	return append(errs, checkNames(text, b)...)
 }
 
-// checkNames checks variables and flags that are mentioned in passing.
+// checkNames checks the environment variables and COMMAND= values that a text mentions.
 func checkNames(text string, b *binary) (errs []error) {
 	for _, m := range regexp.MustCompile(`KVCLUSTER_[A-Z_]+`).FindAllString(text, -1) {
 		if !b.commands["serve"].variables[m] && !b.commands["status"].variables[m] {

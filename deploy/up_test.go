@@ -15,27 +15,26 @@ import (
 	"time"
 )
 
-// played is the compose file carried out without containers: each service of ours is a
-// process at a loopback address of its own.
-type played struct {
+// localCompose runs the compose file without containers. Each kvcluster service is a process on its own
+// loopback address. Only the test goroutine uses it.
+type localCompose struct {
 	t        *testing.T
 	binary   string
 	dir      string
-	subnet   string // for 10.77.0 of the file
+	subnet   string // replaces 10.77.0 in the file's addresses
 	services map[string]service
 	health   []string // arguments of the image's healthcheck
 	running  map[string]*exec.Cmd
 }
 
-// composeUp starts what the compose file says in the order that it says, twice: the
-// second time the nodes have their folders, and none of them has a majority alone. Then one
-// comes back that has lost its folder.
+// composeUp starts the compose file's services in dependency order, twice. The second time the nodes have
+// their data directories, and none has a quorum alone. Finally one node starts after losing its directory.
 func composeUp(t *testing.T, f files, binary string) {
 	var c compose
 	if err := fromYAML(f["compose.yaml"], &c); err != nil {
 		t.Fatal(err)
 	}
-	p := &played{
+	p := &localCompose{
 		t: t, binary: binary, dir: t.TempDir(), subnet: fmt.Sprintf("127.%d.%d", 1+rand.IntN(254), rand.IntN(255)), services: c.Services, running: map[string]*exec.Cmd{},
 	}
 	_, health, _ := strings.Cut(f["Dockerfile"], "\nHEALTHCHECK")
@@ -48,7 +47,7 @@ func composeUp(t *testing.T, f files, binary string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { p.down(syscall.SIGKILL) })
-	for _, end := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} { // a power cut, then docker compose stop
+	for _, end := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} { // a power failure, then docker compose stop
 		when := "first"
 		if end == syscall.SIGTERM {
 			when = "second"
@@ -78,8 +77,8 @@ func composeUp(t *testing.T, f files, binary string) {
 	})
 }
 
-// up starts the services, each when those that it waits for are healthy.
-func (p *played) up() {
+// up starts each service once its dependencies are healthy.
+func (p *localCompose) up() {
 	p.t.Helper()
 	for len(p.running) < 4 {
 		var next []string
@@ -108,8 +107,8 @@ func (p *played) up() {
 	}
 }
 
-// command is one that runs where a service does.
-func (p *played) command(name string, args ...string) *exec.Cmd {
+// command returns a command with a service's environment and address.
+func (p *localCompose) command(name string, args ...string) *exec.Cmd {
 	s := p.services[name]
 	address := strings.ReplaceAll(s.address(), "10.77.0", p.subnet)
 	cmd := exec.Command(p.binary)
@@ -124,7 +123,7 @@ func (p *played) command(name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-func (p *played) start(name string) {
+func (p *localCompose) start(name string) {
 	p.t.Helper()
 	cmd := p.command(name, p.services[name].Command...)
 	log, err := os.OpenFile(filepath.Join(p.dir, name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -140,7 +139,7 @@ func (p *played) start(name string) {
 	p.running[name] = cmd
 }
 
-func (p *played) run(name string, args ...string) string {
+func (p *localCompose) run(name string, args ...string) string {
 	out, err := p.command(name, args...).CombinedOutput()
 	if err != nil {
 		return fmt.Sprintf("%v: %s", err, out)
@@ -148,8 +147,8 @@ func (p *played) run(name string, args ...string) string {
 	return string(out)
 }
 
-// down ends everything, those first for whom nobody waits.
-func (p *played) down(signal syscall.Signal) {
+// down stops all services, dependents first.
+func (p *localCompose) down(signal syscall.Signal) {
 	for len(p.running) > 0 {
 		var last []string
 		for name := range p.running {
@@ -162,14 +161,14 @@ func (p *played) down(signal syscall.Signal) {
 		}
 		for _, name := range last {
 			if err := p.running[name].Wait(); err != nil && signal == syscall.SIGTERM {
-				p.t.Errorf("%s ended with %v: %s", name, err, p.said(name))
+				p.t.Errorf("%s ended with %v: %s", name, err, p.logTail(name))
 			}
 			delete(p.running, name)
 		}
 	}
 }
 
-func (p *played) await(what string, lacks func() string) {
+func (p *localCompose) await(what string, lacks func() string) {
 	p.t.Helper()
 	start := time.Now()
 	end := start.Add(40 * time.Second)
@@ -181,7 +180,7 @@ func (p *played) await(what string, lacks func() string) {
 		}
 		if time.Now().After(end) {
 			for name := range p.running {
-				p.t.Logf("%s: %s", name, p.said(name))
+				p.t.Logf("%s: %s", name, p.logTail(name))
 			}
 			p.t.Fatalf("not within 40 s: %s: %s", what, lack)
 		}
@@ -189,7 +188,7 @@ func (p *played) await(what string, lacks func() string) {
 	}
 }
 
-func (p *played) said(name string) string {
+func (p *localCompose) logTail(name string) string {
 	raw, _ := os.ReadFile(filepath.Join(p.dir, name+".log"))
 	return string(raw[max(0, len(raw)-2000):])
 }
