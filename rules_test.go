@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// Whoever meets (T4) in a comment finds it in docs/rules.md or docs/ownership.md.
+// Every rule that a comment or page cites, such as (T4), is defined in docs/rules.md or docs/ownership.md.
 func TestCitedRulesExist(t *testing.T) {
 	raw, err := os.ReadFile("docs/rules.md")
 	if err != nil {

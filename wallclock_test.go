@@ -11,18 +11,18 @@ import (
 	"testing"
 )
 
-// wallReaders may look at the wall clock, each for something that no decision rests on.
-var wallReaders = []string{
-	"cluster/gossip/config.go",   // when the node started, told to others
-	"cluster/gossip/greeting.go", // tells the time, so that clocks that are wrong are found
-	"cluster/ingest/slot.go",     // when an engine says that it published, for the lag that is shown
-	"cluster/member/snapshot.go", // when a file was written, for people
+// wallClockAllowlist lists the files that may read the wall clock. No protocol decision depends on their use.
+var wallClockAllowlist = []string{
+	"cluster/gossip/config.go",   // the node's start time, announced to peers
+	"cluster/gossip/greeting.go", // the current time, sent to detect clock skew
+	"cluster/ingest/slot.go",     // an engine's publication time, for the reported lag
+	"cluster/member/snapshot.go", // the time of writing, for operators
 }
 
-// Nodes of a cluster decide nothing by the time of day: leases, detection and waits go by
-// how much time has passed. A time.Time has that in it until it is made a number or is
-// stripped of it, so that is what must not be done.
-func TestNothingRestsOnTheWallClock(t *testing.T) {
+// Leases, failure detection and timeouts must use elapsed time, not the time of day. A time.Time carries a
+// monotonic reading until it is converted to a number or stripped with Round(0), so cluster code must do
+// neither.
+func TestNothingDependsOnTheWallClock(t *testing.T) {
 	used := map[string]bool{}
 	for _, top := range []string{"cluster", "transport/link", "shard"} {
 		err := filepath.WalkDir(top, func(path string, d fs.DirEntry, err error) error {
@@ -34,9 +34,9 @@ func TestNothingRestsOnTheWallClock(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			for _, at := range wallReadings(file) {
+			for _, at := range wallClockUses(file) {
 				used[filepath.ToSlash(path)] = true
-				if !slices.Contains(wallReaders, filepath.ToSlash(path)) {
+				if !slices.Contains(wallClockAllowlist, filepath.ToSlash(path)) {
 					t.Errorf("%s: the wall clock is read; use time.Since or compare time.Time", set.Position(at))
 				}
 			}
@@ -46,16 +46,15 @@ func TestNothingRestsOnTheWallClock(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, path := range wallReaders {
+	for _, path := range wallClockAllowlist {
 		if !used[path] {
 			t.Errorf("%s does not read the wall clock any more: take it off the list", path)
 		}
 	}
 }
 
-// wallReadings finds where a time is made a number, read from one, or stripped of how
-// much time has passed.
-func wallReadings(file *ast.File) (at []token.Pos) {
+// wallClockUses finds the calls that convert a time to or from a number, or strip its monotonic reading.
+func wallClockUses(file *ast.File) (at []token.Pos) {
 	ast.Inspect(file, func(n ast.Node) bool {
 		call, ok := n.(*ast.CallExpr)
 		if !ok {
@@ -74,7 +73,7 @@ func wallReadings(file *ast.File) (at []token.Pos) {
 			}
 		case "Unix":
 			at = append(at, call.Pos())
-		case "Round": // by 0: nobody rounds anything else by nothing
+		case "Round": // only a time is ever rounded by 0
 			if len(call.Args) != 1 {
 				break
 			}
