@@ -151,7 +151,7 @@ func raftAddress(peers []gossip.Peer, serverID string) (at string) {
 }
 
 // ownHost returns the host at which other nodes reach this machine: --host, or else the local address on the
-// route to the seeds. With Founders it retries until that route is known, because bootstrap waits for all
+// route to the seeds. With `Founders` it retries until that route is known, because bootstrap waits for all
 // seeds anyway.
 func ownHost(ctx context.Context, cfg *ClusterConfig, reportWait func(string)) (string, error) {
 	if cfg.Host != "" {
