@@ -12,7 +12,7 @@ const (
 	// segmentSize is the unit of read-ahead memory. It holds at least one read.
 	segmentSize = 4 * readSize
 	// minReadAhead is how many bytes must wait in the kernel before they are moved to a backlog.
-	// It is far below a socket buffer, and spares a segment for each small batch.
+	// It is far below a socket buffer, and avoids using a segment for each small batch.
 	minReadAhead = 16 << 10
 	// readAheadAfter is how long a loop is behind before live streams get a backlog. At 200 steps
 	// per second, an engine queues libzmq's default high-water mark of 1,000 batches in 5 s.
@@ -23,11 +23,12 @@ const (
 )
 
 // segmentPool hands out read-ahead memory within a budget. Segments are mapped outside the Go
-// heap, so a burst neither raises the garbage collector's target nor stays resident.
+// heap, so a burst neither raises the garbage collector's target nor stays resident. Each pool belongs to
+// the goroutine of one loop.
 type segmentPool struct {
-	used  *atomic.Int64 // bytes, shared by all loops of a network
-	limit int64
-	spare [][]byte // until the next sweep
+	used  *atomic.Int64 // bytes in use; atomic, shared by all loops of a network
+	limit int64         // budget for used, in bytes; immutable
+	spare [][]byte      // mapped but unused segments; the next sweep unmaps them
 }
 
 // get returns an empty segment, or nil if the budget is used up.
@@ -79,16 +80,17 @@ func unmap(b []byte) {
 
 // backlog holds the bytes that a connection has read but not yet decoded. It absorbs bursts,
 // because a publisher drops messages at its high-water mark when TCP stops it. When the backlog
-// is full, the connection stops reading.
+// is full, the connection stops reading. It belongs to the loop goroutine.
 type backlog struct {
-	pool     *segmentPool
-	segments [][]byte // none is empty, except between room and commit
-	offset   int      // consumed bytes of the first segment
-	bytes    int64
+	pool     *segmentPool // source of the segments
+	segments [][]byte     // oldest first; none is empty, except between freeSpace and commit
+	offset   int          // consumed bytes of the first segment
+	bytes    int64        // bytes not yet consumed, in all segments
 }
 
-// room returns free space at the end, or nil if the budget is used up. commit must follow.
-func (b *backlog) room() []byte {
+// freeSpace returns free space at the end, or nil if the budget is used up. After a non-nil result, the
+// caller must call commit.
+func (b *backlog) freeSpace() []byte {
 	if n := len(b.segments); n == 0 || len(b.segments[n-1]) == segmentSize {
 		s := b.pool.get()
 		if s == nil {
@@ -100,7 +102,7 @@ func (b *backlog) room() []byte {
 	return last[len(last):segmentSize]
 }
 
-// commit appends the first n bytes of the space that room returned.
+// commit appends the first n bytes of the space that freeSpace returned.
 func (b *backlog) commit(n int) {
 	i := len(b.segments) - 1
 	b.segments[i] = b.segments[i][:len(b.segments[i])+n]
@@ -112,12 +114,12 @@ func (b *backlog) commit(n int) {
 }
 
 // keep copies the remainder of one read into an empty backlog, if the budget allows.
-func (b *backlog) keep(rest []byte) bool {
-	room := b.room()
-	if room != nil {
-		b.commit(copy(room, rest))
+func (b *backlog) keep(remaining []byte) bool {
+	space := b.freeSpace()
+	if space != nil {
+		b.commit(copy(space, remaining))
 	}
-	return room != nil
+	return space != nil
 }
 
 // front returns up to limit of the oldest bytes.

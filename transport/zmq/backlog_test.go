@@ -51,8 +51,8 @@ func subscribed(t *testing.T, cfg Config, r *transporttest.Recorder) (l *loop, p
 	return tl.(*loop), p, on
 }
 
-// TestFullQueueWithHeartbeats keeps the receive queue full for many heartbeat timeouts, which
-// aborts a libzmq subscriber. The queue stays within its budget, loses nothing and is freed.
+// TestFullQueueWithHeartbeats keeps the receive queue full for many heartbeat timeouts, which would abort a
+// libzmq subscriber. The queue must stay within its budget, lose nothing and be freed afterwards.
 func TestFullQueueWithHeartbeats(t *testing.T) {
 	const budget, batches, size = 4 * segmentSize, 2000, 16 << 10
 	var slow atomic.Bool

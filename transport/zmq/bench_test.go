@@ -18,13 +18,13 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// fleetEnv makes the test binary a fleet of publishers instead: "sockets size".
-// They must be another process, so that the CPU time of this one is that of
-// receiving alone.
+// fleetEnv makes the test binary run a fleet of publishers instead of the tests. Its value is
+// "sockets size". The publishers need a separate process so that the benchmark measures only the CPU time
+// of receiving.
 const fleetEnv = "KVCLUSTER_ZMQ_TEST_FLEET"
 
-// runFleet prints the endpoints and then publishes as many batches, one publisher
-// after the other, as each line of its input says.
+// runFleet prints the publishers' endpoints. It then reads one count per line from standard input and
+// publishes that many batches, round-robin over the publishers.
 func runFleet(spec string) error {
 	var sockets, size int
 	if _, err := fmt.Sscan(spec, &sockets, &size); err != nil {
@@ -36,7 +36,7 @@ func runFleet(spec string) error {
 	}
 	ps := make([]transport.Publisher, sockets)
 	for i := range ps {
-		// A small buffer: what is kept for replay is not measured.
+		// Keep the replay buffer small, because replay is not measured.
 		if ps[i], err = n.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", Buffer: 1}); err != nil {
 			return err
 		}
@@ -69,11 +69,11 @@ func runFleet(spec string) error {
 }
 
 type benchHandler struct {
-	received *atomic.Int64
-	first    bool
-	standing *atomic.Int64
-	target   *atomic.Int64
-	reached  chan struct{}
+	received   *atomic.Int64
+	first      bool
+	subscribed *atomic.Int64
+	target     *atomic.Int64
+	reached    chan struct{}
 }
 
 func (*benchHandler) OnConnect()    {}
@@ -81,7 +81,7 @@ func (*benchHandler) OnDisconnect() {}
 func (h *benchHandler) OnMessage(frames [][]byte) {
 	if !h.first {
 		h.first = true
-		h.standing.Add(1)
+		h.subscribed.Add(1)
 	}
 	if n := h.received.Add(1); n == h.target.Load() {
 		h.reached <- struct{}{}
@@ -116,7 +116,7 @@ func BenchmarkReceive(b *testing.B) {
 	}
 }
 
-// fleet is a running fleet of publishers.
+// fleet is a child process that executes runFleet.
 type fleet struct {
 	b   *testing.B
 	cmd *exec.Cmd
@@ -146,7 +146,7 @@ func startFleet(b *testing.B, sockets, size int) (*fleet, []string) {
 	return f, strings.Fields(line)
 }
 
-// publish has it send so many batches in all.
+// publish makes the fleet send n batches in total.
 func (f *fleet) publish(n int) {
 	if _, err := fmt.Fprintln(f.in, n); err != nil {
 		f.b.Fatal(err)
@@ -190,21 +190,21 @@ func benchmarkReceive(b *testing.B, sockets, size int) {
 	l, stop := runLoop(b, net)
 	defer stop()
 
-	var received, standing, target atomic.Int64
+	var received, subscribed, target atomic.Int64
 	reached := make(chan struct{}, 1)
 	for _, e := range endpoints {
 		onLoop(l, func() {
-			h := &benchHandler{received: &received, standing: &standing, target: &target, reached: reached}
+			h := &benchHandler{received: &received, subscribed: &subscribed, target: &target, reached: reached}
 			if _, err := l.Subscribe(transport.SubscribeConfig{Endpoint: e}, h); err != nil {
 				b.Error(err)
 			}
 		})
 	}
-	for standing.Load() < int64(sockets) {
+	for subscribed.Load() < int64(sockets) {
 		fleet.publish(sockets)
 		onLoop(l, func() {})
 	}
-	settle := func() { // until what was sent while connecting is in
+	settle := func() { // waits for the batches that were sent while connecting
 		for last := int64(-1); last != received.Load(); {
 			last = received.Load()
 			time.Sleep(50 * time.Millisecond)
@@ -229,7 +229,7 @@ func benchmarkReceive(b *testing.B, sockets, size int) {
 			if received.Load() < target.Load() {
 				<-reached
 			}
-			select { // a late one of the same target
+			select { // discard a late signal for the same target
 			case <-reached:
 			default:
 			}
@@ -256,8 +256,8 @@ func benchmarkReceive(b *testing.B, sockets, size int) {
 	b.ReportMetric(float64(l.Stats().Wakeups-wakeups)/float64(b.N), "wakeups/msg")
 }
 
-// BenchmarkFootprint measures what a standing subscription holds:
-// descriptors, resident memory, and threads (of all 2,000 together).
+// BenchmarkFootprint measures descriptors, resident memory and setup CPU time per connected subscription,
+// and the thread count of the process with all 2,000 subscriptions.
 func BenchmarkFootprint(b *testing.B) {
 	const subscriptions = 2000
 	for b.Loop() {

@@ -11,8 +11,7 @@ import (
 	"time"
 )
 
-// Socket options that nothing needs to change. The first five are what Dynamo's
-// listener uses (reference: ai-dynamo/dynamo lib/llm, 2026).
+// Fixed socket options. The first five match Dynamo's listener (reference: ai-dynamo/dynamo lib/llm, 2026).
 const (
 	reconnectMin      = 100 * time.Millisecond
 	reconnectMax      = 5 * time.Second
@@ -20,7 +19,7 @@ const (
 	heartbeatTimeout  = 15 * time.Second
 	heartbeatTTL      = 15 * time.Second
 
-	// pingTTL is how long an engine keeps our connection without hearing from us. It is long so
+	// pingTTL is how long an engine keeps our connection without receiving anything on it. It is long so
 	// that a stalled node keeps its streams; libzmq overflows above 65 s.
 	pingTTL = 60 * time.Second
 
@@ -29,17 +28,18 @@ const (
 	defaultReceiveHighWater = 200_000
 	defaultReceiveBytes     = 256 << 20
 	defaultMaxMessage       = 64 << 20
-	// vLLM's own defaults.
+	// These two are vLLM's defaults.
 	defaultSendHighWater = 100_000
 	defaultReplayBuffer  = 10_000
 
+	// publisherLinger is how long a closed publisher keeps sending its queued messages.
 	publisherLinger = time.Second
 )
 
-// maxSockets is what libzmq accepts at most (its slots are numbered in 16 bits).
+// maxSockets is libzmq's socket limit, which comes from its 16-bit socket numbers.
 const maxSockets = 65_535
 
-// Config of a Network. The zero value is usable.
+// Config configures a Network. The zero value is usable.
 type Config struct {
 	// IOThreads is the number of libzmq's I/O threads, which serve publishers only.
 	// 0 = a quarter of GOMAXPROCS, at least 1 and at most 8.
@@ -50,12 +50,12 @@ type Config struct {
 	// ReceiveBytes bounds the memory for input that loops have read but not yet handled. Streams
 	// and replays each get this much; 0 = 256 MiB.
 	ReceiveBytes int64
-	// PublisherLoops is the number of threads that serve all publishers; 0 = 1.
+	// PublisherLoops is the number of loops that serve all publishers; 0 = 1.
 	PublisherLoops int
-	// Resolve finds the addresses of a host; nil = the system's name service. It
-	// is called from goroutines of its own and must return when ctx is done.
+	// Resolve returns the addresses of a host; nil = Go's DNS resolver. Each call runs on its own
+	// goroutine and must return when ctx is done.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
-	// Logger; nil = slog.Default().
+	// Logger receives the network's log; nil = slog.Default().
 	Logger *slog.Logger
 }
 
@@ -73,7 +73,7 @@ func (c Config) withDefaults() Config {
 		c.PublisherLoops = 1
 	}
 	if c.Resolve == nil {
-		// The resolver of libc cannot be interrupted, so it would outlive its loop.
+		// Use Go's resolver: a libc lookup cannot be interrupted, so it could outlive its loop.
 		resolver := &net.Resolver{PreferGo: true}
 		c.Resolve = func(ctx context.Context, host string) ([]netip.Addr, error) {
 			return resolver.LookupNetIP(ctx, "ip", host)
@@ -85,7 +85,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate reports every field that cannot be used.
+// Validate reports every invalid field.
 func (c Config) Validate() error {
 	var errs []error
 	check := func(name string, v, low, high int) {

@@ -30,13 +30,13 @@ const swapHint = "check that the event and replay endpoints are not swapped"
 
 var errProtocol = errors.New("ZMTP violation")
 
-// role describes our side of a connection.
+// role describes the local side of a connection. It is immutable once a connection uses it.
 type role struct {
-	handshake    []byte   // sent when TCP connects
-	peerTypes    []string // acceptable ZeroMQ socket types
-	maxMessage   int64
-	readAhead    int64 // bytes; see backlog
-	patient      bool
+	handshake    []byte        // sent when TCP connects
+	peerTypes    []string      // acceptable ZeroMQ socket types
+	maxMessage   int64         // limit for one frame after the handshake, in bytes
+	readAhead    int64         // size at which the connection stops adding to its backlog, in bytes
+	lowPriority  bool          // set for replays, which are drained after live streams
 	keepAlive    bool          // see setKeepAlive
 	subscription *subscription // nil for a replay
 }
@@ -51,33 +51,35 @@ type connHandler interface {
 	lost(c *conn, err error)
 }
 
-// conn is one non-blocking TCP or Unix connection that speaks ZMTP. Only its loop touches it.
+// conn is one non-blocking TCP or Unix connection that speaks ZMTP. All fields belong to the loop goroutine.
 type conn struct {
 	watched
 	loop    *loop
 	role    *role
-	handler connHandler
-	// subscription is role.subscription. A message that goes to it directly spares a cache miss.
+	handler connHandler // the dialer or listener that created the connection
+	// subscription equals role.subscription. Delivering to it directly saves a cache miss per message.
 	subscription *subscription
 
-	connecting  bool // connect(2) is in progress
-	established bool // the handshake is complete
-	greeting    []byte
-	decoder     framing.Decoder
-	unsent      []byte
+	connecting  bool            // connect(2) is in progress
+	established bool            // the handshake is complete
+	greeting    []byte          // the peer's greeting, as far as it has arrived
+	decoder     framing.Decoder // splits the input after the greeting into messages
+	unsent      []byte          // output that the kernel has not accepted yet
 
-	readable bool  // the kernel may hold unread bytes
-	hungUp   bool  // the peer has closed, so a short read does not prove that there is no more
-	readErr  error // ends the connection once the backlog is consumed
-	backlog  backlog
+	readable bool    // the kernel may hold unread bytes
+	hungUp   bool    // the peer has closed, so a short read does not prove that there is no more
+	readErr  error   // ends the connection once the backlog is consumed
+	backlog  backlog // input that was read ahead and not yet decoded
 	lateness
-	fetched []byte // read with its group, and not yet consumed
+	fetched []byte // input that loop.fetch has read and drain has not yet consumed
 
-	// These count sweeps rather than time, so a stalled loop does not blame the peer.
+	// Heartbeat state. Time is counted in sweeps, so that a stall of the loop does not time the peer out.
+	// age counts the sweeps since the connection was created. unanswered counts the sweeps without input
+	// since a PING was due; it is 0 while no response is awaited.
 	age, unanswered int
-	pingPhase       int
-	pinged          bool // by the peer, since our last turn to send a PING
-	delivered       bool // a message, since then
+	pingPhase       int  // random offset that spreads the PINGs of connections over pingSweeps
+	pinged          bool // the peer has sent a PING since our last one was due
+	delivered       bool // a message has arrived since our last PING was due
 	noHeartbeat     bool // the peer may ignore a PING or treat it as an error
 }
 
@@ -85,8 +87,8 @@ type conn struct {
 func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, error) {
 	c := &conn{loop: l, role: r, handler: h, subscription: r.subscription, connecting: connecting, pingPhase: rand.IntN(pingSweeps)}
 	c.decoder.MaxFrame = maxHandshakeFrame
-	c.patient, c.backlog.pool = r.patient, &l.streamSegments
-	if r.patient {
+	c.lowPriority, c.backlog.pool = r.lowPriority, &l.streamSegments
+	if r.lowPriority {
 		c.backlog.pool = &l.replaySegments
 	}
 	if err := l.watch(&c.watched, c, fd, unix.EPOLLIN|unix.EPOLLOUT|unix.EPOLLRDHUP); err != nil {
@@ -119,7 +121,7 @@ func peerUnreachable(fd int) bool {
 	return err == nil && info.Probes >= 2
 }
 
-// close ends the connection without telling its handler.
+// close ends the connection without notifying its handler.
 func (c *conn) close() {
 	if c.closed {
 		return
@@ -132,17 +134,19 @@ func (c *conn) close() {
 	}
 }
 
+// fail closes the connection and reports err to its handler.
 func (c *conn) fail(err error) {
 	c.close()
 	c.handler.lost(c, err)
 }
 
-// send writes b, now or when the socket has room. Write errors surface as read errors.
+// send writes b, or buffers it until the socket is writable. Write errors surface as read errors.
 func (c *conn) send(b []byte) {
 	c.unsent = append(c.unsent, b...)
 	c.flush()
 }
 
+// flush writes as much of unsent as the socket accepts. A write error discards the remainder.
 func (c *conn) flush() {
 	for len(c.unsent) > 0 && !c.connecting {
 		n, err := transfer(unix.SYS_SENDTO, c.fd, c.unsent, unix.MSG_NOSIGNAL)
@@ -193,11 +197,11 @@ func (c *conn) signalled(events uint32) {
 	c.loop.enqueue(&c.watched)
 }
 
-// needsReadAhead reports whether the peer's queue is at risk. An engine sends a whole replay at
-// once, but only one live batch per step, so a short live burst can wait in its queue. Buffering
-// that would cost a fifth of the CPU of a node that is already behind.
+// needsReadAhead reports whether the peer's send queue is at risk of overflowing. An engine sends a whole
+// replay at once, but only one live batch per step, so a short live burst can wait in its queue. Buffering
+// such a burst would cost a fifth of the CPU of a node that is already behind.
 func (c *conn) needsReadAhead() bool {
-	return (c.patient || c.loop.fresh.Sub(c.loop.caughtUp) >= readAheadAfter) && c.unread() >= minReadAhead
+	return (c.lowPriority || c.loop.lastPoll.Sub(c.loop.caughtUp) >= readAheadAfter) && c.unread() >= minReadAhead
 }
 
 // unread returns the number of bytes that wait in the kernel.
@@ -226,9 +230,9 @@ func (c *conn) read(b []byte) int {
 	return n
 }
 
-// readNext reads into the loop's buffer, or the rest of a long frame directly to where it is
-// assembled. The last read of a share ends with the frame, so that the next connection can reuse
-// the assembly buffer.
+// readNext reads into the loop's buffer, or reads the remainder of a long frame directly into the decoder's
+// assembly buffer. last marks the connection's last read of this turn. That read stops at the end of an
+// incomplete frame, so that the next connection can reuse the assembly buffer.
 func (c *conn) readNext(last bool) []byte {
 	b := c.decoder.Room()
 	if len(b) == 0 || len(b) < minDirectRead && !last {
@@ -240,18 +244,18 @@ func (c *conn) readNext(last bool) []byte {
 // readAhead moves bytes from the kernel to the backlog, up to its limits.
 func (c *conn) readAhead() {
 	for c.established && c.readable && c.readErr == nil && c.backlog.bytes < c.role.readAhead {
-		room := c.backlog.room()
-		if room == nil {
+		space := c.backlog.freeSpace()
+		if space == nil {
 			return
 		}
-		c.backlog.commit(c.read(room))
+		c.backlog.commit(c.read(space))
 	}
 }
 
 // drain implements pollable.
 func (c *conn) drain(until time.Time) (more bool) {
 	l := c.loop
-	for call := range socketCalls {
+	for call := range readsPerTurn {
 		if call > 0 && !time.Now().Before(until) {
 			break
 		}
@@ -259,12 +263,12 @@ func (c *conn) drain(until time.Time) (more bool) {
 		if len(c.fetched) > 0 {
 			in, buffered, c.fetched = c.fetched, false, nil
 		} else if len(in) == 0 {
-			in, buffered = c.readNext(call == socketCalls-1), false
+			in, buffered = c.readNext(call == readsPerTurn-1), false
 		}
 		l.delivering = c
-		rest, err := c.consume(in, until)
-		if !buffered && len(rest) > 0 && err == nil && !c.closed && !c.backlog.keep(rest) {
-			rest, err = c.consume(rest, until.Add(time.Hour)) // no memory to postpone it
+		remaining, err := c.consume(in, until)
+		if !buffered && len(remaining) > 0 && err == nil && !c.closed && !c.backlog.keep(remaining) {
+			remaining, err = c.consume(remaining, until.Add(time.Hour)) // the backlog has no memory, so ignore the deadline
 		}
 		l.delivering = nil
 		if c.closed {
@@ -272,7 +276,7 @@ func (c *conn) drain(until time.Time) (more bool) {
 			return false
 		}
 		if buffered {
-			c.backlog.discard(len(in) - len(rest))
+			c.backlog.discard(len(in) - len(remaining))
 		}
 		switch {
 		case err != nil:
@@ -293,7 +297,7 @@ func (c *conn) drain(until time.Time) (more bool) {
 }
 
 // consume handles the messages in b. It returns the remainder if the turn ends first.
-func (c *conn) consume(b []byte, until time.Time) (rest []byte, err error) {
+func (c *conn) consume(b []byte, until time.Time) (remaining []byte, err error) {
 	l := c.loop
 	if n := min(framing.GreetingSize-len(c.greeting), len(b)); n > 0 {
 		c.greeting, b = append(c.greeting, b[:n]...), b[n:]
@@ -335,6 +339,7 @@ func (c *conn) consume(b []byte, until time.Time) (rest []byte, err error) {
 	return b, err
 }
 
+// handshake checks the peer's READY command and marks the connection as established.
 func (c *conn) handshake(kind framing.Kind, frame []byte) error {
 	if kind != framing.IsCommand {
 		return framing.ErrNotReady

@@ -23,13 +23,15 @@ const lookupTimeout = 10 * time.Second
 type receiver interface {
 	// connected reports a completed handshake.
 	connected(c *conn)
+	// deliver gets the frames of one message, valid until it returns.
 	deliver(frames [][]byte)
 	// handler returns the caller's handler, for its optional methods.
 	handler() any
 	OnDisconnect()
 }
 
-// dialer keeps one connection to an endpoint, and reconnects with back-off.
+// dialer keeps one connection to an endpoint, and reconnects with back-off. All fields belong to the loop
+// goroutine. Lookup goroutines read only the endpoint, which is immutable.
 type dialer struct {
 	receiver
 	loop     *loop
@@ -37,13 +39,13 @@ type dialer struct {
 	endpoint endpoint
 	role     role
 
-	conn      *conn // nil between attempts
-	retry     transport.Timer
-	backoff   time.Duration
-	addresses []netip.Addr // of the endpoint's host name, as last resolved
-	failures  int          // failed attempts; selects among the addresses
-	warnAt    time.Time    // no warning is logged before
-	closed    bool
+	conn      *conn           // nil between attempts
+	retry     transport.Timer // timer of the latest retry; nil before the first failure
+	backoff   time.Duration   // delay before the next retry, without jitter
+	addresses []netip.Addr    // of the endpoint's host name, as last resolved
+	failures  int             // failed attempts; selects among the addresses
+	warnAt    time.Time       // earliest time of the next warning
+	closed    bool            // Close was called
 }
 
 // dial begins to connect. It fails only if this process cannot open another socket.
@@ -133,7 +135,7 @@ func (d *dialer) resolved(addresses []netip.Addr, err error) {
 	d.reconnect(d.addresses[d.failures%len(d.addresses)])
 }
 
-// warnEvery limits the warnings of one socket.
+// warnEvery is the minimum interval between two warnings of one socket.
 const warnEvery = time.Minute
 
 func (d *dialer) warn(msg string, err error) {
@@ -143,7 +145,7 @@ func (d *dialer) warn(msg string, err error) {
 	}
 }
 
-// persistent reports that more attempts have failed than an engine's shutdown explains.
+// persistent reports whether more attempts have failed than an engine's shutdown would explain.
 func (d *dialer) persistent() bool { return d.backoff > 4*reconnectMin }
 
 func (d *dialer) warnUnreachable(err error) {

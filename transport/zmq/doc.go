@@ -1,5 +1,5 @@
-// Package zmq is the real transport. It reads engines' event streams (SUB) and replays (DEALER)
-// with its own ZMTP 3.0 implementation, and runs mock engines' PUB and ROUTER sockets on libzmq.
+// Package zmq is the production transport for engine sockets. It reads engines' event streams (SUB) and
+// replays (DEALER) with its own ZMTP 3.0 implementation, and runs mock engines' PUB and ROUTER on libzmq.
 // A process without publishers starts no libzmq thread.
 //
 // It moves frames and connection events. It does not interpret frames, check sequences or request
@@ -13,8 +13,10 @@
 //
 // A turn runs posts, due timers and one poll, and then serves the ready connections in order: at
 // most 4 reads of 64 KiB each, and 5 ms in all. A connection with more input goes to the end of
-// the queue. Replays have a separate queue that is served last. A busy loop rests between turns
-// (wait.go), and makes the first reads of several connections together (group.go).
+// the queue. Replays have a separate, low-priority queue that is served last. A busy loop sleeps between
+// turns to batch its input (wait.go), and makes the first reads of several connections together (group.go).
+//
+// A message passes through poll, drainReady, conn.drain, conn.consume and framing.Decoder to the handler.
 //
 // Frames alias the loop's read buffer and are valid only until the handler returns. Only a
 // message that spans two reads is copied.
@@ -37,4 +39,11 @@
 // TCP keepalive ends a subscription's connection sooner, within 7 s,
 // if the peer's host is unreachable. A peer that announces ZMTP 3.0 gets no PING until it sends one,
 // so only TCP keepalive covers it.
+//
+// # Locking
+//
+// Sockets, connections and timers belong to the goroutine of their loop and need no lock. Other
+// goroutines reach a loop through Post, whose queue loop.mu guards, and through atomic counters.
+// publisher.mu guards a publisher's command queue and is acquired before loop.mu. Network.mu guards the
+// libzmq context and the publisher loops. No handler runs under any of these locks.
 package zmq

@@ -16,8 +16,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// shake does a publisher's part of a handshake, up to the subscription.
-func shake(t *testing.T, c net.Conn) {
+// publisherHandshake performs the handshake of a PUB socket on c. It returns once the peer's READY arrives.
+func publisherHandshake(t *testing.T, c net.Conn) {
 	t.Helper()
 	_ = c.SetDeadline(time.Now().Add(30 * time.Second))
 	if _, err := c.Write(slices.Concat(greeting(), ready())); err != nil {
@@ -32,9 +32,9 @@ func shake(t *testing.T, c net.Conn) {
 	}
 }
 
-// endless sends parts of one message until the other side hangs up, and returns how many
-// bytes went, and the error that ended it. Beyond most it sends slowly.
-func endless(c net.Conn, part []byte, most int) (sent int, err error) {
+// sendEndlessMessage repeats part, a frame with the More flag, until a write fails. It returns the number of
+// bytes sent and the error. It slows down once it has sent more than most bytes.
+func sendEndlessMessage(c net.Conn, part []byte, most int) (sent int, err error) {
 	some := bytes.Repeat(part, 1+(8<<10)/len(part))
 	for {
 		n, err := c.Write(some)
@@ -48,8 +48,8 @@ func endless(c net.Conn, part []byte, most int) (sent int, err error) {
 	}
 }
 
-// TestEndlessMessage has a publisher that never ends its message: its connection is cut soon,
-// and others on the same socket and the same loop miss nothing.
+// TestEndlessMessage checks that a publisher that never ends its message is disconnected, and that other
+// publishers on the same socket or loop lose no batch.
 func TestEndlessMessage(t *testing.T) {
 	large := binary.BigEndian.AppendUint64([]byte{3}, 100_000)
 	large = append(large, make([]byte, 100_000)...)
@@ -92,18 +92,18 @@ func TestEndlessMessage(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			shake(t, conn)
-			cut := make(chan struct{})
+			publisherHandshake(t, conn)
+			disconnected := make(chan struct{})
 			go func() {
-				defer close(cut)
-				if sent, err := endless(conn, c.part, 3<<20); errors.Is(err, os.ErrDeadlineExceeded) {
+				defer close(disconnected)
+				if sent, err := sendEndlessMessage(conn, c.part, 3<<20); errors.Is(err, os.ErrDeadlineExceeded) {
 					t.Errorf("the connection was not cut after %d bytes", sent)
 				}
 			}()
 			last := uint64(0)
 			for running := true; running; {
 				select {
-				case <-cut:
+				case <-disconnected:
 					running = false
 				case <-time.After(10 * time.Millisecond):
 				}
@@ -121,9 +121,9 @@ func TestEndlessMessage(t *testing.T) {
 	}
 }
 
-// TestLateIsNotEndless: what waits because the loop has no time is no message that does not
-// end, however much it is, and neither is a large message that takes its time.
-func TestLateIsNotEndless(t *testing.T) {
+// TestBacklogAndSlowMessageKeepConnection checks two cases that must not count as an endless message: input
+// beyond MaxMessage that accumulates while the loop is blocked, and a large message that arrives slowly.
+func TestBacklogAndSlowMessageKeepConnection(t *testing.T) {
 	for _, bind := range []bool{false, true} {
 		n := newNetwork(t, zmq.Config{})
 		l := startLoop(t, n)
@@ -133,7 +133,7 @@ func TestLateIsNotEndless(t *testing.T) {
 		subscribe(t, l, transport.SubscribeConfig{Endpoint: address, Bind: bind, MaxMessage: 1 << 20}, r)
 		r.AwaitStream(t, p, "")
 		const batches = 40
-		time.Sleep(1100 * time.Millisecond) // a look finds that something came
+		time.Sleep(1100 * time.Millisecond) // let one sweep run before the loop is blocked
 		free := make(chan struct{})
 		l.Post(func() { <-free })
 		for i := range uint64(batches) {
@@ -141,7 +141,7 @@ func TestLateIsNotEndless(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		time.Sleep(1100 * time.Millisecond) // and the next one that nothing of it was received
+		time.Sleep(1100 * time.Millisecond) // keep the batches unread for longer than the sweep interval
 		close(free)
 		seen := r.Await(t, "all batches", func(s transporttest.Seen) bool { return len(s.Sequences()) == batches })
 		if seen.Disconnects != 0 {
@@ -163,12 +163,12 @@ func TestLateIsNotEndless(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	shake(t, conn)
+	publisherHandshake(t, conn)
 	const size = 30 << 20
 	message := binary.BigEndian.AppendUint64([]byte{1, 0, 1, 8}, 7) // topic, sequence
 	message = binary.BigEndian.AppendUint64(append(message, 2), size)
 	message = append(message, make([]byte, size)...)
-	for part := range slices.Chunk(message, size/25) { // in more than two seconds
+	for part := range slices.Chunk(message, size/25) { // takes more than two seconds
 		if _, err := conn.Write(part); err != nil {
 			t.Fatal(err)
 		}

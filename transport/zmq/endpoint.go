@@ -16,21 +16,21 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// maxIPCPath is sizeof(sockaddr_un.sun_path) less the terminating zero.
+// maxIPCPath is sizeof(sockaddr_un.sun_path) minus the terminating zero.
 const maxIPCPath = 107
 
-// endpoint is a checked endpoint text.
+// endpoint is a parsed and validated endpoint string.
 type endpoint struct {
-	text    string // as given
-	ipc     string // path, when it is an ipc endpoint
-	ipv6    bool   // a bracketed address: only then IPv6 is switched on
-	name    string // host to connect to or interface to bind, when it is not an address
-	address netip.Addr
-	port    int // 0 = chosen by the system
+	text    string     // as given
+	ipc     string     // path, when it is an ipc endpoint
+	ipv6    bool       // the host is a bracketed address; only then is IPv6 enabled on a libzmq socket
+	name    string     // host to connect to or interface to bind, when it is not an address
+	address netip.Addr // the host, when it is an IP address or the wildcard
+	port    int        // 0 = chosen by the system
 }
 
-// parseEndpoint checks what libzmq would refuse with a bare "Invalid argument", or
-// accept and never connect. bind allows wildcards and a port chosen by the system.
+// parseEndpoint parses text. It rejects, with a reason, the endpoints that libzmq would refuse with a bare
+// "Invalid argument" or accept without ever connecting. bind allows wildcards and a system-chosen port.
 func parseEndpoint(text string, bind bool) (endpoint, error) {
 	bad := func(format string, args ...any) (endpoint, error) {
 		return endpoint{}, fmt.Errorf("%w %q: %s", transport.ErrEndpoint, text, fmt.Sprintf(format, args...))
@@ -112,8 +112,8 @@ func parseEndpoint(text string, bind bool) (endpoint, error) {
 	return e, nil
 }
 
-// dottedDigits reports text that can only be meant as an IPv4 address; libzmq
-// would ask the name service for it.
+// dottedDigits reports whether s has only digits and dots, and so must be meant as an IPv4 address. libzmq
+// would look up an invalid one in DNS.
 func dottedDigits(s string) bool {
 	return strings.Trim(s, "0123456789.") == ""
 }
@@ -123,8 +123,8 @@ func (e endpoint) ipcFile() bool {
 	return e.ipc != "" && e.ipc != "*" && !strings.HasPrefix(e.ipc, "@")
 }
 
-// checkUnused refuses a socket file that another socket serves. Binding replaces the file, which
-// would silently cut off the first binder.
+// checkUnused returns ErrAddressInUse if another socket listens on the endpoint's socket file. Binding
+// replaces the file, which would silently make the first listener unreachable.
 func (e endpoint) checkUnused() error {
 	if e.ipcFile() {
 		if c, err := net.DialTimeout("unix", e.ipc, time.Second); err == nil {
@@ -135,7 +135,7 @@ func (e endpoint) checkUnused() error {
 	return nil
 }
 
-// localAddress returns the address to bind. A name is that of a network interface.
+// localAddress returns the address to bind. It interprets a host name as a network interface.
 func (e endpoint) localAddress() (netip.Addr, error) {
 	if e.name == "" {
 		return e.address, nil
@@ -208,12 +208,13 @@ func (e endpoint) connect(s *zmq4.Socket) error {
 	return nil
 }
 
+// failed wraps a bind or connect error, in ErrAddressInUse or ErrEndpoint if the endpoint is the cause.
 func (e endpoint) failed(op string, err error) error {
 	switch zmq4.AsErrno(err) {
 	case zmq4.Errno(syscall.EADDRINUSE):
 		return fmt.Errorf("%s %s: %w", op, e.text, transport.ErrAddressInUse)
 	case zmq4.EMTHREAD, zmq4.ETERM, zmq4.Errno(syscall.EMFILE), zmq4.Errno(syscall.ENFILE), zmq4.Errno(syscall.ENOMEM):
-		// A shortage here says nothing about the endpoint.
+		// A local resource shortage or shutdown does not mean that the endpoint is invalid.
 		return fmt.Errorf("%s %s: %w", op, e.text, err)
 	}
 	return fmt.Errorf("%s: %w %q: %w", op, transport.ErrEndpoint, e.text, err)

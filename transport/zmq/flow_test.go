@@ -15,7 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// slowHandler takes a while for each message.
+// slowHandler spins for the duration took on each message.
 type slowHandler struct {
 	took    time.Duration
 	handled atomic.Int64
@@ -29,10 +29,9 @@ func (h *slowHandler) OnMessage([][]byte) {
 	h.handled.Add(1)
 }
 
-// TestBusySocketStarvesNobody: while one socket has far more than the loop can
-// handle, another one's messages, posts and timers come through, and few of the
-// busy one's messages are handled before them.
-func TestBusySocketStarvesNobody(t *testing.T) {
+// TestBusySocketDoesNotStarveOthers floods one socket with more than the loop can handle. Messages of another
+// socket, posts and timers must still be handled, after a bounded number of the busy socket's messages.
+func TestBusySocketDoesNotStarveOthers(t *testing.T) {
 	n := newNetwork(t, zmq.Config{PublisherLoops: 2})
 	l := startLoop(t, n)
 	busy := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
@@ -78,16 +77,16 @@ func TestBusySocketStarvesNobody(t *testing.T) {
 		<-fired
 		worst = max(worst, slow.handled.Load()-before)
 	}
-	// A turn handles 256 messages of one socket at most. The rest is the way of the
-	// quiet message through two busy processors.
+	// A turn is bounded by readsPerTurn and turnTime. The limit here is generous, because the quiet
+	// message also needs time to reach the loop on a machine with two busy CPUs.
 	t.Logf("at most %d messages of the busy socket came first", worst)
 	if worst > 50_000 {
 		t.Errorf("%d messages of the busy socket came before one of the quiet socket", worst)
 	}
 }
 
-// TestNothingIsLeftUndrained sends one message at a time to sockets that have been
-// read empty: each must be signalled anew.
+// TestNothingIsLeftUndrained sends one message at a time to sockets that are fully drained. The
+// edge-triggered poller must report each message.
 func TestNothingIsLeftUndrained(t *testing.T) {
 	n := newNetwork(t, zmq.Config{IOThreads: 2})
 	l := startLoop(t, n)
@@ -108,7 +107,7 @@ func TestNothingIsLeftUndrained(t *testing.T) {
 			if string(m[2]) != "round" {
 				return true // a probe
 			}
-			// A send on another socket in between, as ingest does on a gap.
+			// Send on another socket from within the handler, as ingest does on a gap.
 			if err := replay.Request(1 << 62); err != nil {
 				t.Error(err)
 			}
@@ -139,8 +138,8 @@ func TestNothingIsLeftUndrained(t *testing.T) {
 	})
 }
 
-// TestPublishAndClose: publishing from many goroutines ends with ErrClosed, and
-// nobody is left waiting for room.
+// TestPublishAndClose checks that Close makes concurrent Publish calls return ErrClosed, including those
+// that are blocked on a full queue.
 func TestPublishAndClose(t *testing.T) {
 	n := newNetwork(t, zmq.Config{})
 	for range 3 {
@@ -169,7 +168,7 @@ func TestPublishAndClose(t *testing.T) {
 	}
 }
 
-// TestQueuedIsSentOnClose: what was published before Close arrives.
+// TestQueuedIsSentOnClose checks that all batches published before Close arrive.
 func TestQueuedIsSentOnClose(t *testing.T) {
 	n := newNetwork(t, zmq.Config{})
 	l := startLoop(t, n)
@@ -188,7 +187,7 @@ func TestQueuedIsSentOnClose(t *testing.T) {
 	}
 	seen := r.Await(t, "OnDisconnect", func(s transporttest.Seen) bool { return s.Disconnects == 1 })
 	if len(seen.Sequences()) != batches {
-		// They may still be in the pipe: the loss is told at once.
+		// The transport contract allows messages to arrive after OnDisconnect.
 		r.Await(t, "all batches", func(s transporttest.Seen) bool { return len(s.Sequences()) == batches })
 	}
 }

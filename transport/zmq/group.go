@@ -9,13 +9,14 @@ import (
 // Small batches from many sockets are read in groups: first all system calls, then all handlers.
 // Alternating between the two would evict the code and data of each from the CPU caches.
 const (
+	// groupSockets is the maximum number of sockets in a group.
 	groupSockets = 32
-	// groupBytes ends a group. Its last read may add readSize.
+	// groupBytes is the amount of input that ends a group. The last read may exceed it by readSize.
 	groupBytes = 64 << 10
 )
 
-// drainReady gives every ready socket its share, in order, until the time of the turn is over. A
-// patient socket gets a read even then, so that it cannot starve.
+// drainReady drains each ready socket once, in order, until turnTime has passed. One low-priority socket
+// gets a read even after that, so that replays cannot starve.
 func (l *loop) drainReady() {
 	until := time.Now().Add(turnTime)
 	for left := l.ready.len(); left > 0; {
@@ -28,8 +29,8 @@ func (l *loop) drainReady() {
 			break
 		}
 	}
-	for range l.patient.len() {
-		l.drainNext(&l.patient, until)
+	for range l.lowPriority.len() {
+		l.drainNext(&l.lowPriority, until)
 		if !time.Now().Before(until) {
 			break
 		}
@@ -45,8 +46,9 @@ func (l *loop) drainNext(q *queue, until time.Time) {
 	}
 }
 
-// fetch makes the first read of leading sockets, and returns their number, at least 1. They must be
-// drained before the next call, which reuses their memory.
+// fetch makes the first read for a prefix of sockets and runs their handlers' prefetch stages. It returns
+// the length of the prefix, or 1 if the first socket cannot be grouped. The caller must drain that many
+// sockets before the next call, which reuses the buffer.
 func (l *loop) fetch(sockets []*watched) (n int) {
 	var subscriptions [groupSockets]*subscription
 	var handlers [groupSockets]transport.Prefetcher
@@ -56,11 +58,11 @@ func (l *loop) fetch(sockets []*watched) (n int) {
 		if !ok || c.closed || c.backlog.bytes > 0 || c.decoder.Assembling() {
 			break
 		}
-		room := l.group[used : used+readSize]
-		c.fetched, subscriptions[n] = room[:c.read(room)], c.subscription
+		space := l.group[used : used+readSize]
+		c.fetched, subscriptions[n] = space[:c.read(space)], c.subscription
 		used += len(c.fetched)
 	}
-	for i, s := range subscriptions[:n] { // a loop of its own, so that these misses overlap too
+	for i, s := range subscriptions[:n] { // a separate loop, so that these cache misses overlap too
 		handlers[i] = s.prefetcher
 	}
 	for stage := range transport.PrefetchStages {

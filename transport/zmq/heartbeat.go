@@ -11,24 +11,26 @@ import (
 )
 
 const (
+	// sweepEvery is the interval of conn.sweep.
 	sweepEvery = time.Second
 
 	pingSweeps      = int(heartbeatInterval / sweepEvery)
 	timeoutSweeps   = int(heartbeatTimeout / sweepEvery)
 	connectSweeps   = int(reconnectMax / sweepEvery)
 	handshakeSweeps = 30
-	// A peer that sends messages is alive. It gets only one PING in busyPingEvery, to renew pingTTL.
+	// A peer that sends messages is known to be alive. It gets only one PING in busyPingEvery, which is
+	// enough to renew pingTTL.
 	busyPingEvery = 3
 
 	pingName, pongName = "\x04PING", "\x04PONG"
-	// maxPingContext is how many bytes of a PING its PONG repeats at most.
+	// maxPingContext is the maximum number of context bytes that a PONG echoes from its PING.
 	maxPingContext = 16
 )
 
-// ping carries the time, in tenths of a second, after which the peer may give up on us.
+// ping is the encoded PING command. It carries pingTTL in tenths of a second.
 var ping = framing.AppendFrame(nil, framing.Command, binary.BigEndian.AppendUint16([]byte(pingName), uint16(pingTTL/(100*time.Millisecond))))
 
-// command answers a PING. Other commands need no response.
+// command responds to a PING, unless output is still waiting to be sent. It ignores other commands.
 func (c *conn) command(body []byte) {
 	if data, ok := bytes.CutPrefix(body, []byte(pingName)); ok && len(data) >= 2 && len(c.unsent) == 0 {
 		c.pinged, c.noHeartbeat = true, false // libzmq 4.2 to 4.3.2 has heartbeats, but announces 3.0
@@ -48,7 +50,7 @@ func (c *conn) sweep() {
 	case c.connecting && c.age > connectSweeps, !c.established && c.age > handshakeSweeps, c.unanswered > timeoutSweeps:
 		c.fail(unix.ETIMEDOUT)
 	case c.established && !c.noHeartbeat && c.age%pingSweeps == c.pingPhase:
-		// The timeout starts either way. A peer with its own heartbeat ends it with its next PING.
+		// The timeout starts even if no PING is sent. Any input resets it, including the peer's own PING.
 		c.unanswered = max(c.unanswered, 1)
 		busy := c.delivered && c.age/pingSweeps%busyPingEvery != 0
 		if len(c.unsent) == 0 && !c.pinged && !busy && !peerUnreachable(c.fd) {

@@ -20,7 +20,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// greeting is ZMTP 3.0's: signature, version, mechanism NULL, not a server.
+// greeting returns a ZMTP 3.0 greeting: signature, version, mechanism NULL, not a server.
 func greeting() []byte {
 	g := make([]byte, 64)
 	g[0], g[9], g[10] = 0xff, 0x7f, 3
@@ -28,7 +28,7 @@ func greeting() []byte {
 	return g
 }
 
-// ready is the command that ends a handshake, as a PUB sends it.
+// ready returns the READY command of a PUB socket, which ends the handshake.
 func ready() []byte {
 	body := append([]byte{5}, "READY"...)
 	body = append(body, 11)
@@ -38,8 +38,7 @@ func ready() []byte {
 	return append([]byte{4, byte(len(body))}, body...)
 }
 
-// hostile returns bytes that get further and further into the protocol before they
-// go wrong.
+// hostile returns random invalid input. The cases violate the protocol at different stages.
 func hostile(r *rand.Rand) []byte {
 	junk := make([]byte, r.IntN(4000))
 	for i := range junk {
@@ -65,9 +64,8 @@ func hostile(r *rand.Rand) []byte {
 	}
 }
 
-// throw writes bytes to a port and waits for the other side to have read them or
-// to have hung up.
-func throw(addr string, data []byte) {
+// sendBytes writes data to addr, and waits up to 20 ms for the peer to close the connection.
+func sendBytes(addr string, data []byte) {
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
 		return
@@ -79,8 +77,8 @@ func throw(addr string, data []byte) {
 	_, _ = io.Copy(io.Discard, c)
 }
 
-// TestHostileBytesOnBoundPort throws bytes at a port that publishers push to. What
-// they push arrives complete and in order all the same.
+// TestHostileBytesOnBoundPort sends invalid input to a bound subscription. The batches of a valid publisher
+// on the same port must still arrive complete and in order.
 func TestHostileBytesOnBoundPort(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
@@ -97,7 +95,7 @@ func TestHostileBytesOnBoundPort(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, uint64(g)))
 		wg.Go(func() {
 			for range 60 {
-				throw(strings.TrimPrefix(address, "tcp://"), hostile(random))
+				sendBytes(strings.TrimPrefix(address, "tcp://"), hostile(random))
 			}
 		})
 	}
@@ -135,7 +133,7 @@ func TestHostileBytesOnBoundPort(t *testing.T) {
 	t.Logf("%d batches among the attacks, %d messages in all", last, len(seen.Messages))
 }
 
-// FuzzBoundPort is the same with one connection and chosen bytes.
+// FuzzBoundPort sends the fuzzer's input to a bound subscription. A valid batch must still arrive after it.
 func FuzzBoundPort(f *testing.F) {
 	f.Add([]byte{})
 	f.Add(greeting())
@@ -152,7 +150,7 @@ func FuzzBoundPort(f *testing.F) {
 	r.AwaitStream(f, p, "good")
 	var seq uint64
 	f.Fuzz(func(t *testing.T, data []byte) {
-		throw(strings.TrimPrefix(address, "tcp://"), data)
+		sendBytes(strings.TrimPrefix(address, "tcp://"), data)
 		seq++
 		if err := p.Publish("good", seq, data); err != nil {
 			t.Fatal(err)
@@ -164,8 +162,9 @@ func FuzzBoundPort(f *testing.F) {
 	})
 }
 
-// stranger answers whoever connects with something that is not ZMTP.
-func stranger(t *testing.T, address string, answer []byte) (stop func(), met <-chan struct{}) {
+// foreignServer listens at address and sends response, which is not a valid ZMTP handshake, to every client.
+// contacted receives a value after a client has disconnected.
+func foreignServer(t *testing.T, address string, response []byte) (stop func(), contacted <-chan struct{}) {
 	t.Helper()
 	ln, err := net.Listen("tcp", strings.TrimPrefix(address, "tcp://"))
 	if err != nil {
@@ -180,10 +179,10 @@ func stranger(t *testing.T, address string, answer []byte) (stop func(), met <-c
 			if err != nil {
 				return
 			}
-			_, _ = conn.Write(answer)
+			_, _ = conn.Write(response)
 			_ = conn.(*net.TCPConn).CloseWrite()
 			_ = conn.SetDeadline(time.Now().Add(5 * time.Second))
-			_, _ = io.Copy(io.Discard, conn) // until the other side gives up
+			_, _ = io.Copy(io.Discard, conn) // until the client closes
 			conn.Close()
 			select {
 			case c <- struct{}{}:
@@ -194,25 +193,25 @@ func stranger(t *testing.T, address string, answer []byte) (stop func(), met <-c
 	return func() { ln.Close(); <-done }, c
 }
 
-// TestStrangerOnThePort has something else listen where the engine should be, and
-// then the engine. After some of the answers libzmq alone would have given up.
-func TestStrangerOnThePort(t *testing.T) {
-	for name, answer := range map[string][]byte{
+// TestForeignServerOnThePort runs a foreign server at the engine's address and then replaces it with the
+// engine. The sockets must reconnect, although libzmq would give up after some of these responses.
+func TestForeignServerOnThePort(t *testing.T) {
+	for name, response := range map[string][]byte{
 		"HTTP":     []byte("HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: 0\r\n\r\n" + strings.Repeat("x", 100)),
 		"nothing":  nil,
 		"greeting": greeting(),
 		"no READY": append(greeting(), 4, 9, 5, 'E', 'R', 'A', 'D', 'Y', 0, 0, 0),
 		"no frame": append(greeting(), bytes.Repeat([]byte{0xff}, 64)...),
 	} {
-		t.Run(name, func(t *testing.T) { testStranger(t, answer) })
+		t.Run(name, func(t *testing.T) { testForeignServer(t, response) })
 	}
 }
 
-func testStranger(t *testing.T, answer []byte) {
+func testForeignServer(t *testing.T, response []byte) {
 	n := newNetwork(t, zmq.Config{})
 	address, replayAddress := freePort(t), freePort(t)
-	stop, met := stranger(t, address, answer)
-	stopReplay, metReplay := stranger(t, replayAddress, answer)
+	stop, contacted := foreignServer(t, address, response)
+	stopReplay, replayContacted := foreignServer(t, replayAddress, response)
 	l := startLoop(t, n)
 	r, rr := transporttest.NewRecorder(), transporttest.NewRecorder()
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: address}, r)
@@ -225,8 +224,8 @@ func testStranger(t *testing.T, answer []byte) {
 			t.Error(err)
 		}
 	})
-	<-met
-	<-metReplay
+	<-contacted
+	<-replayContacted
 	stop()
 	stopReplay()
 	p := newPublisher(t, n, transport.PublisherConfig{Endpoint: address, ReplayEndpoint: replayAddress})
@@ -238,11 +237,11 @@ func testStranger(t *testing.T, answer []byte) {
 	if seen.Connects != 1 || seen.Disconnects != 0 {
 		t.Errorf("%d connects and %d disconnects: the stranger was taken for an engine", seen.Connects, seen.Disconnects)
 	}
-	// The request was made before there was an engine, and is still answered.
+	// The request was made before the engine existed, and must still get its reply.
 	rr.Await(t, "the answer", func(s transporttest.Seen) bool { return len(s.Messages) > 0 && s.Connects == 1 })
 }
 
-// dealer is a bare requester, without the manners of the real one.
+// dealer returns a plain libzmq DEALER, which can send malformed requests and leave replies unread.
 func dealer(t *testing.T, endpoint string, highWater int) *zmq4.Socket {
 	t.Helper()
 	ctx, err := zmq4.NewContext()
@@ -269,7 +268,7 @@ func dealer(t *testing.T, endpoint string, highWater int) *zmq4.Socket {
 	return s
 }
 
-// TestReplayRequestShapes: whatever is not exactly [empty][8 bytes] gets silence.
+// TestReplayRequestShapes checks that the publisher ignores every request that is not [empty][8 bytes].
 func TestReplayRequestShapes(t *testing.T) {
 	n := newNetwork(t, zmq.Config{})
 	p := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", ReplayEndpoint: "tcp://127.0.0.1:*"})
@@ -290,7 +289,7 @@ func TestReplayRequestShapes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Requests are answered in turn: were one of those answered, it would come first.
+	// Requests are served in order, so a reply to a malformed one would arrive before this one's.
 	if _, err := s.SendMessage([][]byte{{}, bytes.Repeat([]byte{0xff}, 8)}); err != nil {
 		t.Fatal(err)
 	}
@@ -306,8 +305,8 @@ func TestReplayRequestShapes(t *testing.T) {
 	}
 }
 
-// TestRouterDropsSilently: a requester that does not drain loses parts of a long
-// replay, in the middle and at the end, and nobody says so.
+// TestRouterDropsSilently shows that a requester that does not read loses parts of a long replay, in the
+// middle and at the end, without any error.
 func TestRouterDropsSilently(t *testing.T) {
 	n := newNetwork(t, zmq.Config{})
 	const batches = 10_000
@@ -323,8 +322,7 @@ func TestRouterDropsSilently(t *testing.T) {
 	if _, err := s.SendMessage([][]byte{{}, make([]byte, 8)}); err != nil {
 		t.Fatal(err)
 	}
-	// A second requester is answered after the first, so its answer says that the
-	// first replay is over.
+	// The second requester is served after the first, so its reply shows that the first replay is over.
 	second := dealer(t, p.ReplayEndpoint(), 0)
 	if _, err := s.SendMessage([][]byte{{}, bytes.Repeat([]byte{0xff}, 8)}); err != nil {
 		t.Fatal(err)

@@ -17,46 +17,48 @@ const (
 	// overdueAfter is the age of input that an audit should have reported.
 	overdueAfter = transport.LateAfter + 2*auditEvery
 
-	// An empty socket does not prove that a late connection has caught up: the publisher may still
-	// be emptying its own queue. The proof is a calmWindow with less than calmBytes, which is
-	// several times an engine's rate. After a window with more, it is calmAfterFlood of them, or
-	// maxSettle in which the loop keeps up.
+	// An empty socket does not prove that a late connection has caught up: the publisher may still be
+	// emptying its own queue. The proof is one calm window: a calmWindow with less than calmBytes of
+	// input, which is several times an engine's rate. After a window with more input, calmAfterFlood calm
+	// windows are required. A connection that the loop keeps up with for maxSettle has caught up anyway.
 	calmWindow, calmBytes = 100 * time.Millisecond, 128 << 10
 	calmAfterFlood        = 5
 	maxSettle             = 10 * time.Second
 )
 
-// lateness is the part of a connection that dates its unread input.
+// lateness is the part of a connection that tracks the age of its unread input. The loop goroutine owns it.
 type lateness struct {
-	since    time.Time // while it is queued: no unread byte arrived earlier
-	received int64     // bytes
+	since    time.Time // while the connection is queued: no unread byte arrived before this time
+	received int64     // total bytes read from the socket
 
-	late     bool      // it is in audit.late
-	reported time.Time // since, when it was last overdue
-	keptUp   time.Time // since when it has not been overdue; zero while it is
+	late     bool      // the connection is in audit.late
+	reported time.Time // value of since at the last audit that found the input older than LateAfter
+	keptUp   time.Time // time of the last such audit; the loop has kept up since
 	window   time.Time // start of the current calmWindow
-	before   int64     // received at that time
-	calmLeft int       // windows that must still be calm
+	before   int64     // value of received at the start of the window
+	calmLeft int       // calm windows still required
 }
 
-// audit is the part of a loop that finds late connections.
+// audit is the part of a loop that finds late connections. The first group of fields belongs to the loop
+// goroutine.
 type audit struct {
-	report  func([]transport.Backlog)
-	last    time.Time
-	horizon time.Time // input that the latest poll found arrived after it
-	late    []*conn
-	list    []transport.Backlog
+	report  func([]transport.Backlog) // callback of OnBacklog; nil disables audits
+	last    time.Time                 // time of the last audit
+	horizon time.Time                 // the input that the latest poll found arrived after this time
+	late    []*conn                   // connections that are reported as late
+	list    []transport.Backlog       // reused argument of report
 
-	// These are for other goroutines.
-	epoch   time.Time
-	oldest  atomic.Int64 // after epoch: no unread, unreported byte arrived earlier
+	// Unreported reads these fields from any goroutine.
+	epoch   time.Time    // base time for oldest; immutable
+	oldest  atomic.Int64 // nanoseconds after epoch; no unread, unreported byte arrived earlier
 	reading atomic.Bool  // the loop may have input that its epoll set no longer shows
 }
 
+// publish sets the time from which Unreported measures the age of input.
 func (a *audit) publish(oldest time.Time) { a.oldest.Store(int64(oldest.Sub(a.epoch))) }
 
-// idleUntil notes that the loop has no input and waits. Input ends the wait at once, so it is
-// late only if the loop misses the deadline too.
+// idleUntil records that the loop has no input and waits until deadline. Input ends the wait at once, so it
+// can be late only if the loop also misses the deadline.
 func (a *audit) idleUntil(deadline time.Time) {
 	if deadline.IsZero() || a.report == nil {
 		a.oldest.Store(math.MaxInt64)
@@ -65,7 +67,7 @@ func (a *audit) idleUntil(deadline time.Time) {
 	}
 }
 
-// woke ends idleUntil.
+// woke records the end of the wait that idleUntil began.
 func (a *audit) woke() {
 	if a.report != nil {
 		a.publish(a.horizon)
@@ -75,9 +77,10 @@ func (a *audit) woke() {
 // OnBacklog implements transport.BacklogLoop.
 func (l *loop) OnBacklog(report func([]transport.Backlog)) { l.audit.report = report }
 
-// auditInput runs between a poll and its reads.
+// auditInput reports the late connections, about once per auditEvery. It must run after a poll and before
+// the reads of that turn.
 func (l *loop) auditInput() {
-	a, now := &l.audit, l.fresh
+	a, now := &l.audit, l.lastPoll
 	if a.report == nil || now.Sub(a.last) < auditEvery && now.Sub(a.horizon) < auditEvery {
 		return
 	}
@@ -131,7 +134,7 @@ func (c *conn) caughtUp(now time.Time) bool {
 // Unreported implements transport.BacklogLoop.
 func (l *loop) Unreported(now time.Time) time.Duration {
 	age := now.Sub(l.audit.epoch) - time.Duration(l.audit.oldest.Load())
-	// The loop sets reading before it takes events, so this order misses none.
+	// The loop sets reading before it takes events, so checking the events first misses no input.
 	if age < overdueAfter || !l.hasEvents() && !l.audit.reading.Load() {
 		return 0
 	}
@@ -142,7 +145,7 @@ func (l *loop) Unreported(now time.Time) time.Duration {
 func (l *loop) hasEvents() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.mu.ended { // the descriptor is closed next
+	if l.mu.ended { // the epoll descriptor is closed or about to be
 		return false
 	}
 	n, err := unix.Poll([]unix.PollFd{{Fd: int32(l.epoll), Events: unix.POLLIN}}, 0)

@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
-// audited drives auditInput with a made-up clock and one connection.
+// audited drives auditInput with a fake clock and one connection.
 type audited struct {
 	l    *loop
 	c    *conn
@@ -16,18 +16,19 @@ type audited struct {
 }
 
 func newAudited() *audited {
-	a := &audited{l: &loop{fresh: time.Unix(1000, 0)}}
+	a := &audited{l: &loop{lastPoll: time.Unix(1000, 0)}}
 	a.c = &conn{loop: a.l, role: &role{subscription: &subscription{}}, established: true}
 	a.c.owner = a.c
 	a.l.OnBacklog(func(b []transport.Backlog) { a.late = len(b) > 0 })
 	return a
 }
 
-// run takes turns for d, each with new input. It returns when the connection was last late.
+// run simulates loop turns for d, each with new input. It returns the offset from its start at which the
+// connection was last reported late, or 0.
 func (a *audited) run(d time.Duration, bytesPerSecond int64, keepsUp bool) (lateUntil time.Duration) {
 	const turn = 5 * time.Millisecond
 	for at := turn; at <= d; at += turn {
-		a.l.audit.horizon, a.l.fresh = a.l.fresh, a.l.fresh.Add(turn)
+		a.l.audit.horizon, a.l.lastPoll = a.l.lastPoll, a.l.lastPoll.Add(turn)
 		if !a.c.queued {
 			a.c.since = a.l.audit.horizon
 			a.l.enqueue(&a.c.watched)
@@ -74,7 +75,7 @@ func TestLateConnections(t *testing.T) {
 	}
 }
 
-// A loop that does not run is behind only if something has arrived.
+// TestUnreportedInput checks that a loop that is not running counts as behind only if input has arrived.
 func TestUnreportedInput(t *testing.T) {
 	r := transporttest.NewRecorder()
 	l, p, on := subscribed(t, Config{}, r)

@@ -12,17 +12,17 @@ import (
 // acceptsPerTurn bounds the connections that a listener accepts before other sockets are served.
 const acceptsPerTurn = 64
 
-// listener accepts any number of peers on a bound endpoint.
+// listener accepts any number of peers on a bound endpoint. All fields belong to the loop goroutine.
 type listener struct {
 	watched
 	receiver
 	loop  *loop
-	what  string
+	what  string // for errors and logs: "subscribe tcp://..."
 	role  role
-	conns map[*conn]struct{}
+	conns map[*conn]struct{} // accepted connections that are open
 
 	retrying bool      // accept failed, and a timer will try again
-	warnAt   time.Time // no warning is logged before
+	warnAt   time.Time // earliest time of the next warning
 }
 
 func (l *loop) listen(what string, e endpoint, r role, recv receiver) (*listener, error) {
@@ -57,7 +57,7 @@ func (e endpoint) listen() (int, error) {
 	}
 	if e.ipcFile() {
 		if info, err := os.Lstat(e.ipc); err == nil && info.Mode()&os.ModeSocket != 0 {
-			_ = os.Remove(e.ipc) // left by a dead process; bind reports a failure
+			_ = os.Remove(e.ipc) // left by a dead process; if removal fails, bind reports it
 		}
 	}
 	if err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err == nil {

@@ -18,74 +18,77 @@ import (
 )
 
 const (
-	// turnTime bounds how long sockets are drained before posts, timers and
-	// connection events get their turn. It is looked at after each read.
+	// turnTime bounds how long sockets are drained before posts, timers and the next poll run. It is
+	// checked between reads and every clockEvery messages.
 	turnTime = 5 * time.Millisecond
-	// socketCalls bounds how many reads
-	// one socket gets before the next ready one.
-	socketCalls = 4
+	// readsPerTurn bounds the reads of one socket before the next ready socket is served.
+	readsPerTurn = 4
 	// pollEvents is how many events one epoll call can report.
 	pollEvents = 512
 )
 
 // loop implements transport.Loop.
 type loop struct {
+	// Immutable after construction.
 	net   *Network
-	ctx   *zmq4.Context
+	ctx   *zmq4.Context // libzmq context, for publishers' sockets
 	name  string
 	log   *slog.Logger
-	ended func() // called once, when Run has returned
+	ended func() // called once, as the last step of Run
 
-	// Touched only by the goroutine of Run.
-	epoll     int
-	waiter    waiter
-	wakeFD    int
-	events    []unix.EpollEvent
-	sockets   map[transport.Socket]struct{}
-	conns     map[*conn]struct{}
-	slots     []slot // what the epoll events name
-	freeSlots []int32
-	ready     queue  // sockets to drain, each on one of the queues at most once
-	patient   queue  // those that give way to the others
-	scratch   []byte // the read buffer
-	group     []byte // the first reads of a group of sockets
-	frames    [][]byte
-	timers    timers.Heap
-	running   []func() // posts taken by this turn
-	closing   bool
-	lookups   struct { // goroutines that wait for the name service
+	// These fields belong to the goroutine of Run. Other goroutines use epoll and wakeFD only under mu.
+	epoll       int                           // epoll set of all sockets and wakeFD
+	waiter      waiter                        // blocks on epoll in the runtime's poller
+	wakeFD      int                           // eventfd that wakes the loop
+	events      []unix.EpollEvent             // result buffer of pollNow
+	sockets     map[transport.Socket]struct{} // open sockets; end closes them
+	conns       map[*conn]struct{}            // open connections; each sweep visits them
+	slots       []pollSlot                    // indexed by the Fd field of an epoll event
+	freeSlots   []int32                       // unused indexes of slots
+	ready       queue                         // sockets to drain; a socket is on one queue, at most once
+	lowPriority queue                         // replays to drain, after the ready queue
+	scratch     []byte                        // the read buffer
+	group       []byte                        // buffer for the first reads of a group of sockets
+	frames      [][]byte                      // reused for the frames of the current message
+	timers      timers.Heap                   // timers of AfterFunc
+	running     []func()                      // posts that runPosts is executing
+	closing     bool                          // end has begun; new sockets and timers are refused
+	lookups     struct {                      // DNS lookup goroutines; end cancels and awaits them
 		ctx    context.Context
 		cancel context.CancelFunc
 		wait   sync.WaitGroup
 	}
-	// fresh is when the last poll began.
-	fresh    time.Time
-	load     batching.Load
-	caughtUp time.Time // when the loop last had nothing to read
-	sweeping bool      // a sweep is scheduled
+	// lastPoll is when the last poll began.
+	lastPoll time.Time
+	load     batching.Load // message rate, which determines the batch delay
+	caughtUp time.Time     // when the loop last had nothing to read
+	sweeping bool          // a sweep is scheduled
 	// replays counts the open replay sockets, and newReplays those without a reply.
 	replays, newReplays int
 	pace                func() time.Duration // see SetPace; may be nil
-	audit               audit
-	served              int // sockets drained since the last rest
-	restTimer           *time.Timer
+	audit               audit                // late-input tracking; other goroutines read part of it
+	served              int                  // sockets drained from ready since the ready queues were last empty
+	delayTimer          *time.Timer          // reused by batchDelay
 
-	posted chan struct{} // holds a token while posts wait; it ends a paced rest
+	posted chan struct{} // has a token while posts are pending; ends a paced delay; used by any goroutine
 
-	delivering                     *conn // whose handler may be running
-	streamSegments, replaySegments segmentPool
+	// These fields also belong to the goroutine of Run.
+	delivering                     *conn       // the connection whose handler may be running, or nil
+	streamSegments, replaySegments segmentPool // backlog memory of live streams and of replays
 
+	// count holds the atomic counters that Stats reads.
 	count struct {
 		sockets                                                atomic.Int64
 		messages, bytes, wakeups, tasks, connects, disconnects atomic.Uint64
 	}
 
+	// mu guards the state that is shared with other goroutines.
 	mu struct {
 		sync.Mutex
-		posts    []func()
-		sleeping bool // about to wait: a post must wake it
-		started  bool
-		ended    bool // posts are refused and wakeFD is closed
+		posts    []func() // posted functions that runPosts has not taken yet
+		sleeping bool     // the loop is waiting or about to, so a post must wake it
+		started  bool     // Run was called
+		ended    bool     // posts are refused and wakeFD is closed
 	}
 }
 
@@ -98,7 +101,7 @@ func newLoop(n *Network, ctx *zmq4.Context, name string, ended func()) *loop {
 		streamSegments: segmentPool{used: &n.streamBytes, limit: n.cfg.ReceiveBytes},
 		replaySegments: segmentPool{used: &n.replayBytes, limit: n.cfg.ReceiveBytes},
 		epoll:          -1, wakeFD: -1,
-		restTimer: time.NewTimer(0), posted: make(chan struct{}, 1),
+		delayTimer: time.NewTimer(0), posted: make(chan struct{}, 1),
 	}
 	l.audit.epoch = time.Now()
 	l.audit.idleUntil(time.Time{})
@@ -114,15 +117,14 @@ func (l *loop) Post(fn func()) bool {
 		return false
 	}
 	if len(l.mu.posts) == 0 {
-		l.posted <- struct{}{} // runPosts has emptied it
+		l.posted <- struct{}{} // cannot block: runPosts removed the token when it took the posts
 	}
 	l.mu.posts = append(l.mu.posts, fn)
 	l.wakeLocked()
 	return true
 }
 
-// wakeLocked writes to the descriptor under the lock, because the end of the loop
-// closes it under the same lock.
+// wakeLocked wakes the loop if it is waiting. The caller must hold mu, because end closes wakeFD under mu.
 func (l *loop) wakeLocked() {
 	if !l.mu.sleeping {
 		return
@@ -130,7 +132,7 @@ func (l *loop) wakeLocked() {
 	l.mu.sleeping = false
 	var one [8]byte
 	binary.NativeEndian.PutUint64(one[:], 1)
-	// The only possible failure is a counter near 2^64: then it is awake anyway.
+	// The write can fail only if the counter is near 2^64, and then a wake-up is already pending.
 	_, _ = unix.Write(l.wakeFD, one[:])
 }
 
@@ -159,19 +161,19 @@ func (l *loop) Run(ctx context.Context) error {
 		l.timers.Run(time.Now())
 		l.poll(ctx)
 		l.auditInput()
-		if l.ready.len()+l.patient.len() > 0 {
+		if l.ready.len()+l.lowPriority.len() > 0 {
 			onlyReplays := l.ready.len() == 0
 			l.drainReady()
 			l.audit.reading.Store(l.ready.len() > 0)
-			l.runPosts() // what was read may have led to some
-			l.rest(onlyReplays)
+			l.runPosts() // handlers may have posted functions
+			l.batchDelay(onlyReplays)
 		}
 	}
 	l.end()
 	return nil
 }
 
-// open makes the descriptors of the loop.
+// open creates the loop's descriptors and buffers.
 func (l *loop) open() error {
 	var err error
 	if l.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
@@ -188,12 +190,12 @@ func (l *loop) open() error {
 		return fmt.Errorf("epoll_ctl: %w", err)
 	}
 	l.scratch, l.group = make([]byte, readSize), make([]byte, groupBytes+readSize)
-	l.fresh = time.Now()
+	l.lastPoll = time.Now()
 	l.events = make([]unix.EpollEvent, pollEvents)
 	return nil
 }
 
-// end refuses further posts, runs those that were accepted, and closes all.
+// end refuses further posts, runs the accepted ones, and closes all sockets and descriptors.
 func (l *loop) end() {
 	l.closing = true
 	l.mu.Lock()
@@ -219,7 +221,7 @@ func (l *loop) end() {
 	l.ended()
 }
 
-// runPosts runs what was posted up to now, and nothing that those post.
+// runPosts runs the functions posted so far. Functions that they post wait for the next call.
 func (l *loop) runPosts() {
 	l.mu.Lock()
 	l.running, l.mu.posts = l.mu.posts, l.running[:0]
@@ -235,7 +237,7 @@ func (l *loop) runPosts() {
 	}
 }
 
-// add counts a socket against Config.MaxSockets and closes it when the loop ends.
+// add counts a socket against Config.MaxSockets and registers it to be closed when the loop ends.
 func (l *loop) add(s transport.Socket) error {
 	if l.net.sockets.Add(1) > int64(l.net.cfg.MaxSockets) {
 		l.net.sockets.Add(-1)

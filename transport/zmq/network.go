@@ -12,34 +12,35 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// ErrOpen: the network cannot be closed, loops or publishers still use it.
+// ErrOpen is returned by Network.Close while loops or publishers still use the network.
 var ErrOpen = errors.New("still in use")
 
 // Network owns loops and publishers, and the libzmq context of the publishers. It
 // implements transport.Network. Safe for concurrent use.
 type Network struct {
-	cfg Config
+	cfg Config // immutable
 
-	monitors atomic.Uint64 // names of monitor endpoints given out
-	sockets  atomic.Int64
+	monitors atomic.Uint64 // counter for unique monitor endpoint names
+	sockets  atomic.Int64  // open sockets of all loops; limited by Config.MaxSockets
 	// streamBytes and replayBytes are the read-ahead memory in use.
 	streamBytes, replayBytes atomic.Int64
 
+	// mu guards the fields that it contains.
 	mu struct {
 		sync.Mutex
-		ctx        *zmq4.Context // nil before the first use
-		closed     bool
-		users      int            // loops and publishers that are not closed
-		publishers []*engineLoop  // started with the first publisher
-		next       int            // the publisher loop that gets the next publisher
-		unheard    []*zmq4.Socket // monitors whose event has not come; see awaitClosed
+		ctx             *zmq4.Context  // nil before the first use
+		closed          bool           // Close has begun, so new loops and publishers are refused
+		users           int            // loops and publishers that are not closed
+		publishers      []*engineLoop  // publisher loops, each started on first use
+		next            int            // index of the loop for the next publisher
+		pendingMonitors []*zmq4.Socket // monitors whose event has not arrived; see awaitClosed
 	}
 }
 
 var _ transport.Network = (*Network)(nil)
 
-// New returns a network that holds nothing yet: threads and descriptors come with
-// the first loop or publisher. It fails only on a bad configuration.
+// New returns an idle network. Threads and descriptors are created with the first loop or publisher. New
+// fails only on an invalid configuration.
 func New(cfg Config) (*Network, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -47,11 +48,11 @@ func New(cfg Config) (*Network, error) {
 	return &Network{cfg: cfg.withDefaults()}, nil
 }
 
-// engineLoop is a loop that serves publishers.
+// engineLoop is a loop that serves publishers. The network runs it until Close.
 type engineLoop struct {
 	*loop
 	cancel context.CancelFunc
-	done   chan struct{}
+	done   chan struct{} // closed when Run has returned
 }
 
 // NewLoop implements transport.Network. A loop counts as in use until its Run has
@@ -64,7 +65,7 @@ func (n *Network) NewLoop(name string) (transport.Loop, error) {
 	return newLoop(n, ctx, name, n.release), nil
 }
 
-// acquire returns the context for one more user.
+// acquire registers a user of the network and returns the libzmq context. release undoes it.
 func (n *Network) acquire() (*zmq4.Context, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -99,8 +100,8 @@ func (n *Network) contextLocked() (*zmq4.Context, error) {
 	return ctx, nil
 }
 
-// engineLoop returns the loop for the next publisher, in turn, and starts it when
-// it is the first use.
+// engineLoop registers a publisher as a user and returns its loop. Loops are assigned round-robin and
+// started on first use.
 func (n *Network) engineLoop() (*engineLoop, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -129,9 +130,8 @@ func (n *Network) engineLoop() (*engineLoop, error) {
 	return n.mu.publishers[i], nil
 }
 
-// Close ends the context: its threads are gone when it returns. It fails with
-// ErrOpen while a loop has not ended or a publisher is not closed, and waits at
-// most for the publishers' linger of one second.
+// Close terminates the libzmq context and waits for its threads, at most for the publishers' linger of one
+// second. It fails with ErrOpen while a loop has not ended or a publisher is not closed.
 func (n *Network) Close() error {
 	n.mu.Lock()
 	if n.mu.closed {
@@ -144,7 +144,7 @@ func (n *Network) Close() error {
 		return fmt.Errorf("close zmq network: %w by %d loops and publishers", ErrOpen, users)
 	}
 	n.mu.closed = true
-	ctx, loops, unheard := n.mu.ctx, n.mu.publishers, n.mu.unheard
+	ctx, loops, pendingMonitors := n.mu.ctx, n.mu.publishers, n.mu.pendingMonitors
 	n.mu.Unlock()
 
 	for _, e := range loops {
@@ -155,7 +155,7 @@ func (n *Network) Close() error {
 		return nil
 	}
 	var errs []error
-	for _, pair := range unheard {
+	for _, pair := range pendingMonitors {
 		errs = append(errs, pair.Close())
 	}
 	if err := errors.Join(append(errs, ctx.Term())...); err != nil {

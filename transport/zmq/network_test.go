@@ -123,7 +123,8 @@ func TestCloseNetwork(t *testing.T) {
 	}
 }
 
-// TestOutOfSockets: the limit is an error of one call, and nothing is lost or left.
+// TestOutOfSockets checks that the socket limit fails only the call that exceeds it. Existing sockets keep
+// working and no descriptor leaks.
 func TestOutOfSockets(t *testing.T) {
 	n := newNetwork(t, zmq.Config{MaxSockets: 40})
 	p := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
@@ -153,7 +154,7 @@ func TestOutOfSockets(t *testing.T) {
 				s.Close()
 			}
 		})
-		r.AwaitStream(t, p, "") // the one that was there still works
+		r.AwaitStream(t, p, "") // the first subscription still works
 		await(t, "the descriptors to be closed", func() (string, bool) {
 			now := openFiles(t)
 			return fmt.Sprintf("%d before, %d now", before, now), now <= before+2
@@ -161,7 +162,7 @@ func TestOutOfSockets(t *testing.T) {
 	}
 }
 
-// await polls for something that nobody signals.
+// await polls ok until it reports true, and fails the test after 20 s.
 func await(t testing.TB, what string, ok func() (seen string, ok bool)) {
 	t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
@@ -177,8 +178,7 @@ func await(t testing.TB, what string, ok func() (seen string, ok bool)) {
 	}
 }
 
-// TestIPCFiles: a file left by a process that died is taken over, one that is
-// served is not.
+// TestIPCFiles checks that binding replaces a stale socket file, but not one that has a listener.
 func TestIPCFiles(t *testing.T) {
 	n := newNetwork(t, zmq.Config{})
 	path := filepath.Join(t.TempDir(), "socket")
@@ -207,7 +207,7 @@ func TestIPv6(t *testing.T) {
 	n := newNetwork(t, zmq.Config{})
 	p, err := n.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://[::1]:*"})
 	if ln, lerr := net.Listen("tcp6", "[::1]:0"); lerr != nil {
-		// No IPv6 here: then it must be an error like any other address that is not ours.
+		// Without IPv6, the bind must fail as it does for any other non-local address.
 		if !errors.Is(err, transport.ErrEndpoint) {
 			t.Errorf("bind without IPv6: %v", err)
 		}

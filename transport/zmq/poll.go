@@ -9,10 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// slot is one descriptor in the epoll set. The generation tells a late event of a
-// closed socket from one of the socket that took its place.
-type slot struct {
-	s          *watched
+// pollSlot is one descriptor in the epoll set. Slots are reused, so each event carries the generation, which
+// distinguishes a late event of a closed socket from an event of its successor.
+type pollSlot struct {
+	s          *watched // nil while the slot is free
 	generation int32
 }
 
@@ -20,28 +20,29 @@ type slot struct {
 type pollable interface {
 	// signalled gets epoll events. It must not call handlers.
 	signalled(events uint32)
-	// drain handles input until there is none, its share is used up or the turn is over. It
-	// always makes some progress, and reports whether input remains.
+	// drain handles input until none is left, the socket's limit per turn is reached or until has passed.
+	// It always makes some progress, and reports whether input remains.
 	drain(until time.Time) (more bool)
 }
 
-// watched is the loop's state of a pollable.
+// watched is the loop's state of a pollable. It belongs to the loop goroutine.
 type watched struct {
-	owner   pollable
-	fd      int
-	slot    int32
-	queued  bool // on a queue of the loop
-	patient bool // drained after the others
-	closed  bool
+	owner       pollable
+	fd          int
+	slot        int32 // index in loop.slots
+	queued      bool  // on a queue of the loop
+	lowPriority bool  // uses loop.lowPriority instead of loop.ready
+	closed      bool  // removed from the epoll set
 }
 
 // wakeSlot is the event id of wakeFD.
 const wakeSlot = -1
 
-// poll looks at all descriptors, and waits when there is nothing else to do.
+// poll collects epoll events and passes them to their sockets. If no socket is queued and no post is
+// pending, it waits for an event, the next timer or the next audit.
 func (l *loop) poll(ctx context.Context) {
-	wait := l.ready.len()+l.patient.len() == 0
-	var until time.Time // zero = for ever
+	wait := l.ready.len()+l.lowPriority.len() == 0
+	var until time.Time // zero = no deadline
 	if at, ok := l.timers.Next(); ok && wait {
 		until = at
 		wait = time.Until(at) > 0
@@ -56,15 +57,15 @@ func (l *loop) poll(ctx context.Context) {
 	l.mu.sleeping = wait
 	l.mu.Unlock()
 
-	l.audit.horizon = l.fresh
-	n := l.look()
+	l.audit.horizon = l.lastPoll
+	n := l.pollNow()
 	if n == 0 && wait {
 		l.audit.idleUntil(until)
 		l.waiter.wait(until, func() bool {
-			n = l.look()
+			n = l.pollNow()
 			return n > 0
 		})
-		if l.caughtUp, l.audit.horizon = l.fresh, l.fresh; !until.IsZero() && until.Before(l.fresh) {
+		if l.caughtUp, l.audit.horizon = l.lastPoll, l.lastPoll; !until.IsZero() && until.Before(l.lastPoll) {
 			l.audit.horizon = until
 		}
 		l.audit.woke()
@@ -76,7 +77,7 @@ func (l *loop) poll(ctx context.Context) {
 		if n < len(l.events) {
 			break
 		}
-		n = l.look() // a full answer may hide more
+		n = l.pollNow() // the buffer was full, so more events may be pending
 	}
 	l.count.wakeups.Add(1)
 	l.mu.Lock()
@@ -84,10 +85,10 @@ func (l *loop) poll(ctx context.Context) {
 	l.mu.Unlock()
 }
 
-// look asks for events without waiting. It does not tell the runtime of the system call,
-// which takes a microsecond.
-func (l *loop) look() int {
-	l.fresh = time.Now()
+// pollNow reads events into l.events without waiting, and returns their number. The call takes about a
+// microsecond, so it uses a raw system call that does not notify the runtime.
+func (l *loop) pollNow() int {
+	l.lastPoll = time.Now()
 	l.audit.reading.Store(true)
 	n, _, errno := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(l.epoll), uintptr(unsafe.Pointer(unsafe.SliceData(l.events))), uintptr(len(l.events)), 0, 0, 0)
 	if errno != 0 {
@@ -102,7 +103,7 @@ func (l *loop) look() int {
 func (l *loop) signalled(ev unix.EpollEvent) {
 	if ev.Fd == wakeSlot {
 		var b [8]byte
-		_, _ = unix.Read(l.wakeFD, b[:]) // empties it; nothing is in the number
+		_, _ = unix.Read(l.wakeFD, b[:]) // resets the eventfd; the value is irrelevant
 		return
 	}
 	sl := l.slots[ev.Fd]
@@ -112,14 +113,14 @@ func (l *loop) signalled(ev unix.EpollEvent) {
 	sl.s.owner.signalled(ev.Events)
 }
 
-// enqueue has the socket drained in this turn or the next.
+// enqueue adds the socket to its drain queue, unless it is already queued or closed.
 func (l *loop) enqueue(s *watched) {
 	if s.queued || s.closed {
 		return
 	}
 	s.queued = true
-	if s.patient {
-		l.patient.add(s)
+	if s.lowPriority {
+		l.lowPriority.add(s)
 	} else {
 		l.ready.add(s)
 	}
@@ -133,7 +134,7 @@ func (l *loop) watch(s *watched, owner pollable, fd int, events uint32) error {
 		l.freeSlots = l.freeSlots[:n-1]
 	} else {
 		i = int32(len(l.slots))
-		l.slots = append(l.slots, slot{})
+		l.slots = append(l.slots, pollSlot{})
 	}
 	sl := &l.slots[i]
 	sl.generation++

@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// Whoever only looks whether the port is open is no publisher that came or went.
+// TestPortCheck checks that a TCP connection without a handshake counts neither as connect nor as disconnect.
 func TestPortCheck(t *testing.T) {
 	n := newNetwork(t, zmq.Config{})
 	address := freePort(t)

@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// maxQueued bounds what Publish queues before it waits, as vLLM's queue does.
+// Limits of a publisher's command queue. Publish blocks when the queue is full, as vLLM's publisher does.
 const (
 	maxQueuedCommands = 16_384
 	maxQueuedBytes    = 64 << 20
@@ -21,26 +21,29 @@ const (
 // publisher implements transport.Publisher. Its sockets belong to one of the
 // network's publisher loops; the methods queue commands for it.
 type publisher struct {
+	// Immutable after construction.
 	cfg  transport.PublisherConfig
 	net  *Network
 	loop *engineLoop
 
-	// Touched only by the loop until close hands them over.
+	// These fields belong to the loop goroutine.
 	pub     *socket
-	router  *socket // nil without a replay endpoint
-	ring    ring
-	running []command
+	router  *socket   // nil without a replay endpoint
+	ring    ring      // replay buffer
+	running []command // commands that flush is executing
 
+	// The addresses in use, with real ports. Immutable once NewPublisher returns.
 	endpoint, replayEndpoint string
 
+	// mu guards the fields that it contains.
 	mu struct {
 		sync.Mutex
-		room     sync.Cond // signalled when the queue was taken
-		queue    []command
-		bytes    int
-		posted   bool // the loop has been told of the queue
-		closed   bool
-		closeErr error
+		notFull  sync.Cond // broadcast when flush takes the queue, and by Close
+		queue    []command // commands that flush has not taken yet
+		bytes    int       // payload bytes in queue
+		posted   bool      // a flush is posted to the loop
+		closed   bool      // Close was called
+		closeErr error     // result of the first Close
 	}
 }
 
@@ -53,14 +56,15 @@ const (
 	commandForget
 )
 
+// command is one queued call of a publisher method.
 type command struct {
 	kind   commandKind
-	rec    record
-	frames [][]byte
+	rec    record   // for commandPublish and commandRecord
+	frames [][]byte // for commandRaw
 }
 
-// NewPublisher implements transport.Network. Publishers share a few threads: a
-// mock fleet of thousands needs no more.
+// NewPublisher implements transport.Network. Publishers share Config.PublisherLoops loops, so a mock fleet
+// of thousands needs only a few threads.
 func (n *Network) NewPublisher(cfg transport.PublisherConfig) (transport.Publisher, error) {
 	pe, err := parseEndpoint(cfg.Endpoint, !cfg.Connect)
 	if err != nil {
@@ -82,7 +86,7 @@ func (n *Network) NewPublisher(cfg transport.PublisherConfig) (transport.Publish
 		cfg.HighWater = defaultSendHighWater
 	}
 	p := &publisher{cfg: cfg, net: n, ring: ring{limit: cfg.Buffer}}
-	p.mu.room.L = &p.mu.Mutex
+	p.mu.notFull.L = &p.mu.Mutex
 	if p.loop, err = n.engineLoop(); err != nil {
 		return nil, fmt.Errorf("publisher %s: %w", cfg.Endpoint, err)
 	}
@@ -126,7 +130,7 @@ func (p *publisher) open(pe, re endpoint) (err error) {
 	if re.text == "" {
 		return nil
 	}
-	// Marks of the ROUTER are left at libzmq's 1,000, as engines leave them.
+	// The ROUTER keeps libzmq's default high-water marks of 1,000, as it does in engines.
 	p.router, err = p.loop.newSocket(zmq4.ROUTER, "replay "+re.text, (*replayServer)(p).deliver, func(zs *zmq4.Socket) error {
 		if err := re.tune(zs, 0, 1<<20); err != nil {
 			return fmt.Errorf("publisher replay %s: %w", re.text, err)
@@ -143,7 +147,7 @@ func (p *publisher) open(pe, re endpoint) (err error) {
 	return nil
 }
 
-// enqueue queues a command and waits for room first.
+// enqueue queues a command for the loop. It blocks while the queue is full.
 func (p *publisher) enqueue(op string, c command) error {
 	size := len(c.rec.payload)
 	for _, f := range c.frames {
@@ -152,7 +156,7 @@ func (p *publisher) enqueue(op string, c command) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for !p.mu.closed && len(p.mu.queue) > 0 && (len(p.mu.queue) >= maxQueuedCommands || p.mu.bytes+size > maxQueuedBytes) {
-		p.mu.room.Wait()
+		p.mu.notFull.Wait()
 	}
 	if p.mu.closed {
 		return fmt.Errorf("%s on %s: %w", op, p.cfg.Endpoint, transport.ErrClosed)
@@ -202,12 +206,12 @@ func (p *publisher) Endpoint() string { return p.endpoint }
 // ReplayEndpoint implements transport.Publisher.
 func (p *publisher) ReplayEndpoint() string { return p.replayEndpoint }
 
-// flush carries out what is queued, on the loop.
+// flush executes the queued commands. It runs on the loop.
 func (p *publisher) flush() {
 	p.mu.Lock()
 	p.running, p.mu.queue = p.mu.queue, p.running[:0]
 	p.mu.bytes, p.mu.posted = 0, false
-	p.mu.room.Broadcast()
+	p.mu.notFull.Broadcast()
 	p.mu.Unlock()
 	for i := range p.running {
 		p.do(&p.running[i])
@@ -237,26 +241,25 @@ func (p *publisher) do(c *command) {
 // replayServer is the publisher as the receiver of its ROUTER.
 type replayServer publisher
 
-// deliver answers one request: [identity][empty][start, 8 bytes]. Anything else is
-// dropped in silence, as engines do.
+// deliver serves one replay request: [identity][empty][start, 8 bytes]. It silently drops any other
+// message, as engines do.
 func (r *replayServer) deliver(frames [][]byte) {
 	if len(frames) != 3 || len(frames[1]) != 0 || len(frames[2]) != 8 {
 		return
 	}
-	// Commands that were queued before the request was sent have their effect on it.
+	// Execute queued commands first, so that the replay includes all batches published before the request.
 	(*publisher)(r).flush()
 	identity, start := frames[0], binary.BigEndian.Uint64(frames[2])
 	r.ring.from(start, func(rec record) {
 		r.reply(identity, rec.topic, sequence(rec.seq), rec.payload)
 	})
 	r.reply(identity, nil, sequence(^uint64(0)), nil) // the end marker
-	// Sending has libzmq work off its commands, so a request may have been signalled
-	// for the last time.
+	// A send makes libzmq process its internal commands, which may consume the ZMQ_FD edge of another
+	// request. Drain the socket again so that no request is missed.
 	r.loop.enqueue(&r.router.watched)
 }
 
-// reply sends one reply. What does not fit below the high-water mark of that peer
-// is dropped by libzmq, which reports success.
+// reply sends one reply. libzmq drops a reply beyond the peer's high-water mark and still reports success.
 func (r *replayServer) reply(identity, topic []byte, seq [8]byte, payload []byte) {
 	var err error
 	if r.cfg.FourFrames {
@@ -269,9 +272,8 @@ func (r *replayServer) reply(identity, topic []byte, seq [8]byte, payload []byte
 	}
 }
 
-// Close implements transport.Publisher. When it returns the addresses can be
-// bound again; what was queued is still being sent, for at most a second, while
-// the network is open.
+// Close implements transport.Publisher. The addresses can be bound again when it returns. Queued messages
+// are still sent for up to one second, while the network is open.
 func (p *publisher) Close() error {
 	p.mu.Lock()
 	if p.mu.closed {
@@ -279,7 +281,7 @@ func (p *publisher) Close() error {
 		return p.mu.closeErr
 	}
 	p.mu.closed = true
-	p.mu.room.Broadcast()
+	p.mu.notFull.Broadcast()
 	p.mu.Unlock()
 
 	var pairs []*zmq4.Socket
@@ -287,7 +289,7 @@ func (p *publisher) Close() error {
 		pairs, err = p.shut()
 		return err
 	})
-	// Waiting is done here and not on the loop, which serves other publishers.
+	// Wait here instead of on the loop, which also serves other publishers.
 	for _, pair := range pairs {
 		err = errors.Join(err, p.net.awaitClosed(pair))
 	}
@@ -301,7 +303,8 @@ func (p *publisher) Close() error {
 	return err
 }
 
-// shut runs on the loop. It returns monitors that tell when the addresses are free.
+// shut sends the queued commands and closes the sockets. It runs on the loop, and returns one monitor per
+// bound socket, which reports when the address is free.
 func (p *publisher) shut() (pairs []*zmq4.Socket, err error) {
 	p.flush()
 	for _, s := range []*socket{p.pub, p.router} {
@@ -321,14 +324,14 @@ func (p *publisher) shut() (pairs []*zmq4.Socket, err error) {
 	return pairs, err
 }
 
-// watchClosing returns a monitor that reports when the I/O thread has closed what
-// the socket listens on: a restarted engine binds the address again at once.
+// watchClosing returns a monitor that reports when the I/O thread has closed the socket's listener. Close
+// waits for that, because a restarted engine binds the same address immediately.
 //
-// Unbinding would not need it, but ends the connections without what is queued.
+// Unbinding would need no monitor, but it ends the connections without sending the queued messages.
 //
-// The monitor asks for exactly one event. libzmq sends events with a blocking call:
-// one that comes after the monitor was closed holds up an I/O thread, or the thread
-// that closes sockets, for ever. MONITOR_STOPPED would be one.
+// The monitor subscribes to events of which exactly one occurs. libzmq sends events with a blocking call, so
+// an event after the monitor is closed, such as MONITOR_STOPPED, would block an I/O thread or the thread
+// that closes sockets forever.
 func (s *socket) watchClosing() (*zmq4.Socket, error) {
 	name := fmt.Sprintf("inproc://monitor-%d", s.loop.net.monitors.Add(1))
 	if err := s.zs.Monitor(name, zmq4.EVENT_CLOSED|zmq4.EVENT_CLOSE_FAILED); err != nil {
@@ -344,14 +347,15 @@ func (s *socket) watchClosing() (*zmq4.Socket, error) {
 	return pair, nil
 }
 
+// awaitClosed waits for the event of a monitor from watchClosing, and closes the monitor once it has arrived.
 func (n *Network) awaitClosed(pair *zmq4.Socket) error {
 	_, _, _, err := pair.RecvEvent(0)
 	if err == nil {
 		return pair.Close()
 	}
-	// The event may still come, so the monitor stays open until the network is closed.
+	// The event may still arrive, so the monitor stays open until the network is closed.
 	n.mu.Lock()
-	n.mu.unheard = append(n.mu.unheard, pair)
+	n.mu.pendingMonitors = append(n.mu.pendingMonitors, pair)
 	n.mu.Unlock()
 	return fmt.Errorf("an address is still bound after %v: %w", 2*publisherLinger, err)
 }

@@ -1,9 +1,9 @@
 package zmq
 
-// queue is sockets in the order in which they became ready. It keeps its memory.
+// queue is a FIFO queue of ready sockets that reuses its memory. It belongs to the loop goroutine.
 type queue struct {
-	sockets []*watched
-	first   int
+	sockets []*watched // sockets[first:] are queued
+	first   int        // index of the oldest socket
 }
 
 func (q *queue) len() int { return len(q.sockets) - q.first }

@@ -15,28 +15,28 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// names is a name service that a test controls.
-type names struct {
+// fakeResolver is a DNS resolver that a test controls.
+type fakeResolver struct {
 	mu struct {
 		sync.Mutex
-		hosts map[string]string // "" = no answer until the asker gives up
-		asked map[string]int
+		hosts   map[string]string // address by host; "" blocks the lookup until it is canceled
+		lookups map[string]int    // number of lookups by host
 	}
 }
 
-func (n *names) set(host, address string) {
+func (n *fakeResolver) set(host, address string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.mu.hosts == nil {
-		n.mu.hosts, n.mu.asked = map[string]string{}, map[string]int{}
+		n.mu.hosts, n.mu.lookups = map[string]string{}, map[string]int{}
 	}
 	n.mu.hosts[host] = address
 }
 
-func (n *names) resolve(ctx context.Context, host string) ([]netip.Addr, error) {
+func (n *fakeResolver) resolve(ctx context.Context, host string) ([]netip.Addr, error) {
 	n.mu.Lock()
 	address, known := n.mu.hosts[host]
-	n.mu.asked[host]++
+	n.mu.lookups[host]++
 	n.mu.Unlock()
 	switch {
 	case !known:
@@ -48,10 +48,9 @@ func (n *names) resolve(ctx context.Context, host string) ([]netip.Addr, error) 
 	return []netip.Addr{netip.MustParseAddr(address)}, nil
 }
 
-// TestSlowNameServer: hosts whose names are not answered hold up nobody, and the
-// loop ends all the same.
+// TestSlowNameServer checks that hanging lookups neither delay other sockets nor keep the loop from ending.
 func TestSlowNameServer(t *testing.T) {
-	var ns names
+	var ns fakeResolver
 	ns.set("slow", "")
 	ns.set("engine", "127.0.0.1")
 	n := newNetwork(t, zmq.Config{Resolve: ns.resolve})
@@ -73,10 +72,10 @@ func TestSlowNameServer(t *testing.T) {
 	}
 }
 
-// TestNameMoves: an engine that comes back under another address is found by its
-// name, as a pod that is rescheduled is.
+// TestNameMoves checks that a subscription follows a host name to a new address, as needed when a pod is
+// rescheduled.
 func TestNameMoves(t *testing.T) {
-	var ns names
+	var ns fakeResolver
 	ns.set("engine", "127.0.0.1")
 	n := newNetwork(t, zmq.Config{Resolve: ns.resolve})
 	l := startLoop(t, n)
@@ -106,9 +105,9 @@ func TestNameMoves(t *testing.T) {
 	}
 }
 
-// TestNameAppears: a host that is not known yet is asked for again.
+// TestNameAppears checks that the lookup of an unknown host is retried.
 func TestNameAppears(t *testing.T) {
-	var ns names
+	var ns fakeResolver
 	ns.set("other", "127.0.0.1")
 	n := newNetwork(t, zmq.Config{Resolve: ns.resolve})
 	l := startLoop(t, n)
@@ -126,15 +125,15 @@ func TestNameAppears(t *testing.T) {
 	await(t, "the name to be asked for", func() (string, bool) {
 		ns.mu.Lock()
 		defer ns.mu.Unlock()
-		return "", ns.mu.asked["engine"] > 0
+		return "", ns.mu.lookups["engine"] > 0
 	})
 	ns.set("engine", "127.0.0.1")
 	r.Await(t, "the answer", func(s transporttest.Seen) bool { return len(s.Messages) == 1 && s.Connects == 1 })
 }
 
-// TestClosedLoopSaysSo: posts that run at the end of a loop can open nothing any
-// more, and are told why.
-func TestClosedLoopSaysSo(t *testing.T) {
+// TestClosingLoopReturnsErrClosed checks that a post that runs during the loop's shutdown gets ErrClosed
+// when it opens a socket.
+func TestClosingLoopReturnsErrClosed(t *testing.T) {
 	n := newNetwork(t, zmq.Config{})
 	l, err := n.NewLoop("ending")
 	if err != nil {

@@ -14,10 +14,10 @@ func sequence(seq uint64) (b [8]byte) {
 	return b
 }
 
-// ring keeps the newest batches in the order in which they came.
+// ring is a publisher's replay buffer. It keeps the newest batches in order. The loop goroutine owns it.
 type ring struct {
 	records []record
-	limit   int
+	limit   int // maximum number of records
 	first   int // index of the oldest, once the ring is full
 }
 

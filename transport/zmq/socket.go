@@ -13,7 +13,7 @@ import (
 // requestsPerTurn bounds the messages that a libzmq socket receives before others are served.
 const requestsPerTurn = 256
 
-// socket is a publisher's libzmq socket in a loop's epoll set. Only the loop touches it.
+// socket is a publisher's libzmq socket in a loop's epoll set. It belongs to the loop goroutine.
 //
 // ZMQ_FD signals that libzmq has internal commands to process, and any call on the socket may
 // consume that edge. A caller that sends on a receiving socket must therefore enqueue it.
@@ -25,7 +25,7 @@ type socket struct {
 	deliver func(frames [][]byte) // nil for a socket that only sends
 }
 
-// newSocket makes a socket of the loop; configure must bind or connect it.
+// newSocket creates a libzmq socket and adds it to the loop. configure must bind or connect it.
 func (l *loop) newSocket(kind zmq4.Type, what string, deliver func([][]byte), configure func(*zmq4.Socket) error) (*socket, error) {
 	zs, err := l.ctx.NewSocket(kind)
 	if err != nil {
@@ -46,7 +46,7 @@ func (l *loop) newSocket(kind zmq4.Type, what string, deliver func([][]byte), co
 		s.Close()
 		return nil, fmt.Errorf("%s: %w", what, err)
 	}
-	l.enqueue(&s.watched) // for an edge before watch
+	l.enqueue(&s.watched) // an edge may have occurred before watch
 	return s, nil
 }
 

@@ -14,11 +14,11 @@ var (
 	dealerHandshake = framing.AppendHandshake(nil, "DEALER", "")
 )
 
-// subscription is a SUB socket.
+// subscription is a SUB socket. It is immutable after construction.
 type subscription struct {
 	transport.SubscribeHandler
-	prefetcher transport.Prefetcher // the handler, if it is one
-	topic      []byte
+	prefetcher transport.Prefetcher // the handler, if it implements Prefetcher; otherwise nil
+	topic      []byte               // prefix that messages must have
 }
 
 func (s *subscription) handler() any { return s.SubscribeHandler }
@@ -73,12 +73,12 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 	return s, nil
 }
 
-// replay is a DEALER socket to an engine's ROUTER.
+// replay is a DEALER socket to an engine's ROUTER. It belongs to the loop goroutine.
 type replay struct {
 	transport.ReplayHandler
 	dialer  *dialer
-	waiting []byte // requests made before the handshake
-	counted bool   // in loop.newReplays
+	waiting []byte // encoded requests that wait for an established connection
+	counted bool   // counted in loop.newReplays, until the first reply or Close
 }
 
 // OpenReplay implements transport.Loop.
@@ -100,7 +100,7 @@ func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.Rep
 	// network's budget limits their read-ahead: the engine silently drops what it cannot send.
 	r.dialer, err = l.dial(what, e, role{
 		handshake: dealerHandshake, peerTypes: []string{"ROUTER", "REP", "DEALER"},
-		maxMessage: maxMessage, readAhead: math.MaxInt64, patient: true,
+		maxMessage: maxMessage, readAhead: math.MaxInt64, lowPriority: true,
 	}, r)
 	if err != nil {
 		return nil, err

@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// sleeper takes a while for each message without using a processor.
+// sleeper is a handler that takes 1 ms per message without using the CPU.
 type sleeper struct{ handled *atomic.Int64 }
 
 func (sleeper) OnConnect()    {}
@@ -23,11 +23,11 @@ func (s sleeper) OnMessage([][]byte) {
 }
 func (s sleeper) OnReply(frames [][]byte) { s.OnMessage(frames) }
 
-// TestLargeMessagesHoldNobodyUp: sockets with long backlogs of large messages, which take
-// their handlers a while, let a message of another stream through after a few of them.
-func TestLargeMessagesHoldNobodyUp(t *testing.T) {
+// TestLargeMessagesDoNotDelayOtherStreams gives several sockets long backlogs of large messages and a slow
+// handler. A message of another stream must wait for only a few of them.
+func TestLargeMessagesDoNotDelayOtherStreams(t *testing.T) {
 	const busy, batches, size = 4, 1200, 16 << 10
-	for name, fill := range map[string]func(t *testing.T, l transport.Loop, p transport.Publisher, h sleeper){
+	for name, startBacklog := range map[string]func(t *testing.T, l transport.Loop, p transport.Publisher, h sleeper){
 		"streams": func(t *testing.T, l transport.Loop, p transport.Publisher, h sleeper) {
 			for range busy {
 				subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, h)
@@ -73,7 +73,7 @@ func TestLargeMessagesHoldNobodyUp(t *testing.T) {
 			subscribe(t, l, transport.SubscribeConfig{Endpoint: quiet.Endpoint()}, r)
 			r.AwaitStream(t, quiet, "")
 			h := sleeper{new(atomic.Int64)}
-			fill(t, l, large, h)
+			startBacklog(t, l, large, h)
 			begun := h.handled.Load()
 			await(t, "the backlog", func() (string, bool) {
 				n := h.handled.Load()
@@ -87,33 +87,33 @@ func TestLargeMessagesHoldNobodyUp(t *testing.T) {
 					return slices.Contains(s.Sequences(), seq)
 				})
 			}
-			// Each waits for one turn at most, some 40 messages; the rest is its way through a
-			// machine that may be busy.
-			came := h.handled.Load() - begun
-			t.Logf("%d of %d large messages came before 9 of the quiet stream", came, busy*batches)
-			if came > busy*batches/2 {
-				t.Errorf("9 messages of the quiet stream waited for %d large ones", came)
+			// Each quiet message waits for at most one turn, about 40 large messages. The limit is generous
+			// because the machine may be busy.
+			handled := h.handled.Load() - begun
+			t.Logf("%d of %d large messages came before 9 of the quiet stream", handled, busy*batches)
+			if handled > busy*batches/2 {
+				t.Errorf("9 messages of the quiet stream waited for %d large ones", handled)
 			}
 		})
 	}
 }
 
-// timed says when messages came.
-type timed struct{ came chan time.Time }
+// arrivalRecorder is a handler that reports the arrival time of each message.
+type arrivalRecorder struct{ arrivals chan time.Time }
 
-func (timed) OnConnect()           {}
-func (timed) OnDisconnect()        {}
-func (h timed) OnMessage([][]byte) { h.came <- time.Now() }
+func (arrivalRecorder) OnConnect()           {}
+func (arrivalRecorder) OnDisconnect()        {}
+func (h arrivalRecorder) OnMessage([][]byte) { h.arrivals <- time.Now() }
 
-// TestMessagesGather: messages at a high rate do not wake the loop one by one, and
-// one after a pause does not wait.
-func TestMessagesGather(t *testing.T) {
-	const rest, messages = 5 * time.Millisecond, 10_000
-	const untilBusy = 120 // messages after which the loop rests for the full time
+// TestBusyLoopBatchesMessages checks that messages at a high rate do not wake the loop one by one, and that
+// the first message after a pause is not delayed.
+func TestBusyLoopBatchesMessages(t *testing.T) {
+	const delay, messages = 5 * time.Millisecond, 10_000
+	const untilBusy = 120 // messages after which the loop uses the full delay
 	n := newNetwork(t, zmq.Config{})
 	l := startLoop(t, n)
 	p := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
-	h := timed{make(chan time.Time, 10*messages)}
+	h := arrivalRecorder{make(chan time.Time, 10*messages)}
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, h)
 	publish := func(seq uint64) {
 		if err := p.Publish("", seq, nil); err != nil {
@@ -122,12 +122,12 @@ func TestMessagesGather(t *testing.T) {
 	}
 	await(t, "the stream", func() (string, bool) {
 		publish(0)
-		return "nothing came", len(h.came) > 0
+		return "nothing came", len(h.arrivals) > 0
 	})
 	pause := func() {
 		time.Sleep(100 * time.Millisecond)
-		for len(h.came) > 0 {
-			<-h.came
+		for len(h.arrivals) > 0 {
+			<-h.arrivals
 		}
 	}
 
@@ -137,20 +137,20 @@ func TestMessagesGather(t *testing.T) {
 		publish(seq)
 		time.Sleep(time.Until(begin.Add(time.Duration(seq) * 100 * time.Microsecond)))
 	}
-	await(t, "the messages", func() (string, bool) { return fmt.Sprint(len(h.came), " came"), len(h.came) == messages })
+	await(t, "the messages", func() (string, bool) { return fmt.Sprint(len(h.arrivals), " came"), len(h.arrivals) == messages })
 	took := time.Since(begin)
-	if woke, most := l.Stats().Wakeups-before, uint64(took/rest+took/(10*rest))+untilBusy; woke > most {
+	if woke, most := l.Stats().Wakeups-before, uint64(took/delay+took/(10*delay))+untilBusy; woke > most {
 		t.Errorf("the loop woke %d times in %v, want %d at most", woke, took, most)
 	}
 
 	least := time.Hour
-	for seq := uint64(0); seq < 600 && least >= rest; seq++ { // a busy machine needs more attempts
+	for seq := uint64(0); seq < 600 && least >= delay; seq++ { // a busy machine needs more attempts
 		pause()
 		begin := time.Now()
 		publish(seq)
-		least = min(least, (<-h.came).Sub(begin))
+		least = min(least, (<-h.arrivals).Sub(begin))
 	}
-	if least >= rest {
+	if least >= delay {
 		t.Errorf("a message after a pause waited for %v and more", least)
 	}
 }

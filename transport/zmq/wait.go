@@ -13,26 +13,27 @@ import (
 )
 
 const (
-	// gather is how long a busy loop rests between turns; see rest.
-	gather = 5 * time.Millisecond
-	// The rest doubles after reads from a crowd of sockets: such a loop is busy enough to gain from
-	// fewer turns, each of which starts with cold CPU caches.
-	crowd = 2 * groupSockets
-	// replayGather is the rest while at least replayCrowd replays await their first reply.
-	replayGather, replayCrowd = 2 * time.Millisecond, 4
+	// busyDelay is how long a busy loop sleeps between turns; see batchDelay.
+	busyDelay = 5 * time.Millisecond
+	// The delay doubles after a loop has drained at least manySockets sockets. Such a loop is busy enough
+	// to gain from fewer turns, each of which starts with cold CPU caches.
+	manySockets = 2 * groupSockets
+	// replayDelay is the minimum delay while at least manyReplays replays await their first reply.
+	replayDelay, manyReplays = 2 * time.Millisecond, 4
 )
 
-// waiter lets a loop wait for its epoll set in the runtime's poller. Waiting in a system call would
-// keep a processor of the runtime for up to 10 ms, and its monitor awake for as long.
+// waiter lets a loop wait for its epoll set in the runtime's poller. A blocking system call would occupy a
+// runtime processor (P) for up to 10 ms, and keep the runtime's monitor thread awake for as long.
 //
-// The runtime watches an outer set, which ignores the loop's set during a rest. If it watched
-// the loop's set itself, each message that arrives during a rest would wake a thread.
+// The runtime watches an outer epoll set that contains the loop's set, and that is disarmed during a batch
+// delay. If the runtime watched the loop's set directly, each message during the delay would wake a thread.
+// A waiter belongs to the loop goroutine.
 type waiter struct {
-	outer, inner int
-	file         *os.File // of outer
-	conn         syscall.RawConn
-	deadline     time.Time
-	armed        bool // outer reports the events of inner
+	outer, inner int             // epoll descriptors; inner is the loop's set
+	file         *os.File        // owns outer and registers it with the runtime
+	conn         syscall.RawConn // raw access to file
+	deadline     time.Time       // current read deadline of file
+	armed        bool            // outer reports the events of inner
 }
 
 func (w *waiter) open(inner int) (err error) {
@@ -63,11 +64,11 @@ func (w *waiter) close() {
 	}
 }
 
-// wait returns when ready reports true, or at the deadline; zero = none.
+// wait returns when ready reports true, or at the deadline. A zero deadline means none.
 func (w *waiter) wait(deadline time.Time, ready func() bool) {
 	if !deadline.Equal(w.deadline) {
 		w.deadline = deadline
-		_ = w.file.SetReadDeadline(deadline) // open has shown that it works
+		_ = w.file.SetReadDeadline(deadline) // open has verified that deadlines are supported
 	}
 	err := w.conn.Read(func(uintptr) bool {
 		if ready() {
@@ -81,7 +82,7 @@ func (w *waiter) wait(deadline time.Time, ready func() bool) {
 	}
 }
 
-// arm switches the outer set on or off. A loop that never rests leaves it on, and saves both calls.
+// arm enables or disables the outer set. A loop without batch delays stays armed and saves both system calls.
 func (w *waiter) arm(on bool) {
 	if on == w.armed {
 		return
@@ -97,36 +98,37 @@ func (w *waiter) arm(on bool) {
 // SetPace implements transport.PacedLoop.
 func (l *loop) SetPace(period func() time.Duration) { l.pace = period }
 
-// rest lets messages gather for the next turn while they arrive so fast that waking up for each
-// would cost more than the messages. It does the same for a crowd of new replays, such as the
-// probes of one tick, whose handshakes and replies arrive in many small pieces.
-func (l *loop) rest(onlyReplays bool) {
-	delay := l.load.Delay(l.fresh, l.count.messages.Load(), gather)
-	if l.ready.len()+l.patient.len() > 0 {
+// batchDelay sleeps to let messages accumulate for the next turn, if they arrive so fast that waking up for
+// each would cost more than handling it. It also sleeps when many new replays are open, such as the probes
+// of one tick, whose handshakes and replies arrive in many small pieces. It never sleeps while a socket is
+// queued.
+func (l *loop) batchDelay(onlyReplays bool) {
+	delay := l.load.Delay(l.lastPoll, l.count.messages.Load(), busyDelay)
+	if l.ready.len()+l.lowPriority.len() > 0 {
 		return
 	}
-	if l.served >= crowd && l.replays == 0 {
+	if l.served >= manySockets && l.replays == 0 {
 		delay *= 2
 	}
 	l.served = 0
 	var posted <-chan struct{}
-	// A replay takes several round trips, and its engine drops what is not read.
+	// Do not pace while a replay is open: it needs several round trips, and the engine drops unread replies.
 	if delay > 0 && l.pace != nil && l.replays == 0 {
 		if period := l.pace(); period > 0 {
 			delay, posted = transport.UntilTogether(time.Now(), period), l.posted
 		}
 	}
-	if onlyReplays && l.newReplays >= replayCrowd {
-		delay = max(delay, replayGather)
+	if onlyReplays && l.newReplays >= manyReplays {
+		delay = max(delay, replayDelay)
 	}
 	if delay == 0 {
 		return
 	}
-	l.caughtUp = l.fresh
+	l.caughtUp = l.lastPoll
 	l.waiter.arm(false)
-	l.restTimer.Reset(delay)
+	l.delayTimer.Reset(delay)
 	select {
-	case <-l.restTimer.C:
+	case <-l.delayTimer.C:
 	case <-posted:
 	}
 }

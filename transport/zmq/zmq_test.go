@@ -42,7 +42,7 @@ func newNetwork(t testing.TB, cfg zmq.Config) *zmq.Network {
 	return n
 }
 
-// freePort returns a port of the loopback that was free a moment ago.
+// freePort returns a loopback endpoint whose port was free a moment ago.
 func freePort(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
