@@ -14,10 +14,10 @@ import (
 
 const scheme = "tcp://"
 
-// silent is how long nothing is heard of the other side until a connection is given up.
-const silent = 15 * time.Second
+// deadPeerTimeout is how long a peer's kernel may be unresponsive before the connection is closed.
+const deadPeerTimeout = 15 * time.Second
 
-// peerAddress takes the address out of an endpoint to connect to.
+// peerAddress returns the host:port to dial for an endpoint. It rejects wildcards.
 func peerAddress(endpoint string) (string, error) {
 	host, port, err := split(endpoint)
 	if err == nil && (host == "" || host == "*" || port == 0) {
@@ -26,8 +26,8 @@ func peerAddress(endpoint string) (string, error) {
 	return net.JoinHostPort(host, strconv.Itoa(port)), err
 }
 
-// bindAddress takes the address out of an endpoint to bind. * stands for all addresses, and
-// for any free port.
+// bindAddress returns the host:port to bind for an endpoint. The host * means all addresses, and the port *
+// means any free port.
 func bindAddress(endpoint string) (string, error) {
 	host, port, err := split(endpoint)
 	if host == "*" {
@@ -55,10 +55,10 @@ func split(endpoint string) (host string, port int, err error) {
 	return host, int(n), nil
 }
 
-// keepAlive has the system find out that the other side is gone, whether there is something
-// to send or not.
+// keepAlive makes the kernel close the connection after deadPeerTimeout without a response: by TCP keepalive
+// while it is idle, and by TCP_USER_TIMEOUT while data is unacknowledged.
 func keepAlive(c *net.TCPConn) error {
-	if err := c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: silent / 3, Interval: silent / 3, Count: 2}); err != nil {
+	if err := c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: deadPeerTimeout / 3, Interval: deadPeerTimeout / 3, Count: 2}); err != nil {
 		return err
 	}
 	raw, err := c.SyscallConn()
@@ -67,7 +67,7 @@ func keepAlive(c *net.TCPConn) error {
 	}
 	var set error
 	err = raw.Control(func(fd uintptr) {
-		set = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(silent.Milliseconds()))
+		set = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(deadPeerTimeout.Milliseconds()))
 	})
 	if err != nil {
 		return err

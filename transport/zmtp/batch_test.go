@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
-// connect returns once from can send to the named mesh, which then has a message "hello".
+// connect registers to as a peer of from, and returns once from has sent it the message "hello".
 func connect(t *testing.T, from, to transport.Mesh, name string) {
 	if err := from.SetPeer(name, to.Endpoint()); err != nil {
 		t.Fatal(err)
@@ -72,7 +72,8 @@ func TestQueuedRepliesNeedNoFlush(t *testing.T) {
 	}
 }
 
-// Replies must leave while the next message has arrived only in part.
+// TestFrameBuffered checks that a partial frame does not count as buffered. Otherwise queued replies would
+// wait for the remainder of the next message.
 func TestFrameBuffered(t *testing.T) {
 	for _, size := range []int{0, 1, 255, 256, 1000} {
 		frame := append(framing.AppendHead(nil, 0, size), make([]byte, size)...)

@@ -1,30 +1,31 @@
-// Package zmtp passes messages between the nodes of a cluster: transport.Mesh in ZMTP 3.0, the wire
-// protocol of ZeroMQ. A node listens as a ROUTER and connects to each peer as a DEALER, with its name
-// as the identity of both; sockets of libzmq can stand at either end. It does without that library,
-// over which a call cost four times as much: docs/decisions/0014-links-speak-zmtp-without-libzmq.md.
+// Package zmtp passes messages between the nodes of a cluster. It implements transport.Mesh with ZMTP 3.0,
+// the wire protocol of ZeroMQ. A node listens as a ROUTER and connects to each peer as a DEALER, with its
+// name as the identity of both. It interoperates with libzmq sockets at either end, but does not use libzmq,
+// with which an RPC cost four times as much (docs/decisions/0014-links-speak-zmtp-without-libzmq.md).
 //
-// It does not know what messages mean, resends nothing and makes no sessions (that is
-// transport/link), and does not say who a peer is beyond the name that it gives itself.
-// Of ZMTP it has what links need: no security mechanism, messages of one part, and commands behind
-// the handshake are skipped, so there are no heartbeats. Engines have transport/zmq.
+// The package does not interpret or resend messages and has no sessions; transport/link adds those. It
+// identifies a peer only by the name in its handshake. It implements the subset of ZMTP that links need: the
+// NULL mechanism and single-frame messages. Commands after the handshake are skipped, so there are no
+// heartbeats. Engine sockets are in transport/zmq.
 //
 // # Connections
 //
-// Each node connects to every peer and sends on that connection only; it receives on those
-// that others have made. So the two directions between two nodes share nothing, and a peer
-// that takes nothing holds up nobody.
+// Each node dials every peer and sends only on that connection. It receives only on accepted connections.
+// The two directions between two nodes therefore share nothing, and a peer that stops reading does not
+// delay other peers.
 //
 //	greeting  | 0xff | 8 x 0 | 0x7f | 3 | 0 | "NULL", padded to 20 | 32 x 0 |    once, by both
 //	ready     | 4 | size: u8 | 5 | "READY" | Socket-Type | Identity |            once, by both
 //	property  | size: u8 | name | size: u32 | value |                            numbers are big-endian
 //	message   | 0 | size: u8 | bytes |   or   | 2 | size: u64 | bytes |
 //
-// # Threads
+// # Path of a message
 //
-// A message wakes one goroutine, at its receiver. Send writes to the socket itself, without
-// waiting; what the socket does not take goes by a goroutine that lives until the queue is
-// empty. Both ends make their system calls without telling the runtime, which would wake its
-// monitor for each message: they never block, and take a few microseconds.
+// Send writes to the socket on the caller's goroutine, without blocking. Bytes that the socket does not
+// accept are queued, and a temporary goroutine writes them until the queue is empty. At the receiver, one
+// goroutine per connection reads the message and calls the Handler. A message therefore normally wakes only
+// that goroutine. Both ends use raw system calls, which never block and take a few microseconds. Ordinary
+// calls would wake the runtime's monitor thread for each message.
 //
 // Queue collects messages for one write (transport.BatchingMesh). The bytes are those of separate
 // writes, so the receiver needs no support for it.
@@ -32,15 +33,21 @@
 // With Network.Security, ZMTP runs inside the secured connection. Send encrypts into memory
 // and then writes in the same way (seal.go).
 //
-// # Addresses change hands
+// # Reused addresses
 //
-// A node may have the address that another one had, which is dead or has moved. So who connects
-// sends nothing until the identity of the other side is that of the node it means.
+// A node may take over the address of another node that has died or moved. The dialing side therefore sends
+// no message until the handshake has shown the expected node name.
 //
-// # A lost connection
+// # Lost connections
 //
-// What was queued for it is dropped, since it would be stale when the next one stands, which
-// is tried after retryMin and then up to retryMax. A connection from the peer ends that delay, so
-// a restarted node is reached at once. A peer that is gone without a word is
-// noticed after silent: by the system, which wakes no process for it.
+// Messages queued for a lost connection are dropped, because they would be stale after a reconnection. The
+// dialer retries with back-off from retryMin to retryMax. An incoming connection from the peer shortens
+// that delay, so a restarted node is reached promptly. The kernel detects a peer that vanished without
+// closing its connection after deadPeerTimeout, and its probes wake no process.
+//
+// # Locking
+//
+// mesh.handlerMu serializes the calls of the Handler, which may send. peer.mu guards the outgoing connection
+// and queue of one peer. mesh.mu guards shutdown and changes of the peer map, which senders read atomically.
+// The lock order is handlerMu, peer.mu, then mesh.mu or sealer.mu.
 package zmtp

@@ -9,17 +9,17 @@ import (
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
-// trusted is how much of a message has memory before it comes.
-const trusted = 1 << 20
+// maxPrealloc bounds the memory that is allocated for a message before its bytes arrive.
+const maxPrealloc = 1 << 20
 
-// readFrame returns the next frame, whose body has limit bytes at most and is valid until r is
-// read again.
+// readFrame returns the next frame. It fails if the body exceeds limit bytes. The body is valid until the
+// next read from r.
 func readFrame(r *bufio.Reader, limit int64) (flags byte, body []byte, err error) {
 	if flags, err = r.ReadByte(); err != nil {
 		return 0, nil, err
 	}
 	if flags&^(framing.Long|framing.Command) != 0 {
-		return 0, nil, fmt.Errorf("%w: a frame with flags %#x; messages have one part", errNonsense, flags)
+		return 0, nil, fmt.Errorf("%w: a frame with flags %#x; messages have one part", errProtocol, flags)
 	}
 	width := 1
 	if flags&framing.Long != 0 {
@@ -34,7 +34,7 @@ func readFrame(r *bufio.Reader, limit int64) (flags byte, body []byte, err error
 		size = size<<8 | uint64(d)
 	}
 	if size > uint64(limit) {
-		return 0, nil, fmt.Errorf("%w: a frame of %d bytes, at most %d", errNonsense, size, limit)
+		return 0, nil, fmt.Errorf("%w: a frame of %d bytes, at most %d", errProtocol, size, limit)
 	}
 	body, err = take(r, int(size))
 	return flags, body, err
@@ -49,20 +49,20 @@ func frameBuffered(r *bufio.Reader) bool {
 	return len(b) >= 9 && binary.BigEndian.Uint64(b[1:]) <= uint64(len(b)-9)
 }
 
-// take reads n bytes, without a copy if the buffer of r holds as many.
+// take reads n bytes. If they fit into r's buffer, the result aliases that buffer.
 func take(r *bufio.Reader, n int) ([]byte, error) {
 	if n > r.Size() {
 		return readLong(r, n)
 	}
 	b, err := r.Peek(n)
-	_, _ = r.Discard(len(b)) // they are there
+	_, _ = r.Discard(len(b)) // cannot fail: Peek has buffered them
 	return b, err
 }
 
-// readLong reads a message of a known size. Its memory follows what has come: anybody who
-// reaches the port can announce any number of long messages.
+// readLong reads a message of a known size. It grows the buffer as bytes arrive, because any client that
+// reaches the port can announce any number of long messages without sending them.
 func readLong(r io.Reader, size int) ([]byte, error) {
-	b := make([]byte, min(size, trusted))
+	b := make([]byte, min(size, maxPrealloc))
 	for n := 0; ; {
 		if _, err := io.ReadFull(r, b[n:]); err != nil {
 			return nil, err

@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
-// Socket types: who connects sends as a dealer, who listens receives as a router.
+// ZeroMQ socket types. The dialing side sends as a DEALER, and the listening side receives as a ROUTER.
 const (
 	dealer = "DEALER"
 	router = "ROUTER"
@@ -18,7 +18,7 @@ const (
 // maxReady bounds the READY command. Ours has less than 256 bytes.
 const maxReady = 1 << 10
 
-// readHandshake returns the name of the other side, which must be a socket of that type.
+// readHandshake reads the peer's greeting and READY command and returns its name. The peer must be a socketType.
 func readHandshake(r *bufio.Reader, socketType string) (name string, err error) {
 	if err := readGreeting(r); err != nil {
 		return "", err
@@ -32,19 +32,19 @@ func readHandshake(r *bufio.Reader, socketType string) (name string, err error) 
 		err = framing.ErrNotReady
 	}
 	if err != nil {
-		return "", fmt.Errorf("%w: %w", errNonsense, err)
+		return "", fmt.Errorf("%w: %w", errProtocol, err)
 	}
 	if got := properties["socket-type"]; got != socketType {
-		return "", fmt.Errorf("%w: a ZeroMQ socket of type %q, want %s (engines do not belong at this port)", errNonsense, got, socketType)
+		return "", fmt.Errorf("%w: a ZeroMQ socket of type %q, want %s (engines do not belong at this port)", errProtocol, got, socketType)
 	}
 	if err := transport.CheckNodeName(properties["identity"]); err != nil {
-		return "", fmt.Errorf("%w: %w", errNonsense, err)
+		return "", fmt.Errorf("%w: %w", errProtocol, err)
 	}
 	return properties["identity"], nil
 }
 
 func readGreeting(r io.Reader) error {
-	// The signature by itself: who speaks something else may never send a greeting's worth.
+	// Check the signature first: a client of another protocol may never send a whole greeting.
 	var g [framing.GreetingSize]byte
 	read := 0
 	for _, end := range []int{framing.SignatureSize, len(g)} {
@@ -52,7 +52,7 @@ func readGreeting(r io.Reader) error {
 			return err
 		}
 		if err := framing.CheckGreeting(g[:end]); err != nil {
-			return fmt.Errorf("%w: %w", errNonsense, err)
+			return fmt.Errorf("%w: %w", errProtocol, err)
 		}
 		read = end
 	}

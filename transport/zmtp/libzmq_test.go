@@ -9,10 +9,10 @@ import (
 	zmq4 "github.com/pebbe/zmq4"
 )
 
-// libzmq is the judge of what is ZeroMQ on the wire: its sockets stand at either end.
+// These tests use libzmq as the reference for the wire format, once as sender and once as receiver.
 
-// sizes lie on both sides of every border in how a message is written or read.
-var sizes = []int{0, 1, 255, 256, readBuffer, readBuffer + 1, 5 * trusted}
+// sizes covers both sides of the thresholds at which a message is encoded or read differently.
+var sizes = []int{0, 1, 255, 256, readBuffer, readBuffer + 1, 5 * maxPrealloc}
 
 func text(size int) string { return strings.Repeat("0123456", size/7+1)[:size] }
 
@@ -26,7 +26,7 @@ func socket(t *testing.T, kind zmq4.Type, identity string) *zmq4.Socket {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Close(); ctx.Term() })
-	if err := errors.Join(s.SetIdentity(identity), s.SetLinger(0), s.SetRcvtimeo(patience)); err != nil {
+	if err := errors.Join(s.SetIdentity(identity), s.SetLinger(0), s.SetRcvtimeo(waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return s

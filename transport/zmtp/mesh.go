@@ -15,7 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Network makes meshes. The zero value is ready.
+// Network creates meshes. The zero value is usable.
 type Network struct {
 	// Security, if set, secures every connection before the ZMTP handshake.
 	Security transport.Security
@@ -27,21 +27,23 @@ var _ transport.BatchingMesh = (*mesh)(nil)
 
 // mesh implements transport.Mesh.
 type mesh struct {
+	// These fields are immutable after construction.
 	cfg      transport.MeshConfig
 	security transport.Security // nil = plain TCP
 	log      *slog.Logger
 	listener *net.TCPListener
-	ctx      context.Context // of all goroutines
+	ctx      context.Context // canceled by Close; stops all goroutines
 	cancel   context.CancelFunc
-	peers    atomic.Pointer[map[string]*peer] // replaced under mu
+	peers    atomic.Pointer[map[string]*peer] // by name; the map is immutable and is replaced atomically under mu
 
-	turn sync.Mutex // held while the Handler runs
+	handlerMu sync.Mutex // held while the Handler runs
 
+	// mu guards the fields that it contains.
 	mu struct {
 		sync.Mutex
-		closed   bool
-		work     sync.WaitGroup // goroutines; none begins when closed
-		incoming map[net.Conn]bool
+		closed   bool              // Close was called
+		work     sync.WaitGroup    // running goroutines; none starts once closed is set
+		incoming map[net.Conn]bool // accepted connections, which Close closes
 	}
 }
 
@@ -66,12 +68,12 @@ func (n Network) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.peers.Store(&map[string]*peer{})
 	m.mu.incoming = map[net.Conn]bool{}
-	m.begin(m.accept)
+	m.spawn(m.accept)
 	return m, nil
 }
 
-// begin starts a goroutine that Close waits for; false when the mesh is closed.
-func (m *mesh) begin(fn func()) bool {
+// spawn runs fn on a goroutine that Close waits for. If the mesh is closed, it returns false instead.
+func (m *mesh) spawn(fn func()) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.mu.closed {
@@ -112,7 +114,7 @@ func (m *mesh) SetPeer(name, endpoint string) error {
 		old.cancel()
 	}
 	if address != "" {
-		p := &peer{mesh: m, name: name, address: address, greeted: make(chan struct{}, 1)}
+		p := &peer{mesh: m, name: name, address: address, peerConnected: make(chan struct{}, 1)}
 		p.ctx, p.cancel = context.WithCancel(m.ctx)
 		next[name] = p
 		m.mu.work.Go(p.run)
@@ -161,7 +163,7 @@ func (m *mesh) Close() error {
 	return nil
 }
 
-// accept lets others connect.
+// accept accepts connections until the mesh is closed, and starts a receiving goroutine for each.
 func (m *mesh) accept() {
 	for {
 		c, err := m.listener.AcceptTCP()
@@ -182,7 +184,7 @@ func (m *mesh) accept() {
 		m.mu.Lock()
 		m.mu.incoming[c] = true
 		m.mu.Unlock()
-		if !m.begin(func() { m.receive(c) }) {
+		if !m.spawn(func() { m.receive(c) }) {
 			c.Close()
 		}
 	}

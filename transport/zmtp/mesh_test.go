@@ -38,8 +38,9 @@ func TestMeshContract(t *testing.T) {
 	})
 }
 
-// TestStranger: whoever talks to the port without being a node is not heard and harms nobody.
-func TestStranger(t *testing.T) {
+// TestForeignClientIsIgnored checks that no message from a client that violates the protocol is delivered,
+// and that a valid peer is unaffected.
+func TestForeignClientIsIgnored(t *testing.T) {
 	got := make(chan string, 100)
 	a, err := Network{}.NewMesh(transport.MeshConfig{Name: "a", Bind: "tcp://127.0.0.1:*", MaxMessage: 100, Handler: func(from string, message []byte) {
 		got <- from + ":" + string(message)
@@ -51,7 +52,7 @@ func TestStranger(t *testing.T) {
 	const message = "\x00\x03one"
 	as := func(socketType, name string) string { return string(framing.AppendHandshake(nil, socketType, name)) }
 	bad := as(dealer, "bad")
-	for _, says := range []string{
+	for _, input := range []string{
 		"", "GET / HTTP/1.1\r\n\r\n", bad[:framing.SignatureSize], bad[:framing.GreetingSize] + message,
 		as(dealer, "") + message, as(dealer, "b l") + message, as("PUB", "engine") + message,
 		strings.Replace(bad, "NULL"+"\x00", "PLAIN", 1) + message, strings.Replace(bad, "\x7f\x03", "\x7f\x01", 1) + message,
@@ -64,7 +65,7 @@ func TestStranger(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		fmt.Fprint(c, says)
+		fmt.Fprint(c, input)
 	}
 	expect(t, got, "good:one")
 	time.Sleep(50 * time.Millisecond)
@@ -73,7 +74,7 @@ func TestStranger(t *testing.T) {
 	}
 }
 
-// A long message takes memory as it comes, not as it is announced.
+// TestAnnouncedLength checks that readLong allocates for the bytes received, not for the announced size.
 func TestAnnouncedLength(t *testing.T) {
 	const size = 64 << 20
 	allocated := func(f func()) uint64 {
@@ -90,7 +91,7 @@ func TestAnnouncedLength(t *testing.T) {
 	}); n > 4<<20 {
 		t.Errorf("6 bytes of a long message took %d", n)
 	}
-	for _, n := range []int{1, trusted - 1, trusted, trusted + 1, 4 * trusted, 4*trusted + 1, 17_000_000} {
+	for _, n := range []int{1, maxPrealloc - 1, maxPrealloc, maxPrealloc + 1, 4 * maxPrealloc, 4*maxPrealloc + 1, 17_000_000} {
 		sent := make([]byte, n+1)
 		for i := range sent {
 			sent[i] = byte(i * i >> 8)
@@ -102,8 +103,8 @@ func TestAnnouncedLength(t *testing.T) {
 	}
 }
 
-// Nothing is sent to a node that has the address of the one that is meant.
-func TestAddressOfAnother(t *testing.T) {
+// TestReusedAddressGetsNoMessages checks that no message goes to another node at the intended peer's address.
+func TestReusedAddressGetsNoMessages(t *testing.T) {
 	a, _ := listen(t, "a")
 	b, got := listen(t, "b")
 	for _, name := range []string{"before", "b"} {
@@ -121,8 +122,8 @@ func TestAddressOfAnother(t *testing.T) {
 	expect(t, got, "a:meant")
 }
 
-// Whatever comes: a name that is taken is a node's, and a frame is within the limit and read
-// the same when it is written again.
+// FuzzRead checks that an accepted handshake has a valid node name, and that every accepted frame survives a
+// round trip within the size limit.
 func FuzzRead(f *testing.F) {
 	const limit = 1000
 	f.Add(append(framing.AppendHandshake(nil, dealer, "a"), "\x00\x03one"...))
@@ -145,10 +146,10 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-// patience is how long a test waits for what must happen.
-const patience = 20 * time.Second
+// waitTimeout is how long a test waits for an expected event.
+const waitTimeout = 20 * time.Second
 
-// listen returns a mesh, and what it receives as "sender:message".
+// listen returns a mesh and a channel with its incoming messages, formatted as "sender:message".
 func listen(t *testing.T, name string) (transport.Mesh, <-chan string) {
 	got := make(chan string, 100)
 	m, err := Network{}.NewMesh(transport.MeshConfig{Name: name, Bind: "tcp://127.0.0.1:*", Handler: func(from string, message []byte) {
@@ -164,7 +165,7 @@ func listen(t *testing.T, name string) (transport.Mesh, <-chan string) {
 // send sends as soon as there is a connection.
 func send(t *testing.T, m transport.Mesh, to, message string) {
 	t.Helper()
-	for until := time.Now().Add(patience); !m.Send(to, []byte(message)); time.Sleep(time.Millisecond) {
+	for until := time.Now().Add(waitTimeout); !m.Send(to, []byte(message)); time.Sleep(time.Millisecond) {
 		if time.Now().After(until) {
 			t.Fatalf("no connection to %s", to)
 		}
@@ -178,12 +179,13 @@ func expect(t *testing.T, got <-chan string, want string) {
 		if g != want {
 			t.Errorf("got %.40q (%d bytes), want %.40q (%d)", g, len(g), want, len(want))
 		}
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Fatalf("%.40q did not come", want)
 	}
 }
 
-// A message is whole however many parts it has, also empty ones and more than the system takes at once.
+// TestManyParts checks that a message arrives whole, even with empty parts or more parts than one writev
+// call accepts.
 func TestManyParts(t *testing.T) {
 	a, _ := listen(t, "a")
 	b, got := listen(t, "b")
@@ -202,7 +204,8 @@ func TestManyParts(t *testing.T) {
 	}
 }
 
-// Who takes a connection and says nothing does not keep out the node that has the address after it.
+// TestSilentListener checks that the dialer abandons a connection on which no handshake arrives, and then
+// reaches the next listener at that address.
 func TestSilentListener(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -213,14 +216,14 @@ func TestSilentListener(t *testing.T) {
 	if err := a.SetPeer("b", scheme+l.Addr().String()); err != nil {
 		t.Fatal(err)
 	}
-	l.(*net.TCPListener).SetDeadline(time.Now().Add(patience))
-	for _, says := range [][]byte{nil, framing.AppendHandshake(nil, router, "b")} {
+	l.(*net.TCPListener).SetDeadline(time.Now().Add(waitTimeout))
+	for _, reply := range [][]byte{nil, framing.AppendHandshake(nil, router, "b")} {
 		c, err := l.Accept()
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		c.Write(says)
+		c.Write(reply)
 	}
 	send(t, a, "b", "reached")
 }
@@ -236,8 +239,8 @@ func TestDialsAPeerThatConnects(t *testing.T) {
 		return m.(*mesh)
 	}
 	a, b := listen("a"), listen("b")
-	// The dialer is not running, so the signal stays to be seen.
-	p := &peer{mesh: a, name: "b", greeted: make(chan struct{}, 1)}
+	// The dialer is not running, so the signal stays in the channel.
+	p := &peer{mesh: a, name: "b", peerConnected: make(chan struct{}, 1)}
 	p.ctx, p.cancel = context.WithCancel(a.ctx)
 	defer p.cancel()
 	a.peers.Store(&map[string]*peer{"b": p})
@@ -245,12 +248,12 @@ func TestDialsAPeerThatConnects(t *testing.T) {
 		t.Fatal(err)
 	}
 	select {
-	case <-p.greeted:
+	case <-p.peerConnected:
 	case <-time.After(time.Minute):
 		t.Fatal("the dialer is not told")
 	}
 	// An hour's delay ends with that signal.
-	p.greeted <- struct{}{}
+	p.peerConnected <- struct{}{}
 	if !p.delay(time.Hour) {
 		t.Error("the peer is given up")
 	}

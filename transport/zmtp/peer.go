@@ -20,45 +20,47 @@ import (
 )
 
 const (
-	retryMin = 100 * time.Millisecond
-	retryMax = 5 * time.Second
-	dialFor  = 5 * time.Second
-	// stood is how long a connection must have lasted for the next one to be tried soon.
-	stood = time.Second
+	// retryMin and retryMax bound the back-off between dials.
+	retryMin    = 100 * time.Millisecond
+	retryMax    = 5 * time.Second
+	dialTimeout = 5 * time.Second
+	// stableAfter is how long a connection must last to reset the back-off.
+	stableAfter = time.Second
 )
 
-// peer is the connection to one node.
+// peer is the outgoing connection to one node. The fields before batched are immutable after construction.
 type peer struct {
 	mesh          *mesh
 	name, address string
-	ctx           context.Context
+	ctx           context.Context // canceled when the peer is removed or replaced, or the mesh closes
 	cancel        context.CancelFunc
-	greeted       chan struct{} // of one: the node has connected to this one, so it is running
-	batched       atomic.Bool   // mu.batch may have messages
+	peerConnected chan struct{} // capacity 1; signals an incoming connection from the node, so it is running
+	batched       atomic.Bool   // mu.batch may have messages; lets flush skip the lock
 
+	// mu guards the fields that it contains.
 	mu struct {
 		sync.Mutex
-		conn   *net.TCPConn // nil = there is none
-		raw    syscall.RawConn
-		sealer *sealer // nil without Network.Security
-		out    gather
-		batch  []byte // framed messages that wait for a flush; empty without a connection
-		// queue is what the socket has not taken, the first perhaps in part. While there is
-		// something, a goroutine writes it.
+		conn   *net.TCPConn    // nil while no connection is established
+		raw    syscall.RawConn // raw access to conn
+		sealer *sealer         // nil without Network.Security
+		out    vectorWriter    // reused by write
+		batch  []byte          // framed messages that wait for a flush; empty without a connection
+		// queue holds the data that the socket has not accepted; the first entry may be the tail of a
+		// message. A drain goroutine runs while the queue is not empty.
 		queue [][]byte
-		bytes int64 // of it
+		bytes int64 // total size of queue
 	}
 }
 
-// run keeps a connection until the peer is forgotten.
+// run maintains a connection, redialing with back-off, until p.ctx is canceled.
 func (p *peer) run() {
 	defer p.cancel()
 	for wait := time.Duration(0); p.delay(wait); wait = min(max(2*wait, retryMin), retryMax) {
 		lasted, err := p.connect()
-		if lasted > stood {
+		if lasted > stableAfter {
 			wait = 0
 		}
-		// It is tried again until the log says where that node is, or that it was removed.
+		// Dialing continues until the Raft log gives the node a new address or removes it.
 		p.mesh.log.Debug("no connection to a peer", "peer", p.name, "address", p.address, "error", err)
 	}
 }
@@ -72,16 +74,16 @@ func (p *peer) delay(wait time.Duration) bool {
 	}
 	select {
 	case <-p.ctx.Done():
-	case <-p.greeted:
+	case <-p.peerConnected:
 	case <-time.After(wait - retryMin):
 	}
 	return p.ctx.Err() == nil
 }
 
-// connect makes a connection and returns when that is over, or the peer forgotten: how long it
-// lasted, and why no longer.
+// connect establishes a connection and blocks until it ends or p.ctx is canceled. It returns how long the
+// connection lasted and why it ended.
 func (p *peer) connect() (lasted time.Duration, err error) {
-	d := net.Dialer{Timeout: dialFor}
+	d := net.Dialer{Timeout: dialTimeout}
 	conn, err := d.DialContext(p.ctx, "tcp", p.address)
 	if err != nil {
 		return 0, err
@@ -92,7 +94,7 @@ func (p *peer) connect() (lasted time.Duration, err error) {
 	defer stop()
 	began := time.Now()
 	raw, err := c.SyscallConn()
-	if err = errors.Join(err, keepAlive(c), c.SetReadDeadline(began.Add(handshakeFor))); err != nil {
+	if err = errors.Join(err, keepAlive(c), c.SetReadDeadline(began.Add(handshakeTimeout))); err != nil {
 		return 0, err
 	}
 	var s *sealer
@@ -103,21 +105,22 @@ func (p *peer) connect() (lasted time.Duration, err error) {
 		}
 		defer conn.Close()
 	}
-	if err := p.greet(conn); err != nil {
+	if err := p.handshake(conn); err != nil {
 		return time.Since(began), err
 	}
 	if s != nil {
 		s.capture(conn)
 	}
-	p.use(c, raw, s)
-	defer p.use(nil, nil, nil)
-	_, err = io.Copy(io.Discard, conn) // nothing comes but the end
+	p.setConn(c, raw, s)
+	defer p.setConn(nil, nil, nil)
+	_, err = io.Copy(io.Discard, conn) // the peer sends nothing, so this waits for the connection to end
 	return time.Since(began), err
 }
 
-// greet makes sure that the node that is meant listens. A connection on which nobody says so has
-// lasted when it is given up, so a node that stood still is reached soon after it goes on.
-func (p *peer) greet(c net.Conn) error {
+// handshake exchanges ZMTP handshakes and checks that the listener is the expected node. A handshake that
+// times out has lasted longer than stableAfter and resets the back-off, so a paused node is reached soon
+// after it resumes.
+func (p *peer) handshake(c net.Conn) error {
 	if _, err := c.Write(framing.AppendHandshake(nil, dealer, p.mesh.cfg.Name)); err != nil {
 		return err
 	}
@@ -128,8 +131,8 @@ func (p *peer) greet(c net.Conn) error {
 	return errors.Join(err, c.SetReadDeadline(time.Time{}))
 }
 
-// use has messages go over a connection, or over none, and drops what waited for the one before.
-func (p *peer) use(c *net.TCPConn, raw syscall.RawConn, s *sealer) {
+// setConn sets the connection for sending, or none if c is nil. It drops the messages queued for the old one.
+func (p *peer) setConn(c *net.TCPConn, raw syscall.RawConn, s *sealer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.conn, p.mu.raw, p.mu.sealer, p.mu.queue, p.mu.bytes = c, raw, s, nil, 0
@@ -139,8 +142,9 @@ func (p *peer) use(c *net.TCPConn, raw syscall.RawConn, s *sealer) {
 // maxBatch bounds the bytes of a batch. Beyond it, copying costs more than a write saves.
 const maxBatch = 64 << 10
 
-// send writes the batch and a message. With later, it adds the message to the batch if that has room.
-func (p *peer) send(parts [][]byte, later bool) bool {
+// send writes the pending batch followed by one message. If batch is set and the message fits, it appends the
+// message to the pending batch instead. It returns false if the message will not be sent.
+func (p *peer) send(parts [][]byte, batch bool) bool {
 	size := 0
 	for _, b := range parts {
 		size += len(b)
@@ -151,14 +155,14 @@ func (p *peer) send(parts [][]byte, later bool) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	waits := len(p.mu.queue)
-	// A message larger than the queue may go alone.
-	full := waits > 0 && p.mu.bytes+int64(len(p.mu.batch)+size) > limits.QueueBytes || waits >= transport.MeshQueueMessages
+	queued := len(p.mu.queue)
+	// An empty queue accepts a message that exceeds QueueBytes.
+	full := queued > 0 && p.mu.bytes+int64(len(p.mu.batch)+size) > limits.QueueBytes || queued >= transport.MeshQueueMessages
 	if p.mu.conn == nil || p.ctx.Err() != nil || full {
 		return false
 	}
 	p.mu.batch = framing.AppendHead(p.mu.batch, 0, size)
-	if !later || len(p.mu.batch)+size > maxBatch {
+	if !batch || len(p.mu.batch)+size > maxBatch {
 		return p.write(parts, size)
 	}
 	for _, b := range parts {
@@ -180,10 +184,10 @@ func (p *peer) flush() {
 	}
 }
 
-// write writes the batch and then parts of size bytes as far as the socket takes them, and queues
-// the rest. The caller holds the lock.
+// write writes the batch followed by parts, which total size bytes. It queues the bytes that the socket does
+// not accept, or all of them if the queue is not empty. The caller must hold p.mu.
 func (p *peer) write(parts [][]byte, size int) bool {
-	head, written, waits := p.mu.batch, 0, len(p.mu.queue)
+	head, written, queued := p.mu.batch, 0, len(p.mu.queue)
 	p.mu.batch = head[:0]
 	p.batched.Store(false)
 	if p.mu.sealer != nil {
@@ -192,12 +196,12 @@ func (p *peer) write(parts [][]byte, size int) bool {
 			p.mu.conn.Close()
 			return false
 		}
-		parts, size = nil, 0 // head is now the whole message
+		parts, size = nil, 0 // head holds all of the ciphertext
 	}
-	if waits == 0 {
+	if queued == 0 {
 		var err error
 		if written, err = p.mu.out.write(p.mu.raw, head, parts); err != nil {
-			p.mu.conn.Close() // connect sees to the rest
+			p.mu.conn.Close() // connect notices the close and cleans up
 			return false
 		}
 		if written == len(head)+size {
@@ -207,15 +211,15 @@ func (p *peer) write(parts [][]byte, size int) bool {
 	rest := bytes.Join(append([][]byte{head}, parts...), nil)[written:]
 	p.mu.queue = append(p.mu.queue, rest)
 	p.mu.bytes += int64(len(rest))
-	if c := p.mu.conn; waits == 0 && !p.mesh.begin(func() { p.drain(c) }) {
+	if c := p.mu.conn; queued == 0 && !p.mesh.spawn(func() { p.drain(c) }) {
 		return false
 	}
 	return true
 }
 
-// drain writes the queue until it is empty or the connection is lost. Whether it is empty and
-// whether this goroutine goes on is decided under one lock: send begins another one where
-// the queue is empty.
+// drain writes the queue until it is empty or the connection is lost. It removes the last entry and decides
+// to exit in one critical section. write starts a new drain goroutine whenever it finds the queue empty, so
+// two could otherwise run at once.
 func (p *peer) drain(c *net.TCPConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -235,21 +239,21 @@ func (p *peer) drain(c *net.TCPConn) {
 	}
 }
 
-// maxVectors is how many parts Linux takes in one call (UIO_MAXIOV).
+// maxVectors is the maximum number of buffers in one writev call on Linux (UIO_MAXIOV).
 const maxVectors = 1024
 
-// gather is the memory to write messages from where their parts lie.
-type gather struct {
+// vectorWriter writes the parts of a message with writev, without copying them. It reuses its iovec array.
+type vectorWriter struct {
 	vectors []syscall.Iovec
 }
 
-// write writes what the socket takes at once.
-func (g *gather) write(raw syscall.RawConn, head []byte, parts [][]byte) (n int, err error) {
+// write makes one non-blocking writev call and returns the number of bytes that the socket accepted.
+func (g *vectorWriter) write(raw syscall.RawConn, head []byte, parts [][]byte) (n int, err error) {
 	g.vectors = append(g.vectors[:0], vector(head))
 	for _, b := range parts[:min(len(parts), maxVectors-1)] {
 		g.vectors = append(g.vectors, vector(b))
 	}
-	defer clear(g.vectors) // the parts are the caller's
+	defer clear(g.vectors) // do not keep references to the caller's buffers
 	var errno syscall.Errno
 	err = raw.Write(func(fd uintptr) bool {
 		for {

@@ -13,14 +13,14 @@ import (
 )
 
 const (
-	// handshakeFor is how long a connection may take to say whose it is.
-	handshakeFor = 5 * time.Second
-	// readBuffer holds a message as links pack them, and the frame of a prompt of 16,000 new blocks;
-	// longer ones have memory of their own.
+	// handshakeTimeout bounds the handshake, in which the peer identifies itself.
+	handshakeTimeout = 5 * time.Second
+	// readBuffer is the size of a connection's read buffer. It holds a message as transport/link packs
+	// them, or the frame for a prompt of 16,000 new blocks. Longer messages are allocated separately.
 	readBuffer = 256 << 10
 )
 
-// receive passes on what comes on one connection until that ends.
+// receive serves one accepted connection until it ends, and logs protocol violations.
 func (m *mesh) receive(c *net.TCPConn) {
 	defer func() {
 		c.Close()
@@ -28,16 +28,17 @@ func (m *mesh) receive(c *net.TCPConn) {
 		delete(m.mu.incoming, c)
 		m.mu.Unlock()
 	}()
-	if name, err := m.read(c); errors.Is(err, errNonsense) {
+	if name, err := m.read(c); errors.Is(err, errProtocol) {
 		m.log.Warn("connection of a peer is given up", "peer", name, "address", c.RemoteAddr(), "error", err)
 	}
 }
 
-// errNonsense: what came is from no node, or from none that keeps to the limits.
-var errNonsense = errors.New("not from a node of this cluster")
+// errProtocol marks input that is not from a node, or that exceeds the size limits.
+var errProtocol = errors.New("not from a node of this cluster")
 
+// read performs the handshake and delivers messages until an error occurs. It returns the peer's name, if known.
 func (m *mesh) read(c *net.TCPConn) (name string, err error) {
-	if err := errors.Join(keepAlive(c), c.SetReadDeadline(time.Now().Add(handshakeFor))); err != nil {
+	if err := errors.Join(keepAlive(c), c.SetReadDeadline(time.Now().Add(handshakeTimeout))); err != nil {
 		return "", err
 	}
 	raw, err := c.SyscallConn()
@@ -53,10 +54,10 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 		defer secured.Close()
 		in, out = secured, secured
 	}
-	if _, err := out.Write(framing.AppendHandshake(nil, router, m.cfg.Name)); err != nil { // a new socket has room for it
+	if _, err := out.Write(framing.AppendHandshake(nil, router, m.cfg.Name)); err != nil { // cannot block on a new socket
 		return "", err
 	}
-	r := bufio.NewReaderSize(in, maxReady) // all the memory that a stranger gets
+	r := bufio.NewReaderSize(in, maxReady) // an unidentified client gets only this small buffer
 	if name, err = readHandshake(r, dealer); err != nil {
 		return "", err
 	}
@@ -65,7 +66,7 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 	}
 	if p := (*m.peers.Load())[name]; p != nil {
 		select {
-		case p.greeted <- struct{}{}:
+		case p.peerConnected <- struct{}{}:
 		default:
 		}
 	}
@@ -73,7 +74,7 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 	flush := func() { (*m.peers.Load())[name].flush() }
 	defer flush()
 	for {
-		if !frameBuffered(r) { // the Handler's replies must not wait for the socket
+		if !frameBuffered(r) { // send the Handler's queued replies before a read that may block
 			flush()
 		}
 		flags, message, err := readFrame(r, m.cfg.MaxMessage)
@@ -88,21 +89,21 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 
 // handle calls the Handler, for one message at a time.
 func (m *mesh) handle(from string, message []byte) {
-	m.turn.Lock()
-	defer m.turn.Unlock()
+	m.handlerMu.Lock()
+	defer m.handlerMu.Unlock()
 	if m.ctx.Err() == nil {
 		m.cfg.Handler(from, message)
 	}
 }
 
-// reader reads a socket. It waits in the runtime's poller, and does not tell the runtime of
-// the system calls, which never block.
+// reader reads a socket with raw system calls, which never block and do not notify the runtime. It waits for
+// input in the runtime's poller.
 type reader struct{ syscall.RawConn }
 
 // Read implements io.Reader.
 func (r reader) Read(b []byte) (n int, err error) {
 	var errno syscall.Errno
-	waited := r.RawConn.Read(func(fd uintptr) bool {
+	pollErr := r.RawConn.Read(func(fd uintptr) bool {
 		for {
 			var got uintptr
 			got, _, errno = syscall.RawSyscall(syscall.SYS_READ, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)))
@@ -113,8 +114,8 @@ func (r reader) Read(b []byte) (n int, err error) {
 		}
 	})
 	switch {
-	case waited != nil:
-		return 0, waited
+	case pollErr != nil:
+		return 0, pollErr
 	case errno != 0:
 		return 0, errno
 	case n == 0:

@@ -8,23 +8,23 @@ import (
 // maxKeptBuffer bounds the buffers that a sealer keeps between messages.
 const maxKeptBuffer = 1 << 20
 
-// sealer lies between a secured connection and its socket. After capture, it collects the
+// sealer sits between a secured connection and its socket. After capture, it collects the
 // ciphertext instead of writing it, so that send can encrypt without blocking.
 type sealer struct {
-	net.Conn
-	secured net.Conn
-	// plain and sealed belong to the caller of seal.
+	net.Conn          // the socket
+	secured  net.Conn // the secured connection; set once by capture, before any call of seal
+	// plain and sealed are reused buffers. peer.mu, which the caller of seal holds, guards them.
 	plain, sealed []byte
 
-	// The reading goroutine can write too, for example a TLS alert.
+	// mu guards the fields that it contains. The reading goroutine can write too, for example a TLS alert.
 	mu struct {
 		sync.Mutex
-		capturing bool
-		pending   []byte
+		capturing bool   // Write collects instead of writing to the socket
+		pending   []byte // ciphertext collected since the last seal
 	}
 }
 
-// capture starts to collect what secured writes.
+// capture starts collecting the ciphertext that secured writes.
 func (s *sealer) capture(secured net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,11 +12,11 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// A receiver that is a little slower than several senders: every message that arrives is whole
-// and comes once.
+// TestSlowReceiver runs many senders against a slightly slower receiver. Every message that arrives must be
+// intact and arrive only once.
 func TestSlowReceiver(t *testing.T) {
 	const size = 8000
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(16)) // threads are stopped anywhere
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(16)) // lets the kernel preempt threads at any point
 	var wrong, twice atomic.Int64
 	seen := map[uint64]bool{}
 	b, err := Network{}.NewMesh(transport.MeshConfig{Name: "b", Bind: "tcp://127.0.0.1:*", Handler: func(_ string, m []byte) {
