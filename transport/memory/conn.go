@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// role says what an end is; only two of a pair talk.
+// role is the ZeroMQ socket type of an end. Only PUB connects with SUB, and ROUTER with DEALER.
 type role uint8
 
 const (
@@ -15,42 +15,42 @@ const (
 	roleDealer
 )
 
-func (r role) fits(other role) bool {
+func (r role) pairsWith(other role) bool {
 	return r == rolePub && other == roleSub || r == roleSub && other == rolePub ||
 		r == roleRouter && other == roleDealer || r == roleDealer && other == roleRouter
 }
 
-// end is one socket at one address. Everything but the constants is guarded by
-// Network.mu.
+// end is one socket at one address. role, sock, pub, topic and highWater are immutable once the end is
+// attached to its address. Network.mu guards the other fields.
 type end struct {
 	role role
-	sock *socket    // for SUB and DEALER: where its events go
+	sock *socket    // for SUB and DEALER: the socket that receives the events
 	pub  *publisher // for PUB and ROUTER
 
-	at     *address
-	dialer bool
-	closed bool
-	conns  []*conn     // a dialer has at most one
-	redial *time.Timer // set while a dialer waits to try
+	at     *address    // nil until the end binds or connects
+	dialer bool        // the end connects instead of binding
+	closed bool        // closeLocked was called
+	conns  []*conn     // open connections; a dialer has at most one
+	redial *time.Timer // set while a dialer waits for its next attempt
 
-	waiting   []uint64 // DEALER: requests without a peer
-	topic     string   // SUB
-	highWater int      // SUB and PUB, in messages
+	waiting   []uint64 // DEALER: start sequences of the requests that wait for a connection
+	topic     string   // SUB: the subscribed prefix
+	highWater int      // SUB and PUB: the high-water mark, in messages
 }
 
-// conn is a connection: two links, one a direction.
+// conn is a connection, with one link per direction. Network.mu guards its mutable fields.
 type conn struct {
 	net            *Network
 	at             *address
-	dialer, binder *end
-	up             bool
-	toIndexer      link
-	toEngine       link
+	dialer, binder *end        // the connecting end and the bound end
+	up             bool        // false once the connection is dropped
+	toIndexer      link        // carries batches and replies
+	toEngine       link        // carries replay requests
 	activeAt       time.Time   // when the subscription reaches the publisher
-	expiry         *time.Timer // runs while frozen
+	expiry         *time.Timer // heartbeat timeout; runs while the address is frozen
 }
 
-// indexer is the end that has a loop, engine the other.
+// indexer returns the end that belongs to a loop: the SUB or DEALER.
 func (c *conn) indexer() *end {
 	if c.dialer.sock != nil {
 		return c.dialer
@@ -58,6 +58,7 @@ func (c *conn) indexer() *end {
 	return c.binder
 }
 
+// engine returns the end that belongs to a publisher: the PUB or ROUTER.
 func (c *conn) engine() *end {
 	if c.dialer.sock != nil {
 		return c.binder
@@ -65,26 +66,26 @@ func (c *conn) engine() *end {
 	return c.dialer
 }
 
-// link is what is on its way in one direction, in order.
+// link holds the messages in flight in one direction of a connection. Network.mu guards it.
 type link struct {
 	c        *conn
 	dir      Direction
-	items    []item
-	messages int // of the items
-	timer    *time.Timer
+	items    []item      // in order of arrival
+	messages int         // number of items that are messages
+	timer    *time.Timer // fires when the first item is due; may be nil
 }
 
-// item is a message, or the end of a connection that was closed in good order.
+// item is a message in flight, or the marker of a graceful close.
 type item struct {
-	at     time.Time
-	frames [][]byte // nil = the end
+	at     time.Time // arrival time
+	frames [][]byte  // nil for the close marker
 }
 
-// dialLocked connects e if there is a peer.
+// dialLocked connects e if a matching socket is bound to its address and no fault prevents it.
 func (n *Network) dialLocked(e *end) {
 	a := e.at
 	b := a.bound
-	if e.closed || len(e.conns) > 0 || b == nil || a.faults.cut || a.faults.frozen || !e.role.fits(b.role) {
+	if e.closed || len(e.conns) > 0 || b == nil || a.faults.cut || a.faults.frozen || !e.role.pairsWith(b.role) {
 		return
 	}
 	c := &conn{net: n, at: a, dialer: e, binder: b, up: true, activeAt: time.Now().Add(n.cfg.SubscribeDelay)}
@@ -102,7 +103,7 @@ func (n *Network) dialLocked(e *end) {
 	}
 }
 
-// dialLaterLocked has e try after the reconnect time, once.
+// dialLaterLocked schedules one connection attempt after Config.Reconnect, unless one is already scheduled.
 func (n *Network) dialLaterLocked(e *end) {
 	if e.closed || e.redial != nil {
 		return
@@ -115,8 +116,8 @@ func (n *Network) dialLaterLocked(e *end) {
 	})
 }
 
-// dropLocked ends a connection: what is on its way is lost, what has arrived is
-// not.
+// dropLocked ends a connection and schedules a reconnection. Messages in flight are lost. Messages that have
+// reached the socket's inbox are still delivered.
 func (c *conn) dropLocked() {
 	if !c.up {
 		return
@@ -135,8 +136,8 @@ func (c *conn) dropLocked() {
 	c.net.dialLaterLocked(c.dialer)
 }
 
-// closeLocked takes an end off its address. A publisher that closes still sends
-// what is on its way.
+// closeLocked detaches an end from its address. A publisher's connections first deliver the messages in
+// flight. A subscriber's or requester's connections are dropped at once.
 func (n *Network) closeLocked(e *end) {
 	if e.closed {
 		return
@@ -162,7 +163,7 @@ func (n *Network) closeLocked(e *end) {
 	}
 }
 
-// sendLocked puts a message on its way; the frames are the link's from now on.
+// sendLocked sends a message, unless the drop fault discards it. The link takes ownership of frames.
 func (l *link) sendLocked(frames [][]byte) {
 	if !l.c.up { // an oversized reply ended the connection in the middle of a replay
 		return
@@ -176,7 +177,7 @@ func (l *link) sendLocked(frames [][]byte) {
 	l.pumpLocked()
 }
 
-// endLocked ends the connection behind what is on its way.
+// endLocked closes the connection gracefully, after the messages in flight.
 func (l *link) endLocked() {
 	l.addLocked(item{})
 	l.pumpLocked()
@@ -184,14 +185,14 @@ func (l *link) endLocked() {
 
 func (l *link) addLocked(it item) {
 	it.at = time.Now().Add(l.c.at.faults.delay[l.dir])
-	// A delay that became shorter must not change the order.
+	// Reducing the delay must not reorder messages.
 	if n := len(l.items); n > 0 && it.at.Before(l.items[n-1].at) {
 		it.at = l.items[n-1].at
 	}
 	l.items = append(l.items, it)
 }
 
-// pumpLocked delivers what is due and sets the timer for the rest.
+// pumpLocked delivers the items that are due, unless the address is frozen, and sets the timer for the next.
 func (l *link) pumpLocked() {
 	if l.timer != nil {
 		l.timer.Stop()

@@ -1,40 +1,40 @@
-// Package memory is the twin of transport/zmq and transport/zmtp without sockets: the same
-// interfaces and the same promises, inside one process and in whatever time the process lives
-// in. It waits on channels and timers only, so it runs in a testing/synctest
-// bubble, where a heartbeat time-out of 15 s costs nothing.
+// Package memory is the in-memory fake of transport/zmq and transport/zmtp. It implements the same interfaces
+// and contract within one process, without sockets. It waits only on channels and timers, so it also runs in
+// a testing/synctest bubble, where a heartbeat timeout of 15 s takes no real time.
 //
-// A Network is a value; two networks know nothing of each other. Addresses are
-// names: any text without blanks, taken as it is, so that a test can use the
-// endpoints of a real fleet. A name to bind that ends in "*" or ":0" gets a number
-// in its place.
+// Each Network is isolated from all others. An address is any text without whitespace and is used verbatim,
+// so a test can use the endpoints of a real fleet. When an address that ends in "*" or ":0" is bound, a
+// unique number replaces the wildcard.
 //
-// # What it does as libzmq does
+// A published message passes through a link, which applies the faults of its address, into the inbox of a
+// socket. The socket's loop then calls the handler.
 //
-//   - A publisher without subscribers forgets; topics are byte prefixes.
-//   - Each message is copied per receiver. Its frames are overwritten when the
-//     handler returns, so that a handler that keeps one is found out.
-//   - A receiver that falls behind loses messages beyond both high-water marks
-//     together, without a word, in order, and goes on with the next that fits.
-//   - A lost connection comes back by itself when the address is bound, after
-//     Config.Reconnect. What was on its way is lost, unless the peer closed in good
-//     order. A frame above MaxMessage ends the connection.
+// # Behavior shared with libzmq
+//
+//   - A publisher without subscribers discards its messages. Topics are byte prefixes.
+//   - Each message is copied per receiver. Its frames are overwritten when the handler returns, which exposes
+//     a handler that retains one.
+//   - A receiver that falls behind silently loses the messages beyond the sum of both high-water marks. It
+//     continues, in order, with the next message that fits.
+//   - A lost connection is re-established after Config.Reconnect if the address is bound. Messages in flight
+//     are lost, unless the publisher closed gracefully. A frame above MaxMessage ends the connection.
 //   - Replay requests wait until there is a peer.
 //
-// # What it does not do
+// # Differences
 //
-// It has no wildcard hosts and no limits of the operating system, and a replay is
-// complete unless a fault says otherwise: libzmq's ROUTER drops replies beyond its
-// high-water mark, see ReplayFault.HighWater.
+// There are no wildcard hosts and no operating system limits. A replay is complete unless a fault is set,
+// whereas libzmq's ROUTER drops replies beyond its high-water mark; see ReplayFault.HighWater.
 //
 // # Meshes
 //
-// A mesh is perfect until SetMeshFault, CutMesh or PauseMesh say otherwise: they
-// lose, delay, repeat and reorder messages by direction between two names. What is
-// on its way to an address reaches whoever is bound there when it arrives.
+// A mesh delivers messages at once and in order by default. SetMeshFault, CutMesh and PauseMesh lose, delay,
+// duplicate and reorder them. The first two apply to one direction between two node names. A message in
+// flight reaches the mesh that is bound to its destination address when it arrives.
 //
-// # Locks
+// # Locking
 //
-// Network.mu guards who is connected to whom and what is on its way; loop.mu guards
-// the posts and inboxes of one loop. The order is Network.mu, then loop.mu. No
-// handler is called and nothing is waited for under either.
+// Network.mu guards addresses, connections, publishers and messages in flight. loop.mu guards the posts and
+// socket inboxes of one loop. The lock order is Network.mu, then loop.mu. The separate mutex in
+// Network.meshes guards all mesh state. No handler is called and nothing blocks under these locks, but fault
+// callbacks run under them.
 package memory

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Direction of a message.
+// Direction is the direction of a message between an engine and the indexer.
 type Direction uint8
 
 // The directions: batches and replies go to the indexer, requests to the engine.
@@ -15,57 +15,55 @@ const (
 	numDirections = iota
 )
 
-// faults of one address, guarded by Network.mu. They outlive connections and
-// sockets.
+// faults holds the injected faults of one address. They outlive connections and sockets. Network.mu guards
+// the fields.
 type faults struct {
-	drop   [numDirections]func([][]byte) bool
-	delay  [numDirections]time.Duration
-	cut    bool
-	frozen bool
-	replay ReplayFault
+	drop   [numDirections]func([][]byte) bool // see SetDrop
+	delay  [numDirections]time.Duration       // see SetDelay
+	cut    bool                               // see Cut
+	frozen bool                               // see Freeze
+	replay ReplayFault                        // see SetReplayFault
 }
 
-// ReplayFault is what is wrong with the replay server at an address. The zero value
-// is a healthy one.
+// ReplayFault describes the faults of the replay server at an address. The zero value is a healthy server.
 type ReplayFault struct {
-	Hang       bool   // takes requests and never answers
-	StopAfter  int    // falls silent behind so many batches, without an end marker; 0 = no limit
-	StartAt    uint64 // knows no batch before this sequence
-	OtherShape bool   // answers with four frames instead of three, or three instead of four
+	Hang       bool   // accepts requests and never replies
+	StopAfter  int    // sends at most this many batches and never an end marker; 0 = no limit
+	StartAt    uint64 // has no batch before this sequence
+	OtherShape bool   // replies with four frames instead of three, or three instead of four
 	NoEnd      bool   // sends no end marker
-	// HighWater drops replies, the end marker included, while so many are not yet
-	// taken by the requester. libzmq's ROUTER does that at 1,000. 0 = no limit.
+	// HighWater drops replies, including the end marker, while this many are in flight or not yet handled
+	// by the requester. libzmq's ROUTER does that at 1,000. 0 = no limit.
 	HighWater int
-	// Skip leaves out batches by sequence; may be nil. It must not call the network.
+	// Skip omits the batches for which it returns true; may be nil. It must not call the network.
 	Skip func(seq uint64) bool
 }
 
+// faultsOf calls fn with the named address, under Network.mu.
 func (n *Network) faultsOf(name string, fn func(*address)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	fn(n.addressLocked(name))
 }
 
-// SetDrop has every message in a direction of an address judged: true = it is lost,
-// and nobody is told. nil ends that. The frames are as they go over the wire. drop
-// is called one message at a time, in order, and must not call the network.
+// SetDrop installs a filter for one direction of an address; nil removes it. A message for which drop returns
+// true is lost silently. drop gets the frames as they would be on the wire, one message at a time and in
+// order. It must not call the network.
 func (n *Network) SetDrop(name string, d Direction, drop func(frames [][]byte) bool) {
 	n.faultsOf(name, func(a *address) { a.faults.drop[d] = drop })
 }
 
-// SetDelay makes messages that are sent from now on take that long. The order of a
-// direction is kept.
+// SetDelay sets the transit time of messages that are sent after the call. Each direction keeps its order.
 func (n *Network) SetDelay(name string, d Direction, delay time.Duration) {
 	n.faultsOf(name, func(a *address) { a.faults.delay[d] = max(delay, 0) })
 }
 
-// SetReplayFault says what is wrong with the replay server at an address, for
-// requests that come from now on.
+// SetReplayFault sets the faults of the replay server at an address, for requests that arrive after the call.
 func (n *Network) SetReplayFault(name string, f ReplayFault) {
 	n.faultsOf(name, func(a *address) { a.faults.replay = f })
 }
 
-// Disconnect breaks all connections of an address. They come back by themselves.
+// Disconnect breaks all connections of an address. They reconnect automatically.
 func (n *Network) Disconnect(name string) {
 	n.faultsOf(name, func(a *address) { a.dropAllLocked() })
 }
@@ -78,9 +76,8 @@ func (n *Network) Cut(name string) {
 	})
 }
 
-// Freeze lets nothing through without breaking a connection, as a cut cable does:
-// messages wait. After the heartbeat time-out the connections are given up, and
-// none is made until Heal.
+// Freeze stops all traffic of an address without breaking its connections, as an unplugged cable does.
+// Messages wait. The connections are dropped after Config.Heartbeat, and no new one is made until Heal.
 func (n *Network) Freeze(name string) {
 	n.faultsOf(name, func(a *address) {
 		if a.faults.frozen {
@@ -99,8 +96,7 @@ func (n *Network) Freeze(name string) {
 	})
 }
 
-// Heal ends Cut and Freeze. Connections that were frozen and still stand deliver
-// what waited.
+// Heal ends Cut and Freeze. Frozen connections that have not timed out deliver their waiting messages.
 func (n *Network) Heal(name string) {
 	n.faultsOf(name, func(a *address) {
 		a.faults.cut, a.faults.frozen = false, false
@@ -120,7 +116,7 @@ func (n *Network) Heal(name string) {
 	})
 }
 
-// Connections returns how many connections of an address stand.
+// Connections returns the number of open connections of an address.
 func (n *Network) Connections(name string) int {
 	var c int
 	n.faultsOf(name, func(a *address) { c = len(a.conns) })

@@ -19,8 +19,8 @@ const (
 	replayAt = "tcp://engine:5558"
 )
 
-// world is one engine and one loop that listens to it, in a bubble.
-type world struct {
+// fixture is one engine and one loop that is connected to it, in a synctest bubble.
+type fixture struct {
 	t      *testing.T
 	net    *memory.Network
 	engine transport.Publisher
@@ -31,11 +31,11 @@ type world struct {
 	start  time.Time
 }
 
-// inWorld runs f with everything connected.
-func inWorld(t *testing.T, cfg memory.Config, sub transport.SubscribeConfig, f func(*world)) {
+// withFixture runs f once the subscription and the replay socket are connected.
+func withFixture(t *testing.T, cfg memory.Config, sub transport.SubscribeConfig, f func(*fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{t: t, net: memory.New(cfg), stream: transporttest.NewRecorder(), replay: transporttest.NewRecorder()}
+		w := &fixture{t: t, net: memory.New(cfg), stream: transporttest.NewRecorder(), replay: transporttest.NewRecorder()}
 		w.newEngine()
 		w.loop = runLoop(t, w.net)
 		sub.Endpoint = live
@@ -72,7 +72,7 @@ func runLoop(t *testing.T, n *memory.Network) transport.Loop {
 	return l
 }
 
-func (w *world) newEngine() {
+func (w *fixture) newEngine() {
 	w.t.Helper()
 	p, err := w.net.NewPublisher(transport.PublisherConfig{Endpoint: live, ReplayEndpoint: replayAt, HighWater: 10})
 	if err != nil {
@@ -82,7 +82,7 @@ func (w *world) newEngine() {
 	w.t.Cleanup(func() { p.Close() })
 }
 
-func (w *world) on(fn func()) {
+func (w *fixture) on(fn func()) {
 	done := make(chan struct{})
 	if !w.loop.Post(func() { fn(); close(done) }) {
 		w.t.Fatal("the loop has ended")
@@ -90,7 +90,7 @@ func (w *world) on(fn func()) {
 	<-done
 }
 
-func (w *world) publish(from, to uint64) {
+func (w *fixture) publish(from, to uint64) {
 	w.t.Helper()
 	for seq := from; seq <= to; seq++ {
 		if err := w.engine.Publish("kv", seq, []byte("payload")); err != nil {
@@ -99,7 +99,7 @@ func (w *world) publish(from, to uint64) {
 	}
 }
 
-func (w *world) request(start uint64) {
+func (w *fixture) request(start uint64) {
 	w.t.Helper()
 	w.on(func() {
 		if err := w.dealer.Request(start); err != nil {
@@ -108,9 +108,8 @@ func (w *world) request(start uint64) {
 	})
 }
 
-// expect checks, once everything that is due now has happened, how the stream
-// stands.
-func (w *world) expect(seqs []uint64, connects, disconnects int) {
+// expect waits until the bubble is idle, and then checks the stream's sequences and connection counts.
+func (w *fixture) expect(seqs []uint64, connects, disconnects int) {
 	w.t.Helper()
 	synctest.Wait()
 	s := w.stream.Seen()
@@ -120,9 +119,9 @@ func (w *world) expect(seqs []uint64, connects, disconnects int) {
 	}
 }
 
-// answers returns what the replay socket got: sequences, and whether an end marker
-// came.
-func (w *world) answers(frames int) (seqs []uint64, end bool) {
+// replies returns the sequences that the replay socket has received since the last call, and whether an end
+// marker arrived. Each reply must have the given number of frames.
+func (w *fixture) replies(frames int) (seqs []uint64, end bool) {
 	w.t.Helper()
 	synctest.Wait()
 	for _, m := range w.replay.Seen().Messages {
@@ -147,7 +146,7 @@ func span(from, to uint64) (out []uint64) {
 }
 
 func TestDrop(t *testing.T) {
-	inWorld(t, memory.Config{}, transport.SubscribeConfig{}, func(w *world) {
+	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.net.SetDrop(live, memory.ToIndexer, func(frames [][]byte) bool {
 			return binary.BigEndian.Uint64(frames[1])%3 == 0
 		})
@@ -161,23 +160,23 @@ func TestDrop(t *testing.T) {
 			return binary.BigEndian.Uint64(frames[1]) == 1
 		})
 		w.request(1) // lost
-		if seqs, end := w.answers(2); len(seqs) > 0 || end {
+		if seqs, end := w.replies(2); len(seqs) > 0 || end {
 			t.Errorf("a lost request was answered: %v", seqs)
 		}
 		w.request(8)
-		if seqs, end := w.answers(2); !slices.Equal(seqs, []uint64{8, 9}) || !end {
+		if seqs, end := w.replies(2); !slices.Equal(seqs, []uint64{8, 9}) || !end {
 			t.Errorf("got %v, end %v", seqs, end)
 		}
 	})
 }
 
 func TestDelay(t *testing.T) {
-	inWorld(t, memory.Config{}, transport.SubscribeConfig{}, func(w *world) {
+	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.net.SetDelay(live, memory.ToIndexer, time.Second)
 		w.publish(1, 2)
 		time.Sleep(500 * time.Millisecond)
 		w.net.SetDelay(live, memory.ToIndexer, 0)
-		w.publish(3, 3) // not before the others
+		w.publish(3, 3) // must not overtake the delayed batches
 		time.Sleep(500*time.Millisecond - 1)
 		w.expect(nil, 1, 0)
 		time.Sleep(time.Nanosecond)
@@ -187,25 +186,25 @@ func TestDelay(t *testing.T) {
 		w.net.SetDelay(replayAt, memory.ToIndexer, 3*time.Second)
 		w.request(0)
 		time.Sleep(5*time.Second - 1)
-		if seqs, end := w.answers(2); len(seqs) > 0 || end {
+		if seqs, end := w.replies(2); len(seqs) > 0 || end {
 			t.Errorf("an answer came too early: %v", seqs)
 		}
 		time.Sleep(time.Nanosecond)
-		if seqs, end := w.answers(2); !slices.Equal(seqs, span(1, 3)) || !end {
+		if seqs, end := w.replies(2); !slices.Equal(seqs, span(1, 3)) || !end {
 			t.Errorf("got %v, end %v", seqs, end)
 		}
 	})
 }
 
 func TestDisconnect(t *testing.T) {
-	inWorld(t, memory.Config{}, transport.SubscribeConfig{}, func(w *world) {
+	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.publish(1, 2)
 		w.expect(span(1, 2), 1, 0)
 		w.net.SetDelay(live, memory.ToIndexer, time.Millisecond)
-		w.publish(3, 3) // is on its way
+		w.publish(3, 3) // in flight, and lost with the connection
 		w.net.Disconnect(live)
 		w.expect(span(1, 2), 1, 1)
-		w.publish(4, 4) // nobody is connected
+		w.publish(4, 4) // lost: no subscriber is connected
 		time.Sleep(100*time.Millisecond - 1)
 		w.expect(span(1, 2), 1, 1)
 		time.Sleep(time.Nanosecond)
@@ -216,7 +215,7 @@ func TestDisconnect(t *testing.T) {
 		if log := w.stream.Seen().Log; log[len(log)-1] != "kv:5:7" || log[len(log)-2] != "+" || log[len(log)-3] != "-" {
 			t.Errorf("log %q", log)
 		}
-		// The other socket of the engine was not touched.
+		// The engine's replay socket is unaffected.
 		if s := w.replay.Seen(); s.Connects != 1 || s.Disconnects != 0 {
 			t.Errorf("replay: %d connects, %d disconnects", s.Connects, s.Disconnects)
 		}
@@ -224,7 +223,7 @@ func TestDisconnect(t *testing.T) {
 }
 
 func TestCutAndHeal(t *testing.T) {
-	inWorld(t, memory.Config{}, transport.SubscribeConfig{}, func(w *world) {
+	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.net.Cut(live)
 		w.expect(nil, 1, 1)
 		w.publish(1, 1)
@@ -238,21 +237,21 @@ func TestCutAndHeal(t *testing.T) {
 		synctest.Wait()
 		w.publish(2, 2)
 		w.expect([]uint64{2}, 2, 1)
-		w.net.Heal(live) // twice does no harm
+		w.net.Heal(live) // Heal is idempotent
 		time.Sleep(time.Second)
 		w.expect([]uint64{2}, 2, 1)
 	})
 }
 
 func TestFreeze(t *testing.T) {
-	inWorld(t, memory.Config{}, transport.SubscribeConfig{}, func(w *world) {
+	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.net.Freeze(live)
 		w.publish(1, 3)
 		time.Sleep(14 * time.Second)
 		w.expect(nil, 1, 0)
 		w.net.Heal(live)
 		w.expect(span(1, 3), 1, 0)
-		time.Sleep(time.Minute) // the time-out of the first freeze is off
+		time.Sleep(time.Minute) // Heal has canceled the heartbeat timeout
 		w.expect(span(1, 3), 1, 0)
 
 		w.net.Freeze(live)
@@ -290,26 +289,26 @@ func TestReplayFaults(t *testing.T) {
 			[]uint64{3, 5, 7, 9, 11, 13, 15, 17, 19}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, memory.Config{}, transport.SubscribeConfig{}, func(w *world) {
+			withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
 				for seq := uint64(1); seq <= 20; seq++ {
 					if err := w.engine.Record("kv", seq, []byte("x")); err != nil {
 						t.Fatal(err)
 					}
 				}
 				w.net.SetReplayFault(replayAt, c.fault)
-				// The loop is held while the answer comes, as the marks need it.
+				// The replies are queued while the loop runs this function, so the high-water mark applies.
 				w.on(func() {
 					if err := w.dealer.Request(3); err != nil {
 						t.Error(err)
 					}
 				})
-				seqs, end := w.answers(c.frames)
+				seqs, end := w.replies(c.frames)
 				if !slices.Equal(seqs, c.want) || end != c.end {
 					t.Errorf("got %v and end %v, want %v and %v", seqs, end, c.want, c.end)
 				}
 				w.net.SetReplayFault(replayAt, memory.ReplayFault{})
 				w.request(19)
-				if seqs, end := w.answers(2); !slices.Equal(seqs, span(19, 20)) || !end {
+				if seqs, end := w.replies(2); !slices.Equal(seqs, span(19, 20)) || !end {
 					t.Errorf("after the fault: %v, end %v", seqs, end)
 				}
 			})
@@ -317,14 +316,14 @@ func TestReplayFaults(t *testing.T) {
 	}
 }
 
-// TestHighWater: a receiver that is held up keeps what fits below both marks, loses
-// what comes then, and goes on with the next.
+// TestHighWater checks that a blocked receiver keeps the messages that fit within both high-water marks,
+// loses the following ones, and then continues with new messages.
 func TestHighWater(t *testing.T) {
-	inWorld(t, memory.Config{}, transport.SubscribeConfig{HighWater: 15}, func(w *world) {
+	withFixture(t, memory.Config{}, transport.SubscribeConfig{HighWater: 15}, func(w *fixture) {
 		hold, held := make(chan struct{}), make(chan struct{})
 		w.loop.Post(func() { close(held); <-hold })
 		<-held
-		w.publish(1, 100) // marks of 15 and 10
+		w.publish(1, 100) // the high-water marks are 15 and 10
 		close(hold)
 		w.expect(span(1, 25), 1, 0)
 		w.publish(101, 101)
@@ -333,7 +332,7 @@ func TestHighWater(t *testing.T) {
 }
 
 func TestSubscribeDelay(t *testing.T) {
-	inWorld(t, memory.Config{SubscribeDelay: time.Millisecond}, transport.SubscribeConfig{}, func(w *world) {
+	withFixture(t, memory.Config{SubscribeDelay: time.Millisecond}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.publish(1, 1)
 		w.expect(nil, 1, 0)
 		time.Sleep(time.Millisecond)
@@ -342,16 +341,16 @@ func TestSubscribeDelay(t *testing.T) {
 	})
 }
 
-// keeper keeps a frame beyond its time.
-type keeper struct{ kept []byte }
+// frameRetainer is a faulty handler that retains a frame after OnMessage returns.
+type frameRetainer struct{ kept []byte }
 
-func (*keeper) OnConnect()                  {}
-func (*keeper) OnDisconnect()               {}
-func (k *keeper) OnMessage(frames [][]byte) { k.kept = frames[2] }
+func (*frameRetainer) OnConnect()                  {}
+func (*frameRetainer) OnDisconnect()               {}
+func (k *frameRetainer) OnMessage(frames [][]byte) { k.kept = frames[2] }
 
-func TestFramesAreSpoiled(t *testing.T) {
-	inWorld(t, memory.Config{}, transport.SubscribeConfig{}, func(w *world) {
-		k := &keeper{}
+func TestFramesArePoisonedAfterHandler(t *testing.T) {
+	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
+		k := &frameRetainer{}
 		w.on(func() {
 			if _, err := w.loop.Subscribe(transport.SubscribeConfig{Endpoint: live}, k); err != nil {
 				t.Error(err)
@@ -368,21 +367,21 @@ func TestFramesAreSpoiled(t *testing.T) {
 		if string(payload) != "payload" {
 			t.Errorf("the sender's payload reads %q", payload)
 		}
-		w.expect([]uint64{1}, 1, 0) // and so did other receivers get it
+		w.expect([]uint64{1}, 1, 0) // the other receiver's copy is intact
 	})
 }
 
-// TestGoodOrder: a publisher that closes sends what is on its way, then the
-// connection ends, and the next life's messages come behind that.
-func TestGoodOrder(t *testing.T) {
-	inWorld(t, memory.Config{}, transport.SubscribeConfig{}, func(w *world) {
+// TestGracefulCloseDeliversInFlightMessages checks the order of events when a publisher restarts: its
+// messages in flight, the disconnection, the new connection, and then the new publisher's messages.
+func TestGracefulCloseDeliversInFlightMessages(t *testing.T) {
+	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.net.SetDelay(live, memory.ToIndexer, time.Second)
 		w.publish(1, 3)
 		if err := w.engine.Close(); err != nil {
 			t.Fatal(err)
 		}
 		w.newEngine()
-		w.publish(4, 4) // the subscription is not here yet
+		w.publish(4, 4) // lost: the subscriber has not reconnected yet
 		time.Sleep(time.Second)
 		w.expect(span(1, 3), 1, 1)
 		time.Sleep(100 * time.Millisecond)
@@ -397,8 +396,8 @@ func TestGoodOrder(t *testing.T) {
 	})
 }
 
-func TestStrangersDoNotConnect(t *testing.T) {
-	inWorld(t, memory.Config{}, transport.SubscribeConfig{}, func(w *world) {
+func TestMismatchedSocketsDoNotConnect(t *testing.T) {
+	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
 		r := transporttest.NewRecorder()
 		w.on(func() {
 			if _, err := w.loop.Subscribe(transport.SubscribeConfig{Endpoint: replayAt}, r); err != nil {
@@ -427,8 +426,8 @@ func TestStrangersDoNotConnect(t *testing.T) {
 	})
 }
 
-// TestReconnectStorm breaks connections of many sockets again and again while
-// everything publishes; what arrives is in order, and in the end all are back.
+// TestReconnectStorm repeatedly breaks the connections of many subscriptions to a busy publisher. Messages
+// must arrive in order, and all subscriptions must be connected at the end.
 func TestReconnectStorm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memory.New(memory.Config{})

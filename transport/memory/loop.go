@@ -11,33 +11,35 @@ import (
 	"github.com/kvcluster/kvcluster/transport/internal/timers"
 )
 
-// share is how many events of one socket are handled before the next socket, and
-// posts and timers, get their turn.
-const share = 256
+// eventsPerTurn bounds the events of one socket that are handled before other sockets, posts and timers run.
+const eventsPerTurn = 256
 
 // loop implements transport.Loop with a goroutine and a channel.
 type loop struct {
+	// Immutable after construction.
 	net  *Network
 	name string
 	wake chan struct{} // holds a token when there may be work
 
-	// Touched only by the goroutine of Run.
-	timers  timers.Heap
-	sockets map[*socket]struct{}
-	running []func()
-	closing bool
+	// These fields belong to the goroutine of Run.
+	timers  timers.Heap          // timers of AfterFunc
+	sockets map[*socket]struct{} // open sockets; end closes them
+	running []func()             // posts that runPosts is executing
+	closing bool                 // end has begun; new sockets and timers are refused
 
+	// count holds the atomic counters that Stats reads.
 	count struct {
 		sockets                                                atomic.Int64
 		messages, bytes, wakeups, tasks, connects, disconnects atomic.Uint64
 	}
 
+	// mu guards the fields that it contains, and the inboxes of the loop's sockets.
 	mu struct {
 		sync.Mutex
-		posts   []func()
-		ready   []*socket // with something in the inbox, each once
-		started bool
-		ended   bool
+		posts   []func()  // posted functions that runPosts has not taken yet
+		ready   []*socket // sockets with events in their inbox, each at most once
+		started bool      // Run was called
+		ended   bool      // posts are refused
 	}
 }
 
@@ -100,7 +102,7 @@ func (l *loop) wait(ctx context.Context) {
 	l.count.wakeups.Add(1)
 }
 
-// end refuses further posts, runs those that were accepted, and closes all.
+// end refuses further posts, runs the accepted ones, and closes all sockets.
 func (l *loop) end() {
 	l.closing = true
 	l.mu.Lock()
@@ -124,7 +126,7 @@ func (l *loop) runPosts() {
 	}
 }
 
-// drain gives each ready socket its share and reports whether anything is left.
+// drain drains each ready socket once, and reports whether sockets or posts are still pending.
 func (l *loop) drain() (more bool) {
 	l.mu.Lock()
 	list := l.mu.ready

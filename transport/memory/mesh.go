@@ -10,32 +10,31 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// meshInbox is how many messages may wait for a handler; what comes beyond is lost,
-// as behind libzmq's high-water mark.
-const meshInbox = 65_536
+// maxMeshInbox bounds the messages in flight to one endpoint. Further messages are lost, as at libzmq's
+// high-water mark.
+const maxMeshInbox = 65_536
 
 var _ transport.MeshNetwork = (*Network)(nil)
 
-// MeshFault decides what becomes of one message: it arrives once per returned
-// delay, so none = lost, two = duplicated. Messages with equal delays keep their
-// order, others overtake. It is called one message at a time and must neither call
-// the network nor keep the message.
+// MeshFault decides the fate of one message. The message arrives once per returned delay, so no delay loses
+// it and two duplicate it. Messages with equal delays keep their order; others may overtake. A MeshFault is
+// called for one message at a time, and must neither call the network nor retain the message.
 type MeshFault func(message []byte) []time.Duration
 
-// meshes is the part of a Network that belongs to meshes, with a lock of its own.
+// meshes is the mesh state of a Network. Its mutex guards its fields, all boxes and the state of each mesh.
 type meshes struct {
 	sync.Mutex
-	boxes   map[string]*meshBox // by endpoint
-	numbers int
-	faults  map[[2]string]MeshFault
-	cut     map[[2]string]bool
-	order   uint64
+	boxes     map[string]*meshBox     // by endpoint
+	wildcards int                     // number of wildcard addresses assigned
+	faults    map[[2]string]MeshFault // by sender and receiver name
+	cut       map[[2]string]bool      // directions that CutMesh has blocked
+	order     uint64                  // counter for envelope.order
 }
 
-// meshBox is what is on its way to an endpoint. It outlives who listens there: what
-// was meant for a node that has been replaced reaches its successor.
+// meshBox holds the messages in flight to an endpoint. It outlives the mesh that is bound there, so a message
+// for a node that has been replaced reaches its successor.
 type meshBox struct {
-	bound *mesh // nil when free
+	bound *mesh // nil while the endpoint is unbound
 	inbox inbox
 }
 
@@ -51,8 +50,8 @@ func (n *Network) boxLocked(endpoint string) *meshBox {
 	return b
 }
 
-// SetMeshFault has every message from one node to another judged; nil ends that.
-// It stays when the nodes restart.
+// SetMeshFault applies f to every message from one node to another; nil removes the fault. The fault persists
+// when the nodes restart.
 func (n *Network) SetMeshFault(from, to string, f MeshFault) {
 	n.meshes.Lock()
 	defer n.meshes.Unlock()
@@ -66,8 +65,8 @@ func (n *Network) SetMeshFault(from, to string, f MeshFault) {
 	n.meshes.faults[[2]string{from, to}] = f
 }
 
-// CutMesh loses everything that one node sends to another, in that direction only,
-// until HealMesh. What is on its way still arrives. The sender does not notice.
+// CutMesh drops all messages from one node to another, in that direction only, until HealMesh. Messages
+// already in flight still arrive. Send still returns true.
 func (n *Network) CutMesh(from, to string) { n.setCut(from, to, true) }
 
 // HealMesh ends CutMesh.
@@ -82,8 +81,8 @@ func (n *Network) setCut(from, to string, cut bool) {
 	n.meshes.cut[[2]string{from, to}] = cut
 }
 
-// PauseMesh stops the delivery to a node, as SIGSTOP does: messages wait, and come
-// all at once when it goes on. The node itself can still send.
+// PauseMesh pauses or resumes delivery to a node, like SIGSTOP. Messages wait and arrive together when the
+// node resumes. A paused node can still send.
 func (n *Network) PauseMesh(name string, paused bool) {
 	n.meshes.Lock()
 	defer n.meshes.Unlock()
@@ -108,8 +107,8 @@ func (n *Network) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
 	defer n.meshes.Unlock()
 	endpoint := cfg.Bind
 	if w := wildcard(endpoint); w != "" {
-		n.meshes.numbers++
-		endpoint = fmt.Sprintf("%s%d", endpoint[:len(endpoint)-len(w)], 100_000+n.meshes.numbers)
+		n.meshes.wildcards++
+		endpoint = fmt.Sprintf("%s%d", endpoint[:len(endpoint)-len(w)], 100_000+n.meshes.wildcards)
 	}
 	box := n.boxLocked(endpoint)
 	if box.bound != nil {
@@ -120,7 +119,7 @@ func (n *Network) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	box.bound = m
-	// What arrived while nobody listened is lost.
+	// Drop the messages that arrived while the endpoint was unbound.
 	for now := time.Now(); len(box.inbox) > 0 && !box.inbox[0].at.After(now); {
 		heap.Pop(&box.inbox)
 	}
@@ -128,20 +127,21 @@ func (n *Network) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
 	return m, nil
 }
 
-// mesh implements transport.Mesh. Everything but the constants is guarded by
-// Network.meshes.
+// mesh implements transport.Mesh.
 type mesh struct {
+	// Immutable after construction.
 	net      *Network
 	cfg      transport.MeshConfig
 	endpoint string
-	wake     chan struct{}
-	stop     chan struct{}
-	done     chan struct{}
+	wake     chan struct{} // holds a token when run should check the inbox
+	stop     chan struct{} // closed by Close
+	done     chan struct{} // closed when run returns
 
-	box    *meshBox
+	// Guarded by Network.meshes.
+	box    *meshBox          // messages in flight to endpoint
 	peers  map[string]string // endpoints by name
-	paused bool
-	closed bool
+	paused bool              // see PauseMesh
+	closed bool              // Close was called
 }
 
 // Endpoint implements transport.Mesh.
@@ -194,12 +194,13 @@ func (m *mesh) Send(to string, parts ...[]byte) bool {
 		}
 		return true
 	}
-	// Without a listener there is no connection, and the sender knows.
+	// An unbound endpoint has no connection, which Send reports.
 	return box.bound != nil && m.putLocked(box, 0, message)
 }
 
+// putLocked schedules a message to arrive after d. It returns false if the inbox is full or the message too long.
 func (m *mesh) putLocked(box *meshBox, d time.Duration, message []byte) bool {
-	if len(box.inbox) >= meshInbox || box.bound != nil && int64(len(message)) > box.bound.cfg.MaxMessage {
+	if len(box.inbox) >= maxMeshInbox || box.bound != nil && int64(len(message)) > box.bound.cfg.MaxMessage {
 		return false
 	}
 	m.net.meshes.order++
@@ -217,7 +218,7 @@ func (m *mesh) signal() {
 	}
 }
 
-// run hands the messages to the handler when they are due.
+// run passes each message to the handler when it is due, until Close.
 func (m *mesh) run() {
 	defer close(m.done)
 	timer := time.NewTimer(time.Hour)
@@ -226,7 +227,7 @@ func (m *mesh) run() {
 		e, wait := m.next()
 		if e.from != "" {
 			m.cfg.Handler(e.from, e.message)
-			// A handler that keeps a message is found out.
+			// Overwrite the message to expose a handler that retains it.
 			for i := range e.message {
 				e.message[i] = 0xdb
 			}
@@ -247,7 +248,8 @@ func (m *mesh) run() {
 	}
 }
 
-// next takes a message that is due, or says how long that will take; 0 = unknown.
+// next removes and returns a message that is due. Otherwise it returns an empty envelope and the time until
+// the next message is due, or 0 if run must wait for a signal.
 func (m *mesh) next() (envelope, time.Duration) {
 	m.net.meshes.Lock()
 	defer m.net.meshes.Unlock()
@@ -273,15 +275,15 @@ func (m *mesh) Close() error {
 	return nil
 }
 
-// envelope is a message on its way. The inbox sorts by the moment of arrival and
-// then by that of sending.
+// envelope is a mesh message in flight.
 type envelope struct {
-	at      time.Time
-	order   uint64
-	from    string
+	at      time.Time // arrival time
+	order   uint64    // send order, which breaks ties
+	from    string    // sender's name
 	message []byte
 }
 
+// inbox is a min-heap of envelopes, ordered by arrival time and then by send order.
 type inbox []envelope
 
 func (b inbox) Len() int { return len(b) }

@@ -37,7 +37,7 @@ func TestMeshContract(t *testing.T) {
 	}
 }
 
-// meshLog is a mesh whose messages are noted with their virtual time.
+// meshLog returns a mesh and a function that lists its received messages with their virtual arrival times.
 func meshLog(t *testing.T, net *memory.Network, name, bind string) (transport.Mesh, func() []string) {
 	t.Helper()
 	start := time.Now()
@@ -69,8 +69,8 @@ func TestMeshFaults(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		fate := map[string][]time.Duration{"lost": {}, "twice": {time.Second, 3 * time.Second}, "late": {2 * time.Second}, "soon": {0}}
-		net.SetMeshFault("a", "b", func(message []byte) []time.Duration { return fate[string(message)] })
+		delays := map[string][]time.Duration{"lost": {}, "twice": {time.Second, 3 * time.Second}, "late": {2 * time.Second}, "soon": {0}}
+		net.SetMeshFault("a", "b", func(message []byte) []time.Duration { return delays[string(message)] })
 		for _, m := range []string{"lost", "twice", "late", "soon"} {
 			if !a.Send("b", []byte(m)) {
 				t.Errorf("%s: the sender noticed", m)
@@ -99,8 +99,8 @@ func TestMeshFaults(t *testing.T) {
 	})
 }
 
-// TestMeshDelayedMessageReachesSuccessor: what was meant for a dead node comes to
-// the one that took its address, and what comes while there is none is lost.
+// TestMeshDelayedMessageReachesSuccessor checks that a delayed message for a closed node reaches the next node
+// at that address, and that a message that arrives while the address is unbound is lost.
 func TestMeshDelayedMessageReachesSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := memory.New(memory.Config{})

@@ -10,16 +10,16 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Config of a Network. Zero values mean the defaults.
+// Config configures a Network. Zero values select the defaults.
 type Config struct {
-	// Reconnect is how long after a loss, or after an address was bound, a waiting
-	// socket connects; 0 = 100 ms, the first step of the real one.
+	// Reconnect is the delay before a socket connects after losing its connection, or after its address
+	// was bound; 0 = 100 ms, the first back-off step of package zmq.
 	Reconnect time.Duration
-	// Heartbeat is how long a frozen connection lives; 0 = 15 s. The real one takes 15
-	// to 20 s: the time to the next heartbeat comes first.
+	// Heartbeat is how long a frozen connection survives; 0 = 15 s. Package zmq takes 15 to 20 s, because
+	// its timeout starts at the next heartbeat.
 	Heartbeat time.Duration
-	// SubscribeDelay is how long after OnConnect a subscription reaches the
-	// publisher: what is published meanwhile is missed. 0 = at once.
+	// SubscribeDelay is how long after OnConnect a subscription reaches the publisher. The subscriber
+	// misses the messages that are published in between. 0 = no delay.
 	SubscribeDelay time.Duration
 }
 
@@ -35,13 +35,14 @@ func (c Config) withDefaults() Config {
 
 // Network implements transport.Network. Safe for concurrent use.
 type Network struct {
-	cfg    Config
-	meshes meshes
+	cfg    Config // immutable
+	meshes meshes // has its own mutex
 
+	// mu guards the fields that it contains, and all addresses, ends, connections and publishers.
 	mu struct {
 		sync.Mutex
-		addresses map[string]*address
-		numbers   int // given out for wildcards
+		addresses map[string]*address // by name
+		wildcards int                 // number of wildcard addresses assigned
 	}
 }
 
@@ -54,13 +55,13 @@ func New(cfg Config) *Network {
 	return n
 }
 
-// address is a name with everything that has to do with it. It is never removed:
-// faults can be set before anything is bound.
+// address holds the sockets, connections and faults of one address name. It is created on first use and never
+// removed, so faults can be set before anything is bound. Network.mu guards it.
 type address struct {
 	name    string
-	bound   *end   // nil when free
-	dialers []*end // in the order in which they came
-	conns   []*conn
+	bound   *end    // nil while the address is unbound
+	dialers []*end  // connecting ends, oldest first
+	conns   []*conn // open connections
 	faults  faults
 }
 
@@ -73,7 +74,7 @@ func (n *Network) addressLocked(name string) *address {
 	return a
 }
 
-// checkName checks an endpoint as far as a name can be wrong.
+// checkName validates an endpoint. Wildcards are allowed only if bind is set.
 func checkName(name string, bind bool) error {
 	switch {
 	case name == "" || strings.HasSuffix(name, "://"):
@@ -86,7 +87,7 @@ func checkName(name string, bind bool) error {
 	return nil
 }
 
-// wildcard returns the part of the name that a number takes the place of.
+// wildcard returns the suffix of name that a number replaces on binding, or "".
 func wildcard(name string) string {
 	if strings.HasSuffix(name, ":0") {
 		return "0"
@@ -97,12 +98,12 @@ func wildcard(name string) string {
 	return ""
 }
 
-// bindLocked makes e the owner of an address.
+// bindLocked binds e to an address and schedules connection attempts for the dialers that wait there.
 func (n *Network) bindLocked(name string, e *end) error {
 	if w := wildcard(name); w != "" {
-		n.mu.numbers++
-		// Above the ports that people write by hand.
-		name = fmt.Sprintf("%s%d", strings.TrimSuffix(name, w), 100_000+n.mu.numbers)
+		n.mu.wildcards++
+		// Stay above real port numbers, to avoid collisions with the fixed addresses of a test.
+		name = fmt.Sprintf("%s%d", strings.TrimSuffix(name, w), 100_000+n.mu.wildcards)
 	}
 	a := n.addressLocked(name)
 	if a.bound != nil {
@@ -115,7 +116,7 @@ func (n *Network) bindLocked(name string, e *end) error {
 	return nil
 }
 
-// connectLocked makes e connect to an address now, or when there is a peer.
+// connectLocked connects e to an address, immediately or once a peer binds it.
 func (n *Network) connectLocked(name string, e *end) {
 	a := n.addressLocked(name)
 	e.at, e.dialer = a, true

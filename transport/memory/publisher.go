@@ -11,14 +11,14 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// publisher implements transport.Publisher. Everything but cfg is guarded by
-// Network.mu.
+// publisher implements transport.Publisher. Network.mu guards buffer and closed. The other fields are
+// immutable after construction.
 type publisher struct {
 	net    *Network
 	cfg    transport.PublisherConfig
-	out    *end
-	router *end // nil without a replay endpoint
-	buffer []record
+	out    *end     // the PUB socket
+	router *end     // nil without a replay endpoint
+	buffer []record // replay buffer, oldest first; at most cfg.Buffer batches
 	closed bool
 }
 
@@ -70,7 +70,7 @@ func (n *Network) NewPublisher(cfg transport.PublisherConfig) (transport.Publish
 	return p, nil
 }
 
-// do runs fn under the lock unless the publisher is closed.
+// do runs fn under Network.mu, or returns ErrClosed if the publisher is closed.
 func (p *publisher) do(op string, fn func()) error {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
@@ -110,10 +110,10 @@ func (p *publisher) SendRaw(frames ...[]byte) error {
 	return p.do("send", func() { p.sendLocked(frames) })
 }
 
-// sendLocked sends to every subscription whose topic fits and whose mark allows it.
+// sendLocked sends a copy to every active subscription whose topic matches and whose queue is not full.
 func (p *publisher) sendLocked(frames [][]byte) {
 	now := time.Now()
-	for _, c := range slices.Clone(p.out.conns) { // a frame that is too large drops one
+	for _, c := range slices.Clone(p.out.conns) { // an oversized frame removes its connection from the list
 		sub := c.indexer()
 		if now.Before(c.activeAt) || !strings.HasPrefix(string(frames[0]), sub.topic) {
 			continue
@@ -133,7 +133,7 @@ func cloneFrames(frames [][]byte) [][]byte {
 	return out
 }
 
-// requestLocked answers one replay request: [empty][start, 8 bytes].
+// requestLocked serves one replay request, [empty][start, 8 bytes], applying the address's ReplayFault.
 func (p *publisher) requestLocked(c *conn, frames [][]byte) {
 	f := c.at.faults.replay
 	if f.Hang || len(frames) != 2 || len(frames[0]) != 0 || len(frames[1]) != 8 {
@@ -182,7 +182,7 @@ func (p *publisher) ReplayEndpoint() string {
 	return p.router.at.name
 }
 
-// Close implements transport.Publisher. What is on its way still arrives.
+// Close implements transport.Publisher. Messages in flight still arrive.
 func (p *publisher) Close() error {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()

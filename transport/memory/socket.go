@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Defaults of the real transport.
+// These defaults equal those of package zmq.
 const (
 	defaultReceiveHighWater = 200_000
 	defaultMaxMessage       = 64 << 20
@@ -15,8 +15,8 @@ const (
 	defaultReplayBuffer     = 10_000
 )
 
-// spoiled is what frames are overwritten with when their handler has returned.
-const spoiled = 0xdb
+// poisonByte overwrites the frames of a message after its handler has returned.
+const poisonByte = 0xdb
 
 type eventKind uint8
 
@@ -41,21 +41,21 @@ type receiver interface {
 	OnDisconnect()
 }
 
-// socket is an end on a loop. Messages and connection events wait in one inbox, in
-// the order in which they happened.
+// socket is a SUB or DEALER end that belongs to a loop. Messages and connection events wait in one inbox, in
+// the order in which they occurred. The fields before closed are immutable after construction.
 type socket struct {
 	loop       *loop
-	what       string
+	what       string // for errors: "subscribe mem://..."
 	recv       receiver
-	maxMessage int64
+	maxMessage int64 // limit for one frame, in bytes
 	end        *end
-	closed     bool // touched only by the loop
+	closed     bool // belongs to the loop goroutine
 
 	inbox struct { // guarded by loop.mu
-		events   []event
-		messages int
-		queued   bool // on loop.mu.ready
-		closed   bool
+		events   []event // oldest first
+		messages int     // number of events that are messages
+		queued   bool    // the socket is on loop.mu.ready or is being drained
+		closed   bool    // push discards further events
 	}
 }
 
@@ -65,7 +65,7 @@ func (l *loop) newSocket(what string, r role, maxMessage int64, recv receiver) *
 	return s
 }
 
-// opened counts a socket that is at its address.
+// opened registers a socket with its loop once it is attached to its address.
 func (s *socket) opened() {
 	s.loop.sockets[s] = struct{}{}
 	s.loop.count.sockets.Add(1)
@@ -90,17 +90,17 @@ func (s *socket) push(e event) {
 	}
 }
 
-// waiting is how many messages the handler has not had yet.
+// waiting returns the number of messages in the inbox.
 func (s *socket) waiting() int {
 	s.loop.mu.Lock()
 	defer s.loop.mu.Unlock()
 	return s.inbox.messages
 }
 
-// drain handles the events of the inbox, up to a share.
+// drain handles up to eventsPerTurn events, and requeues the socket if it reaches that limit.
 func (s *socket) drain() {
 	l := s.loop
-	for range share {
+	for range eventsPerTurn {
 		l.mu.Lock()
 		if s.inbox.closed || len(s.inbox.events) == 0 {
 			s.inbox.queued = false
@@ -142,7 +142,7 @@ func (s *socket) handle(e event) {
 		s.recv.deliver(e.frames[:min(len(e.frames), transport.MaxFrames)])
 		for _, f := range e.frames {
 			for i := range f {
-				f[i] = spoiled
+				f[i] = poisonByte
 			}
 		}
 	}
@@ -167,7 +167,7 @@ func (s *socket) Close() {
 	n.closeLocked(s.end)
 }
 
-// subscription passes messages to the handler as they are.
+// subscription passes messages to the handler unchanged.
 type subscription struct{ transport.SubscribeHandler }
 
 func (s subscription) deliver(frames [][]byte) { s.OnMessage(frames) }
@@ -222,7 +222,7 @@ type replay struct {
 
 func (r *replay) handler() any { return r.ReplayHandler }
 
-// deliver takes off the empty delimiter.
+// deliver removes the empty delimiter.
 func (r *replay) deliver(frames [][]byte) {
 	if len(frames) > 0 && len(frames[0]) == 0 {
 		frames = frames[1:]
