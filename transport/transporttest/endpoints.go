@@ -30,7 +30,7 @@ func testEndpoints(t *testing.T, h Harness) {
 			}
 		}
 		if bad == "" {
-			continue // means no replay
+			continue // an empty ReplayEndpoint is valid and disables replay
 		}
 		if _, err := net.NewPublisher(transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: bad}); !errors.Is(err, transport.ErrEndpoint) {
 			t.Errorf("publisher replay %q: %v, want ErrEndpoint", bad, err)
@@ -60,18 +60,18 @@ func testAddressInUse(t *testing.T, h Harness) {
 			t.Errorf("replay %s: %v, want ErrAddressInUse", taken, err)
 		}
 	}
-	// Those that hold the addresses are not disturbed.
+	// The sockets that hold the addresses still work.
 	q := publisher(t, net, transport.PublisherConfig{Endpoint: first, Connect: true})
 	r.AwaitStream(t, q, "")
 	other := NewRecorder()
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: second}, other)
 	other.AwaitStream(t, p, "")
-	// And the addresses are free again once they are closed.
+	// An address can be bound again once its socket is closed.
 	closePublisher(t, p)
 	publisher(t, net, transport.PublisherConfig{Endpoint: second})
 	on(t, l, s.Close)
-	// The loop does not wait for the system to close the address.
-	other.awaitDoing(t, "the address of a closed subscription", func() {
+	// Closing a subscription need not free its address immediately, so retry.
+	other.awaitRetrying(t, "the address of a closed subscription", func() {
 		on(t, l, func() {
 			if b, err := l.Subscribe(transport.SubscribeConfig{Endpoint: first, Bind: true}, r); err == nil {
 				other.OnMessage([][]byte{[]byte("bound")})

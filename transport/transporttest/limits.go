@@ -94,7 +94,7 @@ func testGarbageFrames(t *testing.T, h Harness) {
 		many,
 		many[:transport.MaxFrames+1],
 		many[:transport.MaxFrames],
-		slices.Concat(many, many, many), // more than is thrown away at a time
+		slices.Concat(many, many, many), // far more frames than MaxFrames
 		{[]byte("last")},
 	}
 	for _, m := range messages {
@@ -110,8 +110,8 @@ func testGarbageFrames(t *testing.T, h Harness) {
 	}
 }
 
-// testHighWater: a subscription that falls behind loses messages, in silence but in
-// order, and goes on with what comes when it is free again.
+// testHighWater checks that a subscription that falls behind loses messages silently, keeps the others in
+// order, and receives new messages once it runs again.
 func testHighWater(t *testing.T, h Harness) {
 	net := h.New(t)
 	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), HighWater: 10})
@@ -123,16 +123,16 @@ func testHighWater(t *testing.T, h Harness) {
 		t.Fatal("the loop has ended")
 	}
 	<-held
-	// More than the buffers of the system take.
+	// Send more than the kernel's socket buffers hold.
 	const n = 3000
 	payload := make([]byte, 16<<10)
 	for seq := uint64(1); seq <= n; seq++ {
 		publish(t, p, "", seq, payload)
 	}
-	on(t, start(t, net, "another"), func() {}) // only this loop is held
+	on(t, start(t, net, "another"), func() {}) // other loops are not blocked
 	close(release)
 	seq := uint64(n)
-	seen := r.awaitDoing(t, "a later batch", func() {
+	seen := r.awaitRetrying(t, "a later batch", func() {
 		seq++
 		publish(t, p, "", seq, nil)
 	}, func(s Seen) bool {

@@ -15,7 +15,7 @@ import (
 func testPost(t *testing.T, h Harness) {
 	l := start(t, h.New(t), "post")
 	const goroutines, n = 8, 2000
-	// Only the loop touches it.
+	// got belongs to the loop goroutine.
 	got := make([][]int, goroutines)
 	var wg sync.WaitGroup
 	for g := range goroutines {
@@ -45,12 +45,12 @@ func testPost(t *testing.T, h Harness) {
 	}
 }
 
-// testPostAtEnd shows that a post that was accepted is run, whenever the loop ends,
-// so nobody who waits for one waits for ever.
+// testPostAtEnd checks that every accepted post runs, even while the loop is ending. A caller that waits for
+// its post therefore never hangs.
 func testPostAtEnd(t *testing.T, h Harness) {
 	net := h.New(t)
 	for range 20 {
-		l, end := startEnding(t, net, "ending")
+		l, end := startStoppable(t, net, "ending")
 		var accepted, ran atomic.Int64
 		begun := make(chan struct{})
 		var once sync.Once
@@ -78,15 +78,15 @@ func testPostAtEnd(t *testing.T, h Harness) {
 			t.Fatal("a post was accepted after the end")
 		}
 	}
-	l, end := startEnding(t, net, "ending")
+	l, end := startStoppable(t, net, "ending")
 	result := make(chan error, 1)
 	l.Post(func() {
 		go end()
-		// This runs on the loop while it is about to end, and is accepted.
+		// Post from the loop while it is about to end.
 		l.Post(func() {})
 	})
 	end()
-	l2, end2 := startEnding(t, net, "ending with a late subscription")
+	l2, end2 := startStoppable(t, net, "ending with a late subscription")
 	hold := make(chan struct{})
 	l2.Post(func() { <-hold })
 	l2.Post(func() {
@@ -95,7 +95,7 @@ func testPostAtEnd(t *testing.T, h Harness) {
 	})
 	go end2()
 	close(hold)
-	// Either it was in time or it is told.
+	// Subscribe either ran before the loop ended or returned ErrClosed.
 	if err := <-result; err != nil && !errors.Is(err, transport.ErrClosed) {
 		t.Errorf("subscribe at the end: %v", err)
 	}
@@ -137,7 +137,7 @@ func testTimers(t *testing.T, h Harness) {
 			t.Errorf("timers of 30 ms had run after %v", d)
 		}
 	})
-	// One that sets itself again must not hold up anything else.
+	// A timer that re-arms itself must not block posts or other timers.
 	var again func()
 	var stop atomic.Bool
 	again = func() {
@@ -159,7 +159,7 @@ func testTimers(t *testing.T, h Harness) {
 	if got := <-fired; got != "stop in its own function: false" {
 		t.Error(got)
 	}
-	// Equal times keep their order.
+	// Timers with the same delay run in the order in which they were set.
 	on(t, l, func() {
 		for i := range 50 {
 			set(time.Millisecond, fmt.Sprint(i))
@@ -177,7 +177,7 @@ func testTimers(t *testing.T, h Harness) {
 }
 
 func testTimersEndWithLoop(t *testing.T, h Harness) {
-	l, end := startEnding(t, h.New(t), "timers")
+	l, end := startStoppable(t, h.New(t), "timers")
 	on(t, l, func() {
 		for i := range 10 {
 			l.AfterFunc(time.Hour+time.Duration(i), func() { t.Error("a timer ran after the end of its loop") })
@@ -194,7 +194,7 @@ func testCloseInHandler(t *testing.T, h Harness) {
 	r.Do = func(frames [][]byte) bool {
 		if bigEndian(frames[1]) == 50 {
 			s.Close()
-			s.Close() // twice does no harm
+			s.Close() // Close is idempotent
 		}
 		return true
 	}
@@ -211,7 +211,7 @@ func testCloseInHandler(t *testing.T, h Harness) {
 		publish(t, p, "", seq, nil)
 	}
 	other.Await(t, "all batches", func(s Seen) bool { return len(s.Batches()) == 300 })
-	// Whatever the closed socket had still to say would have come by now.
+	// Any further message of the closed socket would have arrived by this point.
 	if got := r.Seen().Sequences(); !slices.Equal(got, numbers(1, 50)) {
 		t.Errorf("a socket closed at 50 got %v", got)
 	}
@@ -238,12 +238,12 @@ func testCloseWhileBusy(t *testing.T, h Harness) {
 				return
 			}
 			if seq%100 == 0 {
-				time.Sleep(100 * time.Microsecond) // paces the sender, waits for nothing
+				time.Sleep(100 * time.Microsecond) // limits the send rate; not for synchronization
 			}
 		}
 	})
 	for range 5 {
-		l, end := startEnding(t, net, "busy")
+		l, end := startStoppable(t, net, "busy")
 		got := newCountdown(100)
 		r := NewRecorder()
 		r.Do = func([][]byte) bool { got.done(); return false }
@@ -262,8 +262,8 @@ func testCloseWhileBusy(t *testing.T, h Harness) {
 	wg.Wait()
 }
 
-// testOneAtATime has messages, posts and timers touch the same variable without a
-// lock: the race detector judges.
+// testOneAtATime modifies one variable from messages, posts and timers without a lock. The race detector
+// reports it if they do not run one at a time.
 func testOneAtATime(t *testing.T, h Harness) {
 	net := h.New(t)
 	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
@@ -308,9 +308,9 @@ func testStats(t *testing.T, h Harness) {
 		publish(t, p, "four", i, make([]byte, 88))
 	}
 	seen := r.Await(t, "ten batches", func(s Seen) bool { return len(s.Batches()) == 10 })
-	on(t, l, func() {}) // the counters of a delivery are added behind it
+	on(t, l, func() {}) // the counters may be updated after the handler returns
 	after := l.Stats()
-	var bytes uint64 // with the probes that were still on their way
+	var bytes uint64 // includes probes that were still in flight
 	for _, m := range seen.Messages {
 		for _, f := range m {
 			bytes += uint64(len(f))

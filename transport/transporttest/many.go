@@ -6,19 +6,19 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// counter checks the order of a stream without keeping it.
-type counter struct {
+// orderChecker is a handler that checks the order of a stream without storing it. The loop goroutine owns it.
+type orderChecker struct {
 	t      *testing.T
 	ready  func() // called at the first message
-	done   func() // called at the last one
-	last   uint64
-	probed bool
-	next   uint64
+	done   func() // called at the batch with sequence last
+	last   uint64 // final sequence of the stream
+	probed bool   // a message has arrived
+	next   uint64 // sequence of the latest batch
 }
 
-func (c *counter) OnConnect()    {}
-func (c *counter) OnDisconnect() {}
-func (c *counter) OnMessage(frames [][]byte) {
+func (c *orderChecker) OnConnect()    {}
+func (c *orderChecker) OnDisconnect() {}
+func (c *orderChecker) OnMessage(frames [][]byte) {
 	if !c.probed {
 		c.probed = true
 		c.ready()
@@ -47,7 +47,7 @@ func testManySubscriptions(t *testing.T, h Harness) {
 	}
 	for i := range subscriptions {
 		subscribe(t, l, transport.SubscribeConfig{Endpoint: ps[i%publishers].Endpoint()},
-			&counter{t: t, ready: ready.done, done: done.done, last: n})
+			&orderChecker{t: t, ready: ready.done, done: done.done, last: n})
 	}
 	ready.await(t, "every subscription to stand", func() {
 		for _, p := range ps {

@@ -11,18 +11,17 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// MeshHarness is Harness for meshes.
+// MeshHarness adapts the mesh suite to an implementation. BadEndpoints and Run are as in Harness.
 type MeshHarness struct {
 	// New returns a network and closes it at the end of the test.
 	New func(t testing.TB) transport.MeshNetwork
-	// Fixed returns an address that nothing is bound to and that can be bound more
-	// than once in turn.
+	// Fixed returns an unbound address that can be bound repeatedly, by one mesh at a time.
 	Fixed        func(t testing.TB) string
 	BadEndpoints []string
 	Run          func(t *testing.T, name string, f func(t *testing.T))
 }
 
-// RunMesh runs the suite of meshes.
+// RunMesh runs the mesh suite.
 func RunMesh(t *testing.T, h MeshHarness) {
 	for _, c := range []struct {
 		name string
@@ -31,7 +30,7 @@ func RunMesh(t *testing.T, h MeshHarness) {
 		{"OrderBothWays", testMeshOrder},
 		{"Parts", testMeshParts},
 		{"Restart", testMeshRestart},
-		{"TwoRunsOfOneName", testMeshHandover},
+		{"TwoRunsOfOneName", testMeshDuplicateName},
 		{"UnknownAndGone", testMeshGone},
 		{"TooLong", testMeshTooLong},
 		{"Endpoints", testMeshEndpoints},
@@ -42,13 +41,13 @@ func RunMesh(t *testing.T, h MeshHarness) {
 	}
 }
 
-// meshNode is a mesh that remembers what came.
+// meshNode is a mesh that records the messages that it receives.
 type meshNode struct {
 	transport.Mesh
 	t    testing.TB
 	name string
 	mu   sync.Mutex
-	got  []string // "from:message"
+	got  []string // "from:message", in order of arrival; guarded by mu
 }
 
 func newMeshNode(t testing.TB, net transport.MeshNetwork, cfg transport.MeshConfig) *meshNode {
@@ -87,7 +86,7 @@ func (n *meshNode) messages() []string {
 	return append([]string(nil), n.got...)
 }
 
-// await waits until done says so about what has come.
+// await polls until done accepts the received messages, and returns them. It fails the test after 20 s.
 func (n *meshNode) await(what string, done func(got []string) bool) []string {
 	n.t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(time.Millisecond) {
@@ -101,9 +100,9 @@ func (n *meshNode) await(what string, done func(got []string) bool) []string {
 	}
 }
 
-// reach sends until a message arrives: a mesh may lose what is sent before the
-// connection stands.
-func (n *meshNode) reach(to *meshNode, message string) {
+// sendUntilReceived resends message until it arrives, because a mesh may lose messages that are sent before
+// the connection is established.
+func (n *meshNode) sendUntilReceived(to *meshNode, message string) {
 	n.t.Helper()
 	want := n.name + ":" + message
 	to.await(want, func(got []string) bool {
@@ -132,12 +131,12 @@ func meshPair(t testing.TB, h MeshHarness) (a, b *meshNode) {
 	b = newMeshNode(t, net, transport.MeshConfig{Name: "b", Bind: h.Fixed(t)})
 	a.peer("b", b.Endpoint())
 	b.peer("a", a.Endpoint())
-	a.reach(b, "hello")
-	b.reach(a, "hello")
+	a.sendUntilReceived(b, "hello")
+	b.sendUntilReceived(a, "hello")
 	return a, b
 }
 
-// numbered picks the messages of a sender that are numbers.
+// numbered returns the messages from one sender that begin with "#", without that prefix.
 func numbered(got []string, from string) []string {
 	var out []string
 	for _, g := range got {
@@ -169,7 +168,7 @@ func testMeshParts(t *testing.T, h MeshHarness) {
 	a, b := meshPair(t, h)
 	part := []byte("part")
 	a.mustSend("b", part, nil, []byte{}, part, []byte("!"))
-	copy(part, "XXXX") // was copied
+	copy(part, "XXXX") // Send must have copied the part
 	b.await("the joined message", func(got []string) bool { return got[len(got)-1] == "a:partpart!" })
 	a.mustSend("b")
 	b.await("the empty message", func(got []string) bool { return got[len(got)-1] == "a:" })
@@ -189,23 +188,23 @@ func testMeshRestart(t *testing.T, h MeshHarness) {
 		b := newMeshNode(t, net, transport.MeshConfig{Name: "b", Bind: at})
 		a.peer("b", b.Endpoint())
 		b.peer("a", a.Endpoint())
-		a.reach(b, fmt.Sprint("to run ", run))
-		b.reach(a, fmt.Sprint("from run ", run))
-		b.close() // the address is free when it returns
+		a.sendUntilReceived(b, fmt.Sprint("to run ", run))
+		b.sendUntilReceived(a, fmt.Sprint("from run ", run))
+		b.close() // the address must be free when Close returns
 	}
 }
 
-func testMeshHandover(t *testing.T, h MeshHarness) {
+func testMeshDuplicateName(t *testing.T, h MeshHarness) {
 	net := h.New(t)
 	a := newMeshNode(t, net, transport.MeshConfig{Name: "a", Bind: h.Fixed(t)})
 	first := newMeshNode(t, net, transport.MeshConfig{Name: "b", Bind: h.Fixed(t)})
 	first.peer("a", a.Endpoint())
-	first.reach(a, "first")
-	// The predecessor is still connected when its successor comes.
+	first.sendUntilReceived(a, "first")
+	// The previous node of this name is still connected when its successor starts.
 	for i := range 2 {
 		next := newMeshNode(t, net, transport.MeshConfig{Name: "b", Bind: h.Fixed(t)})
 		next.peer("a", a.Endpoint())
-		next.reach(a, fmt.Sprint("successor ", i))
+		next.sendUntilReceived(a, fmt.Sprint("successor ", i))
 	}
 }
 
@@ -219,7 +218,7 @@ func testMeshGone(t *testing.T, h MeshHarness) {
 		t.Error("sent to a forgotten node")
 	}
 	a.peer("b", b.Endpoint())
-	a.reach(b, "again")
+	a.sendUntilReceived(b, "again")
 	b.close()
 	for deadline := time.Now().Add(20 * time.Second); a.Send("b", []byte("x")); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -239,7 +238,7 @@ func testMeshTooLong(t *testing.T, h MeshHarness) {
 	a := newMeshNode(t, net, transport.MeshConfig{Name: "a", Bind: h.Fixed(t), MaxMessage: 1000})
 	b := newMeshNode(t, net, transport.MeshConfig{Name: "b", Bind: h.Fixed(t), MaxMessage: 1000})
 	a.peer("b", b.Endpoint())
-	a.reach(b, "hello")
+	a.sendUntilReceived(b, "hello")
 	if a.Send("b", make([]byte, 600), make([]byte, 401)) {
 		t.Error("a message above the limit was taken")
 	}
@@ -256,7 +255,7 @@ func testMeshEndpoints(t *testing.T, h MeshHarness) {
 			t.Errorf("bind %q: %v", bad, err)
 		}
 		if bad == "" {
-			continue // forgets the peer
+			continue // an empty endpoint is valid and removes the peer
 		}
 		if err := a.SetPeer("b", bad); !errors.Is(err, transport.ErrEndpoint) {
 			t.Errorf("set peer at %q: %v", bad, err)

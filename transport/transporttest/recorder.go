@@ -12,24 +12,25 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// patience is how long the suite waits for what must come. It is long because
-// machines that run tests are busy; only a failure takes it.
-const patience = 20 * time.Second
+// waitTimeout is how long the suite waits for an expected event. It is generous because test machines are
+// busy, and only a failing test waits that long.
+const waitTimeout = 20 * time.Second
 
-// Recorder is a handler that keeps what it gets, for a test that waits for it. It
-// serves subscriptions and replay sockets alike.
+// Recorder is a handler for subscriptions and replay sockets that records all events, so that a test can
+// wait for them. Its methods are safe for concurrent use.
 type Recorder struct {
-	// Do, if set, runs on the loop at each message before it is kept; a false answer
-	// leaves the message out.
+	// Do, if set, runs on the loop before each message is recorded. If it returns false, the message is
+	// not recorded. Set it before the first message can arrive.
 	Do func(frames [][]byte) bool
 
+	// mu guards the fields that it contains.
 	mu struct {
 		sync.Mutex
 		changed     chan struct{} // closed and replaced at each change
-		messages    [][][]byte
-		connects    int
-		disconnects int
-		log         []string // order of everything: "+", "-", and what messages are
+		messages    [][][]byte    // copies of the recorded messages
+		connects    int           // calls of OnConnect
+		disconnects int           // calls of OnDisconnect
+		log         []string      // all events in order; see Seen.Log
 	}
 }
 
@@ -82,7 +83,7 @@ func (r *Recorder) OnDisconnect() {
 	})
 }
 
-// describe gives a batch as topic:sequence:size and anything else as it is.
+// describe formats a batch as topic:sequence:size and a two-frame reply as sequence:size. It quotes others.
 func describe(frames [][]byte) string {
 	if len(frames) == 3 && len(frames[1]) == 8 {
 		return fmt.Sprintf("%s:%d:%d", frames[0], binary.BigEndian.Uint64(frames[1]), len(frames[2]))
@@ -93,11 +94,11 @@ func describe(frames [][]byte) string {
 	return fmt.Sprintf("%q", frames)
 }
 
-// Seen is what a recorder has got so far.
+// Seen is a snapshot of the events that a Recorder has recorded.
 type Seen struct {
 	Messages              [][][]byte
 	Connects, Disconnects int
-	Log                   []string
+	Log                   []string // in order: "+" per connect, "-" per disconnect, and a summary per message
 }
 
 // Seen returns a snapshot.
@@ -108,25 +109,25 @@ func (r *Recorder) Seen() Seen {
 }
 
 func (r *Recorder) seenLocked() Seen {
-	// Both only grow at their end or are replaced, so a snapshot need not copy them.
+	// Both slices are only appended to or replaced, so a snapshot need not copy them.
 	return Seen{slices.Clip(r.mu.messages), r.mu.connects, r.mu.disconnects, slices.Clip(r.mu.log)}
 }
 
-// Forget drops the messages and the log, not the counts of connections.
+// Forget drops the messages and the log. It keeps the connection counts.
 func (r *Recorder) Forget() {
 	r.change(func() { r.mu.messages, r.mu.log = nil, nil })
 }
 
-// Await waits until ok and fails the test when that takes too long.
+// Await waits until ok accepts a snapshot, and returns that snapshot. It fails the test after 20 s.
 func (r *Recorder) Await(t testing.TB, what string, ok func(Seen) bool) Seen {
 	t.Helper()
-	return r.awaitDoing(t, what, nil, ok)
+	return r.awaitRetrying(t, what, nil, ok)
 }
 
-// awaitDoing waits as Await does, and calls again every few milliseconds.
-func (r *Recorder) awaitDoing(t testing.TB, what string, again func(), ok func(Seen) bool) Seen {
+// awaitRetrying is like Await, and calls retry, if not nil, every 10 ms.
+func (r *Recorder) awaitRetrying(t testing.TB, what string, retry func(), ok func(Seen) bool) Seen {
 	t.Helper()
-	deadline := time.NewTimer(patience)
+	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -140,8 +141,8 @@ func (r *Recorder) awaitDoing(t testing.TB, what string, again func(), ok func(S
 		select {
 		case <-changed:
 		case <-tick.C:
-			if again != nil {
-				again()
+			if retry != nil {
+				retry()
 			}
 		case <-deadline.C:
 			log := seen.Log
@@ -149,22 +150,22 @@ func (r *Recorder) awaitDoing(t testing.TB, what string, again func(), ok func(S
 				log = log[len(log)-20:]
 			}
 			t.Fatalf("waited %v for %s; saw %d messages, %d connects, %d disconnects, last %q",
-				patience, what, len(seen.Messages), seen.Connects, seen.Disconnects, log)
+				waitTimeout, what, len(seen.Messages), seen.Connects, seen.Disconnects, log)
 		}
 	}
 }
 
-// probe is a batch that a test sends until it arrives: only then a subscription
-// is known to stand, because a connection comes before its subscription.
+// probe is the payload prefix of a batch that a test resends until it arrives. Only its arrival proves that a
+// subscription is active, because the subscription reaches the publisher after the connection is made.
 const probe = "probe"
 
-// AwaitStream publishes probes until r gets one through p, then forgets them. The
+// AwaitStream sends probes through p until r receives one, and then drops the probes received so far. The
 // probes carry topic and are not recorded for replay.
 func (r *Recorder) AwaitStream(t testing.TB, p transport.Publisher, topic string) {
 	t.Helper()
 	mark := fmt.Appendf(nil, "%s %p %d", probe, p, time.Now().UnixNano())
 	var zero [8]byte
-	r.awaitDoing(t, "the first message of "+p.Endpoint(), func() {
+	r.awaitRetrying(t, "the first message of "+p.Endpoint(), func() {
 		if err := p.SendRaw([]byte(topic), zero[:], mark); err != nil {
 			t.Errorf("send a probe: %v", err)
 		}
@@ -174,7 +175,7 @@ func (r *Recorder) AwaitStream(t testing.TB, p transport.Publisher, topic string
 	r.dropProbes()
 }
 
-// dropProbes forgets the probes so far.
+// dropProbes removes the probes from the recorded messages. They stay in the log.
 func (r *Recorder) dropProbes() {
 	r.change(func() {
 		r.mu.messages = slices.DeleteFunc(slices.Clone(r.mu.messages), isProbe)
@@ -185,12 +186,12 @@ func isProbe(m [][]byte) bool {
 	return len(m) == 3 && bytes.HasPrefix(m[2], []byte(probe))
 }
 
-// Batches returns the messages that are no probes.
+// Batches returns the messages that are not probes.
 func (s Seen) Batches() [][][]byte {
 	return slices.DeleteFunc(slices.Clone(s.Messages), isProbe)
 }
 
-// Sequences returns the sequences of the batches, taken as three frames.
+// Sequences returns the sequence numbers of the batches that have the form [topic][sequence][payload].
 func (s Seen) Sequences() []uint64 {
 	var out []uint64
 	for _, m := range s.Batches() {

@@ -11,15 +11,15 @@ import (
 
 var endMarker = bytes.Repeat([]byte{0xff}, 8)
 
-// reply is a replayed batch as every shape has it: the last two frames.
+// reply is a decoded replayed batch. The topic is empty unless the publisher uses FourFrames.
 type reply struct {
 	topic   string
 	seq     uint64
 	payload string
 }
 
-// replies reads the messages of a replay up to and without the end marker, and
-// fails on any other shape than the one wanted.
+// replies decodes the messages of a replay before its end marker, and reports whether the marker arrived. It
+// fails the test if a message has the wrong number of frames.
 func replies(t *testing.T, messages [][][]byte, fourFrames bool) (out []reply, end bool) {
 	t.Helper()
 	want := 2
@@ -46,7 +46,7 @@ func replies(t *testing.T, messages [][][]byte, fourFrames bool) (out []reply, e
 	return out, false
 }
 
-// ended reports a message that ends a replay.
+// ended reports whether an end marker has arrived.
 func ended(s Seen) bool {
 	return slices.ContainsFunc(s.Messages, func(m [][]byte) bool {
 		return len(m) >= 2 && len(m[len(m)-1]) == 0 && bytes.Equal(m[len(m)-2], endMarker)
@@ -65,7 +65,7 @@ func testReplay(t *testing.T, h Harness, fourFrames bool) {
 		topic, payload := fmt.Sprint("t", seq%3), fmt.Sprint("payload ", seq)
 		send := p.Publish
 		if seq%5 == 0 {
-			send = p.Record // a batch that was lost on the way
+			send = p.Record // simulates a batch that was lost in transit
 		}
 		if err := send(topic, seq, []byte(payload)); err != nil {
 			t.Fatalf("batch %d: %v", seq, err)
@@ -85,7 +85,7 @@ func testReplay(t *testing.T, h Harness, fourFrames bool) {
 			t.Errorf("replay from %d: got %d batches %v, want %d", start, len(got), got, len(want))
 		}
 	}
-	check(0, all) // starts later than asked: there is nothing earlier
+	check(0, all) // the replay starts at 10, the oldest batch
 	check(10, all)
 	check(60, all[50:])
 	check(109, all[99:])
@@ -114,7 +114,7 @@ func testReplayWaitsForPeer(t *testing.T, h Harness) {
 	if seen.Connects != 1 {
 		t.Errorf("%d connects", seen.Connects)
 	}
-	// The request may have come before the batches.
+	// The request may have arrived before the batches were published.
 	got, _ := replies(t, seen.Messages, false)
 	if len(got) > 2 || len(got) == 2 && (got[0].seq != 3 || got[1].seq != 4) {
 		t.Errorf("got %v, want what there was of 3 and 4", got)
@@ -126,19 +126,19 @@ func testReplayRestart(t *testing.T, h Harness) {
 	l, r := start(t, net, "replay"), NewRecorder()
 	address := h.Fixed(t)
 	s := openReplay(t, l, address, r)
-	for life := 1; life <= 2; life++ {
+	for incarnation := 1; incarnation <= 2; incarnation++ {
 		p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: address})
-		publish(t, p, "", 0, fmt.Append(nil, "life ", life))
-		r.Await(t, "OnConnect", func(s Seen) bool { return s.Connects == life })
+		publish(t, p, "", 0, fmt.Append(nil, "life ", incarnation))
+		r.Await(t, "OnConnect", func(s Seen) bool { return s.Connects == incarnation })
 		r.Forget()
 		request(t, l, s, 0)
 		seen := r.Await(t, "the end of the replay", ended)
 		got, _ := replies(t, seen.Messages, false)
-		if want := []reply{{"", 0, fmt.Sprint("life ", life)}}; !slices.Equal(got, want) {
+		if want := []reply{{"", 0, fmt.Sprint("life ", incarnation)}}; !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
 		closePublisher(t, p)
-		r.Await(t, "OnDisconnect", func(s Seen) bool { return s.Disconnects == life })
+		r.Await(t, "OnDisconnect", func(s Seen) bool { return s.Disconnects == incarnation })
 	}
 }
 

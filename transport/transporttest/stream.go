@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// numbers returns from..to, both included.
+// numbers returns the range from..to, inclusive.
 func numbers(from, to uint64) []uint64 {
 	var out []uint64
 	for i := from; i <= to; i++ {
@@ -66,7 +66,7 @@ func testTopicPrefix(t *testing.T, h Harness) {
 				want = append(want, topic)
 			}
 		}
-		publish(t, p, prefix+"!", 99, nil) // comes behind all others
+		publish(t, p, prefix+"!", 99, nil) // arrives after all others
 		want = append(want, prefix+"!")
 		seen := r.Await(t, "the last topic", func(s Seen) bool {
 			return slices.Contains(s.Sequences(), 99)
@@ -149,50 +149,50 @@ func testPublisherRestart(t *testing.T, h Harness) {
 	l, r := start(t, net, "restart"), NewRecorder()
 	address := h.Fixed(t)
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: address}, r)
-	for life := 1; life <= 3; life++ {
+	for incarnation := 1; incarnation <= 3; incarnation++ {
 		p := publisher(t, net, transport.PublisherConfig{Endpoint: address})
 		r.AwaitStream(t, p, "")
 		for seq := range uint64(10) {
-			publish(t, p, fmt.Sprint("life", life), seq, []byte("x"))
+			publish(t, p, fmt.Sprint("life", incarnation), seq, []byte("x"))
 		}
-		r.Await(t, "this life's batches", func(s Seen) bool { return len(s.Batches()) == 10*life })
+		r.Await(t, "this life's batches", func(s Seen) bool { return len(s.Batches()) == 10*incarnation })
 		closePublisher(t, p)
-		r.Await(t, "OnDisconnect", func(s Seen) bool { return s.Disconnects == life })
+		r.Await(t, "OnDisconnect", func(s Seen) bool { return s.Disconnects == incarnation })
 	}
 	seen := r.Seen()
 	if seen.Connects != 3 {
 		t.Errorf("%d connects in 3 lives", seen.Connects)
 	}
-	checkBorders(t, seen.Log, "life")
+	checkConnectionBoundaries(t, seen.Log, "life")
 }
 
-// checkBorders checks that the batches whose topic is prefix and a number of one
-// digit stand between the connects that have that number.
-func checkBorders(t *testing.T, log []string, prefix string) {
+// checkConnectionBoundaries checks that each batch with the topic prefix+N, for a single digit N, arrived
+// after the Nth connect and before the next one.
+func checkConnectionBoundaries(t *testing.T, log []string, prefix string) {
 	t.Helper()
-	life := 0
+	incarnation := 0
 	for i, e := range log {
 		switch {
 		case e == "+":
-			life++
+			incarnation++
 		case strings.HasPrefix(e, prefix):
-			if got := int(e[len(prefix)] - '0'); got != life {
-				t.Fatalf("%q came after %d connects: %q", e, life, log[max(i-5, 0):min(i+5, len(log))])
+			if got := int(e[len(prefix)] - '0'); got != incarnation {
+				t.Fatalf("%q came after %d connects: %q", e, incarnation, log[max(i-5, 0):min(i+5, len(log))])
 			}
 		}
 	}
 }
 
-// testConnectionBorder has a publisher restart while the loop is held up and then
-// slow, so that messages of both connections wait behind one another.
-func testConnectionBorder(t *testing.T, h Harness) {
+// testConnectionBoundary restarts a publisher while the subscriber's loop is first blocked and then slow, so
+// that messages of both connections are pending. OnConnect must still separate them.
+func testConnectionBoundary(t *testing.T, h Harness) {
 	net := h.New(t)
 	address := h.Fixed(t)
 	l, r := start(t, net, "held"), NewRecorder()
 	witnessLoop, witness := start(t, net, "witness"), NewRecorder()
 	r.Do = func(m [][]byte) bool {
 		if string(m[0]) == "life1" {
-			time.Sleep(50 * time.Microsecond) // is slow, waits for nothing
+			time.Sleep(50 * time.Microsecond) // slows the handler; not for synchronization
 		}
 		return true
 	}
@@ -218,12 +218,12 @@ func testConnectionBorder(t *testing.T, h Harness) {
 	closePublisher(t, p)
 	witness.Await(t, "the end of the first life", func(s Seen) bool { return s.Disconnects == 1 })
 	p = publisher(t, net, transport.PublisherConfig{Endpoint: address})
-	// The held socket connects in its own time, and cannot say so.
+	// The blocked loop cannot report a reconnection, so wait for the witness's instead.
 	witness.AwaitStream(t, p, "")
 	close(release)
 
 	seq := uint64(0)
-	seen := r.awaitDoing(t, "the second life", func() {
+	seen := r.awaitRetrying(t, "the second life", func() {
 		for range 20 {
 			seq++
 			publish(t, p, "life2", seq, nil)
@@ -235,7 +235,7 @@ func testConnectionBorder(t *testing.T, h Harness) {
 	if seen.Connects != 2 || seen.Disconnects != 1 {
 		t.Errorf("%d connects and %d disconnects, want 2 and 1", seen.Connects, seen.Disconnects)
 	}
-	checkBorders(t, seen.Log, "life")
+	checkConnectionBoundaries(t, seen.Log, "life")
 	if got := seen.Sequences()[:n+1]; !slices.Equal(got, numbers(0, n)) {
 		t.Errorf("the first life is not complete: %v", got)
 	}

@@ -7,18 +7,17 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Harness tells the suite what it cannot know about an implementation.
+// Harness adapts the suite to an implementation.
 type Harness struct {
 	// New returns a network and closes it at the end of the test.
 	New func(t testing.TB) transport.Network
 	// Bind returns an endpoint to bind whose address the network chooses.
 	Bind func(t testing.TB) string
-	// Fixed returns an address that nothing is bound to and that can be bound more
-	// than once in turn.
+	// Fixed returns an unbound address that can be bound repeatedly, by one socket at a time.
 	Fixed func(t testing.TB) string
-	// BadEndpoints are texts that can neither be bound nor connected to.
+	// BadEndpoints are endpoints that must be rejected both for binding and for connecting.
 	BadEndpoints []string
-	// Run runs one test of the suite: as a subtest, and in a bubble if need be.
+	// Run runs one test of the suite as a subtest, in a synctest bubble if the implementation wants one.
 	Run func(t *testing.T, name string, f func(t *testing.T))
 }
 
@@ -33,7 +32,7 @@ func Run(t *testing.T, h Harness) {
 		{"BoundSubscription", testBoundSubscription},
 		{"ConnectBeforeBind", testConnectBeforeBind},
 		{"PublisherRestart", testPublisherRestart},
-		{"ConnectionBorder", testConnectionBorder},
+		{"ConnectionBorder", testConnectionBoundary},
 		{"UnreachablePeer", testUnreachablePeer},
 		{"MaxMessage", testMaxMessage},
 		{"ReplayMaxMessage", testReplayMaxMessage},
@@ -65,12 +64,12 @@ func Run(t *testing.T, h Harness) {
 // start runs a new loop until the end of the test.
 func start(t testing.TB, net transport.Network, name string) transport.Loop {
 	t.Helper()
-	l, _ := startEnding(t, net, name)
+	l, _ := startStoppable(t, net, name)
 	return l
 }
 
-// startEnding also returns what ends the loop and waits for that.
-func startEnding(t testing.TB, net transport.Network, name string) (transport.Loop, func()) {
+// startStoppable is like start, and also returns a function that stops the loop and waits for it.
+func startStoppable(t testing.TB, net transport.Network, name string) (transport.Loop, func()) {
 	t.Helper()
 	l, err := net.NewLoop(name)
 	if err != nil {
@@ -133,7 +132,7 @@ func request(t testing.TB, l transport.Loop, s transport.ReplaySocket, start uin
 	}
 }
 
-// publisher opens one that is closed at the end of the test at the latest.
+// publisher opens a publisher and closes it at the end of the test.
 func publisher(t testing.TB, net transport.Network, cfg transport.PublisherConfig) transport.Publisher {
 	t.Helper()
 	p, err := net.NewPublisher(cfg)
