@@ -18,7 +18,7 @@ const (
 	growth = 16
 )
 
-// Kind says what Decoder.Next found.
+// Kind is the type of result of Decoder.Next.
 type Kind uint8
 
 // The results of Decoder.Next.
@@ -29,12 +29,13 @@ const (
 )
 
 // Decoder splits the bytes after the greeting into messages and commands. It copies only
-// messages that span several inputs, and holds no memory between messages after Release.
+// messages that span several inputs, and holds no memory between messages after Release. It is not safe for
+// concurrent use.
 type Decoder struct {
 	// MaxFrame bounds one frame in bytes. A message may be 1 MiB larger.
 	MaxFrame int64
 
-	part *partial
+	part *partial // assembly state, taken from a pool; nil after Release between messages
 }
 
 // OversizeError reports a frame above Decoder.MaxFrame.
@@ -48,15 +49,15 @@ func (e *OversizeError) Error() string {
 	return fmt.Sprintf("a frame of %d bytes exceeds the limit of %d", e.Size, e.Limit)
 }
 
-// partial is a message under assembly.
+// partial is a message under assembly. It belongs to one Decoder at a time.
 type partial struct {
 	data  []byte // the frames that are kept, then the current one
-	ends  []int  // in data, of the complete frames
+	ends  []int  // end offsets in data of the complete frames
 	total int64  // announced bytes of the message, headers included
 
-	head    []byte // of the current frame; complete when inBody
-	inBody  bool
-	missing int // bytes of the current frame
+	head    []byte // header of the current frame, as far as it has arrived
+	inBody  bool   // head is complete, and the body is being read
+	missing int    // body bytes of the current frame that have not arrived
 }
 
 var partials = sync.Pool{New: func() any { return new(partial) }}
@@ -97,6 +98,7 @@ func (d *Decoder) whole(dst [][]byte, in []byte) (frames [][]byte, n int) {
 	return nil, 0
 }
 
+// assemble is the slow path of Next. It copies input into d.part until a message or command is complete.
 func (d *Decoder) assemble(dst [][]byte, in []byte) (frames [][]byte, kind Kind, n int, err error) {
 	p := d.part
 	for {
@@ -146,7 +148,7 @@ func (p *partial) appendFrames(dst [][]byte) [][]byte {
 	return dst
 }
 
-// add appends bytes of the current frame, which may already lie where Room said.
+// add appends bytes of the current frame. It skips the copy if they were read into the buffer from Room.
 func (p *partial) add(b []byte) {
 	at := len(p.data)
 	p.grow(len(b))
@@ -155,8 +157,8 @@ func (p *partial) add(b []byte) {
 	}
 }
 
-// grow makes room for n more bytes. Memory follows the bytes received, not the size announced,
-// but in few steps: each new buffer is copied to and faulted in.
+// grow ensures capacity for n more bytes. The capacity follows the bytes received, not the announced size.
+// It grows in few steps, because each new buffer costs a copy and page faults.
 func (p *partial) grow(n int) {
 	if have := len(p.data) + n; have > cap(p.data) {
 		whole := len(p.data) + p.missing
@@ -168,8 +170,9 @@ func (p *partial) grow(n int) {
 // Assembling reports whether a message has begun and not ended.
 func (d *Decoder) Assembling() bool { return d.part != nil && !d.part.empty() }
 
-// Room returns memory for the next bytes of an incomplete frame and no others, or nil between
-// frames. Next does not copy input that starts there.
+// Room returns a buffer into which the caller can read the next bytes of an incomplete frame. The buffer ends
+// no later than the frame. Next does not copy input that starts there. Room returns nil between frames and
+// for frames beyond transport.MaxFrames.
 func (d *Decoder) Room() []byte {
 	p := d.part
 	if p == nil || !p.inBody || len(p.ends) >= transport.MaxFrames {
@@ -179,7 +182,7 @@ func (d *Decoder) Room() []byte {
 	return p.data[len(p.data):min(cap(p.data), len(p.data)+p.missing)]
 }
 
-// checkHead validates the header as far as it has arrived, and enters the body after it.
+// checkHead validates the header as far as it has arrived, and sets inBody once it is complete.
 func (d *Decoder) checkHead() error {
 	p := d.part
 	flags := p.head[0]
@@ -202,7 +205,7 @@ func (d *Decoder) checkHead() error {
 	return nil
 }
 
-// Release gives up the assembly buffer, unless a message is incomplete.
+// Release returns the assembly buffer to the pool, or drops a large one, unless a message is incomplete.
 func (d *Decoder) Release() {
 	if p := d.part; p != nil && p.empty() {
 		d.part = nil
