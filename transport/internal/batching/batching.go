@@ -1,5 +1,5 @@
-// Package batching chooses how long messages wait for others. Waiting saves wake-ups, which only
-// matter at high rates, and adds lag, which matters at any rate.
+// Package batching chooses how long messages are delayed so that they can be handled together. A delay saves
+// wake-ups, which matter only at high rates, and adds lag, which matters at any rate.
 package batching
 
 import (
@@ -10,21 +10,22 @@ import (
 const (
 	// window is the period over which a rate is measured.
 	window = 100 * time.Millisecond
-	// freeRate is the rate, in messages per second, up to which nothing waits. A wake-up costs
-	// tens of microseconds, so this is a few percent of a core.
+	// freeRate is the rate, in messages per second, up to which messages are not delayed. A wake-up costs
+	// tens of microseconds, so this rate costs a few percent of a core.
 	freeRate = 600
 )
 
 // Load measures the rate of a counter. The zero value is ready, and safe for concurrent use.
 type Load struct {
-	mu    sync.Mutex
-	start time.Time // of the current window
-	base  uint64    // the counter then
-	rate  float64   // of the previous window
+	mu    sync.Mutex // guards the other fields
+	start time.Time  // start of the current window
+	base  uint64     // value of the counter at start
+	rate  float64    // messages per second in the previous window
 }
 
-// Delay takes the number of messages so far and returns 0, or a quarter, half or all of longest.
-// The steps divide each other, so that senders at different steps still share their moments.
+// Delay takes the total number of messages so far and returns 0, or a quarter, half or all of longest,
+// depending on the rate. Each step divides the next, so that senders that align their flushes to different
+// steps still flush at common times.
 func (l *Load) Delay(now time.Time, total uint64, longest time.Duration) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
