@@ -1,5 +1,5 @@
-// Package timers is the timer heap of a loop. It has no goroutine and no clock:
-// the loop says what time it is. A heap and its timers belong to one goroutine.
+// Package timers is the timer heap of a loop. It has no goroutine and no clock: the loop passes in the
+// current time. A heap and its timers belong to one goroutine and have no lock.
 package timers
 
 import (
@@ -9,20 +9,20 @@ import (
 
 // Heap holds the timers of one loop. The zero value is empty.
 type Heap struct {
-	list  list
-	order uint64
+	list  list   // pending timers, as a min-heap by time and order
+	order uint64 // number of timers added so far
 }
 
 // Timer is one entry. It implements transport.Timer.
 type Timer struct {
 	heap  *Heap
-	at    time.Time
-	order uint64 // timers of the same instant run in the order they were set
-	index int    // in the heap; -1 when it has run or was stopped
-	fn    func()
+	at    time.Time // when the timer is due
+	order uint64    // timers of the same instant run in the order they were set
+	index int       // position in the heap; -1 once the timer has run or was stopped
+	fn    func()    // nil once the timer has run or was stopped
 }
 
-// Add sets a timer.
+// Add schedules fn to run at the given time.
 func (h *Heap) Add(at time.Time, fn func()) *Timer {
 	h.order++
 	t := &Timer{heap: h, at: at, order: h.order, fn: fn}
@@ -33,7 +33,7 @@ func (h *Heap) Add(at time.Time, fn func()) *Timer {
 // Expired returns a timer that will never run.
 func Expired() *Timer { return &Timer{index: -1} }
 
-// Stop removes the timer and reports whether that prevented it.
+// Stop removes the timer and reports whether it was still pending.
 func (t *Timer) Stop() bool {
 	if t.index < 0 {
 		return false
@@ -43,8 +43,8 @@ func (t *Timer) Stop() bool {
 	return true
 }
 
-// Run runs what is due at now. A timer that is set meanwhile waits for the next
-// call, so one that sets itself again cannot hold up the loop.
+// Run runs the timers that are due at now. A timer that is added during the call waits for the next call, so
+// a timer that re-arms itself cannot block the loop.
 func (h *Heap) Run(now time.Time) {
 	limit := h.order
 	for len(h.list) > 0 {

@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestAgainstList compares the heap with a list that is searched: the same timers
-// run, in the same order, whatever is set, stopped and run in between.
+// TestAgainstList compares the heap with a simple list under random sequences of Add, Stop and Run. Both must
+// run the same timers in the same order.
 func TestAgainstList(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type entry struct {
