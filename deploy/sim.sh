@@ -15,7 +15,7 @@ cores=$(nproc)
 each=$(((total + 28 * cores - 1) / (28 * cores) * 12)) # of TestSchedules; the others share 16 twelfths of that
 echo "simulation: $cores times $((each * 28 / 12)) schedules, seeds from $first on"
 for ((i = 0; i < cores; i++)); do
-	(cd chaos/sim && GOMAXPROCS=1 GOGC=400 exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Striping|Takeovers|Handovers|Pauses)$' \
+	(cd chaos/sim && GOMAXPROCS=1 GOGC=400 exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Striping|Failovers|Handovers|Pauses)$' \
 		-sim.schedules="$each" -sim.first=$((first + i * each)) >"$work/$i.log" 2> >(sed -u "s/^/process $i: /" >&2)) &
 	pids[i]=$!
 done

@@ -11,33 +11,33 @@ import (
 // cursorKnown is how long after an incarnation's first acknowledged batch its ingest node has sent a cursor.
 const cursorKnown = 500 * time.Millisecond
 
-// causes is what the schedule has done that may end an incarnation of one engine. Ending one clears
-// the worker without a mark, so any other end is a failure. doc.go lists the causes.
+// causes tracks the injected events that may end an incarnation of one engine. Ending one clears the
+// worker without a mark, so any other end is a failure. doc.go lists the causes. The driver owns all fields.
 type causes struct {
 	// restarts has the first state of each engine run, once for every end that it may still cause.
 	restarts []int
 	// lostAt is the state after the latest lost batch, and lostUntil the first state of the next run.
 	lostAt, lostUntil int
-	registrations     int // requested and not yet seen
-	frozen            time.Time
+	registrations     int       // requested and not yet seen
+	frozen            time.Time // when the engine was last frozen
 
-	seen placement
+	seen placement // from the latest view
 	// failover means that the stream was reassigned without a handover and has not caught up since.
 	failover bool
 
-	acked since
-	// firstAck and lastAck are when all owners were seen to have a marker of the incarnation acked.life.
+	acked since // the latest state that markers showed to be acknowledged
+	// firstAck and lastAck are when all owners were seen to have a marker of acked.incarnation.
 	firstAck, lastAck time.Time
-	hasCursor         bool
+	hasCursor         bool       // the last acknowledged batch was sent at least cursorKnown after firstAck
 	owners            [][]string // each set that has owned a partition of the slot since lastAck
 }
 
-// placement is what one view says about an engine.
+// placement is an engine's stream, incarnation, ingest node and owners in one view.
 type placement struct {
-	source, life, tenure uint64
-	reader               string
-	released             bool // by a handover
-	owners               [][]string
+	source, incarnation, epoch uint64
+	ingestNode                 string
+	released                   bool // by a handover
+	owners                     [][]string
 }
 
 // restarted records an engine restart. A second one in quick succession may end two incarnations:
@@ -57,7 +57,7 @@ func (c *causes) lost(state int) { c.lostAt, c.lostUntil = state, 0 }
 // acknowledged records that all owners have a state that was published at sent. The incarnation has
 // survived everything before it.
 func (c *causes) acknowledged(at since, sent, now time.Time, catchingUp bool) {
-	if at.life != c.acked.life {
+	if at.incarnation != c.acked.incarnation {
 		c.firstAck = now
 	}
 	c.acked, c.lastAck, c.hasCursor = at, now, sent.Sub(c.firstAck) >= cursorKnown
@@ -70,7 +70,7 @@ func (c *causes) acknowledged(at since, sent, now time.Time, catchingUp bool) {
 }
 
 // see takes the next view and reports whether the incarnation went on or ended with cause.
-// impaired says when a node was last affected by a fault.
+// impaired returns when a node was last affected by a fault.
 func (c *causes) see(p placement, impaired func(node string) time.Time) (ok bool) {
 	before := c.seen
 	c.seen = p
@@ -87,16 +87,16 @@ func (c *causes) see(p placement, impaired func(node string) time.Time) (ok bool
 		c.failover = false
 		return c.registrations >= 0
 	}
-	c.failover = c.failover || p.tenure != before.tenure && !p.released
-	if p.life == before.life {
+	c.failover = c.failover || p.epoch != before.epoch && !p.released
+	if p.incarnation == before.incarnation {
 		return true
 	}
 	failover := c.failover
 	// Entries that commit together share a view, so the new incarnation may be in a failover already.
-	c.failover = p.tenure != before.tenure && !p.released && p.life < p.tenure
+	c.failover = p.epoch != before.epoch && !p.released && p.incarnation < p.epoch
 	switch {
-	case failover && !c.survivesFailover(before.life, impaired):
-	case c.lostAt > c.acked.state, c.lostAt > 0 && c.acked.life != before.life: // every new replay meets the hole again
+	case failover && !c.survivesFailover(before.incarnation, impaired):
+	case c.lostAt > c.acked.state, c.lostAt > 0 && c.acked.incarnation != before.incarnation: // every new replay meets the hole again
 	case len(c.restarts) > 0:
 		c.restarts = c.restarts[1:]
 	default:
@@ -107,21 +107,21 @@ func (c *causes) see(p placement, impaired func(node string) time.Time) (ok bool
 
 // survivesFailover reports whether the new ingest node can get a replica of every partition, a
 // cursor and the engine's proof (rules T1 to T3).
-func (c *causes) survivesFailover(life uint64, impaired func(node string) time.Time) bool {
+func (c *causes) survivesFailover(incarnation uint64, impaired func(node string) time.Time) bool {
 	from := c.lastAck.Add(-recovers)
 	healthy := func(node string) bool { return impaired(node).Before(from) }
-	return c.acked.life == life && c.hasCursor && c.frozen.Before(from) && healthy(c.seen.reader) &&
+	return c.acked.incarnation == incarnation && c.hasCursor && c.frozen.Before(from) && healthy(c.seen.ingestNode) &&
 		!slices.ContainsFunc(c.owners, func(set []string) bool { return !slices.ContainsFunc(set, healthy) })
 }
 
 func placementIn(v *state.View, instance string) (p placement, ok bool) {
-	l, ok := lifeIn(v, instance)
+	l, ok := incarnationIn(v, instance)
 	if !ok {
 		return p, false
 	}
 	for _, s := range v.Catalog.Sources() {
 		if a := v.Assignments[s.ID]; s.Instance == instance {
-			p = placement{source: s.ID, life: l.id, tenure: a.Tenure, reader: a.Node, released: a.Handover.Released()}
+			p = placement{source: s.ID, incarnation: l.id, epoch: a.Tenure, ingestNode: a.Node, released: a.Handover.Released()}
 		}
 	}
 	for partition := range v.Owners {
@@ -149,8 +149,9 @@ func (w *world) noteFaults() {
 	}
 }
 
-// judgeEnds checks every view since the last call, because several incarnations can end between two ticks.
-func (w *world) judgeEnds() {
+// checkIncarnationEnds checks every view since the last call, because several incarnations can end between
+// two ticks.
+func (w *world) checkIncarnationEnds() {
 	w.noteFaults()
 	for _, v := range w.ledger.takeViews() {
 		for _, e := range w.engines {
@@ -159,13 +160,13 @@ func (w *world) judgeEnds() {
 			if registered && !e.causes.see(p, func(node string) time.Time { return w.impaired[node] }) {
 				w.fail("incarnation %d of engine %s ended without cause at log index %d, on %s: no restart, lost batch or registration is "+
 					"unaccounted for, and no failover lacked a replica, a cursor or the engine%s; before: %+v; now: %+v",
-					before.life, e.id, p.life, p.reader, w.reasonOf(p.reader, e), earlier, p)
+					before.incarnation, e.id, p.incarnation, p.ingestNode, w.reasonOf(p.ingestNode, e), earlier, p)
 			}
 		}
 	}
 }
 
-// reasonOf returns what an ingest node says about an engine's stream.
+// reasonOf returns an ingest node's last error, notes and warnings for an engine's stream.
 func (w *world) reasonOf(name string, e *engine) string {
 	if n := w.named(name); n != nil {
 		if r, _, err := n.member.Node().Ingest().RankStatus(e.id, 0); err == nil {

@@ -25,13 +25,13 @@ func (s *story) show() {
 func (s *story) calm() {
 	for range 2 {
 		s.now = s.now.Add(recovers)
-		s.acknowledged(since{s.publish(), s.life}, s.now, s.now, false)
+		s.acknowledged(since{s.publish(), s.incarnation}, s.now, s.now, false)
 	}
 }
 
 var storySteps = map[rune]func(*story){
 	'.': (*story).calm,
-	'a': func(s *story) { s.acknowledged(since{s.publish(), s.life}, s.now, s.now, false) },
+	'a': func(s *story) { s.acknowledged(since{s.publish(), s.incarnation}, s.now, s.now, false) },
 	'R': func(s *story) { s.restarted(s.publish()) },
 	'L': func(s *story) { s.lost(s.publish()) },
 	'G': func(s *story) { s.registrations++ },
@@ -41,11 +41,14 @@ var storySteps = map[rune]func(*story){
 	'2': func(s *story) { s.impaired["n2"] = s.now },
 	'3': func(s *story) { s.impaired["n3"] = s.now },
 	'm': func(s *story) { s.placement.owners = [][]string{{"n2", "n3"}, {"n0", "n3"}}; s.show() },
-	'f': func(s *story) { s.tenure, s.reader, s.released = s.tenure+1, "n3", false; s.show() },
-	'h': func(s *story) { s.tenure, s.reader, s.released = s.tenure+1, "n3", true; s.show() },
-	'e': func(s *story) { s.life++; s.show() },
-	'b': func(s *story) { s.life, s.tenure, s.reader = s.life+s.tenure+1, s.life+s.tenure+2, "n3"; s.show() },
-	'g': func(s *story) { s.source, s.life = s.source+1, s.life+1; s.show() },
+	'f': func(s *story) { s.epoch, s.ingestNode, s.released = s.epoch+1, "n3", false; s.show() },
+	'h': func(s *story) { s.epoch, s.ingestNode, s.released = s.epoch+1, "n3", true; s.show() },
+	'e': func(s *story) { s.incarnation++; s.show() },
+	'b': func(s *story) {
+		s.incarnation, s.epoch, s.ingestNode = s.incarnation+s.epoch+1, s.incarnation+s.epoch+2, "n3"
+		s.show()
+	},
+	'g': func(s *story) { s.source, s.incarnation = s.source+1, s.incarnation+1; s.show() },
 }
 
 // Capitals and digits are faults: Restart, Loss, reGistration, freeZe, and node n0 to n3. The others are
@@ -84,7 +87,7 @@ func TestCausesOfAnEnd(t *testing.T) {
 		{"failover after it", "Re.fe", false},
 	} {
 		s := &story{now: time.Now(), impaired: map[string]time.Time{}}
-		s.placement = placement{source: 1, life: 1, tenure: 1, reader: "n0", owners: [][]string{{"n1", "n2"}, {"n0", "n1"}}}
+		s.placement = placement{source: 1, incarnation: 1, epoch: 1, ingestNode: "n0", owners: [][]string{{"n1", "n2"}, {"n0", "n1"}}}
 		s.show()
 		s.calm()
 		for i, step := range c.steps {

@@ -8,12 +8,12 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// clientTimeout is how long clients of the log wait: shorter than most elections, so that the
-// outcome of some commands is not known.
+// clientTimeout bounds a client's Raft request. It is shorter than most elections, so the outcome of some
+// commands is unknown.
 const clientTimeout = 500 * time.Millisecond
 
-// client has one node decide something, and another one ask for a log index a little later. What
-// is decided changes nothing: there is no such layout change.
+// client proposes a command at one node and requests a read index at a random node shortly afterwards.
+// The command aborts a layout change that does not exist, so it changes nothing.
 func (w *world) client(s *Step) {
 	up := w.up()
 	if len(up) == 0 {
@@ -25,7 +25,7 @@ func (w *world) client(s *Step) {
 	}, func(error) {})
 	w.background(clientTimeout, other, func(ctx context.Context, p *process) error {
 		time.Sleep(time.Duration(s.Seed / 1e6 % uint64(20*time.Millisecond)))
-		known := w.ledger.called()
+		known := w.ledger.committed()
 		index, err := p.member.Control().ReadIndex(ctx)
 		if err == nil {
 			w.check(w.ledger.read(p.node.name, known, index))
@@ -34,29 +34,29 @@ func (w *world) client(s *Step) {
 	}, func(error) {})
 }
 
-// propose gives a command to a node, and what came of it to the judge.
+// propose submits a command to a node and records it and its result in the ledger.
 func (w *world) propose(ctx context.Context, p *process, c state.Command) error {
 	binary.LittleEndian.PutUint64(c.ID[:], uint64(w.given.Add(1)))
-	given := w.ledger.gives(p.node.name, c.ID)
+	given := w.ledger.submitted(p.node.name, c.ID)
 	r, err := p.member.Control().Propose(ctx, c)
 	if err != nil {
 		return err
 	}
-	w.ledger.answered(given, r)
+	w.ledger.responded(given, r)
 	return r.Err()
 }
 
-// check fails if something is wrong.
+// check records a failure unless problem is empty.
 func (w *world) check(problem string) {
 	if problem != "" {
 		w.fail("%s", problem)
 	}
 }
 
-// compareMaps judges the map of every node, and what it says of its age.
+// compareMaps checks the shard map age that each lease holder with an outdated shard map reports.
 func (w *world) compareMaps() {
 	for _, n := range w.nodes {
-		if !n.answers() {
+		if !n.responds() {
 			continue
 		}
 		index := n.member.Control().View().Index
@@ -64,12 +64,12 @@ func (w *world) compareMaps() {
 			continue
 		}
 		if s := n.member.Search().Stats(); s.LeaseHeld {
-			w.check(w.ledger.vouches(n.name, index, min(s.MapAge, tServe)))
+			w.check(w.ledger.checkMapAge(n.name, index, min(s.MapAge, tServe)))
 		}
 	}
 }
 
-// compareLog judges all by the log as it is in the end.
+// compareLog checks all commands and shard maps against the first complete Raft log of a running node.
 func (w *world) compareLog() {
 	for _, n := range w.up() {
 		log, err := entries(n.log)

@@ -9,12 +9,12 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
 )
 
-// snapshotEvery returns how often the nodes of a schedule write their copies to disk.
+// snapshotEvery picks a schedule's interval between index snapshots.
 func snapshotEvery(rng *rand.Rand) time.Duration {
 	return []time.Duration{0, 700 * time.Millisecond, 4 * time.Second}[rng.IntN(3)]
 }
 
-// snapshot has a node write its copies to disk.
+// snapshot makes a node write an index snapshot.
 func (w *world) snapshot(s *Step) {
 	n := pick(w.up(), s.A)
 	if n == nil {
@@ -26,7 +26,7 @@ func (w *world) snapshot(s *Step) {
 	}, func(err error) { w.logf("snapshot of %s: %v", n.name, err) })
 }
 
-// damageSnapshot changes what a node has on disk, which it finds out when it starts.
+// damageSnapshot corrupts a node's snapshot file. The node detects the damage at its next start.
 func (w *world) damageSnapshot(s *Step) {
 	saved := func(n *node) bool { return slices.Contains(n.disk.Names(), snapshot.FileName) }
 	n := pick(w.which(func(n *node) bool { return saved(n) && !n.up() }), s.A)
@@ -38,7 +38,7 @@ func (w *world) damageSnapshot(s *Step) {
 	}
 }
 
-// refused reports whether the node has found a snapshot damaged.
+// refused reports whether the node has rejected a damaged snapshot.
 func (n *node) refused() bool { return slices.Contains(n.disk.Names(), snapshot.BadName) }
 
 func (w *world) killAll(s *Step) {
@@ -51,9 +51,9 @@ func (w *world) stopAll(s *Step) {
 	w.downAndUp(s, (*node).shutDown)
 }
 
-// unheard has an engine restart, or lose a batch, while nobody reads it. It may have come as
-// far as it was before until somebody does.
-func (w *world) unheard(e *engine) {
+// faultDuringOutage makes an engine restart or lose a batch while all nodes are down. In half of the cases
+// the engine then publishes until it has reached its previous sequence number.
+func (w *world) faultDuringOutage(e *engine) {
 	before := e.seq
 	switch w.rng.IntN(3) {
 	case 0:
@@ -71,11 +71,11 @@ func (w *world) unheard(e *engine) {
 	}
 }
 
-// endsWithin is how long a process may take to end that was told to.
+// endsWithin is how long a process may take to stop.
 const endsWithin = 30 * time.Second
 
-// downAndUp ends all processes at once, and starts them again in any order: together, or one
-// after the other, or all but one.
+// downAndUp stops all processes at once and restarts them in random order, together or one at a time.
+// In a quarter of the cases one node stays down.
 func (w *world) downAndUp(s *Step, end func(*node)) {
 	all := w.which((*node).running)
 	for _, n := range all {
@@ -94,11 +94,11 @@ func (w *world) downAndUp(s *Step, end func(*node)) {
 		return
 	}
 	for _, e := range w.engines {
-		if len(e.lives) > 0 {
-			e.cold = e.lives[len(e.lives)-1].id
+		if len(e.incarnations) > 0 {
+			e.cold = e.incarnations[len(e.incarnations)-1].id
 		}
 		if w.rng.IntN(4) == 0 {
-			w.unheard(e)
+			w.faultDuringOutage(e)
 		}
 	}
 	w.rng.Shuffle(len(all), func(i, k int) { all[i], all[k] = all[k], all[i] })

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// All nodes go down at once, in good order or not, and come back: what their snapshots and the
-// engines can prove together goes on, and a damaged snapshot is not used.
+// All nodes are killed or stopped at once and then restart. Incarnations that the snapshots and the engines'
+// replay can prove continue, and a damaged snapshot is rejected.
 func TestAllDown(t *testing.T) {
 	var total Counts
 	for seed := range uint64(4) {
@@ -28,8 +28,8 @@ func TestAllDown(t *testing.T) {
 	}
 }
 
-// Owners that have no room for all blocks are equal all the same, and answer nothing too much.
-func TestNoRoom(t *testing.T) {
+// Under a memory limit, all owners hold the same blocks and no score is too high.
+func TestMemoryLimit(t *testing.T) {
 	for seed := range uint64(2) {
 		r := run(t, Config{Seed: seed, Nodes: 3, Engines: 3, Partitions: 4, Replicas: 2, Room: 30}, []Step{
 			{"calm", 0, 0, 3 * time.Second, seed}, {"move", 1, 1, 3 * time.Second, seed}, {"kill", 1, 0, 3 * time.Second, seed},

@@ -9,17 +9,17 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// command is one that a client gave to a node.
+// command records a command that a client submitted. ledger.mu guards its fields.
 type command struct {
-	id       [16]byte
-	at       string
-	known    uint64 // the latest log index that anybody knew when it was given
-	answered bool
-	result   state.Result // if answered
+	id        [16]byte
+	at        string // the node that received it
+	known     uint64 // the highest log index known to be committed at submission
+	responded bool
+	result    state.Result // valid if responded
 }
 
-// gives notes a command before it is given, answered what came of it.
-func (l *ledger) gives(at string, id [16]byte) *command {
+// submitted records a command. The caller calls it before proposing, and responded with the result.
+func (l *ledger) submitted(at string, id [16]byte) *command {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c := &command{id: id, at: at, known: l.mu.latest}
@@ -27,10 +27,10 @@ func (l *ledger) gives(at string, id [16]byte) *command {
 	return c
 }
 
-func (l *ledger) answered(c *command, r state.Result) {
+func (l *ledger) responded(c *command, r state.Result) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c.answered, c.result = true, r
+	c.responded, c.result = true, r
 	l.mu.latest = max(l.mu.latest, r.Index)
 }
 
@@ -40,7 +40,7 @@ type entry struct {
 	state.Command
 }
 
-// entries reads a log from its beginning. It returns nothing if that is only in a snapshot.
+// entries returns the commands of a Raft log. It returns nothing if the log does not start at index 1.
 func entries(log raft.LogStore) (out []entry, err error) {
 	first, err := log.FirstIndex()
 	last, lerr := log.LastIndex()
@@ -64,8 +64,8 @@ func entries(log raft.LogStore) (out []entry, err error) {
 	return out, nil
 }
 
-// record judges all commands and all maps by the log that there is in the end, which is carried out
-// once more from its beginning.
+// record replays the final log on a new state machine, and checks all recorded commands and shard maps
+// against the result.
 func (l *ledger) record(log []entry) string {
 	s, outcomes := state.New(), map[[16]byte]state.Result{}
 	for _, e := range log {
@@ -73,7 +73,7 @@ func (l *ledger) record(log []entry) string {
 		if _, again := outcomes[e.ID]; !again {
 			outcomes[e.ID] = r
 		}
-		if problem := l.shows("the log", s.View()); problem != "" {
+		if problem := l.checkMap("the log", s.View()); problem != "" {
 			return problem
 		}
 	}
@@ -82,9 +82,9 @@ func (l *ledger) record(log []entry) string {
 	for _, c := range l.mu.asked {
 		r, there := outcomes[c.id]
 		switch {
-		case c.answered && !there:
+		case c.responded && !there:
 			return fmt.Sprintf("order: a command that %s answered, with log index %d, is not in the log", c.at, c.result.Index)
-		case c.answered && (r.Index != c.result.Index || r.Code != c.result.Code || r.Text != c.result.Text || r.Job != c.result.Job):
+		case c.responded && (r.Index != c.result.Index || r.Code != c.result.Code || r.Text != c.result.Text || r.Job != c.result.Job):
 			return fmt.Sprintf("order: the outcome of a command at %s is %+v, by the log it is %+v", c.at, c.result, r)
 		case there && r.Index <= c.known:
 			return fmt.Sprintf("order: a command given to %s has log index %d, although %d was known before", c.at, r.Index, c.known)

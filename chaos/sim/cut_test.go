@@ -108,7 +108,7 @@ func TestCutPairIsBypassed(t *testing.T) {
 	}
 }
 
-func TestIsolatedNodeSaysSo(t *testing.T) {
+func TestIsolatedNodeReportsIsolation(t *testing.T) {
 	for _, c := range []struct {
 		victim int
 		planes plane

@@ -11,9 +11,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// The log decides as soon beside a member that is dead and that nobody removes as when all are
-// there, however long that lasts.
-func TestDecisionsBesideADeadMember(t *testing.T) {
+// A dead member that is never removed does not slow down Raft commits, however long it stays dead.
+func TestDeadMemberDoesNotSlowCommits(t *testing.T) {
 	for _, nodes := range []int{3, 5} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(Config{Seed: uint64(nodes), Nodes: nodes, Engines: 1, Partitions: 4, Replicas: 2})
@@ -48,9 +47,9 @@ func TestDecisionsBesideADeadMember(t *testing.T) {
 	}
 }
 
-// A reader that is cut off answers from its own copies until its lease ends. Its successor must
-// acknowledge nothing until then, although the link to it lapses sooner.
-func TestNothingIsAcknowledgedPastAReaderThatIsCutOff(t *testing.T) {
+// An ingest node that is cut off serves its own replicas until its lease ends. Its successor must
+// acknowledge nothing until then, although the link between them times out sooner.
+func TestNoAckWhileFormerIngestNodeMayServe(t *testing.T) {
 	for seed := range uint64(60) {
 		r := run(t, Config{Seed: seed, Nodes: 2, Engines: 4, Partitions: 4, Replicas: 2, Slow: true}, []Step{
 			{"calm", 0, 0, 2*time.Second + time.Duration(seed)*10*time.Millisecond, seed}, {"cut", 0, 0, 900 * time.Millisecond, seed + 100},

@@ -25,7 +25,7 @@ func TestResponsesAreCompleteSoonAfterADeath(t *testing.T) {
 	}
 }
 
-// A node that no probe has asked yet must not mistake a lost quorum for its own start.
+// A node that has not been probed for readiness yet must not mistake a lost quorum for its own start.
 func TestFirstProbeAfterQuorumLoss(t *testing.T) {
 	inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 2, Partitions: 4, Replicas: 2}, false, func(w *world) {
 		w.nodes[1].kill()

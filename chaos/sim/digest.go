@@ -6,7 +6,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// digest is a number for all that a view says, its index apart. Equal views have equal ones in the same run.
+// digest hashes a view, excluding its index. Digests are comparable only within one ledger.
 func (l *ledger) digest(v *state.View) uint64 {
 	d := digester{seed: l.seed}
 	one(&d, v.Cluster)
@@ -50,7 +50,7 @@ type digester struct {
 	sum  uint64
 }
 
-// put takes in the next number; order counts.
+// put adds a number to the digest. The order of calls matters.
 func (d *digester) put(x uint64) { d.sum = (d.sum^x)*0xff51afd7ed558ccd + 1 }
 
 func one[T comparable](d *digester, x T) { d.put(maphash.Comparable(d.seed, x)) }
@@ -62,7 +62,7 @@ func list[T comparable](d *digester, all []T) {
 	d.put(uint64(len(all)))
 }
 
-// table takes in a map, whose order does not count.
+// table adds a map to the digest, independently of iteration order.
 func table[K, V comparable](d *digester, all map[K]V) {
 	type row struct {
 		key   K

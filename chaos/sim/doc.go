@@ -1,63 +1,66 @@
-// Package sim runs a whole cluster in virtual time: several nodes, each of which is a
-// cluster/member.Member as it is run in production, on twins of everything that is
-// outside of it, inside one testing/synctest bubble.
+// Package sim runs a whole cluster in virtual time, inside one testing/synctest bubble. Each node is a
+// production cluster/member.Member, and everything outside it is an in-memory fake:
 //
 //	links, engine sockets   transport/memory
-//	raft                    a transport of its own, so that each direction can be cut; like
-//	                        raftlog.Wire it reaches nobody but the server that is meant
-//	disk                    cluster/disk/memory: what was synced survives a kill; also the
-//	                        snapshots of a node's copies, some of which are damaged
-//	gossip                  a stand-in: who cannot be reached is dead after a while
-//	index                   indexer/reference, in some schedules indexer/tree; in about half
-//	                        it takes time to apply and to answer (slow.go), and in some it
-//	                        has a memory limit (room.go)
+//	Raft                    a transport in which each direction can be cut; like raftlog.Wire,
+//	                        it delivers only to the intended server ID
+//	disk                    cluster/disk/memory: synced data survives a kill; it also holds the
+//	                        index snapshots, which some steps damage
+//	gossip                  a fake that reports an unreachable node dead after a delay
+//	index                   indexer/reference, or indexer/tree in some schedules; about half of
+//	                        them add latency (slow.go), and some a memory limit (memlimit.go)
 //
-// A schedule is a list of steps that a seed decides: joins, leaves, kills, pauses, cuts,
-// bad weather on the links, layout changes, stripes, restarts and losses of engines. Now and then
-// all nodes are killed or stopped at once and come back in any order (cold.go): then the
-// log, the snapshots and the replay of the engines are all that there is, and engines may
-// have restarted unheard. Engines publish and clients ask at random nodes all the time.
-// Steps name their subjects by number and take whoever has it then, so any part of a
-// schedule is a schedule. Some schedules draw from all steps; the others from a few, so that
-// rare meetings are frequent: Churn, Moves, Rebalance, Striping, Takeovers, Handovers and Pauses (schedule.go).
+// A schedule is a list of steps generated from a seed: joins, leaves, kills, pauses, network partitions,
+// lossy links, layout changes, stripe moves, engine restarts and lost batches. Some steps kill or stop all
+// nodes at once and restart them in any order (cold.go). The cluster must then recover from the Raft log,
+// the snapshots and the engines' replay, and an engine may have restarted meanwhile. Throughout a schedule,
+// engines publish and clients query random nodes.
+//
+// A step selects its node or engine by an index that is resolved when it runs, so any subsequence of a
+// schedule is a valid schedule. Schedule draws from all kinds of steps. Churn, Moves, Rebalance, Striping,
+// Takeovers, Handovers and Pauses (schedule.go) draw from a few, to make rare interleavings frequent.
 //
 // In some schedules, links to a starting node open up to 4 s after gossip and Raft reach it.
 //
-// One kind of engine holds several copies of a block (duplicates.go). In some schedules engines
+// One kind of engine holds duplicate copies of a block (duplicates.go). In some schedules engines
 // offload to the host and the disk (offload.go), and one has a sliding window (hybrid.go).
 //
-// # What is judged
+// # Concurrency
 //
-//   - Envelope: every answer lies, claim by claim, between what its engine held at all
-//     times from the last acknowledged state on, and what it held at any (promises 1, 2).
-//     An answer that says partial may be lower (a missing stripe excuses only the workers that it
-//     names), one that says stale is under no promise.
-//   - Frames: every index gets the batches of a copy once, in order and in one frame each, none of
-//     a reader whose successor has written, and refuses none (watched.go).
-//   - Nobody waits: where nodes only stand still, all others have a batch within 150 ms (reader.go),
-//     unless its stream is being handed over.
-//     Where copies only move, no answer is partial.
-//   - Maintenance: a node marks its answers once it has seen a handover pause a stream for 250 ms.
-//     In a rolling restart no unmarked answer is older, and a ready node has no other mark (maintenance.go).
+// One goroutine, the driver, runs the steps, publishes for the engines and inspects the nodes. It inspects
+// them only while all other goroutines are blocked (world.tick). Queries and operator commands run in
+// their own goroutines. Struct fields belong to the driver unless they are immutable, atomic, nested in a
+// mu struct or documented otherwise.
+//
+// # Checks
+//
+//   - Envelope: every score is at least what the engine held continuously since its last acknowledged
+//     state, and at most what it held at any time since then (promises 1, 2). A partial response may be
+//     lower, but a missing stripe excuses only the workers that it names. A stale response is not checked.
+//   - Frames: every index receives a replica's batches once, in order and in one frame each. It receives
+//     no frame from an ingest node whose successor has written, and it rejects none (watched.go).
+//   - Timeliness: if pauses are the only faults, all other owners have a batch within 150 ms (ingest.go),
+//     unless its stream is being handed over. If replicas only move, no response is partial.
+//   - Maintenance: a node marks its responses once it has seen a handover pause a stream for 250 ms.
+//     In a rolling restart no unmarked response is older, and a ready node has no other mark (maintenance.go).
 //   - Incarnations: each one that ends has a cause; see below.
-//   - One map: the shard map is linearizable. The log gives the order, so reads, commands and the
-//     maps of all nodes are compared with it one by one (ledger.go). Reads are the log indexes that
-//     nodes ask the leader for, and the age that a node vouches for when it answers by its own map.
-//   - Parity: when all faults are over, every owner holds exactly what the model says,
-//     nobody else holds anything, and every node answers so.
-//   - Nothing stuck: then all changes end, all copies can be read, every source is read,
-//     all nodes have the same members and the same view, and every process ends when it
-//     is told to.
-//   - Hygiene: elections are no more than what happened can explain, members own equally many
-//     partitions in the end, and logs have no error that no fault explains (hygiene.go). A goroutine
-//     that is left over, or a panic, ends the test: the bubble waits for all.
-//   - Not vacuous: over all schedules of a run every kind of fault happened, answers were
-//     judged under way, some were marked, changes and takeovers took place, lives went on
-//     after all nodes had been down, and damaged snapshots were refused.
+//   - Shard map: it is linearizable. Reads, commands and every node's shard map are compared with the order
+//     of the Raft log (ledger.go). A read is a ReadIndex request, or the shard map age that a node reports
+//     while it holds a lease.
+//   - Parity: after all faults have ended, every owner holds exactly the model's blocks, no other node
+//     holds any, and every node's responses match.
+//   - Liveness: after all faults have ended, all layout changes finish, all replicas are readable, every
+//     stream is ingested, all nodes have the same members and view, and every process stops on request.
+//   - Hygiene: the steps account for all elections, members end with equal numbers of partitions, and a
+//     fault explains every logged error (hygiene.go). A leaked goroutine or a panic fails the test,
+//     because the bubble waits for all goroutines.
+//   - Coverage: across the schedules of a run, every kind of fault occurred, responses were checked during
+//     writes, some were marked, replicas and streams moved, incarnations survived a full outage, and
+//     damaged snapshots were rejected.
 //
 // # Causes that end an incarnation
 //
-// The schedule supplies them (causes.go). A reconnection, a handover or a failover alone is none.
+// The schedule supplies the causes (causes.go). A reconnection, a handover or a failover alone is not one.
 //
 //   - An engine restart or a new registration ends one. A restart expires once a later batch is acknowledged.
 //   - A lost batch ends any incarnation that has not been acknowledged beyond it.
@@ -66,47 +69,51 @@
 //
 // # Memory limit
 //
-// Readers drop blocks for an index without room, and do not say which. So from its first
-// request on, an answer may be lower than what its engine holds, but still not higher. At the
-// end the limit is taken away, and before the engines begin anew, and all else is judged
-// as ever, the owners of each partition must hold the same blocks, and none that the engine
-// does not. Schedules without a limit have the lower bound all the time.
+// Ingest nodes drop blocks when an index exceeds its limit, and do not report which. From the first such
+// request on, scores therefore have only an upper bound. At the end the limit is lifted. The owners of each
+// partition must then hold the same blocks, and none that the engine lacks. The engines restart, and the
+// usual final checks follow. Schedules without a limit check the lower bound throughout.
 //
-// # Acknowledged
+// # Acknowledged states
 //
-// Some batches carry a marker for each partition. The state after such a batch counts as
-// acknowledged when, at one moment of virtual time in which nothing runs, every running
-// node shows the marker for every partition that it may answer for, or is about to, or has
-// been out of reach of the reader for longer than a session lives; and knows the life of
-// the slot, or has missed it for longer than a map may be old. A node whose map is that
-// old need not show what it gets no frames of any more. So a node that keeps on
-// answering after it was cut off is found out. That a copy cannot be read does not count
-// alone: what opens it may be under way, and then what comes behind that is waited for.
+// Some batches carry a marker block for each partition. The state after such a batch is acknowledged when,
+// at one instant in which nothing runs, every running node meets both conditions:
 //
-// From the first such state of a life on, a reader is also taken at its word: what it calls
-// acknowledged counts as that, whatever the markers show.
+//   - It holds the marker of every partition that it owns or is a target of, or it has been cut off from
+//     the ingest node for longer than a session lasts.
+//   - It knows the slot's incarnation, or its shard map has been outdated for longer than a lease. Such a
+//     node needs no markers for partitions whose frames it no longer receives.
 //
-// Nothing is acknowledged in a life whose reader says that it began late because the
-// replay failed: what older batches brought is unknown then, and said to be.
+// This detects a node that keeps serving after it was cut off. An unreadable replica alone excuses
+// nothing: the message that puts it in sync may be in flight, and later frames must then be awaited.
 //
-// A life that ended ends its claims: the lower bound begins again with the next
-// acknowledged state. The upper bound is that of everything since the engine began, until
-// then: the new life is filled by a replay, in public.
+// After an incarnation's first acknowledged state, the simulation also trusts the ingest node. A batch
+// that the node reports as acknowledged counts as such, regardless of the markers.
 //
-// MUTANTS.md lists the rules of the data path, with the test that finds each missing.
+// Nothing is acknowledged in an incarnation whose ingest node reports that it started late because the
+// replay failed. The content of older batches is then unknown.
 //
-// # Kept out
+// An incarnation's claims end with it, so the lower bound is zero until the next acknowledged state. Until
+// then the upper bound covers everything since the engine started, because queries can see the replay
+// that builds the new incarnation.
 //
-// What is known to lower scores, or needs an operator, does not happen here, so that
-// everything that fails is news: engines drop leaves first wherever sources may change
-// their reader (see Config.Holes), and nothing waits for a parent; an engine that restarts in
-// place is never first seen with just the number that the run before would have had next; one
-// member that is up stays when another one leaves.
-// What a former owner still has of a life that was taken over since is tolerated.
+// MUTANTS.md lists the rules of the data path and the tests that detect the removal of each.
+//
+// # Exclusions
+//
+// The simulation avoids situations that are known to lower scores or to need an operator, so that every
+// failure is a bug:
+//
+//   - Engines evict leaves first in schedules that may reassign streams (see Config.Holes), and no block
+//     is stored before its parent.
+//   - After a restart in place, an engine's first visible batch never has exactly the sequence number
+//     that the previous run would have used next.
+//   - A member leaves only if another running member stays.
+//
+// Blocks that a former owner still holds of an incarnation that has since been reassigned are tolerated.
 //
 // # Repeating a run
 //
-// Time is virtual, but the order of goroutines and raft's time-outs are not decided by
-// the seed. A failing seed fails again often, not always; the schedule is printed, and
-// made shorter where that keeps it failing.
+// Time is virtual, but the seed determines neither goroutine scheduling nor Raft's timeouts. A failing
+// seed therefore often fails again, but not always. The test shrinks a failing schedule and prints it.
 package sim

@@ -10,8 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// spare is a physical copy of a block beyond the first. The model does not see spares: if a
-// node loses a count, the removal of a spare takes a block that the model still has.
+// spare is a physical copy of a block beyond the first. The model does not see spares. If a node loses
+// a copy count, removing a spare deletes a block that the model still has.
 type spare struct {
 	hash uint64
 	tier indexer.Tier
@@ -20,7 +20,7 @@ type spare struct {
 // maxSpares is how many spares an engine keeps before it evicts the oldest.
 const maxSpares = 8
 
-// countsCopies says that a repeated store is another copy, with a removal of its own.
+// countsCopies reports whether a repeated store creates another copy, which needs its own removal.
 func (e *engine) countsCopies() bool { return e.format == encode.VLLMArray }
 
 // addSpares notes the copies that a store of blocks [from, to) will add.
@@ -32,14 +32,14 @@ func (e *engine) addSpares(p *prompt, from, to int, tier indexer.Tier) {
 		e.removeSpare(e.spares[0])
 		e.spares = e.spares[1:]
 	}
-	for _, c := range e.said.Claims(e.id) {
+	for _, c := range e.published.Claims(e.id) {
 		if c.Tiers>>tier&1 != 0 && slices.Contains(p.engines[from:to], c.Engine) {
 			e.spares = append(e.spares, spare{c.Engine, tier})
 		}
 	}
 }
 
-// removeSpares precedes the removal of the last copies of blocks.
+// removeSpares removes the spares of the given blocks. It must precede the removal of their last copies.
 func (e *engine) removeSpares(tier indexer.Tier, hashes []uint64) {
 	e.spares = slices.DeleteFunc(e.spares, func(s spare) bool {
 		gone := s.tier == tier && slices.Contains(hashes, s.hash)
@@ -54,8 +54,8 @@ func (e *engine) removeSpare(s spare) {
 	e.pending = append(e.pending, encode.Event{Kind: eventengine.Removed, Hashes: []uint64{s.hash}, Medium: e.format.Medium(s.tier), Group: -1})
 }
 
-// countRecords returns how many records of copy counts a node holds of a slot.
-func (w *world) countRecords(v *state.View, n *node, l life) (records uint64, err error) {
+// countRecords returns how many copy-count records a node holds for a slot.
+func (w *world) countRecords(v *state.View, n *node, l incarnation) (records uint64, err error) {
 	for p := uint32(0); p < w.cfg.Partitions && err == nil; p++ {
 		if !v.Owned(p, n.name).Has(l.stripe) {
 			continue // records there are leftovers

@@ -21,57 +21,57 @@ import (
 // two tiers are the checkpoints of the first two.
 type held [numPrompts]tierBits
 
-// engine is a worker that the driver moves. Everything but its history is the driver's.
+// engine is a simulated worker. The driver owns all fields except history, which has its own mutex.
 type engine struct {
 	w        *world
-	number   int
-	id       string
+	number   int    // index in world.engines
+	id       string // instance name
 	format   encode.Format
-	endpoint string
-	replay   string
+	endpoint string // address of the event socket
+	replay   string // address of the replay socket
 	pub      transport.Publisher
-	seq      uint64
-	// unseen: it has restarted in place and sent nothing since. Its readers expect number
-	// expected of the run before.
+	seq      uint64 // sequence number of the next batch
+	// unseen means that the engine has restarted in place and published nothing since. Its ingest node
+	// still expects the previous run's next sequence number, which is expected.
 	unseen   bool
 	expected uint64
-	frozen   bool
-	enrolled time.Time // when it was last registered in the end
+	frozen   bool      // the network holds back its batches
+	enrolled time.Time // when the final checks last registered it
 
-	// said is what a reader knows who has every batch since the last that is lost for
-	// good. Its one holder is the engine.
-	said    *model.Model[string]
-	pending []encode.Event
-	spares  []spare             // oldest first
-	window  map[windowBlock]int // copies
+	// published models what an ingest node knows if it has every batch since the last lost one.
+	// The engine is its only holder.
+	published *model.Model[string]
+	pending   []encode.Event      // events of the batch under construction
+	spares    []spare             // oldest first
+	window    map[windowBlock]int // number of copies in the sliding-window group
 
-	after []int // by number of a batch of this run: the state that it brings about
+	after []int // index of the history state after each batch of this run, by sequence number
 
-	markers    []*prompt // by partition; held now
-	number0    uint32    // of the last marker
-	mark       *mark     // the latest, until it is acknowledged
-	lives      []life    // as they were seen, the latest last
-	cold       uint64    // its life when all nodes were down, until something is acknowledged again
-	causes     causes
-	failedOver time.Time // when a failover of its stream was last under way
+	markers      []*prompt     // the markers currently held, by partition
+	lastMarker   uint32        // number of the last marker
+	mark         *mark         // the latest mark, until it is acknowledged
+	incarnations []incarnation // as observed, oldest first
+	cold         uint64        // the incarnation at the last full outage; 0 after the next acknowledgement
+	causes       causes
+	failedOver   time.Time // when a failover of its stream was last in progress
 
 	history
 }
 
-// mark is a state that waits to be seen everywhere.
+// mark is a batch with markers that has not been acknowledged yet.
 type mark struct {
-	state   int
+	state   int // index of the history state after the batch; 0 until the batch is encoded
 	sent    time.Time
 	markers []*prompt // by partition
 }
 
-// life of an engine's slot.
-type life struct {
-	group  uint32
-	slot   uint32
-	id     uint64
-	stripe shard.Stripe
-	sound  bool // see world.sound
+// incarnation identifies one incarnation of an engine and its slot.
+type incarnation struct {
+	group           uint32
+	slot            uint32
+	id              uint64
+	stripe          shard.Stripe
+	startedComplete bool // caches a true result of world.startedComplete
 }
 
 var formats = []encode.Format{encode.VLLMMap, encode.SGLangMap, encode.VLLMArray, encode.SGLangArray}
@@ -80,7 +80,7 @@ func (w *world) newEngine(number int) *engine {
 	e := &engine{
 		w: w, number: number, id: fmt.Sprint("e", number), format: formats[number%len(formats)],
 		endpoint: fmt.Sprint("engine-", number), replay: fmt.Sprint("engine-", number, "-replay"),
-		said: model.New[string](model.Config{}), window: map[windowBlock]int{},
+		published: model.New[string](model.Config{}), window: map[windowBlock]int{},
 	}
 	e.begin(held{})
 	e.open()
@@ -109,10 +109,10 @@ func (e *engine) registration() catalog.Registration {
 	}
 }
 
-// state is what a reader of the stream must credit.
+// state returns the blocks that the cluster must credit to the engine.
 func (e *engine) state() (s held) {
 	for i, p := range e.w.prompts {
-		for b, tiers := range e.said.Tiers(e.id, p.locals) {
+		for b, tiers := range e.published.Tiers(e.id, p.locals) {
 			if len(e.window) > 0 {
 				tiers |= e.checkpointBits(p, b)
 			}
@@ -130,22 +130,22 @@ func (e *engine) store(p *prompt, from, to int, tier indexer.Tier) {
 		Kind: eventengine.Stored, Hashes: p.engines[from:to], Medium: e.format.Medium(tier), Group: -1, SpecKind: "full_attention",
 		Tokens: p.tokens[from*blockTokens : to*blockTokens], BlockSize: blockTokens,
 	}
-	said := model.Event{Kind: model.Stored, Tier: int(tier), Engines: p.engines[from:to], Locals: p.locals[from:to]}
+	modelEvent := model.Event{Kind: model.Stored, Tier: int(tier), Engines: p.engines[from:to], Locals: p.locals[from:to]}
 	if from > 0 {
 		ev.HasParent, ev.Parent = true, p.engines[from-1]
-		said.HasParent, said.Parent = true, p.engines[from-1]
+		modelEvent.HasParent, modelEvent.Parent = true, p.engines[from-1]
 	}
 	if e.hybrid() && tier == indexer.Device {
 		ev.Group = fullGroup
 	}
 	e.addSpares(p, from, to, tier)
-	e.add(ev, said)
+	e.add(ev, modelEvent)
 }
 
-// add puts an event into the batch. It counts from now on, a little before it is sent.
-func (e *engine) add(ev encode.Event, said model.Event) {
+// add appends an event to the batch. The history includes it immediately, slightly before it is sent.
+func (e *engine) add(ev encode.Event, modelEvent model.Event) {
 	e.pending = append(e.pending, ev)
-	e.said.Apply(e.id, said)
+	e.published.Apply(e.id, modelEvent)
 	e.begin(e.state())
 }
 
@@ -163,7 +163,7 @@ func (e *engine) clear() {
 	e.markers, e.spares = nil, nil
 }
 
-// random adds something that an engine could do to the batch.
+// random adds a random store, removal or offload to the batch.
 func (e *engine) random(rng *rand.Rand) {
 	p := e.w.prompts[rng.IntN(numPrompts)]
 	tier := indexer.Device
@@ -185,9 +185,9 @@ func (e *engine) random(rng *rand.Rand) {
 	}
 	if rng.IntN(100) < 60 {
 		from := 0
-		// Below a block that it has told of: what waits for its parent does not outlive a
-		// takeover, which only lowers scores, and would be no fault.
-		if at := rng.IntN(promptBlocks); rng.IntN(3) == 0 && (at == 0 || e.said.Lookup(e.id, p.engines[at-1]) == model.Held) {
+		// Store only below a published block. An orphan may not survive a failover, which lowers
+		// scores but is not a bug.
+		if at := rng.IntN(promptBlocks); rng.IntN(3) == 0 && (at == 0 || e.published.Lookup(e.id, p.engines[at-1]) == model.Held) {
 			from = at
 		}
 		if to := from + 1 + rng.IntN(promptBlocks-from); e.hybrid() {
@@ -205,13 +205,13 @@ func (e *engine) random(rng *rand.Rand) {
 		e.remove(tier, gone...)
 		return
 	}
-	// Leaves first: what lies below a hole does not outlive a takeover as a whole.
+	// Evict leaves first, because blocks below a hole may not all survive a failover.
 	deepest := e.deepest(p)
 	for at := deepest; at >= 0 && at > deepest-3; at-- {
 		if at < sharedBlocks && e.deepest(e.w.sibling(p)) > at {
 			break
 		}
-		if tiers := e.said.Tiers(e.id, p.locals)[at]; tiers != 1<<tier {
+		if tiers := e.published.Tiers(e.id, p.locals)[at]; tiers != 1<<tier {
 			tier = indexer.Tier(bits.TrailingZeros8(tiers))
 			if tiers&(tiers-1) != 0 {
 				e.remove(tier, p.engines[at])
@@ -227,7 +227,7 @@ func (e *engine) random(rng *rand.Rand) {
 
 // toggle stores a prompt of one block, or removes it from all tiers if it is held.
 func (e *engine) toggle(p *prompt, tier indexer.Tier) {
-	if e.said.Lookup(e.id, p.engines[0]) != model.Held {
+	if e.published.Lookup(e.id, p.engines[0]) != model.Held {
 		e.store(p, 0, 1, tier)
 		return
 	}
@@ -235,10 +235,9 @@ func (e *engine) toggle(p *prompt, tier indexer.Tier) {
 	e.remove(indexer.Host, p.engines...)
 }
 
-// deepest returns the place of the last block of a prompt that the engine has told of; -1
-// = there is none.
+// deepest returns the position of the last block of a prompt that the engine holds, or -1 if it holds none.
 func (e *engine) deepest(p *prompt) int {
-	tiers := e.said.Tiers(e.id, p.locals)
+	tiers := e.published.Tiers(e.id, p.locals)
 	for at := len(tiers) - 1; at >= 0; at-- {
 		if tiers[at] != 0 {
 			return at
@@ -247,8 +246,8 @@ func (e *engine) deepest(p *prompt) int {
 	return -1
 }
 
-// addMarkers adds a new marker for every partition in place of the old ones, which ends
-// the batch, and has it awaited. The state that counts begins with the payload.
+// addMarkers replaces the markers of all partitions and sets e.mark. It must be the last addition to the
+// batch. payload then records the state that the mark stands for.
 func (e *engine) addMarkers() {
 	var old []uint64
 	for _, m := range e.markers {
@@ -259,7 +258,7 @@ func (e *engine) addMarkers() {
 		e.remove(indexer.Device, old...)
 	}
 	for p := range e.w.cfg.Partitions {
-		m := marker(e.w.layout, e.w.group, e.number, p, &e.number0)
+		m := marker(e.w.layout, e.w.group, e.number, p, &e.lastMarker)
 		m.anchor = e.anchor()
 		e.markers = append(e.markers, m)
 		e.store(m, 0, 1, indexer.Device)
@@ -267,7 +266,7 @@ func (e *engine) addMarkers() {
 	e.mark = &mark{markers: e.markers}
 }
 
-// payload ends the batch.
+// payload finishes the batch and returns its encoding.
 func (e *engine) payload() []byte {
 	if e.hybrid() {
 		e.pending = append(e.groupStores(), e.pending...)
@@ -292,7 +291,7 @@ func (e *engine) send() {
 	e.unseen = false
 }
 
-// text tells the batch.
+// text formats the pending batch for the debug log.
 func (e *engine) text() string {
 	var b strings.Builder
 	for _, ev := range e.pending {
@@ -307,30 +306,30 @@ func (e *engine) withhold() {
 	e.seq++
 }
 
-// lose makes a batch that nobody will ever see. What was said before is void for those
-// who find out: they cannot know what it took away. Whoever reads the engine for the first
-// time finds out when its replay gets there, and credits until then what came before.
+// lose discards the batch, so that it can be neither received nor replayed. An ingest node that detects the
+// gap must drop all earlier blocks, because the batch may have removed any of them. A node that starts
+// with a replay credits the earlier blocks until the replay reaches the gap.
 func (e *engine) lose() {
 	e.payload()
 	e.seq++
-	e.said.Remove(e.id)
+	e.published.Remove(e.id)
 	clear(e.window)
 	e.markers, e.mark, e.spares = nil, nil, nil
 	e.begin(held{})
 	e.causes.lost(e.last())
 }
 
-// forget makes the engine a new one: nothing held, nothing to replay.
+// forget resets the engine to a new run, with no blocks and sequence number 0.
 func (e *engine) forget() {
 	e.markers, e.mark, e.pending, e.spares = nil, nil, nil, nil
 	e.seq, e.after = 0, nil
-	e.said.Remove(e.id)
+	e.published.Remove(e.id)
 	clear(e.window)
 	e.beginAnew()
 	e.causes.restarted(e.last())
 }
 
-// restartInPlace is a restart that nobody can see at the sockets.
+// restartInPlace restarts the engine without closing its sockets.
 func (e *engine) restartInPlace() {
 	if !e.unseen {
 		e.unseen, e.expected = true, e.seq
@@ -339,7 +338,7 @@ func (e *engine) restartInPlace() {
 	e.check("forget replay", e.pub.ForgetReplay())
 }
 
-// restart opens new sockets at the same place.
+// restart restarts the engine with new sockets at the same addresses.
 func (e *engine) restart() {
 	e.unseen = false
 	e.check("close", e.pub.Close())

@@ -17,8 +17,8 @@ func (w *world) engineRestartsInPlace(s *Step) { w.engine(s).restartInPlace() }
 func (w *world) engineRestarts(s *Step)        { w.engine(s).restart() }
 func (w *world) engineDisconnects(s *Step)     { w.net.mem.Disconnect(w.engine(s).endpoint) }
 
-// engineRestartsAhead has an engine restart and come as far as it was before anybody hears of it:
-// only the content of its batches shows that it is another one.
+// engineRestartsAhead restarts an engine and withholds batches until it has reached its previous sequence
+// number. Only the content of the batches reveals the restart.
 func (w *world) engineRestartsAhead(s *Step) {
 	e := w.engine(s)
 	before := e.seq
@@ -43,9 +43,9 @@ func (w *world) engineWithholds(s *Step) {
 	}
 }
 
-// unsent returns n when so many batches may be kept back. After a restart in place the next
-// one could carry just the number that readers expect of the run before: nothing in a stream
-// shows that, so they see one first.
+// unsent prepares for n unpublished batches and returns n. After a restart in place, the next published
+// batch could have exactly the sequence number expected from the previous run, which would make the restart
+// undetectable. In that case unsent publishes one batch first.
 func (w *world) unsent(e *engine, n int) int {
 	if e.unseen && e.seq+uint64(n) == e.expected {
 		w.batch(e)
@@ -68,7 +68,7 @@ func (w *world) engineClears(s *Step) {
 	w.batch(e)
 }
 
-// engineRegistersAnew takes an engine out and in again; it knows nothing of it.
+// engineRegistersAnew unregisters an engine and registers it again. The engine itself is unaffected.
 func (w *world) engineRegistersAnew(s *Step) {
 	e, at := w.engine(s), pick(w.up(), s.B)
 	if at == nil {
@@ -83,10 +83,10 @@ func (w *world) engineRegistersAnew(s *Step) {
 	}, func(err error) { w.logf("register anew %s: %v", e.id, err) })
 }
 
-// every is about how often the traffic does something.
-const every = 40 * time.Millisecond
+// trafficInterval is the mean time between two rounds of traffic.
+const trafficInterval = 40 * time.Millisecond
 
-// traffic lets engines publish and clients ask for a while.
+// traffic publishes batches and sends queries for the duration d.
 func (w *world) traffic(d time.Duration) {
 	for until := time.Now().Add(d); time.Now().Before(until) && !w.failed(); {
 		for _, e := range w.engines {
@@ -99,11 +99,11 @@ func (w *world) traffic(d time.Duration) {
 				w.query(up[w.rng.IntN(len(up))], w.rng.IntN(numPrompts), time.Duration(w.rng.Int64N(int64(4*time.Millisecond))))
 			}
 		}
-		w.tick(1 + time.Duration(w.rng.Int64N(int64(2*every))))
+		w.tick(1 + time.Duration(w.rng.Int64N(int64(2*trafficInterval))))
 	}
 }
 
-// batch publishes something.
+// batch publishes a batch of random events, with new markers if none are awaited and sometimes otherwise.
 func (w *world) batch(e *engine) {
 	for range 1 + w.rng.IntN(3) {
 		e.random(w.rng)
@@ -114,7 +114,7 @@ func (w *world) batch(e *engine) {
 	e.send()
 }
 
-// thaw lets the batches of an engine through again.
+// thaw lets the batches of a frozen engine through again.
 func (w *world) thaw(e *engine) {
 	if e.frozen {
 		e.frozen = false

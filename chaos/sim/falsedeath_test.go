@@ -49,8 +49,8 @@ func TestFalseDeathClearsNoWorker(t *testing.T) {
 	}
 }
 
-// A node that is cut off from Raft misses the failover of its stream and finds its replicas
-// closed. Its request for a new incarnation must not take effect when the cut ends.
+// A node that is cut off from Raft misses the failover of its stream and finds its replicas out of
+// sync. Its request for a new incarnation must not take effect when the network partition ends.
 func TestOutdatedNodeDoesNotRenewAStream(t *testing.T) {
 	withStripedCluster(t, 3, func(w *world, nodes []*node) {
 		v := w.view()

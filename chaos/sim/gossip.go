@@ -9,31 +9,31 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 )
 
-// detect is how long gossip takes to call somebody dead.
+// detect is how long gossip takes to report an unreachable node dead.
 const detect = time.Second
 
-// rumours stands for gossip: whoever can be reached, also by way of others, is alive, and
-// who cannot is dead after a while.
-type rumours struct {
+// fakeGossip simulates gossip for all nodes. A node is alive while it is reachable, directly or through
+// other nodes, and dead once it has been unreachable for the duration detect.
+type fakeGossip struct {
 	net *network
 	mu  struct {
 		sync.Mutex
-		metas   map[string]gossip.Meta // by name: of the latest process
+		metas   map[string]gossip.Meta // of the latest process, by node name
 		running map[string]bool
-		left    map[string]bool    // they have said that they end
-		lost    map[pair]time.Time // since when one cannot be reached from another
-		watch   []chan struct{}
+		left    map[string]bool    // nodes that have announced their shutdown
+		lost    map[pair]time.Time // since when pair.to has been unreachable from pair.from
+		watch   []chan struct{}    // signaled when the peers may have changed
 	}
 }
 
-func newRumours(net *network) *rumours {
-	r := &rumours{net: net}
+func newFakeGossip(net *network) *fakeGossip {
+	r := &fakeGossip{net: net}
 	r.mu.metas, r.mu.running, r.mu.left, r.mu.lost = map[string]gossip.Meta{}, map[string]bool{}, map[string]bool{}, map[pair]time.Time{}
 	return r
 }
 
-// begin makes a process known.
-func (r *rumours) begin(m gossip.Meta) *rumour {
+// begin adds a starting process and returns its gossip endpoint.
+func (r *fakeGossip) begin(m gossip.Meta) *gossipEndpoint {
 	r.mu.Lock()
 	r.mu.metas[m.Name], r.mu.running[m.Name], r.mu.left[m.Name] = m, true, false
 	for p := range r.mu.lost {
@@ -43,11 +43,11 @@ func (r *rumours) begin(m gossip.Meta) *rumour {
 	}
 	r.mu.Unlock()
 	r.update()
-	return &rumour{all: r, name: m.Name}
+	return &gossipEndpoint{all: r, name: m.Name}
 }
 
-// leave has the others call a process dead at once.
-func (r *rumours) leave(name string) {
+// leave makes all other nodes see a process as dead immediately.
+func (r *fakeGossip) leave(name string) {
 	r.mu.Lock()
 	if r.mu.running[name] {
 		r.mu.left[name] = true
@@ -61,8 +61,8 @@ func (r *rumours) leave(name string) {
 	r.update()
 }
 
-// end makes a process unreachable. Itself it sees nobody any more.
-func (r *rumours) end(name string) {
+// end makes a process unreachable. The process itself sees all others as dead immediately.
+func (r *fakeGossip) end(name string) {
 	r.mu.Lock()
 	r.mu.running[name] = false
 	for other := range r.mu.metas {
@@ -74,8 +74,8 @@ func (r *rumours) end(name string) {
 	r.update()
 }
 
-// update takes down who has become unreachable, and wakes those who watch.
-func (r *rumours) update() {
+// update records which nodes have become unreachable. It wakes the watchers now and again after detect.
+func (r *fakeGossip) update() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
@@ -98,7 +98,7 @@ func (r *rumours) update() {
 	})
 }
 
-func (r *rumours) wakeLocked() {
+func (r *fakeGossip) wakeLocked() {
 	for _, ch := range r.mu.watch {
 		select {
 		case ch <- struct{}{}:
@@ -107,8 +107,8 @@ func (r *rumours) wakeLocked() {
 	}
 }
 
-// reachedLocked returns whom a node can talk with, also by way of others.
-func (r *rumours) reachedLocked(from string) map[string]bool {
+// reachedLocked returns the nodes that from can reach, directly or through other nodes.
+func (r *fakeGossip) reachedLocked(from string) map[string]bool {
 	reached, next := map[string]bool{from: true}, []string{from}
 	for len(next) > 0 {
 		a := next[0]
@@ -123,14 +123,14 @@ func (r *rumours) reachedLocked(from string) map[string]bool {
 	return reached
 }
 
-// rumour implements member.Gossip for one process.
-type rumour struct {
-	all  *rumours
+// gossipEndpoint implements member.Gossip for one process.
+type gossipEndpoint struct {
+	all  *fakeGossip
 	name string
 }
 
 // Peers implements member.Gossip.
-func (g *rumour) Peers() []gossip.Peer {
+func (g *gossipEndpoint) Peers() []gossip.Peer {
 	r := g.all
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -146,7 +146,7 @@ func (g *rumour) Peers() []gossip.Peer {
 }
 
 // Watch implements member.Gossip.
-func (g *rumour) Watch() <-chan struct{} {
+func (g *gossipEndpoint) Watch() <-chan struct{} {
 	ch := make(chan struct{}, 1)
 	g.all.mu.Lock()
 	defer g.all.mu.Unlock()
@@ -155,14 +155,14 @@ func (g *rumour) Watch() <-chan struct{} {
 }
 
 // Meta implements member.Gossip.
-func (g *rumour) Meta() gossip.Meta {
+func (g *gossipEndpoint) Meta() gossip.Meta {
 	g.all.mu.Lock()
 	defer g.all.mu.Unlock()
 	return g.all.mu.metas[g.name]
 }
 
 // SetMeta implements member.Gossip.
-func (g *rumour) SetMeta(m gossip.Meta) error {
+func (g *gossipEndpoint) SetMeta(m gossip.Meta) error {
 	g.all.mu.Lock()
 	defer g.all.mu.Unlock()
 	if now := g.all.mu.metas[g.name]; now.Boot == m.Boot {
@@ -173,7 +173,7 @@ func (g *rumour) SetMeta(m gossip.Meta) error {
 }
 
 // Leave implements member.Gossip.
-func (g *rumour) Leave(time.Duration) error {
+func (g *gossipEndpoint) Leave(time.Duration) error {
 	g.all.leave(g.name)
 	return nil
 }

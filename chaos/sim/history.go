@@ -6,16 +6,16 @@ import (
 	"time"
 )
 
-// history is what one engine held, state by state. A state is appended before that is
-// published which brings it about.
+// history is the sequence of states that one engine has held. A state is appended before the batch that
+// causes it is published. The methods are safe for concurrent use.
 type history struct {
 	mu struct {
 		sync.Mutex
-		states []held
-		at     []time.Time // when each state began
-		begins []int       // states in which the engine began with nothing to replay
-		acked  int         // last state that is surely applied
-		life   uint64      // in which it was
+		states      []held
+		at          []time.Time // when each state began
+		begins      []int       // indexes of the states that follow an engine restart
+		acked       int         // index of the last state known to be applied
+		incarnation uint64      // the incarnation in which that state was acknowledged
 	}
 }
 
@@ -33,7 +33,7 @@ func (h *history) stateAt(t time.Time) int {
 	return sort.Search(len(h.mu.at), func(i int) bool { return !h.mu.at[i].Before(t) }) - 1
 }
 
-// beginAnew appends the empty state, before which nobody can look back.
+// beginAnew appends the empty state of a restart. No replay reaches back beyond it.
 func (h *history) beginAnew() {
 	h.begin(held{})
 	h.mu.Lock()
@@ -41,7 +41,7 @@ func (h *history) beginAnew() {
 	h.mu.begins = append(h.mu.begins, len(h.mu.states)-1)
 }
 
-// origin returns the last state at or before one from which a replay can begin.
+// origin returns the first state of the engine run that contains the given state.
 func (h *history) origin(state int) (at int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -59,25 +59,25 @@ func (h *history) last() int {
 	return len(h.mu.states) - 1
 }
 
-// ack says that everything up to state n has been seen to be applied.
-func (h *history) ack(n int, life uint64) {
+// ack records that all states up to n have been applied in an incarnation.
+func (h *history) ack(n int, incarnation uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if life != h.mu.life || n > h.mu.acked {
-		h.mu.acked, h.mu.life = n, life
+	if incarnation != h.mu.incarnation || n > h.mu.acked {
+		h.mu.acked, h.mu.incarnation = n, incarnation
 	}
 }
 
-// since is where a query begins.
+// since is the acknowledged state and its incarnation at the start of a query.
 type since struct {
-	state int
-	life  uint64
+	state       int
+	incarnation uint64
 }
 
 func (h *history) acked() since {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return since{h.mu.acked, h.mu.life}
+	return since{h.mu.acked, h.mu.incarnation}
 }
 
 // tierBits has a bit for each block of one prompt in each tier.
@@ -100,8 +100,9 @@ func (m tierBits) walk(hybrid bool) (w walk) {
 	return w
 }
 
-// bounds returns what was held of a prompt all the time, and what at some time, during a query
-// that began when from was acknowledged and has ended. Their walks bound its scores.
+// bounds returns the blocks of a prompt that were held in all states and in any state, starting at from.
+// Their walks bound the scores of a query that began when from was acknowledged and has since ended.
+// moving reports whether there is more than one such state.
 func (h *history) bounds(from, prompt int) (always, ever tierBits, moving bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -44,7 +44,7 @@ func (e *engine) windowEvent(kind eventengine.Kind, tier indexer.Tier, hashes []
 	return ev
 }
 
-// groupStores begin every batch. vLLM too names each group in a step that stores anything.
+// groupStores returns the empty stores that begin every batch. vLLM too names each group when it stores.
 func (e *engine) groupStores() []encode.Event {
 	return []encode.Event{
 		{Kind: eventengine.Stored, Medium: "GPU", Group: fullGroup, SpecKind: "full_attention", BlockSize: blockTokens},
@@ -52,8 +52,8 @@ func (e *engine) groupStores() []encode.Event {
 	}
 }
 
-// storeHybrid stores those of the blocks that the tier lacks, and a tail of all in the window group.
-// On the device, the window group may get second copies.
+// storeHybrid stores the blocks in [from, to) that the tier lacks. It also stores a suffix of the range in
+// the window group, which may get second copies on the device.
 func (e *engine) storeHybrid(rng *rand.Rand, p *prompt, from, to int, tier indexer.Tier) {
 	tiers := e.tiersByHash()
 	for at := from; at < to; at++ {
@@ -78,7 +78,7 @@ func (e *engine) storeHybrid(rng *rand.Rand, p *prompt, from, to int, tier index
 	}
 }
 
-// removeWindow removes up to so many copies of each block from the window group. The
+// removeWindow removes up to the given number of copies of each block from the window group. The
 // caller records the new state.
 func (e *engine) removeWindow(tier indexer.Tier, copies int, hashes ...uint64) {
 	for _, h := range hashes {
@@ -102,7 +102,7 @@ func (e *engine) checkpointBits(p *prompt, b int) (bits uint8) {
 
 // claims returns what an index must hold of the engine, checkpoints included.
 func (e *engine) claims() []model.Claim {
-	claims := e.said.Claims(e.id)
+	claims := e.published.Claims(e.id)
 	if !e.hybrid() {
 		return claims
 	}

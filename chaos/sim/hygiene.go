@@ -11,13 +11,13 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// firstTerms is how many terms a cluster may need to begin: that of its founding, and those of
-// a first leader that lost its lead while others joined.
+// firstTerms is how many Raft terms a cluster may need to start: the bootstrap term, and further terms if
+// the first leader loses leadership while other nodes join.
 const firstTerms = 3
 
-// tooManyTerms says whether there were more elections than steps. A step may cost the leader, and
-// then one election: those who cannot win ask before they stand, so that neither a server that is cut
-// off one way nor one that was paused costs any more. A server with a full disk does not stand.
+// tooManyTerms returns a problem if there were more elections than steps. Each step may cause one election.
+// With pre-vote, a server that was paused or cut off in one direction causes no further ones. A server
+// with a full disk does not become a candidate.
 func (r *raftNet) tooManyTerms(steps int) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -27,8 +27,8 @@ func (r *raftNet) tooManyTerms(steps int) string {
 	return ""
 }
 
-// uneven says who owns too many partitions for a cluster at rest: all weigh about the same here, so no
-// member has two more than another one.
+// uneven returns a problem if one member owns at least two partitions more than another. Partitions have
+// similar weights here, so a settled cluster must be balanced by count.
 func uneven(v *state.View) string {
 	owned := map[string]int{}
 	for _, owners := range v.Owners {
@@ -46,22 +46,20 @@ func uneven(v *state.View) string {
 	return ""
 }
 
-// explained are the errors in logs that come from what a schedule does to nodes. Any other one is
-// the program's own. (A panic ends the whole simulation, and a goroutine that is left over the
-// bubble.)
-var explained = []string{
-	// raft, about servers that cannot be reached or disks that are full
+// expectedErrors are the logged errors that injected faults cause. Any other error is a failure.
+var expectedErrors = []string{
+	// Raft errors about unreachable servers and full disks
 	"failed to make requestVote RPC", "failed to appendEntries to", "failed to heartbeat to", "failed to append to logs", "failed to commit logs",
 	"peer has newer term, stopping replication",
 	"the index snapshot cannot be used; replicas will be resynced from other nodes",
 }
 
-// followers are errors of a server that led and does not any more: raft may try once more to send what the log had,
-// and that may have another end by now. A leader that misses an entry of its log is a fault.
-var followers = []string{"failed to get log", "failed to send snapshot to"}
+// formerLeaderErrors are tolerated only from a server that is not the leader. Raft may try once more to
+// send entries that have since been truncated. A missing entry on a current leader is a failure.
+var formerLeaderErrors = []string{"failed to get log", "failed to send snapshot to"}
 
-// alarms finds errors in the log of a process, as long as it has not been killed, and hands
-// everything on.
+// alarms is a slog.Handler that fails the run on an unexpected error, unless the process has been killed.
+// It forwards all records to the embedded handler.
 type alarms struct {
 	slog.Handler
 	process *process
@@ -69,7 +67,7 @@ type alarms struct {
 
 // Enabled implements slog.Handler.
 func (a alarms) Enabled(ctx context.Context, l slog.Level) bool {
-	return l >= slog.LevelDebug // raft says there whether it leads
+	return l >= slog.LevelDebug // Raft's leader and follower messages are needed at any level
 }
 
 // Handle implements slog.Handler.
@@ -80,7 +78,7 @@ func (a alarms) Handle(ctx context.Context, r slog.Record) error {
 	case "entering follower state":
 		a.process.leads.Store(false)
 	}
-	known := slices.Contains(explained, r.Message) || !a.process.leads.Load() && slices.Contains(followers, r.Message)
+	known := slices.Contains(expectedErrors, r.Message) || !a.process.leads.Load() && slices.Contains(formerLeaderErrors, r.Message)
 	if r.Level >= slog.LevelError && !a.process.killed.Load() && !known {
 		var text strings.Builder
 		r.Attrs(func(x slog.Attr) bool {

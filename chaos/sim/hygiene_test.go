@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// An error in a log is a failure, unless the schedule explains it.
+// A logged error is a failure, unless an injected fault explains it.
 func TestAlarms(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -17,7 +17,7 @@ func TestAlarms(t *testing.T) {
 	}{
 		{"a warning", func(p *process) { p.node.w.logger(p).Warn("a member takes no part") }, false},
 		{"an error", func(p *process) { p.node.w.logger(p).With("component", "raft").Error("log entry left out", "index", 3) }, true},
-		{"an error that a fault explains", func(p *process) { p.node.w.logger(p).Error(explained[0], "error", errors.ErrUnsupported) }, false},
+		{"an error that a fault explains", func(p *process) { p.node.w.logger(p).Error(expectedErrors[0], "error", errors.ErrUnsupported) }, false},
 		{"an error of a process that was killed", func(p *process) {
 			p.killed.Store(true)
 			p.node.w.logger(p).Error("log entry left out")
@@ -61,7 +61,7 @@ func TestUneven(t *testing.T) {
 
 func TestTerms(t *testing.T) {
 	r := newRaftNet(nil)
-	r.stands(firstTerms + 2)
+	r.noteCandidacy(firstTerms + 2)
 	if s := r.tooManyTerms(2); s != "" {
 		t.Error(s)
 	}

@@ -10,30 +10,29 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// ledger judges the shard map: it is linearizable. Who sees nothing but calls and answers has to
-// search for an order that explains them, and gives up when that takes too long. Here the log
-// is the order: every command and every read has an index in it. So it is enough, and all that
-// there is to prove, that
+// ledger checks that the shard map is linearizable. A black-box checker would have to search for an order
+// that explains the history, and could time out. Here the Raft log gives the order, because every command
+// and every read has a log index. It is therefore sufficient to check three properties:
 //
-//   - it goes with real time: what is asked comes behind all that anybody knew before, and a read
-//     not before it;
-//   - a map index means the same map, at every node and at all times;
-//   - commands that were answered are in the log, where the answer says, and have the outcome that
-//     the log gives them there (see record). One without an answer may be there or not.
+//   - The order respects real time. A command's index is above every index known at its start, and a
+//     read's index is not below any.
+//   - A map index identifies the same shard map on every node and at all times.
+//   - A command that got a response is in the log at the reported index, with the result that replaying
+//     the log gives (see record). A command without a response may or may not be in the log.
 //
-// Each event is judged once, when it happens. Methods say what is wrong, or ""; they may be
-// called from any goroutine.
+// Each event is checked once, when it happens. The checking methods return a problem, or "" if there is
+// none. All methods are safe for concurrent use.
 type ledger struct {
 	seed maphash.Seed
 	mu   struct {
 		sync.Mutex
-		latest uint64             // log index: somebody knows that all up to it is decided
-		maps   []seenIndex        // map indexes that were the latest when they were seen
-		shown  map[uint64]picture // by map index
-		fresh  []*state.View      // those of maps that takeViews has not returned yet
-		asked  []*command
-		reads  int
-		aged   int // maps that were vouched for although there were later ones
+		latest uint64                  // the highest log index known to be committed
+		maps   []seenIndex             // map indexes that were the newest when first seen, ascending
+		shown  map[uint64]firstSeenMap // by map index
+		fresh  []*state.View           // the views behind maps that takeViews has not returned yet
+		asked  []*command              // all submitted commands
+		reads  int                     // number of checked reads
+		aged   int                     // number of checked age claims for outdated shard maps
 	}
 }
 
@@ -43,26 +42,26 @@ type seenIndex struct {
 	at    time.Time
 }
 
-// picture is a map as the first node showed it.
-type picture struct {
+// firstSeenMap is the digest of a shard map and the node that showed it first.
+type firstSeenMap struct {
 	digest uint64
 	at     string
 }
 
 func newLedger() *ledger {
 	l := &ledger{seed: maphash.MakeSeed()}
-	l.mu.shown = map[uint64]picture{}
+	l.mu.shown = map[uint64]firstSeenMap{}
 	return l
 }
 
-// called returns what is known at this moment. It begins a command or a read.
-func (l *ledger) called() uint64 {
+// committed returns the highest log index known to be committed. A read calls it before it starts.
+func (l *ledger) committed() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.mu.latest
 }
 
-// read judges a log index that is said to be as new as the call.
+// read checks that a read index is not below known, the result of committed before the read.
 func (l *ledger) read(at string, known, index uint64) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,8 +73,8 @@ func (l *ledger) read(at string, known, index uint64) string {
 	return ""
 }
 
-// shows judges the map that a node has.
-func (l *ledger) shows(at string, v *state.View) string {
+// checkMap records a node's shard map and checks it against earlier ones with the same index.
+func (l *ledger) checkMap(at string, v *state.View) string {
 	digest := l.digest(v)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -86,7 +85,7 @@ func (l *ledger) shows(at string, v *state.View) string {
 	}
 	first, known := l.mu.shown[v.Index]
 	if !known {
-		l.mu.shown[v.Index] = picture{digest, at}
+		l.mu.shown[v.Index] = firstSeenMap{digest, at}
 	} else if first.digest != digest {
 		return fmt.Sprintf("order: the map with index %d is another one at %s than it was at %s", v.Index, at, first.at)
 	}
@@ -101,8 +100,8 @@ func (l *ledger) takeViews() (views []*state.View) {
 	return views
 }
 
-// vouches judges a node that answers by the map with an index, and says that it is at most so old.
-func (l *ledger) vouches(at string, index uint64, age time.Duration) string {
+// checkMapAge checks a node's claim that its shard map with the given index is at most age old.
+func (l *ledger) checkMapAge(at string, index uint64, age time.Duration) string {
 	l.mu.Lock()
 	l.mu.aged++
 	l.mu.Unlock()
@@ -112,13 +111,13 @@ func (l *ledger) vouches(at string, index uint64, age time.Duration) string {
 	return ""
 }
 
-// count adds what was judged.
+// count adds the numbers of checked events to c.
 func (l *ledger) count(c *Counts) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c.Reads, c.Vouched = c.Reads+l.mu.reads, c.Vouched+l.mu.aged
 	for _, a := range l.mu.asked {
-		if a.answered {
+		if a.responded {
 			c.Decided++
 		} else {
 			c.Undecided++
@@ -126,8 +125,8 @@ func (l *ledger) count(c *Counts) {
 	}
 }
 
-// after returns the first map index that was seen behind another one, and for how long it has
-// been known; 0 if there is none.
+// after returns the first observed map index above index, and for how long it has been known. It returns
+// zeros if there is none.
 func (l *ledger) after(index uint64) (later uint64, known time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

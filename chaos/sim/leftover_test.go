@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// The ingest node dies while a former owner lingers, so nobody tells that owner to free its
+// The ingest node dies while a former owner lingers, so that owner gets no request to free its
 // replica. The final checks of every schedule accept no leftover.
 func TestFormerOwnerFreesItsReplicas(t *testing.T) {
 	inWorld(t, Config{Seed: 4, Nodes: 4, Engines: 4, Partitions: 2, Replicas: 2, Slow: true, Pinned: true}, false, func(w *world) {
@@ -19,12 +19,12 @@ func TestFormerOwnerFreesItsReplicas(t *testing.T) {
 		v, sources := w.view(), w.view().Catalog.Sources()
 		source := sources[slices.IndexFunc(sources, func(s catalog.Source) bool { return v.Assignments[s.ID].Node != leader(w) })]
 		ingest := w.named(v.Assignments[source.ID].Node)
-		l, _ := lifeIn(v, source.Instance)
+		l, _ := incarnationIn(v, source.Instance)
 		var former *node
 		var move state.Move
 		for p, owners := range v.Owners {
 			for _, o := range owners {
-				if held, _ := w.named(o.Name).copyOf(l.group, l.slot, uint32(p)); o.Name != ingest.name && len(held) > 0 {
+				if held, _ := w.named(o.Name).replicaOf(l.group, l.slot, uint32(p)); o.Name != ingest.name && len(held) > 0 {
 					former, move = w.named(o.Name), state.Move{Partition: uint32(p), Drop: o.Name}
 				}
 			}
@@ -45,7 +45,7 @@ func TestFormerOwnerFreesItsReplicas(t *testing.T) {
 		}))
 		ingest.kill()
 		w.within(20*time.Second, func() string {
-			if held, _ := former.copyOf(l.group, l.slot, move.Partition); len(held) > 0 || former.member.Owner().Stats().Swept == 0 {
+			if held, _ := former.replicaOf(l.group, l.slot, move.Partition); len(held) > 0 || former.member.Owner().Stats().Swept == 0 {
 				return fmt.Sprintf("%s holds %d blocks of the replica and has freed %d replicas", former.name, len(held), former.member.Owner().Stats().Swept)
 			}
 			return ""

@@ -56,8 +56,9 @@ func (p *pauses) overdue(at time.Time) (instance string, paused time.Duration) {
 	return "", 0
 }
 
-// judgeMarks requires a mark during a slow handover. A node that is ready during planned maintenance may have no other.
-func (w *world) judgeMarks(p *process, a answer, began time.Time, ready bool) {
+// checkMarks requires a mark during a slow handover. A node that is ready during planned maintenance may
+// have no other mark.
+func (w *world) checkMarks(p *process, a response, began time.Time, ready bool) {
 	if !a.Partial && !a.Stale {
 		if instance, paused := p.pauses.overdue(began); instance != "" {
 			w.fail("%s answered without a mark, although a handover had paused engine %s for %v", a.at, instance, paused)

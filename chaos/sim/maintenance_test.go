@@ -9,9 +9,9 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/search"
 )
 
-// restartInTurn restarts each node after 1 to 3 s, and waits for it as an operator does. The restarts
-// end within the grace period, as they do in production.
-func (w *world) restartInTurn() {
+// rollingRestart stops each node, restarts it after 1 to 3 s, and waits for it as an operator does. The
+// restarts end within the grace period, as they do in production.
+func (w *world) rollingRestart() {
 	rng := rand.New(rand.NewPCG(w.cfg.Seed, 13))
 	w.maintenance.Store(true)
 	defer w.maintenance.Store(false)
@@ -49,7 +49,7 @@ func rollingRestarts(t *testing.T, lateLinks bool, check func(*world)) {
 		cfg := Config{Seed: seed, Nodes: 3, Engines: 7, Partitions: 4, Replicas: 2, Relays: seed%2 == 0, LateLinks: lateLinks, Log: testLog()}
 		// In production a node counts as stuck only after 5 s, which is later than any link opens.
 		inWorld(t, cfg, true, func(w *world) {
-			w.restartInTurn()
+			w.rollingRestart()
 			if w.counts.Takeovers < cfg.Engines && !w.failed() {
 				w.fail("only %d streams moved", w.counts.Takeovers)
 			}
@@ -66,7 +66,7 @@ func TestRollingRestartMarksNothing(t *testing.T) {
 	})
 }
 
-// Ready nodes may mark a slow handover, and no unmarked answer is older than the bound.
+// Ready nodes may mark a slow handover, and no unmarked response is older than the bound.
 func TestRollingRestartWithLateLinks(t *testing.T) {
 	late := 0
 	rollingRestarts(t, true, func(w *world) {
@@ -78,10 +78,10 @@ func TestRollingRestartWithLateLinks(t *testing.T) {
 	}
 }
 
-// A stream that stops acknowledges nothing, so only the age of the answers shows it.
+// A stalled stream acknowledges nothing, so only the age of the responses reveals it.
 func TestMaintenanceRejectsAFrozenStream(t *testing.T) {
 	inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 1, Partitions: 4, Replicas: 2}, true, func(w *world) {
-		for _, l := range w.named(reader(w)).network.loops {
+		for _, l := range w.named(firstIngestNode(w)).network.loops {
 			l.Post(func() { time.Sleep(2 * time.Second) })
 		}
 		w.maintenance.Store(true)
@@ -95,7 +95,7 @@ func TestMaintenanceRejectsAFrozenStream(t *testing.T) {
 	})
 }
 
-func TestJudgeMarks(t *testing.T) {
+func TestCheckMarks(t *testing.T) {
 	slow := search.Completeness{Partial: true, Missing: []string{"instance e0 rank 0: " + search.SlowHandover}}
 	other := search.Completeness{Partial: true, Missing: append([]string{"partition 1: no owner"}, slow.Missing...)}
 	for name, c := range map[string]struct {
@@ -112,7 +112,7 @@ func TestJudgeMarks(t *testing.T) {
 	} {
 		w, p, now := newWorld(Config{}), &process{}, time.Now()
 		p.pauses.since = map[pausedStream]time.Time{{"e0", 1}: now.Add(-c.paused)}
-		if w.judgeMarks(p, answer{Completeness: c.marks}, now, c.ready); w.failed() != c.fails {
+		if w.checkMarks(p, response{Completeness: c.marks}, now, c.ready); w.failed() != c.fails {
 			t.Errorf("%s: failures %q", name, w.mu.failures)
 		}
 	}

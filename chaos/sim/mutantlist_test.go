@@ -10,37 +10,37 @@ import (
 
 // mutant is a cluster that lacks a rule: by switches (Config.Broken), by edits of its source, or both.
 type mutant struct {
-	name     string
-	switches []string
-	edits    []edit
-	in       family // where it is looked for
-	says     string // what the failure must say, where one judge in particular has to find it
+	name        string
+	switches    []string
+	edits       []edit
+	in          family // the schedules that are searched for a failure
+	wantFailure string // required text of the failure, if a particular check must detect the mutant
 }
 
-// edit replaces a text that stands once in a file. In the new one, OLD is that text, and MUTANT a
-// condition that holds in this mutant alone: so one build has them all.
+// edit replaces a text that occurs once in a file. In the replacement, OLD stands for that text, and MUTANT
+// for a condition that is true only when this mutant is selected. One build thus contains all mutants.
 type edit struct{ file, old, new string }
 
-// wrongScore is what the envelope says.
+// wrongScore is part of the failure message of the envelope check.
 const wrongScore = "justified are"
 
-// switched is a mutant of one switch.
-func switched(name string, in family, says string) mutant {
-	return mutant{name: name, switches: []string{name}, in: in, says: says}
+// switched returns a mutant that consists of one switch.
+func switched(name string, in family, wantFailure string) mutant {
+	return mutant{name: name, switches: []string{name}, in: in, wantFailure: wantFailure}
 }
 
-// onTree is Schedule with the index of production.
+// onTree is Schedule with the production index.
 func onTree(seed uint64, steps int) (Config, []Step) {
 	cfg, list := Schedule(seed, steps)
 	cfg.Tree, cfg.Slow = true, false
 	return cfg, list
 }
 
-// replayAll has a reader that takes over translate again what partitions have already.
+// replayAll makes a new ingest node translate batches again that the partitions have already applied.
 var replayAll = edit{"cluster/ingest/translate/inherit.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
 
 // trustUnowned skips the check of replicas (rule Q5) in stripes that a node does not own. That
-// check would otherwise hide a wrong ownership behind partial answers.
+// check would otherwise hide a wrong ownership behind partial responses.
 var trustUnowned = edit{"cluster/search/search.go", "scratch.lives)\n", `OLD
 	if owned := before.view.Owned(uint32(q.query.Partition), s.cfg.Name); MUTANT {
 		all := a.unreadable
@@ -72,26 +72,26 @@ var mutants = []mutant{
 	{name: "catalog.sameSlot", in: Schedule, edits: []edit{{"shard/catalog/catalog.go", "s, err := w.group.acquire(h)",
 		"if MUTANT { w.group.slots[r.Slot].holder, r.Life = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
 	{name: "owner.noFence", in: Takeovers, edits: []edit{{"cluster/internal/transfer/fence.go", "epoch < g.Epoch", "OLD && !MUTANT"}}},
-	{name: "owner.missedFrame", in: Handovers, says: wrongScore, edits: []edit{{"cluster/internal/transfer/fence.go", "v == RefusedEpoch", "!(MUTANT) && OLD"}}},
+	{name: "owner.missedFrame", in: Handovers, wantFailure: wrongScore, edits: []edit{{"cluster/internal/transfer/fence.go", "v == RefusedEpoch", "!(MUTANT) && OLD"}}},
 	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "a.index <= c.index", "OLD || MUTANT"}}},
-	{name: "search.stripeEarly", in: Striping, says: wrongScore, edits: []edit{trustUnowned,
+	{name: "search.stripeEarly", in: Striping, wantFailure: wrongScore, edits: []edit{trustUnowned,
 		{"cluster/search/plan.go", "if s.cfg.broken.anyOwner {", "if r := v.Received(uint32(i), s.cfg.Name); MUTANT && r != shard.AllStripes { g.here |= r }; OLD"}}},
-	{name: "search.stripeLeftOut", in: Striping, says: wrongScore, edits: []edit{{"cluster/search/lacks.go", "x.pending == 0", "OLD || MUTANT"}}},
-	{name: "search.formerOwner", in: Striping, says: wrongScore, edits: []edit{trustUnowned,
+	{name: "search.stripeLeftOut", in: Striping, wantFailure: wrongScore, edits: []edit{{"cluster/search/lacks.go", "x.pending == 0", "OLD || MUTANT"}}},
+	{name: "search.formerOwner", in: Striping, wantFailure: wrongScore, edits: []edit{trustUnowned,
 		{"cluster/search/plan.go", "s.current.Store(p)", `for i := range p.segments {
 			if old := s.current.Load(); MUTANT && old != nil && p.segments[i].striped { p.segments[i].here |= old.segment(indexer.PartitionID(i)).here }
 		}; OLD`}}},
 	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"cluster/ingest/internal/sequence/live.go", "seq == s.Cursor.Seq+1", "(OLD || MUTANT && seq > s.Cursor.Seq)"}}},
 	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"cluster/ingest/internal/sequence/state.go", "c.Digest == digest", "OLD || MUTANT"}}},
-	{name: "ingest.restartTwice", in: restartInHandover, says: "without cause", edits: []edit{
+	{name: "ingest.restartTwice", in: restartInHandover, wantFailure: "without cause", edits: []edit{
 		{"cluster/ingest/handover.go", "o.Restarted || r.back, false", "OLD || MUTANT && r.back"},
 		{"cluster/internal/transfer/source.go", "o.Restarted, o.Reconnected = false, false", "if !MUTANT { OLD }"}}},
-	{name: "translate.replayAll", in: Takeovers, says: " batch, {", edits: []edit{replayAll}},
+	{name: "translate.replayAll", in: Takeovers, wantFailure: " batch, {", edits: []edit{replayAll}},
 	{name: "translate.copiesSkip", in: Takeovers, edits: []edit{replayAll,
 		{"cluster/fanout/slot.go", "s.label[p] = h.Sequence", "if MUTANT && h.Sequence <= s.label[p] { return nil }; OLD"}}},
 	{name: "translate.noTrim", in: Schedule, edits: []edit{{"cluster/ingest/translate/store.go", "t.blocks.tiers(id).Has(tier)", "OLD && !MUTANT"}}},
-	{name: "fanout.stopAtCommit", in: Moves, says: wrongScore, edits: []edit{{"cluster/fanout/routing.go", "l.stripes != 0", "OLD && !MUTANT"}}},
-	{name: "fanout.twoParts", in: Schedule, says: "the same batch", edits: []edit{
+	{name: "fanout.stopAtCommit", in: Moves, wantFailure: wrongScore, edits: []edit{{"cluster/fanout/routing.go", "l.stripes != 0", "OLD && !MUTANT"}}},
+	{name: "fanout.twoParts", in: Schedule, wantFailure: "the same batch", edits: []edit{
 		{"cluster/fanout/slot.go", "n, bytes, known, err := c.sess.sendFrame(w, fr)", `if MUTANT && fr.NumOps() > 1 {
 			at := fr.Next(0, new(indexer.Op))
 			first, rest := append(indexer.Frame{}, fr[:at]...), append(fr[:frameHeader:frameHeader], fr[at:]...)
@@ -99,22 +99,22 @@ var mutants = []mutant{
 			s.sendFrame(w, pe, c, p, first, 0)
 			fr = rest
 		}; OLD`}}},
-	{name: "fanout.waitsForAll", in: Pauses, says: "late:", edits: []edit{{"cluster/fanout/writer.go", "n := w.written.Add(1)",
+	{name: "fanout.waitsForAll", in: Pauses, wantFailure: "late:", edits: []edit{{"cluster/fanout/writer.go", "n := w.written.Add(1)",
 		"OLD; for i := 0; MUTANT && w.Applied()+32 < n && i < 500; i++ { w.f.cfg.Links.Flush(); time.Sleep(time.Millisecond) }"}}},
 	{name: "index.byPosition", in: Moves, edits: []edit{
 		{"indexer/reference/dump.go", "Tiers: r.tiers[from],", "Tiers: map[bool]indexer.TierMask{false: r.tiers[from], true: r.nodes[from].tiers(k.slot)}[MUTANT && to == from+1],"}}},
-	{name: "index.equalSizes", in: onTree, says: wrongScore, edits: []edit{{"indexer/tree/match.go", "stay := set & r.next[w]",
+	{name: "index.equalSizes", in: onTree, wantFailure: wrongScore, edits: []edit{{"indexer/tree/match.go", "stay := set & r.next[w]",
 		"OLD; if MUTANT && bits.OnesCount64(set) == bits.OnesCount64(r.next[w]) { stay = set }"}}},
 }
 
-// Every test that MUTANTS.md names exists where it says, and every switch of the
-// simulation is in it.
+// Every test that MUTANTS.md names exists in the given package, and the file lists every mutant of the
+// simulation.
 func TestMutantList(t *testing.T) {
 	text, err := os.ReadFile("MUTANTS.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	folder := regexp.MustCompile("^`([a-z/]+)` ")
+	packageDir := regexp.MustCompile("^`([a-z/]+)` ")
 	name := regexp.MustCompile(`\bTest[A-Za-z]+`)
 	rows := 0
 	for line := range strings.Lines(string(text)) {
@@ -126,7 +126,7 @@ func TestMutantList(t *testing.T) {
 		found := 0
 		for part := range strings.SplitSeq(cells[3], ";") {
 			dir := "."
-			if m := folder.FindStringSubmatch(strings.TrimSpace(part)); m != nil {
+			if m := packageDir.FindStringSubmatch(strings.TrimSpace(part)); m != nil {
 				dir = filepath.Join("..", "..", filepath.FromSlash(m[1]))
 			}
 			for _, test := range name.FindAllString(part, -1) {

@@ -15,16 +15,16 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/internal/overlay"
 )
 
-// mutantSchedules is how many schedules each of them may take. The rarest are found in one of fifty.
+// mutantSchedules limits the schedules per mutant. The hardest mutants fail in one schedule of fifty.
 const mutantSchedules = 1500
 
-// mutantVariable names, in the environment of the edited build, the mutant that it is.
+// mutantVariable is the environment variable that selects a mutant in the edited build.
 const mutantVariable = "KVCLUSTER_SIM_MUTANT"
 
 var flagRate = flag.Int("sim.rate", 0, "TestMutants counts in how many of so many schedules each is found; 0 = it ends with the first")
 
-// Each rule that is taken out is found missing. Not under the race detector: it has nothing
-// to find here that it does not find in other schedules, and takes ten times as long.
+// The simulation detects every mutant. The test is excluded from race builds, where it takes ten times as
+// long and covers nothing that other schedules do not.
 func TestMutants(t *testing.T) {
 	if i := slices.IndexFunc(mutants, func(m mutant) bool { return m.name == os.Getenv(mutantVariable) }); i >= 0 {
 		hunt(t, &mutants[i])
@@ -44,7 +44,7 @@ func TestMutants(t *testing.T) {
 	}
 }
 
-// hunt runs schedules until a judge finds the mutant out.
+// hunt runs schedules until a check detects the mutant, or for -sim.rate schedules if that is set.
 func hunt(t *testing.T, m *mutant) {
 	found, n := 0, 0
 	for n < *flagRate || *flagRate == 0 && found == 0 && n < mutantSchedules {
@@ -52,7 +52,7 @@ func hunt(t *testing.T, m *mutant) {
 		cfg, steps := m.in(uint64(n), 0)
 		cfg.Broken = m.switches
 		failures := run(t, cfg, steps).Failures
-		if i := slices.IndexFunc(failures, func(f string) bool { return strings.Contains(f, m.says) }); i >= 0 {
+		if i := slices.IndexFunc(failures, func(f string) bool { return strings.Contains(f, m.wantFailure) }); i >= 0 {
 			if found++; found == 1 {
 				fmt.Printf("schedule %d: %.300s\n", n, failures[i])
 			}
@@ -64,8 +64,7 @@ func hunt(t *testing.T, m *mutant) {
 	}
 }
 
-// buildEdited builds these tests with the edits of all mutants laid over the source, which stays
-// as it is, and returns the program.
+// buildEdited builds this test binary with the edits of all mutants as a build overlay, and returns its path.
 func buildEdited(t *testing.T) string {
 	var edits []overlay.Edit
 	for _, m := range mutants {

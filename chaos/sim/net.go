@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/memory"
 )
 
-// plane is one of the ways on which nodes talk to each other.
+// plane is a set of the protocols between nodes: links, Raft and gossip.
 type plane uint8
 
 const (
@@ -22,33 +22,33 @@ const (
 
 type pair struct{ from, to string }
 
-// weather is what happens to every message between nodes.
+// weather is the network quality between all nodes. Raft messages are only delayed.
 type weather struct {
-	loss, double, reorder float64
-	delay                 time.Duration // at most
+	loss, double, reorder float64       // probabilities per link message
+	delay                 time.Duration // maximum
 }
 
-// calm weather is that of a switch.
+// calm is the quality of a healthy local network.
 var calm = weather{delay: 2 * time.Millisecond}
 
-// network decides what becomes of messages between nodes. Its lock is the innermost one.
+// network drops, delays and duplicates messages between nodes. Its mutex is the innermost lock.
 type network struct {
 	mem    *memory.Network
 	relays bool // see Config.Relays
 	mu     struct {
 		sync.Mutex
-		rng     *rand.Rand
-		dead    map[string]bool // reaches nobody, for good until it starts again
-		cut     map[pair]plane
-		opens   map[pair]time.Time   // a link carries nothing before then
-		deposed string               // the node that isolate cut off last
-		paused  map[string]time.Time // until when
-		weather weather
-		arrival map[pair]time.Time // of the last message on a link: order is kept
-		unheard map[pair]time.Time // since when links cannot carry anything
-		known   map[pair]bool
-		lost    int
-		passed  int
+		rng         *rand.Rand
+		dead        map[string]bool      // killed nodes, unreachable until they restart
+		cut         map[pair]plane       // the blocked planes of each direction
+		opens       map[pair]time.Time   // a link carries nothing before then
+		deposed     string               // the node that isolate cut off last
+		paused      map[string]time.Time // when each node's pause ends
+		weather     weather
+		arrival     map[pair]time.Time // of the last message on a link, to preserve order
+		silentSince map[pair]time.Time // since when no link message can get through
+		known       map[pair]bool      // pairs that connect has set up
+		lost        int                // number of dropped link messages
+		passed      int                // number of delivered link messages
 	}
 }
 
@@ -56,12 +56,12 @@ func newNetwork(seed uint64, relays bool) *network {
 	n := &network{relays: relays, mem: memory.New(memory.Config{Reconnect: 50 * time.Millisecond, Heartbeat: 2 * time.Second})}
 	n.mu.rng = rand.New(rand.NewPCG(seed, 2))
 	n.mu.dead, n.mu.cut, n.mu.paused = map[string]bool{}, map[pair]plane{}, map[string]time.Time{}
-	n.mu.arrival, n.mu.unheard, n.mu.known = map[pair]time.Time{}, map[pair]time.Time{}, map[pair]bool{}
+	n.mu.arrival, n.mu.silentSince, n.mu.known = map[pair]time.Time{}, map[pair]time.Time{}, map[pair]bool{}
 	n.mu.opens, n.mu.weather = map[pair]time.Time{}, calm
 	return n
 }
 
-// connect makes the links between two nodes subject to the network.
+// connect installs the fault hook on the links between two nodes.
 func (n *network) connect(a, b string) {
 	for _, p := range []pair{{a, b}, {b, a}} {
 		n.mu.Lock()
@@ -79,7 +79,7 @@ func (n *network) connect(a, b string) {
 	}
 }
 
-// onLink returns when a message arrives; nothing = never.
+// onLink returns the delay of each delivery of a message. An empty result drops the message.
 func (n *network) onLink(p pair) []time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -139,12 +139,12 @@ func (n *network) impairs(name string) bool {
 	return n.mu.weather != calm || n.mu.paused[name].After(now)
 }
 
-// way says how long a message of raft takes, or that it does not arrive.
-func (n *network) way(from, to string) (time.Duration, bool) {
+// raftDelay returns the delay of a Raft message, or false if it cannot arrive.
+func (n *network) raftDelay(from, to string) (time.Duration, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	p := pair{from, to}
-	// Raft's messages go over connections: loss makes them late.
+	// Raft uses TCP, which retransmits, so random loss does not apply.
 	if !n.openLocked(p, planeRaft) {
 		return 0, false
 	}
@@ -159,7 +159,7 @@ func (n *network) open(from, to string, on plane) bool {
 	return from == to || n.openLocked(pair{from, to}, on) && !n.mu.paused[from].After(now) && !n.mu.paused[to].After(now)
 }
 
-// note takes down since when links carry nothing; called whenever something changes.
+// note records since when links have been unable to carry messages. It must follow every change.
 func (n *network) note(names []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -171,21 +171,21 @@ func (n *network) note(names []string) {
 		for _, b := range names {
 			p := pair{a, b}
 			carries := a == b || direct(a, b) || n.relays && slices.ContainsFunc(names, func(c string) bool { return direct(a, c) && direct(c, b) })
-			switch _, since := n.mu.unheard[p]; {
+			switch _, since := n.mu.silentSince[p]; {
 			case carries:
-				delete(n.mu.unheard, p)
+				delete(n.mu.silentSince, p)
 			case !since:
-				n.mu.unheard[p] = now
+				n.mu.silentSince[p] = now
 			}
 		}
 	}
 }
 
-// silence is for how long nothing has gone from one node to another.
+// silence returns for how long no link message could get from one node to another.
 func (n *network) silence(from, to string) time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	since, ok := n.mu.unheard[pair{from, to}]
+	since, ok := n.mu.silentSince[pair{from, to}]
 	if !ok {
 		return 0
 	}
@@ -204,7 +204,7 @@ func (n *network) setCut(from, to string, on plane) {
 	n.mu.cut[pair{from, to}] = on
 }
 
-// isolate cuts one node off from all on some planes, and ends all other cuts of these.
+// isolate cuts one node off from all others on the given planes, and ends all other cuts on these planes.
 func (n *network) isolate(name string, on plane) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -219,13 +219,13 @@ func (n *network) isolate(name string, on plane) {
 func (n *network) pause(name string, until time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if until.After(n.mu.paused[name]) { // what waits for the end of a longer one cannot be called back
+	if until.After(n.mu.paused[name]) { // a pause cannot be shortened, because messages are already scheduled for its end
 		n.mu.paused[name] = until
 	}
 }
 
-// still is for how long a node will stand still.
-func (n *network) still(name string) time.Duration {
+// pauseLeft returns the rest of a node's pause. A negative value is the time since the pause ended.
+func (n *network) pauseLeft(name string) time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return time.Until(n.mu.paused[name])
@@ -237,7 +237,7 @@ func (n *network) setWeather(w weather) {
 	n.mu.weather = w
 }
 
-// heal ends cuts and bad weather, not pauses or late links.
+// heal ends network partitions and restores calm weather. Pauses and late links remain.
 func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -23,10 +23,10 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// What a cluster is configured with. Times are shorter than in production, and in the
-// same order: detection, session, lease, grace.
+// Timeouts of the simulated cluster. They are shorter than in production but in the same order: failure
+// detection, link session, lease, grace period.
 const (
-	heartbeat    = 300 * time.Millisecond // raft's
+	heartbeat    = 300 * time.Millisecond // of Raft
 	linkTimeout  = time.Second
 	tServe       = 2 * time.Second
 	grace        = 4 * time.Second
@@ -35,42 +35,41 @@ const (
 	drainTimeout = time.Second
 )
 
-// node is a name with a disk; its processes come and go. Everything but what says so is
-// touched by the driver alone.
+// node is a name and a disk, which outlive its processes. The driver owns all fields except removed.
 type node struct {
 	w        *world
 	name     string
 	serverID string
 	disk     *memory.Disk
-	leaving  bool // it has been told to leave
-	left     bool // it has left, and comes back only when told to
+	leaving  bool // a leave has been requested
+	left     bool // it has left, and only a "return" step restarts it
 	diskFull bool
-	loadTime time.Duration           // that its next process needs before it can be introduced
-	removed  atomic.Pointer[process] // the latest one when an operator removed it: its disk is not used again
-	*process                         // the latest one
+	loadTime time.Duration           // how long its next process takes to open the index
+	removed  atomic.Pointer[process] // the latest process at the time of a removal; the next one gets an empty disk
+	*process                         // the latest process
 }
 
-// process is one run of a node.
+// process is one run of a node. The driver owns the fields that change and are not atomic, unless noted.
 type process struct {
-	node    *node
-	boot    uint64
-	member  *member.Member
-	index   atomic.Pointer[watched] // nil until it is open
-	stop    context.CancelFunc
-	serving atomic.Bool // clients may ask it
-	serves  atomic.Bool // it has been a member, so others may ask it
-	queries clients
-	ended   chan struct{}
-	err     error         // after ended
-	killed  atomic.Bool   // by the driver
-	leads   atomic.Bool   // as raft has said last
-	stalled atomic.Int64  // until when its index applies nothing, in Unix nanoseconds
-	told    bool          // to stop
-	gone    bool          // it has ended and the driver knows
-	log     raft.LogStore // its copy of the log
-	stable  raft.StableStore
-	network loopRecorder
-	pauses  pauses
+	node     *node
+	boot     uint64
+	member   *member.Member
+	index    atomic.Pointer[watched] // nil until it is open
+	stop     context.CancelFunc
+	serving  atomic.Bool   // it accepts client queries
+	serves   atomic.Bool   // it has become a member; never reset
+	queries  clients       // requests that its shutdown waits for; has its own lock
+	ended    chan struct{} // closed when Member.Run has returned and the process has released its resources
+	err      error         // the result of the run; valid once ended is closed
+	killed   atomic.Bool   // set by the driver
+	leads    atomic.Bool   // Raft last logged that it is the leader
+	stalled  atomic.Int64  // until when its index applies nothing, in Unix nanoseconds
+	stopping bool          // a graceful shutdown has been requested
+	gone     bool          // it has ended and the driver has reaped it
+	log      raft.LogStore // its Raft log
+	stable   raft.StableStore
+	network  loopRecorder
+	pauses   pauses // has its own lock
 }
 
 // loopRecorder lets the driver reach the event loops of a process.
@@ -86,7 +85,7 @@ func (r *loopRecorder) NewLoop(name string) (transport.Loop, error) {
 	return l, err
 }
 
-// stall is for how long its index will apply nothing; less than 0 = for how long it has gone on.
+// stall returns how long the index remains stalled. A negative value is the time since the stall ended.
 func (p *process) stall() time.Duration { return time.Until(time.Unix(0, p.stalled.Load())) }
 
 // up reports whether queries may be sent to it.
@@ -101,11 +100,11 @@ func (p *process) ready() bool {
 	return ok
 }
 
-// answers reports whether anybody could get an answer from it.
-func (p *process) answers() bool { return p.serves.Load() && !p.killed.Load() && !p.gone }
+// responds reports whether the process may respond to clients or peers, even while it shuts down.
+func (p *process) responds() bool { return p.serves.Load() && !p.killed.Load() && !p.gone }
 
-// running reports whether it has neither ended nor been told to.
-func (p *process) running() bool { return !p.killed.Load() && !p.told && !p.gone }
+// running reports whether the process has neither ended nor been killed or asked to stop.
+func (p *process) running() bool { return !p.killed.Load() && !p.stopping && !p.gone }
 
 func (w *world) newNode(name string) *node {
 	w.servers++
@@ -117,19 +116,19 @@ func (w *world) newNode(name string) *node {
 	return n
 }
 
-// start begins a process of the node. An earlier one has ended.
-func (n *node) start(found bool) error {
+// start starts a process of the node, which may bootstrap the cluster. The previous process must have ended.
+func (n *node) start(bootstrap bool) error {
 	w := n.w
 	w.boots++
-	folder, err := n.disk.Open()
+	dir, err := n.disk.Open()
 	if err != nil {
 		return err
 	}
-	stores, err := folder.Stores()
+	stores, err := dir.Stores()
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(folder.SetName(n.name), folder.SetClusterID(clusterID)); err != nil {
+	if err := errors.Join(dir.SetName(n.name), dir.SetClusterID(clusterID)); err != nil {
 		return err
 	}
 	p := &process{node: n, boot: w.boots, ended: make(chan struct{}), log: stores.Log, stable: stores.Stable}
@@ -140,12 +139,12 @@ func (n *node) start(found bool) error {
 	}
 	logger, loadTime := w.logger(p), n.loadTime
 	trans := w.raft.listen(n.name, n.serverID)
-	talk := w.rumours.begin(gossip.Meta{
-		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Protocol: member.Protocol, HasData: folder.HasData(),
+	talk := w.gossip.begin(gossip.Meta{
+		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Protocol: member.Protocol, HasData: dir.HasData(),
 	})
 	m, err := member.New(member.Config{
 		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name},
-		ClusterID: clusterID, Found: found, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas,
+		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas,
 		Ingest: ingest.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,
 			ProbeAfter: 500 * time.Millisecond, ProbeMax: 2 * time.Second, ReplayTimeout: time.Second, CursorEvery: 200 * time.Millisecond,
@@ -155,7 +154,7 @@ func (n *node) start(found bool) error {
 		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
 		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: w.bounded(p), Logger: logger, Broken: w.cfg.Broken,
 	}, member.Deps{
-		Links: w.net.mem, Network: &p.network, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: folder.LowSpace, Snapshots: folder.Files(),
+		Links: w.net.mem, Network: &p.network, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			time.Sleep(loadTime)
 			wrong := func(problem string) {
@@ -171,14 +170,14 @@ func (n *node) start(found bool) error {
 				return nil, err
 			}
 			if w.bounded(p) {
-				x = limited{x, &w.room}
+				x = limited{x, &w.memoryLimit}
 			}
 			watched := newWatched(x, wrong)
 			p.index.Store(watched)
 			if !w.cfg.Slow {
 				return watched, nil
 			}
-			return newSlow(watched, w.cfg.Seed+p.boot, func() time.Duration { return w.net.still(n.name) }, p.stall), nil
+			return newSlow(watched, w.cfg.Seed+p.boot, func() time.Duration { return w.net.pauseLeft(n.name) }, p.stall), nil
 		},
 	})
 	if err != nil {
@@ -193,7 +192,7 @@ func (n *node) start(found bool) error {
 		defer close(p.ended)
 		p.err = m.Run(ctx, func(ctx context.Context) error {
 			m.Control().Subscribe(func(v *state.View) {
-				w.check(w.ledger.shows(n.name, v))
+				w.check(w.ledger.checkMap(n.name, v))
 				p.pauses.note(v)
 			})
 			p.serves.Store(true)
@@ -203,7 +202,7 @@ func (n *node) start(found bool) error {
 			p.queries.wait()
 			return nil
 		})
-		p.err = errors.Join(p.err, trans.Close(), folder.Close())
+		p.err = errors.Join(p.err, trans.Close(), dir.Close())
 	}()
 	return nil
 }
@@ -227,7 +226,8 @@ func (w *world) delayLinks(n *node, rng *rand.Rand) {
 	}
 }
 
-// stuckAfter is in the same order. Weather may make a member seem stuck, which costs it its sources.
+// stuckAfter returns the stuck timeout, scaled like the other timeouts. A bad network may make a member seem
+// stuck and reassign its streams, so schedules that must not reassign any disable the timeout.
 func (w *world) stuckAfter() time.Duration {
 	if w.cfg.Holes || w.neverStuck {
 		return time.Hour
@@ -235,7 +235,7 @@ func (w *world) stuckAfter() time.Duration {
 	return 1500 * time.Millisecond
 }
 
-// openIndex opens what the schedule asks for.
+// openIndex opens the index implementation that the configuration selects.
 func (w *world) openIndex(onFault indexer.FaultHandler) (indexer.Index, error) {
 	if w.cfg.Tree {
 		return tree.Open(tree.Config{Lanes: 1, OnFault: onFault})
@@ -243,23 +243,23 @@ func (w *world) openIndex(onFault indexer.FaultHandler) (indexer.Index, error) {
 	return reference.New(reference.Config{OnFault: onFault, EvictionLog: -1}), nil
 }
 
-// kill ends the process without a word: from now on nobody hears of it.
+// kill simulates a crash. The process sends no further message, and its unsynced data is lost.
 func (n *node) kill() {
 	n.killed.Store(true)
 	n.w.net.setDead(n.name, true)
-	n.w.rumours.end(n.name)
+	n.w.gossip.end(n.name)
 	n.disk.Kill()
 	n.process.stop()
 	n.w.changed()
 }
 
-// shutDown ends the process in good order.
+// shutDown starts a graceful shutdown.
 func (n *node) shutDown() {
-	n.told = true
+	n.stopping = true
 	n.process.stop()
 }
 
-// reap takes notice of a process that has ended.
+// reap checks the exit of a process that has ended, and removes it from gossip.
 func (n *node) reap() {
 	if n.process == nil || n.gone {
 		return
@@ -272,7 +272,7 @@ func (n *node) reap() {
 	n.gone = true
 	switch {
 	case n.killed.Load():
-	case n.told && (n.err == nil || errors.Is(n.err, context.Canceled)):
+	case n.stopping && (n.err == nil || errors.Is(n.err, context.Canceled)):
 	case errors.Is(n.err, control.ErrRemoved):
 		n.left = n.leaving
 		n.w.logf("%s has been removed from the cluster and ended", n.name)
@@ -280,14 +280,14 @@ func (n *node) reap() {
 		n.w.fail("node %s ended by itself: %v", n.name, n.err)
 	}
 	if !n.killed.Load() {
-		n.w.rumours.leave(n.name)
-		n.w.rumours.end(n.name)
+		n.w.gossip.leave(n.name)
+		n.w.gossip.end(n.name)
 		n.w.changed()
 	}
 }
 
-// clients are those whom a process still answers. Who counts one in does it while nothing else
-// runs, so before or after the process waits for them; the lock lets the race detector see that.
+// clients counts the requests in flight on a process. The driver calls enter only while nothing else runs,
+// so it never overlaps wait. The mutex makes that order visible to the race detector.
 type clients struct {
 	mu sync.Mutex
 	sync.WaitGroup

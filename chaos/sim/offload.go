@@ -9,12 +9,12 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// offloads says that the engine has a connector, which announces copies by their hashes alone.
+// offloads reports whether the engine has a connector, which announces offloaded blocks by hash alone.
 func (e *engine) offloads() bool { return e.w.cfg.Offload && !e.countsCopies() }
 
 func (e *engine) tiersByHash() map[uint64]indexer.TierMask {
 	tiers := map[uint64]indexer.TierMask{}
-	for _, c := range e.said.Claims(e.id) {
+	for _, c := range e.published.Claims(e.id) {
 		tiers[c.Engine] = indexer.TierMask(c.Tiers)
 	}
 	return tiers
@@ -37,7 +37,7 @@ func (e *engine) offload(rng *rand.Rand, p *prompt) {
 	if len(hashes) == 0 {
 		return
 	}
-	e.said.Apply(e.id, model.Event{Kind: model.Stored, Tier: int(tier), Engines: hashes, Placeholder: true})
+	e.published.Apply(e.id, model.Event{Kind: model.Stored, Tier: int(tier), Engines: hashes, Placeholder: true})
 	e.begin(e.state())
 	if evicted := hashes[max(0, len(hashes)-rng.IntN(4)):]; len(evicted) > 0 {
 		e.remove(indexer.Device, evicted...)

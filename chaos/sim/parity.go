@@ -15,17 +15,17 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// quietFor is how long a cluster without faults may take until all is in order: a grace
-// period, the copies made after it, the linger of old owners, and a lot more.
+// quietFor is how long a cluster may take to converge after the last fault. It covers the grace period,
+// the resyncs after it and the linger time of former owners, with a wide margin.
 const quietFor = 90 * time.Second
 
-// finish ends all faults and checks that everything comes to rest, and how.
+// finish ends all faults, waits for the cluster to converge, and runs the final checks.
 func (w *world) finish() {
 	w.logf("all faults end")
 	w.healAll()
 	w.revive()
 	if w.cfg.Room > 0 {
-		w.giveRoom()
+		w.liftMemoryLimit()
 	}
 	for _, e := range w.engines {
 		e.random(w.rng)
@@ -35,10 +35,10 @@ func (w *world) finish() {
 	problem := w.awaitAll(quietFor, func() string {
 		w.revive()
 		w.enrol()
-		if problem := w.unrest(); problem != "" {
+		if problem := w.convergenceProblem(); problem != "" {
 			return problem
 		}
-		return w.lastAnswers()
+		return w.checkFinalResponses()
 	})
 	if problem != "" {
 		w.fail("%v after all faults ended: %s", quietFor, problem)
@@ -58,35 +58,35 @@ func (w *world) revive() {
 	}
 }
 
-// enrol registers engines whose registration did not come through.
+// enrol retries the registration of engines that are not registered.
 func (w *world) enrol() {
 	v := w.view()
 	if v == nil || len(w.up()) == 0 {
 		return
 	}
 	for _, e := range w.engines {
-		if _, ok := lifeIn(v, e.id); !ok && time.Since(e.enrolled) > 5*time.Second {
+		if _, ok := incarnationIn(v, e.id); !ok && time.Since(e.enrolled) > 5*time.Second {
 			e.enrolled = time.Now()
 			w.register(e)
 		}
 	}
 }
 
-// unrest says what is not in order, or "".
-func (w *world) unrest() string {
+// convergenceProblem returns why the cluster has not converged, or "".
+func (w *world) convergenceProblem() string {
 	v := w.view()
 	if v == nil {
 		return "nobody has a view"
 	}
-	if n := w.orders.Load(); n > 0 {
+	if n := w.commandsInFlight.Load(); n > 0 {
 		return fmt.Sprintf("%d commands are under way", n)
 	}
-	if s := w.unsettled(v); s != "" {
+	if s := w.layoutProblem(v); s != "" {
 		return s
 	}
 	var problems []string
 	for _, e := range w.engines {
-		if s := w.unread(v, e); s != "" {
+		if s := w.streamProblem(v, e); s != "" {
 			problems = append(problems, s)
 		}
 	}
@@ -96,8 +96,8 @@ func (w *world) unrest() string {
 	return strings.Join(problems, "; ")
 }
 
-// unsettled looks at members, layout and log.
-func (w *world) unsettled(v *state.View) string {
+// layoutProblem returns why the members, the layout or the log have not converged, or "".
+func (w *world) layoutProblem(v *state.View) string {
 	var names []string
 	for _, n := range w.nodes {
 		if n.left {
@@ -109,7 +109,7 @@ func (w *world) unsettled(v *state.View) string {
 		names = append(names, n.name)
 	}
 	slices.Sort(names)
-	if got := settled(v); !slices.Equal(got, names) {
+	if got := memberNames(v); !slices.Equal(got, names) {
 		return fmt.Sprintf("members are %v, running are %v", got, names)
 	}
 	for _, m := range v.Members {
@@ -130,7 +130,7 @@ func (w *world) unsettled(v *state.View) string {
 	}
 	for p, owners := range v.Owners {
 		for s := range shard.AllStripes.All() {
-			if got, want := ownersOf(v, life{stripe: s}, uint32(p)), min(w.cfg.Replicas, len(names)); len(got) != want {
+			if got, want := ownersOf(v, incarnation{stripe: s}, uint32(p)), min(w.cfg.Replicas, len(names)); len(got) != want {
 				return fmt.Sprintf("stripe %d of partition %d has owners %v, want %d", s, p, got, want)
 			}
 		}
@@ -154,18 +154,18 @@ func (w *world) unsettled(v *state.View) string {
 	return ""
 }
 
-// unread looks at the source of an engine and the copies of its slot.
-func (w *world) unread(v *state.View, e *engine) string {
-	l, ok := lifeIn(v, e.id)
+// streamProblem returns why an engine's stream or the replicas of its slot are not up to date, or "".
+func (w *world) streamProblem(v *state.View, e *engine) string {
+	l, ok := incarnationIn(v, e.id)
 	if !ok {
 		return fmt.Sprintf("engine %s has no slot", e.id)
 	}
-	at, _ := w.readerOf(v, e)
-	reader := w.named(at)
-	if reader == nil {
+	at, _ := w.ingestNodeOf(v, e)
+	ingestNode := w.named(at)
+	if ingestNode == nil {
 		return fmt.Sprintf("engine %s is read by %q, which is not up", e.id, at)
 	}
-	if text := e.readBy(reader); text != "" {
+	if text := e.ingestProblem(ingestNode); text != "" {
 		return fmt.Sprintf("engine %s, read by %s: %s", e.id, at, text)
 	}
 	for p := range v.Owners {
@@ -186,22 +186,22 @@ func (w *world) unread(v *state.View, e *engine) string {
 	return ""
 }
 
-// readBy looks at the stream at its reader.
-func (e *engine) readBy(n *node) string {
+// ingestProblem returns why the ingest node n is not up to date with the engine, or "".
+func (e *engine) ingestProblem(n *node) string {
 	r, _, err := n.member.Node().Ingest().RankStatus(e.id, 0)
 	switch {
 	case err != nil:
 		return err.Error()
 	case r.State != ingest.Active:
 		return fmt.Sprintf("its stream is %v (%s)", r.State, r.LastError)
-	case r.HasSequence && r.Sequence != e.seq-1: // without one it has inherited all
+	case r.HasSequence && r.Sequence != e.seq-1: // a node without a sequence has inherited all batches
 		return fmt.Sprintf("batch %d is its last, not %d", r.Sequence, e.seq-1)
 	}
 	return ""
 }
 
-// copyOf is what a node holds of a slot in a partition, by engine hash.
-func (n *node) copyOf(group, slot, p uint32) (map[uint64]model.Claim, error) {
+// replicaOf returns the node's claims for a slot and partition, by engine hash.
+func (n *node) replicaOf(group, slot, p uint32) (map[uint64]model.Claim, error) {
 	out := map[uint64]model.Claim{}
 	err := n.index.Load().Dump(context.Background(), indexer.GroupID(group), indexer.PartitionID(p), indexer.Slot(slot), func(s indexer.Stretch) error {
 		if s.Anchor == indexer.LedgerAnchor {
@@ -222,7 +222,7 @@ func (w *world) disparity(v *state.View) string {
 	var wrong []string
 	total := map[string]uint64{} // blocks that a node must hold, in all tiers
 	for _, e := range w.engines {
-		l, _ := lifeIn(v, e.id)
+		l, _ := incarnationIn(v, e.id)
 		want := make([]map[uint64]model.Claim, w.cfg.Partitions)
 		for p := range want {
 			want[p] = map[uint64]model.Claim{}
@@ -236,7 +236,7 @@ func (w *world) disparity(v *state.View) string {
 			for _, o := range owners {
 				n := w.named(o.Name)
 				total[o.Name] += covered(want[p])
-				got, err := n.copyOf(l.group, l.slot, uint32(p))
+				got, err := n.replicaOf(l.group, l.slot, uint32(p))
 				if err != nil {
 					return fmt.Sprintf("dump at %s: %v", n.name, err)
 				}
@@ -255,7 +255,7 @@ func (w *world) disparity(v *state.View) string {
 			holds += h
 		}
 		for _, e := range w.engines {
-			if l, _ := lifeIn(v, e.id); e.countsCopies() || e.hybrid() {
+			if l, _ := incarnationIn(v, e.id); e.countsCopies() || e.hybrid() {
 				records, err := w.countRecords(v, n, l)
 				if err != nil {
 					return fmt.Sprintf("dump at %s: %v", n.name, err)
@@ -270,7 +270,7 @@ func (w *world) disparity(v *state.View) string {
 	return ""
 }
 
-// covered counts positions in all tiers, as an index does: once, however many names they have.
+// covered counts the held positions of all tiers as an index does: once each, regardless of their names.
 func covered(claims map[uint64]model.Claim) (n uint64) {
 	tiers := map[uint64]uint8{} // no two blocks of the prompts have the same tokens
 	for _, c := range claims {
@@ -281,26 +281,26 @@ func covered(claims map[uint64]model.Claim) (n uint64) {
 	return n
 }
 
-// leftovers says what a node holds of partitions that it does not own, and of lives that are over.
+// leftovers describes a node's blocks in partitions that it does not own and of ended incarnations.
 func (w *world) leftovers(v *state.View, n *node) string {
 	var b strings.Builder
 	for _, e := range w.engines {
-		l, _ := lifeIn(v, e.id)
+		l, _ := incarnationIn(v, e.id)
 		for p := range w.cfg.Partitions {
-			got, err := n.copyOf(l.group, l.slot, p)
+			got, err := n.replicaOf(l.group, l.slot, p)
 			if err != nil || len(got) == 0 || v.Ready(p, n.name) && v.Owned(p, n.name).Has(l.stripe) {
 				continue
 			}
 			fmt.Fprintf(&b, "; %d blocks of engine %s in partition %d, owned by %v", len(got), e.id, p, v.Owners[p])
 		}
 	}
-	// Slots that no engine has: lives that are over.
+	// A slot that belongs to no engine is from an ended incarnation.
 	for slot := range uint32(maxSlotSeen) {
-		if slices.ContainsFunc(w.engines, func(e *engine) bool { l, _ := lifeIn(v, e.id); return l.slot == slot }) {
+		if slices.ContainsFunc(w.engines, func(e *engine) bool { l, _ := incarnationIn(v, e.id); return l.slot == slot }) {
 			continue
 		}
 		for p := range w.cfg.Partitions {
-			if got, err := n.copyOf(w.group, slot, p); err == nil && len(got) > 0 {
+			if got, err := n.replicaOf(w.group, slot, p); err == nil && len(got) > 0 {
 				fmt.Fprintf(&b, "; %d blocks of slot %d, which no engine has, in partition %d", len(got), slot, p)
 			}
 		}
@@ -308,7 +308,7 @@ func (w *world) leftovers(v *state.View, n *node) string {
 	return b.String()
 }
 
-// maxSlotSeen is up to which number slots are looked at that nobody has.
+// maxSlotSeen is the number of slots that leftovers scans.
 const maxSlotSeen = 64
 
 func difference(want, got map[uint64]model.Claim) string {
@@ -333,9 +333,9 @@ func difference(want, got map[uint64]model.Claim) string {
 	return strings.Join(out, "; ")
 }
 
-// lastAnswers has every node answer for every prompt: complete, current and exact. It says
-// what is not complete: a source may change its reader even now, for balance.
-func (w *world) lastAnswers() string {
+// checkFinalResponses queries every node for every prompt. A wrong score fails the run. A marked response
+// is only returned as a problem, for a retry, because the leader may still be rebalancing streams.
+func (w *world) checkFinalResponses() string {
 	var states []held
 	for _, e := range w.engines {
 		states = append(states, e.state())
@@ -359,7 +359,7 @@ func (w *world) lastAnswers() string {
 	return ""
 }
 
-// streams tells what the readers know of their streams.
+// streams formats each ingest node's stream status for a failure report.
 func (w *world) streams() string {
 	var b strings.Builder
 	for _, n := range w.up() {
@@ -372,7 +372,7 @@ func (w *world) streams() string {
 	return b.String()
 }
 
-// logs tells what every node knows of who leads and who votes.
+// logs formats each node's view of the members and their Raft roles for a failure report.
 func (w *world) logs() string {
 	var b strings.Builder
 	for _, n := range w.nodes {

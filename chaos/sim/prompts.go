@@ -5,7 +5,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// The prompts that everybody talks about: few, so that engines share prefixes.
+// Dimensions of the prompt set. It is small, so that engines share prefixes.
 const (
 	blockTokens    = 2
 	families       = 4
@@ -16,7 +16,7 @@ const (
 	maxMarkerTries = 1 << 14
 )
 
-// prompt is one of them, or a marker, in every form that is needed.
+// prompt is a prompt or a marker, as tokens, local hashes and engine hashes.
 type prompt struct {
 	tokens  []uint32
 	locals  []uint64
@@ -62,8 +62,8 @@ func prompts() []*prompt {
 	return out
 }
 
-// marker returns a prompt of one block in a partition of a group; each number makes another one.
-// It moves number on.
+// marker returns a new one-block prompt that falls into the given partition of a group. It advances
+// *number, which makes the engine's markers distinct.
 func marker(l shard.Layout, group uint32, engine int, partition uint32, number *uint32) *prompt {
 	for range maxMarkerTries {
 		*number++
@@ -75,7 +75,7 @@ func marker(l shard.Layout, group uint32, engine int, partition uint32, number *
 	panic("no marker found")
 }
 
-// sibling returns the prompt that begins like p.
+// sibling returns the other prompt of p's family.
 func (w *world) sibling(p *prompt) *prompt {
 	for i, q := range w.prompts {
 		if q == p {

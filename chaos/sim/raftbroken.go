@@ -8,31 +8,31 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Mutants of raft's twin, for Config.Broken.
+// Mutants of the Raft transport, for Config.Broken.
 const (
-	noPreVote  = "raft.noPreVote"  // who misses the leader stands for election without asking before
-	otherEntry = "raft.otherEntry" // one node gets other commands than the rest, now and then
+	noPreVote  = "raft.noPreVote"  // a server starts an election without a pre-vote
+	otherEntry = "raft.otherEntry" // one node occasionally receives different commands
 )
 
-// breakRaft is the transport that a process gives to raft.
+// breakRaft wraps a Raft transport in the configured mutant, if there is one.
 func (w *world) breakRaft(t *raftTransport) raft.Transport {
 	switch {
 	case slices.Contains(w.cfg.Broken, noPreVote):
-		return struct { // all but raft.WithPreVote
+		return struct { // hides raft.WithPreVote
 			raft.Transport
 			raft.WithClose
 		}{t, t}
 	case slices.Contains(w.cfg.Broken, otherEntry):
-		return changing{t}
+		return corruptingTransport{t}
 	}
 	return t
 }
 
-// changing replaces commands on their way to one node.
-type changing struct{ *raftTransport }
+// corruptingTransport replaces the command at every 16th log index on its way to node n1.
+type corruptingTransport struct{ *raftTransport }
 
 // AppendEntries implements raft.Transport.
-func (t changing) AppendEntries(id raft.ServerID, to raft.ServerAddress, a *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse) error {
+func (t corruptingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, a *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse) error {
 	if to != "n1" {
 		return t.raftTransport.AppendEntries(id, to, a, r)
 	}

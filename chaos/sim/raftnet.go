@@ -10,19 +10,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raftTimeout bounds one message of raft; a snapshot may take longer.
+// raftTimeout bounds one Raft RPC. InstallSnapshot gets ten times as long.
 const raftTimeout = 500 * time.Millisecond
 
 var errUnreachable = errors.New("not reachable")
 
-// raftNet is where raft's servers find each other. An address is the name of a node. As on
-// raftlog.Wire, a message reaches nobody but the server that is meant.
+// raftNet connects the Raft transports. An address is a node name. As on raftlog.Wire, a message is
+// delivered only to the intended server ID.
 type raftNet struct {
 	net *network
 	mu  struct {
 		sync.Mutex
-		at   map[raft.ServerAddress]*raftTransport
-		term uint64 // the highest for which anybody has stood
+		at   map[raft.ServerAddress]*raftTransport // the latest process of each node
+		term uint64                                // the highest term of any vote request
 	}
 }
 
@@ -32,8 +32,8 @@ func newRaftNet(net *network) *raftNet {
 	return r
 }
 
-// raftTransport implements raft.Transport for one process. Each direction of a message
-// has a way of its own, unlike those of raft.InmemTransport.
+// raftTransport implements raft.Transport for one process. Unlike in raft.InmemTransport, the request and
+// the response are delayed or dropped independently. Its fields are immutable.
 type raftTransport struct {
 	all      *raftNet
 	name     string
@@ -49,7 +49,7 @@ var (
 	_ raft.WithClose   = (*raftTransport)(nil)
 )
 
-// listen makes a process of a node reachable in place of an earlier one.
+// listen returns the transport of a new process, which replaces the node's previous one.
 func (r *raftNet) listen(name, serverID string) *raftTransport {
 	t := &raftTransport{all: r, name: name, id: raft.ServerID(serverID), consumer: make(chan raft.RPC, 64), closed: make(chan struct{})}
 	r.mu.Lock()
@@ -58,8 +58,8 @@ func (r *raftNet) listen(name, serverID string) *raftTransport {
 	return t
 }
 
-// stands notes the term that a candidate wants to lead in.
-func (r *raftNet) stands(term uint64) {
+// noteCandidacy records the term of a vote request.
+func (r *raftNet) noteCandidacy(term uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.term = max(r.mu.term, term)
@@ -76,9 +76,9 @@ func (t *raftTransport) Close() error {
 	return nil
 }
 
-// travel waits as long as a message takes.
+// travel waits for the delay of one message, or until the deadline if the message is dropped.
 func (t *raftTransport) travel(from, to string, deadline <-chan time.Time) error {
-	d, ok := t.all.net.way(from, to)
+	d, ok := t.all.net.raftDelay(from, to)
 	var arrived <-chan time.Time
 	if ok {
 		timer := time.NewTimer(d)
@@ -95,7 +95,7 @@ func (t *raftTransport) travel(from, to string, deadline <-chan time.Time) error
 	}
 }
 
-// call sends a message and waits for its answer.
+// call sends an RPC and waits for its response.
 func call[T any](t *raftTransport, id raft.ServerID, to raft.ServerAddress, command any, data io.Reader, timeout time.Duration, out *T) error {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -108,10 +108,10 @@ func call[T any](t *raftTransport, id raft.ServerID, to raft.ServerAddress, comm
 	if peer == nil || peer.id != id {
 		return fmt.Errorf("raft from %s to %s: %w", t.name, to, errUnreachable)
 	}
-	answer := make(chan raft.RPCResponse, 1)
+	reply := make(chan raft.RPCResponse, 1)
 	late := fmt.Errorf("raft from %s to %s: no answer", t.name, to)
 	select {
-	case peer.consumer <- raft.RPC{Command: command, Reader: data, RespChan: answer}:
+	case peer.consumer <- raft.RPC{Command: command, Reader: data, RespChan: reply}:
 	case <-peer.closed:
 		return late
 	case <-t.closed:
@@ -120,7 +120,7 @@ func call[T any](t *raftTransport, id raft.ServerID, to raft.ServerAddress, comm
 		return late
 	}
 	select {
-	case r := <-answer:
+	case r := <-reply:
 		if err := t.travel(string(to), t.name, timer.C); err != nil {
 			return err
 		}
@@ -144,7 +144,7 @@ func (t *raftTransport) Consumer() <-chan raft.RPC { return t.consumer }
 // LocalAddr implements raft.Transport.
 func (t *raftTransport) LocalAddr() raft.ServerAddress { return raft.ServerAddress(t.name) }
 
-// AppendEntriesPipeline implements raft.Transport: without, raft sends one after another.
+// AppendEntriesPipeline implements raft.Transport. Without pipelining, Raft sends one request at a time.
 func (t *raftTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
@@ -156,7 +156,7 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, a
 
 // RequestVote implements raft.Transport.
 func (t *raftTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, a *raft.RequestVoteRequest, r *raft.RequestVoteResponse) error {
-	t.all.stands(a.Term)
+	t.all.noteCandidacy(a.Term)
 	return call(t, id, to, a, nil, raftTimeout, r)
 }
 
@@ -181,5 +181,5 @@ func (t *raftTransport) EncodePeer(_ raft.ServerID, a raft.ServerAddress) []byte
 // DecodePeer implements raft.Transport.
 func (t *raftTransport) DecodePeer(b []byte) raft.ServerAddress { return raft.ServerAddress(b) }
 
-// SetHeartbeatHandler implements raft.Transport: there is no fast way.
+// SetHeartbeatHandler implements raft.Transport. There is no fast path for heartbeats.
 func (t *raftTransport) SetHeartbeatHandler(func(raft.RPC)) {}

@@ -8,41 +8,41 @@ import (
 	"time"
 )
 
-// early is what a takeover may take longer when the nodes have just started: those that do not
-// answer may only not have come up yet, and links that have just begun are waited for.
+// early is the extra time that a failover may take just after the nodes have started. The new ingest node
+// then waits for silent owners and new links, which may still be coming up.
 const early = 4 * time.Second
 
-// However a node goes, what it read is read by others soon, and whole: nobody waits for it.
-func TestSoonWhole(t *testing.T) {
+// When a node leaves, stops or dies, its streams are reassigned and catch up without waiting for it.
+func TestStreamsRecoverQuickly(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		nodes int
 		most  time.Duration
 		do    func(w *world, n *node)
 	}{
-		{"leave, one is left", 2, 500 * time.Millisecond, order},
-		{"leave", 3, 500 * time.Millisecond, order},
-		{"stop", 3, 500 * time.Millisecond, func(_ *world, n *node) { n.shutDown() }}, // also if it led
+		{"leave, one is left", 2, 500 * time.Millisecond, requestLeave},
+		{"leave", 3, 500 * time.Millisecond, requestLeave},
+		{"stop", 3, 500 * time.Millisecond, func(_ *world, n *node) { n.shutDown() }}, // even if it was the leader
 		{"stop, with much to write", 3, 500 * time.Millisecond, func(_ *world, n *node) { n.disk.SetFileDelay(8 * time.Second); n.shutDown() }},
-		{"kill", 3, 3 * time.Second, func(_ *world, n *node) { n.kill() }}, // the others have to find out
+		{"kill", 3, 3 * time.Second, func(_ *world, n *node) { n.kill() }}, // includes failure detection
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			for seed := range uint64(5) {
-				synctest.Test(t, func(t *testing.T) { soonWhole(t, seed, c.nodes, c.most, c.do) })
+				synctest.Test(t, func(t *testing.T) { checkStreamRecovery(t, seed, c.nodes, c.most, c.do) })
 			}
 		})
 	}
 }
 
-// order has a node leave.
-func order(w *world, n *node) {
+// requestLeave asks a node to leave the cluster.
+func requestLeave(w *world, n *node) {
 	n.leaving = true
 	w.background(5*time.Second, n, func(ctx context.Context, p *process) error {
 		return p.member.Control().BeginLeave(ctx, n.name)
 	}, func(error) {})
 }
 
-func soonWhole(t *testing.T, seed uint64, nodes int, most time.Duration, do func(*world, *node)) {
+func checkStreamRecovery(t *testing.T, seed uint64, nodes int, most time.Duration, do func(*world, *node)) {
 	w := newWorld(Config{Seed: seed, Nodes: nodes, Engines: 3, Partitions: 4, Replicas: 2})
 	w.counts.Steps = map[string]int{}
 	w.begin()

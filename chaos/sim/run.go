@@ -5,30 +5,30 @@ import (
 	"time"
 )
 
-// Counts is what happened in a schedule.
+// Counts holds the statistics of one or more schedules.
 type Counts struct {
-	Steps                 map[string]int
-	Batches, Acknowledged int
-	Believed, Timely      int // states that a reader called acknowledged before they were seen to be; looks at owners that must not be late
-	Lives                 int // new ones of engines that had one
+	Steps                 map[string]int // by kind
+	Batches, Acknowledged int            // published batches; states acknowledged through markers
+	Believed, Timely      int            // states acknowledged on the ingest node's report; timeliness checks of owners
+	Lives                 int            // incarnations that replaced an earlier one
 	LateLinks             int
-	Asked, None           int64
+	Asked, None           int64 // queries; those without a response
 	Partial, Stale        int64
-	PartialLate           int64 // of Partial: asked when something of every engine was acknowledged
-	Judged, Moving, Rows  int64
-	Full                  int64 // scores with a lower bound above 0
-	Host, Disk            int64 // scores to which that tier had to add blocks
-	Resumed, Cut          int64 // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
-	Striped               int64 // answers judged on striped partitions
-	Jobs, Takeovers       int   // layout changes, and readers that changed
-	Survived, Refused     int   // lives that went on after all nodes were down, and snapshots that were damaged
-	Shed                  int   // blocks that were missing in the end, for want of room
-	Decided, Undecided    int   // commands of clients that judge the log, with and without an answer
-	Reads, Vouched        int   // log indexes that were asked for; looks at a node that vouched for a map that was not the latest
-	Virtual               time.Duration
+	PartialLate           int64         // partial responses to queries that began after every engine's first acknowledgement
+	Judged, Moving, Rows  int64         // checked responses; those concurrent with writes; those of Moving with a score above 0
+	Full                  int64         // scores with a lower bound above 0
+	Host, Disk            int64         // scores to which that tier had to add blocks
+	Resumed, Cut          int64         // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
+	Striped               int64         // checked responses from striped partitions
+	Jobs, Takeovers       int           // layout changes; stream reassignments
+	Survived, Refused     int           // incarnations that survived a full outage; nodes that rejected a damaged snapshot
+	Shed                  int           // blocks missing at the end because of the memory limit
+	Decided, Undecided    int           // commands in the ledger with and without a response
+	Reads, Vouched        int           // checked read indexes; checked age claims for outdated shard maps
+	Virtual               time.Duration // elapsed virtual time
 }
 
-// Add adds up what happened in several schedules.
+// Add adds o to c.
 func (c *Counts) Add(o Counts) {
 	if c.Steps == nil {
 		c.Steps = map[string]int{}
@@ -71,11 +71,11 @@ func (c *Counts) Add(o Counts) {
 // Report is the outcome of a schedule.
 type Report struct {
 	Failures []string
-	Lines    []string // the schedule as it was carried out
+	Lines    []string // log of the executed steps
 	Counts   Counts
 }
 
-// Run carries a schedule out. It must be called in a testing/synctest bubble.
+// Run executes a schedule. It must be called in a testing/synctest bubble.
 func Run(cfg Config, steps []Step) Report {
 	w := newWorld(cfg)
 	w.counts.Steps = map[string]int{}
@@ -94,7 +94,7 @@ func Run(cfg Config, steps []Step) Report {
 	synctest.Wait()
 	t := &w.tally
 	w.counts.Asked, w.counts.None, w.counts.Partial, w.counts.PartialLate, w.counts.Stale = t.asked.Load(), t.none.Load(), t.partial.Load(), t.late.Load(), t.stale.Load()
-	w.counts.Judged, w.counts.Moving, w.counts.Rows, w.counts.Full = t.judged.Load(), t.moving.Load(), t.rows.Load(), t.full.Load()
+	w.counts.Judged, w.counts.Moving, w.counts.Rows, w.counts.Full = t.checked.Load(), t.moving.Load(), t.rows.Load(), t.full.Load()
 	w.counts.Host, w.counts.Disk, w.counts.Resumed, w.counts.Cut = t.host.Load(), t.disk.Load(), t.resumed.Load(), t.cut.Load()
 	w.counts.Striped = t.striped.Load()
 	w.ledger.count(&w.counts)

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Schedule returns what a seed decides.
+// Schedule generates a schedule from all kinds of steps. If steps is 0, the seed determines the length.
 func Schedule(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	cfg := Config{
@@ -42,8 +42,7 @@ func (c Config) withEngineKinds() Config {
 	return c
 }
 
-// Churn returns a schedule in which members come and go all the time and little else
-// happens.
+// Churn returns a schedule that consists mostly of membership changes, restarts and network faults.
 func Churn(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 4))
 	cfg := Config{Seed: seed, Nodes: 2 + rng.IntN(4), Engines: 1, Partitions: 4, Replicas: 2, Slow: seed%2 == 0, Relays: seed%7 >= 5, LateLinks: seed%11 >= 6, SnapshotEvery: snapshotEvery(rng)}
@@ -53,14 +52,14 @@ func Churn(seed uint64, steps int) (Config, []Step) {
 	}.draw(rng, steps)
 }
 
-// Moves returns a schedule in which copies move while indexes and logs are behind.
+// Moves returns a schedule in which replicas move while indexes and Raft logs lag.
 func Moves(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 7))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: true}
 	return cfg.withEngineKinds(), mix{"move": 10, "stall index": 5, "cut raft": 4, "heal": 2, "weather": 1}.draw(rng, steps)
 }
 
-// Rebalance returns a schedule in which copies move and nothing fails: clients must not notice.
+// Rebalance returns a schedule in which replicas move and nothing fails, so no response may be partial.
 func Rebalance(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 10))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: true, Whole: true}
@@ -75,8 +74,8 @@ func Striping(seed uint64, steps int) (Config, []Step) {
 	return cfg.withEngineKinds(), mix{"widen": 10, "narrow": 3, "kill": 3, "return": 4, "cut raft": 2, "cut links": 2, "stall index": 2, "heal": 3, "leave": 1, "join": 1}.draw(rng, steps)
 }
 
-// Takeovers returns a schedule in which sources get other readers while the owners are not equally
-// far, and while the earlier reader goes on.
+// Takeovers returns a schedule of failovers, in which the owners' applied positions differ and the
+// previous ingest node keeps writing.
 func Takeovers(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 8))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: seed%2 == 0}
@@ -92,17 +91,17 @@ func Handovers(seed uint64, steps int) (Config, []Step) {
 	}.draw(rng, cmp.Or(steps, 12))
 }
 
-// Pauses returns a schedule in which nodes and indexes stand still, and nobody else may be late for it.
+// Pauses returns a schedule in which nodes and indexes stall, which must not delay the other nodes.
 func Pauses(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 9))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 2, Slow: true, Timely: true}
 	return cfg, mix{"pause": 2, "stall index": 2, "calm": 3}.draw(rng, steps)
 }
 
-// mix is how often steps come, by their names.
+// mix maps step names to their relative frequencies.
 type mix map[string]int
 
-// draw returns so many steps; 0 = 15 to 30.
+// draw returns the given number of steps, or 15 to 30 if that is 0.
 func (m mix) draw(rng *rand.Rand, steps int) []Step {
 	weights := make([]int, len(kinds))
 	for i, k := range kinds {
@@ -114,7 +113,7 @@ func (m mix) draw(rng *rand.Rand, steps int) []Step {
 	return draw(rng, weights, steps)
 }
 
-// draw returns steps, each kind as often as its weight says.
+// draw returns random steps. weights has the relative frequency of each entry of kinds.
 func draw(rng *rand.Rand, weights []int, steps int) (out []Step) {
 	total := 0
 	for _, w := range weights {
@@ -132,7 +131,7 @@ func draw(rng *rand.Rand, weights []int, steps int) (out []Step) {
 	return out
 }
 
-// pauseOf is often shorter than anything takes, and sometimes longer than most.
+// pauseOf returns a random delay: below 100 ms (40%), below 1 s (40%) or below 4 s (20%).
 func pauseOf(rng *rand.Rand) time.Duration {
 	switch n := rng.IntN(10); {
 	case n < 4:

@@ -2,8 +2,8 @@ package sim
 
 import "slices"
 
-// Shrink drops steps of a schedule as long as fails still says so, which it may say of a
-// schedule only now and then. It calls fails at most budget times.
+// Shrink removes steps from a schedule as long as fails returns true for the rest. fails may be
+// nondeterministic. Shrink calls it at most budget times.
 func Shrink(steps []Step, budget int, fails func([]Step) bool) []Step {
 	for size := len(steps) / 2; size > 0; {
 		dropped := false

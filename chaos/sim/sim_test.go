@@ -20,16 +20,16 @@ var (
 	flagShrink    = flag.Int("sim.shrink", 60, "how many runs may be spent on a shorter schedule that fails")
 )
 
-// family makes the schedule of a seed; 0 steps = as many as the seed says.
+// family generates the schedule of a seed. If steps is 0, the family chooses the length.
 type family func(seed uint64, steps int) (Config, []Step)
 
-// run carries a schedule out in a bubble of its own.
+// run executes a schedule in its own synctest bubble.
 func run(t *testing.T, cfg Config, steps []Step) (r Report) {
 	synctest.Test(t, func(*testing.T) { r = Run(cfg, steps) })
 	return r
 }
 
-// testLog returns the Config.Log that the flags ask for.
+// testLog returns the Config.Log that the flags select.
 func testLog() func(string) {
 	if !*flagLog {
 		return nil
@@ -37,8 +37,8 @@ func testLog() func(string) {
 	return func(line string) { fmt.Fprintln(os.Stderr, line) }
 }
 
-// A cluster in which nothing goes wrong. Answers are complete from the
-// first acknowledged batch on; before it, an engine is registered and its copies are opened.
+// Without faults, all responses are complete from the first acknowledged batch on. Before that batch, the
+// engine is being registered and its replicas are not in sync yet.
 func TestCalm(t *testing.T) {
 	for _, tree := range []bool{false, true} {
 		r := run(t, Config{Seed: 1, Nodes: 3, Engines: 1, Partitions: 4, Replicas: 2, Tree: tree}, []Step{{Kind: "calm", For: 3 * time.Second, Seed: 1}})
@@ -51,7 +51,7 @@ func TestCalm(t *testing.T) {
 	}
 }
 
-// Every kind of score is judged exactly in a calm cluster, so short runs are not vacuous either.
+// A cluster without faults exercises the check of every kind of score, so short runs cover them too.
 func TestCalmEngineKinds(t *testing.T) {
 	cfg := Config{Seed: 1, Nodes: 3, Engines: 2, Partitions: 2, Replicas: 2, Tree: true, Offload: true, Hybrid: true}
 	r := run(t, cfg, []Step{{Kind: "calm", For: 15 * time.Second, Seed: 1}})
@@ -63,24 +63,23 @@ func TestCalmEngineKinds(t *testing.T) {
 	}
 }
 
-// progressEvery is how often a long run says how far it is.
+// progressEvery is the number of schedules between two progress lines.
 const progressEvery = 500
 
 func TestSchedules(t *testing.T) {
 	total, n := schedules(t, Schedule, *flagSchedules)
 	if n >= 50 {
-		vacuous(t, &total)
+		requireCoverage(t, &total)
 	}
 }
 
-// Members come and go all the time.
 func TestChurn(t *testing.T) {
 	schedules(t, Churn, *flagSchedules/2)
 }
 
 func TestMoves(t *testing.T)     { schedules(t, Moves, *flagSchedules/6) }
 func TestRebalance(t *testing.T) { schedules(t, Rebalance, *flagSchedules/12) }
-func TestTakeovers(t *testing.T) { schedules(t, Takeovers, *flagSchedules/6) }
+func TestFailovers(t *testing.T) { schedules(t, Takeovers, *flagSchedules/6) }
 
 func TestHandovers(t *testing.T) {
 	if total, n := schedules(t, Handovers, *flagSchedules/6); n > 1 && total.Takeovers == 0 {
@@ -100,7 +99,7 @@ func TestPauses(t *testing.T) {
 	}
 }
 
-// schedules carries out what seeds decide, and returns what happened in how many.
+// schedules runs about n schedules, as the flags select, and returns their statistics and number.
 func schedules(t *testing.T, schedule family, n int) (total Counts, _ int) {
 	first := *flagFirst
 	if *flagSeed != 0 {
@@ -127,8 +126,8 @@ func schedules(t *testing.T, schedule family, n int) (total Counts, _ int) {
 	return total, n
 }
 
-// vacuous finds out whether the judges had nothing to judge.
-func vacuous(t *testing.T, c *Counts) {
+// requireCoverage fails if the schedules exercised any check or kind of step too rarely.
+func requireCoverage(t *testing.T, c *Counts) {
 	for what, n := range map[string]int64{
 		"batches": int64(c.Batches) / 1000, "acknowledged states": int64(c.Acknowledged) / 100, "new lives": int64(c.Lives) / 10,
 		"layout changes": int64(c.Jobs) / 50, "readers that changed": int64(c.Takeovers) / 20,
@@ -152,7 +151,7 @@ func vacuous(t *testing.T, c *Counts) {
 	}
 }
 
-// explain makes a failure short and says how to see it again.
+// explain shrinks a failing schedule and returns a report with the command that repeats it.
 func explain(t *testing.T, seed uint64, cfg Config, steps []Step, r Report) string {
 	cfg.Log = nil
 	Shrink(steps, *flagShrink, func(less []Step) bool {
@@ -171,8 +170,8 @@ func explain(t *testing.T, seed uint64, cfg Config, steps []Step, r Report) stri
 		seed, strings.Join(r.Failures, "\n  "), cfg, strings.Join(r.Lines, "\n  "), text.String(), t.Name(), seed, *flagSteps)
 }
 
-// A seed decides its schedule, and any part of one can be carried out.
-func TestScheduleIsDecidedBySeed(t *testing.T) {
+// The same seed generates the same schedule.
+func TestScheduleIsDeterministic(t *testing.T) {
 	for seed := range uint64(50) {
 		a, first := Schedule(seed, 0)
 		b, second := Schedule(seed, 0)

@@ -9,32 +9,31 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// slow is an index that takes time, as one with lanes does: what is written is applied a
-// little later, and a query may be halfway when something happens. Dumps are taken at once,
-// between two frames, and tell what is applied by then.
+// slow adds latency to an index, to imitate one with lanes. Writes are applied after a delay, and a query
+// can be in progress when a fault occurs. Dumps are immediate and contain the frames applied so far.
 //
-// Its node may stand still: then it applies nothing, and who asks it goes on when it does.
+// While its node is paused, the index applies nothing and queries block.
 type slow struct {
 	indexer.Index
-	still func() time.Duration // for how long the node will stand still
-	stall func() time.Duration // for how long nothing is applied, whatever else goes on
-	mu    struct {
+	pauseLeft func() time.Duration // the rest of the node's pause
+	stall     func() time.Duration // the rest of a stall, which delays only writes
+	mu        struct {
 		sync.Mutex
 		rng     *rand.Rand
-		steps   uint64
-		waiting int // writers with frames that are not applied
+		steps   uint64 // how often a writer has applied its queue
+		waiting int    // writers with frames that are not applied
 	}
 }
 
-func newSlow(x indexer.Index, seed uint64, still, stall func() time.Duration) *slow {
-	s := &slow{Index: x, still: still, stall: stall}
+func newSlow(x indexer.Index, seed uint64, pauseLeft, stall func() time.Duration) *slow {
+	s := &slow{Index: x, pauseLeft: pauseLeft, stall: stall}
 	s.mu.rng = rand.New(rand.NewPCG(seed, 6))
 	return s
 }
 
-// takes is how long something takes: mostly no time, sometimes long enough for messages to
-// come and go.
-func (x *slow) takes() time.Duration {
+// latency returns the delay of one operation: usually zero, but sometimes long enough for a message round
+// trip. It lasts at least until the node's pause ends.
+func (x *slow) latency() time.Duration {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	d := time.Duration(0)
@@ -44,7 +43,7 @@ func (x *slow) takes() time.Duration {
 	case n < 8:
 		d = time.Duration(x.mu.rng.Int64N(int64(2 * time.Millisecond)))
 	}
-	return max(d, x.still())
+	return max(d, x.pauseLeft())
 }
 
 // AppendProgress implements indexer.ProgressReporter: the index is one lane.
@@ -54,7 +53,7 @@ func (x *slow) AppendProgress(dst []indexer.Progress) []indexer.Progress {
 	return append(dst, indexer.Progress{Steps: x.mu.steps, Idle: x.mu.waiting == 0})
 }
 
-// note counts writers that begin or cease to wait, and steps.
+// note adds to the number of waiting writers and to the step count.
 func (x *slow) note(waiting int, steps uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -71,10 +70,10 @@ type slowWriter struct {
 	inner indexer.Writer
 	mu    struct {
 		sync.Mutex
-		queue   []indexer.Frame
+		queue   []indexer.Frame // frames that are written but not applied
 		written uint64
 		applied uint64
-		empty   chan struct{} // closed when all is applied; nil = it is
+		empty   chan struct{} // closed when the queue has been applied; nil while the queue is empty
 	}
 }
 
@@ -90,7 +89,7 @@ func (w *slowWriter) Write(f indexer.Frame) error {
 	if w.mu.empty == nil {
 		w.mu.empty = make(chan struct{})
 		w.x.note(1, 0)
-		time.AfterFunc(max(w.x.takes(), w.x.stall()), w.apply)
+		time.AfterFunc(max(w.x.latency(), w.x.stall()), w.apply)
 	}
 	return nil
 }
@@ -100,7 +99,7 @@ func (w *slowWriter) apply() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, f := range w.mu.queue {
-		_ = w.inner.Write(f) // a fault is told to the handler
+		_ = w.inner.Write(f) // the index reports errors to its fault handler
 	}
 	w.mu.applied += uint64(len(w.mu.queue))
 	w.mu.queue = nil
@@ -155,7 +154,7 @@ type slowReader struct {
 
 // Match implements indexer.Reader.
 func (r slowReader) Match(q indexer.Query, out *indexer.Scores) {
-	time.Sleep(r.x.takes())
+	time.Sleep(r.x.latency())
 	r.Reader.Match(q, out)
-	time.Sleep(r.x.takes())
+	time.Sleep(r.x.latency())
 }

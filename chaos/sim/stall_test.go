@@ -60,7 +60,7 @@ func (w *world) within(limit time.Duration, problem func() string) {
 
 func TestHungNodeLosesItsWorkAndReturns(t *testing.T) {
 	for part, hang := range hangs {
-		for seed, who := range []func(*world) string{reader, leader} {
+		for seed, who := range []func(*world) string{firstIngestNode, leader} {
 			inWorld(t, Config{Seed: uint64(seed), Nodes: 4, Engines: 4, Partitions: 4, Replicas: 2, Slow: true}, false, func(w *world) {
 				victim := w.named(who(w))
 				hang(victim)
@@ -72,7 +72,7 @@ func TestHungNodeLosesItsWorkAndReturns(t *testing.T) {
 				if m, _ := w.view().Member(victim.name); !strings.Contains(m.Stuck, part) || leader(w) == victim.name {
 					w.fail("%s: %s is stuck because %q, and %s leads", part, m.Name, m.Stuck, leader(w))
 				}
-				w.within(grace+4*time.Second, func() string { return w.lacksCopies(victim) })
+				w.within(grace+4*time.Second, func() string { return w.lacksReplicas(victim) })
 				if victim.member.Stalled() == "" {
 					w.fail("%s: the hang ended before the cluster had recovered", part)
 				}
@@ -82,10 +82,10 @@ func TestHungNodeLosesItsWorkAndReturns(t *testing.T) {
 }
 
 // No failover helps here, as without a quorum or for a stream that its engine pushes.
-func TestHungNodeCausesNoFrozenAnswer(t *testing.T) {
+func TestHungNodeCausesNoFrozenResponse(t *testing.T) {
 	for part, hang := range hangs {
 		inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 3, Partitions: 4, Replicas: 2, Slow: true}, true, func(w *world) {
-			hang(w.named(reader(w)))
+			hang(w.named(firstIngestNode(w)))
 			w.traffic(time.Second)
 			w.tick(noticed + linkTimeout)
 			marked := 0
@@ -114,7 +114,7 @@ func TestHungNodeCausesNoFrozenAnswer(t *testing.T) {
 func TestSlowNodeIsNotHung(t *testing.T) {
 	const step = 1800 * time.Millisecond
 	inWorld(t, Config{Seed: 2, Nodes: 3, Engines: 3, Partitions: 4, Replicas: 2, Slow: true}, false, func(w *world) {
-		victim := w.named(reader(w))
+		victim := w.named(firstIngestNode(w))
 		for range 5 {
 			victim.network.loops[0].Post(func() { time.Sleep(step) })
 		}

@@ -11,29 +11,29 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Step is one thing that happens, and what goes on for a while after it. Its numbers name
-// whoever has them when it is carried out.
+// Step is one action, followed by a period of traffic. A and B select nodes, engines or variants of the
+// action, and are resolved when the step runs.
 type Step struct {
 	Kind string
 	A, B int
-	For  time.Duration // how long traffic goes on before the next step
-	Seed uint64        // of what the step and the traffic choose
+	For  time.Duration // how long traffic runs before the next step
+	Seed uint64        // for the random choices of the step and its traffic
 }
 
-// GoString is how a test writes it.
+// GoString formats the step as a Go literal for a regression test.
 func (s Step) GoString() string {
 	return fmt.Sprintf("{%q, %d, %d, %d * time.Millisecond, %#x}", s.Kind, s.A, s.B, s.For.Milliseconds(), s.Seed)
 }
 
 func (s Step) String() string { return fmt.Sprintf("%s(%d,%d) %v", s.Kind, s.A, s.B, s.For) }
 
-// kinds are all steps with how often they come. A slice, so that a seed gives the same
-// schedule everywhere.
+// kinds lists all kinds of steps with their weights in Schedule. It is a slice, so that a seed always
+// generates the same schedule.
 var kinds = []struct {
 	name   string
 	weight int
 	do     func(*world, *Step)
-	gentle bool // no source gets another reader
+	gentle bool // the step reassigns no stream, so it is allowed with Config.Holes
 }{
 	{"calm", 4, func(*world, *Step) {}, true},
 	{"join", 4, (*world).join, false},
@@ -44,7 +44,7 @@ var kinds = []struct {
 	{"stop all", 1, (*world).stopAll, false},
 	{"snapshot", 3, (*world).snapshot, true},
 	{"damage snapshot", 2, (*world).damageSnapshot, true},
-	{"return", 8, (*world).giveBack, false},
+	{"return", 8, (*world).restartOne, false},
 	{"replace", 3, (*world).replace, false},
 	{"pause", 4, (*world).pause, false},
 	{"stall index", 3, (*world).stallIndex, true},
@@ -70,11 +70,11 @@ var kinds = []struct {
 	{"withhold", 4, (*world).engineWithholds, true},
 	{"lose", 2, (*world).engineLoses, true},
 	{"clear", 2, (*world).engineClears, true},
-	{"register anew", 2, (*world).engineRegistersAnew, false}, // another one may move, for balance
+	{"register anew", 2, (*world).engineRegistersAnew, false}, // the leader may then move another stream for balance
 	{"hand over", 2, (*world).handOver, false},
 }
 
-// do carries out a step.
+// do executes a step.
 func (w *world) do(s *Step) {
 	w.rng = rand.New(rand.NewPCG(s.Seed, 3))
 	for _, k := range kinds {
@@ -108,7 +108,7 @@ func (w *world) join(*Step) {
 
 func (w *world) leave(s *Step) {
 	n, at := pick(w.up(), s.A), pick(w.up(), s.B)
-	// One of those that are up stays.
+	// At least one running node must stay.
 	if n == nil || len(w.which(func(n *node) bool { return n.up() && !n.leaving })) < 2 {
 		return
 	}
@@ -135,8 +135,8 @@ func (w *world) stopOne(s *Step) {
 	}
 }
 
-// giveBack starts a node that is down again, with its data.
-func (w *world) giveBack(s *Step) {
+// restartOne restarts a node that is down.
+func (w *world) restartOne(s *Step) {
 	if n := pick(w.which(func(n *node) bool { return n.gone }), s.A); n != nil {
 		w.restart(n)
 	}
@@ -159,8 +159,8 @@ func (w *world) restart(n *node) {
 	w.changed()
 }
 
-// replace has a node that is down removed for good. When it comes back after that, its
-// disk is empty; it may also come back, as it was, while that is decided.
+// replace permanently removes a node that is down. If the node restarts after the removal, its disk is
+// empty. It may also restart with its data while the removal is pending.
 func (w *world) replace(s *Step) {
 	n, at := pick(w.which(func(n *node) bool { return n.gone && !n.left }), s.A), pick(w.up(), s.B)
 	if n == nil || at == nil {
@@ -190,7 +190,7 @@ func (w *world) pause(s *Step) {
 	time.AfterFunc(d, w.changedLater)
 }
 
-// stallIndex keeps a slow index from applying anything, while its node talks and answers.
+// stallIndex keeps a slow index from applying frames, while its node keeps communicating and serving.
 func (w *world) stallIndex(s *Step) {
 	if n := pick(w.up(), s.A); n != nil && w.cfg.Slow {
 		d := time.Duration(200+s.B) * time.Millisecond
@@ -199,8 +199,8 @@ func (w *world) stallIndex(s *Step) {
 	}
 }
 
-// depose leaves a node its links alone. Its sources go to others, and it does not hear of that:
-// two readers write at once.
+// depose cuts a node off from Raft and gossip but keeps its links. Its streams fail over without its
+// knowledge, so two ingest nodes write at once.
 func (w *world) depose(s *Step) {
 	n := pick(w.up(), s.A)
 	if n == nil {
@@ -211,8 +211,8 @@ func (w *world) depose(s *Step) {
 	w.changed()
 }
 
-// changedLater is changed for other goroutines than the driver.
-func (w *world) changedLater() { w.rumours.update() }
+// changedLater is the variant of changed for goroutines other than the driver. It updates only gossip.
+func (w *world) changedLater() { w.gossip.update() }
 
 func (w *world) cutOneWay(s *Step) { w.cutPair(s, allPlanes, false) }
 func (w *world) cut(s *Step)       { w.cutPair(s, allPlanes, true) }
@@ -264,7 +264,7 @@ func (w *world) split(s *Step) {
 	w.changed()
 }
 
-// blockPort keeps the links of others out of a node: to gossip and raft it is all there.
+// blockPort drops all link messages to a node. Gossip and Raft still reach it.
 func (w *world) blockPort(s *Step) {
 	n := pick(w.which((*node).running), s.A)
 	if n == nil {
@@ -279,7 +279,7 @@ func (w *world) blockPort(s *Step) {
 	w.changed()
 }
 
-// fullDisk keeps a node from following the log, and from nothing else.
+// fullDisk makes a node's disk writes fail, so that it cannot follow the Raft log.
 func (w *world) fullDisk(s *Step) {
 	if n := pick(w.which((*node).running), s.A); n != nil {
 		w.logf("the disk of %s is full", n.name)
@@ -293,7 +293,7 @@ func (w *world) heal(*Step) {
 	w.healAll()
 }
 
-// healAll ends what lasts: cuts, weather, slow and full disks, engines that stand still.
+// healAll ends all persistent faults: network partitions, bad weather, slow and full disks, frozen engines.
 func (w *world) healAll() {
 	w.net.heal()
 	for _, e := range w.engines {
@@ -322,7 +322,7 @@ func (w *world) badWeather(s *Step) {
 	w.net.setWeather(b)
 }
 
-// move begins a layout change by hand.
+// move proposes a layout change, as an operator would.
 func (w *world) move(s *Step) {
 	at := pick(w.up(), s.A)
 	v := w.view()
@@ -403,7 +403,7 @@ func (w *world) slowDisk(s *Step) {
 	}
 }
 
-// Kinds are the names of all steps.
+// Kinds returns the names of all kinds of steps.
 func Kinds() (out []string) {
 	for _, k := range kinds {
 		out = append(out, k.name)

@@ -11,13 +11,13 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// ownersOf returns the owners of a life's stripe in a partition.
-func ownersOf(v *state.View, l life, p uint32) []state.Owner {
+// ownersOf returns the owners of an incarnation's stripe in a partition.
+func ownersOf(v *state.View, l incarnation, p uint32) []state.Owner {
 	return slices.DeleteFunc(slices.Clone(v.Owners[p]), func(o state.Owner) bool { return !o.Stripes().Has(l.stripe) })
 }
 
-// receives reports whether a node is an owner or a target of a life's stripe in a partition.
-func (n *node) receives(v *state.View, l life, p uint32) bool {
+// receives reports whether a node is an owner or a target of an incarnation's stripe in a partition.
+func (n *node) receives(v *state.View, l incarnation, p uint32) bool {
 	return v.Received(p, n.name).Has(l.stripe)
 }
 
@@ -29,7 +29,7 @@ func (w *world) stripeFrom() uint64 {
 	return 0
 }
 
-// weighEvery is in the order of the other times where the planner stripes.
+// weighEvery returns the interval of partition weighing. With striping it is scaled like the timeouts.
 func (w *world) weighEvery() time.Duration {
 	if w.cfg.Stripes {
 		return 500 * time.Millisecond
@@ -73,9 +73,9 @@ func (w *world) moveStripes(s *Step, choose func(from, to shard.StripeSet) shard
 
 var missingStripe = regexp.MustCompile(`^partition \d+ stripe \d+ \(instances ([^)]*)\)`)
 
-// excuses reports whether an answer admits that an engine's score may be too low. A missing
+// excuses reports whether a partial response allows an engine's score to be too low. A missing
 // stripe excuses only the workers that it names.
-func (a *answer) excuses(instance string) bool {
+func (a *response) excuses(instance string) bool {
 	return len(a.Missing) == 0 || slices.ContainsFunc(a.Missing, func(missing string) bool {
 		named := missingStripe.FindStringSubmatch(missing)
 		return named == nil || slices.Contains(strings.Split(named[1], ", "), instance)

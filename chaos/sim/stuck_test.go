@@ -10,18 +10,18 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/control"
 )
 
-// A member that gossip hears and that takes no part counts as a dead one: it loses its sources,
-// gets no copies, and holds up nobody's repair, also when another member dies. It is seen to be
-// stuck, and is back by itself when it takes part again.
+// A member that gossips but does not participate is treated as dead. It loses its streams, gets no replicas
+// and delays no repair, even when another member dies. Other nodes report it as stuck, and it recovers
+// automatically when the fault ends.
 func TestStuck(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		do   func(*world, *Step)
-		from func(*world) string // who it happens to
+		from func(*world) string // selects the affected node
 	}{
-		{"port of a reader", (*world).blockPort, reader},
+		{"port of a reader", (*world).blockPort, firstIngestNode},
 		{"port of the leader", (*world).blockPort, leader},
-		{"disk of a reader", (*world).fullDisk, reader},
+		{"disk of a reader", (*world).fullDisk, firstIngestNode},
 		{"disk of the leader", (*world).fullDisk, leader},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -32,13 +32,13 @@ func TestStuck(t *testing.T) {
 	}
 }
 
-// reader is a node that reads a source.
-func reader(w *world) string {
+// firstIngestNode returns the ingest node of the first stream.
+func firstIngestNode(w *world) string {
 	v := w.view()
 	return v.Assignments[v.Catalog.Sources()[0].ID].Node
 }
 
-// leader is the node that leads, "" = none.
+// leader returns the name of the Raft leader, or "" if there is none.
 func leader(w *world) string {
 	for _, m := range w.up()[0].member.Control().Members() {
 		if m.Role == control.RoleLeader {
@@ -57,12 +57,12 @@ func stuck(t *testing.T, seed uint64, do func(*world, *Step), from func(*world) 
 	at := slices.IndexFunc(w.nodes, func(n *node) bool { return n.name == name })
 	victim := w.nodes[at]
 	do(w, &Step{A: at})
-	w.engineRestarts(&Step{A: int(seed)}) // the log has something to decide, or nobody need follow it
+	w.engineRestarts(&Step{A: int(seed)}) // causes a Raft entry, without which a full disk has no effect
 
 	w.within(6*time.Second, func() string { return w.usesStuck(victim) })
-	w.within(grace+4*time.Second, func() string { return w.lacksCopies(victim) })
+	w.within(grace+4*time.Second, func() string { return w.lacksReplicas(victim) })
 	w.nodes[(at+1)%len(w.nodes)].kill()
-	w.within(detect+grace+4*time.Second, func() string { return w.lacksCopies(victim) + w.usesStuck(victim) })
+	w.within(detect+grace+4*time.Second, func() string { return w.lacksReplicas(victim) + w.usesStuck(victim) })
 	w.finish()
 	w.end()
 	for _, f := range w.mu.failures {
@@ -70,7 +70,8 @@ func stuck(t *testing.T, seed uint64, do func(*world, *Step), from func(*world) 
 	}
 }
 
-// usesStuck says what is still expected of a member that takes no part, or how it is not seen.
+// usesStuck returns a problem if the victim still has a stream, a stream is still catching up, or another
+// node does not report the victim as stuck.
 func (w *world) usesStuck(victim *node) string {
 	v := w.view()
 	for _, s := range v.Catalog.Sources() {
@@ -88,8 +89,8 @@ func (w *world) usesStuck(victim *node) string {
 	return ""
 }
 
-// lacksCopies says which partition has too few copies without that member.
-func (w *world) lacksCopies(victim *node) string {
+// lacksReplicas returns a problem if a partition has too few ready owners apart from the victim.
+func (w *world) lacksReplicas(victim *node) string {
 	v := w.view()
 	for p, owners := range v.Owners {
 		ready := 0

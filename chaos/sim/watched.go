@@ -7,24 +7,24 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// watched is an index into which the driver looks, and whose frames are judged.
+// watched wraps an index. It checks the order of written frames and lets the driver query the index.
 type watched struct {
 	indexer.Index
-	wrong func(problem string)
+	wrong func(problem string) // reports a failed check
 	mu    struct {
 		sync.Mutex
-		reader indexer.Reader // nil once the index is closed
-		labels labels
+		reader    indexer.Reader // nil once the index is closed
+		positions positions
 	}
 }
 
 func newWatched(x indexer.Index, wrong func(problem string)) *watched {
 	w := &watched{Index: x, wrong: wrong}
-	w.mu.reader, w.mu.labels = x.NewReader(), labels{}
+	w.mu.reader, w.mu.positions = x.NewReader(), positions{}
 	return w
 }
 
-// match asks the index; one that is closed has no answer.
+// match queries the index. It does nothing once the index is closed.
 func (x *watched) match(q indexer.Query, out *indexer.Scores) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -53,7 +53,7 @@ type watchedWriter struct {
 // Write implements indexer.Writer.
 func (w watchedWriter) Write(f indexer.Frame) error {
 	w.x.mu.Lock()
-	problem := w.x.mu.labels.follow(f)
+	problem := w.x.mu.positions.follow(f)
 	w.x.mu.Unlock()
 	if problem != "" {
 		w.x.wrong(problem)
@@ -61,36 +61,37 @@ func (w watchedWriter) Write(f indexer.Frame) error {
 	return w.Writer.Write(f)
 }
 
-// labels are those of the latest frames of copies, by headers without tenure and sequence.
-type labels map[indexer.Header]label
+// positions has the applied position of each replica. The key is the frame header with zero Tenure and
+// Sequence.
+type positions map[indexer.Header]position
 
-type label struct {
-	tenure, sequence uint64
-	fill             bool // began with a clear: what a dump had may follow in more frames
+type position struct {
+	epoch, sequence uint64
+	resync          bool // the frame began with a clear, so more frames of a dump may follow at this position
 }
 
-// follow says what is wrong with the next frame of a copy. None comes of a reader whose successor has
-// written (rule L3), and until the copy is made anew each batch comes once, in order and in one
+// follow records a replica's next frame and returns a problem, or "". No frame may come from an ingest node
+// whose successor has written (rule L3). Between resyncs, each batch must arrive once, in order and in one
 // frame (rules L1, T4).
-func (l labels) follow(f indexer.Frame) string {
+func (l positions) follow(f indexer.Frame) string {
 	var first indexer.Op
 	if f.Next(0, &first) == 0 {
 		return ""
 	}
 	h := f.Header()
-	now := label{h.Tenure, h.Sequence, first.Kind == indexer.OpClear && first.Tier == indexer.AllTiers}
+	now := position{h.Tenure, h.Sequence, first.Kind == indexer.OpClear && first.Tier == indexer.AllTiers}
 	h.Tenure, h.Sequence = 0, 0
 	before, what := l[h], ""
 	switch {
-	case now.tenure < before.tenure:
+	case now.epoch < before.epoch:
 		what = "an earlier tenure"
-	case now.fill || now.sequence > before.sequence:
+	case now.resync || now.sequence > before.sequence:
 		l[h] = now
 		return ""
 	case now.sequence < before.sequence:
 		what = "an earlier batch"
-	case before.fill, now.sequence&indexer.MaxSince == indexer.MaxSince: // the count of frames between two batches ends there
-		l[h] = label{now.tenure, now.sequence, before.fill}
+	case before.resync, now.sequence&indexer.MaxSince == indexer.MaxSince: // the counter of frames between two batches saturates at MaxSince
+		l[h] = position{now.epoch, now.sequence, before.resync}
 		return ""
 	default:
 		what = "the same batch"

@@ -21,7 +21,7 @@ const clusterID = "simulated"
 
 var groupKey = catalog.GroupKey{Model: "m"}
 
-// Config is what a schedule begins with.
+// Config describes the cluster of a schedule.
 type Config struct {
 	Seed       uint64
 	Nodes      int
@@ -29,14 +29,14 @@ type Config struct {
 	Partitions uint32
 	Replicas   int
 	Tree       bool // indexer/tree instead of the reference
-	Slow       bool // the index takes time, see slow; not with Tree
-	// SnapshotEvery is how often nodes write their copies to disk; 0 = when they end in good
-	// order, and in steps.
+	Slow       bool // the index has latency (slow.go); not with Tree
+	// SnapshotEvery is the interval between index snapshots. With 0, nodes write one only at a graceful
+	// shutdown and in a "snapshot" step.
 	SnapshotEvery time.Duration
-	// Room is how many blocks the index of every other process should hold at most; 0 = any.
+	// Room is the memory limit, in blocks, of the index of every second process. 0 means no limit.
 	Room uint64
-	// Holes lets engines drop blocks that others lie below. Takeovers lose some of those
-	// (docs/decisions/0007), so such a schedule must not have any.
+	// Holes lets engines evict blocks that have descendants. A failover loses some of those descendants
+	// (docs/decisions/0007), so such a schedule must not reassign streams.
 	Holes bool
 	// Pinned keeps the leader from moving replicas for balance or away from dead members.
 	Pinned bool
@@ -50,44 +50,44 @@ type Config struct {
 	Relays bool
 	// LateLinks opens links to a restarted or joining node seconds after gossip and Raft reach it.
 	LateLinks bool
-	// Timely: nothing happens but that some stand still, so the others must not be late.
+	// Timely enables the timeliness check. The schedule's only faults must be pauses and stalls.
 	Timely bool
-	// Whole: nothing fails, so no answer may be partial once the engines have their readers.
+	// Whole forbids partial responses once the streams have started. The schedule must have no failures.
 	Whole bool
-	// Broken are rules to switch off, see member.Config.
+	// Broken lists the rules to switch off; see member.Config.
 	Broken []string
-	// Log, if set, gets what the nodes say.
+	// Log, if set, receives the log lines of the nodes and the driver.
 	Log func(line string)
 }
 
-// world is one cluster. Its driver is one goroutine, which acts only while nothing else
-// runs (see tick).
+// world is one simulated cluster. The driver goroutine inspects it only while nothing else runs (see tick).
+// The driver owns the fields that change and have no synchronization of their own.
 type world struct {
-	cfg        Config
-	layout     shard.Layout
-	began      time.Time
-	net        *network
-	raft       *raftNet
-	rumours    *rumours
-	rng        *rand.Rand // of the step under way
-	nodes      []*node    // in the order in which they came
-	engines    []*engine
-	prompts    []*prompt
-	group      uint32 // number of the engines' group: another one when all were taken out at once
-	servers    int    // server ids given out
-	boots      uint64
-	names      int
-	ledger     *ledger
-	lastJob    uint64               // the latest layout change that was seen
-	tenures    map[uint64]uint64    // by source, as seen last
-	handed     map[uint64]time.Time // by source, when it was seen to be given to its present reader
-	impaired   map[string]time.Time // by node, when a fault last affected it
-	asks       sync.WaitGroup       // queries and operators' commands
-	orders     atomic.Int64         // commands under way
-	given      atomic.Int64         // commands that the ledger judges
-	room       room
-	neverStuck bool // the leader takes no streams from members that gossip hears
-	// maintenance means that only planned maintenance happens, so staleness bounds every unmarked answer.
+	cfg              Config
+	layout           shard.Layout
+	began            time.Time
+	net              *network
+	raft             *raftNet
+	gossip           *fakeGossip
+	rng              *rand.Rand // of the current step
+	nodes            []*node    // in order of creation
+	engines          []*engine
+	prompts          []*prompt
+	group            uint32 // ID of the engines' group; changes if all engines are unregistered at once
+	servers          int    // number of server IDs issued
+	boots            uint64 // number of processes started; the latest boot ID
+	names            int    // number of node names issued
+	ledger           *ledger
+	lastJob          uint64               // the latest layout change observed
+	epochs           map[uint64]uint64    // the last observed assignment epoch, by source
+	handed           map[uint64]time.Time // by source, when it was last seen moving to its current ingest node
+	impaired         map[string]time.Time // by node, when a fault last affected it
+	asks             sync.WaitGroup       // goroutines of queries and operator commands
+	commandsInFlight atomic.Int64         // number of commands in flight
+	given            atomic.Int64         // number of commands in the ledger; the latest command ID
+	memoryLimit      memoryLimit
+	neverStuck       bool // the leader takes no streams from members that are alive in gossip
+	// maintenance means that only planned maintenance happens, so staleness bounds every unmarked response.
 	maintenance atomic.Bool
 	counts      Counts
 	tally       tally
@@ -95,17 +95,17 @@ type world struct {
 
 	mu struct {
 		sync.Mutex
-		failures []string
-		lines    []string
+		failures []string // at most maxFailures
+		lines    []string // see Report.Lines
 	}
 }
 
 func newWorld(cfg Config) *world {
-	w := &world{cfg: cfg, layout: shard.Layout{Partitions: cfg.Partitions}, began: time.Now(), ledger: newLedger(), net: newNetwork(cfg.Seed, cfg.Relays), tenures: map[uint64]uint64{}, handed: map[uint64]time.Time{}, impaired: map[string]time.Time{}}
-	w.raft, w.rumours = newRaftNet(w.net), newRumours(w.net)
+	w := &world{cfg: cfg, layout: shard.Layout{Partitions: cfg.Partitions}, began: time.Now(), ledger: newLedger(), net: newNetwork(cfg.Seed, cfg.Relays), epochs: map[uint64]uint64{}, handed: map[uint64]time.Time{}, impaired: map[string]time.Time{}}
+	w.raft, w.gossip = newRaftNet(w.net), newFakeGossip(w.net)
 	w.rng = rand.New(rand.NewPCG(cfg.Seed, 1))
 	w.prompts = prompts()
-	w.room.limit.Store(cfg.Room)
+	w.memoryLimit.limit.Store(cfg.Room)
 	return w
 }
 
@@ -125,7 +125,7 @@ func (w *world) failed() bool {
 	return len(w.mu.failures) > 0
 }
 
-// logf adds a line to the schedule.
+// logf adds a line to the report and to Config.Log.
 func (w *world) logf(format string, args ...any) {
 	line := fmt.Sprintf("[%v] ", time.Since(w.began).Round(time.Millisecond)) + fmt.Sprintf(format, args...)
 	w.mu.Lock()
@@ -136,14 +136,14 @@ func (w *world) logf(format string, args ...any) {
 	}
 }
 
-// debugf gives a line to Config.Log alone.
+// debugf writes a line only to Config.Log.
 func (w *world) debugf(format string, args ...any) {
 	if w.cfg.Log != nil {
 		w.cfg.Log(fmt.Sprintf("    [%v] ", time.Since(w.began).Round(time.Millisecond)) + fmt.Sprintf(format, args...))
 	}
 }
 
-// logger is what a process logs to. Its errors are judged.
+// logger returns a process's logger, which fails the run on unexpected errors.
 func (w *world) logger(p *process) *slog.Logger {
 	if w.cfg.Log == nil {
 		return slog.New(alarms{slog.DiscardHandler, p})
@@ -158,7 +158,7 @@ func (w *world) logger(p *process) *slog.Logger {
 	return slog.New(alarms{text, p}).With("at", p.node.name)
 }
 
-// lines gives the lines of a log to Config.Log.
+// lines is an io.Writer that forwards log lines to Config.Log.
 type lines struct{ w *world }
 
 func (l lines) Write(b []byte) (int, error) {
@@ -166,10 +166,10 @@ func (l lines) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// changed is to be called when what can be reached has changed.
+// changed must be called by the driver whenever reachability between nodes changes.
 func (w *world) changed() {
 	w.net.note(w.nodeNames())
-	w.rumours.update()
+	w.gossip.update()
 	w.noteFaults()
 }
 
@@ -192,10 +192,10 @@ func (w *world) which(f func(*node) bool) (out []*node) {
 
 func (w *world) up() []*node { return w.which(func(n *node) bool { return n.up() }) }
 
-// view returns the latest view that any node has applied; nil when there is none.
+// view returns the latest view of any responding node, or nil if there is none.
 func (w *world) view() (latest *state.View) {
 	for _, n := range w.nodes {
-		if n.answers() {
+		if n.responds() {
 			if v := n.member.Node().View(); latest == nil || v.Index > latest.Index {
 				latest = v
 			}
@@ -204,13 +204,13 @@ func (w *world) view() (latest *state.View) {
 	return latest
 }
 
-// background runs an operator's command.
+// background runs an operator command on n in a new goroutine, and passes its result to done.
 func (w *world) background(timeout time.Duration, n *node, fn func(ctx context.Context, p *process) error, done func(error)) {
 	p := n.process
 	p.queries.enter()
-	w.orders.Add(1)
+	w.commandsInFlight.Add(1)
 	w.asks.Go(func() {
-		defer w.orders.Add(-1)
+		defer w.commandsInFlight.Add(-1)
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		err := fn(ctx, p)
@@ -219,7 +219,7 @@ func (w *world) background(timeout time.Duration, n *node, fn func(ctx context.C
 	})
 }
 
-// tick lets time pass, waits until nothing runs, and looks at everything.
+// tick advances time by d, waits until all other goroutines are blocked, and inspects the cluster.
 func (w *world) tick(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
@@ -230,10 +230,10 @@ func (w *world) tick(d time.Duration) {
 	w.observe()
 }
 
-// observe judges the maps, takes down lives, and acknowledges what is seen everywhere.
+// observe checks the shard maps, records new incarnations, and advances the acknowledged states.
 func (w *world) observe() {
 	w.compareMaps()
-	w.judgeEnds()
+	w.checkIncarnationEnds()
 	v := w.view()
 	if v == nil {
 		return
@@ -246,14 +246,14 @@ func (w *world) observe() {
 		}
 	}
 	for id, a := range v.Assignments {
-		if old, ok := w.tenures[id]; ok && old != a.Tenure {
+		if old, ok := w.epochs[id]; ok && old != a.Tenure {
 			w.counts.Takeovers++
 			w.handed[id] = now
 		}
 		if a.Handover.Released() { // the old replicas stay readable until it ends (rule H3)
 			w.handed[id] = now
 		}
-		w.tenures[id] = a.Tenure
+		w.epochs[id] = a.Tenure
 	}
 	if g, ok := v.Catalog.Group(groupKey); ok && g.ID != w.group {
 		w.group = g.ID
@@ -262,41 +262,41 @@ func (w *world) observe() {
 		}
 	}
 	for _, e := range w.engines {
-		if l, ok := lifeIn(v, e.id); ok {
-			if n := len(e.lives); n == 0 || e.lives[n-1].id < l.id {
+		if l, ok := incarnationIn(v, e.id); ok {
+			if n := len(e.incarnations); n == 0 || e.incarnations[n-1].id < l.id {
 				if n > 0 {
 					w.counts.Lives++
 				}
-				e.lives = append(e.lives, l)
+				e.incarnations = append(e.incarnations, l)
 			}
 		}
 		if e.causes.failover {
 			e.failedOver = now
 		}
-		if e.mark != nil && e.mark.state > 0 && w.everywhere(v, e) {
-			e.ack(e.mark.state, e.lives[len(e.lives)-1].id)
+		if e.mark != nil && e.mark.state > 0 && w.markAcknowledged(v, e) {
+			e.ack(e.mark.state, e.incarnations[len(e.incarnations)-1].id)
 			worker, registered := v.Catalog.Worker(e.id)
-			e.causes.acknowledged(since{e.mark.state, e.lives[len(e.lives)-1].id}, e.mark.sent, now, !registered || worker.Ranks[0].Filling)
-			if e.cold != 0 && e.cold == e.lives[len(e.lives)-1].id {
+			e.causes.acknowledged(since{e.mark.state, e.incarnations[len(e.incarnations)-1].id}, e.mark.sent, now, !registered || worker.Ranks[0].Filling)
+			if e.cold != 0 && e.cold == e.incarnations[len(e.incarnations)-1].id {
 				w.counts.Survived++
 			}
 			e.cold = 0
 			e.mark = nil
 			w.counts.Acknowledged++
 		}
-		w.believe(v, e)
+		w.trustIngestAck(v, e)
 		if w.cfg.Timely {
 			w.check(w.late(v, e))
 		}
 	}
 }
 
-func lifeIn(v *state.View, instance string) (l life, ok bool) {
+func incarnationIn(v *state.View, instance string) (l incarnation, ok bool) {
 	worker, ok := v.Catalog.Worker(instance)
 	if !ok || len(worker.Ranks) == 0 {
 		return l, false
 	}
-	l = life{group: worker.Group.ID, slot: worker.Ranks[0].Slot, id: worker.Ranks[0].Life}
+	l = incarnation{group: worker.Group.ID, slot: worker.Ranks[0].Slot, id: worker.Ranks[0].Life}
 	for _, s := range v.Catalog.Sources() {
 		if s.Instance == instance {
 			l.stripe = v.SourceStripe(s.ID)
@@ -305,7 +305,7 @@ func lifeIn(v *state.View, instance string) (l life, ok bool) {
 	return l, true
 }
 
-// awaitAll ticks until problem returns "" or the time is over, and returns what is left.
+// awaitAll ticks until problem returns "" or the limit has passed, and returns the last problem.
 func (w *world) awaitAll(limit time.Duration, problem func() string) string {
 	last := ""
 	for until := time.Now().Add(limit); time.Now().Before(until) && !w.failed(); {
@@ -317,7 +317,7 @@ func (w *world) awaitAll(limit time.Duration, problem func() string) string {
 	return last
 }
 
-// begin founds the cluster, lets the others join, and registers the engines.
+// begin bootstraps the cluster, lets the other nodes join, and registers the engines.
 func (w *world) begin() {
 	for i := range w.cfg.Nodes {
 		w.addNode(i == 0)
@@ -339,7 +339,7 @@ func (w *world) begin() {
 	}
 	registered := func() string {
 		for _, e := range w.engines {
-			if len(e.lives) == 0 {
+			if len(e.incarnations) == 0 {
 				return fmt.Sprintf("engine %s is not registered", e.id)
 			}
 		}
@@ -350,11 +350,11 @@ func (w *world) begin() {
 	}
 }
 
-func (w *world) addNode(found bool) *node {
+func (w *world) addNode(bootstrap bool) *node {
 	n := w.newNode(fmt.Sprint("n", w.names))
 	w.names++
 	w.nodes = append(w.nodes, n)
-	if err := n.start(found); err != nil {
+	if err := n.start(bootstrap); err != nil {
 		w.fail("start %s: %v", n.name, err)
 	}
 	return n
@@ -396,11 +396,11 @@ func (w *world) end() {
 	for _, e := range w.engines {
 		e.check("close", e.pub.Close())
 	}
-	time.Sleep(10 * time.Second) // raft's last timers
+	time.Sleep(10 * time.Second) // lets Raft's remaining timers expire
 }
 
-// settled returns the names of members, sorted.
-func settled(v *state.View) (out []string) {
+// memberNames returns the sorted names of the members.
+func memberNames(v *state.View) (out []string) {
 	for _, m := range v.Members {
 		out = append(out, m.Name)
 	}

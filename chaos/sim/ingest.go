@@ -8,11 +8,12 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// What is judged of the reader of an engine: that it acknowledges nothing too early, and that it
-// waits for nobody.
+// This file checks an engine's ingest node: it acknowledges no batch too early, and one slow owner does
+// not delay the others.
 
-// readerOf returns who reads an engine, and when it was seen to take it over; zero = it did not.
-func (w *world) readerOf(v *state.View, e *engine) (name string, handed time.Time) {
+// ingestNodeOf returns an engine's ingest node and when the stream was last seen moving to it. The time is
+// zero if the stream has never moved.
+func (w *world) ingestNodeOf(v *state.View, e *engine) (name string, handed time.Time) {
 	for _, s := range v.Catalog.Sources() {
 		if s.Instance == e.id {
 			return v.Assignments[s.ID].Node, w.handed[s.ID]
@@ -21,45 +22,45 @@ func (w *world) readerOf(v *state.View, e *engine) (name string, handed time.Tim
 	return "", time.Time{}
 }
 
-// named returns a node that is up, or nil.
+// named returns the node with that name if it is up, and nil otherwise.
 func (w *world) named(name string) *node {
 	return pick(w.which(func(n *node) bool { return n.name == name && n.up() }), 0)
 }
 
-// believe takes a reader at its word: answers are judged from the batch on that it calls
-// acknowledged (invariant I5). Markers must have shown before that its life is that of the engine's
-// present run, since every run has the same numbers.
-func (w *world) believe(v *state.View, e *engine) {
-	name, _ := w.readerOf(v, e)
+// trustIngestAck advances the acknowledged state to the batch that the ingest node reports as acknowledged
+// (invariant I5). Every engine run uses the same sequence numbers, so markers must first have shown that
+// the node's incarnation belongs to the current run.
+func (w *world) trustIngestAck(v *state.View, e *engine) {
+	name, _ := w.ingestNodeOf(v, e)
 	n, known := w.named(name), e.acked()
-	if n == nil || known.life == 0 || known.state < e.origin(e.last()) || n.member.Node().View().Index != w.latest.view().Index {
+	if n == nil || known.incarnation == 0 || known.state < e.origin(e.last()) || n.member.Node().View().Index != w.latest.view().Index {
 		return
 	}
 	r, _, err := n.member.Node().Ingest().RankStatus(e.id, 0)
 	switch {
-	case err != nil || r.Life != known.life || !r.HasAcknowledged:
+	case err != nil || r.Life != known.incarnation || !r.HasAcknowledged:
 	case r.Acknowledged >= uint64(len(e.after)):
 		w.fail("%s calls batch %d of engine %s acknowledged, which has made %d", name, r.Acknowledged, e.id, len(e.after))
 	case e.after[r.Acknowledged] > known.state:
 		w.debugf("%s calls batch %d of engine %s acknowledged", name, r.Acknowledged, e.id)
-		e.ack(e.after[r.Acknowledged], known.life)
+		e.ack(e.after[r.Acknowledged], known.incarnation)
 		w.counts.Believed++
 	}
 }
 
 const (
-	// timely is how long a batch may take to an owner: a link gathers, and a slow index takes its time.
+	// timely is how long a batch may take to reach an owner, including link batching and a slow index.
 	timely = 150 * time.Millisecond
-	// recovers is how long a node or a stream may be behind after something has happened to it.
+	// recovers is how long a node or a stream may lag after a fault.
 	recovers = 3 * time.Second
 )
 
-// late names an owner that lacks the markers of an engine although nothing has happened to it or to
-// their reader: then they have waited for somebody else (invariant I7).
+// late returns a problem if an owner lacks an engine's markers although no fault has affected it or the
+// ingest node. The batch must then have waited for another node (invariant I7).
 func (w *world) late(v *state.View, e *engine) string {
-	name, handed := w.readerOf(v, e)
-	l, _ := lifeIn(v, e.id)
-	if e.mark == nil || time.Since(e.mark.sent) < timely || e.acked().life != l.id || !w.named(name).undisturbed() {
+	name, handed := w.ingestNodeOf(v, e)
+	l, _ := incarnationIn(v, e.id)
+	if e.mark == nil || time.Since(e.mark.sent) < timely || e.acked().incarnation != l.id || !w.named(name).undisturbed() {
 		return ""
 	}
 	// The mark of a slow handover ends with it, so its backlog gets no more time than any batch.
@@ -67,7 +68,7 @@ func (w *world) late(v *state.View, e *engine) string {
 		return ""
 	}
 	if worker, ok := v.Catalog.Worker(e.id); ok && worker.Ranks[0].Filling {
-		return "" // a takeover needs owners and a leader
+		return "" // a failover needs owners and a leader
 	}
 	if w.handoverWaits(v, e) {
 		return ""
@@ -76,7 +77,7 @@ func (w *world) late(v *state.View, e *engine) string {
 		for _, o := range ownersOf(v, l, uint32(p)) {
 			if n := w.named(o.Name); n.undisturbed() && !n.unreadable(v, l, uint32(p)) {
 				w.counts.Timely++
-				if !n.shows(l, uint32(p), marker) {
+				if !n.hasMarker(l, uint32(p), marker) {
 					return fmt.Sprintf("late: after %v %s lacks a batch of engine %s, which %s reads; neither stood still", time.Since(e.mark.sent), n.name, e.id, name)
 				}
 			}
@@ -86,7 +87,7 @@ func (w *world) late(v *state.View, e *engine) string {
 }
 
 // handoverWaits reports whether an engine's stream may be stopped for a release that a stalled
-// owner has yet to confirm (rule H2). judgeMarks requires a mark meanwhile.
+// owner has yet to confirm (rule H2). checkMarks requires a mark meanwhile.
 func (w *world) handoverWaits(v *state.View, e *engine) bool {
 	for _, id := range v.Handovers() {
 		if s, _ := v.Catalog.Source(id); s.Instance == e.id && v.Assignments[id].Handover.Step == state.HandoverSubscribed {
@@ -96,7 +97,7 @@ func (w *world) handoverWaits(v *state.View, e *engine) bool {
 	return false
 }
 
-// undisturbed reports whether there is such a node, and neither it nor its index stood still lately.
+// undisturbed reports whether n is non-nil and neither it nor its index has stalled recently.
 func (n *node) undisturbed() bool {
-	return n != nil && max(n.w.net.still(n.name), n.stall()) < -recovers
+	return n != nil && max(n.w.net.pauseLeft(n.name), n.stall()) < -recovers
 }

@@ -10,18 +10,18 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// room is the memory limit of indexes, in blocks. Readers are asked for room and drop what
-// they choose (rule N8). Nobody says which blocks, so from the first time that an index has
-// asked, answers have no lower bound; at the end it is seen that all owners have dropped the same.
-type room struct {
-	limit atomic.Uint64 // 0 = none
-	asked atomic.Int64  // how often an index was found above it
+// memoryLimit limits the size of indexes, in blocks. Ingest nodes drop blocks of their choice on request
+// (rule N8) and do not report which. Scores therefore have no lower bound after the first request. The
+// final checks verify that all owners have dropped the same blocks.
+type memoryLimit struct {
+	limit atomic.Uint64 // 0 means no limit
+	asked atomic.Int64  // how often an index was found above the limit
 }
 
 // limited is an index with a memory limit.
 type limited struct {
 	indexer.Index
-	room *room
+	memoryLimit *memoryLimit
 }
 
 // Stats implements indexer.Index.
@@ -31,24 +31,24 @@ func (x limited) Stats() indexer.Stats {
 	for _, n := range s.Held {
 		held += n
 	}
-	if limit := x.room.limit.Load(); limit > 0 && held > limit {
-		x.room.asked.Add(1)
+	if limit := x.memoryLimit.limit.Load(); limit > 0 && held > limit {
+		x.memoryLimit.asked.Add(1)
 		s.WantShed = held - limit
 	}
 	return s
 }
 
-// bounded reports whether the index of a process has a limit: that of every other one.
+// bounded reports whether a process's index has a memory limit. Every second process has one.
 func (w *world) bounded(p *process) bool { return w.cfg.Room > 0 && p.boot%2 == 1 }
 
-// giveRoom ends the limit, sees that all owners have the same, and has the engines tell
-// everything anew.
-func (w *world) giveRoom() {
-	w.room.limit.Store(0)
+// liftMemoryLimit removes the limit and checks that all owners hold the same blocks. It then restarts the
+// engines, so that the final checks can compare exactly.
+func (w *world) liftMemoryLimit() {
+	w.memoryLimit.limit.Store(0)
 	for _, e := range w.engines {
 		e.random(w.rng)
 		e.send()
-		e.mark = nil // what it waits for may have been dropped
+		e.mark = nil // its markers may have been dropped
 	}
 	problem := w.awaitAll(quietFor, func() string {
 		w.revive()
@@ -57,11 +57,11 @@ func (w *world) giveRoom() {
 		if v == nil {
 			return "nobody has a view"
 		}
-		if s := w.unsettled(v); s != "" {
+		if s := w.layoutProblem(v); s != "" {
 			return s
 		}
 		for _, e := range w.engines {
-			if s := w.unread(v, e); s != "" {
+			if s := w.streamProblem(v, e); s != "" {
 				return s
 			}
 		}
@@ -76,19 +76,19 @@ func (w *world) giveRoom() {
 	}
 }
 
-// shedOf counts the blocks of an engine that its readers have dropped for good.
+// shedOf counts the blocks of an engine that the cluster has dropped permanently.
 func (w *world) shedOf(e *engine) (missing int) {
 	v := w.view()
-	l, ok := lifeIn(v, e.id)
+	l, ok := incarnationIn(v, e.id)
 	if !ok {
 		return 0
 	}
-	missing = len(e.said.Claims(e.id))
+	missing = len(e.published.Claims(e.id))
 	for p := range v.Owners {
 		owners := ownersOf(v, l, uint32(p))
 		for _, n := range w.up() {
 			if len(owners) > 0 && n.name == owners[0].Name {
-				held, _ := n.copyOf(l.group, l.slot, uint32(p))
+				held, _ := n.replicaOf(l.group, l.slot, uint32(p))
 				missing -= len(held)
 			}
 		}
@@ -96,20 +96,20 @@ func (w *world) shedOf(e *engine) (missing int) {
 	return max(0, missing)
 }
 
-// disagreement says which owners hold different blocks, or some that the engine does not.
+// disagreement returns a problem if owners hold different blocks, or blocks that the engine lacks.
 func (w *world) disagreement(v *state.View) string {
 	for _, e := range w.engines {
-		l, _ := lifeIn(v, e.id)
-		said := map[uint64]model.Claim{}
+		l, _ := incarnationIn(v, e.id)
+		published := map[uint64]model.Claim{}
 		for _, c := range e.claims() {
-			said[c.Engine] = c
+			published[c.Engine] = c
 		}
 		for p := range v.Owners {
 			owners := ownersOf(v, l, uint32(p))
 			var first map[uint64]model.Claim
 			for i, o := range owners {
 				n := w.up()[slices.IndexFunc(w.up(), func(n *node) bool { return n.name == o.Name })]
-				got, err := n.copyOf(l.group, l.slot, uint32(p))
+				got, err := n.replicaOf(l.group, l.slot, uint32(p))
 				if err != nil {
 					return fmt.Sprintf("dump at %s: %v", n.name, err)
 				}
@@ -121,7 +121,7 @@ func (w *world) disagreement(v *state.View) string {
 				}
 			}
 			for h, c := range first {
-				if s, ok := said[h]; !ok || c.Tiers&^s.Tiers != 0 || !slices.Equal(c.Path, s.Path) {
+				if s, ok := published[h]; !ok || c.Tiers&^s.Tiers != 0 || !slices.Equal(c.Path, s.Path) {
 					return fmt.Sprintf("block %x at depth %d is held in partition %d, but not by engine %s", h, len(c.Path), p, e.id)
 				}
 			}

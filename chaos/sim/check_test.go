@@ -9,10 +9,10 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// judged is a world with one engine that held three blocks of prompt 0, then two.
-func judged(t *testing.T) (*world, *state.View) {
+// worldWithHistory returns a world with one engine that held three blocks of prompt 0, then two.
+func worldWithHistory(t *testing.T) (*world, *state.View) {
 	w := newWorld(Config{Partitions: 4})
-	e := &engine{w: w, id: "e0", said: model.New[string](model.Config{})}
+	e := &engine{w: w, id: "e0", published: model.New[string](model.Config{})}
 	e.begin(held{})
 	e.begin(held{0: {0b111, 0}})
 	e.begin(held{0: {0b011, 0b100}})
@@ -25,8 +25,8 @@ func judged(t *testing.T) (*world, *state.View) {
 	return w, &state.View{Index: 7, Catalog: c.View()}
 }
 
-// The judge finds answers that are too high or too low, and lets those pass that say so.
-func TestJudge(t *testing.T) {
+// The checker detects scores that are too high or too low, unless the response's mark allows them.
+func TestCheckResponse(t *testing.T) {
 	for _, c := range []struct {
 		name         string
 		from         since
@@ -48,16 +48,16 @@ func TestJudge(t *testing.T) {
 		{"what it never held", since{0, 7}, walk{4, 4, 4}, search.Completeness{}, true},
 		{"a new life shows the past", since{3, 6}, walk{3, 3, 3}, search.Completeness{}, false},
 	} {
-		w, v := judged(t)
-		w.judge(answer{Completeness: c.completeness, at: "n0", view: v, walks: map[string]walk{"e0": c.got}}, v, 0, []since{c.from}, w.began)
+		w, v := worldWithHistory(t)
+		w.checkResponse(response{Completeness: c.completeness, at: "n0", view: v, walks: map[string]walk{"e0": c.got}}, v, 0, []since{c.from}, w.began)
 		if w.failed() != c.wrong {
 			t.Errorf("%s: %v", c.name, w.mu.failures)
 		}
 	}
 }
 
-// A new life goes once more through all that its engine's run has held, what came before a
-// lost batch included, and through nothing of an earlier run.
+// A new incarnation replays every state of its engine's run, including those before a lost batch, and no
+// state of an earlier run.
 func TestOrigin(t *testing.T) {
 	w := newWorld(Config{Partitions: 4})
 	e := w.newEngine(0)

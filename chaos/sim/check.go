@@ -16,74 +16,73 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// slack is added to every time after which a node must have stopped answering: the clock
-// of a session begins with its last message, and messages take a while.
+// slack is added to every timeout after which a node must have stopped serving. A session's timeout starts
+// at its last message, and messages take time to arrive.
 const slack = 400 * time.Millisecond
 
-// sessionOver is after how long without a message a session carries nothing any more.
+// sessionOver is the time without messages after which a link session has certainly ended.
 const sessionOver = linkTimeout + linkTimeout/10 + slack
 
-// tally counts answers.
+// tally counts responses and scores. Run copies the counters to Counts, which documents them.
 type tally struct {
-	asked, none, partial, late, stale, moving, rows, judged, full, striped atomic.Int64
-	host, disk, resumed, cut, handover                                     atomic.Int64
+	asked, none, partial, late, stale, moving, rows, checked, full, striped atomic.Int64
+	host, disk, resumed, cut, handover                                      atomic.Int64
 }
 
-// sound reports whether the reader of e says that it began with all that can be had of the
-// present life. One whose replay failed says that the content of older batches is unknown
-// (RankStatus.Short), and begins another life when the engine answers. What a reader says
-// trails what it does, so it must have named a batch of that life; it cannot begin late
-// after that.
-func (w *world) sound(e *engine) bool {
-	l := &e.lives[len(e.lives)-1]
+// startedComplete reports whether e's ingest node has confirmed that the current incarnation began with all
+// available batches. After a failed replay the node sets RankStatus.Short instead, and starts another
+// incarnation once the engine responds. The status lags behind the node's work, so it counts only after
+// the node has acknowledged a batch of the incarnation. The result cannot change after that.
+func (w *world) startedComplete(e *engine) bool {
+	l := &e.incarnations[len(e.incarnations)-1]
 	for _, n := range w.nodes {
-		if l.sound {
+		if l.startedComplete {
 			break
 		}
-		if n.answers() {
+		if n.responds() {
 			r, _, err := n.member.Node().Ingest().RankStatus(e.id, 0)
-			l.sound = err == nil && r.Life == l.id && r.State == ingest.Active && r.HasAcknowledged && !r.Short
+			l.startedComplete = err == nil && r.Life == l.id && r.State == ingest.Active && r.HasAcknowledged && !r.Short
 		}
 	}
-	return l.sound
+	return l.startedComplete
 }
 
-// everywhere reports whether the state of e's mark is acknowledged.
-func (w *world) everywhere(v *state.View, e *engine) bool {
-	if len(e.lives) == 0 {
+// markAcknowledged reports whether the state of e.mark is acknowledged, as defined in doc.go.
+func (w *world) markAcknowledged(v *state.View, e *engine) bool {
+	if len(e.incarnations) == 0 {
 		return false
 	}
-	if !w.sound(e) {
+	if !w.startedComplete(e) {
 		return false
 	}
-	l := e.lives[len(e.lives)-1]
-	// A node may count on an earlier reader until its map is too old for reads.
-	reader, handed := w.readerOf(v, e)
+	l := e.incarnations[len(e.incarnations)-1]
+	// A node may rely on the previous ingest node until its shard map is too old for reads.
+	ingestNode, handed := w.ingestNodeOf(v, e)
 	handedOver := time.Since(handed) > tServe+slack
 	shown := make([]bool, w.cfg.Partitions)
 	for _, n := range w.nodes {
-		if !n.answers() {
-			if n.isFed(v, l, e.mark, reader) {
+		if !n.responds() {
+			if n.hasReceivedMark(v, l, e.mark, ingestNode) {
 				continue
 			}
 			return false
 		}
 		own := n.member.Node().View()
-		// A node that is behind in the log says that it is stale, but may be up to date in a
-		// moment, and then answers from the copies that it is still sent frames for, also of a
-		// life of which it has not heard yet.
+		// A node that is behind in the log marks its responses stale, but may catch up at any moment.
+		// It then serves the replicas whose frames it still receives, including those of an incarnation
+		// that it does not know yet.
 		outdated := w.outdated(own.Index)
-		if seen, ok := lifeIn(own, e.id); (!ok || seen.id != l.id) && !outdated {
+		if seen, ok := incarnationIn(own, e.id); (!ok || seen.id != l.id) && !outdated {
 			return false
 		}
 		for p := range w.cfg.Partitions {
 			switch {
 			case outdated && !n.receives(v, l, p):
 			case !n.receives(own, l, p) && !n.receives(v, l, p):
-			case n.shows(l, p, e.mark.markers[p]):
+			case n.hasMarker(l, p, e.mark.markers[p]):
 				shown[p] = true
-			case handedOver && w.net.silence(reader, n.name) > sessionOver:
-			case w.net.silence(n.name, reader) > sessionOver && n.unreadable(own, l, p):
+			case handedOver && w.net.silence(ingestNode, n.name) > sessionOver:
+			case w.net.silence(n.name, ingestNode) > sessionOver && n.unreadable(own, l, p):
 			default:
 				return false
 			}
@@ -97,30 +96,29 @@ func (w *world) everywhere(v *state.View, e *engine) bool {
 	return true
 }
 
-// isFed reports whether a node that does not answer yet, but may at any moment, has all that
-// it is sent in that life up to a mark, or has not heard from the reader for so long that it
-// will not answer from its copies.
-func (n *node) isFed(v *state.View, l life, m *mark, reader string) bool {
+// hasReceivedMark is the acknowledgement condition for a node that is not serving but may start at any
+// moment. The node must hold every marker that is sent to it, or have been cut off from the ingest node
+// for so long that it will not serve its replicas.
+func (n *node) hasReceivedMark(v *state.View, l incarnation, m *mark, ingestNode string) bool {
 	if n.process == nil || n.killed.Load() || n.gone || n.index.Load() == nil {
 		return true
 	}
 	for p, marker := range m.markers {
-		if n.receives(v, l, uint32(p)) && !n.shows(l, uint32(p), marker) && n.w.net.silence(reader, n.name) <= sessionOver {
+		if n.receives(v, l, uint32(p)) && !n.hasMarker(l, uint32(p), marker) && n.w.net.silence(ingestNode, n.name) <= sessionOver {
 			return false
 		}
 	}
 	return true
 }
 
-// outdated reports whether a later map index has been known for longer than a node may
-// answer without it.
+// outdated reports whether a later map index has been known for longer than a lease.
 func (w *world) outdated(index uint64) bool {
 	_, known := w.ledger.after(index)
 	return known > tServe+slack
 }
 
-// shows reports whether a node's own trees have a marker of a partition.
-func (n *node) shows(l life, p uint32, m *prompt) bool {
+// hasMarker reports whether the node's own index holds the marker m of partition p.
+func (n *node) hasMarker(l incarnation, p uint32, m *prompt) bool {
 	var out indexer.Scores
 	n.index.Load().match(indexer.Query{Group: indexer.GroupID(l.group), Partition: indexer.PartitionID(p), Anchor: m.anchor, Locals: m.locals}, &out)
 	for _, r := range out.Rows {
@@ -131,8 +129,8 @@ func (n *node) shows(l life, p uint32, m *prompt) bool {
 	return false
 }
 
-// unreadable reports whether a node says so of its copy.
-func (n *node) unreadable(own *state.View, l life, p uint32) bool {
+// unreadable reports whether the node considers its replica of partition p unreadable.
+func (n *node) unreadable(own *state.View, l incarnation, p uint32) bool {
 	o := n.member.Owner()
 	list := o.Unreadable(nil, o.Mark(), own.Index, indexer.GroupID(l.group), indexer.PartitionID(p), func(yield func(indexer.Slot, uint64) bool) {
 		yield(indexer.Slot(l.slot), l.id)
@@ -140,26 +138,26 @@ func (n *node) unreadable(own *state.View, l life, p uint32) bool {
 	return len(list) > 0
 }
 
-// answer is what a client got.
-type answer struct {
+// response is the result of a query.
+type response struct {
 	search.Completeness
-	at        string
+	at        string // the queried node
 	partition uint32
-	before    *catalog.View // the node's, before the query
-	view      *state.View
+	before    *catalog.View   // the node's catalog before the query
+	view      *state.View     // the node's view after the match
 	walks     map[string]walk // by instance
 }
 
 // joining reports that the node did not credit an incarnation yet, and so need not mark its absence.
-func (a *answer) joining(l life) bool {
+func (a *response) joining(l incarnation) bool {
 	return a.before != nil && a.before.Joining(l.group, l.slot) || a.view.Catalog.Joining(l.group, l.slot)
 }
 
 // errUnknownGroup: no worker of the group is registered.
 var errUnknownGroup = errors.New("no such model")
 
-// ask puts one question to a node.
-func (p *process) ask(ctx context.Context, q *prompt) (a answer, err error) {
+// ask runs one query on a node.
+func (p *process) ask(ctx context.Context, q *prompt) (a response, err error) {
 	a.before = p.member.Node().View().Catalog
 	group, ok := a.before.Group(groupKey)
 	if !ok {
@@ -195,7 +193,7 @@ func (p *process) ask(ctx context.Context, q *prompt) (a answer, err error) {
 	return a, err
 }
 
-// query asks a node in its own time and judges the answer.
+// query queries a node for prompt i in a new goroutine, after a delay, and checks the response.
 func (w *world) query(n *node, i int, after time.Duration) {
 	p := n.process
 	p.queries.enter()
@@ -214,23 +212,23 @@ func (w *world) query(n *node, i int, after time.Duration) {
 			w.tally.none.Add(1)
 			return
 		}
-		w.judgeMarks(p, a, began, ready)
+		w.checkMarks(p, a, began, ready)
 		if w.maintenance.Load() && !a.Partial {
 			for k, e := range w.engines {
 				from[k].state = max(from[k].state, e.stateAt(began.Add(-staleness)))
 			}
 		}
-		w.judge(a, w.latest.view(), i, from, began)
+		w.checkResponse(a, w.latest.view(), i, from, began)
 	})
 }
 
-// judge compares an answer with what engines held since they were at from.
-// latest is the latest view of all.
-func (w *world) judge(a answer, latest *state.View, i int, from []since, began time.Time) {
+// checkResponse compares the scores for prompt i with each engine's states since from.
+// latest is the newest view of any node.
+func (w *world) checkResponse(a response, latest *state.View, i int, from []since, began time.Time) {
 	t := &w.tally
 	if a.Partial {
 		t.partial.Add(1)
-		if !slices.ContainsFunc(from, func(s since) bool { return s.life == 0 }) {
+		if !slices.ContainsFunc(from, func(s since) bool { return s.incarnation == 0 }) {
 			t.late.Add(1)
 			if w.cfg.Whole && began.Sub(w.began) > recovers {
 				w.fail("%s answered after %v: partial without a fault: %v", a.at, time.Since(began), a.Missing)
@@ -241,21 +239,21 @@ func (w *world) judge(a answer, latest *state.View, i int, from []since, began t
 		t.stale.Add(1)
 		return
 	}
-	t.judged.Add(1)
+	t.checked.Add(1)
 	if a.view.Striped(a.partition) {
 		t.striped.Add(1)
 	}
 	anyMoving, anyRow := false, false
 	for k, e := range w.engines {
 		always, ever, moving := e.bounds(from[k].state, i)
-		// A life ends for everybody with its entry in the log, also for who is behind.
-		l, ok := lifeIn(latest, e.id)
-		if !ok || l.id != from[k].life || a.Partial && a.excuses(e.id) || a.joining(l) || w.room.asked.Load() > 0 {
+		// An incarnation ends when Raft commits its end, even for a node that has not applied that entry.
+		l, ok := incarnationIn(latest, e.id)
+		if !ok || l.id != from[k].incarnation || a.Partial && a.excuses(e.id) || a.joining(l) || w.memoryLimit.asked.Load() > 0 {
 			always = tierBits{}
 		}
-		if !ok || l.id != from[k].life {
-			// A life that begins in the middle is filled by a replay, and goes once more through
-			// all that the engine has held.
+		if !ok || l.id != from[k].incarnation {
+			// A new incarnation is built by a replay, which passes through every state of the
+			// engine's run again.
 			_, ever, _ = e.bounds(e.origin(from[k].state), i)
 		}
 		got, least, most := a.walks[e.id], always.walk(e.hybrid()), ever.walk(e.hybrid())
@@ -264,7 +262,7 @@ func (w *world) judge(a answer, latest *state.View, i int, from []since, began t
 		for t, tier := range []string{"device", "host", "disk"} {
 			if got[t] < least[t] || got[t] > most[t] {
 				w.fail("%s answered after %v: prompt %d (partition %d), engine %s: %s score is %d blocks, justified are %d to %d by its states %d to %d (life %d, acknowledged in life %d; partial %t %v, map index %d)",
-					a.at, time.Since(began), i, a.partition, e.id, tier, got[t], least[t], most[t], from[k].state, e.last(), l.id, from[k].life, a.Partial, a.Missing, a.view.Index)
+					a.at, time.Since(began), i, a.partition, e.id, tier, got[t], least[t], most[t], from[k].state, e.last(), l.id, from[k].incarnation, a.Partial, a.Missing, a.view.Index)
 			}
 		}
 		count(&t.full, least[1] > 0)
@@ -287,7 +285,7 @@ func count(n *atomic.Int64, seen bool) {
 	}
 }
 
-// processes are those that were started, for everybody who looks.
+// processes lists all processes that were ever started. It is safe for concurrent use.
 type processes struct {
 	mu struct {
 		sync.Mutex
@@ -315,4 +313,4 @@ func (s *processes) view() (latest *state.View) {
 	return latest
 }
 
-func (l life) String() string { return fmt.Sprintf("slot %d of life %d", l.slot, l.id) }
+func (l incarnation) String() string { return fmt.Sprintf("slot %d of life %d", l.slot, l.id) }
