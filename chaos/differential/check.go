@@ -12,29 +12,29 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// judge is what must be true after the steps so far.
-type judge struct {
-	mode Mode
-	told *model.Model[int] // what the translators were told
-	// truth is what the engines have, when hashes do not say it.
+// checker holds the expected state after the steps so far. It is not safe for concurrent use.
+type checker struct {
+	mode     Mode
+	expected *model.Model[int] // built from the events that the translators received
+	// truth is what the engines really hold. It is maintained only in ContentOnly mode.
 	truth *model.Model[int]
 }
 
-func newJudge(m Mode) *judge {
+func newChecker(m Mode) *checker {
 	c := model.Config{CountCopies: m.Copies}
-	return &judge{m, model.New[int](c), model.New[int](c)}
+	return &checker{m, model.New[int](c), model.New[int](c)}
 }
 
-func (j *judge) apply(s *Step) {
+func (j *checker) apply(s *Step) {
 	if s.End != GoesOn {
-		j.told.Remove(s.Holder)
+		j.expected.Remove(s.Holder)
 		j.truth.Remove(s.Holder)
 		return
 	}
 	hash := j.mode.hasher(s.Holder)
 	for i := range s.Batch {
 		if !s.Lost {
-			j.told.Apply(s.Holder, s.Batch[i].event(hash))
+			j.expected.Apply(s.Holder, s.Batch[i].event(hash))
 		}
 		if j.mode.ContentOnly {
 			j.truth.Apply(s.Holder, s.Batch[i].event(func(p []uint64) uint64 { return engineHash(p, 0) }))
@@ -42,7 +42,7 @@ func (j *judge) apply(s *Step) {
 	}
 }
 
-// scores asks the index for one prompt and brings the answer into the judge's form.
+// scores queries the index for one prompt and returns the tier walk of each holder.
 func (p *pipeline) scores(prompt []uint64) (map[int]model.Walk, error) {
 	var out indexer.Scores
 	p.reader.Match(indexer.Query{Group: group, Partition: p.setup.partition(prompt[0]), Locals: prompt}, &out)
@@ -81,7 +81,7 @@ func (p *pipeline) scores(prompt []uint64) (map[int]model.Walk, error) {
 	return got, nil
 }
 
-func (j *judge) checkPrompt(p *pipeline, prompt []uint64) error {
+func (j *checker) checkPrompt(p *pipeline, prompt []uint64) error {
 	got, err := p.scores(prompt)
 	if err != nil {
 		return fmt.Errorf("query %d: %w", prompt, err)
@@ -94,7 +94,7 @@ func (j *judge) checkPrompt(p *pipeline, prompt []uint64) error {
 		}
 		return nil
 	}
-	want := j.told.Scores(prompt)
+	want := j.expected.Scores(prompt)
 	for h := range p.ranks {
 		if got[h] != want[h] {
 			return fmt.Errorf("query %d: holder %d (slot %d) scores %v, want %v", prompt, h, p.ranks[h].slot, got[h], want[h])
@@ -103,8 +103,8 @@ func (j *judge) checkPrompt(p *pipeline, prompt []uint64) error {
 	return nil
 }
 
-// checkHashes compares what the translator knows of the hashes of a step.
-func (j *judge) checkHashes(p *pipeline, s *Step) error {
+// checkHashes compares the translator's state of each hash in a step with the model's.
+func (j *checker) checkHashes(p *pipeline, s *Step) error {
 	if j.mode.ContentOnly || s.End != GoesOn {
 		return nil
 	}
@@ -112,7 +112,7 @@ func (j *judge) checkHashes(p *pipeline, s *Step) error {
 	for i := range s.Batch {
 		e := s.Batch[i].event(r.hash)
 		for _, h := range e.Engines {
-			got, want := r.tr.Lookup(h), j.told.Lookup(s.Holder, h)
+			got, want := r.tr.Lookup(h), j.expected.Lookup(s.Holder, h)
 			if states[got] != want {
 				return fmt.Errorf("holder %d: the translator's state of hash %#x is %d, want %d", s.Holder, h, got, want)
 			}
@@ -126,8 +126,8 @@ var states = map[translate.HashState]model.State{
 	translate.HashOrphan: model.Orphan, translate.HashTainted: model.Tainted,
 }
 
-// checkAll compares everything; the index must be quiet.
-func (j *judge) checkAll(p *pipeline, prompts [][]uint64) error {
+// checkAll compares all scores, claims and counters. The index must have applied all frames.
+func (j *checker) checkAll(p *pipeline, prompts [][]uint64) error {
 	for _, q := range prompts {
 		if err := j.checkPrompt(p, q); err != nil {
 			return err
@@ -145,7 +145,7 @@ func (j *judge) checkAll(p *pipeline, prompts [][]uint64) error {
 			return fmt.Errorf("holder %d (slot %d): %w", h, p.ranks[h].slot, err)
 		}
 	}
-	c := j.told.Counts()
+	c := j.expected.Counts()
 	for t, n := range c.Held {
 		if s.Held[t] != uint64(n) {
 			return fmt.Errorf("the index counts %d held in tier %d, want %d", s.Held[t], t, n)
@@ -166,10 +166,10 @@ func (j *judge) checkAll(p *pipeline, prompts [][]uint64) error {
 	return nil
 }
 
-// checkClaimsOf compares the names that the index dumps for a rank with the claims of
-// holder h: the same engine hashes, each on its path, in its tiers.
-func (j *judge) checkClaimsOf(p *pipeline, r *rank, h int) error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+// checkClaimsOf compares the index's dump of a rank with the model's claims for holder h. Engine hashes,
+// paths and tiers must be equal.
+func (j *checker) checkClaimsOf(p *pipeline, r *rank, h int) error {
+	ctx, cancel := context.WithTimeout(context.Background(), indexTimeout)
 	defer cancel()
 	var got []model.Claim
 	var errs []error
@@ -187,7 +187,7 @@ func (j *judge) checkClaimsOf(p *pipeline, r *rank, h int) error {
 		return err
 	}
 	slices.SortFunc(got, func(a, b model.Claim) int { return cmp.Compare(a.Engine, b.Engine) })
-	want := j.told.Claims(h)
+	want := j.expected.Claims(h)
 	for i := range max(len(got), len(want)) {
 		switch {
 		case i >= len(got):

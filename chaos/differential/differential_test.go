@@ -14,7 +14,7 @@ var (
 	firstSeed = flag.Int64("differential.first", 1, "first seed")
 )
 
-// references is the translator in front of the reference index.
+// references returns the setup with the real translator and the reference index.
 func references() Setup {
 	return Setup{
 		Open:      func() indexer.Index { return reference.New(reference.Config{}) },
@@ -26,9 +26,9 @@ func TestTranslatorAndReference(t *testing.T) { compare(t, references()) }
 
 func compare(t *testing.T, setup Setup) { compareSeeds(t, setup, *firstSeed, *seeds) }
 
-// compareSeeds runs all modes over the seeds: half of them compare after every
-// operation, the others at quiet points, with one writer and with four. A failure
-// says its seed, mode and lanes: go test -differential.first=SEED -differential.seeds=2.
+// compareSeeds runs all modes for n seeds. Odd seeds compare after every operation. Even seeds compare at
+// quiet points, with one or four writers. A failure reports its seed and mode; repeat it with
+// go test -differential.first=SEED -differential.seeds=2.
 func compareSeeds(t *testing.T, setup Setup, first int64, n int) {
 	if testing.Short() {
 		n = min(n, 4)

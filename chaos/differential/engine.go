@@ -6,10 +6,10 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/model"
 )
 
-// engine is the cache of one rank: what it may say of itself.
+// engine simulates the cache of one rank, which determines the events that the rank can send.
 type engine struct {
 	has    [model.NumTiers]map[string]int // path -> physical copies
-	copies bool
+	copies bool                           // a repeated store adds a physical copy
 }
 
 func newEngine(copies bool) *engine {
@@ -32,7 +32,7 @@ func (e *engine) anywhere(path []uint64) bool {
 	return false
 }
 
-// lead is the number of leading blocks of a prompt that the tier has.
+// lead returns the number of leading blocks of a prompt that the tier holds.
 func (e *engine) lead(prompt []uint64, tier int) int {
 	n := 0
 	for n < len(prompt) && e.resident(prompt[:n+1], tier) {
@@ -41,8 +41,8 @@ func (e *engine) lead(prompt []uint64, tier int) int {
 	return n
 }
 
-// accept does what the batch says and leaves out what the engine could not say. It
-// reports whether anything is left.
+// accept applies a batch to the cache and returns its valid part. It drops the events and blocks that the
+// engine could not have sent.
 func (e *engine) accept(batch []Event) []Event {
 	out := batch[:0:0]
 	for _, ev := range batch {
@@ -99,8 +99,8 @@ func (e *engine) put(path []uint64, tier int) {
 	}
 }
 
-// Valid leaves out of the steps what the engines could not send after what is left
-// before: the shorter stream is again one that engines could send.
+// Valid removes the events that an engine could not send after the preceding steps. It makes a stream valid
+// again after the shrinker has removed steps.
 func Valid(steps []Step, m Mode) []Step {
 	engines := map[int]*engine{}
 	var out []Step

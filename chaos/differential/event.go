@@ -8,39 +8,38 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/model"
 )
 
-// Event is an engine event in terms of paths; an engine hash is a function of one.
+// Event is an engine event that identifies blocks by path. Engine hashes are derived from the paths.
 type Event struct {
 	Kind model.Kind
 	Tier int
-	// Under and Blocks: the path of the parent (empty at the root) and the blocks
-	// stored below it.
+	// Under is the parent's path, which is empty at the root. Blocks are the local hashes stored below it.
 	Under, Blocks []uint64
-	// Paths of the blocks removed, or announced by their hashes alone.
+	// Paths identifies the blocks of a removal or of a placeholder store, which carries only hashes.
 	Paths       [][]uint64
 	Placeholder bool
 }
 
-// Step is what one engine does at one time: a batch of events, or its end.
+// Step is one action of a rank: a batch of events, or the end of its incarnation.
 type Step struct {
 	Holder int // number of the rank
 	Batch  []Event
 	End    End
-	// Lost: the batch never arrived.
+	// Lost means that the batch never reaches the translator.
 	Lost bool
 }
 
-// End says that a rank ends, and how its successor is numbered.
+// End specifies whether a step ends an incarnation, and which slot ID the next one gets.
 type End uint8
 
-// The ends of a rank.
+// The values of End.
 const (
-	GoesOn     End = iota
-	SameSlot       // purged; the next life gets the same slot number
-	FreshSlot      // purged; the next life gets a number not used for a while
-	ClearFirst     // cleared by its translator, then purged; a fresh number
+	GoesOn     End = iota // the incarnation continues
+	SameSlot              // purged; the next incarnation gets the same slot ID
+	FreshSlot             // purged; the next incarnation gets the ID that has been free longest
+	ClearFirst            // cleared by its translator, then as FreshSlot
 )
 
-// event gives an event its hashes.
+// event converts e to a model event, using hash to compute the engine hashes.
 func (e *Event) event(hash func(path []uint64) uint64) model.Event {
 	m := model.Event{Kind: e.Kind, Tier: e.Tier, Placeholder: e.Placeholder}
 	if e.Kind == model.Stored && !e.Placeholder {
@@ -61,7 +60,7 @@ func (e *Event) event(hash func(path []uint64) uint64) model.Event {
 	return m
 }
 
-// String is the step as Go-like text.
+// String formats the step as Go-like text.
 func (s *Step) String() string {
 	switch s.End {
 	case SameSlot:
@@ -82,7 +81,7 @@ func (s *Step) String() string {
 	return fmt.Sprintf("%s(%d, %s)", verb, s.Holder, strings.Join(parts, ", "))
 }
 
-// String is the event as Go-like text.
+// String formats the event as Go-like text.
 func (e *Event) String() string {
 	tier := tierName(e.Tier)
 	switch {
@@ -118,7 +117,7 @@ func pathList(ps [][]uint64) string {
 	return strings.Join(out, ", ")
 }
 
-// Text is a stream as Go-like text, a line for each step.
+// Text formats a stream as Go-like text, one line per step.
 func Text(steps []Step) string {
 	var b strings.Builder
 	for i := range steps {

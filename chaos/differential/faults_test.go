@@ -9,12 +9,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// fixture is a pipeline with one holder (and a second one for comparison) whose
-// hashes the test writes down itself.
+// fixture is a pipeline and a model for tests that specify their own hashes. Holder 0 is under test, and
+// holder 1 serves for comparison.
 type fixture struct {
 	*testing.T
-	p    *pipeline
-	told *model.Model[int]
+	p        *pipeline
+	expected *model.Model[int]
 }
 
 func newFixture(t *testing.T, setup Setup, copies bool) *fixture {
@@ -29,10 +29,10 @@ func newFixture(t *testing.T, setup Setup, copies bool) *fixture {
 	return f
 }
 
-// send lets a holder send one event.
+// send applies one event of a holder to the model and the pipeline, and waits for the index.
 func (f *fixture) send(holder int, e model.Event) translate.Outcome {
 	f.Helper()
-	f.told.Apply(holder, e)
+	f.expected.Apply(holder, e)
 	r := f.p.ranks[holder]
 	r.sequence++
 	r.tr.Begin(r.sequence)
@@ -46,7 +46,7 @@ func (f *fixture) send(holder int, e model.Event) translate.Outcome {
 	return o
 }
 
-// want checks the tier walk of holder 0 against the value and the judge.
+// want checks that both the index and the model give holder 0 the expected tier walk.
 func (f *fixture) want(step string, query []uint64, want ...int) {
 	f.Helper()
 	walk := model.Walk{}
@@ -60,7 +60,7 @@ func (f *fixture) want(step string, query []uint64, want ...int) {
 	if got[0] != walk {
 		f.Errorf("%s: query %d scores %v, want %v", step, query, got[0], walk)
 	}
-	if j := f.told.Walk(0, query); j != walk {
+	if j := f.expected.Walk(0, query); j != walk {
 		f.Errorf("%s: query %d: the judge says %v, want %v", step, query, j, walk)
 	}
 }
@@ -95,8 +95,7 @@ const (
 	ext = model.External
 )
 
-// knownFaults are event sequences that were reported against other indexes, with the
-// right values.
+// knownFaults are event sequences from bug reports against other indexes, with the correct scores.
 var knownFaults = []struct {
 	name   string
 	copies bool
@@ -290,7 +289,7 @@ func knownFaultsAll(t *testing.T, setup Setup) {
 	}
 }
 
-// One prompt under two salts and none: each is found under its own only.
+// A prompt is stored under two salts and without one. Each query matches only its own namespace.
 func TestNamespaces(t *testing.T) {
 	f := newFixture(t, references(), false)
 	tokens := make([]uint32, 32)
@@ -317,14 +316,14 @@ func TestNamespaces(t *testing.T) {
 	f.want("second salt", model.LocalHashes(tokens[:16], 16, "", "tenant-b"), 0)
 }
 
-// An engine whose hashes do not name prefixes is credited with some of what it has,
-// or the mode that looks for over-counts would see nothing.
+// An engine whose hashes do not identify prefixes is still credited with some blocks. Otherwise the
+// ContentOnly mode, which checks only for over-counts, would test nothing.
 func TestContentOnlyIsCreditedAtAll(t *testing.T) {
 	m := Modes()[slices.IndexFunc(Modes(), func(m Mode) bool { return m.ContentOnly })]
 	r := Run{Setup: references(), Mode: m}
 	p := newPipeline(r.Setup, m)
 	defer p.close()
-	j := newJudge(m)
+	j := newChecker(m)
 	s := NewStream(1, m)
 	credited, held := 0, 0
 	for range 60 {
@@ -351,7 +350,7 @@ func TestContentOnlyIsCreditedAtAll(t *testing.T) {
 	}
 }
 
-// A publisher that only ever stores stays within its bound.
+// A publisher that never removes blocks stays within the translator's block limit.
 func TestMemoryBound(t *testing.T) {
 	setup := references()
 	inner := setup.Translate

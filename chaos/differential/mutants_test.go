@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
-// badTranslator is the real translator with one fault in front of it or behind it.
+// badTranslator wraps the real translator and corrupts its input or its output.
 type badTranslator struct {
 	translate.Interface
 	config translate.Config
@@ -20,9 +20,9 @@ type badTranslator struct {
 	remove func(b *badTranslator, tier indexer.Tier, engines []uint64) translate.Outcome
 	clear  func(b *badTranslator, tier indexer.Tier) translate.Outcome
 	emit   func(b *badTranslator, f indexer.Frame) indexer.Frame
-	calls  int
-	paths  map[uint64][]uint64 // what each hash stood for
-	ghosts [][]uint64
+	calls  int                 // number of stores and removals so far
+	paths  map[uint64][]uint64 // by engine hash
+	ghosts [][]uint64          // paths that End stores a second time
 	batch  uint64
 }
 
@@ -61,7 +61,7 @@ func (b *badTranslator) End(emit func(indexer.Frame) error) error {
 		}
 		return emit(f)
 	})
-	for _, path := range b.ghosts { // a second name that nothing will ever drop
+	for _, path := range b.ghosts { // store the path under a second name that no removal drops
 		var fb indexer.FrameBuilder
 		fb.Reset(indexer.Header{Group: b.config.Group, Partition: b.config.Partition(path[0]), Slot: b.config.Slot, Sequence: b.batch})
 		b.calls++
@@ -185,7 +185,7 @@ func rewriteDrops(f indexer.Frame, change func(indexer.Range) indexer.Range) ind
 	return b.Frame()
 }
 
-// remember notes the path of every hash for the mutants that need it.
+// remember records the path of every hash, for the mutants that need it.
 func (b *badTranslator) remember(s translate.Store) {
 	if s.Placeholder || s.HasParent && b.paths[s.Parent] == nil {
 		return
@@ -214,12 +214,12 @@ func mutated(proto badTranslator) func(translate.Config) translate.Interface {
 	}
 }
 
-// badIndex is the reference with one fault in what it is asked or told.
+// badIndex wraps the reference index with one defect in its queries, purges or writes.
 type badIndex struct {
 	indexer.Index
 	match func(r indexer.Reader, q indexer.Query, out *indexer.Scores)
 	purge func(x indexer.Index, g indexer.GroupID, s indexer.Slot) error
-	late  bool // drops wait for the next frame, but count as applied
+	late  bool // frames with drops are delayed until the next frame, but count as applied
 }
 
 func (b *badIndex) NewReader() indexer.Reader { return &badReader{b.Index.NewReader(), b} }
@@ -317,7 +317,7 @@ var badIndexes = map[string]badIndex{
 	}},
 }
 
-// mustFind runs seeds of all modes until one fails, and looks at the report.
+// mustFind runs all modes with several seeds until one fails, and checks the shrunk stream and the report.
 func mustFind(t *testing.T, setup Setup, limit int) {
 	for seed := int64(1); seed <= 6; seed++ {
 		for _, m := range Modes() {
@@ -355,7 +355,7 @@ func TestMutantTranslatorsAreFound(t *testing.T) {
 			setup.Translate = mutated(proto)
 			limit := 6
 			if strings.Contains(name, "thirty") {
-				limit = 60 // it takes that many operations to come about
+				limit = 60 // the defect needs that many operations to trigger
 			}
 			mustFind(t, setup, limit)
 		})
@@ -376,8 +376,8 @@ func TestMutantIndexesAreFound(t *testing.T) {
 	}
 }
 
-// The soak must fail as well: on what only shows while frames are under way, and on
-// what is left of earlier lives.
+// The soak test detects defects too, including those that are visible only while frames are in flight and
+// those that leave blocks of earlier incarnations behind.
 func TestSoakFindsMutants(t *testing.T) {
 	slow := map[string]badIndex{
 		"drops come a frame late": badIndexes["drops come a frame late"],

@@ -7,15 +7,14 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 )
 
-// OpList replays the common op list through translators and an index, and through the
-// judge if asked to. Every query waits for all events before it, and is compared with
-// the judge row by row. It returns the index's answers, for comparison with those
-// that are known of a list.
-func OpList(setup Setup, l *oplist.List, judged bool) (oplist.Answers, error) {
+// OpList replays an op list through translators and an index. Every query waits for all earlier events.
+// If useModel is set, each query is also compared with the model, row by row. OpList returns a summary of
+// the index's scores, for comparison with the list's known results.
+func OpList(setup Setup, l *oplist.List, useModel bool) (oplist.Answers, error) {
 	m := Mode{Name: "op list", Workers: l.Config().Workers, Ranks: 1}
 	p := newPipeline(setup, m)
 	defer p.close()
-	told := model.New[uint32](model.Config{})
+	expected := model.New[uint32](model.Config{})
 	var a oplist.Answers
 	dirty := false
 	for o := range l.All {
@@ -35,10 +34,10 @@ func OpList(setup Setup, l *oplist.List, judged bool) (oplist.Answers, error) {
 			for h, w := range got {
 				a.Add(o.Request, uint32(h), uint32(w[model.Device]))
 			}
-			if !judged {
+			if !useModel {
 				continue
 			}
-			want := told.Scores(o.Contents)
+			want := expected.Scores(o.Contents)
 			for h, w := range want {
 				if got[int(h)] != w {
 					return a, fmt.Errorf("request %d: worker %d scores %v, want %v", o.Request, h, got[int(h)], w)
@@ -51,8 +50,8 @@ func OpList(setup Setup, l *oplist.List, judged bool) (oplist.Answers, error) {
 		case oplist.Removed:
 			e.Kind = model.Removed
 		}
-		if judged {
-			told.Apply(o.Worker, e)
+		if useModel {
+			expected.Apply(o.Worker, e)
 		}
 		if err := p.ranks[o.Worker].send([]model.Event{e}); err != nil {
 			return a, fmt.Errorf("request %d: %w", o.Request, err)
@@ -67,7 +66,7 @@ func OpList(setup Setup, l *oplist.List, judged bool) (oplist.Answers, error) {
 		return a, fmt.Errorf("at the end %d held, %d distinct, %d faults; want %d, %d, 0",
 			s.Held[model.Device], s.Distinct, s.Faults, t.Held, t.Distinct)
 	}
-	if c := told.Counts(); judged && (c.Held[model.Device] != t.Held || c.Distinct != t.Distinct) {
+	if c := expected.Counts(); useModel && (c.Held[model.Device] != t.Held || c.Distinct != t.Distinct) {
 		return a, fmt.Errorf("at the end the judge has %d held, %d distinct, want %d, %d", c.Held[model.Device], c.Distinct, t.Held, t.Distinct)
 	}
 	return a, nil

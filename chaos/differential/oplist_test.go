@@ -15,8 +15,8 @@ var fullList = flag.Bool("differential.full", false, "replay the whole public tr
 
 func TestOpListReference(t *testing.T) { opListAll(t, references()) }
 
-// opListAll replays a list of a generated trace and, if the public trace is beside
-// the repository, the smaller of its lists, whose answers are known as a whole.
+// opListAll replays the op list of a generated trace. If the public trace is available next to the
+// repository, it also replays that trace's smaller list, whose overall results are known.
 func opListAll(t *testing.T, setup Setup) {
 	t.Run("generated", func(t *testing.T) {
 		tr, err := trace.Generate(trace.DefaultGenerate(600))
@@ -37,7 +37,7 @@ func opListAll(t *testing.T, setup Setup) {
 	})
 	tr, err := trace.ReadFile(filepath.Join("..", "..", "..", "shared", "traces", oplist.Conversation))
 	if errors.Is(err, os.ErrNotExist) {
-		return // the generated list stands for it
+		return // the generated list has to suffice
 	}
 	if err != nil {
 		t.Fatal(err)

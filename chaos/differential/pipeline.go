@@ -11,24 +11,23 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// Setup is what is judged.
+// Setup describes the translator and the index under test.
 type Setup struct {
 	// Open returns a new, empty index.
 	Open func() indexer.Index
 	// Translate returns a new translator.
 	Translate func(translate.Config) translate.Interface
-	// Partitions of the key space; 0 means 4.
+	// Partitions is the number of partitions; 0 means 4.
 	Partitions uint32
-	// Writers of the index, over which slots are spread; 0 means 1.
+	// Writers is the number of index writers, over which the slots are spread; 0 means 1.
 	Writers int
-	// FirstSlot is the lowest slot number in use; numbers above 256 find tables that
-	// are too small.
+	// FirstSlot is the lowest slot ID in use. IDs above 256 detect per-slot tables that are too small.
 	FirstSlot indexer.Slot
 }
 
 const (
-	group    indexer.GroupID = 2
-	patience                 = 30 * time.Second
+	group        indexer.GroupID = 2
+	indexTimeout                 = 30 * time.Second
 )
 
 func (s *Setup) partitions() uint32 {
@@ -42,25 +41,26 @@ func (s *Setup) partition(first uint64) indexer.PartitionID {
 	return indexer.PartitionID(mix(first) % uint64(s.partitions()))
 }
 
-// pipeline is the translators of all ranks and the index behind them.
+// pipeline connects the translators of all ranks to one index. It has no lock. In a soak, each writer
+// goroutine uses only its own ranks.
 type pipeline struct {
 	setup   Setup
 	mode    Mode
 	x       indexer.Index
 	writers []indexer.Writer
 	reader  indexer.Reader
-	ranks   []*rank
-	free    []indexer.Slot
+	ranks   []*rank        // by holder
+	free    []indexer.Slot // unused slot IDs, longest unused first
 }
 
-// rank is one life of one rank.
+// rank is the current incarnation of one rank.
 type rank struct {
-	hash     func([]uint64) uint64
-	slot     indexer.Slot
-	life     uint64
-	sequence uint64
-	tr       translate.Interface
-	w        indexer.Writer
+	hash        func([]uint64) uint64 // computes the engine hash of a path
+	slot        indexer.Slot
+	incarnation uint64
+	sequence    uint64 // of the last batch
+	tr          translate.Interface
+	w           indexer.Writer
 }
 
 func newPipeline(s Setup, m Mode) *pipeline {
@@ -87,14 +87,14 @@ func (p *pipeline) take() indexer.Slot {
 	return s
 }
 
-// begin starts a life of the rank under a slot number.
+// begin starts a new incarnation of the rank in slot s.
 func (p *pipeline) begin(r *rank, s indexer.Slot) {
 	r.slot = s
-	r.life++
+	r.incarnation++
 	r.sequence = 0
 	r.w = p.writers[int(s)%len(p.writers)]
 	r.tr = p.setup.Translate(translate.Config{
-		Group: group, Slot: s, Life: r.life, Tenure: 1, BlockSize: 16,
+		Group: group, Slot: s, Life: r.incarnation, Tenure: 1, BlockSize: 16,
 		Partition: p.setup.partition, CountCopies: p.mode.Copies,
 		MaxOrphanBlocks: 1 << 20, MaxTainted: 1 << 20, AwaitAck: s%2 == 0,
 	})
@@ -109,7 +109,7 @@ func (p *pipeline) close() error {
 }
 
 func (p *pipeline) flush() error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), indexTimeout)
 	defer cancel()
 	for _, w := range p.writers {
 		if err := w.Flush(ctx); err != nil {
@@ -119,7 +119,7 @@ func (p *pipeline) flush() error {
 	return nil
 }
 
-// apply does one step.
+// apply executes one step.
 func (p *pipeline) apply(s *Step) error {
 	r := p.ranks[s.Holder]
 	switch {
@@ -145,7 +145,7 @@ func (r *rank) send(events []model.Event) error {
 	if err := r.tr.End(r.w.Write); err != nil {
 		return fmt.Errorf("write the frames of batch %d: %w", r.sequence, err)
 	}
-	// Owners acknowledge late: run numbers stay taken for three more batches.
+	// Simulate late acknowledgements: a run number stays reserved for three more batches.
 	if a, ok := r.tr.(interface{ Acknowledge(sequence uint64) }); ok && r.sequence > 3 {
 		a.Acknowledge(r.sequence - 3)
 	}
@@ -175,7 +175,7 @@ func (p *pipeline) end(r *rank, how End) error {
 	if err := p.flush(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), indexTimeout)
 	defer cancel()
 	if err := p.x.Purge(ctx, group, r.slot); err != nil {
 		return fmt.Errorf("purge: %w", err)

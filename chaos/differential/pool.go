@@ -5,15 +5,15 @@ import "encoding/binary"
 // Shape is the size of a pool of prompts.
 type Shape struct {
 	Systems, Documents, Turns int
-	// Blocks of one system prompt, one document (the last one has four times as
-	// many) and one turn.
+	// The lengths in blocks of a system prompt, a document and a turn. The last document is four times
+	// as long.
 	SystemBlocks, DocumentBlocks, TurnBlocks int
 }
 
-// SmallShape is the pool of the serial runs: 36 prompts of up to 42 blocks.
+// SmallShape returns the pool of the serial runs: 36 prompts of up to 42 blocks.
 func SmallShape() Shape { return Shape{3, 4, 3, 6, 6, 4} }
 
-// SoakShape is the pool of the soak: 432 prompts of up to 51 blocks.
+// SoakShape returns the pool of the soak test: 432 prompts of up to 51 blocks.
 func SoakShape() Shape { return Shape{6, 12, 6, 5, 7, 3} }
 
 // prompts returns every prompt of the pool as its local hashes.
@@ -29,8 +29,7 @@ func (s Shape) prompts() (out [][]uint64) {
 				n *= 4
 			}
 			for i := range n {
-				// Documents are shared between system prompts, as content: the
-				// local hashes are equal, the paths are not.
+				// All system prompts share the documents, so equal local hashes occur on different paths.
 				p = append(p, uint64(100_000*(doc+1)+i))
 			}
 			for turn := range s.Turns {
@@ -44,7 +43,7 @@ func (s Shape) prompts() (out [][]uint64) {
 	return out
 }
 
-// key names a path in a map.
+// key encodes a path as a map key.
 func key(path []uint64) string {
 	b := make([]byte, 0, 8*len(path))
 	for _, l := range path {
@@ -53,7 +52,7 @@ func key(path []uint64) string {
 	return string(b)
 }
 
-// engineHash is the hash that an engine of a flavour gives to a path.
+// engineHash returns the engine hash of a path. Different flavours give unrelated hashes.
 func engineHash(path []uint64, flavour uint64) uint64 {
 	h := flavour
 	for _, l := range path {
@@ -62,7 +61,7 @@ func engineHash(path []uint64, flavour uint64) uint64 {
 	return h
 }
 
-// contentHash is what an engine gives whose hashes do not cover the prefix.
+// contentHash returns an engine hash that covers only the last block, not its prefix.
 func contentHash(path []uint64, flavour uint64) uint64 {
 	return mix(flavour ^ mix(path[len(path)-1]))
 }

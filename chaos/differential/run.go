@@ -8,27 +8,27 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/model"
 )
 
-// Run is one comparison.
+// Run configures one comparison of an index with the model.
 type Run struct {
 	Setup Setup
 	Mode  Mode
 	Seed  int64
-	// Operations of the stream; 0 means 2,000.
+	// Operations is the length of the stream; 0 means 2,000.
 	Operations int
 	// Quiet is the number of operations from one quiet point to the next: 1 compares
 	// after every operation, 0 means 100.
 	Quiet int
 }
 
-// Failure is a stream on which index and judge differ.
+// Failure describes a stream on which the index and the model differ.
 type Failure struct {
 	Run
-	Err   error  // of the stream as drawn
-	Small []Step // the smallest stream found that fails
-	Final error  // of the small stream
+	Err   error  // the error of the original stream
+	Small []Step // the smallest failing stream found
+	Final error  // the error of Small
 }
 
-// Error is the report: the seed, and the small stream as text.
+// Error reports the mode, the seed and the shrunk stream.
 func (f *Failure) Error() string {
 	return fmt.Sprintf("mode %q, seed %d: %v\nshrunk to %d steps:\n%s\t// %v", f.Mode.Name, f.Seed, f.Err, len(f.Small), Text(f.Small), f.Final)
 }
@@ -67,7 +67,7 @@ func (r *Run) replay(steps []Step, quiet int) (err error) {
 			err = fmt.Errorf("close: %w", cerr)
 		}
 	}()
-	j := newJudge(r.Mode)
+	j := newChecker(r.Mode)
 	prompts := queries(r.Mode, steps)
 	for i := range steps {
 		s := &steps[i]
@@ -85,7 +85,7 @@ func (r *Run) replay(steps []Step, quiet int) (err error) {
 		if err := p.flush(); err != nil {
 			return fmt.Errorf("step %d: %w", i, err)
 		}
-		// All prompts in turn, and those of the step.
+		// Check the prompts that the step touched, and two others in rotation.
 		some := append(touched(s), prompts[i%len(prompts)], prompts[(7*i+3)%len(prompts)])
 		for _, q := range some {
 			if err := j.checkPrompt(p, q); err != nil {
@@ -101,7 +101,7 @@ func (r *Run) replay(steps []Step, quiet int) (err error) {
 	return nil
 }
 
-// touched returns a prompt for each event of the step: up to its deepest block.
+// touched returns the longest path of each event of the step.
 func touched(s *Step) (out [][]uint64) {
 	for i := range s.Batch {
 		e := &s.Batch[i]
@@ -121,7 +121,7 @@ func touched(s *Step) (out [][]uint64) {
 	return out
 }
 
-// queries are the prompts of the pool and every tail that the steps made.
+// queries returns the prompts of the pool and up to 200 paths that end in a decode block.
 func queries(m Mode, steps []Step) [][]uint64 {
 	out := m.Shape.prompts()
 	seen := map[string]bool{}
@@ -139,8 +139,8 @@ func queries(m Mode, steps []Step) [][]uint64 {
 // maxShrink bounds the replays spent on one failing stream.
 const maxShrink = 4000
 
-// shrink looks for a smaller valid stream that fails: fewer steps, then fewer events,
-// then fewer blocks, until nothing more can go.
+// shrink searches for a smaller valid stream that fails. It removes steps, then events and blocks, and
+// repeats until nothing more can be removed.
 func (r *Run) shrink(steps []Step) (small []Step, final error) {
 	tries := 0
 	fails := func(c []Step) bool {
@@ -148,8 +148,8 @@ func (r *Run) shrink(steps []Step) (small []Step, final error) {
 			return false
 		}
 		tries++
-		// Compared after every step first; a failure that takes a burst without a
-		// quiet point in between is looked for as such.
+		// First compare after every step. Some failures need a burst of unflushed writes, so retry with
+		// the original interval.
 		err := r.replay(c, 1)
 		if err == nil && r.Quiet > 1 {
 			err = r.replay(c, r.Quiet)
@@ -188,7 +188,7 @@ func (r *Run) shrink(steps []Step) (small []Step, final error) {
 	return steps, final
 }
 
-// shrinkEvent tries to make one event smaller, or to do without it.
+// shrinkEvent tries to remove or shorten event j of step i.
 func (r *Run) shrinkEvent(steps []Step, i, j int, fails func([]Step) bool) ([]Step, bool) {
 	for _, change := range []func(e *Event) bool{
 		func(e *Event) bool { *e = Event{Kind: model.Removed}; return true },

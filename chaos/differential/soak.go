@@ -14,11 +14,11 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Soak is a run with writers and readers at the same time.
+// Soak configures a run with concurrent writers and readers.
 //
-// While they run, a score must lie between what its slot held during the whole query
-// and what it held at some moment of it, claim by claim. At the end of every round
-// all is quiet and index and judge must be equal in everything.
+// During a round, a score must be at least what its slot held throughout the query, and at most what it
+// held at any moment of the query, claim by claim. After each round all frames are applied, and the index
+// must equal the model.
 type Soak struct {
 	Setup   Setup
 	Mode    Mode // Workers x Ranks is the number of ranks of one writer
@@ -29,56 +29,56 @@ type Soak struct {
 	Rounds  int           // 0 means 4
 }
 
-// SoakResult says how much a soak has seen.
+// SoakResult counts the work of a soak.
 type SoakResult struct {
-	Batches, Ends, Answers int64
-	Moving                 int64 // answers that met at least one frame under way
-	Rows                   int64 // scores above 0 that were judged while frames were under way
+	Batches, Ends, Answers int64 // batches, ended incarnations and queries
+	Moving                 int64 // queries that overlapped at least one frame in flight
+	Rows                   int64 // scores above 0 that were checked while a frame of their slot was in flight
 }
 
 const (
-	soakTracked = 40   // prompts that readers ask for in one round
-	soakStates  = 1500 // states that one slot can have in one round
+	soakTracked = 40   // number of prompts that are queried in one round
+	soakStates  = 1500 // maximum number of states of one slot in one round
 )
 
-// slotHistory is what one slot held of the tracked prompts, state by state, one for
-// each event: bit i for block i. A frame is one unit where it fails, not where it is
-// read: what was stored and removed within one batch was held for a moment. Whoever
-// owns the slot fills an entry before it publishes its number.
+// slotHistory records which blocks of the tracked prompts one slot held after each event, with bit i for
+// block i. It records events rather than batches, because a frame is atomic for failures but not for
+// queries: a block that one batch stores and removes is briefly visible. The slot's writer sets an entry
+// of states before it publishes the entry's index in begun.
 type slotHistory struct {
 	states [soakStates][soakTracked]uint64
-	begun  atomic.Int64 // last state that a frame under way may have brought about
-	acked  atomic.Int64 // last state that is surely applied
+	begun  atomic.Int64 // last state that a frame in flight may have produced
+	acked  atomic.Int64 // last state known to be applied
 }
 
-// full reports whether a burst more could be too much; the writer then ends its
-// round early.
+// full reports whether another burst could overflow states. The writer then ends its round early.
 func (h *slotHistory) full() bool { return h.begun.Load() >= soakStates-300 }
 
+// soak is the state of a running Soak. Its plain fields are immutable during a round.
 type soak struct {
 	Soak
 	p       *pipeline
 	prompts [][]uint64
-	tracked [][]uint64
+	tracked [][]uint64 // the prompts of the current round
 	history map[indexer.Slot]*slotHistory
 	writers []*soakWriter
-	result  struct{ batches, ends, answers, moving, rows atomic.Int64 }
+	result  struct{ batches, ends, queries, moving, rows atomic.Int64 }
 
 	mu struct {
 		sync.Mutex
-		free []indexer.Slot
+		free []indexer.Slot // spare slot IDs, longest unused first
 	}
 }
 
-// soakWriter is one writing thread with its ranks, its stream and its judge.
+// soakWriter is one writer goroutine, which owns its ranks, its stream and its model.
 type soakWriter struct {
-	s      *soak
-	w      indexer.Writer
-	ranks  []*rank
-	stream *Stream
-	told   *model.Model[int]
-	rng    *rand.Rand
-	dirty  []*slotHistory // begun since the last flush
+	s        *soak
+	w        indexer.Writer
+	ranks    []*rank
+	stream   *Stream
+	expected *model.Model[int]
+	rng      *rand.Rand
+	dirty    []*slotHistory // histories with states begun since the last flush
 }
 
 // Do runs the soak.
@@ -100,14 +100,14 @@ func (k Soak) Do() (SoakResult, error) {
 	all := k.Mode
 	all.Workers *= k.Writers
 	s.p = newPipeline(k.Setup, all)
-	s.mu.free = s.p.free[:min(len(s.p.free), 2*k.Writers)] // few spares: numbers come back soon
+	s.mu.free = s.p.free[:min(len(s.p.free), 2*k.Writers)] // few spares, so that slot IDs are reused soon
 	for i := range k.Writers {
 		n := k.Mode.Workers * k.Mode.Ranks
 		w := &soakWriter{
 			s: s, w: s.p.writers[i], ranks: s.p.ranks[i*n : (i+1)*n], stream: NewStream(k.Seed*1000+int64(i), k.Mode),
-			told: model.New[int](model.Config{CountCopies: k.Mode.Copies}), rng: rand.New(rand.NewPCG(uint64(k.Seed), uint64(i))),
+			expected: model.New[int](model.Config{CountCopies: k.Mode.Copies}), rng: rand.New(rand.NewPCG(uint64(k.Seed), uint64(i))),
 		}
-		for _, r := range w.ranks { // all slots of a writer, so that a rank can change its slot
+		for _, r := range w.ranks { // all ranks use this writer, so that they can change slots
 			r.w = w.w
 		}
 		s.writers = append(s.writers, w)
@@ -123,7 +123,7 @@ func (k Soak) Do() (SoakResult, error) {
 	}
 	err = errors.Join(err, s.p.close())
 	r := &s.result
-	return SoakResult{r.batches.Load(), r.ends.Load(), r.answers.Load(), r.moving.Load(), r.rows.Load()}, err
+	return SoakResult{r.batches.Load(), r.ends.Load(), r.queries.Load(), r.moving.Load(), r.rows.Load()}, err
 }
 
 func (s *soak) round(n int) error {
@@ -173,10 +173,10 @@ func (s *soak) round(n int) error {
 	return nil
 }
 
-// state is what a rank holds of each tracked prompt in the device tier.
+// state returns which blocks of each tracked prompt a rank holds on the device.
 func (w *soakWriter) state(holder int) (state [soakTracked]uint64) {
 	for i, q := range w.s.tracked {
-		for d, tiers := range w.told.Tiers(holder, q) {
+		for d, tiers := range w.expected.Tiers(holder, q) {
 			state[i] |= uint64(tiers&1) << d
 		}
 	}
@@ -205,7 +205,7 @@ func (w *soakWriter) run(ctx context.Context) error {
 }
 
 func (w *soakWriter) flush() error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), indexTimeout)
 	defer cancel()
 	if err := w.w.Flush(ctx); err != nil {
 		return fmt.Errorf("flush: %w", err)
@@ -217,7 +217,7 @@ func (w *soakWriter) flush() error {
 	return nil
 }
 
-// begin publishes a state that the next frame of a rank will bring about.
+// begin publishes a state that the rank's next frame will produce.
 func (w *soakWriter) begin(holder int) {
 	h := w.s.history[w.ranks[holder].slot]
 	next := h.begun.Load() + 1
@@ -236,16 +236,16 @@ func (w *soakWriter) step(s *Step) error {
 	events := make([]model.Event, len(s.Batch))
 	for i := range s.Batch {
 		events[i] = s.Batch[i].event(r.hash)
-		w.told.Apply(s.Holder, events[i])
+		w.expected.Apply(s.Holder, events[i])
 		w.begin(s.Holder)
 	}
 	return r.send(events)
 }
 
-// end purges the slot and gives the rank a number: the same, or the one that is free
-// the longest, which another writer may have had.
+// end purges the rank's slot and starts a new incarnation. It gets the same slot ID, or the one that has
+// been free longest, which another writer may have used.
 func (w *soakWriter) end(holder int, r *rank, how End) error {
-	w.told.Remove(holder)
+	w.expected.Remove(holder)
 	w.begin(holder)
 	if how == ClearFirst {
 		if err := r.send([]model.Event{{Kind: model.Cleared, Tier: model.AllTiers}}); err != nil {
@@ -255,7 +255,7 @@ func (w *soakWriter) end(holder int, r *rank, how End) error {
 	if err := w.w.Flush(context.Background()); err != nil {
 		return fmt.Errorf("flush: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), indexTimeout)
 	defer cancel()
 	if err := w.s.p.x.Purge(ctx, group, r.slot); err != nil {
 		return fmt.Errorf("purge: %w", err)
@@ -317,7 +317,7 @@ func (s *soak) read(ctx context.Context, rng *rand.Rand) error {
 				}
 			}
 		}
-		s.result.answers.Add(1)
+		s.result.queries.Add(1)
 		if moving {
 			s.result.moving.Add(1)
 		}
@@ -325,7 +325,7 @@ func (s *soak) read(ctx context.Context, rng *rand.Rand) error {
 	return nil
 }
 
-// quiet compares everything with the judges of all writers.
+// quiet compares all claims, scores and counters with the models of all writers.
 func (s *soak) quiet() error {
 	if err := s.p.flush(); err != nil {
 		return err
@@ -335,16 +335,16 @@ func (s *soak) quiet() error {
 	counts := model.Counts{}
 	distinct := map[string]bool{}
 	for i, w := range s.writers {
-		j := &judge{mode: all, told: w.told}
+		j := &checker{mode: all, expected: w.expected}
 		for h := range w.ranks {
 			if err := j.checkClaimsOf(s.p, w.ranks[h], h); err != nil {
 				return fmt.Errorf("rank %d (slot %d): %w", i*n+h, w.ranks[h].slot, err)
 			}
-			for _, c := range w.told.Claims(h) {
+			for _, c := range w.expected.Claims(h) {
 				distinct[key(c.Path)] = true
 			}
 		}
-		c := w.told.Counts()
+		c := w.expected.Counts()
 		for t := range counts.Held {
 			counts.Held[t] += c.Held[t]
 		}
@@ -356,7 +356,7 @@ func (s *soak) quiet() error {
 		}
 		for i, w := range s.writers {
 			for h := range w.ranks {
-				if have, want := got[i*n+h], w.told.Walk(h, q); have != want {
+				if have, want := got[i*n+h], w.expected.Walk(h, q); have != want {
 					return fmt.Errorf("query %d: rank %d (slot %d) scores %v, want %v", q, i*n+h, w.ranks[h].slot, have, want)
 				}
 			}

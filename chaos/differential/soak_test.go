@@ -10,8 +10,8 @@ var soakFor = flag.Duration("differential.soak", 2*time.Second, "how long each s
 
 func TestSoakReference(t *testing.T) { soakAll(t, references()) }
 
-// soakAll runs 8 writers of 8 ranks and 4 readers, on the device alone and with all
-// tiers, with slot numbers across 256.
+// soakAll runs 4 readers and 8 writers of 8 ranks each, with and without lower tiers. The slot IDs
+// cross 256.
 func soakAll(t *testing.T, setup Setup) {
 	setup.FirstSlot = 230
 	for _, m := range []Mode{

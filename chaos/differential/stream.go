@@ -11,16 +11,16 @@ import (
 type Mode struct {
 	Name  string
 	Shape Shape
-	// Workers and Ranks of each; the number of holders is their product.
+	// Workers is the number of workers, and Ranks the number of ranks of each. Every rank is a holder.
 	Workers, Ranks int
 	Tiers          bool // lower tiers too: write-through, demotion, load-back, announcements
 	Copies         bool // engines keep several copies and remove each; claims are counted
-	OwnHashes      bool // the hashes of each rank are its own
+	OwnHashes      bool // each rank uses different engine hashes
 	Lossy          bool // some batches never arrive: unknown parents, unknown removals
-	ContentOnly    bool // hashes that do not name a prefix: only over-counts are judged
+	ContentOnly    bool // hashes do not identify a prefix; only over-counts are checked
 }
 
-// Modes are the streams of the test suite.
+// Modes returns the modes of the test suite.
 func Modes() []Mode {
 	small := SmallShape()
 	return []Mode{
@@ -33,7 +33,7 @@ func Modes() []Mode {
 	}
 }
 
-// hasher is how the engine of a rank names a path.
+// hasher returns the function that computes a rank's engine hash of a path.
 func (m *Mode) hasher(holder int) func([]uint64) uint64 {
 	flavour := uint64(7)
 	if m.OwnHashes {
@@ -45,13 +45,13 @@ func (m *Mode) hasher(holder int) func([]uint64) uint64 {
 	return func(p []uint64) uint64 { return engineHash(p, flavour) }
 }
 
-// Stream makes the steps of a seed.
+// Stream generates steps from a seed. It is not safe for concurrent use.
 type Stream struct {
 	mode    Mode
 	rng     *rand.Rand
 	prompts [][]uint64
-	engines []*engine
-	// tails are paths that decode has made, for more of it and for removals.
+	engines []*engine // by holder
+	// tails are paths that end in a decode block. Later operations extend or remove them.
 	tails [][]uint64
 }
 
@@ -83,7 +83,7 @@ func (s *Stream) Next(dst []Step) []Step {
 	}
 }
 
-// events draws one operation and does it on the engine.
+// events generates one operation and applies it to the engine of holder h.
 func (s *Stream) events(h int) []Event {
 	e := s.engines[h]
 	var batch []Event
@@ -124,20 +124,20 @@ func (s *Stream) prompt() []uint64 {
 	return s.prompts[s.rng.IntN(len(s.prompts))]
 }
 
-// stores is a request: the blocks of a prompt that the engine has to compute.
+// stores simulates a request: it stores the blocks of a prompt that the engine has to compute.
 func (s *Stream) stores(e *engine) []Event {
 	prompt := s.prompt()
 	prompt = prompt[:1+s.rng.IntN(len(prompt))]
 	lead := e.lead(prompt, model.Device)
 	from, to := lead, len(prompt)
 	switch s.rng.IntN(10) {
-	case 0, 1: // a hole alone: up to the next block that is there
+	case 0, 1: // only a hole, up to the next resident block
 		for to = from; to < len(prompt) && !e.resident(prompt[:to+1], model.Device); {
 			to++
 		}
-	case 2: // a part of what is missing
+	case 2: // a prefix of the missing blocks
 		to = from + s.rng.IntN(to-from+1)
-	case 3, 4: // duplicates in front
+	case 3, 4: // start with blocks that are already held
 		from = s.rng.IntN(lead + 1)
 	}
 	if from >= to {
@@ -150,7 +150,7 @@ func (s *Stream) stores(e *engine) []Event {
 	return batch
 }
 
-// chained stores prompt[from:to], three times of ten as two events.
+// chained stores prompt[from:to]. In 30% of the cases it uses two events.
 func (s *Stream) chained(prompt []uint64, from, to, tier int) []Event {
 	at := to
 	if to-from > 1 && s.rng.IntN(10) < 3 {
@@ -163,8 +163,8 @@ func (s *Stream) chained(prompt []uint64, from, to, tier int) []Event {
 	return batch
 }
 
-// offload gives blocks a further tier, by a store or by an announcement of hashes,
-// and sometimes takes the device copy away.
+// offload may add blocks to a lower tier, by a full or a placeholder store. It sometimes also removes them
+// from the device.
 func (s *Stream) offload(e *engine, prompt []uint64, from, to int) []Event {
 	tier := 1 + s.rng.IntN(model.NumTiers-1)
 	switch s.rng.IntN(4) {
@@ -187,8 +187,8 @@ func (s *Stream) offload(e *engine, prompt []uint64, from, to int) []Event {
 	return nil
 }
 
-// decode fills one block at the end of a prompt that the engine has whole; few
-// different contents, so that ranks race for the same tail.
+// decode appends one block to a prompt that the engine holds completely. There are only three contents, so
+// that ranks race to append the same block.
 func (s *Stream) decode(e *engine) []Event {
 	for range 20 {
 		p := s.prompt()
@@ -207,14 +207,14 @@ func (s *Stream) decode(e *engine) []Event {
 	return nil
 }
 
-// removals evicts blocks of one prompt or, 15 times of 100, of two.
+// removals evicts blocks of one prompt, or of two in 15% of the cases.
 func (s *Stream) removals(e *engine) []Event {
 	tier := model.Device
 	if s.mode.Tiers && s.rng.IntN(3) == 0 {
 		tier = s.rng.IntN(model.NumTiers)
 	}
 	var paths [][]uint64
-	for range 10 { // prompts of which nothing is there are passed over
+	for range 10 { // skip prompts without resident blocks
 		if paths = s.evict(e, tier); len(paths) > 0 {
 			break
 		}

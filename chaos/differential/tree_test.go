@@ -12,7 +12,7 @@ import (
 
 var frameSeeds = flag.Int("differential.frames", 4, "seeds of random frame streams in each mix")
 
-// trees is the translator in front of the real index with so many lanes.
+// trees returns the setup with the real translator and a tree index with the given number of lanes.
 func trees(t *testing.T, lanes int) Setup {
 	return Setup{
 		Open: func() indexer.Index {
@@ -27,7 +27,7 @@ func trees(t *testing.T, lanes int) Setup {
 	}
 }
 
-// Half of the seeds each, and not the same: they wait for lanes after every step.
+// The two tests split the seeds, because waiting for the lanes after every step is slow.
 func TestTreeOneLane(t *testing.T) { compareSeeds(t, trees(t, 1), *firstSeed, (*seeds+1)/2) }
 func TestTreeFourLanes(t *testing.T) {
 	compareSeeds(t, trees(t, 4), *firstSeed+int64(*seeds+1)/2, (*seeds+1)/2)
@@ -35,7 +35,7 @@ func TestTreeFourLanes(t *testing.T) {
 func TestSoakTree(t *testing.T)   { soakAll(t, trees(t, 4)) }
 func TestOpListTree(t *testing.T) { opListAll(t, trees(t, 2)) }
 
-// Frames alone, without a translator: aliases, forks at any offset, anchors, faults.
+// Random frames without a translator cover aliases, forks at any offset, anchors and faults.
 func TestFrameStreamsTree(t *testing.T) {
 	s := trees(t, 2)
 	contract.Differential(t, func(*testing.T) indexer.Index { return s.Open() }, 3000, *frameSeeds, 300)
