@@ -2,38 +2,39 @@ package protocol
 
 import "fmt"
 
-// AbortRules says which rules of an aborted move are kept. The zero value keeps all;
-// each field is a mutant.
+// AbortRules switches off rules of an aborted move. The zero value keeps all rules, and each field is a
+// mutant.
 type AbortRules struct {
-	AbortCloses bool // M4: an abort closes whatever copy is open, newer ones too
-	NoReset     bool // step 3: the start of a resync does not reset the copy
-	// Not needed for safety; kept as a defence, and clean without:
-	AcksUnmarked bool // acks do not say which move they are for
-	ClosedTakes  bool // L3: a copy that is not open takes frames
+	AbortCloses bool // M4: an abort invalidates any in-sync replica, even a newer one
+	NoReset     bool // step 3: the start of a resync does not reset the replica
+	// The model is safe without the following two rules, which are only defences:
+	AcksUnmarked bool // confirmations do not name their move
+	ClosedTakes  bool // L3: an out-of-sync replica accepts frames
 }
 
-// Abort is one move begun, aborted or committed, and begun again, with lag at every
-// actor: what is left of the first move must not harm the second.
+// Abort models a move that is either committed, or aborted and begun again, while every actor may lag.
+// Messages and state left from the first move must not harm the second.
 type Abort struct {
 	Rules   AbortRules
 	Batches uint8 // at most 3
 	Hold    bool  // as in Copy
-	Quiet   bool  // nobody asks: fewer states, for what shows without
+	Quiet   bool  // omit the query, which reduces the number of states
 }
 
+// abortState is one state of the Abort model. Fields without a comment are as in copyState.
 type abortState struct {
 	stream       stream
 	raw          uint8
 	a            struct{ value, cursor uint8 }
-	b            struct{ value, cursor, open uint8 } // open: the move that it is open for
-	mode, move   uint8                               // what the ingest does, and for which move
+	b            struct{ value, cursor, open uint8 } // open is the move that put B in sync, or 0
+	mode, move   uint8                               // the ingest node's mode, and the move that it works on
 	ready, gone  uint8
 	fence        uint8
 	toA, toB     link
 	dump         dump
-	acks         [3]uint8 // ends of resyncs that B acked, by move, in order; 0 = none
+	acks         [3]uint8 // queue of B's resync confirmations, each a move number; 0 means none
 	log          uint8    // 1 begun, then 2 committed; or 2 aborted, 3 begun again, 4 committed
-	aborted      bool
+	aborted      bool     // the first move was aborted
 	applied      [4]uint8
 	query        query
 	stopped      uint8
@@ -41,10 +42,10 @@ type abortState struct {
 	acknowledged uint8
 }
 
-// commits reports whether the log up to an entry has the move committed.
+// commits reports whether the move is committed once the log is applied up to entry at.
 func (s *abortState) commits(at uint8) bool { return at >= 2 && !s.aborted || at >= 4 }
 
-// moves returns the move that is under way at an entry of the log, 0 for none.
+// moves returns the move in effect at a log entry, or 0 if there is none.
 func (s *abortState) moves(at uint8) uint8 {
 	switch {
 	case at == 0 || s.aborted && at == 2:
@@ -60,7 +61,7 @@ func (m Abort) Start() abortState { return abortState{} }
 
 // Check implements Model.
 func (m Abort) Check(s abortState) Fault {
-	if f := s.query.judge(s.stream); f != None {
+	if f := s.query.check(s.stream); f != None {
 		return f
 	}
 	if s.mode == dual && s.ready == 1 && s.toA.n == 0 && s.toB.n == 0 && s.raw == 0 && s.stream.n > 0 && s.commits(s.applied[atB]) &&
@@ -100,10 +101,10 @@ func (m Abort) engine(s abortState, to abortStep) {
 	if s.stream.n == m.Batches {
 		return
 	}
-	for deed, what := range deeds[:others] {
+	for action, what := range actions[:others] {
 		to("engine "+what, func(n *abortState) {
 			i := n.stream.n
-			n.stream = n.stream.publish(uint8(deed))
+			n.stream = n.stream.publish(uint8(action))
 			if n.mode == fenced && !m.Hold {
 				n.raw++
 				return
@@ -132,19 +133,19 @@ func (m Abort) logSteps(s abortState, to abortStep) {
 	case s.aborted && s.log == 3 && s.mode == dual && s.ready == 1 && s.move == 2:
 		to("log: commit 2 (M3)", func(n *abortState) { n.log = 4 })
 	}
-	for who, at := range s.applied {
+	for actor, at := range s.applied {
 		if at == s.log {
 			continue
 		}
-		to(actors[who]+fmt.Sprintf(" applies entry %d", at+1), func(n *abortState) {
-			n.applied[who]++
-			if !n.aborted || n.applied[who] != 2 {
+		to(actors[actor]+fmt.Sprintf(" applies entry %d", at+1), func(n *abortState) {
+			n.applied[actor]++
+			if !n.aborted || n.applied[actor] != 2 {
 				return
 			}
-			switch who {
+			switch actor {
 			case atB:
 				if m.Rules.AbortCloses || n.b.open == 1 {
-					n.b.open = 0 // M4: a copy of the second move stays
+					n.b.open = 0 // M4: a replica of the second move stays in sync
 				}
 			case atIngest:
 				n.toA = n.toA.ops(0, n.stream.n-n.raw, n.stream.n)
@@ -252,17 +253,17 @@ func (m Abort) owners(s abortState, to abortStep) {
 func (m Abort) reads(s abortState, to abortStep) {
 	switch s.query.phase {
 	case 0:
-		to("a query is asked", func(n *abortState) { n.query = query{asked, n.acknowledged, 0} })
-	case asked:
+		to("a query is asked", func(n *abortState) { n.query = query{started, n.acknowledged, 0} })
+	case started:
 		switch {
 		case !s.commits(s.applied[atRouter]):
 			if !s.commits(s.applied[atA]) {
-				to("the query reads A", func(n *abortState) { n.query.phase, n.query.got = answered, n.a.value })
+				to("the query reads A", func(n *abortState) { n.query.phase, n.query.got = responded, n.a.value })
 			}
 		case s.commits(s.applied[atB]) && s.b.open != 0:
-			to("the query reads B", func(n *abortState) { n.query.phase, n.query.got = answered, n.b.value })
+			to("the query reads B", func(n *abortState) { n.query.phase, n.query.got = responded, n.b.value })
 		}
-	case answered:
-		to("the query is judged", func(n *abortState) { n.query = query{phase: judged} })
+	case responded:
+		to("the query is judged", func(n *abortState) { n.query = query{phase: checked} })
 	}
 }

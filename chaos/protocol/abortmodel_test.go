@@ -13,7 +13,7 @@ func testAbort(t *testing.T, cases []abortCase) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			r, err := Explore[abortState](c.model, limit)
-			judge(t, r, err, c.want)
+			checkResult(t, r, err, c.want)
 		})
 	}
 }

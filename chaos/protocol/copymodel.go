@@ -2,79 +2,82 @@ package protocol
 
 import "fmt"
 
-// Rules says which rules of resync, dual write and commit are kept. The zero value keeps
-// all; each field is a mutant.
+// Rules switches off rules of resync, dual write and commit. The zero value keeps all rules, and each field
+// is a mutant.
 type Rules struct {
-	NoCatchUp      bool // step 4: ready without having reached what is acknowledged
-	StopAtCommit   bool // M5: the ingest stops sending to the source when it applies the commit
-	ReadyUncounted bool // I5: acknowledged without the ready target
-	NoFence        bool // step 1: the dump is asked for beside the stream
-	NoBoot         bool // M3, Q4: the commit does not say which process of the target
-	NoTenure       bool // L3: frames of an earlier ingest are taken
-	ServeOn        bool // M5: the source answers after it applied the commit
+	NoCatchUp      bool // step 4: the target is ready before it has all acknowledged batches
+	StopAtCommit   bool // M5: the ingest node stops sending to the source when it applies the commit
+	ReadyUncounted bool // I5: acknowledgements do not wait for the ready target
+	NoFence        bool // step 1: the dump request is not ordered with the frames
+	NoBoot         bool // M3, Q4: the commit does not name the target's process
+	NoTenure       bool // L3: owners accept frames of an earlier assignment epoch
+	ServeOn        bool // M5: the source keeps serving after it has applied the commit
 
-	// With hold-back:
-	HoldNothing    bool // what comes between fence and dump is not held for the target
-	FillLast       bool // the held batches go out before the fill
-	OverflowGoesOn bool // what does not fit is left out
-	AnyDump        bool // a dump of an earlier fence is taken for that of the last
-	CountedLate    bool // the target counts once it is ready, not from its fill on: clean by itself
-	ReportUnacked  bool // the report does not wait until all that was sent is acked
+	// The following apply only with Copy.Hold:
+	HoldNothing    bool // batches between the fence and the dump are not buffered for the target
+	FillLast       bool // the buffered batches are sent before the dump
+	OverflowGoesOn bool // the resync continues after an overflow, without the dropped batches
+	AnyDump        bool // a dump of an earlier fence is accepted for the latest one
+	CountedLate    bool // acknowledgements wait for the target only once it is ready; safe by itself
+	ReportUnacked  bool // the report does not wait until all sent batches are confirmed
 }
 
-// Copy is the life of one new copy: resync from the source A to the target B, dual
-// write, report and commit, with one ingest, a log that each of the four applies in its own
-// time, and one query. Every step of doc.go's table is a transition.
+// Copy models the creation of one replica: the resync from the source A to the target B, dual write, report
+// and commit. A, B, the ingest node and the router each apply the log at their own pace, and the router runs
+// one query. Every step of the table in doc.go is a transition.
 type Copy struct {
 	Rules   Rules
 	Batches uint8 // at most 3
-	Others  bool  // batches about other blocks are published, too
+	Others  bool  // the engine also publishes batches about other blocks
 	Restart bool  // B restarts once, empty
-	Crash   bool  // the ingest dies once and another takes over
-	// Hold: as the nodes do it. The stream is not paused; what comes after the fence is
-	// held for the target, at most Room batches, beyond which the fill is begun again.
-	// The target counts from its fill on, and the report waits for all that was sent.
+	Crash   bool  // the ingest node dies once and its stream fails over
+	// Hold selects the production protocol, which does not pause the stream. Batches after the fence are
+	// buffered for the target. Acknowledgements wait for the target from the dump on, and the report
+	// waits for all sent batches.
 	Hold bool
-	Room uint8
+	Room uint8 // with Hold, the buffer size in batches; an overflow restarts the resync
 }
 
-// The log.
+// Entries of the Raft log.
 const (
 	begun     = 1
 	committed = 2
 )
 
-// Ingest: what it does about the copy.
+// Modes of the ingest node.
 const (
-	single = 0 // sends to A alone
+	single = 0 // sends only to A
 	fenced = 1 // waits for the dump
-	dual   = 2
+	dual   = 2 // sends to A and B
 )
 
+// copyState is one state of the Copy model. Flags are uint8, with 1 for true.
 type copyState struct {
 	stream       stream
-	raw          uint8 // batches received and not passed on, while paused
-	a            owner
-	b            owner
-	mode, tenure uint8
-	ready, gone  uint8 // B is ready; A is not sent to any more
-	token, fence uint8 // of the last fence; batches before it
-	tries        uint8
+	raw          uint8 // batches received but not forwarded, while the stream is paused
+	a            owner // the source
+	b            owner // the target
+	mode, epoch  uint8 // the ingest node's mode and assignment epoch
+	ready, gone  uint8 // B is reported ready; the ingest node has stopped sending to A
+	token, fence uint8 // the ID of the last fence; the number of batches before it
+	tries        uint8 // number of fences sent with Hold
 	toA, toB     link
 	dump         dump
-	ack          struct{ some, tenure, boot uint8 }
-	log          uint8
-	applied      [4]uint8
-	boot         uint8 // 1 + boot id in the report
+	ack          struct{ some, epoch, boot uint8 } // B's confirmation of the resync, if some is 1
+	log          uint8                             // the last committed entry
+	applied      [4]uint8                          // the last applied entry, by actor
+	boot         uint8                             // 1 + the boot ID in the report
 	query        query
-	restarts     uint8
-	crashes      uint8
-	stopped      uint8 // A has said that it applied the commit
-	ackA, ackB   uint8 // cursors that the ingest has heard
-	acknowledged uint8
+	restarts     uint8 // remaining restarts of B
+	crashes      uint8 // remaining crashes of the ingest node
+	stopped      uint8 // the ingest node knows that A has applied the commit
+	ackA, ackB   uint8 // cursors that the owners have confirmed to the ingest node
+	acknowledged uint8 // number of acknowledged batches
 }
 
-type owner struct{ value, cursor, tenure, open, boot uint8 }
+// owner is a node's replica. value is 1 if it holds the block, cursor counts the applied batches, and open
+// is 1 if the replica is in sync.
+type owner struct{ value, cursor, epoch, open, boot uint8 }
 
 const (
 	atA = iota
@@ -99,7 +102,7 @@ func (c Copy) Start() copyState {
 
 // Check implements Model.
 func (c Copy) Check(s copyState) Fault {
-	if f := s.query.judge(s.stream); f != None {
+	if f := s.query.check(s.stream); f != None {
 		return f
 	}
 	if s.mode == dual && s.ready == 1 && s.toA.n == 0 && s.toB.n == 0 && s.raw == 0 && s.b.open == 1 && s.stream.n > 0 &&
@@ -128,8 +131,7 @@ func (c Copy) Steps(s copyState, emit func(string, copyState)) {
 
 type step = func(string, func(*copyState))
 
-// acknowledge moves on what the ingest has given back to the engine (I5). What was
-// acknowledged once stays so.
+// acknowledge advances the number of acknowledged batches (I5). It never decreases.
 func (c Copy) acknowledge(s *copyState) {
 	least := s.stream.n - s.raw
 	if s.gone == 0 {
@@ -145,13 +147,13 @@ func (c Copy) acknowledge(s *copyState) {
 	s.acknowledged = max(s.acknowledged, least)
 }
 
-// engine: it publishes a batch.
+// engine emits the steps in which the engine publishes a batch.
 func (c Copy) engine(s copyState, to step) {
 	if s.stream.n == c.Batches {
 		return
 	}
-	for deed, what := range deeds {
-		op := uint8(deed)
+	for action, what := range actions {
+		op := uint8(action)
 		if op == others && !c.Others {
 			continue
 		}
@@ -163,7 +165,7 @@ func (c Copy) engine(s copyState, to step) {
 			continue
 		}
 		to("engine "+what, func(n *copyState) {
-			m := opMessage(n.tenure, n.stream.n)
+			m := opMessage(n.epoch, n.stream.n)
 			n.stream = n.stream.publish(op)
 			if n.gone == 0 {
 				n.toA = n.toA.send(m)
@@ -171,7 +173,7 @@ func (c Copy) engine(s copyState, to step) {
 			if n.mode == dual || n.gone == 1 {
 				n.toB = n.toB.send(m)
 			}
-			if n.mode == fenced && n.stream.n-n.fence > c.Room { // overflow: begin again later
+			if n.mode == fenced && n.stream.n-n.fence > c.Room { // overflow: the resync starts over later
 				if n.mode = single; c.Rules.OverflowGoesOn {
 					n.mode, n.fence = fenced, n.stream.n
 				}
@@ -187,9 +189,9 @@ func (c Copy) logSteps(s copyState, to step) {
 	if s.mode == dual && s.ready == 1 && s.log == begun && (c.Rules.NoBoot || s.boot == s.b.boot+1) {
 		to("log: commit (M3)", func(n *copyState) { n.log = committed })
 	}
-	for who, at := range s.applied {
+	for actor, at := range s.applied {
 		if at < s.log {
-			to(actors[who]+fmt.Sprintf(" applies entry %d", at+1), func(n *copyState) { n.applied[who]++ })
+			to(actors[actor]+fmt.Sprintf(" applies entry %d", at+1), func(n *copyState) { n.applied[actor]++ })
 		}
 	}
 }
@@ -202,7 +204,7 @@ func (c Copy) ingest(s copyState, to step) {
 				to("ingest asks for a dump beside the stream", func(n *copyState) {
 					n.mode, n.ready, n.gone = fenced, 0, 0
 					n.fence = n.stream.n
-					n.dump = dump{1, n.tenure, n.token, n.a.value, n.a.cursor}
+					n.dump = dump{1, n.epoch, n.token, n.a.value, n.a.cursor}
 				})
 			}
 		case !c.Hold || s.tries < 2:
@@ -213,7 +215,7 @@ func (c Copy) ingest(s copyState, to step) {
 					n.tries++
 				}
 				n.fence = n.stream.n
-				n.toA = n.toA.send(fenceMessage(n.tenure, n.token))
+				n.toA = n.toA.send(fenceMessage(n.epoch, n.token))
 			})
 		}
 	}
@@ -239,16 +241,16 @@ func (c Copy) ingest(s copyState, to step) {
 
 func (c Copy) dumpArrives(s copyState, to step) {
 	d := s.dump
-	if s.mode != fenced || d.tenure != s.tenure || d.token != s.token && !c.Rules.AnyDump {
+	if s.mode != fenced || d.epoch != s.epoch || d.token != s.token && !c.Rules.AnyDump {
 		to("ingest drops a dump that it does not wait for", func(n *copyState) { n.dump = dump{} })
 		return
 	}
 	to("ingest fills B and goes on with both (step 3)", func(n *copyState) {
 		n.dump, n.mode = dump{}, dual
-		fill := resyncMessage(n.tenure, d.value, 0, d.cursor)
+		resync := resyncMessage(n.epoch, d.value, 0, d.cursor)
 		if !c.Hold {
-			n.toA = n.toA.ops(n.tenure, n.stream.n-n.raw, n.stream.n)
-			n.toB = n.toB.send(fill).ops(n.tenure, n.stream.n-n.raw, n.stream.n)
+			n.toA = n.toA.ops(n.epoch, n.stream.n-n.raw, n.stream.n)
+			n.toB = n.toB.send(resync).ops(n.epoch, n.stream.n-n.raw, n.stream.n)
 			n.raw = 0
 			return
 		}
@@ -257,17 +259,17 @@ func (c Copy) dumpArrives(s copyState, to step) {
 			from = n.stream.n
 		}
 		if c.Rules.FillLast {
-			n.toB = n.toB.ops(n.tenure, from, n.stream.n).send(fill)
+			n.toB = n.toB.ops(n.epoch, from, n.stream.n).send(resync)
 		} else {
-			n.toB = n.toB.send(fill).ops(n.tenure, from, n.stream.n)
+			n.toB = n.toB.send(resync).ops(n.epoch, from, n.stream.n)
 		}
 	})
 }
 
-// ackArrives: the end of the resync is acked. Ready is more (step 4).
+// ackArrives handles B's confirmation of the resync. B must also catch up to be ready (step 4).
 func (c Copy) ackArrives(s copyState, to step) {
-	if s.ack.tenure != s.tenure || s.mode != dual {
-		to("ingest drops an ack of another tenure", func(n *copyState) { n.ack.some, n.ack.tenure, n.ack.boot = 0, 0, 0 })
+	if s.ack.epoch != s.epoch || s.mode != dual {
+		to("ingest drops an ack of another tenure", func(n *copyState) { n.ack.some, n.ack.epoch, n.ack.boot = 0, 0, 0 })
 		return
 	}
 	reached := s.ackB >= s.ackA || c.Rules.NoCatchUp
@@ -277,7 +279,7 @@ func (c Copy) ackArrives(s copyState, to step) {
 	if reached {
 		to("ingest reports B ready (step 4, M3)", func(n *copyState) {
 			n.ready, n.boot = 1, n.ack.boot+1
-			n.ack.some, n.ack.tenure, n.ack.boot = 0, 0, 0
+			n.ack.some, n.ack.epoch, n.ack.boot = 0, 0, 0
 		})
 	}
 }
@@ -290,14 +292,14 @@ func (c Copy) source(s copyState, to step) {
 	switch {
 	case m.kind() == kindFence:
 		to("A dumps at the fence (step 2)", func(n *copyState) {
-			n.toA, n.dump = rest, dump{1, m.tenure(), m.token(), n.a.value, n.a.cursor}
+			n.toA, n.dump = rest, dump{1, m.epoch(), m.token(), n.a.value, n.a.cursor}
 		})
-	case m.tenure() < s.a.tenure && !c.Rules.NoTenure:
+	case m.epoch() < s.a.epoch && !c.Rules.NoTenure:
 		to("A refuses an earlier tenure (L3)", func(n *copyState) { n.toA = rest })
 	default:
 		to("A applies", func(n *copyState) {
 			n.toA = rest
-			n.a.value, n.a.cursor, n.a.tenure = n.stream.after(m.index(), n.a.value), max(n.a.cursor, m.index()+1), max(n.a.tenure, m.tenure())
+			n.a.value, n.a.cursor, n.a.epoch = n.stream.after(m.index(), n.a.value), max(n.a.cursor, m.index()+1), max(n.a.epoch, m.epoch())
 		})
 	}
 }
@@ -308,19 +310,19 @@ func (c Copy) target(s copyState, to step) {
 	}
 	m, rest := s.toB.receive()
 	switch {
-	case m.tenure() < s.b.tenure && !c.Rules.NoTenure:
+	case m.epoch() < s.b.epoch && !c.Rules.NoTenure:
 		to("B refuses an earlier tenure (L3)", func(n *copyState) { n.toB = rest })
 	case m.kind() == kindResync:
 		to("B is filled and open, and acks (step 3)", func(n *copyState) {
-			n.toB, n.b = rest, owner{m.value(), m.cursor(), m.tenure(), 1, n.b.boot}
-			n.ack.some, n.ack.tenure, n.ack.boot = 1, m.tenure(), n.b.boot
+			n.toB, n.b = rest, owner{m.value(), m.cursor(), m.epoch(), 1, n.b.boot}
+			n.ack.some, n.ack.epoch, n.ack.boot = 1, m.epoch(), n.b.boot
 		})
 	case s.b.open == 0:
 		to("B ignores a frame for a copy that is not open (L3)", func(n *copyState) { n.toB = rest })
 	default:
 		to("B applies", func(n *copyState) {
 			n.toB = rest
-			n.b.value, n.b.cursor, n.b.tenure = n.stream.after(m.index(), n.b.value), max(n.b.cursor, m.index()+1), max(n.b.tenure, m.tenure())
+			n.b.value, n.b.cursor, n.b.epoch = n.stream.after(m.index(), n.b.value), max(n.b.cursor, m.index()+1), max(n.b.epoch, m.epoch())
 		})
 	}
 }
@@ -329,9 +331,9 @@ func (c Copy) faults(s copyState, to step) {
 	if s.restarts > 0 && s.log < committed {
 		to("B restarts, empty (L2: a new boot id)", func(n *copyState) {
 			n.restarts = 0
-			n.b = owner{tenure: n.b.tenure, boot: n.b.boot + 1}
+			n.b = owner{epoch: n.b.epoch, boot: n.b.boot + 1}
 			n.toB, n.ackB = link{}, 0
-			n.ack.some, n.ack.tenure, n.ack.boot = 0, 0, 0
+			n.ack.some, n.ack.epoch, n.ack.boot = 0, 0, 0
 			if !c.Rules.NoBoot && n.mode == dual {
 				n.mode, n.ready, n.gone = single, 0, 0
 			}
@@ -340,12 +342,12 @@ func (c Copy) faults(s copyState, to step) {
 	if s.crashes > 0 && s.log < committed && (s.mode != single || s.stream.n > 0) {
 		to("the ingest dies, another takes over from A (T1, T2)", func(n *copyState) {
 			n.crashes = 0
-			n.tenure++
-			n.a.tenure = n.tenure
+			n.epoch++
+			n.a.epoch = n.epoch
 			n.mode, n.ready, n.gone, n.raw = single, 0, 0, 0
-			n.toA = n.toA.ops(n.tenure, n.a.cursor, n.stream.n)
+			n.toA = n.toA.ops(n.epoch, n.a.cursor, n.stream.n)
 			n.dump, n.ackB, n.ackA = dump{}, 0, min(n.ackA, n.a.cursor)
-			n.ack.some, n.ack.tenure, n.ack.boot = 0, 0, 0
+			n.ack.some, n.ack.epoch, n.ack.boot = 0, 0, 0
 		})
 	}
 }
@@ -353,17 +355,17 @@ func (c Copy) faults(s copyState, to step) {
 func (c Copy) reads(s copyState, to step) {
 	switch s.query.phase {
 	case 0:
-		to("a query is asked", func(n *copyState) { n.query = query{asked, n.acknowledged, 0} })
-	case asked:
+		to("a query is asked", func(n *copyState) { n.query = query{started, n.acknowledged, 0} })
+	case started:
 		switch {
 		case s.applied[atRouter] < committed:
-			if s.applied[atA] < committed || c.Rules.ServeOn { // else refused, and asked again (M5, Q2)
-				to("the query reads A", func(n *copyState) { n.query.phase, n.query.got = answered, n.a.value })
+			if s.applied[atA] < committed || c.Rules.ServeOn { // otherwise A rejects the read, which is retried (M5, Q2)
+				to("the query reads A", func(n *copyState) { n.query.phase, n.query.got = responded, n.a.value })
 			}
 		case s.applied[atB] == committed && (s.b.open == 1 || c.Rules.NoBoot): // Q2, Q4
-			to("the query reads B", func(n *copyState) { n.query.phase, n.query.got = answered, n.b.value })
+			to("the query reads B", func(n *copyState) { n.query.phase, n.query.got = responded, n.b.value })
 		}
-	case answered:
-		to("the query is judged", func(n *copyState) { n.query = query{phase: judged} })
+	case responded:
+		to("the query is judged", func(n *copyState) { n.query = query{phase: checked} })
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// -deep looks at the larger bounds as well: minutes and some GB.
+// -deep also explores the larger bounds, which takes minutes and several GB.
 var deep = flag.Bool("deep", false, "explore the larger bounds")
 
 const limit = 40_000_000
@@ -13,7 +13,7 @@ const limit = 40_000_000
 type copyCase struct {
 	name  string
 	model Copy
-	want  []Fault // any of them; none = clean
+	want  []Fault // any one of these; empty means that no fault is expected
 }
 
 func testCopy(t *testing.T, cases []copyCase) {
@@ -21,12 +21,12 @@ func testCopy(t *testing.T, cases []copyCase) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			r, err := Explore[copyState](c.model, limit)
-			judge(t, r, err, c.want)
+			checkResult(t, r, err, c.want)
 		})
 	}
 }
 
-func judge(t *testing.T, r Result, err error, want []Fault) {
+func checkResult(t *testing.T, r Result, err error, want []Fault) {
 	t.Helper()
 	switch {
 	case err != nil:
@@ -78,8 +78,8 @@ func TestCopyHeldBack(t *testing.T) {
 }
 
 func TestCopyHeldBackMutants(t *testing.T) {
-	held := func(others bool, room uint8, r Rules) Copy {
-		return Copy{Batches: 2, Others: others, Hold: true, Room: room, Rules: r}
+	held := func(others bool, capacity uint8, r Rules) Copy {
+		return Copy{Batches: 2, Others: others, Hold: true, Room: capacity, Rules: r}
 	}
 	restarts, dies := held(false, 3, Rules{NoBoot: true}), held(false, 3, Rules{NoTenure: true})
 	restarts.Restart, dies.Crash = true, true

@@ -1,54 +1,53 @@
-// Package protocol looks at every order in which the steps of a copy can happen: the
-// moving of content from one owner (A) to another (B) while events and a query go on. Two
-// models, explored completely within small bounds, hold every answer against what the
-// cluster promises (I5):
+// Package protocol model-checks the move of a replica from one owner (A) to another (B), concurrent with
+// engine events and a query. Two models are explored exhaustively within small bounds, and every response
+// is checked against the cluster's guarantees (I5):
 //
-//   - [Copy]: resync, dual write, report and commit, with a log that each actor applies in
-//     its own time; the target may restart, the ingest may die and be replaced.
-//   - [Abort]: a move that is begun, aborted and begun again, with lag at every actor.
+//   - [Copy]: resync, dual write, report and commit. Each actor applies the Raft log at its own pace. The
+//     target may restart, and the ingest node may die and be replaced.
+//   - [Abort]: a move is begun, aborted and begun again, and every actor may lag.
 //
-// A model is about one block of one stream. Streams do not touch each other's copies (I2)
-// and promises are made claim by claim, so one stands for all. Batches about other
-// blocks are part of it where a gap would otherwise be hidden by what follows.
+// A model covers one block of one stream. That is sufficient, because slots are independent (I2) and the
+// guarantees apply to each claim separately. Batches about other blocks are included where a later batch
+// would otherwise hide a gap.
 //
-// What is not here: names and how they are rebuilt, replay after a takeover, tiers,
-// and what is argued with clocks (leases). The package has no code that runs in a node.
+// The models omit block names and their reconstruction, replay after a failover, tiers, and rules that
+// depend on clocks (leases). They are pure, and no code of this package runs in a node.
 //
 // # Rules and steps
 //
-//	rule                                      step, and the mutant that breaks it
-//	Resync 1, fence in stream order           "ingest sends the fence"; NoFence: the dump lacks what was under way
-//	Resync 2, one moment of one lane          "A dumps at the fence"
-//	Resync 3, reset, content, then both       "ingest fills B and goes on with both"; NoReset, FillLast
-//	Resync 4, ready = caught up               "ingest reports B ready"; NoCatchUp, ReportUnacked
-//	Resync 5, too much waits: begin again     overflow in "engine ..."; OverflowGoesOn, AnyDump
-//	M2 begin, M3 report and commit            "log: begin", "log: commit"; NoBoot: a report for a process that is gone
-//	M4 an abort closes no newer copy          "B applies entry 2"; AbortCloses
+//	rule                                      step in a trace; mutants that break the rule
+//	Resync 1, fence in stream order           "ingest sends the fence"; NoFence: the dump lacks frames in flight
+//	Resync 2, the dump is atomic              "A dumps at the fence"
+//	Resync 3, reset, content, dual write      "ingest fills B and goes on with both"; NoReset, FillLast
+//	Resync 4, ready means caught up           "ingest reports B ready"; NoCatchUp, ReportUnacked
+//	Resync 5, start over on buffer overflow   overflow in "engine ..."; OverflowGoesOn, AnyDump
+//	M2 begin, M3 report and commit            "log: begin", "log: commit"; NoBoot: a report for a dead process
+//	M4 an abort spares newer replicas         "B applies entry 2"; AbortCloses
 //	M5 the source stops serving first         "the query reads A", "ingest hears that A serves no more"; ServeOn, StopAtCommit
-//	I5 acknowledged = acked by all that count (the acknowledged cursor); ReadyUncounted
-//	L2 a new boot id closes its copies        "B restarts"; NoBoot
-//	L3 tenure and openness are checked        "A refuses", "B refuses", "B ignores"; NoTenure
-//	T1, T2 takeover from the open copy        "the ingest dies"
-//	Q2, Q4 a query reads who is ready         "the query reads B"; NoBoot
+//	I5 all counted owners have confirmed      (the acknowledged cursor); ReadyUncounted
+//	L2 a new boot ID invalidates replicas     "B restarts"; NoBoot
+//	L3 epoch and sync state are checked       "A refuses", "B refuses", "B ignores"; NoTenure
+//	T1, T2 failover from an in-sync replica   "the ingest dies"
+//	Q2, Q4 a query reads only ready owners    "the query reads B"; NoBoot
 //
-// # Holding back instead of pausing
+// # Buffering instead of pausing
 //
-// The rule pauses the stream between fence and fill. Nodes do not: batches go on to the
-// source, and those after the fence are held for the target and follow its fill, so that the
-// target gets the same sequence. With Hold the models do that, with a bound beyond which
-// the held batches are dropped and the fill is begun again; the target counts for what is
-// acknowledged from its fill on, and the report waits until all that was sent is acked. It is
-// as clean as the pause. Two findings:
+// The basic protocol pauses the stream from the fence until the dump has been sent to the target. Nodes do
+// not pause. They keep sending batches to the source, buffer those after the fence, and send them to the
+// target after the dump, so the target gets the same sequence. The Hold option models this. If the buffer
+// overflows, it is dropped and the resync starts over. Acknowledgements wait for the target from the dump
+// on, and the report waits until the target has confirmed every batch. This variant is as safe as pausing,
+// under two conditions:
 //
-//   - A dump must be that of the last fence, once a fill can be begun again (AnyDump).
-//   - The report must wait for all acks (ReportUnacked). As long as it does, it is no harm to
-//     count the target only once it is ready (CountedLate alone is clean).
+//   - The dump must belong to the latest fence, because a resync can start over (AnyDump).
+//   - The report must wait for all confirmations (ReportUnacked). If it does, acknowledgements may ignore
+//     the target until it is ready (CountedLate alone is safe).
 //
-// Two defences are not needed for safety, and stay: acks that say which move they are
-// for, and closed copies that take no frames (AcksUnmarked and ClosedTakes are clean).
+// Nodes keep two defences that safety does not require: confirmations name their move, and out-of-sync
+// replicas reject frames (AcksUnmarked and ClosedTakes are safe).
 //
 // # Bounds
 //
-// Tests explore up to two batches; -deep goes to three, and to restart and crash
-// together: make protocol.
+// The tests explore up to two batches. With -deep (make protocol) they explore three batches, and a
+// restart combined with a crash.
 package protocol

@@ -2,39 +2,38 @@ package protocol
 
 import "fmt"
 
-// Fault is what a model must never show.
+// Fault is a violation of a guarantee.
 type Fault string
 
 // The faults.
 const (
 	None Fault = ""
-	// Over: an answer is more than what the claims that are not taken back justify.
+	// Over means that a response counts a block that was never stored or whose removal was acknowledged.
 	Over Fault = "over"
-	// Under: a complete answer is less than what is acknowledged.
+	// Under means that a complete response omits a block whose store was acknowledged.
 	Under Fault = "under"
-	// Parity: all is delivered, and the copy is not what the stream says.
+	// Parity means that the replica differs from the stream after all messages were delivered.
 	Parity Fault = "parity"
 )
 
-// Model is a system of which every state that can be reached is looked at. States are
-// values: two that are equal are one.
+// Model is a state machine for Explore. States are values, and equal states are visited once.
 type Model[S comparable] interface {
-	// Start is the state in which nothing has happened.
+	// Start returns the initial state.
 	Start() S
-	// Steps calls to with every state that one step of anybody leads to.
+	// Steps calls to for every state that one step of any actor leads to.
 	Steps(s S, to func(step string, next S))
-	// Check says what is wrong with a state.
+	// Check returns the fault of a state, or None.
 	Check(s S) Fault
 }
 
-// Result is what an exploration has found.
+// Result is the outcome of an exploration.
 type Result struct {
 	States int
-	Fault  Fault    // the first, None when the model is clean
-	Trace  []string // the steps to it, as few as there can be
+	Fault  Fault    // the first fault found, or None
+	Trace  []string // a shortest sequence of steps to the fault
 }
 
-// String is the result in one line and the trace below it.
+// String formats the result as one line, followed by the trace.
 func (r Result) String() string {
 	if r.Fault == None {
 		return fmt.Sprintf("%d states, clean", r.States)
@@ -46,8 +45,8 @@ func (r Result) String() string {
 	return s
 }
 
-// Explore looks at all states, breadth first, until one has a fault. More than limit
-// states are an error: then nothing is proved.
+// Explore visits all reachable states breadth first, until one has a fault. It returns an error if there are
+// more than limit states, because the exploration then proves nothing.
 func Explore[S comparable](m Model[S], limit int) (Result, error) {
 	type origin struct {
 		from int32

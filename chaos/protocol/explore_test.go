@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// ring counts from 0 to n-1 by ones and by twos; one number is wrong.
+// ring counts modulo n in steps of one or two. The state wrong has a fault.
 type ring struct{ n, wrong int }
 
 func (r ring) Start() int { return 0 }
@@ -43,20 +43,20 @@ func TestExplore(t *testing.T) {
 	}
 }
 
-// TestEnvelope holds the judge itself to worked cases.
+// TestEnvelope tests the check of responses with worked examples.
 func TestEnvelope(t *testing.T) {
 	for _, c := range []struct {
-		deeds      string // s stores, r removes, o others
+		actions    string // s stores, r removes, o others
 		acked, got uint8
 		want       Fault
 	}{
 		{"", 0, 0, None},
 		{"", 0, 1, Over},
 		{"s", 0, 1, None},
-		{"s", 0, 0, None}, // not acknowledged: late is allowed
+		{"s", 0, 0, None}, // an unacknowledged store may be missing
 		{"s", 1, 0, Under},
 		{"sr", 1, 1, None}, // the removal is not acknowledged
-		{"sr", 1, 0, None}, // but under way
+		{"sr", 1, 0, None}, // but it may have been applied
 		{"sr", 2, 1, Over},
 		{"sr", 2, 0, None},
 		{"srs", 2, 1, None},
@@ -66,22 +66,22 @@ func TestEnvelope(t *testing.T) {
 		{"or", 2, 1, Over},
 	} {
 		var s stream
-		for _, d := range c.deeds {
+		for _, d := range c.actions {
 			s = s.publish(uint8(strings.IndexRune("rso", d)))
 		}
-		if got := (query{answered, c.acked, c.got}).judge(s); got != c.want {
-			t.Errorf("%q, %d acknowledged, answer %d: %q, want %q", c.deeds, c.acked, c.got, got, c.want)
+		if got := (query{responded, c.acked, c.got}).check(s); got != c.want {
+			t.Errorf("%q, %d acknowledged, answer %d: %q, want %q", c.actions, c.acked, c.got, got, c.want)
 		}
 	}
-	// A message keeps what it says.
+	// Messages round-trip their fields.
 	m := resyncMessage(1, 1, 2, 3)
-	if m.kind() != kindResync || m.tenure() != 1 || m.value() != 1 || m.token() != 2 || m.cursor() != 3 {
+	if m.kind() != kindResync || m.epoch() != 1 || m.value() != 1 || m.token() != 2 || m.cursor() != 3 {
 		t.Errorf("resync message %08b", m)
 	}
-	if m := opMessage(1, 2); m.kind() != kindOp || m.tenure() != 1 || m.index() != 2 {
+	if m := opMessage(1, 2); m.kind() != kindOp || m.epoch() != 1 || m.index() != 2 {
 		t.Errorf("op message %08b", m)
 	}
-	if m := fenceMessage(1, 2); m.kind() != kindFence || m.tenure() != 1 || m.token() != 2 {
+	if m := fenceMessage(1, 2); m.kind() != kindFence || m.epoch() != 1 || m.token() != 2 {
 		t.Errorf("fence message %08b", m)
 	}
 }

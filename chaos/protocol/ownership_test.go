@@ -10,8 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/internal/overlay"
 )
 
-// The explorer in package transfer must find each of its rules missing. It is run from here,
-// because only packages under chaos may import overlay.
+// The explorer in package transfer detects the removal of each of its rules. The test is here because only
+// packages under chaos may import overlay.
 func TestOwnershipMutants(t *testing.T) {
 	const pkg, variable = "cluster/internal/transfer/", "KVCLUSTER_TRANSFER_MUTANT"
 	const stale = "an unmarked read lacks an acknowledged batch"

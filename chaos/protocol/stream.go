@@ -1,7 +1,7 @@
 package protocol
 
-// stream is what an engine has published, as far as one block is concerned: each batch
-// stores it, removes it, or is about others.
+// stream is the n batches that an engine has published. Bit i of stores or removes is set if batch i stores
+// or removes the modeled block. Other batches concern other blocks.
 type stream struct{ n, stores, removes uint8 }
 
 const (
@@ -10,10 +10,10 @@ const (
 	others  = 2
 )
 
-var deeds = [...]string{"removes", "stores", "does other things"}
+var actions = [...]string{"removes", "stores", "does other things"}
 
-func (s stream) publish(deed uint8) stream {
-	switch deed {
+func (s stream) publish(action uint8) stream {
+	switch action {
 	case stores:
 		s.stores |= 1 << s.n
 	case removes:
@@ -23,12 +23,12 @@ func (s stream) publish(deed uint8) stream {
 	return s
 }
 
-// after returns what is held once batch i is applied to what was held before.
+// after returns whether the block is held after batch i, given whether it was held before.
 func (s stream) after(i, before uint8) uint8 {
 	return before&^(s.removes>>i) | s.stores>>i&1
 }
 
-// last returns what is held once all is applied.
+// last returns whether the block is held after all batches.
 func (s stream) last() uint8 {
 	held := uint8(0)
 	for i := range s.n {
@@ -37,7 +37,7 @@ func (s stream) last() uint8 {
 	return held
 }
 
-// held reports whether a store below limit is not taken back by a removal below end.
+// held reports whether a store in the first limit batches has no later removal in the first end batches.
 func (s stream) held(limit, end uint8) bool {
 	gone := s.removes & (1<<end - 1)
 	for i := range min(limit, s.n) {
@@ -48,24 +48,24 @@ func (s stream) held(limit, end uint8) bool {
 	return false
 }
 
-// query is one question about the block.
+// query is one read of the block.
 type query struct {
-	phase uint8 // 0 not asked, asked, answered, judged
-	acked uint8 // batches that were acknowledged when it was asked
-	got   uint8
+	phase uint8 // 0 before it starts, then started, responded, checked
+	acked uint8 // number of batches that were acknowledged at its start
+	got   uint8 // 1 if the response counts the block
 }
 
 const (
-	asked    = 1
-	answered = 2
-	judged   = 3
+	started   = 1
+	responded = 2
+	checked   = 3
 )
 
-// judge holds an answer against the envelope (I5): never more than the claims of which
-// no removal is acknowledged, never less than what is acknowledged.
-func (q query) judge(s stream) Fault {
+// check compares a response with the envelope (I5). The response may count the block only if a store has no
+// acknowledged removal, and must count it if an acknowledged store has no removal.
+func (q query) check(s stream) Fault {
 	switch {
-	case q.phase != answered:
+	case q.phase != responded:
 	case q.got == 1 && !s.held(s.n, min(q.acked, s.n)):
 		return Over
 	case q.got == 0 && s.held(q.acked, s.n):
@@ -74,29 +74,29 @@ func (q query) judge(s stream) Fault {
 	return None
 }
 
-// message is one on a link, packed: kind (2), tenure (1), and what the kind has.
+// message is a link message, packed as kind (2 bits), epoch (1 bit) and the payload of its kind.
 type message uint8
 
 const (
-	kindOp     = 0 // index of the batch (4)
-	kindFence  = 1 // token (2) above two bits of nothing
-	kindResync = 2 // value (1), token (2), cursor (2): in this order
+	kindOp     = 0 // batch index (4 bits)
+	kindFence  = 1 // token (2 bits), then 2 unused bits
+	kindResync = 2 // value (1 bit), token (2 bits), cursor (2 bits)
 )
 
-func opMessage(tenure, i uint8) message        { return message(kindOp<<6 | tenure<<5 | i) }
-func fenceMessage(tenure, token uint8) message { return message(kindFence<<6 | tenure<<5 | token<<2) }
-func resyncMessage(tenure, value, token, cursor uint8) message {
-	return message(kindResync<<6 | tenure<<5 | value<<4 | token<<2 | cursor)
+func opMessage(epoch, i uint8) message        { return message(kindOp<<6 | epoch<<5 | i) }
+func fenceMessage(epoch, token uint8) message { return message(kindFence<<6 | epoch<<5 | token<<2) }
+func resyncMessage(epoch, value, token, cursor uint8) message {
+	return message(kindResync<<6 | epoch<<5 | value<<4 | token<<2 | cursor)
 }
 
 func (m message) kind() uint8   { return uint8(m >> 6) }
-func (m message) tenure() uint8 { return uint8(m >> 5 & 1) }
+func (m message) epoch() uint8  { return uint8(m >> 5 & 1) }
 func (m message) index() uint8  { return uint8(m & 15) }
 func (m message) value() uint8  { return uint8(m >> 4 & 1) }
 func (m message) token() uint8  { return uint8(m >> 2 & 3) }
 func (m message) cursor() uint8 { return uint8(m & 3) }
 
-// link is messages under way, in order.
+// link is a FIFO queue of messages in flight.
 type link struct {
 	n   uint8
 	all [11]message
@@ -108,15 +108,15 @@ func (l link) send(m message) link {
 	return l
 }
 
-// ops sends the batches from one to another.
-func (l link) ops(tenure, from, to uint8) link {
+// ops sends the batches in [from, to).
+func (l link) ops(epoch, from, to uint8) link {
 	for i := from; i < to; i++ {
-		l = l.send(opMessage(tenure, i))
+		l = l.send(opMessage(epoch, i))
 	}
 	return l
 }
 
-// receive takes the first message out.
+// receive returns the first message and the link without it.
 func (l link) receive() (message, link) {
 	m := l.all[0]
 	copy(l.all[:], l.all[1:])
@@ -125,5 +125,5 @@ func (l link) receive() (message, link) {
 	return m, l
 }
 
-// dump is content on its way from the owner to the ingest.
-type dump struct{ some, tenure, token, value, cursor uint8 }
+// dump is a replica's content in flight from the source to the ingest node. It exists if some is 1.
+type dump struct{ some, epoch, token, value, cursor uint8 }
