@@ -1,40 +1,34 @@
-// Package model is the judge of whole systems: it is fed the events that engines
-// sent and says what a query must answer. It shares no code with ingest or index,
-// not even the hash of a block's tokens.
+// Package model is the test oracle for scores. It receives the events that engines sent and computes the
+// correct result of a query. It shares no code with ingest or the index, not even the hash of a block's
+// tokens.
 //
-// One Model is one index group. A holder is whatever names one cache: a slot, or an
-// instance and rank; a life that ended is removed, its successor is another Life of
-// the caller's or the same holder after Remove.
+// One Model is one index group. A holder is any key that identifies one cache, such as a slot or an instance
+// and rank. When an incarnation ends, the caller calls Remove and may then reuse the holder.
 //
-// # What is true
+// # Definitions
 //
-//   - A claim is one (holder, tier, engine hash). A removal ends exactly that claim,
-//     however often it was stored (or, with CountCopies, after as many removals as
-//     stores).
-//   - An engine hash stands for a path: the path of its parent and the block's own
-//     local hash. It is fixed by the store that made the claim.
-//   - A holder holds a block of a query in a tier if at least one live claim of that
-//     tier has the path up to that block.
-//   - held: the number of leading blocks of a query that a holder holds. An exact
-//     index answers held, neither more nor less.
-//   - reachable: the number of leading blocks that were each stored through a
-//     reachable parent and not cut off since, where a removal cuts off everything
-//     below it. Anything from reachable to held is within the contract of indexes
-//     that do not fill holes; above held is wrong for all.
-//   - Tier walk: each tier continues where the one before ended.
+//   - A claim is one (holder, tier, engine hash). A removal ends exactly that claim, however often it was
+//     stored. With CountCopies, it ends after as many removals as stores.
+//   - An engine hash identifies a path: its parent's path and the block's own local hash. The store that
+//     created the claim fixes the path.
+//   - A holder holds a block of a query in a tier if at least one live claim of that tier has the path up to
+//     that block.
+//   - held is the number of leading blocks of a query that a holder holds. An exact index returns held.
+//   - reachable is the number of leading blocks that were each stored below a reachable parent and have not
+//     been detached since. A removal detaches all descendants of a block. An index that does not repair holes
+//     may return any score from reachable to held. A score above held is always wrong.
+//   - In a tier walk, each tier continues where the previous one ended.
 //
-// # What is not credited
+// # Blocks that are not credited
 //
-//   - Orphans: blocks stored under a hash that the holder does not have. They wait,
-//     without limit, and attach when the parent appears.
-//   - Contradictions: a store that gives a hash another path of engine hashes than
-//     it has, in which a hash follows itself or comes twice, or that gives an orphan
-//     another parent, is left out whole; all its hashes are tainted for the life of
-//     the holder, as is everything stored under them. Claims made before stay, and
-//     stay removable.
+//   - An orphan is a block stored below a hash that the holder does not have. Orphans wait without limit,
+//     and are attached when the parent appears.
+//   - A contradiction is a store that gives a hash a different path of engine hashes, contains a hash twice
+//     or as its own parent, or gives an orphan a different parent. The whole store is rejected. Its hashes,
+//     and everything stored below them, are tainted until the holder is removed. Earlier claims remain and
+//     can still be removed.
 //
-// # What it does not do
+// # Limits
 //
-// It forgets no path and is made for judging, not for serving. One goroutine at a
-// time may use it.
+// A Model never frees a path, so it is suitable only for tests. It is not safe for concurrent use.
 package model

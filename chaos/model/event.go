@@ -6,7 +6,7 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// Kind is what an event says.
+// Kind is the type of an event.
 type Kind uint8
 
 // The kinds of event.
@@ -16,15 +16,15 @@ const (
 	Cleared      // everything of the holder, in one tier or in all
 )
 
-// Tiers, in the order of the walk. They are numbers of their own so that this
-// package depends on nothing that it judges; they equal those of the index.
+// Tiers, in the order of the walk. They equal the index's tiers, but are declared here so that the oracle
+// imports no code under test.
 const (
 	Device = iota
 	Host
 	Disk
 	External
 	NumTiers = 4
-	AllTiers = 0xff // of Cleared only
+	AllTiers = 0xff // only for Cleared
 )
 
 // Event is one event of one holder.
@@ -42,17 +42,17 @@ type Event struct {
 	Locals    []uint64
 	Tokens    []uint32
 	BlockSize int
-	// Lora and Salt name the namespace; empty means the parent's, or none at a root.
+	// Lora and Salt select the namespace. An empty value inherits the parent's, or means none at a root.
 	Lora, Salt string
-	// Placeholder: the hashes alone. It gives a further tier to those that are
-	// claimed already or wait for their parent.
+	// Placeholder marks a store that carries only hashes. It adds the tier to blocks that are already
+	// claimed or orphaned.
 	Placeholder bool
 }
 
-// namespace is what a block's tokens are hashed with.
+// namespace determines the seed of a block's local hash.
 type namespace struct{ lora, salt string }
 
-// under returns the namespace of a block whose event names n below a parent in p.
+// under returns n with its empty fields inherited from the parent's namespace p.
 func (n namespace) under(p namespace) namespace {
 	if n.lora == "" {
 		n.lora = p.lora
@@ -97,12 +97,12 @@ func blockHash(tokens []uint32, seed uint64) uint64 {
 	return xxh3.HashSeed(raw, seed)
 }
 
-// block is one block of a store whose place may not be known yet.
+// block is one block of a store. Its path may not be known yet.
 type block struct {
 	engine uint64
-	local  uint64   // if tokens is nil
-	tokens []uint32 // else
-	named  namespace
+	local  uint64 // valid if tokens is nil
+	tokens []uint32
+	named  namespace // as given in the event, before inheritance
 }
 
 func (e *Event) block(i int) block {
@@ -115,7 +115,7 @@ func (e *Event) block(i int) block {
 	return b
 }
 
-// localIn is the block's local hash in the namespace where it turned out to lie.
+// localIn returns the block's local hash in its final namespace n.
 func (b *block) localIn(n namespace) uint64 {
 	if b.tokens == nil {
 		return b.local

@@ -2,16 +2,16 @@ package model
 
 import "slices"
 
-// Config has the choices that change what is true.
+// Config selects the semantics of a model.
 type Config struct {
-	// CountCopies: a claim ends with as many removals as there were stores.
+	// CountCopies makes a claim end only after as many removals as stores.
 	CountCopies bool
 }
 
-// Model is the truth about one index group whose holders are named by H.
+// Model is the expected content of one index group. H identifies a holder.
 type Model[H comparable] struct {
 	config  Config
-	paths   paths
+	paths   paths // paths of local hashes, shared by all holders
 	holders map[H]*holder
 }
 
@@ -20,8 +20,8 @@ func New[H comparable](c Config) *Model[H] {
 	return &Model[H]{config: c, paths: newPaths(), holders: map[H]*holder{}}
 }
 
-// path is the number of a path of local hashes, 0 for the empty one. Paths are kept
-// for ever, so equal numbers mean equal paths and nothing is hashed.
+// path is the ID of an interned sequence of hashes; 0 is the empty one. Paths are never freed and IDs are not
+// hashes, so equal IDs mean equal paths.
 type path int
 
 type edge struct {
@@ -29,6 +29,7 @@ type edge struct {
 	block uint64
 }
 
+// paths interns paths. Each path is its parent path plus one block.
 type paths struct {
 	number map[edge]path
 	edges  []edge // by path
@@ -36,7 +37,7 @@ type paths struct {
 
 func newPaths() paths { return paths{number: map[edge]path{}, edges: make([]edge, 1)} }
 
-// child returns the path that continues another one by a block.
+// child returns the path that extends above by one block.
 func (p *paths) child(above path, block uint64) path {
 	e := edge{above, block}
 	n, ok := p.number[e]
@@ -59,23 +60,24 @@ func (p *paths) blocks(n path) (out []uint64) {
 
 // claim is one engine hash of a holder, in all the tiers that it is held in.
 type claim struct {
-	at        path // in local hashes
-	lineage   path // in engine hashes, from a root that stands for the namespace
+	at        path // path of local hashes
+	lineage   path // path of engine hashes, starting at the namespace's root
 	namespace namespace
-	copies    [NumTiers]int // 0 = not held in this tier
+	copies    [NumTiers]int // 0 means not held in that tier
 }
 
 func (c *claim) live() bool { return c.copies != [NumTiers]int{} }
 
+// holder is the content of one cache.
 type holder struct {
 	claims  map[uint64]*claim          // by engine hash
 	cover   map[path]*[NumTiers]int    // live claims on a path, by tier
 	orphans map[uint64]*orphan         // by engine hash
 	waiting map[uint64]map[uint64]bool // parent -> orphans below it
-	tainted map[uint64]bool
-	// reachable paths of the device tier, with what is reachable below each.
+	tainted map[uint64]bool            // hashes from or below a contradiction
+	// reachable maps each reachable path of the device tier to its reachable children.
 	reachable map[path]map[path]bool
-	// lineages numbers the paths in engine hashes; its roots are namespaces.
+	// lineages interns the paths of engine hashes. roots numbers the namespaces, which are their roots.
 	lineages paths
 	roots    map[namespace]uint64
 }
@@ -97,8 +99,8 @@ func newHolder() *holder {
 	}
 }
 
-// Apply takes one event of a holder, in the order in which the engine sent it. It
-// reports whether the event was taken; a contradiction is not.
+// Apply applies one event of a holder. Events must be applied in the engine's order. It returns false if it
+// rejects the event as a contradiction.
 func (m *Model[H]) Apply(h H, e Event) bool {
 	o := m.holder(h)
 	switch e.Kind {
@@ -118,10 +120,10 @@ func (m *Model[H]) Apply(h H, e Event) bool {
 	return true
 }
 
-// Remove ends the holder: an unregistered rank, or a life that is over.
+// Remove deletes a holder, as when its rank is unregistered or its incarnation ends.
 func (m *Model[H]) Remove(h H) { delete(m.holders, h) }
 
-// Holders are those that any event came for and that were not removed.
+// Holders returns the holders that have had an event and have not been removed since.
 func (m *Model[H]) Holders() []H {
 	out := make([]H, 0, len(m.holders))
 	for h := range m.holders {
@@ -130,7 +132,7 @@ func (m *Model[H]) Holders() []H {
 	return out
 }
 
-// hold adds a claim's tier.
+// hold adds a tier to a claim. If count is set, a repeated store adds a copy.
 func (o *holder) hold(c *claim, tier int, count bool) {
 	if c.copies[tier] > 0 {
 		if count {
@@ -145,7 +147,7 @@ func (o *holder) hold(c *claim, tier int, count bool) {
 	o.cover[c.at][tier]++
 }
 
-// remove ends one claim of one tier, or takes one of its copies.
+// remove ends the claim of a hash in one tier. If count is set, it removes only one copy.
 func (o *holder) remove(hash uint64, tier int, count bool) {
 	if w := o.orphans[hash]; w != nil {
 		if w.copies[tier] > 0 {
@@ -179,7 +181,7 @@ func (o *holder) end(hash uint64, c *claim, tier int) {
 		delete(o.claims, hash)
 	}
 	if tier == Device && !o.holds(c.at, Device) {
-		o.cut(c.at)
+		o.detach(c.at)
 	}
 }
 

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// The tests name blocks by small numbers: a path 1 2 3 has the local hashes 1, 2, 3
-// and its engine hash is written as a decimal number of its blocks, 123.
+// The tests use small numbers as local hashes. A path's engine hash has two decimal digits per block, so the
+// path 1 2 3 has the hash 10203.
 
 func hash(blocks ...uint64) (h uint64) {
 	for _, b := range blocks {
@@ -16,7 +16,7 @@ func hash(blocks ...uint64) (h uint64) {
 	return h
 }
 
-// stored stores blocks under a path.
+// stored returns an event that stores blocks below a path.
 func stored(tier int, under []uint64, blocks ...uint64) Event {
 	e := Event{Kind: Stored, Tier: tier, HasParent: len(under) > 0, Parent: hash(under...)}
 	p := slices.Clone(under)
@@ -38,7 +38,7 @@ func removed(tier int, paths ...[]uint64) Event {
 
 func p(blocks ...uint64) []uint64 { return blocks }
 
-// check asks for the bounds of one query after each of some events.
+// check is an event and the expected bounds of a query after it.
 type check struct {
 	event           Event
 	query           []uint64
@@ -69,7 +69,7 @@ func TestHeldAndReachable(t *testing.T) {
 	})
 }
 
-// Event sequences on which other indexes over-counted, with the right values.
+// Event sequences on which other indexes over-counted, with the correct scores.
 func TestPublishedSequences(t *testing.T) {
 	t.Run("grouped removal", func(t *testing.T) {
 		q := p(1, 2)
@@ -94,8 +94,8 @@ func TestPublishedSequences(t *testing.T) {
 	})
 }
 
-// Two physical copies of one block: with set semantics one removal ends the claim,
-// with counting the second does.
+// A block has two physical copies. With set semantics the first removal ends the claim, and with counting
+// the second does.
 func TestCopies(t *testing.T) {
 	q := p(1, 2, 3, 4, 5, 6, 7)
 	for _, c := range []struct {
@@ -153,7 +153,7 @@ func TestTierWalk(t *testing.T) {
 	}
 }
 
-// The 4,096 patterns of three tiers and four blocks, against the text of the rule.
+// All 4,096 patterns of three tiers and four blocks match the definition of the tier walk.
 func TestTierPatterns(t *testing.T) {
 	q := p(1, 2, 3, 4)
 	m := New[int](Config{})
@@ -162,7 +162,7 @@ func TestTierPatterns(t *testing.T) {
 			for tier := range 3 {
 				if s>>(3*i+tier)&1 == 1 {
 					m.Apply(s, Event{Kind: Stored, Tier: tier, Engines: []uint64{1, 2, 3, 4}[:i+1], Locals: q[:i+1]})
-					for j := range i { // the blocks above were only needed to name the place
+					for j := range i { // the ancestors were stored only to establish the path
 						if s>>(3*j+tier)&1 == 0 {
 							m.Apply(s, Event{Kind: Removed, Tier: tier, Engines: []uint64{uint64(j + 1)}})
 						}
@@ -224,7 +224,7 @@ func TestOrphans(t *testing.T) {
 	}
 }
 
-// Hashes that name a block's content only, not its prefix.
+// The hashes in this test identify only a block's content, not its prefix.
 func TestContradictions(t *testing.T) {
 	store := func(parent uint64, blocks ...uint64) Event {
 		return Event{Kind: Stored, HasParent: parent != 0, Parent: parent, Engines: blocks, Locals: blocks}
@@ -237,17 +237,17 @@ func TestContradictions(t *testing.T) {
 		held  int
 	}{
 		{store(0, 5, 6), true, p(5, 6), 2},
-		{store(5, 5), false, p(5, 5), 1},          // follows itself
-		{store(0, 7, 8, 7), false, p(7, 8), 0},    // comes twice
-		{store(0, 9), true, p(9), 1},              // the rest of the stream goes on
+		{store(5, 5), false, p(5, 5), 1},          // its own parent
+		{store(0, 7, 8, 7), false, p(7, 8), 0},    // occurs twice
+		{store(0, 9), true, p(9), 1},              // later stores are unaffected
 		{store(9, 6), false, p(9, 6), 1},          // another parent than before
 		{store(9, 7), true, p(9, 7), 1},           // tainted
 		{store(7, 10), true, p(9, 7, 10), 1},      // below a tainted one
-		{store(0, 10), true, p(10), 0},            // tainted in turn
+		{store(0, 10), true, p(10), 0},            // tainted by the previous step
 		{store(9, 11, 12), true, p(9, 11, 12), 3}, // untouched
-		{store(0, 5, 6), true, p(5, 6), 2},        // claims made before stay
+		{store(0, 5, 6), true, p(5, 6), 2},        // earlier claims remain
 		{Event{Kind: Removed, Engines: p(6)}, true, p(5, 6), 1},
-		{store(5, 6), true, p(5, 6), 1},      // and are not made again
+		{store(5, 6), true, p(5, 6), 1},      // but are not created again
 		{store(40, 41), true, p(40, 41), 0},  // an orphan
 		{store(42, 41), false, p(40, 41), 0}, // with another parent
 		{store(0, 40), true, p(40, 41), 1},   // is not attached

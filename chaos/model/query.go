@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Walk is the tier walk of one holder: Walk[Device] is the device score, and
-// Walk[t] how far the holder gets when tier t continues where tier t-1 ended.
+// Walk is the tier walk of one holder, in blocks. Walk[Device] is the device score, and Walk[t] is the
+// length of the match when tier t continues where tier t-1 ended.
 type Walk [NumTiers]int
 
 // Walk returns the tier walk of a query, given by the local hashes of its blocks.
@@ -29,11 +29,10 @@ func (m *Model[H]) Walk(h H, locals []uint64) (w Walk) {
 	return w
 }
 
-// Held is the device score of a query.
+// Held returns the device score of a query.
 func (m *Model[H]) Held(h H, locals []uint64) int { return m.Walk(h, locals)[Device] }
 
-// Bounds returns what a device score may be at least and at most in the contract of
-// indexes that do not fill holes.
+// Bounds returns the lowest and highest device score that an index may return if it does not repair holes.
 func (m *Model[H]) Bounds(h H, locals []uint64) (reachable, held int) {
 	held = m.Held(h, locals)
 	o := m.holders[h]
@@ -66,10 +65,10 @@ func (m *Model[H]) Scores(locals []uint64) map[H]Walk {
 	return out
 }
 
-// State is what a model knows of one engine hash of a holder.
+// State is the state of one engine hash of a holder.
 type State uint8
 
-// The states of a hash. A tainted hash that is claimed still, from before, is Held.
+// The states of a hash. A tainted hash that still has an earlier claim is Held.
 const (
 	Unknown State = iota
 	Held
@@ -93,8 +92,8 @@ func (m *Model[H]) Lookup(h H, engine uint64) State {
 	return Unknown
 }
 
-// Tiers returns in which tiers a holder holds each block of a query, bit t for tier
-// t; a block's own state does not depend on the blocks before it.
+// Tiers returns the tiers in which a holder holds each block of a query, with bit t for tier t. A block's
+// tiers do not depend on whether the blocks before it are held.
 func (m *Model[H]) Tiers(h H, locals []uint64) []uint8 {
 	out := make([]uint8, len(locals))
 	o := m.holders[h]
@@ -118,7 +117,7 @@ func (m *Model[H]) Tiers(h H, locals []uint64) []uint8 {
 // Claim is one engine hash that a holder is credited with.
 type Claim struct {
 	Engine uint64
-	Path   []uint64 // local hashes from the root on, its own last
+	Path   []uint64 // local hashes from the root to the block itself
 	Tiers  uint8    // bit t for tier t
 }
 
@@ -142,13 +141,13 @@ func (m *Model[H]) Claims(h H) []Claim {
 	return out
 }
 
-// Counts says how much a model holds.
+// Counts holds the sizes of a model.
 type Counts struct {
 	Held     [NumTiers]int // (holder, path) pairs covered
 	Distinct int           // paths that any holder holds
 	Claims   int           // live engine hashes
 	Orphans  int           // blocks that wait for a parent
-	Tainted  int           // hashes known not to name a prefix
+	Tainted  int           // hashes known not to identify a prefix
 }
 
 // Counts adds up all holders.

@@ -33,7 +33,7 @@ func (m *Model[H]) store(o *holder, e *Event) bool {
 	return true
 }
 
-// storeBlock takes one block whose predecessor is prev.
+// storeBlock stores block i of an event. Its parent is prev, if hasPrev is set.
 func (m *Model[H]) storeBlock(o *holder, e *Event, i int, prev uint64, hasPrev bool) {
 	b := e.block(i)
 	if c := o.claims[b.engine]; c != nil {
@@ -47,7 +47,7 @@ func (m *Model[H]) storeBlock(o *holder, e *Event, i int, prev uint64, hasPrev b
 		o.hold(c, e.Tier, false)
 		m.attach(o, b.engine)
 	case above != nil:
-		// The place of an orphan is known now; it keeps the tiers that it has.
+		// If the block was an orphan, its path is now known, and it keeps its tiers.
 		if w := o.orphans[b.engine]; w != nil {
 			o.unwait(b.engine)
 			o.holdAll(m.claim(o, &b, above), w.copies)
@@ -61,7 +61,7 @@ func (m *Model[H]) storeBlock(o *holder, e *Event, i int, prev uint64, hasPrev b
 	}
 }
 
-// claim makes the claim of a block below another, or at the root.
+// claim creates the claim of a block below above, or at the root if above is nil.
 func (m *Model[H]) claim(o *holder, b *block, above *claim) *claim {
 	c := &claim{namespace: b.named}
 	if above != nil {
@@ -85,14 +85,14 @@ func (o *holder) holdAll(c *claim, copies [NumTiers]int) {
 	}
 }
 
-// rootOf is the lineage of the empty path in a namespace.
+// rootOf returns the lineage of the empty path in a namespace.
 func (o *holder) rootOf(n namespace) path {
 	r, ok := o.roots[n]
 	if !ok {
 		r = uint64(len(o.roots))
 		o.roots[n] = r
 	}
-	// No engine hash hangs below path 0 but these, so they never meet one.
+	// Only namespace numbers are children of path 0, so they cannot collide with an engine hash.
 	return o.lineages.child(0, r)
 }
 
@@ -120,7 +120,7 @@ func (o *holder) unwait(hash uint64) {
 	}
 }
 
-// attach gives the orphans below a hash that has just got a place their places too.
+// attach recursively turns the orphans below a newly claimed hash into claims.
 func (m *Model[H]) attach(o *holder, hash uint64) {
 	for next := range o.waiting[hash] {
 		w := o.orphans[next]
@@ -135,7 +135,7 @@ func (m *Model[H]) attach(o *holder, hash uint64) {
 	}
 }
 
-// contradicts reports whether a hash of the store would get a second meaning.
+// contradicts reports whether a store is a contradiction, as defined in the package comment.
 func (o *holder) contradicts(e *Event) bool {
 	prev, hasPrev := e.Parent, e.HasParent
 	seen := map[uint64]bool{}
@@ -174,7 +174,7 @@ func (o *holder) contradicts(e *Event) bool {
 	return false
 }
 
-// taint marks a hash that does not name a prefix, and what waits below it.
+// taint marks a hash that does not identify a prefix, and all orphans below it.
 func (o *holder) taint(hash uint64) {
 	o.tainted[hash] = true
 	if o.orphans[hash] != nil {
@@ -198,7 +198,7 @@ func (m *Model[H]) placeholder(o *holder, e *Event) {
 	}
 }
 
-// reach notes which blocks of a device store were stored through a reachable parent.
+// reach records which blocks of a device store were stored below a reachable parent.
 func (o *holder) reach(e *Event) {
 	ok, above := true, path(0)
 	if e.HasParent {
@@ -224,11 +224,11 @@ func (o *holder) reach(e *Event) {
 	}
 }
 
-// cut takes a path and everything below it out of what is reachable.
-func (o *holder) cut(at path) {
+// detach makes a path and all its descendants unreachable.
+func (o *holder) detach(at path) {
 	below := o.reachable[at]
 	delete(o.reachable, at)
 	for next := range below {
-		o.cut(next)
+		o.detach(next)
 	}
 }
