@@ -1,7 +1,7 @@
-// Package envelope judges scores that are read while engines change what they hold: a
-// score lies between what was held during the whole query and what was held at some
-// moment of it, claim by claim. It does not know
-// how moments are recorded or which of them a query has seen.
+// Package envelope computes the bounds of a score that is read while the engine's cache changes. The score
+// is at least what the engine held throughout the query, and at most what it held at any moment of the
+// query, claim by claim. The caller records the moments and selects those that a query may have seen. The
+// package is pure.
 package envelope
 
 import (
@@ -13,9 +13,8 @@ import (
 // block, in the device tier and in the host tier.
 type Moment [2]uint64
 
-// Bounds returns the tier walk of a prompt (device score, then how far the host tier
-// carries on), in blocks, at least and at most for a query that may have seen any of the
-// moments. There must be one.
+// Bounds returns the lowest and highest tier walk for a query that may have seen any of the moments. A walk
+// is the device score and its continuation in the host tier, in blocks. There must be at least one moment.
 func Bounds(moments iter.Seq[Moment]) (least, most [2]int) {
 	all, some := Moment{^uint64(0), ^uint64(0)}, Moment{}
 	for m := range moments {
