@@ -110,8 +110,6 @@
 //     that the previous run would have used next.
 //   - A member leaves only if another running member stays.
 //
-// Blocks that a former owner still holds of an incarnation that has since been reassigned are tolerated.
-//
 // # Repeating a run
 //
 // Time is virtual, but the seed determines neither goroutine scheduling nor Raft's timeouts. A failing

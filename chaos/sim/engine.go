@@ -32,7 +32,7 @@ type engine struct {
 	pub      transport.Publisher
 	seq      uint64 // sequence number of the next batch
 	// unseen means that the engine has restarted in place and published nothing since. Its ingest node
-	// still expects the previous run's next sequence number, which is expected.
+	// still waits for the previous run's next sequence number, which the field expected holds.
 	unseen   bool
 	expected uint64
 	frozen   bool      // the network holds back its batches
