@@ -11,10 +11,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// ErrConfig is wrapped by errors about values that cannot be used.
+// ErrConfig is wrapped by errors about an invalid Config.
 var ErrConfig = errors.New("invalid driver configuration")
 
-// Policy says how requests find their worker.
+// Policy selects how requests are assigned to workers.
 type Policy string
 
 // The policies.
@@ -46,7 +46,7 @@ type Config struct {
 	Loras, Salts         int // 0 = 4 each
 }
 
-// SetDefaults fills in what was left at zero.
+// SetDefaults replaces zero values with their defaults.
 func (c *Config) SetDefaults() {
 	if c.Seed == 0 {
 		c.Seed = 42
@@ -62,7 +62,7 @@ func (c *Config) SetDefaults() {
 	}
 }
 
-// Validate names the first value that cannot be used.
+// Validate returns an error for the first invalid value.
 func (c *Config) Validate() error {
 	if c.Workers < 1 {
 		return fmt.Errorf("%w: %d workers, want at least 1", ErrConfig, c.Workers)
@@ -82,7 +82,7 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// Namespace is what changes the keys of a request's blocks; empty = none.
+// Namespace is a request's LoRA adapter and cache salt, which seed its block hashes. Empty means none.
 type Namespace struct{ Lora, Salt string }
 
 // Seed is the seed of the namespace's local hashes.
@@ -92,11 +92,11 @@ func (n Namespace) Seed() uint64 { return blockhash.NamespaceSeed(n.Lora, n.Salt
 type Plan struct {
 	trace   *trace.Trace
 	cfg     Config
-	worker  []uint32 // by request
-	byTime  [][]uint32
-	lora    []uint16 // by session; 0 = none
+	worker  []uint32   // by request
+	byTime  [][]uint32 // each worker's requests, in order of time
+	lora    []uint16   // by session; 0 = none
 	salt    []uint16
-	outputs uint64
+	outputs uint64 // seed of the generated tokens
 }
 
 // New makes a plan.
@@ -110,7 +110,7 @@ func New(t *trace.Trace, cfg Config) (*Plan, error) {
 		worker: make([]uint32, len(t.Requests)), byTime: make([][]uint32, cfg.Workers),
 		outputs: mix(cfg.Seed),
 	}
-	// Two streams, so that the shares do not change who serves what.
+	// Separate random streams keep the assignment to workers independent of the shares.
 	place := rand.New(rand.NewPCG(cfg.Seed, 1))
 	names := rand.New(rand.NewPCG(cfg.Seed, 2))
 	sessions := t.Sessions()
@@ -163,7 +163,7 @@ func (p *Plan) Config() Config { return p.cfg }
 // Worker returns the worker of request i.
 func (p *Plan) Worker(i int) int { return int(p.worker[i]) }
 
-// Requests returns the requests of worker w in order of time. Not to be changed.
+// Requests returns the requests of worker w in order of time. The caller must not modify the slice.
 func (p *Plan) Requests(w int) []uint32 { return p.byTime[w] }
 
 // Namespace returns the namespace of request i.
@@ -179,8 +179,7 @@ func (p *Plan) Namespace(i int) Namespace {
 	return n
 }
 
-// Tokens returns the number of tokens of request i: prompt and, with output, what
-// the worker generates.
+// Tokens returns the number of prompt tokens of request i, plus its generated tokens if output is set.
 func (p *Plan) Tokens(i int, output bool) int {
 	n := p.trace.PromptTokens(i)
 	if output {
@@ -189,8 +188,7 @@ func (p *Plan) Tokens(i int, output bool) int {
 	return n
 }
 
-// AppendTokens appends tokens from..to-1 of request i, the generated ones behind
-// the prompt included.
+// AppendTokens appends the tokens [from, to) of request i. The generated tokens follow the prompt.
 func (p *Plan) AppendTokens(dst []uint32, i, from, to int) []uint32 {
 	r := &p.trace.Requests[i]
 	prompt := p.trace.PromptTokens(i)
@@ -209,16 +207,16 @@ func (p *Plan) AppendTokens(dst []uint32, i, from, to int) []uint32 {
 	return dst
 }
 
-// outputToken is token k that request i generates: above 2^31, so that it is no id
-// of the trace in practice, and different for every request.
+// outputToken returns generated token k of request i. It is a hash of at least 2^31, so in practice it
+// matches no ID of the trace and no other request's output.
 func (p *Plan) outputToken(i, k int) uint32 {
 	return uint32(mix(p.outputs^uint64(i)<<32^uint64(k))) | 1<<31
 }
 
-// Prompt is what a gateway would ask for.
+// Prompt is a request as a gateway would query it.
 type Prompt struct {
 	Request int
-	Worker  int // that served it
+	Worker  int // the worker that served it
 	Namespace
 	Tokens []uint32
 }

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// Recorder keeps which requests of a plan were issued. Safe for concurrent use.
+// Recorder tracks which requests of a plan were issued. It is safe for concurrent use.
 type Recorder struct {
 	mu struct {
 		sync.Mutex
