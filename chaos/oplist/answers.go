@@ -2,8 +2,8 @@ package oplist
 
 import "math/bits"
 
-// Answers accumulates what an index answered: for every query the workers with a
-// depth above 0. The order of the calls does not matter. The zero value is empty.
+// Answers summarizes an index's query results. It has one row for each query and each worker with a depth
+// above 0. The order of the rows does not matter. The zero value is empty.
 type Answers struct {
 	Rows     uint64 // (query, worker) pairs with a depth above 0
 	DepthSum uint64
@@ -27,9 +27,8 @@ func (a *Answers) Merge(b Answers) {
 	a.Hash += b.Hash
 }
 
-// Expected computes the answers from one set of workers for each block: the depth
-// of a worker is the number of leading blocks of the query that it holds. It takes
-// about as long as Build.
+// Expected computes the correct results from the set of workers that hold each block. A worker's depth is
+// the number of leading blocks of the query that it holds. Expected takes about as long as Build.
 func (l *List) Expected() Answers {
 	words := (l.cfg.Workers + 63) / 64
 	m := model{list: l, words: words, bits: make([]uint64, l.cfg.Copies*l.ids*blocksPerID*words)}
@@ -46,7 +45,7 @@ func (l *List) Expected() Answers {
 				left := uint64(0)
 				for w := range alive {
 					now := alive[w] & set[w]
-					// These held the d blocks before this one and not this one.
+					// These workers hold the first d blocks but not this one.
 					m.add(&a, o.Request, w, alive[w]&^now, uint32(d))
 					alive[w] = now
 					left |= now
@@ -83,14 +82,14 @@ func (m *model) set(raw uint64) []uint64 {
 	return m.bits[at : at+m.words]
 }
 
-// dense numbers the blocks of all copies without the room that lies between copies.
+// dense maps a block number to a dense index, by removing the gaps between the copies of the trace.
 func (l *List) dense(raw uint64) int {
 	const perCopy = idsPerCopy * blocksPerID
 	return int(raw/perCopy)*l.ids*blocksPerID + int(raw%perCopy)
 }
 
-// AppendBlocks appends the block numbers that contents stand for: for indexes that are
-// asked by tokens, a block's number is its only token.
+// AppendBlocks appends the block number of each content hash. An index that is queried by tokens uses a
+// block's number as its only token.
 func AppendBlocks(dst []uint32, contents []uint64) []uint32 {
 	for _, c := range contents {
 		dst = append(dst, uint32(unmix(c)))
@@ -98,7 +97,7 @@ func AppendBlocks(dst []uint32, contents []uint64) []uint32 {
 	return dst
 }
 
-// unmix is the inverse of Mix: block numbers back from hashes.
+// unmix is the inverse of Mix. It recovers a block number from its hash.
 func unmix(z uint64) uint64 {
 	z = (z ^ z>>31 ^ z>>62) * 0x319642B2D24D8EC3 // inverse of 0x94D049BB133111EB
 	z = (z ^ z>>27 ^ z>>54) * 0x96DE1B173F119089 // inverse of 0xBF58476D1CE4E5B9

@@ -8,10 +8,10 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
-// ErrConfig is wrapped by errors about values that no list can be built with.
+// ErrConfig is wrapped by errors about an invalid Config.
 var ErrConfig = errors.New("invalid op list configuration")
 
-// Config names a list; together with the trace it determines every byte of it.
+// Config determines a list completely, together with the trace.
 type Config struct {
 	Copies   int // D, disjoint copies of the trace
 	Workers  int // W
@@ -23,7 +23,7 @@ func (c Config) String() string {
 	return fmt.Sprintf("D=%d W=%d CAP=%d", c.Copies, c.Workers, c.Capacity)
 }
 
-// Validate names the first value that cannot be used.
+// Validate returns an error for the first invalid value.
 func (c Config) Validate() error {
 	// The highest copy's last block number must fit 32 bits, in which the builder
 	// keeps it.
@@ -86,7 +86,7 @@ func Build(t *trace.Trace, cfg Config) (*List, error) {
 type builder struct {
 	list   *List
 	caches []lru
-	raw    []uint32 // block numbers of the request at hand
+	raw    []uint32 // block numbers of the current request
 }
 
 func (b *builder) request(ids []uint32, i, dup uint32) {

@@ -1,6 +1,6 @@
 package oplist
 
-// Known is what a list of the public conversation trace must come to. The figures
+// Known holds the expected figures for a list of the public conversation trace. The figures
 // were obtained by independent implementations: a Rust index, a brute-force script
 // and a Go prototype agree.
 type Known struct {
@@ -9,7 +9,7 @@ type Known struct {
 	Answers  Answers
 }
 
-// Conversation is the file name of the trace that Known is about: 12,031 requests of
+// Conversation is the file name of the trace that Known describes: 12,031 requests of
 // the FAST'25 release of kvcache-ai/Mooncake.
 const Conversation = "conversation_trace.jsonl"
 

@@ -28,7 +28,7 @@ func (k Kind) String() string {
 type Op struct {
 	Kind      Kind
 	Worker    uint32
-	Request   uint32   // request index, also that of the query: what Answers.Add wants
+	Request   uint32   // request index, as passed to Answers.Add
 	HasParent bool     // stored: the first block has a predecessor
 	Parent    uint64   // stored: engine hash of that predecessor
 	Contents  []uint64 // query and stored: local hashes

@@ -7,9 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
-// Load builds a list from the trace at path. When no file is there it generates a
-// trace of the same size and shape, and says so: published answers then do not
-// apply, those of Expected do.
+// Load builds a list from the trace at path. If the file does not exist, it generates a trace of the same
+// size and shape and reports generated. The published results then do not apply, but those of Expected do.
 func Load(path string, cfg Config) (l *List, generated bool, err error) {
 	t, err := trace.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -80,7 +80,7 @@ func TestKnownAnswers(t *testing.T) {
 	}
 }
 
-// plain restates the rules with slices and linear searches.
+// plain is an independent implementation of Build and Expected, with slices and linear searches.
 func plain(tr *trace.Trace, c Config) (ops []Op, a Answers) {
 	caches := make([][]uint64, c.Workers) // least recent first
 	for l := range tr.Requests {
