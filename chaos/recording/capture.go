@@ -12,18 +12,18 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// CaptureConfig says what to record.
+// CaptureConfig configures a Capture.
 type CaptureConfig struct {
 	Subscribe transport.SubscribeConfig
-	// Batches ends the capture after so many batches; 0 = when the context is done.
+	// Batches ends the capture after this many batches. With 0, it ends when the context is done.
 	Batches uint64
 }
 
 // CaptureStats counts what has been recorded.
 type CaptureStats struct {
 	Batches, Bytes uint64
-	Skipped        uint64 // messages that are no batches
-	Gaps           uint64 // batches after which the sequence did not go on by one
+	Skipped        uint64 // messages that are not batches
+	Gaps           uint64 // batches whose sequence number was not the previous one plus 1
 	Connects       uint64
 }
 

@@ -1,6 +1,6 @@
-// Package recording keeps the batches of one publisher in a file and plays them
-// again: a Capture subscribes to a publisher and writes, a Player publishes what was
-// written, at the recorded times, faster, or at a fixed rate.
+// Package recording stores the batches of one publisher in a file and replays them. A Capture subscribes to
+// a publisher and writes the file. A Player publishes the file at the recorded pace, faster, or at a fixed
+// rate.
 //
 // A file is a header and frames, all integers little-endian:
 //
@@ -11,13 +11,12 @@
 //
 //	frame    4  length n of the body
 //	         4  CRC-32C of the body
-//	         n  body:   8  ns since the recording's time, never falling
+//	         n  body:   8  ns since the recording's time, non-decreasing
 //	                    8  sequence
 //	                    2  length t of the topic
 //	                    t  topic
 //	                       payload, the rest
 //
-// A file that ends within a frame (a recorder was killed) is readable up to there;
-// the reader says so with ErrTruncated. The package does not look into payloads, so
-// whatever an engine sends is played back byte for byte.
+// If a file ends within a frame, as when the recorder was killed, Reader returns the complete frames and
+// then ErrTruncated. The package does not parse payloads, so they are replayed byte for byte.
 package recording

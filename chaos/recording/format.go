@@ -11,13 +11,13 @@ import (
 	"time"
 )
 
-// Errors of files.
+// Errors of reading a file.
 var (
-	// ErrFormat: not a recording, or of a version that is not known.
+	// ErrFormat means that the file is not a recording, is malformed or has an unknown version.
 	ErrFormat = errors.New("not a recording")
-	// ErrChecksum: the file is damaged.
+	// ErrChecksum means that the file is damaged.
 	ErrChecksum = errors.New("checksum mismatch")
-	// ErrTruncated: the file ends within a frame; all frames before it were good.
+	// ErrTruncated means that the file ends within a frame. All earlier frames were valid.
 	ErrTruncated = errors.New("recording ends within a frame")
 )
 
@@ -26,8 +26,8 @@ const (
 	version    = 1
 	headerSize = 24
 	bodyFixed  = 18
-	// maxBody bounds a frame, so that a damaged length costs no memory: the largest
-	// message that the transport takes, and its topic.
+	// maxBody limits the memory that a damaged length can claim. It allows the transport's largest
+	// message and a topic.
 	maxBody = 64<<20 + bodyFixed + math.MaxUint16
 )
 
@@ -50,7 +50,7 @@ type Writer struct {
 	err  error
 }
 
-// NewWriter writes the header. base is the time from which frames count.
+// NewWriter writes the header. Frame times are relative to base.
 func NewWriter(w io.Writer, base time.Time) (*Writer, error) {
 	out := bufio.NewWriterSize(w, 1<<16)
 	h := make([]byte, 0, headerSize)
@@ -64,8 +64,8 @@ func NewWriter(w io.Writer, base time.Time) (*Writer, error) {
 	return &Writer{out: out, base: base}, nil
 }
 
-// Write appends a batch that was seen at a given time. Times that fall are raised to
-// the one before, as a clock may be set back. After an error all further calls fail.
+// Write appends a batch that was received at the given time. A time before the previous one is raised to
+// it, because the clock may be set back. After an I/O error, all further calls fail.
 func (w *Writer) Write(at time.Time, sequence uint64, topic string, payload []byte) error {
 	if w.err != nil {
 		return w.err
@@ -175,7 +175,7 @@ func (r *Reader) Next() (Frame, error) {
 	return f, nil
 }
 
-// read fills the body, in steps, so that a length without data costs little memory.
+// read reads n bytes into body in steps, so that a large length in a short file allocates little.
 func (r *Reader) read(n int) error {
 	const step = 1 << 20
 	r.body = r.body[:0]

@@ -15,13 +15,13 @@ import (
 
 // Errors of players and captures.
 var (
-	// ErrConfig is wrapped by errors about values that cannot be used.
+	// ErrConfig is wrapped by errors about an invalid configuration.
 	ErrConfig = errors.New("invalid recording configuration")
 	// ErrState is wrapped when a method is called at the wrong time.
 	ErrState = errors.New("wrong state")
 )
 
-// PlayerConfig says how to publish a recording.
+// PlayerConfig configures a Player.
 type PlayerConfig struct {
 	Path string
 	// Endpoint is the PUB address, bound (or dialled with Connect); ReplayEndpoint
@@ -30,18 +30,18 @@ type PlayerConfig struct {
 	Connect                  bool
 	FourFrames               bool // replies of the replay socket carry the topic
 	Buffer, HighWater        int  // as in transport.PublisherConfig
-	// Speedup plays the recorded times that many times faster; 0 = not by time.
+	// Speedup divides the recorded times. With 0, the recorded times are ignored.
 	Speedup float64
-	// Rate publishes so many batches in a second instead, evenly. With both at 0
-	// the rate is 2,000, so that high-water marks are not overrun.
+	// Rate is a fixed number of batches per second, as an alternative to Speedup. If both are 0, the
+	// rate is 2,000, which does not overrun the high-water marks.
 	Rate float64
 	// Settle is the pause before the first batch, for subscribers to connect.
 	Settle time.Duration
-	// Stay keeps the sockets open, answering replays, until the context is done.
+	// Stay keeps the sockets open for replay requests until the context is done.
 	Stay bool
 }
 
-// Validate names the first value that cannot be used.
+// Validate returns an error for the first invalid value.
 func (c *PlayerConfig) Validate() error {
 	switch {
 	case c.Path == "":
@@ -120,9 +120,9 @@ func (p *Player) Stats() PlayerStats {
 // Done is closed when the whole file has been published. With Stay, Run goes on after that.
 func (p *Player) Done() <-chan struct{} { return p.done }
 
-// Run publishes the file and closes the sockets. It returns nil at its end (with
-// Stay: when ctx is done) or when ctx is done. The frames before a damaged one are
-// published; the error names it.
+// Run publishes the file and closes the sockets. It returns nil at the end of the file or when ctx is done.
+// With Stay, it waits for ctx after the end of the file. If a frame is damaged, Run publishes the earlier
+// ones and returns an error that names it.
 func (p *Player) Run(ctx context.Context) error {
 	if p.pub == nil {
 		return fmt.Errorf("run player: %w: it is not open", ErrState)
@@ -181,7 +181,7 @@ func (p *Player) play(ctx context.Context) error {
 	}
 }
 
-// sleep waits for d; false = ctx is done.
+// sleep waits for d. It returns false if ctx is done.
 func sleep(ctx context.Context, d time.Duration) bool {
 	if d <= 0 {
 		return ctx.Err() == nil

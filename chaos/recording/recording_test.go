@@ -22,7 +22,7 @@ import (
 
 var base = time.Unix(1757500000, 250)
 
-// sameBytes compares payloads of megabytes without looking for their differences.
+// sameBytes keeps cmp from computing the differences of large payloads.
 var sameBytes = cmp.Comparer(bytes.Equal)
 
 // sample is a recording of three batches.
@@ -49,7 +49,7 @@ func sample(t testing.TB) ([]byte, []Frame) {
 	return b.Bytes(), frames
 }
 
-// readAll reads until an error; io.EOF is the good one.
+// readAll reads frames until an error, which is io.EOF for an intact file.
 func readAll(b []byte) (out []Frame, err error) {
 	r, err := NewReader(bytes.NewReader(b))
 	if err != nil {
@@ -80,7 +80,7 @@ func TestWriteReadsBack(t *testing.T) {
 	}
 }
 
-// The bytes of the format, so that a change of it cannot go unnoticed.
+// TestBytes pins the file format.
 func TestBytes(t *testing.T) {
 	var b bytes.Buffer
 	w, err := NewWriter(&b, time.Unix(0, 1))
@@ -104,7 +104,7 @@ func TestBytes(t *testing.T) {
 	}
 }
 
-// Times never fall, even if the clock does.
+// Recorded times never decrease, even if the clock is set back.
 func TestClockSetBack(t *testing.T) {
 	var b bytes.Buffer
 	w, err := NewWriter(&b, base)
@@ -129,10 +129,10 @@ func TestClockSetBack(t *testing.T) {
 	}
 }
 
-// Cut anywhere and with any bit flipped, a file is never read as something else.
+// A file that is truncated anywhere or has any bit flipped never yields a wrong frame.
 func TestDamage(t *testing.T) {
 	b, want := sample(t)
-	b = b[:len(b)-3<<20+40] // the last payload is long: most of it says nothing new
+	b = b[:len(b)-3<<20+40] // most of the long last payload would test nothing new
 	for cut := range len(b) {
 		got, err := readAll(b[:cut])
 		switch {
@@ -200,7 +200,7 @@ func TestWriteErrorsStay(t *testing.T) {
 	}
 }
 
-// FuzzReader: no input makes the reader fail in another way than by its errors.
+// For any input, Reader fails only with its documented errors.
 func FuzzReader(f *testing.F) {
 	b, _ := sample(f)
 	f.Add(b[:200])
@@ -216,7 +216,7 @@ func FuzzReader(f *testing.F) {
 	})
 }
 
-// A player publishes at the recorded times what a capture then records again.
+// A capture of a player has the original batches, at the configured pace.
 func TestPlayAndCapture(t *testing.T) {
 	b, want := sample(t)
 	path := filepath.Join(t.TempDir(), "a.rec")
@@ -275,7 +275,7 @@ func TestPlayAndCapture(t *testing.T) {
 	}
 }
 
-// A capture skips what is no batch and ends with its context.
+// A capture skips messages that are not batches, and ends with its context.
 func TestCaptureGarbage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := memory.New(memory.Config{})
