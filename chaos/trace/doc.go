@@ -1,27 +1,23 @@
-// Package trace holds request traces: who asks when, with which prompt, so that
-// mock engines and benchmarks play the same traffic.
+// Package trace provides request traces, which give the arrival time and the prompt of each request, so that
+// mock engines and benchmarks can play the same traffic.
 //
-// A trace is a list of requests in file order. A prompt is a list of ids, one for
-// each stretch of TokensPerID tokens (512 in the public Mooncake traces); equal ids
-// mean equal tokens and, in a prompt that begins the same way, an equal prefix.
-// The tokens themselves follow from the ids (AppendTokens).
+// A trace is a list of requests in file order. A prompt is a list of IDs, one for each TokensPerID tokens
+// (512 in the public Mooncake traces). Equal IDs mean equal tokens, so prompts that begin with the same IDs
+// share a prefix. AppendTokens derives the tokens from the IDs.
 //
-// Traces come from JSONL files (Read) or from the built-in seeded generator
-// (Generate), which makes traffic of the same shape when no file is there: shared
-// system prompts, sessions of several turns, long tails, Poisson arrivals.
-// Scale and Duplicate make a small trace long or wide. Summarise says in figures
-// what a trace is, so that two generators can be compared.
+// Read loads a trace from a JSONL file. Generate creates one of the same shape from a seed, with shared
+// system prompts, multi-turn sessions, long tails and Poisson arrivals. Scale lengthens a trace's prompts,
+// and Duplicate adds disjoint copies. Summarise computes statistics, for comparing two traces.
 //
-// The package knows no engine, block size or index. It does not infer what a file
-// does not say, except in InferSessions, which is asked for explicitly.
+// The package is independent of engines, block sizes and indexes. It infers nothing that a file does not
+// state, unless the caller uses InferSessions.
 //
 // File format, one JSON object a line, unknown fields ignored, blank lines skipped:
 //
 //	{"timestamp": 27482, "input_length": 6955, "output_length": 52, "hash_ids": [46, 47]}
 //	{"delay": 250, "input_length": 6955, "output_length": 52, "hash_ids": [46, 47], "session_id": "a"}
 //
-// timestamp and delay are milliseconds. A delay counts from the row before it, of
-// the same session when the row names one. session_id is a number or a text; rows
-// without one are sessions of a single turn. A trace that begins later than one second
-// is shifted to begin at 0.
+// timestamp and delay are milliseconds. A delay is relative to the previous row, or to the previous row of
+// the same session if there is one. session_id is a number or a string, and a row without one is a
+// single-turn session. A trace that begins later than one second is shifted to begin at 0.
 package trace

@@ -20,8 +20,8 @@ type GenerateConfig struct {
 	SystemPrompts int
 	SystemSkew    float64
 	SystemTokens  LogNormal
-	// Common is the number of ids with which every prompt begins, whatever its
-	// system prompt: 1 in the public conversation trace.
+	// Common is the number of leading IDs that all prompts share, regardless of their system prompt.
+	// It is 1 in the public conversation trace.
 	Common int
 	// TurnsMean is the mean number of turns of a session (geometric, at least 1).
 	TurnsMean float64
@@ -59,7 +59,7 @@ func DefaultGenerate(requests int) GenerateConfig {
 	}
 }
 
-// Validate names the first value that cannot be used.
+// Validate returns an error for the first invalid value.
 func (c *GenerateConfig) Validate() error {
 	bad := func(field string, v any, want string) error {
 		return fmt.Errorf("generate trace: %s = %v: %w: must be %s", field, v, ErrRange, want)
@@ -98,7 +98,7 @@ func (c *GenerateConfig) Validate() error {
 // Generate makes a trace. Equal configurations give equal traces.
 //
 // Sessions arrive as a Poisson process. A session begins with a system prompt and
-// adds the previous answer and new user tokens in every turn, so that turn n+1
+// adds the previous output and new user tokens in every turn, so that turn n+1
 // repeats all complete blocks of turn n. The last, incomplete block of a prompt has
 // an id of its own, as in the public traces.
 func Generate(c GenerateConfig) (*Trace, error) {
@@ -131,17 +131,17 @@ func Generate(c GenerateConfig) (*Trace, error) {
 
 type system struct {
 	tokens int
-	ids    []uint32 // of its complete blocks behind the common ones; made when first used
+	ids    []uint32 // of its complete blocks; created on first use
 }
 
 type session struct {
 	number, turn uint32
 	full         []uint32 // ids of the complete blocks so far
 	tokens       int      // context before the next user input
-	turns        int      // still to come
+	turns        int      // remaining
 }
 
-// turn is an arrival in the future; without a session it opens one.
+// turn is a scheduled request. If session is nil, it opens a new session.
 type turn struct {
 	at      time.Duration
 	order   uint64
@@ -191,8 +191,7 @@ func (g *generator) open() *session {
 			g.next++
 		}
 	}
-	// Every turn goes on with the same chance, so a first turn is followed by
-	// TurnsMean-1 others in the mean.
+	// A session continues after each turn with the same probability, so it has TurnsMean turns on average.
 	turns := 1
 	for g.rnd.Float64() < 1-1/g.c.TurnsMean {
 		turns++

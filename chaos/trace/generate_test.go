@@ -63,8 +63,8 @@ func TestGenerateShape(t *testing.T) {
 	}
 }
 
-// Ids mean what they mean in the public files: an id stands at one place below one
-// path, covers the input exactly, and a later turn repeats every complete block.
+// IDs behave as in the public files. Each ID has one position and one predecessor, the IDs cover the input
+// exactly, and a later turn repeats every complete block.
 func TestGenerateInvariants(t *testing.T) {
 	c := DefaultGenerate(3000)
 	c.TokensPerID, c.Common = 64, 3

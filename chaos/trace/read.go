@@ -19,7 +19,7 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// ErrFormat is wrapped by every error about a row that cannot be used.
+// ErrFormat is wrapped by errors about a malformed trace.
 var ErrFormat = errors.New("malformed trace")
 
 // maxLine bounds one row in bytes: a prompt of 1.5 million ids.
@@ -49,9 +49,8 @@ func ReadFile(path string) (*Trace, error) {
 	return t, nil
 }
 
-// Read reads a JSONL trace with DefaultTokensPerID tokens for each id. A row that
-// cannot be used ends it with an error that wraps ErrFormat or ErrRange and names
-// the line: a trace that silently lacks rows would give wrong figures.
+// Read reads a JSONL trace with DefaultTokensPerID tokens per ID. An invalid row causes an error that wraps
+// ErrFormat or ErrRange and names the line. Rows are never skipped, because that would distort the results.
 func Read(r io.Reader) (*Trace, error) {
 	s := bufio.NewScanner(transform.NewReader(r, unicode.BOMOverride(transform.Nop)))
 	s.Buffer(make([]byte, 64<<10), maxLine)
@@ -180,7 +179,7 @@ func (b *reader) add(w *row) error {
 	return nil
 }
 
-// session sets the session of r; named says that the row has an id, known that an
+// session sets the session of r. named reports whether the row has a session ID, and known whether an
 // earlier row had the same one.
 func (b *reader) session(w *row, r *Request) (named, known bool, err error) {
 	if len(w.Session) == 0 || string(w.Session) == "null" {

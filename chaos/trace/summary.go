@@ -7,8 +7,7 @@ import (
 	"time"
 )
 
-// Summary says in figures what a trace is: sizes, lengths, and how much of it an
-// unlimited cache would find again.
+// Summary holds a trace's statistics: sizes, lengths, and the hit rate of an unlimited cache.
 type Summary struct {
 	Requests, Sessions int
 	IDs                int // over all requests

@@ -10,15 +10,13 @@ import (
 // DefaultTokensPerID is the trace block of the public Mooncake traces, in tokens.
 const DefaultTokensPerID = 512
 
-// ErrRange is wrapped when ids or lengths leave what the package can hold
-// (32-bit ids and token counts).
+// ErrRange is wrapped by errors about out-of-range values. IDs and token counts must fit in 32 bits.
 var ErrRange = errors.New("out of range")
 
-// Trace is a list of requests. It is not changed after it was made, so any number
-// of goroutines may read it.
+// Trace is a list of requests. It is immutable, so any number of goroutines may read it.
 type Trace struct {
-	// Requests in file order: by time within a session, and in all known files by
-	// time altogether; after Duplicate the copies follow one another.
+	// Requests is in file order, which is time order within a session. All known files are in time order
+	// throughout. After Duplicate, the copies follow one another.
 	Requests []Request
 	// TokensPerID is the number of tokens that one id stands for.
 	TokensPerID int
@@ -162,10 +160,9 @@ func (t *Trace) Duplicate(d int) (*Trace, error) {
 	return out, nil
 }
 
-// InferSessions returns a copy in which a request that continues an earlier one
-// belongs to its session: it repeats at least two ids of it, the second one
-// included, and the longest such continuation counts. It is meant for files
-// without session ids, in which every row is a session of its own.
+// InferSessions returns a copy of the trace with sessions inferred from shared prefixes. A request joins the
+// session that last used its deepest known ID. The first ID is ignored, because unrelated prompts share it.
+// InferSessions is meant for files without session IDs, in which every row is its own session.
 func (t *Trace) InferSessions() *Trace {
 	out := &Trace{Requests: make([]Request, len(t.Requests)), TokensPerID: t.TokensPerID}
 	owner := make(map[uint32]uint32) // id at depth >= 1 -> session that showed it last

@@ -167,7 +167,7 @@ func TestWriteReadsBack(t *testing.T) {
 	}
 }
 
-// The figures of the public files are known; they hold when the files are here.
+// The public trace files, if present, have their known statistics.
 func TestPublicTraces(t *testing.T) {
 	for _, c := range []struct {
 		file string
