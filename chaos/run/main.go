@@ -38,9 +38,9 @@ func run() (err error) {
 	flag.IntVar(&o.Clusters, "clusters", 1, "number of clusters that run at the same time")
 	kinds := flag.String("kinds", "", "comma-separated kinds of fault; default: "+strings.Join(runner.Kinds(), ", "))
 	out := flag.String("out", "chaos-out", "directory in which each run creates its own directory")
-	judge := flag.Bool("judge", false, "inject nothing; check the history files given as arguments again")
+	recheck := flag.Bool("judge", false, "inject nothing; check the history files given as arguments again")
 	flag.Parse()
-	if *judge != (flag.NArg() > 0) {
+	if *recheck != (flag.NArg() > 0) {
 		return errors.New("give history files with -judge, and no arguments otherwise")
 	}
 	o.Kinds = strings.FieldsFunc(*kinds, func(r rune) bool { return r == ',' || r == ' ' })
@@ -52,8 +52,8 @@ func run() (err error) {
 		return err
 	}
 	defer os.Remove(o.Dir) // succeeds only if nothing ran
-	if *judge {
-		return judgeAgain(o.Dir, flag.Args())
+	if *recheck {
+		return checkSaved(o.Dir, flag.Args())
 	}
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -78,7 +78,7 @@ func command(o runner.Options) string {
 	return text
 }
 
-func judgeAgain(dir string, files []string) error {
+func checkSaved(dir string, files []string) error {
 	var histories []*history.History
 	for _, file := range files {
 		h, err := history.Load(file)
@@ -90,7 +90,7 @@ func judgeAgain(dir string, files []string) error {
 	return conclude(dir, strings.Join(os.Args, " "), histories, nil)
 }
 
-// conclude checks the histories and writes the reports. incomplete says why faults are missing.
+// conclude checks the histories and writes the reports. incomplete is the reason why faults are missing.
 func conclude(dir, command string, histories []*history.History, incomplete error) error {
 	r := report.Run{Command: command}
 	for _, h := range histories {
