@@ -40,7 +40,7 @@ var defects = []defect{
 	{check.NoRecovery, "kill-old-snapshots", "cluster/ingest/heal.go", "return (late || sl.missed) && !sl.heal.cleared", "OLD && !(MUTANT && sl.failover.recent)"},
 	// Each engine restart leaves descriptors open.
 	{check.Leak, "engine-restart", "cluster/ingest/rebase.go", "st.seen.reset()", "OLD; for i := 0; MUTANT && i < 64; i++ { syscall.Dup(2) }"},
-	// A dead node is no problem in /status.
+	// /status does not report a dead node as a problem.
 	{check.SilentStatus, "kill-one", "router/api/problems.go", "case !m.Alive:", "case MUTANT:; OLD"},
 }
 

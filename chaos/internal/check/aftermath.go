@@ -9,7 +9,7 @@ import (
 )
 
 // faults requires each fault to have happened, to be reported and to be recovered from.
-func (j *judge) faults() {
+func (j *checker) faults() {
 	for _, f := range j.h.Faults {
 		if _, known := staleness[f.Effect]; !known || f.Evidence == "" {
 			j.fail(Vacuous, f.Start, "the fault has no evidence that it happened, or an unknown effect %q", f.Effect)
@@ -32,7 +32,7 @@ func (j *judge) faults() {
 	}
 }
 
-func (j *judge) reported(kinds []string, from, to time.Duration) bool {
+func (j *checker) reported(kinds []string, from, to time.Duration) bool {
 	return slices.ContainsFunc(j.h.Statuses, func(s history.Status) bool {
 		return s.At >= from && s.At <= to && slices.ContainsFunc(s.Problems, func(kind string) bool { return slices.Contains(kinds, kind) })
 	})
@@ -42,7 +42,7 @@ func (j *judge) reported(kinds []string, from, to time.Duration) bool {
 const applyLag = time.Second
 
 // registrations compares the audits with the acknowledged calls.
-func (j *judge) registrations() {
+func (j *checker) registrations() {
 	calls := map[string][]history.Registration{}
 	var spares []string
 	for _, c := range j.h.Registrations {
@@ -141,7 +141,7 @@ func Leaks(h *history.History, u history.Usage) (leaks []string) {
 	return leaks
 }
 
-func (j *judge) usage() {
+func (j *checker) usage() {
 	for _, u := range j.h.Usage {
 		if u.AfterFaults < 1 || u.AfterFaults > len(j.h.Faults) {
 			continue
@@ -156,7 +156,7 @@ func (j *judge) usage() {
 const minChanging = 5
 
 // substance rejects a run that passes only because it observed too little.
-func (j *judge) substance() {
+func (j *checker) substance() {
 	changing := 0
 	for i, f := range j.Faults {
 		changing += f.Changing

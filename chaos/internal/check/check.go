@@ -1,4 +1,4 @@
-// Package check judges the history of a chaos run against docs/guarantees.md. The truth is
+// Package check verifies the history of a chaos run against docs/guarantees.md. The truth is
 // the engines' caches; nothing that kvcluster acknowledges about events is trusted.
 package check
 
@@ -67,7 +67,7 @@ type Verdict struct {
 // Passed reports whether every check held.
 func (v *Verdict) Passed() bool { return len(v.Violations) == 0 }
 
-type judge struct {
+type checker struct {
 	Verdict
 	h     *history.History
 	truth *Truth
@@ -75,7 +75,7 @@ type judge struct {
 
 // Judge runs all checks.
 func Judge(h *history.History) *Verdict {
-	j := &judge{Verdict: Verdict{History: h}, h: h, truth: NewTruth(h)}
+	j := &checker{Verdict: Verdict{History: h}, h: h, truth: NewTruth(h)}
 	j.measure()
 	j.scores()
 	j.admittedLosses()
@@ -88,7 +88,7 @@ func Judge(h *history.History) *Verdict {
 	return &j.Verdict
 }
 
-func (j *judge) fail(check Check, at time.Duration, format string, args ...any) {
+func (j *checker) fail(check Check, at time.Duration, format string, args ...any) {
 	fault := ""
 	for i, f := range slices.Backward(j.h.Faults) {
 		if f.Start <= at {
@@ -105,13 +105,13 @@ func (j *judge) fail(check Check, at time.Duration, format string, args ...any) 
 	j.Violations = append(j.Violations, Violation{check, at, fmt.Sprintf(format, args...), fault, 1})
 }
 
-func (j *judge) stats(f *history.Fault) *FaultStats {
+func (j *checker) stats(f *history.Fault) *FaultStats {
 	i, _ := slices.BinarySearchFunc(j.Faults, f.Start, func(s FaultStats, start time.Duration) int { return cmp.Compare(s.Start, start) })
 	return &j.Faults[i]
 }
 
 // noteAge records the age of a valid score, unless it may be low for a reason other than delay.
-func (j *judge) noteAge(r *history.Response, worker int, f *history.Fault, limit time.Duration) {
+func (j *checker) noteAge(r *history.Response, worker int, f *history.Fault, limit time.Duration) {
 	least, _ := j.truth.bounds(worker, r.Prompt, r.Sent, r.Done)
 	if score := r.Scores[worker]; score < least && (score == 0 && j.behind(r, worker, f) || f != nil && j.mayClear(f, worker)) {
 		return
@@ -124,7 +124,7 @@ func (j *judge) noteAge(r *history.Response, worker int, f *history.Fault, limit
 }
 
 // measure fills in the counts and recovery times of the faults.
-func (j *judge) measure() {
+func (j *checker) measure() {
 	for _, f := range j.h.Faults {
 		s := FaultStats{Fault: f}
 		for _, status := range j.h.Statuses {

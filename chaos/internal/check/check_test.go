@@ -259,7 +259,7 @@ func TestRecoveryFigures(t *testing.T) {
 	}
 }
 
-func TestSavedHistoryIsJudgedAlike(t *testing.T) {
+func TestSavedHistoryGetsTheSameVerdict(t *testing.T) {
 	h, path := good(), filepath.Join(t.TempDir(), "history.json.gz")
 	reload := func() (*history.History, error) {
 		if err := h.Save(path); err != nil {

@@ -28,7 +28,7 @@ type loss struct {
 }
 
 // scores compares every unmarked score with the engine's cache.
-func (j *judge) scores() {
+func (j *checker) scores() {
 	seen := map[loss]bool{}
 	for i := range j.h.Responses {
 		r := &j.h.Responses[i]
@@ -61,14 +61,14 @@ func (j *judge) scores() {
 	}
 }
 
-func (j *judge) wrongScore(check Check, r *history.Response, worker int, limit string, blocks int, from time.Duration) {
+func (j *checker) wrongScore(check Check, r *history.Response, worker int, limit string, blocks int, from time.Duration) {
 	j.fail(check, r.Sent, "%s credited worker %s with %d blocks of prompt %d, unmarked; the engine held %s %d in the preceding %v",
 		r.Node, j.h.Workers[worker].Name, r.Scores[worker], r.Prompt, limit, blocks, (r.Sent - from).Round(time.Millisecond))
 }
 
 // behind reports whether the worker stored the prompt's first block during a fault. A stream
 // that is behind marks only the responses that credit its worker.
-func (j *judge) behind(r *history.Response, worker int, f *history.Fault) bool {
+func (j *checker) behind(r *history.Response, worker int, f *history.Fault) bool {
 	if f == nil || f.Effect == history.Planned {
 		return false
 	}
@@ -77,7 +77,7 @@ func (j *judge) behind(r *history.Response, worker int, f *history.Fault) bool {
 }
 
 // lastLoss returns the latest fault before a response that may have cleared the worker.
-func (j *judge) lastLoss(r *history.Response, worker int) *history.Fault {
+func (j *checker) lastLoss(r *history.Response, worker int) *history.Fault {
 	for i := range slices.Backward(j.h.Faults) {
 		if f := &j.h.Faults[i]; f.Start <= r.Done && j.mayClear(f, worker) {
 			return f
@@ -86,7 +86,7 @@ func (j *judge) lastLoss(r *history.Response, worker int) *history.Fault {
 	return nil
 }
 
-func (j *judge) mayClear(f *history.Fault, worker int) bool {
+func (j *checker) mayClear(f *history.Fault, worker int) bool {
 	w := j.h.Workers[worker]
 	switch {
 	case f.Effect == history.Planned || f.Loss == history.LossNone:
@@ -103,7 +103,7 @@ func (j *judge) mayClear(f *history.Fault, worker int) bool {
 
 // missedIn reports whether the first block that a response lacks can have been lost in a
 // fault: it was stored before the recovery, and was not credited again by then.
-func (j *judge) missedIn(l loss, r *history.Response) bool {
+func (j *checker) missedIn(l loss, r *history.Response) bool {
 	if r.Sent <= l.fault.Settled {
 		return true
 	}
@@ -126,13 +126,13 @@ func (j *judge) missedIn(l loss, r *history.Response) bool {
 // copied reports whether the engine can hold several copies of the first block that a response
 // lacks. It recomputes the last block of a cached prompt. Healing restores one copy, so the
 // eviction of another ends the claim.
-func (j *judge) copied(worker int, r *history.Response) bool {
+func (j *checker) copied(worker int, r *history.Response) bool {
 	block := j.h.Prompts[r.Prompt][r.Scores[worker]]
 	return j.h.Workers[worker].Duplicates && slices.ContainsFunc(j.h.Prompts, func(p []int) bool { return p[len(p)-1] == block })
 }
 
 // mustHaveHealed reports whether a request after the fault proved the missing block long enough ago.
-func (j *judge) mustHaveHealed(l loss, r *history.Response) bool {
+func (j *checker) mustHaveHealed(l loss, r *history.Response) bool {
 	from := min(l.fault.End+staleness[l.fault.Effect], l.fault.Settled)
 	return !j.copied(l.worker, r) && slices.ContainsFunc(j.truth.between(l.worker, from, before(j.h, r.Sent, healing)), func(b history.Batch) bool {
 		return b.Served != history.NoPrompt && j.truth.shares(b.Served, r.Prompt, r.Scores[l.worker])
@@ -140,7 +140,7 @@ func (j *judge) mustHaveHealed(l loss, r *history.Response) bool {
 }
 
 // lossReported requires /status and /workers to report a cleared worker.
-func (j *judge) lossReported(l loss, r *history.Response) {
+func (j *checker) lossReported(l loss, r *history.Response) {
 	name, from, to := j.h.Workers[l.worker].Name, l.fault.Start, max(l.fault.Settled, r.Done)
 	j.stats(l.fault).Cleared++
 	listed := slices.ContainsFunc(j.h.Listings, func(s history.Listing) bool {
@@ -154,7 +154,7 @@ func (j *judge) lossReported(l loss, r *history.Response) {
 // marks requires complete responses from ready nodes, unless an unplanned fault is active. Planned
 // maintenance may mark a slow handover, and so may a later rebalancing that stalls have delayed.
 // Only stalls excuse a backlog.
-func (j *judge) marks() {
+func (j *checker) marks() {
 	for i := range j.h.Responses {
 		r := &j.h.Responses[i]
 		f := faultAt(j.h, r)
@@ -173,7 +173,7 @@ func (j *judge) marks() {
 
 // starved reports whether stalls explain a mark: they took half of a missed query deadline, or one
 // was long enough for a node to be suspected.
-func (j *judge) starved(r *history.Response) bool {
+func (j *checker) starved(r *history.Response) bool {
 	if r.Done-r.Sent >= QueryDeadline && before(j.h, r.Done, QueryDeadline/2) <= r.Done-QueryDeadline {
 		return true
 	}
@@ -184,7 +184,7 @@ func (j *judge) starved(r *history.Response) bool {
 
 // admittedLosses rejects a loss that a node reports although the fault does not permit it. Healing
 // can hide such a loss from the clients, and a failover ends the report before the next audit.
-func (j *judge) admittedLosses() {
+func (j *checker) admittedLosses() {
 	cleared := func(worker string, from, to time.Duration, auditsOnly bool) bool {
 		return slices.ContainsFunc(j.h.Listings, func(l history.Listing) bool {
 			return (l.Audit || !auditsOnly) && l.Sent >= from && l.Sent <= to && slices.Contains(l.Cleared, worker)

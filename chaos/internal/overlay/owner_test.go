@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// Each of these rules of the owners once took thousands of simulated schedules to miss. Without
-// it, one deterministic test must fail.
+// The simulation needs thousands of schedules to detect the removal of one of these owner rules, so a
+// deterministic test must detect each.
 func TestOwnerMutants(t *testing.T) {
 	const root, variable, dir = "../../..", "KVCLUSTER_OWNER_MUTANT", "cluster/internal/transfer/"
 	mutants := []struct {

@@ -48,7 +48,7 @@ var kinds = []kind{
 	{"engine-restart", restartEngine, history.EngineRestart, history.LossNoReplay, nil},
 	{"join", join, history.Planned, history.LossNone, nil},
 	{"leave", leave, history.Planned, history.LossNone, nil},
-	{"rolling-restart", restartInTurn, history.Planned, history.LossNone, nil},
+	{"rolling-restart", rollingRestart, history.Planned, history.LossNone, nil},
 	{"rolling-restart-fast", restartAtOnce, history.Planned, history.LossNone, nil},
 	{"rolling-restart-silent", restartWithSilentReplay, history.Planned, history.LossNone, silent},
 }

@@ -111,9 +111,9 @@ func restartEngine(t *trial) (err error) {
 	return err
 }
 
-// restartInTurn follows the maintenance procedure of docs/operating.md. Each node stays down for
+// rollingRestart follows the maintenance procedure of docs/operating.md. Each node stays down for
 // 1 to 10 s, so its peers back off and open their links to it seconds after it has rejoined.
-func restartInTurn(t *trial) error {
+func rollingRestart(t *trial) error {
 	// A returning node first reports the slots that it purged. Until its links open, that unanswered
 	// command would hold back its part in a handover.
 	t.traffic.SuspendRegistrations()

@@ -117,5 +117,5 @@ func restartWithSilentReplay(t *trial) error {
 		return errors.New("no silent replay endpoint has received a request")
 	}
 	t.observed("%d replay requests got no response before", requests)
-	return restartInTurn(t)
+	return rollingRestart(t)
 }

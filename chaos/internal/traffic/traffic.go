@@ -137,7 +137,7 @@ func (t *Traffic) start(nodes []Node) error {
 	return poll(ctx, func() error { return t.takeBaseline(ctx) })
 }
 
-// takeBaseline ends the warm-up, whose responses are not judged.
+// takeBaseline ends the warm-up, whose responses are not checked.
 func (t *Traffic) takeBaseline(ctx context.Context) error {
 	if err := t.calm(0); err != nil {
 		return err
