@@ -41,7 +41,7 @@ var replayAll = edit{"cluster/ingest/translate/inherit.go", "t.heir != nil && t.
 
 // trustUnowned skips the check of replicas (rule Q5) in stripes that a node does not own. That
 // check would otherwise hide a wrong ownership behind partial responses.
-var trustUnowned = edit{"cluster/search/search.go", "scratch.lives)\n", `OLD
+var trustUnowned = edit{"cluster/search/search.go", "scratch.incarnations)\n", `OLD
 	if owned := before.view.Owned(uint32(q.query.Partition), s.cfg.Name); MUTANT {
 		all := a.unreadable
 		a.unreadable = all[:0]
@@ -76,7 +76,7 @@ var mutants = []mutant{
 	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "a.index <= c.index", "OLD || MUTANT"}}},
 	{name: "search.stripeEarly", in: Striping, wantFailure: wrongScore, edits: []edit{trustUnowned,
 		{"cluster/search/plan.go", "if s.cfg.broken.anyOwner {", "if r := v.Received(uint32(i), s.cfg.Name); MUTANT && r != shard.AllStripes { g.here |= r }; OLD"}}},
-	{name: "search.stripeLeftOut", in: Striping, wantFailure: wrongScore, edits: []edit{{"cluster/search/lacks.go", "x.pending == 0", "OLD || MUTANT"}}},
+	{name: "search.stripeLeftOut", in: Striping, wantFailure: wrongScore, edits: []edit{{"cluster/search/completeness.go", "x.pending == 0", "OLD || MUTANT"}}},
 	{name: "search.formerOwner", in: Striping, wantFailure: wrongScore, edits: []edit{trustUnowned,
 		{"cluster/search/plan.go", "s.current.Store(p)", `for i := range p.segments {
 			if old := s.current.Load(); MUTANT && old != nil && p.segments[i].striped { p.segments[i].here |= old.segment(indexer.PartitionID(i)).here }
@@ -88,7 +88,7 @@ var mutants = []mutant{
 		{"cluster/internal/transfer/source.go", "o.Restarted, o.Reconnected = false, false", "if !MUTANT { OLD }"}}},
 	{name: "translate.replayAll", in: Takeovers, wantFailure: " batch, {", edits: []edit{replayAll}},
 	{name: "translate.copiesSkip", in: Takeovers, edits: []edit{replayAll,
-		{"cluster/fanout/slot.go", "s.label[p] = h.Sequence", "if MUTANT && h.Sequence <= s.label[p] { return nil }; OLD"}}},
+		{"cluster/fanout/slot.go", "s.position[p] = h.Sequence", "if MUTANT && h.Sequence <= s.position[p] { return nil }; OLD"}}},
 	{name: "translate.noTrim", in: Schedule, edits: []edit{{"cluster/ingest/translate/store.go", "t.blocks.tiers(id).Has(tier)", "OLD && !MUTANT"}}},
 	{name: "fanout.stopAtCommit", in: Moves, wantFailure: wrongScore, edits: []edit{{"cluster/fanout/routing.go", "l.stripes != 0", "OLD && !MUTANT"}}},
 	{name: "fanout.twoParts", in: Schedule, wantFailure: "the same batch", edits: []edit{

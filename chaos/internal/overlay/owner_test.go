@@ -23,7 +23,7 @@ func TestOwnerMutants(t *testing.T) {
 		{Edit{"earlyFenceForgotten", dir + "fence.go", "g = g.Fenced(g.Fence)", "if !MUTANT { OLD }"},
 			"owner", "TestFenceHoldsForAnIncarnationThatArrivesLater"},
 		{Edit{"untoldOwnerConfirms", dir + "hold.go", "Told: c.Told()", "OLD || MUTANT && c.Connected"},
-			"fanout", "TestHandoverWaitsForAnOwnerThatWasNotTold"},
+			"fanout", "TestHandoverWaitsForUnnotifiedOwner"},
 	}
 	var edits []Edit
 	for _, m := range mutants {

@@ -60,7 +60,7 @@ var restartCases = []restartCase{
 
 // Promise 6: after a worker restarts, the claims of its earlier incarnation are never credited again. No
 // operator action is needed.
-func TestPromise6RestartNeverCreditsEarlierLife(t *testing.T) {
+func TestPromise6RestartNeverCreditsEarlierIncarnation(t *testing.T) {
 	for _, c := range restartCases {
 		t.Run(c.name, func(t *testing.T) { restarts(c, t, nil) })
 	}
