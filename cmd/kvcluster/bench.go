@@ -10,7 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/indexbench"
 )
 
 type benchCmd struct {
@@ -64,9 +64,9 @@ func (c *benchOplistCmd) Run(a *app) error {
 	}
 	now, stop := benchProgress(a.stderr)
 	defer stop()
-	r, err := bench.MeasureOplist(a.ctx, bench.OplistConfig{
+	r, err := indexbench.MeasureOplist(a.ctx, indexbench.OplistConfig{
 		List: cfg, Trace: c.Trace, Repeat: c.Repeat, NoBaseline: c.NoBaseline, CPUProfile: c.CPUProfile,
-		Spawn: bench.Self("bench", "child"), Progress: now,
+		Spawn: indexbench.Self("bench", "child"), Progress: now,
 	})
 	if errors.Is(err, trace.ErrRange) {
 		return fmt.Errorf("%w: %w", errUsage, err)
@@ -83,7 +83,7 @@ func (c *benchOplistCmd) Run(a *app) error {
 type benchChildCmd struct{}
 
 // Run serves one job.
-func (benchChildCmd) Run(a *app) error { return bench.ServeJob(a.ctx, os.Stdin, a.stdout) }
+func (benchChildCmd) Run(a *app) error { return indexbench.ServeJob(a.ctx, os.Stdin, a.stdout) }
 
 func writeJSON(w io.Writer, v any) error {
 	e := json.NewEncoder(w)

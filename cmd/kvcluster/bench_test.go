@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/indexbench"
 )
 
 func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {
@@ -65,7 +66,7 @@ func TestBenchHelpHasExamplesAndHidesTheChild(t *testing.T) {
 	if code := run(t.Context(), strings.Fields("bench index --help"), &out, &errs); code != exitOK || !strings.Contains(out.String(), "Examples:") {
 		t.Errorf("exit code %d: %s%s", code, out.String(), errs.String())
 	}
-	for _, r := range bench.Rows() {
+	for _, r := range indexbench.Rows() {
 		if !strings.Contains(out.String(), r.Name) {
 			t.Errorf("the help does not name the row %s", r.Name)
 		}

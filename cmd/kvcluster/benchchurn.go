@@ -6,6 +6,7 @@ import (
 	"os"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/churnbench"
 )
 
 type benchChurnCmd struct {
@@ -30,7 +31,7 @@ func (c *benchChurnCmd) Run(a *app) (err error) {
 		}
 	}
 	progress, stop := benchProgress(a.stderr)
-	r, err := bench.MeasureChurn(a.ctx, bench.ChurnConfig{Command: []string{c.Binary}, Cores: c.Cores, Operations: c.Operations, Progress: progress})
+	r, err := churnbench.Measure(a.ctx, churnbench.Config{Command: []string{c.Binary}, Cores: c.Cores, Operations: c.Operations, Progress: progress})
 	stop()
 	switch {
 	case errors.Is(err, bench.ErrJob):

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/clusterbench"
 )
 
 type benchClusterCmd struct {
@@ -47,7 +48,7 @@ func (c *benchClusterCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("find my own program: %w", err)
 	}
-	cfg := bench.ClusterConfig{
+	cfg := clusterbench.Config{
 		Command: []string{self}, Nodes: c.Nodes, Replicas: c.Replicas, Repeat: c.Repeat, Blocks: c.Blocks,
 		Workers: c.Workers, Rate: c.MaxRate, Trace: c.Trace, NoParts: c.NoParts, ProfileDir: c.Profiles,
 		BlockSize: c.BlockSize, Capacity: c.Capacity, Lanes: c.Lanes, Prompts: c.Prompts, ChangePrompts: c.ChangePrompts, NoApart: c.NoApart,
@@ -62,7 +63,7 @@ func (c *benchClusterCmd) Run(a *app) error {
 	}
 	var stop func()
 	cfg.Progress, stop = benchProgress(a.stderr)
-	r, err := bench.MeasureCluster(a.ctx, cfg)
+	r, err := clusterbench.Measure(a.ctx, cfg)
 	stop()
 	if errors.Is(err, bench.ErrJob) || errors.Is(err, trace.ErrRange) {
 		return fmt.Errorf("%w: %w", errUsage, err)

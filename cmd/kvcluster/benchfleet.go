@@ -5,7 +5,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/fleetbench"
 )
 
 type benchFleetCmd struct {
@@ -35,13 +35,13 @@ func (c *benchFleetCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("find my own program: %w", err)
 	}
-	cfg := bench.FleetConfig{Program: self, Baseline: c.Baseline, Workers: c.Workers, Repeat: c.Repeat, Quiet: c.Quiet, Idle: c.Idle}
+	cfg := fleetbench.Config{Program: self, Baseline: c.Baseline, Workers: c.Workers, Repeat: c.Repeat, Quiet: c.Quiet, Idle: c.Idle}
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	var stop func()
 	cfg.Progress, stop = benchProgress(a.stderr)
-	r, err := bench.MeasureFleet(a.ctx, cfg)
+	r, err := fleetbench.Measure(a.ctx, cfg)
 	stop()
 	if err != nil {
 		return err

@@ -10,6 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/indexbench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 type benchIndexCmd struct {
@@ -62,9 +64,9 @@ func (c *benchIndexCmd) Run(a *app) error {
 		}
 	}
 	now, stop := benchProgress(a.stderr)
-	r, err := bench.MeasureIndex(a.ctx, bench.IndexConfig{
+	r, err := indexbench.Measure(a.ctx, indexbench.Config{
 		Only: c.Only, Trace: file, Repeat: c.Repeat, Quick: c.Quick, ProfileDir: c.CPUProfile,
-		Spawn: bench.Self("bench", "child"), Progress: now,
+		Spawn: indexbench.Self("bench", "child"), Progress: now,
 	})
 	stop()
 	if errors.Is(err, bench.ErrJob) || errors.Is(err, trace.ErrRange) {
@@ -90,7 +92,7 @@ func (c *benchIndexCmd) Run(a *app) error {
 }
 
 // writeReport writes NAME.json and the chart NAME.svg into dir.
-func writeReport(a *app, r *bench.Report, dir, name string) error {
+func writeReport(a *app, r *report.Report, dir, name string) error {
 	for _, f := range []struct {
 		name  string
 		write func(io.Writer) error

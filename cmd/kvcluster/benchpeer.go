@@ -1,6 +1,9 @@
 package main
 
-import "github.com/kvcluster/kvcluster/cmd/internal/bench"
+import (
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/peerbench"
+)
 
 type benchPeerCmd struct {
 	Python string   `help:"Python interpreter that has the ai-dynamo package." placeholder:"FILE"`
@@ -27,7 +30,7 @@ Examples:
 
 // Run measures and prints.
 func (c *benchPeerCmd) Run(a *app) error {
-	return runComparison(a, bench.MeasurePeer, bench.PeerConfig{
-		Python: c.Python, Chain: c.Chain, Trace: c.Trace, Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, FleetLoad: bench.FleetLoad(c.fleetLoadFlags),
+	return runComparison(a, peerbench.Measure, compare.Config{
+		Python: c.Python, Chain: c.Chain, Trace: c.Trace, Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, FleetLoad: compare.FleetLoad(c.fleetLoadFlags),
 	}, c.Out)
 }

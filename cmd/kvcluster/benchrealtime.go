@@ -8,6 +8,9 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/realtimebench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 // fleetLoadFlags size the rows that play a fleet in real time.
@@ -45,15 +48,15 @@ Examples:
 
 // Run measures and prints.
 func (c *benchRealtimeCmd) Run(a *app) error {
-	cfg := bench.PeerConfig{Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, FleetLoad: bench.FleetLoad(c.fleetLoadFlags)}
+	cfg := compare.Config{Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, FleetLoad: compare.FleetLoad(c.fleetLoadFlags)}
 	if c.Baseline != "" {
 		cfg.Baseline = []string{c.Baseline}
 	}
-	return runComparison(a, bench.MeasureRealtime, cfg, c.Out)
+	return runComparison(a, realtimebench.Measure, cfg, c.Out)
 }
 
 // runComparison measures this program, and prints the rows that succeeded.
-func runComparison(a *app, measure func(context.Context, bench.PeerConfig) (*bench.Report, error), cfg bench.PeerConfig, out string) error {
+func runComparison(a *app, measure func(context.Context, compare.Config) (*report.Report, error), cfg compare.Config, out string) error {
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)

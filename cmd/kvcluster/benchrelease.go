@@ -6,6 +6,7 @@ import (
 	"os"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/releasebench"
 )
 
 type benchReleaseCmd struct {
@@ -37,7 +38,7 @@ func (c *benchReleaseCmd) Run(a *app) error {
 		return fmt.Errorf("%w: --repeat %d, want at least 1", errUsage, c.Repeat)
 	}
 	progress, stop := benchProgress(a.stderr)
-	r, err := bench.MeasureRelease(a.ctx, bench.ReleaseConfig{
+	r, err := releasebench.Measure(a.ctx, releasebench.Config{
 		Ours: []string{self}, Baseline: []string{c.Baseline}, Trace: c.Trace, Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, Progress: progress,
 	})
 	stop()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/sizebench"
 )
 
 type benchSizeCmd struct {
@@ -31,7 +32,7 @@ func (c *benchSizeCmd) Run(a *app) error {
 		return fmt.Errorf("find this program: %w", err)
 	}
 	progress, stop := benchProgress(a.stderr)
-	r, err := bench.MeasureSize(a.ctx, bench.SizeConfig{Command: []string{self}, Blocks: c.Blocks, Repeat: c.Repeat, Settle: 14 * time.Second, Progress: progress})
+	r, err := sizebench.Measure(a.ctx, sizebench.Config{Command: []string{self}, Blocks: c.Blocks, Repeat: c.Repeat, Settle: 14 * time.Second, Progress: progress})
 	stop()
 	switch {
 	case errors.Is(err, bench.ErrJob):

@@ -1,39 +1,26 @@
-// Package bench measures the index on known work and checks its answers.
+// Package bench has the errors and polling helpers that the benchmarks share. Its tests are those that
+// need the kvcluster binary.
 //
-// Rules of measurement: CPU seconds of the process or thread, never wall time, except
-// where the figure is a latency; a fresh process for every repetition (the command
-// starts itself again), arms in turn, so that both see the same hour of a noisy
-// machine; the median, the spread and all runs are kept; a figure whose answers are
-// wrong is an error, not a figure. Memory is the live bytes that the parts account for
-// and the growth of the resident set, both divided by the blocks held, the workload
-// itself left out.
+// Each package whose name ends in "bench" implements the `kvcluster bench` command of that name;
+// indexbench also implements `bench oplist`, and routebench `bench routing` and `bench routers`.
+// The other packages support them, and import only those listed below them:
 //
-//	MeasureOplist, MeasureIndex     the process that the user started
-//	   |  writes the op list once as a tape, a file that all repetitions map
-//	   |  Spawner: Job as JSON in, Result as JSON out
-//	   v
-//	RunJob                          a process for one repetition of one arm of one row
+//	compare     interleaved runs of kvcluster beside another program
+//	harness     node processes: start, wait, query, and read their CPU and memory
+//	workload    recorded engine batches, and queries with their expected scores
+//	routerload  a proxy or picker process, and requests through it
+//	pacedfleet  thousands of engines that generate events in real time
+//	mockfleet   mock engines that serve requests
+//	cpuprofile  a node's CPU profile, divided by component
+//	report      measures, targets, tables and charts
+//	meter       this process's clocks, memory and core affinity
 //
-// A Row is a name, its measures with their targets, and a function that fills a Result
-// by a bencher. To add one: write a file row<name>.go and put it into Rows.
+// Rules of measurement:
 //
-// MeasureCluster is of another kind: it starts whole nodes (the command again, as serve
-// and join), plays what mock engines published, recorded once, and reads the clocks of the
-// processes. The CPU of the benchmark itself is in none of its figures.
-//
-//	startCluster   n processes, all partitions owned
-//	play           the first half of the recording as a warm-up; once the layout has settled, the
-//	               rest, until the indices hold what the engines hold
-//	ask            the prompts of the trace, some at a time, node by node in turn, checked
-//	               against chaos/model
-//	divide         a further, profiled pass: samples by functions, see clusterprofile.go
-//
-// MeasureRealtime starts such nodes too, and routers (package routerload). Its events are made
-// while they are played, at a steady pace (package pacedfleet).
-//
-// What the rows of MeasureIndex do not do: sockets, HTTP and several nodes.
-//
-// Invariants: nothing of a repetition survives its process; what is measured is built
-// of the same packages, with the same defaults, as a node; a row with a target that
-// was not measured counts as missed.
+//   - Costs are CPU time. Only latencies and durations are wall time.
+//   - The programs or variants under comparison (arms) are interleaved, so that noise on the machine
+//     affects them alike.
+//   - Reports keep the median, the range and every run.
+//   - Query results are verified. A run with a wrong result is an error and yields no figure.
+//   - A target without a measurement counts as missed.
 package bench

@@ -1,22 +1,27 @@
-package bench
+package bench_test
 
 import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/fleetbench"
 )
 
 // TestFleetInItsShortForm runs every phase, each of which checks the cluster's responses.
 func TestFleetInItsShortForm(t *testing.T) {
 	t.Parallel()
 	bin := buildCommand(t)
-	r, err := MeasureFleet(t.Context(), FleetConfig{Program: bin, Workers: []int{12}, Repeat: 1, Idle: 300 * time.Millisecond})
+	r, err := fleetbench.Measure(t.Context(), fleetbench.Config{Program: bin, Workers: []int{12}, Repeat: 1, Idle: 300 * time.Millisecond})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range fleetFigures {
-		if v := r.Rows[0].Figures[name].Median; !(v > 0) {
-			t.Errorf("%s is %v", name, v)
+	if len(r.Rows[0].Figures) == 0 {
+		t.Error("the report has no figures")
+	}
+	for name, s := range r.Rows[0].Figures {
+		if !(s.Median > 0) {
+			t.Errorf("%s is %v", name, s.Median)
 		}
 	}
 	var out strings.Builder

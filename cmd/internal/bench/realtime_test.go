@@ -1,4 +1,4 @@
-package bench
+package bench_test
 
 import (
 	"encoding/json"
@@ -6,7 +6,11 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/realtimebench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 func TestRealtimeInItsShortForm(t *testing.T) {
@@ -15,14 +19,14 @@ func TestRealtimeInItsShortForm(t *testing.T) {
 	for row, baseline := range map[string][]string{"one": bin, "idle": nil, "proxy": nil, "picker": nil} {
 		t.Run(row, func(t *testing.T) {
 			t.Parallel()
-			r, err := MeasureRealtime(t.Context(), PeerConfig{Ours: bin, Baseline: baseline, Only: []string{row}, Repeat: 1, Quick: true})
+			r, err := realtimebench.Measure(t.Context(), compare.Config{Ours: bin, Baseline: baseline, Only: []string{row}, Repeat: 1, Quick: true})
 			if err != nil {
 				t.Fatal(err)
 			}
-			rows := realtimeRows(map[bool]string{true: armRelease}[baseline != nil])
-			want := rows[slices.IndexFunc(rows, func(r peerRow) bool { return r.Name == row })].Measures
+			rows := realtimebench.Rows(map[bool]string{true: compare.ArmRelease}[baseline != nil])
+			want := rows[slices.IndexFunc(rows, func(r compare.Row) bool { return r.Name == row })].Measures
 			got := r.Rows[0].Measures
-			if _, err := json.Marshal(r); err != nil || len(got) != len(want) || slices.ContainsFunc(got, func(m MeasureReport) bool { return len(m.Runs) != 1 }) {
+			if _, err := json.Marshal(r); err != nil || len(got) != len(want) || slices.ContainsFunc(got, func(m report.MeasureReport) bool { return len(m.Runs) != 1 }) {
 				t.Errorf("measures %+v, want %d: %v", got, len(want), err)
 			}
 		})
@@ -31,23 +35,23 @@ func TestRealtimeInItsShortForm(t *testing.T) {
 
 func TestPacedClusterInItsShortForm(t *testing.T) {
 	t.Parallel()
-	b := &peerBench{PeerConfig: PeerConfig{Ours: []string{buildCommand(t)}, Quick: true}, dir: t.TempDir()}
-	a, err := b.startPaced(t.Context(), armOne, 3, b.fleet())
+	b := &compare.Bench{Config: compare.Config{Ours: []string{buildCommand(t)}, Quick: true}, Dir: t.TempDir()}
+	a, err := b.StartPaced(t.Context(), compare.ArmOne, 3, b.Fleet())
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer a.close()
-	r := pacedRun{pacedArm: a, batchRate: 1000, queryRate: 20, window: b.window(), figures: map[string]float64{}}
-	if err := errors.Join(r.measure(t.Context(), false), a.verify(t.Context())); err != nil {
+	defer a.Close()
+	r := realtimebench.IngestRun{PacedArm: a, BatchRate: 1000, QueryRate: 20, Window: b.WindowLength(), Figures: map[string]float64{}}
+	if err := errors.Join(r.Measure(t.Context(), false), a.Verify(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	if f := r.figures; !(0 < f["busiest"] && f["busiest"] < f["cores"] && 0 < f["lag50"] && f["lag50"] <= f["lag99"]) {
+	if f := r.Figures; !(0 < f["busiest"] && f["busiest"] < f["cores"] && 0 < f["lag50"] && f["lag50"] <= f["lag99"]) {
 		t.Errorf("figures: %v", f)
 	}
 
-	wrong := a.fleet.Newest(0)
+	wrong := a.Fleet.Newest(0)
 	wrong.Cached -= pacedfleet.BlockSize
-	if err := a.check(t.Context(), 0, wrong); !errors.Is(err, ErrWrongAnswers) {
+	if err := a.Check(t.Context(), 0, wrong); !errors.Is(err, bench.ErrWrongAnswers) {
 		t.Errorf("a score that is one block off: %v", err)
 	}
 }

@@ -1,0 +1,297 @@
+package clusterbench
+
+import (
+	"context"
+	"fmt"
+	"runtime/debug"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/cpuprofile"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+)
+
+// Config says what Measure measures. SetDefaults fills in what is zero.
+type Config struct {
+	// Command starts the program of a node: its path, and words before "serve" and "join".
+	Command   []string
+	Nodes     []int  // sizes to measure; default 1, 2, 4, 8
+	Replicas  int    // owners of a partition; default 1
+	Repeat    int    // repetitions of each size; default 3
+	Trace     string // file of requests; empty = generated
+	Blocks    int    // stored blocks to aim at; default 12 million
+	Workers   int    // mock engines; default 32
+	BlockSize int    // tokens; default 16
+	Capacity  int    // blocks in the cache of each engine; default 16,384
+	Lanes     int    // of each node; default 1
+	// Prompts, if set, replaces the first 512 tokens of all requests with system prompts that have
+	// these shares. ChangePrompts replaces those with others after the warm-up.
+	Prompts       []int
+	ChangePrompts bool
+	// NoApart leaves out the runs with as many nodes that are no cluster.
+	NoApart bool
+	// Rate bounds the blocks stored and removed a second by all engines; 0 = all at
+	// once: the sockets queue what nodes have not read yet.
+	Rate float64
+	// Settle is for how long the layout must not have changed before anything is measured;
+	// default 14 s: the leader takes up to 12 s to react to a hot partition, and replaced owners
+	// get frames for 6 s (fanout.Config.Linger).
+	Settle time.Duration
+	// NoParts leaves the further, profiled pass of each size out. ProfileDir, if set, gets
+	// the profiles of that pass, one of each node.
+	NoParts    bool
+	ProfileDir string
+	Progress   func(string)
+}
+
+// SetDefaults fills in what was left at zero.
+func (c *Config) SetDefaults() {
+	if len(c.Nodes) == 0 {
+		c.Nodes = []int{1, 2, 4, 8}
+	}
+	for v, d := range map[*int]int{&c.Replicas: 1, &c.Repeat: 3, &c.Blocks: 12_000_000, &c.Workers: 32, &c.BlockSize: 16, &c.Capacity: 16384, &c.Lanes: 1} {
+		if *v == 0 {
+			*v = d
+		}
+	}
+	if c.Settle == 0 {
+		c.Settle = 14 * time.Second
+	}
+}
+
+// Validate names the first value that cannot be used.
+func (c *Config) Validate() error {
+	for _, n := range c.Nodes {
+		if n < 1 || n > 64 {
+			return fmt.Errorf("%w: %d nodes, want 1 to 64", bench.ErrJob, n)
+		}
+	}
+	switch {
+	case c.Replicas < 1 || c.Replicas > 7:
+		return fmt.Errorf("%w: %d replicas, want 1 to 7", bench.ErrJob, c.Replicas)
+	case c.Repeat < 1:
+		return fmt.Errorf("%w: %d repetitions, want at least 1", bench.ErrJob, c.Repeat)
+	case c.Blocks < 1 || c.Blocks > 1e8:
+		return fmt.Errorf("%w: %d blocks, want 1 to 100 million", bench.ErrJob, c.Blocks)
+	case c.Workers < 1 || c.Workers > 4096:
+		return fmt.Errorf("%w: %d workers, want 1 to 4096", bench.ErrJob, c.Workers)
+	case c.BlockSize < 1 || c.BlockSize > 512:
+		return fmt.Errorf("%w: block size %d, want 1 to 512", bench.ErrJob, c.BlockSize)
+	case c.Capacity < 1 || c.Lanes < 1:
+		return fmt.Errorf("%w: cache of %d blocks and %d lanes, want at least 1 of each", bench.ErrJob, c.Capacity, c.Lanes)
+	case slices.ContainsFunc(c.Prompts, func(share int) bool { return share < 1 || share > 100 }):
+		return fmt.Errorf("%w: shares of system prompts %v, want 1 to 100 each", bench.ErrJob, c.Prompts)
+	case c.ChangePrompts && len(c.Prompts) == 0:
+		return fmt.Errorf("%w: --change-prompts needs --prompts", bench.ErrJob)
+	case !(c.Rate >= 0):
+		return fmt.Errorf("%w: rate %g, want at least 0", bench.ErrJob, c.Rate)
+	}
+	return nil
+}
+
+// Workload returns the configuration of the recorded work.
+func (c *Config) Workload() workload.Config {
+	return workload.Config{Trace: c.Trace, Blocks: c.Blocks, Workers: c.Workers, BlockSize: c.BlockSize, Capacity: c.Capacity, Prompts: c.Prompts, ChangePrompts: c.ChangePrompts}
+}
+
+// NodeOptions returns the configuration of the nodes.
+func (c *Config) NodeOptions() harness.Options {
+	return harness.Options{Command: c.Command, Replicas: c.Replicas, Lanes: c.Lanes}
+}
+
+// Report is what Measure found.
+type Report struct {
+	Time      time.Time   `json:"time"`
+	Host      report.Host `json:"host"`
+	Trace     string      `json:"trace"`
+	Generated bool        `json:"generated"`
+	Workers   int         `json:"workers"`
+	Replicas  int         `json:"replicas"`
+	BlockSize int         `json:"block_size"`
+	Rate      float64     `json:"blocks_per_second"`
+	Repeat    int         `json:"repeat"`
+	// Requests of the trace, and the ids with which they begin. All requests with one first
+	// block lie in one partition, which is striped if it is hot.
+	Requests   int `json:"requests"`
+	FirstIDs   int `json:"first_ids"`
+	LargestIDs int `json:"requests_of_largest_first_id"`
+	// What the engines published, equal in all repetitions, and the answers to the queries.
+	Batches uint64     `json:"batches"`
+	Stored  uint64     `json:"stored_blocks"`
+	Removed uint64     `json:"removed_blocks"`
+	Held    uint64     `json:"held_blocks"`
+	Queries int        `json:"queries"`
+	Answers report.Hex `json:"answers"`
+	Sizes   []Size     `json:"sizes"`
+}
+
+// Size has the figures of one number of nodes; their names are the Figure
+// constants.
+type Size struct {
+	Nodes   int                      `json:"nodes"`
+	Figures map[string]report.Spread `json:"figures"`
+	// Ratios are the medians over those of the first size in the report.
+	Ratios map[string]float64 `json:"ratios"`
+	// Parts are CPU seconds for a million blocks by what they are spent on: the CPU of the
+	// write phase as the profiled pass divides it, and the queries. They sum up to
+	// FigureTotal's median.
+	Parts map[string]float64 `json:"parts,omitempty"`
+	// Samples of the profiled pass: 10 ms of CPU each.
+	Samples int64    `json:"samples,omitempty"`
+	Notes   []string `json:"notes,omitempty"`
+}
+
+// Figures of a size, of all nodes together.
+const (
+	FigureTotal     = "cpu.total"        // CPU seconds for a million blocks, stored and removed ones, queries included
+	FigureWrite     = "cpu.write"        // the same of the write phase: from the first batch until all is applied everywhere
+	FigureWriteNet  = "cpu.write.net"    // without what the idle cluster uses in the same time
+	FigureApart     = "cpu.apart"        // the same of as many nodes that are no cluster and share the engines
+	FigureOverApart = "cpu.over.apart"   // what being a cluster costs: FigureWrite over FigureApart
+	FigureQuery     = "cpu.query"        // CPU microseconds of a query
+	FigureIdle      = "cpu.idle"         // CPU milliseconds a second, before anything happens
+	FigureFrame     = "wire.frame"       // bytes of frames for each stored block that went to another node
+	FigureLink      = "wire.link"        // payload bytes of the links for the same, control included
+	FigureWire      = "wire.all"         // everything that links sent for the same: headers, acknowledgements and heartbeats too
+	FigureKnown     = "wire.known"       // percent of them that the receiver had from the same session before, so that they were only named
+	FigureForwarded = "wire.forwarded"   // stored blocks sent to other nodes, for each stored block
+	FigureCPUMost   = "balance.cpu"      // CPU of the busiest node over the mean, write phase
+	FigureHeldMost  = "balance.held"     // held blocks of the fullest node over the mean
+	FigureSeconds   = "seconds"          // of the write phase, wall time
+	FigureAgain     = "queries.again"    // queries asked again because the answer was partial
+	FigureStale     = "queries.stale"    // answers marked as perhaps stale
+	FigureGaps      = "streams.gaps"     // gaps that replay closed
+	FigureFrames    = "frames.forwarded" // frames sent to other nodes
+)
+
+// Figures of the busiest node. Capacity is the CPU of a single node over that of the busiest.
+const (
+	FigureBusiestWrite  = "busiest.write" // CPU seconds for a million blocks of the whole cluster
+	FigureBusiestMixed  = "busiest.mixed" // the same with one query per blocksPerQuery blocks
+	FigureBusiestBytes  = "busiest.bytes" // event and replica bytes received per block of the whole cluster
+	FigureCapacityWrite = "capacity.write"
+	FigureCapacityMixed = "capacity.mixed"
+	FigureBytesShare    = "received.share" // FigureBusiestBytes over that of a single node
+	FigureOwners        = "queries.owners" // asked per query, without hedges
+	FigureHedges        = "queries.hedges" // per query
+	FigureLaneFrames    = "lanes.frames"   // of the busiest lane over the mean of its node
+	FigureLaneTime      = "lanes.time"     // the same for time at work
+)
+
+// Measure measures clusters of node processes on loopback: fresh ones for every
+// repetition, sizes in turn. All of them are given the same work; every block must
+// arrive and every answer equal that of the reference model, or it is an error.
+func Measure(ctx context.Context, c Config) (*Report, error) {
+	c.SetDefaults()
+	if err := c.Validate(); err != nil {
+		return nil, err
+	}
+	work, err := workload.New(ctx, c.Workload())
+	if err != nil {
+		return nil, err
+	}
+	debug.FreeOSMemory() // the recording's garbage must not be collected beside a measurement
+	r := &Report{
+		Time: time.Now().UTC().Truncate(time.Second), Host: report.ThisHost(), Trace: c.Trace, Generated: c.Trace == "",
+		Workers: c.Workers, Replicas: c.Replicas, BlockSize: c.BlockSize, Rate: c.Rate, Repeat: c.Repeat,
+		Requests: len(work.Trace.Requests), Queries: len(work.Queries),
+	}
+	r.FirstIDs, r.LargestIDs = work.FirstIDs()
+	runs := make([]map[string][]float64, len(c.Nodes))
+	for i := range runs {
+		runs[i] = map[string][]float64{}
+	}
+	for rep := range c.Repeat {
+		for j := range c.Nodes {
+			i := (rep + j) % len(c.Nodes)
+			c.progress("%d nodes: repetition %d of %d", c.Nodes[i], rep+1, c.Repeat)
+			run, err := measureRun(ctx, &c, work, c.Nodes[i], false, 0)
+			if err == nil {
+				err = r.agree(run)
+			}
+			if err != nil {
+				return nil, fmt.Errorf("%d nodes, repetition %d: %w", c.Nodes[i], rep+1, err)
+			}
+			figures := run.figures()
+			if n := c.Nodes[i]; n > 1 && !c.NoApart {
+				c.progress("%d nodes that are no cluster: repetition %d of %d", n, rep+1, c.Repeat)
+				apart, err := measureRun(ctx, &c, work, n, true, 0)
+				if err != nil {
+					return nil, fmt.Errorf("%d nodes that are no cluster, repetition %d: %w", n, rep+1, err)
+				}
+				figures[FigureApart] = apart.figures()[FigureWrite]
+				figures[FigureOverApart] = figures[FigureWrite] / figures[FigureApart]
+			}
+			for k, v := range figures {
+				runs[i][k] = append(runs[i][k], v)
+			}
+		}
+	}
+	addCapacities(c.Nodes, runs)
+	for i, n := range c.Nodes {
+		s := Size{Nodes: n, Figures: map[string]report.Spread{}, Ratios: map[string]float64{}}
+		for k, v := range runs[i] {
+			s.Figures[k] = report.NewSpread(v)
+			if first := report.NewSpread(runs[0][k]).Median; first > 0 {
+				s.Ratios[k] = s.Figures[k].Median / first
+			}
+		}
+		if !c.NoParts {
+			c.progress("%d nodes: profile", n)
+			run, err := measureRun(ctx, &c, work, n, false, time.Duration(0.9*s.Figures[FigureSeconds].Median*float64(time.Second)))
+			if err == nil {
+				err = r.agree(run)
+			}
+			if err != nil {
+				return nil, fmt.Errorf("%d nodes, profile: %w", n, err)
+			}
+			s.divide(run)
+		}
+		r.Sizes = append(r.Sizes, s)
+	}
+	return r, nil
+}
+
+func (c *Config) progress(format string, args ...any) {
+	if c.Progress != nil {
+		c.Progress(fmt.Sprintf(format, args...))
+	}
+}
+
+// agree takes the work and the answers of the first run and compares those of the
+// others with it.
+func (r *Report) agree(run *clusterRun) error {
+	if r.Batches == 0 {
+		r.Batches, r.Stored, r.Removed, r.Held, r.Answers = run.batches, run.stored, run.removed, run.held, report.Hex(run.answers)
+	}
+	switch {
+	case run.stored != r.Stored || run.removed != r.Removed || run.held != r.Held:
+		return fmt.Errorf("%w: engines stored %d, removed %d and hold %d blocks, but %d, %d and %d in the first repetition", bench.ErrCluster, run.stored, run.removed, run.held, r.Stored, r.Removed, r.Held)
+	case report.Hex(run.answers) != r.Answers:
+		return fmt.Errorf("%w: the answers to the queries are %#x, those of the first repetition %#x", bench.ErrWrongAnswers, run.answers, uint64(r.Answers))
+	}
+	return nil
+}
+
+// divide fills the parts from a profiled run: its shares, the CPU of the others.
+func (s *Size) divide(run *clusterRun) {
+	write, total := s.Figures[FigureWrite].Median, s.Figures[FigureTotal].Median
+	// Medians of different figures need not come from one run.
+	s.Parts = map[string]float64{cpuprofile.PartQuery: total - min(total, write)}
+	var sum int64
+	for _, n := range run.samples {
+		sum += n
+	}
+	s.Samples = sum
+	for _, part := range cpuprofile.PartNames() {
+		if n := run.samples[part]; sum > 0 {
+			s.Parts[part] += min(write, total) * float64(n) / float64(sum)
+		}
+	}
+	if sum < 100 {
+		s.Notes = append(s.Notes, fmt.Sprintf("%d samples are too few to tell the parts apart: give more --blocks", sum))
+	}
+}

@@ -1,0 +1,142 @@
+package compare
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+)
+
+// Config says what peerbench.Measure or realtimebench.Measure compares.
+type Config struct {
+	Ours     []string // starts kvcluster: the words before "serve"
+	Baseline []string // starts another kvcluster; nil = none
+	Python   string   // an interpreter that has Dynamo's indexer
+	Chain    string   // the program built from chaos/oplist/chain
+	Trace    string   // empty = generated
+	Only     []string // names of rows; empty = all whose peer is given
+	Repeat   int
+	Quick    bool // small inputs and short waits
+	Progress func(string)
+	FleetLoad
+}
+
+// Row is one comparison; its last arm is the peer. prepare makes its inputs and returns one repetition.
+type Row struct {
+	report.Row
+	Prepare func(context.Context, *Bench) (Repetition, error)
+}
+
+// Repetition measures the arms in the given order. It returns figures named "ARM.KEY".
+type Repetition func(ctx context.Context, arms []string) (map[string]float64, error)
+
+// Arms of the comparison.
+const (
+	ArmOne     = "kvcluster"
+	ArmThree   = "kvcluster3"
+	ArmRelease = "baseline"
+	ArmDynamo  = "dynamo"
+	ArmChain   = "chain"
+)
+
+// Measures lists a figure of an arm, that of the peer, and their ratio, which has the target.
+func Measures(arm, peer, key, title, unit string, higherIsBetter bool, must, aim float64) []report.Measure {
+	return []report.Measure{
+		{Key: arm + "." + key, Title: title + ", " + arm, Unit: unit},
+		{Key: peer + "." + key, Title: title + ", " + peer, Unit: unit},
+		{Key: arm + "." + key + ".ratio", Title: title + ", " + arm + " over " + peer, Unit: "x", HigherIsBetter: higherIsBetter, AtLeast: must, Aim: aim},
+	}
+}
+
+// Bench is what the rows share.
+type Bench struct {
+	Config
+	Dir    string
+	Inputs string // of the row that was prepared last
+	// AfterRow stops what the repetitions of the current row share.
+	AfterRow []func()
+	doing    string // the row and repetition, for progress
+}
+
+// Stage reports progress within a repetition.
+func (b *Bench) Stage(name string) {
+	if b.Progress != nil {
+		b.Progress(b.doing + name)
+	}
+}
+
+// Size returns full, or quick in the short form.
+func (b *Bench) Size(full, quick int) int {
+	if b.Quick {
+		return quick
+	}
+	return full
+}
+
+func (c Config) Measure(ctx context.Context, name string, rows []Row) (*report.Report, error) {
+	if err := c.Validate(); err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp("", "kvcluster-"+name+"-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	b := &Bench{Config: c, Dir: dir}
+	result := &report.Report{Name: name, Time: time.Now().UTC().Truncate(time.Second), Host: report.ThisHost(), Trace: c.Trace, Generated: c.Trace == "", Quick: c.Quick, Repeat: c.Repeat}
+	var failed []error
+	for _, row := range rows {
+		if ctx.Err() != nil {
+			break
+		}
+		if r, err := b.measureRow(ctx, row); err != nil {
+			failed = append(failed, fmt.Errorf("%s: %w", row.Name, err))
+		} else {
+			result.Rows = append(result.Rows, r)
+		}
+	}
+	return result, errors.Join(append(failed, ctx.Err())...)
+}
+
+// measureRow measures all arms in every repetition, each time starting with the next.
+func (b *Bench) measureRow(ctx context.Context, row Row) (report.RowReport, error) {
+	defer b.endRow()
+	b.doing = row.Name + ": "
+	b.Stage("inputs")
+	repetition, err := row.Prepare(ctx, b)
+	if err != nil {
+		return report.RowReport{}, err
+	}
+	s := report.Series{Row: row.Row, Repeat: b.Repeat, Figures: map[string][]float64{}}
+	for rep := range b.Repeat {
+		b.doing = fmt.Sprintf("%s: repetition %d of %d ", row.Name, rep+1, b.Repeat)
+		b.Stage("")
+		first := rep % len(row.Arms)
+		figures, err := repetition(ctx, slices.Concat(row.Arms[first:], row.Arms[:first]))
+		if err != nil {
+			return report.RowReport{}, fmt.Errorf("repetition %d: %w", rep+1, err)
+		}
+		s.AddCompared(figures)
+	}
+	s.Inputs = b.Inputs
+	return s.Report(), nil
+}
+
+func (b *Bench) endRow() {
+	for _, stop := range b.AfterRow {
+		stop()
+	}
+	b.AfterRow = nil
+}
+
+// Command returns the words that start an arm's kvcluster.
+func (b *Bench) Command(arm string) []string {
+	if arm == ArmRelease {
+		return b.Baseline
+	}
+	return b.Ours
+}

@@ -1,0 +1,245 @@
+package compare
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+const (
+	PacedReplicas = 2
+	// PacedGroup is how many workers register, or store a prompt, before the index must catch up.
+	// An unbounded burst would leave buffers behind that count as memory.
+	PacedGroup   = 100
+	PacedSamples = 60
+)
+
+// PacedArm is an index, and the fleet that it subscribes to.
+type PacedArm struct {
+	Arm
+	name, Dir string
+	Fleet     *pacedfleet.Fleet
+	EmptyRSS  float64
+}
+
+// StartPaced starts n nodes like those of clusterbench.Measure, or Dynamo, and fills the workers' caches.
+func (b *Bench) StartPaced(ctx context.Context, arm string, n int, fleet pacedfleet.Config) (_ *PacedArm, err error) {
+	a := &PacedArm{name: arm}
+	defer func() {
+		if err != nil {
+			a.Close()
+		}
+	}()
+	if a.Dir, err = os.MkdirTemp(b.Dir, arm); err != nil {
+		return nil, err
+	}
+	b.Stage(arm + ": start")
+	if arm == ArmDynamo {
+		err = a.launchDynamo(ctx, slices.Concat(harness.LowPriority, []string{b.Python}), a.Dir)
+	} else {
+		a.Nodes, err = harness.StartCluster(ctx, harness.Options{Command: b.Command(arm), Replicas: PacedReplicas, Lanes: 1}, a.Dir, n, false, false)
+	}
+	if err != nil {
+		return nil, err
+	}
+	a.EmptyRSS = a.RSS("RssAnon")
+	if a.Fleet, err = pacedfleet.Open(ctx, fleet); err != nil {
+		return nil, err
+	}
+	b.Stage(arm + ": register")
+	if err := a.eachGroup(ctx, a.register); err != nil {
+		return nil, err
+	}
+	b.Stage(arm + ": fill")
+	for full := false; !full && err == nil; {
+		full = true
+		err = a.eachGroup(ctx, func(_ context.Context, from, to int) error {
+			for i := from; i < to; i++ {
+				if !a.Fleet.Full(i) {
+					a.Fleet.Prefill(i)
+					full = false
+				}
+			}
+			return nil
+		})
+	}
+	return a, err
+}
+
+// Close kills the processes, because a clean stop writes snapshots and hands streams over.
+func (a *PacedArm) Close() {
+	for _, n := range a.Nodes {
+		n.Kill()
+		n.HTTP.Close()
+	}
+	if a.Fleet != nil {
+		a.Fleet.Close()
+	}
+	_ = os.RemoveAll(a.Dir) // its parent is removed in the end
+}
+
+// eachGroup calls publish for groups of workers, at most one group ahead of the index, and waits for the last.
+func (a *PacedArm) eachGroup(ctx context.Context, publish func(ctx context.Context, from, to int) error) error {
+	previous := func() error { return nil }
+	for from := 0; from < a.Fleet.Workers; from += PacedGroup {
+		to := min(from+PacedGroup, a.Fleet.Workers)
+		if err := publish(ctx, from, to); err != nil {
+			return err
+		}
+		marker := a.Fleet.Mark(from, to)
+		if err := previous(); err != nil {
+			return err
+		}
+		previous = func() error { return a.AwaitMarker(ctx, marker, to-from) }
+	}
+	return previous()
+}
+
+// register registers workers, each of which then stores its first prompt.
+func (a *PacedArm) register(ctx context.Context, from, to int) error {
+	var g errgroup.Group
+	g.SetLimit(PacedGroup / 2)
+	for i := from; i < to; i++ {
+		g.Go(func() error { return a.Nodes[0].HTTP.Post(ctx, "/register", a.Fleet.Registration(i), nil) })
+	}
+	if err := g.Wait(); err != nil {
+		return fmt.Errorf("register workers %d to %d: %w", from+1, to, errors.Join(err, a.Alive()))
+	}
+	for i := from; i < to; i++ {
+		err := a.await(ctx, func() error {
+			if !a.Fleet.Subscribed(i) {
+				return fmt.Errorf("%w: worker %s has no subscriber", bench.ErrCluster, pacedfleet.ID(i))
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		a.Fleet.Prefill(i)
+	}
+	return nil
+}
+
+func (a *PacedArm) Alive() (err error) {
+	for _, n := range a.Nodes {
+		err = errors.Join(err, n.Alive())
+	}
+	return err
+}
+
+// await polls ok while all processes run. Its error includes the problems that the index reports.
+func (a *PacedArm) await(ctx context.Context, ok func() error) error {
+	err := bench.Await(ctx, harness.ReadyTimeout, func() error {
+		if err := a.Alive(); err != nil {
+			return bench.Final(err)
+		}
+		return ok()
+	})
+	var status api.Status
+	if err != nil && a.Nodes[0].HTTP.Get(ctx, "/status", nil, &status) == nil {
+		err = fmt.Errorf("%w; streams: %v; problems: %v", err, status.Listeners, status.Problems)
+	}
+	return err
+}
+
+func (a *PacedArm) AwaitMarker(ctx context.Context, marker []uint32, workers int) error {
+	return a.await(ctx, func() error {
+		n, err := a.Holders(ctx, 0, marker)
+		if err == nil && n != workers {
+			err = fmt.Errorf("%w: %d of %d workers have their last block", bench.ErrCluster, n, workers)
+		}
+		return err
+	})
+}
+
+// CatchUp waits until the index has read everything that the fleet has published.
+func (a *PacedArm) CatchUp(ctx context.Context) error {
+	return a.AwaitMarker(ctx, a.Fleet.Mark(0, a.Fleet.Workers), a.Fleet.Workers)
+}
+
+// RSS sums a field of the processes' status, in bytes.
+func (a *PacedArm) RSS(field string) (sum float64) {
+	for _, n := range a.Nodes {
+		sum += n.Memory(field)
+	}
+	return sum
+}
+
+// HeldBlocks returns the blocks in each node's index, and their sum.
+func (a *PacedArm) HeldBlocks(ctx context.Context) (each []uint64, sum uint64, err error) {
+	for _, n := range a.Nodes {
+		var status api.Status
+		if err := n.HTTP.Get(ctx, "/status", nil, &status); err != nil {
+			return nil, 0, err
+		}
+		each, sum = append(each, status.Index.Held.Total()), sum+status.Index.Held.Total()
+	}
+	return each, sum, nil
+}
+
+// Verify checks the number of held blocks, and every worker's score for sampled prompts.
+func (a *PacedArm) Verify(ctx context.Context) error {
+	if err := a.CatchUp(ctx); err != nil {
+		return err
+	}
+	if a.name != ArmDynamo { // which does not report its blocks
+		want := uint64(a.Fleet.Held() * min(PacedReplicas, len(a.Nodes)))
+		err := a.await(ctx, func() error {
+			_, held, err := a.HeldBlocks(ctx)
+			if err == nil && held != want {
+				err = fmt.Errorf("%w: the nodes hold %d blocks, expected %d", bench.ErrWrongAnswers, held, want)
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for i, p := range a.Fleet.Samples(PacedSamples) {
+		// The marker is in another partition, whose owners may be ahead.
+		if err := a.await(ctx, func() error { return a.Check(ctx, i, p) }); err != nil {
+			return fmt.Errorf("a prompt of worker %s: %w", p.Worker, err)
+		}
+	}
+	return nil
+}
+
+func (a *PacedArm) Check(ctx context.Context, node int, p pacedfleet.Prompt) error {
+	var answer harness.Response
+	if err := a.Nodes[node%len(a.Nodes)].HTTP.Post(ctx, "/query", client.Query{Model: workload.Model, Tokens: p.Tokens}, &answer); err != nil {
+		return err
+	}
+	_, err := (&workload.Query{Want: p.Scores(a.Fleet.Workers)}).Check(answer.Instances)
+	return err
+}
+
+// CoresOf returns the cores that each process uses during fn.
+func (a *PacedArm) CoresOf(fn func() error) (each []float64, sum float64, err error) {
+	before, err := harness.CPUOf(a.Nodes)
+	if err != nil {
+		return nil, 0, err
+	}
+	began := time.Now()
+	if err := fn(); err != nil {
+		return nil, 0, err
+	}
+	after, err := harness.CPUOf(a.Nodes)
+	wall := time.Since(began).Seconds()
+	used, total := harness.CPUSince(after, before)
+	for _, u := range used {
+		each = append(each, u.Seconds()/wall)
+	}
+	return each, total.Seconds() / wall, err
+}

@@ -1,0 +1,74 @@
+package bench_test
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/churnbench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/peerbench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/releasebench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/sizebench"
+)
+
+// No peer is installed here, so only kvcluster's arm runs. A wrong answer is an error.
+func TestPeerInItsShortForm(t *testing.T) {
+	bin := buildCommand(t)
+	for _, row := range peerbench.Rows() {
+		t.Run(row.Name, func(t *testing.T) {
+			t.Parallel()
+			repetition, err := row.Prepare(t.Context(), &compare.Bench{Config: compare.Config{Ours: []string{bin}, Quick: true}, Dir: t.TempDir()})
+			if err != nil {
+				t.Fatal(err)
+			}
+			figures, err := repetition(t.Context(), []string{compare.ArmOne})
+			if key := row.Measures[0].Key; err != nil || !(figures[key] > 0) {
+				t.Errorf("no %s in %v: %v", key, figures, err)
+			}
+		})
+	}
+}
+
+func TestSizeInItsShortForm(t *testing.T) {
+	t.Parallel()
+	r, err := sizebench.Measure(t.Context(), sizebench.Config{
+		Command: []string{buildCommand(t)}, Blocks: []int{sizebench.MinBlocks}, Repeat: 1, Settle: time.Millisecond, Progress: func(string) {},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if measures := r.Rows[0].Measures; len(measures) != 3 || slices.ContainsFunc(measures, func(m report.MeasureReport) bool { return !(m.Median > 0) }) {
+		t.Errorf("measures: %+v", measures)
+	}
+}
+
+func TestChurnInItsShortForm(t *testing.T) {
+	t.Parallel()
+	r, err := churnbench.Measure(t.Context(), churnbench.Config{Command: []string{buildCommand(t)}, Cores: 8, Operations: 1, Progress: func(string) {}})
+	if err != nil || !(r.Rows[0].Measures[0].Median > 0) {
+		t.Errorf("report %+v, error %v", r, err)
+	}
+}
+
+func TestReleaseInItsShortForm(t *testing.T) {
+	t.Parallel()
+	bin := []string{buildCommand(t)}
+	c := releasebench.Config{Ours: bin, Baseline: bin, Only: []string{"ingest2000", "query2000", "page1", "query1"}, Repeat: 1, Quick: true, Progress: func(string) {}}
+	r, err := releasebench.Measure(t.Context(), c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range []int{3, 3, 3, 5} {
+		if measures := r.Rows[i].Measures; len(measures) != want || slices.ContainsFunc(measures, func(m report.MeasureReport) bool { return !(m.Median > 0) }) {
+			t.Errorf("%s: %+v", r.Rows[i].Name, measures)
+		}
+	}
+	c.Only = []string{"query2"}
+	if _, err := releasebench.Measure(t.Context(), c); !errors.Is(err, bench.ErrJob) {
+		t.Errorf("an unknown row: %v", err)
+	}
+}

@@ -1,0 +1,136 @@
+package cpuprofile
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+)
+
+// Parts of a node's work, in the order of a block's way.
+const (
+	partReceive   = "receive"   // messages of engines out of sockets, order and replay
+	partDecode    = "decode"    // engines' formats
+	partTranslate = "translate" // events to frames
+	partForward   = "forward"   // frames to other nodes and from them: fan-out, links, their sockets
+	partApply     = "apply"     // frames to the index, copies of other nodes included
+	PartQuery     = "query"     // HTTP, search, lookups
+	partControl   = "control"   // log, gossip, layout
+	partRuntime   = "runtime"   // scheduler and collector of Go, where nothing above is on the stack
+)
+
+var clusterParts = []string{partReceive, partDecode, partTranslate, partForward, partApply, PartQuery, partControl, partRuntime}
+
+const modulePath = "github.com/kvcluster/kvcluster/"
+
+// wholeStack are functions that say what a sample is for wherever they are on its
+// stack; the first that is found wins.
+var wholeStack = []struct{ prefix, part string }{
+	{"runtime/pprof.", ""}, // the measurement itself
+	{"net/http/pprof.", ""},
+	{modulePath + "router", PartQuery},
+	{modulePath + "cluster/search", PartQuery},
+	{"net/http.", PartQuery},
+}
+
+// innermost are functions of which the innermost on the stack decides.
+var innermost = []struct{ prefix, part string }{
+	{modulePath + "transport/engine", partDecode},
+	{modulePath + "cluster/ingest/translate", partTranslate},
+	{modulePath + "cluster/ingest", partReceive},
+	{modulePath + "cluster/fanout", partForward},
+	{modulePath + "cluster/copywire", partForward},
+	{modulePath + "transport/link", partForward},
+	{modulePath + "transport/zmtp", partForward},
+	{modulePath + "transport", partReceive},
+	{modulePath + "cluster/owner", partApply},
+	{modulePath + "indexer/blockhash", partTranslate},
+	{modulePath + "indexer", partApply},
+	{modulePath + "cluster", partControl},
+	{modulePath, partControl},
+	{"github.com/hashicorp/", partControl},
+	{"go.etcd.io/", partControl},
+}
+
+// partOf tells what a stack is for; "" = it does not count. The innermost function
+// comes first.
+func partOf(stack []string) string {
+	for _, w := range wholeStack {
+		for _, fn := range stack {
+			if strings.HasPrefix(fn, w.prefix) {
+				return w.part
+			}
+		}
+	}
+	for _, fn := range stack {
+		for _, p := range innermost {
+			if strings.HasPrefix(fn, p.prefix) {
+				return p.part
+			}
+		}
+	}
+	if len(stack) > 0 && strings.HasPrefix(stack[0], "runtime._ExternalCode") {
+		return "" // threads that are not Go's: their clocks say it exactly
+	}
+	return partRuntime
+}
+
+// Fetch takes a CPU profile of a node for so many seconds.
+func Fetch(ctx context.Context, address string, seconds int) ([]byte, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", address, seconds), nil)
+	if err != nil {
+		return nil, err
+	}
+	res, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return nil, fmt.Errorf("profile: %w", err)
+	}
+	defer res.Body.Close()
+	raw, err := io.ReadAll(res.Body)
+	if err != nil {
+		return nil, fmt.Errorf("profile: %w", err)
+	}
+	if res.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("profile: %s: %s", res.Status, raw)
+	}
+	return raw, nil
+}
+
+// CountParts counts the samples of a profile by part.
+func CountParts(raw []byte) (map[string]int64, error) {
+	z, err := gzip.NewReader(bytes.NewReader(raw))
+	if err != nil {
+		return nil, fmt.Errorf("profile: %w", err)
+	}
+	if raw, err = io.ReadAll(z); err != nil {
+		return nil, fmt.Errorf("profile: %w", err)
+	}
+	p, err := parseProfile(raw)
+	if err != nil {
+		return nil, fmt.Errorf("profile: %w", err)
+	}
+	out := map[string]int64{}
+	for _, s := range p.samples {
+		var stack []string
+		for _, loc := range s.locations {
+			for _, fn := range p.lines[loc] {
+				name := p.names[fn]
+				if name >= uint64(len(p.text)) {
+					return nil, fmt.Errorf("profile: %w", errProto)
+				}
+				stack = append(stack, p.text[name])
+			}
+		}
+		if part := partOf(stack); part != "" {
+			out[part] += s.count
+		}
+	}
+	return out, nil
+}
+
+// PartNames returns the parts in the order of a block's way.
+func PartNames() []string { return slices.Clone(clusterParts) }

@@ -1,0 +1,78 @@
+package harness
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+)
+
+const (
+	// queryClients is the number of concurrent queries.
+	queryClients = 64
+	// MaxTries limits the attempts for a query whose response is partial.
+	MaxTries = 10
+)
+
+// QueryRound is the outcome of QueryAll.
+type QueryRound struct {
+	Digest  uint64 // of all scores
+	Retries int    // queries repeated after a partial response
+	Stale   int    // responses marked stale
+}
+
+// QueryAll puts each query once, some at a time, to the nodes in turn, and again where an answer is
+// partial. It returns a digest of the answers.
+func QueryAll(ctx context.Context, w *workload.Work, nodes []*Node, round int) (QueryRound, error) {
+	answers := make([]json.RawMessage, len(w.Queries))
+	var next, again, stale atomic.Int64
+	g, ctx := errgroup.WithContext(ctx)
+	for range queryClients {
+		g.Go(func() error {
+			for i := next.Add(1) - 1; i < int64(len(answers)); i = next.Add(1) - 1 {
+				a, tried, err := askUntilWhole(ctx, nodes, int(i)+round, w.Queries[i].Body)
+				if err != nil {
+					return fmt.Errorf("query %d: %w", i, err)
+				}
+				again.Add(int64(tried - 1))
+				if a.Stale {
+					stale.Add(1)
+				}
+				answers[i] = a.Instances
+			}
+			return nil
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return QueryRound{}, err
+	}
+	var sum uint64
+	for i, a := range answers {
+		digest, err := w.Queries[i].Check(a)
+		if err != nil {
+			return QueryRound{}, fmt.Errorf("query %d: %w", i, err)
+		}
+		sum = 31*sum + digest
+	}
+	return QueryRound{Digest: sum, Retries: int(again.Load()), Stale: int(stale.Load())}, nil
+}
+
+type Response struct {
+	Instances      json.RawMessage
+	Partial, Stale bool
+}
+
+func askUntilWhole(ctx context.Context, nodes []*Node, i int, body json.RawMessage) (a Response, tried int, err error) {
+	for try := 1; try <= MaxTries; try++ {
+		a = Response{}
+		if err := nodes[(i+try)%len(nodes)].HTTP.Post(ctx, "/query", body, &a); err != nil || !a.Partial {
+			return a, try, err
+		}
+	}
+	return a, MaxTries, fmt.Errorf("%w: the answer is partial at every attempt", bench.ErrCluster)
+}

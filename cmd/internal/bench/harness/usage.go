@@ -1,0 +1,118 @@
+package harness
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/meter"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// Counters are cumulative counts of one node.
+type Counters struct {
+	Received                float64 // bytes of events and of replication
+	Owners, Hedges, Queries float64
+	Lanes                   []api.Lane
+}
+
+func CountersOf(ctx context.Context, nodes []*Node) ([]Counters, error) {
+	out := make([]Counters, len(nodes))
+	for i, b := range nodes {
+		c := &out[i]
+		err := b.Metrics(ctx, func(name, labels string, v float64) {
+			switch {
+			case name == "kvcluster_ingest_bytes_total", name == "kvcluster_link_bytes_total" && strings.Contains(labels, `direction="in"`):
+				c.Received += v
+			case name == "kvcluster_query_owners_sum":
+				c.Owners = v
+			case name == "kvcluster_read_hedges_total" && strings.Contains(labels, `outcome="sent"`):
+				c.Hedges = v
+			case name == "kvcluster_query_owners_count":
+				c.Queries = v
+			}
+		})
+		if err != nil {
+			return nil, err
+		}
+		var st api.Status
+		if err := b.HTTP.Get(ctx, "/status", nil, &st); err != nil {
+			return nil, err
+		}
+		c.Lanes = st.Index.Lanes
+	}
+	return out, nil
+}
+
+// Metrics calls fn for every sample of the node's metrics.
+func (b *Node) Metrics(ctx context.Context, fn func(name, labels string, v float64)) error {
+	if err := b.Alive(); err != nil {
+		return bench.Final(err)
+	}
+	var raw []byte
+	if err := b.HTTP.Get(ctx, "/metrics", nil, &raw); err != nil {
+		return err
+	}
+	sc := bufio.NewScanner(bytes.NewReader(raw))
+	for sc.Scan() {
+		line := sc.Text()
+		at := strings.LastIndexByte(line, ' ')
+		if strings.HasPrefix(line, "#") || at < 0 {
+			continue
+		}
+		v, err := strconv.ParseFloat(line[at+1:], 64)
+		if err != nil {
+			return fmt.Errorf("metrics of %s: %q: %w", b.Name, line, err)
+		}
+		name, labels, _ := strings.Cut(line[:at], "{")
+		fn(name, labels, v)
+	}
+	return sc.Err()
+}
+
+// cpu reads the clock of the node's process, exact to the nanosecond.
+func (b *Node) cpu() (time.Duration, error) {
+	pid := b.PID()
+	var ts unix.Timespec
+	// The clock of another process: CPUCLOCK_SCHED of its id (see clock_getcpuclockid).
+	if err := unix.ClockGettime(int32(^pid<<3|2), &ts); err != nil {
+		return 0, fmt.Errorf("CPU clock of node %s: %w", b.Name, errors.Join(err, b.Alive()))
+	}
+	return time.Duration(ts.Nano()), nil
+}
+
+// CPUOf returns the clocks of all nodes.
+func CPUOf(nodes []*Node) ([]time.Duration, error) {
+	out := make([]time.Duration, len(nodes))
+	for i, b := range nodes {
+		var err error
+		if out[i], err = b.cpu(); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+// CPUSince returns the differences to an earlier look, and their sum.
+func CPUSince(now, before []time.Duration) (each []time.Duration, sum time.Duration) {
+	for i := range now {
+		d := now[i] - before[i]
+		each = append(each, d)
+		sum += d
+	}
+	return each, sum
+}
+
+// Memory returns a field of the process's status in bytes, or 0 if it has ended.
+func (b *Node) Memory(field string) float64 {
+	kb, _ := strconv.ParseFloat(strings.TrimSuffix(meter.ProcField(fmt.Sprintf("/proc/%d/status", b.PID()), field), " kB"), 64)
+	return kb * 1024
+}

@@ -1,0 +1,73 @@
+package meter
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"runtime"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// ProcessCPU returns the CPU time of the whole process, garbage collector included.
+func ProcessCPU() time.Duration { return cpuClock(unix.CLOCK_PROCESS_CPUTIME_ID) }
+
+// ThreadCPU returns the CPU time of the calling thread; the goroutine must be locked
+// to it.
+func ThreadCPU() time.Duration { return cpuClock(unix.CLOCK_THREAD_CPUTIME_ID) }
+
+func cpuClock(id int32) time.Duration {
+	var ts unix.Timespec
+	if err := unix.ClockGettime(id, &ts); err != nil {
+		panic(fmt.Sprintf("clock %d: %v", id, err)) // cannot fail on Linux for these clocks
+	}
+	return time.Duration(ts.Nano())
+}
+
+// TickClock converts ticks of the time stamp counter, which costs a tenth of time.Now
+// and so does not swamp a query of 400 ns.
+type TickClock struct{ NsPerTick float64 }
+
+// NewTickClock calibrates for 20 ms.
+func NewTickClock() TickClock {
+	t0, c0 := time.Now(), Ticks()
+	for time.Since(t0) < 20*time.Millisecond {
+	}
+	return TickClock{float64(time.Since(t0)) / float64(Ticks()-c0)}
+}
+
+// Percentiles returns the given percentiles of tick counts, in nanoseconds. It sorts
+// samples.
+func (c TickClock) Percentiles(samples []uint32, ps ...float64) []float64 {
+	slices.Sort(samples)
+	out := make([]float64, len(ps))
+	for i, p := range ps {
+		out[i] = float64(Percentile(samples, p)) * c.NsPerTick
+	}
+	return out
+}
+
+// Percentile returns the smallest value that p percent of the sorted values do not
+// exceed (nearest rank); 0 when there are none.
+func Percentile[T cmp.Ordered](sorted []T, p float64) T {
+	var zero T
+	if len(sorted) == 0 {
+		return zero
+	}
+	rank := int(math.Ceil(p / 100 * float64(len(sorted))))
+	return sorted[min(max(rank, 1), len(sorted))-1]
+}
+
+// ThreadCPUOf returns the CPU time of f on this thread.
+func ThreadCPUOf(f func()) time.Duration {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	from := ThreadCPU()
+	f()
+	return ThreadCPU() - from
+}
+
+// Since returns the ticks that have passed, as a sample.
+func Since(t uint64) uint32 { return uint32(min(Ticks()-t, 1<<32-1)) }

@@ -1,0 +1,75 @@
+package meter
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// memory is what the process uses at one moment, in bytes.
+type memory struct {
+	Resident int64 // of the process, mapped files left out
+	Heap     int64 // live on the Go heap
+}
+
+// TakeMemory collects garbage, gives free memory back and looks.
+func TakeMemory() (memory, error) {
+	runtime.GC()
+	debug.FreeOSMemory()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	raw, err := os.ReadFile("/proc/self/smaps_rollup")
+	if err != nil {
+		return memory{}, fmt.Errorf("resident memory: %w", err)
+	}
+	sc := bufio.NewScanner(bytes.NewReader(raw))
+	for sc.Scan() {
+		f := bytes.Fields(sc.Bytes())
+		if len(f) >= 2 && string(f[0]) == "Anonymous:" {
+			kb, err := strconv.ParseInt(string(f[1]), 10, 64)
+			return memory{Resident: kb << 10, Heap: int64(m.HeapAlloc)}, err
+		}
+	}
+	return memory{}, fmt.Errorf("resident memory: no line for anonymous memory in smaps_rollup")
+}
+
+// GCCycle returns the CPU time of one full collection, by the clock of the process
+// while nothing else runs in it. The runtime's own estimate counts the time that a
+// worker waits for a core as well, which on a shared machine is most of it.
+func GCCycle() time.Duration {
+	runtime.GC() // what the caller left is no part of it
+	from := ProcessCPU()
+	const cycles = 10
+	for range cycles {
+		runtime.GC()
+	}
+	return (ProcessCPU() - from) / cycles
+}
+
+// GCCycles returns the number of collections so far.
+func GCCycles() uint64 {
+	s := []metrics.Sample{{Name: "/gc/cycles/total:gc-cycles"}}
+	metrics.Read(s)
+	return s[0].Value.Uint64()
+}
+
+func ProcField(file, name string) string {
+	raw, err := os.ReadFile(file)
+	if err != nil {
+		return ""
+	}
+	sc := bufio.NewScanner(bytes.NewReader(raw))
+	for sc.Scan() {
+		if k, v, ok := strings.Cut(sc.Text(), ":"); ok && strings.TrimSpace(k) == name {
+			return strings.TrimSpace(v)
+		}
+	}
+	return ""
+}

@@ -1,0 +1,40 @@
+package report
+
+import (
+	"os"
+	"runtime"
+	"strconv"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/meter"
+)
+
+// Host names the machine of a measurement.
+type Host struct {
+	CPU    string  `json:"cpu"`
+	Cores  int     `json:"cores"`
+	MHz    float64 `json:"mhz"`
+	Memory int64   `json:"memory_bytes"`
+	Kernel string  `json:"kernel"`
+	Go     string  `json:"go"`
+	Load   float64 `json:"load_1m"` // at the beginning: what else ran
+}
+
+// ThisHost reads what the system says of itself; what it does not say stays empty.
+func ThisHost() Host {
+	h := Host{Cores: runtime.NumCPU(), Go: runtime.Version() + " " + runtime.GOARCH}
+	h.CPU = meter.ProcField("/proc/cpuinfo", "model name")
+	h.MHz, _ = strconv.ParseFloat(meter.ProcField("/proc/cpuinfo", "cpu MHz"), 64)
+	if f := strings.Fields(meter.ProcField("/proc/meminfo", "MemTotal")); len(f) > 0 {
+		kb, _ := strconv.ParseInt(f[0], 10, 64)
+		h.Memory = kb << 10
+	}
+	if raw, err := os.ReadFile("/proc/sys/kernel/osrelease"); err == nil {
+		h.Kernel = strings.TrimSpace(string(raw))
+	}
+	if raw, err := os.ReadFile("/proc/loadavg"); err == nil {
+		first, _, _ := strings.Cut(string(raw), " ")
+		h.Load, _ = strconv.ParseFloat(first, 64)
+	}
+	return h
+}

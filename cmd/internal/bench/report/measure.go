@@ -1,0 +1,45 @@
+package report
+
+import "math"
+
+// Measure is one figure of a row.
+type Measure struct {
+	Key   string `json:"key"`
+	Title string `json:"title"`
+	Unit  string `json:"unit"`
+	// HigherIsBetter, AtLeast and Aim judge it; both limits 0 = shown only.
+	HigherIsBetter bool    `json:"higher_is_better"`
+	AtLeast        float64 `json:"target,omitempty"`
+	Aim            float64 `json:"aim,omitempty"`
+	// Scale is what the figure is divided by for people, 0 = 1.
+	Scale float64 `json:"-"`
+	// Prototype is what the design was measured with, in words.
+	Prototype string `json:"prototype,omitempty"`
+}
+
+// Verdicts of a measure.
+const (
+	VerdictAim    = "aim"
+	VerdictMet    = "met"
+	VerdictMissed = "MISSED"
+	VerdictNone   = "-" // no target
+)
+
+// Verdict judges a value.
+func (m *Measure) Verdict(v float64) string {
+	reaches := func(limit float64) bool {
+		if m.HigherIsBetter {
+			return v >= limit
+		}
+		return v <= limit
+	}
+	switch {
+	case m.AtLeast == 0 && m.Aim == 0 || math.IsNaN(v):
+		return VerdictNone
+	case m.Aim != 0 && reaches(m.Aim):
+		return VerdictAim
+	case reaches(m.AtLeast):
+		return VerdictMet
+	}
+	return VerdictMissed
+}

@@ -1,0 +1,65 @@
+package report
+
+import (
+	"fmt"
+	"io"
+	"text/tabwriter"
+)
+
+// Print writes all rows as one table: target, aim, median, lowest and highest run,
+// verdict.
+func (r *Report) Print(w io.Writer) error {
+	source := r.Trace
+	if r.Generated {
+		source = "generated"
+	}
+	fmt.Fprintf(w, "%s, %d cores, %.0f GiB, Linux %s, %s, load %.1f\n", r.Host.CPU, r.Host.Cores, float64(r.Host.Memory)/(1<<30), r.Host.Kernel, r.Host.Go, r.Host.Load)
+	if fmt.Fprintf(w, "trace %s", source); r.List != "" {
+		fmt.Fprintf(w, "; op list %s, checksum %#016x", r.List, uint64(r.Checksum))
+	}
+	fmt.Fprintln(w)
+	if r.Quick {
+		fmt.Fprintln(w, "short form: small inputs, no figures to quote")
+	}
+	for i := range r.Rows {
+		row := &r.Rows[i]
+		fmt.Fprintf(w, "\n%s: %s\n  %s; %d runs\n", row.Name, row.Title, row.Inputs, row.Repeat)
+		for _, s := range row.Invalid {
+			fmt.Fprintf(w, "  does not count: %s\n", s)
+		}
+		t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+		fmt.Fprintln(t, "  \tmedian\tlow..high\tunit\ttarget\taim\tprototype\tverdict")
+		for j := range row.Measures {
+			m := &row.Measures[j]
+			fmt.Fprintf(t, "  %s\t%s\t%s..%s\t%s\t%s\t%s\t%s\t%s\n", m.Title, m.show(m.Median), m.show(m.Min), m.show(m.Max), m.Unit,
+				m.limit(m.AtLeast), m.limit(m.Aim), m.Prototype, m.Verdict)
+		}
+		if err := t.Flush(); err != nil {
+			return err
+		}
+	}
+	_, err := fmt.Fprintf(w, "\n%d of the targets missed\n", r.Missed())
+	return err
+}
+
+// show writes a value in the unit of the measure.
+func (m *Measure) show(v float64) string {
+	if m.Scale != 0 {
+		v /= m.Scale
+	}
+	if v >= 999.5 && v < 1e6 {
+		return fmt.Sprintf("%.0f", v)
+	}
+	return fmt.Sprintf("%.3g", v)
+}
+
+func (m *Measure) limit(v float64) string {
+	if v == 0 {
+		return "-"
+	}
+	sign := "<="
+	if m.HigherIsBetter {
+		sign = ">="
+	}
+	return sign + m.show(v)
+}

@@ -1,0 +1,197 @@
+package sizebench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+)
+
+// Config says what Measure measures.
+type Config struct {
+	Command  []string // starts kvcluster: the words before "serve"
+	Blocks   []int    // held by the engines, in ascending order
+	Repeat   int
+	Settle   time.Duration // see clusterbench.Config.Settle
+	Progress func(string)
+}
+
+const (
+	sizeWorkers = 200
+	// sizeRun is the length of one stored prompt, in blocks of one token.
+	sizeRun = 500
+	// MinBlocks is the smallest size: one prompt per worker.
+	MinBlocks = sizeWorkers * sizeRun
+	// sizeLimit bounds each wait for recovery.
+	sizeLimit = 10 * time.Minute
+)
+
+var sizeMeasures = []report.Measure{
+	{Key: "failover", Title: "kill -9 to complete answers", Unit: "s"},
+	{Key: "restart", Title: "restart to complete answers and replicas", Unit: "s"},
+	{Key: "rss", Title: "peak RSS of the largest node", Unit: "MiB", Scale: 1 << 20},
+}
+
+// Measure fills three nodes with two replicas, kills one and starts it again. For each size
+// after the first, it also reports how much faster than the data a figure grew.
+func Measure(ctx context.Context, c Config) (*report.Report, error) {
+	if c.Repeat < 1 || len(c.Blocks) == 0 || !slices.IsSorted(c.Blocks) || c.Blocks[0] < MinBlocks {
+		return nil, fmt.Errorf("%w: want at least one repetition, and ascending sizes of at least %d blocks", bench.ErrJob, MinBlocks)
+	}
+	dir, err := os.MkdirTemp("", "kvcluster-size-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	result := &report.Report{Name: "size", Time: time.Now().UTC().Truncate(time.Second), Host: report.ThisHost(), Generated: true, Repeat: c.Repeat}
+	rows := make([]report.Series, len(c.Blocks))
+	for i, blocks := range c.Blocks {
+		row := report.Row{Name: fmt.Sprint(blocks), Title: "held blocks", Measures: slices.Clone(sizeMeasures)}
+		for _, m := range sizeMeasures {
+			if i > 0 {
+				row.Measures = append(row.Measures, report.Measure{Key: m.Key + ".growth", Title: m.Key + ": growth over that of the data", Unit: "x", AtLeast: 1})
+			}
+		}
+		rows[i] = report.Series{Row: row, Inputs: fmt.Sprintf("3 nodes, 2 replicas, %d workers", sizeWorkers), Repeat: c.Repeat, Figures: map[string][]float64{}}
+	}
+	for rep := range c.Repeat {
+		for i, blocks := range c.Blocks {
+			c.Progress(fmt.Sprintf("%d blocks: repetition %d of %d", blocks, rep+1, c.Repeat))
+			figures, err := c.measure(ctx, dir, blocks)
+			if err != nil {
+				return nil, fmt.Errorf("%d blocks: %w", blocks, err)
+			}
+			for key, v := range figures {
+				f := rows[i].Figures
+				f[key] = append(f[key], v)
+				f[key+".growth"] = append(f[key+".growth"], v/rows[0].Figures[key][rep]*float64(c.Blocks[0])/float64(blocks))
+			}
+		}
+	}
+	for i := range rows {
+		result.Rows = append(result.Rows, rows[i].Report())
+	}
+	return result, nil
+}
+
+// sizeCluster is a filled cluster, and a prompt that only its first worker holds.
+type sizeCluster struct {
+	*compare.Arm
+	prompt []uint32
+	held   int
+}
+
+func (c *Config) measure(ctx context.Context, dir string, blocks int) (map[string]float64, error) {
+	tape := workload.BlankTape(sizeWorkers, 1)
+	for i := range tape.Engines {
+		tape.Engines[i].Socket.Buffer = 100 // so that recovery cannot come from replay
+	}
+	a, err := (&compare.Bench{Config: compare.Config{Ours: c.Command}, Dir: dir}).Start(ctx, compare.ArmThree, tape)
+	if err != nil {
+		return nil, err
+	}
+	defer a.Stop()
+	s := &sizeCluster{Arm: a}
+	if err := s.fill(ctx, blocks, c.Settle); err != nil {
+		return nil, fmt.Errorf("fill: %w", err)
+	}
+	victim := a.Nodes[len(a.Nodes)-1]
+	if err := victim.HTTP.Post(ctx, "/snapshot", nil, new([]byte)); err != nil {
+		return nil, err
+	}
+	peak := a.PeakRSS()
+	began := time.Now()
+	if !victim.Kill() {
+		return nil, victim.Alive()
+	}
+	a.Nodes = a.Nodes[:len(a.Nodes)-1]
+	if err := s.awaitComplete(ctx); err != nil {
+		return nil, fmt.Errorf("failover: %w", err)
+	}
+	failover := time.Since(began)
+	began = time.Now()
+	if err := a.Relaunch(ctx); err != nil {
+		return nil, err
+	}
+	if err := errors.Join(s.awaitComplete(ctx), s.awaitReplicas(ctx)); err != nil {
+		return nil, fmt.Errorf("restart: %w", err)
+	}
+	return map[string]float64{"failover": failover.Seconds(), "restart": time.Since(began).Seconds(), "rss": max(peak, a.PeakRSS())}, nil
+}
+
+// fill stores random prompts below one first block, in rounds that bound the engines' queues.
+func (s *sizeCluster) fill(ctx context.Context, blocks int, settle time.Duration) error {
+	const roundsPerWait = 20
+	r, system := rand.New(rand.NewPCG(1, 2)), []uint32{1 << 29}
+	for w := range sizeWorkers {
+		if err := s.Publish(w, system); err != nil {
+			return err
+		}
+	}
+	s.held = sizeWorkers
+	for round := range blocks / (sizeWorkers * sizeRun) {
+		for w := range sizeWorkers {
+			hashes, tokens := workload.RandomBlocks(r, sizeRun, 1)
+			if tokens[0] = uint32(round*sizeWorkers + w); s.prompt == nil {
+				s.prompt = slices.Concat(system, tokens)
+			}
+			if err := s.Send(w, workload.StoredEvent(hashes, []uint64{uint64(system[0])}, tokens)); err != nil {
+				return err
+			}
+			s.held += sizeRun
+		}
+		if round%roundsPerWait == 0 {
+			if err := s.awaitComplete(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	return errors.Join(s.awaitComplete(ctx), harness.Settled(ctx, s.Nodes, 2, settle), s.awaitReplicas(ctx))
+}
+
+// awaitComplete waits until every node credits an old prompt, and all workers for a block
+// that they publish now.
+func (s *sizeCluster) awaitComplete(ctx context.Context) error {
+	marker := s.NewMarker()
+	for w := range sizeWorkers {
+		if err := s.Publish(w, marker); err != nil {
+			return err
+		}
+	}
+	s.held += sizeWorkers
+	return bench.Await(ctx, sizeLimit, func() error {
+		for i, n := range s.Nodes {
+			fresh, freshErr := s.Holders(ctx, i, marker)
+			old, err := s.Holders(ctx, i, s.prompt)
+			if err := errors.Join(n.Alive(), freshErr, err); err != nil || fresh != sizeWorkers || old != 1 {
+				return errors.Join(err, fmt.Errorf("%w: %s credits %d workers for the new block and %d for the old prompt", bench.ErrCluster, n.Name, fresh, old))
+			}
+		}
+		return nil
+	})
+}
+
+// awaitReplicas waits until the nodes hold at least two replicas of every block. A former owner
+// may hold a third for a while.
+func (s *sizeCluster) awaitReplicas(ctx context.Context) error {
+	return bench.Await(ctx, sizeLimit, func() error {
+		each, err := harness.CheckHeld(ctx, s.Nodes, 2*float64(s.held))
+		sum := 0.0
+		for _, held := range each {
+			sum += held
+		}
+		if sum < 2*float64(s.held) {
+			return err
+		}
+		return nil
+	})
+}

@@ -1,0 +1,81 @@
+package workload
+
+import (
+	"math/rand/v2"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/model"
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/engine"
+	"github.com/kvcluster/kvcluster/transport/engine/encode"
+)
+
+// BlankTape has engines that have published nothing.
+func BlankTape(workers, blockSize int) *Tape {
+	t := &Tape{}
+	for i := range workers {
+		t.Engines = append(t.Engines, Engine{
+			mockengine.Endpoint{Instance: uint64(i + 1), BlockSize: blockSize},
+			transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", ReplayEndpoint: "tcp://127.0.0.1:*", FourFrames: true},
+		})
+	}
+	return t
+}
+
+// Add appends a batch to the tape, and its events to those of the reference model.
+func (t *Tape) Add(events Events, worker int, seq uint64, batch []encode.Event) {
+	taped := Batch{Engine: worker, Seq: seq, payload: VllmBatch(batch...)}
+	for _, e := range batch {
+		m := model.Event{Kind: model.Removed, Engines: e.Hashes, HasParent: e.HasParent, Parent: e.Parent, Tokens: e.Tokens, BlockSize: int(e.BlockSize)}
+		if e.Kind == engine.Stored {
+			m.Kind = model.Stored
+			taped.Stored += uint64(len(e.Hashes))
+		} else {
+			taped.Removed += uint64(len(e.Hashes))
+		}
+		events[worker] = append(events[worker], m)
+	}
+	t.Batches = append(t.Batches, taped)
+}
+
+// Operations counts the blocks that the tape stores and removes.
+func (t *Tape) Operations() (n uint64) {
+	for i := range t.Batches {
+		n += t.Batches[i].Stored + t.Batches[i].Removed
+	}
+	return n
+}
+
+func RandomBlocks(r *rand.Rand, n, blockSize int) (hashes []uint64, tokens []uint32) {
+	for range n {
+		hashes = append(hashes, r.Uint64())
+		for range blockSize {
+			tokens = append(tokens, r.Uint32N(128_000))
+		}
+	}
+	return hashes, tokens
+}
+
+func AppendReversed[T any](dst, src []T) []T {
+	dst = append(dst, src...)
+	slices.Reverse(dst[len(dst)-len(src):])
+	return dst
+}
+
+// StoredEvent stores blocks below the last of parents, or at the root.
+func StoredEvent(hashes, parents []uint64, tokens []uint32) encode.Event {
+	e := encode.Event{Kind: engine.Stored, Hashes: hashes, Tokens: tokens, BlockSize: uint32(len(tokens) / len(hashes)), Medium: "GPU", Group: -1}
+	if len(parents) > 0 {
+		e.HasParent, e.Parent = true, parents[len(parents)-1]
+	}
+	return e
+}
+
+func VllmBatch(events ...encode.Event) []byte {
+	return encode.Append(nil, encode.VLLMMap, &encode.Batch{Events: events})
+}
+
+func RemovedEvent(hashes []uint64) encode.Event {
+	return encode.Event{Kind: engine.Removed, Hashes: hashes, Medium: "GPU", Group: -1}
+}

@@ -1,0 +1,4 @@
+// Package workload builds the input of benchmarks on node processes: a Tape of engine batches, and
+// queries whose expected scores come from the reference model (chaos/model). A finished Tape is
+// read-only, and several clusters may receive it at once, each through its own Sockets.
+package workload

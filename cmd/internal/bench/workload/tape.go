@@ -1,0 +1,139 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/engine"
+)
+
+// Tape is what mock engines publish, recorded once. Every cluster is given the same
+// bytes, and what making them costs neither bounds the rate nor takes CPU from the nodes.
+type Tape struct {
+	Engines []Engine
+	Batches []Batch // in the order in which they are published
+	Warm    int     // how many of them are the warm-up
+	Stats   mockengine.Stats
+}
+
+// warmUpShare is the share of the batches that is played before anything is measured. What nodes
+// touch then for the first time, mostly memory, costs most at the beginning, and a cluster has
+// that beginning in each of its processes.
+const warmUpShare = 0.5
+
+type Engine struct {
+	mockengine.Endpoint
+	Socket transport.PublisherConfig
+}
+
+type Batch struct {
+	Engine  int
+	Seq     uint64
+	topic   string
+	payload []byte
+	// part is how much of its engine's batches come before it, 0 to 1.
+	part float64
+	// Blocks that are in it.
+	Stored, Removed uint64
+}
+
+// count fills in the blocks of a batch.
+func (b *Batch) count(d *engine.Decoder) error {
+	batch, err := d.Decode(b.payload)
+	if err != nil {
+		return fmt.Errorf("what an engine recorded: %w", err)
+	}
+	for i := range batch.Events {
+		switch e := &batch.Events[i]; e.Kind {
+		case engine.Stored:
+			b.Stored += uint64(len(e.Hashes))
+		case engine.Removed:
+			b.Removed += uint64(len(e.Hashes))
+		}
+	}
+	return nil
+}
+
+// recordEngines has mock engines play the trace to nobody.
+func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mockengine.Sink) (*Tape, error) {
+	f, err := mockengine.New(mockengine.Config{
+		Workers: c.Workers, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.VLLMArray, mockengine.SGLangMap, mockengine.SGLangArray},
+		Trace: requests, Sink: sink, BlockSize: c.BlockSize, Capacity: c.Capacity, Hash: mockengine.HashFast,
+		MaxBatchRate: 1e9, Model: Model,
+	})
+	if err != nil {
+		return nil, err
+	}
+	net := &tapeNetwork{}
+	if err := f.Open(net); err != nil {
+		return nil, err
+	}
+	if err := f.Run(ctx); err != nil || ctx.Err() != nil {
+		return nil, errors.Join(err, ctx.Err())
+	}
+	t := &Tape{Stats: f.Stats()}
+	decoder := engine.NewDecoder(engine.DecoderConfig{})
+	for i, e := range f.Endpoints() {
+		p := net.publishers[i]
+		t.Engines = append(t.Engines, Engine{e, p.cfg})
+		for k := range p.batches {
+			p.batches[k].part = float64(k) / float64(len(p.batches))
+			if err := p.batches[k].count(decoder); err != nil {
+				return nil, err
+			}
+		}
+		t.Batches = append(t.Batches, p.batches...)
+	}
+	// All engines end at the same time, as far as their batches allow.
+	slices.SortStableFunc(t.Batches, func(a, b Batch) int {
+		switch {
+		case a.part < b.part:
+			return -1
+		case a.part > b.part:
+			return 1
+		}
+		return 0
+	})
+	for t.Warm < len(t.Batches) && t.Batches[t.Warm].part < warmUpShare {
+		t.Warm++
+	}
+	return t, nil
+}
+
+// tapeNetwork makes publishers that only remember. Engines are opened one after another.
+type tapeNetwork struct{ publishers []*tapePublisher }
+
+func (*tapeNetwork) NewLoop(string) (transport.Loop, error) {
+	return nil, fmt.Errorf("%w: nobody listens to a recording", bench.ErrCluster)
+}
+
+func (n *tapeNetwork) NewPublisher(cfg transport.PublisherConfig) (transport.Publisher, error) {
+	p := &tapePublisher{engine: len(n.publishers), cfg: cfg}
+	n.publishers = append(n.publishers, p)
+	return p, nil
+}
+
+// tapePublisher belongs to the goroutine of its engine.
+type tapePublisher struct {
+	engine  int
+	cfg     transport.PublisherConfig
+	batches []Batch
+}
+
+func (p *tapePublisher) Publish(topic string, seq uint64, payload []byte) error {
+	p.batches = append(p.batches, Batch{Engine: p.engine, Seq: seq, topic: topic, payload: slices.Clone(payload)})
+	return nil
+}
+
+func (p *tapePublisher) Record(string, uint64, []byte) error { return nil }
+func (p *tapePublisher) SendRaw(...[]byte) error             { return nil }
+func (p *tapePublisher) ForgetReplay() error                 { return nil }
+func (p *tapePublisher) Endpoint() string                    { return p.cfg.Endpoint }
+func (p *tapePublisher) ReplayEndpoint() string              { return p.cfg.ReplayEndpoint }
+func (p *tapePublisher) Close() error                        { return nil }

@@ -1,0 +1,89 @@
+package workload
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/trace"
+)
+
+// loadTrace returns the requests: those of a file, or generated ones with many first blocks.
+func loadTrace(c Config) (t *trace.Trace, err error) {
+	if c.Trace != "" {
+		t, err = trace.ReadFile(c.Trace)
+	} else {
+		// A request of the generated kind brings some 300 blocks of 16 tokens; too many are cut.
+		g := trace.DefaultGenerate(c.Blocks/1600*c.BlockSize + 100)
+		g.Common, g.SystemPrompts, g.SystemSkew = 0, 1000, 0.5
+		g.SystemTokens = trace.LogNormal{Median: 1500, Sigma: 0.5}
+		t, err = trace.Generate(g)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if t, err = fitTrace(t, c.Blocks*c.BlockSize/t.TokensPerID); err != nil {
+		return nil, err
+	}
+	if len(c.Prompts) > 0 {
+		setPrompts(t, c.Prompts, c.ChangePrompts)
+	}
+	return t, nil
+}
+
+// fitTrace returns a copy that has about so many different ids. A short trace is played
+// several times, with new conversations below the same first ids.
+func fitTrace(t *trace.Trace, ids int) (*trace.Trace, error) {
+	out, seen := &trace.Trace{TokensPerID: t.TokensPerID}, map[uint32]bool{}
+	top, _ := t.MaxID()
+	span, sessions := t.Span(), t.Sessions()
+	for lap := uint64(0); ; lap++ {
+		if (lap+1)*(uint64(top)+1) > math.MaxInt32 && lap > 0 {
+			return nil, fmt.Errorf("%w: the trace's ids are too large to repeat it; lower --blocks", trace.ErrRange)
+		}
+		before := len(seen)
+		for _, r := range t.Requests {
+			r.IDs = slices.Clone(r.IDs)
+			for i := range r.IDs {
+				if i > 0 {
+					r.IDs[i] += uint32(lap) * (top + 1)
+				}
+				seen[r.IDs[i]] = true
+			}
+			r.Time += time.Duration(lap) * span
+			r.Session += uint32(int(lap) * sessions)
+			if out.Requests = append(out.Requests, r); len(seen) >= ids {
+				return out, nil
+			}
+		}
+		if len(seen) == before {
+			return out, nil
+		}
+	}
+}
+
+// setPrompts replaces the first id of every request with one of several system prompts, in the
+// given shares. A conversation, recognized by its second id, keeps its prompt. With change,
+// other prompts take over in the middle of the trace.
+func setPrompts(t *trace.Trace, shares []int, change bool) {
+	var prompts []uint32
+	top, _ := t.MaxID()
+	for i, share := range shares {
+		prompts = append(prompts, slices.Repeat([]uint32{top + 1 + uint32(i)}, share)...)
+	}
+	for i, r := range t.Requests {
+		if len(r.IDs) == 0 {
+			continue
+		}
+		conversation := uint64(r.IDs[min(1, len(r.IDs)-1)] * 0x9e3779b1)
+		r.IDs[0] = prompts[conversation*uint64(len(prompts))>>32]
+		if change && i >= len(t.Requests)*changeAt/100 {
+			r.IDs[0] += uint32(len(shares))
+		}
+	}
+}
+
+// changeAt is the percentage of requests after which Config.ChangePrompts takes effect:
+// after the warm-up, so that the cluster has adapted to the first prompts.
+const changeAt = 100 * warmUpShare
