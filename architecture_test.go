@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -31,6 +32,7 @@ var leaves = []string{"transport", "transport/zmq", "transport/zmtp", "transport
 type pkg struct {
 	ImportPath   string
 	Imports      []string
+	Deps         []string // direct and indirect imports
 	TestImports  []string
 	XTestImports []string
 }
@@ -84,9 +86,60 @@ func TestNothingImportsChaosButCommands(t *testing.T) {
 	}
 }
 
+// commandGroups lists the directories of cmd/internal. Each may import only those before it.
+var commandGroups = []string{"routing", "node", "bench", "suite"}
+
+// envoyLauncher is the exception: benchmarks start Envoy with it, so it may import no group.
+const envoyLauncher = module + "cmd/internal/suite/envoy"
+
+func TestCommandGroupsImportOneWay(t *testing.T) {
+	groupOf := func(path string) (position int, inside bool) {
+		path, inside = strings.CutPrefix(path, module+"cmd/internal/")
+		name, _, _ := strings.Cut(path, "/")
+		return slices.Index(commandGroups, name), inside
+	}
+	for _, p := range packages(t) {
+		from, inside := groupOf(p.ImportPath)
+		if !inside {
+			continue
+		}
+		if from < 0 {
+			t.Errorf("%s is in none of the groups %v", p.ImportPath, commandGroups)
+			continue
+		}
+		for _, imp := range p.Imports {
+			to, inside := groupOf(imp)
+			if !inside || imp == envoyLauncher && commandGroups[from] == "bench" {
+				continue
+			}
+			if to > from || p.ImportPath == envoyLauncher {
+				t.Errorf("%s imports %s: imports point one way (see ARCHITECTURE.md)", p.ImportPath, imp)
+			}
+		}
+	}
+}
+
+// The proxy and the picker are clients of the index. They may use router/api, router/client and
+// router/tokenjson.
+func TestRoutingDoesNotDependOnTheHTTPServer(t *testing.T) {
+	checked := 0
+	for _, p := range packages(t) {
+		if !strings.HasPrefix(p.ImportPath+"/", module+"cmd/internal/routing/") {
+			continue
+		}
+		checked++
+		if slices.Contains(p.Deps, module+"router") {
+			t.Errorf("%s depends on package router, the index's HTTP server", p.ImportPath)
+		}
+	}
+	if checked == 0 {
+		t.Error("found no package in cmd/internal/routing")
+	}
+}
+
 func packages(t *testing.T) []pkg {
 	t.Helper()
-	cmd := exec.Command("go", "list", "-json=ImportPath,Imports,TestImports,XTestImports", "./...")
+	cmd := exec.Command("go", "list", "-json=ImportPath,Imports,Deps,TestImports,XTestImports", "./...")
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()

@@ -1,22 +1,7 @@
 package router
 
-import (
-	"bytes"
+import "github.com/kvcluster/kvcluster/router/tokenjson"
 
-	"github.com/kvcluster/kvcluster/router/internal/wire"
-)
-
-// ParseTokens decodes a JSON array of token IDs with the parser of /query, which is several
-// times faster than encoding/json on long prompts.
-func ParseTokens(text []byte) ([]uint32, error) {
-	var tokens []uint32
-	if commas := bytes.Count(text, []byte{','}); commas > 0 {
-		tokens = make([]uint32, 0, min(commas, len(text)/2)+1)
-	}
-	v := wire.NewJSON(text)
-	tokens, err := v.Tokens(tokens)
-	if err != nil {
-		return nil, err
-	}
-	return tokens, v.End()
-}
+// ParseTokens decodes a JSON array of token IDs with the parser of /query. It is the same as
+// [tokenjson.Parse], which programs can import without the server.
+func ParseTokens(text []byte) ([]uint32, error) { return tokenjson.Parse(text) }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/router/tokenjson"
 )
 
 // The paths whose requests have a prompt.
@@ -126,7 +126,7 @@ func tokenIDs(array string, reserve func(bytes int) bool) ([]uint32, error) {
 	if n := strings.Count(array, ",") + 1; n > maxTokens || !reserve(n*tokenBytes) {
 		return nil, errNoPrompt
 	}
-	tokens, err := router.ParseTokens(unsafe.Slice(unsafe.StringData(array), len(array)))
+	tokens, err := tokenjson.Parse(unsafe.Slice(unsafe.StringData(array), len(array)))
 	if err != nil {
 		return nil, errNoPrompt
 	}

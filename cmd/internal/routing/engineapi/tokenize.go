@@ -7,7 +7,7 @@ import (
 	"errors"
 	"io"
 
-	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/router/tokenjson"
 )
 
 var (
@@ -56,7 +56,7 @@ func readTokens(response io.Reader, key string, reserve func(int) bool) ([]uint3
 		if !isMember || !bytes.HasSuffix(bytes.TrimSpace(name), []byte(key)) {
 			continue
 		}
-		tokens, err := router.ParseTokens(segment[open:])
+		tokens, err := tokenjson.Parse(segment[open:])
 		if err != nil || len(tokens) == 0 {
 			return nil, errNoTokens
 		}
