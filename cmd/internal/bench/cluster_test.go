@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/cpuprofile"
 )
 
-// partsSum is what all parts come to.
+// partsSum adds up all parts.
 func partsSum(s *clusterbench.Size) (sum float64) {
 	for _, name := range slices.Sorted(maps.Keys(s.Parts)) {
 		sum += s.Parts[name]
@@ -21,9 +21,8 @@ func partsSum(s *clusterbench.Size) (sum float64) {
 	return sum
 }
 
-// TestClusterInItsShortForm measures two real node processes on little work, and again
-// with a profile: every block and batch arrived and the answers agreed, or there were no
-// report. What remains to be seen is that the figures fit together.
+// TestClusterInItsShortForm measures two node processes on little work. The benchmark verifies blocks
+// and scores itself, so the test checks that the figures are consistent.
 func TestClusterInItsShortForm(t *testing.T) {
 	bin := buildCommand(t)
 	r, err := clusterbench.Measure(t.Context(), clusterbench.Config{Command: []string{bin}, Nodes: []int{2}, Repeat: 1, Blocks: 60_000, Workers: 8, Rate: 200_000, Settle: time.Millisecond})
@@ -57,7 +56,8 @@ func TestClusterInItsShortForm(t *testing.T) {
 	if x := two[clusterbench.FigureForwarded].Median; x < 0.1 || x > 0.9 {
 		t.Errorf("%g of the stored blocks went to the other node, want about a half", x)
 	}
-	// A stored block is two hashes on the wire, if its session has not had it; the rest are headers and removals.
+	// A stored block is two hashes on the wire, unless its session has carried it before. The other
+	// bytes are headers and removals.
 	hashes := 16 * (1 - two[clusterbench.FigureKnown].Median/100)
 	if x := two[clusterbench.FigureFrame].Median; x < hashes || x > 64 || two[clusterbench.FigureLink].Median < x {
 		t.Errorf("%g bytes of frames and %g of links for a stored block", x, two[clusterbench.FigureLink].Median)

@@ -15,7 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/sizebench"
 )
 
-// No peer is installed here, so only kvcluster's arm runs. A wrong answer is an error.
+// No peer is installed here, so only kvcluster's arm runs. A wrong response is an error.
 func TestPeerInItsShortForm(t *testing.T) {
 	bin := buildCommand(t)
 	for _, row := range peerbench.Rows() {

@@ -7,16 +7,18 @@ import (
 	"strings"
 )
 
-// ErrCluster: nodes did not do what they should: no figure is made of it.
+// ErrCluster reports that nodes failed or did not reach the expected state. The run's figures are
+// discarded.
 var ErrCluster = errors.New("cluster benchmark")
 
-// ErrJob: the job names something that does not exist.
+// ErrJob reports an unknown benchmark or an invalid setting. Commands treat it as a usage error.
 var ErrJob = errors.New("unknown benchmark")
 
-// ErrWrongAnswers: the index under test does not answer as it must. No figure of such
-// a run means anything.
+// ErrWrongAnswers reports that the index under test differs from the reference model. The run's
+// figures are discarded.
 var ErrWrongAnswers = errors.New("wrong answers")
 
+// CheckRowNames returns an error that wraps ErrJob if only names an unknown row.
 func CheckRowNames[R any](only []string, rows []R, nameOf func(R) string) error {
 	var names []string
 	for _, row := range rows {

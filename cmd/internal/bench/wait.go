@@ -14,8 +14,8 @@ type finalError struct{ error }
 
 func (f finalError) Unwrap() error { return f.error }
 
-// Await asks again and again until ok returns nil. After the deadline its last error is
-// the error.
+// Await polls ok, with growing delays, until it returns nil or a Final error. After limit it returns
+// the last error.
 func Await(ctx context.Context, limit time.Duration, ok func() error) error {
 	deadline := time.Now().Add(limit)
 	for pause := 10 * time.Millisecond; ; pause = min(2*pause, 200*time.Millisecond) {
@@ -37,6 +37,7 @@ func Await(ctx context.Context, limit time.Duration, ok func() error) error {
 	}
 }
 
+// Sleep waits for d, or returns the error of ctx if that ends first.
 func Sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():

@@ -15,7 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 )
 
-// Config says what Measure measures.
+// Config configures Measure.
 type Config struct {
 	Command    []string // starts kvcluster: the words before "serve"
 	Cores      int      // the node's GOMAXPROCS; this machine need not have them

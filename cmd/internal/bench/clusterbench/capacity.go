@@ -2,7 +2,8 @@ package clusterbench
 
 import "slices"
 
-// blocksPerQuery is the mix of FigureBusiestMixed: what fleets write per query at block size 16.
+// blocksPerQuery is the mix of FigureBusiestMixed: the blocks that a fleet writes per query at block
+// size 16.
 const blocksPerQuery = 1800
 
 // addCapacityFigures adds the figures of the busiest node.

@@ -7,15 +7,15 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 )
 
-// traffic is what nodes sent to each other in the write phase.
-// Link has payloads, wire everything that the links sent but calls.
+// traffic counts what nodes sent to each other. link is payload bytes, and wire is all bytes except
+// those of RPCs.
 type traffic struct{ frames, blocks, known, bytes, link, wire float64 }
 
 func (t traffic) since(b traffic) traffic {
 	return traffic{t.frames - b.frames, t.blocks - b.blocks, t.known - b.known, t.bytes - b.bytes, t.link - b.link, t.wire - b.wire}
 }
 
-// trafficOf sums up what all nodes sent to others.
+// trafficOf sums the traffic counters of all nodes.
 func trafficOf(ctx context.Context, nodes []*harness.Node) (t traffic, err error) {
 	for _, b := range nodes {
 		err := b.Metrics(ctx, func(name, labels string, v float64) {
@@ -45,7 +45,7 @@ func trafficOf(ctx context.Context, nodes []*harness.Node) (t traffic, err error
 	return t, nil
 }
 
-// figures of the run by name.
+// figures returns the run's figures by name.
 func (r *clusterRun) figures() map[string]float64 {
 	perMillion := func(cpu float64) float64 { return cpu / float64(r.written) * 1e6 }
 	over := func(a, b float64) float64 {
@@ -54,13 +54,13 @@ func (r *clusterRun) figures() map[string]float64 {
 		}
 		return a / b
 	}
-	idle := r.idle.Seconds() / idleLook.Seconds()
+	idle := r.idle.Seconds() / idleWindow.Seconds()
 	cpu := make([]float64, len(r.each))
 	for i := range r.each {
 		cpu[i] = r.each[i].Seconds()
 	}
 	f := map[string]float64{
-		// The queries are those of all blocks, also of the warm-up.
+		// Query CPU is divided by all blocks, including those of the warm-up.
 		FigureTotal:     perMillion(r.write.Seconds()) + r.query.Seconds()/float64(r.stored+r.removed)*1e6,
 		FigureWrite:     perMillion(r.write.Seconds()),
 		FigureWriteNet:  perMillion(max(0, r.write.Seconds()-idle*r.wall.Seconds())),
@@ -75,7 +75,7 @@ func (r *clusterRun) figures() map[string]float64 {
 		FigureCPUMost:   mostOverMean(cpu),
 		FigureHeldMost:  mostOverMean(r.heldBy),
 		FigureSeconds:   r.wall.Seconds(),
-		FigureAgain:     float64(r.again),
+		FigureAgain:     float64(r.retries),
 		FigureStale:     float64(r.stale),
 		FigureGaps:      r.gaps,
 	}

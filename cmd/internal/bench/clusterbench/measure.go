@@ -14,7 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 )
 
-// Config says what Measure measures. SetDefaults fills in what is zero.
+// Config configures Measure.
 type Config struct {
 	// Command starts the program of a node: its path, and words before "serve" and "join".
 	Command   []string
@@ -31,23 +31,23 @@ type Config struct {
 	// these shares. ChangePrompts replaces those with others after the warm-up.
 	Prompts       []int
 	ChangePrompts bool
-	// NoApart leaves out the runs with as many nodes that are no cluster.
+	// NoApart skips the runs with the same number of standalone nodes.
 	NoApart bool
-	// Rate bounds the blocks stored and removed a second by all engines; 0 = all at
-	// once: the sockets queue what nodes have not read yet.
+	// Rate limits the blocks stored and removed per second, over all engines. With 0, engines publish
+	// everything at once and the sockets queue it.
 	Rate float64
-	// Settle is for how long the layout must not have changed before anything is measured;
-	// default 14 s: the leader takes up to 12 s to react to a hot partition, and replaced owners
-	// get frames for 6 s (fanout.Config.Linger).
+	// Settle is how long the shard map must be stable before a measurement; default 14 s. The leader
+	// takes up to 12 s to react to a hot partition, and replaced owners receive frames for 6 s
+	// (fanout.Config.Linger).
 	Settle time.Duration
-	// NoParts leaves the further, profiled pass of each size out. ProfileDir, if set, gets
-	// the profiles of that pass, one of each node.
+	// NoParts skips each size's extra, profiled run. ProfileDir, if set, receives that run's profiles,
+	// one per node.
 	NoParts    bool
 	ProfileDir string
 	Progress   func(string)
 }
 
-// SetDefaults fills in what was left at zero.
+// SetDefaults replaces zero values with the defaults.
 func (c *Config) SetDefaults() {
 	if len(c.Nodes) == 0 {
 		c.Nodes = []int{1, 2, 4, 8}
@@ -62,7 +62,7 @@ func (c *Config) SetDefaults() {
 	}
 }
 
-// Validate names the first value that cannot be used.
+// Validate reports the first unusable value.
 func (c *Config) Validate() error {
 	for _, n := range c.Nodes {
 		if n < 1 || n > 64 {
@@ -102,7 +102,7 @@ func (c *Config) NodeOptions() harness.Options {
 	return harness.Options{Command: c.Command, Replicas: c.Replicas, Lanes: c.Lanes}
 }
 
-// Report is what Measure found.
+// Report is the result of Measure.
 type Report struct {
 	Time      time.Time   `json:"time"`
 	Host      report.Host `json:"host"`
@@ -113,12 +113,13 @@ type Report struct {
 	BlockSize int         `json:"block_size"`
 	Rate      float64     `json:"blocks_per_second"`
 	Repeat    int         `json:"repeat"`
-	// Requests of the trace, and the ids with which they begin. All requests with one first
-	// block lie in one partition, which is striped if it is hot.
+	// The trace's requests, their distinct first IDs, and the requests with the most frequent one.
+	// Requests with the same first block share a partition, which is striped if it is hot.
 	Requests   int `json:"requests"`
 	FirstIDs   int `json:"first_ids"`
 	LargestIDs int `json:"requests_of_largest_first_id"`
-	// What the engines published, equal in all repetitions, and the answers to the queries.
+	// The engines' totals, the number of queries and a digest of their scores. Block counts and the
+	// digest are equal in all repetitions.
 	Batches uint64     `json:"batches"`
 	Stored  uint64     `json:"stored_blocks"`
 	Removed uint64     `json:"removed_blocks"`
@@ -135,34 +136,33 @@ type Size struct {
 	Figures map[string]report.Spread `json:"figures"`
 	// Ratios are the medians over those of the first size in the report.
 	Ratios map[string]float64 `json:"ratios"`
-	// Parts are CPU seconds for a million blocks by what they are spent on: the CPU of the
-	// write phase as the profiled pass divides it, and the queries. They sum up to
-	// FigureTotal's median.
+	// Parts has CPU seconds per million blocks by component: the write phase, divided in the
+	// proportions of the profile, and the queries. They add up to the median of FigureTotal.
 	Parts map[string]float64 `json:"parts,omitempty"`
 	// Samples of the profiled pass: 10 ms of CPU each.
 	Samples int64    `json:"samples,omitempty"`
 	Notes   []string `json:"notes,omitempty"`
 }
 
-// Figures of a size, of all nodes together.
+// Figures of one cluster size, summed over its nodes.
 const (
-	FigureTotal     = "cpu.total"        // CPU seconds for a million blocks, stored and removed ones, queries included
-	FigureWrite     = "cpu.write"        // the same of the write phase: from the first batch until all is applied everywhere
-	FigureWriteNet  = "cpu.write.net"    // without what the idle cluster uses in the same time
-	FigureApart     = "cpu.apart"        // the same of as many nodes that are no cluster and share the engines
-	FigureOverApart = "cpu.over.apart"   // what being a cluster costs: FigureWrite over FigureApart
+	FigureTotal     = "cpu.total"        // CPU seconds per million blocks stored or removed, including queries
+	FigureWrite     = "cpu.write"        // the same for the write phase alone, which ends when all replicas have applied it
+	FigureWriteNet  = "cpu.write.net"    // FigureWrite minus the idle cluster's CPU in the same time
+	FigureApart     = "cpu.apart"        // FigureWrite of as many standalone nodes, which divide the engines among them
+	FigureOverApart = "cpu.over.apart"   // the overhead of clustering: FigureWrite over FigureApart
 	FigureQuery     = "cpu.query"        // CPU microseconds of a query
-	FigureIdle      = "cpu.idle"         // CPU milliseconds a second, before anything happens
-	FigureFrame     = "wire.frame"       // bytes of frames for each stored block that went to another node
-	FigureLink      = "wire.link"        // payload bytes of the links for the same, control included
-	FigureWire      = "wire.all"         // everything that links sent for the same: headers, acknowledgements and heartbeats too
-	FigureKnown     = "wire.known"       // percent of them that the receiver had from the same session before, so that they were only named
+	FigureIdle      = "cpu.idle"         // CPU milliseconds per second between the warm-up and the write phase
+	FigureFrame     = "wire.frame"       // frame bytes per stored block sent to another node
+	FigureLink      = "wire.link"        // link payload bytes per such block, including control messages
+	FigureWire      = "wire.all"         // all link bytes per such block, including headers, acknowledgements and heartbeats
+	FigureKnown     = "wire.known"       // percentage of those blocks sent by reference, because the session had carried them before
 	FigureForwarded = "wire.forwarded"   // stored blocks sent to other nodes, for each stored block
 	FigureCPUMost   = "balance.cpu"      // CPU of the busiest node over the mean, write phase
 	FigureHeldMost  = "balance.held"     // held blocks of the fullest node over the mean
 	FigureSeconds   = "seconds"          // of the write phase, wall time
-	FigureAgain     = "queries.again"    // queries asked again because the answer was partial
-	FigureStale     = "queries.stale"    // answers marked as perhaps stale
+	FigureAgain     = "queries.again"    // queries retried after a partial response
+	FigureStale     = "queries.stale"    // responses marked stale
 	FigureGaps      = "streams.gaps"     // gaps that replay closed
 	FigureFrames    = "frames.forwarded" // frames sent to other nodes
 )
@@ -175,15 +175,15 @@ const (
 	FigureCapacityWrite = "capacity.write"
 	FigureCapacityMixed = "capacity.mixed"
 	FigureBytesShare    = "received.share" // FigureBusiestBytes over that of a single node
-	FigureOwners        = "queries.owners" // asked per query, without hedges
+	FigureOwners        = "queries.owners" // owners read per query, excluding hedges
 	FigureHedges        = "queries.hedges" // per query
 	FigureLaneFrames    = "lanes.frames"   // of the busiest lane over the mean of its node
-	FigureLaneTime      = "lanes.time"     // the same for time at work
+	FigureLaneTime      = "lanes.time"     // the same for busy time
 )
 
-// Measure measures clusters of node processes on loopback: fresh ones for every
-// repetition, sizes in turn. All of them are given the same work; every block must
-// arrive and every answer equal that of the reference model, or it is an error.
+// Measure measures clusters of node processes on loopback. It interleaves the sizes, with fresh
+// processes and the same work in every repetition. A lost block, or a response that differs from the
+// reference model, is an error.
 func Measure(ctx context.Context, c Config) (*Report, error) {
 	c.SetDefaults()
 	if err := c.Validate(); err != nil {
@@ -261,22 +261,21 @@ func (c *Config) progress(format string, args ...any) {
 	}
 }
 
-// agree takes the work and the answers of the first run and compares those of the
-// others with it.
+// agree records the totals and the score digest of the first run, and compares later runs with them.
 func (r *Report) agree(run *clusterRun) error {
 	if r.Batches == 0 {
-		r.Batches, r.Stored, r.Removed, r.Held, r.Answers = run.batches, run.stored, run.removed, run.held, report.Hex(run.answers)
+		r.Batches, r.Stored, r.Removed, r.Held, r.Answers = run.batches, run.stored, run.removed, run.held, report.Hex(run.digest)
 	}
 	switch {
 	case run.stored != r.Stored || run.removed != r.Removed || run.held != r.Held:
 		return fmt.Errorf("%w: engines stored %d, removed %d and hold %d blocks, but %d, %d and %d in the first repetition", bench.ErrCluster, run.stored, run.removed, run.held, r.Stored, r.Removed, r.Held)
-	case report.Hex(run.answers) != r.Answers:
-		return fmt.Errorf("%w: the answers to the queries are %#x, those of the first repetition %#x", bench.ErrWrongAnswers, run.answers, uint64(r.Answers))
+	case report.Hex(run.digest) != r.Answers:
+		return fmt.Errorf("%w: the answers to the queries are %#x, those of the first repetition %#x", bench.ErrWrongAnswers, run.digest, uint64(r.Answers))
 	}
 	return nil
 }
 
-// divide fills the parts from a profiled run: its shares, the CPU of the others.
+// divide sets Parts. The proportions come from the profiled run, and the CPU time from the other runs.
 func (s *Size) divide(run *clusterRun) {
 	write, total := s.Figures[FigureWrite].Median, s.Figures[FigureTotal].Median
 	// Medians of different figures need not come from one run.

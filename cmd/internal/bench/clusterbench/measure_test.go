@@ -9,17 +9,17 @@ import (
 
 func TestClusterRunsMustAgree(t *testing.T) {
 	var r Report
-	first := clusterRun{batches: 3, stored: 10, removed: 4, held: 6, answers: 77}
+	first := clusterRun{batches: 3, stored: 10, removed: 4, held: 6, digest: 77}
 	if err := r.agree(&first); err != nil {
 		t.Fatal(err)
 	}
 	same := first
-	same.batches++ // engines may cut batches differently
+	same.batches++ // engines may batch events differently
 	if err := r.agree(&same); err != nil {
 		t.Error(err)
 	}
 	other := first
-	other.answers++
+	other.digest++
 	if err := r.agree(&other); !errors.Is(err, bench.ErrWrongAnswers) {
 		t.Errorf("other answers: %v", err)
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/cpuprofile"
 )
 
-// figureRows are the lines of the table.
+// figureRows are the lines of the printed table.
 var figureRows = []struct{ key, title, unit, format string }{
 	{FigureCapacityWrite, "write capacity: CPU of one node over the busiest", "", "%.2f"},
 	{FigureCapacityMixed, "capacity with a query per 1,800 blocks", "", "%.2f"},
@@ -39,7 +39,7 @@ var figureRows = []struct{ key, title, unit, format string }{
 	{FigureStale, "answers marked as perhaps stale", "", "%.0f"},
 }
 
-// Print writes the report for people.
+// Print writes the report as a table.
 func (r *Report) Print(w io.Writer) error {
 	source := r.Trace
 	if r.Generated {
@@ -104,7 +104,7 @@ func (r *Report) Print(w io.Writer) error {
 	return nil
 }
 
-// isCPU says for which figures a ratio to one node is shown.
+// isCPU reports whether a figure is printed with its ratio to the first size.
 func isCPU(key string) bool {
 	switch key {
 	case FigureTotal, FigureWrite, FigureWriteNet, FigureQuery, FigureIdle:

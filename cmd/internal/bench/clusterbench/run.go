@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// idleLook is the duration of the idle measurement.
-	idleLook = time.Second
+	// idleWindow is the duration of the idle measurement.
+	idleWindow = time.Second
 	// queryRounds is how often each query is measured. Each round sends it to the next node, so
 	// that 1, 2, 4 or 8 nodes all get the same mix of long and short prompts.
 	queryRounds = 8
@@ -28,12 +28,12 @@ const (
 // clusterRun is one repetition of one size.
 type clusterRun struct {
 	nodes                          int
-	apart                          bool   // the nodes are no cluster
+	apart                          bool   // the nodes are standalone
 	batches, stored, removed, held uint64 // of the engines
-	writtenStored, written         uint64 // blocks of the write phase: stored ones, all
-	answers                        uint64
-	queries, again, stale          int
-	idle                           time.Duration   // CPU of all nodes in idleLook
+	writtenStored, written         uint64 // blocks of the write phase: stored, and stored plus removed
+	digest                         uint64
+	queries, retries, stale        int
+	idle                           time.Duration   // CPU of all nodes in idleWindow
 	each                           []time.Duration // write phase: from the end of the warm-up until all is applied
 	write                          time.Duration   // sum
 	wall                           time.Duration   // of the write phase
@@ -46,8 +46,8 @@ type clusterRun struct {
 	samples                        map[string]int64
 }
 
-// measureRun starts a cluster, gives it the work and reads the clocks. With profile,
-// the CPU of so long a time from the first batch on is divided by part as well.
+// measureRun runs one repetition on n fresh nodes. If profile is positive, it also profiles that
+// much of the write phase.
 func measureRun(ctx context.Context, c *Config, w *workload.Work, n int, apart bool, profile time.Duration) (run *clusterRun, err error) {
 	dir, err := os.MkdirTemp("", "kvcluster-bench-")
 	if err != nil {
@@ -74,11 +74,11 @@ func measureRun(ctx context.Context, c *Config, w *workload.Work, n int, apart b
 	if apart {
 		return run, nil
 	}
-	return run, run.ask(ctx, w, nodes)
+	return run, run.measureQueries(ctx, w, nodes)
 }
 
-// play has the engines play, waits until every block is where it belongs and takes the
-// CPU and the traffic of that time.
+// play publishes the warm-up and then the measured batches. It records CPU and traffic until all
+// replicas have applied them.
 func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node, engines *workload.Sockets, profile time.Duration) (err error) {
 	settle := func() error {
 		if r.apart || len(nodes) <= c.Replicas { // every node owns everything
@@ -86,7 +86,7 @@ func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node,
 		}
 		return harness.Settled(ctx, nodes, c.Replicas, c.Settle)
 	}
-	warm, rest := engines.Tape.Batches[:engines.Tape.Warm], engines.Tape.Batches[engines.Tape.Warm:]
+	warm, measured := engines.Tape.Batches[:engines.Tape.Warm], engines.Tape.Batches[engines.Tape.Warm:]
 	if err := engines.Play(ctx, c.Rate, warm); err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node,
 	if err != nil {
 		return err
 	}
-	if err := bench.Sleep(ctx, idleLook); err != nil {
+	if err := bench.Sleep(ctx, idleWindow); err != nil {
 		return err
 	}
 	before, err := harness.CPUOf(nodes)
@@ -116,17 +116,17 @@ func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node,
 	if err != nil {
 		return err
 	}
-	if before, err = harness.CPUOf(nodes); err != nil { // asking has cost some
+	if before, err = harness.CPUOf(nodes); err != nil { // excludes the cost of the scrape
 		return err
 	}
 	profiled := r.profile(ctx, nodes, profile, c.ProfileDir)
 	start := time.Now()
-	if err := engines.Play(ctx, c.Rate, rest); err != nil {
+	if err := engines.Play(ctx, c.Rate, measured); err != nil {
 		return err
 	}
-	for i := range rest {
-		r.writtenStored += rest[i].Stored
-		r.written += rest[i].Stored + rest[i].Removed
+	for i := range measured {
+		r.writtenStored += measured[i].Stored
+		r.written += measured[i].Stored + measured[i].Removed
 	}
 	s := &engines.Tape.Stats
 	r.batches, r.stored, r.removed, r.held = s.Batches, s.Stored.Blocks, s.Removed.Blocks, s.Held[indexer.Device]
@@ -155,7 +155,7 @@ func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node,
 	if err := profiled(); err != nil {
 		return err
 	}
-	if c.ChangePrompts { // the balance is that after the cluster has adapted
+	if c.ChangePrompts { // measure the balance after the cluster has adapted
 		if err := settle(); err != nil {
 			return err
 		}
@@ -172,20 +172,20 @@ func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node,
 // awaitQuiet waits until the nodes together use less than a quarter of a core. Unlike a request,
 // reading their clocks costs them nothing. It gives up silently, since they may never be quiet.
 func awaitQuiet(ctx context.Context, nodes []*harness.Node) error {
-	const look = 100 * time.Millisecond
-	for range harness.DrainTimeout / 4 / look {
+	const interval = 100 * time.Millisecond
+	for range harness.DrainTimeout / 4 / interval {
 		before, err := harness.CPUOf(nodes)
 		if err != nil {
 			return err
 		}
-		if err := bench.Sleep(ctx, look); err != nil {
+		if err := bench.Sleep(ctx, interval); err != nil {
 			return err
 		}
 		after, err := harness.CPUOf(nodes)
 		if err != nil {
 			return err
 		}
-		if _, used := harness.CPUSince(after, before); used < look/4 {
+		if _, used := harness.CPUSince(after, before); used < interval/4 {
 			break
 		}
 	}
@@ -197,8 +197,7 @@ func (r *clusterRun) applied(ctx context.Context, nodes []*harness.Node, want fl
 	return err
 }
 
-// profile takes a profile of all nodes at once; the function that it returns waits for
-// them.
+// profile starts profiling all nodes. The returned function waits for the profiles and sets r.samples.
 func (r *clusterRun) profile(ctx context.Context, nodes []*harness.Node, d time.Duration, dir string) (wait func() error) {
 	if d == 0 {
 		return func() error { return nil }
@@ -256,10 +255,10 @@ func (r *clusterRun) checkStreams(ctx context.Context, nodes []*harness.Node) er
 	return nil
 }
 
-// ask puts all queries to the nodes and takes the CPU of that. The first round does not count: it
-// makes the connections, and touches memory for the first time in each node.
-func (r *clusterRun) ask(ctx context.Context, w *workload.Work, nodes []*harness.Node) error {
-	warm, err := r.askAll(ctx, w, nodes, 0)
+// measureQueries measures the CPU of the queries. It excludes a first round, which opens connections
+// and touches new memory in each node.
+func (r *clusterRun) measureQueries(ctx context.Context, w *workload.Work, nodes []*harness.Node) error {
+	warm, err := r.queryRound(ctx, w, nodes, 0)
 	if err != nil {
 		return err
 	}
@@ -268,10 +267,10 @@ func (r *clusterRun) ask(ctx context.Context, w *workload.Work, nodes []*harness
 		return err
 	}
 	for round := range queryRounds {
-		if r.answers, err = r.askAll(ctx, w, nodes, round); err != nil {
+		if r.digest, err = r.queryRound(ctx, w, nodes, round); err != nil {
 			return err
 		}
-		if r.answers != warm {
+		if r.digest != warm {
 			return fmt.Errorf("%w: the same queries had other answers", bench.ErrCluster)
 		}
 	}
@@ -285,10 +284,10 @@ func (r *clusterRun) ask(ctx context.Context, w *workload.Work, nodes []*harness
 	return err
 }
 
-// askAll runs one round of queries, counts its retries and stale responses, and returns its digest.
-func (r *clusterRun) askAll(ctx context.Context, w *workload.Work, nodes []*harness.Node, round int) (uint64, error) {
+// queryRound runs one round of queries, counts its retries and stale responses, and returns its digest.
+func (r *clusterRun) queryRound(ctx context.Context, w *workload.Work, nodes []*harness.Node, round int) (uint64, error) {
 	q, err := harness.QueryAll(ctx, w, nodes, round)
-	r.again += q.Retries
+	r.retries += q.Retries
 	r.stale += q.Stale
 	return q.Digest, err
 }

@@ -28,7 +28,7 @@ type Arm struct {
 	Nodes   []*harness.Node
 	engines *workload.Sockets
 	next    []uint64 // sequence number of each engine
-	// Relaunch starts the last process again, after it was removed from nodes.
+	// Relaunch starts the last process again, after it was removed from Nodes.
 	Relaunch func(context.Context) error
 	marks    uint32 // marker blocks so far
 }
@@ -59,7 +59,8 @@ func (b *Bench) Start(ctx context.Context, arm string, tape *workload.Tape) (a *
 	if err := harness.Register(ctx, a.Nodes, a.engines); err != nil {
 		return nil, err
 	}
-	// Dynamo does not say when it has connected, and a batch before that would be replayed.
+	// Dynamo does not report when it has connected, and it would request a replay of any earlier
+	// batch.
 	return a, bench.Sleep(ctx, time.Second)
 }
 
@@ -108,10 +109,11 @@ func (a *Arm) add(ctx context.Context, b *harness.Node, probe string) error {
 	})
 }
 
+// Stop stops the processes and closes the engines.
 func (a *Arm) Stop() {
 	rig.StopAll(a.Nodes)
 	if a.engines != nil {
-		_ = a.engines.Close() // the figures are taken
+		_ = a.engines.Close() // the measurement is over
 	}
 }
 
@@ -152,27 +154,29 @@ func (a *Arm) NewMarker() []uint32 {
 	return slices.Repeat([]uint32{1<<30 + a.marks}, a.engines.Tape.Engines[0].BlockSize)
 }
 
-// Publish has an engine store a marker as a first block.
+// Publish makes an engine store a marker as a first block.
 func (a *Arm) Publish(worker int, marker []uint32) error {
 	return a.Send(worker, workload.StoredEvent([]uint64{uint64(marker[0])}, nil, marker))
 }
 
+// Send publishes an event as a worker's next batch.
 func (a *Arm) Send(worker int, e encode.Event) error {
 	a.next[worker]++
 	return a.engines.Publishers[worker].Publish("", a.next[worker]-1, workload.VllmBatch(e))
 }
 
-// Holders asks a node how many workers hold all of a prompt. A partial answer counts as none.
+// Holders returns how many workers a node credits with the whole prompt. A partial response counts as
+// none.
 func (a *Arm) Holders(ctx context.Context, node int, tokens []uint32) (n int, err error) {
-	var answer struct {
+	var response struct {
 		Partial   bool
 		Instances map[string]struct {
 			Matched int `json:"longest_matched"`
 		}
 	}
-	err = a.Nodes[node%len(a.Nodes)].HTTP.Post(ctx, "/query", map[string]any{"model_name": workload.Model, "token_ids": tokens}, &answer)
-	for _, score := range answer.Instances {
-		if score.Matched == len(tokens) && !answer.Partial {
+	err = a.Nodes[node%len(a.Nodes)].HTTP.Post(ctx, "/query", map[string]any{"model_name": workload.Model, "token_ids": tokens}, &response)
+	for _, score := range response.Instances {
+		if score.Matched == len(tokens) && !response.Partial {
 			n++
 		}
 	}
@@ -204,7 +208,7 @@ func (a *Arm) AnonymousRSS() (float64, error) {
 	return a.Nodes[0].Memory("RssAnon"), a.Nodes[0].Alive()
 }
 
-// PeakRSS returns the most resident bytes that any of the processes has had.
+// PeakRSS returns the largest peak resident size of any one process, in bytes.
 func (a *Arm) PeakRSS() (peak float64) {
 	for _, n := range a.Nodes {
 		peak = max(peak, n.Memory("VmHWM"))

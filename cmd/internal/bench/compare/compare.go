@@ -11,21 +11,22 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
-// Config says what peerbench.Measure or realtimebench.Measure compares.
+// Config configures a comparison.
 type Config struct {
 	Ours     []string // starts kvcluster: the words before "serve"
 	Baseline []string // starts another kvcluster; nil = none
 	Python   string   // an interpreter that has Dynamo's indexer
 	Chain    string   // the program built from chaos/oplist/chain
 	Trace    string   // empty = generated
-	Only     []string // names of rows; empty = all whose peer is given
+	Only     []string // names of rows; empty = all that can run
 	Repeat   int
 	Quick    bool // small inputs and short waits
 	Progress func(string)
 	FleetLoad
 }
 
-// Row is one comparison; its last arm is the peer. prepare makes its inputs and returns one repetition.
+// Row is one comparison. Its last arm is the peer. Prepare builds the inputs and returns the
+// function that runs one repetition.
 type Row struct {
 	report.Row
 	Prepare func(context.Context, *Bench) (Repetition, error)
@@ -34,7 +35,7 @@ type Row struct {
 // Repetition measures the arms in the given order. It returns figures named "ARM.KEY".
 type Repetition func(ctx context.Context, arms []string) (map[string]float64, error)
 
-// Arms of the comparison.
+// Names of the arms. ArmOne and ArmThree are this program on one and on three nodes.
 const (
 	ArmOne     = "kvcluster"
 	ArmThree   = "kvcluster3"
@@ -43,7 +44,8 @@ const (
 	ArmChain   = "chain"
 )
 
-// Measures lists a figure of an arm, that of the peer, and their ratio, which has the target.
+// Measures returns three measures: a figure of an arm, that of the peer, and their ratio, which has
+// the target.
 func Measures(arm, peer, key, title, unit string, higherIsBetter bool, must, aim float64) []report.Measure {
 	return []report.Measure{
 		{Key: arm + "." + key, Title: title + ", " + arm, Unit: unit},
@@ -52,7 +54,7 @@ func Measures(arm, peer, key, title, unit string, higherIsBetter bool, must, aim
 	}
 }
 
-// Bench is what the rows share.
+// Bench is the state that the rows of a comparison share. Rows run one at a time.
 type Bench struct {
 	Config
 	Dir    string
@@ -77,6 +79,7 @@ func (b *Bench) Size(full, quick int) int {
 	return full
 }
 
+// Measure runs the rows and returns a report of the given name. If rows fail, the report has the others.
 func (c Config) Measure(ctx context.Context, name string, rows []Row) (*report.Report, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err

@@ -44,10 +44,12 @@ func (b *Bench) Fleet() pacedfleet.Config {
 	return pacedfleet.Config{Workers: cmp.Or(b.Workers, b.Size(referenceWorkers, 24)), PromptBlocks: b.Size(850, 64), Capacity: b.Size(8192, 256)}
 }
 
+// WindowLength returns the duration of one measurement.
 func (b *Bench) WindowLength() time.Duration {
 	return cmp.Or(b.Window, defaultWindow/time.Duration(b.Size(1, 10)))
 }
 
+// RequestRate returns the whole fleet's requests per second.
 func (b *Bench) RequestRate(fleet pacedfleet.Config) float64 {
 	return cmp.Or(b.Rate, defaultRate) * float64(fleet.Workers)
 }

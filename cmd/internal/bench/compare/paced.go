@@ -34,7 +34,8 @@ type PacedArm struct {
 	EmptyRSS  float64
 }
 
-// StartPaced starts n nodes like those of clusterbench.Measure, or Dynamo, and fills the workers' caches.
+// StartPaced starts Dynamo or n nodes with harness.StartCluster, and publishes prompts until the
+// workers' caches are full.
 func (b *Bench) StartPaced(ctx context.Context, arm string, n int, fleet pacedfleet.Config) (_ *PacedArm, err error) {
 	a := &PacedArm{name: arm}
 	defer func() {
@@ -132,6 +133,7 @@ func (a *PacedArm) register(ctx context.Context, from, to int) error {
 	return nil
 }
 
+// Alive returns an error if any process has ended.
 func (a *PacedArm) Alive() (err error) {
 	for _, n := range a.Nodes {
 		err = errors.Join(err, n.Alive())
@@ -154,6 +156,7 @@ func (a *PacedArm) await(ctx context.Context, ok func() error) error {
 	return err
 }
 
+// AwaitMarker waits until the index credits the given number of workers with a marker.
 func (a *PacedArm) AwaitMarker(ctx context.Context, marker []uint32, workers int) error {
 	return a.await(ctx, func() error {
 		n, err := a.Holders(ctx, 0, marker)
@@ -216,12 +219,13 @@ func (a *PacedArm) Verify(ctx context.Context) error {
 	return nil
 }
 
+// Check compares a node's scores for a prompt with the fleet's caches.
 func (a *PacedArm) Check(ctx context.Context, node int, p pacedfleet.Prompt) error {
-	var answer harness.Response
-	if err := a.Nodes[node%len(a.Nodes)].HTTP.Post(ctx, "/query", client.Query{Model: workload.Model, Tokens: p.Tokens}, &answer); err != nil {
+	var response harness.Response
+	if err := a.Nodes[node%len(a.Nodes)].HTTP.Post(ctx, "/query", client.Query{Model: workload.Model, Tokens: p.Tokens}, &response); err != nil {
 		return err
 	}
-	_, err := (&workload.Query{Want: p.Scores(a.Fleet.Workers)}).Check(answer.Instances)
+	_, err := (&workload.Query{Want: p.Scores(a.Fleet.Workers)}).Check(response.Instances)
 	return err
 }
 

@@ -11,24 +11,24 @@ import (
 	"strings"
 )
 
-// Parts of a node's work, in the order of a block's way.
+// Parts of a node's work, in the order in which a block passes through them.
 const (
-	partReceive   = "receive"   // messages of engines out of sockets, order and replay
-	partDecode    = "decode"    // engines' formats
+	partReceive   = "receive"   // engine sockets, sequencing and replay
+	partDecode    = "decode"    // parsing engine batches
 	partTranslate = "translate" // events to frames
-	partForward   = "forward"   // frames to other nodes and from them: fan-out, links, their sockets
-	partApply     = "apply"     // frames to the index, copies of other nodes included
+	partForward   = "forward"   // sending and receiving frames: fan-out, links and their sockets
+	partApply     = "apply"     // applying local and replicated frames to the index
 	PartQuery     = "query"     // HTTP, search, lookups
-	partControl   = "control"   // log, gossip, layout
-	partRuntime   = "runtime"   // scheduler and collector of Go, where nothing above is on the stack
+	partControl   = "control"   // Raft, gossip and placement
+	partRuntime   = "runtime"   // Go's scheduler and GC, if no other part is on the stack
 )
 
 var clusterParts = []string{partReceive, partDecode, partTranslate, partForward, partApply, PartQuery, partControl, partRuntime}
 
 const modulePath = "github.com/kvcluster/kvcluster/"
 
-// wholeStack are functions that say what a sample is for wherever they are on its
-// stack; the first that is found wins.
+// wholeStack lists function prefixes that classify a sample from any position on its stack. The first
+// matching entry wins.
 var wholeStack = []struct{ prefix, part string }{
 	{"runtime/pprof.", ""}, // the measurement itself
 	{"net/http/pprof.", ""},
@@ -37,7 +37,7 @@ var wholeStack = []struct{ prefix, part string }{
 	{"net/http.", PartQuery},
 }
 
-// innermost are functions of which the innermost on the stack decides.
+// innermost classifies the other samples by the innermost function that matches an entry.
 var innermost = []struct{ prefix, part string }{
 	{modulePath + "transport/engine", partDecode},
 	{modulePath + "cluster/ingest/translate", partTranslate},
@@ -56,8 +56,8 @@ var innermost = []struct{ prefix, part string }{
 	{"go.etcd.io/", partControl},
 }
 
-// partOf tells what a stack is for; "" = it does not count. The innermost function
-// comes first.
+// partOf returns the part of a stack, which lists the innermost function first. It returns "" for a
+// sample that is not counted.
 func partOf(stack []string) string {
 	for _, w := range wholeStack {
 		for _, fn := range stack {
@@ -74,12 +74,12 @@ func partOf(stack []string) string {
 		}
 	}
 	if len(stack) > 0 && strings.HasPrefix(stack[0], "runtime._ExternalCode") {
-		return "" // threads that are not Go's: their clocks say it exactly
+		return "" // threads that Go did not create
 	}
 	return partRuntime
 }
 
-// Fetch takes a CPU profile of a node for so many seconds.
+// Fetch takes a CPU profile from the pprof listener at address.
 func Fetch(ctx context.Context, address string, seconds int) ([]byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", address, seconds), nil)
 	if err != nil {
@@ -132,5 +132,5 @@ func CountParts(raw []byte) (map[string]int64, error) {
 	return out, nil
 }
 
-// PartNames returns the parts in the order of a block's way.
+// PartNames returns the parts in the order in which a block passes through them.
 func PartNames() []string { return slices.Clone(clusterParts) }

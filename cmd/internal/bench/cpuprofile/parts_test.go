@@ -49,7 +49,7 @@ func TestCountParts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// This package is none of the parts of a node, so it is control with the rest.
+		// Code of this module that belongs to no other part counts as control.
 		if got[partControl] > 2 {
 			break
 		}

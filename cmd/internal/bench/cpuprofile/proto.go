@@ -5,11 +5,11 @@ import (
 	"errors"
 )
 
-// profileData is what is needed of a profile (pprof's profile.proto, gzip taken off).
+// profileData holds the needed fields of pprof's profile.proto.
 type profileData struct {
 	samples []profileSample
 	lines   map[uint64][]uint64 // functions of a location, inlined ones first
-	names   map[uint64]uint64   // of functions, as places in text
+	names   map[uint64]uint64   // function ID to index in text
 	text    []string
 }
 
@@ -81,7 +81,7 @@ func parseProfile(raw []byte) (*profileData, error) {
 	return p, err
 }
 
-// eachField calls fn for every field: with v for numbers, b for everything of a length.
+// eachField calls fn for every field of a message. v holds a varint, and b a length-delimited value.
 func eachField(raw []byte, fn func(field, v uint64, b []byte) error) error {
 	for len(raw) > 0 {
 		key, n := binary.Uvarint(raw)

@@ -28,7 +28,7 @@ const (
 	scrapePause = 300 * time.Millisecond
 )
 
-// fleetRun is one cluster's way through all phases.
+// fleetRun takes one cluster through all phases.
 type fleetRun struct {
 	cfg     *Config
 	program string

@@ -34,23 +34,23 @@ type Options struct {
 	Lanes    int
 }
 
-// LowPriority has nodes give way to the engines, so that there always is something to read. Else nodes
-// that have caught up wake up for each batch, take more CPU for that, and leave less to the engines.
+// LowPriority is a command prefix that lets the engines run before the nodes, so that nodes always have
+// input. Otherwise a node that has caught up wakes for every batch, which costs more CPU and slows the
+// engines.
 var LowPriority = []string{"nice", "-n", "10"}
 
-// StartCluster starts n nodes in dir and waits until all partitions have their owners. With
-// apart, each is a cluster of its own. The nodes that it returns are to be stopped, also after
-// an error.
+// StartCluster starts n nodes in dir and waits until all partitions have their owners. With apart,
+// each node is standalone. The caller must stop the returned nodes, even after an error.
 func StartCluster(ctx context.Context, c Options, dir string, n int, apart, profile bool) (nodes []*Node, err error) {
-	// One thread of each kind, and one at a time, whatever the machine has: the same program
-	// at every size.
+	// GOMAXPROCS=1 and one loop make a node the same program on every machine and at every cluster
+	// size.
 	l := &rig.Launcher{Command: slices.Concat(LowPriority, c.Command), Dir: dir, Env: []string{"GOMAXPROCS=1"}}
 	for i := range n {
 		flags := []string{"--lanes", fmt.Sprint(c.Lanes), "--loops", "1"}
 		if i == 0 || apart {
 			l.Seed, flags = "", append(flags, "--replicas", fmt.Sprint(c.Replicas))
 		}
-		// Nodes share the cores with each other and with a burst of events; a late one is not dead.
+		// Nodes compete for cores during bursts, so a slow node must not be declared dead.
 		flags = append(flags, "--detection", "10s", "--query-deadline", "5s")
 		// A phase of a few seconds would contain either a whole snapshot or none, although
 		// snapshots take at most a tenth of any node's time.
@@ -110,8 +110,8 @@ func (b *Node) Alive() error {
 	return nil
 }
 
-// Balanced returns nil when every node sees all members, all partitions with so many
-// ready owners, and no change under way.
+// Balanced returns nil if every node sees all members alive, each partition with the given number of
+// ready owners, and no move in progress.
 func Balanced(ctx context.Context, nodes []*Node, replicas int) error {
 	for _, b := range nodes {
 		if err := b.Alive(); err != nil {
@@ -132,7 +132,7 @@ func Balanced(ctx context.Context, nodes []*Node, replicas int) error {
 	return nil
 }
 
-// Settled waits until the log has said nothing new for a time d.
+// Settled waits until the shard map is balanced and has not changed for d.
 func Settled(ctx context.Context, nodes []*Node, replicas int, d time.Duration) error {
 	return bench.Await(ctx, DrainTimeout, func() error {
 		first, err := MapIndex(ctx, nodes)
@@ -152,7 +152,7 @@ func Settled(ctx context.Context, nodes []*Node, replicas int, d time.Duration) 
 	})
 }
 
-// MapIndex returns the latest layout that a node works with.
+// MapIndex returns the highest map index among the nodes.
 func MapIndex(ctx context.Context, nodes []*Node) (index uint64, err error) {
 	for _, b := range nodes {
 		if err := b.Alive(); err != nil {

@@ -26,24 +26,24 @@ type QueryRound struct {
 	Stale   int    // responses marked stale
 }
 
-// QueryAll puts each query once, some at a time, to the nodes in turn, and again where an answer is
-// partial. It returns a digest of the answers.
+// QueryAll sends every query once, concurrently, and checks the responses against the model. round
+// rotates the assignment of queries to nodes. A partial response is retried on the next node.
 func QueryAll(ctx context.Context, w *workload.Work, nodes []*Node, round int) (QueryRound, error) {
-	answers := make([]json.RawMessage, len(w.Queries))
-	var next, again, stale atomic.Int64
+	instances := make([]json.RawMessage, len(w.Queries))
+	var next, retries, stale atomic.Int64
 	g, ctx := errgroup.WithContext(ctx)
 	for range queryClients {
 		g.Go(func() error {
-			for i := next.Add(1) - 1; i < int64(len(answers)); i = next.Add(1) - 1 {
-				a, tried, err := askUntilWhole(ctx, nodes, int(i)+round, w.Queries[i].Body)
+			for i := next.Add(1) - 1; i < int64(len(instances)); i = next.Add(1) - 1 {
+				a, tried, err := queryUntilComplete(ctx, nodes, int(i)+round, w.Queries[i].Body)
 				if err != nil {
 					return fmt.Errorf("query %d: %w", i, err)
 				}
-				again.Add(int64(tried - 1))
+				retries.Add(int64(tried - 1))
 				if a.Stale {
 					stale.Add(1)
 				}
-				answers[i] = a.Instances
+				instances[i] = a.Instances
 			}
 			return nil
 		})
@@ -52,22 +52,23 @@ func QueryAll(ctx context.Context, w *workload.Work, nodes []*Node, round int) (
 		return QueryRound{}, err
 	}
 	var sum uint64
-	for i, a := range answers {
+	for i, a := range instances {
 		digest, err := w.Queries[i].Check(a)
 		if err != nil {
 			return QueryRound{}, fmt.Errorf("query %d: %w", i, err)
 		}
 		sum = 31*sum + digest
 	}
-	return QueryRound{Digest: sum, Retries: int(again.Load()), Stale: int(stale.Load())}, nil
+	return QueryRound{Digest: sum, Retries: int(retries.Load()), Stale: int(stale.Load())}, nil
 }
 
+// Response holds the fields of a query response that benchmarks check.
 type Response struct {
 	Instances      json.RawMessage
 	Partial, Stale bool
 }
 
-func askUntilWhole(ctx context.Context, nodes []*Node, i int, body json.RawMessage) (a Response, tried int, err error) {
+func queryUntilComplete(ctx context.Context, nodes []*Node, i int, body json.RawMessage) (a Response, tried int, err error) {
 	for try := 1; try <= MaxTries; try++ {
 		a = Response{}
 		if err := nodes[(i+try)%len(nodes)].HTTP.Post(ctx, "/query", body, &a); err != nil || !a.Partial {

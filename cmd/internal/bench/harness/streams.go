@@ -33,8 +33,8 @@ func CheckHeld(ctx context.Context, nodes []*Node, want float64) (each []float64
 	return each, nil
 }
 
-// AwaitRead waits until every engine's stream has reached its last one of batches. It compares
-// sequences, because a stream's counters start from zero when it moves to another node.
+// AwaitRead waits until each engine's stream has reached that engine's last batch in batches. It
+// compares sequence numbers, because a stream's counters restart when it moves to another node.
 func AwaitRead(ctx context.Context, nodes []*Node, engines []workload.Engine, batches []workload.Batch) error {
 	unread := map[api.ID]uint64{}
 	for i := range batches {
@@ -59,7 +59,7 @@ func AwaitRead(ctx context.Context, nodes []*Node, engines []workload.Engine, ba
 	})
 }
 
-// Register registers the engines with the nodes in turn.
+// Register registers the engines, round robin over the nodes.
 func Register(ctx context.Context, nodes []*Node, engines *workload.Sockets) error {
 	for i, e := range engines.Tape.Engines {
 		err := nodes[i%len(nodes)].HTTP.Post(ctx, "/register", map[string]any{
@@ -72,7 +72,8 @@ func Register(ctx context.Context, nodes []*Node, engines *workload.Sockets) err
 	return nil
 }
 
-// Subscribe registers the engines and waits until every stream is read by somebody.
+// Subscribe registers the engines and waits until all their streams are active. With apart, each
+// standalone node has only its share.
 func Subscribe(ctx context.Context, nodes []*Node, engines *workload.Sockets, apart bool) error {
 	if err := Register(ctx, nodes, engines); err != nil {
 		return err

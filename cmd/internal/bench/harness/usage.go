@@ -24,6 +24,7 @@ type Counters struct {
 	Lanes                   []api.Lane
 }
 
+// CountersOf reads each node's counters.
 func CountersOf(ctx context.Context, nodes []*Node) ([]Counters, error) {
 	out := make([]Counters, len(nodes))
 	for i, b := range nodes {
@@ -89,7 +90,7 @@ func (b *Node) cpu() (time.Duration, error) {
 	return time.Duration(ts.Nano()), nil
 }
 
-// CPUOf returns the clocks of all nodes.
+// CPUOf returns each node's CPU time so far.
 func CPUOf(nodes []*Node) ([]time.Duration, error) {
 	out := make([]time.Duration, len(nodes))
 	for i, b := range nodes {
@@ -101,7 +102,7 @@ func CPUOf(nodes []*Node) ([]time.Duration, error) {
 	return out, nil
 }
 
-// CPUSince returns the differences to an earlier look, and their sum.
+// CPUSince returns each node's CPU time between two readings, and the sum.
 func CPUSince(now, before []time.Duration) (each []time.Duration, sum time.Duration) {
 	for i := range now {
 		d := now[i] - before[i]

@@ -12,10 +12,9 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// indexArm is the write and the read path of a node without its threads and sockets:
-// one translator for each worker, whose frames go straight into a lane, and a reader
-// of that lane. Everything runs in the goroutine that calls, so that the CPU time of
-// the process is that of the index.
+// indexArm is a node's write and read path without threads or sockets. Each worker has a translator,
+// whose frames go directly into one lane. Everything runs in the calling goroutine, so the process's
+// CPU time is that of the index.
 type indexArm struct {
 	lane    *tree.Lane
 	reader  *tree.Reader
@@ -27,7 +26,7 @@ type indexArm struct {
 	err     error
 }
 
-// newIndexArm opens an empty index for so many workers.
+// newIndexArm opens an empty index for the given number of workers.
 func newIndexArm(workers int) (*indexArm, error) {
 	a := &indexArm{
 		memory: translate.NewMemory(), workers: make([]*translate.Translator, workers), seqs: make([]uint64, workers),
@@ -66,7 +65,7 @@ func (a *indexArm) query(locals []uint64) []indexer.Row {
 	return a.scores.Rows
 }
 
-// begin opens a batch of one event, as an engine that sends every event at once.
+// begin starts the worker's next batch.
 func (a *indexArm) begin(worker uint32) *translate.Translator {
 	t := a.workers[worker]
 	a.seqs[worker]++
@@ -105,7 +104,7 @@ func (a *indexArm) counts() (held, distinct uint64) {
 	return s.Held[indexer.Device], s.Distinct
 }
 
-// mappedBytes is what the parts use of the memory that they keep outside the Go heap.
+// mappedBytes returns the bytes that the tree and the translators use outside the Go heap.
 func (a *indexArm) mappedBytes() uint64 {
 	_, total := a.memory.Reserved()
 	for _, n := range a.lane.Stats().Bytes {
@@ -114,7 +113,7 @@ func (a *indexArm) mappedBytes() uint64 {
 	return total
 }
 
-// parts are the bytes in use by purpose, and those taken from the system.
+// parts returns the bytes in use by purpose, and the bytes reserved from the kernel.
 func (a *indexArm) parts() map[string]uint64 {
 	s := a.lane.Stats()
 	out := map[string]uint64{"tree reserved": s.Reserved, "tree limbo": s.Limbo}
@@ -125,7 +124,7 @@ func (a *indexArm) parts() map[string]uint64 {
 	return out
 }
 
-func (a *indexArm) rest() { a.memory.Trim(math.MaxInt) }
+func (a *indexArm) trim() { a.memory.Trim(math.MaxInt) }
 
 func (a *indexArm) close() error {
 	held, _ := a.counts()
@@ -141,7 +140,7 @@ func (a *indexArm) close() error {
 	return errors.Join(a.err, a.lane.Close())
 }
 
-// queryOf asks the partition that a node asks.
+// queryOf returns a query for the partition that a node would choose.
 func queryOf(locals []uint64) indexer.Query {
 	return indexer.Query{Partition: partitionOf(locals[0]), Locals: locals}
 }

@@ -7,10 +7,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// baseline is the plain obvious exact index in Go maps: one map from the hash of a
-// path to the node of its last block, which has the set of workers that hold it, and
-// for each worker one map from engine hash to node. It is the yardstick that moves
-// with the machine.
+// baseline is an exact index built from Go maps. One map leads from a path hash to the node of the
+// path's last block, which has the set of holders. Each worker has a map from engine hash to node. The
+// ratio to the baseline's rate depends less on the machine than an absolute rate does.
 type baseline struct {
 	words int // 64-bit words of a worker set
 	nodes map[uint64]uint32
@@ -141,6 +140,6 @@ func (b *baseline) mappedBytes() uint64 { return 0 }
 
 func (b *baseline) parts() map[string]uint64 { return nil }
 
-func (b *baseline) rest() {}
+func (b *baseline) trim() {}
 
 func (b *baseline) close() error { return nil }

@@ -36,28 +36,28 @@ func bigRow() Row {
 }
 
 const (
-	nodeGC    = 400     // what the command sets for every process unless GOGC says otherwise
+	nodeGC    = 400     // the command's default for GOGC
 	bigBlocks = 100_000 // of one slot
 	bigChain  = 128
 )
 
-// bigTree is slots of bigBlocks blocks in chains of bigChain; two neighbouring slots
-// hold the same.
+// bigTree has slots of bigBlocks blocks each, in chains of bigChain blocks. Each pair of adjacent
+// slots holds the same blocks.
 type bigTree struct {
 	arm   *indexArm
 	slots int
 }
 
-// bigStart puts the measured slots behind those of translators.
+// bigStart is the first slot that clears uses. It is above the slots of all translators.
 const bigStart = 1 << 12
 
-// bigChainBuffer has room for the hashes of one chain.
+// bigChainBuffer holds the hashes of one chain.
 type bigChainBuffer struct{ locals, engines [bigChain]uint64 }
 
 // of returns the hashes of chain c of a slot, valid until the next call.
 func (b *bigChainBuffer) of(slot, c int) (locals, engines []uint64) {
 	n := min(bigChain, bigBlocks-c*bigChain)
-	fillChain(uint64(256+slot/2), c, b.locals[:n], b.engines[:n])
+	writeChain(uint64(256+slot/2), c, b.locals[:n], b.engines[:n])
 	return b.locals[:n], b.engines[:n]
 }
 
@@ -123,8 +123,8 @@ func runBig(b *bencher) error {
 	return t.arm.close()
 }
 
-// clears times the clear of whole slots, which get their content from frames made
-// here: one-block runs cannot be had from a translator that extends runs.
+// clears measures clearing whole slots. It builds their frames itself, because a translator extends
+// runs and so would not produce one-block runs.
 func (t *bigTree) clears(b *bencher) error {
 	rounds := b.choose(6, 2)
 	for _, shape := range []struct {
@@ -135,7 +135,7 @@ func (t *bigTree) clears(b *bencher) error {
 		var took []float64
 		for range rounds {
 			for s := range 2 {
-				t.fill(bigStart+s, shape.size, shape.apart)
+				t.populate(bigStart+s, shape.size, shape.apart)
 			}
 			for s := range 2 {
 				cpu := meter.ThreadCPUOf(func() { t.clear(bigStart + s) })
@@ -151,9 +151,9 @@ func (t *bigTree) clears(b *bencher) error {
 	return b.ctx.Err()
 }
 
-// fill stores the content of a slot, in runs of size blocks, each after the one before it
-// or apart.
-func (t *bigTree) fill(slot, size int, apart bool) {
+// populate stores a slot's blocks in runs of size blocks. Each run is a child of the previous one,
+// unless apart is set.
+func (t *bigTree) populate(slot, size int, apart bool) {
 	var fb indexer.FrameBuilder
 	var buf bigChainBuffer
 	runs := map[indexer.PartitionID]indexer.Run{}
@@ -187,9 +187,8 @@ func (t *bigTree) clear(slot int) {
 	}
 }
 
-// collections puts the tree under full load for some CPU seconds, while another
-// goroutine makes garbage at a rate in bytes a CPU second, and returns how many
-// collections there were in a CPU second.
+// collections keeps the tree under full load while another goroutine allocates garbage bytes per
+// CPU-second. It returns the garbage collections per CPU-second.
 func (t *bigTree) collections(b *bencher, garbage int) (float64, error) {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
@@ -200,14 +199,14 @@ func (t *bigTree) collections(b *bencher, garbage int) (float64, error) {
 	}()
 	go func() {
 		defer wg.Done()
-		t.ask(stop)
+		t.queryLoop(stop)
 	}()
 	total := time.Duration(b.choose(2000, 200)) * time.Millisecond
 	cpu, gc := meter.ProcessCPU(), meter.GCCycles()
 	var err error
 	var buf bigChainBuffer
 	for s := 0; meter.ProcessCPU()-cpu < total; s = (s + 1) % t.slots {
-		// Every block of the slot goes and comes back.
+		// Remove and store every block of the slot.
 		for c := range (bigBlocks + bigChain - 1) / bigChain {
 			locals, engines := buf.of(s, c)
 			t.arm.remove(uint32(s), engines)
@@ -222,8 +221,8 @@ func (t *bigTree) collections(b *bencher, garbage int) (float64, error) {
 	return float64(meter.GCCycles()-gc) / (meter.ProcessCPU() - cpu).Seconds(), err
 }
 
-// ask keeps a reader busy.
-func (t *bigTree) ask(stop <-chan struct{}) {
+// queryLoop runs queries until stop is closed.
+func (t *bigTree) queryLoop(stop <-chan struct{}) {
 	reader := t.arm.lane.NewReader()
 	defer reader.Close()
 	var scores indexer.Scores
@@ -239,11 +238,10 @@ func (t *bigTree) ask(stop <-chan struct{}) {
 	}
 }
 
-// makeGarbage allocates so many bytes for each CPU second of the process, in pieces of
-// the size of a request.
+// makeGarbage allocates rate bytes per CPU-second of the process, in pieces the size of a request.
 func makeGarbage(rate int, stop <-chan struct{}) {
 	const piece = 4096
-	var kept [256][]byte // what is in flight
+	var kept [256][]byte // stands for requests in flight
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	from, made := meter.ProcessCPU(), 0

@@ -30,8 +30,8 @@ const (
 	clearingBlocks  = 100_000
 )
 
-// runClearing gives some more workers the prompts that are asked for, and then clears them on
-// one core while a reader asks on another.
+// runClearing stores the queried prompts in additional slots. It then clears those slots on one core
+// while another core runs queries.
 func runClearing(b *bencher) error {
 	tape, err := OpenTape(b.job.Tape)
 	if err != nil {
@@ -41,12 +41,12 @@ func runClearing(b *bencher) error {
 	if err != nil {
 		return err
 	}
-	lane, err := filledLane(log, marks[tape.Len()/2])
+	lane, err := loadedLane(log, marks[tape.Len()/2])
 	if err != nil {
 		return err
 	}
 	before, queries, blocks := lane.held(), shuffledQueries(tape), b.choose(clearingBlocks, clearingBlocks/20)
-	if err := fillSlots(lane, tape.Workers(), queries, blocks); err != nil {
+	if err := populateSlots(lane, tape.Workers(), queries, blocks); err != nil {
 		return err
 	}
 	clears := &frameLog{}
@@ -67,7 +67,7 @@ func runClearing(b *bencher) error {
 	}
 	b.inputs("half of the op list, and %d workers with %d blocks of its prompts, cleared %d at a time; its queries in random order; lane and reader on a core each where there are two", clearingWindows*clearingSlots, blocks, clearingSlots)
 	c := contention{always: true}
-	if err := b.asking(lane, queries, func(a *asker) { c.measure(a, newFeeder(lane.Lane, clears, 0), ends) }); err != nil {
+	if err := b.withQuerier(lane, queries, func(a *querier) { c.measure(a, newFeeder(lane.Lane, clears, 0), ends) }); err != nil {
 		return err
 	}
 	if held := lane.held(); held != before {
@@ -79,8 +79,9 @@ func runClearing(b *bencher) error {
 	return lane.end()
 }
 
-// fillSlots gives the slots from first on so many blocks each, of the prompts in queries.
-func fillSlots(lane *laneUnderTest, first int, queries [][]uint64, blocks int) error {
+// populateSlots stores prompts from queries until each slot, starting at first, holds at least the
+// given number of blocks.
+func populateSlots(lane *laneUnderTest, first int, queries [][]uint64, blocks int) error {
 	a, err := newIndexArm(first + clearingWindows*clearingSlots)
 	if err != nil {
 		return err

@@ -31,24 +31,22 @@ func contentionRow() Row {
 }
 
 const (
-	// contentionWindows is into how many pieces the second half of the op list is cut.
+	// contentionWindows is the number of windows in the second half of the op list.
 	contentionWindows = 16
-	// contentionBatch is how many queries are asked between two looks at whether the
-	// lane is at work: some 20 us, several frames.
+	// contentionBatch is the number of queries between two checks of the lane's progress. They take
+	// about 20 us, in which the lane applies several frames.
 	contentionBatch = 64
-	// contentionEnough is how many samples a p99 needs at least.
-	contentionEnough = 5000
+	// contentionMinSamples is the minimum number of samples for a p99.
+	contentionMinSamples = 5000
 )
 
-// runContention cuts the second half of the op list into windows. In each, a second
-// thread applies the frames of the window as fast as it can while queries are asked;
-// before and after, the lane stands still while as many are asked. All queries of the
-// list are asked in one random order, so that both kinds see the same mix, and none
-// twice in a row with a warm cache.
+// runContention divides the second half of the op list into windows. In each, a second thread applies
+// the window's frames at full speed while queries run. As many queries run before and after it, with
+// the lane idle. Queries follow one random order, so that both cases see the same mix and no query
+// repeats with a warm cache.
 //
-// The control does the same while the thread works on another tree of the same size:
-// what is slower then is slower by the machine, which the two cores share, and not by
-// readers and lane meeting in one tree.
+// The control repeats this while the thread writes to another tree of the same size. Its slowdown
+// comes from hardware that the cores share, and not from contention within a tree.
 func runContention(b *bencher) error {
 	tape, err := OpenTape(b.job.Tape)
 	if err != nil {
@@ -59,11 +57,11 @@ func runContention(b *bencher) error {
 		return err
 	}
 	half := tape.Len() / 2
-	lane, err := filledLane(log, marks[half])
+	lane, err := loadedLane(log, marks[half])
 	if err != nil {
 		return err
 	}
-	other, err := filledLane(log, marks[half])
+	other, err := loadedLane(log, marks[half])
 	if err != nil {
 		return err
 	}
@@ -73,17 +71,17 @@ func runContention(b *bencher) error {
 	}
 	b.inputs("op list from op %d on in %d windows; its queries in random order; lane and reader on a core each where there are two", half, contentionWindows)
 	var same, foreign contention
-	err = b.asking(lane, shuffledQueries(tape), func(a *asker) {
+	err = b.withQuerier(lane, shuffledQueries(tape), func(a *querier) {
 		same.measure(a, newFeeder(lane.Lane, log, marks[half]), ends)
 		foreign.measure(a, newFeeder(other.Lane, log, marks[half]), ends)
 	})
 	if err != nil {
 		return err
 	}
-	if n := min(len(same.busy), len(foreign.busy)); n < contentionEnough && !b.job.Quick {
+	if n := min(len(same.busy), len(foreign.busy)); n < contentionMinSamples && !b.job.Quick {
 		b.result.Invalid = fmt.Sprintf("the lane was at work during %d queries only", n)
 	}
-	b.set("overlap", float64(len(same.busy))/float64(max(same.asked, 1)))
+	b.set("overlap", float64(len(same.busy))/float64(max(same.queries, 1)))
 	b.latencies("idle", same.idle)
 	b.latencies("busy", same.busy)
 	b.latencies("control.idle", foreign.idle)
@@ -96,8 +94,8 @@ func runContention(b *bencher) error {
 	return other.end()
 }
 
-// filledLane is a lane that has applied the first frames of a log.
-func filledLane(log *frameLog, frames int) (*laneUnderTest, error) {
+// loadedLane returns a lane that has applied the first frames of a log.
+func loadedLane(log *frameLog, frames int) (*laneUnderTest, error) {
 	lane, err := openLane()
 	if err != nil {
 		return nil, err
@@ -108,13 +106,13 @@ func filledLane(log *frameLog, frames int) (*laneUnderTest, error) {
 	return lane, nil
 }
 
-// asking measures, under the profiler, with a reader that has the second core.
-func (b *bencher) asking(lane *laneUnderTest, queries [][]uint64, measure func(*asker)) error {
+// withQuerier calls measure under the profiler, with a querier that is pinned to the second core.
+func (b *bencher) withQuerier(lane *laneUnderTest, queries [][]uint64, measure func(*querier)) error {
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread() // pinned: ends with the goroutine
 		meter.PinThread(1)
-		a := &asker{queries: queries, reader: lane.NewReader()}
+		a := &querier{queries: queries, reader: lane.NewReader()}
 		defer a.reader.Close()
 		done <- b.profiled(func() error {
 			measure(a)
@@ -124,7 +122,7 @@ func (b *bencher) asking(lane *laneUnderTest, queries [][]uint64, measure func(*
 	return <-done
 }
 
-// ratios sets how much slower lookups were beside a lane at work than beside an idle one.
+// ratios sets the query latency with a busy lane over that with an idle lane.
 func (b *bencher) ratios(prefix string) {
 	f := b.result.Figures
 	for _, p := range []string{"p50", "p99"} {
@@ -132,33 +130,33 @@ func (b *bencher) ratios(prefix string) {
 	}
 }
 
-// contention is the samples of one reader beside one feeder.
+// contention holds the query latencies, in ticks, measured beside one feeder.
 type contention struct {
 	idle, busy []uint32
-	asked      int  // while there were frames to apply
-	always     bool // frames take longer than a batch of queries: samples count in any case
+	queries    int  // queries run while the feeder had frames to apply
+	always     bool // keep samples without visible progress, because a frame outlasts a batch of queries
 }
 
-// measure takes the feeder through the windows that end before the given frames.
-func (c *contention) measure(a *asker, f *feeder, ends []int) {
+// measure runs the feeder through the windows. Window i ends before frame ends[i].
+func (c *contention) measure(a *querier, f *feeder, ends []int) {
 	defer f.stop()
 	n := 1000
 	for _, to := range ends {
-		c.idle = a.ask(c.idle, n/2)
+		c.idle = a.sample(c.idle, n/2)
 		f.start(to)
 		before := len(c.busy)
 		for !f.idle.Load() {
-			// While the lane waits for its core, the tree is idle: these samples are not
-			// kept.
+			// Discard the batch if the lane made no progress: it was waiting for its core, so the tree
+			// was idle.
 			at, kept := f.applied.Load(), len(c.busy)
-			c.busy = a.ask(c.busy, contentionBatch)
-			c.asked += contentionBatch
+			c.busy = a.sample(c.busy, contentionBatch)
+			c.queries += contentionBatch
 			if f.applied.Load() == at && !c.always {
 				c.busy = c.busy[:kept]
 			}
 		}
 		n = len(c.busy) - before
-		c.idle = a.ask(c.idle, (n+1)/2)
+		c.idle = a.sample(c.idle, (n+1)/2)
 	}
 }
 
@@ -175,16 +173,16 @@ func shuffledQueries(tape *Tape) [][]uint64 {
 	return out
 }
 
-// asker asks queries in turn.
-type asker struct {
+// querier cycles through a list of queries.
+type querier struct {
 	reader  *tree.Reader
 	queries [][]uint64
 	next    int
 	scores  indexer.Scores
 }
 
-// ask times the next n queries.
-func (a *asker) ask(samples []uint32, n int) []uint32 {
+// sample appends the latencies of the next n queries, in ticks.
+func (a *querier) sample(samples []uint32, n int) []uint32 {
 	for range n {
 		q := queryOf(a.queries[a.next])
 		a.next = (a.next + 1) % len(a.queries)
@@ -195,7 +193,7 @@ func (a *asker) ask(samples []uint32, n int) []uint32 {
 	return samples
 }
 
-// feeder is a thread that applies the frames of a log, up to where it is told.
+// feeder applies the frames of a log on its own thread.
 type feeder struct {
 	idle    atomic.Bool
 	applied atomic.Uint64 // frames
@@ -211,7 +209,7 @@ func newFeeder(lane *tree.Lane, log *frameLog, at int) *feeder {
 	return f
 }
 
-// start has the frames before number to applied; idle tells when they are.
+// start applies the frames before number to in the background. The feeder then sets idle.
 func (f *feeder) start(to int) {
 	f.idle.Store(false)
 	f.to <- to

@@ -29,7 +29,7 @@ const (
 	decodePrompt    = 16 // blocks of one sequence before it grows
 )
 
-// runDecode lets all sequences grow by one block in turn.
+// runDecode appends one block to every sequence per round.
 func runDecode(b *bencher) error {
 	rounds := b.choose(200, 50)
 	b.inputs("%d workers x %d sequences, prompts of %d blocks, %d rounds of one block each", decodeWorkers, decodeSequences, decodePrompt, rounds)
@@ -119,7 +119,7 @@ func decodeOnce(b *bencher, rounds int, step bool) error {
 		return err
 	}
 	b.set("live", float64(int64(a.mappedBytes())+after.Heap-before.Heap)/float64(held))
-	// The whole of a few sequences.
+	// Verify one complete sequence per worker.
 	for w := range decodeWorkers {
 		locals = locals[:0]
 		for i := range decodePrompt + rounds {

@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
-// frameLog is canonical frames, one after another in one piece of memory.
+// frameLog holds canonical frames contiguously. Frame i ends at word ends[i].
 type frameLog struct {
 	words []uint64
 	ends  []int
@@ -33,8 +33,8 @@ func (l *frameLog) frame(i int) indexer.Frame {
 	return indexer.Frame(l.words[from:l.ends[i]:l.ends[i]])
 }
 
-// recordFrames translates the stores and removals of a tape. The translators are gone
-// when it returns. marks has, for every op, the number of frames before it.
+// recordFrames translates the stores and removals of a tape, and frees the translators. marks[i] is
+// the number of frames before operation i.
 func recordFrames(tape *Tape) (log *frameLog, marks []int, err error) {
 	a, err := newIndexArm(tape.Workers())
 	if err != nil {
@@ -66,7 +66,7 @@ func recordFrames(tape *Tape) (log *frameLog, marks []int, err error) {
 	return log, marks, nil
 }
 
-// laneUnderTest is a lane used inline, which must refuse nothing.
+// laneUnderTest is a lane that runs in the caller's goroutine. A rejected frame is an error.
 type laneUnderTest struct {
 	*tree.Lane
 	fault error
@@ -82,12 +82,12 @@ func openLane() (*laneUnderTest, error) {
 	return l, nil
 }
 
-// end closes the lane and returns what went wrong.
+// end closes the lane and returns its last fault, if any.
 func (l *laneUnderTest) end() error { return errors.Join(l.fault, l.Close()) }
 
 func (l *laneUnderTest) held() uint64 { return l.Stats().Held[indexer.Device] }
 
-// liveBytes is what the lane uses.
+// liveBytes returns the bytes that the lane has in use.
 func (l *laneUnderTest) liveBytes() uint64 {
 	n := uint64(0)
 	for _, b := range l.Stats().Bytes {

@@ -33,15 +33,15 @@ const (
 	holesHolders = 64
 )
 
-// chainHashes returns the local and engine hashes of chain c of a made-up family.
+// chainHashes returns the local and engine hashes of chain c of a synthetic family.
 func chainHashes(family uint64, c, blocks int) (locals, engines []uint64) {
 	locals, engines = make([]uint64, blocks), make([]uint64, blocks)
-	fillChain(family, c, locals, engines)
+	writeChain(family, c, locals, engines)
 	return locals, engines
 }
 
-// fillChain is chainHashes into memory of the caller.
-func fillChain(family uint64, c int, locals, engines []uint64) {
+// writeChain is like chainHashes, but writes into the caller's slices.
+func writeChain(family uint64, c int, locals, engines []uint64) {
 	for i := range locals {
 		locals[i] = oplist.Mix(family<<48 ^ uint64(c)<<20 ^ uint64(i))
 		engines[i] = oplist.Mix(locals[i])
@@ -57,13 +57,13 @@ func (l *laneUnderTest) storeRun(b *indexer.FrameBuilder, slot indexer.Slot, run
 	l.Apply(b.Frame())
 }
 
-// runHoles builds the same chains twice, whole and with holes, and asks for them in
-// random order, a stretch on the one tree, a stretch on the other.
+// runHoles builds the same chains in two trees, one intact and one with holes. It queries the chains
+// in random order, alternating between the trees.
 func runHoles(b *bencher) error {
 	chains := b.choose(3000, 300)
 	rnd := rand.New(rand.NewPCG(42, 78))
 	var lanes [2]*laneUnderTest
-	depth := make([][holesHolders]uint32, chains) // what a holder of a holed chain scores
+	depth := make([][holesHolders]uint32, chains) // expected score of each holder in the tree with holes
 	locals := make([][]uint64, chains)
 	holes := 0
 	for variant := range lanes {

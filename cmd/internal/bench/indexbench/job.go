@@ -11,18 +11,18 @@ import (
 	"strings"
 )
 
-// Job is one repetition of one row, for a process of its own.
+// Job is one repetition of one arm of a row. Its JSON form is the input of a child process.
 type Job struct {
 	Row   string `json:"row"`
-	Arm   string `json:"arm,omitempty"`   // of the row's arms
+	Arm   string `json:"arm,omitempty"`   // one of Row.Arms
 	Tape  string `json:"tape,omitempty"`  // file of the op list
 	Trace string `json:"trace,omitempty"` // file of requests; empty = generated
 	Quick bool   `json:"quick,omitempty"` // the short form
-	// CPUProfile is where the process writes a profile of what it measures.
+	// CPUProfile, if set, is the file for a profile of the measured part.
 	CPUProfile string `json:"cpu_profile,omitempty"`
 }
 
-// RunJob does a job in this process.
+// RunJob runs a job in this process.
 func RunJob(ctx context.Context, j Job) (Result, error) {
 	row, err := findRow(j.Row)
 	if err != nil {
@@ -35,7 +35,7 @@ func RunJob(ctx context.Context, j Job) (Result, error) {
 	return b.result, nil
 }
 
-// Spawner does a job in a process of its own and returns the JSON of its result.
+// Spawner runs a job in a new process and returns its Result as JSON.
 type Spawner func(ctx context.Context, j Job) ([]byte, error)
 
 // Self returns a Spawner that starts this program again with args; the program must
@@ -67,7 +67,7 @@ func Command(words ...string) Spawner {
 	}
 }
 
-// ServeJob reads a job, does it and writes its result.
+// ServeJob is the child process's side of a Spawner: it reads a Job from r and writes the Result to w.
 func ServeJob(ctx context.Context, r io.Reader, w io.Writer) error {
 	var j Job
 	if err := json.NewDecoder(r).Decode(&j); err != nil {
@@ -83,7 +83,7 @@ func ServeJob(ctx context.Context, r io.Reader, w io.Writer) error {
 	return nil
 }
 
-// Do does a job elsewhere and decodes its result.
+// Do runs a job and decodes its result.
 func (s Spawner) Do(ctx context.Context, j Job) (Result, error) {
 	var r Result
 	raw, err := s(ctx, j)

@@ -22,7 +22,7 @@ func laneRow() Row {
 	}
 }
 
-// runLane applies the recorded frames of the op list, then asks its queries.
+// runLane applies the recorded frames of the op list, and then runs its queries.
 func runLane(b *bencher) error {
 	tape, err := OpenTape(b.job.Tape)
 	if err != nil {

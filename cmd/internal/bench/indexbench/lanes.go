@@ -26,8 +26,8 @@ func lanesRow() Row {
 	}
 }
 
-// runLanes feeds the recorded frames of a list in which nearly every session has a
-// first block of its own through one writer into an index of one lane, and of two.
+// runLanes writes recorded frames through one writer, first into an index with one lane and then into
+// one with two. Nearly every session of its trace has its own first block.
 func runLanes(b *bencher) error {
 	cfg := trace.DefaultGenerate(b.choose(12_000, 400))
 	cfg.Common, cfg.SystemPrompts, cfg.SystemSkew = 0, 2000, 0

@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// inProcess is a Spawner without a process.
+// inProcess is a Spawner that runs the job in the test process.
 func inProcess(ctx context.Context, j Job) ([]byte, error) {
 	r, err := RunJob(ctx, j)
 	if err != nil {

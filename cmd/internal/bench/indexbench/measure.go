@@ -13,20 +13,20 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
-// Config says what Measure measures.
+// Config configures Measure.
 type Config struct {
 	Only   []string // names of rows; empty = all
 	Trace  string   // file of the conversation trace; empty = generated
 	Repeat int      // processes for each row and arm
-	Quick  bool     // the short form: smaller inputs, to see that all of it works
-	// ProfileDir, if set, gets a CPU profile of every row, from one more repetition
-	// that does not count.
+	Quick  bool     // small inputs, to check that it runs
+	// ProfileDir, if set, receives a CPU profile of every row, taken in an extra repetition that is
+	// not reported.
 	ProfileDir string
 	Spawn      Spawner
 	Progress   func(string)
 }
 
-// selectRows returns the rows of the given names, all for none.
+// selectRows returns the named rows, or all rows if only is empty.
 func selectRows(only []string) ([]Row, error) {
 	all := Rows()
 	if len(only) == 0 {
@@ -44,8 +44,8 @@ func selectRows(only []string) ([]Row, error) {
 	return slices.DeleteFunc(all, func(r Row) bool { return !slices.Contains(only, r.Name) }), nil
 }
 
-// Measure measures rows, one process for each repetition and arm, the repetitions
-// of all rows spread over the whole time. An answer that is wrong ends it with an
+// Measure runs the rows, with a new process for each repetition and arm. It interleaves the rows,
+// so that each one's repetitions are spread over the whole run. A wrong query result ends it with an
 // error that wraps bench.ErrWrongAnswers or names the row.
 func Measure(ctx context.Context, c Config) (*report.Report, error) {
 	rows, err := selectRows(c.Only)
@@ -99,7 +99,7 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 	return r, nil
 }
 
-// indexRun is what the repetitions share.
+// indexRun is the state that all repetitions share.
 type indexRun struct {
 	c    Config
 	tape string
@@ -168,7 +168,7 @@ func (m *indexRun) do(ctx context.Context, row, arm, profile string) (Result, er
 	return res, err
 }
 
-// profile runs a row once more, for its profile alone.
+// profile runs the row's first arm once more, under the profiler.
 func (m *indexRun) profile(ctx context.Context, s *indexRow) error {
 	if err := os.MkdirAll(m.c.ProfileDir, 0o755); err != nil {
 		return fmt.Errorf("cpu profiles: %w", err)

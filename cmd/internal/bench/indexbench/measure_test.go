@@ -17,8 +17,8 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
-// TestEveryRowInItsShortForm measures all rows once, small: every figure that a row
-// promises is there, and every answer is right.
+// TestEveryRowInItsShortForm runs each row once on small inputs. Each must report all its figures and
+// pass its own checks.
 func TestEveryRowInItsShortForm(t *testing.T) {
 	r, err := Measure(context.Background(), Config{Repeat: 1, Quick: true, Spawn: inProcess})
 	if err != nil {
@@ -30,7 +30,7 @@ func TestEveryRowInItsShortForm(t *testing.T) {
 	for i, row := range Rows() {
 		got := r.Rows[i]
 		if got.Repeat == 0 && len(got.Invalid) > 0 {
-			// The machine did not let the reader stand still: said, and not counted.
+			// The scheduler did not stall the reader, so the row reported the repetition as invalid.
 			t.Logf("%s: %q", row.Name, got.Invalid)
 			continue
 		}
@@ -125,7 +125,7 @@ func checkChart(t *testing.T, r *report.Report) string {
 	return out.String()
 }
 
-func TestOnlyNamesRows(t *testing.T) {
+func TestSelectRows(t *testing.T) {
 	rows, err := selectRows([]string{"wide", "lane"})
 	if err != nil || len(rows) != 2 || rows[0].Name != "lane" {
 		t.Errorf("%d rows, error %v", len(rows), err)
@@ -161,8 +161,8 @@ func TestRowsAreSound(t *testing.T) {
 	}
 }
 
-// TestOwnProcess starts this program again for a job, with a profile.
-func TestOwnProcess(t *testing.T) {
+// TestChildProcess starts this program again for a job, with a profile.
+func TestChildProcess(t *testing.T) {
 	path, want := smallTape(t)
 	profile := filepath.Join(t.TempDir(), "cpu")
 	r, err := Self("serve-one-job").spawnFor(t, Job{Row: RowOplist, Arm: ArmKVCluster, Tape: path, CPUProfile: profile})
@@ -199,7 +199,7 @@ func TestReplayDerivesTheKeepUpPoint(t *testing.T) {
 	}
 }
 
-func TestScheduleKeepsTheRules(t *testing.T) {
+func TestReplayScheduleOrder(t *testing.T) {
 	l, tr := smallList(t)
 	tape := NewTape(l, tr)
 	const window = int64(50 * time.Millisecond)

@@ -19,12 +19,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
-// replay plays an op list open loop: every operation has a deadline and is issued
-// then, whatever became of those before it.
+// replay plays an op list in an open loop: every operation is issued at its deadline, whether or not
+// earlier ones have finished.
 //
 //	issuer (last core)             ingest (first core)        lane (a core before the last)
 //	sleeps and spins to the   -->  translates event,     -->  applies frames
-//	deadline, asks queries         writes frames,
+//	deadline, runs queries         writes frames,
 //	itself, hands over events      watches them applied
 //
 // The queue between issuer and ingest is the schedule itself, so that it cannot
@@ -39,21 +39,21 @@ type replay struct {
 	arm      *indexArm // its translators only
 
 	origin uint64        // tick of deadline 0
-	issued atomic.Uint64 // entries of the schedule that the issuer is through with
+	issued atomic.Uint64 // schedule entries that the issuer has finished
 
-	// The issuer's.
+	// Written only by the issuer.
 	lag, service, query *hdrhistogram.Histogram // ns
 	issueEnd            uint64                  // tick
 	issuerCPU           time.Duration
 	depthAtStop         int
 
-	// The ingest thread's.
+	// Written by the ingest thread, except where noted.
 	accepted  []uint64                // tick, by entry; written by the issuer before issued
 	update    *hdrhistogram.Histogram // ns from the deadline until applied
 	apply     *hdrhistogram.Histogram // ns from accepted until applied
-	handled   atomic.Uint64           // entries through the ingest
+	handled   atomic.Uint64           // schedule entries that the ingest thread has finished
 	drained   uint64                  // tick
-	processed time.Duration           // CPU of the process from start to drained
+	processed time.Duration           // process CPU time of the whole replay; written by run
 }
 
 // scheduled is one operation and its time.
@@ -135,7 +135,7 @@ func (p *replay) makeSchedule() {
 
 func (p *replay) worker(s scheduled) uint32 { return uint32(p.tape.ops[tapeOp*int(s.op)] >> 32) }
 
-// ns is the time from tick a to tick b.
+// ns returns the nanoseconds from tick a to tick b, or 0 if b is not later.
 func (p *replay) ns(a, b uint64) int64 {
 	if b <= a {
 		return 0
@@ -148,7 +148,7 @@ func (p *replay) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	cpu := meter.ProcessCPU()
-	p.origin = meter.Ticks() + uint64(2e6/p.clock.NsPerTick) // both threads are up by then
+	p.origin = meter.Ticks() + uint64(2e6/p.clock.NsPerTick) // 2 ms for both threads to start
 	done := make(chan error, 2)
 	for _, f := range []func(context.Context) error{p.ingest, p.issue} {
 		go func() {
@@ -199,8 +199,7 @@ func (p *replay) issue(ctx context.Context) error {
 	return nil
 }
 
-// awaitTick sleeps until shortly before a tick and then spins; it returns the tick at
-// which it went on.
+// awaitTick sleeps until shortly before the deadline and then spins. It returns the current tick.
 func (p *replay) awaitTick(deadline uint64) uint64 {
 	const spin = 100_000 // ns
 	for {
@@ -217,10 +216,10 @@ func (p *replay) awaitTick(deadline uint64) uint64 {
 // flight is an event whose frames have been written.
 type flight struct {
 	entry  int
-	frames uint64 // applied when the writer has applied so many
+	frames uint64 // the event is applied once Writer.Applied reaches this
 }
 
-// ingest translates events as they are issued, and watches them being applied.
+// ingest translates events as they are issued, and records when the lane has applied them.
 func (p *replay) ingest(ctx context.Context) error {
 	meter.PinThread(0)
 	writer := p.index.NewWriter()
@@ -251,7 +250,7 @@ func (p *replay) ingest(ctx context.Context) error {
 			if ctx.Err() != nil {
 				return context.Cause(ctx)
 			}
-			p.restUntilNext(i, len(flights) > 0)
+			p.sleepUntilNext(i, len(flights) > 0)
 			continue
 		}
 		if s := p.schedule[i]; !s.query {
@@ -273,26 +272,27 @@ func (p *replay) ingest(ctx context.Context) error {
 	return p.arm.err
 }
 
-// restUntilNext sleeps until entry i is due, or briefly while events are to be seen
-// applied. It never spins: the lane may be on this core.
-func (p *replay) restUntilNext(i int, watching bool) {
-	rest := int64(20_000)
+// sleepUntilNext sleeps until entry i is due, or only briefly while events are in flight. It never
+// spins, because the lane may share this core.
+func (p *replay) sleepUntilNext(i int, watching bool) {
+	delay := int64(20_000)
 	if i < len(p.schedule) && !watching {
 		deadline := p.origin + uint64(float64(p.schedule[i].deadline)/p.clock.NsPerTick)
-		rest = max(rest, min(p.ns(meter.Ticks(), deadline), int64(10*time.Millisecond)))
+		delay = max(delay, min(p.ns(meter.Ticks(), deadline), int64(10*time.Millisecond)))
 	}
-	meter.Nap(time.Duration(rest))
+	meter.Nap(time.Duration(delay))
 }
 
-// report judges the replay by its rules and sets the figures.
+// report sets the figures. A replay is valid if the issuer finished within 1% of the window. It kept
+// up if all events were also applied within 10%.
 func (p *replay) report(b *bencher) {
 	total := p.ns(p.origin, p.drained)
 	issueTime := p.ns(p.origin, p.issueEnd)
 	ops := float64(p.tape.BlockOps())
 	valid := float64(issueTime) <= 1.01*float64(p.window)
 	kept := valid && float64(total) <= 1.10*float64(p.window)
-	// Latencies count when nothing had piled up by the end. How many updates are under way then
-	// says nothing: the last ones of all workers come at once.
+	// Latencies count only if no backlog remained at the end. The number of updates in flight does not
+	// show a backlog, because all workers' last updates are due at once.
 	headline := valid && float64(total) <= 1.001*float64(p.window) && float64(total-issueTime) <= 0.001*float64(p.window)
 	flag := func(v bool) float64 {
 		if v {
@@ -316,17 +316,16 @@ func (p *replay) report(b *bencher) {
 		b.set(h.key+".p99", float64(h.h.ValueAtQuantile(99)))
 		b.set(h.key+".p999", float64(h.h.ValueAtQuantile(99.9)))
 	}
-	// The issuer's waiting is not the index's work, its queries are.
-	asked := time.Duration(p.service.Mean() * float64(p.service.TotalCount()))
-	b.set("cpu", float64(p.processed-p.issuerCPU+asked)/ops)
+	// The index's CPU time includes the issuer's queries, but not its spinning.
+	queryTime := time.Duration(p.service.Mean() * float64(p.service.TotalCount()))
+	b.set("cpu", float64(p.processed-p.issuerCPU+queryTime)/ops)
 }
 
-// checkedQueries is how many answers are compared after a replay.
+// checkedQueries is the number of queries that are verified after a replay.
 const checkedQueries = 2000
 
-// checkAnswers compares answers with those of an index that got the same events one after
-// another: by now both have all of them.
-func (p *replay) checkAnswers() error {
+// checkScores compares query results with those of an index that applied the same events sequentially.
+func (p *replay) checkScores() error {
 	a, err := newIndexArm(p.tape.Workers())
 	if err != nil {
 		return err

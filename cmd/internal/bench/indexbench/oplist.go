@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
+// RowOplist is the name of the row that applies the op list.
 const RowOplist = "oplist"
 
 // arm is one index under test. One goroutine uses it.
@@ -18,13 +19,13 @@ type arm interface {
 	query(locals []uint64) []indexer.Row
 	store(worker uint32, hasParent bool, parent uint64, locals, keys []uint64)
 	remove(worker uint32, keys []uint64)
-	// ahead says which event comes next.
+	// ahead prefetches for the next event.
 	ahead(worker uint32, hasParent bool, parent uint64, keys []uint64)
 	counts() (held, distinct uint64)
 	mappedBytes() uint64 // in use outside the Go heap
 	parts() map[string]uint64
-	// rest does what a node does in a quiet moment; it is part of the CPU time.
-	rest()
+	// trim does a node's idle-time maintenance. It counts toward the CPU time.
+	trim()
 	close() error
 }
 
@@ -41,8 +42,7 @@ type Run struct {
 	PerCPU    float64     `json:"block_ops_per_cpu_second"`
 	QueryNs   Percentiles `json:"query_ns"`
 	BytesHeld Bytes       `json:"bytes_per_held_block"`
-	// Parts says where the memory is, in bytes for each held block: in use by purpose,
-	// and what is reserved, that is taken from the system.
+	// Parts has bytes per held block: those in use by purpose, and those reserved from the kernel.
 	Parts map[string]float64 `json:"bytes_by_part,omitempty"`
 }
 
@@ -52,8 +52,8 @@ type Percentiles struct {
 	P99 float64 `json:"p99"`
 }
 
-// Bytes for each held block. Live is what the parts use, RSS the growth of the
-// resident set, both with the list itself left out.
+// Bytes is memory per held block, excluding the op list. Live is memory in use, and RSS is the growth
+// of the resident set.
 type Bytes struct {
 	Live float64 `json:"live"`
 	RSS  float64 `json:"rss"`
@@ -76,12 +76,11 @@ func newArm(name string, workers int) (arm, error) {
 	return nil, fmt.Errorf("unknown arm %q: %s or %s", name, ArmKVCluster, ArmBaseline)
 }
 
-// profilePasses is how often a list is passed over for a profile: one pass has a few
-// dozen samples.
+// profilePasses is the number of passes in a profile, because one pass yields only a few dozen
+// samples.
 const profilePasses = 8
 
-// runOplist passes once over the list of the job's tape. Run.Check tells whether the
-// answers are right.
+// runOplist applies the job's tape once. The parent process verifies the result with Run.Check.
 func runOplist(b *bencher) error {
 	tape, err := OpenTape(b.job.Tape)
 	if err != nil {
@@ -137,17 +136,17 @@ func passOplist(b *bencher, tape *Tape) (Run, error) {
 				ans.Add(op.Request, uint32(r.Slot), r.Depth)
 			}
 		case oplist.Stored:
-			announce(a, tape, i+1)
+			prefetchNext(a, tape, i+1)
 			a.store(op.Worker, op.HasParent, op.Parent, op.Contents, op.Keys)
 		case oplist.Removed:
-			announce(a, tape, i+1)
+			prefetchNext(a, tape, i+1)
 			a.remove(op.Worker, op.Keys)
 		}
 		if i&4095 == 0 && b.ctx.Err() != nil {
 			return Run{}, b.ctx.Err()
 		}
 	}
-	a.rest()
+	a.trim()
 	seconds := (meter.ProcessCPU() - cpu).Seconds()
 	after, err := meter.TakeMemory()
 	if err != nil {
@@ -176,8 +175,8 @@ func passOplist(b *bencher, tape *Tape) (Run, error) {
 	return r, nil
 }
 
-// announce tells the arm of the next event from operation i on.
-func announce(a arm, tape *Tape, i int) {
+// prefetchNext prefetches the first event at or after operation i.
+func prefetchNext(a arm, tape *Tape, i int) {
 	var op oplist.Op
 	for ; i < tape.Len(); i++ {
 		if tape.At(i, &op); op.Kind != oplist.Query {
@@ -187,15 +186,15 @@ func announce(a arm, tape *Tape, i int) {
 	}
 }
 
-// Answers are what a list must come to.
+// Answers holds the expected results of an op list.
 type Answers struct {
 	oplist.Answers
 	Held, Distinct int
 	Checksum       uint64
 }
 
-// ExpectedAnswers computes the answers of a list by a plain model and, when known has
-// the published ones of this list, compares them.
+// ExpectedAnswers computes a list's results with the reference model. It compares them with the
+// published results in known, if there are any.
 func ExpectedAnswers(l *oplist.List, known oplist.Known) (Answers, error) {
 	t := l.Totals()
 	a := Answers{l.Expected(), t.Held, t.Distinct, t.Checksum}
@@ -208,7 +207,7 @@ func ExpectedAnswers(l *oplist.List, known oplist.Known) (Answers, error) {
 	return a, nil
 }
 
-// Check compares the answers of a run with what they must be.
+// Check returns an error that wraps bench.ErrWrongAnswers if the run's results differ from want.
 func (r *Run) Check(want Answers) error {
 	got := Answers{oplist.Answers{Rows: r.Rows, DepthSum: r.DepthSum, Hash: uint64(r.RowHash)}, int(r.Held), int(r.Distinct), want.Checksum}
 	if got != want {
@@ -225,7 +224,7 @@ func (r *Result) Check(want Answers) error {
 	return r.Run.Check(want)
 }
 
-// deriveOplist puts the two arms of one repetition side by side.
+// deriveOplist returns kvcluster's figures, the baseline's rate, and the ratio of the two rates.
 func deriveOplist(arms map[string]Result) map[string]float64 {
 	out := maps.Clone(arms[ArmKVCluster].Figures)
 	if b, ok := arms[ArmBaseline].Figures["rate"]; ok {

@@ -33,7 +33,7 @@ func TestBothArmsAreExact(t *testing.T) {
 	}
 }
 
-func TestWrongAnswersAreSeen(t *testing.T) {
+func TestWrongResultsAreDetected(t *testing.T) {
 	path, want := smallTape(t)
 	r, err := RunJob(context.Background(), Job{Row: RowOplist, Arm: ArmBaseline, Tape: path})
 	if err != nil {
@@ -127,7 +127,7 @@ func TestOplistReportSchema(t *testing.T) {
 	}
 }
 
-func TestWrongAnswerEndsTheMeasurement(t *testing.T) {
+func TestWrongResultEndsTheMeasurement(t *testing.T) {
 	lying := func(ctx context.Context, j Job) ([]byte, error) {
 		r, err := RunJob(ctx, j)
 		if err != nil {
@@ -146,7 +146,7 @@ func TestWrongAnswerEndsTheMeasurement(t *testing.T) {
 	}
 }
 
-func TestTapeIsTheList(t *testing.T) {
+func TestTapeRoundTrip(t *testing.T) {
 	l, tr := smallList(t)
 	path := filepath.Join(t.TempDir(), "tape")
 	if err := NewTape(l, tr).WriteFile(path); err != nil {
@@ -186,7 +186,7 @@ func TestTapeIsTheList(t *testing.T) {
 	}
 }
 
-func TestBaselineKnowsItsOwnMind(t *testing.T) {
+func TestBaselineScores(t *testing.T) {
 	b := newBaseline(3)
 	b.store(0, false, 0, []uint64{10, 11, 12}, []uint64{1, 2, 3})
 	b.store(2, false, 0, []uint64{10, 11}, []uint64{1, 2})

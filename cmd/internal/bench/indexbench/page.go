@@ -33,7 +33,7 @@ const (
 	pageDecode   = 40      // output pages of one event
 )
 
-// pageEvent is a stretch of tokens and keys.
+// pageEvent stores or removes the range from..to of a pageStream's tokens and keys.
 type pageEvent struct {
 	worker    uint32
 	removed   bool
@@ -42,9 +42,9 @@ type pageEvent struct {
 	from, to  int
 }
 
-// pageStream is the events of a fleet of engines with pages of one token. A prompt's
-// uncached rest is one event, output comes in bursts, and an evicted node of the
-// engine's tree, here the pages of one trace id, is one removal.
+// pageStream holds the events of engines whose pages have one token. The uncached part of a prompt is
+// one store event, and output is stored in bursts. Evicting a node of the engine's tree, here the
+// pages of one trace ID, is one removal.
 type pageStream struct {
 	tokens  []uint32
 	keys    []uint64
@@ -56,15 +56,15 @@ type pageStream struct {
 	caches  []*pageCache
 }
 
-// pageCache is the tree of one engine by trace id: least recent first.
+// pageCache models one engine's cache as an LRU list of trace IDs.
 type pageCache struct {
 	at    map[uint32]int
-	order []uint32 // 0 = gone; by time of the last touch
+	order []uint32 // ID+1, least recently used first; 0 = a vacated entry
 	first int
 	pages int
 }
 
-// outputID is the id of what request i generated.
+// outputID returns the trace ID of request i's output.
 func outputID(i int) uint32 { return 1<<31 | uint32(i) }
 
 func newPageStream(t *trace.Trace) *pageStream {
@@ -88,8 +88,8 @@ func newPageStream(t *trace.Trace) *pageStream {
 	return s
 }
 
-// cadence says how large and how frequent the events are, in the classes in which other
-// generators of this cadence say it, so that they can be compared.
+// cadence describes the size and frequency of the events. It uses the size classes of other generators
+// of SGLang's cadence, so that they can be compared.
 func (s *pageStream) cadence(requests int) string {
 	bounds := []int{1, 8, 64, 1024, 8192}
 	var sizes [2][6]int // by removed, by class
@@ -182,7 +182,7 @@ func (c *pageCache) touch(id uint32) {
 	c.order = append(c.order, id+1)
 }
 
-// evict takes the least recent id out.
+// evict removes and returns the least recently used ID.
 func (c *pageCache) evict() uint32 {
 	for c.order[c.first] == 0 {
 		c.first++
@@ -244,7 +244,7 @@ func runPage(b *bencher) error {
 	return a.close()
 }
 
-// check asks for the last prompts and compares all rows with the caches.
+// check queries the last prompts and compares every score with the modeled caches.
 func (s *pageStream) check(b *bencher, a *indexArm, t *trace.Trace) error {
 	want := uint64(0)
 	for _, c := range s.caches {
@@ -279,7 +279,8 @@ func (s *pageStream) check(b *bencher, a *indexArm, t *trace.Trace) error {
 				depth[indexer.Slot(w)] += uint32(s.sizes[id])
 			}
 		}
-		// A token is a page: different ids can begin with the same ones, by chance.
+		// Different IDs can begin with the same tokens by chance, so a score may be a few pages too
+		// high.
 		for _, r := range rows {
 			if d, ok := depth[r.Slot]; r.Depth < d || r.Depth > d+3 || !ok && r.Depth > 3 {
 				return fmt.Errorf("%w: request %d: slot %d scores %d, its cache has %d", bench.ErrWrongAnswers, i, r.Slot, r.Depth, d)

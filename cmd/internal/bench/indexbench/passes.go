@@ -14,10 +14,10 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
-// OplistReport is what several passes of both arms over one list came to.
+// OplistReport summarizes the passes of both arms over one op list.
 type OplistReport struct {
 	Trace     string     `json:"trace"`
-	Generated bool       `json:"generated"` // no published answers apply
+	Generated bool       `json:"generated"` // if set, no published results apply
 	D         int        `json:"d"`
 	W         int        `json:"w"`
 	Cap       int        `json:"cap"`
@@ -44,16 +44,16 @@ type OplistArm struct {
 	Runs      []Run         `json:"runs"`
 }
 
-// OplistConfig says what to measure.
+// OplistConfig configures MeasureOplist.
 type OplistConfig struct {
 	List       oplist.Config
 	Trace      string // file; empty = a trace is generated
 	Requests   int    // of a generated trace; 0 = as many as the public one has
 	Repeat     int    // processes for each arm
 	NoBaseline bool
-	CPUProfile string // file for a profile of the kvcluster arm, of passes that do not count
+	CPUProfile string // file for a profile of extra passes of the kvcluster arm
 	Spawn      Spawner
-	// Progress, if set, is told what is being done.
+	// Progress, if set, receives a description of each step.
 	Progress func(string)
 }
 
@@ -63,8 +63,8 @@ func (c *OplistConfig) progress(format string, args ...any) {
 	}
 }
 
-// MeasureOplist runs both arms in turn, each in a fresh process, and checks every
-// answer. Wrong answers are an error that wraps bench.ErrWrongAnswers.
+// MeasureOplist interleaves both arms, each run in a fresh process, and verifies every query. A wrong
+// result is an error that wraps bench.ErrWrongAnswers.
 func MeasureOplist(ctx context.Context, c OplistConfig) (OplistReport, error) {
 	r := OplistReport{Trace: c.Trace, D: c.List.Copies, W: c.List.Workers, Cap: c.List.Capacity, Repeat: c.Repeat}
 	dir, err := os.MkdirTemp("", "kvcluster-bench-")
@@ -111,17 +111,17 @@ func MeasureOplist(ctx context.Context, c OplistConfig) (OplistReport, error) {
 			return r, err
 		}
 	}
-	r.OplistArm = summarise(runs[ArmKVCluster])
+	r.OplistArm = summarize(runs[ArmKVCluster])
 	if !c.NoBaseline {
-		b := summarise(runs[ArmBaseline])
+		b := summarize(runs[ArmBaseline])
 		r.Baseline, r.Ratio = &b, r.PerCPU.Median/b.PerCPU.Median
 	}
 	return r, nil
 }
 
-// WriteTape builds the list of a trace (of a generated one when the path is empty),
-// writes it to path and returns its answers. In its own function so that the list is
-// gone before anything is measured.
+// WriteTape builds the op list of a trace file, or of a generated trace if file is empty. It writes
+// the list to path and returns the expected results. The list is garbage on return, before any
+// measurement.
 func WriteTape(file string, requests int, cfg oplist.Config, path string) (want Answers, err error) {
 	t, err := loadTrace(file, requests)
 	if err != nil {
@@ -145,7 +145,7 @@ func WriteTape(file string, requests int, cfg oplist.Config, path string) (want 
 // one in its place.
 const PublicRequests = 12031
 
-func summarise(runs []Run) OplistArm {
+func summarize(runs []Run) OplistArm {
 	if len(runs) == 0 {
 		return OplistArm{}
 	}
@@ -190,7 +190,8 @@ func (r *OplistReport) Print(w io.Writer) error {
 	return t.Flush()
 }
 
-// loadTrace reads the trace of a job, or generates one of the public shape.
+// loadTrace reads the first requests of a trace file. If path is empty, it generates a trace shaped
+// like the public one.
 func loadTrace(path string, requests int) (*trace.Trace, error) {
 	if path == "" {
 		return trace.Generate(trace.DefaultGenerate(requests))

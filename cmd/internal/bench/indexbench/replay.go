@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
-// replayWindows are the windows in ms into which the op list is pressed.
+// replayWindows returns the durations, in ms, into which the op list is compressed.
 func replayWindows(quick bool) []string {
 	if quick {
 		return []string{"1500", "375"}
@@ -45,8 +45,8 @@ func replayRow() Row {
 	return r
 }
 
-// deriveReplay names the figures of each window by it, and finds the shortest window that
-// was valid, and that was kept up with.
+// deriveReplay prefixes each window's figures with its name. It adds the rates of the shortest valid
+// window and of the shortest window in which the index kept up.
 func deriveReplay(arms map[string]Result) map[string]float64 {
 	out := map[string]float64{"keepup.rate": 0, "overload.rate": 0}
 	var windows []int
@@ -91,7 +91,7 @@ func runReplay(b *bencher) error {
 	}
 	b.inputs("op list by the arrivals of its trace, each worker's timeline stretched over the window; %d queries, %d events, %d block ops", tape.Queries(), p.events, tape.BlockOps())
 	p.report(b)
-	if err := p.checkAnswers(); err != nil {
+	if err := p.checkScores(); err != nil {
 		return err
 	}
 	return p.close()

@@ -11,38 +11,39 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
-// Row is one measurement: what one process does, and the figures that come of it.
+// Row is one workload and its measures.
 type Row struct {
 	Name  string // in --only and in file names
 	Title string
-	// Arms, if any, are measured in turn, each in its own process; QuickArms are those
-	// of the short form, if it has fewer.
+	// Arms, if any, are interleaved, each in its own process. QuickArms, if set, replaces them in the
+	// short form.
 	Arms, QuickArms []string
 	Measures        []report.Measure
 	run             func(*bencher) error
-	// derive makes the figures of one repetition from the results of all arms; nil =
-	// those of the only arm.
+	// derive computes the figures of one repetition from the results of all arms. If it is nil, the
+	// first arm's figures are used.
 	derive func(arms map[string]Result) map[string]float64
 }
 
-// Result is what one process found.
+// Result is the outcome of a Job. Its JSON form is the output of a child process.
 type Result struct {
 	Figures map[string]float64 `json:"figures"`
-	// Inputs says what was measured, in words.
+	// Inputs describes the workload.
 	Inputs string `json:"inputs"`
-	// Invalid, if not empty, says why this repetition does not count.
+	// Invalid, if set, is the reason to discard this repetition.
 	Invalid string `json:"invalid,omitempty"`
 	// Run is set by the op list row.
 	Run *Run `json:"run,omitempty"`
 }
 
-// bencher is what a row measures with. It belongs to one goroutine.
+// bencher gives a row its job and clock, and collects its Result. Only one goroutine uses it at a
+// time.
 type bencher struct {
-	ctx    context.Context
-	job    Job
-	clock  meter.TickClock
-	result Result
-	traced bool // the profile has been written
+	ctx          context.Context
+	job          Job
+	clock        meter.TickClock
+	result       Result
+	profileTaken bool // the profile has been written
 }
 
 func newBencher(ctx context.Context, j Job) *bencher {
@@ -60,7 +61,7 @@ func (b *bencher) latencies(key string, samples []uint32) {
 	b.set(key+".p99", p[1])
 }
 
-// choose returns full, or short in the quick form.
+// choose returns short if the job is quick, and full otherwise.
 func (b *bencher) choose(full, short int) int {
 	if b.job.Quick {
 		return short
@@ -68,13 +69,13 @@ func (b *bencher) choose(full, short int) int {
 	return full
 }
 
-// profiled does what is measured, under the profiler if the job asks for it; of
-// several parts of a row the first is the one in the profile.
+// profiled runs f, under the CPU profiler if the job requests a profile. Only the first call is
+// profiled.
 func (b *bencher) profiled(f func() error) (err error) {
-	if b.job.CPUProfile == "" || b.traced {
+	if b.job.CPUProfile == "" || b.profileTaken {
 		return f()
 	}
-	b.traced = true
+	b.profileTaken = true
 	w, err := os.Create(b.job.CPUProfile)
 	if err != nil {
 		return fmt.Errorf("cpu profile: %w", err)

@@ -25,9 +25,9 @@ func shallowRow() Row {
 	}
 }
 
-// runShallow asks for prompts that leave a shared prefix after one to three blocks,
-// before and right after a churn that stored and dropped many other chains below the
-// same prefixes. What is dropped must neither be met by a query nor slow it down.
+// runShallow queries prompts that leave a shared prefix after one to three blocks. It measures before
+// and after storing and dropping many other chains below the same prefixes. Dropped chains must
+// neither match nor slow queries down.
 func runShallow(b *bencher) error {
 	const prefixes, prefix, holders = 512, 4, 16
 	churned := b.choose(200_000, 20_000) // chains
@@ -53,7 +53,7 @@ func runShallow(b *bencher) error {
 	rnd := rand.New(rand.NewPCG(42, 3))
 	reader := lane.NewReader()
 	defer reader.Close()
-	ask := func() ([]uint32, error) {
+	sample := func() ([]uint32, error) {
 		var samples []uint32
 		var scores indexer.Scores
 		query := make([]uint64, 32)
@@ -74,12 +74,12 @@ func runShallow(b *bencher) error {
 		return samples, b.ctx.Err()
 	}
 	return b.profiled(func() error {
-		clean, err := ask()
+		clean, err := sample()
 		if err != nil {
 			return err
 		}
-		// Slots that hold nothing else store below every position of the prefixes and
-		// drop all of it.
+		// Otherwise empty slots store chains below every position of the prefixes, and drop them
+		// again.
 		for c := range churned {
 			slot, p, at := holders+c%64, rnd.IntN(prefixes), 1+rnd.IntN(prefix)
 			part := partitionOf(locals[p][0])
@@ -95,7 +95,7 @@ func runShallow(b *bencher) error {
 		b.inputs("%d prefixes of %d blocks with %d holders, queries leave them after 1 to %d blocks; garbage: %d chains of 16 blocks stored below and dropped", prefixes, prefix, holders, prefix-1, churned)
 		s := lane.Stats()
 		b.set("stored", float64(s.Stored)/float64(s.Distinct))
-		garbage, err := ask()
+		garbage, err := sample()
 		if err != nil {
 			return err
 		}

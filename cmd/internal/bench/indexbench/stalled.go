@@ -26,16 +26,15 @@ func stalledRow() Row {
 	}
 }
 
-// stalledRivals is how many threads share the core with the lane: the more, the rarer
-// the reader's turn. With three it comes about once a second.
+// stalledRivals is the number of spinning threads on the lane's core. With three, the reader is
+// scheduled about once per second.
 const stalledRivals = 3
 
-// runStalled puts the reader on the lane's core at the lowest priority there is: the
-// lane and some threads that only take time have the core, and the reader stands still
-// wherever it was, which is nearly always inside a query. The default limit of a lane is
-// 64 MiB of limbo.
+// runStalled runs a tree reader at idle priority on a core that the lane and spinning threads keep
+// busy. The reader stalls, nearly always inside a query, and its pinned epoch delays reclamation. By
+// default a lane limits such memory (limbo) to 64 MiB.
 func runStalled(b *bencher) error {
-	// A thread that waits for its core keeps its place in the scheduler of Go.
+	// A thread that waits for its core still occupies a P of the Go scheduler.
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(stalledRivals + 4))
 	lane, err := openLane()
 	if err != nil {
@@ -46,8 +45,7 @@ func runStalled(b *bencher) error {
 	for s := range slots {
 		lane.churn(&fb, s, chains, 0)
 	}
-	// A prompt of which all is held takes so long to compare that the reader is hardly
-	// ever outside a query.
+	// A long, fully held prompt keeps the reader inside a query almost all the time.
 	locals, engines := chainHashes(9, 0, indexer.MaxRunLength)
 	fb.Reset(indexer.Header{Slot: slots, Life: 1, Tenure: 1})
 	lo, en := fb.Store(indexer.Device, 0, 0, indexer.Parent{}, len(locals))
@@ -101,7 +99,7 @@ func runStalled(b *bencher) error {
 	if span := b.stallSpan(); stalled < span/4 {
 		b.result.Invalid = fmt.Sprintf("the reader stood still for %v only, of %v", stalled, span)
 	}
-	// The lane goes on with little work, as it does when it has nothing to do.
+	// Light work lets the lane reclaim memory, as it does when idle.
 	for i := range 10_000 {
 		lane.churn(&fb, i%slots, 1, i)
 	}
@@ -113,7 +111,7 @@ func (b *bencher) stallSpan() time.Duration {
 	return time.Duration(b.choose(2000, 200)) * time.Millisecond
 }
 
-// stall churns and watches what waits for readers.
+// stall churns the lane and records the peak memory that awaits reclamation.
 func stall(b *bencher, lane *laneUnderTest, fb *indexer.FrameBuilder, slots, chains int) error {
 	span := b.stallSpan()
 	before := lane.Stats().Reserved
@@ -135,8 +133,7 @@ func stall(b *bencher, lane *laneUnderTest, fb *indexer.FrameBuilder, slots, cha
 
 const churnBlocks = 256
 
-// churn drops what a slot holds and stores other chains instead, so that storage is
-// retired all the time.
+// churn replaces a slot's chains with others, which retires their storage.
 func (l *laneUnderTest) churn(fb *indexer.FrameBuilder, slot, chains, version int) {
 	for c := range chains {
 		fb.Reset(indexer.Header{Slot: indexer.Slot(slot), Life: 1, Tenure: 1})
@@ -144,7 +141,7 @@ func (l *laneUnderTest) churn(fb *indexer.FrameBuilder, slot, chains, version in
 			fb.Clear(indexer.AllTiers)
 		}
 		locals, engines := fb.Store(indexer.Device, indexer.Run(c), 0, indexer.Parent{}, churnBlocks)
-		fillChain(uint64(1024+slot)<<8|uint64(version&255), c, locals, engines)
+		writeChain(uint64(1024+slot)<<8|uint64(version&255), c, locals, engines)
 		l.Apply(fb.Frame())
 	}
 }

@@ -12,9 +12,8 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
-// Tape is an op list as flat words, so that the processes of all repetitions map one
-// file instead of building the list again: that takes five times as long as running
-// it. Little-endian words, in this order:
+// Tape is an op list stored as flat words. All repetitions map one file, because building the list
+// takes five times as long as running it. The file has little-endian words in this order:
 //
 //	header    magic | operations | contents | keys | evicted | workers | requests | 0
 //	ops       4 words each:
@@ -80,7 +79,7 @@ func NewTape(l *oplist.List, tr *trace.Trace) *Tape {
 	}
 	tape, err := parseTape(words)
 	if err != nil {
-		panic(err) // made here
+		panic(err) // the words were built above
 	}
 	return tape
 }
@@ -90,14 +89,14 @@ func parseTape(words []uint64) (*Tape, error) {
 		return nil, ErrTape
 	}
 	at := uint64(tapeHeader)
-	cut := func(n uint64) []uint64 {
+	take := func(n uint64) []uint64 {
 		if n > uint64(len(words))-at {
 			return nil
 		}
 		at += n
 		return words[at-n : at : at]
 	}
-	t := &Tape{words: words, ops: cut(words[1] * tapeOp), contents: cut(words[2]), keys: cut(words[3]), evicted: cut(words[4]), times: cut(words[6]), workers: int(words[5])}
+	t := &Tape{words: words, ops: take(words[1] * tapeOp), contents: take(words[2]), keys: take(words[3]), evicted: take(words[4]), times: take(words[6]), workers: int(words[5])}
 	if at != uint64(len(words)) {
 		return nil, fmt.Errorf("%w: %d words, its header says %d", ErrTape, len(words), at)
 	}
@@ -113,8 +112,8 @@ func (t *Tape) WriteFile(path string) error {
 	return nil
 }
 
-// OpenTape maps a tape and touches all of it, so that no fault falls into what is
-// measured. The mapping stays until the process ends.
+// OpenTape maps a tape and populates its pages, so that no page fault occurs during a measurement. The
+// mapping lasts until the process exits.
 func OpenTape(path string) (*Tape, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -149,10 +148,10 @@ func (t *Tape) Workers() int { return t.workers }
 // Queries returns the number of queries, one for each request.
 func (t *Tape) Queries() int { return len(t.times) }
 
-// BlockOps returns the hashes of queries, stores and removals.
+// BlockOps returns the number of hashes in queries, stores and removals.
 func (t *Tape) BlockOps() int { return len(t.contents) + len(t.keys) + len(t.evicted) }
 
-// At fills o with operation i. It allocates nothing.
+// At decodes operation i into o without allocating.
 func (t *Tape) At(i int, o *oplist.Op) {
 	p := (*[tapeOp]uint64)(t.ops[tapeOp*i:])
 	o.Kind, o.HasParent, o.Worker = oplist.Kind(p[0]), p[0]>>8&1 != 0, uint32(p[0]>>32)

@@ -42,8 +42,8 @@ func widePrototype(slots, holders, percentile int) string {
 	return map[int][2]string{1: {"312", "800"}, 64: {"1006", "1900"}, 512: {"1334", "11000"}, 8192: {"8019", "19000"}}[holders][percentile]
 }
 
-// runWide builds a tree for each number of slots with families of chains that differ
-// in the number of holders, spread over all slots.
+// runWide builds a tree for each slot count. Each family of chains has its own number of holders,
+// spread over all slots.
 func runWide(b *bencher) error {
 	blocks := b.choose(4<<20, 1<<19) / holesBlocks // (holder, chain) pairs for each family, about
 	b.inputs("families of up to %d chains with so many holders, spread over the slots; random order", min(blocks/64, 512))

@@ -26,8 +26,8 @@ func cpuClock(id int32) time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// TickClock converts ticks of the time stamp counter, which costs a tenth of time.Now
-// and so does not swamp a query of 400 ns.
+// TickClock converts ticks of the time stamp counter to nanoseconds. Reading the counter costs a tenth
+// of time.Now, so it can time a query of 400 ns.
 type TickClock struct{ NsPerTick float64 }
 
 // NewTickClock calibrates for 20 ms.
@@ -69,5 +69,5 @@ func ThreadCPUOf(f func()) time.Duration {
 	return ThreadCPU() - from
 }
 
-// Since returns the ticks that have passed, as a sample.
+// Since returns the ticks elapsed since t, saturated to 32 bits.
 func Since(t uint64) uint32 { return uint32(min(Ticks()-t, 1<<32-1)) }

@@ -35,7 +35,7 @@ func TestTickClockAgreesWithTheCPUClock(t *testing.T) {
 		}
 	})
 	wall := float64(Ticks()-from) * c.NsPerTick
-	// The thread may wait for a core, it cannot have run for longer than has passed.
+	// The thread may wait for a core, but its CPU time cannot exceed the elapsed time.
 	if wall < 0.9*float64(cpu) || wall <= 0 {
 		t.Errorf("%v ns by ticks, %v of CPU", wall, cpu)
 	}

@@ -13,13 +13,13 @@ import (
 	"time"
 )
 
-// memory is what the process uses at one moment, in bytes.
+// memory is the process's memory use at one moment, in bytes.
 type memory struct {
-	Resident int64 // of the process, mapped files left out
+	Resident int64 // anonymous resident memory, which excludes mapped files
 	Heap     int64 // live on the Go heap
 }
 
-// TakeMemory collects garbage, gives free memory back and looks.
+// TakeMemory measures memory after a garbage collection and after returning free pages to the kernel.
 func TakeMemory() (memory, error) {
 	runtime.GC()
 	debug.FreeOSMemory()
@@ -40,11 +40,11 @@ func TakeMemory() (memory, error) {
 	return memory{}, fmt.Errorf("resident memory: no line for anonymous memory in smaps_rollup")
 }
 
-// GCCycle returns the CPU time of one full collection, by the clock of the process
-// while nothing else runs in it. The runtime's own estimate counts the time that a
-// worker waits for a core as well, which on a shared machine is most of it.
+// GCCycle returns the process CPU time of one full garbage collection. Nothing else may run in the
+// process meanwhile. The runtime's own estimate includes the time that GC workers wait for a core,
+// which dominates on a shared machine.
 func GCCycle() time.Duration {
-	runtime.GC() // what the caller left is no part of it
+	runtime.GC() // excludes the caller's garbage
 	from := ProcessCPU()
 	const cycles = 10
 	for range cycles {
@@ -60,6 +60,7 @@ func GCCycles() uint64 {
 	return s[0].Value.Uint64()
 }
 
+// ProcField returns the value of a "name: value" line of a /proc file, or "" if there is none.
 func ProcField(file, name string) string {
 	raw, err := os.ReadFile(file)
 	if err != nil {

@@ -21,10 +21,9 @@ func AllowedCPUs() []int {
 	return out
 }
 
-// PinThread puts the calling thread, to which the goroutine must be locked for good,
-// on the n-th of the cores that the process may use. With fewer cores, or where
-// pinning is not allowed, the thread stays where the system puts it: figures then have
-// more spread, answers are the same.
+// PinThread pins the calling thread to the n-th allowed core. The goroutine must stay locked to the
+// thread until it exits. If there are too few cores or pinning is forbidden, the thread stays
+// unpinned, which only widens the spread of the figures.
 func PinThread(n int) {
 	cpus := AllowedCPUs()
 	if n >= len(cpus) {
@@ -35,9 +34,9 @@ func PinThread(n int) {
 	_ = unix.SchedSetaffinity(0, &one) // not allowed in some containers
 }
 
-// Nap blocks the calling thread. time.Sleep is no use for less than a millisecond: when
-// nothing else is to do, the runtime waits in epoll, which counts in milliseconds.
+// Nap blocks the calling thread for d. time.Sleep cannot wait for less than a millisecond, because an
+// idle runtime waits in epoll, whose timeout is in milliseconds.
 func Nap(d time.Duration) {
 	ts := unix.NsecToTimespec(int64(d))
-	_ = unix.Nanosleep(&ts, nil) // cut short by a signal: callers look at the clock again
+	_ = unix.Nanosleep(&ts, nil) // a signal may end it early; callers check the clock
 }

@@ -30,8 +30,8 @@ type pieceCache struct {
 	blocks int
 }
 
-// admit returns how many pieces of a prompt were cached, and the blocks evicted for the rest,
-// tail first.
+// admit caches a prompt. It returns how many of its pieces were already cached, and the evicted
+// blocks, tail first.
 func (c *pieceCache) admit(prompt [][]uint64, capacity int) (cached int, evicted []uint64) {
 	for _, piece := range prompt {
 		if at := slices.IndexFunc(c.pieces, func(p []uint64) bool { return p[0] == piece[0] }); at >= 0 {

@@ -16,7 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// peerQueries is how many answers are checked after each ingest run.
+// peerQueries is roughly the number of queries that are verified after each ingest run.
 const peerQueries = 300
 
 func prepareBlock16(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
@@ -29,7 +29,7 @@ func preparePage1(_ context.Context, b *compare.Bench) (compare.Repetition, erro
 
 // Prefill gives the first requests of the trace to random workers, one batch each. Token ids are
 // random, because the mock engines' ids all have one width, which flatters a decoder.
-func Prefill(b *compare.Bench, blockSize, requests, capacity int, rest time.Duration) (compare.Repetition, error) {
+func Prefill(b *compare.Bench, blockSize, requests, capacity int, idle time.Duration) (compare.Repetition, error) {
 	const workers = 16
 	t, err := trace.Generate(trace.DefaultGenerate(requests))
 	if b.Trace != "" {
@@ -59,7 +59,7 @@ func Prefill(b *compare.Bench, blockSize, requests, capacity int, rest time.Dura
 		}
 	}
 	queries, err := events.Queries(prompts, tape.Engines)
-	return ingestTape(b, &workload.Work{Engines: tape, Queries: queries}, 0, rest), err
+	return ingestTape(b, &workload.Work{Engines: tape, Queries: queries}, 0, idle), err
 }
 
 // prepareDecode makes the steps of 64 workers. In each, four of 16 sequences grow by a block, and
@@ -105,8 +105,9 @@ func prepareDecode(_ context.Context, b *compare.Bench) (compare.Repetition, err
 	return ingestTape(b, &workload.Work{Engines: tape, Queries: queries}, batchRate*perBatch, 0), err
 }
 
-// ingestTape plays a tape to each arm. With rest, memory is measured that long after the last arm.
-func ingestTape(b *compare.Bench, work *workload.Work, rate float64, rest time.Duration) compare.Repetition {
+// ingestTape plays a tape to each arm. If idle is positive, it measures memory that long after the
+// last arm.
+func ingestTape(b *compare.Bench, work *workload.Work, rate float64, idle time.Duration) compare.Repetition {
 	debug.FreeOSMemory() // the inputs' garbage must not be collected beside a measurement
 	tape, held := work.Engines, 0.0
 	for _, batch := range tape.Batches {
@@ -131,12 +132,12 @@ func ingestTape(b *compare.Bench, work *workload.Work, rate float64, rest time.D
 			}
 			arms[name], figures[name+".rate"] = a, float64(tape.Operations())/used.Seconds()/1e6
 		}
-		if err := bench.Sleep(ctx, rest); err != nil {
+		if err := bench.Sleep(ctx, idle); err != nil {
 			return nil, err
 		}
 		for name, a := range arms {
 			full, err := a.AnonymousRSS()
-			if rest > 0 {
+			if idle > 0 {
 				figures[name+".rss"] = (full - empty[name]) / held
 			}
 			if err == nil {

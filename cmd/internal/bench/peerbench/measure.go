@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
+// Rows returns all rows, in the order in which they are shown.
 func Rows() []compare.Row {
 	two := []string{compare.ArmOne, compare.ArmDynamo}
 	rate := func(must, aim float64) []report.Measure {
@@ -34,8 +35,8 @@ func Rows() []compare.Row {
 }
 
 // Measure gives kvcluster and another indexer the same input in interleaved runs of fresh
-// processes. An answer of either that differs from the reference model is an error. If rows fail,
-// the report has the others.
+// processes. A response that differs from the reference model is an error. If rows fail, the report
+// has the others.
 func Measure(ctx context.Context, c compare.Config) (*report.Report, error) {
 	rows, err := selectRows(&c)
 	if err == nil && slices.ContainsFunc(rows, func(r compare.Row) bool { return r.Peer() == compare.ArmDynamo }) {

@@ -67,9 +67,9 @@ func prepareHashes(_ context.Context, b *compare.Bench) (compare.Repetition, err
 			for range clients {
 				g.Go(func() (err error) {
 					for i := 0; i < each && err == nil; i++ {
-						var answer harness.Response
-						if err = a.Nodes[0].HTTP.Post(ctx, "/query_by_hash", json.RawMessage(body), &answer); err == nil {
-							_, err = queries[0].Check(answer.Instances)
+						var response harness.Response
+						if err = a.Nodes[0].HTTP.Post(ctx, "/query_by_hash", json.RawMessage(body), &response); err == nil {
+							_, err = queries[0].Check(response.Instances)
 						}
 					}
 					return err

@@ -80,7 +80,7 @@ func prepareBesideDynamo(_ context.Context, b *compare.Bench) (compare.Repetitio
 
 // pacedRepetition measures each arm with fresh processes and a fresh fleet.
 func pacedRepetition(b *compare.Bench, nodes int, fleet pacedfleet.Config, queryRate float64) compare.Repetition {
-	return inTurn(func(ctx context.Context, arm string) (map[string]float64, error) {
+	return eachArm(func(ctx context.Context, arm string) (map[string]float64, error) {
 		a, err := b.StartPaced(ctx, arm, nodes, fleet)
 		if err != nil {
 			return nil, err
@@ -98,7 +98,7 @@ func pacedRepetition(b *compare.Bench, nodes int, fleet pacedfleet.Config, query
 	})
 }
 
-// IngestRun is one run of one arm.
+// IngestRun is one run of one arm. The caller supplies an empty Figures map for the results.
 type IngestRun struct {
 	*compare.PacedArm
 	BatchRate, QueryRate float64
@@ -191,7 +191,7 @@ func (r *IngestRun) mixed(ctx context.Context) error {
 	var (
 		mu              sync.Mutex
 		latencies, lags []time.Duration
-		asked, complete int
+		sent, complete  int
 		queries         errgroup.Group
 	)
 	queries.SetLimit(maxInFlight)
@@ -199,7 +199,7 @@ func (r *IngestRun) mixed(ctx context.Context) error {
 	probed := make([]bool, r.Fleet.Workers) // a worker's next marker would evict the one being polled for
 	random := rand.New(rand.NewPCG(5, 6))
 	query := func(n int, _ time.Duration) {
-		asked++
+		sent++
 		q, began := client.Query{Model: workload.Model, Tokens: r.Fleet.Newest(random.IntN(r.Fleet.Workers)).Tokens, TopK: workload.TopK}, time.Now()
 		queries.TryGo(func() error {
 			scores, err := r.Nodes[n%len(r.Nodes)].HTTP.Query(ctx, q)
@@ -237,7 +237,7 @@ func (r *IngestRun) mixed(ctx context.Context) error {
 	if err = cmp.Or(probes.Wait(), queries.Wait(), err); err != nil {
 		return err
 	}
-	r.Figures["mixed"], r.Figures["failed"] = cores, 100*float64(asked-complete)/float64(asked)
+	r.Figures["mixed"], r.Figures["failed"] = cores, 100*float64(sent-complete)/float64(sent)
 	r.Figures["lag50"], r.Figures["lag99"] = percentileMs(lags, 50), percentileMs(lags, 99)
 	r.Figures["query50"], r.Figures["query99"] = percentileMs(latencies, 50), percentileMs(latencies, 99)
 	return nil

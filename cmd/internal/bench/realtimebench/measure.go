@@ -40,6 +40,7 @@ func fleetRow(name, title, other string, prepare func(context.Context, *compare.
 	return compare.Row{Row: row, Prepare: prepare}
 }
 
+// Rows returns all rows of kvcluster beside the arm other, or alone if that is "".
 func Rows(other string) []compare.Row {
 	busiest := figure{key: "busiest", title: "cores of the busiest node, ingest", unit: "cores", must: 0.7, aim: 0.4}
 	return []compare.Row{
@@ -70,8 +71,8 @@ func Measure(ctx context.Context, c compare.Config) (*report.Report, error) {
 	return c.Measure(ctx, "realtime", slices.DeleteFunc(rows, func(r compare.Row) bool { return len(c.Only) > 0 && !slices.Contains(c.Only, r.Name) }))
 }
 
-// inTurn returns a repetition that measures one arm after the other.
-func inTurn(measure func(ctx context.Context, arm string) (map[string]float64, error)) compare.Repetition {
+// peerbench.eachArm returns a repetition that measures the arms sequentially.
+func eachArm(measure func(ctx context.Context, arm string) (map[string]float64, error)) compare.Repetition {
 	return func(ctx context.Context, arms []string) (map[string]float64, error) {
 		all := map[string]float64{}
 		for _, arm := range arms {

@@ -34,7 +34,8 @@ var requestFigures = []figure{
 	{key: "rate", title: "large fleet, requests per CPU-second of the router", unit: "1/s", noRatio: true},
 }
 
-// routedArm is a node and a quiet fleet that serves requests. Routers come and go.
+// routedArm is a node, and a fleet that serves requests but publishes no events. It outlives its
+// routers.
 type routedArm struct {
 	*compare.PacedArm
 	launcher *rig.Launcher
@@ -82,7 +83,7 @@ type routerRun struct {
 	router *routerload.Router
 	// both has the router and the node, for their CPU.
 	both compare.PacedArm
-	// firstHit says by worker whether the first request for its prompt went there. Later ones
+	// firstHit records, by worker, whether the first request for its prompt went there. Later ones
 	// need not, because routers spread a popular prefix.
 	firstHit map[api.ID]bool
 }
@@ -139,7 +140,7 @@ func prepareIdleProxy(ctx context.Context, b *compare.Bench) (compare.Repetition
 	workers, warmUp, window := b.Fleet().Workers, b.WindowLength(), 2*b.WindowLength()
 	arms, err := startRouted(ctx, b, workers)
 	b.Inputs = fmt.Sprintf("%d workers; a window of %v, %v after the proxy is ready", workers, window, warmUp)
-	return inTurn(func(ctx context.Context, arm string) (figures map[string]float64, err error) {
+	return eachArm(func(ctx context.Context, arm string) (figures map[string]float64, err error) {
 		b.Stage(arm)
 		err = arms[arm].withRouter(ctx, routerload.Proxy, func(r *routerRun) error {
 			if err := bench.Sleep(ctx, warmUp); err != nil {
@@ -200,7 +201,7 @@ func routedRequests(kind routerload.Kind) func(context.Context, *compare.Bench) 
 		large, err := startRouted(ctx, b, workers)
 		b.Inputs = fmt.Sprintf("%d and %d workers; prompts of %d tokens, one at a time for %v, all checked; idle CPU subtracted",
 			smallFleet, workers, routedTokens, window)
-		return inTurn(func(ctx context.Context, arm string) (map[string]float64, error) {
+		return eachArm(func(ctx context.Context, arm string) (map[string]float64, error) {
 			b.Stage(arm)
 			few, fewErr := small[arm].cost(ctx, kind, window, window/4)
 			many, manyErr := large[arm].cost(ctx, kind, window, window)

@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 )
 
-// fleetCost fills one node of each program from a large fleet, and measures both in turn.
+// fleetCost loads one node of each program from a large fleet, and interleaves their measurements.
 func fleetCost(prepare func(*releaseBench, *compare.PacedArm) func(context.Context) (float64, error)) func(context.Context, *releaseBench, func(measureArm) error) error {
 	return func(ctx context.Context, b *releaseBench, repeat func(measureArm) error) error {
 		measures := map[string]func(context.Context) (float64, error){}

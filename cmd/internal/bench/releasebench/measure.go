@@ -15,7 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 )
 
-// Config says what Measure compares.
+// Config configures Measure.
 type Config struct {
 	Ours, Baseline []string // start the two programs: the words before "serve"
 	Trace          string   // empty = generated
@@ -36,7 +36,7 @@ type releaseRow struct {
 
 type measureArm func(arm string) (float64, error)
 
-// releaseBench is what the rows share.
+// releaseBench is the state that the rows share.
 type releaseBench struct {
 	compare.Bench
 	work *workload.Work // of the query rows; nil before the first
@@ -62,9 +62,9 @@ func releaseRows() []releaseRow {
 	}
 }
 
-// Measure compares this program with another kvcluster binary in interleaved runs. Each
-// ratio pairs the runs of one repetition. An answer that differs from the reference model is an error.
-// If rows fail, the report has the others.
+// Measure compares this program with another kvcluster binary in interleaved runs. Each ratio
+// pairs the runs of one repetition. A response that differs from the reference model is an error. If
+// rows fail, the report has the others.
 func Measure(ctx context.Context, c Config) (*report.Report, error) {
 	rows := releaseRows()
 	if err := bench.CheckRowNames(c.Only, rows, func(r releaseRow) string { return r.Name }); err != nil {

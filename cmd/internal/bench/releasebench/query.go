@@ -26,7 +26,7 @@ import (
 
 const (
 	releaseConnections = 256
-	// releaseRounds is how often a run for CPU asks every query.
+	// releaseRounds is how often a CPU measurement sends every query.
 	releaseRounds = 3
 	// releaseLoadRate bounds the block operations per second that load a cluster. A burst starves
 	// 16 nodes on two cores until they fail over.
@@ -67,7 +67,7 @@ func queryCost(n int, measure func(context.Context, *queryTarget) (float64, erro
 			}
 			defer func() {
 				rig.StopAll(t.nodes)
-				_ = engines.Close() // the figures are taken
+				_ = engines.Close() // the measurement is over
 			}()
 			loading.Go(func() error { return t.load(ctx, &c, b.Dir, n, engines) })
 		}
@@ -144,7 +144,7 @@ func queryCPU(ctx context.Context, t *queryTarget) (float64, error) {
 	for connection := range releaseConnections {
 		g.Go(func() (err error) {
 			for i := int(next.Add(1)) - 1; i < total && err == nil; i = int(next.Add(1)) - 1 {
-				_, err = t.ask(ctx, connection, i%len(t.queries))
+				_, err = t.query(ctx, connection, i%len(t.queries))
 			}
 			return err
 		})
@@ -161,7 +161,7 @@ func queryCPU(ctx context.Context, t *queryTarget) (float64, error) {
 func loneLatency(ctx context.Context, t *queryTarget) (float64, error) {
 	var micros []float64
 	for i := range t.queries {
-		took, err := t.ask(ctx, i, i)
+		took, err := t.query(ctx, i, i)
 		if err != nil {
 			return 0, err
 		}
@@ -170,9 +170,9 @@ func loneLatency(ctx context.Context, t *queryTarget) (float64, error) {
 	return report.NewSpread(micros).Median, nil
 }
 
-// ask sends query i to a node and checks the response. It tries again after a partial response or
-// a 503, which a busy machine may cause. A 503 to a large body may arrive as a broken connection.
-func (t *queryTarget) ask(ctx context.Context, node, i int) (took time.Duration, err error) {
+// query sends query i to a node and checks the response. It retries after a partial response or a 503,
+// which a busy machine may cause. A 503 to a large body may arrive as a broken connection.
+func (t *queryTarget) query(ctx context.Context, node, i int) (took time.Duration, err error) {
 	c, q, start := t.nodes[node%len(t.nodes)].HTTP, &t.queries[i], time.Now()
 	for range harness.MaxTries {
 		scores := &api.Scores{}

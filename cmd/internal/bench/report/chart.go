@@ -18,10 +18,9 @@ const (
 	chartMargin = 16
 )
 
-// WriteSVG draws every figure that has a target: where the runs lie in relation to the
-// target (the line in the middle), each run a dot, the median a bar, the aim a dashed
-// mark. To the right is better, on a logarithmic scale from an eighth of the target to
-// eight times it. The file needs nothing else.
+// WriteSVG writes a self-contained chart of every measure that has a target. The target is the center
+// line, each run is a dot, the median is a bar and the aim is a dashed mark. The scale is logarithmic
+// and spans a factor of eight to each side; better values are on the right.
 func (r *Report) WriteSVG(w io.Writer) error {
 	var body strings.Builder
 	y := chartMargin + 52
@@ -81,8 +80,7 @@ func (m *MeasureReport) draw(w *strings.Builder, row string, y int) {
 	fmt.Fprintf(w, `<text x="%d" y="%d" class="small">%s</text>`+"\n", chartLabel+chartPlot+8, y+13, html.EscapeString(label))
 }
 
-// place is the position of a value: the target in the middle, a factor of eight to
-// both ends, the better side on the right.
+// place returns the x coordinate of a value, clamped to the plot.
 func (m *MeasureReport) place(v float64) float64 {
 	ratio := v / m.AtLeast
 	if !m.HigherIsBetter {

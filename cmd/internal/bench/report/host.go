@@ -17,10 +17,10 @@ type Host struct {
 	Memory int64   `json:"memory_bytes"`
 	Kernel string  `json:"kernel"`
 	Go     string  `json:"go"`
-	Load   float64 `json:"load_1m"` // at the beginning: what else ran
+	Load   float64 `json:"load_1m"` // load average at the start
 }
 
-// ThisHost reads what the system says of itself; what it does not say stays empty.
+// ThisHost describes this machine. Fields that /proc does not provide stay empty.
 func ThisHost() Host {
 	h := Host{Cores: runtime.NumCPU(), Go: runtime.Version() + " " + runtime.GOARCH}
 	h.CPU = meter.ProcField("/proc/cpuinfo", "model name")

@@ -7,13 +7,14 @@ type Measure struct {
 	Key   string `json:"key"`
 	Title string `json:"title"`
 	Unit  string `json:"unit"`
-	// HigherIsBetter, AtLeast and Aim judge it; both limits 0 = shown only.
+	// AtLeast is the required target and Aim the stretch goal. Both are lower limits if HigherIsBetter
+	// is set, and upper limits otherwise. A measure with neither has no verdict.
 	HigherIsBetter bool    `json:"higher_is_better"`
 	AtLeast        float64 `json:"target,omitempty"`
 	Aim            float64 `json:"aim,omitempty"`
-	// Scale is what the figure is divided by for people, 0 = 1.
+	// Scale divides the figure for display; 0 = 1.
 	Scale float64 `json:"-"`
-	// Prototype is what the design was measured with, in words.
+	// Prototype is the figure that the design's prototype reached, as text.
 	Prototype string `json:"prototype,omitempty"`
 }
 
@@ -25,7 +26,7 @@ const (
 	VerdictNone   = "-" // no target
 )
 
-// Verdict judges a value.
+// Verdict compares a value with the target and the aim.
 func (m *Measure) Verdict(v float64) string {
 	reaches := func(limit float64) bool {
 		if m.HigherIsBetter {

@@ -42,7 +42,7 @@ func (r *Report) Print(w io.Writer) error {
 	return err
 }
 
-// show writes a value in the unit of the measure.
+// show formats a value in the measure's unit.
 func (m *Measure) show(v float64) string {
 	if m.Scale != 0 {
 		v /= m.Scale

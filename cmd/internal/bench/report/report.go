@@ -2,7 +2,7 @@ package report
 
 import "time"
 
-// Report is what indexbench.Measure found.
+// Report is the result of a benchmark that consists of rows.
 type Report struct {
 	Name      string      `json:"name,omitempty"` // of the benchmark; empty = index
 	Time      time.Time   `json:"time"`
@@ -22,13 +22,13 @@ type RowReport struct {
 	Title    string          `json:"title"`
 	Inputs   string          `json:"inputs"`
 	Repeat   int             `json:"repeat"`
-	Invalid  []string        `json:"invalid,omitempty"` // repetitions that do not count
+	Invalid  []string        `json:"invalid,omitempty"` // why repetitions were discarded
 	Measures []MeasureReport `json:"measures"`
-	// Figures are all figures of every repetition, also those not shown.
+	// Figures has every figure, including those that have no measure.
 	Figures map[string]Spread `json:"figures"`
 }
 
-// MeasureReport is one figure, judged.
+// MeasureReport is a measure with its runs and its verdict.
 type MeasureReport struct {
 	Measure
 	Spread

@@ -13,6 +13,7 @@ type Row struct {
 	Measures    []Measure
 }
 
+// Peer returns the last arm, with which the others are compared.
 func (r *Row) Peer() string { return r.Arms[len(r.Arms)-1] }
 
 // Series collects the repetitions of one row.
@@ -35,6 +36,7 @@ func (s *Series) AddCompared(figures map[string]float64) {
 	}
 }
 
+// Report summarizes the repetitions and gives each measure its verdict.
 func (s *Series) Report() RowReport {
 	r := RowReport{Name: s.Row.Name, Title: s.Row.Title, Inputs: s.Inputs, Repeat: s.Repeat, Invalid: s.Invalid, Figures: map[string]Spread{}}
 	for _, k := range slices.Sorted(maps.Keys(s.Figures)) {
@@ -45,7 +47,7 @@ func (s *Series) Report() RowReport {
 			sp := NewSpread(runs)
 			r.Measures = append(r.Measures, MeasureReport{Measure: m, Spread: sp, Verdict: m.Verdict(sp.Median)})
 		} else if m.AtLeast != 0 {
-			// Nothing measured is not a target met.
+			// A target without a measurement counts as missed.
 			r.Measures = append(r.Measures, MeasureReport{Measure: m, Verdict: VerdictMissed})
 		}
 	}

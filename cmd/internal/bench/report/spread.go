@@ -20,7 +20,7 @@ func (h *Hex) UnmarshalText(b []byte) error {
 	return err
 }
 
-// Spread is a figure of several repetitions.
+// Spread summarizes one figure over several repetitions.
 type Spread struct {
 	Median float64   `json:"median"`
 	Min    float64   `json:"min"`
@@ -28,8 +28,7 @@ type Spread struct {
 	Runs   []float64 `json:"runs"` // in order of measurement
 }
 
-// NewSpread summarises the repetitions of one figure. The median of an even number is
-// the mean of the two in the middle.
+// NewSpread summarizes runs. The median of an even count is the mean of the two middle values.
 func NewSpread(runs []float64) Spread {
 	if len(runs) == 0 {
 		return Spread{Median: math.NaN(), Min: math.NaN(), Max: math.NaN()}
@@ -39,7 +38,7 @@ func NewSpread(runs []float64) Spread {
 	return Spread{Median: (s[(n-1)/2] + s[n/2]) / 2, Min: s[0], Max: s[n-1], Runs: runs}
 }
 
-// SpreadOf is NewSpread of one figure of all runs.
+// SpreadOf summarizes the value that figure extracts from each run.
 func SpreadOf[T any](runs []T, figure func(*T) float64) Spread {
 	out := make([]float64, len(runs))
 	for i := range runs {

@@ -16,12 +16,12 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 )
 
-// Config says what Measure measures.
+// Config configures Measure.
 type Config struct {
 	Command  []string // starts kvcluster: the words before "serve"
 	Blocks   []int    // held by the engines, in ascending order
 	Repeat   int
-	Settle   time.Duration // see clusterbench.Config.Settle
+	Settle   time.Duration // how long the shard map must be stable before the node is killed
 	Progress func(string)
 }
 
@@ -41,8 +41,8 @@ var sizeMeasures = []report.Measure{
 	{Key: "rss", Title: "peak RSS of the largest node", Unit: "MiB", Scale: 1 << 20},
 }
 
-// Measure fills three nodes with two replicas, kills one and starts it again. For each size
-// after the first, it also reports how much faster than the data a figure grew.
+// Measure loads three nodes with two replicas, kills one node and restarts it. For each size after
+// the first, it also reports how much faster than the data each figure grew.
 func Measure(ctx context.Context, c Config) (*report.Report, error) {
 	if c.Repeat < 1 || len(c.Blocks) == 0 || !slices.IsSorted(c.Blocks) || c.Blocks[0] < MinBlocks {
 		return nil, fmt.Errorf("%w: want at least one repetition, and ascending sizes of at least %d blocks", bench.ErrJob, MinBlocks)
@@ -83,7 +83,7 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 	return result, nil
 }
 
-// sizeCluster is a filled cluster, and a prompt that only its first worker holds.
+// sizeCluster is a loaded cluster, and a prompt that only its first worker holds.
 type sizeCluster struct {
 	*compare.Arm
 	prompt []uint32
@@ -101,7 +101,7 @@ func (c *Config) measure(ctx context.Context, dir string, blocks int) (map[strin
 	}
 	defer a.Stop()
 	s := &sizeCluster{Arm: a}
-	if err := s.fill(ctx, blocks, c.Settle); err != nil {
+	if err := s.load(ctx, blocks, c.Settle); err != nil {
 		return nil, fmt.Errorf("fill: %w", err)
 	}
 	victim := a.Nodes[len(a.Nodes)-1]
@@ -128,8 +128,8 @@ func (c *Config) measure(ctx context.Context, dir string, blocks int) (map[strin
 	return map[string]float64{"failover": failover.Seconds(), "restart": time.Since(began).Seconds(), "rss": max(peak, a.PeakRSS())}, nil
 }
 
-// fill stores random prompts below one first block, in rounds that bound the engines' queues.
-func (s *sizeCluster) fill(ctx context.Context, blocks int, settle time.Duration) error {
+// load stores random prompts below one first block, in rounds that bound the engines' queues.
+func (s *sizeCluster) load(ctx context.Context, blocks int, settle time.Duration) error {
 	const roundsPerWait = 20
 	r, system := rand.New(rand.NewPCG(1, 2)), []uint32{1 << 29}
 	for w := range sizeWorkers {

@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// BlankTape has engines that have published nothing.
+// BlankTape returns a tape whose engines have published nothing.
 func BlankTape(workers, blockSize int) *Tape {
 	t := &Tape{}
 	for i := range workers {
@@ -47,6 +47,7 @@ func (t *Tape) Operations() (n uint64) {
 	return n
 }
 
+// RandomBlocks returns the engine hashes and tokens of n random blocks.
 func RandomBlocks(r *rand.Rand, n, blockSize int) (hashes []uint64, tokens []uint32) {
 	for range n {
 		hashes = append(hashes, r.Uint64())
@@ -57,6 +58,7 @@ func RandomBlocks(r *rand.Rand, n, blockSize int) (hashes []uint64, tokens []uin
 	return hashes, tokens
 }
 
+// AppendReversed appends src to dst in reverse order.
 func AppendReversed[T any](dst, src []T) []T {
 	dst = append(dst, src...)
 	slices.Reverse(dst[len(dst)-len(src):])
@@ -76,6 +78,7 @@ func VllmBatch(events ...encode.Event) []byte {
 	return encode.Append(nil, encode.VLLMMap, &encode.Batch{Events: events})
 }
 
+// RemovedEvent removes blocks from the device tier.
 func RemovedEvent(hashes []uint64) encode.Event {
 	return encode.Event{Kind: engine.Removed, Hashes: hashes, Medium: "GPU", Group: -1}
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// Events has what each mock engine published, for the reference model.
+// Events holds each engine's events for the reference model.
 type Events [][]model.Event
 
 // Append implements mockengine.Sink. The benchmark's engines only store and remove.
@@ -35,7 +35,7 @@ func (m Events) Append(r mockengine.Record) {
 	m[r.Publisher] = append(m[r.Publisher], e)
 }
 
-// Query is a request body and the right answer.
+// Query is a request and its expected scores.
 type Query struct {
 	Tokens []uint32
 	Body   json.RawMessage

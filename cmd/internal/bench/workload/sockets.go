@@ -11,13 +11,14 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// Sockets are the engines of a tape for one cluster.
+// Sockets are the publishers through which one cluster receives a tape.
 type Sockets struct {
 	Tape       *Tape
 	Network    *zmq.Network
 	Publishers []transport.Publisher
 }
 
+// Open binds a publisher for each of the tape's engines.
 func (t *Tape) Open() (*Sockets, error) {
 	network, err := zmq.New(zmq.Config{})
 	if err != nil {
@@ -34,6 +35,7 @@ func (t *Tape) Open() (*Sockets, error) {
 	return s, nil
 }
 
+// Close closes the publishers and their network.
 func (s *Sockets) Close() error {
 	var errs []error
 	for _, p := range s.Publishers {
@@ -42,7 +44,7 @@ func (s *Sockets) Close() error {
 	return errors.Join(append(errs, s.Network.Close())...)
 }
 
-// Play publishes batches, at most rate blocks a second if that is not 0.
+// Play publishes batches at up to rate blocks per second; 0 = unlimited.
 func (s *Sockets) Play(ctx context.Context, rate float64, batches []Batch) error {
 	start, blocks := time.Now(), uint64(0)
 	for i := range batches {

@@ -13,37 +13,38 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// Tape is what mock engines publish, recorded once. Every cluster is given the same
-// bytes, and what making them costs neither bounds the rate nor takes CPU from the nodes.
+// Tape is a recording of the batches that mock engines publish. Every cluster receives the same
+// bytes, and generating them neither limits the rate nor takes CPU from the nodes.
 type Tape struct {
 	Engines []Engine
 	Batches []Batch // in the order in which they are published
-	Warm    int     // how many of them are the warm-up
+	Warm    int     // number of leading batches that are the warm-up
 	Stats   mockengine.Stats
 }
 
-// warmUpShare is the share of the batches that is played before anything is measured. What nodes
-// touch then for the first time, mostly memory, costs most at the beginning, and a cluster has
-// that beginning in each of its processes.
+// warmUpShare is the share of the batches that is played before the measurement. First use of memory is
+// expensive, and a cluster would pay for it in each of its processes.
 const warmUpShare = 0.5
 
+// Engine is a recorded engine and the configuration of its sockets.
 type Engine struct {
 	mockengine.Endpoint
 	Socket transport.PublisherConfig
 }
 
+// Batch is one recorded message of the engine with index Engine.
 type Batch struct {
 	Engine  int
 	Seq     uint64
 	topic   string
 	payload []byte
-	// part is how much of its engine's batches come before it, 0 to 1.
+	// part is the fraction of its engine's batches that precede this one.
 	part float64
-	// Blocks that are in it.
+	// Blocks that the batch stores and removes.
 	Stored, Removed uint64
 }
 
-// count fills in the blocks of a batch.
+// count sets the batch's block counts.
 func (b *Batch) count(d *engine.Decoder) error {
 	batch, err := d.Decode(b.payload)
 	if err != nil {
@@ -60,7 +61,7 @@ func (b *Batch) count(d *engine.Decoder) error {
 	return nil
 }
 
-// recordEngines has mock engines play the trace to nobody.
+// recordEngines runs mock engines on the trace and records their batches.
 func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mockengine.Sink) (*Tape, error) {
 	f, err := mockengine.New(mockengine.Config{
 		Workers: c.Workers, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.VLLMArray, mockengine.SGLangMap, mockengine.SGLangArray},
@@ -90,7 +91,7 @@ func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mo
 		}
 		t.Batches = append(t.Batches, p.batches...)
 	}
-	// All engines end at the same time, as far as their batches allow.
+	// Interleave the engines so that all finish at about the same time.
 	slices.SortStableFunc(t.Batches, func(a, b Batch) int {
 		switch {
 		case a.part < b.part:
@@ -106,7 +107,8 @@ func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mo
 	return t, nil
 }
 
-// tapeNetwork makes publishers that only remember. Engines are opened one after another.
+// tapeNetwork creates publishers that record instead of sending. It has no lock, because engines are
+// opened sequentially.
 type tapeNetwork struct{ publishers []*tapePublisher }
 
 func (*tapeNetwork) NewLoop(string) (transport.Loop, error) {

@@ -14,7 +14,7 @@ func loadTrace(c Config) (t *trace.Trace, err error) {
 	if c.Trace != "" {
 		t, err = trace.ReadFile(c.Trace)
 	} else {
-		// A request of the generated kind brings some 300 blocks of 16 tokens; too many are cut.
+		// A generated request adds about 300 blocks of 16 tokens. fitTrace drops the excess.
 		g := trace.DefaultGenerate(c.Blocks/1600*c.BlockSize + 100)
 		g.Common, g.SystemPrompts, g.SystemSkew = 0, 1000, 0.5
 		g.SystemTokens = trace.LogNormal{Median: 1500, Sigma: 0.5}
@@ -32,8 +32,8 @@ func loadTrace(c Config) (t *trace.Trace, err error) {
 	return t, nil
 }
 
-// fitTrace returns a copy that has about so many different ids. A short trace is played
-// several times, with new conversations below the same first ids.
+// fitTrace returns a new trace with about the given number of distinct IDs. It repeats a short trace,
+// with new conversations below the same first IDs.
 func fitTrace(t *trace.Trace, ids int) (*trace.Trace, error) {
 	out, seen := &trace.Trace{TokensPerID: t.TokensPerID}, map[uint32]bool{}
 	top, _ := t.MaxID()
@@ -84,6 +84,6 @@ func setPrompts(t *trace.Trace, shares []int, change bool) {
 	}
 }
 
-// changeAt is the percentage of requests after which Config.ChangePrompts takes effect:
-// after the warm-up, so that the cluster has adapted to the first prompts.
+// changeAt is the percentage of requests after which Config.ChangePrompts takes effect. That is after
+// the warm-up, so the cluster has adapted to the first prompts.
 const changeAt = 100 * warmUpShare

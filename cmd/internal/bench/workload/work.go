@@ -29,7 +29,7 @@ type Config struct {
 	ChangePrompts bool
 }
 
-// Work is the same for all sizes and repetitions.
+// Work is a tape and its queries. All cluster sizes and repetitions share it.
 type Work struct {
 	Trace   *trace.Trace
 	Queries []Query
@@ -56,8 +56,8 @@ func New(ctx context.Context, c Config) (*Work, error) {
 	return w, err
 }
 
-// FirstIDs counts the ids with which requests begin, and the requests of the most
-// frequent one.
+// FirstIDs returns the number of distinct first IDs, and the number of requests with the most frequent
+// one.
 func (w *Work) FirstIDs() (distinct, largest int) {
 	n := map[uint32]int{}
 	for i := range w.Trace.Requests {

@@ -9,14 +9,14 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-func TestClusterAnswersAreChecked(t *testing.T) {
+func TestQueryCheck(t *testing.T) {
 	q := Query{Want: map[string]int{"1": 32}}
-	for answer, right := range map[string]bool{
+	for response, right := range map[string]bool{
 		`{"1":{"longest_matched":32},"2":{"longest_matched":0}}`: true, `{"1":{"longest_matched":16}}`: false,
 		`{"1":{"longest_matched":32},"2":{"longest_matched":16}}`: false, `{}`: false,
 	} {
-		if _, err := q.Check([]byte(answer)); errors.Is(err, bench.ErrWrongAnswers) == right {
-			t.Errorf("%s: %v", answer, err)
+		if _, err := q.Check([]byte(response)); errors.Is(err, bench.ErrWrongAnswers) == right {
+			t.Errorf("%s: %v", response, err)
 		}
 	}
 }
