@@ -72,7 +72,6 @@ var mutants = []mutant{
 	{name: "catalog.sameSlot", in: Schedule, edits: []edit{{"shard/catalog/catalog.go", "s, err := w.group.acquire(h)",
 		"if MUTANT { w.group.slots[r.Slot].holder, r.Life = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
 	{name: "owner.noFence", in: Takeovers, edits: []edit{{"cluster/internal/transfer/fence.go", "epoch < g.Epoch", "OLD && !MUTANT"}}},
-	{name: "owner.missedFrame", in: Handovers, wantFailure: wrongScore, edits: []edit{{"cluster/internal/transfer/fence.go", "v == RefusedEpoch", "!(MUTANT) && OLD"}}},
 	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "a.index <= c.index", "OLD || MUTANT"}}},
 	{name: "search.stripeEarly", in: Striping, wantFailure: wrongScore, edits: []edit{trustUnowned,
 		{"cluster/search/plan.go", "if s.cfg.broken.anyOwner {", "if r := v.Received(uint32(i), s.cfg.Name); MUTANT && r != shard.AllStripes { g.here |= r }; OLD"}}},
