@@ -27,6 +27,8 @@ type backlog struct {
 	items    []bufferedBatch // items[head:] is the queue, oldest first
 	head     int             // index of the oldest batch
 	bytes    int64           // total size of the queued batches
+	// If push drops the new batch too, the queue is empty and these keep that batch's flags for the next one.
+	back, afterDrop bool
 }
 
 func (b *backlog) len() int              { return len(b.items) - b.head }
@@ -35,12 +37,15 @@ func (b *backlog) front() *bufferedBatch { return &b.items[b.head] }
 // push appends a batch and takes ownership of its payload. It returns the number of batches dropped on
 // overflow. That number includes r if r does not fit even into the emptied backlog.
 func (b *backlog) push(r bufferedBatch) (dropped int) {
+	r.back, r.afterDrop = r.back || b.back, r.afterDrop || b.afterDrop
+	b.back, b.afterDrop = false, false
 	if b.len() >= b.maxItems || b.bytes+r.size() > b.maxBytes || b.shared.used+r.size() > b.shared.max {
 		for i := b.head; i < len(b.items); i++ {
 			r.back = r.back || b.items[i].back // keep the evidence of an engine restart
 		}
 		dropped, r.afterDrop = b.clear(), true
 		if r.size() > b.maxBytes || b.shared.used+r.size() > b.shared.max {
+			b.back, b.afterDrop = r.back, true
 			return dropped + 1
 		}
 	}
@@ -80,11 +85,11 @@ func (b *backlog) unpop(r bufferedBatch) {
 	b.shared.used += r.size()
 }
 
-// clear drops all batches and returns their number.
+// clear drops all batches, with the flags of those dropped earlier, and returns their number.
 func (b *backlog) clear() int {
 	n := b.len()
 	b.shared.used -= b.bytes
-	b.bytes = 0
+	b.bytes, b.back, b.afterDrop = 0, false, false
 	b.release()
 	return n
 }

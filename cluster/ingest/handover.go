@@ -191,6 +191,7 @@ func (st *stream) splice() transfer.Splice {
 		p := &sl.adoption.proof
 		return !p.Set || p.Seq != at.Sequence || !p.Is(at.Digest)
 	})}
+	o.Restarted, held.back = held.back, false
 	for i := range held.len() {
 		r := &held.items[held.head+i]
 		o.Earlier, o.Later = o.Earlier || r.seq < at.Sequence, r.seq > at.Sequence

@@ -2,6 +2,7 @@ package ingest
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -277,6 +278,28 @@ func TestRestartIsRememberedAcrossOverflow(t *testing.T) {
 		e.next, e.buffer = 0, nil
 		e.publish(batch(store("", "p"))) // 0, 1, 2: a new run
 		e.publish(batch(store("", "q")))
+		e.publish(batch(store("", "r"))) // 2, which follows the cursor
+		w.wait(20 * time.Second)
+		e.hang = false
+		w.settle()
+		w.want("abcd", 0, "r", 1)
+		equal(t, "restarts", w.source("w1").Counters.Restarts, 1)
+	})
+}
+
+// The batch that revealed a restart does not fit even into the emptied backlog, but the restart is still handled.
+func TestRestartIsRememberedWhenItsBatchDoesNotFit(t *testing.T) {
+	run(t, []option{func(c *Config, _ *Deps) { c.BufferBytes = 512 }}, func(w *world) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		e.publish(batch(store("", "abc")))
+		e.publish(batch(store("abc", "d")))
+		e.hang = true
+		e.record(batch())
+		e.publish(batch()) // 3: a gap, and the replay hangs
+		e.next, e.buffer = 0, nil
+		e.publish(batch(store("", strings.Repeat("p", 200)))) // 0, 1, 2: a new run
+		e.record(batch(store("", "q")))
 		e.publish(batch(store("", "r"))) // 2, which follows the cursor
 		w.wait(20 * time.Second)
 		e.hang = false

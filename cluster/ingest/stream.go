@@ -154,6 +154,8 @@ func (st *stream) onLive(seq uint64, payload []byte, b *engine.Batch) {
 		st.join()
 	}
 	if st.Phase.Current() && st.held.len() == 0 {
+		back = back || st.held.back // a dropped batch has revealed a restart
+		st.held.back, st.held.afterDrop = false, false
 		if st.handle(seq, back, payload, b) {
 			return
 		}
