@@ -2,8 +2,10 @@ package ingest
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -102,6 +104,36 @@ func TestGroupKinds(t *testing.T) {
 					e.publish(batch(ev))
 				}
 				w.want(c.want...)
+			})
+		})
+	}
+}
+
+// A clear that the cache groups cause has its own cause, shows in the status, and is not an event of the engine.
+func TestCacheGroupClears(t *testing.T) {
+	full, window := of(0, "full_attention", store("", "ab")), of(1, "sliding_window", store("", "ab"))
+	window.SlidingWindow = 8
+	for name, c := range map[string]struct {
+		batches [][]encode.Event
+		clears  uint64
+	}{
+		"the indexed group is windowed": {[][]encode.Event{{of(0, "", store("", "ab"))}, {of(0, "sliding_window", store("ab", "c"))}}, 1},
+		"hybrid from the second batch":  {[][]encode.Event{{full}, {window}}, 1},
+		"hybrid from the first batch":   {[][]encode.Event{{window, full}}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runWith(t, nil, func(w *world) {
+				e := w.engine("e1", false)
+				w.register("w1", e)
+				for _, events := range c.batches {
+					e.publish(batch(events...))
+				}
+				w.settle()
+				rank := w.source("w1").Ranks[0]
+				equal(t, "clears", rank.Counters.Clears[sequence.CacheGroups], c.clears)
+				equal(t, "clear events", rank.Counters.Events[engine.Cleared][Applied], 0)
+				equal(t, "reported as cleared", !rank.LastCleared.IsZero(), c.clears > 0)
+				equal(t, "explained", strings.Contains(rank.LastError, "cache group"), c.clears > 0)
 			})
 		})
 	}

@@ -2,6 +2,7 @@ package ingest
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 
@@ -102,7 +103,8 @@ func (sl *slot) store(ev *engine.Event, b *batchState) {
 	v := sl.groups.store(ev, sl.src.spec.Group.BlockSize)
 	if v == disproved {
 		// The indexed group is not prefix-indexable after all, so its blocks are invalid.
-		sl.count(engine.Cleared, sl.tr.Clear(indexer.AllTiers))
+		sl.n.Dropped += uint64(sl.tr.Clear(indexer.AllTiers).Dropped)
+		sl.noteGroupClear(fmt.Sprintf("cache group %d is not a full-attention group", ev.Group))
 		v = otherGroup
 	}
 	switch v {

@@ -59,7 +59,7 @@ func (sl *slot) findGroups(events []engine.Event) {
 	}
 	hybrid, pathOnly := t.Hybrid()
 	if pathOnly && full {
-		t.SetHybrid(false)
+		sl.setHybrid(t, false)
 		pathOnly = false
 	}
 	for i := 0; other && i < len(events); i++ {
@@ -70,7 +70,7 @@ func (sl *slot) findGroups(events []engine.Event) {
 		group := translate.Group{ID: uint16(ev.Group), Window: windowOf(ev, sl.src.spec.Group.BlockSize)}
 		if group.Window > 0 && !hybrid {
 			hybrid, pathOnly = true, !full
-			t.SetHybrid(pathOnly)
+			sl.setHybrid(t, pathOnly)
 		}
 		if (group.Window == 0 || !t.AddGroup(group)) && sl.groups.untracked == "" {
 			sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, so scores can be too high and responses are partial; "+
@@ -80,6 +80,16 @@ func (sl *slot) findGroups(events []engine.Event) {
 	}
 	if sl.groups.hybrid = hybrid; hybrid {
 		sl.reportTraits(catalog.Traits{Hybrid: true})
+	}
+}
+
+// setHybrid changes the translator's mode, which drops the blocks that were indexed in the previous one.
+func (sl *slot) setHybrid(t fullTranslator, pathOnly bool) {
+	before := sl.tr.Stats().Dropped
+	t.SetHybrid(pathOnly)
+	if dropped := sl.tr.Stats().Dropped - before; dropped > 0 {
+		sl.n.Dropped += dropped
+		sl.noteGroupClear("the engine revealed another kind of cache group")
 	}
 }
 

@@ -153,8 +153,8 @@ type RankStatus struct {
 	ReplayDepth uint64
 	// WrongBlockSize is the latest block size in an event that differs from the group's; 0 = none.
 	WrongBlockSize uint32
-	// LastCleared is when lost events last cleared the rank, and LastShed when a memory limit
-	// last dropped some of its blocks; zero if never.
+	// LastCleared is when lost events or a newly revealed cache group last cleared the rank, and LastShed
+	// when a memory limit last dropped some of its blocks; zero if never.
 	LastCleared, LastShed time.Time
 
 	Counters   RankCounters

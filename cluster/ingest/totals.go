@@ -34,6 +34,15 @@ func (sl *slot) noteDiscard(cause sequence.Cause) {
 	sl.history.discarded, sl.history.discardedAt = true, sl.src.loop.tl.Now()
 }
 
+// noteGroupClear counts and reports a clear that the engine's cache groups caused. The incarnation continues,
+// so no replay restores the blocks.
+func (sl *slot) noteGroupClear(why string) {
+	sl.n.Clears[sequence.CacheGroups]++
+	sl.history.clearedAt = sl.src.loop.tl.Now()
+	sl.fail("blocks cleared: %s", why)
+	sl.src.logWarning("blocks cleared", "rank", sl.rank, "why", why)
+}
+
 // lastCleared returns when the slot last lost blocks. Without a replay only the next batch can show
 // that a discarded incarnation was no loss, and that batch may never come.
 func (sl *slot) lastCleared() time.Time {

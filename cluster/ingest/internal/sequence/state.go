@@ -108,24 +108,25 @@ type Cause uint8
 
 // The causes. For Unproved and all later ones, the engine may still hold the blocks.
 const (
-	Restart    Cause = iota // a new engine run was detected
-	Conflict                // two publishers share a topic and rank
-	Refill                  // older batches can be replayed now
-	Failover                // an inherited incarnation cannot be continued
-	Unproved                // the engine run may be the same, but nothing proves it
-	Gap                     // batches of this run cannot be replayed
-	Unreadable              // a batch or event that may remove blocks cannot be read
-	Oversized               // a batch exceeds the message limit
-	NumCauses  = iota
+	Restart     Cause = iota // a new engine run was detected
+	Conflict                 // two publishers share a topic and rank
+	Refill                   // older batches can be replayed now
+	Failover                 // an inherited incarnation cannot be continued
+	Unproved                 // the engine run may be the same, but nothing proves it
+	Gap                      // batches of this run cannot be replayed
+	Unreadable               // a batch or event that may remove blocks cannot be read
+	Oversized                // a batch exceeds the message limit
+	CacheGroups              // the blocks were indexed before the engine's cache groups were known
+	NumCauses   = iota
 )
 
 // String is the metric label.
 func (c Cause) String() string {
-	return [...]string{"restart", "conflict", "backfill", "failover", "unproved", "gap", "unreadable", "oversized"}[c]
+	return [...]string{"restart", "conflict", "backfill", "failover", "unproved", "gap", "unreadable", "oversized", "cache_groups"}[c]
 }
 
 // Loss reports whether the engine run is provably the same, so that rule T6 applies.
-func (c Cause) Loss() bool { return c >= Gap }
+func (c Cause) Loss() bool { return c >= Gap && c <= Oversized }
 
 // Facts holds the inputs to a decision that only the caller knows.
 type Facts struct {
