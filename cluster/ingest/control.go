@@ -147,7 +147,10 @@ func (m *Manager) switchSource(ctx context.Context, instance string, rank uint32
 		}
 		e.source.publish(e.loop.tl.Now())
 	})
-	return errors.Join(err, refused)
+	if err != nil {
+		return err // the loop may still write refused
+	}
+	return refused
 }
 
 // Explain returns the translator's state of each engine hash for one rank: held, waiting for a parent,
