@@ -79,10 +79,14 @@ func (x *Index) PartitionBlocks(ctx context.Context, blocks []uint64) error {
 	if err := x.running(); err != nil {
 		return fmt.Errorf("blocks of partitions: %w", err)
 	}
+	sums := make([]uint64, len(blocks)) // a lane may still write to it after ctx has ended
 	for i := range x.lanes {
-		if err := x.do(ctx, i, func(l *Lane) { l.partitionBlocks(blocks) }); err != nil {
+		if err := x.do(ctx, i, func(l *Lane) { l.partitionBlocks(sums) }); err != nil {
 			return fmt.Errorf("blocks of partitions: %w", err)
 		}
+	}
+	for p, n := range sums {
+		blocks[p] += n
 	}
 	return nil
 }

@@ -1,6 +1,8 @@
 package tree
 
 import (
+	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -90,5 +92,45 @@ func TestPagesAreKeptWhileBusy(t *testing.T) {
 				t.Errorf("limit %d: %d of %d bytes are kept at rest", limit, idle, full)
 			}
 		})
+	}
+}
+
+// endsWhileWaiting is a context that is canceled when its user begins to wait for it.
+type endsWhileWaiting struct {
+	context.Context
+	cancel func()
+}
+
+func (c endsWhileWaiting) Done() <-chan struct{} {
+	c.cancel()
+	return c.Context.Done()
+}
+
+// A lane must not write to the caller's slice after PartitionBlocks has returned.
+func TestPartitionBlocksAfterCancel(t *testing.T) {
+	x, err := Open(Config{Lanes: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer x.Close()
+	w := x.NewWriter().(*writer)
+	defer w.Close()
+	var b indexer.FrameBuilder
+	b.Reset(indexer.Header{Life: 1, Tenure: 1})
+	locals, engines := b.Store(indexer.Device, 0, 0, indexer.Parent{}, 1)
+	locals[0], engines[0] = 1, 1
+	if err := errors.Join(w.Write(b.Frame()), w.Flush(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	release := holdLane(t, x, 0)
+	ctx, cancel := context.WithCancel(t.Context())
+	abandoned, counted := make([]uint64, 1), make([]uint64, 1)
+	err = x.PartitionBlocks(endsWhileWaiting{ctx, cancel}, abandoned)
+	release()
+	if !errors.Is(err, context.Canceled) {
+		t.Fatalf("got %v, want a cancellation", err)
+	}
+	if err := x.PartitionBlocks(t.Context(), counted); err != nil || counted[0] != 1 || abandoned[0] != 0 {
+		t.Errorf("counted %d blocks (%v) and %d after the cancellation, want 1 and 0", counted[0], err, abandoned[0])
 	}
 }
