@@ -151,7 +151,10 @@ func (f *Fanout) Progress() (out []Progress) {
 		p := Progress{Job: j.ID, Reported: !j.Waiting[f.cfg.Name]}
 		targets := f.targetsOf(t, j)
 		for _, s := range t.own {
-			if !s.fresh {
+			s.mu.Lock()
+			fresh := s.fresh
+			s.mu.Unlock()
+			if !fresh {
 				continue
 			}
 			for _, to := range targets(s.stripe) {
