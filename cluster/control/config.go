@@ -41,6 +41,7 @@ var (
 func CallErrors() map[string]error {
 	return map[string]error{
 		"no-leader": raftlog.ErrNoLeader, "unknown-outcome": raftlog.ErrUnknownOutcome, "removed": ErrRemoved,
+		"member-needed": ErrNeeded, "no-quorum-left": ErrMajority,
 	}
 }
 

@@ -115,3 +115,16 @@ func TestWithdraw(t *testing.T) {
 		}
 	}
 }
+
+// Withdraw returns a peer's refusal instead of retrying until its context ends.
+func TestWithdrawIsRefused(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.cluster(2)
+		w.settle()
+		ctx, cancel := context.WithTimeout(w.ctx, 5*time.Second)
+		defer cancel()
+		if err := w.leader().p().ctl.Withdraw(ctx); !errors.Is(err, ErrNeeded) && !errors.Is(err, ErrMajority) {
+			t.Errorf("the only voter withdraws: %v", err)
+		}
+	})
+}

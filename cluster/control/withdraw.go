@@ -17,25 +17,27 @@ const withdrawEvery = 100 * time.Millisecond
 // node may never have received the log. It retries while they do not know the member, because the leader
 // may be about to admit it.
 //
-// A peer refuses with ErrNeeded or ErrMajority. CallErrors does not list those errors, so over a link hub
-// Withdraw does not recognize a refusal and retries until ctx ends.
+// A peer refuses with ErrNeeded or ErrMajority. Peers of version 0.3 send no code for those errors, so
+// Withdraw retries until ctx ends if only they refuse.
 func (c *Control) Withdraw(ctx context.Context) error {
 	for {
-		var err error
+		var refusal error
 		for id, p := range c.peers() {
 			if !p.Alive || id == c.cfg.Self.ServerID {
 				continue
 			}
-			var response []byte
 			actx, cancel := context.WithTimeout(ctx, rpcTimeout) // the first response may be lost
-			response, err = c.callWithIdentity(actx, p.Name, methodWithdraw)
+			response, err := c.callWithIdentity(actx, p.Name, methodWithdraw)
 			cancel()
 			if err == nil && len(response) > 0 {
 				return nil
 			}
+			if errors.Is(err, ErrNeeded) || errors.Is(err, ErrMajority) {
+				refusal = err
+			}
 		}
-		if errors.Is(err, ErrNeeded) || errors.Is(err, ErrMajority) {
-			return err
+		if refusal != nil {
+			return refusal
 		}
 		select {
 		case <-ctx.Done():
