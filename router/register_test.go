@@ -42,6 +42,8 @@ func TestRegister(t *testing.T) {
 		{`"instance_id":9,"model_name":"` + strings.Repeat("m", 4097) + `"`, 400, "model_name has 4097 bytes"},
 		{`"instance_id":9,"routing_group":"` + strings.Repeat("g", 4097) + `"`, 400, "routing_group has 4097 bytes"},
 		{`"instance_id":9,"topic":"` + strings.Repeat("t", 4097) + `"`, 400, "topic has 4097 bytes"},
+		{`"instance_id":9,"hash_profile":{"strategy":"` + strings.Repeat("s", 4097) + `"}`, 400, "hash_profile.strategy has 4097 bytes"},
+		{`"instance_id":9,"hash_profile":{"algorithm":"` + strings.Repeat("a", 4097) + `"}`, 400, "hash_profile.algorithm has 4097 bytes"},
 	} {
 		if a := reg(c.fields); a.status != c.status || !strings.Contains(a.body, c.part) {
 			t.Errorf("%s: %d %s, want %d with %q", c.fields, a.status, a.body, c.status, c.part)
