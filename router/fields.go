@@ -137,7 +137,7 @@ func (b body) parse(v wire.Value, q *request) error {
 		}
 		mark := v.Mark()
 		if b.nullable.has(f) && v.Null() {
-			q.present &^= set(f)
+			q.unset(f)
 			return nil
 		}
 		err := q.read(f, v)
@@ -226,6 +226,53 @@ func (q *request) read(f field, v wire.Value) (err error) {
 		q.countCopies, err = v.Bool()
 	}
 	return err
+}
+
+// unset makes a nullable field absent, and discards the value of an earlier occurrence.
+func (q *request) unset(f field) {
+	q.present &^= set(f)
+	switch f {
+	case fRoutingGroup:
+		q.routingGroup = ""
+	case fTenant:
+		q.tenant = ""
+	case fInstance:
+		q.instance = ""
+	case fRank:
+		q.rank = 0
+	case fBlockSize:
+		q.blockSize = 0
+	case fReplay:
+		q.replay = ""
+	case fLora:
+		q.lora = ""
+	case fLoraID:
+		q.loraID = 0
+	case fCacheSalt:
+		q.cacheSalt = ""
+	case fAdditionalSalt, fAdditionalsalt:
+		q.salts[f-fAdditionalSalt] = ""
+	case fType:
+		q.engineType = ""
+	case fMultimodal:
+		q.spans = nil
+	case fTopK:
+		q.topK = 0
+	case fCandidates:
+		q.candidates = nil
+	case fCacheGroup:
+		q.cacheGroup = 0
+	case fHashProfile:
+		q.profile = nil
+	case fServingURL:
+		q.servingURL = ""
+	case fTopic:
+		q.topic = ""
+	case fNoFullReports:
+		q.noReports = false
+	case fCountCopies:
+		q.countCopies = false
+	}
 }
 
 func uint32Value(v wire.Value) (uint32, error) {
