@@ -15,7 +15,7 @@ func streamDesc(name, help string, more ...string) *prometheus.Desc {
 }
 
 var (
-	descAge          = streamDesc("last_event_age_seconds", "Time since the last batch of the rank; since its registration when there was none.")
+	descAge          = streamDesc("last_event_age_seconds", "Time since the last batch of the rank; if there was none, since the current ingest node opened the stream.")
 	descBatches      = streamDesc("batches_total", "Batches of the rank.")
 	descEvents       = streamDesc("events_total", "Events of the rank.")
 	descGaps         = streamDesc("sequence_gaps_total", "Gaps in the sequence.")

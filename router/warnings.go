@@ -47,12 +47,12 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 	serving := s.State != StreamPaused && s.State != StreamFailed
 	switch {
 	case s.Batches > 0 && s.Events == 0 && s.Registered > r.cfg.SilentAfter:
-		add("idle_rank", "registered for %s, its endpoint sends batches, but none with an event of this rank", round(s.Registered))
+		add("idle_rank", "the stream has been open for %s and its endpoint sends batches, but none with an event of this rank", round(s.Registered))
 	case serving && s.LastEvent < 0 && s.Registered > r.cfg.SilentAfter && held > 0:
 		// The blocks were inherited or restored, so the endpoint is known to be right.
 		add("silent", "nothing arrived since this node reads the stream; its blocks are from before")
 	case serving && s.LastEvent < 0 && s.Registered > r.cfg.SilentAfter:
-		add("silent", "registered for %s and nothing arrived: are KV events enabled on the engine, and is %s its publisher?", round(s.Registered), rank.Endpoint)
+		add("silent", "the stream has been open for %s and nothing arrived: are KV events enabled on the engine, and is %s its publisher?", round(s.Registered), rank.Endpoint)
 	case serving && s.LastEvent > r.cfg.SilentAfter:
 		add("silent", "nothing arrived for %s", round(s.LastEvent))
 	}
