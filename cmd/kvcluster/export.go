@@ -104,7 +104,7 @@ func (c *importCmd) Run(a *app) error {
 		drain := r.Draining
 		r.Draining = false // not part of the registration
 		var err error
-		if r.NoFullReports {
+		if r.NoFullReports && !existing[r] {
 			err = cl.RequireFeature(a.ctx, api.FeatureNoFullReports)
 		}
 		if err == nil && !existing[r] {

@@ -2,6 +2,10 @@ package main
 
 import (
 	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	neturl "net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -50,6 +54,32 @@ func TestExportRestoresEveryField(t *testing.T) {
 	}
 	if code, _, errs := kvcluster(t, "replicas", "2", "-s", url); code != exitFailed || !strings.Contains(errs, "standalone") {
 		t.Errorf("replicas of a standalone node: exit code %d: %s", code, errs)
+	}
+}
+
+// A rank that is already registered needs no feature check, so a failing GET /status must not skip its drain.
+func TestImportDrainsExistingRank(t *testing.T) {
+	cleanEnvironment(t)
+	url, file := serve(t), filepath.Join(t.TempDir(), "workers.json")
+	target, err := neturl.Parse(url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	mux := http.NewServeMux()
+	mux.Handle("/", httputil.NewSingleHostReverseProxy(target))
+	mux.Handle("/status", http.NotFoundHandler())
+	front := httptest.NewServer(mux)
+	defer front.Close()
+	importText := func(text, server string) {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		ok(t, "import", file, "-s", server)
+	}
+	importText(workerFile, url)
+	importText(strings.Replace(workerFile, `"topic"`, `"draining":true,"topic"`, 1), front.URL)
+	if text := ok(t, "export", "-s", url); !strings.Contains(text, `"draining": true`) {
+		t.Errorf("no worker is drained: %s", text)
 	}
 }
 
