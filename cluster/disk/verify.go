@@ -73,7 +73,7 @@ func (f *Folder) readBolt() (ext logExtent, err error) {
 		return ext, err
 	}
 	defer db.Close()
-	return ext, db.View(func(tx *bbolt.Tx) error {
+	err = db.View(func(tx *bbolt.Tx) error {
 		logs, conf := tx.Bucket([]byte("logs")), tx.Bucket([]byte("conf"))
 		if logs == nil || conf == nil {
 			if f.mu.id.HasLog {
@@ -98,6 +98,7 @@ func (f *Folder) readBolt() (ext logExtent, err error) {
 			return nil
 		})
 	})
+	return ext, err
 }
 
 // readEntries decodes the entries in ext as Raft will, and verifies their checksums.
