@@ -23,7 +23,6 @@ type Index struct {
 	mu struct {
 		sync.Mutex
 		started, closed bool
-		final           indexer.Stats // unused
 	}
 }
 

@@ -231,7 +231,8 @@ func (t *Translator) clearAll() int {
 		return 0
 	}
 	t.ledger.reset()
-	n := t.sendClear(indexer.AllTiers)
+	t.sendClear(indexer.AllTiers)
+	n := 0
 	for tier := range t.stats.Held {
 		if !t.isCheckpoint(indexer.Tier(tier)) {
 			n += int(t.stats.Held[tier])
@@ -284,12 +285,11 @@ func (t *Translator) clearTier(tier indexer.Tier) int {
 	return n
 }
 
-// sendClear adds a clear to the frame of every partition in which the slot has live runs. It always returns 0.
-func (t *Translator) sendClear(tier indexer.Tier) int {
+// sendClear adds a clear to the frame of every partition in which the slot has live runs.
+func (t *Translator) sendClear(tier indexer.Tier) {
 	for p := range t.parts.list {
 		if t.parts.list[p].runs > 0 {
 			t.builder(uint32(p)).Clear(tier)
 		}
 	}
-	return 0
 }
