@@ -24,7 +24,7 @@ func FuzzReceive(f *testing.F) {
 	tag := clusterTag("test")
 	in := Session{SenderBoot: 9, ReceiverBoot: 1, Number: 1}
 	out := Session{SenderBoot: 1, ReceiverBoot: 9, Number: 7}
-	frame := []byte{2, 0, 0, 0, 'h', 'i'}
+	frame := []byte{2, 'h', 'i'} // varint length, payload
 	opened := open{9, 1, "test"}.append(nil, tag)
 	granted := accept{out, 1, 5, 1000}.append(nil, tag)
 	for _, pair := range [][2][]byte{

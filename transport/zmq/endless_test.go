@@ -133,7 +133,6 @@ func TestBacklogAndSlowMessageKeepConnection(t *testing.T) {
 		subscribe(t, l, transport.SubscribeConfig{Endpoint: address, Bind: bind, MaxMessage: 1 << 20}, r)
 		r.AwaitStream(t, p, "")
 		const batches = 40
-		time.Sleep(1100 * time.Millisecond) // let one sweep run before the loop is blocked
 		free := make(chan struct{})
 		l.Post(func() { <-free })
 		for i := range uint64(batches) {

@@ -352,7 +352,7 @@ func (e *envelopeEngine) reregister() {
 		e.tb.Errorf("unregister %s: HTTP %d %s", e.id, status, ans)
 		return
 	}
-	e.v.await(e.listedAnywhere) // followers apply the entry later than the leader (G3)
+	e.v.await(e.listedAnywhere) // followers apply the entry later than the leader
 	e.ack(last)
 	e.register()
 }
