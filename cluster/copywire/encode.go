@@ -55,7 +55,7 @@ func appendReplicaHead(dst []byte, p indexer.PartitionID) []byte {
 // Len returns the approximate size of the dump so far, in bytes.
 func (e *Encoder) Len() int { return len(e.dst) + len(e.body) + word*len(e.path.own) }
 
-// Add appends a stretch. It retains only s.Path.
+// Add appends a stretch. It retains s.Path, which is immutable. The caller may reuse s and its slices.
 func (e *Encoder) Add(s *indexer.Stretch) {
 	if e.stretches > 0 && e.run != s.Run {
 		e.endRun()

@@ -25,7 +25,7 @@ func FormatProtocols(lowest, highest int) string {
 	return fmt.Sprintf("%d to %d", lowest, highest)
 }
 
-// incompatibility is a greeting that failed because of a protocol version or a key.
+// incompatibility records an outgoing join handshake (greeting) that failed with ErrOtherProtocol or ErrWrongKey.
 type incompatibility struct {
 	err error
 	at  time.Time

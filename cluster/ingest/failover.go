@@ -58,7 +58,8 @@ func (sl *slot) failoverNote(now time.Time) string {
 	return fmt.Sprintf("%sstarted over, %d batches replayed", from, sl.failover.replayed)
 }
 
-// noteResumed records how many batches were replayed before the stream went live after a failover.
+// noteResumed marks the source's slots as resumed when a stream goes live. Each newly resumed slot saves the
+// source's total of batches applied from replays, for failoverNote.
 func (s *source) noteResumed() {
 	for _, sl := range s.slots {
 		if f := &sl.failover; !f.resumed {

@@ -78,7 +78,7 @@ func (t gatedPreVoteTransport) RequestPreVote(id raft.ServerID, target raft.Serv
 // SetUnfit keeps this server out of elections for a reason other than its disk, or lets it back in.
 func (l *Log) SetUnfit(unfit bool) { l.candidacy.unfit.Store(unfit) }
 
-// Abstains reports whether this server stays out of elections.
+// Abstains reports whether this server declines to stand for election. It still votes.
 func (l *Log) Abstains() bool { return l.candidacy.abstains() }
 
 // Full reports whether the log's disk is too full for appends.

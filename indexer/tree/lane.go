@@ -11,7 +11,7 @@ import (
 // LaneConfig configures a Lane. The zero value is valid.
 type LaneConfig struct {
 	// Reserve is the lane's address space in bytes, which limits its size. The default (0) is the maximum,
-	// 32 GiB. Physical memory is allocated only on use.
+	// 32 GiB. Physical memory is allocated only on use. Race and non-Linux builds use the Go heap, up to 64 MiB.
 	Reserve uint64
 	// LimboLimit limits the retired memory that waits for readers, in bytes. Above it, the lane revokes the pins
 	// of stalled readers, which then retry. The default (0) is 64 MiB.

@@ -246,8 +246,9 @@ func (r *Reader) cuts(cuts []uint64, extent uint32, first bool) {
 	}
 }
 
-// markHolders is the fast path of cuts, in a loop without calls. It adds slots that hold the extent to set. It
-// stops at the first cut that is shorter or whose slot is outside set, and returns the cuts from there on.
+// markHolders is the call-free fast path of Reader.cuts. Each cut packs a slot and its held length. markHolders
+// sets the slot's bit if that length reaches extent, and skips zero lengths. It returns the cuts from the first
+// that is shorter or whose slot does not fit in set.
 //
 //go:noinline
 func markHolders(set, cuts []uint64, extent uint32) []uint64 {

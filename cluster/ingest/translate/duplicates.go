@@ -2,7 +2,7 @@ package translate
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// maxCopies is the most duplicate copies that are counted for one hash and tier.
+// maxCopies limits the copies that are counted per hash and tier, including the first.
 const maxCopies = 255
 
 // Counting selects the meaning of a store of a block that the tier already holds.

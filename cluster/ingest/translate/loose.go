@@ -61,7 +61,8 @@ func (t *Translator) dropLoose(h uint64, id uint32) {
 	}
 }
 
-// restoreTiers claims the previous tiers of dropped blocks again, after the store has mapped or pooled them.
+// restoreTiers restores the tiers of blocks that dropLooseBlocks or yieldToDevice dropped. Call it after the
+// store has mapped them or made them orphans.
 func (t *Translator) restoreTiers(dropped []looseBlock, out *Outcome) {
 	for _, w := range dropped {
 		if id := t.blocks.find(w.hash); id != 0 {
