@@ -8,9 +8,9 @@ export GOTOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
 BIN       := bin/kvcluster
 VERSION   := $(shell sed -n 's/^var version = "\(.*\)"/\1/p' cmd/kvcluster/version.go)
 LDFLAGS   := -s -w -X main.version=$(VERSION)
-# Packages with goroutines or threads; the others gain nothing from the race detector.
+# Packages with goroutines or threads, the slowest first; the others gain nothing from the race detector.
 SEQUENTIAL := cluster/(copywire|ingest/translate|ingest/internal/sequence|internal/transfer|plan|state)|transport/engine(/.*)?|indexer/reference
-RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... ./chaos/sim | grep -vE '/($(SEQUENTIAL))$$')
+RACE_PKGS  = $(shell $(GO) list ./chaos/sim ./cluster/... ./indexer/... ./transport/... ./router/... | grep -vE '/($(SEQUENTIAL))$$')
 # Slow tests of indexer/tree that never read and write at the same time.
 SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|ChildrenSpread)$$|^TestContract/^(random|size|tiers|dump)$$
 # Mutant searches are selected by name, so that test-unit, test-models and test-mutants together run every test.
@@ -70,7 +70,7 @@ test: setup ## lint, unit, end-to-end and smoke tests, with stage times
 	@deploy/stages.sh --background verify test-unit smoke
 
 test-long: setup ## the rest of CI: models, index invariants, cluster runs, chaos, race detector, browser, mutants, simulation, fuzzing
-	@deploy/stages.sh --background test-sim test-overlapped chaos-short test-envoy test-readme test-invariants test-ui test-race-cmd test-race test-mutants fuzz
+	@deploy/stages.sh --background 'test-sim test-invariants' test-overlapped chaos-short test-envoy test-readme test-ui test-race-cmd test-race test-mutants fuzz
 
 # The cluster tests mostly wait, and the models only compute.
 .PHONY: test-overlapped

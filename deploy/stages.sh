@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs make targets in order, continues after a failure, and prints the time of each.
-# A background target runs at the lowest priority, on the CPU time that the others leave
-# while they wait for sockets. It must not depend on real time.
+# Background targets run at the lowest priority, on the CPU time that the others leave
+# while they wait for sockets. They must not depend on real time.
 #
-# usage: deploy/stages.sh [--background TARGET] TARGET...
+# usage: deploy/stages.sh [--background 'TARGET...'] TARGET...
 set -uo pipefail
 work=$(mktemp -d)
 background=
@@ -18,17 +18,25 @@ stage() {
 	[ $result = ok ]
 }
 
+stages() {
+	local priority=$1 target bad=0
+	shift
+	for target in "$@"; do
+		stage "$target" "$priority" || bad=1
+	done
+	return $bad
+}
+
 if [ "$1" = --background ]; then
+	read -ra targets <<<"$2"
 	set -m # a separate process group lets the exit trap stop its children too
-	stage "$2" 19 </dev/null >"$work/background" 2>&1 &
+	stages 19 "${targets[@]}" </dev/null >"$work/background" 2>&1 &
 	background=$!
 	set +m
 	shift 2
 fi
 bad=0
-for target in "$@"; do
-	stage "$target" 0 || bad=1
-done
+stages 0 "$@" || bad=1
 if [ -n "$background" ]; then
 	wait "$background" || bad=1
 	background=
