@@ -25,6 +25,7 @@ type jobReport struct {
 	waits   []wait
 	inSync  bool          // all replicas were open at the targets at the last check
 	sending bool          // a call of Config.Report is running
+	sent    uint64        // the version of the latest report
 	retryAt time.Time     // earliest time of the next report
 	backoff time.Duration // delay after the last failure
 	meter   meter         // resync throughput, for Progress
@@ -57,7 +58,9 @@ func (f *Fanout) report(ctx context.Context, wg *sync.WaitGroup, t *table, now t
 		if r.version != version {
 			r.version, r.inSync, r.waits = version, false, nil
 		}
-		if r.sending || now.Before(r.retryAt) {
+		// After an accepted report, the delay only prevents a duplicate. A new version needs a new report.
+		voided := r.backoff == 0 && r.sent != version
+		if r.sending || now.Before(r.retryAt) && !voided {
 			continue
 		}
 		boots, ok := f.boots(t.view, j)
@@ -72,7 +75,7 @@ func (f *Fanout) report(ctx context.Context, wg *sync.WaitGroup, t *table, now t
 		if !f.cfg.broken.early && !reached(r.waits) {
 			continue
 		}
-		r.sending = true
+		r.sending, r.sent = true, version
 		out := state.Report{Job: j.ID, Node: f.cfg.Name, Version: version, Boots: boots}
 		wg.Go(func() { f.sendReport(ctx, r, out) })
 	}

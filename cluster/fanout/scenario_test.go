@@ -234,6 +234,40 @@ func TestReport(t *testing.T) {
 	})
 }
 
+// An assignment that directly follows a report voids it. The next report does not wait for Config.RetryMax.
+func TestReportAgainAfterAssignment(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reported := make(chan struct{})
+		w := threeNodes(t, mutant{}, func(c *Config) {
+			if report := c.Report; c.Name == "a" {
+				c.RetryMax = time.Minute
+				c.Report = func(ctx context.Context, r state.Report) error {
+					err := report(ctx, r)
+					<-reported // the response arrives after the next view
+					return err
+				}
+			}
+		})
+		w.node("a").feed().slow(30 * time.Millisecond)
+		w.register("i4", "b")
+		time.Sleep(time.Second)
+		w.net.SetMeshFault("b", "c", func([]byte) []time.Duration { return []time.Duration{300 * time.Millisecond} })
+		w.begin(state.Move{Partition: 0, To: "c", Drop: "b"})
+		time.Sleep(200 * time.Millisecond)
+		if jobs := w.view().Jobs; len(jobs) != 1 || jobs[0].Waiting["a"] {
+			t.Errorf("want a job that waits only for b: %+v", jobs)
+		}
+		w.register("i5", "a")
+		close(reported)
+		time.Sleep(time.Second)
+		if jobs := w.view().Jobs; len(jobs) > 0 {
+			t.Errorf("not committed: %+v", jobs)
+		}
+		w.stopAll()
+		time.Sleep(time.Minute)
+	})
+}
+
 // An owner is dropped without a replacement only once another owner is in sync. An owner in the shard map may
 // have out-of-sync replicas that must be resynced from the departing one.
 func TestDropWaitsForOtherReplica(t *testing.T) {
