@@ -37,6 +37,7 @@ type placement struct {
 	source, incarnation, epoch uint64
 	ingestNode                 string
 	released                   bool // by a handover
+	catchingUp                 bool
 	owners                     [][]string
 }
 
@@ -56,7 +57,7 @@ func (c *causes) lost(state int) { c.lostAt, c.lostUntil = state, 0 }
 
 // acknowledged records that all owners have a state that was published at sent. The incarnation has
 // survived everything before it.
-func (c *causes) acknowledged(at since, sent, now time.Time, catchingUp bool) {
+func (c *causes) acknowledged(at since, sent, now time.Time) {
 	if at.incarnation != c.acked.incarnation {
 		c.firstAck = now
 	}
@@ -65,7 +66,8 @@ func (c *causes) acknowledged(at since, sent, now time.Time, catchingUp bool) {
 	if c.lostUntil > 0 && c.lostUntil <= at.state {
 		c.lostAt, c.lostUntil = 0, 0
 	}
-	c.failover = c.failover && catchingUp
+	// The markers may have been checked against an older view, which does not show the failover yet.
+	c.failover = c.failover && c.seen.catchingUp
 	c.owners = slices.Clone(c.seen.owners)
 }
 
@@ -121,7 +123,7 @@ func placementIn(v *state.View, instance string) (p placement, ok bool) {
 	}
 	for _, s := range v.Catalog.Sources() {
 		if a := v.Assignments[s.ID]; s.Instance == instance {
-			p = placement{source: s.ID, incarnation: l.id, epoch: a.Tenure, ingestNode: a.Node, released: a.Handover.Released()}
+			p = placement{source: s.ID, incarnation: l.id, epoch: a.Tenure, ingestNode: a.Node, released: a.Handover.Released(), catchingUp: s.Ranks[0].Filling}
 		}
 	}
 	for partition := range v.Owners {

@@ -25,13 +25,13 @@ func (s *story) show() {
 func (s *story) calm() {
 	for range 2 {
 		s.now = s.now.Add(recovers)
-		s.acknowledged(since{s.publish(), s.incarnation}, s.now, s.now, false)
+		s.acknowledged(since{s.publish(), s.incarnation}, s.now, s.now)
 	}
 }
 
 var storySteps = map[rune]func(*story){
 	'.': (*story).calm,
-	'a': func(s *story) { s.acknowledged(since{s.publish(), s.incarnation}, s.now, s.now, false) },
+	'a': func(s *story) { s.acknowledged(since{s.publish(), s.incarnation}, s.now, s.now) },
 	'R': func(s *story) { s.restarted(s.publish()) },
 	'L': func(s *story) { s.lost(s.publish()) },
 	'G': func(s *story) { s.registrations++ },
@@ -41,7 +41,11 @@ var storySteps = map[rune]func(*story){
 	'2': func(s *story) { s.impaired["n2"] = s.now },
 	'3': func(s *story) { s.impaired["n3"] = s.now },
 	'm': func(s *story) { s.placement.owners = [][]string{{"n2", "n3"}, {"n0", "n3"}}; s.show() },
-	'f': func(s *story) { s.epoch, s.ingestNode, s.released = s.epoch+1, "n3", false; s.show() },
+	'f': func(s *story) {
+		s.epoch, s.ingestNode, s.released, s.catchingUp = s.epoch+1, "n3", false, true
+		s.show()
+	},
+	'c': func(s *story) { s.catchingUp = false; s.show() },
 	'h': func(s *story) { s.epoch, s.ingestNode, s.released = s.epoch+1, "n3", true; s.show() },
 	'e': func(s *story) { s.incarnation++; s.show() },
 	'b': func(s *story) {
@@ -52,7 +56,8 @@ var storySteps = map[rune]func(*story){
 }
 
 // Capitals and digits are faults: Restart, Loss, reGistration, freeZe, and node n0 to n3. The others are
-// observations: acknowledgement, move, failover, handover, end, an end and a failover in one view (b), and a new source (g).
+// observations: acknowledgement, move, failover, caught up, handover, end, an end and a failover in one view (b),
+// and a new source (g).
 func TestCausesOfAnEnd(t *testing.T) {
 	for _, c := range []struct {
 		name, steps string
@@ -78,7 +83,8 @@ func TestCausesOfAnEnd(t *testing.T) {
 		{"failover without one", "12fe", true},
 		{"one failover and two ends", "12fee", false},
 		{"failover after the owners recovered", "12.fe", false},
-		{"failover that has completed", "12fae", false},
+		{"failover that has completed", "12fcae", false},
+		{"acknowledgement before it has caught up", "12fae", true},
 		{"failover while the replicas moved", "1m2fe", true},
 		{"failover to an impaired node", "3fe", true},
 		{"failover of a frozen engine", "Zfe", true},

@@ -275,8 +275,7 @@ func (w *world) observe() {
 		}
 		if e.mark != nil && e.mark.state > 0 && w.markAcknowledged(v, e) {
 			e.ack(e.mark.state, e.incarnations[len(e.incarnations)-1].id)
-			worker, registered := v.Catalog.Worker(e.id)
-			e.causes.acknowledged(since{e.mark.state, e.incarnations[len(e.incarnations)-1].id}, e.mark.sent, now, !registered || worker.Ranks[0].Filling)
+			e.causes.acknowledged(since{e.mark.state, e.incarnations[len(e.incarnations)-1].id}, e.mark.sent, now)
 			if e.cold != 0 && e.cold == e.incarnations[len(e.incarnations)-1].id {
 				w.counts.Survived++
 			}
