@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/driver"
+	"github.com/kvcluster/kvcluster/chaos/enginemodel"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
@@ -25,12 +26,12 @@ const (
 	HashFast HashMode = "fast"
 )
 
-// Config describes a fleet. SetDefaults fills in what is left at zero.
+// Config describes a fleet. SetDefaults replaces zero values.
 type Config struct {
 	// Workers is the number of instances, Ranks the data-parallel ranks of each
 	// (default 1); every (instance, rank) is a publisher with a cache of its own.
 	Workers, Ranks int
-	// Formats are given to the publishers in turn; default vllm-map.
+	// Formats are assigned to the publishers round robin; default vllm-map.
 	Formats []Format
 
 	// Trace is the traffic; when nil, one is generated as Generate says.
@@ -71,6 +72,9 @@ type Config struct {
 	DecodeRate   float64       // tokens in a second for each request, default 50
 	PrefillChunk int           // tokens of one prefill step; 0 = a whole prompt
 	Step         time.Duration // scheduler step in trace time: one batch at most; default 20 ms
+	// Hardware sets the timing of a Server, whose cache size remains Capacity. By default a
+	// forward pass takes 1/DecodeRate, plus 1/PrefillRate for each token that it computes.
+	Hardware enginemodel.Hardware
 
 	// Host is the interface to bind to (default 127.0.0.1), Advertise the host that
 	// is registered (default Host). BasePort is the PUB port of the first publisher;
@@ -90,7 +94,7 @@ type Config struct {
 	HighWater int // send high-water mark, default 100,000
 
 	// Register is the base URL of a kvcluster node (http://127.0.0.1:8090), empty =
-	// no registration. Unregister says goodbye at the end.
+	// no registration. Unregister removes the registrations at the end.
 	Register      string
 	Unregister    bool
 	FirstInstance uint64 // id of the first instance, default 1
@@ -111,7 +115,7 @@ type Config struct {
 
 	// Sink receives every event that was published, or lost on purpose; nil = none.
 	Sink Sink
-	// Recorder is told of every request that a worker has taken; nil = none.
+	// Recorder receives every request that a worker admits; nil = none.
 	Recorder *driver.Recorder
 	Logger   *slog.Logger // default: discard
 
@@ -121,7 +125,7 @@ type Config struct {
 	NewHasher  func(Format) (Hasher, error)
 }
 
-// SetDefaults fills in what was left at zero.
+// SetDefaults replaces zero values with the defaults.
 func (c *Config) SetDefaults() {
 	def := func(v *int, d int) {
 		if *v == 0 {
@@ -190,8 +194,7 @@ func (c *Config) SetDefaults() {
 	}
 }
 
-// Validate names the first value that cannot be used. It expects the defaults to
-// be filled in.
+// Validate returns an error for the first invalid value. Call SetDefaults first.
 func (c *Config) Validate() error {
 	bad := func(what string, v any, want string) error {
 		return fmt.Errorf("%w: %s is %v, want %s", ErrConfig, what, v, want)

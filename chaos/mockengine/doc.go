@@ -1,19 +1,18 @@
-// Package mockengine plays inference engines: workers with a prefix cache that
-// publish real event batches over real (or in-memory) sockets, register themselves,
-// and break in the ways in which engines break.
+// Package mockengine simulates inference engines. Its workers have a prefix cache, publish real
+// event batches over real or in-memory sockets, register themselves, and can inject faults.
 //
-// A Fleet is made of a Config, opened on a transport.Network and run; everything
-// that happens follows from a trace (package trace) spread over the workers
-// (package driver). One goroutine runs each (instance, rank).
+// A Fleet is built from a Config, opened on a transport.Network and run. Its traffic is a trace
+// (package trace) that package driver spreads over the
+// workers. One goroutine runs each (instance, rank).
 //
 //	trace --> driver.Plan --> scheduler (trace time) --> batch --> encoder --> transport.Publisher
 //	                            pool, host pool            `--> Sink (normalised records)
 //
-// Inside a worker requests wait for room, are computed and leave:
+// A worker handles a request as follows:
 //
 //   - Admission pins the longest resident prefix of complete blocks and reserves all
-//     other blocks of prompt and answer. What must go is the least recently released;
-//     one removal event lists it, before the allocation.
+//     other blocks of prompt and answer. It evicts the least recently released blocks,
+//     and lists them in one removal event before the allocation.
 //   - Blocks become visible when they are computed. Neighbouring new blocks form one
 //     store event; a block that is visible as another copy breaks it: duplicates take
 //     capacity and send nothing. At least one token of a prompt is always computed.
@@ -29,10 +28,10 @@
 //     hit ends where both groups can resume.
 //   - All events of one scheduler step are one batch.
 //
-// Two things are true of every run without faults: replaying the Sink's records gives
+// Every run without faults has two invariants: replaying the Sink's records gives
 // exactly Contents, and Depths is what an exact index must answer. Truth is kept in
 // path keys (rolling hashes of local hashes), so it depends on no engine hash.
 //
-// The package does not model time beyond constant prefill and decode rates, does not
-// preempt requests, and knows no index.
+// A Fleet only generates events, so it computes at constant rates. A Server takes requests over
+// HTTP and slows down with load (package enginemodel). Neither preempts requests.
 package mockengine

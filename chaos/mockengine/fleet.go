@@ -205,12 +205,12 @@ func (f *Fleet) enter(ctx context.Context) error {
 	}
 }
 
-// leave takes the registrations back, but none that was refused: that one is somebody
-// else's. The context of the run may be done already, so it has a time limit of its own.
+// leave removes the fleet's registrations, except refused ones, which belong to another engine.
+// It has its own timeout, because the run's context may have ended.
 func (f *Fleet) leave(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
-	shared := map[uint64]bool{} // instances that have a rank of somebody else
+	shared := map[uint64]bool{} // instances with a rank that another engine registered
 	for _, p := range f.publishers {
 		shared[p.at.Instance] = shared[p.at.Instance] || p.refused
 	}

@@ -69,7 +69,7 @@ type profile struct {
 	// storeAtEnd: what a request generates enters the cache in one piece when it
 	// finishes (SGLang's radix tree), not block by block.
 	storeAtEnd bool
-	// clearFirst: batch 0 of every life says that all blocks are gone.
+	// clearFirst: batch 0 of every incarnation clears all blocks.
 	clearFirst bool
 	// clockSequence: sequences start at the nanosecond clock, not at 0.
 	clockSequence bool

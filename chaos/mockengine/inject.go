@@ -46,13 +46,13 @@ func (p *publisher) apply(ctx context.Context, f Fault) error {
 		if err := p.reopen(ctx); err != nil {
 			return err
 		}
-		return p.beginLife()
+		return p.beginIncarnation()
 	case RestartInPlace:
 		p.lock((*scheduler).restart)
 		if err := p.pub.ForgetReplay(); err != nil {
 			return fmt.Errorf("publisher %d: forget replay: %w", p.index, err)
 		}
-		return p.beginLife()
+		return p.beginIncarnation()
 	case Lose:
 		p.lose += n
 	case Drop:

@@ -23,8 +23,8 @@ func faulty(t *testing.T, format Format, fault Fault) (*Fleet, *fakeNetwork, []R
 	return f, n, log.Records(0)
 }
 
-// lives cuts records at the begin of each life.
-func lives(records []Record) (out [][]Record) {
+// incarnations splits records at each restart.
+func incarnations(records []Record) (out [][]Record) {
 	for _, r := range records {
 		if r.Kind == RecordLife {
 			out = append(out, nil)
@@ -39,7 +39,7 @@ func TestRestart(t *testing.T) {
 		for _, format := range Formats() {
 			f, n, records := faulty(t, format, Fault{Kind: kind})
 			name := string(kind) + " of " + string(format)
-			l := lives(records)
+			l := incarnations(records)
 			if len(l) != 2 || f.Stats().Lives != 2 || f.Stats().Aborted == 0 {
 				t.Fatalf("%s: %d lives, %+v", name, len(l), f.Stats())
 			}
@@ -49,7 +49,7 @@ func TestRestart(t *testing.T) {
 					t.Errorf("%s: sequence goes from %d to %d, want the nanosecond clock", name, was, first)
 				}
 			} else if first != 0 {
-				t.Errorf("%s: the new life begins at %d", name, first)
+				t.Errorf("%s: the new incarnation begins at %d", name, first)
 			}
 			clears := 0
 			for i, r := range l[1] {
@@ -61,7 +61,7 @@ func TestRestart(t *testing.T) {
 				}
 			}
 			if want := map[bool]int{true: 0, false: 1}[strings.HasPrefix(string(format), "vllm")]; clears != want {
-				t.Errorf("%s: %d clears in the new life, want %d", name, clears, want)
+				t.Errorf("%s: %d clears in the new incarnation, want %d", name, clears, want)
 			}
 			if d := diff(replay(t, records).contents(), f.Contents(0)); d != "" {
 				t.Errorf("%s: contents (-records +cache):\n%s", name, d)
@@ -161,8 +161,8 @@ func TestFaultBeforeTheFirstBatch(t *testing.T) {
 
 func TestResetSequence(t *testing.T) {
 	f, n, records := faulty(t, SGLangArray, Fault{Kind: ResetSequence})
-	if len(lives(records)) != 1 {
-		t.Error("a reset of the sequence began a new life")
+	if len(incarnations(records)) != 1 {
+		t.Error("a reset of the sequence began a new incarnation")
 	}
 	if d := diff(replay(t, records).contents(), f.Contents(0)); d != "" {
 		t.Errorf("the cache changed (-records +cache):\n%s", d)

@@ -14,8 +14,8 @@ const (
 	RecordStored RecordKind = 1 + iota
 	RecordRemoved
 	RecordCleared // every tier
-	// RecordLife: the publisher has restarted; nothing from before is held any more,
-	// announced or not. Its Sequence is the first one of the new life.
+	// RecordLife: the publisher has restarted; it holds no earlier block, whether or not it
+	// announced that. Sequence is the first of the new incarnation.
 	RecordLife
 )
 

@@ -116,14 +116,14 @@ func TestOverMemoryNetwork(t *testing.T) {
 			}
 		}
 		for i, l := range listeners {
-			var life []Record
+			var incarnation []Record
 			for _, r := range log.Records(i) {
 				if r.Kind == RecordLife {
-					life = nil // only the last life can be replayed
+					incarnation = nil // only the last incarnation can be replayed
 				}
-				life = append(life, r)
+				incarnation = append(incarnation, r)
 			}
-			first, events, sent := life[0].Sequence, 0, 0
+			first, events, sent := incarnation[0].Sequence, 0, 0
 			for _, r := range log.Records(i) {
 				if r.Kind == RecordLife {
 					continue
@@ -154,7 +154,7 @@ func TestOverMemoryNetwork(t *testing.T) {
 			for k := len(l.live) - 1; k >= 0 && l.live[k] >= first && (k == len(l.live)-1 || l.live[k] < l.live[k+1]); k-- {
 				delete(lost, l.live[k])
 			}
-			for _, r := range life {
+			for _, r := range incarnation {
 				if r.Kind != RecordLife && lost[r.Sequence] && r.Fate == Sent && r.Sequence > first+20 {
 					t.Errorf("publisher %d: batch %d was sent and not heard", i, r.Sequence)
 				}

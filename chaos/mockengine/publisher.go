@@ -44,7 +44,7 @@ type publisher struct {
 	lose     int     // batches still to be withheld
 	drop     int     // batches still to be lost
 	stopped  bool
-	refused  bool // its registration: what is registered by its name is somebody else's
+	refused  bool // its registration was refused, so its name belongs to another engine
 	garbage  int
 	payload  []byte
 
@@ -313,8 +313,8 @@ func (p *publisher) publish(events []engine.Event, records []Record) error {
 	return nil
 }
 
-// begin begins the first life. Batches that are to be lost from the very first one on
-// include what the engine says at its start.
+// begin starts the first incarnation. A fault that loses batches from batch 0 also loses the
+// engine's start-up events.
 func (p *publisher) begin(ctx context.Context) error {
 	for len(p.faults) > 0 && p.faults[0].Batch == 0 && (p.faults[0].Kind == Lose || p.faults[0].Kind == Drop) {
 		if err := p.apply(ctx, p.faults[0]); err != nil {
@@ -322,14 +322,14 @@ func (p *publisher) begin(ctx context.Context) error {
 		}
 		p.faults = p.faults[1:]
 	}
-	if err := p.beginLife(); err != nil {
+	if err := p.beginIncarnation(); err != nil {
 		return err
 	}
 	return p.dueFaults(ctx)
 }
 
-// beginLife sets the first sequence of a process and says what the engine says.
-func (p *publisher) beginLife() error {
+// beginIncarnation sets a process's first sequence number and publishes the engine's start-up events.
+func (p *publisher) beginIncarnation() error {
 	p.sequence = 0
 	if p.prof.clockSequence {
 		p.sequence = uint64(time.Now().UnixNano())

@@ -11,9 +11,9 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// scheduler is the inside of one engine in trace time: requests arrive, wait for
-// room, are computed and leave, and their blocks come and go in the caches. It does
-// no I/O and knows no wall clock; its events collect in out until out.due.
+// scheduler runs one engine's requests and caches in trace time, at constant rates. It does no
+// I/O and reads no clock, and its events accumulate in out until out.due. A Server uses only
+// its caches, and takes the timing from package enginemodel.
 type scheduler struct {
 	cfg      *Config
 	prof     profile
@@ -30,10 +30,10 @@ type scheduler struct {
 	round   int           // times the trace has been played
 	offset  time.Duration // of this round
 	waiting []uint32      // requests that have arrived and were not admitted
-	head    *task         // of waiting[0], once it was tried
+	head    *task         // of waiting[0], after its first admission attempt
 	running tasks
 	order   uint64
-	busy    time.Duration // the prefill queue is worked off until then
+	busy    time.Duration // when the queued prefills end
 	flushed time.Duration // when out was last taken
 
 	out   outbox
@@ -43,15 +43,14 @@ type scheduler struct {
 	gone   []evictedBlock
 }
 
-// outbox is the batch that is being collected. Its slices are made anew for every
-// batch, because events point into them.
+// outbox is the pending batch. Each batch gets new slices, because events point into them.
 type outbox struct {
 	events  []engine.Event
 	records []Record
-	due     time.Duration // when it must be sent; meaningful with events
+	due     time.Duration // when it must be sent; valid only with events
 }
 
-// task is a request on its way through the engine.
+// task is the state of one request in the engine.
 type task struct {
 	request int
 	ns      driver.Namespace
@@ -75,8 +74,7 @@ func newScheduler(cfg *Config, prof profile, plan *driver.Plan, publisher int, h
 	}
 }
 
-// nextAt returns when something happens next; ok is false when the trace has been
-// played and everything has finished.
+// nextAt returns the time of the next event. ok is false once the trace and all requests have ended.
 func (s *scheduler) nextAt() (at time.Duration, ok bool) {
 	at = math.MaxInt64
 	if len(s.running) > 0 {
@@ -100,8 +98,8 @@ func (s *scheduler) arrival() (time.Duration, bool) {
 	return s.offset + s.plan.Trace().Requests[s.requests[s.next]].Time, true
 }
 
-// step does what happens next. Running requests come before an arrival at the same
-// time, so that what they free is there.
+// step processes the next event. Running requests precede an arrival at the same time, so that
+// it can use the blocks that they free.
 func (s *scheduler) step() {
 	at, more := s.arrival()
 	if len(s.running) > 0 && (!more || s.running[0].at <= at) {
@@ -119,7 +117,7 @@ func (s *scheduler) step() {
 	s.admitWaiting()
 }
 
-// admitWaiting admits requests in order of arrival until one finds no room.
+// admitWaiting admits requests in order of arrival until one does not fit.
 func (s *scheduler) admitWaiting() {
 	for len(s.waiting) > 0 {
 		if s.head == nil {
@@ -134,7 +132,7 @@ func (s *scheduler) admitWaiting() {
 		s.head = nil
 		s.waiting = s.waiting[1:]
 	}
-	s.waiting = nil // let the array go
+	s.waiting = nil // frees the array
 }
 
 // blocks is the number of physical blocks that a request needs.
@@ -167,8 +165,18 @@ func (s *scheduler) newTask(request int) *task {
 	return t
 }
 
-// admit pins what the request finds and reserves the rest; false = no room yet.
+// admit starts a request if its blocks fit.
 func (s *scheduler) admit(t *task) bool {
+	if !s.reserve(t) {
+		return false
+	}
+	s.schedulePrefill(t)
+	return true
+}
+
+// reserve pins the request's cached prefix and allocates its other blocks. It reports false, and
+// changes nothing, if they do not fit yet.
+func (s *scheduler) reserve(t *task) bool {
 	size := s.cfg.BlockSize
 	// At least one token of the prompt is computed, so a prompt that ends with a
 	// block computes that block again: a second copy.
@@ -192,7 +200,6 @@ func (s *scheduler) admit(t *task) bool {
 	if s.cfg.Recorder != nil {
 		s.cfg.Recorder.Issue(t.request)
 	}
-	s.schedulePrefill(t)
 	return true
 }
 
@@ -293,7 +300,7 @@ func (s *scheduler) commit(t *task, upto int, decode bool) {
 	}
 }
 
-// offload copies blocks to the host: what has to go there is removed first.
+// offload copies blocks to the host tier. It announces the resulting evictions before the stores.
 func (s *scheduler) offload(t *task, from, upto int, decode bool) {
 	s.gone = s.gone[:0]
 	var runs [][2]int
@@ -317,8 +324,8 @@ func (s *scheduler) offload(t *task, from, upto int, decode bool) {
 	}
 }
 
-// reset empties the caches. With requeue the running requests begin again, else
-// they are lost together with those that wait, as the process is.
+// reset empties the caches. With requeue, the running requests start again. Otherwise they and
+// the waiting ones are lost, as in a crash.
 func (s *scheduler) reset(requeue bool) {
 	again := make([]uint32, 0, len(s.running))
 	for len(s.running) > 0 {

@@ -1,12 +1,15 @@
 package mockengine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/driver"
+	"github.com/kvcluster/kvcluster/chaos/enginemodel"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/transport"
 )
@@ -24,6 +27,7 @@ type job struct {
 	ns     driver.Namespace
 	tokens []uint32 // prompt and output
 	prompt int
+	task   *task
 	queued time.Duration
 	cached int // valid once first is closed
 	// first is closed at the first output token, and done at the last.
@@ -61,12 +65,13 @@ type Server struct {
 	// OnProgress, if set before serving, is called by Advance. It must not call the server.
 	OnProgress func(Progress)
 
-	mu      sync.Mutex
-	engine  *publisher
-	sched   *scheduler
-	jobs    jobs
-	waiting []*task
-	next    int
+	mu     sync.Mutex
+	engine *publisher
+	sched  *scheduler
+	jobs   jobs
+	model  *enginemodel.Engine
+	now    time.Duration
+	next   int
 }
 
 // NewServer opens the sockets of one engine. Of cfg it uses the model, format, cache, speed
@@ -77,12 +82,29 @@ func NewServer(cfg Config, net transport.Network) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := hardwareOf(f.publishers[0].cfg).Validate(); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
 	if err := f.Open(net); err != nil {
 		return nil, err
 	}
 	s := &Server{engine: f.publishers[0], sched: f.publishers[0].mu.sched, jobs: jobs{}}
 	s.sched.plan, s.sched.requests = s.jobs, nil
+	s.dropRequests()
 	return s, nil
+}
+
+func hardwareOf(cfg *Config) enginemodel.Hardware {
+	return cmp.Or(cfg.Hardware, enginemodel.Hardware{
+		Pass: 1 / cfg.DecodeRate, Token: 1 / cfg.PrefillRate,
+		BatchTokens: cmp.Or(cfg.PrefillChunk, math.MaxInt), Slots: math.MaxInt, KVTokens: math.MaxInt,
+	})
+}
+
+// dropRequests starts an idle engine model. The dropped requests never get a response.
+func (s *Server) dropRequests() {
+	clear(s.jobs)
+	s.model = enginemodel.New(hardwareOf(s.sched.cfg), (*serverHost)(s))
 }
 
 // Close closes the event sockets. Advance and Run must have returned.
@@ -102,21 +124,12 @@ func (s *Server) submit(j *job) error {
 	if limit := s.sched.cfg.Capacity * s.sched.cfg.BlockSize; len(j.tokens) > limit {
 		return fmt.Errorf("prompt and output have %d tokens; the cache holds %d", len(j.tokens), limit)
 	}
-	j.queued, j.first, j.done = s.sched.now, make(chan struct{}), make(chan struct{})
+	j.queued, j.first, j.done = s.now, make(chan struct{}), make(chan struct{})
 	s.next++
 	s.jobs[s.next] = j
-	s.waiting = append(s.waiting, s.sched.newTask(s.next))
-	s.admit()
+	j.task = s.sched.newTask(s.next)
+	s.model.Submit(s.now, s.next, j.prompt, len(j.tokens)-j.prompt)
 	return nil
-}
-
-// admit starts one prefill at a time. As in vLLM, a request looks up the cache when its turn
-// comes, so it reuses the prompts that were queued before it.
-func (s *Server) admit() {
-	for len(s.waiting) > 0 && s.sched.busy <= s.sched.now && s.sched.admit(s.waiting[0]) {
-		s.jobs[s.waiting[0].request].cached = s.waiting[0].computed
-		s.waiting = s.waiting[1:]
-	}
 }
 
 // Advance runs the engine up to a time, publishes the events as one batch, and returns the
@@ -124,33 +137,71 @@ func (s *Server) admit() {
 func (s *Server) Advance(to time.Duration) (finished int, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sched := s.sched
-	for len(sched.running) > 0 && sched.running[0].at <= to {
-		t, before := sched.running[0], sched.stats.Finished
-		j, decoding := s.jobs[t.request], t.prefilled
-		sched.step()
-		done := sched.stats.Finished > before
-		switch {
-		case done:
-			close(j.done)
-			delete(s.jobs, t.request)
-			finished++
-		case t.prefilled && !decoding:
-			close(j.first)
-		default:
-			continue
-		}
-		if s.OnProgress != nil {
-			s.OnProgress(Progress{Request: t.request, Done: done, Cached: j.cached, Elapsed: sched.now - j.queued})
-		}
-		s.admit()
+	sched, before := s.sched, len(s.jobs)
+	s.now = max(s.now, to)
+	sched.now = s.now
+	s.model.Advance(s.now)
+	if !sched.prof.storeAtEnd {
+		s.model.Generated(s.now, (*serverHost)(s).storeOutput)
 	}
-	sched.now = max(sched.now, to)
 	if len(sched.out.events) > 0 {
 		out := sched.take()
 		err = s.engine.publish(out.events, out.records)
 	}
-	return finished, err
+	return before - len(s.jobs), err
+}
+
+// Next returns the earliest time at which a request can get its first or last token, or enginemodel.Never.
+func (s *Server) Next() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.model.Next()
+}
+
+// serverHost connects the engine model to the scheduler's caches. Its methods run under Server.mu.
+type serverHost Server
+
+func (s *serverHost) Admit(id int) (cached int, ok bool) {
+	j := s.jobs[id]
+	ok = s.sched.reserve(j.task)
+	j.cached = j.task.computed
+	return j.cached, ok
+}
+
+func (s *serverHost) Scheduled(id, tokens int) {
+	s.sched.commit(s.jobs[id].task, s.sched.prof.blocks(tokens, s.sched.cfg.BlockSize), false)
+}
+
+// storeOutput stores the blocks that generated tokens have filled, each with its own event.
+func (s *serverHost) storeOutput(id, tokens int) {
+	t := s.jobs[id].task
+	for filled := min(s.sched.prof.blocks(t.prompt+tokens, s.sched.cfg.BlockSize), len(t.keys)); t.done < filled; {
+		s.sched.commit(t, t.done+1, true)
+	}
+}
+
+func (s *serverHost) FirstToken(id int, now time.Duration) {
+	close(s.jobs[id].first)
+	s.report(id, now, false)
+}
+
+func (s *serverHost) Finished(id int, now time.Duration) {
+	j := s.jobs[id]
+	if s.sched.prof.storeAtEnd {
+		s.sched.commit(j.task, len(j.task.keys), true)
+	} else {
+		s.storeOutput(id, len(j.tokens)-j.prompt)
+	}
+	s.sched.finish(j.task)
+	close(j.done)
+	s.report(id, now, true)
+	delete(s.jobs, id)
+}
+
+func (s *serverHost) report(id int, now time.Duration, done bool) {
+	if j := s.jobs[id]; s.OnProgress != nil {
+		s.OnProgress(Progress{Request: id, Done: done, Cached: j.cached, Elapsed: now - j.queued})
+	}
 }
 
 // Run advances the engine in real time until ctx ends.

@@ -10,7 +10,7 @@ import (
 )
 
 func TestServerQueuesPrefillsAndReusesThoseAhead(t *testing.T) {
-	s, err := NewServer(Config{BlockSize: 10, Capacity: 100, PrefillRate: 100, DecodeRate: 1}, memory.New(memory.Config{}))
+	s, err := NewServer(Config{BlockSize: 10, Capacity: 100, PrefillRate: 100, DecodeRate: 1, PrefillChunk: 200}, memory.New(memory.Config{}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,13 +22,18 @@ func TestServerQueuesPrefillsAndReusesThoseAhead(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	if _, err := s.Advance(time.Second); err != nil {
+		t.Fatal(err)
+	}
 	if m := s.metrics(); !strings.Contains(m, "running 1\n") || !strings.Contains(m, "waiting 1\n") {
 		t.Errorf("metrics during the first prefill:\n%s", m)
 	}
 	if finished, err := s.Advance(time.Minute); finished != 2 || err != nil {
 		t.Fatalf("%d finished, error %v", finished, err)
 	}
-	want := []Progress{{1, false, 0, 2 * time.Second}, {2, false, 200, 3 * time.Second}, {1, true, 0, 7 * time.Second}, {2, true, 200, 8 * time.Second}}
+	// A pass takes 1 s, and 10 ms for each token. The second prefill shares a pass with the first request's decoding.
+	const ms = time.Millisecond
+	want := []Progress{{1, false, 0, 3000 * ms}, {2, false, 200, 5010 * ms}, {1, true, 0, 8070 * ms}, {2, true, 200, 9080 * ms}}
 	if !slices.Equal(got, want) {
 		t.Errorf("progress %v, want %v", got, want)
 	}

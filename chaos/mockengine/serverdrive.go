@@ -25,7 +25,7 @@ func (s *Server) Serve(prompt, output []uint32) error {
 		return err
 	}
 	s.mu.Lock()
-	end := s.sched.now + time.Hour
+	end := s.now + time.Hour
 	s.mu.Unlock()
 	_, err := s.Advance(end)
 	return err
@@ -79,6 +79,7 @@ const churnToken = 1 << 30
 func (s *Server) Crash(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.dropRequests()
 	return s.engine.apply(ctx, Fault{Kind: Stop})
 }
 

@@ -88,11 +88,12 @@ func (s *Server) metrics() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pool := s.sched.pool
+	running, waiting := s.model.Requests()
 	return fmt.Sprintf(`vllm:cache_config_info{block_size="%d"} 1
 vllm:num_requests_running %d
 vllm:num_requests_waiting %d
 vllm:kv_cache_usage_perc %g
-`, s.sched.cfg.BlockSize, len(s.sched.running), len(s.waiting), 1-float64(pool.numFree+pool.cached)/float64(pool.capacity()))
+`, s.sched.cfg.BlockSize, running, waiting, 1-float64(pool.numFree+pool.cached)/float64(pool.capacity()))
 }
 
 func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
@@ -124,7 +125,7 @@ func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
 	if s.OnRequest != nil {
 		s.OnRequest(received)
 	}
-	c.answer(r.Context(), w, j)
+	c.reply(r.Context(), w, j)
 	return nil
 }
 
@@ -132,9 +133,9 @@ func newJob(prompt []uint32, output int) *job {
 	return &job{prompt: len(prompt), tokens: append(prompt, slices.Repeat([]uint32{wordToken([]byte(outputWord))}, output)...)}
 }
 
-// answer waits for the output. A stream sends its headers at once, as vLLM does, one chunk
+// reply waits for the output. A stream sends its headers at once, as vLLM does, one chunk
 // with the first token, and one with the rest.
-func (c *completion) answer(ctx context.Context, w http.ResponseWriter, j *job) {
+func (c *completion) reply(ctx context.Context, w http.ResponseWriter, j *job) {
 	reached := func(step chan struct{}) bool {
 		select {
 		case <-step:

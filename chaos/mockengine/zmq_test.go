@@ -29,7 +29,7 @@ func (f *fetched) OnConnect()    {}
 func (f *fetched) OnDisconnect() {}
 
 // Over real sockets: after a restart that has to bind the same ports again, the
-// replay socket gives exactly the batches of the new life.
+// replay socket gives exactly the batches of the new incarnation.
 func TestOverRealSockets(t *testing.T) {
 	net, err := zmq.New(zmq.Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {

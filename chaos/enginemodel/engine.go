@@ -1,0 +1,168 @@
+// Package enginemodel models the timing of an inference engine that slows down with load. The
+// mock engines' HTTP server and the goodput simulation both run it, each with its own KV cache.
+//
+// The engine batches continuously. Each forward pass generates one token for every decoding
+// request, and spends the rest of its token budget on prefills in order of arrival (chunked
+// prefill). A request waits for a slot and for the memory of its prompt and whole output, so
+// none is preempted.
+//
+// The package reads no clock. Consecutive passes that only decode are one event, so the cost of
+// a request does not grow with its output.
+package enginemodel
+
+import (
+	"math"
+	"slices"
+	"sort"
+	"time"
+)
+
+// Never is the time of an idle engine's next event.
+const Never = time.Duration(math.MaxInt64)
+
+// Host owns an engine's KV cache and receives its output. Its methods must not call Submit or Advance.
+type Host interface {
+	// Admit reserves a request's memory and returns its cached prompt tokens. It must succeed
+	// when no other request runs.
+	Admit(id int) (cached int, ok bool)
+	// Scheduled reports that the next pass completes this many prompt tokens. As in vLLM, later
+	// requests can reuse them at once.
+	Scheduled(id, tokens int)
+	FirstToken(id int, now time.Duration)
+	// Finished follows FirstToken. It must release the request's memory.
+	Finished(id int, now time.Duration)
+}
+
+type request struct {
+	id, prompt, output int
+	computed           int // prompt tokens, including those of the pass under way
+	lastPass           int // the value of Engine.passes at its last token
+}
+
+// Engine is one data-parallel rank. It is not safe for concurrent use.
+type Engine struct {
+	hardware Hardware
+	host     Host
+
+	waiting    []request
+	prefilling []request // in order of arrival
+	decoding   []request // by falling lastPass
+	context    int       // prompt and generated tokens of decoding
+	passes     int       // completed before the batch
+
+	// The batch under way runs from began to next. It has several passes only if none prefills.
+	began, next   time.Duration
+	planned       int     // passes; 0 = none is under way
+	first, growth float64 // seconds of its first pass, and the increase with each further one
+}
+
+// New returns an idle engine. The hardware must be valid.
+func New(hardware Hardware, host Host) *Engine {
+	return &Engine{hardware: hardware, host: host, next: Never}
+}
+
+// Next returns when Advance has work next, or Never.
+func (e *Engine) Next() time.Duration { return e.next }
+
+// Requests returns the number of admitted requests, and of those that wait.
+func (e *Engine) Requests() (running, waiting int) {
+	return len(e.prefilling) + len(e.decoding), len(e.waiting)
+}
+
+// Submit queues a request. now must lie between the last Advance and Next.
+func (e *Engine) Submit(now time.Duration, id, promptTokens, outputTokens int) {
+	e.waiting = append(e.waiting, request{id: id, prompt: max(promptTokens, 1), output: max(outputTokens, 1)})
+	if e.planned == 0 {
+		e.next = now
+		return
+	}
+	e.planned = min(e.passesBy(now)+1, e.planned)
+	e.next = e.endOf(e.planned)
+}
+
+// Advance runs the engine up to and including a time.
+func (e *Engine) Advance(to time.Duration) {
+	for e.next <= to && e.next != Never {
+		now := e.next
+		e.complete(now)
+		e.plan(now)
+	}
+}
+
+// Generated calls f with the output tokens of each decoding request. now is the time of the last Advance.
+func (e *Engine) Generated(now time.Duration, f func(id, tokens int)) {
+	passes := e.passes + e.passesBy(now)
+	for _, r := range e.decoding {
+		f(r.id, r.output-(r.lastPass-passes))
+	}
+}
+
+// endOf returns when the nth pass of the batch ends.
+func (e *Engine) endOf(n int) time.Duration {
+	k := float64(n)
+	return e.began + time.Duration(math.Round(k*(e.first+e.growth*(k-1)/2)*float64(time.Second)))
+}
+
+// passesBy returns how many passes of the batch have ended at a time.
+func (e *Engine) passesBy(now time.Duration) int {
+	return sort.Search(e.planned, func(i int) bool { return e.endOf(i+1) > now })
+}
+
+func (e *Engine) complete(now time.Duration) {
+	e.passes += e.planned
+	e.context += e.planned * len(e.decoding)
+	prefilled := 0
+	for _, r := range e.prefilling {
+		if r.computed < r.prompt {
+			break
+		}
+		prefilled++
+		r.lastPass = e.passes + r.output - 1
+		at := sort.Search(len(e.decoding), func(i int) bool { return e.decoding[i].lastPass <= r.lastPass })
+		e.decoding = slices.Insert(e.decoding, at, r)
+		e.context += r.prompt + 1
+		e.host.FirstToken(r.id, now)
+	}
+	e.prefilling = slices.Delete(e.prefilling, 0, prefilled)
+	for n := len(e.decoding); n > 0 && e.decoding[n-1].lastPass == e.passes; n-- {
+		r := e.decoding[n-1]
+		e.decoding, e.context = e.decoding[:n-1], e.context-r.prompt-r.output
+		e.host.Finished(r.id, now)
+	}
+}
+
+func (e *Engine) plan(now time.Duration) {
+	h, decoding := &e.hardware, len(e.decoding)
+	e.began, e.first, e.growth = now, h.Decode(decoding, e.context), h.Context*float64(decoding)
+	for i, budget := 0, h.BatchTokens-decoding; budget > 0 && (i < len(e.prefilling) || e.admit()); i++ {
+		r := &e.prefilling[i]
+		chunk := min(r.prompt-r.computed, budget)
+		e.first += h.Prefill(r.computed, r.computed+chunk)
+		r.computed, budget = r.computed+chunk, budget-chunk
+		e.host.Scheduled(r.id, r.computed)
+	}
+	switch {
+	case len(e.prefilling) > 0:
+		e.planned = 1
+	case decoding > 0:
+		e.planned = e.decoding[decoding-1].lastPass - e.passes
+	default:
+		e.planned, e.next = 0, Never
+		return
+	}
+	e.next = e.endOf(e.planned)
+}
+
+// admit starts the first waiting request, if a slot and memory are free.
+func (e *Engine) admit() bool {
+	if running, waiting := e.Requests(); waiting == 0 || running >= e.hardware.Slots {
+		return false
+	}
+	r := e.waiting[0]
+	cached, ok := e.host.Admit(r.id)
+	if ok {
+		r.computed = min(cached, r.prompt-1) // the last token is always computed
+		e.waiting, e.prefilling = e.waiting[1:], append(e.prefilling, r)
+	}
+	return ok
+}

@@ -1,0 +1,61 @@
+package enginemodel
+
+import (
+	"fmt"
+	"math"
+)
+
+// Hardware gives the duration of one forward pass, in seconds:
+//
+//	Pass + Token × tokens computed + Context × tokens that the decoding requests read
+//
+// A prefilled token at position p counts as 1 + p/Attention tokens.
+type Hardware struct {
+	Pass, Token, Context float64
+	Attention            float64 // 0 = every position costs the same
+	BatchTokens          int     // tokens that one pass computes at most
+	Slots                int     // requests that run at once
+	KVTokens             int     // size of the KV cache, which the Host enforces
+}
+
+// Dense estimates a dense model of 32 billion parameters on two H100 GPUs.
+func Dense() Hardware {
+	return Hardware{Pass: 0.012, Token: 55e-6, Context: 0.047e-6, Attention: 30_000, BatchTokens: 8192, Slots: 256, KVTokens: 400_000}
+}
+
+// Sparse estimates a mixture-of-experts model with a small KV cache per token.
+func Sparse() Hardware {
+	return Hardware{Pass: 0.008, Token: 30e-6, Context: 0.015e-6, Attention: 100_000, BatchTokens: 8192, Slots: 256, KVTokens: 1_500_000}
+}
+
+// Slower multiplies the times by a factor, and divides the memory by it.
+func (h Hardware) Slower(factor float64) Hardware {
+	h.Pass, h.Token, h.Context = h.Pass*factor, h.Token*factor, h.Context*factor
+	h.KVTokens = int(float64(h.KVTokens) / factor)
+	return h
+}
+
+// Prefill returns the seconds that computing the prompt positions from..to-1 adds to passes.
+func (h Hardware) Prefill(from, to int) float64 {
+	seconds := h.Token * float64(to-from)
+	if h.Attention > 0 {
+		seconds *= 1 + float64(from+to)/2/h.Attention
+	}
+	return seconds
+}
+
+// Decode returns the seconds of a pass that only decodes, for requests that read context tokens in all.
+func (h Hardware) Decode(requests, context int) float64 {
+	return h.Pass + h.Token*float64(requests) + h.Context*float64(context)
+}
+
+// Validate returns an error for constants with which an engine cannot run.
+func (h Hardware) Validate() error {
+	if sum := h.Pass + h.Token + h.Context + h.Attention; math.IsNaN(sum) || math.IsInf(sum, 0) || min(h.Pass, h.Token, h.Context, h.Attention) < 0 {
+		return fmt.Errorf("invalid hardware %+v: times must be finite and not negative", h)
+	}
+	if min(h.BatchTokens, h.Slots, h.KVTokens) < 1 {
+		return fmt.Errorf("invalid hardware %+v: BatchTokens, Slots and KVTokens must be at least 1", h)
+	}
+	return nil
+}
