@@ -18,6 +18,8 @@ type benchRoutersCmd struct {
 	Setups      []routebench.Setup  `help:"One router, four, or four that restart halfway." enum:"one,four,restart" default:"one,four,restart"`
 	Traces      string              `help:"Directory with Mooncake's conversation_trace.jsonl and synthetic_trace.jsonl." default:"." placeholder:"DIR"`
 	Requests    int                 `help:"Replay only this many requests; 0 = the whole trace, or 4000 generated ones." default:"0"`
+	Loads       []float64           `help:"Pace each trace so that it needs this share of the engines' time with a perfect cache; 0.6 is near saturation, and 0 keeps the trace's pace." default:"0.1,0.6"`
+	Repeat      int                 `help:"Replays of each case; the table shows their spread." default:"1"`
 	Speeds      []float64           `help:"Replay at most this many times faster than the trace; 0 = no limit. Several values show the effect of speed." default:"10"`
 	Parallel    int                 `help:"Replays at a time." default:"4"`
 	Engines     int                 `help:"Number of mock engines." default:"16"`
@@ -38,7 +40,7 @@ point from the proxy's. The rivals run only where loopback is the only interface
 
 Examples:
   kvcluster bench routers --routers round-robin,proxy --workloads agents --speeds 0
-  kvcluster bench routers --routers true-caches --traces traces`
+  kvcluster bench routers --routers proxy --traces traces --requests 600 --loads 0.6 --repeat 3`
 }
 
 // Run prints the comparison and checks the targets.
@@ -63,18 +65,21 @@ func (c *benchRoutersCmd) Run(a *app) error {
 }
 
 func (c *benchRoutersCmd) matrix() (m routebench.Matrix, err error) {
-	if c.Engines < 1 || c.Engines > 256 || c.Capacity < 1 || c.Parallel < 1 || c.Requests < 0 {
-		return m, errors.New("--engines must be 1 to 256, --capacity and --parallel at least 1, and --requests at least 0")
+	if c.Engines < 1 || c.Engines > 256 || c.Capacity < 1 || c.Parallel < 1 || c.Repeat < 1 || c.Repeat > 100 || c.Requests < 0 {
+		return m, errors.New("--engines must be 1 to 256, --repeat 1 to 100, --capacity and --parallel at least 1, and --requests at least 0")
 	}
-	if min(len(c.Routers), len(c.Workloads), len(c.Setups), len(c.Speeds)) == 0 {
-		return m, errors.New("--routers, --workloads, --setups and --speeds each need a value")
+	if min(len(c.Routers), len(c.Workloads), len(c.Setups), len(c.Loads), len(c.Speeds)) == 0 {
+		return m, errors.New("--routers, --workloads, --setups, --loads and --speeds each need a value")
 	}
 	if slices.ContainsFunc(c.Speeds, func(s float64) bool { return !(s == 0 || s >= 1) }) {
 		return m, fmt.Errorf("invalid --speeds %v: expected 0, or 1 and above", c.Speeds)
 	}
+	if !(slices.Min(c.Loads) >= 0 && slices.Max(c.Loads) <= 2) {
+		return m, fmt.Errorf("invalid --loads %v: expected 0 to 2", c.Loads)
+	}
 	m = routebench.Matrix{
 		Programs: routebench.Programs{Rivals: c.Rivals, Envoy: c.Envoy, EnvoyConfig: c.EnvoyConfig, Flags: map[routebench.Policy][]string{}},
-		Setups:   c.Setups, Policies: c.Routers, Speeds: c.Speeds, Parallel: c.Parallel, Engines: c.Engines, Capacity: c.Capacity,
+		Setups:   c.Setups, Policies: c.Routers, Speeds: c.Speeds, Repeats: c.Repeat, Parallel: c.Parallel, Engines: c.Engines, Capacity: c.Capacity,
 	}
 	for name, flags := range c.Flags {
 		if !slices.Contains(c.Routers, routebench.Policy(name)) {
@@ -87,7 +92,13 @@ func (c *benchRoutersCmd) matrix() (m routebench.Matrix, err error) {
 		if err != nil {
 			return m, fmt.Errorf("%w; set --traces, or use --workloads generated,agents", err)
 		}
-		m.Workloads = append(m.Workloads, w)
+		for _, load := range c.Loads {
+			paced, err := w.AtLoad(load, c.Engines)
+			if err != nil {
+				return m, fmt.Errorf("--loads: workload %s: %w", name, err)
+			}
+			m.Workloads = append(m.Workloads, paced)
+		}
 	}
 	if c.Out != "" {
 		if err := os.MkdirAll(c.Out, 0o755); err != nil {

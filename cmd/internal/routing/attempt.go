@@ -28,6 +28,8 @@ type Attempt struct {
 	scanner    scanner
 	generating bool
 	ended      bool
+
+	outputTokens int // of a whole, successful response; otherwise 0
 }
 
 // URL returns the engine's base URL.
@@ -56,8 +58,9 @@ func (a *Attempt) Fallbacks(n int) (addresses []netip.AddrPort) {
 	r.core.mu.Lock()
 	defer r.core.mu.Unlock()
 	for left := filter(r.targets, a.interchangeable); len(left) > 0 && len(addresses) < n; {
-		list := r.shortlistLocked(left, r.core.now())
-		e := list.targets[policy.Cheapest(r.prompt.Tokens, list.candidates, 0)].engine
+		now := r.core.now()
+		list := r.shortlistLocked(left, now)
+		e := list.targets[r.core.ledger.Cheapest(now, r.prompt, list.candidates, 0)].engine
 		addresses = append(addresses, *e.address.Load())
 		left = filter(left, func(t *target) bool { return t.engine != e })
 	}
@@ -131,7 +134,8 @@ func (a *Attempt) Observe(chunk []byte) {
 		a.generating, a.route.scores, a.route.targets = true, scores{}, nil // only a retry needs them
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.ledger.FirstToken(&a.booking)
+		c.countPeersLocked()
+		c.ledger.FirstToken(c.now(), &a.booking)
 		c.publishLocked(a.target)
 	}
 }
@@ -165,7 +169,7 @@ const (
 
 var errNoOutput = errors.New("the request was canceled before any output")
 
-// End releases the booking and judges the rank. Only the first call counts.
+// End releases the booking and updates the health of the rank. Only the first call counts.
 func (a *Attempt) End(outcome Outcome, cause error) {
 	if a.ended {
 		return
@@ -175,11 +179,16 @@ func (a *Attempt) End(outcome Outcome, cause error) {
 	c.metrics.finished(a.target.worker, a.statusLabel(outcome), a.route.prompt.Tokens, a.predicted, &a.scanner)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	a.releaseLocked(a.judgeLocked(outcome, cause))
+	computed := a.assessLocked(outcome, cause)
+	whole := outcome == Completed || a.scanner.finished // many clients leave at the last event
+	if computed && whole && a.route.generation {
+		a.outputTokens = a.scanner.outputTokens()
+	}
+	a.releaseLocked(computed)
 }
 
-// judgeLocked reports whether the engine may have computed the prompt.
-func (a *Attempt) judgeLocked(outcome Outcome, cause error) (computed bool) {
+// assessLocked updates the health of the rank, and reports whether the engine may have computed the prompt.
+func (a *Attempt) assessLocked(outcome Outcome, cause error) (computed bool) {
 	r, c, t, status := a.route, a.route.core, a.target, a.status
 	if status < http.StatusBadRequest && a.scanner.status != 0 {
 		status = a.scanner.status
@@ -260,7 +269,8 @@ func (a *Attempt) rejectedLocked(status int) {
 // releaseLocked ends the booking.
 func (a *Attempt) releaseLocked(computed bool) {
 	if c := a.route.core; computed {
-		c.ledger.Finish(c.now(), a.booking)
+		c.countPeersLocked()
+		c.ledger.Complete(c.now(), a.booking, a.outputTokens)
 	} else {
 		c.ledger.Refund(a.booking)
 	}

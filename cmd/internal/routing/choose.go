@@ -16,27 +16,27 @@ type shortlist struct {
 	credit     []int32            // by target.index
 }
 
-// standing is asked of every candidate in every decision, so a healthy one skips the cache misses
-// of both healths. The caller holds Core.mu.
+// standing runs for every candidate in every decision, so a healthy one skips the call and the
+// cache misses of both healths. The caller holds Core.mu.
 func (t *target) standing(now time.Duration) standing {
-	s := inService
-	if t.state.wellWith != t.engine {
-		s = t.judge(now)
+	if t.state.wellWith == t.engine && t.streamErr == "" {
+		return inService
 	}
-	if t.streamErr != "" {
-		return max(s, streamDead)
-	}
-	return s
+	return t.assess(now)
 }
 
-func (t *target) judge(now time.Duration) standing {
+func (t *target) assess(now time.Duration) standing {
 	e, s := t.engine, t.state
 	if e.health.well(now) && s.health.well(now) {
 		if s.wellWith = e; !slices.Contains(e.wellRanks, s) {
 			e.wellRanks = append(e.wellRanks, s)
 		}
 	}
-	return max(e.health.standing(now), s.health.standing(now))
+	worst := max(e.health.standing(now), s.health.standing(now))
+	if t.streamErr != "" {
+		return max(worst, streamDead)
+	}
+	return worst
 }
 
 // ailing returns the rank's health for a change that may worsen it.
@@ -78,7 +78,7 @@ func (r *Route) shortlistLocked(targets []*target, now time.Duration) *shortlist
 		s.candidates = s.candidates[:len(s.targets)] // assigning fields in place spares a copy
 		k := &s.candidates[len(s.targets)-1]
 		*k = policy.Candidate{}
-		k.Load, k.Peers, k.Cached, k.ID = &t.state.load, t.state.peers, cached, t.id
+		k.Load, k.Cached, k.ID = &t.state.load, cached, t.id
 	}
 	if failureRates > 0 {
 		r.limitShares(s, failureRates/float64(len(s.targets)), now)
@@ -119,7 +119,7 @@ func (r *Route) limitShares(s *shortlist, meanFailureRate float64, now time.Dura
 func (c *Core) countPeersLocked() {
 	c.peers.Changes(func(rank peers.Rank, work policy.Work) {
 		if state := c.ranks[targetKey{rank.Worker, rank.Rank}]; state != nil {
-			state.peers = work
+			c.ledger.SetPeers(c.now(), &state.load, work)
 		}
 	})
 }

@@ -4,8 +4,8 @@
 // A front end reads a request into a Body and calls Core.Route, which has the prompt
 // tokenized (tokenize.go) and scored by the index (route.go). Route.Next books an Attempt on
 // the rank that package policy chooses, and the front end reports its outcome (attempt.go).
-// The set of ranks follows the index's registrations (follow.go, fleet.go). Probes judge engines
-// (probe.go), outcomes judge ranks (rank.go, share.go), and both decide which ranks are
+// The set of ranks follows the index's registrations (follow.go, fleet.go). Probes assess engines
+// (probe.go), outcomes assess ranks (rank.go, share.go), and both decide which ranks are
 // eligible (health.go, choose.go).
 //
 // A failure of the tokenizer or the index only removes the scores: the request is then routed

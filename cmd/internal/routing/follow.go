@@ -81,7 +81,8 @@ func (c *Core) attachLocked(f, old *fleet) {
 	now := c.now()
 	for _, t := range f.all {
 		if t.state = c.ranks[t.targetKey]; t.state == nil {
-			t.state = &rankState{peers: c.peers.Work(t.peerKey())}
+			t.state = new(rankState)
+			c.ledger.SetPeers(now, &t.state.load, c.peers.Work(t.peerKey()))
 			c.ranks[t.targetKey] = t.state
 		} else if was := old.targets[t.targetKey]; was == nil || was.engine != t.engine {
 			t.state.replaced()

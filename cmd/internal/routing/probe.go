@@ -87,13 +87,13 @@ func (c *Core) awaitedProbeLocked(e *engine, now time.Duration) <-chan struct{} 
 		return nil
 	}
 	if c.probeLocked(e, now, false); e.probing != nil {
-		e.ailing().doubt(now + c.probePatience())
+		e.ailing().doubt(now + c.probeWait())
 	}
 	return e.probing
 }
 
-// probePatience is how long a request waits for a probe before it goes to another engine.
-func (c *Core) probePatience() time.Duration { return min(c.cfg.ProbeTimeout/4, maxProbeWait) }
+// probeWait is how long a request waits for a probe before it goes to another engine.
+func (c *Core) probeWait() time.Duration { return min(c.cfg.ProbeTimeout/4, maxProbeWait) }
 
 func (c *Core) probeLocked(e *engine, now time.Duration, thenList bool) {
 	if e.probing != nil || e.ctx.Err() != nil {

@@ -29,11 +29,10 @@ const (
 // rankState is what the core knows about a rank. It outlives changes of the fleet and a new
 // registration, so that requests in flight keep counting. Core.mu guards all but progress.
 type rankState struct {
-	// Every decision reads these, up to share.failureRate.
+	// Every decision reads the fields from share.failureRate to the start of load.
+	share    share
 	wellWith *engine // set only while its health and that engine's are both well
 	load     policy.Load
-	peers    policy.Work // of the other replicas
-	share    share
 	health   health // worsen it only through ailing
 
 	generations, streams int           // in flight; streams are those whose output is visible as it comes
@@ -47,9 +46,10 @@ type rankState struct {
 	used             time.Duration // see keepUnlisted
 }
 
-// replaced forgets the faults of the engine that served the rank before.
+// replaced forgets the faults and the speed of the engine that served the rank before.
 func (s *rankState) replaced() {
 	s.health, s.share = health{}, share{}
+	s.load.Forget()
 	s.cleared()
 }
 

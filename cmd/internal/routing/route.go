@@ -79,7 +79,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 	req.Body.complete()
 	body, _ := req.Body.Bytes()
 	path, responseID := classify(req.Path)
-	f, malformed := parseFields(body) // the engine judges a body that is not JSON
+	f, malformed := parseFields(body) // the engine rejects a body that is not JSON
 	if req.Path == "" {
 		path = f.inferPath()
 	}
@@ -135,7 +135,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 		if tokens == nil && !f.hasMedia() {
 			prompt = r.prompt.Tokens
 		}
-		r.targets = fleet.fitting(r.targets, prompt+max(output, 1))
+		r.targets, r.prompt.MaxOutput = fleet.fitting(r.targets, prompt+max(output, 1)), output
 		if !r.scores.known() || r.basis == basisPartial && len(r.scores.runs) == 0 {
 			r.prompt.Conversation = f.conversation(path, req.Session)
 		}
@@ -260,7 +260,7 @@ func (r *Route) confirmLocked(e *engine) bool {
 	select {
 	case <-probed:
 	case <-r.canceled:
-	case <-time.After(c.probePatience()):
+	case <-time.After(c.probeWait()):
 	}
 	c.mu.Lock()
 	return e.health.standing(c.now()) == inService

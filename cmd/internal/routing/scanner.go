@@ -34,6 +34,7 @@ const (
 	labelCode
 	labelFinish
 	labelCached
+	labelGenerated
 )
 
 // responsePaths are the only places that the scanner reads. Elsewhere a response holds what the
@@ -53,6 +54,9 @@ var responsePaths = jsonscan.NewPaths(map[string]int{
 	"usage.cache_read_input_tokens":                     labelCached,
 	"message.usage.cache_read_input_tokens":             labelCached,
 	"meta_info.cached_tokens":                           labelCached,
+
+	"usage.completion_tokens": labelGenerated, "usage.output_tokens": labelGenerated,
+	"response.usage.output_tokens": labelGenerated, "meta_info.completion_tokens": labelGenerated,
 })
 
 // errorStatuses translates the errors of the Anthropic and Responses APIs, which have no number.
@@ -86,6 +90,8 @@ type scanner struct {
 
 	cached    int // the last count of cached tokens
 	hasCached bool
+	generated int  // the last count of output tokens
+	finished  bool // an event has marked the end of the output
 
 	output bool // the engine has produced output, so its prefill is over
 	events int  // with output; about one for each token
@@ -112,6 +118,15 @@ type event struct {
 }
 
 func (s *scanner) opening() Opening { return s.opened }
+
+// outputTokens returns the length of the output, or 0 if it is unknown. A stream without usage has
+// about one event for each token.
+func (s *scanner) outputTokens() int {
+	if s.generated > 0 || s.framing < inName {
+		return s.generated
+	}
+	return s.events
+}
 
 func (s *scanner) write(chunk []byte) {
 	for len(chunk) > 0 {
@@ -185,6 +200,8 @@ func (s *scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 			e.isError = true
 		case "ping", "message_start", "response.created", "response.queued", "response.in_progress":
 			e.announcement = true
+		case "message_stop", "response.completed", "response.incomplete":
+			s.finished = true
 		}
 	case labelObject:
 		e.isError, e.stored = e.isError || string(text) == "error", string(text) == "response"
@@ -200,6 +217,11 @@ func (s *scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 		e.code = cmp.Or(errorNumber(text), errorStatuses[string(text)])
 	case labelFinish:
 		e.aborted = e.aborted || string(text) == "abort" || string(text) == "error"
+		s.finished = s.finished || kind == jsonscan.String
+	case labelGenerated:
+		if n, ok := parseCount(text); ok {
+			s.generated = n
+		}
 	case labelCached:
 		if n, ok := parseCount(text); ok {
 			s.cached, s.hasCached = n, true

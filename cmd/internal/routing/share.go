@@ -20,10 +20,10 @@ const (
 // A failed request leaves no load, so the rank would otherwise look cheapest and attract more.
 // Requests that fail everywhere raise the mean as well, and so limit no rank for long. It is pure.
 type share struct {
-	failureRate float64
 	passedOver  int // decisions since its last request; counted only while failureRate > 0
 	streak      int // different requests in a row that it failed
 	failed      [suspectAfter + 1]failedRequest
+	failureRate float64 // last, to lie beside the other fields of a rankState that every decision reads
 }
 
 type failedRequest struct {

@@ -60,7 +60,7 @@ func (c *Call) modelInURL() string {
 	if name, ok := strings.CutPrefix(c.route, ModelsPath+"/"); ok {
 		return name
 	}
-	query, _ := url.ParseQuery(c.query) // the engine judges the query
+	query, _ := url.ParseQuery(c.query) // the engine validates the query
 	return query.Get("model")
 }
 
@@ -80,7 +80,7 @@ func modelInForm(contentType string, data []byte) string {
 	return ""
 }
 
-// decodedView returns as much of data as can be decoded; the engine judges an encoding that is
+// decodedView returns as much of data as can be decoded; the engine rejects an encoding that is
 // unknown or corrupt. If the content finds no memory, the view names only its model: waiting for
 // memory while holding the original could deadlock.
 func decodedView(ctx context.Context, memory *budget, encoding string, data []byte) (*Body, *Error) {

@@ -70,9 +70,10 @@ func (c Comparison) Check() error {
 func (c Comparison) Print(w io.Writer) error {
 	var out bytes.Buffer
 	for _, g := range c.groups() {
-		fmt.Fprintf(&out, "%s (%d requests)\n", g[0].group(), len(g[0].FirstToken))
+		repeats := max(len(g[0].Repeats), 1)
+		fmt.Fprintf(&out, "%s (%d x %d requests)\n", g[0].group(), repeats, len(g[0].FirstToken)/repeats)
 		t, best := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0), g.bestRival()
-		fmt.Fprintln(t, "ROUTER\tREUSE\tBUSIEST/MEAN: REQUESTS\tTOKENS\tTTFT P50\tP99\tP50/BEST RIVAL\tCPU/REQUEST\tSPEED\tUNSCORED")
+		fmt.Fprintln(t, "ROUTER\tREUSE\tBUSIEST/MEAN: REQUESTS\tTOKENS\tTTFT P50\tP90\tP99\tPER TOKEN\tP50/BEST RIVAL\tCPU/REQUEST\tSPEED\tUNSCORED")
 		for _, x := range g {
 			ratio, cpu, speed, unscored := "-", "-", "-", "-"
 			if best != nil {
@@ -84,8 +85,9 @@ func (c Comparison) Print(w io.Writer) error {
 			if x.Policy.ours() {
 				unscored = fmt.Sprint(x.Fallbacks)
 			}
-			fmt.Fprintf(t, "%s\t%.1f%%\t%.2f\t%.2f\t%.0f ms\t%.0f ms\t%s\t%s\t%s\t%s\n", x.Policy, x.reusePercent(),
-				imbalance(x.Requests), imbalance(x.Computed), x.firstTokenMs(50), x.firstTokenMs(99), ratio, cpu, speed, unscored)
+			fmt.Fprintf(t, "%s\t%.1f%%\t%.2f\t%.2f\t%s\t%s\t%.0f ms\t%.1f ms\t%s\t%s\t%s\t%s\n", x.Policy, x.reusePercent(),
+				imbalance(x.Requests), imbalance(x.Computed), x.firstTokenSpread(50), x.firstTokenSpread(90), x.firstTokenMs(99),
+				x.Decoding.Seconds()*1000/float64(max(x.Output, 1)), ratio, cpu, speed, unscored)
 		}
 		fmt.Fprintln(t)
 		if err := t.Flush(); err != nil {

@@ -9,8 +9,8 @@ import (
 )
 
 // A decider is one replica of an in-process policy. It chooses the engine at a trace time.
-// progress, unless nil, is called at the request's first token and, with done, at its last.
-type decider func(now time.Duration, tokens []uint32) (engine int, progress func(done bool))
+// progress, unless nil, is called at the request's first token and at its last.
+type decider func(now time.Duration, tokens []uint32, output int) (engine int, progress func(mockengine.Progress))
 
 func newDeciders(p Policy, replicas int, engines []*mockengine.Server) (deciders []decider) {
 	if p == RoundRobin { // replicas in lockstep would send runs of requests to one engine
@@ -25,7 +25,7 @@ func newDeciders(p Policy, replicas int, engines []*mockengine.Server) (deciders
 
 func roundRobin(engines int) decider {
 	next := -1
-	return func(time.Duration, []uint32) (int, func(bool)) {
+	return func(time.Duration, []uint32, int) (int, func(mockengine.Progress)) {
 		next++
 		return next % engines, nil
 	}
@@ -34,24 +34,31 @@ func roundRobin(engines int) decider {
 // trueCaches knows every cache exactly. inFlight is the work of all replicas, by engine.
 func trueCaches(engines []*mockengine.Server, inFlight []policy.Work) decider {
 	var ledger policy.Ledger
-	loads := make([]policy.Load, len(engines))
-	return func(now time.Duration, tokens []uint32) (int, func(bool)) {
+	loads, peers := make([]policy.Load, len(engines)), make([]policy.Work, len(engines))
+	readPeers := func(now time.Duration, e int) {
+		peers[e] = inFlight[e].Minus(loads[e].Work())
+		ledger.SetPeers(now, &loads[e], peers[e])
+	}
+	return func(now time.Duration, tokens []uint32, output int) (int, func(mockengine.Progress)) {
 		keys := blockhash.AppendSequence(nil, blockhash.AppendTokens(nil, tokens[:max(len(tokens)-1, 0)], blockSize, blockhash.Seed))
 		candidates := make([]policy.Candidate, len(engines))
 		for e, engine := range engines {
-			candidates[e] = policy.Candidate{Load: &loads[e], Peers: inFlight[e].Minus(loads[e].Work()), Cached: engine.Cached(keys)}
+			readPeers(now, e)
+			candidates[e] = policy.Candidate{Load: &loads[e], Cached: engine.Cached(keys)}
 		}
 		prompt := policy.NewPrompt(tokens, blockhash.Seed)
-		prompt.Streamed = true
+		prompt.Streamed, prompt.MaxOutput = true, output
 		booking := ledger.Book(now, prompt, candidates)
 		e := booking.Index
-		inFlight[e] = candidates[e].Peers.Plus(loads[e].Work())
-		return e, func(done bool) {
-			peers := inFlight[e].Minus(loads[e].Work())
-			if ledger.FirstToken(&booking); done {
-				ledger.Finish(now, booking) // the caches are exact, so the credit need not outlast the request
+		inFlight[e] = peers[e].Plus(loads[e].Work())
+		return e, func(p mockengine.Progress) {
+			readPeers(now+p.Elapsed, e)
+			if p.Done {
+				ledger.Complete(now+p.Elapsed, booking, output)
+			} else {
+				ledger.FirstToken(now+p.Elapsed, &booking)
 			}
-			inFlight[e] = peers.Plus(loads[e].Work())
+			inFlight[e] = peers[e].Plus(loads[e].Work())
 		}
 	}
 }

@@ -39,13 +39,14 @@ type Matrix struct {
 	Setups    []Setup
 	Policies  []Policy
 	Speeds    []float64 // upper bounds, in trace seconds per second; 0 = none
+	Repeats   int       // at least 1
 	Parallel  int       // replays at a time
 	Engines   int
 	Capacity  int // blocks per engine
 	Log       *slog.Logger
 }
 
-// Row is one replay of a Matrix.
+// Row is one case of a Matrix, with its repeats pooled.
 type Row struct {
 	Workload string
 	Setup    Setup
@@ -69,23 +70,27 @@ func Compare(ctx context.Context, m Matrix) (Comparison, error) {
 		}
 	}
 	rows := m.rows()
-	errs := make([]error, len(rows))
+	results, errs := make([][]Result, len(rows)), make([]error, m.Repeats*len(rows))
 	var replays errgroup.Group
 	replays.SetLimit(m.Parallel)
-	for i := range rows {
-		row := &rows[i]
+	for n := range errs { // the repeats are interleaved, so that a slow spell of the machine affects every router
+		i, repeat := n%len(rows), n/len(rows)
+		row := rows[i]
+		if repeat == 0 {
+			results[i] = slices.Repeat([]Result{row.Result}, m.Repeats)
+		}
 		w := m.Workloads[slices.IndexFunc(m.Workloads, func(w Workload) bool { return w.Name == row.Workload })]
-		r := &replayer{cfg: Config{w.Trace, m.Engines, m.Capacity, m.Log}, result: &row.Result, setup: row.Setup, speed: row.MaxSpeed, tools: &m.Programs}
+		r := &replayer{cfg: Config{w.Trace, m.Engines, m.Capacity, m.Log}, result: &results[i][repeat], setup: row.Setup, speed: row.MaxSpeed, tools: &m.Programs}
 		if !row.Policy.inProcess() {
 			r.wire = text
 		}
 		replays.Go(func() error {
-			if errs[i] = ctx.Err(); errs[i] != nil {
+			if errs[n] = ctx.Err(); errs[n] != nil {
 				return nil
 			}
-			m.Log.Info("replaying", "case", row.group(), "router", row.Policy, "number", i+1, "of", len(rows))
+			m.Log.Info("replaying", "case", row.group(), "router", row.Policy, "number", n+1, "of", len(errs))
 			if err := replay(ctx, r); err != nil {
-				errs[i] = fmt.Errorf("%s, %s: %w", row.group(), row.Policy, err)
+				errs[n] = fmt.Errorf("%s, %s: %w", row.group(), row.Policy, err)
 			}
 			return nil
 		})
@@ -93,7 +98,14 @@ func Compare(ctx context.Context, m Matrix) (Comparison, error) {
 	_ = replays.Wait() // errs has the errors
 	var done Comparison
 	for i, row := range rows {
-		if errs[i] == nil {
+		var succeeded []Result
+		for repeat, result := range results[i] {
+			if errs[repeat*len(rows)+i] == nil {
+				succeeded = append(succeeded, result)
+			}
+		}
+		if succeeded != nil {
+			row.Result = pool(succeeded)
 			done = append(done, row)
 		}
 	}

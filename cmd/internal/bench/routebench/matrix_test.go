@@ -39,6 +39,29 @@ func TestReplayKeepsToItsSpeed(t *testing.T) {
 	}
 }
 
+func TestHigherLoadSlowsTheEnginesAndRepeatsArePooled(t *testing.T) {
+	cfg := smallConfig()
+	m := Matrix{Setups: []Setup{One}, Policies: []Policy{TrueCaches}, Speeds: []float64{0}, Repeats: 2, Parallel: 1, Engines: 2, Capacity: 65536, Log: cfg.Log}
+	for _, load := range []float64{0.1, 0.6} {
+		w, err := Workload{"agents", cfg.Trace}.AtLoad(load, m.Engines)
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.Workloads = append(m.Workloads, w)
+	}
+	c, err := Compare(t.Context(), m)
+	if err != nil || len(c) != 2 {
+		t.Fatalf("%d rows, error %v", len(c), err)
+	}
+	if light, busy := c[0], c[1]; busy.Workload != "agents at 60% load" || len(busy.FirstToken) != 80 || busy.Decoding < light.Decoding*5/4 {
+		t.Errorf("%s: %d samples, decoding for %v against %v at light load", busy.Workload, len(busy.FirstToken), busy.Decoding, light.Decoding)
+	}
+	repeats := []Result{row(0, SMG, 30, 0).Result, row(0, SMG, 10, 0).Result, row(0, SMG, 20, 0).Result}
+	if got := pool(repeats).firstTokenSpread(50); got != "20 ms (10 to 30)" {
+		t.Errorf("spread %q", got)
+	}
+}
+
 func row(speed float64, policy Policy, medianMs int, reused int) Row {
 	return Row{"a<b", Four, speed, Result{
 		Policy: policy, Prompt: 1000, Reused: reused, FirstToken: []time.Duration{time.Duration(medianMs) * time.Millisecond},

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/enginemodel"
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
@@ -22,11 +23,14 @@ const (
 	blockSize = 16
 	// replayBuffer is vLLM's default number of batches kept for replay.
 	replayBuffer = 10000
-	// tick is the longest stretch of trace time whose events form one batch.
-	tick = 500 * time.Millisecond
+	// The engines' events form one batch for each step of trace time. A step ends at an arrival,
+	// after tick, or with a response chunk, which is up to minStep late.
+	tick, minStep = 500 * time.Millisecond, 50 * time.Millisecond
 	// stallTimeout bounds the wait for a router to pass on a request or a chunk.
 	stallTimeout = time.Minute
 )
+
+var hardware = enginemodel.Sparse()
 
 type arrival struct {
 	engine int
@@ -35,8 +39,8 @@ type arrival struct {
 
 // flight is a request that an engine has queued.
 type flight struct {
-	prompt   int
-	progress func(done bool) // tells an in-process policy; may be nil
+	prompt, output int
+	progress       func(mockengine.Progress) // informs an in-process policy; may be nil
 }
 
 // replayer plays one trace under one policy. Only the sending goroutines run beside it. It sends
@@ -82,6 +86,7 @@ func replay(ctx context.Context, r *replayer) (err error) {
 		defer func() { err = errors.Join(err, stop()) }()
 	}
 	engines := mockengine.Config{Model: model, BlockSize: blockSize, Capacity: cfg.Capacity, Hash: mockengine.HashFast, Buffer: replayBuffer, NoReplay: r.wire == direct}
+	engines.Hardware = hardware
 	r.fleet, err = mockfleet.Start(cfg.Engines, engines, func(engine int, at time.Time) { r.arrivals <- arrival{engine, at} }, cfg.Log)
 	if err != nil {
 		return err
@@ -139,6 +144,7 @@ func (r *replayer) play(ctx context.Context) (err error) {
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(requests[a].Time, requests[b].Time) })
 	first, began := requests[order[0]].Time, time.Now()
+	stepped := began
 	for _, i := range order {
 		if r.setup == Restart && r.sent == len(order)/2 {
 			paused := time.Now()
@@ -148,17 +154,14 @@ func (r *replayer) play(ctx context.Context) (err error) {
 			began = began.Add(time.Since(paused))
 		}
 		for r.now < requests[i].Time {
-			from, to := r.now, requests[i].Time
-			if r.open > 0 {
-				to = min(to, from+tick)
-			}
-			stepped := time.Now()
-			if err := r.advance(ctx, to); err != nil {
-				return err
-			}
+			to := min(requests[i].Time, r.stepEnd())
 			// Lost time is not made up, since that would exceed the speed.
 			if r.speed > 0 && r.wire != direct && r.sent > 0 {
-				sleep(ctx, time.Duration(float64(to-from)/r.speed)-time.Since(stepped))
+				sleep(ctx, time.Duration(float64(to-r.now)/r.speed)-time.Since(stepped))
+			}
+			stepped = time.Now()
+			if err := r.advance(ctx, to); err != nil {
+				return err
 			}
 		}
 		if err := r.send(ctx, i); err != nil {
@@ -177,6 +180,19 @@ func (r *replayer) play(ctx context.Context) (err error) {
 		r.result.CPU, err = r.routers.cpu()
 	}
 	return err
+}
+
+// stepEnd returns the end of the next step, unless a request arrives first. Routers learn from
+// the timing of chunks, so a step must not delay them by much.
+func (r *replayer) stepEnd() time.Duration {
+	if r.open == 0 {
+		return enginemodel.Never
+	}
+	end := r.now + tick
+	for _, engine := range r.fleet.Engines {
+		end = min(end, engine.Next())
+	}
+	return max(end, r.now+minStep)
 }
 
 func sleep(ctx context.Context, d time.Duration) {
@@ -222,12 +238,14 @@ func (r *replayer) record(engine int, p mockengine.Progress) {
 		r.due++
 	}
 	if f.progress != nil {
-		f.progress(p.Done)
+		f.progress(p)
 	}
 	if p.Done {
 		r.open--
+		out.Decoding, out.Output = out.Decoding+p.Elapsed, out.Output+f.output-1
 		return
 	}
+	out.Decoding -= p.Elapsed
 	out.FirstToken = append(out.FirstToken, p.Elapsed)
 	out.Prompt, out.Reused = out.Prompt+f.prompt, out.Reused+p.Cached
 	out.Requests[engine]++
@@ -251,14 +269,15 @@ func (r *replayer) received(c chunk) error {
 // send returns when the request is queued at an engine.
 func (r *replayer) send(ctx context.Context, i int) (err error) {
 	tr := r.cfg.Trace
-	f, output := flight{prompt: tr.PromptTokens(i)}, max(int(tr.Requests[i].Output), 1)
+	output := max(int(tr.Requests[i].Output), 1)
+	f := flight{prompt: tr.PromptTokens(i), output: output}
 	var engine int
 	if r.routers != nil {
 		url, via := r.routers.route(r.sent, tr.Requests[i].Session)
 		engine, err = r.deliver(ctx, url, chunk{request: i, via: via}, output)
 	} else {
 		tokens := tr.AppendTokens(make([]uint32, 0, f.prompt+output), i)
-		engine, f.progress = r.deciders[r.sent%len(r.deciders)](r.now, tokens)
+		engine, f.progress = r.deciders[r.sent%len(r.deciders)](r.now, tokens, output)
 		if r.wire == direct {
 			err = r.fleet.Engines[engine].Submit(tokens, output)
 		} else {
@@ -284,7 +303,7 @@ func (r *replayer) deliver(ctx context.Context, url string, c chunk, output int)
 	case a := <-r.arrivals:
 		r.result.Delivery = append(r.result.Delivery, a.at.Sub(sent))
 		return a.engine, nil
-	case failed := <-r.chunks: // the clocks stand still, so no chunk is due
+	case failed := <-r.chunks: // the clocks are paused, so no chunk is due
 		return 0, cmp.Or(failed.err, errors.New("unexpected response"))
 	case <-time.After(stallTimeout):
 		return 0, fmt.Errorf("reached no engine in %v", stallTimeout)

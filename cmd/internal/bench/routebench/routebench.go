@@ -6,10 +6,7 @@
 // the machine. The replay never waits for a router's view of the caches. Running faster than
 // the trace therefore magnifies every delay in that view, which Matrix.Speeds bounds.
 //
-// To tune the cost function, use the policy true-caches (decide.go). It calls the decision
-// directly, with no HTTP and no index, and is deterministic:
-//
-//	kvcluster bench routers --traces DIR --routers true-caches --parallel 2
+// This package checks real programs. To tune the policy, use package goodput, which is far faster.
 package routebench
 
 import (
@@ -61,6 +58,9 @@ type Result struct {
 	Requests, Computed        []int           // by engine; Computed counts uncached prompt tokens
 	Delivery                  []time.Duration // from sending a request to its arrival at the engine; sorted
 	FirstToken                []time.Duration // from arrival at the engine, in engine time; sorted
+	Decoding                  time.Duration   // from first to last token, summed over the requests
+	Output                    int             // tokens after the first
+	Repeats                   []Result        // of a Matrix, whose samples this result pools
 	Fallbacks                 int             // requests that kvcluster routed without complete scores
 	CPU                       time.Duration   // of the router processes and their index
 	Speed                     float64         // trace seconds replayed per second
@@ -79,6 +79,40 @@ func Run(ctx context.Context, cfg Config) (r Report, err error) {
 		}
 	}
 	return r, nil
+}
+
+// pool merges the repeats of one replay.
+func pool(repeats []Result) Result {
+	engines := len(repeats[0].Requests)
+	sum := Result{Policy: repeats[0].Policy, Repeats: repeats, Requests: make([]int, engines), Computed: make([]int, engines)}
+	for _, r := range repeats {
+		sum.Prompt, sum.Reused, sum.Predicted = sum.Prompt+r.Prompt, sum.Reused+r.Reused, sum.Predicted+r.Predicted
+		sum.Decoding, sum.Output, sum.Fallbacks = sum.Decoding+r.Decoding, sum.Output+r.Output, sum.Fallbacks+r.Fallbacks
+		sum.CPU, sum.Speed = sum.CPU+r.CPU, sum.Speed+r.Speed/float64(len(repeats))
+		sum.FirstToken, sum.Delivery = append(sum.FirstToken, r.FirstToken...), append(sum.Delivery, r.Delivery...)
+		// Each repeat may have another busiest engine.
+		requests, computed := slices.Sorted(slices.Values(r.Requests)), slices.Sorted(slices.Values(r.Computed))
+		for e := range engines {
+			sum.Requests[e] += requests[e]
+			sum.Computed[e] += computed[e]
+		}
+	}
+	slices.Sort(sum.FirstToken)
+	slices.Sort(sum.Delivery)
+	return sum
+}
+
+// firstTokenSpread formats a percentile, with its range over the repeats.
+func (r Result) firstTokenSpread(percentile int) string {
+	text := fmt.Sprintf("%.0f ms", r.firstTokenMs(percentile))
+	if len(r.Repeats) < 2 {
+		return text
+	}
+	var each []float64
+	for _, repeat := range r.Repeats {
+		each = append(each, repeat.firstTokenMs(percentile))
+	}
+	return fmt.Sprintf("%s (%.0f to %.0f)", text, slices.Min(each), slices.Max(each))
 }
 
 // imbalance returns the maximum over the mean.

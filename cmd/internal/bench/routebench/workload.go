@@ -40,6 +40,29 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 	return Workload{name, tr.Head(cmp.Or(requests, len(tr.Requests))).InferSessions()}, nil
 }
 
+// AtLoad changes the workload's pace, so that its requests need a share of the engines' time even
+// with a perfect cache. The fixed cost of forward passes is not counted, since batching shares it.
+// Load 0 keeps the trace's own pace.
+func (w Workload) AtLoad(load float64, engines int) (Workload, error) {
+	if load == 0 {
+		return w, nil
+	}
+	tr, seen, work := w.Trace, map[uint32]bool{}, 0.0
+	for i, r := range tr.Requests {
+		known := 0
+		for known < len(r.IDs) && seen[r.IDs[known]] {
+			known++
+		}
+		for _, id := range r.IDs[known:] {
+			seen[id] = true
+		}
+		prompt := tr.PromptTokens(i)
+		work += hardware.Prefill(min(known*tr.TokensPerID, prompt), prompt) + float64(r.Output)*(hardware.Decode(1, prompt)-hardware.Pass)
+	}
+	paced, err := tr.AtRate(load * float64(engines*len(tr.Requests)) / work)
+	return Workload{fmt.Sprintf("%s at %.3g%% load", w.Name, 100*load), paced}, err
+}
+
 // agents generates tasks that each start eight agents at once. All share a system prompt of
 // 12,000 tokens, and those of one task share 2,000 more. An agent adds 200 to 2,200 tokens
 // in each of its turns.

@@ -149,11 +149,13 @@ func (s *Set) read(stream io.Reader, alive func()) error {
 		if err := next(&u); err != nil {
 			return err
 		}
-		if min(u.Requests, u.Tokens, u.Queued) < 0 || len(counted) > maxRanks {
+		if min(u.Requests, u.Tokens, u.Queued, u.Context) < 0 || len(counted) > maxRanks {
 			return fmt.Errorf("negative work, or more than %d busy ranks", maxRanks)
 		}
 		s.mu.Lock()
-		s.replaceLocked(counted, u.Rank, policy.Work{Requests: min(u.Requests, maxWork), Tokens: min(u.Tokens, maxWork), Queued: min(u.Queued, maxWork)})
+		s.replaceLocked(counted, u.Rank, policy.Work{
+			Requests: min(u.Requests, maxWork), Tokens: min(u.Tokens, maxWork), Queued: min(u.Queued, maxWork), Context: min(u.Context, maxWork),
+		})
 		s.mu.Unlock()
 	}
 }

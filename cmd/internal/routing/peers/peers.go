@@ -6,8 +6,8 @@
 // of the others (follow.go):
 //
 //	{"replica":"ID","group":"default"}
-//	{"worker":"a","rank":0,"requests":2,"tokens":9000,"queued":8000}   a rank's new totals
-//	{}                                                                 heartbeat
+//	{"worker":"a","rank":0,"requests":2,"tokens":9000,"queued":8000,"context":12000}   a rank's new totals
+//	{}                                                                                 heartbeat
 //
 // Requests never wait for a peer. A peer's work counts only while its stream is alive.
 package peers

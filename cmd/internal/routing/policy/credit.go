@@ -31,25 +31,30 @@ type expiry struct {
 	checkpoints []uint64
 }
 
-// apply raises each candidate to the longest prefix of p that it is credited with.
-func (c *credits) apply(p *Prompt, candidates []Candidate) {
+// apply raises each candidate to the longest prefix of p that it is credited with, and returns the
+// highest score before that.
+func (c *credits) apply(p *Prompt, candidates []Candidate) (longest int) {
 	var marked []*Load
 	for i, checkpoint := range p.checkpoints {
 		for _, h := range c.holders[checkpoint] {
 			if h.load.credited == 0 {
 				marked = append(marked, h.load)
 			}
-			h.load.credited = (i + 1) * stride
+			h.load.credited = int32((i + 1) * Stride)
 		}
 	}
 	for i := range candidates {
 		c := &candidates[i]
-		c.awaited = max(c.Load.credited-c.Cached, 0)
-		c.Cached += c.awaited
+		c.indexed, c.Awaited, longest = int32(c.Cached), 0, max(longest, c.Cached)
+		if marked != nil { // otherwise a cache miss for each candidate is spared
+			c.Awaited = max(c.Load.credited-c.indexed, 0)
+			c.Cached += int(c.Awaited)
+		}
 	}
 	for _, load := range marked {
 		load.credited = 0
 	}
+	return longest
 }
 
 // grant returns the checkpoints that it credited.
@@ -59,23 +64,25 @@ func (c *credits) grant(load *Load, checkpoints []uint64) []uint64 {
 		c.holders = map[uint64][]holder{}
 	}
 	for _, checkpoint := range checkpoints {
-		if i := c.find(checkpoint, load); i >= 0 {
-			c.holders[checkpoint][i].requests++
+		if holders, i := c.find(checkpoint, load); i >= 0 {
+			holders[i].requests++
 		} else {
-			c.holders[checkpoint] = append(c.holders[checkpoint], holder{load, 1})
+			c.holders[checkpoint] = append(holders, holder{load, 1})
 		}
 	}
 	c.granted += len(checkpoints)
 	return slices.Clone(checkpoints) // a subslice would keep the whole prompt's checkpoints alive
 }
 
-func (c *credits) find(checkpoint uint64, load *Load) int {
-	return slices.IndexFunc(c.holders[checkpoint], func(h holder) bool { return h.load == load })
+// find returns a checkpoint's holders, and the position of load among them or -1.
+func (c *credits) find(checkpoint uint64, load *Load) ([]holder, int) {
+	holders := c.holders[checkpoint]
+	return holders, slices.IndexFunc(holders, func(h holder) bool { return h.load == load })
 }
 
 func (c *credits) revoke(load *Load, checkpoints []uint64) {
 	for _, checkpoint := range checkpoints {
-		holders, i := c.holders[checkpoint], c.find(checkpoint, load)
+		holders, i := c.find(checkpoint, load)
 		switch {
 		case holders[i].requests > 1:
 			holders[i].requests--

@@ -1,16 +1,18 @@
-// Package policy chooses the engine rank for a request from cache overlap and load. It does
+// Package policy chooses the engine rank for a request from cache overlap, load and speed. It does
 // no I/O, reads no clock and takes no locks: the caller serializes all calls on a Ledger.
 //
-// The cheapest candidate wins (Cheapest). Its cost, in tokens, is
+// The cheapest candidate wins (Ledger.Cheapest). Its cost is the delay, in seconds, that the
+// request suffers there and causes to the rank's n requests in flight:
 //
-//	prompt tokens it is charged for
-//	+ queueWeight × tokens it must compute first, for streams that await their first token
-//	+ inFlightWeight × tokens charged for its requests in flight
-//	+ requestCost × its requests in flight
-//	+ recentWeight × tokens charged to it recently
+//	waitWeight × (the prefills ahead of it + its wait for a slot)
+//	+ its prefill × (prefillWeight + stallWeight × n)
+//	+ output tokens × (a pass + n × its addition to a pass)
+//	+ a weight that grows with the fleet's load × the rank's recent prefills
 //
-// The last term spreads new conversations while the fleet is idle. It alone leaves out the work
-// of other routers, so that those which decide at the same moment prefer different candidates.
+// The last term spreads new conversations while the fleet is idle, and predicts the next turns
+// while it is busy. It alone leaves out the work of other routers, so that those which decide at
+// the same moment prefer different candidates.
+// Speeds (speed.go), slots (slots.go) and the output length are learned from responses.
 //
 // A candidate is not charged for tokens that the index reports, for tokens of requests that
 // were just routed to it (credit.go), or for a popular prefix that too few candidates hold
@@ -18,71 +20,81 @@
 package policy
 
 import (
+	"math"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/affinity"
 )
 
+// The weights were tuned for goodput with `kvcluster bench goodput --seeds 101,102,103`.
 const (
-	queueWeight    = 0.375
-	inFlightWeight = 0.0625
-	requestCost    = 256
-	recentWeight   = 0.03125
+	// waitWeight values a second before the first token above one spread over the later tokens.
+	waitWeight = 5
+	// prefillWeight also pays for the capacity that a prefill uses and the cache that it displaces.
+	prefillWeight = 18
+	// stallWeight is below 1 because some requests in flight end before the prefill runs.
+	stallWeight = 0.75
+	// The weight of recent work rises from the first value by the second, until requests find
+	// busyBatch others on their rank. A high weight in an idle fleet would fill its slow ranks.
+	idleRecentWeight, busyRecentWeight, busyBatch = 0.1, 2.5, 12
 	// recentWindow is the decay constant of recent work, in requests per candidate.
 	recentWindow = 16
 )
 
-// Load is the work booked on one engine rank. The zero value is idle.
-type Load struct {
-	requests int
-	tokens   int
-	queued   int // the part of tokens whose prefill is known to be unfinished
-	recent   float64
-	credited int // scratch of credits.apply; 0 outside it
-}
-
-// Work is the part of a Load that routers share.
-type Work struct {
-	Requests int `json:"requests"`
-	Tokens   int `json:"tokens"`
-	Queued   int `json:"queued"`
-}
-
-// Work returns the work in flight.
-func (l *Load) Work() Work { return Work{l.requests, l.tokens, l.queued} }
-
-// Plus returns w + x.
-func (w Work) Plus(x Work) Work {
-	return Work{w.Requests + x.Requests, w.Tokens + x.Tokens, w.Queued + x.Queued}
-}
-
-// Minus returns w - x.
-func (w Work) Minus(x Work) Work { return w.Plus(Work{-x.Requests, -x.Tokens, -x.Queued}) }
-
 // Candidate is an engine rank that can serve a request.
 type Candidate struct {
-	Load   *Load
-	Peers  Work   // of the other routers
-	Cached int    // leading prompt tokens that it is not charged for
-	ID     uint64 // affinity.RankID
+	Load    *Load
+	Cached  int    // leading prompt tokens that it is not charged for
+	ID      uint64 // affinity.RankID
+	Awaited int32  // the part of Cached that its requests in flight are still to deliver; set by Discount
 
-	indexed int // Cached as the caller gave it
-	awaited int // the part of Cached that its requests in flight are still to deliver
+	indexed int32 // Cached as the caller gave it
 }
 
-func (c *Candidate) requests() int { return c.Load.requests + c.Peers.Requests }
+// Ledger records the requests of one router. The zero value is empty.
+type Ledger struct {
+	credits    credits
+	popularity popularity
+	fleet      speed   // of a rank without history
+	commonMiss average // of the predicted durations, as a logarithm
+	output     average // tokens of a response
+	batch      float64 // running mean of the requests in flight that a request finds on its rank
+	turn       uint32  // selects the candidate to age, as a fraction of 1<<32
+}
 
 // Cheapest returns the index of the cheapest of at least one candidate. Among equals it takes
-// the first from position start, cyclically.
-func Cheapest(promptTokens int, candidates []Candidate, start uint64) int {
-	best, lowest, first := -1, 0.0, int(start%uint64(len(candidates)))
+// the first from position start, cyclically. It changes nothing.
+func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, start uint64) int {
+	best, lowest, first := 0, math.Inf(1), int(start%uint64(len(candidates)))
+	fleetToken, fleetPass := l.fleet.seconds()
+	seconds, output, length := now.Seconds(), l.meanOutput(), float64(p.Tokens)/contextPerPass
+	if p.MaxOutput > 0 {
+		output = min(output, float64(p.MaxOutput))
+	}
+	busy := min(l.batch/busyBatch, 1)
+	recentWeight := idleRecentWeight + busyRecentWeight*busy*busy
+	cached, work := -1, 0.0 // most candidates have the same score
 	for i := range candidates {
 		c := &candidates[i]
-		tokens, queued := c.Load.tokens+c.Peers.Tokens, c.Load.queued+c.Peers.Queued
-		// Waiting for a prefix that the request needs anyway costs nothing.
-		cost := float64(max(promptTokens-c.Cached, 0)) + queueWeight*float64(max(queued-c.awaited, 0)) +
-			inFlightWeight*float64(tokens) + requestCost*float64(c.requests()) + recentWeight*c.Load.recent
-		if best < 0 || cost < lowest || cost == lowest && best < first && first <= i {
+		if c.Cached != cached {
+			cached, work = c.Cached, prefillWork(c.Cached, p.Tokens)
+		}
+		k := c.Load
+		n, token, emptyPass := float64(k.requests), fleetToken*float64(1+k.slowerPrefill), fleetPass*float64(1+k.slowerDecode)
+		cost := token * (work*(prefillWeight+stallWeight*n) + recentWeight*float64(k.recent))
+		if cost+output*emptyPass > lowest { // the other terms can only add to it
+			continue
+		}
+		pass := emptyPass*(1+float64(k.context)*(1.0/contextPerPass)) + token*n
+		wait := k.backlog(seconds, token)
+		if c.Awaited > 0 { // waiting for a prefix that the request needs anyway costs nothing
+			wait = max(wait-token*prefillWork(cached-int(c.Awaited), cached), 0)
+		}
+		if k.slots.confidence > 0 {
+			wait += k.slots.wait(n, l.meanOutput()*pass)
+		}
+		cost += waitWeight*wait + output*(pass+n*(emptyPass*length+token))
+		if cost < lowest || cost == lowest && best < first && first <= i {
 			best, lowest = i, cost
 		}
 	}
@@ -97,75 +109,31 @@ func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
 	}
 	choice := affinity.Choice{Key: p.Conversation}
 	for i := range candidates {
-		choice.Offer(i, candidates[i].ID, candidates[i].requests())
+		choice.Offer(i, candidates[i].ID, int(candidates[i].Load.requests))
 	}
 	return choice.Best()
-}
-
-// Ledger records the requests of one router. The zero value is empty.
-type Ledger struct {
-	credits    credits
-	popularity popularity
-}
-
-// Booking is a request in flight. End it with exactly one call of Finish or Refund.
-type Booking struct {
-	Index    int // of the chosen candidate
-	load     *Load
-	tokens   int
-	queued   int
-	credited []uint64 // checkpoints
 }
 
 // Book chooses among at least one candidate and books the request in the same step, so that
 // concurrent requests see each other. Cached is the index's score; Book overwrites it. Now
 // is any monotonic time.
 func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Booking {
-	longest := 0
-	decay := 1 - 1/float64(recentWindow*len(candidates))
-	for i := range candidates {
-		c := &candidates[i]
-		c.indexed, longest = c.Cached, max(longest, c.Cached)
-		c.Load.recent *= decay
-	}
-	l.credits.expire(now)
-	l.credits.apply(p, candidates)
-	l.popularity.apply(p, candidates)
+	start := l.Discount(now, p, candidates)
 	i, atHome := Home(p, candidates)
 	if !atHome {
-		i = Cheapest(p.Tokens, candidates, p.hashBeyond(longest))
+		i = l.Cheapest(now, p, candidates, start)
 	}
-	b := Booking{Index: i, load: candidates[i].Load, tokens: max(p.Tokens-candidates[i].Cached, 0)}
-	b.credited = l.credits.grant(b.load, p.checkpoints[min(candidates[i].indexed/stride, len(p.checkpoints)):])
-	if p.Streamed {
-		b.queued = b.tokens
-		b.load.queued += b.queued
-	}
-	b.load.requests++
-	b.load.tokens += b.tokens
-	b.load.recent += float64(b.tokens + 1) // a fully cached request still breaks ties
-	return b
+	return l.Assign(now, p, candidates, i)
 }
 
-// FirstToken records that the request's prefill is over.
-func (l *Ledger) FirstToken(b *Booking) {
-	b.load.queued -= b.queued
-	b.queued = 0
-}
-
-// Finish ends a request that the engine may have computed.
-func (l *Ledger) Finish(now time.Duration, b Booking) {
-	l.FirstToken(&b)
-	b.load.requests--
-	b.load.tokens -= b.tokens
-	l.credits.revokeAt(now+eventDelay, b.load, b.credited)
-}
-
-// Refund ends a request that the engine did not compute. It leaves no load and no credit.
-func (l *Ledger) Refund(b Booking) {
-	l.FirstToken(&b)
-	b.load.requests--
-	b.load.tokens -= b.tokens
-	b.load.recent = max(b.load.recent-float64(b.tokens+1), 0)
-	l.credits.revoke(b.load, b.credited)
+// Discount is the first step of Book. It raises each candidate's Cached by its credits and by
+// popular prefixes, and returns the start for Cheapest.
+func (l *Ledger) Discount(now time.Duration, p *Prompt, candidates []Candidate) (start uint64) {
+	// Steps of the golden ratio reach every candidate evenly, even if several models take turns.
+	l.turn += 0x9e3779b9
+	candidates[uint64(l.turn)*uint64(len(candidates))>>32].Load.age()
+	l.credits.expire(now)
+	longest := l.credits.apply(p, candidates)
+	l.popularity.apply(p, candidates)
+	return p.hashBeyond(longest)
 }

@@ -58,6 +58,7 @@ func (f *fleet) serve(tokens []uint32) int {
 
 func TestOverlapWinsUntilLoadOutweighsIt(t *testing.T) {
 	f := newFleet(2)
+	f.output.value = 1700 // the longer the responses, the more each request in flight costs
 	var got []int
 	for range 5 {
 		got = append(got, f.Book(0, &Prompt{Tokens: 1010}, []Candidate{{Load: &f.loads[0]}, {Load: &f.loads[1], Cached: 1000}}).Index)
@@ -156,7 +157,7 @@ func TestAPrefillInProgressOutweighsASmallOverlap(t *testing.T) {
 	long := f.Book(f.now, &Prompt{Tokens: 16000, Streamed: true}, []Candidate{{Load: &f.loads[home]}})
 	waiting := f.book(f.extend(history, 10))
 	f.Refund(waiting)
-	f.FirstToken(&long)
+	f.FirstToken(f.now, &long)
 	if after := f.book(f.extend(history, 10)); waiting.Index == home || after.Index != home {
 		t.Errorf("home %d: engine %d during the prefill, %d after it", home, waiting.Index, after.Index)
 	}
@@ -178,7 +179,7 @@ func TestReplicasAgreeOnANewPromptAndSpreadDifferentOnes(t *testing.T) {
 
 func TestCreditEnds(t *testing.T) {
 	f := newFleet(1)
-	tokens := f.extend(nil, 10*stride)
+	tokens := f.extend(nil, 10*Stride)
 	credit := func() int {
 		c := []Candidate{{Load: &f.loads[0]}}
 		f.credits.expire(f.now)
@@ -200,7 +201,7 @@ func TestCreditEnds(t *testing.T) {
 
 func TestEndingEveryBookingEmptiesTheLedger(t *testing.T) {
 	f := newFleet(5)
-	shared := f.extend(nil, 400*stride)
+	shared := f.extend(nil, 400*Stride)
 	var open []Booking
 	for range 1000 {
 		open = append(open, f.book(f.extend(shared[:f.random.IntN(len(shared))], f.random.IntN(1000))))
@@ -217,7 +218,7 @@ func TestEndingEveryBookingEmptiesTheLedger(t *testing.T) {
 	}
 	f.credits.expire(f.now + eventDelay)
 	for e, l := range f.loads {
-		if l.requests != 0 || l.tokens != 0 || l.queued != 0 {
+		if l.Work() != (Work{}) || l.requests != 0 || l.prefillEnd != 0 {
 			t.Errorf("engine %d: %+v", e, l)
 		}
 	}

@@ -35,7 +35,7 @@ type prefix struct {
 // apply counts the request. If it begins a new branch of a popular prefix with too few
 // holders, every candidate is treated as a holder.
 func (t *popularity) apply(p *Prompt, candidates []Candidate) {
-	if p.tokens == nil {
+	if p.hashAfter == nil {
 		return
 	}
 	if t.prefixes == nil {
@@ -43,35 +43,41 @@ func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 	}
 	t.clock++
 	window := float64(recentWindow * len(candidates))
-	depth, fork := 0, prefix{} // the longest known prefix
+	depth, fork := 0, prefix{}         // the longest known prefix
+	seen, decay := t.clock, float32(1) // neighbors were mostly seen together
 	for i, checkpoint := range p.checkpoints {
-		x, known := t.prefixes.Get(checkpoint)
-		x.uses = x.uses*float32(math.Exp(-float64(t.clock-x.seen)/window)) + 1
-		x.seen = t.clock
+		x, known := prefix{}, false
+		if depth == i { // the extensions of an unknown prefix are unknown
+			x, known = t.prefixes.Get(checkpoint)
+		}
+		if known && x.seen != seen {
+			seen, decay = x.seen, float32(math.Exp(-float64(t.clock-x.seen)/window))
+		}
+		x.uses, x.seen = x.uses*decay+1, t.clock
 		t.prefixes.Put(checkpoint, x)
-		if known && depth == i {
+		if known {
 			depth, fork = i+1, x
 		}
 	}
 	if depth > 0 {
-		holders, least, busy := holdersOf(depth*stride, candidates)
+		holders, least, busy := holdersOf(depth*Stride, candidates)
 		if branches(p, depth, fork, busy) {
 			fork.branches = min(fork.branches+1, minBranches)
 			t.prefixes.Put(p.checkpoints[depth-1], fork)
 			if holders > 0 && fork.branches == minBranches && fork.uses > float32(usesPerHolder*holders) {
 				for i := range candidates {
-					candidates[i].Cached = max(candidates[i].Cached, min(least, (depth+1)*stride))
+					candidates[i].Cached = max(candidates[i].Cached, min(least, (depth+1)*Stride))
 				}
 			}
 		}
 	}
 	if n := len(p.checkpoints); n > 0 {
 		last, _ := t.prefixes.Get(p.checkpoints[n-1])
-		last.tailLength = uint16(p.Tokens - n*stride)
+		last.tailLength = uint16(p.Tokens - n*Stride)
 		last.tailHash = p.hashAfter(n, int(last.tailLength)-templateTail)
 		t.prefixes.Put(p.checkpoints[n-1], last)
 	}
-	p.tokens = nil
+	p.hashAfter = nil
 }
 
 // holdersOf returns how many candidates hold a prefix, the lowest score among them, and
@@ -81,8 +87,8 @@ func holdersOf(tokens int, candidates []Candidate) (n, least int, busy bool) {
 	for i := range candidates {
 		c := &candidates[i]
 		// The index scores whole blocks, and never the prompt's last token.
-		if c.Cached > tokens-stride {
-			n, least, busy = n+1, min(least, c.Cached), busy && c.requests() > 0
+		if c.Cached > tokens-Stride {
+			n, least, busy = n+1, min(least, c.Cached), busy && c.Load.requests > 0
 		}
 	}
 	return n, least, busy
@@ -91,7 +97,7 @@ func holdersOf(tokens int, candidates []Candidate) (n, least int, busy bool) {
 // branches reports whether p is independent of the last request that ended after fork. The
 // next turn of a conversation is not. A repeated prompt is, while its holders are busy.
 func branches(p *Prompt, depth int, fork prefix, busy bool) bool {
-	rest, tail := p.Tokens-depth*stride, int(fork.tailLength)
+	rest, tail := p.Tokens-depth*Stride, int(fork.tailLength)
 	switch {
 	case rest < tail || p.hashAfter(depth, tail-templateTail) != fork.tailHash:
 		return true

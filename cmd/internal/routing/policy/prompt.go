@@ -3,8 +3,8 @@ package policy
 import "github.com/kvcluster/kvcluster/indexer/blockhash"
 
 const (
-	// stride is the distance between two checkpoints, in tokens.
-	stride = 128
+	// Stride is the distance between two checkpoints, in tokens.
+	Stride = 128
 	// templateTail is how many final tokens of a chat prompt may differ in the next turn's
 	// history, because templates render the generation prompt differently there.
 	templateTail = 8
@@ -17,30 +17,35 @@ type Prompt struct {
 	Streamed bool
 	// Conversation is the affinity key of a request without scores; 0 = none.
 	Conversation uint64
+	// MaxOutput is the request's limit on output tokens; 0 = none.
+	MaxOutput int
 
-	checkpoints []uint64 // element i names the first (i+1) × stride tokens
-	tokens      []uint32 // nil once counted in the popularity, which a retry must not raise
+	checkpoints []uint64                  // element i names the first (i+1) × Stride tokens
+	hashAfter   func(depth, n int) uint64 // nil once counted in the popularity, which a retry must not raise
 }
 
 // NewPrompt describes tokens in a namespace: a hash of everything else that separates caches.
 func NewPrompt(tokens []uint32, namespace uint64) *Prompt {
-	locals := blockhash.AppendTokens(nil, tokens, stride, namespace)
-	return &Prompt{Tokens: len(tokens), checkpoints: blockhash.AppendSequence(nil, locals), tokens: tokens}
+	locals := blockhash.AppendTokens(nil, tokens, Stride, namespace)
+	return NewHashedPrompt(len(tokens), blockhash.AppendSequence(nil, locals), func(depth, n int) uint64 {
+		if n <= 0 {
+			return 0
+		}
+		var one [1]uint64
+		return blockhash.AppendTokens(one[:0], tokens[depth*Stride:][:n], n, blockhash.Seed)[0]
+	})
 }
 
-// hashAfter hashes n tokens after the first depth checkpoints.
-func (p *Prompt) hashAfter(depth, n int) uint64 {
-	if n <= 0 {
-		return 0
-	}
-	var one [1]uint64
-	return blockhash.AppendTokens(one[:0], p.tokens[depth*stride:][:n], n, blockhash.Seed)[0]
+// NewHashedPrompt describes a prompt by one hash for each multiple of Stride tokens. hashAfter
+// hashes the n tokens after the first depth checkpoints, and returns 0 unless n is positive.
+func NewHashedPrompt(tokens int, checkpoints []uint64, hashAfter func(depth, n int) uint64) *Prompt {
+	return &Prompt{Tokens: tokens, checkpoints: checkpoints, hashAfter: hashAfter}
 }
 
 // hashBeyond breaks ties by the first tokens that no candidate holds. Replicas then agree on
 // the same new prompt, and do not all send different ones to the first candidate.
 func (p *Prompt) hashBeyond(cached int) uint64 {
-	if i := cached / stride; i < len(p.checkpoints) {
+	if i := cached / Stride; i < len(p.checkpoints) {
 		return p.checkpoints[i]
 	}
 	return 0

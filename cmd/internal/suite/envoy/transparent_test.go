@@ -76,7 +76,7 @@ func (f *frontEnd) dial(text string) net.Conn {
 	return routingtest.Dial(f.T, f.url, text)
 }
 
-func (f *frontEnd) checkNobodyIsBlamed() {
+func (f *frontEnd) checkNoEngineIsBlamed() {
 	f.Helper()
 	eventually(f.T, "no bookings", func() bool { return gauge(f.T, f.monitoring+"/metrics", "kvcluster_proxy_requests_in_flight") == 0 })
 	_, page := get(f.T, f.monitoring+"/metrics")
@@ -104,7 +104,7 @@ func TestFrontEndsAreTransparent(t *testing.T) {
 			if res, text := f.request("POST /v1/completions", routingtest.Compress("zstd", tokenPrompt), "X-Body-Compressed", "zstd"); res.Header.Get("X-Kvcluster-Predicted-Tokens") != "4" {
 				t.Errorf("zstd: %d %v %s", res.StatusCode, res.Header, text)
 			}
-			f.checkNobodyIsBlamed()
+			f.checkNoEngineIsBlamed()
 		})
 	}
 }
@@ -143,7 +143,7 @@ func TestCatchAllRoutePublishesNothingWithoutTheKey(t *testing.T) {
 	if res, text := f.request("GET /healthz", "", "Authorization", ""); text != "gateway" {
 		t.Errorf("the gateway's own route: %d %s", res.StatusCode, text)
 	}
-	f.checkNobodyIsBlamed()
+	f.checkNoEngineIsBlamed()
 }
 
 func (f *frontEnd) checkWebSocket() {
@@ -179,7 +179,7 @@ func TestResponseOfAnEarlierFilterPasses(t *testing.T) {
 	}
 }
 
-func TestGatewaysOwnErrorsBlameNobody(t *testing.T) {
+func TestGatewaysOwnErrorsBlameNoEngine(t *testing.T) {
 	for name, c := range map[string]struct {
 		edit   func(*Config)
 		status int
@@ -213,7 +213,7 @@ func TestGatewaysOwnErrorsBlameNobody(t *testing.T) {
 				}
 			}
 			first.Close()
-			f.checkNobodyIsBlamed()
+			f.checkNoEngineIsBlamed()
 		})
 	}
 }

@@ -1,0 +1,109 @@
+package policy
+
+import "time"
+
+// Booking is a request in flight. End it with exactly one call of Complete, Finish or Refund.
+type Booking struct {
+	Index    int // of the chosen candidate
+	load     *Load
+	share    Work     // its part of the load
+	credited []uint64 // checkpoints
+
+	streamed, decoding bool
+	work, ahead        float64 // its prefill, and the backlog that it found; see prefillWork
+	arrivals           int     // Load.arrivals, including it
+	workMark           float64 // Load.work, including it
+	// The start of the phase under way: the booking, or the first token of a stream.
+	since             time.Duration
+	requests, context float64 // of the rank at that time
+}
+
+// Assign is the last step of Book. It books the request on candidate i.
+func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i int) Booking {
+	c := &candidates[i]
+	k := c.Load
+	token, _ := l.seconds(k)
+	b := Booking{
+		Index: i, load: k, share: Work{Requests: 1, Tokens: max(p.Tokens-c.Cached, 0), Context: p.Tokens}, streamed: p.Streamed,
+		work: prefillWork(int(c.indexed+c.Awaited), p.Tokens), ahead: max(k.prefillEnd-now.Seconds(), 0) / token,
+		credited: l.credits.grant(k, p.checkpoints[min(int(c.indexed)/Stride, len(p.checkpoints)):]),
+	}
+	if p.Streamed {
+		b.share.Queued = b.share.Tokens
+	}
+	l.batch += (float64(k.requests) - l.batch) / fleetMemory
+	k.add(b.share)
+	l.enqueue(now, k, b.work)
+	k.arrivals++
+	k.recent += float32(b.share.Tokens + 1) // a fully cached request still breaks ties
+	b.arrivals, b.workMark = k.arrivals, k.work
+	b.beginPhase(now)
+	return b
+}
+
+func (b *Booking) beginPhase(now time.Duration) {
+	b.since, b.requests, b.context = now, float64(b.load.requests), float64(b.load.context)
+}
+
+// later returns the prefill work that reached the rank after the request.
+func (b *Booking) later() float64 { return max(b.load.work-b.workMark, 0) }
+
+// FirstToken records the first output of a stream, and learns from its delay.
+func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
+	if !b.streamed || b.decoding {
+		return
+	}
+	k := b.load
+	token, _ := l.seconds(k)
+	if !l.waitedForSlot(now, b) {
+		l.learn(k, now-b.since, b.ahead+b.work, firstTokenPasses*(1+b.context/contextPerPass))
+	}
+	k.prefillEnd = now.Seconds() + token*b.later() // engines prefill in order of arrival
+	k.add(Work{Queued: -b.share.Queued})
+	b.share.Queued, b.decoding = 0, true
+	b.beginPhase(now)
+}
+
+// Complete ends a request whose whole response has arrived, and learns from its duration.
+// outputTokens is 0 if the response did not tell.
+func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
+	if k := b.load; outputTokens > 0 {
+		token, _ := l.seconds(k)
+		passes := float64(outputTokens)
+		work := max(b.later()-max(k.prefillEnd-now.Seconds(), 0)/token, 0) // the prefills that stalled it
+		if b.decoding {
+			passes--
+		} else {
+			work += b.ahead + b.work
+		}
+		requests, context := (b.requests+float64(k.requests))/2, (b.context+float64(k.context))/2
+		if passes > 0 {
+			l.learn(k, now-b.since, work+passes*requests, passes*(1+context/contextPerPass))
+		}
+		l.output.add(min(float64(outputTokens), 16*l.meanOutput()), outputMemory)
+	}
+	l.Finish(now, b)
+}
+
+// Finish ends a request that the engine may have computed.
+func (l *Ledger) Finish(now time.Duration, b Booking) {
+	k := b.load
+	if !b.decoding {
+		token, _ := l.seconds(k)
+		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*(b.ahead+b.later()))
+	}
+	k.lastFinish = now
+	k.add(Work{}.Minus(b.share))
+	l.credits.revokeAt(now+eventDelay, k, b.credited)
+}
+
+// Refund ends a request that the engine did not compute. It leaves no load and no credit.
+func (l *Ledger) Refund(b Booking) {
+	k := b.load
+	token, _ := l.seconds(k)
+	k.prefillEnd -= token * b.work
+	k.arrivals, k.work = k.arrivals-1, k.work-b.work
+	k.recent = max(k.recent-float32(b.share.Tokens+1), 0)
+	k.add(Work{}.Minus(b.share))
+	l.credits.revoke(k, b.credited)
+}

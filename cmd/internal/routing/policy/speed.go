@@ -1,0 +1,131 @@
+package policy
+
+import (
+	"cmp"
+	"math"
+	"time"
+)
+
+// The assumed shape of an engine's timing. Only its two scales, token and pass, are learned:
+//
+//	prefill = token × prefillWork
+//	a pass  = pass × (1 + context / contextPerPass) + token × requests
+const (
+	initialToken, initialPass = 50e-6, 10e-3 // seconds
+	// attentionTokens is the position at which a prompt token costs twice as much as the first.
+	attentionTokens = 60_000
+	// contextPerPass is the context of a batch that doubles the duration of a pass.
+	contextPerPass = 400_000
+	// firstTokenPasses covers the pass under way at a request's arrival, and its own.
+	firstTokenPasses = 1.5
+	initialOutput    = 256 // tokens
+)
+
+const (
+	// timingNoise keeps the network and the API server from counting as engine speed, in seconds.
+	timingNoise = 0.05
+	// maxError bounds the influence of one sample, such as a slow client's, to a factor of two.
+	maxError = math.Ln2
+	// The memories are the numbers of samples that an estimate averages over.
+	fleetMemory, rankMemory, outputMemory = 64, 24, 256
+	// noiseBand is the logarithm of the factor, about 1.5, from which a difference between ranks counts in full.
+	noiseBand = 0.4
+	// rankPrior is the number of samples for which a new rank is believed to be as fast as the fleet.
+	rankPrior = 3
+	// The bounds of the estimates: about 1,000 times the initial values, and 20 times the fleet's.
+	maxFleetLog, maxRankLog = 7, 3
+	// A rank's estimates drift back to the fleet's at these rates per call of age. The second
+	// applies after staleAfter calls without a sample, so that a rank which was slow gets another try.
+	driftRate, staleRate, staleAfter = 1.0 / 512, 1.0 / 32, 16
+)
+
+// prefillWork returns the cost of the prompt positions from..to-1, in tokens at position 0.
+func prefillWork(from, to int) float64 {
+	return float64(max(to-from, 0)) * (1 + float64(from+to)*(0.5/attentionTokens))
+}
+
+// estimate is the logarithm of a factor on a duration.
+type estimate struct {
+	log      float64
+	evidence float64 // samples, each weighted by how much it depended on this factor
+}
+
+// correct takes one step of a running regression. The factor caused a share of the predicted
+// duration, and the logarithm of actual over predicted was miss.
+func (e *estimate) correct(share, miss, prior, memory, bound float64) {
+	if math.Abs(miss) < maxError { // an estimate that is far off keeps its long steps
+		e.evidence = min(e.evidence+share*share, memory)
+	}
+	e.log = min(max(e.log+share*miss/(e.evidence+prior), -bound), bound)
+}
+
+// excess returns the factor minus 1. It suppresses differences within noiseBand, so that equal
+// ranks stay equal.
+func (e *estimate) excess() float32 {
+	x := e.log / noiseBand
+	return float32(math.Expm1(e.log * min(x*x*x*x, 1)))
+}
+
+type speed struct{ prefill, decode estimate }
+
+// seconds returns the fleet's token and pass.
+func (s *speed) seconds() (token, pass float64) {
+	return initialToken * math.Exp(s.prefill.log), initialPass * math.Exp(s.decode.log)
+}
+
+// seconds returns the best estimate of a rank's token and pass.
+func (l *Ledger) seconds(k *Load) (token, pass float64) {
+	token, pass = l.fleet.seconds()
+	return token * math.Exp(k.speed.prefill.log), pass * math.Exp(k.speed.decode.log)
+}
+
+// learn takes the sample elapsed = token × work + pass × passes. It corrects the fleet's speed and
+// the rank's own factors. A first token mostly corrects token and
+// the rest of a stream mostly pass; a response that is not streamed corrects both.
+func (l *Ledger) learn(k *Load, elapsed time.Duration, work, passes float64) {
+	token, pass := l.seconds(k)
+	predicted := token*work + pass*passes + timingNoise
+	prefill, decode := token*work/predicted, pass*passes/predicted
+	miss := min(max(math.Log((elapsed.Seconds()+timingNoise)/predicted), -maxError), maxError)
+	l.fleet.prefill.correct(prefill, miss, 1, fleetMemory, maxFleetLog)
+	l.fleet.decode.correct(decode, miss, 1, fleetMemory, maxFleetLog)
+	// An error that all ranks share must not set them apart from a rank without samples.
+	miss -= l.commonMiss.add(miss, fleetMemory)
+	k.speed.prefill.correct(prefill, miss, rankPrior, rankMemory, maxRankLog)
+	k.speed.decode.correct(decode, miss, rankPrior, rankMemory, maxRankLog)
+	k.unsampled = 0
+	k.slowerPrefill, k.slowerDecode = k.speed.prefill.excess(), k.speed.decode.excess()
+}
+
+// ageSpeed moves the rank's estimates toward the fleet's.
+func (k *Load) ageSpeed() {
+	if k.speed == (speed{}) {
+		return
+	}
+	keep := 1 - driftRate
+	if k.unsampled++; k.unsampled > staleAfter {
+		keep = 1 - staleRate
+	}
+	for _, e := range []*estimate{&k.speed.prefill, &k.speed.decode} {
+		e.log, e.evidence = fade(e.log, keep), fade(e.evidence, keep)
+	}
+	k.slowerPrefill, k.slowerDecode = k.speed.prefill.excess(), k.speed.decode.excess()
+}
+
+// Forget drops what was learned about a rank, because another engine now serves it.
+func (k *Load) Forget() {
+	k.speed, k.slots, k.slowerPrefill, k.slowerDecode = speed{}, slots{}, 0, 0
+}
+
+// average is a running mean.
+type average struct{ value, samples float64 }
+
+// add returns the new mean over about the last memory samples.
+func (a *average) add(x, memory float64) float64 {
+	a.samples = min(a.samples+1, memory)
+	a.value += (x - a.value) / a.samples
+	return a.value
+}
+
+// meanOutput returns the expected length of a response, in tokens.
+func (l *Ledger) meanOutput() float64 { return cmp.Or(l.output.value, initialOutput) }
