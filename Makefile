@@ -160,10 +160,27 @@ test-readme: build ## the README's commands as typed, with a mock vLLM, in a net
 	$(GO) test -tags ondemand -c -o bin/readme.test ./cmd/kvcluster
 	cd cmd/kvcluster && $(IN_NAMESPACE) ../../bin/readme.test -test.run '^TestReadmeCommands$$'
 
+ROUTERS_ARGS ?= --workloads $(if $(wildcard $(TRACES)/conversation_trace.jsonl),conversation,generated) --setups four \
+	--routers round-robin,proxy,envoy,smg-sticky,vllm-router-kv --requests 600 --repeat 3 --parallel 2
 bench-routers: build $(ENVOY) ## the proxy and the picker beside smg and vllm-router, in a network namespace; ROUTERS_ARGS selects cases; chart in bench-out/
 	@deploy/setup.sh namespaces && deploy/venv.sh bin/.routers smg==1.13.0 vllm-router==0.1.17
-	$(IN_NAMESPACE) $(BIN) bench routers --out bench-out \
-		$(if $(wildcard $(TRACES)/conversation_trace.jsonl),--traces $(TRACES),--workloads generated --workloads agents) $(ROUTERS_ARGS)
+	$(IN_NAMESPACE) $(BIN) bench routers --out bench-out --traces $(TRACES) $(ROUTERS_ARGS)
+
+.PHONY: bench-goodput bench-inference-sim
+bench-goodput: build ## each routing policy's highest load within latency targets, on simulated engines; GOODPUT_ARGS selects cases; chart in bench-out/
+	$(BIN) bench goodput --traces $(TRACES) --out bench-out $(GOODPUT_ARGS)
+
+INFERENCE_SIM_MODULE := github.com/llm-d/llm-d-inference-sim@v0.10.2
+INFERENCE_SIM        := bin/llm-d-inference-sim
+# It is built in its own module, whose go.sum pins the dependencies.
+$(INFERENCE_SIM):
+	cd / && $(GO) mod download $(INFERENCE_SIM_MODULE)
+	$(GO) build -C "$$($(GO) env GOMODCACHE)/$(INFERENCE_SIM_MODULE)" -o $(abspath $@) ./cmd/llm-d-inference-sim
+
+bench-inference-sim: build $(INFERENCE_SIM) ## the proxy and least requests in front of llm-d-inference-sim, in a network namespace; BASELINE adds another kvcluster binary
+	@deploy/setup.sh namespaces
+	$(GO) test -tags ondemand -c -o bin/inferencesim.test ./cmd/internal/suite/inferencesim
+	$(IN_NAMESPACE) bin/inferencesim.test -test.v -simulator $(INFERENCE_SIM) -kvcluster $(BIN) $(addprefix -baseline ,$(BASELINE))
 
 .PHONY: demo-model-vllm demo-model-sglang
 demo-model: build ## SmolLM2 on two CPU servers of each of ENGINES, through the proxy and by round robin (installs 13 GB, needs 10 GB of memory)

@@ -1,0 +1,212 @@
+// Package goodput finds the highest load at which a routing policy keeps its latency targets. It
+// simulates engines (package enginemodel) in virtual time, so its results are a model's, and
+// depend only on the seeds.
+//
+// kvcluster runs as the real package policy (replicas.go), and its rivals as their published
+// formulas (formulas.go).
+package goodput
+
+import (
+	"context"
+	"log/slog"
+	"math"
+	"math/rand/v2"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// timelyShare of the requests must meet both targets.
+	timelyShare = 0.9
+	// The search brackets the goodput between two loads loadStep apart, and interpolates. It
+	// covers maxSteps in each direction, a factor of about 2,500.
+	loadStep, maxSteps = 1.05, 160
+	// hopeless is the share of late requests at which a simulation of the search stops.
+	hopeless = 0.25
+	// lightLoad is a share of the previous version's goodput.
+	lightLoad = 0.2
+)
+
+// curveLoads are the chart's loads, as shares of the best goodput.
+var curveLoads = []float64{0.2, 0.4, 0.6, 0.75, 0.9, 1, 1.1}
+
+// Config describes a benchmark: each policy on each workload, at each scale, with each seed.
+type Config struct {
+	Workloads []Workload
+	Policies  []Policy
+	Replicas  []int
+	Scales    []float64 // see enginemodel.Hardware.Slower
+	Seeds     []uint64
+	Targets   Targets
+	Curves    bool // also measure latency against load, at the first scale and seed
+	Parallel  int
+	Log       *slog.Logger
+}
+
+// Case holds the results of one workload at one scale.
+type Case struct {
+	Workload  string   `json:"workload"`
+	Generated bool     `json:"generated"`
+	Scale     float64  `json:"scale"`
+	Results   []Result `json:"results"`
+}
+
+// Result is the outcome of one policy with one number of replicas.
+type Result struct {
+	Policy   Policy    `json:"policy"`
+	Replicas int       `json:"replicas"` // 0 for a formula, whose result holds for any number
+	Goodputs []float64 `json:"goodputs"` // sessions a second, by seed
+	// Light and Busy are means over the seeds, at lightLoad of the previous version's goodput and at
+	// all of it. Only both versions of kvcluster have them, at the first scale.
+	Light *Point  `json:"light,omitempty"`
+	Busy  *Point  `json:"busy,omitempty"`
+	Curve []Point `json:"curve,omitempty"`
+}
+
+// Point describes one load. The percentiles are of the time to first token, in seconds.
+type Point struct {
+	Load   float64 `json:"load"`
+	Timely float64 `json:"timely"`
+	Reuse  float64 `json:"reuse"`
+	P50    float64 `json:"p50"`
+	P90    float64 `json:"p90"`
+	P99    float64 `json:"p99"`
+}
+
+func (r Result) goodput() (mean float64) {
+	for _, g := range r.Goodputs {
+		mean += g / float64(len(r.Goodputs))
+	}
+	return mean
+}
+
+// Run measures every case.
+func Run(ctx context.Context, cfg Config) (Report, error) {
+	cases := make([][]Case, len(cfg.Workloads))
+	var running errgroup.Group
+	running.SetLimit(cfg.Parallel)
+	for i, w := range cfg.Workloads {
+		running.Go(func() error {
+			b := bench{Config: cfg, ctx: ctx, workload: w}
+			for _, seed := range cfg.Seeds {
+				b.scripts = append(b.scripts, w.script(seed))
+			}
+			for n, scale := range cfg.Scales {
+				cfg.Log.Info("simulating", "workload", w.Name, "scale", scale)
+				b.scale = scale
+				cases[i] = append(cases[i], b.measure(n == 0))
+			}
+			return ctx.Err()
+		})
+	}
+	err := running.Wait()
+	return slices.Concat(cases...), err
+}
+
+// bench measures one workload at one scale.
+type bench struct {
+	Config
+	ctx      context.Context
+	workload Workload
+	scripts  []*script // by seed
+	scale    float64
+}
+
+func (b *bench) measure(withLatency bool) Case {
+	c := Case{Workload: b.workload.Name, Generated: b.workload.Generated, Scale: b.scale}
+	for _, p := range b.Policies {
+		replicas, step := []int{0}, 0
+		if p.replicated() {
+			replicas = b.Replicas
+		}
+		for _, n := range replicas {
+			r := Result{Policy: p, Replicas: n, Goodputs: make([]float64, len(b.Seeds))}
+			for seed := range b.Seeds {
+				r.Goodputs[seed], step = search(b.workload.guess/b.scale, step, func(load float64) float64 {
+					if b.ctx.Err() != nil {
+						return 0
+					}
+					return b.simulate(r, seed, load, hopeless).timely
+				})
+			}
+			c.Results = append(c.Results, r)
+		}
+	}
+	if withLatency && b.ctx.Err() == nil {
+		b.measureLatency(&c)
+	}
+	return c
+}
+
+func (b *bench) measureLatency(c *Case) {
+	best := 0.0
+	for _, r := range c.Results {
+		best = max(best, r.goodput())
+	}
+	for i := range c.Results {
+		r := &c.Results[i]
+		if previous := c.find(Previous, r.Replicas); r.Policy.replicated() && previous != nil && previous.goodput() > 0 {
+			r.Light, r.Busy = new(b.point(*r, len(b.Seeds), lightLoad*previous.goodput())), new(b.point(*r, len(b.Seeds), previous.goodput()))
+		}
+		if b.Curves && best > 0 && (r.Replicas == 0 || r.Replicas == b.Replicas[0]) {
+			for _, share := range curveLoads {
+				r.Curve = append(r.Curve, b.point(*r, 1, share*best))
+			}
+		}
+	}
+}
+
+// point returns the means over the first seeds.
+func (b *bench) point(r Result, seeds int, load float64) Point {
+	p, n := Point{Load: load}, float64(seeds)
+	for seed := 0; seed < seeds && b.ctx.Err() == nil; seed++ {
+		o := b.simulate(r, seed, load, 1)
+		p.Timely, p.Reuse = p.Timely+o.timely/n, p.Reuse+float64(o.cached)/float64(o.prompt)/n
+		p.P50, p.P90, p.P99 = p.P50+o.firstToken(50)/n, p.P90+o.firstToken(90)/n, p.P99+o.firstToken(99)/n
+	}
+	return p
+}
+
+func (b *bench) simulate(r Result, seed int, load, giveUp float64) outcome {
+	s := &simulation{script: b.scripts[seed], targets: b.Targets, streamed: b.workload.Streamed}
+	for _, h := range b.workload.Fleet {
+		s.fleet = append(s.fleet, h.Slower(b.scale))
+	}
+	if random := rand.New(rand.NewPCG(b.Seeds[seed], 2)); r.Policy.replicated() {
+		s.router = newReplicas(s, r.Replicas, r.Policy == Previous, random)
+	} else {
+		s.router = newFormula(s, r.Policy, random)
+	}
+	return s.run(load, giveUp)
+}
+
+// search returns the load at which timely falls below timelyShare, and the step just below it. Step
+// k is the load base × loadStep^k. It begins at step from, and returns 0 if no load is low enough.
+func search(base float64, from int, timely func(load float64) float64) (goodput float64, step int) {
+	load := func(step float64) float64 { return base * math.Pow(loadStep, step) }
+	low, high := -maxSteps-1, maxSteps+1 // the highest step that passed, and the lowest that failed
+	var atLow, atHigh float64
+	for step, tries := from, 0; high-low > 1; tries++ {
+		if share := timely(load(float64(step))); share >= timelyShare {
+			low, atLow = step, share
+		} else {
+			high, atHigh = step, share
+		}
+		switch stride := 1 << max(tries-1, 0); {
+		case high > maxSteps:
+			step = min(low+stride, maxSteps)
+		case low < -maxSteps:
+			step = max(high-stride, -maxSteps)
+		default:
+			step = low + (high-low)/2
+		}
+	}
+	switch {
+	case low < -maxSteps:
+		return 0, high
+	case high > maxSteps:
+		return load(maxSteps), low
+	}
+	return load(float64(low) + (atLow-timelyShare)/(atLow-atHigh)), low
+}

@@ -1,0 +1,143 @@
+package goodput
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+)
+
+// peerDelay is how long a replica's load takes to reach the others: one batch and the network.
+const peerDelay = 2 * time.Millisecond
+
+// router sees what a real one does: delayed scores, and the first token (of a stream) and the end
+// of its requests.
+type router interface {
+	route(now time.Duration, id int, scores []int32) (engine int)
+	firstToken(now time.Duration, id, engine int)
+	finish(now time.Duration, id, engine int)
+}
+
+// replicas runs package policy behind a load balancer that picks replicas at random. As in the
+// routing core, a replica reads its peers' updates just before its own events.
+type replicas struct {
+	requests []request
+	streamed bool
+	previous bool // decide by the cost function of version 0.3
+	balancer *rand.Rand
+
+	all        []replica
+	tickets    []ticket // by request
+	updates    []update // in order of time
+	candidates []policy.Candidate
+}
+
+type replica struct {
+	policy.Ledger
+	loads  []policy.Load
+	peers  []policy.Work // by engine
+	read   int           // updates
+	recent []float64     // by engine, for the cost function of version 0.3
+}
+
+type ticket struct {
+	replica *replica
+	booking policy.Booking
+}
+
+type update struct {
+	due    time.Duration
+	from   *replica
+	engine int
+	change policy.Work
+}
+
+func newReplicas(s *simulation, n int, previous bool, balancer *rand.Rand) *replicas {
+	engines := len(s.fleet)
+	r := &replicas{
+		requests: s.requests, streamed: s.streamed, previous: previous, balancer: balancer,
+		tickets: make([]ticket, len(s.requests)), candidates: make([]policy.Candidate, engines),
+	}
+	for range n {
+		r.all = append(r.all, replica{loads: make([]policy.Load, engines), peers: make([]policy.Work, engines), recent: make([]float64, engines)})
+	}
+	return r
+}
+
+// receive applies the updates that have arrived. Like the real stream, it shows only each rank's latest totals.
+func (r *replicas) receive(now time.Duration, to *replica) {
+	from := to.read
+	for ; to.read < len(r.updates) && r.updates[to.read].due <= now; to.read++ {
+		if u := &r.updates[to.read]; u.from != to {
+			to.peers[u.engine] = to.peers[u.engine].Plus(u.change)
+		}
+	}
+	for _, u := range r.updates[from:to.read] {
+		if u.from != to {
+			to.SetPeers(now, &to.loads[u.engine], to.peers[u.engine])
+		}
+	}
+}
+
+// change runs f, and publishes its effect on an engine's load.
+func (r *replicas) change(now time.Duration, at *replica, engine int, f func()) {
+	before := at.loads[engine].Work()
+	if f(); len(r.all) > 1 {
+		r.updates = append(r.updates, update{now + peerDelay, at, engine, at.loads[engine].Work().Minus(before)})
+	}
+}
+
+func (r *replicas) route(now time.Duration, id int, scores []int32) int {
+	at, blocks := &r.all[r.balancer.IntN(len(r.all))], r.requests[id].blocks
+	r.receive(now, at)
+	p := policy.NewHashedPrompt(r.requests[id].input, blocks, func(depth, n int) uint64 {
+		switch {
+		case n <= 0:
+			return 0
+		case depth < len(blocks):
+			return blocks[depth]
+		}
+		return uint64(id) + 1 // traces do not record a prompt's last tokens, so each has its own
+	})
+	p.Streamed = r.streamed
+	for i, score := range scores {
+		r.candidates[i] = policy.Candidate{Load: &at.loads[i], Cached: int(score)}
+	}
+	engine, start := 0, at.Discount(now, p, r.candidates)
+	if r.previous {
+		engine = at.choosePrevious(p.Tokens, r.candidates, start)
+	} else {
+		engine = at.Cheapest(now, p, r.candidates, start)
+	}
+	r.change(now, at, engine, func() { r.tickets[id] = ticket{at, at.Assign(now, p, r.candidates, engine)} })
+	return engine
+}
+
+func (r *replicas) firstToken(now time.Duration, id, engine int) {
+	t := &r.tickets[id]
+	r.receive(now, t.replica)
+	r.change(now, t.replica, engine, func() { t.replica.FirstToken(now, &t.booking) })
+}
+
+func (r *replicas) finish(now time.Duration, id, engine int) {
+	t := &r.tickets[id]
+	r.receive(now, t.replica)
+	r.change(now, t.replica, engine, func() { t.replica.Complete(now, t.booking, r.requests[id].output) })
+}
+
+// choosePrevious is the decision of version 0.3, whose cost is in tokens and has fixed weights.
+func (r *replica) choosePrevious(tokens int, candidates []policy.Candidate, start uint64) int {
+	best, lowest, n := -1, 0.0, len(candidates)
+	for offset := range n {
+		i := (int(start%uint64(n)) + offset) % n
+		c := candidates[i]
+		w := c.Load.Total()
+		r.recent[i] *= 1 - 1/float64(16*n)
+		cost := float64(max(tokens-c.Cached, 0)) + float64(max(w.Queued-int(c.Awaited), 0))*3/8 + float64(w.Tokens)/16 + 256*float64(w.Requests) + r.recent[i]/32
+		if best < 0 || cost < lowest {
+			best, lowest = i, cost
+		}
+	}
+	r.recent[best] += float64(max(tokens-candidates[best].Cached, 0) + 1)
+	return best
+}

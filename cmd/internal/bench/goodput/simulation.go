@@ -1,0 +1,200 @@
+package goodput
+
+import (
+	"container/heap"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/enginemodel"
+)
+
+const (
+	// indexDelay is the age of the scores at a decision: the engine's batching of events, ingest and the query.
+	indexDelay = 50 * time.Millisecond
+	// warmupDivisor makes the first fifth of the requests warm the caches without being judged.
+	warmupDivisor = 5
+)
+
+// Targets says when a request is timely. Both limits refer to the fleet's first engine when idle.
+type Targets struct {
+	// FirstToken is allowed beyond the prefill of the whole prompt. The later tokens get half of it.
+	FirstToken time.Duration
+	// Pace is how many times longer the later tokens may take on average.
+	Pace float64
+}
+
+// flight is the state of a request in one simulation.
+type flight struct {
+	arrival, firstToken time.Duration
+	engine              int
+	judged              bool
+	scores              []int32 // in tokens, between the index's response and the decision
+	lease               lease
+}
+
+// outcome summarizes the judged requests of a simulation.
+type outcome struct {
+	timely         float64         // their share
+	firstTokens    []time.Duration // sorted
+	prompt, cached int             // tokens
+}
+
+func (o outcome) firstToken(percentile int) float64 {
+	return o.firstTokens[(len(o.firstTokens)-1)*percentile/100].Seconds()
+}
+
+// simulation plays a script on a fleet behind a router, in virtual time.
+type simulation struct {
+	*script
+	fleet    []enginemodel.Hardware
+	targets  Targets
+	streamed bool
+	router   router
+
+	engines  []*engine
+	flights  []flight
+	upcoming arrivals
+	scored   []int // requests that await their decision, in order
+	spare    [][]int32
+	routed   int
+	late     int
+	outcome  outcome
+}
+
+// engine is the enginemodel.Host of one rank.
+type engine struct {
+	*enginemodel.Engine
+	s     *simulation
+	cache cache
+}
+
+// run starts load sessions a second. It stops early once more than giveUp of the requests are late.
+func (s *simulation) run(load, giveUp float64) outcome {
+	s.flights = make([]flight, len(s.requests))
+	for _, h := range s.fleet {
+		e := &engine{s: s, cache: newCache(s.segments, h.KVTokens)}
+		e.Engine = enginemodel.New(h, e)
+		s.engines = append(s.engines, e)
+	}
+	judged := float64(len(s.requests) - len(s.requests)/warmupDivisor)
+	start := func(session int) {
+		if session < len(s.sessions) {
+			heap.Push(&s.upcoming, arrival{seconds(s.sessions[session].at / load), s.sessions[session].first, session + 1})
+		}
+	}
+	for start(0); float64(s.late) <= giveUp*judged; {
+		first, query, decision := s.engines[0], enginemodel.Never, enginemodel.Never
+		for _, e := range s.engines {
+			if e.Next() < first.Next() {
+				first = e
+			}
+		}
+		if len(s.upcoming) > 0 {
+			query = s.upcoming[0].at
+		}
+		if len(s.scored) > 0 {
+			decision = s.flights[s.scored[0]].arrival
+		}
+		now := min(first.Next(), query, decision)
+		if now == enginemodel.Never {
+			break
+		}
+		switch now {
+		case first.Next():
+			first.Advance(now)
+		case decision:
+			s.route(now)
+		default:
+			a := heap.Pop(&s.upcoming).(arrival)
+			s.score(now, a.request)
+			if a.nextSession > 0 {
+				start(a.nextSession)
+			}
+		}
+	}
+	s.outcome.timely = 1 - float64(s.late)/judged
+	slices.Sort(s.outcome.firstTokens)
+	return s.outcome
+}
+
+// score reads the caches indexDelay before the request arrives, which models a lagging index.
+func (s *simulation) score(now time.Duration, id int) {
+	f := &s.flights[id]
+	if n := len(s.spare); n > 0 {
+		f.scores, s.spare = s.spare[n-1][:0], s.spare[:n-1]
+	}
+	for _, e := range s.engines {
+		f.scores = append(f.scores, e.cache.match(s.requests[id].path)*blockTokens)
+	}
+	f.arrival, s.scored = now+indexDelay, append(s.scored, id)
+}
+
+func (s *simulation) route(now time.Duration) {
+	id := s.scored[0]
+	f, r := &s.flights[id], &s.requests[id]
+	f.engine, f.judged = s.router.route(now, id, f.scores), s.routed >= len(s.requests)/warmupDivisor
+	s.scored, s.spare, s.routed = s.scored[1:], append(s.spare, f.scores), s.routed+1
+	s.engines[f.engine].Submit(now, id, r.input, r.output)
+}
+
+func (e *engine) Admit(id int) (cached int, ok bool) {
+	f, r := &e.s.flights[id], &e.s.requests[id]
+	f.lease, ok = e.cache.admit(r.path, int32((r.input+r.output)/blockTokens+1))
+	cached = int(f.lease.shared) * blockTokens
+	if ok && f.judged {
+		e.s.outcome.prompt += r.input
+		e.s.outcome.cached += cached
+	}
+	return cached, ok
+}
+
+func (e *engine) Scheduled(id, tokens int) {
+	r := &e.s.requests[id]
+	e.cache.store(r.path, &e.s.flights[id].lease, int32(min(tokens/blockTokens, len(r.blocks))))
+}
+
+func (e *engine) FirstToken(id int, now time.Duration) {
+	s := e.s
+	if s.flights[id].firstToken = now; s.streamed {
+		s.router.firstToken(now, id, s.flights[id].engine)
+	}
+}
+
+func (e *engine) Finished(id int, now time.Duration) {
+	s := e.s
+	f, r, h := &s.flights[id], &s.requests[id], &s.fleet[0]
+	e.cache.release(r.path, f.lease)
+	s.router.finish(now, id, f.engine)
+	if r.continued {
+		heap.Push(&s.upcoming, arrival{at: now + s.requests[id+1].think, request: id + 1})
+	}
+	if !f.judged {
+		return
+	}
+	wait, slack := f.firstToken-f.arrival, s.targets.FirstToken
+	s.outcome.firstTokens = append(s.outcome.firstTokens, wait)
+	if wait > slack+seconds(h.Prefill(0, r.input)) || now-f.firstToken > slack/2+seconds(s.targets.Pace*h.Decode(1, r.input)*float64(r.output)) {
+		s.late++
+	}
+}
+
+func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
+
+type arrival struct {
+	at          time.Duration
+	request     int
+	nextSession int // to schedule after a session's first request; otherwise 0
+}
+
+// arrivals is a heap by time.
+type arrivals []arrival
+
+func (a arrivals) Len() int           { return len(a) }
+func (a arrivals) Less(i, j int) bool { return a[i].at < a[j].at }
+func (a arrivals) Swap(i, j int)      { a[i], a[j] = a[j], a[i] }
+func (a *arrivals) Push(x any)        { *a = append(*a, x.(arrival)) }
+func (a *arrivals) Pop() any {
+	last := (*a)[len(*a)-1]
+	*a = (*a)[:len(*a)-1]
+	return last
+}
