@@ -143,7 +143,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 	if ctx.Err() != nil {
 		return nil, Errorf(http.StatusServiceUnavailable, "canceled", "the request was canceled")
 	}
-	r.prompt.Streamed = r.stream && !req.ResponseHidden
+	r.prompt.Streamed, r.prompt.Unscored = r.stream && !req.ResponseHidden, !r.scores.known()
 	c.metrics.decisions.WithLabelValues(r.basis).Inc()
 	c.metrics.routing.Observe(time.Since(began).Seconds())
 	return r, nil

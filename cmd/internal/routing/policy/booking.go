@@ -9,10 +9,10 @@ type Booking struct {
 	share    Work     // its part of the load
 	credited []uint64 // checkpoints
 
-	streamed, decoding bool
-	work, ahead        float64 // its prefill, and the backlog that it found; see prefillWork
-	arrivals           int     // Load.arrivals, including it
-	workMark           float64 // Load.work, including it
+	streamed, unscored, decoding bool
+	work, ahead                  float64 // its prefill, and the backlog that it found; see prefillWork
+	arrivals                     int     // Load.arrivals, including it
+	workMark                     float64 // Load.work, including it
 	// The start of the phase under way: the booking, or the first token of a stream.
 	since             time.Duration
 	requests, context float64 // of the rank at that time
@@ -24,7 +24,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	k := c.Load
 	token, _ := l.seconds(k)
 	b := Booking{
-		Index: i, load: k, share: Work{Requests: 1, Tokens: max(p.Tokens-c.Cached, 0), Context: p.Tokens}, streamed: p.Streamed,
+		Index: i, load: k, share: Work{Requests: 1, Tokens: max(p.Tokens-c.Cached, 0), Context: p.Tokens}, streamed: p.Streamed, unscored: p.Unscored,
 		work: prefillWork(int(c.indexed+c.Awaited), p.Tokens), ahead: max(k.prefillEnd-now.Seconds(), 0) / token,
 		credited: l.credits.grant(k, p.checkpoints[min(int(c.indexed)/Stride, len(p.checkpoints)):]),
 	}
@@ -55,7 +55,7 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 	}
 	k := b.load
 	token, _ := l.seconds(k)
-	if !l.waitedForSlot(now, b) {
+	if waited := l.waitedForSlot(now, b); !waited && !b.unscored {
 		l.learn(k, now-b.since, b.ahead+b.work, firstTokenPasses*(1+b.context/contextPerPass))
 	}
 	k.prefillEnd = now.Seconds() + token*b.later() // engines prefill in order of arrival
@@ -77,7 +77,7 @@ func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
 			work += b.ahead + b.work
 		}
 		requests, context := (b.requests+float64(k.requests))/2, (b.context+float64(k.context))/2
-		if passes > 0 {
+		if passes > 0 && (b.decoding || !b.unscored) {
 			l.learn(k, now-b.since, work+passes*requests, passes*(1+context/contextPerPass))
 		}
 		l.output.add(min(float64(outputTokens), 16*l.meanOutput()), outputMemory)
@@ -90,7 +90,7 @@ func (l *Ledger) Finish(now time.Duration, b Booking) {
 	k := b.load
 	if !b.decoding {
 		token, _ := l.seconds(k)
-		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*(b.ahead+b.later()))
+		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*b.later())
 	}
 	k.lastFinish = now
 	k.add(Work{}.Minus(b.share))

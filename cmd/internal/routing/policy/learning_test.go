@@ -126,3 +126,32 @@ func TestPrefillThatIsNotStreamedCountsUntilItIsDue(t *testing.T) {
 		t.Errorf("home %d: engine %d during the prefill, %d after it", home, during.Index, after.Index)
 	}
 }
+
+// The engine is far faster than assumed, and nothing corrects that.
+func TestBacklogStaysBoundedWithoutSamples(t *testing.T) {
+	f := newFleet(2)
+	own, shared := &f.loads[0], &f.loads[1]
+	book := func() Booking {
+		return f.Book(f.now, &Prompt{Tokens: 10_000, Unscored: true}, []Candidate{{Load: own}})
+	}
+	for previous := book(); f.now < time.Minute; f.now += 50 * time.Millisecond {
+		next := book()
+		f.Complete(f.now, previous, 1)
+		previous = next
+		f.SetPeers(f.now, shared, Work{Requests: 2, Tokens: 20_000})
+		f.SetPeers(f.now, shared, Work{Requests: 1, Tokens: 10_000})
+	}
+	for _, k := range []*Load{own, shared} {
+		if backlog := k.backlog(f.now.Seconds(), initialToken); backlog > 1 || f.fleet != (speed{}) {
+			t.Errorf("%.1f s of backlog for one request, and speed %+v", backlog, f.fleet)
+		}
+	}
+}
+
+func TestNewPeerBringsNoBacklogOfFinishedPrefills(t *testing.T) {
+	f := newFleet(1)
+	f.SetPeers(0, &f.loads[0], Work{Requests: 30, Tokens: 300_000, Queued: 2000, Context: 400_000})
+	if backlog := f.loads[0].backlog(0, initialToken); backlog < 0.1 || backlog > 1 {
+		t.Errorf("%.2f s of backlog", backlog)
+	}
+}

@@ -5,8 +5,13 @@ import (
 	"time"
 )
 
-// overdueShare of a prefill still counts after its first token was due.
-const overdueShare = 0.25
+const (
+	// overdueShare of a prefill still counts after its first token was due.
+	overdueShare = 0.25
+	// More than maxBurst requests at once on an idle rank are the totals of a peer that has just
+	// connected. Most of their prefills are over.
+	maxBurst = 4
+)
 
 // Work is the part of a Load that routers share.
 type Work struct {
@@ -82,7 +87,11 @@ func fade(x, keep float64) float64 {
 func (l *Ledger) SetPeers(now time.Duration, k *Load, peers Work) {
 	peers.Context = max(peers.Context, peers.Tokens)
 	change := peers.Minus(k.peers)
-	if tokens := max(change.Tokens, change.Queued); tokens > 0 {
+	tokens := max(change.Tokens, change.Queued)
+	if k.peers.Requests == 0 && change.Requests > maxBurst {
+		tokens = change.Queued
+	}
+	if tokens > 0 {
 		end := max(change.Context, tokens)
 		l.enqueue(now, k, prefillWork(end-tokens, end))
 	}
@@ -91,8 +100,13 @@ func (l *Ledger) SetPeers(now time.Duration, k *Load, peers Work) {
 	}
 	k.peers, k.arrivals = peers, k.arrivals+max(change.Requests, 0)
 	k.add(Work{})
-	if change.Queued < 0 && k.queued == 0 {
+	switch {
+	case k.queued > 0:
+	case change.Queued < 0:
 		k.prefillEnd = min(k.prefillEnd, now.Seconds())
+	case change.Requests < 0: // without first tokens, only this bounds the error of a speed that is too low
+		token, _ := l.seconds(k)
+		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*prefillWork(0, k.Total().Context))
 	}
 }
 
