@@ -11,7 +11,7 @@ import (
 const (
 	// indexDelay is the age of the scores at a decision: the engine's batching of events, ingest and the query.
 	indexDelay = 50 * time.Millisecond
-	// warmupDivisor makes the first fifth of the requests warm the caches without being judged.
+	// warmupDivisor makes the first fifth of the requests warm the caches without being counted.
 	warmupDivisor = 5
 )
 
@@ -27,12 +27,12 @@ type Targets struct {
 type flight struct {
 	arrival, firstToken time.Duration
 	engine              int
-	judged              bool
+	counted             bool
 	scores              []int32 // in tokens, between the index's response and the decision
 	lease               lease
 }
 
-// outcome summarizes the judged requests of a simulation.
+// outcome summarizes the counted requests of a simulation.
 type outcome struct {
 	timely         float64         // their share
 	firstTokens    []time.Duration // sorted
@@ -76,13 +76,13 @@ func (s *simulation) run(load, giveUp float64) outcome {
 		e.Engine = enginemodel.New(h, e)
 		s.engines = append(s.engines, e)
 	}
-	judged := float64(len(s.requests) - len(s.requests)/warmupDivisor)
+	counted := float64(len(s.requests) - len(s.requests)/warmupDivisor)
 	start := func(session int) {
 		if session < len(s.sessions) {
 			heap.Push(&s.upcoming, arrival{seconds(s.sessions[session].at / load), s.sessions[session].first, session + 1})
 		}
 	}
-	for start(0); float64(s.late) <= giveUp*judged; {
+	for start(0); float64(s.late) <= giveUp*counted; {
 		first, query, decision := s.engines[0], enginemodel.Never, enginemodel.Never
 		for _, e := range s.engines {
 			if e.Next() < first.Next() {
@@ -112,7 +112,7 @@ func (s *simulation) run(load, giveUp float64) outcome {
 			}
 		}
 	}
-	s.outcome.timely = 1 - float64(s.late)/judged
+	s.outcome.timely = 1 - float64(s.late)/counted
 	slices.Sort(s.outcome.firstTokens)
 	return s.outcome
 }
@@ -132,7 +132,7 @@ func (s *simulation) score(now time.Duration, id int) {
 func (s *simulation) route(now time.Duration) {
 	id := s.scored[0]
 	f, r := &s.flights[id], &s.requests[id]
-	f.engine, f.judged = s.router.route(now, id, f.scores), s.routed >= len(s.requests)/warmupDivisor
+	f.engine, f.counted = s.router.route(now, id, f.scores), s.routed >= len(s.requests)/warmupDivisor
 	s.scored, s.spare, s.routed = s.scored[1:], append(s.spare, f.scores), s.routed+1
 	s.engines[f.engine].Submit(now, id, r.input, r.output)
 }
@@ -141,7 +141,7 @@ func (e *engine) Admit(id int) (cached int, ok bool) {
 	f, r := &e.s.flights[id], &e.s.requests[id]
 	f.lease, ok = e.cache.admit(r.path, int32((r.input+r.output)/blockTokens+1))
 	cached = int(f.lease.shared) * blockTokens
-	if ok && f.judged {
+	if ok && f.counted {
 		e.s.outcome.prompt += r.input
 		e.s.outcome.cached += cached
 	}
@@ -168,7 +168,7 @@ func (e *engine) Finished(id int, now time.Duration) {
 	if r.continued {
 		heap.Push(&s.upcoming, arrival{at: now + s.requests[id+1].think, request: id + 1})
 	}
-	if !f.judged {
+	if !f.counted {
 		return
 	}
 	wait, slack := f.firstToken-f.arrival, s.targets.FirstToken

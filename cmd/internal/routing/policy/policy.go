@@ -26,7 +26,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/affinity"
 )
 
-// The weights were tuned for goodput with `kvcluster bench goodput --seeds 101,102,103`.
+// The weights were tuned on seeds 101 to 103 of `kvcluster bench goodput`.
 const (
 	// waitWeight values a second before the first token above one spread over the later tokens.
 	waitWeight = 5
