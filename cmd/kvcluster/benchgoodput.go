@@ -43,7 +43,7 @@ when idle), context (tokens of KV cache read a second), memory (tokens), slots a
 Examples:
   kvcluster bench goodput --traces traces --out bench-out
   kvcluster bench goodput --workloads few-slots --seeds 1 --scales 1,0.5,2
-  kvcluster bench goodput --trace mine.jsonl --fleet 6:dense --fleet 2:dense,prefill=9000,slots=32`
+  kvcluster bench goodput --trace conversation_trace.jsonl --fleet 6:dense --fleet 2:dense,slots=32`
 }
 
 // Run prints the comparison and checks the targets.
