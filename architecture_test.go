@@ -12,7 +12,7 @@ import (
 
 const module = "github.com/kvcluster/kvcluster/"
 
-// mayImport says which folders of this module each top-level folder may use besides
+// mayImport says which directories of this module each top-level directory may use besides
 // itself. Imports point one way: cmd -> router, cluster -> shard, indexer, transport.
 var mayImport = map[string][]string{
 	"indexer":   {},
@@ -26,7 +26,7 @@ var mayImport = map[string][]string{
 }
 
 // leaves may import nothing of the module but transport itself and what is internal to
-// it, although their folder may.
+// it, although their directory may.
 var leaves = []string{"transport", "transport/zmq", "transport/zmtp", "transport/memory"}
 
 type pkg struct {

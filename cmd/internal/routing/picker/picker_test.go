@@ -305,7 +305,7 @@ func TestServedEndpointMovesTheBooking(t *testing.T) {
 	r.await("requests_in_flight 0\n")
 }
 
-func TestErrorResponsesJudgeTheEngineAndRevealNothing(t *testing.T) {
+func TestErrorResponsesAffectHealthAndRevealNothing(t *testing.T) {
 	r := newRig(t)
 	r.a.Fail(routing.CompletionsPath, 500) // the test that follows repeated errors
 	for _, status := range []string{"401", "500", "502", "504"} {

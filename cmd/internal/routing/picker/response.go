@@ -74,7 +74,7 @@ func (x *exchange) responseBody(b *extprocv3.HttpBody) error {
 		chunk, x.replacement = x.replacement, nil
 	case x.attempt == nil:
 	case x.local:
-		x.attempt.End(judgeLocalReply(chunk))
+		x.attempt.End(classifyLocalReply(chunk))
 	default:
 		x.attempt.Observe(chunk)
 	}
@@ -94,7 +94,7 @@ var engineFaults = map[string]routing.Outcome{
 	"protocol error":            routing.Broken,
 }
 
-func judgeLocalReply(body []byte) (routing.Outcome, error) {
+func classifyLocalReply(body []byte) (routing.Outcome, error) {
 	_, text, _ := bytes.Cut(body, []byte("reset reason: "))
 	for reason, outcome := range engineFaults {
 		if bytes.HasPrefix(text, []byte(reason)) {

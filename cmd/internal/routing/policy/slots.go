@@ -56,7 +56,7 @@ func (s *slots) age() {
 	}
 }
 
-// waitedForSlot judges a first token, and updates the rank's slots. The request waited for a slot if
+// waitedForSlot classifies a first token, and updates the rank's slots. The request waited for a slot if
 // it was still without output, long after even an uncached prefill was due, when another finished.
 func (l *Ledger) waitedForSlot(now time.Duration, b *Booking) bool {
 	k := b.load

@@ -122,7 +122,7 @@ func TestFailuresInsideSuccessfulResponsesCount(t *testing.T) {
 	}
 }
 
-func TestClientErrorsAndCancellationsCountAgainstNobody(t *testing.T) {
+func TestClientErrorsAndCancellationsCountAgainstNoEngine(t *testing.T) {
 	r, engines, _ := newFleetRig(t)
 	for _, e := range engines {
 		e.Fail(chatPath, 400)

@@ -154,7 +154,7 @@ func TestBadRequests(t *testing.T) {
 		status     int
 		part       string
 	}{
-		{chatPath, `{"model":`, 200, "usage"}, // the engine judges it
+		{chatPath, `{"model":`, 200, "usage"}, // the engine validates it
 		{chatPath, `[]`, 200, "usage"},
 		{chatPath, `null`, 200, "usage"},                  // one base model needs no name
 		{chatPath, `{"model":"other:sql"}`, 200, "usage"}, // vLLM may load an adapter on first use
