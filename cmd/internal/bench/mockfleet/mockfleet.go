@@ -57,14 +57,16 @@ func (f *Fleet) add(cfg mockengine.Config, network transport.Network, onRequest 
 		return err
 	}
 	f.closers = append(f.closers, engine.Close)
+	var handler http.Handler = engine
 	if i := len(f.Engines); onRequest != nil {
+		handler = answerRankTests(engine)
 		engine.OnRequest = func(received time.Time) { onRequest(i, received) }
 	}
 	l, err := net.Listen("tcp", anyPort)
 	if err != nil {
 		return err
 	}
-	server := &http.Server{Handler: engine, ReadHeaderTimeout: startTimeout}
+	server := &http.Server{Handler: handler, ReadHeaderTimeout: startTimeout}
 	f.serving.Go(func() { _ = server.Serve(l) }) // returns when closed
 	f.Engines, f.URLs, f.closers = append(f.Engines, engine), append(f.URLs, "http://"+l.Addr().String()), append(f.closers, server.Close)
 	return nil
