@@ -1,0 +1,79 @@
+package api
+
+// Routing is the response of GET /routing: what the proxies and endpoint pickers have reported.
+// It is soft state. A node holds it in memory only, and it expires. All names and reasons in it
+// are text that a router supplied.
+type Routing struct {
+	RoutingSummary
+	// Engines has a row for each rank that had requests in the window or is out of service.
+	// The other ranks of Ranks are idle.
+	Engines []RoutedEngine `json:"engines"`
+	// History covers the last minutes in equal steps, oldest first. It omits steps without a report.
+	History     []RoutingSample `json:"history"`
+	StepSeconds uint64          `json:"step_seconds"`
+}
+
+// RoutingSummary is the part of Routing whose size does not depend on the number of workers.
+type RoutingSummary struct {
+	WindowSeconds uint64   `json:"window_seconds"` // the recent time that each Traffic covers
+	Routers       []Router `json:"routers"`
+	Total         Traffic  `json:"total"`
+	Ranks         int      `json:"ranks"`     // that the routers can send requests to, in service or not
+	RanksOut      int      `json:"ranks_out"` // out of service at one router or more, not counting drained ranks
+}
+
+// Router is one proxy or endpoint picker.
+type Router struct {
+	Name    string `json:"name"`
+	Kind    string `json:"kind"` // "proxy" or "picker"
+	Group   string `json:"routing_group"`
+	Version string `json:"version"`
+	AgeMs   uint64 `json:"age_ms"` // of its last report
+	// Vanished means that it stopped reporting without a shutdown.
+	Vanished bool `json:"vanished,omitempty"`
+	Ranks    int  `json:"ranks"`
+	RanksOut int  `json:"ranks_out"`
+	Traffic
+}
+
+// RoutedEngine is one rank, summed over the routers.
+type RoutedEngine struct {
+	Instance string `json:"instance_id"`
+	Rank     uint32 `json:"rank"`
+	Group    string `json:"routing_group"`
+	Traffic
+	// Out is why it receives no requests: unreachable, probe, errors, stalled, refusing, stream or draining.
+	Out string `json:"out,omitempty"`
+	// OutDetail is the error behind Out, and OutAt counts the routers that report it as out.
+	OutDetail string `json:"out_detail,omitempty"`
+	OutAt     int    `json:"out_at_routers,omitempty"`
+}
+
+// Traffic describes the requests that ended in a period, and the load at its end.
+type Traffic struct {
+	Requests uint64 `json:"requests"`
+	Errors   uint64 `json:"errors"` // the part of Requests that failed or was refused
+	InFlight uint64 `json:"in_flight"`
+
+	// The predicted hit rate is PredictedTokens over PromptTokens. Both count successful requests.
+	PromptTokens    uint64 `json:"prompt_tokens"`
+	PredictedTokens uint64 `json:"predicted_cached_tokens"`
+	// The reported hit rate is ReportedTokens over ReportedPromptTokens. Both count only the
+	// responses in which the engine stated its cached tokens.
+	ReportedPromptTokens uint64 `json:"reported_prompt_tokens"`
+	ReportedTokens       uint64 `json:"reported_cached_tokens"`
+
+	// The time to first token of streamed responses, estimated from a histogram; 0 without any.
+	FirstTokenP50Ms float64 `json:"first_token_p50_ms,omitempty"`
+	FirstTokenP90Ms float64 `json:"first_token_p90_ms,omitempty"`
+}
+
+// RoutingSample is the traffic of all routers in one step of Routing.History.
+type RoutingSample struct {
+	AgeSeconds uint64 `json:"age_seconds"` // of the step's end
+	Traffic
+	Ranks    int `json:"ranks"`
+	RanksOut int `json:"ranks_out"`
+	// BusiestInFlight is the highest number of requests in flight on one rank.
+	BusiestInFlight uint64 `json:"busiest_in_flight"`
+}
