@@ -201,6 +201,7 @@ func Measure(ctx context.Context, c Config) (*Report, error) {
 	}
 	r.FirstIDs, r.LargestIDs = work.FirstIDs()
 	runs := make([]map[string][]float64, len(c.Nodes))
+	notes := make([][]string, len(c.Nodes))
 	for i := range runs {
 		runs[i] = map[string][]float64{}
 	}
@@ -214,6 +215,9 @@ func Measure(ctx context.Context, c Config) (*Report, error) {
 			}
 			if err != nil {
 				return nil, fmt.Errorf("%d nodes, repetition %d: %w", c.Nodes[i], rep+1, err)
+			}
+			if run.retries > 0 {
+				notes[i] = append(notes[i], fmt.Sprintf("repetition %d retried %d partial responses; the first lacked %s", rep+1, run.retries, run.missing))
 			}
 			figures := run.figures()
 			if n := c.Nodes[i]; n > 1 && !c.NoApart {
@@ -232,7 +236,7 @@ func Measure(ctx context.Context, c Config) (*Report, error) {
 	}
 	addCapacities(c.Nodes, runs)
 	for i, n := range c.Nodes {
-		s := Size{Nodes: n, Figures: map[string]report.Spread{}, Ratios: map[string]float64{}}
+		s := Size{Nodes: n, Figures: map[string]report.Spread{}, Ratios: map[string]float64{}, Notes: notes[i]}
 		for k, v := range runs[i] {
 			s.Figures[k] = report.NewSpread(v)
 			if first := report.NewSpread(runs[0][k]).Median; first > 0 {

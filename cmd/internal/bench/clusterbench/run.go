@@ -1,6 +1,7 @@
 package clusterbench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +34,7 @@ type clusterRun struct {
 	writtenStored, written         uint64 // blocks of the write phase: stored, and stored plus removed
 	digest                         uint64
 	queries, retries, stale        int
+	missing                        string          // what a partial response lacked
 	idle                           time.Duration   // CPU of all nodes in idleWindow
 	each                           []time.Duration // write phase: from the end of the warm-up until all is applied
 	write                          time.Duration   // sum
@@ -289,5 +291,6 @@ func (r *clusterRun) queryRound(ctx context.Context, w *workload.Work, nodes []*
 	q, err := harness.QueryAll(ctx, w, nodes, round)
 	r.retries += q.Retries
 	r.stale += q.Stale
+	r.missing = cmp.Or(r.missing, q.Missing)
 	return q.Digest, err
 }

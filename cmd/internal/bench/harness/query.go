@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -17,6 +18,8 @@ const (
 	queryClients = 64
 	// MaxTries limits the attempts for a query whose response is partial.
 	MaxTries = 10
+	// retryDelay doubles with each attempt. A node's backlog mark outlasts many immediate retries.
+	retryDelay = 10 * time.Millisecond
 )
 
 // QueryRound is the outcome of QueryAll.
@@ -24,6 +27,7 @@ type QueryRound struct {
 	Digest  uint64 // of all scores
 	Retries int    // queries repeated after a partial response
 	Stale   int    // responses marked stale
+	Missing string // what one of the partial responses lacked
 }
 
 // QueryAll sends every query once, concurrently, and checks the responses against the model. round
@@ -31,15 +35,20 @@ type QueryRound struct {
 func QueryAll(ctx context.Context, w *workload.Work, nodes []*Node, round int) (QueryRound, error) {
 	instances := make([]json.RawMessage, len(w.Queries))
 	var next, retries, stale atomic.Int64
+	var missing string // written by the first retry only
+	retried := func(a Response) {
+		if retries.Add(1) == 1 {
+			missing = fmt.Sprintf("%q", a.Missing)
+		}
+	}
 	g, ctx := errgroup.WithContext(ctx)
 	for range queryClients {
 		g.Go(func() error {
 			for i := next.Add(1) - 1; i < int64(len(instances)); i = next.Add(1) - 1 {
-				a, tried, err := queryUntilComplete(ctx, nodes, int(i)+round, w.Queries[i].Body)
+				a, err := queryUntilComplete(ctx, nodes, int(i)+round, w.Queries[i].Body, retried)
 				if err != nil {
 					return fmt.Errorf("query %d: %w", i, err)
 				}
-				retries.Add(int64(tried - 1))
 				if a.Stale {
 					stale.Add(1)
 				}
@@ -59,21 +68,28 @@ func QueryAll(ctx context.Context, w *workload.Work, nodes []*Node, round int) (
 		}
 		sum = 31*sum + digest
 	}
-	return QueryRound{Digest: sum, Retries: int(retries.Load()), Stale: int(stale.Load())}, nil
+	return QueryRound{Digest: sum, Retries: int(retries.Load()), Stale: int(stale.Load()), Missing: missing}, nil
 }
 
 // Response holds the fields of a query response that benchmarks check.
 type Response struct {
 	Instances      json.RawMessage
 	Partial, Stale bool
+	Missing        []string
 }
 
-func queryUntilComplete(ctx context.Context, nodes []*Node, i int, body json.RawMessage) (a Response, tried int, err error) {
-	for try := 1; try <= MaxTries; try++ {
-		a = Response{}
+func queryUntilComplete(ctx context.Context, nodes []*Node, i int, body json.RawMessage, retried func(Response)) (Response, error) {
+	for try := 1; ; try++ {
+		var a Response
 		if err := nodes[(i+try)%len(nodes)].HTTP.Post(ctx, "/query", body, &a); err != nil || !a.Partial {
-			return a, try, err
+			return a, err
+		}
+		if try == MaxTries {
+			return a, fmt.Errorf("%w: the response is still partial after %d attempts: it lacks %q", bench.ErrCluster, try, a.Missing)
+		}
+		retried(a)
+		if err := bench.Sleep(ctx, retryDelay<<(try-1)); err != nil {
+			return a, err
 		}
 	}
-	return a, MaxTries, fmt.Errorf("%w: the answer is partial at every attempt", bench.ErrCluster)
 }
