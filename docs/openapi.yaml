@@ -197,6 +197,30 @@ paths:
           description: Starting is returned until the node has joined its cluster
           content: {application/json: {schema: {anyOf: [{$ref: "#/components/schemas/Status"}, {$ref: "#/components/schemas/Starting"}]}}}
         default: {$ref: "#/components/responses/Error"}
+  /routing:
+    get:
+      operationId: routing
+      summary: What the proxies and pickers have reported
+      parameters:
+        - {name: engines, in: query, description: "Only the engines that are out, and no history", schema: {type: string, enum: [out]}}
+      responses:
+        "200":
+          description: The routers, their engines and the last minutes
+          content: {application/json: {schema: {$ref: "#/components/schemas/Routing"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /routing/report:
+    post:
+      operationId: report
+      summary: Report a router's traffic and health, every 2 s and in at most 4 MiB
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/RouterReport"}}}
+      responses:
+        "200":
+          description: Done
+          content: {application/json: {schema: {$ref: "#/components/schemas/Done"}}}
+        "429": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
   /metrics:
     get:
       operationId: metrics
@@ -790,6 +814,160 @@ components:
         backlogs: {type: array, items: {$ref: "#/components/schemas/Backlog"}, description: Of all nodes}
         problems: {type: array, items: {$ref: "#/components/schemas/Problem"}, description: Most severe first}
         query_latency: {$ref: "#/components/schemas/Latency"}
+        routing: {$ref: "#/components/schemas/RoutingSummary"}
+    Traffic:
+      type: object
+      description: The requests that ended in a period, and the load at its end
+      required: [requests, errors, in_flight]
+      properties:
+        requests: {type: integer}
+        errors: {type: integer, description: "Those that an engine failed or refused"}
+        in_flight: {type: integer}
+        prompt_tokens: {type: integer, description: "Of successful generations"}
+        predicted_cached_tokens: {type: integer}
+        reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
+        reported_cached_tokens: {type: integer}
+        first_token_p50_ms: {type: number, description: Of streamed responses}
+        first_token_p90_ms: {type: number}
+    RoutingSummary:
+      type: object
+      description: What the proxies and pickers have reported
+      required: [window_seconds, routers, total, ranks, ranks_out]
+      properties:
+        window_seconds: {type: integer, description: "The time that the traffic covers; at most 60"}
+        routers: {type: array, items: {$ref: "#/components/schemas/Router"}}
+        total: {$ref: "#/components/schemas/Traffic"}
+        ranks: {type: integer}
+        ranks_out: {type: integer, description: "At one router or more, not counting drained ranks"}
+        outages: {type: array, items: {$ref: "#/components/schemas/Outage"}}
+    Routing:
+      type: object
+      description: RoutingSummary with the engines and the history
+      required: [window_seconds, routers, total, ranks, ranks_out, engines, history, step_seconds]
+      properties:
+        window_seconds: {type: integer, description: "The time that the traffic covers; at most 60"}
+        routers: {type: array, items: {$ref: "#/components/schemas/Router"}}
+        total: {$ref: "#/components/schemas/Traffic"}
+        ranks: {type: integer}
+        ranks_out: {type: integer, description: "At one router or more, not counting drained ranks"}
+        outages: {type: array, items: {$ref: "#/components/schemas/Outage"}}
+        engines: {type: array, items: {$ref: "#/components/schemas/RoutedEngine"}, description: "Omits idle ranks that are in service and indexed"}
+        history: {type: array, items: {$ref: "#/components/schemas/RoutingSample"}, description: "The last 10 minutes, oldest first"}
+        step_seconds: {type: integer}
+    Router:
+      type: object
+      description: A proxy or picker, with its Traffic
+      required: [name, kind, routing_group, version, age_ms, ranks, ranks_out]
+      properties:
+        name: {type: string}
+        kind: {type: string, description: "proxy or picker"}
+        routing_group: {type: string}
+        version: {type: string}
+        age_ms: {type: integer, description: "Of its last report"}
+        vanished: {type: boolean, description: "It stopped reporting without a shutdown"}
+        ranks: {type: integer}
+        ranks_out: {type: integer}
+        requests: {type: integer}
+        errors: {type: integer, description: "Those that an engine failed or refused"}
+        in_flight: {type: integer}
+        prompt_tokens: {type: integer, description: "Of successful generations"}
+        predicted_cached_tokens: {type: integer}
+        reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
+        reported_cached_tokens: {type: integer}
+        first_token_p50_ms: {type: number, description: Of streamed responses}
+        first_token_p90_ms: {type: number}
+    RoutedEngine:
+      type: object
+      description: One rank, with its Traffic summed over the routers
+      required: [instance_id, rank, routing_group]
+      properties:
+        instance_id: {type: string}
+        rank: {type: integer}
+        routing_group: {type: string}
+        out: {type: string, description: "unreachable, probe, errors, stalled, refusing, stream or draining"}
+        out_detail: {type: string}
+        out_at_routers: {type: integer}
+        unindexed: {type: boolean, description: "It has no KV events and is not registered"}
+        requests: {type: integer}
+        errors: {type: integer, description: "Those that an engine failed or refused"}
+        in_flight: {type: integer}
+        prompt_tokens: {type: integer, description: "Of successful generations"}
+        predicted_cached_tokens: {type: integer}
+        reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
+        reported_cached_tokens: {type: integer}
+        first_token_p50_ms: {type: number, description: Of streamed responses}
+        first_token_p90_ms: {type: number}
+    Outage:
+      type: object
+      description: The ranks of one routing group that are out of service and not drained
+      required: [routing_group, ranks, ranks_out, routers, engines]
+      properties:
+        routing_group: {type: string}
+        ranks: {type: integer}
+        ranks_out: {type: integer}
+        routers: {type: integer}
+        all_out_at_routers: {type: integer, description: "Routers without a rank in service"}
+        engines: {type: array, items: {$ref: "#/components/schemas/RoutedEngine"}, description: "At most 8"}
+    RoutingSample:
+      type: object
+      description: The Traffic of all routers in one step
+      required: [age_seconds, ranks, ranks_out, busiest_in_flight]
+      properties:
+        age_seconds: {type: integer, description: "Of the step's end"}
+        ranks: {type: integer}
+        ranks_out: {type: integer}
+        busiest_in_flight: {type: integer, description: "On one rank"}
+        requests: {type: integer}
+        errors: {type: integer, description: "Those that an engine failed or refused"}
+        in_flight: {type: integer}
+        prompt_tokens: {type: integer, description: "Of successful generations"}
+        predicted_cached_tokens: {type: integer}
+        reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
+        reported_cached_tokens: {type: integer}
+        first_token_p50_ms: {type: number, description: Of streamed responses}
+        first_token_p90_ms: {type: number}
+    RouterReport:
+      type: object
+      description: Counts cover the time since the router's previous report. Text limits are in bytes.
+      required: [name, number]
+      properties:
+        name: {type: string, maxLength: 256}
+        kind: {type: string, maxLength: 256}
+        routing_group: {type: string, maxLength: 4096}
+        version: {type: string, maxLength: 256}
+        boot: {type: integer, description: "Identifies one run of the router"}
+        number: {type: integer, description: "Starts at 1; a report is ignored unless its number is the highest so far"}
+        final: {type: boolean, description: "The router is shutting down"}
+        ranks: {type: integer}
+        ranks_out: {type: integer}
+        ranks_drained: {type: integer}
+        engines: {type: array, items: {$ref: "#/components/schemas/EngineReport"}, description: "At most 16384"}
+        requests: {type: integer}
+        errors: {type: integer, description: "Those that an engine failed or refused"}
+        in_flight: {type: integer}
+        prompt_tokens: {type: integer, description: "Of successful generations"}
+        predicted_cached_tokens: {type: integer}
+        reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
+        reported_cached_tokens: {type: integer}
+        first_tokens: {type: array, maxItems: 32, items: {type: integer}, description: "Streamed responses by time to first token; bucket i ends at 4 * 2^(i/2) ms"}
+    EngineReport:
+      type: object
+      description: A rank that had traffic, has load, is out of service or is unindexed
+      required: [instance_id]
+      properties:
+        instance_id: {type: string, maxLength: 4096}
+        rank: {type: integer}
+        out: {type: string, maxLength: 256}
+        out_detail: {type: string, maxLength: 256}
+        unindexed: {type: boolean}
+        requests: {type: integer}
+        errors: {type: integer, description: "Those that an engine failed or refused"}
+        in_flight: {type: integer}
+        prompt_tokens: {type: integer, description: "Of successful generations"}
+        predicted_cached_tokens: {type: integer}
+        reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
+        reported_cached_tokens: {type: integer}
+        first_tokens: {type: array, maxItems: 32, items: {type: integer}, description: "Streamed responses by time to first token; bucket i ends at 4 * 2^(i/2) ms"}
     Backlog:
       type: object
       description: Engine events that a node has not applied within the staleness bound

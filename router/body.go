@@ -48,6 +48,8 @@ func bodyFormat(contentType string) int {
 	return formatOther
 }
 
+var errNotJSON = &plainError{http.StatusUnsupportedMediaType, "expected a request with `Content-Type: application/json`"}
+
 // parse reads the request body into c.req, using the fields that b accepts, and determines the dialect.
 // msgpack is true for the routes on which the Mooncake conductor accepts msgpack.
 func (c *call) parse(b body, msgpack bool) (*request, error) {
@@ -56,7 +58,7 @@ func (c *call) parse(b body, msgpack bool) (*request, error) {
 		c.w.Header()["Accept-Post"] = acceptPost
 	}
 	if format == formatOther || format == formatMsgpack && !msgpack || format == formatPacked && b.packed == 0 {
-		return nil, &plainError{http.StatusUnsupportedMediaType, "expected a request with `Content-Type: application/json`"}
+		return nil, errNotJSON
 	}
 	if err := c.readBody(); err != nil {
 		return nil, err

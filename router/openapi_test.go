@@ -75,7 +75,7 @@ func checkAgainstSpec(t testing.TB, r contract.Request, a contract.Answer) {
 // The contract does not cover what a node reports about itself.
 func TestOpenAPIAdminResponses(t *testing.T) {
 	f := setup(t, Config{})
-	for _, path := range []string{"/status", "/ready", "/members", "/shards", "/metrics", "/ui"} {
+	for _, path := range []string{"/status", "/routing", "/ready", "/members", "/shards", "/metrics", "/ui"} {
 		a := f.do("GET", path, "", "")
 		checkAgainstSpec(t, contract.Request{Method: "GET", Path: path}, contract.Answer{Status: a.status, Header: a.header, Body: a.body})
 	}

@@ -36,6 +36,7 @@ var roles = map[operation]role{
 	{"GET", "/dump"}:           roleQuery,
 	{"GET", "/peers"}:          roleQuery,
 	{"GET", "/status"}:         roleQuery,
+	{"GET", "/routing"}:        roleQuery,
 	{"GET", "/members"}:        roleQuery,
 	{"GET", "/shards"}:         roleQuery,
 	{"GET", "/replicas"}:       roleQuery,
@@ -47,6 +48,7 @@ var roles = map[operation]role{
 	{"POST", "/undrain"}:         roleRegister,
 	{"POST", "/register_peer"}:   roleRegister,
 	{"POST", "/deregister_peer"}: roleRegister,
+	{"POST", "/routing/report"}:  roleRegister, // a reader must not be able to forge problems
 
 	{"DELETE", "/members/{name}"}:     roleAdmin,
 	{"POST", "/members/{name}/leave"}: roleAdmin,

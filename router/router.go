@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/internal/reports"
 	"github.com/kvcluster/kvcluster/router/internal/ui"
 )
 
@@ -30,6 +32,7 @@ type Router struct {
 	peers   peerSet                   // listed by /peers
 	hints   atomic.Pointer[peerHints] // from a peer's dump; nil = none
 	shed    shedder                   // closes client connections while the node is impaired
+	reports *reports.Table            // of proxies and pickers
 	started time.Time
 	running sync.WaitGroup // requests in progress, and recoverFromPeers
 
@@ -54,6 +57,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	r := &Router{cfg: cfg, cluster: cluster, log: logger, routes: map[string]*route{}, started: time.Now()}
 	r.pool.init(cluster, cfg.MaxConcurrentQueries, cfg.QueueTimeout)
 	r.large = make(chan struct{}, cfg.MaxLargeBodies)
+	r.reports = newReportTable(cluster)
 	r.access = newAccessLog(cfg)
 	r.metrics = newMetrics(r)
 	r.guard = &guard{access: cfg.Access, log: logger}
@@ -84,6 +88,8 @@ func (r *Router) mount() {
 	add(route{path: "/drain", post: (*call).drain})
 	add(route{path: "/undrain", post: (*call).undrain})
 	add(route{path: "/workers", get: markStale((*call).workers)})
+	add(route{path: "/routing", get: (*call).routing})
+	add(route{path: "/routing/report", post: (*call).report, maxBody: api.MaxReportBody})
 	add(route{path: "/query", post: (*call).query, maxBody: MaxQueryBody})
 	add(route{path: "/query_by_hash", post: (*call).queryByHash, maxBody: MaxQueryBody})
 	add(route{path: "/explain", get: (*call).explainGet, post: (*call).explainPost, maxBody: MaxQueryBody})
@@ -112,5 +118,6 @@ func (r *Router) Handler() http.Handler { return http.HandlerFunc(r.serve) }
 // Close closes the searchers and the access log. No request may be running.
 func (r *Router) Close() error {
 	r.pool.close()
+	r.reports.Close()
 	return r.access.close()
 }

@@ -49,6 +49,7 @@ func (c *call) status() error {
 		Process:       describeProcess(&node),
 		Cluster:       describeCluster(&node.Cluster),
 		Backlogs:      r.describeBacklogs(),
+		Routing:       r.describeRouting(),
 		Queries:       r.metrics.latency("/query", "/query_by_hash"),
 	}
 	if out.Cluster == nil || out.Cluster.Protocol >= 9 {

@@ -126,9 +126,7 @@ func (m *Member) announceBacklogs(ctx context.Context) error {
 		}
 		for _, peer := range m.control.View().Members {
 			if peer.Name != m.cfg.Self.Name {
-				// The next notice replaces one that is lost, so the response is not awaited.
-				cancel := m.hub.Ask(peer.Name, methodBehind, noticeTTL, req, func([]byte, error) {})
-				time.AfterFunc(noticeTTL, func() { cancel(context.DeadlineExceeded) })
+				m.notify(peer.Name, methodBehind, req) // the next notice replaces one that is lost
 			}
 		}
 	}

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/control"
@@ -38,6 +39,20 @@ func (m *Member) Handle(method string, fn link.CallHandler) { m.hub.Handle(metho
 // Call makes an RPC to another node.
 func (m *Member) Call(ctx context.Context, peer, method string, req []byte) ([]byte, error) {
 	return m.hub.Call(ctx, peer, method, req)
+}
+
+// Notify sends a request to every other live member. It does not wait, and ignores the responses.
+func (m *Member) Notify(method string, req []byte) {
+	for _, peer := range m.control.View().Members {
+		if peer.Name != m.cfg.Self.Name && m.seemsAlive(peer.Name) {
+			m.notify(peer.Name, method, req)
+		}
+	}
+}
+
+func (m *Member) notify(peer, method string, req []byte) {
+	cancel := m.hub.Ask(peer, method, noticeTTL, req, func([]byte, error) {})
+	time.AfterFunc(noticeTTL, func() { cancel(context.DeadlineExceeded) })
 }
 
 // LogLag returns the number of log entries that this node knows of but has not applied.

@@ -38,7 +38,8 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 		d.cluster(s.Cluster, members)
 	}
 	d.backlogs(s.Backlogs)
-	d.workers(workers)
+	d.routing(s.Routing)
+	d.workers(workers, s.Routing)
 	slices.SortStableFunc(d, func(a, b Problem) int { return cmp.Compare(a.Severity, b.Severity) })
 	return d
 }
@@ -155,18 +156,21 @@ func warns(kind string) func(Listener) bool {
 	return func(l Listener) bool { return slices.Contains(l.WarningKinds, kind) }
 }
 
-func (d *diagnosis) workers(workers []Worker) {
+func (d *diagnosis) workers(workers []Worker, routing *RoutingSummary) {
 	for _, check := range workerChecks {
-		affected := 0
+		affected, explained := 0, 0
 		for _, w := range workers {
-			for _, l := range w.Listeners {
+			for rank, l := range w.Listeners {
 				if check.applies(l) {
 					affected++
+					if check.kind == "no_publisher" && routing.namesAsDown(&w, rank) {
+						explained++ // a stopped engine is one problem
+					}
 					break
 				}
 			}
 		}
-		if affected > 0 {
+		if affected > explained {
 			d.add(check.kind, check.severity, "%s %s (see kvcluster workers)", count(affected, "worker"), check.text)
 		}
 	}

@@ -5,8 +5,8 @@ package api
 // are text that a router supplied.
 type Routing struct {
 	RoutingSummary
-	// Engines has a row for each rank that had requests in the window or is out of service.
-	// The other ranks of Ranks are idle.
+	// Engines has a row for each rank that had requests in the window, is out of service or is
+	// unindexed. The other ranks of Ranks are idle.
 	Engines []RoutedEngine `json:"engines"`
 	// History covers the last minutes in equal steps, oldest first. It omits steps without a report.
 	History     []RoutingSample `json:"history"`
@@ -20,6 +20,19 @@ type RoutingSummary struct {
 	Total         Traffic  `json:"total"`
 	Ranks         int      `json:"ranks"`     // that the routers can send requests to, in service or not
 	RanksOut      int      `json:"ranks_out"` // out of service at one router or more, not counting drained ranks
+	// Outages has an entry for each routing group that contributes to RanksOut.
+	Outages []Outage `json:"outages,omitempty"`
+}
+
+// Outage describes the ranks of one routing group that are out of service and not drained.
+type Outage struct {
+	Group    string `json:"routing_group"`
+	Ranks    int    `json:"ranks"`
+	RanksOut int    `json:"ranks_out"`
+	Routers  int    `json:"routers"`                      // that report for this group
+	AllOutAt int    `json:"all_out_at_routers,omitempty"` // those that have no rank in service
+	// Engines holds the first few of those ranks. Those that are out for their stream come last.
+	Engines []RoutedEngine `json:"engines"`
 }
 
 // Router is one proxy or endpoint picker.
@@ -47,6 +60,8 @@ type RoutedEngine struct {
 	// OutDetail is the error behind Out, and OutAt counts the routers that report it as out.
 	OutDetail string `json:"out_detail,omitempty"`
 	OutAt     int    `json:"out_at_routers,omitempty"`
+	// Unindexed means that the routers serve the engine without a registration, as it has no KV events.
+	Unindexed bool `json:"unindexed,omitempty"`
 }
 
 // Traffic describes the requests that ended in a period, and the load at its end.

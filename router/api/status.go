@@ -42,6 +42,8 @@ type Status struct {
 	Backlogs      []Backlog      `json:"backlogs,omitempty"` // of all nodes
 	Problems      []Problem      `json:"problems"`           // most severe first
 	Queries       Latency        `json:"query_latency"`      // of /query and /query_by_hash
+
+	Routing *RoutingSummary `json:"routing,omitempty"` // nil without routers
 }
 
 // WorkerGate compares the registered workers with the number required for readiness.

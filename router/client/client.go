@@ -5,7 +5,7 @@
 // attempt; the context limits the whole call. After a partial or stale response, it also leaves
 // a node that is isolated from the cluster if another node is healthy.
 //
-// Query, QueryRanks, Workers, RoutingWorkers, Register, Unregister, Drain and Undrain are typed.
+// Query, QueryRanks, Workers, RoutingWorkers, Register, Unregister, Drain, Undrain, Routing and Report are typed.
 // Get, Post and Delete reach every other route.
 // NewWithOptions adds a bearer token and TLS settings.
 package client

@@ -179,6 +179,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			return err
 		}
 		r := router.New(cfg.Router, b, logger)
+		b.receiveReports(r)
 		r.RegisterMetrics(metric.Collector(m, g, dataDir, c.Keys), libraries)
 		return r.Serve(ctx, server)
 	})

@@ -1,0 +1,84 @@
+package api
+
+import (
+	"math"
+	"time"
+)
+
+// The limits of a RouterReport, in bytes unless they count rows.
+const (
+	MaxReportBody    = 4 << 20
+	MaxReportEngines = 16384
+	MaxReportText    = 256  // a router's name, kind and version, and why a rank is out
+	MaxReportID      = 4096 // a worker ID or a routing group, as in a registration
+)
+
+// ReportInterval is the time between two reports of a router.
+const ReportInterval = 2 * time.Second
+
+// The values of RoutedEngine.Out that have a meaning for a node. It shows any other as a fault.
+const (
+	OutDraining    = "draining" // no fault
+	OutStream      = "stream"   // the index itself reports the cause
+	OutUnreachable = "unreachable"
+	OutProbe       = "probe"
+)
+
+// RouterReport is the request of POST /routing/report. Its counts cover the time since the router's
+// previous report, so a lost report loses only its own counts. Everything else replaces the
+// previous report.
+type RouterReport struct {
+	Name    string `json:"name"`
+	Kind    string `json:"kind"`
+	Group   string `json:"routing_group"`
+	Version string `json:"version"`
+	// Boot identifies one run of the router, and Number orders its reports, starting at 1.
+	// A node ignores a report unless its Number is the highest so far.
+	Boot   uint64 `json:"boot"`
+	Number uint64 `json:"number"`
+	// Final means that the router is shutting down.
+	Final bool `json:"final,omitempty"`
+
+	Ranks        uint32 `json:"ranks"`
+	RanksOut     uint32 `json:"ranks_out,omitempty"` // not counting drained ranks
+	RanksDrained uint32 `json:"ranks_drained,omitempty"`
+	Counts              // of all ranks, including those that did not fit into Engines
+	// Engines omits the ranks that are idle and in service, unless they are unindexed.
+	Engines []EngineReport `json:"engines,omitempty"`
+}
+
+// EngineReport is one rank in a RouterReport.
+type EngineReport struct {
+	Instance string `json:"instance_id"`
+	Rank     uint32 `json:"rank,omitempty"`
+	Counts
+	Out       string `json:"out,omitempty"`
+	OutDetail string `json:"out_detail,omitempty"`
+	Unindexed bool   `json:"unindexed,omitempty"`
+}
+
+// Counts is Traffic in a form that can be summed.
+type Counts struct {
+	Requests             uint64 `json:"requests,omitempty"`
+	Errors               uint64 `json:"errors,omitempty"`
+	InFlight             uint64 `json:"in_flight,omitempty"`
+	PromptTokens         uint64 `json:"prompt_tokens,omitempty"`
+	PredictedTokens      uint64 `json:"predicted_cached_tokens,omitempty"`
+	ReportedPromptTokens uint64 `json:"reported_prompt_tokens,omitempty"`
+	ReportedTokens       uint64 `json:"reported_cached_tokens,omitempty"`
+	// FirstTokens counts streamed responses by FirstTokenBucket. Trailing zeros may be omitted.
+	FirstTokens []uint32 `json:"first_tokens,omitempty"`
+}
+
+// FirstTokenBuckets is the number of buckets of Counts.FirstTokens.
+const FirstTokenBuckets = 32
+
+// FirstTokenBoundMs returns the upper bound of a bucket: 4 ms, doubling every two buckets.
+// The last bucket also holds all longer times.
+func FirstTokenBoundMs(bucket float64) float64 { return 4 * math.Exp2(bucket/2) }
+
+// FirstTokenBucket returns the bucket of a time to first token.
+func FirstTokenBucket(d time.Duration) int {
+	ratio := d.Seconds() * 1000 / FirstTokenBoundMs(0)
+	return min(int(math.Ceil(2*math.Log2(max(ratio, 1)))), FirstTokenBuckets-1)
+}

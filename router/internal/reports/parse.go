@@ -1,0 +1,158 @@
+package reports
+
+import (
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/internal/wire"
+)
+
+// maxCount keeps every sum of counts far from overflow.
+const maxCount = 1 << 40
+
+// Parse decodes and validates a report. It stops at the first limit that the body exceeds, whereas
+// encoding/json would first allocate every row. It ignores unknown fields.
+func Parse(body []byte) (*api.RouterReport, error) {
+	r, p := &api.RouterReport{}, parser{wire.NewJSON(body)}
+	if err := p.object(func(key []byte) error { return p.reportField(r, key) }); err != nil {
+		return nil, err
+	}
+	switch {
+	case r.Name == "" || r.Number == 0:
+		return nil, errors.New("name and number are required")
+	case uint64(r.RanksOut)+uint64(r.RanksDrained) > uint64(r.Ranks):
+		return nil, fmt.Errorf("%d ranks out and %d drained exceed the %d ranks", r.RanksOut, r.RanksDrained, r.Ranks)
+	}
+	return r, errors.Join(checkCounts(&r.Counts), p.End())
+}
+
+func checkCounts(c *api.Counts) error {
+	if c.Errors > c.Requests || c.PredictedTokens > c.PromptTokens || c.ReportedTokens > c.ReportedPromptTokens {
+		return errors.New("errors exceed requests, or cached tokens exceed prompt tokens")
+	}
+	return nil
+}
+
+type parser struct{ *wire.JSON }
+
+// object skips null values, and adds the field's name to an error.
+func (p parser) object(field func(key []byte) error) error {
+	return p.Object(func(key []byte) error {
+		if p.Null() {
+			return nil
+		}
+		if err := field(key); err != nil {
+			return fmt.Errorf("%.40q: %w", key, err)
+		}
+		return nil
+	})
+}
+
+func (p parser) reportField(r *api.RouterReport, key []byte) (err error) {
+	switch string(key) {
+	case "name":
+		r.Name, err = p.text(api.MaxReportText)
+	case "kind":
+		r.Kind, err = p.text(api.MaxReportText)
+	case "routing_group":
+		r.Group, err = p.text(api.MaxReportID)
+	case "version":
+		r.Version, err = p.text(api.MaxReportText)
+	case "boot":
+		r.Boot, err = p.Uint(math.MaxUint64)
+	case "number":
+		r.Number, err = p.Uint(math.MaxUint64)
+	case "final":
+		r.Final, err = p.Bool()
+	case "ranks":
+		r.Ranks, err = p.uint32()
+	case "ranks_out":
+		r.RanksOut, err = p.uint32()
+	case "ranks_drained":
+		r.RanksDrained, err = p.uint32()
+	case "engines":
+		err = p.Array(func() error { return p.engine(r) })
+	default:
+		err = p.countsField(&r.Counts, key)
+	}
+	return err
+}
+
+func (p parser) engine(r *api.RouterReport) error {
+	if len(r.Engines) == api.MaxReportEngines {
+		return fmt.Errorf("more than %d rows", api.MaxReportEngines)
+	}
+	var e api.EngineReport
+	err := p.object(func(key []byte) (err error) {
+		switch string(key) {
+		case "instance_id":
+			e.Instance, err = p.text(api.MaxReportID)
+		case "rank":
+			e.Rank, err = p.uint32()
+		case "out":
+			e.Out, err = p.text(api.MaxReportText)
+		case "out_detail":
+			e.OutDetail, err = p.text(api.MaxReportText)
+		case "unindexed":
+			e.Unindexed, err = p.Bool()
+		default:
+			err = p.countsField(&e.Counts, key)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if e.Instance == "" {
+		return errors.New("instance_id is required")
+	}
+	r.Engines = append(r.Engines, e)
+	return checkCounts(&e.Counts)
+}
+
+func (p parser) countsField(c *api.Counts, key []byte) (err error) {
+	switch string(key) {
+	case "requests":
+		c.Requests, err = p.Uint(maxCount)
+	case "errors":
+		c.Errors, err = p.Uint(maxCount)
+	case "in_flight":
+		c.InFlight, err = p.Uint(maxCount)
+	case "prompt_tokens":
+		c.PromptTokens, err = p.Uint(maxCount)
+	case "predicted_cached_tokens":
+		c.PredictedTokens, err = p.Uint(maxCount)
+	case "reported_prompt_tokens":
+		c.ReportedPromptTokens, err = p.Uint(maxCount)
+	case "reported_cached_tokens":
+		c.ReportedTokens, err = p.Uint(maxCount)
+	case "first_tokens":
+		c.FirstTokens = make([]uint32, 0, api.FirstTokenBuckets)
+		err = p.Array(func() error {
+			if len(c.FirstTokens) == api.FirstTokenBuckets {
+				return fmt.Errorf("more than %d buckets", api.FirstTokenBuckets)
+			}
+			n, err := p.uint32()
+			c.FirstTokens = append(c.FirstTokens, n)
+			return err
+		})
+	default:
+		err = p.Skip()
+	}
+	return err
+}
+
+func (p parser) uint32() (uint32, error) {
+	n, err := p.Uint(math.MaxUint32)
+	return uint32(n), err
+}
+
+func (p parser) text(limit int) (string, error) {
+	s, err := p.String()
+	if err == nil && len(s) > limit {
+		return "", fmt.Errorf("%d bytes exceed the limit of %d", len(s), limit)
+	}
+	return s, err
+}

@@ -1,0 +1,81 @@
+package reports
+
+import (
+	"math"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// tally is a sum of api.Counts, without the requests in flight.
+type tally struct {
+	requests, errors, prompt, predicted, reportedPrompt, reported uint64
+	firstTokens                                                   [api.FirstTokenBuckets]uint32
+}
+
+func tallyOf(c *api.Counts) tally {
+	t := tally{
+		requests: c.Requests, errors: c.Errors, prompt: c.PromptTokens, predicted: c.PredictedTokens,
+		reportedPrompt: c.ReportedPromptTokens, reported: c.ReportedTokens,
+	}
+	copy(t.firstTokens[:], c.FirstTokens)
+	return t
+}
+
+func (t *tally) add(x *tally) {
+	t.requests += x.requests
+	t.errors += x.errors
+	t.prompt += x.prompt
+	t.predicted += x.predicted
+	t.reportedPrompt += x.reportedPrompt
+	t.reported += x.reported
+	for i, n := range &x.firstTokens {
+		t.firstTokens[i] += n
+	}
+}
+
+func (t *tally) traffic(inFlight uint64) api.Traffic {
+	return api.Traffic{
+		Requests: t.requests, Errors: t.errors, InFlight: inFlight, PromptTokens: t.prompt, PredictedTokens: t.predicted,
+		ReportedPromptTokens: t.reportedPrompt, ReportedTokens: t.reported,
+		FirstTokenP50Ms: t.firstTokenMs(0.5), FirstTokenP90Ms: t.firstTokenMs(0.9),
+	}
+}
+
+// firstTokenMs estimates a quantile by interpolation within its bucket. It is 0 without samples.
+func (t *tally) firstTokenMs(quantile float64) float64 {
+	left := 0.0
+	for _, n := range &t.firstTokens {
+		left += float64(n)
+	}
+	left *= quantile
+	for i, n := range &t.firstTokens {
+		if n > 0 && left <= float64(n) {
+			return math.Round(10*api.FirstTokenBoundMs(float64(i-1)+left/float64(n))) / 10
+		}
+		left -= float64(n)
+	}
+	return 0
+}
+
+// window holds a tally for each of the last windowSteps steps. Step numbers never decrease.
+type window struct {
+	latest int64 // the step of the last add
+	steps  [windowSteps]tally
+}
+
+func (w *window) add(step int64, t *tally) {
+	for s := max(w.latest, step-windowSteps) + 1; s <= step; s++ {
+		w.steps[s%windowSteps] = tally{}
+	}
+	w.latest = step
+	w.steps[step%windowSteps].add(t)
+}
+
+// traffic sums the window that ends with a step.
+func (w *window) traffic(step int64, inFlight uint64) api.Traffic {
+	var sum tally
+	for s := max(0, step-windowSteps+1); s <= w.latest; s++ {
+		sum.add(&w.steps[s%windowSteps])
+	}
+	return sum.traffic(inFlight)
+}

@@ -1,0 +1,92 @@
+package router
+
+import (
+	"fmt"
+	"net/http"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/internal/reports"
+)
+
+// ReportRelay is implemented by a Cluster that passes the reports of proxies and pickers to its other nodes.
+type ReportRelay interface {
+	// RelayReport has the other nodes call Router.AcceptReport. It must not wait for them or keep body.
+	// final marks a router's last report, whose loss would make the router seem to have vanished.
+	RelayReport(body []byte, final bool)
+	// CutOff reports whether this node has lost contact with the cluster, and may be missing reports.
+	CutOff() bool
+}
+
+func newReportTable(cluster Cluster) *reports.Table {
+	relay, ok := cluster.(ReportRelay)
+	return reports.New(func() bool { return ok && relay.CutOff() })
+}
+
+// AcceptReport applies a body of POST /routing/report that another node has relayed.
+func (r *Router) AcceptReport(body []byte) error {
+	_, err := r.acceptReport(body)
+	return err
+}
+
+func (r *Router) acceptReport(body []byte) (final bool, err error) {
+	report, err := reports.Parse(body)
+	if err != nil {
+		return false, &apiError{status: http.StatusBadRequest, text: "invalid report: " + err.Error()}
+	}
+	if err := r.reports.Accept(report); err != nil {
+		return false, &apiError{status: http.StatusTooManyRequests, text: "cannot store the report: " + err.Error()}
+	}
+	return report.Final, nil
+}
+
+// report serves POST /routing/report.
+func (c *call) report() error {
+	if bodyFormat(c.r.Header.Get("Content-Type")) != formatJSON {
+		return errNotJSON
+	}
+	if err := c.readBody(); err != nil {
+		return err
+	}
+	final, err := c.router.acceptReport(c.body.raw)
+	if err != nil {
+		return err
+	}
+	if relay, ok := c.router.cluster.(ReportRelay); ok {
+		relay.RelayReport(c.body.raw, final)
+	}
+	return c.ok(http.StatusOK)
+}
+
+// routing serves GET /routing.
+func (c *call) routing() error {
+	engines := c.r.URL.Query().Get("engines")
+	if engines != "" && engines != "out" {
+		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("invalid engines %.80q: expected out, or no value", engines)}
+	}
+	return c.respond(http.StatusOK, c.router.reports.Routing(engines == "out"))
+}
+
+// describeRouting returns nil without routers.
+func (r *Router) describeRouting() *api.RoutingSummary {
+	if s := r.reports.Summary(); len(s.Routers) > 0 {
+		return &s
+	}
+	return nil
+}
+
+var (
+	descRouters  = desc("kvcluster_routers", "Proxies and endpoint pickers that report to the cluster, or have stopped without a shutdown.", "state")
+	descRanksOut = desc("kvcluster_routed_ranks_out", "Ranks that are out of service at one router or more, not counting drained ranks.")
+)
+
+func (r *Router) collectRouting(e emitter) {
+	s, vanished := r.reports.Summary(), 0
+	for _, x := range s.Routers {
+		if x.Vanished {
+			vanished++
+		}
+	}
+	e.gauge(descRouters, float64(len(s.Routers)-vanished), "reporting")
+	e.gauge(descRouters, float64(vanished), "vanished")
+	e.gauge(descRanksOut, float64(s.RanksOut))
+}
