@@ -26,6 +26,7 @@ type target struct {
 	id        uint64 // affinity.RankID
 	index     int32  // in fleet.all
 	draining  bool
+	unindexed bool   // it has no scores; see static.go
 	maxTokens int    // its context length; math.MaxInt if unknown
 	streamErr string // why its event stream is dead; "" = it is not
 
