@@ -136,6 +136,7 @@ func (a *Attempt) Observe(chunk []byte) {
 		defer c.mu.Unlock()
 		c.countPeersLocked()
 		c.ledger.FirstToken(c.now(), &a.booking)
+		a.recordFirstTokenLocked()
 		c.publishLocked(a.target)
 	}
 }
@@ -179,6 +180,7 @@ func (a *Attempt) End(outcome Outcome, cause error) {
 	c.metrics.finished(a.target.worker, a.statusLabel(outcome), a.route.prompt.Tokens, a.predicted, &a.scanner)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	a.recordEndLocked(outcome)
 	computed := a.assessLocked(outcome, cause)
 	whole := outcome == Completed || a.scanner.finished // many clients leave at the last event
 	if computed && whole && a.route.generation {
@@ -187,12 +189,17 @@ func (a *Attempt) End(outcome Outcome, cause error) {
 	a.releaseLocked(computed)
 }
 
+// finalStatus returns the response's status, or the error that its body reports.
+func (a *Attempt) finalStatus() int {
+	if a.status < http.StatusBadRequest && a.scanner.status != 0 {
+		return a.scanner.status
+	}
+	return a.status
+}
+
 // assessLocked updates the health of the rank, and reports whether the engine may have computed the prompt.
 func (a *Attempt) assessLocked(outcome Outcome, cause error) (computed bool) {
-	r, c, t, status := a.route, a.route.core, a.target, a.status
-	if status < http.StatusBadRequest && a.scanner.status != 0 {
-		status = a.scanner.status
-	}
+	r, c, t, status := a.route, a.route.core, a.target, a.finalStatus()
 	if r.generation && status >= http.StatusBadRequest {
 		t.state.generationFailed = true
 	}
@@ -281,6 +288,8 @@ func (a *Attempt) releaseLocked(computed bool) {
 func (a *Attempt) countLocked(n int) {
 	r, t := a.route, a.target
 	t.engine.requests += n
+	t.state.traffic.InFlight += uint64(n)
+	r.core.traffic.InFlight += uint64(n)
 	if r.generation {
 		if t.state.generations += n; r.prompt.Streamed {
 			t.state.streams += n

@@ -10,7 +10,7 @@
 //
 // A failure of the tokenizer or the index only removes the scores: the request is then routed
 // by its conversation, or by load. Replicas of a front end share the index and, through package
-// peers, their load.
+// peers, their load. Each reports its traffic and health to the index (traffic.go, report.go).
 package routing
 
 import (
@@ -34,6 +34,7 @@ import (
 
 // Config configures a Core. Every duration must be positive.
 type Config struct {
+	Name, Version   string          // in reports; Name defaults to the host name and listen port
 	Index           string          // comma-separated node addresses
 	IndexToken      func() string   // bearer token for the nodes; nil = none
 	IndexTLS        *tls.Config     // for HTTPS to the nodes; may be nil
@@ -73,6 +74,7 @@ type Core struct {
 	began      time.Time
 	index      *client.Client // for queries
 	registry   *client.Client // for the worker list, which needs a longer timeout
+	reports    *client.Client // for reports, which must not share a connection with queries
 	transport  *http.Transport
 	metrics    *metrics
 	peers      *peers.Set
@@ -87,6 +89,7 @@ type Core struct {
 
 	relisted    chan struct{} // an engine's models changed
 	sweepWanted chan struct{}
+	ejected     chan struct{} // a rank was taken out of service
 
 	ctx     context.Context // ends when the core stops
 	running sync.WaitGroup  // a request may add to it only under mu, while ctx is live
@@ -94,6 +97,7 @@ type Core struct {
 	mu          sync.Mutex // also guards every rankState and parts of every engine
 	ledger      policy.Ledger
 	ranks       map[targetKey]*rankState
+	traffic     traffic // of all ranks
 	shortlist   shortlist
 	nextSweep   chan struct{}                 // closed when the next sweep ends; nil = none is awaited
 	servedNames *recent.Map[uint64, struct{}] // hashes of unlisted names that an engine has served
@@ -109,12 +113,17 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Core{cfg: cfg, log: log, began: time.Now(), index: index, registry: registry, transport: &http.Transport{
+	reports, err := client.NewWithOptions(cfg.Index, client.Options{Timeout: reportTimeout, Token: cfg.IndexToken, TLS: cfg.IndexTLS})
+	if err != nil {
+		return nil, err
+	}
+	c := &Core{cfg: cfg, log: log, began: time.Now(), index: index, registry: registry, reports: reports, transport: &http.Transport{
 		DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, TLSHandshakeTimeout: dialTimeout,
 		MaxIdleConnsPerHost: 256, IdleConnTimeout: engineIdleTimeout, DisableCompression: true,
 	}}
 	c.relisted, c.sweepWanted, c.seed = make(chan struct{}, 1), make(chan struct{}, 1), maphash.MakeSeed()
 	c.ranks, c.servedNames = map[targetKey]*rankState{}, recent.New[uint64, struct{}](maxServedNames)
+	c.ejected = make(chan struct{}, 1)
 	c.peers = peers.New(cfg.Group, log)
 	c.bodies.limit, c.responses, c.metrics = cfg.BodyMemory, newResponseOwners(), newMetrics(c)
 	for _, u := range cfg.Tokenizers {

@@ -1,16 +1,20 @@
 package routing
 
-import "time"
+import (
+	"time"
 
-// The reasons for which a rank receives no requests, as shown in the log and in metrics.
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// The reasons for which a rank receives no requests, as shown in the log, metrics and reports.
 const (
-	reasonErrors      = "errors"      // server errors or broken responses
-	reasonStalled     = "stalled"     // no progress, and no token for a probe
-	reasonUnreachable = "unreachable" // a connection could not be made
-	reasonProbe       = "probe"
-	reasonRefusing    = "refusing" // 429 or 503
-	reasonStream      = "stream"   // the index cannot reach the engine's event publisher
-	reasonDraining    = "draining"
+	reasonErrors      = "errors"           // server errors or broken responses
+	reasonStalled     = "stalled"          // no progress, and no token for a probe
+	reasonUnreachable = api.OutUnreachable // a connection could not be made
+	reasonProbe       = api.OutProbe
+	reasonRefusing    = "refusing"    // 429 or 503
+	reasonStream      = api.OutStream // the index cannot reach the engine's event publisher
+	reasonDraining    = api.OutDraining
 )
 
 const (
@@ -40,6 +44,7 @@ const (
 // standing of the two. It is pure: every method is given the time. The zero value is healthy.
 type health struct {
 	out       string        // the reason of the ejection; "" = none
+	cause     string        // the error behind out
 	probeFail bool          // the last probe failed
 	heldUntil time.Duration // paced until then
 	doubtAt   time.Duration // paced from then on, while a probe is under way; 0 = never
@@ -92,12 +97,15 @@ func (h *health) refused(now time.Duration, trial bool) {
 }
 
 // eject begins or extends an ejection and returns its least duration.
-func (h *health) eject(now, probeInterval time.Duration, reason string) time.Duration {
+func (h *health) eject(now, probeInterval time.Duration, reason string, cause error) time.Duration {
 	if h.out == "" && now-h.returned > forgiveAfter {
 		h.ejections = 0
 	}
 	delay := 2 * probeInterval << min(h.ejections, maxDoublings)
 	h.out, h.outUntil = reason, now+delay
+	if cause != nil {
+		h.cause = cause.Error()
+	}
 	h.ejections++
 	return delay
 }

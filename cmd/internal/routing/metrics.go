@@ -19,7 +19,7 @@ type metrics struct {
 	ejections                            *prometheus.CounterVec
 	prompt, actual, unpredicted, retries prometheus.Counter
 	inFlight                             prometheus.Gauge
-	routing                              prometheus.Histogram
+	routing, firstToken                  prometheus.Histogram
 }
 
 func newMetrics(c *Core) *metrics {
@@ -46,6 +46,9 @@ func newMetrics(c *Core) *metrics {
 		inFlight:    f.NewGauge(prometheus.GaugeOpts{Name: "requests_in_flight", Help: "Requests that the engines are serving."}),
 		routing: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "routing_seconds", Help: "Time to parse, tokenize and score a request.", Buckets: prometheus.ExponentialBuckets(0.00025, 2, 14),
+		}),
+		firstToken: f.NewHistogram(prometheus.HistogramOpts{
+			Name: "first_token_seconds", Help: "Time from sending a streamed request to an engine until its first output.", Buckets: prometheus.ExponentialBuckets(0.004, 2, 16),
 		}),
 	}
 	for _, basis := range []string{basisCache, basisPartial, basisStale, basisIndex, basisTokenizer, basisNoPrompt, basisResponse} {
@@ -100,14 +103,8 @@ func (c fleetCollector) Collect(out chan<- prometheus.Metric) {
 	out <- prometheus.MustNewConstMetric(unlistedDesc, prometheus.GaugeValue, float64(f.withoutModels))
 	for _, t := range f.all {
 		c.mu.Lock()
-		h, server := t.state.health, t.engine.health.out
+		reason, _ := t.outLocked(c.now())
 		c.mu.Unlock()
-		reason := cmp.Or(server, h.out, t.listedReason())
-		if t.draining {
-			reason = reasonDraining
-		} else if reason == "" && h.refusals > 0 && h.standing(c.now()) == paced {
-			reason = reasonRefusing
-		}
 		if reason != "" {
 			out <- prometheus.MustNewConstMetric(outDesc, prometheus.GaugeValue, 1, t.worker, t.rankKey, reason)
 		}

@@ -18,7 +18,7 @@ import (
 //	idle                                  every idleInterval, and before its next request
 //
 // The probe before a request keeps requests from an engine that fell sick while idle, so the idle
-// interval only delays the log and the metrics.
+// interval only delays the log, the metrics and the reports.
 const (
 	idleIntervals = 5
 	// idleProbes bounds the probes of idle engines per probe interval, in a fleet of any size.
@@ -204,7 +204,8 @@ func (c *Core) ejectLocked(e *engine, reason string, cause error) {
 	if e.health.out != "" {
 		return
 	}
-	delay := e.ailing().eject(c.now(), c.cfg.ProbeInterval, reason)
+	delay := e.ailing().eject(c.now(), c.cfg.ProbeInterval, reason, cause)
+	c.reportSoon()
 	c.metrics.ejections.WithLabelValues(reason).Inc()
 	c.log.Warn("engine is out of service", "engine", e.url.String(), "reason", reason, "error", cause, "at_least", delay)
 }

@@ -44,11 +44,31 @@ type rankState struct {
 	generationFailed bool  // then only a generation proves it healthy
 	testing          bool
 	used             time.Duration // see keepUnlisted
+
+	traffic      traffic
+	statesCached bool // a response has stated its cached tokens
+}
+
+// outLocked returns why a rank receives no requests and the error behind it, or empty strings.
+func (t *target) outLocked(now time.Duration) (reason, cause string) {
+	switch h, server := &t.state.health, &t.engine.health; {
+	case t.draining:
+		return reasonDraining, ""
+	case server.out != "":
+		return server.out, server.cause
+	case h.out != "":
+		return h.out, h.cause
+	case t.streamErr != "":
+		return reasonStream, t.streamErr
+	case h.refusals > 0 && h.standing(now) == paced:
+		return reasonRefusing, ""
+	}
+	return "", ""
 }
 
 // replaced forgets the faults and the speed of the engine that served the rank before.
 func (s *rankState) replaced() {
-	s.health, s.share = health{}, share{}
+	s.health, s.share, s.statesCached = health{}, share{}, false
 	s.load.Forget()
 	s.cleared()
 }
@@ -170,8 +190,9 @@ func (c *Core) generate(t *target) (status int, err error) {
 func (c *Core) ejectRankLocked(t *target, reason string, cause error) {
 	h := t.state.ailing()
 	wasOut := h.out != ""
-	delay := h.eject(c.now(), c.cfg.ProbeInterval, reason)
+	delay := h.eject(c.now(), c.cfg.ProbeInterval, reason, cause)
 	if !wasOut {
+		c.reportSoon()
 		c.metrics.ejections.WithLabelValues(reason).Inc()
 		c.log.Warn("engine is out of service", "engine", t.engine.url.String(), "reason", reason, "error", cause, "at_least", delay, "worker", t.worker, "rank", t.rank)
 	}

@@ -89,12 +89,12 @@ func TestEjectionsGrowAndAreForgiven(t *testing.T) {
 	var now time.Duration
 	var got []time.Duration
 	for range 7 {
-		delay := h.eject(now, time.Second, reasonErrors)
+		delay := h.eject(now, time.Second, reasonErrors, nil)
 		now += delay
 		h.restore(now)
 		got = append(got, delay/time.Second)
 	}
-	got = append(got, h.eject(now+2*forgiveAfter, time.Second, reasonProbe)/time.Second)
+	got = append(got, h.eject(now+2*forgiveAfter, time.Second, reasonProbe, nil)/time.Second)
 	if want := []time.Duration{2, 4, 8, 16, 32, 64, 64, 2}; !slices.Equal(got, want) {
 		t.Errorf("delays %d, want %d", got, want)
 	}

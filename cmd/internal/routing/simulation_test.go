@@ -74,6 +74,8 @@ type simulation struct {
 	mu      sync.Mutex // guards the engines and their ranks
 	engines []*simEngine
 	query   http.HandlerFunc // replaces the scores of the ranks' caches; may be nil
+	report  http.HandlerFunc // receives the reports; may be nil
+	log     slog.Handler     // may be nil
 }
 
 func (s *simulation) addEngine(ranks int) *simEngine {
@@ -115,7 +117,7 @@ func (s *simulation) start() {
 		listener.conns <- server
 		return client, nil
 	}}
-	core, err := New(Defaults("index"), slog.New(slog.DiscardHandler))
+	core, err := New(Defaults("index"), slog.New(cmp.Or(s.log, slog.DiscardHandler)))
 	if http.DefaultTransport = shared; err != nil {
 		s.Fatal(err)
 	}
@@ -129,6 +131,10 @@ func (s *simulation) start() {
 func (s *simulation) serveIndex(w http.ResponseWriter, r *http.Request) {
 	if s.query != nil && r.URL.Path == "/query" {
 		s.query(w, r)
+		return
+	}
+	if s.report != nil && r.URL.Path == "/routing/report" {
+		s.report(w, r)
 		return
 	}
 	var query struct {

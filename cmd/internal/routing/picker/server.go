@@ -96,6 +96,7 @@ func (s *Server) Monitoring() http.Handler {
 // nil, it also serves gRPC health there, in plain text as the kubelet requires.
 func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
 	defer s.core.Start()()
+	defer s.core.Report("picker", l.Addr())()
 	options := []grpc.ServerOption{
 		grpc.MaxRecvMsgSize(routing.MaxBody + 1<<20), // a buffered body is one message
 		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(16 * streamWindow),

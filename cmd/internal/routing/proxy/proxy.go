@@ -69,6 +69,7 @@ func (p *Proxy) Monitoring() http.Handler { return p.core.PrivateMonitoring() }
 // Serve serves on l until ctx ends, then drains the requests in flight.
 func (p *Proxy) Serve(ctx context.Context, l net.Listener) error {
 	defer p.core.Start()()
+	defer p.core.Report("proxy", l.Addr())()
 	var background sync.WaitGroup
 	defer background.Wait()
 	ctx, cancel := context.WithCancel(ctx)

@@ -1,0 +1,210 @@
+package routing
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+const (
+	// reportTimeout applies to each node, and to the final report as a whole.
+	reportTimeout = 2 * time.Second
+	// minReportGap separates the extra reports that follow ejections.
+	minReportGap = 500 * time.Millisecond
+	// After a refusal, reports pause for an interval that doubles up to maxReportPause, because a node logs refusals.
+	maxReportPause = 2 * time.Minute
+	// quietReports must succeed in a row before the same failure is logged again.
+	quietReports = 150
+)
+
+// reporter sends the core's reports to the index. It belongs to one goroutine.
+type reporter struct {
+	core *Core
+	head api.RouterReport // identifies the router and numbers its reports
+
+	known       bool          // a node has accepted a report
+	pause       time.Duration // 0 unless the last report was refused
+	pausedUntil time.Time
+	logged      string // the last failure in the log
+	successes   int    // since the last failure
+}
+
+// Report reports to the index until stop is called, which sends a final report. kind and the listen
+// address describe the front end. Call stop before the core's.
+func (c *Core) Report(kind string, listen net.Addr) (stop func()) {
+	host, _ := os.Hostname() // the port alone is still a name
+	r := &reporter{core: c, head: api.RouterReport{
+		Name: clip(cmp.Or(c.cfg.Name, defaultName(host, listen))), Kind: kind, Group: c.cfg.Group, Version: clip(c.cfg.Version), Boot: rand.Uint64(),
+	}}
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		r.run(ctx)
+	}()
+	return func() {
+		cancel()
+		<-done
+	}
+}
+
+// defaultName differs between the routers of one host, and survives a restart on the same address.
+func defaultName(host string, listen net.Addr) string {
+	at, err := netip.ParseAddrPort(listen.String())
+	if err == nil && (at.Addr().IsUnspecified() || at.Addr() == netip.AddrFrom4([4]byte{127, 0, 0, 1})) {
+		return host + ":" + strconv.Itoa(int(at.Port()))
+	}
+	return host + "/" + listen.String()
+}
+
+func (r *reporter) run(ctx context.Context) {
+	defer r.core.reports.Close()
+	ticker := time.NewTicker(api.ReportInterval)
+	defer ticker.Stop()
+	for sleep(ctx, minReportGap) {
+		r.send(ctx)
+		select {
+		case <-ctx.Done():
+		case <-ticker.C:
+		case <-r.core.ejected:
+		}
+	}
+	if r.known || r.head.Number > 0 && r.logged == "" { // the first report may have been cut short
+		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), reportTimeout)
+		defer cancel()
+		r.head.Final, r.pausedUntil = true, time.Time{}
+		r.send(last)
+	}
+}
+
+// send never repeats the counts of a failed report, which may have arrived after all.
+func (r *reporter) send(ctx context.Context) {
+	r.head.Number++
+	report := r.core.nextReport(r.head)
+	if time.Now().Before(r.pausedUntil) {
+		return
+	}
+	switch err := r.core.reports.Report(ctx, report); {
+	case err == nil:
+		r.succeeded()
+	case ctx.Err() == nil:
+		r.failed(err)
+	}
+}
+
+func (r *reporter) succeeded() {
+	r.pause, r.known = 0, true
+	r.successes++
+	if r.successes == quietReports {
+		r.logged = ""
+	}
+}
+
+func (r *reporter) failed(err error) {
+	message, refused := "cannot report to the index; routing is unaffected", false
+	if e, ok := errors.AsType[*client.Error](err); ok {
+		switch e.Status {
+		case http.StatusNotFound:
+			message = "the index is older than 0.4 and cannot show this router; routing is unaffected"
+		case http.StatusUnauthorized, http.StatusForbidden:
+			message = "the index refuses this router's reports; routing is unaffected. To show it in status and the dashboard, put a token with the register role in --token-file"
+		}
+		// During an upgrade, a load balancer alternates between old nodes and those that expect the next report.
+		refused = e.Status < http.StatusInternalServerError && (e.Status != http.StatusNotFound || !r.known)
+	}
+	if refused {
+		r.pause = min(max(2*r.pause, api.ReportInterval), maxReportPause)
+		r.pausedUntil = time.Now().Add(r.pause)
+	}
+	r.successes = 0
+	if message != r.logged {
+		r.logged = message
+		r.core.log.Warn(message, "error", err)
+	}
+}
+
+// reportSoon has the next report sent without waiting for the interval.
+func (c *Core) reportSoon() {
+	select {
+	case c.ejected <- struct{}{}:
+	default:
+	}
+}
+
+// nextReport completes a report with the traffic since the last one, and the present load and health.
+func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
+	c.mu.Lock()
+	f, now := cmp.Or(c.fleet.Load(), &fleet{}), c.now()
+	report.Ranks, report.Counts = uint32(len(f.all)), c.traffic.take()
+	for _, t := range f.all {
+		out, detail := t.outLocked(now)
+		if out == reasonDraining {
+			report.RanksDrained++
+		} else if out != "" {
+			report.RanksOut++
+		}
+		if x := &t.state.traffic; out != "" || x.changed || x.InFlight > 0 || t.unindexed {
+			report.Engines = append(report.Engines, api.EngineReport{
+				Instance: t.worker, Rank: t.rank, Counts: x.take(), Out: out, OutDetail: clip(detail), Unindexed: t.unindexed,
+			})
+		}
+	}
+	c.mu.Unlock()
+	report.Engines = fitReport(report.Engines)
+	return &report
+}
+
+// fitReport drops the rows that a node would refuse, those in service first.
+func fitReport(rows []api.EngineReport) []api.EngineReport {
+	if rowsThatFit(rows) == len(rows) {
+		return rows
+	}
+	healthy := func(e api.EngineReport) int {
+		if e.Out == "" || e.Out == reasonDraining {
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(rows, func(a, b api.EngineReport) int { return healthy(a) - healthy(b) })
+	return rows[:rowsThatFit(rows)]
+}
+
+func rowsThatFit(rows []api.EngineReport) int {
+	// Upper bounds of the JSON: for all but the rows, for a row without texts and buckets, and for a bucket.
+	const headBytes, rowBytes, bucketBytes = 64 << 10, 320, 7
+	left := api.MaxReportBody - headBytes
+	for i := range rows {
+		e := &rows[i]
+		left -= rowBytes + bucketBytes*len(e.FirstTokens) + escapedSize(e.Instance) + escapedSize(e.OutDetail)
+		if left < 0 || i == api.MaxReportEngines {
+			return i
+		}
+	}
+	return len(rows)
+}
+
+// escapedSize is an upper bound for the size of a text in JSON.
+func escapedSize(s string) int {
+	n := len(s)
+	for _, c := range []byte(s) {
+		if c < ' ' || c > '~' || c == '"' || c == '\\' || c == '<' || c == '>' || c == '&' {
+			n += len(`\u0000`) - 1
+		}
+	}
+	return n
+}
+
+// clip shortens a text to the limit of a report, as valid UTF-8.
+func clip(s string) string { return strings.ToValidUTF8(s[:min(len(s), api.MaxReportText)], "") }
