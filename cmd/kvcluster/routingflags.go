@@ -44,6 +44,7 @@ type routingFlags struct {
 	MetricsListen   string        `help:"Serve /metrics, /health, /ready and /load (for --load-peers) at this HTTP address. The proxy's --listen then has no /metrics." placeholder:"ADDRESS"`
 	LoadPeers       string        `help:"Comma-separated --metrics-listen addresses of the replicas, which then count each other's load. A DNS name may stand for several, and for this one." placeholder:"HOST:PORT"`
 	Group           string        `help:"Routing group whose workers receive requests." default:"default" short:"g"`
+	RouterName      string        `help:"Name of this router in status and the dashboard. Default: the host name and the port of --listen." placeholder:"NAME"`
 	TokenizerURL    []string      `help:"Server that tokenizes in place of the engines while it works, such as 'vllm launch render'. Repeatable." name:"tokenizer-url" placeholder:"URL"`
 	SessionHeader   string        `help:"Request header that names a conversation, which keeps its engine when there are no cache scores. Without it, the leading messages do." default:"X-Session-Id" placeholder:"NAME"`
 	IndexTimeout    time.Duration `help:"Query the next node after this time. After twice this time, route without scores." default:"250ms"`
@@ -68,6 +69,10 @@ func (f *routingFlags) routingConfig() (routing.Config, error) {
 	if min(f.IndexTimeout, f.TokenizeTimeout, f.Refresh, f.ProbeInterval, f.ProbeTimeout, f.Drain) <= 0 {
 		return cfg, fmt.Errorf("%w: --index-timeout, --tokenize-timeout, --refresh, --probe-interval, --probe-timeout and --drain must be above 0", errUsage)
 	}
+	if len(f.RouterName) > api.MaxReportText {
+		return cfg, fmt.Errorf("%w: --router-name has %d bytes; the limit is %d", errUsage, len(f.RouterName), api.MaxReportText)
+	}
+	cfg.Name, cfg.Version = f.RouterName, version
 	if !headerName.MatchString(f.SessionHeader) {
 		return cfg, fmt.Errorf("%w: invalid --session-header %q: expected a header name such as X-Session-Id, or nothing", errUsage, f.SessionHeader)
 	}
