@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,7 +12,7 @@ import (
 
 type statusCmd struct {
 	serverFlags
-	JSON bool `help:"Print the response of GET /status." name:"json"`
+	JSON bool `help:"Print the response of GET /status, with the engines of GET /routing." name:"json"`
 }
 
 // Help shows the use in scripts.
@@ -32,6 +33,13 @@ Terms:
   striped    partitions that are spread over several nodes by worker
   lane       an index writer thread, with its busy share and queue
 
+With a proxy or picker, for the last minute:
+  REQS       requests that ended; ERRS are those that an engine failed or refused
+  LOAD       requests in flight now
+  PREDICTED  share of prompt tokens that the index expected to be cached
+  REPORTED   share that the engines found cached, if their responses state it
+  TTFT       median time to first token of streamed responses
+
 Examples:
   kvcluster status
   kvcluster status --json | jq .ready,.cannot_lose`
@@ -49,6 +57,8 @@ func (c *statusCmd) Run(a *app) error {
 		err := cl.Get(a.ctx, "/status", nil, &raw)
 		if errors.As(err, &starting) {
 			raw, err = starting.Body, nil
+		} else if err == nil {
+			raw, err = statusWithEngines(a.ctx, cl, raw)
 		}
 		if err != nil {
 			return err
@@ -69,4 +79,17 @@ func (c *statusCmd) Run(a *app) error {
 	}
 	_, err = fmt.Fprintln(a.stdout, "\n  kvcluster status --help explains these terms")
 	return err
+}
+
+// statusWithEngines replaces the routing summary of a status, if it has one, with the whole report.
+func statusWithEngines(ctx context.Context, cl *client.Client, status []byte) ([]byte, error) {
+	var has struct{ Routing *struct{} }
+	if json.Unmarshal(status, &has) != nil || has.Routing == nil {
+		return status, nil
+	}
+	routing, err := live.Routing(ctx, cl)
+	if routing == nil {
+		return status, err
+	}
+	return withField(status, "routing", routing)
 }

@@ -97,13 +97,14 @@ type workersCmd struct {
 	serverFlags
 	Model string `help:"Only this model." short:"m"`
 	Group string `help:"Only this routing group." short:"g"`
-	JSON  bool   `help:"Print the response of GET /workers." name:"json"`
+	JSON  bool   `help:"Print the response of GET /workers, with each rank's routing." name:"json"`
 }
 
 // Help shows the filters.
 func (workersCmd) Help() string {
 	return `Prints one line per rank. STREAM is pending (not connected), catching_up (replaying missed
 batches), active, paused, failed, or unknown (no ingest node reports it; pending in JSON).
+Routers and the engines that they use follow; kvcluster status --help explains their columns.
 
 Examples:
   kvcluster workers
@@ -123,14 +124,33 @@ func (c *workersCmd) Run(a *app) error {
 	if err := cl.Get(a.ctx, "/workers", q, &raw); err != nil {
 		return err
 	}
-	if c.JSON {
-		_, err = a.stdout.Write(append(raw, '\n'))
-		return err
-	}
 	var ws []api.Worker
 	if err := json.Unmarshal(raw, &ws); err != nil {
 		return fmt.Errorf("unexpected response from /workers: %w", err)
 	}
+	routing, err := live.Routing(a.ctx, cl)
+	if err != nil {
+		return err
+	}
+	if routing != nil {
+		c.filterRouting(routing, ws)
+	}
+	if c.JSON {
+		if routing != nil {
+			if raw, err = workersWithRouting(raw, ws, routing); err != nil {
+				return err
+			}
+		}
+		_, err = a.stdout.Write(append(raw, '\n'))
+		return err
+	}
+	if err := c.printWorkers(a, ws, byWorker(routing)); err != nil || routing == nil || len(routing.Routers) == 0 {
+		return err
+	}
+	return live.RoutingTables(a.stdout, routing)
+}
+
+func (c *workersCmd) printWorkers(a *app, ws []api.Worker, routed routedWorkers) error {
 	if len(ws) == 0 && (c.Model != "" || c.Group != "") {
 		_, err := fmt.Fprintln(a.stdout, "no worker of that model and group is registered")
 		return err
@@ -147,6 +167,8 @@ func (c *workersCmd) Run(a *app) error {
 			remarks := live.Remarks(l)
 			if w.Draining {
 				remarks = append([]string{drainRemark(w.DrainedBy)}, remarks...)
+			} else if out := routed[keyOf(&w)][rank].Out; out != "" && out != api.OutDraining {
+				remarks = append([]string{"out of service (" + out + ")"}, remarks...)
 			}
 			if l.Replay == "" {
 				remarks = append(remarks, "no replay endpoint")

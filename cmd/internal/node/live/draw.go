@@ -53,7 +53,7 @@ func rate(prev, now *Snapshot, get func(*Snapshot) uint64) float64 {
 func Line(w io.Writer, prev, now *Snapshot) error {
 	_, err := fmt.Fprintf(w, "%s nodes=%d/%d streams=%d/%d events/s=%s held=%s lag=%s gaps=%d orphans=%d degraded=%d memory=%s%s\n",
 		now.At.Format(time.TimeOnly), now.alive(), len(now.Nodes), now.Streams["active"], len(now.Workers), Count(rate(prev, now, (*Snapshot).events)),
-		Count(float64(now.held())), lag(now.Lag), now.Gaps, now.Orphans, now.Degraded, Size(now.Reserved), now.sharding())
+		Count(float64(now.held())), lag(now.Lag), now.Gaps, now.Orphans, now.Degraded, Size(now.Reserved), now.sharding()+now.routingFields())
 	return err
 }
 
@@ -84,7 +84,7 @@ func (s *Snapshot) held() (n uint64) {
 // maxNodes and maxLanes limit the rows for nodes and lanes, so that the table fits on one screen.
 const maxNodes, maxLanes = 8, 4
 
-// Table writes a full screen. top limits the number of workers shown; 0 omits the workers section.
+// Table writes a full screen. top limits the lines for engines and workers; 0 omits both.
 func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 	const indent = "\n            "
 	ready := "ready"
@@ -110,6 +110,9 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 		}
 		fmt.Fprintf(w, "  cluster   leader %s   map index %d   log lag %d   balance %.2f   changes %d   protocol %d\n", leader, c.MapIndex, c.LogLag, c.Balance, c.Changes, cmp.Or(c.Protocol, 7)) // protocol 7 does not report it
 		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f\n", c.Striped, c.OwnersPerQuery)
+	}
+	if now.Routing != nil {
+		routingLines(w, now.Routing)
 	}
 	fmt.Fprintf(w, "  streams   %s   degraded %d   gaps %d   orphans %d\n", states(now.Workers), now.Degraded, now.Gaps, now.Orphans)
 	fmt.Fprintf(w, "  events    %s/s   batches %s/s   lag %s\n", Count(rate(prev, now, (*Snapshot).events)),
@@ -137,9 +140,29 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 		}
 		fmt.Fprintf(w, "  node %-4s %s\n", n.Name, memberText(n))
 	}
-	if top == 0 {
+	if r := now.Routing; r != nil {
+		if err := routerTable(w, "  ", r.Routers, maxRouters); err != nil {
+			return err
+		}
+		if top > 0 && len(r.Engines) > 0 {
+			// The engines get half of the lines, or all if there is no room for two tables.
+			rows := min(len(r.Engines), max(top/2, min(top, tableFrame)))
+			if err := engineTable(w, "  ", r.Engines, rows, false); err != nil || len(now.Workers) == 0 {
+				return err
+			}
+			top -= rows + tableFrame
+		}
+	}
+	if top <= 0 {
 		return nil
 	}
+	return workerTable(w, prev, now, top)
+}
+
+// tableFrame is the number of a table's lines besides its rows: a blank one, the header, and "and N more".
+const tableFrame = 3
+
+func workerTable(w io.Writer, prev, now *Snapshot, top int) error {
 	fmt.Fprintln(w)
 	if len(now.Workers) == 0 {
 		_, err := fmt.Fprintln(w, "  no workers are registered (kvcluster register --help)")

@@ -1,7 +1,7 @@
 // Package live polls a node over HTTP and displays its state: on a terminal as a table that is redrawn in
 // place, elsewhere as one line per period.
 //
-// Take builds a Snapshot from /status, /workers and /members. Watch passes consecutive snapshots to a Draw
+// Take builds a Snapshot from /status, /workers, /members and /routing. Watch passes consecutive snapshots to a Draw
 // function, which derives rates from them. Everything runs on the caller's goroutine, without locks.
 package live
 
@@ -38,6 +38,7 @@ type Snapshot struct {
 	Workers  []Worker      // by held blocks, most first
 	Nodes    []api.Member  // of the cluster, by name
 	Cluster  *api.Cluster  // nil for a standalone node
+	Routing  *api.Routing  // nil without routers
 }
 
 // Tiers are the names of the tiers in the order of Held.
@@ -73,6 +74,12 @@ func Take(ctx context.Context, c *client.Client) (*Snapshot, error) {
 		Nodes: nodes, Cluster: st.Cluster,
 		At: time.Now(), Node: st.Node, Ready: st.Ready, Problems: st.Problems, Frail: st.CannotLose, Models: st.Models, Streams: st.Listeners, Degraded: st.Degraded,
 		Distinct: st.Index.Distinct, Reserved: st.Index.Reserved + st.Index.Translators, Lanes: st.Index.Lanes, Process: st.Process,
+	}
+	if st.Routing != nil {
+		var err error
+		if s.Routing, err = Routing(ctx, c); err != nil {
+			return nil, err
+		}
 	}
 	if len(nodes) < 2 { // in a cluster the index holds only a part, so the streams are summed instead
 		for i, t := range Tiers {

@@ -108,7 +108,7 @@ func page(title string, prev, now *Snapshot, lines int, footer Footer) (string, 
 		foot = "\n" + footer(max(left*2/3, min(left, smallScreenFooterLines))-1)
 		left -= strings.Count(foot, "\n")
 	}
-	if top := left - 3; top > 0 { // 3 lines: a blank one, the header, and "and N more"
+	if top := left - tableFrame; top > 0 {
 		b.Reset()
 		if err := Table(&b, title, prev, now, top); err != nil {
 			return "", err

@@ -1,0 +1,156 @@
+package live
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"text/tabwriter"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+const (
+	// maxRouters and maxNameWidth keep the table on one screen.
+	maxRouters, maxNameWidth = 4, 40
+	trafficColumns           = "REQS\tERRS\tLOAD\tPREDICTED\tREPORTED\tTTFT"
+)
+
+// Routing fetches the routers' reports without their history, sick and busy ones first. It returns
+// nil if there is no router or the node is too old.
+func Routing(ctx context.Context, c *client.Client) (*api.Routing, error) {
+	r, err := c.Routing(ctx)
+	if errors.Is(err, client.ErrNotFound) || err == nil && len(r.Routers) == 0 {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	r.History = []api.RoutingSample{}
+	slices.SortStableFunc(r.Routers, func(a, b api.Router) int {
+		return cmp.Or(trueFirst(a.Vanished, b.Vanished), cmp.Compare(b.RanksOut, a.RanksOut))
+	})
+	slices.SortStableFunc(r.Engines, func(a, b api.RoutedEngine) int {
+		return cmp.Or(trueFirst(sick(a), sick(b)), cmp.Compare(b.Errors, a.Errors), cmp.Compare(b.InFlight, a.InFlight), cmp.Compare(b.Requests, a.Requests))
+	})
+	return &r, nil
+}
+
+func sick(e api.RoutedEngine) bool { return e.Out != "" && e.Out != api.OutDraining }
+
+func trueFirst(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return -1
+	}
+	return 1
+}
+
+// RoutingTables writes all routers and engines, with the error behind each ejection.
+func RoutingTables(w io.Writer, r *api.Routing) error {
+	fmt.Fprintf(w, "\nRouted in the last %d s:\n", r.WindowSeconds)
+	if err := routerTable(w, "", r.Routers, len(r.Routers)); err != nil || len(r.Engines) == 0 {
+		return err
+	}
+	return engineTable(w, "", r.Engines, len(r.Engines), true)
+}
+
+// routingLines writes the totals of all routers.
+func routingLines(w io.Writer, r *api.Routing) {
+	t := r.Total
+	fmt.Fprintf(w, "  routing   last %d s: requests %s   errors %s   load %d   ranks out %d of %d\n",
+		r.WindowSeconds, Count(float64(t.Requests)), Count(float64(t.Errors)), t.InFlight, r.RanksOut, r.Ranks)
+	fmt.Fprintf(w, "  hit rate  predicted %s   reported %s   TTFT %s   p90 %s\n",
+		predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms), milliseconds(t.FirstTokenP90Ms))
+}
+
+// routingFields returns the end of Line.
+func (s *Snapshot) routingFields() string {
+	r := s.Routing
+	if r == nil {
+		return ""
+	}
+	reporting, t := 0, r.Total
+	for _, x := range r.Routers {
+		if !x.Vanished {
+			reporting++
+		}
+	}
+	return fmt.Sprintf(" routers=%d/%d ranks_out=%d/%d requests/s=%.1f load=%d predicted=%s reported=%s ttft=%s", reporting, len(r.Routers),
+		r.RanksOut, r.Ranks, float64(t.Requests)/float64(max(r.WindowSeconds, 1)), t.InFlight, predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms))
+}
+
+func routerTable(w io.Writer, indent string, routers []api.Router, limit int) error {
+	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintf(t, "\n%sROUTER\tKIND\t%s\tSTATE\n", indent, trafficColumns)
+	for _, r := range routers[:min(len(routers), limit)] {
+		state := "ok"
+		if r.Vanished {
+			state = "VANISHED"
+		} else if r.RanksOut > 0 {
+			state = fmt.Sprintf("%d out", r.RanksOut)
+		}
+		fmt.Fprintf(t, "%s%s\t%s\t%s\t%s\n", indent, shortName(r.Name), shortName(r.Kind), trafficCells(r.Traffic), state)
+	}
+	return finish(t, indent, len(routers)-limit)
+}
+
+func engineTable(w io.Writer, indent string, engines []api.RoutedEngine, limit int, details bool) error {
+	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintf(t, "\n%sENGINE\tRANK\t%s\tSTATE\n", indent, trafficColumns)
+	for _, e := range engines[:min(len(engines), limit)] {
+		state := "ok"
+		switch {
+		case e.Out != "" && details && e.OutDetail != "":
+			state = e.Out + ": " + e.OutDetail
+		case e.Out != "":
+			state = e.Out
+		case e.Unindexed:
+			state = "no KV events"
+		}
+		if sick(e) {
+			state = "OUT " + state
+		}
+		fmt.Fprintf(t, "%s%s\t%d\t%s\t%s\n", indent, shortName(e.Instance), e.Rank, trafficCells(e.Traffic), client.Printable(state))
+	}
+	return finish(t, indent, len(engines)-limit)
+}
+
+func finish(t *tabwriter.Writer, indent string, omitted int) error {
+	if omitted > 0 {
+		fmt.Fprintf(t, "%sand %d more: kvcluster workers\n", indent, omitted)
+	}
+	return t.Flush()
+}
+
+func trafficCells(t api.Traffic) string {
+	return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", Count(float64(t.Requests)), Count(float64(t.Errors)), t.InFlight, predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms))
+}
+
+func predicted(t api.Traffic) string { return percent(t.PredictedTokens, t.PromptTokens) }
+func reported(t api.Traffic) string  { return percent(t.ReportedTokens, t.ReportedPromptTokens) }
+
+func percent(part, whole uint64) string {
+	if whole == 0 {
+		return "-"
+	}
+	return fmt.Sprintf("%.0f%%", 100*float64(part)/float64(whole))
+}
+
+func milliseconds(ms float64) string {
+	return lag(time.Duration(ms * float64(time.Millisecond)).Round(time.Millisecond))
+}
+
+// shortName keeps the end of a long name, where the names of pods and hosts differ.
+func shortName(name string) string {
+	if runes := []rune(name); len(runes) > maxNameWidth {
+		name = "…" + string(runes[len(runes)-maxNameWidth+1:])
+	}
+	return client.Printable(name)
+}

@@ -1,0 +1,87 @@
+package live
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"unicode/utf8"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+// largeRouting fetches 20 routers and 2,000 engines, of which the sick and the busiest come last.
+func largeRouting(t *testing.T) *api.Routing {
+	traffic := api.Traffic{Requests: 1200, InFlight: 3, PromptTokens: 100, PredictedTokens: 81, ReportedPromptTokens: 50, ReportedTokens: 39, FirstTokenP50Ms: 45.2}
+	r := api.Routing{RoutingSummary: api.RoutingSummary{WindowSeconds: 60, Total: traffic, Ranks: 2000, RanksOut: 1}}
+	for i := range 20 {
+		r.Routers = append(r.Routers, api.Router{Name: fmt.Sprint("proxy-", i, ":8080"), Kind: "proxy", Vanished: i == 19, Traffic: traffic})
+	}
+	for i := range 2000 {
+		r.Engines = append(r.Engines, api.RoutedEngine{Instance: fmt.Sprint("e", i), Traffic: traffic})
+	}
+	r.Routers[0].Name = "\x1b[2J"
+	r.Engines[1998].InFlight, r.Engines[1998].Unindexed, r.Engines[1998].Instance = 9, true, strings.Repeat("long", 100)
+	r.Engines[1999] = api.RoutedEngine{Instance: "sick\x1b", Out: "probe", OutDetail: "two\nlines\x1b"}
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(r) }))
+	defer node.Close()
+	c, err := client.NewWithOptions(node.URL, client.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	sorted, err := Routing(t.Context(), c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return sorted
+}
+
+func wantInOrder(t *testing.T, text string, parts ...string) {
+	t.Helper()
+	if strings.Contains(text, "\x1b") {
+		t.Errorf("a control character in %.3000q", text)
+	}
+	rest, found := strings.Join(strings.Fields(text), " "), false
+	for _, part := range parts {
+		if _, rest, found = strings.Cut(rest, part); !found {
+			t.Fatalf("no %q at its place in\n%.3000s", part, text)
+		}
+	}
+}
+
+func TestRoutingOfALargeFleetFitsTheScreen(t *testing.T) {
+	prev, now := snapshots()
+	now.Routing = largeRouting(t)
+	for _, rows := range []int{23, 30, 50} {
+		text, err := page("x", prev, now, rows, nil)
+		if err != nil || strings.Count(text, "\n") > rows {
+			t.Fatalf("%d rows: %v\n%s", rows, err, text)
+		}
+		wantInOrder(t, text, "ranks out 1 of 2000", "predicted 81% reported 78% TTFT 45ms", "proxy-19:8080", "VANISHED", "and 16 more")
+		if rows >= 30 {
+			wantInOrder(t, text, `"sick\x1b" 0 0 0 0 - - - OUT probe`, "long 0 1.2k 0 9 81% 78% 45ms no KV events", "e0", "more: kvcluster workers")
+		}
+		if rows == 50 {
+			wantInOrder(t, text, "ENGINE", "WORKER", "look at me")
+		}
+		for line := range strings.Lines(text) {
+			if utf8.RuneCountInString(line) > 120 {
+				t.Errorf("too wide: %s", line)
+			}
+		}
+	}
+}
+
+func TestRoutingTablesAndLine(t *testing.T) {
+	prev, now := snapshots()
+	now.Routing = largeRouting(t)
+	var b strings.Builder
+	if err := errors.Join(Line(&b, prev, now), RoutingTables(&b, now.Routing)); err != nil {
+		t.Fatal(err)
+	}
+	wantInOrder(t, b.String(), "routers=19/20 ranks_out=1/2000 requests/s=20.0 load=3 predicted=81% reported=78% ttft=45ms", "proxy-18", `OUT probe: two\nlines\x1b`, "e1997")
+}
