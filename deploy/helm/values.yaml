@@ -39,6 +39,7 @@ auth:
   # Set it with helm template or Argo CD, which would generate new values on every run.
   existingSecret: ""
   # The least privileged role that needs a token: query, register or admin. none disables tokens.
+  # Proxies and pickers receive the register token, with which they report to the index.
   from: register
 
 tls:
