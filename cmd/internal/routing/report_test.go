@@ -75,8 +75,8 @@ func TestReportsCountEachRequestOnce(t *testing.T) {
 		respond(``).End(Completed, nil) // so far, the engine may never state cached tokens
 		respond(`,"prompt_tokens_details":{"cached_tokens":32}`).End(Completed, nil)
 		respond(``).End(Completed, nil) // a miss
-		respond(``).End(Broken, net.ErrClosed)
 		open := respond(``)
+		respond(``).End(Broken, net.ErrClosed)
 		want := api.Counts{
 			Requests: 4, Errors: 1, InFlight: 1, PromptTokens: 150, PredictedTokens: 120, ReportedPromptTokens: 100, ReportedTokens: 32, FirstTokens: []uint32{0, 0, 5},
 		}
