@@ -115,16 +115,19 @@ func (j *JSON) String() (string, error) {
 
 // Uint implements Value.
 func (j *JSON) Uint(limit uint64) (uint64, error) {
+	start := j.Mark()
+	if text, integer, err := j.number(""); err == nil && integer {
+		if v, err := strconv.ParseUint(string(text), 10, 64); err == nil && v <= limit {
+			return v, nil
+		}
+	}
+	j.Reset(start) // only an error needs the description, which allocates
 	want := "an integer from 0 to " + strconv.FormatUint(limit, 10)
-	text, integer, err := j.number(want)
+	text, _, err := j.number(want)
 	if err != nil {
 		return 0, err
 	}
-	v, perr := strconv.ParseUint(string(text), 10, 64)
-	if !integer || perr != nil || v > limit {
-		return 0, j.shape(j.pos-len(text), fmt.Sprintf("invalid value: number `%s`, expected %s", clip(text), want))
-	}
-	return v, nil
+	return 0, j.shape(j.pos-len(text), fmt.Sprintf("invalid value: number `%s`, expected %s", clip(text), want))
 }
 
 // Int implements Value.
