@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"slices"
 	"strconv"
 
@@ -44,19 +45,19 @@ func (c *workersCmd) filterRouting(routing *api.Routing, ws []api.Worker) {
 	})
 }
 
-// workersWithRouting adds the field routing to the response of GET /workers, which ws was decoded from.
+// printWorkersWithRouting adds the field routing to the response of GET /workers, which ws was decoded from.
 // An engine that only routers know becomes a worker without listeners.
-func workersWithRouting(raw []byte, ws []api.Worker, routing *api.Routing) ([]byte, error) {
+func printWorkersWithRouting(w io.Writer, raw []byte, ws []api.Worker, routing *api.Routing) error {
 	var objects []json.RawMessage
 	if err := json.Unmarshal(raw, &objects); err != nil {
-		return nil, fmt.Errorf("unexpected response from /workers: %w", err)
+		return fmt.Errorf("unexpected response from /workers: %w", err)
 	}
 	routed, out := byWorker(routing), []any{}
 	for i, object := range objects {
 		if key := keyOf(&ws[i]); routed[key] != nil {
 			var err error
 			if object, err = withField(object, "routing", routed[key]); err != nil {
-				return nil, err
+				return err
 			}
 			delete(routed, key)
 		}
@@ -68,7 +69,7 @@ func workersWithRouting(raw []byte, ws []api.Worker, routing *api.Routing) ([]by
 			delete(routed, key)
 		}
 	}
-	return json.Marshal(out)
+	return json.NewEncoder(w).Encode(out)
 }
 
 // withField sets a field of a JSON object, and keeps the fields that this version does not know.

@@ -124,25 +124,23 @@ func (c *workersCmd) Run(a *app) error {
 	if err := cl.Get(a.ctx, "/workers", q, &raw); err != nil {
 		return err
 	}
-	var ws []api.Worker
-	if err := json.Unmarshal(raw, &ws); err != nil {
-		return fmt.Errorf("unexpected response from /workers: %w", err)
-	}
 	routing, err := live.Routing(a.ctx, cl)
 	if err != nil {
 		return err
+	}
+	if c.JSON && routing == nil {
+		_, err = a.stdout.Write(append(raw, '\n'))
+		return err
+	}
+	var ws []api.Worker
+	if err := json.Unmarshal(raw, &ws); err != nil {
+		return fmt.Errorf("unexpected response from /workers: %w", err)
 	}
 	if routing != nil {
 		c.filterRouting(routing, ws)
 	}
 	if c.JSON {
-		if routing != nil {
-			if raw, err = workersWithRouting(raw, ws, routing); err != nil {
-				return err
-			}
-		}
-		_, err = a.stdout.Write(append(raw, '\n'))
-		return err
+		return printWorkersWithRouting(a.stdout, raw, ws, routing)
 	}
 	if err := c.printWorkers(a, ws, byWorker(routing)); err != nil || routing == nil || len(routing.Routers) == 0 {
 		return err
