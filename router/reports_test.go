@@ -47,6 +47,22 @@ func (c *relayingCluster) RelayReport(body []byte, _ bool) {
 }
 func (c *relayingCluster) CutOff() bool { return false }
 
+// The mark makes a router's client look for a node that can relay its reports.
+func TestIsolatedNodeMarksItsResponseToAReport(t *testing.T) {
+	f := &fixture{t: t, router: New(Config{}, cutOffCluster{fakeCluster: newFake()}, slog.New(slog.DiscardHandler))}
+	defer f.router.Close()
+	if a := f.mustPost("/routing/report", sickReport, 200); a.header.Get("X-Kvcluster-Stale") == "" {
+		t.Errorf("headers: %v", a.header)
+	}
+}
+
+type cutOffCluster struct {
+	*fakeCluster
+	Connectivity
+}
+
+func (cutOffCluster) Staleness() (Completeness, error) { return Completeness{Stale: true}, nil }
+
 func TestOnlyValidReportsOfRoutersAreRelayed(t *testing.T) {
 	c := &relayingCluster{fakeCluster: newFake()}
 	f := &fixture{t: t, router: New(Config{Access: allRoles()}, c, slog.New(slog.DiscardHandler))}

@@ -88,8 +88,8 @@ func (r *Router) mount() {
 	add(route{path: "/drain", post: (*call).drain})
 	add(route{path: "/undrain", post: (*call).undrain})
 	add(route{path: "/workers", get: markStale((*call).workers)})
-	add(route{path: "/routing", get: (*call).routing})
-	add(route{path: "/routing/report", post: (*call).report, maxBody: api.MaxReportBody})
+	add(route{path: "/routing", get: markStale((*call).routing)})
+	add(route{path: "/routing/report", post: markStale((*call).report), maxBody: api.MaxReportBody}) // so that a router leaves an isolated node
 	add(route{path: "/query", post: (*call).query, maxBody: MaxQueryBody})
 	add(route{path: "/query_by_hash", post: (*call).queryByHash, maxBody: MaxQueryBody})
 	add(route{path: "/explain", get: (*call).explainGet, post: (*call).explainPost, maxBody: MaxQueryBody})

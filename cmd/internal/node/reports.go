@@ -38,7 +38,8 @@ func (b *clusterBackend) RelayReport(body []byte, final bool) {
 // CutOff implements router.ReportRelay.
 func (b *clusterBackend) CutOff() bool {
 	held, _ := b.m.Search().Lease()
-	return !held
+	self, _ := b.m.Node().View().Member(b.cfg.Name)
+	return !held || self.Stuck != "" // no node relays to a stuck one
 }
 
 // receiveReports passes the reports that other nodes relay to r.
