@@ -46,7 +46,7 @@ func (c *workersCmd) filterRouting(routing *api.Routing, ws []api.Worker) {
 }
 
 // printWorkersWithRouting adds the field routing to the response of GET /workers, which ws was decoded from.
-// An engine that only routers know becomes a worker without listeners.
+// An engine without KV events becomes a worker without listeners. One that was unregistered stays absent.
 func printWorkersWithRouting(w io.Writer, raw []byte, ws []api.Worker, routing *api.Routing) error {
 	var objects []json.RawMessage
 	if err := json.Unmarshal(raw, &objects); err != nil {
@@ -64,7 +64,7 @@ func printWorkersWithRouting(w io.Writer, raw []byte, ws []api.Worker, routing *
 		out = append(out, object)
 	}
 	for _, e := range routing.Engines {
-		if key := (routedKey{e.Group, e.Instance}); routed[key] != nil {
+		if key := (routedKey{e.Group, e.Instance}); e.Unindexed && routed[key] != nil {
 			out = append(out, map[string]any{"instance_id": e.Instance, "routing_group": e.Group, "listeners": struct{}{}, "routing": routed[key]})
 			delete(routed, key)
 		}

@@ -42,7 +42,7 @@ func TestCommandsShowRouters(t *testing.T) {
 	c, err := client.NewWithOptions(oldNode.URL+","+node, client.Options{Timeout: time.Minute})
 	if err == nil {
 		err = c.Report(t.Context(), &api.RouterReport{Name: "front", Kind: "picker", Group: "default", Number: 1, Ranks: 2, RanksOut: 1, Engines: []api.EngineReport{
-			{Instance: "a", Out: "stalled", OutDetail: "no output"}, {Instance: "plain", Unindexed: true},
+			{Instance: "a", Out: "stalled", OutDetail: "no output"}, {Instance: "plain", Unindexed: true}, {Instance: "gone", Counts: api.Counts{Requests: 1}},
 		}})
 	}
 	if err != nil {
@@ -51,7 +51,7 @@ func TestCommandsShowRouters(t *testing.T) {
 	show(node, "workers", "out of service (stalled)", "front", "OUT stalled: no output", "plain")
 	show(node, "workers --model m", "OUT stalled", "!plain")
 	show(node, "workers --group other", "!front")
-	show(node, "workers --json", `"routing":{"0":{"instance_id":"a"`, `"instance_id":"plain","listeners":{}`)
+	show(node, "workers --json", `"routing":{"0":{"instance_id":"a"`, `"instance_id":"plain","listeners":{}`, "!gone")
 	show(node, "status", "1 of 2 ranks out of service: a rank 0 (stalled: no output)", "front", "no KV events")
 	show(node, "status --json", `"name":"front"`, `"instance_id":"plain"`, `"query_latency"`)
 	show(node, "top --count 1 --json", `"name":"front"`, `"instance_id":"plain"`)
