@@ -187,7 +187,17 @@ func TestOversizedReportKeepsTheRanksThatAreOut(t *testing.T) {
 	}
 }
 
-func coreWithRanks(b *testing.B, ranks int) *Core {
+func TestIdleRanksAreReportedOnlyIfDrainedOrUnindexed(t *testing.T) {
+	c := coreWithRanks(t, 2000)
+	all := c.fleet.Load().all
+	all[1].draining, all[2].unindexed = true, true
+	want := &api.RouterReport{Ranks: 2000, RanksDrained: 1, Engines: []api.EngineReport{{Instance: "engine-1", Out: reasonDraining}, {Instance: "engine-2", Unindexed: true}}}
+	if got := c.nextReport(api.RouterReport{}); !reflect.DeepEqual(got, want) {
+		t.Errorf("%+v", got)
+	}
+}
+
+func coreWithRanks(b testing.TB, ranks int) *Core {
 	c, err := New(Defaults("index"), slog.New(slog.DiscardHandler))
 	if err != nil {
 		b.Fatal(err)
