@@ -67,6 +67,17 @@ func (r *rig) wantProblems(want string, workers ...api.Worker) {
 	}
 }
 
+type size struct {
+	bytes, routers int
+	ticking        bool
+}
+
+func (r *rig) size() size {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return size{r.bytes, len(r.routers), r.timer != nil}
+}
+
 func busy(id string, requests, inFlight uint64) api.EngineReport {
 	return api.EngineReport{Instance: id, Counts: api.Counts{Requests: requests, InFlight: inFlight}}
 }
@@ -103,8 +114,8 @@ func TestWindowAndHistory(t *testing.T) {
 			r.Errorf("%d samples from %+v to %+v", len(h), h[0], h[len(h)-1])
 		}
 		time.Sleep(11 * time.Minute)
-		if got := r.Routing(false); len(got.Routers)+len(got.Engines)+len(got.History)+r.bytes != 0 || got.Total != (api.Traffic{}) || r.timer != nil {
-			r.Errorf("after everything expired: %d bytes, %+v", r.bytes, got)
+		if got := r.Routing(false); len(got.Routers)+len(got.Engines)+len(got.History)+r.size().bytes != 0 || got.Total != (api.Traffic{}) || r.size().ticking {
+			r.Errorf("after everything expired: %d bytes, %+v", r.size().bytes, got)
 		}
 	})
 }
@@ -192,7 +203,9 @@ func TestShutdownAndRestart(t *testing.T) {
 func TestNodeThatMayHaveMissedAShutdownRaisesNoProblem(t *testing.T) {
 	for name, interrupt := range map[string]func(*rig){
 		"paused": func(r *rig) {
+			r.mu.Lock()
 			r.timer.Stop()
+			r.mu.Unlock()
 			time.Sleep(20 * time.Second)
 			r.tick()
 		},
@@ -240,8 +253,8 @@ func TestRoutersAreBounded(t *testing.T) {
 			r.Errorf("one more: %v", err)
 		}
 		time.Sleep(vanishAfter)
-		if r.accept(r.report("more")); len(r.routers) != maxRouters {
-			r.Errorf("%d routers", len(r.routers))
+		if r.accept(r.report("more")); r.size().routers != maxRouters {
+			r.Errorf("%d routers", r.size().routers)
 		}
 	})
 }
@@ -259,12 +272,12 @@ func TestMemoryIsBounded(t *testing.T) {
 			}
 			err = r.Accept(report)
 		}
-		if err == nil || r.bytes > maxBytes {
-			r.Errorf("%d bytes: %v", r.bytes, err)
+		if err == nil || r.size().bytes > maxBytes {
+			r.Errorf("%d bytes: %v", r.size().bytes, err)
 		}
 		time.Sleep(2 * time.Minute)
-		if r.accept(r.report("p")); r.bytes != 0 {
-			r.Errorf("%d bytes remain", r.bytes)
+		if r.accept(r.report("p")); r.size().bytes != 0 {
+			r.Errorf("%d bytes remain", r.size().bytes)
 		}
 	})
 }
