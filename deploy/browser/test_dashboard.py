@@ -1,29 +1,17 @@
-"""Tests /ui in headless Chromium against real nodes. Run it with make test-ui."""
+"""Tests the dashboard's overview against real nodes."""
 
-import argparse
 import html
 import json
 import re
-import shutil
 import socket
 import subprocess
-import tempfile
 import time
-import unittest
-from pathlib import Path
 
-from local_cluster import Cluster, call, wait_for
-from playwright.sync_api import Page, expect, sync_playwright
+from harness import HTML, BrowserTest, options
+from local_cluster import call, wait_for
+from playwright.sync_api import Page, expect
 
-WIDTHS = (1280, 390)
-HTML = '<img src=x onerror="document.title=1"><b>'
 PROMPT = [0] * 16 + [123456] * 32  # every prompt of the generated trace begins with the zero block
-
-parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("binary")
-parser.add_argument("--screenshots", type=Path, help="directory for screenshots")
-options, unittest_args = parser.parse_known_args()
-expect.set_options(timeout=60_000)
 
 
 def terminal_svg(text: str) -> str:
@@ -36,40 +24,7 @@ def terminal_svg(text: str) -> str:
     )
 
 
-class DashboardTest(unittest.TestCase):
-    def setUp(self) -> None:
-        self.cluster = Cluster(options.binary, Path(self.enterContext(tempfile.TemporaryDirectory())))
-        self.addCleanup(self.cluster.close)
-        self.browser = self.enterContext(sync_playwright()).chromium.launch(executable_path=shutil.which("chromium"))
-        self.addCleanup(self.browser.close)
-        self.errors: list[str] = []
-
-    def tearDown(self) -> None:
-        self.assertEqual(self.errors, [])
-
-    def open(self, url: str) -> Page:
-        """Opens the dashboard. Script errors, policy violations and other origins fail the test."""
-        page = self.browser.new_page(viewport={"width": WIDTHS[0], "height": 900})
-        page.on("pageerror", lambda error: self.errors.append(str(error)))
-        page.on("console", lambda m: "Security Policy" in m.text and self.errors.append(m.text))
-        page.on("request", lambda r: r.url.startswith(url + "/") or self.errors.append(f"request to {r.url}"))
-        page.on("request", lambda r: r.method == "GET" or r.url in (f"{url}/query", f"{url}/explain") or self.errors.append(r.url))
-        page.goto(url + "/ui/")
-        return page
-
-    def check_layout(self, page: Page, name: str) -> None:
-        for width in reversed(WIDTHS):
-            page.set_viewport_size({"width": width, "height": 900})
-            overflowing = page.evaluate(
-                "[...document.querySelectorAll('html, section, .scroll')].filter(e => e.scrollWidth > e.clientWidth + 1).map(e => e.outerHTML.slice(0, 80))"
-            )
-            self.assertEqual(overflowing, [], f"at {width} pixels")
-            self.screenshot(page, f"{name}-{width}", full_page=True)
-
-    def screenshot(self, page: Page, name: str, full_page: bool) -> None:
-        if options.screenshots:
-            page.screenshot(path=options.screenshots / f"{name}.png", full_page=full_page)
-
+class DashboardTest(BrowserTest):
     def explain(self, page: Page, prompt: str) -> None:
         page.fill("[name=prompt]", prompt)
         page.get_by_role("button", name="Explain").click()
@@ -87,6 +42,8 @@ class DashboardTest(unittest.TestCase):
         expect(page.locator("#sign-in")).to_be_hidden()
         page.reload()
         expect(page.locator("#identity")).to_contain_text("guarded")
+        page.get_by_role("link", name="Routing", exact=True).click()
+        expect(page.locator("#routing-empty")).to_be_visible()
 
     def test_cluster(self) -> None:
         url = self.cluster.start("n1", "--copy-rate", "20K")
@@ -103,11 +60,11 @@ class DashboardTest(unittest.TestCase):
         def query_and_look() -> bool:
             for _ in range(10):
                 call(url + "/query", {"model_name": "demo", "token_ids": PROMPT})
-            legends = " ".join(page.locator(".plots .legend").all_inner_texts())
+            legends = " ".join(page.locator("#overview .legend").all_inner_texts())
             return bool(re.search(r"(?s)events/s [1-9].*max [1-9].*p99 [1-9]", legends))
 
         wait_for("values in every plot", query_and_look)
-        expect(page.locator(".plots path")).to_have_count(5)
+        expect(page.locator("#overview .plots path")).to_have_count(5)
         durations = page.evaluate("import('/ui/dom.js').then(m => [90, 480, 3 * 3600, 4 * 86400].map(m.duration))")
         self.assertEqual(durations, ["90 s", "8 min", "3 h", "4 d"])
 
@@ -166,10 +123,10 @@ class DashboardTest(unittest.TestCase):
         rows = page.locator("#workers tbody tr")
         expect(page.locator("#worker-count")).to_have_text("2,000 ranks")
         expect(rows).to_have_count(25)
-        page.click("#next")
+        page.get_by_role("button", name="Next").click()
         expect(page.locator("#page")).to_have_text("Page 2 of 80")
-        page.click("[data-sort=id]")
-        page.click("[data-sort=id]")
+        page.click("#workers [data-sort=id]")
+        page.click("#workers [data-sort=id]")
         expect(rows.first).to_contain_text("x" * 200)
         expect(rows.nth(1)).to_contain_text("pod-1996")
         self.check_layout(page, "many")
@@ -211,7 +168,3 @@ class DashboardTest(unittest.TestCase):
 
         wait_for("a status that names the missing seed", listens)
         expect(self.open(url).locator("#problems")).to_contain_text(re.compile(f"node n1 is starting: .*{absent}"))
-
-
-if __name__ == "__main__":
-    unittest.main(argv=[parser.prog, *unittest_args], verbosity=2)

@@ -8,11 +8,15 @@ export function showProblems(problems) {
     el("li", { className: severity }, el("strong", {}, severityLabels[severity]), el("span", {}, text))));
 }
 
-export function showCluster(status, members, shards, ranks) {
+// showStatus draws what every page shows: the problems and the node's identity.
+export function showStatus(status) {
   const problems = status.problems.length ? [...status.problems] : [{ severity: "good", text: "no problems" }];
   if (status.cannot_lose) problems.push({ severity: "muted", text: `the cluster cannot tolerate losing ${status.cannot_lose}` });
   showProblems(problems);
   $("#identity").textContent = `node ${status.node} · ${status.version} · up ${duration(status.uptime_seconds)}`;
+}
+
+export function showCluster(status, members, shards, ranks) {
   showTotals(status, members, ranks);
   showNodes(status, members, shards);
   showMoves(shards.changes);

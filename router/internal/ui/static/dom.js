@@ -31,6 +31,7 @@ export function bar(value, max, label) {
 
 export const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 }).format;
 export const whole = new Intl.NumberFormat("en").format;
+export const percent = new Intl.NumberFormat("en", { style: "percent" }).format;
 export const plural = (n, noun) => `${whole(n)} ${noun}${n === 1 ? "" : "s"}`;
 export const sum = (values) => values.reduce((a, b) => a + b, 0);
 
@@ -42,4 +43,5 @@ function scaled(value, units) {
 
 export const duration = (seconds) =>
   seconds === 0 ? "0" : scaled(seconds, [[1e-6, "µs"], [1e-3, "ms"], [1, "s"], [60, "min", 120], [3600, "h", 7200], [86400, "d", 172800]]);
+export const milliseconds = (ms) => duration(ms / 1000);
 export const bytes = (n) => scaled(n, [[1, "B"], [2 ** 10, "KiB"], [2 ** 20, "MiB"], [2 ** 30, "GiB"]]);

@@ -1,18 +1,24 @@
-// Polls the node and feeds the views. Plots start when the page opens; Prometheus keeps history.
+// Polls the node and feeds the visible page. The overview's plots start when it opens; Prometheus keeps history.
 import { request } from "./api.js";
-import { showCluster, showProblems } from "./cluster.js";
+import { showCluster, showProblems, showStatus } from "./cluster.js";
 import { $, compact, duration, sum } from "./dom.js";
 import { selectWorker, showGroups } from "./explorer.js";
 import { Plot } from "./plot.js";
+import { showRouting, showRoutingError, showRoutingLine } from "./routing.js";
 import { flatten, initWorkers, showWorkers } from "./workers.js";
 
 const pollMs = 2000;
+const registeredMs = 10000; // the routing page needs only the names in /workers, which rarely change
 const plots = {
   events: new Plot($("#plot-events"), ["events/s"], compact, "Collecting samples"),
   lag: new Plot($("#plot-lag"), ["median", "max"], duration, "No events since the page opened"),
   latency: new Plot($("#plot-latency"), ["p50", "p99"], duration, "No queries since the page opened"),
 };
-let previous; // the last poll; undefined after a failed one
+let previous; // the overview's last poll; undefined after a gap
+let registered = { time: -Infinity, ranks: [] };
+let wake = () => {}; // ends the wait for the next poll
+
+const onRoutingPage = () => location.hash === "#routing";
 
 // latencyQuantiles interpolates p50 and p99 of the requests between two cumulative histograms.
 function latencyQuantiles(now, before) {
@@ -31,13 +37,33 @@ function latencyQuantiles(now, before) {
 async function refresh() {
   const status = await request("status");
   if ("waiting_seconds" in status) return interrupt(`node ${status.node} is starting: ${status.waiting_for ?? status.reason}`);
-  const [members, shards, workers] = await Promise.all(["members", "shards", "workers"].map((route) => request(route)));
+  await (onRoutingPage() ? refreshRouting() : refreshOverview(status));
+  showStatus(status);
+  $("main").classList.remove("outdated");
+}
+
+async function refreshRouting() {
+  breakPlots();
+  if (performance.now() - registered.time > registeredMs) {
+    registered = { ranks: flatten(await request("workers"), [], 0), time: performance.now() };
+  }
+  await request("routing").then((routing) => showRouting(routing, registered.ranks), showRoutingError);
+}
+
+// ejectedEngines never fails, because the problems already name the ejections.
+async function ejectedEngines(status) {
+  const routing = status.routing?.ranks_out ? await request("routing?engines=out").catch(() => {}) : undefined;
+  return routing?.engines ?? [];
+}
+
+async function refreshOverview(status) {
+  const [members, shards, workers, ejected] = await Promise.all([request("members"), request("shards"), request("workers"), ejectedEngines(status)]);
   const time = performance.now();
   const ranks = flatten(workers, previous?.ranks ?? [], (time - previous?.time) / 1000);
 
-  $("#data").classList.remove("outdated");
   showCluster(status, members, shards, ranks);
-  showWorkers(ranks);
+  showRoutingLine(status.routing);
+  showWorkers(ranks, ejected);
   showGroups(ranks);
   if (previous) {
     const lags = ranks.filter((r) => r.rate > 0).map((r) => r.lag).sort((a, b) => a - b);
@@ -51,20 +77,43 @@ async function refresh() {
 // interrupt dims the last data, so that it is not mistaken for current.
 function interrupt(text) {
   showProblems([{ severity: "critical", text }]);
-  $("#data").classList.add("outdated");
+  $("main").classList.add("outdated");
+  breakPlots();
+}
+
+// breakPlots leaves a gap in the overview's plots.
+function breakPlots() {
   for (const plot of Object.values(plots)) plot.add(performance.now());
   previous = undefined;
 }
 
+function showPage() {
+  const routing = onRoutingPage();
+  $("#routing").hidden = !routing;
+  $("#overview").hidden = routing;
+  for (const link of document.querySelectorAll("nav [data-page]")) link.ariaCurrent = $(link.dataset.page).hidden ? null : "page";
+  // The browser could not scroll to a section that was hidden.
+  if (location.hash.endsWith("-section")) document.getElementById(location.hash.slice(1))?.scrollIntoView();
+  else scrollTo(0, 0);
+  wake();
+}
+
 async function poll() {
+  const page = onRoutingPage();
   if (!document.hidden) {
     await refresh().catch((error) => {
       if (error.cause === 401) interrupt("this node requires a valid token; enter one below");
       else interrupt(`cannot reach this node (${error.message}); retrying. Every node serves this page at /ui.`);
     });
   }
-  setTimeout(poll, pollMs);
+  await new Promise((resolve) => {
+    wake = resolve;
+    setTimeout(resolve, page === onRoutingPage() ? pollMs : 0);
+  });
+  poll();
 }
 
 initWorkers(selectWorker);
+addEventListener("hashchange", showPage);
+showPage();
 poll();

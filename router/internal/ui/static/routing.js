@@ -1,0 +1,135 @@
+// The routing page, and the overview's line about it.
+import { $, bar, cell, compact, duration, el, milliseconds, percent, plural, update, whole } from "./dom.js";
+import { Plot, Profile } from "./plot.js";
+import { Table } from "./table.js";
+import { cacheAnswer, engineRows, healthAnswer, hitRate, loadAnswer, pools, predictedRate, reportedRate } from "./verdicts.js";
+import { groupLabel, rankLabel } from "./workers.js";
+
+const toneMarks = { good: "✓", warning: "!", critical: "✕", muted: "–" };
+const firstTokens = (t) => [t.first_token_p50_ms, t.first_token_p90_ms];
+const hitRates = (t) => [reportedRate(t), predictedRate(t)];
+
+// Each plot has the function that reads its values from a step of the history.
+const plots = {
+  cache: [new Plot($("#answer-cache"), ["reported", "predicted"], percent, "No prompts", 1), hitRates],
+  out: [new Plot($("#answer-health"), ["ranks out"], compact, "No reports", 2), (s) => [s.ranks_out]],
+  requests: [new Plot($("#plot-requests"), ["requests/s", "errors/s"], compact, "No reports"), (s, seconds) => [s.requests / seconds, s.errors / seconds]],
+  firstToken: [new Plot($("#plot-first-token"), ["p50", "p90"], milliseconds, "No streamed responses"), firstTokens],
+  inFlight: [new Plot($("#plot-in-flight"), ["mean", "busiest"], compact, "No reports", 2),
+    (s) => [s.in_flight / Math.max(1, s.ranks - s.ranks_out), s.busiest_in_flight]],
+};
+const profile = new Profile($("#answer-load"));
+
+let mostRequests = 0;
+const sortKeys = {
+  state: (r) => r.severity * 1e12 + r.requests, // sick first, then busiest
+  predicted: predictedRate,
+  reported: reportedRate,
+};
+const engines = new Table($("#engines-section"), {
+  column: "state",
+  emptyText: "none",
+  searchText: (r) => [r.id, r.model, r.group, r.state, r.out, r.why].join(" "),
+  sortKey: (r, column) => (sortKeys[column] ? sortKeys[column](r) : r[column]) ?? -1,
+  render: (r) => el("tr", {},
+    cell("", r.id, rankLabel(r)),
+    cell("wide", groupLabel(r)),
+    cell(`state ${r.tone}`, r.state),
+    cell("", bar(r.requests, mostRequests, whole(r.requests))),
+    ...trafficCells(r),
+    cell(r.severity ? r.tone : "absent", r.why)),
+});
+
+const optional = (value, format) => (value === undefined ? "–" : format(value));
+
+function trafficCells(t) {
+  return [
+    cell("number wide", whole(t.errors)),
+    cell("number wide", whole(t.in_flight)),
+    cell("number wide", optional(predictedRate(t), percent)),
+    cell("number wide", optional(reportedRate(t), percent)),
+    cell("number wide", optional(t.first_token_p50_ms, milliseconds)),
+  ];
+}
+
+// showNotice replaces the page with one of its notices, or restores it.
+function showNotice(id) {
+  for (const notice of document.querySelectorAll("#routing > .notice")) notice.hidden = notice.id !== id;
+  $("#routing-data").hidden = id !== undefined;
+}
+
+export function showRoutingError(error) {
+  $("#routing-error p").textContent = error.message;
+  showNotice(error.cause === 404 ? "routing-unsupported" : "routing-error");
+}
+
+// showRouting draws a response of GET /routing. The registered ranks are rows of the worker table.
+export function showRouting(response, registered) {
+  const routing = { ...response, engines: response.engines ?? [], history: response.history ?? [] };
+  if (!routing.routers?.length) return showNotice("routing-empty");
+  showNotice(undefined);
+  for (const label of document.querySelectorAll(".window")) label.textContent = `last ${duration(routing.window_seconds)}`;
+
+  const rows = engineRows(routing, registered);
+  const load = loadAnswer(rows);
+  const answers = { cache: cacheAnswer(routing.total), load, health: healthAnswer(rows) };
+  const unknown = routing.routers.every((r) => r.vanished) && { tone: "warning", headline: "Unknown", details: ["No router is reporting."] };
+  for (const [name, answer] of Object.entries(answers)) showAnswer($(`#answer-${name} .answer`), unknown || answer);
+
+  profile.show(load.pool, load.mean, pools(rows).length > 1 ? groupLabel(load.pool[0]) : "");
+  showHistory(routing);
+  mostRequests = rows.reduce((most, r) => Math.max(most, r.requests), 0);
+  engines.show(rows);
+  showRouters(routing.routers);
+}
+
+function showAnswer(parent, { tone, headline, details, engines = [] }) {
+  update(parent, [
+    el("p", { className: `headline ${tone}` }, el("span", { className: "mark", ariaHidden: "true" }, toneMarks[tone]), headline),
+    ...engines.map(({ name, why }) => el("p", { className: "clipped" }, el("strong", {}, name), ` ${why}`)),
+    ...(details.length ? [el("p", {}, details.join(" "))] : []),
+  ]);
+}
+
+function showHistory({ history, step_seconds: step, total }) {
+  // The hit rates and first-token times in the legends cover the window, as the answers do.
+  const legends = { cache: hitRates(total), firstToken: firstTokens(total) };
+  for (const [name, [plot, read]] of Object.entries(plots)) {
+    const samples = history.flatMap((s, i) => {
+      const sample = { time: -1000 * s.age_seconds, values: read(s, step) };
+      const afterGap = history[i - 1]?.age_seconds - s.age_seconds > 1.5 * step;
+      return afterGap ? [{ time: sample.time }, sample] : [sample];
+    });
+    const current = history.at(-1)?.age_seconds <= 3 * step ? samples.at(-1).values : undefined;
+    plot.show(samples, 0, legends[name] ?? current);
+  }
+}
+
+function showRouters(routers) {
+  $("#router-count").textContent = routerCount(routers);
+  update($("#routers tbody"), routers.toSorted((a, b) => Boolean(b.vanished) - Boolean(a.vanished)).map((r) => el("tr", {},
+    cell("", r.name, el("span", { className: "muted" }, ` ${r.kind} ${r.version}`)),
+    cell("wide", r.routing_group),
+    r.vanished ? cell("critical", `vanished ${duration(Math.round(r.age_ms / 1000))} ago`) : cell("state good", "reporting"),
+    cell("number wide", r.vanished ? "–" : `${whole(r.ranks_out)} of ${whole(r.ranks)}`),
+    cell("number", whole(r.requests)),
+    ...trafficCells(r))));
+}
+
+function routerCount(routers) {
+  const vanished = routers.filter((r) => r.vanished).length;
+  return `${whole(routers.length - vanished)} reporting${vanished ? `, ${whole(vanished)} vanished` : ""}`;
+}
+
+// showRoutingLine summarizes the routing field of GET /status on the overview.
+export function showRoutingLine(summary) {
+  $("#routing-line").hidden = !summary?.routers?.length;
+  if ($("#routing-line").hidden) return;
+  const { rate, reported } = hitRate(summary.total);
+  $("#routing-line span").textContent = [
+    `Routers: ${routerCount(summary.routers)}`,
+    `${whole(summary.ranks_out)} of ${plural(summary.ranks, "rank")} out`,
+    `${plural(summary.total.requests, "request")} in the last ${duration(summary.window_seconds)}`,
+    rate !== undefined && `${percent(rate)} ${reported ? "" : "predicted "}hit rate`,
+  ].filter(Boolean).join(" · ");
+}
