@@ -70,6 +70,15 @@ until_true 15 grows || fail "held blocks do not grow: $(held | tr '\n' ' ')"
 say "the hot prefix is striped over the nodes"
 until_true 60 grep -qE ' striped=1 balance=1\.[012]' "$work/demo.out" || fail "no striped partition with a balance below 1.3"
 
+say "the routing page has streamed chats that hit the cache"
+dashboard=$(sed -n 's|.* http://\(.*\)/ui#routing$|\1|p' "$work/demo.out")
+[ -n "$dashboard" ] || fail "no line with the URL of the routing page"
+routed() {
+	http_get "$dashboard" /routing application/json >"$work/routing.out" &&
+		grep -qE '"total": ?\{[^}]*"predicted_cached_tokens": ?[1-9][^}]*"reported_cached_tokens": ?[1-9][^}]*"first_token_p50_ms"' "$work/routing.out"
+}
+until_true 30 routed || fail "no predicted and reported hits"
+
 say "a node is killed, and the others go on"
 kill -9 "$(sed -n 's/^node n2 at .*, process \([0-9]*\)$/\1/p' "$work/demo.out")"
 survived() { [ "$(grep -c ' nodes=2/3 .* events/s=[1-9]' "$work/demo.out")" -ge 4 ]; }

@@ -35,9 +35,10 @@ type demoCmd struct {
 // Help describes the demo.
 func (demoCmd) Help() string {
 	return `Starts a cluster of nodes and mock workers in mixed formats as processes of their own,
-shows what they see, the answer to a sample query, and a curl command that chats through the
-proxy with two more mock engines. Kill a node's process (its number is
-shown) and watch: the others go on. Ctrl-C ends everything.
+and shows their state and the response to a sample query. Simulated users chat through a proxy
+with more mock engines; the dashboard's Routing page shows their traffic, and a curl
+command lets you join in. Kill a node's process (its number is shown) and watch: the others
+go on. Ctrl-C ends everything.
 
 Examples:
   kvcluster demo

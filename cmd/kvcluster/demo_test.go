@@ -1,11 +1,17 @@
 package main
 
 import (
+	"context"
+	"log/slog"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
 // The demo's sample query can be pasted: its lines fit a terminal, and a shell reads them as one command.
@@ -73,5 +79,37 @@ func TestDemoTrace(t *testing.T) {
 	}
 	if len(seen) < 20 {
 		t.Errorf("%d samples in five minutes", len(seen))
+	}
+}
+
+// Each later turn of a simulated user finds the previous one in the engine's cache, including the reply.
+func TestDemoUserHitsTheCache(t *testing.T) {
+	cfg := mockengine.Config{Model: trafficModel, BlockSize: 1, PrefillRate: 1e6, DecodeRate: 1e5, Step: time.Millisecond}
+	fleet, err := mockfleet.Start(1, cfg, nil, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer fleet.Close()
+	var cached []int
+	fleet.Engines[0].OnProgress = func(p mockengine.Progress) {
+		if p.Done {
+			cached = append(cached, p.Cached)
+		}
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan error)
+	go func() { ended <- fleet.Engines[0].Run(ctx) }()
+	user := chatUser{url: fleet.URLs[0] + "/v1/chat/completions", random: rand.New(rand.NewPCG(1, 1)), thinkTime: time.Microsecond}
+	reply, sendErr := user.send(ctx, []chatMessage{{"user", "hello"}})
+	err = user.converse(ctx)
+	cancel()
+	<-ended
+	if words := len(strings.Fields(reply)); words < 30 || sendErr != nil || err != nil || len(cached) < 3 {
+		t.Fatalf("a reply of %d words (%v), then cached tokens %v (%v)", words, sendErr, cached, err)
+	}
+	for i := 2; i < len(cached); i++ {
+		if cached[i] < max(200, cached[i-1])+20+30 { // the system prompt, and the shortest message and reply
+			t.Errorf("cached tokens by request: %v", cached)
+		}
 	}
 }

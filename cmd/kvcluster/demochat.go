@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -17,11 +19,12 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// demoChat is the demo's proxy with two mock engines. They have their own model, because
-// the trace would evict a chat from the other workers within seconds.
+// demoChat is the demo's proxy with the mock engines of two models. Simulated users chat with one. The other
+// is for the pasted request, whose few tokens would not outweigh any load on the engine that holds them.
 type demoChat struct {
-	address string
-	stop    func()
+	address   string
+	dashboard string // a node's URL
+	stop      func()
 }
 
 // proxyAddress is the port after the nodes', or a free one.
@@ -33,32 +36,53 @@ func (c *demoCmd) proxyAddress() string {
 	return net.JoinHostPort(host, port)
 }
 
-func startDemoChat(ctx context.Context, nodes []string, listen string) (*demoChat, error) {
-	engines := mockengine.Config{Model: "chat", BlockSize: 4, Buffer: 500}
-	fleet, err := mockfleet.Start(2, engines, nil, slog.New(slog.DiscardHandler))
+func startDemoChat(ctx context.Context, nodes []string, listen string) (_ *demoChat, err error) {
+	quiet := slog.New(slog.DiscardHandler)
+	busy, err := mockfleet.Start(4, mockengine.Config{Model: trafficModel, Capacity: 2048, PrefillRate: 4000, Buffer: 500}, nil, quiet)
 	if err != nil {
+		return nil, err
+	}
+	idle, err := mockfleet.Start(2, mockengine.Config{Model: "chat", BlockSize: 4, Buffer: 500}, nil, quiet)
+	if err != nil {
+		return nil, errors.Join(err, busy.Close())
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	stop := func() {
+		cancel()
+		running.Wait()
+		_, _ = idle.Close(), busy.Close() // the demo is ending
+	}
+	defer func() {
+		if err != nil {
+			stop()
+		}
+	}()
+
+	cfg := proxy.Defaults(strings.Join(nodes, ","))
+	cfg.Name, cfg.Version, cfg.Drain = "demo", version, time.Second
+	if err := busy.Register(ctx, cfg.Index, trafficModel); err != nil {
 		return nil, err
 	}
 	l, err := net.Listen("tcp", listen)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("%w; choose other ports with --listen", err), fleet.Close())
+		return nil, fmt.Errorf("%w; choose other ports with --listen", err)
 	}
-	cfg := proxy.Defaults(strings.Join(nodes, ","))
-	cfg.Drain = time.Second
-	if err := fleet.Proxy(ctx, cfg, "chat", l); err != nil {
-		return nil, errors.Join(err, fleet.Close())
+	if err := idle.Proxy(ctx, cfg, "chat", l); err != nil {
+		return nil, err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	for i, engine := range fleet.Engines {
+	for _, engine := range slices.Concat(busy.Engines, idle.Engines) {
 		running.Go(func() { _ = engine.Run(ctx) }) // a failed engine shows as a silent worker
-		running.Go(func() { keepPublishing(ctx, fleet.URLs[i]) })
 	}
-	return &demoChat{address: l.Addr().String(), stop: func() {
-		cancel()
-		running.Wait()
-		_ = fleet.Close() // the demo is ending
-	}}, nil
+	for _, url := range idle.URLs {
+		running.Go(func() { keepPublishing(ctx, url) })
+	}
+	address := l.Addr().String()
+	for i := range uint64(trafficUsers) {
+		user := chatUser{url: "http://" + address + "/v1/chat/completions", random: rand.New(rand.NewPCG(i, 1)), thinkTime: 2 * time.Second}
+		running.Go(func() { user.run(ctx) })
+	}
+	return &demoChat{address: address, dashboard: nodes[0], stop: stop}, nil
 }
 
 // keepPublishing sends an engine a new prompt now and then, so that it is not reported as silent.
@@ -73,10 +97,11 @@ func keepPublishing(ctx context.Context, engine string) {
 	}
 }
 
-// text is a command to paste, in lines that fit a terminal.
+// text points to the routing page and gives a command to paste, in lines that fit a terminal.
 func (d *demoChat) text() string {
-	return fmt.Sprintf(`chat through the proxy (repeat it to see cached_tokens):
+	return fmt.Sprintf(`simulated users chat through the proxy: %s/ui#routing
+send a request yourself (repeat it to see cached_tokens):
   curl -i %s/v1/chat/completions --json '{"model":"chat",
     "messages":[{"role":"user","content":"Which worker has this cached?"}]}'
-`, d.address)
+`, d.dashboard, d.address)
 }
