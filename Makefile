@@ -63,7 +63,7 @@ test-install: setup ## go install the current commit from a local git URL, run i
 test-kubernetes: build ## the Helm chart and discovery against a real API server; installs Kubernetes, etcd and Helm from conda-forge
 	@deploy/kubernetes.sh $(BIN)
 
-run: build ## three nodes and eight mock workers, with the dashboard at http://127.0.0.1:8090/ui (Ctrl-C stops them)
+run: build ## three nodes, mock workers and a proxy with chat traffic; dashboard at http://127.0.0.1:8090/ui (Ctrl-C stops them)
 	@$(BIN) demo
 
 test: setup ## lint, unit, end-to-end and smoke tests, with stage times
@@ -107,11 +107,12 @@ test-race-cmd: setup ## the commands and in-process nodes under the race detecto
 
 test-ui: build ## the dashboard in headless Chromium; installs Chromium and Playwright
 	@deploy/setup.sh chromium && deploy/venv.sh bin/.ui playwright==1.66.1
-	bin/.ui/bin/python deploy/browser/test_dashboard.py $(BIN) $(UI_ARGS)
+	bin/.ui/bin/python deploy/browser/run.py $(BIN) $(UI_ARGS)
 
 screenshot: UI_ARGS = --screenshots bin/screenshots
-screenshot: test-ui ## test-ui with screenshots in bin/screenshots; updates docs/dashboard.png and docs/demo.svg
+screenshot: test-ui ## test-ui with screenshots in bin/screenshots; updates docs/dashboard.png, routing.png and demo.svg
 	cp bin/screenshots/overview.png docs/dashboard.png
+	cp bin/screenshots/routing.png docs/routing.png
 	cp bin/screenshots/status.svg docs/demo.svg
 
 fuzz: setup ## every fuzz target for FUZZTIME each

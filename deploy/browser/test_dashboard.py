@@ -43,7 +43,8 @@ class DashboardTest(BrowserTest):
         page.reload()
         expect(page.locator("#identity")).to_contain_text("guarded")
         page.get_by_role("link", name="Routing", exact=True).click()
-        expect(page.locator("#routing-empty")).to_be_visible()
+        expect(page.get_by_text("kvcluster proxy --server")).to_be_visible()
+        self.check_layout(page, "routing-empty")
 
     def test_cluster(self) -> None:
         url = self.cluster.start("n1", "--copy-rate", "20K")

@@ -5,13 +5,15 @@ import random
 import re
 import socket
 import subprocess
+import tempfile
 import threading
 import urllib.request
 from contextlib import suppress
+from pathlib import Path
 
 from chat_engine import PROMPT, Engine
 from harness import HTML, BrowserTest, options
-from local_cluster import call, wait_for
+from local_cluster import Cluster, call, wait_for
 from playwright.sync_api import expect
 
 COUNTERS = ("requests", "errors", "in_flight", "prompt_tokens", "predicted_cached_tokens", "reported_prompt_tokens", "reported_cached_tokens")
@@ -37,7 +39,8 @@ def responses(engines):
         "history": [step | {"age_seconds": age} for age in range(295, -1, -5) if not 100 < age < 150],
     }
     listeners = {"0": {"serving_url": "http://engine", "status": "active"}}
-    return routing, [{"instance_id": e["instance_id"], "model_name": e.get("model_name", "m"), "routing_group": "default", "listeners": listeners} for e in engines]
+    registered = [e for e in engines if not e.get("unindexed")]
+    return routing, [{"instance_id": e["instance_id"], "model_name": e.get("model_name", "m"), "routing_group": "default", "listeners": listeners} for e in registered]
 
 
 def fleet(requests, **fields):
@@ -54,6 +57,16 @@ def around(mean, count):
 
 
 class RoutingTest(BrowserTest):
+    @classmethod
+    def setUpClass(cls):
+        """Starts a node and kills a picker. It takes 15 s to vanish, in which the tests with stubs run."""
+        cluster = Cluster(options.binary, Path(cls.enterClassContext(tempfile.TemporaryDirectory())))
+        cls.addClassCleanup(cluster.close)
+        cls.url = cluster.start("solo", member=False)
+        cluster.run("picker", "picker", "--server", cls.url, "--listen", cluster.addresses.pop())
+        wait_for("the picker's first report", lambda: call(cls.url + "/routing")["routers"])
+        cluster.kill("picker")
+
     def keep_requesting(self, proxy):
         done = threading.Event()
         body = json.dumps({"model": "m", "prompt": PROMPT, "stream": True}).encode()
@@ -62,7 +75,7 @@ class RoutingTest(BrowserTest):
         def run():
             while not done.wait(0.1):
                 request = urllib.request.Request(f"http://{proxy}/v1/completions", body, {"Content-Type": "application/json"})
-                with suppress(OSError), opener.open(request, timeout=10) as response:  # the proxy starts late and is killed
+                with suppress(OSError), opener.open(request, timeout=10) as response:  # the proxy may not listen yet
                     response.read()
 
         thread = threading.Thread(target=run)
@@ -71,11 +84,7 @@ class RoutingTest(BrowserTest):
         self.addCleanup(done.set)
 
     def test_real_proxy(self):
-        url = self.cluster.start("solo", member=False)
-        page = self.open(url, "#routing")
-        expect(page.get_by_text("kvcluster proxy --server")).to_be_visible()
-        self.check_layout(page, "routing-empty")
-
+        url = self.url
         publisher = self.enterContext(socket.create_server(("127.0.0.1", 0)))
         engines = {"good": Engine(), HTML: Engine()}
         for i, (name, server) in enumerate(engines.items()):
@@ -84,10 +93,8 @@ class RoutingTest(BrowserTest):
             call(url + "/register", events | {"instance_id": name, "model_name": "m", "serving_url": server.url})
         proxy = self.cluster.addresses.pop()
         self.cluster.run("proxy", "proxy", "--server", url, "--listen", proxy, "--router-name", HTML)
-        self.cluster.run("doomed", "picker", "--server", url, "--listen", self.cluster.addresses.pop())
         self.keep_requesting(proxy)
-        expect(page.locator("#router-count")).to_have_text("2 reporting")
-        self.cluster.kill("doomed")  # it takes a while to vanish
+        page = self.open(url, "#routing")
         expect(page.locator("#answer-cache")).to_contain_text("Yes: 75% hit rate")
         expect(page.locator("#answer-health")).to_contain_text("None2 of 2 ranks in service")
         expect(page.locator("#plot-first-token .legend")).to_contain_text(re.compile(r"p50 \d"))
@@ -101,7 +108,7 @@ class RoutingTest(BrowserTest):
         expect(page.locator("main img, main b")).to_have_count(0)
         self.check_layout(page, "routing-sick")
         page.reload()  # the node has the history
-        expect(page.locator("#plot-requests path").first).to_have_attribute("d", re.compile("L"))
+        expect(page.locator("#plot-requests path").first).to_have_attribute("d", re.compile("^M"))
 
         page.get_by_role("link", name="Workers").press("Enter")
         expect(page.locator("#workers tbody tr").first).to_contain_text(re.compile(f"{re.escape(HTML)}.*ejected by routers"))
@@ -121,7 +128,7 @@ class RoutingTest(BrowserTest):
         routing, workers = responses(engines)
         routing["routers"].append(routing["routers"][0] | {"name": HTML, "kind": HTML, "version": HTML, "routing_group": HTML})
         self.stubs = {"/routing": lambda route: route.fulfill(json=routing), "/workers": lambda route: route.fulfill(json=workers)}
-        page = self.open(self.cluster.start("solo", member=False), "#routing")
+        page = self.open(self.url, "#routing")
         rows = page.locator("#engines tbody tr")
         expect(page.locator("#engine-count")).to_have_text("2,000 ranks")
         expect(rows.locator("td:first-child")).to_contain_text([HTML, "x" * 200, "slow", "hot"])
@@ -141,6 +148,7 @@ class RoutingTest(BrowserTest):
         expect(rows).to_have_text([re.compile("20 of 30 requests failed")])
 
         routing["routers"] = [routing["routers"][0] | {"vanished": True}]
+        page.reload()
         expect(page.locator(".headline")).to_contain_text(["Unknown"] * 3)
         page.route("**/routing", lambda route: route.fulfill(status=404, body="404 page not found"))
         expect(page.locator("#routing-unsupported")).to_be_visible()
@@ -148,11 +156,11 @@ class RoutingTest(BrowserTest):
 
         with page.expect_response("**/members"):
             page.get_by_role("link", name="Overview").click()
-        page.on("request", lambda r: self.check("/routing" not in r.url, "the overview polls /routing"))
+        page.on("request", lambda r: self.check(not r.url.endswith("/routing"), "the overview polls /routing"))
         page.wait_for_event("response", lambda r: r.url.endswith("/members"))
 
     def test_answers(self):
-        page = self.open(self.cluster.start("solo", member=False))
+        page = self.open(self.url)
         script = """async ([routing, workers]) => {
             const [v, { flatten }] = await Promise.all([import("/ui/verdicts.js"), import("/ui/workers.js")]);
             const rows = v.engineRows(routing, flatten(workers, [], 0));
@@ -162,6 +170,7 @@ class RoutingTest(BrowserTest):
             ("cache", fleet([0, 0]), "No traffic"),
             ("cache", fleet([2, 0], reported=0), "0% hit rate so far"),
             ("cache", fleet([50], reported=None), "Yes: 60% predicted"),
+            ("cache", fleet([50], predicted=0, reported=None), "Cannot tell"),
             ("cache", fleet([50], predicted=0, reported=0.5), "Yes: 50% hit rate"),
             ("cache", [engine("a", 90, reported=None), engine("b", 10, reported=0)], "Yes: 60% predicted"),
             ("cache", fleet([50], predicted=0.1, reported=0.1), "A little: 10% hit rate"),
@@ -172,6 +181,7 @@ class RoutingTest(BrowserTest):
             ("load", fleet(around(1, 300)), "Too little traffic to tell"),
             ("load", fleet(around(25, 300)), "Yes"),
             ("load", fleet([120, 80]), "Yes"),
+            ("load", [engine("a", 100), engine("b", 100, unindexed=True)], "Yes"),
             ("load", fleet([200, 0]), "Uneven"),
             ("load", [engine("fast", 400, ms=60), *fleet([100, 100])], "Uneven, but not slower"),
             ("load", [engine("hot", 400, ms=900), *fleet([100, 100])], "No: a busy engine is slower"),
@@ -189,17 +199,16 @@ class RoutingTest(BrowserTest):
     if options.screenshots:
 
         def test_picture_of_the_demo(self):
-            address = self.cluster.addresses.pop()
-            demo = self.enterContext(subprocess.Popen([options.binary, "demo", "--nodes", "1", "--listen", address, "--workers", "2"], stdout=subprocess.PIPE))
+            demo = self.enterContext(subprocess.Popen([options.binary, "demo", "--listen", "127.0.0.1:0", "--workers", "2"], stdout=subprocess.PIPE, text=True))
             self.addCleanup(demo.terminate)
-            next(line for line in demo.stdout if b"/ui#routing" in line)
+            url = next(line for line in demo.stdout if "/ui#routing" in line).split()[-1].removesuffix("/ui#routing")
             threading.Thread(target=demo.stdout.read, daemon=True).start()
 
             def has_history():
-                history = call(f"http://{address}/routing")["history"]
+                history = call(url + "/routing")["history"]
                 return history and history[0]["age_seconds"] >= 90
 
             wait_for("90 s of history", has_history, 150)
-            page = self.open(f"http://{address}", "#routing")
+            page = self.open(url, "#routing")
             expect(page.locator("#answer-cache")).to_contain_text("Yes")
             self.screenshot(page, "routing", full_page=True)

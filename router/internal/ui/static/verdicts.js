@@ -15,6 +15,7 @@ const outReasons = {
   stream: "its KV event publisher is unreachable",
   draining: "drained on purpose",
 };
+const howToReport = "They need --enable-prompt-tokens-details (vLLM) or --enable-cache-report (SGLang), and streams need include_usage.";
 const noTraffic = { requests: 0, errors: 0, in_flight: 0 };
 
 export const predictedRate = (t) => (t.prompt_tokens ? t.predicted_cached_tokens / t.prompt_tokens : undefined);
@@ -38,9 +39,12 @@ export function engineRows(routing, registered) {
   for (const { id, rank, group, model, multiRank, routable } of registered) {
     if (routable && groups.has(group)) rows.set(rankKey(group, id, rank), { id, rank: Number(rank), group, model, multiRank, ...noTraffic });
   }
+  // An engine without KV events is not registered. It is taken to serve its group's model, if there is only one.
+  const models = new Map();
+  for (const { group, model } of rows.values()) models.set(group, (models.get(group) ?? model) === model ? model : "");
   for (const e of routing.engines) {
     const key = rankKey(e.routing_group, e.instance_id, e.rank);
-    rows.set(key, { id: e.instance_id, group: e.routing_group, model: "", ...rows.get(key), ...e });
+    rows.set(key, { id: e.instance_id, group: e.routing_group, model: models.get(e.routing_group) ?? "", ...rows.get(key), ...e });
   }
   for (const pool of pools([...rows.values()])) {
     const typical = typicalFirstToken(pool);
@@ -80,10 +84,13 @@ export function cacheAnswer(total) {
   const { rate, reported } = hitRate(total);
   if (rate === undefined) return answer("muted", "No traffic", "No prompt has been served recently.");
   const [predicted, actual] = [predictedRate(total), reportedRate(total)];
+  if (actual === undefined && predicted === 0) {
+    return answer("muted", "Cannot tell", "The index predicts no hits, which is normal without KV events, and engines report no cached tokens.", howToReport);
+  }
   const coverage = total.reported_prompt_tokens / total.prompt_tokens;
   const figure = `${percent(rate)} ${reported ? "hit rate" : "predicted"}`;
   const source = actual === undefined
-    ? "Engines report no cached tokens, so this is the index's prediction. They need --enable-prompt-tokens-details (vLLM) or --enable-cache-report (SGLang), and streams need include_usage."
+    ? `This is the index's prediction; engines report no cached tokens. ${howToReport}`
     : `Engines found ${percent(actual)} of prompt tokens in their caches${coverage < 0.9 ? `, in the ${percent(coverage)} of traffic for which they report it` : ""}. `
       + `The index predicted ${percent(predicted ?? 0)}.`;
   if (total.requests < minRequests) return answer("muted", `${figure} so far`, `Only ${plural(total.requests, "request")}.`, source);
@@ -92,7 +99,7 @@ export function cacheAnswer(total) {
   }
   if (rate >= 0.2) return answer("good", `Yes: ${figure}`, source);
   if (rate >= 0.05) return answer("muted", `A little: ${figure}`, source);
-  return answer("warning", `Hardly: ${figure}`, source, "Prompts share no prefixes, or the engines publish no KV events.");
+  return answer("warning", `Hardly: ${figure}`, source, "Prompts share few prefixes, or the caches evict them before their reuse.");
 }
 
 // loadAnswer judges each pool, and returns the most notable answer with its pool and mean.
@@ -118,7 +125,7 @@ function poolLoad(pool) {
   const share = (r) => `${(r.requests / mean).toFixed(1)} times the mean`;
   if (busy.length === 0) {
     if (mean < 2 * minRequests) return result("muted", "Too little traffic to tell", range);
-    return result("good", "Yes", range, `The busiest took ${share(serving[0])}.`);
+    return result("good", "Yes", range, `The busiest was ${percent(serving[0].requests / mean - 1)} above the mean.`);
   }
 
   // Routers favor fast engines and cached prompts, so a large share is a fault only if it delays requests.
