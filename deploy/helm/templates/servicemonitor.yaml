@@ -23,6 +23,20 @@ spec:
         serverName: {{ $name }}.{{ $.Release.Namespace }}.svc
         ca: {secret: {name: {{ quote . }}, key: ca.crt}}
       {{- end }}
+{{- if .Values.proxy.enabled }}
+{{- $labels := include "kvcluster.labels" (list . "proxy") }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ $name }}-proxy
+  labels: {{ merge (fromJson $labels) .Values.serviceMonitor.labels | toJson }}
+spec:
+  selector: {matchLabels: {{ $labels }}}
+  # The headless service has the port of --metrics-listen.
+  endpoints:
+    - {port: peers, interval: {{ .Values.serviceMonitor.interval }}}
+{{- end }}
 {{- if (.Values.inferencePool).matchLabels }}
 {{- $labels := include "kvcluster.labels" (list . "picker") }}
 ---
