@@ -1,4 +1,4 @@
-# page: scores are wrong, incomplete or unavailable. warn: redundancy or capacity is reduced.
+# page: scores are wrong, incomplete or unavailable, or requests fail. warn: redundancy or capacity is reduced.
 # alerts_test.yml tests every rule.
 groups:
   - name: kvcluster-cluster
@@ -184,3 +184,58 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} responds to {{ $labels.endpoint }} with server errors"
           description: "The response body gives the cause. Check kvcluster status and the node's log."
+
+  # Each rule gives one alert per job, however many engines and routers are affected.
+  # The first two read the nodes' metrics, and the others those of the proxies and pickers.
+  - name: kvcluster-routing
+    rules:
+      - alert: KVClusterRouterVanished
+        expr: max by (job) (kvcluster_routers{state="vanished"}) > 0
+        for: 30s
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $value }} routers stopped reporting without a shutdown"
+          description: "kvcluster status names them. Check whether they crashed, ran out of memory or lost their connection to the nodes."
+      - alert: KVClusterEnginesOut
+        expr: max by (job) (kvcluster_routed_ranks_out) > 0
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "routers have taken {{ $value }} ranks out of service"
+          description: "Other ranks take their requests. The dashboard's Routing page gives each cause. Restart the engine, or run kvcluster drain ID during repairs."
+      - alert: KVClusterManyEnginesOut
+        expr: max by (job) (count by (job, instance) (kvcluster_proxy_rank_out{reason!="draining"}) / on (job, instance) kvcluster_proxy_ranks) > 0.25
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "a router has {{ $value | humanizePercentage }} of its ranks out of service"
+          description: "The dashboard's Routing page gives the causes. If only one router is affected, check its network. If the engines are refusing requests, add capacity."
+      - alert: KVClusterEngineErrors
+        expr: sum by (job) (rate(kvcluster_proxy_requests_total{status=~"5..|error"}[5m])) / sum by (job) (rate(kvcluster_proxy_requests_total[5m])) > 0.05
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the attempts to reach an engine fail"
+          description: "Refused attempts are retried elsewhere; other failures reach the clients. Sort the Routing page by errors, and read the logs of those engines."
+      - alert: KVClusterRouterRefuses
+        expr: sum by (job, reason) (rate(kvcluster_proxy_refusals_total{reason=~"no_workers|engines_unreachable|overloaded|headers_overloaded"}[1m])) > 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "routers refuse {{ $value | humanize }} requests a second with {{ $labels.reason }}"
+          description: "If they are overloaded, add routers or raise their --body-memory. Otherwise no engine is available: check kvcluster workers and the Routing page."
+      - alert: KVClusterRoutingWithoutScores
+        expr: sum by (job) (rate(kvcluster_proxy_decisions_total{basis=~"index_failed|tokenizer_failed"}[5m])) / sum by (job) (rate(kvcluster_proxy_decisions_total[5m])) > 0.1
+        for: 10m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of requests are routed without cache scores"
+          description: "They go by conversation and load, which finds fewer cached prompts. The routers' logs say whether the index or a tokenizer fails. Check kvcluster status, --index-timeout and --tokenize-timeout."
+      - alert: KVClusterPredictedHitsMissing
+        # Compares only the responses that have both a prediction and the engine's count. Below 100 tokens a second, that is noise.
+        expr: sum by (job) (rate(kvcluster_proxy_actual_cached_tokens_total[10m]) - rate(kvcluster_proxy_unpredicted_cached_tokens_total[10m])) / (sum by (job) (rate(kvcluster_proxy_predicted_cached_tokens_total{reported="true"}[10m])) > 100) < 0.5
+        for: 15m
+        labels: {severity: warn}
+        annotations:
+          summary: "engines find only {{ $value | humanizePercentage }} of the cached tokens that the index predicts"
+          description: "The index credits blocks that the engines lack. Check kvcluster workers for stream warnings, and that each serving URL belongs to the engine that publishes the worker's events."

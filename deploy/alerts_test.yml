@@ -265,3 +265,94 @@ tests:
         eval_time: 9m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterServerErrors", alertstate="firing", severity="page", instance="n1", endpoint="/query"}', value: 1}
+  - name: KVClusterRouterVanished
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_routers{instance="n1", job="kvcluster", state="vanished"}', values: 0x10 1x80}
+      - {series: 'kvcluster_routers{instance="n2", job="kvcluster", state="vanished"}', values: 0x10 1x80}
+      - {series: 'kvcluster_routers{instance="n1", job="kvcluster", state="reporting"}', values: 2x90}
+    promql_expr_test:
+      - {expr: &KVClusterRouterVanished 'ALERTS{alertname="KVClusterRouterVanished", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterRouterVanished
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterRouterVanished", alertstate="firing", severity="warn", job="kvcluster"}', value: 1}
+  - name: KVClusterEnginesOut
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_routed_ranks_out{instance="n1", job="kvcluster"}', values: 0x10 3x80}
+      - {series: 'kvcluster_routed_ranks_out{instance="n2", job="kvcluster"}', values: 0x10 3x80}
+    promql_expr_test:
+      - {expr: &KVClusterEnginesOut 'ALERTS{alertname="KVClusterEnginesOut", alertstate="firing"}', eval_time: 10m}
+      - expr: *KVClusterEnginesOut
+        eval_time: 11m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterEnginesOut", alertstate="firing", severity="warn", job="kvcluster"}', value: 1}
+  - name: KVClusterManyEnginesOut
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_ranks{instance="r1", job="routers"}', values: 4x90}
+      - {series: 'kvcluster_proxy_ranks{instance="r2", job="routers"}', values: 4x90}
+      - {series: 'kvcluster_proxy_rank_out{instance="r1", job="routers", worker="1", reason="draining"}', values: 1x90}
+      - {series: 'kvcluster_proxy_rank_out{instance="r1", job="routers", worker="2", reason="probe"}', values: 1x90}
+      - {series: 'kvcluster_proxy_rank_out{instance="r2", job="routers", worker="2", reason="probe"}', values: 1x90}
+      - {series: 'kvcluster_proxy_rank_out{instance="r1", job="routers", worker="3", reason="unreachable"}', values: _x11 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterManyEnginesOut 'ALERTS{alertname="KVClusterManyEnginesOut", alertstate="firing"}', eval_time: 6m}
+      - expr: *KVClusterManyEnginesOut
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterManyEnginesOut", alertstate="firing", severity="page", job="routers"}', value: 1}
+  - name: KVClusterEngineErrors
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_requests_total{instance="r1", job="routers", worker="1", status="200"}', values: 0+100x90}
+      - {series: 'kvcluster_proxy_requests_total{instance="r1", job="routers", worker="1", status="400"}', values: 0+50x90}
+      - {series: 'kvcluster_proxy_requests_total{instance="r1", job="routers", worker="1", status="error"}', values: 0+1x90}
+      - {series: 'kvcluster_proxy_requests_total{instance="r2", job="routers", worker="2", status="500"}', values: 0x10 100+100x80}
+    promql_expr_test:
+      - {expr: &KVClusterEngineErrors 'ALERTS{alertname="KVClusterEngineErrors", alertstate="firing"}', eval_time: 10m}
+      - expr: *KVClusterEngineErrors
+        eval_time: 12m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterEngineErrors", alertstate="firing", severity="page", job="routers"}', value: 1}
+  - name: KVClusterRouterRefuses
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_refusals_total{instance="r1", job="routers", reason="model_not_found"}', values: 0+9x90}
+      - {series: 'kvcluster_proxy_refusals_total{instance="r1", job="routers", reason="no_workers"}', values: 0x10 1+1x80}
+      - {series: 'kvcluster_proxy_refusals_total{instance="r2", job="routers", reason="no_workers"}', values: 0x10 1+1x80}
+    promql_expr_test:
+      - {expr: &KVClusterRouterRefuses 'ALERTS{alertname="KVClusterRouterRefuses", alertstate="firing"}', eval_time: 7m}
+      - expr: *KVClusterRouterRefuses
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterRouterRefuses", alertstate="firing", severity="page", job="routers", reason="no_workers"}', value: 1}
+  - name: KVClusterRoutingWithoutScores
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_decisions_total{instance="r1", job="routers", basis="cache"}', values: 0+100x90}
+      - {series: 'kvcluster_proxy_decisions_total{instance="r1", job="routers", basis="no_prompt"}', values: 0+100x90}
+      - {series: 'kvcluster_proxy_decisions_total{instance="r1", job="routers", basis="index_failed"}', values: 0x10 200+200x80}
+    promql_expr_test:
+      - {expr: &KVClusterRoutingWithoutScores 'ALERTS{alertname="KVClusterRoutingWithoutScores", alertstate="firing"}', eval_time: 15m}
+      - expr: *KVClusterRoutingWithoutScores
+        eval_time: 17m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterRoutingWithoutScores", alertstate="firing", severity="warn", job="routers"}', value: 1}
+  - name: KVClusterPredictedHitsMissing
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_predicted_cached_tokens_total{instance="r1", job="routers", reported="true"}', values: 0+10000x90}
+      - {series: 'kvcluster_proxy_predicted_cached_tokens_total{instance="r1", job="routers", reported="false"}', values: 0+90000x90}
+      - {series: 'kvcluster_proxy_actual_cached_tokens_total{instance="r1", job="routers"}', values: 0+16000x10 166000+6000x80}
+      - {series: 'kvcluster_proxy_unpredicted_cached_tokens_total{instance="r1", job="routers"}', values: 0+6000x90}
+      - {series: 'kvcluster_proxy_predicted_cached_tokens_total{instance="r2", job="idle", reported="true"}', values: 0+16x90}
+      - {series: 'kvcluster_proxy_actual_cached_tokens_total{instance="r2", job="idle"}', values: 0x90}
+      - {series: 'kvcluster_proxy_unpredicted_cached_tokens_total{instance="r2", job="idle"}', values: 0x90}
+    promql_expr_test:
+      - {expr: &KVClusterPredictedHitsMissing 'ALERTS{alertname="KVClusterPredictedHitsMissing", alertstate="firing"}', eval_time: 20m}
+      - expr: *KVClusterPredictedHitsMissing
+        eval_time: 27m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterPredictedHitsMissing", alertstate="firing", severity="warn", job="routers"}', value: 1}

@@ -21,7 +21,7 @@ import (
 type binary struct {
 	path          string
 	commands      map[string]command
-	samples       []string // of a node's /metrics, name and labels
+	samples       []string // of a node's and a proxy's /metrics, name and labels
 	usageExitCode int      // exit code for invalid usage
 }
 
@@ -126,7 +126,7 @@ func (b *binary) check(args []string) error {
 	return nil
 }
 
-// scrape runs a node briefly and returns the samples of its metrics.
+// scrape runs a node and a proxy briefly and returns the samples of their metrics.
 func (b *binary) scrape(t *testing.T) (samples []string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -146,13 +146,18 @@ func (b *binary) scrape(t *testing.T) (samples []string) {
 	}
 	var problem string
 	for ctx.Err() == nil {
-		if samples, problem = metricsOf(address); problem == "" {
+		if samples, problem = metricsOf(address, "kvcluster_stream_sequence_gaps_total"); problem == "" {
 			break
 		}
 		select {
 		case <-ctx.Done():
 		case <-time.After(20 * time.Millisecond):
 		}
+	}
+	if problem == "" {
+		var routed []string
+		routed, problem = b.scrapeProxy(ctx, address)
+		samples = append(samples, routed...)
 	}
 	stopped := node.Process.Signal(syscall.SIGTERM)
 	if err := node.Wait(); problem != "" || stopped != nil || err != nil {
@@ -161,8 +166,8 @@ func (b *binary) scrape(t *testing.T) (samples []string) {
 	return samples
 }
 
-// metricsOf scrapes the node whose address is in a file. problem is "" once the metrics include a stream.
-func metricsOf(file string) (samples []string, problem string) {
+// metricsOf scrapes the process whose address is in a file. problem is "" once a sample begins with awaited.
+func metricsOf(file, awaited string) (samples []string, problem string) {
 	at, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err.Error()
@@ -173,16 +178,16 @@ func metricsOf(file string) (samples []string, problem string) {
 	}
 	defer resp.Body.Close()
 	lines := bufio.NewScanner(io.LimitReader(resp.Body, 8<<20))
-	stream := false
+	found := false
 	for lines.Scan() {
 		if line := lines.Text(); !strings.HasPrefix(line, "#") {
 			sample := line[:strings.LastIndexByte(line, ' ')]
-			stream = stream || strings.HasPrefix(sample, "kvcluster_stream_sequence_gaps_total")
+			found = found || strings.HasPrefix(sample, awaited)
 			samples = append(samples, sample)
 		}
 	}
-	if !stream {
-		return nil, fmt.Sprintf("no metric of a stream among %d samples", len(samples))
+	if !found {
+		return nil, fmt.Sprintf("no %s among %d samples", awaited, len(samples))
 	}
 	return samples, ""
 }

@@ -134,7 +134,7 @@ func checkScrape(f files, nodes []string) []error {
 	if err := fromYAML(f["prometheus.yml"], &p); err != nil {
 		return []error{fmt.Errorf("prometheus.yml: %w", err)}
 	}
-	if len(p.Scrape) != 1 || len(p.Scrape[0].Static) != 1 || !slices.Equal(p.Rules, []string{"alerts.yml"}) {
+	if len(p.Scrape) != 2 || len(p.Scrape[0].Static) != 1 || !slices.Equal(p.Rules, []string{"alerts.yml"}) {
 		return []error{fmt.Errorf("prometheus.yml: %+v", p)}
 	}
 	slices.Sort(nodes)
@@ -177,17 +177,21 @@ func checkAlerts(f files, b *binary) (errs []error) {
 				fail("severity %q", s)
 			}
 			for _, m := range selector.FindAllStringSubmatch(r.Expr, -1) {
-				if !b.hasSample(m[1], m[2]) {
-					fail("no node exports %s", m[0])
+				if !b.hasSample(m[1], strings.Join(requiredLabels(m[2]), ",")) {
+					fail("nothing exports %s", m[0])
 				}
+			}
+			owner := "serve" // of the flags that the annotations name
+			if strings.Contains(r.Expr, "kvcluster_proxy_") {
+				owner = "proxy"
 			}
 			for _, text := range r.Annotations {
 				for _, m := range mentioning.FindAllStringSubmatch(text, -1) {
 					if _, ok := b.commands[m[1]]; m[1] != "" && !ok {
 						fail("kvcluster has no command %q", m[1])
 					}
-					if _, ok := b.commands["serve"].flags[m[2]]; m[2] != "" && !ok {
-						fail("kvcluster serve has no flag --%s", m[2])
+					if _, ok := b.commands[owner].flags[m[2]]; m[2] != "" && !ok {
+						fail("kvcluster %s has no flag --%s", owner, m[2])
 					}
 				}
 			}
@@ -199,7 +203,7 @@ func checkAlerts(f files, b *binary) (errs []error) {
 	return errs
 }
 
-// hasSample reports whether a node exports a metric with such labels.
+// hasSample reports whether a node or a proxy exports a metric with such labels.
 func (b *binary) hasSample(name, labels string) bool {
 	return slices.ContainsFunc(b.samples, func(s string) bool {
 		metric, _, _ := strings.Cut(s, "{")

@@ -26,11 +26,25 @@ func grafanaQueries(f files) (queries []string, err error) {
 }
 
 var (
-	exactMatcher = regexp.MustCompile(`\w+="[^"]*"`)
-	groupedBy    = regexp.MustCompile(`by \((\w+)\)`)
+	matcher   = regexp.MustCompile(`(\w+)(=|!=|=~)"[^"]*"`)
+	groupedBy = regexp.MustCompile(`by \((\w+)\)`)
 )
 
-// checkGrafana checks that a node exports every metric and label that the panels use.
+// requiredLabels returns what a sample must contain to satisfy a selector's matchers: an exact match, or else the label.
+func requiredLabels(matchers string) (labels []string) {
+	for _, m := range matcher.FindAllStringSubmatch(matchers, -1) {
+		switch {
+		case m[1] == "job" || m[1] == "instance": // Prometheus adds them
+		case m[2] == "=":
+			labels = append(labels, m[0])
+		default:
+			labels = append(labels, m[1]+"=")
+		}
+	}
+	return labels
+}
+
+// checkGrafana checks that a node or a proxy exports every metric and label that the panels use.
 func checkGrafana(f files, b *binary) (errs []error) {
 	queries, err := grafanaQueries(f)
 	if err != nil || len(queries) < 10 {
@@ -42,12 +56,12 @@ func checkGrafana(f files, b *binary) (errs []error) {
 			errs = append(errs, fmt.Errorf("no known metric in %s", query))
 		}
 		for _, m := range selectors {
-			labels := exactMatcher.FindAllString(m[2], -1)
+			labels := requiredLabels(m[2])
 			if by := groupedBy.FindStringSubmatch(query); by != nil && by[1] != "instance" { // Prometheus adds instance
 				labels = append(labels, by[1]+"=")
 			}
 			if !b.hasSample(m[1], strings.Join(labels, ",")) {
-				errs = append(errs, fmt.Errorf("no node exports %s with labels %q", m[1], labels))
+				errs = append(errs, fmt.Errorf("nothing exports %s with labels %q", m[1], labels))
 			}
 		}
 	}
@@ -74,7 +88,7 @@ func TestPromtool(t *testing.T) {
 	}
 	rules := "groups:\n- name: grafana\n  rules:\n"
 	for i, query := range queries {
-		rules += fmt.Sprintf("  - {record: query%d, expr: %q}\n", i, strings.ReplaceAll(query, "$__rate_interval", "1m"))
+		rules += fmt.Sprintf("  - {record: query%d, expr: %q}\n", i, strings.NewReplacer("$__rate_interval", "1m", "$__range", "1h").Replace(query))
 	}
 	panels := filepath.Join(t.TempDir(), "grafana.yml")
 	if err := os.WriteFile(panels, []byte(rules), 0o644); err != nil {

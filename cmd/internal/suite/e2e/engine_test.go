@@ -69,6 +69,7 @@ type manualEngine struct {
 	model    string
 	format   encode.Format
 	noReplay bool
+	serving  string // its serving URL, if any
 	pub      transport.Publisher
 	seq      uint64               // sequence of the next batch
 	oracle   *model.Model[string] // the model of all events so far; nil = none
@@ -138,6 +139,9 @@ func (e *manualEngine) register() {
 	body := map[string]any{"instance_id": e.id, "endpoint": e.pub.Endpoint(), "model_name": e.model, "block_size": blockTokens}
 	if r := e.pub.ReplayEndpoint(); r != "" {
 		body["replay_endpoint"] = r
+	}
+	if e.serving != "" {
+		body["serving_url"] = e.serving
 	}
 	if status, ans := call(e.tb, "POST", e.url+"/register", body, nil); status != 201 {
 		e.tb.Fatalf("register %s: HTTP %d %s", e.id, status, ans)

@@ -1,0 +1,65 @@
+package deploy
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+)
+
+// scrapeProxy runs a proxy for the node whose address is in a file, and returns the samples of its metrics.
+// Many series appear only after their event, so it drains one worker, and causes a refusal and a scored response.
+func (b *binary) scrapeProxy(ctx context.Context, nodeFile string) (samples []string, problem string) {
+	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		_, _ = io.WriteString(w, `{"data":[{"id":"m"}],"usage":{"prompt_tokens":2,"prompt_tokens_details":{"cached_tokens":1}}}`)
+	}))
+	defer engine.Close()
+	publisher, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err.Error()
+	}
+	defer publisher.Close()
+	node, err := os.ReadFile(nodeFile)
+	if err != nil {
+		return nil, err.Error()
+	}
+	proxyFile := nodeFile + ".proxy"
+	proxy := exec.CommandContext(ctx, b.path, "proxy", "--server", string(node), "--listen", "127.0.0.1:0", "--address-file", proxyFile, "--refresh", "50ms")
+	if err := proxy.Start(); err != nil {
+		return nil, err.Error()
+	}
+	defer func() { _, _ = proxy.Process.Kill(), proxy.Wait() }()
+
+	post := func(address []byte, route, body string) { // a failure shows as a missing sample
+		if resp, err := http.Post("http://"+string(address)+route, "application/json", strings.NewReader(body)); err == nil {
+			resp.Body.Close()
+		}
+	}
+	for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
+		for _, id := range []string{"serving", "drained"} {
+			post(node, "/register", fmt.Sprintf(`{"instance_id":%q,"topic":%[1]q,"model_name":"m","block_size":1,"endpoint":"tcp://%s","serving_url":"%s/%[1]s"}`,
+				id, publisher.Addr(), engine.URL))
+		}
+		_ = exec.CommandContext(ctx, b.path, "drain", "drained", "--server", string(node)).Run()
+		address, _ := os.ReadFile(proxyFile) // empty until the proxy listens
+		if len(address) == 0 {
+			continue
+		}
+		post(address, "/no/such/route", "{}")
+		post(address, "/v1/completions", `{"model":"m","prompt":[1,2]}`)
+		if _, problem = metricsOf(proxyFile, "kvcluster_proxy_rank_out"); problem != "" {
+			continue
+		}
+		if samples, problem = metricsOf(proxyFile, `kvcluster_proxy_predicted_cached_tokens_total{reported="true"}`); problem == "" {
+			return samples, ""
+		}
+	}
+	return nil, "proxy: " + ctx.Err().Error() + "; " + problem
+}
