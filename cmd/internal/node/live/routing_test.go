@@ -76,6 +76,19 @@ func TestRoutingOfALargeFleetFitsTheScreen(t *testing.T) {
 	}
 }
 
+// The demo's footer has a command to paste, which the routing lines must not push off a small screen.
+func TestRoutingYieldsToTheFooter(t *testing.T) {
+	prev, now := snapshots()
+	footer := func(lines int) string { return strings.Repeat("footer\n", lines) }
+	want, _ := page("x", prev, now, 23, footer)
+	now.Routing = largeRouting(t)
+	if got, err := page("x", prev, now, 23, footer); got != want || err != nil {
+		t.Errorf("error %v, screen:\n%s\nwant:\n%s", err, got, want)
+	}
+	large, _ := page("x", prev, now, 60, footer)
+	wantInOrder(t, large, "ranks out 1 of 2000", "footer")
+}
+
 func TestRoutingTablesAndLine(t *testing.T) {
 	prev, now := snapshots()
 	now.Routing = largeRouting(t)

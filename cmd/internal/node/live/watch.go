@@ -104,6 +104,11 @@ func page(title string, prev, now *Snapshot, lines int, footer Footer) (string, 
 		return "", err
 	}
 	left, foot := lines-strings.Count(b.String(), "\n"), ""
+	if footer != nil && left < smallScreenFooterLines && now.Routing != nil { // the footer has priority over routing
+		short := *now
+		short.Routing = nil
+		return page(title, prev, &short, lines, footer)
+	}
 	if footer != nil {
 		foot = "\n" + footer(max(left*2/3, min(left, smallScreenFooterLines))-1)
 		left -= strings.Count(foot, "\n")
