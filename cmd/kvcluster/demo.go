@@ -34,11 +34,11 @@ type demoCmd struct {
 
 // Help describes the demo.
 func (demoCmd) Help() string {
-	return `Starts a cluster of nodes and mock workers in mixed formats as processes of their own,
-and shows their state and the response to a sample query. Simulated users chat through a proxy
-with more mock engines; the dashboard's Routing page shows their traffic, and a curl
-command lets you join in. Kill a node's process (its number is shown) and watch: the others
-go on. Ctrl-C ends everything.
+	return `Starts a cluster of nodes and mock workers in mixed formats as separate processes, and shows
+their state and the response to a sample query. Simulated users chat with more mock engines
+through a proxy. The dashboard's Routing page shows their traffic, and a curl command lets you
+join in. Kill a node's process (its number is shown) and watch: the others go on. Ctrl-C ends
+everything.
 
 Examples:
   kvcluster demo
@@ -102,7 +102,7 @@ func (c *demoCmd) Run(a *app) error {
 		return fmt.Errorf("demo: start the proxy: %w", err)
 	}
 	defer chat.stop()
-	fmt.Fprint(a.stdout, chat.text())
+	fmt.Fprint(a.stdout, routingLine(nodes[0]), chat.text())
 	return c.watch(ctx, a, urls, s, chat, nodes, mock)
 }
 
@@ -190,9 +190,10 @@ const fullFooterLines = 16
 
 // processLines lists the nodes' process IDs. The brief form names only the last live node.
 func processLines(nodes []*rig.Node, brief bool) string {
-	if up := slices.DeleteFunc(slices.Clone(nodes), func(n *rig.Node) bool { return !n.Running() }); brief && len(up) > 0 {
+	up := slices.DeleteFunc(slices.Clone(nodes), func(n *rig.Node) bool { return !n.Running() })
+	if brief && len(up) > 0 {
 		last := up[len(up)-1]
-		return fmt.Sprintf("dashboard at %s/ui   to kill %s: kill -9 %d\n", up[0].URL, last.Name, last.PID())
+		return fmt.Sprintf("dashboard at %s/ui#routing   to kill %s: kill -9 %d\n", up[0].URL, last.Name, last.PID())
 	}
 	var b strings.Builder
 	for _, n := range nodes {
@@ -202,7 +203,14 @@ func processLines(nodes []*rig.Node, brief bool) string {
 		}
 		fmt.Fprintf(&b, "%s dashboard at %s/ui   %s\n", n.Name, n.URL, state)
 	}
+	if len(up) > 0 {
+		b.WriteString(routingLine(up[0]))
+	}
 	return b.String() + "\n"
+}
+
+func routingLine(n *rig.Node) string {
+	return fmt.Sprintf("watch simulated users chat at %s/ui#routing\n", n.URL)
 }
 
 // load returns the trace to play. All generated prompts share a prefix, so the cluster has to stripe their

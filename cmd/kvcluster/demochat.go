@@ -22,9 +22,8 @@ import (
 // demoChat is the demo's proxy with the mock engines of two models. Simulated users chat with one. The other
 // is for the pasted request, whose few tokens would not outweigh any load on the engine that holds them.
 type demoChat struct {
-	address   string
-	dashboard string // a node's URL
-	stop      func()
+	address string
+	stop    func()
 }
 
 // proxyAddress is the port after the nodes', or a free one.
@@ -82,7 +81,7 @@ func startDemoChat(ctx context.Context, nodes []string, listen string) (_ *demoC
 		user := chatUser{url: "http://" + address + "/v1/chat/completions", random: rand.New(rand.NewPCG(i, 1)), thinkTime: 2 * time.Second}
 		running.Go(func() { user.run(ctx) })
 	}
-	return &demoChat{address: address, dashboard: nodes[0], stop: stop}, nil
+	return &demoChat{address: address, stop: stop}, nil
 }
 
 // keepPublishing sends an engine a new prompt now and then, so that it is not reported as silent.
@@ -97,11 +96,10 @@ func keepPublishing(ctx context.Context, engine string) {
 	}
 }
 
-// text points to the routing page and gives a command to paste, in lines that fit a terminal.
+// text is a command to paste, in lines that fit a terminal.
 func (d *demoChat) text() string {
-	return fmt.Sprintf(`simulated users chat through the proxy: %s/ui#routing
-send a request yourself (repeat it to see cached_tokens):
+	return fmt.Sprintf(`chat through the proxy (repeat it to see cached_tokens):
   curl -i %s/v1/chat/completions --json '{"model":"chat",
     "messages":[{"role":"user","content":"Which worker has this cached?"}]}'
-`, d.dashboard, d.address)
+`, d.address)
 }
