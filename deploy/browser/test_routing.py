@@ -196,10 +196,13 @@ class RoutingTest(BrowserTest):
             with self.subTest(question=question, want=want):
                 self.assertEqual(page.evaluate(script, list(responses(engines)))[question], want)
 
-    if options.screenshots:
 
-        def test_picture_of_the_demo(self):
-            demo = self.enterContext(subprocess.Popen([options.binary, "demo", "--listen", "127.0.0.1:0", "--workers", "2"], stdout=subprocess.PIPE, text=True))
+if options.screenshots:
+
+    class RoutingPicture(BrowserTest):
+        def test_demo(self):
+            command = [options.binary, "demo", "--listen", "127.0.0.1:0", "--speedup", "2"]
+            demo = self.enterContext(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
             self.addCleanup(demo.terminate)
             url = next(line for line in demo.stdout if "/ui#routing" in line).split()[-1].removesuffix("/ui#routing")
             threading.Thread(target=demo.stdout.read, daemon=True).start()
@@ -211,4 +214,5 @@ class RoutingTest(BrowserTest):
             wait_for("90 s of history", has_history, 150)
             page = self.open(url, "#routing")
             expect(page.locator("#answer-cache")).to_contain_text("Yes")
+            expect(page.locator("#problems")).to_have_text("Healthyno problems")
             self.screenshot(page, "routing", full_page=True)
