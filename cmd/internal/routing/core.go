@@ -40,6 +40,7 @@ type Config struct {
 	IndexTLS        *tls.Config     // for HTTPS to the nodes; may be nil
 	Group           string          // routing group
 	EngineKey       string          // API key for model lists and probes; "" = none
+	Static          StaticEngines   // engines that are served even without the index; nil = none
 	Tokenizers      []*url.URL      // servers that tokenize instead of the engines
 	Peers           []peers.Address // monitoring addresses of the replicas
 	SessionHeader   string          // names a conversation, for requests without scores; "" = none

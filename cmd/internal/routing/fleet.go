@@ -46,6 +46,7 @@ type fleet struct {
 
 	shortestContext int
 	withoutModels   int // engines whose model list is not known
+	unindexed       int // targets
 
 	numberings sync.Map // a cache: model to *numbering
 }
@@ -56,12 +57,17 @@ func (c *Core) Ready() *Error {
 	if err == nil && !slices.ContainsFunc(f.all, func(t *target) bool { return !t.draining }) {
 		return ErrNoEngine
 	}
+	if err == nil && c.cfg.Static != nil && !c.anyResponsive(f) {
+		return errEnginesDown
+	}
 	return err
 }
 
 func (c *Core) routable() (*fleet, *Error) {
 	f := c.fleet.Load()
 	switch {
+	case c.cfg.Static != nil && (f == nil || len(f.all) == 0):
+		return nil, errEnginesDown
 	case f == nil:
 		return nil, Errorf(http.StatusServiceUnavailable, "no_workers", "the worker list has not been read yet; check --server")
 	case len(f.all) == 0:
@@ -99,6 +105,9 @@ func (f *fleet) next(workers []api.Worker, group string, current bool) *fleet {
 		if t.streamErr != "" {
 			dead++
 		}
+		if t.unindexed {
+			next.unindexed++
+		}
 	}
 	next.catalog = newCatalog(next.all, f.catalog)
 	// If most streams are dead, the fault is likely on the index's side of the network.
@@ -133,12 +142,10 @@ func (f *fleet) ranksOf(w api.Worker, old *fleet) (targets []target) {
 		t := target{
 			targetKey: targetKey{string(w.Instance), uint32(rank)}, model: w.Model, rankKey: key, engine: e,
 			id: affinity.RankID(string(w.Instance), uint32(rank)), draining: w.Draining, maxTokens: math.MaxInt,
+			streamErr: StreamFault(l), unindexed: l.Status == statusUnindexed,
 		}
 		if limit := e.baseModel().MaxTokens; limit > 0 {
 			t.maxTokens = limit
-		}
-		if l.Status == "pending" || l.Status == "failed" {
-			t.streamErr = l.LastError // empty while it is still connecting
 		}
 		targets, byEngine[e] = append(targets, t), append(byEngine[e], t.rank)
 	}

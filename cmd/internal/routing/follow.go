@@ -3,6 +3,7 @@ package routing
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,7 @@ type listing struct {
 	mu      sync.Mutex // serializes rebuilds; taken before Core.mu
 	workers *client.WorkerList
 	current bool // the last read succeeded
+	static  []StaticEngine
 
 	outdated atomic.Bool // these or an engine's models have changed since the last rebuild
 }
@@ -26,7 +28,12 @@ type listing struct {
 // follow keeps the fleet current. While the index is unreachable, the last workers stay in use.
 func (c *Core) follow(ctx context.Context) {
 	var last *client.WorkerList
-	for ok, wasCurrent := true, false; ok; ok = sleep(ctx, c.cfg.Refresh) {
+	var static, lastStatic []StaticEngine
+	var staticChanged <-chan struct{}
+	for wasCurrent := false; ; {
+		if c.cfg.Static != nil { // read first, so that the worker list has their registrations
+			static, staticChanged = c.cfg.Static.Engines(), c.cfg.Static.Changed()
+		}
 		list, err := c.registry.RoutingWorkers(ctx, c.cfg.Group, last)
 		if err != nil {
 			if list = last; ctx.Err() != nil {
@@ -34,13 +41,19 @@ func (c *Core) follow(ctx context.Context) {
 			}
 			c.warn("cannot read the worker list; keeping the previous one", "error", err)
 		}
-		if current := err == nil; list != last || current != wasCurrent {
-			last, wasCurrent = list, current
+		if current := err == nil; list != last || current != wasCurrent || !slices.Equal(static, lastStatic) {
+			last, wasCurrent, lastStatic = list, current, static
 			c.listing.mu.Lock()
-			c.listing.workers, c.listing.current = list, current
+			c.listing.workers, c.listing.current, c.listing.static = list, current, static
 			c.listing.outdated.Store(true)
 			c.listing.mu.Unlock()
 			c.rebuild()
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-staticChanged:
+		case <-time.After(c.cfg.Refresh):
 		}
 	}
 }
@@ -64,11 +77,12 @@ func (c *Core) followModels(ctx context.Context) {
 func (c *Core) rebuild() {
 	c.listing.mu.Lock()
 	defer c.listing.mu.Unlock()
-	if c.listing.workers == nil || !c.listing.outdated.Swap(false) {
+	if c.listing.workers == nil && c.listing.static == nil || !c.listing.outdated.Swap(false) {
 		return
 	}
 	old := cmp.Or(c.fleet.Load(), &fleet{})
-	f := old.next(c.listing.workers.Workers, c.cfg.Group, c.listing.current)
+	listed := cmp.Or(c.listing.workers, &client.WorkerList{}).Workers
+	f := old.next(withStatic(listed, c.listing.static, c.cfg.Group), c.cfg.Group, c.listing.current)
 	c.mu.Lock()
 	c.attachLocked(f, old)
 	c.fleet.Store(f)
@@ -86,6 +100,8 @@ func (c *Core) attachLocked(f, old *fleet) {
 			c.ranks[t.targetKey] = t.state
 		} else if was := old.targets[t.targetKey]; was == nil || was.engine != t.engine {
 			t.state.replaced()
+		} else if t.unindexed && !was.unindexed { // its stream may have ended with the engine
+			c.probeLocked(t.engine, now, false)
 		}
 	}
 	for key, state := range c.ranks {

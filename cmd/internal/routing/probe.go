@@ -132,6 +132,7 @@ func (c *Core) probedLocked(e *engine, err error, thenList bool) {
 		h.restore(now)
 		c.log.Info("engine is back in service", "engine", e.url.String())
 		thenList = true // it may have restarted with other adapters
+		c.recheck(e)
 	}
 	if thenList || len(e.models()) == 0 {
 		c.relistLocked(e)

@@ -42,10 +42,14 @@ func (c *Core) listModels(e *engine) {
 		}
 		return
 	}
-	same := slices.EqualFunc(*e.cards.Swap(&cards), cards, func(a, b engineapi.Model) bool {
+	before := *e.cards.Swap(&cards)
+	same := slices.EqualFunc(before, cards, func(a, b engineapi.Model) bool {
 		return a.ID == b.ID && a.Parent == b.Parent && a.Owner == b.Owner && a.MaxTokens == b.MaxTokens
 	})
 	if !same {
+		if len(before) > 0 {
+			c.recheck(e)
+		}
 		c.listing.outdated.Store(true)
 		select {
 		case c.relisted <- struct{}{}:

@@ -32,6 +32,7 @@ const (
 	basisIndex     = "index_failed"
 	basisTokenizer = "tokenizer_failed"
 	basisNoPrompt  = "no_prompt"
+	basisNoEvents  = "no_events"
 	basisResponse  = "stored_response"
 )
 
@@ -71,6 +72,15 @@ type Route struct {
 	stream      bool   // the client asked for an event stream
 	stores      bool   // the response has an ID that later requests may name
 	tried       []*engine
+
+	// mixed is set for a scored request with unindexed targets.
+	mixed *mixedRoute
+}
+
+// mixedRoute holds what a Route needs to choose between indexed and unindexed ranks.
+type mixedRoute struct {
+	conversation uint64
+	basis        string // of an attempt on an indexed rank
 }
 
 // Route finds and scores the candidates of a request. The first Next on the result succeeds.
@@ -128,7 +138,9 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 		return nil, cmp.Or(refusal, ErrNoEngine)
 	} else if malformed == nil && responseID == "" && r.generation {
 		var tokens []uint32
-		if m.base != "" {
+		if fleet.unindexed > 0 && !slices.ContainsFunc(r.targets, isIndexed) {
+			r.basis = basisNoEvents
+		} else if m.base != "" {
 			tokens = c.score(ctx, r, fleet, tokenization{path, req.Authorization, f, req.Body, len(body), m})
 		}
 		prompt, output := f.contextNeeded(tokens)
@@ -138,6 +150,8 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
 		r.targets, r.prompt.MaxOutput = fleet.fitting(r.targets, prompt+max(output, 1)), output
 		if !r.scores.known() || r.basis == basisPartial && len(r.scores.runs) == 0 {
 			r.prompt.Conversation = f.conversation(path, req.Session)
+		} else if fleet.unindexed > 0 && slices.ContainsFunc(r.targets, isUnindexed) {
+			r.mixed = &mixedRoute{f.conversation(path, req.Session), r.basis}
 		}
 	}
 	if ctx.Err() != nil {
@@ -270,6 +284,10 @@ func (r *Route) bookLocked(targets []*target) *Attempt {
 	c := r.core
 	now := c.now()
 	list := r.shortlistLocked(targets, now)
+	if r.mixed != nil {
+		list.divide(r.mixed.conversation)
+		r.prompt.Unscored = slices.ContainsFunc(list.targets, isUnindexed)
+	}
 	booking := c.ledger.Book(now, r.prompt, list.candidates)
 	t := new(*list.targets[booking.Index]) // a long request must not keep the fleet's array alive
 	s := t.state
@@ -277,8 +295,14 @@ func (r *Route) bookLocked(targets []*target) *Attempt {
 		route: r, target: t, booking: booking, began: now, scanner: scanner{wantID: r.stores},
 		predicted: -1, trial: s.health.refusals > 0 && now >= s.health.heldUntil,
 	}
-	if r.scores.known() {
+	if r.scores.known() && !t.unindexed {
 		a.predicted = r.scores.tokens(t)
+	}
+	if r.mixed != nil {
+		r.basis = r.mixed.basis
+		if t.unindexed {
+			r.basis = basisNoEvents
+		}
 	}
 	if s.generations == 0 {
 		s.waitingSince = now

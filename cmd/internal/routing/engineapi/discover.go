@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // maxRanks bounds the ranks that one engine may report.
@@ -41,7 +43,11 @@ func (e Engine) Describe(ctx context.Context) (Description, error) {
 	case err != nil:
 		return d, err
 	case len(d.Sources) == 0:
-		return d, fmt.Errorf("%s reports no KV event publisher; start the engine with --kv-events-config", e.URL)
+		example := "sglang.json"
+		if vllm {
+			example = "vllm.json"
+		}
+		return d, fmt.Errorf("%s reports no KV event publisher; start the engine with --kv-events-config, as in deploy/engines/%s", e.URL, example)
 	}
 	origins := map[uint32]origin{}
 	for i, s := range d.Sources {
@@ -55,10 +61,25 @@ func (e Engine) Describe(ctx context.Context) (Description, error) {
 	if err != nil && !errors.Is(err, errNoRoute) {
 		return d, err
 	}
-	if i := slices.IndexFunc(models, func(m Model) bool { return m.Parent == "" }); i >= 0 {
-		d.Model = models[i].ID
-	}
+	d.Model = BaseModel(models)
 	return d, nil
+}
+
+// BaseModel returns the name of the first model that is not an adapter, or "".
+func BaseModel(models []Model) string {
+	if i := slices.IndexFunc(models, func(m Model) bool { return m.Parent == "" }); i >= 0 {
+		return models[i].ID
+	}
+	return ""
+}
+
+// Registrations returns a copy of r for each source, with its rank and endpoints.
+func (d Description) Registrations(r client.Registration) (ranks []client.Registration) {
+	for _, s := range d.Sources {
+		r.Rank, r.Endpoint, r.Replay, r.Topic = s.Rank, s.Endpoint, s.Replay, s.Topic
+		ranks = append(ranks, r)
+	}
+	return ranks
 }
 
 // vLLM reports its block size only as a metric label. Events of full attention use the effective

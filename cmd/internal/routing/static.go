@@ -1,0 +1,129 @@
+package routing
+
+import (
+	"maps"
+	"net/http"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// StaticEngine is an engine that the router was given by URL. It receives requests even if the
+// index does not list it or cannot read its events.
+type StaticEngine struct {
+	ID    api.ID
+	URL   string
+	Model string // "" until the engine has loaded
+}
+
+// StaticEngines follows a fixed set of engines. It is safe for concurrent use.
+type StaticEngines interface {
+	// Engines returns an immutable list. An engine has a Model only after an attempt to register it.
+	Engines() []StaticEngine
+	// Changed receives a value after the list or its registrations have changed.
+	Changed() <-chan struct{}
+	// Recheck reports that the engine at a URL may have restarted. It does not block.
+	Recheck(url string)
+}
+
+// statusUnindexed replaces the stream status of a static engine's rank that has no scores.
+const statusUnindexed = "unindexed"
+
+var errEnginesDown = Errorf(http.StatusServiceUnavailable, "no_workers", "no engine is ready: they are still loading or unreachable; retry later, or see the router's log")
+
+func (c *Core) recheck(e *engine) {
+	if c.cfg.Static != nil {
+		c.cfg.Static.Recheck(e.url.String())
+	}
+}
+
+// withStatic merges the static engines into the index's workers, which it does not modify.
+func withStatic(workers []api.Worker, static []StaticEngine, group string) (merged []api.Worker) {
+	if len(static) == 0 {
+		return workers
+	}
+	byURL, ids, listed := map[string]StaticEngine{}, map[api.ID]bool{}, map[string]bool{}
+	for _, s := range static {
+		byURL[s.URL], ids[s.ID] = s, true
+	}
+	for _, w := range workers {
+		var s StaticEngine
+		for _, l := range w.Listeners {
+			if match, ok := byURL[l.ServingURL]; ok {
+				s = match
+			}
+		}
+		switch {
+		case w.Group != group:
+		case s.ID == "" && !ids[w.Instance]:
+			merged = append(merged, w)
+		case s.Model == "" || ids[w.Instance] && w.Model != s.Model: // registered before the engine's restart
+		default:
+			merged, listed[s.URL] = append(merged, withoutDeadStreams(w)), true
+		}
+	}
+	for _, s := range static {
+		if s.Model != "" && !listed[s.URL] {
+			rank := api.Listener{Status: statusUnindexed, Registration: api.Registration{ServingURL: s.URL}}
+			merged = append(merged, api.Worker{Instance: s.ID, Model: s.Model, Group: group, Listeners: map[string]api.Listener{"0": rank}})
+		}
+	}
+	return merged
+}
+
+// withoutDeadStreams keeps the ranks of w in service whose events the index cannot read.
+func withoutDeadStreams(w api.Worker) api.Worker {
+	w.Listeners = maps.Clone(w.Listeners)
+	for rank, l := range w.Listeners {
+		if StreamFault(l) != "" {
+			l.Status = statusUnindexed
+			w.Listeners[rank] = l
+		}
+	}
+	return w
+}
+
+// StreamFault returns why the index cannot read a rank's events. It is "" while the stream works
+// or is still connecting.
+func StreamFault(l api.Listener) string {
+	if l.Status == "pending" || l.Status == "failed" {
+		return l.LastError
+	}
+	return ""
+}
+
+func isUnindexed(t *target) bool { return t.unindexed }
+
+func isIndexed(t *target) bool { return !t.unindexed }
+
+// divide handles a scored request among ranks of which some have no scores. Those would lose every
+// comparison of cached tokens, so the conversation's home decides between the two kinds: an
+// unindexed rank gets the conversations that it would get in a fleet without any scores, within
+// the same load bound. A request without a home is left to the policy.
+func (s *shortlist) divide(conversation uint64) {
+	home, ok := policy.Home(&policy.Prompt{Conversation: conversation}, s.candidates)
+	if !ok {
+		return
+	}
+	if s.targets[home].unindexed {
+		s.targets, s.candidates = append(s.targets[:0], s.targets[home]), append(s.candidates[:0], s.candidates[home])
+		return
+	}
+	kept := 0
+	for i, t := range s.targets {
+		if !t.unindexed {
+			s.targets[kept], s.candidates[kept] = t, s.candidates[i]
+			kept++
+		}
+	}
+	s.targets, s.candidates = s.targets[:kept], s.candidates[:kept]
+}
+
+// anyResponsive reports whether an engine that is not draining passed its last probe.
+func (c *Core) anyResponsive(f *fleet) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.now()
+	return slices.ContainsFunc(f.all, func(t *target) bool { return !t.draining && t.engine.health.standing(now) != unresponsive })
+}
