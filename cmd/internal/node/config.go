@@ -48,6 +48,9 @@ type Config struct {
 	Workers []catalog.Registration
 	// MinWorkers is the number of workers that must be registered before the node is ready.
 	MinWorkers int
+	// OnMemberPort, if set, is called once a member's HTTP port is open. Router.OnListen follows when the
+	// member serves, which may have to wait for other nodes.
+	OnMemberPort func(net.Addr)
 	// WrapIndex and WrapNetwork, if set, wrap the index and the engine network. Tests use them to inject
 	// faults and check that these are detected.
 	WrapIndex   func(indexer.Index) indexer.Index

@@ -68,6 +68,9 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		return err
 	}
 	defer server.Close()
+	if cfg.OnMemberPort != nil {
+		cfg.OnMemberPort(server.Address())
+	}
 	idx, faults, err := openIndexEarly(cfg, logger)
 	if err != nil {
 		return err

@@ -1,10 +1,10 @@
 // Package discovery keeps a cluster's workers equal to the Kubernetes pods that match a label
-// selector.
+// selector (Discoverer), or to a list of URLs (Static).
 //
-// It stores nothing. A worker's ID is PREFIX/NAMESPACE/NAME/UID, so the worker list shows which
+// It stores nothing. A pod's worker has the ID PREFIX/NAMESPACE/NAME/UID, so the worker list shows which
 // workers belong to discovery and to which pod. A worker is unregistered only on evidence from
-// the API server, never because a request failed: its blocks may be beyond the engine's replay
-// buffer.
+// the API server or the engine, never because a request failed: its blocks may be beyond the
+// engine's replay buffer.
 package discovery
 
 import (
@@ -131,9 +131,12 @@ func (d *Discoverer) Run(ctx context.Context) {
 	}
 }
 
-func (d *Discoverer) notify() {
+func (d *Discoverer) notify() { signal(d.changed) }
+
+// signal wakes the receiver of a channel with capacity 1.
+func signal(c chan<- struct{}) {
 	select {
-	case d.changed <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }

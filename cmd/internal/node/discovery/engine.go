@@ -136,12 +136,7 @@ func (d *Discoverer) serverRanks(ctx context.Context, p target, httpPort uint32)
 	if httpPort != 0 {
 		r.ServingURL = at("http", httpPort).String()
 	}
-	var ranks []client.Registration
-	for _, source := range reported.Sources {
-		r.Rank, r.Endpoint, r.Replay, r.Topic = source.Rank, source.Endpoint, source.Replay, source.Topic
-		ranks = append(ranks, r)
-	}
-	return ranks, nil
+	return reported.Registrations(r), nil
 }
 
 func (d *Discoverer) describe(ctx context.Context, u *url.URL) (engineapi.Description, error) {

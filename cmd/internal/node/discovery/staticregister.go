@@ -1,0 +1,208 @@
+package discovery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+// faultPolls is how long a stream may fail beside a responding engine before that is logged. The
+// index needs a moment to reconnect after the engine's restart.
+const faultPolls = 3
+
+// registration is the state of a static engine in the index.
+type registration struct {
+	// applied is the last report that was acted on. Another process may register the same engine
+	// from a later report, so each report changes the index at most once.
+	applied    *report
+	refusal    string    // why applied is not registered
+	faultSince time.Time // when a stream began to fail; zero = none does
+	suspect    *report   // the report at faultSince
+	drained    bool      // an operator's drain must outlast a new registration
+	logged     string    // the last state in the log
+}
+
+// keepRegistered compares the reports with the worker list until ctx ends.
+func (s *Static) keepRegistered(ctx context.Context) {
+	var list *client.WorkerList
+	reports := make([]*report, len(s.engines))
+	for first, failing := true, false; ; {
+		for i, e := range s.engines {
+			reports[i] = e.report.Load()
+		}
+		var err error
+		if list, err = s.index.RoutingWorkers(ctx, s.cfg.Group, list); err == nil {
+			if first {
+				first = false
+				s.logOthers(list.Workers)
+			}
+			list, err = s.reconcile(ctx, list, reports)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		if err != nil && !failing {
+			s.log.Warn("cannot register the engines; serving them without cache scores, and retrying", "error", err)
+		}
+		failing = err != nil
+		s.publish(reports)
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.described:
+			list = nil                                   // the list's version does not cover event endpoints
+			sleep(ctx, min(minRetryDelay, s.cfg.Poll/2)) // batches engines that load together
+		case <-time.After(s.cfg.Poll):
+		}
+	}
+}
+
+// logOthers points out workers that an earlier command line may have left.
+func (s *Static) logOthers(workers []api.Worker) {
+	others := slices.DeleteFunc(slices.Clone(workers), func(w api.Worker) bool {
+		address := firstRank(w).ServingURL
+		return address == "" || s.byURL[address] != nil
+	})
+	if len(others) > 0 {
+		s.log.Info("also routing to workers that are already registered; kvcluster unregister removes them", "workers", len(others), "first", others[0].Instance)
+	}
+}
+
+// firstRank returns the zero value for a worker without ranks.
+func firstRank(w api.Worker) api.Listener {
+	if len(w.Listeners) == 0 {
+		return api.Listener{}
+	}
+	return w.Listeners[slices.Min(slices.Collect(maps.Keys(w.Listeners)))]
+}
+
+// reconcile returns list, or nil if it has changed the index. An error means that the index is unavailable.
+func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports []*report) (*client.WorkerList, error) {
+	byID, byURL := map[api.ID]api.Worker{}, map[string]api.Worker{}
+	for _, w := range list.Workers {
+		byID[w.Instance], byURL[firstRank(w).ServingURL] = w, w
+	}
+	for i, e := range s.engines {
+		r := reports[i]
+		if r == nil || r.down {
+			e.faultSince = time.Time{}
+			continue
+		}
+		w, own := byID[e.id]
+		if other, ok := byURL[e.url.String()]; ok && !own { // an operator or pod discovery maintains it
+			s.checkStreams(e, r, other)
+			continue
+		}
+		ranks, noEvents := s.wanted(e, r, w)
+		switch {
+		case own && matches(w, ranks) && len(missing(w, ranks)) == 0 && !e.drained:
+			e.applied, e.refusal = r, ""
+			s.checkStreams(e, r, w)
+		case !own && len(ranks) == 0:
+			s.logState(e, r, noEvents)
+		case e.applied != r:
+			list, e.faultSince = nil, time.Time{}
+			err := s.replace(ctx, e, w, ranks)
+			if refused, ok := errors.AsType[*client.Error](err); err != nil && (!ok || refused.Status >= http.StatusInternalServerError) {
+				return nil, err
+			}
+			e.applied, e.refusal = r, ""
+			if err != nil {
+				e.refusal = "the index refuses it: " + err.Error()
+			} else {
+				signal(s.changed)
+			}
+			s.logState(e, r, cmp.Or(noEvents, e.refusal))
+		case e.refusal == "":
+			signal(e.wake)
+		}
+	}
+	return list, nil
+}
+
+// wanted returns the ranks to register, or why there are none. It keeps what an operator has
+// added to the existing worker w.
+func (s *Static) wanted(e *staticEngine, r *report, w api.Worker) (ranks []client.Registration, noEvents string) {
+	base := client.Registration{Instance: e.id, Group: s.cfg.Group, Model: r.Model, BlockSize: r.BlockSize}
+	if w.Model == r.Model {
+		base.BlockSize, base.Registration = cmp.Or(r.BlockSize, w.BlockSize), firstRank(w).Registration
+	}
+	if base.BlockSize == 0 || r.noEvents != "" {
+		return nil, cmp.Or(r.noEvents, "it does not report its block size; start vLLM without --disable-log-stats, or run kvcluster register URL --block-size N")
+	}
+	base.ServingURL = e.url.String()
+	return r.Registrations(base), ""
+}
+
+func missing(w api.Worker, ranks []client.Registration) []client.Registration {
+	return slices.DeleteFunc(slices.Clone(ranks), func(r client.Registration) bool {
+		_, registered := w.Listeners[fmt.Sprint(r.Rank)]
+		return registered
+	})
+}
+
+// replace changes the worker w, which may be the zero value, to have the given ranks.
+func (s *Static) replace(ctx context.Context, e *staticEngine, w api.Worker, ranks []client.Registration) error {
+	if w.Instance != "" && !matches(w, ranks) {
+		e.drained = e.drained || slices.Contains(w.DrainedBy, api.ByOperator)
+		if err := s.index.Unregister(ctx, w.Instance, w.Model); err != nil && !errors.Is(err, client.ErrNotFound) {
+			return err
+		}
+		w = api.Worker{}
+	}
+	for _, r := range missing(w, ranks) {
+		if _, err := s.index.Register(ctx, r); err != nil {
+			return err
+		}
+	}
+	if e.drained && len(ranks) > 0 {
+		if _, err := s.index.Drain(ctx, e.id, api.ByOperator); err != nil {
+			return err
+		}
+		e.drained = false
+	}
+	return nil
+}
+
+// checkStreams takes a failed stream for a restart, until the engine has confirmed its settings.
+func (s *Static) checkStreams(e *staticEngine, r *report, w api.Worker) {
+	endpoint := ""
+	for _, l := range w.Listeners {
+		if routing.StreamFault(l) != "" && (endpoint == "" || l.Endpoint < endpoint) {
+			endpoint = l.Endpoint
+		}
+	}
+	switch {
+	case endpoint == "":
+		e.faultSince = time.Time{}
+		s.logState(e, r, "")
+	case e.faultSince.IsZero():
+		e.faultSince, e.suspect = time.Now(), r
+		signal(e.wake)
+	case r != e.suspect && time.Since(e.faultSince) >= faultPolls*s.cfg.Poll:
+		s.logState(e, r, fmt.Sprintf("the index cannot read its events at %s; open that port, or change the endpoint in --kv-events-config", endpoint))
+	}
+}
+
+// logState logs how an engine is served, if that has changed.
+func (s *Static) logState(e *staticEngine, r *report, noEvents string) {
+	state := fmt.Sprint(r.Model, r.BlockSize, len(r.Sources), noEvents)
+	if state == e.logged {
+		return
+	}
+	e.logged = state
+	if noEvents != "" {
+		s.log.Warn("engine is served without cache scores, by conversation and load", "engine", e.url.String(), "model", r.Model, "reason", noEvents)
+	} else {
+		s.log.Info("engine is registered", "engine", e.url.String(), "model", r.Model, "block_size", r.BlockSize, "ranks", len(r.Sources))
+	}
+}
