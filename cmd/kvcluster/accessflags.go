@@ -17,21 +17,26 @@ type httpsFlags struct {
 
 // serverTLS returns nil without the flags.
 func (f *httpsFlags) serverTLS(files *secrets) (*tls.Config, error) {
-	if f.TLSCertFile == "" && f.TLSKeyFile == "" {
+	return loadServerTLS(files, "--tls", f.TLSCertFile, f.TLSKeyFile)
+}
+
+// loadServerTLS follows the files of the flags PREFIX-cert-file and PREFIX-key-file.
+func loadServerTLS(files *secrets, prefix, certFile, keyFile string) (*tls.Config, error) {
+	if certFile == "" && keyFile == "" {
 		return nil, nil
 	}
-	if f.TLSCertFile == "" || f.TLSKeyFile == "" {
-		return nil, errors.New("HTTPS needs both --tls-cert-file and --tls-key-file")
+	if certFile == "" || keyFile == "" {
+		return nil, fmt.Errorf("HTTPS needs both %s-cert-file and %[1]s-key-file", prefix)
 	}
 	var current atomic.Pointer[tls.Certificate]
-	err := files.load("--tls-cert-file", func(contents [][]byte) error {
+	err := files.load(prefix+"-cert-file", func(contents [][]byte) error {
 		cert, err := tls.X509KeyPair(cleanPEM(contents[0]), cleanPEM(contents[1]))
 		if err != nil {
-			return fmt.Errorf("%w; expected a PEM certificate and its unencrypted key in --tls-key-file", err)
+			return fmt.Errorf("%w; expected a PEM certificate and its unencrypted key in %s-key-file", err, prefix)
 		}
 		current.Store(&cert)
 		return nil
-	}, f.TLSCertFile, f.TLSKeyFile)
+	}, certFile, keyFile)
 	return &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return current.Load(), nil }}, err
 }
 
@@ -46,11 +51,16 @@ type accessFlags struct {
 	PeerCAFile        string   `help:"PEM certificates to trust for --peers. Default: the system's." name:"peer-ca-file" type:"existingfile" placeholder:"FILE" group:"security"`
 }
 
-func (f *accessFlags) access(files *secrets) (a router.Access, err error) {
+// access loads the files. ownTokens have the register role wherever that role needs a token.
+func (f *accessFlags) access(files *secrets, ownTokens ...string) (a router.Access, err error) {
 	var errs [6]error
 	a.TLS, errs[0] = f.serverTLS(files)
 	a.Query, errs[1] = loadTokenSet(files, "--query-token-file", f.QueryTokenFile)
-	a.Register, errs[2] = loadTokenSet(files, "--register-token-file", f.RegisterTokenFile)
+	a.Register, errs[2] = loadTokenSet(files, "--register-token-file", f.RegisterTokenFile, ownTokens...)
+	if a.Register == nil && a.Query != nil && len(ownTokens) > 0 {
+		a.Register = &router.TokenSet{}
+		a.Register.Replace(ownTokens)
+	}
 	a.Admin, errs[3] = loadTokenSet(files, "--admin-token-file", f.AdminTokenFile)
 	a.PeerTLS, errs[4] = clientTLS("--peer-ca-file", f.PeerCAFile)
 	var token func() string
@@ -66,8 +76,8 @@ func (f *accessFlags) access(files *secrets) (a router.Access, err error) {
 }
 
 // loadTokenSet returns nil without a path. An empty file is a mistake at startup; later it
-// revokes every token.
-func loadTokenSet(files *secrets, flag, path string) (*router.TokenSet, error) {
+// revokes every token except the permanent ones.
+func loadTokenSet(files *secrets, flag, path string, permanent ...string) (*router.TokenSet, error) {
 	if path == "" {
 		return nil, nil
 	}
@@ -81,7 +91,7 @@ func loadTokenSet(files *secrets, flag, path string) (*router.TokenSet, error) {
 			return errNoToken
 		}
 		starting = false
-		set.Replace(tokens)
+		set.Replace(append(tokens, permanent...))
 		return nil
 	}, path)
 }

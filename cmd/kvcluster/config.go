@@ -93,7 +93,11 @@ func collectFlags(n *kong.Node, into map[string]bool) {
 }
 
 // Resolve implements kong.Resolver. An environment variable wins over the file.
-func (r *fileResolver) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
+func (r *fileResolver) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
+	// A router without engine URLs runs no node, and may share its file with nodes on other machines.
+	if flag.Tag.Group == ownNodeGroup && !slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Positional != nil }) {
+		return nil, nil
+	}
 	for _, env := range flag.Envs {
 		if _, set := os.LookupEnv(env); set {
 			return nil, nil

@@ -14,6 +14,7 @@ import (
 )
 
 func isHTTP(address string) bool {
+	address = strings.ToLower(address)
 	return strings.HasPrefix(address, "http://") || strings.HasPrefix(address, "https://")
 }
 
@@ -51,13 +52,9 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 	if c.Rank != 0 || c.Replay != "" || c.Topic != "" {
 		return nil, fmt.Errorf("%w: the engine reports its ranks, replay endpoints and topics; omit --rank, --replay and --topic with a URL", errUsage)
 	}
-	key, err := c.engineKey()
-	if err != nil {
-		return nil, err
-	}
 	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
 	defer cancel()
-	d, err := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(key), Transport: &http.Transport{DisableKeepAlives: true}}.Describe(ctx)
+	d, err := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(c.key), Transport: &http.Transport{DisableKeepAlives: true}}.Describe(ctx)
 	if errors.Is(err, engineapi.ErrUnauthorized) {
 		return nil, fmt.Errorf("discover engine: %w; supply it with --engine-key-file", err)
 	}
@@ -75,10 +72,5 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 		return nil, fmt.Errorf("%w: %s does not report its block size; set --block-size", errUsage, u)
 	}
 	fmt.Fprintf(a.stderr, "%s: model %s, block size %d, ranks %d\n", u, client.Printable(r.Model), r.BlockSize, len(d.Sources))
-	var ranks []client.Registration
-	for _, s := range d.Sources {
-		r.Rank, r.Endpoint, r.Replay, r.Topic = s.Rank, s.Endpoint, s.Replay, s.Topic
-		ranks = append(ranks, r)
-	}
-	return ranks, nil
+	return d.Registrations(r), nil
 }

@@ -35,10 +35,14 @@ func warnIgnored(log *slog.Logger, ctx *kong.Context, c *commands, file *fileRes
 		return
 	}
 	for _, f := range ctx.Flags() {
-		given := slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Flag == f }) ||
-			slices.ContainsFunc(f.Envs, func(name string) bool { return os.Getenv(name) != "" })
-		if given && f.Tag.Group == "cluster" && f.Name != "data" && f.Name != "seeds" { // --seeds is an error instead
+		if isGiven(ctx, f) && f.Tag.Group == "cluster" && f.Name != "data" && f.Name != "seeds" { // --seeds is an error instead
 			log.Warn("cluster flag ignored; set --data to run as a cluster member", "flag", "--"+f.Name)
 		}
 	}
+}
+
+// isGiven reports whether a flag is set on the command line, in the environment or in the --config file.
+func isGiven(ctx *kong.Context, f *kong.Flag) bool {
+	return slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Flag == f }) ||
+		slices.ContainsFunc(f.Envs, func(name string) bool { return os.Getenv(name) != "" })
 }

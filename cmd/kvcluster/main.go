@@ -136,7 +136,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	options := []kong.Option{
 		kong.Name("kvcluster"),
 		kong.Description("A sharded index of LLM KV caches: which worker already holds how much of a prompt.\n\n" +
-			"Start with: kvcluster demo\n\nWith engines of your own: serve, then register, query and status\n\n" +
+			"Start with: kvcluster demo\n\nWith engines of your own: kvcluster proxy URL..., then status\n\n" +
 			"Exit codes: 0 done, 1 failed, 2 invalid usage, 3 not found, 4 no node answers"),
 		kong.UsageOnError(),
 		kong.Writers(stdout, stderr),

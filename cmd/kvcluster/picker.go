@@ -1,9 +1,12 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"time"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/picker"
 )
@@ -19,6 +22,7 @@ type pickerCmd struct {
 	DrainDelay   time.Duration `help:"Time at shutdown in which readiness fails but new requests are still served." default:"5s"`
 	GatewayAuth  bool          `help:"The gateway authenticates every client. The picker then does not demand the engines' key for routes such as /tokenize."`
 	routingFlags
+	engineArgs
 }
 
 // Help shows the usual setup.
@@ -26,14 +30,15 @@ func (pickerCmd) Help() string {
 	return `Implements the endpoint picker protocol of the Gateway API Inference Extension over Envoy's
 ext_proc. It chooses engines as the proxy does. Any number of replicas may be active at once.
 
+` + enginesHelp + `
+
 Examples:
-  kvcluster register http://10.0.0.7:8000
-  kvcluster picker
+  kvcluster picker http://10.0.0.7:8000 http://10.0.0.8:8000
   kvcluster picker --listen 0.0.0.0:9002 --health-listen 0.0.0.0:9003 --server 10.0.0.1,10.0.0.2,10.0.0.3`
 }
 
 // Run serves until interrupted.
-func (c *pickerCmd) Run(a *app) (err error) {
+func (c *pickerCmd) Run(a *app, line *kong.Context) (err error) {
 	cfg := picker.Defaults(c.Server)
 	cfg.Fallbacks, cfg.MaxStreams, cfg.DrainDelay, cfg.Drain = c.Fallbacks, c.MaxStreams, c.DrainDelay, c.Drain
 	cfg.GatewayAuth = c.GatewayAuth
@@ -58,6 +63,11 @@ func (c *pickerCmd) Run(a *app) (err error) {
 			return fmt.Errorf("create a self-signed certificate: %w", err)
 		}
 	}
+	ctx, stopEngines, err := c.startEngines(a, line, &cfg.Config)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, stopEngines()) }()
 	server, err := picker.New(cfg, a.log)
 	if err != nil {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)
@@ -82,6 +92,6 @@ func (c *pickerCmd) Run(a *app) (err error) {
 		return err
 	}
 	defer stop()
-	a.log.Info("picker serving", "listen", l.Addr().String(), "tls", cfg.TLS != nil, "index", c.Server, "version", version)
-	return server.Serve(a.ctx, l, health)
+	a.log.Info("picker serving", "listen", l.Addr().String(), "tls", cfg.TLS != nil, "index", cfg.Index, "version", version)
+	return server.Serve(ctx, l, health)
 }

@@ -2,8 +2,11 @@ package main
 
 import (
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"time"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
@@ -15,22 +18,25 @@ type proxyCmd struct {
 	PublicMetrics   bool          `help:"Keep /metrics on --listen although --metrics-listen is set."`
 	AllowRoute      []string      `help:"Also forward this route of the engines, such as /version, 'POST /v1/custom' or '/plugin/*'. It needs the engines' key. Repeatable." placeholder:"ROUTE"`
 	routingFlags
+	engineArgs
 }
 
 // Help shows the usual setup.
 func (proxyCmd) Help() string {
 	return `Serves the inference and tokenizing routes of vLLM and SGLang, such as /v1/chat/completions, and
-/v1/models. Each request goes to the healthy worker and rank with the fewest uncached prompt
-tokens plus load. Only workers registered with a serving URL receive requests.
+/v1/models. Each request goes to the healthy rank where it costs the least time, given the rank's
+cached tokens, its load and its measured speed.
+
+` + enginesHelp + `
 
 Examples:
-  kvcluster register http://10.0.0.7:8000
-  kvcluster proxy
+  kvcluster proxy http://10.0.0.7:8000 http://10.0.0.8:8000
+  kvcluster proxy http://10.0.0.7:8000 --listen 0.0.0.0:8080 --data /var/lib/kvcluster --host 10.0.0.1
   kvcluster proxy --listen 0.0.0.0:8080 --server 10.0.0.1,10.0.0.2,10.0.0.3`
 }
 
 // Run serves until interrupted.
-func (c *proxyCmd) Run(a *app) error {
+func (c *proxyCmd) Run(a *app, line *kong.Context) (err error) {
 	core, err := c.routingConfig()
 	if err != nil {
 		return err
@@ -47,6 +53,11 @@ func (c *proxyCmd) Run(a *app) error {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	defer files.watch(a.log)()
+	ctx, stopEngines, err := c.startEngines(a, line, &core)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, stopEngines()) }()
 	p, err := proxy.New(proxy.Config{
 		Config: core, Drain: c.Drain, ResponseTimeout: c.ResponseTimeout, HideMetrics: c.MetricsListen != "" && !c.PublicMetrics, Routes: c.AllowRoute,
 	}, a.log)
@@ -68,6 +79,6 @@ func (c *proxyCmd) Run(a *app) error {
 		return err
 	}
 	defer stop()
-	a.log.Info("proxy serving", "listen", l.Addr().String(), "index", c.Server, "version", version)
-	return p.Serve(a.ctx, l)
+	a.log.Info("proxy serving", "listen", l.Addr().String(), "index", core.Index, "version", version)
+	return p.Serve(ctx, l)
 }

@@ -4,36 +4,42 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/node/discovery"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
 type registerCmd struct {
 	serverFlags
-	Instance      string `arg:"" help:"Worker ID as gateways know it, or the engine's HTTP URL alone."`
-	Endpoint      string `arg:"" optional:"" help:"The engine's HTTP URL, or its event publisher, tcp://host:port. With tcp://*:port the node binds and the engine connects."`
-	Model         string `help:"Model name. Required unless the engine reports it." short:"m"`
-	BlockSize     uint32 `help:"Tokens per block (the engine's block or page size). Required unless the engine reports it." short:"b"`
-	ServingURL    string `help:"Base URL of the engine's OpenAI-compatible API, for kvcluster proxy." name:"serving-url" placeholder:"URL"`
-	Group         string `help:"Routing group." default:"default" short:"g"`
-	Rank          uint32 `help:"Data-parallel rank." default:"0" short:"r"`
-	Replay        string `help:"The engine's replay endpoint. Without it, a lost batch clears the worker's blocks."`
-	Topic         string `help:"Only messages with this topic (needed when several engines push to one address)."`
-	Lora          string `help:"LoRA name of events that carry none."`
-	Salt          string `help:"Cache salt of events that carry none."`
-	CountCopies   bool   `help:"Count physical copies: a block stored twice must be removed twice."`
-	NoFullReports bool   `help:"No request to this vLLM sets kv_cache_report_mode=full. Makes scores exact when prompts repeat with prompt_logprobs."`
-	JSON          bool   `help:"Print the response as JSON." name:"json"`
+	Instance      string   `arg:"" help:"Worker ID as gateways know it, or an engine's HTTP URL."`
+	Endpoint      string   `arg:"" optional:"" help:"The engine's HTTP URL, or its event publisher, tcp://host:port. With tcp://*:port the node binds and the engine connects."`
+	More          []string `arg:"" optional:"" name:"url" help:"Further engine URLs, if all arguments are URLs."`
+	Model         string   `help:"Model name. Required unless the engine reports it." short:"m"`
+	BlockSize     uint32   `help:"Tokens per block (the engine's block or page size). Required unless the engine reports it." short:"b"`
+	ServingURL    string   `help:"Base URL of the engine's OpenAI-compatible API, for kvcluster proxy." name:"serving-url" placeholder:"URL"`
+	Group         string   `help:"Routing group." default:"default" short:"g"`
+	Rank          uint32   `help:"Data-parallel rank." default:"0" short:"r"`
+	Replay        string   `help:"The engine's replay endpoint. Without it, a lost batch clears the worker's blocks."`
+	Topic         string   `help:"Only messages with this topic (needed when several engines push to one address)."`
+	Lora          string   `help:"LoRA name of events that carry none."`
+	Salt          string   `help:"Cache salt of events that carry none."`
+	CountCopies   bool     `help:"Count physical copies: a block stored twice must be removed twice."`
+	NoFullReports bool     `help:"No request to this vLLM sets kv_cache_report_mode=full. Makes scores exact when prompts repeat with prompt_logprobs."`
+	JSON          bool     `help:"Print the response as JSON." name:"json"`
 	engineKeyFlag
+
+	key string // from --engine-key-file, which may be a pipe that can be read only once
 }
 
 // Help shows how engines are registered.
 func (registerCmd) Help() string {
 	return `Given an HTTP URL, the command asks vLLM or SGLang for its model, block size, ranks and event
-endpoints, and registers every rank. The worker ID defaults to the URL's host:port.
+endpoints, and registers every rank. The worker ID defaults to the URL's host:port. With several
+URLs, an engine that fails does not keep the others from being registered.
 
 Register at any node; the cluster assigns the stream to an ingest node. Set --replay if the
 engine has a replay endpoint. Register each data-parallel rank that has its own port.
@@ -41,7 +47,7 @@ Repeating a registration changes nothing. Register an engine that pushes (tcp://
 the node that it pushes to; its stream cannot fail over.
 
 Examples:
-  kvcluster register http://10.0.0.7:8000
+  kvcluster register http://10.0.0.7:8000 http://10.0.0.8:8000
   kvcluster register 7 http://10.0.0.7:8000 --group eu
   kvcluster register 7 tcp://10.0.0.7:5557 --replay tcp://10.0.0.7:6557 --model llama-3 --block-size 16
   kvcluster register 7 tcp://10.0.0.7:5558 --rank 1 -m llama-3 -b 16 --replay tcp://10.0.0.7:6558
@@ -54,6 +60,55 @@ func (c *registerCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	if isHTTP(c.Instance) || isHTTP(c.Endpoint) {
+		if c.key, err = c.engineKey(); err != nil {
+			return err
+		}
+	}
+	if isHTTP(c.Instance) && isHTTP(c.Endpoint) || len(c.More) > 0 {
+		err = c.registerURLs(a, cl)
+	} else {
+		err = c.registerEngine(a, cl)
+	}
+	if err == nil && c.JSON {
+		_, err = fmt.Fprintln(a.stdout, `{"status":"ok"}`)
+	}
+	return err
+}
+
+// registerURLs registers each argument as an engine. It stops early only for an error that all would get.
+func (c *registerCmd) registerURLs(a *app, cl *client.Client) error {
+	arguments := append([]string{c.Instance, c.Endpoint}, c.More...)
+	if slices.ContainsFunc(arguments, func(s string) bool { return !isHTTP(s) }) {
+		return fmt.Errorf("%w: expected either engine URLs such as http://host:8000, or one worker ID and its URL or event endpoint", errUsage)
+	}
+	if c.ServingURL != "" || c.Rank != 0 || c.Replay != "" || c.Topic != "" {
+		return fmt.Errorf("%w: --serving-url, --rank, --replay and --topic describe one engine; omit them with several URLs", errUsage)
+	}
+	urls, err := parseEngineURLs(arguments)
+	if err != nil {
+		return err
+	}
+	failed := 0
+	for _, u := range urls {
+		one := *c
+		one.Instance, one.Endpoint = string(discovery.WorkerID(u)), u.String()
+		switch err := one.registerEngine(a, cl); {
+		case err == nil:
+		case errors.Is(err, client.ErrNoServer) || a.ctx.Err() != nil:
+			return err
+		default:
+			failed++
+			fmt.Fprintln(a.stderr, "kvcluster:", err)
+		}
+	}
+	if failed > 0 {
+		return fmt.Errorf("%d of %d engines were not registered", failed, len(urls))
+	}
+	return nil
+}
+
+func (c *registerCmd) registerEngine(a *app, cl *client.Client) error {
 	c.Endpoint, c.Replay = engineEndpoint(c.Endpoint), engineEndpoint(c.Replay)
 	ranks, err := c.registrations(a)
 	if err != nil {
@@ -64,10 +119,7 @@ func (c *registerCmd) Run(a *app) error {
 			return fmt.Errorf("register %s rank %d: %w", client.Printable(string(r.Instance)), r.Rank, err)
 		}
 	}
-	if c.JSON {
-		_, err = fmt.Fprintln(a.stdout, `{"status":"ok"}`)
-	}
-	return err
+	return nil
 }
 
 func (c *registerCmd) register(a *app, cl *client.Client, r client.Registration) error {

@@ -30,16 +30,22 @@ func (f engineKeyFlag) engineKey() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%w: --engine-key-file: %w", errUsage, err)
 	}
-	words := strings.Fields(string(decodeText(raw)))
+	var words []string
+	for _, line := range secretLines(raw) {
+		words = append(words, strings.Fields(line)...)
+	}
+	if all := strings.Fields(decodeText(raw)); len(all) == 1 { // an engine's key may begin with #
+		words = all
+	}
 	if len(words) != 1 {
-		return "", fmt.Errorf("%w: --engine-key-file %s has %d words; expected only the key", errUsage, f.EngineKeyFile, len(words))
+		return "", fmt.Errorf("%w: --engine-key-file %s has %d words outside # comment lines; expected only the key", errUsage, f.EngineKeyFile, len(words))
 	}
 	return words[0], nil
 }
 
 // routingFlags are shared by the proxy and the endpoint picker.
 type routingFlags struct {
-	Server          string        `help:"Comma-separated addresses of index nodes." default:"http://127.0.0.1:8090" short:"s"`
+	Server          string        `help:"Comma-separated addresses of index nodes. If it is set, engine URLs are registered there and no node is started." default:"http://127.0.0.1:8090" short:"s"`
 	AddressFile     string        `help:"Write the address of --listen here once the port is open." type:"path"`
 	MetricsListen   string        `help:"Serve /metrics, /health, /ready and /load (for --load-peers) at this HTTP address. The proxy's --listen then has no /metrics." placeholder:"ADDRESS"`
 	LoadPeers       string        `help:"Comma-separated --metrics-listen addresses of the replicas, which then count each other's load. A DNS name may stand for several, and for this one." placeholder:"HOST:PORT"`

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -87,16 +88,9 @@ func (c *serveCmd) Run(a *app) error { return c.serve(a, "") }
 
 // serve runs the node. join is the seed of the join command, or "" for serve.
 func (c *serveCmd) serve(a *app, join string) error {
-	cfg, err := c.config(join)
-	if err != nil {
-		return fmt.Errorf("%w: %w", errUsage, err)
-	}
 	var files secrets
-	cfg.Router.Access, err = c.access(&files)
-	if err == nil && cfg.Cluster != nil {
-		cfg.Cluster.Keys, err = c.loadKeys(&files, a.log)
-	}
-	if err = cmp.Or(err, cfg.Router.Validate()); err != nil {
+	cfg, err := c.securedConfig(join, &files, a.log)
+	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	defer files.watch(a.log)()
@@ -115,6 +109,19 @@ func (c *serveCmd) serve(a *app, join string) error {
 	}
 	a.log.Info("stopped")
 	return nil
+}
+
+// securedConfig is config with the tokens, certificate and keys. For ownTokens, see access.
+func (c *serveCmd) securedConfig(join string, files *secrets, log *slog.Logger, ownTokens ...string) (node.Config, error) {
+	cfg, err := c.config(join)
+	if err != nil {
+		return cfg, err
+	}
+	cfg.Router.Access, err = c.access(files, ownTokens...)
+	if err == nil && cfg.Cluster != nil {
+		cfg.Cluster.Keys, err = c.loadKeys(files, log)
+	}
+	return cfg, cmp.Or(err, cfg.Router.Validate())
 }
 
 func (c *serveCmd) config(join string) (node.Config, error) {

@@ -1,0 +1,94 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node/discovery"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+// registerTimeout limits one request of a router that registers its engines.
+const registerTimeout = 10 * time.Second
+
+const enginesHelp = `With engine URLs, this process also runs an index node with the dashboard, and registers the
+engines. It waits for those that are loading and follows their restarts. An engine without KV
+events is served by conversation and load. With --data, other nodes can join the node.
+Without URLs, it routes to the workers that are registered at --server with a serving URL.`
+
+// engineArgs give the proxy or the picker engines of its own.
+type engineArgs struct {
+	Engines []string `arg:"" optional:"" name:"url" help:"Base URLs of vLLM or SGLang servers, such as http://10.0.0.7:8000."`
+	ownNodeFlags
+}
+
+// parseEngineURLs drops repetitions.
+func parseEngineURLs(arguments []string) (urls []*url.URL, err error) {
+	seen := map[api.ID]*url.URL{}
+	for _, text := range arguments {
+		u, err := api.ParseServingURL(text)
+		if err != nil {
+			return nil, fmt.Errorf("%w: %w", errUsage, err)
+		}
+		switch id := discovery.WorkerID(u); {
+		case seen[id] == nil:
+			seen[id], urls = u, append(urls, u)
+		case seen[id].Scheme != u.Scheme:
+			return nil, fmt.Errorf("%w: %s and %s would both be the worker %s; give one of them", errUsage, seen[id], u, id)
+		}
+	}
+	return urls, nil
+}
+
+// startEngines follows the engine URLs, if there are any, and points core at them and at their index. The router
+// must serve until ctx ends, and call stop once it has drained.
+func (f *engineArgs) startEngines(a *app, line *kong.Context, core *routing.Config) (ctx context.Context, stop func() error, err error) {
+	urls, err := parseEngineURLs(f.Engines)
+	if err != nil {
+		return nil, nil, err
+	}
+	ctx, stopNode := a.ctx, func() error { return nil }
+	hasServer := slices.ContainsFunc(line.Flags(), func(f *kong.Flag) bool { return f.Name == "server" && isGiven(line, f) })
+	if len(urls) > 0 && !hasServer {
+		ctx, stopNode, err = f.startNode(a, core)
+	} else {
+		err = refuseNodeFlags(line)
+	}
+	if err != nil || len(urls) == 0 {
+		return ctx, stopNode, err
+	}
+	index, err := client.NewWithOptions(core.Index, client.Options{Timeout: registerTimeout, Token: core.IndexToken, TLS: core.IndexTLS})
+	if err != nil {
+		return nil, nil, errors.Join(fmt.Errorf("%w: --server: %w", errUsage, err), stopNode())
+	}
+	static := discovery.NewStatic(discovery.StaticConfig{URLs: urls, Group: core.Group, EngineKey: core.EngineKey, Poll: core.Refresh}, index, a.log)
+	core.Static = static
+	following, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { static.Run(following) })
+	return ctx, func() error {
+		cancel()
+		running.Wait()
+		index.Close()
+		return stopNode()
+	}, nil
+}
+
+// refuseNodeFlags is for a router without a node. It accepts keys of --config, which nodes may share.
+func refuseNodeFlags(line *kong.Context) error {
+	for _, p := range line.Path {
+		if p.Flag != nil && !p.Resolved && p.Flag.Tag.Group == ownNodeGroup {
+			return fmt.Errorf("%w: --%s configures the node in this process, which runs only with engine URLs and without --server or KVCLUSTER_SERVER", errUsage, p.Flag.Name)
+		}
+	}
+	return nil
+}

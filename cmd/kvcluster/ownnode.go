@@ -1,0 +1,178 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/router"
+)
+
+// ownNodeGroup is the group of ownNodeFlags.
+const ownNodeGroup = "own node"
+
+// memberStartWait is how long a router waits for its member to serve. A member can wait for a quorum
+// indefinitely, and the engines are served without scores meanwhile.
+const memberStartWait = 5 * time.Second
+
+// ownNodeFlags configure the node inside a router. A flag with the name of a serve flag has its meaning.
+type ownNodeFlags struct {
+	NodeListen        string   `help:"Address of the node's HTTP API and dashboard. Beyond loopback, set the token flags too." default:"127.0.0.1:8090" group:"own node"`
+	NodeName          string   `help:"Name of the node, unique in its cluster. Default: the host name." placeholder:"NAME" group:"own node"`
+	MemoryLimit       string   `help:"Index memory limit (512M, 1.5G). Default: unlimited." placeholder:"SIZE" group:"own node"`
+	Data              string   `help:"Data directory. It makes the node a cluster member that others can join. Default: standalone, and nothing is stored." type:"path" placeholder:"DIR" group:"own node"`
+	Host              string   `help:"Address to listen on for other nodes. Default: loopback, or the address on the route to --seeds." placeholder:"ADDRESS" group:"own node"`
+	Seeds             []string `help:"Gossip addresses of the initial nodes, as for serve. Without them, an empty --data bootstraps a new cluster." placeholder:"ADDRESS" group:"own node"`
+	Gossip            string   `help:"Gossip address. Default: --host with port 7946." placeholder:"HOST:PORT" group:"own node"`
+	Raft              string   `help:"Raft address. Default: --host with port 7947." placeholder:"HOST:PORT" group:"own node"`
+	Link              string   `help:"Address for replication and queries between nodes. Default: --host with port 7948." placeholder:"HOST:PORT" group:"own node"`
+	KeyFile           string   `help:"Shared keys that authenticate and encrypt traffic between nodes." type:"existingfile" placeholder:"FILE" group:"own node"`
+	NodeTLSCertFile   string   `help:"PEM certificate chain. With its key, --node-listen serves only HTTPS." name:"node-tls-cert-file" type:"existingfile" placeholder:"FILE" group:"own node"`
+	NodeTLSKeyFile    string   `help:"PEM private key of --node-tls-cert-file." name:"node-tls-key-file" type:"existingfile" placeholder:"FILE" group:"own node"`
+	QueryTokenFile    string   `help:"Bearer tokens for the node's queries, status and metrics. They do not protect --listen." type:"existingfile" placeholder:"FILE" group:"own node"`
+	RegisterTokenFile string   `help:"Bearer tokens that may also register workers." type:"existingfile" placeholder:"FILE" group:"own node"`
+	AdminTokenFile    string   `help:"Bearer tokens that may use every route of the node." type:"existingfile" placeholder:"FILE" group:"own node"`
+	AllowEngines      []string `help:"Addresses that registrations may name, as for serve. Default: all." placeholder:"ADDRESS" group:"own node"`
+}
+
+// nodeConfig returns what serve would run with these flags and an empty environment.
+func (f *ownNodeFlags) nodeConfig(files *secrets, token string, log *slog.Logger) (cfg node.Config, err error) {
+	if f.Data == "" && f.Host+f.Gossip+f.Raft+f.Link+f.KeyFile != "" {
+		log.Warn("--host, --gossip, --raft, --link and --key-file are ignored; set --data to run the node as a cluster member")
+	}
+	var s serveCmd
+	err = kong.ApplyDefaults(&s, kong.PostBuild(func(k *kong.Kong) error {
+		for _, flag := range k.Model.Flags {
+			flag.Envs, flag.Tag.Envs = nil, nil
+		}
+		return nil
+	}))
+	if err != nil {
+		return cfg, err
+	}
+	s.Listen, s.Name, s.MemoryLimit = f.NodeListen, f.NodeName, f.MemoryLimit
+	s.Data, s.Host, s.Seeds, s.Gossip, s.Raft, s.Link, s.KeyFile = f.Data, f.Host, f.Seeds, f.Gossip, f.Raft, f.Link, f.KeyFile
+	s.QueryTokenFile, s.RegisterTokenFile, s.AdminTokenFile, s.AllowEngines = f.QueryTokenFile, f.RegisterTokenFile, f.AdminTokenFile, f.AllowEngines
+	if cfg, err = s.securedConfig("", files, log, token); err != nil {
+		return cfg, err
+	}
+	cfg.Router.Access.TLS, err = loadServerTLS(files, "--node-tls", f.NodeTLSCertFile, f.NodeTLSKeyFile)
+	return cfg, err
+}
+
+// startNode runs a node and makes it core's index. The router uses the node's HTTP API like any client, with a
+// token that never leaves the process. ctx ends with a.ctx or with the node, which runs until stop is called.
+func (f *ownNodeFlags) startNode(a *app, core *routing.Config) (ctx context.Context, stop func() error, err error) {
+	var files secrets
+	token := rand.Text()
+	cfg, err := f.nodeConfig(&files, token, a.log)
+	if err != nil {
+		return nil, nil, fmt.Errorf("%w: %w", errUsage, err)
+	}
+	opened, serving := make(chan net.Addr, 2), make(chan struct{})
+	cfg.OnMemberPort = func(at net.Addr) { opened <- at }
+	cfg.Router.OnListen = func(at net.Addr) { opened <- at; close(serving) }
+	log := a.log
+	switch {
+	case log.Enabled(a.ctx, slog.LevelDebug):
+	case cfg.Cluster == nil:
+		log = slog.New(nodeLog{log.Handler(), slog.LevelWarn})
+	default:
+		log = slog.New(nodeLog{log.Handler(), slog.LevelInfo})
+	}
+
+	ctx, endRouter := context.WithCancel(a.ctx)
+	running, endNode := context.WithCancelCause(context.WithoutCancel(a.ctx))
+	ended := make(chan error, 1)
+	go func() {
+		defer endRouter()
+		defer files.watch(a.log)()
+		ended <- node.Run(running, cfg, log)
+	}()
+	stop = func() error {
+		endNode(context.Cause(a.ctx))
+		err := <-ended
+		if errors.Is(err, router.ErrAddressInUse) {
+			return fmt.Errorf("--node-listen: %w; to use a node that runs there, set --server", err)
+		}
+		return err
+	}
+
+	var at net.Addr
+	select {
+	case at = <-opened:
+		select {
+		case <-serving:
+		case <-ctx.Done():
+		case <-time.After(memberStartWait):
+		}
+	case <-ctx.Done():
+	}
+	if ctx.Err() != nil {
+		return nil, nil, cmp.Or(stop(), ctx.Err())
+	}
+	core.Index, core.IndexToken, core.IndexTLS = "http://"+dialable(at), func() string { return token }, nil
+	if server := cfg.Router.Access.TLS; server != nil {
+		core.Index, core.IndexTLS = "https://"+dialable(at), trustOnly(server)
+	}
+	a.log.Info("index node started", "dashboard", core.Index+"/ui", "joinable", cfg.Cluster != nil)
+	return ctx, stop, nil
+}
+
+// dialable replaces a listener's wildcard host by loopback.
+func dialable(listener net.Addr) string {
+	at := *listener.(*net.TCPAddr)
+	if at.IP.IsUnspecified() {
+		at.IP = net.IPv4(127, 0, 0, 1)
+	}
+	return at.String()
+}
+
+// trustOnly returns a client configuration that accepts exactly the server's current certificate, which need not
+// name the address that the router dials.
+func trustOnly(server *tls.Config) *tls.Config {
+	return &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(peer tls.ConnectionState) error {
+		own, err := server.GetCertificate(nil)
+		if err == nil && !bytes.Equal(peer.PeerCertificates[0].Raw, own.Certificate[0]) {
+			return errors.New("the server's certificate is not that of --node-tls-cert-file")
+		}
+		return err
+	}}
+}
+
+// nodeLog drops the messages of a router's node that would repeat the router's own.
+type nodeLog struct {
+	slog.Handler
+	least slog.Level
+}
+
+func (h nodeLog) Enabled(ctx context.Context, level slog.Level) bool {
+	return level >= h.least && h.Handler.Enabled(ctx, level)
+}
+
+func (h nodeLog) Handle(ctx context.Context, r slog.Record) error {
+	if strings.HasPrefix(r.Message, "cannot connect to an engine") { // periodic; the router reports it once
+		return nil
+	}
+	return h.Handler.Handle(ctx, r)
+}
+
+func (h nodeLog) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return nodeLog{h.Handler.WithAttrs(attrs), h.least}
+}
+
+func (h nodeLog) WithGroup(name string) slog.Handler {
+	return nodeLog{h.Handler.WithGroup(name), h.least}
+}
