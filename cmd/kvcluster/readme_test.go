@@ -4,30 +4,29 @@ package main
 
 import (
 	"context"
-	"log/slog"
-	"net"
+	"errors"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
-// readmePrelude stands in for make and vLLM, and for a user who waits between commands.
+// readmePrelude stands in for make and vLLM. A file named after its port starts a mock engine.
 const readmePrelude = `
+set -e
 make() { command make --dry-run -C "$ROOT" "$@" >/dev/null; }
-vllm() { case "${*: -1}" in *enable_kv_cache_events*) exec sleep 600 ;; *) touch bad-vllm-arguments ;; esac; }
-typed() { for _ in $(seq 60); do sleep 1; eval "$1" && return; done; echo "failed: $1"; exit 1; }
+vllm() { [[ "$*" =~ --port\ ([0-9]+).*enable_kv_cache_events.*tcp://\*:0 ]] && touch "engine-${BASH_REMATCH[1]}" && exec sleep 600; }
 `
 
-// The README uses fixed ports, so make test-readme runs this in a network namespace.
+// The blocks run as pasted, without a pause. They use fixed ports, so make test-readme runs this in a network namespace.
 func TestReadmeCommands(t *testing.T) {
 	cleanEnvironment(t)
 	root, err := filepath.Abs("../..")
@@ -40,13 +39,7 @@ func TestReadmeCommands(t *testing.T) {
 	}
 	script := readmePrelude
 	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(readme), -1) {
-		for line := range strings.Lines(block[1]) {
-			if line = strings.TrimSpace(line); strings.HasSuffix(line, "&") {
-				script += line + "\n"
-			} else {
-				script += "typed '" + strings.ReplaceAll(line, "'", `'\''`) + "'\n"
-			}
-		}
+		script += block[1]
 	}
 	dir := t.TempDir()
 	for _, name := range []string{"bin", "deploy"} {
@@ -54,11 +47,12 @@ func TestReadmeCommands(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	serveMockVLLM(t)
+	serveMockVLLM(t, dir, "8000")
+	serveMockVLLM(t, dir, "8001")
 
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	shell := exec.CommandContext(ctx, "bash", "-c", script+"wait; test ! -e bad-vllm-arguments")
+	shell := exec.CommandContext(ctx, "bash", "-c", script)
 	shell.Dir, shell.Env, shell.WaitDelay = dir, append(os.Environ(), "ROOT="+root), time.Second
 	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	out, err := shell.CombinedOutput()
@@ -66,26 +60,42 @@ func TestReadmeCommands(t *testing.T) {
 		_ = syscall.Kill(-shell.Process.Pid, syscall.SIGKILL) // the jobs of a failed script
 	}
 	if err != nil {
+		logs, _ := filepath.Glob(filepath.Join(dir, "*.log")) // the pattern is valid
+		for _, name := range logs {
+			text, _ := os.ReadFile(name)
+			t.Logf("%s:\n%s", filepath.Base(name), text)
+		}
 		t.Fatalf("%v\n%s", err, out)
 	}
-	// The prompt has 202 tokens, of which 192 fill blocks.
-	hit := regexp.MustCompile(`X-Kvcluster-Predicted-Tokens: 192\r\n(?:.+\n)+?.*"cached_tokens":192`)
-	if !hit.Match(out) || strings.Count(string(out), "200 OK") != 3 {
-		t.Errorf("expected three responses and a predicted cache hit:\n%s", out)
+	responses := strings.Split(string(out), "HTTP/1.1 ")[1:]
+	if len(responses) != 3 {
+		t.Fatalf("expected three responses:\n%s", out)
 	}
+	// The prompt has 202 tokens, of which 192 fill blocks.
+	for i, cached := range []string{"0", "192", "192"} {
+		if !regexp.MustCompile(`(?s)^200 OK.*X-Kvcluster-Predicted-Tokens: ` + cached + `\r.*"cached_tokens":` + cached).MatchString(responses[i]) {
+			t.Errorf("response %d should have %s predicted and cached tokens:\n%s", i+1, cached, out)
+		}
+	}
+	if !regexp.MustCompile(`n3.*\b(dead|down)\b`).MatchString(responses[2]) {
+		t.Errorf("status does not report the killed node:\n%s", responses[2])
+	}
+	t.Logf("%s", out)
 }
 
-func serveMockVLLM(t *testing.T) {
-	fleet, err := mockfleet.Start(1, mockengine.Config{Model: "HuggingFaceTB/SmolLM2-135M-Instruct", BlockSize: 16, Buffer: 100}, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:8000")
-	if err != nil {
-		t.Fatalf("%v; run make test-readme", err)
-	}
-	go func() { _ = http.Serve(l, fleet.Engines[0]) }()
-	ended := make(chan error)
-	go func() { ended <- fleet.Engines[0].Run(t.Context()) }()
-	t.Cleanup(func() { <-ended; l.Close(); fleet.Close() })
+// serveMockVLLM opens the port a while after the README has started its engine, as a loading vLLM does.
+func serveMockVLLM(t *testing.T, dir, port string) {
+	engine := startMockEngine(t, mockengine.Config{Model: "HuggingFaceTB/SmolLM2-135M-Instruct", BlockSize: 16, Buffer: 100})
+	server := &http.Server{Addr: "127.0.0.1:" + port, Handler: engine}
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		for started := false; !started && t.Context().Err() == nil; time.Sleep(time.Second) {
+			_, err := os.Stat(filepath.Join(dir, "engine-"+port))
+			started = err == nil
+		}
+		if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
+			t.Errorf("%v; run make test-readme", err)
+		}
+	})
+	t.Cleanup(func() { server.Close(); serving.Wait() })
 }
