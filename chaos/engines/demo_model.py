@@ -19,7 +19,7 @@ from typing import Any
 
 import demo_sglang
 import openai
-from nodes import Cluster, wait_for
+from nodes import HTTP, wait_for
 from scenario import events_config
 from servers import VLLM, await_http, start
 
@@ -58,20 +58,19 @@ def vllm_command(model: str, port: int, events: dict[str, Any]) -> list[str]:
 def run(stack: ExitStack, engine: str, binary: Path, model: str, directory: Path) -> None:
     engines: dict[str, subprocess.Popen[bytes]] = {}
     for port in PORT + 20, PORT + 24:
-        events = events_config(engine, port, endpoint=f"tcp://*:{port + 1}", replay_endpoint=f"tcp://*:{port + 2}")
         if engine == "vllm":
-            command = vllm_command(model, port, events)
+            command = vllm_command(model, port, json.loads((Path(__file__).parents[2] / "deploy/engines/vllm-free-ports.json").read_text()))
         else:
+            events = events_config(engine, port, endpoint=f"tcp://*:{port + 1}", replay_endpoint=f"tcp://*:{port + 2}")
             command = demo_sglang.command(model, port, events, demo_sglang.write_adapter(model, directory / "adapter") if engines else None)
         engines[f"http://127.0.0.1:{port}"] = start(stack, directory / f"{engine}{port}.log", command)
-    cluster, server = Cluster(stack, binary, directory, PORT, 1), f"--server=127.0.0.1:{PORT}"
-    for url, process in engines.items():
-        await_http(process, url + "/health")
-        subprocess.run([str(binary), "register", url, server], check=True)
     proxy = f"127.0.0.1:{PORT + 16}"
     timeouts = ["--index-timeout=5s", "--tokenize-timeout=30s", "--probe-timeout=30s"]  # the engines use every core
-    await_http(start(stack, directory / "proxy.log", [str(binary), "proxy", f"--listen={proxy}", server, *timeouts]), f"http://{proxy}/ready")
-    wait_for("active streams", lambda: all(s["status"] == "active" for s in cluster.streams().values()))
+    start(stack, directory / "proxy.log", [str(binary), "proxy", *engines, f"--listen={proxy}", f"--node-listen=127.0.0.1:{PORT}", *timeouts])
+    for url, process in engines.items():
+        await_http(process, url + "/health")
+    wait_for("active streams", lambda: [w["status"] for w in json.load(HTTP.open(f"http://127.0.0.1:{PORT}/workers", timeout=30))] == ["active"] * len(engines))
+    wait_for("the proxy", lambda: HTTP.open(f"http://{proxy}/ready", timeout=30).status == 200)
     through, *direct = (
         stack.enter_context(openai.OpenAI(base_url=url + "/v1", api_key="none", max_retries=0, http_client=openai.DefaultHttpxClient(trust_env=False)))
         for url in (f"http://{proxy}", *engines))
