@@ -30,7 +30,8 @@ type command struct {
 	flags       map[string]bool // true if the flag takes a value
 	variables   map[string]bool
 	positionals int
-	optional    int // how many of the positionals are optional
+	optional    int  // how many of the positionals are optional
+	repeats     bool // the last positional may be repeated
 }
 
 var (
@@ -87,6 +88,7 @@ func parseHelp(help string) command {
 	}
 	c.positionals = strings.Count(usageLine.FindString(help), "<")
 	c.optional = strings.Count(usageLine.FindString(help), "[<")
+	c.repeats = strings.Contains(usageLine.FindString(help), "> ...")
 	return c
 }
 
@@ -120,7 +122,7 @@ func (b *binary) check(args []string) error {
 			rest = rest[1:]
 		}
 	}
-	if positionals > c.positionals || positionals < c.positionals-c.optional {
+	if positionals > c.positionals && !c.repeats || positionals < c.positionals-c.optional {
 		return fmt.Errorf("kvcluster %s takes %d arguments, not %d: %q", args[0], c.positionals, positionals, args)
 	}
 	return nil

@@ -202,7 +202,7 @@ func checkReadme(f files, b *binary) (errs []error) {
 	return errs
 }
 
-var background = regexp.MustCompile(`( 2>\S+)? &$`)
+var background = regexp.MustCompile(`( 2>\S+)? &( \w+=\$!)?$`)
 
 // checkCommands checks the commands of a text, both in code blocks and inline.
 func checkCommands(text string, b *binary) (errs []error) {
@@ -212,7 +212,7 @@ func checkCommands(text string, b *binary) (errs []error) {
 		parts[i] = strings.ReplaceAll(parts[i], "\nkvcluster ", "\n")
 	}
 	text = strings.Join(parts, "\n")
-	for _, m := range regexp.MustCompile("(?m)^(?:bin/)?kvcluster (.*)$|`kvcluster ([^`]*)`").FindAllStringSubmatch(text, -1) {
+	for _, m := range regexp.MustCompile("(?m)(?:^|&& )(?:bin/)?kvcluster (.*)$|`kvcluster ([^`]*)`").FindAllStringSubmatch(text, -1) {
 		lines++
 		words := shellWords(background.ReplaceAllString(m[1]+m[2], ""))
 		if _, ok := b.commands[m[2]]; ok {
