@@ -18,6 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
+	"github.com/kvcluster/kvcluster/transport/link"
 )
 
 const (
@@ -48,7 +49,8 @@ func (t *adopter) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, e
 		// The first attempt trusts gossip, so that a failover does not wait for the dead node.
 		for live := t.m.seemsAlive; ; live = t.m.reachable {
 			in, err := t.attempt(l, epoch, live, &deadline)
-			if !errors.Is(err, errAbsent) || time.Until(deadline) < adoptRetryDelay || !t.m.wait(t.m.runCtx, adoptRetryDelay) {
+			retry := errors.Is(err, errAbsent) || errors.Is(err, link.ErrLost)
+			if !retry || time.Until(deadline) < adoptRetryDelay || !t.m.wait(t.m.runCtx, adoptRetryDelay) {
 				done(in, err)
 				return
 			}

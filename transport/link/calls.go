@@ -92,7 +92,7 @@ type servedCall struct {
 func newCalls(h *Hub) *calls {
 	c := &calls{h: h, errors: map[string]error{}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	c.mu.methods, c.mu.quick = map[string]CallHandler{}, map[string]QuickHandler{}
+	c.mu.methods, c.mu.quick = map[string]CallHandler{}, map[string]QuickHandler{methodServing: c.serveServing}
 	c.mu.pending = map[uint64]*pendingCall{}
 	c.mu.serving = map[servedCall]context.CancelFunc{}
 	for _, set := range []map[string]error{builtinCodes, h.cfg.Errors} {
@@ -129,8 +129,8 @@ func (h *Hub) HandleQuickly(method string, fn QuickHandler) {
 }
 
 // Call sends a request to a peer and waits for the response until ctx ends, or for 30 s if ctx has no deadline.
-// The request is never resent, so Call times out if the network loses the request or the response. It fails
-// immediately with ErrDown if there is no connection. It must not be called from the hub's Handler.
+// The request is never resent. Call fails with ErrLost once the peer confirms that the request or the response
+// was lost, and immediately with ErrDown if there is no connection. It must not be called from the hub's Handler.
 func (h *Hub) Call(ctx context.Context, peer, method string, req []byte) (res []byte, err error) {
 	left := defaultCallTimeout
 	if deadline, ok := ctx.Deadline(); ok {
@@ -144,32 +144,29 @@ func (h *Hub) Call(ctx context.Context, peer, method string, req []byte) (res []
 		return nil, fmt.Errorf("call %s of %s: %w", method, peer, err)
 	}
 	done := make(chan struct{})
-	cancel := h.Ask(peer, method, left, req, func(r []byte, e error) {
+	id, cancel := h.startCall(peer, method, left, req, func(r []byte, e error) {
 		res, err = r, e
 		close(done)
-	})
-	select {
-	case <-done:
-	case <-ctx.Done():
-		cancel(ctx.Err())
-		<-done
-	}
+	}, false)
+	h.calls.await(ctx, peer, id, done, cancel)
 	return res, err
 }
 
 // Ask is the asynchronous form of Call. done is called exactly once with the outcome. It must not block,
 // because it may run on the goroutine that receives the hub's messages. It may also run inside Ask or cancel.
 //
-// left is the timeout that the peer applies to its handler. Ask does not enforce it locally: the caller must
-// call cancel, which ends the RPC with the given error unless it has already ended. The caller may reuse req
-// once Ask returns.
+// left is the timeout that the peer applies to its handler. Ask neither enforces it locally nor detects a lost
+// message: the caller must call cancel, which ends the RPC with the given error unless it has already ended. The
+// caller may reuse req once Ask returns.
 func (h *Hub) Ask(peer, method string, left time.Duration, req []byte, done func(res []byte, err error)) (cancel func(error)) {
-	return h.startCall(peer, method, left, req, done, false)
+	_, cancel = h.startCall(peer, method, left, req, done, false)
+	return cancel
 }
 
 // AskBatched is like Ask, but the request may be queued until FlushCalls, which the caller must call.
 func (h *Hub) AskBatched(peer, method string, left time.Duration, req []byte, done func(res []byte, err error)) (cancel func(error)) {
-	return h.startCall(peer, method, left, req, done, true)
+	_, cancel = h.startCall(peer, method, left, req, done, true)
+	return cancel
 }
 
 // FlushCalls sends the requests of AskBatched, with one write per peer.
@@ -201,7 +198,7 @@ func (c *calls) send(p *peer, head, body []byte, batched bool) bool {
 	return p.tx(head, body)
 }
 
-func (h *Hub) startCall(peer, method string, left time.Duration, req []byte, done func(res []byte, err error), batched bool) (cancel func(error)) {
+func (h *Hub) startCall(peer, method string, left time.Duration, req []byte, done func(res []byte, err error), batched bool) (id uint64, cancel func(error)) {
 	c, call := h.calls, &pendingCall{peer, method, done}
 	p := (*h.peers.Load())[peer]
 	switch {
@@ -214,19 +211,19 @@ func (h *Hub) startCall(peer, method string, left time.Duration, req []byte, don
 	default:
 		return c.start(p, call, left, req, batched)
 	}
-	return func(error) {}
+	return 0, func(error) {}
 }
 
 // start registers an RPC and sends its request.
-func (c *calls) start(p *peer, call *pendingCall, left time.Duration, req []byte, batched bool) (cancel func(error)) {
+func (c *calls) start(p *peer, call *pendingCall, left time.Duration, req []byte, batched bool) (id uint64, cancel func(error)) {
 	c.mu.Lock()
 	if c.mu.ended {
 		c.mu.Unlock()
 		call.end(nil, ErrClosed)
-		return func(error) {}
+		return 0, func(error) {}
 	}
 	c.mu.last++
-	id := c.mu.last
+	id = c.mu.last
 	c.mu.pending[id] = call
 	c.mu.Unlock()
 	c.made.Add(1)
@@ -234,7 +231,7 @@ func (c *calls) start(p *peer, call *pendingCall, left time.Duration, req []byte
 	if !c.send(p, head, req, batched) && c.take(id) != nil {
 		call.end(nil, ErrDown)
 	}
-	return func(err error) {
+	return id, func(err error) {
 		if c.take(id) != nil {
 			p.tx(appendU64(appendHeader(nil, kindCancel, c.h.tag), c.h.cfg.Boot, id))
 			call.end(nil, err)

@@ -167,11 +167,11 @@ func TestCallTimes(t *testing.T) {
 			t.Errorf("late answers: %+v", s)
 		}
 
-		// First the request is lost, and then the peer is down.
+		// First the request is lost and times out before a check notices, and then the peer is down.
 		f.net.CutMesh("a", "b")
-		ctx, cancel = context.WithTimeout(t.Context(), time.Second)
+		ctx, cancel = context.WithTimeout(t.Context(), lossCheckEvery/2)
 		start = time.Now()
-		if _, err := a.Call(ctx, "b", "echo", nil); !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != time.Second {
+		if _, err := a.Call(ctx, "b", "echo", nil); !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != lossCheckEvery/2 {
 			t.Errorf("lost: after %v: %v", time.Since(start), err)
 		}
 		cancel()

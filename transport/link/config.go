@@ -27,6 +27,8 @@ var (
 	ErrRefused = errors.New("refused by peer")
 	// ErrBusy means that the peer is already serving Config.CallsPerPeer RPCs from this node.
 	ErrBusy = errors.New("too many calls")
+	// ErrLost means that the peer is not serving an RPC whose response has not arrived. Its handler may have run.
+	ErrLost = errors.New("request or response was lost")
 	// ErrMethod means that the peer has no handler for the method.
 	ErrMethod = errors.New("unknown method")
 	// ErrConfig means that the Config is invalid.

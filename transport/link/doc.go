@@ -118,11 +118,16 @@
 //
 // # RPCs
 //
-// The hub never resends a request, so an RPC runs at most once unless the mesh duplicates the request. A
-// duplicate is dropped while the first request is still being served. An error travels as a code
-// (Config.Errors) and unwraps to the same sentinel at the caller. A response that arrives after the RPC has
-// ended is dropped. Each served RPC has its own goroutine, up to CallsPerPeer for one peer, and further
-// requests fail with ErrBusy. A QuickHandler responds on the mesh's goroutine instead.
+// The hub never resends a request, and neither a relay nor transport/zmtp duplicates one, so in production an
+// RPC runs at most once. On a mesh that duplicates, as in the simulation, a duplicate is dropped only while the
+// first request is still being served.
+//
+// A connection that breaks or is not open yet loses requests and responses. While Call waits, it therefore
+// asks the peer every 500 ms whether the RPC is being served, and fails with ErrLost if it is not (lost.go).
+//
+// An error travels as a code (Config.Errors) and unwraps to the same sentinel at the caller. A response that
+// arrives after the RPC has ended is dropped. Each served RPC has its own goroutine, up to CallsPerPeer for one
+// peer, and further requests fail with ErrBusy. A QuickHandler responds on the mesh's goroutine instead.
 //
 // Nearly all the cost of an RPC is for waking goroutines: the server's mesh, the handler, and the same on the
 // way back. Concurrent RPCs share these wake-ups (BenchmarkCall).
