@@ -48,6 +48,7 @@ type resync struct {
 	from   source
 	at     *peer                 // the source node, for fromSelf and fromPeer
 	token  uint64                // identifies the fence, for fromPeer
+	fenced *session              // the session that carries the fence, for fromPeer
 	parts  set                   // the partitions to transfer
 	list   []indexer.PartitionID // parts as a sorted list
 	// positions holds, for fromPeer, the sequence that each partition's replica must have had at the fence.
@@ -127,8 +128,8 @@ func (s *slot) beginResync(t *table, pe *peer, now time.Time) *resync {
 	rs.list = rs.parts.list()
 	switch rs.from {
 	case fromPeer:
-		rs.token = s.f.token.Add(1)
-		if !s.f.sendControl(s.replicas[rs.at.index].sess, copywire.AppendFence(nil, rs.token, s.name, rs.list)) {
+		rs.token, rs.fenced = s.f.token.Add(1), s.replicas[rs.at.index].sess
+		if !s.f.sendControl(rs.fenced, copywire.AppendFence(nil, rs.token, s.name, rs.list)) {
 			return nil
 		}
 		c.buffering.or(rs.parts)
@@ -225,15 +226,14 @@ func (rs *resync) fetch(ctx context.Context) (dump map[indexer.PartitionID]copyw
 const alivePollInterval = 50 * time.Millisecond
 
 // whileAlive returns a context that is canceled when the source appears dead, so that another source is tried
-// before the RPC times out. A source that already appeared dead was the last resort, and is not watched.
+// before the RPC times out. A source that already appeared dead was the last resort, and is awaited. The end of
+// the fence's session also cancels it: a source that has restarted would wait for a fence that never arrives.
 func (rs *resync) whileAlive(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	if !rs.f.cfg.Alive(rs.at.name) {
-		return ctx, cancel
-	}
+	lastResort := !rs.f.cfg.Alive(rs.at.name)
 	go func() {
 		defer cancel()
-		for rs.f.cfg.Alive(rs.at.name) && sleep(ctx, alivePollInterval) == nil {
+		for !rs.fenced.broken.Load() && (lastResort || rs.f.cfg.Alive(rs.at.name)) && sleep(ctx, alivePollInterval) == nil {
 		}
 	}()
 	return ctx, cancel
