@@ -139,6 +139,24 @@ func TestCacheGroupClears(t *testing.T) {
 	}
 }
 
+// The clear with which the translator refuses a slot is counted once, and the rejected stores after it are not.
+func TestRefusalIsACountedClear(t *testing.T) {
+	runWith(t, []option{func(c *Config, _ *Deps) { c.MaxTainted = 1 }}, func(w *world) {
+		e := w.engine("e1", false)
+		w.register("w1", e)
+		e.publish(batch(store("", "ab")))
+		w.want("ab", 2)
+		repeats := store("", "xyz")
+		repeats.Hashes[2] = repeats.Hashes[0]
+		e.publish(batch(repeats))
+		e.publish(batch(store("", "cd")))
+		w.want("ab", 0, "cd", 0)
+		rank := w.source("w1").Ranks[0]
+		equal(t, "clears", rank.Counters.Clears, [sequence.NumCauses]uint64{sequence.Refused: 1})
+		equal(t, "reported as refused", rank.Translator.Refused, true)
+	})
+}
+
 // dynamo#1232: a block size mismatch is counted and shown in the status.
 func TestBlockSizeMismatch(t *testing.T) {
 	run(t, nil, func(w *world) {

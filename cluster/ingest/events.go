@@ -230,6 +230,9 @@ func (sl *slot) count(kind engine.Kind, out translate.Outcome) {
 		r = UnknownBlock
 	}
 	n.Events[kind][r]++
+	if out.Refusal {
+		sl.noteRefusal(out.Err)
+	}
 	if out.Err != nil {
 		sl.fail("%v", out.Err)
 	}

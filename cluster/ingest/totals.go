@@ -43,6 +43,13 @@ func (sl *slot) noteGroupClear(why string) {
 	sl.src.logWarning("blocks cleared", "rank", sl.rank, "why", why)
 }
 
+// noteRefusal counts and logs the clear with which the translator refuses a slot. The status reports the
+// refusal until the incarnation ends.
+func (sl *slot) noteRefusal(why error) {
+	sl.n.Clears[sequence.Refused]++
+	sl.src.logWarning("blocks cleared", "rank", sl.rank, "why", why)
+}
+
 // lastCleared returns when the slot last lost blocks. Without a replay only the next batch can show
 // that a discarded incarnation was no loss, and that batch may never come.
 func (sl *slot) lastCleared() time.Time {

@@ -200,7 +200,7 @@ func (t *Translator) checkTaint(out *Outcome) {
 		return
 	}
 	t.clearAll()
-	t.refused = true
+	t.refused, out.Refusal = true, true
 	t.taint = map[uint64]struct{}{}
 	out.Err = fmt.Errorf("%w: more than %d hashes contradict each other", ErrRefused, t.cfg.MaxTainted)
 }

@@ -81,6 +81,7 @@ type Outcome struct {
 	Settled     int   // replayed blocks that their partition has already applied (see Heir)
 	Shed        int   // blocks dropped from all tiers to meet a memory limit
 	Err         error // set if the whole event was rejected; wraps ErrRejected or ErrRefused
+	Refusal     bool  // this event exceeded Config.MaxTainted, so all blocks were dropped
 }
 
 // Errors in Outcome.Err.

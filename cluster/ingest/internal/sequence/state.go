@@ -117,12 +117,13 @@ const (
 	Unreadable               // a batch or event that may remove blocks cannot be read
 	Oversized                // a batch exceeds the message limit
 	CacheGroups              // the blocks were indexed before the engine's cache groups were known
+	Refused                  // too many engine hashes contradict each other
 	NumCauses   = iota
 )
 
 // String is the metric label.
 func (c Cause) String() string {
-	return [...]string{"restart", "conflict", "backfill", "failover", "unproved", "gap", "unreadable", "oversized", "cache_groups"}[c]
+	return [...]string{"restart", "conflict", "backfill", "failover", "unproved", "gap", "unreadable", "oversized", "cache_groups", "refused"}[c]
 }
 
 // Loss reports whether the engine run is provably the same, so that rule T6 applies.
