@@ -116,6 +116,8 @@ func schedules(t *testing.T, schedule family, n int) (total Counts, _ int) {
 		total.Add(r.Counts)
 		if len(r.Failures) > 0 {
 			failed++
+			// Shrinking takes minutes and may end with another failure, so the original is printed first.
+			fmt.Fprintf(os.Stderr, "%s, seed %d:\n  %s\n", t.Name(), seed, strings.Join(slices.Concat(r.Failures, r.Lines), "\n  "))
 			t.Error(explain(t, seed, cfg, steps, r))
 		}
 		if (i+1)%progressEvery == 0 {
