@@ -15,20 +15,20 @@ import (
 )
 
 type benchGoodputCmd struct {
-	Workloads   []string         `help:"Workloads: ${enum}." enum:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,few-slots,one-small,coding" default:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,few-slots,one-small,coding"`
-	Policies    []goodput.Policy `help:"Policies: ${enum}. All but the first are formulas, not programs." enum:"kvcluster,kvcluster-0.3,least-requests,smg,llm-d,dynamo,lmetric" default:"kvcluster,kvcluster-0.3,least-requests,smg,llm-d,dynamo,lmetric"`
-	Traces      string           `help:"Directory with conversation_trace.jsonl, synthetic_trace.jsonl and coding_sessions.jsonl. A missing one is generated." default:"." placeholder:"DIR"`
-	Trace       string           `help:"Use this trace (Mooncake JSON lines) instead of --workloads, by default on 16 sparse engines." type:"existingfile" placeholder:"FILE"`
-	Fleet       []string         `help:"Replace each workload's engines; repeat it for several kinds. The targets refer to the first." sep:"none" placeholder:"COUNT:KIND[,SETTING=VALUE...]"`
-	NotStreamed bool             `help:"Hide first tokens from the routers on every workload."`
-	Requests    int              `help:"Requests in one simulation; 0 = the workload's default, or the whole --trace." default:"0"`
-	Replicas    []int            `help:"Numbers of router replicas." default:"1,4"`
-	Scales      []float64        `help:"Multiply the engines' times by each of these, and divide their memory by it." default:"1"`
-	Seeds       []uint64         `help:"Seeds of the arrivals and the generated prompts; figures are means over them." default:"1,2,3,4,5"`
-	FirstToken  time.Duration    `help:"Target: the first token may take this much longer than an idle engine's prefill of the whole prompt." default:"1s"`
-	Pace        float64          `help:"Target: later tokens may take this many times longer than on an idle engine." default:"4"`
-	Parallel    int              `help:"Workloads at a time; 0 = one for each core." default:"0"`
-	Out         string           `help:"Write goodput.txt, goodput.json and the chart goodput.svg into this directory." type:"path" placeholder:"DIR"`
+	Workloads  []string         `help:"Workloads: ${enum}." enum:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,few-slots,one-small,coding" default:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,few-slots,one-small,coding"`
+	Policies   []goodput.Policy `help:"Policies: ${enum}. All but the first are formulas, not programs." enum:"kvcluster,kvcluster-0.3,least-requests,smg,llm-d,dynamo,lmetric" default:"kvcluster,kvcluster-0.3,least-requests,smg,llm-d,dynamo,lmetric"`
+	Traces     string           `help:"Directory with conversation_trace.jsonl, synthetic_trace.jsonl and coding_sessions.jsonl. A missing one is generated." default:"." placeholder:"DIR"`
+	Trace      string           `help:"Use this trace (Mooncake JSON lines) instead of --workloads, by default on 16 sparse engines." type:"existingfile" placeholder:"FILE"`
+	Fleet      []string         `help:"Replace each workload's engines; repeat it for several kinds. The targets refer to the first." sep:"none" placeholder:"COUNT:KIND[,SETTING=VALUE...]"`
+	Streamed   float64          `help:"Share of the requests that are streamed, 0 to 1. Routers see no first token of the others." default:"1"`
+	Requests   int              `help:"Requests in one simulation; 0 = the workload's default, or the whole --trace." default:"0"`
+	Replicas   []int            `help:"Numbers of router replicas." default:"1,4"`
+	Scales     []float64        `help:"Multiply the engines' times by each of these, and divide their memory by it." default:"1"`
+	Seeds      []uint64         `help:"Seeds of the arrivals and the generated prompts; figures are means over them." default:"1,2,3,4,5"`
+	FirstToken time.Duration    `help:"Target: the first token may take this much longer than an idle engine's prefill of the whole prompt." default:"1s"`
+	Pace       float64          `help:"Target: later tokens may take this many times longer than on an idle engine." default:"4"`
+	Parallel   int              `help:"Workloads at a time; 0 = one for each core." default:"0"`
+	Out        string           `help:"Write goodput.txt, goodput.json and the chart goodput.svg into this directory." type:"path" placeholder:"DIR"`
 }
 
 // Help defines goodput and states the targets.
@@ -76,6 +76,8 @@ func (c *benchGoodputCmd) config() (cfg goodput.Config, err error) {
 		return cfg, fmt.Errorf("invalid --replicas %v: expected 1 to 64", c.Replicas)
 	case !(slices.Min(c.Scales) >= 0.1 && slices.Max(c.Scales) <= 10):
 		return cfg, fmt.Errorf("invalid --scales %v: expected 0.1 to 10", c.Scales)
+	case !(c.Streamed >= 0 && c.Streamed <= 1):
+		return cfg, fmt.Errorf("invalid --streamed %v: expected 0 to 1", c.Streamed)
 	case c.Requests < 0 || c.Requests > 1_000_000 || c.Parallel < 0:
 		return cfg, errors.New("--requests must be 0 to 1000000, and --parallel at least 0")
 	case c.FirstToken <= 0 || c.FirstToken > time.Hour || !(c.Pace >= 1 && c.Pace <= 1000):
@@ -107,7 +109,7 @@ func (c *benchGoodputCmd) workloads() (workloads []goodput.Workload, err error) 
 		if err != nil {
 			return nil, err
 		}
-		if w.Streamed = w.Streamed && !c.NotStreamed; fleet != nil {
+		if w.Streamed *= c.Streamed; fleet != nil {
 			w.Fleet = fleet
 		}
 		workloads = append(workloads, w)

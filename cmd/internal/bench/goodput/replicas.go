@@ -22,7 +22,7 @@ type router interface {
 // routing core, a replica reads its peers' updates just before its own events.
 type replicas struct {
 	requests []request
-	streamed bool
+	streamed share
 	previous bool // decide by the cost function of version 0.3
 	balancer *rand.Rand
 
@@ -99,7 +99,7 @@ func (r *replicas) route(now time.Duration, id int, scores []int32) int {
 		}
 		return uint64(id) + 1 // traces do not record a prompt's last tokens, so each has its own
 	})
-	p.Streamed = r.streamed
+	p.Streamed = r.streamed.has(id)
 	for i, score := range scores {
 		r.candidates[i] = policy.Candidate{Load: &at.loads[i], Cached: int(score)}
 	}

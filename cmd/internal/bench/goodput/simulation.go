@@ -2,6 +2,7 @@ package goodput
 
 import (
 	"container/heap"
+	"math"
 	"slices"
 	"time"
 
@@ -22,6 +23,11 @@ type Targets struct {
 	// Pace is how many times longer the later tokens may take on average.
 	Pace float64
 }
+
+// share selects a part of the requests, from 0 to 1, evenly over their IDs.
+type share float64
+
+func (s share) has(id int) bool { return math.Mod(float64(id)*math.Phi, 1) < float64(s) }
 
 // flight is the state of a request in one simulation.
 type flight struct {
@@ -48,7 +54,7 @@ type simulation struct {
 	*script
 	fleet    []enginemodel.Hardware
 	targets  Targets
-	streamed bool
+	streamed share
 	router   router
 
 	engines  []*engine
@@ -155,7 +161,7 @@ func (e *engine) Scheduled(id, tokens int) {
 
 func (e *engine) FirstToken(id int, now time.Duration) {
 	s := e.s
-	if s.flights[id].firstToken = now; s.streamed {
+	if s.flights[id].firstToken = now; s.streamed.has(id) {
 		s.router.firstToken(now, id, s.flights[id].engine)
 	}
 }

@@ -49,8 +49,8 @@ type script struct {
 type Workload struct {
 	Name      string
 	Fleet     []enginemodel.Hardware
-	Streamed  bool
-	Generated bool // it stands in for a public trace that was not found
+	Streamed  float64 // the share of the requests whose first tokens a router sees
+	Generated bool    // it stands in for a public trace that was not found
 
 	guess float64 // where the search for the goodput begins
 	draw  func(*rand.Rand) []request
@@ -87,7 +87,10 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 		}
 		return max(requests, minRequests)
 	}
-	w = Workload{Name: name, Streamed: name != "not-streamed"}
+	w = Workload{Name: name, Streamed: 1}
+	if name == "not-streamed" {
+		w.Streamed = 0
+	}
 	switch name {
 	case "conversation", "not-streamed":
 		w.Fleet, w.guess = fleet(16, sparse), 24
@@ -119,7 +122,7 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 
 // TraceWorkload replays the first requests (0 = all) of a trace in Mooncake's format, in their order.
 func TraceWorkload(file string, requests int) (Workload, error) {
-	w := Workload{Name: filepath.Base(file), Fleet: slices.Repeat([]enginemodel.Hardware{enginemodel.Sparse()}, 16), Streamed: true, guess: 16}
+	w := Workload{Name: filepath.Base(file), Fleet: slices.Repeat([]enginemodel.Hardware{enginemodel.Sparse()}, 16), Streamed: 1, guess: 16}
 	tr, err := trace.ReadFile(file)
 	if err != nil {
 		return w, err
