@@ -13,12 +13,13 @@ import (
 	"time"
 )
 
-func run(t *testing.T, workload string, requests int, cfg Config) Report {
+func run(t *testing.T, workload string, requests int, streamed float64, cfg Config) Report {
 	t.Helper()
 	w, err := LoadWorkload(workload, t.TempDir(), requests)
 	if err != nil {
 		t.Fatal(err)
 	}
+	w.Streamed = streamed
 	cfg.Workloads, cfg.Scales, cfg.Seeds, cfg.Targets = []Workload{w}, []float64{1}, []uint64{7}, Targets{time.Second, 4}
 	cfg.Parallel, cfg.Log = 1, slog.New(slog.DiscardHandler)
 	r, err := Run(t.Context(), cfg)
@@ -36,7 +37,7 @@ func TestPolicyMeetsItsTargets(t *testing.T) {
 		rival    Policy
 		gain     float64 // over fixed weights; on one-small the gain is in the tail
 	}{{"two-speeds", 1000, LMetric, 1.1}, {"few-slots", 2000, LeastRequests, 1.1}, {"one-small", 2000, LeastRequests, 1}} {
-		r := run(t, c.workload, c.requests, Config{Policies: []Policy{Kvcluster, Previous, c.rival}, Replicas: []int{4}})
+		r := run(t, c.workload, c.requests, 1, Config{Policies: []Policy{Kvcluster, Previous, c.rival}, Replicas: []int{4}})
 		if err := r.Check(); err != nil {
 			t.Error(err)
 		}
@@ -46,10 +47,21 @@ func TestPolicyMeetsItsTargets(t *testing.T) {
 	}
 }
 
+func TestUnstreamedTrafficMatchesLeastRequests(t *testing.T) {
+	for _, workload := range []string{"few-slots", "one-small"} {
+		for _, streamed := range []float64{0, 0.5} {
+			r := run(t, workload, 0, streamed, Config{Policies: []Policy{Kvcluster, LeastRequests}, Replicas: []int{1, 4}})
+			if err := r.Check(); err != nil {
+				t.Errorf("share %g streamed: %v", streamed, err)
+			}
+		}
+	}
+}
+
 func TestReportIsRepeatableAndComplete(t *testing.T) {
 	cfg := Config{Policies: []Policy{Kvcluster, SMG, LLMD, Dynamo}, Replicas: []int{2}, Curves: true}
-	r := run(t, "coding", 100, cfg)
-	if again := run(t, "coding", 100, cfg); !reflect.DeepEqual(r, again) {
+	r := run(t, "coding", 100, 1, cfg)
+	if again := run(t, "coding", 100, 1, cfg); !reflect.DeepEqual(r, again) {
 		t.Errorf("two runs differ:\n%+v\n%+v", r, again)
 	}
 	r[0].Workload = "a<b"

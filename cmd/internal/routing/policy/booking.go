@@ -7,6 +7,7 @@ type Booking struct {
 	Index    int // of the chosen candidate
 	load     *Load
 	share    Work     // its part of the load
+	recent   float32  // its part of Load.recent
 	credited []uint64 // checkpoints
 
 	streamed, unscored, decoding bool
@@ -35,7 +36,9 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	k.add(b.share)
 	l.enqueue(now, k, b.work)
 	k.arrivals++
-	k.recent += float32(b.share.Tokens + 1) // a fully cached request still breaks ties
+	perRequest := requestShare * l.charged.add(float64(b.share.Tokens), outputMemory) * idleRecentWeight / l.recentWeight()
+	b.recent = float32(b.share.Tokens+1) + float32(perRequest) // a fully cached request still breaks ties
+	k.recent += b.recent
 	b.arrivals, b.workMark = k.arrivals, k.work
 	b.beginPhase(now)
 	return b
@@ -77,8 +80,10 @@ func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
 			work += b.ahead + b.work
 		}
 		requests, context := (b.requests+float64(k.requests))/2, (b.context+float64(k.context))/2
-		if passes > 0 && (b.decoding || !b.unscored) {
-			l.learn(k, now-b.since, work+passes*requests, passes*(1+context/contextPerPass))
+		work += passes * requests
+		passes *= 1 + context/contextPerPass
+		if passes > 0 && (b.decoding || !b.unscored && !l.endedLate(now, &b, work, passes)) {
+			l.learn(k, now-b.since, work, passes)
 		}
 		l.output.add(min(float64(outputTokens), 16*l.meanOutput()), outputMemory)
 	}
@@ -103,7 +108,7 @@ func (l *Ledger) Refund(b Booking) {
 	token, _ := l.seconds(k)
 	k.prefillEnd -= token * b.work
 	k.arrivals, k.work = k.arrivals-1, k.work-b.work
-	k.recent = max(k.recent-float32(b.share.Tokens+1), 0)
+	k.recent = max(k.recent-b.recent, 0)
 	k.add(Work{}.Minus(b.share))
 	l.credits.revoke(k, b.credited)
 }

@@ -107,10 +107,44 @@ func TestSlotsAreLearnedFromAWaitAndForgotten(t *testing.T) {
 		t.Error("the conversation avoids a free slot")
 	}
 	for range 2000 {
-		k.age()
+		k.age(0)
 	}
 	if k.slots.confidence != 0 {
 		t.Errorf("the limit never fades: %+v", k.slots)
+	}
+}
+
+func TestSlotsAreLearnedWithoutFirstTokens(t *testing.T) {
+	const slots, clients, output = 8, 16, 1000
+	for _, limited := range []bool{true, false} {
+		f := newFleet(1)
+		k := &f.loads[0]
+		for range 100 {
+			f.timed(0, false, initialToken, initialPass)
+		}
+		f.output.value = output
+		// The clients join one by one, and each sends its next request when the last one ends.
+		type response struct {
+			booking Booking
+			end     time.Duration
+		}
+		var open []response // by end
+		for i := range 200 {
+			if f.now += time.Second; len(open) >= min(2+i/4, clients) {
+				f.now = max(open[0].end, f.now-time.Second)
+				f.Complete(f.now, open[0].booking, output)
+				open = open[1:]
+			}
+			start, running := f.now, len(open)+1
+			if limited && running > slots {
+				start, running = max(open[len(open)-slots].end, start), slots
+			}
+			duration := time.Duration(output * (initialPass + initialToken*float64(running)) * 1e9)
+			open = append(open, response{f.Book(f.now, &Prompt{Tokens: 10}, []Candidate{{Load: k}}), start + duration})
+		}
+		if learned := k.slots.confidence > 0.5 && math.Abs(float64(k.slots.limit-slots)) < 2; learned != limited || !limited && k.slots.confidence > 0 {
+			t.Errorf("limited %v: %+v", limited, k.slots)
+		}
 	}
 }
 

@@ -35,7 +35,7 @@ type Load struct {
 	// Every decision reads the fields up to slots, so they are small and adjacent.
 	prefillEnd                  float64 // when its prefills are expected to be over, in seconds
 	requests, context, queued   float32 // of own and peers
-	recent                      float32 // charged tokens of this router, decaying
+	recent                      float32 // work of this router in tokens, decaying
 	slowerPrefill, slowerDecode float32 // than the fleet; 1 = it takes twice as long
 	credited                    int32   // scratch of credits.apply; 0 outside it
 	slots                       slots
@@ -68,10 +68,10 @@ func (k *Load) add(w Work) {
 
 // age lets recent work and old evidence fade. Each decision calls it for one candidate, so it
 // costs nothing in an idle fleet and does not grow with a large one.
-func (k *Load) age() {
+func (k *Load) age(noise float64) {
 	k.recent = float32(fade(float64(k.recent), 1-1.0/recentWindow))
 	k.slots.age()
-	k.ageSpeed()
+	k.ageSpeed(noise)
 }
 
 // fade returns x × keep, or 0 long before that becomes a subnormal number, which would be slow.

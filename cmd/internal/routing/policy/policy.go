@@ -7,7 +7,7 @@
 //	waitWeight × (the prefills ahead of it + its wait for a slot)
 //	+ its prefill × (prefillWeight + stallWeight × n)
 //	+ output tokens × (a pass + n × its addition to a pass)
-//	+ a weight that grows with the fleet's load × the rank's recent prefills
+//	+ a weight that grows with the fleet's load × the rank's recent work
 //
 // The last term spreads new conversations while the fleet is idle, and predicts the next turns
 // while it is busy. It alone leaves out the work of other routers, so that those which decide at
@@ -39,6 +39,12 @@ const (
 	idleRecentWeight, busyRecentWeight, busyBatch = 0.1, 2.5, 12
 	// recentWindow is the decay constant of recent work, in requests per candidate.
 	recentWindow = 16
+	// In an idle fleet, each request adds requestShare of a mean prefill to the recent work. Tokens
+	// alone would let one rank collect any number of short prompts.
+	requestShare = 0.5
+	// minTokenShare is the least cost of a prompt token, as a share of a pass. It keeps cache reuse
+	// and balance on engines whose timing does not show the prompt.
+	minTokenShare = 1.0 / 500
 )
 
 // Candidate is an engine rank that can serve a request.
@@ -55,8 +61,9 @@ type Candidate struct {
 type Ledger struct {
 	credits    credits
 	popularity popularity
-	fleet      speed   // of a rank without history
-	commonMiss average // of the predicted durations, as a logarithm
+	fleet      speed // of a rank without history
+	misses     misses
+	charged    average // prompt tokens of a request
 	output     average // tokens of a response
 	batch      float64 // running mean of the requests in flight that a request finds on its rank
 	turn       uint32  // selects the candidate to age, as a fraction of 1<<32
@@ -67,12 +74,12 @@ type Ledger struct {
 func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, start uint64) int {
 	best, lowest, first := 0, math.Inf(1), int(start%uint64(len(candidates)))
 	fleetToken, fleetPass := l.fleet.seconds()
+	fleetToken = max(fleetToken, minTokenShare*fleetPass)
 	seconds, output, length := now.Seconds(), l.meanOutput(), float64(p.Tokens)/contextPerPass
 	if p.MaxOutput > 0 {
 		output = min(output, float64(p.MaxOutput))
 	}
-	busy := min(l.batch/busyBatch, 1)
-	recentWeight := idleRecentWeight + busyRecentWeight*busy*busy
+	recentWeight, usual := l.recentWeight(), max(l.batch, assumedSlots)
 	cached, work := -1, 0.0 // most candidates have the same score
 	for i := range candidates {
 		c := &candidates[i]
@@ -93,12 +100,20 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		if k.slots.confidence > 0 {
 			wait += k.slots.wait(n, l.meanOutput()*pass)
 		}
+		if n+1 > usual {
+			wait += k.slots.unproven(usual).wait(n, l.meanOutput()*pass)
+		}
 		cost += waitWeight*wait + output*(pass+n*(emptyPass*length+token))
 		if cost < lowest || cost == lowest && best < first && first <= i {
 			best, lowest = i, cost
 		}
 	}
 	return best
+}
+
+func (l *Ledger) recentWeight() float64 {
+	busy := min(l.batch/busyBatch, 1)
+	return idleRecentWeight + busyRecentWeight*busy*busy
 }
 
 // Home returns the index of the candidate to which the prompt's conversation belongs. It reports
@@ -131,7 +146,7 @@ func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Book
 func (l *Ledger) Discount(now time.Duration, p *Prompt, candidates []Candidate) (start uint64) {
 	// Steps of the golden ratio reach every candidate evenly, even if several models take turns.
 	l.turn += 0x9e3779b9
-	candidates[uint64(l.turn)*uint64(len(candidates))>>32].Load.age()
+	candidates[uint64(l.turn)*uint64(len(candidates))>>32].Load.age(l.misses.noise.value)
 	l.credits.expire(now)
 	longest := l.credits.apply(p, candidates)
 	l.popularity.apply(p, candidates)

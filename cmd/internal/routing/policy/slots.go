@@ -1,6 +1,9 @@
 package policy
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 const (
 	// A first token is late after lateFactor times its expected delay, plus lateSeconds.
@@ -11,6 +14,20 @@ const (
 	firstConfidence, varyingConfidence = 0.25, 0.05
 	// slotFade is the confidence lost per call of age, and minConfidence the least that counts.
 	slotFade, minConfidence = 1.0 / 256, 1.0 / 64
+	// Beyond what a rank has run at once, the fleet's usual batch and assumedSlots, a request is
+	// expected to wait with unprovenConfidence. A response that is not streamed shows a limit only at
+	// its end, and until then a cached prefix would draw a long queue.
+	assumedSlots, unprovenConfidence = 4, 0.25
+)
+
+// These apply to responses that are not streamed.
+const (
+	// A response is late by more than lateMisses times the mean error of such predictions.
+	lateMisses = 2
+	// roughShare lowers a rough limit, because one that is too high costs more than one too low.
+	roughShare = 0.9
+	// A rough limit within roughAgreement of the known one confirms it, and moves it by roughStep.
+	roughAgreement, roughStep = 0.2, 0.25
 )
 
 // slots estimates how many requests a rank runs at once, whether its configuration or its KV
@@ -24,12 +41,17 @@ type slots struct {
 }
 
 // wait returns the expected seconds until a slot is free, if requests last for duration seconds.
-func (s *slots) wait(requests, duration float64) float64 {
+func (s slots) wait(requests, duration float64) float64 {
 	excess := requests + 1 - float64(s.limit)
 	if excess <= 0 {
 		return 0
 	}
 	return float64(s.confidence) * excess * duration / float64(s.limit)
+}
+
+// unproven returns the limit to assume without a wait, given the fleet's usual batch.
+func (s slots) unproven(usual float64) slots {
+	return slots{confidence: unprovenConfidence, limit: max(float32(usual), s.peak)}
 }
 
 func (s *slots) observe(running float32, waited bool) {
@@ -43,11 +65,27 @@ func (s *slots) observe(running float32, waited bool) {
 		s.peak *= 0.9
 	case s.confidence == 0:
 		s.limit, s.confidence = running, firstConfidence
-	case running == s.limit:
-		s.confidence = (1 + s.confidence) / 2
+	case math.Abs(float64(running-s.limit)) < 1:
+		s.limit, s.confidence = running, (1+s.confidence)/2
 	default: // KV memory sets a limit that varies, and a request that leaves its prefix needs more of it
 		s.limit, s.confidence = running, max(s.confidence/2, varyingConfidence)
 	}
+}
+
+// observeRoughWait is observe for a wait whose number of running requests is an estimate. It reports
+// whether the wait is plausible. Without a punctual response, the rank may just be slow.
+func (s *slots) observeRoughWait(running float32) bool {
+	switch {
+	case s.confidence > 0 && math.Abs(float64(running/s.limit-1)) <= roughAgreement:
+		s.limit += roughStep * (running - s.limit)
+		s.confidence += roughStep * (1 - s.confidence)
+		return true
+	case s.peak == 0:
+		return false
+	}
+	plausible := running >= plausibleShare*s.peak
+	s.observe(running, true)
+	return plausible
 }
 
 func (s *slots) age() {
@@ -67,4 +105,31 @@ func (l *Ledger) waitedForSlot(now time.Duration, b *Booking) bool {
 	freed := running < b.requests && (now-k.lastFinish).Seconds() < lateFactor*own+lateSeconds
 	k.slots.observe(float32(running), late && freed)
 	return late && freed || k.slots.confidence > 0 && float32(b.requests) > k.slots.limit
+}
+
+// endedLate is waitedForSlot for a response without a first token, whose work and passes are as in
+// learn. The time that they do not explain is its wait. Solving slots.wait for the limit gives
+//
+//	limit = requests / (1 + wait / duration)
+//
+// A punctual response may have waited for up to the tolerance, so it gives a lower bound.
+func (l *Ledger) endedLate(now time.Duration, b *Booking, work, passes float64) bool {
+	k := b.load
+	token, pass := l.seconds(k)
+	elapsed, predicted := (now - b.since).Seconds(), token*work+pass*passes
+	admitted := 1.0 // requests that wait do not lengthen a pass
+	if k.slots.confidence > 0 {
+		admitted = min(float64(k.slots.limit)/b.requests, 1)
+	}
+	duration := l.meanOutput() * (pass + admitted*(pass*b.context/contextPerPass+token*b.requests))
+	if admitted == 1 { // a lasting queue must not widen the tolerance
+		l.misses.whole.add(min(math.Abs(math.Log((elapsed+timingNoise)/(predicted+timingNoise))), maxError), fleetMemory)
+	}
+	wait, tolerance := elapsed-predicted, lateMisses*l.misses.whole.value*max(predicted, duration)+lateSeconds
+	running := float32(max(roughShare*b.requests/(1+max(wait, tolerance)/duration), 1))
+	if wait > tolerance {
+		return b.requests > 1 && k.slots.observeRoughWait(running)
+	}
+	k.slots.observe(running, false)
+	return false
 }

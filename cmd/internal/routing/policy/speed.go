@@ -28,8 +28,12 @@ const (
 	maxError = math.Ln2
 	// The memories are the numbers of samples that an estimate averages over.
 	fleetMemory, rankMemory, outputMemory = 64, 24, 256
-	// noiseBand is the logarithm of the factor, about 1.5, from which a difference between ranks counts in full.
-	noiseBand = 0.4
+	// A sample displaces at least minShare of an old one, so that a factor with a small part in
+	// every sample still follows a change.
+	minShare = 0.25
+	// A rank counts as equal to the fleet within equalBand plus the noise of the samples. Its
+	// difference counts in full from rampWidth beyond that. Both are logarithms.
+	equalBand, rampWidth = 0.15, 0.15
 	// rankPrior is the number of samples for which a new rank is believed to be as fast as the fleet.
 	rankPrior = 3
 	// The bounds of the estimates: about 1,000 times the initial values, and 20 times the fleet's.
@@ -54,16 +58,32 @@ type estimate struct {
 // duration, and the logarithm of actual over predicted was miss.
 func (e *estimate) correct(share, miss, prior, memory, bound float64) {
 	if math.Abs(miss) < maxError { // an estimate that is far off keeps its long steps
-		e.evidence = min(e.evidence+share*share, memory)
+		e.evidence = min(e.evidence*(1-minShare/memory)+share*share, memory)
 	}
 	e.log = min(max(e.log+share*miss/(e.evidence+prior), -bound), bound)
 }
 
-// excess returns the factor minus 1. It suppresses differences within noiseBand, so that equal
-// ranks stay equal.
-func (e *estimate) excess() float32 {
-	x := e.log / noiseBand
-	return float32(math.Expm1(e.log * min(x*x*x*x, 1)))
+// excess returns the factor minus 1, or exactly 0 for a difference that noise explains. Even 1 %
+// would sort the prompts by length among idle ranks, and that sorting biases their next samples.
+func (e *estimate) excess(noise float64) float32 {
+	counted := (math.Abs(e.log) - equalBand - noise) / rampWidth
+	return float32(math.Expm1(e.log * min(max(counted, 0), 1)))
+}
+
+// misses describes the errors of the predicted durations on all ranks, as logarithms.
+type misses struct {
+	prefill, decode commonMiss
+	noise           average // of what remains without the common misses, as a magnitude
+	whole           average // of responses that are not streamed, as a magnitude
+}
+
+// commonMiss is the mean miss of the samples, each weighted by how much it depended on one factor.
+type commonMiss struct{ weighted, weight average }
+
+// remove adds a sample, and returns the part of its miss that is the rank's own.
+func (c *commonMiss) remove(share, miss float64) float64 {
+	weighted, weight := c.weighted.add(share*miss, fleetMemory), c.weight.add(share, fleetMemory)
+	return miss - weighted/max(weight, 1e-9)
 }
 
 type speed struct{ prefill, decode estimate }
@@ -89,16 +109,18 @@ func (l *Ledger) learn(k *Load, elapsed time.Duration, work, passes float64) {
 	miss := min(max(math.Log((elapsed.Seconds()+timingNoise)/predicted), -maxError), maxError)
 	l.fleet.prefill.correct(prefill, miss, 1, fleetMemory, maxFleetLog)
 	l.fleet.decode.correct(decode, miss, 1, fleetMemory, maxFleetLog)
-	// An error that all ranks share must not set them apart from a rank without samples.
-	miss -= l.commonMiss.add(miss, fleetMemory)
-	k.speed.prefill.correct(prefill, miss, rankPrior, rankMemory, maxRankLog)
-	k.speed.decode.correct(decode, miss, rankPrior, rankMemory, maxRankLog)
+	// An error that all ranks share must not set them apart. It is removed for each factor, or else
+	// the rank with the longest prompts would take an error of the fleet's prefill speed as its own.
+	prefillMiss, decodeMiss := l.misses.prefill.remove(prefill, miss), l.misses.decode.remove(decode, miss)
+	k.speed.prefill.correct(prefill, prefillMiss, rankPrior, rankMemory, maxRankLog)
+	k.speed.decode.correct(decode, decodeMiss, rankPrior, rankMemory, maxRankLog)
+	noise := l.misses.noise.add(math.Abs(prefill*prefillMiss+decode*decodeMiss)/(prefill+decode), fleetMemory)
 	k.unsampled = 0
-	k.slowerPrefill, k.slowerDecode = k.speed.prefill.excess(), k.speed.decode.excess()
+	k.slowerPrefill, k.slowerDecode = k.speed.prefill.excess(noise), k.speed.decode.excess(noise)
 }
 
 // ageSpeed moves the rank's estimates toward the fleet's.
-func (k *Load) ageSpeed() {
+func (k *Load) ageSpeed(noise float64) {
 	if k.speed == (speed{}) {
 		return
 	}
@@ -109,7 +131,7 @@ func (k *Load) ageSpeed() {
 	for _, e := range []*estimate{&k.speed.prefill, &k.speed.decode} {
 		e.log, e.evidence = fade(e.log, keep), fade(e.evidence, keep)
 	}
-	k.slowerPrefill, k.slowerDecode = k.speed.prefill.excess(), k.speed.decode.excess()
+	k.slowerPrefill, k.slowerDecode = k.speed.prefill.excess(noise), k.speed.decode.excess(noise)
 }
 
 // Forget drops what was learned about a rank, because another engine now serves it.

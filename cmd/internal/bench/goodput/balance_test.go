@@ -1,0 +1,118 @@
+package goodput
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/routebench"
+)
+
+// clock returns the time at which a router sees an event. tokens is the prompt of an arrival, and otherwise 0.
+type clock func(now time.Duration, tokens int) time.Duration
+
+func exactClock(*rand.Rand) clock {
+	return func(now time.Duration, _ int) time.Duration { return now }
+}
+
+// jitteryClock sees events 30 ms late on average, and pauses for half a second before one in fifty.
+func jitteryClock(random *rand.Rand) clock {
+	var seen time.Duration
+	return func(now time.Duration, _ int) time.Duration {
+		delay := 0.03 * random.ExpFloat64()
+		if random.IntN(50) == 0 {
+			delay += 0.5
+		}
+		seen = max(seen, now+seconds(delay))
+		return seen
+	}
+}
+
+// unpacedClock is the proxy's in `kvcluster bench routing`. It advances with the CPU time of each
+// event, which is unrelated to the engines' time.
+func unpacedClock(random *rand.Rand) clock {
+	var seen time.Duration
+	return func(_ time.Duration, tokens int) time.Duration {
+		seen += seconds((0.5e-3 + 0.5e-6*float64(tokens)) * random.ExpFloat64())
+		if random.IntN(200) == 0 {
+			seen += seconds(0.1 * random.ExpFloat64())
+		}
+		return seen
+	}
+}
+
+// clocked is a router that reads its own clock. It counts what it sends to each engine.
+type clocked struct {
+	router
+	clock          clock
+	requests       []request
+	sent, uncached []int // requests and tokens
+}
+
+func (c clocked) route(now time.Duration, id int, scores []int32) int {
+	tokens := c.requests[id].input
+	engine := c.router.route(c.clock(now, tokens), id, scores)
+	c.sent[engine]++
+	c.uncached[engine] += tokens - int(scores[engine])
+	return engine
+}
+
+func (c clocked) firstToken(now time.Duration, id, engine int) {
+	c.router.firstToken(c.clock(now, 0), id, engine)
+}
+
+func (c clocked) finish(now time.Duration, id, engine int) {
+	c.router.finish(c.clock(now, 0), id, engine)
+}
+
+func imbalance(byEngine []int) float64 {
+	sum := 0
+	for _, n := range byEngine {
+		sum += n
+	}
+	return float64(slices.Max(byEngine)*len(byEngine)) / float64(sum)
+}
+
+// The trace, the engines and the limits are those of `kvcluster bench routing`.
+func TestEqualEnginesAreUsedEvenly(t *testing.T) {
+	const seed, traceLoad, capacity = 7, 3.4, 1 << 20
+	w, err := LoadWorkload("conversation", t.TempDir(), 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	script, exactReuse := w.script(seed), 0
+	for _, c := range []struct {
+		name     string
+		clock    func(*rand.Rand) clock
+		load     float64
+		replicas int
+		streamed share
+		flat     bool // no duration depends on the prompt
+	}{
+		{"the engines' clock", exactClock, traceLoad, 1, 1, false},
+		{"an unpaced replay", unpacedClock, traceLoad, 1, 1, false},
+		{"jitter", jitteryClock, traceLoad, 1, 0.5, false},
+		{"flat timing", exactClock, traceLoad, 1, 1, true},
+		{"flat timing, not streamed", exactClock, traceLoad, 1, 0, true},
+		{"an almost idle fleet", jitteryClock, traceLoad / 10, 4, 1, false},
+	} {
+		s, random := &simulation{script: script, streamed: c.streamed}, rand.New(rand.NewPCG(seed, 2))
+		for _, h := range w.Fleet {
+			if h.KVTokens = capacity; c.flat {
+				h.Token, h.Context = 0, 0
+			}
+			s.fleet = append(s.fleet, h)
+		}
+		r := clocked{newReplicas(s, c.replicas, false, random), c.clock(random), s.requests, make([]int, len(s.fleet)), make([]int, len(s.fleet))}
+		s.router = r
+		reuse := s.run(c.load, 1).cached
+		if requests, tokens := imbalance(r.sent), imbalance(r.uncached); max(requests, tokens) > routebench.MaxImbalance {
+			t.Errorf("%s: the busiest engine has %.2f times the mean of requests, and %.2f of tokens", c.name, requests, tokens)
+		}
+		if exactReuse = cmp.Or(exactReuse, reuse); float64(reuse) < routebench.MinReuse*float64(exactReuse) {
+			t.Errorf("%s: %d tokens reused, and %d on the engines' clock", c.name, reuse, exactReuse)
+		}
+	}
+}
