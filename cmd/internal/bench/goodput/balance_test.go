@@ -2,6 +2,7 @@ package goodput
 
 import (
 	"cmp"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -43,6 +44,21 @@ func unpacedClock(random *rand.Rand) clock {
 	}
 }
 
+// starvedClock is unpacedClock on an overloaded machine.
+func starvedClock(random *rand.Rand) clock {
+	unpaced := unpacedClock(random)
+	return func(now time.Duration, tokens int) time.Duration { return 6 * unpaced(now, tokens) }
+}
+
+// inBursts returns the script with arrivals in groups of about ten, as in the public conversation trace.
+func inBursts(s script) *script {
+	s.sessions = slices.Clone(s.sessions)
+	for i := range s.sessions {
+		s.sessions[i].at -= math.Mod(s.sessions[i].at, 10)
+	}
+	return &s
+}
+
 // clocked is a router that reads its own clock. It counts what it sends to each engine.
 type clocked struct {
 	router
@@ -82,23 +98,25 @@ func TestEqualEnginesAreUsedEvenly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	script, exactReuse := w.script(seed), 0
+	steady, exactReuse := w.script(seed), 0
 	for _, c := range []struct {
 		name     string
+		script   *script
 		clock    func(*rand.Rand) clock
 		load     float64
 		replicas int
 		streamed share
 		flat     bool // no duration depends on the prompt
 	}{
-		{"the engines' clock", exactClock, traceLoad, 1, 1, false},
-		{"an unpaced replay", unpacedClock, traceLoad, 1, 1, false},
-		{"jitter", jitteryClock, traceLoad, 1, 0.5, false},
-		{"flat timing", exactClock, traceLoad, 1, 1, true},
-		{"flat timing, not streamed", exactClock, traceLoad, 1, 0, true},
-		{"an almost idle fleet", jitteryClock, traceLoad / 10, 4, 1, false},
+		{"the engines' clock", steady, exactClock, traceLoad, 1, 1, false},
+		{"an unpaced replay", steady, unpacedClock, traceLoad, 1, 1, false},
+		{"bursts on an overloaded machine", inBursts(*steady), starvedClock, traceLoad, 1, 1, false},
+		{"jitter", steady, jitteryClock, traceLoad, 1, 0.5, false},
+		{"flat timing", steady, exactClock, traceLoad, 1, 1, true},
+		{"flat timing, not streamed", steady, exactClock, traceLoad, 1, 0, true},
+		{"an almost idle fleet", steady, jitteryClock, traceLoad / 10, 4, 1, false},
 	} {
-		s, random := &simulation{script: script, streamed: c.streamed}, rand.New(rand.NewPCG(seed, 2))
+		s, random := &simulation{script: c.script, streamed: c.streamed}, rand.New(rand.NewPCG(seed, 2))
 		for _, h := range w.Fleet {
 			if h.KVTokens = capacity; c.flat {
 				h.Token, h.Context = 0, 0

@@ -61,7 +61,8 @@ type Candidate struct {
 type Ledger struct {
 	credits    credits
 	popularity popularity
-	fleet      speed // of a rank without history
+	fleet      speed    // of a rank without history
+	overhead   estimate // a factor on timingNoise
 	misses     misses
 	charged    average // prompt tokens of a request
 	output     average // tokens of a response

@@ -23,6 +23,7 @@ const (
 
 const (
 	// timingNoise keeps the network and the API server from counting as engine speed, in seconds.
+	// A longer delay that all responses share is learned, or else ranks with short prompts would seem slow.
 	timingNoise = 0.05
 	// maxError bounds the influence of one sample, such as a slow client's, to a factor of two.
 	maxError = math.Ln2
@@ -31,8 +32,8 @@ const (
 	// A sample displaces at least minShare of an old one, so that a factor with a small part in
 	// every sample still follows a change.
 	minShare = 0.25
-	// A rank counts as equal to the fleet within equalBand plus the noise of the samples. Its
-	// difference counts in full from rampWidth beyond that. Both are logarithms.
+	// A rank counts as equal to the fleet within equalBand plus the noise of the samples, which weighs more
+	// with little evidence. Its difference counts in full from rampWidth beyond that. Both are logarithms.
 	equalBand, rampWidth = 0.15, 0.15
 	// rankPrior is the number of samples for which a new rank is believed to be as fast as the fleet.
 	rankPrior = 3
@@ -66,7 +67,7 @@ func (e *estimate) correct(share, miss, prior, memory, bound float64) {
 // excess returns the factor minus 1, or exactly 0 for a difference that noise explains. Even 1 %
 // would sort the prompts by length among idle ranks, and that sorting biases their next samples.
 func (e *estimate) excess(noise float64) float32 {
-	counted := (math.Abs(e.log) - equalBand - noise) / rampWidth
+	counted := (math.Abs(e.log) - equalBand - noise*math.Sqrt((rankMemory+rankPrior)/(e.evidence+rankPrior))) / rampWidth
 	return float32(math.Expm1(e.log * min(max(counted, 0), 1)))
 }
 
@@ -104,11 +105,14 @@ func (l *Ledger) seconds(k *Load) (token, pass float64) {
 // the rest of a stream mostly pass; a response that is not streamed corrects both.
 func (l *Ledger) learn(k *Load, elapsed time.Duration, work, passes float64) {
 	token, pass := l.seconds(k)
-	predicted := token*work + pass*passes + timingNoise
+	overhead := timingNoise * math.Exp(l.overhead.log)
+	predicted := token*work + pass*passes + overhead
 	prefill, decode := token*work/predicted, pass*passes/predicted
 	miss := min(max(math.Log((elapsed.Seconds()+timingNoise)/predicted), -maxError), maxError)
 	l.fleet.prefill.correct(prefill, miss, 1, fleetMemory, maxFleetLog)
 	l.fleet.decode.correct(decode, miss, 1, fleetMemory, maxFleetLog)
+	l.overhead.correct(overhead/predicted, miss, 1, fleetMemory, maxFleetLog)
+	l.overhead.log = max(l.overhead.log, 0)
 	// An error that all ranks share must not set them apart. It is removed for each factor, or else
 	// the rank with the longest prompts would take an error of the fleet's prefill speed as its own.
 	prefillMiss, decodeMiss := l.misses.prefill.remove(prefill, miss), l.misses.decode.remove(decode, miss)
