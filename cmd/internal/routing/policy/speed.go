@@ -32,8 +32,9 @@ const (
 	// A sample displaces at least minShare of an old one, so that a factor with a small part in
 	// every sample still follows a change.
 	minShare = 0.25
-	// A rank counts as equal to the fleet within equalBand plus the noise of the samples, which weighs more
-	// with little evidence. Its difference counts in full from rampWidth beyond that. Both are logarithms.
+	// A rank counts as equal to the fleet within equalBand plus the noise of the samples, which
+	// weighs more below half of rankMemory. Its difference counts in full from rampWidth beyond
+	// that. Both are logarithms.
 	equalBand, rampWidth = 0.15, 0.15
 	// rankPrior is the number of samples for which a new rank is believed to be as fast as the fleet.
 	rankPrior = 3
@@ -67,7 +68,7 @@ func (e *estimate) correct(share, miss, prior, memory, bound float64) {
 // excess returns the factor minus 1, or exactly 0 for a difference that noise explains. Even 1 %
 // would sort the prompts by length among idle ranks, and that sorting biases their next samples.
 func (e *estimate) excess(noise float64) float32 {
-	counted := (math.Abs(e.log) - equalBand - noise*math.Sqrt((rankMemory+rankPrior)/(e.evidence+rankPrior))) / rampWidth
+	counted := (math.Abs(e.log) - equalBand - noise*math.Sqrt(max(rankMemory/2/(e.evidence+rankPrior), 1))) / rampWidth
 	return float32(math.Expm1(e.log * min(max(counted, 0), 1)))
 }
 
