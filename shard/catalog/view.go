@@ -116,7 +116,7 @@ type Worker struct {
 	Drainers Drainers // 0 = routable
 }
 
-// Source is a stream: one publisher socket of one instance.
+// Source is one publisher address of one instance.
 type Source struct {
 	ID             uint64 // log index of the registration that began it
 	Instance       string
