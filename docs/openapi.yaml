@@ -884,7 +884,7 @@ components:
         instance_id: {type: string}
         rank: {type: integer}
         routing_group: {type: string}
-        out: {type: string, description: "unreachable, probe, errors, stalled, refusing, stream or draining"}
+        out: {type: string, description: "loading, unreachable, probe, errors, stalled, refusing, stream or draining"}
         out_detail: {type: string}
         out_at_routers: {type: integer}
         unindexed: {type: boolean, description: "It has no KV events and is not registered"}

@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -171,6 +172,18 @@ func TestFakeNetworkPush(t *testing.T) {
 			}
 			w.settle()
 			equal(t, topic, w.score("abc", []string{"w1", "w2"}[i]), 3)
+		}
+	})
+}
+
+func TestLostConnectionBeforeTheFirstBatchStatesNoAge(t *testing.T) {
+	runOnFakeNetwork(t, memory.Config{}, func(w *world, net *memory.Network) {
+		e := w.fakeEngine(net)
+		w.registerFakeEngine()
+		e.p.Close()
+		w.settle()
+		if text := strings.Join(w.rank("w1", 0).Warnings, "\n"); !strings.Contains(text, "connection lost, no batch has arrived") {
+			t.Errorf("warnings: %q", text)
 		}
 	})
 }

@@ -271,7 +271,11 @@ func (sl *slot) warnings(now time.Time, st *RankStatus) (w []string) {
 		if sl.reg.Standing == catalog.Dead {
 			blocks = "its blocks are not credited until it reconnects"
 		}
-		warn("connection lost, last batch %v ago; %s: unregister it if it is gone", now.Sub(sl.lastBatch).Round(time.Second), blocks)
+		last := "no batch has arrived"
+		if !sl.lastBatch.IsZero() {
+			last = fmt.Sprintf("last batch %v ago", now.Sub(sl.lastBatch).Round(time.Second))
+		}
+		warn("connection lost, %s; %s: unregister it if it is gone", last, blocks)
 	}
 	if st.Discovered {
 		warn("rank is not registered")

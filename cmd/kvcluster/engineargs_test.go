@@ -33,12 +33,18 @@ func testProxyWaitsForEnginesAndFollowsRestarts(t *testing.T) {
 	if text := ready() + p.chat("m", "a"); strings.Count(text, "503 Service") != 2 || !strings.Contains(text, "still loading") {
 		t.Errorf("before an engine has loaded: %s", text)
 	}
+	status := func() string { return ok(t, "status", "--json", "-s", p.node) }
+	await(t, status, `"all_engines_out"`, a.id()+" rank 0 (loading)")
 	a.start("m", 4, "")
 	await(t, ready, "200 OK")
 	if text := p.chat("m", "a"); !strings.Contains(text, "Basis:[cache]") {
 		t.Errorf("the first request after readiness: %s", text)
 	}
 	p.awaitHit("m")
+	await(t, status, "1 of 2 ranks out of service: "+loading.id()+" rank 0 (loading: ")
+	if text := p.call("/ui", ""); !strings.Contains(text, "port 8090") {
+		t.Errorf("the dashboard's path at the proxy: %s", text)
+	}
 	if text := p.call("/workers", "") + p.call("/register", "{}"); strings.Count(text, "404 Not Found") != 2 {
 		t.Errorf("the proxy's port serves the node's API: %s", text)
 	}

@@ -70,7 +70,8 @@ func firstOf(names []string, total int) string {
 func (s *RoutingSummary) namesAsDown(w *Worker, rank string) bool {
 	return s != nil && slices.ContainsFunc(s.Outages, func(o Outage) bool {
 		return o.Group == w.Group && slices.ContainsFunc(o.Engines, func(e RoutedEngine) bool {
-			return e.Instance == string(w.Instance) && strconv.FormatUint(uint64(e.Rank), 10) == rank && (e.Out == OutUnreachable || e.Out == OutProbe)
+			return e.Instance == string(w.Instance) && strconv.FormatUint(uint64(e.Rank), 10) == rank &&
+				(e.Out == OutUnreachable || e.Out == OutProbe || e.Out == OutLoading)
 		})
 	})
 }

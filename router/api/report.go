@@ -22,6 +22,7 @@ const (
 	OutStream      = "stream"   // the index itself reports the cause
 	OutUnreachable = "unreachable"
 	OutProbe       = "probe"
+	OutLoading     = "loading" // given by URL, and not ready since the router started
 )
 
 // RouterReport is the request of POST /routing/report. Its counts cover the time since the router's

@@ -55,7 +55,7 @@ type RoutedEngine struct {
 	Rank     uint32 `json:"rank"`
 	Group    string `json:"routing_group"`
 	Traffic
-	// Out is why it receives no requests: unreachable, probe, errors, stalled, refusing, stream or draining.
+	// Out is why it receives no requests: loading, unreachable, probe, errors, stalled, refusing, stream or draining.
 	Out string `json:"out,omitempty"`
 	// OutDetail is the error behind Out, and OutAt counts the routers that report it as out.
 	OutDetail string `json:"out_detail,omitempty"`

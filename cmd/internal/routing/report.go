@@ -162,6 +162,7 @@ func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
 		}
 	}
 	c.mu.Unlock()
+	c.reportLoading(&report)
 	report.Engines = fitReport(report.Engines)
 	return &report
 }

@@ -38,6 +38,22 @@ func (c *Core) recheck(e *engine) {
 	}
 }
 
+// reportLoading adds the static engines that are not in the fleet yet, so that a wrong URL is visible.
+func (c *Core) reportLoading(report *api.RouterReport) {
+	if c.cfg.Static == nil {
+		return
+	}
+	for _, s := range c.cfg.Static.Engines() {
+		if s.Model == "" {
+			report.Ranks++
+			report.RanksOut++
+			report.Engines = append(report.Engines, api.EngineReport{
+				Instance: string(s.ID), Out: api.OutLoading, OutDetail: "if it has loaded, check its URL and the router's log",
+			})
+		}
+	}
+}
+
 // withStatic merges the static engines into the index's workers, which it does not modify.
 func withStatic(workers []api.Worker, static []StaticEngine, group string) (merged []api.Worker) {
 	if len(static) == 0 {

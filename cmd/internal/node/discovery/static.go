@@ -167,7 +167,7 @@ func (s *Static) watch(ctx context.Context, e *staticEngine) {
 func explain(err error) (slog.Level, string) {
 	switch {
 	case unavailable(err):
-		return slog.LevelInfo, "waiting for an engine to load"
+		return slog.LevelInfo, "waiting for an engine to load; if it has, check its URL"
 	case errors.Is(err, engineapi.ErrUnauthorized):
 		return slog.LevelWarn, "cannot use an engine; supply its API key with --engine-key-file"
 	}

@@ -130,6 +130,8 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *routing.Error {
 	defer release()
 	call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Get)
 	switch {
+	case !call.Listed() && (r.URL.Path == "/ui" || r.URL.Path == "/status"):
+		return routing.Errorf(http.StatusNotFound, "unknown_route", "this is the proxy; an index node serves %s, by default on port 8090", r.URL.Path)
 	case !call.Listed():
 		return routing.Errorf(http.StatusNotFound, "unknown_route",
 			"%.20s %.200q is not proxied; use an inference route such as POST /v1/chat/completions, or add it with --allow-route", r.Method, r.URL.Path)

@@ -7,6 +7,7 @@ const minRequests = 10;
 const namedEngines = 3;
 
 const outReasons = {
+  loading: "is not ready yet",
   unreachable: "accepts no connections",
   probe: "fails its health probe",
   errors: "returns server errors",
@@ -121,7 +122,8 @@ function poolLoad(pool) {
   const chance = (Math.sqrt(2 * Math.log(n)) + 2) * Math.sqrt(mean * (1 - 1 / n));
   const limit = Math.max(1.5 * mean, mean + chance, 3 * minRequests);
   const busy = serving.filter((r) => r.requests > limit);
-  const range = `${plural(n, "rank")} served ${whole(serving.at(-1).requests)} to ${whole(serving[0].requests)} requests each.`;
+  const [fewest, most] = [serving.at(-1).requests, serving[0].requests];
+  const range = `${plural(n, "rank")} served ${fewest < most ? `${whole(fewest)} to ` : ""}${plural(most, "request")} each.`;
   const share = (r) => `${(r.requests / mean).toFixed(1)} times the mean`;
   if (busy.length === 0) {
     if (mean < 2 * minRequests) return result("muted", "Too little traffic to tell", range);
