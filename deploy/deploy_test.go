@@ -53,7 +53,7 @@ func checkDamageIsDetected(t *testing.T, f files, b *binary) {
 		{"alerts.yml", "kvcluster remove NAME", "kvcluster forget NAME", "forget"},
 		{"alerts.yml", "--weight", "--share", "--share"},
 		{"alerts.yml", "        for: 30s\n", "        within: 30s\n", "within"},
-		{"alerts.yml", "--body-memory", "--memory-limit", "proxy has no flag --memory-limit"},
+		{"alerts.yml", "--body-memory", "--lanes", "proxy has no flag --lanes"},
 		{"alerts.yml", `{status=~"5..`, `{code=~"5..`, "code="},
 		{"grafana.json", "by (worker)", "by (engine)", "engine"},
 		{"grafana.json", "kvcluster_answers_total", "kvcluster_responses_total", "kvcluster_responses_total"},
