@@ -245,3 +245,40 @@ func TestStartsOverWithoutTheDead(t *testing.T) {
 		t.Errorf("b, which is alive again, got %v", got)
 	}
 }
+
+// A slot reports Current only after Reach, which can begin after the slot has caught up. A replica opened at the
+// failed node in between would keep the rank marked until that node's session lapses. The same holds for a worker
+// that registers soon after the failure.
+func TestNewSlotDoesNotWaitForTheDead(t *testing.T) {
+	for name, begin := range map[string]func(*fixture) copywire.SlotLife{
+		"registered": func(p *fixture) copywire.SlotLife { return p.register("i1") },
+		"started over": func(p *fixture) copywire.SlotLife {
+			l, _ := p.failOver()
+			p.do(state.Command{NewLife: &state.NewLife{Instance: "i0", Life: l.Life}})
+			wk, _ := p.state.View().Catalog.Worker("i0")
+			r := wk.Ranks[0]
+			p.do(state.Command{Filled: &state.Filled{Instance: "i0", Life: r.Life}})
+			return copywire.SlotLife{Group: 1, Slot: indexer.Slot(r.Slot), Life: r.Life}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newFixture(t, func(c *Config) { c.Alive = func(node string) bool { return node != "b" } })
+			b := sessionTo("b", 1)
+			p.fan.OnPeer(b, true)
+			l := begin(p)
+			if _, idle := p.fan.scan(p.fan.table.Load(), time.Now(), nil); idle {
+				t.Error("the scan is idle although b lacks its replicas")
+			}
+			w := p.fan.NewWriter().(*writer)
+			defer w.Close()
+			if !w.Reach(l.Group, l.Slot)() {
+				t.Errorf("the slot waits for b, which is dead and got %v", p.kinds(b))
+			}
+			// A session that outlasts the deferral shows that gossip is wrong about b.
+			p.fan.scan(p.fan.table.Load(), time.Now().Add(maxResyncDeferral), nil)
+			if got := p.kinds(b); !slices.Equal(got, []string{"open"}) {
+				t.Errorf("after the deferral, b got %v", got)
+			}
+		})
+	}
+}

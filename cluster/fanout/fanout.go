@@ -259,6 +259,11 @@ func (f *Fanout) next(needs []resyncNeed) int {
 // that appears dead are deferred too, because its session lapses within this time.
 const maxResyncDeferral = 5 * time.Second
 
+// isNew reports whether this node became the slot's writer less than maxResyncDeferral ago.
+func (s *slot) isNew(now time.Time) bool { return now.Sub(s.since) < maxResyncDeferral }
+
+func (f *Fanout) appearsDead(pe *peer) bool { return !pe.self() && !f.cfg.Alive(pe.name) }
+
 // scan checks every replica of this node's slots. It opens empty replicas, frees unrouted ones, and appends
 // the resyncs that can start to needs. It calls Config.Renew for slots with lost content once a receiver is
 // reachable. idle is true if no replica is missing or waits to be freed locally.
@@ -282,8 +287,8 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 		reachable := false
 		for _, pe := range all {
 			want := t.want(s, pe)
-			if !want.empty() && pe.up() {
-				s.openEmpty(t, pe)
+			if !want.empty() && s.openEmpty(t, pe, now) {
+				idle = false
 			}
 			if pe.index < len(s.replicas) {
 				if rs := s.replicas[pe.index].resync; rs != nil && rs.complete {
@@ -307,7 +312,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 			if !missing.empty() {
 				idle = false
 				reachable = true
-				deferred := now.Sub(s.since) < maxResyncDeferral && (t.catchingUp[s] || !pe.self() && !f.cfg.Alive(pe.name))
+				deferred := s.isNew(now) && (t.catchingUp[s] || f.appearsDead(pe))
 				if c.resync == nil && !deferred && !now.Before(c.retryAt) && !c.sess.lapsed.Load() {
 					needs = append(needs, resyncNeed{s, pe})
 				}

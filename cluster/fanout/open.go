@@ -1,6 +1,8 @@
 package fanout
 
 import (
+	"time"
+
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -10,7 +12,7 @@ import (
 func (s *slot) firstTouch(t *table, p int) {
 	if s.fresh {
 		for _, pe := range t.routes(s, p) {
-			s.openEmpty(t, pe)
+			s.openEmpty(t, pe, time.Now())
 		}
 		if !s.openAnywhere(t, p) {
 			s.pendFrom(p)
@@ -29,23 +31,27 @@ func (s *slot) openAnywhere(t *table, p int) bool {
 	return false
 }
 
-// openEmpty opens pe's replicas of the partitions that have no frames yet. The caller holds s.mu.
+// openEmpty opens pe's replicas of the partitions that have no frames yet, or reports that it has deferred them.
+// The caller holds s.mu.
 //
-// While the slot is catching up, peers that appear dead are skipped. Responses stay partial until every open
-// replica has applied the replay, and a dead node's session would delay that until it lapses.
-func (s *slot) openEmpty(t *table, pe *peer) {
-	if !s.fresh || s.gone || s.retired || !pe.up() || t.catchingUp[s] && !pe.self() && !s.f.cfg.Alive(pe.name) {
-		return
+// A peer that appears dead is skipped while the slot is new or catching up. The rank is not current until every
+// open replica has applied its replay, and a dead node's session would delay that until it lapses.
+func (s *slot) openEmpty(t *table, pe *peer, now time.Time) (deferred bool) {
+	if !s.fresh || s.gone || s.retired || !pe.up() {
+		return false
+	}
+	if (t.catchingUp[s] || s.isNew(now)) && s.f.appearsDead(pe) {
+		return true
 	}
 	c, want, some := s.replicasAt(pe), t.want(s, pe), false
 	if c.resync != nil && c.resync.from == freeOnly {
-		return
+		return false
 	}
 	for i, w := range want {
 		some = some || w&^s.touched[i]&^c.open[i] != 0
 	}
 	if !some {
-		return
+		return false
 	}
 	parts := want.clone()
 	parts.andNot(s.touched)
@@ -54,11 +60,12 @@ func (s *slot) openEmpty(t *table, pe *peer) {
 	if pe.self() {
 		s.f.cfg.Owner.OpenLocal(s.name, s.epoch, list)
 	} else if !s.f.sendControl(c.sess, copywire.AppendOpen(nil, s.name, s.epoch, list)) {
-		return
+		return false
 	}
 	c.open.or(parts)
 	c.had.or(parts)
 	s.sendCursor(pe, c.sess)
+	return false
 }
 
 // freeUnrouted instructs pe to free its replicas of partitions that it no longer receives. Local replicas must

@@ -73,7 +73,7 @@ func (f *Fanout) SetView(v *state.View) {
 	for _, s := range fresh {
 		s.mu.Lock()
 		for _, pe := range f.peers.all() {
-			s.openEmpty(t, pe)
+			s.openEmpty(t, pe, s.since)
 		}
 		s.mu.Unlock()
 	}
