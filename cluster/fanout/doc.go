@@ -27,7 +27,8 @@
 // one receives none.
 //
 //   - Empty partitions. In a fresh incarnation (Config.Fresh), a partition without frames is empty on every
-//     node. Its replicas are opened without a resync, at the latest before its first frame.
+//     node. Its replicas are opened without a resync, at the latest before its first frame. A new slot skips
+//     nodes that appear dead, and resyncs them later.
 //   - Pending frames. If no replica is open at a partition's first frame, its frames are buffered for the
 //     first receiver that becomes reachable. If that buffer overflows, the content is lost.
 //   - Lost content. If a partition has content but no open replica, Config.Renew requests a new incarnation.
