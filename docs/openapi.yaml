@@ -30,6 +30,7 @@ paths:
           headers:
             X-Kvcluster-Partial: {schema: {type: boolean}}
             X-Kvcluster-Stale: {schema: {type: boolean}}
+            X-Kvcluster-Events-Lost: {schema: {type: integer}}
         "404": {$ref: "#/components/responses/Error"}
         default: {$ref: "#/components/responses/Error"}
   /query_by_hash:
@@ -52,6 +53,7 @@ paths:
           headers:
             X-Kvcluster-Partial: {schema: {type: boolean}}
             X-Kvcluster-Stale: {schema: {type: boolean}}
+            X-Kvcluster-Events-Lost: {schema: {type: integer}}
         "404": {$ref: "#/components/responses/Error"}
         default: {$ref: "#/components/responses/Error"}
   /explain:
@@ -762,6 +764,13 @@ components:
         missing: {type: array, items: {type: string}, description: "What is unavailable; the last may be \"and 7 more\""}
         stale: {type: boolean, description: "The shard map is unconfirmed or hints from a peer were used, so scores may be too high or too low"}
         map_age_ms: {type: integer, description: 0 = unknown}
+        events_lost:
+          type: object
+          description: Ranks that were cleared after a loss in the last 10 minutes, and may score too low
+          required: [ranks, instances]
+          properties:
+            ranks: {type: integer}
+            instances: {type: array, maxItems: 16, items: {type: string}}
     Shards:
       type: object
       required: [partitions, changes]

@@ -35,6 +35,9 @@ func (c *call) begin(s *searcher, group uint32) {
 			s.behind.backlogs = append(s.behind.backlogs, describeBacklog(b.Backlog))
 		}
 	}
+	if losses, ok := c.router.cluster.(Losses); ok {
+		s.behind.lost = losses.EventsLost(group)
+	}
 	s.Begin(c.r.Context())
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -101,6 +102,14 @@ type Completeness struct {
 	// MapAge is an upper bound on the age of that map; 0 = unknown.
 	Stale  bool
 	MapAge time.Duration
+	// EventsLost is set by the router from Losses. A Searcher leaves it empty.
+	EventsLost api.EventsLost
+}
+
+// Losses is a Cluster that knows the ranks of all its nodes that have the problem events_lost.
+type Losses interface {
+	// EventsLost is called for every query, so it must be cheap while there are none.
+	EventsLost(group uint32) api.EventsLost
 }
 
 // NodeStatus is a snapshot of a node for /status and /metrics.

@@ -29,6 +29,14 @@ func appendDynamoScores(b []byte, s *scores) []byte {
 	b = append(b, `},"frequencies":[],"instances":{`...)
 	b = appendDynamoInstances(b, s)
 	b = append(b, '}')
+	if lost := s.EventsLost; lost.Ranks > 0 {
+		b = appendUintField(append(b, `,"events_lost":{`...), "ranks", uint64(lost.Ranks))
+		b = append(b, `,"instances":[`...)
+		for _, instance := range lost.Instances {
+			b = appendString(comma(b), instance)
+		}
+		b = append(b, "]}"...)
+	}
 	return append(appendCompleteness(b, s.Completeness), '}')
 }
 

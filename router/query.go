@@ -179,8 +179,8 @@ func headerText(s string) string {
 	return s
 }
 
-// announce sets the headers that mark a partial or stale response. They serve proxies, and dialects whose bodies
-// have no field for the marks. On an impaired node it may also close the connection (see shedder).
+// announce sets the headers that mark a response. They serve proxies, and dialects whose bodies have no field
+// for the marks. On an impaired node it may also close the connection (see shedder).
 func (c *call) announce(m Completeness) {
 	if (m.Partial || m.Stale) && c.router.shed.due() {
 		c.w.Header().Set("Connection", "close")
@@ -194,5 +194,8 @@ func (c *call) announce(m Completeness) {
 			age = "true; map_age_ms=" + strconv.FormatInt(m.MapAge.Milliseconds(), 10)
 		}
 		c.w.Header().Set("X-Kvcluster-Stale", age)
+	}
+	if n := m.EventsLost.Ranks; n > 0 {
+		c.w.Header().Set("X-Kvcluster-Events-Lost", strconv.Itoa(n))
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -20,9 +21,10 @@ const maxBehind = 16
 
 // behind collects the credited ranks whose streams are behind their engines. It belongs to one searcher.
 type behind struct {
-	named    []laggard // at most maxBehind
-	more     bool      // further ranks were omitted
-	backlogs []string  // entries of Missing; see call.begin
+	named    []laggard      // at most maxBehind
+	more     bool           // further ranks were omitted
+	backlogs []string       // entries of Missing; see call.begin
+	lost     api.EventsLost // of the whole group, because a cleared rank may not be credited at all
 }
 
 type laggard struct {
@@ -44,10 +46,11 @@ func (b *behind) add(instance string, rank uint32, standing catalog.Standing) {
 	}
 }
 
-func (b *behind) reset() { b.named, b.more, b.backlogs = b.named[:0], false, nil }
+func (b *behind) reset() { *b = behind{named: b.named[:0]} }
 
-// mark makes a response partial and names the ranks.
+// mark makes a response partial and names the ranks. Lost events alone do not make it partial.
 func (b *behind) mark(m *Completeness) {
+	m.EventsLost = b.lost
 	if len(b.backlogs) > 0 {
 		m.Partial, m.Missing = true, append(m.Missing, b.backlogs...)
 	}

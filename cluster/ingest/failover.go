@@ -35,7 +35,7 @@ type adoption struct {
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
 }
 
-// reportedFor is how long the status mentions a failover or an oversized batch.
+// reportedFor is how long a failover, a loss or an oversized batch is reported.
 const reportedFor = 10 * time.Minute
 
 // failoverNote describes a recent failover for the status, or returns "".

@@ -17,8 +17,8 @@ import (
 )
 
 // loop is one goroutine with its sockets, writer and sources. Other goroutines may read the fields m to log,
-// which are constant once Manager.Run has set w, and may use backlogs, behind and lag's atomic counters. All
-// other fields, and the sources that they refer to, belong to the loop goroutine.
+// which are constant once Manager.Run has set w, and may use backlogs, behind and the atomic fields of lag
+// and cleared. All other fields, and the sources that they refer to, belong to the loop goroutine.
 type loop struct {
 	m        *Manager           // the owner of this loop
 	cfg      *Config            // points to Manager.cfg
@@ -43,6 +43,7 @@ type loop struct {
 	probes   int                // probes and checks begun in this tick
 	adopted  time.Time          // when the latest adoption got its response
 	slow     slowResponse       // see replay.excused
+	cleared  clearedRanks       // see Manager.AppendCleared
 	// writeErr is the writer's first error: the index is closed or broken.
 	writeErr error
 	emitFn   func(indexer.Frame) error // l.emit, stored to avoid allocating a closure per batch

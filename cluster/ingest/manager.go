@@ -104,7 +104,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 			sources: map[uint64]*source{}, watched: map[*source]bool{}, bound: map[string]*bound{},
 			buffers: budget{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), turns: turns{size: initialResponseSize},
 		}
-		l.emitFn, l.agenda.sources = l.emit, map[int64][]*source{}
+		l.emitFn, l.agenda.sources, l.cleared.ranks = l.emit, map[int64][]*source{}, map[*source]int{}
 		l.backlogs, _ = tl.(transport.BacklogLoop)
 		l.dec.Announce(l.prefetchEvent)
 		m.loops = append(m.loops, l)

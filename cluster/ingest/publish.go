@@ -34,6 +34,7 @@ func (s *source) publish(now time.Time) {
 	st.State = s.state(nil)
 	st.LastError = s.lastError.shown(now, st.State)
 	s.entry.status.Store(st)
+	s.loop.noteCleared(s, st.Ranks, now)
 	if !st.Connected && !st.Binds {
 		s.loop.m.unconnected.Add(1)
 	}

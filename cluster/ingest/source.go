@@ -111,6 +111,7 @@ func (s *source) close(ended func(catalog.Rank) bool) {
 		sl.leave(ended(sl.reg))
 	}
 	s.account()
+	s.loop.noteCleared(s, nil, s.loop.tl.Now())
 }
 
 // closeSocket closes the source's subscription, or leaves its shared listening socket.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,24 +12,28 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// A node that is behind notifies all members, so that each marks its responses. The notices bypass
-// Raft, because an overloaded node cannot afford a commit for each stream. Nodes before release 0.4
-// reject the method and mark nothing.
+// A node that is behind, or has cleared ranks after a loss, notifies all members, so that each marks its
+// responses. The notices bypass Raft, because an overloaded node cannot afford a commit for each stream.
+// Nodes before release 0.4 reject the method and mark nothing.
 const (
 	methodBehind = "ingest.behind"
 	noticeEvery  = 100 * time.Millisecond
+	// renewEvery is the interval of notices that only repeat the cleared ranks.
+	renewEvery = time.Second
 	// noticeTTL is how long a notice stays valid unless it is replaced. By then, the replicas that an
 	// unresponsive node feeds are no longer read.
 	noticeTTL = 3500 * time.Millisecond
 )
 
-// notice is the request of methodBehind. A notice without backlogs cancels the previous one.
+// notice is the request of methodBehind. It replaces the sender's previous one.
 type notice struct {
 	Boot, Number uint64 // the sender's boot ID, and a counter that orders its notices
 	Backlogs     []cluster.Backlog
+	Cleared      []ingest.Cleared
 
 	received time.Time // set by the receiver; not encoded
 }
@@ -37,7 +42,7 @@ type notice struct {
 type notices struct {
 	mu     sync.Mutex
 	latest map[string]notice        // by peer name; guarded by mu
-	active atomic.Pointer[[]notice] // the notices with backlogs; replaced under mu, and read without it
+	active atomic.Pointer[[]notice] // the notices that are not empty; replaced under mu, and read without it
 }
 
 func (n *notices) add(peer string, x notice) {
@@ -53,28 +58,40 @@ func (n *notices) add(peer string, x notice) {
 	maps.DeleteFunc(n.latest, func(_ string, o notice) bool { return x.received.Sub(o.received) > noticeTTL })
 	var active []notice
 	for _, o := range n.latest {
-		if len(o.Backlogs) > 0 {
+		if len(o.Backlogs)+len(o.Cleared) > 0 {
 			active = append(active, o)
 		}
 	}
 	n.active.Store(&active)
 }
 
-func (n *notices) appendTo(dst []cluster.Backlog, now time.Time) []cluster.Backlog {
+// valid yields the notices that are not empty and have not expired.
+func (n *notices) valid(yield func(*notice) bool) {
 	if active := n.active.Load(); active != nil {
-		for _, x := range *active {
-			if now.Sub(x.received) <= noticeTTL {
-				dst = append(dst, x.Backlogs...)
+		for i := range *active {
+			if x := &(*active)[i]; time.Since(x.received) <= noticeTTL && !yield(x) {
+				return
 			}
 		}
 	}
-	return dst
 }
 
 // AppendBacklogs appends the current backlogs of this node and of the other members.
 func (m *Member) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
-	now := time.Now()
-	return m.notices.appendTo(m.appendOwnBacklogs(dst, now), now)
+	dst = m.appendOwnBacklogs(dst, time.Now())
+	for x := range m.notices.valid {
+		dst = append(dst, x.Backlogs...)
+	}
+	return dst
+}
+
+// AppendCleared appends the recently cleared ranks of this node and of the other members.
+func (m *Member) AppendCleared(dst []ingest.Cleared) []ingest.Cleared {
+	dst = m.node.Ingest().AppendCleared(dst)
+	for x := range m.notices.valid {
+		dst = append(dst, x.Cleared...)
+	}
+	return dst
 }
 
 func (m *Member) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []cluster.Backlog {
@@ -98,12 +115,12 @@ func (m *Member) serveBehind(_ context.Context, peer string, req []byte) ([]byte
 	return nil, nil
 }
 
-// announceBacklogs sends notices while this node is behind, and a few empty ones afterwards.
+// announceBacklogs sends notices while this node is behind or has cleared ranks, and a few more after a change.
 func (m *Member) announceBacklogs(ctx context.Context) error {
 	const allClears = 3 // one may be lost
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	x, left := notice{Boot: m.cfg.Self.Boot}, 0
+	x, left, sent := notice{Boot: m.cfg.Self.Boot}, 0, time.Time{}
 	for {
 		timer.Reset(transport.UntilTogether(time.Now(), noticeEvery))
 		select {
@@ -112,13 +129,15 @@ func (m *Member) announceBacklogs(ctx context.Context) error {
 		case <-timer.C:
 		case <-m.node.Ingest().BehindChanged():
 		}
-		if x.Backlogs = m.appendOwnBacklogs(x.Backlogs[:0], time.Now()); len(x.Backlogs) > 0 {
+		now, before := time.Now(), x.Cleared
+		x.Backlogs, x.Cleared = m.appendOwnBacklogs(x.Backlogs[:0], now), m.node.Ingest().AppendCleared(nil)
+		if len(x.Backlogs) > 0 || !reflect.DeepEqual(x.Cleared, before) {
 			left = allClears + 1
 		}
-		if left == 0 {
+		if left == 0 && (len(x.Cleared) == 0 || now.Sub(sent) < renewEvery) {
 			continue
 		}
-		left--
+		left, sent = max(left-1, 0), now
 		x.Number++
 		req, err := msgpack.Marshal(&x)
 		if err != nil {

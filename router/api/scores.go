@@ -14,6 +14,15 @@ type Scores struct {
 	// of a peer's dump. Scores may be too high or too low.
 	Stale    bool   `json:"stale,omitempty"`
 	MapAgeMs uint64 `json:"map_age_ms,omitempty"` // 0 = unknown
+	// EventsLost means that some workers may score too low. It does not make the response partial: it lasts
+	// for minutes, so one loss in a large fleet would hide every other cause.
+	EventsLost EventsLost `json:"events_lost,omitzero"`
+}
+
+// EventsLost describes the ranks of a model and routing group that have the problem events_lost.
+type EventsLost struct {
+	Ranks     int      `json:"ranks"`
+	Instances []string `json:"instances"` // their workers, at most 16
 }
 
 // Complete reports whether the response is neither partial nor stale.

@@ -56,6 +56,7 @@ func good() *history.History {
 		}
 		respond(h, at+500*ms, changing, blocks, blocks)
 	}
+	h.Responses[18].Cleared = []string{"1", "2"}
 	return h
 }
 
@@ -151,6 +152,7 @@ func TestChecks(t *testing.T) {
 		{"uncredited stream that is behind", passes, func(h H) { respond(h, 20*sec, late, 0, 0); lossless(h, history.NodeExit) }},
 		{"uncredited after recovery", TooLow, func(h H) { respond(h, 26*sec, late, 0, 0); lossless(h, history.NodeExit) }},
 		{"not healed by a request", NotHealed, func(h H) { respond(h, 24*sec, steady, 3, 0) }},
+		{"loss missing from responses", SilentLoss, func(h H) { h.Responses[18].Cleared = nil; respond(h, 16*sec, steady, 3, 0) }},
 		{"loss missing from /workers", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Listings[1].Cleared = nil }},
 		{"loss missing from /status", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Statuses[1].Problems = nil }},
 

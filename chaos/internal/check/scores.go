@@ -139,7 +139,7 @@ func (j *checker) mustHaveHealed(l loss, r *history.Response) bool {
 	})
 }
 
-// lossReported requires /status and /workers to report a cleared worker.
+// lossReported requires /status, /workers and query responses to report a cleared worker.
 func (j *checker) lossReported(l loss, r *history.Response) {
 	name, from, to := j.h.Workers[l.worker].Name, l.fault.Start, max(l.fault.Settled, r.Done)
 	j.stats(l.fault).Cleared++
@@ -148,6 +148,10 @@ func (j *checker) lossReported(l loss, r *history.Response) {
 	})
 	if !listed || !j.reported([]string{"events_lost"}, from, to) {
 		j.fail(SilentLoss, r.Sent, "worker %s lost blocks, but /status and /workers did not both report events_lost for it", name)
+	} else if !slices.ContainsFunc(j.h.Responses, func(q history.Response) bool {
+		return q.Done >= from && q.Sent <= to && slices.Contains(q.Cleared, name)
+	}) {
+		j.fail(SilentLoss, r.Sent, "worker %s lost blocks, but no query response named it in events_lost", name)
 	}
 }
 

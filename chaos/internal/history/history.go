@@ -74,6 +74,8 @@ type Response struct {
 	Handover bool `json:",omitempty"`
 	// Backlog means that Mark has no reason but unread events, and perhaps a slow handover.
 	Backlog bool `json:",omitempty"`
+	// Cleared has the workers that the response names in events_lost.
+	Cleared []string `json:",omitempty"`
 }
 
 // Unmarked reports whether the response claims to be complete.

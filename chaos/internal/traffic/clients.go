@@ -67,6 +67,7 @@ func (t *Traffic) query(ctx context.Context, n *target, rng *rand.Rand) {
 		r.Mark = "stale"
 	}
 	if err == nil {
+		r.Cleared = scores.EventsLost.Instances
 		for _, w := range t.h.Workers {
 			r.Scores = append(r.Scores, int(scores.Instances[w.Name].Longest+blockSize-1)/blockSize)
 		}

@@ -1,0 +1,75 @@
+package e2e
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// lossMarks returns the marks of a query's response as text.
+func lossMarks(t *testing.T, url, model string, prompt []uint32) string {
+	t.Helper()
+	body, err := json.Marshal(map[string]any{"model_name": model, "token_ids": prompt})
+	if err != nil {
+		t.Fatal(err)
+	}
+	resp, err := http.Post(url+"/query", "application/json", bytes.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	var s api.Scores
+	if err := json.NewDecoder(resp.Body).Decode(&s); err != nil || resp.StatusCode != http.StatusOK {
+		return fmt.Sprintf("HTTP %d: %v", resp.StatusCode, err)
+	}
+	return fmt.Sprintf("%v, header %q, complete %v", s.EventsLost, resp.Header.Get("X-Kvcluster-Events-Lost"), s.Complete())
+}
+
+// A cleared worker scores 0 for the prompt, so only a mark for its whole model can reveal the loss.
+func TestLossMarksResponses(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
+			overlap(t, mostlyIdle)
+			urls, sockets, prompt := startNodes(t, nodes, nil), newSockets(t), makePrompt(1, 0, 8, 0)
+			var engines []*manualEngine
+			for i, model := range []string{"m", "m", "m", "other"} {
+				e := newManualEngine(t, sockets, urls[0], model, i+1, func(e *manualEngine) { e.noReplay = true })
+				e.settle(prompt)
+				e.store(prompt, 0, 8, indexer.Device)
+				e.settle(prompt)
+				engines = append(engines, e)
+			}
+			want := func(model, marks string) {
+				t.Helper()
+				for _, url := range urls {
+					await(t, 30*time.Second, func() string {
+						if got := lossMarks(t, url, model, prompt); got != marks {
+							return fmt.Sprintf("%s, model %s: got %s, want %s", url, model, got, marks)
+						}
+						return ""
+					})
+				}
+			}
+			const none, both = `{0 []}, header "", complete true`, `{2 [1 2]}, header "2", complete true`
+			want("m", none)
+			for _, e := range engines[:2] {
+				e.withhold()
+				e.settle(prompt)
+			}
+			want("m", both)
+			want("other", none)
+			time.Sleep(4 * time.Second) // a notice to another node expires unless it is renewed
+			want("m", both)
+			if status, body := call(t, "POST", urls[0]+"/unregister", map[string]any{"instance_id": "1", "model_name": "m"}, nil); status != http.StatusOK {
+				t.Fatalf("unregister: HTTP %d %s", status, body)
+			}
+			want("m", `{1 [2]}, header "1", complete true`)
+		})
+	}
+}
