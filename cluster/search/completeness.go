@@ -166,7 +166,6 @@ func (x *Searcher) Completeness() (Completeness, error) {
 	}
 	s.count.recordRequest(l, c, x.mostOwners)
 	if c.Stale && s.cfg.StaleReads == StaleRefuse {
-		s.count.refused.Add(1)
 		return c, fmt.Errorf("%w: node %s cannot confirm that its shard map is current; it may be %v old", ErrStale, l.staleNode, l.age.Round(time.Millisecond))
 	}
 	return c, nil

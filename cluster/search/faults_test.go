@@ -100,7 +100,7 @@ func leaseLostAtRequester(t *testing.T, m mutant) *rig {
 		time.Sleep(2 * time.Second)
 		r.check(node+" again", 1, r.query(node, 1))
 	}
-	if s := r.nodes["c"].s.Stats(); s.Stale != 1 || s.LeaseFailed == 0 || !s.LeaseHeld {
+	if s := r.nodes["c"].s.Stats(); s.Stale != 1 || s.Refused != 0 || s.LeaseFailed == 0 || !s.LeaseHeld {
 		r.fail("%+v", s)
 	}
 	return r
@@ -114,6 +114,9 @@ func leaseLostAtOwner(t *testing.T, m mutant) *rig {
 	got := r.query("c", 1)
 	if !errors.Is(got.err, ErrStale) || !got.Stale || got.MapAge < 5*time.Second || !strings.Contains(got.err.Error(), "cannot confirm that its shard map is current") {
 		r.fail("owners without a lease: %+v", got)
+	}
+	if s := r.nodes["c"].s.Stats(); got.Stale && (s.Stale != 1 || s.Refused != 1) {
+		r.fail("%+v", s)
 	}
 	r.isolate(false, "a", "b")
 	time.Sleep(2 * time.Second)

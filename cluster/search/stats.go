@@ -16,7 +16,7 @@ type counters struct {
 	timeouts, cancelled, down, notOwner     atomic.Uint64
 	behind, bad, unreadable                 atomic.Uint64
 	partialPartition, partialSlots          atomic.Uint64
-	stale, refused, requests                atomic.Uint64
+	stale, requests                         atomic.Uint64
 	leaseRenewals, leaseFailed              atomic.Uint64
 	owners                                  atomic.Uint64
 	byOwners                                [len(ownerBounds) + 1]atomic.Uint64 // requests, by bucket
@@ -88,6 +88,11 @@ func (s *Search) Stats() Stats {
 	for i := range c.byOwners {
 		requests += c.byOwners[i].Load()
 	}
+	// Both come from one load, because their difference is exported as a counter.
+	stale, refused := c.stale.Load(), uint64(0)
+	if s.cfg.StaleReads == StaleRefuse {
+		refused = stale
+	}
 	return Stats{
 		OwnersPerQuery: float64(c.owners.Load()) / float64(max(requests, 1)),
 		Requests:       c.requests.Load(), Local: c.local.Load(), Calls: c.calls.Load(), Served: c.served.Load(),
@@ -99,7 +104,7 @@ func (s *Search) Stats() Stats {
 		ServedFailed: map[string]uint64{"behind": c.servedBehind.Load(), "not_owner": c.servedNotOwner.Load(), "malformed": c.malformed.Load()},
 		Unreadable:   c.unreadable.Load(),
 		Partial:      map[string]uint64{"partition": c.partialPartition.Load(), "slots": c.partialSlots.Load()},
-		Stale:        c.stale.Load(), Refused: c.refused.Load(),
+		Stale:        stale, Refused: refused,
 		LeaseHeld: s.lease.held(latest), MapAge: s.lease.age(latest), LeaseFailed: c.leaseFailed.Load(), HedgeDelay: s.pacer.delay(),
 	}
 }

@@ -26,7 +26,6 @@ type ring struct {
 	// The writer updates these fields, and any goroutine may load them.
 	head    atomic.Uint64 // total words written
 	written atomic.Uint64 // total frames written
-	stalled atomic.Uint64 // writes that had to wait for space
 	closed  atomic.Bool   // the writer is closed
 	_       [64]byte
 	// The lane updates these fields, and any goroutine may load them.

@@ -19,7 +19,7 @@ func (x *Index) Stats() indexer.Stats {
 		var ls indexer.LaneStats
 		if x.do(context.Background(), i, func(l *Lane) {
 			s = l.Stats()
-			ls = indexer.LaneStats{CPU: t.cpu, Busy: t.busy(), Frames: s.Frames + s.Faults, Apply: t.took.histogram()}
+			ls = indexer.LaneStats{CPU: t.cpu, Busy: t.busy(), Frames: s.Frames + s.Faults, Stalled: t.stalled.Load(), Apply: t.took.histogram()}
 		}) != nil {
 			continue
 		}
@@ -27,7 +27,6 @@ func (x *Index) Stats() indexer.Stats {
 		for _, r := range *t.rings.Load() {
 			applied := r.applied.Load()
 			ls.Queued += r.written.Load() - applied
-			ls.Stalled += r.stalled.Load()
 		}
 		total.Lanes = append(total.Lanes, ls)
 	}

@@ -3,6 +3,8 @@ package tree
 import (
 	"context"
 	"errors"
+	"runtime"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -132,5 +134,36 @@ func TestPartitionBlocksAfterCancel(t *testing.T) {
 	}
 	if err := x.PartitionBlocks(t.Context(), counted); err != nil || counted[0] != 1 || abandoned[0] != 0 {
 		t.Errorf("counted %d blocks (%v) and %d after the cancellation, want 1 and 0", counted[0], err, abandoned[0])
+	}
+}
+
+// Stalled is exported as a counter, so it must not fall when a session's writer closes.
+func TestStallsOutliveTheirWriter(t *testing.T) {
+	x, err := Open(Config{Lanes: 1, RingWords: 64})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer x.Close()
+	w, release := x.NewWriter(), holdLane(t, x, 0)
+	var writing sync.WaitGroup
+	writing.Go(func() {
+		var b indexer.FrameBuilder
+		b.Reset(indexer.Header{Life: 1, Tenure: 1})
+		b.Clear(indexer.AllTiers)
+		for range 64 {
+			if err := w.Write(b.Frame()); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	for x.threads[0].stalled.Load() == 0 && !t.Failed() {
+		runtime.Gosched()
+	}
+	release()
+	writing.Wait()
+	before := x.Stats().Lanes[0].Stalled
+	w.Close()
+	if after := x.Stats().Lanes[0].Stalled; before == 0 || after != before {
+		t.Errorf("%d stalls before the writer closed, %d after", before, after)
 	}
 }

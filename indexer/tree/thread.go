@@ -25,6 +25,7 @@ type thread struct {
 	wake        chan struct{} // wakes a parked goroutine; capacity 1
 	stop        atomic.Bool   // makes the goroutine exit when it has no more work
 	done        chan struct{} // closed when the goroutine exits
+	stalled     atomic.Uint64 // writes that had to wait for space in a ring, including those of closed writers
 
 	// These fields belong to the lane's goroutine.
 	started time.Time     // when the goroutine started

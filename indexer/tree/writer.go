@@ -43,7 +43,7 @@ func (w *writer) Write(f indexer.Frame) error {
 	// frame in another ring is still unapplied.
 	w.written.Add(1)
 	if !r.offer(f) {
-		r.stalled.Add(1)
+		t.stalled.Add(1)
 		for spins := 0; !r.offer(f); spins++ {
 			if t.stop.Load() {
 				w.written.Add(^uint64(0))
