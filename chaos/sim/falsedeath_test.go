@@ -33,11 +33,7 @@ func TestFalseDeathClearsNoWorker(t *testing.T) {
 					w.cutGossip(owner)
 					w.changed()
 					w.traffic(detect + tServe)
-					v := w.view()
-					after, _ := v.Catalog.Source(before.ID)
-					if r := after.Ranks[0]; v.Assignments[before.ID].Node == ingest.name || r.Filling || r.Life != before.Ranks[0].Life {
-						w.fail("%s had the rank %+v; now %s has %+v", ingest.name, before.Ranks[0], v.Assignments[before.ID].Node, r)
-					}
+					w.wantFailedOver(before, ingest)
 					w.finish()
 				}
 				w.end()
@@ -46,6 +42,99 @@ func TestFalseDeathClearsNoWorker(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// A node adopts a stream without an owner that only appears dead, and fails before it has resynced that owner.
+// The owner's replica and cursor are old but valid, so the second failover must keep the incarnation.
+func TestSecondFailoverClearsNoWorker(t *testing.T) {
+	for name, fail := range map[string]func(*world, *node){
+		"the ingest node is dead":  func(_ *world, n *node) { n.kill() },
+		"the ingest node is alive": (*world).cutGossip,
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 1, Partitions: 2, Replicas: 2, Pinned: true, Log: testLog()}, false, func(w *world) {
+				others := w.which(func(n *node) bool { return n.name != leader(w) })
+				before := w.view().Catalog.Sources()[0]
+				w.commit(state.Command{Assign: &state.Assign{Source: before.ID, Node: others[2].name}})
+				ingest, owner := others[0], others[1]
+				w.place(0, ingest, owner)
+				w.place(1, others[2], owner)
+				w.place(1, others[2], w.named(leader(w))) // each new ingest node tells the former owner to free its replica
+				w.tick(15 * time.Second)                  // a node that has just started waits for dead owners too
+
+				w.cutGossip(owner)
+				w.changed()
+				w.traffic(detect + 100*time.Millisecond)
+				w.commit(state.Command{Assign: &state.Assign{Source: before.ID, Node: ingest.name}})
+				fail(w, ingest)
+				w.changed()
+				w.tick(detect - time.Millisecond)
+				for _, n := range w.which(func(n *node) bool { return n != ingest }) {
+					w.net.setCut(owner.name, n.name, 0)
+					w.net.setCut(n.name, owner.name, 0)
+				}
+				w.changed()
+				w.traffic(2 * tServe)
+				w.wantFailedOver(before, ingest)
+			})
+		})
+	}
+}
+
+// A node that no longer owns any replica of a slot still has its last cursor. A replay from there would clear the
+// worker once the engine's buffer has moved on.
+func TestFailoverIgnoresAFormerOwnersCursor(t *testing.T) {
+	inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 1, Partitions: 1, Replicas: 2, Pinned: true, Log: testLog()}, false, func(w *world) {
+		others := w.which(func(n *node) bool { return n.name != leader(w) })
+		before := w.view().Catalog.Sources()[0]
+		w.commit(state.Command{Assign: &state.Assign{Source: before.ID, Node: others[0].name}})
+		w.place(0, others[0], others[2])
+		w.place(0, others[0], others[1])
+		w.traffic(3 * tServe)
+		w.tick(time.Second) // the owners get the last batch's cursor
+		earlier, _ := others[1].member.Node().Ingest().Totals()
+		w.proposeAtLeader(state.Command{Assign: &state.Assign{Source: before.ID, Node: others[1].name}})
+		w.tick(time.Second)
+		w.wantFailedOver(before, others[0])
+		if now, _ := others[1].member.Node().Ingest().Totals(); now.ReplayedBatches != earlier.ReplayedBatches {
+			w.fail("the failover of an idle stream replayed %d batches", now.ReplayedBatches-earlier.ReplayedBatches)
+		}
+	})
+}
+
+// wantFailedOver requires that a stream has left a node and caught up in the same incarnation.
+func (w *world) wantFailedOver(before catalog.Source, from *node) {
+	v := w.view()
+	after, _ := v.Catalog.Source(before.ID)
+	if r, to := after.Ranks[0], v.Assignments[before.ID].Node; to == from.name || r.Filling || r.Life != before.Ranks[0].Life {
+		w.fail("%s had incarnation %d; now %s has %d, catching up: %t%s", from.name, before.Ranks[0].Life, to, r.Life, r.Filling,
+			w.reasonOf(to, &engine{id: before.Instance}))
+	}
+}
+
+// commit proposes a command, and gives it a second of traffic to take effect.
+func (w *world) commit(c state.Command) {
+	w.proposeAtLeader(c)
+	w.traffic(time.Second)
+}
+
+func (w *world) proposeAtLeader(c state.Command) {
+	w.background(time.Second, w.named(leader(w)), func(ctx context.Context, p *process) error { return w.propose(ctx, p, c) }, func(err error) {
+		if err != nil {
+			w.fail("propose %+v: %v", c, err)
+		}
+	})
+}
+
+// place moves both replicas of a partition to the given nodes.
+func (w *world) place(partition uint32, a, b *node) {
+	for _, to := range []*node{a, b} {
+		if v := w.view(); v.Owned(partition, to.name) == 0 {
+			owners := v.Owners[partition]
+			drop := owners[slices.IndexFunc(owners, func(o state.Owner) bool { return o.Name != a.name && o.Name != b.name })]
+			w.commit(state.Command{Begin: &state.Begin{Moves: []state.Move{{Partition: partition, To: to.name, Drop: drop.Name}}}})
+		}
 	}
 }
 

@@ -40,6 +40,9 @@ const (
 
 func noteOf(digest uint64) uint16 { return uint16(digest) }
 
+// Unsound reports whether the cursor forbids other ingest nodes to continue its incarnation.
+func (c Cursor) Unsound() bool { return noteOf(c.Digest) == unsound }
+
 // groupOf restores the choice of cache group from a note without missedNote.
 func groupOf(note uint16) (g groupFilter) {
 	if note != noGroup {

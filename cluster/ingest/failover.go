@@ -145,10 +145,8 @@ func (sl *slot) rebuild(in Inheritance) error {
 	if len(in.Cursors) == 0 {
 		return errors.New("no owner knows how far it had come")
 	}
-	for _, c := range in.Cursors {
-		if noteOf(c.Digest) == unsound {
-			return errUnsound
-		}
+	if slices.ContainsFunc(in.Cursors, Cursor.Unsound) {
+		return errUnsound
 	}
 	low := slices.MinFunc(in.Cursors, func(a, b Cursor) int { return cmp.Compare(a.Sequence, b.Sequence) })
 	if len(in.Parts) != int(l.cfg.Layout.Partitions) {

@@ -1,11 +1,9 @@
 package member
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -116,62 +114,34 @@ func (t *adopter) adopt(ctx context.Context, l copywire.SlotLife, epoch uint64, 
 	if err != nil {
 		return in, err
 	}
-	best, err := t.choose(t.m.control.View(), reports, stripe, t.m.reachable)
+	v := t.m.control.View()
+	best, err := t.choose(v, reports, stripe, t.m.reachable)
 	if err != nil {
+		return in, err
+	}
+	have := matching(reports, best)
+	covered := coverageOf(l.Life, reports, have, best)
+	if err := covered.awaitsOwner(v, reports, stripe, t.m.reachable); err != nil {
 		return in, err
 	}
 	if in.Parts, err = t.dump(ctx, l, reports, best); err != nil {
 		return in, err
 	}
-	have := map[string][]copywire.Label{}
 	at := make([]uint64, len(best))
 	for p, b := range best {
-		at[p] = b.position.Sequence
+		at[p], in.Parts[p].Cursor = b.position.Sequence, covered.upTo[p]
 	}
-	for name, f := range reports { // list every fenced node, even if it has no matching replica
-		have[name] = slices.DeleteFunc(slices.Clone(f.replicas), func(x copywire.Label) bool {
-			b := best[x.Partition].position
-			return x.Tenure != b.Tenure || x.Sequence != b.Sequence
-		})
-	}
+	in.Cursors = covered.cursors
 	t.awaitSessions(ctx, have)
 	if err := t.m.fanout.Adopt(l, epoch, have, at); err != nil {
 		return in, err
 	}
-	for p := range best {
-		in.Parts[p].Cursor = at[p]
+	// An owner that is resynced has no cursor. It would otherwise get one only after the engine's run is proved,
+	// and another failure before then would lose the slot's blocks.
+	if c, ok := covered.common(); ok {
+		t.m.fanout.AppendCursor(copywire.Cursor{SlotLife: l, Tenure: epoch, Sequence: c.Sequence, Digest: c.Digest})
 	}
-	// Replicas at the same applied position are equal (rule I2), so one node's cursor also holds for the
-	// other nodes' replicas at that position.
-	for name, equal := range have {
-		c := reports[name].cursor
-		if c.Life != l.Life {
-			continue
-		}
-		for _, x := range equal {
-			part := &in.Parts[x.Partition]
-			part.Cursor = max(part.Cursor, c.Sequence)
-		}
-		in.Cursors = append(in.Cursors, ingest.Cursor{Group: c.Group, Slot: c.Slot, Life: c.Life, Tenure: c.Tenure, Sequence: c.Sequence, Digest: c.Digest})
-	}
-	t.publishCursor(l, epoch, in)
 	return in, nil
-}
-
-// publishCursor sends the owners the cursor from which the slot continues. An owner that is resynced has
-// no cursor or an invalid one. It would otherwise get one only after the engine's run is proved, and
-// another restart before then would lose the slot's blocks.
-func (t *adopter) publishCursor(l copywire.SlotLife, epoch uint64, in ingest.Inheritance) {
-	if len(in.Cursors) == 0 {
-		return
-	}
-	low := slices.MinFunc(in.Cursors, func(a, b ingest.Cursor) int { return cmp.Compare(a.Sequence, b.Sequence) })
-	for _, p := range in.Parts {
-		if p.Cursor < low.Sequence {
-			return // the cursor does not cover this partition, so the slot will start over
-		}
-	}
-	t.m.fanout.AppendCursor(copywire.Cursor{SlotLife: l, Tenure: epoch, Sequence: low.Sequence, Digest: low.Digest})
 }
 
 // ownerReport is one node's response to the fence: its cursor and replicas for a slot.
@@ -257,55 +227,6 @@ func (m *Member) cancelWhenDead(ctx context.Context, name string, live func(name
 // moves in progress do not count, because they may hold outdated leftovers.
 func ownerIn(v *state.View, p indexer.PartitionID, stripe shard.StripeSet, name string) bool {
 	return v.Owned(uint32(p), name)&stripe != 0
-}
-
-// chosenReplica is the replica from which a partition continues.
-type chosenReplica struct {
-	node     string
-	position copywire.Label
-}
-
-// choose selects the replica with the highest applied position for each partition. It ignores whether the
-// owner is ready: a replica reports a position only if it is complete up to it, and no owner is ready
-// after a restart of the whole cluster.
-func (t *adopter) choose(v *state.View, reports map[string]ownerReport, stripe shard.StripeSet, reachable func(name string) bool) ([]chosenReplica, error) {
-	out := make([]chosenReplica, len(v.Owners))
-	uptime := time.Since(t.m.began)
-	for p := 0; uptime < absentWait && p < len(v.Owners); p++ {
-		if missing(v.Owners[p], stripe, reports, func(string) bool { return true }) {
-			return nil, fmt.Errorf("%w: partition %d", errAbsent, p)
-		}
-	}
-	names := slices.Sorted(maps.Keys(reports))
-	if i := slices.Index(names, t.m.cfg.Self.Name); i > 0 { // prefer this node on ties, because its dump needs no RPC
-		names = slices.Concat(names[i:i+1], names[:i], names[i+1:])
-	}
-	// A live owner that has not responded may only be slow.
-	expected := func(name string) bool { return uptime < lostWait || reachable(name) }
-	for _, name := range names {
-		for _, x := range reports[name].replicas {
-			if b := &out[x.Partition]; b.node == "" || x.Tenure > b.position.Tenure || x.Tenure == b.position.Tenure && x.Sequence > b.position.Sequence {
-				*b = chosenReplica{name, x}
-			}
-		}
-	}
-	for p := range out {
-		if out[p].node == "" && missing(v.Owners[p], stripe, reports, expected) {
-			return nil, fmt.Errorf("%w: partition %d", errAbsent, p)
-		}
-		if out[p].node == "" {
-			return nil, fmt.Errorf("no in-sync replica of partition %d is reachable", p)
-		}
-	}
-	return out, nil
-}
-
-// missing reports whether an owner of the stripe is expected to report and has not.
-func missing(owners []state.Owner, stripe shard.StripeSet, reports map[string]ownerReport, expected func(name string) bool) bool {
-	return slices.ContainsFunc(owners, func(o state.Owner) bool {
-		_, ok := reports[o.Name]
-		return !ok && o.Stripes()&stripe != 0 && expected(o.Name)
-	})
 }
 
 // dump fetches the blocks of the chosen replicas. It fails if one has changed since the fence.

@@ -96,6 +96,7 @@ func (w *sessionWorker) resync(ctx context.Context, m *copywire.Message) error {
 	if err := w.write(r, h, m.Frame); err != nil || !m.Last {
 		return err
 	}
+	sl.dropOlderCursor(h.Tenure)
 	r.sequence.Store(h.Sequence)
 	if w.o.cfg.broken.openFaulty {
 		r.state.Store(makeState(resynced, w.id, 0) | written)
@@ -124,7 +125,6 @@ func (w *sessionWorker) claimForResync(ctx context.Context, h indexer.Header) (b
 			return false, err
 		}
 	}
-	sl.dropOlderCursor(h.Tenure)
 	for !w.o.beginResync(r, w.id, h.Tenure) {
 		if err := w.o.sweeping.await(ctx); err != nil {
 			return false, err
@@ -214,7 +214,8 @@ func (o *Owner) noteCursor(c copywire.Cursor) bool {
 }
 
 // dropOlderCursor discards the slot's cursor if it predates epoch. A resync in a later epoch copies the best
-// reachable replica, which may be behind that cursor.
+// reachable replica, which may be behind that cursor. Call it only when the resync completes: until then the
+// other intact replicas need the cursor, and a resync that only frees a replica never completes.
 func (sl *slot) dropOlderCursor(epoch uint64) {
 	sl.mu.Lock()
 	defer sl.mu.Unlock()

@@ -418,3 +418,42 @@ func cursorAfterLapse(w *world) error {
 	}
 	return nil
 }
+
+// cursorDuringResync has a later ingest node resync one of two replicas. The old cursor stays valid for the other
+// replica until the resync completes.
+func cursorDuringResync(w *world) error {
+	a := w.start("a")
+	return wantCursorUntilResynced(w, func(s *stream, last bool) error {
+		var b indexer.FrameBuilder
+		b.Reset(s.header(6))
+		b.Clear(indexer.AllTiers)
+		a.send(copywire.AppendFill(nil, !last, last, b.Frame()))
+		return a.awaitAcks()
+	})
+}
+
+func cursorDuringLocalResync(w *world) error {
+	return wantCursorUntilResynced(w, func(s *stream, last bool) error {
+		if !last && w.owner.BeginLocal(s.SlotLife, s.epoch, 6) || last && w.owner.EndLocal(s.SlotLife, s.epoch, 6, s.seq) {
+			return nil
+		}
+		return errors.New("the local resync was refused")
+	})
+}
+
+func wantCursorUntilResynced(w *world, resyncPart func(s *stream, last bool) error) error {
+	s, err := keepTwo(w)
+	if err != nil {
+		return err
+	}
+	s.epoch = 6
+	err = resyncPart(s, false)
+	if l := w.owner.Labels(s.SlotLife); err != nil || len(l.Copies) != 1 || l.Cursor.Sequence != 9 {
+		return fmt.Errorf("during the resync: labels %+v, %v", l, err)
+	}
+	err = resyncPart(s, true)
+	if l := w.owner.Labels(s.SlotLife); err != nil || l.Cursor.Life != 0 {
+		return fmt.Errorf("after the resync: labels %+v, %v", l, err)
+	}
+	return nil
+}

@@ -37,11 +37,7 @@ func (o *Owner) local(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) 
 // the resync may proceed.
 func (o *Owner) BeginLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) bool {
 	r := o.local(l, epoch, p)
-	if r == nil {
-		return false
-	}
-	o.table.slot(l.Group, l.Slot).dropOlderCursor(epoch)
-	return o.beginResync(r, localCarrier, epoch)
+	return r != nil && o.beginResync(r, localCarrier, epoch)
 }
 
 // EndLocal opens a local replica at sequence, after the index has applied its whole resync. It reports false
@@ -55,6 +51,7 @@ func (o *Owner) EndLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionI
 	if phase(s) != resyncing || carrierOf(s) != localCarrier {
 		return false
 	}
+	o.table.slot(l.Group, l.Slot).dropOlderCursor(epoch)
 	r.epoch.Store(epoch)
 	r.sequence.Store(sequence)
 	if !r.state.CompareAndSwap(s, makeState(resynced, localCarrier, 0)|written) {
