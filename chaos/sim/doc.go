@@ -113,5 +113,6 @@
 // # Repeating a run
 //
 // Time is virtual, but the seed determines neither goroutine scheduling nor Raft's timeouts. A failing
-// seed therefore often fails again, but not always. The test shrinks a failing schedule and prints it.
+// seed may therefore fail again only once in hundreds of runs, so the command that the test prints repeats
+// it. The test also shrinks a failing schedule and prints it.
 package sim

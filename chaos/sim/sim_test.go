@@ -168,7 +168,7 @@ func explain(t *testing.T, seed uint64, cfg Config, steps []Step, r Report) stri
 	for _, s := range steps {
 		fmt.Fprintf(&text, "  %#v,\n", s)
 	}
-	return fmt.Sprintf("seed %d fails:\n  %s\nshortest schedule found, %+v:\n  %s\n%sagain: go test ./chaos/sim -run '^%s$' -sim.seed=%d -sim.steps=%d",
+	return fmt.Sprintf("seed %d fails:\n  %s\nshortest schedule found, %+v:\n  %s\n%sagain: go test ./chaos/sim -count=500 -failfast -run '^%s$' -sim.seed=%d -sim.steps=%d",
 		seed, strings.Join(r.Failures, "\n  "), cfg, strings.Join(r.Lines, "\n  "), text.String(), t.Name(), seed, *flagSteps)
 }
 
