@@ -51,6 +51,7 @@ http_get() {
 }
 
 say "the demo shows what happens"
+: >"$work/demo.out" # it is polled before the demo may have opened it
 # A job of a script ignores interrupts unless it is started with job control.
 set -m
 TMPDIR=$work "$bin" demo --listen 127.0.0.1:0 --period 500ms --speedup 40 >"$work/demo.out" 2>"$work/demo.log" &
