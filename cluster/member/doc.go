@@ -32,7 +32,7 @@
 // One of them may have a higher position or the only replica of a partition.
 //
 // RPCs about replicas block until step 4 is done (afterRestore), so that the node never wrongly reports
-// having none. An adoption immediately sends its cursor to the owners (publishCursor), so that all of
+// having none. An adoption immediately sends its cursor to the owners, so that all of
 // them have a cursor if there is another restart.
 //
 // # Sizes
