@@ -1,6 +1,7 @@
 package kvcluster_test
 
 import (
+	"cmp"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -8,8 +9,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -17,7 +20,7 @@ import (
 // term is a pattern of lower-case words, and what to write in their place.
 type term struct{ pattern, instead string }
 
-// retiredTerms have no legitimate use in comments, unexported names, test names or file names.
+// retiredTerms have no legitimate use in comments, messages, unexported names, test names or file names.
 var retiredTerms = []term{
 	{"life", "incarnation, or lifetime"},
 	{"tenures?", "assignment epoch"},
@@ -60,12 +63,12 @@ var ambiguousTerms = []term{
 var (
 	// verbatim matches the parts of a comment that quote something which cannot be renamed: quoted
 	// text, flags, mixed-case identifiers, and exported names that are retired words.
-	verbatim = regexp.MustCompile("`[^`]*`" + `|"[^"]*"|--[a-z-]+|\b\w*[a-z][A-Z]\w*|\b(Life|Tenure|Takeover|Founding|Stranger|Question|Patience|Bundle|Twin|Judge|Folder)s?\b`)
+	verbatim = regexp.MustCompile("`[^`]*`" + `|"[^"]*"|\B--?[a-z][a-z-]*|\b\w*[a-z][A-Z]\w*|\b(Life|Tenure|Takeover|Founding|Stranger|Question|Patience|Bundle|Twin|Judge|Folder)s?\b`)
 	wordEnd  = regexp.MustCompile(`([A-Z][a-z])|_`)
 	testName = regexp.MustCompile(`^(Test|Benchmark|Fuzz)`)
 )
 
-// phrase is a comment or a name, as lower-case words.
+// phrase is a comment, a message or a name, as lower-case words.
 type phrase struct {
 	at    token.Position
 	words string
@@ -73,7 +76,12 @@ type phrase struct {
 
 func nameWords(name string) string { return strings.ToLower(wordEnd.ReplaceAllString(name, " $1")) }
 
-// phrasesOf returns a Go file's name, its comments, and its unexported and test names.
+func proseWords(text string) string {
+	return strings.ToLower(verbatim.ReplaceAllString(strings.Join(strings.Fields(text), " "), "."))
+}
+
+// phrasesOf returns a Go file's name, its comments, its unexported and test names, and its messages.
+// A message is a string of several words outside tests. Single words are keys and values, which stay compatible.
 func phrasesOf(path string, source []byte) ([]phrase, error) {
 	set := token.NewFileSet()
 	file, err := parser.ParseFile(set, path, source, parser.ParseComments|parser.SkipObjectResolution)
@@ -82,11 +90,19 @@ func phrasesOf(path string, source []byte) ([]phrase, error) {
 	}
 	out := []phrase{{token.Position{Filename: path}, nameWords(filepath.Base(path))}}
 	for _, group := range file.Comments {
-		text := strings.Join(strings.Fields(group.Text()), " ")
-		out = append(out, phrase{set.Position(group.Pos()), strings.ToLower(verbatim.ReplaceAllString(text, "."))})
+		out = append(out, phrase{set.Position(group.Pos()), proseWords(group.Text())})
 	}
 	seen := map[string]bool{}
 	for n := range ast.Preorder(file) {
+		if literal, ok := n.(*ast.BasicLit); ok && literal.Kind == token.STRING && !strings.HasSuffix(path, "_test.go") {
+			text, err := strconv.Unquote(literal.Value)
+			if err != nil {
+				return nil, err
+			}
+			if text = cmp.Or(reflect.StructTag(text).Get("help"), text); strings.Contains(text, " ") {
+				out = append(out, phrase{set.Position(literal.Pos()), proseWords(text)})
+			}
+		}
 		if id, ok := n.(*ast.Ident); ok && !seen[id.Name] && (!id.IsExported() || testName.MatchString(id.Name)) {
 			seen[id.Name] = true
 			out = append(out, phrase{set.Position(id.Pos()), nameWords(id.Name)})
@@ -118,7 +134,7 @@ func (t term) uses(phrases []phrase) (out []string) {
 	return out
 }
 
-// Comments and names use the terms of ARCHITECTURE.md. Run with -v to list the ambiguous words.
+// Comments, messages and names use the terms of ARCHITECTURE.md. Run with -v to list the ambiguous words.
 func TestVocabulary(t *testing.T) {
 	var phrases []phrase
 	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
@@ -151,15 +167,18 @@ func TestVocabulary(t *testing.T) {
 
 func TestVocabularyFindsRetiredTerms(t *testing.T) {
 	for source, want := range map[string]bool{
-		"// The node stands\n// still.":          true,
-		"// Whoever reads it.":                   true,
-		"var oldTenure int":                      true,
-		"func f(life int) {}":                    true,
-		"func TestAfterATakeover_Twice() {}":     true,
-		"func TestJudgeAgrees() {}":              true,
-		"// Life is the incarnation.":            false,
-		"// NewLife sets `tenure` and \"life\".": false,
-		"var Tenure, lifetime = 1, \"life\"":     false,
+		"// The node stands\n// still.":               true,
+		"// Whoever reads it.":                        true,
+		"var oldTenure int":                           true,
+		"func f(life int) {}":                         true,
+		"func TestAfterATakeover_Twice() {}":          true,
+		"func TestJudgeAgrees() {}":                   true,
+		`var e = errors.New("older tenure")`:          true,
+		"type c struct{ A int `help:\"A folder.\"` }": true,
+		`var usage = "give files with -judge"`:        false,
+		"// Life is the incarnation.":                 false,
+		"// NewLife sets `tenure` and \"life\".":      false,
+		"var Tenure, lifetime = 1, \"life\"":          false,
 	} {
 		phrases, err := phrasesOf("a.go", []byte("package a\n"+source))
 		if err != nil {

@@ -43,7 +43,7 @@ func (n *Node) Renew(ctx context.Context, group, slot uint32, incarnation uint64
 		}
 		for _, r := range src.Ranks {
 			if r.Slot == slot && r.Life == incarnation {
-				n.log.Warn("a slot starts over: no complete copy of all it held is left", "instance", src.Instance, "rank", r.Rank, "slot", slot, "life", incarnation)
+				n.log.Warn("a slot starts over: no complete replica of its blocks is left", "instance", src.Instance, "rank", r.Rank, "slot", slot, "life", incarnation)
 				_, err := n.propose(ctx, state.Command{Assign: &state.Assign{Source: src.ID, Node: n.cfg.Name, Over: a.Tenure,
 					Lost: catalog.Retired{Group: group, Slot: slot, Life: incarnation}}})
 				return err

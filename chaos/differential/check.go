@@ -54,7 +54,7 @@ func (p *pipeline) scores(prompt []uint64) (map[int]model.Walk, error) {
 	for _, w := range out.Rows {
 		h, ok := holders[w.Slot]
 		if !ok {
-			return nil, fmt.Errorf("a row for slot %d, which nobody has", w.Slot)
+			return nil, fmt.Errorf("a row for slot %d, which no worker has", w.Slot)
 		}
 		if _, twice := got[h]; twice || w.Depth == 0 {
 			return nil, fmt.Errorf("row %+v (twice: %t)", w, twice)

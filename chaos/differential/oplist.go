@@ -67,7 +67,7 @@ func OpList(setup Setup, l *oplist.List, useModel bool) (oplist.Answers, error) 
 			s.Held[model.Device], s.Distinct, s.Faults, t.Held, t.Distinct)
 	}
 	if c := expected.Counts(); useModel && (c.Held[model.Device] != t.Held || c.Distinct != t.Distinct) {
-		return a, fmt.Errorf("at the end the judge has %d held, %d distinct, want %d, %d", c.Held[model.Device], c.Distinct, t.Held, t.Distinct)
+		return a, fmt.Errorf("at the end the model has %d held, %d distinct, want %d, %d", c.Held[model.Device], c.Distinct, t.Held, t.Distinct)
 	}
 	return a, nil
 }

@@ -264,6 +264,6 @@ func (m Abort) reads(s abortState, to abortStep) {
 			to("the query reads B", func(n *abortState) { n.query.phase, n.query.got = responded, n.b.value })
 		}
 	case responded:
-		to("the query is judged", func(n *abortState) { n.query = query{phase: checked} })
+		to("the query is checked", func(n *abortState) { n.query = query{phase: checked} })
 	}
 }

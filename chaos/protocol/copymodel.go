@@ -269,7 +269,7 @@ func (c Copy) dumpArrives(s copyState, to step) {
 // ackArrives handles B's confirmation of the resync. B must also catch up to be ready (step 4).
 func (c Copy) ackArrives(s copyState, to step) {
 	if s.ack.epoch != s.epoch || s.mode != dual {
-		to("ingest drops an ack of another tenure", func(n *copyState) { n.ack.some, n.ack.epoch, n.ack.boot = 0, 0, 0 })
+		to("ingest drops an ack of another assignment epoch", func(n *copyState) { n.ack.some, n.ack.epoch, n.ack.boot = 0, 0, 0 })
 		return
 	}
 	reached := s.ackB >= s.ackA || c.Rules.NoCatchUp
@@ -295,7 +295,7 @@ func (c Copy) source(s copyState, to step) {
 			n.toA, n.dump = rest, dump{1, m.epoch(), m.token(), n.a.value, n.a.cursor}
 		})
 	case m.epoch() < s.a.epoch && !c.Rules.NoTenure:
-		to("A refuses an earlier tenure (L3)", func(n *copyState) { n.toA = rest })
+		to("A refuses an earlier assignment epoch (L3)", func(n *copyState) { n.toA = rest })
 	default:
 		to("A applies", func(n *copyState) {
 			n.toA = rest
@@ -311,7 +311,7 @@ func (c Copy) target(s copyState, to step) {
 	m, rest := s.toB.receive()
 	switch {
 	case m.epoch() < s.b.epoch && !c.Rules.NoTenure:
-		to("B refuses an earlier tenure (L3)", func(n *copyState) { n.toB = rest })
+		to("B refuses an earlier assignment epoch (L3)", func(n *copyState) { n.toB = rest })
 	case m.kind() == kindResync:
 		to("B is filled and open, and acks (step 3)", func(n *copyState) {
 			n.toB, n.b = rest, owner{m.value(), m.cursor(), m.epoch(), 1, n.b.boot}
@@ -366,6 +366,6 @@ func (c Copy) reads(s copyState, to step) {
 			to("the query reads B", func(n *copyState) { n.query.phase, n.query.got = responded, n.b.value })
 		}
 	case responded:
-		to("the query is judged", func(n *copyState) { n.query = query{phase: checked} })
+		to("the query is checked", func(n *copyState) { n.query = query{phase: checked} })
 	}
 }

@@ -261,7 +261,7 @@ func (w *world) checkResponse(a response, latest *state.View, i int, from []sinc
 		anyRow = anyRow || got[1] > 0
 		for t, tier := range []string{"device", "host", "disk"} {
 			if got[t] < least[t] || got[t] > most[t] {
-				w.fail("%s answered after %v: prompt %d (partition %d), engine %s: %s score is %d blocks, justified are %d to %d by its states %d to %d (life %d, acknowledged in life %d; partial %t %v, map index %d)",
+				w.fail("%s answered after %v: prompt %d (partition %d), engine %s: %s score is %d blocks, justified are %d to %d by its states %d to %d (incarnation %d, acknowledged in incarnation %d; partial %t %v, map index %d)",
 					a.at, time.Since(began), i, a.partition, e.id, tier, got[t], least[t], most[t], from[k].state, e.last(), l.id, from[k].incarnation, a.Partial, a.Missing, a.view.Index)
 			}
 		}
@@ -313,4 +313,4 @@ func (s *processes) view() (latest *state.View) {
 	return latest
 }
 
-func (l incarnation) String() string { return fmt.Sprintf("slot %d of life %d", l.slot, l.id) }
+func (l incarnation) String() string { return fmt.Sprintf("slot %d of incarnation %d", l.slot, l.id) }

@@ -78,7 +78,7 @@ func (w *world) late(v *state.View, e *engine) string {
 			if n := w.named(o.Name); n.undisturbed() && !n.unreadable(v, l, uint32(p)) {
 				w.counts.Timely++
 				if !n.hasMarker(l, uint32(p), marker) {
-					return fmt.Sprintf("late: after %v %s lacks a batch of engine %s, which %s reads; neither stood still", time.Since(e.mark.sent), n.name, e.id, name)
+					return fmt.Sprintf("late: after %v %s lacks a batch of engine %s, which %s reads; neither was paused", time.Since(e.mark.sent), n.name, e.id, name)
 				}
 			}
 		}

@@ -55,7 +55,7 @@ func (w *world) liftMemoryLimit() {
 		w.enrol()
 		v := w.view()
 		if v == nil {
-			return "nobody has a view"
+			return "no node has a view"
 		}
 		if s := w.layoutProblem(v); s != "" {
 			return s

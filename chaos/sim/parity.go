@@ -76,7 +76,7 @@ func (w *world) enrol() {
 func (w *world) convergenceProblem() string {
 	v := w.view()
 	if v == nil {
-		return "nobody has a view"
+		return "no node has a view"
 	}
 	if n := w.commandsInFlight.Load(); n > 0 {
 		return fmt.Sprintf("%d commands are under way", n)
@@ -365,7 +365,7 @@ func (w *world) streams() string {
 	for _, n := range w.up() {
 		for _, e := range w.engines {
 			if r, s, err := n.member.Node().Ingest().RankStatus(e.id, 0); err == nil {
-				fmt.Fprintf(&b, "\n    %s reads %s: %v %q, life %d, slot %d, batch %d; %v; source %+v", n.name, e.id, r.State, r.LastError, r.Life, r.Slot, r.Sequence, r.Warnings, s.Counters)
+				fmt.Fprintf(&b, "\n    %s reads %s: %v %q, incarnation %d, slot %d, batch %d; %v; source %+v", n.name, e.id, r.State, r.LastError, r.Life, r.Slot, r.Sequence, r.Warnings, s.Counters)
 			}
 		}
 	}

@@ -184,7 +184,7 @@ func (w *world) pause(s *Step) {
 		return
 	}
 	d := []time.Duration{200 * time.Millisecond, 900 * time.Millisecond, 3500 * time.Millisecond}[s.B%3]
-	w.logf("%s stands still for %v", n.name, d)
+	w.logf("%s is paused for %v", n.name, d)
 	w.net.pause(n.name, time.Now().Add(d))
 	w.changed()
 	time.AfterFunc(d, w.changedLater)
@@ -206,7 +206,7 @@ func (w *world) depose(s *Step) {
 	if n == nil {
 		return
 	}
-	w.logf("%s is cut off from gossip and raft, and nobody else is", n.name)
+	w.logf("%s is cut off from gossip and raft, and no other node is", n.name)
 	w.net.isolate(n.name, planeRaft|planeGossip)
 	w.changed()
 }
@@ -384,7 +384,7 @@ func (w *world) restartBeforeRelease(e *engine, source uint64, successor string)
 	for range 20 {
 		w.tick(2 * time.Millisecond)
 		if n := w.named(successor); n != nil && n.member.Node().View().Assignments[source].Handover.Offered() {
-			w.logf("%s stands still for %v, and engine %s restarts", successor, pause, e.id)
+			w.logf("%s is paused for %v, and engine %s restarts", successor, pause, e.id)
 			w.net.pause(successor, time.Now().Add(pause))
 			w.changed()
 			time.AfterFunc(pause, w.changedLater)

@@ -84,7 +84,7 @@ func (l positions) follow(f indexer.Frame) string {
 	before, what := l[h], ""
 	switch {
 	case now.epoch < before.epoch:
-		what = "an earlier tenure"
+		what = "an earlier assignment epoch"
 	case now.resync || now.sequence > before.sequence:
 		l[h] = now
 		return ""
@@ -96,5 +96,5 @@ func (l positions) follow(f indexer.Frame) string {
 	default:
 		what = "the same batch"
 	}
-	return fmt.Sprintf("slot %d of life %d, partition %d: a frame of %s, %+v behind %+v", h.Slot, h.Life, h.Partition, what, now, before)
+	return fmt.Sprintf("slot %d of incarnation %d, partition %d: a frame of %s, %+v behind %+v", h.Slot, h.Life, h.Partition, what, now, before)
 }

@@ -61,7 +61,7 @@ type SlotLife struct {
 
 // String formats l for logs and errors.
 func (l SlotLife) String() string {
-	return fmt.Sprintf("slot %d of group %d, life %d", l.Slot, l.Group, l.Life)
+	return fmt.Sprintf("slot %d of group %d, incarnation %d", l.Slot, l.Group, l.Life)
 }
 
 // LifeOf returns the slot and incarnation that a frame belongs to.

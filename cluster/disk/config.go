@@ -21,15 +21,15 @@ var (
 	// ErrNoSpace means that the disk is full.
 	ErrNoSpace = errors.New("no space left for the data directory")
 	// ErrCorrupt means that a file in the directory is damaged or missing.
-	ErrCorrupt = errors.New("data folder damaged")
+	ErrCorrupt = errors.New("data directory damaged")
 	// ErrFormat means that a newer version of the program wrote the directory.
 	ErrFormat = errors.New("data directory of another version")
 	// ErrOtherNode means that the directory belongs to another node or cluster.
 	ErrOtherNode = errors.New("data directory of another node")
 	// ErrPath means that the path is not a directory and cannot be created as one.
-	ErrPath = errors.New("no data folder")
+	ErrPath = errors.New("no data directory")
 	// ErrClosed means that Close has been called.
-	ErrClosed = errors.New("data folder closed")
+	ErrClosed = errors.New("data directory closed")
 )
 
 // operatorError is an error whose text is written for an operator and needs no further context.

@@ -39,12 +39,12 @@ func (f *Fanout) Adopt(l copywire.SlotLife, epoch uint64, have map[string][]copy
 	t := f.table.Load()
 	s := t.slots[keyOf(l.Group, l.Slot)]
 	if s == nil || s.name != l || s.epoch != epoch || len(at) != t.partitions {
-		return fmt.Errorf("%w: %v under tenure %d is not this node's", ErrAdopt, l, epoch)
+		return fmt.Errorf("%w: %v under assignment epoch %d is not this node's", ErrAdopt, l, epoch)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.gone || s.retired || s.fresh {
-		return fmt.Errorf("%w: %v under tenure %d has begun or ended", ErrAdopt, l, epoch)
+		return fmt.Errorf("%w: %v under assignment epoch %d has begun or ended", ErrAdopt, l, epoch)
 	}
 	missing := newSet(t.partitions)
 	for p := range t.partitions {
@@ -74,7 +74,7 @@ func (f *Fanout) Adopt(l copywire.SlotLife, epoch uint64, have map[string][]copy
 		missing.andNot(carried)
 	}
 	if !missing.empty() {
-		return fmt.Errorf("%w: %v: nobody can be reached who has partition %d, one of %d", ErrAdopt, l, missing.list()[0], missing.count())
+		return fmt.Errorf("%w: %v: no owner of partition %d is reachable (%d such partitions)", ErrAdopt, l, missing.list()[0], missing.count())
 	}
 	for p := range t.partitions {
 		s.touched.add(p)

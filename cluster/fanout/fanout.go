@@ -324,7 +324,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 		if !missing.empty() && reachable && !now.Before(s.renewAt) {
 			s.renewAt = now.Add(f.cfg.RenewEvery)
 			f.count.renewals.Add(1)
-			f.log.Warn("content of a slot is nowhere any more: a new life begins", "slot", s.name, "partitions", missing.count())
+			f.log.Warn("no replica of a slot's blocks is left; starting a new incarnation", "slot", s.name, "partitions", missing.count())
 			f.cfg.Renew(s.name.Group, s.name.Slot, s.name.Life)
 		}
 		s.mu.Unlock()

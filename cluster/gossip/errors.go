@@ -11,7 +11,7 @@ var (
 	// ErrUnresolved means that an address is invalid or its host name does not resolve.
 	ErrUnresolved = errors.New("host name not resolved")
 	// ErrNobody means that no other node responds at the addresses.
-	ErrNobody = errors.New("nobody there")
+	ErrNobody = errors.New("no node responded")
 	// ErrNotGossip means that the listener at the address is not a kvcluster gossip port.
 	ErrNotGossip = errors.New("not a gossip port")
 	// ErrOtherLabel means that the peer has another cluster label.

@@ -28,7 +28,7 @@ func (g *Gossip) noteForeignNode(m Meta) {
 		return
 	}
 	_, cluster := g.table.own()
-	g.log.emit(slog.LevelWarn, "stranger "+m.ServerID, "another cluster uses this cluster's name; ignoring its nodes",
+	g.log.emit(slog.LevelWarn, "foreign "+m.ServerID, "another cluster uses this cluster's name; ignoring its nodes",
 		"label", g.cfg.Label, "its_node", m.Name, "its_http", m.HTTP, "its_cluster", m.ClusterID, "cluster", cluster)
 }
 

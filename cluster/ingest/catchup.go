@@ -23,7 +23,7 @@ func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
 		f.waitedFrom = cmp.Or(f.waitedFrom, now)
 	}
 	if st := sl.stream(); sl.phase == transfer.Unproved && now.Sub(f.waitedFrom) >= l.cfg.FillPatience && (st == nil || st.Phase == sequence.Idle) {
-		sl.clear(sequence.Failover, "its engine is gone, and nobody else knows what it has removed since")
+		sl.clear(sequence.Failover, "its engine is gone, and its evictions since then are unknown")
 	}
 	if sl.phase != transfer.Active || !sl.historyReplayed(now) {
 		sl.catchUpApplied = nil

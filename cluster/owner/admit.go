@@ -104,7 +104,7 @@ func (w *sessionWorker) admit(ctx context.Context, kind transfer.MessageKind, h 
 // meanwhile and may raise the epoch, so h is admitted again afterwards.
 func (w *sessionWorker) awaitTurn(ctx context.Context, h indexer.Header, carrier uint32) (*slot, error) {
 	if err := w.quiesce(ctx, h.Group, h.Slot); err != nil {
-		return nil, fmt.Errorf("tenure %d of slot %d of group %d: %w", h.Tenure, h.Slot, h.Group, err)
+		return nil, fmt.Errorf("assignment epoch %d of slot %d of group %d: %w", h.Tenure, h.Slot, h.Group, err)
 	}
 	sl, _ := w.o.admit(transfer.MessageSequel, h, carrier)
 	if sl != nil {

@@ -18,7 +18,7 @@ import (
 // admitted. The error wraps ErrTenure if a higher epoch is known, and ErrLife if the incarnation has ended.
 func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, epoch uint64) (copywire.Labels, error) {
 	fail := func(err error) (copywire.Labels, error) {
-		return copywire.Labels{}, fmt.Errorf("adopt %v under tenure %d: %w", l, epoch, err)
+		return copywire.Labels{}, fmt.Errorf("adopt %v under assignment epoch %d: %w", l, epoch, err)
 	}
 	sl, v := o.admit(transfer.MessageClaim, header(l, epoch, 0), noCarrier)
 	switch v {
@@ -132,7 +132,7 @@ func (o *Owner) retire(ctx context.Context, all []retirement) {
 			o.log.Error("slot not purged", "group", r.slot.Group, "slot", r.slot.Slot, "life", r.slot.Life, "error", failed)
 		}
 		if failed != nil {
-			failed = fmt.Errorf("retire slot %d of group %d, life %d: %w", r.slot.Slot, r.slot.Group, r.slot.Life, failed)
+			failed = fmt.Errorf("retire slot %d of group %d, incarnation %d: %w", r.slot.Slot, r.slot.Group, r.slot.Life, failed)
 		}
 		r.done(failed)
 	}

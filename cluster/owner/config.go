@@ -21,9 +21,9 @@ var (
 	// ErrNoDump means that the requested part of a dump does not exist.
 	ErrNoDump = errors.New("no such dump")
 	// ErrTenure means that a higher assignment epoch (Tenure) is known for the slot.
-	ErrTenure = errors.New("older tenure")
+	ErrTenure = errors.New("older assignment epoch")
 	// ErrLife means that the incarnation (Life) is retired or is not the slot's current one here.
-	ErrLife = errors.New("not the life of the slot")
+	ErrLife = errors.New("not the incarnation of the slot")
 	// ErrClosed means that Run has ended.
 	ErrClosed = errors.New("owner is closed")
 )

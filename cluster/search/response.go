@@ -137,7 +137,7 @@ func decodeResponse(b []byte, q *readRequest, a *readResponse, seen *bitSet) err
 	a.unreadable, a.scores.Rows, a.scores.Tiers = a.unreadable[:0], a.scores.Rows[:0], a.scores.Tiers[:0]
 	a.states, a.path, a.prefixes = a.states[:0], a.path[:0], a.prefixes[:0]
 	if uint8(head) != wireVersion || kind(head>>8) != q.kind || a.status == 0 || a.status >= numStatus || uint8(head>>24) > 1 {
-		return fmt.Errorf("%w: answer head %#x to a question of kind %d", errWire, head, q.kind)
+		return fmt.Errorf("%w: response header %#x for a request of kind %d", errWire, head, q.kind)
 	}
 	if a.status == statusOK {
 		a.except = shard.StripeSet(r.word())
@@ -175,7 +175,7 @@ func decodeResponse(b []byte, q *readRequest, a *readResponse, seen *bitSet) err
 		}
 	}
 	if r.bad || len(r.b) != 0 {
-		return fmt.Errorf("%w: answer of %d bytes to a question of kind %d", errWire, len(b), q.kind)
+		return fmt.Errorf("%w: response of %d bytes for a request of kind %d", errWire, len(b), q.kind)
 	}
 	return nil
 }

@@ -100,7 +100,7 @@ func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header) erro
 	if err := Read(file, head, func(s Slot) error {
 		at := copywire.SlotLife{Group: s.Group, Slot: s.Slot}
 		if seen[at] || s.Life == 0 {
-			return fmt.Errorf("%w: slot %d of group %d comes twice, or has no life", ErrDamaged, s.Slot, s.Group)
+			return fmt.Errorf("%w: slot %d of group %d comes twice, or has no incarnation", ErrDamaged, s.Slot, s.Group)
 		}
 		seen[at] = true
 		if err := ctx.Err(); err != nil {

@@ -133,7 +133,7 @@ func (s *State) Index() uint64 { return s.index }
 // checkBootstrapped returns an error until the cluster's bootstrap entry has been applied.
 func (s *State) checkBootstrapped() error {
 	if s.cluster.ClusterID == "" {
-		return fmt.Errorf("%w: the cluster has not been founded", ErrRefused)
+		return fmt.Errorf("%w: the cluster has not been bootstrapped", ErrRefused)
 	}
 	return nil
 }
@@ -164,7 +164,7 @@ func (s *State) introduce(m Member) error {
 	}
 	for _, o := range s.members {
 		if o.Name != m.Name && o.ServerID == m.ServerID {
-			return fmt.Errorf("%w: this data folder belongs to member %s, not to %s", ErrRefused, o.Name, m.Name)
+			return fmt.Errorf("%w: this data directory belongs to member %s, not to %s", ErrRefused, o.Name, m.Name)
 		}
 	}
 	if slices.Contains(s.removed, Removal{m.ServerID, m.Boot}) {
@@ -227,7 +227,7 @@ func (s *State) leave(name string, boots []uint64) error {
 		return err
 	}
 	if s.lastActive(name) {
-		return fmt.Errorf("%w: %s is the last member that stays; nobody could take over what it holds", ErrRefused, name)
+		return fmt.Errorf("%w: %s is the last member that stays; add a node that can take over its partitions first", ErrRefused, name)
 	}
 	m.Phase = Leaving
 	s.cancelOffersTo(name)

@@ -89,7 +89,7 @@ func refused(t *testing.T, r Result, sentinel error, part string) {
 
 func TestBootstrap(t *testing.T) {
 	s := New()
-	refused(t, s.Apply(1, Command{Leave: new(string)}), ErrRefused, "not been founded")
+	refused(t, s.Apply(1, Command{Leave: new(string)}), ErrRefused, "not been bootstrapped")
 	l := newLog()
 	refused(t, l.do(Command{Found: &Founding{ClusterID: "d", Partitions: 8, Replicas: 1}}), ErrRefused, "exists already")
 }
@@ -277,7 +277,7 @@ func TestNames(t *testing.T) {
 	r := l.do(Command{Introduce: &Member{Name: "a", ServerID: "another", Boot: 5}})
 	refused(t, r, ErrRefused, "belongs to another node")
 	r = l.do(Command{Introduce: &Member{Name: "z", ServerID: "id-a", Boot: 5}})
-	refused(t, r, ErrRefused, "data folder belongs to member a")
+	refused(t, r, ErrRefused, "data directory belongs to member a")
 }
 
 // The slot of an ended incarnation is reused only after every member has purged it.

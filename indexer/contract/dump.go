@@ -19,7 +19,7 @@ func dumpTests() []test {
 		withHarness("marks", dumpMarks),
 		withHarness("nothing", dumpNothing),
 		{"round trip", dumpRoundTrip},
-		{"round trip below a hole that nobody holds", dumpBelowHole},
+		{"round trip below a hole that no worker holds", dumpBelowHole},
 	}
 }
 

@@ -119,7 +119,7 @@ func explainEvictedTails(b *harness) {
 	b.purge(group, 1)
 	b.wantEvicted("purged", 1, append(head, old...), times("-", 40))
 	b.do(slot(1), func(o ops) { o.store(0, root(), head...); o.drop(0, 0, 1) })
-	b.wantEvicted("the next life", 1, append(head, old...), concat("e", times("H", 19), times("-", 20)))
+	b.wantEvicted("the next incarnation", 1, append(head, old...), concat("e", times("H", 19), times("-", 20)))
 	b.purge(group, 1)
 }
 

@@ -17,7 +17,7 @@ func lifecycleTests() []test {
 		withHarness("a slot used again inherits nothing", lifecycleReuse),
 		withHarness("statistics", lifecycleStats),
 		withHarness("explain", lifecycleExplain),
-		withHarness("explain what nobody holds any more", explainEvicted),
+		withHarness("explain what no worker holds any more", explainEvicted),
 		withHarness("memory follows what is held", lifecycleMemory),
 		{"close", lifecycleClose},
 	}
@@ -144,10 +144,10 @@ func lifecycleReuse(b *harness) {
 		}
 		b.purge(group, 1)
 		b.do(slot(1), func(o ops) { o.store(1, root(), path[0]) })
-		b.wantAt("second life", indexer.Query{Group: group, Partition: partition, Locals: path}, rows{1: 1, 2: 8}, nil)
-		b.want("second life, other branch", []uint64{1, 77}, rows{1: 1, 2: 1})
+		b.wantAt("second incarnation", indexer.Query{Group: group, Partition: partition, Locals: path}, rows{1: 1, 2: 8}, nil)
+		b.want("second incarnation, other branch", []uint64{1, 77}, rows{1: 1, 2: 1})
 		b.do(slot(1), func(o ops) { o.store(0, under(1, 0), path[1]) })
-		b.wantAt("second life goes on", indexer.Query{Group: group, Partition: partition, Locals: path}, rows{1: 2, 2: 8}, nil)
+		b.wantAt("second incarnation goes on", indexer.Query{Group: group, Partition: partition, Locals: path}, rows{1: 2, 2: 8}, nil)
 		b.purge(group, 1)
 	}
 }

@@ -19,7 +19,7 @@ func tierTests() []test {
 		withHarness("every pattern of host, disk, external", func(b *harness) { tierPatterns(b, host, disk, external) }),
 		withHarness("every pattern of device, disk, external", func(b *harness) { tierPatterns(b, device, disk, external) }),
 		withHarness("published example", tierExample),
-		withHarness("life of a block", tierLifecycle),
+		withHarness("lifetime of a block", tierLifecycle),
 		withHarness("demotion keeps the host copy", tierDemotion),
 		withHarness("stores into lower tiers", tierLowerStores),
 		withHarness("clear of one tier", tierClear),

@@ -122,7 +122,7 @@ func (s *suite) mooncakeJSON() {
 		{`"tenant_id":"default"`, 422, "missing field `block_size`"},
 		{`"block_size":0`, 400, "block_size must be above 0"},
 		{`"block_size":8`, 400, "existing=4, requested=8"},
-		{`"block_size":4,"tenant_id":"nobody"`, 404, "no indexer for model=deepseek tenant_id=nobody"},
+		{`"block_size":4,"tenant_id":"absent"`, 404, "no indexer for model=deepseek tenant_id=absent"},
 		{`"block_size":4,"lora_id":3`, 400, "lora_id"},
 		{`"block_size":4,"lora_id":3,"lora_name":""`, 400, "exclude each other"},
 		{`"block_size":"4"`, 422, "block_size"},

@@ -128,13 +128,13 @@ func testReplayRestart(t *testing.T, h Harness) {
 	s := openReplay(t, l, address, r)
 	for incarnation := 1; incarnation <= 2; incarnation++ {
 		p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: address})
-		publish(t, p, "", 0, fmt.Append(nil, "life ", incarnation))
+		publish(t, p, "", 0, fmt.Append(nil, "incarnation ", incarnation))
 		r.Await(t, "OnConnect", func(s Seen) bool { return s.Connects == incarnation })
 		r.Forget()
 		request(t, l, s, 0)
 		seen := r.Await(t, "the end of the replay", ended)
 		got, _ := replies(t, seen.Messages, false)
-		if want := []reply{{"", 0, fmt.Sprint("life ", incarnation)}}; !slices.Equal(got, want) {
+		if want := []reply{{"", 0, fmt.Sprint("incarnation ", incarnation)}}; !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
 		closePublisher(t, p)

@@ -155,13 +155,13 @@ func testPublisherRestart(t *testing.T, h Harness) {
 		for seq := range uint64(10) {
 			publish(t, p, fmt.Sprint("life", incarnation), seq, []byte("x"))
 		}
-		r.Await(t, "this life's batches", func(s Seen) bool { return len(s.Batches()) == 10*incarnation })
+		r.Await(t, "this incarnation's batches", func(s Seen) bool { return len(s.Batches()) == 10*incarnation })
 		closePublisher(t, p)
 		r.Await(t, "OnDisconnect", func(s Seen) bool { return s.Disconnects == incarnation })
 	}
 	seen := r.Seen()
 	if seen.Connects != 3 {
-		t.Errorf("%d connects in 3 lives", seen.Connects)
+		t.Errorf("%d connects in 3 incarnations", seen.Connects)
 	}
 	checkConnectionBoundaries(t, seen.Log, "life")
 }
@@ -214,16 +214,16 @@ func testConnectionBoundary(t *testing.T, h Harness) {
 	for seq := uint64(1); seq <= n; seq++ {
 		publish(t, p, "life1", seq, nil)
 	}
-	witness.Await(t, "the first life", func(s Seen) bool { return len(s.Batches()) == n+1 })
+	witness.Await(t, "the first incarnation", func(s Seen) bool { return len(s.Batches()) == n+1 })
 	closePublisher(t, p)
-	witness.Await(t, "the end of the first life", func(s Seen) bool { return s.Disconnects == 1 })
+	witness.Await(t, "the end of the first incarnation", func(s Seen) bool { return s.Disconnects == 1 })
 	p = publisher(t, net, transport.PublisherConfig{Endpoint: address})
 	// The blocked loop cannot report a reconnection, so wait for the witness's instead.
 	witness.AwaitStream(t, p, "")
 	close(release)
 
 	seq := uint64(0)
-	seen := r.awaitRetrying(t, "the second life", func() {
+	seen := r.awaitRetrying(t, "the second incarnation", func() {
 		for range 20 {
 			seq++
 			publish(t, p, "life2", seq, nil)
@@ -237,7 +237,7 @@ func testConnectionBoundary(t *testing.T, h Harness) {
 	}
 	checkConnectionBoundaries(t, seen.Log, "life")
 	if got := seen.Sequences()[:n+1]; !slices.Equal(got, numbers(0, n)) {
-		t.Errorf("the first life is not complete: %v", got)
+		t.Errorf("the first incarnation is not complete: %v", got)
 	}
 }
 

@@ -97,7 +97,7 @@ func runStalled(b *bencher) error {
 		return err
 	}
 	if span := b.stallSpan(); stalled < span/4 {
-		b.result.Invalid = fmt.Sprintf("the reader stood still for %v only, of %v", stalled, span)
+		b.result.Invalid = fmt.Sprintf("the reader stalled for %v only, of %v", stalled, span)
 	}
 	// Light work lets the lane reclaim memory, as it does when idle.
 	for i := range 10_000 {

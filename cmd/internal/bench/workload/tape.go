@@ -112,7 +112,7 @@ func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mo
 type tapeNetwork struct{ publishers []*tapePublisher }
 
 func (*tapeNetwork) NewLoop(string) (transport.Loop, error) {
-	return nil, fmt.Errorf("%w: nobody listens to a recording", bench.ErrCluster)
+	return nil, fmt.Errorf("%w: a recording has no subscribers", bench.ErrCluster)
 }
 
 func (n *tapeNetwork) NewPublisher(cfg transport.PublisherConfig) (transport.Publisher, error) {
