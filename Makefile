@@ -225,6 +225,17 @@ chaos-broken: setup ## prove that the chaos checks fail on builds with deliberat
 	@deploy/setup.sh chaos
 	@$(GO) run ./chaos/internal/broken $(DEFECTS)
 
+.PHONY: overload bench-scale-out overload-runner
+overload: overload-runner ## full nodes under a real-time fleet: rescue by join, restarts, marks and balance; OVERLOAD_ARGS selects rows
+	@bin/overload check -binary '$(BINARY)' $(OVERLOAD_ARGS)
+
+bench-scale-out: overload-runner ## the highest real-time load of 1 to 8 nodes with limited cards or CPU; SCALE_ARGS selects cases; charts in bench-out/
+	@bin/overload scale -binary '$(BINARY)' $(SCALE_ARGS)
+
+overload-runner: setup $(if $(filter $(BIN),$(BINARY)),build)
+	@deploy/setup.sh chaos
+	@$(GO) build -o bin/overload ./cmd/internal/bench/overload
+
 chaos-runner: setup
 	@deploy/setup.sh chaos
 	@$(GO) build -o bin/chaos ./chaos/run

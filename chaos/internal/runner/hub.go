@@ -6,24 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/internal/history"
 	"github.com/kvcluster/kvcluster/chaos/internal/netlab"
 	"github.com/kvcluster/kvcluster/chaos/rig"
 )
-
-// hubVariable holds the path of the spec in the environment of a hub process.
-const hubVariable = "CHAOS_HUB"
-
-// exitPrivileges is the exit code of a hub that cannot set up its network.
-const exitPrivileges = 3
 
 // spec is the work of one hub process: one cluster and its faults.
 type spec struct {
@@ -36,23 +27,7 @@ func (s spec) historyFile() string { return filepath.Join(s.Dir, s.Name+".histor
 
 // ServeHub runs a cluster and exits, if Run started this process for that. A program that
 // calls Run must call it first.
-func ServeHub() {
-	path := os.Getenv(hubVariable)
-	if path == "" {
-		return
-	}
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	err := serveHub(ctx, path)
-	stop()
-	if err == nil {
-		os.Exit(0)
-	}
-	fmt.Fprintln(os.Stderr, err)
-	if errors.Is(err, netlab.ErrPrivileges) {
-		os.Exit(exitPrivileges)
-	}
-	os.Exit(1)
-}
+func ServeHub() { rig.ServeHub(serveHub) }
 
 // serveHub injects faults until all are done or the cluster does not recover, and saves the history.
 func serveHub(ctx context.Context, path string) error {
@@ -104,25 +79,11 @@ func runHub(ctx context.Context, s spec) (*history.History, error) {
 	if err := errors.Join(err, os.Mkdir(s.Dir, 0o755), os.WriteFile(path, raw, 0o644)); err != nil {
 		return nil, err
 	}
-	var stderr strings.Builder
-	cmd := exec.CommandContext(ctx, "/proc/self/exe")
-	cmd.Args[0] = os.Args[0]
-	cmd.Env = append(os.Environ(), hubVariable+"="+path)
-	cmd.Stdout, cmd.Stderr = os.Stdout, &stderr
-	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGTERM) }, 10*time.Second
-	netlab.Isolate(cmd)
-	cmd.SysProcAttr.Setsid = true // Ctrl-C must not reach the nodes
-	if err := rig.StartChild(cmd); err != nil {
-		return nil, fmt.Errorf("%w: %w", netlab.ErrPrivileges, err)
+	switch err := rig.RunHub(ctx, path); {
+	case errors.Is(err, netlab.ErrPrivileges):
+		return nil, err
+	case err != nil:
+		return nil, fmt.Errorf("cluster %s (logs in %s): %w", s.Name, s.Dir, err)
 	}
-	_ = cmd.Wait() // it also fails after a clean exit on cancellation
-	switch message := strings.TrimSpace(stderr.String()); cmd.ProcessState.ExitCode() {
-	case 0:
-		return history.Load(s.historyFile())
-	case exitPrivileges:
-		_, cause, _ := strings.Cut(message, netlab.ErrPrivileges.Error())
-		return nil, fmt.Errorf("%w%s", netlab.ErrPrivileges, cause)
-	default:
-		return nil, fmt.Errorf("cluster %s (logs in %s): %v: %s", s.Name, s.Dir, cmd.ProcessState, message)
-	}
+	return history.Load(s.historyFile())
 }

@@ -3,8 +3,10 @@
 //
 // Each package whose name ends in "bench" implements the `kvcluster bench` command of that name;
 // indexbench also implements `bench oplist`, and routebench `bench routing` and `bench routers`.
+// Command overload is `make overload` and `make bench-scale-out`.
 // The other packages support them, and import only those listed below them:
 //
+//	limited     nodes with limited network cards or CPU under a paced fleet
 //	compare     interleaved runs of kvcluster beside another program
 //	harness     node processes: start, wait, query, and read their CPU and memory
 //	workload    recorded engine batches, and queries with their expected scores

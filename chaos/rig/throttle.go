@@ -1,0 +1,37 @@
+package rig
+
+import (
+	"context"
+	"syscall"
+	"time"
+)
+
+const (
+	// throttleBurst is the time for which a process can save up its share, like a cgroup's default period.
+	throttleBurst = 100 * time.Millisecond
+	// throttleSlice is the time whose share a stopped process earns before it continues.
+	throttleSlice = 10 * time.Millisecond
+	throttlePoll  = time.Millisecond
+)
+
+// Throttle holds the process to a positive share of one core until ctx or the process ends, and returns how
+// often it stopped the process. It charges CPU time, as a cgroup's quota does, so other work on the machine does not
+// reduce the share. Unlike a cgroup, it needs no privileges and leaves nothing behind.
+func (p *Process) Throttle(ctx context.Context, share float64) (stops int) {
+	earned := func(d time.Duration) time.Duration { return time.Duration(float64(d) * share) }
+	var credit time.Duration
+	used, err := p.CPU()
+	for at := time.Now(); err == nil && ctx.Err() == nil && p.Running(); {
+		if credit < 0 {
+			stops++
+			_ = p.Signal(syscall.SIGSTOP) // fails only if the process has exited
+			time.Sleep(time.Duration(float64(-credit)/share) + throttleSlice)
+			_ = p.Signal(syscall.SIGCONT)
+		}
+		time.Sleep(max(credit, throttlePoll))
+		before, now := used, time.Now()
+		used, err = p.CPU()
+		credit, at = min(credit+earned(now.Sub(at))-(used-before), earned(throttleBurst)), now
+	}
+	return stops
+}

@@ -1,0 +1,43 @@
+package limited
+
+import (
+	"testing"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+func TestOnlyAMarkExplainsAWrongScore(t *testing.T) {
+	lost := func(worker string) api.Scores {
+		return api.Scores{EventsLost: api.EventsLost{Ranks: 1, Instances: []string{worker}}}
+	}
+	for _, c := range []struct {
+		response api.Scores
+		order    int
+		want     Scores
+	}{
+		{api.Scores{}, 0, Scores{Exact: 1}},
+		{api.Scores{}, -1, Scores{WrongUnmarked: 1}},
+		{api.Scores{Stale: true}, 0, Scores{ExactMarked: 1}},
+		{api.Scores{Partial: true}, 1, Scores{WrongMarked: 1}},
+		{lost("7"), -1, Scores{WrongMarked: 1, Cleared: 1}},
+		{lost("7"), 1, Scores{WrongUnmarked: 1, Cleared: 1}},
+		{lost("8"), -1, Scores{WrongUnmarked: 1, Cleared: 1}},
+	} {
+		var got Scores
+		got.add("n1", "7", &c.response, c.order)
+		got.Example = ""
+		if got != c.want {
+			t.Errorf("%+v: got %+v", c, got)
+		}
+	}
+}
+
+func TestAReturningNodeIsAccusedOnlyAfterItWasSeenAlive(t *testing.T) {
+	o := observed{ready: true, aliveAt: map[string]bool{}}
+	for i, m := range []api.Member{{}, {Alive: true}, {Alive: true, Phase: "stuck"}} {
+		o.note("n1", m)
+		if o.accused != (i == 2) {
+			t.Errorf("after %+v: accused is %v", m, o.accused)
+		}
+	}
+}

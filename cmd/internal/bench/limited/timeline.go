@@ -1,0 +1,140 @@
+package limited
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+)
+
+// longStall is half of the default query deadline.
+const longStall = 50 * time.Millisecond
+
+// Scores counts probes by their result. A response is marked if it is partial or stale, or if its events_lost
+// explains a low score.
+type Scores struct {
+	Exact, ExactMarked, WrongMarked, WrongUnmarked, Failed int
+
+	Cleared int    // the most workers that a response reported as events_lost
+	Example string `json:",omitempty"` // of a probe that was not exact and unmarked
+}
+
+// Total returns the number of probes.
+func (s Scores) Total() int {
+	return s.Exact + s.ExactMarked + s.WrongMarked + s.WrongUnmarked + s.Failed
+}
+
+// Sample describes about one second. Its scores are those of the probes that ended in it.
+type Sample struct {
+	From, To float64 // seconds since the start
+	Event    string  `json:",omitempty"`
+	Scores
+	IntendedMbit     float64
+	Mbit, Operations float64            // published per second
+	Replays          pacedfleet.Replays // since the start
+	FleetCores       float64
+	Stall            time.Duration // the longest time that the fleet was late
+	Nodes            []NodeSample
+}
+
+// NodeSample describes one node during a Sample.
+type NodeSample struct {
+	MbitIn, MbitOut, Cores, PeakMiB float64
+	Streams                         int
+	Accused                         bool // it was running, and a node reported it as dead or stuck
+}
+
+// Clean reports whether there were probes, and all were exact and unmarked.
+func (s Sample) Clean() bool { return s.Exact > 0 && s.Exact == s.Total() }
+
+// Excused reports whether a stall of the machine explains the sample's marks. It must have lasted for at least
+// half the share of the sample that they take.
+func (s Sample) Excused() bool {
+	marked := s.ExactMarked + s.WrongMarked
+	return marked > 0 && s.Exact+marked == s.Total() && s.Stall >= longStall && float64(marked)/float64(s.Total()) <= 2*s.Stall.Seconds()
+}
+
+func heading(nodes int) string {
+	return fmt.Sprintf("   s load |%*s |%*s |%*s | exact marked wrong+marked WRONG failed | replayed MB, fleet CPU %%, stall ms",
+		4*nodes, "Mbit/s in", 4*nodes, "CPU %", 4*nodes, "streams")
+}
+
+// String returns a line of the printed timeline.
+func (s Sample) String() string {
+	var in, cpu, streams, notes string
+	for i, n := range s.Nodes {
+		in += fmt.Sprintf("%4.0f", n.MbitIn)
+		cpu += fmt.Sprintf("%4.0f", 100*n.Cores)
+		streams += fmt.Sprintf("%4d", n.Streams)
+		if n.Accused {
+			notes += fmt.Sprintf("n%d DECLARED DEAD; ", i+1)
+		}
+	}
+	if s.Cleared > 0 {
+		notes += fmt.Sprintf("%d cleared; ", s.Cleared)
+	}
+	return fmt.Sprintf("%4.0f %4.0f |%s |%s |%s | %3d %3d %3d %3d %3d | %4d %3.0f %3d  %s%.120s", s.To, s.Mbit, in, cpu, streams,
+		s.Exact, s.ExactMarked, s.WrongMarked, s.WrongUnmarked, s.Failed, s.Replays.Bytes/1e6, 100*s.FleetCores, s.Stall.Milliseconds(), notes, s.Example)
+}
+
+// Timeline is a series of consecutive samples.
+type Timeline []Sample
+
+// Last returns the latest sample.
+func (t Timeline) Last() Sample { return t[len(t)-1] }
+
+// Tail returns the last n samples, or all if there are fewer.
+func (t Timeline) Tail(n int) Timeline { return t[max(0, len(t)-n):] }
+
+// Seconds returns the duration.
+func (t Timeline) Seconds() float64 {
+	if len(t) == 0 {
+		return 0
+	}
+	return t.Last().To - t[0].From
+}
+
+// Mean returns the mean of a value over time.
+func (t Timeline) Mean(value func(Sample) float64) (mean float64) {
+	for _, s := range t {
+		mean += value(s) * (s.To - s.From) / t.Seconds()
+	}
+	return mean
+}
+
+// Busiest returns the node with the highest mean of a value, and that mean.
+func (t Timeline) Busiest(value func(NodeSample) float64) (node int, highest float64) {
+	for i := range t[0].Nodes {
+		if mean := t.Mean(func(s Sample) float64 { return value(s.Nodes[i]) }); mean > highest {
+			node, highest = i, mean
+		}
+	}
+	return node, highest
+}
+
+// Recovery finds the last sample that was neither clean nor excused. It returns the seconds until the next clean
+// one, or 0 if there is no such sample, and the number of clean samples since.
+func (t Timeline) Recovery() (seconds float64, clean int) {
+	firstClean := len(t)
+	for i, s := range slices.Backward(t) {
+		if s.Clean() {
+			firstClean, clean = i, clean+1
+		} else if !s.Excused() {
+			return t[:firstClean].Seconds(), clean
+		}
+	}
+	return 0, clean
+}
+
+// Pace returns the published load over the intended one. It is below 1 if the machine is too slow for the fleet.
+func (t Timeline) Pace() float64 {
+	return t.Mean(func(s Sample) float64 { return s.Mbit }) / t.Mean(func(s Sample) float64 { return s.IntendedMbit })
+}
+
+// StreamsMoved reports whether any node's number of streams changed.
+func (t Timeline) StreamsMoved() bool {
+	return slices.ContainsFunc(t, func(s Sample) bool {
+		return !slices.EqualFunc(s.Nodes, t[0].Nodes, func(a, b NodeSample) bool { return a.Streams == b.Streams })
+	})
+}

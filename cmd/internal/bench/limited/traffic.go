@@ -1,0 +1,211 @@
+package limited
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+const (
+	promptTokens = 13_600 // the mean
+	// A worker's cache holds cacheSeconds of the highest load so far, and at least minCacheTokens.
+	minCacheTokens = 131_072
+	cacheSeconds   = 10
+	// paceInterval separates two bursts of what has become due. Each burst wakes every node.
+	paceInterval = 10 * time.Millisecond
+)
+
+// Load is what the fleet and the clients send.
+type Load struct {
+	Mbit    float64 // of event payloads per second
+	Queries float64 // per second, spread over the ready nodes; each is a probe
+	// Bound is the age up to which a score counts as exact.
+	Bound time.Duration
+}
+
+// traffic is the fleet and the results of the probes. mu guards all fields.
+type traffic struct {
+	mu     sync.Mutex
+	fleet  *pacedfleet.Fleet
+	random *rand.Rand
+	load   Load
+	probes int
+	scores Scores        // since the last sample
+	stall  time.Duration // the longest delay of a burst since the last sample
+	// current says for each probed worker whether all probes of its latest request were exact.
+	current map[int]bool
+}
+
+func (c *Cluster) startTraffic() error {
+	fleet, err := pacedfleet.Open(c.ctx, pacedfleet.Config{
+		Workers: c.Workers, PageSize: c.PageSize, PromptBlocks: promptTokens / c.PageSize, Capacity: minCacheTokens / c.PageSize,
+		Batches: 1 + c.Decodes, Seed: c.Seed, Libzmq: &pacedfleet.Libzmq{Host: rig.Hub.IP(), Replay: c.Replay},
+	})
+	if err != nil {
+		return err
+	}
+	index := c.nodes[0].queries
+	var registrations errgroup.Group
+	registrations.SetLimit(16)
+	for i := range c.Workers {
+		r := fleet.Registration(i)
+		registrations.Go(func() error {
+			return c.await("a registration", func() error {
+				_, err := index.Register(c.ctx, r)
+				return err
+			})
+		})
+	}
+	if err := registrations.Wait(); err != nil {
+		return err
+	}
+	announced := 0
+	err = c.await("the workers to be credited", func() error {
+		for ; announced < c.Workers; announced++ {
+			if !fleet.Subscribed(announced) {
+				return fmt.Errorf("worker %s has no subscriber", pacedfleet.ID(announced))
+			}
+			fleet.Announce(announced)
+		}
+		scores, err := index.Query(c.ctx, client.Query{Model: pacedfleet.Model, Tokens: pacedfleet.SystemPrompt()})
+		if err == nil && (len(scores.Instances) < c.Workers || !scores.Complete()) {
+			return errors.New("the scores of the system prompt are incomplete")
+		}
+		return err
+	})
+	c.traffic = &traffic{fleet: fleet, random: rand.New(rand.NewPCG(c.Seed, 0)), current: map[int]bool{}}
+	go c.play()
+	return err
+}
+
+// RequestRate estimates the requests per second that cause a load.
+func (c Config) RequestRate(mbit float64) float64 {
+	const tokenBytes, hashBytes = 4, 9 // a hash is sent twice: stored and removed
+	return mbit * 1e6 / 8 / (promptTokens * (tokenBytes + 2*hashBytes/float64(c.PageSize)))
+}
+
+// SetLoad changes the load.
+func (c *Cluster) SetLoad(l Load) {
+	c.WithFleet(func(f *pacedfleet.Fleet) {
+		c.traffic.load = l
+		f.Capacity = max(f.Capacity, int(cacheSeconds*c.RequestRate(l.Mbit))*f.PromptBlocks/c.Workers)
+	})
+}
+
+// WithFleet pauses the fleet and calls use. Batches that use publishes come on top of the load.
+func (c *Cluster) WithFleet(use func(*pacedfleet.Fleet)) {
+	c.traffic.mu.Lock()
+	defer c.traffic.mu.Unlock()
+	use(c.traffic.fleet)
+}
+
+// TakeCurrent returns the share of the probed workers whose latest request always scored exactly since the last call.
+func (c *Cluster) TakeCurrent() float64 {
+	t := c.traffic
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	defer clear(t.current)
+	n := 0
+	for _, current := range t.current {
+		if current {
+			n++
+		}
+	}
+	return float64(n) / float64(max(1, len(t.current)))
+}
+
+// play is an open loop: a delay postpones batches and queries, but drops none.
+func (c *Cluster) play() {
+	t := c.traffic
+	var bytesDue, queriesDue float64
+	for last := time.Now(); c.ctx.Err() == nil; time.Sleep(time.Until(last.Add(paceInterval))) {
+		ready := c.ready()
+		t.mu.Lock()
+		elapsed := time.Since(last)
+		last, t.stall = last.Add(elapsed), max(t.stall, elapsed-paceInterval)
+		bytesDue += t.load.Mbit * 1e6 / 8 * elapsed.Seconds()
+		for bytesDue > 0 && time.Since(last) < time.Second {
+			before := t.fleet.Published().Bytes
+			t.fleet.Step()
+			bytesDue -= float64(t.fleet.Published().Bytes - before)
+		}
+		for queriesDue += t.load.Queries * elapsed.Seconds(); queriesDue >= 1 && len(ready) > 0; queriesDue-- {
+			// Three probes in four ask for the latest request of one worker after another.
+			worker, back := (t.probes-t.probes/4)%c.Workers, 0
+			if t.probes%4 == 3 {
+				back = 1 + t.random.IntN(1000)
+			}
+			t.probes++
+			if p, ok := t.fleet.Probe(worker, time.Now().Add(-t.load.Bound), back); ok {
+				go c.probe(ready[t.random.IntN(len(ready))], worker, p, back == 0)
+			}
+		}
+		t.mu.Unlock()
+	}
+}
+
+func (c *Cluster) probe(n *node, worker int, p pacedfleet.Probe, latest bool) {
+	id := pacedfleet.ID(worker)
+	q := client.Query{Model: pacedfleet.Model, Tokens: p.Tokens, Candidates: []api.ID{id}}
+	if c.PageSize > 2 { // hashes are shorter
+		q.Tokens, q.Hashes = nil, blockhash.AppendTokens(nil, p.Tokens, c.PageSize, blockhash.NamespaceSeed("", ""))
+	}
+	response, err := n.queries.Query(c.ctx, q)
+
+	t := c.traffic
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	exact := false
+	if err != nil {
+		t.scores.Failed++
+		t.scores.explain("%s: %v", n.name, err)
+	} else {
+		order := t.fleet.Compare(p, int(response.Instances[string(id)].GPU))
+		exact = order == 0
+		t.scores.add(n.name, string(id), response, order)
+	}
+	if before, probed := t.current[worker]; latest {
+		t.current[worker] = exact && (before || !probed)
+	}
+}
+
+// add counts a response. order is the result of pacedfleet.Fleet.Compare.
+func (s *Scores) add(node, worker string, r *api.Scores, order int) {
+	lost := r.EventsLost
+	s.Cleared = max(s.Cleared, lost.Ranks)
+	switch {
+	case !r.Complete():
+		if order == 0 {
+			s.ExactMarked++
+		} else {
+			s.WrongMarked++
+		}
+		s.explain("%s: %s", node, append(r.Missing, "stale")[0])
+	case order == 0:
+		s.Exact++
+	case order < 0 && (lost.Ranks > len(lost.Instances) || slices.Contains(lost.Instances, worker)):
+		s.WrongMarked++
+		s.explain("%s: events_lost", node)
+	default:
+		s.explain("%s: worker %s scores %d unmarked, too %s", node, worker, r.Instances[worker].GPU, map[int]string{-1: "low", 1: "high"}[order])
+		s.WrongUnmarked++
+	}
+}
+
+// explain keeps the first wrong unmarked score, or else the latest mark or error.
+func (s *Scores) explain(format string, args ...any) {
+	if s.WrongUnmarked == 0 {
+		s.Example = client.Printable(fmt.Sprintf(format, args...))
+	}
+}

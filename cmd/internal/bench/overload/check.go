@@ -1,0 +1,69 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+)
+
+// check runs the selected rows and fails if any finding does.
+func check(ctx context.Context, args []string) error {
+	o, spec, known := newOptions("check", "chaos-out", 3), defaultTrial, slices.Sorted(maps.Keys(rows))
+	rowList := o.String("rows", strings.Join(known, ","), "situations to run")
+	workerList := o.String("workers", "64,500", "sizes of the fleet")
+	repeat := o.Int("repeat", 1, "runs of each row and size")
+	o.Float64Var(&spec.Mbit, "mbit", spec.Mbit, "event load in Mbit/s, from which the limits follow")
+	o.Float64Var(&spec.CPU, "cpu", 0, "share of a core in the CPU rows; 0 = find the share that the load exceeds 1.3 times")
+	o.IntVar(&spec.Timeout, "timeout", spec.Timeout, "seconds to wait for each recovery")
+	o.IntVar(&spec.Hold, "hold", spec.Hold, "seconds of overload in the row stay")
+	o.BoolVar(&spec.Skew, "skew", false, "a tenth of the workers send half of the events in every row")
+	o.BoolVar(&spec.Quick, "quick", false, "stop once scores are steady, without waiting for moves to end or checking the balance")
+	_ = o.Parse(args) // exits on an error
+	names, rowsErr := choices("rows", *rowList, known)
+	sizes, sizesErr := numbers("workers", *workerList, 10, maxWorkers)
+	err := o.prepare(rowsErr, sizesErr, within("repeat", *repeat, 1, 100), within("mbit", spec.Mbit, 1, 10_000), within("cpu", spec.CPU, 0, 2),
+		within("timeout", spec.Timeout, 20, 3600), within("hold", spec.Hold, 20, 3600))
+	if err != nil {
+		return err
+	}
+	defer os.Remove(o.config.Binary)
+
+	var jobs []job
+	for n := range uint64(*repeat) {
+		for _, workers := range slices.Backward(sizes) {
+			for _, spec.Row = range names {
+				j := job{Config: o.config, Trial: new(spec)}
+				j.Workers, j.Seed = workers, j.Seed+n
+				j.Name = fmt.Sprintf("%s-%d-seed%d", spec.Row, workers, j.Seed)
+				jobs = append(jobs, j)
+			}
+		}
+	}
+	return summarize(o.runJobs(ctx, jobs))
+}
+
+// summarize prints one line per run.
+func summarize(results []result) error {
+	slices.SortFunc(results, func(a, b result) int { return strings.Compare(a.Name, b.Name) })
+	failed := 0
+	fmt.Println()
+	for _, r := range results {
+		line := "pass"
+		if checks := r.failures(); len(checks) > 0 {
+			line, failed = "FAIL "+strings.Join(checks, ", "), failed+1
+		}
+		for _, f := range r.Findings {
+			if f.Check == "recovery" || f.Check == "current" {
+				line += "; " + f.Text
+			}
+		}
+		fmt.Printf("%-28s %s\n", r.Name, line)
+	}
+	if failed > 0 {
+		return fmt.Errorf("%d of %d runs failed; see their timeline.txt and node logs", failed, len(results))
+	}
+	return nil
+}

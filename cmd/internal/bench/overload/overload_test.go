@@ -1,0 +1,84 @@
+package main
+
+import (
+	"bytes"
+	"encoding/xml"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+)
+
+func cleanTimeline() (t limited.Timeline) {
+	for i := range 80 {
+		t = append(t, limited.Sample{From: float64(i), To: float64(i + 1), Scores: limited.Scores{Exact: 40}, Mbit: 100, IntendedMbit: 100, Nodes: make([]limited.NodeSample, 2)})
+	}
+	return t
+}
+
+func TestEachCheckRejectsItsDefect(t *testing.T) {
+	const stall = 60 * time.Millisecond
+	for i, c := range []struct {
+		want   string
+		change func(limited.Timeline)
+	}{
+		{"", func(t limited.Timeline) { t[59].WrongMarked = 40 }},
+		{"", func(t limited.Timeline) { t[70].ExactMarked, t[70].Stall = 2, stall }},
+		{"recovery", func(t limited.Timeline) { t[70].ExactMarked, t[70].Stall = 20, stall }},
+		{"recovery", func(t limited.Timeline) { t[60].ExactMarked = 1 }},
+		{"recovery", func(t limited.Timeline) { t[79].Exact = 0 }},
+		{"marks", func(t limited.Timeline) { t[3].WrongUnmarked, t[3].Stall = 1, stall }},
+		{"cleared", func(t limited.Timeline) { t[3].Cleared = 1 }},
+		{"deaths", func(t limited.Timeline) { t[3].Nodes[1].Accused = true }},
+		{"replays", func(t limited.Timeline) { t[79].Replays.Bytes, t[79].Replays.MissedBytes = 20, 10 }},
+		{"memory", func(t limited.Timeline) { t[3].Nodes[1].PeakMiB = 800 }},
+		{"machine", func(t limited.Timeline) { t[3].IntendedMbit = 1000 }},
+	} {
+		r := result{Timeline: cleanTimeline()}
+		c.change(r.Timeline)
+		r.checkRecovery("join", r.Timeline)
+		r.checkTimeline(rows["join-nic"], 0, 1e6)
+		if got := strings.Join(r.failures(), ","); got != c.want {
+			t.Errorf("case %d should fail %q:%v", i, c.want, &r)
+		}
+	}
+}
+
+func TestBalanceFollowsEventsNotStreams(t *testing.T) {
+	weights := []int{3, 1, 1, 1}
+	if loads, even := eventLoads([]int{0, 0, 1, 1}, weights, 2); even {
+		t.Errorf("%v is even", loads)
+	}
+	if loads, even := eventLoads([]int{0, 1, 1, 1}, weights, 2); !even {
+		t.Errorf("%v is uneven", loads)
+	}
+}
+
+func TestSearchReportsOnlyALoadThatHeldForTheWindow(t *testing.T) {
+	for _, limit := range []float64{0, 30, 100, 777} {
+		got, err := highestLoad(100, 10, func(load float64, seconds int) (bool, error) {
+			return load <= limit || seconds < 10 && load <= 1.15*limit, nil
+		})
+		if (err != nil) != (limit == 0) || got > limit || got < limit/fineStep {
+			t.Errorf("limit %v: found %v, %v", limit, got, err)
+		}
+	}
+}
+
+func TestChartsAreWellFormed(t *testing.T) {
+	for _, chart := range [][]byte{timelineChart(`<"a">`, cleanTimeline()), scaleChart([][]capacity{{{Limit: "<", Nodes: 1, Mbit: 30}, {Nodes: 8, Mbit: 170}}})} {
+		if err := xml.Unmarshal(chart, new(struct{})); err != nil || bytes.Contains(chart, []byte("NaN")) {
+			t.Errorf("%v:\n%s", err, chart)
+		}
+	}
+}
+
+func TestInvalidFlagsAreNamed(t *testing.T) {
+	for _, line := range []string{"check -rows x", "check -workers 64,64", "check -mbit NaN", "scale -page-size 3", "scale -cpu 0"} {
+		args := strings.Fields(line)
+		if err := run(args); err == nil || !strings.Contains(err.Error(), args[1]) {
+			t.Errorf("%s: %v", line, err)
+		}
+	}
+}

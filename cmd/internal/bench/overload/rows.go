@@ -1,0 +1,120 @@
+package main
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+)
+
+const (
+	overloadFactor  = 1.3
+	overloadSeconds = 20
+	warmSeconds     = 5
+	// fullCard is the card, per Mbit/s of events, that events and their TCP headers exceed by overloadFactor.
+	fullCard = 1514.0 / 1448 / overloadFactor
+	// sharedCard is the card that each of four nodes uses to 60 %, with the traffic between them.
+	sharedCard = 0.52
+)
+
+// row is a situation to check.
+type row struct {
+	play         func(*trial) error
+	first, hosts int     // nodes at the start, and at the end
+	card         float64 // per Mbit/s of events; 0 = unlimited
+	replay       bool
+	mayClear     bool
+}
+
+var rows = map[string]row{
+	"join-nic":          {play: rescue((*trial).exceedCard), first: 1, hosts: 4, card: fullCard, replay: true},
+	"join-nic-noreplay": {play: rescue((*trial).exceedCard), first: 1, hosts: 4, card: fullCard},
+	"join-cpu":          {play: rescue((*trial).exceedCPU), first: 1, hosts: 4, replay: true},
+	"join-cpu-noreplay": {play: rescue((*trial).exceedCPU), first: 1, hosts: 4},
+	"restart":           {play: restart, first: 4, hosts: 4, card: sharedCard, replay: true, mayClear: true},
+	"stay":              {play: stay, first: 1, hosts: 1, card: fullCard, replay: true, mayClear: true},
+	"balance":           {play: rebalance, first: 4, hosts: 4},
+}
+
+// rescue overloads one node, and then lets three join.
+func rescue(overload func(t *trial, seconds int) error) func(*trial) error {
+	return func(t *trial) error {
+		if err := overload(t, overloadSeconds); err != nil {
+			return err
+		}
+		if err := errors.Join(t.Start(1), t.Start(2), t.Start(3)); err != nil {
+			return err
+		}
+		return t.recover("three nodes join", !t.Quick)
+	}
+}
+
+// restart starts the fleet with a prompt of every worker at once, kills a node and starts it again.
+// The node is the leader if the seed is even.
+func restart(t *trial) error {
+	t.WithFleet(func(f *pacedfleet.Fleet) {
+		for i := range f.Workers {
+			f.Prefill(i)
+		}
+	})
+	t.load(1, staleBound)
+	if err := t.recover("cold start", !t.Quick); err != nil {
+		return err
+	}
+	_, mbit := t.Timeline.Tail(steadySeconds).Busiest(cardUse)
+	t.result.add("load", true, "the busiest card carries %.0f %% of %.0f Mbit/s", 100*mbit/t.CardMbit, t.CardMbit)
+
+	victim := (t.Leader() + 2*int(t.Seed%2)) % t.Hosts
+	t.load(1, staleBoundAfterKill)
+	t.Kill(victim)
+	if err := t.recover("kill of "+nodeName(victim), false); err != nil {
+		return err
+	}
+	t.load(1, staleBound)
+	if err := t.Start(victim); err != nil {
+		return err
+	}
+	return t.recover("its return", !t.Quick)
+}
+
+// stay leaves one node overloaded.
+func stay(t *trial) error {
+	const onset = 10 // seconds in which a backlog builds up
+	if err := t.exceedCard(onset); err != nil {
+		return err
+	}
+	t.TakeCurrent()
+	err := t.Run(t.Hold - onset)
+	share := t.TakeCurrent()
+	t.result.add("current", share >= minCurrent, "%.0f %% of the workers stayed current", 100*share)
+	return err
+}
+
+// rebalance makes workers of one ingest node busy, which a balance by count does not notice.
+func rebalance(t *trial) error {
+	if err := t.skew(); err != nil {
+		return err
+	}
+	t.load(0.5, staleBound)
+	return t.recover("skewed load", true)
+}
+
+// skew has a tenth of the workers send half of the events. They are on as few nodes as possible.
+func (t *trial) skew() error {
+	streams, err := t.Streams()
+	workers := make([]int, t.Workers)
+	for i := range workers {
+		workers[i] = i
+	}
+	slices.SortStableFunc(workers, func(a, b int) int { return streams.Nodes[a] - streams.Nodes[b] })
+	busy := t.Workers / 10
+	for _, i := range workers[:busy] {
+		t.weights[i] = (t.Workers - 1) / busy // the other workers over busy, rounded up
+	}
+	t.WithFleet(func(f *pacedfleet.Fleet) { f.SetWeights(t.weights) })
+	return err
+}
+
+func cardUse(n limited.NodeSample) float64 { return max(n.MbitIn, n.MbitOut) }
+func cpuUse(n limited.NodeSample) float64  { return n.Cores }

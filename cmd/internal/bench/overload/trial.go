@@ -1,0 +1,124 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+)
+
+const (
+	probeRate = 40 // per second
+	// steadySeconds of exact and unmarked scores end a recovery. They exceed the timeout of a probe.
+	steadySeconds = 5
+	// quietSeconds without a move of a stream mean that the cluster is at rest. No phase is shorter.
+	quietSeconds = 10
+)
+
+// trialSpec selects a row. The flags of check describe the fields.
+type trialSpec struct {
+	Row           string
+	Mbit, CPU     float64
+	Timeout, Hold int
+	Skew, Quick   bool
+}
+
+var defaultTrial = trialSpec{Row: "join-nic", Mbit: 125, Timeout: 120, Hold: 40}
+
+// trial is one run of a row.
+type trial struct {
+	trialSpec
+	*limited.Cluster
+	result  *result
+	weights []int // each worker's part of the events
+}
+
+// errNoRecovery ends a trial whose findings already say so.
+var errNoRecovery = errors.New("no recovery")
+
+func (s trialSpec) run(ctx context.Context, cfg limited.Config, out io.Writer, r *result) error {
+	row := rows[s.Row]
+	cfg.Hosts, cfg.CardMbit, cfg.Replay = row.hosts, row.card*s.Mbit, row.replay
+	c, err := limited.Open(ctx, cfg, row.first, out)
+	if err != nil {
+		return err
+	}
+	t := &trial{s, c, r, slices.Repeat([]int{1}, cfg.Workers)}
+	if s.Skew {
+		if err := t.skew(); err != nil {
+			return err
+		}
+	}
+	err = row.play(t)
+	if errors.Is(err, errNoRecovery) {
+		err = nil
+	}
+	r.Timeline = c.Timeline
+	if len(r.Timeline) == 0 {
+		return err
+	}
+	var blocks int
+	c.WithFleet(func(f *pacedfleet.Fleet) { blocks = f.Held() })
+	losses, finishErr := c.Finish()
+	r.checkTimeline(row, losses, blocks)
+	return errors.Join(err, finishErr)
+}
+
+// load plays a part of the trial's load.
+func (t *trial) load(part float64, bound time.Duration) {
+	t.SetLoad(limited.Load{Mbit: part * t.Mbit, Queries: probeRate, Bound: bound})
+}
+
+// recover waits until the scores are steady after an event. With settle it also waits until all moves have ended
+// and the load is balanced. A relapse until then counts towards the time of the recovery.
+func (t *trial) recover(event string, settle bool) error {
+	from := t.Note("%s", event)
+	if err := t.Run(quietSeconds); err != nil {
+		return err
+	}
+	for {
+		phase := t.Timeline[from:]
+		_, clean := phase.Recovery()
+		steady, expired := clean >= steadySeconds, phase.Seconds() >= float64(t.Timeout)
+		state, balanced := "", true
+		if settle && (steady || expired) {
+			state, balanced = t.balance()
+		}
+		if steady && balanced || expired {
+			t.result.checkRecovery(event, phase)
+			if settle {
+				t.result.add("balance", balanced, "after %.0f s: %s", phase.Seconds(), state)
+			}
+			if !steady {
+				return errNoRecovery
+			}
+			return nil
+		}
+		if err := t.Run(2); err != nil {
+			return err
+		}
+	}
+}
+
+// balance describes the nodes' event loads, and reports whether they are even and at rest.
+func (t *trial) balance() (string, bool) {
+	if t.Timeline.Tail(quietSeconds).StreamsMoved() {
+		return "streams still move", false
+	}
+	if err := t.Settled(); err != nil {
+		return "replicas are not settled: " + err.Error(), false
+	}
+	streams, err := t.Streams()
+	if err != nil {
+		return err.Error(), false
+	}
+	loads, even := eventLoads(streams.Nodes, t.weights, t.Hosts)
+	return fmt.Sprintf("at rest, with event loads of %.2f times the share", loads), even
+}
+
+func nodeName(i int) string { return fmt.Sprint("n", i+1) }

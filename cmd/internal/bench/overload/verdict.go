@@ -1,0 +1,85 @@
+package main
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+)
+
+// The limits of the checks (docs/chaos.md).
+const (
+	staleBound          = 2 * time.Second
+	staleBoundAfterKill = 3250 * time.Millisecond // docs/guarantees.md
+	maxRecoverySeconds  = 60
+	minCurrent          = 0.5
+	maxImbalance        = 0.2
+	maxReplayFactor     = 2
+	minPace             = 0.95 // of the intended load
+
+	// A node may use baseMiB, which covers its two receive buffers, and blockBytes for each block of the fleet.
+	baseMiB, blockBytes = 640, 100
+)
+
+func (r *result) checkRecovery(event string, phase limited.Timeline) {
+	seconds, clean := phase.Recovery()
+	if clean < steadySeconds {
+		r.add("recovery", false, "%s: not exact and unmarked after %.0f s", event, phase.Seconds())
+		return
+	}
+	r.add("recovery", seconds <= maxRecoverySeconds, "%s: %.0f s", event, seconds)
+}
+
+// checkTimeline adds the findings that all rows have. losses is the clears that the nodes counted, and blocks what the fleet holds.
+func (r *result) checkTimeline(row row, losses, blocks int) {
+	var probes, wrong, failed, deaths, excused int
+	var peak float64
+	var stall time.Duration
+	for i, s := range r.Timeline {
+		probes, wrong, failed = probes+s.Total(), wrong+s.WrongUnmarked, failed+s.Failed
+		losses, stall = max(losses, s.Cleared), max(stall, s.Stall)
+		if s.Excused() {
+			excused++
+		}
+		for k, n := range s.Nodes {
+			peak = max(peak, n.PeakMiB)
+			if n.Accused && (i == 0 || !r.Timeline[i-1].Nodes[k].Accused) {
+				deaths++
+			}
+		}
+	}
+	r.add("marks", wrong == 0 && probes > failed, "%d of %d scores were wrong and unmarked; %d queries failed", wrong, probes-failed, failed)
+	r.add("cleared", losses == 0 || row.mayClear, "%d workers", losses)
+	r.add("deaths", deaths == 0, "a live node was declared dead %d times", deaths)
+	if x := r.Timeline.Last().Replays; row.replay {
+		r.add("replays", x.Bytes == 0 || x.Bytes < maxReplayFactor*x.MissedBytes, "%.1f MB in %d requests, for %.1f MB missed",
+			float64(x.Bytes)/1e6, x.Requests, float64(x.MissedBytes)/1e6)
+	}
+	r.add("memory", peak <= float64(baseMiB+blocks*blockBytes>>20), "at most %.0f MiB per node, for %.1f million blocks", peak, float64(blocks)/1e6)
+	r.add("machine", r.Timeline.Pace() >= minPace, "%.0f %% of the load was published, with %.2f cores for %.0f s; the longest stall took %d ms, and stalls excuse marks in %d s",
+		100*r.Timeline.Pace(), r.Timeline.Mean(allCores), r.Timeline.Seconds(), stall.Milliseconds(), excused)
+}
+
+func allCores(s limited.Sample) float64 {
+	cores := s.FleetCores
+	for _, n := range s.Nodes {
+		cores += n.Cores
+	}
+	return cores
+}
+
+// eventLoads returns each node's events over its share, given each worker's ingest node and weight.
+func eventLoads(ingestNodes, weights []int, nodes int) (loads []float64, even bool) {
+	loads = make([]float64, nodes)
+	total := 0
+	for worker, node := range ingestNodes {
+		total += weights[worker]
+		if node >= 0 {
+			loads[node] += float64(weights[worker] * nodes)
+		}
+	}
+	for i := range loads {
+		loads[i] /= float64(total)
+	}
+	return loads, !slices.Contains(ingestNodes, -1) && slices.Min(loads) >= 1-maxImbalance && slices.Max(loads) <= 1+maxImbalance
+}

@@ -1,0 +1,194 @@
+package pacedfleet
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	zmq4 "github.com/pebbe/zmq4"
+)
+
+// These are the defaults of vLLM 0.35, in batches.
+const (
+	publishHighWater = 100_000
+	replayBuffer     = 10_000
+	replayHighWater  = 2 * (replayBuffer + 1)
+)
+
+// Libzmq configures publishers with vLLM's sockets, high-water marks and replay buffer.
+type Libzmq struct {
+	Host   string // the IP address to bind
+	Replay bool   // gives every worker a replay endpoint
+}
+
+// Replays counts what the replay endpoints have served. The bytes omit the first batch of each
+// replay, which a node requests only to recognize the engine.
+type Replays struct {
+	Requests, Bytes int
+	// MissedBytes counts each replayed batch once, and not at all if a probe had shown it applied.
+	MissedBytes int
+}
+
+// Replays returns the totals since Open. It needs Config.Libzmq.
+func (f *Fleet) Replays() (sum Replays) {
+	for _, e := range f.engines.all {
+		e.mu.Lock()
+		sum = Replays{sum.Requests + e.served.Requests, sum.Bytes + e.served.Bytes, sum.MissedBytes + e.served.MissedBytes}
+		e.mu.Unlock()
+	}
+	return sum
+}
+
+// engines owns the libzmq sockets of a fleet. One goroutine serves all replays.
+type engines struct {
+	context *zmq4.Context
+	sockets []*zmq4.Socket
+	all     []*engineSockets
+	closed  atomic.Bool
+	serving sync.WaitGroup
+}
+
+// engineSockets are the sockets and the replay buffer of one worker.
+type engineSockets struct {
+	events                   *zmq4.Socket
+	endpoint, replayEndpoint string
+	subscribed               bool
+
+	mu      sync.Mutex
+	kept    []keptBatch
+	applied uint64 // a probe has shown the batches below this sequence number
+	served  Replays
+}
+
+type keptBatch struct {
+	batch
+	sequence uint64
+	replayed bool
+}
+
+func openEngines(c Libzmq, workers int) (_ *engines, err error) {
+	s, routers := &engines{}, map[*zmq4.Socket]*engineSockets{}
+	if s.context, err = zmq4.NewContext(); err != nil {
+		return nil, err
+	}
+	err = s.context.SetMaxSockets(2 * workers)
+	for err == nil && len(s.all) < workers {
+		e := &engineSockets{}
+		s.all = append(s.all, e)
+		e.events, e.endpoint, err = s.bind(zmq4.XPUB, c.Host, publishHighWater)
+		if err == nil && c.Replay {
+			var router *zmq4.Socket
+			router, e.replayEndpoint, err = s.bind(zmq4.ROUTER, c.Host, replayHighWater)
+			routers[router] = e
+		}
+	}
+	if err != nil {
+		s.close()
+		return nil, err
+	}
+	if c.Replay {
+		s.serving.Go(func() { s.serveReplays(routers) })
+	}
+	return s, nil
+}
+
+func (s *engines) bind(kind zmq4.Type, host string, highWater int) (*zmq4.Socket, string, error) {
+	socket, err := s.context.NewSocket(kind)
+	if err != nil {
+		return nil, "", err
+	}
+	s.sockets = append(s.sockets, socket)
+	if err := errors.Join(socket.SetLinger(0), socket.SetSndhwm(highWater), socket.Bind("tcp://"+host+":*")); err != nil {
+		return nil, "", err
+	}
+	endpoint, err := socket.GetLastEndpoint()
+	return socket, endpoint, err
+}
+
+func (s *engines) close() {
+	if s.closed.Swap(true) {
+		return
+	}
+	s.serving.Wait()
+	for _, socket := range s.sockets {
+		socket.Close()
+	}
+	_ = s.context.Term() // fails only for an invalid context
+}
+
+func (s *engines) serveReplays(routers map[*zmq4.Socket]*engineSockets) {
+	poller := zmq4.NewPoller()
+	for router := range routers {
+		poller.Add(router, zmq4.POLLIN)
+	}
+	var payload []byte
+	// A poll visits every socket, so the delay lets requests accumulate.
+	for ; !s.closed.Load(); time.Sleep(5 * time.Millisecond) {
+		ready, _ := poller.Poll(250 * time.Millisecond) // an interrupted poll is repeated
+		for _, r := range ready {
+			request, err := r.Socket.RecvMessageBytes(zmq4.DONTWAIT)
+			if err != nil || len(request) != 3 || len(request[2]) != 8 {
+				continue
+			}
+			for _, b := range routers[r.Socket].replay(binary.BigEndian.Uint64(request[2])) {
+				payload = b.appendPayload(payload[:0])
+				send(r.Socket, b.sequence, payload, request[0], nil)
+			}
+			send(r.Socket, math.MaxUint64, nil, request[0], nil)
+		}
+	}
+}
+
+// send sends a batch with an empty topic. These sockets drop what they cannot send, and report no error.
+func send(socket *zmq4.Socket, sequence uint64, payload []byte, envelope ...[]byte) {
+	for _, frame := range append(envelope, nil, binary.BigEndian.AppendUint64(nil, sequence)) {
+		_, _ = socket.SendBytes(frame, zmq4.SNDMORE)
+	}
+	_, _ = socket.SendBytes(payload, 0)
+}
+
+// replay counts a request and returns its batches.
+func (e *engineSockets) replay(from uint64) (out []keptBatch) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.served.Requests++
+	for i := range e.kept {
+		b := &e.kept[i]
+		if b.sequence < from {
+			continue
+		}
+		if len(out) > 0 {
+			e.served.Bytes += b.size()
+			if !b.replayed && b.sequence >= e.applied {
+				e.served.MissedBytes += b.size()
+			}
+			b.replayed = true
+		}
+		out = append(out, *b)
+	}
+	return out
+}
+
+func (e *engineSockets) publish(sequence uint64, b batch, payload []byte) {
+	if e.replayEndpoint != "" {
+		b.events = slices.Clone(b.events)
+		e.mu.Lock()
+		e.kept = append(e.kept[max(0, len(e.kept)+1-replayBuffer):], keptBatch{batch: b, sequence: sequence})
+		e.mu.Unlock()
+	}
+	send(e.events, sequence, payload)
+}
+
+func (e *engineSockets) hasSubscriber() bool {
+	for {
+		change, err := e.events.RecvBytes(zmq4.DONTWAIT)
+		if err != nil {
+			return e.subscribed
+		}
+		e.subscribed = len(change) > 0 && change[0] == 1
+	}
+}
