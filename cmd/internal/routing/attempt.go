@@ -1,68 +1,55 @@
 package routing
 
 import (
+	"cmp"
 	"errors"
-	"fmt"
+	"hash/maphash"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
 	"strconv"
-	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/health"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
 )
-
-// RankHeader selects the data-parallel rank in vLLM and SGLang.
-const RankHeader = "X-Data-Parallel-Rank"
 
 // Attempt is a request booked on one rank. It stays booked until End.
 type Attempt struct {
-	route      *Route
-	target     *target
-	booking    policy.Booking
-	began      time.Duration
-	predicted  int  // cached tokens; -1 without scores
-	trial      bool // it tests a rank that refused the last requests
-	status     int  // 0 until the engine responds
-	scanner    scanner
-	generating bool
-	ended      bool
-
-	outputTokens int // of a whole, successful response; otherwise 0
+	route     *Route
+	booking   *scheduler.Booking
+	target    *scheduler.Target
+	basis     string
+	predicted int // cached tokens; -1 without a prediction
+	status    int // 0 until the engine responds
+	scanner   scan.Scanner
+	outcome   *scheduler.Outcome // nil until it has ended
 }
 
 // URL returns the engine's base URL.
-func (a *Attempt) URL() *url.URL { return a.target.engine.url }
+func (a *Attempt) URL() *url.URL { return a.target.Engine.URL }
 
 // Address returns the engine's IP address and port. Request.Eligible must have been set.
-func (a *Attempt) Address() netip.AddrPort { return *a.target.engine.address.Load() }
+func (a *Attempt) Address() netip.AddrPort { return *a.target.Engine.Address() }
 
-// Rank returns the value of RankHeader, or "" if the engine needs none.
-func (a *Attempt) Rank() string { return a.target.rankHeader }
+// Rank returns the value of upstream.RankHeader, or "" if the engine needs none.
+func (a *Attempt) Rank() string { return a.target.RankHeader }
 
 // EngineFrozen reports whether the engine's last probe timed out. Any goroutine may call it.
-func (a *Attempt) EngineFrozen() bool { return a.target.engine.frozen.Load() }
+func (a *Attempt) EngineFrozen() bool { return a.target.Engine.Frozen.Load() }
 
 // interchangeable reports whether t accepts the request as it was prepared for a's engine.
-func (a *Attempt) interchangeable(t *target) bool {
-	return t.engine != a.target.engine && t.rankHeader == a.target.rankHeader
+func (a *Attempt) interchangeable(t *scheduler.Target) bool {
+	return t.Engine != a.target.Engine && t.RankHeader == a.target.RankHeader
 }
 
 // Fallbacks returns the addresses of up to n other engines, best first. They are not booked.
 func (a *Attempt) Fallbacks(n int) (addresses []netip.AddrPort) {
-	if n == 0 {
-		return nil
-	}
-	r := a.route
-	r.core.mu.Lock()
-	defer r.core.mu.Unlock()
-	for left := filter(r.targets, a.interchangeable); len(left) > 0 && len(addresses) < n; {
-		now := r.core.now()
-		list := r.shortlistLocked(left, now)
-		e := list.targets[r.core.ledger.Cheapest(now, r.prompt, list.candidates, 0)].engine
-		addresses = append(addresses, *e.address.Load())
-		left = filter(left, func(t *target) bool { return t.engine != e })
+	for _, e := range a.route.core.scheduler.Fallbacks(&a.route.request, n, a.interchangeable) {
+		addresses = append(addresses, *e.Address())
 	}
 	return addresses
 }
@@ -73,25 +60,15 @@ func (a *Attempt) ServedBy(address netip.AddrPort) *Attempt {
 	if address == a.Address() {
 		return a
 	}
-	targets := filter(a.route.targets, func(t *target) bool { return *t.engine.address.Load() == address })
+	targets := scheduler.Filter(a.route.request.Targets, func(t *scheduler.Target) bool { return *t.Engine.Address() == address })
 	if slices.ContainsFunc(targets, a.interchangeable) {
-		targets = filter(targets, a.interchangeable)
+		targets = scheduler.Filter(targets, a.interchangeable)
 	}
 	a.End(Bypassed, nil)
 	if len(targets) == 0 {
 		return nil
 	}
-	c := a.route.core
-	c.metrics.retries.Inc()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return a.route.bookLocked(targets)
-}
-
-// Refusal reports whether a status means that the engine did not admit the request, so that
-// another engine may be tried.
-func Refusal(status int) bool {
-	return status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable
+	return a.route.book(targets, false)
 }
 
 // Responded records the response's status and returns the headers that describe the decision.
@@ -104,9 +81,9 @@ func (a *Attempt) Responded(status int) http.Header {
 		return nil
 	}
 	headers := http.Header{
-		"X-Kvcluster-Worker": {url.PathEscape(a.target.worker)},
-		"X-Kvcluster-Rank":   {a.target.rankKey},
-		"X-Kvcluster-Basis":  {a.route.basis},
+		"X-Kvcluster-Worker": {url.PathEscape(a.target.Worker)},
+		"X-Kvcluster-Rank":   {a.target.RankKey},
+		"X-Kvcluster-Basis":  {a.basis},
 	}
 	if a.predicted >= 0 {
 		headers["X-Kvcluster-Predicted-Tokens"] = []string{strconv.Itoa(a.predicted)}
@@ -115,198 +92,124 @@ func (a *Attempt) Responded(status int) http.Header {
 }
 
 // Opening says how the response has begun, as far as Observe has seen it.
-func (a *Attempt) Opening() Opening { return a.scanner.opening() }
+func (a *Attempt) Opening() scan.Opening { return a.scanner.Opening }
 
 // Observe reads a chunk of the response before the client does.
 func (a *Attempt) Observe(chunk []byte) {
-	if a.ended {
+	if a.outcome != nil {
 		return
 	}
-	c, wantedID, events := a.route.core, a.scanner.wantID, a.scanner.events
-	a.scanner.write(chunk)
-	if wantedID && !a.scanner.wantID {
-		c.responses.put(a.scanner.id, a.target.targetKey)
+	r, c, wantedID, events := a.route, a.route.core, a.scanner.WantID, a.scanner.Events
+	a.scanner.Write(chunk)
+	if wantedID && !a.scanner.WantID {
+		c.responses.Put(maphash.String(c.seed, a.scanner.ID), a.target.Key)
 	}
-	if a.scanner.events > events {
-		a.progressed()
+	if a.scanner.Events == events {
+		return
 	}
-	if a.scanner.output && !a.generating {
-		a.generating, a.route.scores, a.route.targets = true, scores{}, nil // only a retry needs them
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.countPeersLocked()
-		c.ledger.FirstToken(c.now(), &a.booking)
-		a.recordFirstTokenLocked()
-		c.publishLocked(a.target)
-	}
-}
-
-// progressed records output. Another response, such as a model list, proves nothing about generation.
-func (a *Attempt) progressed() {
-	if a.route.generation {
-		now := a.route.core.now()
-		a.target.state.progress.set(now)
-		a.target.engine.answered.set(now)
+	c.scheduler.Progress(a.booking)
+	if events == 0 && r.stream {
+		r.scores, r.request.Credits, r.request.Targets = fleet.Scores{}, nil, nil // only a retry needs them
+		waited := c.scheduler.FirstToken(a.booking)
+		if r.request.Generation {
+			c.metrics.firstToken.Observe(waited.Seconds())
+		}
 	}
 }
 
-// Outcome says how an attempt ended.
-type Outcome int
+// Ending is what a front end saw of the end of an attempt.
+type Ending int
 
+// The endings.
 const (
-	// Completed means that the engine's response ended normally.
-	Completed Outcome = iota
-	// Canceled means that the client or the gateway left.
-	Canceled
-	// Unobserved means that the gateway does not report the response.
-	Unobserved
-	// Broken means that the engine timed out or dropped the connection.
-	Broken
-	// Unreachable means that no connection to the engine could be made.
-	Unreachable
-	// Bypassed means that the gateway used another engine.
-	Bypassed
+	Completed   Ending = iota // the engine's response ended normally
+	Canceled                  // the client or the gateway left
+	TimedOut                  // the gateway gave up waiting
+	Unobserved                // the gateway does not report the response
+	Withheld                  // the front end or the gateway did not send the request
+	Broken                    // the engine timed out or dropped the connection
+	Unreachable               // no connection to the engine could be made
+	Bypassed                  // the gateway used another engine
 )
+
+// End releases the booking and accounts for the attempt. Only the first call counts.
+func (a *Attempt) End(ending Ending, cause error) {
+	if a.outcome != nil {
+		return
+	}
+	r, c := a.route, a.route.core
+	a.outcome = a.classify(ending, cause)
+	served := a.outcome.Event == health.Served
+	if served && ending == Completed {
+		c.scheduler.Progress(a.booking)
+	}
+	c.metrics.attempted(a)
+	c.metrics.forgetUnlisted(c.fleet.Load(), a.target.Worker)
+	c.scheduler.End(a.booking, a.outcome)
+	switch _, seen := c.servedNames.Get(r.unlisted); {
+	case served && r.unlisted != 0 && !seen: // the engine may have loaded an adapter for this request
+		c.servedNames.Put(r.unlisted, struct{}{})
+		a.target.Engine.Relist()
+	case a.status == http.StatusNotFound && r.adapter && r.unlisted == 0: // or unloaded this one
+		a.target.Engine.Relist()
+	}
+}
 
 var errNoOutput = errors.New("the request was canceled before any output")
 
-// End releases the booking and updates the health of the rank. Only the first call counts.
-func (a *Attempt) End(outcome Outcome, cause error) {
-	if a.ended {
-		return
+// classify is the only place that interprets how an attempt ended.
+func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
+	r, status := &a.route.request, cmp.Or(a.scanner.Status, a.status)
+	o := &scheduler.Outcome{Label: "canceled", Cause: cause}
+	if status != 0 {
+		o.Label = strconv.Itoa(status)
 	}
-	a.ended = true
-	c := a.route.core
-	c.metrics.finished(a.target.worker, a.statusLabel(outcome), a.route.prompt.Tokens, a.predicted, &a.scanner)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	a.recordEndLocked(outcome)
-	computed := a.assessLocked(outcome, cause)
-	whole := outcome == Completed || a.scanner.finished // many clients leave at the last event
-	if computed && whole && a.route.generation {
-		a.outputTokens = a.scanner.outputTokens()
+	if status >= http.StatusBadRequest {
+		o.Cause = &engineapi.StatusError{Status: status}
 	}
-	a.releaseLocked(computed)
-}
-
-// finalStatus returns the response's status, or the error that its body reports.
-func (a *Attempt) finalStatus() int {
-	if a.status < http.StatusBadRequest && a.scanner.status != 0 {
-		return a.scanner.status
-	}
-	return a.status
-}
-
-// assessLocked updates the health of the rank, and reports whether the engine may have computed the prompt.
-func (a *Attempt) assessLocked(outcome Outcome, cause error) (computed bool) {
-	r, c, t, status := a.route, a.route.core, a.target, a.finalStatus()
-	if r.generation && status >= http.StatusBadRequest {
-		t.state.generationFailed = true
-	}
-	switch {
-	case outcome == Unreachable:
-		c.ejectLocked(t.engine, reasonUnreachable, cause)
-	case Refusal(status) || outcome == Bypassed:
-		t.state.ailing().refused(c.now(), a.trial)
-		c.warn("engine refused a request; sending it fewer", "engine", t.engine.url.String(), "status", status)
-	case serverError(status):
-		a.failedLocked(fmt.Errorf("HTTP %d", status))
-	case status >= http.StatusBadRequest:
-		a.rejectedLocked(status)
-	case outcome == Broken:
-		a.failedLocked(cause)
-	case outcome == Canceled && a.generating:
-		if c.now()-t.state.progress.get() < c.cfg.ProbeInterval { // many clients leave at the last event
-			c.servedLocked(t, r.generation)
-		}
-		return true
-	case outcome == Canceled:
-		// Most likely the client or the gateway gave up. Only a test can tell whether the rank is stuck.
-		if r.generation && (status == 0 || r.prompt.Streamed) {
-			if t.state.share.missed(); t.state.progress.get() <= a.began {
-				c.missedLocked(t, true, errNoOutput)
-			}
-		}
-		return true
-	default:
-		if status != 0 {
-			a.servedLocked()
-		}
-		return true
-	}
-	return false
-}
-
-func (a *Attempt) servedLocked() {
-	r, c := a.route, a.route.core
-	a.progressed()
-	c.servedLocked(a.target, r.generation)
-	if _, seen := c.servedNames.Get(r.unlisted); r.unlisted != 0 && !seen {
-		c.servedNames.Put(r.unlisted, struct{}{})
-		c.relistLocked(a.target.engine) // it may have loaded an adapter for this request
-	}
-}
-
-func (a *Attempt) failedLocked(cause error) {
-	c, t := a.route.core, a.target
-	c.warn("engine failed a request", "engine", t.engine.url.String(), "error", cause)
-	if t.state.share.rejected(c.now(), a.route.fingerprint) {
-		t.state.errors++
-	}
-	c.missedLocked(t, a.route.generation, cause)
-}
-
-// rejectedLocked never ejects a rank, because a 4xx status is usually the client's own error.
-func (a *Attempt) rejectedLocked(status int) {
-	r, c, t := a.route, a.route.core, a.target
-	switch {
-	case !r.generation && (status == http.StatusNotFound || status == http.StatusMethodNotAllowed):
+	switch progressed, lately := a.route.core.scheduler.Progressed(a.booking); {
+	case ending == Withheld:
+	case ending == Unreachable:
+		o.Event, o.Label, o.Counts.Errors = health.Unreachable, "error", 1
+	case ending == Bypassed:
+		o.Event, o.Label, o.Counts.Errors = health.Refused, "error", 1
+	case scan.Refusal(status):
+		o.Event, o.Counts.Errors = health.Refused, 1
+	case scan.ServerError(status):
+		o.Event, o.Counts.Errors = health.Failed, 1
+	case !r.Generation && (status == http.StatusNotFound || status == http.StatusMethodNotAllowed):
 	case status == http.StatusUnauthorized || status == http.StatusForbidden:
-		t.state.share.missed() // a client without a key must not drive conversations from their cache
-	default:
-		if t.state.share.rejected(c.now(), r.fingerprint) && t.state.share.streak == suspectAfter {
-			c.warn("engine keeps rejecting requests; sending it fewer unless the others reject as many", "engine", t.engine.url.String(), "status", status)
-		}
+		o.Event = health.Missed // a client without a key must not drive conversations from their cache
+	case status >= http.StatusBadRequest:
+		o.Event = health.Rejected
+	case ending == Broken:
+		o.Event, o.Label, o.Counts.Errors = health.Failed, "error", 1
+	case ending == Unobserved && status == 0:
+		o.Computed, o.Label = true, "unknown"
+	case ending != Canceled && ending != TimedOut, a.scanner.Events > 0 && lately: // many clients leave at the last event
+		o.Computed, o.Event = true, health.Served
+	case a.scanner.Events > 0 || !r.Generation || status != 0 && !r.Prompt.Streamed:
+		o.Computed = true
+	case progressed:
+		o.Computed, o.Event = true, health.Missed
+	default: // only a test can tell whether the rank is stuck
+		o.Computed, o.Event, o.Cause = true, health.Abandoned, errNoOutput
 	}
-	if status == http.StatusNotFound && r.adapter && r.unlisted == 0 {
-		c.relistLocked(t.engine) // it may have unloaded the adapter
+	if o.Computed && r.Generation && (status == http.StatusOK || ending == Unobserved) {
+		a.countTokens(o, ending == Completed || a.scanner.Finished)
 	}
+	return o
 }
 
-// releaseLocked ends the booking.
-func (a *Attempt) releaseLocked(computed bool) {
-	if c := a.route.core; computed {
-		c.countPeersLocked()
-		c.ledger.Complete(c.now(), a.booking, a.outputTokens)
-	} else {
-		c.ledger.Refund(a.booking)
+func (a *Attempt) countTokens(o *scheduler.Outcome, whole bool) {
+	s, prompt, states := &a.scanner, a.route.request.Prompt.Tokens, &a.target.Engine.StatesCached
+	if whole {
+		o.OutputTokens = s.OutputTokens()
 	}
-	a.countLocked(-1)
-}
-
-// countLocked adds the attempt to the requests in flight, or removes it.
-func (a *Attempt) countLocked(n int) {
-	r, t := a.route, a.target
-	t.engine.requests += n
-	t.state.traffic.InFlight += uint64(n)
-	r.core.traffic.InFlight += uint64(n)
-	if r.generation {
-		if t.state.generations += n; r.prompt.Streamed {
-			t.state.streams += n
-		}
+	o.Counts.PromptTokens, o.Counts.PredictedTokens = uint64(prompt), uint64(min(max(a.predicted, 0), prompt))
+	// Some engines omit a count of 0 from the usage. Ignoring those responses would ignore every miss.
+	if s.HasCached || states.Load() && s.Generated > 0 {
+		states.Store(true)
+		o.Counts.ReportedPromptTokens, o.Counts.ReportedTokens = uint64(prompt), uint64(min(s.Cached, prompt))
 	}
-	r.core.metrics.inFlight.Add(float64(n))
-	r.core.publishLocked(t)
-}
-
-func (a *Attempt) statusLabel(outcome Outcome) string {
-	switch {
-	case a.status != 0:
-		return strconv.Itoa(a.status)
-	case outcome == Canceled:
-		return "canceled"
-	case outcome == Unobserved:
-		return "unknown"
-	}
-	return "error"
 }

@@ -6,6 +6,10 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 )
 
 // Call is one HTTP request at a front end. Only a POST to an inference route is routed by cache:
@@ -20,8 +24,8 @@ type Call struct {
 
 	listed   bool // the path is exactly a client route
 	prefixed bool
-	keyless  bool   // the engine may serve it without its key
-	denied   *Error // see Denied
+	keyless  bool            // the engine may serve it without its key
+	denied   *apierror.Error // see Denied
 }
 
 // NewCall classifies a request by its method, its escaped path and query, and its headers. A
@@ -75,15 +79,15 @@ func (c *Call) HeaderBytes() int {
 }
 
 // Route routes the call. The front end sets Body, Eligible and ResponseHidden in req.
-func (c *Call) Route(ctx context.Context, req Request) (*Route, *Error) {
+func (c *Call) Route(ctx context.Context, req Request) (*Route, *apierror.Error) {
 	f := c.front
-	req.Body.complete()
+	req.Body.Complete()
 	data, held := req.Body.Bytes()
 	if !held {
-		return nil, ErrSlowBody
+		return nil, budget.ErrSlowBody
 	}
-	defer req.Body.discharge()
-	view, refusal := c.view(ctx, data)
+	defer req.Body.Discharge()
+	view, refusal := budget.View(ctx, f.core.bodies, data, c.contentType, c.encoding, c.modelInURL())
 	if refusal != nil {
 		return nil, refusal
 	}
@@ -111,7 +115,7 @@ func (c *Call) routingPath(ctx context.Context) string {
 	case c.method == http.MethodOptions:
 	case isStoredResponse(c.method, c.route):
 		return c.route
-	case c.method != http.MethodPost || !hasPrompt(c.route):
+	case c.method != http.MethodPost || !request.HasPrompt(c.route):
 	// If the gateway keeps the prefix, the request reaches an unknown route, which may need no key.
 	case !c.prefixed || f.cfg.GatewayAuth || f.checkKey(ctx, nil, c.authorization) == nil:
 		return c.route
@@ -120,13 +124,13 @@ func (c *Call) routingPath(ctx context.Context) string {
 }
 
 // Next books the next attempt. For a keyless route it first has that engine check the client's key.
-func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *Error) {
+func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *apierror.Error) {
 	for {
 		attempt := route.Next()
 		if !c.keyless {
 			return attempt, nil
 		}
-		refusal := c.front.checkKey(ctx, attempt.target.engine, c.authorization)
+		refusal := c.front.checkKey(ctx, attempt.target.Engine, c.authorization)
 		if refusal == nil {
 			return attempt, nil
 		}
@@ -138,16 +142,16 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *Error) {
 			attempt.Responded(refusal.Status)
 			return nil, refusal
 		}
-		attempt.End(Canceled, nil)
+		attempt.End(Withheld, nil)
 		if ctx.Err() != nil || !route.HasNext() {
-			return nil, unlessCanceled(ctx, refusal)
+			return nil, apierror.UnlessCanceled(ctx, refusal)
 		}
 	}
 }
 
 // Denied returns the error that must replace an engine's response, or nil. An unlisted GET is let
 // through without a valid key, because a gateway may answer it itself, as it does a health check.
-func (c *Call) Denied() *Error { return c.denied }
+func (c *Call) Denied() *apierror.Error { return c.denied }
 
 // Responded calls Attempt.Responded. It returns the headers that describe the decision only if
 // the status shows that an engine accepted the client.
@@ -158,4 +162,12 @@ func (c *Call) Responded(attempt *Attempt, status int) http.Header {
 		return nil
 	}
 	return headers
+}
+
+func (c *Call) modelInURL() string {
+	if name, ok := strings.CutPrefix(c.route, ModelsPath+"/"); ok {
+		return name
+	}
+	query, _ := url.ParseQuery(c.query) // the engine validates the query
+	return query.Get("model")
 }

@@ -1,16 +1,3 @@
-// Package routing assigns inference requests to engine ranks. It does not know how a request
-// arrives: the proxy and the Envoy endpoint picker are its front ends.
-//
-// A front end reads a request into a Body and calls Core.Route, which has the prompt
-// tokenized (tokenize.go) and scored by the index (route.go). Route.Next books an Attempt on
-// the rank that package policy chooses, and the front end reports its outcome (attempt.go).
-// The set of ranks follows the index's registrations (follow.go, fleet.go). Probes assess engines
-// (probe.go), outcomes assess ranks (rank.go, share.go), and both decide which ranks are
-// eligible (health.go, choose.go).
-//
-// A failure of the tokenizer or the index only removes the scores: the request is then routed
-// by its conversation, or by load. Replicas of a front end share the index and, through package
-// peers, their load. Each reports its traffic and health to the index (traffic.go, report.go).
 package routing
 
 import (
@@ -21,14 +8,20 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/tokenizer"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
@@ -61,8 +54,10 @@ func Defaults(index string) Config {
 }
 
 const (
-	dialTimeout = 2 * time.Second
-	listTimeout = 10 * time.Second
+	// MinBodyMemory is the least Config.BodyMemory.
+	MinBodyMemory = budget.MinMemory
+	dialTimeout   = 2 * time.Second
+	listTimeout   = 10 * time.Second
 	// engineIdleTimeout is below the 5 s keep-alive of vLLM and SGLang. A request sent
 	// while the engine closes the connection could not be retried safely.
 	engineIdleTimeout = 3 * time.Second
@@ -70,94 +65,87 @@ const (
 
 // Core routes requests to the engines of one routing group. It is safe for concurrent use.
 type Core struct {
-	cfg        Config
-	log        *slog.Logger
-	began      time.Time
-	index      *client.Client // for queries
-	registry   *client.Client // for the worker list, which needs a longer timeout
-	reports    *client.Client // for reports, which must not share a connection with queries
-	transport  *http.Transport
-	metrics    *metrics
-	peers      *peers.Set
-	bodies     budget
-	responses  responseOwners
-	tokenizers []*engine
-	fleet      atomic.Pointer[fleet] // nil until the worker list has been read
-	listing    listing
-	turn       atomic.Uint32 // rotates calls over the engines
-	warned     sync.Map      // message to the time.Time it was last logged
-	seed       maphash.Seed
+	cfg    Config
+	log    *slog.Logger
+	warned sync.Map // message to the time.Time it was last logged
+	seed   maphash.Seed
+	ctx    context.Context // ends when the core stops
+	cancel context.CancelFunc
 
-	relisted    chan struct{} // an engine's models changed
-	sweepWanted chan struct{}
-	ejected     chan struct{} // a rank was taken out of service
+	index     *client.Client // for queries
+	reports   *client.Client // for reports, which must not share a connection with queries
+	transport *http.Transport
+	newEngine func(*url.URL) *upstream.Engine
 
-	ctx     context.Context // ends when the core stops
-	running sync.WaitGroup  // a request may add to it only under mu, while ctx is live
+	bodies    *budget.Memory
+	fleet     atomic.Pointer[fleet.Fleet] // nil until the worker list has been read
+	watcher   watcher
+	tokenizer *tokenizer.Pool
+	scheduler *scheduler.Scheduler
+	peers     *peers.Set
+	metrics   *metrics
+	ejected   signal
 
-	mu          sync.Mutex // also guards every rankState and parts of every engine
-	ledger      policy.Ledger
-	ranks       map[targetKey]*rankState
-	traffic     traffic // of all ranks
-	shortlist   shortlist
-	nextSweep   chan struct{}                 // closed when the next sweep ends; nil = none is awaited
-	servedNames *recent.Map[uint64, struct{}] // hashes of unlisted names that an engine has served
+	responses   *recent.Shared[uint64, scheduler.Key] // the rank that stores a response, by the hash of its ID
+	lookups     chan struct{}                         // bounds the searches for the others
+	servedNames *recent.Shared[uint64, struct{}]      // hashes of unlisted names that an engine has served
 }
 
 // New returns a core. It does no I/O.
-func New(cfg Config, log *slog.Logger) (*Core, error) {
-	index, err := client.NewWithOptions(cfg.Index, client.Options{Timeout: cfg.IndexTimeout, Token: cfg.IndexToken, TLS: cfg.IndexTLS})
-	if err != nil {
-		return nil, err
+func New(cfg Config, log *slog.Logger) (_ *Core, err error) {
+	c := &Core{
+		cfg: cfg, log: log, seed: maphash.MakeSeed(), bodies: budget.New(cfg.BodyMemory), peers: peers.New(cfg.Group, log), ejected: make(signal, 1),
+		responses: recent.NewShared[uint64, scheduler.Key](maxResponseOwners), lookups: make(chan struct{}, maxLookups),
+		servedNames: recent.NewShared[uint64, struct{}](maxServedNames),
+		transport: &http.Transport{
+			DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, TLSHandshakeTimeout: dialTimeout,
+			MaxIdleConnsPerHost: 256, IdleConnTimeout: engineIdleTimeout, DisableCompression: true,
+		},
 	}
-	registry, err := client.NewWithOptions(cfg.Index, client.Options{Timeout: listTimeout, Token: cfg.IndexToken, TLS: cfg.IndexTLS})
-	if err != nil {
-		return nil, err
+	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1)}
+	c.watcher.nextSweep.Store(new(make(chan struct{})))
+	for to, timeout := range map[**client.Client]time.Duration{&c.index: cfg.IndexTimeout, &c.watcher.registry: listTimeout, &c.reports: reportTimeout} {
+		*to, err = client.NewWithOptions(cfg.Index, client.Options{Timeout: timeout, Token: cfg.IndexToken, TLS: cfg.IndexTLS})
+		if err != nil {
+			return nil, err
+		}
 	}
-	reports, err := client.NewWithOptions(cfg.Index, client.Options{Timeout: reportTimeout, Token: cfg.IndexToken, TLS: cfg.IndexTLS})
-	if err != nil {
-		return nil, err
-	}
-	c := &Core{cfg: cfg, log: log, began: time.Now(), index: index, registry: registry, reports: reports, transport: &http.Transport{
-		DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, TLSHandshakeTimeout: dialTimeout,
-		MaxIdleConnsPerHost: 256, IdleConnTimeout: engineIdleTimeout, DisableCompression: true,
-	}}
-	c.relisted, c.sweepWanted, c.seed = make(chan struct{}, 1), make(chan struct{}, 1), maphash.MakeSeed()
-	c.ranks, c.servedNames = map[targetKey]*rankState{}, recent.New[uint64, struct{}](maxServedNames)
-	c.ejected = make(chan struct{}, 1)
-	c.peers = peers.New(cfg.Group, log)
-	c.bodies.limit, c.responses, c.metrics = cfg.BodyMemory, newResponseOwners(), newMetrics(c)
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	engines := &upstream.Config{Transport: c.transport, Authorization: c.EngineAuthorization(), ProbeTimeout: cfg.ProbeTimeout, Warn: c.warn, Relisted: c.watcher.modelsChanged}
+	c.newEngine = func(u *url.URL) *upstream.Engine { return upstream.New(c.ctx, u, engines) }
+	var dedicated []*upstream.Engine
 	for _, u := range cfg.Tokenizers {
-		e := newEngine(u)
-		e.tokenizerOnly = true
-		c.tokenizers = append(c.tokenizers, e)
+		dedicated = append(dedicated, c.newEngine(u))
 	}
+	c.tokenizer, c.metrics = tokenizer.New(dedicated, cfg.TokenizeTimeout), newMetrics(c)
+	c.scheduler = scheduler.New(scheduler.Config{
+		ProbeInterval: cfg.ProbeInterval, ProbeTimeout: cfg.ProbeTimeout, Peers: c.peers, Log: log, Warn: c.warn, Returned: c.watcher.recheck,
+		Ejected: func(reason string) {
+			c.metrics.ejections.WithLabelValues(reason).Inc()
+			c.ejected.send()
+		},
+	})
 	return c, nil
 }
 
 // Start follows the worker list and the peers, and probes the engines until stop is called.
 func (c *Core) Start() (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.ctx = ctx
-	for _, e := range c.tokenizers {
-		c.watchLocked(e, 0)
+	var running sync.WaitGroup
+	for _, loop := range []func(context.Context){c.watcher.followWorkers, c.watcher.followModels, c.watcher.sweep, c.scheduler.Supervise} {
+		running.Go(func() { loop(c.ctx) })
 	}
-	for _, loop := range []func(context.Context){c.follow, c.followModels, c.supervise, c.sweep} {
-		c.running.Go(func() { loop(ctx) })
-	}
-	c.running.Go(func() { c.peers.Follow(ctx, c.cfg.Peers) })
+	running.Go(func() { c.peers.Follow(c.ctx, c.cfg.Peers) })
 	return func() {
-		c.mu.Lock()
-		cancel()
-		c.mu.Unlock()
-		c.running.Wait()
+		c.cancel()
+		running.Wait()
 		c.transport.CloseIdleConnections()
 		c.index.Close()
-		c.registry.Close()
+		c.watcher.registry.Close()
 	}
 }
+
+// NewBody returns an empty body of a declared length, which is negative if unknown.
+func (c *Core) NewBody(length int64) (*budget.Body, *apierror.Error) { return c.bodies.NewBody(length) }
 
 // Transport returns the connection pool to the engines.
 func (c *Core) Transport() http.RoundTripper { return c.transport }
@@ -168,20 +156,36 @@ func (c *Core) EngineAuthorization() string { return engineapi.Bearer(c.cfg.Engi
 // Started reports whether the worker list has been read.
 func (c *Core) Started() bool { return c.fleet.Load() != nil }
 
-func (c *Core) api(e *engine, authorization string) engineapi.Engine {
-	return engineapi.Engine{URL: e.url, Authorization: authorization, Transport: c.transport}
-}
-
-// publishLocked tells the peers that the load of t has changed.
-func (c *Core) publishLocked(t *target) { c.peers.Publish(t.peerKey(), t.state.load.Work()) }
-
-// now is the monotonic time of health and policy.
-func (c *Core) now() time.Duration { return time.Since(c.began) }
-
 // warn logs each message at most every ten seconds, since most can occur on every request.
 func (c *Core) warn(message string, args ...any) {
 	if last, ok := c.warned.Load(message); !ok || time.Since(last.(time.Time)) > 10*time.Second {
 		c.warned.Store(message, time.Now())
 		c.log.Warn(message, args...)
 	}
+}
+
+// Ready returns nil if a worker can receive requests.
+func (c *Core) Ready() *apierror.Error {
+	f, err := c.routable()
+	if err == nil && !slices.ContainsFunc(f.All, func(t *scheduler.Target) bool { return !t.Draining }) {
+		return ErrNoEngine
+	}
+	if err == nil && c.cfg.Static != nil && !slices.ContainsFunc(f.All, func(t *scheduler.Target) bool { return !t.Draining && !t.Engine.Down.Load() }) {
+		return errEnginesDown
+	}
+	return err
+}
+
+func (c *Core) routable() (*fleet.Fleet, *apierror.Error) {
+	f := c.fleet.Load()
+	switch {
+	case c.cfg.Static != nil && (f == nil || len(f.All) == 0):
+		return nil, errEnginesDown
+	case f == nil:
+		return nil, apierror.New(http.StatusServiceUnavailable, "no_workers", "the worker list has not been read yet; check --server")
+	case len(f.All) == 0:
+		return nil, apierror.New(http.StatusServiceUnavailable, "no_workers",
+			"no worker of routing group %q has a serving URL; add one with: kvcluster register http://ENGINE:PORT", c.cfg.Group)
+	}
+	return f, nil
 }

@@ -3,11 +3,16 @@ package routing
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"net/http"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/semaphore"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
 )
 
 const (
@@ -18,7 +23,7 @@ const (
 )
 
 // ErrHeaderMemory means that the memory for large headers is exhausted.
-var ErrHeaderMemory = Errorf(http.StatusServiceUnavailable, "headers_overloaded",
+var ErrHeaderMemory = apierror.New(http.StatusServiceUnavailable, "headers_overloaded",
 	"too many requests have headers above %d KiB; retry later, or raise --body-memory", FreeHeaders>>10)
 
 // FrontConfig configures a Front.
@@ -43,8 +48,8 @@ type Front struct {
 	core     *Core
 	cfg      FrontConfig
 	extra    routeList
-	keys     *keyCache
-	headers  *semaphore.Weighted // bytes beyond FreeHeaders per request
+	keys     *recent.Shared[[sha256.Size]byte, time.Time] // when an engine accepted a key, by a digest of both
+	headers  *semaphore.Weighted                          // bytes beyond FreeHeaders per request
 	refusals *prometheus.CounterVec
 }
 
@@ -54,7 +59,7 @@ func NewFront(core *Core, cfg FrontConfig) (*Front, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := &Front{core: core, cfg: cfg, extra: extra, keys: newKeyCache(), headers: semaphore.NewWeighted(int64(core.cfg.BodyMemory / 4))}
+	f := &Front{core: core, cfg: cfg, extra: extra, keys: recent.NewShared[[sha256.Size]byte, time.Time](maxKeys), headers: semaphore.NewWeighted(int64(core.cfg.BodyMemory / 4))}
 	f.refusals = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "kvcluster_proxy_refusals_total", Help: "Requests that ended with an error of the proxy or picker instead of an engine's response.",
 	}, []string{"reason"})
@@ -62,9 +67,9 @@ func NewFront(core *Core, cfg FrontConfig) (*Front, error) {
 }
 
 // Refused counts a request that ends with e, and logs each reason at a bounded rate.
-func (f *Front) Refused(e *Error, logArgs ...any) {
+func (f *Front) Refused(e *apierror.Error, logArgs ...any) {
 	reason := cmp.Or(e.Code, "unauthorized")
-	if reason == errCanceled.Code {
+	if reason == apierror.Canceled.Code {
 		return
 	}
 	f.refusals.WithLabelValues(reason).Inc()
@@ -72,7 +77,7 @@ func (f *Front) Refused(e *Error, logArgs ...any) {
 }
 
 // HoldHeaders reserves memory for a request's headers of size bytes, without waiting.
-func (f *Front) HoldHeaders(size int) (release func(), refusal *Error) {
+func (f *Front) HoldHeaders(size int) (release func(), refusal *apierror.Error) {
 	excess := int64(size - FreeHeaders)
 	switch {
 	case excess <= 0:
@@ -85,7 +90,7 @@ func (f *Front) HoldHeaders(size int) (release func(), refusal *Error) {
 
 // AwaitHeaders reserves memory for the largest headers. It takes one step, because partial
 // reservations could deadlock.
-func (f *Front) AwaitHeaders(ctx context.Context) (release func(), refusal *Error) {
+func (f *Front) AwaitHeaders(ctx context.Context) (release func(), refusal *apierror.Error) {
 	const excess = MaxHeaders - FreeHeaders
 	if f.headers.Acquire(ctx, excess) != nil {
 		return nil, ErrHeaderMemory
@@ -94,7 +99,7 @@ func (f *Front) AwaitHeaders(ctx context.Context) (release func(), refusal *Erro
 }
 
 // Authenticate returns nil if an engine accepts a client's key or needs none.
-func (f *Front) Authenticate(ctx context.Context, authorization string) *Error {
+func (f *Front) Authenticate(ctx context.Context, authorization string) *apierror.Error {
 	fleet, refusal := f.core.routable()
 	if refusal != nil {
 		return refusal
@@ -104,6 +109,12 @@ func (f *Front) Authenticate(ctx context.Context, authorization string) *Error {
 
 // ModelList returns the body of /v1/models for the whole fleet. The caller checks the key.
 func (f *Front) ModelList() []byte {
-	list, _ := json.Marshal(map[string]any{"object": "list", "data": append([]json.RawMessage{}, f.core.modelCards()...)}) // cards are valid JSON
+	cards := []json.RawMessage{}
+	if fleet := f.core.fleet.Load(); fleet != nil {
+		for _, name := range fleet.Catalog.Names() {
+			cards = append(cards, fleet.Catalog.Card(name))
+		}
+	}
+	list, _ := json.Marshal(map[string]any{"object": "list", "data": cards}) // cards are valid JSON
 	return append(list, '\n')
 }

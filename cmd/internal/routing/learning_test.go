@@ -2,6 +2,7 @@ package routing
 
 import (
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 )
@@ -11,7 +12,7 @@ func TestCoreLearnsWhichEngineIsSlow(t *testing.T) {
 	for name, c := range map[string]struct {
 		stream  bool
 		last    string
-		outcome Outcome
+		outcome Ending
 		learns  bool
 	}{
 		"JSON":                       {false, usage, Completed, true},
@@ -41,18 +42,6 @@ func TestCoreLearnsWhichEngineIsSlow(t *testing.T) {
 	}
 }
 
-func TestOutputTokensOfEachAPI(t *testing.T) {
-	for body, want := range map[string]int{
-		`{"usage":{"completion_tokens":7}}`:     7,
-		`{"usage":{"output_tokens":7}}`:         7,
-		`{"meta_info":{"completion_tokens":7}}`: 7,
-		`{"choices":[]}`:                        0,
+const tokenEvent = `{"choices":[{"delta":{"content":"a"}}]}`
 
-		eventStream(createdEvent, tokenEvent, `{"response":{"usage":{"output_tokens":7}}}`): 7,
-		eventStream(tokenEvent, tokenEvent, tokenEvent):                                     3,
-	} {
-		if s := scanInChunks(body, 5); s.outputTokens() != want {
-			t.Errorf("%s: %d tokens, want %d", body, s.outputTokens(), want)
-		}
-	}
-}
+func eventStream(data ...string) string { return "data: " + strings.Join(data, "\n\ndata: ") + "\n\n" }

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"cmp"
+	"fmt"
 	"net/http"
 	"strconv"
 
@@ -10,7 +11,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/health"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 type metrics struct {
@@ -18,7 +22,6 @@ type metrics struct {
 	requests, decisions, predicted       *prometheus.CounterVec
 	ejections                            *prometheus.CounterVec
 	prompt, actual, unpredicted, retries prometheus.Counter
-	inFlight                             prometheus.Gauge
 	routing, firstToken                  prometheus.Histogram
 }
 
@@ -28,14 +31,14 @@ func newMetrics(c *Core) *metrics {
 	prefixed := prometheus.WrapRegistererWithPrefix("kvcluster_proxy_", registry)
 	prefixed.MustRegister(fleetCollector{c})
 	f := promauto.With(prefixed)
-	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "body_bytes", Help: "Memory reserved for request bodies."}, func() float64 { return float64(c.bodies.bytes()) })
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "body_bytes", Help: "Memory reserved for request bodies."}, func() float64 { return float64(c.bodies.Used()) })
 	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "peers", Help: "Other replicas whose load this one counts."}, func() float64 { return float64(c.peers.Count()) })
 	counters := func(name, help string, labels ...string) *prometheus.CounterVec {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
 	m := &metrics{
 		registry:    registry,
-		requests:    counters("requests_total", "Attempts by worker and outcome: an HTTP status, error or canceled.", "worker", "status"),
+		requests:    counters("requests_total", "Attempts by worker and outcome: the status of the response or of an error in its body, error or canceled.", "worker", "status"),
 		decisions:   counters("decisions_total", "Requests by the basis of their routing decision.", "basis"),
 		predicted:   counters("predicted_cached_tokens_total", "Cached tokens predicted for successful requests, by whether the engine reported the actual number.", "reported"),
 		prompt:      counters("prompt_tokens_total", "Prompt tokens of successful requests; estimated where tokenization failed.").WithLabelValues(),
@@ -43,7 +46,6 @@ func newMetrics(c *Core) *metrics {
 		unpredicted: counters("unpredicted_cached_tokens_total", "The part of the actual cached tokens for which there was no prediction.").WithLabelValues(),
 		retries:     counters("retries_total", "Requests sent to another engine after a connection failure or a refusal.").WithLabelValues(),
 		ejections:   counters("ejections_total", "Times that an engine or a rank was taken out of service, by reason.", "reason"),
-		inFlight:    f.NewGauge(prometheus.GaugeOpts{Name: "requests_in_flight", Help: "Requests that the engines are serving."}),
 		routing: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "routing_seconds", Help: "Time to parse, tokenize and score a request.", Buckets: prometheus.ExponentialBuckets(0.00025, 2, 14),
 		}),
@@ -54,7 +56,7 @@ func newMetrics(c *Core) *metrics {
 	for _, basis := range []string{basisCache, basisPartial, basisStale, basisIndex, basisTokenizer, basisNoPrompt, basisResponse} {
 		m.decisions.WithLabelValues(basis)
 	}
-	for _, reason := range []string{reasonErrors, reasonStalled, reasonUnreachable, reasonProbe} {
+	for _, reason := range []string{health.OutErrors, health.OutStalled, api.OutUnreachable, api.OutProbe} {
 		m.ejections.WithLabelValues(reason)
 	}
 	return m
@@ -86,6 +88,7 @@ func (c *Core) PrivateMonitoring() *http.ServeMux {
 var (
 	ranksDesc    = prometheus.NewDesc("ranks", "Ranks that have a serving URL.", nil, nil)
 	unlistedDesc = prometheus.NewDesc("engines_without_models", "Engines whose model list, and so their adapters and context length, is not known.", nil, nil)
+	inFlightDesc = prometheus.NewDesc("requests_in_flight", "Requests that the engines are serving.", nil, nil)
 	outDesc      = prometheus.NewDesc("rank_out", "1 for each rank that is out of service, with the reason.", []string{"worker", "rank", "reason"}, nil)
 )
 
@@ -94,37 +97,40 @@ type fleetCollector struct{ *Core }
 func (fleetCollector) Describe(out chan<- *prometheus.Desc) {
 	out <- ranksDesc
 	out <- unlistedDesc
+	out <- inFlightDesc
 	out <- outDesc
 }
 
 func (c fleetCollector) Collect(out chan<- prometheus.Metric) {
-	f := cmp.Or(c.fleet.Load(), &fleet{})
-	out <- prometheus.MustNewConstMetric(ranksDesc, prometheus.GaugeValue, float64(len(f.all)))
-	out <- prometheus.MustNewConstMetric(unlistedDesc, prometheus.GaugeValue, float64(f.withoutModels))
-	for _, t := range f.all {
-		c.mu.Lock()
-		reason, _ := t.outLocked(c.now())
-		c.mu.Unlock()
-		if reason != "" {
-			out <- prometheus.MustNewConstMetric(outDesc, prometheus.GaugeValue, 1, t.worker, t.rankKey, reason)
+	f := cmp.Or(c.fleet.Load(), &fleet.Fleet{})
+	out <- prometheus.MustNewConstMetric(ranksDesc, prometheus.GaugeValue, float64(len(f.All)))
+	out <- prometheus.MustNewConstMetric(unlistedDesc, prometheus.GaugeValue, float64(f.WithoutModels))
+	total, _, rows := c.scheduler.Snapshot(false)
+	out <- prometheus.MustNewConstMetric(inFlightDesc, prometheus.GaugeValue, float64(total.InFlight))
+	for _, row := range rows {
+		if row.Out != "" {
+			out <- prometheus.MustNewConstMetric(outDesc, prometheus.GaugeValue, 1, row.Instance, fmt.Sprint(row.Rank), row.Out)
 		}
 	}
 }
 
-func (m *metrics) finished(worker, status string, prompt, predicted int, usage *scanner) {
-	m.requests.WithLabelValues(worker, status).Inc()
-	if status == "200" {
-		m.prompt.Add(float64(prompt))
-		m.actual.Add(float64(usage.cached))
-		if predicted < 0 {
-			m.unpredicted.Add(float64(usage.cached))
+func (m *metrics) attempted(a *Attempt) {
+	m.requests.WithLabelValues(a.target.Worker, a.outcome.Label).Inc()
+	if a.outcome.Label == "200" {
+		m.prompt.Add(float64(a.route.request.Prompt.Tokens))
+		m.actual.Add(float64(a.scanner.Cached))
+		if a.predicted < 0 {
+			m.unpredicted.Add(float64(a.scanner.Cached))
 		} else {
-			m.predicted.WithLabelValues(strconv.FormatBool(usage.hasCached)).Add(float64(predicted))
+			m.predicted.WithLabelValues(strconv.FormatBool(a.scanner.HasCached)).Add(float64(a.predicted))
 		}
 	}
 }
 
-// forget drops the series of an unregistered worker.
-func (m *metrics) forget(worker string) {
-	m.requests.DeletePartialMatch(prometheus.Labels{"worker": worker})
+// forgetUnlisted drops the series of a worker that has left. It follows each new fleet and each
+// count, so that neither order of the two leaves a series behind.
+func (m *metrics) forgetUnlisted(f *fleet.Fleet, worker string) {
+	if !f.Workers[worker] {
+		m.requests.DeletePartialMatch(prometheus.Labels{"worker": worker})
+	}
 }

@@ -6,6 +6,10 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/health"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // simulate runs a test with engines of one rank each, after configure has changed them.
@@ -61,10 +65,10 @@ func TestIdleEnginesGetFewProbes(t *testing.T) {
 
 func TestIdleProbesOfALargeFleetAreBoundedAndSpread(t *testing.T) {
 	simulate(t, 640, nil, func(s *simulation) {
-		total := 0
-		for range s.core.idleInterval(len(s.engines))/time.Second + 2 {
+		total := 0 // 32 probes a second reach all engines in 20 s
+		for range 22 {
 			calls := s.callsDuring(func() { time.Sleep(time.Second) })
-			if total += calls["/health"]; calls["/health"] > 3*idleProbes/2 {
+			if total += calls["/health"]; calls["/health"] > 96 {
 				t.Errorf("in a second: %v", calls)
 			}
 		}
@@ -100,10 +104,10 @@ func TestEngineThatFallsSickWhileIdleGetsNoRequest(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			s.locked(func() { sicken(home.engine) })
 			began := time.Now()
-			if k := s.send(shortRequest(1)); k == nil || home.requests != 1 || time.Since(began) > maxProbeWait {
+			if k := s.send(shortRequest(1)); k == nil || home.requests != 1 || time.Since(began) > 500*time.Millisecond {
 				t.Errorf("%s: served %v after %v; the sick engine has had %d requests", name, k != nil, time.Since(began), home.requests)
 			}
-			if time.Sleep(2 * time.Second); s.out()[home] != reasonProbe || s.booked() != "" {
+			if time.Sleep(2 * time.Second); s.out()[home] != api.OutProbe || s.booked() != "" {
 				t.Errorf("%s: out for %q, with load %q", name, s.out()[home], s.booked())
 			}
 			s.locked(func() { home.engine.health, home.engine.frozen = 0, false })
@@ -124,7 +128,7 @@ func TestEngineThatFallsSickUnderLoadLeavesWithinFiveSeconds(t *testing.T) {
 				stuck := shortRequest(1)
 				stuck.timeout = 10 * time.Second
 				go s.send(stuck)
-				if time.Sleep(5 * time.Second); s.out()[home] != reasonProbe {
+				if time.Sleep(5 * time.Second); s.out()[home] != api.OutProbe {
 					t.Errorf("%s, SGLang %v: out for %q", name, sglang, s.out()[home])
 				}
 				time.Sleep(stuck.timeout)
@@ -144,7 +148,7 @@ func TestRankWithoutProgressLeavesAndReturns(t *testing.T) {
 		if time.Sleep(13 * time.Second); s.send(stuck) == nil {
 			t.Error("the stalled rank still gets its conversation")
 		}
-		if time.Sleep(30 * time.Second); len(s.out()) != 1 || s.out()[home] != reasonStalled {
+		if time.Sleep(30 * time.Second); len(s.out()) != 1 || s.out()[home] != health.OutStalled {
 			t.Errorf("out of service: %v", s.out())
 		}
 		s.locked(func() { home.fault = noFault })
@@ -158,7 +162,7 @@ func TestLongGenerationIsNoStall(t *testing.T) {
 	simulate(t, 2, nil, func(s *simulation) {
 		long := shortRequest(1)
 		long.duration = 5 * time.Minute
-		if calls := s.callsDuring(func() { s.send(long) }); calls[CompletionsPath] > 10 || strings.Contains(s.get("/metrics"), `ejections_total{reason="stalled"} 1`) {
+		if calls := s.callsDuring(func() { s.send(long) }); calls[request.CompletionsPath] > 10 || strings.Contains(s.get("/metrics"), `ejections_total{reason="stalled"} 1`) {
 			t.Errorf("calls %v; out of service: %v", calls, s.out())
 		}
 	})
@@ -196,7 +200,7 @@ func TestStreamThatItsClientLeavesEndsARunOfErrors(t *testing.T) {
 				synctest.Wait()
 			}
 		})
-		if calls[CompletionsPath] > 0 {
+		if calls[request.CompletionsPath] > 0 {
 			t.Errorf("the rank was tested: %v", calls)
 		}
 	})

@@ -73,7 +73,7 @@ func (r *reporter) run(ctx context.Context) {
 	defer r.core.reports.Close()
 	ticker := time.NewTicker(api.ReportInterval)
 	defer ticker.Stop()
-	for sleep(ctx, minReportGap) {
+	for await(ctx, nil, minReportGap) {
 		r.send(ctx)
 		select {
 		case <-ctx.Done():
@@ -135,33 +135,18 @@ func (r *reporter) failed(err error) {
 	}
 }
 
-// reportSoon has the next report sent without waiting for the interval.
-func (c *Core) reportSoon() {
-	select {
-	case c.ejected <- struct{}{}:
-	default:
-	}
-}
-
 // nextReport completes a report with the traffic since the last one, and the present load and health.
 func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
-	c.mu.Lock()
-	f, now := cmp.Or(c.fleet.Load(), &fleet{}), c.now()
-	report.Ranks, report.Counts = uint32(len(f.all)), c.traffic.take()
-	for _, t := range f.all {
-		out, detail := t.outLocked(now)
-		if out == reasonDraining {
+	total, ranks, rows := c.scheduler.Snapshot(true)
+	report.Counts, report.Ranks, report.Engines = total, uint32(ranks), rows
+	for i, row := range rows {
+		rows[i].OutDetail = clip(row.OutDetail)
+		if row.Out == api.OutDraining {
 			report.RanksDrained++
-		} else if out != "" {
+		} else if row.Out != "" {
 			report.RanksOut++
 		}
-		if x := &t.state.traffic; out != "" || x.changed || x.InFlight > 0 || t.unindexed {
-			report.Engines = append(report.Engines, api.EngineReport{
-				Instance: t.worker, Rank: t.rank, Counts: x.take(), Out: out, OutDetail: clip(detail), Unindexed: t.unindexed,
-			})
-		}
 	}
-	c.mu.Unlock()
 	c.reportLoading(&report)
 	report.Engines = fitReport(report.Engines)
 	return &report
@@ -173,7 +158,7 @@ func fitReport(rows []api.EngineReport) []api.EngineReport {
 		return rows
 	}
 	healthy := func(e api.EngineReport) int {
-		if e.Out == "" || e.Out == reasonDraining {
+		if e.Out == "" || e.Out == api.OutDraining {
 			return 1
 		}
 		return 0

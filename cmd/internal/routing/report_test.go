@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -13,7 +14,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -109,7 +112,7 @@ func TestStoppedEngineOfAnIdleRouterIsReportedWithin14Seconds(t *testing.T) {
 				e := in.engines[1]
 				in.locked(func() { sicken(e) })
 				got := in.after(14 * time.Second)
-				if got.RanksOut != 1 || len(got.Engines) != 1 || got.Engines[0].Out != reasonProbe || got.Engines[0].OutDetail == "" {
+				if got.RanksOut != 1 || len(got.Engines) != 1 || got.Engines[0].Out != api.OutProbe || got.Engines[0].OutDetail == "" {
 					in.Fatalf("%s after %v: %+v", name, offset, got)
 				}
 				in.locked(func() { e.health, e.frozen = 0, false })
@@ -178,7 +181,7 @@ func TestOversizedReportKeepsTheRanksThatAreOut(t *testing.T) {
 		for i := range rows {
 			rows[i] = api.EngineReport{Instance: id, Rank: uint32(i), Counts: counts}
 		}
-		rows[n-1].Out, rows[n-1].OutDetail = reasonProbe, clip("x"+strings.Repeat("é", 200))
+		rows[n-1].Out, rows[n-1].OutDetail = api.OutProbe, clip("x"+strings.Repeat("é", 200))
 		rows = fitReport(rows)
 		body, _ := json.Marshal(api.RouterReport{Engines: rows})
 		if len(body) > api.MaxReportBody || len(rows) > api.MaxReportEngines || len(rows) < 100 || len(rows[0].OutDetail) != api.MaxReportText-1 {
@@ -189,36 +192,24 @@ func TestOversizedReportKeepsTheRanksThatAreOut(t *testing.T) {
 
 func TestIdleRanksAreReportedOnlyIfDrainedOrUnindexed(t *testing.T) {
 	c := coreWithRanks(t, 2000)
-	all := c.fleet.Load().all
-	all[1].draining, all[2].unindexed = true, true
-	want := &api.RouterReport{Ranks: 2000, RanksDrained: 1, Engines: []api.EngineReport{{Instance: "engine-1", Out: reasonDraining}, {Instance: "engine-2", Unindexed: true}}}
+	all := c.fleet.Load().All
+	all[1].Draining, all[2].Unindexed = true, true
+	want := &api.RouterReport{Ranks: 2000, RanksDrained: 1, Engines: []api.EngineReport{{Instance: "engine-1", Out: api.OutDraining}, {Instance: "engine-2", Unindexed: true}}}
 	if got := c.nextReport(api.RouterReport{}); !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v", got)
 	}
 }
 
-func coreWithRanks(b testing.TB, ranks int) *Core {
-	c, err := New(Defaults("index"), slog.New(slog.DiscardHandler))
-	if err != nil {
-		b.Fatal(err)
-	}
-	f := &fleet{}
-	for i := range ranks {
-		f.all = append(f.all, &target{targetKey: targetKey{worker: fmt.Sprint("engine-", i)}, engine: &engine{}, state: &rankState{}})
-	}
-	c.fleet.Store(f)
-	return c
-}
-
-// BenchmarkReport builds and encodes the report of a router with 2,000 ranks.
+// BenchmarkReport accounts for a request on each busy rank of 2,000, and builds and encodes the report.
 func BenchmarkReport(b *testing.B) {
 	for _, busy := range []int{0, 2000} {
 		b.Run(fmt.Sprint("busy=", busy), func(b *testing.B) {
 			c, size := coreWithRanks(b, 2000), 0
 			for b.Loop() {
-				for _, t := range c.fleet.Load().all[:busy] {
-					t.state.traffic.firstToken(10)
-					t.state.traffic.ended(&api.Counts{PromptTokens: 8000, PredictedTokens: 6000, ReportedPromptTokens: 8000, ReportedTokens: 6000})
+				for _, t := range c.fleet.Load().All[:busy] {
+					booking := c.scheduler.Book(&scheduler.Request{Generation: true, Prompt: &policy.Prompt{}}, []*scheduler.Target{t}, false)
+					c.scheduler.FirstToken(booking)
+					c.scheduler.End(booking, &scheduler.Outcome{Counts: api.Counts{PromptTokens: 8000, PredictedTokens: 6000, ReportedPromptTokens: 8000, ReportedTokens: 6000}})
 				}
 				body, _ := json.Marshal(c.nextReport(api.RouterReport{Name: "proxy-1:8080"}))
 				size = len(body)
@@ -228,12 +219,28 @@ func BenchmarkReport(b *testing.B) {
 	}
 }
 
-// BenchmarkRecordRequest is all that reports add to a streamed request.
-func BenchmarkRecordRequest(b *testing.B) {
-	c := coreWithRanks(b, 1)
-	a := &Attempt{route: &Route{core: c, generation: true, stream: true, prompt: &policy.Prompt{Tokens: 100}}, target: c.fleet.Load().all[0], status: http.StatusOK}
-	for b.Loop() {
-		a.recordFirstTokenLocked()
-		a.recordEndLocked(Completed)
+// coreWithRanks returns a core that calls no engine.
+func coreWithRanks(t testing.TB, ranks int) *Core {
+	c, err := New(Defaults("index"), slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
 	}
+	t.Cleanup(c.cancel)
+	c.transport.DialContext = func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }
+	for i := range ranks {
+		l := api.Listener{Registration: api.Registration{ServingURL: fmt.Sprint("http://engine-", i)}}
+		c.watcher.workers = append(c.watcher.workers, api.Worker{Instance: api.ID(fmt.Sprint("engine-", i)), Model: "m", Group: "default", Listeners: map[string]api.Listener{"0": l}})
+	}
+	c.watcher.outdated.Store(true)
+	c.watcher.rebuild()
+	return c
+}
+
+// scoresOf credits the first ranks of a fleet with some tokens.
+func scoresOf(f *fleet.Fleet, ranks int, tokens uint64) fleet.Scores {
+	var ids []api.RankID
+	for _, t := range f.All {
+		ids = append(ids, api.RankID{Instance: api.ID(t.Worker)})
+	}
+	return f.Scores("m", api.NewRankTable(ids), []api.Run{{End: ranks, Tiers: api.Tiers{GPU: tokens, CPU: tokens, Disk: tokens}}})
 }

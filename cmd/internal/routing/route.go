@@ -3,7 +3,6 @@ package routing
 import (
 	"cmp"
 	"context"
-	"errors"
 	"hash/maphash"
 	"net/http"
 	"net/netip"
@@ -11,9 +10,16 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
-	"github.com/kvcluster/kvcluster/indexer/blockhash"
-	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/tokenizer"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 )
 
 const (
@@ -36,14 +42,14 @@ const (
 	basisResponse  = "stored_response"
 )
 
-// ErrNoEngine means that every worker for a request is draining or excluded by the gateway.
-var ErrNoEngine = Errorf(http.StatusServiceUnavailable, "no_workers", "no worker is available for this request; check for draining workers with: kvcluster workers")
+// ErrNoEngine means that every worker for a request has left, is draining or is excluded by the gateway.
+var ErrNoEngine = apierror.New(http.StatusServiceUnavailable, "no_workers", "no worker is available for this request; check for missing or draining workers with: kvcluster workers")
 
 // Request is an inference request.
 type Request struct {
 	// Path is the URL path without the query; "" = unknown.
 	Path string
-	Body *Body
+	Body *budget.Body
 	// Authorization is sent with the calls to engines that routing needs.
 	Authorization string
 	// Session is the value of Config.SessionHeader.
@@ -59,256 +65,152 @@ type Request struct {
 // Route is a request with what the index knows about its prompt. It does not keep the body.
 // One goroutine at a time may use it and its attempts.
 type Route struct {
-	core        *Core
-	canceled    <-chan struct{}
-	targets     []*target
-	prompt      *policy.Prompt
-	scores      scores
-	basis       string
-	fingerprint uint64 // equal for a client's retries
-	unlisted    uint64 // the hash of a model name that no engine lists; 0 = it is listed
-	adapter     bool   // it names a LoRA adapter
-	generation  bool   // it asks for generated tokens
-	stream      bool   // the client asked for an event stream
-	stores      bool   // the response has an ID that later requests may name
-	tried       []*engine
-
-	// mixed is set for a scored request with unindexed targets.
-	mixed *mixedRoute
+	core     *Core
+	request  scheduler.Request
+	path     string // of its API; "" = it has no prompt
+	scores   fleet.Scores
+	needs    dialect.Dialect // the scores hold only for engines with these traits
+	basis    string
+	unlisted uint64 // the hash of a model name that no engine lists; 0 = it is listed
+	adapter  bool   // it names a LoRA adapter
+	stream   bool   // the client asked for an event stream
+	tried    []*upstream.Engine
 }
 
-// mixedRoute holds what a Route needs to choose between indexed and unindexed ranks.
-type mixedRoute struct {
-	conversation uint64
-	basis        string // of an attempt on an indexed rank
+// parsed is what the first stage passes to the second. It shares the body's memory.
+type parsed struct {
+	tokenizer.Job
+	fleet      *fleet.Fleet
+	responseID string // of a stored response that the request needs
 }
 
-// Route finds and scores the candidates of a request. The first Next on the result succeeds.
-func (c *Core) Route(ctx context.Context, req Request) (*Route, *Error) {
-	began := time.Now()
-	req.Body.complete()
-	body, _ := req.Body.Bytes()
-	path, responseID := classify(req.Path)
-	f, malformed := parseFields(body) // the engine rejects a body that is not JSON
-	if req.Path == "" {
-		path = f.inferPath()
-	}
-	if path == ResponsesPath {
-		responseID = f.text("previous_response_id")
-	}
-	fleet, refusal := c.routable()
-	if refusal != nil {
+// Route parses and scores a request. The first Next on the result succeeds.
+func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error) {
+	began, r := time.Now(), &Route{core: c, basis: basisNoPrompt}
+	p := r.parse(req)
+	if refusal := r.findTargets(ctx, req, p); refusal != nil {
+		if !req.Lenient && p.fleet != nil { // the error tells whether the model exists
+			refusal = cmp.Or(c.authenticate(ctx, p.fleet, req.Authorization), refusal)
+		}
 		return nil, refusal
 	}
-	r := &Route{
-		core: c, canceled: ctx.Done(), basis: basisNoPrompt, stream: f["stream"].Bool(), stores: path == ResponsesPath, generation: path != "",
-		fingerprint: maphash.Bytes(c.seed, body), prompt: &policy.Prompt{Tokens: min(len(body)/bytesPerToken, maxEstimate)},
-	}
-	name := f.text("model")
-	m, known := fleet.catalog.resolve(path, f)
-	if wanted := cmp.Or(m.lora, name); m.unlisted || !known && name != "" {
-		c.lookFor(ctx, wanted)
-		fleet = c.fleet.Load()
-		if m, known = fleet.catalog.resolve(path, f); m.unlisted || !known {
-			r.unlisted = maphash.String(c.seed, wanted)
-		}
-	}
-	if !known {
-		if !req.Lenient && malformed == nil && (name != "" || path != "" && responseID == "") {
-			return nil, c.unknownModel(ctx, fleet, name, req.Authorization)
-		}
-		m = fleet.catalog.all
-	}
-	r.targets, r.adapter = m.serving, m.lora != ""
-	holders := m.targets
-	if req.Eligible != nil {
-		holders = filter(m.targets, func(t *target) bool {
-			address := t.engine.address.Load()
-			return address != nil && req.Eligible(*address)
-		})
-		r.targets = filter(holders, func(t *target) bool { return !t.draining })
-	}
-	// Only its own engine has a stored response, so health and draining do not apply.
-	if owner := c.responseOwner(ctx, responseID, holders, req.Authorization); owner != nil {
-		r.targets, r.basis = owner, basisResponse
-	} else if len(r.targets) == 0 {
-		if !req.Lenient { // the error confirms that the model exists
-			refusal = c.authenticate(ctx, fleet, req.Authorization)
-		}
-		return nil, cmp.Or(refusal, ErrNoEngine)
-	} else if malformed == nil && responseID == "" && r.generation {
-		var tokens []uint32
-		if fleet.unindexed > 0 && !slices.ContainsFunc(r.targets, isIndexed) {
-			r.basis = basisNoEvents
-		} else if m.base != "" {
-			tokens = c.score(ctx, r, fleet, tokenization{path, req.Authorization, f, req.Body, len(body), m})
-		}
-		prompt, output := f.contextNeeded(tokens)
-		if tokens == nil && !f.hasMedia() {
-			prompt = r.prompt.Tokens
-		}
-		r.targets, r.prompt.MaxOutput = fleet.fitting(r.targets, prompt+max(output, 1)), output
-		if !r.scores.known() || r.basis == basisPartial && len(r.scores.runs) == 0 {
-			r.prompt.Conversation = f.conversation(path, req.Session)
-		} else if fleet.unindexed > 0 && slices.ContainsFunc(r.targets, isUnindexed) {
-			r.mixed = &mixedRoute{f.conversation(path, req.Session), r.basis}
-		}
+	if p.Fields != nil && p.responseID == "" && r.request.Generation {
+		r.score(ctx, p, req.Session)
 	}
 	if ctx.Err() != nil {
-		return nil, Errorf(http.StatusServiceUnavailable, "canceled", "the request was canceled")
+		return nil, apierror.Canceled
 	}
-	r.prompt.Streamed, r.prompt.Unscored = r.stream && !req.ResponseHidden, !r.scores.known()
+	r.request.Prompt.Streamed, r.request.Canceled = r.stream && !req.ResponseHidden, ctx.Done()
 	c.metrics.decisions.WithLabelValues(r.basis).Inc()
 	c.metrics.routing.Observe(time.Since(began).Seconds())
 	return r, nil
 }
 
-// fitting returns the targets whose context holds a number of tokens. If none does, it returns
-// those with the longest context, which then answer.
-func (f *fleet) fitting(targets []*target, tokens int) []*target {
-	if tokens <= f.shortestContext {
-		return targets
+func (r *Route) parse(req Request) *parsed {
+	req.Body.Complete()
+	body, _ := req.Body.Bytes()
+	p := &parsed{Job: tokenizer.Job{Authorization: req.Authorization, Reserve: req.Body.Charge, Bytes: len(body)}}
+	p.Fields, _ = request.Parse(body) // nil for a body that is not JSON, which the engine rejects
+	p.Path, p.responseID = request.Classify(req.Path)
+	if req.Path == "" {
+		p.Path = p.Fields.InferPath()
 	}
-	longest := 0
-	for _, t := range targets {
-		longest = max(longest, t.maxTokens)
+	if p.Path == request.ResponsesPath {
+		p.responseID = p.Fields.Text("previous_response_id")
 	}
-	return filter(targets, func(t *target) bool { return t.maxTokens >= min(tokens, longest) })
+	r.path, r.stream = p.Path, p.Fields["stream"].Bool()
+	r.request = scheduler.Request{
+		Generation: p.Path != "", Fingerprint: maphash.Bytes(r.core.seed, body), Prompt: &policy.Prompt{Tokens: min(len(body)/bytesPerToken, maxEstimate)},
+	}
+	return p
 }
 
-// filter returns targets itself if it keeps them all.
-func filter(targets []*target, keep func(*target) bool) []*target {
-	drop := func(t *target) bool { return !keep(t) }
-	if !slices.ContainsFunc(targets, drop) {
-		return targets
+// findTargets sets the ranks that can serve the request, whatever their health.
+func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusal *apierror.Error) {
+	p.fleet, refusal = r.core.routable()
+	if refusal != nil {
+		return refusal
 	}
-	return slices.DeleteFunc(slices.Clone(targets), drop)
+	name := p.Fields.Text("model")
+	switch known := r.resolve(ctx, p, name); {
+	case p.fleet.Catalog.Miss(name):
+		return ErrNoEngine
+	case known:
+	case !req.Lenient && p.Fields != nil && (name != "" || p.Path != "" && p.responseID == ""):
+		return apierror.New(http.StatusNotFound, "model_not_found", "no worker serves model %.200q; available models: %.1000s", name, strings.Join(p.fleet.Catalog.Names(), ", "))
+	default:
+		p.Model = p.fleet.Catalog.All
+	}
+	holders, targets := p.Model.Targets, p.Model.Serving
+	if req.Eligible != nil {
+		holders = scheduler.Filter(holders, func(t *scheduler.Target) bool {
+			address := t.Engine.Address()
+			return address != nil && req.Eligible(*address)
+		})
+		targets = scheduler.Filter(holders, func(t *scheduler.Target) bool { return !t.Draining })
+	}
+	// Only its own engine has a stored response, so health and draining do not apply.
+	if owner := r.core.responseOwner(ctx, p.responseID, holders, req.Authorization); owner != nil {
+		targets, r.basis = []*scheduler.Target{owner}, basisResponse
+	}
+	if len(targets) == 0 {
+		return ErrNoEngine
+	}
+	r.request.Targets, r.adapter = targets, p.Model.Lora != ""
+	return nil
 }
 
-// classify returns the API of a path, or the ID of the stored response that it addresses. It
-// ignores a prefix, which a gateway may rewrite after routing.
-func classify(path string) (api, responseID string) {
-	for _, api := range []string{ChatPath, CompletionsPath, ResponsesPath, MessagesPath, GeneratePath} {
-		if strings.HasSuffix(path, api) {
-			return api, ""
-		}
+// resolve sets the model. An engine may just have loaded an adapter of an unlisted name, so the
+// model lists are read again, unless engines are known to serve that name without listing it.
+func (r *Route) resolve(ctx context.Context, p *parsed, name string) (known bool) {
+	p.Model, known = p.fleet.Catalog.Resolve(p.Path, p.Fields)
+	if !p.Model.Unlisted && (known || name == "") {
+		return known
 	}
-	_, rest, _ := strings.Cut(path, ResponsesPath+"/")
-	responseID, _, _ = strings.Cut(rest, "/")
-	return "", responseID
-}
-
-// score tokenizes the prompt and queries the index. It returns the tokens, if it got any.
-func (c *Core) score(ctx context.Context, r *Route, f *fleet, job tokenization) []uint32 {
-	tokens, err := c.tokenize(ctx, job)
-	if errors.Is(err, errNoPrompt) || ctx.Err() != nil {
-		return nil
+	wanted := maphash.String(r.core.seed, cmp.Or(p.Model.Lora, name))
+	if _, served := r.core.servedNames.Get(wanted); !served {
+		r.core.watcher.awaitSweep(ctx)
 	}
-	if err != nil {
-		c.warn("cannot tokenize; routing by conversation and load", "error", err)
-		r.basis = basisTokenizer
-		return nil
+	p.fleet = r.core.fleet.Load()
+	p.Model, known = p.fleet.Catalog.Resolve(p.Path, p.Fields)
+	if p.Model.Unlisted || !known {
+		r.unlisted = wanted
 	}
-	query := client.Query{
-		Model: job.model.base, Group: c.cfg.Group, Lora: job.model.lora, Salt: job.fields.text("cache_salt"),
-		Tokens: tokens[:len(tokens)-1], // engines always compute the last token
-	}
-	r.prompt = policy.NewPrompt(tokens, blockhash.NamespaceSeed(query.Model+"\x00"+query.Lora, query.Salt))
-	call, cancel := context.WithTimeout(ctx, 2*c.cfg.IndexTimeout)
-	defer cancel()
-	found, err := c.index.QueryRanks(call, query)
-	if err != nil {
-		if ctx.Err() == nil {
-			c.warn("cannot query the index; routing by conversation and load", "error", err)
-		}
-		r.basis = basisIndex
-		return tokens
-	}
-	r.scores, r.basis = scores{f.numbering(query.Model, found.Table), found.Runs}, basisCache
-	if found.Partial {
-		r.basis = basisPartial
-	} else if found.Stale {
-		r.basis = basisStale
-	}
-	return tokens
+	return known
 }
 
 // Streams reports whether the client asked for an event stream.
 func (r *Route) Streams() bool { return r.stream }
 
-func (r *Route) untried(t *target) bool { return !slices.Contains(r.tried, t.engine) }
+func (r *Route) untried(t *scheduler.Target) bool { return !slices.Contains(r.tried, t.Engine) }
 
 // HasNext reports whether another engine may be tried.
 func (r *Route) HasNext() bool {
-	return len(r.tried) < maxAttempts && slices.ContainsFunc(r.targets, r.untried)
+	return len(r.tried) < maxAttempts && r.core.scheduler.Available(&r.request, r.untried)
 }
 
-// Next books the request on an engine that it has not tried. HasNext must be true. If that engine
-// has been silent, Next first waits briefly for a probe, and chooses again if it fails.
+// Next books the request on an engine that it has not tried. HasNext must have been true.
 func (r *Route) Next() *Attempt {
-	c, targets := r.core, r.targets
-	if len(r.tried) > 0 {
-		c.metrics.retries.Inc()
-		targets = filter(targets, r.untried)
+	if r.tried == nil {
+		return r.book(r.request.Targets, true)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for choices := 1; ; choices++ {
-		a := r.bookLocked(targets)
-		if len(targets) == 1 || choices > maxAttempts || r.confirmLocked(a.target.engine) {
-			r.tried = append(r.tried, a.target.engine)
-			return a
-		}
-		a.releaseLocked(false)
-	}
+	return r.book(scheduler.Filter(r.request.Targets, r.untried), true)
 }
 
-// confirmLocked reports whether a request may go to e. It releases Core.mu while it waits.
-func (r *Route) confirmLocked(e *engine) bool {
-	c := r.core
-	probed := c.awaitedProbeLocked(e, c.now())
-	if probed == nil {
-		return true
+func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
+	if r.tried != nil {
+		r.core.metrics.retries.Inc()
 	}
-	c.mu.Unlock()
-	select {
-	case <-probed:
-	case <-r.canceled:
-	case <-time.After(c.probeWait()):
+	b := r.core.scheduler.Book(&r.request, targets, confirm)
+	t, d := &b.Target, b.Target.Engine.Dialect()
+	a := &Attempt{route: r, booking: b, target: t, basis: r.basis, predicted: -1, scanner: scan.Scanner{Dialect: d, WantID: r.path == request.ResponsesPath}}
+	switch {
+	case !r.scores.Known():
+	case t.Unindexed:
+		a.basis = basisNoEvents
+	case d.Has(r.needs) && !(r.path == request.GeneratePath && t.RankHeader != "" && d.Has(dialect.GenerateIgnoresRank)):
+		a.predicted = r.scores.Tokens(t)
 	}
-	c.mu.Lock()
-	return e.health.standing(c.now()) == inService
-}
-
-func (r *Route) bookLocked(targets []*target) *Attempt {
-	c := r.core
-	now := c.now()
-	list := r.shortlistLocked(targets, now)
-	if r.mixed != nil {
-		list.divide(r.mixed.conversation)
-		r.prompt.Unscored = slices.ContainsFunc(list.targets, isUnindexed)
-	}
-	booking := c.ledger.Book(now, r.prompt, list.candidates)
-	t := new(*list.targets[booking.Index]) // a long request must not keep the fleet's array alive
-	s := t.state
-	a := &Attempt{
-		route: r, target: t, booking: booking, began: now, scanner: scanner{wantID: r.stores},
-		predicted: -1, trial: s.health.refusals > 0 && now >= s.health.heldUntil,
-	}
-	if r.scores.known() && !t.unindexed {
-		a.predicted = r.scores.tokens(t)
-	}
-	if r.mixed != nil {
-		r.basis = r.mixed.basis
-		if t.unindexed {
-			r.basis = basisNoEvents
-		}
-	}
-	if s.generations == 0 {
-		s.waitingSince = now
-	}
-	s.health.booked(now)
-	s.share.passedOver = 0
-	a.countLocked(1)
+	b.Unscored, r.tried = a.predicted < 0, append(r.tried, t.Engine)
 	return a
 }

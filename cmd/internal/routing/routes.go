@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 )
 
 // ModelsPath lists the models.
@@ -16,7 +18,7 @@ const ModelsPath = "/v1/models"
 // those of a stored response. Administrative routes also exist below /v1.
 var clientRoutes = map[string][]string{
 	http.MethodPost: {
-		ChatPath, CompletionsPath, ResponsesPath, MessagesPath, GeneratePath,
+		request.ChatPath, request.CompletionsPath, request.ResponsesPath, request.MessagesPath, request.GeneratePath,
 		"/v1/chat/completions/batch", "/v1/decisions", "/v1/systemone", "/v1/audio/transcriptions", "/v1/audio/translations",
 		"/inference/v1/generate", "/cohere/v2/chat", "/invocations", "/vertex_generate", "/api/chat", "/api/generate", "/api/show",
 
@@ -27,7 +29,7 @@ var clientRoutes = map[string][]string{
 		"/v1/chat/completions/render", "/v1/completions/render", "/v1/messages/render", "/v1/responses/render", "/cohere/v2/chat/render",
 		"/v1/chat/completions/derender", "/v1/completions/derender",
 	},
-	http.MethodPut: {GeneratePath, "/encode", "/classify", "/v1/rerank"},
+	http.MethodPut: {request.GeneratePath, "/encode", "/classify", "/v1/rerank"},
 	http.MethodGet: {ModelsPath, ModelsPath + "/*", "/v1/realtime", "/tokenizer_info", "/api/tags"},
 }
 
@@ -80,9 +82,9 @@ func isClean(p string) bool {
 
 // isStoredResponse reports whether a request reads or cancels a response of the Responses API.
 func isStoredResponse(method, path string) bool {
-	id, below := strings.CutPrefix(path, ResponsesPath+"/")
+	id, below := strings.CutPrefix(path, request.ResponsesPath+"/")
 	id, cancels := strings.CutSuffix(id, "/cancel")
-	return below && ValidResponseID(id) && (method == http.MethodOptions || cancels && method == http.MethodPost || !cancels && method == http.MethodGet)
+	return below && request.ValidResponseID(id) && (method == http.MethodOptions || cancels && method == http.MethodPost || !cancels && method == http.MethodGet)
 }
 
 func isGuarded(path string) bool {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
 )
 
 var administrativePaths = []string{"/flush_cache", "/sleep", "/metrics", "/metrics/v1/completions", "/v1/load_lora_adapter", "/v1/fault_tolerance/apply", "/v1/loads"}
@@ -64,17 +66,17 @@ func FuzzCall(f *testing.F) {
 	f.Add("POST", "/v1/audio/transcriptions", "multipart/form-data; boundary=b", "", []byte("--b\r\nContent-Disposition: form-data; name=model\r\n\r\nm\r\n--b--"))
 	f.Add("GET", "/v1/models/..%2f..%2fsleep?model=m", "", "zstd", []byte("\x28\xb5\x2f\xfd\x20\x02\x11\x00\x00{}"))
 	f.Fuzz(func(t *testing.T, method, target, contentType, encoding string, data []byte) {
-		core := &Core{bodies: budget{limit: MinBodyMemory}}
+		core := &Core{bodies: budget.New(MinBodyMemory)}
 		c := (&Front{core: core}).NewCall(method, target, func(name string) string {
 			return map[string]string{"Content-Type": contentType, "Content-Encoding": encoding}[name]
 		})
 		if c.Listed() && (slices.Contains(strings.Split(c.route, "/"), "..") || !c.keyless && method != "OPTIONS" && !isGuarded(c.route)) {
 			t.Errorf("%s %s is forwarded as %+v", method, target, c)
 		}
-		if view, _ := c.view(context.Background(), data); view != nil {
+		if view, _ := budget.View(context.Background(), core.bodies, data, c.contentType, c.encoding, c.modelInURL()); view != nil {
 			view.Release()
 		}
-		if used := core.bodies.bytes(); used != 0 {
+		if used := core.bodies.Used(); used != 0 {
 			t.Errorf("%d bytes remain", used)
 		}
 	})

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -65,7 +67,7 @@ func tokenPrompt(first, tokens int) string {
 
 // complete sends a completion and reads the response.
 func (s *scenario) complete(body string) *http.Response {
-	res, _ := s.post(routing.CompletionsPath, body)
+	res, _ := s.post(request.CompletionsPath, body)
 	return res
 }
 
@@ -93,7 +95,7 @@ func TestPromptsGoOnlyWhereTheyFit(t *testing.T) {
 		}
 		s.complete(`{"model":"m","prompt":[1,2],"max_tokens":2047}`)
 		s.complete(tokenPrompt(0, 5000)) // no context holds it, so an engine with the longest answers
-		if n := s.engines[0].Count(routing.CompletionsPath); n != 0 {
+		if n := s.engines[0].Count(request.CompletionsPath); n != 0 {
 			s.Errorf("the short context got %d requests", n)
 		}
 		s.wantWorker(s.complete(tokenPrompt(99, 2047)), "e0/0")
@@ -103,14 +105,14 @@ func TestPromptsGoOnlyWhereTheyFit(t *testing.T) {
 // The other engines keep their requests open, so the rejecting one always has the least load.
 func TestRejectingRankGetsAtMostItsShare(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		s.engines[0].Fail(routing.CompletionsPath, http.StatusBadRequest)
-		s.engines[1].Handle(routing.CompletionsPath, holdStream(nil, "data: {}"))
-		s.engines[2].Handle(routing.CompletionsPath, holdStream(nil, "data: {}"))
+		s.engines[0].Fail(request.CompletionsPath, http.StatusBadRequest)
+		s.engines[1].Handle(request.CompletionsPath, holdStream(nil, "data: {}"))
+		s.engines[2].Handle(request.CompletionsPath, holdStream(nil, "data: {}"))
 		s.start(1)
 		for i := range 30 {
-			defer s.open(s.url+routing.CompletionsPath, tokenPrompt(i, 3)).Body.Close()
+			defer s.open(s.url+request.CompletionsPath, tokenPrompt(i, 3)).Body.Close()
 		}
-		if n := s.engines[0].Count(routing.CompletionsPath); n < 2 || n > 10 {
+		if n := s.engines[0].Count(request.CompletionsPath); n < 2 || n > 10 {
 			s.Errorf("the rejecting engine got %d of 30 requests", n)
 		}
 	})
@@ -119,12 +121,12 @@ func TestRejectingRankGetsAtMostItsShare(t *testing.T) {
 func TestRequestThatFailsEverywhereMovesNoConversation(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		for _, e := range s.engines {
-			e.Fail(routing.ChatPath, http.StatusInternalServerError)
+			e.Fail(request.ChatPath, http.StatusInternalServerError)
 		}
 		s.start(1)
 		s.credit("e1", 4)
 		for range 3 {
-			s.post(routing.ChatPath, `{"model":"m","messages":[{"role":"user","content":"a dead link"}]}`)
+			s.post(request.ChatPath, `{"model":"m","messages":[{"role":"user","content":"a dead link"}]}`)
 		}
 		for i := range 9 {
 			s.credit(fmt.Sprint("e", i%3), 496)
@@ -139,8 +141,8 @@ func TestHangingRankBesideAWorkingOne(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.engines = s.engines[:2]
 		hangs := make(chan struct{}, 100)
-		s.engines[0].Handle(routing.CompletionsPath, func(w http.ResponseWriter, r *http.Request) {
-			if body, _ := io.ReadAll(r.Body); r.Header.Get(routing.RankHeader) == "1" {
+		s.engines[0].Handle(request.CompletionsPath, func(w http.ResponseWriter, r *http.Request) {
+			if body, _ := io.ReadAll(r.Body); r.Header.Get(upstream.RankHeader) == "1" {
 				if !strings.Contains(string(body), "max_tokens") { // not the core's own test
 					hangs <- struct{}{}
 				}
@@ -155,7 +157,7 @@ func TestHangingRankBesideAWorkingOne(t *testing.T) {
 			s.index.Reply("/query", `{"instances":{}}`)
 			ctx, giveUp := context.WithCancel(s.Context())
 			go func() {
-				req := checked(http.NewRequestWithContext(ctx, "POST", s.url+routing.CompletionsPath, strings.NewReader(tokenPrompt(i, 50))))
+				req := checked(http.NewRequestWithContext(ctx, "POST", s.url+request.CompletionsPath, strings.NewReader(tokenPrompt(i, 50))))
 				if res, err := direct.RoundTrip(req); err == nil {
 					_, _ = io.Copy(io.Discard, res.Body)
 					res.Body.Close()
@@ -184,7 +186,7 @@ func TestPausedSGLangLeaves(t *testing.T) {
 		s.await(`rank_out{rank="0",reason="probe",worker="e0"}`)
 		s.credit("e0", 496)
 		s.complete(tokenPrompt(0, 500))
-		if n := s.engines[0].Count(routing.CompletionsPath); n != 0 {
+		if n := s.engines[0].Count(request.CompletionsPath); n != 0 {
 			s.Errorf("the paused engine got %d requests", n)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -120,27 +121,15 @@ func randomTable(random *rand.Rand, ranks []*simRank) *api.RankTable {
 func BenchmarkDecision(b *testing.B) {
 	for _, ranks := range []int{16, 2000, 10000} {
 		b.Run(fmt.Sprint("ranks=", ranks), func(b *testing.B) {
-			c, err := New(Defaults("unused"), nil)
-			if err != nil {
-				b.Fatal(err)
-			}
-			var workers []api.Worker
-			var ids []api.RankID
-			for i := range ranks {
-				id, l := api.ID(fmt.Sprint("w", i)), api.Listener{Registration: api.Registration{ServingURL: fmt.Sprint("http://w", i)}}
-				workers, ids = append(workers, api.Worker{Instance: id, Model: "m", Listeners: map[string]api.Listener{"0": l}}), append(ids, api.RankID{Instance: id})
-			}
-			f := new(fleet).next(workers, "", true)
-			for _, t := range f.all {
-				t.state = new(rankState)
-			}
-			found := scores{f.numbering("m", api.NewRankTable(ids)), []api.Run{{End: ranks, Tiers: api.Tiers{GPU: 1024, CPU: 1024, Disk: 1024}}}}
+			c := coreWithRanks(b, ranks)
+			f := c.fleet.Load()
+			found := scoresOf(f, ranks, 1024)
 			tokens := make([]uint32, 2048)
 			b.ReportAllocs()
 			for b.Loop() {
 				tokens[1024]++
-				r := Route{core: c, scores: found, prompt: policy.NewPrompt(tokens, 0)}
-				r.bookLocked(f.fitting(f.all, len(tokens))).releaseLocked(false)
+				r := Route{core: c, scores: found, request: scheduler.Request{Credits: found.Credits, Prompt: policy.NewPrompt(tokens, 0)}}
+				c.scheduler.End(r.book(f.Fitting(f.All, len(tokens)), false).booking, &scheduler.Outcome{})
 			}
 		})
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -49,7 +50,7 @@ func newSite(t *testing.T, engines ...string) *site {
 			}
 			fmt.Fprint(w, "]}")
 		}))
-		for _, path := range []string{routing.ChatPath, routing.CompletionsPath, routing.MessagesPath, routing.GeneratePath} {
+		for _, path := range []string{request.ChatPath, request.CompletionsPath, request.MessagesPath, request.GeneratePath} {
 			e.Handle(path, s.locked(func(w http.ResponseWriter, r *http.Request) { s.generate(w, r, i, words[0]) }))
 		}
 		workers = append(workers, routingtest.Worker(fmt.Sprint("e", i), "default", e.URL))
@@ -149,11 +150,11 @@ func TestNamesSelectWhatTheEngineSelects(t *testing.T) {
 			f := newSite(t, fleet.engines...).start(t, start)
 			f.awaitModels(fleet.listed)
 			for _, r := range fleet.requests {
-				f.selects(routing.ChatPath, r[0], r[1])
+				f.selects(request.ChatPath, r[0], r[1])
 			}
 			if fleet.engines[1] != "vllm a" {
-				f.selects(routing.GeneratePath, `"lora_path":"a",`, "a")
-				f.selects(routing.GeneratePath, ``, "base")
+				f.selects(request.GeneratePath, `"lora_path":"a",`, "a")
+				f.selects(request.GeneratePath, ``, "base")
 			}
 			if _, list := f.fetch(f.url+routing.ModelsPath, ""); strings.Contains(list, `"id":"a"`) != strings.HasPrefix(fleet.engines[0], "vllm") {
 				t.Errorf("%q list %s", fleet.engines, list)
@@ -171,8 +172,8 @@ func TestAdaptersAreServedBeforeTheyAreListed(t *testing.T) {
 			s.mu.Lock()
 			s.adapters[1] = append(s.adapters[1], "new")
 			s.mu.Unlock()
-			f.selects(routing.ChatPath, `"model":"`+name+`",`, "new")
-			f.selects(routing.ChatPath, `"model":"`+strings.Replace(name, "new", "lazy", 1)+`",`, "lazy")
+			f.selects(request.ChatPath, `"model":"`+name+`",`, "new")
+			f.selects(request.ChatPath, `"model":"`+strings.Replace(name, "new", "lazy", 1)+`",`, "lazy")
 		}
 	})
 }
@@ -181,7 +182,7 @@ func TestLeftTruncationHasNoPrediction(t *testing.T) {
 	throughBothFrontEnds(t, func(t *testing.T, start startFunc) {
 		f := newSite(t, "vllm").start(t, start)
 		for members, predicts := range map[string]bool{`3`: false, `5`: true, `3,"truncation_side":"right"`: true} {
-			res, _ := f.post(routing.ChatPath, `{"model":"m","messages":[],"truncate_prompt_tokens":`+members+`}`)
+			res, _ := f.post(request.ChatPath, `{"model":"m","messages":[],"truncate_prompt_tokens":`+members+`}`)
 			if res.StatusCode != http.StatusOK || (res.Header[predictedHeader] != nil) != predicts {
 				t.Errorf("%s: %d %v", members, res.StatusCode, res.Header)
 			}
@@ -201,10 +202,10 @@ func TestConversationsReturnWithoutScores(t *testing.T) {
 			fail        func(*site)
 			session     bool
 		}{
-			{basis: "no_prompt", path: routing.MessagesPath, fail: func(*site) {}},
-			{basis: "no_prompt", path: routing.MessagesPath, fail: func(*site) {}, session: true},
-			{basis: "index_failed", path: routing.ChatPath, fail: func(s *site) { s.index.Fail("/query", http.StatusInternalServerError) }},
-			{basis: "tokenizer_failed", path: routing.ChatPath, fail: func(s *site) {
+			{basis: "no_prompt", path: request.MessagesPath, fail: func(*site) {}},
+			{basis: "no_prompt", path: request.MessagesPath, fail: func(*site) {}, session: true},
+			{basis: "index_failed", path: request.ChatPath, fail: func(s *site) { s.index.Fail("/query", http.StatusInternalServerError) }},
+			{basis: "tokenizer_failed", path: request.ChatPath, fail: func(s *site) {
 				for _, e := range s.engines {
 					e.Fail("/tokenize", http.StatusInternalServerError)
 				}
@@ -254,10 +255,10 @@ func TestOneSessionCannotOverloadAnEngine(t *testing.T) {
 		s := newSite(t, "sglang", "sglang", "sglang", "sglang")
 		f, counts := s.start(t, start), map[string]int{}
 		for _, e := range s.engines {
-			e.Handle(routing.MessagesPath, holdStream(nil, "data: {}"))
+			e.Handle(request.MessagesPath, holdStream(nil, "data: {}"))
 		}
 		for range 24 {
-			res := f.open(f.url+routing.MessagesPath, conversationTurn(0, 0))
+			res := f.open(f.url+request.MessagesPath, conversationTurn(0, 0))
 			defer res.Body.Close()
 			if counts[res.Header.Get(workerHeader)]++; counts[res.Header.Get(workerHeader)] > 10 { // 1.25 × 6 + 3
 				t.Fatalf("open requests: %v", counts)
@@ -270,8 +271,8 @@ func TestKeepAliveCommentIsNotTheFirstToken(t *testing.T) {
 	throughBothFrontEnds(t, func(t *testing.T, start startFunc) {
 		s, next := newSite(t, "vllm"), make(chan struct{})
 		f := s.start(t, start)
-		s.engines[0].Handle(routing.ChatPath, holdStream(next, ": keep-alive", `data: {"choices":[]}`))
-		res := f.open(f.url+routing.ChatPath, `{"model":"m","stream":true,"messages":[]}`)
+		s.engines[0].Handle(request.ChatPath, holdStream(next, ": keep-alive", `data: {"choices":[]}`))
+		res := f.open(f.url+request.ChatPath, `{"model":"m","stream":true,"messages":[]}`)
 		defer res.Body.Close()
 		events := bufio.NewReader(res.Body)
 		for _, want := range []string{`"queued":5`, `"queued":0`} {
@@ -295,10 +296,10 @@ func TestToolInputIsNotAnError(t *testing.T) {
 		s := newSite(t, "vllm", "vllm", "vllm")
 		f := s.start(t, start)
 		for _, e := range s.engines {
-			e.Reply(routing.MessagesPath, `{"type":"message","content":[{"type":"tool_use","input":{"code":503,"error":{"code":500}}}]}`)
+			e.Reply(request.MessagesPath, `{"type":"message","content":[{"type":"tool_use","input":{"code":503,"error":{"code":500}}}]}`)
 		}
 		for session := range 18 {
-			f.post(routing.MessagesPath, conversationTurn(session, 0))
+			f.post(request.MessagesPath, conversationTurn(session, 0))
 		}
 		if metrics := f.metrics(); strings.Contains(metrics, "rank_out{") || !strings.Contains(metrics, `ejections_total{reason="errors"} 0`) {
 			t.Errorf("an engine was blamed:\n%s", metrics)
@@ -313,8 +314,8 @@ func TestEnginesTokenizeWhenTheTokenizerHangs(t *testing.T) {
 			tokenizer := routingtest.NewEngine(t)
 			tokenizer.Handle("/tokenize", h)
 			f := newSite(t, "vllm", "vllm").start(t, start, func(c *routing.Config) { c.Tokenizers = []*url.URL{checked(url.Parse(tokenizer.URL))} })
-			f.selects(routing.ChatPath, `"model":"m",`, "base")
-			f.selects(routing.ChatPath, `"model":"m",`, "base")
+			f.selects(request.ChatPath, `"model":"m",`, "base")
+			f.selects(request.ChatPath, `"model":"m",`, "base")
 			if n := tokenizer.Count("/tokenize"); name == "hangs" && n > 3 {
 				t.Errorf("%d requests waited for a tokenizer that hangs", n)
 			}
@@ -325,14 +326,14 @@ func TestEnginesTokenizeWhenTheTokenizerHangs(t *testing.T) {
 func TestAtMostThreeRequestsWaitWhenNothingTokenizes(t *testing.T) {
 	throughBothFrontEnds(t, func(t *testing.T, start startFunc) {
 		s := newSite(t, "vllm")
-		s.engines[0].Handle(routing.ChatPath+"/render", routingtest.Stall)
+		s.engines[0].Handle(request.ChatPath+"/render", routingtest.Stall)
 		f := s.start(t, start, func(c *routing.Config) { c.TokenizeTimeout = 20 * time.Millisecond })
 		for range 8 {
-			if res, _ := f.post(routing.ChatPath, conversationTurn(0, 0)); res.Header.Get(basisHeader) != "tokenizer_failed" {
+			if res, _ := f.post(request.ChatPath, conversationTurn(0, 0)); res.Header.Get(basisHeader) != "tokenizer_failed" {
 				t.Fatalf("%d %v", res.StatusCode, res.Header)
 			}
 		}
-		if n := s.engines[0].Count(routing.ChatPath + "/render"); n > 3 {
+		if n := s.engines[0].Count(request.ChatPath + "/render"); n > 3 {
 			t.Errorf("%d requests waited", n)
 		}
 	})

@@ -19,6 +19,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -170,7 +173,7 @@ func (s *simulation) rank(host, header string) *simRank {
 // RoundTrip answers the core's own calls to the engines.
 func (s *simulation) RoundTrip(r *http.Request) (*http.Response, error) {
 	s.mu.Lock()
-	k := s.rank(r.URL.Host, r.Header.Get(RankHeader))
+	k := s.rank(r.URL.Host, r.Header.Get(upstream.RankHeader))
 	e, status, body := k.engine, http.StatusOK, "{}"
 	e.calls[r.URL.Path]++
 	switch {
@@ -181,7 +184,7 @@ func (s *simulation) RoundTrip(r *http.Request) (*http.Response, error) {
 	case r.URL.Path == "/v1/models":
 		adapter := map[bool]string{true: `,{"id":"a","parent":"m"}`}[e.adapter]
 		body = fmt.Sprintf(`{"data":[{"id":"m","max_model_len":%d,"owned_by":%q}%s]}`, e.context, map[bool]string{true: "sglang"}[e.sglang], adapter)
-	case r.URL.Path == CompletionsPath:
+	case r.URL.Path == request.CompletionsPath:
 		status = k.respond(time.Since(s.began), simRequest{tokens: 1})
 	}
 	s.mu.Unlock()
@@ -213,7 +216,7 @@ func (k *simRank) respond(now time.Duration, r simRequest) int {
 	return cmp.Or(r.status, http.StatusOK)
 }
 
-func (s *simulation) route(r simRequest) (*Route, *Error) {
+func (s *simulation) route(r simRequest) (*Route, *apierror.Error) {
 	text := fmt.Sprintf(`{"model":%q,"stream":%v,"prompt":[%d%s]}`, map[bool]string{false: "m", true: "a"}[r.adapter], r.stream, r.session, strings.Repeat(",1", r.tokens-1))
 	body, refusal := s.core.NewBody(int64(len(text)))
 	if refusal != nil {
@@ -223,7 +226,7 @@ func (s *simulation) route(r simRequest) (*Route, *Error) {
 	if refusal = body.Append(s.Context(), []byte(text)); refusal != nil {
 		return nil, refusal
 	}
-	return s.core.Route(s.Context(), Request{Path: CompletionsPath, Body: body})
+	return s.core.Route(s.Context(), Request{Path: request.CompletionsPath, Body: body})
 }
 
 // send makes one attempt, as the picker does. It returns the rank if the request succeeded.

@@ -3,9 +3,9 @@ package routing
 import (
 	"maps"
 	"net/http"
-	"slices"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -27,16 +27,7 @@ type StaticEngines interface {
 	Recheck(url string)
 }
 
-// statusUnindexed replaces the stream status of a static engine's rank that has no scores.
-const statusUnindexed = "unindexed"
-
-var errEnginesDown = Errorf(http.StatusServiceUnavailable, "no_workers", "no engine is ready: they are still loading or unreachable; retry later, or see the router's log")
-
-func (c *Core) recheck(e *engine) {
-	if c.cfg.Static != nil {
-		c.cfg.Static.Recheck(e.url.String())
-	}
-}
+var errEnginesDown = apierror.New(http.StatusServiceUnavailable, "no_workers", "no engine is ready: they are still loading or unreachable; retry later, or see the router's log")
 
 // reportLoading adds the static engines that are not in the fleet yet, so that a wrong URL is visible.
 func (c *Core) reportLoading(report *api.RouterReport) {
@@ -81,7 +72,7 @@ func withStatic(workers []api.Worker, static []StaticEngine, group string) (merg
 	}
 	for _, s := range static {
 		if s.Model != "" && !listed[s.URL] {
-			rank := api.Listener{Status: statusUnindexed, Registration: api.Registration{ServingURL: s.URL}}
+			rank := api.Listener{Status: fleet.StatusUnindexed, Registration: api.Registration{ServingURL: s.URL}}
 			merged = append(merged, api.Worker{Instance: s.ID, Model: s.Model, Group: group, Listeners: map[string]api.Listener{"0": rank}})
 		}
 	}
@@ -93,53 +84,12 @@ func withoutDeadStreams(w api.Worker) api.Worker {
 	w.Listeners = maps.Clone(w.Listeners)
 	for rank, l := range w.Listeners {
 		if StreamFault(l) != "" {
-			l.Status = statusUnindexed
+			l.Status = fleet.StatusUnindexed
 			w.Listeners[rank] = l
 		}
 	}
 	return w
 }
 
-// StreamFault returns why the index cannot read a rank's events. It is "" while the stream works
-// or is still connecting.
-func StreamFault(l api.Listener) string {
-	if l.Status == "pending" || l.Status == "failed" {
-		return l.LastError
-	}
-	return ""
-}
-
-func isUnindexed(t *target) bool { return t.unindexed }
-
-func isIndexed(t *target) bool { return !t.unindexed }
-
-// divide handles a scored request among ranks of which some have no scores. Those would lose every
-// comparison of cached tokens, so the conversation's home decides between the two kinds: an
-// unindexed rank gets the conversations that it would get in a fleet without any scores, within
-// the same load bound. A request without a home is left to the policy.
-func (s *shortlist) divide(conversation uint64) {
-	home, ok := policy.Home(&policy.Prompt{Conversation: conversation}, s.candidates)
-	if !ok {
-		return
-	}
-	if s.targets[home].unindexed {
-		s.targets, s.candidates = append(s.targets[:0], s.targets[home]), append(s.candidates[:0], s.candidates[home])
-		return
-	}
-	kept := 0
-	for i, t := range s.targets {
-		if !t.unindexed {
-			s.targets[kept], s.candidates[kept] = t, s.candidates[i]
-			kept++
-		}
-	}
-	s.targets, s.candidates = s.targets[:kept], s.candidates[:kept]
-}
-
-// anyResponsive reports whether an engine that is not draining passed its last probe.
-func (c *Core) anyResponsive(f *fleet) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	now := c.now()
-	return slices.ContainsFunc(f.all, func(t *target) bool { return !t.draining && t.engine.health.standing(now) != unresponsive })
-}
+// StreamFault is fleet.StreamFault, for implementations of StaticEngines.
+func StreamFault(l api.Listener) string { return fleet.StreamFault(l) }

@@ -2,11 +2,13 @@ package routing
 
 import (
 	"fmt"
-	"log/slog"
 	"slices"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/affinity"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -25,8 +27,8 @@ func TestStaticEnginesAreMergedIntoTheWorkers(t *testing.T) {
 	}
 	static = append(static, StaticEngine{ID: "loading", URL: "http://loading"})
 	var got []string
-	for _, r := range new(fleet).next(withStatic(workers, static, "g"), "g", true).all {
-		got = append(got, fmt.Sprintf("%s %s %v %s", r.worker, r.model, r.unindexed, r.streamErr))
+	for _, r := range new(fleet.Fleet).Next(withStatic(workers, static, "g"), "g", true, coreWithRanks(t, 0).newEngine).All {
+		got = append(got, fmt.Sprintf("%s %s %v %s", r.Worker, r.Model, r.Unindexed, r.StreamErr))
 	}
 	want := []string{"other m false refused", "ok m false ", "7 alias false ", "cut m true ", "changed m true ", "unlisted m true "}
 	if !slices.Equal(got, want) || workers[3].Listeners["0"].Status != "pending" {
@@ -41,29 +43,24 @@ func TestUnindexedRankGetsItsShareOfTheLoad(t *testing.T) {
 		"many conversations": func(i int) uint64 { return uint64(i+1) * 0x9e3779b97f4a7c15 },
 		"three popular ones": func(i int) uint64 { return uint64(i%3 + 1) },
 	} {
-		c, err := New(Defaults("index"), slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
+		c, n := coreWithRanks(t, 4), 0
+		f := c.fleet.Load()
+		f.All[3].Unindexed = true
+		for i, id := range []string{"a", "b", "c", "d"} {
+			f.All[i].ID = affinity.RankID(id, 0)
 		}
-		var static []StaticEngine
-		for _, id := range []string{"a", "b", "c", "d"} {
-			static = append(static, StaticEngine{api.ID(id), "http://" + id, "m"})
-		}
-		f := new(fleet).next(withStatic(nil, static, "g"), "g", true)
-		table := &api.RankTable{}
-		for i, target := range f.all {
-			target.state, target.unindexed = new(rankState), i == 3
-			table.Ranks = append(table.Ranks, api.RankID{Instance: api.ID(target.worker)})
-		}
-		known := scores{f.numbering("m", table), []api.Run{{End: 3, Tiers: api.Tiers{GPU: 900, CPU: 900, Disk: 900}}}}
+		known := scoresOf(f, 3, 900)
 		for i := range requests {
-			r := &Route{core: c, scores: known, prompt: &policy.Prompt{Tokens: 1000}, mixed: &mixedRoute{conversation(i), basisCache}}
-			a := r.bookLocked(f.all)
-			if a.target.unindexed != (r.basis == basisNoEvents) || a.target.unindexed != (a.predicted < 0) || a.target.unindexed && !r.prompt.Unscored {
-				t.Fatalf("%s: %s has basis %s, prediction %d and %+v", name, a.target.worker, r.basis, a.predicted, r.prompt)
+			r := &Route{core: c, scores: known, basis: basisCache, request: scheduler.Request{Credits: known.Credits, Prompt: &policy.Prompt{Tokens: 1000}, Mixed: conversation(i)}}
+			a := r.book(f.All, false)
+			if a.target.Unindexed != (a.basis == basisNoEvents) || a.target.Unindexed != (a.predicted < 0) || a.target.Unindexed != a.booking.Unscored {
+				t.Fatalf("%s: %s has basis %s, prediction %d and %+v", name, a.target.Worker, a.basis, a.predicted, a.booking)
+			}
+			if a.target.Unindexed {
+				n++
 			}
 		}
-		if n := f.all[3].engine.requests; n < requests/8 || n > requests/3 {
+		if n < requests/8 || n > requests/3 {
 			t.Errorf("%s: the unindexed rank has %d of %d requests", name, n, requests)
 		}
 	}

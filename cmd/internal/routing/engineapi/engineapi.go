@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"strings"
@@ -30,7 +31,8 @@ const (
 // Engine is the HTTP server of one engine. Redirects are not followed.
 type Engine struct {
 	URL           *url.URL
-	Authorization string // header value; "" = none
+	Authorization string      // header value; "" = none
+	Header        http.Header // further request headers
 	Transport     http.RoundTripper
 	// Reserve is asked for the memory of token IDs as they arrive; nil = no limit.
 	Reserve func(bytes int) bool
@@ -99,6 +101,12 @@ func (e Engine) Check(ctx context.Context, path string, body any) error {
 	return e.call(ctx, path, body, new([]byte))
 }
 
+// Fetch is Check, and also returns the response.
+func (e Engine) Fetch(ctx context.Context, path string, body any) (text []byte, err error) {
+	err = e.call(ctx, path, body, &text)
+	return text, err
+}
+
 // call sends a GET, or a POST if there is a body. out is a *[]byte or a JSON destination.
 func (e Engine) call(ctx context.Context, path string, body, out any) error {
 	var parts []string
@@ -140,6 +148,7 @@ func (e Engine) exchange(ctx context.Context, path string, parts []string, read 
 			req.ContentLength += int64(len(part))
 		}
 	}
+	maps.Copy(req.Header, e.Header)
 	if e.Authorization != "" {
 		req.Header.Set("Authorization", e.Authorization)
 	}

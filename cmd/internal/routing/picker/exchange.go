@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
 )
 
 const (
@@ -27,7 +28,7 @@ const (
 // errAnswered ends a stream whose client has been sent an immediate response.
 var errAnswered = errors.New("answered")
 
-var errTooManyStreams = routing.Errorf(http.StatusTooManyRequests, "overloaded", "the endpoint picker has too many requests in progress; retry later, or raise --max-streams")
+var errTooManyStreams = apierror.New(http.StatusTooManyRequests, "overloaded", "the endpoint picker has too many requests in progress; retry later, or raise --max-streams")
 
 type phase int
 
@@ -52,8 +53,8 @@ type exchange struct {
 	attempt                   *routing.Attempt // nil before routing, and if an unknown engine serves the request
 	// unobserved is set while the gateway may close the stream although the engine still works.
 	unobserved bool
-	// local is set once the gateway responds in the engine's place.
-	local bool
+	// local is the status with which the gateway responds in the engine's place; 0 = it does not.
+	local int
 	// replacement stands in for the response body until it has been sent.
 	replacement []byte
 }
@@ -86,6 +87,8 @@ func (x *exchange) close() {
 	}
 	switch attempt := x.attempt; {
 	case attempt == nil:
+	case x.local != 0:
+		attempt.End(classifyLocalReply(x.local, nil))
 	case x.unobserved:
 		time.AfterFunc(x.server.cfg.UnobservedFor, func() { attempt.End(routing.Unobserved, nil) })
 	default:
@@ -139,7 +142,7 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	}
 	method, path := header(h, ":method"), header(h, ":path")
 	x.phase, x.call = awaitingBody, x.server.front.NewCall(method, path, func(name string) string { return header(h, name) })
-	var refusal *routing.Error
+	var refusal *apierror.Error
 	if x.releaseHeaders, refusal = x.server.front.HoldHeaders(x.call.HeaderBytes()); refusal != nil {
 		return x.answer(refusal)
 	}
@@ -242,7 +245,7 @@ func (x *exchange) passOn(reply replyKind, mode filterv3.ProcessingMode_BodySend
 }
 
 // answer has the gateway respond to the client in place of an engine.
-func (x *exchange) answer(e *routing.Error) error {
+func (x *exchange) answer(e *apierror.Error) error {
 	x.server.front.Refused(e)
 	if err := x.stream.Send(immediateReply(e)); err != nil {
 		return err

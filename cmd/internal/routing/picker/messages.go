@@ -10,7 +10,8 @@ import (
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 )
 
 // The names of the endpoint picker protocol.
@@ -98,9 +99,9 @@ func destinationReply(reply replyKind, endpoints []netip.AddrPort, rank string) 
 	destination := strings.Join(names, ",")
 	headers, remove := http.Header{destinationKey: {destination}}, []string(nil)
 	if rank != "" {
-		headers.Set(routing.RankHeader, rank)
+		headers.Set(upstream.RankHeader, rank)
 	} else {
-		remove = []string{strings.ToLower(routing.RankHeader)}
+		remove = []string{strings.ToLower(upstream.RankHeader)}
 	}
 	mutation := setHeaders(headers)
 	mutation.RemoveHeaders = remove
@@ -144,7 +145,7 @@ func responseTrailersReply() *extprocv3.ProcessingResponse {
 	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseTrailers{ResponseTrailers: &extprocv3.TrailersResponse{}}}
 }
 
-func immediateReply(e *routing.Error) *extprocv3.ProcessingResponse {
+func immediateReply(e *apierror.Error) *extprocv3.ProcessingResponse {
 	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ImmediateResponse{ImmediateResponse: &extprocv3.ImmediateResponse{
 		Status: &typev3.HttpStatus{Code: typev3.StatusCode(e.Status)}, Headers: setHeaders(http.Header{"content-type": {"application/json"}}), Body: e.Body,
 	}}}

@@ -23,7 +23,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
 )
 
@@ -188,7 +189,7 @@ func headers(end bool, pairs ...string) *extprocv3.HttpHeaders {
 type message = extprocv3.ProcessingRequest
 
 func requestHeaders(end bool, pairs ...string) *message {
-	pairs = append(pairs, ":method", "POST", ":path", routing.ChatPath+"?x=1", destinationKey, "192.0.2.1:80")
+	pairs = append(pairs, ":method", "POST", ":path", request.ChatPath+"?x=1", destinationKey, "192.0.2.1:80")
 	return &message{Request: &extprocv3.ProcessingRequest_RequestHeaders{RequestHeaders: headers(end, pairs...)}}
 }
 
@@ -307,7 +308,7 @@ func TestServedEndpointMovesTheBooking(t *testing.T) {
 
 func TestErrorResponsesAffectHealthAndRevealNothing(t *testing.T) {
 	r := newRig(t)
-	r.a.Fail(routing.CompletionsPath, 500) // the test that follows repeated errors
+	r.a.Fail(request.CompletionsPath, 500) // the test that follows repeated errors
 	for _, status := range []string{"401", "500", "502", "504"} {
 		r.routed(withSubset(requestHeaders(false), r.a.Address()), r.a.Address()+noRank).send(responseHeaders(status)).expect("response_headers")
 	}
@@ -326,7 +327,7 @@ func TestLimits(t *testing.T) {
 	r := newRig(t, func(c *Config) { c.MaxStreams = 1 })
 	idle := func() { routingtest.Await(t, "0", func() string { return fmt.Sprint(r.server.streams.Load()) }) }
 	idle()
-	r.open().send(requestHeaders(false, "content-length", fmt.Sprint(routing.MaxBody+1))).expect("immediate 413")
+	r.open().send(requestHeaders(false, "content-length", fmt.Sprint(budget.MaxBody+1))).expect("immediate 413")
 	idle()
 	r.open().send(requestBody(hello, true)).expect("closed FailedPrecondition")
 	idle()

@@ -22,12 +22,14 @@ func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.Proces
 		x.attempt = x.attempt.ServedBy(served)
 	}
 	code, _ := strconv.Atoi(header(h, ":status")) // 0 if the gateway hides it
-	x.local = code >= http.StatusBadRequest && !isFromUpstream(h)
+	if code >= http.StatusBadRequest && !isFromUpstream(h) {
+		x.local = code
+	}
 	if x.call != nil && x.call.Denied() != nil && isFromUpstream(h) {
 		return x.answer(x.call.Denied())
 	}
 	var headers http.Header
-	if code != 0 && x.attempt != nil && !x.local {
+	if code != 0 && x.attempt != nil && x.local == 0 {
 		headers = x.call.Responded(x.attempt, code)
 	}
 	reply := &extprocv3.CommonResponse{HeaderMutation: setHeaders(headers)}
@@ -73,8 +75,8 @@ func (x *exchange) responseBody(b *extprocv3.HttpBody) error {
 	case x.replacement != nil:
 		chunk, x.replacement = x.replacement, nil
 	case x.attempt == nil:
-	case x.local:
-		x.attempt.End(classifyLocalReply(chunk))
+	case x.local != 0:
+		x.attempt.End(classifyLocalReply(x.local, chunk))
 	default:
 		x.attempt.Observe(chunk)
 	}
@@ -84,9 +86,8 @@ func (x *exchange) responseBody(b *extprocv3.HttpBody) error {
 	return x.passOn(responseBodyReply, x.responseMode, chunk, b.GetEndOfStream())
 }
 
-// engineFaults are the reasons in Envoy's own responses that are an engine's fault. Its timeouts
-// and circuit breakers are not.
-var engineFaults = map[string]routing.Outcome{
+// engineFaults are the reasons in Envoy's own responses that are an engine's fault.
+var engineFaults = map[string]routing.Ending{
 	"remote connection failure": routing.Unreachable,
 	"connection timeout":        routing.Unreachable,
 	"connection termination":    routing.Broken,
@@ -94,14 +95,18 @@ var engineFaults = map[string]routing.Outcome{
 	"protocol error":            routing.Broken,
 }
 
-func classifyLocalReply(body []byte) (routing.Outcome, error) {
+func classifyLocalReply(status int, body []byte) (routing.Ending, error) {
 	_, text, _ := bytes.Cut(body, []byte("reset reason: "))
-	for reason, outcome := range engineFaults {
+	for reason, ending := range engineFaults {
 		if bytes.HasPrefix(text, []byte(reason)) {
-			return outcome, fmt.Errorf("the gateway reports: %s", reason)
+			return ending, fmt.Errorf("the gateway reports: %s", reason)
 		}
 	}
-	return routing.Canceled, nil
+	// Without its text, a 502 or 503 may also be a failed connection. The rank's test tells.
+	if status == http.StatusGatewayTimeout || status == http.StatusRequestTimeout || status >= http.StatusBadGateway && len(body) == 0 {
+		return routing.TimedOut, nil
+	}
+	return routing.Withheld, nil
 }
 
 func (x *exchange) responseTrailers() error {
@@ -117,8 +122,8 @@ func (x *exchange) responseTrailers() error {
 func (x *exchange) complete() {
 	switch {
 	case x.attempt == nil:
-	case x.local:
-		x.attempt.End(routing.Canceled, nil)
+	case x.local != 0:
+		x.attempt.End(classifyLocalReply(x.local, nil))
 	default:
 		x.attempt.End(routing.Completed, nil)
 	}

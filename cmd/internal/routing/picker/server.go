@@ -25,6 +25,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
 )
 
 // Config configures a Server. Every duration except DrainDelay must be positive.
@@ -85,7 +87,7 @@ func (s *Server) Monitoring() http.Handler {
 	mux := s.core.PrivateMonitoring()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/ready" && s.draining.Load() {
-			routing.Errorf(http.StatusServiceUnavailable, "draining", "the picker is shutting down").Write(w)
+			apierror.New(http.StatusServiceUnavailable, "draining", "the picker is shutting down").Write(w)
 			return
 		}
 		mux.ServeHTTP(w, r)
@@ -98,7 +100,7 @@ func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
 	defer s.core.Start()()
 	defer s.core.Report("picker", l.Addr())()
 	options := []grpc.ServerOption{
-		grpc.MaxRecvMsgSize(routing.MaxBody + 1<<20), // a buffered body is one message
+		grpc.MaxRecvMsgSize(budget.MaxBody + 1<<20), // a buffered body is one message
 		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(16 * streamWindow),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: s.cfg.Keepalive, Timeout: s.cfg.Keepalive}),
 		// The default closes the connection of a gateway that pings more than once in five minutes.
@@ -146,7 +148,7 @@ func (s *Server) Process(stream extprocv3.ExternalProcessor_ProcessServer) error
 	go func() { done <- x.run() }()
 	select {
 	case <-timeout.C:
-		s.front.Refused(routing.ErrSlowBody)
+		s.front.Refused(budget.ErrSlowBody)
 		return errRequestTimeout
 	case err := <-done:
 		if errors.Is(err, errAnswered) {

@@ -9,6 +9,7 @@ import (
 	extprocv3 "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
 )
 
@@ -81,7 +82,7 @@ func TestWebSocketIsRoutedAtItsHeaders(t *testing.T) {
 	r.await("requests_in_flight 1\n")
 	g.cancel()
 	r.await("requests_in_flight 0\n")
-	if got := r.answered("POST "+routing.ChatPath, hello, "upgrade", "h2c"); got != "response_headers b cache" {
+	if got := r.answered("POST "+request.ChatPath, hello, "upgrade", "h2c"); got != "response_headers b cache" {
 		t.Errorf("a POST that offers h2c: %s", got)
 	}
 }
@@ -148,7 +149,7 @@ func TestKeylessRoutesNeedTheKey(t *testing.T) {
 
 func TestCompressedBodyIsRoutedByCache(t *testing.T) {
 	r := newRig(t)
-	if got := r.answered("POST "+routing.ChatPath, routingtest.Compress("zstd", hello), "x-body-compressed", "zstd"); got != "response_headers b cache" {
+	if got := r.answered("POST "+request.ChatPath, routingtest.Compress("zstd", hello), "x-body-compressed", "zstd"); got != "response_headers b cache" {
 		t.Error(got)
 	}
 	r.await("body_bytes 0\n")
@@ -159,7 +160,7 @@ func TestSessionHeaderKeepsRequestsOnOneEngine(t *testing.T) {
 	r.index.Close()
 	replies := map[string]bool{}
 	for i := range 8 {
-		replies[r.answered("POST "+routing.ChatPath, fmt.Sprintf(`{"model":"m","messages":[{"role":"user","content":"%d"}]}`, i), "x-session-id", "s")] = true
+		replies[r.answered("POST "+request.ChatPath, fmt.Sprintf(`{"model":"m","messages":[{"role":"user","content":"%d"}]}`, i), "x-session-id", "s")] = true
 	}
 	if len(replies) != 1 {
 		t.Error(replies)
@@ -183,4 +184,23 @@ func TestKeptHeadersShareABound(t *testing.T) {
 	r.await(`refusals_total{reason="headers_overloaded"} 1`)
 	first.cancel()
 	routingtest.Await(t, "request_headers", func() string { return r.open().send(large).next() })
+}
+
+func TestCircuitBreakerCostsNoShareAndTimeoutsStartATest(t *testing.T) {
+	r := newRig(t)
+	fail := func(status, text string) {
+		g := r.routed(requestHeaders(false), r.b.Address()+" 1")
+		g.send(localReply(status), responseBody(text, true)).expect("response_headers", fmt.Sprintf("response_body %d true", len(text)))
+		r.await("requests_in_flight 0\n")
+	}
+	for range 6 {
+		fail("503", "upstream connect error or disconnect/reset before headers. reset reason: overflow")
+		fail("429", "")
+	}
+	if n := r.b.Count(request.CompletionsPath); n > 0 {
+		t.Errorf("%d tests of an engine that got no request", n)
+	}
+	fail("504", "upstream request timeout")
+	fail("504", "upstream request timeout")
+	routingtest.Await(t, "max_tokens", func() string { body, _ := r.b.Last(request.CompletionsPath); return body })
 }

@@ -4,16 +4,17 @@ import "time"
 
 // Booking is a request in flight. End it with exactly one call of Complete, Finish or Refund.
 type Booking struct {
-	Index    int // of the chosen candidate
+	Index    int  // of the chosen candidate
+	Unscored bool // as in Prompt; the caller may set it for the chosen rank
 	load     *Load
 	share    Work     // its part of the load
 	recent   float32  // its part of Load.recent
 	credited []uint64 // checkpoints
 
-	streamed, unscored, decoding bool
-	work, ahead                  float64 // its prefill, and the backlog that it found; see prefillWork
-	arrivals                     int     // Load.arrivals, including it
-	workMark                     float64 // Load.work, including it
+	streamed, decoding bool
+	work, ahead        float64 // its prefill, and the backlog that it found; see prefillWork
+	arrivals           int     // Load.arrivals, including it
+	workMark           float64 // Load.work, including it
 	// The start of the phase under way: the booking, or the first token of a stream.
 	since             time.Duration
 	requests, context float64 // of the rank at that time
@@ -25,7 +26,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	k := c.Load
 	token, _ := l.seconds(k)
 	b := Booking{
-		Index: i, load: k, share: Work{Requests: 1, Tokens: max(p.Tokens-c.Cached, 0), Context: p.Tokens}, streamed: p.Streamed, unscored: p.Unscored,
+		Index: i, load: k, share: Work{Requests: 1, Tokens: max(p.Tokens-c.Cached, 0), Context: p.Tokens}, streamed: p.Streamed, Unscored: p.Unscored,
 		work: prefillWork(int(c.indexed+c.Awaited), p.Tokens), ahead: max(k.prefillEnd-now.Seconds(), 0) / token,
 		credited: l.credits.grant(k, p.checkpoints[min(int(c.indexed)/Stride, len(p.checkpoints)):]),
 	}
@@ -58,7 +59,7 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 	}
 	k := b.load
 	token, _ := l.seconds(k)
-	if waited := l.waitedForSlot(now, b); !waited && !b.unscored {
+	if waited := l.waitedForSlot(now, b); !waited && !b.Unscored {
 		l.learn(k, now-b.since, b.ahead+b.work, firstTokenPasses*(1+b.context/contextPerPass))
 	}
 	k.prefillEnd = now.Seconds() + token*b.later() // engines prefill in order of arrival
@@ -82,7 +83,7 @@ func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
 		requests, context := (b.requests+float64(k.requests))/2, (b.context+float64(k.context))/2
 		work += passes * requests
 		passes *= 1 + context/contextPerPass
-		if passes > 0 && (b.decoding || !b.unscored && !l.endedLate(now, &b, work, passes)) {
+		if passes > 0 && (b.decoding || !b.Unscored && !l.endedLate(now, &b, work, passes)) {
 			l.learn(k, now-b.since, work, passes)
 		}
 		l.output.add(min(float64(outputTokens), 16*l.meanOutput()), outputMemory)

@@ -8,12 +8,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
 )
 
 func TestRenderRoutesArePreferred(t *testing.T) {
-	for _, path := range []string{chatPath, completionsPath, routing.ResponsesPath, routing.MessagesPath} {
+	for _, path := range []string{chatPath, completionsPath, request.ResponsesPath, request.MessagesPath} {
 		r := newRig(t)
 		for _, e := range []*routingtest.Fake{r.a, r.b} {
 			e.Reply(path+"/render", `{"request_id":"x","token_ids":[1,2,3,4,5]}`)
@@ -39,12 +40,12 @@ func TestDisabledRenderRoutesFallBackToTokenize(t *testing.T) {
 func TestWithoutRenderRoutesMessagesGoByLoad(t *testing.T) {
 	r := newRig(t)
 	for _, e := range []*routingtest.Fake{r.a, r.b} {
-		e.Reply(routing.MessagesPath, `{"usage":{"cache_read_input_tokens":3}}`)
+		e.Reply(request.MessagesPath, `{"usage":{"cache_read_input_tokens":3}}`)
 	}
 	for _, want := range []string{"a/0", "b/0", "b/1", "a/0"} {
-		r.post(routing.MessagesPath, hello, "200 "+want+" no_prompt")
+		r.post(request.MessagesPath, hello, "200 "+want+" no_prompt")
 	}
-	if n := r.a.Count(routing.MessagesPath+"/render") + r.b.Count(routing.MessagesPath+"/render"); n == 0 || n > 2 {
+	if n := r.a.Count(request.MessagesPath+"/render") + r.b.Count(request.MessagesPath+"/render"); n == 0 || n > 2 {
 		t.Errorf("%d calls of a missing route on two engines", n)
 	}
 	r.await("/metrics", "kvcluster_proxy_actual_cached_tokens_total 12\n")
@@ -53,25 +54,25 @@ func TestWithoutRenderRoutesMessagesGoByLoad(t *testing.T) {
 func TestStoredResponsesReturnToTheirEngine(t *testing.T) {
 	r, engines, workers := newFleetRig(t)
 	for i, e := range engines {
-		e.Reply(routing.ResponsesPath, fmt.Sprintf("event: response.created\ndata: {\"response\":{\"id\":\"resp_%d\",\"output\":[{\"id\":\"msg_1\"}]}}", i))
+		e.Reply(request.ResponsesPath, fmt.Sprintf("event: response.created\ndata: {\"response\":{\"id\":\"resp_%d\",\"output\":[{\"id\":\"msg_1\"}]}}", i))
 	}
-	r.post(routing.ResponsesPath, `{"model":"m","input":"a"}`, "200 e0/0 no_prompt")
+	r.post(request.ResponsesPath, `{"model":"m","input":"a"}`, "200 e0/0 no_prompt")
 	workers[0].Draining = true
 	r.index.List(workers...)
 	r.await("/metrics", out("e0", "draining"))
 	engines[0].Reply("/v1/responses/resp_0/cancel", "{}")
-	r.post(routing.ResponsesPath, `{"model":"m","previous_response_id":"resp_0"}`, "200 e0/0 stored_response")
+	r.post(request.ResponsesPath, `{"model":"m","previous_response_id":"resp_0"}`, "200 e0/0 stored_response")
 	r.post("/v1/responses/resp_0/cancel", "", "200 e0/0 stored_response")
 	if n := engines[1].Count("/v1/responses/resp_0"); n != 0 {
 		t.Errorf("%d lookups of a known response", n)
 	}
 
 	engines[2].Reply("/v1/responses/resp_elsewhere", "{}") // made through another replica
-	r.post(routing.ResponsesPath, `{"model":"m","previous_response_id":"resp_elsewhere"}`, "200 e2/0 stored_response")
+	r.post(request.ResponsesPath, `{"model":"m","previous_response_id":"resp_elsewhere"}`, "200 e2/0 stored_response")
 	if res, _ := r.do("GET", "/v1/responses/resp_elsewhere", ""); res.Header.Get("X-Kvcluster-Worker") != "e2" {
 		t.Errorf("GET: %d %v", res.StatusCode, res.Header)
 	}
-	r.post(routing.ResponsesPath, `{"model":"m","previous_response_id":"resp_lost"}`, "200 e1/0 no_prompt")
+	r.post(request.ResponsesPath, `{"model":"m","previous_response_id":"resp_lost"}`, "200 e1/0 no_prompt")
 }
 
 func TestUnusedToolsFollowTheEnginesSetting(t *testing.T) {
@@ -165,7 +166,7 @@ func TestBodiesAreReleasedWhileStreamsStayOpen(t *testing.T) {
 
 func TestOversizedBodyIsRefusedBeforeItIsSent(t *testing.T) {
 	r := newRig(t)
-	req, _ := http.NewRequestWithContext(t.Context(), "POST", r.url+chatPath, strings.NewReader(strings.Repeat(" ", routing.MaxBody+1)))
+	req, _ := http.NewRequestWithContext(t.Context(), "POST", r.url+chatPath, strings.NewReader(strings.Repeat(" ", budget.MaxBody+1)))
 	req.Header.Set("Expect", "100-continue")
 	res, err := (&http.Transport{ExpectContinueTimeout: routingtest.Timeout, DisableKeepAlives: true}).RoundTrip(req)
 	if err != nil || res.StatusCode != http.StatusRequestEntityTooLarge {

@@ -12,15 +12,16 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
 )
 
 const headerTimeout = 10 * time.Second
 
 // net/http sends these refusals itself, so they are only counted.
 var (
-	errHeadersTooLarge = &routing.Error{Status: http.StatusRequestHeaderFieldsTooLarge, Code: "headers_too_large"}
-	errSlowHeaders     = &routing.Error{Status: http.StatusRequestTimeout, Code: "header_timeout"}
-	errMalformed       = &routing.Error{Status: http.StatusBadRequest, Code: "malformed_request"}
+	errHeadersTooLarge = &apierror.Error{Status: http.StatusRequestHeaderFieldsTooLarge, Code: "headers_too_large"}
+	errSlowHeaders     = &apierror.Error{Status: http.StatusRequestTimeout, Code: "header_timeout"}
+	errMalformed       = &apierror.Error{Status: http.StatusBadRequest, Code: "malformed_request"}
 )
 
 type meteredListener struct {
@@ -140,7 +141,7 @@ func (c *meteredConn) Write(p []byte) (int, error) {
 }
 
 // refused counts a request once, unless it has reached a handler.
-func (c *meteredConn) refused(e *routing.Error) {
+func (c *meteredConn) refused(e *apierror.Error) {
 	c.mu.Lock()
 	first := c.inHeaders
 	c.inHeaders = false

@@ -16,6 +16,10 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 )
 
 var (
@@ -30,15 +34,15 @@ type delivery struct {
 	r     *http.Request
 	call  *routing.Call
 	route *routing.Route
-	body  *routing.Body
+	body  *budget.Body
 }
 
 // run forwards the request. It tries another engine only if no connection was made or the
 // engine refused the request, because one that admitted it may already be generating.
-func (d *delivery) run() *routing.Error {
+func (d *delivery) run() *apierror.Error {
 	for {
 		if _, held := d.body.Bytes(); !held {
-			return routing.ErrOverloaded
+			return budget.ErrOverloaded
 		}
 		attempt, refusal := d.call.Next(d.r.Context(), d.route)
 		if refusal != nil {
@@ -49,13 +53,13 @@ func (d *delivery) run() *routing.Error {
 			return nil
 		case errors.Is(err, errRefused):
 		case errors.Is(err, errEvicted):
-			return routing.ErrOverloaded
+			return budget.ErrOverloaded
 		case errors.Is(err, errSilent):
-			return routing.Errorf(http.StatusGatewayTimeout, "engine_timeout", "the engine stopped responding and may have received the request; it was not retried")
+			return apierror.New(http.StatusGatewayTimeout, "engine_timeout", "the engine stopped responding and may have received the request; it was not retried")
 		case connected:
-			return routing.Errorf(http.StatusBadGateway, "engine_failed", "the engine failed before responding and may have received the request; it was not retried")
+			return apierror.New(http.StatusBadGateway, "engine_failed", "the engine failed before responding and may have received the request; it was not retried")
 		case !d.route.HasNext():
-			return routing.Errorf(http.StatusServiceUnavailable, "engines_unreachable", "no engine accepted the request; retry later, and check the proxy's log")
+			return apierror.New(http.StatusServiceUnavailable, "engines_unreachable", "no engine accepted the request; retry later, and check the proxy's log")
 		}
 	}
 }
@@ -64,7 +68,7 @@ func (d *delivery) run() *routing.Error {
 func (d *delivery) forward(attempt *routing.Attempt) (connected bool, failure error) {
 	upload, err := newUpload(d.body)
 	if err != nil {
-		attempt.End(routing.Canceled, nil)
+		attempt.End(routing.Withheld, nil)
 		return false, err
 	}
 	defer upload.Close()
@@ -75,7 +79,9 @@ func (d *delivery) forward(attempt *routing.Attempt) (connected bool, failure er
 	var hasConn atomic.Bool
 	defer func() { // ReverseProxy panics to abort a broken stream
 		switch {
-		case d.r.Context().Err() != nil || errors.Is(failure, errEvicted):
+		case errors.Is(failure, errEvicted):
+			attempt.End(routing.Withheld, nil)
+		case d.r.Context().Err() != nil:
 			attempt.End(routing.Canceled, nil)
 		case failure != nil && !hasConn.Load():
 			attempt.End(routing.Unreachable, failure)
@@ -100,7 +106,8 @@ func (d *delivery) forward(attempt *routing.Attempt) (connected bool, failure er
 		Rewrite:        func(pr *httputil.ProxyRequest) { rewrite(pr, attempt, upload) },
 		ModifyResponse: func(res *http.Response) error { return d.accept(res, response) },
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) {
-			if failure = err; errors.Is(context.Cause(ctx), errSilent) {
+			failure = err
+			if errors.Is(context.Cause(ctx), errSilent) {
 				failure = errSilent
 			}
 		},
@@ -124,7 +131,7 @@ func (d *delivery) accept(res *http.Response, observed *response) error {
 	}
 	observed.ReadCloser, res.Body = res.Body, observed
 	streams := res.StatusCode == http.StatusOK && strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream")
-	refused := routing.Refusal(res.StatusCode) || streams && d.route.HasNext() && observed.refuses()
+	refused := scan.Refusal(res.StatusCode) || streams && d.route.HasNext() && observed.refuses()
 	if refused && d.route.HasNext() {
 		if _, held := d.body.Bytes(); held {
 			return errRefused
@@ -146,7 +153,7 @@ func rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, body *upload) 
 	pr.SetXForwarded()
 	out := pr.Out
 	// Attempt.Observe needs an uncompressed response.
-	for _, name := range []string{routing.RankHeader, "Accept-Encoding", "Expect"} {
+	for _, name := range []string{upstream.RankHeader, "Accept-Encoding", "Expect"} {
 		out.Header.Del(name)
 	}
 	if !isWebSocket(pr.In) {
@@ -154,7 +161,7 @@ func rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, body *upload) 
 		out.Header.Del("Upgrade")
 	}
 	if rank := attempt.Rank(); rank != "" {
-		out.Header.Set(routing.RankHeader, rank)
+		out.Header.Set(upstream.RankHeader, rank)
 	}
 	out.Body, out.ContentLength, out.TransferEncoding = http.NoBody, int64(len(body.unread)), nil
 	if out.ContentLength == 0 {
@@ -171,12 +178,12 @@ func rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, body *upload) 
 // upload reads a request body. It drops the bytes once they are sent, because net/http keeps
 // the request for as long as the response streams.
 type upload struct {
-	body   *routing.Body
+	body   *budget.Body
 	mu     sync.Mutex // net/http may close it while reading
 	unread []byte
 }
 
-func newUpload(body *routing.Body) (*upload, error) {
+func newUpload(body *budget.Body) (*upload, error) {
 	data, held := body.Bytes()
 	if !held {
 		return nil, errEvicted

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
 )
 
 // Config configures a Proxy.
@@ -122,7 +124,7 @@ func (p *Proxy) handler() http.Handler {
 
 // serve forwards only listed routes, so that the engines' administrative ones stay unreachable.
 // If it returns an error, it has sent no response.
-func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *routing.Error {
+func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *apierror.Error {
 	release, refusal := p.front.HoldHeaders(headerBytes(r))
 	if refusal != nil {
 		return refusal
@@ -131,9 +133,9 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *routing.Error {
 	call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Get)
 	switch {
 	case !call.Listed() && (r.URL.Path == "/ui" || r.URL.Path == "/status"):
-		return routing.Errorf(http.StatusNotFound, "unknown_route", "this is the proxy; an index node serves %s, by default on port 8090", r.URL.Path)
+		return apierror.New(http.StatusNotFound, "unknown_route", "this is the proxy; an index node serves %s, by default on port 8090", r.URL.Path)
 	case !call.Listed():
-		return routing.Errorf(http.StatusNotFound, "unknown_route",
+		return apierror.New(http.StatusNotFound, "unknown_route",
 			"%.20s %.200q is not proxied; use an inference route such as POST /v1/chat/completions, or add it with --allow-route", r.Method, r.URL.Path)
 	case call.ListsModels() && r.Header.Get("Origin") == "": // a browser needs an engine's CORS headers
 		return p.serveModels(w, r)
@@ -166,7 +168,7 @@ func headerBytes(r *http.Request) int {
 	return size
 }
 
-func (p *Proxy) serveModels(w http.ResponseWriter, r *http.Request) *routing.Error {
+func (p *Proxy) serveModels(w http.ResponseWriter, r *http.Request) *apierror.Error {
 	if refusal := p.front.Authenticate(r.Context(), r.Header.Get("Authorization")); refusal != nil {
 		return refusal
 	}
@@ -175,7 +177,7 @@ func (p *Proxy) serveModels(w http.ResponseWriter, r *http.Request) *routing.Err
 	return nil
 }
 
-func readBody(w http.ResponseWriter, r *http.Request, body *routing.Body) *routing.Error {
+func readBody(w http.ResponseWriter, r *http.Request, body *budget.Body) *apierror.Error {
 	flow, began := http.NewResponseController(w), time.Now()
 	buffer := buffers.Get()
 	defer buffers.Put(buffer)
@@ -187,10 +189,10 @@ func readBody(w http.ResponseWriter, r *http.Request, body *routing.Body) *routi
 			return body.Append(r.Context(), buffer[:n])
 		}
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			return routing.ErrSlowBody
+			return budget.ErrSlowBody
 		}
 		if err != nil {
-			return routing.Errorf(http.StatusBadRequest, "invalid_body", "cannot read the request body: %v", err)
+			return apierror.New(http.StatusBadRequest, "invalid_body", "cannot read the request body: %v", err)
 		}
 		if err := body.Append(r.Context(), buffer[:n]); err != nil {
 			return err

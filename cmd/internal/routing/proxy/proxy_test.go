@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
@@ -20,7 +20,7 @@ const hello = `{"model":"m", "messages":[], "tools":[1], "temperature":0.50, "ca
 func TestRoutesToTheCachedRank(t *testing.T) {
 	r := newRig(t)
 	r.chat(hello, "200 b/1 cache")
-	if body, h := r.b.Last(chatPath); body != hello || h.Get(routing.RankHeader) != "1" || h.Get("Authorization") != "Bearer key" {
+	if body, h := r.b.Last(chatPath); body != hello || h.Get(upstream.RankHeader) != "1" || h.Get("Authorization") != "Bearer key" {
 		t.Errorf("the engine received %s with %v", body, h)
 	}
 	tokenizer := r.a
@@ -58,8 +58,8 @@ func TestRoutesByLoadWhenScoringFails(t *testing.T) {
 	for _, want := range []string{"a/0", "b/0", "b/1"} {
 		r.chat(hello, "200 "+want+" index_failed")
 	}
-	if _, h := r.a.Last(chatPath); h.Get(routing.RankHeader) != "" {
-		t.Errorf("a single-rank engine received rank %q", h.Get(routing.RankHeader))
+	if _, h := r.a.Last(chatPath); h.Get(upstream.RankHeader) != "" {
+		t.Errorf("a single-rank engine received rank %q", h.Get(upstream.RankHeader))
 	}
 	r.a.Handle("/tokenize", http.NotFound)
 	r.b.Reply("/tokenize", `{"tokens":[]}`)

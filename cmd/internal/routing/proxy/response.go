@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
 )
 
 // A stream is held back for its first event within these bounds. A refusal comes at once, and a
@@ -48,12 +49,12 @@ func (r *response) refuses() bool {
 			return false
 		}
 	}
-	return r.attempt.Opening() == routing.OpeningRefused
+	return r.attempt.Opening() == scan.Refused
 }
 
 func (r *response) undecided() bool {
 	opening := r.attempt.Opening()
-	return opening == routing.OpeningPending || opening == routing.OpeningAnnounced
+	return opening == scan.Pending || opening == scan.Announced
 }
 
 func (r *response) hold(c chunk) {

@@ -13,12 +13,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-const chatPath, completionsPath = routing.ChatPath, routing.CompletionsPath
+const chatPath, completionsPath = request.ChatPath, request.CompletionsPath
 
 var worker = routingtest.Worker
 
@@ -107,7 +108,7 @@ func (r *rig) open(ctx context.Context, method, path, body string) *http.Respons
 	if err != nil {
 		r.Fatal(err)
 	}
-	req.Header = http.Header{"Authorization": {"Bearer key"}, routing.RankHeader: {"9"}}
+	req.Header = http.Header{"Authorization": {"Bearer key"}, upstream.RankHeader: {"9"}}
 	res, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
 	if err != nil {
 		r.Fatal(err)

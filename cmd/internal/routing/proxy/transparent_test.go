@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
 )
 
@@ -154,7 +154,7 @@ func TestCompressedBodiesAreRoutedByCacheAndForwardedUnchanged(t *testing.T) {
 			t.Errorf("%s: %d %s", encoding, res.StatusCode, text)
 		}
 	}
-	if res, _ := r.request("POST "+chatPath, routingtest.Compress("zstd", strings.Repeat(" ", routing.MaxBody+1)), "Content-Encoding", "zstd"); res.StatusCode != http.StatusRequestEntityTooLarge {
+	if res, _ := r.request("POST "+chatPath, routingtest.Compress("zstd", strings.Repeat(" ", budget.MaxBody+1)), "Content-Encoding", "zstd"); res.StatusCode != http.StatusRequestEntityTooLarge {
 		t.Errorf("a body that expands beyond the limit: status %d", res.StatusCode)
 	}
 	r.await("/metrics", "kvcluster_proxy_body_bytes 0\n")

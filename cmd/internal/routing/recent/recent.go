@@ -1,6 +1,8 @@
 // Package recent provides a bounded map that forgets the entries written longest ago.
 package recent
 
+import "sync"
+
 // Map keeps between half of its limit and its limit of the last written keys. It holds two
 // generations instead of a list, so entries without pointers cost the garbage collector
 // nothing. It is not safe for concurrent use.
@@ -30,4 +32,29 @@ func (m *Map[K, V]) Put(key K, value V) {
 		m.young, m.old = m.old, m.young
 	}
 	m.young[key] = value
+}
+
+// Shared is a Map that is safe for concurrent use.
+type Shared[K comparable, V any] struct {
+	mu sync.Mutex
+	m  *Map[K, V]
+}
+
+// NewShared returns an empty map of at most limit entries.
+func NewShared[K comparable, V any](limit int) *Shared[K, V] {
+	return &Shared[K, V]{m: New[K, V](limit)}
+}
+
+// Get is Map.Get.
+func (s *Shared[K, V]) Get(key K) (V, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.m.Get(key)
+}
+
+// Put is Map.Put.
+func (s *Shared[K, V]) Put(key K, value V) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.m.Put(key, value)
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -59,7 +60,7 @@ func NewEngine(t *testing.T) *Fake {
 	e.Reply("/health", "")
 	e.Reply("/v1/models", `{"data":[{"id":"m","max_model_len":4096}]}`)
 	e.Reply("/tokenize", `{"tokens":[1,2,3,4,5]}`)
-	for _, path := range []string{routing.ChatPath, routing.CompletionsPath} {
+	for _, path := range []string{request.ChatPath, request.CompletionsPath} {
 		e.Reply(path, `{"usage":{"prompt_tokens_details":{"cached_tokens":2}}}`)
 	}
 	return e

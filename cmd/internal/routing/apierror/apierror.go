@@ -1,0 +1,47 @@
+// Package apierror holds the error responses that the proxy and the picker make themselves.
+package apierror
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+)
+
+// Error is a response that a front end sends in place of an engine's.
+type Error struct {
+	Status int
+	Body   []byte // JSON
+	Code   string // as in the body; "" for an engine's rejection of a key
+}
+
+// New returns an error that both OpenAI's and Anthropic's clients can read. Its text goes
+// to clients that no engine has authenticated, so it must not name workers or models.
+func New(status int, code, format string, args ...any) *Error {
+	kind := "invalid_request_error"
+	if status >= http.StatusInternalServerError {
+		kind = "server_error"
+	}
+	body, _ := json.Marshal(map[string]any{ // strings always encode
+		"type": "error", "error": map[string]string{"message": fmt.Sprintf(format, args...), "type": kind, "code": code},
+	})
+	return &Error{Status: status, Body: append(body, '\n'), Code: code}
+}
+
+// Canceled means that the client has left.
+var Canceled = New(http.StatusServiceUnavailable, "canceled", "the request was canceled")
+
+// UnlessCanceled keeps a client that left from counting as refused.
+func UnlessCanceled(ctx context.Context, e *Error) *Error {
+	if ctx.Err() != nil {
+		return Canceled
+	}
+	return e
+}
+
+// Write sends the error as an HTTP response.
+func (e *Error) Write(w http.ResponseWriter) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(e.Status)
+	_, _ = w.Write(e.Body) // fails only if the client is gone
+}

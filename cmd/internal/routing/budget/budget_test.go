@@ -1,0 +1,176 @@
+package budget
+
+import (
+	"bytes"
+	"compress/gzip"
+	"io"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+)
+
+// uploads sends bodies into a budget, in virtual time.
+type uploads struct {
+	*testing.T
+	memory *Memory
+}
+
+func withBudget(t *testing.T, limit int, test func(u uploads)) {
+	synctest.Test(t, func(t *testing.T) {
+		u := uploads{t, New(limit)}
+		test(u)
+		if m := u.memory; m.used != 0 || m.arriving != 0 || m.uploads.Len()+m.sent.Len() != 0 {
+			t.Errorf("%d bytes remain, %d of them arriving", m.used, m.arriving)
+		}
+	})
+}
+
+var zeros = make([]byte, MaxBody)
+
+// send appends size bytes to a new body.
+func (u uploads) send(declared int64, size int) (*Body, *apierror.Error) {
+	b, _ := u.memory.NewBody(declared)
+	err := b.Append(u.Context(), zeros[:size])
+	if err != nil {
+		b.Release()
+	}
+	return b, err
+}
+
+func (u uploads) mustSend(declared int64, size int) *Body {
+	u.Helper()
+	b, err := u.send(declared, size)
+	if err != nil {
+		u.Fatalf("%d of %d bytes: %s", size, declared, err.Body)
+	}
+	return b
+}
+
+func TestBodyBudget(t *testing.T) {
+	withBudget(t, MinMemory, func(u uploads) {
+		first := u.mustSend(MaxBody, MaxBody)
+		if _, err := u.send(8<<20, 8<<20); err != ErrOverloaded {
+			u.Errorf("beyond the budget: %v", err)
+		}
+		u.mustSend(mediumBody, mediumBody).Release() // large bodies leave room for smaller ones
+
+		time.AfterFunc(bodyWait/2, first.Sent)
+		u.mustSend(8<<20, 8<<20).Release()
+		if _, held := first.Bytes(); held {
+			u.Error("a sent body was not evicted")
+		}
+
+		undeclared := u.mustSend(-1, MaxBody)
+		defer undeclared.Release()
+		if err := undeclared.Append(u.Context(), zeros[:1]); err != errBodyTooLarge {
+			u.Errorf("beyond the limit: %v", err)
+		}
+	})
+}
+
+func TestDeclaredLengthsReserveNothing(t *testing.T) {
+	withBudget(t, 96<<20, func(u uploads) {
+		for range 27 {
+			defer u.mustSend(MaxBody, 10).Release()
+		}
+		if used := u.memory.Used(); used > 27*40 {
+			u.Errorf("270 bytes reserve %d", used)
+		}
+	})
+}
+
+func TestSlowUploadsGiveWayOnlyWhenMemoryIsShort(t *testing.T) {
+	withBudget(t, MinMemory, func(u uploads) {
+		drip := func(b *Body, step int) (err *apierror.Error) {
+			defer b.Release()
+			for i := 0; i < 50 && err == nil; i++ {
+				time.Sleep(100 * time.Millisecond)
+				err = b.Append(u.Context(), zeros[:step])
+			}
+			return err
+		}
+		if err := drip(u.mustSend(MaxBody, 20<<20), 1); err != nil {
+			u.Errorf("alone: %s", err.Body)
+		}
+		for step, want := range map[int]*apierror.Error{1: ErrSlowBody, minUploadRate / 20: ErrSlowBody, minUploadRate / 5: nil} {
+			slow, ended := u.mustSend(MaxBody, 20<<20), make(chan *apierror.Error)
+			go func() { ended <- drip(slow, step) }()
+			began := time.Now()
+			u.mustSend(8<<20, 8<<20).Release()
+			waited := time.Since(began)
+			if err := <-ended; err != want || want != nil && waited > 3*uploadSlack {
+				u.Errorf("%d bytes per step: %v, and the next upload waited %v", step, err, waited)
+			}
+		}
+	})
+}
+
+func TestInterleavedUploadsAllFinish(t *testing.T) {
+	withBudget(t, MinMemory, func(u uploads) {
+		random := rand.New(rand.NewPCG(35, 6))
+		var senders sync.WaitGroup
+		for i := range 40 {
+			size := 1 + random.IntN([]int{smallBody, mediumBody, 12 << 20}[i%3])
+			declared := []int64{int64(size), -1}[random.IntN(2)]
+			senders.Go(func() {
+				b, _ := u.memory.NewBody(declared)
+				defer b.Release()
+				for sent := 0; sent < size; sent += 100 << 10 {
+					time.Sleep(time.Millisecond)
+					if err := b.Append(u.Context(), zeros[sent:min(sent+100<<10, size)]); err != nil {
+						u.Errorf("at %d of %d bytes: %s", sent, size, err.Body)
+						return
+					}
+					if used := u.memory.Used(); used > MinMemory {
+						u.Errorf("%d bytes are reserved", used)
+					}
+				}
+				if data, _ := b.Bytes(); !bytes.Equal(data, zeros[:size]) {
+					u.Errorf("%d of %d bytes arrived", len(data), size)
+				}
+			})
+		}
+		senders.Wait()
+	})
+}
+
+func TestCompressedBodyWithoutMemoryStillNamesItsModel(t *testing.T) {
+	text := `{"prompt":"` + strings.Repeat("x", 2*smallBody) + `","model":"org\/m"}`
+	var compressed bytes.Buffer
+	w := gzip.NewWriter(&compressed)
+	_, _ = io.WriteString(w, text) // a buffer does not fail
+	_ = w.Close()
+	withBudget(t, MinMemory, func(u uploads) {
+		for _, want := range []string{text, `{"model":"org/m"}`} {
+			view, err := decodedView(u.Context(), u.memory, "gzip", compressed.Bytes())
+			if err != nil {
+				u.Fatalf("%s", err.Body)
+			}
+			if got, _ := view.Bytes(); string(got) != want {
+				u.Errorf("got %.40s, want %.40s", got, want)
+			}
+			view.Release()
+			defer u.mustSend(18<<20, 17<<20).Release()
+		}
+	})
+}
+
+func TestChargesShareTheBudget(t *testing.T) {
+	withBudget(t, MinMemory, func(u uploads) {
+		b := u.mustSend(24<<20, 24<<20)
+		if !b.Charge(8<<20) || b.Charge(8<<20) {
+			u.Error("exactly one charge of 8 MiB fits beside 24 MiB")
+		}
+		if b.Discharge(); u.memory.Used() != 24<<20 {
+			u.Errorf("%d bytes after routing", u.memory.Used())
+		}
+		if b.Release(); b.Charge(1) {
+			u.Error("a released body was charged")
+		}
+	})
+}

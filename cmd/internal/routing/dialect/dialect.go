@@ -1,0 +1,52 @@
+// Package dialect lists what differs between vLLM and SGLang for a router. Other packages test an
+// engine's traits, never its kind.
+package dialect
+
+// Dialect is a set of traits.
+type Dialect uint16
+
+// The traits.
+const (
+	ColonAdapters          Dialect = 1 << iota // MODEL:ADAPTER and lora_path select an adapter
+	ScoresMedia                                // a prompt with media is cached in the namespace that queries name
+	Truncates                                  // it applies truncate_prompt_tokens
+	TemplateOptions                            // a chat request may bring its own template and tokenizer options
+	RenamesReasoning                           // its chat route reads reasoning_content, but its /tokenize does not
+	MayDropTools                               // a setting removes the tools from a prompt with tool_choice "none"
+	StartsAfterPrefill                         // the event message_start follows the prefill
+	SlowHealth                                 // its /health waits for a generated token, and passes while generation is paused
+	FailsWithoutGeneration                     // a server that does not generate responds to a completion with 500
+	GenerateIgnoresRank                        // its /generate does not read the rank header
+)
+
+// The dialects. An unknown engine is read as vLLM, but may still refuse after message_start.
+const (
+	Unknown = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools
+	VLLM    = Unknown | StartsAfterPrefill
+	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | GenerateIgnoresRank
+)
+
+// Of returns the dialect for the field owned_by of an engine's model list.
+func Of(owner string) Dialect {
+	switch owner {
+	case "vllm":
+		return VLLM
+	case "sglang":
+		return SGLang
+	}
+	return Unknown
+}
+
+// Has reports whether d has all the traits.
+func (d Dialect) Has(traits Dialect) bool { return d&traits == traits }
+
+// ChatFields returns the fields of a chat request that affect its tokens.
+func (d Dialect) ChatFields() []string {
+	if d.Has(TemplateOptions) {
+		return []string{
+			"messages", "tools", "tool_choice", "documents", "response_format", "reasoning_effort", "chat_template", "chat_template_kwargs",
+			"add_generation_prompt", "continue_final_message", "add_special_tokens", "mm_processor_kwargs", "media_io_kwargs",
+		}
+	}
+	return []string{"messages", "tools", "tool_choice", "response_format", "reasoning_effort", "chat_template_kwargs", "continue_final_message", "thinking", "reasoning", "task"}
+}

@@ -1,0 +1,129 @@
+// Package fleet turns the worker list and the engines' model lists into an immutable view: the
+// ranks, the names that select them, and their numbers in the index's scores.
+package fleet
+
+import (
+	"math"
+	"net/url"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/affinity"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// Fleet is an immutable view of the workers that have a serving URL.
+type Fleet struct {
+	All           []*scheduler.Target // in the order of the worker list
+	Engines       []*upstream.Engine  // in that order
+	Workers       map[string]bool
+	Catalog       *Catalog
+	WithoutModels int // engines whose model list is not known
+	Unindexed     int // targets
+
+	engines         map[string]*upstream.Engine // by URL
+	targets         map[scheduler.Key]*scheduler.Target
+	shortestContext int
+	numberings      sync.Map // a cache: model to *numbering
+}
+
+// Next builds the fleet for a worker list. Engines carry over from f. Current is false if
+// the index is unreachable.
+func (f *Fleet) Next(workers []api.Worker, group string, current bool, newEngine func(*url.URL) *upstream.Engine) *Fleet {
+	next := &Fleet{Workers: map[string]bool{}, engines: map[string]*upstream.Engine{}, targets: map[scheduler.Key]*scheduler.Target{}, shortestContext: math.MaxInt}
+	var targets []scheduler.Target // one array, because every decision passes over it
+	for _, w := range workers {
+		if w.Group == group {
+			targets = append(targets, next.ranksOf(w, f, newEngine)...)
+		}
+	}
+	dead := 0
+	for i := range targets {
+		t := &targets[i]
+		t.Index, next.All, next.targets[t.Key] = int32(i), append(next.All, t), t
+		next.Workers[t.Worker], next.shortestContext = true, min(next.shortestContext, t.MaxTokens)
+		if t.StreamErr != "" {
+			dead++
+		}
+		if t.Unindexed {
+			next.Unindexed++
+		}
+	}
+	next.Catalog = newCatalog(next.All, f.Catalog)
+	// If most streams are dead, the fault is likely on the index's side of the network.
+	if !current || 2*dead > len(next.All) {
+		for _, t := range next.All {
+			t.StreamErr = ""
+		}
+	}
+	return next
+}
+
+// ranksOf returns the ranks of a worker that have a serving URL, in order, and adds their engines.
+func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upstream.Engine) (targets []scheduler.Target) {
+	byEngine := map[*upstream.Engine][]uint32{}
+	for key, l := range w.Listeners {
+		rank, badRank := strconv.ParseUint(key, 10, 32)
+		u, badURL := api.ParseServingURL(l.ServingURL)
+		if badRank != nil || badURL != nil {
+			continue
+		}
+		address := u.String()
+		e := f.engines[address]
+		if e == nil {
+			e = old.engines[address]
+			if e == nil {
+				e = newEngine(u)
+			}
+			f.engines[address], f.Engines = e, append(f.Engines, e)
+			if len(e.Models()) == 0 {
+				f.WithoutModels++
+			}
+		}
+		t := scheduler.Target{
+			Key: scheduler.Key{Worker: string(w.Instance), Rank: uint32(rank)}, Model: w.Model, RankKey: key, Engine: e,
+			ID: affinity.RankID(string(w.Instance), uint32(rank)), Draining: w.Draining, MaxTokens: math.MaxInt,
+			StreamErr: StreamFault(l), Unindexed: l.Status == StatusUnindexed,
+		}
+		if limit := e.BaseModel().MaxTokens; limit > 0 {
+			t.MaxTokens = limit
+		}
+		targets, byEngine[e] = append(targets, t), append(byEngine[e], t.Rank)
+	}
+	for i := range targets {
+		// A vLLM server that fronts only some of the ranks numbers them from 0.
+		if t, ranks := &targets[i], byEngine[targets[i].Engine]; len(ranks) > 1 {
+			t.RankHeader = strconv.FormatUint(uint64(t.Rank-slices.Min(ranks)), 10)
+		}
+	}
+	slices.SortFunc(targets, func(a, b scheduler.Target) int { return int(a.Rank) - int(b.Rank) })
+	return targets
+}
+
+// Fitting returns the targets whose context holds a number of tokens. If none does, it returns
+// those with the longest context, which then answer.
+func (f *Fleet) Fitting(targets []*scheduler.Target, tokens int) []*scheduler.Target {
+	if tokens <= f.shortestContext {
+		return targets
+	}
+	longest := 0
+	for _, t := range targets {
+		longest = max(longest, t.MaxTokens)
+	}
+	return scheduler.Filter(targets, func(t *scheduler.Target) bool { return t.MaxTokens >= min(tokens, longest) })
+}
+
+// StreamFault returns why the index cannot read a rank's events. It is "" while the stream works
+// or is still connecting.
+func StreamFault(l api.Listener) string {
+	if l.Status == "pending" || l.Status == "failed" {
+		return l.LastError
+	}
+	return ""
+}
+
+// StatusUnindexed replaces the stream status of a static engine's rank that has no scores.
+const StatusUnindexed = "unindexed"

@@ -1,0 +1,81 @@
+package fleet
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
+)
+
+// testCatalog takes "MODEL KIND ADAPTER..." for each worker. A worker without a kind lists nothing.
+func testCatalog(old *Catalog, workers ...string) *Catalog {
+	var targets []*scheduler.Target
+	for i, worker := range workers {
+		words, e := strings.Fields(worker), new(upstream.Engine)
+		if len(words) > 1 {
+			cards := []engineapi.Model{{ID: words[0], Owner: words[1]}}
+			for _, name := range words[2:] {
+				cards = append(cards, engineapi.Model{ID: name, Parent: words[0], JSON: json.RawMessage(`{"id":"` + name + `","root":"/r"}`)})
+			}
+			e.SetModels(cards)
+		}
+		targets = append(targets, &scheduler.Target{Key: scheduler.Key{Worker: fmt.Sprint(i)}, Model: words[0], Engine: e})
+	}
+	return newCatalog(targets, old)
+}
+
+func TestResolve(t *testing.T) {
+	sglang, mixed := testCatalog(nil, "s3://m sglang", "s3://m sglang a"), testCatalog(nil, "m sglang a", "n sglang", "o vllm")
+	shrunk := testCatalog(testCatalog(mixed, "m sglang a"), "m sglang a")
+	for _, c := range []struct {
+		catalog             *Catalog
+		path, members, want string
+	}{
+		{sglang, request.ChatPath, `"model":"s3://m"`, "s3://m/ 01"},
+		{sglang, request.ChatPath, `"model":"s3://m: a"`, "s3://m/a 1"},
+		{sglang, request.ChatPath, `"model":"s3://m:"`, "s3://m/ 01"},
+		{sglang, request.ChatPath, `"lora_path":["a"]`, "s3://m/a 1"},
+		{sglang, request.ChatPath, `"lora_path":"b"`, "s3://m/b 01 unlisted"},
+		{sglang, request.ChatPath, `"lora_path":"` + strings.Repeat("x", 300) + `"`, "/ 01 unlisted"},
+		{sglang, request.MessagesPath, `"lora_path":"a"`, "s3://m/ 01"},
+		{sglang, request.ResponsesPath, `"model":"s3://m:a"`, "s3://m/ 1"},
+		{sglang, request.GeneratePath, `"model":"s3://m:a"`, "s3://m/ 01"},
+		{mixed, request.ChatPath, `"model":"m:a"`, "m/a 0"},
+		{mixed, request.ChatPath, `"model":"n:a"`, "n/a 1 unlisted"},
+		{mixed, request.ChatPath, `"model":"o","lora_path":"a"`, "o/ 2"},
+		{mixed, request.ChatPath, `"model":"typo"`, "/ 2 unlisted"}, // SGLang would answer it
+		{mixed, request.ChatPath, ``, "none"},
+		{shrunk, request.ChatPath, `"model":"n"`, "none"},
+		{shrunk, request.ChatPath, `"model":"n:a"`, "none"},
+		{shrunk, request.ChatPath, `"model":"default"`, "m/ 0"},
+		{testCatalog(nil, "m"), request.ChatPath, `"model":"m:a"`, "m/a 0 unlisted"}, // the engine's key is unknown
+		{testCatalog(nil, "m", "m vllm"), request.ChatPath, `"model":"m","lora_path":"a"`, "m/ 01"},
+		{testCatalog(nil), request.ChatPath, `"model":"m"`, "none"},
+	} {
+		fields, err := request.Parse([]byte("{" + c.members + "}"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := "none"
+		if m, ok := c.catalog.Resolve(c.path, fields); ok {
+			got = m.Base + "/" + m.Lora + " "
+			for _, t := range m.Targets {
+				got += t.Worker
+			}
+			if m.Unlisted {
+				got += " unlisted"
+			}
+		}
+		if got != c.want {
+			t.Errorf("%s %.60s: got %q, want %q", c.path, c.members, got, c.want)
+		}
+	}
+	if got := string(mixed.Card("m:a")); got != `{"id":"m:a","root":"/r"}` || mixed.Card("a") != nil {
+		t.Errorf("the adapter is listed as %s", got)
+	}
+}

@@ -1,0 +1,209 @@
+// Package health decides which engine ranks may receive requests. It is pure: the caller reports
+// events with their time, and makes the probes and tests.
+//
+// Only Rank.Apply changes a state, by the table of transitions. A test keeps docs/proxy.md equal
+// to that table. Among the ranks of one standing, Share limits those that fail more than others.
+package health
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// State is the health of one rank.
+type State uint8
+
+// The states.
+const (
+	Serving  State = iota
+	Refusing       // it is full; ejecting it would take capacity from an overloaded fleet
+	Silent         // a probe of its engine is late
+	Suspect        // it awaits the result of a test
+	Failing        // ejected by a test
+	Down           // ejected with its whole engine
+)
+
+// Event is the outcome of an attempt, a probe of an engine or a test of a rank.
+type Event uint8
+
+// The events. Those up to Unreachable are the outcomes of attempts.
+const (
+	None      Event = iota // it says nothing about the rank
+	Served                 // a successful response
+	Responded              // the same without generation, from a rank whose last generation failed
+	Missed                 // not served, possibly through no fault of the rank or the prompt
+	Rejected               // 4xx, which is usually the client's own error
+	Refused                // 429 or 503
+	Failed                 // another 5xx, or a broken response
+	Abandoned              // given up while the rank produced nothing
+	Unreachable
+	Booked
+	ProbeLate
+	ProbePassed
+	ProbeFailed
+	TestLate
+	TestPassed
+	TestUnclear // the engine is full, needs a key, or does not generate
+	TestFailed
+	TestTimedOut
+)
+
+// The reasons for which a rank is out of service, besides those of package api.
+const OutErrors, OutStalled, OutRefusing = "errors", "stalled", "refusing"
+
+var reasons = map[Event]string{Unreachable: api.OutUnreachable, ProbeFailed: api.OutProbe, TestUnclear: OutErrors, TestFailed: OutErrors, TestTimedOut: OutStalled}
+
+const (
+	// A failure may be the request's fault, so missesToTest in a row only start a test.
+	missesToTest, missesToHold, errorsToEject = 2, 3, 3
+	// A refusal holds requests back for minHold, doubling up to maxHold. A trial does for trialHold.
+	minHold, maxHold, trialHold = 250 * time.Millisecond, 8 * time.Second, time.Second
+	// An ejection lasts two probe intervals. Both kinds of hold double at most maxDoublings times.
+	maxDoublings = 5
+	// forgiveAfter is the time after which ejections are short again.
+	forgiveAfter = 5 * time.Minute
+)
+
+type condition uint8
+
+const (
+	always condition = iota
+	holdOver
+	onTrial
+	manyMisses
+	manyErrors
+)
+
+// transitions is searched in order. An event without a row leaves the state as it is.
+var transitions = []struct {
+	events []Event
+	from   []State
+	when   condition
+	to     State
+}{
+	{[]Event{Refused}, []State{Serving}, always, Refusing},
+	{[]Event{Booked}, []State{Refusing}, holdOver, Refusing},
+	{[]Event{Refused}, []State{Refusing}, onTrial, Refusing},
+	{[]Event{Served, Responded}, []State{Refusing}, always, Serving},
+	{[]Event{ProbeLate}, []State{Serving, Refusing}, always, Silent},
+	{[]Event{ProbePassed}, []State{Silent}, always, Serving},
+	{[]Event{Failed, Abandoned}, []State{Serving, Refusing, Silent}, manyMisses, Suspect},
+	{[]Event{TestLate}, []State{Serving, Refusing, Silent}, always, Suspect},
+	{[]Event{TestUnclear}, []State{Suspect}, manyErrors, Failing},
+	{[]Event{Served, TestPassed, TestUnclear}, []State{Suspect, Failing}, holdOver, Serving},
+	{[]Event{TestFailed, TestTimedOut}, []State{Serving, Refusing, Silent, Suspect, Failing}, always, Failing},
+	{[]Event{Unreachable, ProbeFailed}, []State{Serving, Refusing, Silent, Suspect, Failing}, always, Down},
+	{[]Event{ProbePassed}, []State{Down}, holdOver, Serving},
+}
+
+// Rank is the health of one rank. The zero value is Serving.
+type Rank struct {
+	until     time.Duration // the end of the hold in Refusing, Failing and Down; otherwise 0
+	forgiven  time.Duration // when ejections returns to 0
+	ejections uint8         // recent ones, which double the next
+	refusals  uint8         // in Refusing: the refused trials, which double the hold
+	misses    uint8         // Failed and Abandoned in a row
+	errors    uint8         // the different requests among those that Failed
+	Share                   // its last field and state are all that a decision reads of a healthy rank
+	state     State
+	entered   Event // caused the last transition
+}
+
+// State returns the rank's state.
+func (h *Rank) State() State { return h.state }
+
+// Apply records an event. The fingerprint identifies the request of an attempt.
+func (h *Rank) Apply(e Event, fingerprint uint64, now, probeInterval time.Duration) {
+	isNew := h.Share.record(e, fingerprint, now)
+	switch e {
+	case Served, TestPassed:
+		h.misses, h.errors = 0, 0
+	case Failed, Abandoned:
+		h.misses = min(h.misses+1, missesToHold)
+		if isNew {
+			h.errors = min(h.errors+1, errorsToEject)
+		}
+	}
+	holds := [...]bool{always: true, holdOver: now >= h.until, onTrial: h.entered == Booked, manyMisses: h.misses == missesToHold, manyErrors: h.errors == errorsToEject}
+	for i := range transitions {
+		if t := &transitions[i]; holds[t.when] && slices.Contains(t.events, e) && slices.Contains(t.from, h.state) {
+			h.become(t.to, e, now, probeInterval)
+			return
+		}
+	}
+}
+
+func (h *Rank) become(to State, e Event, now, probeInterval time.Duration) {
+	switch {
+	case e == Booked:
+		h.until = now + trialHold
+	case to == Refusing && h.state == Refusing:
+		h.refusals = min(h.refusals+1, maxDoublings)
+		h.until = now + min(minHold<<h.refusals, maxHold)
+	case to == Refusing:
+		h.until, h.refusals = now+minHold, 0
+	case to >= Failing:
+		if h.state < Failing && now > h.forgiven {
+			h.ejections = 0
+		}
+		h.until, h.ejections = now+2*probeInterval<<h.ejections, min(h.ejections+1, maxDoublings)
+	case h.state >= Failing: // it takes one more error to eject it again
+		h.until, h.forgiven, h.errors, h.Share = 0, now+forgiveAfter, min(h.errors, errorsToEject-1), Share{}
+	default:
+		h.until = 0
+	}
+	h.state, h.entered = to, e
+}
+
+// WantsTest reports whether the rank should be tested after an event, which may be None.
+func (h *Rank) WantsTest(after Event, now time.Duration) bool {
+	if h.state >= Suspect {
+		return h.state != Down && now >= h.until
+	}
+	return (after == Failed || after == Abandoned) && h.misses >= missesToTest
+}
+
+// Out returns why the rank is reported as out of service and for how long at least, or "".
+func (h *Rank) Out(now time.Duration) (reason string, hold time.Duration) {
+	switch {
+	case h.state >= Failing:
+		reason = reasons[h.entered]
+	case h.state == Refusing && now < h.until:
+		reason = OutRefusing
+	}
+	return reason, h.until - now
+}
+
+// Standing orders ranks, best first. A request goes to the best standing among its candidates.
+type Standing uint8
+
+// The standings. The caller knows the facts behind StreamDead, Unresponsive and Frozen.
+const (
+	InService Standing = iota
+	Paced
+	StreamDead // the index cannot reach the engine's event publisher
+	Doubted
+	Ejected
+	Unresponsive // its engine's last probe failed
+	Frozen       // that probe timed out
+)
+
+// Standing returns the standing of the rank's state.
+func (h *Rank) Standing(now time.Duration) Standing {
+	switch {
+	case h.state >= Failing:
+		return Ejected
+	case h.state >= Silent:
+		return Doubted
+	case h.state == Refusing && now < h.until:
+		return Paced
+	}
+	return InService
+}
+
+// Available reports whether a rank may get a first try, a retry or a place among the fallbacks.
+// Best is the best standing of all the request's ranks, tried or not. Health therefore never takes
+// every rank out, and a refusal is never traded for a rank that may hang.
+func (s Standing) Available(best Standing) bool { return s < Doubted || s <= best }

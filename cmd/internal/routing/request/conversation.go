@@ -1,0 +1,105 @@
+package request
+
+import (
+	"strings"
+
+	"github.com/tidwall/gjson"
+	"github.com/zeebo/xxh3"
+)
+
+const (
+	// maxLeadingMessages bounds the work for one digest.
+	maxLeadingMessages = 64
+	// leadingBytes of a plain prompt stand for its conversation, since it has no messages.
+	leadingBytes = 1024
+	// billingPrefix begins a block that Claude Code changes in each request, and vLLM drops.
+	billingPrefix = "x-anthropic-billing-header"
+)
+
+// Conversation returns a key that all turns of a conversation share, or 0 if the request is not
+// part of one. Replicas of different versions must compute the same key.
+func (f Fields) Conversation(path, session string) uint64 {
+	d := digest{Hasher: xxh3.New()}
+	switch {
+	case !HasPrompt(path):
+		return 0
+	case session != "":
+		return xxh3.HashString(session) | 1
+	case path == MessagesPath:
+		d.content(f["system"])
+		d.messages(f["messages"])
+	case path == ResponsesPath:
+		d.content(f["instructions"])
+		d.messages(f["input"])
+	case path == ChatPath && !f.HasAny("input_ids"):
+		d.messages(f["messages"])
+	default:
+		prompt := f.plainPrompt(path)
+		if prompt.Type == gjson.String {
+			prompt.Raw = prompt.Str
+		} else if !isTokenArray(prompt) {
+			return 0
+		}
+		d.text(prompt.Raw[:min(len(prompt.Raw), leadingBytes)])
+	}
+	if d.bytes == 0 {
+		return 0
+	}
+	d.text(f["cache_salt"].Str)
+	return d.Sum64() | 1
+}
+
+// digest hashes what a prompt says, not how it is written. Between turns, clients turn strings
+// into lists of parts and move their cache_control marks.
+type digest struct {
+	*xxh3.Hasher
+	bytes int
+}
+
+func (d *digest) text(s string) {
+	n, _ := d.WriteString(s) // never fails
+	d.bytes += n
+}
+
+// messages adds those before the model's first reply. They are the whole first turn, and every
+// later turn begins with them.
+func (d *digest) messages(list gjson.Result) {
+	if !list.IsArray() {
+		d.content(list)
+		return
+	}
+	count, asked := 0, false
+	list.ForEach(func(_, message gjson.Result) bool {
+		role := message.Get("role").Str
+		if asked && role != "user" && role != "system" && role != "developer" {
+			return false
+		}
+		asked = asked || role == "user"
+		d.content(message.Get("content"))
+		count++
+		return count < maxLeadingMessages
+	})
+}
+
+func (d *digest) content(content gjson.Result) {
+	if !content.IsArray() {
+		d.text(content.Str)
+		return
+	}
+	content.ForEach(func(_, part gjson.Result) bool {
+		if strings.HasPrefix(part.Get("text").Str, billingPrefix) {
+			return true
+		}
+		part.ForEach(func(key, value gjson.Result) bool {
+			switch {
+			case key.Str == "type" || key.Str == "cache_control":
+			case value.Type == gjson.String:
+				d.text(value.Str)
+			case value.IsObject(): // an image or a document
+				d.text(value.Raw)
+			}
+			return true
+		})
+		return true
+	})
+}

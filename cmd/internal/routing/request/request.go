@@ -1,0 +1,231 @@
+// Package request reads what routing needs from the JSON of an inference request. It is pure.
+package request
+
+import (
+	"encoding/json"
+	"errors"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unsafe"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/router/tokenjson"
+)
+
+// The paths whose requests have a prompt.
+const (
+	ChatPath        = "/v1/chat/completions"
+	CompletionsPath = "/v1/completions"
+	ResponsesPath   = "/v1/responses"
+	MessagesPath    = "/v1/messages"
+	GeneratePath    = "/generate" // SGLang
+)
+
+// HasPrompt reports whether path is one of them.
+func HasPrompt(path string) bool {
+	return path == ChatPath || path == CompletionsPath || path == ResponsesPath || path == MessagesPath || path == GeneratePath
+}
+
+// Fields is a request body. Values stay raw because the engine validates them. They share the
+// body's memory, so whatever outlives routing must be a copy.
+type Fields map[string]gjson.Result
+
+// maxFields bounds the map that a body can make. Engines define about a hundred fields.
+const maxFields = 1024
+
+// Parse reads a JSON object, or null.
+func Parse(body []byte) (Fields, error) {
+	// json.Valid also limits the nesting depth, which gjson does not.
+	if !json.Valid(body) {
+		return nil, json.Unmarshal(body, new(struct{})) // for the position of the fault
+	}
+	root := gjson.Parse(unsafe.String(unsafe.SliceData(body), len(body)))
+	if !root.IsObject() && root.Type != gjson.Null {
+		return nil, errors.New("it is another JSON value")
+	}
+	f := Fields{}
+	if root.IsObject() {
+		root.ForEach(func(key, value gjson.Result) bool {
+			f[key.Str] = value
+			return len(f) <= maxFields
+		})
+	}
+	if len(f) > maxFields {
+		return nil, errors.New("it has more than " + strconv.Itoa(maxFields) + " fields")
+	}
+	return f, nil
+}
+
+// Text returns a copy of a string field, or "" if it is absent or has another type.
+func (f Fields) Text(name string) string { return strings.Clone(f[name].Str) }
+
+// HasAny reports whether one of the fields is present and not null.
+func (f Fields) HasAny(names ...string) bool {
+	return slices.ContainsFunc(names, func(name string) bool { return f[name].Type != gjson.Null })
+}
+
+// InferPath names the API of a request whose gateway does not pass the path on.
+func (f Fields) InferPath() string {
+	switch {
+	case f.HasAny("messages") && f.HasAny("system", "stop_sequences", "anthropic_version"):
+		return MessagesPath
+	case f.HasAny("messages"):
+		return ChatPath
+	case f.HasAny("prompt"):
+		return CompletionsPath
+	case f.HasAny("input") && !f.HasAny("encoding_format", "dimensions"):
+		return ResponsesPath
+	}
+	return ""
+}
+
+// ErrNoPrompt marks a request without a single prompt, such as a batch or an embedding, and
+// one that its engines cannot tokenize.
+var ErrNoPrompt = errors.New("no single prompt")
+
+const (
+	// maxTokens bounds the prompts that are scored.
+	maxTokens = 1 << 20
+	// tokenBytes is the memory that a token takes during routing, with its part of the index query.
+	tokenBytes = 16
+)
+
+// Prompt returns the token IDs of a request that has them, if reserve grants their memory.
+// Otherwise it returns nil if the request has a single prompt of text.
+func (f Fields) Prompt(path string, reserve func(bytes int) bool) ([]uint32, error) {
+	switch prompt := f.plainPrompt(path); {
+	case isTokenArray(prompt):
+		return tokenIDs(prompt.Raw, reserve)
+	case path == ChatPath || path == ResponsesPath || path == MessagesPath || prompt.Type == gjson.String:
+		return nil, nil
+	}
+	return nil, ErrNoPrompt
+}
+
+// plainPrompt returns a prompt that needs no chat template. It unwraps a batch of one.
+func (f Fields) plainPrompt(path string) (prompt gjson.Result) {
+	switch {
+	case path == CompletionsPath:
+		prompt = f["prompt"]
+	case (path == ChatPath || path == GeneratePath) && f.HasAny("input_ids"): // SGLang
+		prompt = f["input_ids"]
+	case path == GeneratePath:
+		prompt = f["text"]
+	}
+	if prompt.IsArray() && !isTokenArray(prompt) && !prompt.Get("1").Exists() {
+		return prompt.Get("0")
+	}
+	return prompt
+}
+
+// isTokenArray looks only at the first element.
+func isTokenArray(value gjson.Result) bool {
+	return value.IsArray() && value.Get("0").Type == gjson.Number
+}
+
+func tokenIDs(array string, reserve func(bytes int) bool) ([]uint32, error) {
+	if n := strings.Count(array, ",") + 1; n > maxTokens || !reserve(n*tokenBytes) {
+		return nil, ErrNoPrompt
+	}
+	tokens, err := tokenjson.Parse(unsafe.Slice(unsafe.StringData(array), len(array)))
+	if err != nil {
+		return nil, ErrNoPrompt
+	}
+	return tokens, nil
+}
+
+// OutputTokens returns the request's limit on its output, or 0.
+func (f Fields) OutputTokens() int {
+	for _, limit := range []gjson.Result{f["max_completion_tokens"], f["max_tokens"], f["max_output_tokens"], f["sampling_params"].Get("max_new_tokens")} {
+		if limit.Type == gjson.Number {
+			return int(min(max(limit.Num, 0), math.MaxInt32/2))
+		}
+	}
+	return 0
+}
+
+// ContextNeeded returns the tokens that a rank's context must hold. The prompt counts as 0 if
+// it is unknown, or if the engine may cut it to fit.
+func (f Fields) ContextNeeded(tokens []uint32) (prompt, output int) {
+	if f.Truncation() < 0 {
+		return 0, f.OutputTokens()
+	}
+	return len(tokens), f.OutputTokens()
+}
+
+// HasMedia reports whether a request has an image, a video or audio.
+func (f Fields) HasMedia() (found bool) {
+	if f.HasAny("image_data", "video_data", "audio_data") {
+		return true
+	}
+	f["messages"].ForEach(func(_, message gjson.Result) bool {
+		if content := message.Get("content"); content.IsArray() {
+			content.ForEach(func(_, part gjson.Result) bool {
+				kind := part.Get("type").Str
+				found = strings.HasSuffix(kind, "_url") || strings.Contains(kind, "audio")
+				return !found
+			})
+		}
+		return !found
+	})
+	return found
+}
+
+// Truncation returns the tokens to which vLLM cuts the prompt: 0 = all, negative = as many as fit.
+func (f Fields) Truncation() int64 {
+	if f["truncation"].Str == "auto" { // the Responses API
+		return -1
+	}
+	return f["truncate_prompt_tokens"].Int()
+}
+
+// Truncate applies vLLM's truncation. It returns ErrNoPrompt for a prompt that is cut on the
+// left, because the tokens that remain depend on vLLM's version and on the tokenizer.
+func (f Fields) Truncate(tokens []uint32, contextTokens int) ([]uint32, error) {
+	keep := f.Truncation()
+	if keep < 0 {
+		keep = int64(contextTokens - f.OutputTokens() - 1)
+	}
+	switch {
+	case keep <= 0 || keep >= int64(len(tokens)):
+		return tokens, nil
+	case f["truncation_side"].Str == "right":
+		return tokens[:keep], nil
+	}
+	return nil, ErrNoPrompt
+}
+
+// LoraPath returns the adapter that SGLang reads from the field of that name.
+func (f Fields) LoraPath(path string) string {
+	if path == MessagesPath || path == ResponsesPath {
+		return ""
+	}
+	value := f["lora_path"]
+	if value.IsArray() { // one for each prompt of a batch
+		value = value.Get("0")
+	}
+	return strings.Clone(value.Str)
+}
+
+// Classify returns the API of a path, or the ID of the stored response that it addresses. It
+// ignores a prefix, which a gateway may rewrite after routing.
+func Classify(path string) (api, responseID string) {
+	for _, api := range []string{ChatPath, CompletionsPath, ResponsesPath, MessagesPath, GeneratePath} {
+		if strings.HasSuffix(path, api) {
+			return api, ""
+		}
+	}
+	_, rest, _ := strings.Cut(path, ResponsesPath+"/")
+	responseID, _, _ = strings.Cut(rest, "/")
+	return "", responseID
+}
+
+var responseIDSyntax = regexp.MustCompile(`^\w[\w.:-]{0,127}$`)
+
+// ValidResponseID reports whether an ID is one plain path segment, which cannot lead to
+// another route of an engine.
+func ValidResponseID(id string) bool { return responseIDSyntax.MatchString(id) }

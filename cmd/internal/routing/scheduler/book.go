@@ -1,0 +1,187 @@
+package scheduler
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/health"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// maxChoices bounds the silent engines for whose probes one booking waits.
+const maxChoices = 3
+
+// Request is what a decision needs to know.
+type Request struct {
+	Targets     []*Target
+	Prompt      *policy.Prompt
+	Credits     func(dst []int32) []int32 // the cached tokens by Target.Index; nil = unknown
+	Mixed       uint64                    // the conversation of a scored request with unindexed targets; otherwise 0
+	Fingerprint uint64                    // equal for a client's retries
+	Generation  bool                      // it asks for generated tokens
+	Canceled    <-chan struct{}
+}
+
+// Booking is a request in flight on one rank. End it exactly once.
+type Booking struct {
+	Target Target // a copy, because a long request must not keep the fleet's array alive
+	policy.Booking
+	request *Request
+	began   time.Duration
+}
+
+// Outcome is the one classification of an attempt. Health, learning, metrics and reports read it.
+type Outcome struct {
+	Event        health.Event
+	Cause        error
+	Label        string // in metrics: the status of the response or of an error in its body, or a word
+	Computed     bool   // the engine may have computed the prompt
+	OutputTokens int    // of a whole response; 0 = unknown
+	Counts       api.Counts
+}
+
+// Available reports whether health allows the request on a target that passes a filter.
+func (s *Scheduler) Available(r *Request, passes func(*Target) bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return r.available(s.now(), passes)
+}
+
+// Fallbacks returns up to n available engines among the targets that pass, best first. It books nothing.
+func (s *Scheduler) Fallbacks(r *Request, n int, passes func(*Target) bool) (engines []*upstream.Engine) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	left := func(t *Target) bool { return passes(t) && !slices.Contains(engines, t.Engine) }
+	for now := s.now(); len(engines) < n && r.available(now, left); {
+		s.list.build(r, Filter(r.Targets, left), now)
+		engines = append(engines, s.list.targets[s.ledger.Cheapest(now, r.Prompt, s.list.candidates, 0)].Engine)
+	}
+	return engines
+}
+
+// Book books the request on the best of at least one of its targets. With confirm, it first waits
+// briefly for the probe of a silent engine, and chooses again unless that passes.
+func (s *Scheduler) Book(r *Request, targets []*Target, confirm bool) *Booking {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for choices := 1; ; choices++ {
+		now := s.syncPeers()
+		s.list.build(r, targets, now)
+		b := &Booking{Booking: s.ledger.Book(now, r.Prompt, s.list.candidates), request: r, began: now}
+		b.Target = *s.list.targets[b.Index]
+		for _, share := range s.list.failing {
+			share.PassOver()
+		}
+		s.apply(&b.Target, health.Booked, 0, nil)
+		s.count(b, 1)
+		if !confirm || len(targets) == 1 || choices > maxChoices || s.confirm(b) {
+			return b
+		}
+		s.ledger.Refund(b.Booking)
+		s.count(b, -1)
+	}
+}
+
+// syncPeers brings the other replicas' work up to date, and returns the time.
+func (s *Scheduler) syncPeers() time.Duration {
+	now := s.now()
+	s.cfg.Peers.Changes(func(key Key, work policy.Work) {
+		if k := s.ranks[key]; k != nil {
+			s.ledger.SetPeers(now, &k.load, work)
+		}
+	})
+	return now
+}
+
+// count adds n to the requests in flight, and tells the peers the rank's load.
+func (s *Scheduler) count(b *Booking, n int) {
+	r, k := b.request, b.Target.state
+	b.Target.server.requests += n
+	k.traffic.InFlight += uint64(n)
+	s.traffic.InFlight += uint64(n)
+	if k.generations == 0 {
+		k.waitingSince = b.began
+	}
+	if r.Generation {
+		k.generations += n
+		if r.Prompt.Streamed {
+			k.streams += n
+		}
+	}
+	s.cfg.Peers.Publish(b.Target.Key, k.load.Work())
+}
+
+// Progress records output, without the lock. A model list, for example, proves nothing about generation.
+func (s *Scheduler) Progress(b *Booking) {
+	if b.request.Generation {
+		now := s.now()
+		b.Target.state.progress.set(now)
+		b.Target.server.answered.set(now)
+	}
+}
+
+// Progressed reports whether the rank has had any output since the booking, and in the last probe
+// interval. It takes no lock.
+func (s *Scheduler) Progressed(b *Booking) (since, lately bool) {
+	last := b.Target.state.progress.get()
+	return last > b.began, s.now()-last < s.cfg.ProbeInterval
+}
+
+// FirstToken records the first output of a stream, and returns the time since the booking.
+func (s *Scheduler) FirstToken(b *Booking) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.syncPeers()
+	s.ledger.FirstToken(now, &b.Booking)
+	s.count(b, 0)
+	if bucket := api.FirstTokenBucket(now - b.began); b.request.Generation {
+		for _, c := range []*api.Counts{&s.traffic, &b.Target.state.traffic} {
+			c.FirstTokens = append(c.FirstTokens, make([]uint32, max(bucket+1-len(c.FirstTokens), 0))...)
+			c.FirstTokens[bucket]++
+		}
+	}
+	return now - b.began
+}
+
+// End releases a booking and accounts for its outcome.
+func (s *Scheduler) End(b *Booking, o *Outcome) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t, k, event := &b.Target, b.Target.state, o.Event
+	if o.Computed {
+		s.ledger.Complete(s.syncPeers(), b.Booking, o.OutputTokens)
+	} else {
+		s.ledger.Refund(b.Booking)
+	}
+	s.count(b, -1)
+	for _, c := range []*api.Counts{&s.traffic, &k.traffic} {
+		c.Requests++
+		c.Errors += o.Counts.Errors
+		c.PromptTokens += o.Counts.PromptTokens
+		c.PredictedTokens += o.Counts.PredictedTokens
+		c.ReportedPromptTokens += o.Counts.ReportedPromptTokens
+		c.ReportedTokens += o.Counts.ReportedTokens
+	}
+	switch generation := b.request.Generation; {
+	case generation && event == health.Served:
+		k.generationFailed, s.generates[t.Model] = false, true
+	case generation && event >= health.Rejected:
+		k.generationFailed = true
+	case event == health.Served && !s.generates[t.Model]:
+		s.generates[t.Model] = false
+	case event == health.Served && k.generationFailed:
+		event = health.Responded
+	}
+	s.apply(t, event, b.request.Fingerprint, o.Cause)
+	if message := warnings[event]; message != "" && (event != health.Rejected || k.health.KeepsFailing()) {
+		s.cfg.Warn(message, "engine", t.Engine.URL.String(), "status", o.Label, "error", o.Cause)
+	}
+}
+
+var warnings = map[health.Event]string{
+	health.Refused:  "engine refused a request; sending it fewer",
+	health.Failed:   "engine failed a request",
+	health.Rejected: "engine keeps rejecting requests; sending it fewer unless the others reject as many",
+}

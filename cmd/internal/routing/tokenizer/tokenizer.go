@@ -1,0 +1,302 @@
+// Package tokenizer has a prompt tokenized by an engine or by a dedicated server.
+package tokenizer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
+)
+
+const (
+	// maxAttempts bounds the servers that are asked for one prompt.
+	maxAttempts = 3
+	// A second tokenizer is asked after hedgeDelay plus hedgePerByte for each byte of the request.
+	// Tokenizing 32 KB takes vLLM about 25 ms.
+	hedgeDelay, hedgePerByte = 100 * time.Millisecond, 2 * time.Microsecond
+	// slowFor is how long a slow or failing tokenizer is a last resort.
+	slowFor = 10 * time.Second
+	// After timeoutsToSkip timeouts in a row, a tokenizer gets one request in each slowFor.
+	timeoutsToSkip = 3
+	// The search for a tokenizer begins at one engine for turnsPerEngine requests, which reuse a
+	// connection. It accepts a busy one after maxSearch engines.
+	turnsPerEngine, maxSearch = 16, 128
+	// traitsFor is how long a fact about an engine's routes is trusted.
+	traitsFor = time.Minute
+)
+
+// Pool chooses among the servers that can tokenize. It is safe for concurrent use.
+type Pool struct {
+	Dedicated []*upstream.Engine // preferred to the engines
+	timeout   time.Duration
+	began     time.Time
+
+	mu      sync.Mutex
+	servers map[*upstream.Engine]*server
+	turn    uint64
+}
+
+// New returns a pool that gives up on a request after timeout.
+func New(dedicated []*upstream.Engine, timeout time.Duration) *Pool {
+	// Replicas begin at different engines.
+	return &Pool{Dedicated: dedicated, timeout: timeout, began: time.Now(), servers: map[*upstream.Engine]*server{}, turn: uint64(rand.Uint32()) * turnsPerEngine}
+}
+
+func (p *Pool) now() time.Duration { return time.Since(p.began) }
+
+// server is what is known about an engine as a tokenizer.
+type server struct {
+	*upstream.Engine
+	dedicated bool
+	slowUntil atomic.Int64 // Pool.now
+	running   atomic.Int32
+	timeouts  atomic.Int32 // in a row
+	facts     sync.Map     // a render path or excludesTools to a fact
+}
+
+func (p *Pool) serverLocked(e *upstream.Engine) *server {
+	if p.servers[e] == nil {
+		p.servers[e] = &server{Engine: e, dedicated: slices.Contains(p.Dedicated, e)}
+		context.AfterFunc(e.Context, func() {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			delete(p.servers, e)
+		})
+	}
+	return p.servers[e]
+}
+
+type fact struct {
+	value   bool
+	expires time.Time
+}
+
+const excludesTools = "excludes tools"
+
+func (e *server) get(name string) (value, known bool) {
+	f, ok := e.facts.Load(name)
+	if !ok || time.Now().After(f.(fact).expires) {
+		return false, false
+	}
+	return f.(fact).value, true
+}
+
+func (e *server) set(name string, value bool) {
+	e.facts.Store(name, fact{value, time.Now().Add(traitsFor)})
+}
+
+// Job is one request to tokenize.
+type Job struct {
+	Path, Authorization string
+	Fields              request.Fields
+	Reserve             func(bytes int) bool // grants the memory of the tokens
+	Bytes               int                  // of the body
+	Model               fleet.Model
+	Needs               dialect.Dialect // of the server; the tokens hold only for engines with these traits
+}
+
+var errNoTokenizer = errors.New("no tokenizer is available")
+
+// Tokenize returns the prompt's tokens, or request.ErrNoPrompt if it cannot be scored.
+func (p *Pool) Tokenize(ctx context.Context, job Job) ([]uint32, error) {
+	switch tokens, err := job.Fields.Prompt(job.Path, job.Reserve); {
+	case err != nil || !job.Model.Dialects.Has(job.Needs):
+		return nil, request.ErrNoPrompt
+	case tokens != nil:
+		return truncated(job, tokens)
+	}
+	return p.askTokenizers(ctx, job)
+}
+
+// askTokenizers asks another server when one fails or is slow. Tokenizing has no side effects.
+func (p *Pool) askTokenizers(ctx context.Context, job Job) ([]uint32, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, p.timeout, errNoTokenizer)
+	defer cancel()
+	type result struct {
+		engine *server
+		tokens []uint32
+		err    error
+	}
+	results, asked, running := make(chan result, maxAttempts), []*server(nil), 0
+	hedge := time.NewTimer(time.Hour)
+	defer hedge.Stop()
+	ask := func(worst fitness, dedicated bool) {
+		// The last attempt is kept for an engine.
+		e := p.nextTokenizer(job, asked, worst, dedicated && len(asked) < maxAttempts-1)
+		if e == nil {
+			return
+		}
+		asked, running = append(asked, e), running+1
+		hedge.Reset(hedgeDelay + time.Duration(job.Bytes)*hedgePerByte)
+		go func() {
+			tokens, err := e.tokenize(ctx, job)
+			e.running.Add(-1)
+			results <- result{e, tokens, err}
+		}()
+	}
+	err := errNoTokenizer
+	for ask(slow, true); running > 0; {
+		select {
+		case <-hedge.C:
+			late := asked[len(asked)-1]
+			late.slowUntil.Store(int64(p.now() + slowFor))
+			// If every engine is slow, asking a second one only adds to their load.
+			ask(short, true)
+			if late.dedicated && late == asked[len(asked)-1] {
+				ask(slow, false)
+			}
+		case r := <-results:
+			running, err = running-1, r.err
+			switch t := r.engine; {
+			case err == nil:
+				t.slowUntil.Store(0)
+				t.timeouts.Store(0)
+				return r.tokens, nil
+			case ctx.Err() != nil:
+				// A render route downloads media, which may be what is slow.
+				if context.Cause(ctx) == errNoTokenizer && !job.Fields.HasMedia() {
+					t.slowUntil.Store(int64(p.now() + slowFor))
+					t.timeouts.Add(1)
+				}
+			case errors.Is(err, engineapi.ErrTooManyTokens):
+				return nil, request.ErrNoPrompt
+			case !errors.Is(err, request.ErrNoPrompt) && upstream.Unhealthy(err):
+				t.slowUntil.Store(int64(p.now() + slowFor))
+				ask(slow, true)
+			case r.engine.dedicated: // it may lack a route, a key or a model that the engines have
+				ask(slow, false)
+			default:
+				return nil, err // another engine would say the same
+			}
+		}
+	}
+	return nil, err
+}
+
+// fitness orders the servers that could tokenize a request, best first.
+type fitness int
+
+const (
+	idle  fitness = iota
+	busy          // tokenizing for this replica
+	short         // its context may be too short, and a render route then rejects the prompt
+	slow
+	unusable
+)
+
+func (e *server) fitness(job Job, now time.Duration) fitness {
+	wasSlow := int64(now) < e.slowUntil.Load()
+	switch context := e.BaseModel().MaxTokens; {
+	case e.Frozen.Load(), !e.Dialect().Has(job.Needs), wasSlow && e.timeouts.Load() >= timeoutsToSkip:
+		return unusable
+	case e.Down.Load() || wasSlow:
+		return slow
+	case context > 0 && context < min(job.Bytes/2, job.Model.Context): // few prompts have under two bytes a token
+		return short
+	case e.running.Load() > 0:
+		return busy
+	}
+	return idle
+}
+
+// nextTokenizer returns the fittest server that was not asked yet, and counts a request as
+// running there. It returns nil if none is as fit as worst. A dedicated tokenizer that works is
+// preferred to the engines.
+func (p *Pool) nextTokenizer(job Job, asked []*server, worst fitness, dedicated bool) *server {
+	if len(asked) == maxAttempts {
+		return nil
+	}
+	var best *server
+	now, bestFitness := p.now(), worst+1
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	consider := func(engine *upstream.Engine) {
+		e := p.serverLocked(engine)
+		f := e.fitness(job, now)
+		better := f < bestFitness || f == bestFitness && best != nil && e.running.Load() < best.running.Load()
+		if better && !slices.Contains(asked, e) {
+			best, bestFitness = e, f
+		}
+	}
+	p.turn++
+	for i := 0; dedicated && i < len(p.Dedicated); i++ {
+		if e := p.Dedicated[(p.turn+uint64(i))%uint64(len(p.Dedicated))]; len(e.Models()) == 0 || e.Lists(job.Model.Base) {
+			consider(e)
+		}
+	}
+	if targets := job.Model.Targets; bestFitness > busy {
+		for i := 0; i < len(targets) && bestFitness != idle && (i < maxSearch || bestFitness > busy); i++ {
+			if t := targets[(p.turn/turnsPerEngine+uint64(i))%uint64(len(targets))]; !t.Draining {
+				consider(t.Engine)
+			}
+		}
+	}
+	if best == nil {
+		return nil
+	}
+	best.running.Add(1)
+	if best.timeouts.Load() >= timeoutsToSkip {
+		best.slowUntil.Store(int64(now + slowFor))
+	}
+	return best
+}
+
+// tokenize prefers the engine's render route, which shares the code of its inference route.
+func (e *server) tokenize(ctx context.Context, job Job) ([]uint32, error) {
+	server, f := e.API(job.Authorization), job.Fields
+	server.Reserve = job.Reserve
+	name := job.Model.Base
+	if !e.Lists(name) { // a worker may be registered under a name that its engine does not serve
+		name = cmp.Or(e.BaseModel().ID, name)
+	}
+	if absent, _ := e.get(job.Path); !absent && job.Path != request.GeneratePath {
+		tokens, err := server.Render(ctx, job.Path, f.RenderBody(name))
+		switch engineapi.StatusOf(err) {
+		// vLLM 0.35 responds with 403 unless it has --enable-scale-out.
+		case http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusNotImplemented:
+			e.set(job.Path, true)
+		case http.StatusUnauthorized: // vLLM's key does not guard /tokenize
+		default:
+			return tokens, err
+		}
+	}
+	if job.Path == request.ResponsesPath || job.Path == request.MessagesPath {
+		return nil, request.ErrNoPrompt
+	}
+	withoutTools := f["tool_choice"].Str == "none" && f.HasAny("tools") && e.Dialect().Has(dialect.MayDropTools) && excludesUnusedTools(ctx, e, server, name)
+	tokens, err := server.Tokenize(ctx, f.TokenizeBody(job.Path, name, e.Dialect(), withoutTools))
+	if err != nil {
+		return nil, err
+	}
+	return truncated(job, tokens)
+}
+
+func truncated(job Job, tokens []uint32) ([]uint32, error) {
+	if !job.Needs.Has(dialect.Truncates) {
+		return tokens, nil
+	}
+	return job.Fields.Truncate(tokens, job.Model.Context)
+}
+
+func excludesUnusedTools(ctx context.Context, e *server, server engineapi.Engine, model string) bool {
+	excludes, known := e.get(excludesTools)
+	if !known {
+		var err error
+		excludes, err = server.ExcludesUnusedTools(ctx, model)
+		if status := engineapi.StatusOf(err); err == nil || status != 0 && status != http.StatusUnauthorized {
+			e.set(excludesTools, excludes)
+		}
+	}
+	return excludes
+}

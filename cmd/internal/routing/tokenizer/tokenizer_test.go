@@ -1,0 +1,59 @@
+package tokenizer
+
+import (
+	"context"
+	"net/url"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
+)
+
+// tokenizerFleet has an engine for each context length.
+func tokenizerFleet(contexts ...int) (*Pool, Job) {
+	m, ctx := fleet.Model{Context: slices.Max(contexts)}, context.Background()
+	for _, context := range contexts {
+		e := upstream.New(ctx, &url.URL{}, nil)
+		e.SetModels([]engineapi.Model{{ID: "m", MaxTokens: context}})
+		m.Targets = append(m.Targets, &scheduler.Target{Engine: e})
+	}
+	return New(nil, time.Second), Job{Model: m, Bytes: 12000}
+}
+
+func TestTokenizersShareTheWorkAndKeepTheirConnections(t *testing.T) {
+	c, job := tokenizerFleet(slices.Repeat([]int{4096}, 2000)...)
+	used := map[*server]int{}
+	for range 10 * turnsPerEngine {
+		e := c.nextTokenizer(job, nil, slow, true)
+		e.running.Add(-1)
+		used[e]++
+	}
+	if len(used) < 10 || len(used) > 11 {
+		t.Errorf("successive requests used %d engines", len(used))
+	}
+	for range maxSearch {
+		if e := c.nextTokenizer(job, nil, slow, true); e.running.Load() > 1 {
+			t.Fatal("a request waits behind another while engines are idle")
+		}
+	}
+}
+
+func TestTokenizerCanHoldThePrompt(t *testing.T) {
+	c, job := tokenizerFleet(append(slices.Repeat([]int{2048}, 4*maxSearch), 8192)...)
+	for range 4 {
+		if e := c.nextTokenizer(job, nil, slow, true); e.BaseModel().MaxTokens != 8192 {
+			t.Fatal("a prompt of 12,000 bytes went to a context of 2,048 tokens")
+		}
+	}
+}
+
+func BenchmarkNextTokenizerAmong2000(b *testing.B) {
+	c, job := tokenizerFleet(slices.Repeat([]int{4096}, 2000)...)
+	for b.Loop() {
+		c.nextTokenizer(job, nil, slow, true).running.Add(-1)
+	}
+}

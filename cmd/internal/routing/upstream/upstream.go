@@ -1,0 +1,199 @@
+// Package upstream holds what a router knows about an engine's HTTP server, and makes the calls
+// that find it out. It takes no lock, and decides nothing about requests.
+package upstream
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"net/http/httptrace"
+	"net/netip"
+	"net/url"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
+)
+
+// RankHeader selects the data-parallel rank in vLLM and SGLang.
+const RankHeader = "X-Data-Parallel-Rank"
+
+// generateTimeouts is the number of probe timeouts given to a call that generates a token.
+const generateTimeouts = 15
+
+// Config is shared by all engines.
+type Config struct {
+	Transport     http.RoundTripper
+	Authorization string // for the router's own calls
+	ProbeTimeout  time.Duration
+	Warn          func(message string, args ...any)
+	Relisted      func(e *Engine, first bool) // its model list has changed
+}
+
+// Engine is one HTTP server. It persists across refreshes of the fleet, and is safe for concurrent use.
+type Engine struct {
+	URL          *url.URL
+	Context      context.Context // ends when it leaves the fleet
+	Stop         context.CancelFunc
+	Down         atomic.Bool // its last probe failed, or a connection since
+	Frozen       atomic.Bool // its last probe timed out
+	StatesCached atomic.Bool // a response has stated its cached tokens
+
+	cfg     *Config
+	cards   atomic.Pointer[[]engineapi.Model]
+	address atomic.Pointer[netip.AddrPort]
+	listing atomic.Bool
+	// For dialect.SlowHealth: it lacks /ready, its /health is being asked, and that failed last time.
+	noReady, asking, healthFailed atomic.Bool
+}
+
+// New returns an engine. It does no I/O.
+func New(ctx context.Context, u *url.URL, cfg *Config) *Engine {
+	e := &Engine{URL: u, cfg: cfg}
+	e.setAddress(u.Host)
+	trace := &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) { e.setAddress(info.Conn.RemoteAddr().String()) }}
+	e.Context, e.Stop = context.WithCancel(httptrace.WithClientTrace(ctx, trace))
+	return e
+}
+
+func (e *Engine) setAddress(text string) {
+	if address, err := netip.ParseAddrPort(text); err == nil {
+		e.address.Store(&address)
+	}
+}
+
+// Address returns the destination for a gateway. It is nil until a host name has been resolved.
+func (e *Engine) Address() *netip.AddrPort { return e.address.Load() }
+
+// API returns a client that sends an Authorization value.
+func (e *Engine) API(authorization string) engineapi.Engine {
+	return engineapi.Engine{URL: e.URL, Authorization: authorization, Transport: e.cfg.Transport}
+}
+
+// Models returns the last model list, which must not be modified.
+func (e *Engine) Models() []engineapi.Model {
+	if cards := e.cards.Load(); cards != nil {
+		return *cards
+	}
+	return nil
+}
+
+// SetModels replaces the model list.
+func (e *Engine) SetModels(cards []engineapi.Model) { e.cards.Store(&cards) }
+
+// Lists reports whether the model list has a name.
+func (e *Engine) Lists(name string) bool {
+	return slices.ContainsFunc(e.Models(), func(m engineapi.Model) bool { return m.ID == name })
+}
+
+// BaseModel returns the first listed model that is not an adapter.
+func (e *Engine) BaseModel() engineapi.Model {
+	for _, m := range e.Models() {
+		if m.Parent == "" {
+			return m
+		}
+	}
+	return engineapi.Model{}
+}
+
+// Dialect returns the engine's traits.
+func (e *Engine) Dialect() dialect.Dialect { return dialect.Of(e.BaseModel().Owner) }
+
+// Relist runs List in the background, unless it already does.
+func (e *Engine) Relist() {
+	if e.listing.CompareAndSwap(false, true) {
+		go func() {
+			defer e.listing.Store(false)
+			e.List()
+		}()
+	}
+}
+
+// List reads the model list.
+func (e *Engine) List() {
+	ctx, cancel := context.WithTimeout(e.Context, 2*e.cfg.ProbeTimeout)
+	defer cancel()
+	cards, err := e.API(e.cfg.Authorization).Models(ctx)
+	if err != nil {
+		if e.Context.Err() == nil && !errors.Is(err, engineapi.ErrNoResponse) { // the probe reports that
+			e.cfg.Warn("cannot list an engine's models; its LoRA adapters may be unroutable; check --engine-key-file", "error", err)
+		}
+		return
+	}
+	before := e.Models()
+	e.SetModels(cards)
+	if !slices.EqualFunc(before, cards, func(a, b engineapi.Model) bool {
+		return a.ID == b.ID && a.Parent == b.Parent && a.Owner == b.Owner && a.MaxTokens == b.MaxTokens
+	}) {
+		e.cfg.Relisted(e, len(before) == 0)
+	}
+}
+
+// Probe returns nil if the server is healthy, and sets Down and Frozen. For a server with a slow
+// /health and no /ready, a thorough probe also starts that call, whose result later probes return.
+func (e *Engine) Probe(thorough bool) error {
+	err := e.probe(thorough)
+	if !Unhealthy(err) {
+		err = nil
+	}
+	e.Down.Store(err != nil)
+	e.Frozen.Store(errors.Is(err, context.DeadlineExceeded))
+	return err
+}
+
+func (e *Engine) probe(thorough bool) error {
+	if !e.Dialect().Has(dialect.SlowHealth) {
+		return e.check("/health", 1)
+	}
+	if !e.noReady.Load() {
+		err := e.check("/ready", 1)
+		if status := engineapi.StatusOf(err); status != http.StatusNotFound && status != http.StatusUnauthorized {
+			return err
+		}
+		e.noReady.Store(true)
+	}
+	if (thorough || e.healthFailed.Load()) && e.asking.CompareAndSwap(false, true) {
+		go func() {
+			defer e.asking.Store(false)
+			e.healthFailed.Store(Unhealthy(e.check("/health", generateTimeouts)))
+		}()
+	}
+	if err := e.check("/v1/models", 1); Unhealthy(err) || !e.healthFailed.Load() {
+		return err
+	}
+	return errors.New("GET /health failed")
+}
+
+func (e *Engine) check(path string, timeouts time.Duration) error {
+	ctx, cancel := context.WithTimeout(e.Context, timeouts*e.cfg.ProbeTimeout)
+	defer cancel()
+	return e.API(e.cfg.Authorization).Check(ctx, path, nil)
+}
+
+// Unhealthy accepts a 4xx status: an engine without the route or our key is still alive.
+func Unhealthy(err error) bool {
+	status := engineapi.StatusOf(err)
+	return err != nil && (status == 0 || status >= http.StatusInternalServerError)
+}
+
+// Test asks a rank for one token. An error status, also one in the body, is an engineapi.StatusError.
+func (e *Engine) Test(model, rankHeader string) error {
+	ctx, cancel := context.WithTimeout(e.Context, generateTimeouts*e.cfg.ProbeTimeout)
+	defer cancel()
+	server := e.API(e.cfg.Authorization)
+	if rankHeader != "" {
+		server.Header = http.Header{RankHeader: {rankHeader}}
+	}
+	text, err := server.Fetch(ctx, request.CompletionsPath, map[string]any{"model": cmp.Or(e.BaseModel().ID, model), "prompt": "a", "max_tokens": 1})
+	var s scan.Scanner
+	s.Write(text)
+	if status := cmp.Or(s.Status, engineapi.StatusOf(err)); status != 0 {
+		return &engineapi.StatusError{Status: status}
+	}
+	return err
+}
