@@ -132,6 +132,14 @@ func (t Timeline) Pace() float64 {
 	return t.Mean(func(s Sample) float64 { return s.Mbit }) / t.Mean(func(s Sample) float64 { return s.IntendedMbit })
 }
 
+// LongestStall returns the longest time that the fleet was late.
+func (t Timeline) LongestStall() (longest time.Duration) {
+	for _, s := range t {
+		longest = max(longest, s.Stall)
+	}
+	return longest
+}
+
 // StreamsMoved reports whether any node's number of streams changed.
 func (t Timeline) StreamsMoved() bool {
 	return slices.ContainsFunc(t, func(s Sample) bool {

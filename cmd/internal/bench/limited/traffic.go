@@ -89,8 +89,8 @@ func (c *Cluster) startTraffic() error {
 	return err
 }
 
-// RequestRate estimates the requests per second that cause a load.
-func (c Config) RequestRate(mbit float64) float64 {
+// requestRate estimates the requests per second that cause a load.
+func (c Config) requestRate(mbit float64) float64 {
 	const tokenBytes, hashBytes = 4, 9 // a hash is sent twice: stored and removed
 	return mbit * 1e6 / 8 / (promptTokens * (tokenBytes + 2*hashBytes/float64(c.PageSize)))
 }
@@ -99,7 +99,7 @@ func (c Config) RequestRate(mbit float64) float64 {
 func (c *Cluster) SetLoad(l Load) {
 	c.WithFleet(func(f *pacedfleet.Fleet) {
 		c.traffic.load = l
-		f.Capacity = max(f.Capacity, int(cacheSeconds*c.RequestRate(l.Mbit))*f.PromptBlocks/c.Workers)
+		f.Capacity = max(f.Capacity, int(cacheSeconds*c.requestRate(l.Mbit))*f.PromptBlocks/c.Workers)
 	})
 }
 

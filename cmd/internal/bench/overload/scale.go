@@ -19,7 +19,7 @@ func scale(ctx context.Context, args []string) error {
 	withRescue := o.Bool("rescue", true, "also draw three nodes joining one whose card is full")
 	o.IntVar(&o.config.Workers, "workers", 128, "size of the fleet")
 	o.BoolVar(&o.config.Replay, "replay", true, "give the workers replay endpoints")
-	o.Float64Var(&spec.Queries, "queries", 0.1, "queries per request of the fleet; at least 10 per second are sent")
+	o.Float64Var(&spec.Queries, "queries", 0.25, "queries per Mbit of events; at least 4 per second are sent")
 	o.Float64Var(&spec.From, "from", 0, "first load in Mbit/s; 0 = estimate it")
 	o.IntVar(&spec.Window, "window", 10, "seconds for which the reported load must hold")
 	o.IntVar(&spec.Profile, "profile", 0, "seconds for which to profile the busiest node at that load, into busiest.pprof")

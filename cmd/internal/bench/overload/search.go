@@ -17,7 +17,7 @@ const (
 	// searchBound is short, so that a backlog of a twentieth of the load shows within the default window.
 	searchBound = 500 * time.Millisecond
 	stepSeconds = 3
-	minQueries  = 10 // per second
+	minQueries  = 4  // per second
 	calmTimeout = 90 // seconds
 
 	coarseStep, fineStep = 1.25, 1.06
@@ -124,7 +124,7 @@ func (s *search) measure(r *result) error {
 	_, x.BusiestMbit = s.held.Busiest(cardUse)
 	busiest, x.BusiestCores = s.held.Busiest(cpuUse)
 	r.Capacity = x
-	r.add("capacity", true, "%.0f Mbit/s, found in %.0f s", x.Mbit, s.Timeline.Seconds())
+	r.add("capacity", true, "%.0f Mbit/s, found in %.0f s; the longest stall of the machine took %d ms", x.Mbit, s.Timeline.Seconds(), s.Timeline.LongestStall().Milliseconds())
 	if s.Profile == 0 {
 		return nil
 	}
@@ -135,7 +135,7 @@ func (s *search) measure(r *result) error {
 }
 
 func (s *search) load(mbit float64) {
-	s.SetLoad(limited.Load{Mbit: mbit, Queries: max(minQueries, s.Queries*s.RequestRate(mbit)), Bound: searchBound})
+	s.SetLoad(limited.Load{Mbit: mbit, Queries: max(minQueries, s.Queries*mbit), Bound: searchBound})
 }
 
 // holds reports whether all scores are exact and unmarked at a load. If not, it lets the cluster recover.

@@ -34,10 +34,9 @@ func (r *result) checkRecovery(event string, phase limited.Timeline) {
 func (r *result) checkTimeline(row row, losses, blocks int) {
 	var probes, wrong, failed, deaths, excused int
 	var peak float64
-	var stall time.Duration
 	for i, s := range r.Timeline {
 		probes, wrong, failed = probes+s.Total(), wrong+s.WrongUnmarked, failed+s.Failed
-		losses, stall = max(losses, s.Cleared), max(stall, s.Stall)
+		losses = max(losses, s.Cleared)
 		if s.Excused() {
 			excused++
 		}
@@ -57,7 +56,7 @@ func (r *result) checkTimeline(row row, losses, blocks int) {
 	}
 	r.add("memory", peak <= float64(baseMiB+blocks*blockBytes>>20), "at most %.0f MiB per node, for %.1f million blocks", peak, float64(blocks)/1e6)
 	r.add("machine", r.Timeline.Pace() >= minPace, "%.0f %% of the load was published, with %.2f cores for %.0f s; the longest stall took %d ms, and stalls excuse marks in %d s",
-		100*r.Timeline.Pace(), r.Timeline.Mean(allCores), r.Timeline.Seconds(), stall.Milliseconds(), excused)
+		100*r.Timeline.Pace(), r.Timeline.Mean(allCores), r.Timeline.Seconds(), r.Timeline.LongestStall().Milliseconds(), excused)
 }
 
 func allCores(s limited.Sample) float64 {
