@@ -61,6 +61,21 @@ groups:
         annotations:
           summary: "the fullest node holds {{ $value | humanize }} times its share"
           description: "Shares follow --weight. kvcluster shards shows moves and the largest partition. One stream's blocks in a partition cannot be split among nodes."
+      - alert: KVClusterNearlyFull
+        expr: kvcluster_utilization_ratio > 0.8
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}"
+          description: "A full node falls behind the engines. Add nodes, or follow the remedy in kvcluster status."
+      - alert: KVClusterEventsOutOfBalance
+        # Uneven events do no harm while every node is mostly idle.
+        expr: max by (job) (kvcluster_event_balance_ratio and on (job) max by (job) (kvcluster_utilization_ratio) > 0.4) > 1.5
+        for: 30m
+        labels: {severity: warn}
+        annotations:
+          summary: "the busiest node reads {{ $value | humanize }} times its share of the events"
+          description: "Shares follow --weight. kvcluster status shows each node's events. One stream cannot be split among nodes."
       - alert: KVClusterPartialAnswers
         expr: sum by (instance) (rate(kvcluster_partial_reads_total[1m])) > 0
         for: 2m

@@ -89,6 +89,27 @@ tests:
         eval_time: 37m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterOutOfBalance", alertstate="firing", severity="warn", job="kvcluster"}', value: 1}
+  - name: KVClusterNearlyFull
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_utilization_ratio{instance="n1", job="kvcluster", resource="card"}', values: 0.7x10 0.9x20}
+    promql_expr_test:
+      - {expr: &KVClusterNearlyFull 'ALERTS{alertname="KVClusterNearlyFull", alertstate="firing"}', eval_time: 10m}
+      - expr: *KVClusterNearlyFull
+        eval_time: 12m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterNearlyFull", alertstate="firing", severity="warn", instance="n1", job="kvcluster", resource="card"}', value: 1}
+  - name: KVClusterEventsOutOfBalance
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_event_balance_ratio{instance="n1", job="kvcluster"}', values: 2x90}
+      - {series: 'kvcluster_utilization_ratio{instance="n1", job="kvcluster", resource="loop"}', values: 0.1x10 0.5x80}
+    promql_expr_test:
+      - {expr: &KVClusterEventsOutOfBalance 'ALERTS{alertname="KVClusterEventsOutOfBalance", alertstate="firing"}', eval_time: 35m}
+      - expr: *KVClusterEventsOutOfBalance
+        eval_time: 37m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterEventsOutOfBalance", alertstate="firing", severity="warn", job="kvcluster"}', value: 1}
   - name: KVClusterPartialAnswers
     interval: 30s
     input_series:

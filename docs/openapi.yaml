@@ -546,6 +546,7 @@ components:
         members: {type: integer}
         alive: {type: integer}
         replicas: {type: integer}
+        event_balance: {type: number, description: "Event bytes of the busiest node divided by its share; absent without events, or if a live node did not report"}
         balance: {type: number, description: Blocks of the fullest node divided by its share; 1 is even}
         striped_partitions: {type: integer}
         owners_per_query: {type: number, description: "Mean over this node's queries"}
@@ -704,6 +705,18 @@ components:
         sources: {type: integer}
         held_blocks: {type: integer, description: "Absent if none, or if the node did not report"}
         max_protocol: {type: integer, description: Highest node protocol version that the member supports; absent if unknown}
+        load: {$ref: "#/components/schemas/NodeLoad"}
+    NodeLoad:
+      type: object
+      description: Means over the last 10 s; absent if the node did not report. Utilizations range from 0 to 1.
+      required: [event_bytes_per_second, loop, lane, cpu]
+      properties:
+        event_bytes_per_second: {type: integer, description: "Read from engines, including replays"}
+        loop: {type: number, description: Utilization of the busiest event loop}
+        lane: {type: number, description: Utilization of the busiest lane}
+        cpu: {type: number, description: Utilization of the process's cores or CPU quota}
+        card: {type: number, description: Utilization of the host's busiest network card; absent if 0 or unknown}
+        card_bits_per_second: {type: integer, description: That card's speed; absent if the system reports none}
     Move:
       type: object
       required: [partition]

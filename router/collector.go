@@ -76,6 +76,7 @@ func (c *collector) collect(e emitter) {
 	}
 	c.streams(e, node.Node)
 	r.collectBacklogs(e, node.Node)
+	r.collectLoads(e, node.Node)
 	r.collectRouting(e)
 	e.histogram(descLag, node.Lag)
 }

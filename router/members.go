@@ -24,6 +24,7 @@ func (r *Router) describeMembers() []api.Member {
 			Partitions: m.Partitions, Ready: m.Ready, Sources: m.Sources, Blocks: m.Blocks,
 		})
 	}
+	r.describeLoads(out)
 	return out
 }
 

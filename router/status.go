@@ -57,7 +57,11 @@ func (c *call) status() error {
 	}
 	r.describeConnectivity(out.Cluster)
 	countStreams(&out, workers)
-	out.Problems = api.Diagnose(&out, r.describeMembers(), workers)
+	members := r.describeMembers()
+	if out.Cluster != nil {
+		out.Cluster.EventBalance = fourDigits(api.EventBalance(members))
+	}
+	out.Problems = api.Diagnose(&out, members, workers)
 	return c.respond(http.StatusOK, out)
 }
 

@@ -134,6 +134,7 @@ type LoopStats struct {
 	Connects     uint64
 	Disconnects  uint64
 	PendingPosts int
+	Busy         time.Duration // total wall time outside waits for work; 0 if it is not measured
 }
 
 // PublisherConfig describes the engine side of a stream.

@@ -57,6 +57,22 @@ func TestLaneTimes(t *testing.T) {
 	}
 }
 
+func TestTheFirstWorkAfterAWakeUpCountsAsBusy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x, err := Open(Config{Lanes: 1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer x.Close()
+		time.Sleep(time.Minute)
+		err = x.do(t.Context(), 0, func(*Lane) { time.Sleep(time.Second) })
+		time.Sleep(time.Minute)
+		if busy := x.Stats().Lanes[0].Busy; err != nil || busy != time.Second {
+			t.Errorf("busy for %v: %v", busy, err)
+		}
+	})
+}
+
 // A lane keeps freed pages until it has been idle for idleReleaseDelay. With a memory limit it releases them
 // at once.
 func TestPagesAreKeptWhileBusy(t *testing.T) {

@@ -80,25 +80,24 @@ func (t *thread) run(ready chan<- error) {
 	spins, spinLimit := 0, maxSpins
 	hadFrames, lastFrameAt := false, time.Time{} // frames were applied since the last park; when frames last stopped
 	for {
-		applied := t.batch()
-		worked := applied
-		hadFrames = hadFrames || applied
-		if t.hasRequests.Load() {
-			t.serve()
-			worked = true
-		}
+		stopping := t.stop.Load() // read first, so that work which preceded the stop is seen
 		switch {
-		case worked:
+		case t.hasWork():
 			if spins > 0 {
 				spins, spinLimit = 0, 1
 				if t.leaveIdle() < worthSpinning {
 					spinLimit = maxSpins
 				}
 			}
+			applied := t.batch()
+			hadFrames = hadFrames || applied
+			if t.hasRequests.Load() {
+				t.serve()
+			}
 			if !applied { // do not spin: the request's caller is waiting for this processor
 				spinLimit = 1
 			}
-		case t.stop.Load():
+		case stopping:
 			return
 		case spins < spinLimit:
 			if spins == 0 {
@@ -184,8 +183,10 @@ func parkTime(l *Lane) time.Duration {
 	return idleReleaseDelay
 }
 
-func (t *thread) pending() bool {
-	if t.hasRequests.Load() || t.stop.Load() {
+func (t *thread) pending() bool { return t.stop.Load() || t.hasWork() }
+
+func (t *thread) hasWork() bool {
+	if t.hasRequests.Load() {
 		return true
 	}
 	for _, r := range *t.rings.Load() {

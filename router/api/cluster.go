@@ -25,6 +25,8 @@ type Member struct {
 	Blocks     uint64  `json:"held_blocks,omitempty"` // absent if none, or if the node did not report
 
 	MaxProtocol int `json:"max_protocol,omitempty"` // highest supported version; absent if unknown
+
+	Load *NodeLoad `json:"load,omitempty"` // nil if the node did not report
 }
 
 // Shards is the response of GET /shards.

@@ -38,6 +38,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 		d.cluster(s.Cluster, members)
 	}
 	d.backlogs(s.Backlogs)
+	d.loads(members)
 	d.routing(s.Routing)
 	d.workers(workers, s.Routing)
 	slices.SortStableFunc(d, func(a, b Problem) int { return cmp.Compare(a.Severity, b.Severity) })

@@ -125,6 +125,8 @@ type Cluster struct {
 	Stalled        string   `json:"stalled,omitempty"`   // this node's lane or event loop that makes no progress
 	Disk           *Disk    `json:"disk,omitempty"`
 
+	EventBalance float64 `json:"event_balance,omitempty"` // see the function EventBalance
+
 	CutLinks []CutLink `json:"cut_links,omitempty"` // reported by this node and those that it reaches
 	Isolated string    `json:"isolated,omitempty"`  // the cause, if this node is impaired while others are healthy
 }

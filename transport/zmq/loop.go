@@ -69,6 +69,7 @@ type loop struct {
 	audit               audit                // late-input tracking; other goroutines read part of it
 	served              int                  // sockets drained from ready since the ready queues were last empty
 	delayTimer          *time.Timer          // reused by batchDelay
+	waited              time.Duration        // total of the waits for input and the batch delays
 
 	posted chan struct{} // has a token while posts are pending; ends a paced delay; used by any goroutine
 
@@ -78,7 +79,7 @@ type loop struct {
 
 	// count holds the atomic counters that Stats reads.
 	count struct {
-		sockets                                                atomic.Int64
+		sockets, busy                                          atomic.Int64
 		messages, bytes, wakeups, tasks, connects, disconnects atomic.Uint64
 	}
 
@@ -156,9 +157,11 @@ func (l *loop) Run(ctx context.Context) error {
 	})
 	defer stop()
 
-	for ctx.Err() == nil {
+	for began := time.Now(); ctx.Err() == nil; {
 		l.runPosts()
-		l.timers.Run(time.Now())
+		now := time.Now()
+		l.count.busy.Store(int64(now.Sub(began) - l.waited))
+		l.timers.Run(now)
 		l.poll(ctx)
 		l.auditInput()
 		if l.ready.len()+l.lowPriority.len() > 0 {
@@ -282,5 +285,6 @@ func (l *loop) Stats() transport.LoopStats {
 		Connects:     l.count.connects.Load(),
 		Disconnects:  l.count.disconnects.Load(),
 		PendingPosts: pending,
+		Busy:         time.Duration(l.count.busy.Load()),
 	}
 }

@@ -61,6 +61,7 @@ func (l *loop) poll(ctx context.Context) {
 	n := l.pollNow()
 	if n == 0 && wait {
 		l.audit.idleUntil(until)
+		idleSince := l.lastPoll
 		l.waiter.wait(until, func() bool {
 			n = l.pollNow()
 			return n > 0
@@ -69,6 +70,7 @@ func (l *loop) poll(ctx context.Context) {
 			l.audit.horizon = until
 		}
 		l.audit.woke()
+		l.waited += l.lastPoll.Sub(idleSince)
 	}
 	for {
 		for _, ev := range l.events[:n] {

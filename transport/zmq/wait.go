@@ -126,9 +126,11 @@ func (l *loop) batchDelay(onlyReplays bool) {
 	}
 	l.caughtUp = l.lastPoll
 	l.waiter.arm(false)
+	idleSince := time.Now()
 	l.delayTimer.Reset(delay)
 	select {
 	case <-l.delayTimer.C:
 	case <-posted:
 	}
+	l.waited += time.Since(idleSince)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/nodeload"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router"
@@ -22,6 +23,8 @@ import (
 type backend struct {
 	node *cluster.Node
 	cfg  Config
+
+	meter nodeload.Meter // synchronizes itself
 }
 
 func (b *backend) View() *catalog.View  { return b.node.View().Catalog }

@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/nodeload"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -30,11 +31,14 @@ type clusterBackend struct {
 	streams  *streams                         // the stream status of the whole cluster
 	began    time.Time                        // when the node began to serve
 	counters atomic.Pointer[blockingCounters] // the latest result of readCounters
+
+	peerLoads nodeload.Peers
 }
 
 func newClusterBackend(cfg Config, m *member.Member, dataDir *disk.Folder, g *gossip.Gossip) *clusterBackend {
 	b := &clusterBackend{backend: backend{node: m.Node(), cfg: cfg}, m: m, disk: dataDir, gossip: g, began: time.Now()}
 	b.streams = newStreams(cfg.Name, m, b.backend.Streams)
+	b.exchangeLoads()
 	return b
 }
 

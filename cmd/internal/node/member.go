@@ -136,6 +136,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	}()
 	go func() { _ = dataDir.Run(gossiping) }() // stops together with gossip
 
+	isNew := !dataDir.HasData()
 	id, bootstrap, err := findCluster(ctx, c, dataDir, g, start.waitReporter(logger), logger)
 	if err != nil {
 		return err
@@ -177,7 +178,11 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			func(ctx context.Context) { m.Node().Ingest().Heal(ctx, heal) },
 			func(ctx context.Context) { b.rerouteStreams(ctx, logger) },
 			func(ctx context.Context) { b.paceSnapshots(ctx, logger) },
+			b.measureLoad,
 		)()
+		if isNew && !bootstrap {
+			defer background(ctx, func(ctx context.Context) { reportJoin(ctx, b.joinProgress, logger) })()
+		}
 		if err := registerWorkers(ctx, b, cfg.Workers, logger); err != nil {
 			return err
 		}

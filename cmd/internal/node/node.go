@@ -67,7 +67,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	b := &backend{node: n, cfg: cfg}
 	var prompts sampler
 	cfg.Router.OnPrompt = prompts.offer
-	defer background(ctx, func(ctx context.Context) {
+	defer background(ctx, b.measureLoad, func(ctx context.Context) {
 		n.Ingest().Heal(ctx, ingest.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
 	})()
 	r := router.New(cfg.Router, b, logger)

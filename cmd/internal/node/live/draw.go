@@ -61,7 +61,11 @@ func (s *Snapshot) sharding() string {
 	if s.Cluster == nil {
 		return ""
 	}
-	return fmt.Sprintf(" striped=%d balance=%.2f", s.Cluster.Striped, s.Cluster.Balance)
+	text := fmt.Sprintf(" striped=%d balance=%.2f", s.Cluster.Striped, s.Cluster.Balance)
+	if s.Cluster.EventBalance > 0 {
+		text += fmt.Sprintf(" event_balance=%.2f", s.Cluster.EventBalance)
+	}
+	return text
 }
 
 func (s *Snapshot) events() uint64 { return s.Events }
@@ -108,8 +112,8 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 		if leader == "" {
 			leader = "-"
 		}
-		fmt.Fprintf(w, "  cluster   leader %s   map index %d   log lag %d   balance %.2f   changes %d   protocol %d\n", leader, c.MapIndex, c.LogLag, c.Balance, c.Changes, cmp.Or(c.Protocol, 7)) // protocol 7 does not report it
-		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f\n", c.Striped, c.OwnersPerQuery)
+		fmt.Fprintf(w, "  cluster   leader %s   map index %d   log lag %d   changes %d   protocol %d\n", leader, c.MapIndex, c.LogLag, c.Changes, cmp.Or(c.Protocol, 7)) // protocol 7 does not report it
+		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f   %s\n", c.Striped, c.OwnersPerQuery, balanceText(c))
 	}
 	if now.Routing != nil {
 		routingLines(w, now.Routing)
@@ -139,6 +143,9 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 			break
 		}
 		fmt.Fprintf(w, "  node %-4s %s\n", n.Name, memberText(n))
+		if n.Load != nil {
+			fmt.Fprintf(w, "            %s\n", loadText(n.Load))
+		}
 	}
 	if r := now.Routing; r != nil {
 		if err := routerTable(w, "  ", r.Routers, maxRouters); err != nil {

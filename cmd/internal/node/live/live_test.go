@@ -39,7 +39,7 @@ func TestTable(t *testing.T) {
 	if err := Table(&b, "http://node", prev, now, 10); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"http://node", "2k/s", "1.5M blocks", "host 20", "active 1", "look at me", "50 %   queued 3", "6 of 7 partitions ready", "leader n1   map index 9   log lag 0   balance 1.25", "3 partitions under-replicated", "n2 is dead", "DEAD", strings.Repeat("█", 16)} {
+	for _, want := range []string{"http://node", "2k/s", "1.5M blocks", "host 20", "active 1", "look at me", "50 %   queued 3", "6 of 7 partitions ready", "leader n1   map index 9   log lag 0", "balance 1.25 by blocks", "3 partitions under-replicated", "n2 is dead", "DEAD", strings.Repeat("█", 16)} {
 		if !strings.Contains(b.String(), want) {
 			t.Errorf("no %q in\n%s", want, b.String())
 		}

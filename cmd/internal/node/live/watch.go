@@ -109,6 +109,11 @@ func page(title string, prev, now *Snapshot, lines int, footer Footer) (string, 
 		short.Routing = nil
 		return page(title, prev, &short, lines, footer)
 	}
+	if left < 0 || footer != nil && left < smallScreenFooterLines {
+		if short, shorter := now.withoutLoads(); shorter {
+			return page(title, prev, short, lines, footer)
+		}
+	}
 	if footer != nil {
 		foot = "\n" + footer(max(left*2/3, min(left, smallScreenFooterLines))-1)
 		left -= strings.Count(foot, "\n")

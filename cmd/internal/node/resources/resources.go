@@ -1,5 +1,5 @@
-// Package resources reads the memory limit and use of this process, and keeps the Go heap within
-// that limit. The Go runtime itself derives GOMAXPROCS from the CPU limit.
+// Package resources reads the memory and CPU limits and use of this process, and keeps the Go heap within
+// the memory limit. The Go runtime itself derives GOMAXPROCS from the CPU limit.
 package resources
 
 import (
@@ -20,16 +20,13 @@ const unlimited = 1 << 62
 func MemoryLimit() uint64 { return memoryLimit(os.DirFS("/")) }
 
 func memoryLimit(root fs.FS) uint64 {
-	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // without cgroups there is no limit
 	limit := uint64(unlimited)
-	for line := range strings.Lines(string(groups)) {
-		fields := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		switch {
-		case len(fields) < 3:
-		case fields[1] == "":
-			limit = min(limit, lowest(root, "sys/fs/cgroup", fields[2], "memory.max", "memory.high"))
-		case slices.Contains(strings.Split(fields[1], ","), "memory"):
-			limit = min(limit, lowest(root, "sys/fs/cgroup/memory", fields[2], "memory.limit_in_bytes"))
+	for _, dir := range cgroupDirs(root, "memory") {
+		for _, file := range []string{"memory.max", "memory.high", "memory.limit_in_bytes"} {
+			text, _ := fs.ReadFile(root, path.Join(dir, file))
+			if n, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64); err == nil {
+				limit = min(limit, n)
+			}
 		}
 	}
 	if limit == unlimited {
@@ -38,21 +35,26 @@ func memoryLimit(root fs.FS) uint64 {
 	return limit
 }
 
-// lowest returns the lowest number in the named files of a cgroup and its ancestors. It skips
-// missing directories, because a container may see its own cgroup at the mount point.
-func lowest(root fs.FS, mount, group string, files ...string) uint64 {
-	limit := uint64(unlimited)
-	for dir := path.Join("/", group); ; dir = path.Dir(dir) {
-		for _, file := range files {
-			text, _ := fs.ReadFile(root, path.Join(mount, dir, file))
-			if n, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64); err == nil {
-				limit = min(limit, n)
-			}
+// cgroupDirs returns the directories of this process's cgroup and its ancestors, in v2 and in a controller of v1.
+// Some may be missing, because a container may see its own cgroup at the mount point.
+func cgroupDirs(root fs.FS, controller string) (dirs []string) {
+	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // without cgroups there is no limit
+	for line := range strings.Lines(string(groups)) {
+		fields, mount := strings.SplitN(strings.TrimSpace(line), ":", 3), "sys/fs/cgroup"
+		switch {
+		case len(fields) < 3:
+			continue
+		case slices.Contains(strings.Split(fields[1], ","), controller):
+			mount = path.Join(mount, controller)
+		case fields[1] != "":
+			continue
 		}
-		if dir == "/" {
-			return limit
+		for dir := path.Join("/", fields[2]); dir != "/"; dir = path.Dir(dir) {
+			dirs = append(dirs, path.Join(mount, dir))
 		}
+		dirs = append(dirs, mount)
 	}
+	return dirs
 }
 
 // Resident returns the resident set size of this process in bytes, or 0 if it is unknown.

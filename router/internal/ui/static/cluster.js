@@ -1,5 +1,5 @@
 // Problems, totals, nodes and moves.
-import { $, bar, bytes, cell, compact, duration, el, plural, sum, update, whole } from "./dom.js";
+import { $, bar, bytes, cell, compact, duration, el, percent, plural, sum, update, whole } from "./dom.js";
 
 const severityLabels = { critical: "Critical", warning: "Warning", good: "Healthy", muted: "Note" };
 
@@ -42,9 +42,9 @@ function showNodes(status, members, shards) {
   }
   if (!status.cluster) blocks.set(status.node, sum(Object.values(status.index.held_blocks)));
   const fullest = Math.max(...blocks.values());
-  const { balance, striped_partitions: striped, owners_per_query: owners } = status.cluster ?? {};
+  const { balance, event_balance: events, striped_partitions: striped, owners_per_query: owners } = status.cluster ?? {};
   $("#balance").textContent = [
-    balance && `balance ${balance.toFixed(2)} (1.00 is even)`,
+    balance && `balance ${balance.toFixed(2)} by blocks${events ? `, ${events.toFixed(2)} by events` : ""} (1.00 is even)`,
     striped && plural(striped, "striped partition"),
     owners && `${owners.toFixed(1)} owners per query`,
   ].filter(Boolean).join(" · ");
@@ -57,8 +57,17 @@ function showNodes(status, members, shards) {
       cell("wide", m.role === "follower" ? "non-voter" : m.role),
       cell("number", `${m.ready_partitions} / ${m.partitions}`),
       cell("number wide", whole(m.sources)),
+      cell("number wide", m.load ? `${bytes(m.load.event_bytes_per_second)}/s` : "–"),
+      cell("usage wide", ...(m.load ? usage(m.load) : ["–"])),
       cell("", bar(held ?? 0, fullest, held === undefined ? "–" : compact(held))));
   }));
+}
+
+const nearlyFull = 0.8; // api.NearlyFull
+
+function usage({ loop, lane, cpu, card = 0, card_bits_per_second: speed }) {
+  return Object.entries({ loop, lane, CPU: cpu, ...(speed && { card }) }).map(([name, used]) =>
+    el("span", { className: used >= nearlyFull ? "warning" : "" }, `${name} ${percent(used)}`));
 }
 
 function showMoves(changes) {

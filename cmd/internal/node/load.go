@@ -1,0 +1,67 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"math"
+	"os"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node/nodeload"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// methodLoad returns a node's api.NodeLoad as JSON. Nodes before 0.5 refuse it.
+const methodLoad = "node.load"
+
+// measureLoad feeds the meter until ctx ends.
+func (b *backend) measureLoad(ctx context.Context) {
+	cards := nodeload.FindCards(os.DirFS("/sys/class/net"))
+	b.meter.Run(ctx, func() nodeload.Counters {
+		lanes := b.node.Index().Stats().Lanes // first, because it waits for every lane
+		c := nodeload.Counters{CPU: resources.CPUTime(), Cores: resources.Cores(), Cards: cards()}
+		for _, l := range lanes {
+			c.Lanes = append(c.Lanes, l.Busy)
+		}
+		for _, l := range b.node.Ingest().Loops() {
+			c.EventBytes, c.Loops = c.EventBytes+l.Bytes, append(c.Loops, l.Busy)
+		}
+		return c
+	})
+}
+
+// NodeLoads implements router.Loads.
+func (b *backend) NodeLoads() map[string]api.NodeLoad {
+	return b.withOwnLoad(map[string]api.NodeLoad{})
+}
+
+// NodeLoads implements router.Loads.
+func (b *clusterBackend) NodeLoads() map[string]api.NodeLoad {
+	return b.withOwnLoad(b.peerLoads.Loads(somePeers(b.m, b.cfg.Name, math.MaxInt)))
+}
+
+func (b *backend) withOwnLoad(loads map[string]api.NodeLoad) map[string]api.NodeLoad {
+	if own, ok := b.meter.Load(); ok {
+		loads[b.cfg.Name] = own
+	}
+	return loads
+}
+
+// exchangeLoads sets up both ends of methodLoad.
+func (b *clusterBackend) exchangeLoads() {
+	b.m.Handle(methodLoad, func(context.Context, string, []byte) ([]byte, error) {
+		own, ok := b.meter.Load()
+		if !ok {
+			return nil, errors.New("the load is unknown while a lane is stalled")
+		}
+		return json.Marshal(own)
+	})
+	b.peerLoads.Fetch = func(ctx context.Context, name string) (load api.NodeLoad, err error) {
+		raw, err := b.m.Call(ctx, name, methodLoad, nil)
+		if err == nil {
+			err = json.Unmarshal(raw, &load)
+		}
+		return load, err
+	}
+}

@@ -1,0 +1,88 @@
+// Package nodeload turns a node's counters into its recent load, for status pages and metrics.
+package nodeload
+
+import (
+	"context"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+const (
+	interval = 2 * time.Second
+	// Window is the time over which a load is averaged.
+	Window = 10 * time.Second
+)
+
+// Counters are a node's totals since its start.
+type Counters struct {
+	EventBytes   uint64
+	Loops, Lanes []time.Duration // busy time of each
+	CPU          time.Duration
+	Cores        float64         // that the process may use
+	Cards        map[string]Card // by name
+}
+
+type reading struct {
+	Counters
+	at time.Time
+}
+
+// Meter averages counters over the last Window. The zero value is ready, and safe for concurrent use.
+type Meter struct {
+	mu       sync.Mutex
+	readings []reading // oldest first
+}
+
+// Run reads the counters until ctx ends. read may block.
+func (m *Meter) Run(ctx context.Context, read func() Counters) {
+	for tick := time.Tick(interval); ctx.Err() == nil; {
+		r := reading{read(), time.Now()}
+		m.mu.Lock()
+		m.readings = append(m.readings[max(0, len(m.readings)-int(Window/interval)):], r)
+		m.mu.Unlock()
+		select {
+		case <-ctx.Done():
+		case <-tick:
+		}
+	}
+}
+
+// Load returns the load, or false if the counters could not be read during the last Window.
+// The time before the first reading counts as idle, so a busy start alone causes no warning.
+func (m *Meter) Load() (load api.NodeLoad, ok bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.readings) == 0 {
+		return load, true
+	}
+	a, b := m.readings[0], m.readings[len(m.readings)-1]
+	seconds := max(b.at.Sub(a.at), Window).Seconds()
+	utilization := func(busySeconds float64) float64 { return math.Round(1000*min(max(busySeconds/seconds, 0), 1)) / 1000 }
+	load = api.NodeLoad{
+		EventBytes: uint64(growth(a.EventBytes, b.EventBytes) / seconds),
+		Loop:       utilization(busiest(a.Loops, b.Loops)),
+		Lane:       utilization(busiest(a.Lanes, b.Lanes)),
+		CPU:        utilization((b.CPU - a.CPU).Seconds() / b.Cores),
+	}
+	for name, now := range b.Cards {
+		before, known := a.Cards[name]
+		used := utilization(8 * max(growth(before.Received, now.Received), growth(before.Sent, now.Sent)) / float64(now.Speed))
+		if known && (used > load.Card || used == load.Card && now.Speed > load.CardSpeed) {
+			load.Card, load.CardSpeed = used, now.Speed
+		}
+	}
+	return load, time.Since(b.at) < Window
+}
+
+// growth returns 0 for a counter that was reset.
+func growth(before, now uint64) float64 { return float64(now - min(before, now)) }
+
+func busiest(before, now []time.Duration) (seconds float64) {
+	for i := range min(len(before), len(now)) {
+		seconds = max(seconds, (now[i] - before[i]).Seconds())
+	}
+	return seconds
+}

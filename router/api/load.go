@@ -1,0 +1,61 @@
+package api
+
+// NearlyFull is the utilization from which a node has the problem nearly_full.
+const NearlyFull = 0.8
+
+// NodeLoad is the mean load of one node over the last 10 s. Utilizations range from 0 to 1.
+type NodeLoad struct {
+	EventBytes uint64  `json:"event_bytes_per_second"` // read from engines, including replays
+	Loop       float64 `json:"loop"`                   // of the busiest event loop
+	Lane       float64 `json:"lane"`                   // of the busiest lane
+	CPU        float64 `json:"cpu"`                    // of the process's cores or CPU quota
+	// Card is the busier direction of the host's busiest network card, and CardSpeed that card's speed.
+	// Both are 0 if the system reports no speed.
+	Card      float64 `json:"card,omitempty"`
+	CardSpeed uint64  `json:"card_bits_per_second,omitempty"`
+}
+
+// EventBalance returns the busiest live member's event bytes over its weighted share; 1 is even.
+// It returns 0 if there are no events, or if the load of a live member is unknown.
+func EventBalance(members []Member) float64 {
+	var bytes, weights, highest float64
+	for _, m := range members {
+		if !m.Alive || m.Phase != "active" {
+			continue
+		}
+		if m.Load == nil {
+			return 0
+		}
+		weight := m.Weight
+		if weight == 0 {
+			weight = 1
+		}
+		bytes, weights = bytes+float64(m.Load.EventBytes), weights+weight
+		highest = max(highest, float64(m.Load.EventBytes)/weight)
+	}
+	if bytes == 0 {
+		return 0
+	}
+	return highest * weights / bytes
+}
+
+// loads adds one problem for each node that is nearly full. A full card or CPU comes first, because more
+// loops or lanes would not help then.
+func (d *diagnosis) loads(members []Member) {
+	for _, m := range members {
+		warn := func(part string, used float64, remedy string) {
+			d.add("nearly_full", Warning, "%s is nearly full: its %s is %.0f %% busy; %s, or add nodes", m.Name, part, 100*used, remedy)
+		}
+		switch l := m.Load; {
+		case l == nil:
+		case l.Card >= NearlyFull:
+			warn("network card", l.Card, "give it a faster card")
+		case l.CPU >= NearlyFull:
+			warn("CPU", l.CPU, "give it more CPU")
+		case l.Lane >= NearlyFull: // a loop that waits for a lane is busy too
+			warn("busiest lane", l.Lane, "give it more CPU and --lanes")
+		case l.Loop >= NearlyFull:
+			warn("busiest event loop", l.Loop, "give it more CPU and --loops")
+		}
+	}
+}

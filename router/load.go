@@ -1,0 +1,44 @@
+package router
+
+import "github.com/kvcluster/kvcluster/router/api"
+
+// Loads is a Cluster that measures how full its nodes are.
+type Loads interface {
+	// NodeLoads returns the loads that are known, by node name.
+	NodeLoads() map[string]api.NodeLoad
+}
+
+func (r *Router) describeLoads(members []api.Member) {
+	c, ok := r.cluster.(Loads)
+	if !ok {
+		return
+	}
+	loads := c.NodeLoads()
+	for i, m := range members {
+		if l, known := loads[m.Name]; known && m.Alive {
+			members[i].Load = &l
+		}
+	}
+}
+
+var (
+	descUtilization  = desc("kvcluster_utilization_ratio", "Use of this node's CPU, and of its busiest loop, lane and network card, over the last 10 s; 1 is full.", "resource")
+	descEventRate    = desc("kvcluster_event_bytes_per_second", "Bytes that this node read from engines, including replays, over the last 10 s.")
+	descEventBalance = desc("kvcluster_event_balance_ratio", "Event bytes of the busiest member over its share; shares follow --weight. 0 if unknown or idle.")
+)
+
+func (r *Router) collectLoads(e emitter, node string) {
+	members := r.describeMembers()
+	for _, m := range members {
+		if l := m.Load; l != nil && m.Name == node {
+			e.gauge(descEventBalance, api.EventBalance(members))
+			e.gauge(descEventRate, float64(l.EventBytes))
+			e.gauge(descUtilization, l.Loop, "loop")
+			e.gauge(descUtilization, l.Lane, "lane")
+			e.gauge(descUtilization, l.CPU, "cpu")
+			if l.CardSpeed > 0 {
+				e.gauge(descUtilization, l.Card, "card")
+			}
+		}
+	}
+}
