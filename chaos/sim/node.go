@@ -39,6 +39,7 @@ const (
 type node struct {
 	w        *world
 	name     string
+	zone     string
 	serverID string
 	disk     *memory.Disk
 	leaving  bool // a leave has been requested
@@ -140,10 +141,10 @@ func (n *node) start(bootstrap bool) error {
 	logger, loadTime := w.logger(p), n.loadTime
 	trans := w.raft.listen(n.name, n.serverID)
 	talk := w.gossip.begin(gossip.Meta{
-		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Protocol: member.Protocol, HasData: dir.HasData(),
+		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Zone: n.zone, Protocol: member.Protocol, HasData: dir.HasData(),
 	})
 	m, err := member.New(member.Config{
-		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name},
+		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone},
 		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas,
 		Ingest: ingest.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,

@@ -30,6 +30,8 @@ type Config struct {
 	Replicas   int
 	Tree       bool // indexer/tree instead of the reference
 	Slow       bool // the index has latency (slow.go); not with Tree
+	// Zones has one letter for each of the first nodes, which is its zone.
+	Zones string
 	// SnapshotEvery is the interval between index snapshots. With 0, nodes write one only at a graceful
 	// shutdown and in a "snapshot" step.
 	SnapshotEvery time.Duration
@@ -351,6 +353,9 @@ func (w *world) begin() {
 
 func (w *world) addNode(bootstrap bool) *node {
 	n := w.newNode(fmt.Sprint("n", w.names))
+	if w.names < len(w.cfg.Zones) {
+		n.zone = w.cfg.Zones[w.names : w.names+1]
+	}
 	w.names++
 	w.nodes = append(w.nodes, n)
 	if err := n.start(bootstrap); err != nil {

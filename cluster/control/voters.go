@@ -24,6 +24,28 @@ type seat struct {
 // wantedVoters returns the largest odd number that exceeds neither members nor raftlog.MaxVoters, at least 1.
 func wantedVoters(members int) int { return max(1, min(raftlog.MaxVoters, members-1+members%2)) }
 
+// zoneLimit returns 3 if the cluster could lose any zone with three voters but not with five, which need a
+// second member in two zones. Otherwise it returns raftlog.MaxVoters. A member without a zone is its own zone.
+func zoneLimit(seats []seat) int {
+	members, zones, seconds := map[string]int{}, 0, 0
+	for _, s := range seats {
+		if !s.fit {
+			continue
+		}
+		members[s.zone]++
+		switch {
+		case s.zone == "" || members[s.zone] == 1:
+			zones++
+		case members[s.zone] == 2:
+			seconds++
+		}
+	}
+	if zones == 3 && seconds == 1 {
+		return 3
+	}
+	return raftlog.MaxVoters
+}
+
 // nextVoter returns the next server to promote or demote. It returns neither if the configuration is
 // right or no change would help. Repeated application terminates.
 //
@@ -31,7 +53,7 @@ func wantedVoters(members int) int { return max(1, min(raftlog.MaxVoters, member
 // simply dropped. A leaving voter is demoted even without a replacement. No step leaves the live voters
 // without a quorum. Such a change could not commit, because it needs a quorum of the new configuration.
 func nextVoter(seats []seat, staying int) (promote, demote *seat) {
-	want, voters := wantedVoters(staying), 0
+	want, voters := min(wantedVoters(staying), zoneLimit(seats)), 0
 	var unfit []*seat
 	ready, leaving := 0, false
 	for i := range seats {
@@ -61,8 +83,22 @@ func nextVoter(seats []seat, staying int) (promote, demote *seat) {
 		return nil, worstVoter(seats)
 	case voters < want && ready > 0 && (want%2 == 0 || ready >= 1+voters%2): // promote only if an odd number can be reached
 		return bestCandidate(seats), nil
+	case voters != want || !canSpread(seats):
+		return nil, nil
+	case voters < raftlog.MaxVoters:
+		return bestCandidate(seats), nil // the next step demotes a voter of the most represented zone
 	}
-	return nil, nil
+	return nil, worstVoter(seats) // the next step promotes the candidate
+}
+
+// canSpread reports whether moving a vote to another zone would even out the zones. A move passes through an even
+// number of voters, so it begins only while all of them are healthy.
+func canSpread(seats []seat) bool {
+	if slices.ContainsFunc(seats, func(s seat) bool { return s.voter && !(s.alive && s.fit) }) {
+		return false
+	}
+	from, to := worstVoter(seats), bestCandidate(seats)
+	return from != nil && to != nil && !to.abstains && zoneVoters(seats, from.zone) > zoneVoters(seats, to.zone)+1
 }
 
 // zoneVoters counts the fit voters in a zone. It returns 0 for the empty zone name.

@@ -2,6 +2,8 @@ package control
 
 import (
 	"fmt"
+	"math/rand/v2"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -137,7 +139,7 @@ func TestVoterStepsEnd(t *testing.T) {
 			}
 			spec += r
 		}
-		followVoterSteps(t, spec)
+		followVoterSteps(t, spec, rapid.SliceOfN(rapid.SampledFrom([]string{"", "a", "b", "c", "d"}), 0, len(spec)).Draw(t, "zones")...)
 	})
 }
 
@@ -147,8 +149,11 @@ func TestLeavingVoterStaysForTheMajority(t *testing.T) {
 }
 
 // followVoterSteps applies nextVoter until it returns no change, and checks each step.
-func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string) {
+func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string, zones ...string) []seat {
 	seats := seatsOf(spec)
+	for i, zone := range zones {
+		seats[i].zone = zone
+	}
 	for step := 0; ; step++ {
 		if step > 20 {
 			t.Fatalf("%s: no end", spec)
@@ -163,7 +168,7 @@ func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string) {
 		case d != nil:
 			d.voter = false
 		default:
-			return
+			return seats
 		}
 		n := 0
 		for _, s := range seats {
@@ -176,6 +181,29 @@ func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string) {
 		}
 		if had && !hasQuorumWithout(seats, "") {
 			t.Fatalf("%s: the majority is gone", spec)
+		}
+	}
+}
+
+// From any voters, healthy members in three zones or more end with a quorum outside each zone.
+func TestVotersEndSpread(t *testing.T) {
+	for seed := range uint64(2000) {
+		rng := rand.New(rand.NewPCG(seed, 3))
+		n := 3 + rng.IntN(8)
+		voters := 1 + rng.IntN(min(n, raftlog.MaxVoters))
+		zones := []string{"a", "b", "c"}
+		for len(zones) < n {
+			zones = append(zones, string("aaabbcd"[rng.IntN(7)]))
+		}
+		rng.Shuffle(n, func(i, j int) { zones[i], zones[j] = zones[j], zones[i] })
+		seats := followVoterSteps(t, "LVVVV"[:voters]+strings.Repeat("v", n-voters), zones...)
+		for _, zone := range zones {
+			for i := range seats {
+				seats[i].alive = seats[i].zone != zone
+			}
+			if !hasQuorumWithout(seats, "") {
+				t.Fatalf("seed %d: no quorum without zone %s: %+v", seed, zone, seats)
+			}
 		}
 	}
 }

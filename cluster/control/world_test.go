@@ -127,10 +127,13 @@ func (w *world) close() {
 	time.Sleep(time.Minute) // let Raft's remaining timers expire
 }
 
-// add creates a node with an empty data directory and starts its first process.
+// add creates a node with an empty data directory and starts its first process. The name "a.1" puts it in zone a.
 func (w *world) add(name string) *node {
 	n := &node{w: w, name: name, serverID: fmt.Sprintf("id-%s-%d", name, len(w.all())), poke: make(chan struct{}, 1)}
 	n.mu.protocol = 1
+	if zone, _, ok := strings.Cut(name, "."); ok {
+		n.mu.zone = zone
+	}
 	n.stores = raftlog.Stores{Log: raft.NewInmemStore(), Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
 	n.start()
 	w.mu.Lock()

@@ -50,6 +50,7 @@ type node struct {
 type cluster struct {
 	binary, dir string
 	net         *netlab.Network
+	setup       setup
 	secrets     secrets
 	nodes       []*node
 	traffic     *traffic.Traffic // nil until the cluster has formed
@@ -58,7 +59,7 @@ type cluster struct {
 // startCluster bootstraps a cluster and starts its traffic.
 func startCluster(ctx context.Context, s spec) (c *cluster, err error) {
 	rig.ClearSettings()
-	c = &cluster{binary: s.Binary, dir: s.Dir}
+	c = &cluster{binary: s.Binary, dir: s.Dir, setup: s.Units[0].setup()}
 	if c.net, err = netlab.Create(hosts); err != nil {
 		return nil, err
 	}
@@ -125,7 +126,7 @@ func (c *cluster) start(nodes ...*node) (err error) {
 		p, err := l.Begin(n.name, slices.Concat(c.secrets.flags, traffic.ServeFlags(), []string{
 			"--host", n.host.IP(), "--seeds", strings.Join(addresses, ","), "--data", string(n.disk),
 			"--listen", fmt.Sprint(n.host.IP(), ":", httpPort), "--allow-engines", netlab.Subnet, "--lanes", "1",
-			"--partitions", fmt.Sprint(partitions),
+			"--partitions", fmt.Sprint(partitions), "--zone=" + c.setup.zoneOf(n.host),
 		})...)
 		if err != nil {
 			return err

@@ -32,6 +32,7 @@ var kinds = []kind{
 	{"pause-brief", pauseBriefly, history.NodeSilent, history.LossNoReplay, nil},
 	{"isolate-node", isolate(1, 0), history.NodeSilent, history.LossNoReplay, dead},
 	{"isolate-minority", isolate(2, 0), history.NodeSilent, history.LossAll, dead},
+	{"zone-outage", zoneOutage, history.NodeSilent, history.LossNoReplay, dead},
 	{"cut-followers", cutFollowers, history.NodeSilent, history.LossNoReplay, []string{"link_cut"}},
 	{"cut-one-way", cutOneWay, history.NodeSilent, history.LossNoReplay, []string{"node_dead", "node_stuck"}},
 	{"cut-gossip", isolate(1, gossipPort), history.NodeImpaired, history.LossNoReplay, dead},

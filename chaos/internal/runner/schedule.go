@@ -22,6 +22,7 @@ type setup int
 
 const (
 	standard    setup = iota
+	zoned             // the same, in three zones
 	small             // of smallSize nodes
 	smallSilent       // the same, with replay endpoints that never respond
 )
@@ -29,6 +30,8 @@ const (
 // setup returns the cluster that the unit needs.
 func (u unit) setup() setup {
 	switch u[0].Kind {
+	case "zone-outage":
+		return zoned
 	case "rolling-restart":
 		return small
 	case "rolling-restart-silent":
@@ -38,7 +41,7 @@ func (u unit) setup() setup {
 }
 
 func (s setup) nodes() int {
-	if s == standard {
+	if s == standard || s == zoned {
 		return clusterSize
 	}
 	return smallSize

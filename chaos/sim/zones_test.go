@@ -1,0 +1,65 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+)
+
+// Each zone fails in turn, by a crash or a network partition, and returns after the grace period. The others
+// keep a leader and every partition.
+func TestZoneOutages(t *testing.T) {
+	for seed, zones := range []string{"aaabc", "aaabbc"} {
+		inWorld(t, Config{Seed: uint64(seed), Nodes: len(zones), Zones: zones, Engines: 2, Partitions: 4, Replicas: 2}, false, func(w *world) {
+			for i, zone := range []string{"a", "b", "c"} {
+				w.traffic(grace)
+				restore := w.zoneOutage(zone, (seed+i)%2 == 0)
+				w.traffic(detect + tServe)
+				w.within(2*time.Second, func() string { return w.incompleteOutside(zone) })
+				w.traffic(grace)
+				if w.failed() {
+					return
+				}
+				restore()
+			}
+		})
+	}
+}
+
+// zoneOutage kills the nodes of a zone, or cuts them from all others.
+func (w *world) zoneOutage(zone string, crash bool) (restore func()) {
+	w.logf("zone %s fails (crash: %t)", zone, crash)
+	inside, side := w.which(func(n *node) bool { return n.zone == zone }), 0
+	if !crash {
+		for i, n := range w.nodes {
+			if n.zone == zone {
+				side |= 1 << i
+			}
+		}
+		w.split(&Step{A: side})
+		return w.healAll
+	}
+	for _, n := range inside {
+		n.kill()
+	}
+	return func() {
+		for _, n := range inside {
+			w.restart(n)
+		}
+	}
+}
+
+func (w *world) incompleteOutside(zone string) string {
+	for _, n := range w.which(func(n *node) bool { return n.zone != zone }) {
+		if !n.up() {
+			return n.name + " has not returned"
+		}
+		for _, p := range w.prompts[:numPrompts] {
+			if a, err := n.ask(context.Background(), p); err != nil || a.Partial || a.Stale {
+				return fmt.Sprintf("without zone %s, %s responded %+v, %v", zone, n.name, a.Completeness, err)
+			}
+		}
+	}
+	return ""
+}
