@@ -4,7 +4,7 @@
 //	dir/lock            locked with flock while a process uses the directory; contains its PID
 //	dir/identity.json   server ID, name and cluster ID; replaced atomically
 //	dir/raft.db         Raft log, term and vote (raft-boltdb)
-//	dir/snapshots/      the two latest Raft snapshots
+//	dir/snapshots/      the two latest Raft snapshots, each with a checksum of its metadata (metadata.go)
 //	dir/ballast         filler that is released when the disk is full
 //	dir/peers.json      the last known gossip addresses; only a hint
 //	dir/addresses.json  this node's last listen addresses (cmd/internal/node)
@@ -22,7 +22,7 @@
 //
 //	log entry    Raft -> cache -> guard (reserve, format migration, checksum) -> raft-boltdb
 //	term, vote   Raft -> guard (checksum, ballast) -> raft-boltdb
-//	snapshot     Raft -> snapshotGuard (reserve, format migration) -> raft.FileSnapshotStore
+//	snapshot     Raft -> snapshotGuard (reserve, format migration, checksum) -> raft.FileSnapshotStore
 //
 // # Locking
 //
@@ -57,6 +57,7 @@
 //	  |  normal operation
 //	  +-- Config.LowAbove (default 320 MiB): LowSpace becomes false again
 //	  +-- Config.LowBelow (default 256 MiB): LowSpace becomes true
+//	  +-- twice Config.Reserve: CheckSpace refuses the writes of index snapshots
 //	  +-- Config.Reserve (default 32 MiB): appends are refused, and the node stays out of elections
 //	  |  the ballast (default 16 MiB) is released for a term or a vote
 package disk

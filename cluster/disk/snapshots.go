@@ -1,16 +1,16 @@
 package disk
 
 import (
-	"slices"
+	"errors"
+	"io"
 
 	"github.com/hashicorp/raft"
 )
 
-// snapshotGuard wraps Raft's snapshot store to protect the reserve and hide damaged snapshots. It is immutable.
+// snapshotGuard wraps Raft's snapshot store to protect the reserve and verify metadata. It is immutable.
 type snapshotGuard struct {
 	raft.SnapshotStore
-	guard   *guard
-	damaged []string // IDs of the snapshots that were found damaged at startup
+	guard *guard
 }
 
 // Create refuses a snapshot on a full disk. Raft retries often, and each failed attempt
@@ -22,13 +22,21 @@ func (s snapshotGuard) Create(version raft.SnapshotVersion, index, term uint64, 
 	if err := s.guard.dir.migrate(); err != nil {
 		return nil, err
 	}
-	return s.SnapshotStore.Create(version, index, term, conf, confIndex, trans)
+	sink, err := s.SnapshotStore.Create(version, index, term, conf, confIndex, trans)
+	if err != nil {
+		return nil, err
+	}
+	// Raft renames the directory when the snapshot is complete.
+	sum := metaSum(&raft.SnapshotMeta{Index: index, Term: term, Configuration: conf, ConfigurationIndex: confIndex})
+	if err := ReplaceFile(s.guard.dir.snapshotPath(sink.ID()+".tmp", metaSumFile), []byte(sum)); err != nil {
+		return nil, errors.Join(s.guard.dir.explain(err, "be written"), sink.Cancel())
+	}
+	return sink, nil
 }
 
-// List hides damaged snapshots, because a leader only ever tries to send the newest one.
-func (s snapshotGuard) List() ([]*raft.SnapshotMeta, error) {
-	list, err := s.SnapshotStore.List()
-	return slices.DeleteFunc(list, func(m *raft.SnapshotMeta) bool { return slices.Contains(s.damaged, m.ID) }), err
+// Open verifies the metadata again, because a leader sends it to other servers.
+func (s snapshotGuard) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	return s.guard.dir.openSnapshot(s.SnapshotStore, id)
 }
 
 // DamagedSnapshot returns the path of a Raft snapshot that Stores found damaged and skipped, or "".

@@ -3,6 +3,7 @@ package disk
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -75,6 +76,16 @@ func (f *Folder) onlyReserveLeft() bool {
 	}
 	free, err := f.cfg.free(f.cfg.Dir)
 	return err == nil && free < f.cfg.Reserve
+}
+
+// CheckSpace returns ErrNoSpace if writing n bytes would leave less than twice the reserve. It is for files that
+// the node can do without, which must not make Raft refuse entries.
+func (f *Folder) CheckSpace(n int) error {
+	keep := 2 * f.cfg.Reserve
+	if free, err := f.cfg.free(f.cfg.Dir); err == nil && free-int64(n) < keep {
+		return fmt.Errorf("%w: the last %d MiB are reserved for Raft; free disk space", ErrNoSpace, keep/mib)
+	}
+	return nil
 }
 
 // ensureBallast rewrites the ballast if it does not have its full size, provided that twice that size is free

@@ -187,6 +187,9 @@ func TestLowSpaceAndReserve(t *testing.T) {
 		at(300*mib, true) // still below LowAbove
 		at(320*mib, false)
 		at(300*mib, false)
+		if fits, large := f.CheckSpace(236*mib), f.CheckSpace(236*mib+1); fits != nil || !errors.Is(large, ErrNoSpace) {
+			t.Errorf("a write that leaves 64 MiB: %v; a larger one: %v", fits, large)
+		}
 		at(10*mib, true)
 		wantOperatorError(t, s.Log.StoreLogs(entries(1, 1)), ErrNoSpace, "reserved for the Raft term")
 		if err := s.Stable.SetUint64([]byte("CurrentTerm"), 3); err != nil {

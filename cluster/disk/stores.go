@@ -92,7 +92,7 @@ func (f *Folder) openStores() (_ *stores, err error) {
 	}); err != nil {
 		return nil, err
 	}
-	return &stores{bolt: bolt, guard: g, Stores: raftlog.Stores{Log: newCache(g, f.cfg.CachedEntries), Stable: g, Snapshots: snapshotGuard{snaps, g, f.mu.damaged}}}, nil
+	return &stores{bolt: bolt, guard: g, Stores: raftlog.Stores{Log: newCache(g, f.cfg.CachedEntries), Stable: g, Snapshots: snapshotGuard{snaps, g}}}, nil
 }
 
 // openBolt opens raft.db and converts failures into operator errors.

@@ -4,10 +4,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"runtime/debug"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/raft"
@@ -164,39 +165,35 @@ func (f *Folder) checkSnapshots(snaps *raft.FileSnapshotStore, ext logExtent) er
 	if err != nil {
 		return f.explain(err, "be read")
 	}
-	listed, err := snaps.List()
-	if err != nil {
-		return f.explain(err, "be read")
-	}
-	readable := map[string]uint64{}
+	damage := map[string]error{}
 	var base uint64 // index of the newest readable snapshot
-	for _, m := range listed {
-		_, r, err := snaps.Open(m.ID)
-		if err != nil {
-			continue
-		}
-		_, err = io.Copy(io.Discard, r)
-		if err = errors.Join(err, r.Close()); err == nil {
-			readable[m.ID] = m.Index
-			base = max(base, m.Index)
-		}
-	}
 	for _, name := range names {
-		var term, index, ms uint64
-		if _, ok := readable[name]; ok {
+		m, r, err := f.openSnapshot(snaps, name)
+		if err != nil {
+			damage[name] = err
 			continue
 		}
+		_ = r.Close() // it was only read
+		base = max(base, m.Index)
+	}
+	for _, name := range slices.Sorted(maps.Keys(damage)) {
+		var term, index, ms uint64
 		if n, _ := fmt.Sscanf(name, "%d-%d-%d", &term, &index, &ms); n != 3 || index <= base {
 			continue // not a Raft snapshot, or no newer than a readable one
 		}
 		if ext.first == 0 || ext.first > base+1 || ext.last < index {
-			return f.damaged(snapshotsDir+"/"+name, nil, "is damaged, and the raft log does not reach back behind it")
+			return f.damaged(snapshotsDir+"/"+name, nil, "is damaged, and the raft log does not reach back behind it (%v)", damage[name])
 		}
 		f.mu.damaged = append(f.mu.damaged, name)
-		f.log.Warn("snapshot is damaged; the one before it and the log are used", "snapshot", name, "index", base)
+		f.log.Warn("snapshot is damaged; the one before it and the log are used", "snapshot", name, "index", base, "error", damage[name])
 	}
 	if ext.first > base+1 {
 		return f.damaged(logFile, nil, "begins at entry %d, but the snapshot that it follows is missing", ext.first)
+	}
+	for name := range damage {
+		if err := f.setAside(name); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -34,6 +34,12 @@ func lastAddresses(data string) (a addresses, err error) {
 	if err == nil {
 		err = json.Unmarshal(raw, &a)
 	}
+	// An address that is valid but wrong is harmless: the node either cannot listen on it, or announces it.
+	for _, address := range []string{a.Gossip, a.Raft, a.Link} {
+		if err == nil {
+			_, _, err = net.SplitHostPort(address)
+		}
+	}
 	return a, err
 }
 

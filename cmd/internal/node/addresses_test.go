@@ -140,3 +140,14 @@ func TestHostTowardsOthers(t *testing.T) {
 		t.Errorf("%q, %v; want %s", got, err, want)
 	}
 }
+
+// Without its saved address, a member would fall back to loopback.
+func TestSavedAddressesMustBeComplete(t *testing.T) {
+	dir := t.TempDir()
+	if err := (addresses{Gossip: "127.0.0.1:1", Link: "127.0.0.1:3"}).save(dir); err != nil {
+		t.Fatal(err)
+	}
+	if a, err := lastAddresses(dir); err == nil {
+		t.Errorf("accepted %+v", a)
+	}
+}
