@@ -288,7 +288,7 @@ func (c *calls) failAll(peer string, err error) {
 }
 
 // onRequest serves an RPC, or responds with ErrBusy if the peer has Config.CallsPerPeer running. It drops a
-// duplicate of a request that is still being served. The mesh flushes quick responses to direct requests.
+// duplicate, unless a QuickHandler serves it. The mesh flushes quick responses to direct requests.
 func (c *calls) onRequest(p *peer, body []byte, direct bool) error {
 	m, err := parseRequest(body)
 	if err != nil {
@@ -310,7 +310,8 @@ func (c *calls) onRequest(p *peer, body []byte, direct bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	key := servedCall{p.name, m.boot, m.id}
-	if _, twice := c.mu.serving[key]; twice || c.mu.ended {
+	isNew := p.requests.add(m.boot, m.id)
+	if !isNew || c.mu.ended {
 		return nil
 	}
 	fn := c.mu.methods[m.method]

@@ -118,9 +118,8 @@
 //
 // # RPCs
 //
-// The hub never resends a request, and neither a relay nor transport/zmtp duplicates one, so in production an
-// RPC runs at most once. On a mesh that duplicates, as in the simulation, a duplicate is dropped only while the
-// first request is still being served.
+// The hub never resends a request. It drops the duplicates of a mesh, so a CallHandler runs at most once for
+// an RPC (duplicates.go). A request that more than 1,024 later ones have overtaken may be dropped too.
 //
 // A connection that breaks or is not open yet loses requests and responses. While Call waits, it therefore
 // asks the peer every 500 ms whether the RPC is being served, and fails with ErrLost if it is not (lost.go).

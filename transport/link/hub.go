@@ -85,6 +85,8 @@ type peer struct {
 	route    route       // see route for its guards
 	dirty    atomic.Bool // out has frames to flush
 
+	requests seenRequests // guarded by calls.mu
+
 	in    *incoming               // guarded by Hub.dispatch
 	ended atomic.Pointer[Session] // the latest incoming session passed to Hub.End
 
