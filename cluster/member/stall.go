@@ -67,8 +67,8 @@ func (m *Member) impaired() (reason, detail string) {
 	if part := m.Stalled(); part != "" {
 		return NotReadyStalled, part + " makes no progress"
 	}
-	// Without a leader the other nodes are stale too.
-	if _, led := m.raft.Leader(); led && m.DiskFull() && !m.search.Stats().LeaseHeld {
+	// The other nodes are stale too if there is no leader, or if too many disks are full for it to commit.
+	if _, led := m.raft.Leader(); led && m.DiskFull() && !m.search.Stats().LeaseHeld && m.surveyOthers().Healthy != "" {
 		return NotReadyDiskFull, "the disk is full and this node's shard map is behind"
 	}
 	return "", ""
