@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -29,6 +30,7 @@ type Manager struct {
 	memory  *translate.Memory // allocator of all translators
 	orphans *translate.Room   // enforces Config.AllOrphanBytes
 	totals  totals            // has its own lock
+	losses  losses.Table      // has its own lock
 	healer  *healer           // has its own lock
 
 	unconnected   atomic.Uint64 // see UnconnectedVersion

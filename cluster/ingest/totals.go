@@ -82,6 +82,7 @@ func (s *source) account() {
 			h.clearedAt = now
 		}
 		sl.countUnrecovered(now)
+		sl.syncLoss(now)
 		if sl.n.Shed > h.accounted.Shed {
 			h.shedAt = now
 		}

@@ -187,7 +187,7 @@ func (j *checker) starved(r *history.Response) bool {
 }
 
 // admittedLosses rejects a loss that a node reports although the fault does not permit it. Healing
-// can hide such a loss from the clients, and a failover ends the report before the next audit.
+// can hide such a loss from the clients.
 func (j *checker) admittedLosses() {
 	cleared := func(worker string, from, to time.Duration, auditsOnly bool) bool {
 		return slices.ContainsFunc(j.h.Listings, func(l history.Listing) bool {
