@@ -15,6 +15,8 @@ type Access struct {
 	// Query, Register and Admin hold the bearer tokens of each role. A token also grants the
 	// roles before its own. A role's routes require a token if it, or a role before it, has a set.
 	Query, Register, Admin *TokenSet
+	// Report holds the tokens of routers, a role between Query and Register. Register also protects its route.
+	Report *TokenSet
 	// TLS, if set, makes the API HTTPS only.
 	TLS *tls.Config
 	// Engines, if set, limits the addresses that a registration may name.
@@ -55,7 +57,7 @@ func (s *TokenSet) contains(d *tokenDigest) bool {
 
 // protects reports whether the routes of a role require a token.
 func (a *Access) protects(r role) bool {
-	return r >= roleQuery && a.Query != nil || r >= roleRegister && a.Register != nil || r >= roleAdmin && a.Admin != nil
+	return r >= roleQuery && a.Query != nil || r >= roleReport && (a.Report != nil || a.Register != nil) || r >= roleAdmin && a.Admin != nil
 }
 
 // caller is the holder of a valid token. The zero value is an anonymous client.
@@ -75,7 +77,7 @@ func (c caller) String() string {
 func (a *Access) identify(token string) caller {
 	digest := tokenDigest(sha256.Sum256([]byte(token)))
 	var who caller
-	for i, set := range [...]*TokenSet{a.Query, a.Register, a.Admin} {
+	for i, set := range [...]*TokenSet{a.Query, a.Report, a.Register, a.Admin} {
 		if set.contains(&digest) {
 			who = caller{roleQuery + role(i), [4]byte(digest[:4])}
 		}
@@ -88,7 +90,7 @@ var crossOrigin http.CrossOriginProtection
 // check returns the caller of a request, and the refusal if it may not act in the given role.
 func (a *Access) check(r *http.Request, need role) (caller, *apiError) {
 	// Queries change nothing, and a browser hides their responses from other origins.
-	if need >= roleRegister && crossOrigin.Check(r) != nil {
+	if need >= roleReport && crossOrigin.Check(r) != nil {
 		return caller{}, &apiError{status: http.StatusForbidden, text: "cross-origin browser requests may not change the cluster; use the kvcluster command or another HTTP client"}
 	}
 	if !a.protects(need) {

@@ -15,7 +15,7 @@ import (
 	"testing"
 )
 
-var testTokens = map[role]string{roleQuery: "secret-for-query", roleRegister: "secret-for-register", roleAdmin: "secret-for-admin"}
+var testTokens = map[role]string{roleQuery: "secret-for-query", roleReport: "secret-for-report", roleRegister: "secret-for-register", roleAdmin: "secret-for-admin"}
 
 func tokenSet(r role) *TokenSet {
 	s := &TokenSet{}
@@ -24,7 +24,7 @@ func tokenSet(r role) *TokenSet {
 }
 
 func allRoles() Access {
-	return Access{Query: tokenSet(roleQuery), Register: tokenSet(roleRegister), Admin: tokenSet(roleAdmin)}
+	return Access{Query: tokenSet(roleQuery), Report: tokenSet(roleReport), Register: tokenSet(roleRegister), Admin: tokenSet(roleAdmin)}
 }
 
 // guarded returns a router with every route, and its log.
@@ -64,7 +64,7 @@ func TestEveryRouteHasADocumentedRole(t *testing.T) {
 		t.Fatal(err)
 	}
 	documented := map[operation]string{}
-	for _, row := range regexp.MustCompile(`(?m)^\| (public|query|register|admin) \|.*`).FindAllStringSubmatch(string(page), -1) {
+	for _, row := range regexp.MustCompile(`(?m)^\| (public|query|report|register|admin) \|.*`).FindAllStringSubmatch(string(page), -1) {
 		for _, m := range regexp.MustCompile("`([A-Z]+) (/[^`]*)`").FindAllStringSubmatch(row[0], -1) {
 			documented[operation{m[1], m[2]}] = row[1]
 		}
@@ -110,8 +110,9 @@ func TestEveryRouteChecksItsToken(t *testing.T) {
 }
 
 func TestATokenSetProtectsItsRoleAndHigherOnes(t *testing.T) {
-	for from, a := range map[role]Access{
-		roleQuery: {Query: &TokenSet{}}, roleRegister: {Register: tokenSet(roleRegister)}, roleAdmin: {Admin: tokenSet(roleAdmin)}, roleAdmin + 1: {},
+	for a, from := range map[Access]role{
+		{Query: &TokenSet{}}: roleQuery, {Report: tokenSet(roleReport)}: roleReport, {Register: tokenSet(roleRegister)}: roleReport,
+		{Admin: tokenSet(roleAdmin)}: roleAdmin, {}: roleAdmin + 1,
 	} {
 		f, _ := guarded(t, a)
 		for _, op := range f.operations() {
@@ -125,7 +126,7 @@ func TestATokenSetProtectsItsRoleAndHigherOnes(t *testing.T) {
 func TestCrossOriginWritesAreRefused(t *testing.T) {
 	f, _ := guarded(t, Access{})
 	for _, op := range f.operations() {
-		writes := roleOf(op.method, op.path) >= roleRegister && op.method != "GET" && op.method != "HEAD"
+		writes := roleOf(op.method, op.path) >= roleReport && op.method != "GET" && op.method != "HEAD"
 		for _, h := range [][]string{{"Origin", "http://other.example"}, {"Origin", "null"}, {"Sec-Fetch-Site", "cross-site"}, {"Sec-Fetch-Site", "same-site"}} {
 			if got := f.refusal(op, h...); (got == 403) != writes {
 				t.Errorf("%v with %v: refusal %d", op, h, got)
@@ -189,6 +190,25 @@ func TestWarningBeyondLoopback(t *testing.T) {
 		f.router.guard.warnIfExposed(&net.TCPAddr{IP: net.ParseIP(c.ip)})
 		if !strings.Contains(log.String(), c.want) || c.want == "" && log.Len() > 0 {
 			t.Errorf("%s: log %q, want %q", c.ip, log, c.want)
+		}
+	}
+}
+
+func TestWorkerChangesAreLoggedWithTheirCaller(t *testing.T) {
+	f, log := guarded(t, allRoles())
+	token := testTokens[roleRegister]
+	digest := sha256.Sum256([]byte(token))
+	const worker = `{"instance_id":"w\n1","model_name":"m","block_size":4,"endpoint":"tcp://127.0.0.1:1","serving_url":`
+	for _, c := range []struct{ path, body, want string }{
+		{"/register", worker + `"http://127.0.0.1:2"}`, `status=201 instance="w\n1" model=m endpoint=tcp://127.0.0.1:1 serving_url=http://127.0.0.1:2`},
+		{"/register", worker + `"http://user:secret@127.0.0.1:2"}`, "status=400"},
+		{"/drain", `{`, "status=400"},
+		{"/unregister", `{"instance_id":"w\n1","model_name":"m","routing_group":"default","dp_rank":0}`, `status=200 instance="w\n1" model=m group=default rank=0`},
+	} {
+		log.Reset()
+		f.do("POST", c.path, "application/json", c.body, "Authorization", "Bearer "+token)
+		if want := fmt.Sprintf("route=%s remote=192.0.2.1:1234 caller=register:%x %s\n", c.path, digest[:4], c.want); !strings.HasSuffix(log.String(), want) {
+			t.Errorf("log %q, want %q", log, want)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 // refusalLogInterval keeps a client without credentials from flooding the log.
 const refusalLogInterval = time.Second
 
-// guard enforces Access, and logs admin calls and refusals. The fields outside mu are immutable.
+// guard enforces Access, and logs changes and refusals. The fields outside mu are immutable.
 type guard struct {
 	access Access
 	log    *slog.Logger
@@ -75,22 +75,12 @@ func (c *call) serveGuarded(handle func(*call) error) {
 		c.writeAPIError(refusal)
 		return
 	}
-	if need == roleAdmin {
-		defer c.audit(who)
+	if need >= roleRegister {
+		defer c.audit(who, need)
 	}
 	if err := handle(c); err != nil {
 		c.writeError(err)
 	}
-}
-
-// audit logs an admin call. It omits headers and the query string, which may hold secrets.
-func (c *call) audit(who caller) {
-	args := []any{"method", c.r.Method, "route", c.route.path, "remote", c.r.RemoteAddr, "caller", who.String(), "status", c.code}
-	if c.member != "" {
-		force, _ := queryBool(c.r.URL.Query(), "force") // the handler reports an invalid value
-		args = append(args, "member", c.member[:min(len(c.member), maxName)], "force", force)
-	}
-	c.router.log.Info("admin call", args...)
 }
 
 // protect requires a role for a handler outside the route table; name stands for its paths in the log.

@@ -12,11 +12,14 @@ type role uint8
 const (
 	rolePublic role = iota
 	roleQuery
+	roleReport
 	roleRegister
 	roleAdmin
 )
 
-func (r role) String() string { return [...]string{"public", "query", "register", "admin"}[r] }
+func (r role) String() string {
+	return [...]string{"public", "query", "report", "register", "admin"}[r]
+}
 
 type operation struct{ method, path string }
 
@@ -42,13 +45,14 @@ var roles = map[operation]role{
 	{"GET", "/replicas"}:       roleQuery,
 	{"GET", "/metrics"}:        roleQuery,
 
+	{"POST", "/routing/report"}: roleReport, // a reader must not be able to forge problems
+
 	{"POST", "/register"}:        roleRegister,
 	{"POST", "/unregister"}:      roleRegister,
 	{"POST", "/drain"}:           roleRegister,
 	{"POST", "/undrain"}:         roleRegister,
 	{"POST", "/register_peer"}:   roleRegister,
 	{"POST", "/deregister_peer"}: roleRegister,
-	{"POST", "/routing/report"}:  roleRegister, // a reader must not be able to forge problems
 
 	{"DELETE", "/members/{name}"}:     roleAdmin,
 	{"POST", "/members/{name}/leave"}: roleAdmin,

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -13,15 +14,13 @@ import (
 type httpsFlags struct {
 	TLSCertFile string `help:"PEM certificate chain. With --tls-key-file, --listen serves only HTTPS." name:"tls-cert-file" type:"existingfile" placeholder:"FILE" group:"security"`
 	TLSKeyFile  string `help:"PEM private key of --tls-cert-file." name:"tls-key-file" type:"existingfile" placeholder:"FILE" group:"security"`
+
+	tlsPrefix string // of the flags' names in errors; "" = --tls
 }
 
-// serverTLS returns nil without the flags.
+// serverTLS follows the files of the flags. It returns nil without them.
 func (f *httpsFlags) serverTLS(files *secrets) (*tls.Config, error) {
-	return loadServerTLS(files, "--tls", f.TLSCertFile, f.TLSKeyFile)
-}
-
-// loadServerTLS follows the files of the flags PREFIX-cert-file and PREFIX-key-file.
-func loadServerTLS(files *secrets, prefix, certFile, keyFile string) (*tls.Config, error) {
+	prefix, certFile, keyFile := cmp.Or(f.tlsPrefix, "--tls"), f.TLSCertFile, f.TLSKeyFile
 	if certFile == "" && keyFile == "" {
 		return nil, nil
 	}
@@ -44,6 +43,7 @@ func loadServerTLS(files *secrets, prefix, certFile, keyFile string) (*tls.Confi
 type accessFlags struct {
 	httpsFlags
 	QueryTokenFile    string   `help:"Bearer tokens for queries, status and metrics, one per line. Every route except the probes then requires a token." type:"existingfile" placeholder:"FILE" group:"security"`
+	ReportTokenFile   string   `help:"Bearer tokens for proxies and pickers, which may query and report. Reports, registration and admin routes then require a token." type:"existingfile" placeholder:"FILE" group:"security"`
 	RegisterTokenFile string   `help:"Bearer tokens that may also register workers. Registration and admin routes then require a token." type:"existingfile" placeholder:"FILE" group:"security"`
 	AdminTokenFile    string   `help:"Bearer tokens that may use every route. Admin routes then require a token." type:"existingfile" placeholder:"FILE" group:"security"`
 	AllowEngines      []string `help:"Addresses that registrations may name: CIDR networks, IP addresses, host names, *.suffix, ipc or bind. Default: all." placeholder:"ADDRESS" group:"security"`
@@ -53,11 +53,12 @@ type accessFlags struct {
 
 // access loads the files. ownTokens have the register role wherever that role needs a token.
 func (f *accessFlags) access(files *secrets, ownTokens ...string) (a router.Access, err error) {
-	var errs [6]error
+	var errs [7]error
 	a.TLS, errs[0] = f.serverTLS(files)
 	a.Query, errs[1] = loadTokenSet(files, "--query-token-file", f.QueryTokenFile)
+	a.Report, errs[6] = loadTokenSet(files, "--report-token-file", f.ReportTokenFile)
 	a.Register, errs[2] = loadTokenSet(files, "--register-token-file", f.RegisterTokenFile, ownTokens...)
-	if a.Register == nil && a.Query != nil && len(ownTokens) > 0 {
+	if a.Register == nil && (a.Query != nil || a.Report != nil) && len(ownTokens) > 0 {
 		a.Register = &router.TokenSet{}
 		a.Register.Replace(ownTokens)
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"slices"
 	"sync"
 	"time"
 
@@ -57,9 +56,8 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, core *routing.Conf
 		return nil, nil, err
 	}
 	ctx, stopNode := a.ctx, func() error { return nil }
-	hasServer := slices.ContainsFunc(line.Flags(), func(f *kong.Flag) bool { return f.Name == "server" && isGiven(line, f) })
-	if len(urls) > 0 && !hasServer {
-		ctx, stopNode, err = f.startNode(a, core)
+	if runsOwnNode(line) {
+		ctx, stopNode, err = f.startNode(a, line, core)
 	} else {
 		err = refuseNodeFlags(line)
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"log/slog"
+	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -15,30 +16,76 @@ import (
 var foreignVariable = regexp.MustCompile(`^KVCLUSTER_(CI$|TEST_)|_SERVICE_(HOST|PORT)|_PORT_[0-9]`)
 
 // warnIgnored logs settings that were given but have no effect. file may be nil.
-func warnIgnored(log *slog.Logger, ctx *kong.Context, c *commands, file *fileResolver) {
-	if file != nil && file.moreDocuments {
-		log.Warn("only the first YAML document is used; merge or remove the others", "file", file.path)
+func warnIgnored(log *slog.Logger, line *kong.Context, c *commands, file *fileResolver) {
+	command := line.Selected().Path()
+	remedy := "kvcluster " + command + " --help lists what it reads"
+	if runsOwnNode(line) {
+		remedy = "use flags, and --node-flag NAME=VALUE for the node in this process"
 	}
-	var known []string
-	for _, command := range append(ctx.Model.Leaves(false), ctx.Model.Node) {
+	unknown, unread := ignoredVariables(line)
+	for _, name := range unknown {
+		log.Warn("unknown environment variable ignored; kvcluster serve --help lists the valid names", "variable", name)
+	}
+	if len(unread) > 0 {
+		log.Warn("this command ignores environment variables; "+remedy, "variables", strings.Join(unread, " "))
+	}
+	if c.Config != "" && (file == nil || kong.ExpandPath(file.path) != c.Config) {
+		log.Warn("configuration file ignored; give --config FILE once, in that form", "file", c.Config)
+	}
+	if file != nil {
+		if file.moreDocuments {
+			log.Warn("only the first YAML document is used; merge or remove the others", "file", file.path)
+		}
+		if keys := ignoredKeys(line, file); len(keys) > 0 {
+			log.Warn("this command ignores configuration keys; "+remedy, "file", file.path, "keys", strings.Join(keys, " "))
+		}
+	}
+	warnIgnoredFlags(log, line, command)
+}
+
+// ignoredVariables returns the variables that no command reads, and those that only other commands read.
+func ignoredVariables(line *kong.Context) (unknown, unread []string) {
+	read := map[string]bool{}
+	for _, command := range line.Model.Leaves(false) {
 		for _, f := range command.Flags {
-			known = append(known, f.Envs...)
+			for _, name := range f.Envs {
+				read[name] = false
+			}
 		}
 	}
-	for _, v := range os.Environ() {
+	for _, f := range line.Flags() {
+		for _, name := range f.Envs {
+			read[name] = true
+		}
+	}
+	for _, v := range slices.Sorted(slices.Values(os.Environ())) {
 		name, _, _ := strings.Cut(v, "=")
-		if strings.HasPrefix(name, "KVCLUSTER_") && !slices.Contains(known, name) && !foreignVariable.MatchString(name) {
-			log.Warn("unknown environment variable ignored; kvcluster serve --help lists the valid names", "variable", name)
+		switch isRead, known := read[name]; {
+		case isRead:
+		case known:
+			unread = append(unread, name)
+		case strings.HasPrefix(name, "KVCLUSTER_") && !foreignVariable.MatchString(name):
+			unknown = append(unknown, name)
 		}
 	}
-	if ctx.Command() != "serve" || c.Serve.Data != "" {
-		return
-	}
-	for _, f := range ctx.Flags() {
-		if isGiven(ctx, f) && f.Tag.Group == "cluster" && f.Name != "data" && f.Name != "seeds" { // --seeds is an error instead
-			log.Warn("cluster flag ignored; set --data to run as a cluster member", "flag", "--"+f.Name)
+	return unknown, unread
+}
+
+func ignoredKeys(line *kong.Context, file *fileResolver) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(file.values)), func(key string) bool {
+		f := flagNamed(line, key)
+		return f != nil && (f.Tag.Group != ownNodeGroup || runsOwnNode(line))
+	})
+}
+
+// flagNamed returns nil if the command has no such flag.
+func flagNamed(line *kong.Context, name string) *kong.Flag {
+	for _, f := range line.Flags() {
+		if f.Name == name {
+			return f
 		}
 	}
+	return nil
 }
 
 // isGiven reports whether a flag is set on the command line, in the environment or in the --config file.

@@ -133,20 +133,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	args = joinNegatives(args)
 	dropEmpty()
-	options := []kong.Option{
-		kong.Name("kvcluster"),
-		kong.Description("A sharded index of LLM KV caches: which worker already holds how much of a prompt.\n\n" +
-			"Start with: kvcluster demo\n\nWith engines of your own: kvcluster proxy URL..., then status\n\n" +
-			"Exit codes: 0 done, 1 failed, 2 invalid usage, 3 not found, 4 no node answers"),
-		kong.UsageOnError(),
-		kong.Writers(stdout, stderr),
-		kong.Exit(func(n int) { code = n }),
-		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true}),
-		kong.DefaultEnvars("KVCLUSTER"),
-		kong.PostBuild(onlyNodesByEnvironment),
-		kong.NamedMapper("path", kong.MapperFunc(decodePath)),
-		kong.NamedMapper("existingfile", kong.MapperFunc(decodeExistingFile)),
-	}
+	options := []kong.Option{kong.Writers(stdout, stderr), kong.Exit(func(n int) { code = n })}
 	var resolver *fileResolver
 	if file := configFile(args); file != "" {
 		var err error
@@ -156,7 +143,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		}
 		options = append(options, kong.Resolvers(resolver))
 	}
-	parser, err := kong.New(&c, options...)
+	parser, err := newParser(&c, options...)
 	if err != nil {
 		fmt.Fprintln(stderr, "kvcluster: the command line is defined wrongly:", err)
 		return exitFailed
@@ -185,6 +172,24 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	fmt.Fprintln(stderr, "kvcluster:", err)
 	return exitCode(err)
+}
+
+func newParser(c *commands, options ...kong.Option) (*kong.Kong, error) {
+	return kong.New(c, slices.Concat(pathMappers, options, []kong.Option{
+		kong.Name("kvcluster"),
+		kong.Description("A sharded index of LLM KV caches: which worker already holds how much of a prompt.\n\n" +
+			"Start with: kvcluster demo\n\nWith engines of your own: kvcluster proxy URL..., then status\n\n" +
+			"Exit codes: 0 done, 1 failed, 2 invalid usage, 3 not found, 4 no node answers"),
+		kong.UsageOnError(),
+		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true}),
+		kong.DefaultEnvars("KVCLUSTER"),
+		kong.PostBuild(onlyNodesByEnvironment),
+	})...)
+}
+
+var pathMappers = []kong.Option{
+	kong.NamedMapper("path", kong.MapperFunc(decodePath)),
+	kong.NamedMapper("existingfile", kong.MapperFunc(decodeExistingFile)),
 }
 
 // onlyNodesByEnvironment restricts environment variables to long-lived settings: the flags of serve and join,

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -27,7 +28,7 @@ const ownNodeGroup = "own node"
 // indefinitely, and the engines are served without scores meanwhile.
 const memberStartWait = 5 * time.Second
 
-// ownNodeFlags configure the node inside a router. A flag with the name of a serve flag has its meaning.
+// ownNodeFlags configure the node inside a router. All others are short forms of NodeFlag.
 type ownNodeFlags struct {
 	NodeListen        string   `help:"Address of the node's HTTP API and dashboard. Beyond loopback, set the token flags too." default:"127.0.0.1:8090" group:"own node"`
 	NodeName          string   `help:"Name of the node, unique in its cluster. Default: the host name." placeholder:"NAME" group:"own node"`
@@ -45,45 +46,86 @@ type ownNodeFlags struct {
 	RegisterTokenFile string   `help:"Bearer tokens that may also register workers." type:"existingfile" placeholder:"FILE" group:"own node"`
 	AdminTokenFile    string   `help:"Bearer tokens that may use every route of the node." type:"existingfile" placeholder:"FILE" group:"own node"`
 	AllowEngines      []string `help:"Addresses that registrations may name, as for serve. Default: all." placeholder:"ADDRESS" group:"own node"`
+	NodeFlag          []string `help:"Any flag of serve for the node, such as zone=a. Repeatable. The node reads no environment variables." placeholder:"NAME=VALUE" sep:"none" group:"own node"`
 }
 
-// nodeConfig returns what serve would run with these flags and an empty environment.
-func (f *ownNodeFlags) nodeConfig(files *secrets, token string, log *slog.Logger) (cfg node.Config, err error) {
-	if f.Data == "" && f.Host+f.Gossip+f.Raft+f.Link+f.KeyFile != "" {
-		log.Warn("--host, --gossip, --raft, --link and --key-file are ignored; set --data to run the node as a cluster member")
+// runsOwnNode reports whether the command is a router with engine URLs and without --server.
+func runsOwnNode(line *kong.Context) bool {
+	return flagNamed(line, "node-flag") != nil && !isGiven(line, flagNamed(line, "server")) &&
+		slices.ContainsFunc(line.Path, func(p *kong.Path) bool { return p.Positional != nil })
+}
+
+// serveArgs translates the router's flags into the command line of serve.
+func (f *ownNodeFlags) serveArgs(line *kong.Context) (args []string, err error) {
+	shortForms := map[string]string{} // the given flags, by their name in serve
+	for _, flag := range line.Flags() {
+		if flag.Tag.Group != ownNodeGroup || flag.Name == "node-flag" || !isGiven(line, flag) {
+			continue
+		}
+		name, value := strings.TrimPrefix(flag.Name, "node-"), flag.Target.String()
+		if list, ok := flag.Target.Interface().([]string); ok {
+			value = kong.JoinEscaped(list, ',')
+		}
+		args, shortForms[name] = append(args, "--"+name+"="+value), flag.Name
 	}
-	var s serveCmd
-	err = kong.ApplyDefaults(&s, kong.PostBuild(func(k *kong.Kong) error {
+	for _, setting := range f.NodeFlag {
+		setting = strings.TrimPrefix(setting, "--")
+		switch name, _, _ := strings.Cut(setting, "="); {
+		case name == "":
+			return nil, fmt.Errorf("invalid --node-flag %q: expected NAME=VALUE", setting)
+		case shortForms[name] != "":
+			return nil, fmt.Errorf("--node-flag %s conflicts with --%s; give only one", name, shortForms[name])
+		}
+		args = append(args, "--"+setting)
+	}
+	return args, nil
+}
+
+// serveCommand returns what serve would run with these flags and an empty environment.
+func (f *ownNodeFlags) serveCommand(line *kong.Context, log *slog.Logger) (*serveCmd, error) {
+	args, err := f.serveArgs(line)
+	if err != nil {
+		return nil, err
+	}
+	s := &serveCmd{}
+	s.tlsPrefix = "--node-tls"
+	parser, err := kong.New(s, append([]kong.Option{kong.NoDefaultHelp(), kong.PostBuild(func(k *kong.Kong) error {
 		for _, flag := range k.Model.Flags {
 			flag.Envs, flag.Tag.Envs = nil, nil
 		}
 		return nil
-	}))
+	})}, pathMappers...)...)
 	if err != nil {
-		return cfg, err
+		return nil, err
 	}
-	s.Listen, s.Name, s.MemoryLimit = f.NodeListen, f.NodeName, f.MemoryLimit
-	s.Data, s.Host, s.Seeds, s.Gossip, s.Raft, s.Link, s.KeyFile = f.Data, f.Host, f.Seeds, f.Gossip, f.Raft, f.Link, f.KeyFile
-	s.QueryTokenFile, s.RegisterTokenFile, s.AdminTokenFile, s.AllowEngines = f.QueryTokenFile, f.RegisterTokenFile, f.AdminTokenFile, f.AllowEngines
-	if cfg, err = s.securedConfig("", files, log, token); err != nil {
-		return cfg, err
+	parsed, err := parser.Parse(args)
+	if err != nil {
+		return nil, fmt.Errorf("--node-flag: %w; see kvcluster serve --help", err)
 	}
-	cfg.Router.Access.TLS, err = loadServerTLS(files, "--node-tls", f.NodeTLSCertFile, f.NodeTLSKeyFile)
-	return cfg, err
+	warnIgnoredFlags(log, parsed, "serve")
+	return s, nil
 }
 
 // startNode runs a node and makes it core's index. The router uses the node's HTTP API like any client, with a
 // token that never leaves the process. ctx ends with a.ctx or with the node, which runs until stop is called.
-func (f *ownNodeFlags) startNode(a *app, core *routing.Config) (ctx context.Context, stop func() error, err error) {
+func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Config) (ctx context.Context, stop func() error, err error) {
+	s, err := f.serveCommand(line, a.log)
+	if err != nil {
+		return nil, nil, fmt.Errorf("%w: %w", errUsage, err)
+	}
 	var files secrets
 	token := rand.Text()
-	cfg, err := f.nodeConfig(&files, token, a.log)
+	cfg, err := s.securedConfig("", &files, a.log, token)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", errUsage, err)
 	}
 	opened, serving := make(chan net.Addr, 2), make(chan struct{})
 	cfg.OnMemberPort = func(at net.Addr) { opened <- at }
-	cfg.Router.OnListen = func(at net.Addr) { opened <- at; close(serving) }
+	cfg.Router.OnListen = func(at net.Addr) {
+		s.writeAddress(at, a.log)
+		opened <- at
+		close(serving)
+	}
 	log := a.log
 	switch {
 	case log.Enabled(a.ctx, slog.LevelDebug):
@@ -152,17 +194,16 @@ func trustOnly(server *tls.Config) *tls.Config {
 	}}
 }
 
-// nodeLog drops the messages of a router's node that would repeat the router's own.
+// nodeLog drops the messages of a router's node that would repeat the router's own. It keeps the audit log.
 type nodeLog struct {
 	slog.Handler
 	least slog.Level
 }
 
-func (h nodeLog) Enabled(ctx context.Context, level slog.Level) bool {
-	return level >= h.least && h.Handler.Enabled(ctx, level)
-}
-
 func (h nodeLog) Handle(ctx context.Context, r slog.Record) error {
+	if r.Level < h.least && r.Message != "admin call" && r.Message != "worker call" {
+		return nil
+	}
 	if strings.HasPrefix(r.Message, "cannot connect to an engine") { // periodic; the router reports it once
 		return nil
 	}

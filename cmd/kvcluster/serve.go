@@ -96,12 +96,7 @@ func (c *serveCmd) serve(a *app, join string) error {
 	defer files.watch(a.log)()
 	cfg.Router.OnListen = func(addr net.Addr) {
 		a.log.Info("serving", "listen", addr.String(), "node", cfg.Name, "version", version)
-		if c.AddressFile == "" {
-			return
-		}
-		if err := writeFileAtomic(c.AddressFile, addr.String()); err != nil {
-			a.log.Error("address file not written", "error", err)
-		}
+		c.writeAddress(addr, a.log)
 	}
 	defer context.AfterFunc(a.ctx, func() { a.log.Info("stopping; the same signal once more ends the process at once") })()
 	if err := node.Run(a.ctx, cfg, a.log); err != nil {
@@ -109,6 +104,15 @@ func (c *serveCmd) serve(a *app, join string) error {
 	}
 	a.log.Info("stopped")
 	return nil
+}
+
+func (c *serveCmd) writeAddress(addr net.Addr, log *slog.Logger) {
+	if c.AddressFile == "" {
+		return
+	}
+	if err := writeFileAtomic(c.AddressFile, addr.String()); err != nil {
+		log.Error("address file not written", "error", err)
+	}
 }
 
 // securedConfig is config with the tokens, certificate and keys. For ownTokens, see access.
