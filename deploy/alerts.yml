@@ -31,6 +31,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} marks responses as stale or refuses queries"
           description: "The node cannot reach a leader to confirm its shard map. Check the quorum and the network."
+      - alert: KVClusterZoneCritical
+        expr: max by (job, failure_zone) (kvcluster_zone_critical) > 0
+        for: 10m
+        labels: {severity: warn}
+        annotations:
+          summary: "losing zone {{ $labels.failure_zone }} would cost the quorum or a partition"
+          description: "kvcluster status says which. Keep live nodes in three zones, and at least two replicas."
       - alert: KVClusterLinkCut
         expr: kvcluster_link_relayed_peers > 0
         for: 1m

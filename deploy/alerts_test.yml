@@ -24,6 +24,17 @@ tests:
         eval_time: 9m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterNotReady", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterZoneCritical
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_zone_critical{instance="n1", job="kvcluster", failure_zone="a"}', values: 0x10 1x80}
+      - {series: 'kvcluster_zone_critical{instance="n1", job="kvcluster", failure_zone="b"}', values: 0x90}
+    promql_expr_test:
+      - {expr: &KVClusterZoneCritical 'ALERTS{alertname="KVClusterZoneCritical", alertstate="firing"}', eval_time: 15m}
+      - expr: *KVClusterZoneCritical
+        eval_time: 17m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterZoneCritical", alertstate="firing", severity="warn", failure_zone="a", job="kvcluster"}', value: 1}
   - name: KVClusterLinkCut
     interval: 30s
     input_series:

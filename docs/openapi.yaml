@@ -560,6 +560,16 @@ components:
         strangers: {type: array, items: {type: string}, description: "Foreign nodes that use this cluster's name"}
         stalled: {type: string, description: "This node's lane or event loop that makes no progress"}
         disk: {$ref: "#/components/schemas/Disk"}
+        zones:
+          type: array
+          description: What the loss of each zone would cost now; nothing if it is the only zone
+          items:
+            type: object
+            required: [name, holds_quorum, sole_partitions]
+            properties:
+              name: {type: string}
+              holds_quorum: {type: boolean, description: The live voters elsewhere are no quorum}
+              sole_partitions: {type: integer, description: Partitions without an in-sync replica elsewhere}
         cut_links:
           type: array
           description: Live members without a direct link, as reported by this node and those that it reaches

@@ -13,6 +13,7 @@ var (
 	descSlots        = desc("kvcluster_slots", "Slots that lost events (degraded) or are out of sync on this node (unreadable).", "state")
 	descChanges      = desc("kvcluster_layout_changes", "Shard map changes in progress.")
 	descForeignNodes = desc("kvcluster_strangers", "Foreign nodes that use this cluster's name.")
+	descZoneCritical = desc("kvcluster_zone_critical", "1 when the loss of the zone would cost the quorum or a partition.", "failure_zone")
 	descDiskFree     = desc("kvcluster_disk_free_bytes", "Free bytes on the file system of the data directory.")
 	descDiskLow      = desc("kvcluster_disk_low", "1 when disk space is so low that this node avoids leadership.")
 
@@ -56,6 +57,9 @@ func (c *collector) cluster(e emitter, node NodeStatus) {
 	e.gauge(descSlots, float64(s.UnreadableSlots), "unreadable")
 	e.gauge(descChanges, float64(s.Changes))
 	e.gauge(descForeignNodes, float64(len(s.Strangers)))
+	for _, z := range s.Zones {
+		e.gauge(descZoneCritical, boolValue(z.Critical()), z.Name)
+	}
 	if s.Disk.Known {
 		e.gauge(descDiskFree, float64(s.Disk.Free))
 		e.gauge(descDiskLow, boolValue(s.Disk.Low))

@@ -3,6 +3,7 @@ package router
 import (
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard"
 )
 
@@ -144,6 +145,7 @@ type ClusterStatus struct {
 	// Strangers lists the foreign nodes, which belong to another cluster with this cluster's name. Each entry
 	// includes the node's address and cluster.
 	Strangers []string
+	Zones     []api.Zone
 }
 
 // SearchStatus counts a node's index reads and their outcomes.

@@ -97,7 +97,7 @@ func describeCluster(s *ClusterStatus) *api.Cluster {
 		Members: s.Members, Alive: s.Alive, Replicas: s.Replicas, Protocol: s.Protocol, Balance: fourDigits(s.Balance), LogLag: s.LogLag,
 		Unready: s.Unready, Unowned: s.Unowned, Degraded: s.DegradedSlots, Unreadable: s.UnreadableSlots,
 		Striped: s.Striped, OwnersPerQuery: fourDigits(s.OwnersPerQuery),
-		Changes: s.Changes, Grace: uint64(s.Grace.Seconds()), Strangers: s.Strangers, Stalled: s.Stalled,
+		Changes: s.Changes, Grace: uint64(s.Grace.Seconds()), Strangers: s.Strangers, Stalled: s.Stalled, Zones: s.Zones,
 	}
 	if s.Disk.Known {
 		out.Disk = &api.Disk{Free: uint64(max(0, s.Disk.Free)), Low: s.Disk.Low, Full: s.Disk.Full, DamagedSnapshot: s.Disk.DamagedSnapshot}

@@ -26,8 +26,9 @@ var ErrStranger = errors.New("another server answers at this address")
 //	| "KVRAFT" | version u8 | cluster length u8 | server length u8 | cluster | server |     greeting
 //	| verdict u8 |                                                                         response
 type Wire struct {
-	*raft.NetworkTransport
-	streams *streams
+	*raft.NetworkTransport // serves incoming RPCs
+	streams                *streams
+	pools                  *pools
 }
 
 // WireConfig configures a Wire.
@@ -61,9 +62,14 @@ func NewWire(cfg WireConfig) (*Wire, error) {
 	s := &streams{listener: l, address: at, self: cfg.ServerID, security: cfg.Security, greeted: make(chan net.Conn), done: make(chan struct{}), greetSlots: make(chan struct{}, maxGreeting)}
 	s.cluster.Store(new(string))
 	go s.run()
-	return &Wire{streams: s, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: s, MaxPool: cfg.Pool, Timeout: cfg.Timeout, Logger: HCLog(cfg.Logger),
-	})}, nil
+	tc := raft.NetworkTransportConfig{Stream: s, MaxPool: cfg.Pool, Timeout: cfg.Timeout, Logger: HCLog(cfg.Logger)}
+	return &Wire{raft.NewNetworkTransportWithConfig(&tc), s, &pools{streams: s, cfg: tc, targets: map[raft.ServerAddress]*pool{}}}, nil
+}
+
+// Close stops listening and closes the outgoing connections.
+func (w *Wire) Close() error {
+	w.pools.close()
+	return w.NetworkTransport.Close()
 }
 
 // SetCluster sets the ID of the cluster that this server belongs to.
@@ -81,32 +87,38 @@ func qualifyAddress(id raft.ServerID, at raft.ServerAddress) raft.ServerAddress 
 
 // AppendEntriesPipeline implements raft.Transport.
 func (w *Wire) AppendEntriesPipeline(id raft.ServerID, at raft.ServerAddress) (raft.AppendPipeline, error) {
-	return w.NetworkTransport.AppendEntriesPipeline(id, qualifyAddress(id, at))
+	p, target := w.pools.to(id, at)
+	return p.AppendEntriesPipeline(id, target)
 }
 
 // AppendEntries implements raft.Transport.
 func (w *Wire) AppendEntries(id raft.ServerID, at raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	return w.NetworkTransport.AppendEntries(id, qualifyAddress(id, at), req, resp)
+	p, target := w.pools.to(id, at)
+	return p.AppendEntries(id, target, req, resp)
 }
 
 // RequestVote implements raft.Transport.
 func (w *Wire) RequestVote(id raft.ServerID, at raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	return w.NetworkTransport.RequestVote(id, qualifyAddress(id, at), req, resp)
+	p, target := w.pools.to(id, at)
+	return p.RequestVote(id, target, req, resp)
 }
 
 // RequestPreVote implements raft.WithPreVote.
 func (w *Wire) RequestPreVote(id raft.ServerID, at raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	return w.NetworkTransport.RequestPreVote(id, qualifyAddress(id, at), req, resp)
+	p, target := w.pools.to(id, at)
+	return p.RequestPreVote(id, target, req, resp)
 }
 
 // InstallSnapshot implements raft.Transport.
 func (w *Wire) InstallSnapshot(id raft.ServerID, at raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	return w.NetworkTransport.InstallSnapshot(id, qualifyAddress(id, at), req, resp, data)
+	p, target := w.pools.to(id, at)
+	return p.InstallSnapshot(id, target, req, resp, data)
 }
 
 // TimeoutNow implements raft.Transport.
 func (w *Wire) TimeoutNow(id raft.ServerID, at raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	return w.NetworkTransport.TimeoutNow(id, qualifyAddress(id, at), req, resp)
+	p, target := w.pools.to(id, at)
+	return p.TimeoutNow(id, target, req, resp)
 }
 
 const (

@@ -73,6 +73,7 @@ func (d *diagnosis) cluster(c *Cluster, members []Member) {
 	if c.Unready > 0 {
 		d.add("under_replicated", Warning, "%s under-replicated%s", count(c.Unready, "partition"), repairOutlook(c, members))
 	}
+	d.zones(c.Zones)
 	if c.Unreadable > 0 {
 		d.add("out_of_sync", Warning, "%s out of sync on this node", count(c.Unreadable, "rank"))
 	}

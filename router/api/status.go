@@ -127,6 +127,7 @@ type Cluster struct {
 
 	EventBalance float64 `json:"event_balance,omitempty"` // see the function EventBalance
 
+	Zones    []Zone    `json:"zones,omitempty"`
 	CutLinks []CutLink `json:"cut_links,omitempty"` // reported by this node and those that it reaches
 	Isolated string    `json:"isolated,omitempty"`  // the cause, if this node is impaired while others are healthy
 }

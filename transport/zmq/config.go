@@ -47,6 +47,8 @@ type Config struct {
 	// MaxSockets bounds the sockets of the network; 0 = 65,535, which is also the
 	// largest value.
 	MaxSockets int
+	// ReplaySockets is the part of MaxSockets that subscriptions and their accepted connections leave to replays.
+	ReplaySockets int
 	// ReceiveBytes bounds the memory for input that loops have read but not yet handled. Streams
 	// and replays each get this much; 0 = 256 MiB.
 	ReceiveBytes int64
@@ -95,6 +97,7 @@ func (c Config) Validate() error {
 	}
 	check("IOThreads", c.IOThreads, 1, 128)
 	check("MaxSockets", c.MaxSockets, 16, maxSockets)
+	check("ReplaySockets", c.ReplaySockets, 1, c.withDefaults().MaxSockets-1)
 	check("PublisherLoops", c.PublisherLoops, 1, 128)
 	if c.ReceiveBytes < 0 {
 		errs = append(errs, fmt.Errorf("zmq config: ReceiveBytes is %d, must not be negative", c.ReceiveBytes))

@@ -79,11 +79,12 @@ func (s *listener) signalled(uint32) { s.loop.enqueue(&s.watched) }
 // drain implements pollable.
 func (s *listener) drain(time.Time) (more bool) {
 	for range acceptsPerTurn {
-		fd, _, err := unix.Accept4(s.fd, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
+		fd, err := s.acceptWithinLimit()
 		if err == nil {
 			var c *conn
 			if c, err = s.loop.newConn(fd, &s.role, s, false); err == nil {
 				s.conns[c] = struct{}{}
+				s.loop.net.sockets.Add(1)
 			}
 		}
 		switch err {
@@ -117,6 +118,9 @@ func (s *listener) ready(c *conn) { s.connected(c) }
 
 // lost implements connHandler. A peer without a handshake, such as a port check, is not reported.
 func (s *listener) lost(c *conn, err error) {
+	if _, open := s.conns[c]; open {
+		s.loop.net.sockets.Add(-1)
+	}
 	delete(s.conns, c)
 	if !c.established {
 		return
@@ -139,5 +143,6 @@ func (s *listener) Close() {
 	for c := range s.conns {
 		c.close()
 	}
+	s.loop.net.sockets.Add(-int64(len(s.conns)))
 	s.conns = nil
 }

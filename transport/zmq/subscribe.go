@@ -48,6 +48,9 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 	if cfg.HighWater < 0 || cfg.MaxMessage < 0 {
 		return nil, fmt.Errorf("%s: HighWater %d and MaxMessage %d must not be negative", what, cfg.HighWater, cfg.MaxMessage)
 	}
+	if err := l.net.checkReplayReserve(); err != nil {
+		return nil, fmt.Errorf("%s: %w", what, err)
+	}
 	if cfg.HighWater == 0 {
 		cfg.HighWater = defaultReceiveHighWater
 	}

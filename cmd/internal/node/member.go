@@ -155,7 +155,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: cfg.Index.MemoryLimit > 0,
 	}, member.Deps{
 		Links: translatedNetwork{zmtp.Network{Security: c.security()}, "tcp://" + bound.Link}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: dataDir.LowSpace,
-		Snapshots: snapshot.Dir(dataDir.Dir()),
+		Snapshots: snapshotDir{snapshot.Dir(dataDir.Dir()), dataDir},
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			taken = true
 			faults.Store(&onFault)
@@ -188,7 +188,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		}
 		r := router.New(cfg.Router, b, logger)
 		b.receiveReports(r)
-		r.RegisterMetrics(metric.Collector(m, g, dataDir, c.Keys), libraries)
+		r.RegisterMetrics(metric.Collector(m, g, dataDir, c.Keys), libraryCollector{libraries, m.Node().View})
 		return r.Serve(ctx, server)
 	})
 	switch {

@@ -152,6 +152,8 @@ func TestClusterFullDisk(t *testing.T) {
 			t.Errorf("status: exit code %d, %s", code, output)
 		}
 		x.checkAllNodes("little space")
+		disk.setFree(60 << 20)
+		c.expectFailure("a snapshot in Raft's space", 1, []string{"reserved for Raft"}, "snapshot", "--server", n1.url)
 
 		fired = expectAlerts(t, []string{n1.url}, "KVClusterDiskFull")
 		disk.setFree(0)
