@@ -2,8 +2,8 @@
 #
 #	docker build -f deploy/Dockerfile -t kvcluster .
 #
-# The image has the binary and the ZeroMQ library that it is linked with, runs without
-# root, and keeps the cluster's log in /var/lib/kvcluster.
+# The image has the binary, its ZeroMQ library and the public CA certificates, and runs without
+# root. A cluster member needs --data /var/lib/kvcluster.
 FROM golang:1.27.3-trixie AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libzmq3-dev pkg-config && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
@@ -14,7 +14,7 @@ ARG VERSION
 RUN go build -trimpath -ldflags "-s -w ${VERSION:+-X main.version=$VERSION}" -o /kvcluster ./cmd/kvcluster
 
 FROM debian:trixie-slim
-RUN apt-get update && apt-get install -y --no-install-recommends libzmq5 && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates libzmq5 && rm -rf /var/lib/apt/lists/* \
 	&& groupadd --system --gid 65532 kvcluster \
 	&& useradd --system --uid 65532 --gid kvcluster --no-create-home --shell /usr/sbin/nologin kvcluster \
 	&& install -d -o kvcluster -g kvcluster -m 0750 /var/lib/kvcluster
@@ -26,7 +26,8 @@ VOLUME /var/lib/kvcluster
 EXPOSE 8090 7946/tcp 7946/udp 7947 7948
 STOPSIGNAL SIGTERM
 # This checks liveness only, so that a resyncing node is not killed. Check /ready before
-# sending traffic.
+# sending traffic. With HTTPS, a query token or another port, set KVCLUSTER_CA_FILE,
+# KVCLUSTER_TOKEN_FILE or KVCLUSTER_SERVER. Disable the check in a container without a node.
 HEALTHCHECK --interval=5s --timeout=4s --start-period=20s --retries=6 CMD ["kvcluster", "status", "--timeout", "3s"]
 ENTRYPOINT ["kvcluster"]
 CMD ["serve", "--listen", "0.0.0.0:8090"]

@@ -17,12 +17,12 @@ import (
 	"time"
 )
 
-// binary describes the built command: its help, its metrics and its exit code for invalid usage.
+// binary describes the built command: its help, its metrics and its exit code after a crash.
 type binary struct {
 	path          string
 	commands      map[string]command
 	samples       []string // of a node's and a proxy's /metrics, name and labels
-	usageExitCode int      // exit code for invalid usage
+	crashExitCode int      // as after a panic
 }
 
 // command is the parsed help of one subcommand.
@@ -57,13 +57,27 @@ func build(t *testing.T) *binary {
 			t.Fatalf("help of %s is not understood: %+v", name, b.commands[name])
 		}
 	}
-	var exit *exec.ExitError
-	if err := exec.Command(b.path, "serve", "--no-such-flag").Run(); !errors.As(err, &exit) {
-		t.Fatalf("wrong use: %v", err)
-	}
-	b.usageExitCode = exit.ExitCode()
+	b.crashExitCode = b.crash(t)
 	b.samples = b.scrape(t)
 	return b
+}
+
+// crash makes the Go runtime abort a node, and returns the exit code.
+func (b *binary) crash(t *testing.T) int {
+	t.Helper()
+	node := exec.CommandContext(t.Context(), b.path, "serve", "--listen", "127.0.0.1:0")
+	log, err := node.StderrPipe()
+	if err := errors.Join(err, node.Start()); err != nil {
+		t.Fatal(err)
+	}
+	_, err = log.Read(make([]byte, 1)) // the runtime has started
+	if err := errors.Join(err, node.Process.Signal(syscall.SIGQUIT)); err != nil {
+		t.Fatal(err)
+	}
+	if stacks, _ := io.ReadAll(log); node.Wait() == nil || !strings.Contains(string(stacks), "goroutine ") {
+		t.Fatalf("the node did not crash:\n%s", stacks)
+	}
+	return node.ProcessState.ExitCode()
 }
 
 func (b *binary) help(t *testing.T, args ...string) string {
@@ -134,7 +148,7 @@ func (b *binary) scrape(t *testing.T) (samples []string) {
 	dir := t.TempDir()
 	address := filepath.Join(dir, "address")
 	args := []string{"serve", "--listen", "127.0.0.1:0", "--address-file", address, "--data", filepath.Join(dir, "data"),
-		"--workers", "1=tcp://127.0.0.1:1", "--block-size", "16"}
+		"--workers", "1=tcp://127.0.0.1:1", "--block-size", "16", "--zone", "a"}
 	for _, port := range []string{"--gossip", "--raft", "--link"} {
 		args = append(args, port, "127.0.0.1:0")
 	}

@@ -29,6 +29,9 @@ func checkChartFlags(t *testing.T, b *binary) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		if strings.Contains(string(text), "%v") {
+			t.Errorf("%s prints a large number with an exponent; use kvcluster.text", file)
+		}
 		flags := regexp.MustCompile(`[ "]--([a-z][a-z-]+)`).FindAllStringSubmatch(comments.ReplaceAllString(string(text), ""), -1)
 		if len(flags) == 0 {
 			t.Errorf("%s has no flags", file)

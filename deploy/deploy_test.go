@@ -58,7 +58,7 @@ func checkDamageIsDetected(t *testing.T, f files, b *binary) {
 		{"grafana.json", "by (worker)", "by (engine)", "engine"},
 		{"grafana.json", "kvcluster_answers_total", "kvcluster_responses_total", "kvcluster_responses_total"},
 		{"grafana.json", "by (completeness)", "by (outcome)", "outcome"},
-		{"kvcluster.service", "RestartPreventExitStatus=2", "RestartPreventExitStatus=3", "RestartPreventExitStatus"},
+		{"kvcluster.service", "RestartSec=2", "RestartPreventExitStatus=2", "after a panic"},
 		{"kvcluster.service", "NoNewPrivileges=yes", "NoNewPrivileges=no", "NoNewPrivileges"},
 		{"kvcluster.service", "KVCLUSTER_CPUS", "KVCLUSTER_CORES", "KVCLUSTER_CORES"},
 		{"kvcluster.service", "UMask=0027", "UMask 0027", "UMask 0027"},

@@ -66,6 +66,9 @@ func checkImage(f files, b *binary) (errs []error) {
 	if u := last["USER"]; u == "" || u == "root" || u == "0" {
 		errs = append(errs, fmt.Errorf("runs as %q", u))
 	}
+	if !slices.Contains(strings.Fields(last["RUN"]), "ca-certificates") {
+		errs = append(errs, errors.New("HTTPS engines cannot be verified without ca-certificates"))
+	}
 	var entry, args, probe []string
 	_, health, _ := strings.Cut(last["HEALTHCHECK"], "CMD ")
 	for text, to := range map[string]*[]string{last["ENTRYPOINT"]: &entry, last["CMD"]: &args, health: &probe} {
@@ -136,14 +139,22 @@ func checkUnit(f files, b *binary) (errs []error) {
 	}
 	for name, want := range map[string]string{
 		"ExecStart": "/usr/local/bin/kvcluster $COMMAND", "EnvironmentFile": "/etc/kvcluster/node.env", "User": "kvcluster",
-		"StateDirectory": "kvcluster", "RestartPreventExitStatus": fmt.Sprint(b.usageExitCode), "NoNewPrivileges": "yes",
+		"StateDirectory": "kvcluster", "Restart": "on-failure", "NoNewPrivileges": "yes",
 		"ProtectSystem": "strict", "CapabilityBoundingSet": "",
 	} {
 		if got, ok := set["[Service]"+name]; !ok || got != want {
 			errs = append(errs, fmt.Errorf("%s is %q, want %q", name, got, want))
 		}
 	}
-	for _, name := range []string{"LimitNOFILE", "OOMScoreAdjust", "Restart", "SystemCallFilter", "TimeoutStopSec"} {
+	for _, name := range []string{"RestartPreventExitStatus", "SuccessExitStatus"} {
+		if slices.Contains(strings.Fields(set["[Service]"+name]), fmt.Sprint(b.crashExitCode)) {
+			errs = append(errs, fmt.Errorf("%s prevents the restart after a panic", name))
+		}
+	}
+	if set["[Unit]StartLimitBurst"] == "" {
+		errs = append(errs, errors.New("without StartLimitBurst, invalid settings are retried forever"))
+	}
+	for _, name := range []string{"LimitNOFILE", "OOMScoreAdjust", "SystemCallFilter", "TimeoutStopSec"} {
 		if set["[Service]"+name] == "" {
 			errs = append(errs, fmt.Errorf("no %s", name))
 		}

@@ -1,6 +1,7 @@
 # No image is published. Build deploy/Dockerfile and push it to your registry.
 image:
   repository: ""
+  # Quote a tag such as "1.0" or "007", which YAML would read as a number.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -31,16 +32,19 @@ extraArgs: []
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
+# Of the index nodes only.
 affinity: {}
 priorityClassName: ""
 
 auth:
-  # A Secret with the keys key, query-token, register-token and admin-token. Empty generates one.
+  # A Secret with the keys key, query-token, report-token, register-token and admin-token. Empty generates one.
   # Set it with helm template or Argo CD, which would generate new values on every run.
   existingSecret: ""
   # The least privileged role that needs a token: query, register or admin. none disables tokens.
-  # Proxies and pickers receive the register token, with which they report to the index.
   from: register
+  # The token of proxies and pickers: report or register. Default: report, but register with
+  # existingSecret, which then needs no report-token.
+  routerRole: ""
 
 tls:
   # A Secret with tls.crt, tls.key and ca.crt. Empty serves plain HTTP.

@@ -13,7 +13,24 @@
 
 {{/* The roles that need a token, space-separated. */}}
 {{- define "kvcluster.roles" -}}
-{{ get (dict "query" "query register admin" "register" "register admin" "admin" "admin") .Values.auth.from }}
+{{- $roles := get (dict "query" "query report register admin" "register" "report register admin" "admin" "admin") .Values.auth.from }}
+{{- if and .Values.auth.existingSecret (ne (include "kvcluster.routerRole" .) "report") }}
+{{- $roles = replace "report " "" $roles }}
+{{- end }}
+{{- $roles }}
+{{- end }}
+
+{{/* An existing Secret may lack the report token. */}}
+{{- define "kvcluster.routerRole" -}}
+{{ .Values.auth.routerRole | default (ternary "report" "register" (empty .Values.auth.existingSecret)) }}
+{{- end }}
+
+{{/* A value as it was typed. Helm reads numbers as floats, which print with an exponent and lose zeros. */}}
+{{- define "kvcluster.text" -}}
+{{- if not (kindIs "float64" .) }}{{ . }}
+{{- else if regexMatch "^-?[0-9]{1,15}$" (toJson .) }}{{ toJson . }}
+{{- else }}{{ fail (printf "the value %s was read as a number and may have lost digits; put it in quotes" (toJson .)) }}
+{{- end }}
 {{- end }}
 
 {{/* Takes (list $ COMPONENT). */}}
@@ -40,7 +57,7 @@ securityContext:
 
 {{- define "kvcluster.container" -}}
 {{- $help := "build deploy/Dockerfile, push it, and set image.repository and image.tag" -}}
-image: {{ printf "%s:%v" (required $help .Values.image.repository) (required $help .Values.image.tag) | quote }}
+image: {{ printf "%s:%s" (required $help .Values.image.repository) (required $help .Values.image.tag | include "kvcluster.text") | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false

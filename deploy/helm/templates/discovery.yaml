@@ -5,7 +5,7 @@
 {{- end }}
 {{- $terms := list }}
 {{- range $label, $value := . }}
-{{- $terms = append $terms (printf "%s=%v" $label $value) }}
+{{- $terms = append $terms (printf "%s=%s" $label (include "kvcluster.text" $value)) }}
 {{- end }}
 {{- $_ := set $d "selector" (join "," $terms) }}
 {{- $_ := set $d "defaults" (merge (dict "http-port" $.Values.inferencePool.port "servers" $.Values.inferencePool.servers) ($d.defaults | default dict)) }}
@@ -13,7 +13,10 @@
 {{- if $d.selector }}
 {{- $name := printf "%s-discovery" (include "kvcluster.name" .) }}
 {{- $labels := include "kvcluster.labels" (list . "discovery") }}
-{{- $namespaces := $d.namespaces | default (list .Release.Namespace) | uniq }}
+{{- $namespaces := list }}
+{{- range $d.namespaces | default (list .Release.Namespace) }}
+{{- $namespaces = append $namespaces (include "kvcluster.text" .) | uniq }}
+{{- end }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -74,10 +77,10 @@ spec:
             - --namespace={{ join "," $namespaces }}
             {{- end }}
             {{- range $setting, $value := $d.defaults }}
-            - {{ printf "--default=%s=%v" $setting $value | quote }}
+            - {{ printf "--default=%s=%s" $setting (include "kvcluster.text" $value) | quote }}
             {{- end }}
             {{- range $d.extraArgs }}
-            - {{ quote . }}
+            - {{ include "kvcluster.text" . | quote }}
             {{- end }}
           resources: {{ toJson $d.resources }}
           volumeMounts:

@@ -76,7 +76,7 @@ spec:
             # Without a CPU limit, the node would size itself for the whole machine.
             - {name: GOMAXPROCS, value: "{{ max 4 (mulf 2 $cores | ceil) }}"}
             {{- end }}
-            # The rest configures commands run with kubectl exec.
+            # The rest configures commands run with kubectl exec. The node logs that it ignores them.
             - {name: KVCLUSTER_SERVER, value: "{{ $scheme }}://$(POD_NAME).{{ $domain }}:8090"}
             {{- if $roles }}
             - {name: KVCLUSTER_TOKEN_FILE, value: /etc/kvcluster/admin-token}

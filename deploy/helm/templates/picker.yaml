@@ -13,7 +13,7 @@ spec:
   selector:
     matchLabels:
       {{- range $label, $value := . }}
-      {{ quote $label }}: {{ quote $value }}
+      {{ quote $label }}: {{ include "kvcluster.text" $value | quote }}
       {{- end }}
   targetPorts:
     {{- range until (int $pool.servers) }}
@@ -51,7 +51,7 @@ spec:
             - --health-listen=:9003
             - --metrics-listen=:9090
             - --load-peers={{ $peers }}.{{ $.Release.Namespace }}.svc:9090
-            {{- include "kvcluster.clientArgs" (list $ "register") | nindent 12 }}
+            {{- include "kvcluster.clientArgs" (list $ (include "kvcluster.routerRole" $)) | nindent 12 }}
             {{- if $picker.tlsSecret }}
             - --tls-cert-file=/etc/kvcluster/tls.crt
             - --tls-key-file=/etc/kvcluster/tls.key
@@ -73,7 +73,7 @@ spec:
           volumeMounts:
             - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
       volumes:
-        {{- include "kvcluster.clientVolume" (list $ "register") | nindent 8 }}
+        {{- include "kvcluster.clientVolume" (list $ (include "kvcluster.routerRole" $)) | nindent 8 }}
               {{- with $picker.tlsSecret }}
               - secret: {name: {{ quote . }}, items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]}
               {{- end }}

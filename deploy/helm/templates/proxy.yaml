@@ -31,9 +31,9 @@ spec:
             - --public-metrics
             {{- end }}
             - --load-peers={{ $peers }}.{{ .Release.Namespace }}.svc:9090
-            {{- include "kvcluster.clientArgs" (list . "register") | nindent 12 }}
+            {{- include "kvcluster.clientArgs" (list . (include "kvcluster.routerRole" .)) | nindent 12 }}
             {{- range .Values.proxy.extraArgs }}
-            - {{ quote . }}
+            - {{ include "kvcluster.text" . | quote }}
             {{- end }}
           ports:
             - {name: http, containerPort: 8080}
@@ -53,7 +53,7 @@ spec:
           volumeMounts:
             - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
       volumes:
-        {{- include "kvcluster.clientVolume" (list . "register") | nindent 8 }}
+        {{- include "kvcluster.clientVolume" (list . (include "kvcluster.routerRole" .)) | nindent 8 }}
 ---
 apiVersion: v1
 kind: Service

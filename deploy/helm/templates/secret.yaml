@@ -7,7 +7,7 @@ metadata:
   name: {{ $name }}
   labels: {{ include "kvcluster.labels" (list . "node") }}
 data:
-  {{- range list "key" "query-token" "register-token" "admin-token" }}
+  {{- range list "key" "query-token" "report-token" "register-token" "admin-token" }}
   {{ . }}: {{ get $existing . | default (randBytes 32 | sha256sum | b64enc) | quote }}
   {{- end }}
 {{- end }}

@@ -1,0 +1,36 @@
+//go:build ondemand
+
+package deploy
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+// TestChartValues needs only Helm, which reads every number of a values file as a float.
+func TestChartValues(t *testing.T) {
+	const image, proxy = "image: {repository: r, tag: t}\n", "proxy: {enabled: true}\n"
+	for _, c := range []struct{ values, want, not string }{
+		{"image: {repository: r, tag: 20261228}", `"r:20261228"`, "e+07"},
+		{"image: {repository: r, tag: '1.10'}", `"r:1.10"`, "Error"},
+		{"image: {repository: r, tag: 1.10}", "put it in quotes", "r:1.1"},
+		{image + "inferencePool: {matchLabels: {build: 20261228}}", "--selector=build=20261228", "e+07"},
+		{image + "discovery: {selector: a=b, namespaces: [20261228], defaults: {model: 20261228}}", "--default=model=20261228", "e+07"},
+		{image + "proxy: {enabled: true, extraArgs: [--body-memory, 100000000]}", `- "100000000"`, "e+08"},
+		{image + "proxy: {enable: true}", "enable", "StatefulSet"},
+		{image + "storage: {class: fast}", "class", "StatefulSet"},
+		{image + proxy, "key: report-token", "key: register-token"},
+		{image + "inferencePool: {matchLabels: {a: b}}", "key: report-token", "Error"},
+		{image + proxy + "auth: {from: query, routerRole: register}", "--report-token-file", "key: report-token"},
+		{image + proxy + "auth: {existingSecret: s}", "key: register-token", "report-token"},
+		{image + proxy + "auth: {existingSecret: s, routerRole: report}", "--report-token-file", "key: register-token"},
+		{image + proxy + "auth: {from: admin}", "--admin-token-file", "--token-file"},
+	} {
+		helm := exec.Command("helm", "template", "kvcluster", "helm", "--values", "-")
+		helm.Stdin = strings.NewReader(c.values)
+		if out, err := helm.CombinedOutput(); !strings.Contains(string(out), c.want) || strings.Contains(string(out), c.not) {
+			t.Errorf("%q: want %q without %q: %v, %.200q", c.values, c.want, c.not, err, out)
+		}
+	}
+}
