@@ -11,6 +11,10 @@ import (
 // ReportedFor is how long a loss is reported.
 const ReportedFor = 10 * time.Minute
 
+// sameLoss is the distance within which a merged loss is taken for the known one. Each transfer makes a loss seem
+// younger by the network's delay, so echoes would otherwise renew it forever.
+const sameLoss = 5 * time.Second
+
 // Rank identifies a rank. Source IDs are never reused.
 type Rank struct {
 	Source uint64
@@ -19,13 +23,11 @@ type Rank struct {
 
 // Loss is an entry as it is sent to another node.
 type Loss struct {
-	Rank  Rank
-	Stamp int64         // orders the losses of a rank, so that an echo changes nothing
-	Age   time.Duration // when it was sent; clocks need not agree
+	Rank Rank
+	Age  time.Duration // when it was sent; clocks need not agree
 }
 
 type entry struct {
-	stamp   int64
 	at      time.Time // on this node's clock
 	version uint64    // of the table, when the entry was stored
 }
@@ -46,7 +48,7 @@ func (t *Table) Latest(r Rank, at, now time.Time) time.Time {
 	if !at.After(old.at) {
 		return old.at
 	}
-	t.store(r, max(at.UnixNano(), old.stamp+1), at, now)
+	t.store(r, at, now)
 	return at
 }
 
@@ -55,15 +57,15 @@ func (t *Table) Merge(list []Loss, now time.Time) (sources []uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, l := range list {
-		if l.Stamp > t.entries[l.Rank].stamp {
-			t.store(l.Rank, l.Stamp, now.Add(-max(l.Age, 0)), now)
+		if at := now.Add(-max(l.Age, 0)); at.Sub(t.entries[l.Rank].at) > sameLoss {
+			t.store(l.Rank, at, now)
 			sources = append(sources, l.Rank.Source)
 		}
 	}
 	return sources
 }
 
-func (t *Table) store(r Rank, stamp int64, at, now time.Time) {
+func (t *Table) store(r Rank, at, now time.Time) {
 	if now.Sub(at) >= ReportedFor {
 		return
 	}
@@ -75,7 +77,7 @@ func (t *Table) store(r Rank, stamp int64, at, now time.Time) {
 		t.swept = now
 	}
 	t.version++
-	t.entries[r] = entry{stamp, at, t.version}
+	t.entries[r] = entry{at, t.version}
 }
 
 // Since returns the unexpired losses that were stored after a version of the table, and its current version.
@@ -87,7 +89,7 @@ func (t *Table) Since(version uint64, now time.Time) (list []Loss, current uint6
 	}
 	for r, e := range t.entries {
 		if age := now.Sub(e.at); e.version > version && age < ReportedFor {
-			list = append(list, Loss{r, e.stamp, age})
+			list = append(list, Loss{r, age})
 		}
 	}
 	return list, t.version
