@@ -26,7 +26,11 @@ func warnIgnored(log *slog.Logger, line *kong.Context, c *commands, file *fileRe
 	for _, name := range unknown {
 		log.Warn("unknown environment variable ignored; kvcluster serve --help lists the valid names", "variable", name)
 	}
-	if len(unread) > 0 {
+	switch {
+	case len(unread) == 0:
+	case command == "demo" || strings.HasPrefix(command, "bench "):
+		log.Warn("this command ignores environment variables, but processes that it starts may inherit them", "variables", strings.Join(unread, " "))
+	default:
 		log.Warn("this command ignores environment variables; "+remedy, "variables", strings.Join(unread, " "))
 	}
 	if c.Config != "" && (file == nil || kong.ExpandPath(file.path) != c.Config) {
