@@ -87,7 +87,7 @@ func TestChangedClusterNameIsReported(t *testing.T) {
 		reported  bool
 	}{{"a", "b", true, true}, {"a", "a", true, false}, {"", "b", true, false}, {"a", "b", false, false}} {
 		dir := t.TempDir()
-		if err := (addresses{Label: c.last}).save(dir); err != nil {
+		if err := (addresses{Gossip: "127.0.0.1:1", Raft: "127.0.0.1:2", Link: "127.0.0.1:3", Label: c.last}).save(dir); err != nil {
 			t.Fatal(err)
 		}
 		s := &startup{}
