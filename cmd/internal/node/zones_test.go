@@ -1,0 +1,37 @@
+package node
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/cluster/control"
+	"github.com/kvcluster/kvcluster/cluster/state"
+)
+
+// Each letter is the zone of a voter; a capital is dead and "-" has none. The first two own the only partition.
+func TestDescribeZones(t *testing.T) {
+	for zones, want := range map[string]string{
+		"---":   "[]",
+		"aaa":   "[{a false 0}]",
+		"abc":   "[{a false 0} {b false 0} {c false 0}]",
+		"aa-":   "[{a true 1}]",
+		"aabbc": "[{a false 1} {b false 0} {c false 0}]",
+		"aBc":   "[{a true 1} {b false 0} {c true 0}]",
+		"ABc":   "[{a false 0} {b false 0} {c false 0}]",
+	} {
+		v := &state.View{Owners: [][]state.Owner{{{Name: "0"}, {Name: "1"}}}}
+		var members []control.MemberInfo
+		for i, letter := range strings.Split(zones, "") {
+			m := control.MemberInfo{Role: control.RoleVoter, Standing: control.StandingAlive}
+			m.Name, m.Zone = fmt.Sprint(i), strings.Trim(strings.ToLower(letter), "-")
+			if letter != strings.ToLower(letter) {
+				m.Standing = control.StandingDead
+			}
+			v.Members, members = append(v.Members, m.Member), append(members, m)
+		}
+		if got := fmt.Sprint(describeZones(v, members)); got != want {
+			t.Errorf("%s: got %s, want %s", zones, got, want)
+		}
+	}
+}
