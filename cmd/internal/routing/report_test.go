@@ -130,7 +130,7 @@ func TestFailingReportsLogOnceAndLeaveRoutingAlone(t *testing.T) {
 		line               string
 	}{
 		{http.StatusNotFound, 15, "older than 0.4"},
-		{http.StatusForbidden, 15, "token with the register role"},
+		{http.StatusForbidden, 15, "token with the report role"},
 		{http.StatusServiceUnavailable, 301, "cannot report"},
 		{0, 301, "cannot report"},
 	} {
