@@ -98,25 +98,51 @@ func sharesOf(ms []Member, total, most float64) map[string]float64 {
 	return shares
 }
 
+// checkBalance checks that no member exceeds its share by more than the tolerance plus one partition. With few
+// partitions, a member of high weight may have to: each of its replicas would make any recipient fuller than it is.
 func checkBalance(t interface{ Fatalf(string, ...any) }, cfg PlaceConfig, ms []Member, p Placement, tolerance float64) {
 	load := map[string]float64{}
 	var most, heaviest float64
 	for part, owners := range p.Owners {
-		w := 1.0
-		if cfg.Weights != nil {
-			w = cfg.Weights[part]
-		}
+		w := weightOf(cfg, part)
 		heaviest = max(heaviest, w)
 		most += w
 		for _, o := range owners {
 			load[o] += w
 		}
 	}
-	for name, share := range sharesOf(ms, most*float64(len(p.Owners[0])), most) {
-		if load[name] > share*(1+tolerance)+heaviest+1e-9 {
-			t.Fatalf("%s carries %.1f, its share is %.1f", name, load[name], share)
+	shares := sharesOf(ms, most*float64(len(p.Owners[0])), most)
+	for _, from := range ms {
+		if load[from.Name] <= shares[from.Name]*(1+tolerance)+heaviest+1e-9 {
+			continue
+		}
+		for part, owners := range p.Owners {
+			for _, to := range ms {
+				movable := slices.Contains(owners, from.Name) && !slices.Contains(owners, to.Name)
+				if movable && (load[to.Name]+weightOf(cfg, part))/to.weight() <= load[from.Name]/from.weight() {
+					t.Fatalf("%s carries %.1f, its share is %.1f, and %s could take partition %d", from.Name, load[from.Name], shares[from.Name], to.Name, part)
+				}
+			}
 		}
 	}
+}
+
+func weightOf(cfg PlaceConfig, part int) float64 {
+	if cfg.Weights == nil {
+		return 1
+	}
+	return cfg.Weights[part]
+}
+
+// The large member carries 1.7 times its share. A small one would carry 2.25 times its share with one partition.
+func TestLargeMemberKeepsWhatWouldOverloadASmallOne(t *testing.T) {
+	cfg, ms := PlaceConfig{Partitions: 4, Replicas: 1}, append(nodes(5), Member{Name: "large", Weight: 4})
+	before := Placement{Owners: [][]string{{"large"}, {"large"}, {"large"}, {ms[0].Name}}}
+	after := place(t, cfg, ms, &before)
+	if !reflect.DeepEqual(before, after) {
+		t.Errorf("owners %v, want %v", after.Owners, before.Owners)
+	}
+	checkBalance(t, cfg, ms, after, 0.10)
 }
 
 // A join moves replicas only to the new member. A leave moves only the departing member's replicas.
