@@ -15,7 +15,7 @@ import (
 
 type benchCmd struct {
 	Oplist   benchOplistCmd   `cmd:"" help:"The common op list: rate, query latency and memory, beside a plain index of Go maps."`
-	Index    benchIndexCmd    `cmd:"" help:"All measures of the index with their targets: op list, lane, open-loop replay, shapes that could collapse."`
+	Index    benchIndexCmd    `cmd:"" help:"All measures of the index: op list, lane, open-loop replay, shapes that could collapse."`
 	Cluster  benchClusterCmd  `cmd:"" help:"Clusters of 1, 2, 4 and 8 node processes on the same work: CPU by part, bytes on the wire, balance."`
 	Realtime benchRealtimeCmd `cmd:"" help:"2,000 workers in real time: cores, memory, lag and latency of nodes, and CPU of the proxy and the picker."`
 	Release  benchReleaseCmd  `cmd:"" help:"Ingest CPU, query CPU and query latency beside another kvcluster binary."`

@@ -23,16 +23,16 @@ type benchIndexCmd struct {
 	Out        string   `help:"Write index.json and index.svg into this directory." type:"path" short:"o" placeholder:"DIR"`
 	CPUProfile string   `help:"Write ROW.pprof into this directory, of one more repetition of every row." name:"cpuprofile" type:"path" placeholder:"DIR"`
 	JSON       bool     `help:"Print JSON instead of the table." name:"json"`
-	Strict     bool     `help:"Exit code 1 if a target is missed."`
+	Strict     bool     `help:"Exit code 1 if a figure misses the target that --json lists for it."`
 }
 
 // Help explains the rows and what can be done with the figures.
 func (benchIndexCmd) Help() string {
-	return `Every row names its inputs, its unit and its target, and shows the median and the
+	return `Every row names its inputs and its unit, and shows the median and the
 lowest and highest repetition. Answers are checked; a wrong one is exit code 1.
 
 Examples:
-  kvcluster bench index --traces ../shared/traces --out bench-out
+  kvcluster bench index --traces traces --out bench-out
   kvcluster bench index --only decode --only holes -n 9
   kvcluster bench index --quick
   kvcluster bench index --only lane --repeat 1 --cpuprofile profiles && go tool pprof -top profiles/lane.pprof`
@@ -85,8 +85,8 @@ func (c *benchIndexCmd) Run(a *app) error {
 	} else {
 		err = r.Print(a.stdout)
 	}
-	if n := r.Missed(); err == nil && c.Strict && n > 0 {
-		return fmt.Errorf("%d targets missed", n)
+	if err == nil && c.Strict {
+		return r.CheckTargets()
 	}
 	return err
 }

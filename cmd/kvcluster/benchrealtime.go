@@ -33,8 +33,7 @@ type benchRealtimeCmd struct {
 // Help explains the rows.
 func (benchRealtimeCmd) Help() string {
 	return `Plays a fleet in an open loop. Every worker has its own sockets and publishes small batches
-with evictions. Sampled scores and all routing decisions are checked. Targets refer to release 0.3
-as the baseline.
+with evictions. Sampled scores and all routing decisions are checked.
 
 Rows:
   one, eight     cores, memory, publish-to-visible lag and query latency of one and eight nodes

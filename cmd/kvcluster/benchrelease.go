@@ -22,7 +22,7 @@ type benchReleaseCmd struct {
 func (benchReleaseCmd) Help() string {
 	return `Gives this binary and another the same work in interleaved runs, and checks every answer.
 block16 and page1 use fresh processes; other rows share one loaded cluster per binary. Queries are
-whole prompts with top_k 8 over 256 connections. Targets refer to release 0.3 as the baseline.
+whole prompts with top_k 8 over 256 connections.
 
 Examples:
   kvcluster bench release --baseline ./kvcluster-old --trace conversation_trace.jsonl`

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/cpuprofile"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
@@ -205,33 +206,30 @@ func Measure(ctx context.Context, c Config) (*Report, error) {
 	for i := range runs {
 		runs[i] = map[string][]float64{}
 	}
-	for rep := range c.Repeat {
-		for j := range c.Nodes {
-			i := (rep + j) % len(c.Nodes)
-			c.progress("%d nodes: repetition %d of %d", c.Nodes[i], rep+1, c.Repeat)
-			run, err := measureRun(ctx, &c, work, c.Nodes[i], false, 0)
-			if err == nil {
-				err = r.agree(run)
-			}
+	for rep, i := range compare.Interleave(c.Repeat, len(c.Nodes)) {
+		c.progress("%d nodes: repetition %d of %d", c.Nodes[i], rep+1, c.Repeat)
+		run, err := measureRun(ctx, &c, work, c.Nodes[i], false, 0)
+		if err == nil {
+			err = r.agree(run)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%d nodes, repetition %d: %w", c.Nodes[i], rep+1, err)
+		}
+		if run.retries > 0 {
+			notes[i] = append(notes[i], fmt.Sprintf("repetition %d retried %d partial responses; the first lacked %s", rep+1, run.retries, run.missing))
+		}
+		figures := run.figures()
+		if n := c.Nodes[i]; n > 1 && !c.NoApart {
+			c.progress("%d standalone nodes: repetition %d of %d", n, rep+1, c.Repeat)
+			apart, err := measureRun(ctx, &c, work, n, true, 0)
 			if err != nil {
-				return nil, fmt.Errorf("%d nodes, repetition %d: %w", c.Nodes[i], rep+1, err)
+				return nil, fmt.Errorf("%d standalone nodes, repetition %d: %w", n, rep+1, err)
 			}
-			if run.retries > 0 {
-				notes[i] = append(notes[i], fmt.Sprintf("repetition %d retried %d partial responses; the first lacked %s", rep+1, run.retries, run.missing))
-			}
-			figures := run.figures()
-			if n := c.Nodes[i]; n > 1 && !c.NoApart {
-				c.progress("%d nodes that are no cluster: repetition %d of %d", n, rep+1, c.Repeat)
-				apart, err := measureRun(ctx, &c, work, n, true, 0)
-				if err != nil {
-					return nil, fmt.Errorf("%d nodes that are no cluster, repetition %d: %w", n, rep+1, err)
-				}
-				figures[FigureApart] = apart.figures()[FigureWrite]
-				figures[FigureOverApart] = figures[FigureWrite] / figures[FigureApart]
-			}
-			for k, v := range figures {
-				runs[i][k] = append(runs[i][k], v)
-			}
+			figures[FigureApart] = apart.figures()[FigureWrite]
+			figures[FigureOverApart] = figures[FigureWrite] / figures[FigureApart]
+		}
+		for k, v := range figures {
+			runs[i][k] = append(runs[i][k], v)
 		}
 	}
 	addCapacities(c.Nodes, runs)

@@ -20,13 +20,13 @@ var figureRows = []struct{ key, title, unit, format string }{
 	{FigureTotal, "CPU for a million blocks, queries included", "s", "%.3f"},
 	{FigureWrite, "  written and applied everywhere", "s", "%.3f"},
 	{FigureWriteNet, "  the same without what an idle cluster uses", "s", "%.3f"},
-	{FigureApart, "  written by as many nodes that are no cluster", "s", "%.3f"},
-	{FigureOverApart, "  what being a cluster costs: the first of these over that", "", "%.2f"},
+	{FigureApart, "  written by as many standalone nodes", "s", "%.3f"},
+	{FigureOverApart, "  the cluster over those standalone nodes", "", "%.2f"},
 	{FigureQuery, "CPU of a query", "us", "%.0f"},
 	{FigureIdle, "idle: CPU a second, all nodes", "ms", "%.1f"},
 	{FigureForwarded, "stored blocks that go to another node", "of 1", "%.2f"},
 	{FigureFrame, "bytes of frames for each of them", "B", "%.1f"},
-	{FigureLink, "payload bytes of links, fills and control included", "B", "%.1f"},
+	{FigureLink, "payload bytes of links, resyncs and control included", "B", "%.1f"},
 	{FigureWire, "all bytes of links, their headers included", "B", "%.2f"},
 	{FigureKnown, "blocks of them that were named, not sent", "%", "%.1f"},
 	{FigureCPUMost, "balance: CPU, largest over mean", "", "%.2f"},
@@ -35,8 +35,8 @@ var figureRows = []struct{ key, title, unit, format string }{
 	{FigureLaneTime, "balance: time, busiest lane over mean", "", "%.2f"},
 	{FigureSeconds, "write phase, wall time", "s", "%.1f"},
 	{FigureGaps, "gaps closed by replay", "", "%.0f"},
-	{FigureAgain, "queries asked again (partial answers)", "", "%.0f"},
-	{FigureStale, "answers marked as perhaps stale", "", "%.0f"},
+	{FigureAgain, "queries retried after a partial response", "", "%.0f"},
+	{FigureStale, "responses marked stale", "", "%.0f"},
 }
 
 // Print writes the report as a table.
@@ -45,7 +45,7 @@ func (r *Report) Print(w io.Writer) error {
 	if r.Generated {
 		source = "generated"
 	}
-	fmt.Fprintf(w, "%s, %d cores, Linux %s, %s, load %.1f\n", r.Host.CPU, r.Host.Cores, r.Host.Kernel, r.Host.Go, r.Host.Load)
+	fmt.Fprintln(w, r.Host)
 	fmt.Fprintf(w, "trace %s: %d requests, %d first ids, the most frequent with %d requests\n", source, r.Requests, r.FirstIDs, r.LargestIDs)
 	rate := "read as fast as nodes can"
 	if r.Rate > 0 {
@@ -70,10 +70,7 @@ func (r *Report) Print(w io.Writer) error {
 				fmt.Fprint(t, "\t-")
 				continue
 			}
-			fmt.Fprintf(t, "\t"+row.format, s.Median)
-			if s.Min != s.Max {
-				fmt.Fprintf(t, " ("+row.format+".."+row.format+")", s.Min, s.Max)
-			}
+			fmt.Fprint(t, "\t", s.Text(row.format))
 			if ratio := r.Sizes[i].Ratios[row.key]; i > 0 && ratio > 0 && isCPU(row.key) {
 				fmt.Fprintf(t, " x%.2f", ratio)
 			}

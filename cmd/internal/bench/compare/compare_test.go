@@ -15,3 +15,13 @@ func TestRatiosPairRunsOfOneRepetition(t *testing.T) {
 		t.Errorf("ratio: %+v", ratio)
 	}
 }
+
+func TestInterleaveRotatesTheArms(t *testing.T) {
+	got := make([][]int, 2)
+	for repetition, arm := range Interleave(2, 3) {
+		got[repetition] = append(got[repetition], arm)
+	}
+	if want := [][]int{{0, 1, 2}, {1, 2, 0}}; !slices.EqualFunc(got, want, slices.Equal) {
+		t.Errorf("arms %v, want %v", got, want)
+	}
+}

@@ -1,14 +1,14 @@
 package cpuprofile
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
 	"fmt"
 	"io"
 	"net/http"
 	"slices"
 	"strings"
+
+	"github.com/google/pprof/profile"
 )
 
 // Parts of a node's work, in the order in which a block passes through them.
@@ -102,31 +102,20 @@ func Fetch(ctx context.Context, address string, seconds int) ([]byte, error) {
 
 // CountParts counts the samples of a profile by part.
 func CountParts(raw []byte) (map[string]int64, error) {
-	z, err := gzip.NewReader(bytes.NewReader(raw))
-	if err != nil {
-		return nil, fmt.Errorf("profile: %w", err)
-	}
-	if raw, err = io.ReadAll(z); err != nil {
-		return nil, fmt.Errorf("profile: %w", err)
-	}
-	p, err := parseProfile(raw)
+	p, err := profile.ParseData(raw)
 	if err != nil {
 		return nil, fmt.Errorf("profile: %w", err)
 	}
 	out := map[string]int64{}
-	for _, s := range p.samples {
+	for _, s := range p.Sample {
 		var stack []string
-		for _, loc := range s.locations {
-			for _, fn := range p.lines[loc] {
-				name := p.names[fn]
-				if name >= uint64(len(p.text)) {
-					return nil, fmt.Errorf("profile: %w", errProto)
-				}
-				stack = append(stack, p.text[name])
+		for _, location := range s.Location {
+			for _, line := range location.Line {
+				stack = append(stack, line.Function.Name)
 			}
 		}
 		if part := partOf(stack); part != "" {
-			out[part] += s.count
+			out[part] += s.Value[0]
 		}
 	}
 	return out, nil

@@ -58,7 +58,7 @@ func TestCountParts(t *testing.T) {
 		}
 	}
 	for cut := range 40 {
-		if _, err := parseProfile(slices.Repeat([]byte{0x12, 0xff, 0x01, 0x08}, cut+1)[:cut+1]); err == nil {
+		if _, err := CountParts(slices.Repeat([]byte{0x12, 0xff, 0x01, 0x08}, cut+1)[:cut+1]); err == nil {
 			t.Errorf("%d bytes of nonsense are a profile", cut+1)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
@@ -76,7 +77,7 @@ type Ratio struct {
 	Value float64 `json:"value"`
 }
 
-// Measure runs every size with fresh processes, and alternates the order of the programs.
+// Measure runs every size with fresh processes, in interleaved repetitions.
 func Measure(ctx context.Context, c Config) (_ *Report, err error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
@@ -91,17 +92,14 @@ func Measure(ctx context.Context, c Config) (_ *Report, err error) {
 		programs = append(programs, c.Baseline)
 	}
 	runs := make([][]map[string]float64, len(programs)*len(c.Workers))
-	for repetition := range c.Repeat {
-		for size, workers := range c.Workers {
-			for turn := range programs {
-				p := (turn + repetition) % len(programs)
-				run := fleetRun{cfg: &c, program: programs[p], engines: engines, workers: workers}
-				if err := run.measure(ctx); err != nil {
-					return nil, fmt.Errorf("%s with %d workers: %w", programs[p], workers, err)
-				}
-				runs[p*len(c.Workers)+size] = append(runs[p*len(c.Workers)+size], run.figures)
-			}
+	for _, arm := range compare.Interleave(c.Repeat, len(runs)) {
+		p, size := arm%len(programs), arm/len(programs) // the programs of one size run back to back
+		workers := c.Workers[size]
+		run := fleetRun{cfg: &c, program: programs[p], engines: engines, workers: workers}
+		if err := run.measure(ctx); err != nil {
+			return nil, fmt.Errorf("%s with %d workers: %w", programs[p], workers, err)
 		}
+		runs[p*len(c.Workers)+size] = append(runs[p*len(c.Workers)+size], run.figures)
 	}
 	r := &Report{}
 	for i, repetitions := range runs {
@@ -143,10 +141,7 @@ func (r *Report) Print(w io.Writer) error {
 	for _, name := range fleetFigures {
 		fmt.Fprint(t, "\n", name)
 		for _, row := range r.Rows {
-			s := row.Figures[name]
-			if fmt.Fprintf(t, "\t%.4g", s.Median); len(s.Runs) > 1 {
-				fmt.Fprintf(t, " (%.4g-%.4g)", s.Min, s.Max)
-			}
+			fmt.Fprint(t, "\t", row.Figures[name].Text("%.4g"))
 		}
 	}
 	fmt.Fprint(t, "\n\n")

@@ -52,7 +52,7 @@ func TestEveryRowInItsShortForm(t *testing.T) {
 	if err := r.Print(&out); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"short form", "contention", "M/s", "verdict", r.Host.CPU} {
+	for _, want := range []string{"short form", "contention", "M/s", "median", r.Host.CPU} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the table does not say %q", want)
 		}
@@ -85,7 +85,7 @@ func sampleReport() *report.Report {
 
 func TestChartIsWellFormed(t *testing.T) {
 	got := checkChart(t, sampleReport())
-	for _, want := range []string{"a &lt;rate&gt; &amp; &#34;more&#34;", `class="dot good"`, `class="dot bad"`, `class="aim"`, "(20 to 1e+06)"} {
+	for _, want := range []string{"a &lt;rate&gt; &amp; &#34;more&#34;", `class="dot"`, `class="median"`, "(20 to 1e+06)"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the chart has no %s", want)
 		}

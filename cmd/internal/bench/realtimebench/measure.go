@@ -71,7 +71,7 @@ func Measure(ctx context.Context, c compare.Config) (*report.Report, error) {
 	return c.Measure(ctx, "realtime", slices.DeleteFunc(rows, func(r compare.Row) bool { return len(c.Only) > 0 && !slices.Contains(c.Only, r.Name) }))
 }
 
-// peerbench.eachArm returns a repetition that measures the arms sequentially.
+// eachArm returns a repetition that measures the arms sequentially.
 func eachArm(measure func(ctx context.Context, arm string) (map[string]float64, error)) compare.Repetition {
 	return func(ctx context.Context, arms []string) (map[string]float64, error) {
 		all := map[string]float64{}

@@ -94,19 +94,19 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 	return result, errors.Join(append(failed, ctx.Err())...)
 }
 
-// interleave measures all arms in every repetition, each time starting with the next.
+// interleave measures all arms in every repetition, and adds their ratios to the baseline.
 func interleave(s *report.Series, measure measureArm, progress func(string)) error {
 	arms := s.Row.Arms
-	for rep := range s.Repeat {
+	for rep, i := range compare.Interleave(s.Repeat, len(arms)) {
 		progress(fmt.Sprintf("%s: repetition %d of %d", s.Row.Name, rep+1, s.Repeat))
-		for i := range arms {
-			arm := arms[(rep+i)%len(arms)]
-			v, err := measure(arm)
-			if err != nil {
-				return fmt.Errorf("%s, repetition %d: %w", arm, rep+1, err)
-			}
-			s.Figures[arm] = append(s.Figures[arm], v)
+		arm := arms[i]
+		v, err := measure(arm)
+		if err != nil {
+			return fmt.Errorf("%s, repetition %d: %w", arm, rep+1, err)
 		}
+		s.Figures[arm] = append(s.Figures[arm], v)
+	}
+	for rep := range s.Repeat {
 		for _, arm := range arms[1:] {
 			s.Figures[arm+".ratio"] = append(s.Figures[arm+".ratio"], s.Figures[arm][rep]/s.Figures[compare.ArmRelease][rep])
 		}

@@ -18,9 +18,9 @@ const (
 	chartMargin = 16
 )
 
-// WriteSVG writes a self-contained chart of every measure that has a target. The target is the center
-// line, each run is a dot, the median is a bar and the aim is a dashed mark. The scale is logarithmic
-// and spans a factor of eight to each side; better values are on the right.
+// WriteSVG writes a self-contained chart of the main measures, which are those with a target. Each run is a
+// dot, and the median is a bar. The center line is 1 for a ratio, and otherwise the median. The scale is
+// logarithmic and spans a factor of eight to each side; better values are on the right.
 func (r *Report) WriteSVG(w io.Writer) error {
 	var body strings.Builder
 	y := chartMargin + 52
@@ -33,7 +33,7 @@ func (r *Report) WriteSVG(w io.Writer) error {
 		note += "; short form, no figures to quote"
 	}
 	text(chartMargin, chartMargin+26, "small", note)
-	text(chartLabel+chartPlot/2-20, chartMargin+44, "small", "target")
+	text(chartLabel+chartPlot/2-60, chartMargin+44, "small", "ratio 1, or the median")
 	text(chartLabel, chartMargin+44, "small", "worse")
 	text(chartLabel+chartPlot-32, chartMargin+44, "small", "better")
 	top := y - 4
@@ -48,12 +48,12 @@ func (r *Report) WriteSVG(w io.Writer) error {
 		}
 	}
 	middle := chartLabel + chartPlot/2
-	fmt.Fprintf(&body, `<line x1="%d" y1="%d" x2="%d" y2="%d" class="target"/>`+"\n", middle, top, middle, y)
+	fmt.Fprintf(&body, `<line x1="%d" y1="%d" x2="%d" y2="%d" class="center"/>`+"\n", middle, top, middle, y)
 	_, err := fmt.Fprintf(w, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %d %d" role="img" aria-label="kvcluster benchmark">
 <style>
 svg{background:#fff} text{font:13px sans-serif;fill:#1b1f24} .head{font-size:16px;font-weight:600} .small{font-size:11px;fill:#57606a}
-.band{fill:#f3f5f7} .good{fill:#2da44e} .ok{fill:#bf8700} .bad{fill:#cf222e} .dot{fill-opacity:.45}
-.target{stroke:#57606a;stroke-width:1} .aim{stroke:#57606a;stroke-width:1;stroke-dasharray:3 2}
+.band{fill:#f3f5f7} .dot,.median{fill:#0969da} .dot{fill-opacity:.45}
+.center{stroke:#57606a;stroke-width:1}
 </style>
 %s</svg>
 `, chartWidth, y+chartMargin, chartWidth, y+chartMargin, body.String())
@@ -64,25 +64,20 @@ svg{background:#fff} text{font:13px sans-serif;fill:#1b1f24} .head{font-size:16p
 func (m *MeasureReport) draw(w *strings.Builder, row string, y int) {
 	fmt.Fprintf(w, `<rect x="%d" y="%d" width="%d" height="%d" class="band"/>`+"\n", chartLabel, y, chartPlot, chartLine-4)
 	fmt.Fprintf(w, `<text x="%d" y="%d">%s</text>`+"\n", chartMargin, y+13, html.EscapeString(row+": "+m.Title))
-	class := map[string]string{VerdictAim: "good", VerdictMet: "ok"}[m.Verdict]
-	if class == "" {
-		class = "bad"
-	}
 	for _, v := range m.Runs {
-		fmt.Fprintf(w, `<circle cx="%.1f" cy="%d" r="3.5" class="dot %s"/>`+"\n", m.place(v), y+9, class)
+		fmt.Fprintf(w, `<circle cx="%.1f" cy="%d" r="3.5" class="dot"/>`+"\n", m.place(v), y+9)
 	}
-	fmt.Fprintf(w, `<rect x="%.1f" y="%d" width="3" height="%d" class="%s"/>`+"\n", m.place(m.Median)-1.5, y+1, chartLine-6, class)
-	if m.Aim != 0 {
-		x := m.place(m.Aim)
-		fmt.Fprintf(w, `<line x1="%.1f" y1="%d" x2="%.1f" y2="%d" class="aim"/>`+"\n", x, y, x, y+chartLine-4)
-	}
+	fmt.Fprintf(w, `<rect x="%.1f" y="%d" width="3" height="%d" class="median"/>`+"\n", m.place(m.Median)-1.5, y+1, chartLine-6)
 	label := fmt.Sprintf("%s %s (%s to %s)", m.show(m.Median), m.Unit, m.show(m.Min), m.show(m.Max))
 	fmt.Fprintf(w, `<text x="%d" y="%d" class="small">%s</text>`+"\n", chartLabel+chartPlot+8, y+13, html.EscapeString(label))
 }
 
 // place returns the x coordinate of a value, clamped to the plot.
 func (m *MeasureReport) place(v float64) float64 {
-	ratio := v / m.AtLeast
+	ratio := v
+	if m.Unit != "x" {
+		ratio /= cmp.Or(m.Median, 1)
+	}
 	if !m.HigherIsBetter {
 		ratio = 1 / ratio
 	}

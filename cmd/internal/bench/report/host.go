@@ -1,6 +1,7 @@
 package report
 
 import (
+	"fmt"
 	"os"
 	"runtime"
 	"strconv"
@@ -37,4 +38,9 @@ func ThisHost() Host {
 		h.Load, _ = strconv.ParseFloat(first, 64)
 	}
 	return h
+}
+
+// String describes the host in one line.
+func (h Host) String() string {
+	return fmt.Sprintf("%s, %d cores, %.0f GiB, Linux %s, %s, load %.1f", h.CPU, h.Cores, float64(h.Memory)/(1<<30), h.Kernel, h.Go, h.Load)
 }

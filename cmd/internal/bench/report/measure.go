@@ -8,7 +8,8 @@ type Measure struct {
 	Title string `json:"title"`
 	Unit  string `json:"unit"`
 	// AtLeast is the required target and Aim the stretch goal. Both are lower limits if HigherIsBetter
-	// is set, and upper limits otherwise. A measure with neither has no verdict.
+	// is set, and upper limits otherwise. A measure with neither has no verdict. Tables and charts show
+	// no targets: only the JSON format and --strict have them.
 	HigherIsBetter bool    `json:"higher_is_better"`
 	AtLeast        float64 `json:"target,omitempty"`
 	Aim            float64 `json:"aim,omitempty"`

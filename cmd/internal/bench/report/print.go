@@ -6,14 +6,13 @@ import (
 	"text/tabwriter"
 )
 
-// Print writes all rows as one table: target, aim, median, lowest and highest run,
-// verdict.
+// Print writes all rows as tables of the median, the lowest and the highest run.
 func (r *Report) Print(w io.Writer) error {
 	source := r.Trace
 	if r.Generated {
 		source = "generated"
 	}
-	fmt.Fprintf(w, "%s, %d cores, %.0f GiB, Linux %s, %s, load %.1f\n", r.Host.CPU, r.Host.Cores, float64(r.Host.Memory)/(1<<30), r.Host.Kernel, r.Host.Go, r.Host.Load)
+	fmt.Fprintln(w, r.Host)
 	if fmt.Fprintf(w, "trace %s", source); r.List != "" {
 		fmt.Fprintf(w, "; op list %s, checksum %#016x", r.List, uint64(r.Checksum))
 	}
@@ -28,18 +27,20 @@ func (r *Report) Print(w io.Writer) error {
 			fmt.Fprintf(w, "  does not count: %s\n", s)
 		}
 		t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-		fmt.Fprintln(t, "  \tmedian\tlow..high\tunit\ttarget\taim\tprototype\tverdict")
+		fmt.Fprintln(t, "  \tmedian\tlow..high\tunit")
 		for j := range row.Measures {
 			m := &row.Measures[j]
-			fmt.Fprintf(t, "  %s\t%s\t%s..%s\t%s\t%s\t%s\t%s\t%s\n", m.Title, m.show(m.Median), m.show(m.Min), m.show(m.Max), m.Unit,
-				m.limit(m.AtLeast), m.limit(m.Aim), m.Prototype, m.Verdict)
+			if len(m.Runs) == 0 {
+				fmt.Fprintf(t, "  %s\tnot measured\t\t\n", m.Title)
+				continue
+			}
+			fmt.Fprintf(t, "  %s\t%s\t%s..%s\t%s\n", m.Title, m.show(m.Median), m.show(m.Min), m.show(m.Max), m.Unit)
 		}
 		if err := t.Flush(); err != nil {
 			return err
 		}
 	}
-	_, err := fmt.Fprintf(w, "\n%d of the targets missed\n", r.Missed())
-	return err
+	return nil
 }
 
 // show formats a value in the measure's unit.
@@ -51,15 +52,4 @@ func (m *Measure) show(v float64) string {
 		return fmt.Sprintf("%.0f", v)
 	}
 	return fmt.Sprintf("%.3g", v)
-}
-
-func (m *Measure) limit(v float64) string {
-	if v == 0 {
-		return "-"
-	}
-	sign := "<="
-	if m.HigherIsBetter {
-		sign = ">="
-	}
-	return sign + m.show(v)
 }

@@ -1,6 +1,10 @@
 package report
 
-import "time"
+import (
+	"errors"
+	"fmt"
+	"time"
+)
 
 // Report is the result of a benchmark that consists of rows.
 type Report struct {
@@ -35,15 +39,14 @@ type MeasureReport struct {
 	Verdict string `json:"verdict"`
 }
 
-// Missed counts the measures that miss their target.
-func (r *Report) Missed() int {
-	n := 0
-	for i := range r.Rows {
-		for j := range r.Rows[i].Measures {
-			if r.Rows[i].Measures[j].Verdict == VerdictMissed {
-				n++
+// CheckTargets returns an error that names each measure which misses its target.
+func (r *Report) CheckTargets() (err error) {
+	for _, row := range r.Rows {
+		for _, m := range row.Measures {
+			if m.Verdict == VerdictMissed {
+				err = errors.Join(err, fmt.Errorf("%s: %s misses its target of %s %s", row.Name, m.Title, m.show(m.AtLeast), m.Unit))
 			}
 		}
 	}
-	return n
+	return err
 }

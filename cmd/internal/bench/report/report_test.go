@@ -2,7 +2,10 @@ package report
 
 import (
 	"encoding/json"
+	"errors"
 	"math"
+	"regexp"
+	"strings"
 	"testing"
 )
 
@@ -52,10 +55,25 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
+func TestTargetsAreCheckedButNotShown(t *testing.T) {
+	s := Series{
+		Row:     Row{Name: "row", Measures: []Measure{{Key: "a", Title: "slow", Unit: "ms", AtLeast: 7}, {Key: "b", Title: "fast", AtLeast: 7}}},
+		Figures: map[string][]float64{"a": {8}, "b": {6}},
+	}
+	r := Report{Rows: []RowReport{s.Report()}}
+	if err := r.CheckTargets(); err == nil || err.Error() != "row: slow misses its target of 7 ms" {
+		t.Errorf("CheckTargets: %v", err)
+	}
+	var out strings.Builder
+	if err := errors.Join(r.Print(&out), r.WriteSVG(&out)); err != nil || regexp.MustCompile(`(?i)target|missed|aim|prototype`).MatchString(out.String()) {
+		t.Errorf("error %v, output:\n%s", err, &out)
+	}
+}
+
 func TestPlaceOnTheChart(t *testing.T) {
-	m := MeasureReport{Measure: Measure{HigherIsBetter: true, AtLeast: 10}}
+	m := MeasureReport{Measure: Measure{HigherIsBetter: true}, Spread: Spread{Median: 10}}
 	if x := m.place(10); x != chartLabel+chartPlot/2 {
-		t.Errorf("the target is at %v", x)
+		t.Errorf("the median is at %v", x)
 	}
 	if !(m.place(5) < m.place(10) && m.place(10) < m.place(20)) || m.place(0) != chartLabel || m.place(1e9) != chartLabel+chartPlot {
 		t.Errorf("order: %v %v %v %v %v", m.place(0), m.place(5), m.place(10), m.place(20), m.place(1e9))
@@ -63,5 +81,9 @@ func TestPlaceOnTheChart(t *testing.T) {
 	m.HigherIsBetter = false
 	if !(m.place(5) > m.place(10) && m.place(10) > m.place(20)) {
 		t.Error("a lower value is better and must be to the right")
+	}
+	m.Unit = "x"
+	if x := m.place(1); x != chartLabel+chartPlot/2 {
+		t.Errorf("a ratio of 1 is at %v", x)
 	}
 }

@@ -38,6 +38,14 @@ func NewSpread(runs []float64) Spread {
 	return Spread{Median: (s[(n-1)/2] + s[n/2]) / 2, Min: s[0], Max: s[n-1], Runs: runs}
 }
 
+// Text formats the median with a verb such as "%.2f", and adds the range if the runs differ.
+func (s Spread) Text(verb string) string {
+	if s.Min == s.Max {
+		return fmt.Sprintf(verb, s.Median)
+	}
+	return fmt.Sprintf(verb+" ("+verb+".."+verb+")", s.Median, s.Min, s.Max)
+}
+
 // SpreadOf summarizes the value that figure extracts from each run.
 func SpreadOf[T any](runs []T, figure func(*T) float64) Spread {
 	out := make([]float64, len(runs))
