@@ -32,11 +32,18 @@ type mixedRouters struct {
 
 // The routers keep running while the node is upgraded and rolled back.
 func TestRoutersOfTwoReleases(t *testing.T) {
+	t.Parallel()
+	for _, from := range []release{release03, previousRelease} {
+		t.Run(from.commit, func(t *testing.T) { testRoutersOfTwoReleases(t, from) })
+	}
+}
+
+func testRoutersOfTwoReleases(t *testing.T, from release) {
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 0)
-	current, old := c.bin, previousRelease.binary(t)
+	current, old := c.bin, from.binary(t)
 	if old == "" {
-		t.Logf("this checkout lacks commit %s, so the current build stands in for it", previousRelease.commit)
+		t.Logf("this checkout lacks commit %s, so the current build stands in for it", from.commit)
 		old = current
 	}
 	m := &mixedRouters{T: t, routers: map[string]*routerload.Router{}, stalled: make(chan int, 1)}

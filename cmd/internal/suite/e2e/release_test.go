@@ -19,7 +19,8 @@ type release struct {
 
 var (
 	release02       = release{"fc2920c", state.Protocol8}
-	previousRelease = release{"d090c42", state.Protocol9}
+	release03       = release{"d090c42", state.Protocol9}
+	previousRelease = release{"c7251d6", state.Protocol9}
 
 	oldBinary = flag.String("old-binary", "", "binary of the previous release; default: built from the Git history")
 	// building keeps parallel tests from building one release twice.
