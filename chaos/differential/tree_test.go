@@ -33,7 +33,7 @@ func TestTreeFourLanes(t *testing.T) {
 	compareSeeds(t, trees(t, 4), *firstSeed+int64(*seeds+1)/2, (*seeds+1)/2)
 }
 func TestSoakTree(t *testing.T)   { soakAll(t, trees(t, 4)) }
-func TestOpListTree(t *testing.T) { opListAll(t, trees(t, 2)) }
+func TestOpListTree(t *testing.T) { checkGeneratedOpList(t, trees(t, 2)) }
 
 // Random frames without a translator cover aliases, forks at any offset, anchors and faults.
 func TestFrameStreamsTree(t *testing.T) {

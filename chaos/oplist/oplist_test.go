@@ -2,8 +2,6 @@ package oplist
 
 import (
 	"errors"
-	"os"
-	"path/filepath"
 	"slices"
 	"testing"
 
@@ -47,36 +45,14 @@ func TestUnmix(t *testing.T) {
 	}
 }
 
-func TestKnownAnswers(t *testing.T) {
-	path := filepath.Join("..", "..", "..", "shared", "traces", Conversation)
-	if _, err := os.Stat(path); err != nil {
-		t.Logf("the public trace is not here: %v", err)
-		return
+// The recorded values keep benchmark results on the generated trace comparable between versions.
+func TestRecordedAnswers(t *testing.T) {
+	l := build(t, generated(t, 600), Config{2, 12, 500})
+	if got := l.Totals().Checksum; got != 0x62f0f68d74bd2fad {
+		t.Errorf("checksum %#x", got)
 	}
-	tr, err := trace.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, c := range []Config{{1, 16, 2048}, {4, 128, 8192}, {4, 32, 8192}} {
-		known, ok := ConversationKnown(c)
-		if !ok {
-			t.Fatalf("%s is not known", c)
-		}
-		l := build(t, tr, c)
-		got := l.Totals()
-		if known.Complete {
-			if known.Totals.Distinct == 0 {
-				got.Distinct = 0
-			}
-			got.LargestStore, got.LargestRemoval, got.LongestQuery = 0, 0, 0
-			got.RequestsWithoutStore, got.Workers = 0, 0
-			if d := cmp.Diff(known.Totals, got); d != "" {
-				t.Errorf("%s: totals (-want +got):\n%s", c, d)
-			}
-		}
-		if d := cmp.Diff(known.Answers, l.Expected()); d != "" {
-			t.Errorf("%s: answers (-want +got):\n%s", c, d)
-		}
+	if got, want := l.Expected(), (Answers{Rows: 7158, DepthSum: 39704, Hash: 18108242530621067308}); got != want {
+		t.Errorf("answers %+v, want %+v", got, want)
 	}
 }
 

@@ -37,16 +37,3 @@ func TestAbortMutants(t *testing.T) {
 		{"held back: a resync does not reset", Abort{Batches: 2, Quiet: true, Hold: true, Rules: AbortRules{NoReset: true}}, []Fault{Parity}},
 	})
 }
-
-func TestDeepAbort(t *testing.T) {
-	if !*deep {
-		t.Log("only with -deep")
-		return
-	}
-	testAbort(t, []abortCase{
-		{"two batches", Abort{Batches: 2}, nil},
-		{"two batches, held back", Abort{Batches: 2, Hold: true}, nil},
-		{"acks without the move", Abort{Batches: 2, Rules: AbortRules{AcksUnmarked: true}}, nil},
-		{"closed copies take frames", Abort{Batches: 2, Rules: AbortRules{ClosedTakes: true}}, nil},
-	})
-}

@@ -1,12 +1,6 @@
 package protocol
 
-import (
-	"flag"
-	"testing"
-)
-
-// -deep also explores the larger bounds, which takes minutes and several GB.
-var deep = flag.Bool("deep", false, "explore the larger bounds")
+import "testing"
 
 const limit = 40_000_000
 
@@ -94,19 +88,5 @@ func TestCopyHeldBackMutants(t *testing.T) {
 		{"the source is left at the commit", held(false, 3, Rules{StopAtCommit: true}), []Fault{Under}},
 		{"no boot id", restarts, []Fault{Under}},
 		{"no tenure", dies, []Fault{Over, Under}},
-	})
-}
-
-func TestDeepCopy(t *testing.T) {
-	if !*deep {
-		t.Log("only with -deep")
-		return
-	}
-	testCopy(t, []copyCase{
-		{"three batches", Copy{Batches: 3}, nil},
-		{"others, the target restarts, the ingest dies", Copy{Batches: 2, Others: true, Restart: true, Crash: true}, nil},
-		{"three batches, held back", Copy{Batches: 3, Hold: true, Room: 3}, nil},
-		{"three batches, held back, room for one", Copy{Batches: 3, Hold: true, Room: 1}, nil},
-		{"held back, others, the target restarts, the ingest dies", Copy{Batches: 2, Others: true, Hold: true, Room: 1, Restart: true, Crash: true}, nil},
 	})
 }

@@ -48,6 +48,6 @@
 //
 // # Bounds
 //
-// The tests explore up to two batches. With -deep (make protocol) they explore three batches, and a
+// The tests explore up to two batches. With make protocol they explore three batches, and a
 // restart combined with a crash.
 package protocol

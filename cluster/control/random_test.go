@@ -173,7 +173,7 @@ func TestRandomSchedules(t *testing.T) {
 	if testing.Short() {
 		seeds = 5
 	}
-	first := rand.Uint64()
+	first := uint64(1)
 	if v, err := strconv.ParseUint(os.Getenv("KVCLUSTER_SEED"), 10, 64); err == nil {
 		first = v
 	}

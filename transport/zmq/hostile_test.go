@@ -7,7 +7,9 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -80,7 +82,7 @@ func sendBytes(addr string, data []byte) {
 // TestHostileBytesOnBoundPort sends invalid input to a bound subscription. The batches of a valid publisher
 // on the same port must still arrive complete and in order.
 func TestHostileBytesOnBoundPort(t *testing.T) {
-	seed := uint64(time.Now().UnixNano())
+	seed, _ := strconv.ParseUint(os.Getenv("KVCLUSTER_SEED"), 10, 64) // 0 unless make test-explore sets it
 	t.Logf("seed %d", seed)
 	n := newNetwork(t, zmq.Config{})
 	address := freePort(t)

@@ -9,9 +9,11 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
-	"golang.org/x/sys/unix"
 )
 
 var benchHeap = flag.Bool("heap", false, "benchmarks: take memory from the Go heap")
@@ -58,13 +60,10 @@ func rss() uint64 {
 	return res * uint64(os.Getpagesize())
 }
 
-// BenchmarkOpList translates the standard opList and discards the frames. Its 128 workers are interleaved, so
+// BenchmarkOpList translates an op list and discards the frames. Its 128 workers are interleaved, so
 // every event finds its table outside the CPU cache.
 func BenchmarkOpList(b *testing.B) {
-	l := buildOpList(b, 4, 128, 8192)
-	if l.known && l.checksum != 0x5f8cec62dff196bc {
-		b.Fatalf("checksum %#x", l.checksum)
-	}
+	l := buildOpList(b, 12_000, oplist.Config{Copies: 4, Workers: 128, Capacity: 8192})
 	for _, k := range allKernels() {
 		b.Run(k.name, func(b *testing.B) {
 			runtime.LockOSThread()
@@ -76,7 +75,7 @@ func BenchmarkOpList(b *testing.B) {
 				mem := benchMemory()
 				ts := newFleet(128, mem, k.kernel)
 				from := cpuTime()
-				l.run(ts, func(f indexer.Frame) error { words += len(f); return nil })
+				translateOpList(b, l, ts, func(f indexer.Frame) error { words += len(f); return nil })
 				cpu += uint64(cpuTime() - from)
 				held, bytes = 0, 0
 				for _, t := range ts {
@@ -95,7 +94,7 @@ func BenchmarkOpList(b *testing.B) {
 					t.Close()
 				}
 			}
-			n := float64(l.storedBlocks+l.remBlocks) * float64(b.N)
+			n := float64(l.Totals().StoredBlocks+l.Totals().RemovedBlocks) * float64(b.N)
 			b.ReportMetric(float64(cpu)/n, "cpu-ns/block")
 			b.ReportMetric(float64(bytes)/float64(held), "B/held")
 			b.ReportMetric(float64(reserved)/float64(held), "reserved-B/held")
@@ -133,7 +132,7 @@ func BenchmarkDecode(b *testing.B) {
 }
 
 func playDecode(ts []*Translator, sequences, rounds int, grouped bool) {
-	key := func(w, s, r int) uint64 { return mix64(uint64(w)<<40 | uint64(s)<<20 | uint64(r)) }
+	key := func(w, s, r int) uint64 { return oplist.Mix(uint64(w)<<40 | uint64(s)<<20 | uint64(r)) }
 	var e, c [1]uint64
 	words := 0
 	sink := func(f indexer.Frame) error { words += len(f); return nil }
@@ -184,7 +183,7 @@ func BenchmarkPageSizeOne(b *testing.B) {
 		locals := make([]uint64, prompt+decoded)
 		makePrompt := func(w, p int) {
 			for i := range keys {
-				locals[i] = mix64(uint64(w)<<50 | uint64(p)<<20 | uint64(i))
+				locals[i] = oplist.Mix(uint64(w)<<50 | uint64(p)<<20 | uint64(i))
 				keys[i] = locals[i] ^ 0x5555
 			}
 		}

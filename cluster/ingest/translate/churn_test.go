@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -69,7 +70,7 @@ func churn(t *testing.T, k kernel, idBits, steps int) {
 			s.Engines = append(s.Engines, p.hashes[k-again:]...)
 		}
 		for range 1 + rng.IntN(120) {
-			h := mix64(prev*31 + rng.Uint64N(50) + uint64(len(p.hashes))<<48)
+			h := oplist.Mix(prev*31 + rng.Uint64N(50) + uint64(len(p.hashes))<<48)
 			p.hashes = append(p.hashes, h)
 			s.Engines = append(s.Engines, h)
 			prev = h

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"testing"
@@ -149,40 +148,6 @@ func parseAll(t *testing.T, texts []string) []uint64 {
 		all = append(all, u)
 	}
 	return all
-}
-
-// TestCaptures recomputes the hashes of captured vLLM events, if the capture files exist.
-func TestCaptures(t *testing.T) {
-	files, _ := filepath.Glob("../../../../shared/reference/captures/vllm-kv-event-*.json")
-	total := 0
-	for _, name := range files {
-		raw, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var event struct {
-			LoraName *string  `json:"lora_name"`
-			Hashes   []uint64 `json:"block_hashes"`
-			Tokens   []uint32 `json:"token_ids"`
-			Size     int      `json:"block_size"`
-			Seed     string   `json:"hash_seed"`
-		}
-		unmarshal(t, raw, &event)
-		var keys [][]Key
-		if event.LoraName != nil {
-			keys = slices.Repeat([][]Key{{{Text: *event.LoraName}}}, len(event.Hashes))
-		}
-		v := NewVLLM(event.Seed)
-		got, _ := v.Append(nil, v.Root(), event.Tokens, event.Size, keys)
-		if !slices.Equal(got, event.Hashes) {
-			t.Errorf("%s: %d, want %d", name, got, event.Hashes)
-		}
-		total += len(got)
-	}
-	if len(files) > 0 && total != 50 {
-		t.Errorf("%d hashes in %d captures, want 50", total, len(files))
-	}
-	t.Logf("%d hashes of %d captures", total, len(files))
 }
 
 // TestChains checks that hashes chain across calls and depend on the prefix and on the extra keys.

@@ -1,17 +1,13 @@
 package e2e
 
 import (
-	"errors"
 	"flag"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strconv"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
-	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -31,17 +27,10 @@ var fullLists = flag.Bool("oplist.full", false, "play the whole op lists of the 
 // but the same blocks are equal.
 func TestOpList(t *testing.T) {
 	overlap(t, mostlyIdle)
-	tr, err := trace.ReadFile(filepath.Join("..", "..", "..", "..", "..", "shared", "traces", oplist.Conversation))
-	if errors.Is(err, os.ErrNotExist) {
-		tr, err = trace.Generate(trace.DefaultGenerate(600))
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	lists := []oplist.Config{{Copies: 1, Workers: 16, Capacity: 2048}, {Copies: 4, Workers: 128, Capacity: 8192}}
-	if !*fullLists {
-		tr = tr.Head(600)
-		lists = []oplist.Config{{Copies: 2, Workers: 12, Capacity: 500}}
+	tr, lists := conversations(t, 600), []oplist.Config{{Copies: 2, Workers: 12, Capacity: 500}}
+	if *fullLists {
+		tr = conversations(t, wholeTrace)
+		lists = []oplist.Config{{Copies: 1, Workers: 16, Capacity: 2048}, {Copies: 4, Workers: 128, Capacity: 8192}}
 	}
 	for _, cfg := range lists {
 		l, err := oplist.Build(tr, cfg)

@@ -20,7 +20,7 @@ func requests(part int) int {
 	case 0:
 		return part
 	case -1:
-		return 1 << 30
+		return wholeTrace
 	}
 	return *parityRequests
 }
@@ -91,7 +91,7 @@ func TestParityRestarts(t *testing.T) {
 func parity(t *testing.T, n int, cfg mockengine.Config) {
 	overlap(t, cpuBound)
 	url := startNode(t, nil)
-	cfg.Trace = traceOf(t, "conversation_trace.jsonl", n)
+	cfg.Trace = conversations(t, n)
 	cfg.MaxBatchRate = 4000
 	f, tr, _ := startFleet(t, url, cfg)
 	settle(t, url, f, 20*time.Minute)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/model"
+	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
@@ -346,24 +347,19 @@ type queryResponse struct {
 	Missing        []string
 }
 
-// traceOf returns the first n requests of a public trace, or a generated trace of the same shape if the file
-// does not exist.
-func traceOf(t *testing.T, name string, n int) *trace.Trace {
+// conversations returns n requests. They are generated, unless KVCLUSTER_TEST_TRACES names the directory of the
+// public conversation trace.
+func conversations(t *testing.T, n int) *trace.Trace {
 	t.Helper()
-	path := filepath.Join("..", "..", "..", "..", "..", "shared", "traces", name)
-	tr, err := trace.ReadFile(path)
-	if os.IsNotExist(err) || err != nil {
-		if _, statErr := os.Stat(path); statErr == nil {
-			t.Fatal(err)
-		}
-		g, err := trace.Generate(trace.DefaultGenerate(n))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return g
+	tr, err := trace.Generate(trace.DefaultGenerate(n))
+	if dir := os.Getenv("KVCLUSTER_TEST_TRACES"); dir != "" {
+		tr, err = trace.ReadFile(filepath.Join(dir, oplist.Conversation))
 	}
-	if n < len(tr.Requests) {
-		tr.Requests = tr.Requests[:n]
+	if err != nil {
+		t.Fatal(err)
 	}
-	return tr
+	return tr.Head(n)
 }
+
+// wholeTrace is the number of requests in the public conversation trace.
+const wholeTrace = 12031

@@ -24,7 +24,7 @@ func TestFiveHundredPublishers(t *testing.T) {
 	start := time.Now()
 	cfg := mockengine.Config{
 		Workers: workers, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.SGLangMap, mockengine.VLLMArray, mockengine.TRTLLM},
-		BlockSize: 16, Capacity: 256, Trace: traceOf(t, "conversation_trace.jsonl", workers), MaxBatchRate: 100,
+		BlockSize: 16, Capacity: 256, Trace: conversations(t, workers), MaxBatchRate: 100,
 		Hash: mockengine.HashFast, Driver: driver.Config{Policy: driver.Random},
 	}
 	f, tr, _ := startFleet(t, url, cfg)

@@ -95,7 +95,7 @@ func TestSnapshotRestartOfAllNodes(t *testing.T) {
 	c := startCluster(t, 3)
 	x := feed(t, c, mockengine.Config{
 		Workers: workers, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.SGLangArray},
-		BlockSize: 16, Capacity: 4096, Trace: traceOf(t, "conversation_trace.jsonl", requests(300)), Speedup: 60, Buffer: buffer,
+		BlockSize: 16, Capacity: 4096, Trace: conversations(t, requests(300)), Speedup: 60, Buffer: buffer,
 	})
 	x.settle()
 	_, before := c.workerIncarnations(workers)
@@ -190,7 +190,7 @@ func TestSnapshotPowerCut(t *testing.T) {
 	c := startCluster(t, 3, flags...)
 	x := feed(t, c, mockengine.Config{
 		Workers: workers, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.SGLangArray},
-		BlockSize: 16, Capacity: 2048, Trace: traceOf(t, "conversation_trace.jsonl", requests(300)), Speedup: 6,
+		BlockSize: 16, Capacity: 2048, Trace: conversations(t, requests(300)), Speedup: 6,
 	})
 	await(t, 60*time.Second, func() string {
 		if _, held := c.workerIncarnations(workers); held < 6000 {

@@ -36,7 +36,7 @@ type clusterTraffic struct {
 func startTraffic(t *testing.T, c *processes, requests int, speedup float64) *clusterTraffic {
 	return feed(t, c, mockengine.Config{
 		Workers: 16, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.SGLangMap, mockengine.VLLMArray, mockengine.SGLangArray},
-		BlockSize: 16, Capacity: 4096, Trace: traceOf(t, "conversation_trace.jsonl", requests), Speedup: speedup,
+		BlockSize: 16, Capacity: 4096, Trace: conversations(t, requests), Speedup: speedup,
 	})
 }
 
