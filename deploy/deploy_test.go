@@ -19,6 +19,7 @@ func TestFiles(t *testing.T) {
 	for _, err := range problems(f, b) {
 		t.Error(err)
 	}
+	t.Run("panels", func(t *testing.T) { checkPanelsOfStandaloneNode(t, f, b.path) })
 	t.Run("damage is seen", func(t *testing.T) { checkDamageIsDetected(t, f, b) })
 	t.Run("tools", func(t *testing.T) { checkWithTools(t, f, b) })
 	t.Run("chart flags", func(t *testing.T) { checkChartFlags(t, b) })

@@ -938,6 +938,7 @@ components:
         ranks: {type: integer}
         ranks_out: {type: integer}
         routers: {type: integer}
+        ranks_loading: {type: integer, description: "The part of ranks_out that has not been ready yet"}
         all_out_at_routers: {type: integer, description: "Routers without a rank in service"}
         engines: {type: array, items: {$ref: "#/components/schemas/RoutedEngine"}, description: "At most 8"}
     RoutingSample:

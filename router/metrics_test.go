@@ -146,7 +146,7 @@ func TestWarnings(t *testing.T) {
 	}
 	check("fine", "", "", func() {})
 	check("not long enough", "", "", func() { s.LastEvent, s.Registered = -1, 59*time.Second })
-	check("never a message", "silent", "nothing arrived: are KV events enabled", func() { s.LastEvent = -1 })
+	check("never a message", "silent", "normal until a prompt fills a block; if one has, check", func() { s.LastEvent = -1 })
 	check("went silent", "silent", "nothing arrived for 1m1s", func() { s.LastEvent = 61 * time.Second })
 	check("paused", "", "", func() { s.LastEvent, s.State = -1, StreamPaused })
 	check("rank without traffic", "idle_rank", "none with an event of this rank", func() { s.Batches = 5 })

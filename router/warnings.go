@@ -52,7 +52,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		// The blocks were inherited or restored, so the endpoint is known to be right.
 		add("silent", "nothing arrived since this node reads the stream; its blocks are from before")
 	case serving && s.LastEvent < 0 && s.Registered > r.cfg.SilentAfter:
-		add("silent", "registered for %s and nothing arrived: are KV events enabled on the engine, and is %s its publisher? An engine is also silent until a prompt fills a block", round(s.Registered), rank.Endpoint)
+		add("silent", "no event in %s, which is normal until a prompt fills a block; if one has, check that the engine publishes KV events at %s", round(s.Registered), rank.Endpoint)
 	case serving && s.LastEvent > r.cfg.SilentAfter:
 		add("silent", "nothing arrived for %s", round(s.LastEvent))
 	}

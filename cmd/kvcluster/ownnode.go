@@ -169,7 +169,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	if server := cfg.Router.Access.TLS; server != nil {
 		core.Index, core.IndexTLS = "https://"+dialable(at), trustOnly(server)
 	}
-	a.log.Info("index node started", "dashboard", core.Index+"/ui", "joinable", cfg.Cluster != nil)
+	a.log.Info("index node started", "dashboard", core.Index+"/ui#routing", "joinable", cfg.Cluster != nil)
 	return ctx, stop, nil
 }
 

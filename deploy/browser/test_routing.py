@@ -159,6 +159,30 @@ class RoutingTest(BrowserTest):
         page.on("request", lambda r: self.check(not r.url.endswith("/routing"), "the overview polls /routing"))
         page.wait_for_event("response", lambda r: r.url.endswith("/members"))
 
+    def test_proxy_whose_engine_loads(self) -> None:
+        node, proxy, loading = (self.cluster.addresses.pop() for _ in range(3))
+        self.cluster.run("proxy", "proxy", f"http://{loading}", "--listen", proxy, "--node-listen", node)
+
+        def reports() -> bool:
+            with suppress(OSError):  # the node may not listen yet
+                return call(f"http://{node}/routing")["ranks_out"] == 1
+            return False
+
+        wait_for("the proxy's first report", reports)
+        page = self.open(f"http://{node}")
+        expect(page.locator("#routing")).to_be_visible()
+        expect(page.locator("#answer-health")).to_contain_text("1 of 1 loading")
+        expect(page.locator("#problems")).to_contain_text("waiting for the first engine to load")
+        expect(page.locator(".critical:visible")).to_have_count(0)
+        self.check_layout(page, "routing-loading")
+
+    def test_model_name_stays_on_one_line(self) -> None:
+        routing, workers = responses(fleet([50], model_name="HuggingFaceTB/SmolLM2-135M-Instruct"))
+        self.stubs = {"/routing": lambda route: route.fulfill(json=routing), "/workers": lambda route: route.fulfill(json=workers)}
+        page = self.open(self.url, "#routing")
+        self.assertTrue(page.locator("#engines .model").evaluate("e => e.clientHeight > 0 && e.clientHeight < 30 && e.scrollWidth <= e.clientWidth"))
+        self.check_layout(page, "routing-model")
+
     def test_answers(self):
         page = self.open(self.url)
         script = """async ([routing, workers]) => {

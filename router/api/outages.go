@@ -51,6 +51,10 @@ func (d *diagnosis) outage(o Outage) {
 		if o.AllOutAt < o.Routers {
 			group += fmt.Sprintf(" at %d of %d routers", o.AllOutAt, o.Routers)
 		}
+		if o.Loading == o.RanksOut {
+			d.add("all_engines_out", Warning, "waiting for the first engine to load%s: %s", group, firstOf(engines, o.RanksOut))
+			return
+		}
 		d.add("all_engines_out", Critical, "no engine is in service%s: %s", group, firstOf(engines, o.RanksOut))
 	case len(o.Engines) == 0 || o.Engines[0].Out != OutStream: // a dead stream is a problem already
 		d.add("engine_out", Warning, "%d of %s out of service%s: %s", o.RanksOut, count(o.Ranks, "rank"), group, firstOf(engines, o.RanksOut))

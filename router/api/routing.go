@@ -31,6 +31,7 @@ type Outage struct {
 	RanksOut int    `json:"ranks_out"`
 	Routers  int    `json:"routers"`                      // that report for this group
 	AllOutAt int    `json:"all_out_at_routers,omitempty"` // those that have no rank in service
+	Loading  int    `json:"ranks_loading,omitempty"`      // the part of RanksOut that has not been ready yet
 	// Engines holds the first few of those ranks. Those that are out for their stream come last.
 	Engines []RoutedEngine `json:"engines"`
 }

@@ -155,6 +155,10 @@ func TestOutages(t *testing.T) {
 		r.accept(r.report("p", out("a", "draining"), out("b", "draining"), out("c", "draining")), r.report("q"))
 		r.wantProblems("")
 
+		r.accept(r.report("p", out("a", "draining"), out("b", "loading"), out("c", "loading")), r.report("q", out("a", "draining"), out("b", "loading"), out("c", "loading")))
+		r.wantProblems("warning all_engines_out: waiting for the first engine to load: b rank 0 (loading), c rank 0 (loading)")
+		r.accept(r.report("p"), r.report("q"))
+
 		many := r.report("big")
 		many.Group, many.Ranks, many.RanksOut = "g", 2000, 500
 		for i := range 500 {

@@ -99,6 +99,11 @@ func (t *Table) outage(routers []*router) api.Outage {
 	verdicts := verdictsOf(routers)
 	maps.DeleteFunc(verdicts, func(_ *rank, v verdict) bool { return v.out == api.OutDraining })
 	o.RanksOut = len(verdicts)
+	for _, v := range verdicts {
+		if v.out == api.OutLoading {
+			o.Loading++
+		}
+	}
 	for _, r := range routers {
 		o.RanksOut = max(o.RanksOut, r.ranksOut) // its rows may not have fit
 		o.Ranks = max(o.Ranks, r.ranks, o.RanksOut)

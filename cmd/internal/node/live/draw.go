@@ -172,7 +172,11 @@ const tableFrame = 3
 func workerTable(w io.Writer, prev, now *Snapshot, top int) error {
 	fmt.Fprintln(w)
 	if len(now.Workers) == 0 {
-		_, err := fmt.Fprintln(w, "  no workers are registered (kvcluster register --help)")
+		hint := "kvcluster register --help"
+		if now.Routing != nil && slices.ContainsFunc(now.Routing.Outages, func(o api.Outage) bool { return o.Loading > 0 }) {
+			hint = "the router registers its engines once they have loaded"
+		}
+		_, err := fmt.Fprintf(w, "  no workers are registered (%s)\n", hint)
 		return err
 	}
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)

@@ -16,6 +16,7 @@ const plots = {
 };
 let previous; // the overview's last poll; undefined after a gap
 let registered = { time: -Infinity, ranks: [] };
+let pageChosen = location.href.includes("#");
 let wake = () => {}; // ends the wait for the next poll
 
 const onRoutingPage = () => location.hash === "#routing";
@@ -37,6 +38,9 @@ function latencyQuantiles(now, before) {
 async function refresh() {
   const status = await request("status");
   if ("waiting_seconds" in status) return interrupt(`node ${status.node} is starting: ${status.waiting_for ?? status.reason}`);
+  // A standalone node with routers is usually the one inside a proxy, whose user came for the routing.
+  if (!pageChosen && !status.cluster && status.routing?.routers?.length) location.replace("#routing");
+  pageChosen = true;
   await (onRoutingPage() ? refreshRouting() : refreshOverview(status));
   showStatus(status);
   $("main").classList.remove("outdated");

@@ -3,7 +3,7 @@ import { $, bar, cell, compact, duration, el, milliseconds, percent, plural, upd
 import { Plot, Profile } from "./plot.js";
 import { Table } from "./table.js";
 import { cacheAnswer, engineRows, healthAnswer, hitRate, loadAnswer, pools, predictedRate, reportedRate } from "./verdicts.js";
-import { groupLabel, rankLabel } from "./workers.js";
+import { groupLabel, modelCell, rankLabel } from "./workers.js";
 
 const toneMarks = { good: "✓", warning: "!", critical: "✕", muted: "–" };
 const firstTokens = (t) => [t.first_token_p50_ms, t.first_token_p90_ms];
@@ -33,7 +33,7 @@ const engines = new Table($("#engines-section"), {
   sortKey: (r, column) => (sortKeys[column] ? sortKeys[column](r) : r[column]) ?? -1,
   render: (r) => el("tr", {},
     cell("", r.id, rankLabel(r)),
-    cell("wide", groupLabel(r)),
+    modelCell(r),
     cell(`state ${r.tone}`, r.state),
     cell("", bar(r.requests, mostRequests, whole(r.requests))),
     ...trafficCells(r),

@@ -66,6 +66,7 @@ const typicalFirstToken = (rows) => lowerMedian(rows.map(firstToken).filter(Bool
 // condition returns a rank's state and its cause. A severity above 0 means that the rank is sick.
 function condition(r, typicalMs, routers) {
   if (r.out === "draining") return { state: "draining", tone: "absent", severity: 0, why: outText(r) };
+  if (r.out === "loading") return { state: "loading", tone: "warning", severity: 0.5, why: outText(r) };
   if (r.out) {
     const reporting = routers.filter((router) => !router.vanished && router.routing_group === r.group).length;
     const where = r.out_at_routers < reporting ? ` (at ${r.out_at_routers} of ${reporting} routers)` : "";
@@ -154,7 +155,7 @@ export function healthAnswer(rows) {
     return answer(draining < rows.length ? "good" : "warning", draining < rows.length ? "None" : "All are draining",
       `${whole(rows.length - draining)} of ${plural(rows.length, "rank")} in service${draining ? `, ${whole(draining)} draining` : ""}.`);
   }
-  const counts = ["out", "failing", "slow"].filter(count).map((state) => `${whole(count(state))} ${state}`);
+  const counts = ["out", "failing", "slow", "loading"].filter(count).map((state) => `${whole(count(state))} ${state}`);
   const headline = counts.length === 1 ? `${whole(sick.length)} of ${whole(rows.length)} ${sick[0].state}` : counts.join(", ");
   return {
     ...answer(sick[0].tone, headline, sick.length > namedEngines && `${whole(sick.length - namedEngines)} more are in the table below.`),

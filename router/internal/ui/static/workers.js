@@ -6,7 +6,7 @@ import { outText, rankKey } from "./verdicts.js";
 const statusColors = { active: "good", failed: "critical", unknown: "absent" };
 const table = new Table($("#workers-section"), {
   column: "notes",
-  emptyText: "none; add one with kvcluster register",
+  emptyText: "none yet; a router adds its engines once they have loaded, and kvcluster register adds others",
   searchText: (r) => [r.id, r.model, r.group, r.endpoint, r.status, r.node, r.out, r.notes, r.info].join(" "),
   // Warnings sort by presence: their texts contain ages, which would reorder rows on every poll.
   sortKey: (r, column) => (column === "notes" ? 2 * Boolean(r.out) + Boolean(r.notes) : r[column]),
@@ -49,7 +49,7 @@ export function initWorkers(onSelect) {
 function row(r) {
   return el("tr", {},
     cell("", el("button", { className: "link", value: r.key, title: r.endpoint }, r.id), rankLabel(r)),
-    cell("wide", groupLabel(r)),
+    modelCell(r),
     cell(`state ${statusColors[r.status] ?? "warning"}`, r.status),
     cell("wide", r.node),
     cell("number", r.unknown ? "–" : whole(r.blocks)),
@@ -60,3 +60,6 @@ function row(r) {
 
 export const rankLabel = (r) => (r.multiRank || Number(r.rank) ? el("span", { className: "muted" }, ` rank ${r.rank}`) : "");
 export const groupLabel = ({ model, group }) => (group === "default" ? model : `${model} (${group})`);
+
+// modelCell keeps a name on one line. A name that is too long is clipped, and complete in the tooltip.
+export const modelCell = (r) => cell("wide", el("span", { className: "model", title: groupLabel(r) }, groupLabel(r)));
