@@ -213,7 +213,8 @@ func checkReadme(f files, b *binary) (errs []error) {
 	return errs
 }
 
-var background = regexp.MustCompile(`( 2>\S+)? &( \w+=\$!)?$`)
+// shellSuffix matches what sends a command to the background or into a pipe.
+var shellSuffix = regexp.MustCompile(`( 2>\S+)? &( \w+=\$!)?$| \| .*$`)
 
 // checkCommands checks the commands of a text, both in code blocks and inline.
 func checkCommands(text string, b *binary) (errs []error) {
@@ -225,7 +226,7 @@ func checkCommands(text string, b *binary) (errs []error) {
 	text = strings.Join(parts, "\n")
 	for _, m := range regexp.MustCompile("(?m)(?:^|&& )(?:bin/)?kvcluster (.*)$|`kvcluster ([^`]*)`").FindAllStringSubmatch(text, -1) {
 		lines++
-		words := shellWords(background.ReplaceAllString(m[1]+m[2], ""))
+		words := shellWords(shellSuffix.ReplaceAllString(m[1]+m[2], ""))
 		if _, ok := b.commands[m[2]]; ok {
 			continue // names a command without invoking it
 		}

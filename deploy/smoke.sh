@@ -85,6 +85,9 @@ kill -9 "$(sed -n 's/^node n2 at .*, process \([0-9]*\)$/\1/p' "$work/demo.out")
 survived() { [ "$(grep -c ' nodes=2/3 .* events/s=[1-9]' "$work/demo.out")" -ge 4 ]; }
 until_true 20 survived || fail "no progress with two of three nodes"
 
+until_true 20 grep -q 'to kill n3: kill -9' "$work/demo.out" || fail "the instructions are not repeated"
+grep -q '^14 mock workers' "$work/demo.out" && grep -q ' streams=14/14 ' "$work/demo.out" || fail "the announced workers are not those of the status lines"
+
 say "an interrupt ends the demo, its node and its mock workers"
 family=$(children "$demo")
 [ "$(wc -w <<<"$family")" -ge 3 ] || fail "the demo has no children: '$family'"
@@ -96,7 +99,7 @@ wait "$demo" || rc=$?
 for pid in $family; do
 	ended "$pid" || fail "process $pid was left behind: $(tr '\0' ' ' <"/proc/$pid/cmdline")"
 done
-compgen -G "$work/kvcluster-demo-*" >/dev/null && fail "the demo left a folder behind"
+compgen -G "$work/kvcluster-demo-*" >/dev/null && fail "the demo left a directory behind"
 grep -q '^sample query' "$work/demo.out" || fail "no sample query"
 grep -qE '^[0-9]+ +[1-9][0-9]* ' "$work/demo.out" || fail "the sample query has no answer"
 
@@ -108,7 +111,7 @@ until_true 10 test -s "$work/address" || fail "the node did not start"
 address=$(cat "$work/address")
 server=http://$address
 export KVCLUSTER_SERVER=$server
-# Whoever runs this may ignore the signal (nohup), and so would the mock workers.
+# The caller may ignore the signal (nohup), and so would the mock workers.
 env --default-signal=HUP "$bin" mock --workers 4 --register "$server" --model smoke --requests 60 --speedup 0 --keep --quiet --stay >"$work/mock.log" 2>&1 &
 mock=$!
 started+=("$mock")

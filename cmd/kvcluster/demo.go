@@ -24,7 +24,7 @@ import (
 
 type demoCmd struct {
 	Nodes    int           `help:"Number of nodes." default:"3"`
-	Workers  int           `help:"Number of mock workers." default:"8" short:"n"`
+	Workers  int           `help:"Number of mock workers that play the trace. Six more serve chats." default:"8" short:"n"`
 	Listen   string        `help:"HTTP address of the first node, the others take the ports after it; port 0 lets the system choose." default:"127.0.0.1:8090"`
 	Trace    string        `help:"Trace to play (Mooncake JSON lines); without it one is generated." type:"existingfile"`
 	Speedup  float64       `help:"Seconds of the trace played in one second." default:"20"`
@@ -124,7 +124,11 @@ func (c *demoCmd) startNodes(ctx context.Context, a *app, l rig.Launcher) (nodes
 		if first > 0 {
 			listen = net.JoinHostPort(host, strconv.Itoa(first+i))
 		}
-		n, err := l.Start(ctx, name, "--listen", listen, "--cluster", "demo", "--stripe-from", "5000")
+		flags := []string{"--listen", listen, "--cluster", "demo", "--stripe-from", "5000"}
+		if i == 0 && first > 0 && isFree(demoSeed) {
+			flags = append(flags, "--gossip", demoSeed)
+		}
+		n, err := l.Start(ctx, name, flags...)
 		if err != nil {
 			if first > 0 && strings.Contains(err.Error(), router.ErrAddressInUse.Error()) {
 				err = fmt.Errorf("%w: %s demo --listen %s:0 takes free ones", err, os.Args[0], host)
@@ -134,7 +138,16 @@ func (c *demoCmd) startNodes(ctx context.Context, a *app, l rig.Launcher) (nodes
 		nodes = append(nodes, n)
 		fmt.Fprintf(a.stdout, "node %s at %s, process %d\n", name, n.URL, n.PID())
 	}
+	fmt.Fprintf(a.stdout, "add a node: %s join %s --cluster demo --name n%d --listen 127.0.0.1:0 --data \"$(mktemp -d)\"\n", os.Args[0], l.Seed, c.Nodes+1)
 	return nodes, nil
+}
+
+// demoSeed is where `kvcluster join 127.0.0.1` expects a member.
+const demoSeed = "127.0.0.1:7946"
+
+func isFree(address string) bool {
+	l, err := net.Listen("tcp", address)
+	return err == nil && l.Close() == nil
 }
 
 // watch draws until ctx is done. The demo invites killing nodes, so it fails only if all nodes or the mock
@@ -160,14 +173,22 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, c
 		<-mock.Ended()
 		cancel()
 	}()
-	fmt.Fprintf(a.stdout, "%d mock workers; dashboard at %s/ui; Ctrl-C stops everything\n", c.Workers, urls[0])
+	fmt.Fprintf(a.stdout, "%d mock workers: %d play a trace, and %d serve chats through the proxy\n", c.Workers+chatEngines, c.Workers, chatEngines)
+	fmt.Fprintf(a.stdout, "dashboard at %s/ui; Ctrl-C stops everything\n", urls[0])
 	go s.run(ctx, cl, c.Period)
-	onScreen := false
-	err = live.Watch(ctx, cl, c.Period, 0, live.Screen(a.stdout, cl, func(lines int) string {
+	onScreen, drawn := false, 0
+	draw := live.Screen(a.stdout, cl, func(lines int) string {
 		onScreen = true
 		head := processLines(nodes, lines < fullFooterLines) + chat.text()
 		return head + s.text(lines-strings.Count(head, "\n"))
-	}))
+	})
+	err = live.Watch(ctx, cl, c.Period, 0, func(prev, now *live.Snapshot) error {
+		drawn++
+		if !onScreen && drawn%linesPerReminder == 0 {
+			fmt.Fprint(a.stdout, processLines(nodes, true), chat.text())
+		}
+		return draw(prev, now)
+	})
 	if !onScreen && (err == nil || ctx.Err() != nil) { // on a terminal it would scroll the health lines away
 		fmt.Fprintln(a.stdout)
 		fmt.Fprint(a.stdout, s.text(math.MaxInt))
@@ -184,6 +205,9 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, c
 	}
 	return err
 }
+
+// linesPerReminder keeps the instructions in sight where status lines scroll, as in a pipe.
+const linesPerReminder = 10
 
 // fullFooterLines is the footer height from which each node gets its own line.
 const fullFooterLines = 16

@@ -26,6 +26,11 @@ type demoChat struct {
 	stop    func()
 }
 
+const (
+	busyEngines, idleEngines = 4, 2
+	chatEngines              = busyEngines + idleEngines
+)
+
 // proxyAddress is the port after the nodes', or a free one.
 func (c *demoCmd) proxyAddress() string {
 	host, port, _ := net.SplitHostPort(c.Listen) // startNodes has validated it
@@ -37,11 +42,11 @@ func (c *demoCmd) proxyAddress() string {
 
 func startDemoChat(ctx context.Context, nodes []string, listen string) (_ *demoChat, err error) {
 	quiet := slog.New(slog.DiscardHandler)
-	busy, err := mockfleet.Start(4, mockengine.Config{Model: trafficModel, Capacity: 2048, PrefillRate: 4000, Buffer: 500}, nil, quiet)
+	busy, err := mockfleet.Start(busyEngines, mockengine.Config{Model: trafficModel, Capacity: 2048, PrefillRate: 4000, Buffer: 500}, nil, quiet)
 	if err != nil {
 		return nil, err
 	}
-	idle, err := mockfleet.Start(2, mockengine.Config{Model: "chat", BlockSize: 4, Buffer: 500}, nil, quiet)
+	idle, err := mockfleet.Start(idleEngines, mockengine.Config{Model: "chat", BlockSize: 4, Buffer: 500}, nil, quiet)
 	if err != nil {
 		return nil, errors.Join(err, busy.Close())
 	}
@@ -98,8 +103,8 @@ func keepPublishing(ctx context.Context, engine string) {
 
 // text is a command to paste, in lines that fit a terminal.
 func (d *demoChat) text() string {
-	return fmt.Sprintf(`chat through the proxy (repeat it to see cached_tokens):
+	return fmt.Sprintf(`chat with the %d workers behind the proxy (repeat it to see cached_tokens):
   curl -i %s/v1/chat/completions --json '{"model":"chat",
     "messages":[{"role":"user","content":"Which worker has this cached?"}]}'
-`, d.address)
+`, chatEngines, d.address)
 }

@@ -19,43 +19,85 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 )
 
-// readmePrelude stands in for make and vLLM. A file named after its port starts a mock engine.
-const readmePrelude = `
+// pastePrelude stands in for the reader's first terminal and for vLLM. make run continues in the background once
+// the demo's workers hold blocks. A file named after its port starts a mock engine.
+const pastePrelude = `
 set -e
-make() { command make --dry-run -C "$ROOT" "$@" >/dev/null; }
+PATH=$PWD/bin:$PATH
+make() {
+	# A busy machine must not make scores miss the query deadline.
+	KVCLUSTER_QUERY_DEADLINE=5s command make --old-file=build "$@" >make.log 2>&1 &
+	until grep -qs ' streams=14/14 ' make.log && [ $(kvcluster status | grep -cE '^ +[1-8] +0 +active +[1-9]') = 8 ]; do kill -0 $!; sleep 1; done
+}
 vllm() { [[ "$*" =~ --port\ ([0-9]+).*enable_kv_cache_events.*tcp://\*:0 ]] && touch "engine-${BASH_REMATCH[1]}" && exec sleep 600; }
 `
 
-// The blocks run as pasted, without a pause. They use fixed ports, so make test-readme runs this in a network namespace.
+// The blocks use fixed ports, so make test-readme runs each of these tests in its own network namespace.
 func TestReadmeCommands(t *testing.T) {
+	expectOutputs(t, paste(t, t.TempDir(), "README.md"),
+		`^$`,
+		eightScores,
+		`node n4 .* [1-9]\S* blocks`,
+		`(?s)n4 is dead.*`+eightScores,
+		cachedResponse("0")+cachedResponse("4"),
+		`^\{"scores":\{("\d":\{"0":16\},?){8}\}`,
+	)
+}
+
+const eightScores = `WORKER +LONGEST[^\n]*(\n\d +16 +16 [^\n]*){8}\n`
+
+func TestGettingStartedCommands(t *testing.T) {
+	dir := t.TempDir()
+	serveMockVLLM(t, dir, "8000")
+	serveMockVLLM(t, dir, "8001")
+	// The prompt has 202 tokens, of which 192 fill blocks.
+	expectOutputs(t, paste(t, dir, "docs/getting-started.md"), `^$`, cachedResponse("0")+cachedResponse("192"), cachedResponse("192")+`\nn3 `)
+}
+
+func cachedResponse(tokens string) string {
+	return `(?s)HTTP/1.1 200 OK.*X-Kvcluster-Predicted-Tokens: ` + tokens + `\r.*"cached_tokens":` + tokens + `\b.*`
+}
+
+func expectOutputs(t *testing.T, outputs []string, patterns ...string) {
+	if len(outputs) != len(patterns) {
+		t.Fatalf("%d blocks, but %d expected outputs", len(outputs), len(patterns))
+	}
+	for i, out := range outputs {
+		t.Logf("block %d:\n%s", i+1, out)
+		if !regexp.MustCompile(patterns[i]).MatchString(out) {
+			t.Errorf("the output of block %d does not match %s", i+1, patterns[i])
+		}
+	}
+}
+
+// paste runs all code blocks of a page in one shell, without a pause, and returns the output of each.
+func paste(t *testing.T, dir, page string) []string {
 	cleanEnvironment(t)
 	root, err := filepath.Abs("../..")
 	if err != nil {
 		t.Fatal(err)
 	}
-	readme, err := os.ReadFile(filepath.Join(root, "README.md"))
+	text, err := os.ReadFile(filepath.Join(root, page))
 	if err != nil {
 		t.Fatal(err)
 	}
-	script := readmePrelude
-	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(readme), -1) {
-		script += block[1]
+	script := pastePrelude
+	for _, block := range regexp.MustCompile("(?s)```\\w*\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
+		script += "printf '\\f'\n" + block[1]
 	}
-	dir := t.TempDir()
-	for _, name := range []string{"bin", "deploy"} {
+	script += "trap '' TERM; kill 0; wait\n" // stops the demo, which is in the shell's own process group
+	for _, name := range []string{"bin", "cmd", "deploy", "go.mod", "Makefile"} {
 		if err := os.Symlink(filepath.Join(root, name), filepath.Join(dir, name)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	serveMockVLLM(t, dir, "8000")
-	serveMockVLLM(t, dir, "8001")
-
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	shell := exec.CommandContext(ctx, "bash", "-c", script)
-	shell.Dir, shell.Env, shell.WaitDelay = dir, append(os.Environ(), "ROOT="+root), time.Second
+	shell.Dir, shell.Env, shell.WaitDelay = dir, append(os.Environ(), "TMPDIR="+dir), time.Second
 	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	out, err := shell.CombinedOutput()
+	shell.Stderr = t.Output()
+	out, err := shell.Output()
 	if shell.Process != nil {
 		_ = syscall.Kill(-shell.Process.Pid, syscall.SIGKILL) // the jobs of a failed script
 	}
@@ -67,23 +109,10 @@ func TestReadmeCommands(t *testing.T) {
 		}
 		t.Fatalf("%v\n%s", err, out)
 	}
-	responses := strings.Split(string(out), "HTTP/1.1 ")[1:]
-	if len(responses) != 3 {
-		t.Fatalf("expected three responses:\n%s", out)
-	}
-	// The prompt has 202 tokens, of which 192 fill blocks.
-	for i, cached := range []string{"0", "192", "192"} {
-		if !regexp.MustCompile(`(?s)^200 OK.*X-Kvcluster-Predicted-Tokens: ` + cached + `\r.*"cached_tokens":` + cached).MatchString(responses[i]) {
-			t.Errorf("response %d should have %s predicted and cached tokens:\n%s", i+1, cached, out)
-		}
-	}
-	if !regexp.MustCompile(`n3.*\b(dead|down)\b`).MatchString(responses[2]) {
-		t.Errorf("status does not report the killed node:\n%s", responses[2])
-	}
-	t.Logf("%s", out)
+	return strings.Split(string(out), "\f")[1:]
 }
 
-// serveMockVLLM opens the port a while after the README has started its engine, as a loading vLLM does.
+// serveMockVLLM opens the port a while after the page has started its engine, as a loading vLLM does.
 func serveMockVLLM(t *testing.T, dir, port string) {
 	engine := startMockEngine(t, mockengine.Config{Model: "HuggingFaceTB/SmolLM2-135M-Instruct", BlockSize: 16, Buffer: 100})
 	server := &http.Server{Addr: "127.0.0.1:" + port, Handler: engine}
