@@ -13,27 +13,36 @@ SEQUENTIAL := cluster/(copywire|ingest/translate|ingest/internal/sequence|intern
 RACE_PKGS  = $(shell $(GO) list ./chaos/sim ./cluster/... ./indexer/... ./transport/... ./router/... | grep -vE '/($(SEQUENTIAL))$$')
 # Slow tests of indexer/tree that never read and write at the same time.
 SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|ChildrenSpread)$$|^TestContract/^(random|size|tiers|dump)$$
-# Mutant searches are selected by name, so that test-unit, test-models and test-mutants together run every test.
+# Each pattern and package list below is run by one stage and skipped by the others, so that every test runs once.
+MODEL_PKGS := ./chaos/differential ./chaos/protocol
+OTHER_STAGES := /(chaos/(differential|protocol)|suite/e2e|cmd/internal/bench(/.*)?)$$
+SEARCHES  := Test(Random|Explore|Schedules|Stuck|[A-Za-z]*Exhaustive|(Failover|Hub|Machines)Random)
 MUTANTS   := Mutant
 PROMISE_MUTANTS := ^TestPromise/^mutant
 # End-to-end tests whose nodes run inside the test process.
 BAD_INPUT := BadRequests|UnknownFields|AbsurdSizes|UnreachableEndpoint|BoundPortInUse|BlockSizeMismatch|PublisherOf|NoiseOn
+QUICK_E2E := ^Test(Promise[1-8]|Contract|ParityMixedFormats|EveryAlert|Metrics|$(BAD_INPUT))
+# The directories with a test file that matches a pattern.
+tests_with = grep -rlE --include='*_test.go' --exclude-dir=bin '$(1)' . | xargs dirname | sort -u
 E2E       := ./cmd/internal/suite/e2e -timeout 30m -skip '$(PROMISE_MUTANTS)'
 # Builds and tests share compiled packages only if they agree on -trimpath. verify runs vet once,
-# instead of go test for each build mode.
-export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath -vet=off
+# instead of go test for each build mode. The binaries that tests build link faster without debug data.
+export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath -vet=off -ldflags=-w
 IN_NAMESPACE = unshare --map-root-user --net sh -c 'PATH=$$PATH:/usr/sbin:/sbin ip link set lo up && exec "$$@"' -
 SOAK      ?= 5m
 SCHEDULES ?= 20000
 SEED      ?= 1
 FUZZTIME  ?= 3s
-TRACES    ?= ../shared/traces
+TRACES    ?= traces
+WITH_TRACES = $(if $(wildcard $(TRACES)/conversation_trace.jsonl),KVCLUSTER_TEST_TRACES=$(abspath $(TRACES)))
+# Property tests draw the same cases in every run; test-explore draws new ones.
+export RAPID_SEED ?= 1
 
 .DEFAULT_GOAL := help
 .PHONY: help setup build install run test test-long test-unit test-models test-invariants test-mutants test-cluster test-race test-race-cmd test-ui screenshot fuzz smoke conformance test-sim parity soak survive oplist protocol sim bench verify fix clean
 
 help: ## list the targets
-	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 setup: ## install system packages that are missing (libzmq3-dev, pkg-config, a C compiler)
 	@deploy/setup.sh
@@ -66,11 +75,17 @@ test-kubernetes: build ## the Helm chart and discovery against a real API server
 run: build ## three nodes, mock workers and a proxy with chat traffic; dashboard at http://127.0.0.1:8090/ui (Ctrl-C stops them)
 	@$(BIN) demo
 
-test: setup ## lint, unit, end-to-end and smoke tests, with stage times
-	@deploy/stages.sh --background verify test-unit smoke
+test: setup ## lint, unit, quick end-to-end and smoke tests, with stage times
+	@deploy/stages.sh build --background verify --beside 'test-e2e-quick smoke' test-unit
 
-test-long: setup ## the rest of CI: models, index invariants, cluster runs, chaos, race detector, browser, mutants, simulation, fuzzing
-	@deploy/stages.sh --background 'test-sim test-invariants' test-overlapped chaos-short test-envoy test-readme test-ui test-race-cmd test-race test-mutants fuzz
+# The stages before --wait mostly wait, so those that only compute fill the idle CPU time. The others keep the cores busy.
+test-long: setup ## the rest of CI: whole clusters, searches, models, benchmarks, chaos, browser, race detector, mutants, fuzzing
+	@deploy/stages.sh --background 'test-searches test-invariants test-sim test-models' chaos-short \
+		--beside 'test-benchmarks test-envoy test-readme test-ui' test-e2e test-cluster \
+		--wait test-race-cmd test-race test-mutants fuzz-short
+
+# These stages allocate much and measure no memory, so they collect garbage less often.
+verify test-searches test-invariants: export GOGC ?= 400
 
 # The cluster tests mostly wait, and the models only compute.
 .PHONY: test-overlapped
@@ -78,18 +93,43 @@ test-overlapped: setup
 	@nice $(MAKE) --no-print-directory test-models & models=$$!; \
 		$(MAKE) --no-print-directory test-cluster; cluster=$$?; wait $$models && exit $$cluster
 
-# The end-to-end package takes longest, so it starts first.
-test-unit: setup ## unit, property, compatibility and end-to-end tests
-	$(GO) test -timeout 30m -skip '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/suite/e2e $$($(GO) list ./... | grep -vE '/chaos/(differential|protocol)$$')
+.PHONY: test-e2e-quick test-e2e test-searches test-benchmarks test-explore test-traces test-captures fuzz-short
+# One more package than cores, because several mostly wait for sockets.
+test-unit: setup ## unit, property and compatibility tests
+	$(GO) test -p $$(($$(nproc) + 1)) -timeout 30m -skip '$(MUTANTS)|^$(SEARCHES)' $$($(GO) list ./... | grep -vE '$(OTHER_STAGES)')
+
+test-e2e-quick: setup ## whole nodes: the promises, the HTTP contract and bad input
+	$(GO) test $(E2E) -run '$(QUICK_E2E)'
+
+test-e2e: setup ## the other end-to-end tests: failures, upgrades, alerts and parity in every format
+	$(GO) test ./cmd/internal/suite/e2e -timeout 30m -skip '$(QUICK_E2E)|$(MUTANTS)|$(PROMISE_MUTANTS)'
+
+test-searches: setup ## the packages' random and exhaustive searches for faults
+	$(GO) test -timeout 30m -run '^$(SEARCHES)' -skip $(MUTANTS) $$($(call tests_with,^func $(SEARCHES)) | grep -vE '$(OTHER_STAGES)')
+
+test-benchmarks: setup ## the benchmarks' own tests, and each benchmark in its short form
+	$(GO) test -p 1 -timeout 30m -skip $(MUTANTS) ./cmd/internal/bench/...
+
+CHECKS ?= 1000
+test-explore: SEED := $(shell date +%s)
+test-explore: setup ## the property tests with CHECKS new cases each; SEED repeats a run
+	RAPID_SEED=$(SEED) KVCLUSTER_SEED=$(SEED) RAPID_CHECKS=$(CHECKS) $(GO) test -count=1 -timeout 2h -skip $(MUTANTS) \
+		$$($(call tests_with,pgregory.net/rapid|"KVCLUSTER_SEED"))
+
+test-traces: setup ## the published statistics and answers of the public traces in TRACES
+	KVCLUSTER_TEST_TRACES=$(abspath $(TRACES)) $(GO) test -tags ondemand -timeout 1h -run PublicTrace ./chaos/trace ./chaos/oplist ./chaos/differential
+
+test-captures: setup ## recompute the hashes of two captured vLLM events, vllm-kv-event-*.json in CAPTURES
+	KVCLUSTER_TEST_CAPTURES=$(abspath $(CAPTURES)) $(GO) test -tags ondemand -run Captures ./transport/engine/enginehash
 
 test-models: setup ## random streams against the reference model, and the exhaustive protocol models
-	$(GO) test -timeout 30m -skip $(MUTANTS) ./chaos/differential ./chaos/protocol
+	$(GO) test -timeout 30m -skip $(MUTANTS) $(MODEL_PKGS)
 
 test-invariants: setup ## the index with its internal checks compiled in
-	$(GO) test -short -tags invariants -skip $(MUTANTS) ./indexer/... ./chaos/differential
+	$(GO) test -short -timeout 30m -tags invariants -skip $(MUTANTS) ./indexer/... ./chaos/differential
 
 test-mutants: setup ## check that the tests detect deliberately broken code
-	$(GO) test -timeout 30m -run '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/suite/e2e $$(grep -rl --include='*_test.go' '^func Test.*$(MUTANTS)' . | xargs dirname | sort -u)
+	$(GO) test -timeout 30m -run '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/suite/e2e $$($(call tests_with,^func Test.*$(MUTANTS)))
 
 test-cluster: setup ## the promise, parity and bad-input tests on three nodes
 	KVCLUSTER_TEST_NODES=3 $(GO) test $(E2E) -run '^Test(Promise|Parity|$(BAD_INPUT))'
@@ -117,6 +157,9 @@ screenshot: test-ui ## test-ui with screenshots in bin/screenshots; updates docs
 
 fuzz: setup ## every fuzz target for FUZZTIME each
 	@deploy/fuzz.sh $(FUZZTIME)
+
+fuzz-short: setup ## the fuzzing of CI, guided by the coverage of this module only
+	@deploy/fuzz.sh $(FUZZTIME) --own-coverage
 
 smoke: build ## the built binary as a user starts it: demo, queries, clean end
 	@deploy/smoke.sh $(BIN)
@@ -156,10 +199,11 @@ test-ai-gateway: build ## the picker behind Envoy AI Gateway, in a network names
 		-aigw=$(AIGW)/aigw -envoy=$(AIGW)/bin/envoy -kvcluster=$(abspath $(BIN))
 
 .PHONY: test-readme
-test-readme: build ## the README's commands as typed, with a mock vLLM, in a network namespace
+test-readme: build ## the commands of the README and Getting started as typed, with a mock vLLM, in a network namespace
 	@deploy/setup.sh readme
 	$(GO) test -tags ondemand -c -o bin/readme.test ./cmd/kvcluster
 	cd cmd/kvcluster && $(IN_NAMESPACE) ../../bin/readme.test -test.run '^TestReadmeCommands$$'
+	cd cmd/kvcluster && $(IN_NAMESPACE) ../../bin/readme.test -test.run '^TestGettingStartedCommands$$'
 
 ROUTERS_ARGS ?= --workloads $(if $(wildcard $(TRACES)/conversation_trace.jsonl),conversation,generated) --setups four \
 	--routers round-robin,proxy,envoy,smg-sticky,vllm-router-kv --requests 600 --repeat 3 --parallel 2
@@ -200,7 +244,7 @@ engines-record: ## record the streams that make test replays from vLLM and SGLan
 	@for engine in $(ENGINES); do chaos/engines/run.sh $(abspath $(ENGINES_ENV)) $$engine $(SCENARIOS) --record chaos/engines/recorded/testdata || exit; done
 
 parity: setup ## the whole conversation trace through real sockets in every format, every answer compared (half an hour)
-	$(GO) test ./cmd/internal/suite/e2e -run '^TestParity' -parity.requests=-1 -timeout 3h -v
+	$(WITH_TRACES) $(GO) test ./cmd/internal/suite/e2e -run '^TestParity' -parity.requests=-1 -timeout 3h -v
 
 soak: setup ## check for SOAK that no score is too high under traffic, restarts and loss
 	$(GO) test ./cmd/internal/suite/e2e -run '^TestPromise2NeverMore$$' -soak=$(SOAK) -timeout 24h -v
@@ -241,10 +285,10 @@ chaos-runner: setup
 	@$(GO) build -o bin/chaos ./chaos/run
 
 oplist: setup ## the op lists with known answers through sockets: a node alone, and every node of a cluster of five (half an hour)
-	$(GO) test ./cmd/internal/suite/e2e -run '^TestOpList$$' -oplist.full -timeout 2h -v
+	$(WITH_TRACES) $(GO) test ./cmd/internal/suite/e2e -run '^TestOpList$$' -oplist.full -timeout 2h -v
 
 protocol: setup ## the models of the protocol at their larger bounds (minutes, some GB)
-	$(GO) test ./chaos/protocol -deep -timeout 2h -v -run Deep
+	$(GO) test -tags ondemand ./chaos/protocol -timeout 2h -v -run Deep
 	$(GO) test ./cluster/internal/transfer -deep -timeout 2h -v -run TestExplore
 
 sim: setup ## clusters in virtual time under random faults, SCHEDULES of them starting at SEED; a failure prints the command that repeats it

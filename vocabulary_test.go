@@ -71,13 +71,17 @@ var (
 // phrase is a comment, a message or a name, as lower-case words.
 type phrase struct {
 	at    token.Position
-	words string
+	words []string
 }
 
-func nameWords(name string) string { return strings.ToLower(wordEnd.ReplaceAllString(name, " $1")) }
+func lowerWords(text string) []string {
+	return strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return r < 'a' || r > 'z' })
+}
 
-func proseWords(text string) string {
-	return strings.ToLower(verbatim.ReplaceAllString(strings.Join(strings.Fields(text), " "), "."))
+func nameWords(name string) []string { return lowerWords(wordEnd.ReplaceAllString(name, " $1")) }
+
+func proseWords(text string) []string {
+	return lowerWords(verbatim.ReplaceAllString(strings.Join(strings.Fields(text), " "), "."))
 }
 
 // phrasesOf returns a Go file's name, its comments, its unexported and test names, and its messages.
@@ -117,9 +121,8 @@ func (t term) uses(phrases []phrase) (out []string) {
 	longest := 1 + strings.Count(t.pattern, " ")
 	matches := map[string]bool{} // most words repeat, and the pattern is slow
 	for _, p := range phrases {
-		words := strings.FieldsFunc(p.words, func(r rune) bool { return r < 'a' || r > 'z' })
-		for i := range len(words) - longest + 1 {
-			candidate := strings.Join(words[i:i+longest], " ")
+		for i := range len(p.words) - longest + 1 {
+			candidate := strings.Join(p.words[i:i+longest], " ")
 			match, known := matches[candidate]
 			if !known {
 				match = whole.MatchString(candidate)

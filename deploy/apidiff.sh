@@ -18,10 +18,11 @@ if [ "${1:-}" = record ]; then
 	gzip -9n <"$work/api" >"deploy/testdata/api/$2.gz"
 	exit
 fi
+"$apidiff" -m -w "$work/current" "$module" # loads the module once for all baselines
 for baseline in deploy/testdata/api/*.gz; do
 	gunzip <"$baseline" >"$work/api"
 	# apidiff exits with 0 when it finds changes, and lists skipped internal packages on stderr.
-	changes=$("$apidiff" -m -incompatible "$work/api" "$module" 2>"$work/log") || { cat "$work/log" >&2; exit 1; }
+	changes=$("$apidiff" -m -incompatible "$work/api" "$work/current" 2>"$work/log") || { cat "$work/log" >&2; exit 1; }
 	# The ends of the protocol range have to rise with the protocol; programs use the constants, not their values.
 	changes=$(sed -E '\#^- \./cluster/(member\.(Max)?Protocol|state\.LatestProtocol): value changed #d' <<<"$changes")
 	if [ -n "$changes" ]; then

@@ -1,29 +1,41 @@
 #!/usr/bin/env bash
 # Runs every fuzz target of the module for the given time each. New inputs that
-# fail are left in the package's testdata/fuzz by the go tool: commit them.
+# fail are left in the package's testdata/fuzz: commit them.
+#
+# With --own-coverage, only this module's code guides the fuzzer. That saves compiling the
+# standard library and every dependency again.
+#
+# usage: deploy/fuzz.sh [TIME [--own-coverage]]
 set -euo pipefail
-export fuzztime=${1:-10s}
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+module=$(go list -m)
+corpus=$(go env GOCACHE)/fuzz/$module
+instrument=-fuzz=.
+[ "${2:-}" != --own-coverage ] || instrument=-gcflags=$module/...=-d=libfuzzer
+export fuzztime=${1:-10s} work corpus instrument
 
-fuzz_one() {
-	local dir=${1%/*} name=${1##*:} out
-	echo "fuzz $dir $name ($fuzztime)"
-	out=$(go test "./$dir" -run '^$' -fuzz "^$name\$" -fuzztime "$fuzztime" -fuzzminimizetime 1s -parallel 1 2>&1) && return
-	# The go tool reports its own time limit as a failure when it strikes while workers
-	# are being stopped; a real one names an input.
-	if grep -q 'context deadline exceeded' <<<"$out" && ! grep -qE 'Failing input|panic:|_test\.go:' <<<"$out"; then
-		echo "  $name ended by its time limit"
-		return
-	fi
-	echo "$out"
-	return 1
+# fuzz_package links a package's tests once, which takes about as long as a short run.
+fuzz_package() {
+	local dir=${1#./} program=$work/$$.test names name out bad=0
+	GOGC=400 go test -c "$instrument" -o "$program" "./$dir" && cd "$dir" && names=$("$program" -test.list '^Fuzz') || return
+	for name in $names; do
+		echo "fuzz $dir $name ($fuzztime)"
+		out=$("$program" -test.run '^$' -test.fuzz "^$name\$" -test.fuzztime "$fuzztime" -test.fuzzminimizetime 1s \
+			-test.parallel 1 -test.fuzzcachedir "$corpus/$dir" 2>&1) && [[ $out != *'not built with coverage'* ]] && continue
+		# The fuzzer reports its own time limit as a failure when it strikes while workers
+		# are being stopped; a real one names an input.
+		if grep -q 'context deadline exceeded' <<<"$out" && ! grep -qE 'Failing input|panic:|_test\.go:' <<<"$out"; then
+			echo "  $name ended by its time limit"
+			continue
+		fi
+		echo "$out"
+		bad=1
+	done
+	rm "$program"
+	return $bad
 }
-export -f fuzz_one
+export -f fuzz_package
 
-targets=$(grep -rnoE --include='*_test.go' '^func Fuzz[A-Za-z0-9_]*' . | sed -E 's#^\./([^:]+):[0-9]+:func (Fuzz.*)#\1:\2#') || {
-	echo "no fuzz target found" >&2
-	exit 1
-}
-# Each package's first target runs early: two of one package would both compile its dependencies.
-targets=$(awk '{ dir = $0; sub(/\/[^\/]*$/, "", dir); print seen[dir]++, $0 }' <<<"$targets" | sort -s -n -k1,1 | cut -d' ' -f2)
-# One target per core: linking a target takes longer than a short run, and uses one core.
-xargs -P "$(nproc)" -n 1 bash -c 'fuzz_one "$1"' - <<<"$targets"
+grep -rl --include='*_test.go' --exclude-dir=bin '^func Fuzz' . | xargs dirname | sort -u |
+	xargs -P "$(nproc)" -n 1 bash -c 'fuzz_package "$1"' -

@@ -1,47 +1,55 @@
 #!/usr/bin/env bash
 # Runs make targets in order, continues after a failure, and prints the time of each.
-# Background targets run at the lowest priority, on the CPU time that the others leave
-# while they wait for sockets. They must not depend on real time.
 #
-# usage: deploy/stages.sh [--background 'TARGET...'] TARGET...
+# usage: deploy/stages.sh [TARGET | --beside 'TARGET...' | --background 'TARGET...' | --wait]...
+#
+#   --beside      starts targets that run beside the following ones. Use it for those that mostly wait.
+#   --background  does so at the lowest priority. These targets must not depend on real time.
+#   --wait        waits for both kinds and prints their output, as the end does.
 set -uo pipefail
 work=$(mktemp -d)
-background=
-trap '[ -z "$background" ] || kill -- "-$background"; rm -rf "$work"' EXIT
+started=()
+bad=0
+trap 'for pid in "${started[@]}"; do kill -- "-$pid" 2>/dev/null; done; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 
-stage() {
-	local began=$SECONDS result=ok
-	echo "=== $1"
-	nice -n "$2" make --no-print-directory "$1" || result=FAILED
-	printf '%-16s %5d s  %s\n' "$1" $((SECONDS - began)) $result | tee -a "$work/times"
-	[ $result = ok ]
-}
-
+# stages PRIORITY 'TARGET...'
 stages() {
-	local priority=$1 target bad=0
-	shift
-	for target in "$@"; do
-		stage "$target" "$priority" || bad=1
+	local target began result failed=0
+	for target in $2; do
+		began=$SECONDS result=ok
+		echo "=== $target"
+		nice -n "$1" make --no-print-directory "$target" || result=FAILED failed=1
+		printf '%-16s %5d s  %s\n' "$target" $((SECONDS - began)) $result | tee -a "$work/times"
 	done
-	return $bad
+	return $failed
 }
 
-if [ "$1" = --background ]; then
-	read -ra targets <<<"$2"
+start() {
 	set -m # a separate process group lets the exit trap stop its children too
-	stages 19 "${targets[@]}" </dev/null >"$work/background" 2>&1 &
-	background=$!
+	stages "$@" </dev/null >"$work/${#started[@]}" 2>&1 &
+	started+=($!)
 	set +m
-	shift 2
-fi
-bad=0
-stages 0 "$@" || bad=1
-if [ -n "$background" ]; then
-	wait "$background" || bad=1
-	background=
-	cat "$work/background"
-fi
+}
+
+finish() {
+	for i in "${!started[@]}"; do
+		wait "${started[i]}" || bad=1
+		cat "$work/$i"
+	done
+	started=()
+}
+
+while [ $# -gt 0 ]; do
+	case $1 in
+	--beside) shift && start 0 "$1" ;;
+	--background) shift && start 19 "$1" ;;
+	--wait) finish ;;
+	*) stages 0 "$1" || bad=1 ;;
+	esac
+	shift
+done
+finish
 echo "=== $SECONDS s in total"
 cat "$work/times"
 exit $bad

@@ -7,7 +7,7 @@ if [ -n "$unformatted" ]; then
 	printf 'gofmt would change these (make fix):\n%s\n' "$unformatted" >&2
 	bad=1
 fi
-# The tag adds the files of make test-kubernetes and make fixture.
+# The tag adds the tests that only a make target can run.
 go vet -tags ondemand -cgocall=false ./... || bad=1
 # With -trimpath, cached cgo output names the checkout that first built it, and cgocall fails if that is gone.
 git grep -lz '^import "C"' -- '*.go' | GOFLAGS='' xargs -0rn1 go vet -cgocall || bad=1

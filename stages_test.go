@@ -1,0 +1,46 @@
+package kvcluster_test
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+func TestAnyFailedStageFailsTheRun(t *testing.T) {
+	script, err := filepath.Abs("deploy/stages.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "Makefile"), []byte("good last:\n\ttrue\nbad:\n\tfalse\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range []string{"--beside,good,--background,good,--wait,last", "bad,last", "--beside,bad last,good", "--background,bad,--wait,--beside,last"} {
+		cmd := exec.Command(script, strings.Split(args, ",")...)
+		cmd.Dir = dir
+		out, err := cmd.CombinedOutput()
+		if (err != nil) != strings.Contains(args, "bad") || !regexp.MustCompile(`(?s)in total.*last +\d+ s  ok`).Match(out) {
+			t.Errorf("%s: error %v, output:\n%s", args, err, out)
+		}
+	}
+}
+
+func TestHelpListsEveryDescribedTarget(t *testing.T) {
+	makefile, err := os.ReadFile("Makefile")
+	if err != nil {
+		t.Fatal(err)
+	}
+	help, err := exec.Command("make", "help").Output()
+	targets := regexp.MustCompile(`(?m)^(\S+):.*## `).FindAllStringSubmatch(string(makefile), -1)
+	if err != nil || len(targets) == 0 {
+		t.Fatalf("%d targets: %v", len(targets), err)
+	}
+	for _, m := range targets {
+		if !strings.Contains(string(help), "make "+m[1]+" ") {
+			t.Errorf("make help omits %s", m[1])
+		}
+	}
+}
