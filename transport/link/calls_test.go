@@ -248,7 +248,7 @@ func TestCallsUnderNetworkFaults(t *testing.T) {
 		for i := range 300 {
 			var wg sync.WaitGroup
 			wg.Go(func() {
-				ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+				ctx, cancel := context.WithTimeout(t.Context(), lossCheckEvery-time.Millisecond) // a tie could end with ErrLost
 				defer cancel()
 				req := fmt.Sprint("call ", i)
 				switch got, err := a.Call(ctx, "b", "once", []byte(req)); {
