@@ -17,13 +17,16 @@ type Backlog struct {
 	Streams  int
 	Group    uint32
 	Instance string
+	// Cause and Paused are those of ingest.Behind. Release 0.4 reports neither.
+	Cause  ingest.Cause
+	Paused int
 }
 
 // AppendBacklogs appends the backlogs of the streams that this node ingests.
 func (n *Node) AppendBacklogs(dst []Backlog, now time.Time) []Backlog {
 	var buffer [4]ingest.Behind
 	for _, b := range n.Ingest().AppendBehind(buffer[:0], now) {
-		dst = append(dst, Backlog{Node: n.cfg.Name, Age: now.Sub(b.Since), Streams: b.Streams, Group: uint32(b.Group), Instance: b.Instance})
+		dst = append(dst, Backlog{Node: n.cfg.Name, Age: now.Sub(b.Since), Streams: b.Streams, Group: uint32(b.Group), Instance: b.Instance, Cause: b.Cause, Paused: b.Paused})
 	}
 	return dst
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -15,6 +16,7 @@ import (
 type batcher struct {
 	propose func(ctx context.Context, c state.Command) (state.Result, error) // immutable
 	run     func(fn func(ctx context.Context))                               // starts fn on a goroutine that ends with the node; immutable
+	load    *admission.Node                                                  // nil on a standalone node; immutable
 	mu      struct {
 		sync.Mutex
 		waiting []pendingCommand // commands not yet proposed, in order
@@ -43,6 +45,9 @@ const (
 	burstSize  = 10
 	burstDelay = 25 * time.Millisecond
 )
+
+// overloadDelay follows every entry while a node is behind, because that node must store and apply each one.
+const overloadDelay = 300 * time.Millisecond
 
 // submit proposes a command, possibly in a batch, and waits for the outcome. If ctx ends first, the command
 // may still be applied.
@@ -77,7 +82,10 @@ func (b *batcher) flush(ctx context.Context) {
 			return
 		}
 		b.proposeBatch(ctx, all)
-		if n >= burstSize {
+		switch {
+		case b.load != nil && b.load.Overloaded():
+			time.Sleep(overloadDelay)
+		case n >= burstSize:
 			time.Sleep(burstDelay)
 		}
 	}

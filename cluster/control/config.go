@@ -141,6 +141,10 @@ type Deps struct {
 	Stalled func() string
 	// Unreached names the members that a failover to this node would wait for. It may be nil.
 	Unreached func() []string
+	// Intake describes the streams that this node ingests. It may be nil.
+	Intake func() Intake
+	// Slow reports whether a member is alive, and overload explains its late responses. It may be nil.
+	Slow func(member string) bool
 	// Weights returns the measured weight of every partition, without blocking. While it returns nil,
 	// replicas are not rebalanced. If Weights itself is nil, all partitions have the same weight.
 	Weights func() []float64

@@ -63,6 +63,12 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	if deps.Stalled == nil {
 		deps.Stalled = func() string { return "" }
 	}
+	if deps.Intake == nil {
+		deps.Intake = func() Intake { return Intake{} }
+	}
+	if deps.Slow == nil {
+		deps.Slow = func(string) bool { return false }
+	}
 	if deps.Unreached == nil {
 		deps.Unreached = func() []string { return nil }
 	}

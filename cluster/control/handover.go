@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -13,21 +14,31 @@ import (
 const (
 	// maxHandovers bounds concurrent handovers, because each pauses its stream for a moment.
 	maxHandovers = 32
+	// Moves for balance are fewer, so that the pauses mark no response. Those that relieve a member are more, so
+	// that its streams leave while they are current, and share Raft entries.
+	balanceHandovers, reliefHandovers = 12, 128
 	// handoverBlocks bounds their blocks, so that none times out in the successor's queue.
 	handoverBlocks = 2_000_000
-	// handoverTimeout is how long a handover may take before it is cancelled or becomes a failover.
+	// handoverTimeout is how long a handover may make no progress before it is cancelled or becomes a failover.
 	handoverTimeout = 10 * time.Second
-	// cancelledHold is how long no stream is rebalanced after a handover was cancelled.
-	cancelledHold = time.Minute
 )
 
-// handoverLimit returns how many handovers may run at once. loads may be nil.
-func handoverLimit(v *state.View, loads *plan.Loads) int {
+// handoverLimit returns how many handovers may run at once, up to most. loads may be nil.
+func handoverLimit(v *state.View, loads *plan.Loads, most int) int {
 	if loads == nil {
-		return maxHandovers
+		return most
 	}
 	each := loads.Total() / float64(max(1, len(v.Assignments)))
-	return int(min(max(2, handoverBlocks/max(1, each)), maxHandovers))
+	return min(max(2, int(handoverBlocks/max(1, each))), most)
+}
+
+// movesForBalance reports whether a planned command takes a source from a member that could keep it.
+func movesForBalance(v *state.View, health map[string]plan.Health, cmd state.Command) bool {
+	if cmd.Assign == nil {
+		return false
+	}
+	from, ok := v.Member(v.Assignments[cmd.Assign.Source].Node)
+	return ok && from.TakesStreams() && isAlive(health, from.Name)
 }
 
 // offerInstead replaces the planned assignments of sources whose ingest node is alive with
@@ -58,24 +69,54 @@ func isAlive(health map[string]plan.Health, name string) bool {
 	return known && h == plan.Alive
 }
 
-// handoverClock records when this leader first saw each handover, by ID.
-type handoverClock map[uint64]time.Time
+// handoverClock records the latest progress of each handover, by source.
+type handoverClock map[uint64]handoverProgress
+
+type handoverProgress struct {
+	state.Handover
+	epoch uint64 // the source's assignment epoch
+	since time.Time
+}
+
+// finished returns, by successor, the lowest epoch of the released handovers that it has finished since the
+// previous view. A successor adopts in order, so that is progress for those that were released no earlier.
+func (clock handoverClock) finished(v *state.View) map[string]uint64 {
+	out := map[string]uint64{}
+	for source, p := range clock {
+		if a := v.Assignments[source]; p.Released() && a.Tenure == p.epoch && a.Handover.ID != p.ID {
+			out[p.To] = min(cmp.Or(out[p.To], p.epoch), p.epoch)
+		}
+	}
+	return out
+}
+
+// excuse restarts the clocks of the released handovers between nodes that are slow. A failover would repeat their
+// work and may lose the blocks. A successor whose adoption fails still forces one.
+func (clock handoverClock) excuse(now time.Time, slow func(member string) bool) {
+	for source, p := range clock {
+		if p.Released() && (slow(p.From) || slow(p.To)) {
+			p.since = now
+			clock[source] = p
+		}
+	}
+}
 
 // overdue returns the commands that end handovers which cannot complete. The planner fails
 // over those whose ingest node is dead.
 func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[string]plan.Health) (out []state.Command) {
-	seen, ending := handoverClock{}, map[uint64]state.HandoverStep{}
+	seen, ending, finished := handoverClock{}, map[uint64]state.HandoverStep{}, clock.finished(v)
 	for _, source := range v.Handovers() {
 		a := v.Assignments[source]
 		h := a.Handover
 		if !isAlive(health, a.Node) {
 			continue
 		}
-		since, known := (*clock)[h.ID]
-		if !known {
+		last := (*clock)[source]
+		since := last.since
+		if ahead, ok := finished[h.To]; last.ID != h.ID || last.epoch != a.Tenure || ok && h.Released() && ahead <= a.Tenure {
 			since = now
 		}
-		seen[h.ID] = since
+		seen[source] = handoverProgress{h, a.Tenure, since}
 		from, _ := v.Member(h.From)
 		late := now.Sub(since) >= handoverTimeout
 		switch {

@@ -77,7 +77,7 @@ func TestLargeStreamsAreHandedOverFewAtATime(t *testing.T) {
 	for each, want := range map[uint64]int{0: maxHandovers, 10_000: maxHandovers, 500_000: 4, 50_000_000: 2} {
 		held := plan.ByStripe{}
 		held.Of(0)[0] = 2 * each
-		if got := handoverLimit(v, plan.NewLoads(1, held, nil, 0)); got != want {
+		if got := handoverLimit(v, plan.NewLoads(1, held, nil, 0), maxHandovers); got != want {
 			t.Errorf("%d streams of %d blocks at once, want %d", got, each, want)
 		}
 	}

@@ -36,8 +36,9 @@ type healthCheck struct {
 
 // memberProgress is the health check history of one process of a member.
 type memberProgress struct {
-	boot uint64
-	goal uint64 // index that it must have applied: the commit index of the last round that it passed
+	boot    uint64
+	goal    uint64 // index that it must have applied: the commit index of the last round that it passed
+	applied uint64 // the highest index that it has reported as applied
 	// missed and passed count the latest consecutive failed and successful rounds.
 	missed, passed int
 	leaderless     int // consecutive rounds in which it reported no leader
@@ -51,6 +52,7 @@ type reply struct {
 	member state.Member
 	status status
 	err    error
+	slow   bool // see Deps.Slow
 }
 
 // checkMembers evaluates a finished round, starts the next when it is due, and commits changes of Stuck.
@@ -60,6 +62,7 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 	select {
 	case replies := <-r.replies:
 		r.replies, cmds = nil, r.evaluate(replies, c.View())
+		c.leader.relief.observe(r.started, c.View(), replies)
 	default:
 	}
 	if r.replies == nil && time.Since(r.started) >= c.cfg.StuckAfter/stuckRounds {
@@ -88,7 +91,7 @@ func (c *Control) pollMembers(ctx context.Context, peers map[string]gossip.Peer,
 			}
 			all.Go(func() {
 				st, err := c.fetchStatus(ctx, m.Name)
-				replies[i] = reply{m, st, err}
+				replies[i] = reply{m, st, err, c.deps.Slow(m.Name)}
 			})
 		}
 		all.Wait()
@@ -131,11 +134,15 @@ func (r *healthCheck) evaluate(replies []reply, v *state.View) (out []state.Comm
 			p.leaderless = 0
 		}
 		why := a.problem(p.goal)
-		if why == "" {
+		switch {
+		case why == "":
 			p.goal, p.missed, p.passed = r.commitIndex, 0, p.passed+1
-		} else {
+		case a.slow && a.status.Applied > p.applied && a.status.Stalled == "": // it follows the log, only late
+			p.missed = 0
+		default:
 			p.missed, p.passed = p.missed+1, 0
 		}
+		p.applied = max(p.applied, a.status.Applied)
 		limit := stuckRounds
 		if a.err == nil && !a.status.Member {
 			limit = joiningStuckRounds
@@ -173,8 +180,8 @@ func (r *healthCheck) unready(v *state.View, peers map[string]gossip.Peer, healt
 	return out
 }
 
-// busy reports whether the member rejected the RPC as overloaded. Such a round neither passes nor fails.
-func (a *reply) busy() bool { return errors.Is(a.err, link.ErrBusy) }
+// busy reports whether the member rejected or missed the RPC because of overload. Such a round neither passes nor fails.
+func (a *reply) busy() bool { return errors.Is(a.err, link.ErrBusy) || a.err != nil && a.slow }
 
 // problem returns the reason why a member fails the health check, or "".
 func (a *reply) problem(goal uint64) string {

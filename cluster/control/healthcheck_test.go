@@ -15,9 +15,10 @@ import (
 
 // rounds drives the health check of leader "a" with scripted responses.
 type rounds struct {
-	t *testing.T
-	s *state.State
-	r healthCheck
+	t    *testing.T
+	s    *state.State
+	r    healthCheck
+	slow bool // see Deps.Slow
 }
 
 func newRounds(t *testing.T, members ...string) *rounds {
@@ -48,7 +49,7 @@ func (r *rounds) stuckAfter(respond func(m state.Member) (status, error)) (n int
 		for _, m := range r.s.View().Members {
 			st, err := respond(m)
 			st.ServerID = m.ServerID
-			replies = append(replies, reply{m, st, err})
+			replies = append(replies, reply{m, st, err, r.slow})
 		}
 		cmds := r.r.evaluate(replies, r.s.View())
 		for _, c := range cmds {
@@ -98,6 +99,9 @@ func TestHealthCheck(t *testing.T) {
 	never := 10*stuckRounds + 1
 	want("all is well", never, "")(r.stuckAfter(well))
 	want("too busy to say", never, "")(r.stuckAfter(failing(fmt.Errorf("call: %w", link.ErrBusy), "b", "c")))
+	r.slow = true
+	want("a congested member", never, "")(r.stuckAfter(silent("b")))
+	r.slow = false
 	want("a blocked port", stuckRounds, "b")(r.stuckAfter(silent("b")))
 	want("an open port", stuckRounds, "")(r.stuckAfter(well))
 	want("a leader that nobody answers judges nobody", never, "")(r.stuckAfter(silent("b", "c")))

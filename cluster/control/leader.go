@@ -35,7 +35,7 @@ type leaderState struct {
 	arrival     time.Time                   // when the latest new member was admitted
 	orphans     map[raft.ServerID]time.Time // when each Raft server was first seen without a member
 	planned     *planInput                  // the last input for which the planner had no commands
-	rebalanced  time.Time                   // when streams were last rebalanced; in the future after a cancelled handover
+	relief      relief
 	reroutes    reroutes
 	weights     weighing
 	planAgain   time.Time               // earliest time for the next plan
@@ -285,7 +285,7 @@ func (c *Control) knowsOfRemoval(ctx context.Context, name, serverID string) boo
 type planInput struct {
 	index     uint64
 	health    map[string]plan.Health
-	hold      bool
+	hold      [3]bool // for members that join, streams that move, and members that are behind
 	rebalance bool
 	weights   []float64
 	loads     *plan.Loads
@@ -296,21 +296,20 @@ func (p *planInput) equal(o *planInput) bool {
 		maps.Equal(p.health, o.health) && slices.Equal(p.weights, o.weights)
 }
 
-const (
-	// rebalanceEvery and rebalanceBatch limit the rate at which streams are rebalanced. Spreading one
-	// node's 2,000 streams over seven more nodes takes about four minutes.
-	rebalanceEvery, rebalanceBatch = 2 * time.Second, 16
-)
-
 // plan runs the planner and proposes its commands. After an empty plan, the planner does not run again
 // until its input changes.
 func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	now := time.Now()
 	input := plan.Input{View: c.View(), Health: health, MaxMoves: c.cfg.MaxMoves}
 	c.leader.noteLeaving(input.View, now)
+	relief := &c.leader.relief
+	relief.follow(now, input.View, health)
+	c.leader.handovers.excuse(now, c.deps.Slow)
 	if cmds := c.leader.handovers.overdue(now, input.View, health); len(cmds) > 0 {
-		if slices.ContainsFunc(cmds, func(cmd state.Command) bool { return cmd.Handover.Step == state.HandoverCancel }) {
-			c.leader.rebalanced = now.Add(cancelledHold)
+		for _, cmd := range cmds {
+			if h := cmd.Handover; h.Step == state.HandoverCancel {
+				relief.cancelled(now, h.Source, input.View.Assignments[h.Source].Handover)
+			}
 		}
 		return c.proposePlan(ctx, input.View.Index, cmds)
 	}
@@ -322,19 +321,30 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 		// Wait for weights, so as not to undo a weighted placement by the previous leader.
 		input.Hold = input.Hold || input.Weights == nil
 	}
+	input.Streams = relief.streams(now)
+	limit, running := handoverLimit(input.View, input.Loads, maxHandovers), len(input.View.Handovers())
+	batch := min(limit, balanceHandovers) - running
+	if input.Streams.Behind {
+		limit = handoverLimit(input.View, input.Loads, reliefHandovers)
+		batch = limit - running
+	}
 	in := &planInput{
-		index: input.View.Index, health: health, hold: input.Hold,
-		rebalance: now.Sub(c.leader.rebalanced) >= rebalanceEvery && !c.leader.reroutes.recent(input.View, now) && len(input.Unready) == 0,
+		index: input.View.Index, health: health, hold: [3]bool{input.Hold, input.Streams.Balancing, input.Streams.Relieving},
+		rebalance: batch > 0 && relief.due(now, input.Streams) && !c.leader.reroutes.recent(input.View, now) && len(input.Unready) == 0,
 		weights:   input.Weights, loads: input.Loads,
 	}
 	if now.Before(c.leader.planAgain) || c.leader.planned.equal(in) {
 		return nil
 	}
 	if in.rebalance {
-		c.leader.rebalanced, input.MaxRebalanced = now, rebalanceBatch
+		input.MaxRebalanced = batch
+	}
+	cmds := plan.Next(input)
+	if in.rebalance {
+		relief.planned(now, slices.ContainsFunc(cmds, func(cmd state.Command) bool { return movesForBalance(input.View, health, cmd) }), running > 0)
 		in.rebalance = false
 	}
-	cmds, later := offerInstead(input.View, health, handoverLimit(input.View, input.Loads), plan.Next(input)), false
+	cmds, later := offerInstead(input.View, health, limit, cmds), false
 	cmds = slices.DeleteFunc(cmds, func(cmd state.Command) bool {
 		wait := cmd.Remove != nil && (c.votes(*cmd.Remove) || c.stillServes(*cmd.Remove, now))
 		later = later || wait

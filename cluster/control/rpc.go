@@ -55,6 +55,7 @@ type status struct {
 
 	LeaderUnheard bool     // see leaderUnheard
 	Unreached     []string `msgpack:",omitempty"` // see Deps.Unreached; release 0.2 reports none
+	Intake        Intake
 }
 
 // Forwarder implements raftlog.Forwarder with RPCs. It is created before the log, because opening the
@@ -217,6 +218,7 @@ func (c *Control) status() status {
 		ServerID: c.cfg.Self.ServerID, Applied: l.AppliedIndex(), Committed: l.CommitIndex(), Last: l.LastIndex(), Follows: l.Follows(),
 		Removed: c.isRemoved(), LowSpace: c.deps.LowSpace(), Member: c.isMember(), Leaderless: !led,
 		Abstains: l.Abstains(), Stalled: c.deps.Stalled(), LeaderUnheard: c.leaderUnheard(), Unreached: c.deps.Unreached(),
+		Intake: c.deps.Intake(),
 	}
 }
 

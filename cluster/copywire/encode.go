@@ -1,6 +1,10 @@
 package copywire
 
-import "github.com/kvcluster/kvcluster/indexer"
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
 
 // replicaHead is the size of a replica's header in a dump; see Encoder.
 const replicaHead = 4 * word
@@ -81,6 +85,9 @@ func (e *Encoder) endRun() {
 	}
 	x.add(anchor, all, int(same.depth))
 	rest := all.Last(all.Len() - int(same.depth))
+	if need := 8*(len(rest)+7) + len(e.body); cap(e.dst)-len(e.dst) < need {
+		e.dst = slices.Grow(e.dst, need+len(e.dst)) // append grows by a quarter, which would allocate five times the dump
+	}
 	var mark []uint64
 	flags := uint64(0)
 	if e.mark.Set {

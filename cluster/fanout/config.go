@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -75,13 +76,15 @@ type Config struct {
 	HoldBytes, HoldTotal int64
 	// Workers is the number of resyncs that may run concurrently; 0 = 4.
 	Workers int
+	// Admission lowers that number while the node is behind; nil = never.
+	Admission *admission.Node
 	// Throttle limits the dump content that resyncs send, in bytes per second; 0 = unlimited. It does not
 	// apply to buffered frames.
 	Throttle int64
-	// FillWindow limits the unacknowledged bytes of one resync; 0 = 2 MiB. It should be small compared with
-	// the link's window (8 MiB), which live frames share.
+	// FillWindow limits the unacknowledged bytes of the resyncs to one node; 0 = 6 MiB. The limit is lower
+	// while acknowledgements are slow. It should be below the link's window (8 MiB), which live frames share.
 	FillWindow int64
-	// FillFrame limits the size of one frame built from a dump, in bytes; 0 = 256 KiB.
+	// FillFrame limits the size of one frame built from a dump, in bytes; 0 = 32 KiB.
 	FillFrame int
 	// DumpBytes limits the size of the dump that one resync fetches; 0 = 512 MiB.
 	DumpBytes int
@@ -120,9 +123,9 @@ type mutant struct {
 func (c Config) withDefaults() Config {
 	c.HoldBytes = cmp.Or(c.HoldBytes, 32<<20)
 	c.HoldTotal = cmp.Or(c.HoldTotal, 256<<20)
-	c.FillWindow = cmp.Or(c.FillWindow, 2<<20)
+	c.FillWindow = cmp.Or(c.FillWindow, 6<<20)
 	c.Workers = cmp.Or(c.Workers, 4)
-	c.FillFrame = cmp.Or(c.FillFrame, 256<<10)
+	c.FillFrame = cmp.Or(c.FillFrame, 32<<10)
 	c.DumpBytes = cmp.Or(c.DumpBytes, 512<<20)
 	c.CallTimeout = cmp.Or(c.CallTimeout, 10*time.Second)
 	c.Linger = cmp.Or(c.Linger, 6*time.Second)
@@ -132,6 +135,9 @@ func (c Config) withDefaults() Config {
 	c.CloseTimeout = cmp.Or(c.CloseTimeout, time.Second)
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	if c.Admission == nil {
+		c.Admission = new(admission.Node)
 	}
 	if c.Alive == nil {
 		c.Alive = func(string) bool { return true }

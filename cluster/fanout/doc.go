@@ -53,8 +53,8 @@
 //  1. With the slot locked, send a fence to the source and start buffering the target's frames. The other
 //     receivers keep getting frames.
 //  2. Fetch the dump from the source (copywire.MethodDump).
-//  3. Convert the dump to frames (copywire.Rebuild) and send them, with at most Config.FillWindow bytes
-//     unacknowledged.
+//  3. Convert the dump to frames (copywire.Rebuild) and send them, within the window that all resyncs of
+//     the session share (admission.Window).
 //  4. Send the buffered frames while more arrive.
 //  5. With the slot locked, send the remaining frames and the final message, and mark the replicas open.
 //

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -55,6 +56,11 @@ type session struct {
 	// lapsed is true while the peer is certain not to serve reads from this session's data.
 	lapsed  atomic.Bool
 	changed watch.Watch // notified when acked or broken changes
+	// resyncs limits the unacknowledged messages of all resyncs. No other lock is taken under its mutex.
+	resyncs struct {
+		sync.Mutex
+		admission.Window
+	}
 	packing
 }
 
@@ -159,6 +165,7 @@ func (f *Fanout) OnAck(id link.Session, n uint64) {
 	if p := ps.mu.byName[id.Peer]; p != nil {
 		if s := p.cur.Load(); s != nil && s.id == id {
 			s.acked.Store(n)
+			f.windowOpen(s)
 			s.changed.Notify()
 			if f.reporting.Load() {
 				f.wakeUp()

@@ -60,14 +60,8 @@ type resync struct {
 	canceled   bool  // the resync must fail at its next check
 	complete   bool  // this node has the content, so the source is no longer needed
 
-	// Used only by the worker, except that any goroutine may wait on ended.
-	flight   []inFlight    // unacknowledged messages, oldest first
-	inFlight int64         // their total size in bytes
-	ended    chan struct{} // closed by done
+	ended chan struct{} // closed by done; any goroutine may wait on it
 }
-
-// inFlight is the number and size of one unacknowledged resync message.
-type inFlight struct{ n, bytes uint64 }
 
 // buffer queues a frame until the end of the resync. The caller holds the slot's lock.
 func (rs *resync) buffer(e bufferedFrame) {

@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// send sends one resync message, and then blocks while more than Config.FillWindow bytes are unacknowledged.
+// send sends one resync message, and then blocks while the session's resync window is full.
 func (rs *resync) send(ctx context.Context, payload []byte) error {
 	n, err := rs.f.cfg.Links.Send(rs.sess.id, payload)
 	if errors.Is(err, link.ErrTooLarge) {
@@ -23,24 +23,26 @@ func (rs *resync) send(ctx context.Context, payload []byte) error {
 	rs.sess.sent(n)
 	rs.target.count.resyncFrames.Add(1)
 	rs.target.count.resyncBytes.Add(uint64(len(payload)))
-	rs.flight = append(rs.flight, inFlight{n, uint64(len(payload))})
-	rs.inFlight += int64(len(payload))
-	for rs.inFlight > rs.f.cfg.FillWindow {
+	rs.sess.resyncs.Lock()
+	rs.sess.resyncs.OnSend(time.Duration(rs.f.clock()), n, len(payload))
+	rs.sess.resyncs.Unlock()
+	for {
 		changed := rs.sess.changed.Next()
-		acked, taken := rs.sess.acked.Load(), 0
-		for taken < len(rs.flight) && rs.flight[taken].n <= acked {
-			rs.inFlight -= int64(rs.flight[taken].bytes)
-			taken++
-		}
-		rs.flight = rs.flight[taken:]
-		if rs.inFlight <= rs.f.cfg.FillWindow {
-			break
+		if rs.f.windowOpen(rs.sess) {
+			return nil
 		}
 		if err := rs.await(ctx, changed); err != nil {
 			return err
 		}
 	}
-	return nil
+}
+
+// windowOpen passes a session's acknowledgements to its resync window, and reports whether more may be sent.
+func (f *Fanout) windowOpen(s *session) bool {
+	s.resyncs.Lock()
+	defer s.resyncs.Unlock()
+	s.resyncs.OnAck(time.Duration(f.clock()), s.acked.Load())
+	return s.resyncs.Open(f.cfg.FillWindow)
 }
 
 // ackTimeout is how long a resync with a full window waits for an acknowledgement before it fails.

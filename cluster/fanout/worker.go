@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -18,9 +19,13 @@ func (f *Fanout) worker(ctx context.Context, work <-chan resyncNeed) {
 		case <-ctx.Done():
 			return
 		case n := <-work:
+			if f.cfg.Admission.Acquire(ctx, admission.Resync) != nil {
+				return
+			}
 			if rs := n.s.beginResync(f.table.Load(), n.to, time.Now()); rs != nil {
 				rs.done(rs.run(ctx, w))
 			}
+			f.cfg.Admission.Release(admission.Resync)
 			n.to.activeResyncs.Add(-1)
 			select {
 			case f.workerIdle <- struct{}{}:

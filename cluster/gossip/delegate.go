@@ -65,7 +65,7 @@ func (d *delegate) NotifyUpdate(n *memberlist.Node) {
 }
 
 // NotifyLeave implements memberlist.EventDelegate.
-func (d *delegate) NotifyLeave(n *memberlist.Node) { d.g.table.markDead(n.Name) }
+func (d *delegate) NotifyLeave(n *memberlist.Node) { d.g.table.markDead(n.Name, false) }
 
 // notifyChanges signals the watchers once per batch of changes, until ctx ends.
 func (g *Gossip) notifyChanges(ctx context.Context) {

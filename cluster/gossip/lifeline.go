@@ -73,7 +73,7 @@ func (g *Gossip) lifeline(ctx context.Context, process, address string) {
 		case connected && errors.Is(err, syscall.ECONNREFUSED):
 			if refused++; refused == refusalsUntilDead {
 				g.log.emit(slog.LevelInfo, "ended "+process, "the process of a node has ended", "at", address)
-				g.table.markDead(process)
+				g.table.markDead(process, true)
 				return
 			}
 			delay = lifelineRetryDelay

@@ -56,3 +56,25 @@ func TestProcessDeathOnSockets(t *testing.T) {
 	}) // ends b
 	await(t, "a sees that b has ended", func() bool { return living(a) == 1 })
 }
+
+// Vouching outweighs failed probes, but not a process exit.
+func TestVouch(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.cluster(3)
+		time.Sleep(time.Second)
+		n1 := w.nodes["n1"]
+		n1.Vouch(func(string) bool { return true })
+		w.kill("n2")
+		w.await("n2 is dead", 100*time.Millisecond, func() bool { return n1.alive() == 2 })
+		for process := range n1.table.living() {
+			n1.table.markDead(process, false)
+		}
+		if n1.alive() != 2 {
+			t.Error("a node that only fails its probes is dead")
+		}
+		n1.Vouch(func(string) bool { return false })
+		if n1.alive() != 1 {
+			t.Error("a silent node is alive")
+		}
+	})
+}

@@ -41,7 +41,7 @@ func (g *Gossip) rejoin(ctx context.Context) {
 func (g *Gossip) tryLost(ctx context.Context) {
 	alive := map[string]bool{}
 	var lost []string
-	for _, p := range g.Peers() {
+	for _, p := range g.table.peers() {
 		if p.Alive {
 			alive[p.Address] = true
 		} else {

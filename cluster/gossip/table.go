@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -14,6 +15,8 @@ type Peer struct {
 	Address string // host:port of its gossip port
 	Alive   bool
 	Since   time.Time // when Alive last changed
+
+	exited bool // its port refuses connections, so it is not merely slow
 }
 
 // maxDead bounds the dead nodes that are remembered.
@@ -34,7 +37,8 @@ type table struct {
 		foreign   map[string]Stranger // foreign nodes, by server ID
 		watchers  []chan struct{}     // signaled after each batch of changes; capacity 1 each
 	}
-	changed chan struct{} // the watcher that Gossip.Changed returns; immutable
+	vouch   atomic.Pointer[func(name string) bool] // see Gossip.Vouch
+	changed chan struct{}                          // the watcher that Gossip.Changed returns; immutable
 }
 
 func newTable(self string) *table {
@@ -89,11 +93,11 @@ func (t *table) set(name string, m Meta, address string) {
 }
 
 // markDead records that a process has died or left.
-func (t *table) markDead(name string) {
+func (t *table) markDead(name string, exited bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if p := t.mu.processes[name]; p != nil && p.Alive {
-		p.Alive, p.Since = false, time.Now()
+		p.Alive, p.Since, p.exited = false, time.Now(), exited
 		t.trimLocked()
 		t.markDirty()
 	}
@@ -243,7 +247,19 @@ func (t *table) forget(serverID string) {
 
 // Peers returns all known nodes, including this one, sorted by name, with one Peer per ServerID. Up to maxDead
 // dead nodes stay in the list until Forget.
-func (g *Gossip) Peers() []Peer { return g.table.peers() }
+func (g *Gossip) Peers() []Peer {
+	peers := g.table.peers()
+	if vouch := g.table.vouch.Load(); vouch != nil {
+		for i, p := range peers {
+			peers[i].Alive = p.Alive || !p.exited && (*vouch)(p.Name)
+		}
+	}
+	return peers
+}
+
+// Vouch makes Peers report a node that has failed its probes as alive while alive returns true. A full network
+// drops probes, but still carries other traffic. Changes of the result are not signaled.
+func (g *Gossip) Vouch(alive func(name string) bool) { g.table.vouch.Store(&alive) }
 
 // Changed returns a channel that receives a value after each batch of changes to Peers. Every call returns the
 // same channel, so it serves one consumer. Others must use Watch.

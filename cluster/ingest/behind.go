@@ -1,11 +1,24 @@
 package ingest
 
 import (
+	"cmp"
 	"slices"
+	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport"
+)
+
+// Cause is the likely reason why streams are behind.
+type Cause string
+
+// The causes.
+const (
+	CPU     Cause = "cpu"     // events wait in this node's sockets
+	Network Cause = "network" // they wait in the network, or at the publisher for the network
+	Engine  Cause = "engine"  // they are already old when the publisher sends them
 )
 
 // Behind describes the streams of one index group whose events are read late.
@@ -15,11 +28,13 @@ type Behind struct {
 	// if a whole loop is stalled; any group may then be affected.
 	Streams  int
 	Instance string
-	Since    time.Time // no unread event arrived earlier
+	Since    time.Time // no unread event is older
+	Cause    Cause
+	Paused   int // how many of the streams are not read, so that the others stay current
 }
 
-// AppendBehind appends the streams that have unread events older than transport.LateAfter. It takes
-// no lock while the loops keep up, so every query can call it.
+// AppendBehind appends the streams that have unread events older than transport.LateAfter in their sockets,
+// or older than admission.MarkFrom anywhere. It takes no lock while the loops keep up, so every query can call it.
 func (m *Manager) AppendBehind(dst []Behind, now time.Time) []Behind {
 	for _, l := range m.loops {
 		if l.backlogs == nil {
@@ -27,7 +42,10 @@ func (m *Manager) AppendBehind(dst []Behind, now time.Time) []Behind {
 		}
 		// A loop publishes its late streams before Unreported returns to 0, so reading in this order misses none.
 		if age := l.backlogs.Unreported(now); age > 0 {
-			dst = append(dst, Behind{Since: now.Add(-age)})
+			dst = append(dst, Behind{Since: now.Add(-age), Cause: CPU})
+		}
+		if list := l.lagging.Load(); list != nil {
+			dst = append(dst, *list...)
 		}
 		if list := l.behind.Load(); list != nil {
 			dst = append(dst, *list...)
@@ -42,18 +60,12 @@ func (m *Manager) BehindChanged() <-chan struct{} { return m.behindChanged }
 
 // noteBacklog groups the transport's late connections by index group and publishes the result.
 func (l *loop) noteBacklog(late []transport.Backlog) {
-	var groups []Behind
+	var groups behindGroups
+	now := l.tl.Now()
 	add := func(s *source, since time.Time) {
-		if l.sources[s.spec.ID] != s { // on standby for a handover: it writes nothing yet
-			return
-		}
-		i := slices.IndexFunc(groups, func(b Behind) bool { return b.Group == s.group() })
-		if i < 0 {
-			i, groups = len(groups), append(groups, Behind{Group: s.group()})
-		}
-		b := &groups[i]
-		if b.Streams++; b.Streams == 1 || since.Before(b.Since) {
-			b.Instance, b.Since = s.spec.Instance, since
+		if len(s.streams) == 0 || !s.streams[0].waits() { // otherwise publishLagging has it
+			groups.add(s, since, CPU, false)
+			l.intake.noteUnread(now)
 		}
 	}
 	pushed := map[*bound]time.Time{} // a late connection may belong to any source of its socket
@@ -72,8 +84,50 @@ func (l *loop) noteBacklog(late []transport.Backlog) {
 			add(s, since)
 		}
 	}
+	l.publishBehind(&l.behind, groups)
+}
+
+// publishLagging publishes the watched streams that are too far behind their engines.
+func (l *loop) publishLagging(now time.Time) {
+	var groups behindGroups
+	at := l.clock(now)
+	for _, w := range l.intake.watches {
+		switch st := w.st; {
+		case st.waits(), w.Lag >= admission.MarkFrom:
+			groups.add(st.src, now.Add(-w.Lag), cmp.Or(l.intake.cause, Network), w.paused)
+		case st.meter.InEngine(at):
+			groups.add(st.src, now.Add(-st.meter.Age(at)), Engine, false)
+		}
+	}
+	if old := l.lagging.Load(); len(groups) > 0 || old != nil && len(*old) > 0 {
+		l.publishBehind(&l.lagging, groups)
+	}
+}
+
+// behindGroups sums late streams by index group and cause.
+type behindGroups []Behind
+
+func (g *behindGroups) add(s *source, since time.Time, cause Cause, paused bool) {
+	if s.loop.sources[s.spec.ID] != s { // on standby for a handover: it writes nothing yet
+		return
+	}
+	i := slices.IndexFunc(*g, func(b Behind) bool { return b.Group == s.group() && b.Cause == cause })
+	if i < 0 {
+		i, *g = len(*g), append(*g, Behind{Group: s.group(), Cause: cause})
+	}
+	b := &(*g)[i]
+	b.Streams++
+	if b.Streams == 1 || since.Before(b.Since) {
+		b.Instance, b.Since = s.spec.Instance, since
+	}
+	if paused {
+		b.Paused++
+	}
+}
+
+func (l *loop) publishBehind(to *atomic.Pointer[[]Behind], groups []Behind) {
 	slices.SortFunc(groups, func(a, b Behind) int { return int(a.Group) - int(b.Group) })
-	old := l.behind.Swap(&groups)
+	old := to.Swap(&groups)
 	if old == nil || !slices.EqualFunc(*old, groups, func(a, b Behind) bool { return a.Group == b.Group }) {
 		select {
 		case l.m.behindChanged <- struct{}{}:

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -88,6 +89,9 @@ type Config struct {
 	// its own oldest ones. Defaults 64 MiB and 512 MiB.
 	OrphanBytes, AllOrphanBytes int64
 
+	// Admission is shared with the node's other components. The default is one for this Manager alone.
+	Admission *admission.Node
+
 	// Tenure returns a source's assignment epoch: the Raft index at which it was assigned to this node. It
 	// returns 0 if the source is no longer assigned here. The default returns the source's ID. Reconcile and
 	// ReconcileSources call it once per source and view; Follow does not use it.
@@ -122,6 +126,9 @@ func (c *Config) applyDefaults() {
 	orDefault(&c.FillPatience, 10*time.Second)
 	orDefault(&c.DeadAfter, 30*time.Second)
 	orDefault(&c.Tick, 200*time.Millisecond)
+	if c.Admission == nil {
+		c.Admission = new(admission.Node)
+	}
 	if c.HashSeed == "" {
 		c.HashSeed = "0"
 	}

@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -42,9 +43,10 @@ type handover struct {
 
 // handoverPhaseData is reset at every phase change.
 type handoverPhaseData struct {
-	wasQuiet bool           // Offering: the stream was idle at the previous poll
-	position state.Position // Frozen: where the stream stopped
-	applied  []func() bool  // Frozen, Finishing: each slot's appliedBarrier from the start of the phase
+	wasQuiet   bool           // Offering: the stream was idle at the previous poll
+	subscribed time.Time      // Offering: when a poll first saw that the successor has subscribed
+	position   state.Position // Frozen: where the stream stopped
+	applied    []func() bool  // Frozen, Finishing: each slot's appliedBarrier from the start of the phase
 }
 
 // become is the only function that changes a source's phase. It also runs the phase's entry and exit actions.
@@ -124,7 +126,15 @@ func (s *source) progress(now time.Time) transfer.Progress {
 		Live:    st.Phase.Current() && !st.Broken && st.held.len() == 0 && (st.Phase != sequence.Checking || st.NeedsCheck()),
 		Waiting: st.Phase == sequence.Waiting || st.heldBySlot(),
 		Applied: !slices.ContainsFunc(h.applied, func(applied func() bool) bool { return !applied() }),
-		Cursor:  st.position(), Continuable: !st.Provisional() || st.History == sequence.Short && s.connected,
+		Cursor:  st.position(), Continuable: s.continuable(),
+	}
+	// Under load, silence and elapsed time prove nothing: batches or the subscription may still be on their way.
+	switch {
+	case h.phase == transfer.Offering && h.Step == state.HandoverSubscribed && !h.Position.Set:
+		h.subscribed = cmp.Or(h.subscribed, now)
+		x.Quiet = x.Quiet && st.confirmedSince(h.subscribed)
+	case h.phase == transfer.Standby:
+		x.Settled = x.Settled && st.confirmedSince(s.lastConn)
 	}
 	if h.phase == transfer.Frozen {
 		x.Cursor = h.position
@@ -133,12 +143,26 @@ func (s *source) progress(now time.Time) transfer.Progress {
 		x.First = state.Position{Set: true, Sequence: st.held.front().seq}
 	}
 	for _, sl := range s.slots {
-		heir, ok := sl.tr.(translate.Heir)
-		x.Continuable = x.Continuable && ok && sl.cursorNote(heir.Sound()) != unsound
 		x.Busy = x.Busy || !sl.phase.Writes() || sl.reg.Filling
 		x.Stranded = x.Stranded || sl.phase == transfer.Stranded
 	}
 	return x
+}
+
+// continuable reports whether a successor can rebuild the slots' state from their replicas.
+func (s *source) continuable() bool {
+	for _, sl := range s.ordered {
+		if heir, ok := sl.tr.(translate.Heir); !ok || sl.cursorNote(heir.Sound()) == unsound {
+			return false
+		}
+	}
+	st := s.streams[0]
+	return !st.Provisional() || st.History == sequence.Short && s.connected
+}
+
+// movable reports whether a handover that began now would keep the source's blocks.
+func (s *source) movable() bool {
+	return s.sock != nil && s.connected && s.streams[0].Phase.Current() && s.continuable()
 }
 
 func (st *stream) position() state.Position {

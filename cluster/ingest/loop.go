@@ -17,7 +17,7 @@ import (
 )
 
 // loop is one goroutine with its sockets, writer and sources. Other goroutines may read the fields m to log,
-// which are constant once Manager.Run has set w, and may use backlogs, behind and the atomic fields of lag
+// which are constant once Manager.Run has set w, and may use backlogs, behind, lagging and the atomic fields of lag
 // and cleared. All other fields, and the sources that they refer to, belong to the loop goroutine.
 type loop struct {
 	m        *Manager           // the owner of this loop
@@ -36,7 +36,8 @@ type loop struct {
 	bound    map[string]*bound  // listening sockets, by endpoint
 	purges   []*purge           // retired slots whose Purged command has not succeeded yet
 	buffers  budget             // memory limit of all backlogs
-	turns    turns              // admission of full replays
+	turns    turns              // admission of replays
+	intake   intake             // admission of late streams
 	lag      lagMeter           // lag histogram
 	lagTick  bool               // settleLag is scheduled
 	tickDue  time.Time          // time of the next tick
@@ -59,7 +60,8 @@ type loop struct {
 
 	// Safe for use by any goroutine.
 	backlogs transport.BacklogLoop    // tl, if it implements the interface; constant
-	behind   atomic.Pointer[[]Behind] // the late streams, by group
+	behind   atomic.Pointer[[]Behind] // the streams whose sockets are read late, by group
+	lagging  atomic.Pointer[[]Behind] // the streams that are behind their engines, by group and cause
 }
 
 // purge is a retired slot whose last frames have been written, and which must be reported through Log.Purged.
@@ -110,6 +112,7 @@ func (l *loop) followLinks() {
 func (l *loop) tick() {
 	now := l.tl.Now()
 	l.noteTick(now)
+	l.tickIntake(now)
 	l.visitDue(now)
 	l.lag.settle(l.w.Applied(), now)
 	if l.dec.Rest() >= largeGarbage {

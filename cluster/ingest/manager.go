@@ -8,8 +8,10 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -108,6 +110,8 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		}
 		l.emitFn, l.agenda.sources, l.cleared.ranks = l.emit, map[int64][]*source{}, map[*source]int{}
 		l.backlogs, _ = tl.(transport.BacklogLoop)
+		l.intake.origin = time.Now().Add(-time.Hour) // the time 0 means "never"
+		l.turns.admitted = func() int { return l.limit(admission.Replay) }
 		l.dec.Announce(l.prefetchEvent)
 		m.loops = append(m.loops, l)
 	}

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"syscall"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 )
 
 // A replay timeout can clear a worker's blocks, so it must indicate a slow engine and not an overloaded node.
@@ -50,14 +52,14 @@ func isShortage(err error) bool {
 }
 
 // excused reports whether an overdue replay should get more time. That is the case if it has replies that the
-// loop has not read yet. It is also the case if another engine has recently responded slowly, which suggests
-// congestion on a shared path. A new request would only add load.
+// loop has not read yet. It is also the case if the node is full, or another engine has recently responded slowly,
+// which suggests congestion on a shared path. A new request would only add load.
 func (r *replay) excused(now time.Time) bool {
 	if r.err != nil || r.stuck || now.Sub(r.deadline) >= maxExcused {
 		return false
 	}
 	l := r.st.src.loop
-	congested := l.slow.source != r.st.src.spec.ID && now.Sub(l.slow.at) < 2*l.cfg.ReplayTimeout
+	congested := l.cfg.Admission.Level() >= admission.Full || l.slow.source != r.st.src.spec.ID && now.Sub(l.slow.at) < 2*l.cfg.ReplayTimeout
 	return congested && r.st.Phase.Replays() || !r.sock.Idle()
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 )
 
 // due returns when the stream next needs a tick. The zero time means that it has no timer.
@@ -40,7 +41,8 @@ func (st *stream) tick(now time.Time) {
 		st.checkAt = now.Add(l.jitter(st.checkWait))
 	case !st.NeedsCheck() && st.probeWait == 0:
 		st.probeWait, st.probeDelay = cfg.ProbeAfter, l.jitter(cfg.ProbeAfter)
-	case l.probes >= probesPerTick:
+	case st.watch != nil || l.intake.busy(l.clock(now)): // a replay would send its backlog a second time
+	case l.probes >= min(probesPerTick, l.limit(admission.Probe)):
 	case st.NeedsCheck():
 		l.probes++
 		st.checkAt = time.Time{}

@@ -1,6 +1,10 @@
 package ingest
 
-import "time"
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+)
 
 // proposal is the retry state of a Raft command. The caller keeps calling propose until the view shows the
 // command's effect. Resetting the value abandons the command, and a late response is then ignored. Only the
@@ -74,7 +78,11 @@ func (l *loop) poll() {
 	}
 	l.reportPurges()
 	if l.pollDue = (time.Time{}); len(l.watched)+len(l.purges) > 0 {
-		l.pollDue = now.Add(pollEvery)
-		l.tl.AfterFunc(pollEvery, l.poll)
+		every := pollEvery
+		if l.cfg.Admission.Overloaded() { // responses are marked anyway
+			every = admission.StepEvery
+		}
+		l.pollDue = now.Add(every)
+		l.tl.AfterFunc(every, l.poll)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -27,11 +28,13 @@ func (s *source) publish(now time.Time) {
 	}
 	for _, x := range s.streams {
 		st.Held += x.held.len()
+		st.Waiting = st.Waiting || x.waits() || x.watch != nil && x.watch.Lag >= admission.MarkFrom
 	}
 	for _, sl := range s.sorted() {
 		st.Ranks = append(st.Ranks, sl.snapshot(now))
 	}
 	st.State = s.state(nil)
+	st.Movable = s.movable()
 	st.LastError = s.lastError.shown(now, st.State)
 	s.entry.status.Store(st)
 	s.loop.noteCleared(s, st.Ranks, now)

@@ -7,6 +7,7 @@ import (
 	"github.com/zeebo/xxh3"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
@@ -27,8 +28,8 @@ type replay struct {
 	stuck       bool                   // the latest reply made no progress
 }
 
-// begin opens the replay request for the stream's phase. A full replay waits for its turn; any other request,
-// or one to an endpoint that did not respond last time, is sent at once.
+// begin opens the replay request for the stream's phase. A full replay waits for its turn, unless its endpoint
+// did not respond last time. On a node that is behind, every replay does.
 func (st *stream) begin() {
 	s, l := st.src, st.src.loop
 	r := &replay{st: st, start: st.RequestFrom(), connCounts: s.connCounts(), requestedAt: l.tl.Now(), deadline: l.tl.Now().Add(l.cfg.ReplayTimeout)}
@@ -41,7 +42,8 @@ func (st *stream) begin() {
 	switch {
 	case err != nil:
 		r.failed(err)
-	case !st.Endpoint.Mute() && (st.Phase == sequence.Joining || !st.Cursor.Set || r.start != st.Cursor.Seq):
+	case !st.Endpoint.Mute() && (st.Phase == sequence.Joining || !st.Cursor.Set || r.start != st.Cursor.Seq),
+		st.Phase.Replays() && l.cfg.Admission.Level() != admission.Clear:
 		r.sock, r.turn = sock, needsTurn
 	default:
 		r.sock = sock

@@ -119,6 +119,7 @@ func (s *source) closeSocket() {
 	if s.sock != nil {
 		s.sock.Close()
 		s.sock = nil
+		s.streams[0].forgetLag()
 	}
 	s.topicCheck.reset()
 	if s.bound != nil {
@@ -392,6 +393,7 @@ func (s *source) tick(now time.Time) {
 	}
 	if s.flowed {
 		s.noteFootprint()
+		s.sampleUntimed(now)
 	}
 	s.tickTopic(now)
 	for _, st := range s.streams {

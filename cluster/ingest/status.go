@@ -173,7 +173,9 @@ type SourceStatus struct {
 	State                              State
 	LastError                          string
 	Opened, LastMessage, LastConnected time.Time
-	Held                               int // live batches that the streams have buffered
+	Held                               int  // live batches that the streams have buffered
+	Waiting                            bool // it has a backlog that waits for capacity on this node
+	Movable                            bool // a handover would keep its blocks
 	Counters                           SourceCounters
 	Ranks                              []RankStatus // ordered by rank
 }

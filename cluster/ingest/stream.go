@@ -8,6 +8,7 @@ import (
 	"github.com/zeebo/xxh3"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
@@ -23,6 +24,10 @@ type stream struct {
 	held  backlog     // live batches that wait for a replay, an adoption or a handover
 	depth replayDepth // estimate of the engine's replay buffer
 	rep   *replay     // the open replay request; nil = none
+
+	meter   admission.Meter // of the current connection
+	watch   *lagWatch       // nil while the stream is current
+	drained time.Duration   // when the latest ping was sent that found no backlog
 
 	// The connection counts of a pushing source at the cursor's batch, at the latest live batch, and at a conflict.
 	cursorConns, arrivedConns, conflictConns connCounts
@@ -99,6 +104,7 @@ func (st *stream) do(step sequence.Step) {
 // stop handles the end of the subscription's connection.
 func (st *stream) stop() {
 	st.do(st.OnDisconnect(st.used()))
+	st.forgetLag()
 	st.held.clear()
 	st.otherTopic, st.checkWait, st.checkAt = "", 0, time.Time{} // the next connection may reach another process
 }
@@ -139,6 +145,7 @@ func (st *stream) join() {
 func (st *stream) onLive(seq uint64, payload []byte, b *engine.Batch) {
 	s := st.src
 	st.lastActivity, st.probeWait = s.lastMsg, 0
+	st.measure(payload)
 	st.forgetOldRun()
 	back := st.Arrive(seq)
 	st.arrivedConns = s.connCounts()

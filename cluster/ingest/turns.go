@@ -12,11 +12,12 @@ import (
 // that are not read in time, so all responses must fit into the sockets' read-ahead budget. The number of
 // concurrent full replays is therefore turnBytes divided by the largest recent response.
 //
-// Replays of a gap after the cursor never wait. Only the loop goroutine uses turns.
+// Replays from the cursor wait only while the node is behind. Only the loop goroutine uses turns.
 type turns struct {
-	running int       // replays that have a turn
-	size    int64     // estimated bytes per response: a decaying maximum
-	waiting []*replay // next one first; may contain abandoned replays
+	admitted func() int // the limit that the node's load allows
+	running  int        // replays that have a turn
+	size     int64      // estimated bytes per response: a decaying maximum
+	waiting  []*replay  // next one first; may contain abandoned replays
 }
 
 // maxTurn limits the duration of a turn, so that an endless response cannot block the other replays.
@@ -72,7 +73,7 @@ func (t *turns) release(r *replay) {
 }
 
 func (t *turns) next() {
-	for len(t.waiting) > 0 && t.running < t.limit() {
+	for len(t.waiting) > 0 && t.running < min(t.limit(), t.admitted()) {
 		r := t.waiting[0]
 		t.waiting[0] = nil
 		t.waiting = t.waiting[1:]

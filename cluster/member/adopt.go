@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -23,21 +24,16 @@ const (
 	// adoptTimeout limits one adoption. Ingest's own AdoptTimeout is longer.
 	adoptTimeout = 20 * time.Second
 	// fenceTimeout limits the fence RPC to one node. The node responds once it has applied the frames
-	// that it has received. A node that takes longer is skipped in this attempt.
+	// that it has received. A node that takes longer is skipped in this attempt, unless it is only slow.
 	fenceTimeout = 2 * time.Second
 	// alivePollInterval is how often that node's liveness is checked during the RPC.
 	alivePollInterval = 20 * time.Millisecond
-	// maxConcurrentAdoptions limits concurrent adoptions, because each holds a slot's dump in memory.
-	maxConcurrentAdoptions = 4
 )
 
 // adopter implements ingest.Takeover (rules T1, T2). To adopt a slot, it fences the owners, compares their
 // applied positions, dumps the most advanced replicas and passes them to the fanout. It is safe for
 // concurrent use.
-type adopter struct {
-	m         *Member
-	semaphore chan struct{} // capacity maxConcurrentAdoptions
-}
+type adopter struct{ m *Member }
 
 // Adopt implements ingest.Takeover.
 func (t *adopter) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, epoch uint64, done func(ingest.Inheritance, error)) {
@@ -89,19 +85,17 @@ func (m *Member) wait(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// attempt makes one attempt at an adoption. The first attempt sets the deadline. Time spent waiting for the
-// semaphore extends it, because an adoption that times out loses the slot's blocks.
+// attempt makes one attempt at an adoption. The first attempt sets the deadline. Time spent waiting for
+// admission extends it, because an adoption that times out loses the slot's blocks.
 func (t *adopter) attempt(l copywire.SlotLife, epoch uint64, live func(name string) bool, deadline *time.Time) (ingest.Inheritance, error) {
 	queued := time.Now()
 	if deadline.IsZero() {
 		*deadline = queued.Add(adoptTimeout)
 	}
-	select {
-	case t.semaphore <- struct{}{}:
-		defer func() { <-t.semaphore }()
-	case <-t.m.runCtx.Done():
-		return ingest.Inheritance{}, t.m.runCtx.Err()
+	if err := t.m.admission.Acquire(t.m.runCtx, admission.Adoption); err != nil {
+		return ingest.Inheritance{}, err
 	}
+	defer t.m.admission.Release(admission.Adoption)
 	*deadline = deadline.Add(time.Since(queued))
 	ctx, cancel := context.WithDeadline(t.m.runCtx, *deadline)
 	defer cancel()
@@ -169,9 +163,9 @@ func (t *adopter) fence(ctx context.Context, l copywire.SlotLife, epoch uint64, 
 			continue
 		}
 		wg.Go(func() {
-			cctx, cancel := context.WithTimeout(ctx, fenceTimeout)
+			cctx, cancel := context.WithCancel(ctx)
 			defer cancel()
-			m.cancelWhenDead(cctx, x.Name, live, cancel)
+			m.cancelUnresponsive(cctx, x.Name, live, cancel)
 			var got copywire.Labels
 			raw, err := m.callMember(cctx, x.Name, method, handler, copywire.AdoptRequest{SlotLife: l, Tenure: epoch}.Append(nil))
 			if err == nil {
@@ -207,15 +201,12 @@ func (t *adopter) fence(ctx context.Context, l copywire.SlotLife, epoch uint64, 
 	return reports, nil
 }
 
-// cancelWhenDead calls cancel if a node is found dead before ctx ends. The leader may have detected the
-// failure before this node did, and the failover should not wait fenceTimeout for a dead node.
-func (m *Member) cancelWhenDead(ctx context.Context, name string, live func(name string) bool, cancel func()) {
-	if name == m.cfg.Self.Name {
-		return
-	}
+// cancelUnresponsive calls cancel after fenceTimeout, or once a node is found dead. The leader may have detected the
+// failure before this node did. A slow node is awaited, because a second request would queue behind the first.
+func (m *Member) cancelUnresponsive(ctx context.Context, name string, live func(name string) bool, cancel func()) {
 	m.pending.Go(func() {
-		for m.wait(ctx, alivePollInterval) {
-			if !live(name) {
+		for began := time.Now(); m.wait(ctx, alivePollInterval); {
+			if name != m.cfg.Self.Name && !live(name) || time.Since(began) >= fenceTimeout && !m.slow(name) {
 				cancel()
 				return
 			}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -22,8 +24,8 @@ import (
 const (
 	methodBehind = "ingest.behind"
 	noticeEvery  = 100 * time.Millisecond
-	// renewEvery is the interval of notices that only repeat the cleared ranks.
-	renewEvery = time.Second
+	// renewEvery is the interval of notices that change no mark.
+	renewEvery = 500 * time.Millisecond
 	// noticeTTL is how long a notice stays valid unless it is replaced. By then, the replicas that an
 	// unresponsive node feeds are no longer read.
 	noticeTTL = 3500 * time.Millisecond
@@ -34,6 +36,7 @@ type notice struct {
 	Boot, Number uint64 // the sender's boot ID, and a counter that orders its notices
 	Backlogs     []cluster.Backlog
 	Cleared      []ingest.Cleared
+	Overloaded   bool // see Member.slow
 
 	received time.Time // set by the receiver; not encoded
 }
@@ -63,6 +66,13 @@ func (n *notices) add(peer string, x notice) {
 		}
 	}
 	n.active.Store(&active)
+}
+
+// overloaded reports whether a peer's latest notice says that it is overloaded.
+func (n *notices) overloaded(peer string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.latest[peer].Overloaded && time.Since(n.latest[peer].received) <= noticeTTL
 }
 
 // valid yields the notices that are not empty and have not expired.
@@ -101,7 +111,10 @@ func (m *Member) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []clust
 		return dst
 	}
 	if lag := m.hub.Lag(); since == nil && lag >= transport.LateAfter {
-		dst = append(dst, cluster.Backlog{Node: m.cfg.Self.Name, Replicas: true, Age: lag})
+		dst = append(dst, cluster.Backlog{Node: m.cfg.Self.Name, Replicas: true, Age: lag, Cause: ingest.CPU})
+	}
+	if lag := time.Duration(m.transitLag.Load()); since == nil && lag >= admission.MarkFrom {
+		dst = append(dst, cluster.Backlog{Node: m.cfg.Self.Name, Replicas: true, Age: lag, Cause: ingest.Network})
 	}
 	return m.node.AppendBacklogs(dst, now)
 }
@@ -112,7 +125,22 @@ func (m *Member) serveBehind(_ context.Context, peer string, req []byte) ([]byte
 		return nil, fmt.Errorf("backlog notice from %s: %w", peer, err)
 	}
 	m.notices.add(peer, x)
+	if slices.ContainsFunc(x.Backlogs, func(b cluster.Backlog) bool { return b.Paused > 0 }) {
+		m.admission.ReportPeerBehind()
+	}
 	return nil, nil
+}
+
+// markedGroups returns the index groups whose responses the backlogs mark, in order. -1 stands for all groups.
+func markedGroups(backlogs []cluster.Backlog) (groups []int64) {
+	for _, b := range backlogs {
+		if b.Streams == 0 {
+			return []int64{-1}
+		}
+		groups = append(groups, int64(b.Group))
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
 }
 
 // announceBacklogs sends notices while this node is behind or has cleared ranks, and a few more after a change.
@@ -129,12 +157,14 @@ func (m *Member) announceBacklogs(ctx context.Context) error {
 		case <-timer.C:
 		case <-m.node.Ingest().BehindChanged():
 		}
-		now, before := time.Now(), x.Cleared
+		m.reportLinks(x.Backlogs)
+		now, before, marked := time.Now(), x.Cleared, markedGroups(x.Backlogs)
+		x.Overloaded = m.overloaded()
 		x.Backlogs, x.Cleared = m.appendOwnBacklogs(x.Backlogs[:0], now), m.node.Ingest().AppendCleared(nil)
-		if len(x.Backlogs) > 0 || !reflect.DeepEqual(x.Cleared, before) {
+		if !slices.Equal(markedGroups(x.Backlogs), marked) || !reflect.DeepEqual(x.Cleared, before) {
 			left = allClears + 1
 		}
-		if left == 0 && (len(x.Cleared) == 0 || now.Sub(sent) < renewEvery) {
+		if left == 0 && (len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded || now.Sub(sent) < renewEvery) {
 			continue
 		}
 		left, sent = max(left-1, 0), now

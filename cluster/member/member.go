@@ -16,6 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/fanout"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/search"
@@ -52,14 +53,17 @@ type Member struct {
 	runCtx  context.Context
 	pending sync.WaitGroup
 	// The remaining fields synchronize themselves, except for began.
-	snapshots snapshotState
-	shed      shedding
-	sizes     sizing
-	fenced    atomic.Uint64 // index of the latest view whose fences the owner has
-	warmUp    warmUp
-	survey    survey
-	draining  atomic.Bool // set when the shutdown drain begins
-	began     time.Time   // when ingest and search started; written once, before fenced becomes nonzero
+	admission  admission.Node
+	transitLag atomic.Int64                   // see reportLinks
+	ingest     atomic.Pointer[ingest.Manager] // for components that start before it
+	snapshots  snapshotState
+	shed       shedding
+	sizes      sizing
+	fenced     atomic.Uint64 // index of the latest view whose fences the owner has
+	warmUp     warmUp
+	survey     survey
+	draining   atomic.Bool // set when the shutdown drain begins
+	began      time.Time   // when ingest and search started; written once, before fenced becomes nonzero
 }
 
 // New returns a member that does nothing until Run.
@@ -77,6 +81,7 @@ func New(cfg Config, deps Deps) (*Member, error) {
 		return nil, fmt.Errorf("member: invalid MaxProtocol %d: expected %d to %d", cfg.MaxProtocol, Protocol, MaxProtocol)
 	}
 	m := &Member{cfg: cfg, deps: deps, log: cfg.Logger.With("component", "member", "node", cfg.Self.Name)}
+	m.cfg.Ingest.Admission = &m.admission
 	m.snapshots.restored = make(chan struct{})
 	m.sizes.writes.at, m.sizes.writes.rates = time.Now(), map[stripeKey]float64{}
 	m.liveNodes.Store(&map[string]bool{})
@@ -122,6 +127,9 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 		return fmt.Errorf("listen for other nodes: %w", err)
 	}
 	g.run("links", m.hub.Run)
+	if gossip, ok := m.deps.Gossip.(interface{ Vouch(func(name string) bool) }); ok {
+		gossip.Vouch(m.slow)
+	}
 	forwarder := control.NewForwarder(m.hub, peers{g: m.deps.Gossip})
 	raftConfig := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, Logger: m.cfg.Logger}
 	if err := m.cfg.breakRules("raftlog", raftConfig.Break); err != nil {
@@ -136,7 +144,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	m.control, err = control.New(control.Config{
 		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, MaxProtocol: m.cfg.MaxProtocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
 		StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, DrainDelay: m.cfg.DrainDelay, Logger: m.cfg.Logger,
-	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Weights: m.weights, Loads: m.loads})
+	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Slow: m.slow, Weights: m.weights, Loads: m.loads})
 	if err != nil {
 		return err
 	}
@@ -168,6 +176,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	if err := m.makeNode(); err != nil {
 		return err
 	}
+	m.ingest.Store(m.node.Ingest())
 	g.run("search", m.search.Run)
 	g.onStop("searchers", func() error { m.search.Close(); return nil })
 	g.run("node", m.node.Run)
@@ -197,7 +206,7 @@ func (m *Member) makeParts() error {
 	h := &handler{}
 	links := link.Config{
 		Name: m.cfg.Self.Name, Cluster: m.cfg.ClusterID, Boot: m.cfg.Self.Boot, Bind: m.cfg.Self.Link,
-		Timeout: m.cfg.LinkTimeout, Errors: calls, Logger: m.cfg.Logger,
+		Timeout: m.cfg.LinkTimeout, Errors: calls, Congested: m.overloadedWith, Logger: m.cfg.Logger,
 	}
 	ownerConfig := owner.Config{
 		Name: m.cfg.Self.Name, Index: m.index, Broken: m.requestResync, Logger: m.cfg.Logger,
@@ -211,7 +220,7 @@ func (m *Member) makeParts() error {
 			res, err := m.control.Propose(ctx, state.Command{Report: &r})
 			return errors.Join(err, res.Err())
 		},
-		Alive: m.seemsAlive,
+		Alive: m.seemsAlive, Admission: &m.admission,
 		Renew: func(g indexer.GroupID, s indexer.Slot, incarnation uint64) {
 			m.renew(uint32(g), uint32(s), incarnation)
 		},
@@ -273,7 +282,7 @@ func (m *Member) makeNode() (err error) {
 	m.node, err = cluster.New(cluster.Config{Name: name, Boot: m.cfg.Self.Boot, Ingest: m.cfg.Ingest}, cluster.Deps{
 		Log: m.control, Index: m.index, Network: m.deps.Network, Logger: m.cfg.Logger,
 		Spread: &cluster.Spread{
-			Fanout: m.fanout, Owner: m.owner, Takeover: &adopter{m: m, semaphore: make(chan struct{}, maxConcurrentAdoptions)}, Quiet: m.depart,
+			Fanout: m.fanout, Owner: m.owner, Takeover: &adopter{m: m}, Quiet: m.depart,
 			Sync: m.syncLog, Ready: func() bool { return len(m.unreached()) == 0 },
 			Cursor: func(c ingest.Cursor) {
 				m.fanout.AppendCursor(copywire.Cursor{

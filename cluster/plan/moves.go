@@ -96,8 +96,10 @@ func (p *planner) moves() (out []state.Command) {
 			return out
 		}
 	}
-	if wanted, err := p.placement(fixed, p.MaxMoves); err == nil {
-		p.approachAll(&m, wanted)
+	if !p.Streams.Relieving || p.someUnserved() { // a placement takes CPU, and the leader may be the full node
+		if wanted, err := p.placement(fixed, p.MaxMoves); err == nil {
+			p.approachAll(&m, wanted)
+		}
 	}
 	keys := slices.SortedFunc(maps.Keys(m.jobs), func(a, b jobKey) int {
 		return cmp.Or(cmp.Compare(a.drops, b.drops), cmp.Compare(a.to, b.to))
@@ -160,7 +162,7 @@ func (p *planner) resyncRestarted(l *moveList) {
 }
 
 // approachAll plans the next move of each unit, starting with those that have the fewest ready live owners.
-// Under Hold or noDrops, it skips units that have enough of them.
+// Under Hold or noDrops, it skips units that have enough of them. One is enough while a member is being relieved.
 func (p *planner) approachAll(l *moveList, wanted shard.Placement) {
 	order := make([]uint32, len(wanted.Owners))
 	ready := make([]int, len(wanted.Owners))
@@ -174,11 +176,18 @@ func (p *planner) approachAll(l *moveList, wanted shard.Placement) {
 	}
 	slices.SortStableFunc(order, func(a, b uint32) int { return cmp.Compare(ready[a], ready[b]) })
 	for _, part := range order {
-		if (p.Hold || p.noDrops) && ready[part] > 0 && ready[part] >= len(wanted.Owners[part]) {
+		if (p.Hold || p.noDrops) && ready[part] > 0 && (p.Streams.Relieving || ready[part] >= len(wanted.Owners[part])) {
 			continue
 		}
 		p.approach(p.units[part], wanted.Owners[part], l)
 	}
+}
+
+// someUnserved reports whether some unit has no owner that serves it.
+func (p *planner) someUnserved() bool {
+	return slices.ContainsFunc(p.units, func(u unit) bool {
+		return !slices.ContainsFunc(u.owners, func(name string) bool { return p.serves(u.partition, name) })
+	})
 }
 
 // serves reports whether a member is alive and its replica of a partition is ready.

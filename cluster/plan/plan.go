@@ -48,6 +48,8 @@ type Input struct {
 	// MaxRebalanced bounds the sources that one plan reassigns for balance; 0 = none. The caller must pace
 	// them, because a reassignment continues after its entry is applied.
 	MaxRebalanced int
+	// Streams is the measured event load.
+	Streams Streams
 }
 
 // DefaultMaxMoves is the default number of concurrent replica moves. It is enough to keep all ingest nodes busy,
@@ -72,6 +74,8 @@ func Next(in Input) []state.Command {
 	p := newPlanner(in)
 	out := append(p.aborts(), p.excuses()...)
 	out = append(out, p.assignments()...)
+	// Streams move before replicas are balanced, because stripes follow their ingest nodes.
+	p.Hold = p.Hold || p.Streams.Balancing || p.Streams.Relieving
 	out = append(out, p.moves()...)
 	return append(out, p.removals()...)
 }

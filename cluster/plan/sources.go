@@ -12,8 +12,9 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// sourceLoad is the factor by which a member's number of sources may exceed its share.
-const sourceLoad = 1.25
+// newSourceLoad is the factor by which a new source may take a member beyond its share, to keep a stripe
+// together. A failover gets no such slack, because the remaining members may be nearly full.
+const newSourceLoad = 1.25
 
 // candidates returns the members that may ingest sources: alive, active and not draining.
 func (p *planner) candidates() (out []shard.Member) {
@@ -28,57 +29,47 @@ func (p *planner) candidates() (out []shard.Member) {
 // assignments assigns every source that has no ingest node, or whose node is dead, leaving or draining.
 // balance.place chooses the node.
 //
-// Other sources move only for balance: if their node is above its limit, no other work is in progress, and the
-// engine supports replay, without which a reassignment may lose the slot's blocks. A source whose engines
-// connect to its ingest node stays there, even on a dead node, while that node is a member.
+// Other sources move only for balance. A source whose engines connect to its ingest node stays there, even on a
+// dead node, while that node is a member.
 func (p *planner) assignments() (out []state.Command) {
 	candidates := p.candidates()
 	b := p.newBalance(candidates)
 	if len(candidates) == 0 || p.allPlaced(&b) {
 		return nil
 	}
-	var unplaced, movable []catalog.Source
-	for _, s := range p.View.Catalog.Sources() {
-		a, assigned := p.View.Assignments[s.ID]
+	var unplaced []stream
+	movable := map[string][]stream{}
+	for _, src := range p.View.Catalog.Sources() {
+		s := stream{src.ID, p.View.SourceStripe(src.ID), b.weigh(src.ID)}
+		a, assigned := p.View.Assignments[s.id]
 		m, member := p.View.Member(a.Node)
 		switch {
-		case assigned && member && catalog.Binds(s.Endpoint):
+		case assigned && member && catalog.Binds(src.Endpoint):
 			b.add(s, a.Node, 1)
 		case a.Handover.ID != 0 && p.health(a.Node) == Alive:
 			b.add(s, a.Handover.To, 1)
 		case assigned && member && m.TakesStreams() && p.health(a.Node) == Alive:
 			b.add(s, a.Node, 1)
-			if p.MaxRebalanced > 0 && s.ReplayEndpoint != "" && !a.Rerouted {
-				movable = append(movable, s)
+			if p.rebalances() && p.Streams.movable(src) && !a.Rerouted {
+				movable[a.Node] = append(movable[a.Node], s)
 			}
 		default:
 			unplaced = append(unplaced, s)
 		}
 	}
-	give := func(s catalog.Source, to string) {
-		b.add(s, to, 1)
-		out = append(out, state.Command{Assign: &state.Assign{Source: s.ID, Node: to}})
+	if len(unplaced) == 0 && p.rebalances() {
+		return p.rebalance(&b, movable)
 	}
+	// The largest go first, so that small ones even out the result.
+	slices.SortStableFunc(unplaced, func(x, y stream) int { return cmp.Compare(y.load, x.load) })
 	for _, s := range unplaced {
-		unready := p.Unready
-		if _, moves := p.View.Assignments[s.ID]; !moves {
-			unready = nil // a new source has nothing to continue, and may never be rebalanced
+		unready, slack := p.Unready, 1.0
+		if _, moves := p.View.Assignments[s.id]; !moves {
+			unready, slack = nil, newSourceLoad // a new source has nothing to continue
 		}
-		give(s, b.place(s.ID, unready))
-	}
-	if len(unplaced) > 0 || len(p.View.Jobs) > 0 || p.Hold {
-		return out
-	}
-	// In order of stripes, so that the sources of a stripe move together.
-	slices.SortStableFunc(movable, func(x, y catalog.Source) int { return cmp.Compare(b.stripe(x.ID), b.stripe(y.ID)) })
-	for _, s := range movable {
-		from := p.View.Assignments[s.ID].Node
-		if len(out) < p.MaxRebalanced && b.load[from] > b.limit(from) {
-			if to := b.place(s.ID, nil); p.Unready[to] == 0 && b.load[to] < b.limit(to) {
-				b.add(s, from, -1)
-				give(s, to)
-			}
-		}
+		to := b.place(s, unready, slack)
+		b.add(s, to, 1)
+		out = append(out, state.Command{Assign: &state.Assign{Source: s.id, Node: to}})
 	}
 	return out
 }
@@ -90,61 +81,89 @@ func (p *planner) allPlaced(b *balance) bool {
 		return false
 	}
 	loads := make([]float64, len(b.candidates))
-	for _, a := range p.View.Assignments {
+	for id, a := range p.View.Assignments {
 		i := slices.IndexFunc(b.candidates, func(r shard.Member) bool { return r.Name == a.Node })
 		if i < 0 || a.Handover.ID != 0 {
 			return false
 		}
-		loads[i]++
+		loads[i] += b.weigh(id)
 	}
 	for i, r := range b.candidates {
-		if p.MaxRebalanced > 0 && loads[i] > b.limit(r.Name) {
+		if p.rebalances() && math.Abs(loads[i]-b.share[r.Name]) > p.Streams.tolerance()*b.share[r.Name] {
 			return false
 		}
 	}
 	return true
 }
 
-// balance counts the sources per candidate during one plan, to bound each candidate's load.
-type balance struct {
-	candidates []shard.Member                    // members that may receive sources
-	sources    int                               // number of sources in the cluster
-	weights    float64                           // sum of the candidates' weights
-	load       map[string]float64                // number of sources, by node
-	stripe     func(source uint64) shard.Stripe  // returns a source's stripe
-	byStripe   [shard.Stripes]map[string]float64 // load, for each stripe separately
+// stream is a source with its load, which is 1 for an average source.
+type stream struct {
+	id     uint64
+	stripe shard.Stripe
+	load   float64
 }
 
-func (b *balance) add(s catalog.Source, node string, n float64) {
-	stripe := b.stripe(s.ID)
-	if b.byStripe[stripe] == nil {
-		b.byStripe[stripe] = map[string]float64{}
+// balance sums the event load per candidate during one plan.
+type balance struct {
+	candidates    []shard.Member // members that may receive sources
+	sources       int            // number of sources in the cluster
+	weigh         func(source uint64) float64
+	load, share   map[string]float64                // by node
+	owned         map[string]shard.StripeSet        // by node: its stripes of the heaviest partition, if that is striped
+	byStripe      [shard.Stripes]map[string]float64 // number of sources, by stripe and node
+	stripeSources [shard.Stripes]float64            // the same, summed over the nodes
+}
+
+func (b *balance) add(s stream, node string, n float64) {
+	if b.byStripe[s.stripe] == nil {
+		b.byStripe[s.stripe] = map[string]float64{}
 	}
-	b.load[node] += n
-	b.byStripe[stripe][node] += n
+	b.load[node] += n * s.load
+	b.byStripe[s.stripe][node] += n
+	b.stripeSources[s.stripe] += n
 }
 
 func (p *planner) newBalance(candidates []shard.Member) balance {
-	b := balance{candidates: candidates, sources: p.View.Catalog.NumSources(), load: map[string]float64{}, stripe: p.View.SourceStripe}
+	b := balance{
+		candidates: candidates, sources: p.View.Catalog.NumSources(),
+		load: map[string]float64{}, share: map[string]float64{}, owned: map[string]shard.StripeSet{},
+	}
+	b.weigh = p.Streams.weigher(b.sources, len(candidates))
+	total := 0.0
 	for _, r := range candidates {
-		b.weights += weightOf(r)
+		b.share[r.Name] = weightOf(r) * cmp.Or(p.Streams.Capacity[r.Name], 1)
+		total += b.share[r.Name]
+	}
+	for _, r := range candidates {
+		b.share[r.Name] = float64(b.sources) * b.share[r.Name] / total
+	}
+	if p.Loads == nil {
+		return b
+	}
+	if heaviest := uint32(slices.Index(p.Loads.partitions, slices.Max(p.Loads.partitions))); p.View.Striped(heaviest) {
+		for _, r := range candidates {
+			b.owned[r.Name] = p.View.Owned(heaviest, r.Name)
+		}
 	}
 	return b
 }
 
-// limit returns the maximum number of sources for a candidate.
-func (b *balance) limit(name string) float64 {
-	i := slices.IndexFunc(b.candidates, func(r shard.Member) bool { return r.Name == name })
-	return math.Ceil(float64(b.sources) * weightOf(b.candidates[i]) / b.weights * sourceLoad)
+// fullness returns a candidate's load over its share.
+func (b *balance) fullness(name string) float64 { return b.load[name] / b.share[name] }
+
+// owns returns 1 if a candidate owns a stripe, and otherwise 0.
+func (b *balance) owns(name string, s shard.Stripe) float64 {
+	return float64((b.owned[name] & s.Set()).Len())
 }
 
 // place chooses the ingest node for a source. It prefers, in order: the lowest unready value, the least excess
-// over the limit, the most sources of the same stripe, the lowest load, and the highest rendezvous score.
-// Keeping a stripe's sources together lets their ingest node also own the stripe, which saves a network hop.
-func (b *balance) place(id uint64, unready map[string]int) string {
+// over slack times the share, the most sources of the same stripe, an owner of that stripe, the lowest load, and
+// the highest rendezvous score. An ingest node that also owns the stripe saves a network hop.
+func (b *balance) place(s stream, unready map[string]int, slack float64) string {
 	rank := func(r shard.Member) []float64 { // the lowest wins
-		over := max(0, b.load[r.Name]+1-b.limit(r.Name))
-		return []float64{float64(unready[r.Name]), over, -b.byStripe[b.stripe(id)][r.Name], (b.load[r.Name] + 0.5) / weightOf(r), -score(r, id)}
+		load, share := b.load[r.Name], b.share[r.Name]
+		over := max(0, load+s.load-math.Ceil(slack*share))
+		return []float64{float64(unready[r.Name]), over, -b.byStripe[s.stripe][r.Name], -b.owns(r.Name, s.stripe), (load + 0.5) / share, -score(r, s.id)}
 	}
 	return slices.MinFunc(b.candidates, func(x, y shard.Member) int { return slices.Compare(rank(x), rank(y)) }).Name
 }

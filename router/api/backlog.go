@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -28,6 +29,10 @@ type Backlog struct {
 	// Both are empty if any stream may be late.
 	Streams  int    `json:"streams,omitempty"`
 	Instance string `json:"instance_id,omitempty"`
+	// Cause is the likely bottleneck: "cpu", "network" or "engine". Nodes before 0.5 report none.
+	Cause string `json:"cause,omitempty"`
+	// Paused counts the streams that the node does not read, so that its others stay current.
+	Paused int `json:"paused,omitempty"`
 }
 
 // Age returns AgeMs, rounded to a tenth of a second.
@@ -40,14 +45,30 @@ func (d *diagnosis) backlogs(all []Backlog) {
 	nodes := map[string]Backlog{}
 	for _, b := range all {
 		sum := nodes[b.Node]
-		nodes[b.Node] = Backlog{AgeMs: max(sum.AgeMs, b.AgeMs), Streams: sum.Streams + b.Streams}
+		if b.AgeMs >= sum.AgeMs {
+			sum.AgeMs, sum.Cause, sum.Instance = b.AgeMs, b.Cause, b.Instance
+		}
+		sum.Streams, sum.Paused = sum.Streams+b.Streams, sum.Paused+b.Paused
+		nodes[b.Node] = sum
 	}
 	for _, name := range slices.Sorted(maps.Keys(nodes)) {
 		b, streams := nodes[name], ""
 		if b.Streams > 0 {
 			streams = " on " + count(b.Streams, "stream")
 		}
-		d.add("behind", Critical, "%s is up to %v behind%s, so responses are partial; if this lasts, give it more CPU, --loops and --lanes, or add nodes",
-			name, b.Age(), streams)
+		if b.Paused > 0 {
+			streams += fmt.Sprintf(" (%d paused)", b.Paused)
+		}
+		d.add("behind", Critical, "%s is up to %v behind%s, so responses are partial; %s", name, b.Age(), streams, b.remedy())
 	}
+}
+
+func (b Backlog) remedy() string {
+	switch b.Cause {
+	case "network":
+		return "events wait in the network: if this lasts, add nodes or bandwidth"
+	case "engine":
+		return fmt.Sprintf("instance %q publishes its events late: check its CPU and clock", b.Instance)
+	}
+	return "if this lasts, give it more CPU, --loops and --lanes, or add nodes"
 }

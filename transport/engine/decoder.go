@@ -229,8 +229,7 @@ func mismatch(b []byte, i int, what string) error {
 	return fmt.Errorf("%w: %s at byte %d", ErrEnvelope, what, i)
 }
 
-// time reads the timestamp and converts it to seconds. It infers milliseconds, microseconds or nanoseconds
-// since 1970 from the magnitude.
+// time reads the timestamp.
 func (d *Decoder) time(b []byte, i int) (int, error) {
 	if isNil(b, i) {
 		return i + 1, nil
@@ -239,6 +238,21 @@ func (d *Decoder) time(b []byte, i int) (int, error) {
 	if !ok {
 		return i, mismatch(b, i, "timestamp is not a number")
 	}
+	d.batch.Time = toSeconds(t)
+	return next, nil
+}
+
+// PeekTime returns Batch.Time of a payload in array form, without decoding its events. Other payloads give 0.
+func PeekTime(payload []byte) float64 {
+	if len(payload) < 2 || payload[0]&0xf0 != 0x90 {
+		return 0
+	}
+	t, _, _ := readNumber(payload, 1)
+	return toSeconds(t)
+}
+
+// toSeconds infers milliseconds, microseconds or nanoseconds since 1970 from a timestamp's magnitude.
+func toSeconds(t float64) float64 {
 	switch {
 	case !(t > 0) || math.IsInf(t, 0):
 		t = 0
@@ -249,8 +263,7 @@ func (d *Decoder) time(b []byte, i int) (int, error) {
 	case t > 1e11:
 		t /= 1e3
 	}
-	d.batch.Time = t
-	return next, nil
+	return t
 }
 
 func (d *Decoder) rank(b []byte, i int) (int, error) {

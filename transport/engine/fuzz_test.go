@@ -196,6 +196,10 @@ func FuzzDecode(f *testing.F) {
 		if err := agree(d, payload); err != nil {
 			t.Fatalf("%v\n%x", err, payload)
 		}
+		peeked := PeekTime(payload)
+		if b, err := d.Decode(payload); err == nil && payload[0]&0xf0 == 0x90 && b.Time != peeked {
+			t.Fatalf("PeekTime = %v, want %v", peeked, b.Time)
+		}
 		held := cap(d.tokens.list)*4 + cap(d.hashes.list)*8 + cap(d.extra)*int(unsafe.Sizeof(ExtraKey{})) + cap(d.events)*int(unsafe.Sizeof(Event{}))
 		if limit := 64<<10 + 64*len(payload); held > limit {
 			t.Fatalf("%d bytes held after a payload of %d", held, len(payload))

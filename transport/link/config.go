@@ -79,6 +79,9 @@ type Config struct {
 	MaxPayload int
 	// CallsPerPeer limits the RPCs of one peer that are served concurrently; 0 = 256.
 	CallsPerPeer int
+	// Congested reports whether the path to a peer is known to be full; nil = never. Such a path is bypassed
+	// only after Timeout, because a relay would add load. It must not call the Hub.
+	Congested func(peer string) bool
 	// Errors maps wire codes to the sentinel errors that RPC handlers may wrap. It must be the same on all nodes.
 	Errors map[string]error
 	// Logger receives the hub's log; nil = slog.Default().

@@ -51,8 +51,8 @@
 //	            a waits for b until heardAt + Timeout + Margin  (then lapsed: OnLapse)
 //
 // t0 precedes heardAt, so b is silent before the session lapses at a, regardless of delays and pauses. The two
-// clocks need not agree. Their rates must differ by less than Margin per Timeout. a never interprets a stamp as
-// a time.
+// clocks need not agree. Their rates must differ by less than Margin per Timeout. a uses stamps as times only to
+// measure delay (Hub.TransitDelay).
 //
 // b sends Over if it will never be current in a session again: when it shuts down, or when it gets a message
 // for a session of this process that it no longer knows. The session then lapses at a without the timeout.

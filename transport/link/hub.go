@@ -111,6 +111,7 @@ type peer struct {
 		at        clock          // when the last acknowledgement was sent
 	}
 
+	transit      transit      // see Hub.TransitDelay
 	backlogSince atomic.Int64 // clock of acks.backlog[0], 0 = none; stored under acks
 	serving      atomic.Int64 // RPCs of this peer that are being served
 

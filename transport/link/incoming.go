@@ -34,7 +34,7 @@ type incoming struct {
 	early      map[uint64][]byte // frames that arrived after a missing one, by number
 	earlyBytes int64             // their payload bytes; at most Config.Window
 
-	requested   uint64 // first frame of the latest resend request
+	requested   uint64 // the frame after those of the latest resend request
 	requestedAt clock  // when it was requested
 
 	echo          clock  // newest of this node's stamps that came back; the sender was alive after it
@@ -234,7 +234,7 @@ func (in *incoming) resume(now clock, last uint64) {
 }
 
 // missing returns the first gap to request, given that all frames before next were sent. It returns an empty
-// range if there is no gap or the same one was requested recently.
+// range if there is no gap or its frames are on their way.
 func (in *incoming) missing(now clock, next uint64) (from, to uint64) {
 	from, to = in.received+1, max(next, in.received+1)
 	if len(in.early) > 0 {
@@ -248,10 +248,13 @@ func (in *incoming) missing(now clock, next uint64) (from, to uint64) {
 			to = least
 		}
 	}
-	if to <= from || in.requested == from && now-in.requestedAt < in.cfg.Heartbeat/resendRequestDivisor {
+	// The resent frames precede the echo of the request's stamp. Asking again before that echo would make a
+	// slow link carry them many times.
+	pending := in.echo < clockOf(stampAt(in.requestedAt)) || now-in.requestedAt < in.cfg.Heartbeat/resendRequestDivisor
+	if to <= from || from < in.requested && pending {
 		return 0, 0
 	}
-	in.requested, in.requestedAt = from, now
+	in.requested, in.requestedAt = to, now
 	in.count.resendRequests++
 	return from, to
 }

@@ -95,6 +95,9 @@ func (h *Hub) probe(p *peer, now clock) {
 			r.via.Store(nil)
 		}
 	}
+	if h.cfg.Congested != nil && now-r.suspected < h.cfg.Timeout && h.cfg.Congested(p.name) {
+		return
+	}
 	left := relayCandidates
 	for _, other := range *h.peers.Load() { // in random order
 		if other != via && other.route.rounds == 0 && left > 0 {

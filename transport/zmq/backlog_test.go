@@ -116,7 +116,7 @@ func TestPeerHeartbeatReplacesOurs(t *testing.T) {
 	l, _, on := subscribed(t, Config{}, transporttest.NewRecorder())
 	on(func() {
 		for c := range l.conns {
-			c.command([]byte(pingName + "\x00\x00"))
+			c.command([]byte(pingName+"\x00\x00"), 0)
 			c.queued, c.unanswered = false, 0
 			c.connecting, c.age = true, -100 // keeps what is sent in unsent, without a connect timeout
 			c.pingPhase = 0

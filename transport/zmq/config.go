@@ -23,6 +23,8 @@ const (
 	// that a stalled node keeps its streams; libzmq overflows above 65 s.
 	pingTTL = 60 * time.Second
 
+	// unreachableAfter is how long a host may acknowledge nothing while the network is not congested.
+	unreachableAfter = 4 * time.Second
 	// nominalMessage converts a subscription's HighWater to bytes.
 	nominalMessage          = 1 << 10
 	defaultReceiveHighWater = 200_000

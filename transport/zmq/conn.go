@@ -71,6 +71,7 @@ type conn struct {
 	readErr  error   // ends the connection once the backlog is consumed
 	backlog  backlog // input that was read ahead and not yet decoded
 	lateness
+	flow
 	fetched []byte // input that loop.fetch has read and drain has not yet consumed
 
 	// Heartbeat state. Time is counted in sweeps, so that a stall of the loop does not time the peer out.
@@ -79,6 +80,7 @@ type conn struct {
 	age, unanswered int
 	pingPhase       int  // random offset that spreads the PINGs of connections over pingSweeps
 	pinged          bool // the peer has sent a PING since our last one was due
+	pings           bool // the peer has ever sent a PING
 	delivered       bool // a message has arrived since our last PING was due
 	noHeartbeat     bool // the peer may ignore a PING or treat it as an error
 }
@@ -96,7 +98,7 @@ func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, 
 		return nil, err
 	}
 	if r.keepAlive {
-		setKeepAlive(fd)
+		c.setKeepAlive()
 	}
 	l.conns[c] = struct{}{}
 	l.scheduleSweep()
@@ -106,12 +108,13 @@ func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, 
 
 // setKeepAlive makes the kernel detect a network partition: 4 s after the last packet, or after
 // a PING sent in the first 2 s. The peer's kernel responds, so a busy process cannot trigger it.
-func setKeepAlive(fd int) {
+func (c *conn) setKeepAlive() {
+	fd := c.fd
 	// These fail on a Unix socket, which needs none of them.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, 1)
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, 1)
-	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 4000)
+	c.setUserTimeout()
 }
 
 // peerUnreachable reports whether a keepalive probe has been unanswered for a whole interval.
@@ -189,6 +192,11 @@ func (c *conn) signalled(events uint32) {
 	}
 	c.readable = true
 	c.hungUp = c.hungUp || events&(unix.EPOLLRDHUP|unix.EPOLLHUP|unix.EPOLLERR) != 0
+	c.paused = c.paused && !c.hungUp
+	if c.paused {
+		c.onPausedInput()
+		return
+	}
 	if !c.queued {
 		c.since = c.loop.audit.horizon
 	} else if c.needsReadAhead() {
@@ -201,7 +209,7 @@ func (c *conn) signalled(events uint32) {
 // replay at once, but only one live batch per step, so a short live burst can wait in its queue. Buffering
 // such a burst would cost a fifth of the CPU of a node that is already behind.
 func (c *conn) needsReadAhead() bool {
-	return (c.lowPriority || c.loop.lastPoll.Sub(c.loop.caughtUp) >= readAheadAfter) && c.unread() >= minReadAhead
+	return !c.unbuffered && (c.lowPriority || c.loop.lastPoll.Sub(c.loop.caughtUp) >= readAheadAfter) && c.unread() >= minReadAhead
 }
 
 // unread returns the number of bytes that wait in the kernel.
@@ -254,6 +262,9 @@ func (c *conn) readAhead() {
 
 // drain implements pollable.
 func (c *conn) drain(until time.Time) (more bool) {
+	if c.paused && len(c.fetched) == 0 {
+		return false
+	}
 	l := c.loop
 	for call := range readsPerTurn {
 		if call > 0 && !time.Now().Before(until) {
@@ -318,7 +329,7 @@ func (c *conn) consume(b []byte, until time.Time) (remaining []byte, err error) 
 		case !c.established:
 			err = c.handshake(kind, l.frames[0])
 		case kind == framing.IsCommand:
-			c.command(l.frames[0])
+			c.command(l.frames[0], c.received-int64(len(b)))
 		default:
 			size := 0
 			for _, f := range l.frames {
@@ -353,7 +364,7 @@ func (c *conn) handshake(kind framing.Kind, frame []byte) error {
 	}
 	c.established, c.decoder.MaxFrame = true, c.role.maxMessage
 	if c.noHeartbeat = !framing.HasHeartbeat(c.greeting); c.noHeartbeat && !c.role.keepAlive {
-		setKeepAlive(c.fd)
+		c.setKeepAlive()
 	}
 	c.loop.count.connects.Add(1)
 	c.handler.ready(c)

@@ -70,6 +70,10 @@ func (d *dialer) connect(address netip.Addr) error {
 	if err != nil {
 		return err
 	}
+	var window receiveWindow
+	if d.role.subscription != nil && !address.IsLoopback() { // loopback has no network card to fill
+		window = newReceiveWindow(fd)
+	}
 	if err = unix.Connect(fd, to); err != nil && err != unix.EINPROGRESS {
 		unix.Close(fd)
 		d.warnUnreachable(err)
@@ -77,6 +81,9 @@ func (d *dialer) connect(address netip.Addr) error {
 		return nil
 	}
 	d.conn, err = d.loop.newConn(fd, &d.role, d, err != nil)
+	if err == nil {
+		d.conn.tcpWindow = window
+	}
 	return err
 }
 
@@ -157,6 +164,7 @@ func (d *dialer) warnUnreachable(err error) {
 // ready implements connHandler.
 func (d *dialer) ready(c *conn) {
 	d.backoff = reconnectMin
+	c.tcpWindow.open(c.fd)
 	d.connected(c)
 }
 

@@ -27,6 +27,9 @@
 // Config.ReceiveBytes bounds all backlogs together. Beyond that the loop stops reading, TCP
 // stops the publisher, and the publisher drops messages at its own high-water mark.
 //
+// A handler can also pause its connection, and ping the publisher to learn of a backlog there (flow.go).
+// Subscriptions keep their TCP windows small, so that a pause soon saves bandwidth (window.go).
+//
 // # Connections
 //
 // Events are ordered: OnConnect, the messages of that connection, OnDisconnect. A peer that

@@ -1,193 +1,102 @@
-package zmq_test
+package zmq
 
 import (
-	"encoding/binary"
-	"errors"
-	"fmt"
+	"maps"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/transporttest"
-	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// slowHandler spins for the duration took on each message.
-type slowHandler struct {
-	took    time.Duration
-	handled atomic.Int64
+type pongRecorder struct {
+	*transporttest.Recorder
+	pongs chan bool
 }
 
-func (*slowHandler) OnConnect()    {}
-func (*slowHandler) OnDisconnect() {}
-func (h *slowHandler) OnMessage([][]byte) {
-	for end := time.Now().Add(h.took); time.Now().Before(end); {
-	}
-	h.handled.Add(1)
-}
+func (r pongRecorder) OnPong(drained bool) { r.pongs <- drained }
 
-// TestBusySocketDoesNotStarveOthers floods one socket with more than the loop can handle. Messages of another
-// socket, posts and timers must still be handled, after a bounded number of the busy socket's messages.
-func TestBusySocketDoesNotStarveOthers(t *testing.T) {
-	n := newNetwork(t, zmq.Config{PublisherLoops: 2})
-	l := startLoop(t, n)
-	busy := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
-	quiet := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
-	slow := &slowHandler{took: 20 * time.Microsecond}
-	subscribe(t, l, transport.SubscribeConfig{Endpoint: busy.Endpoint()}, slow)
-	r := transporttest.NewRecorder()
-	subscribe(t, l, transport.SubscribeConfig{Endpoint: quiet.Endpoint()}, r)
-	r.AwaitStream(t, quiet, "")
-
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		for seq := uint64(0); ; seq++ {
-			select {
-			case <-stop:
-				return
-			default:
-				if err := busy.Publish("", seq, []byte("x")); err != nil {
-					t.Error(err)
-					return
-				}
-			}
+// A paused connection takes in little, survives heartbeat timeouts and loses nothing. libzmq's PONG tells
+// whether it has a backlog.
+func TestPauseAndPing(t *testing.T) {
+	const batches, size = 1000, 16 << 10
+	r := pongRecorder{transporttest.NewRecorder(), make(chan bool, 1)}
+	l, p, on := subscribed(t, Config{}, r.Recorder)
+	var c *conn
+	var sock transport.FlowSocket
+	on(func() {
+		for c = range l.conns {
+			sock, c.subscription.SubscribeHandler = c.handler.(*dialer), r
 		}
+		c.tcpWindow = receiveWindow{size: minWindow, buffer: minBuffer}
+		sock.SetIntake(true, false)
 	})
-	defer wg.Wait()
-	defer close(stop)
-	await(t, "the flood", func() (string, bool) {
-		h := slow.handled.Load()
-		return fmt.Sprint(h, " handled"), h > 5_000
-	})
-	var worst int64
-	for seq := uint64(1); seq <= 10; seq++ {
-		before := slow.handled.Load()
-		if err := quiet.Publish("", seq, nil); err != nil {
-			t.Fatal(err)
-		}
-		r.Await(t, "a message of the quiet socket", func(s transporttest.Seen) bool {
-			return slices.Contains(s.Sequences(), seq)
-		})
-		fired := make(chan struct{})
-		onLoop(l, func() { l.AfterFunc(time.Millisecond, func() { close(fired) }) })
-		<-fired
-		worst = max(worst, slow.handled.Load()-before)
-	}
-	// A turn is bounded by readsPerTurn and turnTime. The limit here is generous, because the quiet
-	// message also needs time to reach the loop on a machine with two busy CPUs.
-	t.Logf("at most %d messages of the busy socket came first", worst)
-	if worst > 50_000 {
-		t.Errorf("%d messages of the busy socket came before one of the quiet socket", worst)
-	}
-}
-
-// TestNothingIsLeftUndrained sends one message at a time to sockets that are fully drained. The
-// edge-triggered poller must report each message.
-func TestNothingIsLeftUndrained(t *testing.T) {
-	n := newNetwork(t, zmq.Config{IOThreads: 2})
-	l := startLoop(t, n)
-	p := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", ReplayEndpoint: "tcp://127.0.0.1:*"})
-	const sockets, rounds = 50, 300
-	replies := transporttest.NewRecorder()
-	var replay transport.ReplaySocket
-	onLoop(l, func() {
-		var err error
-		if replay, err = l.OpenReplay(p.ReplayEndpoint(), replies); err != nil {
-			t.Error(err)
-		}
-	})
-	got := make(chan uint64, sockets)
-	for range sockets {
-		r := transporttest.NewRecorder()
-		r.Do = func(m [][]byte) bool {
-			if string(m[2]) != "round" {
-				return true // a probe
-			}
-			// Send on another socket from within the handler, as ingest does on a gap.
-			if err := replay.Request(1 << 62); err != nil {
-				t.Error(err)
-			}
-			got <- binary.BigEndian.Uint64(m[1])
-			return false
-		}
-		subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, r)
-		r.AwaitStream(t, p, "")
-	}
-	deadline := time.After(30 * time.Second)
-	for round := uint64(1); round <= rounds; round++ {
-		if err := p.Publish("", round, []byte("round")); err != nil {
-			t.Fatal(err)
-		}
-		for i := range sockets {
-			select {
-			case seq := <-got:
-				if seq != round {
-					t.Fatalf("got %d in round %d", seq, round)
-				}
-			case <-deadline:
-				t.Fatalf("round %d: %d of %d sockets got the message", round, i, sockets)
-			}
-		}
-	}
-	replies.Await(t, "an answer to every request", func(s transporttest.Seen) bool {
-		return len(s.Messages) == sockets*rounds
-	})
-}
-
-// TestPublishAndClose checks that Close makes concurrent Publish calls return ErrClosed, including those
-// that are blocked on a full queue.
-func TestPublishAndClose(t *testing.T) {
-	n := newNetwork(t, zmq.Config{})
-	for range 3 {
-		p := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", ReplayEndpoint: "tcp://127.0.0.1:*", Buffer: 10})
-		var wg sync.WaitGroup
-		var sent atomic.Int64
-		for range 4 {
-			wg.Go(func() {
-				payload := make([]byte, 64<<10)
-				for seq := uint64(0); ; seq++ {
-					if err := p.Publish("", seq, payload); errors.Is(err, transport.ErrClosed) {
-						return
-					} else if err != nil {
-						t.Error(err)
-						return
-					}
-					sent.Add(1)
-				}
-			})
-		}
-		await(t, "some batches", func() (string, bool) { return fmt.Sprint(sent.Load()), sent.Load() > 1200 })
-		if err := p.Close(); err != nil {
-			t.Error(err)
-		}
-		wg.Wait()
-	}
-}
-
-// TestQueuedIsSentOnClose checks that all batches published before Close arrive.
-func TestQueuedIsSentOnClose(t *testing.T) {
-	n := newNetwork(t, zmq.Config{})
-	l := startLoop(t, n)
-	p := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
-	r := transporttest.NewRecorder()
-	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, r)
-	r.AwaitStream(t, p, "")
-	const batches = 5000
-	for seq := uint64(1); seq <= batches; seq++ {
-		if err := p.Publish("", seq, make([]byte, 1000)); err != nil {
+	for seq := range uint64(batches) {
+		if err := p.Publish("", seq, make([]byte, size)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := p.Close(); err != nil {
-		t.Fatal(err)
+	// The publisher has a backlog once the input has stopped.
+	for unread, before, tries := 0, -1, 0; (unread == 0 || unread != before) && tries < 300; tries++ {
+		time.Sleep(200 * time.Millisecond)
+		on(func() { before, unread = unread, c.unread() })
 	}
-	seen := r.Await(t, "OnDisconnect", func(s transporttest.Seen) bool { return s.Disconnects == 1 })
-	if len(seen.Sequences()) != batches {
-		// The transport contract allows messages to arrive after OnDisconnect.
-		r.Await(t, "all batches", func(s transporttest.Seen) bool { return len(s.Sequences()) == batches })
+	on(func() {
+		for range 2 * timeoutSweeps {
+			c.sweep()
+		}
+		if n := len(r.Seen().Batches()); n > 0 || c.closed || c.backlog.bytes > 0 || c.unread() > 1<<20 {
+			t.Errorf("while paused: %d batches delivered, %d bytes buffered, %d unread, closed %v", n, c.backlog.bytes, c.unread(), c.closed)
+		}
+		sock.Ping()
+		sock.SetIntake(false, false)
+	})
+	wantPong := func(want bool) {
+		t.Helper()
+		select {
+		case drained := <-r.pongs:
+			if drained != want {
+				t.Errorf("drained = %v, want %v", drained, want)
+			}
+		case <-time.After(time.Minute):
+			t.Fatal("no PONG")
+		}
+	}
+	wantPong(false)
+	r.Await(t, "all batches", func(s transporttest.Seen) bool { return len(s.Batches()) == batches })
+	on(sock.Ping)
+	wantPong(true)
+}
+
+func TestCongestionSuspendsTheKernelsTimeout(t *testing.T) {
+	l, _, on := subscribed(t, Config{}, transporttest.NewRecorder())
+	on(func() {
+		for _, want := range []time.Duration{pingTTL, unreachableAfter} {
+			l.SetCongested(want == pingTTL)
+			c := slices.Collect(maps.Keys(l.conns))[0]
+			if ms, err := unix.GetsockoptInt(c.fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); int64(ms) != want.Milliseconds() {
+				t.Errorf("timeout %d ms, want %v: %v", ms, want, err)
+			}
+		}
+	})
+}
+
+func TestWindowFollowsTheRate(t *testing.T) {
+	w, received := receiveWindow{size: minWindow, buffer: minBuffer}, int64(0)
+	for _, c := range []struct {
+		perSweep  int64
+		congested bool
+		want      int
+	}{{50 << 10, false, minWindow}, {50 << 20, true, minWindow}, {1 << 20, false, 256 << 10}, {50 << 20, false, maxWindow}, {100 << 10, false, minWindow}} {
+		for range 30 {
+			received += c.perSweep
+			w.sweep(-1, received, c.congested)
+		}
+		if w.size != c.want || w.buffer < packetOverhead*w.size {
+			t.Errorf("%+v: window %d in a buffer of %d", c, w.size, w.buffer)
+		}
 	}
 }

@@ -55,7 +55,7 @@ func (l *loop) fetch(sockets []*watched) (n int) {
 	used := 0
 	for ; n < len(sockets) && used < groupBytes; n++ {
 		c, ok := sockets[n].owner.(*conn)
-		if !ok || c.closed || c.backlog.bytes > 0 || c.decoder.Assembling() {
+		if !ok || c.closed || c.paused || c.backlog.bytes > 0 || c.decoder.Assembling() {
 			break
 		}
 		space := l.group[used : used+readSize]

@@ -27,13 +27,22 @@ const (
 	maxPingContext = 16
 )
 
-// ping is the encoded PING command. It carries pingTTL in tenths of a second.
-var ping = framing.AppendFrame(nil, framing.Command, binary.BigEndian.AppendUint16([]byte(pingName), uint16(pingTTL/(100*time.Millisecond))))
+// ping is the encoded PING command without a context.
+var ping = framing.AppendFrame(nil, framing.Command, pingBody())
 
-// command responds to a PING, unless output is still waiting to be sent. It ignores other commands.
-func (c *conn) command(body []byte) {
+// pingBody carries pingTTL in tenths of a second.
+func pingBody() []byte {
+	return binary.BigEndian.AppendUint16([]byte(pingName), uint16(pingTTL/(100*time.Millisecond)))
+}
+
+// command handles a PONG, and responds to a PING unless output is still waiting to be sent. It ignores other
+// commands. At most offset bytes have preceded it.
+func (c *conn) command(body []byte, offset int64) {
+	if context, ok := bytes.CutPrefix(body, []byte(pongName)); ok {
+		c.pong(context, offset)
+	}
 	if data, ok := bytes.CutPrefix(body, []byte(pingName)); ok && len(data) >= 2 && len(c.unsent) == 0 {
-		c.pinged, c.noHeartbeat = true, false // libzmq 4.2 to 4.3.2 has heartbeats, but announces 3.0
+		c.pinged, c.pings, c.noHeartbeat = true, true, false // libzmq 4.2 to 4.3.2 has heartbeats, but announces 3.0
 		context := data[2:min(len(data), 2+maxPingContext)]
 		c.send(framing.AppendFrame(nil, framing.Command, append([]byte(pongName), context...)))
 	}
@@ -41,7 +50,8 @@ func (c *conn) command(body []byte) {
 
 // sweep sends heartbeats and enforces timeouts. A connection with unprocessed input never times out.
 func (c *conn) sweep() {
-	if c.age++; c.queued {
+	c.tcpWindow.sweep(c.fd, c.received, c.loop.congested)
+	if c.age++; c.queued || c.paused {
 		c.unanswered = 0
 	} else if c.unanswered > 0 {
 		c.unanswered++
@@ -49,12 +59,16 @@ func (c *conn) sweep() {
 	switch {
 	case c.connecting && c.age > connectSweeps, !c.established && c.age > handshakeSweeps, c.unanswered > timeoutSweeps:
 		c.fail(unix.ETIMEDOUT)
+	case c.paused && c.pings: // the peer's PINGs are not read, but it accepts any input as a response
+		if len(c.unsent) == 0 {
+			c.sendPing()
+		}
 	case c.established && !c.noHeartbeat && c.age%pingSweeps == c.pingPhase:
 		// The timeout starts even if no PING is sent. Any input resets it, including the peer's own PING.
 		c.unanswered = max(c.unanswered, 1)
-		busy := c.delivered && c.age/pingSweeps%busyPingEvery != 0
+		busy := (c.delivered || c.paused) && c.age/pingSweeps%busyPingEvery != 0
 		if len(c.unsent) == 0 && !c.pinged && !busy && !peerUnreachable(c.fd) {
-			c.send(ping)
+			c.sendPing()
 		}
 		c.pinged, c.delivered = false, false
 	}

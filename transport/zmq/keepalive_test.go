@@ -21,7 +21,7 @@ func TestNoPingRestartsTheKeepaliveTimeout(t *testing.T) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	must(err)
 	defer unix.Close(fd)
-	setKeepAlive(fd)
+	(&conn{watched: watched{fd: fd}, loop: &loop{}}).setKeepAlive()
 	must(unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 120_000)) // a slow machine must not miss the probes
 	must(unix.Connect(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}, Port: l.Addr().(*net.TCPAddr).Port}))
 	if peerUnreachable(fd) {
@@ -36,7 +36,7 @@ func TestNoPingRestartsTheKeepaliveTimeout(t *testing.T) {
 			t.Fatal("the kernel reports no unanswered probes")
 		}
 	}
-	c := &conn{watched: watched{fd: fd}, established: true}
+	c := &conn{loop: &loop{}, watched: watched{fd: fd}, established: true}
 	for range pingSweeps {
 		c.sweep()
 	}

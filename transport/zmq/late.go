@@ -100,7 +100,7 @@ func (l *loop) auditInput() {
 		}
 	}
 	a.late = slices.DeleteFunc(a.late, func(c *conn) bool {
-		c.late = !c.closed && !c.caughtUp(now)
+		c.late = !c.closed && !c.paused && !c.caughtUp(now)
 		return !c.late
 	})
 	if wasLate || len(a.late) > 0 {

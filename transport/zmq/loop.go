@@ -59,10 +59,12 @@ type loop struct {
 		wait   sync.WaitGroup
 	}
 	// lastPoll is when the last poll began.
-	lastPoll time.Time
-	load     batching.Load // message rate, which determines the batch delay
-	caughtUp time.Time     // when the loop last had nothing to read
-	sweeping bool          // a sweep is scheduled
+	lastPoll  time.Time
+	load      batching.Load // message rate, which determines the batch delay
+	caughtUp  time.Time     // when the loop last had nothing to read
+	sweeping  bool          // a sweep is scheduled
+	congested bool          // see SetCongested
+
 	// replays counts the open replay sockets, and newReplays those without a reply.
 	replays, newReplays int
 	pace                func() time.Duration // see SetPace; may be nil

@@ -22,6 +22,7 @@ func appendBacklogs(dst []router.Backlog, all []cluster.Backlog) []router.Backlo
 	for _, b := range all {
 		dst = append(dst, router.Backlog{Group: b.Group, Backlog: api.Backlog{
 			Node: b.Node, AgeMs: uint64(max(0, b.Age.Milliseconds())), Replicas: b.Replicas, Streams: b.Streams, Instance: b.Instance,
+			Cause: string(b.Cause), Paused: b.Paused,
 		}})
 	}
 	return dst

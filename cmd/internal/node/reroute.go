@@ -80,6 +80,10 @@ func (b *clusterBackend) rerouteStreams(ctx context.Context, logger *slog.Logger
 			continue
 		}
 		seen = version
+		shortest := minRerouteDelay
+		if b.m.Congested() { // lost packets delay a connection, and are no firewall
+			shortest = maxRerouteDelay
+		}
 		var due []uint64
 		now, next := time.Now(), map[uint64]rerouteAttempt{}
 		for _, s := range b.node.Ingest().Status() {
@@ -88,7 +92,7 @@ func (b *clusterBackend) rerouteStreams(ctx context.Context, logger *slog.Logger
 			}
 			a, known := attempts[s.ID]
 			if !known || !now.Before(a.at) && len(due) < maxReachSources {
-				a.delay = min(max(2*a.delay, minRerouteDelay), maxRerouteDelay)
+				a.delay = min(max(2*a.delay, shortest), maxRerouteDelay)
 				if a.at = now.Add(a.delay); known {
 					due = append(due, s.ID)
 				}

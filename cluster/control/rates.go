@@ -1,0 +1,85 @@
+package control
+
+import (
+	"math"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+)
+
+const (
+	// rateSpan is the time constant of a source's event rate, and minRateSpan the shortest measurement that counts.
+	rateSpan, minRateSpan = 30 * time.Second, 3 * time.Second
+)
+
+// Intake is a member's report on the streams that it ingests. Release 0.4 and earlier report none.
+type Intake struct {
+	Behind  bool // it has paused streams, or is about to
+	Sources []SourceIntake
+}
+
+// SourceIntake describes one source in an Intake.
+type SourceIntake struct {
+	ID      uint64 `msgpack:"i"`
+	Bytes   uint64 `msgpack:"b"`           // of live events, since the member opened the source
+	Waiting bool   `msgpack:"w,omitempty"` // it has a backlog, so Bytes understates its load
+	Fixed   bool   `msgpack:"f,omitempty"` // a handover could lose its blocks
+}
+
+// streamRates measures the event rate of each source, across its ingest nodes.
+type streamRates struct {
+	meters  map[uint64]*rateMeter
+	rates   map[uint64]float64 // see plan.Streams
+	movable map[uint64]bool
+}
+
+// rateMeter has decaying sums of the intervals between two reports in which a source was current.
+type rateMeter struct {
+	epoch, total   uint64 // the assignment epoch and SourceIntake.Bytes of the latest such report
+	at             time.Time
+	bytes, seconds float64
+}
+
+func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
+	if r.meters == nil {
+		*r = streamRates{map[uint64]*rateMeter{}, map[uint64]float64{}, map[uint64]bool{}}
+	}
+	for _, a := range replies {
+		for _, s := range a.status.Intake.Sources {
+			assigned := v.Assignments[s.ID]
+			if assigned.Node != a.member.Name {
+				continue
+			}
+			m := r.meters[s.ID]
+			if m == nil {
+				m = &rateMeter{}
+				r.meters[s.ID] = m
+			}
+			if v.Supports(state.Protocol8) { // before it, a move is a failover
+				r.movable[s.ID] = !s.Fixed && !s.Waiting
+			}
+			if !s.Waiting {
+				m.add(now, assigned.Tenure, s.Bytes)
+			}
+			if m.seconds >= minRateSpan.Seconds() {
+				r.rates[s.ID] = m.bytes / m.seconds
+			}
+		}
+	}
+	for id := range r.meters {
+		if _, ok := v.Assignments[id]; !ok {
+			delete(r.meters, id)
+			delete(r.rates, id)
+			delete(r.movable, id)
+		}
+	}
+}
+
+func (m *rateMeter) add(now time.Time, epoch, total uint64) {
+	if !m.at.IsZero() && epoch == m.epoch && total >= m.total {
+		elapsed := now.Sub(m.at).Seconds()
+		decay := math.Exp(-elapsed / rateSpan.Seconds())
+		m.bytes, m.seconds = decay*m.bytes+float64(total-m.total), decay*m.seconds+elapsed
+	}
+	m.epoch, m.total, m.at = epoch, total, now
+}

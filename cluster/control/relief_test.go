@@ -1,0 +1,123 @@
+package control
+
+import (
+	"math"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/plan"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// reliefRounds reports once per second for members a and b. Source 1 is on a.
+type reliefRounds struct {
+	relief
+	now  time.Time
+	view *state.View
+}
+
+func newReliefRounds() *reliefRounds {
+	return &reliefRounds{now: time.Unix(1e9, 0), view: &state.View{
+		Protocol: state.Protocol8, Members: []state.Member{{Name: "a", Phase: state.Active}, {Name: "b", Phase: state.Active}},
+		Assignments: map[uint64]state.Assignment{1: {Node: "a", Tenure: 1}},
+	}}
+}
+
+func (r *reliefRounds) run(d time.Duration, a, b Intake) plan.Streams {
+	for range d / time.Second {
+		r.now = r.now.Add(time.Second)
+		r.follow(r.now, r.view, map[string]plan.Health{"a": plan.Alive, "b": plan.Alive})
+		r.observe(r.now, r.view, []reply{{member: r.view.Members[0], status: status{Intake: a}}, {member: r.view.Members[1], status: status{Intake: b}}})
+	}
+	return r.streams(r.now)
+}
+
+func TestRatesSurvivePausesAndMoves(t *testing.T) {
+	r := newReliefRounds()
+	report := func(bytes uint64, waiting bool) Intake {
+		return Intake{Sources: []SourceIntake{{ID: 1, Bytes: bytes, Waiting: waiting}}}
+	}
+	want := func(when string, s plan.Streams, movable bool) {
+		if math.Round(s.Rates[1]) != 100 || s.Movable[1] != movable {
+			t.Errorf("%s: rate %v, movable %v", when, s.Rates[1], s.Movable[1])
+		}
+	}
+	for i := range uint64(11) {
+		r.run(time.Second, report(100*i, false), Intake{})
+	}
+	want("paused", r.run(19*time.Second, report(1000, true), Intake{}), false)
+	want("caught up", r.run(time.Second, report(3000, false), Intake{}), true)
+	r.view.Assignments[1] = state.Assignment{Node: "b", Tenure: 2}
+	want("moved", r.run(time.Second, Intake{}, report(9000, false)), true)
+	delete(r.view.Assignments, 1)
+	if s := r.run(time.Second, Intake{}, Intake{}); len(s.Rates)+len(s.Movable) > 0 {
+		t.Errorf("an unregistered source is kept: %+v", s)
+	}
+}
+
+func TestSlowMemberGetsASmallerShare(t *testing.T) {
+	r, behind := newReliefRounds(), Intake{Behind: true, Sources: []SourceIntake{{ID: 1, Waiting: true}}}
+	if s := r.run(2*time.Second, behind, behind); !s.Behind || !s.Relieving {
+		t.Errorf("at first: %+v", s)
+	}
+	if s := r.run(time.Minute, behind, behind); s.Relieving || s.Capacity["a"] != 1 {
+		t.Errorf("while all stay behind: %+v", s)
+	}
+	if s := r.run(slowAfter, behind, Intake{}); s.Capacity["a"] != slowFactor || s.Capacity["b"] != 1 || !s.Unsuitable["a"] {
+		t.Errorf("while one stays behind: %+v", s)
+	}
+	if s := r.run(slowFor, Intake{}, Intake{}); s.Capacity["a"] != 1 || s.Behind {
+		t.Errorf("long afterwards: %+v", s)
+	}
+}
+
+func TestFluctuatingLoadIsNotChased(t *testing.T) {
+	r, rebalancings := newReliefRounds(), 0
+	for range 3600 {
+		if s := r.run(time.Second, Intake{}, Intake{}); r.due(r.now, s) {
+			if r.planned(r.now, !s.Balancing, false); !s.Balancing {
+				rebalancings++
+			}
+		}
+	}
+	if rebalancings > 16 {
+		t.Errorf("%d rebalancings in an hour", rebalancings)
+	}
+	r.view.Members[1].Boot++
+	if !r.due(r.now.Add(time.Second), r.run(time.Second, Intake{}, Intake{})) {
+		t.Error("a member that returns waits for the delay")
+	}
+}
+
+func TestAdvancingHandoversAreNotForced(t *testing.T) {
+	r, health := newRounds(t, "a", "b"), map[string]plan.Health{"a": plan.Alive, "b": plan.Alive}
+	step := func(source uint64, step state.HandoverStep) {
+		a := r.s.View().Assignments[source]
+		r.do(state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: a.Tenure, ID: a.Handover.ID, Step: step, To: "b"}})
+	}
+	var sources []uint64
+	for _, name := range []string{"x", "y"} {
+		r.do(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
+			Instance: name, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
+		}}})
+		source := r.s.Index()
+		step(source, state.HandoverOffer)
+		step(source, state.HandoverRelease)
+		sources = append(sources, source)
+	}
+	var clock handoverClock
+	now := time.Now()
+	want := func(when string, slow bool, forced int) {
+		now = now.Add(handoverTimeout)
+		clock.excuse(now, func(string) bool { return slow })
+		if got := clock.overdue(now, r.s.View(), health); len(got) != forced {
+			t.Errorf("%s: %d handovers are forced, want %d", when, len(got), forced)
+		}
+	}
+	want("at first", false, 0)
+	want("between slow nodes", true, 0)
+	step(sources[0], state.HandoverFinish)
+	want("behind one that has finished", false, 0)
+	want("without progress", false, 1)
+}

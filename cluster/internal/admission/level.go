@@ -1,0 +1,68 @@
+// Package admission decides what a node reads and transfers when it cannot do everything in time. The engines
+// cannot be slowed, but a connection that is not read leaves its backlog at the publisher. A full node therefore
+// keeps most streams current, pauses the others, and lets a few of those catch up at a time.
+//
+//	Meter   how far one stream is behind its engine
+//	Queue   which of a loop's late streams are read
+//	Level   how much recovery work may run, from the state of the queues and links
+//	Node    the level that all components of a node share, and the permits for transfers
+//
+// Only Node has a lock or a clock. Elsewhere a time is the duration since an origin that the caller chooses.
+// docs/overload.md describes the behavior, and a test keeps its table equal to Level.Limits.
+package admission
+
+import (
+	"math"
+	"time"
+)
+
+// Level is how loaded a node is.
+type Level uint8
+
+// The levels.
+const (
+	Clear   Level = iota // no stream is paused
+	Behind               // some streams are paused, and the others are current
+	Full                 // streams that were current, or the links from other nodes, are falling behind
+	Starved              // the links are far behind; they carry the frames of all other nodes, so they go first
+)
+
+func (l Level) String() string { return [...]string{"clear", "behind", "full", "starved"}[l] }
+
+// LinkLevel returns the level of a node whose incoming links have the given delay.
+func LinkLevel(delay time.Duration) Level {
+	switch {
+	case delay >= 400*time.Millisecond:
+		return Starved
+	case delay >= 150*time.Millisecond:
+		return Full
+	}
+	return Clear
+}
+
+// Work is a kind of recovery work.
+type Work uint8
+
+// The kinds of work.
+const (
+	CatchUp  Work = iota // reading the backlog of a late stream
+	Replay               // a replay that a stream waits for
+	Probe                // a replay request that no stream waits for
+	Adoption             // fetching a slot from its owners
+	Resync               // rebuilding a replica
+	numWork
+)
+
+// Unlimited means that only the component's own bound applies.
+const Unlimited = math.MaxInt32
+
+// Limits returns how many of each kind of work may run at once. A transfer always gets
+// at least one, so that a node that stays full still makes progress.
+func (l Level) Limits() [numWork]int {
+	return [...][numWork]int{
+		Clear:   {CatchUp: 4, Replay: Unlimited, Probe: Unlimited, Adoption: 4, Resync: Unlimited},
+		Behind:  {CatchUp: 4, Replay: 4, Probe: 1, Adoption: 4, Resync: 2},
+		Full:    {CatchUp: 1, Replay: 2, Probe: 0, Adoption: 2, Resync: 1},
+		Starved: {CatchUp: 0, Replay: 1, Probe: 0, Adoption: 1, Resync: 1},
+	}[l]
+}

@@ -1,0 +1,192 @@
+package admission
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+const (
+	// StepEvery is the interval of Queue.Step while any stream is not current.
+	StepEvery = 100 * time.Millisecond
+	// MaxDebt is the lag at which a backlog is dropped, which bounds the memory that it takes in the engine.
+	MaxDebt = 5 * time.Minute
+
+	// A stream is late if its lag is lateFrom after it has been watched for lateAfter. The second condition lets
+	// a node absorb a burst or a short pause.
+	lateFrom, lateAfter = 500 * time.Millisecond, 300 * time.Millisecond
+	// These are the shares of all streams that may be paused per second. A pause saves CPU at once, but bandwidth
+	// only when the socket's buffer is full. Once deepPause of them are paused, the node mostly waits for that.
+	pauseRate, deepPauseRate = 0.5, 0.05
+	deepPause                = 0.4
+	// For cautiousFor after its network was full, a node whose admitted streams use nearlyFull of the input that
+	// it had then readmits only cautiousRate of its streams per second. The remainder is for gossip, Raft and queries.
+	cautiousFor              = 20 * time.Second
+	nearlyFull, cautiousRate = 0.8, 0.005
+	// TCP is slow to speed up after losses. While the input is below nearlyFull, the number of turns therefore
+	// grows by extraRate of the streams per second, up to maxExtra of them.
+	extraRate, maxExtra = 0.04, 0.15
+	// fullShare is the share of late streams that indicates a full node, and not a few slow engines.
+	fullShare = 0.05
+	// A stream that has not reduced its lag in turnFor yields to the others, because its own path may be slow.
+	turnFor = 3 * time.Second
+)
+
+// State is a stream's place in the queue.
+type State uint8
+
+// The states.
+const (
+	Admitted   State = iota // read without limit
+	Paused                  // not read
+	CatchingUp              // read with the capacity that the admitted streams leave
+)
+
+// Stream is a stream that is not known to be current. The caller sets the first group of fields before each step.
+type Stream struct {
+	Lag      time.Duration
+	Watched  time.Duration // since when it has not been current
+	Arriving bool          // its batches arrive, or the node's load explains why they do not
+	Urgent   bool          // a handover waits for it
+
+	State           State
+	turnAt, turnLag time.Duration // when it was last seen to gain while CatchingUp, and its lag then
+	yielded         time.Duration // when it last lost its turn for not gaining; 0 = never
+}
+
+// Late reports whether batches arrive, but not in time.
+func (s *Stream) Late(now time.Duration) bool {
+	return s.Arriving && s.Lag >= lateFrom && now-s.Watched >= lateAfter
+}
+
+// Queue decides which late streams of one loop are read.
+type Queue struct {
+	pauses, starts float64       // how many streams may be paused now, and may begin a turn while the node is cautious
+	stepped        time.Duration // time of the previous step
+	fullAt         time.Duration // when the network was last full
+	capacity       float64       // Load.Input at that time, or the highest since
+	extra          float64       // further turns, as a share of the streams; see extraRate
+}
+
+// Load describes the loop around the streams of a step.
+type Load struct {
+	Streams  int   // all of them, including the current ones
+	Level    Level // of the node
+	Turns    int   // the loop's part of the node's limit for CatchUp
+	CaughtUp int   // streams that have finished catching up since the previous step
+	// Input is the loop's bytes per second, and Admitted is the part of it from admitted streams.
+	Input, Admitted float64
+	Congested       bool // the network is the bottleneck, and not the CPU
+}
+
+// Step updates the states, and returns the level that the loop observes. It reorders streams.
+//
+// The smallest backlog is read first. That makes the most streams current with the least work, and on a node
+// that stays full it leaves the debt with the same streams.
+func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Level {
+	for _, s := range streams {
+		if s.State == CatchingUp && now-s.turnAt >= turnFor {
+			if s.Lag >= s.turnLag {
+				s.yielded = now
+			}
+			s.turnAt, s.turnLag = now, s.Lag
+		}
+	}
+	slices.SortStableFunc(streams, func(a, b *Stream) int {
+		return cmp.Or(cmp.Compare(a.priority(), b.priority()), cmp.Compare(a.Lag, b.Lag))
+	})
+	elapsed := min(now-q.stepped, time.Second).Seconds()
+	q.stepped = now
+	level := q.pauseLate(now, elapsed, streams, load)
+	q.followBandwidth(now, elapsed, max(level, load.Level) >= Full, load)
+	// Short turns end between two steps, so their number grows for as long as they do. Under congestion such
+	// a turn has only emptied its socket, which shows no spare bandwidth.
+	turns := min(load.Turns, max(1, load.Streams/8))
+	switch {
+	case load.Congested:
+		turns += int(q.extra * float64(load.Streams))
+	case turns > 0:
+		turns += 2 * load.CaughtUp
+	}
+	for _, s := range streams {
+		switch {
+		case s.State == Admitted:
+			continue
+		case turns <= 0 && !(s.Urgent && turns == 0):
+			s.State, level = Paused, max(level, Behind)
+		case s.State == Paused && q.starts < 1 && !s.Urgent:
+			level = max(level, Behind)
+			continue
+		case s.State == Paused:
+			q.starts--
+			s.State, s.turnAt, s.turnLag = CatchingUp, now, s.Lag
+		}
+		turns--
+	}
+	return level
+}
+
+// followBandwidth sets how many turns may run and begin, from the input at which the network was last full.
+func (q *Queue) followBandwidth(now time.Duration, elapsed float64, full bool, load Load) {
+	q.capacity = max(q.capacity, load.Input)
+	switch {
+	case !load.Congested:
+		q.fullAt, q.capacity, q.extra = 0, 0, 0
+	case full:
+		q.fullAt, q.capacity, q.extra = now, load.Input, 0
+	case load.Input < nearlyFull*q.capacity:
+		q.extra = min(q.extra+elapsed*extraRate, maxExtra)
+	default:
+		q.extra = max(q.extra-4*elapsed*extraRate, 0)
+	}
+	q.starts = min(q.starts, 1) + elapsed*max(cautiousRate*float64(load.Streams), 0.5)
+	if q.fullAt == 0 || now-q.fullAt >= cautiousFor || !full && load.Admitted < nearlyFull*q.capacity {
+		q.starts = Unlimited
+	}
+}
+
+// Spare returns how many current streams a starved node pauses after this step, to make room for its links. It
+// keeps a quarter of them, because only a current stream can be handed over.
+func (q *Queue) Spare(current, all int) int {
+	n := max(0, min(int(q.pauses), current-(all+3)/4))
+	q.pauses -= float64(n)
+	return n
+}
+
+// priority orders streams before their lag does; the lowest is first.
+func (s *Stream) priority() time.Duration {
+	if s.Urgent {
+		return -1
+	}
+	return s.yielded
+}
+
+// pauseLate pauses some of the admitted streams that are late, beginning with the last.
+func (q *Queue) pauseLate(now time.Duration, elapsed float64, streams []*Stream, load Load) Level {
+	all := float64(load.Streams)
+	admitted, late := all, 0.0
+	for _, s := range streams {
+		if s.State != Admitted {
+			admitted--
+		}
+	}
+	rate := pauseRate
+	if load.Congested && admitted < (1-deepPause)*all {
+		rate = deepPauseRate
+	}
+	q.pauses = min(q.pauses, 1) + elapsed*rate*all
+	for _, s := range slices.Backward(streams) {
+		if s.State != Admitted || !s.Late(now) {
+			continue
+		}
+		late++
+		if q.pauses >= 1 && !s.Urgent {
+			s.State = Paused
+			q.pauses--
+		}
+	}
+	if late >= max(2, fullShare*admitted) {
+		return Full
+	}
+	return Clear
+}

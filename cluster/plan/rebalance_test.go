@@ -1,0 +1,99 @@
+package plan
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// balanceStreams applies the planned assignments until there are none, and returns their number.
+func (w *world) balanceStreams(s Streams) (moved int) {
+	for before := -1; moved != before && moved < 10_000; s.Balancing = moved > 0 {
+		before = moved
+		for _, c := range Next(Input{View: w.s.View(), Health: w.health, MaxRebalanced: 16, Streams: s}) {
+			if c.Assign != nil {
+				w.must(c)
+				moved++
+			}
+		}
+	}
+	return moved
+}
+
+// measuredFleet registers workers without replay on node a. A tenth of them send half of the events.
+func measuredFleet(t *testing.T, workers int) (*world, Streams) {
+	w, s := newWorld(t, 4, 2), Streams{Rates: map[uint64]float64{}, Movable: map[uint64]bool{}}
+	w.join("a")
+	for i := range workers {
+		w.must(state.Command{Register: &state.Registration{Registration: catalog.Registration{
+			Instance: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://w%d:1", i),
+		}}})
+		if s.Rates[w.index], s.Movable[w.index] = 1e5, true; i < workers/10 {
+			s.Rates[w.index] = 9e5
+		}
+	}
+	w.settle()
+	for _, name := range []string{"b", "c", "d"} {
+		w.join(name)
+	}
+	return w, s
+}
+
+func TestEventLoadIsBalancedAndComesToRest(t *testing.T) {
+	for _, workers := range []int{64, 500} {
+		w, s := measuredFleet(t, workers)
+		want := func(when string, shares map[string]float64) {
+			w.balanceStreams(s)
+			loads, total := map[string]float64{}, 0.0
+			for id, a := range w.s.View().Assignments {
+				loads[a.Node], total = loads[a.Node]+s.Rates[id], total+s.Rates[id]
+			}
+			for name, share := range shares {
+				if got := loads[name] / total / share; math.Abs(got-1) > 0.1 {
+					t.Errorf("%d workers, %s: %s has %.2f of its share", workers, when, name, got)
+				}
+			}
+		}
+		even := map[string]float64{"a": 0.25, "b": 0.25, "c": 0.25, "d": 0.25}
+		want("after a join", even)
+		w.health["c"] = Dead
+		want("after a failover", map[string]float64{"a": 1. / 3, "b": 1. / 3, "d": 1. / 3})
+		w.join("c")
+		want("after a return", even)
+		random, noisy := rand.New(rand.NewPCG(1, 2)), Streams{Rates: map[uint64]float64{}, Movable: s.Movable}
+		for range 50 {
+			for _, src := range w.s.View().Catalog.Sources() {
+				noisy.Rates[src.ID] = s.Rates[src.ID] * (0.95 + random.Float64()/10)
+			}
+			if n := w.balanceStreams(noisy); n > 0 {
+				t.Fatalf("%d workers: noise moves %d streams", workers, n)
+			}
+		}
+		s.Capacity = map[string]float64{"a": 0.75}
+		want("with a slow node", map[string]float64{"a": 0.2})
+	}
+}
+
+func TestReliefPrecedesReplicas(t *testing.T) {
+	w, s := measuredFleet(t, 64)
+	if n := w.balanceStreams(Streams{}); n > 0 {
+		t.Errorf("%d streams without replay leave a node that reports nothing about them", n)
+	}
+	for id := range s.Movable {
+		s.Movable[id] = id%2 == 0
+	}
+	s.Behind, s.Relieving = true, true
+	cmds := Next(Input{View: w.s.View(), Health: w.health, Hold: true, MaxRebalanced: 16, Streams: s})
+	if len(cmds) != 16 || slices.ContainsFunc(cmds, func(c state.Command) bool { return c.Assign == nil || !s.Movable[c.Assign.Source] }) {
+		t.Errorf("want 16 moves of current streams and nothing else, got %+v", cmds)
+	}
+	s.Relieving = false
+	if cmds = Next(Input{View: w.s.View(), Health: w.health, Streams: s}); len(cmds) == 0 || cmds[0].Begin == nil {
+		t.Errorf("a node that stays behind keeps replicas from being created: %+v", cmds)
+	}
+}

@@ -1,0 +1,105 @@
+package zmq
+
+import (
+	"encoding/binary"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/framing"
+)
+
+// A PONG overtakes the publisher's queue, but not its socket buffer. That buffer is full while the queue has
+// messages, and holds more than drainedBytes.
+const drainedBytes = 4 << 10
+
+// flow is the part of a connection that implements transport.FlowSocket. The loop goroutine owns it.
+type flow struct {
+	paused, unbuffered bool // see SetIntake
+	tcpWindow          receiveWindow
+	awaitsPong         bool   // the latest Ping is unanswered
+	pingNumber         uint32 // of the latest Ping; it is the PING's context
+	pingOffset         int64  // the bytes that had arrived when it was sent
+}
+
+// CanPing implements transport.FlowSocket.
+func (d *dialer) CanPing() bool {
+	return d.conn != nil && d.conn.established && framing.HasHeartbeat(d.conn.greeting)
+}
+
+// Ping implements transport.FlowSocket.
+func (d *dialer) Ping() {
+	if c := d.conn; d.CanPing() {
+		c.pingNumber++
+		c.awaitsPong, c.pingOffset = true, c.received+int64(c.unread())
+		c.sendPing()
+	}
+}
+
+// sendPing repeats the context of an unanswered Ping, because libzmq responds only to the latest PING.
+func (c *conn) sendPing() {
+	if !c.awaitsPong {
+		c.send(ping)
+		return
+	}
+	c.send(framing.AppendFrame(nil, framing.Command, binary.BigEndian.AppendUint32(pingBody(), c.pingNumber)))
+}
+
+// pong handles a PONG that at most offset bytes have preceded.
+func (c *conn) pong(context []byte, offset int64) {
+	if !c.awaitsPong || len(context) != 4 || binary.BigEndian.Uint32(context) != c.pingNumber {
+		return
+	}
+	c.awaitsPong = false
+	if h, ok := c.subscription.SubscribeHandler.(transport.PongHandler); ok {
+		h.OnPong(offset-c.pingOffset < drainedBytes)
+	}
+}
+
+// SetIntake implements transport.FlowSocket.
+func (d *dialer) SetIntake(paused, buffer bool) {
+	c := d.conn
+	if c == nil || c.hungUp || c.paused == paused && c.unbuffered != buffer {
+		return
+	}
+	wasPaused := c.paused
+	c.paused, c.unbuffered = paused, !buffer
+	c.tcpWindow.open(c.fd)
+	if paused {
+		c.onPausedInput()
+	} else if wasPaused {
+		c.since = c.loop.lastPoll
+		c.loop.enqueue(&c.watched)
+	}
+}
+
+func (c *conn) onPausedInput() {
+	switch {
+	case c.unbuffered:
+		c.tcpWindow.close(c.fd)
+	case c.unread() >= minReadAhead:
+		c.readAhead()
+	}
+}
+
+// SetCongested implements transport.CongestionLoop.
+func (l *loop) SetCongested(congested bool) {
+	if congested == l.congested {
+		return
+	}
+	l.congested = congested
+	for c := range l.conns {
+		if c.role.keepAlive || c.noHeartbeat {
+			c.setUserTimeout()
+		}
+	}
+}
+
+// setUserTimeout sets how long the kernel waits for an acknowledgement before it closes the connection.
+func (c *conn) setUserTimeout() {
+	timeout := unreachableAfter
+	if c.loop.congested {
+		timeout = pingTTL
+	}
+	_ = unix.SetsockoptInt(c.fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(timeout.Milliseconds()))
+}

@@ -1,0 +1,81 @@
+package zmq
+
+import "golang.org/x/sys/unix"
+
+// A connection that is not read goes on using bandwidth until its TCP window closes. Linux grows windows and
+// buffers to megabytes, which is minutes of a typical stream, and a window cannot be withdrawn once offered.
+// A subscription therefore sizes its own window, by its rate.
+
+const (
+	// minWindow and maxWindow bound a subscription's bytes in flight.
+	minWindow, maxWindow = 32 << 10, 1<<20 - 1
+	// minBuffer holds a long prompt's batch while the loop sleeps.
+	minBuffer = 192 << 10
+	// packetOverhead bounds the kernel's memory for a received byte.
+	packetOverhead = 3
+)
+
+// receiveWindow is the TCP window of a subscription. It must not make the kernel drop packets, because the
+// publisher would then resume only after a long retransmission timeout.
+type receiveWindow struct {
+	size, buffer    int   // while it is open; 0 = the kernel sizes them
+	swept, applied  int64 // the bytes received at the latest sweep, and when size was last applied
+	closing, closed bool  // close has begun, and has fixed the buffer
+}
+
+// newReceiveWindow must precede connect, which derives the window's granularity from maxWindow. A coarse window
+// never closes for small messages.
+func newReceiveWindow(fd int) receiveWindow {
+	if unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, maxWindow) != nil { // a Unix socket
+		return receiveWindow{}
+	}
+	return receiveWindow{size: minWindow, buffer: minBuffer}
+}
+
+// sweep sets the window to a quarter of the input since the previous sweep. It repeats an unchanged size, because
+// the kernel sometimes widens it. During congestion the input is a backlog, and no reason to grow.
+func (w *receiveWindow) sweep(fd int, received int64, congested bool) {
+	input := int(min(received-w.swept, 4*maxWindow))
+	w.swept = received
+	if w.size == 0 || w.closing || received-w.applied < int64(w.size) {
+		return
+	}
+	if !congested {
+		w.size = max(minWindow, input/4, w.size/2)
+		w.buffer = max(w.buffer, packetOverhead*w.size)
+	}
+	w.applied = received
+	w.open(fd)
+}
+
+// close must be repeated whenever input arrives. It narrows the window to two segments, and keeps space for what
+// was offered before. Once that has arrived, it fixes the buffer at what it holds.
+func (w *receiveWindow) close(fd int) {
+	if w.size == 0 || w.closed {
+		return
+	}
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil {
+		return
+	}
+	used, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MEMINFO) // its first field
+	narrow, offered := 2*int(info.Advmss), int(info.Rcv_wnd)
+	w.closing, w.closed = true, offered <= narrow
+	if offered == 0 { // Linux before 6.2 does not report it
+		offered = w.size
+	}
+	resize(fd, used+packetOverhead*offered, narrow)
+}
+
+// open applies the size, and undoes close.
+func (w *receiveWindow) open(fd int) {
+	if w.size > 0 {
+		resize(fd, w.buffer, w.size)
+		w.closing, w.closed = false, false
+	}
+}
+
+func resize(fd, buffer, window int) {
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, buffer/2) // the kernel doubles it
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, window)
+}
