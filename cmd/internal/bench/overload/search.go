@@ -97,14 +97,18 @@ func (spec searchSpec) run(ctx context.Context, cfg limited.Config, out io.Write
 
 func (s *search) measure(r *result) error {
 	const mbitPerCore = 1000 // only a starting point
-	load := cmp.Or(s.From, 0.7*cmp.Or(s.CardMbit, s.CPU*mbitPerCore)*math.Pow(float64(s.Hosts), 0.8))
-	// The cluster stripes the partition of the system prompt, and the caches begin to evict.
-	s.load(0.7 * load)
-	if err := s.Run(quietSeconds); err != nil {
-		return err
-	}
-	if err := s.calm(0.7 * load); err != nil {
-		return err
+	single := 0.7 * cmp.Or(s.CardMbit, s.CPU*mbitPerCore)
+	load := cmp.Or(s.From, single*math.Pow(float64(s.Hosts), 0.8))
+	// Two nodes receive every block until the system prompt's partition is striped, so the warm-up begins with
+	// the load of a single node.
+	for _, warm := range []float64{0.7 * min(single, load), 0.7 * load} {
+		s.load(warm)
+		if err := s.Run(warmSeconds + s.Hosts); err != nil {
+			return err
+		}
+		if err := s.calm(warm); err != nil {
+			return err
+		}
 	}
 	s.LimitCPU(s.CPU)
 	load, err := highestLoad(load, s.Window, s.holds)
