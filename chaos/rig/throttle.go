@@ -12,6 +12,9 @@ const (
 	// throttleSlice is the time whose share a stopped process earns before it continues.
 	throttleSlice = 10 * time.Millisecond
 	throttlePoll  = time.Millisecond
+	// maxRepayment is the CPU time that one stop makes up for, so that a late poll causes no long pause.
+	// A debt beyond two stops is forgiven.
+	maxRepayment = 6 * time.Millisecond
 )
 
 // Throttle holds the process to a positive share of one core until ctx or the process ends, and returns how
@@ -25,13 +28,13 @@ func (p *Process) Throttle(ctx context.Context, share float64) (stops int) {
 		if credit < 0 {
 			stops++
 			_ = p.Signal(syscall.SIGSTOP) // fails only if the process has exited
-			time.Sleep(time.Duration(float64(-credit)/share) + throttleSlice)
+			time.Sleep(time.Duration(float64(min(-credit, maxRepayment))/share) + throttleSlice)
 			_ = p.Signal(syscall.SIGCONT)
 		}
 		time.Sleep(max(credit, throttlePoll))
 		before, now := used, time.Now()
 		used, err = p.CPU()
-		credit, at = min(credit+earned(now.Sub(at))-(used-before), earned(throttleBurst)), now
+		credit, at = min(max(credit+earned(now.Sub(at))-(used-before), -2*maxRepayment), earned(throttleBurst)), now
 	}
 	return stops
 }

@@ -28,6 +28,7 @@ type causes struct {
 	acked since // the latest state that markers showed to be acknowledged
 	// firstAck and lastAck are when all owners were seen to have a marker of acked.incarnation.
 	firstAck, lastAck time.Time
+	lastAckSent       time.Time  // when the last acknowledged batch was published
 	hasCursor         bool       // the last acknowledged batch was sent at least cursorKnown after firstAck
 	owners            [][]string // each set that has owned a partition of the slot since lastAck
 }
@@ -62,6 +63,7 @@ func (c *causes) acknowledged(at since, sent, now time.Time) {
 		c.firstAck = now
 	}
 	c.acked, c.lastAck, c.hasCursor = at, now, sent.Sub(c.firstAck) >= cursorKnown
+	c.lastAckSent = sent
 	c.restarts = slices.DeleteFunc(c.restarts, func(state int) bool { return state <= at.state })
 	if c.lostUntil > 0 && c.lostUntil <= at.state {
 		c.lostAt, c.lostUntil = 0, 0
@@ -140,7 +142,7 @@ func placementIn(v *state.View, instance string) (p placement, ok bool) {
 func (w *world) noteFaults() {
 	now := time.Now()
 	for _, n := range w.nodes {
-		if !n.up() || n.diskFull || n.stall() > 0 || w.net.impairs(n.name) {
+		if !n.up() || n.diskFull || n.bandwidth < w.cfg.Bandwidth || n.stall() > 0 || w.net.impairs(n.name) {
 			w.impaired[n.name] = now
 		}
 	}

@@ -272,6 +272,9 @@ func (e *engine) payload() []byte {
 		e.pending = append(e.groupStores(), e.pending...)
 	}
 	out := encode.Append(nil, e.format, &encode.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Events: e.pending})
+	if e.w.cfg.Bandwidth > 0 {
+		out = append(out, make([]byte, batchPadding)...)
+	}
 	e.pending = nil
 	if e.mark != nil && e.mark.state == 0 {
 		e.mark.state, e.mark.sent = e.last(), time.Now()

@@ -31,7 +31,7 @@ type weather struct {
 // calm is the quality of a healthy local network.
 var calm = weather{delay: 2 * time.Millisecond}
 
-// network drops, delays and duplicates messages between nodes. Its mutex is the innermost lock.
+// network drops, delays and duplicates messages between nodes. Only the cards' locks are taken under its mutex.
 type network struct {
 	mem    *memory.Network
 	relays bool // see Config.Relays
@@ -148,7 +148,7 @@ func (n *network) raftDelay(from, to string) (time.Duration, bool) {
 	if !n.openLocked(p, planeRaft) {
 		return 0, false
 	}
-	return n.delayLocked(p, time.Now()), true
+	return n.delayLocked(p, time.Now()) + n.mem.Host(from).Transmit(n.mem.Host(to), raftMessageBytes), true
 }
 
 // open reports whether a plane carries messages in a direction at this moment.

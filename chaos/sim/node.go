@@ -37,17 +37,18 @@ const (
 
 // node is a name and a disk, which outlive its processes. The driver owns all fields except removed.
 type node struct {
-	w        *world
-	name     string
-	zone     string
-	serverID string
-	disk     *memory.Disk
-	leaving  bool // a leave has been requested
-	left     bool // it has left, and only a "return" step restarts it
-	diskFull bool
-	loadTime time.Duration           // how long its next process takes to open the index
-	removed  atomic.Pointer[process] // the latest process at the time of a removal; the next one gets an empty disk
-	*process                         // the latest process
+	w         *world
+	name      string
+	zone      string
+	serverID  string
+	disk      *memory.Disk
+	leaving   bool // a leave has been requested
+	left      bool // it has left, and only a "return" step restarts it
+	diskFull  bool
+	bandwidth int                     // of its card; below Config.Bandwidth during a fault
+	loadTime  time.Duration           // how long its next process takes to open the index
+	removed   atomic.Pointer[process] // the latest process at the time of a removal; the next one gets an empty disk
+	*process                          // the latest process
 }
 
 // process is one run of a node. The driver owns the fields that change and are not atomic, unless noted.
@@ -111,6 +112,7 @@ func (w *world) newNode(name string) *node {
 	w.servers++
 	n := &node{w: w, name: name, serverID: fmt.Sprintf("%s-%d", name, w.servers)}
 	n.disk = memory.New(n.serverID, w.cfg.Seed+uint64(w.servers))
+	n.setBandwidth(w.cfg.Bandwidth)
 	for _, other := range w.nodes {
 		w.net.connect(name, other.name)
 	}
@@ -134,6 +136,9 @@ func (n *node) start(bootstrap bool) error {
 	}
 	p := &process{node: n, boot: w.boots, ended: make(chan struct{}), log: stores.Log, stable: stores.Stable}
 	p.network.Network = w.net.mem
+	if w.cfg.Bandwidth > 0 {
+		p.network.Network = w.net.mem.Host(n.name)
+	}
 	w.net.setDead(n.name, false)
 	if w.cfg.LateLinks && len(w.engines) > 0 {
 		w.delayLinks(n, rand.New(rand.NewPCG(w.cfg.Seed, 100+p.boot)))

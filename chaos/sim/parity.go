@@ -24,6 +24,9 @@ func (w *world) finish() {
 	w.logf("all faults end")
 	w.healAll()
 	w.revive()
+	if w.cfg.Bandwidth > 0 {
+		w.awaitCatchUp()
+	}
 	if w.cfg.Room > 0 {
 		w.liftMemoryLimit()
 	}

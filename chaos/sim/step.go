@@ -72,6 +72,7 @@ var kinds = []struct {
 	{"clear", 2, (*world).engineClears, true},
 	{"register anew", 2, (*world).engineRegistersAnew, false}, // the leader may then move another stream for balance
 	{"hand over", 2, (*world).handOver, false},
+	{"slow card", 0, (*world).slowCard, false}, // needs Config.Bandwidth
 }
 
 // do executes a step.
@@ -293,7 +294,7 @@ func (w *world) heal(*Step) {
 	w.healAll()
 }
 
-// healAll ends all persistent faults: network partitions, bad weather, slow and full disks, frozen engines.
+// healAll ends all persistent faults: network partitions, bad weather, slow cards, slow and full disks, frozen engines.
 func (w *world) healAll() {
 	w.net.heal()
 	for _, e := range w.engines {
@@ -304,6 +305,7 @@ func (w *world) healAll() {
 		n.disk.SetFileDelay(0)
 		n.disk.SetFull(false)
 		n.diskFull = false
+		n.setBandwidth(w.cfg.Bandwidth)
 	}
 	w.changed()
 }
@@ -403,10 +405,12 @@ func (w *world) slowDisk(s *Step) {
 	}
 }
 
-// Kinds returns the names of all kinds of steps.
+// Kinds returns the names of the kinds of steps that Schedule draws.
 func Kinds() (out []string) {
 	for _, k := range kinds {
-		out = append(out, k.name)
+		if k.weight > 0 {
+			out = append(out, k.name)
+		}
 	}
 	return out
 }

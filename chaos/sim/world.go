@@ -52,6 +52,8 @@ type Config struct {
 	Relays bool
 	// LateLinks opens links to a restarted or joining node seconds after gossip and Raft reach it.
 	LateLinks bool
+	// Bandwidth limits each node's network card, in bytes per second (bandwidth.go). 0 means no limit.
+	Bandwidth int
 	// Timely enables the timeliness check. The schedule's only faults must be pauses and stalls.
 	Timely bool
 	// Whole forbids partial responses once the streams have started. The schedule must have no failures.

@@ -73,12 +73,15 @@ type link struct {
 	items    []item      // in order of arrival
 	messages int         // number of items that are messages
 	timer    *time.Timer // fires when the first item is due; may be nil
+	paused   bool        // see flowSocket.SetIntake
 }
 
-// item is a message in flight, or the marker of a graceful close.
+// item is a message in flight, a pong, or the marker of a graceful close.
 type item struct {
 	at     time.Time // arrival time
-	frames [][]byte  // nil for the close marker
+	frames [][]byte  // nil for a pong and the close marker
+	unsent int       // bytes that the receiver's card has not accepted yet
+	pong   *pong
 }
 
 // dialLocked connects e if a matching socket is bound to its address and no fault prevents it.
@@ -172,10 +175,18 @@ func (l *link) sendLocked(frames [][]byte) {
 	if drop := f.drop[l.dir]; drop != nil && drop(frames) {
 		return
 	}
-	l.addLocked(item{frames: frames})
+	it := item{frames: frames}
+	if l.dir == ToIndexer && l.host() != nil {
+		for _, f := range frames {
+			it.unsent += len(f)
+		}
+	}
+	l.addLocked(it)
 	l.messages++
 	l.pumpLocked()
 }
+
+func (l *link) host() *Host { return l.c.indexer().sock.loop.host }
 
 // endLocked closes the connection gracefully, after the messages in flight.
 func (l *link) endLocked() {
@@ -192,13 +203,14 @@ func (l *link) addLocked(it item) {
 	l.items = append(l.items, it)
 }
 
-// pumpLocked delivers the items that are due, unless the address is frozen, and sets the timer for the next.
+// pumpLocked delivers the items that are due, unless the address is frozen or the link paused, and sets the
+// timer for the next.
 func (l *link) pumpLocked() {
 	if l.timer != nil {
 		l.timer.Stop()
 		l.timer = nil
 	}
-	for len(l.items) > 0 && !l.c.at.faults.frozen {
+	for len(l.items) > 0 && !l.c.at.faults.frozen && (!l.paused || l.c.engine().closed) {
 		it := l.items[0]
 		if d := time.Until(it.at); d > 0 {
 			l.timer = time.AfterFunc(d, func() {
@@ -208,8 +220,16 @@ func (l *link) pumpLocked() {
 			})
 			return
 		}
+		if n := min(it.unsent, quantum); n > 0 {
+			l.items[0].unsent, l.items[0].at = it.unsent-n, time.Now().Add(l.host().in.reserve(n))
+			continue
+		}
 		l.items[0] = item{}
 		l.items = l.items[1:]
+		if it.pong != nil {
+			l.c.indexer().sock.push(event{kind: eventPong, pong: it.pong})
+			continue
+		}
 		if it.frames == nil {
 			l.c.dropLocked()
 			return

@@ -31,6 +31,11 @@
 // duplicate and reorder them. The first two apply to one direction between two node names. A message in
 // flight reaches the mesh that is bound to its destination address when it arrives.
 //
+// # Bandwidth
+//
+// A Host has a network card, which its batches, replays and mesh messages share. A full card delays messages and
+// loses none. Only a Host's subscriptions can be pinged and paused.
+//
 // # Locking
 //
 // Network.mu guards addresses, connections, publishers and messages in flight. loop.mu guards the posts and

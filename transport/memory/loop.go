@@ -18,6 +18,7 @@ const eventsPerTurn = 256
 type loop struct {
 	// Immutable after construction.
 	net  *Network
+	host *Host // nil if the loop has no network card
 	name string
 	wake chan struct{} // holds a token when there may be work
 

@@ -115,7 +115,7 @@ func (n *Network) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
 		return nil, fmt.Errorf("new mesh %s: bind %s: %w", cfg.Name, endpoint, transport.ErrAddressInUse)
 	}
 	m := &mesh{
-		net: n, cfg: cfg, endpoint: endpoint, box: box, peers: map[string]string{},
+		net: n, cfg: cfg, endpoint: endpoint, box: box, peers: map[string]string{}, outboxes: map[string]*outbox{},
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	box.bound = m
@@ -138,10 +138,11 @@ type mesh struct {
 	done     chan struct{} // closed when run returns
 
 	// Guarded by Network.meshes.
-	box    *meshBox          // messages in flight to endpoint
-	peers  map[string]string // endpoints by name
-	paused bool              // see PauseMesh
-	closed bool              // Close was called
+	box      *meshBox           // messages in flight to endpoint
+	peers    map[string]string  // endpoints by name
+	outboxes map[string]*outbox // by peer, while messages wait for a card
+	paused   bool               // see PauseMesh
+	closed   bool               // Close was called
 }
 
 // Endpoint implements transport.Mesh.
@@ -176,11 +177,16 @@ func (m *mesh) Send(to string, parts ...[]byte) bool {
 	if int64(len(message)) > m.cfg.MaxMessage {
 		return false
 	}
+	m.net.meshes.Lock()
+	defer m.net.meshes.Unlock()
+	return m.peers[to] != "" && !m.closed && m.transmitLocked(to, message)
+}
+
+// deliverLocked applies the faults to a message that has passed the cards.
+func (m *mesh) deliverLocked(to string, message []byte) bool {
 	ms := &m.net.meshes
-	ms.Lock()
-	defer ms.Unlock()
 	endpoint, ok := m.peers[to]
-	if !ok || m.closed {
+	if !ok {
 		return false
 	}
 	direction := [2]string{m.cfg.Name, to}

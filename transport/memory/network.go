@@ -35,8 +35,9 @@ func (c Config) withDefaults() Config {
 
 // Network implements transport.Network. Safe for concurrent use.
 type Network struct {
-	cfg    Config // immutable
-	meshes meshes // has its own mutex
+	cfg    Config   // immutable
+	meshes meshes   // has its own mutex
+	hosts  sync.Map // *Host by name
 
 	// mu guards the fields that it contains, and all addresses, ends, connections and publishers.
 	mu struct {

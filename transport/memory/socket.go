@@ -25,11 +25,13 @@ const (
 	eventConnect
 	eventDisconnect
 	eventOversize
+	eventPong
 )
 
 type event struct {
 	kind   eventKind
 	frames [][]byte
+	pong   *pong
 }
 
 // receiver gets the events of a socket, on its loop.
@@ -50,6 +52,7 @@ type socket struct {
 	maxMessage int64 // limit for one frame, in bytes
 	end        *end
 	closed     bool // belongs to the loop goroutine
+	pings      int  // the number of the latest ping; belongs to the loop goroutine
 
 	inbox struct { // guarded by loop.mu
 		events   []event // oldest first
@@ -134,6 +137,10 @@ func (s *socket) handle(e event) {
 		if h, ok := s.recv.handler().(transport.OversizeHandler); ok {
 			h.OnOversize(e.frames, s.maxMessage)
 		}
+	case eventPong:
+		if h, ok := s.recv.handler().(transport.PongHandler); ok && e.pong.number == s.pings {
+			h.OnPong(e.pong.drained)
+		}
 	case eventMessage:
 		c.messages.Add(1)
 		for _, f := range e.frames {
@@ -195,6 +202,9 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 	s.end.topic, s.end.highWater = cfg.Topic, cfg.HighWater
 	if err := s.attach(cfg.Endpoint, cfg.Bind); err != nil {
 		return nil, err
+	}
+	if l.host != nil && !cfg.Bind {
+		return flowSocket{s}, nil
 	}
 	return s, nil
 }

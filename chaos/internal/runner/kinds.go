@@ -44,6 +44,7 @@ var kinds = []kind{
 	{"corrupt-snapshot", corruptSnapshot, history.NodeExit, history.LossNoReplay, []string{"snapshot_damaged"}},
 	{"disk-lost", loseDisk, history.NodeExit, history.LossNoReplay, dead},
 	{"cpu-starvation", starve, history.NodeImpaired, history.LossNoReplay, nil},
+	{"cpu-share", shareCPU, history.NodeImpaired, history.LossNoReplay, nil},
 	{"overload", overload, history.Overload, history.LossNoReplay, []string{"behind"}},
 	{"silent-replay", silenceReplay, history.ReplaySilent, history.LossNoReplay, silent},
 	{"engine-restart", restartEngine, history.EngineRestart, history.LossNoReplay, nil},

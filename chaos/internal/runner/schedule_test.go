@@ -20,9 +20,10 @@ func mustSchedule(t *testing.T, seed uint64, n int, selected ...string) []unit {
 }
 
 func TestScheduleCoversKindsEvenly(t *testing.T) {
+	faults := 10*len(kinds) + 10
 	for seed := range uint64(20) {
 		counts, total := map[string]int{}, 0
-		for _, share := range deal(mustSchedule(t, seed, 300), 1+int(seed%7)) {
+		for _, share := range deal(mustSchedule(t, seed, faults), 1+int(seed%7)) {
 			members := clusterSize
 			for _, s := range slices.Concat(share...) {
 				counts[s.Kind]++
@@ -41,7 +42,7 @@ func TestScheduleCoversKindsEvenly(t *testing.T) {
 			}
 		}
 		for _, name := range Kinds() {
-			if least := 300 / len(kinds); counts[name] < max(10, least) || counts[name] > least+1 || total < 300 || total > 301 {
+			if least := faults / len(kinds); counts[name] < max(10, least) || counts[name] > least+1 || total < faults || total > faults+1 {
 				t.Errorf("seed %d: %s is %d of %d faults", seed, name, counts[name], total)
 			}
 		}

@@ -60,6 +60,7 @@ func overload(t *trial) error {
 
 // throttle holds the node to a share of a core until ctx ends. The stops are too short for its peers
 // to suspect it. They follow the CPU time that it got, so a busy machine does not throttle it twice.
+// Unlike rig.Process.Throttle it saves up no time, so the rate at which the node reads stays steady.
 func (n *node) throttle(ctx context.Context, share float64) error {
 	const slice, longestStop = 3 * time.Millisecond, 50 * time.Millisecond
 	clock := int32(^n.PID()<<3 | 2) // as clock_getcpuclockid(3) returns it

@@ -1,0 +1,46 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+const (
+	// usageWindow is how long a node's use of a resource is measured before it is limited.
+	usageWindow = 2 * time.Second
+	// pastImpairedBound outlasts the staleness bound of an impaired node.
+	pastImpairedBound = 12 * time.Second
+)
+
+// shortage measures the growth per second of a counter, and draws a limit of 40 to 80 % of it.
+func (t *trial) shortage(read func() (float64, error)) (float64, error) {
+	before, err := read()
+	began := time.Now()
+	if err := errors.Join(err, sleep(t.ctx, usageWindow)); err != nil {
+		return 0, err
+	}
+	after, err := read()
+	if err == nil && after <= before {
+		err = errors.New("the node is idle, so no limit can affect it; see its log")
+	}
+	return (after - before) / time.Since(began).Seconds() * (0.4 + 0.4*t.rng.Float64()), err
+}
+
+// shareCPU gives a node less CPU time than it uses.
+func shareCPU(t *trial) error {
+	n := t.victims(1)[0]
+	share, err := t.shortage(func() (float64, error) {
+		used, err := n.CPU()
+		return used.Seconds(), err
+	})
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(t.ctx, pastImpairedBound)
+	defer cancel()
+	if stops := n.Throttle(ctx, share); stops > 0 {
+		t.observed("a share of %.3f cores stopped it %d times", share, stops)
+	}
+	return errors.Join(t.ctx.Err(), n.Failure())
+}

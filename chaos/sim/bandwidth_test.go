@@ -1,0 +1,22 @@
+package sim
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestSlowCards(t *testing.T) { schedules(t, slowCards, *flagSchedules/12) }
+
+func TestOutgrow(t *testing.T) {
+	if total, n := schedules(t, outgrow, *flagSchedules/12); n > 0 && total.Takeovers == 0 {
+		t.Errorf("no stream moved: %+v", total)
+	}
+}
+
+func TestACardThatStaysTooSlowFailsTheCatchUp(t *testing.T) {
+	r := run(t, Config{Seed: 1, Nodes: 1, Engines: 1, Partitions: 2, Replicas: 1, Bandwidth: engineRate / 2}, []Step{{Kind: "calm", For: 5 * time.Second}})
+	if len(r.Failures) == 0 || !strings.Contains(r.Failures[0], "the cards have sufficed") {
+		t.Errorf("failures: %q", r.Failures)
+	}
+}

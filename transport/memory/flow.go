@@ -1,0 +1,56 @@
+package memory
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+const (
+	// sendBuffer is the part of a publisher's backlog that a pong does not overtake.
+	sendBuffer = 64 << 10
+	// drainedBytes is the backlog below which a pong reports none, as in package zmq.
+	drainedBytes = 8 << 10
+)
+
+// flowSocket is a connecting subscription of a Host.
+type flowSocket struct{ *socket }
+
+var _ transport.FlowSocket = flowSocket{}
+
+// pong is the response to the ping with that number.
+type pong struct {
+	number  int
+	drained bool
+}
+
+// withLink changes the incoming link, and reports whether there is one.
+func (s flowSocket) withLink(change func(*link)) bool {
+	s.loop.net.mu.Lock()
+	defer s.loop.net.mu.Unlock()
+	if len(s.end.conns) == 0 {
+		return false
+	}
+	l := &s.end.conns[0].toIndexer
+	change(l)
+	l.pumpLocked()
+	return true
+}
+
+// CanPing implements transport.FlowSocket.
+func (s flowSocket) CanPing() bool { return s.withLink(func(*link) {}) }
+
+// Ping implements transport.FlowSocket. The pong waits behind the publisher's send buffer.
+func (s flowSocket) Ping() {
+	s.withLink(func(l *link) {
+		at, ahead := 0, 0
+		for ; at < len(l.items) && ahead < sendBuffer; at++ {
+			ahead += l.items[at].unsent
+		}
+		s.pings++
+		l.items = slices.Insert(l.items, at, item{pong: &pong{s.pings, ahead < drainedBytes}})
+	})
+}
+
+// SetIntake implements transport.FlowSocket. Waiting messages always stay at the publisher.
+func (s flowSocket) SetIntake(paused, _ bool) { s.withLink(func(l *link) { l.paused = paused }) }
