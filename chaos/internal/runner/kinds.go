@@ -45,6 +45,7 @@ var kinds = []kind{
 	{"disk-lost", loseDisk, history.NodeExit, history.LossNoReplay, dead},
 	{"cpu-starvation", starve, history.NodeImpaired, history.LossNoReplay, nil},
 	{"cpu-share", shareCPU, history.NodeImpaired, history.LossNoReplay, nil},
+	{"slow-card", slowCard, history.NodeImpaired, history.LossNoReplay, nil},
 	{"overload", overload, history.Overload, history.LossNoReplay, []string{"behind"}},
 	{"silent-replay", silenceReplay, history.ReplaySilent, history.LossNoReplay, silent},
 	{"engine-restart", restartEngine, history.EngineRestart, history.LossNoReplay, nil},

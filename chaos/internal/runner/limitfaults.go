@@ -27,6 +27,27 @@ func (t *trial) shortage(read func() (float64, error)) (float64, error) {
 	return (after - before) / time.Since(began).Seconds() * (0.4 + 0.4*t.rng.Float64()), err
 }
 
+// slowCard gives a node less bandwidth than it uses.
+func slowCard(t *trial) error {
+	host := t.victims(1)[0].host
+	bits, err := t.shortage(func() (float64, error) {
+		received, _, err := host.CardBytes()
+		return 8 * float64(received), err
+	})
+	if err == nil {
+		err = host.LimitCard(bits)
+	}
+	if err != nil {
+		return err
+	}
+	err = sleep(t.ctx, pastImpairedBound)
+	delays, restoreErr := host.RestoreCard()
+	if delays > 0 {
+		t.observed("a card of %.0f kbit/s delayed packets %d times", bits/1000, delays)
+	}
+	return errors.Join(err, restoreErr)
+}
+
 // shareCPU gives a node less CPU time than it uses.
 func shareCPU(t *trial) error {
 	n := t.victims(1)[0]
