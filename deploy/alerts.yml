@@ -246,6 +246,27 @@ groups:
         annotations:
           summary: "routers refuse {{ $value | humanize }} requests a second with {{ $labels.reason }}"
           description: "If they are overloaded, add routers or raise their --body-memory. Otherwise no engine is available: check kvcluster workers and the Routing page."
+      - alert: KVClusterRequestsFail
+        expr: sum by (job) (rate(kvcluster_proxy_responses_total{result="failed"}[5m])) / sum by (job) (rate(kvcluster_proxy_responses_total[5m])) > 0.05
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests fail after all retries"
+          description: "Clients receive 5xx, 429 or a broken stream. Run kvcluster status for the last error."
+      - alert: KVClusterRequestsRejected
+        expr: sum by (job) (rate(kvcluster_proxy_responses_total{result="rejected"}[5m])) / sum by (job) (rate(kvcluster_proxy_responses_total[5m])) > 0.9
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests receive 4xx"
+          description: "Check the clients' model names and keys, and the engines' logs. Run kvcluster status for the last error."
+      - alert: KVClusterModelWithoutWorkers
+        expr: max by (job) (kvcluster_proxy_models_without_workers) > 0
+        for: 2m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $value }} models have no worker"
+          description: "Their requests receive 503. Run kvcluster status for their names. Start a worker, or undo a drain."
       - alert: KVClusterRoutingWithoutScores
         expr: sum by (job) (rate(kvcluster_proxy_decisions_total{basis=~"index_failed|tokenizer_failed"}[5m])) / sum by (job) (rate(kvcluster_proxy_decisions_total[5m])) > 0.1
         for: 10m

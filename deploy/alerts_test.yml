@@ -360,6 +360,38 @@ tests:
         eval_time: 9m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterRouterRefuses", alertstate="firing", severity="page", job="routers", reason="no_workers"}', value: 1}
+  - name: KVClusterRequestsFail
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_responses_total{instance="r1", job="routers", result="ok"}', values: 0+100x90}
+      - {series: 'kvcluster_proxy_responses_total{instance="r1", job="routers", result="failed"}', values: 0+1x20 120+100x70}
+    promql_expr_test:
+      - {expr: &KVClusterRequestsFail 'ALERTS{alertname="KVClusterRequestsFail", alertstate="firing"}', eval_time: 11m}
+      - expr: *KVClusterRequestsFail
+        eval_time: 22m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterRequestsFail", alertstate="firing", severity="page", job="routers"}', value: 1}
+  - name: KVClusterRequestsRejected
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_responses_total{instance="r1", job="routers", result="ok"}', values: 0+100x20 2000x70}
+      - {series: 'kvcluster_proxy_responses_total{instance="r1", job="routers", result="rejected"}', values: 0+100x90}
+    promql_expr_test:
+      - {expr: &KVClusterRequestsRejected 'ALERTS{alertname="KVClusterRequestsRejected", alertstate="firing"}', eval_time: 11m}
+      - expr: *KVClusterRequestsRejected
+        eval_time: 22m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterRequestsRejected", alertstate="firing", severity="warn", job="routers"}', value: 1}
+  - name: KVClusterModelWithoutWorkers
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_models_without_workers{instance="r1", job="routers"}', values: 0x20 1x70}
+    promql_expr_test:
+      - {expr: &KVClusterModelWithoutWorkers 'ALERTS{alertname="KVClusterModelWithoutWorkers", alertstate="firing"}', eval_time: 11m}
+      - expr: *KVClusterModelWithoutWorkers
+        eval_time: 22m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterModelWithoutWorkers", alertstate="firing", severity="warn", job="routers"}', value: 1}
   - name: KVClusterRoutingWithoutScores
     interval: 30s
     input_series:

@@ -908,6 +908,17 @@ components:
         reported_cached_tokens: {type: integer}
         first_token_p50_ms: {type: number, description: Of streamed responses}
         first_token_p90_ms: {type: number}
+        clients: {$ref: "#/components/schemas/Clients"}
+    Clients:
+      type: object
+      description: What a router's clients received. A retried request counts once.
+      properties:
+        requests: {type: integer}
+        failed: {type: integer, description: "With 5xx or 429, also inside a stream, or with a broken response"}
+        rejected: {type: integer, description: "With another 4xx"}
+        last_failure: {type: string, maxLength: 256}
+        last_rejection: {type: string, maxLength: 256}
+        models_without_workers: {type: string, maxLength: 256}
     RoutedEngine:
       type: object
       description: One rank, with its Traffic summed over the routers
@@ -974,6 +985,7 @@ components:
         ranks: {type: integer}
         ranks_out: {type: integer}
         ranks_drained: {type: integer}
+        clients: {$ref: "#/components/schemas/Clients"}
         engines: {type: array, items: {$ref: "#/components/schemas/EngineReport"}, description: "At most 16384"}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}

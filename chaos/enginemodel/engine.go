@@ -1,7 +1,7 @@
 // Package enginemodel models the timing of an inference engine that slows down with load. The
 // mock engines' HTTP server and the goodput simulation both run it, each with its own KV cache.
 //
-// The engine batches continuously. Each forward pass generates one token for every decoding
+// The engine batches continuously. Each forward pass generates 1 + Drafts tokens for every decoding
 // request, and spends the rest of its token budget on prefills in order of arrival (chunked
 // prefill). A request waits for a slot and for the memory of its prompt and whole output, so
 // none is preempted.
@@ -12,6 +12,7 @@ package enginemodel
 
 import (
 	"math"
+	"math/rand/v2"
 	"slices"
 	"sort"
 	"time"
@@ -43,6 +44,7 @@ type request struct {
 type Engine struct {
 	hardware Hardware
 	host     Host
+	noise    rand.PCG
 
 	waiting    []request
 	prefilling []request // in order of arrival
@@ -93,8 +95,13 @@ func (e *Engine) Advance(to time.Duration) {
 func (e *Engine) Generated(now time.Duration, f func(id, tokens int)) {
 	passes := e.passes + e.passesBy(now)
 	for _, r := range e.decoding {
-		f(r.id, r.output-(r.lastPass-passes))
+		f(r.id, 1+(e.decodePasses(r)-(r.lastPass-passes))*(1+e.hardware.Drafts))
 	}
+}
+
+// decodePasses returns the passes that follow a request's first token.
+func (e *Engine) decodePasses(r request) int {
+	return (r.output - 1 + e.hardware.Drafts) / (1 + e.hardware.Drafts)
 }
 
 // endOf returns when the nth pass of the batch ends.
@@ -110,14 +117,14 @@ func (e *Engine) passesBy(now time.Duration) int {
 
 func (e *Engine) complete(now time.Duration) {
 	e.passes += e.planned
-	e.context += e.planned * len(e.decoding)
+	e.context += e.planned * len(e.decoding) * (1 + e.hardware.Drafts)
 	prefilled := 0
 	for _, r := range e.prefilling {
 		if r.computed < r.prompt {
 			break
 		}
 		prefilled++
-		r.lastPass = e.passes + r.output - 1
+		r.lastPass = e.passes + e.decodePasses(r)
 		at := sort.Search(len(e.decoding), func(i int) bool { return e.decoding[i].lastPass <= r.lastPass })
 		e.decoding = slices.Insert(e.decoding, at, r)
 		e.context += r.prompt + 1
@@ -126,20 +133,25 @@ func (e *Engine) complete(now time.Duration) {
 	e.prefilling = slices.Delete(e.prefilling, 0, prefilled)
 	for n := len(e.decoding); n > 0 && e.decoding[n-1].lastPass == e.passes; n-- {
 		r := e.decoding[n-1]
-		e.decoding, e.context = e.decoding[:n-1], e.context-r.prompt-r.output
+		e.decoding, e.context = e.decoding[:n-1], e.context-r.prompt-1-e.decodePasses(r)*(1+e.hardware.Drafts)
 		e.host.Finished(r.id, now)
 	}
 }
 
 func (e *Engine) plan(now time.Duration) {
 	h, decoding := &e.hardware, len(e.decoding)
-	e.began, e.first, e.growth = now, h.Decode(decoding, e.context), h.Context*float64(decoding)
-	for i, budget := 0, h.BatchTokens-decoding; budget > 0 && (i < len(e.prefilling) || e.admit()); i++ {
+	e.began, e.first, e.growth = now, h.Decode(decoding, e.context), h.Context*float64(decoding*(1+h.Drafts))
+	for i, budget := 0, h.BatchTokens-decoding*(1+h.Drafts); budget > 0 && (i < len(e.prefilling) || e.admit()); i++ {
 		r := &e.prefilling[i]
 		chunk := min(r.prompt-r.computed, budget)
 		e.first += h.Prefill(r.computed, r.computed+chunk)
 		r.computed, budget = r.computed+chunk, budget-chunk
 		e.host.Scheduled(r.id, r.computed)
+	}
+	if h.Noise > 0 { // the factor has mean 1, and the same requests give the same times
+		e.noise.Seed(uint64(now), uint64(e.passes))
+		factor := math.Exp(h.Noise*rand.New(&e.noise).NormFloat64() - h.Noise*h.Noise/2)
+		e.first, e.growth = e.first*factor, e.growth*factor
 	}
 	switch {
 	case len(e.prefilling) > 0:

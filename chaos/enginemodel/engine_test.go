@@ -133,3 +133,27 @@ func TestValidate(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// lastFinish is a Host with unlimited memory.
+type lastFinish struct{ at time.Duration }
+
+func (*lastFinish) Admit(int) (int, bool)               { return 0, true }
+func (*lastFinish) Scheduled(int, int)                  {}
+func (*lastFinish) FirstToken(int, time.Duration)       {}
+func (h *lastFinish) Finished(_ int, now time.Duration) { h.at = now }
+
+func TestDraftsSavePassesAndNoiseKeepsTheMean(t *testing.T) {
+	for _, noise := range []float64{0, 0.3} {
+		host, durations := new(lastFinish), map[time.Duration]bool{}
+		e := New(Hardware{Pass: 1, BatchTokens: 100, Slots: 1, KVTokens: 1, Drafts: 3, Noise: noise}, host)
+		for id := range 1000 {
+			began := host.at
+			e.Submit(began, id, 10, 11) // the prefill, and passes of 4, 4 and 2 tokens
+			e.Advance(Never)
+			durations[host.at-began] = true
+		}
+		if mean := host.at.Seconds() / 1000; math.Abs(mean-4) > noise/3 || (len(durations) > 1) != (noise > 0) || e.context != 0 {
+			t.Errorf("noise %g: %d durations with mean %g s, and context %d", noise, len(durations), mean, e.context)
+		}
+	}
+}

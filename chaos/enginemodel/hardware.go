@@ -16,6 +16,8 @@ type Hardware struct {
 	BatchTokens          int     // tokens that one pass computes at most
 	Slots                int     // requests that run at once
 	KVTokens             int     // size of the KV cache, which the Host enforces
+	Drafts               int     // speculative decoding: further tokens that a pass verifies and accepts for each request
+	Noise                float64 // standard deviation of the logarithm of a batch's duration
 }
 
 // Dense estimates a dense model of 32 billion parameters on two H100 GPUs.
@@ -46,13 +48,13 @@ func (h Hardware) Prefill(from, to int) float64 {
 
 // Decode returns the seconds of a pass that only decodes, for requests that read context tokens in all.
 func (h Hardware) Decode(requests, context int) float64 {
-	return h.Pass + h.Token*float64(requests) + h.Context*float64(context)
+	return h.Pass + h.Token*float64(requests*(1+h.Drafts)) + h.Context*float64(context)
 }
 
 // Validate returns an error for constants with which an engine cannot run.
 func (h Hardware) Validate() error {
-	if sum := h.Pass + h.Token + h.Context + h.Attention; math.IsNaN(sum) || math.IsInf(sum, 0) || min(h.Pass, h.Token, h.Context, h.Attention) < 0 {
-		return fmt.Errorf("invalid hardware %+v: times must be finite and not negative", h)
+	if sum := h.Pass + h.Token + h.Context + h.Attention + h.Noise; math.IsNaN(sum) || math.IsInf(sum, 0) || min(h.Pass, h.Token, h.Context, h.Attention, h.Noise, float64(h.Drafts)) < 0 {
+		return fmt.Errorf("invalid hardware %+v: times, Noise and Drafts must be finite and not negative", h)
 	}
 	if min(h.BatchTokens, h.Slots, h.KVTokens) < 1 {
 		return fmt.Errorf("invalid hardware %+v: BatchTokens, Slots and KVTokens must be at least 1", h)

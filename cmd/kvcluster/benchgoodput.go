@@ -38,7 +38,8 @@ highest load at which 90% of the requests meet both latency targets. Fails if kv
 than 5% below another policy's, or if its time to first token misses a target against version 0.3.
 
 KIND in --fleet is dense or sparse. The settings are prefill (tokens a second), decode (passes a second
-when idle), context (tokens of KV cache read a second), memory (tokens), slots and batch (tokens a pass).
+when idle), context (tokens of KV cache read a second), memory (tokens), slots, batch (tokens a pass),
+drafts (further tokens a pass, by speculation) and noise (relative deviation of the times, 0 to 1).
 
 Examples:
   kvcluster bench goodput --traces traces --out bench-out

@@ -11,7 +11,7 @@ import (
 // maxNamed bounds the engines or routers in the text of a problem.
 const maxNamed = 3
 
-// routing adds one problem for each routing group with ranks out of service, and one for all vanished routers.
+// routing adds one problem for each routing group with ranks out of service, those of their clients, and one for all vanished routers.
 func (d *diagnosis) routing(s *RoutingSummary) {
 	if s == nil {
 		return
@@ -19,6 +19,7 @@ func (d *diagnosis) routing(s *RoutingSummary) {
 	for _, o := range s.Outages {
 		d.outage(o)
 	}
+	d.clients(s)
 	var vanished []string
 	for _, r := range s.Routers {
 		if r.Vanished {

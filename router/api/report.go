@@ -40,10 +40,11 @@ type RouterReport struct {
 	// Final means that the router is shutting down.
 	Final bool `json:"final,omitempty"`
 
-	Ranks        uint32 `json:"ranks"`
-	RanksOut     uint32 `json:"ranks_out,omitempty"` // not counting drained ranks
-	RanksDrained uint32 `json:"ranks_drained,omitempty"`
-	Counts              // of all ranks, including those that did not fit into Engines
+	Ranks        uint32  `json:"ranks"`
+	RanksOut     uint32  `json:"ranks_out,omitempty"` // not counting drained ranks
+	RanksDrained uint32  `json:"ranks_drained,omitempty"`
+	Counts               // of all ranks, including those that did not fit into Engines
+	Clients      Clients `json:"clients,omitzero"`
 	// Engines omits the ranks that are idle and in service, unless they are unindexed.
 	Engines []EngineReport `json:"engines,omitempty"`
 }

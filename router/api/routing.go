@@ -48,6 +48,20 @@ type Router struct {
 	Ranks    int  `json:"ranks"`
 	RanksOut int  `json:"ranks_out"`
 	Traffic
+	Clients Clients `json:"clients,omitzero"`
+}
+
+// Clients is what the clients of a router received in a period. Unlike Traffic, it counts a retried
+// request once, and includes those that reached no engine. Routers of version 0.4 leave it out.
+type Clients struct {
+	Requests uint64 `json:"requests,omitempty"`
+	Failed   uint64 `json:"failed,omitempty"`   // with 5xx or 429, also inside a stream, or with a broken response
+	Rejected uint64 `json:"rejected,omitempty"` // with another 4xx
+	// The last error of each kind: a code of the router, or a status and a worker.
+	LastFailure   string `json:"last_failure,omitempty"`
+	LastRejection string `json:"last_rejection,omitempty"`
+	// ModelsWithoutWorkers lists the models whose workers all drain or have recently left.
+	ModelsWithoutWorkers string `json:"models_without_workers,omitempty"`
 }
 
 // RoutedEngine is one rank, summed over the routers.

@@ -110,6 +110,7 @@ func (a *Attempt) Observe(chunk []byte) {
 	c.scheduler.Progress(a.booking)
 	if events == 0 && r.stream {
 		r.scores, r.request.Credits, r.request.Targets = fleet.Scores{}, nil, nil // only a retry needs them
+		a.booking.Buffered = a.scanner.Buffered()
 		waited := c.scheduler.FirstToken(a.booking)
 		if r.request.Generation {
 			c.metrics.firstToken.Observe(waited.Seconds())
@@ -123,8 +124,7 @@ type Ending int
 // The endings.
 const (
 	Completed   Ending = iota // the engine's response ended normally
-	Canceled                  // the client or the gateway left
-	TimedOut                  // the gateway gave up waiting
+	Canceled                  // the client or the gateway gave up
 	Unobserved                // the gateway does not report the response
 	Withheld                  // the front end or the gateway did not send the request
 	Broken                    // the engine timed out or dropped the connection
@@ -155,12 +155,14 @@ func (a *Attempt) End(ending Ending, cause error) {
 	}
 }
 
+var endingStatuses = map[Ending]int{Broken: http.StatusBadGateway, Unreachable: http.StatusBadGateway}
+
 var errNoOutput = errors.New("the request was canceled before any output")
 
 // classify is the only place that interprets how an attempt ended.
 func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 	r, status := &a.route.request, cmp.Or(a.scanner.Status, a.status)
-	o := &scheduler.Outcome{Label: "canceled", Cause: cause}
+	o := &scheduler.Outcome{Label: "canceled", Cause: cause, Status: cmp.Or(endingStatuses[ending], status)}
 	if status != 0 {
 		o.Label = strconv.Itoa(status)
 	}
@@ -186,7 +188,7 @@ func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 		o.Event, o.Label, o.Counts.Errors = health.Failed, "error", 1
 	case ending == Unobserved && status == 0:
 		o.Computed, o.Label = true, "unknown"
-	case ending != Canceled && ending != TimedOut, a.scanner.Events > 0 && lately: // many clients leave at the last event
+	case ending != Canceled, a.scanner.Events > 0 && lately: // many clients leave at the last event
 		o.Computed, o.Event = true, health.Served
 	case a.scanner.Events > 0 || !r.Generation || status != 0 && !r.Prompt.Streamed:
 		o.Computed = true

@@ -84,6 +84,7 @@ type Core struct {
 	scheduler *scheduler.Scheduler
 	peers     *peers.Set
 	metrics   *metrics
+	clients   clients
 	ejected   signal
 
 	responses   *recent.Shared[uint64, scheduler.Key] // the rank that stores a response, by the hash of its ID

@@ -8,11 +8,11 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
 )
 
 const (
@@ -45,25 +45,20 @@ func CheckRoutes(patterns []string) error {
 // Front holds the rules for HTTP requests that the proxy and the picker share: which routes
 // exist (routes.go), who may use them and learn what (call.go, keys.go), and their limits.
 type Front struct {
-	core     *Core
-	cfg      FrontConfig
-	extra    routeList
-	keys     *recent.Shared[[sha256.Size]byte, time.Time] // when an engine accepted a key, by a digest of both
-	headers  *semaphore.Weighted                          // bytes beyond FreeHeaders per request
-	refusals *prometheus.CounterVec
+	core    *Core
+	cfg     FrontConfig
+	extra   routeList
+	keys    *recent.Shared[[sha256.Size]byte, time.Time] // when an engine accepted a key, by a digest of both
+	headers *semaphore.Weighted                          // bytes beyond FreeHeaders per request
 }
 
-// NewFront returns the front of a core, which can have only one.
+// NewFront returns the front of a core.
 func NewFront(core *Core, cfg FrontConfig) (*Front, error) {
 	extra, err := parseRoutes(cfg.Routes)
 	if err != nil {
 		return nil, err
 	}
-	f := &Front{core: core, cfg: cfg, extra: extra, keys: recent.NewShared[[sha256.Size]byte, time.Time](maxKeys), headers: semaphore.NewWeighted(int64(core.cfg.BodyMemory / 4))}
-	f.refusals = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvcluster_proxy_refusals_total", Help: "Requests that ended with an error of the proxy or picker instead of an engine's response.",
-	}, []string{"reason"})
-	return f, core.metrics.registry.Register(f.refusals)
+	return &Front{core: core, cfg: cfg, extra: extra, keys: recent.NewShared[[sha256.Size]byte, time.Time](maxKeys), headers: semaphore.NewWeighted(int64(core.cfg.BodyMemory / 4))}, nil
 }
 
 // Refused counts a request that ends with e, and logs each reason at a bounded rate.
@@ -72,7 +67,10 @@ func (f *Front) Refused(e *apierror.Error, logArgs ...any) {
 	if reason == apierror.Canceled.Code {
 		return
 	}
-	f.refusals.WithLabelValues(reason).Inc()
+	f.core.metrics.refusals.WithLabelValues(reason).Inc()
+	if e.Status >= http.StatusInternalServerError || scan.Refusal(e.Status) || reason == codeUnknownModel { // not a stray or malformed request
+		f.core.responded(e.Status, reason)
+	}
 	f.core.warn("refused a request: "+reason, append([]any{"status", e.Status}, logArgs...)...)
 }
 

@@ -20,7 +20,7 @@ import (
 type metrics struct {
 	registry                             *prometheus.Registry
 	requests, decisions, predicted       *prometheus.CounterVec
-	ejections                            *prometheus.CounterVec
+	ejections, refusals, responses       *prometheus.CounterVec
 	prompt, actual, unpredicted, retries prometheus.Counter
 	routing, firstToken                  prometheus.Histogram
 }
@@ -33,6 +33,7 @@ func newMetrics(c *Core) *metrics {
 	f := promauto.With(prefixed)
 	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "body_bytes", Help: "Memory reserved for request bodies."}, func() float64 { return float64(c.bodies.Used()) })
 	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "peers", Help: "Other replicas whose load this one counts."}, func() float64 { return float64(c.peers.Count()) })
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "models_without_workers", Help: "Models whose workers all drain or have recently left."}, func() float64 { return float64(len(c.modelsWithoutWorkers())) })
 	counters := func(name, help string, labels ...string) *prometheus.CounterVec {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
@@ -45,6 +46,8 @@ func newMetrics(c *Core) *metrics {
 		actual:      counters("actual_cached_tokens_total", "Cached tokens that the engines reported.").WithLabelValues(),
 		unpredicted: counters("unpredicted_cached_tokens_total", "The part of the actual cached tokens for which there was no prediction.").WithLabelValues(),
 		retries:     counters("retries_total", "Requests sent to another engine after a connection failure or a refusal.").WithLabelValues(),
+		refusals:    counters("refusals_total", "Requests that ended with an error of the proxy or picker instead of an engine's response.", "reason"),
+		responses:   counters("responses_total", "Requests by what their client received: ok, failed (5xx, 429 or a broken response) or rejected (another 4xx).", "result"),
 		ejections:   counters("ejections_total", "Times that an engine or a rank was taken out of service, by reason.", "reason"),
 		routing: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "routing_seconds", Help: "Time to parse, tokenize and score a request.", Buckets: prometheus.ExponentialBuckets(0.00025, 2, 14),
@@ -58,6 +61,9 @@ func newMetrics(c *Core) *metrics {
 	}
 	for _, reason := range []string{health.OutErrors, health.OutStalled, api.OutUnreachable, api.OutProbe} {
 		m.ejections.WithLabelValues(reason)
+	}
+	for _, result := range []string{"ok", "failed", "rejected"} {
+		m.responses.WithLabelValues(result)
 	}
 	return m
 }

@@ -1,9 +1,11 @@
 package routing_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -186,6 +188,56 @@ func TestMixedFleetWorksInAnyOrder(t *testing.T) {
 			if n := s.engines[sglang].Count("/tokenize"); n > 0 {
 				s.Errorf("SGLang tokenized %d prompts for vLLM", n)
 			}
+		})
+	}
+}
+
+func TestReportsTellWhatClientsReceive(t *testing.T) {
+	for name, c := range map[string]struct {
+		engine           http.HandlerFunc // nil = all workers drain
+		result, problems string
+	}{
+		"served":              {events("{}"), "ok", ""},
+		"refused in streams":  {events(`{"error":{"code":503}}`), "failed", "requests_failing "},
+		"failed after output": {events("{}", `{"error":{"code":500}}`), "failed", "requests_failing "},
+		"rejected":            {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadRequest) }, "rejected", "requests_rejected "},
+		"drained":             {nil, "failed", "requests_failing model_without_workers "},
+	} {
+		runScenario(t, func(s *scenario) {
+			var mu sync.Mutex
+			var sum api.Clients
+			s.index.Handle("/routing/report", func(_ http.ResponseWriter, r *http.Request) {
+				var report api.RouterReport
+				_ = json.NewDecoder(r.Body).Decode(&report) // the sum would be wrong
+				mu.Lock()
+				defer mu.Unlock()
+				got := report.Clients
+				sum = api.Clients{Requests: sum.Requests + got.Requests, Failed: sum.Failed + got.Failed, Rejected: sum.Rejected + got.Rejected, ModelsWithoutWorkers: got.ModelsWithoutWorkers}
+			})
+			s.Parallel() // each waits for a report
+			for _, e := range s.engines {
+				e.Handle(request.CompletionsPath, c.engine)
+			}
+			s.start(1)
+			if c.engine == nil {
+				w := routingtest.Worker("e0", "default", s.engines[0].URL)
+				w.Draining = true
+				s.index.List(w)
+				s.await("models_without_workers 1\n")
+			}
+			for i := range 4 {
+				s.complete(tokenPrompt(i, 5))
+			}
+			s.await(fmt.Sprintf("responses_total{result=%q} 4\n", c.result))
+			routingtest.Await(s.T, name+": "+c.problems+"4.", func() string {
+				mu.Lock()
+				defer mu.Unlock()
+				text := name + ": "
+				for _, p := range api.Diagnose(&api.Status{Readiness: api.Readiness{Ready: true}, Routing: &api.RoutingSummary{Routers: []api.Router{{Clients: sum}}}}, nil, nil) {
+					text += p.Kind + " "
+				}
+				return fmt.Sprint(text, sum.Requests, ".")
+			})
 		})
 	}
 }

@@ -138,7 +138,7 @@ func (r *reporter) failed(err error) {
 // nextReport completes a report with the traffic since the last one, and the present load and health.
 func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
 	total, ranks, rows := c.scheduler.Snapshot(true)
-	report.Counts, report.Ranks, report.Engines = total, uint32(ranks), rows
+	report.Counts, report.Ranks, report.Engines, report.Clients = total, uint32(ranks), rows, c.takeClients()
 	for i, row := range rows {
 		rows[i].OutDetail = clip(row.OutDetail)
 		if row.Out == api.OutDraining {

@@ -28,6 +28,7 @@ const (
 	// A prompt that was not tokenized is estimated from its bytes. The cap keeps an image from
 	// counting as millions of tokens.
 	bytesPerToken, maxEstimate = 4, 1 << 16
+	codeUnknownModel           = "model_not_found"
 )
 
 // The basis of a routing decision, as shown in metrics and X-Kvcluster-Basis.
@@ -137,7 +138,7 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 		return ErrNoEngine
 	case known:
 	case !req.Lenient && p.Fields != nil && (name != "" || p.Path != "" && p.responseID == ""):
-		return apierror.New(http.StatusNotFound, "model_not_found", "no worker serves model %.200q; available models: %.1000s", name, strings.Join(p.fleet.Catalog.Names(), ", "))
+		return apierror.New(http.StatusNotFound, codeUnknownModel, "no worker serves model %.200q; available models: %.1000s", name, strings.Join(p.fleet.Catalog.Names(), ", "))
 	default:
 		p.Model = p.fleet.Catalog.All
 	}

@@ -22,6 +22,8 @@ func Parse(body []byte) (*api.RouterReport, error) {
 	switch {
 	case r.Name == "" || r.Number == 0:
 		return nil, errors.New("name and number are required")
+	case r.Clients.Failed+r.Clients.Rejected > r.Clients.Requests:
+		return nil, errors.New("failed and rejected requests exceed the clients' requests")
 	case uint64(r.RanksOut)+uint64(r.RanksDrained) > uint64(r.Ranks):
 		return nil, fmt.Errorf("%d ranks out and %d drained exceed the %d ranks", r.RanksOut, r.RanksDrained, r.Ranks)
 	}
@@ -72,10 +74,32 @@ func (p parser) reportField(r *api.RouterReport, key []byte) (err error) {
 		r.RanksOut, err = p.uint32()
 	case "ranks_drained":
 		r.RanksDrained, err = p.uint32()
+	case "clients":
+		err = p.object(func(key []byte) error { return p.clientsField(&r.Clients, key) })
 	case "engines":
 		err = p.Array(func() error { return p.engine(r) })
 	default:
 		err = p.countsField(&r.Counts, key)
+	}
+	return err
+}
+
+func (p parser) clientsField(c *api.Clients, key []byte) (err error) {
+	switch string(key) {
+	case "requests":
+		c.Requests, err = p.Uint(maxCount)
+	case "failed":
+		c.Failed, err = p.Uint(maxCount)
+	case "rejected":
+		c.Rejected, err = p.Uint(maxCount)
+	case "last_failure":
+		c.LastFailure, err = p.text(api.MaxReportText)
+	case "last_rejection":
+		c.LastRejection, err = p.text(api.MaxReportText)
+	case "models_without_workers":
+		c.ModelsWithoutWorkers, err = p.text(api.MaxReportText)
+	default:
+		err = p.Skip()
 	}
 	return err
 }

@@ -62,6 +62,7 @@ type router struct {
 	number               uint64    // of its latest report
 	heard                time.Time // when that report arrived
 	window               window
+	clients              clientWindow
 
 	// These are zero unless it is reporting.
 	ranks, ranksOut, ranksDrained int
@@ -169,6 +170,7 @@ func (t *Table) Accept(report *api.RouterReport) error {
 	r.ranks, r.ranksOut, r.ranksDrained, r.inFlight = int(report.Ranks), int(report.RanksOut), int(report.RanksDrained), report.InFlight
 	counts := tallyOf(&report.Counts)
 	r.window.add(t.step, &counts)
+	r.clients.add(t.step, report.Clients)
 	t.total.add(t.step, &counts)
 	t.stepHeard = true
 	t.addRows(r, rows)
@@ -231,7 +233,7 @@ func (t *Table) become(r *router, s state) {
 	}
 	t.bytes -= r.rowBytes
 	r.state, r.ranks, r.ranksOut, r.ranksDrained, r.inFlight = s, 0, 0, 0, 0
-	r.rows, r.outRows, r.rowBytes = nil, 0, 0
+	r.rows, r.outRows, r.rowBytes, r.clients.models = nil, 0, 0, ""
 }
 
 func (t *Table) addRows(r *router, engines []api.EngineReport) {

@@ -1,6 +1,7 @@
 package reports
 
 import (
+	"cmp"
 	"math"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -78,4 +79,37 @@ func (w *window) traffic(step int64, inFlight uint64) api.Traffic {
 		sum.add(&w.steps[s%windowSteps])
 	}
 	return sum.traffic(inFlight)
+}
+
+// clientWindow is a window of api.Clients.
+type clientWindow struct {
+	numbers [windowSteps]int64 // of steps
+	steps   [windowSteps]api.Clients
+	models  string // without workers, in the last report
+}
+
+func addClients(to *api.Clients, c api.Clients) {
+	to.Requests += c.Requests
+	to.Failed += c.Failed
+	to.Rejected += c.Rejected
+	to.LastFailure, to.LastRejection = cmp.Or(c.LastFailure, to.LastFailure), cmp.Or(c.LastRejection, to.LastRejection)
+}
+
+func (w *clientWindow) add(step int64, c api.Clients) {
+	i := step % windowSteps
+	if w.numbers[i] != step {
+		w.numbers[i], w.steps[i] = step, api.Clients{}
+	}
+	addClients(&w.steps[i], c)
+	w.models = c.ModelsWithoutWorkers
+}
+
+func (w *clientWindow) sum(step int64) api.Clients {
+	sum := api.Clients{ModelsWithoutWorkers: w.models}
+	for s := max(0, step-windowSteps+1); s <= step; s++ {
+		if w.numbers[s%windowSteps] == s {
+			addClients(&sum, w.steps[s%windowSteps])
+		}
+	}
+	return sum
 }

@@ -74,7 +74,7 @@ func (t *Table) summary() api.RoutingSummary {
 	for _, r := range t.sortedRouters() {
 		s.Routers = append(s.Routers, api.Router{
 			Name: r.name, Kind: r.kind, Group: r.group, Version: r.version, AgeMs: uint64(t.now.Sub(r.heard).Milliseconds()),
-			Vanished: r.state == vanished, Ranks: r.ranks, RanksOut: r.ranksOut, Traffic: r.window.traffic(t.step, r.inFlight),
+			Vanished: r.state == vanished, Ranks: r.ranks, RanksOut: r.ranksOut, Traffic: r.window.traffic(t.step, r.inFlight), Clients: r.clients.sum(t.step),
 		})
 		if r.state == reporting {
 			groups[r.group] = append(groups[r.group], r)

@@ -149,3 +149,20 @@ func FuzzParseFleet(f *testing.F) {
 		}
 	})
 }
+
+func TestGoodputWithSpeculationAndNoise(t *testing.T) {
+	w, err := LoadWorkload("few-slots", "", 1500)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range w.Fleet {
+		w.Fleet[i].Drafts, w.Fleet[i].Noise = 3*(i%2), 0.3
+	}
+	r, err := Run(t.Context(), Config{
+		Workloads: []Workload{w}, Policies: []Policy{Kvcluster, LeastRequests, LMetric}, Replicas: []int{1}, Scales: []float64{1}, Seeds: []uint64{7},
+		Targets: Targets{time.Second, 4}, Parallel: 1, Log: slog.New(slog.DiscardHandler),
+	})
+	if err != nil || r.Check() != nil {
+		t.Error(err, r.Check())
+	}
+}

@@ -8,7 +8,7 @@ import "strings"
 const (
 	// MaxValue is the length of the longest value that is reported in full.
 	MaxValue = 128
-	maxDepth = 6
+	maxDepth = 7
 	element  = "[]"
 )
 
@@ -82,7 +82,7 @@ type Scanner struct {
 
 	inString, escaped bool
 	text              [MaxValue + 1]byte // of the current string or literal
-	length            int
+	length            int                // of the whole value
 }
 
 type container struct {
@@ -117,7 +117,15 @@ func (s *Scanner) Write(chunk []byte, paths *Paths, v Visitor) {
 	}
 }
 
-func (s *Scanner) keep(text []byte) { s.length += copy(s.text[s.length:], text) }
+// Length returns the uncut length of the value that a Visitor is receiving.
+func (s *Scanner) Length() int { return s.length }
+
+func (s *Scanner) kept() []byte { return s.text[:min(s.length, len(s.text))] }
+
+func (s *Scanner) keep(text []byte) {
+	copy(s.text[len(s.kept()):], text)
+	s.length += len(text)
+}
 
 // readString returns the position of the closing quote, or len(chunk).
 func (s *Scanner) readString(chunk []byte, v Visitor) int {
@@ -133,7 +141,7 @@ func (s *Scanner) readString(chunk []byte, v Visitor) int {
 		return end
 	}
 	if s.wantKey {
-		s.next, s.wantKey = s.open[s.depth-1].paths.members[string(s.text[:s.length])], false
+		s.next, s.wantKey = s.open[s.depth-1].paths.members[string(s.kept())], false
 	} else {
 		s.report(String, v)
 	}
@@ -149,7 +157,7 @@ func (s *Scanner) endLiteral(v Visitor) {
 
 func (s *Scanner) report(kind Kind, v Visitor) {
 	if s.next != nil && s.next.label != 0 {
-		v.Value(s.next.label, kind, s.text[:s.length])
+		v.Value(s.next.label, kind, s.kept())
 	}
 	s.next, s.length = nil, 0
 }

@@ -85,14 +85,13 @@ func (x *exchange) close() {
 	if x.releaseHeaders != nil {
 		x.releaseHeaders()
 	}
-	switch attempt := x.attempt; {
-	case attempt == nil:
-	case x.local != 0:
-		attempt.End(classifyLocalReply(x.local, nil))
-	case x.unobserved:
-		time.AfterFunc(x.server.cfg.UnobservedFor, func() { attempt.End(routing.Unobserved, nil) })
-	default:
-		attempt.End(routing.Canceled, nil)
+	if attempt := x.attempt; attempt != nil && x.unobserved && x.local == 0 {
+		time.AfterFunc(x.server.cfg.UnobservedFor, func() {
+			attempt.End(routing.Unobserved, nil)
+			attempt.Delivered()
+		})
+	} else {
+		x.end(routing.Canceled)
 	}
 }
 

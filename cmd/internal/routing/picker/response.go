@@ -45,7 +45,7 @@ func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.Proces
 	streams := code == http.StatusSwitchingProtocols || strings.HasPrefix(header(h, "content-type"), "text/event-stream")
 	x.unobserved = bodyHidden
 	if h.GetEndOfStream() || replaced || bodyHidden && !streams {
-		x.complete()
+		x.end(routing.Completed)
 	}
 	return x.stream.Send(responseHeadersReply(reply))
 }
@@ -81,7 +81,7 @@ func (x *exchange) responseBody(b *extprocv3.HttpBody) error {
 		x.attempt.Observe(chunk)
 	}
 	if b.GetEndOfStream() {
-		x.complete()
+		x.end(routing.Completed)
 	}
 	return x.passOn(responseBodyReply, x.responseMode, chunk, b.GetEndOfStream())
 }
@@ -104,13 +104,13 @@ func classifyLocalReply(status int, body []byte) (routing.Ending, error) {
 	}
 	// Without its text, a 502 or 503 may also be a failed connection. The rank's test tells.
 	if status == http.StatusGatewayTimeout || status == http.StatusRequestTimeout || status >= http.StatusBadGateway && len(body) == 0 {
-		return routing.TimedOut, nil
+		return routing.Canceled, nil
 	}
 	return routing.Withheld, nil
 }
 
 func (x *exchange) responseTrailers() error {
-	x.complete()
+	x.end(routing.Completed)
 	if x.replacement != nil {
 		if err := x.passOn(responseBodyReply, duplex, x.replacement, false); err != nil {
 			return err
@@ -119,13 +119,15 @@ func (x *exchange) responseTrailers() error {
 	return x.stream.Send(responseTrailersReply())
 }
 
-func (x *exchange) complete() {
+func (x *exchange) end(ending routing.Ending) {
 	switch {
 	case x.attempt == nil:
 	case x.local != 0:
 		x.attempt.End(classifyLocalReply(x.local, nil))
+		x.attempt.Replaced(x.local)
 	default:
-		x.attempt.End(routing.Completed, nil)
+		x.attempt.End(ending, nil)
+		x.attempt.Delivered()
 	}
 	x.attempt = nil
 }

@@ -6,15 +6,16 @@ import "time"
 type Booking struct {
 	Index    int  // of the chosen candidate
 	Unscored bool // as in Prompt; the caller may set it for the chosen rank
+	Buffered bool // set before FirstToken if that came late, so that only the whole duration is measured
 	load     *Load
 	share    Work     // its part of the load
 	recent   float32  // its part of Load.recent
 	credited []uint64 // checkpoints
 
-	streamed, decoding bool
-	work, ahead        float64 // its prefill, and the backlog that it found; see prefillWork
-	arrivals           int     // Load.arrivals, including it
-	workMark           float64 // Load.work, including it
+	waiting, decoding bool    // a stream before and after its first token
+	work, ahead       float64 // its prefill, and the backlog that it found; see prefillWork
+	arrivals          int     // Load.arrivals, including it
+	workMark          float64 // Load.work, including it
 	// The start of the phase under way: the booking, or the first token of a stream.
 	since             time.Duration
 	requests, context float64 // of the rank at that time
@@ -26,7 +27,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	k := c.Load
 	token, _ := l.seconds(k)
 	b := Booking{
-		Index: i, load: k, share: Work{Requests: 1, Tokens: max(p.Tokens-c.Cached, 0), Context: p.Tokens}, streamed: p.Streamed, Unscored: p.Unscored,
+		Index: i, load: k, share: Work{Requests: 1, Tokens: max(p.Tokens-c.Cached, 0), Context: p.Tokens}, waiting: p.Streamed, Unscored: p.Unscored,
 		work: prefillWork(int(c.indexed+c.Awaited), p.Tokens), ahead: max(k.prefillEnd-now.Seconds(), 0) / token,
 		credited: l.credits.grant(k, p.checkpoints[min(int(c.indexed)/Stride, len(p.checkpoints)):]),
 	}
@@ -36,6 +37,12 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	l.batch += (float64(k.requests) - l.batch) / fleetMemory
 	k.add(b.share)
 	l.enqueue(now, k, b.work)
+	if b.waiting {
+		if k.waiting == 0 {
+			l.expectFirstToken(now, k)
+		}
+		k.waiting++
+	}
 	k.arrivals++
 	perRequest := requestShare * l.charged.add(float64(b.share.Tokens), outputMemory) * idleRecentWeight / l.recentWeight()
 	b.recent = float32(b.share.Tokens+1) + float32(perRequest) // a fully cached request still breaks ties
@@ -49,22 +56,40 @@ func (b *Booking) beginPhase(now time.Duration) {
 	b.since, b.requests, b.context = now, float64(b.load.requests), float64(b.load.context)
 }
 
+func (b *Booking) release() {
+	if b.waiting {
+		b.load.waiting--
+	}
+	b.load.add(Work{}.Minus(b.share))
+}
+
+// expectFirstToken sets the time from which the rank's next first token is overdue.
+func (l *Ledger) expectFirstToken(now time.Duration, k *Load) {
+	_, pass := l.seconds(k)
+	k.due = now.Seconds() + lateFactor*(max(k.prefillEnd-now.Seconds(), 0)+firstTokenPasses*pass) + lateSeconds
+}
+
 // later returns the prefill work that reached the rank after the request.
 func (b *Booking) later() float64 { return max(b.load.work-b.workMark, 0) }
 
 // FirstToken records the first output of a stream, and learns from its delay.
 func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
-	if !b.streamed || b.decoding {
+	if !b.waiting {
 		return
 	}
 	k := b.load
 	token, _ := l.seconds(k)
+	k.add(Work{Queued: -b.share.Queued})
+	b.share.Queued, b.waiting, k.waiting = 0, false, k.waiting-1
+	defer l.expectFirstToken(now, k)
+	if b.Buffered {
+		return
+	}
 	if waited := l.waitedForSlot(now, b); !waited && !b.Unscored {
 		l.learn(k, now-b.since, b.ahead+b.work, firstTokenPasses*(1+b.context/contextPerPass))
 	}
 	k.prefillEnd = now.Seconds() + token*b.later() // engines prefill in order of arrival
-	k.add(Work{Queued: -b.share.Queued})
-	b.share.Queued, b.decoding = 0, true
+	b.decoding = true
 	b.beginPhase(now)
 }
 
@@ -99,7 +124,7 @@ func (l *Ledger) Finish(now time.Duration, b Booking) {
 		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*b.later())
 	}
 	k.lastFinish = now
-	k.add(Work{}.Minus(b.share))
+	b.release()
 	l.credits.revokeAt(now+eventDelay, k, b.credited)
 }
 
@@ -110,6 +135,6 @@ func (l *Ledger) Refund(b Booking) {
 	k.prefillEnd -= token * b.work
 	k.arrivals, k.work = k.arrivals-1, k.work-b.work
 	k.recent = max(k.recent-b.recent, 0)
-	k.add(Work{}.Minus(b.share))
+	b.release()
 	l.credits.revoke(k, b.credited)
 }

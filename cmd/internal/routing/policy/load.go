@@ -40,6 +40,9 @@ type Load struct {
 	credited                    int32   // scratch of credits.apply; 0 outside it
 	slots                       slots
 
+	waiting int     // streams of this router without a first token
+	due     float64 // when the next of those tokens is overdue, in seconds
+
 	own, peers Work
 	// Totals of all routers since the start. Their growth tells what arrived after a request.
 	arrivals int
@@ -62,7 +65,7 @@ func (k *Load) add(w Work) {
 	t := k.Total()
 	k.requests, k.context, k.queued = float32(t.Requests), float32(t.Context), float32(t.Queued)
 	if t.Requests == 0 {
-		k.prefillEnd = 0
+		k.prefillEnd, k.due = 0, 0
 	}
 }
 
@@ -119,9 +122,13 @@ func (l *Ledger) enqueue(now time.Duration, k *Load, work float64) {
 
 // backlog returns the seconds of prefill that a new request finds. The estimate runs down with
 // the clock, which also covers responses that are not streamed. A stream that is overdue with its
-// first token keeps counting in part.
+// first token keeps counting in part. Whatever holds it up also holds up each stream behind it.
 func (k *Load) backlog(now, token float64) float64 {
 	overdue := overdueShare * token * float64(k.queued)
+	if k.waiting > 0 && now > k.due {
+		running := max(float64(k.requests)-float64(k.waiting), assumedSlots) // the more, the sooner one ends
+		overdue += float64(k.waiting) * (now - k.due) * assumedSlots / running
+	}
 	if left := k.prefillEnd - now; left > overdue {
 		return left
 	}

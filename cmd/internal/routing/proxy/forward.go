@@ -90,6 +90,9 @@ func (d *delivery) forward(attempt *routing.Attempt) (connected bool, failure er
 		default: // writing to the client failed, or a WebSocket closed
 			attempt.End(routing.Canceled, nil)
 		}
+		if failure == nil {
+			attempt.Delivered()
+		}
 	}()
 	if isWebSocket(d.r) {
 		d.tunnels.Add(1)

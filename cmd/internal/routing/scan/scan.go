@@ -38,6 +38,8 @@ const (
 	labelFinish
 	labelCached
 	labelGenerated
+	labelText
+	labelToolCall
 )
 
 // responsePaths are the only places that the scanner reads. Elsewhere a response holds what the
@@ -60,6 +62,9 @@ var responsePaths = jsonscan.NewPaths(map[string]int{
 
 	"usage.completion_tokens": labelGenerated, "usage.output_tokens": labelGenerated,
 	"response.usage.output_tokens": labelGenerated, "meta_info.completion_tokens": labelGenerated,
+
+	"choices.[].text": labelText, "choices.[].delta.content": labelText, "choices.[].delta.reasoning": labelText, "choices.[].delta.reasoning_content": labelText,
+	"choices.[].delta.tool_calls.[].function.arguments": labelText, "choices.[].delta.tool_calls.[]": labelToolCall,
 })
 
 // errorStatuses translates the errors of the Anthropic and Responses APIs, which have no number.
@@ -101,6 +106,8 @@ type Scanner struct {
 	Status  int // of the first error that the body reports; 0 = none
 	Opening Opening
 
+	text     int // bytes of output
+	toolCall bool
 	framing  framing
 	name     [len("event")]byte
 	nameSize int
@@ -115,19 +122,23 @@ type event struct {
 	isError      bool
 	stored       bool // a response object, whose error may be an old one that a client polls
 	aborted      bool
+	text         int // bytes of output
 	code         int // a top-level code, which is a status only in an error
 	numbered     int // a status in the error
 	named        int // the status that the error's name or message stands for
 }
 
-// OutputTokens returns the length of the output, or 0 if it is unknown. A stream without usage has
-// about one event for each token.
+// More than maxFirstText bytes are not the output of one forward pass.
+const bytesPerToken, maxFirstText = 4, 64
+
+// OutputTokens returns the length of the output, or 0 if it is unknown. Without usage it measures
+// the text, which unlike the number of events does not depend on the engine.
 func (s *Scanner) OutputTokens() int {
-	if s.Generated > 0 || s.framing < inName {
-		return s.Generated
-	}
-	return s.Events
+	return cmp.Or(s.Generated, (s.text+bytesPerToken-1)/bytesPerToken)
 }
+
+// Buffered reports, at the first output, whether a parser or a gateway has held earlier tokens back.
+func (s *Scanner) Buffered() bool { return s.text > maxFirstText || s.toolCall }
 
 // Write reads the next chunk.
 func (s *Scanner) Write(chunk []byte) {
@@ -224,6 +235,12 @@ func (s *Scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 	case labelFinish:
 		e.aborted = e.aborted || string(text) == "abort" || string(text) == "error"
 		s.Finished = s.Finished || kind == jsonscan.String
+	case labelText:
+		if kind == jsonscan.String { // some engines repeat the reasoning under both names
+			e.text = max(e.text, s.json.Length())
+		}
+	case labelToolCall:
+		s.toolCall = true
 	case labelGenerated:
 		if n, ok := parseCount(text); ok {
 			s.Generated = n
@@ -238,7 +255,7 @@ func (s *Scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 // End implements jsonscan.Visitor.
 func (s *Scanner) End() {
 	e := s.event
-	s.event = event{}
+	s.event, s.text = event{}, s.text+e.text
 	switch {
 	case e.aborted:
 		s.fail(cmp.Or(e.numbered, http.StatusInternalServerError))

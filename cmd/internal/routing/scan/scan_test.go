@@ -80,7 +80,7 @@ func FuzzScanner(f *testing.F) {
 	}
 	f.Add(`{"error":{"code":503},"usage":{"cache_read_input_tokens":1},"id":"x"}`, uint8(0))
 	f.Fuzz(func(t *testing.T, text string, size uint8) {
-		if whole, split := scanInChunks(text, len(text)+1), scanInChunks(text, int(size)+1); whole.summary() != split.summary() {
+		if whole, split := scanInChunks(text, len(text)+1), scanInChunks(text, int(size)+1); whole.summary() != split.summary() || whole.OutputTokens() != split.OutputTokens() {
 			t.Fatalf("whole: %s; in chunks: %s", whole.summary(), split.summary())
 		}
 		generated, err := json.Marshal(json.RawMessage(text))
@@ -113,8 +113,11 @@ func TestOutputTokensOfEachAPI(t *testing.T) {
 		`{"meta_info":{"completion_tokens":7}}`: 7,
 		`{"choices":[]}`:                        0,
 
-		eventStream(createdEvent, tokenEvent, `{"response":{"usage":{"output_tokens":7}}}`): 7,
-		eventStream(tokenEvent, tokenEvent, tokenEvent):                                     3,
+		eventStream(createdEvent, tokenEvent, `{"response":{"usage":{"output_tokens":7}}}`):                                   7,
+		eventStream(slices.Repeat([]string{tokenEvent}, 12)...):                                                               3,
+		eventStream(`{"choices":[{"text":"twelve bytes"}]}`, "[DONE]"):                                                        3,
+		eventStream(`{"choices":[{"delta":{"content":null,"reasoning":"twelve bytes","reasoning_content":"twelve bytes"}}]}`): 3,
+		eventStream(`{"choices":[{"delta":{"tool_calls":[{"function":{"arguments":"` + strings.Repeat("x", 400) + `"}}]}}]}`): 100,
 	} {
 		if s := scanInChunks(body, 5); s.OutputTokens() != want {
 			t.Errorf("%s: %d tokens, want %d", body, s.OutputTokens(), want)

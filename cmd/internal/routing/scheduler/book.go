@@ -37,6 +37,7 @@ type Outcome struct {
 	Event        health.Event
 	Cause        error
 	Label        string // in metrics: the status of the response or of an error in its body, or a word
+	Status       int    // that the attempt amounts to for its client; 0 = none
 	Computed     bool   // the engine may have computed the prompt
 	OutputTokens int    // of a whole response; 0 = unknown
 	Counts       api.Counts

@@ -139,6 +139,11 @@ func TestAlertsOfTheRouters(t *testing.T) {
 
 	expectRouterAlert(t, proxy, "KVClusterRoutingWithoutScores", ratio)(send("text for the broken tokenizer"))
 
+	fired = expectRouterAlert(t, proxy, "KVClusterRequestsRejected", ratio)
+	status.Store(http.StatusBadRequest)
+	fired(send(prompt))
+
+	failing := expectRouterAlert(t, proxy, "KVClusterRequestsFail", ratio)
 	manyOut := expectRouterAlert(t, proxy, "KVClusterManyEnginesOut", ratio)
 	fired = expectRouterAlert(t, proxy, "KVClusterEngineErrors", ratio)
 	status.Store(http.StatusInternalServerError)
@@ -148,5 +153,17 @@ func TestAlertsOfTheRouters(t *testing.T) {
 	engine.Close()
 	fired(send(prompt))
 	manyOut(send(prompt))
+	failing(send(prompt))
 	atTheNode()
+
+	fired = expectRouterAlert(t, proxy, "KVClusterModelWithoutWorkers", func(sums []float64) float64 { return sums[0] })
+	call(t, "POST", node+"/unregister", map[string]any{"instance_id": 1, "model_name": "m"}, nil)
+	fired(send(prompt))
+	await(t, time.Minute, func() string {
+		send(prompt)()
+		if _, text := call(t, "GET", node+"/status", nil, nil); !strings.Contains(text, `"requests_failing"`) || !strings.Contains(text, `"model_without_workers"`) {
+			return "the problems are missing in " + text
+		}
+		return ""
+	})
 }

@@ -1,0 +1,57 @@
+package routing
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// clients counts what the clients received since the last report.
+type clients struct {
+	mu sync.Mutex
+	api.Clients
+}
+
+// responded counts a client's request by its final status. The cause describes an error.
+func (c *Core) responded(status int, cause string) {
+	n, result := &c.clients, "ok"
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.Requests++
+	if scan.Refusal(status) || scan.ServerError(status) {
+		n.Failed, n.LastFailure, result = n.Failed+1, clip(cause), "failed"
+	} else if status >= http.StatusBadRequest {
+		n.Rejected, n.LastRejection, result = n.Rejected+1, clip(cause), "rejected"
+	}
+	c.metrics.responses.WithLabelValues(result).Inc()
+}
+
+// Delivered records that the client received the result of this attempt, which has ended. A front
+// end calls it or Front.Refused once for each request.
+func (a *Attempt) Delivered() {
+	a.route.core.responded(a.outcome.Status, a.outcome.Label+" from "+a.target.Worker)
+}
+
+// Replaced is Delivered for a gateway that has responded with an error status of its own.
+func (a *Attempt) Replaced(status int) {
+	a.route.core.responded(status, fmt.Sprint(status, " from the gateway"))
+}
+
+func (c *Core) takeClients() (counts api.Clients) {
+	c.clients.mu.Lock()
+	counts, c.clients.Clients = c.clients.Clients, counts
+	c.clients.mu.Unlock()
+	counts.ModelsWithoutWorkers = clip(strings.Join(c.modelsWithoutWorkers(), ", "))
+	return counts
+}
+
+func (c *Core) modelsWithoutWorkers() []string {
+	if f := c.fleet.Load(); f != nil {
+		return f.Catalog.WithoutWorkers()
+	}
+	return nil
+}

@@ -1,0 +1,39 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+)
+
+// A router's errors are a problem from minErrors in the window, and from these shares of its
+// requests. A few 4xx responses are the clients' own fault.
+const minErrors, failedShare, rejectedShare = 3, 0.05, 0.9
+
+// clients adds one problem of each kind for all the routers that have it.
+func (d *diagnosis) clients(s *RoutingSummary) {
+	var failing, rejecting, models []string
+	var first Clients
+	for _, r := range s.Routers {
+		c := r.Clients
+		describe := func(n uint64) string { return fmt.Sprintf("%d of %d at %s", n, c.Requests, r.Name) }
+		if c.Failed >= minErrors && float64(c.Failed) >= failedShare*float64(c.Requests) {
+			failing, first.LastFailure = append(failing, describe(c.Failed)), cmp.Or(first.LastFailure, c.LastFailure)
+		}
+		if c.Rejected >= minErrors && float64(c.Rejected) >= rejectedShare*float64(c.Requests) {
+			rejecting, first.LastRejection = append(rejecting, describe(c.Rejected)), cmp.Or(first.LastRejection, c.LastRejection)
+		}
+		if c.ModelsWithoutWorkers != "" && !slices.Contains(models, c.ModelsWithoutWorkers) {
+			models = append(models, c.ModelsWithoutWorkers)
+		}
+	}
+	if n := len(failing); n > 0 {
+		d.add("requests_failing", Critical, "requests failed in the last %d s: %s, last with %s; see kvcluster workers and the router's log", s.WindowSeconds, firstOf(failing, n), first.LastFailure)
+	}
+	if n := len(rejecting); n > 0 {
+		d.add("requests_rejected", Warning, "requests were rejected in the last %d s: %s, last with %s; check the clients' model names and keys, and the engines' logs", s.WindowSeconds, firstOf(rejecting, n), first.LastRejection)
+	}
+	if n := len(models); n > 0 {
+		d.add("model_without_workers", Warning, "no worker serves %s: its requests receive 503; start one, or undo a drain", firstOf(models, n))
+	}
+}
