@@ -66,7 +66,8 @@ def run(stack: ExitStack, engine: str, binary: Path, model: str, directory: Path
         engines[f"http://127.0.0.1:{port}"] = start(stack, directory / f"{engine}{port}.log", command)
     proxy = f"127.0.0.1:{PORT + 16}"
     timeouts = ["--index-timeout=5s", "--tokenize-timeout=30s", "--probe-timeout=30s"]  # the engines use every core
-    start(stack, directory / "proxy.log", [str(binary), "proxy", *engines, f"--listen={proxy}", f"--node-listen=127.0.0.1:{PORT}", *timeouts])
+    start(stack, directory / "proxy.log", [str(binary), "proxy", *engines, f"--listen={proxy}", f"--node-listen=127.0.0.1:{PORT}",
+                                          "--conversation-memory=0", *timeouts])
     for url, process in engines.items():
         await_http(process, url + "/health")
     wait_for("active streams", lambda: [w["status"] for w in json.load(HTTP.open(f"http://127.0.0.1:{PORT}/workers", timeout=30))] == ["active"] * len(engines))

@@ -60,6 +60,8 @@ type routingFlags struct {
 	ProbeTimeout    time.Duration `help:"Take an engine out of service if a probe takes longer." default:"2s"`
 	BodyMemory      string        `help:"Memory for request bodies. A request that gets none within 10 s receives 503." default:"96M"`
 	Drain           time.Duration `help:"Time for requests in flight to finish at shutdown." default:"30s"`
+
+	ConversationMemory string `help:"Memory for the block hashes of conversations, whose later turns then wait for no tokenizer. 0 = tokenize every request." default:"32M"`
 	engineKeyFlag
 	credentialFlags
 	httpsFlags
@@ -87,6 +89,11 @@ func (f *routingFlags) routingConfig() (routing.Config, error) {
 		return cfg, fmt.Errorf("%w: invalid --body-memory %q: expected a size of at least %dM", errUsage, f.BodyMemory, routing.MinBodyMemory>>20)
 	}
 	cfg.BodyMemory = int(min(memory, math.MaxInt/2))
+	memory, err = parseSize(f.ConversationMemory)
+	if err != nil {
+		return cfg, fmt.Errorf("%w: invalid --conversation-memory %q: expected a size such as 32M, or 0", errUsage, f.ConversationMemory)
+	}
+	cfg.ConversationMemory = int(min(memory, math.MaxInt/2))
 	if cfg.Peers, err = peers.ParseAddresses(f.LoadPeers); err != nil {
 		return cfg, fmt.Errorf("%w: --load-peers: %w", errUsage, err)
 	}

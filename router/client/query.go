@@ -20,10 +20,19 @@ type Query struct {
 	Hashes []uint64 `json:"block_hashes,omitzero"`
 	Lora   string   `json:"lora_name,omitempty"`
 	Salt   string   `json:"cache_salt,omitempty"`
+	// Multimodal names the images, audio and video among Tokens, in order and without overlap.
+	Multimodal []Media `json:"multimodal,omitempty"`
 	// TopK limits the result to the best ranks; 0 = no limit.
 	TopK int `json:"top_k,omitempty"`
 	// Candidates limits the result to these workers; nil = all.
 	Candidates []api.ID `json:"candidates,omitzero"`
+}
+
+// Media is a multimodal item of a prompt: the engine's identifier for it, and its placeholder tokens.
+type Media struct {
+	Identifier string `json:"identifier"`
+	Offset     int    `json:"offset"`
+	Length     int    `json:"length"`
 }
 
 // Query returns the scores of a prompt. It retries on the next node after a connection

@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/health"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 )
 
 // Attempt is a request booked on one rank. It stays booked until End.
@@ -22,8 +23,7 @@ type Attempt struct {
 	route     *Route
 	booking   *scheduler.Booking
 	target    *scheduler.Target
-	basis     string
-	predicted int // cached tokens; -1 without a prediction
+	predicted scoring.Prediction
 	status    int // 0 until the engine responds
 	scanner   scan.Scanner
 	outcome   *scheduler.Outcome // nil until it has ended
@@ -83,10 +83,10 @@ func (a *Attempt) Responded(status int) http.Header {
 	headers := http.Header{
 		"X-Kvcluster-Worker": {url.PathEscape(a.target.Worker)},
 		"X-Kvcluster-Rank":   {a.target.RankKey},
-		"X-Kvcluster-Basis":  {a.basis},
+		"X-Kvcluster-Basis":  {a.predicted.Basis},
 	}
-	if a.predicted >= 0 {
-		headers["X-Kvcluster-Predicted-Tokens"] = []string{strconv.Itoa(a.predicted)}
+	if a.predicted.Tokens >= 0 {
+		headers["X-Kvcluster-Predicted-Tokens"] = []string{strconv.Itoa(a.predicted.Tokens)}
 	}
 	return headers
 }
@@ -108,8 +108,11 @@ func (a *Attempt) Observe(chunk []byte) {
 		return
 	}
 	c.scheduler.Progress(a.booking)
+	if events == 0 {
+		r.scored.Served(a.target)
+	}
 	if events == 0 && r.stream {
-		r.scores, r.request.Credits, r.request.Targets = fleet.Scores{}, nil, nil // only a retry needs them
+		r.scored.Scores, r.request.Credits, r.request.Targets = fleet.Scores{}, nil, nil // only a retry needs them
 		a.booking.Buffered = a.scanner.Buffered()
 		waited := c.scheduler.FirstToken(a.booking)
 		if r.request.Generation {
@@ -142,6 +145,9 @@ func (a *Attempt) End(ending Ending, cause error) {
 	served := a.outcome.Event == health.Served
 	if served && ending == Completed {
 		c.scheduler.Progress(a.booking)
+	}
+	if a.outcome.Counts.ReportedPromptTokens > 0 {
+		r.scored.Check(a.predicted, a.scanner.Cached)
 	}
 	c.metrics.attempted(a)
 	c.metrics.forgetUnlisted(c.fleet.Load(), a.target.Worker)
@@ -208,7 +214,7 @@ func (a *Attempt) countTokens(o *scheduler.Outcome, whole bool) {
 	if whole {
 		o.OutputTokens = s.OutputTokens()
 	}
-	o.Counts.PromptTokens, o.Counts.PredictedTokens = uint64(prompt), uint64(min(max(a.predicted, 0), prompt))
+	o.Counts.PromptTokens, o.Counts.PredictedTokens = uint64(prompt), uint64(min(max(a.predicted.Expected, 0), prompt))
 	// Some engines omit a count of 0 from the usage. Ignoring those responses would ignore every miss.
 	if s.HasCached || states.Load() && s.Generated > 0 {
 		states.Store(true)

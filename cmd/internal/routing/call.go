@@ -95,7 +95,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 		defer view.Release()
 		req.Body = view
 	}
-	req.Path, req.Authorization, req.Session = c.routingPath(ctx), c.authorization, c.session
+	req.Path, req.Authorization, req.Client, req.Session = c.routingPath(ctx), c.authorization, c.authorization, c.session
 	req.Lenient = f.cfg.Gateway || !isGuarded(req.Path)
 	if f.cfg.Gateway { // it often replaces the client's key after routing
 		req.Authorization = cmp.Or(f.core.EngineAuthorization(), c.authorization)

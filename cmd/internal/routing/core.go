@@ -20,8 +20,10 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/tokenizer"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
@@ -43,13 +45,15 @@ type Config struct {
 	ProbeInterval   time.Duration // between two health probes of a silent engine with requests in flight
 	ProbeTimeout    time.Duration
 	BodyMemory      int // bytes of request bodies held at once; at least MinBodyMemory
+	// ConversationMemory is the bytes for the block hashes of conversations; 0 = tokenize every request.
+	ConversationMemory int
 }
 
 // Defaults returns the default configuration for an index.
 func Defaults(index string) Config {
 	return Config{
 		Index: index, Group: "default", SessionHeader: "X-Session-Id", IndexTimeout: 250 * time.Millisecond, TokenizeTimeout: 2 * time.Second,
-		Refresh: 2 * time.Second, ProbeInterval: 2 * time.Second, ProbeTimeout: 2 * time.Second, BodyMemory: 96 << 20,
+		Refresh: 2 * time.Second, ProbeInterval: 2 * time.Second, ProbeTimeout: 2 * time.Second, BodyMemory: 96 << 20, ConversationMemory: 32 << 20,
 	}
 }
 
@@ -81,6 +85,7 @@ type Core struct {
 	fleet     atomic.Pointer[fleet.Fleet] // nil until the worker list has been read
 	watcher   watcher
 	tokenizer *tokenizer.Pool
+	scorer    *scoring.Scorer
 	scheduler *scheduler.Scheduler
 	peers     *peers.Set
 	metrics   *metrics
@@ -119,6 +124,7 @@ func New(cfg Config, log *slog.Logger) (_ *Core, err error) {
 		dedicated = append(dedicated, c.newEngine(u))
 	}
 	c.tokenizer, c.metrics = tokenizer.New(dedicated, cfg.TokenizeTimeout), newMetrics(c)
+	c.scorer = scoring.New(c.ctx, scoring.Config{Query: c.query, Tokenize: c.tokenizer.Tokenize, Memory: cfg.ConversationMemory, Warn: c.warn})
 	c.scheduler = scheduler.New(scheduler.Config{
 		ProbeInterval: cfg.ProbeInterval, ProbeTimeout: cfg.ProbeTimeout, Peers: c.peers, Log: log, Warn: c.warn, Returned: c.watcher.recheck,
 		Ejected: func(reason string) {
@@ -143,6 +149,13 @@ func (c *Core) Start() (stop func()) {
 		c.index.Close()
 		c.watcher.registry.Close()
 	}
+}
+
+func (c *Core) query(ctx context.Context, q client.Query) (*api.RankScores, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*c.cfg.IndexTimeout)
+	defer cancel()
+	q.Group = c.cfg.Group
+	return c.index.QueryRanks(ctx, q)
 }
 
 // NewBody returns an empty body of a declared length, which is negative if unknown.

@@ -2,7 +2,7 @@
 // picker are its front ends. A request passes through five stages, one way:
 //
 //	parse     Call.Route       its route and key (call.go), body (budget), fields (request) and ranks (fleet)
-//	score     Route.score      its tokens (tokenizer), and the index's scores for them
+//	score     Scorer.Score     the index's scores for its remembered prefix or its tokens (scoring, tokenizer)
 //	book      Route.Next       the scheduler lists the ranks that health allows, and policy chooses one
 //	exchange  Attempt.Observe  the front end forwards it, and shows the response to package scan
 //	account   Attempt.End      one Outcome feeds health, learning, metrics and reports

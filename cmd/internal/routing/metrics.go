@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/health"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -42,7 +43,7 @@ func newMetrics(c *Core) *metrics {
 		requests:    counters("requests_total", "Attempts by worker and outcome: the status of the response or of an error in its body, error or canceled.", "worker", "status"),
 		decisions:   counters("decisions_total", "Requests by the basis of their routing decision.", "basis"),
 		predicted:   counters("predicted_cached_tokens_total", "Cached tokens predicted for successful requests, by whether the engine reported the actual number.", "reported"),
-		prompt:      counters("prompt_tokens_total", "Prompt tokens of successful requests; estimated where tokenization failed.").WithLabelValues(),
+		prompt:      counters("prompt_tokens_total", "Prompt tokens of successful requests; estimated where they were not tokenized.").WithLabelValues(),
 		actual:      counters("actual_cached_tokens_total", "Cached tokens that the engines reported.").WithLabelValues(),
 		unpredicted: counters("unpredicted_cached_tokens_total", "The part of the actual cached tokens for which there was no prediction.").WithLabelValues(),
 		retries:     counters("retries_total", "Requests sent to another engine after a connection failure or a refusal.").WithLabelValues(),
@@ -56,7 +57,7 @@ func newMetrics(c *Core) *metrics {
 			Name: "first_token_seconds", Help: "Time from sending a streamed request to an engine until its first output.", Buckets: prometheus.ExponentialBuckets(0.004, 2, 16),
 		}),
 	}
-	for _, basis := range []string{basisCache, basisPartial, basisStale, basisIndex, basisTokenizer, basisNoPrompt, basisResponse} {
+	for _, basis := range []string{scoring.Cache, scoring.Prefix, scoring.Partial, scoring.Stale, scoring.IndexFailed, scoring.TokenizerFailed, scoring.NoPrompt, scoring.StoredResponse} {
 		m.decisions.WithLabelValues(basis)
 	}
 	for _, reason := range []string{health.OutErrors, health.OutStalled, api.OutUnreachable, api.OutProbe} {
@@ -125,10 +126,10 @@ func (m *metrics) attempted(a *Attempt) {
 	if a.outcome.Label == "200" {
 		m.prompt.Add(float64(a.route.request.Prompt.Tokens))
 		m.actual.Add(float64(a.scanner.Cached))
-		if a.predicted < 0 {
+		if a.predicted.Expected < 0 {
 			m.unpredicted.Add(float64(a.scanner.Cached))
 		} else {
-			m.predicted.WithLabelValues(strconv.FormatBool(a.scanner.HasCached)).Add(float64(a.predicted))
+			m.predicted.WithLabelValues(strconv.FormatBool(a.scanner.HasCached)).Add(float64(a.predicted.Expected))
 		}
 	}
 }

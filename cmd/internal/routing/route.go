@@ -12,35 +12,18 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/tokenizer"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 )
 
 const (
 	// maxAttempts bounds the engines that one request tries.
-	maxAttempts = 3
-	// A prompt that was not tokenized is estimated from its bytes. The cap keeps an image from
-	// counting as millions of tokens.
-	bytesPerToken, maxEstimate = 4, 1 << 16
-	codeUnknownModel           = "model_not_found"
-)
-
-// The basis of a routing decision, as shown in metrics and X-Kvcluster-Basis.
-const (
-	basisCache     = "cache"
-	basisPartial   = "partial"
-	basisStale     = "stale"
-	basisIndex     = "index_failed"
-	basisTokenizer = "tokenizer_failed"
-	basisNoPrompt  = "no_prompt"
-	basisNoEvents  = "no_events"
-	basisResponse  = "stored_response"
+	maxAttempts      = 3
+	codeUnknownModel = "model_not_found"
 )
 
 // ErrNoEngine means that every worker for a request has left, is draining or is excluded by the gateway.
@@ -53,6 +36,8 @@ type Request struct {
 	Body *budget.Body
 	// Authorization is sent with the calls to engines that routing needs.
 	Authorization string
+	// Client is the client's own Authorization value.
+	Client string
 	// Session is the value of Config.SessionHeader.
 	Session string
 	// Eligible limits the engines by IP address and port; nil = all, with or without one.
@@ -69,40 +54,38 @@ type Route struct {
 	core     *Core
 	request  scheduler.Request
 	path     string // of its API; "" = it has no prompt
-	scores   fleet.Scores
-	needs    dialect.Dialect // the scores hold only for engines with these traits
-	basis    string
+	scored   scoring.Result
 	unlisted uint64 // the hash of a model name that no engine lists; 0 = it is listed
 	adapter  bool   // it names a LoRA adapter
 	stream   bool   // the client asked for an event stream
+	hidden   bool   // see Request.ResponseHidden
 	tried    []*upstream.Engine
 }
 
 // parsed is what the first stage passes to the second. It shares the body's memory.
 type parsed struct {
-	tokenizer.Job
-	fleet      *fleet.Fleet
+	scoring.Input
 	responseID string // of a stored response that the request needs
 }
 
 // Route parses and scores a request. The first Next on the result succeeds.
 func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error) {
-	began, r := time.Now(), &Route{core: c, basis: basisNoPrompt}
+	began, r := time.Now(), &Route{core: c, scored: scoring.Result{Basis: scoring.NoPrompt}, hidden: req.ResponseHidden}
 	p := r.parse(req)
 	if refusal := r.findTargets(ctx, req, p); refusal != nil {
-		if !req.Lenient && p.fleet != nil { // the error tells whether the model exists
-			refusal = cmp.Or(c.authenticate(ctx, p.fleet, req.Authorization), refusal)
+		if !req.Lenient && p.Fleet != nil { // the error tells whether the model exists
+			refusal = cmp.Or(c.authenticate(ctx, p.Fleet, req.Authorization), refusal)
 		}
 		return nil, refusal
 	}
 	if p.Fields != nil && p.responseID == "" && r.request.Generation {
-		r.score(ctx, p, req.Session)
+		c.scorer.Score(ctx, p.Input, &r.request, &r.scored)
 	}
 	if ctx.Err() != nil {
 		return nil, apierror.Canceled
 	}
 	r.request.Prompt.Streamed, r.request.Canceled = r.stream && !req.ResponseHidden, ctx.Done()
-	c.metrics.decisions.WithLabelValues(r.basis).Inc()
+	c.metrics.decisions.WithLabelValues(r.scored.Basis).Inc()
 	c.metrics.routing.Observe(time.Since(began).Seconds())
 	return r, nil
 }
@@ -110,7 +93,8 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 func (r *Route) parse(req Request) *parsed {
 	req.Body.Complete()
 	body, _ := req.Body.Bytes()
-	p := &parsed{Job: tokenizer.Job{Authorization: req.Authorization, Reserve: req.Body.Charge, Bytes: len(body)}}
+	p := &parsed{Input: scoring.Input{Session: req.Session, Client: req.Client}}
+	p.Authorization, p.Reserve, p.Bytes = req.Authorization, req.Body.Charge, len(body)
 	p.Fields, _ = request.Parse(body) // nil for a body that is not JSON, which the engine rejects
 	p.Path, p.responseID = request.Classify(req.Path)
 	if req.Path == "" {
@@ -121,26 +105,26 @@ func (r *Route) parse(req Request) *parsed {
 	}
 	r.path, r.stream = p.Path, p.Fields["stream"].Bool()
 	r.request = scheduler.Request{
-		Generation: p.Path != "", Fingerprint: maphash.Bytes(r.core.seed, body), Prompt: &policy.Prompt{Tokens: min(len(body)/bytesPerToken, maxEstimate)},
+		Generation: p.Path != "", Fingerprint: maphash.Bytes(r.core.seed, body), Prompt: &policy.Prompt{Tokens: scoring.Estimate(len(body))},
 	}
 	return p
 }
 
 // findTargets sets the ranks that can serve the request, whatever their health.
 func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusal *apierror.Error) {
-	p.fleet, refusal = r.core.routable()
+	p.Fleet, refusal = r.core.routable()
 	if refusal != nil {
 		return refusal
 	}
 	name := p.Fields.Text("model")
 	switch known := r.resolve(ctx, p, name); {
-	case p.fleet.Catalog.Miss(name):
+	case p.Fleet.Catalog.Miss(name):
 		return ErrNoEngine
 	case known:
 	case !req.Lenient && p.Fields != nil && (name != "" || p.Path != "" && p.responseID == ""):
-		return apierror.New(http.StatusNotFound, codeUnknownModel, "no worker serves model %.200q; available models: %.1000s", name, strings.Join(p.fleet.Catalog.Names(), ", "))
+		return apierror.New(http.StatusNotFound, codeUnknownModel, "no worker serves model %.200q; available models: %.1000s", name, strings.Join(p.Fleet.Catalog.Names(), ", "))
 	default:
-		p.Model = p.fleet.Catalog.All
+		p.Model = p.Fleet.Catalog.All
 	}
 	holders, targets := p.Model.Targets, p.Model.Serving
 	if req.Eligible != nil {
@@ -152,7 +136,7 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 	}
 	// Only its own engine has a stored response, so health and draining do not apply.
 	if owner := r.core.responseOwner(ctx, p.responseID, holders, req.Authorization); owner != nil {
-		targets, r.basis = []*scheduler.Target{owner}, basisResponse
+		targets, r.scored.Basis = []*scheduler.Target{owner}, scoring.StoredResponse
 	}
 	if len(targets) == 0 {
 		return ErrNoEngine
@@ -164,7 +148,7 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 // resolve sets the model. An engine may just have loaded an adapter of an unlisted name, so the
 // model lists are read again, unless engines are known to serve that name without listing it.
 func (r *Route) resolve(ctx context.Context, p *parsed, name string) (known bool) {
-	p.Model, known = p.fleet.Catalog.Resolve(p.Path, p.Fields)
+	p.Model, known = p.Fleet.Catalog.Resolve(p.Path, p.Fields)
 	if !p.Model.Unlisted && (known || name == "") {
 		return known
 	}
@@ -172,8 +156,8 @@ func (r *Route) resolve(ctx context.Context, p *parsed, name string) (known bool
 	if _, served := r.core.servedNames.Get(wanted); !served {
 		r.core.watcher.awaitSweep(ctx)
 	}
-	p.fleet = r.core.fleet.Load()
-	p.Model, known = p.fleet.Catalog.Resolve(p.Path, p.Fields)
+	p.Fleet = r.core.fleet.Load()
+	p.Model, known = p.Fleet.Catalog.Resolve(p.Path, p.Fields)
 	if p.Model.Unlisted || !known {
 		r.unlisted = wanted
 	}
@@ -203,15 +187,11 @@ func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 		r.core.metrics.retries.Inc()
 	}
 	b := r.core.scheduler.Book(&r.request, targets, confirm)
-	t, d := &b.Target, b.Target.Engine.Dialect()
-	a := &Attempt{route: r, booking: b, target: t, basis: r.basis, predicted: -1, scanner: scan.Scanner{Dialect: d, WantID: r.path == request.ResponsesPath}}
-	switch {
-	case !r.scores.Known():
-	case t.Unindexed:
-		a.basis = basisNoEvents
-	case d.Has(r.needs) && !(r.path == request.GeneratePath && t.RankHeader != "" && d.Has(dialect.GenerateIgnoresRank)):
-		a.predicted = r.scores.Tokens(t)
+	t := &b.Target
+	a := &Attempt{route: r, booking: b, target: t, predicted: r.scored.Predict(&r.request, t), scanner: scan.Scanner{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath}}
+	b.Unscored, r.tried = !a.predicted.Exact, append(r.tried, t.Engine)
+	if r.hidden {
+		r.scored.Served(t)
 	}
-	b.Unscored, r.tried = a.predicted < 0, append(r.tried, t.Engine)
 	return a
 }

@@ -19,9 +19,10 @@ import (
 // scenario is a front end for the workers e0, e1 and so on.
 type scenario struct {
 	frontEnd
-	launch  startFunc
-	index   *routingtest.Fake
-	engines []*routingtest.Fake
+	launch    startFunc
+	index     *routingtest.Fake
+	engines   []*routingtest.Fake
+	blockSize uint32
 }
 
 func runScenario(t *testing.T, run func(*scenario)) {
@@ -40,6 +41,7 @@ func (s *scenario) start(ranks int, options ...func(*routing.Config)) {
 	var workers []api.Worker
 	for i, e := range s.engines {
 		workers = append(workers, routingtest.Worker(fmt.Sprint("e", i), "default", strings.Fields(strings.Repeat(e.URL+" ", ranks))...))
+		workers[i].BlockSize = s.blockSize
 	}
 	s.index.List(workers...)
 	cfg := routingtest.Config(s.index)

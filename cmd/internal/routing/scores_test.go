@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -128,7 +129,7 @@ func BenchmarkDecision(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				tokens[1024]++
-				r := Route{core: c, scores: found, request: scheduler.Request{Credits: found.Credits, Prompt: policy.NewPrompt(tokens, 0)}}
+				r := Route{core: c, scored: scoring.Result{Scores: found}, request: scheduler.Request{Credits: found.Credits, Prompt: policy.NewPrompt(tokens, 0)}}
 				c.scheduler.End(r.book(f.Fitting(f.All, len(tokens)), false).booking, &scheduler.Outcome{})
 			}
 		})

@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -51,10 +52,10 @@ func TestUnindexedRankGetsItsShareOfTheLoad(t *testing.T) {
 		}
 		known := scoresOf(f, 3, 900)
 		for i := range requests {
-			r := &Route{core: c, scores: known, basis: basisCache, request: scheduler.Request{Credits: known.Credits, Prompt: &policy.Prompt{Tokens: 1000}, Mixed: conversation(i)}}
+			r := &Route{core: c, scored: scoring.Result{Scores: known, Basis: scoring.Cache}, request: scheduler.Request{Credits: known.Credits, Prompt: &policy.Prompt{Tokens: 1000}, Mixed: conversation(i)}}
 			a := r.book(f.All, false)
-			if a.target.Unindexed != (a.basis == basisNoEvents) || a.target.Unindexed != (a.predicted < 0) || a.target.Unindexed != a.booking.Unscored {
-				t.Fatalf("%s: %s has basis %s, prediction %d and %+v", name, a.target.Worker, a.basis, a.predicted, a.booking)
+			if a.target.Unindexed != (a.predicted.Basis == scoring.NoEvents) || a.target.Unindexed != (a.predicted.Tokens < 0) || a.target.Unindexed != a.booking.Unscored {
+				t.Fatalf("%s: %s has basis %s, prediction %d and %+v", name, a.target.Worker, a.predicted.Basis, a.predicted.Tokens, a.booking)
 			}
 			if a.target.Unindexed {
 				n++

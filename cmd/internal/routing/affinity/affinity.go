@@ -25,7 +25,8 @@ func RankID(worker string, rank uint32) uint64 { return xxh3.HashStringSeed(work
 
 // Choice selects a rank in one pass: set Key, Offer each candidate, and call Best.
 type Choice struct {
-	Key uint64
+	Key   uint64
+	Known uint64 // the RankID of the only home, in place of Key; 0 = none
 
 	homes             [homes]home // by falling weight
 	offered, requests int
@@ -40,7 +41,7 @@ type home struct {
 func (c *Choice) Offer(index int, id uint64, requests int) {
 	c.offered++
 	c.requests += requests
-	if w := weight(c.Key, id); w >= c.homes[homes-1].weight {
+	if w := weight(c.Key, id); w >= c.homes[homes-1].weight && (c.Known == 0 || c.Known == id) {
 		c.insert(home{w, index, requests})
 	}
 }
@@ -61,8 +62,8 @@ func weight(key, id uint64) uint64 {
 
 // Best returns the index of the first home within the load bound.
 func (c *Choice) Best() (index int, ok bool) {
-	for _, h := range c.homes[:min(c.offered, homes)] {
-		if float64(h.requests) <= loadFactor*float64(c.requests)/float64(c.offered)+loadSlack {
+	for _, h := range c.homes {
+		if h.weight != 0 && float64(h.requests) <= loadFactor*float64(c.requests)/float64(c.offered)+loadSlack {
 			return h.index, true
 		}
 	}

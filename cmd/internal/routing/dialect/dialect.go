@@ -16,6 +16,7 @@ const (
 	StartsAfterPrefill                         // the event message_start follows the prefill
 	SlowHealth                                 // its /health waits for a generated token, and passes while generation is paused
 	FailsWithoutGeneration                     // a server that does not generate responds to a completion with 500
+	EventsMayOmitAdapters                      // its older versions name no adapter in their events
 	GenerateIgnoresRank                        // its /generate does not read the rank header
 )
 
@@ -23,7 +24,7 @@ const (
 const (
 	Unknown = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools
 	VLLM    = Unknown | StartsAfterPrefill
-	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | GenerateIgnoresRank
+	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank
 )
 
 // Of returns the dialect for the field owned_by of an engine's model list.

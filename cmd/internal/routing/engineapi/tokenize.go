@@ -3,10 +3,16 @@ package engineapi
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
+	"slices"
 
+	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/tokenjson"
 )
 
@@ -23,18 +29,24 @@ const (
 	memoryPerByte = 4
 )
 
+// Tokens is a tokenized prompt.
+type Tokens struct {
+	IDs   []uint32
+	Media []client.Media // nil unless the response identifies them
+}
+
 // Tokenize posts the concatenated parts to /tokenize. It returns at least one token.
-func (e Engine) Tokenize(ctx context.Context, parts []string) ([]uint32, error) {
+func (e Engine) Tokenize(ctx context.Context, parts []string) (Tokens, error) {
 	return e.tokens(ctx, "/tokenize", parts, `"tokens"`)
 }
 
 // Render posts an inference request to the render route of its path, which vLLM serves with
 // --enable-scale-out. It returns at least one token.
-func (e Engine) Render(ctx context.Context, path string, parts []string) ([]uint32, error) {
+func (e Engine) Render(ctx context.Context, path string, parts []string) (Tokens, error) {
 	return e.tokens(ctx, path+"/render", parts, `"token_ids"`)
 }
 
-func (e Engine) tokens(ctx context.Context, path string, parts []string, key string) (tokens []uint32, err error) {
+func (e Engine) tokens(ctx context.Context, path string, parts []string, key string) (tokens Tokens, err error) {
 	err = e.exchange(ctx, path, parts, func(response io.Reader) error {
 		tokens, err = readTokens(response, key, e.Reserve)
 		return err
@@ -42,14 +54,14 @@ func (e Engine) tokens(ctx context.Context, path string, parts []string, key str
 	return tokens, err
 }
 
-// readTokens returns the first array under a quoted key. It stops there, because a render
+// readTokens returns the first array under a quoted key. It stops soon after, because a render
 // response continues with image tensors many times the size of the request.
-func readTokens(response io.Reader, key string, reserve func(int) bool) ([]uint32, error) {
+func readTokens(response io.Reader, key string, reserve func(int) bool) (Tokens, error) {
 	r := bufio.NewReaderSize(response, 32<<10)
 	for {
 		segment, err := readThroughBracket(r, reserve)
 		if err != nil {
-			return nil, err
+			return Tokens{}, err
 		}
 		open := bytes.LastIndexByte(segment, '[')
 		name, isMember := bytes.CutSuffix(bytes.TrimSpace(segment[:max(open, 0)]), []byte(":"))
@@ -58,11 +70,40 @@ func readTokens(response io.Reader, key string, reserve func(int) bool) ([]uint3
 		}
 		tokens, err := tokenjson.Parse(segment[open:])
 		if err != nil || len(tokens) == 0 {
-			return nil, errNoTokens
+			return Tokens{}, errNoTokens
 		}
-		_, _ = r.Discard(64 << 10) // reaching the end keeps the connection reusable
-		return tokens, nil
+		rest, _ := io.ReadAll(io.LimitReader(r, 64<<10)) // reaching the end keeps the connection reusable
+		return Tokens{tokens, readMedia(rest, len(tokens))}, nil
 	}
+}
+
+// readMedia reads the members that follow the tokens of a render response, which may be cut off.
+// It returns nil unless every item has an identifier and a place of its own.
+func readMedia(rest []byte, tokens int) (media []client.Media) {
+	object := "{" + string(rest)
+	var hashes map[string][]string
+	var places map[string][]client.Media
+	if json.Unmarshal([]byte(gjson.Get(object, "features.mm_hashes").Raw), &hashes) != nil || json.Unmarshal([]byte(gjson.Get(object, "features.mm_placeholders").Raw), &places) != nil {
+		return nil
+	}
+	for modality, items := range places {
+		if len(hashes[modality]) != len(items) {
+			return nil
+		}
+		for i, item := range items {
+			item.Identifier = hashes[modality][i]
+			media = append(media, item)
+		}
+	}
+	slices.SortFunc(media, func(a, b client.Media) int { return cmp.Compare(a.Offset, b.Offset) })
+	end := 0
+	for _, m := range media {
+		if m.Identifier == "" || m.Offset < end || m.Length < 1 || m.Length > tokens-m.Offset {
+			return nil
+		}
+		end = m.Offset + m.Length
+	}
+	return media
 }
 
 func readThroughBracket(r *bufio.Reader, reserve func(int) bool) (segment []byte, err error) {

@@ -86,7 +86,7 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 		t := scheduler.Target{
 			Key: scheduler.Key{Worker: string(w.Instance), Rank: uint32(rank)}, Model: w.Model, RankKey: key, Engine: e,
 			ID: affinity.RankID(string(w.Instance), uint32(rank)), Draining: w.Draining, MaxTokens: math.MaxInt,
-			StreamErr: StreamFault(l), Unindexed: l.Status == StatusUnindexed,
+			BlockSize: int(w.BlockSize), StreamErr: StreamFault(l), Unindexed: l.Status == StatusUnindexed,
 		}
 		if limit := e.BaseModel().MaxTokens; limit > 0 {
 			t.MaxTokens = limit

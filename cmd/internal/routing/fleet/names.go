@@ -27,18 +27,19 @@ const (
 
 // Model is what a request's names select: one cache namespace, and the ranks that serve it.
 type Model struct {
-	Base, Lora        string // Base is "" if it is unknown; the request is then not scored
-	Targets           []*scheduler.Target
-	Serving           []*scheduler.Target // the targets that are not draining
-	Context           int                 // the longest context of the targets; 0 = unknown
-	Unlisted          bool                // no engine lists it, but one may have loaded it since, or load it now
-	Dialects, Lacking dialect.Dialect     // the traits that any of its engines has, and that any lacks
-	card              engineapi.Model
+	Base, Lora string // Base is "" if it is unknown; the request is then not scored
+	Targets    []*scheduler.Target
+	Serving    []*scheduler.Target // the targets that are not draining
+	Context    int                 // the longest context of the targets; 0 = unknown
+	Unlisted   bool                // no engine lists it, but one may have loaded it since, or load it now
+	Dialects   dialect.Dialect     // the traits that any of its engines has
+	BlockSize  int                 // in the index; 0 = unknown
+	card       engineapi.Model
 }
 
 func (m *Model) add(t *scheduler.Target) {
 	m.Targets, m.Context = append(m.Targets, t), max(m.Context, t.Engine.BaseModel().MaxTokens)
-	m.Dialects, m.Lacking = m.Dialects|t.Engine.Dialect(), m.Lacking|^t.Engine.Dialect()
+	m.Dialects, m.BlockSize = m.Dialects|t.Engine.Dialect(), max(m.BlockSize, t.BlockSize)
 	if !t.Draining {
 		m.Serving = append(m.Serving, t)
 	}

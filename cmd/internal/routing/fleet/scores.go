@@ -59,12 +59,12 @@ func (s Scores) Credits(dst []int32) []int32 {
 	return dst
 }
 
-// Tokens returns what t holds in any tier.
-func (s Scores) Tokens(t *scheduler.Target) int {
+// Of returns what t holds.
+func (s Scores) Of(t *scheduler.Target) api.Tiers {
 	number := int(s.number[t.Index])
 	i := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].End > number })
 	if i == len(s.runs) || s.runs[i].First > number {
-		return 0
+		return api.Tiers{}
 	}
-	return int(s.runs[i].Disk)
+	return s.runs[i].Tiers
 }

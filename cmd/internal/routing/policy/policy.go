@@ -120,10 +120,10 @@ func (l *Ledger) recentWeight() float64 {
 // Home returns the index of the candidate to which the prompt's conversation belongs. It reports
 // false without a conversation, and if its homes are beyond the load bound.
 func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
-	if p.Conversation == 0 {
+	if p.Conversation == 0 && p.Home == 0 {
 		return 0, false
 	}
-	choice := affinity.Choice{Key: p.Conversation}
+	choice := affinity.Choice{Key: p.Conversation, Known: p.Home}
 	for i := range candidates {
 		choice.Offer(i, candidates[i].ID, int(candidates[i].Load.requests))
 	}

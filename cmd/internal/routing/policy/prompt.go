@@ -17,6 +17,8 @@ type Prompt struct {
 	Streamed bool
 	// Conversation is the affinity key of a request without scores; 0 = none.
 	Conversation uint64
+	// Home is the Candidate.ID that is known to have served its conversation; 0 = none.
+	Home uint64
 	// Unscored says that its cached tokens are unknown, so its prefill shows nothing about speed.
 	Unscored bool
 	// MaxOutput is the request's limit on output tokens; 0 = none.

@@ -157,24 +157,6 @@ func (f Fields) ContextNeeded(tokens []uint32) (prompt, output int) {
 	return len(tokens), f.OutputTokens()
 }
 
-// HasMedia reports whether a request has an image, a video or audio.
-func (f Fields) HasMedia() (found bool) {
-	if f.HasAny("image_data", "video_data", "audio_data") {
-		return true
-	}
-	f["messages"].ForEach(func(_, message gjson.Result) bool {
-		if content := message.Get("content"); content.IsArray() {
-			content.ForEach(func(_, part gjson.Result) bool {
-				kind := part.Get("type").Str
-				found = strings.HasSuffix(kind, "_url") || strings.Contains(kind, "audio")
-				return !found
-			})
-		}
-		return !found
-	})
-	return found
-}
-
 // Truncation returns the tokens to which vLLM cuts the prompt: 0 = all, negative = as many as fit.
 func (f Fields) Truncation() int64 {
 	if f["truncation"].Str == "auto" { // the Responses API

@@ -56,8 +56,8 @@ func TestMediaAndInferredPaths(t *testing.T) {
 		`{"input":"i"}`:                                                        ResponsesPath + " false",
 		`{"input":"i","encoding_format":"base64"}`:                             " false",
 	} {
-		if f := mustParse(t, body); fmt.Sprintf("%s %v", f.InferPath(), f.HasMedia()) != want {
-			t.Errorf("%s: %q, media %v; want %s", body, f.InferPath(), f.HasMedia(), want)
+		if f := mustParse(t, body); fmt.Sprintf("%s %v", f.InferPath(), f.History(ChatPath, seed, "").Media) != want {
+			t.Errorf("%s: %q, media %v; want %s", body, f.InferPath(), f.History(ChatPath, seed, "").Media, want)
 		}
 	}
 }
@@ -70,7 +70,6 @@ func FuzzTokenizerBodies(f *testing.F) {
 		if err != nil {
 			return
 		}
-		parsed.HasMedia()
 		parsed.Truncate([]uint32{1, 2, 3}, 2)
 		bodies := [][]string{parsed.RenderBody(model), parsed.TokenizeBody(ChatPath, model, dialect.VLLM, false)}
 		if tokens, err := parsed.Prompt(CompletionsPath, unlimited); tokens == nil && err == nil {

@@ -18,9 +18,11 @@ type Request struct {
 	Targets     []*Target
 	Prompt      *policy.Prompt
 	Credits     func(dst []int32) []int32 // the cached tokens by Target.Index; nil = unknown
-	Mixed       uint64                    // the conversation of a scored request with unindexed targets; otherwise 0
-	Fingerprint uint64                    // equal for a client's retries
-	Generation  bool                      // it asks for generated tokens
+	Holder      uint64                    // the Target.ID that is assumed to cache Held tokens, whatever its score
+	Held        int
+	Mixed       uint64 // the conversation of a scored request with unindexed targets; otherwise 0
+	Fingerprint uint64 // equal for a client's retries
+	Generation  bool   // it asks for generated tokens
 	Canceled    <-chan struct{}
 }
 

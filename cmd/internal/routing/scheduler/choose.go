@@ -75,6 +75,11 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 		n++
 	}
 	l.targets, l.candidates = listed[:n], candidates[:n]
+	for i := 0; r.Held > 0 && i < n; i++ {
+		if c := &candidates[i]; c.ID == r.Holder {
+			c.Cached = max(c.Cached, r.Held)
+		}
+	}
 	if failureRates > 0 {
 		l.limitShares(r, failureRates/float64(n), now)
 	}

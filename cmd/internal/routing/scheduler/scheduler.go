@@ -42,6 +42,7 @@ type Target struct {
 	Engine    *upstream.Engine
 
 	Key
+	BlockSize      int
 	Model, RankKey string
 	RankHeader     string // "" if the engine serves only this rank
 	server         *server

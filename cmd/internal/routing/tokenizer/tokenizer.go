@@ -25,6 +25,7 @@ const (
 	// A second tokenizer is asked after hedgeDelay plus hedgePerByte for each byte of the request.
 	// Tokenizing 32 KB takes vLLM about 25 ms.
 	hedgeDelay, hedgePerByte = 100 * time.Millisecond, 2 * time.Microsecond
+	backgroundTimeouts       = 15
 	// slowFor is how long a slow or failing tokenizer is a last resort.
 	slowFor = 10 * time.Second
 	// After timeoutsToSkip timeouts in a row, a tokenizer gets one request in each slowFor.
@@ -104,28 +105,44 @@ type Job struct {
 	Bytes               int                  // of the body
 	Model               fleet.Model
 	Needs               dialect.Dialect // of the server; the tokens hold only for engines with these traits
+	Media               bool            // each server would fetch and process it again
+	Background          bool            // no request waits for it
 }
 
 var errNoTokenizer = errors.New("no tokenizer is available")
 
 // Tokenize returns the prompt's tokens, or request.ErrNoPrompt if it cannot be scored.
-func (p *Pool) Tokenize(ctx context.Context, job Job) ([]uint32, error) {
+func (p *Pool) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	switch tokens, err := job.Fields.Prompt(job.Path, job.Reserve); {
 	case err != nil || !job.Model.Dialects.Has(job.Needs):
-		return nil, request.ErrNoPrompt
+		return engineapi.Tokens{}, request.ErrNoPrompt
 	case tokens != nil:
-		return truncated(job, tokens)
+		return truncated(job, engineapi.Tokens{IDs: tokens})
+	case job.Background:
+		return p.askIdle(ctx, job)
 	}
 	return p.askTokenizers(ctx, job)
 }
 
+// askIdle asks one server that tokenizes nothing else for this replica, and gives it time.
+func (p *Pool) askIdle(ctx context.Context, job Job) (engineapi.Tokens, error) {
+	e := p.nextTokenizer(job, nil, idle, true)
+	if e == nil {
+		return engineapi.Tokens{}, errNoTokenizer
+	}
+	defer e.running.Add(-1)
+	ctx, cancel := context.WithTimeout(ctx, backgroundTimeouts*p.timeout)
+	defer cancel()
+	return e.tokenize(ctx, job)
+}
+
 // askTokenizers asks another server when one fails or is slow. Tokenizing has no side effects.
-func (p *Pool) askTokenizers(ctx context.Context, job Job) ([]uint32, error) {
+func (p *Pool) askTokenizers(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, p.timeout, errNoTokenizer)
 	defer cancel()
 	type result struct {
 		engine *server
-		tokens []uint32
+		tokens engineapi.Tokens
 		err    error
 	}
 	results, asked, running := make(chan result, maxAttempts), []*server(nil), 0
@@ -138,7 +155,9 @@ func (p *Pool) askTokenizers(ctx context.Context, job Job) ([]uint32, error) {
 			return
 		}
 		asked, running = append(asked, e), running+1
-		hedge.Reset(hedgeDelay + time.Duration(job.Bytes)*hedgePerByte)
+		if !job.Media {
+			hedge.Reset(hedgeDelay + time.Duration(job.Bytes)*hedgePerByte)
+		}
 		go func() {
 			tokens, err := e.tokenize(ctx, job)
 			e.running.Add(-1)
@@ -151,8 +170,8 @@ func (p *Pool) askTokenizers(ctx context.Context, job Job) ([]uint32, error) {
 		case <-hedge.C:
 			late := asked[len(asked)-1]
 			late.slowUntil.Store(int64(p.now() + slowFor))
-			// If every engine is slow, asking a second one only adds to their load.
-			ask(short, true)
+			// If every engine is slow or busy, asking a second one only adds to their load.
+			ask(idle, true)
 			if late.dedicated && late == asked[len(asked)-1] {
 				ask(slow, false)
 			}
@@ -165,23 +184,23 @@ func (p *Pool) askTokenizers(ctx context.Context, job Job) ([]uint32, error) {
 				return r.tokens, nil
 			case ctx.Err() != nil:
 				// A render route downloads media, which may be what is slow.
-				if context.Cause(ctx) == errNoTokenizer && !job.Fields.HasMedia() {
+				if context.Cause(ctx) == errNoTokenizer && !job.Media {
 					t.slowUntil.Store(int64(p.now() + slowFor))
 					t.timeouts.Add(1)
 				}
 			case errors.Is(err, engineapi.ErrTooManyTokens):
-				return nil, request.ErrNoPrompt
+				return engineapi.Tokens{}, request.ErrNoPrompt
 			case !errors.Is(err, request.ErrNoPrompt) && upstream.Unhealthy(err):
 				t.slowUntil.Store(int64(p.now() + slowFor))
 				ask(slow, true)
 			case r.engine.dedicated: // it may lack a route, a key or a model that the engines have
 				ask(slow, false)
 			default:
-				return nil, err // another engine would say the same
+				return engineapi.Tokens{}, err // another engine would say the same
 			}
 		}
 	}
-	return nil, err
+	return engineapi.Tokens{}, err
 }
 
 // fitness orders the servers that could tokenize a request, best first.
@@ -235,7 +254,7 @@ func (p *Pool) nextTokenizer(job Job, asked []*server, worst fitness, dedicated 
 			consider(e)
 		}
 	}
-	if targets := job.Model.Targets; bestFitness > busy {
+	if targets := job.Model.Targets; best == nil || bestFitness > busy {
 		for i := 0; i < len(targets) && bestFitness != idle && (i < maxSearch || bestFitness > busy); i++ {
 			if t := targets[(p.turn/turnsPerEngine+uint64(i))%uint64(len(targets))]; !t.Draining {
 				consider(t.Engine)
@@ -253,7 +272,7 @@ func (p *Pool) nextTokenizer(job Job, asked []*server, worst fitness, dedicated 
 }
 
 // tokenize prefers the engine's render route, which shares the code of its inference route.
-func (e *server) tokenize(ctx context.Context, job Job) ([]uint32, error) {
+func (e *server) tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	server, f := e.API(job.Authorization), job.Fields
 	server.Reserve = job.Reserve
 	name := job.Model.Base
@@ -272,21 +291,22 @@ func (e *server) tokenize(ctx context.Context, job Job) ([]uint32, error) {
 		}
 	}
 	if job.Path == request.ResponsesPath || job.Path == request.MessagesPath {
-		return nil, request.ErrNoPrompt
+		return engineapi.Tokens{}, request.ErrNoPrompt
 	}
 	withoutTools := f["tool_choice"].Str == "none" && f.HasAny("tools") && e.Dialect().Has(dialect.MayDropTools) && excludesUnusedTools(ctx, e, server, name)
 	tokens, err := server.Tokenize(ctx, f.TokenizeBody(job.Path, name, e.Dialect(), withoutTools))
 	if err != nil {
-		return nil, err
+		return engineapi.Tokens{}, err
 	}
 	return truncated(job, tokens)
 }
 
-func truncated(job Job, tokens []uint32) ([]uint32, error) {
+func truncated(job Job, tokens engineapi.Tokens) (engineapi.Tokens, error) {
 	if !job.Needs.Has(dialect.Truncates) {
 		return tokens, nil
 	}
-	return job.Fields.Truncate(tokens, job.Model.Context)
+	ids, err := job.Fields.Truncate(tokens.IDs, job.Model.Context)
+	return engineapi.Tokens{IDs: ids}, err
 }
 
 func excludesUnusedTools(ctx context.Context, e *server, server engineapi.Engine, model string) bool {

@@ -2,13 +2,19 @@ package tokenizer
 
 import (
 	"context"
+	"io"
+	"net/http"
 	"net/url"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 )
@@ -55,5 +61,38 @@ func BenchmarkNextTokenizerAmong2000(b *testing.B) {
 	c, job := tokenizerFleet(slices.Repeat([]int{4096}, 2000)...)
 	for b.Loop() {
 		c.nextTokenizer(job, nil, slow, true).running.Add(-1)
+	}
+}
+
+// slowServers take half a second for each call.
+type slowServers struct{ calls atomic.Int32 }
+
+func (s *slowServers) RoundTrip(*http.Request) (*http.Response, error) {
+	s.calls.Add(1)
+	time.Sleep(500 * time.Millisecond)
+	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(`{"token_ids":[1]}`))}, nil
+}
+
+func TestOnlyTextIsHedgedAndOnlyOnIdleEngines(t *testing.T) {
+	for name, c := range map[string]struct {
+		job             Job
+		requests, calls int32
+	}{
+		"text": {Job{}, 1, 3}, "media": {Job{Media: true}, 1, 1}, "a burst": {Job{}, 8, 8}, "refreshes": {Job{Background: true}, 8, 4},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p, servers, job := New(nil, 2*time.Second), new(slowServers), c.job
+			job.Path = request.ChatPath
+			for range 4 {
+				job.Model.Targets = append(job.Model.Targets, &scheduler.Target{Engine: upstream.New(t.Context(), &url.URL{}, &upstream.Config{Transport: servers})})
+			}
+			for range c.requests {
+				go p.Tokenize(t.Context(), job)
+			}
+			time.Sleep(time.Minute)
+			if got := servers.calls.Load(); got != c.calls {
+				t.Errorf("%s: %d calls, want %d", name, got, c.calls)
+			}
+		})
 	}
 }

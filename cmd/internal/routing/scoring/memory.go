@@ -1,0 +1,102 @@
+package scoring
+
+import (
+	"container/list"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+)
+
+const (
+	// maxTurns bounds the requests whose rank is remembered, which take up to 5 MiB.
+	maxTurns = 1 << 17
+	// prefixOverhead is the memory of a prefix besides its hashes.
+	prefixOverhead = 256
+)
+
+// prefix is a tokenized turn of a conversation, as block hashes.
+type prefix struct {
+	request.Mark
+	hashes            []uint64
+	blockSize, tokens int
+	refreshing        atomic.Bool
+}
+
+func (p *prefix) size() int { return prefixOverhead + 8*cap(p.hashes) }
+
+// memory holds the recent conversations by the digests of their messages. It holds no text or tokens.
+type memory struct {
+	limit int // bytes of prefixes
+
+	mu       sync.Mutex
+	ranks    *recent.Map[uint64, uint64] // the affinity.RankID that served a turn or a session
+	prefixes map[uint64]*list.Element
+	byUse    list.List // of *prefix, least recently used first
+	used     int
+}
+
+// recollection is what a memory has about the earlier turns of a request.
+type recollection struct {
+	rank   uint64  // that served the latest known turn; 0 = none
+	unseen bool    // later turns went through other replicas, or were edited
+	prefix *prefix // the longest; may be nil
+}
+
+func (m *memory) recall(h *request.History, session uint64) (r recollection) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, mark := range slices.Backward(h.Marks) {
+		if rank, ok := m.ranks.Get(mark.Digest); ok && r.rank == 0 {
+			r.rank, r.unseen = rank, h.Last().Replies > mark.Replies+1
+		}
+		if e := m.prefixes[mark.Digest]; e != nil && r.prefix == nil {
+			m.byUse.MoveToBack(e)
+			r.prefix = e.Value.(*prefix)
+		}
+		if r.rank != 0 && r.prefix != nil {
+			break
+		}
+	}
+	if rank, ok := m.ranks.Get(session); ok && r.rank == 0 {
+		r.rank, r.unseen = rank, true
+	}
+	return r
+}
+
+// served records the rank under each key that is not 0.
+func (m *memory) served(rank uint64, keys ...uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, key := range keys {
+		if key != 0 {
+			m.ranks.Put(key, rank)
+		}
+	}
+}
+
+// replace drops old and adds p. Either may be nil.
+func (m *memory) replace(old, p *prefix) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if old != nil {
+		m.dropLocked(old.Digest)
+	}
+	if p == nil || p.size() > m.limit {
+		return
+	}
+	m.dropLocked(p.Digest)
+	m.prefixes[p.Digest], m.used = m.byUse.PushBack(p), m.used+p.size()
+	for m.used > m.limit {
+		m.dropLocked(m.byUse.Front().Value.(*prefix).Digest)
+	}
+}
+
+func (m *memory) dropLocked(digest uint64) {
+	if e := m.prefixes[digest]; e != nil {
+		m.used -= m.byUse.Remove(e).(*prefix).size()
+		delete(m.prefixes, digest)
+	}
+}

@@ -1,0 +1,108 @@
+package scoring
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+const (
+	// minBytes of messages are tokenized in a few milliseconds, and are not worth an estimate.
+	minBytes = 4 << 10
+	// A prefix is refreshed once it covers less than this share of a request's bytes.
+	refreshBelow = 0.75
+	// refreshMemory bounds the refreshes that wait or run.
+	refreshMemory = 16 << 20
+	// templateTail is the tokens at the end of a prompt that the next turn may render differently.
+	templateTail = 16
+)
+
+// remembers reports whether the request's hashes can stand for the beginning of its next turn.
+func (p *pass) remembers() bool {
+	return p.cfg.Memory > 0 && p.Model.BlockSize > 0 && p.history.Last().Bytes >= minBytes && !p.Needs.Has(dialect.Truncates) && !p.Fields.HasAny("input_ids")
+}
+
+func (p *pass) remember(tokens engineapi.Tokens) {
+	size, n := p.Model.BlockSize, len(tokens.IDs)-templateTail
+	if !p.remembers() || n < size || p.Media && tokens.Media == nil {
+		return
+	}
+	var spans []blockhash.Span
+	for _, m := range tokens.Media {
+		spans = append(spans, blockhash.Span{Offset: m.Offset, Length: m.Length, Hash: blockhash.ItemHash([]byte(m.Identifier))})
+	}
+	content := blockhash.Content{Tokens: tokens.IDs, BlockSize: size, Window: size}.WithSpans(spans)
+	hashes := content.AppendLocals(make([]uint64, 0, content.Len()), blockhash.NamespaceSeed(p.Model.Lora, p.Fields["cache_salt"].Str))
+	p.memory.replace(p.known.prefix, &prefix{Mark: p.history.Last(), hashes: hashes[:n/size], blockSize: size, tokens: len(tokens.IDs)})
+}
+
+// byPrefix reports whether the request needs no tokens. It does need them if the prefix leaves open
+// where the rest is cached: after an eviction, on a model that keeps only its latest state, or
+// if another replica may have moved the conversation.
+func (p *pass) byPrefix(ctx context.Context) bool {
+	known, last, home := p.known.prefix, p.history.Last(), p.home()
+	if known == nil || home == nil || !p.remembers() || known.Digest == last.Digest || known.blockSize != p.Model.BlockSize {
+		return false
+	}
+	p.q.Prompt.Tokens = known.tokens * last.Bytes / known.Bytes
+	// Near the end of the shortest context, only the exact length tells which ranks can hold the prompt.
+	if most := known.tokens + last.Bytes - known.Bytes + p.Fields.OutputTokens(); len(p.Fleet.Fitting(p.q.Targets, most)) != len(p.Fleet.Fitting(p.q.Targets, known.tokens)) {
+		return false
+	}
+	found := p.query(ctx, client.Query{Hashes: known.hashes})
+	if found == nil {
+		return true
+	}
+	whole, holders := len(known.hashes)*known.blockSize, 0
+	for _, run := range found.Runs {
+		if int(run.Disk) >= whole {
+			holders += run.End - run.First
+		}
+	}
+	if p.Fleet.Scores(p.Model.Base, found.Table, found.Runs).Of(home).GPU < uint64(whole) || p.known.unseen && holders > 1 {
+		return false
+	}
+	p.use(found, Prefix)
+	p.creditHome(home)
+	p.informed, p.out.prefix = true, known.Digest
+	if float64(known.Bytes) < refreshBelow*float64(last.Bytes) {
+		p.refresh(ctx)
+	}
+	return true
+}
+
+// refresh tokenizes the request in the background once an engine serves it, so that the two do not
+// compete. Without memory or an idle tokenizer, a later turn tries again.
+func (p *pass) refresh(request context.Context) {
+	old := cmp.Or(p.known.prefix, &prefix{})
+	if !p.remembers() || p.Media && p.out.Basis == TokenizerFailed || !old.refreshing.CompareAndSwap(false, true) {
+		return
+	}
+	served, job := make(chan struct{}, 1), p.Job
+	p.out.served = served
+	held, _ := p.refreshes.NewBody(0) // only a length can be refused
+	job.Reserve, job.Background = held.Charge, true
+	go func() {
+		replaced := false // a request that has already recalled old must then not refresh it again
+		defer func() { old.refreshing.Store(replaced) }()
+		defer held.Release()
+		if !held.Charge(job.Bytes) {
+			return
+		}
+		select {
+		case <-served:
+		case <-request.Done():
+			if len(served) == 0 {
+				return
+			}
+		}
+		if tokens, err := p.cfg.Tokenize(p.ctx, job); err == nil {
+			p.remember(tokens)
+			replaced = true
+		}
+	}()
+}

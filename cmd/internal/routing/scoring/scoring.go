@@ -1,0 +1,213 @@
+// Package scoring finds out what each rank caches of a request. It takes the first way that works:
+//
+//  1. A later turn is scored by the remembered block hashes of an earlier one, if the index confirms
+//     that the conversation's rank still holds them. It waits for no tokenizer (prefix.go).
+//  2. The whole prompt is tokenized and scored.
+//  3. If that fails or cannot see the whole prompt, the request stays with its conversation: on the
+//     remembered rank, or else on one that all replicas derive from its first messages.
+//
+// A wrong memory costs at most a cache hit, because the request is forwarded unchanged.
+package scoring
+
+import (
+	"container/list"
+	"context"
+	"errors"
+	"hash/maphash"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/tokenizer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+// The basis of a routing decision, as shown in metrics and X-Kvcluster-Basis.
+const (
+	Cache           = "cache"
+	Prefix          = "prefix" // the score covers only the beginning of the prompt
+	Partial         = "partial"
+	Stale           = "stale"
+	IndexFailed     = "index_failed"
+	TokenizerFailed = "tokenizer_failed"
+	NoPrompt        = "no_prompt"
+	NoEvents        = "no_events"
+	StoredResponse  = "stored_response"
+)
+
+// Estimate returns the tokens of a text that was not tokenized. The cap keeps an upload from
+// counting as millions of tokens.
+func Estimate(bytes int) int { return min(bytes/4, 1<<16) }
+
+// Config configures a Scorer.
+type Config struct {
+	Query    func(context.Context, client.Query) (*api.RankScores, error)
+	Tokenize func(context.Context, tokenizer.Job) (engineapi.Tokens, error)
+	Memory   int // bytes for block hashes; 0 = every request is tokenized
+	Warn     func(message string, args ...any)
+}
+
+// Scorer is safe for concurrent use.
+type Scorer struct {
+	cfg       Config
+	ctx       context.Context
+	seed      maphash.Seed
+	memory    memory
+	refreshes *budget.Memory // for their bodies and tokens
+}
+
+// New returns a scorer whose background work ends with ctx.
+func New(ctx context.Context, cfg Config) *Scorer {
+	return &Scorer{
+		cfg: cfg, ctx: ctx, seed: maphash.MakeSeed(), refreshes: budget.New(refreshMemory),
+		memory: memory{limit: cfg.Memory, ranks: recent.New[uint64, uint64](maxTurns), prefixes: map[uint64]*list.Element{}},
+	}
+}
+
+// Input is a parsed request. It shares the body's memory.
+type Input struct {
+	tokenizer.Job
+	Fleet   *fleet.Fleet
+	Session string
+	Client  string // its credentials, which separate its conversations from those of other clients
+}
+
+// pass is the scoring of one request.
+type pass struct {
+	*Scorer
+	Input
+	out      *Result
+	q        *scheduler.Request
+	history  request.History
+	known    recollection
+	informed bool // the scores show where the prompt is cached
+}
+
+// Score completes q, drops the targets that cannot hold the prompt, and sets out. The request's ctx must end eventually.
+func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out *Result) {
+	p, unindexed := &pass{Scorer: s, Input: in, out: out, q: q}, 0
+	p.read()
+	if in.Fleet.Unindexed > 0 {
+		unindexed = len(scheduler.Filter(q.Targets, func(t *scheduler.Target) bool { return t.Unindexed }))
+	}
+	var tokens []uint32
+	if unindexed == len(q.Targets) {
+		out.Basis = NoEvents
+	} else if in.Model.Base != "" && !p.byPrefix(ctx) {
+		tokens = p.byTokens(ctx)
+	}
+	prompt, output := in.Fields.ContextNeeded(tokens)
+	if tokens == nil {
+		prompt = q.Prompt.Tokens
+	}
+	q.Targets, q.Prompt.MaxOutput = in.Fleet.Fitting(q.Targets, prompt+max(output, 1)), output
+	if out.Scores.Known() {
+		q.Credits = out.Scores.Credits
+	}
+	switch home := p.home(); {
+	case home != nil && (!p.informed || out.Basis == Partial):
+		q.Prompt.Home = home.ID
+		p.creditHome(home)
+	case !p.informed:
+		q.Prompt.Conversation = in.Fields.Conversation(in.Path, in.Session)
+		if out.Basis != TokenizerFailed && out.Basis != IndexFailed { // replicas keep agreeing without a memory
+			out.keys = nil
+		}
+	case unindexed > 0:
+		q.Mixed = in.Fields.Conversation(in.Path, in.Session)
+	}
+}
+
+// read finds the request's earlier turns, and the traits that its tokens depend on.
+func (p *pass) read() {
+	scope, session := p.Client+"\x00"+p.Model.Base+"\x00"+p.Model.Lora, uint64(0)
+	if p.Session != "" {
+		session = maphash.String(p.seed, scope+"\x00"+p.Session)
+	}
+	p.history = p.Fields.History(p.Path, p.seed, scope)
+	p.known, p.Media = p.memory.recall(&p.history, session), p.history.Media
+	if p.Media {
+		p.Needs, p.q.Prompt.Tokens = dialect.ScoresMedia, Estimate(p.history.Last().Bytes)
+	}
+	if p.Fields.Truncation() != 0 {
+		p.Needs |= p.Model.Dialects & dialect.Truncates
+	}
+	p.out.memory, p.out.keys = &p.memory, []uint64{p.history.Last().Digest, session}
+	p.out.needs, p.out.native = p.Needs, p.Path == request.GeneratePath
+}
+
+// home returns the target that served the conversation last, or nil.
+func (p *pass) home() *scheduler.Target {
+	for i := 0; p.known.rank != 0 && i < len(p.q.Targets); i++ {
+		if t := p.q.Targets[i]; t.ID == p.known.rank {
+			return t
+		}
+	}
+	return nil
+}
+
+// creditHome assumes that home caches the conversation's previous request.
+func (p *pass) creditHome(home *scheduler.Target) {
+	p.q.Holder, p.q.Held = home.ID, p.q.Prompt.Tokens*p.history.PreviousBytes()/max(p.history.Last().Bytes, 1)
+}
+
+// byTokens scores the whole prompt, and returns its tokens if it got any.
+func (p *pass) byTokens(ctx context.Context) []uint32 {
+	tokens, err := p.cfg.Tokenize(ctx, p.Job)
+	if err != nil {
+		if !errors.Is(err, request.ErrNoPrompt) && ctx.Err() == nil {
+			p.cfg.Warn("cannot tokenize; routing by conversation and load", "error", err)
+			p.out.Basis = TokenizerFailed
+			p.refresh(ctx)
+		}
+		return nil
+	}
+	p.remember(tokens)
+	salt, ids := p.Fields.Text("cache_salt"), tokens.IDs
+	// Engines always compute the last token.
+	found := p.query(ctx, client.Query{Lora: p.Model.Lora, Salt: salt, Tokens: ids[:len(ids)-1], Multimodal: tokens.Media})
+	if found != nil {
+		p.use(found, Cache)
+		unnamed := p.Model.Lora != "" && p.Model.Dialects.Has(dialect.EventsMayOmitAdapters)
+		p.informed = len(found.Runs) > 0 || !found.Partial && !unnamed
+	}
+	if found != nil && p.Media && tokens.Media == nil { // the scores end at the first image
+		p.use(found, Prefix)
+		p.informed = p.informed && !p.history.OpensWithMedia && p.known.rank == 0
+	}
+	for _, m := range tokens.Media { // different images have equal tokens
+		ids[m.Offset] = uint32(blockhash.ItemHash([]byte(m.Identifier)))
+	}
+	p.q.Prompt = policy.NewPrompt(ids, blockhash.NamespaceSeed(p.Model.Base+"\x00"+p.Model.Lora, salt))
+	return ids
+}
+
+// query returns nil if the index fails.
+func (p *pass) query(ctx context.Context, q client.Query) *api.RankScores {
+	q.Model = p.Model.Base
+	found, err := p.cfg.Query(ctx, q)
+	if err == nil {
+		return found
+	}
+	if ctx.Err() == nil {
+		p.cfg.Warn("cannot query the index; routing by conversation and load", "error", err)
+	}
+	p.out.Basis = IndexFailed
+	return nil
+}
+
+func (p *pass) use(found *api.RankScores, basis string) {
+	p.out.Scores, p.out.Basis, p.out.rough = p.Fleet.Scores(p.Model.Base, found.Table, found.Runs), basis, basis == Prefix
+	if found.Partial {
+		p.out.Basis = Partial
+	} else if found.Stale {
+		p.out.Basis = Stale
+	}
+}
