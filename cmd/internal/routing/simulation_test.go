@@ -58,6 +58,7 @@ type simEngine struct {
 	unlisted bool
 	health   int // the status of /health and /ready; 0 = 200
 	frozen   bool
+	keyed    bool           // the core lacks its key
 	calls    map[string]int // from the core, by path
 }
 
@@ -184,6 +185,8 @@ func (s *simulation) RoundTrip(r *http.Request) (*http.Response, error) {
 	case r.URL.Path == "/v1/models":
 		adapter := map[bool]string{true: `,{"id":"a","parent":"m"}`}[e.adapter]
 		body = fmt.Sprintf(`{"data":[{"id":"m","max_model_len":%d,"owned_by":%q}%s]}`, e.context, map[bool]string{true: "sglang"}[e.sglang], adapter)
+	case e.keyed:
+		status = http.StatusUnauthorized
 	case r.URL.Path == request.CompletionsPath:
 		status = k.respond(time.Since(s.began), simRequest{tokens: 1})
 	}

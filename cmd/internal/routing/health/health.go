@@ -20,7 +20,7 @@ const (
 	Serving  State = iota
 	Refusing       // it is full; ejecting it would take capacity from an overloaded fleet
 	Silent         // a probe of its engine is late
-	Suspect        // it awaits the result of a test
+	Suspect        // its test is late
 	Failing        // ejected by a test
 	Down           // ejected with its whole engine
 )
@@ -57,7 +57,7 @@ var reasons = map[Event]string{Unreachable: api.OutUnreachable, ProbeFailed: api
 
 const (
 	// A failure may be the request's fault, so missesToTest in a row only start a test.
-	missesToTest, missesToHold, errorsToEject = 2, 3, 3
+	missesToTest, errorsToEject = 2, 3
 	// A refusal holds requests back for minHold, doubling up to maxHold. A trial does for trialHold.
 	minHold, maxHold, trialHold = 250 * time.Millisecond, 8 * time.Second, time.Second
 	// An ejection lasts two probe intervals. Both kinds of hold double at most maxDoublings times.
@@ -72,7 +72,6 @@ const (
 	always condition = iota
 	holdOver
 	onTrial
-	manyMisses
 	manyErrors
 )
 
@@ -89,9 +88,8 @@ var transitions = []struct {
 	{[]Event{Served, Responded}, []State{Refusing}, always, Serving},
 	{[]Event{ProbeLate}, []State{Serving, Refusing}, always, Silent},
 	{[]Event{ProbePassed}, []State{Silent}, always, Serving},
-	{[]Event{Failed, Abandoned}, []State{Serving, Refusing, Silent}, manyMisses, Suspect},
 	{[]Event{TestLate}, []State{Serving, Refusing, Silent}, always, Suspect},
-	{[]Event{TestUnclear}, []State{Suspect}, manyErrors, Failing},
+	{[]Event{TestUnclear}, []State{Serving, Refusing, Silent, Suspect}, manyErrors, Failing},
 	{[]Event{Served, TestPassed, TestUnclear}, []State{Suspect, Failing}, holdOver, Serving},
 	{[]Event{TestFailed, TestTimedOut}, []State{Serving, Refusing, Silent, Suspect, Failing}, always, Failing},
 	{[]Event{Unreachable, ProbeFailed}, []State{Serving, Refusing, Silent, Suspect, Failing}, always, Down},
@@ -121,12 +119,12 @@ func (h *Rank) Apply(e Event, fingerprint uint64, now, probeInterval time.Durati
 	case Served, TestPassed:
 		h.misses, h.errors = 0, 0
 	case Failed, Abandoned:
-		h.misses = min(h.misses+1, missesToHold)
+		h.misses = min(h.misses+1, missesToTest)
 		if isNew {
 			h.errors = min(h.errors+1, errorsToEject)
 		}
 	}
-	holds := [...]bool{always: true, holdOver: now >= h.until, onTrial: h.entered == Booked, manyMisses: h.misses == missesToHold, manyErrors: h.errors == errorsToEject}
+	holds := [...]bool{always: true, holdOver: now >= h.until, onTrial: h.entered == Booked, manyErrors: h.errors == errorsToEject}
 	for i := range transitions {
 		if t := &transitions[i]; holds[t.when] && slices.Contains(t.events, e) && slices.Contains(t.from, h.state) {
 			h.become(t.to, e, now, probeInterval)

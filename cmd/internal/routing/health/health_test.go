@@ -16,11 +16,11 @@ const interval = 2 * time.Second
 var (
 	stateNames = strings.Fields("serving refusing silent suspect failing down")
 	eventNames = map[Event]string{
-		Served: "success", Responded: "success without generation", Refused: "429 or 503", Failed: "server error", Abandoned: "abandoned request",
+		Served: "success", Responded: "success without generation", Refused: "429 or 503",
 		Unreachable: "no connection", Booked: "trial request", ProbeLate: "probe late", ProbePassed: "probe passed", ProbeFailed: "probe failed",
 		TestLate: "test late", TestPassed: "test passed", TestUnclear: "test unclear", TestFailed: "test failed", TestTimedOut: "test timed out",
 	}
-	conditionNames = map[condition]string{holdOver: ", after any hold", onTrial: ", during a trial", manyMisses: ", the third in a row", manyErrors: ", after server errors for three different requests"}
+	conditionNames = map[condition]string{holdOver: ", after any hold", onTrial: ", during a trial", manyErrors: ", after server errors for three different requests"}
 )
 
 func TestDocsListEveryTransition(t *testing.T) {

@@ -166,8 +166,6 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 	if was.Engine != t.Engine { // the faults and the speed were another engine's
 		k.health, k.generationFailed = health.Rank{}, false
 		k.load.Forget()
-	} else if t.Unindexed && !was.Unindexed { // its stream may have ended with the engine
-		s.probe(t.server, false)
 	}
 	switch reason := t.listedReason(); reason {
 	case was.listedReason():
