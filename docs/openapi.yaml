@@ -916,6 +916,9 @@ components:
         requests: {type: integer}
         failed: {type: integer, description: "With 5xx or 429, also inside a stream, or with a broken response"}
         rejected: {type: integer, description: "With another 4xx"}
+        routed: {type: integer}
+        unscored: {type: integer, description: "Those routed for which the tokenizer or the index failed"}
+        routing_micros: {type: integer, description: "The total time to parse, tokenize and score them"}
         last_failure: {type: string, maxLength: 256}
         last_rejection: {type: string, maxLength: 256}
         models_without_workers: {type: string, maxLength: 256}

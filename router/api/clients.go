@@ -8,11 +8,11 @@ import (
 
 // A router's errors are a problem from minErrors in the window, and from these shares of its
 // requests. A few 4xx responses are the clients' own fault.
-const minErrors, failedShare, rejectedShare = 3, 0.05, 0.9
+const minErrors, failedShare, rejectedShare, unscoredShare = 3, 0.05, 0.9, 0.1
 
 // clients adds one problem of each kind for all the routers that have it.
 func (d *diagnosis) clients(s *RoutingSummary) {
-	var failing, rejecting, models []string
+	var failing, rejecting, unscored, models []string
 	var first Clients
 	for _, r := range s.Routers {
 		c := r.Clients
@@ -23,6 +23,9 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 		if c.Rejected >= minErrors && float64(c.Rejected) >= rejectedShare*float64(c.Requests) {
 			rejecting, first.LastRejection = append(rejecting, describe(c.Rejected)), cmp.Or(first.LastRejection, c.LastRejection)
 		}
+		if c.Unscored >= minErrors && float64(c.Unscored) >= unscoredShare*float64(c.Routed) {
+			unscored = append(unscored, fmt.Sprintf("%d of %d at %s", c.Unscored, c.Routed, r.Name))
+		}
 		if c.ModelsWithoutWorkers != "" && !slices.Contains(models, c.ModelsWithoutWorkers) {
 			models = append(models, c.ModelsWithoutWorkers)
 		}
@@ -32,6 +35,9 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 	}
 	if n := len(rejecting); n > 0 {
 		d.add("requests_rejected", Warning, "requests were rejected in the last %d s: %s, last with %s; check the clients' model names and keys, and the engines' logs", s.WindowSeconds, firstOf(rejecting, n), first.LastRejection)
+	}
+	if n := len(unscored); n > 0 {
+		d.add("requests_unscored", Warning, "requests had no cache scores in the last %d s: %s; the router's log says whether to raise --index-timeout or --tokenize-timeout, or to set --tokenizer-url", s.WindowSeconds, firstOf(unscored, n))
 	}
 	if n := len(models); n > 0 {
 		d.add("model_without_workers", Warning, "no worker serves %s: its requests receive 503; start one, or undo a drain", firstOf(models, n))

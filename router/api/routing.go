@@ -57,6 +57,11 @@ type Clients struct {
 	Requests uint64 `json:"requests,omitempty"`
 	Failed   uint64 `json:"failed,omitempty"`   // with 5xx or 429, also inside a stream, or with a broken response
 	Rejected uint64 `json:"rejected,omitempty"` // with another 4xx
+	// Routed counts the requests that were given ranks to try. Unscored is those for which the tokenizer
+	// or the index failed, and RoutingMicros the time that they all took to get that far.
+	Routed        uint64 `json:"routed,omitempty"`
+	Unscored      uint64 `json:"unscored,omitempty"`
+	RoutingMicros uint64 `json:"routing_micros,omitempty"`
 	// The last error of each kind: a code of the router, or a status and a worker.
 	LastFailure   string `json:"last_failure,omitempty"`
 	LastRejection string `json:"last_rejection,omitempty"`

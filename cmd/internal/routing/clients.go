@@ -5,8 +5,10 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -14,6 +16,18 @@ import (
 type clients struct {
 	mu sync.Mutex
 	api.Clients
+}
+
+func (c *Core) routed(basis string, delay time.Duration) {
+	c.metrics.decisions.WithLabelValues(basis).Inc()
+	c.metrics.routing.Observe(delay.Seconds())
+	c.clients.mu.Lock()
+	defer c.clients.mu.Unlock()
+	c.clients.Routed++
+	c.clients.RoutingMicros += uint64(delay.Microseconds())
+	if basis == scoring.IndexFailed || basis == scoring.TokenizerFailed {
+		c.clients.Unscored++
+	}
 }
 
 // responded counts a client's request by its final status. The cause describes an error.

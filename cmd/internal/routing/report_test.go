@@ -244,3 +244,17 @@ func scoresOf(f *fleet.Fleet, ranks int, tokens uint64) fleet.Scores {
 	}
 	return f.Scores("m", api.NewRankTable(ids), []api.Run{{End: ranks, Tiers: api.Tiers{GPU: tokens, CPU: tokens, Disk: tokens}}})
 }
+
+func TestRoutingDelayAndUnscoredRequestsAreReported(t *testing.T) {
+	failLate := func(w http.ResponseWriter, _ *http.Request) {
+		time.Sleep(30 * time.Millisecond)
+		w.WriteHeader(http.StatusBadRequest)
+	}
+	simulate(t, 1, func(s *simulation) { s.query = failLate }, func(s *simulation) {
+		s.send(shortRequest(1))
+		s.serveWithoutGeneration()
+		if got := s.core.nextReport(api.RouterReport{}).Clients; got != (api.Clients{Routed: 2, Unscored: 1, RoutingMicros: 30_000}) {
+			t.Errorf("%+v", got)
+		}
+	})
+}

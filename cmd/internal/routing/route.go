@@ -85,8 +85,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 		return nil, apierror.Canceled
 	}
 	r.request.Prompt.Streamed, r.request.Canceled = r.stream && !req.ResponseHidden, ctx.Done()
-	c.metrics.decisions.WithLabelValues(r.scored.Basis).Inc()
-	c.metrics.routing.Observe(time.Since(began).Seconds())
+	c.routed(r.scored.Basis, time.Since(began))
 	return r, nil
 }
 

@@ -22,8 +22,8 @@ func Parse(body []byte) (*api.RouterReport, error) {
 	switch {
 	case r.Name == "" || r.Number == 0:
 		return nil, errors.New("name and number are required")
-	case r.Clients.Failed+r.Clients.Rejected > r.Clients.Requests:
-		return nil, errors.New("failed and rejected requests exceed the clients' requests")
+	case r.Clients.Failed+r.Clients.Rejected > r.Clients.Requests || r.Clients.Unscored > r.Clients.Routed:
+		return nil, errors.New("failed and rejected requests exceed the clients' requests, or unscored ones the routed")
 	case uint64(r.RanksOut)+uint64(r.RanksDrained) > uint64(r.Ranks):
 		return nil, fmt.Errorf("%d ranks out and %d drained exceed the %d ranks", r.RanksOut, r.RanksDrained, r.Ranks)
 	}
@@ -92,6 +92,12 @@ func (p parser) clientsField(c *api.Clients, key []byte) (err error) {
 		c.Failed, err = p.Uint(maxCount)
 	case "rejected":
 		c.Rejected, err = p.Uint(maxCount)
+	case "routed":
+		c.Routed, err = p.Uint(maxCount)
+	case "unscored":
+		c.Unscored, err = p.Uint(maxCount)
+	case "routing_micros":
+		c.RoutingMicros, err = p.Uint(maxCount)
 	case "last_failure":
 		c.LastFailure, err = p.text(api.MaxReportText)
 	case "last_rejection":

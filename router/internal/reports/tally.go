@@ -92,6 +92,9 @@ func addClients(to *api.Clients, c api.Clients) {
 	to.Requests += c.Requests
 	to.Failed += c.Failed
 	to.Rejected += c.Rejected
+	to.Routed += c.Routed
+	to.Unscored += c.Unscored
+	to.RoutingMicros += c.RoutingMicros
 	to.LastFailure, to.LastRejection = cmp.Or(c.LastFailure, to.LastFailure), cmp.Or(c.LastRejection, to.LastRejection)
 }
 

@@ -68,6 +68,15 @@ func routingLines(w io.Writer, r *api.Routing) {
 		r.WindowSeconds, Count(float64(t.Requests)), Count(float64(t.Errors)), t.InFlight, r.RanksOut, r.Ranks)
 	fmt.Fprintf(w, "  hit rate  predicted %s   reported %s   TTFT %s   p90 %s\n",
 		predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms), milliseconds(t.FirstTokenP90Ms))
+	var failed, rejected, routed, unscored, micros float64
+	for _, x := range r.Routers {
+		c := x.Clients
+		failed, rejected = failed+float64(c.Failed), rejected+float64(c.Rejected)
+		routed, unscored, micros = routed+float64(c.Routed), unscored+float64(c.Unscored), micros+float64(c.RoutingMicros)
+	}
+	if failed+rejected+routed > 0 { // routers of version 0.4 report none
+		fmt.Fprintf(w, "  clients   failed %s   rejected %s   unscored %.0f%%   routing delay %.1f ms\n", Count(failed), Count(rejected), 100*unscored/max(routed, 1), micros/1000/max(routed, 1))
+	}
 }
 
 // routingFields returns the end of Line.

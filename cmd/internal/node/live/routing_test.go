@@ -98,3 +98,12 @@ func TestRoutingTablesAndLine(t *testing.T) {
 	}
 	wantInOrder(t, b.String(), "routers=19/20 ranks_out=1/2000 requests/s=20.0 load=3 predicted=81% reported=78% ttft=45ms", "proxy-18", `OUT probe: two\nlines\x1b`, "e1997")
 }
+
+func TestClientsOfAllRoutersAreSummed(t *testing.T) {
+	var text strings.Builder
+	router := api.Router{Clients: api.Clients{Failed: 1, Rejected: 2, Routed: 8, Unscored: 2, RoutingMicros: 20_000}}
+	routingLines(&text, &api.Routing{RoutingSummary: api.RoutingSummary{Routers: []api.Router{router, {}, router}}})
+	if !strings.Contains(text.String(), "failed 2   rejected 4   unscored 25%   routing delay 2.5 ms") {
+		t.Error(text.String())
+	}
+}

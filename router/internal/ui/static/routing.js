@@ -106,7 +106,7 @@ function showHistory({ history, step_seconds: step, total }) {
 }
 
 function showRouters(routers) {
-  $("#router-count").textContent = routerCount(routers);
+  $("#router-count").textContent = [routerCount(routers), ...clientFigures(routers)].join(" · ");
   update($("#routers tbody"), routers.toSorted((a, b) => Boolean(b.vanished) - Boolean(a.vanished)).map((r) => el("tr", {},
     cell("", r.name, el("span", { className: "muted" }, ` ${r.kind} ${r.version}`)),
     cell("wide", r.routing_group),
@@ -114,6 +114,12 @@ function showRouters(routers) {
     cell("number wide", r.vanished ? "–" : `${whole(r.ranks_out)} of ${whole(r.ranks)}`),
     cell("number", whole(r.requests)),
     ...trafficCells(r))));
+}
+
+// clientFigures is empty for idle routers, and for those of version 0.4.
+function clientFigures(routers) {
+  const [routed, unscored, micros] = ["routed", "unscored", "routing_micros"].map((name) => routers.reduce((sum, r) => sum + (r.clients?.[name] ?? 0), 0));
+  return routed ? [`${milliseconds(micros / routed / 1000)} routing delay`, `${percent(unscored / routed)} unscored`] : [];
 }
 
 function routerCount(routers) {
@@ -131,5 +137,6 @@ export function showRoutingLine(summary) {
     `${whole(summary.ranks_out)} of ${plural(summary.ranks, "rank")} out`,
     `${plural(summary.total.requests, "request")} in the last ${duration(summary.window_seconds)}`,
     rate !== undefined && `${percent(rate)} ${reported ? "" : "predicted "}hit rate`,
+    ...clientFigures(summary.routers),
   ].filter(Boolean).join(" · ");
 }
