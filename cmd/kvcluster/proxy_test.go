@@ -1,16 +1,19 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
+
+	"github.com/tidwall/gjson"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
 )
 
 // Engines are registered by URL alone, and the demo's curl body finds its cache on repetition.
@@ -35,21 +38,24 @@ func TestRegisterByURLAndChatThroughTheProxy(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "address")
 	beside(t, "proxy", "-s", node, "--listen", "127.0.0.1:0", "--address-file", file)
 	url := "http://" + awaitFile(t, file) + "/v1/chat/completions"
-	body := strings.Split((&demoChat{}).text(), "'")[1]
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
+	// chat returns the basis, the predicted tokens and the cached ones.
+	chat := func(body string) string {
 		res, err := http.Post(url, "application/json", strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
 		}
+		defer res.Body.Close()
 		text, _ := io.ReadAll(res.Body)
-		res.Body.Close()
-		if res.Header.Get("X-Kvcluster-Predicted-Tokens") == "4" && strings.Contains(string(text), `"cached_tokens":4`) {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%v %s", res.Header, text)
-		}
+		return fmt.Sprintf("%s: %s of %s.", res.Header.Get("X-Kvcluster-Basis"), res.Header.Get("X-Kvcluster-Predicted-Tokens"), gjson.GetBytes(text, "usage.prompt_tokens_details.cached_tokens"))
 	}
+	routingtest.Await(t, ": 4 of 4.", func() string { return chat(strings.Split((&demoChat{}).text(), "'")[1]) })
+
+	// The hashes that the proxy remembers are those of a real index.
+	first := `{"cache_salt":"s","model":"chat","messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}`
+	routingtest.Await(t, "prefix: 984 of 100", func() string {
+		chat(first + "]}")
+		return chat(first + `,{"role":"assistant","content":"a"},{"role":"user","content":"q"}]}`)
+	})
 }
 
 func TestProxyAndDiscoveryUsage(t *testing.T) {
@@ -59,6 +65,7 @@ func TestProxyAndDiscoveryUsage(t *testing.T) {
 		"register 7 tcp://h:1":                "--model",
 		"register http://user:secret@h":       "remove the credentials",
 		"register http://h --replay tcp://h:": "omit --rank",
+		"proxy --conversation-memory many":    "such as 32M",
 		"proxy --refresh 0s":                  "above 0",
 		"proxy --listen 8080":                 "host:port",
 		"proxy --allow-route version":         "optional method and a path",

@@ -142,7 +142,8 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	method, path := header(h, ":method"), header(h, ":path")
 	x.phase, x.call = awaitingBody, x.server.front.NewCall(method, path, func(name string) string { return header(h, name) })
 	var refusal *apierror.Error
-	if x.releaseHeaders, refusal = x.server.front.HoldHeaders(x.call.HeaderBytes()); refusal != nil {
+	x.releaseHeaders, refusal = x.server.front.HoldHeaders(x.call.HeaderBytes())
+	if refusal != nil {
 		return x.answer(refusal)
 	}
 	// NGINX sends no path and has no response phase.
@@ -158,7 +159,8 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	if needsBody {
 		length, _ = strconv.ParseInt(header(h, "content-length"), 10, 64) // 0 lets the body grow
 	}
-	if x.request.Body, refusal = x.server.core.NewBody(length); refusal != nil {
+	x.request.Body, refusal = x.server.core.NewBody(length)
+	if refusal != nil {
 		return x.answer(refusal)
 	}
 	switch {

@@ -89,7 +89,8 @@ func (s *slots) observeRoughWait(running float32) bool {
 }
 
 func (s *slots) age() {
-	if s.confidence *= 1 - slotFade; s.confidence < minConfidence {
+	s.confidence *= 1 - slotFade
+	if s.confidence < minConfidence {
 		s.confidence = 0
 	}
 }

@@ -130,7 +130,8 @@ func (k *Load) ageSpeed(noise float64) {
 		return
 	}
 	keep := 1 - driftRate
-	if k.unsampled++; k.unsampled > staleAfter {
+	k.unsampled++
+	if k.unsampled > staleAfter {
 		keep = 1 - staleRate
 	}
 	for _, e := range []*estimate{&k.speed.prefill, &k.speed.decode} {

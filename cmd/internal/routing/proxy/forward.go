@@ -201,7 +201,8 @@ func (u *upload) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n := copy(p, u.unread)
-	if u.unread = u.unread[n:]; len(u.unread) == 0 {
+	u.unread = u.unread[n:]
+	if len(u.unread) == 0 {
 		u.unread = nil
 		u.body.Sent()
 	}

@@ -64,7 +64,8 @@ func (r *response) hold(c chunk) {
 
 func (r *response) observe(c chunk) {
 	r.attempt.Observe(c.data)
-	if r.err = c.err; errors.Is(c.err, io.EOF) { // before the client can send its next request
+	r.err = c.err
+	if errors.Is(c.err, io.EOF) { // before the client can send its next request
 		r.attempt.End(routing.Completed, nil)
 	}
 }
@@ -78,7 +79,8 @@ func (r *response) Read(p []byte) (n int, err error) {
 	}
 	if len(r.held) > 0 {
 		n = copy(p, r.held)
-		if r.held = r.held[n:]; len(r.held) == 0 {
+		r.held = r.held[n:]
+		if len(r.held) == 0 {
 			r.held = nil
 		}
 		return n, nil

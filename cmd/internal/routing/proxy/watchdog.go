@@ -56,7 +56,8 @@ func (p *Proxy) watch(route *routing.Route, attempt *routing.Attempt, cancel con
 func (w *watchdog) waiting(forEngine bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.since = (time.Time{}); forEngine {
+	w.since = time.Time{}
+	if forEngine {
 		w.since = time.Now()
 	}
 }

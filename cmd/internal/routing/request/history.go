@@ -69,13 +69,14 @@ func (f Fields) History(path string, seed maphash.Seed, scope string) History {
 	for i, name := range shapingFields {
 		if value, ok := f[name]; ok && name != "messages" && slices.Index(shapingFields, name) == i {
 			w.label(name)
-			w.content(value, 0)
+			w.content(value.Raw, 0)
 		}
 	}
-	list.ForEach(func(_, message gjson.Result) bool { // a string is one message
-		w.message(message)
-		return true
-	})
+	if list.IsArray() {
+		eachItem(list.Raw, w.message)
+	} else if list.Type == gjson.String {
+		w.message("", list.Raw)
+	}
 	return w.History
 }
 
@@ -93,12 +94,13 @@ func (w *historyWriter) label(s string) {
 	w.hash.WriteByte(0)
 }
 
-func (w *historyWriter) message(message gjson.Result) {
+// message, content and object read the value with which from begins, and return the text after it.
+func (w *historyWriter) message(_, from string) (rest string) {
 	role, kind := "user", ""
-	if message.IsObject() {
-		role, kind = w.object(message, 0)
+	if from[0] == '{' {
+		role, kind, rest = w.object(from, 0)
 	} else {
-		w.content(message, 0)
+		rest = w.content(from, 0)
 	}
 	w.label(role)
 	reply := role == "assistant" || kind == "reasoning" || strings.HasSuffix(kind, "_call")
@@ -111,47 +113,51 @@ func (w *historyWriter) message(message gjson.Result) {
 		w.Marks = slices.Delete(w.Marks, 0, maxMarks/2)
 	}
 	w.Marks = append(w.Marks, w.mark)
+	return rest
 }
 
-func (w *historyWriter) content(value gjson.Result, depth int) {
-	switch {
-	case value.IsArray() && depth < maxNesting:
-		value.ForEach(func(_, part gjson.Result) bool {
-			if part.IsObject() {
-				w.object(part, depth+1)
-			} else {
-				w.content(part, maxNesting)
+func (w *historyWriter) content(from string, depth int) (rest string) {
+	if from[0] == '[' && depth < maxNesting {
+		return eachItem(from, func(_, part string) string {
+			if part[0] != '{' {
+				return w.content(part, maxNesting)
 			}
-			return true
+			_, _, rest := w.object(part, depth+1)
+			return rest
 		})
-	case !strings.HasPrefix(value.Str, billingPrefix):
-		w.label(value.Raw)
-		w.mark.Bytes += len(value.Raw)
 	}
+	value, rest := cutValue(from)
+	if !strings.HasPrefix(value[1:], billingPrefix) {
+		w.label(value)
+		w.mark.Bytes += len(value)
+	}
+	return rest
 }
 
 // object adds a message, a part or a tool, apart from the role and the type that it returns.
-func (w *historyWriter) object(object gjson.Result, depth int) (role, kind string) {
+func (w *historyWriter) object(from string, depth int) (role, kind, rest string) {
 	before := w.mark.Bytes
-	object.ForEach(func(key, value gjson.Result) bool {
-		switch key.Str {
-		case "role":
-			role = value.Str
-		case "type":
-			kind = value.Str
-		case "cache_control":
-		case "content", "text", "output":
-			w.content(value, depth)
+	rest = eachItem(from, func(key, from string) (rest string) {
+		switch key {
+		case `"role"`:
+			role, rest = cutValue(from)
+		case `"type"`:
+			kind, rest = cutValue(from)
+		case `"cache_control"`:
+			_, rest = cutValue(from)
+		case `"content"`, `"text"`, `"output"`:
+			rest = w.content(from, depth)
 		default:
-			w.label(key.Str)
-			w.content(value, maxNesting)
+			w.label(key)
+			rest = w.content(from, maxNesting)
 		}
-		return true
+		return rest
 	})
+	role, kind = strings.Trim(role, `"`), strings.Trim(kind, `"`)
 	if isMedia(kind) {
 		w.Media, w.mark.Bytes = true, before+mediaBytes
 	}
-	return role, kind
+	return role, kind, rest
 }
 
 func isMedia(kind string) bool {

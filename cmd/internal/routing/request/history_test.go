@@ -6,6 +6,7 @@ import (
 	"hash/maphash"
 	"strings"
 	"testing"
+	"unicode/utf8"
 )
 
 var seed = maphash.MakeSeed()
@@ -57,6 +58,44 @@ func FuzzHistory(f *testing.F) {
 		before, after := mustParse(t, `{"messages":[`+messages+`]}`).History(ChatPath, seed, ""), longer.History(ChatPath, seed, "")
 		if n := len(after.Marks); n > maxMarks || after.Marks[n-2] != before.Last() || after.PreviousBytes() > after.Last().Bytes {
 			t.Fatalf("%+v after %+v", after, before)
+		}
+	})
+}
+
+// BenchmarkLongChat reads a conversation of about 100,000 tokens of source code.
+func BenchmarkLongChat(b *testing.B) {
+	message := `{"role":"user","content":"` + strings.Repeat(`\tif err := run(ctx, \"name\"); err != nil {\n`, 90) + `"},`
+	body := []byte(`{"messages":[` + strings.Repeat(message, 100) + `{}]}`)
+	f, _ := Parse(body)
+	b.Run("parse", func(b *testing.B) {
+		for b.Loop() {
+			_, _ = Parse(body)
+		}
+	})
+	b.Run("history", func(b *testing.B) {
+		for b.Loop() {
+			f.History(ChatPath, seed, "")
+		}
+	})
+}
+
+func FuzzParseAgreesWithEncodingJSON(f *testing.F) {
+	f.Add(` { "a\\" : "\\\"]" , "system":-1e3,"tools":[ {"}":[]} ,null] ,"input":"\\\\","text":true}`)
+	f.Fuzz(func(t *testing.T, body string) {
+		got, err := Parse([]byte(body))
+		if err != nil {
+			return
+		}
+		got.History(ChatPath, seed, "")
+		got.History(ResponsesPath, seed, "")
+		var want map[string]json.RawMessage
+		if err := json.Unmarshal([]byte(body), &want); err != nil {
+			t.Fatal(err)
+		}
+		for name, value := range want {
+			if got[name].Raw != string(value) && !strings.ContainsRune(name, utf8.RuneError) {
+				t.Fatalf("%q is %s, want %s", name, got[name].Raw, value)
+			}
 		}
 	})
 }

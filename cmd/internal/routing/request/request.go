@@ -49,9 +49,12 @@ func Parse(body []byte) (Fields, error) {
 	}
 	f := Fields{}
 	if root.IsObject() {
-		root.ForEach(func(key, value gjson.Result) bool {
-			f[key.Str] = value
-			return len(f) <= maxFields
+		eachItem(root.Raw, func(key, from string) string {
+			value, rest := cutValue(from)
+			if len(f) <= maxFields {
+				f[gjson.Parse(key).Str] = gjson.Parse(value)
+			}
+			return rest
 		})
 	}
 	if len(f) > maxFields {

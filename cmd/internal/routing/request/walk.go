@@ -1,0 +1,68 @@
+package request
+
+import "strings"
+
+// These functions walk valid JSON in one pass, without decoding its strings. gjson would pass over
+// a prompt once for each level of nesting, and copy it twice.
+
+// cutValue splits s after the value with which it begins.
+func cutValue(s string) (value, rest string) {
+	if s[0] != '"' && s[0] != '{' && s[0] != '[' {
+		end := strings.IndexAny(s, ",]} \t\r\n")
+		if end < 0 {
+			return s, ""
+		}
+		return s[:end], s[end:]
+	}
+	for i, depth := 0, 0; ; i++ {
+		for !structural[s[i]] {
+			i++
+		}
+		switch s[i] {
+		case '"':
+			i = closingQuote(s, i)
+		case '{', '[':
+			depth++
+		default:
+			depth--
+		}
+		if depth == 0 {
+			return s[:i+1], s[i+1:]
+		}
+	}
+}
+
+var structural = [256]bool{'"': true, '{': true, '}': true, '[': true, ']': true}
+
+func closingQuote(s string, i int) int {
+	for {
+		i += 1 + strings.IndexByte(s[i+1:], '"')
+		backslashes := 0
+		for s[i-1-backslashes] == '\\' {
+			backslashes++
+		}
+		if backslashes%2 == 0 {
+			return i
+		}
+	}
+}
+
+func skipSeparators(s string) string {
+	for s[0] <= ' ' || s[0] == ',' || s[0] == ':' {
+		s = s[1:]
+	}
+	return s
+}
+
+// eachItem calls read for each item of the object or array with which s begins. Read gets the quoted
+// key, if any, and the text from the value on. Both return the text after what they have read.
+func eachItem(s string, read func(key, from string) (rest string)) (rest string) {
+	isObject, key := s[0] == '{', ""
+	for s = skipSeparators(s[1:]); s[0] != '}' && s[0] != ']'; {
+		if isObject {
+			key, s = cutValue(s)
+		}
+		s = skipSeparators(read(key, skipSeparators(s)))
+	}
+	return s[1:]
+}
