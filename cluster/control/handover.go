@@ -14,22 +14,37 @@ import (
 const (
 	// maxHandovers bounds concurrent handovers, because each pauses its stream for a moment.
 	maxHandovers = 32
-	// Moves for balance are fewer, so that the pauses mark no response. Those that relieve a member are more, so
-	// that its streams leave while they are current, and share Raft entries.
-	balanceHandovers, reliefHandovers = 12, 128
+	// balanceHandovers replaces it for moves that only balance, so that their pauses mark no response.
+	balanceHandovers = 12
 	// handoverBlocks bounds their blocks, so that none times out in the successor's queue.
 	handoverBlocks = 2_000_000
 	// handoverTimeout is how long a handover may make no progress before it is cancelled or becomes a failover.
 	handoverTimeout = 10 * time.Second
 )
 
-// handoverLimit returns how many handovers may run at once, up to most. loads may be nil.
-func handoverLimit(v *state.View, loads *plan.Loads, most int) int {
+// handoverLimit returns how many handovers may run at once. loads may be nil.
+func handoverLimit(v *state.View, loads *plan.Loads) int {
 	if loads == nil {
-		return most
+		return maxHandovers
 	}
 	each := loads.Total() / float64(max(1, len(v.Assignments)))
-	return min(max(2, int(handoverBlocks/max(1, each))), most)
+	return min(max(2, int(handoverBlocks/max(1, each))), maxHandovers)
+}
+
+// reliefLimit replaces handoverLimit while a member is behind. Its streams should all leave while they are still
+// current, but the successors must buffer them for seconds, and an overflow loses batches.
+func reliefLimit(limit int, s plan.Streams) int {
+	const factor, bytesPerSecond = 16, 12 << 20 // the latter for each successor
+	total, successors := 1.0, 0
+	for _, rate := range s.Rates {
+		total += rate
+	}
+	for _, unsuitable := range s.Unsuitable {
+		if !unsuitable {
+			successors++
+		}
+	}
+	return max(limit, min(factor*limit, int(float64(successors*len(s.Rates))*bytesPerSecond/total)))
 }
 
 // movesForBalance reports whether a planned command takes a source from a member that could keep it.
@@ -78,13 +93,29 @@ type handoverProgress struct {
 	since time.Time
 }
 
-// finished returns, by successor, the lowest epoch of the released handovers that it has finished since the
-// previous view. A successor adopts in order, so that is progress for those that were released no earlier.
-func (clock handoverClock) finished(v *state.View) map[string]uint64 {
-	out := map[string]uint64{}
+// handoverQueue is the work that a handover waits behind: the outgoing node's reading, or the successor's adoptions.
+type handoverQueue struct {
+	node     string
+	released bool
+}
+
+// queue returns the handover's queue, and the Raft index at which it entered it.
+func (p handoverProgress) queue() (handoverQueue, uint64) {
+	if p.Released() {
+		return handoverQueue{p.To, true}, p.epoch
+	}
+	return handoverQueue{p.From, false}, p.ID
+}
+
+// served returns, for each queue, the lowest index of the handovers that have passed it since the previous view.
+// That is progress for those that entered it no earlier.
+func (clock handoverClock) served(v *state.View) map[handoverQueue]uint64 {
+	out := map[handoverQueue]uint64{}
 	for source, p := range clock {
-		if a := v.Assignments[source]; p.Released() && a.Tenure == p.epoch && a.Handover.ID != p.ID {
-			out[p.To] = min(cmp.Or(out[p.To], p.epoch), p.epoch)
+		a := v.Assignments[source]
+		if p.Released() && a.Tenure == p.epoch && a.Handover.ID != p.ID || p.Offered() && a.Handover.ID == p.ID && a.Handover.Released() {
+			q, entered := p.queue()
+			out[q] = min(cmp.Or(out[q], entered), entered)
 		}
 	}
 	return out
@@ -104,7 +135,7 @@ func (clock handoverClock) excuse(now time.Time, slow func(member string) bool) 
 // overdue returns the commands that end handovers which cannot complete. The planner fails
 // over those whose ingest node is dead.
 func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[string]plan.Health) (out []state.Command) {
-	seen, ending, finished := handoverClock{}, map[uint64]state.HandoverStep{}, clock.finished(v)
+	seen, ending, served := handoverClock{}, map[uint64]state.HandoverStep{}, clock.served(v)
 	for _, source := range v.Handovers() {
 		a := v.Assignments[source]
 		h := a.Handover
@@ -113,7 +144,8 @@ func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[str
 		}
 		last := (*clock)[source]
 		since := last.since
-		if ahead, ok := finished[h.To]; last.ID != h.ID || last.epoch != a.Tenure || ok && h.Released() && ahead <= a.Tenure {
+		q, entered := last.queue()
+		if ahead, ok := served[q]; last.ID != h.ID || last.epoch != a.Tenure || ok && ahead <= entered {
 			since = now
 		}
 		seen[source] = handoverProgress{h, a.Tenure, since}

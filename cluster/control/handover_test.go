@@ -77,8 +77,17 @@ func TestLargeStreamsAreHandedOverFewAtATime(t *testing.T) {
 	for each, want := range map[uint64]int{0: maxHandovers, 10_000: maxHandovers, 500_000: 4, 50_000_000: 2} {
 		held := plan.ByStripe{}
 		held.Of(0)[0] = 2 * each
-		if got := handoverLimit(v, plan.NewLoads(1, held, nil, 0), maxHandovers); got != want {
+		if got := handoverLimit(v, plan.NewLoads(1, held, nil, 0)); got != want {
 			t.Errorf("%d streams of %d blocks at once, want %d", got, each, want)
+		}
+	}
+}
+
+func TestReliefIsBoundedByTheSuccessorsBuffers(t *testing.T) {
+	for rate, want := range map[float64]int{30e3: 512, 250e3: 100, 50e6: maxHandovers} {
+		s := plan.Streams{Rates: map[uint64]float64{1: rate}, Unsuitable: map[string]bool{"a": true, "b": false, "c": false}}
+		if got := reliefLimit(maxHandovers, s); got != want {
+			t.Errorf("%d streams of %v bytes per second at once, want %d", got, rate, want)
 		}
 	}
 }

@@ -322,10 +322,10 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 		input.Hold = input.Hold || input.Weights == nil
 	}
 	input.Streams = relief.streams(now)
-	limit, running := handoverLimit(input.View, input.Loads, maxHandovers), len(input.View.Handovers())
+	limit, running := handoverLimit(input.View, input.Loads), len(input.View.Handovers())
 	batch := min(limit, balanceHandovers) - running
 	if input.Streams.Behind {
-		limit = handoverLimit(input.View, input.Loads, reliefHandovers)
+		limit = reliefLimit(limit, input.Streams)
 		batch = limit - running
 	}
 	in := &planInput{

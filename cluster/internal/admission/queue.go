@@ -47,7 +47,7 @@ type Stream struct {
 	Lag      time.Duration
 	Watched  time.Duration // since when it has not been current
 	Arriving bool          // its batches arrive, or the node's load explains why they do not
-	Urgent   bool          // a handover waits for it
+	Urgent   bool          // a handover waits for it, so it is always read
 
 	State           State
 	turnAt, turnLag time.Duration // when it was last seen to gain while CatchingUp, and its lag then
@@ -112,7 +112,7 @@ func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Level {
 		switch {
 		case s.State == Admitted:
 			continue
-		case turns <= 0 && !(s.Urgent && turns == 0):
+		case turns <= 0 && !s.Urgent:
 			s.State, level = Paused, max(level, Behind)
 		case s.State == Paused && q.starts < 1 && !s.Urgent:
 			level = max(level, Behind)

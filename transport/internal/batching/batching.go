@@ -11,8 +11,8 @@ const (
 	// window is the period over which a rate is measured.
 	window = 100 * time.Millisecond
 	// freeRate is the rate, in messages per second, up to which messages are not delayed. A wake-up costs
-	// tens of microseconds, so this rate costs a few percent of a core.
-	freeRate = 600
+	// tens of microseconds, so this rate costs about one percent of a core.
+	freeRate = 200
 )
 
 // Load measures the rate of a counter. The zero value is ready, and safe for concurrent use.
