@@ -37,15 +37,15 @@ type Behind struct {
 // or older than admission.MarkFrom anywhere. It takes no lock while the loops keep up, so every query can call it.
 func (m *Manager) AppendBehind(dst []Behind, now time.Time) []Behind {
 	for _, l := range m.loops {
+		if list := l.lagging.Load(); list != nil {
+			dst = append(dst, *list...)
+		}
 		if l.backlogs == nil {
 			continue
 		}
 		// A loop publishes its late streams before Unreported returns to 0, so reading in this order misses none.
 		if age := l.backlogs.Unreported(now); age > 0 {
 			dst = append(dst, Behind{Since: now.Add(-age), Cause: CPU})
-		}
-		if list := l.lagging.Load(); list != nil {
-			dst = append(dst, *list...)
 		}
 		if list := l.behind.Load(); list != nil {
 			dst = append(dst, *list...)

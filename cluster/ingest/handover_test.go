@@ -31,7 +31,7 @@ func runHandoverWith(t *testing.T, replay bool, test func(w *world, h *handoverL
 }
 
 // runHandovers starts without a worker.
-func runHandovers(t *testing.T, test func(w *world, h *handoverLog)) {
+func runHandovers(t *testing.T, test func(w *world, h *handoverLog), opts ...option) {
 	h := &handoverLog{}
 	propose := func(_ *Config, d *Deps) {
 		d.Handover = func(step state.AdvanceHandover, done func(error)) {
@@ -43,7 +43,7 @@ func runHandovers(t *testing.T, test func(w *world, h *handoverLog)) {
 			done(nil)
 		}
 	}
-	runWithOwners(t, []option{propose}, func(w *world, x *fakeOwners) {
+	runWithOwners(t, append(opts, propose), func(w *world, x *fakeOwners) {
 		h.fakeOwners = x
 		test(w, h)
 	})

@@ -287,6 +287,9 @@ func (w *lagWatch) observe(now time.Time, congested bool) {
 	if !w.Late(at) && w.State == admission.Admitted {
 		return
 	}
+	if w.sock != nil {
+		st.meter.OnBacklog(at)
+	}
 	if w.State == admission.Admitted {
 		in.cause = in.bottleneck(now, congested)
 	}

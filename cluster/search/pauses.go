@@ -83,6 +83,10 @@ func (l *shortfall) addPaused(x *Searcher) {
 		for _, r := range p.source.Ranks {
 			if r.Standing != catalog.Dead && x.concerns(indexer.Slot(r.Slot)) && !x.s.deps.View().Catalog.Joining(p.source.Group.ID, r.Slot) {
 				l.missingSlots = true
+				if len(l.missing) >= maxMissing { // hundreds leave a full node at once, and it has no CPU to spare
+					l.more++
+					continue
+				}
 				l.add(fmt.Sprintf("instance %s rank %d: %s", r.Instance, r.Rank, SlowHandover))
 			}
 		}

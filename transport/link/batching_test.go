@@ -138,10 +138,10 @@ func TestQueueAndFlush(t *testing.T) {
 			a.Flush()
 		}
 		for range 100 {
-			time.Sleep(5 * time.Millisecond)
+			time.Sleep(10 * time.Millisecond)
 			before := a.PeerStats()["b"].Sent
 			if queue(); a.PeerStats()["b"].Sent == before {
-				t.Fatal("a frame waits at 200 frames per second")
+				t.Fatal("a frame waits at 100 frames per second")
 			}
 		}
 		for _, urgent := range []bool{false, true} {

@@ -55,6 +55,9 @@ func (m *Meter) OnBatch(now, stamp time.Duration) (late bool) {
 // OnDrained records that all that the publisher sent before the given time has been read.
 func (m *Meter) OnDrained(at time.Duration) { m.through = max(m.through, at) }
 
+// OnBacklog records that pings show a backlog, so that an age is not taken for a clock offset however constant it is.
+func (m *Meter) OnBacklog(now time.Duration) { m.steadySince = now }
+
 // Timed reports whether the engine's timestamps would reveal a backlog.
 func (m *Meter) Timed() bool { return m.timed }
 

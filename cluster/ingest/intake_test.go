@@ -1,0 +1,154 @@
+package ingest
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/engine/encode"
+	"github.com/kvcluster/kvcluster/transport/memory"
+)
+
+const cardBatchEvery, cardBatchBytes = 100 * time.Millisecond, 8 << 10
+
+// cardFleet is engines without replay that publish at a steady pace to a node with a limited card.
+type cardFleet struct {
+	w       *world
+	card    *memory.Host
+	engines []*fakeEngine
+	clock   func() float64
+}
+
+func (f *cardFleet) option(_ *Config, d *Deps) {
+	f.card, f.clock = memory.New(memory.Config{}).Host("node"), func() float64 { return float64(time.Now().UnixMicro()) / 1e6 }
+	d.Network = f.card
+}
+
+func (f *cardFleet) start(w *world, engines int) {
+	f.w, f.engines = w, nil
+	for i := range engines {
+		p, err := f.card.NewPublisher(transport.PublisherConfig{Endpoint: fmt.Sprintf("tcp://e%d:1", i), Buffer: 1})
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		f.engines = append(f.engines, &fakeEngine{w: w, p: p})
+		w.registerAs(catalog.Registration{Instance: fmt.Sprint("w", i), Endpoint: p.Endpoint()})
+	}
+	w.settle()
+	f.play(time.Second, 2, func() {})
+}
+
+// play publishes through a card that carries the given multiple of the load, and calls each between batches.
+func (f *cardFleet) play(d time.Duration, capacity float64, each func()) {
+	f.card.SetBandwidth(int(capacity * float64(len(f.engines)) * cardBatchBytes / cardBatchEvery.Seconds()))
+	for range d / cardBatchEvery {
+		payload := make([]byte, cardBatchBytes) // the decoder ignores what follows a batch
+		encode.Append(payload[:0], encode.VLLMMap, &encode.Batch{Time: f.clock(), Events: []encode.Event{store("", "a")}})
+		for _, e := range f.engines {
+			e.publish(payload)
+		}
+		f.w.wait(cardBatchEvery)
+		each()
+	}
+}
+
+// outdated counts the streams whose published status is more than 2 s behind.
+func (f *cardFleet) outdated() (n int) {
+	for i, e := range f.engines {
+		if time.Duration(e.next-f.w.rank(fmt.Sprint("w", i), 0).Sequence)*cardBatchEvery > 2*time.Second {
+			n++
+		}
+	}
+	return n
+}
+
+func (f *cardFleet) cause() Cause {
+	for _, b := range f.w.m.AppendBehind(nil, time.Now()) {
+		return b.Cause
+	}
+	return ""
+}
+
+func TestFullCard(t *testing.T) {
+	for name, clock := range map[string]func(float64) float64{
+		"skewed clocks": func(now float64) float64 { return now + 3600 },
+		"no clocks":     func(float64) float64 { return 0 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			var f cardFleet
+			run(t, []option{f.option}, func(w *world) {
+				exact := f.clock
+				f.clock = func() float64 { return clock(exact()) }
+				f.start(w, 20)
+				var markedAt time.Time
+				marked := func() {
+					if f.cause() == Network {
+						markedAt = time.Now()
+					}
+					if f.outdated() > 0 && time.Since(markedAt) > 2*publishEvery { // the status is that old
+						w.t.Fatalf("%d streams are outdated, and the cause is %q", f.outdated(), f.cause())
+					}
+				}
+				f.play(15*time.Second, 1/1.3, marked)
+				f.play(20*time.Second, 1/1.3, func() {
+					if marked(); f.outdated() == 0 || f.outdated() > 10 {
+						w.t.Fatalf("%d of 20 streams are outdated", f.outdated())
+					}
+				})
+				f.play(30*time.Second, 2, marked)
+				equal(w.t, "outdated with spare capacity", f.outdated(), 0)
+				equal(w.t, "cause", f.cause(), "")
+				equal(w.t, "new incarnations", w.renewalRequests, 0)
+			})
+		})
+	}
+}
+
+func TestConstantBacklogStaysMarked(t *testing.T) {
+	var f cardFleet
+	run(t, []option{f.option}, func(w *world) {
+		f.start(w, 1)
+		f.play(6*time.Second, 0.5, func() {})
+		f.play(20*time.Second, 1, func() { equal(w.t, "cause", f.cause(), Network) })
+	})
+}
+
+func TestLateEngineIsNamedAndItsClockStepForgiven(t *testing.T) {
+	var f cardFleet
+	run(t, []option{f.option}, func(w *world) {
+		f.start(w, 1)
+		exact, delay := f.clock, 0.0
+		f.clock = func() float64 { return exact() - delay }
+		f.play(5*time.Second, 10, func() { delay += 0.05 })
+		equal(w.t, "cause of a growing delay", f.cause(), Engine)
+		f.play(4*time.Second, 10, func() {})
+		equal(w.t, "cause of a constant one", f.cause(), "")
+	})
+}
+
+func TestDebtIsBounded(t *testing.T) {
+	var f cardFleet
+	run(t, []option{f.option}, func(w *world) {
+		f.start(w, 3)
+		f.play(admission.MaxDebt, 0.05, func() {})
+		equal(w.t, "new incarnations within the bound", w.renewalRequests, 0)
+		f.play(time.Minute, 0.05, func() {})
+		equal(w.t, "new incarnations beyond it", w.renewalRequests, 3)
+	})
+}
+
+// A batch that is still in the network precedes the successor's subscription, so only the outgoing node gets it.
+func TestSilentHandoverWaitsForBatchesInFlight(t *testing.T) {
+	var f cardFleet
+	runHandovers(t, func(w *world, h *handoverLog) {
+		f.start(w, 1)
+		f.play(cardBatchEvery, 0.1, func() {})
+		release := h.commit(false, state.HandoverSubscribed, state.Position{})
+		equal(w.t, "step", release.Step, state.HandoverRelease)
+		equal(w.t, "released batch", release.Position.Sequence, f.engines[0].next-1)
+	}, f.option)
+}
