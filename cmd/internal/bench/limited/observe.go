@@ -118,7 +118,8 @@ func (c *Cluster) Leader() int {
 	return max(0, slices.IndexFunc(c.nodes, func(n *node) bool { return n.observed.leader }))
 }
 
-// Settled returns nil if every running node is ready and owns replicas, and no replica is moving.
+// Settled returns nil if every running node is ready and owns replicas, and no replica is moving. Once the fleet plays,
+// the one partition that holds its blocks must also be striped.
 func (c *Cluster) Settled() error {
 	running := c.running()
 	if ready := c.ready(); len(ready) < len(running) {
@@ -127,6 +128,9 @@ func (c *Cluster) Settled() error {
 	shards, err := get[api.Shards](c.ctx, running[0], "shards")
 	if what := rig.Unbalanced(shards, len(running), replicas); err == nil && what != "" {
 		return errors.New(what)
+	}
+	if err == nil && c.traffic != nil && len(running) > replicas && !slices.ContainsFunc(shards.Partitions, api.Partition.Striped) {
+		return errors.New("the system prompt's partition is not striped yet")
 	}
 	return err
 }

@@ -62,8 +62,6 @@ func restart(t *trial) error {
 	if err := t.recover("cold start", !t.Quick); err != nil {
 		return err
 	}
-	_, mbit := t.Timeline.Tail(steadySeconds).Busiest(cardUse)
-	t.result.add("load", true, "the busiest card carries %.0f %% of %.0f Mbit/s", 100*mbit/t.CardMbit, t.CardMbit)
 
 	victim := (t.Leader() + 2*int(t.Seed%2)) % t.Hosts
 	t.load(1, staleBoundAfterKill)
@@ -75,7 +73,10 @@ func restart(t *trial) error {
 	if err := t.Start(victim); err != nil {
 		return err
 	}
-	return t.recover("its return", !t.Quick)
+	err := t.recover("its return", !t.Quick)
+	_, mbit := t.Timeline.Tail(steadySeconds).Busiest(cardUse)
+	t.result.add("load", true, "at the end, the busiest card carries %.0f %% of %.0f Mbit/s", 100*mbit/t.CardMbit, t.CardMbit)
+	return err
 }
 
 // stay leaves one node overloaded.
