@@ -9,7 +9,7 @@ import (
 
 const (
 	// rateSpan is the time constant of a source's event rate, and minRateSpan the shortest measurement that counts.
-	rateSpan, minRateSpan = 30 * time.Second, 3 * time.Second
+	rateSpan, minRateSpan = 30 * time.Second, 8 * time.Second
 )
 
 // Intake is a member's report on the streams that it ingests. Release 0.4 and earlier report none.
