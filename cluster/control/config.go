@@ -72,7 +72,8 @@ type Config struct {
 	Tick time.Duration
 	// WeighEvery is how often the leader compares measured weights with the layout. Default 3 s.
 	WeighEvery time.Duration
-	// MaxMoves limits the replicas that are built concurrently. Default plan.DefaultMaxMoves.
+	// MaxMoves limits the replicas that are built concurrently, unless nearly all are empty.
+	// Default plan.DefaultMaxMoves.
 	MaxMoves int
 	Logger   *slog.Logger
 }

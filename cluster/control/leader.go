@@ -318,6 +318,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 	if c.deps.Weights != nil {
 		c.leader.weights.update(now, c.cfg.WeighEvery, &c.deps, input)
 		input.Weights, input.Loads = c.leader.weights.used, c.leader.weights.loads
+		input.MaxMoves = c.leader.weights.latest.MaxMoves(input.MaxMoves)
 		// Wait for weights, so as not to undo a weighted placement by the previous leader.
 		input.Hold = input.Hold || input.Weights == nil
 	}

@@ -45,7 +45,7 @@ type relief struct {
 // memberLoad is the history of one process of a member.
 type memberLoad struct {
 	boot       uint64
-	behind     bool      // it has paused streams
+	behind     bool      // it has recently paused streams, and some still wait
 	behindAt   time.Time // when it last had
 	peak, low  int       // the most waiting streams since it fell behind, and the fewest since that peak
 	progressed time.Time // when it fell behind, or low last fell
@@ -117,10 +117,10 @@ func (l *memberLoad) observe(now time.Time, in Intake) {
 	case waiting < l.low:
 		l.low, l.progressed = waiting, now
 	}
-	l.behind = in.Behind
-	if l.behind {
+	if in.Behind {
 		l.behindAt = now
 	}
+	l.behind = waiting > 0 && now.Sub(l.behindAt) < changingFor // a node that lacks CPU renews its level late
 }
 
 // cancelled keeps the planner from repeating a handover that was cancelled.

@@ -17,6 +17,7 @@ const (
 type weighing struct {
 	used    []float64   // nil until the first measurement
 	loads   *plan.Loads // measured together with used
+	latest  *plan.Loads // of the last check, adopted or not
 	checked time.Time   // time of the last check
 	uneven  int         // consecutive checks that showed an imbalance
 }
@@ -32,6 +33,7 @@ func (w *weighing) update(now time.Time, every time.Duration, deps *Deps, in pla
 	in.Weights = w.used
 	if deps.Loads != nil {
 		in.Loads = deps.Loads()
+		w.latest = in.Loads
 	}
 	if weights == nil || !plan.Reweigh(in, weights) {
 		w.uneven = 0

@@ -23,7 +23,11 @@ func (f *Fanout) worker(ctx context.Context, work <-chan resyncNeed) {
 				return
 			}
 			if rs := n.s.beginResync(f.table.Load(), n.to, time.Now()); rs != nil {
+				began := time.Now()
 				rs.done(rs.run(ctx, w))
+				if delay := f.cfg.Admission.ResyncDelay(time.Since(began)); delay > 0 {
+					_ = sleep(ctx, delay) // the next select sees a cancellation
+				}
 			}
 			f.cfg.Admission.Release(admission.Resync)
 			n.to.activeResyncs.Add(-1)

@@ -60,6 +60,7 @@ type lagWatch struct {
 	paused   bool                 // sock is paused
 	pingedAt time.Duration        // when the unanswered ping was sent; 0 = none
 	batches  int                  // that have arrived during the watch
+	from     time.Duration        // when the first of them was published
 	fast     bool                 // see fastStream
 }
 
@@ -88,7 +89,7 @@ func (st *stream) measure(payload []byte) {
 }
 
 func (st *stream) beginWatch(now time.Duration) {
-	l, w := st.src.loop, &lagWatch{st: st, Stream: admission.Stream{Watched: now}}
+	l, w := st.src.loop, &lagWatch{st: st, from: now - st.meter.Lag(now), Stream: admission.Stream{Watched: now}}
 	if sock, ok := st.src.sock.(transport.FlowSocket); ok && sock.CanPing() {
 		w.sock = sock
 		w.ping(now)
@@ -151,6 +152,19 @@ func (w *lagWatch) endIfCurrent(now time.Duration) {
 	}
 }
 
+// stopAtOverlap ends the reading of a late stream as soon as its successor has the remainder of the backlog.
+func (w *lagWatch) stopAtOverlap(seq uint64) {
+	s, h := w.st.src, &w.st.src.hand
+	if h.phase != transfer.Offering || !h.Position.Set || seq < h.Position.Sequence || w.sock == nil {
+		return
+	}
+	s.pollHandover(s.lastMsg)
+	if h.phase == transfer.Frozen {
+		w.State, w.paused, w.pingedAt = admission.Paused, true, 0
+		w.sock.SetIntake(true, false)
+	}
+}
+
 // forgetLag discards the measurements of a connection that has ended.
 func (st *stream) forgetLag() { st.meter, st.watch = admission.Meter{}, nil }
 
@@ -210,7 +224,7 @@ func (l *loop) stepIntake() {
 		return w.st.watch != w
 	})
 	for _, w := range in.watches {
-		if w.sock != nil {
+		if w.sock != nil && w.st.src.hand.phase != transfer.Frozen {
 			in.streams = append(in.streams, &w.Stream)
 		}
 	}
@@ -280,7 +294,7 @@ func (w *lagWatch) observe(now time.Time, congested bool) {
 	w.Lag, w.Urgent = w.lag(at), s.hand.phase != transfer.Steady
 	arriving := now.Sub(s.lastMsg) < recently && l.clock(s.lastMsg) >= w.Watched
 	w.Arriving = arriving || congested || in.busy(at)
-	w.fast = w.fast || w.State == admission.Admitted && float64(w.batches) > fastStream*max(at-w.Watched, admission.CurrentWithin).Seconds()
+	w.fast = float64(w.batches) > fastStream*max(at-w.Lag-w.from, admission.CurrentWithin).Seconds()
 	if now.Before(st.overlap) { // the batches that a replay has overtaken are still to come
 		st.overlap = now.Add(3 * l.cfg.ReplayTimeout)
 	}

@@ -152,3 +152,17 @@ func TestSilentHandoverWaitsForBatchesInFlight(t *testing.T) {
 		equal(w.t, "released batch", release.Position.Sequence, f.engines[0].next-1)
 	}, f.option)
 }
+
+func TestLateStreamIsReleasedAtTheOverlap(t *testing.T) {
+	var f cardFleet
+	runHandovers(t, func(w *world, h *handoverLog) {
+		f.start(w, 1)
+		f.play(20*time.Second, 0.5, func() {})
+		first := state.Position{Set: true, Sequence: f.engines[0].next - 50}
+		h.commit(false, state.HandoverSubscribed, first)
+		f.card.SetBandwidth(100 << 20)
+		equal(w.t, "released batch", h.proposed().Position.Sequence, first.Sequence)
+		h.commit(false, 0, state.Position{})
+		equal(w.t, "batch after a cancellation", w.rank("w0", 0).Sequence, f.engines[0].next-1)
+	}, f.option)
+}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -101,6 +102,9 @@ func (l *loop) followLinks() {
 		return
 	}
 	paced.SetPace(func() time.Duration {
+		if load := l.cfg.Admission; load.Overloaded() && load.Level() == admission.Clear {
+			return 2 * writer.GatherPeriod() // each message wakes the node that is behind
+		}
 		if !l.pollDue.IsZero() { // a failover or handover is in progress
 			return 0
 		}

@@ -164,6 +164,9 @@ func (st *stream) onLive(seq uint64, payload []byte, b *engine.Batch) {
 		back = back || st.held.back // a dropped batch has revealed a restart
 		st.held.back, st.held.afterDrop = false, false
 		if st.handle(seq, back, payload, b) {
+			if st.watch != nil {
+				st.watch.stopAtOverlap(seq)
+			}
 			return
 		}
 		back = false // the step has handled the lower sequence, and the stream resumes at this batch

@@ -81,6 +81,24 @@ func (l *Loads) Weights() []float64 {
 // Total returns the held blocks of the cluster, each replica set counted once.
 func (l *Loads) Total() float64 { return l.total }
 
+// MaxMoves returns the bound for Input.MaxMoves, given the usual one. Every step of moves visits each slot, so
+// if few partitions have any load, all move in one step. l may be nil.
+func (l *Loads) MaxMoves(usual int) int {
+	if l == nil || l.total == 0 {
+		return usual
+	}
+	occupied := 0
+	for _, load := range l.partitions {
+		if load > 0 {
+			occupied++
+		}
+	}
+	if occupied > usual {
+		return usual
+	}
+	return max(usual, emptyMoves)
+}
+
 // of returns the load of some stripes of a partition.
 func (l *Loads) of(partition uint32, stripes shard.StripeSet) (sum float64) {
 	if loads := l.stripes[partition]; loads != nil {

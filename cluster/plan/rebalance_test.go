@@ -97,3 +97,15 @@ func TestReliefPrecedesReplicas(t *testing.T) {
 		t.Errorf("a node that stays behind keeps replicas from being created: %+v", cmds)
 	}
 }
+
+func TestEmptyPartitionsMoveInOneStep(t *testing.T) {
+	for occupied, want := range map[uint32]int{0: 32, 1: emptyMoves, 33: 32} {
+		held := ByStripe{}
+		for p := range occupied {
+			held.Of(p)[0] = 1000
+		}
+		if got := NewLoads(256, held, nil, 0).MaxMoves(32); got != want {
+			t.Errorf("%d moves at once with %d occupied partitions, want %d", got, occupied, want)
+		}
+	}
+}

@@ -80,13 +80,14 @@ func (l *shortfall) addPaused(x *Searcher) {
 		if left = true; now.Sub(p.since) <= maxPause || p.source.Group.ID != uint32(x.req.query.Group) {
 			continue
 		}
+		// Hundreds of streams leave a full node at once, and it has no CPU to look up those that are only counted.
+		if l.missingSlots && len(l.missing) >= maxMissing && x.req.kind != kindExplain && x.req.kind != kindPrefix {
+			l.more += len(p.source.Ranks)
+			continue
+		}
 		for _, r := range p.source.Ranks {
 			if r.Standing != catalog.Dead && x.concerns(indexer.Slot(r.Slot)) && !x.s.deps.View().Catalog.Joining(p.source.Group.ID, r.Slot) {
 				l.missingSlots = true
-				if len(l.missing) >= maxMissing { // hundreds leave a full node at once, and it has no CPU to spare
-					l.more++
-					continue
-				}
 				l.add(fmt.Sprintf("instance %s rank %d: %s", r.Instance, r.Rank, SlowHandover))
 			}
 		}

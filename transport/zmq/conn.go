@@ -293,6 +293,8 @@ func (c *conn) drain(until time.Time) (more bool) {
 		case err != nil:
 			c.fail(fmt.Errorf("%w: %w", errProtocol, err))
 			return false
+		case c.paused:
+			return false
 		case c.backlog.bytes > 0:
 		case c.readErr != nil:
 			c.fail(c.readErr)

@@ -61,7 +61,7 @@ const Unlimited = math.MaxInt32
 func (l Level) Limits() [numWork]int {
 	return [...][numWork]int{
 		Clear:   {CatchUp: 4, Replay: Unlimited, Probe: Unlimited, Adoption: 4, Resync: Unlimited},
-		Behind:  {CatchUp: 4, Replay: 4, Probe: 1, Adoption: 4, Resync: 2},
+		Behind:  {CatchUp: 4, Replay: 4, Probe: 1, Adoption: 4, Resync: 1},
 		Full:    {CatchUp: 1, Replay: 2, Probe: 0, Adoption: 2, Resync: 1},
 		Starved: {CatchUp: 0, Replay: 1, Probe: 0, Adoption: 1, Resync: 1},
 	}[l]

@@ -12,6 +12,10 @@ const (
 	levelFor = 350 * time.Millisecond
 	// congestedFor outlasts the retransmission timeouts that congestion leaves behind.
 	congestedFor = 10 * time.Second
+	// strainedFor is how long a cluster is assumed to have little spare capacity after a node was behind.
+	strainedFor = time.Minute
+	// maxResyncDelay keeps a stalled resync from delaying the next.
+	maxResyncDelay = 250 * time.Millisecond
 )
 
 // Node is the admission state that the components of one node share. The zero value is clear. It is safe for
@@ -61,6 +65,21 @@ func (n *Node) Overloaded() bool {
 	return n.levelLocked() != Clear || time.Since(n.peerBehind) < 3*levelFor
 }
 
+// ResyncDelay returns how long a resync keeps its permit after it has run for the given time. In a strained cluster,
+// resyncs run one at a time and half of the time, so that they do not put a node behind again.
+func (n *Node) ResyncDelay(took time.Duration) time.Duration {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.strainedLocked() {
+		return 0
+	}
+	return min(took, maxResyncDelay)
+}
+
+func (n *Node) strainedLocked() bool {
+	return min(time.Since(n.reported[Behind]), time.Since(n.peerBehind)) < strainedFor
+}
+
 // Level returns the current level.
 func (n *Node) Level() Level {
 	n.mu.Lock()
@@ -108,7 +127,11 @@ func (n *Node) Release(w Work) {
 }
 
 func (n *Node) grantLocked(w Work) {
-	for limit := n.levelLocked().Limits()[w]; len(n.waiting[w]) > 0 && n.running[w] < limit; n.running[w]++ {
+	level := n.levelLocked()
+	if w == Resync && n.strainedLocked() {
+		level = max(level, Behind)
+	}
+	for limit := level.Limits()[w]; len(n.waiting[w]) > 0 && n.running[w] < limit; n.running[w]++ {
 		close(n.waiting[w][0])
 		n.waiting[w] = n.waiting[w][1:]
 	}

@@ -57,3 +57,16 @@ func TestPermitsFollowTheLevel(t *testing.T) {
 		want(5, 3)
 	})
 }
+
+func TestResyncsStaySlowAfterAnOverload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var n Node
+		n.ReportPeerBehind()
+		for _, want := range []time.Duration{time.Millisecond, 0} {
+			time.Sleep(strainedFor / 2)
+			if got := n.ResyncDelay(time.Millisecond); got != want {
+				t.Errorf("delay %v, want %v", got, want)
+			}
+		}
+	})
+}
