@@ -1026,6 +1026,8 @@ components:
         replicas: {type: boolean, description: The events come from other ingest nodes}
         streams: {type: integer, description: Late streams of one model and routing group; absent if any stream may be late}
         instance_id: {type: string, description: The worker that is furthest behind}
+        cause: {type: string, enum: [cpu, network, engine], description: The likely bottleneck; absent for nodes before 0.5}
+        paused: {type: integer, description: "Streams that the node does not read, so that its others stay current"}
     Stop:
       type: object
       required: [count, block, reason, causes]

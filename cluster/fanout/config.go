@@ -81,8 +81,8 @@ type Config struct {
 	// Throttle limits the dump content that resyncs send, in bytes per second; 0 = unlimited. It does not
 	// apply to buffered frames.
 	Throttle int64
-	// FillWindow limits the unacknowledged bytes of the resyncs to one node; 0 = 6 MiB. The limit is lower
-	// while acknowledgements are slow. It should be below the link's window (8 MiB), which live frames share.
+	// FillWindow limits the unacknowledged bytes per concurrent resync; 0 = 2 MiB. The limit is lower while
+	// acknowledgements are slow. It should be small compared with the link's window (8 MiB), which live frames share.
 	FillWindow int64
 	// FillFrame limits the size of one frame built from a dump, in bytes; 0 = 32 KiB.
 	FillFrame int
@@ -122,7 +122,7 @@ type mutant struct {
 
 func (c Config) withDefaults() Config {
 	c.HoldBytes = cmp.Or(c.HoldBytes, 32<<20)
-	c.HoldTotal = cmp.Or(c.HoldTotal, 256<<20)
+	c.HoldTotal = cmp.Or(c.HoldTotal, 252<<20)
 	c.FillWindow = cmp.Or(c.FillWindow, 6<<20)
 	c.Workers = cmp.Or(c.Workers, 4)
 	c.FillFrame = cmp.Or(c.FillFrame, 32<<10)

@@ -42,7 +42,7 @@ func (f *Fanout) windowOpen(s *session) bool {
 	s.resyncs.Lock()
 	defer s.resyncs.Unlock()
 	s.resyncs.OnAck(time.Duration(f.clock()), s.acked.Load())
-	return s.resyncs.Open(f.cfg.FillWindow)
+	return s.resyncs.Open(f.cfg.FillWindow * max(1, s.peer.activeResyncs.Load()))
 }
 
 // ackTimeout is how long a resync with a full window waits for an acknowledgement before it fails.

@@ -17,6 +17,7 @@ const drainedBytes = 4 << 10
 type flow struct {
 	paused, unbuffered bool // see SetIntake
 	tcpWindow          receiveWindow
+	pausedSweeps       int    // sweeps while paused since the latest PONG; the publisher may take as long to resume
 	awaitsPong         bool   // the latest Ping is unanswered
 	pingNumber         uint32 // of the latest Ping; it is the PING's context
 	pingOffset         int64  // the bytes that had arrived when it was sent
@@ -50,7 +51,7 @@ func (c *conn) pong(context []byte, offset int64) {
 	if !c.awaitsPong || len(context) != 4 || binary.BigEndian.Uint32(context) != c.pingNumber {
 		return
 	}
-	c.awaitsPong = false
+	c.awaitsPong, c.pausedSweeps = false, 0
 	if h, ok := c.subscription.SubscribeHandler.(transport.PongHandler); ok {
 		h.OnPong(offset-c.pingOffset < drainedBytes)
 	}
@@ -75,6 +76,8 @@ func (d *dialer) SetIntake(paused, buffer bool) {
 
 func (c *conn) onPausedInput() {
 	switch {
+	case c.unbuffered && !c.loop.congested: // bandwidth is not short
+		c.tcpWindow.release(c.fd)
 	case c.unbuffered:
 		c.tcpWindow.close(c.fd)
 	case c.unread() >= minReadAhead:

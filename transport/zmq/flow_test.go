@@ -32,6 +32,7 @@ func TestPauseAndPing(t *testing.T) {
 			sock, c.subscription.SubscribeHandler = c.handler.(*dialer), r
 		}
 		c.tcpWindow = receiveWindow{size: minWindow, buffer: minBuffer}
+		l.SetCongested(true)
 		sock.SetIntake(true, false)
 	})
 	for seq := range uint64(batches) {

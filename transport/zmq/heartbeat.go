@@ -18,6 +18,8 @@ const (
 	timeoutSweeps   = int(heartbeatTimeout / sweepEvery)
 	connectSweeps   = int(reconnectMax / sweepEvery)
 	handshakeSweeps = 30
+	// maxRetransmitSweeps is the longest retransmission timeout of Linux.
+	maxRetransmitSweeps = 120
 	// A peer that sends messages is known to be alive. It gets only one PING in busyPingEvery, which is
 	// enough to renew pingTTL.
 	busyPingEvery = 3
@@ -51,13 +53,17 @@ func (c *conn) command(body []byte, offset int64) {
 // sweep sends heartbeats and enforces timeouts. A connection with unprocessed input never times out.
 func (c *conn) sweep() {
 	c.tcpWindow.sweep(c.fd, c.received, c.loop.congested)
+	if c.paused {
+		c.pausedSweeps = min(c.pausedSweeps+1, maxRetransmitSweeps)
+		c.tcpWindow.acceptRetransmissions(c.fd)
+	}
 	if c.age++; c.queued || c.paused {
 		c.unanswered = 0
 	} else if c.unanswered > 0 {
 		c.unanswered++
 	}
 	switch {
-	case c.connecting && c.age > connectSweeps, !c.established && c.age > handshakeSweeps, c.unanswered > timeoutSweeps:
+	case c.connecting && c.age > connectSweeps, !c.established && c.age > handshakeSweeps, c.unanswered > timeoutSweeps+c.pausedSweeps:
 		c.fail(unix.ETIMEDOUT)
 	case c.paused && c.pings: // the peer's PINGs are not read, but it accepts any input as a response
 		if len(c.unsent) == 0 {

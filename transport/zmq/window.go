@@ -21,6 +21,11 @@ type receiveWindow struct {
 	size, buffer    int   // while it is open; 0 = the kernel sizes them
 	swept, applied  int64 // the bytes received at the latest sweep, and when size was last applied
 	closing, closed bool  // close has begun, and has fixed the buffer
+	released        bool  // the kernel may grow the buffer
+	// The kernel's counters at the latest sweep while paused, and the sweeps in which it has refused data.
+	segments uint32
+	bytes    uint64
+	refusals int
 }
 
 // newReceiveWindow must precede connect, which derives the window's granularity from maxWindow. A coarse window
@@ -37,7 +42,7 @@ func newReceiveWindow(fd int) receiveWindow {
 func (w *receiveWindow) sweep(fd int, received int64, congested bool) {
 	input := int(min(received-w.swept, 4*maxWindow))
 	w.swept = received
-	if w.size == 0 || w.closing || received-w.applied < int64(w.size) {
+	if w.size == 0 || w.closing || w.released || received-w.applied < int64(w.size) {
 		return
 	}
 	if !congested {
@@ -58,20 +63,52 @@ func (w *receiveWindow) close(fd int) {
 	if err != nil {
 		return
 	}
-	used, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MEMINFO) // its first field
 	narrow, offered := 2*int(info.Advmss), int(info.Rcv_wnd)
 	w.closing, w.closed = true, offered <= narrow
 	if offered == 0 { // Linux before 6.2 does not report it
 		offered = w.size
 	}
-	resize(fd, used+packetOverhead*offered, narrow)
+	resize(fd, bufferUsed(fd)+packetOverhead*offered, narrow)
+}
+
+// release lets the kernel grow the buffer of a paused connection instead of dropping packets.
+func (w *receiveWindow) release(fd int) {
+	if w.size > 0 && !w.released {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BUF_LOCK, 0) // fails before Linux 5.14
+		w.released = true
+	}
+}
+
+// acceptRetransmissions makes space if the kernel has dropped packets all the same. That shows as data segments
+// which add no bytes. One such sweep may be a needless retransmission.
+func (w *receiveWindow) acceptRetransmissions(fd int) {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil || w.size == 0 {
+		return
+	}
+	switch {
+	case info.Bytes_received != w.bytes:
+		w.refusals = 0
+	case info.Data_segs_in != w.segments && info.Rcv_wnd == 0:
+		w.refusals++
+	}
+	w.bytes, w.segments = info.Bytes_received, info.Data_segs_in
+	if w.refusals >= 2 {
+		resize(fd, bufferUsed(fd)+packetOverhead*w.size, 2*int(info.Advmss))
+		w.refusals, w.closing, w.closed, w.released = 0, true, true, false
+	}
+}
+
+func bufferUsed(fd int) int {
+	used, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MEMINFO) // its first field
+	return used
 }
 
 // open applies the size, and undoes close.
 func (w *receiveWindow) open(fd int) {
 	if w.size > 0 {
 		resize(fd, w.buffer, w.size)
-		w.closing, w.closed = false, false
+		w.closing, w.closed, w.released = false, false, false
 	}
 }
 

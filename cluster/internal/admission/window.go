@@ -1,20 +1,25 @@
 package admission
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 const (
-	// Bulk data is acknowledged promptly within promptAck, of which the receiver waits 25 ms, and late after lateAck.
+	// Bulk data is acknowledged promptly within promptAck, of which the receiver waits ackDelay, and late after lateAck.
 	// Queries queue behind it, and their default deadline is 100 ms.
 	promptAck, lateAck = 36 * time.Millisecond, 48 * time.Millisecond
+	ackDelay           = 25 * time.Millisecond
 	minWindow          = 24 << 10
 )
 
 // Window limits the unacknowledged bulk data of one link session, so that it adds little delay on a path of any
 // speed. The limit grows with each prompt acknowledgement and shrinks with each late one.
 type Window struct {
-	flight []message // oldest first
-	bytes  int64     // their total size
-	extra  int64     // the limit, less minWindow
+	flight  []message     // oldest first
+	bytes   int64         // their total size
+	extra   int64         // the limit, less minWindow
+	fastest time.Duration // of all acknowledgements; what exceeds ackDelay is distance, and no queue
 }
 
 type message struct {
@@ -35,7 +40,8 @@ func (w *Window) OnAck(now time.Duration, number uint64) {
 	for ; len(w.flight) > 0 && w.flight[0].number <= number; w.flight = w.flight[1:] {
 		m := w.flight[0]
 		w.bytes -= m.bytes
-		switch took := now - m.sent; {
+		w.fastest = min(cmp.Or(w.fastest, now-m.sent), now-m.sent)
+		switch took := now - m.sent - max(0, w.fastest-ackDelay); {
 		case took > lateAck:
 			w.extra = max(0, w.extra-m.bytes/2)
 		case took <= promptAck:

@@ -27,3 +27,16 @@ func TestWindowFillsAPathWithoutALongQueue(t *testing.T) {
 		}
 	}
 }
+
+func TestWindowGrowsOnALongPath(t *testing.T) {
+	var w Window
+	var sent uint64
+	for now := time.Duration(0); now < 3*time.Second; now += 200 * time.Millisecond {
+		for w.OnAck(now, sent); w.Open(1 << 20); sent++ {
+			w.OnSend(now, sent+1, 32<<10)
+		}
+	}
+	if w.bytes < 1<<20 {
+		t.Errorf("%d bytes are in flight", w.bytes)
+	}
+}

@@ -26,10 +26,10 @@ func TestFirstMessageAfterAPauseDoesNotWait(t *testing.T) {
 	var load Load
 	now := time.Unix(1, 0)
 	load.Delay(now, 0, time.Second)
-	if got := load.Delay(now.Add(time.Millisecond), 500, time.Second); got != time.Second {
+	if got := load.Delay(now.Add(time.Millisecond), 150, time.Second); got != time.Second {
 		t.Errorf("a burst waits %v, want 1s", got)
 	}
-	if got := load.Delay(now.Add(2*time.Second), 501, time.Second); got != 0 {
+	if got := load.Delay(now.Add(2*time.Second), 151, time.Second); got != 0 {
 		t.Errorf("the next message, 2s later, waits %v", got)
 	}
 }
