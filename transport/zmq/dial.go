@@ -164,7 +164,7 @@ func (d *dialer) warnUnreachable(err error) {
 // ready implements connHandler.
 func (d *dialer) ready(c *conn) {
 	d.backoff = reconnectMin
-	c.tcpWindow.open(c.fd)
+	c.tcpWindow.begin(c.fd)
 	d.connected(c)
 }
 

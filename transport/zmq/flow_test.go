@@ -32,6 +32,9 @@ func TestPauseAndPing(t *testing.T) {
 			sock, c.subscription.SubscribeHandler = c.handler.(*dialer), r
 		}
 		c.tcpWindow = receiveWindow{size: minWindow, buffer: minBuffer}
+		if c.tcpWindow.begin(c.fd); c.tcpWindow.size < 128<<10 {
+			t.Errorf("a window of %d bytes is too small for the segments of loopback", c.tcpWindow.size)
+		}
 		l.SetCongested(true)
 		sock.SetIntake(true, false)
 	})

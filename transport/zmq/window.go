@@ -19,6 +19,7 @@ const (
 // publisher would then resume only after a long retransmission timeout.
 type receiveWindow struct {
 	size, buffer    int   // while it is open; 0 = the kernel sizes them
+	least           int   // the smallest size for the path
 	swept, applied  int64 // the bytes received at the latest sweep, and when size was last applied
 	closing, closed bool  // close has begun, and has fixed the buffer
 	released        bool  // the kernel may grow the buffer
@@ -37,6 +38,19 @@ func newReceiveWindow(fd int) receiveWindow {
 	return receiveWindow{size: minWindow, buffer: minBuffer}
 }
 
+// begin sizes the window of an established connection. A sender stalls unless several segments fit, and those of
+// an engine on the node's own host have 64 KiB.
+func (w *receiveWindow) begin(fd int) {
+	if w.size == 0 {
+		return
+	}
+	if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+		w.least = 4 * int(info.Advmss)
+	}
+	w.size, w.buffer = max(w.size, w.least), max(w.buffer, packetOverhead*w.least)
+	w.open(fd)
+}
+
 // sweep sets the window to a quarter of the input since the previous sweep. It repeats an unchanged size, because
 // the kernel sometimes widens it. During congestion the input is a backlog, and no reason to grow.
 func (w *receiveWindow) sweep(fd int, received int64, congested bool) {
@@ -46,7 +60,7 @@ func (w *receiveWindow) sweep(fd int, received int64, congested bool) {
 		return
 	}
 	if !congested {
-		w.size = max(minWindow, input/4, w.size/2)
+		w.size = max(minWindow, w.least, input/4, w.size/2)
 		w.buffer = max(w.buffer, packetOverhead*w.size)
 	}
 	w.applied = received
