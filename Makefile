@@ -360,6 +360,8 @@ fixture: build ## record data directories and golden responses as compatibility 
 	$(GO) test -tags ondemand ./cmd/internal/suite/compat -count=1 -v -timeout 20m -run '^TestWriteFixture$$' \
 		-fixture.name=$(or $(NAME),$(error usage: make fixture NAME=format-3)) -fixture.bin=$(abspath $(FIXTURE_BIN)) $(FIXTURE_ARGS)
 
+include $(wildcard deploy/make/*.mk)
+
 fix: ## apply formatting and go fix
 	gofmt -w $$(git ls-files '*.go')
 	$(GO) fix ./...
