@@ -35,6 +35,25 @@ func (w *world) running() (out []*node) {
 	return out
 }
 
+// notePlannedEmpty finds the last Raft index that may have been planned for a cluster without sources, to which
+// moveBound does not apply. Such a plan can commit after the first registration, but in the same virtual instant.
+func (w *world) notePlannedEmpty(v *state.View) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.mu.firstSource.IsZero() && v.Catalog.NumSources() > 0 {
+		w.mu.firstSource = time.Now()
+	}
+	if time.Now().Equal(w.mu.firstSource) {
+		w.mu.plannedEmpty = max(w.mu.plannedEmpty, v.Index)
+	}
+}
+
+func (w *world) plannedEmpty(j state.Job) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return j.ID <= w.mu.plannedEmpty
+}
+
 // violatedInvariant describes an invariant that a node's state violates, or returns "".
 func violatedInvariant(n *node) string {
 	voters := 0
@@ -53,7 +72,7 @@ func violatedInvariant(n *node) string {
 	v := n.p().log.View()
 	inFlight := 0
 	for _, j := range v.Jobs {
-		if len(v.Members) > 1 || len(v.Catalog.Sources()) > 0 {
+		if !n.w.plannedEmpty(j) {
 			inFlight += len(j.Moves)
 		}
 	}

@@ -38,6 +38,9 @@ type world struct {
 		nodes    map[string]*node     // by name; a node keeps its stores across restarts
 		isolated map[string]bool      // by name: partitioned from all other nodes
 		changed  map[string]time.Time // by name: when it was last killed, isolated or healed
+		// See notePlannedEmpty.
+		firstSource  time.Time
+		plannedEmpty uint64
 	}
 	stop   context.CancelFunc
 	ctx    context.Context
@@ -161,6 +164,7 @@ func (n *node) start() {
 		n.w.t.Fatal(err)
 	}
 	fwd.Serve(p.log)
+	p.log.Subscribe(n.w.notePlannedEmpty)
 	p.ctl, err = New(Config{
 		Self: n.member(), ClusterID: p.clusterID, Protocol: p.protocol, MaxProtocol: p.maxProtocol, Grace: testGrace, StartGrace: 5 * time.Second,
 		Settle: time.Second, MaxMoves: moveBound, Logger: n.logger(),
