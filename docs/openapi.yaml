@@ -683,7 +683,7 @@ components:
         recently_shed: {type: boolean, description: Blocks were dropped for a memory limit in the last ten minutes}
         degraded: {type: string}
         discovered: {type: boolean}
-        type: {type: string, description: "The engine type, if registered in Mooncake's dialect"}
+        type: {type: string, description: "The engine type in Mooncake's dialect; otherwise prefill or decode, which discovery takes from pod labels"}
         hash_profile:
           type: object
           properties:
@@ -930,10 +930,10 @@ components:
         instance_id: {type: string}
         rank: {type: integer}
         routing_group: {type: string}
-        out: {type: string, description: "loading, unreachable, probe, errors, stalled, refusing, stream or draining"}
+        out: {type: string, description: "loading, unreachable, probe, errors, stalled, refusing, stream, draining, prefill-only or decode-only"}
         out_detail: {type: string}
         out_at_routers: {type: integer}
-        unindexed: {type: boolean, description: "It has no KV events and is not registered"}
+        unindexed: {type: boolean, description: "It is served without scores, because the index cannot take it"}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}
         in_flight: {type: integer}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -78,6 +79,9 @@ func (l *AllowList) check(r *catalog.Registration) error {
 func (l *AllowList) allowsEndpoint(endpoint string) bool {
 	if catalog.Binds(endpoint) {
 		return l.bind
+	}
+	if strings.HasPrefix(endpoint, api.UnindexedEndpoint) { // names no socket
+		return true
 	}
 	scheme, address, _ := strings.Cut(endpoint, "://")
 	if scheme != "tcp" {

@@ -3,9 +3,11 @@ package router
 import (
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -46,6 +48,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 	}
 	serving := s.State != StreamPaused && s.State != StreamFailed
 	switch {
+	case strings.HasPrefix(rank.Endpoint, api.UnindexedEndpoint): // a stand-in has no events
 	case s.Batches > 0 && s.Events == 0 && s.Registered > r.cfg.SilentAfter:
 		add("idle_rank", "the stream has been open for %s and its endpoint sends batches, but none with an event of this rank", round(s.Registered))
 	case serving && s.LastEvent < 0 && s.Registered > r.cfg.SilentAfter && held > 0:

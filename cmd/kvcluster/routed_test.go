@@ -52,7 +52,7 @@ func TestCommandsShowRouters(t *testing.T) {
 	show(node, "workers --model m", "OUT stalled", "!plain")
 	show(node, "workers --group other", "!front")
 	show(node, "workers --json", `"routing":{"0":{"instance_id":"a"`, `"instance_id":"plain","listeners":{}`, "!gone")
-	show(node, "status", "1 of 2 ranks out of service: a rank 0 (stalled: no output)", "front", "no KV events")
+	show(node, "status", "1 of 2 ranks out of service: a rank 0 (stalled: no output)", "front", "no scores")
 	show(node, "status --json", `"name":"front"`, `"instance_id":"plain"`, `"query_latency"`)
 	show(node, "top --count 1 --json", `"name":"front"`, `"instance_id":"plain"`)
 	show(oldNode.URL, "workers", "STREAM", "!ROUTER")

@@ -62,6 +62,8 @@ type routingFlags struct {
 	Drain           time.Duration `help:"Time for requests in flight to finish at shutdown." default:"30s"`
 
 	ConversationMemory string `help:"Memory for the block hashes of conversations, whose later turns then wait for no tokenizer. 0 = tokenize every request." default:"32M"`
+
+	AllowSidecarHeaders bool `help:"Forward the headers that name a prefill engine or another address to llm-d's sidecar, and serve SGLang's decode engines. Only for trusted clients."`
 	engineKeyFlag
 	credentialFlags
 	httpsFlags
@@ -72,7 +74,7 @@ var headerName = regexp.MustCompile(`^[\w.-]*$`)
 func (f *routingFlags) routingConfig() (routing.Config, error) {
 	cfg := routing.Config{
 		Index: f.Server, Group: f.Group, SessionHeader: f.SessionHeader, IndexTimeout: f.IndexTimeout, TokenizeTimeout: f.TokenizeTimeout,
-		Refresh: f.Refresh, ProbeInterval: f.ProbeInterval, ProbeTimeout: f.ProbeTimeout,
+		Refresh: f.Refresh, ProbeInterval: f.ProbeInterval, ProbeTimeout: f.ProbeTimeout, AllowSidecarHeaders: f.AllowSidecarHeaders,
 	}
 	if min(f.IndexTimeout, f.TokenizeTimeout, f.Refresh, f.ProbeInterval, f.ProbeTimeout, f.Drain) <= 0 {
 		return cfg, fmt.Errorf("%w: --index-timeout, --tokenize-timeout, --refresh, --probe-interval, --probe-timeout and --drain must be above 0", errUsage)

@@ -35,7 +35,7 @@ func (d *diagnosis) outage(o Outage) {
 	var engines []string
 	for _, e := range o.Engines {
 		why := e.Out
-		if o.RanksOut == 1 && e.OutDetail != "" {
+		if o.RanksOut == 1 && e.OutDetail != "" && !e.outForRole() {
 			why += ": " + e.OutDetail
 		}
 		if e.OutAt < o.Routers {
@@ -48,6 +48,10 @@ func (d *diagnosis) outage(o Outage) {
 		group = fmt.Sprintf(" in routing group %.80s", o.Group)
 	}
 	switch {
+	case len(o.Engines) > 0 && o.Engines[0].outForRole() && o.AllOutAt > 0:
+		d.add("disaggregated", Critical, "no engine serves whole requests%s: %s; %s", group, firstOf(engines, o.RanksOut), DisaggregationAdvice)
+	case len(o.Engines) > 0 && o.Engines[0].outForRole():
+		d.add("disaggregated", Warning, "%d of %s out of service%s: %s; %s", o.RanksOut, count(o.Ranks, "rank"), group, firstOf(engines, o.RanksOut), DisaggregationAdvice)
 	case o.AllOutAt > 0:
 		if o.AllOutAt < o.Routers {
 			group += fmt.Sprintf(" at %d of %d routers", o.AllOutAt, o.Routers)

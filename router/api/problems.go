@@ -41,6 +41,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	d.loads(members)
 	d.routing(s.Routing)
 	d.workers(workers, s.Routing)
+	d.fleets(workers, s.Routing)
 	slices.SortStableFunc(d, func(a, b Problem) int { return cmp.Compare(a.Severity, b.Severity) })
 	return d
 }

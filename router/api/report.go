@@ -23,6 +23,9 @@ const (
 	OutUnreachable = "unreachable"
 	OutProbe       = "probe"
 	OutLoading     = "loading" // given by URL, and not ready since the router started
+	// The engine reports that it runs only one phase of a request.
+	OutPrefillOnly = "prefill-only"
+	OutDecodeOnly  = "decode-only"
 )
 
 // RouterReport is the request of POST /routing/report. Its counts cover the time since the router's

@@ -75,12 +75,13 @@ type RoutedEngine struct {
 	Rank     uint32 `json:"rank"`
 	Group    string `json:"routing_group"`
 	Traffic
-	// Out is why it receives no requests: loading, unreachable, probe, errors, stalled, refusing, stream or draining.
+	// Out is why it receives no requests: loading, unreachable, probe, errors, stalled, refusing, stream, draining,
+	// prefill-only or decode-only.
 	Out string `json:"out,omitempty"`
 	// OutDetail is the error behind Out, and OutAt counts the routers that report it as out.
 	OutDetail string `json:"out_detail,omitempty"`
 	OutAt     int    `json:"out_at_routers,omitempty"`
-	// Unindexed means that the routers serve the engine without a registration, as it has no KV events.
+	// Unindexed means that the routers serve the engine without cache scores, because the index cannot take it.
 	Unindexed bool `json:"unindexed,omitempty"`
 }
 

@@ -71,7 +71,8 @@ type Listener struct {
 	Warnings     []string `json:"warnings,omitempty"`
 	WarningKinds []string `json:"warning_kinds,omitempty"` // one per warning
 	Notes        []string `json:"notes,omitempty"`         // recent events that need no action
-	// Type and HashProfile are registered only in Mooncake's dialect.
+	// Type is the kind of publisher in Mooncake's dialect, and otherwise may be RolePrefill or RoleDecode.
+	// HashProfile is registered only in Mooncake's dialect.
 	Type        string      `json:"type,omitempty"`
 	HashProfile HashProfile `json:"hash_profile,omitzero"`
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/roles"
 )
 
 // Call is one HTTP request at a front end. Only a POST to an inference route is routed by cache:
@@ -101,7 +102,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 		req.Authorization = cmp.Or(f.core.EngineAuthorization(), c.authorization)
 	}
 	route, refusal := f.core.Route(ctx, req)
-	if refusal == ErrNoEngine && req.Lenient && !f.cfg.Gateway { // the error confirms that the model exists
+	if (refusal == ErrNoEngine || refusal == roles.ErrDisaggregated) && req.Lenient && !f.cfg.Gateway { // the error confirms that the model exists
 		refusal = cmp.Or(f.Authenticate(ctx, c.authorization), refusal)
 	}
 	return route, refusal

@@ -19,6 +19,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/roles"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/tokenizer"
@@ -47,6 +48,8 @@ type Config struct {
 	BodyMemory      int // bytes of request bodies held at once; at least MinBodyMemory
 	// ConversationMemory is the bytes for the block hashes of conversations; 0 = tokenize every request.
 	ConversationMemory int
+	// AllowSidecarHeaders lets clients name the prefill engine to a sidecar.
+	AllowSidecarHeaders bool
 }
 
 // Defaults returns the default configuration for an index.
@@ -118,6 +121,7 @@ func New(cfg Config, log *slog.Logger) (_ *Core, err error) {
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	engines := &upstream.Config{Transport: c.transport, Authorization: c.EngineAuthorization(), ProbeTimeout: cfg.ProbeTimeout, Warn: c.warn, Relisted: c.watcher.modelsChanged}
+	engines.ClientsPair = cfg.AllowSidecarHeaders
 	c.newEngine = func(u *url.URL) *upstream.Engine { return upstream.New(c.ctx, u, engines) }
 	var dedicated []*upstream.Engine
 	for _, u := range cfg.Tokenizers {
@@ -182,12 +186,20 @@ func (c *Core) warn(message string, args ...any) {
 func (c *Core) Ready() *apierror.Error {
 	f, err := c.routable()
 	if err == nil && !slices.ContainsFunc(f.All, func(t *scheduler.Target) bool { return !t.Draining }) {
-		return ErrNoEngine
+		return noEngineAmong(f.All)
 	}
 	if err == nil && c.cfg.Static != nil && !slices.ContainsFunc(f.All, func(t *scheduler.Target) bool { return !t.Draining && !t.Engine.Down.Load() }) {
 		return errEnginesDown
 	}
 	return err
+}
+
+// noEngineAmong explains why none of the targets takes a request.
+func noEngineAmong(targets []*scheduler.Target) *apierror.Error {
+	if fleet.Disaggregated(targets) {
+		return roles.ErrDisaggregated
+	}
+	return ErrNoEngine
 }
 
 func (c *Core) routable() (*fleet.Fleet, *apierror.Error) {

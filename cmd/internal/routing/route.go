@@ -138,7 +138,7 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 		targets, r.scored.Basis = []*scheduler.Target{owner}, scoring.StoredResponse
 	}
 	if len(targets) == 0 {
-		return ErrNoEngine
+		return noEngineAmong(holders)
 	}
 	r.request.Targets, r.adapter = targets, p.Model.Lora != ""
 	return nil

@@ -60,25 +60,24 @@ const forever = time.Duration(math.MaxInt64 / 2)
 // followWorkers keeps the last workers in use while the index is unreachable.
 func (w *watcher) followWorkers(ctx context.Context) {
 	cfg := &w.core.cfg
-	var last *client.WorkerList
+	var last *fleet.Workers
 	var static, lastStatic []StaticEngine
 	var staticChanged <-chan struct{}
 	for running := true; running; running = await(ctx, staticChanged, cfg.Refresh) {
 		if cfg.Static != nil { // read first, so that the worker list has their registrations
 			static, staticChanged = cfg.Static.Engines(), cfg.Static.Changed()
 		}
-		list, err := w.registry.RoutingWorkers(ctx, cfg.Group, last)
+		list, err := fleet.ReadWorkers(ctx, w.registry, cfg.Group, last)
 		if ctx.Err() != nil {
 			return
 		}
 		if err != nil {
-			list = last
 			w.core.warn("cannot read the worker list; keeping the previous one", "error", err)
 		}
 		if current := err == nil; list != last || current != w.current || !slices.Equal(static, lastStatic) {
 			last, lastStatic = list, static
 			w.mu.Lock()
-			w.workers, w.current = withStatic(cmp.Or(list, &client.WorkerList{}).Workers, static, cfg.Group), current
+			w.workers, w.current = withStatic(cmp.Or(list, &fleet.Workers{}).List, static, cfg.Group), current
 			w.outdated.Store(true)
 			w.mu.Unlock()
 			w.rebuild()
@@ -128,6 +127,9 @@ func (w *watcher) rebuild() {
 	}
 	if len(f.All) != len(old.All) {
 		c.log.Info("routable workers changed", "workers", len(f.Workers), "ranks", len(f.All))
+	}
+	if f.Prefill > 0 && old.Prefill == 0 {
+		c.log.Warn("prefill workers get whole requests, and transfer no KV: "+api.DisaggregationAdvice, "workers", f.Prefill)
 	}
 }
 

@@ -134,8 +134,10 @@ func gravity(out string) int {
 		return 1
 	case api.OutStream:
 		return 2
+	case api.OutPrefillOnly, api.OutDecodeOnly:
+		return 3
 	}
-	return 3
+	return 4
 }
 
 func verdictsOf(routers []*router) map[*rank]verdict {

@@ -121,7 +121,7 @@ func engineTable(w io.Writer, indent string, engines []api.RoutedEngine, limit i
 		case e.Out != "":
 			state = e.Out
 		case e.Unindexed:
-			state = "no KV events"
+			state = "no scores"
 		}
 		if sick(e) {
 			state = "OUT " + state

@@ -63,7 +63,7 @@ func TestRoutingOfALargeFleetFitsTheScreen(t *testing.T) {
 		}
 		wantInOrder(t, text, "ranks out 1 of 2000", "predicted 81% reported 78% TTFT 45ms", "proxy-19:8080", "VANISHED", "and 16 more")
 		if rows >= 30 {
-			wantInOrder(t, text, `"sick\x1b" 0 0 0 0 - - - OUT probe`, "long 0 1.2k 0 9 81% 78% 45ms no KV events", "e0", "more: kvcluster workers")
+			wantInOrder(t, text, `"sick\x1b" 0 0 0 0 - - - OUT probe`, "long 0 1.2k 0 9 81% 78% 45ms no scores", "e0", "more: kvcluster workers")
 		}
 		if rows == 50 {
 			wantInOrder(t, text, "ENGINE", "WORKER", "look at me")

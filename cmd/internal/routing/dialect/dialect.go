@@ -18,13 +18,14 @@ const (
 	FailsWithoutGeneration                     // a server that does not generate responds to a completion with 500
 	EventsMayOmitAdapters                      // its older versions name no adapter in their events
 	GenerateIgnoresRank                        // its /generate does not read the rank header
+	ReportsRole                                // its /server_info says whether it runs only prefill or only decode
 )
 
 // The dialects. An unknown engine is read as vLLM, but may still refuse after message_start.
 const (
 	Unknown = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools
 	VLLM    = Unknown | StartsAfterPrefill
-	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank
+	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole
 )
 
 // Of returns the dialect for the field owned_by of an engine's model list.

@@ -3,6 +3,7 @@ package engineapi
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -37,9 +38,10 @@ func (e Engine) Describe(ctx context.Context) (Description, error) {
 	if !vllm {
 		d, err = e.describeSGLang(ctx)
 	}
+	if errors.Is(err, errNoRoute) {
+		d, err = e.describeByPorts(ctx)
+	}
 	switch {
-	case errors.Is(err, errNoRoute):
-		return d, fmt.Errorf("%s serves neither /kv_event_sources (vLLM) nor /server_info (SGLang); register it by ID and event endpoint", e.URL)
 	case err != nil:
 		return d, err
 	case len(d.Sources) == 0:
@@ -47,7 +49,7 @@ func (e Engine) Describe(ctx context.Context) (Description, error) {
 		if vllm {
 			example = "vllm.json"
 		}
-		return d, fmt.Errorf("%s reports no KV event publisher; start the engine with --kv-events-config, as in deploy/engines/%s", e.URL, example)
+		return d, fmt.Errorf("%s reports no KV event publisher; its --kv-events-config needs the publisher zmq and a TCP endpoint, as in deploy/engines/%s", e.URL, example)
 	}
 	origins := map[uint32]origin{}
 	for i, s := range d.Sources {
@@ -106,45 +108,47 @@ func (e Engine) describeVLLM(ctx context.Context) (d Description, err error) {
 		d.Sources = append(d.Sources, Source{rank, s.Endpoint, s.Replay, s.Topic})
 	}
 	slices.SortFunc(d.Sources, func(a, b Source) int { return cmp.Compare(a.Rank, b.Rank) })
-	var metrics []byte
-	if e.call(ctx, "/metrics", nil, &metrics) == nil { // metrics may be disabled
-		for _, label := range blockSizeLabels {
-			if m := label.FindSubmatch(metrics); m != nil {
-				size, _ := strconv.Atoi(string(m[1])) // nine digits always fit
-				d.BlockSize = cmp.Or(d.BlockSize, uint32(size))
-			}
+	d.BlockSize = blockSizeIn(e.metrics(ctx))
+	return d, nil
+}
+
+// metrics returns nil if they are disabled.
+func (e Engine) metrics(ctx context.Context) []byte {
+	text, _ := e.Fetch(ctx, "/metrics", nil)
+	return text
+}
+
+func blockSizeIn(metrics []byte) (size uint32) {
+	for _, label := range blockSizeLabels {
+		if m := label.FindSubmatch(metrics); m != nil {
+			n, _ := strconv.Atoi(string(m[1])) // nine digits always fit
+			size = cmp.Or(size, uint32(n))
 		}
 	}
-	return d, nil
+	return size
 }
 
 func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 	var info struct {
-		Events *struct {
-			Host       string `json:"endpoint_host"`
-			Port       uint16 `json:"endpoint_port_base"`
-			ReplayPort uint16 `json:"replay_endpoint_port_base"`
-			Topic      string `json:"topic"`
-			BlockSize  uint32 `json:"block_size"`
-			Ranks      uint32 `json:"dp_size"`
-		} `json:"kv_events"`
+		sglangArguments
+		Events sglangPublisher `json:"kv_events"`
+		VLLM   json.RawMessage `json:"vllm_config"` // its development mode has a route of this name
 	}
-	if err := e.call(ctx, "/server_info", nil, &info); err != nil || info.Events == nil {
+	if err := e.call(ctx, "/server_info", nil, &info); err != nil {
 		return d, err
 	}
-	v := info.Events
-	if v.Ranks > maxRanks {
+	v := info.complete(info.Events)
+	switch {
+	case info.VLLM != nil:
+		return d, errNoRoute
+	case v.Ranks > maxRanks:
 		return d, fmt.Errorf("%s reports %d ranks; the limit is %d", e.URL, v.Ranks, maxRanks)
+	case v.Port == 0:
+		return d, nil
 	}
 	d.BlockSize = v.BlockSize
 	for rank := range max(v.Ranks, 1) {
-		at := func(base uint16) string {
-			if base == 0 {
-				return ""
-			}
-			return "tcp://" + net.JoinHostPort(strings.Trim(v.Host, "[]"), fmt.Sprint(uint32(base)+rank))
-		}
-		d.Sources = append(d.Sources, Source{rank, at(v.Port), at(v.ReplayPort), v.Topic})
+		d.Sources = append(d.Sources, Ports{v.Port, v.ReplayPort}.source(v.Host, rank, v.Topic))
 	}
 	return d, nil
 }

@@ -28,6 +28,24 @@ func (c canned) at(host string) Engine {
 
 const models = `{"data":[{"id":"sql","parent":"llama"},{"id":"llama","parent":null}]}`
 
+const sglangConfig = `"kv_events_config":"{\"publisher\":\"zmq\",\"replay_endpoint\":\"tcp://*:6557\",\"topic\":\"t\"}"`
+
+// Whatever an engine reports, a description has a bounded number of sources, in order and with endpoints.
+func FuzzDescribe(f *testing.F) {
+	f.Add(`{"page_size":8,"dp_size":2,`+sglangConfig+`}`, "")
+	f.Add(`{"vllm_config":""}`, `vllm:cache_config_info{block_size="32",engine="3"} 1.0`)
+	f.Fuzz(func(t *testing.T, info, metrics string) {
+		e := canned{"/server_info": info, "/metrics": metrics}.at("pod")
+		e.Ports.Events = 1
+		d, err := e.Describe(t.Context())
+		for i, s := range d.Sources {
+			if err == nil && (i >= maxRanks || s.Endpoint == "" || i > 0 && s.Rank <= d.Sources[i-1].Rank) {
+				t.Fatalf("%+v", d)
+			}
+		}
+	})
+}
+
 func TestDescribe(t *testing.T) {
 	for name, c := range map[string]struct {
 		engine Engine
@@ -45,6 +63,20 @@ func TestDescribe(t *testing.T) {
 		"vLLM without metrics": {
 			canned{"/kv_event_sources": `{"0":{"endpoint":"ipc:///run/kv"}}`}.at("pod"), Description{Sources: []Source{{Endpoint: "ipc:///run/kv"}}},
 		},
+		"SGLang 0.5.17 with decode context parallelism": {canned{"/server_info": `{"page_size":16,"dcp_size":2,"dp_size":1,` + sglangConfig +
+			`,"kv_events":{"endpoint_host":"*","endpoint_port_base":5557,"topic":"t","block_size":16,"dp_size":1}}`,
+		}.at("pod"), Description{BlockSize: 32, Sources: []Source{{0, "tcp://pod:5557", "tcp://pod:6557", "t"}}}},
+		"SGLang 1.0 with it": {canned{"/server_info": `{"page_size":16,"dcp_size":2,` + sglangConfig +
+			`,"kv_events":{"endpoint_host":"*","endpoint_port_base":5557,"replay_endpoint_port_base":7,"block_size":32}}`,
+		}.at("pod"), Description{BlockSize: 32, Sources: []Source{{0, "tcp://pod:5557", "tcp://pod:7", ""}}}},
+		"SGLang 0.5.12": {canned{"/server_info": `{"page_size":8,"dp_size":2,` + sglangConfig + `}`}.at("pod"), Description{BlockSize: 8, Sources: []Source{
+			{0, "tcp://pod:5557", "tcp://pod:6557", "t"}, {1, "tcp://pod:5558", "tcp://pod:6558", "t"},
+		}}},
+		"vLLM 0.28 in development mode": {canned{
+			"/server_info": `{"vllm_config":"model='llama'"}`,
+			"/metrics":     `vllm:cache_config_info{block_size="32",engine="3"} 1.0` + "\n" + `vllm:cache_config_info{block_size="32",engine="2"} 1.0`,
+		}.at("pod"), Description{BlockSize: 32, Sources: []Source{{2, "tcp://pod:12", "tcp://pod:22", ""}, {3, "tcp://pod:13", "tcp://pod:23", ""}}}},
+		"vLLM 0.28 without metrics": {canned{}.at("pod"), Description{Sources: []Source{{0, "tcp://pod:10", "tcp://pod:20", ""}}}},
 		"SGLang": {canned{
 			"/v1/models":   models,
 			"/server_info": `{"kv_events":{"endpoint_host":"::","endpoint_port_base":5557,"replay_endpoint_port_base":6557,"topic":"","block_size":64,"dp_size":2}}`,
@@ -52,6 +84,7 @@ func TestDescribe(t *testing.T) {
 			{0, "tcp://[fd00::1]:5557", "tcp://[fd00::1]:6557", ""}, {1, "tcp://[fd00::1]:5558", "tcp://[fd00::1]:6558", ""},
 		}}},
 	} {
+		c.engine.Ports = Ports{10, 20} // only for an engine that reports none
 		got, err := c.engine.Describe(t.Context())
 		if diff := cmp.Diff(c.want, got); err != nil || diff != "" {
 			t.Errorf("%s: %v\n%s", name, err, diff)
@@ -65,6 +98,8 @@ func TestDescribeErrors(t *testing.T) {
 		want   string
 	}{
 		{canned{}, "serves neither"},
+		{canned{"/server_info": `{"vllm_config":""}`}, "serves neither"},
+		{canned{"/server_info": `{"kv_events_config":"{\"publisher\":\"zmq\",\"endpoint\":\"ipc:///a:1\"}"}`}, "a TCP endpoint"},
 		{canned{"/kv_event_sources": `{}`}, "--kv-events-config"},
 		{canned{"/server_info": `{"kv_events":null}`}, "--kv-events-config"},
 		{canned{"/server_info": `{"kv_events":{"dp_size":4000000000}}`}, "the limit is 1024"},

@@ -36,6 +36,10 @@ type Engine struct {
 	Transport     http.RoundTripper
 	// Reserve is asked for the memory of token IDs as they arrive; nil = no limit.
 	Reserve func(bytes int) bool
+	// Ports is for Describe, if the engine reports no publishers.
+	Ports Ports
+	// Server receives the Server header of each response; nil = it is not needed.
+	Server *string
 }
 
 // Bearer returns the Authorization value for an API key, or "" for no key.
@@ -94,6 +98,15 @@ func (e Engine) Models(ctx context.Context) ([]Model, error) {
 	var list struct{ Data []Model }
 	err := e.call(ctx, "/v1/models", nil, &list)
 	return list.Data, err
+}
+
+// Role returns the disaggregation mode of an SGLang server: "prefill", "decode", or "null" for none.
+func (e Engine) Role(ctx context.Context) (string, error) {
+	var info struct {
+		Mode string `json:"disaggregation_mode"`
+	}
+	err := e.call(ctx, "/server_info", nil, &info)
+	return info.Mode, err
 }
 
 // Check sends a GET, or a POST if there is a body, and returns nil for status 200.
@@ -157,6 +170,9 @@ func (e Engine) exchange(ctx context.Context, path string, parts []string, read 
 		return fmt.Errorf("%s %s: %w: %w", method, address, ErrNoResponse, err)
 	}
 	defer res.Body.Close()
+	if e.Server != nil {
+		*e.Server = res.Header.Get("Server")
+	}
 	if res.StatusCode == http.StatusOK {
 		err = read(io.LimitReader(res.Body, maxResponse))
 	} else {

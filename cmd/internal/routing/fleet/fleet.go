@@ -23,6 +23,7 @@ type Fleet struct {
 	Catalog       *Catalog
 	WithoutModels int // engines whose model list is not known
 	Unindexed     int // targets
+	Prefill       int // workers that are labeled as prefill engines, and get whole requests
 
 	engines         map[string]*upstream.Engine // by URL
 	targets         map[scheduler.Key]*scheduler.Target
@@ -37,7 +38,11 @@ func (f *Fleet) Next(workers []api.Worker, group string, current bool, newEngine
 	var targets []scheduler.Target // one array, because every decision passes over it
 	for _, w := range workers {
 		if w.Group == group {
-			targets = append(targets, next.ranksOf(w, f, newEngine)...)
+			ranks := next.ranksOf(w, f, newEngine)
+			if len(ranks) > 0 && !ranks[0].Draining && w.Role() == api.RolePrefill {
+				next.Prefill++
+			}
+			targets = append(targets, ranks...)
 		}
 	}
 	dead := 0
@@ -88,6 +93,9 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 			ID: affinity.RankID(string(w.Instance), uint32(rank)), Draining: w.Draining, MaxTokens: math.MaxInt,
 			BlockSize: int(w.BlockSize), StreamErr: StreamFault(l), Unindexed: l.Status == StatusUnindexed,
 		}
+		if out := e.OutForRole(); out != "" && !w.Draining {
+			t.RoleOut, t.Draining = out, true
+		}
 		if limit := e.BaseModel().MaxTokens; limit > 0 {
 			t.MaxTokens = limit
 		}
@@ -101,6 +109,11 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 	}
 	slices.SortFunc(targets, func(a, b scheduler.Target) int { return int(a.Rank) - int(b.Rank) })
 	return targets
+}
+
+// Disaggregated reports whether one of the targets is out of service for its role.
+func Disaggregated(targets []*scheduler.Target) bool {
+	return slices.ContainsFunc(targets, func(t *scheduler.Target) bool { return t.RoleOut != "" })
 }
 
 // Fitting returns the targets whose context holds a number of tokens. If none does, it returns
@@ -125,5 +138,5 @@ func StreamFault(l api.Listener) string {
 	return ""
 }
 
-// StatusUnindexed replaces the stream status of a static engine's rank that has no scores.
+// StatusUnindexed replaces the stream status of a rank that has no scores.
 const StatusUnindexed = "unindexed"

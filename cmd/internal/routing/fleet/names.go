@@ -170,7 +170,7 @@ func (c *Catalog) Miss(name string) bool {
 // WithoutWorkers returns the models whose workers all drain, and those that were missed lately.
 func (c *Catalog) WithoutWorkers() (names []string) {
 	for name, f := range c.families {
-		if len(f.all.Serving) == 0 {
+		if len(f.all.Serving) == 0 && !Disaggregated(f.all.Targets) {
 			names = append(names, name)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/roles"
 )
 
 const (
@@ -172,7 +173,7 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	case !needsBody:
 		return x.forward(requestHeadersReply)
 	case buffered:
-		return x.stream.Send(requestHeadersReply(withoutDestination()))
+		return x.stream.Send(requestHeadersReply(withoutDestination(x.forbiddenHeaders())))
 	}
 	return nil // the reply waits for the body
 }
@@ -218,7 +219,11 @@ func (x *exchange) forward(reply replyKind) error {
 	if !x.call.Keyless() {
 		endpoints = append(endpoints, x.attempt.Fallbacks(x.server.cfg.Fallbacks)...)
 	}
-	return x.stream.Send(destinationReply(reply, endpoints, x.attempt.Rank()))
+	return x.stream.Send(destinationReply(reply, endpoints, x.attempt.Rank(), x.forbiddenHeaders()))
+}
+
+func (x *exchange) forbiddenHeaders() []string {
+	return roles.HeadersToRemove(x.server.cfg.AllowSidecarHeaders)
 }
 
 // forwardStreamed answers the headers and returns the body, which the gateway did not keep.

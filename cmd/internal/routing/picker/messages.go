@@ -85,23 +85,23 @@ func setHeaders(headers http.Header) *extprocv3.HeaderMutation {
 	return mutation
 }
 
-// withoutDestination removes a client's own destination before the picker has set one.
-func withoutDestination() *extprocv3.CommonResponse {
-	return &extprocv3.CommonResponse{HeaderMutation: &extprocv3.HeaderMutation{RemoveHeaders: []string{destinationKey}}}
+// withoutDestination removes a client's own destination before the picker has set one, and other headers.
+func withoutDestination(remove []string) *extprocv3.CommonResponse {
+	return &extprocv3.CommonResponse{HeaderMutation: &extprocv3.HeaderMutation{RemoveHeaders: append(remove, destinationKey)}}
 }
 
 // destinationReply names the endpoints in a header and in metadata: gateways read one or the other.
-func destinationReply(reply replyKind, endpoints []netip.AddrPort, rank string) *extprocv3.ProcessingResponse {
+func destinationReply(reply replyKind, endpoints []netip.AddrPort, rank string, remove []string) *extprocv3.ProcessingResponse {
 	names := make([]string, len(endpoints))
 	for i, e := range endpoints {
 		names[i] = e.String()
 	}
 	destination := strings.Join(names, ",")
-	headers, remove := http.Header{destinationKey: {destination}}, []string(nil)
+	headers := http.Header{destinationKey: {destination}}
 	if rank != "" {
 		headers.Set(upstream.RankHeader, rank)
 	} else {
-		remove = []string{strings.ToLower(upstream.RankHeader)}
+		remove = append(remove, strings.ToLower(upstream.RankHeader))
 	}
 	mutation := setHeaders(headers)
 	mutation.RemoveHeaders = remove

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -107,8 +108,9 @@ func (r *rig) health(service string) string {
 // gateway is the gateway's side of one request.
 type gateway struct {
 	*rig
-	stream extprocv3.ExternalProcessor_ProcessClient
-	cancel func()
+	stream         extprocv3.ExternalProcessor_ProcessClient
+	cancel         func()
+	sidecarHeaders []string // that the replies have removed
 }
 
 func (r *rig) open() *gateway {
@@ -116,7 +118,7 @@ func (r *rig) open() *gateway {
 	ctx, cancel := context.WithCancel(context.Background())
 	timeout := time.AfterFunc(routingtest.Timeout, cancel)
 	r.Cleanup(func() { timeout.Stop(); cancel() })
-	return &gateway{r, must(extprocv3.NewExternalProcessorClient(r.conn).Process(ctx)), cancel}
+	return &gateway{r, must(extprocv3.NewExternalProcessorClient(r.conn).Process(ctx)), cancel, nil}
 }
 
 func (g *gateway) send(messages ...*extprocv3.ProcessingRequest) *gateway {
@@ -159,7 +161,11 @@ func (g *gateway) next() string {
 			}
 		}
 		for _, key := range c.GetHeaderMutation().GetRemoveHeaders() {
-			words = append(words, "-"+key)
+			if slices.Contains(routingtest.SidecarHeaders, key) {
+				g.sidecarHeaders = append(g.sidecarHeaders, key)
+			} else {
+				words = append(words, "-"+key)
+			}
 		}
 		if s := c.GetBodyMutation().GetStreamedResponse(); s != nil {
 			words = append(words, fmt.Sprint(len(s.Body), " ", s.EndOfStream))

@@ -18,6 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/roles"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 )
@@ -106,7 +107,7 @@ func (d *delivery) forward(attempt *routing.Attempt) (connected bool, failure er
 		Transport:      d.core.Transport(),
 		BufferPool:     &buffers,
 		ErrorLog:       slog.NewLogLogger(d.log.Handler(), slog.LevelDebug),
-		Rewrite:        func(pr *httputil.ProxyRequest) { rewrite(pr, attempt, upload) },
+		Rewrite:        func(pr *httputil.ProxyRequest) { d.rewrite(pr, attempt, upload) },
 		ModifyResponse: func(res *http.Response) error { return d.accept(res, response) },
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) {
 			failure = err
@@ -150,13 +151,13 @@ func isWebSocket(r *http.Request) bool {
 	return r.Method == http.MethodGet && strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
 }
 
-func rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, body *upload) {
+func (p *Proxy) rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, body *upload) {
 	pr.SetURL(attempt.URL())
 	pr.Out.Header["X-Forwarded-For"] = pr.In.Header["X-Forwarded-For"]
 	pr.SetXForwarded()
 	out := pr.Out
 	// Attempt.Observe needs an uncompressed response.
-	for _, name := range []string{upstream.RankHeader, "Accept-Encoding", "Expect"} {
+	for _, name := range append(roles.HeadersToRemove(p.cfg.AllowSidecarHeaders), upstream.RankHeader, "Accept-Encoding", "Expect") {
 		out.Header.Del(name)
 	}
 	if !isWebSocket(pr.In) {

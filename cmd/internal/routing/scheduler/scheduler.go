@@ -35,7 +35,7 @@ type Target struct {
 	state     *rank
 	ID        uint64 // affinity.RankID
 	Index     int32  // in its fleet
-	Draining  bool
+	Draining  bool   // it gets no new requests: it is drained, or RoleOut is set
 	Unindexed bool   // it has no scores
 	StreamErr string // why its event stream is dead; "" = it is not
 	MaxTokens int    // its context length; math.MaxInt if unknown
@@ -45,6 +45,7 @@ type Target struct {
 	BlockSize      int
 	Model, RankKey string
 	RankHeader     string // "" if the engine serves only this rank
+	RoleOut        string // see upstream.Engine.OutForRole
 	server         *server
 }
 
@@ -167,26 +168,29 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 		k.health, k.generationFailed = health.Rank{}, false
 		k.load.Forget()
 	}
-	switch reason := t.listedReason(); reason {
-	case was.listedReason():
+	reason, detail := t.listedReason()
+	switch before, _ := was.listedReason(); reason {
+	case before:
 	case "":
 		s.cfg.Log.Info("worker is routable again", "worker", t.Worker, "rank", t.Rank)
 	case api.OutDraining:
 		s.cfg.Log.Info("worker is out of service", "worker", t.Worker, "rank", t.Rank, "reason", reason)
 	default:
-		s.cfg.Log.Warn("worker is out of service", "worker", t.Worker, "rank", t.Rank, "reason", reason, "error", t.StreamErr)
+		s.cfg.Log.Warn("worker is out of service", "worker", t.Worker, "rank", t.Rank, "reason", reason, "error", detail)
 	}
 }
 
-// listedReason returns why the worker list takes the rank out, or "".
-func (t *Target) listedReason() string {
+// listedReason returns why the fleet takes the rank out, or "".
+func (t *Target) listedReason() (reason, detail string) {
 	switch {
+	case t.RoleOut != "":
+		return t.RoleOut, api.DisaggregationAdvice
 	case t.Draining:
-		return api.OutDraining
+		return api.OutDraining, t.StreamErr
 	case t.StreamErr != "":
-		return api.OutStream
+		return api.OutStream, t.StreamErr
 	}
-	return ""
+	return "", ""
 }
 
 // Snapshot returns the traffic and load of all ranks, and a row for each rank that is not idle,
@@ -207,8 +211,8 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 		out, _ := k.health.Out(now)
 		if k.health.State() >= health.Failing && !t.Draining {
 			detail = fmt.Sprint(k.cause)
-		} else if listed := t.listedReason(); listed != "" {
-			out, detail = listed, t.StreamErr
+		} else if listed, why := t.listedReason(); listed != "" {
+			out, detail = listed, why
 		}
 		if out != "" || k.traffic.Requests+k.traffic.InFlight > 0 || t.Unindexed {
 			rows = append(rows, api.EngineReport{Instance: t.Worker, Rank: t.Rank, Counts: read(&k.traffic), Out: out, OutDetail: detail, Unindexed: t.Unindexed})

@@ -181,6 +181,9 @@ func (s *Scheduler) test(t *Target) {
 
 // apply gives an event to a rank's health, unless the rank has left or has another engine by now.
 func (s *Scheduler) apply(t *Target, event health.Event, fingerprint uint64, cause error) {
+	if event == health.Rejected { // as an engine does after a restart with a role
+		t.Engine.DoubtRole()
+	}
 	switch k := t.state; {
 	case event == health.Unreachable:
 		t.Engine.Down.Store(true)

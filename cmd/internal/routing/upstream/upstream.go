@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/roles"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
 )
 
@@ -32,7 +33,8 @@ type Config struct {
 	Authorization string // for the router's own calls
 	ProbeTimeout  time.Duration
 	Warn          func(message string, args ...any)
-	Relisted      func(e *Engine, first bool) // its model list has changed
+	Relisted      func(e *Engine, first bool) // its model list or its role has changed
+	ClientsPair   bool                        // clients may name a prefill engine to a sidecar
 }
 
 // Engine is one HTTP server. It persists across refreshes of the fleet, and is safe for concurrent use.
@@ -50,6 +52,13 @@ type Engine struct {
 	listing atomic.Bool
 	// For dialect.SlowHealth: it lacks /ready, its /health is being asked, and that failed last time.
 	noReady, asking, healthFailed atomic.Bool
+	// A sidecar may answer /health for a dead engine. It shows by a Server header that differs from
+	// that of the model list, or by a gateway's error in place of the list.
+	listServer atomic.Pointer[string]
+	listCutOff atomic.Bool
+	// For dialect.ReportsRole. /server_info waits for the engine's scheduler, so it is not polled.
+	outForRole atomic.Pointer[string]
+	roleKnown  atomic.Bool
 }
 
 // New returns an engine. It does no I/O.
@@ -114,11 +123,11 @@ func (e *Engine) Relist() {
 	}
 }
 
-// List reads the model list.
+// List reads the model list, and the role unless it is known.
 func (e *Engine) List() {
 	ctx, cancel := context.WithTimeout(e.Context, 2*e.cfg.ProbeTimeout)
 	defer cancel()
-	cards, err := e.API(e.cfg.Authorization).Models(ctx)
+	cards, err := e.models(ctx)
 	if err != nil {
 		if e.Context.Err() == nil && !errors.Is(err, engineapi.ErrNoResponse) { // the probe reports that
 			e.cfg.Warn("cannot list an engine's models; its LoRA adapters may be unroutable; check --engine-key-file", "error", err)
@@ -132,6 +141,45 @@ func (e *Engine) List() {
 	}) {
 		e.cfg.Relisted(e, len(before) == 0)
 	}
+	e.readRole(ctx)
+}
+
+func (e *Engine) models(ctx context.Context) ([]engineapi.Model, error) {
+	server := e.API(e.cfg.Authorization)
+	server.Server = new(string)
+	cards, err := server.Models(ctx)
+	if status := engineapi.StatusOf(err); status == http.StatusBadGateway || status == http.StatusServiceUnavailable {
+		e.listCutOff.Store(true)
+	} else if !Unhealthy(err) {
+		e.listServer.Store(server.Server)
+		e.listCutOff.Store(false)
+	}
+	return cards, err
+}
+
+// OutForRole returns api.OutPrefillOnly or api.OutDecodeOnly if the engine refuses whole requests, or "".
+func (e *Engine) OutForRole() string { return *cmp.Or(e.outForRole.Load(), new(string)) }
+
+// DoubtRole makes the next List read the role again.
+func (e *Engine) DoubtRole() { e.roleKnown.Store(false) }
+
+// readRole keeps asking an engine that has a role, because no request would reveal a change.
+func (e *Engine) readRole(ctx context.Context) {
+	out := ""
+	if e.Dialect().Has(dialect.ReportsRole) {
+		if e.roleKnown.Load() {
+			return
+		}
+		role, err := e.API(e.cfg.Authorization).Role(ctx)
+		if Unhealthy(err) {
+			return
+		}
+		out = roles.Out(role, e.cfg.ClientsPair)
+		e.roleKnown.Store(out == "")
+	}
+	if before := e.outForRole.Swap(&out); out != *cmp.Or(before, new(string)) {
+		e.cfg.Relisted(e, false)
+	}
 }
 
 // Probe returns nil if the server is healthy, and sets Down and Frozen. For a server with a slow
@@ -140,6 +188,8 @@ func (e *Engine) Probe(thorough bool) error {
 	err := e.probe(thorough)
 	if !Unhealthy(err) {
 		err = nil
+	} else {
+		e.DoubtRole() // it may be restarting
 	}
 	e.Down.Store(err != nil)
 	e.Frozen.Store(errors.Is(err, context.DeadlineExceeded))
@@ -148,7 +198,7 @@ func (e *Engine) Probe(thorough bool) error {
 
 func (e *Engine) probe(thorough bool) error {
 	if !e.Dialect().Has(dialect.SlowHealth) {
-		return e.check("/health", 1)
+		return e.checkHealth()
 	}
 	if !e.noReady.Load() {
 		err := e.check("/ready", 1)
@@ -167,6 +217,19 @@ func (e *Engine) probe(thorough bool) error {
 		return err
 	}
 	return errors.New("GET /health failed")
+}
+
+// checkHealth also reads the model list if a sidecar may have answered, since it passes that on.
+func (e *Engine) checkHealth() error {
+	ctx, cancel := context.WithTimeout(e.Context, e.cfg.ProbeTimeout)
+	defer cancel()
+	server := e.API(e.cfg.Authorization)
+	server.Server = new(string)
+	err := server.Check(ctx, "/health", nil)
+	if sidecar := e.listCutOff.Load() || *cmp.Or(e.listServer.Load(), server.Server) != *server.Server; sidecar && !Unhealthy(err) {
+		_, err = e.models(ctx)
+	}
+	return err
 }
 
 func (e *Engine) check(path string, timeouts time.Duration) error {

@@ -15,6 +15,8 @@ const outReasons = {
   refusing: "refuses requests with 429 or 503",
   stream: "its KV event publisher is unreachable",
   draining: "drained on purpose",
+  "prefill-only": "runs only prefill",
+  "decode-only": "runs only decode",
 };
 const howToReport = "They need --enable-prompt-tokens-details (vLLM) or --enable-cache-report (SGLang), and streams need include_usage.";
 const noTraffic = { requests: 0, errors: 0, in_flight: 0 };
@@ -40,7 +42,7 @@ export function engineRows(routing, registered) {
   for (const { id, rank, group, model, multiRank, routable } of registered) {
     if (routable && groups.has(group)) rows.set(rankKey(group, id, rank), { id, rank: Number(rank), group, model, multiRank, ...noTraffic });
   }
-  // An engine without KV events is not registered. It is taken to serve its group's model, if there is only one.
+  // An unindexed engine is not registered in its group. It is taken to serve its group's model, if there is only one.
   const models = new Map();
   for (const { group, model } of rows.values()) models.set(group, (models.get(group) ?? model) === model ? model : "");
   for (const e of routing.engines) {
@@ -78,7 +80,7 @@ function condition(r, typicalMs, routers) {
   if (firstToken(r) > 3 * typicalMs + 250) {
     return { state: "slow", tone: "warning", severity: 1, why: `first token after ${milliseconds(firstToken(r))}; ${milliseconds(typicalMs)} is typical` };
   }
-  const well = { severity: 0, why: r.unindexed ? "no KV events; routed by conversation and load" : "" };
+  const well = { severity: 0, why: r.unindexed ? "no cache scores; routed by conversation and load" : "" };
   return r.requests || r.in_flight ? { state: "serving", tone: "good", ...well } : { state: "idle", tone: "absent", ...well };
 }
 

@@ -1,0 +1,62 @@
+package api
+
+import (
+	"slices"
+	"strings"
+)
+
+// The values of Listener.Type for the engines of a fleet that separates prefill from decode.
+// Discovery takes them from pod labels.
+const RolePrefill, RoleDecode = "prefill", "decode"
+
+// DisaggregationAdvice tells the operator of such a fleet what to do.
+const DisaggregationAdvice = "kvcluster's proxy and picker do not pair prefill with decode engines; use llm-d's picker with kvcluster's plugin (docs/llm-d.md)"
+
+// UnindexedGroup returns the routing group of the stand-ins for a group. A stand-in is a worker
+// without events for an engine that the index cannot take. The routers of the group serve it
+// without scores, and no other client of the group sees it.
+func UnindexedGroup(group string) string { return group + "/unindexed" }
+
+// UnindexedEndpoint begins the endpoint of a stand-in. Nothing publishes there.
+const UnindexedEndpoint = "inproc://unindexed/"
+
+// IsStandIn reports whether w stands in for an engine that the index cannot take.
+func (w *Worker) IsStandIn() bool {
+	return strings.HasPrefix(w.Listeners["0"].Endpoint, UnindexedEndpoint)
+}
+
+// Role returns RolePrefill, RoleDecode or "".
+func (w *Worker) Role() string {
+	for _, l := range w.Listeners {
+		if l.Type == RolePrefill || l.Type == RoleDecode {
+			return l.Type
+		}
+	}
+	return ""
+}
+
+func (e *RoutedEngine) outForRole() bool { return e.Out == OutPrefillOnly || e.Out == OutDecodeOnly }
+
+// fleets adds the problems of workers that are served, but not as their fleet intends. Decode
+// labels alone are none: llm-d also gives them to engines that serve whole requests.
+func (d *diagnosis) fleets(workers []Worker, s *RoutingSummary) {
+	var standIns []string
+	roles := map[string]int{}
+	for i := range workers {
+		w := &workers[i]
+		if w.IsStandIn() {
+			standIns = append(standIns, string(w.Instance))
+		}
+		routes := func(r Router) bool { return !r.Vanished && (w.Group == r.Group || w.Group == UnindexedGroup(r.Group)) }
+		if role := w.Role(); role != "" && !w.Draining && s != nil && slices.ContainsFunc(s.Routers, routes) {
+			roles[role]++
+		}
+	}
+	if n := len(standIns); n > 0 {
+		d.add("unindexed", Warning, "%s without cache scores: %s; the log of kvcluster discover says why", count(n, "engine"), firstOf(standIns, n))
+	}
+	if roles[RolePrefill] > 0 && !slices.ContainsFunc(*d, func(p Problem) bool { return p.Kind == "disaggregated" }) {
+		d.add("disaggregated", Warning, "%s and %s get whole requests, and transfer no KV: %s",
+			count(roles[RolePrefill], "prefill worker"), count(roles[RoleDecode], "decode worker"), DisaggregationAdvice)
+	}
+}
