@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"strings"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
@@ -35,6 +36,9 @@ func (c *registerCmd) registrations(a *app) ([]client.Registration, error) {
 	case c.Model == "" || c.BlockSize == 0:
 		return nil, fmt.Errorf("%w: an event endpoint needs --model and a --block-size above 0", errUsage)
 	}
+	if _, err := c.portsOf(nil); err != nil {
+		return nil, err
+	}
 	for _, e := range []string{c.Endpoint, c.Replay} {
 		if err := checkDialled(e); err != nil {
 			return nil, fmt.Errorf("%w: %w", errUsage, err)
@@ -52,9 +56,16 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 	if c.Rank != 0 || c.Replay != "" || c.Topic != "" {
 		return nil, fmt.Errorf("%w: the engine reports its ranks, replay endpoints and topics; omit --rank, --replay and --topic with a URL", errUsage)
 	}
+	ports, err := c.portsOf([]*url.URL{u})
+	if err != nil {
+		return nil, err
+	}
 	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
 	defer cancel()
-	d, err := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(c.key), Transport: &http.Transport{DisableKeepAlives: true}}.Describe(ctx)
+	d, err := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(c.key), Transport: &http.Transport{DisableKeepAlives: true}, Ports: ports[u.String()]}.Describe(ctx)
+	if errors.Is(err, engineapi.ErrUnreported) {
+		return nil, fmt.Errorf("discover engine: %w; %s", err, engineapi.PortFlagsAdvice)
+	}
 	if errors.Is(err, engineapi.ErrUnauthorized) {
 		return nil, fmt.Errorf("discover engine: %w; supply it with --engine-key-file", err)
 	}

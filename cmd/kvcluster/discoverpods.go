@@ -29,9 +29,9 @@ func (discoverCmd) Help() string {
 and is unregistered when the pod is deleted, ends or loses the label. It is drained while the pod
 is unready or terminating. Workers stay registered when this command stops.
 
-vLLM and SGLang are asked for their settings on http-port (8000). For other engines, set
-events-port, model and block-size. The other settings are replay-port, ranks, servers, topic, group and
-no-full-reports.
+vLLM and SGLang are asked for their settings on http-port (8000). vLLM before 0.31 also needs
+events-port and replay-port. Other engines also need model and block-size. The other settings are
+ranks, servers, topic, group and no-full-reports. A pod that the index cannot take is served without scores.
 
 Examples:
   kvcluster discover --selector app=vllm

@@ -26,7 +26,7 @@ import (
 
 type fakePod struct {
 	namespace, name, uid, ip, phase string
-	annotations                     map[string]string
+	annotations, labels             map[string]string
 	unready, terminating            bool
 	command                         string
 }
@@ -39,7 +39,7 @@ func (p fakePod) MarshalJSON() ([]byte, error) {
 	ready := map[string]string{"type": "Ready", "status": map[bool]string{false: "True", true: "False"}[p.unready]}
 	return json.Marshal(map[string]any{
 		"apiVersion": "v1", "kind": "Pod",
-		"metadata": map[string]any{"namespace": p.namespace, "name": p.name, "uid": p.uid, "annotations": p.annotations, "deletionTimestamp": deleted},
+		"metadata": map[string]any{"namespace": p.namespace, "name": p.name, "uid": p.uid, "annotations": p.annotations, "labels": p.labels, "deletionTimestamp": deleted},
 		"spec":     map[string]any{"containers": []any{map[string]any{"args": []string{p.command}}}},
 		"status":   map[string]any{"podIP": p.ip, "phase": p.phase, "conditions": []any{ready}},
 	})

@@ -27,6 +27,7 @@ Without URLs, it routes to the workers that are registered at --server with a se
 // engineArgs give the proxy or the picker engines of its own.
 type engineArgs struct {
 	Engines []string `arg:"" optional:"" name:"url" help:"Base URLs of vLLM or SGLang servers, such as http://10.0.0.7:8000."`
+	enginePortFlags
 	ownNodeFlags
 }
 
@@ -55,6 +56,10 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, core *routing.Conf
 	if err != nil {
 		return nil, nil, err
 	}
+	ports, err := f.portsOf(urls)
+	if err != nil {
+		return nil, nil, err
+	}
 	ctx, stopNode := a.ctx, func() error { return nil }
 	if runsOwnNode(line) {
 		ctx, stopNode, err = f.startNode(a, line, core)
@@ -68,7 +73,7 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, core *routing.Conf
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("%w: --server: %w", errUsage, err), stopNode())
 	}
-	static := discovery.NewStatic(discovery.StaticConfig{URLs: urls, Group: core.Group, EngineKey: core.EngineKey, Poll: core.Refresh}, index, a.log)
+	static := discovery.NewStatic(discovery.StaticConfig{URLs: urls, Ports: ports, Group: core.Group, EngineKey: core.EngineKey, Poll: core.Refresh}, index, a.log)
 	core.Static = static
 	following, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup

@@ -155,7 +155,7 @@ func (c *importCmd) existing(a *app, cl *client.Client) (map[exportedRank]bool, 
 // request returns the body of POST /register. Only Mooncake's dialect has an engine type, and the
 // field for the model selects the dialect.
 func (r exportedRank) request() any {
-	if r.Type == "" {
+	if r.Type == "" || r.Type == api.RolePrefill || r.Type == api.RoleDecode {
 		return r
 	}
 	return struct {

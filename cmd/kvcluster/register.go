@@ -30,6 +30,7 @@ type registerCmd struct {
 	CountCopies   bool     `help:"Count physical copies: a block stored twice must be removed twice."`
 	NoFullReports bool     `help:"No request to this vLLM sets kv_cache_report_mode=full. Makes scores exact when prompts repeat with prompt_logprobs."`
 	JSON          bool     `help:"Print the response as JSON." name:"json"`
+	enginePortFlags
 	engineKeyFlag
 
 	key string // from --engine-key-file, which may be a pipe that can be read only once
@@ -89,9 +90,14 @@ func (c *registerCmd) registerURLs(a *app, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
+	ports, err := c.portsOf(urls)
+	if err != nil {
+		return err
+	}
 	failed := 0
 	for _, u := range urls {
-		one := *c
+		one, own := *c, ports[u.String()]
+		one.enginePortFlags = enginePortFlags{[]uint16{own.Events}, []uint16{own.Replay}}
 		one.Instance, one.Endpoint = string(discovery.WorkerID(u)), u.String()
 		switch err := one.registerEngine(a, cl); {
 		case err == nil:

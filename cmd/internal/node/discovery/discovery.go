@@ -59,7 +59,7 @@ type Discoverer struct {
 	describes chan struct{} // semaphore
 	tasks     sync.WaitGroup
 
-	// carried are the workers whose drain by an operator must outlast a new registration.
+	// carried are the servers whose drain by an operator must outlast a new registration.
 	// Only reconcile uses it.
 	carried map[api.ID]bool
 

@@ -30,11 +30,11 @@ func (d *Discoverer) updateDrain(ctx context.Context, w api.Worker) error {
 	if !known {
 		return nil
 	}
-	if d.carried[w.Instance] {
+	if d.carried[serverOf(w.Instance)] {
 		if _, err := d.index.Drain(ctx, w.Instance, api.ByOperator); err != nil {
 			return err
 		}
-		delete(d.carried, w.Instance)
+		delete(d.carried, serverOf(w.Instance))
 	}
 	switch drained := slices.Contains(w.DrainedBy, api.ByDiscovery); {
 	case reason != "" && !drained:

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/url"
+	"reflect"
 	"slices"
 	"time"
 
@@ -20,9 +21,16 @@ const describeTimeout = 10 * time.Second
 
 // engine is a pod that should be registered.
 type engine struct {
-	pod                          // unroutable is guarded by Discoverer.mu
-	ranks  []client.Registration // nil until they are known; guarded by Discoverer.mu
-	cancel context.CancelFunc    // stops resolve
+	pod                        // unroutable is guarded by Discoverer.mu
+	servers []server           // nil until they are known; guarded by Discoverer.mu
+	cancel  context.CancelFunc // stops resolve
+}
+
+// server is one HTTP server of a pod. Each is a worker, because requests address it by its own port.
+type server struct {
+	base        client.Registration // without a rank and its endpoints
+	ranks       []client.Registration
+	unindexable string // why the index cannot take it; "" = it has ranks
 }
 
 func (d *Discoverer) dropLocked(id api.ID) {
@@ -63,63 +71,60 @@ func (d *Discoverer) updateLocked(ctx context.Context, p pod) {
 func (d *Discoverer) resolve(ctx context.Context, e *engine) {
 	var retry backoff
 	for logged, known := "", false; ; {
-		ranks, err := d.registrations(ctx, e.target)
+		servers, err := d.servers(ctx, e.target)
+		unusable := slices.IndexFunc(servers, func(s server) bool { return s.unindexable != "" })
+		if known && unusable >= 0 { // keeps its ranks: an engine that is stopping closes its publishers first
+			err = errors.New(servers[unusable].unindexable)
+		}
 		switch {
 		case err == nil:
-			d.setRanks(e, ranks)
-			logged, known = "", true
-		case err.Error() == logged || ctx.Err() != nil:
-		case errors.Is(err, engineapi.ErrLayout):
+			d.setServers(e, servers)
+			logged, known = "", unusable < 0
+		case ctx.Err() != nil || err.Error() == logged || known && unavailable(err):
+		case unavailable(err):
+			logged = err.Error()
+			d.log.Info("waiting for an engine to report its settings", "worker", e.id, "error", err)
+		default:
 			logged = err.Error()
 			d.log.Warn("cannot register a pod", "worker", e.id, "error", err)
-		case !known:
-			logged = err.Error()
-			d.log.Info("waiting for an engine to report its settings; the events-port setting skips this", "worker", e.id, "error", err)
 		}
 		delay := retry.next()
 		if known {
 			delay = d.cfg.Resync/2 + rand.N(d.cfg.Resync/2) // spreads the requests of a large fleet
 		}
-		if e.settings.eventsPort != 0 && known || !sleep(ctx, delay) {
+		if e.settings.complete() || !sleep(ctx, delay) {
 			return
 		}
 	}
 }
 
-func (d *Discoverer) setRanks(e *engine, ranks []client.Registration) {
+func (d *Discoverer) setServers(e *engine, servers []server) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !slices.Equal(e.ranks, ranks) {
-		e.ranks = ranks
+	if !reflect.DeepEqual(e.servers, servers) {
+		e.servers = servers
 		d.notify()
 	}
 }
 
-// registrations returns the ranks of all servers of a pod. Each server is a worker, because
-// requests address it by its own port.
-func (d *Discoverer) registrations(ctx context.Context, p target) (all []client.Registration, err error) {
+func (d *Discoverer) servers(ctx context.Context, p target) (all []server, err error) {
 	for i := range max(p.settings.servers, 1) {
-		ranks, err := d.serverRanks(ctx, p, p.settings.httpPort+i)
+		s, err := d.server(ctx, p, p.settings.httpPort+i)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, ranks...)
+		all = append(all, s)
 	}
 	return all, nil
 }
 
-func (d *Discoverer) serverRanks(ctx context.Context, p target, httpPort uint32) ([]client.Registration, error) {
+func (d *Discoverer) server(ctx context.Context, p target, httpPort uint32) (server, error) {
 	s := p.settings
 	at := func(scheme string, port uint32) *url.URL {
 		return &url.URL{Scheme: scheme, Host: net.JoinHostPort(p.ip, fmt.Sprint(port))}
 	}
-	var reported engineapi.Description
-	if s.eventsPort == 0 {
-		var err error
-		if reported, err = d.describe(ctx, at("http", httpPort)); err != nil {
-			return nil, err
-		}
-	} else {
+	reported := &report{}
+	if s.complete() {
 		for rank := range s.ranks {
 			source := engineapi.Source{Rank: rank, Endpoint: at("tcp", s.eventsPort+rank).String(), Topic: s.topic}
 			if s.replayPort != 0 {
@@ -127,26 +132,37 @@ func (d *Discoverer) serverRanks(ctx context.Context, p target, httpPort uint32)
 			}
 			reported.Sources = append(reported.Sources, source)
 		}
+	} else {
+		var err error
+		if reported, err = d.describe(ctx, at("http", httpPort), s); err != nil {
+			return server{}, err
+		}
 	}
 	r := client.Registration{Instance: p.workerID(httpPort), Group: s.group, Model: cmp.Or(s.model, reported.Model), BlockSize: cmp.Or(s.blockSize, reported.BlockSize)}
-	if r.Model == "" || r.BlockSize == 0 {
-		return nil, fmt.Errorf("the engine reports model %q and block size %d; supply the missing one as the model or block-size setting", r.Model, r.BlockSize)
-	}
 	r.NoFullReports = s.noFullReports
 	if httpPort != 0 {
 		r.ServingURL = at("http", httpPort).String()
 	}
-	return reported.Registrations(r), nil
+	switch {
+	case r.Model == "":
+		return server{}, errors.New("the engine lists no model; supply it as the model setting")
+	case reported.unreported:
+		return server{base: r, unindexable: reported.noEvents + "; add --default events-port=5557 --default replay-port=6557, or the fixed ports of its --kv-events-config"}, nil
+	case reported.noEvents != "" || r.BlockSize == 0:
+		return server{base: r, unindexable: cmp.Or(reported.noEvents, "it does not report its block size; supply it as the block-size setting")}, nil
+	}
+	return server{base: r, ranks: reported.Registrations(r)}, nil
 }
 
-func (d *Discoverer) describe(ctx context.Context, u *url.URL) (engineapi.Description, error) {
+func (d *Discoverer) describe(ctx context.Context, u *url.URL, s settings) (*report, error) {
 	select {
 	case d.describes <- struct{}{}:
 		defer func() { <-d.describes }()
 	case <-ctx.Done():
-		return engineapi.Description{}, ctx.Err()
+		return nil, ctx.Err()
 	}
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
-	return engineapi.Engine{URL: u, Authorization: engineapi.Bearer(d.cfg.EngineKey), Transport: d.transport}.Describe(ctx)
+	ports := engineapi.Ports{Events: uint16(s.eventsPort), Replay: uint16(s.replayPort)}
+	return describe(ctx, engineapi.Engine{URL: u, Authorization: engineapi.Bearer(d.cfg.EngineKey), Transport: d.transport, Ports: ports})
 }

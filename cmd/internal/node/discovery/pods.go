@@ -20,6 +20,13 @@ const (
 	listTimeout      = time.Minute
 )
 
+// roleLabel is llm-d's. Its other values mark engines that serve whole requests.
+const roleLabel = "llm-d.ai/role"
+
+var roleOfLabel = map[string]string{"prefill": api.RolePrefill, "encode-prefill": api.RolePrefill, "decode": api.RoleDecode}
+
+func (p target) prefill() bool { return p.role == api.RolePrefill }
+
 // pod is what discovery reads from a Kubernetes pod.
 type pod struct {
 	target
@@ -33,6 +40,7 @@ type target struct {
 	ip       string // "" = none at the moment
 	ended    bool   // all containers have stopped for good, so the IP may belong to another pod
 	restarts int64
+	role     string // api.RolePrefill, api.RoleDecode or ""
 	settings settings
 	invalid  string // why the annotations cannot be used
 }
@@ -40,6 +48,7 @@ type target struct {
 func (d *Discoverer) readPod(u *unstructured.Unstructured) pod {
 	p := pod{unroutable: whyUnroutable(u)}
 	p.id = api.ID(strings.Join([]string{d.cfg.Prefix, u.GetNamespace(), u.GetName(), string(u.GetUID())}, "/"))
+	p.role = roleOfLabel[u.GetLabels()[roleLabel]]
 	p.ip, _, _ = unstructured.NestedString(u.Object, "status", "podIP")
 	phase, _, _ := unstructured.NestedString(u.Object, "status", "phase")
 	p.ended = phase == "Succeeded" || phase == "Failed"

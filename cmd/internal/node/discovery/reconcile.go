@@ -18,6 +18,13 @@ type removal struct {
 	reason string
 }
 
+// addition is a server with its missing ranks, or with the reason why it can have none.
+type addition struct {
+	server
+	role                   string
+	registered, hasStandIn bool
+}
+
 // reconcile applies the difference between the pods and the worker list. One refused worker
 // does not hold up the others.
 func (d *Discoverer) reconcile(ctx context.Context) error {
@@ -57,21 +64,19 @@ func (d *Discoverer) wantsNoFullReports() bool {
 }
 
 // wanted returns the ranks to register. An old cluster does not know NoFullReports.
-func (e *engine) wanted(oldCluster bool) []client.Registration {
-	ranks := slices.Clone(e.ranks)
+func (s server) wanted(oldCluster bool) []client.Registration {
+	ranks := slices.Clone(s.ranks)
 	for i := range ranks {
 		ranks[i].NoFullReports = ranks[i].NoFullReports && !oldCluster
 	}
 	return ranks
 }
 
-func (d *Discoverer) applyPlan(ctx context.Context, removals []removal, additions []client.Registration) error {
+func (d *Discoverer) applyPlan(ctx context.Context, removals []removal, additions []addition) error {
 	var first error
 	// Removals go first, because a new pod may have the IP of a deleted one.
 	for _, r := range removals {
-		if slices.Contains(r.worker.DrainedBy, api.ByOperator) {
-			d.carried[r.worker.Instance] = true
-		}
+		d.carryDrain(r.worker)
 		err := d.index.Unregister(ctx, r.worker.Instance, r.worker.Model)
 		switch {
 		case err == nil:
@@ -81,50 +86,85 @@ func (d *Discoverer) applyPlan(ctx context.Context, removals []removal, addition
 		}
 	}
 	failed := 0
-	for _, r := range additions {
-		_, err := d.index.Register(ctx, r)
-		if err == nil {
-			d.log.Info("registered", "worker", r.Instance, "rank", r.Rank, "model", r.Model, "endpoint", r.Endpoint)
-			if d.updateDrain(ctx, api.Worker{Instance: r.Instance}) != nil {
-				d.notify() // the next round repeats it, and reports the error
+	for _, a := range additions {
+		if err := d.add(ctx, a); err != nil {
+			failed, first = failed+1, cmp.Or(first, err)
+			if !refused(err) {
+				break
 			}
-			continue
-		}
-		failed++
-		first = cmp.Or(first, fmt.Errorf("register %s rank %d: %w", r.Instance, r.Rank, err))
-		if refused, ok := errors.AsType[*client.Error](err); !ok || refused.Status >= 500 {
-			break // the index is unavailable
 		}
 	}
 	if failed > 1 {
-		return fmt.Errorf("%w (and %d more ranks)", first, failed-1)
+		return fmt.Errorf("%w (and %d more workers)", first, failed-1)
 	}
 	return first
 }
 
-func (d *Discoverer) plan(workers []api.Worker, oldCluster bool) (removals []removal, additions []client.Registration) {
+func (d *Discoverer) carryDrain(w api.Worker) {
+	if slices.Contains(w.DrainedBy, api.ByOperator) {
+		d.carried[serverOf(w.Instance)] = true
+	}
+}
+
+func (d *Discoverer) register(ctx context.Context, r client.Registration, role string) (err error) {
+	if role == "" {
+		_, err = d.index.Register(ctx, r)
+	} else {
+		err = d.index.Post(ctx, "/register", struct {
+			client.Registration
+			Type string `json:"type"`
+		}{r, role}, nil)
+	}
+	if err != nil {
+		return fmt.Errorf("register %s rank %d: %w", r.Instance, r.Rank, err)
+	}
+	if d.updateDrain(ctx, api.Worker{Instance: r.Instance}) != nil {
+		d.notify() // the next round repeats it, and reports the error
+	}
+	return nil
+}
+
+func (d *Discoverer) plan(workers []api.Worker, oldCluster bool) (removals []removal, additions []addition) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	kept := map[api.ID]api.Worker{}
-	for _, w := range workers {
-		if reason := d.obsoleteLocked(w, oldCluster); reason != "" {
-			removals = append(removals, removal{w, reason})
-		} else {
-			kept[w.Instance] = w
+	type group struct{ model, name string }
+	kept, blockSizes := map[api.ID]api.Worker{}, map[group]uint32{}
+	for _, standIns := range []bool{false, true} { // a stand-in depends on whether its server is kept
+		for _, w := range workers {
+			if w.IsStandIn() != standIns {
+				continue
+			}
+			if reason := d.obsoleteLocked(w, kept, oldCluster); reason != "" {
+				removals = append(removals, removal{w, reason})
+			} else {
+				kept[w.Instance], blockSizes[group{w.Model, w.Group}] = w, w.BlockSize
+			}
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(d.engines)) {
-		for _, r := range d.engines[id].wanted(oldCluster) {
-			if _, ok := kept[r.Instance].Listeners[fmt.Sprint(r.Rank)]; !ok {
-				additions = append(additions, r)
+		for _, s := range d.engines[id].servers {
+			w, registered := kept[s.base.Instance]
+			standIn, hasStandIn := kept[s.base.Instance+standInSuffix]
+			s.ranks = missing(w, s.wanted(oldCluster))
+			g := group{s.base.Model, s.base.Group}
+			switch size := cmp.Or(blockSizes[g], s.base.BlockSize); {
+			case registered && len(s.ranks) == 0:
+				continue
+			case s.unindexable != "":
+			case size != s.base.BlockSize:
+				s.unindexable = fmt.Sprintf("its blocks have %d tokens; it gets scores once the workers with blocks of %d are gone", s.base.BlockSize, size)
+			default:
+				blockSizes[g] = size
+				d.carryDrain(standIn)
 			}
+			additions = append(additions, addition{s, d.engines[id].role, registered, hasStandIn})
 		}
 	}
 	return removals, additions
 }
 
 // obsoleteLocked returns the reason to unregister a worker, or "" to keep it.
-func (d *Discoverer) obsoleteLocked(w api.Worker, oldCluster bool) string {
+func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, oldCluster bool) string {
 	namespace, owned := d.namespaceOf(w.Instance)
 	if d.cfg.Namespaces[0] == AllNamespaces {
 		namespace = AllNamespaces
@@ -141,10 +181,22 @@ func (d *Discoverer) obsoleteLocked(w api.Worker, oldCluster bool) string {
 		return "its pod was deleted, has ended or no longer matches the selector"
 	case e.ip != "" && !registeredAt(w, e.ip):
 		return "its pod has a new IP"
-	case e.ranks != nil && !matches(w, e.wanted(oldCluster)):
+	case w.IsStandIn():
+		return e.obsoleteStandIn(w, kept)
+	case e.servers != nil && !slices.ContainsFunc(e.servers, func(s server) bool { return s.keeps(w, oldCluster) }):
 		return "its settings changed"
+	case e.servers != nil && e.prefill() != (w.Role() == api.RolePrefill): // a decode label is not worth the worker's blocks
+		return "its role changed"
 	}
 	return ""
+}
+
+// keeps reports whether w is the server's worker. Events that seem unusable may be a failed request.
+func (s server) keeps(w api.Worker, oldCluster bool) bool {
+	if s.unindexable != "" {
+		return w.Instance == s.base.Instance && w.Model == s.base.Model && w.Group == s.base.Group
+	}
+	return matches(w, s.wanted(oldCluster))
 }
 
 func registeredAt(w api.Worker, ip string) bool {

@@ -21,7 +21,7 @@ var (
 
 // withServers takes the servers setting from the pod's command line, unless it is set.
 func (s settings) withServers(u *unstructured.Unstructured) (settings, error) {
-	if s.servers != 0 || s.eventsPort != 0 {
+	if s.servers != 0 || s.complete() {
 		return s, nil
 	}
 	var words []string

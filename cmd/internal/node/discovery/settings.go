@@ -63,6 +63,9 @@ func (s settings) with(values map[string]string) (settings, error) {
 	return s, nil
 }
 
+// complete reports whether the engine need not be asked.
+func (s settings) complete() bool { return s.eventsPort != 0 && s.model != "" && s.blockSize != 0 }
+
 // validate checks the combination, once a pod's annotations are applied.
 func (s settings) validate() error {
 	last := s.ranks - 1
@@ -73,14 +76,14 @@ func (s settings) validate() error {
 		return errors.New("events-port and http-port are both 0: set one of them")
 	case s.eventsPort == 0 && (s.replayPort != 0 || s.ranks > 1 || s.topic != ""):
 		return errors.New("replay-port, ranks and topic need events-port; without it, the engine reports them")
-	case s.servers > 1 && s.eventsPort != 0:
-		return fmt.Errorf("servers is %d, so each server must report its own publisher: remove events-port", s.servers)
+	case s.servers > 1 && s.complete():
+		return fmt.Errorf("servers is %d, so each server must report its own ranks: remove model or block-size", s.servers)
 	case s.httpPort+s.servers > math.MaxUint16+1:
 		return fmt.Errorf("the ports of %d servers exceed 65535: lower http-port", s.servers)
 	case s.eventsPort == 0:
 		return nil
-	case s.model == "" || s.blockSize == 0:
-		return fmt.Errorf("events-port %d needs model and block-size", s.eventsPort)
+	case !s.complete() && (s.httpPort == 0 || s.ranks > 1 || s.topic != ""):
+		return fmt.Errorf("events-port %d needs model and block-size together with ranks, topic or http-port=0", s.eventsPort)
 	case max(s.eventsPort, s.replayPort)+last > math.MaxUint16:
 		return fmt.Errorf("the ports of %d ranks exceed 65535: lower events-port and replay-port", s.ranks)
 	case s.replayPort != 0 && s.replayPort <= s.eventsPort+last && s.eventsPort <= s.replayPort+last:

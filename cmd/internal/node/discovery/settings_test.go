@@ -27,7 +27,9 @@ func TestSettings(t *testing.T) {
 		static + "events-port=5557 replay-port=5558 ranks=2": "overlap",
 		static + "events-port=5558 replay-port=5557 ranks=2": "overlap",
 		static + "events-port=65535 ranks=2":                 "exceed 65535",
-		"events-port=5557":                                   "needs model and block-size",
+		"events-port=5557 replay-port=6557":                  "",
+		"events-port=5557 http-port=0":                       "needs model and block-size",
+		"events-port=5557 ranks=2":                           "needs model and block-size",
 		"replay-port=5558":                                   "need events-port",
 		"http-port=0":                                        "both 0",
 		"ranks=1025":                                         "1 to 1024",
@@ -48,10 +50,11 @@ func FuzzSettings(f *testing.F) {
 	f.Add(static + "events-port=5557 replay-port=5559 ranks=2")
 	f.Fuzz(func(t *testing.T, text string) {
 		s, err := parseSettings(text)
-		if err != nil || s.eventsPort == 0 {
+		if err != nil || !s.complete() {
 			return
 		}
-		ranks, err := new(Discoverer).registrations(t.Context(), target{ip: "127.0.0.1", settings: s})
+		server, err := new(Discoverer).server(t.Context(), target{ip: "127.0.0.1", settings: s}, s.httpPort)
+		ranks := server.ranks
 		if err != nil || len(ranks) != int(s.ranks) {
 			t.Fatalf("%d ranks, error %v", len(ranks), err)
 		}

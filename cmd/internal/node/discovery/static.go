@@ -34,7 +34,8 @@ const (
 
 // StaticConfig lists the engines.
 type StaticConfig struct {
-	URLs      []*url.URL // with distinct WorkerIDs
+	URLs      []*url.URL                 // with distinct WorkerIDs
+	Ports     map[string]engineapi.Ports // by URL, for engines that report no publishers
 	Group     string
 	EngineKey string
 	Poll      time.Duration // between two reads of the worker list
@@ -53,13 +54,6 @@ type Static struct {
 	described chan struct{} // wakes Run
 	changed   chan struct{} // wakes the router
 	published atomic.Pointer[[]routing.StaticEngine]
-}
-
-// report is an engine's immutable response to one request for its settings.
-type report struct {
-	engineapi.Description        // without Sources if its events are unusable
-	noEvents              string // why they are
-	down                  bool   // the request failed, and the rest is from an earlier report
 }
 
 type staticEngine struct {
@@ -143,7 +137,7 @@ func (s *Static) watch(ctx context.Context, e *staticEngine) {
 				s.log.Log(ctx, level, message, "engine", e.url.String(), "error", err)
 			}
 			if last != nil {
-				e.report.Store(&report{last.Description, last.noEvents, true})
+				e.report.Store(&report{last.Description, last.noEvents, last.unreported, true})
 			}
 		case r.noEvents != "" && last != nil && last.noEvents == "" && !doubted:
 			doubted = true // an engine that is stopping closes its publishers first
@@ -174,13 +168,6 @@ func explain(err error) (slog.Level, string) {
 	return slog.LevelWarn, "cannot use an engine; give the base URL of vLLM or SGLang, such as http://host:8000"
 }
 
-// unavailable reports whether an error says nothing about the engine's settings.
-func unavailable(err error) bool {
-	status := engineapi.StatusOf(err)
-	return errors.Is(err, engineapi.ErrNoResponse) || errors.Is(err, context.DeadlineExceeded) ||
-		status >= http.StatusInternalServerError || status == http.StatusTooManyRequests
-}
-
 // describe accepts any server that lists a model. SGLang does that before it has warmed up, so
 // an engine that is loading must also pass its health check.
 func (s *Static) describe(ctx context.Context, u *url.URL, loading bool) (*report, error) {
@@ -192,25 +179,20 @@ func (s *Static) describe(ctx context.Context, u *url.URL, loading bool) (*repor
 	}
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
-	engine := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(s.cfg.EngineKey), Transport: s.transport}
+	engine := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(s.cfg.EngineKey), Transport: s.transport, Ports: s.cfg.Ports[u.String()]}
 	if loading {
 		if err := engine.Check(ctx, "/health", nil); unavailable(err) {
 			return nil, err
 		}
 	}
-	d, err := engine.Describe(ctx)
-	r := &report{Description: d}
-	if unavailable(err) {
+	r, err := describe(ctx, engine)
+	switch {
+	case err != nil:
 		return nil, err
-	} else if err != nil {
-		models, listErr := engine.Models(ctx)
-		if listErr != nil {
-			return nil, listErr
-		}
-		r = &report{Description: engineapi.Description{Model: engineapi.BaseModel(models)}, noEvents: err.Error()}
-	}
-	if r.Model == "" {
+	case r.Model == "":
 		return nil, fmt.Errorf("%s/v1/models lists no model", u)
+	case r.unreported:
+		r.noEvents += "; " + engineapi.PortFlagsAdvice
 	}
 	return r, nil
 }

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
@@ -112,12 +112,12 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 		case e.applied != r:
 			list, e.faultSince = nil, time.Time{}
 			err := s.replace(ctx, e, w, ranks)
-			if refused, ok := errors.AsType[*client.Error](err); err != nil && (!ok || refused.Status >= http.StatusInternalServerError) {
+			if err != nil && !refused(err) {
 				return nil, err
 			}
 			e.applied, e.refusal = r, ""
 			if err != nil {
-				e.refusal = "the index refuses it: " + err.Error()
+				e.refusal = "the index refuses it for now: " + err.Error()
 			} else {
 				signal(s.changed)
 			}
@@ -136,11 +136,25 @@ func (s *Static) wanted(e *staticEngine, r *report, w api.Worker) (ranks []clien
 	if w.Model == r.Model {
 		base.BlockSize, base.Registration = cmp.Or(r.BlockSize, w.BlockSize), firstRank(w).Registration
 	}
+	if w.Model == r.Model && r.unreported {
+		return registeredRanks(w, e.url.String()), ""
+	}
 	if base.BlockSize == 0 || r.noEvents != "" {
 		return nil, cmp.Or(r.noEvents, "it does not report its block size; start vLLM without --disable-log-stats, or run kvcluster register URL --block-size N")
 	}
 	base.ServingURL = e.url.String()
 	return r.Registrations(base), ""
+}
+
+// registeredRanks returns the ranks that an operator has registered for w, with a serving URL.
+func registeredRanks(w api.Worker, servingURL string) (ranks []client.Registration) {
+	for key, l := range w.Listeners {
+		if rank, err := strconv.ParseUint(key, 10, 32); err == nil && !l.Discovered {
+			l.ServingURL = servingURL
+			ranks = append(ranks, client.Registration{Instance: w.Instance, Model: w.Model, Group: w.Group, BlockSize: w.BlockSize, Rank: uint32(rank), Registration: l.Registration})
+		}
+	}
+	return ranks
 }
 
 func missing(w api.Worker, ranks []client.Registration) []client.Registration {
