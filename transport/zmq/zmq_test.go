@@ -3,7 +3,6 @@ package zmq_test
 import (
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +10,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/transporttest"
 	"github.com/kvcluster/kvcluster/transport/zmq"
@@ -42,15 +42,14 @@ func newNetwork(t testing.TB, cfg zmq.Config) *zmq.Network {
 	return n
 }
 
-// freePort returns a loopback endpoint whose port was free a moment ago.
+// freePort returns a loopback endpoint whose port the kernel gives to no other socket.
 func freePort(t testing.TB) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	at, err := rig.FreeAddresses(1)
 	if err != nil {
 		t.Fatalf("find a free port: %v", err)
 	}
-	defer l.Close()
-	return "tcp://" + l.Addr().String()
+	return "tcp://" + at[0]
 }
 
 func newNetworkInterface(t testing.TB) transport.Network { return newNetwork(t, zmq.Config{}) }

@@ -57,6 +57,8 @@ func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, repor
 	}
 	host := "" // resolved only if needed, because a restarting member may have no route to a seed
 	out := addresses{Label: cfg.Label}
+	var probes portProbes
+	defer probes.close()
 	for _, a := range []struct {
 		to           *string
 		given, last  string
@@ -69,9 +71,9 @@ func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, repor
 	} {
 		switch {
 		case a.given != "":
-			*a.to, err = probeListen(a.given, a.alsoDatagram)
+			*a.to, err = probes.listen(a.given, a.alsoDatagram)
 		case a.last != "" && cfg.Host == "":
-			if *a.to, err = probeListen(a.last, a.alsoDatagram); err != nil {
+			if *a.to, err = probes.listen(a.last, a.alsoDatagram); err != nil {
 				err = fmt.Errorf("%w. This address is saved in the data directory; stop the process that uses it, or set another address", err)
 			}
 		default:
@@ -84,8 +86,8 @@ func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, repor
 			if joining && seedOwnsDefaults(cfg.Seeds, host) {
 				port = "0"
 			}
-			if *a.to, err = probeListen(net.JoinHostPort(host, port), a.alsoDatagram); err != nil && joining {
-				*a.to, err = probeListen(net.JoinHostPort(host, "0"), a.alsoDatagram)
+			if *a.to, err = probes.listen(net.JoinHostPort(host, port), a.alsoDatagram); err != nil && joining {
+				*a.to, err = probes.listen(net.JoinHostPort(host, "0"), a.alsoDatagram)
 			}
 		}
 		if err != nil {
@@ -117,13 +119,22 @@ func (a addresses) save(dir string) error {
 	return nil
 }
 
-// probeListen listens on addr briefly, also on UDP if datagrams is set, and returns it with the bound port.
-func probeListen(addr string, datagrams bool) (string, error) {
+// portProbes are listeners that stay open until every address is chosen, so that no port is chosen twice.
+type portProbes []net.Listener
+
+func (p *portProbes) close() {
+	for _, l := range *p {
+		l.Close()
+	}
+}
+
+// listen checks that addr can be bound, also on UDP if datagrams is set, and returns it with the bound port.
+func (p *portProbes) listen(addr string, datagrams bool) (string, error) {
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		return "", fmt.Errorf("cannot listen on %s: %w", addr, err)
 	}
-	defer l.Close()
+	*p = append(*p, l)
 	at := l.Addr().String()
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

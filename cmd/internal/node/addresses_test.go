@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/rig"
 )
 
 // unresolvable is an address whose name never resolves (RFC 2606).
@@ -17,11 +19,19 @@ const unresolvable = "gone.invalid:7946"
 
 func free(t *testing.T) string {
 	t.Helper()
-	at, err := probeListen("127.0.0.1:0", true)
+	at, err := rig.FreeAddresses(1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return at
+	return at[0]
+}
+
+func TestNoPortIsChosenTwice(t *testing.T) {
+	at := free(t)
+	cfg := ClusterConfig{Data: t.TempDir(), Gossip: free(t), Raft: at, Link: at}
+	if got, err := chooseAddresses(t.Context(), &cfg, false, nil); err == nil || !strings.HasPrefix(err.Error(), "--link: cannot listen") {
+		t.Errorf("%+v, %v", got, err)
+	}
 }
 
 // A member restarts on its saved addresses even if its seeds no longer resolve.
