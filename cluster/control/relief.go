@@ -45,6 +45,7 @@ type relief struct {
 // memberLoad is the history of one process of a member.
 type memberLoad struct {
 	boot       uint64
+	unknown    bool      // it has not reported to this leader, and may have been behind under the previous one
 	behind     bool      // it has recently paused streams, and some still wait
 	behindAt   time.Time // when it last had
 	peak, low  int       // the most waiting streams since it fell behind, and the fewest since that peak
@@ -63,7 +64,7 @@ func (r *relief) follow(now time.Time, v *state.View, health map[string]plan.Hea
 		}
 		members[m.Name] = r.members[m.Name]
 		if l := members[m.Name]; l == nil || l.boot != m.Boot {
-			members[m.Name] = &memberLoad{boot: m.Boot}
+			members[m.Name] = &memberLoad{boot: m.Boot, unknown: r.members == nil}
 		}
 	}
 	if !maps.Equal(members, r.members) {
@@ -102,6 +103,7 @@ func (r *relief) observe(now time.Time, v *state.View, replies []reply) {
 }
 
 func (l *memberLoad) observe(now time.Time, in Intake) {
+	l.unknown = false
 	waiting := 0
 	for _, s := range in.Sources {
 		if s.Waiting {
@@ -154,7 +156,7 @@ func (r *relief) streams(now time.Time) plan.Streams {
 	for name, l := range r.members {
 		s.Capacity[name], s.Unsuitable[name] = cmp.Or(l.capacity, 1), l.behind || now.Before(l.heldUntil)
 		s.Behind = s.Behind || l.behind
-		s.Relieving = s.Relieving || l.behind && min(now.Sub(l.progressed), now.Sub(r.moved), now.Sub(r.changed)) < recoveringFor
+		s.Relieving = s.Relieving || (l.behind || l.unknown) && min(now.Sub(l.progressed), now.Sub(r.moved), now.Sub(r.changed)) < recoveringFor
 	}
 	return s
 }

@@ -72,6 +72,21 @@ func TestSlowMemberGetsASmallerShare(t *testing.T) {
 	}
 }
 
+func TestNewLeaderAddsNoReplicasBeforeMembersReport(t *testing.T) {
+	r := newReliefRounds()
+	r.follow(r.now, r.view, map[string]plan.Health{"a": plan.Alive, "b": plan.Alive})
+	r.observe(r.now, r.view, []reply{{member: r.view.Members[1]}})
+	if !r.streams(r.now).Relieving {
+		t.Error("replicas do not wait for the report of a")
+	}
+	if r.streams(r.now.Add(recoveringFor)).Relieving {
+		t.Error("a silent member delays replicas for ever")
+	}
+	if r.run(time.Second, Intake{}, Intake{}).Relieving {
+		t.Error("replicas wait although no member is behind")
+	}
+}
+
 func TestFluctuatingLoadIsNotChased(t *testing.T) {
 	r, rebalancings := newReliefRounds(), 0
 	for range 3600 {
