@@ -62,6 +62,9 @@ func (f *Fanout) SetView(v *state.View) {
 	if sameLayout && f.sameSlots(old.view, v, changed) {
 		f.table.Store(t)
 		f.build.Unlock()
+		if len(v.Jobs) > 0 { // a job may wait for this node again
+			f.wakeUp()
+		}
 		return
 	}
 	fresh, gone := f.slotsOf(t, old, changed)
@@ -80,9 +83,10 @@ func (f *Fanout) SetView(v *state.View) {
 	f.wakeUp()
 }
 
-// equalLayouts reports whether two views have the same members and receivers, and no jobs.
+// equalLayouts reports whether two views have the same members and receivers.
 func equalLayouts(a, b *state.View) bool {
-	return len(a.Jobs)+len(b.Jobs) == 0 && slices.Equal(a.Members, b.Members) && slices.EqualFunc(a.Owners, b.Owners, slices.Equal)
+	sameJob := func(x, y state.Job) bool { return x.ID == y.ID && slices.Equal(x.Moves, y.Moves) }
+	return slices.EqualFunc(a.Jobs, b.Jobs, sameJob) && slices.Equal(a.Members, b.Members) && slices.EqualFunc(a.Owners, b.Owners, slices.Equal)
 }
 
 // sameSlots reports whether slotsOf would return the slots of view a again for view b.
