@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster"
@@ -13,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -174,6 +176,9 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 	}
 	if out.LastError == "" {
 		out.LastError = s.LastError
+	}
+	if strings.HasPrefix(s.Endpoint, api.UnindexedEndpoint) { // a stand-in has no socket, which is no fault
+		out.State, out.LastError = router.StreamPending, ""
 	}
 	if r.HasSequence {
 		out.Sequence = int64(min(r.Sequence, math.MaxInt64))

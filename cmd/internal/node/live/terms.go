@@ -2,6 +2,7 @@ package live
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -22,6 +23,8 @@ func Remarks(l api.Listener) []string {
 	switch state := StreamState(l); {
 	case state == unknown:
 		return []string{"no ingest node reports this stream"}
+	case strings.HasPrefix(l.Endpoint, api.UnindexedEndpoint):
+		return []string{"stands in for an engine without cache scores"}
 	case l.LastError != "":
 		return slices.Concat([]string{l.LastError}, l.Warnings, l.Notes)
 	case state == "pending" && len(l.Warnings) == 0:
