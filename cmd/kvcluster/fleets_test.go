@@ -79,6 +79,7 @@ func TestFleets(t *testing.T) {
 		"old vLLM gets scores in a step":  testOldVLLMGetsScoresInOneStep,
 		"labeled vLLM pods are served":    testLabeledPodsAreServed,
 		"disaggregated SGLang is refused": testDisaggregatedSGLangIsNamed,
+		"a disabled render route is told": testDisabledRenderRouteIsLogged,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -100,7 +101,10 @@ func testPodsChangeTheirBlockSize(t *testing.T) {
 	p.awaitWorker("k8s/a/new/new:unindexed")
 	p.awaitWorker("k8s/a/held/held:unindexed")
 	awaitLog(t, log, "it gets scores once the workers with blocks of 4 are gone")
-	await(t, p.status, "2 engines without cache scores")
+	await(t, p.status, "2 engines without cache scores", "stands in for an engine")
+	if text := p.status(); strings.Contains(text, "failed stream") || strings.Contains(text, "no publisher") {
+		t.Errorf("the stream of a stand-in counts as a fault: %s", text)
+	}
 	ok(t, "drain", "k8s/a/held/held:unindexed", "-s", node)
 
 	// From here on, only the new pod can serve, and it must do so at every moment.
@@ -245,4 +249,24 @@ func testDisaggregatedSGLangIsNamed(t *testing.T) {
 	p := startRouter(t, "proxy", args...)
 	await(t, func() string { return p.chat("m", "a") }, "503", "disaggregated_fleet", "docs/llm-d.md")
 	await(t, p.status, "no engine serves whole requests", "(prefill-only)", "(decode-only)", "docs/llm-d.md")
+}
+
+// vLLM responds with 403 unless it has --enable-scale-out.
+func testDisabledRenderRouteIsLogged(t *testing.T) {
+	engine := newEngineSlot(t).start("m", 4, "")
+	inner := *engine.handler.Load()
+	engine.handler.Store(new(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/render") {
+			w.WriteHeader(http.StatusForbidden)
+			return
+		}
+		inner(w, r)
+	})))
+	p := startRouter(t, "proxy", anyNodePort, engine.URL)
+	p.awaitHit("m")
+	if text := p.log.String(); strings.Contains(text, "--enable-scale-out") {
+		t.Errorf("chats need no render route: %s", text)
+	}
+	p.call("/v1/responses", `{"model":"m","input":"a"}`)
+	p.awaitLog("WARN.*--enable-scale-out.*route=/v1/responses")
 }

@@ -8,10 +8,12 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"net/http"
 	"slices"
 
 	"github.com/tidwall/gjson"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/tokenjson"
 )
@@ -43,7 +45,12 @@ func (e Engine) Tokenize(ctx context.Context, parts []string) (Tokens, error) {
 // Render posts an inference request to the render route of its path, which vLLM serves with
 // --enable-scale-out. It returns at least one token.
 func (e Engine) Render(ctx context.Context, path string, parts []string) (Tokens, error) {
-	return e.tokens(ctx, path+"/render", parts, `"token_ids"`)
+	tokens, err := e.tokens(ctx, path+"/render", parts, `"token_ids"`)
+	// /tokenize can stand in for the other paths.
+	if StatusOf(err) == http.StatusForbidden && e.Warn != nil && (path == request.ResponsesPath || path == request.MessagesPath) {
+		e.Warn("an engine refuses to tokenize a route, whose requests then have no cache scores; start vLLM with --enable-scale-out", "route", path, "engine", e.URL.Redacted())
+	}
+	return tokens, err
 }
 
 func (e Engine) tokens(ctx context.Context, path string, parts []string, key string) (tokens Tokens, err error) {

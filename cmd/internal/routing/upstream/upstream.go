@@ -81,7 +81,7 @@ func (e *Engine) Address() *netip.AddrPort { return e.address.Load() }
 
 // API returns a client that sends an Authorization value.
 func (e *Engine) API(authorization string) engineapi.Engine {
-	return engineapi.Engine{URL: e.URL, Authorization: authorization, Transport: e.cfg.Transport}
+	return engineapi.Engine{URL: e.URL, Authorization: authorization, Transport: e.cfg.Transport, Warn: e.cfg.Warn}
 }
 
 // Models returns the last model list, which must not be modified.
