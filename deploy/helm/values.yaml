@@ -7,6 +7,7 @@ image:
 imagePullSecrets: []
 
 # Tolerating a node failure requires at least three nodes.
+# Each has a persistent volume. A disruption budget allows one eviction at a time.
 nodes: 3
 # Replicas of each partition at bootstrap.
 replicas: 2
@@ -56,7 +57,7 @@ engineKeySecret: ""
 discovery:
   # Label selector of the engine pods. Empty disables discovery.
   selector: ""
-  # Default: the release's namespace.
+  # The service account may only list and watch pods there. Default: the release's namespace.
   namespaces: []
   allNamespaces: false
   # Settings for pods without a kvcluster/NAME annotation, such as {http-port: 30000}.

@@ -14,14 +14,14 @@ import (
 )
 
 func TestDocsListEveryTransition(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/ownership.md")
+	page, err := os.ReadFile("DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	documented := regexp.MustCompile("(?m)^\\| `\\w+` \\| [^|]+ \\| \\w+ \\|").FindAllString(string(page), -1)
 	implemented := append(tableRows(t, "slot.go", "SlotEvent", slotTransitions[:]), tableRows(t, "source.go", "SourceEvent", sourceTransitions[:])...)
 	if diff := cmp.Diff(implemented, documented); diff != "" {
-		t.Errorf("docs/ownership.md differs from the code (-code +page):\n%s", diff)
+		t.Errorf("DESIGN.md differs from the code (-code +page):\n%s", diff)
 	}
 }
 

@@ -38,7 +38,7 @@ func (p SlotPhase) String() string {
 // SlotEvent is a cause for a slot to change its phase.
 type SlotEvent uint8
 
-// The events of a slot. docs/ownership.md describes each.
+// The events of a slot. DESIGN.md describes each.
 const (
 	Inherited SlotEvent = iota
 	Begun

@@ -25,7 +25,7 @@ func (p SourcePhase) String() string {
 // SourceEvent is a cause for a source to change its phase.
 type SourceEvent uint8
 
-// The events of a source. docs/ownership.md describes each.
+// The events of a source. DESIGN.md describes each.
 const (
 	Offered SourceEvent = iota
 	Overlapped
