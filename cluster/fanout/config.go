@@ -122,8 +122,8 @@ type mutant struct {
 
 func (c Config) withDefaults() Config {
 	c.HoldBytes = cmp.Or(c.HoldBytes, 32<<20)
-	c.HoldTotal = cmp.Or(c.HoldTotal, 252<<20)
-	c.FillWindow = cmp.Or(c.FillWindow, 6<<20)
+	c.HoldTotal = cmp.Or(c.HoldTotal, 256<<20)
+	c.FillWindow = cmp.Or(c.FillWindow, 2<<20)
 	c.Workers = cmp.Or(c.Workers, 4)
 	c.FillFrame = cmp.Or(c.FillFrame, 32<<10)
 	c.DumpBytes = cmp.Or(c.DumpBytes, 512<<20)

@@ -267,6 +267,12 @@ func BenchmarkWrite(b *testing.B) {
 	}
 }
 
+func TestDocumentedMemoryBounds(t *testing.T) {
+	if c := (Config{}).withDefaults(); c.HoldBytes != 32<<20 || c.HoldTotal != 256<<20 || c.FillWindow != 2<<20 {
+		t.Errorf("HoldBytes %d, HoldTotal %d, FillWindow %d", c.HoldBytes, c.HoldTotal, c.FillWindow)
+	}
+}
+
 func TestConfig(t *testing.T) {
 	good := func() Config {
 		p := &fixture{}
