@@ -75,6 +75,28 @@ func TestPauseAndPing(t *testing.T) {
 	wantPong(true)
 }
 
+// The publisher's retransmission timeout can grow for the whole pause, so its silence afterwards proves nothing.
+func TestPauseExtendsTheHeartbeatTimeout(t *testing.T) {
+	const paused = 40
+	l, _, on := subscribed(t, Config{}, transporttest.NewRecorder())
+	on(func() {
+		c := slices.Collect(maps.Keys(l.conns))[0]
+		c.handler.(*dialer).SetIntake(true, false)
+		for range paused {
+			c.sweep()
+		}
+		c.handler.(*dialer).SetIntake(false, false)
+		c.queued = false // as if the loop had found no input
+		silent := 0
+		for ; !c.closed && silent < 1000; silent++ {
+			c.sweep()
+		}
+		if want := timeoutSweeps + paused; silent < want || silent > want+pingSweeps {
+			t.Errorf("closed after %d silent sweeps, want about %d", silent, want)
+		}
+	})
+}
+
 func TestCongestionSuspendsTheKernelsTimeout(t *testing.T) {
 	l, _, on := subscribed(t, Config{}, transporttest.NewRecorder())
 	on(func() {
