@@ -30,6 +30,7 @@ func (t *trial) exceedCPU(seconds int) error {
 		stepSeconds, maxSteps = 2, 40
 		window                = 3   // steps from which the next share follows
 		behind                = 0.9 // of the batches
+		tolerance             = 1.04
 	)
 	t.load(1, staleBound)
 	if err := t.Run(warmSeconds); err != nil {
@@ -48,6 +49,7 @@ func (t *trial) exceedCPU(seconds int) error {
 	share := cmp.Or(t.CPU, used/overloadFactor/overloadFactor)
 	t.LimitCPU(share)
 	t.Note("overload")
+	needed := seconds / stepSeconds
 	for range maxSteps {
 		if err := t.Run(stepSeconds); err != nil {
 			return err
@@ -65,8 +67,8 @@ func (t *trial) exceedCPU(seconds int) error {
 		switch {
 		case applied(steps) > behind:
 			readings = readings[steps:]
-		case steps*stepSeconds >= seconds:
-			t.result.add("load", true, "%.2f times what the node applied; every node gets %.3f cores", 1/applied(steps), share)
+		case steps >= needed && applied(needed) <= tolerance/overloadFactor:
+			t.result.add("load", true, "%.2f times what the node applied; every node gets %.3f cores", 1/applied(needed), share)
 			return nil
 		}
 	}
