@@ -16,7 +16,7 @@ import (
 
 type benchGoodputCmd struct {
 	Workloads  []string         `help:"Workloads: ${enum}." enum:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,few-slots,one-small,coding" default:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,few-slots,one-small,coding"`
-	Policies   []goodput.Policy `help:"Policies: ${enum}. All but the first are formulas, not programs." enum:"kvcluster,kvcluster-0.3,least-requests,smg,llm-d,dynamo,lmetric" default:"kvcluster,kvcluster-0.3,least-requests,smg,llm-d,dynamo,lmetric"`
+	Policies   []goodput.Policy `help:"Policies: ${enum}. kvcluster-exact tokenizes every request, at no cost. The rivals are formulas, not programs." enum:"kvcluster,kvcluster-exact,kvcluster-0.3,least-requests,smg,llm-d,dynamo,lmetric" default:"kvcluster,least-requests,smg,llm-d,dynamo,lmetric"`
 	Traces     string           `help:"Directory with conversation_trace.jsonl, synthetic_trace.jsonl and coding_sessions.jsonl. A missing one is generated." default:"." placeholder:"DIR"`
 	Trace      string           `help:"Use this trace (Mooncake JSON lines) instead of --workloads, by default on 16 sparse engines." type:"existingfile" placeholder:"FILE"`
 	Fleet      []string         `help:"Replace each workload's engines; repeat it for several kinds. The targets refer to the first." sep:"none" placeholder:"COUNT:KIND[,SETTING=VALUE...]"`
@@ -35,7 +35,8 @@ type benchGoodputCmd struct {
 func (benchGoodputCmd) Help() string {
 	return `Simulates engines that slow down with load, in virtual time, and searches each policy's goodput: the
 highest load at which 90% of the requests meet both latency targets. Fails if kvcluster's goodput is more
-than 5% below another policy's, or if its time to first token misses a target against version 0.3.
+than 5% below a rival's or 2% below kvcluster-exact's, or if its time to first token misses a target
+against kvcluster-0.3.
 
 KIND in --fleet is dense or sparse. The settings are prefill (tokens a second), decode (passes a second
 when idle), context (tokens of KV cache read a second), memory (tokens), slots, batch (tokens a pass),

@@ -123,7 +123,7 @@ func TestEqualEnginesAreUsedEvenly(t *testing.T) {
 			}
 			s.fleet = append(s.fleet, h)
 		}
-		r := clocked{newReplicas(s, c.replicas, false, random), c.clock(random), s.requests, make([]int, len(s.fleet)), make([]int, len(s.fleet))}
+		r := clocked{newReplicas(s, c.replicas, Kvcluster, random), c.clock(random), s.requests, make([]int, len(s.fleet)), make([]int, len(s.fleet))}
 		s.router = r
 		reuse := s.run(c.load, 1).cached
 		if requests, tokens := imbalance(r.sent), imbalance(r.uncached); max(requests, tokens) > routebench.MaxImbalance {

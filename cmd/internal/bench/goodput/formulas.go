@@ -10,9 +10,10 @@ import (
 // Policy is a way to choose the engine.
 type Policy string
 
-// The policies. All but the first are formulas with default settings, not the programs themselves.
+// The policies. All but the first two are formulas with default settings, not the programs themselves.
 const (
 	Kvcluster     Policy = "kvcluster"
+	Exact         Policy = "kvcluster-exact" // it tokenizes every request, at no cost
 	Previous      Policy = "kvcluster-0.3"
 	LeastRequests Policy = "least-requests"
 	SMG           Policy = "smg"
@@ -23,7 +24,7 @@ const (
 
 // replicated reports whether the policy is simulated replica by replica. The others always run as
 // one router that sees all load, which is the best that their replicas could do.
-func (p Policy) replicated() bool { return p == Kvcluster || p == Previous }
+func (p Policy) replicated() bool { return p == Kvcluster || p == Exact || p == Previous }
 
 // formula routes to the lowest of a published cost, and breaks ties at random. Every formula gets
 // the index's scores, which flatters the routers that have no index.

@@ -2,8 +2,8 @@
 // simulates engines (package enginemodel) in virtual time, so its results are a model's, and
 // depend only on the seeds.
 //
-// kvcluster runs as the real package policy (replicas.go), and its rivals as their published
-// formulas (formulas.go).
+// kvcluster runs as the real package policy (replicas.go) with a model of its conversation memory
+// (conversations.go), and its rivals as their published formulas (formulas.go).
 package goodput
 
 import (
@@ -58,7 +58,7 @@ type Result struct {
 	Replicas int       `json:"replicas"` // 0 for a formula, whose result holds for any number
 	Goodputs []float64 `json:"goodputs"` // sessions a second, by seed
 	// Light and Busy are means over the seeds, at lightLoad of the previous version's goodput and at
-	// all of it. Only both versions of kvcluster have them, at the first scale.
+	// all of it. Only kvcluster's policies have them, at the first scale, if Previous is run.
 	Light *Point  `json:"light,omitempty"`
 	Busy  *Point  `json:"busy,omitempty"`
 	Curve []Point `json:"curve,omitempty"`
@@ -174,7 +174,7 @@ func (b *bench) simulate(r Result, seed int, load, giveUp float64) outcome {
 		s.fleet = append(s.fleet, h.Slower(b.scale))
 	}
 	if random := rand.New(rand.NewPCG(b.Seeds[seed], 2)); r.Policy.replicated() {
-		s.router = newReplicas(s, r.Replicas, r.Policy == Previous, random)
+		s.router = newReplicas(s, r.Replicas, r.Policy, random)
 	} else {
 		s.router = newFormula(s, r.Policy, random)
 	}

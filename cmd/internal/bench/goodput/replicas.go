@@ -34,6 +34,7 @@ type replicas struct {
 
 type replica struct {
 	policy.Ledger
+	memory *conversations // nil if every request is tokenized
 	loads  []policy.Load
 	peers  []policy.Work // by engine
 	read   int           // updates
@@ -52,14 +53,17 @@ type update struct {
 	change policy.Work
 }
 
-func newReplicas(s *simulation, n int, previous bool, balancer *rand.Rand) *replicas {
+func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas {
 	engines := len(s.fleet)
 	r := &replicas{
-		requests: s.requests, streamed: s.streamed, previous: previous, balancer: balancer,
+		requests: s.requests, streamed: s.streamed, previous: p == Previous, balancer: balancer,
 		tickets: make([]ticket, len(s.requests)), candidates: make([]policy.Candidate, engines),
 	}
-	for range n {
+	for i := range n {
 		r.all = append(r.all, replica{loads: make([]policy.Load, engines), peers: make([]policy.Work, engines), recent: make([]float64, engines)})
+		if p == Kvcluster {
+			r.all[i].memory = newConversations(s.requests)
+		}
 	}
 	return r
 }
@@ -99,6 +103,9 @@ func (r *replicas) route(now time.Duration, id int, scores []int32) int {
 		}
 		return uint64(id) + 1 // traces do not record a prompt's last tokens, so each has its own
 	})
+	if at.memory != nil && at.memory.score(id, scores) {
+		p = &policy.Prompt{Tokens: p.Tokens, Unscored: true}
+	}
 	p.Streamed = r.streamed.has(id)
 	for i, score := range scores {
 		r.candidates[i] = policy.Candidate{Load: &at.loads[i], Cached: int(score)}
@@ -113,15 +120,23 @@ func (r *replicas) route(now time.Duration, id int, scores []int32) int {
 	return engine
 }
 
-func (r *replicas) firstToken(now time.Duration, id, engine int) {
+// output prepares a request's replica for a part of its response.
+func (r *replicas) output(now time.Duration, id, engine int) *ticket {
 	t := &r.tickets[id]
 	r.receive(now, t.replica)
+	if t.replica.memory != nil {
+		t.replica.memory.output(id, engine)
+	}
+	return t
+}
+
+func (r *replicas) firstToken(now time.Duration, id, engine int) {
+	t := r.output(now, id, engine)
 	r.change(now, t.replica, engine, func() { t.replica.FirstToken(now, &t.booking) })
 }
 
 func (r *replicas) finish(now time.Duration, id, engine int) {
-	t := &r.tickets[id]
-	r.receive(now, t.replica)
+	t := r.output(now, id, engine)
 	r.change(now, t.replica, engine, func() { t.replica.Complete(now, t.booking, r.requests[id].output) })
 }
 

@@ -13,7 +13,8 @@ import (
 
 // The targets of a Report.
 const (
-	minGoodputRatio = 0.95 // kvcluster's over the best other policy's
+	minGoodputRatio = 0.95 // kvcluster's over the best rival's
+	minExactRatio   = 0.98 // over that with exact scores
 	maxLightRatio   = 1.05 // its median time to first token at light load over the previous version's
 	// maxTailRatio bounds the same ratio of the p99 at the previous version's goodput, on tailWorkload.
 	maxTailRatio, tailWorkload = 1.0 / 3, "one-small"
@@ -42,11 +43,11 @@ func (c Case) with(replicas int) []Result {
 	return slices.DeleteFunc(slices.Clone(c.Results), func(r Result) bool { return r.Replicas != 0 && r.Replicas != replicas })
 }
 
-// ratio returns kvcluster's goodput over that of the best other policy, which is "" if there is no ratio.
+// ratio returns kvcluster's goodput over that of the best rival, which is "" if there is no ratio.
 func (c Case) ratio(replicas int) (ratio float64, best Policy) {
 	ours, highest := c.find(Kvcluster, replicas), 0.0
 	for _, r := range c.with(replicas) {
-		if ours != nil && r.Policy != Kvcluster && r.goodput() > highest {
+		if ours != nil && !r.Policy.replicated() && r.goodput() > highest {
 			ratio, best, highest = ours.goodput()/r.goodput(), r.Policy, r.goodput()
 		}
 	}
@@ -84,6 +85,9 @@ func (r Report) Check() error {
 				missed("goodput is %.2f times that of %s", ratio, best)
 			}
 			ours, previous := c.find(Kvcluster, n), c.find(Previous, n)
+			if exact := c.find(Exact, n); ours != nil && exact != nil && ours.goodput() < minExactRatio*exact.goodput() {
+				missed("goodput is %.3f times that of %s", ours.goodput()/exact.goodput(), Exact)
+			}
 			if ours == nil || ours.Light == nil {
 				continue
 			}
@@ -132,7 +136,7 @@ func (r Report) printGoodput(w io.Writer, replicas int) {
 	for _, x := range r[0].with(replicas) {
 		fmt.Fprintf(w, "\t%s", x.Policy)
 	}
-	fmt.Fprintln(w, "\tKVCLUSTER'S RANGE\tOVER BEST OTHER")
+	fmt.Fprintln(w, "\tKVCLUSTER'S RANGE\tOVER BEST RIVAL")
 	logs, ratios := 0.0, 0.0
 	for _, c := range r {
 		fmt.Fprint(w, c.name())
@@ -147,7 +151,7 @@ func (r Report) printGoodput(w io.Writer, replicas int) {
 		fmt.Fprintln(w)
 	}
 	if ratios > 1 {
-		fmt.Fprintf(w, "Geometric mean over the best other policy: %.2f\n", math.Exp(logs/ratios))
+		fmt.Fprintf(w, "Geometric mean over the best rival: %.2f\n", math.Exp(logs/ratios))
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/enginemodel"
 	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 )
 
 const (
@@ -22,12 +23,15 @@ const (
 	minRequests, maxRequests, maxTokens = 50, 1_000_000, 1 << 22
 	// A coding session is cut to this many turns, and each response to this many tokens.
 	codingTurns, codingOutput = 20, 4000
+	// A turn extends the previous one if they have all but this many tokens in common. The recording counts whole blocks.
+	codingSlack = 128
 )
 
 type request struct {
 	input, output int
 	blocks        []uint64 // chained hashes of the full blocks before the last token
 	path          []segment
+	back          int           // the distance to the request that it extends; 0 = none
 	continued     bool          // the next request is its session's next turn
 	think         time.Duration // after the previous turn's response
 }
@@ -161,6 +165,11 @@ func (w *Workload) setTrace(tr *trace.Trace) error {
 			return content
 		})}
 	}
+	for i, previous := range workload.PreviousTurns(tr) {
+		if previous >= 0 {
+			requests[i].back = i - previous
+		}
+	}
 	w.draw = func(*rand.Rand) []request { return slices.Clone(requests) }
 	return nil
 }
@@ -227,6 +236,9 @@ func (w *Workload) readCoding(file string, sessions int) error {
 				requests = append(requests, request{
 					input: int(t[0]), output: min(max(int(t[1]), 1), codingOutput), blocks: history, continued: n+1 < len(turns), think: seconds(t[3]),
 				})
+				if n > 0 && t[2]+codingSlack >= turns[n-1][0] && t[0] > turns[n-1][0] {
+					requests[len(requests)-1].back = 1
+				}
 			}
 		}
 		return requests

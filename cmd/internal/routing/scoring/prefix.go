@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// minBytes of messages are tokenized in a few milliseconds, and are not worth an estimate.
-	minBytes = 4 << 10
-	// A prefix is refreshed once it covers less than this share of a request's bytes.
-	refreshBelow = 0.75
+	// MinBytes of messages are tokenized in a few milliseconds, and are not worth an estimate.
+	MinBytes = 4 << 10
+	// RefreshBelow is the share of a request's bytes that its prefix must cover, or be refreshed.
+	RefreshBelow = 0.75
 	// refreshMemory bounds the refreshes that wait or run.
 	refreshMemory = 16 << 20
 	// templateTail is the tokens at the end of a prompt that the next turn may render differently.
@@ -23,7 +23,7 @@ const (
 
 // remembers reports whether the request's hashes can stand for the beginning of its next turn.
 func (p *pass) remembers() bool {
-	return p.cfg.Memory > 0 && p.Model.BlockSize > 0 && p.history.Last().Bytes >= minBytes && !p.Needs.Has(dialect.Truncates) && !p.Fields.HasAny("input_ids")
+	return p.cfg.Memory > 0 && p.Model.BlockSize > 0 && p.history.Last().Bytes >= MinBytes && !p.Needs.Has(dialect.Truncates) && !p.Fields.HasAny("input_ids")
 }
 
 func (p *pass) remember(tokens engineapi.Tokens) {
@@ -69,7 +69,7 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 	p.use(found, Prefix)
 	p.creditHome(home)
 	p.informed, p.out.prefix = true, known.Digest
-	if float64(known.Bytes) < refreshBelow*float64(last.Bytes) {
+	if float64(known.Bytes) < RefreshBelow*float64(last.Bytes) {
 		p.refresh(ctx)
 	}
 	return true
