@@ -22,6 +22,7 @@ type benchCmd struct {
 	Fleet    benchFleetCmd    `cmd:"" help:"Registration, idle CPU, scrapes, dumps and failover on three nodes with thousands of workers."`
 	Routing  benchRoutingCmd  `cmd:"" help:"Cache reuse and load balance of the proxy, round robin and an exact picker on one trace."`
 	Routers  benchRoutersCmd  `cmd:"" help:"Reuse, time to first token and CPU of the proxy and the picker beside smg and vllm-router."`
+	Streams  benchStreamsCmd  `cmd:"" help:"CPU per streamed request of the proxy and the picker beside smg."`
 	Goodput  benchGoodputCmd  `cmd:"" help:"The highest load within latency targets, for the routing policy and published formulas on simulated engines."`
 	Peer     benchPeerCmd     `cmd:"" help:"Ingest rate, memory, query CPU and lag beside Dynamo's standalone indexer and smg's chain index."`
 	Size     benchSizeCmd     `cmd:"" help:"Failover time, restart time and peak memory with 10 and 100 million held blocks."`

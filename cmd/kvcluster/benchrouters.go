@@ -13,27 +13,45 @@ import (
 )
 
 type benchRoutersCmd struct {
-	Routers     []routebench.Policy `help:"Routers to compare: ${enum}." enum:"round-robin,true-caches,proxy,envoy,smg,smg-sticky,vllm-router-kv,vllm-router-cache" default:"round-robin,proxy,envoy,smg,smg-sticky,vllm-router-kv,vllm-router-cache"`
-	Workloads   []string            `help:"Workloads: ${enum}. The first two need --traces." enum:"conversation,synthetic,agents,generated" default:"conversation,synthetic,agents"`
-	Setups      []routebench.Setup  `help:"One router, four, or four that restart halfway." enum:"one,four,restart" default:"one,four,restart"`
-	Traces      string              `help:"Directory with Mooncake's conversation_trace.jsonl and synthetic_trace.jsonl." default:"." placeholder:"DIR"`
-	Requests    int                 `help:"Replay only this many requests; 0 = the whole trace, or 4000 generated ones." default:"0"`
-	Loads       []float64           `help:"Pace each trace so that it needs this share of the engines' time with a perfect cache; 0.6 is near saturation, and 0 keeps the trace's pace." default:"0.1,0.6"`
-	Repeat      int                 `help:"Replays of each case; the table shows their spread." default:"1"`
-	Speeds      []float64           `help:"Replay at most this many times faster than the trace; 0 = no limit. Several values show the effect of speed." default:"10"`
-	Parallel    int                 `help:"Replays at a time." default:"4"`
-	Engines     int                 `help:"Number of mock engines." default:"16"`
-	Capacity    int                 `help:"Cache size of one engine, in blocks of 16 tokens." default:"65536"`
-	Flags       map[string]string   `help:"Additional flags for a router, as in smg='--cache-threshold 0.1'." placeholder:"ROUTER=FLAGS"`
-	Rivals      string              `help:"Directory with smg and vllm-router." default:"bin/.routers/bin" placeholder:"DIR"`
-	Envoy       string              `help:"Envoy's executable." default:"bin/.envoy/bin/envoy" placeholder:"FILE"`
-	EnvoyConfig string              `help:"Envoy's configuration." default:"deploy/envoy.yaml" placeholder:"FILE"`
-	Out         string              `help:"Write routers.txt and the chart routers.svg into this directory." type:"path" placeholder:"DIR"`
+	Routers        []routebench.Policy `help:"Routers to compare: ${enum}." enum:"round-robin,true-caches,proxy,envoy,smg,smg-sticky,vllm-router-kv,vllm-router-cache" default:"round-robin,proxy,envoy,smg,smg-sticky,vllm-router-kv,vllm-router-cache"`
+	Workloads      []string            `help:"Workloads: ${enum}. The first two need --traces." enum:"conversation,synthetic,agents,generated" default:"conversation,synthetic,agents"`
+	Setups         []routebench.Setup  `help:"One router, four, or four that restart halfway." enum:"one,four,restart" default:"one,four,restart"`
+	Traces         string              `help:"Directory with Mooncake's conversation_trace.jsonl and synthetic_trace.jsonl." default:"." placeholder:"DIR"`
+	Requests       int                 `help:"Replay only this many requests; 0 = the whole trace, or 4000 generated ones." default:"0"`
+	Loads          []float64           `help:"Pace each trace so that it needs this share of the engines' time with a perfect cache; 0.6 is near saturation, and 0 keeps the trace's pace." default:"0.1,0.6"`
+	Repeat         int                 `help:"Replays of each case; the table shows their spread." default:"1"`
+	Speeds         []float64           `help:"Replay at most this many times faster than the trace; 0 = no limit. Several values show the effect of speed." default:"10"`
+	Parallel       int                 `help:"Replays at a time." default:"4"`
+	Engines        int                 `help:"Number of mock engines." default:"16"`
+	Capacity       int                 `help:"Cache size of one engine, in blocks of 16 tokens." default:"65536"`
+	Out            string              `help:"Write routers.txt and the chart routers.svg into this directory." type:"path" placeholder:"DIR"`
+	routerPrograms `embed:""`
+}
+
+// routerPrograms locates the routers that a benchmark starts.
+type routerPrograms struct {
+	Flags       map[string]string `help:"Additional flags for a router, as in smg='--cache-threshold 0.1'." placeholder:"ROUTER=FLAGS"`
+	Rivals      string            `help:"Directory with smg and vllm-router." default:"bin/.routers/bin" placeholder:"DIR"`
+	Envoy       string            `help:"Envoy's executable." default:"bin/.envoy/bin/envoy" placeholder:"FILE"`
+	EnvoyConfig string            `help:"Envoy's configuration." default:"deploy/envoy.yaml" placeholder:"FILE"`
+}
+
+func (c *routerPrograms) programs(routers []routebench.Policy) (p routebench.Programs, err error) {
+	p = routebench.Programs{Rivals: c.Rivals, Envoy: c.Envoy, EnvoyConfig: c.EnvoyConfig, Flags: map[routebench.Policy][]string{}}
+	for name, flags := range c.Flags {
+		if !slices.Contains(routers, routebench.Policy(name)) {
+			return p, fmt.Errorf("--flags names %q, which is not in --routers", name)
+		}
+		p.Flags[routebench.Policy(name)] = strings.Fields(flags)
+	}
+	p.Kvcluster, err = os.Executable()
+	return p, err
 }
 
 // Help states the targets.
 func (benchRoutersCmd) Help() string {
-	return `Sends the same text requests through each router to mock engines. Fails if kvcluster's median
+	return `Sends the same chats through each router to mock engines. Times are those at the client, and
+include the modelled time of each tokenizing that it waits for. Fails if kvcluster's median
 time to first token is more than 5% above the best rival's, or if the picker's reuse is more than one
 point from the proxy's. The rivals run only where loopback is the only interface;
 "make bench-routers" installs them and creates such a network namespace.
@@ -78,14 +96,10 @@ func (c *benchRoutersCmd) matrix() (m routebench.Matrix, err error) {
 		return m, fmt.Errorf("invalid --loads %v: expected 0 to 2", c.Loads)
 	}
 	m = routebench.Matrix{
-		Programs: routebench.Programs{Rivals: c.Rivals, Envoy: c.Envoy, EnvoyConfig: c.EnvoyConfig, Flags: map[routebench.Policy][]string{}},
-		Setups:   c.Setups, Policies: c.Routers, Speeds: c.Speeds, Repeats: c.Repeat, Parallel: c.Parallel, Engines: c.Engines, Capacity: c.Capacity,
+		Setups: c.Setups, Policies: c.Routers, Speeds: c.Speeds, Repeats: c.Repeat, Parallel: c.Parallel, Engines: c.Engines, Capacity: c.Capacity,
 	}
-	for name, flags := range c.Flags {
-		if !slices.Contains(c.Routers, routebench.Policy(name)) {
-			return m, fmt.Errorf("--flags names %q, which is not in --routers", name)
-		}
-		m.Flags[routebench.Policy(name)] = strings.Fields(flags)
+	if m.Programs, err = c.programs(c.Routers); err != nil {
+		return m, err
 	}
 	for _, name := range c.Workloads {
 		w, err := routebench.LoadWorkload(name, c.Traces, c.Requests)
@@ -105,6 +119,5 @@ func (c *benchRoutersCmd) matrix() (m routebench.Matrix, err error) {
 			return m, fmt.Errorf("--out: %w", err)
 		}
 	}
-	m.Kvcluster, err = os.Executable()
-	return m, err
+	return m, nil
 }

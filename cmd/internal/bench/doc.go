@@ -2,7 +2,7 @@
 // need the kvcluster binary.
 //
 // Each package whose name ends in "bench" implements the `kvcluster bench` command of that name;
-// indexbench also implements `bench oplist`, and routebench `bench routing` and `bench routers`.
+// indexbench also implements `bench oplist`, and routebench `bench routing`, `bench routers` and `bench streams`.
 // Command overload is `make overload` and `make bench-scale-out`.
 // The other packages support them, and import only those listed below them:
 //

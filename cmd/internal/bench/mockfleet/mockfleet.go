@@ -36,31 +36,33 @@ type Fleet struct {
 	serving sync.WaitGroup
 }
 
-// Start starts n engines. onRequest may be nil.
-func Start(n int, cfg mockengine.Config, onRequest func(engine int, received time.Time), log *slog.Logger) (*Fleet, error) {
+// Front returns the handler that serves engine i.
+type Front func(i int, engine *mockengine.Server) http.Handler
+
+// Start starts n engines. front may be nil.
+func Start(n int, cfg mockengine.Config, front Front, log *slog.Logger) (*Fleet, error) {
 	network, err := zmq.New(zmq.Config{Logger: log})
 	if err != nil {
 		return nil, err
 	}
 	f := &Fleet{log: log, closers: []func() error{network.Close}}
 	for range n {
-		if err := f.add(cfg, network, onRequest); err != nil {
+		if err := f.add(cfg, network, front); err != nil {
 			return nil, errors.Join(err, f.Close())
 		}
 	}
 	return f, nil
 }
 
-func (f *Fleet) add(cfg mockengine.Config, network transport.Network, onRequest func(int, time.Time)) error {
+func (f *Fleet) add(cfg mockengine.Config, network transport.Network, front Front) error {
 	engine, err := mockengine.NewServer(cfg, network)
 	if err != nil {
 		return err
 	}
 	f.closers = append(f.closers, engine.Close)
 	var handler http.Handler = engine
-	if i := len(f.Engines); onRequest != nil {
-		handler = answerRankTests(engine)
-		engine.OnRequest = func(received time.Time) { onRequest(i, received) }
+	if front != nil {
+		handler = front(len(f.Engines), engine)
 	}
 	l, err := net.Listen("tcp", anyPort)
 	if err != nil {

@@ -10,10 +10,10 @@ import (
 // maxRankTestBytes bounds the body of a router's one-token test.
 const maxRankTestBytes = 256
 
-// answerRankTests responds to a router's own one-token completions, so that only a benchmark's
+// AnswerRankTests responds to a router's own one-token completions, so that only a benchmark's
 // requests reach the engine. A mock stream is silent between its first and last token, which
 // makes a router test the rank. A real engine would be sending tokens, and would not be tested.
-func answerRankTests(engine http.Handler) http.Handler {
+func AnswerRankTests(engine http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/v1/completions" || r.ContentLength <= 0 || r.ContentLength > maxRankTestBytes {
 			engine.ServeHTTP(w, r)

@@ -22,7 +22,7 @@ func TestOnlyRankTestsBypassTheEngine(t *testing.T) {
 		var received []byte
 		engine := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { received, _ = io.ReadAll(r.Body) })
 		response := httptest.NewRecorder()
-		answerRankTests(engine).ServeHTTP(response, httptest.NewRequest(http.MethodPost, c.path, strings.NewReader(c.body)))
+		AnswerRankTests(engine).ServeHTTP(response, httptest.NewRequest(http.MethodPost, c.path, strings.NewReader(c.body)))
 		if reached := string(received) == c.body; reached != c.reaches || (response.Body.Len() > 0) == c.reaches {
 			t.Errorf("%s %s: the engine got %q, and the response is %q", c.path, c.body, received, response.Body)
 		}

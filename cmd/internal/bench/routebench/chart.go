@@ -62,7 +62,7 @@ func (c Comparison) WriteSVG(w io.Writer) error {
 		fmt.Fprintf(&body, "<rect x=\"%d\" y=\"%d\" width=\"%.1f\" height=\"13\" fill=%q/>\n", x, y-11, width, color)
 		write(x+int(width)+5, y, "small", fmt.Sprintf("%.0f ms, %.0f%%", r.firstTokenMs(50), r.reusePercent()))
 	}
-	write(chartMargin, 26, "title", "Median time to first token on mock engines")
+	write(chartMargin, 26, "title", "Median time to first token at the client, on mock engines")
 	write(chartMargin, 44, "small", "Modelled; shorter is better. Percentages are prompt tokens found in the cache.")
 	for i, setup := range setups {
 		write(left(i), chartHeader-10, "head", setup)

@@ -73,20 +73,23 @@ func (c Comparison) Print(w io.Writer) error {
 		repeats := max(len(g[0].Repeats), 1)
 		fmt.Fprintf(&out, "%s (%d x %d requests)\n", g[0].group(), repeats, len(g[0].FirstToken)/repeats)
 		t, best := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0), g.bestRival()
-		fmt.Fprintln(t, "ROUTER\tREUSE\tBUSIEST/MEAN: REQUESTS\tTOKENS\tTTFT P50\tP90\tP99\tPER TOKEN\tP50/BEST RIVAL\tCPU/REQUEST\tSPEED\tUNSCORED")
+		fmt.Fprintln(t, "ROUTER\tREUSE\tBUSIEST/MEAN: REQUESTS\tTOKENS\tTTFT P50\tP90\tP99\tROUTING P50\tPER TOKEN\tP50/BEST RIVAL\tCPU/REQUEST\tSPEED\tUNSCORED")
 		for _, x := range g {
-			ratio, cpu, speed, unscored := "-", "-", "-", "-"
+			ratio, routing, cpu, speed, unscored := "-", "-", "-", "-", "-"
 			if best != nil {
 				ratio = fmt.Sprintf("%.2f", x.firstTokenMs(50)/best.firstTokenMs(50))
 			}
 			if !x.Policy.inProcess() {
 				cpu, speed = fmt.Sprintf("%.2f ms", x.CPU.Seconds()*1000/float64(len(x.FirstToken))), fmt.Sprintf("%.1fx", x.Speed)
 			}
+			if len(x.Routing) > 0 {
+				routing = fmt.Sprintf("%.0f ms", percentileMs(x.Routing, 50))
+			}
 			if x.Policy.ours() {
 				unscored = fmt.Sprint(x.Fallbacks)
 			}
-			fmt.Fprintf(t, "%s\t%.1f%%\t%.2f\t%.2f\t%s\t%s\t%.0f ms\t%.1f ms\t%s\t%s\t%s\t%s\n", x.Policy, x.reusePercent(),
-				imbalance(x.Requests), imbalance(x.Computed), x.firstTokenSpread(50), x.firstTokenSpread(90), x.firstTokenMs(99),
+			fmt.Fprintf(t, "%s\t%.1f%%\t%.2f\t%.2f\t%s\t%s\t%.0f ms\t%s\t%.1f ms\t%s\t%s\t%s\t%s\n", x.Policy, x.reusePercent(),
+				imbalance(x.Requests), imbalance(x.Computed), x.firstTokenSpread(50), x.firstTokenSpread(90), x.firstTokenMs(99), routing,
 				x.Decoding.Seconds()*1000/float64(max(x.Output, 1)), ratio, cpu, speed, unscored)
 		}
 		fmt.Fprintln(t)

@@ -3,11 +3,17 @@ package routebench
 import (
 	"bytes"
 	"encoding/xml"
+	"io"
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
 func smallConfig() Config {
@@ -26,6 +32,39 @@ func TestEveryWireGivesTheSameResult(t *testing.T) {
 		if got.Reused == 0 || got.Reused != want.Reused || !slices.Equal(got.FirstToken, want.FirstToken) {
 			t.Errorf("wire %d reused %d tokens with first tokens at %v; direct %d at %v", w, got.Reused, got.FirstToken, want.Reused, want.FirstToken)
 		}
+	}
+}
+
+func TestClientsWaitOnlyForTheirOwnTokenizing(t *testing.T) {
+	tr, turnEnds := asChats(Traffic{Chats: 1, Later: 1, Tokens: 200, TurnTokens: 100}.trace())
+	r := &replayer{cfg: Config{Trace: tr}, wire: text, turnEnds: turnEnds}
+	_, first := r.requestBody(0, 1)
+	_, second := r.requestBody(1, 1)
+	if !bytes.HasPrefix(second, bytes.TrimSuffix(first, []byte("]}"))) {
+		t.Errorf("the second turn does not extend the first:\n%s\n%s", first, second)
+	}
+	r.tokenizing.expect(second)
+	for i, call := range [][]byte{first, second} {
+		r.tokenizing.watch(http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/tokenize", bytes.NewReader(call)))
+		if got := r.tokenizing.awaited(); got != (i == 1) {
+			t.Errorf("after tokenizing turn %d, awaited is %v", i+1, got)
+		}
+	}
+}
+
+func TestPacedEnginesSendEveryEvent(t *testing.T) {
+	fleet, err := mockfleet.Start(1, mockengine.Config{Model: model}, Traffic{Events: 3}.front, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer fleet.Close()
+	res, err := http.Post(fleet.URLs[0]+chatPath, "", strings.NewReader(`{"stream":true,"messages":[{"role":"user","content":"a"}]}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	if body, err := io.ReadAll(res.Body); err != nil || bytes.Count(body, []byte("data: {")) != 5 {
+		t.Errorf("error %v, body %s", err, body)
 	}
 }
 

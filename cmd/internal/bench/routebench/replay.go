@@ -40,6 +40,7 @@ type arrival struct {
 // flight is a request that an engine has queued.
 type flight struct {
 	prompt, output int
+	delay          time.Duration             // that its client waited for the router and for tokenizers
 	progress       func(mockengine.Progress) // informs an in-process policy; may be nil
 }
 
@@ -54,14 +55,17 @@ type replayer struct {
 	speed  float64   // upper bound; 0 = none
 	tools  *Programs // nil runs the proxy and its node in this process
 
+	turnEnds map[uint32]bool // see asChats
+
 	fleet    *mockfleet.Fleet
 	deciders []decider   // one per replica of an in-process policy
 	routers  *deployment // otherwise
 
-	http     *http.Client
-	arrivals chan arrival
-	chunks   chan chunk
-	sending  sync.WaitGroup
+	http       *http.Client
+	arrivals   chan arrival
+	chunks     chan chunk
+	sending    sync.WaitGroup
+	tokenizing tokenizing
 
 	now     time.Duration
 	sent    int
@@ -71,6 +75,9 @@ type replayer struct {
 }
 
 func replay(ctx context.Context, r *replayer) (err error) {
+	if r.wire != tokenIDs {
+		r.cfg.Trace, r.turnEnds = asChats(r.cfg.Trace)
+	}
 	cfg, n := r.cfg, len(r.cfg.Trace.Requests)
 	r.http = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: 30 * time.Second, DisableCompression: true}}
 	defer r.http.CloseIdleConnections()
@@ -87,7 +94,7 @@ func replay(ctx context.Context, r *replayer) (err error) {
 	}
 	engines := mockengine.Config{Model: model, BlockSize: blockSize, Capacity: cfg.Capacity, Hash: mockengine.HashFast, Buffer: replayBuffer, NoReplay: r.wire == direct}
 	engines.Hardware = hardware
-	r.fleet, err = mockfleet.Start(cfg.Engines, engines, func(engine int, at time.Time) { r.arrivals <- arrival{engine, at} }, cfg.Log)
+	r.fleet, err = mockfleet.Start(cfg.Engines, engines, r.observe, cfg.Log)
 	if err != nil {
 		return err
 	}
@@ -119,6 +126,12 @@ func replay(ctx context.Context, r *replayer) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	return r.play(ctx)
+}
+
+// observe shows the replayer what reaches an engine.
+func (r *replayer) observe(i int, engine *mockengine.Server) http.Handler {
+	engine.OnRequest = func(at time.Time) { r.arrivals <- arrival{i, at} }
+	return mockfleet.AnswerRankTests(r.tokenizing.watch(engine))
 }
 
 func startNode(ctx context.Context, cfg Config) (address string, stop func() error, err error) {
@@ -176,6 +189,7 @@ func (r *replayer) play(ctx context.Context) (err error) {
 	}
 	slices.Sort(r.result.Delivery)
 	slices.Sort(r.result.FirstToken)
+	slices.Sort(r.result.Routing)
 	if r.routers != nil {
 		r.result.CPU, err = r.routers.cpu()
 	}
@@ -246,7 +260,7 @@ func (r *replayer) record(engine int, p mockengine.Progress) {
 		return
 	}
 	out.Decoding -= p.Elapsed
-	out.FirstToken = append(out.FirstToken, p.Elapsed)
+	out.FirstToken = append(out.FirstToken, f.delay+p.Elapsed)
 	out.Prompt, out.Reused = out.Prompt+f.prompt, out.Reused+p.Cached
 	out.Requests[engine]++
 	out.Computed[engine] += f.prompt - p.Cached
@@ -257,7 +271,7 @@ func (r *replayer) received(c chunk) error {
 		return c.err
 	}
 	r.result.Predicted += c.predicted
-	if r.result.Policy.ours() && c.basis != "cache" {
+	if r.result.Policy.ours() && c.basis != "cache" && c.basis != "prefix" {
 		r.result.Fallbacks++
 	}
 	if c.via != nil {
@@ -270,18 +284,23 @@ func (r *replayer) received(c chunk) error {
 func (r *replayer) send(ctx context.Context, i int) (err error) {
 	tr := r.cfg.Trace
 	output := max(int(tr.Requests[i].Output), 1)
-	f := flight{prompt: tr.PromptTokens(i), output: output}
+	f := flight{prompt: tr.PromptTokens(i), output: output, delay: tokenizeTime(tr.PromptTokens(i))}
 	var engine int
 	if r.routers != nil {
 		url, via := r.routers.route(r.sent, tr.Requests[i].Session)
-		engine, err = r.deliver(ctx, url, chunk{request: i, via: via}, output)
+		var routing time.Duration
+		engine, routing, err = r.deliver(ctx, url, chunk{request: i, via: via}, output)
+		if r.tokenizing.awaited() {
+			routing += tokenizeTime(f.prompt)
+		}
+		f.delay, r.result.Routing = f.delay+routing, append(r.result.Routing, routing)
 	} else {
 		tokens := tr.AppendTokens(make([]uint32, 0, f.prompt+output), i)
 		engine, f.progress = r.deciders[r.sent%len(r.deciders)](r.now, tokens, output)
 		if r.wire == direct {
 			err = r.fleet.Engines[engine].Submit(tokens, output)
 		} else {
-			_, err = r.deliver(ctx, r.fleet.URLs[engine], chunk{request: i}, output)
+			_, _, err = r.deliver(ctx, r.fleet.URLs[engine], chunk{request: i}, output)
 		}
 	}
 	r.flights[engine] = append(r.flights[engine], f)
@@ -290,22 +309,23 @@ func (r *replayer) send(ctx context.Context, i int) (err error) {
 	return err
 }
 
-// deliver posts a request and returns the engine at which it arrived.
-func (r *replayer) deliver(ctx context.Context, url string, c chunk, output int) (engine int, err error) {
-	body := requestBody(r.cfg.Trace, c.request, output, r.wire)
+// deliver posts a request and returns the engine at which it arrived, and how long that took.
+func (r *replayer) deliver(ctx context.Context, url string, c chunk, output int) (engine int, took time.Duration, err error) {
+	path, body := r.requestBody(c.request, output)
+	r.tokenizing.expect(body)
 	sent := time.Now()
 	r.sending.Go(func() {
-		c.err = r.stream(ctx, url, body, &c)
+		c.err = r.stream(ctx, url+path, body, &c)
 		c.last = true
 		r.chunks <- c
 	})
 	select {
 	case a := <-r.arrivals:
 		r.result.Delivery = append(r.result.Delivery, a.at.Sub(sent))
-		return a.engine, nil
+		return a.engine, a.at.Sub(sent), nil
 	case failed := <-r.chunks: // the clocks are paused, so no chunk is due
-		return 0, cmp.Or(failed.err, errors.New("unexpected response"))
+		return 0, 0, cmp.Or(failed.err, errors.New("unexpected response"))
 	case <-time.After(stallTimeout):
-		return 0, fmt.Errorf("reached no engine in %v", stallTimeout)
+		return 0, 0, fmt.Errorf("reached no engine in %v", stallTimeout)
 	}
 }

@@ -1,6 +1,6 @@
 // Package routebench replays traces over mock engines and compares routers by cache reuse,
 // balance, modelled time to first token and CPU. Run is "bench routing" and Compare is
-// "bench routers"; both use the replayer in replay.go.
+// "bench routers"; both use the replayer in replay.go. Streams is "bench streams", which runs in real time.
 //
 // The engines run in virtual time, so the load at each arrival does not depend on the speed of
 // the machine. The replay never waits for a router's view of the caches. Running faster than
@@ -57,7 +57,8 @@ type Result struct {
 	Prompt, Reused, Predicted int             // tokens
 	Requests, Computed        []int           // by engine; Computed counts uncached prompt tokens
 	Delivery                  []time.Duration // from sending a request to its arrival at the engine; sorted
-	FirstToken                []time.Duration // from arrival at the engine, in engine time; sorted
+	FirstToken                []time.Duration // at the client: Routing, the engine's own tokenizing, and engine time; sorted
+	Routing                   []time.Duration // Delivery through a router, plus the modelled tokenizing that it waited for; sorted
 	Decoding                  time.Duration   // from first to last token, summed over the requests
 	Output                    int             // tokens after the first
 	Repeats                   []Result        // of a Matrix, whose samples this result pools
@@ -90,6 +91,7 @@ func pool(repeats []Result) Result {
 		sum.Decoding, sum.Output, sum.Fallbacks = sum.Decoding+r.Decoding, sum.Output+r.Output, sum.Fallbacks+r.Fallbacks
 		sum.CPU, sum.Speed = sum.CPU+r.CPU, sum.Speed+r.Speed/float64(len(repeats))
 		sum.FirstToken, sum.Delivery = append(sum.FirstToken, r.FirstToken...), append(sum.Delivery, r.Delivery...)
+		sum.Routing = append(sum.Routing, r.Routing...)
 		// Each repeat may have another busiest engine.
 		requests, computed := slices.Sorted(slices.Values(r.Requests)), slices.Sorted(slices.Values(r.Computed))
 		for e := range engines {
@@ -99,6 +101,7 @@ func pool(repeats []Result) Result {
 	}
 	slices.Sort(sum.FirstToken)
 	slices.Sort(sum.Delivery)
+	slices.Sort(sum.Routing)
 	return sum
 }
 
