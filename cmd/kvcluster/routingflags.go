@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"regexp"
+	"runtime"
 	"runtime/debug"
 	"strings"
 	"time"
@@ -117,6 +118,10 @@ func (f *routingFlags) routingConfig() (routing.Config, error) {
 	return cfg, err
 }
 
+// ballastBytes are allocated and never touched. They count as live, so a router with a small heap
+// does not collect garbage after every few long prompts.
+const ballastBytes = 16 << 20
+
 // start opens --metrics-listen and writes --address-file. Call stop when serving has ended.
 func (f *routingFlags) start(l net.Listener, monitoring http.Handler) (stop func(), err error) {
 	// Request bodies are on the heap, so the node's setting would hold five times their size.
@@ -136,7 +141,8 @@ func (f *routingFlags) start(l net.Listener, monitoring http.Handler) (stop func
 			return nil, errors.Join(fmt.Errorf("write --address-file: %w", err), server.Close())
 		}
 	}
-	return func() { _ = server.Close() }, nil
+	ballast := make([]byte, ballastBytes)
+	return func() { _ = server.Close(); runtime.KeepAlive(ballast) }, nil
 }
 
 func listenTCP(flag, address string) (net.Listener, error) {
