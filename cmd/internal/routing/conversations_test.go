@@ -310,8 +310,12 @@ func TestChatsStayIfTheyOpenWithAnImageOrEventsNameNoAdapter(t *testing.T) {
 			}
 			for i := range 12 {
 				c := &chat{id: i, tokens: 200, model: model, image: model == ""}
+				var session []string
+				if i%2 == 1 {
+					session = []string{"X-Session-Id", fmt.Sprint("s", i)}
+				}
 				for turn := range 4 {
-					if !c.ask(replicas[turn%2]) || (c.predicted > 0) != (s.imageHashes && turn > 0) || kind == "image" && c.basis != "prefix" {
+					if !c.ask(replicas[turn%2], session...) || (c.predicted > 0) != (s.imageHashes && turn > 0) || kind == "image" && c.basis != "prefix" {
 						s.Errorf("%s: %+v", kind, c)
 					}
 				}

@@ -1,0 +1,202 @@
+"""What routing costs agent conversations on two vLLM API servers that compute no model. Fails if a limit is exceeded."""
+
+import argparse
+import itertools
+import json
+import os
+import random
+import shutil
+import signal
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+from agents import MODEL, Agent, Corpus, Turn, write_model
+from nodes import Cluster, wait_for
+from scenario import BLOCK, events_config
+from servers import VLLM, await_http, start
+
+CONTEXT = 140_000
+# The highest time to first byte and API CPU, over those of a direct request.
+LIMITS = {"proxy": (1.15, 1.3), "four proxies": (1.2, 1.6)}
+MAX_REUSE_LOSS = 1.0  # percentage points
+# On a busy machine, a timeout would hide a part of the wait, or eject an engine.
+PATIENT = ("--tokenize-timeout=60s", "--index-timeout=5s", "--probe-timeout=60s")
+
+
+def cpu_seconds(processes: list[subprocess.Popen[bytes]]) -> float:
+    """Return the CPU time of all threads, without child processes such as vLLM's engine core."""
+    return sum(time.clock_gettime(~p.pid << 3 | 2) for p in processes)  # as clock_getcpuclockid(3) makes it
+
+
+Arm = list[int]  # one way to the engines: the ports that take turns
+
+
+class Site:
+    """Two engines and an index node. Closing stack ends them."""
+
+    def __init__(self, stack: ExitStack, args: argparse.Namespace, layers: str, tokens: int) -> None:
+        self.args, self.directory = args, Path(tempfile.mkdtemp(dir=args.directory))
+        self.ports = [next(args.ports) for _ in range(2)]
+        self.urls = [f"http://127.0.0.1:{port}" for port in self.ports]
+        os.environ["NOMODEL_LAYERS"] = layers
+        self.engines = [start(stack, self.directory / f"vllm{port}.log", [
+            VLLM, "serve", str(args.directory / "model"), f"--served-model-name={MODEL}", "--host=127.0.0.1", f"--port={port}", "--enforce-eager",
+            f"--block-size={BLOCK}", f"--num-gpu-blocks-override={tokens // BLOCK}", f"--max-model-len={min(CONTEXT, tokens // 2)}",
+            "--max-num-batched-tokens=8192", "--enable-prefix-caching", "--enable-prompt-tokens-details",
+            "--kv-events-config", json.dumps(events_config("vllm", port + 1))]) for port in self.ports]
+        for url, process in zip(self.urls, self.engines):
+            await_http(process, url + "/health")
+        cluster = Cluster(stack, args.binary, self.directory, next(args.ports), 1)
+        self.server = f"--server=127.0.0.1:{min(cluster.nodes)}"
+        for url in self.urls:
+            subprocess.run([str(args.binary), "register", url, self.server], check=True, stdout=subprocess.DEVNULL)
+        wait_for("active streams", lambda: all(s["status"] == "active" for s in cluster.streams().values()))
+
+    def proxies(self, stack: ExitStack, count: int, *flags: str) -> Arm:
+        arm = [next(self.args.ports) for _ in range(count)]
+        peers = ",".join(f"127.0.0.1:{port + 1}" for port in arm)
+        for port in arm:
+            process = start(stack, self.directory / f"proxy{port}.log", [
+                str(self.args.binary), "proxy", self.server, f"--listen=127.0.0.1:{port}", f"--metrics-listen=127.0.0.1:{port + 1}", f"--load-peers={peers}", *flags])
+            await_http(process, f"http://127.0.0.1:{port + 1}/ready")
+        return arm
+
+    def smg(self, stack: ExitStack) -> Arm:
+        port = next(self.args.ports)
+        process = start(stack, self.directory / "smg.log", [
+            str(self.args.smg), "launch", "--policy=cache_aware", "--disable-tokenizer-autoload", "--log-level=warn", "--host=127.0.0.1", f"--port={port}",
+            "--prometheus-host=127.0.0.1", f"--prometheus-port={port + 1}", "--worker-urls", *self.urls])
+        await_http(process, f"http://127.0.0.1:{port}/readiness")
+        return [port]
+
+    def settled_cpu(self) -> float:
+        """Return the API processes' CPU time once they are idle, so that a refresh counts for the turn that began it."""
+        before, deadline = cpu_seconds(self.engines), time.monotonic() + 60
+        while time.monotonic() < deadline:
+            time.sleep(0.15)
+            before, last = cpu_seconds(self.engines), before
+            if before - last < 0.005:
+                return before
+        raise TimeoutError("the API servers stayed busy for 60 s without a request")
+
+
+def reuse(turns: list[Turn]) -> float:
+    return 100 * sum(t.cached for t in turns) / sum(t.prompt for t in turns)
+
+
+def bases(turns: list[Turn]) -> str:
+    return ", ".join(f"{count} {basis}" for basis, count in Counter(t.basis for t in turns if t.basis).most_common())
+
+
+def measure_delay(site: Site, corpus: Corpus, arms: dict[str, Arm], size: int, turns: int) -> Iterator[str]:
+    """Hold one conversation through each arm, turn by turn in random order. It grows from 0.7 to 1.3 times size. Yield the misses."""
+    agents = {name: Agent(corpus, f"{name}, {size}", size) for name in arms}
+    api, order = dict.fromkeys(arms, 0.0), random.Random(size)
+    spent = site.settled_cpu()
+    for turn in range(turns + 1):
+        for name in order.sample(list(arms), len(arms)):
+            arm, agent = arms[name], agents[name]
+            agent.work(int(0.6 * size / turns if turn else 0.7 * size))
+            agent.ask(arm[turn % len(arm)])
+            spent, before = site.settled_cpu(), spent
+            if turn:
+                api[name] += spent - before
+    direct = agents["direct"].turns[1:]
+    print(f"\n{turns} later turns of {direct[0].prompt} to {direct[-1].prompt} tokens; load average {os.getloadavg()[0]:.1f}")
+    print(f"{'':13} {'first byte':>10}  {'over direct (quartiles)':23} {'API CPU':>8} {'over direct':>11} {'reuse':>6}  scored by")
+    for name, agent in agents.items():
+        later, cpu = agent.turns[1:], api[name] / api["direct"]
+        low, delay, high = statistics.quantiles(t.seconds / d.seconds for t, d in zip(later, direct))
+        print(f"{name:13} {1000 * statistics.median(t.seconds for t in later):7.0f} ms  {f'{delay:.2f} ({low:.2f} to {high:.2f})':23} "
+              f"{1000 * api[name] / turns:5.0f} ms {cpu:11.2f} {reuse(later):5.1f}%  {bases(later)}", flush=True)
+        if name in LIMITS and (delay > LIMITS[name][0] or cpu > LIMITS[name][1] or reuse(later) < reuse(direct) - MAX_REUSE_LOSS):
+            yield f"{name} at {size} tokens: {delay:.2f} times the wait and {cpu:.2f} times the CPU (limits {LIMITS[name]}), and {reuse(later):.1f}% reuse"
+
+
+def measure_bursts(site: Site, corpus: Corpus, arm: Arm) -> Iterator[str]:
+    """Send the turns of eight long conversations at once. The first burst is of new ones, and overwhelms the tokenizers."""
+    agents = [Agent(corpus, "burst", seed) for seed in range(8)]
+    with ThreadPoolExecutor(len(agents)) as pool:
+        for tokens in 100_000, 1000, 1000, 1000:
+            for agent in agents:
+                agent.work(tokens)
+            list(pool.map(lambda agent: agent.ask(arm[0]), agents))
+    later = [turn for agent in agents for turn in agent.turns[1:]]
+    lost = sum(turn.cached < 0.99 * before.prompt for agent in agents for before, turn in itertools.pairwise(agent.turns))
+    print(f"\nbursts of eight 100,000-token conversations: {lost} of {len(later)} later turns left their cache; scored by {bases(later)}", flush=True)
+    if lost:
+        yield f"{lost} turns left their cache in bursts"
+
+
+def measure_reuse(site: Site, corpus: Corpus, arms: dict[str, Arm], title: str) -> Iterator[str]:
+    """Play the same 400 turns through each arm. Twelve conversations are open at a time, and need more memory than the engines have."""
+    found = {}
+    for name, arm in arms.items():
+        draw, seeds, turns = random.Random(1), itertools.count(), []
+        system = corpus.excerpt(draw, 500)
+        agents = [Agent(corpus, name, next(seeds), system) for _ in range(12)]
+        for n in range(400):
+            i = draw.randrange(len(agents))
+            agents[i].work(150 if agents[i].turns else 1500)
+            turns.append(agents[i].ask(arm[n % len(arm)]))
+            if len(agents[i].turns) > 2 and draw.random() < 0.1 or len(agents[i].turns) == 20:
+                agents[i] = Agent(corpus, name, next(seeds), system)
+        found[name] = reuse(turns)
+        print(f"{title}, {name}: {found[name]:.1f}% reuse; scored by {bases(turns)}", flush=True)
+        if found[name] < found["exact"] - MAX_REUSE_LOSS:
+            yield f"{title}: {found[name]:.1f}% reuse with {name}, and {found['exact']:.1f}% with exact tokenizing"
+
+
+def run(args: argparse.Namespace) -> Iterator[str]:
+    write_model(args.directory / "model", args.tokenizer, CONTEXT)
+    corpus = Corpus(args.tokenizer)
+    if {"delay", "bursts"} & set(args.only):
+        with ExitStack() as stack:
+            site = Site(stack, args, "full", 1_000_000)
+            if "delay" in args.only:
+                with ExitStack() as routers:
+                    arms = {"direct": site.ports[:1], "smg": site.smg(routers),
+                            "proxy": site.proxies(routers, 1, *PATIENT), "four proxies": site.proxies(routers, 4, *PATIENT)}
+                    for size in args.sizes:
+                        yield from measure_delay(site, corpus, arms, size, args.turns)
+            if "bursts" in args.only:
+                yield from measure_bursts(site, corpus, site.proxies(stack, 1))
+    for title, layers, tokens in ("eviction", "full", 16_000), ("hybrid", "mamba,full", 18_000):
+        if title in args.only:
+            with ExitStack() as stack:
+                site = Site(stack, args, layers, tokens)
+                arms = {"exact": site.proxies(stack, 1, *PATIENT, "--conversation-memory=0"),
+                        "proxy": site.proxies(stack, 1, *PATIENT), "four proxies": site.proxies(stack, 4, *PATIENT)}
+                yield from measure_reuse(site, corpus, arms, title)
+
+
+def main() -> None:
+    parts = ["delay", "bursts", "eviction", "hybrid"]
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--binary", type=Path, required=True, help="kvcluster binary to measure")
+    parser.add_argument("--smg", type=Path, required=True, help="smg program")
+    parser.add_argument("--tokenizer", type=Path, required=True, help="tokenizer.json of a model")
+    parser.add_argument("--only", nargs="+", choices=parts, default=parts, help="parts to run")
+    parser.add_argument("--sizes", nargs="+", type=int, default=[32_000, 100_000], help="mean tokens of a prompt, 1,000 to 100,000")
+    parser.add_argument("--turns", type=int, default=32, help="later turns of a conversation, 4 to 100")
+    args = parser.parse_args()
+    if not (1000 <= min(args.sizes) and max(args.sizes) <= 100_000 and 4 <= args.turns <= 100):
+        parser.error("expected --sizes from 1000 to 100000, and --turns from 4 to 100")
+    args.directory, args.ports = Path(tempfile.mkdtemp(prefix="kvcluster-delay-")), itertools.count(16400, 4)
+    print(f"logs are in {args.directory} and are kept on failure", flush=True)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    if misses := list(run(args)):
+        sys.exit("\n".join(f"FAIL {miss}" for miss in misses))
+    shutil.rmtree(args.directory)
+
+
+if __name__ == "__main__":
+    main()
