@@ -142,17 +142,17 @@ def measure_reuse(site: Site, corpus: Corpus, arms: dict[str, Arm], title: str) 
     for name, arm in arms.items():
         draw, seeds, turns = random.Random(1), itertools.count(), []
         system = corpus.excerpt(draw, 500)
-        agents = [Agent(corpus, name, next(seeds), system) for _ in range(12)]
+        agents = [Agent(corpus, f"{title}, {name}", next(seeds), system) for _ in range(12)]
         for n in range(400):
             i = draw.randrange(len(agents))
             agents[i].work(150 if agents[i].turns else 1500)
             turns.append(agents[i].ask(arm[n % len(arm)]))
             if len(agents[i].turns) > 2 and draw.random() < 0.1 or len(agents[i].turns) == 20:
-                agents[i] = Agent(corpus, name, next(seeds), system)
+                agents[i] = Agent(corpus, f"{title}, {name}", next(seeds), system)
         found[name] = reuse(turns)
         print(f"{title}, {name}: {found[name]:.1f}% reuse; scored by {bases(turns)}", flush=True)
         if found[name] < found["exact"] - MAX_REUSE_LOSS:
-            yield f"{title}: {found[name]:.1f}% reuse with {name}, and {found['exact']:.1f}% with exact tokenizing"
+            yield f"{title}: {found[name]:.1f}% reuse, and {found['exact']:.1f}% with exact tokenizing"
 
 
 def run(args: argparse.Namespace) -> Iterator[str]:
@@ -173,9 +173,10 @@ def run(args: argparse.Namespace) -> Iterator[str]:
         if title in args.only:
             with ExitStack() as stack:
                 site = Site(stack, args, layers, tokens)
-                arms = {"exact": site.proxies(stack, 1, *PATIENT, "--conversation-memory=0"),
-                        "proxy": site.proxies(stack, 1, *PATIENT), "four proxies": site.proxies(stack, 4, *PATIENT)}
-                yield from measure_reuse(site, corpus, arms, title)
+                for count in args.replicas:
+                    with ExitStack() as routers:
+                        arms = {"exact": site.proxies(routers, count, *PATIENT, "--conversation-memory=0"), "remembered": site.proxies(routers, count, *PATIENT)}
+                        yield from measure_reuse(site, corpus, arms, f"{title}, replicas {count}")
 
 
 def main() -> None:
@@ -187,6 +188,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=parts, default=parts, help="parts to run")
     parser.add_argument("--sizes", nargs="+", type=int, default=[32_000, 100_000], help="mean tokens of a prompt, 1,000 to 100,000")
     parser.add_argument("--turns", type=int, default=32, help="later turns of a conversation, 4 to 100")
+    parser.add_argument("--replicas", nargs="+", type=int, choices=range(1, 9), default=[1, 4], help="proxies in eviction and hybrid")
     args = parser.parse_args()
     if not (1000 <= min(args.sizes) and max(args.sizes) <= 100_000 and 4 <= args.turns <= 100):
         parser.error("expected --sizes from 1000 to 100000, and --turns from 4 to 100")
