@@ -22,8 +22,8 @@ PROMISE_MUTANTS := ^TestPromise/^mutant
 # End-to-end tests whose nodes run inside the test process.
 BAD_INPUT := BadRequests|UnknownFields|AbsurdSizes|UnreachableEndpoint|BoundPortInUse|BlockSizeMismatch|PublisherOf|NoiseOn
 QUICK_E2E := ^Test(Promise[1-8]|Contract|ParityMixedFormats|EveryAlert|Metrics|$(BAD_INPUT))
-# The directories with a test file that matches a pattern.
-tests_with = grep -rlE --include='*_test.go' --exclude-dir=bin '$(1)' . | xargs dirname | sort -u
+# The directories of this module with a test file that matches a pattern.
+tests_with = grep -rlE --include='*_test.go' --exclude-dir=bin --exclude-dir=kvcluster-llmd '$(1)' . | xargs dirname | sort -u
 E2E       := ./cmd/internal/suite/e2e -timeout 30m -skip '$(PROMISE_MUTANTS)'
 # Builds and tests share compiled packages only if they agree on -trimpath. verify runs vet once,
 # instead of go test for each build mode. The binaries that tests build link faster without debug data.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs every fuzz target of the module for the given time each. New inputs that
+# Runs every fuzz target of the repository for the given time each. New inputs that
 # fail are left in the package's testdata/fuzz: commit them.
 #
 # With --own-coverage, only this module's code guides the fuzzer. That saves compiling the
@@ -18,7 +18,7 @@ export fuzztime=${1:-10s} work corpus instrument
 # fuzz_package links a package's tests once, which takes about as long as a short run.
 fuzz_package() {
 	local dir=${1#./} program=$work/$$.test names name out bad=0
-	GOGC=400 go test -c "$instrument" -o "$program" "./$dir" && cd "$dir" && names=$("$program" -test.list '^Fuzz') || return
+	cd "$dir" && GOGC=400 go test -c "$instrument" -o "$program" . && names=$("$program" -test.list '^Fuzz') || return
 	for name in $names; do
 		echo "fuzz $dir $name ($fuzztime)"
 		out=$("$program" -test.run '^$' -test.fuzz "^$name\$" -test.fuzztime "$fuzztime" -test.fuzzminimizetime 1s \

@@ -1,0 +1,97 @@
+package match
+
+import (
+	"cmp"
+	"sort"
+	"strconv"
+	"sync"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// Address is an endpoint of llm-d, and the host and port of a serving URL.
+type Address struct{ Host, Port string }
+
+// server is the ranks behind one address.
+type server struct {
+	worker    api.ID
+	model     string
+	blockSize int
+	draining  bool
+	ranks     []uint32
+}
+
+// fleet is an immutable view of the registered workers.
+type fleet struct {
+	servers    map[Address]*server
+	numberings sync.Map // a cache: model to *numbering
+}
+
+func newFleet(workers []api.Worker, group string) *fleet {
+	f := &fleet{servers: map[Address]*server{}}
+	for _, w := range workers {
+		if w.Group != cmp.Or(group, "default") || w.BlockSize == 0 { // older nodes list all groups
+			continue
+		}
+		for key, l := range w.Listeners {
+			rank, badRank := strconv.ParseUint(key, 10, 32)
+			u, badURL := api.ParseServingURL(l.ServingURL)
+			if badRank != nil || badURL != nil {
+				continue
+			}
+			at := Address{u.Hostname(), u.Port()}
+			if at.Port == "" {
+				at.Port = map[string]string{"http": "80", "https": "443"}[u.Scheme]
+			}
+			s := f.servers[at]
+			// A new pod can get the address of one that is still registered, and drained.
+			if s == nil || s.draining && !w.Draining {
+				s = &server{worker: w.Instance, model: w.Model, blockSize: int(w.BlockSize), draining: w.Draining}
+				f.servers[at] = s
+			}
+			if s.worker == w.Instance && s.model == w.Model {
+				s.ranks = append(s.ranks, uint32(rank))
+			}
+		}
+	}
+	return f
+}
+
+// numbering inverts a rank table. It is immutable.
+type numbering struct {
+	table   *api.RankTable
+	numbers map[api.RankID]int
+}
+
+// scores is one response of the index. The zero value has no matches.
+type scores struct {
+	numbers map[api.RankID]int
+	runs    []api.Run
+}
+
+func (f *fleet) scores(model string, found *api.RankScores) scores {
+	if last, ok := f.numberings.Load(model); ok && last.(*numbering).table == found.Table {
+		return scores{last.(*numbering).numbers, found.Runs}
+	}
+	n := &numbering{found.Table, make(map[api.RankID]int, len(found.Table.Ranks))}
+	for number, id := range found.Table.Ranks {
+		n.numbers[id] = number
+	}
+	f.numberings.Store(model, n)
+	return scores{n.numbers, found.Runs}
+}
+
+// blocks returns the cumulative blocks of a server by tier. llm-d cannot choose among the ranks
+// behind one address, so their mean is what a request can expect.
+func (s scores) blocks(of *server) (gpu, cpu, disk int) {
+	var sum api.Tiers
+	for _, rank := range of.ranks {
+		number, ok := s.numbers[api.RankID{Instance: of.worker, Rank: rank}]
+		i := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].End > number })
+		if ok && i < len(s.runs) && s.runs[i].First <= number {
+			sum.GPU, sum.CPU, sum.Disk = sum.GPU+s.runs[i].GPU, sum.CPU+s.runs[i].CPU, sum.Disk+s.runs[i].Disk
+		}
+	}
+	per := uint64(len(of.ranks) * of.blockSize)
+	return int(sum.GPU / per), int(sum.CPU / per), int(sum.Disk / per)
+}

@@ -1,0 +1,175 @@
+// Package match finds how much of a request each endpoint of llm-d caches. It imports nothing of
+// llm-d, whose packages take minutes to compile.
+package match
+
+import (
+	"context"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+const (
+	// The weights of offloaded blocks are those of llm-d's own index, so that scorers keep their tuning.
+	cpuWeight, diskWeight = 0.8, 0.6
+	// maxPrompts of a batch are scored. The others count as uncached.
+	maxPrompts = 16
+	// defaultBlockSize applies if no candidate is registered.
+	defaultBlockSize = 16
+)
+
+// Request is a tokenized request.
+type Request struct {
+	Model   string // a base model, an alias or an adapter
+	Salt    string
+	Prompts []Prompt
+}
+
+// Prompt is one prompt of a request.
+type Prompt struct {
+	Tokens []uint32
+	Media  []client.Media
+}
+
+// Match is what one endpoint holds of a request's prompts, in blocks.
+type Match struct {
+	BlockSize      int
+	Total          int // at least 1, because llm-d divides by it
+	GPU, CPU, Disk int // cumulative, as the index reports them
+	Credited       int // just routed to the endpoint by this picker
+}
+
+// Weighted returns the value of the match for ranking endpoints.
+func (m Match) Weighted() int {
+	return max(m.Credited, m.GPU+int(cpuWeight*float64(m.CPU-m.GPU)+diskWeight*float64(m.Disk-m.CPU)))
+}
+
+// Tiers returns the blocks under llm-d's tier names. The index reports a lower tier only where
+// it extends the match.
+func (m Match) Tiers() map[string]int {
+	tiers, above := map[string]int{}, 0
+	for i, blocks := range [...]int{m.GPU, m.CPU, m.Disk} {
+		if blocks > above {
+			tiers[[...]string{"gpu", "cpu", "storage"}[i]], above = blocks, blocks
+		}
+	}
+	if m.Credited > 0 {
+		tiers["speculative"] = m.Credited
+	}
+	return tiers
+}
+
+// Result holds the matches of a request. It does not keep the tokens.
+type Result struct {
+	Matches []Match // parallel to the candidates
+
+	candidates []Address
+	servers    []*server            // parallel to the candidates; nil = not registered
+	lookups    map[string][]*lookup // by base model
+}
+
+// lookup is one prompt under one base model.
+type lookup struct {
+	scores   scores
+	chain    chain
+	credited map[Address]int
+}
+
+// Match scores the candidates. It takes at most the configured timeout, and cannot fail: without
+// scores, the endpoints hold nothing, so llm-d keeps sending prefills to the prefill engines.
+func (x *Index) Match(ctx context.Context, r Request, candidates []Address) *Result {
+	f := x.fleet.Load()
+	out := &Result{Matches: make([]Match, len(candidates)), candidates: candidates, servers: x.servers(f, candidates), lookups: map[string][]*lookup{}}
+	named := slices.ContainsFunc(out.servers, func(s *server) bool { return s != nil && s.model == r.Model })
+	blockSize := defaultBlockSize
+	var queries sync.WaitGroup
+	for _, s := range out.servers {
+		if s == nil || out.lookups[s.model] != nil || named && s.model != r.Model {
+			continue
+		}
+		blockSize = s.blockSize
+		for _, p := range r.Prompts[:min(len(r.Prompts), maxPrompts)] {
+			l := &lookup{}
+			out.lookups[s.model] = append(out.lookups[s.model], l)
+			q := client.Query{Model: s.model, Lora: x.adapter(r.Model, s.model), Salt: r.Salt, Tokens: p.Tokens, Multimodal: p.Media}
+			queries.Go(func() { x.look(ctx, f, q, s.blockSize, l) })
+		}
+	}
+	queries.Wait()
+	for i, s := range out.servers {
+		m := &out.Matches[i]
+		m.BlockSize = blockSize
+		if s != nil {
+			m.BlockSize = s.blockSize
+			for _, l := range out.lookups[s.model] {
+				gpu, cpu, disk := l.scores.blocks(s)
+				m.GPU, m.CPU, m.Disk, m.Credited = m.GPU+gpu, m.CPU+cpu, m.Disk+disk, m.Credited+l.credited[candidates[i]]
+			}
+		}
+		for _, p := range r.Prompts {
+			m.Total += len(p.Tokens) / m.BlockSize
+		}
+		m.Total = max(m.Total, 1)
+	}
+	return out
+}
+
+func (x *Index) servers(f *fleet, candidates []Address) []*server {
+	servers, unregistered := make([]*server, len(candidates)), 0
+	for i, at := range candidates {
+		if servers[i] = f.servers[at]; servers[i] == nil {
+			unregistered++
+		}
+	}
+	x.metrics.unregistered.Set(float64(unregistered))
+	if unregistered > 0 && f.servers != nil {
+		at := candidates[slices.Index(servers, nil)]
+		x.warn("endpoints have no scores, because no worker has their address as its serving URL; compare with: kvcluster workers --json",
+			"endpoints", unregistered, "example", net.JoinHostPort(at.Host, at.Port))
+	}
+	return servers
+}
+
+// adapter returns the adapter that a request's model name selects on a base model, or "".
+func (x *Index) adapter(name, base string) string {
+	if name == base || slices.Contains(x.cfg.Aliases, name) {
+		return ""
+	}
+	return strings.TrimPrefix(name, base+":") // SGLang's form
+}
+
+func (x *Index) look(ctx context.Context, f *fleet, q client.Query, blockSize int, l *lookup) {
+	if len(q.Tokens) < blockSize {
+		return
+	}
+	if found := x.query(ctx, q); found != nil {
+		l.scores = f.scores(q.Model, found)
+	}
+	if x.cfg.Credit > 0 {
+		l.chain = newChain(q, blockSize)
+		l.credited = x.ledger.match(l.chain, time.Now())
+	}
+}
+
+// Routed records that a request was sent to one of its candidates.
+func (x *Index) Routed(r *Result, to Address) {
+	i := slices.Index(r.candidates, to)
+	if i < 0 {
+		return
+	}
+	m, now := r.Matches[i], time.Now()
+	x.metrics.routed.Add(float64(m.Total * m.BlockSize))
+	x.metrics.cached.Add(float64(m.Disk * m.BlockSize))
+	if r.servers[i] == nil {
+		return
+	}
+	for _, l := range r.lookups[r.servers[i].model] {
+		if len(l.chain) > 0 {
+			x.ledger.add(credit{to, l.chain, now.Add(time.Duration(x.cfg.Credit))}, now)
+		}
+	}
+}
