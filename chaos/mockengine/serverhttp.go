@@ -83,26 +83,43 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// metrics returns the block size and the load gauges that routers poll.
+// metrics returns the block size and the load gauges that routers poll. llm-d reads an untyped gauge as 0.
 func (s *Server) metrics() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pool := s.sched.pool
 	running, waiting := s.model.Requests()
-	return fmt.Sprintf(`vllm:cache_config_info{block_size="%d"} 1
+	return fmt.Sprintf(`# TYPE vllm:cache_config_info gauge
+vllm:cache_config_info{block_size="%d"} 1
+# TYPE vllm:num_requests_running gauge
 vllm:num_requests_running %d
+# TYPE vllm:num_requests_waiting gauge
 vllm:num_requests_waiting %d
+# TYPE vllm:kv_cache_usage_perc gauge
 vllm:kv_cache_usage_perc %g
 `, s.sched.cfg.BlockSize, running, waiting, 1-float64(pool.numFree+pool.cached)/float64(pool.capacity()))
 }
 
+func readCompletion(w http.ResponseWriter, r *http.Request) (c completion, tokens []uint32, err error) {
+	if err = json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequestBytes)).Decode(&c); err == nil {
+		tokens, err = c.tokens()
+	}
+	return c, tokens, err
+}
+
+// Render serves vLLM's /v1/completions/render with the tokenizer of a Server.
+func Render(w http.ResponseWriter, r *http.Request) {
+	_, tokens, err := readCompletion(w, r)
+	if err != nil {
+		respond(w, http.StatusBadRequest, object{"error": object{"message": err.Error()}})
+		return
+	}
+	respond(w, http.StatusOK, []object{{"token_ids": tokens}})
+}
+
 func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
 	received := time.Now()
-	var c completion
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequestBytes)).Decode(&c); err != nil {
-		return err
-	}
-	tokens, err := c.tokens()
+	c, tokens, err := readCompletion(w, r)
 	if err != nil {
 		return err
 	}
@@ -187,7 +204,7 @@ func (c *completion) body(text string, finished *job) object {
 	return body
 }
 
-func respond(w http.ResponseWriter, status int, body object) {
+func respond(w http.ResponseWriter, status int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(body) // fails only if the client is gone
