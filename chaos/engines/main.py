@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from nodes import Cluster
-from scenario import Check, Scenario
+from scenario import BLOCK, Check, Scenario
 
 KILL_AT = 70  # request number; the caches are evicting by then
 
@@ -62,6 +62,8 @@ class Run:
             steps[0]["missed"] = self.first
         if self.scenario.no_full_reports:
             steps[0]["no_full_reports"] = True
+        if self.scenario.block != BLOCK:
+            steps[0]["block_size"] = self.scenario.block
         (directory / f"{self.name}.json.gz").write_bytes(gzip.compress(json.dumps(steps).encode(), mtime=0))
 
 
@@ -84,7 +86,7 @@ def play(runs: list[Run], clusters: list[Cluster]) -> None:
         for cluster in clusters:
             for run in registered:
                 if step == run.scenario.late:
-                    cluster.register(run.name, run.port, run.scenario.no_full_reports)
+                    cluster.register(run.name, run.port, run.scenario)
             if step == KILL_AT and cluster.size > 1 and registered:
                 cluster.kill_busiest()
             cluster.catch_up({run.name: run.sequence for run in registered})
@@ -98,11 +100,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("engine", choices=("vllm", "sglang"))
     parser.add_argument("scenarios", nargs="*", help="default: all")
-    parser.add_argument("--port", type=int, default=16100, help="first of 100 loopback ports")
+    parser.add_argument("--port", type=int, default=16100, help="first of 150 loopback ports")
     mode = parser.add_mutually_exclusive_group(required=True)
     mode.add_argument("--binary", type=Path, help="kvcluster binary to check")
     mode.add_argument("--record", type=Path, help="directory for recordings")
-    args = parser.parse_args()
+    args = parser.parse_intermixed_args()
     driver = importlib.import_module(f"{args.engine}_driver")
     if unknown := set(args.scenarios) - set(driver.SCENARIOS):
         parser.error(f"unknown scenarios {sorted(unknown)}: choose from {', '.join(driver.SCENARIOS)}")

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from scenario import BLOCK, Check
+from scenario import Check, Scenario
 
 TIMEOUT = 90  # seconds
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -53,9 +53,10 @@ class Cluster:
         with HTTP.open(urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, {"Content-Type": "application/json"}), timeout=30) as response:
             return json.load(response)
 
-    def register(self, name: str, port: int, no_full_reports: bool) -> None:
+    def register(self, name: str, port: int, scenario: Scenario) -> None:
         endpoints = {"endpoint": f"tcp://127.0.0.1:{port}", "replay_endpoint": f"tcp://127.0.0.1:{port + 1}"}
-        self.call("/register", {"instance_id": name, "model_name": name, "block_size": BLOCK, "no_full_reports": no_full_reports, **endpoints})
+        options = {"block_size": scenario.block, "no_full_reports": scenario.no_full_reports}
+        self.call("/register", {"instance_id": name, "model_name": name, **options, **endpoints})
 
     def streams(self) -> dict[str, Any]:
         return {w["instance_id"]: w["listeners"]["0"] for w in self.call("/workers")}

@@ -44,6 +44,7 @@ class Scenario:
     late: int = 0  # requests served before the worker is registered
     recorded: bool = True
     no_full_reports: bool = False  # the registration option
+    block: int = BLOCK  # the registered block size, which is that of the full-attention layers
 
 
 def events_config(engine: str, port: int, **changes: Any) -> dict[str, Any]:

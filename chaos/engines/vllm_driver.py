@@ -146,6 +146,12 @@ def branch(engine: Engine) -> Iterator[Check]:
     yield engine.check(Prompt(span(1, 800) + span(5000, 50)))
 
 
+def long_branch(engine: Engine) -> Iterator[Check]:
+    engine.run(Prompt(span(1, 993), output=1))
+    yield engine.check(Prompt(span(1, 993)))
+    yield engine.check(Prompt(span(1, 800) + span(5000, 200)))
+
+
 def salted_offload(engine: Engine) -> Iterator[Check]:
     for length, reset in (129, False), (513, False), (513, True):
         if reset:
@@ -169,6 +175,8 @@ SALTS = (PLAIN, Prompt(salt="s"))
 IMAGES = (Prompt(image=("ab" * 32, 96, 64)), Prompt(image=("cat.png", 100, 64)))
 WINDOW = {"layers": "swa:128,full", "blocks": 800}
 MAMBA = {"layers": "mamba,full", "blocks": 600}
+DEEPSEEK = {"layers": "full@256,swa:128@64,swa:8@4,swa:128@8", "blocks": 500, "max_num_batched_tokens": 512}
+GEMMA = {"layers": "swa:128@16,full@64", "blocks": 300}
 SCENARIOS = {
     "chat": Scenario(chat(500)),
     "salt-lora": Scenario(chat(edit=0.2, kinds=(*SALTS, Prompt(lora="a"), Prompt(lora="a", salt="a"))), recorded=False),
@@ -183,6 +191,19 @@ SCENARIOS = {
     "window-report": Scenario(chat(again=0.1, edit=0.2, kinds=(REPORT, PLAIN)), WINDOW),
     "mamba": Scenario(chat(again=0.1, edit=0.2), MAMBA),
     "three-groups": Scenario(chat(edit=0.2, kinds=SALTS), {"layers": "full,swa:64,swa:256", "blocks": 1000}),
+    "deepseek": Scenario(chat(system=520, longest=1500, again=0.1, edit=0.2), DEEPSEEK, block=256),
+    "gemma": Scenario(chat(system=512, again=0.1, edit=0.2), GEMMA, block=64),
+    "half-blocks": Scenario(chat(again=0.1, edit=0.2), {"layers": "swa:1024@16,full@32", "blocks": 600}, block=32),
+    "double-blocks": Scenario(chat(again=0.1, edit=0.2), {"layers": "swa:1024@32,full@16", "blocks": 600}),
+    "deepseek-mixed": Scenario(chat(copies=2, again=0.1, edit=0.2, kinds=(REPORT, *SALTS)), DEEPSEEK, block=256, recorded=False),
+    "gemma-mixed": Scenario(chat(copies=2, again=0.1, edit=0.2, kinds=(REPORT, *SALTS)), GEMMA, block=64, recorded=False),
+    "gemma-dense": Scenario(chat(edit=0.2), GEMMA | {"layers": "full@64,swa:100@16", "prefix_cache_retention_interval": 64}, block=64, recorded=False),
+    "gemma-eagle": Scenario(chat(edit=0.2), GEMMA | {"lookahead": 1}, block=64),
+    "gemma-offload": Scenario(offload(), host() | GEMMA | {"blocks": 170}, block=64, recorded=False),
+    # A drafter's window is published like any other, but a prompt that continues for long enough does not need it.
+    "drafter": Scenario(chat(again=0.1, edit=0.2), {"layers": "full,dflash:128", "blocks": 800}, exact=0.75, recorded=False),
+    # The blocks of an answer have no hashes in the events, so only the next turn's query places its last state.
+    "mamba-only": Scenario(chat(again=0.1, edit=0.2), {"layers": "mamba", "blocks": 100}, exact=0.25, recorded=False),
     "window-only": Scenario(chat(longest=850), {"layers": "swa:1024"}),
     "window-only-long": Scenario(chat(), {"layers": "swa:256"}),
     "window-only-steps": Scenario(chat(whole=True, system=600, edit=0.2), {"layers": "swa:64", "blocks": 150, "max_num_batched_tokens": 256}),
@@ -204,6 +225,8 @@ SCENARIOS = {
     "min-logprobs-no-reports": Scenario(hot_logprobs, {"blocks": 150}, no_full_reports=True),
     "min-offload": Scenario(salted_offload, host(self_describing_kv_events=True)),
     "min-window": Scenario(branch, WINDOW),
+    "min-drafter": Scenario(long_branch, WINDOW | {"layers": "dflash:128,full"}, exact=0.5),
+    "min-not-drafter": Scenario(long_branch, WINDOW),
     "min-mamba": Scenario(branch, MAMBA),
     "min-window-only": Scenario(branch, {"layers": "swa:1024"}),
     "min-eagle": Scenario(branch, {"lookahead": 1}),

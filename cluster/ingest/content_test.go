@@ -63,17 +63,34 @@ func TestHashInTwoGroups(t *testing.T) {
 
 // llm-d-router#2362: one full-attention group among sliding-window groups with other block sizes.
 func TestFiveGroups(t *testing.T) {
-	run(t, nil, func(w *world) {
+	// window stores the last blocks of "abcd" in a group.
+	window := func(group int64, kind string, size, tokens uint32, hashes ...uint64) encode.Event {
+		ev := of(group, kind, store("", "abcd"))
+		ev.BlockSize, ev.SlidingWindow, ev.Hashes = size, tokens, hashes
+		return ev
+	}
+	groups := []encode.Event{
+		window(1, "sliding_window", 2, 4, 1002, hash("abcd")),
+		window(2, "sliding_window", 2, 8, 1006, hash("abc"), 1002, hash("abcd")),
+		window(3, "sliding_window_mla", 1, 3, 1001, hash("abcd")),
+		window(4, "chunked_local_attention", 8, 0, hash("ab"), hash("abcd")),
+	}
+	runWith(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
-		e.publish(batch(
-			of(0, "full_attention", store("", "abcd")),
-			of(1, "sliding_window", resized(2, store("", "ab"))), of(2, "sliding_window", resized(2, store("", "xyz"))),
-			of(3, "sliding_window_mla", resized(1, store("", "xyz"))), of(4, "chunked_local_attention", resized(8, store("", "xyz"))),
-		))
-		w.want("abcd", 4, "xyz", 0)
-		e.publish(batch(of(2, "", remove("ab")), of(1, "", remove("a"))))
-		w.want("abcd", 4)
+		reusable := func(events ...encode.Event) int {
+			e.publish(batch(events...))
+			w.settle()
+			device, _ := w.reusable(w.locals("abcd"))
+			return device
+		}
+		equal(t, "all windows are held", reusable(append(groups, of(0, "full_attention", store("", "abcd")))...), 4)
+		for _, group := range groups {
+			removal := of(group.Group, "", remove("a"))
+			removal.Hashes = group.Hashes[:1]
+			equal(t, "a window lacks its first block", reusable(removal), 0)
+			equal(t, "it is back", reusable(group), 4)
+		}
 	})
 }
 

@@ -28,7 +28,7 @@ func (sl *slot) diagnose(status *RankStatus) (causes []string) {
 	if sl.groups.untracked != "" {
 		causes = append(causes, sl.groups.untracked)
 	}
-	if unit := sl.groups.matchUnit; unit > 0 && sl.badSize == 0 {
+	if unit := sl.groups.matchUnit; unit > 0 && sl.groups.recurrent && sl.badSize == 0 {
 		causes = append(causes, fmt.Sprintf("score too low: vLLM resumes inside blocks, every %d tokens, and only whole blocks are indexed; start it without --prefix-match-unit for exact scores", unit))
 	}
 	if sl.groups.chunked && sl.missedStores() {

@@ -45,6 +45,9 @@ func (sl *slot) events(events []engine.Event) {
 		sl.event(ev, &b)
 		sl.healEvent(ev, counts)
 	}
+	if sl.groups.split {
+		sl.placePieces(events)
+	}
 }
 
 // findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
@@ -108,6 +111,9 @@ func (sl *slot) store(ev *engine.Event, b *batchState) {
 		v = otherGroup
 	}
 	switch v {
+	case unnamedGroup:
+		sl.untrack(ev, "the engine does not name the kinds of its cache groups: upgrade to vLLM 0.28 or later")
+		fallthrough
 	case otherGroup:
 		sl.n.OtherGroupBlocks += uint64(len(ev.Hashes))
 		sl.n.Events[engine.Stored][OtherGroup]++

@@ -169,7 +169,7 @@ func (sl *slot) rebuild(in Inheritance) error {
 	sl.become(transfer.Adopted)
 	sl.adoption = adoption{dump: in.Parts, proof: sequence.Cursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}}
 	sl.kept, sl.groups = &kept, groupOf(noteOf(low.Digest)&^missedNote)
-	sl.heal.exact = !slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return noteOf(c.Digest)&missedNote != 0 })
+	sl.heal.exact = sl.reg.Standing != catalog.Untracked && !slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return noteOf(c.Digest)&missedNote != 0 })
 	sl.n.Inherited += uint64(kept)
 	sl.n.InheritedLoose += uint64(loose)
 	sl.missed = true // older releases do not record whether batches were missed

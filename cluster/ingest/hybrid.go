@@ -21,26 +21,49 @@ type fullTranslator interface {
 	AddGroup(translate.Group) bool
 	Group(id uint16) (translate.Group, bool)
 	StoreGroup(id uint16, tier indexer.Tier, engines []uint64, count translate.Counting) translate.Outcome
+	PlacePieces(id uint16, parent uint64, engines []uint64)
 	RemoveGroup(id uint16, tier indexer.Tier, engines []uint64) translate.Outcome
 }
 
 var _ fullTranslator = (*translate.Translator)(nil)
 
-// windowOf returns how many consecutive blocks the store's cache group needs for a hit, or 0 if that cannot
-// be expressed in registered blocks. vLLM publishes no window for chunked local attention, so such a group
-// requires the whole prefix, which suffices for any chunk size.
-func windowOf(ev *engine.Event, blockSize uint32) uint32 {
+// maxSizeRatio limits the ratio of the block sizes of two cache groups. DeepSeek V4 has 64.
+const maxSizeRatio = 1 << 10
+
+// groupOfStore describes the store's cache group in terms of registered blocks. The window is 0 if that is
+// impossible. Only a full-attention group gives positions to blocks of another size. vLLM publishes no window
+// for chunked local attention, so such a group requires the whole prefix, which suffices for any chunk size.
+func groupOfStore(ev *engine.Event, blockSize uint32, full bool) translate.Group {
+	g := translate.Group{ID: uint16(ev.Group), Window: translate.WholePrefix}
+	small, large := min(ev.BlockSize, blockSize), max(ev.BlockSize, blockSize)
 	switch {
 	case ev.Group > math.MaxUint16:
-		return 0
+		return translate.Group{}
 	case ev.Recurrent:
-		return 1
-	case ev.BlockSize != blockSize:
-		return 0
-	case ev.SlidingWindow == 0:
-		return translate.WholePrefix
+		return translate.Group{ID: g.ID, Window: 1}
+	case small == large:
+	case !full || small == 0 || large%small != 0 || large/small > maxSizeRatio:
+		return translate.Group{}
+	case small == blockSize:
+		g.Span = uint16(large / small)
+	default:
+		g.Split = uint16(large / small)
 	}
-	return max(1, (ev.SlidingWindow-1+blockSize-1)/blockSize)
+	if ev.SlidingWindow > 1 {
+		g.Window = (ev.SlidingWindow-2)/ev.BlockSize + 1
+	} else if ev.SlidingWindow == 1 {
+		g.Window = 1
+	}
+	return g
+}
+
+// untrack marks the slot's scores as possibly too high. It keeps the first reason.
+func (sl *slot) untrack(ev *engine.Event, remedy string) {
+	if sl.groups.untracked == "" {
+		sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, so scores can be too high and responses are partial; %s",
+			ev.Group, ev.BlockSize, ev.SlidingWindow, remedy)
+		sl.src.loop.tl.Post(func() { sl.tickStanding(sl.src.loop.tl.Now()) })
+	}
 }
 
 // findGroups learns the sliding-window and Mamba groups of a batch before it is applied,
@@ -50,13 +73,15 @@ func (sl *slot) findGroups(events []engine.Event) {
 	if !ok {
 		return
 	}
-	full, other := sl.groups.has, false
+	full, other := false, false
 	for i := range events {
 		if ev := &events[i]; deviceStore(ev) {
 			full = full || ev.SpecKind != engine.SpecOther
 			other = other || ev.SpecKind == engine.SpecOther
 		}
 	}
+	sl.groups.named = sl.groups.named || full && other
+	full = full || sl.groups.has
 	hybrid, pathOnly := t.Hybrid()
 	if pathOnly && full {
 		sl.setHybrid(t, false)
@@ -67,16 +92,16 @@ func (sl *slot) findGroups(events []engine.Event) {
 		if !deviceStore(ev) || ev.SpecKind != engine.SpecOther || ev.Group < 0 || sl.groups.has && ev.Group == sl.groups.chosen {
 			continue
 		}
-		group := translate.Group{ID: uint16(ev.Group), Window: windowOf(ev, sl.src.spec.Group.BlockSize)}
+		group := groupOfStore(ev, sl.src.spec.Group.BlockSize, full)
 		if group.Window > 0 && !hybrid {
 			hybrid, pathOnly = true, !full
 			sl.setHybrid(t, pathOnly)
 		}
-		if (group.Window == 0 || !t.AddGroup(group)) && sl.groups.untracked == "" {
-			sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, so scores can be too high and responses are partial; "+
-				"start vLLM with --disable-hybrid-kv-cache-manager for exact scores", ev.Group, ev.BlockSize, ev.SlidingWindow)
-			sl.src.loop.tl.Post(func() { sl.tickStanding(sl.src.loop.tl.Now()) })
+		if group.Window == 0 || !t.AddGroup(group) {
+			sl.untrack(ev, "register the block size of the full-attention layers, which must be a multiple or a divisor of this one")
 		}
+		sl.groups.split = sl.groups.split || group.Split > 0
+		sl.groups.recurrent = sl.groups.recurrent || ev.Recurrent
 	}
 	if sl.groups.hybrid = hybrid; hybrid {
 		sl.reportTraits(catalog.Traits{Hybrid: true})
@@ -87,8 +112,10 @@ func (sl *slot) findGroups(events []engine.Event) {
 func (sl *slot) setHybrid(t fullTranslator, pathOnly bool) {
 	before := sl.tr.Stats().Dropped
 	t.SetHybrid(pathOnly)
+	sl.badSize, sl.groups.untracked = 0, "" // both were set without knowing the model's groups
 	if dropped := sl.tr.Stats().Dropped - before; dropped > 0 {
 		sl.n.Dropped += dropped
+		sl.missed, sl.heal.exact, sl.heal.cleared = true, false, false // the engine still holds them
 		sl.noteGroupClear("the engine revealed another kind of cache group")
 	}
 }
@@ -134,6 +161,15 @@ func (sl *slot) stateEvent(ev *engine.Event, count translate.Counting) {
 		sl.placeWindow(ev)
 	}
 	sl.count(engine.Stored, out)
+}
+
+// placePieces places the blocks of groups with a smaller block size, once the batch's events are applied.
+func (sl *slot) placePieces(events []engine.Event) {
+	for i := range events {
+		if ev := &events[i]; deviceStore(ev) && ev.BlockSize < sl.src.spec.Group.BlockSize && sl.stateGroup(ev) {
+			sl.tr.(fullTranslator).PlacePieces(uint16(ev.Group), ev.Parent, ev.Hashes)
+		}
+	}
 }
 
 // placeWindow uses healing to find the chain that leads to the blocks of a window-only model. A store that is

@@ -39,16 +39,18 @@ func (w *world) reusable(locals []uint64) (device, host int) {
 // of streams recorded from vLLM still match the engine's. Every other failover replays batches that some
 // partitions already have.
 func TestRecordedStreamsAcrossFailover(t *testing.T) {
-	for _, name := range []string{"min-duplicate", "concurrent", "logprobs", "full-report", "window-report", "mamba", "three-groups", "window-only", "offload-window", "local"} {
+	for _, name := range []string{"min-duplicate", "concurrent", "logprobs", "full-report", "window-report", "mamba", "three-groups", "window-only", "offload-window", "local",
+		"deepseek", "gemma", "half-blocks", "double-blocks"} {
 		t.Run(name, func(t *testing.T) {
 			steps, err := recorded.Load("vllm-" + name)
 			if err != nil {
 				t.Fatal(err)
 			}
 			steps = steps[:min(len(steps), 120)]
+			size := int(steps[0].BlockSize)
 			runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 				e := w.engine("e1", true)
-				w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: recorded.BlockSize,
+				w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: steps[0].BlockSize,
 					NoFullReports: name == "logprobs"}) // otherwise a replayed recomputation may be a report
 				w.settle()
 				incarnation := w.incarnation("w1", 0)
@@ -70,8 +72,8 @@ func TestRecordedStreamsAcrossFailover(t *testing.T) {
 						publish()
 					}
 					w.wait(0)
-					device, host := w.reusable(blockhash.AppendTokens(nil, step.Tokens, recorded.BlockSize, blockhash.NamespaceSeed(step.Lora, step.Salt)))
-					got := recorded.BlockSize * map[string]int{"gpu": device, "cpu": host}[step.Tier]
+					device, host := w.reusable(blockhash.AppendTokens(nil, step.Tokens, size, blockhash.NamespaceSeed(step.Lora, step.Salt)))
+					got := size * map[string]int{"gpu": device, "cpu": host}[step.Tier]
 					if got > step.Truth {
 						t.Errorf("request %d: score %d, the engine reuses %d", i, got, step.Truth)
 					} else if got < step.Truth {

@@ -23,16 +23,19 @@ func deviceStore(ev *engine.Event) bool {
 // number and whether they may be a full report. before is the earlier part of the batch.
 func (sl *slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	var hashes []uint64
-	dense := true
+	dense, group, blockSize := true, int64(-1), sl.src.spec.Group.BlockSize
 	for ; n < len(events); n++ {
 		ev := &events[n]
-		if !deviceStore(ev) || ev.HasParent || n > 0 && ev.Group <= events[n-1].Group {
+		if n > 0 && sl.groups.partial(ev, blockSize) {
+			continue
+		}
+		if !deviceStore(ev) || ev.HasParent || ev.Group <= group {
 			break
 		}
-		if ev.BlockSize == sl.src.spec.Group.BlockSize {
+		if ev.BlockSize == blockSize {
 			hashes = ev.Hashes
-			dense = dense && len(ev.Tokens) > 0
 		}
+		group, dense = ev.Group, dense && len(ev.Tokens) > 0
 	}
 	t, ok := sl.tr.(fullTranslator)
 	if !ok || !dense || len(hashes) == 0 {
@@ -48,7 +51,7 @@ func (sl *slot) rootStores(before, events []engine.Event) (n int, report bool) {
 		return n, false
 	}
 	// A request's new blocks follow its report. This identifies a report even if it names blocks that were missed.
-	next := slices.IndexFunc(events[n:], func(ev engine.Event) bool { return deviceStore(&ev) })
+	next := slices.IndexFunc(events[n:], func(ev engine.Event) bool { return deviceStore(&ev) && !sl.groups.partial(&ev, blockSize) })
 	continued := next >= 0 && events[n+next].HasParent && events[n+next].Parent == hashes[len(hashes)-1]
 	return n, t.MayBeReport(hashes, sl.missedStores()) || continued
 }

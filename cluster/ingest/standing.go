@@ -52,8 +52,8 @@ func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
 // wantedStanding is the standing that the catalog should have now.
 func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
 	want := sl.streamStanding(now)
-	// A successor keeps Untracked, because it learns of the untracked cache group only with the next store.
-	if want == catalog.Current && (sl.groups.untracked != "" || sl.reg.Standing == catalog.Untracked) {
+	// A successor keeps Untracked until a batch has named the cache groups.
+	if want == catalog.Current && (sl.groups.untracked != "" || sl.reg.Standing == catalog.Untracked && !sl.groups.named) {
 		return catalog.Untracked
 	}
 	return want

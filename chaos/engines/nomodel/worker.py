@@ -1,6 +1,7 @@
 """A worker that counts upwards instead of sampling, so equal prompts get equal answers.
 
-NOMODEL_LAYERS names the model's kinds of layers: "full", "swa:128,full", "mamba,full", "local:256,full", ...
+NOMODEL_LAYERS names the model's kinds of layers: "full", "swa:128,full", "mamba,full", "local:256,full", "dflash:128,full", ...
+A suffix gives a layer its own block size, as in "swa:128@16,full@64".
 """
 
 import os
@@ -24,15 +25,19 @@ class Worker(WorkerBase):
         self.reused = 0  # tokens of the latest request that the scheduler did not compute
 
     def get_kv_cache_layer_configs(self) -> dict[str, Any]:
-        size = self.cache_config.block_size
-        spec = AttentionSpec(block_size=size, num_kv_heads=1, head_size=8, dtype=torch.float16)
         layers = {}
         for i, word in enumerate(os.environ.get("NOMODEL_LAYERS", "full").split(",")):
-            kind, _, window = word.partition(":")
+            name, _, own = word.partition("@")
+            kind, _, window = name.partition(":")
+            size = int(own or self.cache_config.block_size)
+            # Pages of equal size keep vLLM from changing the block sizes.
+            spec = AttentionSpec(block_size=size, num_kv_heads=1, head_size=2048 // size if own else 8, dtype=torch.float16)
             if kind == "full":
                 layer = managers.FullAttentionManager.layer_config(spec)
             elif kind == "swa":
                 layer = managers.SlidingWindowManager.layer_config(spec, sliding_window=int(window))
+            elif kind == "dflash":
+                layer = managers.DFlashSlidingWindowManager.layer_config(spec, sliding_window=int(window))
             elif kind == "local":
                 layer = managers.ChunkedLocalAttentionManager.layer_config(spec, attention_chunk_size=int(window))
             else:

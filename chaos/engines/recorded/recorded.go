@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// BlockSize is the number of tokens per block in every recording.
+// BlockSize is the number of tokens per block in a recording that names no other.
 const BlockSize = 16
 
 const suffix = ".json.gz"
@@ -32,6 +32,7 @@ type Step struct {
 	// Only the first step has these.
 	Missed        uint64 `json:"missed"`          // batches published before the recording
 	NoFullReports bool   `json:"no_full_reports"` // the worker's registration option
+	BlockSize     uint32 `json:"block_size"`      // the registered block size
 }
 
 // Item is a multimodal item as /query takes it.
@@ -87,6 +88,9 @@ func Load(name string) (steps []Step, err error) {
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read recording %s: %w", name, err)
+	}
+	if len(steps) > 0 && steps[0].BlockSize == 0 {
+		steps[0].BlockSize = BlockSize
 	}
 	return steps, nil
 }

@@ -11,9 +11,12 @@ import (
 // Group is a sliding-window or Mamba cache group.
 type Group struct {
 	ID uint16
-	// Window is the number of consecutive blocks that the group must hold before a position
+	// Window is the number of its own consecutive blocks that the group must hold before a position
 	// from which the engine resumes: 1 for Mamba.
 	Window uint32
+	// Split is the number of the group's blocks in one indexed block, if they are smaller, and Span the number
+	// of indexed blocks in one of the group's, if they are larger. Otherwise they are 0. See PlacePieces.
+	Split, Span uint16
 }
 
 // WholePrefix is the window of a group that must hold every block from the root on.
@@ -25,7 +28,7 @@ const (
 	// maxUnplaced limits the hashes that these groups hold but that are not mapped.
 	maxUnplaced = 1 << 18
 	// nodeBytes and stateBytes estimate the memory of a node and of its state in one group.
-	nodeBytes, stateBytes = 128, 16
+	nodeBytes, stateBytes = 152, 16
 )
 
 // hybrid tracks which blocks the sliding-window and Mamba groups hold. From that it derives the checkpoints,
@@ -38,11 +41,15 @@ type hybrid struct {
 	pathOnly bool
 	// inherited is set while the groups come only from ledger records, which omit groups that hold nothing. No
 	// checkpoint is claimed until a batch has named the groups again.
-	inherited bool
-	nodes     map[uint64]*node // every hash that is mapped, held by a group or has children
-	held      [2]int           // number of states with a non-zero count, for the device and host tiers
-	dirty     []*node          // nodes to refresh at the end of the batch
-	visited   []*node          // buffer of refreshCheckpoints
+	inherited  bool
+	nodes      map[uint64]*node      // every hash that is mapped, held by a group or has children
+	held       [2]int                // number of states with a non-zero count, for the device and host tiers
+	pieces     map[pieceKey][]*piece // a piece has one entry for each block that it is part of
+	unfinished map[pieceKey][]uint64 // the pieces that end a store inside a block, by the last of them
+	placed     int                   // number of these entries
+	dirty      []*node               // nodes to refresh at the end of the batch
+	offsets    []bool                // buffer of heldPieces
+	visited    []*node               // buffer of refreshCheckpoints
 }
 
 // node is one engine hash in the tree of a hybrid slot.
@@ -50,6 +57,7 @@ type node struct {
 	hash                      uint64
 	parent, child, prev, next *node      // child is the first child; prev and next are siblings
 	groups                    [][2]state // by group index, then device or host tier; missing groups hold nothing
+	pieces                    []*piece   // of all groups, in no order
 	depth                     uint32     // distance from the root, used to order the refresh; 0 = not linked
 	dirty                     bool       // the node is in hybrid.dirty
 }
@@ -57,8 +65,10 @@ type node struct {
 // state is what one group holds of one node in one tier.
 type state struct {
 	count uint8 // copies held
-	// streak is the number of consecutive held blocks that end here, at most the window. A
-	// streak that reaches back to the root counts as a whole window.
+	// offset is set inside a larger block of the group. It counts the indexed blocks since the previous one ended.
+	offset uint16
+	// streak is the number of the group's consecutive held blocks that end here, or offset blocks earlier, at
+	// most the window. A streak that reaches back to the root counts as a whole window.
 	streak uint32
 }
 
@@ -69,7 +79,7 @@ func (y *hybrid) bytes() uint64 {
 	if y == nil {
 		return 0
 	}
-	return uint64(len(y.nodes) * (nodeBytes + stateBytes*len(y.groups)))
+	return uint64(len(y.nodes)*(nodeBytes+stateBytes*len(y.groups)) + y.placed*pieceBytes)
 }
 
 func (y *hybrid) node(h uint64) *node {
@@ -88,11 +98,16 @@ func (n *node) state(group int, tier indexer.Tier) state {
 	return n.groups[group][tier]
 }
 
-func (y *hybrid) setCount(n *node, group int, tier indexer.Tier, count uint8) {
+// edit returns the state for writing.
+func (n *node) edit(group int, tier indexer.Tier) *state {
 	if missing := group + 1 - len(n.groups); missing > 0 {
 		n.groups = append(n.groups, make([][2]state, missing)...)
 	}
-	s := &n.groups[group][tier]
+	return &n.groups[group][tier]
+}
+
+func (y *hybrid) setCount(n *node, group int, tier indexer.Tier, count uint8) {
+	s := n.edit(group, tier)
 	y.held[tier] += int(min(count, 1)) - int(min(s.count, 1))
 	s.count = count
 	y.mark(n)
@@ -153,17 +168,21 @@ func (y *hybrid) unlink(n *node) {
 	n.parent, n.prev, n.next, n.depth = nil, nil, nil, 0
 }
 
-// forget sets the counts of a hash to 0 in the given tiers of every group.
+// forget sets the counts of a hash and its pieces to 0 in the given tiers of every group.
 func (y *hybrid) forget(h uint64, tiers indexer.TierMask) {
 	if y == nil || y.nodes[h] == nil {
 		return
 	}
 	n := y.nodes[h]
-	for g := range n.groups {
-		for tier := range indexer.Tier(2) {
-			if tiers.Has(tier) {
-				y.setCount(n, g, tier, 0)
-			}
+	for tier := range indexer.Tier(2) {
+		if !tiers.Has(tier) {
+			continue
+		}
+		for g := range n.groups {
+			y.setCount(n, g, tier, 0)
+		}
+		for _, p := range n.pieces {
+			y.setPiece(p, tier, 0)
 		}
 	}
 	y.mark(n)
@@ -213,8 +232,8 @@ func (t *Translator) SetHybrid(pathOnly bool) {
 }
 
 // AddGroup adds a group to a hybrid slot. From then on, a checkpoint also requires that group. AddGroup
-// returns false if the window is 0, if the group exists with another window, or if the slot already has
-// MaxGroups.
+// returns false if the window is 0, if both Split and Span are set, if the group exists with other values, or if
+// the slot already has MaxGroups.
 func (t *Translator) AddGroup(g Group) bool {
 	if y := t.hybrid; y != nil && y.inherited {
 		y.inherited = false
@@ -227,7 +246,7 @@ func (y *hybrid) add(g Group) bool {
 	if i := y.group(g.ID); i >= 0 {
 		return y.groups[i] == g
 	}
-	if y == nil || g.Window == 0 || len(y.groups) == MaxGroups {
+	if y == nil || g.Window == 0 || g.Split > 0 && g.Span > 0 || len(y.groups) == MaxGroups {
 		return false
 	}
 	y.groups = append(y.groups, g)
@@ -258,6 +277,11 @@ func (t *Translator) changeGroup(id uint16, tier indexer.Tier, engines []uint64,
 		return out
 	}
 	for _, h := range engines {
+		for _, p := range y.pieces[pieceKey{h, g}] {
+			if !t.hashHasBatch(p.block.hash) {
+				y.setPiece(p, tier, change(p.count[tier]))
+			}
+		}
 		n := y.nodes[h]
 		switch {
 		case t.hashHasBatch(h):
@@ -332,28 +356,52 @@ func (t *Translator) refresh(n *node) {
 	}
 	changed := false
 	for tier := range indexer.Tier(2) {
-		for g, group := range y.groups {
-			s, streak := n.state(g, tier), uint32(0)
-			switch {
-			case s.count == 0 || n.depth == 0:
-			case n.parent == nil:
-				streak = group.Window
-			case group.Window == WholePrefix:
-				streak = n.parent.state(g, tier).streak
-			default:
-				streak = min(group.Window-1, n.parent.state(g, tier).streak) + 1
-			}
-			if streak != s.streak {
-				n.groups[g][tier].streak, changed = streak, true
+		for g := range y.groups {
+			if s := y.nextState(n, g, tier); s != n.state(g, tier) {
+				*n.edit(g, tier), changed = s, true
 			}
 		}
 	}
 	for c := n.child; changed && c != nil; c = c.next {
 		y.mark(c)
 	}
-	if n.depth == 0 && n.child == nil && !n.heldIn(indexer.Device) && !n.heldIn(indexer.Host) {
+	if n.heldIn(indexer.Device) || n.heldIn(indexer.Host) {
+		return
+	}
+	if !t.hashHasBatch(n.hash) {
+		y.prunePieces(n)
+	}
+	if n.depth == 0 && n.child == nil {
 		delete(y.nodes, n.hash)
 	}
+}
+
+// nextState computes the streak of a node from that of its parent.
+func (y *hybrid) nextState(n *node, g int, tier indexer.Tier) state {
+	group, s := y.groups[g], state{count: n.state(g, tier).count}
+	if n.depth == 0 {
+		return s
+	}
+	above := state{streak: group.Window}
+	if n.parent != nil {
+		above = n.parent.state(g, tier)
+	}
+	atEnd := above.offset+1 >= group.Span // the group's next block ends here
+	if s.count == 0 {
+		if !atEnd && above.streak > 0 {
+			s.offset, s.streak = above.offset+1, above.streak
+		}
+		return s
+	}
+	held := y.heldPieces(n, g, tier)
+	if !atEnd || held < uint32(group.Split) {
+		above.streak = 0
+	}
+	s.streak = above.streak
+	if group.Window != WholePrefix {
+		s.streak += min(held, group.Window-above.streak)
+	}
+	return s
 }
 
 func (t *Translator) tiersOf(h uint64) indexer.TierMask {
@@ -369,7 +417,8 @@ func (t *Translator) setCheckpoints(n *node) {
 	for tier := range indexer.Tier(2) {
 		complete := tiers.Has(tier) && len(y.groups) > 0
 		for g, group := range y.groups {
-			complete = complete && n.state(g, tier).streak == group.Window
+			s := n.state(g, tier)
+			complete = complete && s.count > 0 && s.streak == group.Window
 		}
 		if complete != tiers.Has(checkpointOf[tier]) && !(complete && y.inherited) {
 			t.setTier(n.hash, checkpointOf[tier], complete)
@@ -419,7 +468,15 @@ func (t *Translator) inheritState(h uint64, c countRecord) bool {
 		return false
 	}
 	y.pathOnly = c.pathOnly
-	y.setCount(y.node(h), y.group(c.group.ID), c.tier, c.count)
+	n, g := y.node(h), y.group(c.group.ID)
+	switch {
+	case c.offset == 0:
+		y.setCount(n, g, c.tier, c.count)
+	case c.offset < c.group.Split:
+		y.setPiece(y.place(pieceKey{c.piece, g}, n, c.offset), c.tier, c.count)
+	default:
+		return false
+	}
 	return true
 }
 

@@ -31,6 +31,21 @@ type hybridCopy struct {
 	tier  indexer.Tier
 }
 
+// blocksOf names the blocks that a group has for a path. A piece has the path of its block and its offset
+// in twelfths. Sibling blocks share the pieces of their first half.
+func blocksOf(g Group, path string) (names []string) {
+	for i := range path {
+		for offset := int(g.Split) - 1; offset > 0; offset-- {
+			twelfths := offset * 12 / int(g.Split)
+			names = append(names, fmt.Sprint(path[:i+1-twelfths/6], "-", twelfths, "@", i))
+		}
+		if (i+1)%max(1, int(g.Span)) == 0 {
+			names = append(names, path[:i+1])
+		}
+	}
+	return names
+}
+
 // hit searches from the end of the path, as vLLM does.
 func (e *hybridEngine) hit(path string, from int, tier indexer.Tier) int {
 	holds := func(group uint16, from, to int) bool {
@@ -42,8 +57,13 @@ func (e *hybridEngine) hit(path string, from int, tier indexer.Tier) int {
 		return true
 	}
 	for n := len(path); n > from; n-- {
-		if (e.pathOnly || holds(0, from, n)) &&
-			!slices.ContainsFunc(e.groups, func(g Group) bool { return !holds(g.ID, max(0, n-int(g.Window)), n) }) {
+		lacksWindow := func(g Group) bool {
+			names := blocksOf(g, path[:n])
+			return n%max(1, int(g.Span)) != 0 || slices.ContainsFunc(names[max(0, len(names)-int(g.Window)):], func(name string) bool {
+				return e.copies[hybridCopy{name, g.ID, tier}] == 0
+			})
+		}
+		if (e.pathOnly || holds(0, from, n)) && !slices.ContainsFunc(e.groups, lacksWindow) {
 			return n
 		}
 	}
@@ -85,20 +105,31 @@ func moveSlot(t *testing.T, from, to indexer.Index, seq uint64) (parts []Inherit
 }
 
 // TestCountsAndCheckpoints runs random stores, removals, clears and failovers for full-attention, hybrid and
-// window-only models. Scores must be exact if blocks are removed in the engines' order, and never too high
+// window-only models, also with groups of other block sizes. Scores must be exact if blocks are removed in the engines' order, and never too high
 // with holes and shedding. The index must accept every frame and be empty at the end.
 func TestCountsAndCheckpoints(t *testing.T) {
-	for seed := range uint64(90) {
+	for seed := range uint64(120) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 1))
-			e := &hybridEngine{copies: map[hybridCopy]int{}, pathOnly: seed%3 == 2}
+			e := &hybridEngine{copies: map[hybridCopy]int{}, pathOnly: seed%3 == 2 && seed < 90}
 			if seed%3 > 0 {
-				e.groups = []Group{{1, 1}, {2, 3}}
+				e.groups = []Group{{ID: 1, Window: 1}, {ID: 2, Window: 3}}
 				if seed%7 < 2 {
 					e.groups[1].Window = WholePrefix
 				}
 			}
+			if seed >= 90 { // other block sizes
+				e.groups = [][]Group{
+					{{ID: 1, Window: 5, Split: 3}},
+					{{ID: 1, Window: 2, Split: 4}, {ID: 2, Window: 4, Split: 2}},
+					{{ID: 1, Window: 2, Span: 2}},
+					{{ID: 1, Window: WholePrefix, Span: 3}},
+					{{ID: 1, Window: WholePrefix, Split: 2}, {ID: 2, Window: 1, Span: 2}},
+				}[seed/2%5]
+			}
 			exact := seed%2 == 0
+			// A piece that only a sibling or an earlier store has announced is not placed.
+			whole := exact && seed >= 90
 			openIndex := func() indexer.Index {
 				fault := func(_ indexer.Header, err error) { t.Error(err) }
 				if seed%5 > 0 {
@@ -130,11 +161,18 @@ func TestCountsAndCheckpoints(t *testing.T) {
 					e.copies[hybridCopy{path[:i+1], 0, tier}]++
 				}
 				for _, g := range e.groups {
-					from := rng.IntN(len(path))
-					tr.StoreGroup(g.ID, tier, engines[from:], CountAlways)
-					for i := from; i < len(path); i++ {
-						e.copies[hybridCopy{path[:i+1], g.ID, tier}]++
+					names := blocksOf(g, path)
+					from := rng.IntN(max(1, len(names)))
+					if whole {
+						from -= from % max(1, int(g.Split))
 					}
+					var hashes []uint64
+					for _, name := range names[from:] {
+						hashes = append(hashes, xxh3.HashString(name))
+						e.copies[hybridCopy{name, g.ID, tier}]++
+					}
+					tr.StoreGroup(g.ID, tier, hashes, CountAlways)
+					tr.PlacePieces(g.ID, 0, hashes)
 				}
 			}
 			remove := func() {
@@ -142,7 +180,8 @@ func TestCountsAndCheckpoints(t *testing.T) {
 				for i := 0; i < 12 && len(all) > 0; i++ {
 					c := all[rng.IntN(len(all))]
 					needed := c.group == 0 && e.copies[c] == 1 && slices.ContainsFunc(all, func(o hybridCopy) bool {
-						return o != c && o.tier == c.tier && strings.HasPrefix(o.path, c.path)
+						sharedPiece := strings.HasPrefix(o.path, c.path[:len(c.path)-1]+"-") && strings.HasSuffix(o.path, fmt.Sprint("@", len(c.path)-1))
+						return o != c && o.tier == c.tier && (strings.HasPrefix(o.path, c.path) || sharedPiece)
 					})
 					if e.copies[c] == 0 || exact && needed || e.pathOnly && c.group == 0 {
 						continue

@@ -3,6 +3,7 @@ package translate
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -15,49 +16,79 @@ import (
 //
 //	engine hash   the engine hash of the described block
 //	local hash    (engine hash * tagMul) XOR the word:
-//	              count (8) | tier (7) | path only (1) | cache group (16) | window (32)
+//	              count (8) | tier (4) | format (3) | path only (1) | cache group (16) | window (32)
+//
+// Format 0 ends there. Format 1 is for groups with another block size, and continues in the run's next block:
+//
+//	engine hash   the hash of the counted piece, or 0 for the described block itself
+//	local hash    (engine hash * tagMul) XOR the shape: offset of the piece (16) | split (16) | span (16) | 0 (16)
+//
+// Release 0.4 reads format 1 as an invalid tier, so it starts the slot over instead of inheriting it.
 //
 // Window 0 marks the extra copies of the block itself. Counts of unmapped hashes have no partition and are not
 // recorded. Losing them only lowers scores.
 type ledger struct {
 	records map[uint64][]record // the stored records, by described hash
 	live    map[uint32]int      // number of stored records in each run
+	count   int                 // number of stored records
 	dirty   []uint64            // hashes whose counts may have changed in this batch
 	fresh   []record            // buffer of writeLedger
 }
 
 // record is one count that is stored in the index.
 type record struct {
-	hash, word uint64 // the described hash, and the encoded countRecord
-	run        uint32 // index in runTable
-	pos, part  uint16 // position in the run, and index in partTable
+	hash uint64 // the described hash
+	encodedCount
+	run       uint32 // index in runTable
+	pos, part uint16 // position in the run, and index in partTable
 }
 
+// encodedCount is a countRecord as it is stored. piece and shape are 0 in format 0.
+type encodedCount struct{ word, piece, shape uint64 }
+
+// format returns the record's format, which is also the number of blocks that follow its first.
+func (e encodedCount) format() int { return int(e.word >> 12 & 7) }
+
 const (
-	// ledgerRun limits the records in one run, because a run's storage is freed only with its last record.
+	// ledgerRun limits the blocks of one run, because a run's storage is freed only with its last record.
 	ledgerRun = 64
-	// recordBytes estimates the memory for the records of one hash.
-	recordBytes = 96
+	// hashBytes and recordBytes estimate the memory for a described hash, and for each of its records.
+	hashBytes, recordBytes = 64, 48
+	// resizedFormat is the format for a Group with Split or Span.
+	resizedFormat = 1
 )
 
-// countRecord is the decoded word of a record.
+// countRecord is a decoded record.
 type countRecord struct {
 	count    uint8
 	tier     indexer.Tier
 	pathOnly bool
 	group    Group
+	offset   uint16 // of the counted piece; 0 = the block itself
+	piece    uint64 // its hash
 }
 
-func (c countRecord) word() uint64 {
-	w := uint64(c.count) | uint64(c.tier)<<8 | uint64(c.group.ID)<<16 | uint64(c.group.Window)<<32
-	if c.pathOnly {
-		w |= 1 << 15
+func (c countRecord) encode() encodedCount {
+	e := encodedCount{
+		word:  uint64(c.count) | uint64(c.tier)<<8 | uint64(c.group.ID)<<16 | uint64(c.group.Window)<<32,
+		piece: c.piece,
+		shape: uint64(c.offset) | uint64(c.group.Split)<<16 | uint64(c.group.Span)<<32,
 	}
-	return w
+	if e.shape != 0 {
+		e.word |= resizedFormat << 12
+	}
+	if c.pathOnly {
+		e.word |= 1 << 15
+	}
+	return e
 }
 
-func parseCountRecord(w uint64) countRecord {
-	return countRecord{uint8(w), indexer.Tier(w >> 8 & 0x7f), w&(1<<15) != 0, Group{uint16(w >> 16), uint32(w >> 32)}}
+func (e encodedCount) decode() countRecord {
+	return countRecord{
+		count: uint8(e.word), tier: indexer.Tier(e.word >> 8 & 0xf), pathOnly: e.word&(1<<15) != 0,
+		group:  Group{ID: uint16(e.word >> 16), Window: uint32(e.word >> 32), Split: uint16(e.shape >> 16), Span: uint16(e.shape >> 32)},
+		offset: uint16(e.shape), piece: e.piece,
+	}
 }
 
 func newLedger() *ledger {
@@ -81,7 +112,7 @@ func (l *ledger) bytes() uint64 {
 	if l == nil {
 		return 0
 	}
-	return uint64(len(l.records)) * recordBytes
+	return uint64(len(l.records)*hashBytes + l.count*recordBytes)
 }
 
 // wantedRecords appends the records that represent the current counts of a hash.
@@ -91,8 +122,9 @@ func (t *Translator) wantedRecords(dst []record, h uint64) []record {
 		return dst
 	}
 	add := func(c countRecord) {
-		if c.count > 0 {
-			dst = append(dst, record{hash: h, word: c.word(), part: t.runs.at(t.blocks.run(id)).part})
+		// An evicted piece keeps its place, because the store of another block may bring it back.
+		if c.count > 0 || c.offset > 0 && c.tier == indexer.Device {
+			dst = append(dst, record{hash: h, encodedCount: c.encode(), part: t.runs.at(t.blocks.run(id)).part})
 		}
 	}
 	for tier, extra := range t.copies.extra {
@@ -101,7 +133,12 @@ func (t *Translator) wantedRecords(dst []record, h uint64) []record {
 	if y := t.hybrid; y != nil && y.nodes[h] != nil {
 		for g, states := range y.nodes[h].groups {
 			for tier, s := range states {
-				add(countRecord{s.count, indexer.Tier(tier), y.pathOnly, y.groups[g]})
+				add(countRecord{count: s.count, tier: indexer.Tier(tier), pathOnly: y.pathOnly, group: y.groups[g]})
+			}
+		}
+		for _, p := range y.nodes[h].pieces {
+			for tier, count := range p.count {
+				add(countRecord{count, indexer.Tier(tier), y.pathOnly, y.groups[p.group], p.offset, p.hash})
 			}
 		}
 	}
@@ -117,7 +154,7 @@ func (t *Translator) writeLedger() {
 		from := len(fresh)
 		fresh = t.wantedRecords(fresh, h)
 		t.dropRecords(h, func(r record) bool {
-			i := slices.IndexFunc(fresh[from:], func(w record) bool { return w.word == r.word && w.part == r.part })
+			i := slices.IndexFunc(fresh[from:], func(w record) bool { return w.encodedCount == r.encodedCount && w.part == r.part })
 			if i >= 0 {
 				fresh = slices.Delete(fresh, from+i, from+i+1)
 			}
@@ -127,11 +164,11 @@ func (t *Translator) writeLedger() {
 	t.flushRanges()
 	slices.SortStableFunc(fresh, func(a, b record) int { return cmp.Compare(a.part, b.part) })
 	for left := fresh; len(left) > 0; {
-		n := 1
-		for n < min(len(left), ledgerRun) && left[n].part == left[0].part {
-			n++
+		n, blocks := 0, 0
+		for ; n < len(left) && blocks+left[n].format() < ledgerRun && left[n].part == left[0].part; n++ {
+			blocks += 1 + left[n].format()
 		}
-		t.storeRecords(left[:n])
+		t.storeRecords(left[:n], blocks)
 		left = left[n:]
 	}
 	l.dirty, l.fresh = reuse(l.dirty), reuse(fresh)
@@ -146,23 +183,29 @@ func reuse[T any](s []T) []T {
 	return s[:0]
 }
 
-// storeRecords stores records of one partition as a new run.
-func (t *Translator) storeRecords(records []record) {
+// storeRecords stores records of one partition as a new run of that many blocks.
+func (t *Translator) storeRecords(records []record, blocks int) {
 	part := uint32(records[0].part)
 	run := t.runs.open(&t.parts, part, t.namespaces.hold(0))
 	rec := t.runs.at(run)
-	rec.extent = uint32(len(records))
-	locals, engines := t.builder(part).Store(indexer.Device, rec.name(), 0, indexer.Parent{Anchor: indexer.LedgerAnchor}, len(records))
-	for i, r := range records {
+	rec.extent = uint32(blocks)
+	locals, engines := t.builder(part).Store(indexer.Device, rec.name(), 0, indexer.Parent{Anchor: indexer.LedgerAnchor}, blocks)
+	i := 0
+	for _, r := range records {
 		locals[i], engines[i] = r.hash*tagMul^r.word, r.hash
+		if r.format() == resizedFormat {
+			locals[i+1], engines[i+1] = r.piece*tagMul^r.shape, r.piece
+		}
 		r.run, r.pos = run, uint16(i)
 		t.ledger.add(r)
+		i += 1 + r.format()
 	}
 }
 
 func (l *ledger) add(r record) {
 	l.records[r.hash] = append(l.records[r.hash], r)
 	l.live[r.run]++
+	l.count++
 }
 
 // dropRecords drops the records of a hash for which obsolete returns true. The caller must call flushRanges
@@ -173,7 +216,8 @@ func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
 		if !obsolete(r) {
 			return false
 		}
-		t.addRange(indexer.OpDrop, indexer.Device, r.run, t.runs.at(r.run), int(r.pos), 1)
+		t.addRange(indexer.OpDrop, indexer.Device, r.run, t.runs.at(r.run), int(r.pos), 1+r.format())
+		l.count--
 		if l.live[r.run]--; l.live[r.run] == 0 {
 			delete(l.live, r.run)
 			t.namespaces.release(0)
@@ -213,6 +257,7 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
 	run := t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: t.namespaces.hold(0), extent: ledgerRun})
 	t.parts.list[part].runs++
 	t.runs.live++
+	var blocks []record // each block as if it began a record
 	end := 0
 	for _, st := range of {
 		n := len(st.Engines)
@@ -221,16 +266,29 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
 		}
 		end = int(st.Start) + n
 		for i, h := range st.Engines {
-			word := st.Locals[i] ^ h*tagMul
-			t.ledger.add(record{h, word, run, uint16(int(st.Start) + i), uint16(part)})
-			switch c := parseCountRecord(word); {
-			case c.tier >= indexer.NumTiers || c.count == 0:
-				return errors.New("malformed record")
-			case c.group.Window == 0:
-				t.copies.set(h, c.tier, min(c.count, maxCopies-1))
-			case !t.inheritState(h, c):
-				return errors.New("malformed record of a cache group")
-			}
+			blocks = append(blocks, record{h, encodedCount{word: st.Locals[i] ^ h*tagMul}, run, uint16(int(st.Start) + i), uint16(part)})
+		}
+	}
+	for len(blocks) > 0 {
+		r := blocks[0]
+		switch {
+		case r.format() > resizedFormat:
+			return fmt.Errorf("record of format %d, which a later release wrote", r.format())
+		case r.format() < resizedFormat:
+		case len(blocks) == 1 || blocks[1].pos != r.pos+1:
+			return errors.New("truncated record")
+		default:
+			r.piece, r.shape = blocks[1].hash, blocks[1].word
+		}
+		blocks = blocks[1+r.format():]
+		t.ledger.add(r)
+		switch c := r.decode(); {
+		case c.tier >= indexer.NumTiers || c.count == 0 && c.offset == 0:
+			return errors.New("malformed record")
+		case c.group.Window == 0:
+			t.copies.set(r.hash, c.tier, min(c.count, maxCopies-1))
+		case !t.inheritState(r.hash, c):
+			return errors.New("malformed record of a cache group")
 		}
 	}
 	return nil

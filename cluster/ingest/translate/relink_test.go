@@ -28,7 +28,7 @@ func TestCheckpointBelowSharedPosition(t *testing.T) {
 					defer w.Close()
 					tr.Begin(seq)
 					tr.SetHybrid(false)
-					tr.AddGroup(Group{1, 2})
+					tr.AddGroup(Group{ID: 1, Window: 2})
 					events()
 					if err := errors.Join(tr.End(w.Write), w.Flush(t.Context())); err != nil {
 						t.Fatal(err)
@@ -92,7 +92,7 @@ func TestCheckpointKeepsNoNameAlive(t *testing.T) {
 				for seq := range uint64(2) {
 					tr.Begin(seq + 1)
 					tr.SetHybrid(false)
-					tr.AddGroup(Group{1, 1})
+					tr.AddGroup(Group{ID: 1, Window: 1})
 					empty(tr, tier)
 					tr.Store(Store{Tier: tier, Engines: chain, Content: blockhash.Content{Locals: chain}})
 					tr.StoreGroup(1, tier, chain[2:], CountNever)

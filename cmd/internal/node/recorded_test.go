@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http/httptest"
+	"reflect"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -37,9 +38,12 @@ type engineRig struct {
 	next      uint64
 }
 
-func runEngineRig(t *testing.T, test func(*engineRig)) { runEngineRigAs(t, false, test) }
+func runEngineRig(t *testing.T, test func(*engineRig)) {
+	runEngineRigAs(t, recorded.Step{BlockSize: recorded.BlockSize}, test)
+}
 
-func runEngineRigAs(t *testing.T, noFullReports bool, test func(*engineRig)) {
+// runEngineRigAs registers the worker as the first step of a recording says.
+func runEngineRigAs(t *testing.T, first recorded.Step, test func(*engineRig)) {
 	synctest.Test(t, func(t *testing.T) {
 		must := func(err error) {
 			t.Helper()
@@ -71,8 +75,8 @@ func runEngineRigAs(t *testing.T, noFullReports bool, test func(*engineRig)) {
 		r.router = router.New(router.Config{OnPrompt: prompts.offer}, b, logger)
 		defer r.router.Close()
 		must(r.node.Register(ctx, catalog.Registration{
-			Instance: "w", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: recorded.BlockSize, Endpoint: rigEndpoint,
-			NoFullReports: noFullReports,
+			Instance: "w", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: first.BlockSize, Endpoint: rigEndpoint,
+			NoFullReports: first.NoFullReports,
 		}))
 		time.Sleep(time.Second)
 		test(r)
@@ -125,7 +129,7 @@ func TestRecordedStreams(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			runEngineRigAs(t, steps[0].NoFullReports, func(r *engineRig) {
+			runEngineRigAs(t, steps[0], func(r *engineRig) {
 				r.next = steps[0].Missed
 				var low []string
 				for i, step := range steps {
@@ -140,10 +144,36 @@ func TestRecordedStreams(t *testing.T) {
 					}
 				}
 				allowed := len(steps) / 100
+				if name == "vllm-min-drafter" { // see TestDrafterIsPublishedLikeAWindow
+					allowed = 1
+				}
 				if len(low) > allowed {
 					r.t.Errorf("%d of %d scores are too low: %s", len(low), len(steps), strings.Join(low, ", "))
 				}
 			})
 		})
+	}
+}
+
+// No index can be exact for both a DFlash drafter's window and a plain one: their events are equal, and their hits are not.
+func TestDrafterIsPublishedLikeAWindow(t *testing.T) {
+	load := func(name string) (steps []recorded.Step, hit int) {
+		steps, err := recorded.Load(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, step := range steps {
+			for _, payload := range step.Batches {
+				clear(payload[2:10]) // the time, a float64 after the array's header and its own
+			}
+		}
+		last := &steps[len(steps)-1]
+		hit, last.Truth = last.Truth, 0
+		return steps, hit
+	}
+	drafter, drafterHit := load("vllm-min-drafter")
+	window, windowHit := load("vllm-min-not-drafter")
+	if same := reflect.DeepEqual(drafter, window); !same || drafterHit != 800 || windowHit != 0 {
+		t.Errorf("equal events: %v, hits %d and %d; want true, 800 and 0", same, drafterHit, windowHit)
 	}
 }

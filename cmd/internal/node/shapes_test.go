@@ -65,6 +65,11 @@ func asChunk(offset uint64) edit {
 	}
 }
 
+// sized gives a store another block size, and the hashes of the blocks that its group retains.
+func sized(size uint32, hashes ...uint64) edit {
+	return func(ev *encode.Event) { ev.BlockSize, ev.Hashes = size, hashes }
+}
+
 var (
 	salted    = firstKey(encode.Key{Text: "s"})
 	withImage = firstKey(encode.Key{Text: "cat", HasOffset: true, Offset: 4})
@@ -233,14 +238,38 @@ func TestEventShapes(t *testing.T) {
 			r.send(blocks("GPU", 1, 4), blocks("GPU", 1, 4, local)) // a report
 			r.want(plain, 32, 32, 32)
 		},
-		"a window with another block size": func(r *engineRig) {
+		"a window whose block size is no multiple or divisor": func(r *engineRig) {
 			r.send(blocks("GPU", 1, 2))
 			r.wantMark(plain, "")
-			r.send(blocks("GPU", 3, 4), blocks("GPU", 1, 4, asChunk(0), inGroup(1, "sliding_window", 32)))
+			r.send(blocks("GPU", 3, 4), blocks("GPU", 1, 3, sized(24, 100, 3), inGroup(1, "sliding_window", 32)))
 			r.want(plain, 64, 64, 64)
 			r.wantMark(plain, "instance w rank 0: a cache group of its model is not tracked")
-			r.wantWarning("cache group 1 (block size 64, window 32) is not tracked")
+			r.wantWarning("cache group 1 (block size 24, window 32) is not tracked")
 			r.wantMark(plain, "instance w rank 0: a cache group of its model is not tracked")
+		},
+		"a second copy beside a window with smaller blocks": func(r *engineRig) {
+			window, full := inGroup(0, "sliding_window", 16), inGroup(1, "full_attention", 0)
+			r.send(blocks("GPU", 1, 6, window, sized(8, 106, 6)), blocks("GPU", 1, 6, full))
+			r.want(first(64), 0, 0, 0)
+			r.send(blocks("GPU", 1, 4, window, sized(8, 104, 4)), blocks("GPU", 1, 4, full))
+			r.send(evict("GPU", 1, 6, full))
+			r.want(plain, 64, 64, 64)
+			r.wantMark(plain, "")
+		},
+		"prompts that end inside a full-attention block": func(r *engineRig) {
+			partial := blocks("GPU", 1, 1, inGroup(0, "full_attention", 0), sized(8, 101), func(ev *encode.Event) { ev.Tokens = ev.Tokens[:8] })
+			r.send(partial)
+			r.send(blocks("GPU", 1, 2, inGroup(0, "full_attention", 0)), blocks("GPU", 1, 2, inGroup(1, "sliding_window", 16), sized(8, 102, 2)))
+			r.send(partial)
+			r.want(plain, 32, 32, 32)
+			r.wantWarning("")
+		},
+		"several groups of unnamed kinds": func(r *engineRig) {
+			r.send(blocks("GPU", 1, 2, inGroup(0, "", 0)))
+			r.wantMark(plain, "")
+			r.send(blocks("GPU", 1, 2, inGroup(1, "", 0)))
+			r.wantWarning("upgrade to vLLM 0.28")
+			r.wantMark(plain, "a cache group of its model is not tracked")
 		},
 		"window-only blocks whose hashes cannot be reproduced": func(r *engineRig) {
 			r.send(blocks("GPU", 1, 6, inGroup(0, "sliding_window", 33), func(ev *encode.Event) { ev.Hashes = ev.Hashes[4:] }))

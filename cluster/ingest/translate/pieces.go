@@ -1,0 +1,159 @@
+package translate
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// vLLM names a block of any size by the hash of the prefix that it ends. If a group has smaller blocks than the
+// indexed ones, the last in each indexed block therefore shares that block's hash. The others are its pieces:
+// their hashes occur in no store of the full-attention group, so they are not mapped.
+
+const (
+	// pieceBytes estimates the memory of a piece.
+	pieceBytes = 112
+	// maxUnfinished limits hybrid.unfinished, whose entries normally last for one engine step.
+	maxUnfinished = 256
+	// keptSharers limits the blocks that only record a shared piece, because each of its events updates them all.
+	keptSharers = 4
+)
+
+type pieceKey struct {
+	hash  uint64
+	group int // index in hybrid.groups
+}
+
+// piece is a group's smaller block as a part of one indexed block. Indexed blocks that begin alike share
+// pieces. Each has its own counts, because their partitions may have applied different batches at a failover.
+// No count exceeds the engine's.
+type piece struct {
+	pieceKey
+	block  *node
+	offset uint16   // number of the group's blocks that follow it in the indexed block
+	count  [2]uint8 // copies held, in the device and host tiers
+}
+
+// PlacePieces assigns the hashes of a device store of a group with Split to indexed blocks. Call it after the
+// batch's other events, because the store of the full-attention group may come later.
+//
+// The store lists only the blocks that vLLM retains, without positions. Each sequence of them ends where an
+// indexed block ends, so the hashes before that of an indexed block are its last pieces. With look-ahead, a
+// sequence can continue in the next store, whose parent is then a piece. parent is 0 at the root.
+func (t *Translator) PlacePieces(id uint16, parent uint64, engines []uint64) {
+	t.mustBeOpen()
+	y := t.hybrid
+	g := y.group(id)
+	if g < 0 {
+		return
+	}
+	needed := min(uint32(y.groups[g].Split), y.groups[g].Window)
+	if begun, ok := y.unfinished[pieceKey{parent, g}]; ok {
+		delete(y.unfinished, pieceKey{parent, g})
+		engines = append(begun, engines...)
+	}
+	end := len(engines)
+	for end > 0 && t.Lookup(engines[end-1]) == HashUnknown {
+		end--
+	}
+	if rest := engines[end:]; len(rest) > 0 && len(rest) < int(needed) {
+		if y.unfinished == nil || len(y.unfinished) == maxUnfinished {
+			y.unfinished = map[pieceKey][]uint64{}
+		}
+		y.unfinished[pieceKey{rest[len(rest)-1], g}] = slices.Clone(rest)
+	}
+	var block *node
+	offset := uint32(0)
+	for _, h := range slices.Backward(engines[:end]) {
+		offset++
+		switch {
+		case t.Lookup(h) != HashUnknown:
+			block, offset = y.nodes[h], 0
+		case block != nil && offset < needed && !t.hashHasBatch(block.hash):
+			p := y.place(pieceKey{h, g}, block, uint16(offset))
+			for tier := range indexer.Tier(2) {
+				y.setPiece(p, tier, t.knownCopies(p.pieceKey, tier))
+			}
+		}
+	}
+}
+
+// knownCopies returns the best count of a piece. Its node counts all events, but does not survive a failover.
+func (t *Translator) knownCopies(key pieceKey, tier indexer.Tier) (count uint8) {
+	if n := t.hybrid.nodes[key.hash]; n != nil {
+		count = n.state(key.group, tier).count
+	}
+	for _, p := range t.hybrid.pieces[key] {
+		if !t.hashHasBatch(p.block.hash) {
+			count = max(count, p.count[tier])
+		}
+	}
+	return count
+}
+
+// place returns the piece of a block at an offset. It replaces a piece with another hash, which bounds the
+// pieces of a block whatever the engine sends.
+func (y *hybrid) place(key pieceKey, block *node, offset uint16) *piece {
+	if i := slices.IndexFunc(block.pieces, func(p *piece) bool { return p.group == key.group && p.offset == offset }); i >= 0 {
+		if block.pieces[i].hash == key.hash {
+			return block.pieces[i]
+		}
+		y.dropPiece(block.pieces[i])
+		block.pieces = slices.Delete(block.pieces, i, i+1)
+	}
+	if y.pieces == nil {
+		y.pieces = map[pieceKey][]*piece{}
+	}
+	p := &piece{pieceKey: key, block: block, offset: offset}
+	block.pieces, y.pieces[key] = append(block.pieces, p), append(y.pieces[key], p)
+	y.placed++
+	return p
+}
+
+func (y *hybrid) setPiece(p *piece, tier indexer.Tier, count uint8) {
+	if count != p.count[tier] {
+		y.held[tier] += int(min(count, 1)) - int(min(p.count[tier], 1))
+		p.count[tier] = count
+		y.mark(p.block)
+	}
+}
+
+// prunePieces drops the pieces of a block that no group holds; a store of the block brings them back. While the
+// block is mapped, it keeps those that few other blocks share, so that their counts survive a failover.
+func (y *hybrid) prunePieces(n *node) {
+	n.pieces = slices.DeleteFunc(n.pieces, func(p *piece) bool {
+		needless := n.depth == 0 || p.count == [2]uint8{} || len(y.pieces[p.pieceKey]) > keptSharers
+		if needless {
+			y.dropPiece(p)
+		}
+		return needless
+	})
+}
+
+// dropPiece removes a piece from the slot. The caller must remove it from its block.
+func (y *hybrid) dropPiece(p *piece) {
+	for tier, count := range p.count {
+		y.held[tier] -= int(min(count, 1))
+	}
+	y.placed--
+	if left := slices.DeleteFunc(y.pieces[p.pieceKey], func(other *piece) bool { return other == p }); len(left) > 0 {
+		y.pieces[p.pieceKey] = left
+	} else {
+		delete(y.pieces, p.pieceKey)
+	}
+}
+
+// heldPieces returns how many of a group's consecutive blocks end with n, which the group holds, and lie inside it.
+func (y *hybrid) heldPieces(n *node, g int, tier indexer.Tier) uint32 {
+	if len(n.pieces) == 0 {
+		return 1
+	}
+	y.offsets = append(y.offsets[:0], make([]bool, len(n.pieces)+2)...) // the last stays false
+	y.offsets[0] = true
+	for _, p := range n.pieces {
+		if p.group == g && p.count[tier] > 0 && int(p.offset) <= len(n.pieces) {
+			y.offsets[p.offset] = true
+		}
+	}
+	return uint32(slices.Index(y.offsets, false))
+}
