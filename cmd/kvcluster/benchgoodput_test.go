@@ -32,6 +32,18 @@ func TestGoodputOfAnOwnTraceAndFleet(t *testing.T) {
 	}
 }
 
+func TestGoodputRefusesATraceThatCannotLoadTheFleet(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "short.jsonl")
+	line := `{"timestamp":0,"input_length":512,"output_length":8,"hash_ids":[1]}` + "\n"
+	if err := os.WriteFile(file, []byte(strings.Repeat(line, 60)), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	code, out, errs := kvcluster(t, "bench", "goodput", "--trace", file)
+	if code == exitOK || out != "" || !strings.Contains(errs, "give more requests") {
+		t.Errorf("exit code %d: %s%s", code, out, errs)
+	}
+}
+
 func TestRoutingBenchmarksRefuseInvalidFlags(t *testing.T) {
 	for _, args := range []string{
 		"goodput --replicas 0", "goodput --scales NaN", "goodput --pace 0.5", "goodput --first-token 0s", "goodput --requests 1000001", "goodput --fleet 1:huge",

@@ -8,6 +8,7 @@ package goodput
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"math"
 	"math/rand/v2"
@@ -95,7 +96,11 @@ func Run(ctx context.Context, cfg Config) (Report, error) {
 			for n, scale := range cfg.Scales {
 				cfg.Log.Info("simulating", "workload", w.Name, "scale", scale)
 				b.scale = scale
-				cases[i] = append(cases[i], b.measure(n == 0))
+				c, err := b.measure(n == 0)
+				if err != nil {
+					return err
+				}
+				cases[i] = append(cases[i], c)
 			}
 			return ctx.Err()
 		})
@@ -113,7 +118,7 @@ type bench struct {
 	scale    float64
 }
 
-func (b *bench) measure(withLatency bool) Case {
+func (b *bench) measure(withLatency bool) (Case, error) {
 	c := Case{Workload: b.workload.Name, Generated: b.workload.Generated, Scale: b.scale}
 	for _, p := range b.Policies {
 		replicas, step := []int{0}, 0
@@ -129,6 +134,9 @@ func (b *bench) measure(withLatency bool) Case {
 					}
 					return b.simulate(r, seed, load, hopeless).timely
 				})
+				if step == maxSteps {
+					return c, fmt.Errorf("workload %s has no goodput: %s meets the targets even if all requests arrive at once; give more requests or a smaller --fleet", c.Workload, p)
+				}
 			}
 			c.Results = append(c.Results, r)
 		}
@@ -136,7 +144,7 @@ func (b *bench) measure(withLatency bool) Case {
 	if withLatency && b.ctx.Err() == nil {
 		b.measureLatency(&c)
 	}
-	return c
+	return c, nil
 }
 
 func (b *bench) measureLatency(c *Case) {
