@@ -80,7 +80,7 @@ test: setup ## lint, unit, quick end-to-end and smoke tests, with stage times
 
 # The stages before --wait mostly wait, so those that only compute fill the idle CPU time. The others keep the cores busy.
 test-long: setup ## the rest of CI: whole clusters, searches, models, benchmarks, chaos, browser, race detector, mutants, fuzzing
-	@deploy/stages.sh --background 'test-searches test-invariants test-sim test-models' chaos-short \
+	@deploy/stages.sh --background 'test-searches test-invariants test-sim test-models test-llmd' chaos-short \
 		--beside 'test-benchmarks test-envoy test-readme test-ui' test-e2e test-cluster \
 		--wait test-race-cmd test-race test-mutants fuzz-short
 

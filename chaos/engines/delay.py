@@ -136,23 +136,31 @@ def measure_bursts(site: Site, corpus: Corpus, arm: Arm) -> Iterator[str]:
         yield f"{lost} turns left their cache in bursts"
 
 
+def play(corpus: Corpus, arm: Arm, name: str, seed: int) -> list[Turn]:
+    """Play 400 turns. Twelve conversations are open at a time, and need more memory than the engines have."""
+    draw, seeds, turns = random.Random(seed), itertools.count(1000 * seed), []
+    system = corpus.excerpt(draw, 500)
+    agents = [Agent(corpus, name, next(seeds), system) for _ in range(12)]
+    for n in range(400):
+        i = draw.randrange(len(agents))
+        agents[i].work(150 if agents[i].turns else 1500)
+        turns.append(agents[i].ask(arm[n % len(arm)]))
+        if len(agents[i].turns) > 2 and draw.random() < 0.1 or len(agents[i].turns) == 20:
+            agents[i] = Agent(corpus, name, next(seeds), system)
+    return turns
+
+
 def measure_reuse(site: Site, corpus: Corpus, arms: dict[str, Arm], title: str) -> Iterator[str]:
-    """Play the same 400 turns through each arm. Twelve conversations are open at a time, and need more memory than the engines have."""
-    found = {}
-    for name, arm in arms.items():
-        draw, seeds, turns = random.Random(1), itertools.count(), []
-        system = corpus.excerpt(draw, 500)
-        agents = [Agent(corpus, f"{title}, {name}", next(seeds), system) for _ in range(12)]
-        for n in range(400):
-            i = draw.randrange(len(agents))
-            agents[i].work(150 if agents[i].turns else 1500)
-            turns.append(agents[i].ask(arm[n % len(arm)]))
-            if len(agents[i].turns) > 2 and draw.random() < 0.1 or len(agents[i].turns) == 20:
-                agents[i] = Agent(corpus, f"{title}, {name}", next(seeds), system)
-        found[name] = reuse(turns)
-        print(f"{title}, {name}: {found[name]:.1f}% reuse; scored by {bases(turns)}", flush=True)
-        if found[name] < found["exact"] - MAX_REUSE_LOSS:
-            yield f"{title}: {found[name]:.1f}% reuse, and {found['exact']:.1f}% with exact tokenizing"
+    """Play the same turns through each arm. Where new conversations happen to go changes the reuse, so several seeds are averaged."""
+    found: dict[str, list[float]] = {name: [] for name in arms}
+    for seed, (name, arm) in itertools.product(range(1, site.args.seeds + 1), arms.items()):
+        turns = play(corpus, arm, f"{title}, {name}, {seed}", seed)
+        found[name].append(reuse(turns))
+        print(f"{title}, seed {seed}, {name}: {reuse(turns):.1f}% reuse; scored by {bases(turns)}", flush=True)
+    remembered, exact = statistics.mean(found["remembered"]), statistics.mean(found["exact"])
+    print(summary := f"{title}: {remembered:.1f}% reuse, and {exact:.1f}% with exact tokenizing", flush=True)
+    if remembered < exact - MAX_REUSE_LOSS:
+        yield summary
 
 
 def run(args: argparse.Namespace) -> Iterator[str]:
@@ -189,6 +197,7 @@ def main() -> None:
     parser.add_argument("--sizes", nargs="+", type=int, default=[32_000, 100_000], help="mean tokens of a prompt, 1,000 to 100,000")
     parser.add_argument("--turns", type=int, default=32, help="later turns of a conversation, 4 to 100")
     parser.add_argument("--replicas", nargs="+", type=int, choices=range(1, 9), default=[1, 4], help="proxies in eviction and hybrid")
+    parser.add_argument("--seeds", type=int, choices=range(1, 21), default=4, help="repetitions of eviction and hybrid")
     args = parser.parse_args()
     if not (1000 <= min(args.sizes) and max(args.sizes) <= 100_000 and 4 <= args.turns <= 100):
         parser.error("expected --sizes from 1000 to 100000, and --turns from 4 to 100")
