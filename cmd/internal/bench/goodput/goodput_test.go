@@ -60,8 +60,8 @@ func TestUnstreamedTrafficMatchesLeastRequests(t *testing.T) {
 
 func TestReportIsRepeatableAndComplete(t *testing.T) {
 	cfg := Config{Policies: []Policy{Kvcluster, SMG, LLMD, Dynamo}, Replicas: []int{2}, Curves: true}
-	r := run(t, "coding", 2000, 1, cfg)
-	if again := run(t, "coding", 2000, 1, cfg); !reflect.DeepEqual(r, again) {
+	r := run(t, "coding", 0, 1, cfg)
+	if again := run(t, "coding", 0, 1, cfg); !reflect.DeepEqual(r, again) {
 		t.Errorf("two runs differ:\n%+v\n%+v", r, again)
 	}
 	r[0].Workload = "a<b"
