@@ -103,6 +103,8 @@ type envelopeCheck struct {
 	prompts    [][]uint32
 	engines    []*envelopeEngine
 	nodeFaults bool // nodes are killed during the check
+	// streamsMove is set for a cluster, where any registration may hand over another worker's stream.
+	streamsMove bool
 	// registered is the time of the latest re-registration, in Unix nanoseconds.
 	registered atomic.Int64
 	counts     struct {
@@ -161,6 +163,7 @@ func neverMore(tb testing.TB, edit func(*node.Config)) {
 func (v *envelopeCheck) start(on func() bool) (wait func()) {
 	const name = "envelope"
 	tb := v.tb
+	v.streamsMove = len(v.nodes()) > 1
 	for family := range 4 {
 		for branch := range branches {
 			v.prompts = append(v.prompts, makePrompt(family+1, branch, 12, sharedBlocks))
@@ -267,15 +270,11 @@ func (e *envelopeEngine) burst() {
 			e.clear()
 			e.send()
 		}
-		steps := 1
-		if !e.v.nodeFaults {
-			steps += e.rng.IntN(4)
-		}
-		for range steps {
-			if i := e.rng.IntN(len(e.v.prompts)); !e.v.nodeFaults {
-				randomStep(e.rng, e.manualEngine, e.v.prompts[i])
-			} else {
-				e.orderlyStep(i)
+		if e.v.streamsMove {
+			e.orderlyStep(e.rng.IntN(len(e.v.prompts)))
+		} else {
+			for range 1 + e.rng.IntN(4) {
+				randomStep(e.rng, e.manualEngine, e.v.prompts[e.rng.IntN(len(e.v.prompts))])
 			}
 		}
 		c.batches.Add(1)
@@ -312,8 +311,8 @@ func (v *envelopeCheck) mayRegister() bool {
 }
 
 // orderlyStep changes the cache as real engines do: it stores a block only after a held block, and removes
-// one only if no held block follows it. With other sequences a failover may lower a score permanently
-// (decision 7), which this test's oracle does not model. The pending batch must be empty.
+// one only if no held block follows it. A stream's next ingest node relies on that: it heals the ancestors
+// of a store, and may lose blocks behind a hole (decision 7). The pending batch must be empty.
 func (e *envelopeEngine) orderlyStep(i int) {
 	tier := indexer.Device
 	if e.rng.IntN(4) == 0 {
