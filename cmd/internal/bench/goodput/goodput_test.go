@@ -13,13 +13,16 @@ import (
 	"time"
 )
 
-func run(t *testing.T, workload string, requests int, streamed float64, cfg Config) Report {
+func run(t *testing.T, workload string, requests int, streamed float64, cfg Config, edits ...func(*Workload)) Report {
 	t.Helper()
 	w, err := LoadWorkload(workload, t.TempDir(), requests)
 	if err != nil {
 		t.Fatal(err)
 	}
 	w.Streamed = streamed
+	for _, edit := range edits {
+		edit(&w)
+	}
 	cfg.Workloads, cfg.Scales, cfg.Seeds, cfg.Targets = []Workload{w}, []float64{1}, []uint64{7}, Targets{time.Second, 4}
 	cfg.Parallel, cfg.Log = 1, slog.New(slog.DiscardHandler)
 	r, err := Run(t.Context(), cfg)
@@ -60,8 +63,9 @@ func TestUnstreamedTrafficMatchesLeastRequests(t *testing.T) {
 
 func TestReportIsRepeatableAndComplete(t *testing.T) {
 	cfg := Config{Policies: []Policy{Kvcluster, SMG, LLMD, Dynamo}, Replicas: []int{2}, Curves: true}
-	r := run(t, "coding", 0, 1, cfg)
-	if again := run(t, "coding", 0, 1, cfg); !reflect.DeepEqual(r, again) {
+	twoEngines := func(w *Workload) { w.Fleet = w.Fleet[:2] }
+	r := run(t, "coding", 1600, 1, cfg, twoEngines)
+	if again := run(t, "coding", 1600, 1, cfg, twoEngines); !reflect.DeepEqual(r, again) {
 		t.Errorf("two runs differ:\n%+v\n%+v", r, again)
 	}
 	r[0].Workload = "a<b"
