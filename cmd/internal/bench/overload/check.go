@@ -15,7 +15,7 @@ func check(ctx context.Context, args []string) error {
 	rowList := o.String("rows", strings.Join(known, ","), "situations to run")
 	workerList := o.String("workers", "64,500", "sizes of the fleet")
 	repeat := o.Int("repeat", 1, "runs of each row and size")
-	o.Float64Var(&spec.Mbit, "mbit", spec.Mbit, "event load in Mbit/s, from which the limits follow; the CPU rows double it")
+	o.Float64Var(&spec.Mbit, "mbit", spec.Mbit, "event load in Mbit/s, from which the limits follow")
 	o.Float64Var(&spec.CPU, "cpu", 0, "share of a core in the CPU rows; 0 = find the share that the load exceeds 1.3 times")
 	o.IntVar(&spec.Timeout, "timeout", spec.Timeout, "seconds to wait for each recovery")
 	o.IntVar(&spec.Hold, "hold", spec.Hold, "seconds of overload in the row stay")

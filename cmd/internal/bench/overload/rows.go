@@ -16,8 +16,6 @@ const (
 	fullCard = 1514.0 / 1448 / overloadFactor
 	// sharedCard is the card that each of four nodes uses to 60 %, with the traffic between them.
 	sharedCard = 0.52
-	// cpuLoad multiplies the load of the CPU rows. Near a tenth of a core, two of a throttle's stops exceed the query deadline.
-	cpuLoad = 2
 )
 
 // row is a situation to check.
@@ -25,7 +23,6 @@ type row struct {
 	play         func(*trial) error
 	first, hosts int     // nodes at the start, and at the end
 	card         float64 // per Mbit/s of events; 0 = unlimited
-	load         float64 // multiplies -mbit; 0 = 1
 	replay       bool
 	mayClear     bool
 }
@@ -33,8 +30,8 @@ type row struct {
 var rows = map[string]row{
 	"join-nic":          {play: rescue((*trial).exceedCard), first: 1, hosts: 4, card: fullCard, replay: true},
 	"join-nic-noreplay": {play: rescue((*trial).exceedCard), first: 1, hosts: 4, card: fullCard},
-	"join-cpu":          {play: rescue((*trial).exceedCPU), first: 1, hosts: 4, load: cpuLoad, replay: true},
-	"join-cpu-noreplay": {play: rescue((*trial).exceedCPU), first: 1, hosts: 4, load: cpuLoad},
+	"join-cpu":          {play: rescue((*trial).exceedCPU), first: 1, hosts: 4, replay: true},
+	"join-cpu-noreplay": {play: rescue((*trial).exceedCPU), first: 1, hosts: 4},
 	"restart":           {play: restart, first: 4, hosts: 4, card: sharedCard, replay: true, mayClear: true},
 	"stay":              {play: stay, first: 1, hosts: 1, card: fullCard, replay: true, mayClear: true},
 	"balance":           {play: rebalance, first: 4, hosts: 4},

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,7 +43,6 @@ var errNoRecovery = errors.New("no recovery")
 
 func (s trialSpec) run(ctx context.Context, cfg limited.Config, out io.Writer, r *result) error {
 	row := rows[s.Row]
-	s.Mbit *= cmp.Or(row.load, 1)
 	cfg.Hosts, cfg.CardMbit, cfg.Replay = row.hosts, row.card*s.Mbit, row.replay
 	c, err := limited.Open(ctx, cfg, row.first, out)
 	if err != nil {
