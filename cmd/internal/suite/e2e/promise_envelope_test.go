@@ -163,7 +163,7 @@ func neverMore(tb testing.TB, edit func(*node.Config)) {
 func (v *envelopeCheck) start(on func() bool) (wait func()) {
 	const name = "envelope"
 	tb := v.tb
-	v.streamsMove = len(v.nodes()) > 1
+	v.streamsMove = v.nodeFaults || len(v.nodes()) > 1
 	for family := range 4 {
 		for branch := range branches {
 			v.prompts = append(v.prompts, makePrompt(family+1, branch, 12, sharedBlocks))
