@@ -5,14 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 )
@@ -124,36 +121,6 @@ func GossipAddress(data string) (string, error) {
 	}
 	return saved.Gossip, err
 }
-
-// FreeAddresses returns unused loopback addresses. A stopped node needs its ports again, so they
-// are below the ephemeral range and above the default ports, and none is returned twice.
-func FreeAddresses(n int) (out []string, err error) {
-	const lowest, number = 12_000, 18_000
-	// A child forked now would hold the probing sockets open until its exec.
-	syscall.ForkLock.RLock()
-	defer syscall.ForkLock.RUnlock()
-	for try := 0; len(out) < n; try++ {
-		if try > number {
-			return nil, errors.Join(errors.New("no free loopback ports"), err)
-		}
-		address := fmt.Sprintf("127.0.0.1:%d", lowest+rand.IntN(number))
-		if _, given := givenAddresses.LoadOrStore(address, true); given {
-			continue
-		}
-		var stream net.Listener
-		if stream, err = net.Listen("tcp", address); err == nil {
-			stream.Close()
-			var packets net.PacketConn
-			if packets, err = net.ListenPacket("udp", address); err == nil {
-				packets.Close()
-				out = append(out, address)
-			}
-		}
-	}
-	return out, nil
-}
-
-var givenAddresses sync.Map
 
 // ClearSettings removes every environment variable that configures kvcluster, so that a test and
 // its children do not depend on the caller's shell. The test suite's own variables stay.

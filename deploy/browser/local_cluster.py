@@ -7,6 +7,7 @@ import subprocess
 import time
 import urllib.request
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -26,18 +27,18 @@ def call(url: str, body: object = None) -> Any:
         return json.load(response)
 
 
-def free_addresses(count: int) -> list[str]:
-    """Returns ports below the ephemeral range, which outgoing connections cannot take."""
-    found = []
-    for port in random.sample(range(12000, 30000), 1000):
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        found.append(f"127.0.0.1:{port}")
-        if len(found) == count:
-            return found
+def reserve_ports() -> tuple[socket.socket, list[str]]:
+    """Returns a block of ports, and the listener that reserves it. The blocks are those of chaos/rig/ports.go."""
+    size = 50
+    blocks = range(12000, 30000, size)
+    for first in random.sample(blocks, len(blocks)):
+        ports = range(first + 1, first + size)
+        with suppress(OSError), ExitStack() as undo:
+            reservation = undo.enter_context(socket.create_server(("127.0.0.1", first)))
+            for port in ports:
+                socket.create_server(("127.0.0.1", port)).close()
+            undo.pop_all()
+            return reservation, [f"127.0.0.1:{port}" for port in ports]
     raise OSError("no free ports")
 
 
@@ -45,7 +46,7 @@ class Cluster:
     def __init__(self, binary: str, directory: Path) -> None:
         self.binary, self.directory = binary, directory
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.addresses = free_addresses(40)
+        self.reservation, self.addresses = reserve_ports()
         self.seed = ""
 
     def run(self, name: str, *args: str) -> None:
@@ -71,5 +72,8 @@ class Cluster:
         process.wait()
 
     def close(self) -> None:
-        for name in list(self.processes):
+        for name, process in list(self.processes.items()):
+            if process.poll():  # the likely cause of a test's failure
+                print(f"{name} exited with {process.returncode}:\n{(self.directory / f'{name}.log').read_text()[-2000:]}")
             self.kill(name)
+        self.reservation.close()
