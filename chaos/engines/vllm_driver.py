@@ -202,8 +202,8 @@ SCENARIOS = {
     "gemma-offload": Scenario(offload(), host() | GEMMA | {"blocks": 170}, block=64, recorded=False),
     # A drafter's window is published like any other, but a prompt that continues for long enough does not need it.
     "drafter": Scenario(chat(again=0.1, edit=0.2), {"layers": "full,dflash:128", "blocks": 800}, exact=0.75, recorded=False),
-    # The blocks of an answer have no hashes in the events, so only the next turn's query places its last state.
-    "mamba-only": Scenario(chat(again=0.1, edit=0.2), {"layers": "mamba", "blocks": 100}, exact=0.25, recorded=False),
+    # The node recomputes the hashes of answers. After a failover it lacks their digests for one turn of each conversation.
+    "mamba-only": Scenario(chat(again=0.1, edit=0.2), {"layers": "mamba", "blocks": 100}, exact=0.95),
     "window-only": Scenario(chat(longest=850), {"layers": "swa:1024"}),
     "window-only-long": Scenario(chat(), {"layers": "swa:256"}),
     "window-only-steps": Scenario(chat(whole=True, system=600, edit=0.2), {"layers": "swa:64", "blocks": 150, "max_num_batched_tokens": 256}),

@@ -116,7 +116,7 @@ func (d *Deps) applyDefaults() {
 		d.NewTranslator = func(c translate.Config) translate.Interface { return translate.New(c) }
 	}
 	if d.NewDecoder == nil {
-		d.NewDecoder = func() Decoder { return engine.NewDecoder(engine.DecoderConfig{}) }
+		d.NewDecoder = func() Decoder { return engine.NewDecoder(engine.DecoderConfig{KeepSparse: true}) }
 	}
 	if d.Logger == nil {
 		d.Logger = slog.New(slog.DiscardHandler)

@@ -244,6 +244,14 @@ func (sl *slot) tickHealing(now time.Time) {
 	}
 }
 
+func (sl *slot) hashProfile() ancestry.Profile {
+	s := sl.src
+	return ancestry.Profile{
+		Group: s.group(), BlockSize: int(s.spec.Group.BlockSize), Salt: sl.reg.Salt,
+		Seed: cmp.Or(sl.reg.HashSeed, s.loop.cfg.HashSeed), Continued: sl.groups.recurrent && sl.windowOnly(),
+	}
+}
+
 // requestChains requests the chains that the slot lacks from the healer. A request expires unless repeated.
 func (sl *slot) requestChains(now time.Time) {
 	s, h := sl.src, &sl.heal
@@ -252,11 +260,7 @@ func (sl *slot) requestChains(now time.Time) {
 	}
 	r := chainRequest{
 		at: now, incarnation: sl.reg.Life, slot: sl.reg.Slot, schemes: cmp.Or(h.scheme, ancestry.AllSchemes),
-		profile: ancestry.Profile{
-			Group: s.group(), BlockSize: int(s.spec.Group.BlockSize), Salt: sl.reg.Salt,
-			Seed: cmp.Or(sl.reg.HashSeed, s.loop.cfg.HashSeed),
-		},
-		wanted: sl.wantedByPool(),
+		profile: sl.hashProfile(), wanted: sl.wantedByPool(),
 	}
 	if !sl.bigram {
 		r.schemes &^= ancestry.SGLangBigram

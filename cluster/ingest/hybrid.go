@@ -1,10 +1,12 @@
 package ingest
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -154,8 +156,9 @@ func (sl *slot) stateEvent(ev *engine.Event, count translate.Counting) {
 		}
 	}
 	out := t.StoreGroup(id, ev.Tier, hashes, count)
-	if sl.windowOnly() && ev.Tier == indexer.Device && len(ev.Hashes) > 0 {
-		if len(ev.Tokens) > 0 && ev.BlockSize == sl.src.spec.Group.BlockSize {
+	if sl.windowOnly() && ev.Tier == indexer.Device {
+		sl.hashAlong(ev)
+		if hashesEveryBlock(ev) && ev.BlockSize == sl.src.spec.Group.BlockSize {
 			out = sl.tr.Store(sl.describe(ev, translate.CountNever))
 		}
 		sl.placeWindow(ev)
@@ -169,6 +172,21 @@ func (sl *slot) placePieces(events []engine.Event) {
 		if ev := &events[i]; deviceStore(ev) && ev.BlockSize < sl.src.spec.Group.BlockSize && sl.stateGroup(ev) {
 			sl.tr.(fullTranslator).PlacePieces(uint16(ev.Group), ev.Parent, ev.Hashes)
 		}
+	}
+}
+
+// hashAlong computes the hashes that a model with only Mamba layers omits. It announces every token, but only the
+// hashes of the states that it keeps. No query contains an answer before the next turn is scored.
+func (sl *slot) hashAlong(ev *engine.Event) {
+	p := sl.hashProfile()
+	if !p.Continued || int(ev.BlockSize) != p.BlockSize || ev.LoraName != "" || ev.LoraID != 0 || sl.reg.Lora != "" {
+		return
+	}
+	chains := &sl.src.loop.m.healer.chains
+	if ev.HasParent {
+		chains.LearnContinuation(p, ev.Parent, ev.Tokens)
+	} else {
+		chains.LearnPrompt(p, cmp.Or(sl.heal.scheme, ancestry.VLLMSchemes), ev.Tokens, "", cmp.Or(ev.Salt, p.Salt))
 	}
 }
 

@@ -19,6 +19,8 @@ func deviceStore(ev *engine.Event) bool {
 	return ev.Kind == engine.Stored && ev.Tier == indexer.Device
 }
 
+func hashesEveryBlock(ev *engine.Event) bool { return len(ev.Tokens) > 0 && !ev.Sparse }
+
 // rootStores examines the root stores at the start of events, at most one per cache group. It returns their
 // number and whether they may be a full report. before is the earlier part of the batch.
 func (sl *slot) rootStores(before, events []engine.Event) (n int, report bool) {
@@ -35,7 +37,7 @@ func (sl *slot) rootStores(before, events []engine.Event) (n int, report bool) {
 		if ev.BlockSize == blockSize {
 			hashes = ev.Hashes
 		}
-		group, dense = ev.Group, dense && len(ev.Tokens) > 0
+		group, dense = ev.Group, dense && hashesEveryBlock(ev)
 	}
 	t, ok := sl.tr.(fullTranslator)
 	if !ok || !dense || len(hashes) == 0 {

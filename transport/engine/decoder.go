@@ -21,6 +21,8 @@ type DecoderConfig struct {
 	// Retain is the most scratch memory, in bytes, that a decoder keeps between batches and after Rest;
 	// 0 = 4 MiB.
 	Retain int
+	// KeepSparse keeps the tokens of a Mamba group's device store even if they do not match its hashes.
+	KeepSparse bool
 }
 
 // Validate rejects negative limits.

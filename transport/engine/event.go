@@ -63,6 +63,8 @@ type Event struct {
 	// Placeholder marks a store that has hashes but no tokens. It yields no local hashes, so it can only
 	// add a tier to a block that is already known.
 	Placeholder bool
+	// Sparse means that Hashes names only some of the blocks in Tokens, or none. See DecoderConfig.KeepSparse.
+	Sparse bool
 
 	LoraName string // "" = none; interned, so events do not allocate
 	// LoraID is the engine's number for the adapter, 0 = none. If it is set and LoraName is empty (vLLM

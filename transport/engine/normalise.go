@@ -83,6 +83,8 @@ func (d *Decoder) finishStore(b []byte, ev *Event, f *fields) (SkipReason, bool)
 	case fits:
 	case tokens == 0 && ev.Tier != indexer.Device:
 		ev.Placeholder = true // vLLM's simple offload sends a block size without tokens
+	case ev.Recurrent && d.cfg.KeepSparse && ev.Tier == indexer.Device && !ev.Bigram && f.lookaheadAt == 0 && !f.inMiddle:
+		ev.Sparse = true
 	case ev.SpecKind == SpecOther:
 		ev.Tokens, ev.Bigram = nil, false
 	default:

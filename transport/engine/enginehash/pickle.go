@@ -31,23 +31,36 @@ const saltTag = "cache_salt"
 // complete blocks of a text prompt without LoRA. seed is PYTHONHASHSEED or DefaultSeed.
 // Blocks that pickle to more than 64 KiB are not reproduced.
 func AppendPickled(dst []uint64, seed, salt string, tokens []uint32, blockSize int) []uint64 {
-	b := appendPickledText([]byte(pickleHead), seed)
-	digest := sumPickle(b)
+	var p Pickled
+	digest := p.Root(seed)
 	for at := 0; blockSize > 0 && at+blockSize <= len(tokens); at += blockSize {
-		b = append(b[:len(pickleHead)], pickleShortBytes, sha256.Size)
-		b = append(append(b, digest[:]...), pickleMemo)
-		b = appendPickledTokens(b, tokens[at:at+blockSize])
-		if at == 0 && salt != "" {
-			b = appendPickledText(appendPickledText(b, saltTag), salt)
-			b = append(b, pickleTuple1+1, pickleMemo, pickleTuple1, pickleMemo)
-		} else {
-			b = append(b, pickleNone)
-		}
-		b = append(b, pickleTuple1+2, pickleMemo)
-		digest = sumPickle(b)
+		digest, salt = p.Block(&digest, tokens[at:at+blockSize], salt), ""
 		dst = append(dst, FoldVLLM(digest))
 	}
 	return dst
+}
+
+// Pickled computes the digests behind AppendPickled. It reuses a buffer, so it is not safe for concurrent use.
+type Pickled struct{ buf []byte }
+
+// Root returns the parent of every first block (NONE_HASH).
+func (*Pickled) Root(seed string) Digest {
+	return sumPickle(appendPickledText([]byte(pickleHead), seed))
+}
+
+// Block returns the digest of one block below parent. Only a prompt's first block has a salt.
+func (p *Pickled) Block(parent *Digest, tokens []uint32, salt string) Digest {
+	b := append(append(p.buf[:0], pickleHead...), pickleShortBytes, sha256.Size)
+	b = append(append(b, parent[:]...), pickleMemo)
+	b = appendPickledTokens(b, tokens)
+	if salt != "" {
+		b = appendPickledText(appendPickledText(b, saltTag), salt)
+		b = append(b, pickleTuple1+1, pickleMemo, pickleTuple1, pickleMemo)
+	} else {
+		b = append(b, pickleNone)
+	}
+	p.buf = append(b, pickleTuple1+2, pickleMemo)
+	return sumPickle(p.buf)
 }
 
 func sumPickle(b []byte) Digest {

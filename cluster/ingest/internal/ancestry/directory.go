@@ -3,7 +3,8 @@
 // hold it.
 //
 // Ingest's healer adds chains to a Directory in two ways: LearnPrompt hashes a queried prompt as engines
-// do, and LearnDump reads the Dump of a slot. The ingest loops look chains up with Resolve.
+// do, and LearnDump reads the Dump of a slot. The ingest loops look chains up with Resolve. If an engine
+// announces tokens without their hashes, they extend its chains with LearnContinuation.
 //
 // A read-write mutex guards the Directory, and prompts are hashed outside it. A Dump belongs to one goroutine.
 package ancestry
@@ -14,6 +15,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/transport/engine/enginehash"
 )
 
 const (
@@ -57,9 +59,9 @@ type block struct {
 }
 
 // table keeps the most recently added blocks, in two generations. Directory.mu guards it.
-type table struct{ young, old map[uint64]block }
+type table[V any] struct{ young, old map[uint64]V }
 
-func (t *table) get(k Key) (block, bool) {
+func (t *table[V]) get(k Key) (V, bool) {
 	b, ok := t.young[k.folded()]
 	if !ok {
 		b, ok = t.old[k.folded()]
@@ -67,9 +69,9 @@ func (t *table) get(k Key) (block, bool) {
 	return b, ok
 }
 
-func (t *table) put(k Key, b block) {
+func (t *table[V]) put(k Key, b V) {
 	if t.young == nil || len(t.young) >= generation {
-		t.young, t.old = map[uint64]block{}, t.young
+		t.young, t.old = map[uint64]V{}, t.young
 	}
 	t.young[k.folded()] = b
 }
@@ -79,10 +81,11 @@ type Directory struct {
 	mu sync.RWMutex // guards all other fields
 	// computed has the blocks from prompts, and announced those from dumps. They are separate so that
 	// hashes computed with the wrong scheme cannot evict blocks that an engine announced.
-	computed, announced table
-	version             uint64        // incremented for each added chain
-	tips                [keptTips]Key // ring buffer with the last block of each recently hashed prompt
-	tipCount            uint64        // number of tips ever added
+	computed, announced table[block]
+	digests             table[enginehash.Digest] // of the computed blocks that may be continued
+	version             uint64                   // incremented for each added chain
+	tips                [keptTips]Key            // ring buffer with the last block of each recently hashed prompt
+	tipCount            uint64                   // number of tips ever added
 }
 
 // Version returns a number that changes whenever a chain is added. It is 0 before the first one.
@@ -96,7 +99,7 @@ func (d *Directory) Version() uint64 {
 func (d *Directory) Reset() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.computed, d.announced = table{}, table{}
+	d.computed, d.announced, d.digests = table[block]{}, table[block]{}, table[enginehash.Digest]{}
 }
 
 func (d *Directory) get(k Key) (block, bool) {
@@ -152,18 +155,26 @@ func (d *Directory) Tips(dst []uint64, scope Scope, cursor uint64) ([]uint64, ui
 	return dst, d.tipCount
 }
 
-func (d *Directory) addComputed(scope Scope, c *Chain) {
+// addComputed adds consecutive blocks below parent, which is nil for the root. digests may be nil.
+func (d *Directory) addComputed(scope Scope, parent *uint64, c *Chain, digests []enginehash.Digest) {
 	if len(c.Engines) == 0 {
 		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	var parent uint64
-	for i, h := range c.Engines {
-		d.computed.put(Key{scope, h}, block{parent: parent, local: c.Locals[i], salt: c.Salt, scheme: c.Scheme, root: i == 0})
-		parent = h
+	b := block{salt: c.Salt, scheme: c.Scheme, root: parent == nil}
+	if !b.root {
+		b.parent = *parent
 	}
-	d.tips[d.tipCount%keptTips] = Key{scope, parent}
+	for i, h := range c.Engines {
+		b.local = c.Locals[i]
+		d.computed.put(Key{scope, h}, b)
+		b.parent, b.root = h, false
+	}
+	for i, digest := range digests {
+		d.digests.put(Key{scope, c.Engines[i]}, digest)
+	}
+	d.tips[d.tipCount%keptTips] = Key{scope, b.parent}
 	d.tipCount++
 	d.version++
 }

@@ -19,7 +19,8 @@ const (
 	SGLangBigram
 	Sequence // blockhash.AppendSequence, which Mooncake's event format specifies
 
-	AllSchemes = Sequence<<1 - 1
+	AllSchemes  = Sequence<<1 - 1
+	VLLMSchemes = VLLMPickle | VLLMPickleSeeded | VLLMCBOR | VLLMCBORSeeded
 )
 
 // Profile has the parameters that a worker's hashes depend on, besides the prompt and the scheme.
@@ -28,6 +29,7 @@ type Profile struct {
 	BlockSize int
 	Seed      string // PYTHONHASHSEED
 	Salt      string // the registered salt, which the engine does not know and so does not hash
+	Continued bool   // the chains are kept ready for LearnContinuation
 }
 
 // LearnPrompt adds a prompt's chain under each of the schemes. It returns the number of hashes computed.
@@ -51,40 +53,77 @@ func (d *Directory) LearnPrompt(p Profile, schemes Schemes, tokens []uint32, lor
 			content.Window++
 		}
 		c.Locals = content.AppendLocals(c.Locals[:0], seed)
-		c.Engines = p.appendHashes(c.Engines[:0], c.Scheme, tokens, c.Locals, salt)
-		d.addComputed(NewScope(p.Group, loraHash, registered), &c)
+		digests := p.hash(&c, nil, tokens, salt)
+		d.addComputed(NewScope(p.Group, loraHash, registered), nil, &c, digests)
 		hashed += len(c.Engines)
 	}
 	return hashed
 }
 
-func (p Profile) appendHashes(dst []uint64, scheme Schemes, tokens []uint32, locals []uint64, salt string) []uint64 {
-	seed := enginehash.DefaultSeed
-	if scheme&(VLLMPickleSeeded|VLLMCBORSeeded) != 0 {
-		seed = p.Seed
+// LearnContinuation adds the blocks that follow a block without an adapter. It does nothing unless that block
+// was computed by a scheme of vLLM, with p.Continued: the next hash covers its whole digest, which events lack.
+func (d *Directory) LearnContinuation(p Profile, parent uint64, tokens []uint32) {
+	_, registered := blockhash.Namespace("", p.Salt)
+	k := Key{NewScope(p.Group, 0, registered), parent}
+	d.mu.RLock()
+	above, computed := d.computed.get(k)
+	digest, kept := d.digests.get(k)
+	d.mu.RUnlock()
+	if !computed || !kept {
+		return
 	}
-	switch scheme {
-	case VLLMPickle, VLLMPickleSeeded:
-		dst = enginehash.AppendPickled(dst, seed, salt, tokens, p.BlockSize)
-	case VLLMCBOR, VLLMCBORSeeded:
-		var keys [][]enginehash.Key
-		if salt != "" {
-			keys = [][]enginehash.Key{{enginehash.SaltKey(salt)}}
-		}
-		v := enginehash.NewVLLM(seed)
-		dst, _ = v.Append(dst, v.Root(), tokens, p.BlockSize, keys)
+	content := blockhash.Content{Tokens: tokens, BlockSize: p.BlockSize, Window: p.BlockSize}
+	c := Chain{Salt: above.salt, Scheme: above.scheme, Locals: content.AppendLocals(nil, blockhash.Seed+above.salt)}
+	d.addComputed(k.Scope, &parent, &c, p.hash(&c, &digest, tokens, ""))
+}
+
+// hash sets c.Engines by c.Scheme, and returns the digests if the chain may be continued. Only the schemes of
+// vLLM take a parent.
+func (p Profile) hash(c *Chain, parent *enginehash.Digest, tokens []uint32, salt string) (digests []enginehash.Digest) {
+	switch c.Engines = c.Engines[:0]; c.Scheme {
+	case Sequence:
+		c.Engines = blockhash.AppendSequence(c.Engines, c.Locals)
 	case SGLang, SGLangBigram:
 		var prior *enginehash.Digest
 		if salt != "" {
 			digest := enginehash.SaltDigest(salt)
 			prior = &digest
 		}
-		s := enginehash.SGLang{Bigram: scheme == SGLangBigram}
-		dst, _ = s.Append(dst, prior, tokens, p.BlockSize)
+		s := enginehash.SGLang{Bigram: c.Scheme == SGLangBigram}
+		c.Engines, _ = s.Append(c.Engines, prior, tokens, p.BlockSize)
 	default:
-		dst = blockhash.AppendSequence(dst, locals)
+		digest, next := p.vllm(c.Scheme)
+		if parent != nil {
+			digest = *parent
+		}
+		for i := range c.Locals {
+			digest, salt = next(&digest, tokens[i*p.BlockSize:][:p.BlockSize], salt), ""
+			if c.Engines = append(c.Engines, enginehash.FoldVLLM(digest)); p.Continued {
+				digests = append(digests, digest)
+			}
+		}
 	}
-	return dst
+	return digests
+}
+
+// vllm returns the parent of first blocks, and the function that hashes a block.
+func (p Profile) vllm(scheme Schemes) (root enginehash.Digest, next func(*enginehash.Digest, []uint32, string) enginehash.Digest) {
+	seed := enginehash.DefaultSeed
+	if scheme&(VLLMPickleSeeded|VLLMCBORSeeded) != 0 {
+		seed = p.Seed
+	}
+	if scheme&(VLLMPickle|VLLMPickleSeeded) != 0 {
+		var pickled enginehash.Pickled
+		return pickled.Root(seed), pickled.Block
+	}
+	v := enginehash.NewVLLM(seed)
+	return v.Root(), func(parent *enginehash.Digest, tokens []uint32, salt string) enginehash.Digest {
+		var keys []enginehash.Key
+		if salt != "" {
+			keys = []enginehash.Key{enginehash.SaltKey(salt)}
+		}
+		return v.Block(parent, tokens, keys)
+	}
 }
 
 // IgnoresPrefix reports whether the hash of a non-root block covers only the block's own tokens, as in SGLang
