@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -205,6 +206,11 @@ func (w *sessionWorker) hasOtherCarrier(m *copywire.Message) bool {
 // dumpBytesPerReplica sizes a dump's initial capacity. It is twice the size of an empty replica.
 const dumpBytesPerReplica = 64
 
+// dumpBuffers spares a full node, which dumps hundreds of slots in a row, the page faults of growing each dump.
+var dumpBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+const maxPooledDump = 4 << 20
+
 // dump encodes the given replicas. Those that are not intact are encoded as closed, without content.
 func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []indexer.PartitionID) ([]byte, error) {
 	budget := o.dumps.budget(o.cfg.MaxDumps, o.cfg.DumpBytes)
@@ -224,7 +230,9 @@ func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []inde
 	if err != nil {
 		return nil, fmt.Errorf("dump %v: %w", l, err)
 	}
-	out := make([]byte, 0, dumpBytesPerReplica*len(partitions))
+	scratch := dumpBuffers.Get().(*[]byte)
+	defer dumpBuffers.Put(scratch)
+	out := slices.Grow((*scratch)[:0], dumpBytesPerReplica*len(partitions))
 	var c copywire.Encoder // shared, so that an empty replica costs no allocation
 	add := func(s indexer.Stretch) error {
 		if c.Add(&s); int64(c.Len()) > budget {
@@ -252,7 +260,11 @@ func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []inde
 	}
 	o.count.dumps.Add(1)
 	o.count.dumpBytes.Add(uint64(len(out)))
-	return out, nil
+	if cap(out) > maxPooledDump {
+		return out, nil
+	}
+	*scratch = out
+	return slices.Clone(out), nil
 }
 
 // serveDump handles copywire.MethodDump.

@@ -15,7 +15,10 @@ const (
 	// strainedFor is how long a cluster is assumed to have little spare capacity after a node was behind.
 	strainedFor = time.Minute
 	// maxResyncDelay keeps a stalled resync from delaying the next.
-	maxResyncDelay = 250 * time.Millisecond
+	maxResyncDelay = 500 * time.Millisecond
+	// resyncRest is the pause after a resync in a strained cluster, over its duration. Every node may be resyncing
+	// to the same target, or from the same source.
+	resyncRest = 3
 )
 
 // Node is the admission state that the components of one node share. The zero value is clear. It is safe for
@@ -66,14 +69,14 @@ func (n *Node) Overloaded() bool {
 }
 
 // ResyncDelay returns how long a resync keeps its permit after it has run for the given time. In a strained cluster,
-// resyncs run one at a time and half of the time, so that they do not put a node behind again.
+// resyncs run one at a time and pause in between, so that they do not put a node behind again.
 func (n *Node) ResyncDelay(took time.Duration) time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.strainedLocked() {
 		return 0
 	}
-	return min(took, maxResyncDelay)
+	return min(resyncRest*took, maxResyncDelay)
 }
 
 func (n *Node) strainedLocked() bool {

@@ -62,7 +62,7 @@ func TestResyncsStaySlowAfterAnOverload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var n Node
 		n.ReportPeerBehind()
-		for _, want := range []time.Duration{time.Millisecond, 0} {
+		for _, want := range []time.Duration{resyncRest * time.Millisecond, 0} {
 			time.Sleep(strainedFor / 2)
 			if got := n.ResyncDelay(time.Millisecond); got != want {
 				t.Errorf("delay %v, want %v", got, want)
