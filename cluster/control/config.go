@@ -146,6 +146,8 @@ type Deps struct {
 	Intake func() Intake
 	// Slow reports whether a member is alive, and overload explains its late responses. It may be nil.
 	Slow func(member string) bool
+	// Congested reports whether messages have recently reached this node late. It may be nil.
+	Congested func() bool
 	// Weights returns the measured weight of every partition, without blocking. While it returns nil,
 	// replicas are not rebalanced. If Weights itself is nil, all partitions have the same weight.
 	Weights func() []float64

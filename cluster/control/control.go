@@ -66,6 +66,9 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	if deps.Intake == nil {
 		deps.Intake = func() Intake { return Intake{} }
 	}
+	if deps.Congested == nil {
+		deps.Congested = func() bool { return false }
+	}
 	if deps.Slow == nil {
 		deps.Slow = func(string) bool { return false }
 	}

@@ -22,6 +22,10 @@ const stuckRounds = 5
 // Raft connection attempt that began while its machine was down takes ten seconds to fail.
 const joiningStuckRounds = 4 * stuckRounds
 
+// congestedStuckRounds replaces stuckRounds while messages reach the leader late. If its own card is congested,
+// retransmission timeouts silence one healthy member after another for seconds.
+const congestedStuckRounds = 6 * stuckRounds
+
 // healthCheck is the leader's periodic poll of all members over the links. Gossip, Raft and the links use
 // separate ports, so a member with a blocked link port or a full disk is alive in gossip, yet blocks
 // everything that waits for it. The leader commits such a member as stuck. The state belongs to the
@@ -61,7 +65,7 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 	var cmds []state.Command
 	select {
 	case replies := <-r.replies:
-		r.replies, cmds = nil, r.evaluate(replies, c.View())
+		r.replies, cmds = nil, r.evaluate(replies, c.View(), c.deps.Congested())
 		c.leader.relief.observe(r.started, c.View(), replies)
 	default:
 	}
@@ -102,7 +106,7 @@ func (c *Control) pollMembers(ctx context.Context, peers map[string]gossip.Peer,
 
 // evaluate records a round and returns the commands that set or clear Stuck. If most members did not
 // respond, the leader itself is probably isolated, so it returns no commands.
-func (r *healthCheck) evaluate(replies []reply, v *state.View) (out []state.Command) {
+func (r *healthCheck) evaluate(replies []reply, v *state.View, congested bool) (out []state.Command) {
 	silent := 0
 	for _, a := range replies {
 		if a.err != nil && !a.busy() {
@@ -146,6 +150,9 @@ func (r *healthCheck) evaluate(replies []reply, v *state.View) (out []state.Comm
 		limit := stuckRounds
 		if a.err == nil && !a.status.Member {
 			limit = joiningStuckRounds
+		}
+		if congested && a.status.Stalled == "" && !a.status.LowSpace { // those two causes are not in the network
+			limit = congestedStuckRounds
 		}
 		switch {
 		case m.Stuck == "" && p.missed >= limit:

@@ -15,10 +15,11 @@ import (
 
 // rounds drives the health check of leader "a" with scripted responses.
 type rounds struct {
-	t    *testing.T
-	s    *state.State
-	r    healthCheck
-	slow bool // see Deps.Slow
+	t         *testing.T
+	s         *state.State
+	r         healthCheck
+	slow      bool // see Deps.Slow
+	congested bool // see Deps.Congested
 }
 
 func newRounds(t *testing.T, members ...string) *rounds {
@@ -51,7 +52,7 @@ func (r *rounds) stuckAfter(respond func(m state.Member) (status, error)) (n int
 			st.ServerID = m.ServerID
 			replies = append(replies, reply{m, st, err, r.slow})
 		}
-		cmds := r.r.evaluate(replies, r.s.View())
+		cmds := r.r.evaluate(replies, r.s.View(), r.congested)
 		for _, c := range cmds {
 			r.do(c)
 		}
@@ -104,6 +105,10 @@ func TestHealthCheck(t *testing.T) {
 	r.slow = false
 	want("a blocked port", stuckRounds, "b")(r.stuckAfter(silent("b")))
 	want("an open port", stuckRounds, "")(r.stuckAfter(well))
+	r.congested = true
+	want("a silent member of a congested leader", congestedStuckRounds, "b")(r.stuckAfter(silent("b")))
+	want("its return", stuckRounds, "")(r.stuckAfter(well))
+	r.congested = false
 	want("a leader that nobody answers judges nobody", never, "")(r.stuckAfter(silent("b", "c")))
 	if r.r.isolatedRounds < stuckRounds {
 		t.Error("it does not know that it is cut off itself")
@@ -128,7 +133,7 @@ func TestUnready(t *testing.T) {
 		for _, m := range r.s.View().Members {
 			replies = append(replies, reply{member: m, status: status{ServerID: m.ServerID, Member: true, Unreached: unreached[m.Name]}})
 		}
-		r.r.evaluate(replies, r.s.View())
+		r.r.evaluate(replies, r.s.View(), false)
 	}
 	expect := func(when string, want map[string]int) {
 		t.Helper()

@@ -17,6 +17,12 @@ const heardWithin = 1200 * time.Millisecond
 // Congested reports whether this node's network has recently delivered events or frames late.
 func (m *Member) Congested() bool { return m.admission.Congested() }
 
+// lateFor outlasts the retransmission timeouts that follow a late message.
+const lateFor = 8 * time.Second
+
+// linksLate implements control.Deps.Congested.
+func (m *Member) linksLate() bool { return m.hub.SinceLate() < lateFor }
+
 // slow reports whether overload explains why a member misses probes and RPCs: it still sends, and it or this
 // node is behind or congested.
 func (m *Member) slow(name string) bool {

@@ -144,7 +144,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	m.control, err = control.New(control.Config{
 		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, MaxProtocol: m.cfg.MaxProtocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
 		StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, DrainDelay: m.cfg.DrainDelay, Logger: m.cfg.Logger,
-	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Slow: m.slow, Weights: m.weights, Loads: m.loads})
+	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Slow: m.slow, Congested: m.linksLate, Weights: m.weights, Loads: m.loads})
 	if err != nil {
 		return err
 	}

@@ -64,6 +64,7 @@ type transit struct {
 	boot      uint64       // the process whose clock base refers to
 	base      clock        // arrival minus stamp of a message without delay
 	delay, at atomic.Int64 // of the latest message, and the clock of its arrival
+	lateAt    atomic.Int64 // when a message last had a delay of lateFrom; 0 = never
 }
 
 func (t *transit) note(now clock, boot uint64, stamp clock) {
@@ -74,6 +75,24 @@ func (t *transit) note(now clock, boot uint64, stamp clock) {
 	t.base = min(t.base+(now-clock(t.at.Load()))/clockDrift, offset)
 	t.delay.Store(int64(offset - t.base))
 	t.at.Store(int64(now))
+	if time.Duration(offset-t.base) >= lateFrom {
+		t.lateAt.Store(int64(now))
+	}
+}
+
+// lateFrom is a delay that takes a long queue or repeated retransmission.
+const lateFrom = 400 * time.Millisecond
+
+// SinceLate returns the time since a message from any peer arrived late. Unlike TransitDelay, it sees a burst
+// of retransmissions that ends with a fresh message.
+func (h *Hub) SinceLate() time.Duration {
+	since := time.Duration(math.MaxInt64)
+	for _, p := range *h.peers.Load() {
+		if at := clock(p.transit.lateAt.Load()); at != 0 {
+			since = min(since, h.now()-at)
+		}
+	}
+	return since
 }
 
 // TransitDelay returns how long messages wait in the network: the most of any peer, and the most that a majority
