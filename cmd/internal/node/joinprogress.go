@@ -39,6 +39,14 @@ func (b *clusterBackend) joinProgress() joinProgress {
 	return p
 }
 
+// movedSince ignores a change of the streams that comes with a registration, because those never end.
+func (p joinProgress) movedSince(last joinProgress) bool {
+	if p.allStreams != last.allStreams {
+		last.streams, last.allStreams = p.streams, p.allStreams
+	}
+	return p != last
+}
+
 // reportJoin logs a new member's progress until it has received something and nothing moves.
 func reportJoin(ctx context.Context, read func() joinProgress, logger *slog.Logger) {
 	var last joinProgress
@@ -53,12 +61,13 @@ func reportJoin(ctx context.Context, read func() joinProgress, logger *slog.Logg
 		quiet, moving := time.Since(reported) >= joinQuiet, p.movingStreams+p.movingReplicas > 0
 		log := logger.With("streams", fmt.Sprint(p.streams, "/", p.allStreams), "partitions", p.partitions)
 		switch {
-		case p != last || quiet && moving:
+		case p.movedSince(last) || quiet && moving:
 			log.Info("join in progress", "moving_streams", p.movingStreams, "moving_replicas", p.movingReplicas)
-			last, reported = p, time.Now()
+			reported = time.Now()
 		case quiet && p.streams+p.partitions > 0:
 			log.Info("join complete", "took", reported.Sub(began).Round(time.Second))
 			return
 		}
+		last = p
 	}
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"log/slog"
 	"strings"
 	"testing"
@@ -22,6 +23,22 @@ func TestJoinIsCompleteOnlyAfterItsMoves(t *testing.T) {
 			return joinProgress{streams: 4, allStreams: 8, partitions: 32}
 		}, slog.New(slog.NewTextHandler(&out, nil)))
 		if got := out.String(); strings.Count(got, "moving_replicas=32") != 2 || !strings.HasSuffix(got, `"join complete" streams=4/8 partitions=32 took=40s`+"\n") {
+			t.Error(got)
+		}
+	})
+}
+
+func TestJoinCompletesWhileWorkersRegister(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		p := joinProgress{streams: 4, allStreams: 8, partitions: 32}
+		reportJoin(ctx, func() joinProgress {
+			p.streams, p.allStreams = p.streams+1, p.allStreams+2
+			return p
+		}, slog.New(slog.NewTextHandler(&out, nil)))
+		if got := out.String(); !strings.HasSuffix(got, `"join complete" streams=10/20 partitions=32 took=2s`+"\n") {
 			t.Error(got)
 		}
 	})
