@@ -922,6 +922,7 @@ components:
         last_failure: {type: string, maxLength: 256}
         last_rejection: {type: string, maxLength: 256}
         models_without_workers: {type: string, maxLength: 256}
+        route_without_scores: {type: string, maxLength: 256, description: "A route that an engine has recently refused to tokenize"}
     RoutedEngine:
       type: object
       description: One rank, with its Traffic summed over the routers

@@ -269,4 +269,5 @@ func testDisabledRenderRouteIsLogged(t *testing.T) {
 	}
 	p.call("/v1/responses", `{"model":"m","input":"a"}`)
 	p.awaitLog("WARN.*--enable-scale-out.*route=/v1/responses")
+	await(t, p.status, "requests to /v1/responses have no cache scores", "--enable-scale-out")
 }

@@ -26,6 +26,7 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 		if c.Unscored >= minErrors && float64(c.Unscored) >= unscoredShare*float64(c.Routed) {
 			unscored = append(unscored, fmt.Sprintf("%d of %d at %s", c.Unscored, c.Routed, r.Name))
 		}
+		first.RouteWithoutScores = cmp.Or(first.RouteWithoutScores, c.RouteWithoutScores)
 		if c.ModelsWithoutWorkers != "" && !slices.Contains(models, c.ModelsWithoutWorkers) {
 			models = append(models, c.ModelsWithoutWorkers)
 		}
@@ -38,6 +39,9 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 	}
 	if n := len(unscored); n > 0 {
 		d.add("requests_unscored", Warning, "requests had no cache scores in the last %d s: %s; the router's log says whether to raise --index-timeout or --tokenize-timeout, or to set --tokenizer-url", s.WindowSeconds, firstOf(unscored, n))
+	}
+	if route := first.RouteWithoutScores; route != "" {
+		d.add("route_without_scores", Warning, "requests to %s have no cache scores, because an engine refuses to tokenize them; start vLLM with --enable-scale-out", route)
 	}
 	if n := len(models); n > 0 {
 		d.add("model_without_workers", Warning, "no worker serves %s: its requests receive 503; start one, or undo a drain", firstOf(models, n))

@@ -67,6 +67,8 @@ type Clients struct {
 	LastRejection string `json:"last_rejection,omitempty"`
 	// ModelsWithoutWorkers lists the models whose workers all drain or have recently left.
 	ModelsWithoutWorkers string `json:"models_without_workers,omitempty"`
+	// RouteWithoutScores is a route that an engine has recently refused to tokenize.
+	RouteWithoutScores string `json:"route_without_scores,omitempty"`
 }
 
 // RoutedEngine is one rank, summed over the routers.

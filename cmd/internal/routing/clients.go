@@ -3,6 +3,7 @@ package routing
 import (
 	"fmt"
 	"net/http"
+	"net/url"
 	"strings"
 	"sync"
 	"time"
@@ -16,6 +17,18 @@ import (
 type clients struct {
 	mu sync.Mutex
 	api.Clients
+	refusedRoute string
+	refusedAt    time.Time
+}
+
+// refusalLasts is longer than a tokenizer remembers a missing route, so the report has no gaps while such requests arrive.
+const refusalLasts = 90 * time.Second
+
+func (c *Core) renderRefused(path string, engine *url.URL) {
+	c.warn("an engine refuses to tokenize a route, whose requests then have no cache scores; start vLLM with --enable-scale-out", "route", path, "engine", engine.Redacted())
+	c.clients.mu.Lock()
+	defer c.clients.mu.Unlock()
+	c.clients.refusedRoute, c.clients.refusedAt = path, time.Now()
 }
 
 func (c *Core) routed(basis string, delay time.Duration) {
@@ -58,6 +71,9 @@ func (a *Attempt) Replaced(status int) {
 func (c *Core) takeClients() (counts api.Clients) {
 	c.clients.mu.Lock()
 	counts, c.clients.Clients = c.clients.Clients, counts
+	if time.Since(c.clients.refusedAt) < refusalLasts {
+		counts.RouteWithoutScores = c.clients.refusedRoute
+	}
 	c.clients.mu.Unlock()
 	counts.ModelsWithoutWorkers = clip(strings.Join(c.modelsWithoutWorkers(), ", "))
 	return counts

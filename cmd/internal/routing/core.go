@@ -120,7 +120,7 @@ func New(cfg Config, log *slog.Logger) (_ *Core, err error) {
 		}
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	engines := &upstream.Config{Transport: c.transport, Authorization: c.EngineAuthorization(), ProbeTimeout: cfg.ProbeTimeout, Warn: c.warn, Relisted: c.watcher.modelsChanged}
+	engines := &upstream.Config{Transport: c.transport, Authorization: c.EngineAuthorization(), ProbeTimeout: cfg.ProbeTimeout, Warn: c.warn, RenderRefused: c.renderRefused, Relisted: c.watcher.modelsChanged}
 	engines.ClientsPair = cfg.AllowSidecarHeaders
 	c.newEngine = func(u *url.URL) *upstream.Engine { return upstream.New(c.ctx, u, engines) }
 	var dedicated []*upstream.Engine

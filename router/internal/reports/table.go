@@ -233,7 +233,7 @@ func (t *Table) become(r *router, s state) {
 	}
 	t.bytes -= r.rowBytes
 	r.state, r.ranks, r.ranksOut, r.ranksDrained, r.inFlight = s, 0, 0, 0, 0
-	r.rows, r.outRows, r.rowBytes, r.clients.models = nil, 0, 0, ""
+	r.rows, r.outRows, r.rowBytes, r.clients.last = nil, 0, 0, api.Clients{}
 }
 
 func (t *Table) addRows(r *router, engines []api.EngineReport) {

@@ -290,7 +290,7 @@ func fullReport() *api.RouterReport {
 	counts := api.Counts{Requests: 2, Errors: 1, InFlight: 3, PromptTokens: 7, PredictedTokens: 4, ReportedPromptTokens: 6, ReportedTokens: 5, FirstTokens: []uint32{0, 8}}
 	return &api.RouterReport{
 		Name: "<p>\x1b", Kind: "proxy", Group: "g", Version: "v", Boot: math.MaxUint64, Number: 9, Final: true, Ranks: 12, RanksOut: 10, RanksDrained: 2, Counts: counts,
-		Clients: api.Clients{Requests: 9, Failed: 4, Rejected: 3, Routed: 8, Unscored: 2, RoutingMicros: 70, LastFailure: "f", LastRejection: "r", ModelsWithoutWorkers: "m"},
+		Clients: api.Clients{Requests: 9, Failed: 4, Rejected: 3, Routed: 8, Unscored: 2, RoutingMicros: 70, LastFailure: "f", LastRejection: "r", ModelsWithoutWorkers: "m", RouteWithoutScores: "/r"},
 		Engines: []api.EngineReport{{Instance: "é", Rank: 11, Counts: counts, Out: "probe", OutDetail: `"why"`, Unindexed: true}},
 	}
 }
@@ -362,6 +362,7 @@ func TestWhatClientsReceiveIsAProblemForOneWindow(t *testing.T) {
 		{Requests: 2, Rejected: 2, LastRejection: "400 from a"}: "warning requests_rejected: requests were rejected in the last 10 s: 4 of 4 at p, last with 400 from a; check the clients' model names and keys, and the engines' logs",
 		{Routed: 100, Unscored: 9}:                              "",
 		{Routed: 10, Unscored: 2}:                               "warning requests_unscored: requests had no cache scores in the last 10 s: 4 of 20 at p; the router's log says whether to raise --index-timeout or --tokenize-timeout, or to set --tokenizer-url",
+		{RouteWithoutScores: "/v1/responses"}:                   "warning route_without_scores: requests to /v1/responses have no cache scores, because an engine refuses to tokenize them; start vLLM with --enable-scale-out",
 		{ModelsWithoutWorkers: "m"}:                             "warning model_without_workers: no worker serves m: its requests receive 503; start one, or undo a drain",
 	} {
 		run(t, func(r *rig) {

@@ -85,7 +85,7 @@ func (w *window) traffic(step int64, inFlight uint64) api.Traffic {
 type clientWindow struct {
 	numbers [windowSteps]int64 // of steps
 	steps   [windowSteps]api.Clients
-	models  string // without workers, in the last report
+	last    api.Clients // for the fields that are states
 }
 
 func addClients(to *api.Clients, c api.Clients) {
@@ -104,11 +104,11 @@ func (w *clientWindow) add(step int64, c api.Clients) {
 		w.numbers[i], w.steps[i] = step, api.Clients{}
 	}
 	addClients(&w.steps[i], c)
-	w.models = c.ModelsWithoutWorkers
+	w.last = c
 }
 
 func (w *clientWindow) sum(step int64) api.Clients {
-	sum := api.Clients{ModelsWithoutWorkers: w.models}
+	sum := api.Clients{ModelsWithoutWorkers: w.last.ModelsWithoutWorkers, RouteWithoutScores: w.last.RouteWithoutScores}
 	for s := max(0, step-windowSteps+1); s <= step; s++ {
 		if w.numbers[s%windowSteps] == s {
 			addClients(&sum, w.steps[s%windowSteps])

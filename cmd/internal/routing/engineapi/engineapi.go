@@ -40,8 +40,8 @@ type Engine struct {
 	Ports Ports
 	// Server receives the Server header of each response; nil = it is not needed.
 	Server *string
-	// Warn is told of an engine setting that costs scores; nil = it is not needed.
-	Warn func(message string, args ...any)
+	// RenderRefused is told of a route whose requests then have no scores; nil = it is not needed.
+	RenderRefused func(path string, engine *url.URL)
 }
 
 // Bearer returns the Authorization value for an API key, or "" for no key.

@@ -47,8 +47,8 @@ func (e Engine) Tokenize(ctx context.Context, parts []string) (Tokens, error) {
 func (e Engine) Render(ctx context.Context, path string, parts []string) (Tokens, error) {
 	tokens, err := e.tokens(ctx, path+"/render", parts, `"token_ids"`)
 	// /tokenize can stand in for the other paths.
-	if StatusOf(err) == http.StatusForbidden && e.Warn != nil && (path == request.ResponsesPath || path == request.MessagesPath) {
-		e.Warn("an engine refuses to tokenize a route, whose requests then have no cache scores; start vLLM with --enable-scale-out", "route", path, "engine", e.URL.Redacted())
+	if StatusOf(err) == http.StatusForbidden && e.RenderRefused != nil && (path == request.ResponsesPath || path == request.MessagesPath) {
+		e.RenderRefused(path, e.URL)
 	}
 	return tokens, err
 }

@@ -33,8 +33,9 @@ type Config struct {
 	Authorization string // for the router's own calls
 	ProbeTimeout  time.Duration
 	Warn          func(message string, args ...any)
-	Relisted      func(e *Engine, first bool) // its model list or its role has changed
-	ClientsPair   bool                        // clients may name a prefill engine to a sidecar
+	RenderRefused func(path string, engine *url.URL) // optional
+	Relisted      func(e *Engine, first bool)        // its model list or its role has changed
+	ClientsPair   bool                               // clients may name a prefill engine to a sidecar
 }
 
 // Engine is one HTTP server. It persists across refreshes of the fleet, and is safe for concurrent use.
@@ -81,7 +82,7 @@ func (e *Engine) Address() *netip.AddrPort { return e.address.Load() }
 
 // API returns a client that sends an Authorization value.
 func (e *Engine) API(authorization string) engineapi.Engine {
-	return engineapi.Engine{URL: e.URL, Authorization: authorization, Transport: e.cfg.Transport, Warn: e.cfg.Warn}
+	return engineapi.Engine{URL: e.URL, Authorization: authorization, Transport: e.cfg.Transport, RenderRefused: e.cfg.RenderRefused}
 }
 
 // Models returns the last model list, which must not be modified.
