@@ -8,9 +8,9 @@ export GOTOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
 BIN       := bin/kvcluster
 VERSION   := $(shell sed -n 's/^var version = "\(.*\)"/\1/p' cmd/kvcluster/version.go)
 LDFLAGS   := -s -w -X main.version=$(VERSION)
-# Packages with goroutines or threads, the slowest first; the others gain nothing from the race detector.
+# Packages without goroutines or threads gain nothing from the race detector.
 SEQUENTIAL := cluster/(copywire|ingest/translate|ingest/internal/sequence|internal/transfer|plan|state)|transport/engine(/.*)?|indexer/reference
-RACE_PKGS  = $(shell $(GO) list ./chaos/sim ./cluster/... ./indexer/... ./transport/... ./router/... | grep -vE '/($(SEQUENTIAL))$$')
+RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... | grep -vE '/($(SEQUENTIAL)|cluster/fanout)$$')
 # Slow tests of indexer/tree that never read and write at the same time.
 SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|ChildrenSpread)$$|^TestContract/^(random|size|tiers|dump)$$
 # Each pattern and package list below is run by one stage and skipped by the others, so that every test runs once.
@@ -78,11 +78,11 @@ run: build ## three nodes, mock workers and a proxy with chat traffic; dashboard
 test: setup ## lint, unit, quick end-to-end and smoke tests, with stage times
 	@deploy/stages.sh build --background verify --beside 'test-e2e-quick smoke' test-unit
 
-# The stages before --wait mostly wait, so those that only compute fill the idle CPU time. The others keep the cores busy.
+# The stages in real time wait much, so those that only compute fill the idle CPU time.
 test-long: setup ## the rest of CI: whole clusters, searches, models, benchmarks, chaos, browser, race detector, mutants, fuzzing
-	@deploy/stages.sh --background 'test-searches test-invariants test-sim test-models test-llmd' chaos-short \
+	@deploy/stages.sh --background 'test-searches test-invariants test-sim test-models test-llmd test-race-simulated' chaos-short \
 		--beside 'test-benchmarks test-envoy test-readme test-ui' test-e2e test-cluster \
-		--wait test-race-cmd test-race test-mutants fuzz-short
+		--wait test-race-cmd test-race-realtime test-mutants fuzz-short
 
 # These stages allocate much and measure no memory, so they collect garbage less often.
 verify test-searches test-invariants: export GOGC ?= 400
@@ -137,7 +137,13 @@ test-cluster: setup ## the promise, parity and bad-input tests on three nodes
 test-sim: setup ## 560 clusters in virtual time under random faults
 	@deploy/sim.sh 560
 
-test-race: setup ## the concurrent packages under the race detector
+.PHONY: test-race-simulated test-race-realtime
+test-race: test-race-simulated test-race-realtime ## the concurrent packages under the race detector
+
+test-race-simulated: setup
+	$(GO) test -race -short -timeout 30m -skip $(MUTANTS) ./chaos/sim ./cluster/fanout
+
+test-race-realtime: setup
 	$(GO) test -race -short -timeout 30m -skip '$(MUTANTS)|$(SEQUENTIAL_TESTS)' $(RACE_PKGS)
 
 # The other end-to-end tests start uninstrumented processes, measure time or memory, or repeat these paths. The omitted routing packages are pure.

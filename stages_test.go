@@ -14,11 +14,14 @@ func TestAnyFailedStageFailsTheRun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// The target slow fails unless release runs while it does.
+	const makefile = "good last:\n\ttrue\nbad:\n\tfalse\nrelease:\n\ttouch released\nslow:\n\ttimeout 60 sh -c 'until rm released; do sleep 0.05; done'\n"
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "Makefile"), []byte("good last:\n\ttrue\nbad:\n\tfalse\n"), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "Makefile"), []byte(makefile), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	for _, args := range []string{"--beside,good,--background,good,--wait,last", "bad,last", "--beside,bad last,good", "--background,bad,--wait,--beside,last"} {
+	for _, args := range []string{"--beside,good,--background,good,--wait,last", "bad,last", "--beside,bad last,good", "--background,bad,--wait,--beside,last",
+		"--background,slow,--beside,good,--wait,release,last"} {
 		cmd := exec.Command(script, strings.Split(args, ",")...)
 		cmd.Dir = dir
 		out, err := cmd.CombinedOutput()

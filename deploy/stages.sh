@@ -5,10 +5,10 @@
 #
 #   --beside      starts targets that run beside the following ones. Use it for those that mostly wait.
 #   --background  does so at the lowest priority. These targets must not depend on real time.
-#   --wait        waits for both kinds and prints their output, as the end does.
+#   --wait        waits for the --beside targets and prints their output. The end does so for both kinds.
 set -uo pipefail
 work=$(mktemp -d)
-started=()
+started=() priorities=() count=0
 bad=0
 trap 'for pid in "${started[@]}"; do kill -- "-$pid" 2>/dev/null; done; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
@@ -27,29 +27,31 @@ stages() {
 
 start() {
 	set -m # a separate process group lets the exit trap stop its children too
-	stages "$@" </dev/null >"$work/${#started[@]}" 2>&1 &
-	started+=($!)
+	stages "$@" </dev/null >"$work/$count" 2>&1 &
+	started[count]=$! priorities[count]=$1 count=$((count + 1))
 	set +m
 }
 
+# finish LOWEST_PRIORITY
 finish() {
 	for i in "${!started[@]}"; do
+		[ "${priorities[i]}" -le "$1" ] || continue
 		wait "${started[i]}" || bad=1
 		cat "$work/$i"
+		unset 'started[i]'
 	done
-	started=()
 }
 
 while [ $# -gt 0 ]; do
 	case $1 in
 	--beside) shift && start 0 "$1" ;;
 	--background) shift && start 19 "$1" ;;
-	--wait) finish ;;
+	--wait) finish 0 ;;
 	*) stages 0 "$1" || bad=1 ;;
 	esac
 	shift
 done
-finish
+finish 19
 echo "=== $SECONDS s in total"
 cat "$work/times"
 exit $bad
