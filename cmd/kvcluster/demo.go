@@ -86,7 +86,8 @@ func (c *demoCmd) Run(a *app) error {
 	if err := writeTrace(traceFile, played); err != nil {
 		return err
 	}
-	args := []string{"mock", "--quiet", "--trace", traceFile, "--register", urls[0], "--workers", strconv.Itoa(c.Workers), "--model", "demo", "--repeat=-1", "--buffer=500", "--speedup", strconv.FormatFloat(c.Speedup, 'g', -1, 64)}
+	// The replay buffer covers about 15 s at the default speed, so a failover on a busy machine clears no worker.
+	args := []string{"mock", "--quiet", "--trace", traceFile, "--register", urls[0], "--workers", strconv.Itoa(c.Workers), "--model", "demo", "--repeat=-1", "--buffer=2500", "--speedup", strconv.FormatFloat(c.Speedup, 'g', -1, 64)}
 	mock, err := launcher.Run("mock", args...)
 	if err != nil {
 		return err
