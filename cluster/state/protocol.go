@@ -18,8 +18,10 @@ const (
 	Protocol8 = 8
 	// Protocol9 adds the draining of workers, Registration.NoFullReports, and joining without replay.
 	Protocol9 = 9
+	// Protocol10 adds the quarantine of slow members.
+	Protocol10 = 10
 	// LatestProtocol is the highest version that this build can apply.
-	LatestProtocol = Protocol9
+	LatestProtocol = Protocol10
 )
 
 // Supports reports whether every member, present or future, supports a protocol version.

@@ -20,7 +20,8 @@ type release struct {
 var (
 	release02       = release{"fc2920c", state.Protocol8}
 	release03       = release{"d090c42", state.Protocol9}
-	previousRelease = release{"c7251d6", state.Protocol9}
+	release04       = release{"c7251d6", state.Protocol9}
+	previousRelease = release{"23c59c9", state.Protocol9}
 
 	oldBinary = flag.String("old-binary", "", "binary of the previous release; default: built from the Git history")
 	// building keeps parallel tests from building one release twice.

@@ -16,7 +16,7 @@ import (
 
 func TestClusterRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	for _, from := range []release{release02, release03, previousRelease} {
+	for _, from := range []release{release02, release03, release04, previousRelease} {
 		t.Run(from.commit, func(t *testing.T) { testRollingUpgrade(t, from) })
 	}
 }
