@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"encoding/binary"
 	"fmt"
 	"syscall"
 	"testing"
@@ -36,13 +37,26 @@ func (noLog) Filled(string, uint32, uint64, uint64, func(error))  {}
 func (noLog) Discover(uint64, uint32, func(error))                {}
 func (noLog) Purged(catalog.Retired, func(error))                 {}
 
-// benchLoop is a loop with a fixed clock. It never runs; the benchmark calls the stream directly.
+// benchLoop is a loop with a fixed clock. It never runs; the benchmark calls the socket handler directly.
 type benchLoop struct {
 	scriptLoop
 	now time.Time
 }
 
 func (l *benchLoop) Now() time.Time { return l.now }
+
+type noSocket struct{}
+
+func (noSocket) Close() {}
+
+var benchFrames = [][]byte{nil, make([]byte, 8), nil}
+
+// receive passes a message to the stream's source, as its socket would.
+func (st *stream) receive(seq uint64, payload []byte) {
+	binary.BigEndian.PutUint64(benchFrames[1], seq)
+	benchFrames[2] = payload
+	subscriber{st.src}.OnMessage(benchFrames)
+}
 
 func benchStream(tb testing.TB, w indexer.Writer, blockSize uint32) *stream {
 	return benchStreams(tb, w, blockSize, 1)[0]
@@ -71,7 +85,7 @@ func benchStreams(tb testing.TB, w indexer.Writer, blockSize uint32, n int) (out
 		s := newSource(l, &entry{}, spec)
 		s.update(spec, nil)
 		s.streams = []*stream{newStream(s, -1)}
-		s.connected = true
+		s.connected, s.sock = true, noSocket{}
 		s.streams[0].onConnect()
 		out = append(out, s.streams[0])
 	}
@@ -99,7 +113,7 @@ func benchBatches(f encode.Format, first, prompts, blocks int, blockSize uint32,
 	return out
 }
 
-// BenchmarkStream measures one loop from a received payload to index frames: the sequence check, digest,
+// BenchmarkStream measures one loop from a received message to index frames: framing, the sequence check, digest,
 // decoding and translation. The writer discards the frames.
 func BenchmarkStream(b *testing.B) {
 	for _, c := range []struct {
@@ -117,14 +131,14 @@ func BenchmarkStream(b *testing.B) {
 			const prompts, window, resident = 256, 128, 4096
 			seq := uint64(0)
 			for _, p := range benchBatches(c.format, prompts, resident, c.blocks, c.blockSize, resident) {
-				st.onLive(seq, p, nil)
+				st.receive(seq, p)
 				seq++
 			}
 			batches := benchBatches(c.format, 0, prompts, c.blocks, c.blockSize, window)
 			bytes := 0
 			for range 2 {
 				for _, p := range batches {
-					st.onLive(seq, p, nil)
+					st.receive(seq, p)
 					seq++
 				}
 			}
@@ -136,7 +150,7 @@ func BenchmarkStream(b *testing.B) {
 			next := 0
 			start := cpuTime()
 			for b.Loop() {
-				st.onLive(seq, batches[next%prompts], nil)
+				st.receive(seq, batches[next%prompts])
 				seq++
 				next++
 			}
@@ -160,7 +174,7 @@ func BenchmarkTurns(b *testing.B) {
 	send := func() {
 		st := streams[next%len(streams)]
 		seq := next / len(streams)
-		st.onLive(uint64(seq), batches[seq%prompts], nil)
+		st.receive(uint64(seq), batches[seq%prompts])
 		next++
 	}
 	for range 2 * prompts * len(streams) {
@@ -193,7 +207,7 @@ func TestStreamAllocatesNothing(t *testing.T) {
 	batches := benchBatches(encode.VLLMMap, 0, 256, 8, 16, 128)
 	seq := uint64(0)
 	step := func() {
-		st.onLive(seq, batches[seq%256], nil)
+		st.receive(seq, batches[seq%256])
 		seq++
 	}
 	for range 4 * 256 {
