@@ -1,18 +1,21 @@
 package ingest
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
+)
 
 // bufferedBatch is an undecoded batch in a backlog.
 type bufferedBatch struct {
-	seq       uint64
-	back      bool // seq is not above that of the previous batch on the same connection
+	wire.Batch
+	back      bool // Seq is not above that of the previous batch on the same connection
 	afterDrop bool // the backlog overflowed and dropped the batches before this one
-	payload   []byte
 }
 
 const batchOverhead = 64 // estimated bytes per batch besides its payload
 
-func (r bufferedBatch) size() int64 { return int64(len(r.payload)) + batchOverhead }
+func (r bufferedBatch) size() int64 { return int64(len(r.Payload)) + batchOverhead }
 
 // budget is the memory limit, in bytes, that all backlogs of a loop share. Only the loop goroutine uses it.
 type budget struct{ used, max int64 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -81,8 +82,15 @@ func (b *bound) OnMessage(frames [][]byte) {
 		}
 		return
 	}
-	if !to.paused {
-		to.pushed(frames)
+	if to.paused {
+		return
+	}
+	topic, batches, ok := to.split(frames)
+	defer clear(batches)
+	if ok && to.admitTopic(topic) {
+		for _, in := range batches {
+			to.pushed(in)
+		}
 	}
 }
 
@@ -138,28 +146,24 @@ func (s *source) admitTopic(topic []byte) bool {
 	return true
 }
 
-// pushed handles one message from a pushing engine. Each rank has its own stream, and only the payload
+// pushed handles one batch from a pushing engine. Each rank has its own stream, and only the payload
 // names the rank, so the batch is decoded before its sequence is checked.
-func (s *source) pushed(frames [][]byte) {
-	topic, seq, payload, ok := s.parse(frames)
-	if !ok || !s.admitTopic(topic) {
-		return
-	}
+func (s *source) pushed(in wire.Batch) {
 	s.connected = true
-	b, err := s.loop.decode(payload, s.knownSlot(-1))
+	b, err := s.decode(in, s.knownSlot(-1))
 	if err != nil {
 		if len(s.streams) == 1 {
-			s.streams[0].onLive(seq, payload, nil) // the only stream handles the decoding failure
+			s.streams[0].onLive(in, nil) // the only stream handles the decoding failure
 			return
 		}
 		s.n.Undecodable++ // the rank is unknown; its stream will detect a gap
-		s.fail("batch %d: %v", seq, err)
+		s.fail("batch %d: %v", in.Seq, err)
 		return
 	}
 	rank, ok := s.rankOf(b)
 	if !ok {
 		s.n.NoRank++
-		s.fail("batch %d names no rank, and %d are registered", seq, len(s.spec.Ranks))
+		s.fail("batch %d names no rank, and %d are registered", in.Seq, len(s.spec.Ranks))
 		return
 	}
 	for _, st := range s.streams {
@@ -167,7 +171,7 @@ func (s *source) pushed(frames [][]byte) {
 			if st.Phase == sequence.Idle {
 				st.onConnect() // after a pause
 			}
-			st.onLive(seq, payload, b)
+			st.onLive(in, b)
 			return
 		}
 	}
@@ -179,5 +183,5 @@ func (s *source) pushed(frames [][]byte) {
 	st := newStream(s, int64(rank))
 	s.streams = append(s.streams, st)
 	st.onConnect()
-	st.onLive(seq, payload, b)
+	st.onLive(in, b)
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
@@ -321,13 +322,13 @@ func TestBacklog(t *testing.T) {
 	b := backlog{shared: shared, maxItems: 6, maxBytes: 1 << 20}
 	other := backlog{shared: shared, maxItems: 100, maxBytes: 1 << 20}
 	push := func(b *backlog, seq uint64, n int) int {
-		return b.push(bufferedBatch{seq: seq, payload: make([]byte, n)})
+		return b.push(bufferedBatch{Batch: wire.Batch{Seq: seq, Payload: make([]byte, n)}})
 	}
 	for i := range uint64(6) {
 		equal(t, "dropped", push(&b, i, 100), 0)
 	}
 	equal(t, "too many", push(&b, 6, 100), 6)
-	equal(t, "front", b.front().seq, 6)
+	equal(t, "front", b.front().Seq, 6)
 	for i := range uint64(9) {
 		equal(t, "dropped", push(&other, i, 100), 0)
 	}
@@ -335,13 +336,13 @@ func TestBacklog(t *testing.T) {
 	equal(t, "larger than everything", push(&b, 8, 4000), 2)
 	equal(t, "empty", b.len(), 0)
 	r := other.pop()
-	equal(t, "popped", r.seq, 0)
+	equal(t, "popped", r.Seq, 0)
 	other.unpop(r)
 	for i := range uint64(9) {
-		equal(t, "order", other.pop().seq, i)
+		equal(t, "order", other.pop().Seq, i)
 	}
-	other.unpop(bufferedBatch{seq: 42})
-	equal(t, "into an empty one", other.pop().seq, 42)
+	other.unpop(bufferedBatch{Batch: wire.Batch{Seq: 42}})
+	equal(t, "into an empty one", other.pop().Seq, 42)
 	equal(t, "shared", shared.used, 0)
 	for i := range uint64(1000) { // the queue's memory must not grow with the number of batches that pass through
 		push(&b, i, 1)

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeebo/xxh3"
-
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
@@ -140,7 +138,7 @@ func (s *source) progress(now time.Time) transfer.Progress {
 		x.Cursor = h.position
 	}
 	if st.held.len() > 0 {
-		x.First = state.Position{Set: true, Sequence: st.held.front().seq}
+		x.First = state.Position{Set: true, Sequence: st.held.front().Seq}
 	}
 	for _, sl := range s.slots {
 		x.Busy = x.Busy || !sl.phase.Writes() || sl.reg.Filling
@@ -218,15 +216,15 @@ func (st *stream) splice() transfer.Splice {
 	o.Restarted, held.back = held.back, false
 	for i := range held.len() {
 		r := &held.items[held.head+i]
-		o.Earlier, o.Later = o.Earlier || r.seq < at.Sequence, r.seq > at.Sequence
-		if r.seq == at.Sequence {
-			o.Same = xxh3.Hash(r.payload) == at.Digest
+		o.Earlier, o.Later = o.Earlier || r.Seq < at.Sequence, r.Seq > at.Sequence
+		if r.Seq == at.Sequence {
+			o.Same = r.Digest == at.Digest
 			o.Other = !o.Same
 		}
 		o.Restarted, r.back = o.Restarted || r.back, false // the outcome accounts for it
 	}
 	outcome := s.hand.phase.Splice(o)
-	for outcome != transfer.SpliceRestart && held.len() > 0 && held.front().seq < at.Sequence {
+	for outcome != transfer.SpliceRestart && held.len() > 0 && held.front().Seq < at.Sequence {
 		held.pop()
 	}
 	if outcome == transfer.SpliceWait {

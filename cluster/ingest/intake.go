@@ -4,10 +4,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
 // Package admission decides which late streams are read. This file supplies its inputs and carries out its
@@ -72,12 +72,12 @@ func (l *loop) limit(w admission.Work) int {
 }
 
 // measure records the arrival of a live batch.
-func (st *stream) measure(payload []byte) {
-	now, stamp := st.src.loop.clock(st.src.lastMsg), time.Duration(min(engine.PeekTime(payload), 9e9)*1e9)
+func (st *stream) measure(b wire.Batch) {
+	now, stamp := st.src.loop.clock(st.src.lastMsg), time.Duration(min(b.Time, 9e9)*1e9)
 	in := &st.src.loop.intake
-	in.input.bytes += len(payload)
+	in.input.bytes += len(b.Payload)
 	if st.waits() {
-		in.repaid.bytes += len(payload)
+		in.repaid.bytes += len(b.Payload)
 	}
 	switch late := st.meter.OnBatch(now, stamp); {
 	case st.watch != nil:

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -26,7 +27,9 @@ type loop struct {
 	index    int                // in Manager.loops
 	tl       transport.Loop     // runs the goroutine, its sockets and its timers
 	w        indexer.Writer     // receives the frames of all slots of this loop
-	dec      Decoder            // used only by the loop goroutine
+	dec      Decoder            // of engines
+	engines  wire.Kind          // see kindOf
+	batches  []wire.Batch       // buffer for those of one message
 	log      *slog.Logger       // has the loop index as an attribute
 	rnd      *rand.Rand         // for jitter
 	sources  map[uint64]*source // by ID; excludes sources on standby for a handover
@@ -134,12 +137,16 @@ func (l *loop) tick() {
 // the CPU cache.
 const maxPrefetched = 2048
 
-// decode decodes a payload for slot sl, which is nil if only the payload can identify the slot. Meanwhile the
+// kindOf returns the kind of a source's streams.
+func (l *loop) kindOf(catalog.Source) wire.Kind { return l.engines }
+
+// decode decodes a batch for slot sl, which is nil if only the payload can identify the slot. Meanwhile the
 // slot's translator prefetches the table entries for the events' hashes. Decoding the tokens takes long enough
 // to hide that memory latency.
-func (l *loop) decode(payload []byte, sl *slot) (*engine.Batch, error) {
+func (s *source) decode(in wire.Batch, sl *slot) (*engine.Batch, error) {
+	l := s.loop
 	l.decoding, l.prefetched = sl, 0
-	b, err := l.dec.Decode(payload)
+	b, err := s.kind.Decode(in)
 	l.decoding = nil
 	return b, err
 }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
@@ -112,6 +113,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		l.backlogs, _ = tl.(transport.BacklogLoop)
 		l.intake.origin = time.Now().Add(-time.Hour) // the time 0 means "never"
 		l.turns.admitted = func() int { return l.limit(admission.Replay) }
+		l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
 		l.dec.Announce(l.prefetchEvent)
 		m.loops = append(m.loops, l)
 	}

@@ -34,9 +34,7 @@ func (st *stream) rebase(step sequence.Step) {
 			sl.clear(cause, why)
 		}
 	}
-	for st.held.len() > 0 && st.held.front().seq < step.Next && !st.held.front().back {
-		st.held.pop()
-	}
+	st.dropHeldBefore(step.Next)
 	st.seen.reset()
 	st.rebased = s.loop.tl.Now()
 	if s.engineMayBeUp() && st.Phase == sequence.Idle {

@@ -1,15 +1,12 @@
 package ingest
 
 import (
-	"slices"
 	"time"
 
-	"github.com/zeebo/xxh3"
-
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
 // replay is one replay request and its response. Each request has its own socket, because replies do not
@@ -38,7 +35,7 @@ func (st *stream) begin() {
 	if !st.Phase.Replays() {
 		s.n.Probes++
 	}
-	sock, err := l.tl.OpenReplay(s.replayEndpoint(st.rank), r)
+	sock, err := s.kind.OpenReplay(s.replayEndpoint(st.rank), l.cfg.MaxMessage, r)
 	switch {
 	case err != nil:
 		r.failed(err)
@@ -114,49 +111,46 @@ func (r *replay) OnDisconnect() {
 	}
 }
 
-// MaxMessage implements transport.ReplayLimiter.
-func (r *replay) MaxMessage() int64 { return r.st.src.loop.cfg.MaxMessage }
-
-// OnOversize implements transport.OversizeHandler.
-func (r *replay) OnOversize(frames [][]byte, limit int64) {
-	st := r.st
-	if _, seq, _, _, err := engine.ParseReplay(append(slices.Clip(frames), []byte{0})); err == nil && st.rep == r {
-		st.noteOversize(limit)
-		st.do(st.OnOversize(st.facts(), seq))
-		st.settle()
-	}
-}
-
 func (st *stream) noteOversize(limit int64) {
 	st.oversized = st.src.remark("a batch exceeds --max-message (%d bytes), so its events are lost; raise the limit", limit)
 }
 
-// OnReply handles one reply.
-func (r *replay) OnReply(frames [][]byte) {
+// OnReply implements wire.Receiver.
+func (r *replay) OnReply(reply wire.Reply) {
 	st, s := r.st, r.st.src
-	if st.rep != r {
-		return
-	}
-	r.stuck = true
-	topic, seq, payload, end, err := engine.ParseReplay(frames)
-	if err != nil {
+	switch {
+	case st.rep != r:
+	case reply.Type == wire.Malformed:
+		r.stuck = true
 		s.n.Malformed++
-		s.fail("%v", err)
-		return
+		s.fail("%v", reply.Err)
+	case reply.Type == wire.TooLarge:
+		st.noteOversize(reply.Limit)
+		st.do(st.OnOversize(st.facts(), reply.Seq))
+		st.settle()
+	default:
+		r.receive(reply)
 	}
+}
+
+// receive handles a batch, a dump or the end marker.
+func (r *replay) receive(reply wire.Reply) {
+	st, s := r.st, r.st.src
 	if r.bytes == 0 {
 		r.responded(r.requestedAt)
 	}
 	s.markDirty()
-	r.bytes, r.ended = r.bytes+int64(len(payload)), end
+	r.bytes, r.ended, r.stuck = r.bytes+int64(len(reply.Payload)), reply.Type == wire.End, true
 	before := st.Answer
 	switch {
-	case end:
+	case r.ended:
 		st.do(st.OnEnd(st.facts()))
-	case len(frames) > 2 && !s.acceptsTopic(topic): // older engines send no topic
-		st.onOtherTopic(topic)
+	case reply.HasTopic && !s.acceptsTopic(reply.Topic):
+		st.onOtherTopic(reply.Topic)
+	case reply.Type == wire.Dump:
+		r.dump(reply.Batch)
 	default:
-		r.batch(seq, payload)
+		r.batch(reply.Batch)
 	}
 	// Only progress extends the deadline: a response that repeats itself must not block the live batches.
 	if st.rep == r && st.Answer != before && st.Answer.Stage >= sequence.Begun {
@@ -166,8 +160,8 @@ func (r *replay) OnReply(frames [][]byte) {
 }
 
 // batch passes a replayed batch to package sequence, and applies it or uses it as proof.
-func (r *replay) batch(seq uint64, payload []byte) {
-	st, digest, cursor := r.st, xxh3.Hash(payload), r.st.Cursor
+func (r *replay) batch(in wire.Batch) {
+	st, seq, digest, cursor := r.st, in.Seq, in.Digest, r.st.Cursor
 	st.sawOwnTopic = true
 	step := st.Stream.OnReply(st.facts(), seq, digest)
 	st.do(step)
@@ -182,7 +176,27 @@ func (r *replay) batch(seq uint64, payload []byte) {
 			st.depth.began(r.start, seq)
 		}
 		st.src.n.ReplayedBatches++
-		st.process(seq, digest, payload, nil, true)
+		st.process(in, nil, true)
 	}
 	st.do(st.Merge(st.facts()))
+}
+
+// dump replaces the content of the stream's slots as one batch, so their incarnations continue.
+func (r *replay) dump(in wire.Batch) {
+	st := r.st
+	step := st.OnDump(st.facts(), in.Seq, in.Digest)
+	st.do(step)
+	if step.Fate == sequence.Postpone {
+		return
+	}
+	for _, sl := range st.src.ordered { // whatever they inherited is about to be replaced, or is as of this batch
+		if p := sl.adoption.proof; p.Set && p.Seq <= in.Seq && st.feeds(sl) {
+			st.verify(p.Seq, p.Digest)
+		}
+	}
+	st.dropHeldBefore(in.Seq + 1)
+	if step.Fate == sequence.Apply {
+		st.src.n.ReplayedBatches++
+		st.process(in, nil, true)
+	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
@@ -116,23 +117,24 @@ func (sl *slot) newTranslator() translate.Interface {
 func (sl *slot) drain() {
 	for sl.phase.Writes() && sl.queue.len() > 0 {
 		r := sl.queue.pop()
-		b, err := sl.src.loop.decode(r.payload, sl)
+		b, err := sl.src.decode(r.Batch, sl)
 		if err != nil { // unexpected: it was decoded successfully before it was queued
-			sl.fail("batch %d: %v", r.seq, err)
+			sl.fail("batch %d: %v", r.Seq, err)
 			continue
 		}
-		sl.apply(r.seq, b)
+		sl.apply(r.Seq, b)
 	}
 }
 
 // deliver applies a batch, or queues it until the slot has an incarnation. A full queue drops the older
 // batches. That is safe because a new incarnation is empty and can begin at any batch.
-func (sl *slot) deliver(seq uint64, payload []byte, b *engine.Batch) {
+func (sl *slot) deliver(in wire.Batch, b *engine.Batch) {
 	if sl.phase.Writes() {
-		sl.apply(seq, b)
+		sl.apply(in.Seq, b)
 		return
 	}
-	dropped := sl.queue.push(bufferedBatch{seq: seq, payload: bytes.Clone(payload)})
+	in.Payload = bytes.Clone(in.Payload)
+	dropped := sl.queue.push(bufferedBatch{Batch: in})
 	sl.n.DroppedWait += uint64(dropped)
 	if dropped > 0 {
 		sl.missed, sl.history.discarded = true, true

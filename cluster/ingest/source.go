@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -24,6 +25,7 @@ type source struct {
 	dueTick int64 // see agenda; 0 = none
 
 	loop     *loop          // constant
+	kind     wire.Kind      // constant
 	spec     catalog.Source // from the latest view
 	mooncake bool           // the engine type is a Mooncake master
 
@@ -66,7 +68,7 @@ type source struct {
 
 func newSource(l *loop, e *entry, spec catalog.Source) *source {
 	s := &source{
-		loop: l, entry: e, spec: spec,
+		loop: l, entry: e, kind: l.kindOf(spec), spec: spec,
 		removed: map[uint32]bool{}, slots: map[uint32]*slot{},
 		opened: l.tl.Now(), openWait: l.cfg.RetryMin,
 		orphans: translate.NewRoom(l.cfg.OrphanBytes, l.m.orphans),
@@ -275,7 +277,8 @@ func (c subscriber) OnMessage(frames [][]byte) {
 	if s.paused || s.sock == nil {
 		return
 	}
-	_, seq, payload, ok := s.parse(frames)
+	_, batches, ok := s.split(frames)
+	defer clear(batches) // they would keep a large message in memory
 	if !ok {
 		return
 	}
@@ -287,7 +290,9 @@ func (c subscriber) OnMessage(frames [][]byte) {
 		}
 		c.OnConnect() // inproc sockets have no connection events
 	}
-	s.streams[0].onLive(seq, payload, nil)
+	for i := 0; i < len(batches) && s.connected; i++ { // a batch may cause the subscription to be reopened
+		s.streams[0].onLive(batches[i], nil)
+	}
 }
 
 func (c subscriber) OnConnect() {
@@ -317,19 +322,22 @@ func (c subscriber) OnDisconnect() {
 // OnOversize implements transport.OversizeHandler.
 func (c subscriber) OnOversize(_ [][]byte, limit int64) { c.s.streams[0].noteOversize(limit) }
 
-// parse splits a live message into its parts and counts it.
-func (s *source) parse(frames [][]byte) (topic []byte, seq uint64, payload []byte, ok bool) {
+// split returns the batches of a live message, in the loop's buffer, and counts it.
+func (s *source) split(frames [][]byte) (topic []byte, batches []wire.Batch, ok bool) {
 	s.markFlow()
 	s.lastMsg = s.loop.tl.Now()
 	s.n.Messages++
-	topic, seq, payload, err := engine.ParseLive(frames)
+	topic, batches, err := s.kind.Split(s.loop.batches[:0], frames)
 	if err != nil {
 		s.n.Malformed++
 		s.fail("%v", err)
-		return nil, 0, nil, false
+		return nil, nil, false
 	}
-	s.n.Bytes += uint64(len(payload))
-	return topic, seq, payload, true
+	s.loop.batches = batches
+	for i := range batches {
+		s.n.Bytes += uint64(len(batches[i].Payload))
+	}
+	return topic, batches, true
 }
 
 // fail records an error for the source's status.

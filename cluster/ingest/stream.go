@@ -5,9 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeebo/xxh3"
-
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -63,7 +62,7 @@ func (st *stream) facts() sequence.Facts {
 		Pushed:  s.bound != nil, Opened: s.connCounts().connects > st.cursorConns.connects, Replaced: s.replaced(st.cursorConns),
 	}
 	if st.held.len() > 0 {
-		f.Held, f.Overflowed = sequence.Mark{Set: true, Seq: st.held.front().seq}, st.held.front().afterDrop
+		f.Held, f.Overflowed = sequence.Mark{Set: true, Seq: st.held.front().Seq}, st.held.front().afterDrop
 	}
 	return f
 }
@@ -142,10 +141,10 @@ func (st *stream) join() {
 }
 
 // onLive handles a batch from the subscription. b is its content if already decoded.
-func (st *stream) onLive(seq uint64, payload []byte, b *engine.Batch) {
-	s := st.src
+func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
+	s, seq := st.src, in.Seq
 	st.lastActivity, st.probeWait = s.lastMsg, 0
-	st.measure(payload)
+	st.measure(in)
 	st.forgetOldRun()
 	back := st.Arrive(seq)
 	st.arrivedConns = s.connCounts()
@@ -163,7 +162,7 @@ func (st *stream) onLive(seq uint64, payload []byte, b *engine.Batch) {
 	if st.Phase.Current() && st.held.len() == 0 {
 		back = back || st.held.back // a dropped batch has revealed a restart
 		st.held.back, st.held.afterDrop = false, false
-		if st.handle(seq, back, payload, b) {
+		if st.handle(in, back, b) {
 			if st.watch != nil {
 				st.watch.stopAtOverlap(seq)
 			}
@@ -176,7 +175,8 @@ func (st *stream) onLive(seq uint64, payload []byte, b *engine.Batch) {
 		// and would be mistaken for the history of those batches.
 		st.held.clear()
 	}
-	s.n.Overflow += uint64(st.held.push(bufferedBatch{seq: seq, back: back, payload: bytes.Clone(payload)}))
+	in.Payload = bytes.Clone(in.Payload)
+	s.n.Overflow += uint64(st.held.push(bufferedBatch{Batch: in, back: back}))
 	st.do(st.Merge(st.facts()))
 	st.settle()
 }
@@ -190,12 +190,19 @@ func (st *stream) forgetOldRun() {
 	}
 }
 
+// dropHeldBefore drops the buffered batches of this engine run that precede seq.
+func (st *stream) dropHeldBefore(seq uint64) {
+	for st.held.len() > 0 && st.held.front().Seq < seq && !st.held.front().back {
+		st.held.pop()
+	}
+}
+
 // settle processes the buffered batches as far as the phase allows. Every event handler calls it last.
 func (st *stream) settle() {
 	st.forgetOldRun()
 	for st.Phase.Current() && st.held.len() > 0 {
 		r := st.held.pop()
-		if !st.handle(r.seq, r.back, r.payload, nil) {
+		if !st.handle(r.Batch, r.back, nil) {
 			r.back = false
 			st.held.unpop(r)
 		}
@@ -207,15 +214,15 @@ func (st *stream) settle() {
 
 // handle checks the sequence of one live batch, and applies or drops the batch. It returns false if the caller
 // must buffer the batch and retry it after the phase has changed.
-func (st *stream) handle(seq uint64, back bool, payload []byte, b *engine.Batch) bool {
-	s, digest := st.src, xxh3.Hash(payload)
+func (st *stream) handle(in wire.Batch, back bool, b *engine.Batch) bool {
+	s, seq := st.src, in.Seq
 	if !back && st.Continues(seq) && !s.replaced(st.cursorConns) {
-		st.process(seq, digest, payload, b, false)
+		st.process(in, b, false)
 		return true
 	}
 	known, ok := st.seen.get(seq)
 	before := st.Cursor.Seq
-	step := st.OnBatch(st.facts(), sequence.Batch{Seq: seq, Back: back, Repeated: ok && known == digest, Overtaken: !ok && s.loop.tl.Now().Before(st.overlap)})
+	step := st.OnBatch(st.facts(), sequence.Batch{Seq: seq, Back: back, Repeated: ok && known == in.Digest, Overtaken: !ok && s.loop.tl.Now().Before(st.overlap)})
 	if step.Event == sequence.Skipped || step.Cause == sequence.Gap {
 		s.n.Gaps++
 		s.fail("gap: batch %d came after %d", seq, before)
@@ -223,7 +230,7 @@ func (st *stream) handle(seq uint64, back bool, payload []byte, b *engine.Batch)
 	st.do(step)
 	switch {
 	case step.Fate == sequence.Apply:
-		st.process(seq, digest, payload, b, false)
+		st.process(in, b, false)
 	case step.Fate == sequence.Repeat:
 		s.n.Duplicates++
 	case step.Event == sequence.Collided:
@@ -237,11 +244,11 @@ func (st *stream) handle(seq uint64, back bool, payload []byte, b *engine.Batch)
 }
 
 // process decodes and delivers the stream's first batch, or the one that follows its cursor.
-func (st *stream) process(seq, digest uint64, payload []byte, b *engine.Batch, fromReplay bool) {
-	s := st.src
+func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
+	s, seq := st.src, in.Seq
 	if b == nil {
 		var err error
-		if b, err = s.loop.decode(payload, s.knownSlot(st.rank)); err != nil {
+		if b, err = s.decode(in, s.knownSlot(st.rank)); err != nil {
 			step := st.OnUnreadable(st.facts(), seq, !fromReplay)
 			if !step.Ask {
 				s.n.Undecodable++
@@ -269,9 +276,9 @@ func (st *stream) process(seq, digest uint64, payload []byte, b *engine.Batch, f
 			return
 		}
 	}
-	st.advance(seq, digest)
+	st.advance(seq, in.Digest)
 	if sl != nil {
-		sl.deliver(seq, payload, b)
+		sl.deliver(in, b)
 	}
 }
 

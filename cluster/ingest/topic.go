@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
 // acceptsTopic applies the topic filter of live messages: a prefix match if this node dials the engine, and an
@@ -80,7 +79,7 @@ func (anyTopic) OnDisconnect() {}
 
 func (a anyTopic) OnMessage(frames [][]byte) {
 	s := a.s
-	topic, _, _, err := engine.ParseLive(frames)
+	topic, _, err := s.kind.Split(nil, frames)
 	switch {
 	case err != nil:
 		s.topicCheck.reset()

@@ -66,6 +66,21 @@ func (s *Stream) OnReply(f Facts, seq, digest uint64) Step {
 	return Step{Fate: Apply}
 }
 
+// OnDump decides on a reply with the engine's whole cache as of batch seq. One that is ahead of the cursor
+// needs no proof, and leaves nothing missed.
+func (s *Stream) OnDump(f Facts, seq, digest uint64) Step {
+	switch {
+	case s.Phase == Checking: // it has the effects of the oldest batches
+		return s.OnReply(f, 0, digest)
+	case s.Cursor.Set && seq <= s.Cursor.Seq:
+		return s.OnReply(f, seq, digest)
+	}
+	s.heard()
+	s.Cursor, s.History = Cursor{Set: true, Seq: seq, Digest: digest}, Complete
+	s.Answer, s.attempts, s.requestedAgain = Answer{Stage: Progressed, last: seq}, 0, false
+	return Step{Fate: Apply}
+}
+
 // jumped handles a jump inside a response. Replies get lost, so only a second jump at the same place is a loss.
 func (s *Stream) jumped(f Facts, seq uint64) Step {
 	if here := (Mark{true, s.Cursor.Seq}); s.hole != here {
