@@ -37,6 +37,7 @@ func configFile(args []string) string {
 // that is not a flag of any command is an error.
 type fileResolver struct {
 	path   string
+	text   string
 	values map[string]yaml.Node
 	// moreDocuments is set if content follows the first YAML document.
 	moreDocuments bool
@@ -50,8 +51,8 @@ func newFileResolver(path string) (*fileResolver, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read configuration: %w", err)
 	}
-	r := &fileResolver{path: path}
-	decoder := yaml.NewDecoder(strings.NewReader(decodeText(raw)))
+	r := &fileResolver{path: path, text: decodeText(raw)}
+	decoder := yaml.NewDecoder(strings.NewReader(r.text))
 	if err := decoder.Decode(&r.values); err != nil && !errors.Is(err, io.EOF) {
 		return nil, fmt.Errorf("configuration file %s is not a YAML map of flag names to values: %w", path, err)
 	}
@@ -94,22 +95,14 @@ func collectFlags(n *kong.Node, into map[string]bool) {
 
 // Resolve implements kong.Resolver. An environment variable wins over the file.
 func (r *fileResolver) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
-	// A router without engine URLs runs no node, and may share its file with nodes on other machines.
-	if flag.Tag.Group == ownNodeGroup && !slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Positional != nil }) {
-		return nil, nil
-	}
 	for _, env := range flag.Envs {
 		if _, set := os.LookupEnv(env); set {
 			return nil, nil
 		}
 	}
-	v, ok := r.values[flag.Name]
-	if !ok {
-		return nil, nil
-	}
-	parts, err := flagValues(&v, flag)
+	parts, err := r.parts(ctx, flag)
 	if err != nil {
-		return nil, fmt.Errorf("configuration file %s, %w", r.path, err)
+		return nil, err
 	}
 	switch {
 	case len(parts) == 0:
@@ -117,10 +110,7 @@ func (r *fileResolver) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag)
 	case flag.IsMap():
 		pairs := map[string]any{}
 		for _, part := range parts {
-			name, value, ok := strings.Cut(part, "=")
-			if !ok {
-				return nil, fmt.Errorf("configuration file %s, line %d: expected NAME=VALUE, got %q", r.path, v.Line, part)
-			}
+			name, value, _ := strings.Cut(part, "=")
 			pairs[name] = value
 		}
 		return pairs, nil
@@ -134,33 +124,65 @@ func (r *fileResolver) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag)
 	return strings.Join(parts, ","), nil
 }
 
-// flagValues returns a setting as the values of repeated flags. A flag that takes NAME=VALUE
-// also accepts a map, or a list of maps.
-func flagValues(n *yaml.Node, flag *kong.Flag) (parts []string, err error) {
-	items := []*yaml.Node{n}
-	if list := cmp.Or(n.Alias, n); list.Kind == yaml.SequenceNode {
-		items = list.Content
+// parts returns a flag's setting in the file as the values of repeated flags.
+func (r *fileResolver) parts(ctx *kong.Context, flag *kong.Flag) ([]string, error) {
+	v, ok := r.values[flag.Name]
+	if !ok {
+		return nil, nil
 	}
-	takesPairs := flag.IsMap() || flag.IsSlice() && strings.Contains(flag.PlaceHolder, "=")
-	for _, item := range items {
-		pairs := map[string]yaml.Node{"": *item}
-		isMap := takesPairs && cmp.Or(item.Alias, item).Kind == yaml.MappingNode
-		if isMap {
-			clear(pairs)
-			if err := item.Decode(&pairs); err != nil {
-				return nil, fmt.Errorf("line %d: %w", item.Line, err)
-			}
+	// A router without engine URLs runs no node, and may share its file with nodes on other machines.
+	if flag.Tag.Group == ownNodeGroup && !slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Positional != nil }) {
+		return nil, nil
+	}
+	var parts []string
+	for _, item := range listItems(&v) {
+		more, err := r.itemParts(ctx, flag, cmp.Or(item.Alias, item))
+		if err != nil {
+			return nil, fmt.Errorf("configuration file %s, %w", r.path, err)
 		}
-		for _, name := range slices.Sorted(maps.Keys(pairs)) {
-			node := pairs[name]
-			text, err := scalarText(cmp.Or(node.Alias, &node), flag)
-			switch {
-			case err != nil:
+		parts = append(parts, more...)
+	}
+	return slices.DeleteFunc(parts, func(part string) bool {
+		if flag.Name == "node-flag" {
+			return commandLineSets(ctx, pairName(part))
+		}
+		return flag.Tag.Group == ownNodeGroup && commandLineSets(ctx, strings.TrimPrefix(flag.Name, "node-"))
+	}), nil
+}
+
+// itemParts returns the values in one item of a setting. For a flag that takes pairs, the item may be a map.
+func (r *fileResolver) itemParts(ctx *kong.Context, flag *kong.Flag, item *yaml.Node) (parts []string, err error) {
+	if !takesPairs(flag) || item.Kind != yaml.MappingNode {
+		text, err := scalarText(item, flag)
+		switch {
+		case err != nil || text == "":
+			return nil, err
+		case flag.IsMap() && !strings.Contains(text, "="):
+			return nil, fmt.Errorf("line %d: expected NAME=VALUE, got %q", item.Line, text)
+		}
+		return []string{text}, nil
+	}
+	isList := func(name string) bool { return takesList(ctx, flag, name) }
+	if item, err = r.rejoinLists(item, isList); err != nil {
+		return nil, err
+	}
+	var pairs map[string]yaml.Node
+	if err := item.Decode(&pairs); err != nil {
+		return nil, fmt.Errorf("line %d: %w", item.Line, err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(pairs)) {
+		node := pairs[name]
+		values := []*yaml.Node{&node}
+		if isList(name) {
+			values = listItems(&node)
+		}
+		for _, value := range values {
+			text, err := scalarText(cmp.Or(value.Alias, value), flag)
+			if err != nil {
 				return nil, err
-			case text != "" && isMap:
+			}
+			if text != "" {
 				parts = append(parts, name+"="+text)
-			case text != "":
-				parts = append(parts, text)
 			}
 		}
 	}

@@ -152,6 +152,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if code >= 0 { // --help has been printed
 		return code
 	}
+	if err == nil {
+		err = combinePairs(kctx, resolver)
+	}
 	if err != nil {
 		fmt.Fprintln(stderr, "kvcluster:", err)
 		fmt.Fprintln(stderr, "Try: kvcluster", helpFor(err))
